@@ -13,12 +13,12 @@ use axum::response::Response;
 use bytes::Bytes;
 use millpond::access::{AUDIT_TENANT, redact};
 use millpond::limits;
-use millpond::protocol::{BodyKind, ContentEncoding, DecodeOptions, ProtocolError};
+use millpond::protocol::{ContentEncoding, DecodeOptions, ProtocolError, RequestBodyFormat};
 use serde_json::json;
 
 use crate::env::Env;
 use crate::ingest::{IngestAdmission, IngestStatus, RetryDetection, SubmissionContent};
-use crate::supervision::{Actor, ActorError, Address, SelfRef};
+use crate::supervision::{Actor, ActorAddress, ActorError, SelfRef};
 
 /// A response extension that describes what the request did, or why it did nothing.
 #[derive(Clone, Debug)]
@@ -67,18 +67,18 @@ pub enum AuditMessage {
 
 /// A handle to the audit actor. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Audit {
-    writer: Address<AuditMessage>,
+pub struct AuditHandle {
+    writer: ActorAddress<AuditMessage>,
     env: Env,
     waiting: Arc<AtomicUsize>,
 }
 
-impl Audit {
-    pub fn new(writer: Address<AuditMessage>, env: Env) -> Self {
+impl AuditHandle {
+    pub fn new(writer: ActorAddress<AuditMessage>, env: Env) -> Self {
         Self { writer, env, waiting: Arc::default() }
     }
 
-    pub fn writer(&self) -> &Address<AuditMessage> {
+    pub fn writer(&self) -> &ActorAddress<AuditMessage> {
         &self.writer
     }
 
@@ -109,7 +109,7 @@ pub struct AuditWriter;
 
 #[derive(Clone, Debug)]
 pub struct AuditWriterArguments {
-    pub audit: Audit,
+    pub audit: AuditHandle,
     pub admission: IngestAdmission,
     /// The node's name.
     pub node: String,
@@ -188,7 +188,7 @@ impl AuditWriterState {
         tokio::spawn(async move {
             let content = SubmissionContent::Client {
                 tenant: AUDIT_TENANT.into(),
-                kind: BodyKind::Json,
+                kind: RequestBodyFormat::Json,
                 encoding: ContentEncoding::Identity,
                 retries: RetryDetection::by_key(key),
                 partial: true,

@@ -7,15 +7,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millpond::id::{BootId, ClusterVersion, NodeId, ShardId};
-use millpond::link::{Fault, FaultCode, Method};
+use millpond::link::{RpcFault, RpcFaultCode, RpcMethod};
 use tokio::sync::watch;
 
 use crate::context::NodeContext;
-use crate::links::{Inbound, PeerState, RpcResponder};
+use crate::links::{InboundHandler, PeerState, RpcResponder};
 use crate::messages::ReplicaMessage;
-use crate::metadata::{self, DecodedHello, Handshake, MetadataMessage};
+use crate::metadata::{self, DecodedHello, HandshakeState, MetadataMessage};
 use crate::shards;
-use crate::supervision::Address;
+use crate::supervision::ActorAddress;
 
 /// A request from a peer.
 #[derive(Debug)]
@@ -33,19 +33,19 @@ pub type PeerMethodHandler = Arc<dyn Fn(PeerCall) + Send + Sync>;
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the peer method {method:?} is registered by both the `{first}` and the `{second}` service")]
 pub struct DuplicatePeerMethod {
-    method: Method,
+    method: RpcMethod,
     first: &'static str,
     second: &'static str,
 }
 
 /// The handler of each node-to-node RPC method, with the name of the service that registered it.
 #[derive(Clone, Default)]
-pub struct PeerMethods(BTreeMap<Method, (&'static str, PeerMethodHandler)>);
+pub struct PeerMethods(BTreeMap<RpcMethod, (&'static str, PeerMethodHandler)>);
 
 impl PeerMethods {
     pub fn register(
         &mut self,
-        method: Method,
+        method: RpcMethod,
         service: &'static str,
         handler: PeerMethodHandler,
     ) -> Result<(), DuplicatePeerMethod> {
@@ -59,10 +59,10 @@ impl PeerMethods {
     }
 
     /// Runs the method's handler. If there is none, responds like a node whose build does not know the method.
-    pub fn dispatch(&self, method: Method, call: PeerCall) {
+    pub fn dispatch(&self, method: RpcMethod, call: PeerCall) {
         match self.0.get(&method) {
             Some((_, handler)) => handler(call),
-            None => call.answer.send(Err(Fault::of(FaultCode::UnknownMethod))),
+            None => call.answer.send(Err(RpcFault::of(RpcFaultCode::UnknownMethod))),
         }
     }
 }
@@ -70,23 +70,23 @@ impl PeerMethods {
 /// Handles all messages that this node receives from other nodes.
 pub struct PeerHandler {
     context: NodeContext,
-    metadata: Address<MetadataMessage>,
-    greeting: watch::Receiver<Arc<Handshake>>,
+    metadata: ActorAddress<MetadataMessage>,
+    greeting: watch::Receiver<Arc<HandshakeState>>,
     methods: PeerMethods,
 }
 
 impl PeerHandler {
     pub fn new(
         context: NodeContext,
-        metadata: Address<MetadataMessage>,
-        greeting: watch::Receiver<Arc<Handshake>>,
+        metadata: ActorAddress<MetadataMessage>,
+        greeting: watch::Receiver<Arc<HandshakeState>>,
         methods: PeerMethods,
     ) -> Self {
         Self { context, metadata, greeting, methods }
     }
 }
 
-impl Inbound for PeerHandler {
+impl InboundHandler for PeerHandler {
     fn raft(&self, from: NodeId, batch: Vec<(ShardId, Bytes)>) {
         for (shard, message) in batch {
             if let Some(replica) = self.context.state.shards().replica(shard) {
@@ -96,7 +96,7 @@ impl Inbound for PeerHandler {
         }
     }
 
-    fn call(&self, from: NodeId, method: Method, body: Bytes, answer: RpcResponder) {
+    fn call(&self, from: NodeId, method: RpcMethod, body: Bytes, answer: RpcResponder) {
         self.methods.dispatch(method, PeerCall { from, body, answer });
     }
 
@@ -138,7 +138,7 @@ impl Inbound for PeerHandler {
         }
     }
 
-    fn peer_doubted(&self, peer: NodeId) {
+    fn peer_unresponsive(&self, peer: NodeId) {
         let shards = self.context.state.shards();
         for replica in shards.groups().filter_map(|shard| shards.replica(shard)) {
             // A replica that is not running has no leader to suspect.

@@ -3,17 +3,17 @@
 //! Services start in list order and stop in reverse order. The WAL writer is first, because every replica needs it. The listeners are last,
 //! so that no client is accepted before it can be served. If a vital actor exhausts its restart budget, the node exits with code 70.
 
-use millpond::cluster::{Generations, NodeIdentity};
+use millpond::cluster::{DataDirGenerations, NodeIdentity};
 use millpond::limits;
-use millpond::storage::registry::Registry;
+use millpond::storage::registry::NodeMetadataFile;
 use millpond::storage::wal::Wal;
 use tokio::sync::watch;
 
-use crate::audit::Audit;
-use crate::backup::Backups;
+use crate::audit::AuditHandle;
+use crate::backup::BackupHandle;
 use crate::context::NodeContext;
 use crate::context::registry::SharedRegistry;
-use crate::issuers::Issuers;
+use crate::issuers::TrustedJwtIssuers;
 use crate::listeners::http::auth::Authenticator;
 use crate::listeners::http::server::listener::ListenerSockets;
 use crate::listeners::http::server::service::HttpService;
@@ -21,17 +21,17 @@ use crate::listeners::ingest_handler::IngestHandler;
 use crate::metadata::placer::transfer_all_leaderships;
 use crate::query::QueryAdmission;
 use crate::services::metadata::MetadataHandle;
-use crate::services::{self, Service, ServiceTable};
-use crate::supervision::{ActorError, ROOT, Root, RootExit, SupervisorActor, spawn_root};
+use crate::services::{self, NodeService, ServiceTable};
+use crate::supervision::{ActorError, ROOT, RootActorHandle, RootExit, SupervisorActor, spawn_root};
 use crate::transport::Transport;
 
 /// The resources that boot opens and hands to the services.
 pub struct NodeResources {
     /// The WAL, recovered and synced.
     pub wal: Wal,
-    pub registry: Registry,
+    pub registry: NodeMetadataFile,
     pub identity: NodeIdentity,
-    pub generations: Generations,
+    pub generations: DataDirGenerations,
     /// The connections to other nodes. `None` on a single node and in the simulation.
     pub transport: Option<Transport>,
     /// The sockets for clients. If `None`, requests are passed to [`NodeHandle::http`] directly.
@@ -42,12 +42,12 @@ pub struct NodeResources {
 pub struct Node {
     pub(crate) context: NodeContext,
     /// The services in start order, without the listeners.
-    pub(crate) services: Vec<Service>,
+    pub(crate) services: Vec<NodeService>,
     listening: Option<ListenerSockets>,
     ingest: IngestHandler,
     queries: QueryAdmission,
-    issuers: Issuers,
-    audit: Audit,
+    issuers: TrustedJwtIssuers,
+    audit: AuditHandle,
 }
 
 impl Node {
@@ -59,8 +59,8 @@ impl Node {
         let admission = services::ingest::admission(context);
         let ingest = IngestHandler::new(admission.clone(), context);
         let queries = QueryAdmission::new(context, context.env.blocking.workers());
-        let issuers = Issuers::new(&context.config.cluster.issuers);
-        let backups = Backups::new(context);
+        let issuers = TrustedJwtIssuers::new(&context.config.cluster.issuers);
+        let backups = BackupHandle::new(context);
         let audit = services::audit::handle(context);
         let tls = listening.as_ref().and_then(|listening| listening.tls.clone());
 
@@ -103,7 +103,7 @@ impl Node {
 /// A running node.
 #[derive(Debug)]
 pub struct NodeHandle {
-    root: Root,
+    root: RootActorHandle,
     context: NodeContext,
     queries: QueryAdmission,
     http: HttpService,

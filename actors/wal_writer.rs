@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond::entry::{Entry, EntryKind, Position, RecoveredRaftLog};
-use millpond::id::{Incarnation, Index, ReplicaId, ShardId};
+use millpond::entry::{RaftEntry, RaftEntryKind, RaftPosition, RecoveredRaftLog};
+use millpond::id::{Incarnation, RaftIndex, ReplicaId, ShardId};
 use millpond::limits;
 use millpond::shard::Command;
 use millpond::storage::error::StorageError;
@@ -20,7 +20,7 @@ use millpond::storage::wal::{RaftLogOp, Wal, WalSpace};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use tokio::time::Instant;
 
-use crate::env::{Env, ExitReason, Pool};
+use crate::env::{Env, ExitReason, ThreadPoolKind};
 use crate::messages::ReplicaMessage;
 use crate::metrics::{DurationHistogram, MetricSet, Metrics, OptionalGauge};
 use crate::state::{DiskSpace, NodeState};
@@ -47,16 +47,16 @@ pub enum WalWriterMessage {
         shard: ShardId,
         replica: ReplicaId,
         /// The last entry to discard.
-        through: Position,
+        through: RaftPosition,
     },
     /// Discards the Raft log of a permanently removed replica. No incarnation of the replica is running.
     Forget { shard: ShardId, replica: ReplicaId },
     /// Reads Raft entries that are no longer in memory, for a slow follower.
     Read {
         shard: ShardId,
-        from: Index,
+        from: RaftIndex,
         /// The last index to read, inclusive.
-        through: Index,
+        through: RaftIndex,
         /// Reading stops at this many payload bytes.
         bytes_max: u64,
         /// An id that the replica chose for this read. The reply repeats it.
@@ -64,13 +64,13 @@ pub enum WalWriterMessage {
         reply: SelfRef<ReplicaMessage>,
     },
     /// The WAL thread finished a group commit and returns the WAL.
-    Committed(Box<Committed>),
+    FinishedGroupCommit(Box<FinishedGroupCommit>),
     /// Retries the writes that were deferred because the disk was full.
     Retry,
 }
 
 /// The result of a group commit (one write and sync for many shards), together with the WAL that it borrowed.
-pub struct Committed {
+pub struct FinishedGroupCommit {
     wal: Wal,
     outcome: Result<GroupCommit, StorageError>,
     elapsed: Duration,
@@ -92,7 +92,7 @@ struct GroupCommit {
 enum WalReply {
     Persisted(u64),
     Opened(RecoveredRaftLog),
-    Fetched(u64, Vec<Entry>),
+    Fetched(u64, Vec<RaftEntry>),
 }
 
 /// The actor that owns the node's WAL.
@@ -165,7 +165,7 @@ impl Actor for WalWriter {
 impl WalWriterState {
     fn advance(&mut self, myself: &SelfRef<WalWriterMessage>, message: WalWriterMessage) {
         match message {
-            WalWriterMessage::Committed(committed) => self.committed(myself, *committed),
+            WalWriterMessage::FinishedGroupCommit(committed) => self.committed(myself, *committed),
             WalWriterMessage::Retry => {
                 self.needs_space_check = true;
                 self.retry_scheduled = false;
@@ -191,11 +191,11 @@ impl WalWriterState {
         let work = move || {
             let started = Instant::now();
             let outcome = commit(&mut wal, group);
-            let committed = Committed { wal, outcome, elapsed: started.elapsed() };
+            let committed = FinishedGroupCommit { wal, outcome, elapsed: started.elapsed() };
             // The mailbox is closed only when the process is exiting, and then nothing waits for the result.
-            let _ = myself.cast(WalWriterMessage::Committed(Box::new(committed)));
+            let _ = myself.cast(WalWriterMessage::FinishedGroupCommit(Box::new(committed)));
         };
-        self.env.blocking.run(Pool::Wal, Box::new(work));
+        self.env.blocking.run(ThreadPoolKind::Wal, Box::new(work));
     }
 
     /// Takes the messages for the next group commit, in order, up to the group size limit. A single larger message is allowed.
@@ -234,12 +234,12 @@ impl WalWriterState {
             WalWriterMessage::Trim { .. }
             | WalWriterMessage::Forget { .. }
             | WalWriterMessage::Read { .. }
-            | WalWriterMessage::Committed(_)
+            | WalWriterMessage::FinishedGroupCommit(_)
             | WalWriterMessage::Retry => false,
         }
     }
 
-    fn committed(&mut self, myself: &SelfRef<WalWriterMessage>, committed: Committed) {
+    fn committed(&mut self, myself: &SelfRef<WalWriterMessage>, committed: FinishedGroupCommit) {
         let group = match committed.outcome {
             Ok(group) => group,
             Err(error) => {
@@ -286,7 +286,7 @@ fn shard_of(message: &WalWriterMessage) -> Option<ShardId> {
         | WalWriterMessage::Open { shard, .. }
         | WalWriterMessage::Forget { shard, .. }
         | WalWriterMessage::Trim { shard, .. } => Some(*shard),
-        WalWriterMessage::Read { .. } | WalWriterMessage::Committed(_) | WalWriterMessage::Retry => None,
+        WalWriterMessage::Read { .. } | WalWriterMessage::FinishedGroupCommit(_) | WalWriterMessage::Retry => None,
     }
 }
 
@@ -301,7 +301,7 @@ fn estimated_bytes(message: &WalWriterMessage) -> usize {
 /// Returns the WAL format version that the shard commands in `op` require.
 fn required_version(shard: ShardId, op: &RaftLogOp) -> u32 {
     let RaftLogOp::Append { entries, .. } = op else { return 0 };
-    let commands = entries.iter().filter(|entry| shard != ShardId::METADATA && entry.kind == EntryKind::Normal);
+    let commands = entries.iter().filter(|entry| shard != ShardId::METADATA && entry.kind == RaftEntryKind::Normal);
     commands.map(|entry| Command::wal_version(&entry.payload)).max().unwrap_or(0)
 }
 
@@ -348,13 +348,15 @@ fn commit(wal: &mut Wal, messages: Vec<WalWriterMessage>) -> Result<GroupCommit,
             WalWriterMessage::Read { shard, from, through, bytes_max, number, reply } => {
                 let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
                 // If the entries were trimmed, reply with none. The follower then needs a snapshot.
-                let entries = match wal.read(shard, from, Index(through.0 + 1), bytes_max) {
+                let entries = match wal.read(shard, from, RaftIndex(through.0 + 1), bytes_max) {
                     Err(StorageError::EntryUnavailable { .. }) => Vec::new(),
                     outcome => outcome?,
                 };
                 group.replies.push((reply, shard, Incarnation(u64::MAX), WalReply::Fetched(number, entries)));
             }
-            WalWriterMessage::Committed(_) | WalWriterMessage::Retry => unreachable!("handled before grouping"),
+            WalWriterMessage::FinishedGroupCommit(_) | WalWriterMessage::Retry => {
+                unreachable!("handled before grouping")
+            }
         }
     }
     group.bytes += wal.flush()?.bytes;

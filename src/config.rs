@@ -1,6 +1,6 @@
 //! Configuration: cluster settings, which are fingerprinted and the same on every node, and per-node settings.
 //!
-//! The raw and resolved forms are separate types. [`ClusterFile`] and [`NodeFile`] mirror the TOML files, with optional fields. [`Config`]
+//! The raw and resolved forms are separate types. [`ClusterConfigFile`] and [`NodeConfigFile`] mirror the TOML files, with optional fields. [`Config`]
 //! is what a node runs with, after defaults and validation. Command-line flags override the raw form before it is resolved.
 //!
 //! This module does no I/O. The caller passes in the text of each file and its name.
@@ -26,10 +26,10 @@ use crate::limits;
 
 pub use access::{CertificateGrant, ClaimGrant, ClaimValue, JwtAlgorithm, JwtIssuer};
 pub use listeners::{ListenerConfig, ListenerProtocol};
-pub use origin::{Authority, Host, Origin};
-pub use retention::{RetentionFile, RetentionRuleConfig, RetentionSettings, Selector};
-pub use tls::{TlsFile, TlsMode, TlsSettings};
-pub use values::{ByteSize, ConfigDuration, Cookie, HostPort, Name, StoreLocation, StoreUrl};
+pub use origin::{Host, HostHeader, WebOrigin};
+pub use retention::{ConfigStreamSelector, RawRetentionSettings, RetentionRuleConfig, RetentionSettings};
+pub use tls::{RawTlsSettings, TlsMode, TlsSettings};
+pub use values::{ByteSize, ClusterCookie, ConfigDuration, ConfigName, HostPort, StoreLocation, StoreUrl};
 
 /// An invalid configuration. Every message names the file and the problem.
 #[derive(Debug, thiserror::Error)]
@@ -107,7 +107,7 @@ fn security_requirement(key: &str) -> &'static str {
 /// The strategy for assigning a stream's records to shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Routing {
+pub enum ShardRouting {
     /// By the hash of the stream's labels. A stream stays in one shard and in order.
     #[default]
     Hash,
@@ -117,7 +117,7 @@ pub enum Routing {
     Random,
 }
 
-impl Routing {
+impl ShardRouting {
     fn name(self) -> &'static str {
         match self {
             Self::Hash => "hash",
@@ -143,18 +143,18 @@ pub enum LogFormat {
 /// The raw contents of a cluster file.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct ClusterFile {
-    name: Name,
+pub struct ClusterConfigFile {
+    name: ConfigName,
     shards: Option<u32>,
     replication: Option<u32>,
-    routing: Option<Routing>,
-    cookie: Option<Cookie>,
+    routing: Option<ShardRouting>,
+    cookie: Option<ClusterCookie>,
     rehome_after: Option<ConfigDuration>,
     rebalance: Option<bool>,
     #[serde(default)]
-    retention: RetentionFile,
+    retention: RawRetentionSettings,
     nodes: Vec<NodeConfig>,
-    backup: Option<BackupFile>,
+    backup: Option<RawBackupSettings>,
     #[serde(default)]
     issuers: Vec<JwtIssuer>,
     #[serde(default)]
@@ -164,7 +164,7 @@ pub struct ClusterFile {
 /// The raw `[backup]` table.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct BackupFile {
+struct RawBackupSettings {
     url: StoreUrl,
     every: Option<ConfigDuration>,
     keep: Option<u64>,
@@ -177,19 +177,19 @@ pub struct NodeConfig {
     /// The node id, which is at least 1 and is never reused.
     pub id: NodeId,
     /// A human-readable name.
-    pub name: Name,
+    pub name: ConfigName,
     /// The address that other nodes connect to.
     pub peer: HostPort,
     /// The address that clients connect to.
     pub http: HostPort,
     /// The node's failure domain. The replicas of a shard are spread over zones.
-    pub zone: Option<Name>,
+    pub zone: Option<ConfigName>,
 }
 
 /// The raw contents of a node file. Command-line flags override its fields.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct NodeFile {
+pub struct NodeConfigFile {
     /// The path of the cluster file, relative to the node file. Without it, the node runs as a single-node cluster.
     pub cluster: Option<String>,
     /// This node's id in the cluster file.
@@ -207,9 +207,9 @@ pub struct NodeFile {
     pub hosts: Vec<Host>,
     /// The web origins that may send records (CORS), in addition to the node's own.
     #[serde(default)]
-    pub allowed_origins: Vec<Origin>,
+    pub allowed_origins: Vec<WebOrigin>,
     /// The `[tls]` table. Without it, TLS is disabled.
-    pub tls: Option<TlsFile>,
+    pub tls: Option<RawTlsSettings>,
     /// Whether clients must authenticate.
     pub authentication: Option<bool>,
     /// Whether `/metrics` is served without authentication.
@@ -220,7 +220,7 @@ pub struct NodeFile {
     pub fault_injection: Option<bool>,
     pub log_format: Option<LogFormat>,
     #[serde(default)]
-    pub limits: LimitsFile,
+    pub limits: RawNodeLimits,
     /// Listeners for receiving records, in addition to the main HTTP listener.
     #[serde(default)]
     pub listeners: Vec<ListenerConfig>,
@@ -229,7 +229,7 @@ pub struct NodeFile {
 /// The `[limits]` table of a node file, before defaults are applied. [`NodeLimits`] describes each field.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct LimitsFile {
+pub struct RawNodeLimits {
     pub wal_segment_bytes: Option<ByteSize>,
     pub wal_bytes_max: Option<ByteSize>,
     pub head_bytes_max: Option<ByteSize>,
@@ -246,14 +246,14 @@ pub struct LimitsFile {
 /// The resolved settings that all nodes of a cluster share.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ClusterSettings {
-    pub name: Name,
+    pub name: ConfigName,
     /// The number of shards that the cluster was created with.
     pub shards: u32,
     /// The initial replication factor. Once the cluster exists, its replicated state is authoritative.
     pub replication: u32,
-    pub routing: Routing,
+    pub routing: ShardRouting,
     /// A shared value that keeps nodes of different clusters from connecting.
-    pub cookie: Cookie,
+    pub cookie: ClusterCookie,
     /// How long a node may be unreachable before its replicas are moved to other nodes.
     pub rehome_after: ConfigDuration,
     /// Whether replicas are moved to balance the nodes.
@@ -294,7 +294,7 @@ pub struct SettingHash {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct NodeSettings {
     pub id: NodeId,
-    pub name: Name,
+    pub name: ConfigName,
     /// The data directory, relative to the working directory.
     pub data: String,
     /// The address that the HTTP listener binds.
@@ -304,7 +304,7 @@ pub struct NodeSettings {
     /// The host names that clients may use for this node, in addition to those in the cluster file.
     pub hosts: Vec<Host>,
     /// The web origins that may send records (CORS), in addition to the node's own.
-    pub allowed_origins: Vec<Origin>,
+    pub allowed_origins: Vec<WebOrigin>,
     /// The amount of memory that the node may use.
     pub memory_bytes: ByteSize,
     /// Whether clients must authenticate.
@@ -390,7 +390,7 @@ fn check_range(file: &str, key: &'static str, value: u64, least: u64, most: u64)
     Err(ConfigError::OutOfRange { file: file.to_owned(), key, value, least, most })
 }
 
-impl ClusterFile {
+impl ClusterConfigFile {
     /// Parses a cluster file. `file` is its name, for error messages.
     pub fn parse(text: &str, file: &str) -> Result<Self, ConfigError> {
         parse(text, file)
@@ -433,7 +433,7 @@ impl ClusterFile {
             shards,
             replication,
             routing: self.routing.unwrap_or_default(),
-            cookie: self.cookie.unwrap_or_else(|| Cookie("millpond".to_owned())),
+            cookie: self.cookie.unwrap_or_else(|| ClusterCookie("millpond".to_owned())),
             rehome_after: ConfigDuration(rehome_after),
             rebalance: self.rebalance.unwrap_or(true),
             retention: self.retention.resolve(file)?,
@@ -445,7 +445,7 @@ impl ClusterFile {
     }
 }
 
-impl BackupFile {
+impl RawBackupSettings {
     fn resolve(self, file: &str) -> Result<BackupSettings, ConfigError> {
         let every = self.every.map_or(limits::BACKUP_EVERY, |span| span.0);
         let (least, most) = limits::BACKUP_EVERY_BOUNDS;
@@ -480,7 +480,7 @@ impl ClusterSettings {
         };
         let mut nodes = String::new();
         for NodeConfig { id, name, peer, http, zone } in &self.nodes {
-            let zone = zone.as_ref().map_or("", Name::as_str);
+            let zone = zone.as_ref().map_or("", ConfigName::as_str);
             nodes.push_str(&format!("{id} {name} {peer} {http} {zone}\n"));
         }
         let backup = self.backup.as_ref().map_or_else(String::new, |backup| {
@@ -519,17 +519,17 @@ impl ClusterSettings {
     fn single() -> Self {
         let local = |port: u16| HostPort(format!("127.0.0.1:{port}"));
         Self {
-            name: Name("single".to_owned()),
+            name: ConfigName("single".to_owned()),
             shards: limits::SHARDS,
             replication: 1,
-            routing: Routing::Hash,
-            cookie: Cookie("millpond".to_owned()),
+            routing: ShardRouting::Hash,
+            cookie: ClusterCookie("millpond".to_owned()),
             rehome_after: ConfigDuration(limits::REHOME_AFTER),
             rebalance: true,
             retention: RetentionSettings::default(),
             nodes: vec![NodeConfig {
                 id: NodeId(1),
-                name: Name("node-1".to_owned()),
+                name: ConfigName("node-1".to_owned()),
                 peer: local(4_100),
                 http: local(limits::HTTP_PORT),
                 zone: None,
@@ -541,7 +541,7 @@ impl ClusterSettings {
     }
 }
 
-impl NodeFile {
+impl NodeConfigFile {
     /// Parses a node file. `file` is its name, for error messages.
     pub fn parse(text: &str, file: &str) -> Result<Self, ConfigError> {
         parse(text, file)
@@ -549,7 +549,7 @@ impl NodeFile {
 
     /// Applies the defaults and validates the settings. `cluster` is the cluster file and its name, if the node file refers to one. `file`
     /// is the node file's name, for error messages.
-    pub fn resolve(self, file: &str, cluster: Option<(ClusterFile, &str)>) -> Result<Config, ConfigError> {
+    pub fn resolve(self, file: &str, cluster: Option<(ClusterConfigFile, &str)>) -> Result<Config, ConfigError> {
         let cluster = match cluster {
             Some((cluster, cluster_file)) => cluster.resolve(cluster_file)?,
             None => ClusterSettings::single(),
@@ -569,7 +569,7 @@ impl NodeFile {
         let allows_remote = insecure || authentication && only(|tls| tls.clients);
         let http = bind_address(file, "http", self.http, &member.http, allows_remote)?;
         let secured =
-            listeners::NodeSecurity { allows_remote, authentication: authentication, tls: only(|tls| tls.clients) };
+            listeners::HttpPortSecurity { allows_remote, authentication: authentication, tls: only(|tls| tls.clients) };
         listeners::check(file, &self.listeners, secured)?;
         let peer = match cluster.nodes.len() {
             1 => None,
@@ -614,7 +614,7 @@ fn bind_address(
     Ok(address)
 }
 
-impl LimitsFile {
+impl RawNodeLimits {
     fn resolve(self, file: &str) -> Result<NodeLimits, ConfigError> {
         let segment = self.wal_segment_bytes.map_or(limits::WAL_FILE_BYTES, |size| size.0);
         let (least, most) = (2 * limits::WAL_GROUP_BYTES_MAX as u64 + (1 << 20), 256 << 20);
@@ -656,7 +656,7 @@ fn millis(length: Duration) -> u64 {
 impl Config {
     /// Returns the default configuration: one node on 127.0.0.1:3100 with its data in `millpond-data`.
     pub fn single() -> Self {
-        NodeFile::default().resolve("defaults", None).expect("the default settings are valid")
+        NodeConfigFile::default().resolve("defaults", None).expect("the default settings are valid")
     }
 
     /// Returns all configured hosts: those in `hosts`, plus the addresses and name of every node in the cluster.

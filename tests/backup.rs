@@ -9,7 +9,7 @@ use std::process::Output;
 use hyper_util::rt::TokioIo;
 use millpond::backup::BackupManifest;
 use millpond_actors::testbed::observe::{self, ReadSource};
-use millpond_client::http::{PushOutcome, StreamBody, encode};
+use millpond_client::http::{PushOutcome, PushStreamEncoder, encode};
 use s3s::auth::SimpleAuth;
 use s3s::service::S3ServiceBuilder;
 use tokio::net::TcpListener;
@@ -74,7 +74,7 @@ async fn records_of(world: &TestCluster, service: &str) -> Vec<ComparableRecord>
 /// Stores records that a second pass through ingest could treat differently: old, out of order, at the size limit, or with unusual
 /// metadata.
 async fn store_odd_records(world: &TestCluster) {
-    let mut stream = StreamBody::new(r#"{service_name="odd",quote="a\"b\\c"}"#);
+    let mut stream = PushStreamEncoder::new(r#"{service_name="odd",quote="a\"b\\c"}"#);
     for (timestamp, line) in
         [(5, "five"), (-3, "before the epoch"), (3, ""), (3, ""), (1_700_000_000_000_000_000, "ERROR no")]
     {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::StatusCode;
 use millpond::limits::HEADER_TIMEOUT;
-use millpond_client::http::{HttpResponse, StreamBody, encode};
+use millpond_client::http::{HttpResponse, PushStreamEncoder, encode};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
@@ -167,15 +167,15 @@ async fn slow_headers_and_bodies_get_408_but_idle_connections_stay_open() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partly_invalid_push_gets_400_and_stores_the_valid_records() {
     let world = TestCluster::start(1, "").await;
-    let mut stream = StreamBody::new(r#"{service_name="partly"}"#);
+    let mut stream = PushStreamEncoder::new(r#"{service_name="partly"}"#);
     stream.push(now(), "good before", []);
     stream.push(now(), &"x".repeat((256 << 10) + 1), []);
     stream.push(now() + 3_600_000_000_000, "an hour ahead", []);
     stream.push(now(), "good after", []);
     let labels: Vec<String> = (0..16).map(|at| format!("l{at}=\"v\"")).collect();
-    let mut many = StreamBody::new(format!("{{{}}}", labels.join(",")));
+    let mut many = PushStreamEncoder::new(format!("{{{}}}", labels.join(",")));
     many.push(now(), "too many labels", []);
-    let mut long = StreamBody::new(format!(r#"{{service_name="{}"}}"#, "x".repeat(3_000)));
+    let mut long = PushStreamEncoder::new(format!(r#"{{service_name="{}"}}"#, "x".repeat(3_000)));
     long.push(now(), "too long a label", []);
     let answer = world.post(1, PUSH, PROTOBUF, encode([&stream, &many, &long])).await;
     assert_status("partly invalid", &answer, 400);
@@ -215,7 +215,7 @@ async fn an_idempotency_key_deduplicates_retries_and_rejects_a_different_body() 
     assert_status("another body", &world.post_with(1, RECORDS, &headers, other).await, 422);
     assert_eq!(world.query(1, r#"{service_name="keyed"}"#).await, ["one"]);
     // An identical push is a retry, but a repeated line within one push is not.
-    let mut stream = StreamBody::new(r#"{service_name="again"}"#);
+    let mut stream = PushStreamEncoder::new(r#"{service_name="again"}"#);
     stream.push(now(), "repeated", []);
     stream.push(now(), "repeated", []);
     let push = encode([&stream]);

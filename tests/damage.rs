@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use millpond_actors::testbed::observe::ReadSource;
-use millpond_client::http::{PushOutcome, StreamBody, encode};
+use millpond_client::http::{PushOutcome, PushStreamEncoder, encode};
 
 use crate::harness::{TestCluster, WAIT_TIMEOUT, files, metric, now, wait_until};
 
@@ -278,7 +278,7 @@ async fn a_full_disk_rejects_writes_and_keeps_acknowledged_records() {
     // Random lines barely compress, so they fill the disk.
     let mut source = File::open("/dev/urandom").unwrap();
     let refusal = loop {
-        let mut stream = StreamBody::new(LABELS);
+        let mut stream = PushStreamEncoder::new(LABELS);
         let mut random = vec![0; 256 << 10];
         std::io::Read::read_exact(&mut source, &mut random).unwrap();
         let text: String = random.iter().map(|byte| char::from(b' ' + byte % 94)).collect();

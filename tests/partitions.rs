@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crate::harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, now, wait_until};
 use hyper::StatusCode;
-use millpond_client::http::{StreamBody, encode};
+use millpond_client::http::{PushStreamEncoder, encode};
 use tokio::time::{Instant, sleep};
 
 /// The time within which a minority must respond.
@@ -133,11 +133,11 @@ impl TestCluster {
     /// Checks that a node quickly returns 503 for a push to every shard and for a query.
     async fn assert_unavailable(&self, id: u64) {
         let streams = (0..64).map(|number| {
-            let mut stream = StreamBody::new(format!(r#"{{service_name="nobody",number="{number}"}}"#));
+            let mut stream = PushStreamEncoder::new(format!(r#"{{service_name="nobody",number="{number}"}}"#));
             stream.push(now(), "for a majority", []);
             stream
         });
-        let streams: Vec<StreamBody> = streams.collect();
+        let streams: Vec<PushStreamEncoder> = streams.collect();
         let query = "/loki/api/v1/query_range?query=%7Bservice_name%3D%22producer%22%7D&limit=10";
         let mut quickest = [Duration::MAX; 2];
         for _ in 0..3 {

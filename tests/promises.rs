@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use harness::{MILLPOND, TestCluster};
 use hyper::Method;
-use millpond::cluster::Build;
+use millpond::cluster::BuildVersions;
 use millpond::config::Config;
 use millpond_actors::boot::boot;
 use millpond_actors::listeners::http::routes::{RequiredAccess, Routes};
@@ -138,7 +138,7 @@ async fn with_node<T>(inspect: impl FnOnce(&NodeHandle) -> T) -> T {
     let (dir, mut config) = (tempfile::tempdir().unwrap(), Config::single());
     config.node.data = dir.path().to_str().unwrap().to_owned();
     (config.node.http, config.node.peer) = ("127.0.0.1:0".parse().unwrap(), None);
-    let node = boot(config, Build::default()).await.unwrap();
+    let node = boot(config, BuildVersions::default()).await.unwrap();
     let result = inspect(&node);
     node.stop("the test is done").await;
     result

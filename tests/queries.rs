@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use millpond::limits;
-use millpond_client::http::{Client, HttpResponse, Pusher, StreamBody, encode};
+use millpond_client::http::{Client, HttpResponse, PushStreamEncoder, RetryingPushClient, encode};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
@@ -38,10 +38,10 @@ fn range(query: &str) -> String {
 impl TestCluster {
     /// Stores about `megabytes` MB of logfmt lines, in one stream per megabyte.
     async fn store_bulk(&self, megabytes: usize) {
-        let mut pusher = Pusher::new(self.client.clone(), self.running_urls(), 0, WAIT_TIMEOUT);
+        let mut pusher = RetryingPushClient::new(self.client.clone(), self.running_urls(), 0, WAIT_TIMEOUT);
         let words: String = (0..100).map(|at| format!("key={at} ")).collect();
         for part in 0..megabytes {
-            let mut stream = StreamBody::new(format!(r#"{{app="bulk",part="{part}"}}"#));
+            let mut stream = PushStreamEncoder::new(format!(r#"{{app="bulk",part="{part}"}}"#));
             for number in 0..1_000 {
                 stream.push(now(), &format!("seq={number} msg=\"{words}\""), []);
             }

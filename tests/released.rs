@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, wait_until};
 use hyper::Method;
-use millpond::cluster::Build;
+use millpond::cluster::BuildVersions;
 use millpond::id::ClusterVersion;
 use millpond_actors::boot::boot_at;
 use millpond_actors::clock::Clock;
@@ -153,7 +153,7 @@ async fn an_idempotency_key_stored_by_a_release_is_remembered_for_a_day() {
             let world = release.prepare_node();
             let config = settings::load(Some(&world.dir.path().join("node-1.toml")), |_| {}).unwrap();
             let now = (release.stored_at + later * 86_400) * 1_000_000_000;
-            let running = boot_at(config, Build::default(), Arc::new(StoppedClock(now))).await.unwrap();
+            let running = boot_at(config, BuildVersions::default(), Arc::new(StoppedClock(now))).await.unwrap();
             wait_until("the node is ready", WAIT_TIMEOUT, || async {
                 if is_ready(&world.client, &world.url(1)).await { Ok(()) } else { Err("not yet".to_owned()) }
             })

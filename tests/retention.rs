@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use crate::harness::{MILLPOND, TestCluster, WAIT_TIMEOUT, files, now, wait_until};
 use millpond_actors::testbed::observe::{self, ReadSource};
-use millpond_client::http::{PushOutcome, StreamBody, encode};
+use millpond_client::http::{PushOutcome, PushStreamEncoder, encode};
 
 const SEAL_SOON: &str = "\n[limits]\nhead_age_max = \"1s\"\n";
 const OLD: &str = r#"{service_name="old"}"#;
@@ -86,7 +86,7 @@ async fn expired_segments_are_deleted_on_every_node_and_their_offsets_return_410
     assert!(dropped.is_some_and(|count| count.parse::<u64>().unwrap() > 0), "{dropped:?}");
 
     assert_eq!(world.store(2, OLD, &lines("again")).await, [shard]);
-    let mut stream = StreamBody::new(NEW);
+    let mut stream = PushStreamEncoder::new(NEW);
     stream.push(now() - 60_000_000_000, "too old", []);
     let refused = world.client.push(&world.url(2), encode([&stream])).await;
     assert!(matches!(&refused, PushOutcome::Refused { .. }), "{refused:?}");
@@ -161,7 +161,7 @@ async fn a_disk_over_its_watermark_rejects_writes_and_reports_it() {
     let settings = "\n[limits]\ndisk_warn_percent = 1\ndisk_refuse_percent = 1\ndisk_refuse_free = \"1048576 GiB\"\n";
     let mut world = TestCluster::prepare(1, settings);
     world.cluster.node(1).start().unwrap();
-    let mut stream = StreamBody::new(NEW);
+    let mut stream = PushStreamEncoder::new(NEW);
     stream.push(now(), "no room for this", []);
     let body = encode([&stream]);
     wait_until("writes are rejected", WAIT_TIMEOUT, || async {

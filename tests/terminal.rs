@@ -7,7 +7,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 
-use millpond_client::http::{PushOutcome, StreamBody, encode};
+use millpond_client::http::{PushOutcome, PushStreamEncoder, encode};
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
@@ -121,8 +121,9 @@ async fn with_odd_records() -> TestCluster {
     let world = TestCluster::start(1, "").await;
     for (host, level) in [("web-1", "info"), ("web-1", "error"), ("日本", "info"), ("a-host-with-a-long-name", "warn")]
     {
-        let mut stream =
-            StreamBody::new(format!(r#"{{service_name="odd",host="{host}",level="{level}",region="eu-central-1"}}"#));
+        let mut stream = PushStreamEncoder::new(format!(
+            r#"{{service_name="odd",host="{host}",level="{level}",region="eu-central-1"}}"#
+        ));
         for (at, line) in (0..).zip(UNUSUAL_LINES.iter().cycle().take(60)) {
             stream.push(now() - at * 20_000_000_000, line, []);
         }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::harness::{Load, MILLPOND, Producers, TestCluster, WAIT_TIMEOUT, wait_until};
-use millpond::cluster::Build;
+use millpond::cluster::BuildVersions;
 use millpond::id::ClusterVersion;
 use millpond_api::status::StatusReport;
 
@@ -39,7 +39,7 @@ impl TestCluster {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_is_upgraded_node_by_node_and_an_incompatible_build_is_rejected() {
-    let (next_build_path, now) = (next_build_path(), Build::default().version);
+    let (next_build_path, now) = (next_build_path(), BuildVersions::default().version);
     let mut world = TestCluster::start(3, "").await;
     let producers = Producers::start(&world.cluster, Load::light());
     producers.wait_for_progress(WAIT_TIMEOUT).await;

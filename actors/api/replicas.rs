@@ -1,7 +1,7 @@
 //! `/api/v1/replicas`: the state of the replicas on a node.
 
-use millpond_base::entry::Members;
-use millpond_base::id::{Index, NodeId, Offset, ReplicaId, ShardId, Term};
+use millpond_base::entry::GroupMembership;
+use millpond_base::id::{NodeId, Offset, RaftIndex, ReplicaId, ShardId, Term};
 use serde::{Deserialize, Serialize};
 
 /// The state of one replica on a node.
@@ -16,15 +16,15 @@ pub struct ReplicaStatus {
     /// The leader's node, as far as this node knows.
     pub leader: Option<NodeId>,
     /// The last index that was removed from the Raft log.
-    pub trimmed: Index,
+    pub trimmed: RaftIndex,
     /// The last Raft log index whose records have been written to the shard's segments.
-    pub sealed: Index,
-    pub applied: Index,
-    pub committed: Index,
+    pub sealed: RaftIndex,
+    pub applied: RaftIndex,
+    pub committed: RaftIndex,
     /// The last index that is durable on this node.
-    pub persisted: Index,
+    pub persisted: RaftIndex,
     /// The last index of the Raft log.
-    pub appended: Index,
+    pub appended: RaftIndex,
     /// The lowest record offset that retention has not removed.
     pub first_offset: Offset,
     /// The offset that the next record will get.
@@ -43,7 +43,7 @@ pub struct ReplicaStatus {
     pub segments: usize,
     pub segment_bytes: u64,
     /// The Raft membership as of the applied index.
-    pub members: Members,
+    pub members: GroupMembership,
     /// Segments that retention has removed since the replica started.
     pub dropped_segments: u64,
     pub dropped_bytes: u64,
@@ -61,12 +61,12 @@ impl ReplicaStatus {
             role: ReplicaRole::Follower,
             term: Term(0),
             leader: None,
-            trimmed: Index(0),
-            sealed: Index(0),
-            applied: Index(0),
-            committed: Index(0),
-            persisted: Index(0),
-            appended: Index(0),
+            trimmed: RaftIndex(0),
+            sealed: RaftIndex(0),
+            applied: RaftIndex(0),
+            committed: RaftIndex(0),
+            persisted: RaftIndex(0),
+            appended: RaftIndex(0),
             first_offset: Offset(0),
             next_offset: Offset(0),
             head_bytes: 0,
@@ -75,7 +75,7 @@ impl ReplicaStatus {
             unsealed_memory: 0,
             segments: 0,
             segment_bytes: 0,
-            members: Members::default(),
+            members: GroupMembership::default(),
             dropped_segments: 0,
             dropped_bytes: 0,
             followers: Vec::new(),
@@ -117,7 +117,7 @@ pub struct FollowerStatus {
     pub caught_up: bool,
     pub node: NodeId,
     /// The highest Raft log index that the follower is known to have persisted.
-    pub matched: Index,
+    pub matched: RaftIndex,
     /// True if the follower has responded to the leader recently.
     pub active: bool,
     /// True if the follower needs entries that the leader's Raft log no longer holds.

@@ -15,9 +15,9 @@ pub mod store;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond::backup::{BackupManifest, RetentionEntry, RuleEntry, backup_id};
+use millpond::backup::{BackupManifest, BackupRetention, BackupRetentionRule, backup_id};
 use millpond::config::{RetentionRuleConfig, RetentionSettings, StoreUrl};
-use millpond::consensus::Role;
+use millpond::consensus::RaftRole;
 use millpond::id::{ClusterId, ShardId};
 use millpond::limits;
 use millpond_api::backup::{
@@ -31,7 +31,7 @@ use tokio::time::Instant;
 
 use crate::backup::metrics::BackupMetrics;
 use crate::context::NodeContext;
-use crate::supervision::{Actor, ActorError, Address, ChildSpec, ROOT, SelfRef};
+use crate::supervision::{Actor, ActorAddress, ActorError, ChildSpec, ROOT, SelfRef};
 use crate::timestamp;
 use run::{BackupJob, BackupProgress, BackupRunError};
 use store::{BackupStore, BackupStoreError};
@@ -67,13 +67,13 @@ pub enum BeginBackupError {
 
 /// A handle to the node's backup actor. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Backups {
-    address: Address<BackupMessage>,
+pub struct BackupHandle {
+    address: ActorAddress<BackupMessage>,
     report: Arc<watch::Sender<BackupReport>>,
     context: NodeContext,
 }
 
-impl Backups {
+impl BackupHandle {
     pub fn new(context: &NodeContext) -> Self {
         let address = context.tree.register("backup", Some(ROOT));
         let schedule = context.config.cluster.backup.as_ref().map(|schedule| schedule.url.to_string());
@@ -114,7 +114,7 @@ pub struct BackupActor;
 #[derive(Debug)]
 pub struct BackupState {
     myself: SelfRef<BackupMessage>,
-    backups: Backups,
+    backups: BackupHandle,
     running: Option<RunningBackup>,
     newest: NewestBackup,
     /// No scheduled backup starts before this time.
@@ -151,10 +151,14 @@ impl Drop for BackupState {
 
 impl Actor for BackupActor {
     type Message = BackupMessage;
-    type Arguments = Backups;
+    type Arguments = BackupHandle;
     type State = BackupState;
 
-    async fn pre_start(&self, myself: &SelfRef<BackupMessage>, backups: Backups) -> Result<BackupState, ActorError> {
+    async fn pre_start(
+        &self,
+        myself: &SelfRef<BackupMessage>,
+        backups: BackupHandle,
+    ) -> Result<BackupState, ActorError> {
         if backups.context.config.cluster.backup.is_some() {
             drop(myself.cast_every(limits::BACKUP_TICK, || BackupMessage::Tick));
         }
@@ -253,7 +257,7 @@ impl BackupState {
     fn tick(&mut self) {
         let context = self.context().clone();
         let metadata = context.state.shards().status(ShardId::METADATA);
-        let leads = metadata.is_some_and(|report| report.role == Role::Leader);
+        let leads = metadata.is_some_and(|report| report.role == RaftRole::Leader);
         let cluster = context.state.cluster().borrow().id();
         let (Some(schedule), Some(cluster), true) = (&context.config.cluster.backup, cluster, leads) else {
             self.newest = NewestBackup::Unknown;
@@ -309,22 +313,22 @@ impl BackupState {
 }
 
 /// Converts retention settings to the form in which a backup manifest stores them.
-fn retention_entry(settings: &RetentionSettings) -> RetentionEntry {
+fn retention_entry(settings: &RetentionSettings) -> BackupRetention {
     let RetentionSettings { age, bytes, rules } = settings;
-    let rule = |rule: &RetentionRuleConfig| RuleEntry {
+    let rule = |rule: &RetentionRuleConfig| BackupRetentionRule {
         selector: rule.selector.to_string(),
         age: rule.age.to_string(),
         tenant: rule.tenant.clone(),
     };
-    RetentionEntry {
+    BackupRetention {
         age: age.map(|age| age.to_string()),
         bytes: bytes.map(|bytes| bytes.to_string()),
         rules: rules.iter().map(rule).collect(),
     }
 }
 
-fn retention_report(RetentionEntry { age, bytes, rules }: RetentionEntry) -> RetentionReport {
-    let rule = |RuleEntry { selector, age, tenant }| RetentionRuleReport { selector, age, tenant };
+fn retention_report(BackupRetention { age, bytes, rules }: BackupRetention) -> RetentionReport {
+    let rule = |BackupRetentionRule { selector, age, tenant }| RetentionRuleReport { selector, age, tenant };
     RetentionReport { age, bytes, rules: rules.into_iter().map(rule).collect() }
 }
 

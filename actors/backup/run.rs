@@ -14,14 +14,15 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use millpond::backup::wire::{ScrubRequest, SealRequest, SealResponse};
 use millpond::backup::{
-    AccessEntry, BackupManifest, SegmentAction, SegmentEntry, ShardEntry, StoreContents, expire, plan,
+    BackupAccess, BackupManifest, BackupSegmentEntry, BackupShardEntry, BackupStoreContents, SegmentBackupAction,
+    expire, plan,
 };
 use millpond::class::ErrorClass;
-use millpond::entry::Position;
+use millpond::entry::RaftPosition;
 use millpond::id::{ClusterId, NodeId, Offset, ShardId};
 use millpond::limits;
 use millpond::transfer::LeasePurpose;
-use millpond::transfer::repair::{DamagedFile, Replacement, find};
+use millpond::transfer::repair::{DamagedFile, ReplacementFile, find};
 use millpond::transfer::wire::{ChunkRequest, ManifestRequest, SnapshotManifest, TransferRefusal};
 use millpond_api::backup::{BackupCounts, BackupReport};
 use ractor::concurrency::oneshot;
@@ -32,8 +33,8 @@ use super::store::{BackupStore, BackupStoreError};
 use super::{retention_entry, seal};
 use crate::backup::metrics::BackupMetrics;
 use crate::context::NodeContext;
-use crate::env::Pool;
-use crate::links::{CallError, FaultCode, Method};
+use crate::env::ThreadPoolKind;
+use crate::links::{CallError, RpcFaultCode, RpcMethod};
 use crate::shards::transfer::source;
 
 /// The reason that a backup failed.
@@ -125,10 +126,10 @@ pub(super) async fn run(
 ) -> Result<BackupManifest, BackupRunError> {
     let making = async {
         let newest = store.newest(job.cluster).await?;
-        let known = StoreContents::new(newest.as_ref(), store.segments(context.env.clock.now()).await?);
+        let known = BackupStoreContents::new(newest.as_ref(), store.segments(context.env.clock.now()).await?);
         let shards = stream::iter((0..context.state.shards().count()).map(ShardId));
         let shards = shards.map(|shard| back_up(context, store, shard, &known, progress));
-        let shards: Vec<ShardEntry> = shards.buffered(limits::BACKUP_SHARDS_AT_ONCE).try_collect().await?;
+        let shards: Vec<BackupShardEntry> = shards.buffered(limits::BACKUP_SHARDS_AT_ONCE).try_collect().await?;
         let manifest = BackupManifest {
             id: job.id,
             cluster: job.cluster.0,
@@ -148,7 +149,7 @@ pub(super) async fn run(
 
 /// Returns the cluster's tokens and limits. Waits for the metadata replica to catch up, because a node that has just started or is
 /// partitioned would return stale ones.
-async fn access(context: &NodeContext) -> Result<AccessEntry, BackupRunError> {
+async fn access(context: &NodeContext) -> Result<BackupAccess, BackupRunError> {
     let follows = || {
         let report = context.state.shards().status(ShardId::METADATA);
         report.is_some_and(|report| report.leader.is_some() && report.applied >= report.committed)
@@ -160,7 +161,7 @@ async fn access(context: &NodeContext) -> Result<AccessEntry, BackupRunError> {
         }
         sleep(limits::ACCESS_APPLIED_POLL).await;
     }
-    Ok(AccessEntry::from(context.state.cluster().borrow().access()))
+    Ok(BackupAccess::from(context.state.cluster().borrow().access()))
 }
 
 /// Retires all but the newest `keep` backups of a cluster and deletes objects that are no longer needed.
@@ -186,7 +187,7 @@ pub(super) async fn expire_old_backups(
 }
 
 /// The reason that an attempt to back up a shard failed.
-enum AttemptError {
+enum ShardBackupError {
     /// A retry may succeed.
     Retry(String),
     /// A segment file on the source node is missing or does not match the snapshot's manifest.
@@ -195,7 +196,7 @@ enum AttemptError {
     Fatal(BackupRunError),
 }
 
-impl AttemptError {
+impl ShardBackupError {
     /// Turns `Damaged` into `Retry`, for a request that does not concern a file.
     fn into_retry(self) -> Self {
         match self {
@@ -205,7 +206,7 @@ impl AttemptError {
     }
 }
 
-impl From<BackupStoreError> for AttemptError {
+impl From<BackupStoreError> for ShardBackupError {
     fn from(error: BackupStoreError) -> Self {
         Self::Fatal(error.into())
     }
@@ -215,18 +216,18 @@ async fn back_up(
     context: &NodeContext,
     store: &BackupStore,
     shard: ShardId,
-    known: &StoreContents,
+    known: &BackupStoreContents,
     progress: &BackupProgress,
-) -> Result<ShardEntry, BackupRunError> {
+) -> Result<BackupShardEntry, BackupRunError> {
     let mut uploaded = BTreeMap::new();
     let (mut why, mut damaged) = (String::new(), 0);
     for _ in 0..limits::BACKUP_SHARD_ATTEMPTS {
         progress.update(shard, |counts| *counts = BackupCounts::default());
         match attempt(context, store, shard, known, progress, &mut uploaded).await {
             Ok(entry) => return Ok(entry),
-            Err(AttemptError::Fatal(error)) => return Err(error),
-            Err(AttemptError::Retry(reason)) => why = reason,
-            Err(AttemptError::Damaged(reason)) => {
+            Err(ShardBackupError::Fatal(error)) => return Err(error),
+            Err(ShardBackupError::Retry(reason)) => why = reason,
+            Err(ShardBackupError::Damaged(reason)) => {
                 (why, damaged) = (reason, damaged + 1);
                 if damaged == limits::BACKUP_DAMAGED_ATTEMPTS {
                     break;
@@ -243,19 +244,19 @@ async fn attempt(
     context: &NodeContext,
     store: &BackupStore,
     shard: ShardId,
-    known: &StoreContents,
+    known: &BackupStoreContents,
     progress: &BackupProgress,
     uploaded: &mut BTreeMap<String, UploadedSegment>,
-) -> Result<ShardEntry, AttemptError> {
+) -> Result<BackupShardEntry, ShardBackupError> {
     let leader =
-        context.state.shards().leader(shard).ok_or_else(|| AttemptError::Retry("no leader is known".to_owned()))?;
+        context.state.shards().leader(shard).ok_or_else(|| ShardBackupError::Retry("no leader is known".to_owned()))?;
     let source = BackupSource { context, shard, node: leader };
     let (position, steps) = match source.seal().await? {
         Some(snapshot) => {
             let steps = plan(shard, &snapshot.segments, known);
             (snapshot.position, steps.into_iter().map(|step| (step, snapshot.lease)).collect())
         }
-        None => (Position::default(), Vec::new()),
+        None => (RaftPosition::default(), Vec::new()),
     };
     progress.update(shard, |counts| {
         let entries = || steps.iter().map(|(step, _)| entry_of(step));
@@ -264,8 +265,8 @@ async fn attempt(
     let mut segments = Vec::with_capacity(steps.len());
     for (step, lease) in &steps {
         let (entry, fresh, elsewhere) = match step {
-            SegmentAction::Reuse(entry) => (*entry, false, false),
-            SegmentAction::Upload(entry) => {
+            SegmentBackupAction::Reuse(entry) => (*entry, false, false),
+            SegmentBackupAction::Upload(entry) => {
                 let object = entry.object();
                 let copied = match uploaded.get(&object) {
                     Some(copied) => *copied,
@@ -289,19 +290,19 @@ async fn attempt(
         segments.push(entry);
     }
     progress.update(shard, |counts| counts.shards_done = 1);
-    Ok(ShardEntry::new(shard, position, segments))
+    Ok(BackupShardEntry::new(shard, position, segments))
 }
 
-fn entry_of(step: &SegmentAction) -> &SegmentEntry {
+fn entry_of(step: &SegmentBackupAction) -> &BackupSegmentEntry {
     match step {
-        SegmentAction::Reuse(entry) | SegmentAction::Upload(entry) => entry,
+        SegmentBackupAction::Reuse(entry) | SegmentBackupAction::Upload(entry) => entry,
     }
 }
 
 /// A segment that was uploaded to the store.
 #[derive(Clone, Copy)]
 struct UploadedSegment {
-    entry: SegmentEntry,
+    entry: BackupSegmentEntry,
     /// Whether the segment was read from a replica other than the leader.
     from_other_replica: bool,
 }
@@ -321,22 +322,24 @@ impl BackupSource<'_> {
 
     /// Asks the leader to snapshot all acknowledged records and to protect the files from deletion with a lease. Returns `None` if the
     /// shard is empty.
-    async fn seal(&self) -> Result<Option<SnapshotManifest>, AttemptError> {
+    async fn seal(&self) -> Result<Option<SnapshotManifest>, ShardBackupError> {
         let sealed = if self.is_local() {
-            seal::sealed(self.context, self.node, self.shard)
+            seal::seal_and_lease(self.context, self.node, self.shard)
                 .await
                 .map_err(|refusal| attempt_error(refusal).into_retry())?
         } else {
             let body = SealRequest { shard: self.shard }.encode();
-            let call = self.context.links.call(self.node, Method::Seal, body, limits::BACKUP_SEAL_DEADLINE);
+            let call = self.context.links.call(self.node, RpcMethod::Seal, body, limits::BACKUP_SEAL_DEADLINE);
             let answer = call.await.map_err(|error| from_call_error(error).into_retry())?;
-            SealResponse::decode(&answer).map_err(|error| AttemptError::Retry(error.to_string()))?
+            SealResponse::decode(&answer).map_err(|error| ShardBackupError::Retry(error.to_string()))?
         };
         let read = |bytes: &serde_bytes::ByteBuf| SnapshotManifest::decode(bytes);
         let manifest = sealed.manifest.as_ref().map(read).transpose();
-        let manifest = manifest.map_err(|error| AttemptError::Retry(error.to_string()))?;
+        let manifest = manifest.map_err(|error| ShardBackupError::Retry(error.to_string()))?;
         match (&manifest, sealed.end) {
-            (None, end) if end > Offset(0) => Err(AttemptError::Retry("the leader returned no snapshot".to_owned())),
+            (None, end) if end > Offset(0) => {
+                Err(ShardBackupError::Retry("the leader returned no snapshot".to_owned()))
+            }
             _ => Ok(manifest),
         }
     }
@@ -345,12 +348,12 @@ impl BackupSource<'_> {
     async fn upload_with_fallback(
         &self,
         lease: u64,
-        entry: SegmentEntry,
+        entry: BackupSegmentEntry,
         store: &BackupStore,
-    ) -> Result<UploadedSegment, AttemptError> {
+    ) -> Result<UploadedSegment, ShardBackupError> {
         let why = match self.upload(lease, entry, store).await {
             Ok(()) => return Ok(UploadedSegment { entry, from_other_replica: false }),
-            Err(AttemptError::Damaged(why)) => why,
+            Err(ShardBackupError::Damaged(why)) => why,
             Err(attempt_error) => return Err(attempt_error),
         };
         let (shard, node, from, to) = (self.shard, self.node, entry.from, entry.to);
@@ -366,16 +369,16 @@ impl BackupSource<'_> {
                     tracing::info!(%shard, node = node.0, from, to, "read the segment from another replica");
                     return Ok(UploadedSegment { entry, from_other_replica: true });
                 }
-                Err(AttemptError::Retry(why) | AttemptError::Damaged(why)) => {
+                Err(ShardBackupError::Retry(why) | ShardBackupError::Damaged(why)) => {
                     reasons.push(format!("node {node}: {why}"))
                 }
-                Err(AttemptError::Fatal(error)) => return Err(AttemptError::Fatal(error)),
+                Err(ShardBackupError::Fatal(error)) => return Err(ShardBackupError::Fatal(error)),
             }
         }
         if others.is_empty() {
-            return Err(AttemptError::Damaged(format!("{}; no other node has a replica", reasons.join("; "))));
+            return Err(ShardBackupError::Damaged(format!("{}; no other node has a replica", reasons.join("; "))));
         }
-        Err(AttemptError::Retry(reasons.join("; ")))
+        Err(ShardBackupError::Retry(reasons.join("; ")))
     }
 
     /// Asks the source node to scrub (verify and repair) one of its segments.
@@ -384,42 +387,49 @@ impl BackupSource<'_> {
             return seal::scrub_segment(self.context, self.shard, offset);
         }
         let body = ScrubRequest { shard: self.shard, offset }.encode();
-        let call = self.context.links.call(self.node, Method::Seal, body, limits::TRANSFER_MANIFEST_DEADLINE);
+        let call = self.context.links.call(self.node, RpcMethod::Seal, body, limits::TRANSFER_MANIFEST_DEADLINE);
         // If the node is unreachable or does not support the request, its scrubber finds the damage later.
         drop(call.await);
     }
 
     /// Uploads the source node's segment that has the same records as the leader's `entry`. Its bytes may differ. Returns the uploaded
     /// segment.
-    async fn upload_equivalent(&self, entry: SegmentEntry, store: &BackupStore) -> Result<SegmentEntry, AttemptError> {
+    async fn upload_equivalent(
+        &self,
+        entry: BackupSegmentEntry,
+        store: &BackupStore,
+    ) -> Result<BackupSegmentEntry, ShardBackupError> {
         let manifest = if self.is_local() {
             let (reply, manifest) = oneshot();
             let (context, node, shard) = (self.context.clone(), self.node, self.shard);
             // A panic drops the sender, which the receiver detects.
-            let work = move || drop(reply.send(source::newest(&context, node, LeasePurpose::Backup, shard)));
-            self.context.env.blocking.run(Pool::Files, Box::new(work));
-            let manifest = manifest.await.map_err(|_| AttemptError::Retry("reading a snapshot panicked".to_owned()))?;
+            let work =
+                move || drop(reply.send(source::lease_newest_snapshot(&context, node, LeasePurpose::Backup, shard)));
+            self.context.env.blocking.run(ThreadPoolKind::Files, Box::new(work));
+            let manifest =
+                manifest.await.map_err(|_| ShardBackupError::Retry("reading a snapshot panicked".to_owned()))?;
             manifest.map_err(attempt_error)?
         } else {
             let body = ManifestRequest { shard: self.shard, keep: true }.encode();
-            let call = self.context.links.call(self.node, Method::Manifest, body, limits::TRANSFER_MANIFEST_DEADLINE);
+            let call =
+                self.context.links.call(self.node, RpcMethod::Manifest, body, limits::TRANSFER_MANIFEST_DEADLINE);
             let answer = call.await.map_err(from_call_error)?;
-            SnapshotManifest::decode(&answer).map_err(|error| AttemptError::Retry(error.to_string()))?
+            SnapshotManifest::decode(&answer).map_err(|error| ShardBackupError::Retry(error.to_string()))?
         };
-        let Replacement::Segment(theirs) =
-            find(self.node, &manifest, &DamagedFile::Segment(entry.meta())).map_err(AttemptError::Damaged)?
+        let ReplacementFile::Segment(theirs) =
+            find(self.node, &manifest, &DamagedFile::Segment(entry.meta())).map_err(ShardBackupError::Damaged)?
         else {
-            return Err(AttemptError::Damaged("the node has no such segment".to_owned()));
+            return Err(ShardBackupError::Damaged("the node has no such segment".to_owned()));
         };
-        let entry = SegmentEntry::from(&theirs);
+        let entry = BackupSegmentEntry::from(&theirs);
         self.upload(manifest.lease, entry, store).await?;
         Ok(entry)
     }
 
     /// Uploads a segment from the source node to the store.
-    async fn upload(&self, lease: u64, entry: SegmentEntry, store: &BackupStore) -> Result<(), AttemptError> {
+    async fn upload(&self, lease: u64, entry: BackupSegmentEntry, store: &BackupStore) -> Result<(), ShardBackupError> {
         let mut upload = store.upload(entry).await?;
-        let requests = Replacement::Segment(entry.meta()).chunk_requests(self.shard, lease);
+        let requests = ReplacementFile::Segment(entry.meta()).chunk_requests(self.shard, lease);
         let mut pieces =
             stream::iter(requests.map(|request| self.fetch_chunk(request))).buffered(limits::TRANSFER_CHUNKS_IN_FLIGHT);
         while let Some(piece) = pieces.next().await {
@@ -427,14 +437,14 @@ impl BackupSource<'_> {
         }
         match upload.finish().await {
             Err(BackupStoreError::HashMismatch { .. }) => {
-                Err(AttemptError::Damaged("the file's hash does not match its manifest".to_owned()))
+                Err(ShardBackupError::Damaged("the file's hash does not match its manifest".to_owned()))
             }
             finished => Ok(finished?),
         }
     }
 
     /// Fetches one chunk of a file. Retries after a delay if the node is overloaded.
-    async fn fetch_chunk(&self, request: ChunkRequest) -> Result<Bytes, AttemptError> {
+    async fn fetch_chunk(&self, request: ChunkRequest) -> Result<Bytes, ShardBackupError> {
         let mut why = String::new();
         for _ in 0..limits::TRANSFER_ROUNDS_MAX {
             sleep(self.context.transfers.reserve(u64::from(request.length))).await;
@@ -442,27 +452,27 @@ impl BackupSource<'_> {
                 return self.read_local_chunk(request).await;
             }
             let call =
-                self.context.links.call(self.node, Method::Chunk, request.encode(), limits::TRANSFER_CHUNK_DEADLINE);
+                self.context.links.call(self.node, RpcMethod::Chunk, request.encode(), limits::TRANSFER_CHUNK_DEADLINE);
             match call.await {
                 Ok(piece) if piece.len() == request.length as usize => return Ok(piece),
                 Ok(_) => {
-                    return Err(AttemptError::Retry("received a chunk with the wrong length".to_owned()));
+                    return Err(ShardBackupError::Retry("received a chunk with the wrong length".to_owned()));
                 }
                 Err(error) if is_busy(&error) => why = error.to_string(),
                 Err(error) => return Err(from_call_error(error)),
             }
             sleep(limits::TRANSFER_RETRY).await;
         }
-        Err(AttemptError::Retry(why))
+        Err(ShardBackupError::Retry(why))
     }
 
-    async fn read_local_chunk(&self, request: ChunkRequest) -> Result<Bytes, AttemptError> {
+    async fn read_local_chunk(&self, request: ChunkRequest) -> Result<Bytes, ShardBackupError> {
         let (reply, piece) = oneshot();
         let (context, node) = (self.context.clone(), self.node);
         // If the receiver is gone, the backup was abandoned.
         let work = move || drop(reply.send(source::read_leased_chunk(&context, node, request)));
-        self.context.env.blocking.run(Pool::Files, Box::new(work));
-        let piece = piece.await.map_err(|_| AttemptError::Retry("reading a file panicked".to_owned()))?;
+        self.context.env.blocking.run(ThreadPoolKind::Files, Box::new(work));
+        let piece = piece.await.map_err(|_| ShardBackupError::Retry("reading a file panicked".to_owned()))?;
         piece.map_err(attempt_error)
     }
 }
@@ -470,29 +480,31 @@ impl BackupSource<'_> {
 fn is_busy(error: &CallError) -> bool {
     match error {
         CallError::Overloaded(_) | CallError::Timeout(_) => true,
-        CallError::Fault { fault, .. } => fault.code == FaultCode::Overloaded,
+        CallError::Fault { fault, .. } => fault.code == RpcFaultCode::Overloaded,
         CallError::Unreachable(_) | CallError::TooLarge(_) => false,
     }
 }
 
-fn attempt_error(refusal: TransferRefusal) -> AttemptError {
+fn attempt_error(refusal: TransferRefusal) -> ShardBackupError {
     match refusal {
-        TransferRefusal::NoSnapshot => AttemptError::Retry("the source node has no snapshot".to_owned()),
-        TransferRefusal::Gone => AttemptError::Damaged("the source node no longer has the complete file".to_owned()),
-        TransferRefusal::Busy => AttemptError::Retry("the source node is busy".to_owned()),
-        TransferRefusal::Failed(why) => AttemptError::Damaged(why),
+        TransferRefusal::NoSnapshot => ShardBackupError::Retry("the source node has no snapshot".to_owned()),
+        TransferRefusal::Gone => {
+            ShardBackupError::Damaged("the source node no longer has the complete file".to_owned())
+        }
+        TransferRefusal::Busy => ShardBackupError::Retry("the source node is busy".to_owned()),
+        TransferRefusal::Failed(why) => ShardBackupError::Damaged(why),
     }
 }
 
-fn from_call_error(error: CallError) -> AttemptError {
+fn from_call_error(error: CallError) -> ShardBackupError {
     match error {
-        CallError::Fault { fault, .. } if fault.code == FaultCode::Application => {
+        CallError::Fault { fault, .. } if fault.code == RpcFaultCode::Application => {
             attempt_error(TransferRefusal::decode(&fault.detail))
         }
         CallError::Fault { .. }
         | CallError::Overloaded(_)
         | CallError::Timeout(_)
         | CallError::Unreachable(_)
-        | CallError::TooLarge(_) => AttemptError::Retry(error.to_string()),
+        | CallError::TooLarge(_) => ShardBackupError::Retry(error.to_string()),
     }
 }

@@ -20,8 +20,8 @@ use serde_bytes::ByteBuf;
 use tokio::time::{Instant, timeout};
 
 use crate::context::NodeContext;
-use crate::env::Pool;
-use crate::links::{Fault, FaultCode, RpcResponder};
+use crate::env::ThreadPoolKind;
+use crate::links::{RpcFault, RpcFaultCode, RpcResponder};
 use crate::messages::{ReadRefusal, ReplicaMessage};
 use crate::shards::scrubber::{ScrubberMessage, SuspectFile, scrubber_address};
 use crate::shards::transfer::source;
@@ -33,7 +33,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// immediately.
 pub fn serve(context: &NodeContext, from: NodeId, body: &[u8], answer: RpcResponder) {
     let Ok(permit) = context.transfers.seals().try_acquire_owned() else {
-        answer.send(Err(Fault::of(FaultCode::Overloaded)));
+        answer.send(Err(RpcFault::of(RpcFaultCode::Overloaded)));
         return;
     };
     let request = BackupPeerRequest::decode(body);
@@ -41,7 +41,7 @@ pub fn serve(context: &NodeContext, from: NodeId, body: &[u8], answer: RpcRespon
     tokio::spawn(async move {
         let outcome = match request {
             Ok(BackupPeerRequest::Seal(SealRequest { shard })) => {
-                sealed(&context, from, shard).await.map(|sealed| sealed.encode())
+                seal_and_lease(&context, from, shard).await.map(|seal_and_lease| seal_and_lease.encode())
             }
             Ok(BackupPeerRequest::Scrub(ScrubRequest { shard, offset })) => {
                 scrub_segment(&context, shard, offset);
@@ -49,7 +49,7 @@ pub fn serve(context: &NodeContext, from: NodeId, body: &[u8], answer: RpcRespon
             }
             Err(error) => Err(TransferRefusal::Failed(error.to_string())),
         };
-        answer.send(outcome.map_err(|refusal| Fault::application(refusal.encode())));
+        answer.send(outcome.map_err(|refusal| RpcFault::application(refusal.encode())));
         drop(permit);
     });
 }
@@ -64,7 +64,11 @@ pub fn scrub_segment(context: &NodeContext, shard: ShardId, offset: Offset) {
 ///
 /// # Errors
 /// Fails if this node does not lead the shard or cannot seal it at the moment.
-pub async fn sealed(context: &NodeContext, from: NodeId, shard: ShardId) -> Result<SealResponse, TransferRefusal> {
+pub async fn seal_and_lease(
+    context: &NodeContext,
+    from: NodeId,
+    shard: ShardId,
+) -> Result<SealResponse, TransferRefusal> {
     let ShardView { first, end, .. } = view(context, shard, true).await?;
     let deadline = Instant::now() + limits::BACKUP_SEAL_WAIT;
     while is_in_head(&view(context, shard, false).await?, end) {
@@ -79,8 +83,8 @@ pub async fn sealed(context: &NodeContext, from: NodeId, shard: ShardId) -> Resu
     let (reply, manifest) = oneshot();
     let here = context.clone();
     // A panic drops the sender, which the receiver detects.
-    let work = move || drop(reply.send(source::newest(&here, from, LeasePurpose::Backup, shard)));
-    context.env.blocking.run(Pool::Files, Box::new(work));
+    let work = move || drop(reply.send(source::lease_newest_snapshot(&here, from, LeasePurpose::Backup, shard)));
+    context.env.blocking.run(ThreadPoolKind::Files, Box::new(work));
     let manifest =
         manifest.await.map_err(|_| TransferRefusal::Failed("reading the newest snapshot panicked".to_owned()))??;
     let manifest = SnapshotManifest { segments: unexpired_segments(manifest.segments, first), ..manifest };
@@ -95,12 +99,12 @@ fn is_in_head(view: &ShardView, end: Offset) -> bool {
 async fn seal(context: &NodeContext, shard: ShardId) -> Result<(), TransferRefusal> {
     let status = context.state.shards().watch(shard).ok_or_else(|| no_replica(shard))?;
     let mut watch = status.subscribe();
-    let sealed = watch.borrow_and_update().report.sealed;
+    let seal_and_lease = watch.borrow_and_update().report.sealed;
     let replica = context.state.shards().replica(shard).ok_or_else(|| no_replica(shard))?;
     // The replica ignores this if a seal is in progress. The caller repeats the request until the records are sealed.
     replica.cast(ReplicaMessage::Seal { force_trim: false }).map_err(|_| no_replica(shard))?;
     let node = Some(context.env.node);
-    let ended = watch.wait_for(|status| status.report.sealed != sealed || status.report.leader != node);
+    let ended = watch.wait_for(|status| status.report.sealed != seal_and_lease || status.report.leader != node);
     if timeout(limits::BACKUP_SEAL_POLL, ended).await.is_ok_and(|status| status.is_ok_and(|s| s.report.leader != node))
     {
         return Err(TransferRefusal::Failed(format!("the leader of {shard} moved to another node")));

@@ -11,8 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use millpond::backup::{
-    AccessEntry, BackupCatalogue, BackupError, BackupManifest, ListedObject, RestoreProgress, RetiredManifest,
-    SegmentEntry, manifest_id,
+    BackupAccess, BackupCatalogue, BackupError, BackupManifest, BackupSegmentEntry, ListedObject, RestoreProgress,
+    RetiredManifest, manifest_id,
 };
 use millpond::class::ErrorClass;
 use millpond::config::{StoreLocation, StoreUrl};
@@ -220,9 +220,9 @@ impl BackupStore {
     }
 
     /// Returns a backup's tokens and limits, or `None` if the version that made the backup did not save them.
-    pub async fn access(&self, id: &str) -> Result<Option<AccessEntry>, BackupStoreError> {
+    pub async fn access(&self, id: &str) -> Result<Option<BackupAccess>, BackupStoreError> {
         let bytes = self.get(BACKUPS, &format!("{id}.json")).await?;
-        AccessEntry::decode(id, &bytes).map_err(|error| self.content_error(error))
+        BackupAccess::decode(id, &bytes).map_err(|error| self.content_error(error))
     }
 
     async fn manifest_in(&self, dir: &str, id: &str) -> Result<BackupManifest, BackupStoreError> {
@@ -246,7 +246,7 @@ impl BackupStore {
     }
 
     /// Writes the manifest, which makes the backup visible.
-    pub async fn publish(&self, manifest: &BackupManifest, access: &AccessEntry) -> Result<(), BackupStoreError> {
+    pub async fn publish(&self, manifest: &BackupManifest, access: &BackupAccess) -> Result<(), BackupStoreError> {
         self.put(BACKUPS, &format!("{}.json", manifest.id), manifest.encode_with(Some(access))).await
     }
 
@@ -259,12 +259,12 @@ impl BackupStore {
     }
 
     /// Downloads a segment without verifying it.
-    pub async fn segment(&self, entry: &SegmentEntry) -> Result<Bytes, BackupStoreError> {
+    pub async fn segment(&self, entry: &BackupSegmentEntry) -> Result<Bytes, BackupStoreError> {
         self.get(SEGMENTS, &entry.object()).await
     }
 
     /// Starts uploading a segment.
-    pub async fn upload(&self, entry: SegmentEntry) -> Result<Upload, BackupStoreError> {
+    pub async fn upload(&self, entry: BackupSegmentEntry) -> Result<SegmentUpload, BackupStoreError> {
         let path = self.path(SEGMENTS, &entry.object());
         let large = entry.bytes > limits::BACKUP_PART_BYTES as u64;
         let name = format!("{SEGMENTS}/{}", entry.object());
@@ -274,7 +274,15 @@ impl BackupStore {
         } else {
             None
         };
-        Ok(Upload { store: self.clone(), entry, name, parts, small: Vec::new(), hash: Box::new(Xxh3::new()), bytes: 0 })
+        Ok(SegmentUpload {
+            store: self.clone(),
+            entry,
+            name,
+            parts,
+            small: Vec::new(),
+            hash: Box::new(Xxh3::new()),
+            bytes: 0,
+        })
     }
 
     /// Lists everything needed to decide what can be deleted. The read order matters: a manifest that moves from `backups/` to `retired/`
@@ -381,10 +389,10 @@ impl Drop for AbortingUpload {
     }
 }
 
-/// A segment upload in progress. The object appears atomically when [`Upload::finish`] succeeds.
-pub struct Upload {
+/// A segment upload in progress. The object appears atomically when [`SegmentUpload::finish`] succeeds.
+pub struct SegmentUpload {
     store: BackupStore,
-    entry: SegmentEntry,
+    entry: BackupSegmentEntry,
     name: String,
     parts: Option<AbortingUpload>,
     small: Vec<u8>,
@@ -392,7 +400,7 @@ pub struct Upload {
     bytes: u64,
 }
 
-impl Upload {
+impl SegmentUpload {
     /// Appends the next chunk of the segment. Waits while the multipart upload has the maximum number of parts in flight.
     pub async fn push(&mut self, chunk: &[u8]) -> Result<(), BackupStoreError> {
         self.hash.update(chunk);

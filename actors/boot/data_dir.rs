@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use millpond::cluster::{ClusterCommand, ClusterState, Generations, NodeIdentity};
+use millpond::cluster::{ClusterCommand, ClusterState, DataDirGenerations, NodeIdentity};
 use millpond::id::{BootId, DataDirId, NodeId, ShardId};
 use millpond::storage::disk::Disk;
 use millpond::storage::quarantine::quarantine;
-use millpond::storage::registry::Registry;
+use millpond::storage::registry::NodeMetadataFile;
 use millpond::storage::snapshot;
 use millpond::storage::wal::{RecoveryReport, Wal, WalOptions};
 
@@ -23,11 +23,11 @@ const BOOT_SPREAD_SHIFT: u32 = 44;
 pub struct DataDir {
     /// The WAL. Everything in it is durable.
     pub wal: Wal,
-    pub registry: Registry,
+    pub registry: NodeMetadataFile,
     /// The node's identity, and the boot id of this run.
     pub identity: StoredIdentity,
     /// The counters that detect a data directory restored from an older copy: this directory's, and the last known ones of the peers.
-    pub generations: Generations,
+    pub generations: DataDirGenerations,
     /// The number of shards that the cluster was formed with, if this node knows it.
     pub shards: Option<u32>,
     pub report: RecoveryReport,
@@ -68,7 +68,7 @@ impl DataDir {
         let (mut wal, report) = Wal::open(Arc::clone(disk), options, random[2])?;
         // Drops the entries of permanently removed replicas. This becomes durable with the first write.
         let local_replicas = LocalReplicas::read(&mut registry).map_err(actors)?;
-        for (shard, replica) in wal.shards() {
+        for (shard, replica) in wal.stored_replicas() {
             if shard != ShardId::METADATA
                 && local_replicas.state(shard, replica).map_err(actors)? == LocalReplicaState::Removed
             {
@@ -76,7 +76,8 @@ impl DataDir {
             }
         }
         let shards = stored_shard_count(&**disk, &mut wal);
-        let aged = StoredGenerations { ages: aged.ages.start_incarnation(identity.boot), log: wal.newest() };
+        let aged =
+            StoredGenerations { ages: aged.ages.start_incarnation(identity.boot), log: wal.newest_file_generation() };
         aged.write(&mut registry).map_err(actors)?;
         Ok(Self { wal, registry, identity, generations: aged.ages, shards, report })
     }
@@ -92,8 +93,8 @@ impl DataDir {
 
 /// Opens the registry (the node's local key-value file). If it marks the data directory as a stale copy, moves all contents aside and opens
 /// a new registry.
-fn open_registry(disk: &Arc<dyn Disk>) -> Result<Registry, BootError> {
-    let mut registry = Registry::open(disk)?;
+fn open_registry(disk: &Arc<dyn Disk>) -> Result<NodeMetadataFile, BootError> {
+    let mut registry = NodeMetadataFile::open(disk)?;
     let Some(reason) = registry.quarantine_reason()? else { return Ok(registry) };
     let stored = StoredIdentity::read(&mut registry).map_err(|error| BootError::Actors(error.to_string()))?;
     let dir = format!("aside-{}", stored.map_or(DataDirId(0), |stored| stored.identity.store));
@@ -101,7 +102,7 @@ fn open_registry(disk: &Arc<dyn Disk>) -> Result<Registry, BootError> {
     quarantine(&**disk, &dir).map_err(BootError::Quarantine)?;
     let reason = String::from_utf8_lossy(&reason);
     tracing::warn!(folder = dir, %reason, "the contents of the data directory were quarantined; delete them after this node has been replaced");
-    Ok(Registry::open(disk)?)
+    Ok(NodeMetadataFile::open(disk)?)
 }
 
 /// Returns the number of shards according to the metadata group's snapshot or Raft log. Uncommitted entries count too, because a
@@ -113,7 +114,7 @@ fn stored_shard_count(disk: &dyn Disk, wal: &mut Wal) -> Option<u32> {
     if shards > 0 {
         return u32::try_from(shards).ok();
     }
-    let replicas = wal.shards().into_iter().filter(|(shard, _)| *shard == ShardId::METADATA);
+    let replicas = wal.stored_replicas().into_iter().filter(|(shard, _)| *shard == ShardId::METADATA);
     for (shard, replica) in replicas.collect::<Vec<_>>() {
         for entry in wal.load(shard, replica).ok()?.entries {
             if let Ok(ClusterCommand::PlaceShards { map }) = ClusterCommand::decode(&entry.payload) {

@@ -8,7 +8,7 @@ mod error;
 use std::path::Path;
 use std::sync::Arc;
 
-use millpond::cluster::Build;
+use millpond::cluster::BuildVersions;
 use millpond::config::Config;
 use millpond::id::{BootId, ClusterVersion, NodeId};
 use millpond::memory::MemoryPlan;
@@ -20,34 +20,34 @@ pub use self::data_dir::DataDir;
 pub use self::error::BootError;
 use crate::clock::Clock;
 use crate::context::NodeContext;
-use crate::context::group_dir::GroupDirs;
+use crate::context::group_dir::GroupDirQueues;
 use crate::context::memory::MemoryPools;
-use crate::context::transfers::Transfers;
+use crate::context::transfers::TransferCoordinator;
 use crate::env::knobs::Knobs;
-use crate::env::{Env, PeerLink, Random};
+use crate::env::{Env, PeerLink, RandomSource};
 use crate::host::disk::DataDirDisk;
-use crate::host::system::{NoPeers, ProcessExit, SystemClock, SystemRandom, SystemThreads};
-use crate::links::Links;
+use crate::host::system::{NoOpPeerLink, ProcessExit, SystemClock, SystemRandom, SystemThreads};
+use crate::links::PeerLinks;
 use crate::listeners::http::server::listener::ListenerSockets;
 use crate::listeners::http::server::runtimes::ConnectionRuntimes;
 use crate::listeners::port::{self, BoundPort};
 use crate::node::{Node, NodeHandle, NodeResources};
 use crate::secrets;
 use crate::state::NodeState;
-use crate::supervision::{ActorError, ROOT, TreeHandle, TreeIdentity};
-use crate::tls::Tls;
+use crate::supervision::{ActorError, ROOT, SupervisionTreeHandle, TreeIdentity};
+use crate::tls::NodeTlsContext;
 use crate::transport::{Transport, TransportConfig};
 
 /// Starts the configured node. `build` is the version that it reports and the protocols that it supports.
-pub async fn boot(config: Config, build: Build) -> Result<NodeHandle, BootError> {
+pub async fn boot(config: Config, build: BuildVersions) -> Result<NodeHandle, BootError> {
     boot_at(config, build, Arc::new(SystemClock)).await
 }
 
 /// Like [`boot`], but with the given clock instead of the system clock.
-pub async fn boot_at(config: Config, build: Build, clock: Arc<dyn Clock>) -> Result<NodeHandle, BootError> {
+pub async fn boot_at(config: Config, build: BuildVersions, clock: Arc<dyn Clock>) -> Result<NodeHandle, BootError> {
     let random = Arc::new(SystemRandom);
     let cluster = config.cluster.name.as_str();
-    let tls = config.node.tls.as_ref().map(|settings| Tls::load(settings, cluster)).transpose()?;
+    let tls = config.node.tls.as_ref().map(|settings| NodeTlsContext::load(settings, cluster)).transpose()?;
     let listening = listen(&config, tls.clone())?;
     let (folder, seeds) = (config.node.data.clone(), [random.next_u64(), random.next_u64(), random.next_u64()]);
     let (node, options, now) = (config.node.id, wal_options(&config), clock.now());
@@ -75,12 +75,12 @@ pub async fn boot_at(config: Config, build: Build, clock: Arc<dyn Clock>) -> Res
             cluster: config.cluster.name.as_str().to_owned(),
             cookie: config.cluster.cookie.reveal().to_owned(),
             listen,
-            random: Arc::clone(&random) as Arc<dyn Random>,
+            random: Arc::clone(&random) as Arc<dyn RandomSource>,
             tls: tls.clone(),
         };
         Transport::new(transport, &handles.tree, &handles.links)
     });
-    let peers: Arc<dyn PeerLink> = transport.as_ref().map_or_else(|| Arc::new(NoPeers) as _, Transport::peers);
+    let peers: Arc<dyn PeerLink> = transport.as_ref().map_or_else(|| Arc::new(NoOpPeerLink) as _, Transport::peers);
     let blocking = Arc::new(SystemThreads::start().map_err(BootError::Threads)?);
     let (halt, knobs) = (Arc::new(ProcessExit), Knobs::default());
     let env = Env { node, boot, clock, random, disk, peers, blocking, halt, knobs };
@@ -93,10 +93,10 @@ pub async fn boot_at(config: Config, build: Build, clock: Arc<dyn Clock>) -> Res
 /// The handles that are needed before a node starts, because its transport uses them.
 #[derive(Clone, Debug)]
 pub struct BootHandles {
-    pub tree: TreeHandle,
+    pub tree: SupervisionTreeHandle,
     pub state: NodeState,
-    pub links: Links,
-    pub build: Build,
+    pub links: PeerLinks,
+    pub build: BuildVersions,
 }
 
 impl BootHandles {
@@ -104,13 +104,13 @@ impl BootHandles {
         let node = config.node.id;
         let identity = TreeIdentity { node, name: config.node.name.as_str().to_owned(), boot };
         let now = clock.now();
-        let tree = TreeHandle::new(identity, clock, config.node.fault_injection);
+        let tree = SupervisionTreeHandle::new(identity, clock, config.node.fault_injection);
         let node_state = NodeState::new(node, config.cluster.shards, &tree);
         if config.node.authentication {
             node_state.freshness().require();
         }
-        let links = Links::new(node, &tree, &peers_of(config), now);
-        Self { tree, state: node_state, links, build: Build::default() }
+        let links = PeerLinks::new(node, &tree, &peers_of(config), now);
+        Self { tree, state: node_state, links, build: BuildVersions::default() }
     }
 }
 
@@ -144,12 +144,12 @@ pub(crate) fn assemble(
     let DataDir { wal, registry, identity, generations, .. } = data_dir;
     node_state.peers().set_supported_version(config.node.id, ClusterVersion(build.protocol.newest));
     let plan = env.knobs.memory.unwrap_or_else(|| MemoryPlan::new(config.node.memory_bytes.0));
-    let transfers = Transfers::new(env.boot);
+    let transfers = TransferCoordinator::new(env.boot);
     let context = NodeContext {
         config: Arc::new(config),
         build: Arc::new(build),
         data_dir_id: identity.identity.store,
-        group_dirs: GroupDirs::default(),
+        group_dirs: GroupDirQueues::default(),
         env: Env { disk: transfers.protect_leased_files(Arc::clone(&env.disk)), ..env },
         log_writer: tree.register("log-writer", Some(ROOT)),
         tree,
@@ -164,7 +164,7 @@ pub(crate) fn assemble(
 }
 
 /// Binds the sockets for clients.
-fn listen(config: &Config, tls: Option<Tls>) -> Result<ListenerSockets, BootError> {
+fn listen(config: &Config, tls: Option<NodeTlsContext>) -> Result<ListenerSockets, BootError> {
     let address = config.node.http;
     let failed = |source| BootError::Listen { address: address.to_string(), what: "HTTP", source };
     let socket = port::listen(address).map_err(failed)?;

@@ -216,7 +216,7 @@ pub struct PushAck {
 
 /// Sends push bodies to one node, and fails over to the next node on an error.
 #[derive(Clone, Debug)]
-pub struct Pusher {
+pub struct RetryingPushClient {
     client: Client,
     nodes: Vec<String>,
     current_node: usize,
@@ -226,7 +226,7 @@ pub struct Pusher {
     pub is_lenient: bool,
 }
 
-impl Pusher {
+impl RetryingPushClient {
     /// Creates a pusher that starts with node `at`, modulo the number of nodes. Panics if `nodes` is empty.
     pub fn new(client: Client, nodes: Vec<String>, at: usize, retry_timeout: Duration) -> Self {
         assert!(!nodes.is_empty(), "a pusher needs a node");
@@ -238,7 +238,7 @@ impl Pusher {
         self.push_with_key(None, body).await
     }
 
-    /// Like [`Pusher::push`], but with an idempotency key. Identical bytes are stored again if their key differs.
+    /// Like [`RetryingPushClient::push`], but with an idempotency key. Identical bytes are stored again if their key differs.
     pub async fn push_with_key(&mut self, key: Option<&str>, body: &Bytes) -> Result<PushAck, PushError> {
         let began = Instant::now();
         let mut attempts = 0;
@@ -267,7 +267,7 @@ impl Pusher {
 
 /// One stream of a push body, encoded incrementally.
 #[derive(Clone, Debug)]
-pub struct StreamBody {
+pub struct PushStreamEncoder {
     labels: String,
     entries: Vec<u8>,
     scratch: Vec<u8>,
@@ -275,7 +275,7 @@ pub struct StreamBody {
     line_bytes: usize,
 }
 
-impl StreamBody {
+impl PushStreamEncoder {
     /// Creates an empty stream. `labels` uses LogQL syntax, such as `{a="b"}`.
     pub fn new(labels: impl Into<String>) -> Self {
         Self { labels: labels.into(), entries: Vec::new(), scratch: Vec::new(), records: 0, line_bytes: 0 }
@@ -317,7 +317,7 @@ impl StreamBody {
 }
 
 /// Encodes and compresses a push body.
-pub fn encode<'a>(streams: impl IntoIterator<Item = &'a StreamBody>) -> Bytes {
+pub fn encode<'a>(streams: impl IntoIterator<Item = &'a PushStreamEncoder>) -> Bytes {
     let mut request = Vec::new();
     for stream in streams {
         let mut part = Vec::with_capacity(stream.encoded_bytes() + 16);
@@ -386,7 +386,7 @@ mod tests {
 
     #[test]
     fn a_body_decodes_as_a_loki_push_request() {
-        let mut stream = StreamBody::new(r#"{a="b"}"#);
+        let mut stream = PushStreamEncoder::new(r#"{a="b"}"#);
         stream.push(1_700_000_000_000_000_007, "first", []);
         stream.push(-1, &"x".repeat(300), [("trace", "42")]);
         let body = snap::raw::Decoder::new().decompress_vec(&encode([&stream])).unwrap();

@@ -10,17 +10,17 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use millpond_base::limits::{LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX};
-use millpond_base::record::Text;
-use millpond_base::time::{TimeContext, Zone};
-use millpond_decode::normalize::{Normalizer, RawRecord, Repair, SourceOptions, fit};
-use millpond_decode::reader::{FileOptions, InputFormat, LogReader, ReadRecord, sniff};
+use millpond_base::record::SharedText;
+use millpond_base::time::{SourceTimeZone, TimestampDefaults};
+use millpond_decode::normalize::{RawRecord, RecordNormalizer, RecordRepair, SourceOptions, fit};
+use millpond_decode::reader::{FileOptions, InputFormat, LogReader, RecordAtLine, sniff};
 
 /// The size of the read buffer.
 pub const READ_BUFFER_BYTES: usize = 1 << 16;
 
 /// A log line to send, with its labels, timestamp and fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Line {
+pub struct InputLogLine {
     /// Labels that were extracted from the line.
     pub labels: Vec<(String, String)>,
     /// Nanoseconds since the Unix epoch, if the line has a timestamp.
@@ -32,7 +32,7 @@ pub struct Line {
 
 /// The format of an input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum Format {
+pub enum InputFormatArg {
     /// Detect the format: JSON, CSV, syslog, container runtime logs, or text.
     #[default]
     Auto,
@@ -44,7 +44,7 @@ pub enum Format {
     Csv,
 }
 
-impl Format {
+impl InputFormatArg {
     /// Returns the record format that the reader expects.
     pub fn record_format(self) -> InputFormat {
         match self {
@@ -56,8 +56,8 @@ impl Format {
 }
 
 /// Pairs `now`, in nanoseconds since the Unix epoch, with the system's time zone, or with UTC if it has none.
-pub fn local_time_context(now: i64) -> TimeContext {
-    TimeContext { now, zone: TimeZone::try_system().map_or(Zone::UTC, Zone::from) }
+pub fn local_time_context(now: i64) -> TimestampDefaults {
+    TimestampDefaults { now, zone: TimeZone::try_system().map_or(SourceTimeZone::UTC, SourceTimeZone::from) }
 }
 
 /// Returns a reader with the defaults of `millpond send`.
@@ -65,7 +65,7 @@ pub fn default_reader(now: i64) -> LogReader {
     LogReader::of_file(InputFormat::Auto, local_time_context(now), FileOptions::default())
 }
 
-impl Line {
+impl InputLogLine {
     /// Converts a normalized record into a line that a node accepts, and returns true with it if the line had to be truncated.
     ///
     /// `given` are the labels that the caller adds. A label of the record becomes metadata if it conflicts with one of these, or exceeds
@@ -73,7 +73,7 @@ impl Line {
     pub fn from_record(record: RawRecord, given: &[(String, String)]) -> (Self, bool) {
         let level = record.level_field();
         let RawRecord { time, mut text, mut labels, fields: mut metadata, service, .. } = record;
-        labels.extend(service.map(|service| (Text::from_static("service_name"), service)));
+        labels.extend(service.map(|service| (SharedText::from_static("service_name"), service)));
         // Reserve two label slots, because `millpond send` adds `service_name` and `host` to every line.
         let mut names: BTreeSet<&[u8]> = [&b"service_name"[..], b"host"].into();
         names.extend(given.iter().map(|(name, _)| name.as_bytes()));
@@ -93,8 +93,8 @@ impl Line {
             stays
         });
         metadata.extend(level);
-        let is_cut = fit(&mut text, &mut metadata) == Some(Repair::Truncated);
-        let owned = |pairs: Vec<(Text, Text)>| {
+        let is_cut = fit(&mut text, &mut metadata) == Some(RecordRepair::Truncated);
+        let owned = |pairs: Vec<(SharedText, SharedText)>| {
             pairs.into_iter().map(|(name, value)| (name.as_str().to_owned(), value.as_str().to_owned())).collect()
         };
         let (labels, text, metadata) = (owned(labels), text.as_str().to_owned(), owned(metadata));
@@ -102,11 +102,14 @@ impl Line {
     }
 }
 
-impl From<ReadRecord> for Line {
+impl From<RecordAtLine> for InputLogLine {
     /// Normalizes the record without any information about its file. Used for sample data.
-    fn from(ReadRecord { mut record, .. }: ReadRecord) -> Self {
-        Normalizer::new(TimeContext::utc(i64::MAX), SourceOptions { is_file: true, ..SourceOptions::default() })
-            .normalize(&mut record);
+    fn from(RecordAtLine { mut record, .. }: RecordAtLine) -> Self {
+        RecordNormalizer::new(
+            TimestampDefaults::utc(i64::MAX),
+            SourceOptions { is_file: true, ..SourceOptions::default() },
+        )
+        .normalize(&mut record);
         Self::from_record(record, &[]).0
     }
 }
@@ -119,15 +122,15 @@ pub fn open(path: &Path) -> io::Result<Box<dyn BufRead + Send>> {
     // Spreadsheets can still export classic Mac OS line endings. In a pipe, carriage returns are more likely a progress bar.
     let start = text.fill_buf()?;
     if is_regular && start.trim_ascii_end().contains(&b'\r') && !start.contains(&b'\n') && !start.contains(&0) {
-        return Ok(Box::new(BufReader::with_capacity(READ_BUFFER_BYTES, CarriageReturns(text))));
+        return Ok(Box::new(BufReader::with_capacity(READ_BUFFER_BYTES, CrToLfReader(text))));
     }
     Ok(text)
 }
 
 /// Turns each carriage return into a line feed.
-struct CarriageReturns<R>(R);
+struct CrToLfReader<R>(R);
 
-impl<R: Read> Read for CarriageReturns<R> {
+impl<R: Read> Read for CrToLfReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.0.read(buffer)?;
         buffer[..length].iter_mut().filter(|byte| **byte == b'\r').for_each(|byte| *byte = b'\n');
@@ -170,7 +173,7 @@ pub fn read_chunk(from: &mut dyn BufRead) -> io::Result<Bytes> {
 }
 
 /// Reads the lines of a file until they add up to `bytes_max` bytes of text. Skips invalid records.
-pub fn read_all(path: &Path, bytes_max: usize) -> io::Result<Vec<Line>> {
+pub fn read_all(path: &Path, bytes_max: usize) -> io::Result<Vec<InputLogLine>> {
     let (mut from, mut reader) = (open(path)?, default_reader(Timestamp::now().as_second() * 1_000_000_000));
     let (mut lines, mut bytes) = (Vec::new(), 0);
     while bytes < bytes_max {
@@ -181,7 +184,7 @@ pub fn read_all(path: &Path, bytes_max: usize) -> io::Result<Vec<Line>> {
         } else {
             reader.feed(read_chunk)
         }
-        for line in std::iter::from_fn(|| reader.next_entry()).flatten().map(Line::from) {
+        for line in std::iter::from_fn(|| reader.next_entry()).flatten().map(InputLogLine::from) {
             if bytes < bytes_max {
                 bytes += line.text.len();
                 lines.push(line);
@@ -205,7 +208,7 @@ impl LineGenerator {
         Self { state: seed }
     }
 
-    pub fn lines(&mut self, count: usize) -> Vec<Line> {
+    pub fn lines(&mut self, count: usize) -> Vec<InputLogLine> {
         (0..count).map(|_| self.line()).collect()
     }
 
@@ -222,7 +225,7 @@ impl LineGenerator {
         self.next_u64() % bound
     }
 
-    fn line(&mut self) -> Line {
+    fn line(&mut self) -> InputLogLine {
         let host = self.below(4);
         let (service, level, text) = match self.below(8) {
             0 => ("gateway", "info", self.access()),
@@ -237,7 +240,7 @@ impl LineGenerator {
         let labels =
             [("service_name", service.to_owned()), ("host", format!("{service}-{host}")), ("level", level.into())];
         let labels = labels.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-        Line { labels, timestamp: None, text, metadata: Vec::new() }
+        InputLogLine { labels, timestamp: None, text, metadata: Vec::new() }
     }
 
     fn access(&mut self) -> String {
@@ -316,11 +319,11 @@ mod tests {
 
     use super::*;
 
-    fn read(text: &str) -> Vec<Line> {
+    fn read(text: &str) -> Vec<InputLogLine> {
         let mut reader = default_reader(0);
         reader.feed(text.to_owned().into());
         reader.end();
-        std::iter::from_fn(|| reader.next_entry()).flatten().map(Line::from).collect()
+        std::iter::from_fn(|| reader.next_entry()).flatten().map(InputLogLine::from).collect()
     }
 
     #[test]
@@ -331,7 +334,10 @@ mod tests {
         let labels = vec![("host".into(), "a".into()), ("service_name".into(), "api".into())];
         let metadata = [("service", "api"), ("level", "50"), ("status", "200")];
         let metadata = metadata.map(|(name, value)| (name.into(), value.into())).into();
-        assert_eq!(got, [Line { labels, timestamp: Some(1_000_000_001_500_000_000), text: "hi".into(), metadata }]);
+        assert_eq!(
+            got,
+            [InputLogLine { labels, timestamp: Some(1_000_000_001_500_000_000), text: "hi".into(), metadata }]
+        );
     }
 
     #[test]

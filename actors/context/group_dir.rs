@@ -9,32 +9,32 @@ use std::sync::{Arc, Mutex, PoisonError};
 use millpond::id::ShardId;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 
-use crate::env::{Env, Pool, on_panic};
+use crate::env::{Env, ThreadPoolKind, on_panic};
 use crate::messages::ReplicaMessage;
 use crate::supervision::SelfRef;
 
 /// The queue that serializes file work in one Raft group's directory. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct GroupDir(Arc<tokio::sync::Mutex<()>>);
+pub struct GroupDirQueue(Arc<tokio::sync::Mutex<()>>);
 
 /// The file job queues of all Raft groups. They live as long as the node, so they also survive restarts of a supervisor. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct GroupDirs(Arc<Mutex<BTreeMap<ShardId, GroupDir>>>);
+pub struct GroupDirQueues(Arc<Mutex<BTreeMap<ShardId, GroupDirQueue>>>);
 
-impl GroupDirs {
+impl GroupDirQueues {
     /// Returns the file job queue of a Raft group, creating it on first use.
-    pub fn of(&self, shard: ShardId) -> GroupDir {
+    pub fn of(&self, shard: ShardId) -> GroupDirQueue {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(shard).or_default().clone()
     }
 }
 
-impl GroupDir {
+impl GroupDirQueue {
     /// Runs `work` on a thread pool and sends the result to the waiting replica, like [`Self::run_for`]. If the job panics, the replica
     /// stops, because it would otherwise wait forever.
     pub fn run(
         &self,
         env: &Env,
-        pool: Pool,
+        pool: ThreadPoolKind,
         waiting: &SelfRef<ReplicaMessage>,
         what: &'static str,
         work: impl FnOnce() -> ReplicaMessage + Send + 'static,
@@ -47,7 +47,7 @@ impl GroupDir {
     pub fn run_after<T: Send + 'static>(
         &self,
         env: &Env,
-        pool: Pool,
+        pool: ThreadPoolKind,
         waiting: &SelfRef<ReplicaMessage>,
         what: &'static str,
         input: impl Future<Output = T> + Send + 'static,
@@ -74,7 +74,7 @@ impl GroupDir {
         work: impl FnOnce() -> M + Send + 'static,
     ) {
         let waiting = waiting.clone();
-        self.enqueue(env, Pool::Files, move || run_and_reply(&waiting, panicked, work));
+        self.enqueue(env, ThreadPoolKind::Files, move || run_and_reply(&waiting, panicked, work));
     }
 
     /// Runs `work` on a worker thread and returns its result, or `None` if it panicked or the waiting incarnation ended before it began.
@@ -86,7 +86,7 @@ impl GroupDir {
     ) -> Option<T> {
         let waiting = waiting.clone();
         let (done, outcome) = oneshot::channel();
-        self.enqueue(env, Pool::Files, move || {
+        self.enqueue(env, ThreadPoolKind::Files, move || {
             if waiting.is_current() {
                 // The caller may have stopped waiting.
                 let _ = done.send(work());
@@ -96,7 +96,7 @@ impl GroupDir {
     }
 
     /// Queues a job for the Raft group's directory. Jobs reach the thread pool one at a time, in arrival order.
-    fn enqueue(&self, env: &Env, pool: Pool, work: impl FnOnce() + Send + 'static) {
+    fn enqueue(&self, env: &Env, pool: ThreadPoolKind, work: impl FnOnce() + Send + 'static) {
         let dir = Arc::clone(&self.0);
         match Arc::clone(&dir).try_lock_owned() {
             Ok(alone) => run_locked(env, pool, alone, work),
@@ -108,7 +108,7 @@ impl GroupDir {
     }
 }
 
-fn run_locked(env: &Env, pool: Pool, alone: OwnedMutexGuard<()>, work: impl FnOnce() + Send + 'static) {
+fn run_locked(env: &Env, pool: ThreadPoolKind, alone: OwnedMutexGuard<()>, work: impl FnOnce() + Send + 'static) {
     let job = move || {
         work();
         drop(alone);

@@ -8,19 +8,19 @@ pub mod transfers;
 
 use std::sync::Arc;
 
-use millpond::cluster::Build;
+use millpond::cluster::BuildVersions;
 use millpond::config::Config;
 use millpond::id::DataDirId;
 use tokio::sync::Semaphore;
 
-use crate::context::group_dir::GroupDirs;
+use crate::context::group_dir::GroupDirQueues;
 use crate::context::memory::MemoryPools;
-use crate::context::transfers::Transfers;
+use crate::context::transfers::TransferCoordinator;
 use crate::env::Env;
-use crate::links::Links;
+use crate::links::PeerLinks;
 use crate::metrics::Metrics;
 use crate::state::NodeState;
-use crate::supervision::{Address, TreeHandle};
+use crate::supervision::{ActorAddress, SupervisionTreeHandle};
 use crate::wal_writer::WalWriterMessage;
 
 /// The handles that a node passes to its services and actors.
@@ -28,26 +28,26 @@ use crate::wal_writer::WalWriterMessage;
 pub struct NodeContext {
     pub config: Arc<Config>,
     /// The version and supported protocols of the running binary.
-    pub build: Arc<Build>,
+    pub build: Arc<BuildVersions>,
     /// The id of this node's data directory.
     pub data_dir_id: DataDirId,
     /// The queues that serialize file work in the directory of each local replica.
-    pub group_dirs: GroupDirs,
+    pub group_dirs: GroupDirQueues,
     /// The clock, randomness, disk, network and thread pools.
     pub env: Env,
     /// The supervision tree.
-    pub tree: TreeHandle,
+    pub tree: SupervisionTreeHandle,
     /// The state that the node's actors share: shard status, peers, disk, time and tenant rates.
     pub state: NodeState,
     /// The actor that writes the node's WAL.
-    pub log_writer: Address<WalWriterMessage>,
+    pub log_writer: ActorAddress<WalWriterMessage>,
     /// The links to the other nodes.
-    pub links: Links,
+    pub links: PeerLinks,
     /// The memory pools for ingest requests and queries.
     pub memory: MemoryPools,
     pub metrics: Arc<Metrics>,
     /// The limits on snapshot transfers, and the leases that keep files from being deleted while a peer fetches them.
-    pub transfers: Transfers,
+    pub transfers: TransferCoordinator,
     /// A single permit: only one shard led by this node is compacted at a time.
     pub compaction_permit: Arc<Semaphore>,
 }

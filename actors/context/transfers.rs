@@ -1,6 +1,6 @@
 //! File leases and limits shared by all transfers to and from a node.
 //!
-//! [`Transfers`] lives as long as the node. A file that a peer is fetching is leased and cannot be deleted. The number of concurrent reads
+//! [`TransferCoordinator`] lives as long as the node. A file that a peer is fetching is leased and cannot be deleted. The number of concurrent reads
 //! and transfers is limited, and so is their bandwidth while the node is ingesting. Scrubbers have their own rate limit. The lease lock is
 //! held while a file is deleted, so a file cannot be leased and deleted at the same time.
 
@@ -11,7 +11,7 @@ use std::time::Duration;
 use millpond::id::{BootId, ShardId};
 use millpond::limits;
 use millpond::storage::disk::{Disk, DiskFile, OpenMode};
-use millpond::transfer::{Leases, RateLimiter};
+use millpond::transfer::{RateLimiter, SnapshotLeases};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -20,7 +20,7 @@ use super::progress::TransferTracker;
 /// The limits on file transfers between this node and its peers, and the leases that keep files from being deleted meanwhile. Cheap to
 /// clone.
 #[derive(Clone, Debug)]
-pub struct Transfers {
+pub struct TransferCoordinator {
     shared: Arc<TransferState>,
 }
 
@@ -28,7 +28,7 @@ pub struct Transfers {
 struct TransferState {
     began: Instant,
     progress: TransferTracker,
-    leases: Mutex<Leases>,
+    leases: Mutex<SnapshotLeases>,
     fetching: Mutex<RateLimiter>,
     serving: Mutex<RateLimiter>,
     scrubbing: Mutex<RateLimiter>,
@@ -38,7 +38,7 @@ struct TransferState {
     fetched: Arc<Semaphore>,
 }
 
-impl Transfers {
+impl TransferCoordinator {
     /// Creates the state for one run of the node, with no leases.
     #[must_use]
     pub fn new(boot: BootId) -> Self {
@@ -47,7 +47,7 @@ impl Transfers {
         let shared = TransferState {
             began: Instant::now(),
             progress: TransferTracker::default(),
-            leases: Mutex::new(Leases::new(boot.0)),
+            leases: Mutex::new(SnapshotLeases::new(boot.0)),
             fetching: Mutex::new(limiter),
             serving: Mutex::new(limiter),
             scrubbing: Mutex::new(scrubbing),
@@ -81,7 +81,7 @@ impl Transfers {
         self.shared.began.elapsed()
     }
 
-    pub(crate) fn leases(&self) -> MutexGuard<'_, Leases> {
+    pub(crate) fn leases(&self) -> MutexGuard<'_, SnapshotLeases> {
         self.shared.leases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -137,7 +137,7 @@ fn lock(limiter: &Mutex<RateLimiter>) -> MutexGuard<'_, RateLimiter> {
 #[derive(Debug)]
 struct LeasedDisk {
     disk: Arc<dyn Disk>,
-    transfers: Transfers,
+    transfers: TransferCoordinator,
 }
 
 impl Disk for LeasedDisk {

@@ -13,7 +13,7 @@ use crate::supervision::RestartPolicy;
 /// A node's tuning parameters. All nodes of a cluster use the same values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Knobs {
-    pub consensus: consensus::Knobs,
+    pub consensus: consensus::RaftTuning,
     /// The maximum uncompressed size of one part (a batch of a request's records for one shard). A larger record gets a part of its own.
     pub part_bytes_max: usize,
     /// The maximum bytes of request parts that an ingester puts into one Raft entry. A larger part gets an entry of its own.
@@ -37,7 +37,7 @@ pub struct Knobs {
 impl Default for Knobs {
     fn default() -> Self {
         Self {
-            consensus: consensus::Knobs::default(),
+            consensus: consensus::RaftTuning::default(),
             part_bytes_max: limits::BATCH_RAW_BYTES_MAX,
             entry_bytes_max: limits::ENTRY_BYTES_MAX,
             entries_in_flight_max: limits::ENTRIES_IN_FLIGHT_PER_SHARD_MAX,

@@ -17,14 +17,14 @@ use crate::clock::Clock;
 use crate::env::knobs::Knobs;
 
 /// A source of randomness for ids, jitter and election timeouts.
-pub trait Random: Send + Sync + fmt::Debug {
+pub trait RandomSource: Send + Sync + fmt::Debug {
     /// Returns 64 random bits.
     fn next_u64(&self) -> u64;
 }
 
 /// The thread pool on which blocking work runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pool {
+pub enum ThreadPoolKind {
     /// The node's single WAL thread. Runs WAL writes and syncs in submission order.
     Wal,
     /// The pool for ingest requests and all other work that a client waits for, except queries.
@@ -42,9 +42,9 @@ pub enum Pool {
 }
 
 /// Runs blocking work off the async threads. Each job sends its own result as a message.
-pub trait Blocking: Send + Sync + fmt::Debug {
+pub trait BlockingExecutor: Send + Sync + fmt::Debug {
     /// Submits the work and returns immediately.
-    fn run(&self, pool: Pool, work: Box<dyn FnOnce() + Send>);
+    fn run(&self, pool: ThreadPoolKind, work: Box<dyn FnOnce() + Send>);
     /// Returns the number of jobs that a pool runs concurrently, at least one.
     fn workers(&self) -> usize;
 }
@@ -52,7 +52,7 @@ pub trait Blocking: Send + Sync + fmt::Debug {
 /// The unreliable transport between nodes. It never retries or blocks, and may drop, duplicate or reorder frames.
 pub trait PeerLink: Send + Sync + fmt::Debug {
     /// Sends one frame of at most `FRAME_BYTES_MAX` payload bytes to another node.
-    fn send(&self, to: NodeId, frame: Frame);
+    fn send(&self, to: NodeId, frame: PeerFrame);
     /// Drops the connection to a peer that has been silent for too long, so that a new one is made. Does nothing in a connectionless
     /// transport.
     fn reconnect(&self, _peer: NodeId) {}
@@ -60,14 +60,14 @@ pub trait PeerLink: Send + Sync + fmt::Debug {
 
 /// A message between nodes: a small header and a payload that is moved, not copied.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Frame {
+pub struct PeerFrame {
     /// The encoded `millpond::link` envelope.
     pub header: Bytes,
     pub payload: Bytes,
 }
 
 /// Exits the process after a failure that an actor restart cannot fix.
-pub trait Halt: Send + Sync + fmt::Debug {
+pub trait ProcessHalter: Send + Sync + fmt::Debug {
     /// Stops the node immediately, so that no later acknowledgement can depend on data that is not durable.
     fn halt(&self, end: ExitReason, why: &str);
 }
@@ -110,12 +110,12 @@ pub struct Env {
     /// Identifies this run of the process.
     pub boot: BootId,
     pub clock: Arc<dyn Clock>,
-    pub random: Arc<dyn Random>,
+    pub random: Arc<dyn RandomSource>,
     /// The data directory.
     pub disk: Arc<dyn Disk>,
     pub peers: Arc<dyn PeerLink>,
-    pub blocking: Arc<dyn Blocking>,
-    pub halt: Arc<dyn Halt>,
+    pub blocking: Arc<dyn BlockingExecutor>,
+    pub halt: Arc<dyn ProcessHalter>,
     pub knobs: Knobs,
 }
 
@@ -125,12 +125,12 @@ pub struct Env {
 pub(crate) struct InlineBlocking;
 
 #[cfg(test)]
-impl Blocking for InlineBlocking {
+impl BlockingExecutor for InlineBlocking {
     fn workers(&self) -> usize {
         1
     }
 
-    fn run(&self, _: Pool, work: Box<dyn FnOnce() + Send>) {
+    fn run(&self, _: ThreadPoolKind, work: Box<dyn FnOnce() + Send>) {
         work();
     }
 }

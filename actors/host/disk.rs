@@ -17,7 +17,7 @@ use rustix::io::Errno;
 use thiserror::Error;
 
 use super::descriptors;
-use super::open_files::OpenFiles;
+use super::open_files::FileDescriptorCache;
 
 const LOCK: &str = "lock";
 /// The kernel's limit on the number of buffers in one vectored write.
@@ -51,7 +51,7 @@ impl DataDirError {
 pub struct DataDirDisk {
     root: PathBuf,
     /// A cache of descriptors for the files that are opened read-only.
-    open_files: OpenFiles,
+    open_files: FileDescriptorCache,
     /// The lock file, which keeps the data directory locked until it is dropped.
     _lock: File,
 }
@@ -85,7 +85,7 @@ impl DataDirDisk {
             );
         }
         let max_open = (descriptors::raise() / limits::SEGMENTS_OPEN_SHARE).clamp(1, limits::SEGMENTS_OPEN_MAX);
-        Ok(Self { root: root.to_owned(), open_files: OpenFiles::new(max_open), _lock: lock })
+        Ok(Self { root: root.to_owned(), open_files: FileDescriptorCache::new(max_open), _lock: lock })
     }
 
     pub fn root(&self) -> &Path {
@@ -274,8 +274,8 @@ impl DiskFile for DataDirFile {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use millpond::entry::{Entry, EntryKind, HardState};
-    use millpond::id::{Index, ReplicaId, ShardId, Term};
+    use millpond::entry::{HardState, RaftEntry, RaftEntryKind};
+    use millpond::id::{RaftIndex, ReplicaId, ShardId, Term};
     use millpond::storage::wal::{RaftLogOp, Wal, WalOptions, WalSpace};
 
     use super::*;
@@ -356,14 +356,14 @@ mod tests {
             Wal::open(Arc::new(disk), options, seed).unwrap().0
         };
         let mut wal = open(1);
-        let entry = |index| Entry {
-            index: Index(index),
+        let entry = |index| RaftEntry {
+            index: RaftIndex(index),
             term: Term(1),
-            kind: EntryKind::Normal,
+            kind: RaftEntryKind::Normal,
             payload: Bytes::from(vec![index as u8; 10_000]),
         };
-        let hard_state = HardState { term: Term(1), vote: Some(replica), commit: Index(150) };
-        let entries: Vec<Entry> = (1..=200).map(entry).collect();
+        let hard_state = HardState { term: Term(1), vote: Some(replica), commit: RaftIndex(150) };
+        let entries: Vec<RaftEntry> = (1..=200).map(entry).collect();
         for group in entries.chunks(10) {
             let op = RaftLogOp::Append { truncate_from: None, entries: group.to_vec(), hard_state: Some(hard_state) };
             wal.append(shard, replica, op).unwrap();
@@ -373,6 +373,6 @@ mod tests {
         drop(wal);
         let recovered = open(2).load(shard, replica).unwrap();
         assert_eq!(recovered.entries, entries);
-        assert_eq!(recovered.hard_state.commit, Index(150));
+        assert_eq!(recovered.hard_state.commit, RaftIndex(150));
     }
 }

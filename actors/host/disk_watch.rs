@@ -11,7 +11,7 @@ use millpond::config::NodeLimits;
 use millpond::limits;
 use millpond_api::status::{DiskUsage, Watermark};
 
-use crate::env::{Env, Pool};
+use crate::env::{Env, ThreadPoolKind};
 use crate::state::NodeState;
 use crate::supervision::{Actor, ActorError, SelfRef};
 
@@ -72,7 +72,7 @@ impl Actor for DiskWatch {
                     // The send fails only if the actor has stopped or restarted.
                     let _ = myself.cast(DiskWatchMessage::Checked(seen));
                 };
-                state.arguments.env.blocking.run(Pool::Work, Box::new(check));
+                state.arguments.env.blocking.run(ThreadPoolKind::Work, Box::new(check));
             }
             DiskWatchMessage::Checked(seen) => {
                 state.checking = false;
@@ -144,12 +144,12 @@ fn current_watermark(usage: &DiskUsage, limits: &NodeLimits) -> Watermark {
 
 #[cfg(test)]
 mod tests {
-    use millpond::config::{ByteSize, NodeFile};
+    use millpond::config::{ByteSize, NodeConfigFile};
 
     use super::*;
 
     fn limits(percent: (u64, u64), free: (u64, u64)) -> NodeLimits {
-        let settings = NodeFile::default().resolve("node.toml", None).unwrap();
+        let settings = NodeConfigFile::default().resolve("node.toml", None).unwrap();
         NodeLimits {
             disk_warn_percent: percent.0,
             disk_refuse_percent: percent.1,

@@ -15,16 +15,16 @@ use millpond::storage::disk::DiskFile;
 
 /// The read-only files of one data directory. Clones share the cache.
 #[derive(Clone, Debug)]
-pub(super) struct OpenFiles(Arc<OpenFilesInner>);
+pub(super) struct FileDescriptorCache(Arc<FileDescriptorCacheInner>);
 
 #[derive(Debug)]
-struct OpenFilesInner {
+struct FileDescriptorCacheInner {
     max_open: usize,
-    state: Mutex<OpenFilesState>,
+    state: Mutex<FileDescriptorCacheState>,
 }
 
 #[derive(Debug, Default)]
-struct OpenFilesState {
+struct FileDescriptorCacheState {
     /// The open files that may be closed, in eviction order.
     open: VecDeque<Weak<ReadOnlyFile>>,
     /// All live handles, by path.
@@ -36,7 +36,7 @@ struct OpenFilesState {
 struct ReadOnlyFile {
     myself: Weak<Self>,
     path: PathBuf,
-    files: OpenFiles,
+    files: FileDescriptorCache,
     file: Mutex<Option<Arc<File>>>,
     /// Whether the file was read since the descriptor cache last considered closing it.
     is_used: AtomicBool,
@@ -48,10 +48,10 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl OpenFiles {
+impl FileDescriptorCache {
     /// Creates a cache that keeps at most `max_open` files open.
     pub(super) fn new(max_open: usize) -> Self {
-        Self(Arc::new(OpenFilesInner { max_open, state: Mutex::default() }))
+        Self(Arc::new(FileDescriptorCacheInner { max_open, state: Mutex::default() }))
     }
 
     pub(super) fn open(&self, path: PathBuf) -> io::Result<Arc<dyn DiskFile>> {
@@ -190,7 +190,7 @@ impl DiskFile for ReadOnlyFile {
 mod tests {
     use super::*;
 
-    fn open_count(files: &OpenFiles) -> usize {
+    fn open_count(files: &FileDescriptorCache) -> usize {
         let state = locked(&files.0.state);
         let is_open = |file: &Weak<ReadOnlyFile>| file.upgrade().is_some_and(|file| locked(&file.file).is_some());
         state.by_path.values().flatten().filter(|file| is_open(file)).count()
@@ -199,7 +199,7 @@ mod tests {
     #[test]
     fn evicted_files_are_reopened_and_stay_readable_after_deletion() {
         let dir = tempfile::tempdir().unwrap();
-        let files = OpenFiles::new(3);
+        let files = FileDescriptorCache::new(3);
         let path = |at: usize| dir.path().join(format!("{at:02}"));
         let held: Vec<Arc<dyn DiskFile>> = (0..20)
             .map(|at| {

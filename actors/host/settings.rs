@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use millpond::config::{ClusterFile, Config, ConfigError, NodeFile};
+use millpond::config::{ClusterConfigFile, Config, ConfigError, NodeConfigFile};
 
 /// The maximum size of a configuration file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -26,14 +26,14 @@ pub enum SettingsError {
 ///
 /// # Errors
 /// Returns the first read or validation error.
-pub fn load(path: Option<&Path>, change: impl FnOnce(&mut NodeFile)) -> Result<Config, SettingsError> {
+pub fn load(path: Option<&Path>, change: impl FnOnce(&mut NodeConfigFile)) -> Result<Config, SettingsError> {
     let Some(path) = path else {
-        let mut node = NodeFile::default();
+        let mut node = NodeConfigFile::default();
         change(&mut node);
         return Ok(node.resolve("the command line", None)?);
     };
     let file = path.display().to_string();
-    let mut node = NodeFile::parse(&read(path)?, &file)?;
+    let mut node = NodeConfigFile::parse(&read(path)?, &file)?;
     let dir = path.parent().unwrap_or(Path::new(""));
     node.tls = node.tls.map(|tls| tls.with_paths(|named| dir.join(named).display().to_string()));
     for file in node.listeners.iter_mut().filter_map(|listener| listener.shared_key_file.as_mut()) {
@@ -44,7 +44,7 @@ pub fn load(path: Option<&Path>, change: impl FnOnce(&mut NodeFile)) -> Result<C
     let cluster = dir.join(cluster);
     let cluster_file = cluster.display().to_string();
     let cluster_dir = cluster.parent().unwrap_or(Path::new("")).to_owned();
-    let cluster = ClusterFile::parse(&read(&cluster)?, &cluster_file)?;
+    let cluster = ClusterConfigFile::parse(&read(&cluster)?, &cluster_file)?;
     let cluster = cluster.with_paths(|named| cluster_dir.join(named).display().to_string());
     Ok(node.resolve(&file, Some((cluster, &cluster_file)))?)
 }

@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use crate::clock::Clock;
-use crate::env::{Blocking, ExitReason, Frame, Halt, PeerLink, Pool, Random};
+use crate::env::{BlockingExecutor, ExitReason, PeerFrame, PeerLink, ProcessHalter, RandomSource, ThreadPoolKind};
 
 #[derive(Debug)]
 pub struct SystemClock;
@@ -28,7 +28,7 @@ impl Clock for SystemClock {
 #[derive(Debug)]
 pub struct SystemRandom;
 
-impl Random for SystemRandom {
+impl RandomSource for SystemRandom {
     fn next_u64(&self) -> u64 {
         RandomState::new().build_hasher().finish()
     }
@@ -40,14 +40,14 @@ impl Random for SystemRandom {
 pub struct SystemThreads {
     wal: Mutex<mpsc::Sender<Box<dyn FnOnce() + Send>>>,
     count: usize,
-    pools: Pools,
+    pools: WorkerPoolSemaphores,
     runtime: tokio::runtime::Handle,
 }
 
 /// One semaphore per kind of blocking work, which limits its concurrency. A busy kind cannot take another's permits, but all share the CPU
 /// cores.
 #[derive(Debug)]
-struct Pools {
+struct WorkerPoolSemaphores {
     work: Arc<Semaphore>,
     seal: Arc<Semaphore>,
     compaction: Arc<Semaphore>,
@@ -67,7 +67,7 @@ impl SystemThreads {
         let count = std::thread::available_parallelism().map_or(2, usize::from);
         let pool = || Arc::new(Semaphore::new(count));
         let compaction = Arc::new(Semaphore::new(1));
-        let pools = Pools { work: pool(), seal: pool(), compaction, snapshot: pool(), files: pool() };
+        let pools = WorkerPoolSemaphores { work: pool(), seal: pool(), compaction, snapshot: pool(), files: pool() };
         Ok(Self { wal: Mutex::new(log), count, pools, runtime: tokio::runtime::Handle::current() })
     }
 
@@ -102,41 +102,41 @@ impl Drop for WalThreadGuard {
     }
 }
 
-impl Blocking for SystemThreads {
+impl BlockingExecutor for SystemThreads {
     fn workers(&self) -> usize {
         self.count
     }
 
-    fn run(&self, kind: Pool, work: Box<dyn FnOnce() + Send>) {
+    fn run(&self, kind: ThreadPoolKind, work: Box<dyn FnOnce() + Send>) {
         match kind {
-            Pool::Wal => {
+            ThreadPoolKind::Wal => {
                 let log = self.wal.lock().expect("sending does not panic");
                 // The channel closes only if the WAL thread panicked, which exits the process.
                 let _ = log.send(work);
             }
-            Pool::Work => self.run_in(&self.pools.work, work),
-            Pool::Query => drop(self.runtime.spawn(log_if_panicked(self.runtime.spawn_blocking(work)))),
-            Pool::Seal => self.run_in(&self.pools.seal, work),
-            Pool::Compaction => self.run_in(&self.pools.compaction, work),
-            Pool::Snapshot => self.run_in(&self.pools.snapshot, work),
-            Pool::Files => self.run_in(&self.pools.files, work),
+            ThreadPoolKind::Work => self.run_in(&self.pools.work, work),
+            ThreadPoolKind::Query => drop(self.runtime.spawn(log_if_panicked(self.runtime.spawn_blocking(work)))),
+            ThreadPoolKind::Seal => self.run_in(&self.pools.seal, work),
+            ThreadPoolKind::Compaction => self.run_in(&self.pools.compaction, work),
+            ThreadPoolKind::Snapshot => self.run_in(&self.pools.snapshot, work),
+            ThreadPoolKind::Files => self.run_in(&self.pools.files, work),
         }
     }
 }
 
 /// The transport of a node without peers.
 #[derive(Debug)]
-pub struct NoPeers;
+pub struct NoOpPeerLink;
 
-impl PeerLink for NoPeers {
-    fn send(&self, _: NodeId, _: Frame) {}
+impl PeerLink for NoOpPeerLink {
+    fn send(&self, _: NodeId, _: PeerFrame) {}
 }
 
 /// Exits the process.
 #[derive(Debug)]
 pub struct ProcessExit;
 
-impl Halt for ProcessExit {
+impl ProcessHalter for ProcessExit {
     fn halt(&self, end: ExitReason, why: &str) {
         tracing::error!(code = end as u8, error = why, "the node is exiting");
         eprintln!("millpond: {why}");

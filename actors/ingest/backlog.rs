@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 /// Tracks whether the ingest queue is overloaded. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Backlog {
+pub struct IngestBacklog {
     since: Instant,
     /// New requests are rejected until this time, in microseconds after `since`.
     closed_until: Arc<AtomicU64>,
@@ -19,16 +19,16 @@ pub struct Backlog {
 #[derive(Clone, Debug)]
 pub struct QueueTicket {
     enqueued_at: Instant,
-    backlog: Backlog,
+    backlog: IngestBacklog,
 }
 
-impl Default for Backlog {
+impl Default for IngestBacklog {
     fn default() -> Self {
         Self { since: Instant::now(), closed_until: Arc::default() }
     }
 }
 
-impl Backlog {
+impl IngestBacklog {
     /// Returns true if a new request would wait too long and should be rejected.
     pub fn is_overloaded(&self) -> bool {
         self.micros() < self.closed_until.load(Ordering::Relaxed)
@@ -62,7 +62,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn admission_pauses_after_a_request_waits_too_long() {
-        let backlog = Backlog::default();
+        let backlog = IngestBacklog::default();
         let (first, second) = (backlog.enqueue(), backlog.enqueue());
         advance(limits::BACKLOG_MAX).await;
         first.start();

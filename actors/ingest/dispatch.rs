@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use millpond::block::l0::L0Batch;
+use millpond::block::l0::EncodedBatch;
 use millpond::id::{IdempotencyKey, NodeId, Offset, ShardId};
 use millpond::label::Labels;
 use millpond::limits;
@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use super::prepare::{PreparedRequest, RequestItems};
 use super::shard_queue::{QueuedPart, RetryReason, ShardQueue};
-use super::{IngestResult, IngestStatus, OverStreamLimit};
+use super::{IngestResult, IngestStatus, StreamLimitRejections};
 use crate::context::memory::MemoryReservation;
 use crate::messages::append::AppendOutcome;
 
@@ -79,7 +79,7 @@ struct EventContext<'s> {
 }
 
 /// Batches the pending requests of one ingester into Raft entries, sends them to shard leaders and retries them.
-pub(super) struct Dispatcher {
+pub(super) struct IngestDispatcher {
     entry_bytes_max: usize,
     /// The maximum number of in-flight entries per shard.
     in_flight_max: usize,
@@ -100,7 +100,7 @@ struct PendingIngest {
     raw_bytes: usize,
     refusals: RecordRejections,
     items: RequestItems,
-    over_stream_limit: OverStreamLimit,
+    over_stream_limit: StreamLimitRejections,
     /// The streams of the parts that were rejected entirely for the stream limit. `refused_parts` holds the first such part for each
     /// idempotency key and shard.
     refused_streams: BTreeSet<Labels>,
@@ -123,7 +123,7 @@ struct InFlightEntry {
     parts: Vec<QueuedPart>,
 }
 
-impl Dispatcher {
+impl IngestDispatcher {
     /// Creates an idle dispatcher. `in_flight_max` limits the in-flight entries per shard.
     pub(super) fn new(entry_bytes_max: usize, in_flight_max: usize) -> Self {
         Self {
@@ -147,7 +147,7 @@ impl Dispatcher {
             raw_bytes: 0,
             refusals: RecordRejections::default(),
             items: RequestItems::default(),
-            over_stream_limit: OverStreamLimit::default(),
+            over_stream_limit: StreamLimitRejections::default(),
             refused_streams: BTreeSet::new(),
             refused_parts: BTreeMap::new(),
             is_keyed_by_body: false,
@@ -316,13 +316,15 @@ impl Dispatcher {
                 }
                 // The preceding part was rejected and will never be stored.
                 if open.allow_partial {
-                    let part = SubBatch { key: RequestKey::for_detached_part(*key, *part), part: 0, ..carried.part };
+                    let part =
+                        SubBatch { key: RequestKey::for_part_after_refusal(*key, *part), part: 0, ..carried.part };
                     return Some(QueuedPart { part, ..carried });
                 }
                 Some(IngestStatus::TooManyStreams)
             }
             SubBatchOutcome::TooManyStreams => {
-                let (open, batch) = (self.requests.get_mut(&request)?, L0Batch::open(carried.part.batch.clone()).ok());
+                let (open, batch) =
+                    (self.requests.get_mut(&request)?, EncodedBatch::open(carried.part.batch.clone()).ok());
                 let has_others = batch.as_ref().is_none_or(|batch| batch.streams().len() > 1);
                 if open.allow_partial
                     && has_others
@@ -342,8 +344,9 @@ impl Dispatcher {
                 }
             }
             SubBatchOutcome::StoredInPart { refused, .. } => {
-                let (open, batch) = (self.requests.get_mut(&request)?, L0Batch::open(carried.part.batch.clone()).ok());
-                let streams = batch.as_ref().map(L0Batch::streams).unwrap_or_default();
+                let (open, batch) =
+                    (self.requests.get_mut(&request)?, EncodedBatch::open(carried.part.batch.clone()).ok());
+                let streams = batch.as_ref().map(EncodedBatch::streams).unwrap_or_default();
                 let named = refused.named.iter().flatten().filter_map(|at| Some(&streams.get(*at as usize)?.labels));
                 open.accepted = open.accepted.saturating_sub(refused.rows as usize);
                 open.over_stream_limit.add(refused.rows as usize, refused.streams as usize, named);
@@ -478,7 +481,7 @@ impl PendingIngest {
     }
 
     /// Records that all streams of a part exceed the tenant's stream limit. Other parts are unaffected.
-    fn refuse_whole(&mut self, batch: &L0Batch) {
+    fn refuse_whole(&mut self, batch: &EncodedBatch) {
         let labels = batch.streams().iter().map(|stream| &stream.labels);
         let new: Vec<&Labels> = labels.filter(|labels| self.refused_streams.insert((*labels).clone())).collect();
         self.accepted = self.accepted.saturating_sub(batch.len() as usize);

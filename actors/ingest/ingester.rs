@@ -15,12 +15,12 @@ use millpond::retention::RetentionPolicy;
 use ractor::RpcReplyPort;
 use tokio::time::Instant;
 
-use super::dispatch::{DispatchClusterView, Dispatcher, Effect, Event};
-use super::{IngestResult, Submission, SubmissionContent};
-use crate::env::{Env, Pool};
+use super::dispatch::{DispatchClusterView, Effect, Event, IngestDispatcher};
+use super::{IngestResult, IngestSubmission, SubmissionContent};
+use crate::env::{Env, ThreadPoolKind};
 use crate::ingest::metrics::IngestMetrics;
 use crate::ingest::prepare::{SplitOptions, prepare};
-use crate::links::{Links, Method};
+use crate::links::{PeerLinks, RpcMethod};
 use crate::messages::ReplicaMessage;
 use crate::messages::append::{AppendOutcome, AppendReply};
 use crate::state::{LEADER_POLL, NodeState, TimeBounds};
@@ -28,7 +28,7 @@ use crate::supervision::{Actor, ActorError, SelfRef};
 
 pub enum IngesterMessage {
     /// Asks the ingester to store a request's records and reply with the result.
-    Submit { submission: Submission, reply: RpcReplyPort<IngestResult> },
+    Submit { submission: IngestSubmission, reply: RpcReplyPort<IngestResult> },
     /// Passes an event to the ingester's batching and retry logic.
     Event(Event),
 }
@@ -43,7 +43,7 @@ pub struct IngesterArguments {
     /// How streams are routed to shards.
     pub strategy: millpond::routing::RoutingStrategy,
     pub node_state: NodeState,
-    pub links: Links,
+    pub links: PeerLinks,
     pub env: Env,
     pub metrics: Arc<IngestMetrics>,
 }
@@ -51,7 +51,7 @@ pub struct IngesterArguments {
 pub struct IngesterState {
     myself: SelfRef<IngesterMessage>,
     arguments: IngesterArguments,
-    dispatch: Dispatcher,
+    dispatch: IngestDispatcher,
     /// Reply ports by request id.
     replies: BTreeMap<u64, RpcReplyPort<IngestResult>>,
     ticking: bool,
@@ -86,7 +86,7 @@ impl Actor for Ingester {
         arguments: IngesterArguments,
     ) -> Result<IngesterState, ActorError> {
         let knobs = &arguments.env.knobs;
-        let dispatch = Dispatcher::new(knobs.entry_bytes_max, knobs.entries_in_flight_max);
+        let dispatch = IngestDispatcher::new(knobs.entry_bytes_max, knobs.entries_in_flight_max);
         Ok(IngesterState { myself: myself.clone(), arguments, dispatch, replies: BTreeMap::new(), ticking: false })
     }
 
@@ -109,7 +109,7 @@ impl Actor for Ingester {
 }
 
 impl IngesterState {
-    fn submit(&mut self, submission: Submission, reply: RpcReplyPort<IngestResult>) {
+    fn submit(&mut self, submission: IngestSubmission, reply: RpcReplyPort<IngestResult>) {
         let request = self.dispatch.open(Instant::now(), submission.allows_partial());
         self.replies.insert(request, reply);
         let (env, address) = (self.arguments.env.clone(), self.myself.clone());
@@ -153,7 +153,7 @@ impl IngesterState {
             // If the ingester has stopped, its pending requests have already failed.
             let _ = address.cast(IngesterMessage::Event(Event::Prepared { request, outcome }));
         };
-        env.blocking.run(Pool::Work, Box::new(work));
+        env.blocking.run(ThreadPoolKind::Work, Box::new(work));
     }
 
     /// Passes an event to the dispatcher and executes the resulting effects.
@@ -190,7 +190,7 @@ impl IngesterState {
         let mut body = BytesMut::with_capacity(4 + payload.len());
         body.put_u32_le(shard.0);
         body.put_slice(&payload);
-        let call = self.arguments.links.call(leader, Method::Append, body.freeze(), limits::FORWARD_DEADLINE);
+        let call = self.arguments.links.call(leader, RpcMethod::Append, body.freeze(), limits::FORWARD_DEADLINE);
         tokio::spawn(async move {
             let outcome = match call.await {
                 Ok(answer) => AppendOutcome::decode(&answer),

@@ -20,20 +20,20 @@ use millpond::id::{IdempotencyKey, ShardId};
 use millpond::label::Labels;
 use millpond::limits;
 use millpond::protocol::{
-    BodyKind, BulkItem, ContentEncoding, DecodeOptions, ProtocolError, RecordRejections, RejectionReason,
+    BulkItem, ContentEncoding, DecodeOptions, ProtocolError, RecordRejections, RejectionReason, RequestBodyFormat,
 };
 use ractor::concurrency::oneshot;
 
-pub use self::backlog::{Backlog, QueueTicket};
+pub use self::backlog::{IngestBacklog, QueueTicket};
 pub use self::dispatch::NOT_FORMED;
 use crate::context::memory::{MemoryPool, MemoryReservation};
 use crate::ingest::ingester::IngesterMessage;
 use crate::state::NodeState;
-use crate::supervision::Address;
+use crate::supervision::ActorAddress;
 
 /// An ingest request, before decoding.
 #[derive(Debug)]
-pub struct Submission {
+pub struct IngestSubmission {
     pub content: SubmissionContent,
     /// The body as received, possibly compressed.
     pub body: Bytes,
@@ -43,7 +43,7 @@ pub struct Submission {
     pub ticket: QueueTicket,
 }
 
-impl Submission {
+impl IngestSubmission {
     /// Returns true if valid records are stored even when other records are rejected.
     pub fn allows_partial(&self) -> bool {
         matches!(self.content, SubmissionContent::Client { partial: true, .. })
@@ -66,7 +66,7 @@ pub enum SubmissionContent {
     /// Records from a client, which must be validated.
     Client {
         tenant: Arc<str>,
-        kind: BodyKind,
+        kind: RequestBodyFormat,
         encoding: ContentEncoding,
         retries: RetryDetection,
         /// Whether valid lines are stored even when other lines are rejected.
@@ -110,7 +110,7 @@ pub struct IngestResult {
     /// Lines that were rejected individually.
     pub refusals: RecordRejections,
     /// Records rejected because of the tenant's stream limit.
-    pub over_stream_limit: OverStreamLimit,
+    pub over_stream_limit: StreamLimitRejections,
     /// The shards that the request was routed to, in ascending order.
     pub shards: Vec<ShardId>,
     /// The outcome of each record, for protocols that respond per item.
@@ -152,7 +152,7 @@ impl IngestResult {
 
 /// The records of a partially stored request that were rejected because of the tenant's stream limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct OverStreamLimit {
+pub struct StreamLimitRejections {
     pub records: usize,
     pub streams: usize,
     /// The first few rejected streams, in LogQL syntax.
@@ -161,7 +161,7 @@ pub struct OverStreamLimit {
     pub on_earlier_attempt: bool,
 }
 
-impl OverStreamLimit {
+impl StreamLimitRejections {
     /// Returns true if nothing was rejected.
     pub fn is_empty(&self) -> bool {
         self.records == 0 && !self.on_earlier_attempt
@@ -176,7 +176,7 @@ impl OverStreamLimit {
     }
 }
 
-impl fmt::Display for OverStreamLimit {
+impl fmt::Display for StreamLimitRejections {
     /// Writes the reason, then one line per listed stream.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.on_earlier_attempt {
@@ -217,9 +217,9 @@ pub enum IngestStatus {
 #[derive(Clone, Debug)]
 pub struct IngestAdmission {
     memory: MemoryPool,
-    ingesters: Arc<[Address<IngesterMessage>]>,
+    ingesters: Arc<[ActorAddress<IngesterMessage>]>,
     next: Arc<AtomicUsize>,
-    backlog: Backlog,
+    backlog: IngestBacklog,
     node_state: NodeState,
 }
 
@@ -232,13 +232,19 @@ pub const REQUEST_MEMORY_FULL: &str = "too many bytes are waiting to be replicat
 
 impl IngestAdmission {
     /// Routes to `ingesters` and reserves request memory from `memory`.
-    pub fn new(memory: MemoryPool, ingesters: Vec<Address<IngesterMessage>>, node_state: NodeState) -> Self {
+    pub fn new(memory: MemoryPool, ingesters: Vec<ActorAddress<IngesterMessage>>, node_state: NodeState) -> Self {
         assert!(!ingesters.is_empty(), "at least one ingester is required");
-        Self { memory, ingesters: ingesters.into(), next: Arc::default(), backlog: Backlog::default(), node_state }
+        Self {
+            memory,
+            ingesters: ingesters.into(),
+            next: Arc::default(),
+            backlog: IngestBacklog::default(),
+            node_state,
+        }
     }
 
     /// Returns the addresses of the ingesters, for their supervisor.
-    pub fn ingesters(&self) -> &[Address<IngesterMessage>] {
+    pub fn ingesters(&self) -> &[ActorAddress<IngesterMessage>] {
         &self.ingesters
     }
 
@@ -283,7 +289,7 @@ impl IngestAdmission {
         body: Bytes,
         reservation: MemoryReservation,
     ) -> IngestResult {
-        let submission = Submission { content, body, reservation, ticket: self.backlog.enqueue() };
+        let submission = IngestSubmission { content, body, reservation, ticket: self.backlog.enqueue() };
         let next = || self.next.fetch_add(1, Ordering::Relaxed) % self.ingesters.len();
         let ingester = if submission.is_small() { 0 } else { next() };
         let (reply, result) = oneshot();

@@ -13,16 +13,16 @@ use millpond::block::l0::BatchEncoder;
 use millpond::id::{IdempotencyKey, ShardId};
 use millpond::limits::{RECORD_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES};
 use millpond::protocol::{
-    BodyKind, BulkItem, DECODING_VERSION, DecodedRequest, KeyedRecord, ProtocolError, RecordRejections,
+    BulkItem, DECODING_VERSION, DecodedRequest, ProtocolError, RecordRejections, RecordWithDedupKey, RequestBodyFormat,
     TimestampBounds, decode, decompress_body,
 };
 use millpond::record::{Record, StreamRecords};
-use millpond::routing::{KeySource, RequestKey, RoutingStrategy, may_be_split, split};
+use millpond::routing::{IdempotencyKeyInputs, RequestKey, RoutingStrategy, may_be_split, split};
 use millpond::shard::{Command, SubBatch};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::context::memory::MemoryReservation;
-use crate::ingest::{Submission, SubmissionContent};
+use crate::ingest::{IngestSubmission, SubmissionContent};
 
 /// A request that has been split into per-shard parts.
 #[derive(Debug)]
@@ -76,12 +76,12 @@ pub struct SplitOptions {
 /// # Errors
 /// If the body cannot be decoded, or there is not enough memory for its records.
 pub fn prepare(
-    submission: Submission,
+    submission: IngestSubmission,
     acceptance: &TimestampBounds,
     rules: &SplitOptions,
     nonce: u64,
 ) -> Result<PreparedRequest, ProtocolError> {
-    let Submission { content, body, mut reservation, ticket: time_slice } = submission;
+    let IngestSubmission { content, body, mut reservation, ticket: time_slice } = submission;
     time_slice.start();
     let (tenant, kind, encoding, retries, partial, preset) = match content {
         SubmissionContent::Client { tenant, kind, encoding, retries, partial, preset } => {
@@ -114,7 +114,7 @@ pub fn prepare(
     if !reservation.grow(((accepted + items.len()) * RECORD_OVERHEAD_BYTES) as u64) {
         return Err(ProtocolError::OutOfMemory);
     }
-    let request_key = RequestKey::derive(&KeySource {
+    let request_key = RequestKey::derive(&IdempotencyKeyInputs {
         tenant: &tenant,
         idempotency_key: retries.key.as_deref(),
         body: &body,
@@ -138,7 +138,7 @@ pub fn prepare(
         origin.parts(streams, &tenant, rules)
     };
     let mut items = RequestItems { list: items, keyed: BTreeMap::new() };
-    for KeyedRecord { item, key, stream } in keyed {
+    for RecordWithDedupKey { item, key, stream } in keyed {
         // A shard rejects a known idempotency key with a different body hash. A random hash makes it reject the same item in a later
         // request, but still recognize this batch when it is resent after a failover.
         let origin = PartOrigin {
@@ -159,9 +159,11 @@ pub fn prepare(
 /// A shard that stores a part without its excess streams does not remember which those were. With its own key, each stream is stored or
 /// rejected as a whole. A retry then adds exactly the rejected streams, and a bulk response can identify their items. This uses more keys,
 /// so it is limited to senders that retry after a rejection or expect per-item responses.
-fn has_a_key_per_stream(kind: BodyKind, is_lenient: bool) -> bool {
-    matches!(kind, BodyKind::Forward | BodyKind::Journal | BodyKind::Bulk | BodyKind::Document)
-        || is_lenient && matches!(kind, BodyKind::LokiProtobuf | BodyKind::LokiJson)
+fn has_a_key_per_stream(kind: RequestBodyFormat, is_lenient: bool) -> bool {
+    matches!(
+        kind,
+        RequestBodyFormat::Forward | RequestBodyFormat::Journal | RequestBodyFormat::Bulk | RequestBodyFormat::Document
+    ) || is_lenient && matches!(kind, RequestBodyFormat::LokiProtobuf | RequestBodyFormat::LokiJson)
 }
 
 /// Merges streams that have the same labels. Otherwise they would share an idempotency key, and the second would be skipped as a duplicate.
@@ -231,14 +233,14 @@ impl PartOrigin {
 
 #[cfg(test)]
 mod tests {
-    use millpond::block::l0::L0Batch;
+    use millpond::block::l0::EncodedBatch;
     use millpond::label::Labels;
     use millpond::limits::{ENTRY_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LINE_BYTES_MAX};
     use millpond::protocol::ContentEncoding;
 
     use super::*;
     use crate::context::memory::MemoryPool;
-    use crate::ingest::{Backlog, RetryDetection};
+    use crate::ingest::{IngestBacklog, RetryDetection};
 
     const RULES: SplitOptions = SplitOptions {
         shards: 4,
@@ -253,11 +255,11 @@ mod tests {
 
     const NOW: i64 = 1_795_046_400_000_000_000;
 
-    fn submission(body: String, partial: bool, key: Option<&str>) -> Submission {
-        Submission {
+    fn submission(body: String, partial: bool, key: Option<&str>) -> IngestSubmission {
+        IngestSubmission {
             content: SubmissionContent::Client {
                 tenant: "fake".into(),
-                kind: BodyKind::Json,
+                kind: RequestBodyFormat::Json,
                 preset: Default::default(),
                 encoding: ContentEncoding::Identity,
                 retries: RetryDetection { key: key.map(str::to_owned), ..RetryDetection::default() },
@@ -265,7 +267,7 @@ mod tests {
             },
             body: body.into(),
             reservation: charge(),
-            ticket: Backlog::default().enqueue(),
+            ticket: IngestBacklog::default().enqueue(),
         }
     }
 
@@ -313,8 +315,12 @@ mod tests {
         let body = BatchEncoder::new().encode("acme", &streams);
         let restored = |key| {
             let content = SubmissionContent::Restored { key: IdempotencyKey(key) };
-            let submission =
-                Submission { content, body: body.clone(), reservation: charge(), ticket: Backlog::default().enqueue() };
+            let submission = IngestSubmission {
+                content,
+                body: body.clone(),
+                reservation: charge(),
+                ticket: IngestBacklog::default().enqueue(),
+            };
             prepare(submission, &TimestampBounds { now: NOW, latest: NOW, oldest: None }, &RULES, key as u64).unwrap()
         };
         let prepared = restored(7);
@@ -340,7 +346,8 @@ mod tests {
     fn a_request_reserves_memory_for_its_parts_and_is_rejected_if_there_is_not_enough() {
         let account = MemoryPool::new(1 << 20);
         let prepare = |body: String| {
-            let submission = Submission { reservation: account.reserve(0).unwrap(), ..submission(body, false, None) };
+            let submission =
+                IngestSubmission { reservation: account.reserve(0).unwrap(), ..submission(body, false, None) };
             prepare(submission, &TimestampBounds { now: NOW, latest: NOW, oldest: None }, &RULES, 1)
         };
         let prepared = prepare(lines(2_000)).unwrap();
@@ -372,7 +379,8 @@ mod tests {
             let length = part.batch.len();
             assert!(length <= ENTRY_BYTES_MAX, "{length}");
         }
-        let rows: u32 = prepared.parts.iter().map(|(_, part)| L0Batch::open(part.batch.clone()).unwrap().len()).sum();
+        let rows: u32 =
+            prepared.parts.iter().map(|(_, part)| EncodedBatch::open(part.batch.clone()).unwrap().len()).sum();
         assert_eq!(rows as usize, prepared.accepted);
     }
 }

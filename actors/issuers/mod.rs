@@ -21,7 +21,7 @@ use serde_json::{Map, Value};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
-use self::sign_in::Endpoints;
+use self::sign_in::OidcEndpoints;
 pub use self::sign_in::{SignInError, SignInGrant, SignInProvider, SignInTokens};
 use crate::supervision::{Actor, ActorError, SelfRef};
 
@@ -36,12 +36,12 @@ struct IssuerEntry {
     /// The issuer's public signing keys, or `None` until they are first loaded.
     keys: watch::Sender<Option<JwkSet>>,
     /// The issuer's sign-in endpoints, and the HTTP client that fetched them.
-    endpoints: watch::Sender<Option<(Endpoints, reqwest::Client)>>,
+    endpoints: watch::Sender<Option<(OidcEndpoints, reqwest::Client)>>,
 }
 
 /// The trusted JWT issuers and their signing keys. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Issuers {
+pub struct TrustedJwtIssuers {
     known: Arc<[IssuerEntry]>,
     /// Incremented to request a reload of the issuers' keys when a token is signed with an unknown key.
     missing: Arc<watch::Sender<u64>>,
@@ -97,7 +97,7 @@ impl IssuerEntry {
     }
 }
 
-impl Issuers {
+impl TrustedJwtIssuers {
     /// Creates the set of trusted JWT issuers from the cluster file, with no keys loaded yet.
     pub fn new(issuers: &[JwtIssuer]) -> Self {
         let known = |issuer: &JwtIssuer| IssuerEntry {
@@ -210,17 +210,21 @@ pub struct IssuersActor;
 
 #[derive(Debug)]
 pub struct IssuersState {
-    issuers: Issuers,
+    issuers: TrustedJwtIssuers,
     client: reqwest::Client,
     last_load: Option<Instant>,
 }
 
 impl Actor for IssuersActor {
     type Message = IssuersMessage;
-    type Arguments = Issuers;
+    type Arguments = TrustedJwtIssuers;
     type State = IssuersState;
 
-    async fn pre_start(&self, myself: &SelfRef<IssuersMessage>, issuers: Issuers) -> Result<IssuersState, ActorError> {
+    async fn pre_start(
+        &self,
+        myself: &SelfRef<IssuersMessage>,
+        issuers: TrustedJwtIssuers,
+    ) -> Result<IssuersState, ActorError> {
         // `reqwest` is built without a crypto provider. If one is already installed, it is this same one.
         drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
         let client = reqwest::Client::builder().timeout(limits::ISSUER_DEADLINE).build()?;
@@ -252,7 +256,7 @@ impl Actor for IssuersActor {
     }
 }
 
-async fn read(issuers: &Issuers, at: usize, client: &reqwest::Client) {
+async fn read(issuers: &TrustedJwtIssuers, at: usize, client: &reqwest::Client) {
     let issuer = &issuers.known[at].issuer;
     let keys = match &issuer.keys {
         Some(file) => fs::read(file).map_err(|error| format!("{file}: {error}")),
@@ -272,7 +276,7 @@ async fn fetch(
     let discovery = format!("{}/.well-known/openid-configuration", issuer.issuer.trim_end_matches('/'));
     let discovery: Value =
         serde_json::from_slice(&get(client, &discovery).await?).map_err(|error| format!("{discovery}: {error}"))?;
-    endpoints.send_replace(Endpoints::deserialize(&discovery).ok().map(|found| (found, client.clone())));
+    endpoints.send_replace(OidcEndpoints::deserialize(&discovery).ok().map(|found| (found, client.clone())));
     let keys = discovery.get("jwks_uri").and_then(Value::as_str).ok_or("its configuration has no `jwks_uri`")?;
     get(client, keys).await
 }
@@ -324,7 +328,7 @@ mod tests {
         encode(&Header { kid: Some(id.to_owned()), ..Header::new(Algorithm::ES256) }, claims, key).unwrap()
     }
 
-    fn identify(issuers: &Issuers, token: &str) -> Result<Principal, AccessError> {
+    fn identify(issuers: &TrustedJwtIssuers, token: &str) -> Result<Principal, AccessError> {
         assert!(issuers.handles(token) && !issuers.handles("mpt_1234"));
         issuers.identify(token, crate::secrets::hash(token), NOW * 1_000_000_000)
     }
@@ -336,7 +340,7 @@ mod tests {
             audience = "millpond"
             grants = [{ roles = ["read"] }]
         "#;
-        let issuers = Issuers::new(&[toml::from_str(settings).unwrap()]);
+        let issuers = TrustedJwtIssuers::new(&[toml::from_str(settings).unwrap()]);
         let ((ours, jwk), (other, _)) = (key("one"), key("one"));
         let claims = json!({"iss": "https://login.example", "aud": "millpond", "exp": NOW + 60, "sub": "ann"});
         let token = signed(&ours, "one", &claims);
@@ -374,7 +378,7 @@ mod tests {
             toml::from_str(&format!("issuer = 'https://login.example'\naudience = '{audience}'\ngrants = [{grant}]"))
                 .unwrap()
         };
-        let issuers = Issuers::new(&[
+        let issuers = TrustedJwtIssuers::new(&[
             entry("page", "{ claim = 'groups', value = 'ops', roles = ['operate'] }"),
             entry("ci", "{ roles = ['write'] }"),
             entry("page", "{ roles = ['read'] }"),

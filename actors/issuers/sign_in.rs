@@ -8,11 +8,11 @@ use std::fs;
 use millpond::class::ErrorClass;
 use serde::{Deserialize, Serialize};
 
-use super::{IssuerEntry, Issuers, read_body};
+use super::{IssuerEntry, TrustedJwtIssuers, read_body};
 
 /// The sign-in endpoints from an issuer's discovery document.
 #[derive(Clone, Debug, Deserialize)]
-pub(super) struct Endpoints {
+pub(super) struct OidcEndpoints {
     authorization_endpoint: String,
     token_endpoint: String,
 }
@@ -32,12 +32,12 @@ pub struct SignInProvider {
 pub struct SignInGrant {
     issuer: String,
     #[serde(flatten)]
-    proof: GrantKind,
+    proof: OAuthGrantType,
 }
 
 #[derive(Deserialize)]
 #[serde(tag = "grant_type", rename_all = "snake_case")]
-enum GrantKind {
+enum OAuthGrantType {
     AuthorizationCode { code: String, code_verifier: String, redirect_uri: String },
     RefreshToken { refresh_token: String },
 }
@@ -81,7 +81,7 @@ impl SignInError {
     }
 }
 
-impl GrantKind {
+impl OAuthGrantType {
     fn form(&self, client_id: &str) -> String {
         let mut form = form_urlencoded::Serializer::new(String::new());
         match self {
@@ -96,7 +96,7 @@ impl GrantKind {
     }
 }
 
-impl Issuers {
+impl TrustedJwtIssuers {
     /// Returns the `[[issuers]]` entries that allow sign-in, at most one per issuer, because the web UI identifies an entry only by its
     /// issuer.
     fn sign_in_entries(&self) -> impl Iterator<Item = &IssuerEntry> {

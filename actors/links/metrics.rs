@@ -3,11 +3,11 @@
 use millpond::limits;
 use prometheus_client::metrics::MetricType::{Counter, Gauge};
 
-use super::{Links, PeerReport, PeerState};
+use super::{PeerLinks, PeerReport, PeerState};
 use crate::metrics::Metrics;
 
 /// Registers metrics that are read from the report of each link.
-pub fn register(metrics: &Metrics, links: &Links) {
+pub fn register(metrics: &Metrics, links: &PeerLinks) {
     let per_peer = |name, help, kind, read: fn(&PeerReport) -> u64| {
         let links = links.clone();
         metrics.sampled(name, help, kind, move || {
@@ -35,7 +35,7 @@ mod tests {
     #[test]
     fn a_peer_that_never_connected_is_down() {
         let registry = Metrics::default();
-        register(&registry, &Links::new(NodeId(1), &test_tree(false), &[(NodeId(2), "nowhere:1".to_owned())], 0));
+        register(&registry, &PeerLinks::new(NodeId(1), &test_tree(false), &[(NodeId(2), "nowhere:1".to_owned())], 0));
         assert_scraped(&registry, &["millpond_link_up{peer=\"2\"} 0"]);
     }
 }

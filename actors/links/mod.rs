@@ -1,6 +1,6 @@
 //! Messaging between nodes: one `peer-link` actor per peer, under the `links` supervisor, which tracks cluster membership.
 //!
-//! [`Links`] is the shared handle for sending. It stays valid across restarts of a peer link or the supervisor. [`Inbound`] handles
+//! [`PeerLinks`] is the shared handle for sending. It stays valid across restarts of a peer link or the supervisor. [`InboundHandler`] handles
 //! incoming traffic. The link protocol and its guarantees are in `millpond::link`; this module adds mailboxes, timers and reply channels.
 //! It is independent of the message contents and the transport.
 
@@ -22,8 +22,8 @@ use bytes::Bytes;
 use millpond::class::ErrorClass;
 use millpond::cluster::ClusterState;
 use millpond::id::{BootId, NodeId, ShardId};
-pub use millpond::link::{Fault, FaultCode, LinkCounters, LinkIncarnation, Method};
 use millpond::link::{FrameHeader, LinkError};
+pub use millpond::link::{LinkCounters, LinkIncarnation, RpcFault, RpcFaultCode, RpcMethod};
 use millpond::placement::MemberState;
 use serde::Serialize;
 use thiserror::Error;
@@ -34,19 +34,19 @@ pub(crate) use peer_set::PeerSet;
 use peer_set::{PeerHandle, PeerSetChange};
 pub use supervisor::{LinksActor, LinksArguments, LinksMessage};
 
-use crate::env::{Env, Frame};
-use crate::supervision::{Address, ChildSpec, TreeHandle};
+use crate::env::{Env, PeerFrame};
+use crate::supervision::{ActorAddress, ChildSpec, SupervisionTreeHandle};
 
 /// The supervisor's name in the supervision tree.
 pub const SUPERVISOR: &str = "links";
 
 /// Handles traffic and events from peers. Implementations must not block.
-pub trait Inbound: Send + Sync + 'static {
+pub trait InboundHandler: Send + Sync + 'static {
     /// Handles a batch of Raft messages, each tagged with its shard, in the order they were sent.
     fn raft(&self, from: NodeId, batch: Vec<(ShardId, Bytes)>);
 
-    /// Handles an RPC request. Dropping `answer` responds with [`FaultCode::Unanswered`].
-    fn call(&self, from: NodeId, method: Method, body: Bytes, answer: RpcResponder);
+    /// Handles an RPC request. Dropping `answer` responds with [`RpcFaultCode::Unanswered`].
+    fn call(&self, from: NodeId, method: RpcMethod, body: Bytes, answer: RpcResponder);
 
     /// Validates a peer's handshake payload.
     ///
@@ -68,7 +68,7 @@ pub trait Inbound: Send + Sync + 'static {
     fn peer_restarted(&self, peer: NodeId, boot: BootId);
 
     /// Called when `peer` has missed heartbeats but is not presumed down yet. It may no longer be the leader of any shard.
-    fn peer_doubted(&self, peer: NodeId);
+    fn peer_unresponsive(&self, peer: NodeId);
 }
 
 /// The state of the link to a peer.
@@ -137,7 +137,7 @@ pub enum CallError {
     Timeout(NodeId),
     /// The node responded with an error.
     #[error("node {node} answered with fault {code:?}", code = fault.code)]
-    Fault { node: NodeId, fault: Fault },
+    Fault { node: NodeId, fault: RpcFault },
 }
 
 impl CallError {
@@ -147,7 +147,7 @@ impl CallError {
         match self {
             Self::Unreachable(_) | Self::Overloaded(_) | Self::TooLarge(_) => true,
             Self::Timeout(_) => false,
-            Self::Fault { fault, .. } => matches!(fault.code, FaultCode::Overloaded | FaultCode::UnknownMethod),
+            Self::Fault { fault, .. } => matches!(fault.code, RpcFaultCode::Overloaded | RpcFaultCode::UnknownMethod),
         }
     }
 
@@ -160,24 +160,24 @@ impl CallError {
     }
 }
 
-/// Sends the response to a peer's RPC. If dropped unused, it responds with [`FaultCode::Unanswered`].
+/// Sends the response to a peer's RPC. If dropped unused, it responds with [`RpcFaultCode::Unanswered`].
 pub struct RpcResponder {
-    to: Address<PeerLinkMessage>,
+    to: ActorAddress<PeerLinkMessage>,
     incarnation: LinkIncarnation,
     call: u64,
     sent: bool,
 }
 
 impl RpcResponder {
-    fn new(to: Address<PeerLinkMessage>, incarnation: LinkIncarnation, call: u64) -> Self {
+    fn new(to: ActorAddress<PeerLinkMessage>, incarnation: LinkIncarnation, call: u64) -> Self {
         Self { to, incarnation, call, sent: false }
     }
 
-    pub fn send(mut self, outcome: Result<Bytes, Fault>) {
+    pub fn send(mut self, outcome: Result<Bytes, RpcFault>) {
         self.send_once(outcome);
     }
 
-    fn send_once(&mut self, outcome: Result<Bytes, Fault>) {
+    fn send_once(&mut self, outcome: Result<Bytes, RpcFault>) {
         if !std::mem::replace(&mut self.sent, true) {
             // If the link is down, the caller's RPC has already failed.
             let _ = self.to.cast(PeerLinkMessage::Answer { incarnation: self.incarnation, call: self.call, outcome });
@@ -193,13 +193,13 @@ impl fmt::Debug for RpcResponder {
 
 impl Drop for RpcResponder {
     fn drop(&mut self) {
-        self.send_once(Err(Fault::of(FaultCode::Unanswered)));
+        self.send_once(Err(RpcFault::of(RpcFaultCode::Unanswered)));
     }
 }
 
 struct LinksShared {
     node: NodeId,
-    tree: TreeHandle,
+    tree: SupervisionTreeHandle,
     /// Peer addresses from the configuration. Immutable.
     configured: BTreeMap<NodeId, String>,
     /// The addresses of cluster members that peers have reported. For a joining node, this may be the only way to find the leader.
@@ -213,20 +213,20 @@ struct LinksShared {
 
 /// A handle for sending to other nodes. Cheap to clone.
 #[derive(Clone)]
-pub struct Links {
+pub struct PeerLinks {
     shared: Arc<LinksShared>,
 }
 
-impl fmt::Debug for Links {
+impl fmt::Debug for PeerLinks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.shared.peer_set.borrow().peers.keys()).finish()
     }
 }
 
-impl Links {
+impl PeerLinks {
     /// Creates links from `node` to its configured `peers`, before the cluster state is known. `now` is the creation time. No actor runs
     /// until [`LinksActor`] starts.
-    pub fn new(node: NodeId, tree: &TreeHandle, peers: &[(NodeId, String)], now: i64) -> Self {
+    pub fn new(node: NodeId, tree: &SupervisionTreeHandle, peers: &[(NodeId, String)], now: i64) -> Self {
         assert!(peers.iter().all(|(peer, _)| *peer != node), "a node cannot be its own peer");
         let configured = peers.iter().cloned().collect();
         let (peer_set, unroutable_frames) = (watch::Sender::new(PeerSet::default()), AtomicU64::new(0));
@@ -297,7 +297,7 @@ impl Links {
     }
 
     /// Returns the specification with which the `links` supervisor starts each peer's link actor.
-    pub fn specs(&self, env: &Env, inbound: &Arc<dyn Inbound>) -> Vec<ChildSpec> {
+    pub fn specs(&self, env: &Env, inbound: &Arc<dyn InboundHandler>) -> Vec<ChildSpec> {
         let spec = |(&node, peer): (&NodeId, &PeerHandle)| {
             let (env, inbound, report) = (env.clone(), Arc::clone(inbound), peer.report.clone());
             ChildSpec::new(&peer.link, env.knobs.isolated, move || {
@@ -331,7 +331,7 @@ impl Links {
     pub fn call(
         &self,
         to: NodeId,
-        method: Method,
+        method: RpcMethod,
         body: Bytes,
         deadline: Duration,
     ) -> impl Future<Output = Result<Bytes, CallError>> + Send + use<> {
@@ -364,7 +364,7 @@ impl Links {
     }
 
     /// Routes a frame from the transport to the sender's peer link.
-    pub fn receive_frame(&self, frame: Frame) {
+    pub fn receive_frame(&self, frame: PeerFrame) {
         let taken = FrameHeader::decode(&frame.header).and_then(|header| {
             let misaddressed = LinkError::Misaddressed { from: header.from, to: header.to };
             let known = self.shared.peer_set.borrow();

@@ -1,7 +1,7 @@
 //! The `peer-link-N` actor, which runs this node's end of the link to node N.
 //!
 //! Parent: `links`. It receives outgoing messages for N, incoming frames from the transport, and timer ticks. It sends frames through
-//! `env.peers`, passes incoming messages to `Inbound`, and delivers RPC responses. If it restarts, or stops because N left the cluster,
+//! `env.peers`, passes incoming messages to `InboundHandler`, and delivers RPC responses. If it restarts, or stops because N left the cluster,
 //! queued messages are lost and pending RPCs fail. The peer sees a restart as a new incarnation of the link.
 
 use std::collections::BTreeMap;
@@ -11,13 +11,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use millpond::id::{BootId, NodeId, ShardId};
 use millpond::limits::{FRAME_BYTES_MAX, LINK_HEARTBEAT, LINK_LINGER, LINK_NOTIFY_LINGER};
-use millpond::link::{CallFailure, Effect, Event, Fault, FrameHeader, Link, LinkIncarnation, LinkState, Method};
+use millpond::link::{
+    CallFailure, Effect, Event, FrameHeader, LinkEndpoint, LinkIncarnation, LinkState, RpcFault, RpcMethod,
+};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
-use super::{CallError, Inbound, PeerReport, PeerState, RpcResponder};
-use crate::env::{Env, Frame};
-use crate::supervision::{Actor, ActorError, EventKind, SelfRef};
+use super::{CallError, InboundHandler, PeerReport, PeerState, RpcResponder};
+use crate::env::{Env, PeerFrame};
+use crate::supervision::{Actor, ActorError, NodeEventKind, SelfRef};
 
 /// The number of ticks between polls of this node's handshake payload.
 const HELLO_TICKS: u64 = 4;
@@ -27,7 +29,7 @@ pub enum PeerLinkMessage {
     /// The periodic heartbeat timer fired.
     Tick,
     /// Sends the queued outgoing messages to the peer.
-    Flush,
+    FlushSchedule,
     /// The transport has opened a new connection to the peer.
     Opened,
     /// The peer's address refuses connections.
@@ -47,7 +49,7 @@ pub enum PeerLinkMessage {
     },
     /// Sends an RPC to the peer.
     Call {
-        method: Method,
+        method: RpcMethod,
         body: Bytes,
         /// How long the caller waits for the response.
         deadline: Duration,
@@ -61,7 +63,7 @@ pub enum PeerLinkMessage {
         incarnation: LinkIncarnation,
         /// The request ID.
         call: u64,
-        outcome: Result<Bytes, Fault>,
+        outcome: Result<Bytes, RpcFault>,
     },
     /// The result of validating the peer's handshake.
     HelloValidated {
@@ -79,14 +81,14 @@ pub struct PeerLinkActor;
 pub struct PeerLinkArguments {
     pub peer: NodeId,
     pub env: Env,
-    pub inbound: Arc<dyn Inbound>,
+    pub inbound: Arc<dyn InboundHandler>,
     /// Publishes the link's status.
     pub report: watch::Sender<PeerReport>,
 }
 
 /// Whether a `Flush` message is scheduled for this actor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Flush {
+enum FlushSchedule {
     None,
     /// A `Flush` message is already in the actor's mailbox.
     Queued,
@@ -97,12 +99,12 @@ enum Flush {
 /// The state of a peer link actor. Lost on restart.
 pub struct PeerLinkState {
     arguments: PeerLinkArguments,
-    link: Link,
+    link: LinkEndpoint,
     effects: Vec<Effect>,
     /// Whether outgoing data was waiting for flow control credit after the last event.
     starved: bool,
     started: Instant,
-    flush: Flush,
+    flush: FlushSchedule,
     flushed: Instant,
     /// Whether a `SendHello` message is scheduled.
     hello_scheduled: bool,
@@ -125,7 +127,8 @@ impl Actor for PeerLinkActor {
     ) -> Result<PeerLinkState, ActorError> {
         let incarnation = LinkIncarnation { boot: arguments.env.boot, incarnation: myself.incarnation().0 };
         let credit = arguments.env.knobs.link_credit_bytes;
-        let link = Link::new(arguments.env.node, arguments.peer, incarnation, arguments.inbound.local_hello(), credit);
+        let link =
+            LinkEndpoint::new(arguments.env.node, arguments.peer, incarnation, arguments.inbound.local_hello(), credit);
         let now = Instant::now();
         let mut state = PeerLinkState {
             arguments,
@@ -133,7 +136,7 @@ impl Actor for PeerLinkActor {
             effects: Vec::new(),
             starved: false,
             started: now,
-            flush: Flush::None,
+            flush: FlushSchedule::None,
             flushed: now,
             hello_scheduled: false,
             ticks: 0,
@@ -160,8 +163,8 @@ impl Actor for PeerLinkActor {
     ) -> Result<(), ActorError> {
         match message {
             PeerLinkMessage::Tick => state.tick(myself),
-            PeerLinkMessage::Flush => {
-                state.flush = Flush::None;
+            PeerLinkMessage::FlushSchedule => {
+                state.flush = FlushSchedule::None;
                 state.flushed = Instant::now();
                 state.advance(myself, Event::Flush);
             }
@@ -246,7 +249,7 @@ impl PeerLinkState {
         let PeerLinkArguments { peer, env, inbound, .. } = &self.arguments;
         let peer = *peer;
         match effect {
-            Effect::Send { header, payload } => env.peers.send(peer, Frame { header, payload }),
+            Effect::Send { header, payload } => env.peers.send(peer, PeerFrame { header, payload }),
             Effect::ValidateHello { incarnation, hello } => {
                 let verdict = inbound.validate_hello(peer, hello);
                 // Sending fails only if this actor is stopping, when the result is no longer needed.
@@ -267,19 +270,19 @@ impl PeerLinkState {
                 tracing::info!(%peer, ?state, "peer link state changed");
                 myself.detail("link", format_args!("{state:?}"));
                 if state == PeerState::Connected {
-                    myself.record_event(EventKind::PeerConnected, &format!("node {peer} is connected"));
+                    myself.record_event(NodeEventKind::PeerConnected, &format!("node {peer} is connected"));
                 } else if self.arguments.report.borrow().state == PeerState::Connected {
-                    myself.record_event(EventKind::PeerLost, &format!("node {peer} is no longer connected"));
+                    myself.record_event(NodeEventKind::PeerLost, &format!("node {peer} is no longer connected"));
                 }
                 inbound.peer_state_changed(peer, state.clone());
                 self.publish_report(Some(state));
             }
             Effect::Restarted(boot) => {
                 tracing::info!(%peer, %boot, "peer restarted");
-                myself.record_event(EventKind::PeerRestarted, &format!("node {peer} restarted"));
+                myself.record_event(NodeEventKind::PeerRestarted, &format!("node {peer} restarted"));
                 inbound.peer_restarted(peer, boot);
             }
-            Effect::PeerUnresponsive => inbound.peer_doubted(peer),
+            Effect::PeerUnresponsive => inbound.peer_unresponsive(peer),
             Effect::Reconnect => env.peers.reconnect(peer),
             Effect::Dropped { shard } => tracing::debug!(%peer, %shard, "raft message dropped"),
             Effect::Rejected(error) => tracing::debug!(%peer, %error, "frame dropped"),
@@ -302,17 +305,17 @@ impl PeerLinkState {
     /// `LINK_LINGER` apart, unless a full frame is queued.
     fn schedule_flush(&mut self, myself: &SelfRef<PeerLinkMessage>) {
         let queued = self.link.queued();
-        if queued == 0 || self.flush == Flush::Queued || *self.link.state() != LinkState::Connected {
+        if queued == 0 || self.flush == FlushSchedule::Queued || *self.link.state() != LinkState::Connected {
             return;
         }
         let since_flush = self.flushed.elapsed();
         if since_flush >= LINK_LINGER || (queued >= FRAME_BYTES_MAX && !self.link.is_starved()) {
-            self.flush = Flush::Queued;
+            self.flush = FlushSchedule::Queued;
             // Sending fails only if this actor is stopping, which discards the queue anyway.
-            let _ = myself.cast(PeerLinkMessage::Flush);
-        } else if self.flush == Flush::None {
-            self.flush = Flush::Later;
-            drop(myself.cast_after(LINK_LINGER - since_flush, PeerLinkMessage::Flush));
+            let _ = myself.cast(PeerLinkMessage::FlushSchedule);
+        } else if self.flush == FlushSchedule::None {
+            self.flush = FlushSchedule::Later;
+            drop(myself.cast_after(LINK_LINGER - since_flush, PeerLinkMessage::FlushSchedule));
         }
     }
 

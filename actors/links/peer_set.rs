@@ -7,25 +7,25 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use millpond::cluster::ClusterState;
-use millpond::id::{Index, NodeId};
+use millpond::id::{NodeId, RaftIndex};
 use millpond::limits::NODES_MAX;
 use millpond::placement::MemberState;
 use tokio::sync::watch;
 
 use super::{PeerLinkMessage, PeerReport, PeerState};
-use crate::supervision::Address;
+use crate::supervision::ActorAddress;
 
 /// The mailbox and status channel of the link to one peer.
 pub(super) struct PeerHandle {
     /// The mailbox of the actor that runs the link to this peer.
-    pub(super) link: Address<PeerLinkMessage>,
+    pub(super) link: ActorAddress<PeerLinkMessage>,
     /// The link status that the peer's link actor publishes.
     pub(super) report: watch::Sender<PeerReport>,
 }
 
 impl PeerHandle {
     /// Creates a peer in the `Connecting` state.
-    pub(super) fn new(node: NodeId, address: String, link: Address<PeerLinkMessage>, since: i64) -> Self {
+    pub(super) fn new(node: NodeId, address: String, link: ActorAddress<PeerLinkMessage>, since: i64) -> Self {
         let report = PeerReport {
             node,
             address,
@@ -50,7 +50,7 @@ impl PeerHandle {
 /// The other nodes that this node keeps links to, as of the last applied index of the metadata group's Raft log.
 #[derive(Default)]
 pub(crate) struct PeerSet {
-    applied: Index,
+    applied: RaftIndex,
     pub(super) peers: BTreeMap<NodeId, PeerHandle>,
 }
 
@@ -141,18 +141,18 @@ mod tests {
     use millpond::id::DataDirId;
 
     use super::*;
-    use crate::links::Links;
+    use crate::links::PeerLinks;
     use crate::links::tests::{StubEnv, add_node_command, apply_and_publish, single_node_cluster};
-    use crate::supervision::{TreeHandle, TreeIdentity};
+    use crate::supervision::{SupervisionTreeHandle, TreeIdentity};
 
-    fn links(peers: &[u64]) -> Links {
+    fn links(peers: &[u64]) -> PeerLinks {
         let identity = TreeIdentity { node: NodeId(1), name: "one".to_owned(), boot: millpond::id::BootId(1) };
-        let tree = TreeHandle::new(identity, Arc::new(StubEnv), false);
+        let tree = SupervisionTreeHandle::new(identity, Arc::new(StubEnv), false);
         let peers: Vec<_> = peers.iter().map(|node| (NodeId(*node), format!("configured:{node}"))).collect();
-        Links::new(NodeId(1), &tree, &peers, 0)
+        PeerLinks::new(NodeId(1), &tree, &peers, 0)
     }
 
-    fn addresses(links: &Links) -> Vec<String> {
+    fn addresses(links: &PeerLinks) -> Vec<String> {
         links.peers().into_iter().map(|peer| format!("{} at {}", peer.node, peer.address)).collect()
     }
 

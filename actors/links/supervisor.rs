@@ -1,7 +1,7 @@
 //! The `links` actor, which supervises the transport and one `peer-link-N` actor per peer.
 //!
 //! Parent: `node`. It watches the metadata group's state and starts a peer link for each new node. The link to a removed node is stopped
-//! after a short grace period, so that the handshake can inform that node of its removal. Subscribers of [`Links`] see both changes. A
+//! after a short grace period, so that the handshake can inform that node of its removal. Subscribers of [`PeerLinks`] see both changes. A
 //! restart recreates all children for the current peers.
 
 use std::sync::Arc;
@@ -10,9 +10,9 @@ use millpond::cluster::ClusterState;
 use millpond::limits;
 use tokio::sync::watch;
 
-use super::{Inbound, Links, PeerState};
+use super::{InboundHandler, PeerLinks, PeerState};
 use crate::env::Env;
-use crate::supervision::{Actor, ActorError, ChildSpec, Children, SelfRef};
+use crate::supervision::{Actor, ActorError, ChildSpec, SelfRef, SupervisedChildren};
 
 /// A message to the `links` supervisor.
 #[derive(Debug)]
@@ -27,9 +27,9 @@ pub enum LinksMessage {
 pub struct LinksActor;
 
 pub struct LinksArguments {
-    pub links: Links,
+    pub links: PeerLinks,
     pub env: Env,
-    pub inbound: Arc<dyn Inbound>,
+    pub inbound: Arc<dyn InboundHandler>,
     /// The state of the metadata group, as last applied on this node.
     pub cluster: watch::Receiver<Arc<ClusterState>>,
     /// The transport's actors, in start order. Empty if frames are delivered by other means.
@@ -37,15 +37,15 @@ pub struct LinksArguments {
 }
 
 pub struct LinksState {
-    links: Links,
+    links: PeerLinks,
     env: Env,
-    inbound: Arc<dyn Inbound>,
+    inbound: Arc<dyn InboundHandler>,
     cluster: watch::Receiver<Arc<ClusterState>>,
     myself: SelfRef<LinksMessage>,
     /// Whether the link to a removed node is being kept open briefly, so that the node learns of its removal. New peers are added only
     /// afterwards.
     in_grace_period: bool,
-    children: Children,
+    children: SupervisedChildren,
 }
 
 impl Actor for LinksActor {
@@ -61,7 +61,7 @@ impl Actor for LinksActor {
         let LinksArguments { links, env, inbound, cluster, transport } = arguments;
         let (watcher, mut changes, mut received) =
             (myself.clone(), cluster.clone(), links.subscribe_discovered_peers());
-        let (children, myself) = (Children::new(myself), myself.clone());
+        let (children, myself) = (SupervisedChildren::new(myself), myself.clone());
         let mut state = LinksState { links, env, inbound, cluster, myself, in_grace_period: false, children };
         // A node may have been removed while this actor was restarting.
         state.update_peers();
@@ -108,7 +108,7 @@ impl Actor for LinksActor {
         Ok(())
     }
 
-    fn children<'s>(&self, state: &'s mut LinksState) -> Option<&'s mut Children> {
+    fn children<'s>(&self, state: &'s mut LinksState) -> Option<&'s mut SupervisedChildren> {
         Some(&mut state.children)
     }
 }

@@ -3,8 +3,8 @@
 use std::io;
 use std::sync::{Mutex, PoisonError, Weak};
 
-use millpond::cluster::{ClusterCommand, ClusterMember, CommandOutcome, cluster_id};
-use millpond::id::{DataDirId, Index, ReplicaId};
+use millpond::cluster::{ClusterCommand, ClusterCommandOutcome, ClusterMember, cluster_id};
+use millpond::id::{DataDirId, RaftIndex, ReplicaId};
 use millpond::limits::LINK_NOTIFY_LINGER;
 use millpond::storage::disk::{Disk, DiskFile, OpenMode};
 use millpond_api::tree::ActorState;
@@ -12,8 +12,10 @@ use millpond_api::tree::ActorState;
 use super::*;
 use crate::clock::Clock;
 use crate::env::knobs::Knobs;
-use crate::env::{Blocking, ExitReason, Halt, PeerLink, Pool, Random};
-use crate::supervision::{ActorRecord, RestartPolicy, Root, SupervisorActor, TreeHandle, TreeIdentity, spawn_root};
+use crate::env::{BlockingExecutor, ExitReason, PeerLink, ProcessHalter, RandomSource, ThreadPoolKind};
+use crate::supervision::{
+    ActorRecord, RestartPolicy, RootActorHandle, SupervisionTreeHandle, SupervisorActor, TreeIdentity, spawn_root,
+};
 
 /// Returns the state of a single-node cluster.
 pub(crate) fn single_node_cluster(node: NodeId) -> ClusterState {
@@ -22,7 +24,10 @@ pub(crate) fn single_node_cluster(node: NodeId) -> ClusterState {
     let identity = cluster_id(&BTreeMap::from([(node, data_dir)]));
     let form = ClusterCommand::Form { cluster: identity, members, highest_replica: ReplicaId(0) };
     let mut cluster = ClusterState::default();
-    assert_eq!(cluster.apply(Index(1), &form.encode()).unwrap(), CommandOutcome::Formed { cluster: identity });
+    assert_eq!(
+        cluster.apply(RaftIndex(1), &form.encode()).unwrap(),
+        ClusterCommandOutcome::Formed { cluster: identity }
+    );
     cluster
 }
 
@@ -32,16 +37,16 @@ pub(crate) fn add_node_command(node: NodeId, address: &str) -> ClusterCommand {
 }
 
 /// Returns an RPC responder that is not connected to any link, so its response is discarded.
-pub(crate) fn detached_answer(tree: &TreeHandle) -> RpcResponder {
+pub(crate) fn detached_responder(tree: &SupervisionTreeHandle) -> RpcResponder {
     RpcResponder::new(tree.register("peer-link-detached", None), LinkIncarnation::default(), 0)
 }
 
 /// Applies a membership command and publishes the new cluster state.
 pub(crate) fn apply_and_publish(node_state: &watch::Sender<Arc<ClusterState>>, command: &ClusterCommand) {
     node_state.send_modify(|cluster| {
-        let index = Index(cluster.applied().0 + 1);
+        let index = RaftIndex(cluster.applied().0 + 1);
         let applied = Arc::make_mut(cluster).apply(index, &command.encode()).unwrap();
-        assert!(matches!(applied, CommandOutcome::NodeChanged { .. }), "{command:?} resulted in {applied:?}");
+        assert!(matches!(applied, ClusterCommandOutcome::NodeChanged { .. }), "{command:?} resulted in {applied:?}");
     });
 }
 
@@ -55,23 +60,23 @@ impl Clock for StubEnv {
     }
 }
 
-impl Random for StubEnv {
+impl RandomSource for StubEnv {
     fn next_u64(&self) -> u64 {
         unreachable!("links do not use randomness")
     }
 }
 
-impl Blocking for StubEnv {
+impl BlockingExecutor for StubEnv {
     fn workers(&self) -> usize {
         1
     }
 
-    fn run(&self, _: Pool, _: Box<dyn FnOnce() + Send>) {
+    fn run(&self, _: ThreadPoolKind, _: Box<dyn FnOnce() + Send>) {
         unreachable!("a link never blocks")
     }
 }
 
-impl Halt for StubEnv {
+impl ProcessHalter for StubEnv {
     fn halt(&self, _: ExitReason, _: &str) {
         unreachable!("links never halt the node")
     }
@@ -117,14 +122,14 @@ struct MemoryNetwork {
 }
 
 impl PeerLink for MemoryNetwork {
-    fn send(&self, to: NodeId, frame: Frame) {
+    fn send(&self, to: NodeId, frame: PeerFrame) {
         if *self.cut.lock().unwrap_or_else(PoisonError::into_inner) {
             return;
         }
         self.frames.fetch_add(1, Ordering::Relaxed);
         let end = self.ends.lock().unwrap_or_else(PoisonError::into_inner).get(&to).and_then(Weak::upgrade);
         if let Some(shared) = end {
-            Links { shared }.receive_frame(frame);
+            PeerLinks { shared }.receive_frame(frame);
         }
     }
 
@@ -143,16 +148,16 @@ struct RecordingInbound {
     hellos: AtomicU64,
 }
 
-impl Inbound for RecordingInbound {
+impl InboundHandler for RecordingInbound {
     fn raft(&self, _: NodeId, batch: Vec<(ShardId, Bytes)>) {
         self.received.lock().unwrap().extend(batch);
     }
 
-    fn call(&self, _: NodeId, method: Method, body: Bytes, answer: RpcResponder) {
-        if method == Method::Append {
+    fn call(&self, _: NodeId, method: RpcMethod, body: Bytes, answer: RpcResponder) {
+        if method == RpcMethod::Append {
             answer.send(Ok(body));
-        } else if method == Method::Records {
-            answer.send(Err(Fault::application(Bytes::from_static(b"not now"))));
+        } else if method == RpcMethod::Records {
+            answer.send(Err(RpcFault::application(Bytes::from_static(b"not now"))));
         }
     }
 
@@ -174,17 +179,17 @@ impl Inbound for RecordingInbound {
         self.states.lock().unwrap().push(state);
     }
 
-    fn peer_doubted(&self, _: NodeId) {}
+    fn peer_unresponsive(&self, _: NodeId) {}
 
     fn peer_restarted(&self, _: NodeId, _: BootId) {}
 }
 
 struct TestNode {
-    links: Links,
+    links: PeerLinks,
     node: Arc<RecordingInbound>,
-    tree: TreeHandle,
+    tree: SupervisionTreeHandle,
     node_state: watch::Sender<Arc<ClusterState>>,
-    _root: Root,
+    _root: RootActorHandle,
 }
 
 impl TestNode {
@@ -193,7 +198,7 @@ impl TestNode {
     }
 
     async fn call(&self, peer: u64) -> Result<Bytes, CallError> {
-        self.links.call(NodeId(peer), Method::Append, Bytes::from_static(b"x"), Duration::from_secs(1)).await
+        self.links.call(NodeId(peer), RpcMethod::Append, Bytes::from_static(b"x"), Duration::from_secs(1)).await
     }
 
     /// Retries a call until it succeeds.
@@ -223,25 +228,25 @@ async fn end(node: u64, peer: u64, wire: &Arc<MemoryNetwork>) -> TestNode {
 
 async fn start_node(node: u64, peers: &[u64], wire: &Arc<MemoryNetwork>) -> TestNode {
     let identity = TreeIdentity { node: NodeId(node), name: format!("node-{node}"), boot: BootId(5) };
-    let tree = TreeHandle::new(identity, Arc::new(StubEnv), true);
+    let tree = SupervisionTreeHandle::new(identity, Arc::new(StubEnv), true);
     let peers: Vec<_> = peers.iter().map(|peer| (NodeId(*peer), format!("nowhere:{peer}"))).collect();
-    let links = Links::new(NodeId(node), &tree, &peers, 0);
+    let links = PeerLinks::new(NodeId(node), &tree, &peers, 0);
     let nothing = Arc::new(StubEnv);
     let env = Env {
         node: NodeId(node),
         boot: BootId(5),
         clock: Arc::clone(&nothing) as Arc<dyn Clock>,
-        random: Arc::clone(&nothing) as Arc<dyn Random>,
+        random: Arc::clone(&nothing) as Arc<dyn RandomSource>,
         disk: Arc::clone(&nothing) as Arc<dyn Disk>,
         peers: Arc::clone(wire) as Arc<dyn PeerLink>,
-        blocking: Arc::clone(&nothing) as Arc<dyn Blocking>,
+        blocking: Arc::clone(&nothing) as Arc<dyn BlockingExecutor>,
         halt: nothing,
         knobs: Knobs::default(),
     };
     wire.ends.lock().unwrap().insert(NodeId(node), Arc::downgrade(&links.shared));
     let node_state = watch::Sender::new(Arc::new(single_node_cluster(NodeId(node))));
     let node = Arc::new(RecordingInbound::default());
-    let (inbound, cluster) = (Arc::clone(&node) as Arc<dyn Inbound>, node_state.subscribe());
+    let (inbound, cluster) = (Arc::clone(&node) as Arc<dyn InboundHandler>, node_state.subscribe());
     let supervisor = {
         let links = links.clone();
         ChildSpec::new(&tree.register(SUPERVISOR, Some("node")), RestartPolicy::VITAL, move || {
@@ -302,13 +307,13 @@ async fn hello_changes_are_sent_promptly_and_batched() {
 async fn call_returns_a_response_a_fault_or_unanswered() {
     let (_wire, one, _two) = pair().await;
     let call = |method| one.links.call(NodeId(2), method, Bytes::from(vec![7; 600_000]), Duration::from_secs(1));
-    assert_eq!(call(Method::Append).await.unwrap().len(), 600_000);
-    let refused = call(Method::Records).await.unwrap_err();
-    let fault = Fault::application(Bytes::from_static(b"not now"));
+    assert_eq!(call(RpcMethod::Append).await.unwrap().len(), 600_000);
+    let refused = call(RpcMethod::Records).await.unwrap_err();
+    let fault = RpcFault::application(Bytes::from_static(b"not now"));
     assert_eq!(refused, CallError::Fault { node: NodeId(2), fault });
-    let forgotten = call(Method::Scan).await.unwrap_err();
-    assert_eq!(forgotten, CallError::Fault { node: NodeId(2), fault: Fault::of(FaultCode::Unanswered) });
-    let nobody = one.links.call(NodeId(9), Method::Append, Bytes::new(), Duration::from_secs(1)).await;
+    let forgotten = call(RpcMethod::Scan).await.unwrap_err();
+    assert_eq!(forgotten, CallError::Fault { node: NodeId(2), fault: RpcFault::of(RpcFaultCode::Unanswered) });
+    let nobody = one.links.call(NodeId(9), RpcMethod::Append, Bytes::new(), Duration::from_secs(1)).await;
     assert_eq!(nobody, Err(CallError::Unreachable(NodeId(9))));
 }
 
@@ -316,12 +321,12 @@ async fn call_returns_a_response_a_fault_or_unanswered() {
 async fn calls_to_a_suspected_peer_fail_immediately_until_it_reconnects() {
     let (wire, one, _two) = pair().await;
     *wire.cut.lock().unwrap() = true;
-    let waiting = one.links.call(NodeId(2), Method::Append, Bytes::new(), Duration::from_secs(60));
+    let waiting = one.links.call(NodeId(2), RpcMethod::Append, Bytes::new(), Duration::from_secs(60));
     assert_eq!(waiting.await, Err(CallError::Timeout(NodeId(2))), "the request was sent, so its outcome is unknown");
     wait_for_state(&one, 2, &PeerState::Suspected).await;
     assert!(wire.reconnects.load(Ordering::Relaxed) > 0);
     let started = tokio::time::Instant::now();
-    let refused = one.links.call(NodeId(2), Method::Append, Bytes::new(), Duration::from_secs(60)).await;
+    let refused = one.links.call(NodeId(2), RpcMethod::Append, Bytes::new(), Duration::from_secs(60)).await;
     assert_eq!(refused, Err(CallError::Unreachable(NodeId(2))));
     assert_eq!(started.elapsed(), Duration::ZERO);
     *wire.cut.lock().unwrap() = false;
@@ -360,7 +365,7 @@ async fn rejected_handshake_is_reported_with_the_reason() {
 #[tokio::test(start_paused = true)]
 async fn unroutable_frames_are_counted() {
     let (_wire, one, _two) = pair().await;
-    one.links.receive_frame(Frame { header: Bytes::from_static(b"?"), payload: Bytes::new() });
+    one.links.receive_frame(PeerFrame { header: Bytes::from_static(b"?"), payload: Bytes::new() });
     assert_eq!(one.links.unroutable_frames(), 1);
 }
 

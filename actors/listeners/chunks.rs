@@ -10,13 +10,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millpond::limits;
-use millpond::protocol::{FluentChunk, MessageScanner};
+use millpond::protocol::{FluentChunk, FluentMessageScanner};
 use millpond::storage::disk::{DiskFile, OpenMode};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::error::RequestError;
-use super::relay::{Relay, ResendPolicy};
-use super::spool::{Spool, spool_error};
+use super::relay::{IngestRelay, ResendPolicy};
+use super::spool::{ChunkSpool, spool_error};
 use super::stream_buffer::StreamBuffer;
 use crate::context::memory::MemoryReservation;
 
@@ -27,12 +27,12 @@ pub(super) struct SpooledChunk {
     file: Arc<dyn DiskFile>,
     /// The disk space reserved for the bytes written so far.
     space: MemoryReservation,
-    outline: MessageScanner,
+    outline: FluentMessageScanner,
     hash: Box<Xxh3>,
 }
 
 impl SpooledChunk {
-    pub(super) async fn begin(spool: &Spool) -> Result<Self, RequestError> {
+    pub(super) async fn begin(spool: &ChunkSpool) -> Result<Self, RequestError> {
         let (disk, path) = (Arc::clone(&spool.env.disk), format!("{DIRECTORY}/{:016x}", spool.env.random.next_u64()));
         let create = move || {
             disk.create_dir(DIRECTORY)?;
@@ -43,13 +43,17 @@ impl SpooledChunk {
         Ok(Self {
             file,
             space: spool.space.empty_reservation(),
-            outline: MessageScanner::default(),
+            outline: FluentMessageScanner::default(),
             hash: Box::default(),
         })
     }
 
     /// Moves the received bytes of the Fluent chunk from the connection's buffer to disk. Returns true if the chunk is complete.
-    pub(super) async fn take_from(&mut self, relay: &Relay, inbox: &mut StreamBuffer) -> Result<bool, RequestError> {
+    pub(super) async fn take_from(
+        &mut self,
+        relay: &IngestRelay,
+        inbox: &mut StreamBuffer,
+    ) -> Result<bool, RequestError> {
         let (length, offset) = (self.outline.feed(inbox.bytes())?, self.space.bytes());
         relay.ingest.admission.check_disk_space().map_err(spool_error)?;
         if !self.space.grow(length as u64) {
@@ -63,7 +67,7 @@ impl SpooledChunk {
     }
 
     /// Ingests the records of the complete Fluent chunk, then frees its temporary file.
-    pub(super) async fn store(self, relay: &Relay) -> Result<StoredChunk, RequestError> {
+    pub(super) async fn store(self, relay: &IngestRelay) -> Result<StoredChunk, RequestError> {
         let Self { file, outline, hash, space: _space } = self;
         let source = move |range| -> Box<dyn Read + Send> { Box::new(FileRange { file: Arc::clone(&file), range }) };
         store_pieces(relay, hash.digest128(), move || Ok(FluentChunk::open(&outline, &source)?)).await
@@ -94,10 +98,10 @@ pub(super) struct StoredChunk {
 }
 
 /// Ingests the records of a Fluent chunk that is in memory.
-pub(super) async fn store(relay: &Relay, message: Bytes) -> Result<StoredChunk, RequestError> {
+pub(super) async fn store(relay: &IngestRelay, message: Bytes) -> Result<StoredChunk, RequestError> {
     let hash = xxh3_128(&message);
     let open = move || {
-        let mut outline = MessageScanner::default();
+        let mut outline = FluentMessageScanner::default();
         outline.feed(&message)?;
         let source = |range: Range<u64>| -> Box<dyn Read + Send> {
             Box::new(io::Cursor::new(message.slice(range.start as usize..range.end as usize)))
@@ -109,7 +113,7 @@ pub(super) async fn store(relay: &Relay, message: Bytes) -> Result<StoredChunk, 
 
 /// Stores a chunk piece by piece. Each piece has its own idempotency key, so a resent chunk adds only the missing pieces.
 async fn store_pieces(
-    relay: &Relay,
+    relay: &IngestRelay,
     hash: u128,
     open: impl FnOnce() -> Result<FluentChunk, RequestError> + Send + 'static,
 ) -> Result<StoredChunk, RequestError> {

@@ -7,11 +7,11 @@ use std::net::IpAddr;
 use futures_util::future::{Fuse, FusedFuture as _};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use millpond::limits;
-use millpond::protocol::{Framing, GelfReassembler, syslog};
+use millpond::protocol::{GelfReassembler, MessageFraming, syslog};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep};
 
-use super::relay::{Relay, ResendPolicy};
+use super::relay::{IngestRelay, ResendPolicy};
 use crate::context::memory::MemoryReservation;
 
 /// The bytes of memory reserved for each queued UDP message in addition to its length.
@@ -26,11 +26,11 @@ struct DatagramQueue {
 }
 
 impl DatagramQueue {
-    fn new(relay: &Relay) -> Self {
+    fn new(relay: &IngestRelay) -> Self {
         Self { messages: BTreeMap::new(), charge: relay.ingest.admission.empty_reservation() }
     }
 
-    fn add(&mut self, relay: &Relay, from: IpAddr, message: Vec<u8>) {
+    fn add(&mut self, relay: &IngestRelay, from: IpAddr, message: Vec<u8>) {
         if self.charge.bytes() < limits::DATAGRAMS_WAITING_BYTES as u64
             && self.charge.grow((message.len() + OVERHEAD) as u64)
         {
@@ -40,7 +40,7 @@ impl DatagramQueue {
         relay.warn(&"datagrams arrive faster than they can be stored: use TCP");
     }
 
-    async fn store(self, relay: &Relay) {
+    async fn store(self, relay: &IngestRelay) {
         let of_sender = |(from, messages): (IpAddr, Vec<Vec<u8>>)| async move {
             let relay = relay.with_host(from);
             for batch in messages.chunks(limits::STREAM_BATCH_MESSAGES) {
@@ -53,7 +53,7 @@ impl DatagramQueue {
 }
 
 /// Stores datagrams until `closing` completes, then stores those that are still queued.
-pub(super) async fn serve(relay: &Relay, socket: &UdpSocket, closing: impl Future<Output = ()>) {
+pub(super) async fn serve(relay: &IngestRelay, socket: &UdpSocket, closing: impl Future<Output = ()>) {
     let (mut datagram, mut chunks, began) =
         (vec![0; limits::DATAGRAM_BYTES_MAX], GelfReassembler::default(), Instant::now());
     let (mut waiting, mut storing, mut closing) =
@@ -73,7 +73,7 @@ pub(super) async fn serve(relay: &Relay, socket: &UdpSocket, closing: impl Futur
         };
         let message = match &datagram[..bytes] {
             [] => Ok(None),
-            datagram if relay.framing == Framing::Gelf => chunks.take(began.elapsed(), from.ip(), datagram),
+            datagram if relay.framing == MessageFraming::Gelf => chunks.take(began.elapsed(), from.ip(), datagram),
             datagram => Ok(Some(syslog::framed(datagram))),
         };
         if let Ok(Some(message)) = message.map_err(|error| relay.with_host(from.ip()).record_failure(error.into())) {

@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Response};
 use millpond::access::AccessError;
 use millpond::class::ErrorClass;
 use millpond::limits;
-use millpond::protocol::{ErrorStatus as Judgement, ProtocolError};
+use millpond::protocol::{ProtocolError, ProtocolErrorStatus as Judgement};
 use millpond::query::QueryError;
 
 use crate::audit::AuditAction;

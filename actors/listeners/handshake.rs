@@ -4,8 +4,8 @@ use std::{fmt, io};
 
 use aws_lc_rs::{constant_time, digest, rand};
 use millpond::limits;
-use millpond::protocol::forward::{Ping, helo, pong};
-use millpond::protocol::{Framer, Framing};
+use millpond::protocol::forward::{FluentHandshakePing, helo, pong};
+use millpond::protocol::{MessageFramer, MessageFraming};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
 use super::stream::write_and_flush;
@@ -15,9 +15,9 @@ const HOST: &str = "millpond";
 
 /// The secret that Fluent forward clients authenticate with. Its `Debug` output hides the value.
 #[derive(Clone)]
-pub(super) struct SharedKey(String);
+pub(super) struct FluentSharedKey(String);
 
-impl fmt::Debug for SharedKey {
+impl fmt::Debug for FluentSharedKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("SharedKey")
     }
@@ -27,7 +27,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-impl SharedKey {
+impl FluentSharedKey {
     pub(super) fn read(file: &str) -> io::Result<Self> {
         let key = std::fs::read_to_string(file)
             .map_err(|error| io::Error::other(format!("cannot read the shared key file {file}: {error}")))?;
@@ -42,12 +42,12 @@ impl SharedKey {
         let nonce = hex(&nonce);
         write_and_flush(stream, &helo(&nonce)).await?;
         // Read byte by byte, so that no data after the PING is consumed.
-        let (mut framer, mut message) = (Framer::new(Framing::Forward), Vec::new());
+        let (mut framer, mut message) = (MessageFramer::new(MessageFraming::Forward), Vec::new());
         while message.len() < limits::HANDSHAKE_BYTES_MAX && framer.next(&message).map_err(io::Error::other)?.is_none()
         {
             message.push(stream.read_u8().await?);
         }
-        let ping = Ping::read(&message.into())
+        let ping = FluentHandshakePing::read(&message.into())
             .ok_or_else(|| io::Error::other("the client sent no PING: configure it with the shared key"))?;
         let proof = |host: &[u8]| {
             hex(digest::digest(&digest::SHA512, &[&ping.salt, host, nonce.as_bytes(), self.0.as_bytes()].concat())

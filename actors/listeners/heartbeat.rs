@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
 use millpond::limits;
-use millpond::protocol::Framing;
+use millpond::protocol::MessageFraming;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::time::{Instant, sleep};
 
@@ -22,12 +22,12 @@ const SENDER_PORT_MIN: u16 = 1024;
 ///
 /// It is bound when the listener first starts. By then all configured ports are bound, so it cannot take the port of a UDP listener.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Heartbeats(Arc<OnceLock<Option<UdpSocket>>>);
+pub(super) struct FluentHeartbeatSocket(Arc<OnceLock<Option<UdpSocket>>>);
 
-impl Heartbeats {
+impl FluentHeartbeatSocket {
     /// Binds the socket if the listener's protocol is Fluent forward. The future answers heartbeats, or ends at once if there is no socket.
-    pub(super) fn serve(&self, framing: Framing, listener: &TcpListener) -> impl Future<Output = ()> + use<> {
-        if framing == Framing::Forward {
+    pub(super) fn serve(&self, framing: MessageFraming, listener: &TcpListener) -> impl Future<Output = ()> + use<> {
+        if framing == MessageFraming::Forward {
             self.0.get_or_init(|| {
                 let warn = |error: &io::Error| {
                     let address = listener.local_addr().ok().map(tracing::field::display);

@@ -7,10 +7,10 @@ use axum::http::StatusCode;
 use millpond::protocol::ProtocolError;
 
 use super::error::{RequestError, status_of};
-use super::spool::Spool;
+use super::spool::ChunkSpool;
 use crate::context::NodeContext;
 use crate::context::memory::MemoryReservation;
-use crate::env::Random;
+use crate::env::RandomSource;
 use crate::ingest::metrics::IngestMetrics;
 use crate::ingest::{IngestAdmission, IngestResult, IngestStatus, SubmissionContent};
 
@@ -26,8 +26,8 @@ pub struct IngestHandler {
     pub admission: IngestAdmission,
     pub metrics: Arc<IngestMetrics>,
     /// Generates idempotency keys for batches that have none.
-    pub random: Arc<dyn Random>,
-    pub spool: Spool,
+    pub random: Arc<dyn RandomSource>,
+    pub spool: ChunkSpool,
     /// Provides the node list for clients that discover nodes.
     pub context: Arc<NodeContext>,
 }
@@ -35,7 +35,13 @@ pub struct IngestHandler {
 impl IngestHandler {
     pub fn new(admission: IngestAdmission, context: &NodeContext) -> Self {
         let (metrics, random) = (context.metrics.of(), Arc::clone(&context.env.random));
-        Self { admission, metrics, random, spool: Spool::new(context.env.clone()), context: Arc::new(context.clone()) }
+        Self {
+            admission,
+            metrics,
+            random,
+            spool: ChunkSpool::new(context.env.clone()),
+            context: Arc::new(context.clone()),
+        }
     }
 
     /// Rejects a request before its body is read if the tenant is over its rate limit.

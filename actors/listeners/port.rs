@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use millpond::config::{ListenerConfig, ListenerProtocol};
 use millpond::limits;
-use millpond::protocol::{Framing, TimeSettings};
-use millpond::time::Zone;
+use millpond::protocol::{MessageFraming, TimeSettings};
+use millpond::time::SourceTimeZone;
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpSocket, UdpSocket};
 
-use super::handshake::SharedKey;
-use super::heartbeat::Heartbeats;
+use super::handshake::FluentSharedKey;
+use super::heartbeat::FluentHeartbeatSocket;
 use crate::clock::local_zone;
 
 /// Binds a TCP listener.
@@ -27,8 +27,8 @@ pub fn listen(address: SocketAddr) -> io::Result<Arc<TcpListener>> {
 #[derive(Clone, Debug)]
 pub(super) enum PortSocket {
     Http(Arc<TcpListener>),
-    Stream(Framing, Arc<TcpListener>),
-    Datagrams(Framing, Arc<UdpSocket>),
+    Stream(MessageFraming, Arc<TcpListener>),
+    Datagrams(MessageFraming, Arc<UdpSocket>),
 }
 
 /// A bound socket for one `[[listeners]]` entry of the configuration, and its settings.
@@ -36,8 +36,8 @@ pub(super) enum PortSocket {
 pub struct BoundPort {
     pub(super) settings: ListenerConfig,
     pub(super) socket: PortSocket,
-    pub(super) key: Option<SharedKey>,
-    pub(super) heartbeats: Heartbeats,
+    pub(super) key: Option<FluentSharedKey>,
+    pub(super) heartbeats: FluentHeartbeatSocket,
 }
 
 impl BoundPort {
@@ -52,15 +52,15 @@ impl BoundPort {
         };
         let socket = match settings.protocol {
             ListenerProtocol::Http => PortSocket::Http(listen(settings.address)?),
-            ListenerProtocol::Syslog => PortSocket::Stream(Framing::Syslog, listen(settings.address)?),
-            ListenerProtocol::Forward => PortSocket::Stream(Framing::Forward, listen(settings.address)?),
-            ListenerProtocol::Gelf => PortSocket::Stream(Framing::Gelf, listen(settings.address)?),
-            ListenerProtocol::JsonLines => PortSocket::Stream(Framing::JsonLines, listen(settings.address)?),
-            ListenerProtocol::SyslogUdp => PortSocket::Datagrams(Framing::Syslog, udp()?),
-            ListenerProtocol::GelfUdp => PortSocket::Datagrams(Framing::Gelf, udp()?),
+            ListenerProtocol::Syslog => PortSocket::Stream(MessageFraming::Syslog, listen(settings.address)?),
+            ListenerProtocol::Forward => PortSocket::Stream(MessageFraming::Forward, listen(settings.address)?),
+            ListenerProtocol::Gelf => PortSocket::Stream(MessageFraming::Gelf, listen(settings.address)?),
+            ListenerProtocol::JsonLines => PortSocket::Stream(MessageFraming::JsonLines, listen(settings.address)?),
+            ListenerProtocol::SyslogUdp => PortSocket::Datagrams(MessageFraming::Syslog, udp()?),
+            ListenerProtocol::GelfUdp => PortSocket::Datagrams(MessageFraming::Gelf, udp()?),
         };
-        let key = settings.shared_key_file.as_deref().map(SharedKey::read).transpose()?;
-        Ok(Self { settings: settings.clone(), socket, key, heartbeats: Heartbeats::default() })
+        let key = settings.shared_key_file.as_deref().map(FluentSharedKey::read).transpose()?;
+        Ok(Self { settings: settings.clone(), socket, key, heartbeats: FluentHeartbeatSocket::default() })
     }
 
     pub fn protocol(&self) -> &'static str {
@@ -84,7 +84,7 @@ impl BoundPort {
             .timezone
             .as_ref()
             .map(|name| name.parse().expect("the time zone was validated with the node file"));
-        let zone = named.unwrap_or_else(|| if is_syslog { local_zone() } else { Zone::UTC });
+        let zone = named.unwrap_or_else(|| if is_syslog { local_zone() } else { SourceTimeZone::UTC });
         TimeSettings { zone, arrival_time: self.settings.arrival_time }
     }
 }

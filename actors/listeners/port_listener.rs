@@ -9,7 +9,7 @@ use std::sync::Arc;
 use millpond::access::{Principal, SINGLE_TENANT};
 use millpond::config::TlsMode;
 use millpond::limits;
-use millpond::protocol::{DecodeOptions, Framing};
+use millpond::protocol::{DecodeOptions, MessageFraming};
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
@@ -17,24 +17,28 @@ use tokio::time::{sleep, timeout};
 
 use super::ingest_handler::IngestHandler;
 use super::port::{BoundPort, PortSocket};
-use super::relay::Relay;
+use super::relay::IngestRelay;
 use super::{datagrams, stream};
 use crate::listeners::http::auth::ConnectionInfo;
 use crate::listeners::http::server::listener::HttpArguments;
 use crate::supervision::{Actor, ActorError, SelfRef};
-use crate::tls::{self, MaybeTlsStream, Tls};
+use crate::tls::{self, MaybeTlsStream, NodeTlsContext};
 
 impl BoundPort {
-    fn relay(&self, framing: Framing, ingest: &IngestHandler) -> Relay {
+    fn relay(&self, framing: MessageFraming, ingest: &IngestHandler) -> IngestRelay {
         let preset = DecodeOptions {
             labels: self.settings.labels.clone(),
             times: self.time_settings(),
             ..DecodeOptions::default()
         };
-        Relay::new(ingest.clone(), framing, self.settings.tenant.as_deref().unwrap_or(SINGLE_TENANT), preset)
+        IngestRelay::new(ingest.clone(), framing, self.settings.tenant.as_deref().unwrap_or(SINGLE_TENANT), preset)
     }
 
-    async fn negotiate_tls(&self, stream: TcpStream, tls: Option<&Tls>) -> io::Result<MaybeTlsStream<TcpStream>> {
+    async fn negotiate_tls(
+        &self,
+        stream: TcpStream,
+        tls: Option<&NodeTlsContext>,
+    ) -> io::Result<MaybeTlsStream<TcpStream>> {
         let Some(tls) = tls.filter(|tls| tls.client_mode() != TlsMode::Off) else {
             return Ok(MaybeTlsStream::Plain(stream));
         };
@@ -84,7 +88,7 @@ impl BoundPort {
 
     async fn serve_connection(
         &self,
-        mut relay: Relay,
+        mut relay: IngestRelay,
         (stream, from): (TcpStream, SocketAddr),
         server: &HttpArguments,
     ) {
@@ -112,7 +116,7 @@ async fn closed(mut closing: watch::Receiver<bool>) {
     drop(closing.wait_for(|closing| *closing).await);
 }
 
-async fn accept(socket: Arc<TcpListener>, relay: Relay, arguments: Arc<(BoundPort, HttpArguments)>) {
+async fn accept(socket: Arc<TcpListener>, relay: IngestRelay, arguments: Arc<(BoundPort, HttpArguments)>) {
     loop {
         let accepted = arguments.1.slots.accept().await;
         // The process is out of file descriptors, or the client has already disconnected. The socket stays usable.

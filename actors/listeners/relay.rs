@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use axum::http::StatusCode;
 use bytes::Bytes;
 use millpond::limits;
-use millpond::protocol::{ContentEncoding, DecodeOptions, Framing, ProtocolError};
+use millpond::protocol::{ContentEncoding, DecodeOptions, MessageFraming, ProtocolError};
 use tokio::time::{Instant, sleep};
 
 use super::error::RequestError;
@@ -30,17 +30,17 @@ pub(super) enum ResendPolicy {
 
 /// Ingests the message batches of one connection or port, and retries them on behalf of the sender. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Relay {
+pub struct IngestRelay {
     pub(super) ingest: IngestHandler,
-    pub(super) framing: Framing,
+    pub(super) framing: MessageFraming,
     pub(super) tenant: Arc<str>,
     pub(super) preset: DecodeOptions,
     /// The time of the last warning, shared by all clones.
     last_warning: Arc<Mutex<Option<Instant>>>,
 }
 
-impl Relay {
-    pub fn new(ingest: IngestHandler, framing: Framing, tenant: &str, preset: DecodeOptions) -> Self {
+impl IngestRelay {
+    pub fn new(ingest: IngestHandler, framing: MessageFraming, tenant: &str, preset: DecodeOptions) -> Self {
         // A sender on a streaming protocol cannot react to a rejected record, so decode leniently.
         let preset = DecodeOptions { lenient: true, ..preset };
         Self { ingest, framing, tenant: tenant.into(), preset, last_warning: Arc::default() }
@@ -50,23 +50,23 @@ impl Relay {
     pub(super) fn with_host(&self, address: std::net::IpAddr) -> Self {
         let mut relay = self.clone();
         // Fluent messages have no host, and may be resent from another address.
-        if self.framing != Framing::Forward {
+        if self.framing != MessageFraming::Forward {
             relay.preset.defaults.push(("host", address.to_canonical().to_string().into()));
         }
         relay
     }
 
-    pub(super) fn inbox(&self) -> StreamBuffer {
+    pub(super) fn new_buffer(&self) -> StreamBuffer {
         StreamBuffer::new(self.framing, self.ingest.admission.empty_reservation())
     }
 
     pub(super) fn protocol(&self) -> &'static str {
         match self.framing {
-            Framing::Syslog => "syslog",
-            Framing::Gelf => "gelf",
-            Framing::JsonLines => "json-lines",
-            Framing::Forward => "forward",
-            Framing::Journal => "journald",
+            MessageFraming::Syslog => "syslog",
+            MessageFraming::Gelf => "gelf",
+            MessageFraming::JsonLines => "json-lines",
+            MessageFraming::Forward => "forward",
+            MessageFraming::Journal => "journald",
         }
     }
 

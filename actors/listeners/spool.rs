@@ -6,16 +6,16 @@ use tokio::sync::oneshot;
 
 use super::error::RequestError;
 use crate::context::memory::MemoryPool;
-use crate::env::{Env, Pool};
+use crate::env::{Env, ThreadPoolKind};
 
 /// The limited temporary disk space in which a node buffers large Fluent chunks. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Spool {
+pub struct ChunkSpool {
     pub(super) env: Env,
     pub(super) space: MemoryPool,
 }
 
-impl Spool {
+impl ChunkSpool {
     pub fn new(env: Env) -> Self {
         Self { env, space: MemoryPool::new(limits::SPOOL_BYTES_MAX) }
     }
@@ -26,7 +26,7 @@ impl Spool {
         work: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
     ) -> Result<T, RequestError> {
         let (done, outcome) = oneshot::channel();
-        self.env.blocking.run(Pool::Work, Box::new(move || drop(done.send(work()))));
+        self.env.blocking.run(ThreadPoolKind::Work, Box::new(move || drop(done.send(work()))));
         outcome.await.unwrap_or_else(|_| Err(spool_error("the worker thread failed")))
     }
 }

@@ -3,29 +3,30 @@
 use futures_util::FutureExt as _;
 use millpond::limits;
 use millpond::protocol::ProtocolError;
-use millpond::protocol::forward::MessageHandling;
+use millpond::protocol::forward::FluentMessageHandling;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::{sleep, timeout};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::chunks::{self, SpooledChunk, StoredChunk};
 use super::error::RequestError;
-use super::relay::{Relay, ResendPolicy};
-use super::stream_buffer::{Batch, Flush, StreamBuffer};
+use super::relay::{IngestRelay, ResendPolicy};
+use super::stream_buffer::{FlushMode, MessageBatch, StreamBuffer};
 
 /// Stores messages until the sender disconnects or `closing` completes, including all that were read by then. Returns an error if the
 /// connection must be closed early.
 pub async fn serve(
-    relay: &Relay,
+    relay: &IngestRelay,
     stream: impl AsyncRead + AsyncWrite + Unpin,
     closing: impl Future<Output = ()>,
 ) -> Result<(), RequestError> {
-    let mut connection = Connection { relay, stream, inbox: relay.inbox(), spooling: None, acknowledges: true };
+    let mut connection =
+        IngestConnection { relay, stream, inbox: relay.new_buffer(), spooling: None, acknowledges: true };
     let (mut piece, mut closing) = (vec![0; limits::STREAM_READ_BYTES], std::pin::pin!(closing));
     loop {
         // Bytes that are already available join the batch. The batch is stored before waiting for more.
         let mut read = connection.stream.read(&mut piece).now_or_never();
-        connection.store_ready(if read.is_none() { Flush::Complete } else { Flush::Full }).await?;
+        connection.store_ready(if read.is_none() { FlushMode::Complete } else { FlushMode::Full }).await?;
         if read.is_none() {
             if connection.spooling.is_none() {
                 piece.truncate(limits::STREAM_READ_BYTES);
@@ -38,7 +39,7 @@ pub async fn serve(
                 read = connection.stream.read(&mut piece) => Some(read),
                 () = &mut closing => None,
                 () = sleep(limits::CONTINUATION_WAIT), if connection.inbox.awaits_continuation() => {
-                    connection.store_ready(Flush::Paused).await?;
+                    connection.store_ready(FlushMode::Paused).await?;
                     continue;
                 }
                 () = sleep(limits::BODY_IDLE_TIMEOUT), if holds_much => None,
@@ -51,7 +52,7 @@ pub async fn serve(
             piece.resize(limits::STREAM_BUSY_READ_BYTES, 0);
         }
     }
-    connection.store_ready(Flush::Ended).await?;
+    connection.store_ready(FlushMode::Ended).await?;
     if connection.spooling.is_some() {
         return Err(relay.record_failure(protocol_error("the stream ends within a message")));
     }
@@ -65,8 +66,8 @@ fn protocol_error(what: &str) -> RequestError {
     ProtocolError::Corrupt { encoding: "Fluent forward", what: what.to_owned() }.into()
 }
 
-struct Connection<'r, S> {
-    relay: &'r Relay,
+struct IngestConnection<'r, S> {
+    relay: &'r IngestRelay,
     stream: S,
     inbox: StreamBuffer,
     /// The Fluent chunk that the next bytes belong to, if it is too large for the in-memory buffer.
@@ -75,9 +76,9 @@ struct Connection<'r, S> {
     acknowledges: bool,
 }
 
-impl<S: AsyncWrite + Unpin> Connection<'_, S> {
+impl<S: AsyncWrite + Unpin> IngestConnection<'_, S> {
     /// Stores all batches that are ready.
-    async fn store_ready(&mut self, flush: Flush) -> Result<(), RequestError> {
+    async fn store_ready(&mut self, flush: FlushMode) -> Result<(), RequestError> {
         let relay = self.relay;
         loop {
             if let Some(mut spooling) = self.spooling.take() {
@@ -100,21 +101,21 @@ impl<S: AsyncWrite + Unpin> Connection<'_, S> {
         }
     }
 
-    async fn store(&mut self, Batch { body, messages, handling }: Batch) -> Result<(), RequestError> {
+    async fn store(&mut self, MessageBatch { body, messages, handling }: MessageBatch) -> Result<(), RequestError> {
         let stored = match handling {
-            MessageHandling::Batched => {
+            FluentMessageHandling::Batched => {
                 // Any error has already been counted and logged. Closing the connection would also lose the messages that follow.
                 drop(self.relay.store(body, messages, ResendPolicy::Never).await);
                 return Ok(());
             }
-            MessageHandling::Acknowledged(ack) => {
+            FluentMessageHandling::Acknowledged(ack) => {
                 let resent = ResendPolicy::Chunk { hash: xxh3_128(&body), piece: 0 };
                 StoredChunk {
                     ack: Some(ack),
                     is_complete: self.relay.store(body, messages, resent).await?.is_complete(),
                 }
             }
-            MessageHandling::InPieces => chunks::store(self.relay, body).await?,
+            FluentMessageHandling::InPieces => chunks::store(self.relay, body).await?,
         };
         self.acknowledge(stored).await
     }

@@ -4,24 +4,24 @@
 
 use bytes::{Bytes, BytesMut};
 use millpond::limits;
-use millpond::protocol::forward::{self, MessageHandling};
-use millpond::protocol::{Framer, Framing, OpenLines, ProtocolError};
+use millpond::protocol::forward::{self, FluentMessageHandling};
+use millpond::protocol::{MessageFramer, MessageFraming, OpenLines, ProtocolError};
 use tokio::time::{Instant, sleep};
 
 use crate::context::memory::MemoryReservation;
 
 /// Complete messages from one connection that are submitted as one ingest request.
 #[derive(Debug)]
-pub(super) struct Batch {
+pub(super) struct MessageBatch {
     pub(super) body: Bytes,
     pub(super) messages: usize,
     /// How the messages are stored and acknowledged. Always `Batched`, except for some Fluent messages.
-    pub(super) handling: MessageHandling,
+    pub(super) handling: FluentMessageHandling,
 }
 
 /// Selects which buffered messages are released for storing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Flush {
+pub(super) enum FlushMode {
     /// Release only batches that have reached the size limit.
     Full,
     /// Release all complete messages, unless a line that Docker has split is incomplete.
@@ -34,8 +34,8 @@ pub(super) enum Flush {
 
 #[derive(Debug)]
 pub(super) struct StreamBuffer {
-    framing: Framing,
-    framer: Framer,
+    framing: MessageFraming,
+    framer: MessageFramer,
     buffer: BytesMut,
     /// The number of complete messages at the start of the buffer. `complete_bytes` is their size.
     messages: usize,
@@ -46,8 +46,8 @@ pub(super) struct StreamBuffer {
 }
 
 impl StreamBuffer {
-    pub(super) fn new(framing: Framing, charge: MemoryReservation) -> Self {
-        let (framer, open_lines) = (Framer::new(framing), OpenLines::default());
+    pub(super) fn new(framing: MessageFraming, charge: MemoryReservation) -> Self {
+        let (framer, open_lines) = (MessageFramer::new(framing), OpenLines::default());
         Self { framing, framer, buffer: BytesMut::new(), messages: 0, complete_bytes: 0, open_lines, charge }
     }
 
@@ -81,7 +81,7 @@ impl StreamBuffer {
         // A message that is buffered on disk is stored in pieces. Do that only for messages that are always stored in pieces, or a retry
         // could be split differently under the same idempotency key.
         let most = if self.has_free_memory() { limits::SPOOL_FROM_BYTES } else { limits::STREAM_BATCH_BYTES };
-        self.framing == Framing::Forward && self.buffer.len() - self.complete_bytes > most
+        self.framing == MessageFraming::Forward && self.buffer.len() - self.complete_bytes > most
     }
 
     /// Releases the memory reserved for bytes that were removed from the buffer.
@@ -111,14 +111,15 @@ impl StreamBuffer {
 
     /// Returns the next batch that is ready. If memory is short, a partial batch is ready too. Messages that precede corrupt data are
     /// returned before its error.
-    pub(super) fn next_batch(&mut self, flush: Flush) -> Result<Option<Batch>, ProtocolError> {
+    pub(super) fn next_batch(&mut self, flush: FlushMode) -> Result<Option<MessageBatch>, ProtocolError> {
         self.release();
-        let is_due = matches!(flush, Flush::Paused | Flush::Ended) || !self.has_free_memory() || self.is_overflowing();
+        let is_due =
+            matches!(flush, FlushMode::Paused | FlushMode::Ended) || !self.has_free_memory() || self.is_overflowing();
         while !self.is_full() {
-            let is_due = is_due || flush == Flush::Complete && self.open_lines.is_empty();
+            let is_due = is_due || flush == FlushMode::Complete && self.open_lines.is_empty();
             let length = match self.framer.next(&self.buffer[self.complete_bytes..]) {
                 Ok(Some(length)) => length,
-                Ok(None) if flush == Flush::Paused && self.framer.if_not_continued().is_some() => {
+                Ok(None) if flush == FlushMode::Paused && self.framer.if_not_continued().is_some() => {
                     self.complete_bytes += self.framer.if_not_continued().unwrap_or_default();
                     self.messages += 1;
                     break;
@@ -127,23 +128,23 @@ impl StreamBuffer {
                 Err(error) if self.complete_bytes == 0 => return Err(error),
                 Ok(None) | Err(_) => break,
             };
-            if self.framing == Framing::Forward
+            if self.framing == MessageFraming::Forward
                 && let handling = forward::handling(&self.buffer[self.complete_bytes..][..length])
-                && handling != MessageHandling::Batched
+                && handling != FluentMessageHandling::Batched
             {
                 if self.complete_bytes > 0 {
                     break;
                 }
-                return Ok(Some(Batch { messages: 1, body: self.take(length), handling }));
+                return Ok(Some(MessageBatch { messages: 1, body: self.take(length), handling }));
             }
             self.open_lines.observe(self.framing, &self.buffer[self.complete_bytes..][..length]);
             self.complete_bytes += length;
             self.messages += 1;
         }
-        Ok(Some(Batch {
+        Ok(Some(MessageBatch {
             messages: self.messages,
             body: self.take(self.complete_bytes),
-            handling: MessageHandling::Batched,
+            handling: FluentMessageHandling::Batched,
         }))
     }
 
@@ -155,7 +156,7 @@ impl StreamBuffer {
     /// Takes bytes from the start of the buffer. Their memory stays reserved until the next [`StreamBuffer::release`] or batch.
     pub(super) fn take(&mut self, bytes: usize) -> Bytes {
         let taken = self.buffer.split_to(bytes).freeze();
-        (self.complete_bytes, self.messages, self.framer) = (0, 0, Framer::new(self.framing));
+        (self.complete_bytes, self.messages, self.framer) = (0, 0, MessageFramer::new(self.framing));
         self.open_lines = OpenLines::default();
         // Do not let a small remainder keep a large allocation alive.
         if self.buffer.len() <= taken.len() {
@@ -170,12 +171,13 @@ mod tests {
     use super::*;
     use crate::context::memory::MemoryPool;
 
-    async fn batches(framing: Framing, stream: &[u8], piece: usize) -> Vec<Result<usize, ProtocolError>> {
+    async fn batches(framing: MessageFraming, stream: &[u8], piece: usize) -> Vec<Result<usize, ProtocolError>> {
         let (mut inbox, mut all) =
             (StreamBuffer::new(framing, MemoryPool::new(1 << 30).reserve(0).unwrap()), Vec::new());
         for piece in stream.chunks(piece) {
             inbox.feed(piece).await.unwrap();
-            while let Some(batch) = inbox.next_batch(Flush::Full).transpose().filter(|_| all.iter().all(Result::is_ok))
+            while let Some(batch) =
+                inbox.next_batch(FlushMode::Full).transpose().filter(|_| all.iter().all(Result::is_ok))
             {
                 all.push(batch.map(|batch| batch.body.len()));
             }
@@ -186,42 +188,42 @@ mod tests {
     #[tokio::test]
     async fn full_batches_do_not_depend_on_fragmentation() {
         let stream = format!("MESSAGE={}\n\n", "x".repeat(300)).repeat(10_000).into_bytes();
-        let whole = batches(Framing::Journal, &stream, usize::MAX).await;
+        let whole = batches(MessageFraming::Journal, &stream, usize::MAX).await;
         assert_eq!(whole.len(), 2);
-        assert_eq!(batches(Framing::Journal, &stream, 777).await, whole);
+        assert_eq!(batches(MessageFraming::Journal, &stream, 777).await, whole);
     }
 
     #[tokio::test]
     async fn messages_before_corrupt_data_are_returned() {
-        let all = batches(Framing::Journal, b"A=good\n\nno field\n", 100).await;
+        let all = batches(MessageFraming::Journal, b"A=good\n\nno field\n", 100).await;
         assert!(matches!(all[..], [Ok(8), Err(ProtocolError::Corrupt { .. })]), "{all:?}");
     }
 
     #[tokio::test]
     async fn a_split_docker_line_waits_for_its_last_part_until_a_pause() {
-        let mut inbox = StreamBuffer::new(Framing::Journal, MemoryPool::new(1 << 30).reserve(0).unwrap());
+        let mut inbox = StreamBuffer::new(MessageFraming::Journal, MemoryPool::new(1 << 30).reserve(0).unwrap());
         let mut next = async |is_last: Option<bool>, flush| {
             let text = "x".repeat(16 << 10);
             let part = |last| format!("CONTAINER_PARTIAL_ID=a\nCONTAINER_PARTIAL_LAST={last}\nMESSAGE={text}\n\n");
             inbox.feed(is_last.map(part).unwrap_or_default().as_bytes()).await.unwrap();
             inbox.next_batch(flush).unwrap().map(|batch| batch.messages)
         };
-        assert_eq!(next(Some(false), Flush::Complete).await, None);
-        assert_eq!(next(Some(true), Flush::Complete).await, Some(2));
-        assert_eq!(next(Some(false), Flush::Complete).await, None);
-        assert_eq!(next(None, Flush::Paused).await, Some(1));
+        assert_eq!(next(Some(false), FlushMode::Complete).await, None);
+        assert_eq!(next(Some(true), FlushMode::Complete).await, Some(2));
+        assert_eq!(next(Some(false), FlushMode::Complete).await, None);
+        assert_eq!(next(None, FlushMode::Paused).await, Some(1));
     }
 
     #[tokio::test]
     async fn a_syslog_message_waits_for_continuation_lines_until_a_pause() {
-        let mut inbox = StreamBuffer::new(Framing::Syslog, MemoryPool::new(1 << 30).reserve(0).unwrap());
+        let mut inbox = StreamBuffer::new(MessageFraming::Syslog, MemoryPool::new(1 << 30).reserve(0).unwrap());
         let mut next = async |bytes: &[u8], flush| {
             inbox.feed(bytes).await.unwrap();
             inbox.next_batch(flush).unwrap().map(|batch| batch.body)
         };
-        assert_eq!(next(b"<13>one\n<13>two\n", Flush::Complete).await.unwrap(), "<13>one\n");
-        assert_eq!(next(b"  more\n<1", Flush::Complete).await, None);
-        assert_eq!(next(b"", Flush::Paused).await.unwrap(), "<13>two\n  more\n");
-        assert_eq!(next(b"3>three\0", Flush::Complete).await.unwrap(), "<13>three\0");
+        assert_eq!(next(b"<13>one\n<13>two\n", FlushMode::Complete).await.unwrap(), "<13>one\n");
+        assert_eq!(next(b"  more\n<1", FlushMode::Complete).await, None);
+        assert_eq!(next(b"", FlushMode::Paused).await.unwrap(), "<13>two\n  more\n");
+        assert_eq!(next(b"3>three\0", FlushMode::Complete).await.unwrap(), "<13>three\0");
     }
 }

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use self::rows::{LiveNodeStatus, ReplicaRow};
 use self::table::{RowChanges, VersionedTable};
 use crate::context::NodeContext;
-use crate::supervision::Event;
+use crate::supervision::NodeHistoryEvent;
 
 /// A client's position in the live status updates of one node. The default means that it has received nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,7 +70,7 @@ struct NodeUpdate<'l> {
     status: LiveNodeStatus<'l>,
     actors: RowChanges<'l>,
     replicas: RowChanges<'l>,
-    events: Vec<Event>,
+    events: Vec<NodeHistoryEvent>,
 }
 
 /// The latest sample of the node's actors and replicas, from which live status updates are computed.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use millpond::class::ErrorClass;
 use millpond::id::NodeId;
 use millpond::limits;
-use millpond::link::{Fault, FaultCode, Method};
+use millpond::link::{RpcFault, RpcFaultCode, RpcMethod};
 use millpond_api::moves::TransferReport;
 use millpond_api::tree::TreeReport;
 use serde::Serialize;
@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use super::{LiveCursor, LiveRequest, LiveUpdate, LiveUpdates};
 use crate::context::NodeContext;
 use crate::links::{CallError, RpcResponder};
-use crate::supervision::CrashRefused;
+use crate::supervision::CrashRequestError;
 
 /// The error of a request to another node.
 #[derive(Debug, thiserror::Error)]
@@ -49,11 +49,11 @@ fn encode(value: &impl Serialize) -> Bytes {
 async fn call<T: DeserializeOwned>(
     context: &NodeContext,
     node: NodeId,
-    (method, body): (Method, Bytes),
+    (method, body): (RpcMethod, Bytes),
     deadline: Duration,
 ) -> Result<T, PeerRequestError> {
     let answer = context.links.call(node, method, body, deadline).await.map_err(|error| {
-        let is_older = matches!(&error, CallError::Fault { fault, .. } if fault.code == FaultCode::UnknownMethod);
+        let is_older = matches!(&error, CallError::Fault { fault, .. } if fault.code == RpcFaultCode::UnknownMethod);
         if is_older { PeerRequestError::OlderBuild } else { PeerRequestError::Call(error) }
     })?;
     Ok(rmp_serde::from_slice(&answer)?)
@@ -65,13 +65,13 @@ impl LiveUpdates {
         if node == self.context.env.node {
             return Ok(self.next_local(ask).await);
         }
-        call(&self.context, node, (Method::Live, encode(&ask)), limits::LIVE_DEADLINE).await
+        call(&self.context, node, (RpcMethod::Live, encode(&ask)), limits::LIVE_DEADLINE).await
     }
 
     /// Handles another node's request for this node's next live status update ([`LiveUpdates::next`]).
     pub fn serve(&self, body: &[u8], answer: RpcResponder) {
         let Ok(ask) = rmp_serde::from_slice(body) else {
-            return answer.send(Err(Fault::application(Bytes::from_static(b"cannot decode the request"))));
+            return answer.send(Err(RpcFault::application(Bytes::from_static(b"cannot decode the request"))));
         };
         let live = self.clone();
         tokio::spawn(async move { answer.send(Ok(encode(&live.next_local(ask).await))) });
@@ -80,7 +80,7 @@ impl LiveUpdates {
 
 /// Fetches the actor tree of another node.
 pub async fn tree(context: &NodeContext, node: NodeId) -> Result<TreeReport, PeerRequestError> {
-    call(context, node, (Method::Tree, Bytes::new()), limits::TREE_DEADLINE).await
+    call(context, node, (RpcMethod::Tree, Bytes::new()), limits::TREE_DEADLINE).await
 }
 
 /// Responds to another node with this node's actor tree.
@@ -93,7 +93,7 @@ pub async fn transfers(context: &NodeContext, node: NodeId) -> Vec<TransferRepor
     if node == context.env.node {
         return context.transfers.progress().reports();
     }
-    call(context, node, (Method::Copies, Bytes::new()), limits::TRANSFER_PROGRESS_DEADLINE).await.unwrap_or_default()
+    call(context, node, (RpcMethod::Copies, Bytes::new()), limits::TRANSFER_PROGRESS_DEADLINE).await.unwrap_or_default()
 }
 
 /// Responds to another node with the progress of this node's incoming transfers.
@@ -106,11 +106,11 @@ pub async fn crash(
     context: &NodeContext,
     node: NodeId,
     actor: &str,
-) -> Result<Result<(), CrashRefused>, PeerRequestError> {
+) -> Result<Result<(), CrashRequestError>, PeerRequestError> {
     if node == context.env.node {
         return Ok(context.tree.crash(actor));
     }
-    call(context, node, (Method::Crash, Bytes::copy_from_slice(actor.as_bytes())), limits::TREE_DEADLINE).await
+    call(context, node, (RpcMethod::Crash, Bytes::copy_from_slice(actor.as_bytes())), limits::TREE_DEADLINE).await
 }
 
 /// Handles another node's request to make a local actor panic, for fault injection.

@@ -1,6 +1,6 @@
 //! The node and replica data in a live update. `docs/WEB.md` lists the fields.
 
-use millpond::consensus::Role;
+use millpond::consensus::RaftRole;
 use millpond::id::NodeId;
 use millpond_api::moves::TransferReport;
 use millpond_api::status::DiskUsage;
@@ -64,7 +64,7 @@ impl ReplicaRow {
         };
         (status.phase != LocalReplicaPhase::Absent).then(|| Self {
             phase: status.phase,
-            leads: status.role == Role::Leader,
+            leads: status.role == RaftRole::Leader,
             term: status.term.0,
             segment_bytes: status.segment_bytes,
             head_bytes: status.head_bytes,

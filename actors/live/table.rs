@@ -13,7 +13,7 @@ use serde_json::value::{RawValue, to_raw_value};
 pub type RowChanges<'t> = BTreeMap<&'t str, Option<&'t RawValue>>;
 
 #[derive(Debug)]
-struct Row {
+struct VersionedRow {
     hash: u64,
     changed: u64,
     seen: u64,
@@ -21,7 +21,7 @@ struct Row {
 }
 
 #[derive(Debug, Default)]
-pub struct VersionedTable(BTreeMap<Box<str>, Row>);
+pub struct VersionedTable(BTreeMap<Box<str>, VersionedRow>);
 
 impl VersionedTable {
     /// Records the value of a row at `version`.
@@ -31,7 +31,7 @@ impl VersionedTable {
         let hash = hasher.finish();
         let written = || {
             let json = to_raw_value(value).expect("rows have only string or integer keys");
-            Row { hash, changed: version, seen: version, json: Some(json) }
+            VersionedRow { hash, changed: version, seen: version, json: Some(json) }
         };
         match self.0.get_mut(name) {
             Some(row) if row.hash == hash && row.json.is_some() => row.seen = version,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use millpond::class::ErrorClass;
-use millpond::cluster::CommandOutcome;
+use millpond::cluster::ClusterCommandOutcome;
 use millpond::id::NodeId;
 use millpond::shard::SubBatchResult;
 use serde::{Deserialize, Serialize};
@@ -50,23 +50,23 @@ pub enum MetadataOutcome {
     },
 }
 
-impl From<CommandOutcome> for MetadataOutcome {
-    fn from(applied: CommandOutcome) -> Self {
+impl From<ClusterCommandOutcome> for MetadataOutcome {
+    fn from(applied: ClusterCommandOutcome) -> Self {
         match applied {
-            CommandOutcome::Refused { why } => Self::Refused { class: why.class(), why: why.to_string() },
-            CommandOutcome::Nothing
-            | CommandOutcome::Formed { .. }
-            | CommandOutcome::Placed { .. }
-            | CommandOutcome::MoveStarted { .. }
-            | CommandOutcome::MoveEnded { .. }
-            | CommandOutcome::Confirmed { .. }
-            | CommandOutcome::RemovalExtended { .. }
-            | CommandOutcome::Cancelled { .. }
-            | CommandOutcome::NodeChanged { .. }
-            | CommandOutcome::DataDirReplaced { .. }
-            | CommandOutcome::ReplicationSet { .. }
-            | CommandOutcome::VersionRaised { .. }
-            | CommandOutcome::AccessChanged => Self::Done,
+            ClusterCommandOutcome::Refused { why } => Self::Refused { class: why.class(), why: why.to_string() },
+            ClusterCommandOutcome::Nothing
+            | ClusterCommandOutcome::Formed { .. }
+            | ClusterCommandOutcome::Placed { .. }
+            | ClusterCommandOutcome::MoveStarted { .. }
+            | ClusterCommandOutcome::MoveEnded { .. }
+            | ClusterCommandOutcome::Confirmed { .. }
+            | ClusterCommandOutcome::RemovalExtended { .. }
+            | ClusterCommandOutcome::Cancelled { .. }
+            | ClusterCommandOutcome::NodeChanged { .. }
+            | ClusterCommandOutcome::DataDirReplaced { .. }
+            | ClusterCommandOutcome::ReplicationSet { .. }
+            | ClusterCommandOutcome::VersionRaised { .. }
+            | ClusterCommandOutcome::AccessChanged => Self::Done,
         }
     }
 }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::entry::{Entry, Position, RecoveredRaftLog};
-use millpond::id::{Incarnation, Index, NodeId, Offset, ReplicaId};
+use millpond::entry::{RaftEntry, RaftPosition, RecoveredRaftLog};
+use millpond::id::{Incarnation, NodeId, Offset, RaftIndex, ReplicaId};
 use millpond::query::ShardView;
 use millpond::shard::lifecycle::SealStage;
 use millpond::storage::segment::Segment;
@@ -43,7 +43,7 @@ pub enum ReplicaMessage {
         /// The sequence number of the read request.
         number: u64,
         /// Empty if the entries have been trimmed.
-        entries: Vec<Entry>,
+        entries: Vec<RaftEntry>,
     },
     /// Proposes an encoded command. The reply is sent when this replica has applied it.
     Append { payload: Bytes, reply: AppendReply },
@@ -70,13 +70,13 @@ pub enum ReplicaMessage {
     /// The sealer finished writing the head's records to a segment, for the oldest pending seal.
     SegmentWritten {
         /// The Raft index of the entry that ordered the seal.
-        through: Index,
+        through: RaftIndex,
         outcome: Result<WrittenSegments, StateMachineError>,
     },
     /// The sealer finished compacting segments, for the oldest pending seal.
     CompactionEnded {
         /// The Raft index of the entry that ordered the seal and its compaction.
-        through: Index,
+        through: RaftIndex,
         /// The compacted segment. If a damaged input caused a failure, the error has a record offset in that input. On error the inputs are
         /// kept.
         result: Result<Arc<Segment>, Option<Offset>>,
@@ -84,7 +84,7 @@ pub enum ReplicaMessage {
     /// The snapshotter finished writing the snapshot for the oldest pending seal.
     SnapshotWritten {
         /// The last entry that the snapshot covers.
-        through: Index,
+        through: RaftIndex,
         outcome: Result<(), StateMachineError>,
     },
     /// A snapshot transfer ended.
@@ -94,7 +94,7 @@ pub enum ReplicaMessage {
         /// The leader that offered the snapshot.
         leader: ReplicaId,
         /// The snapshot must cover at least this entry.
-        position: Position,
+        position: RaftPosition,
     },
     /// Transfers leadership to a node.
     TransferLeadership(NodeId),

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use millpond::id::{NodeId, ShardId};
 use millpond::limits;
-use millpond::link::Method;
+use millpond::link::RpcMethod;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 use super::placer::report::NodeReport;
 use crate::context::NodeContext;
 use crate::messages::{ReadRefusal, ReplicaMessage};
-use crate::state::Confirmation;
+use crate::state::ClusterStateConfirmation;
 
 /// Checks with the metadata group's leader that this node's cluster state is current, one attempt at a time. Dropping it aborts the
 /// attempt.
@@ -48,7 +48,7 @@ impl Drop for FreshnessConfirmer {
     }
 }
 
-async fn confirm(context: &NodeContext, leader: NodeId) -> Option<Confirmation> {
+async fn confirm(context: &NodeContext, leader: NodeId) -> Option<ClusterStateConfirmation> {
     let request = Instant::now();
     if leader == context.env.node {
         let (reply, read) = oneshot::channel();
@@ -56,11 +56,11 @@ async fn confirm(context: &NodeContext, leader: NodeId) -> Option<Confirmation> 
         context.state.shards().replica(ShardId::METADATA)?.cast(message).ok()?;
         // The metadata group holds no records, but its replica returns `NoRecords` only after a majority has confirmed the read.
         let confirmed = matches!(read.await, Ok(Err(ReadRefusal::NoRecords)));
-        return confirmed.then_some(Confirmation { requested_at: request, as_of: request });
+        return confirmed.then_some(ClusterStateConfirmation { requested_at: request, as_of: request });
     }
     let response =
-        context.links.call(leader, Method::Report, Bytes::new(), limits::STATE_CONFIRM_DEADLINE).await.ok()?;
+        context.links.call(leader, RpcMethod::Report, Bytes::new(), limits::STATE_CONFIRM_DEADLINE).await.ok()?;
     let state = NodeReport::decode(&response)?.leader_state()?;
     context.state.cluster().subscribe().wait_for(|cluster| cluster.applied() >= state.applied).await.ok()?;
-    Some(Confirmation { requested_at: request, as_of: request.checked_sub(state.age)? })
+    Some(ClusterStateConfirmation { requested_at: request, as_of: request.checked_sub(state.age)? })
 }

@@ -8,47 +8,47 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::cluster::{Build, Formation, Hello};
+use millpond::cluster::{BuildVersions, ClusterFormation, HelloMessage};
 use millpond::id::{BootId, ClusterId, ClusterVersion, NodeId};
 
-use crate::state::{Announcement, UsageReport};
+use crate::state::{NodeAnnouncement, UsageReport};
 
 /// The state needed to build this node's handshake message (hello) and to validate those of its peers.
 #[derive(Debug)]
-pub struct Handshake {
-    formation: Formation,
+pub struct HandshakeState {
+    formation: ClusterFormation,
     boot: BootId,
-    build: Arc<Build>,
-    wait_reason: Option<FormationWait>,
+    build: Arc<BuildVersions>,
+    wait_reason: Option<FormationWaitReason>,
 }
 
 /// A decoded handshake message (hello) from a peer.
 #[derive(Debug)]
 pub struct DecodedHello {
-    pub hello: Hello,
-    pub announced: Announcement,
-    pub build: Build,
+    pub hello: HelloMessage,
+    pub announced: NodeAnnouncement,
+    pub build: BuildVersions,
     /// The bytes that the peer has accepted from rate-limited tenants.
     pub usage: UsageReport,
 }
 
 /// The reason why a node has not joined a cluster yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FormationWait {
+pub struct FormationWaitReason {
     /// Whether the cluster exists but its membership does not list this node's data directory.
     pub not_member: bool,
     /// A message with the cause and the operator's next step.
     pub why: String,
 }
 
-impl Handshake {
-    pub fn new(formation: Formation, boot: BootId, build: Arc<Build>) -> Self {
+impl HandshakeState {
+    pub fn new(formation: ClusterFormation, boot: BootId, build: Arc<BuildVersions>) -> Self {
         Self { formation, boot, build, wait_reason: None }
     }
 
     /// Sets or clears the reason why the node has not joined a cluster yet.
     #[must_use]
-    pub fn with_wait_reason(self, wait_reason: Option<FormationWait>) -> Self {
+    pub fn with_wait_reason(self, wait_reason: Option<FormationWaitReason>) -> Self {
         Self { wait_reason, ..self }
     }
 
@@ -57,14 +57,14 @@ impl Handshake {
     }
 
     /// Returns the reason why this node has not joined a cluster yet.
-    pub fn wait_reason(&self) -> Option<&FormationWait> {
+    pub fn wait_reason(&self) -> Option<&FormationWaitReason> {
         self.wait_reason.as_ref()
     }
 
     /// Encodes this node's handshake message. Peers whose build does not support `cluster_version` will be rejected.
     pub fn encode_hello(
         &self,
-        announced: &Announcement,
+        announced: &NodeAnnouncement,
         usage: &UsageReport,
         cluster_version: ClusterVersion,
     ) -> Bytes {
@@ -91,9 +91,10 @@ impl Handshake {
         cluster_version: ClusterVersion,
     ) -> Result<DecodedHello, String> {
         let decode_error = |error: rmp_serde::decode::Error| format!("cannot decode the peer's hello: {error}");
-        let build: Build = rmp_serde::from_read(&mut bytes).map_err(decode_error)?;
+        let build: BuildVersions = rmp_serde::from_read(&mut bytes).map_err(decode_error)?;
         self.build.at_cluster_version(cluster_version).check_compatible(from, &build).map_err(|why| why.to_string())?;
-        let (mut hello, announced): (Hello, Announcement) = rmp_serde::from_read(&mut bytes).map_err(decode_error)?;
+        let (mut hello, announced): (HelloMessage, NodeAnnouncement) =
+            rmp_serde::from_read(&mut bytes).map_err(decode_error)?;
         if !bytes.is_empty() {
             hello.ages = Some(rmp_serde::from_read(&mut bytes).map_err(decode_error)?);
         }
@@ -110,7 +111,7 @@ impl Handshake {
     }
 
     /// Checks whether this node may communicate with the peer.
-    pub fn validate(&self, hello: &Hello) -> Result<(), String> {
+    pub fn validate(&self, hello: &HelloMessage) -> Result<(), String> {
         self.formation.validate(hello).map_err(|why| why.to_string())
     }
 }
@@ -123,24 +124,24 @@ mod tests {
     use super::*;
     use crate::state::TenantUsage;
 
-    fn handshake(node: u64, build: Build) -> Handshake {
+    fn handshake(node: u64, build: BuildVersions) -> HandshakeState {
         let settings = FormationSettings {
             node: NodeId(node),
             initial: [NodeId(1), NodeId(2)].into(),
             fingerprint: SettingsFingerprint::default(),
         };
         let identity = NodeIdentity { store: DataDirId(u128::from(node)), node: NodeId(node), belongs: None };
-        Handshake::new(Formation::new(settings, identity), BootId(1), Arc::new(build))
+        HandshakeState::new(ClusterFormation::new(settings, identity), BootId(1), Arc::new(build))
     }
 
     #[test]
     fn a_compatible_build_decodes_a_hello_and_an_incompatible_one_reports_the_versions() {
-        let announced = Announcement::new(true, 5, [ShardId(0)]);
-        let next = Build { version: "7.0.0".to_owned(), ..Build::default() };
+        let announced = NodeAnnouncement::new(true, 5, [ShardId(0)]);
+        let next = BuildVersions { version: "7.0.0".to_owned(), ..BuildVersions::default() };
         let usage = vec![TenantUsage { tenant: 7, node: NodeId(2), boot: BootId(1), bytes: 9 }];
         let message = handshake(2, next.clone()).encode_hello(&announced, &usage, ClusterVersion::ACCESS);
         let read = |hello: &[u8]| {
-            handshake(1, Build::default()).decode_hello(NodeId(2), hello, ClusterVersion::FIRST).unwrap()
+            handshake(1, BuildVersions::default()).decode_hello(NodeId(2), hello, ClusterVersion::FIRST).unwrap()
         };
         assert_eq!(read(&message).usage, usage);
         let hello = handshake(2, next.clone()).encode_hello(&announced, &usage, ClusterVersion::FIRST);
@@ -151,25 +152,27 @@ mod tests {
         );
         assert!(received.hello.ages.is_some() && received.usage.is_empty());
         // Older builds omit the data directory generations from their handshake.
-        let generations = rmp_serde::to_vec(&millpond::cluster::Generations::default()).unwrap();
+        let generations = rmp_serde::to_vec(&millpond::cluster::DataDirGenerations::default()).unwrap();
         let shorter = &hello[..hello.len() - generations.len()];
         let received = read(shorter).hello;
         assert_eq!((received.node, received.ages), (NodeId(2), None));
         let later = VersionRange { oldest: 90, newest: 91 };
-        let mut hello = handshake(2, Build { protocol: later, ..next })
+        let mut hello = handshake(2, BuildVersions { protocol: later, ..next })
             .encode_hello(&announced, &usage, ClusterVersion::FIRST)
             .to_vec();
         // Simulate a handshake whose build description is readable but whose remainder is not.
         hello.truncate(hello.len() - generations.len() - 7);
         let refused =
-            handshake(1, Build::default()).decode_hello(NodeId(2), &hello, ClusterVersion::FIRST).unwrap_err();
+            handshake(1, BuildVersions::default()).decode_hello(NodeId(2), &hello, ClusterVersion::FIRST).unwrap_err();
         assert!(refused.contains("7.0.0 with protocol 90 to 91"), "{refused}");
     }
 
     #[test]
     fn builds_that_do_not_support_the_cluster_version_are_rejected() {
-        let (old, now) =
-            (Build { protocol: VersionRange { oldest: 1, newest: 1 }, ..Build::default() }, Build::default());
+        let (old, now) = (
+            BuildVersions { protocol: VersionRange { oldest: 1, newest: 1 }, ..BuildVersions::default() },
+            BuildVersions::default(),
+        );
         assert!(now.at_cluster_version(ClusterVersion::FIRST).check_compatible(NodeId(2), &old).is_ok());
         let raised = now.at_cluster_version(ClusterVersion::PARTIAL_BATCHES);
         assert!(raised.check_compatible(NodeId(2), &old).is_err() && old.check_compatible(NodeId(1), &raised).is_err());

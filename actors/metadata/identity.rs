@@ -1,9 +1,9 @@
 //! The node's own state in the registry: its identity, cluster, latest incarnation, and the generations of data directories. Encoded as
 //! MessagePack.
 
-use millpond::cluster::{Generations, JoinRecord, NodeIdentity};
+use millpond::cluster::{DataDirGenerations, JoinRecord, NodeIdentity};
 use millpond::id::BootId;
-use millpond::storage::registry::Registry;
+use millpond::storage::registry::NodeMetadataFile;
 use serde::{Deserialize, Serialize};
 
 use crate::supervision::ActorError;
@@ -19,13 +19,13 @@ pub struct StoredIdentity {
 
 impl StoredIdentity {
     /// Reads the identity, or returns `None` for a new data directory. Blocks on disk I/O.
-    pub fn read(registry: &mut Registry) -> Result<Option<Self>, ActorError> {
+    pub fn read(registry: &mut NodeMetadataFile) -> Result<Option<Self>, ActorError> {
         let Some(stored) = registry.identity()? else { return Ok(None) };
         Ok(Some(rmp_serde::from_slice(&stored)?))
     }
 
     /// Writes the identity and blocks until it is durable.
-    pub fn write(&self, registry: &mut Registry) -> Result<(), ActorError> {
+    pub fn write(&self, registry: &mut NodeMetadataFile) -> Result<(), ActorError> {
         Ok(registry.set_identity(&rmp_serde::to_vec(self)?)?)
     }
 }
@@ -34,7 +34,7 @@ impl StoredIdentity {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredGenerations {
     /// The generation of this data directory and the last known generations of its peers.
-    pub ages: Generations,
+    pub ages: DataDirGenerations,
     /// The newest WAL generation when this process started. The WAL never falls below it.
     pub log: u64,
 }
@@ -42,19 +42,22 @@ pub struct StoredGenerations {
 impl StoredGenerations {
     /// Reads the data directory's generation counters, or returns the default if only older builds have used the directory. Blocks on disk
     /// I/O.
-    pub fn read(registry: &mut Registry) -> Result<Self, ActorError> {
+    pub fn read(registry: &mut NodeMetadataFile) -> Result<Self, ActorError> {
         let Some(stored) = registry.generations()? else { return Ok(Self::default()) };
         Ok(rmp_serde::from_slice(&stored)?)
     }
 
     /// Writes the data directory's generation counters and blocks until they are durable.
-    pub fn write(&self, registry: &mut Registry) -> Result<(), ActorError> {
+    pub fn write(&self, registry: &mut NodeMetadataFile) -> Result<(), ActorError> {
         Ok(registry.set_generations(&rmp_serde::to_vec(self)?)?)
     }
 }
 
 /// Updates the generation counters in the registry and blocks until they are durable.
-pub(super) fn record_generations(registry: &mut Registry, generations: Generations) -> Result<Generations, String> {
+pub(super) fn record_generations(
+    registry: &mut NodeMetadataFile,
+    generations: DataDirGenerations,
+) -> Result<DataDirGenerations, String> {
     let stored = StoredGenerations::read(registry).map_err(|error| error.to_string())?;
     let stored = StoredGenerations { ages: generations, ..stored };
     stored.write(registry).map_err(|error| error.to_string())?;
@@ -62,7 +65,7 @@ pub(super) fn record_generations(registry: &mut Registry, generations: Generatio
 }
 
 /// Records this node's cluster membership and blocks until it is durable.
-pub(super) fn record_formation(registry: &mut Registry, belonging: &JoinRecord) -> Result<(), String> {
+pub(super) fn record_formation(registry: &mut NodeMetadataFile, belonging: &JoinRecord) -> Result<(), String> {
     let stored = StoredIdentity::read(registry).map_err(|error| error.to_string())?;
     let mut stored = stored.ok_or("the registry contains no node identity")?;
     stored.identity.belongs = Some(belonging.clone());

@@ -5,10 +5,10 @@
 
 use bytes::Bytes;
 use millpond::class::ErrorClass;
-use millpond::consensus::Role;
+use millpond::consensus::RaftRole;
 use millpond::id::{NodeId, ShardId};
 use millpond::limits;
-use millpond::link::{Fault, Method};
+use millpond::link::{RpcFault, RpcMethod};
 use serde::{Deserialize, Serialize};
 
 use crate::context::NodeContext;
@@ -64,7 +64,7 @@ pub async fn transfer_leadership(
     }
     let body = rmp_serde::to_vec(&(shard, to)).expect("serializing two integers cannot fail").into();
     let unreached = |why: String| LeadershipTransferError::Unreached { node: leader, shard, why };
-    let answer = context.links.call(leader, Method::Transfer, body, limits::FORWARD_DEADLINE).await;
+    let answer = context.links.call(leader, RpcMethod::Transfer, body, limits::FORWARD_DEADLINE).await;
     let answer = answer.map_err(|error| unreached(error.to_string()))?;
     rmp_serde::from_slice(&answer).unwrap_or_else(|error| Err(unreached(error.to_string())))
 }
@@ -76,9 +76,9 @@ pub fn serve(context: &NodeContext, body: &Bytes, answer: RpcResponder) {
             let outcome = transfer_leadership_locally(context, shard, to);
             Ok(rmp_serde::to_vec(&outcome).expect("serializing plain data cannot fail").into())
         }
-        Err(_) => {
-            Err(Fault::application(Bytes::from_static(b"cannot decode the request: expected a shard id and a node id")))
-        }
+        Err(_) => Err(RpcFault::application(Bytes::from_static(
+            b"cannot decode the request: expected a shard id and a node id",
+        ))),
     };
     answer.send(outcome);
 }
@@ -98,7 +98,7 @@ fn transfer_leadership_locally(
 /// Checks that the local replica is the leader and that `to` is eligible to take over.
 fn check(status: &ReplicaReport, node: NodeId, to: NodeId, fit: bool) -> Result<(), LeadershipTransferError> {
     let shard = status.shard;
-    if status.role != Role::Leader {
+    if status.role != RaftRole::Leader {
         return Err(LeadershipTransferError::NotLeader { node, shard });
     }
     let follower = status.followers.iter().find(|follower| follower.node == to);
@@ -112,7 +112,7 @@ fn check(status: &ReplicaReport, node: NodeId, to: NodeId, fit: bool) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use millpond::id::{Index, ReplicaId};
+    use millpond::id::{RaftIndex, ReplicaId};
 
     use super::*;
     use crate::state::FollowerProgress;
@@ -126,13 +126,13 @@ mod tests {
             node: NodeId(node),
             learner: false,
             caught_up: active,
-            matched: Index(7),
+            matched: RaftIndex(7),
             active,
             needs_snapshot,
         };
         let learner = FollowerProgress { learner: true, ..follower(5, true, false) };
         let followers = vec![follower(2, true, false), follower(3, false, false), follower(4, true, true), learner];
-        ReplicaReport { role: Role::Leader, followers, ..ReplicaReport::unknown(SHARD) }
+        ReplicaReport { role: RaftRole::Leader, followers, ..ReplicaReport::unknown(SHARD) }
     }
 
     #[test]
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn a_follower_cannot_transfer_leadership() {
-        let follower = ReplicaReport { role: Role::Follower, ..leader() };
+        let follower = ReplicaReport { role: RaftRole::Follower, ..leader() };
         let refused = check(&follower, HERE, NodeId(2), true).unwrap_err();
         assert_eq!(
             (refused.class(), refused.to_string().contains("is no longer the leader")),

@@ -1,6 +1,6 @@
 //! The `metadata` actor: forms the cluster and supervises this node's replica of the metadata group.
 //!
-//! Parent: `node`. It passes peer hellos and cluster state changes to `cluster::Formation` and acts on the decision:
+//! Parent: `node`. It passes peer hellos and cluster state changes to `cluster::ClusterFormation` and acts on the decision:
 //! - Cluster formation is persisted in the registry before the node may vote.
 //! - If the cluster's membership does not list this data directory, the node waits to be added.
 //! - If this data directory was removed from the membership, the process exits.
@@ -27,35 +27,35 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use millpond::cluster::{
-    ClusterCommand, ClusterMember, ClusterState, Formation, FormationDecision, FormationRecord, Generations, Hello,
-    HelloError, JoinRecord, MembershipEntry, NotMember,
+    ClusterCommand, ClusterFormation, ClusterMember, ClusterState, DataDirGenerations, FormationDecision,
+    FormationRecord, HelloError, HelloMessage, JoinRecord, MembershipEntry, UnregisteredNode,
 };
-use millpond::consensus::Role;
-use millpond::entry::Members;
+use millpond::consensus::RaftRole;
+use millpond::entry::GroupMembership;
 use millpond::id::{ClusterVersion, DataDirId, NodeId, ShardId};
 use millpond::limits;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::confirm::FreshnessConfirmer;
-pub use self::handshake::{DecodedHello, FormationWait, Handshake};
+pub use self::handshake::{DecodedHello, FormationWaitReason, HandshakeState};
 pub use self::identity::{StoredGenerations, StoredIdentity};
 use self::identity::{record_formation, record_generations};
 pub use self::settings::settings;
 use crate::context::NodeContext;
 use crate::context::registry::SharedRegistry;
-use crate::env::{ExitReason, Pool, on_panic};
+use crate::env::{ExitReason, ThreadPoolKind, on_panic};
 use crate::messages::ReplicaMessage;
 use crate::messages::append::AppendReply;
 use crate::shards::scrubber::scrubber_spec;
 use crate::shards::transfer::fetcher::fetcher_spec;
-use crate::shards::{GroupConfig, replica_spec, snapshotter_spec};
-use crate::supervision::{Actor, ActorError, Children, SelfRef};
+use crate::shards::{RaftGroupConfig, replica_spec, snapshotter_spec};
+use crate::supervision::{Actor, ActorError, SelfRef, SupervisedChildren};
 
 #[derive(Debug)]
 pub enum MetadataMessage {
     /// A peer sent its handshake message.
-    PeerHello(Hello),
+    PeerHello(HelloMessage),
     /// A peer disconnected.
     PeerDisconnected(NodeId),
     /// The metadata group applied an entry, so the membership may have changed.
@@ -63,7 +63,7 @@ pub enum MetadataMessage {
     /// The result of persisting the cluster formation.
     FormationPersisted(Result<JoinRecord, String>),
     /// The result of persisting the generation counters, which detect a data directory restored from an older copy.
-    GenerationsPersisted(Result<Generations, String>),
+    GenerationsPersisted(Result<DataDirGenerations, String>),
     /// The result of marking the data directory as a stale copy, to be moved aside at the next start. `Ok` holds the reason.
     QuarantinePersisted(Result<String, String>),
     /// Another process with this node's id is running at this address.
@@ -82,7 +82,7 @@ pub struct MetadataArguments {
     /// The node's on-disk registry, in which the node identity is persisted.
     pub registry: SharedRegistry,
     /// Publishes this node's handshake state.
-    pub greeting: watch::Sender<Arc<Handshake>>,
+    pub greeting: watch::Sender<Arc<HandshakeState>>,
 }
 
 #[derive(Debug)]
@@ -93,22 +93,22 @@ pub struct MetadataState {
     version_wait_ticks: u32,
     myself: SelfRef<MetadataMessage>,
     arguments: MetadataArguments,
-    formation: Formation,
+    formation: ClusterFormation,
     phase: FormationPhase,
     /// The membership in the last published handshake state.
     published: BTreeMap<NodeId, MembershipEntry>,
     /// The data directory generation counters as last persisted, and the time of that write.
-    stored: (Generations, Instant),
+    stored: (DataDirGenerations, Instant),
     /// Whether the generation counters are being written to disk.
     storing: bool,
     confirmer: FreshnessConfirmer,
-    children: Children,
+    children: SupervisedChildren,
 }
 
 #[derive(Debug)]
 enum FormationPhase {
     /// The node has not joined a cluster yet. Holds the last logged reason for waiting, initially `None`.
-    Waiting(Option<FormationWait>),
+    Waiting(Option<FormationWaitReason>),
     Persisting,
     Formed(JoinRecord),
 }
@@ -128,7 +128,8 @@ impl Actor for MetadataSupervisor {
             let stored = StoredIdentity::read(&mut registry)?.ok_or("the registry contains no node identity")?;
             (stored.identity, StoredGenerations::read(&mut registry)?.ages)
         };
-        let formation = Formation::new(settings(&arguments.context), identity).with_generations(generations.clone());
+        let formation =
+            ClusterFormation::new(settings(&arguments.context), identity).with_generations(generations.clone());
         drop(myself.cast_every(limits::FORMATION_TICK, || MetadataMessage::Tick));
         let (watcher, mut cluster) = (myself.clone(), arguments.context.state.cluster().subscribe());
         tokio::spawn(async move {
@@ -156,7 +157,7 @@ impl Actor for MetadataSupervisor {
             stored: (generations, Instant::now()),
             storing: false,
             confirmer: FreshnessConfirmer::default(),
-            children: Children::new(myself),
+            children: SupervisedChildren::new(myself),
         };
         state.decide();
         Ok(state)
@@ -210,7 +211,7 @@ impl Actor for MetadataSupervisor {
         Ok(())
     }
 
-    fn children<'s>(&self, state: &'s mut MetadataState) -> Option<&'s mut Children> {
+    fn children<'s>(&self, state: &'s mut MetadataState) -> Option<&'s mut SupervisedChildren> {
         Some(&mut state.children)
     }
 }
@@ -226,9 +227,9 @@ impl MetadataState {
         }
         match self.formation.decide() {
             FormationDecision::Waiting { missing, refused } => self.wait(self.missing_peers_reason(&missing, &refused)),
-            FormationDecision::NotMember(outside) => {
+            FormationDecision::UnregisteredNode(outside) => {
                 let why = not_member_message(&outside, &http_address(&self.arguments.context));
-                self.wait(FormationWait { not_member: true, why });
+                self.wait(FormationWaitReason { not_member: true, why });
             }
             FormationDecision::Form(belonging) => {
                 self.phase = FormationPhase::Persisting;
@@ -263,11 +264,12 @@ impl MetadataState {
     fn publish(&self) {
         let waits = if let FormationPhase::Waiting(waits) = &self.phase { waits.clone() } else { None };
         let (formation, context) = (self.formation.clone(), &self.arguments.context);
-        let greeting = Handshake::new(formation, context.env.boot, Arc::clone(&context.build)).with_wait_reason(waits);
+        let greeting =
+            HandshakeState::new(formation, context.env.boot, Arc::clone(&context.build)).with_wait_reason(waits);
         self.arguments.greeting.send_replace(Arc::new(greeting));
     }
 
-    fn missing_peers_reason(&self, missing: &[NodeId], refused: &[(NodeId, HelloError)]) -> FormationWait {
+    fn missing_peers_reason(&self, missing: &[NodeId], refused: &[(NodeId, HelloError)]) -> FormationWaitReason {
         let context = &self.arguments.context;
         let others = context.config.cluster.nodes.iter().filter(|member| member.id != context.env.node).count();
         let alone = missing.len() == others;
@@ -287,10 +289,10 @@ impl MetadataState {
                 node_add_command(&http_address(context))
             ));
         }
-        FormationWait { not_member: false, why }
+        FormationWaitReason { not_member: false, why }
     }
 
-    fn wait(&mut self, waits: FormationWait) {
+    fn wait(&mut self, waits: FormationWaitReason) {
         self.myself.detail("formation", &waits.why);
         if matches!(&self.phase, FormationPhase::Waiting(before) if before.as_ref() != Some(&waits)) {
             if waits.not_member {
@@ -324,7 +326,7 @@ impl MetadataState {
             // If the actor has stopped, it rereads the registry when it restarts.
             let _ = myself.cast(message(write()));
         };
-        self.arguments.context.env.blocking.run(Pool::Work, Box::new(work));
+        self.arguments.context.env.blocking.run(ThreadPoolKind::Work, Box::new(work));
     }
 
     /// Periodically increments and persists the data directory's generation counter, which lets peers detect a restore from an older copy.
@@ -348,7 +350,7 @@ impl MetadataState {
         });
     }
 
-    fn on_generations_persisted(&mut self, outcome: Result<Generations, String>) {
+    fn on_generations_persisted(&mut self, outcome: Result<DataDirGenerations, String>) {
         self.storing = false;
         match outcome {
             Ok(generations) => {
@@ -370,10 +372,10 @@ impl MetadataState {
     fn start(&mut self, belonging: &JoinRecord) {
         self.myself.detail("formation", format_args!("cluster {}", belonging.formed.cluster));
         let members = belonging.metadata_group();
-        let group = GroupConfig {
+        let group = RaftGroupConfig {
             shard: ShardId::METADATA,
             id: members.replicas[&self.arguments.context.env.node],
-            initial_members: Members::new(members.voters, members.learners),
+            initial_members: GroupMembership::new(members.voters, members.learners),
             locations: members.replicas.iter().map(|(node, replica)| (*replica, *node)).collect(),
             leads_first: false,
         };
@@ -394,7 +396,7 @@ impl MetadataState {
         }
         let FormationPhase::Formed(JoinRecord { formed, .. }) = &self.phase else { return };
         let node_state = &self.arguments.context.state;
-        let leads = node_state.shards().status(ShardId::METADATA).is_some_and(|status| status.role == Role::Leader);
+        let leads = node_state.shards().status(ShardId::METADATA).is_some_and(|status| status.role == RaftRole::Leader);
         let Some(replica) = node_state.shards().replica(ShardId::METADATA).filter(|_| leads) else { return };
         let cluster = node_state.cluster().borrow().clone();
         let mut commands = Vec::new();
@@ -443,8 +445,8 @@ pub fn http_address(context: &NodeContext) -> String {
 }
 
 /// Returns an error message that tells the operator how to add this node to the cluster.
-fn not_member_message(outside: &NotMember, http_address: &str) -> String {
-    let NotMember { node, data_dir, cluster, recorded } = outside;
+fn not_member_message(outside: &UnregisteredNode, http_address: &str) -> String {
+    let UnregisteredNode { node, data_dir, cluster, recorded } = outside;
     match recorded {
         None => format!(
             "node {node} (data directory {data_dir}) is not a member of cluster {cluster}: run {}",
@@ -470,10 +472,10 @@ mod tests {
 
     #[test]
     fn the_message_for_a_non_member_includes_the_command_to_join() {
-        let new = NotMember { node: NodeId(4), data_dir: DataDirId(7), cluster: ClusterId(9), recorded: None };
+        let new = UnregisteredNode { node: NodeId(4), data_dir: DataDirId(7), cluster: ClusterId(9), recorded: None };
         let message = not_member_message(&new, "10.0.0.4:3100");
         assert!(message.contains("`millpond node add http://10.0.0.4:3100 --to "), "{message}");
-        let wiped = not_member_message(&NotMember { recorded: Some(DataDirId(6)), ..new }, "10.0.0.4:3100");
+        let wiped = not_member_message(&UnregisteredNode { recorded: Some(DataDirId(6)), ..new }, "10.0.0.4:3100");
         assert!(wiped.contains("`millpond node replace http://10.0.0.4:3100 --to "), "{wiped}");
         assert!(wiped.contains(&DataDirId(6).to_string()), "{wiped}");
     }

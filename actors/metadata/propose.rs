@@ -11,7 +11,7 @@ use millpond::class::ErrorClass;
 use millpond::cluster::ClusterCommand;
 use millpond::id::{NodeId, ShardId};
 use millpond::limits;
-use millpond::link::{Fault, FaultCode, Method};
+use millpond::link::{RpcFault, RpcFaultCode, RpcMethod};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -88,7 +88,7 @@ async fn attempt(context: &NodeContext, payload: &Bytes, deadline: Instant) -> P
         return classify_outcome(propose_locally(context, payload.clone(), deadline).await);
     }
     let remaining = deadline.saturating_duration_since(Instant::now());
-    match context.links.call(leader, Method::Govern, payload.clone(), remaining).await {
+    match context.links.call(leader, RpcMethod::Govern, payload.clone(), remaining).await {
         Ok(answer) => classify_outcome(AppendOutcome::decode(&answer)),
         Err(why) => classify_call_error(leader, why),
     }
@@ -119,11 +119,11 @@ fn classify_outcome(outcome: AppendOutcome) -> ProposeAttempt {
 
 fn classify_call_error(node: NodeId, error: CallError) -> ProposeAttempt {
     match error {
-        CallError::Fault { fault: Fault { code: FaultCode::Application, detail }, .. } => {
+        CallError::Fault { fault: RpcFault { code: RpcFaultCode::Application, detail }, .. } => {
             let why = String::from_utf8_lossy(&detail).into_owned();
             ProposeAttempt::Done(Err(ProposeError::Rejected { node, why }))
         }
-        CallError::Fault { fault: Fault { code: FaultCode::UnknownMethod, .. }, .. } => {
+        CallError::Fault { fault: RpcFault { code: RpcFaultCode::UnknownMethod, .. }, .. } => {
             let why = "it runs an older build that does not accept forwarded commands; send the command to it directly"
                 .to_owned();
             ProposeAttempt::Done(Err(ProposeError::Rejected { node, why }))
@@ -143,7 +143,7 @@ fn classify_call_error(node: NodeId, error: CallError) -> ProposeAttempt {
 pub fn serve(context: &NodeContext, body: Bytes, answer: RpcResponder) {
     // Reject a malformed command before proposing it: a committed command that cannot be decoded would stop every node.
     if let Err(error) = ClusterCommand::decode(&body) {
-        answer.send(Err(Fault::application(error.to_string().into())));
+        answer.send(Err(RpcFault::application(error.to_string().into())));
         return;
     }
     // If no replica runs here, dropping the reply reports an unknown outcome.
@@ -155,7 +155,7 @@ pub fn serve(context: &NodeContext, body: Bytes, answer: RpcResponder) {
 
 #[cfg(test)]
 mod tests {
-    use millpond::cluster::{CommandError, CommandOutcome};
+    use millpond::cluster::{ClusterCommandError, ClusterCommandOutcome};
 
     use super::*;
 
@@ -163,11 +163,11 @@ mod tests {
 
     #[test]
     fn a_command_result_round_trips() {
-        let why = CommandError::NotMember { node: NODE };
+        let why = ClusterCommandError::NotMember { node: NODE };
         for applied in [
-            CommandOutcome::Nothing,
-            CommandOutcome::ReplicationSet { replication_factor: 3 },
-            CommandOutcome::Refused { why },
+            ClusterCommandOutcome::Nothing,
+            ClusterCommandOutcome::ReplicationSet { replication_factor: 3 },
+            ClusterCommandOutcome::Refused { why },
         ] {
             let outcome = AppendOutcome::Governed(applied.into());
             assert_eq!(AppendOutcome::decode(&outcome.encode()), outcome);
@@ -176,33 +176,36 @@ mod tests {
 
     #[test]
     fn a_rejection_keeps_its_error_class_and_message() {
-        let result = |why| MetadataOutcome::from(CommandOutcome::Refused { why });
+        let result = |why| MetadataOutcome::from(ClusterCommandOutcome::Refused { why });
         let never = MetadataOutcome::Refused {
             class: ErrorClass::Refuse,
             why: "node 2 is not a member of the cluster".to_owned(),
         };
-        assert_eq!(result(CommandError::NotMember { node: NODE }), never);
-        assert!(matches!(result(CommandError::NotFormed), MetadataOutcome::Refused { class: ErrorClass::Retry, .. }));
+        assert_eq!(result(ClusterCommandError::NotMember { node: NODE }), never);
+        assert!(matches!(
+            result(ClusterCommandError::NotFormed),
+            MetadataOutcome::Refused { class: ErrorClass::Retry, .. }
+        ));
     }
 
     #[test]
     fn a_proposal_is_retried_only_if_it_is_in_no_raft_log() {
-        let fault = |code| CallError::Fault { node: NODE, fault: Fault::of(code) };
+        let fault = |code| CallError::Fault { node: NODE, fault: RpcFault::of(code) };
         let again = |attempt: &ProposeAttempt| matches!(attempt, ProposeAttempt::Retry(_));
         let unknown = ProposeAttempt::Done(Err(ProposeError::Unknown));
         assert!(
             again(&classify_outcome(AppendOutcome::NotLeader(None))) && again(&classify_outcome(AppendOutcome::Busy))
         );
         assert!(again(&classify_call_error(NODE, CallError::Unreachable(NODE))));
-        assert!(again(&classify_call_error(NODE, fault(FaultCode::Overloaded))));
+        assert!(again(&classify_call_error(NODE, fault(RpcFaultCode::Overloaded))));
         assert_eq!(classify_outcome(AppendOutcome::Unknown), unknown);
         assert_eq!(classify_call_error(NODE, CallError::Timeout(NODE)), unknown);
-        assert_eq!(classify_call_error(NODE, fault(FaultCode::Unanswered)), unknown);
+        assert_eq!(classify_call_error(NODE, fault(RpcFaultCode::Unanswered)), unknown);
     }
 
     #[test]
     fn the_error_includes_the_leaders_rejection_message() {
-        let fault = Fault::application(Bytes::from_static(b"a command of version 3"));
+        let fault = RpcFault::application(Bytes::from_static(b"a command of version 3"));
         let attempt = classify_call_error(NODE, CallError::Fault { node: NODE, fault });
         let ProposeAttempt::Done(Err(error)) = attempt else { panic!("{attempt:?}") };
         assert_eq!(error.class(), ErrorClass::Refuse);

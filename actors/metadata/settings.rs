@@ -1,4 +1,4 @@
-//! Converts the configuration into the settings of `cluster::Formation`.
+//! Converts the configuration into the settings of `cluster::ClusterFormation`.
 
 use millpond::cluster::{FormationSettings, SettingsFingerprint};
 use millpond::config::SettingHash;

@@ -16,7 +16,7 @@ use prometheus_client::metrics::{MetricType, TypedMetric};
 pub type CounterFamily<const N: usize> = Family<[(&'static str, Cow<'static, str>); N], Counter>;
 
 /// The labels and value of one series.
-pub type Sample<const N: usize> = ([(&'static str, String); N], u64);
+pub type MetricSample<const N: usize> = ([(&'static str, String); N], u64);
 
 /// A histogram in seconds with buckets from 0.1 ms to 13 s, which covers disk syncs, commits and queries.
 #[derive(Clone, Debug)]
@@ -116,7 +116,7 @@ impl<T: EncodeGaugeValue + EncodeCounterValue> EncodeMetric for SampledValue<T> 
 /// A gauge or counter with labels that is read at each scrape.
 pub(super) struct SampledFamily<const N: usize> {
     pub(super) kind: MetricType,
-    pub(super) read: Box<dyn Fn() -> Vec<Sample<N>> + Send + Sync>,
+    pub(super) read: Box<dyn Fn() -> Vec<MetricSample<N>> + Send + Sync>,
 }
 
 impl<const N: usize> fmt::Debug for SampledFamily<N> {

@@ -18,7 +18,7 @@ use prometheus_client::encoding::text::{encode, encode_registry};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::{Metric, Registry};
 
-pub use self::kinds::{CounterFamily, DurationHistogram, GaugeGuard, OptionalGauge, Sample};
+pub use self::kinds::{CounterFamily, DurationHistogram, GaugeGuard, MetricSample, OptionalGauge};
 use self::kinds::{SampledFamily, SampledValue};
 
 /// The content type of [`Metrics::encode`].
@@ -128,7 +128,7 @@ impl Metrics {
         name: &str,
         help: &'static str,
         kind: MetricType,
-        read: impl Fn() -> Vec<Sample<N>> + Send + Sync + 'static,
+        read: impl Fn() -> Vec<MetricSample<N>> + Send + Sync + 'static,
     ) {
         self.insert(name, help, SampledFamily { kind, read: Box::new(read) });
     }

@@ -12,9 +12,9 @@ pub(crate) fn assert_scraped(metrics: &Metrics, lines: &[&str]) {
     }
 }
 
-struct Visits(CounterFamily<1>);
+struct VisitMetrics(CounterFamily<1>);
 
-impl MetricSet for Visits {
+impl MetricSet for VisitMetrics {
     fn register(metrics: &Metrics) -> Self {
         Self(metrics.add("visits", "Visits, by page"))
     }
@@ -31,7 +31,7 @@ fn a_scrape_has_the_process_metrics_and_an_end_marker() {
 fn all_users_of_a_set_share_one_instance() {
     let metrics = Metrics::default();
     for _ in 0..2 {
-        metrics.of::<Visits>().0.get_or_create(&[("page", "home".into())]).inc();
+        metrics.of::<VisitMetrics>().0.get_or_create(&[("page", "home".into())]).inc();
     }
     assert_scraped(&metrics, &["millpond_visits_total{page=\"home\"} 2"]);
 }
@@ -39,7 +39,7 @@ fn all_users_of_a_set_share_one_instance() {
 #[test]
 fn a_family_without_samples_is_listed_but_not_scraped() {
     let metrics = Metrics::default();
-    metrics.register::<Visits>();
+    metrics.register::<VisitMetrics>();
     let family =
         MetricFamily { name: "millpond_visits".to_owned(), kind: "counter".to_owned(), help: "Visits, by page" };
     assert!(metrics.families().contains(&family));
@@ -50,6 +50,6 @@ fn a_family_without_samples_is_listed_but_not_scraped() {
 #[should_panic(expected = "millpond_visits is registered twice")]
 fn a_duplicate_name_is_rejected() {
     let metrics = Metrics::default();
-    metrics.register::<Visits>();
+    metrics.register::<VisitMetrics>();
     metrics.gauge("visits", "Another metric", || None);
 }

@@ -31,11 +31,11 @@ use ractor::concurrency::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 pub use reply::{QueryReply, RemainingReply};
-pub use tails::{Tail, TailRequest};
+pub use tails::{LiveTail, TailRequest};
 
 use crate::context::NodeContext;
 use crate::links::RpcResponder;
-use crate::supervision::{Address, ChildSpec, RestartPolicy, SupervisorActor, SupervisorMessage};
+use crate::supervision::{ActorAddress, ChildSpec, RestartPolicy, SupervisorActor, SupervisorMessage};
 use peer::PeerReadServer;
 use querier::{Querier, QuerierMessage, QueryJob};
 use quota::TenantQuota;
@@ -117,7 +117,7 @@ pub enum ReadSource {
 #[derive(Clone, Debug)]
 pub struct QueryAdmission {
     readers: ShardReaderFactory,
-    queriers: Arc<[Address<QuerierMessage>]>,
+    queriers: Arc<[ActorAddress<QuerierMessage>]>,
     tickets: Arc<AtomicU64>,
     peers: PeerReadServer,
     /// Per-tenant counts of open tails. `running` has the same for running queries.
@@ -161,7 +161,7 @@ impl QueryAdmission {
         let address = context.tree.register::<SupervisorMessage>(SUPERVISOR, Some(crate::supervision::ROOT));
         let admission = self.clone();
         ChildSpec::new(&address, RestartPolicy::VITAL, move || {
-            let spec = |querier: &Address<QuerierMessage>| {
+            let spec = |querier: &ActorAddress<QuerierMessage>| {
                 let readers = admission.readers.clone();
                 ChildSpec::new(querier, readers.context().env.knobs.isolated, move || (Querier, readers.clone()))
             };
@@ -229,12 +229,12 @@ impl QueryAdmission {
     ///
     /// # Errors
     /// Fails with `QueryError::TooManyTails` if the tenant has reached its limit.
-    pub async fn tail(&self, request: TailRequest) -> Result<Tail, QueryError> {
+    pub async fn tail(&self, request: TailRequest) -> Result<LiveTail, QueryError> {
         let (tenant, most) = (request.scope.tenant.as_ref(), limits::TAILS_PER_TENANT_MAX);
         let max = request.scope.tenant_limit(self.context(), |limits| limits.tails).map_or(most, |own| own.min(most));
         let permit = self.tails.try_acquire(tenant, max, limits::TAILS_MAX).ok_or(QueryError::TooManyTails { max })?;
         let deadline = Instant::now() + limits::QUERY_DEADLINE;
-        let opening = Tail::open(&self.readers, request, permit, deadline);
+        let opening = LiveTail::open(&self.readers, request, permit, deadline);
         timeout_at(deadline, opening).await.unwrap_or(Err(QueryError::Deadline))
     }
 
@@ -252,7 +252,7 @@ impl QueryAdmission {
 
 /// Cancels a query in its querier when dropped.
 struct CancelQueryOnDrop {
-    querier: Address<QuerierMessage>,
+    querier: ActorAddress<QuerierMessage>,
     ticket: u64,
 }
 

@@ -21,7 +21,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 use super::reader::{ShardReadFailure, ShardReader, ShardReaderFactory, ShardResult};
 use super::time_slices::{QueryHandle, SharedQueryScheduler, WeakQueryHandle, track_buffer};
-use crate::links::{Fault, Links, Method, RpcResponder};
+use crate::links::{PeerLinks, RpcFault, RpcMethod, RpcResponder};
 
 const VERSION: u8 = 2;
 /// The timeout for delivering a cancellation.
@@ -29,7 +29,7 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The consistency required of a remote read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum PeerSource {
+pub(super) enum PeerReadConsistency {
     /// Read all acknowledged writes. The node must be the leader.
     Leader {
         /// If set, wait up to `TAIL_WAIT` for the shard to grow past this offset.
@@ -72,7 +72,7 @@ impl PeerReadId {
 pub(super) struct PeerReadRequest {
     ticket: PeerReadId,
     shard: ShardId,
-    source: PeerSource,
+    source: PeerReadConsistency,
     /// The caller's timeout, in milliseconds.
     patience: u64,
     #[serde(with = "serde_bytes")]
@@ -91,7 +91,7 @@ impl PeerReadRequest {
     pub(super) fn new(
         ticket: PeerReadId,
         shard: ShardId,
-        source: PeerSource,
+        source: PeerReadConsistency,
         timeout: Duration,
         request: &ShardRequest,
     ) -> Self {
@@ -110,13 +110,13 @@ impl PeerReadRequest {
 
 /// Cancels a remote read when dropped, unless the read has completed.
 pub(super) struct CancelPeerReadOnDrop<'a> {
-    links: &'a Links,
+    links: &'a PeerLinks,
     node: NodeId,
     ticket: Option<PeerReadId>,
 }
 
 impl<'a> CancelPeerReadOnDrop<'a> {
-    pub(super) fn new(links: &'a Links, node: NodeId, ticket: PeerReadId) -> Self {
+    pub(super) fn new(links: &'a PeerLinks, node: NodeId, ticket: PeerReadId) -> Self {
         Self { links, node, ticket: Some(ticket) }
     }
 
@@ -130,13 +130,13 @@ impl Drop for CancelPeerReadOnDrop<'_> {
     fn drop(&mut self) {
         if let Some(ticket) = self.ticket {
             // Fire and forget. If the cancellation is lost, the remote read stops at its timeout.
-            drop(self.links.call(self.node, Method::Leave, encoded(&ticket), CANCEL_TIMEOUT));
+            drop(self.links.call(self.node, RpcMethod::Leave, encoded(&ticket), CANCEL_TIMEOUT));
         }
     }
 }
 
 /// The cancellation channel of each running read.
-type Reads = BTreeMap<(NodeId, PeerReadId), oneshot::Sender<()>>;
+type RunningPeerReads = BTreeMap<(NodeId, PeerReadId), oneshot::Sender<()>>;
 
 /// The query scheduler's handle for each query that another node is running on this node's shards.
 type QueryHandles = BTreeMap<(NodeId, BootId, u64), WeakQueryHandle>;
@@ -145,7 +145,7 @@ type QueryHandles = BTreeMap<(NodeId, BootId, u64), WeakQueryHandle>;
 #[derive(Clone, Debug)]
 pub(super) struct PeerReadServer {
     permits: Arc<Semaphore>,
-    reads: Arc<Mutex<Reads>>,
+    reads: Arc<Mutex<RunningPeerReads>>,
     handles: Arc<Mutex<QueryHandles>>,
 }
 
@@ -160,7 +160,7 @@ impl Default for PeerReadServer {
 }
 
 impl PeerReadServer {
-    fn reads(&self) -> MutexGuard<'_, Reads> {
+    fn reads(&self) -> MutexGuard<'_, RunningPeerReads> {
         self.reads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -179,8 +179,9 @@ impl PeerReadServer {
 
     /// Serves a shard read for another node in a background task.
     pub(super) fn serve(&self, readers: &ShardReaderFactory, from: NodeId, body: &[u8], answer: RpcResponder) {
-        let refuse =
-            |answer: RpcResponder, refusal: &ShardReadFailure| answer.send(Err(Fault::application(refusal.encode())));
+        let refuse = |answer: RpcResponder, refusal: &ShardReadFailure| {
+            answer.send(Err(RpcFault::application(refusal.encode())))
+        };
         let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
             refuse(answer, &ShardReadFailure::NotNow("its node is serving too many reads for other nodes".to_owned()));
             return;
@@ -238,8 +239,8 @@ async fn read(reader: &ShardReader, asked: &PeerReadRequest) -> Result<Bytes, Sh
     let timeout = Duration::from_millis(asked.patience).min(limits::QUERY_DEADLINE);
     let reading = async {
         match asked.source {
-            PeerSource::Leader { past } => reader.read_as_leader(asked.shard, &request, past).await,
-            PeerSource::Applied { at_least } => reader.read_applied(asked.shard, &request, at_least).await,
+            PeerReadConsistency::Leader { past } => reader.read_as_leader(asked.shard, &request, past).await,
+            PeerReadConsistency::Applied { at_least } => reader.read_applied(asked.shard, &request, at_least).await,
         }
     };
     let part = tokio::time::timeout(timeout, reading).await.unwrap_or(Err(failed(QueryError::Deadline)))?;
@@ -260,7 +261,7 @@ mod tests {
     fn a_request_round_trips() {
         let want = ShardOperation::Offsets(OffsetQuery { logs: None, from: Some(7), limit: 3 });
         let request = ShardRequest { tenant: None, want, hidden: Vec::new(), tenant_label: false };
-        for source in [PeerSource::Leader { past: Some(9) }, PeerSource::Applied { at_least: 4 }] {
+        for source in [PeerReadConsistency::Leader { past: Some(9) }, PeerReadConsistency::Applied { at_least: 4 }] {
             let ticket = PeerReadId { boot: BootId(7), number: 1 };
             let sent = PeerReadRequest::new(ticket, ShardId(3), source, Duration::from_secs(2), &request);
             let came = PeerReadRequest::decode(&sent.encode()).unwrap();

@@ -14,7 +14,7 @@ use millpond::limits;
 use millpond::query::merge::ResultMerger;
 use millpond::query::partial::{PartialResult, ShardReadInfo};
 use millpond::query::plan::{Query, ShardRequest};
-use millpond::query::scan::{Scan, ScanControl};
+use millpond::query::scan::{ScanControl, ShardScan};
 use millpond::query::{QueryError, ShardView};
 use millpond::retention::HiddenRecords;
 use millpond::retention::RetentionPolicy;
@@ -23,11 +23,11 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::QueryScope;
-use super::peer::{CancelPeerReadOnDrop, PeerReadId, PeerReadRequest, PeerSource};
+use super::peer::{CancelPeerReadOnDrop, PeerReadConsistency, PeerReadId, PeerReadRequest};
 use super::time_slices::{QueryHandle, QueryMemory, SharedQueryScheduler, TimeSlice};
 use crate::context::NodeContext;
-use crate::env::Pool;
-use crate::links::{CallError, FaultCode, Method};
+use crate::env::ThreadPoolKind;
+use crate::links::{CallError, RpcFaultCode, RpcMethod};
 use crate::messages::{ReadRefusal, ReplicaMessage};
 use crate::query::metrics::QueryMetrics;
 use crate::shards::scrubber::{ScrubberMessage, SuspectFile, scrubber_address};
@@ -93,14 +93,14 @@ impl ShardReadFailure {
 
 /// A shard scan that is waiting for its next time slice, with its memory reservation.
 struct RunningScan {
-    scan: Scan,
+    scan: ShardScan,
     held: QueryMemory,
     /// Whether the scan paused in the middle of a block.
     paused: bool,
 }
 
 /// The result of one time slice of a scan.
-enum SliceOutcome {
+enum ScanSliceOutcome {
     More(Box<RunningScan>),
     Done(Box<ShardResult>),
     /// There was not enough free query memory, so the scan's results were discarded.
@@ -232,7 +232,7 @@ impl ShardReader {
         if leader == self.context.env.node {
             return self.read_as_leader(shard, request, past).await;
         }
-        let source = PeerSource::Leader { past };
+        let source = PeerReadConsistency::Leader { past };
         tokio::select! {
             answer = self.read_remote(shard, leader, request, source, deadline) => answer,
             () = self.deposed(shard, leader) => Err(ShardReadFailure::NotNow("its leader changed".to_owned())),
@@ -358,7 +358,7 @@ impl ShardReader {
             ShardReadFailure::Failed { error, end }
         };
         let (request, held) = (Arc::clone(request), self.cost.reserve(0));
-        let begin = move || Ok(RunningScan { scan: Scan::new(&request, &view)?, held, paused: false });
+        let begin = move || Ok(RunningScan { scan: ShardScan::new(&request, &view)?, held, paused: false });
         let mut next: Box<dyn FnOnce() -> Result<RunningScan, QueryError> + Send> = Box::new(begin);
         let mut paused = false;
         loop {
@@ -370,15 +370,15 @@ impl ShardReader {
                 advance(next()?, slice, began, &stop)
             };
             match self.work(shard, slice, &mut stats, work).await.map_err(failed)? {
-                SliceOutcome::More(running_scan) => {
+                ScanSliceOutcome::More(running_scan) => {
                     paused = running_scan.paused;
                     next = Box::new(|| Ok(*running_scan));
                 }
-                SliceOutcome::Done(part) => {
+                ScanSliceOutcome::Done(part) => {
                     let ShardResult { partial, held } = *part;
                     return Ok(Some(ShardResult { partial: PartialResult { made: stats, ..partial }, held }));
                 }
-                SliceOutcome::OutOfMemory => {
+                ScanSliceOutcome::OutOfMemory => {
                     self.cost.wait_until_runnable().await.map_err(failed)?;
                     return Ok(None);
                 }
@@ -430,7 +430,7 @@ impl ShardReader {
             let outcome = if node == self.context.env.node {
                 self.read_applied(shard, request, at_least).await
             } else {
-                self.read_remote(shard, node, request, PeerSource::Applied { at_least }, deadline).await
+                self.read_remote(shard, node, request, PeerReadConsistency::Applied { at_least }, deadline).await
             };
             match outcome {
                 Ok(part) => return Ok(part),
@@ -451,7 +451,7 @@ impl ShardReader {
         shard: ShardId,
         node: NodeId,
         request: &ShardRequest,
-        source: PeerSource,
+        source: PeerReadConsistency,
         deadline: Instant,
     ) -> Result<ShardResult, ShardReadFailure> {
         let failed = |error| ShardReadFailure::Failed { error, end: 0 };
@@ -470,7 +470,7 @@ impl ShardReader {
         shard: ShardId,
         node: NodeId,
         request: &ShardRequest,
-        source: PeerSource,
+        source: PeerReadConsistency,
         deadline: Instant,
     ) -> Result<PartialResult, ShardReadFailure> {
         let remaining = deadline.saturating_duration_since(Instant::now());
@@ -478,13 +478,13 @@ impl ShardReader {
         let ticket = PeerReadId::new(self.context.env.boot, self.cost.id(), call);
         let body = PeerReadRequest::new(ticket, shard, source, remaining, request).encode();
         let cancel_guard = CancelPeerReadOnDrop::new(&self.context.links, node, ticket);
-        let answer = self.context.links.call(node, Method::Scan, body, remaining).await;
+        let answer = self.context.links.call(node, RpcMethod::Scan, body, remaining).await;
         if !matches!(answer, Err(CallError::Timeout(_))) {
             cancel_guard.disarm();
         }
         match answer {
             Ok(bytes) => PartialResult::decode(&bytes).map_err(|error| ShardReadFailure::Failed { error, end: 0 }),
-            Err(CallError::Fault { fault, .. }) if fault.code == FaultCode::Application => {
+            Err(CallError::Fault { fault, .. }) if fault.code == RpcFaultCode::Application => {
                 Err(ShardReadFailure::decode(&fault.detail))
             }
             Err(error) => Err(ShardReadFailure::NotNow(error.to_string())),
@@ -504,7 +504,7 @@ fn advance(
     slice: &TimeSlice,
     began: Instant,
     stop: &AtomicBool,
-) -> Result<SliceOutcome, QueryError> {
+) -> Result<ScanSliceOutcome, QueryError> {
     let stopped = || stop.load(Ordering::Relaxed);
     let (at_records, paused, mut looked) = (Cell::new(None), Cell::new(false), began);
     let control = || {
@@ -528,20 +528,20 @@ fn advance(
             let partial = scan.finish();
             let fits = held.try_resize(partial.bytes())?;
             return Ok(if fits {
-                SliceOutcome::Done(Box::new(ShardResult { partial, held }))
+                ScanSliceOutcome::Done(Box::new(ShardResult { partial, held }))
             } else {
-                SliceOutcome::OutOfMemory
+                ScanSliceOutcome::OutOfMemory
             });
         }
         running_scan.paused = paused.get();
         let must_end = running_scan.paused || stopped();
         if must_end || looked.elapsed() >= limits::SCAN_TIME_SLICE {
             if !running_scan.held.try_resize(running_scan.scan.bytes())? {
-                return Ok(SliceOutcome::OutOfMemory);
+                return Ok(ScanSliceOutcome::OutOfMemory);
             }
             // A core idles during the handoff between slices, so the query keeps its slice if no other query is waiting.
             if must_end || slice.are_others_waiting() {
-                return Ok(SliceOutcome::More(Box::new(running_scan)));
+                return Ok(ScanSliceOutcome::More(Box::new(running_scan)));
             }
             looked = Instant::now();
         }
@@ -562,7 +562,7 @@ pub(super) async fn run_in_slice<T: Send + 'static>(
         // The caller may have been cancelled.
         let _ = done.send((outcome, began - request, began.elapsed()));
     };
-    context.env.blocking.run(Pool::Query, Box::new(work));
+    context.env.blocking.run(ThreadPoolKind::Query, Box::new(work));
     outcome.await.ok()
 }
 

@@ -13,7 +13,7 @@ use millpond::query::QueryError;
 use millpond::query::ast::LogExpr;
 use millpond::query::merge::{ResultData, ResultRecord, records};
 use millpond::query::partial::{PartialData, PartialRecords, PartialResult};
-use millpond::query::plan::{Direction, LogQuery, OffsetQuery, Query, ShardOperation};
+use millpond::query::plan::{LogQuery, OffsetQuery, Query, ShardOperation, SortDirection};
 use millpond::query::scheduler::QueryOrigin;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -44,7 +44,7 @@ struct TailFrame {
 
 /// An open tail. Dropping it closes the tail.
 #[derive(Debug)]
-pub struct Tail {
+pub struct LiveTail {
     history: Option<TailFrame>,
     frames: mpsc::Receiver<Result<TailFrame, QueryError>>,
     /// The memory reservation of the frame that was returned last.
@@ -53,7 +53,7 @@ pub struct Tail {
     _permit: TenantPermit,
 }
 
-impl Drop for Tail {
+impl Drop for LiveTail {
     fn drop(&mut self) {
         if millpond::mutant!(LastFrameHeld) {
             std::mem::forget(self.current_frame_memory.take());
@@ -61,7 +61,7 @@ impl Drop for Tail {
     }
 }
 
-impl Tail {
+impl LiveTail {
     pub(super) async fn open(
         readers: &ShardReaderFactory,
         question: TailRequest,
@@ -116,7 +116,7 @@ async fn history(
         start: *start,
         end: i64::MAX,
         limit: *limit,
-        direction: Direction::Backward,
+        direction: SortDirection::Backward,
         after: None,
     };
     let mut gather = readers.gather(Query::Logs(query), scope);

@@ -7,11 +7,11 @@ use axum::body::Body;
 use axum::response::Response;
 use http_body_util::BodyExt as _;
 use millpond::config::Config;
-use millpond::consensus::Role;
-use millpond::id::{BootId, DataDirId, IdempotencyKey, Index, NodeId, Term};
+use millpond::consensus::RaftRole;
+use millpond::id::{BootId, DataDirId, IdempotencyKey, NodeId, RaftIndex, Term};
 use millpond::label::Labels;
 use millpond::query::ShardView;
-use millpond::query::ast::Expr;
+use millpond::query::ast::LogQlExpr;
 use millpond::query::merge::{ResultRecord, records};
 use millpond::query::parser;
 use millpond::query::partial::PartialData;
@@ -23,16 +23,18 @@ use millpond::storage::lossy::LossyDisk;
 use tokio::sync::Semaphore;
 
 use super::*;
-use crate::context::group_dir::GroupDirs;
+use crate::context::group_dir::GroupDirQueues;
 use crate::context::memory::MemoryPools;
-use crate::context::transfers::Transfers;
+use crate::context::transfers::TransferCoordinator;
 use crate::env::knobs::Knobs;
 use crate::env::{Env, InlineBlocking};
-use crate::host::system::{NoPeers, ProcessExit, SystemClock, SystemRandom};
-use crate::links::Links;
+use crate::host::system::{NoOpPeerLink, ProcessExit, SystemClock, SystemRandom};
+use crate::links::PeerLinks;
 use crate::messages::{ReadRefusal, ReplicaMessage};
 use crate::state::{LocalReplicaPhase, NodeState};
-use crate::supervision::{Actor, ActorError, Root, SelfRef, TreeHandle, TreeIdentity, spawn_root};
+use crate::supervision::{
+    Actor, ActorError, RootActorHandle, SelfRef, SupervisionTreeHandle, TreeIdentity, spawn_root,
+};
 
 /// Sends a GET request to the query routes as a caller with full access.
 async fn http_get(admission: &QueryAdmission, address: &str) -> Response {
@@ -79,20 +81,20 @@ struct TestNode {
     context: NodeContext,
     shards: Vec<SharedShard>,
     entries: u64,
-    _root: Root,
+    _root: RootActorHandle,
 }
 
 impl TestNode {
     async fn start(shards: u32) -> Self {
         let principal = TreeIdentity { node: NODE, name: "node-1".to_owned(), boot: BootId(1) };
-        let tree = TreeHandle::new(principal, Arc::new(SystemClock), true);
+        let tree = SupervisionTreeHandle::new(principal, Arc::new(SystemClock), true);
         let env = Env {
             node: NODE,
             boot: BootId(1),
             clock: Arc::new(SystemClock),
             random: Arc::new(SystemRandom),
             disk: Arc::new(LossyDisk::new(1)),
-            peers: Arc::new(NoPeers),
+            peers: Arc::new(NoOpPeerLink),
             blocking: Arc::new(InlineBlocking),
             halt: Arc::new(ProcessExit),
             knobs: Knobs::default(),
@@ -101,14 +103,14 @@ impl TestNode {
             build: Arc::default(),
             config: Arc::new(Config::single()),
             data_dir_id: DataDirId(1),
-            group_dirs: GroupDirs::default(),
+            group_dirs: GroupDirQueues::default(),
             env,
             state: NodeState::new(NODE, shards, &tree),
             log_writer: tree.register("log-writer", Some(crate::supervision::ROOT)),
-            links: Links::new(NODE, &tree, &[], 0),
+            links: PeerLinks::new(NODE, &tree, &[], 0),
             memory: MemoryPools::default(),
             metrics: Arc::default(),
-            transfers: Transfers::new(BootId(1)),
+            transfers: TransferCoordinator::new(BootId(1)),
             compaction_permit: Arc::new(Semaphore::new(1)),
             tree,
         };
@@ -133,7 +135,7 @@ impl TestNode {
     fn set_leader(&self, shard: u32, leader: Option<NodeId>) {
         self.context.state.shards().watch(ShardId(shard)).unwrap().send_modify(|slot| {
             (slot.report.leader, slot.report.phase) = (leader, LocalReplicaPhase::Serving);
-            slot.report.role = if leader == Some(NODE) { Role::Leader } else { Role::Follower };
+            slot.report.role = if leader == Some(NODE) { RaftRole::Leader } else { RaftRole::Follower };
         });
     }
 
@@ -153,7 +155,7 @@ impl TestNode {
             batch,
         };
         let mut held = self.shards[shard as usize].lock().unwrap();
-        held.apply(Index(self.entries), Term(1), &Command::encode_batch(&[sub])).unwrap();
+        held.apply(RaftIndex(self.entries), Term(1), &Command::encode_batch(&[sub])).unwrap();
         let end = held.next_offset();
         drop(held);
         let slot = self.context.state.shards().watch(ShardId(shard)).unwrap();
@@ -191,8 +193,8 @@ impl TestNode {
         http_get(&self.admission, address).await
     }
 
-    async fn tail(&self, text: &str) -> Result<Tail, QueryError> {
-        let Expr::Logs(logs) = parser::parse(text)? else { panic!("expected a log query") };
+    async fn tail(&self, text: &str) -> Result<LiveTail, QueryError> {
+        let LogQlExpr::Logs(logs) = parser::parse(text)? else { panic!("expected a log query") };
         self.admission.tail(TailRequest { scope: QueryScope::default(), logs, start: 0, limit: 3 }).await
     }
 }

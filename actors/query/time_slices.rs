@@ -39,7 +39,7 @@ struct SchedulerInner {
 #[derive(Debug)]
 struct SchedulerState {
     core: scheduler::QueryScheduler,
-    waiting: BTreeMap<SchedulerTicket, Sender<SliceState>>,
+    waiting: BTreeMap<SchedulerTicket, Sender<TimeSliceState>>,
     active: BTreeMap<SchedulerTicket, Arc<AtomicBool>>,
     /// One metrics guard per running query.
     running: Vec<GaugeGuard>,
@@ -48,7 +48,7 @@ struct SchedulerState {
 
 /// The state of a request for a time slice.
 #[derive(Debug)]
-enum SliceState {
+enum TimeSliceState {
     Waiting,
     /// The query may continue. It asked only for permission and takes no worker thread.
     Admitted,
@@ -62,14 +62,14 @@ enum SliceState {
 
 impl SchedulerState {
     /// Grants all requests for a time slice that can proceed. Returns each waiter with its new state.
-    fn grant(&mut self) -> Vec<(Sender<SliceState>, SliceState)> {
+    fn grant(&mut self) -> Vec<(Sender<TimeSliceState>, TimeSliceState)> {
         let mut given = Vec::new();
         while let Some((ticket, allowance)) = self.core.grant() {
             let Some(waiting) = self.waiting.remove(&ticket) else { continue };
-            let stage = allowance.map_or(SliceState::Admitted, |micros| {
+            let stage = allowance.map_or(TimeSliceState::Admitted, |micros| {
                 let interrupted = Arc::new(AtomicBool::new(false));
                 self.active.insert(ticket, Arc::clone(&interrupted));
-                SliceState::Running { interrupted, allowance: Duration::from_micros(micros) }
+                TimeSliceState::Running { interrupted, allowance: Duration::from_micros(micros) }
             });
             given.push((waiting, stage));
         }
@@ -219,8 +219,13 @@ impl QueryHandle {
             ticket
         });
         let request = Instant::now();
-        let mut time_slice =
-            TimeSlice { cost: self.clone(), ticket, state: SliceState::Waiting, requested_at: request, began: request };
+        let mut time_slice = TimeSlice {
+            cost: self.clone(),
+            ticket,
+            state: TimeSliceState::Waiting,
+            requested_at: request,
+            began: request,
+        };
         loop {
             match timeout(limits::QUERY_MEMORY_WAIT, &mut given).await {
                 Ok(stage) => {
@@ -279,7 +284,7 @@ impl QueryHandle {
 pub(super) struct TimeSlice {
     cost: QueryHandle,
     ticket: SchedulerTicket,
-    state: SliceState,
+    state: TimeSliceState,
     requested_at: Instant,
     began: Instant,
 }
@@ -305,7 +310,7 @@ impl TimeSlice {
     /// Decides whether the scan should continue or pause. It runs for a minimum time after `since`, and indefinitely if no query is waiting
     /// for a worker thread.
     pub(super) fn scan_control(&self, since: Instant) -> ScanControl {
-        let SliceState::Running { interrupted, allowance } = &self.state else { return ScanControl::Continue };
+        let TimeSliceState::Running { interrupted, allowance } = &self.state else { return ScanControl::Continue };
         if !self.cost.0.scheduler.0.has_waiters.load(Ordering::Relaxed) {
             return ScanControl::Continue;
         }
@@ -318,9 +323,9 @@ impl TimeSlice {
 impl Drop for TimeSlice {
     fn drop(&mut self) {
         let worked = match self.state {
-            SliceState::Admitted => return,
-            SliceState::Waiting => 0,
-            SliceState::Running { .. } => micros(self.began.elapsed()),
+            TimeSliceState::Admitted => return,
+            TimeSliceState::Waiting => 0,
+            TimeSliceState::Running { .. } => micros(self.began.elapsed()),
         };
         let QueryHandleInner { scheduler, number } = &*self.cost.0;
         scheduler.update(|SchedulerState { core, waiting, active, .. }| {

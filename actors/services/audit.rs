@@ -1,19 +1,19 @@
 //! The service that writes the audit log.
 
-use super::Service;
-use crate::audit::{Audit, AuditWriter, AuditWriterArguments};
+use super::NodeService;
+use crate::audit::{AuditHandle, AuditWriter, AuditWriterArguments};
 use crate::context::NodeContext;
 use crate::ingest::IngestAdmission;
 use crate::supervision::{ChildSpec, ROOT};
 
 /// Creates the handle through which audit events are recorded.
-pub fn handle(context: &NodeContext) -> Audit {
-    Audit::new(context.tree.register("audit", Some(ROOT)), context.env.clone())
+pub fn handle(context: &NodeContext) -> AuditHandle {
+    AuditHandle::new(context.tree.register("audit", Some(ROOT)), context.env.clone())
 }
 
-pub fn service(context: &NodeContext, audit: &Audit, admission: &IngestAdmission) -> Service {
+pub fn service(context: &NodeContext, audit: &AuditHandle, admission: &IngestAdmission) -> NodeService {
     let node = context.config.node.name.to_string();
     let arguments = AuditWriterArguments { audit: audit.clone(), admission: admission.clone(), node };
-    Service::new("audit")
+    NodeService::new("audit")
         .child(ChildSpec::new(audit.writer(), context.env.knobs.isolated, move || (AuditWriter, arguments.clone())))
 }

@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use super::Service;
+use super::NodeService;
 use crate::context::NodeContext;
 use crate::supervision::{ChildSpec, ROOT};
-use crate::tls::Tls;
+use crate::tls::NodeTlsContext;
 use crate::tls::metrics::TlsMetrics;
 use crate::tls::watch::{CertificateWatcher, CertificatesArguments};
 
 /// Creates the service that reloads TLS certificates. Without TLS, it has no actor.
-pub fn service(context: &NodeContext, tls: Option<Tls>) -> Service {
+pub fn service(context: &NodeContext, tls: Option<NodeTlsContext>) -> NodeService {
     let (service, env, metrics) =
-        (Service::new("certificates"), context.env.clone(), context.metrics.of::<TlsMetrics>());
+        (NodeService::new("certificates"), context.env.clone(), context.metrics.of::<TlsMetrics>());
     let Some(tls) = tls else { return service };
     service.child(ChildSpec::new(
         &context.tree.register("certificates", Some(ROOT)),

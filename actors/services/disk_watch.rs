@@ -1,15 +1,15 @@
 //! The service that measures disk usage.
 
-use super::Service;
+use super::NodeService;
 use crate::context::NodeContext;
 use crate::host::disk_watch::{DiskWatch, DiskWatchArguments};
 use crate::host::metrics;
 use crate::supervision::{ChildSpec, ROOT};
 
-pub fn service(context: &NodeContext) -> Service {
+pub fn service(context: &NodeContext) -> NodeService {
     metrics::register(&context.metrics, &context.env.disk, &context.state);
     let (limits, node_state, env) = (context.config.node.limits, context.state.clone(), context.env.clone());
-    Service::new("disk").child(ChildSpec::new(
+    NodeService::new("disk").child(ChildSpec::new(
         &context.tree.register("disk", Some(ROOT)),
         context.env.knobs.isolated,
         move || (DiskWatch, DiskWatchArguments { limits, node_state: node_state.clone(), env: env.clone() }),

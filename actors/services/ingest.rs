@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use millpond::config::Routing;
+use millpond::config::ShardRouting;
 use millpond::routing::RoutingStrategy;
 
-use super::Service;
+use super::NodeService;
 use crate::context::NodeContext;
 use crate::ingest::IngestAdmission;
 use crate::ingest::ingester::{Ingester, IngesterArguments, IngesterMessage};
 use crate::ingest::metrics::IngestMetrics;
 use crate::listeners::http;
 use crate::listeners::ingest_handler::IngestHandler;
-use crate::supervision::{Address, ChildSpec};
+use crate::supervision::{ActorAddress, ChildSpec};
 
 const SUPERVISOR: &str = "ingest";
 
@@ -26,21 +26,21 @@ pub fn admission(context: &NodeContext) -> IngestAdmission {
     )
 }
 
-pub fn service(context: &NodeContext, admission: &IngestAdmission, handler: &IngestHandler) -> Service {
+pub fn service(context: &NodeContext, admission: &IngestAdmission, handler: &IngestHandler) -> NodeService {
     context.metrics.register::<IngestMetrics>();
     let (for_child, admission) = (context.clone(), admission.clone());
-    Service::new(SUPERVISOR)
+    NodeService::new(SUPERVISOR)
         .supervisor(context, move || {
             admission.ingesters().iter().map(|address| ingester(&for_child, address)).collect()
         })
         .routes(http::ingest::routes(handler.clone()))
 }
 
-fn ingester(context: &NodeContext, address: &Address<IngesterMessage>) -> ChildSpec {
+fn ingester(context: &NodeContext, address: &ActorAddress<IngesterMessage>) -> ChildSpec {
     let strategy = match context.config.cluster.routing {
-        Routing::Hash => RoutingStrategy::Hash,
-        Routing::RoundRobin => RoutingStrategy::RoundRobin,
-        Routing::Random => RoutingStrategy::Random,
+        ShardRouting::Hash => RoutingStrategy::Hash,
+        ShardRouting::RoundRobin => RoutingStrategy::RoundRobin,
+        ShardRouting::Random => RoutingStrategy::Random,
     };
     let context = context.clone();
     ChildSpec::new(address, context.env.knobs.isolated, move || {

@@ -1,14 +1,14 @@
 //! The service for external token issuers: refreshes their keys and serves sign-in.
 
-use super::Service;
+use super::NodeService;
 use crate::context::NodeContext;
-use crate::issuers::{Issuers, IssuersActor};
+use crate::issuers::{IssuersActor, TrustedJwtIssuers};
 use crate::listeners::http::admin::login;
 use crate::supervision::{ChildSpec, ROOT};
 
 /// Creates the service for external token issuers. If none is configured, it has routes but no actor.
-pub fn service(context: &NodeContext, issuers: &Issuers) -> Service {
-    let service = Service::new("issuers").routes(login::routes(issuers.clone()));
+pub fn service(context: &NodeContext, issuers: &TrustedJwtIssuers) -> NodeService {
+    let service = NodeService::new("issuers").routes(login::routes(issuers.clone()));
     if issuers.is_empty() {
         return service;
     }

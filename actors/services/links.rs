@@ -2,21 +2,21 @@
 
 use std::sync::Arc;
 
-use super::Service;
+use super::NodeService;
 use super::metadata::MetadataHandle;
 use crate::context::NodeContext;
 use crate::inbound::PeerHandler;
-use crate::links::{Inbound, LinksActor, LinksArguments, SUPERVISOR, metrics};
+use crate::links::{InboundHandler, LinksActor, LinksArguments, SUPERVISOR, metrics};
 use crate::supervision::{ChildSpec, ROOT, RestartPolicy};
 use crate::transport::Transport;
 
 /// Creates the service that connects to peers. `transport` is `None` on a single node and in the simulation.
-pub fn service(context: &NodeContext, transport: Option<Transport>, metadata: &MetadataHandle) -> Service {
+pub fn service(context: &NodeContext, transport: Option<Transport>, metadata: &MetadataHandle) -> NodeService {
     metrics::register(&context.metrics, &context.links);
     let (address, context, metadata) =
         (context.tree.register(SUPERVISOR, Some(ROOT)), context.clone(), metadata.clone());
-    Service::new(SUPERVISOR).child_with_peer_methods(move |methods| {
-        let inbound: Arc<dyn Inbound> =
+    NodeService::new(SUPERVISOR).child_with_peer_methods(move |methods| {
+        let inbound: Arc<dyn InboundHandler> =
             Arc::new(PeerHandler::new(context.clone(), metadata.address.clone(), metadata.greeting(), methods.clone()));
         ChildSpec::new(&address, RestartPolicy::VITAL, move || {
             let arguments = LinksArguments {

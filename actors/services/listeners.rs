@@ -3,7 +3,7 @@
 use millpond::limits;
 use tokio::sync::watch;
 
-use super::Service;
+use super::NodeService;
 use crate::context::NodeContext;
 use crate::host::descriptors;
 use crate::listeners::http::server::listener::{HttpArguments, HttpListener, ListenerSockets};
@@ -21,7 +21,7 @@ pub fn service(
     listening: Option<ListenerSockets>,
     http: HttpService,
     closing: watch::Receiver<bool>,
-) -> Service {
+) -> NodeService {
     context.metrics.register::<ListenerMetrics>();
     let insecure = context.config.node.insecure.into();
     context.metrics.gauge("insecure", "1 if a listener accepts remote connections without TLS", move || Some(insecure));
@@ -30,7 +30,7 @@ pub fn service(
         HttpArguments { listening, service: http, slots, closing }
     });
     let for_child = context.clone();
-    Service::new(SUPERVISOR)
+    NodeService::new(SUPERVISOR)
         .supervisor(context, move || arguments.iter().flat_map(|http| listeners(&for_child, http)).collect())
 }
 

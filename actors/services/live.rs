@@ -1,17 +1,17 @@
 //! The service that lets operators watch actors, replicas and transfers on any node. It has no actor, so it works while actors fail.
 
-use super::Service;
+use super::NodeService;
 use crate::context::NodeContext;
-use crate::links::Method;
+use crate::links::RpcMethod;
 use crate::listeners::http::admin;
 use crate::live::{LiveUpdates, peers};
 
-pub fn service(context: &NodeContext) -> Service {
+pub fn service(context: &NodeContext) -> NodeService {
     let live = LiveUpdates::new(context.clone());
-    Service::new("live")
+    NodeService::new("live")
         .routes(admin::live::routes(live.clone()))
-        .peer_method(Method::Live, &live, |live, call| live.serve(&call.body, call.answer))
-        .peer_method(Method::Tree, context, |context, call| peers::serve_tree(context, call.answer))
-        .peer_method(Method::Crash, context, |context, call| peers::serve_crash(context, &call.body, call.answer))
-        .peer_method(Method::Copies, context, |context, call| peers::serve_transfers(context, call.answer))
+        .peer_method(RpcMethod::Live, &live, |live, call| live.serve(&call.body, call.answer))
+        .peer_method(RpcMethod::Tree, context, |context, call| peers::serve_tree(context, call.answer))
+        .peer_method(RpcMethod::Crash, context, |context, call| peers::serve_crash(context, &call.body, call.answer))
+        .peer_method(RpcMethod::Copies, context, |context, call| peers::serve_transfers(context, call.answer))
 }

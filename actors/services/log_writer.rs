@@ -4,16 +4,16 @@ use std::sync::Mutex;
 
 use millpond::storage::wal::Wal;
 
-use super::Service;
+use super::NodeService;
 use crate::context::NodeContext;
 use crate::supervision::{ChildSpec, RestartPolicy};
 use crate::wal_writer::{WalMetrics, WalWriter, WalWriterArguments};
 
 /// Creates the service that writes the WAL, which must be recovered and synced. Its actor is never restarted: if it fails, the node stops.
-pub fn service(context: &NodeContext, wal: Wal) -> Service {
+pub fn service(context: &NodeContext, wal: Wal) -> NodeService {
     let (env, node_state, metrics) = (context.env.clone(), context.state.clone(), context.metrics.of::<WalMetrics>());
     let arguments = Mutex::new(Some(WalWriterArguments { wal, env, node_state, metrics }));
-    Service::new("log-writer").child(ChildSpec::new(&context.log_writer, RestartPolicy::NEVER, move || {
+    NodeService::new("log-writer").child(ChildSpec::new(&context.log_writer, RestartPolicy::NEVER, move || {
         let arguments = arguments.lock().ok().and_then(|mut arguments| arguments.take());
         (WalWriter, arguments.expect("the log writer is started only once"))
     }))

@@ -2,49 +2,49 @@
 
 use std::sync::Arc;
 
-use millpond::cluster::{Formation, Generations, NodeIdentity};
+use millpond::cluster::{ClusterFormation, DataDirGenerations, NodeIdentity};
 use tokio::sync::watch;
 
-use super::Service;
+use super::NodeService;
 use crate::context::NodeContext;
 use crate::context::registry::SharedRegistry;
-use crate::links::Method;
+use crate::links::RpcMethod;
 use crate::listeners::http::admin::{access, cluster, nodes};
 use crate::metadata::{
-    Handshake, MetadataArguments, MetadataMessage, MetadataSupervisor, leadership, propose, settings,
+    HandshakeState, MetadataArguments, MetadataMessage, MetadataSupervisor, leadership, propose, settings,
 };
-use crate::supervision::{Address, ChildSpec, ROOT, RestartPolicy};
+use crate::supervision::{ActorAddress, ChildSpec, ROOT, RestartPolicy};
 
 /// Gives other services access to the metadata actor and to the current contents of this node's handshake with its peers.
 #[derive(Clone, Debug)]
 pub struct MetadataHandle {
-    pub(super) address: Address<MetadataMessage>,
-    greeting: watch::Sender<Arc<Handshake>>,
+    pub(super) address: ActorAddress<MetadataMessage>,
+    greeting: watch::Sender<Arc<HandshakeState>>,
 }
 
 impl MetadataHandle {
     /// Creates the handle. `identity` and `generations` are the values stored in the data directory.
-    pub fn new(context: &NodeContext, identity: NodeIdentity, generations: Generations) -> Self {
-        let formation = Formation::new(settings(context), identity).with_generations(generations);
-        let greeting = Handshake::new(formation, context.env.boot, Arc::clone(&context.build));
+    pub fn new(context: &NodeContext, identity: NodeIdentity, generations: DataDirGenerations) -> Self {
+        let formation = ClusterFormation::new(settings(context), identity).with_generations(generations);
+        let greeting = HandshakeState::new(formation, context.env.boot, Arc::clone(&context.build));
         Self {
             address: context.tree.register("metadata", Some(ROOT)),
             greeting: watch::Sender::new(Arc::new(greeting)),
         }
     }
 
-    pub(super) fn greeting(&self) -> watch::Receiver<Arc<Handshake>> {
+    pub(super) fn greeting(&self) -> watch::Receiver<Arc<HandshakeState>> {
         self.greeting.subscribe()
     }
 }
 
-pub fn service(context: &NodeContext, handle: &MetadataHandle, registry: SharedRegistry) -> Service {
+pub fn service(context: &NodeContext, handle: &MetadataHandle, registry: SharedRegistry) -> NodeService {
     let arguments = MetadataArguments { context: context.clone(), registry, greeting: handle.greeting.clone() };
-    Service::new("metadata")
+    NodeService::new("metadata")
         .child(ChildSpec::new(&handle.address, RestartPolicy::VITAL, move || (MetadataSupervisor, arguments.clone())))
         .routes(nodes::routes(context.clone(), handle.greeting()))
         .routes(cluster::routes(context.clone()))
         .routes(access::routes(context.clone()))
-        .peer_method(Method::Govern, context, |context, call| propose::serve(context, call.body, call.answer))
-        .peer_method(Method::Transfer, context, |context, call| leadership::serve(context, &call.body, call.answer))
+        .peer_method(RpcMethod::Govern, context, |context, call| propose::serve(context, call.body, call.answer))
+        .peer_method(RpcMethod::Transfer, context, |context, call| leadership::serve(context, &call.body, call.answer))
 }

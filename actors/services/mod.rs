@@ -1,7 +1,7 @@
-//! The services that make up a node. A [`Service`] bundles the actors, HTTP routes and peer methods of one feature.
+//! The services that make up a node. A [`NodeService`] bundles the actors, HTTP routes and peer methods of one feature.
 //!
-//! To add a service, write a function that returns a [`Service`], and add it to the list in [`crate::node`]. The function also
-//! registers the service's metrics: see [`crate::metrics`]. A new peer method needs a wire number in [`Method`].
+//! To add a service, write a function that returns a [`NodeService`], and add it to the list in [`crate::node`]. The function also
+//! registers the service's metrics: see [`crate::metrics`]. A new peer method needs a wire number in [`RpcMethod`].
 //!
 //! ```text
 //! pub fn service(context: &NodeContext) -> Service {
@@ -36,7 +36,7 @@ use std::sync::Arc;
 
 use crate::context::NodeContext;
 use crate::inbound::{DuplicatePeerMethod, PeerCall, PeerMethodHandler, PeerMethods};
-use crate::links::Method;
+use crate::links::RpcMethod;
 use crate::listeners::http::routes::Routes;
 use crate::supervision::{ChildSpec, ROOT, RestartPolicy, SupervisorActor, SupervisorMessage};
 
@@ -45,14 +45,14 @@ type ChildFactory = Box<dyn FnOnce(&PeerMethods) -> ChildSpec + Send>;
 
 /// The actors, HTTP routes and node-to-node RPC methods that one feature contributes to a node. Each is optional.
 #[must_use]
-pub struct Service {
+pub struct NodeService {
     name: &'static str,
     children: Vec<ChildFactory>,
     routes: Routes,
-    peer_methods: Vec<(Method, PeerMethodHandler)>,
+    peer_methods: Vec<(RpcMethod, PeerMethodHandler)>,
 }
 
-impl Service {
+impl NodeService {
     pub fn new(name: &'static str) -> Self {
         Self { name, children: Vec::new(), routes: Routes::default(), peer_methods: Vec::new() }
     }
@@ -85,7 +85,7 @@ impl Service {
     }
 
     /// Serves a method that peers call. `handler` receives a clone of `state`, and must not block.
-    pub fn peer_method<S>(mut self, method: Method, state: &S, handler: fn(&S, PeerCall)) -> Self
+    pub fn peer_method<S>(mut self, method: RpcMethod, state: &S, handler: fn(&S, PeerCall)) -> Self
     where
         S: Clone + Send + Sync + 'static,
     {
@@ -105,7 +105,7 @@ pub struct ServiceTable {
 
 impl ServiceTable {
     /// Appends a service. Fails if one of its peer methods is already served, and panics on a duplicate route.
-    pub fn add(&mut self, service: Service) -> Result<(), DuplicatePeerMethod> {
+    pub fn add(&mut self, service: NodeService) -> Result<(), DuplicatePeerMethod> {
         for (method, handler) in service.peer_methods {
             self.peer_methods.register(method, service.name, handler)?;
         }

@@ -3,43 +3,45 @@
 use bytes::{Buf, Bytes};
 use millpond::id::ShardId;
 
-use super::Service;
+use super::NodeService;
 use crate::context::NodeContext;
-use crate::context::group_dir::GroupDir;
+use crate::context::group_dir::GroupDirQueue;
 use crate::context::registry::SharedRegistry;
 use crate::inbound::PeerCall;
-use crate::links::{Fault, Method};
+use crate::links::{RpcFault, RpcMethod};
 use crate::listeners::http::admin;
 use crate::messages::ReplicaMessage;
 use crate::messages::append::AppendReply;
 use crate::shards::transfer::{blocks, source};
-use crate::shards::{Shards, ShardsArguments, metrics};
+use crate::shards::{ShardsArguments, ShardsSupervisor, metrics};
 use crate::supervision::{ChildSpec, ROOT, RestartPolicy};
 
-pub fn service(context: &NodeContext, registry: SharedRegistry) -> Service {
+pub fn service(context: &NodeContext, registry: SharedRegistry) -> NodeService {
     metrics::register(&context.metrics, &context.state);
-    let arguments = ShardsArguments { context: context.clone(), registry, write_lock: GroupDir::default() };
+    let arguments = ShardsArguments { context: context.clone(), registry, write_lock: GroupDirQueue::default() };
     let address = context.tree.register("shards", Some(ROOT));
-    Service::new("shards")
-        .child(ChildSpec::new(&address, RestartPolicy::VITAL, move || (Shards, arguments.clone())))
+    NodeService::new("shards")
+        .child(ChildSpec::new(&address, RestartPolicy::VITAL, move || (ShardsSupervisor, arguments.clone())))
         .routes(admin::shards::routes(context.clone()))
-        .peer_method(Method::Append, context, append)
-        .peer_method(Method::Manifest, context, |context, call| {
+        .peer_method(RpcMethod::Append, context, append)
+        .peer_method(RpcMethod::Manifest, context, |context, call| {
             source::manifest(context, call.from, call.body, call.answer)
         })
-        .peer_method(Method::Chunk, context, |context, call| source::chunk(context, call.from, call.body, call.answer))
-        .peer_method(Method::Block, context, |context, call| blocks::serve(context, &call.body, call.answer))
+        .peer_method(RpcMethod::Chunk, context, |context, call| {
+            source::chunk(context, call.from, call.body, call.answer)
+        })
+        .peer_method(RpcMethod::Block, context, |context, call| blocks::serve(context, &call.body, call.answer))
 }
 
 /// Proposes an entry that a peer has forwarded. The body is the shard id as a little-endian `u32`, followed by the command.
 fn append(context: &NodeContext, PeerCall { mut body, answer, .. }: PeerCall) {
     if body.len() < 4 {
-        answer.send(Err(Fault::application(Bytes::from_static(b"the forwarded entry has no shard id"))));
+        answer.send(Err(RpcFault::application(Bytes::from_static(b"the forwarded entry has no shard id"))));
         return;
     }
     let shard = ShardId(body.get_u32_le());
     if shard == ShardId::METADATA {
-        answer.send(Err(Fault::application(Bytes::from_static(b"the metadata group does not store records"))));
+        answer.send(Err(RpcFault::application(Bytes::from_static(b"the metadata group does not store records"))));
         return;
     }
     // If the replica is not running, the reply is dropped, which tells the peer that the outcome is unknown.

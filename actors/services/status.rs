@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use prometheus_client::metrics::info::Info;
 
-use super::Service;
+use super::NodeService;
 use super::metadata::MetadataHandle;
-use crate::backup::Backups;
+use crate::backup::BackupHandle;
 use crate::context::NodeContext;
 use crate::listeners::http::admin::ops;
 use crate::listeners::http::web;
 use crate::supervision;
 
-pub fn service(context: &NodeContext, metadata: &MetadataHandle, backups: &Backups) -> Service {
+pub fn service(context: &NodeContext, metadata: &MetadataHandle, backups: &BackupHandle) -> NodeService {
     context.metrics.insert(
         "build",
         "The version of this node",
@@ -21,5 +21,5 @@ pub fn service(context: &NodeContext, metadata: &MetadataHandle, backups: &Backu
     context.state.register_metrics(&context.metrics, Arc::clone(&context.env.clock));
     context.memory.register_metrics(&context.metrics);
     supervision::metrics::register(&context.metrics, &context.tree);
-    Service::new("status").routes(ops::routes(context, metadata.greeting(), backups.clone())).routes(web::routes())
+    NodeService::new("status").routes(ops::routes(context, metadata.greeting(), backups.clone())).routes(web::routes())
 }

@@ -20,14 +20,14 @@ use crate::boot::{BootHandles, DataDir, assemble};
 use crate::clock::Clock;
 use crate::env::Env;
 use crate::env::knobs::Knobs;
-use crate::host::system::{NoPeers, ProcessExit, SystemClock, SystemRandom, SystemThreads};
-use crate::links::tests::detached_answer;
+use crate::host::system::{NoOpPeerLink, ProcessExit, SystemClock, SystemRandom, SystemThreads};
+use crate::links::tests::detached_responder;
 use crate::listeners::http::auth::ConnectionInfo;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass};
 use crate::metrics::tests::assert_scraped;
 use crate::metrics::{MetricSet, Metrics};
 use crate::node::Node;
-use crate::supervision::{Actor, ActorError, Address, SelfRef};
+use crate::supervision::{Actor, ActorAddress, ActorError, SelfRef};
 
 fn single_node() -> Node {
     let (config, disk) = (Config::single(), Arc::new(LossyDisk::new(1)) as Arc<dyn Disk>);
@@ -41,7 +41,7 @@ fn single_node() -> Node {
         clock,
         random: Arc::new(SystemRandom),
         disk,
-        peers: Arc::new(NoPeers),
+        peers: Arc::new(NoOpPeerLink),
         blocking: Arc::new(SystemThreads::start().unwrap()),
         halt: Arc::new(ProcessExit),
         knobs: Knobs::default(),
@@ -49,46 +49,60 @@ fn single_node() -> Node {
     assemble(config, env, handles, data_dir, None, None)
 }
 
-struct BellMetrics(Counter);
+struct CountingActorMetrics(Counter);
 
-impl MetricSet for BellMetrics {
+impl MetricSet for CountingActorMetrics {
     fn register(metrics: &Metrics) -> Self {
         Self(metrics.add("bell_rings", "Times that the bell has rung"))
     }
 }
 
 /// A test actor that counts its messages, and replies to each with the count.
-struct Bell;
+struct CountingActor;
 
-type Ring = oneshot::Sender<u64>;
+type CountRequest = oneshot::Sender<u64>;
 
-impl Actor for Bell {
-    type Message = Ring;
-    type Arguments = Arc<BellMetrics>;
-    type State = Arc<BellMetrics>;
+impl Actor for CountingActor {
+    type Message = CountRequest;
+    type Arguments = Arc<CountingActorMetrics>;
+    type State = Arc<CountingActorMetrics>;
 
-    async fn pre_start(&self, _: &SelfRef<Ring>, metrics: Arc<BellMetrics>) -> Result<Self::State, ActorError> {
+    async fn pre_start(
+        &self,
+        _: &SelfRef<CountRequest>,
+        metrics: Arc<CountingActorMetrics>,
+    ) -> Result<Self::State, ActorError> {
         Ok(metrics)
     }
 
-    async fn handle(&self, _: &SelfRef<Ring>, reply: Ring, metrics: &mut Self::State) -> Result<(), ActorError> {
+    async fn handle(
+        &self,
+        _: &SelfRef<CountRequest>,
+        reply: CountRequest,
+        metrics: &mut Self::State,
+    ) -> Result<(), ActorError> {
         let _ = reply.send(metrics.0.inc() + 1);
         Ok(())
     }
 }
 
-fn ring(bell: &Address<Ring>) -> oneshot::Receiver<u64> {
+fn request_count(bell: &ActorAddress<CountRequest>) -> oneshot::Receiver<u64> {
     let (reply, count) = oneshot::channel();
     assert!(bell.cast(reply).is_ok(), "the bell is not running");
     count
 }
 
 /// Returns a test service with an actor, a route, an RPC method and a metric. `peer_methods` receives the RPC handlers of all services.
-fn bell_service(context: &NodeContext, method: Method, peer_methods: oneshot::Sender<PeerMethods>) -> Service {
-    let (address, metrics) = (context.tree.register("bell", Some(ROOT)), context.metrics.of::<BellMetrics>());
-    let spec = ChildSpec::new(&address, RestartPolicy::ISOLATED, move || (Bell, Arc::clone(&metrics)));
-    let handler = |bell: Address<Ring>, _: Request| async move { ring(&bell).await.unwrap().to_string() };
-    Service::new("bell")
+fn counting_service(
+    context: &NodeContext,
+    method: RpcMethod,
+    peer_methods: oneshot::Sender<PeerMethods>,
+) -> NodeService {
+    let (address, metrics) = (context.tree.register("bell", Some(ROOT)), context.metrics.of::<CountingActorMetrics>());
+    let spec = ChildSpec::new(&address, RestartPolicy::ISOLATED, move || (CountingActor, Arc::clone(&metrics)));
+    let handler =
+        |bell: ActorAddress<CountRequest>, _: Request| async move { request_count(&bell).await.unwrap().to_string() };
+    NodeService::new("bell")
         .child_with_peer_methods(move |methods| {
             let _ = peer_methods.send(methods.clone());
             spec
@@ -98,7 +112,7 @@ fn bell_service(context: &NodeContext, method: Method, peer_methods: oneshot::Se
                 .get("/api/v1/bell", RequiredAccess::OPERATE, handler)
                 .build(),
         )
-        .peer_method(method, &address, |bell, _| drop(ring(bell)))
+        .peer_method(method, &address, |bell, _| drop(request_count(bell)))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -106,13 +120,13 @@ async fn a_new_service_needs_only_an_entry_in_the_list() {
     let (mut node, (sender, peer_methods)) = (single_node(), oneshot::channel());
     // Every RPC method number is in use, so the test removes a service to free one.
     node.services.retain(|service| service.name != "live");
-    node.services.push(bell_service(&node.context, Method::Live, sender));
+    node.services.push(counting_service(&node.context, RpcMethod::Live, sender));
     let node = node.start().await.unwrap();
     let context = node.context();
     assert_scraped(&context.metrics, &["millpond_actor_running{actor=\"bell\"} 1", "millpond_bell_rings_total 0"]);
 
-    let call = PeerCall { from: NodeId(2), body: Bytes::new(), answer: detached_answer(&context.tree) };
-    peer_methods.await.unwrap().dispatch(Method::Live, call);
+    let call = PeerCall { from: NodeId(2), body: Bytes::new(), answer: detached_responder(&context.tree) };
+    peer_methods.await.unwrap().dispatch(RpcMethod::Live, call);
 
     assert!(
         node.http()
@@ -131,7 +145,7 @@ async fn a_new_service_needs_only_an_entry_in_the_list() {
 #[tokio::test]
 async fn a_node_does_not_start_if_two_services_claim_one_peer_method() {
     let mut node = single_node();
-    node.services.push(bell_service(&node.context, Method::Live, oneshot::channel().0));
+    node.services.push(counting_service(&node.context, RpcMethod::Live, oneshot::channel().0));
     let error = node.start().await.unwrap_err().to_string();
     assert_eq!(error, "the peer method Live is registered by both the `live` and the `bell` service");
 }
@@ -140,7 +154,7 @@ async fn a_node_does_not_start_if_two_services_claim_one_peer_method() {
 async fn every_peer_method_has_a_handler() {
     let node = single_node();
     let served = node.services.iter().flat_map(|service| &service.peer_methods).map(|(method, _)| *method);
-    let defined = (0..=u8::MAX).filter_map(|code| Method::try_from(code).ok());
+    let defined = (0..=u8::MAX).filter_map(|code| RpcMethod::try_from(code).ok());
     assert_eq!(served.collect::<BTreeSet<_>>(), defined.collect());
 }
 

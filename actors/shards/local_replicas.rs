@@ -3,13 +3,13 @@
 //! The list outlives the replicas' own files. It prevents a replica from restarting on an empty Raft log, having forgotten its votes.
 //!
 //! The registry stores it as MessagePack: a map from the group's id to `[replica, members, gone]`, with the members encoded by
-//! `Members::encode`.
+//! `GroupMembership::encode`.
 
 use std::collections::BTreeMap;
 
-use millpond::entry::Members;
+use millpond::entry::GroupMembership;
 use millpond::id::{ReplicaId, ShardId};
-use millpond::storage::registry::Registry;
+use millpond::storage::registry::NodeMetadataFile;
 use millpond::storage::snapshot::SnapshotError;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -35,7 +35,7 @@ pub struct LocalReplicas {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LocalReplicaState {
     /// The replica has started before, with these initial members. Its state is in its files and its Raft log.
-    Started(Members),
+    Started(GroupMembership),
     /// The replica has never run here, and may start on an empty Raft log.
     New,
     /// The replica was removed or superseded, and must never run here again.
@@ -44,13 +44,13 @@ pub enum LocalReplicaState {
 
 impl LocalReplicas {
     /// Reads the list of local replicas from the node's key-value file. Blocking.
-    pub fn read(registry: &mut Registry) -> Result<Self, ActorError> {
+    pub fn read(registry: &mut NodeMetadataFile) -> Result<Self, ActorError> {
         let Some(stored) = registry.local_replicas()? else { return Ok(Self::default()) };
         Ok(rmp_serde::from_slice(&stored)?)
     }
 
     /// Writes the list of local replicas durably. Blocking.
-    pub fn write(&self, registry: &mut Registry) -> Result<(), SnapshotError> {
+    pub fn write(&self, registry: &mut NodeMetadataFile) -> Result<(), SnapshotError> {
         registry.set_local_replicas(&rmp_serde::to_vec(self).expect("serializing plain data cannot fail"))
     }
 
@@ -65,14 +65,14 @@ impl LocalReplicas {
         if entry.gone || entry.replica > replica {
             return Ok(LocalReplicaState::Removed);
         }
-        Ok(LocalReplicaState::Started(Members::decode(&entry.members)?))
+        Ok(LocalReplicaState::Started(GroupMembership::decode(&entry.members)?))
     }
 
     /// Records a new replica with its initial members.
     ///
     /// # Panics
     /// Panics if the group's previous replica is not removed or does not have a lower id.
-    pub fn add(&mut self, shard: ShardId, replica: ReplicaId, members: &Members) {
+    pub fn add(&mut self, shard: ShardId, replica: ReplicaId, members: &GroupMembership) {
         assert!(
             self.entries.get(&shard).is_none_or(|entry| entry.gone && entry.replica < replica),
             "{shard} already has a live or newer replica on this node"
@@ -112,16 +112,16 @@ mod tests {
     #[test]
     fn a_removed_or_superseded_replica_never_runs_again() {
         let mut replicas = LocalReplicas::default();
-        let members = Members::new([ReplicaId(5), ReplicaId(6)], []);
+        let members = GroupMembership::new([ReplicaId(5), ReplicaId(6)], []);
         assert_eq!(replicas.state(SHARD, ReplicaId(5)).unwrap(), LocalReplicaState::New);
         replicas.add(SHARD, ReplicaId(5), &members);
         assert_eq!(replicas.state(SHARD, ReplicaId(5)).unwrap(), LocalReplicaState::Started(members));
         assert!(replicas.mark_removed(SHARD, ReplicaId(5)) && !replicas.mark_removed(SHARD, ReplicaId(5)));
-        replicas.add(SHARD, ReplicaId(9), &Members::default());
+        replicas.add(SHARD, ReplicaId(9), &GroupMembership::default());
         for (replica, state) in [
             (5, LocalReplicaState::Removed),
             (7, LocalReplicaState::Removed),
-            (9, LocalReplicaState::Started(Members::default())),
+            (9, LocalReplicaState::Started(GroupMembership::default())),
             (10, LocalReplicaState::New),
         ] {
             assert_eq!(replicas.state(SHARD, ReplicaId(replica)).unwrap(), state, "replica {replica}");
@@ -130,11 +130,11 @@ mod tests {
 
     #[test]
     fn the_list_round_trips_through_the_registry() {
-        let mut registry = Registry::open(&(Arc::new(LossyDisk::new(1)) as Arc<dyn Disk>)).unwrap();
+        let mut registry = NodeMetadataFile::open(&(Arc::new(LossyDisk::new(1)) as Arc<dyn Disk>)).unwrap();
         assert_eq!(LocalReplicas::read(&mut registry).unwrap(), LocalReplicas::default());
         let mut replicas = LocalReplicas::default();
-        replicas.add(SHARD, ReplicaId(5), &Members::new([ReplicaId(5)], [ReplicaId(6)]));
-        replicas.add(ShardId(4), ReplicaId(7), &Members::default());
+        replicas.add(SHARD, ReplicaId(5), &GroupMembership::new([ReplicaId(5)], [ReplicaId(6)]));
+        replicas.add(ShardId(4), ReplicaId(7), &GroupMembership::default());
         replicas.mark_removed(ShardId(4), ReplicaId(7));
         replicas.write(&mut registry).unwrap();
         let read = LocalReplicas::read(&mut registry).unwrap();

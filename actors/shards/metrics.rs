@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use millpond::consensus::Role;
+use millpond::consensus::RaftRole;
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::Counter;
 
@@ -185,17 +185,17 @@ fn shard_label(status: &ReplicaReport) -> (&'static str, String) {
 
 fn follower_lag(status: &ReplicaReport) -> Option<u64> {
     let slowest = status.followers.iter().map(|follower| follower.matched).min()?;
-    (status.role == Role::Leader).then(|| status.committed.0.saturating_sub(slowest.0))
+    (status.role == RaftRole::Leader).then(|| status.committed.0.saturating_sub(slowest.0))
 }
 
 fn is_under_replicated(status: &ReplicaReport) -> bool {
     let is_in_sync = |follower: &FollowerProgress| follower.active && follower.caught_up && !follower.needs_snapshot;
-    status.role == Role::Leader && !status.followers.iter().all(is_in_sync)
+    status.role == RaftRole::Leader && !status.followers.iter().all(is_in_sync)
 }
 
 #[cfg(test)]
 mod tests {
-    use millpond::id::{Index, NodeId, ReplicaId, ShardId};
+    use millpond::id::{NodeId, RaftIndex, ReplicaId, ShardId};
 
     use super::*;
     use crate::metrics::tests::assert_scraped;
@@ -237,14 +237,14 @@ mod tests {
             learner: false,
             caught_up: false,
             node: NodeId(2),
-            matched: Index(2),
+            matched: RaftIndex(2),
             active: true,
             needs_snapshot: false,
         };
         state.shards().set_status(ReplicaReport {
-            role: Role::Leader,
+            role: RaftRole::Leader,
             leader: Some(NodeId(1)),
-            committed: Index(42),
+            committed: RaftIndex(42),
             followers: vec![follower],
             ..ReplicaReport::unknown(ShardId(1))
         });

@@ -21,13 +21,13 @@ use std::sync::Arc;
 use millpond::class::ErrorClass;
 use millpond::cluster::ClusterState;
 use millpond::compaction;
-use millpond::entry::Members;
+use millpond::entry::GroupMembership;
 use millpond::id::{NodeId, ReplicaId, ShardId};
 use millpond::limits;
 use millpond::storage::snapshot_transfer;
 
 use crate::context::NodeContext;
-use crate::context::group_dir::GroupDir;
+use crate::context::group_dir::GroupDirQueue;
 use crate::context::registry::SharedRegistry;
 use crate::env::ExitReason;
 use crate::messages::ReplicaMessage;
@@ -39,7 +39,9 @@ use crate::shards::snapshotter::{Snapshotter, SnapshotterArguments};
 use crate::shards::transfer::fetcher::fetcher_spec;
 use crate::state::ReplicaReport as SeatStanding;
 use crate::state::heads::{HeadLimits, HeadUsage};
-use crate::supervision::{Actor, ActorError, ChildSpec, Children, SelfRef, SupervisorActor, SupervisorMessage};
+use crate::supervision::{
+    Actor, ActorError, ChildSpec, SelfRef, SupervisedChildren, SupervisorActor, SupervisorMessage,
+};
 use crate::wal_writer::WalWriterMessage;
 use tokio::time::Instant;
 
@@ -58,7 +60,7 @@ pub enum ShardsMessage {
 
 /// The actor that starts, stops and supervises the shard replicas of a node.
 #[derive(Debug)]
-pub struct Shards;
+pub struct ShardsSupervisor;
 
 #[derive(Clone, Debug)]
 pub struct ShardsArguments {
@@ -66,7 +68,7 @@ pub struct ShardsArguments {
     /// The node's local key-value file, which stores the list of its replicas.
     pub registry: SharedRegistry,
     /// Serializes writes of the local replica list, also across restarts of this actor.
-    pub write_lock: GroupDir,
+    pub write_lock: GroupDirQueue,
 }
 
 #[derive(Debug)]
@@ -74,8 +76,8 @@ pub struct ShardsState {
     myself: SelfRef<ShardsMessage>,
     context: NodeContext,
     registry: SharedRegistry,
-    write_lock: GroupDir,
-    children: Children,
+    write_lock: GroupDirQueue,
+    children: SupervisedChildren,
     /// The durable replica list. A replica is started or deleted only after this list records it.
     local_replicas: LocalReplicas,
     /// True while a newer list of local replicas is being written to disk.
@@ -88,7 +90,7 @@ pub struct ShardsState {
 #[derive(Debug)]
 struct RunningReplica {
     replica: ReplicaId,
-    phase: RunPhase,
+    phase: ReplicaRunPhase,
     /// True once the deletion of the removed replica's Raft log was requested.
     raft_log_deleted: bool,
     /// The earliest time for the next attempt to delete the removed replica's files.
@@ -96,13 +98,13 @@ struct RunningReplica {
 }
 
 impl RunningReplica {
-    fn new(replica: ReplicaId, phase: RunPhase) -> Self {
+    fn new(replica: ReplicaId, phase: ReplicaRunPhase) -> Self {
         Self { replica, phase, raft_log_deleted: false, not_before: Instant::now() }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum RunPhase {
+enum ReplicaRunPhase {
     Running,
     /// The replica was removed and its actors are stopping.
     Stopping,
@@ -113,7 +115,7 @@ enum RunPhase {
 /// The number of tick messages between checks of head memory and pending deletions.
 const CHECK_INTERVAL_TICKS: u64 = 2;
 
-impl Actor for Shards {
+impl Actor for ShardsSupervisor {
     type Message = ShardsMessage;
     type Arguments = ShardsArguments;
     type State = ShardsState;
@@ -134,9 +136,9 @@ impl Actor for Shards {
         // Resume the replica deletions that were not finished before this actor restarted.
         let replicas = local_replicas
             .removed()
-            .map(|(shard, replica)| (shard, RunningReplica::new(replica, RunPhase::Stopping)))
+            .map(|(shard, replica)| (shard, RunningReplica::new(replica, ReplicaRunPhase::Stopping)))
             .collect();
-        let (children, myself) = (Children::new(myself), myself.clone());
+        let (children, myself) = (SupervisedChildren::new(myself), myself.clone());
         Ok(ShardsState {
             myself,
             context,
@@ -177,7 +179,7 @@ impl Actor for Shards {
         }
     }
 
-    fn children<'s>(&self, state: &'s mut ShardsState) -> Option<&'s mut Children> {
+    fn children<'s>(&self, state: &'s mut ShardsState) -> Option<&'s mut SupervisedChildren> {
         Some(&mut state.children)
     }
 }
@@ -213,9 +215,10 @@ impl ShardsState {
                 continue;
             };
             let leads_first = preferred.get(&shard) == Some(&self.context.env.node) && !initial_members.is_empty();
-            let group = GroupConfig { shard, id: replica, initial_members, locations: BTreeMap::new(), leads_first };
+            let group =
+                RaftGroupConfig { shard, id: replica, initial_members, locations: BTreeMap::new(), leads_first };
             self.children.add(shard_spec(&self.context, group));
-            self.replicas.insert(shard, RunningReplica::new(replica, RunPhase::Running));
+            self.replicas.insert(shard, RunningReplica::new(replica, ReplicaRunPhase::Running));
         }
         self.delete_removed()
     }
@@ -240,8 +243,9 @@ impl ShardsState {
             if free && next.state(shard, replica)? == LocalReplicaState::New {
                 // A replica that joins later learns the membership from the Raft log.
                 let founders = cluster.initial_voters(shard).filter(|founders| founders.contains(&replica));
-                let initial_members =
-                    founders.map_or_else(Members::default, |founders| Members::new(founders.iter().copied(), []));
+                let initial_members = founders.map_or_else(GroupMembership::default, |founders| {
+                    GroupMembership::new(founders.iter().copied(), [])
+                });
                 next.add(shard, replica, &initial_members);
             }
         }
@@ -279,7 +283,7 @@ impl ShardsState {
         };
         for (shard, replica) in next.removed() {
             // A removed replica may have files even if it has not run since this actor started.
-            self.replicas.entry(shard).or_insert_with(|| RunningReplica::new(replica, RunPhase::Stopping));
+            self.replicas.entry(shard).or_insert_with(|| RunningReplica::new(replica, ReplicaRunPhase::Stopping));
         }
         (self.local_replicas, self.saving) = (next, false);
     }
@@ -288,16 +292,17 @@ impl ShardsState {
     fn delete_removed(&mut self) -> Result<(), ActorError> {
         for (&shard, running) in &mut self.replicas {
             let name = shard.to_string();
-            if running.phase == RunPhase::Running
+            if running.phase == ReplicaRunPhase::Running
                 && self.local_replicas.state(shard, running.replica)? == LocalReplicaState::Removed
             {
-                running.phase = RunPhase::Stopping;
+                running.phase = ReplicaRunPhase::Stopping;
                 tracing::info!(name: "replica_removed", %shard, replica = running.replica.0, "replica removed from this node");
                 self.children.remove(&name, "its replica was removed from this node");
             }
             let due = Instant::now() >= running.not_before;
-            if running.phase == RunPhase::Stopping && due && self.children.names().all(|child| **child != *name) {
-                running.phase = RunPhase::Deleting;
+            if running.phase == ReplicaRunPhase::Stopping && due && self.children.names().all(|child| **child != *name)
+            {
+                running.phase = ReplicaRunPhase::Deleting;
                 let replica = running.replica;
                 // From here on, this node learns the shard's leader from its peers.
                 self.context.state.shards().set_status(SeatStanding::unknown(shard));
@@ -321,7 +326,8 @@ impl ShardsState {
 
     /// Handles the result of deleting a removed replica's files. Schedules a retry if that failed or a peer is still fetching some.
     fn files_deleted(&mut self, shard: ShardId, outcome: Result<bool, String>) {
-        let Some(running) = self.replicas.get_mut(&shard).filter(|running| running.phase == RunPhase::Deleting) else {
+        let Some(running) = self.replicas.get_mut(&shard).filter(|running| running.phase == ReplicaRunPhase::Deleting)
+        else {
             return;
         };
         if outcome == Ok(true) {
@@ -331,7 +337,7 @@ impl ShardsState {
         if let Err(error) = outcome {
             tracing::warn!(%shard, %error, "cannot delete the files of a removed replica; will retry");
         }
-        (running.phase, running.not_before) = (RunPhase::Stopping, Instant::now() + limits::CLEAR_RETRY);
+        (running.phase, running.not_before) = (ReplicaRunPhase::Stopping, Instant::now() + limits::CLEAR_RETRY);
     }
 
     fn tick(&mut self) -> Result<(), ActorError> {
@@ -392,7 +398,7 @@ fn assigned_replicas(cluster: &ClusterState, context: &NodeContext) -> BTreeMap<
 
 /// Returns the spec of `shard-N`, which supervises one shard's actors. They restart one-for-one, so a replica crash does not restart its
 /// sealer.
-fn shard_spec(context: &NodeContext, group: GroupConfig) -> ChildSpec {
+fn shard_spec(context: &NodeContext, group: RaftGroupConfig) -> ChildSpec {
     let shard = group.shard;
     let address = context.tree.register::<SupervisorMessage>(&shard.to_string(), Some("shards"));
     let (context, dir) = (context.clone(), context.group_dirs.of(shard));
@@ -409,7 +415,7 @@ fn shard_spec(context: &NodeContext, group: GroupConfig) -> ChildSpec {
     })
 }
 
-fn sealer_spec(context: &NodeContext, shard: ShardId, dir: &GroupDir) -> ChildSpec {
+fn sealer_spec(context: &NodeContext, shard: ShardId, dir: &GroupDirQueue) -> ChildSpec {
     let address = context.tree.register(&format!("{shard}/sealer"), Some(&shard.to_string()));
     let (context, dir) = (context.clone(), dir.clone());
     ChildSpec::new(&address, context.env.knobs.isolated, move || {
@@ -428,7 +434,7 @@ fn sealer_spec(context: &NodeContext, shard: ShardId, dir: &GroupDir) -> ChildSp
 }
 
 /// Returns the specification of the supervised actor that writes a Raft group's snapshots.
-pub fn snapshotter_spec(context: &NodeContext, shard: ShardId, dir: &GroupDir) -> ChildSpec {
+pub fn snapshotter_spec(context: &NodeContext, shard: ShardId, dir: &GroupDirQueue) -> ChildSpec {
     let address = context.tree.register(&format!("{shard}/snapshotter"), Some(&shard.to_string()));
     let (context, dir) = (context.clone(), dir.clone());
     ChildSpec::new(&address, context.env.knobs.isolated, move || {
@@ -439,12 +445,12 @@ pub fn snapshotter_spec(context: &NodeContext, shard: ShardId, dir: &GroupDir) -
 
 /// The configuration that a replica on this node starts with.
 #[derive(Clone, Debug)]
-pub struct GroupConfig {
+pub struct RaftGroupConfig {
     pub shard: ShardId,
     /// The id of the local replica.
     pub id: ReplicaId,
     /// The initial members. Empty if the replica joined later and learns them from the Raft log.
-    pub initial_members: Members,
+    pub initial_members: GroupMembership,
     /// The node of each replica, used until the cluster state has that information.
     pub locations: BTreeMap<ReplicaId, NodeId>,
     /// True if the local replica is the group's preferred first leader.
@@ -452,7 +458,7 @@ pub struct GroupConfig {
 }
 
 /// Returns the specification of the supervised actor that runs a Raft group's local replica.
-pub fn replica_spec(context: &NodeContext, group: GroupConfig, dir: &GroupDir) -> ChildSpec {
+pub fn replica_spec(context: &NodeContext, group: RaftGroupConfig, dir: &GroupDirQueue) -> ChildSpec {
     let shard = group.shard;
     let address = context.state.shards().replica(shard).expect("every assigned shard has a replica address");
     let (context, dir) = (context.clone(), dir.clone());

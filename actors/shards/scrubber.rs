@@ -12,15 +12,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::consensus::Role;
+use millpond::consensus::RaftRole;
 use millpond::entry::SegmentMeta;
-use millpond::id::{Index, NodeId, Offset, ShardId};
+use millpond::id::{NodeId, Offset, RaftIndex, ShardId};
 use millpond::limits;
 use millpond::storage::disk::Disk;
-use millpond::storage::repair::{self, Damage, RepairError, RepairOutcome, ScrubStep, ScrubTargets, SegmentHealth};
+use millpond::storage::repair::{self, FileDamage, RepairError, RepairOutcome, ScrubStep, ScrubTargets, SegmentHealth};
 use millpond::storage::segment::Segment;
 use millpond::storage::snapshot_transfer;
-use millpond::transfer::repair::{DamagedFile, Replacement, diverging, replacements};
+use millpond::transfer::repair::{DamagedFile, ReplacementFile, diverging_segments, replacements};
 use millpond::transfer::wire::{ManifestRequest, SnapshotManifest};
 use millpond_api::moves::TransferKind;
 use tokio::sync::oneshot;
@@ -28,13 +28,13 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::context::NodeContext;
-use crate::context::group_dir::GroupDir;
-use crate::links::Method;
+use crate::context::group_dir::GroupDirQueue;
+use crate::links::RpcMethod;
 use crate::messages::ReplicaMessage;
 use crate::shards::metrics::{ScrubMetrics, TransferMetrics};
-use crate::shards::transfer::fetcher::{FetchReply, FetcherMessage, fetcher_address};
+use crate::shards::transfer::fetcher::{FetcherMessage, SnapshotFetchReply, fetcher_address};
 use crate::state::{LocalReplicaPhase, ReplicaReport};
-use crate::supervision::{Actor, ActorError, Address, ChildSpec, SelfRef};
+use crate::supervision::{Actor, ActorAddress, ActorError, ChildSpec, SelfRef};
 
 /// A file that may be damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,16 +53,16 @@ pub enum ScrubberMessage {
     /// Checks a file and repairs it if it is damaged.
     Check(SuspectFile),
     /// Checking a file found corruption, and its repair is starting.
-    Damaged(Damage),
+    Damaged(FileDamage),
     /// Checking one file for corruption, including any repair, has ended.
-    CheckEnded(SuspectFile, Result<CheckResult, String>),
+    CheckEnded(SuspectFile, Result<FileCheckResult, String>),
     /// Another node's replica has different records at these offsets.
     Diverges(NodeId, (Offset, Offset)),
 }
 
 /// The result of checking one file for corruption and repairing it.
 #[derive(Debug)]
-pub enum CheckResult {
+pub enum FileCheckResult {
     /// There is nothing to repair.
     NothingToRepair,
     /// The segment is intact. The replica should switch to it, in case it has an older file open.
@@ -79,7 +79,7 @@ pub struct Scrubber;
 #[derive(Clone, Debug)]
 pub struct ScrubberArguments {
     pub shard: ShardId,
-    pub dir: GroupDir,
+    pub dir: GroupDirQueue,
     pub context: NodeContext,
 }
 
@@ -108,13 +108,13 @@ impl Drop for AbortOnDrop {
 }
 
 /// Returns the specification of the supervised actor that finds and repairs a Raft group's damaged files.
-pub fn scrubber_spec(context: &NodeContext, shard: ShardId, dir: &GroupDir) -> ChildSpec {
+pub fn scrubber_spec(context: &NodeContext, shard: ShardId, dir: &GroupDirQueue) -> ChildSpec {
     let arguments = ScrubberArguments { shard, dir: dir.clone(), context: context.clone() };
     ChildSpec::new(&scrubber_address(context, shard), context.env.knobs.isolated, move || (Scrubber, arguments.clone()))
 }
 
 /// Returns the address of the actor that finds and repairs a Raft group's damaged files.
-pub fn scrubber_address(context: &NodeContext, shard: ShardId) -> Address<ScrubberMessage> {
+pub fn scrubber_address(context: &NodeContext, shard: ShardId) -> ActorAddress<ScrubberMessage> {
     context.tree.register(&format!("{shard}/scrubber"), Some(&shard.to_string()))
 }
 
@@ -150,7 +150,7 @@ impl Actor for Scrubber {
             ScrubberMessage::Round => {
                 let (worker, clear) = (state.worker.clone(), state.check.is_none());
                 state.round = Some(AbortOnDrop(tokio::spawn(async move {
-                    let outcome = worker.round(clear).await;
+                    let outcome = worker.scrub_all_files(clear).await;
                     // The result is not needed if this run of the actor has ended.
                     let _ = worker.myself.cast(ScrubberMessage::RoundEnded(outcome));
                 })));
@@ -202,8 +202,8 @@ impl ScrubberState {
         })));
     }
 
-    fn damaged(&mut self, damage: Damage) {
-        let (shard, Damage { file, at, why }) = (self.shard(), damage);
+    fn damaged(&mut self, damage: FileDamage) {
+        let (shard, FileDamage { file, at, why }) = (self.shard(), damage);
         self.worker.myself.detail("repair", format_args!("{file} is damaged"));
         // A file whose repair fails is checked repeatedly. Report it only once.
         if self.damaged.len() < limits::SUSPECTS_MAX && !self.damaged.contains(&file) {
@@ -213,21 +213,21 @@ impl ScrubberState {
         }
     }
 
-    fn checked(&mut self, suspect: SuspectFile, outcome: Result<CheckResult, String>) {
+    fn checked(&mut self, suspect: SuspectFile, outcome: Result<FileCheckResult, String>) {
         self.check = None;
         if self.checked.len() < limits::SUSPECTS_MAX {
             self.checked.insert(suspect, Instant::now());
         }
         let (shard, metrics) = (self.shard(), self.worker.arguments.context.metrics.of::<ScrubMetrics>());
         match outcome {
-            Ok(CheckResult::NothingToRepair) => {}
-            Ok(CheckResult::Intact(segment)) => self.worker.serve_from(vec![segment]),
-            Ok(CheckResult::NewSnapshotRequested) => {
+            Ok(FileCheckResult::NothingToRepair) => {}
+            Ok(FileCheckResult::Intact(segment)) => self.worker.serve_from(vec![segment]),
+            Ok(FileCheckResult::NewSnapshotRequested) => {
                 metrics.repair_ended("renewed");
                 tracing::info!(%shard, "requested a new snapshot to replace a corrupt one");
                 drop(self.worker.myself.cast_after(limits::REPAIR_RETRY, ScrubberMessage::Check(suspect)));
             }
-            Ok(CheckResult::Repaired(file, segments)) => {
+            Ok(FileCheckResult::Repaired(file, segments)) => {
                 metrics.repair_ended("repaired");
                 self.worker.myself.detail("repair", format_args!("{file} is repaired"));
                 tracing::info!(%shard, file = %file, "a damaged file was repaired");
@@ -286,7 +286,7 @@ impl ScrubWorker {
 
     /// Checks every file of the replica for corruption and returns the number of bytes read. If `clear` is set, no repair is running, and
     /// unfinished downloads are deleted first.
-    async fn round(&self, clear: bool) -> Result<u64, String> {
+    async fn scrub_all_files(&self, clear: bool) -> Result<u64, String> {
         let check = move |disk: &dyn Disk, shard: ShardId| {
             if clear {
                 repair::remove_replacements(disk, shard)?;
@@ -344,7 +344,7 @@ impl ScrubWorker {
     async fn compare(&self, files: &ScrubTargets) {
         for node in self.sources() {
             if let Ok(manifest) = self.manifest(node, false).await {
-                for offsets in diverging(&files.segments, &manifest.segments) {
+                for offsets in diverging_segments(&files.segments, &manifest.segments) {
                     // If this actor has stopped, its next run finds the divergence again.
                     let _ = self.myself.cast(ScrubberMessage::Diverges(node, offsets));
                 }
@@ -363,24 +363,24 @@ impl ScrubWorker {
     async fn manifest(&self, node: NodeId, keep: bool) -> Result<SnapshotManifest, String> {
         let body = ManifestRequest { shard: self.arguments.shard, keep }.encode();
         let links = &self.arguments.context.links;
-        let answer = links.call(node, Method::Manifest, body, limits::TRANSFER_MANIFEST_DEADLINE).await;
+        let answer = links.call(node, RpcMethod::Manifest, body, limits::TRANSFER_MANIFEST_DEADLINE).await;
         let bytes: Bytes = answer.map_err(|error| error.to_string())?;
         SnapshotManifest::decode(&bytes).map_err(|error| format!("node {node}: {error}"))
     }
 
-    async fn check(&self, suspect: SuspectFile) -> Result<CheckResult, String> {
+    async fn check(&self, suspect: SuspectFile) -> Result<FileCheckResult, String> {
         match suspect {
             SuspectFile::Snapshot => self.check_snapshot().await,
             SuspectFile::Segment(offset) => self.check_segment(offset).await,
         }
     }
 
-    fn damaged(&self, damage: &Damage) {
+    fn damaged(&self, damage: &FileDamage) {
         // If this actor has stopped, its next run finds the damage again.
         let _ = self.myself.cast(ScrubberMessage::Damaged(damage.clone()));
     }
 
-    async fn check_segment(&self, offset: Offset) -> Result<CheckResult, String> {
+    async fn check_segment(&self, offset: Offset) -> Result<FileCheckResult, String> {
         let assess = move |disk: &dyn Disk, shard: ShardId| {
             let named = repair::scrub_targets(disk, shard)?.segments;
             let holds = named.iter().find(|meta| meta.from <= offset && offset <= meta.to);
@@ -389,31 +389,31 @@ impl ScrubWorker {
             })
         };
         match self.with_dir_lock(assess).await? {
-            SegmentHealth::Unreferenced => Ok(CheckResult::NothingToRepair),
-            SegmentHealth::Intact(segment) => Ok(CheckResult::Intact(segment)),
+            SegmentHealth::Unreferenced => Ok(FileCheckResult::NothingToRepair),
+            SegmentHealth::Intact(segment) => Ok(FileCheckResult::Intact(segment)),
             SegmentHealth::Reencoded(segment) => {
                 let meta = *segment.meta();
                 self.with_dir_lock(move |disk, shard| repair::update_snapshot_entry(disk, shard, &meta)).await?;
-                Ok(CheckResult::Repaired(segment.path().to_owned(), vec![segment]))
+                Ok(FileCheckResult::Repaired(segment.path().to_owned(), vec![segment]))
             }
             SegmentHealth::Damaged(meta, damage) => {
                 self.damaged(&damage);
                 let segments = self.fetch_replacement(DamagedFile::Segment(meta)).await?;
-                Ok(CheckResult::Repaired(damage.file, segments))
+                Ok(FileCheckResult::Repaired(damage.file, segments))
             }
         }
     }
 
-    async fn check_snapshot(&self) -> Result<CheckResult, String> {
+    async fn check_snapshot(&self) -> Result<FileCheckResult, String> {
         let files = self.with_dir_lock(|disk, shard| Ok(repair::scrub_targets(disk, shard)?)).await?;
-        let Some((index, damage)) = files.damaged else { return Ok(CheckResult::NothingToRepair) };
+        let Some((index, damage)) = files.damaged else { return Ok(FileCheckResult::NothingToRepair) };
         self.damaged(&damage);
         match self.fetch_replacement(DamagedFile::Snapshot(index)).await {
-            Ok(_) => Ok(CheckResult::Repaired(damage.file, Vec::new())),
-            Err(_) if self.request_new_snapshot(index) => Ok(CheckResult::NewSnapshotRequested),
+            Ok(_) => Ok(FileCheckResult::Repaired(damage.file, Vec::new())),
+            Err(_) if self.request_new_snapshot(index) => Ok(FileCheckResult::NewSnapshotRequested),
             Err(_) if self.is_stuck() => {
                 self.fetch_newer_snapshot(index).await?;
-                Ok(CheckResult::Repaired(damage.file, Vec::new()))
+                Ok(FileCheckResult::Repaired(damage.file, Vec::new()))
             }
             Err(why) => Err(why),
         }
@@ -426,10 +426,10 @@ impl ScrubWorker {
     }
 
     /// Fetches a newer snapshot and its segments, for the replica to restart from.
-    async fn fetch_newer_snapshot(&self, damaged: Index) -> Result<(), String> {
+    async fn fetch_newer_snapshot(&self, damaged: RaftIndex) -> Result<(), String> {
         let ScrubberArguments { shard, context, .. } = &self.arguments;
         let (notify, message) = oneshot::channel();
-        let reply = FetchReply::new(move |outcome| drop(notify.send(outcome)));
+        let reply = SnapshotFetchReply::new(move |outcome| drop(notify.send(outcome)));
         let ask = FetcherMessage::Fetch { at_least: damaged, sources: self.sources(), reply };
         // If the fetcher is not running, the reply is dropped and reports an error.
         let _ = fetcher_address(context, *shard).cast(ask);
@@ -437,9 +437,9 @@ impl ScrubWorker {
     }
 
     /// If the local replica leads a shard, requests a seal so that all replicas write a new snapshot. Returns true if it did.
-    fn request_new_snapshot(&self, damaged: Index) -> bool {
+    fn request_new_snapshot(&self, damaged: RaftIndex) -> bool {
         let ScrubberArguments { shard, context, .. } = &self.arguments;
-        let leads = |status: ReplicaReport| status.role == Role::Leader && status.applied >= damaged;
+        let leads = |status: ReplicaReport| status.role == RaftRole::Leader && status.applied >= damaged;
         let leads = *shard != ShardId::METADATA && context.state.shards().status(*shard).is_some_and(leads);
         let replica = context.state.shards().replica(*shard).filter(|_| leads);
         replica.is_some_and(|replica| replica.cast(ReplicaMessage::Seal { force_trim: false }).is_ok())
@@ -471,8 +471,8 @@ impl ScrubWorker {
         for offer in offers {
             self.download(node, manifest.lease, &offer).await?;
             match offer {
-                Replacement::Segment(meta) => segments.push(meta),
-                Replacement::Snapshot(position, fits) => {
+                ReplacementFile::Segment(meta) => segments.push(meta),
+                ReplacementFile::Snapshot(position, fits) => {
                     let install = move |disk: &dyn Disk, shard| repair::install_snapshot(disk, shard, position, fits);
                     return match self.with_dir_lock(install).await? {
                         RepairOutcome::Done(()) => Ok(Vec::new()),
@@ -488,14 +488,14 @@ impl ScrubWorker {
     }
 
     /// Downloads a replacement file from another node, next to the damaged files that it will replace.
-    async fn download(&self, node: NodeId, lease: u64, offer: &Replacement) -> Result<(), String> {
+    async fn download(&self, node: NodeId, lease: u64, offer: &ReplacementFile) -> Result<(), String> {
         let context = &self.arguments.context;
         let name = repair::replacement_name(&offer.name());
         let progress = context.transfers.progress().begin(self.arguments.shard, TransferKind::Repair);
         for request in offer.chunk_requests(self.arguments.shard, lease) {
             progress.update(node, request.offset, offer.bytes());
             sleep(context.transfers.reserve(u64::from(request.length))).await;
-            let call = context.links.call(node, Method::Chunk, request.encode(), limits::TRANSFER_CHUNK_DEADLINE);
+            let call = context.links.call(node, RpcMethod::Chunk, request.encode(), limits::TRANSFER_CHUNK_DEADLINE);
             let piece = call.await.map_err(|error| error.to_string())?;
             if piece.len() != request.length as usize {
                 return Err(format!("node {node} sent {} bytes instead of {}", piece.len(), request.length));

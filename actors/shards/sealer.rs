@@ -12,20 +12,20 @@ use std::sync::{Arc, OnceLock};
 
 use millpond::class::ErrorClass;
 use millpond::entry::SegmentMeta;
-use millpond::id::{Index, NodeId, Offset, ShardId};
+use millpond::id::{NodeId, Offset, RaftIndex, ShardId};
 use millpond::shard::lifecycle::SealStage;
 use millpond::storage::segment::Segment;
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
-use crate::context::group_dir::GroupDir;
-use crate::env::Pool;
+use crate::context::group_dir::GroupDirQueue;
+use crate::env::ThreadPoolKind;
 use crate::messages::ReplicaMessage;
 use crate::shards::metrics::ShardMetrics;
 use crate::shards::scrubber::{ScrubberMessage, SuspectFile};
 use crate::shards::transfer::blocks::{self, FetchedBlocks};
-use crate::state_machine::{self, SealWork, StateMachineError, WrittenSegments};
-use crate::supervision::{Actor, ActorError, Address, SelfRef};
+use crate::state_machine::{self, SealInput, StateMachineError, WrittenSegments};
+use crate::supervision::{Actor, ActorAddress, ActorError, SelfRef};
 
 #[derive(Debug)]
 pub enum SealerMessage {
@@ -38,7 +38,7 @@ pub enum SealerMessage {
 /// A request to write or compact the segments for one seal entry of the Raft log.
 #[derive(Debug)]
 pub struct SealerJob {
-    pub work: Arc<SealWork>,
+    pub work: Arc<SealInput>,
     /// The leader's node, if it is known and is not this node.
     pub leader: Option<NodeId>,
     /// The segments already written for this seal, shared by all its jobs so that a retry does not write them again.
@@ -69,9 +69,9 @@ pub struct Sealer;
 #[derive(Clone, Debug)]
 pub struct SealerArguments {
     pub shard: ShardId,
-    pub replica: Address<ReplicaMessage>,
-    pub scrubber: Address<ScrubberMessage>,
-    pub dir: GroupDir,
+    pub replica: ActorAddress<ReplicaMessage>,
+    pub scrubber: ActorAddress<ScrubberMessage>,
+    pub dir: GroupDirQueue,
     pub context: NodeContext,
 }
 
@@ -115,7 +115,7 @@ impl SealerArguments {
     fn seal(&self, order: SealerJob) {
         let (offsets, this) = (order.work.head(), self.clone());
         let (fetching, SealerJob { work, done, reply, .. }) = (self.fetch(&order, offsets), order);
-        self.dir.run_after(&self.context.env, Pool::Seal, &reply, "sealing", fetching, move |fetched| {
+        self.dir.run_after(&self.context.env, ThreadPoolKind::Seal, &reply, "sealing", fetching, move |fetched| {
             let outcome = once(&done.head, || this.write_head(&work, fetched));
             ReplicaMessage::SegmentWritten { through: work.through(), outcome }
         });
@@ -124,16 +124,24 @@ impl SealerArguments {
     fn compact(&self, order: SealerJob, segments: Vec<Arc<Segment>>) {
         let (offsets, through, this) = (order.work.compaction(), order.work.through(), self.clone());
         let (fetching, SealerJob { done, reply, .. }) = (self.fetch(&order, offsets), order);
-        self.dir.run_after(&self.context.env, Pool::Compaction, &reply, "compaction", fetching, move |fetched| {
-            let result = once(&done.compacted, || this.write_compacted(through, &segments, fetched)).map_err(|error| {
-                log_compaction_failure(this.shard, &error);
-                // A scrubber that is not running checks every file soon after it starts.
-                error
-                    .damaged_offset()
-                    .inspect(|offset| drop(this.scrubber.cast(ScrubberMessage::Check(SuspectFile::Segment(*offset)))))
-            });
-            ReplicaMessage::CompactionEnded { through, result }
-        });
+        self.dir.run_after(
+            &self.context.env,
+            ThreadPoolKind::Compaction,
+            &reply,
+            "compaction",
+            fetching,
+            move |fetched| {
+                let result =
+                    once(&done.compacted, || this.write_compacted(through, &segments, fetched)).map_err(|error| {
+                        log_compaction_failure(this.shard, &error);
+                        // A scrubber that is not running checks every file soon after it starts.
+                        error.damaged_offset().inspect(|offset| {
+                            drop(this.scrubber.cast(ScrubberMessage::Check(SuspectFile::Segment(*offset))))
+                        })
+                    });
+                ReplicaMessage::CompactionEnded { through, result }
+            },
+        );
     }
 
     fn fetch(
@@ -148,12 +156,12 @@ impl SealerArguments {
 
     fn write_head(
         &self,
-        work: &SealWork,
+        work: &SealInput,
         fetched: Option<FetchedBlocks>,
     ) -> Result<WrittenSegments, StateMachineError> {
         let (started, shard, index) = (Instant::now(), self.shard, work.through().0);
         let adopted = fetched.and_then(|fetched| {
-            let SealWork::Shard(job) = work else { return None };
+            let SealInput::Shard(job) = work else { return None };
             let adopted =
                 self.write_leader_segment(job.offsets()?, job.digest().ok()?, fetched).map(WrittenSegments::from_head);
             adopted.or_else(|| millpond::mutant!(RefusedNotSealed).then(WrittenSegments::default))
@@ -170,7 +178,7 @@ impl SealerArguments {
 
     fn write_compacted(
         &self,
-        through: Index,
+        through: RaftIndex,
         segments: &[Arc<Segment>],
         fetched: Option<FetchedBlocks>,
     ) -> Result<Arc<Segment>, StateMachineError> {

@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use millpond::entry::{Members, SegmentMeta};
+use millpond::entry::{GroupMembership, SegmentMeta};
 use millpond::id::{Offset, ShardId};
 use millpond::limits;
 use millpond::shard::lifecycle::SealStage;
@@ -18,23 +18,23 @@ use millpond::storage::disk::Disk;
 use millpond::storage::{segment, snapshot};
 use tokio::task::JoinHandle;
 
-use crate::context::group_dir::GroupDir;
-use crate::env::{Env, Pool};
+use crate::context::group_dir::GroupDirQueue;
+use crate::env::{Env, ThreadPoolKind};
 use crate::messages::ReplicaMessage;
-use crate::state_machine::{SealWork, StateMachineError};
-use crate::supervision::{Actor, ActorError, Address, SelfRef};
+use crate::state_machine::{SealInput, StateMachineError};
+use crate::supervision::{Actor, ActorAddress, ActorError, SelfRef};
 
 #[derive(Debug)]
 pub enum SnapshotterMessage {
     /// Writes the snapshot that completes a seal.
     Write {
-        work: Arc<SealWork>,
+        work: Arc<SealInput>,
         /// All segments of the shard, including the one just sealed. Empty for the metadata group.
         manifest: Vec<SegmentMeta>,
         /// Offset ranges of old segments that compaction or repair has replaced with others.
         replaced: BTreeSet<(Offset, Offset)>,
         /// The Raft group's members at the snapshot's index.
-        members: Members,
+        members: GroupMembership,
         /// The replica actor that waits for the result.
         reply: SelfRef<ReplicaMessage>,
     },
@@ -83,8 +83,8 @@ pub struct Snapshotter;
 
 #[derive(Debug)]
 pub struct SnapshotterArguments {
-    pub replica: Address<ReplicaMessage>,
-    pub dir: GroupDir,
+    pub replica: ActorAddress<ReplicaMessage>,
+    pub dir: GroupDirQueue,
     pub env: Env,
 }
 
@@ -131,7 +131,13 @@ impl Actor for Snapshotter {
                     }
                     ReplicaMessage::SnapshotWritten { through, outcome }
                 };
-                state.arguments.dir.run(&state.arguments.env, Pool::Snapshot, &reply, "writing a snapshot", write);
+                state.arguments.dir.run(
+                    &state.arguments.env,
+                    ThreadPoolKind::Snapshot,
+                    &reply,
+                    "writing a snapshot",
+                    write,
+                );
             }
             SnapshotterMessage::Remove { shard, obsolete } => {
                 let removed = move || {

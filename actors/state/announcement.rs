@@ -7,7 +7,7 @@ use super::heads::MemoryPressure;
 
 /// A node's periodic report to its peers: the shards it leads, its clock, its HTTP address and its memory pressure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Announcement {
+pub struct NodeAnnouncement {
     /// Whether the node accepts leadership: it has free disk space and is not shutting down.
     pub may_lead: bool,
     /// A bitmap of the shards that the node leads, lowest bit first. Nodes without a replica of a shard use it to find the leader.
@@ -21,7 +21,7 @@ pub struct Announcement {
     pub pressure: MemoryPressure,
 }
 
-impl Announcement {
+impl NodeAnnouncement {
     /// Creates an announcement without an HTTP address or memory pressure.
     pub fn new(may_lead: bool, clock: i64, shards: impl IntoIterator<Item = ShardId>) -> Self {
         let mut leads = Vec::new();
@@ -45,13 +45,13 @@ mod tests {
 
     #[test]
     fn an_announcement_survives_a_round_trip() {
-        let leads = Announcement::new(true, 5, [ShardId(0), ShardId(9)]);
-        let message = Announcement {
+        let leads = NodeAnnouncement::new(true, 5, [ShardId(0), ShardId(9)]);
+        let message = NodeAnnouncement {
             http: "10.0.0.4:3100".to_owned(),
             pressure: MemoryPressure { excess: 1_000_000, asks: true },
             ..leads
         };
-        let read: Announcement = rmp_serde::from_slice(&rmp_serde::to_vec(&message).unwrap()).unwrap();
+        let read: NodeAnnouncement = rmp_serde::from_slice(&rmp_serde::to_vec(&message).unwrap()).unwrap();
         assert_eq!(read, message);
         assert!(read.leads_shard(ShardId(9)) && !read.leads_shard(ShardId(8)) && !read.leads_shard(ShardId::METADATA));
     }

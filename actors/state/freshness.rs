@@ -14,7 +14,7 @@ use super::cluster::ClusterView;
 
 /// A successful check of the cluster state against the leader of the metadata group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Confirmation {
+pub struct ClusterStateConfirmation {
     /// When this node asked the metadata group's leader for confirmation. It has applied everything that the leader had applied by then.
     pub requested_at: Instant,
     /// When a majority last acknowledged the metadata group's leader. Every command committed before this is applied on this node.
@@ -23,16 +23,16 @@ pub struct Confirmation {
 
 /// Tracks whether this node's copy of the cluster state is recent enough to check tokens against it.
 #[derive(Debug)]
-pub struct Freshness {
+pub struct ClusterStateLease {
     cluster: ClusterView,
-    last: watch::Sender<Option<Confirmation>>,
+    last: watch::Sender<Option<ClusterStateConfirmation>>,
     /// Whether a request is waiting for the next check that the cluster state is up to date.
     wanted: AtomicBool,
     /// Whether this node authenticates its clients.
     required: AtomicBool,
 }
 
-impl Freshness {
+impl ClusterStateLease {
     pub(super) fn new(cluster: ClusterView) -> Self {
         Self {
             cluster,
@@ -51,7 +51,7 @@ impl Freshness {
         self.required.load(Ordering::Relaxed) && !self.is_fresh()
     }
 
-    pub fn last_confirmation(&self) -> Option<Confirmation> {
+    pub fn last_confirmation(&self) -> Option<ClusterStateConfirmation> {
         *self.last.borrow()
     }
 
@@ -71,11 +71,11 @@ impl Freshness {
         self.wanted.swap(false, Ordering::Relaxed) || is_due
     }
 
-    pub fn record_confirmation(&self, new: Confirmation) {
+    pub fn record_confirmation(&self, new: ClusterStateConfirmation) {
         self.last.send_modify(|last| {
             // A new leader may report an earlier time than the previous leader did.
             let as_of = last.map_or(new.as_of, |last| last.as_of.max(new.as_of));
-            *last = Some(Confirmation { as_of, ..new });
+            *last = Some(ClusterStateConfirmation { as_of, ..new });
         });
     }
 
@@ -119,7 +119,7 @@ mod tests {
         assert_eq!(error(), AccessError::StaleClusterState);
         let as_of = Instant::now();
         advance(limits::TOKEN_LEASE - Duration::from_millis(1)).await;
-        node_state.freshness().record_confirmation(Confirmation { requested_at: Instant::now(), as_of });
+        node_state.freshness().record_confirmation(ClusterStateConfirmation { requested_at: Instant::now(), as_of });
         assert_eq!(error(), AccessError::UnknownToken);
         advance(Duration::from_millis(1)).await;
         assert_eq!(error(), AccessError::StaleClusterState);
@@ -132,9 +132,11 @@ mod tests {
         advance(Duration::from_millis(1)).await;
         let mut catching_up = pin!(node_state.freshness().catch_up());
         assert!(poll!(&mut catching_up).is_pending());
-        node_state.freshness().record_confirmation(Confirmation { requested_at: earlier, as_of: earlier });
+        node_state.freshness().record_confirmation(ClusterStateConfirmation { requested_at: earlier, as_of: earlier });
         assert!(poll!(&mut catching_up).is_pending() && node_state.freshness().take_confirmation_due());
-        node_state.freshness().record_confirmation(Confirmation { requested_at: Instant::now(), as_of: earlier });
+        node_state
+            .freshness()
+            .record_confirmation(ClusterStateConfirmation { requested_at: Instant::now(), as_of: earlier });
         assert!(poll!(&mut catching_up).is_ready());
     }
 }

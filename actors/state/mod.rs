@@ -8,7 +8,7 @@
 //! | [`DiskState`] | free disk space | the log writer; the disk watch |
 //! | [`ClusterTime`] | the clocks of the peers | the peer handler |
 //! | [`TenantRates`] | the ingest rate of each limited tenant | ingesters; the peer handler |
-//! | [`Freshness`] | when the cluster state was last confirmed | the metadata actor |
+//! | [`ClusterStateLease`] | when the cluster state was last confirmed | the metadata actor |
 //!
 //! Each part keeps only the latest values, and makes the decisions that follow from them: whether the disk accepts ingest, a tenant
 //! is over its rate, or a token can be checked. [`NodeState`] makes the decisions that need several parts, such as readiness. No part
@@ -30,10 +30,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use millpond::id::NodeId;
 
-pub use self::announcement::Announcement;
+pub use self::announcement::NodeAnnouncement;
 pub use self::cluster::ClusterView;
 pub use self::disk::{DiskSpace, DiskState};
-pub use self::freshness::{Confirmation, Freshness};
+pub use self::freshness::{ClusterStateConfirmation, ClusterStateLease};
 pub use self::peers::PeerTable;
 pub use self::replica_report::{FollowerProgress, LocalReplicaPhase, ReplicaReport};
 pub use self::shards::{LEADER_POLL, ShardStatus, ShardTable};
@@ -41,7 +41,7 @@ pub use self::tenants::{TenantRates, TenantUsage, UsageReport};
 pub use self::time::{ClusterTime, TimeBounds};
 use crate::clock::Clock;
 use crate::metrics::Metrics;
-use crate::supervision::TreeHandle;
+use crate::supervision::SupervisionTreeHandle;
 
 /// The shared state of one node. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -58,13 +58,13 @@ struct StateParts {
     disk: DiskState,
     time: ClusterTime,
     tenants: TenantRates,
-    freshness: Freshness,
+    freshness: ClusterStateLease,
     shutting_down: AtomicBool,
 }
 
 impl NodeState {
     /// Creates the state of a node in a cluster with `shards` shards.
-    pub fn new(node: NodeId, shards: u32, tree: &TreeHandle) -> Self {
+    pub fn new(node: NodeId, shards: u32, tree: &SupervisionTreeHandle) -> Self {
         let cluster = ClusterView::default();
         let parts = StateParts {
             shards: ShardTable::new(node, shards, tree),
@@ -72,7 +72,7 @@ impl NodeState {
             disk: DiskState::default(),
             time: ClusterTime::new(node, cluster.clone()),
             tenants: TenantRates::new(node, cluster.clone()),
-            freshness: Freshness::new(cluster.clone()),
+            freshness: ClusterStateLease::new(cluster.clone()),
             shutting_down: AtomicBool::new(false),
             cluster,
         };
@@ -103,7 +103,7 @@ impl NodeState {
         &self.parts.tenants
     }
 
-    pub fn freshness(&self) -> &Freshness {
+    pub fn freshness(&self) -> &ClusterStateLease {
         &self.parts.freshness
     }
 
@@ -118,12 +118,12 @@ impl NodeState {
     }
 
     /// Returns the status that this node sends to its peers, without its HTTP address and memory pressure. `now` is this node's clock.
-    pub fn announcement(&self, now: i64) -> Announcement {
-        Announcement::new(self.may_lead(), now, self.shards().led_here())
+    pub fn announcement(&self, now: i64) -> NodeAnnouncement {
+        NodeAnnouncement::new(self.may_lead(), now, self.shards().led_here())
     }
 
     /// Records the status that a peer has reported: the shards it leads, its clock, its HTTP address and its memory pressure.
-    pub fn record_announcement(&self, peer: NodeId, announcement: &Announcement) {
+    pub fn record_announcement(&self, peer: NodeId, announcement: &NodeAnnouncement) {
         self.peers().record(peer, announcement);
         self.time().record(peer, announcement.clock);
         self.shards().set_led_by(peer, |shard| announcement.leads_shard(shard));
@@ -178,7 +178,7 @@ impl NodeState {
 
 #[cfg(test)]
 mod tests {
-    use millpond::consensus::Role;
+    use millpond::consensus::RaftRole;
     use millpond::id::ShardId;
 
     use super::*;
@@ -191,7 +191,8 @@ mod tests {
 
     pub(super) fn node_state() -> NodeState {
         let identity = TreeIdentity { node: NodeId(1), name: "one".to_owned(), boot: millpond::id::BootId(1) };
-        let node_state = NodeState::new(NodeId(1), 4, &TreeHandle::new(identity, Arc::new(SystemClock), false));
+        let node_state =
+            NodeState::new(NodeId(1), 4, &SupervisionTreeHandle::new(identity, Arc::new(SystemClock), false));
         node_state.cluster().publish(Arc::new(single_node_cluster(NodeId(1))));
         node_state
     }
@@ -202,7 +203,8 @@ mod tests {
         node_state.register_metrics(&registry, Arc::new(FixedClock));
         assert_scraped(&registry, &["millpond_ready 0"]);
         for peer in [2, 3] {
-            node_state.record_announcement(NodeId(peer), &Announcement::new(true, 8_000_000_000, (0..4).map(ShardId)));
+            node_state
+                .record_announcement(NodeId(peer), &NodeAnnouncement::new(true, 8_000_000_000, (0..4).map(ShardId)));
         }
         assert_scraped(&registry, &["millpond_ready 1", "millpond_clock_offset_seconds 8"]);
     }
@@ -212,7 +214,10 @@ mod tests {
         let node_state = node_state();
         for (peer, excess, asks) in [(2, 7, true), (3, 9, false)] {
             let pressure = MemoryPressure { excess, asks };
-            node_state.record_announcement(NodeId(peer), &Announcement { pressure, ..Announcement::new(true, 0, []) });
+            node_state.record_announcement(
+                NodeId(peer),
+                &NodeAnnouncement { pressure, ..NodeAnnouncement::new(true, 0, []) },
+            );
         }
         let of = |nodes: &[u64]| node_state.peers().max_pressure(nodes.iter().copied().map(NodeId));
         assert_eq!(of(&[1, 2, 3]), MemoryPressure { excess: 9, asks: true });
@@ -226,12 +231,12 @@ mod tests {
     #[test]
     fn an_announced_leader_is_used_until_it_disconnects() {
         let node_state = node_state();
-        node_state.record_announcement(NodeId(2), &Announcement::new(true, 0, [ShardId(3)]));
+        node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, 0, [ShardId(3)]));
         assert_eq!(
             (node_state.shards().leader(ShardId(3)), node_state.shards().leader(ShardId(2))),
             (Some(NodeId(2)), None)
         );
-        node_state.record_announcement(NodeId(3), &Announcement::new(false, 0, [ShardId(3)]));
+        node_state.record_announcement(NodeId(3), &NodeAnnouncement::new(false, 0, [ShardId(3)]));
         assert_eq!(node_state.shards().leader(ShardId(3)), Some(NodeId(3)));
         assert!(!node_state.peers().may_lead(NodeId(3)) && node_state.peers().may_lead(NodeId(2)));
         node_state.peer_disconnected(NodeId(3));
@@ -246,7 +251,7 @@ mod tests {
             node_state.shards().set_status(ReplicaReport { phase, leader, ..ReplicaReport::unknown(shard) })
         };
         set_status(LocalReplicaPhase::Serving, Some(NodeId(1)));
-        node_state.record_announcement(NodeId(2), &Announcement::new(true, 0, [shard]));
+        node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, 0, [shard]));
         assert_eq!(node_state.shards().leader(shard), Some(NodeId(1)), "the local replica takes precedence");
         for phase in [
             LocalReplicaPhase::Down,
@@ -267,15 +272,15 @@ mod tests {
     fn a_redirect_sets_the_leader_unless_an_announcement_or_the_local_replica_disagrees() {
         let node_state = node_state();
         let (shard, deposed) = (ShardId(3), NodeId(2));
-        node_state.record_announcement(deposed, &Announcement::new(true, 0, [shard]));
+        node_state.record_announcement(deposed, &NodeAnnouncement::new(true, 0, [shard]));
         node_state.shards().set_leader_hint(shard, deposed, NodeId(1));
         assert_eq!(node_state.shards().leader(shard), Some(deposed), "this node holds no replica");
         node_state.shards().set_leader_hint(shard, deposed, NodeId(3));
         assert_eq!(node_state.shards().leader(shard), Some(NodeId(3)));
         node_state.shards().set_leader_hint(shard, deposed, NodeId(4));
         assert_eq!(node_state.shards().leader(shard), Some(NodeId(3)), "the redirect is outdated");
-        node_state.record_announcement(NodeId(4), &Announcement::new(true, 0, [shard]));
-        node_state.record_announcement(NodeId(3), &Announcement::new(true, 0, []));
+        node_state.record_announcement(NodeId(4), &NodeAnnouncement::new(true, 0, [shard]));
+        node_state.record_announcement(NodeId(3), &NodeAnnouncement::new(true, 0, []));
         assert_eq!(node_state.shards().leader(shard), Some(NodeId(4)));
         node_state.shards().set_status(ReplicaReport {
             phase: LocalReplicaPhase::Serving,
@@ -292,13 +297,13 @@ mod tests {
         let set_status =
             |role| node_state.shards().set_status(ReplicaReport { role, ..ReplicaReport::unknown(ShardId(2)) });
         let changes = || *node_state.shards().leadership_changes().borrow();
-        set_status(Role::Follower);
-        set_status(Role::Candidate);
+        set_status(RaftRole::Follower);
+        set_status(RaftRole::Candidate);
         assert_eq!(changes(), 0);
-        set_status(Role::Leader);
-        set_status(Role::Leader);
+        set_status(RaftRole::Leader);
+        set_status(RaftRole::Leader);
         assert_eq!((changes(), node_state.announcement(0).leads_shard(ShardId(2))), (1, true));
-        set_status(Role::Follower);
+        set_status(RaftRole::Follower);
         assert_eq!((changes(), node_state.announcement(0).leads_shard(ShardId(2))), (2, false));
     }
 }

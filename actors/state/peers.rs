@@ -6,7 +6,7 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use millpond::id::{ClusterVersion, DataDirId, NodeId};
 use millpond::limits;
 
-use super::announcement::Announcement;
+use super::announcement::NodeAnnouncement;
 use super::heads::MemoryPressure;
 
 /// The last known state of the other nodes.
@@ -34,7 +34,7 @@ impl PeerTable {
         self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn record(&self, peer: NodeId, announcement: &Announcement) {
+    pub(super) fn record(&self, peer: NodeId, announcement: &NodeAnnouncement) {
         let mut entries = self.write();
         if announcement.may_lead {
             entries.cannot_lead.remove(&peer);

@@ -1,8 +1,8 @@
 //! The status that a local replica publishes about itself.
 
-use millpond::consensus::Role;
-use millpond::entry::Members;
-use millpond::id::{Index, NodeId, Offset, ReplicaId, ShardId, Term};
+use millpond::consensus::RaftRole;
+use millpond::entry::GroupMembership;
+use millpond::id::{NodeId, Offset, RaftIndex, ReplicaId, ShardId, Term};
 use millpond::shard::HeadSize;
 use serde::{Deserialize, Serialize};
 
@@ -31,7 +31,7 @@ pub struct FollowerProgress {
     pub caught_up: bool,
     pub node: NodeId,
     /// The highest index that the follower is known to have persisted.
-    pub matched: Index,
+    pub matched: RaftIndex,
     /// Whether the follower has responded recently.
     pub active: bool,
     /// Whether the follower needs entries that were trimmed from the leader's Raft log.
@@ -45,20 +45,20 @@ pub struct ReplicaReport {
     /// The id of the local replica, if the shard has one on this node.
     pub replica: Option<ReplicaId>,
     pub phase: LocalReplicaPhase,
-    pub role: Role,
+    pub role: RaftRole,
     pub term: Term,
     /// The leader's node, if known.
     pub leader: Option<NodeId>,
     /// The last index that was removed from the Raft log.
-    pub trimmed: Index,
+    pub trimmed: RaftIndex,
     /// The last Raft index whose records are in durable segments.
-    pub sealed: Index,
-    pub applied: Index,
-    pub committed: Index,
+    pub sealed: RaftIndex,
+    pub applied: RaftIndex,
+    pub committed: RaftIndex,
     /// The last index that is durable on this node's disk.
-    pub persisted: Index,
+    pub persisted: RaftIndex,
     /// The index of the last entry in the Raft log.
-    pub appended: Index,
+    pub appended: RaftIndex,
     /// The lowest offset that retention has not deleted.
     pub first_offset: Offset,
     /// The offset of the next record to be appended.
@@ -78,7 +78,7 @@ pub struct ReplicaReport {
     /// The total size of the segment files.
     pub segment_bytes: u64,
     /// The members of the Raft group, as of the last applied entry.
-    pub members: Members,
+    pub members: GroupMembership,
     /// The number of segments that retention has deleted since the replica started.
     pub dropped_segments: u64,
     /// The total size of the deleted segment files.
@@ -104,15 +104,15 @@ impl ReplicaReport {
             shard,
             replica: None,
             phase: LocalReplicaPhase::Absent,
-            role: Role::Follower,
+            role: RaftRole::Follower,
             term: Term(0),
             leader: None,
-            trimmed: Index(0),
-            sealed: Index(0),
-            applied: Index(0),
-            committed: Index(0),
-            persisted: Index(0),
-            appended: Index(0),
+            trimmed: RaftIndex(0),
+            sealed: RaftIndex(0),
+            applied: RaftIndex(0),
+            committed: RaftIndex(0),
+            persisted: RaftIndex(0),
+            appended: RaftIndex(0),
             first_offset: Offset(0),
             next_offset: Offset(0),
             head_bytes: 0,
@@ -121,7 +121,7 @@ impl ReplicaReport {
             unsealed_memory: 0,
             segments: 0,
             segment_bytes: 0,
-            members: Members::default(),
+            members: GroupMembership::default(),
             dropped_segments: 0,
             dropped_bytes: 0,
             followers: Vec::new(),

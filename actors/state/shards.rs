@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use millpond::consensus::Role;
+use millpond::consensus::RaftRole;
 use millpond::id::{NodeId, ShardId};
 use tokio::sync::watch;
 
 use super::heads::{HeadLimits, HeadTotals};
 use super::replica_report::ReplicaReport;
 use crate::messages::ReplicaMessage;
-use crate::supervision::{Address, TreeHandle};
+use crate::supervision::{ActorAddress, SupervisionTreeHandle};
 
 /// How often a caller polls a shard whose leader is unknown.
 pub const LEADER_POLL: Duration = Duration::from_millis(25);
@@ -18,7 +18,7 @@ pub const LEADER_POLL: Duration = Duration::from_millis(25);
 #[derive(Clone, Debug)]
 pub struct ShardStatus {
     /// The address of the local replica. It stays valid when the replica restarts.
-    pub replica: Address<ReplicaMessage>,
+    pub replica: ActorAddress<ReplicaMessage>,
     pub report: ReplicaReport,
     /// The leader according to the local replica.
     raft_leader: Option<NodeId>,
@@ -43,7 +43,7 @@ pub struct ShardTable {
 }
 
 impl ShardTable {
-    pub(super) fn new(node: NodeId, count: u32, tree: &TreeHandle) -> Self {
+    pub(super) fn new(node: NodeId, count: u32, tree: &SupervisionTreeHandle) -> Self {
         let cell = |shard: ShardId| {
             let replica = tree.register(&format!("{shard}/replica"), Some(&shard.to_string()));
             let status = ReplicaReport::unknown(shard);
@@ -73,7 +73,7 @@ impl ShardTable {
     }
 
     /// Returns the address of the shard's local replica, which may not be running.
-    pub fn replica(&self, shard: ShardId) -> Option<Address<ReplicaMessage>> {
+    pub fn replica(&self, shard: ShardId) -> Option<ActorAddress<ReplicaMessage>> {
         Some(self.watch(shard)?.borrow().replica.clone())
     }
 
@@ -94,7 +94,7 @@ impl ShardTable {
     /// Publishes the status of a local replica, or that there is none.
     pub fn set_status(&self, status: ReplicaReport) {
         let Some(cell) = self.watch(status.shard) else { return };
-        let (led, leads) = (cell.borrow().report.role == Role::Leader, status.role == Role::Leader);
+        let (led, leads) = (cell.borrow().report.role == RaftRole::Leader, status.role == RaftRole::Leader);
         cell.send_modify(|shard| {
             shard.raft_leader = status.leader;
             shard.report = status;
@@ -146,7 +146,7 @@ impl ShardTable {
     pub(super) fn led_here(&self) -> impl Iterator<Item = ShardId> {
         self.shards.iter().filter_map(|cell| {
             let status = &cell.borrow().report;
-            (status.role == Role::Leader).then_some(status.shard)
+            (status.role == RaftRole::Leader).then_some(status.shard)
         })
     }
 

@@ -93,7 +93,7 @@ impl TenantRates {
         let mut tenants: Vec<_> = state.allowances.iter().collect();
         tenants.sort_by_key(|(_, (_, last))| std::cmp::Reverse(*last));
         let usage = tenants.into_iter().flat_map(|(tenant, (allowance, _))| {
-            let own = (self.node, boot, allowance.spent());
+            let own = (self.node, boot, allowance.admitted_bytes());
             let all = [own].into_iter().chain(allowance.peer_usage());
             all.map(|(node, boot, bytes)| TenantUsage { tenant: *tenant, node, boot, bytes })
         });
@@ -123,7 +123,7 @@ mod tests {
     use std::sync::Arc;
 
     use millpond::cluster::{ClusterCommand, cluster_id};
-    use millpond::id::{ClusterVersion, DataDirId, Index, ReplicaId};
+    use millpond::id::{ClusterVersion, DataDirId, RaftIndex, ReplicaId};
 
     use super::*;
     use crate::state::NodeState;
@@ -138,7 +138,7 @@ mod tests {
         let set = ClusterCommand::SetTenant { tenant: "acme".to_owned(), limits: Some(limits) };
         let mut cluster = ClusterState::default();
         for (index, command) in (1..).zip([form, ClusterCommand::RaiseLevel { level: ClusterVersion::ACCESS }, set]) {
-            cluster.apply(Index(index), &command.encode()).unwrap();
+            cluster.apply(RaftIndex(index), &command.encode()).unwrap();
         }
         node_state.cluster().publish(Arc::new(cluster));
         node_state

@@ -119,7 +119,7 @@ mod tests {
 
     use super::*;
     use crate::links::tests::{add_node_command, apply_and_publish};
-    use crate::state::Announcement;
+    use crate::state::NodeAnnouncement;
     use crate::state::tests::node_state;
 
     const MINUTE: i64 = 60_000_000_000;
@@ -133,7 +133,7 @@ mod tests {
         apply_and_publish(&two, &add_node_command(NodeId(2), "two"));
         node_state.cluster().publish(Arc::clone(&two.borrow()));
         assert_eq!(node_state.time().bounds(DAY), TimeBounds { earliest: DAY, latest: i64::MAX });
-        node_state.record_announcement(NodeId(2), &Announcement::new(true, DAY, []));
+        node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, DAY, []));
         assert!(node_state.time().bounds(DAY).latest < 2 * DAY);
     }
 
@@ -142,14 +142,14 @@ mod tests {
         let node_state = node_state();
         assert_eq!(node_state.time().clamped_now(5 * DAY), 5 * DAY, "a single node follows its own clock");
         for peer in [2, 3] {
-            node_state.record_announcement(NodeId(peer), &Announcement::new(true, DAY, []));
+            node_state.record_announcement(NodeId(peer), &NodeAnnouncement::new(true, DAY, []));
         }
         assert_eq!(node_state.time().clamped_now(DAY + MINUTE / 2), DAY + MINUTE / 2);
         assert_eq!(node_state.time().clamped_now(3 * DAY), DAY + MINUTE, "its own clock jumped by two days");
         tokio::time::advance(Duration::from_secs(60)).await;
         assert_eq!(node_state.time().clamped_now(3 * DAY), DAY + 2 * MINUTE, "the peers' clocks advance");
-        node_state.record_announcement(NodeId(2), &Announcement::new(true, 9 * DAY, []));
-        node_state.record_announcement(NodeId(3), &Announcement::new(true, DAY, []));
+        node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, 9 * DAY, []));
+        node_state.record_announcement(NodeId(3), &NodeAnnouncement::new(true, DAY, []));
         assert_eq!(node_state.time().clamped_now(DAY), DAY, "a peer's clock jumped");
     }
 
@@ -161,14 +161,14 @@ mod tests {
             [earliest, latest]
         };
         assert_eq!(time(DAY), [DAY, DAY], "a single node follows its own clock");
-        node_state.record_announcement(NodeId(2), &Announcement::new(true, 2 * DAY, []));
+        node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, 2 * DAY, []));
         assert_eq!(time(DAY), [DAY, 2 * DAY]);
         assert_eq!(
             node_state.time().clock_offsets(DAY),
             [(NodeId(1), 0), (NodeId(2), 0)].into(),
             "either may be right"
         );
-        node_state.record_announcement(NodeId(3), &Announcement::new(true, 2 * DAY, []));
+        node_state.record_announcement(NodeId(3), &NodeAnnouncement::new(true, 2 * DAY, []));
         assert_eq!(time(DAY), [2 * DAY, 2 * DAY]);
         assert_eq!(node_state.time().clock_offsets(DAY)[&NodeId(1)] / MINUTE, -DAY / MINUTE);
     }
@@ -179,14 +179,14 @@ mod tests {
         let cluster = watch::Sender::new(Arc::clone(&node_state.cluster().borrow()));
         for (peer, name) in [(2, "two"), (3, "three")] {
             apply_and_publish(&cluster, &add_node_command(NodeId(peer), name));
-            node_state.record_announcement(NodeId(peer), &Announcement::new(true, DAY, []));
+            node_state.record_announcement(NodeId(peer), &NodeAnnouncement::new(true, DAY, []));
             node_state.peer_disconnected(NodeId(peer));
         }
         node_state.cluster().publish(Arc::clone(&cluster.borrow()));
         tokio::time::advance(Duration::from_secs(60)).await;
         assert_eq!(node_state.time().clamped_now(3 * DAY), DAY + 2 * MINUTE);
         assert_eq!(node_state.time().bounds(3 * DAY), TimeBounds { earliest: DAY + MINUTE, latest: i64::MAX });
-        node_state.record_announcement(NodeId(2), &Announcement::new(true, 3 * DAY, []));
+        node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, 3 * DAY, []));
         assert_eq!(node_state.time().clamped_now(3 * DAY), 3 * DAY, "a connected majority overrides old readings");
     }
 }

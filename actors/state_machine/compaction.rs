@@ -8,7 +8,7 @@ use millpond::shard::{self, SealedBlock};
 use millpond::storage::disk::Disk;
 use millpond::storage::segment::{self, Segment, SegmentWriter};
 
-use super::seal::SealWork;
+use super::seal::SealInput;
 use super::{StateMachine, StateMachineError};
 
 impl StateMachine {
@@ -21,8 +21,8 @@ impl StateMachine {
 
     /// Returns the segments that a seal compacts. Returns `None` if it requests no compaction, if its range does not match two or more
     /// whole segments, or if one of them is unreadable.
-    pub fn compaction_inputs(&self, work: &SealWork) -> Option<Vec<Arc<Segment>>> {
-        let (Self::Shard(state_machine), SealWork::Shard(job)) = (self, work) else { return None };
+    pub fn compaction_inputs(&self, work: &SealInput) -> Option<Vec<Arc<Segment>>> {
+        let (Self::Shard(state_machine), SealInput::Shard(job)) = (self, work) else { return None };
         let within = segments_within(&state_machine.segments, job.compaction()?, |segment| segment.meta())?;
         let segments = &state_machine.segments[within];
         (segments.len() > 1 && segments.iter().all(|segment| !segment.is_lost())).then(|| segments.to_vec())

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millpond::cluster::{self, ClusterState};
-use millpond::entry::Position;
-use millpond::id::Index;
+use millpond::entry::RaftPosition;
+use millpond::id::RaftIndex;
 use millpond::storage::disk::Disk;
 use millpond::storage::snapshot;
 
@@ -15,8 +15,8 @@ use super::{ApplyResult, StateMachineError};
 #[derive(Debug)]
 pub struct MetadataStateMachine {
     cluster: Arc<ClusterState>,
-    pub(super) applied: Position,
-    pub(super) sealed: Index,
+    pub(super) applied: RaftPosition,
+    pub(super) sealed: RaftIndex,
     /// True if a snapshot newer than the restored one is corrupt.
     pub(super) newer_snapshot_corrupt: bool,
 }
@@ -32,8 +32,8 @@ impl MetadataStateMachine {
             return Ok((
                 Self {
                     cluster: Arc::default(),
-                    applied: Position::default(),
-                    sealed: Index(0),
+                    applied: RaftPosition::default(),
+                    sealed: RaftIndex(0),
                     newer_snapshot_corrupt,
                 },
                 None,
@@ -49,46 +49,48 @@ impl MetadataStateMachine {
         &self.cluster
     }
 
-    pub(super) fn apply(&mut self, position: Position, payload: &Bytes) -> Result<ApplyResult, StateMachineError> {
+    pub(super) fn apply(&mut self, position: RaftPosition, payload: &Bytes) -> Result<ApplyResult, StateMachineError> {
         let mut cluster = ClusterState::clone(&self.cluster);
         let outcome = cluster.apply(position.index, payload)?;
         self.applied = position;
         self.cluster = Arc::new(cluster);
         match &outcome {
-            cluster::CommandOutcome::Refused { why } => tracing::info!(%why, "metadata command refused"),
-            cluster::CommandOutcome::Formed { cluster } => {
+            cluster::ClusterCommandOutcome::Refused { why } => tracing::info!(%why, "metadata command refused"),
+            cluster::ClusterCommandOutcome::Formed { cluster } => {
                 tracing::info!(name: "cluster_formed", %cluster, "cluster formed")
             }
-            cluster::CommandOutcome::Placed { epoch } => tracing::info!(epoch = epoch.0, "shards placed on nodes"),
-            cluster::CommandOutcome::MoveStarted { begun } => {
+            cluster::ClusterCommandOutcome::Placed { epoch } => {
+                tracing::info!(epoch = epoch.0, "shards placed on nodes")
+            }
+            cluster::ClusterCommandOutcome::MoveStarted { begun } => {
                 tracing::info!(name: "move_started", id = %begun.id, shard = %begun.shard, why = %begun.why, "replica move started")
             }
-            cluster::CommandOutcome::MoveEnded { ended, .. } => {
+            cluster::ClusterCommandOutcome::MoveEnded { ended, .. } => {
                 tracing::info!(name: "move_completed", id = %ended.id, shard = %ended.shard, "replica move completed")
             }
-            cluster::CommandOutcome::Confirmed { confirmed } => {
+            cluster::ClusterCommandOutcome::Confirmed { confirmed } => {
                 tracing::info!(id = %confirmed.id, shard = %confirmed.shard, "replica move confirmed");
             }
-            cluster::CommandOutcome::RemovalExtended { widened } => {
+            cluster::ClusterCommandOutcome::RemovalExtended { widened } => {
                 tracing::info!(id = %widened.id, shard = %widened.shard, "replica move extended to also remove a dead replica");
             }
-            cluster::CommandOutcome::Cancelled { cancelled } => {
+            cluster::ClusterCommandOutcome::Cancelled { cancelled } => {
                 tracing::info!(name: "move_cancelled", id = %cancelled.id, shard = %cancelled.shard, "replica move cancelled");
             }
-            cluster::CommandOutcome::NodeChanged { node, state } => {
+            cluster::ClusterCommandOutcome::NodeChanged { node, state } => {
                 tracing::info!(name: "node_state_changed", %node, %state, "node state changed")
             }
-            cluster::CommandOutcome::DataDirReplaced { node, lost } => {
+            cluster::ClusterCommandOutcome::DataDirReplaced { node, lost } => {
                 tracing::info!(%node, lost, "node data directory replaced")
             }
-            cluster::CommandOutcome::ReplicationSet { replication_factor: copies } => {
+            cluster::ClusterCommandOutcome::ReplicationSet { replication_factor: copies } => {
                 tracing::info!(copies, "replication factor set")
             }
-            cluster::CommandOutcome::VersionRaised { cluster_version: level } => {
+            cluster::ClusterCommandOutcome::VersionRaised { cluster_version: level } => {
                 tracing::info!(%level, "cluster version raised")
             }
-            cluster::CommandOutcome::AccessChanged => tracing::info!("tokens or tenant limits changed"),
-            cluster::CommandOutcome::Nothing => {}
+            cluster::ClusterCommandOutcome::AccessChanged => tracing::info!("tokens or tenant limits changed"),
+            cluster::ClusterCommandOutcome::Nothing => {}
         }
         Ok(ApplyResult::Cluster { cluster: Arc::clone(&self.cluster), outcome })
     }

@@ -18,8 +18,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use millpond::class::ErrorClass;
 use millpond::cluster::{self, ClusterState};
-use millpond::entry::{MembersError, Position};
-use millpond::id::{Index, Offset, ShardId, Term};
+use millpond::entry::{MembersError, RaftPosition};
+use millpond::id::{Offset, RaftIndex, ShardId, Term};
 use millpond::query::ShardView;
 use millpond::shard::lifecycle::{ReplicaProgress, SegmentStatus};
 use millpond::shard::{self, Command, HeadSize, SealJob, Shard, ShardError, SubBatchResult};
@@ -32,7 +32,7 @@ pub use self::leader_segment::write_leader_segment;
 pub use self::metadata::MetadataStateMachine;
 pub use self::restore::RestoredSnapshot;
 pub use self::retention::DroppedSegments;
-pub use self::seal::{SealWork, WrittenSegments};
+pub use self::seal::{SealInput, WrittenSegments};
 
 /// An error while restoring, applying or persisting the state machine.
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +44,7 @@ pub enum StateMachineError {
     #[error(transparent)]
     Shard(#[from] ShardError),
     #[error(transparent)]
-    Cluster(#[from] cluster::ClusterError),
+    Cluster(#[from] cluster::ClusterDecodeError),
     /// A snapshot's group membership cannot be decoded.
     #[error(transparent)]
     Members(#[from] MembersError),
@@ -83,7 +83,7 @@ pub enum ApplyResult {
     Cluster {
         /// The state after the entry.
         cluster: Arc<ClusterState>,
-        outcome: cluster::CommandOutcome,
+        outcome: cluster::ClusterCommandOutcome,
     },
     /// The entry needs no response and no further work.
     Nothing,
@@ -103,7 +103,7 @@ pub struct ShardStateMachine {
     shard: Shard,
     /// The shard's segments in offset order. Includes expired segments that the newest snapshot still lists.
     segments: Vec<Arc<Segment>>,
-    sealed: Index,
+    sealed: RaftIndex,
     dropped: DroppedSegments,
     /// Offset ranges of segments that a repair replaced. Their files are deleted once a snapshot lists the replacement.
     replaced: BTreeSet<(Offset, Offset)>,
@@ -131,7 +131,7 @@ impl StateMachine {
     }
 
     /// Returns the index of the last applied entry.
-    pub fn applied(&self) -> Index {
+    pub fn applied(&self) -> RaftIndex {
         match self {
             Self::Shard(state_machine) => state_machine.shard.applied(),
             Self::Metadata(state_machine) => state_machine.applied.index,
@@ -165,7 +165,7 @@ impl StateMachine {
     }
 
     /// Returns the index of the last entry covered by a durable snapshot and its segments.
-    pub fn sealed(&self) -> Index {
+    pub fn sealed(&self) -> RaftIndex {
         match self {
             Self::Shard(state_machine) => state_machine.sealed,
             Self::Metadata(state_machine) => state_machine.sealed,
@@ -213,10 +213,10 @@ impl StateMachine {
     }
 
     /// Returns the last entry whose payload the head no longer references.
-    pub fn evictable_through(&self) -> Index {
+    pub fn evictable_through(&self) -> RaftIndex {
         match self {
             Self::Shard(state_machine) => state_machine.shard.evictable_through(),
-            Self::Metadata(_) => Index(0),
+            Self::Metadata(_) => RaftIndex(0),
         }
     }
 
@@ -273,7 +273,7 @@ impl StateMachine {
     ///
     /// # Errors
     /// Fails if the entry is out of order or this build cannot read it. The replica must then stop.
-    pub fn apply(&mut self, index: Index, term: Term, payload: &Bytes) -> Result<ApplyResult, StateMachineError> {
+    pub fn apply(&mut self, index: RaftIndex, term: Term, payload: &Bytes) -> Result<ApplyResult, StateMachineError> {
         match self {
             Self::Shard(state_machine) => Ok(match state_machine.shard.apply(index, term, payload)? {
                 shard::ShardApplyResult::Batch(verdicts) => ApplyResult::Batch(verdicts),
@@ -281,7 +281,7 @@ impl StateMachine {
                 shard::ShardApplyResult::Dropped | shard::ShardApplyResult::Nothing => ApplyResult::Nothing,
                 shard::ShardApplyResult::Malformed => ApplyResult::Batch(Vec::new()),
             }),
-            Self::Metadata(state_machine) => state_machine.apply(Position { index, term }, payload),
+            Self::Metadata(state_machine) => state_machine.apply(RaftPosition { index, term }, payload),
         }
     }
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::entry::{Members, Position};
-use millpond::id::{Index, ShardId};
+use millpond::entry::{GroupMembership, RaftPosition};
+use millpond::id::{RaftIndex, ShardId};
 use millpond::shard::{Shard, ShardOptions};
 use millpond::storage::disk::Disk;
 use millpond::storage::repair::{self, OpenedSegment};
@@ -17,14 +17,14 @@ use super::{DroppedSegments, ShardStateMachine, StateMachineError};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoredSnapshot {
     /// The last entry that the snapshot covers.
-    pub position: Position,
+    pub position: RaftPosition,
     /// The Raft group's members at the snapshot's last entry.
-    pub members: Members,
+    pub members: GroupMembership,
 }
 
 impl RestoredSnapshot {
-    pub(super) fn new(position: Position, conf: &Bytes) -> Result<Self, StateMachineError> {
-        Ok(Self { position, members: Members::decode(conf)? })
+    pub(super) fn new(position: RaftPosition, conf: &Bytes) -> Result<Self, StateMachineError> {
+        Ok(Self { position, members: GroupMembership::decode(conf)? })
     }
 }
 
@@ -50,7 +50,7 @@ impl ShardStateMachine {
                 Self {
                     shard,
                     segments,
-                    sealed: Index(0),
+                    sealed: RaftIndex(0),
                     dropped,
                     replaced,
                     unreadable,

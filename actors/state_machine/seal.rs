@@ -4,32 +4,32 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use millpond::cluster::ClusterState;
-use millpond::entry::{Members, Position, SegmentMeta};
-use millpond::id::{Index, Offset, ShardId};
+use millpond::entry::{GroupMembership, RaftPosition, SegmentMeta};
+use millpond::id::{Offset, RaftIndex, ShardId};
 use millpond::shard::{SealJob, SealedBlock};
 use millpond::storage::disk::Disk;
 use millpond::storage::segment::{Segment, SegmentWriter};
-use millpond::storage::snapshot::{self, StoredMetadata};
+use millpond::storage::snapshot::{self, StoredMetadataSnapshot};
 
 use super::replace::splice_segments;
 use super::{DroppedSegments, StateMachine, StateMachineError};
 
 /// The state captured for a seal, from which its segment and snapshot are written in the background.
 #[derive(Debug)]
-pub enum SealWork {
+pub enum SealInput {
     /// A shard's head and state at the Raft entry that ordered the seal.
     Shard(Arc<SealJob>),
     /// The metadata group's state, which needs only a snapshot.
     Metadata {
         /// The last entry applied to `cluster`.
-        position: Position,
+        position: RaftPosition,
         cluster: Arc<ClusterState>,
     },
 }
 
-impl SealWork {
+impl SealInput {
     /// Returns the last entry that the seal covers.
-    pub fn through(&self) -> Index {
+    pub fn through(&self) -> RaftIndex {
         match self {
             Self::Shard(job) => job.position().index,
             Self::Metadata { position, .. } => position.index,
@@ -80,7 +80,7 @@ impl SealWork {
         &self,
         disk: &Arc<dyn Disk>,
         manifest: Vec<SegmentMeta>,
-        members: &Members,
+        members: &GroupMembership,
     ) -> Result<(), StateMachineError> {
         let conf = members.encode();
         let shard = match self {
@@ -90,7 +90,7 @@ impl SealWork {
             }
             Self::Metadata { position, cluster } => {
                 let (position, state) = (*position, cluster.encode().into());
-                snapshot::write_metadata(&**disk, &StoredMetadata { position, conf, state })?;
+                snapshot::write_metadata(&**disk, &StoredMetadataSnapshot { position, conf, state })?;
                 ShardId::METADATA
             }
         };
@@ -129,7 +129,7 @@ impl WrittenSegments {
 
     /// Checks that these durable segments hold exactly the records that `work` sealed and compacted. A snapshot that lists them replaces
     /// those records in the Raft log.
-    pub fn assert_covers(&self, work: &SealWork) {
+    pub fn assert_covers(&self, work: &SealInput) {
         let (shard, through) = (work.shard(), work.through());
         let [head, merged] = [&self.segment, &self.compacted].map(|segment| Some(segment.as_ref()?.meta().offsets()));
         if !millpond::mutant!(RefusedNotSealed) {
@@ -149,9 +149,9 @@ impl WrittenSegments {
 
 impl StateMachine {
     /// Returns the metadata group's current state as a snapshot job, or `None` for a shard.
-    pub fn capture_metadata(&self) -> Option<SealWork> {
+    pub fn capture_metadata(&self) -> Option<SealInput> {
         let Self::Metadata(state_machine) = self else { return None };
-        Some(SealWork::Metadata { position: state_machine.applied, cluster: Arc::clone(state_machine.cluster()) })
+        Some(SealInput::Metadata { position: state_machine.applied, cluster: Arc::clone(state_machine.cluster()) })
     }
 
     /// Returns the segment list for the next snapshot, including the newly written segments. Also returns the ranges of replaced segments,
@@ -169,7 +169,7 @@ impl StateMachine {
 
     /// Completes a seal whose snapshot is durable: serves its segments and removes its records from the head. Also unregisters the segments
     /// that had expired at the seal, and returns their totals.
-    pub fn register(&mut self, work: &SealWork, written: Option<WrittenSegments>) -> DroppedSegments {
+    pub fn register(&mut self, work: &SealInput, written: Option<WrittenSegments>) -> DroppedSegments {
         let (shard, through) = (work.shard(), work.through());
         assert!(self.sealed() < through, "{shard}: the seal at entry {through} is not newer than the last snapshot");
         assert!(through <= self.applied(), "{shard}: the snapshot at entry {through} is ahead of the applied state");

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use millpond::block::l0::BatchEncoder;
 use millpond::compaction;
-use millpond::entry::Members;
+use millpond::entry::GroupMembership;
 use millpond::id::{IdempotencyKey, ReplicaId};
 use millpond::label::Labels;
 use millpond::query::partial::PartialData;
 use millpond::query::plan::{OffsetQuery, ShardOperation, ShardRequest};
-use millpond::query::scan::Scan;
+use millpond::query::scan::ShardScan;
 use millpond::record::{Record, StreamRecords};
 use millpond::retention::RetentionPolicy;
 use millpond::shard::SubBatch;
@@ -23,15 +23,15 @@ const SHARD: ShardId = ShardId(2);
 const SECOND: i64 = 1_000_000_000;
 
 /// A replica and its pending seals.
-struct Replica {
+struct TestShardReplica {
     disk: Arc<dyn Disk>,
     state_machine: StateMachine,
-    seals: VecDeque<Arc<SealWork>>,
+    seals: VecDeque<Arc<SealInput>>,
     /// An offset in the damaged segment that made a compaction fail.
     damaged_offset: Option<Offset>,
 }
 
-impl Replica {
+impl TestShardReplica {
     fn new(seed: u64) -> Self {
         Self::on(&LossyDisk::new(seed))
     }
@@ -46,8 +46,8 @@ impl Replica {
     fn catch_up(&mut self, log: &[Bytes]) {
         let applied = usize::try_from(self.state_machine.applied().0).unwrap();
         for (index, payload) in (1..).zip(log).skip(applied) {
-            if let ApplyResult::Seal(job) = self.state_machine.apply(Index(index), Term(1), payload).unwrap() {
-                self.seals.push_back(Arc::new(SealWork::Shard(job)));
+            if let ApplyResult::Seal(job) = self.state_machine.apply(RaftIndex(index), Term(1), payload).unwrap() {
+                self.seals.push_back(Arc::new(SealInput::Shard(job)));
             }
         }
     }
@@ -59,7 +59,7 @@ impl Replica {
     }
 
     /// Runs the stages of a seal as the actors do. A failed compaction is recorded and does not fail the seal.
-    fn carry_out(&mut self, work: &SealWork) -> Result<(), StateMachineError> {
+    fn carry_out(&mut self, work: &SealInput) -> Result<(), StateMachineError> {
         let mut written = work.write_segment(&self.disk)?;
         if let Some(segments) = self.state_machine.compaction_inputs(work) {
             match compact(&self.disk, SHARD, &segments) {
@@ -68,7 +68,7 @@ impl Replica {
             }
         }
         let (manifest, replaced) = self.state_machine.manifest(Some(&written));
-        work.write_snapshot(&self.disk, manifest, &Members::new([ReplicaId(1)], []))?;
+        work.write_snapshot(&self.disk, manifest, &GroupMembership::new([ReplicaId(1)], []))?;
         self.state_machine.register(work, Some(written));
         assert_eq!(segment::remove_below(&*self.disk, SHARD, work.first_offset())?, 0);
         assert_eq!(snapshot::remove_replaced(&*self.disk, SHARD, &replaced)?, 0);
@@ -99,7 +99,7 @@ impl Replica {
     fn query_offsets(&self) -> Vec<u64> {
         let want = ShardOperation::Offsets(OffsetQuery { logs: None, from: None, limit: 99 });
         let request = ShardRequest { tenant: None, want, hidden: Vec::new(), tenant_label: false };
-        let mut scan = Scan::new(&request, &self.state_machine.view().unwrap()).unwrap();
+        let mut scan = ShardScan::new(&request, &self.state_machine.view().unwrap()).unwrap();
         while scan.step().unwrap() {}
         let PartialData::Records(found) = scan.finish().found else { panic!("records") };
         found.records.iter().map(|record| record.offset).collect()
@@ -129,8 +129,9 @@ fn batch(key: u128, seconds: i64) -> Bytes {
 #[test]
 fn replicas_that_seal_at_different_times_drop_the_same_and_remove_the_same_files() {
     let retention = RetentionPolicy { age: Some(Duration::from_secs(10)), ..RetentionPolicy::default() };
-    let seal = || Command::stamp(Command::encode_seal(Index(0)), 0);
-    let (mut prompt, mut late, mut restarted) = (Replica::new(1), Replica::new(2), Replica::new(3));
+    let seal = || Command::stamp(Command::encode_seal(RaftIndex(0)), 0);
+    let (mut prompt, mut late, mut restarted) =
+        (TestShardReplica::new(1), TestShardReplica::new(2), TestShardReplica::new(3));
     let mut log = vec![batch(1, 1), seal(), batch(2, 30), seal()];
     prompt.catch_up(&log);
     assert_eq!(prompt.drop_command(&retention, 60 * SECOND), None, "nothing is registered yet");
@@ -165,12 +166,12 @@ fn replicas_that_seal_at_different_times_drop_the_same_and_remove_the_same_files
 fn a_payload_that_would_stop_the_replicas_cannot_be_proposed() {
     // Tag 200 and its checksum, followed by a zero stamp and eight zero bytes.
     let unknown = Bytes::from([&[0xB1, 200, 0, 0, 0xF3, 0x29, 0xE8, 0xC0][..], &[0; 16]].concat());
-    let mut state_machine = Replica::new(1).state_machine;
+    let mut state_machine = TestShardReplica::new(1).state_machine;
     assert_eq!(state_machine.check_proposal(&unknown), Err(ShardError::UnknownCommand { tag: 200 }));
     assert_eq!(state_machine.check_proposal(&batch(1, 1)), Ok(()));
     let stamped = state_machine.stamp(unknown, SECOND);
-    assert_eq!(state_machine.apply(Index(1), Term(1), &stamped).unwrap_err().class(), ErrorClass::Fatal);
-    assert_eq!(state_machine.applied(), Index(0));
+    assert_eq!(state_machine.apply(RaftIndex(1), Term(1), &stamped).unwrap_err().class(), ErrorClass::Fatal);
+    assert_eq!(state_machine.applied(), RaftIndex(0));
 }
 
 fn name(from: u64, to: u64) -> String {
@@ -178,12 +179,12 @@ fn name(from: u64, to: u64) -> String {
 }
 
 fn compacting_seal(from: u64, to: u64) -> Bytes {
-    Command::stamp(Command::encode_compacting_seal(Index(0), Some((Offset(from), Offset(to)))), 0)
+    Command::stamp(Command::encode_compacting_seal(RaftIndex(0), Some((Offset(from), Offset(to)))), 0)
 }
 
 /// Returns a log that seals four records into one segment each. The last seal also compacts the first three.
 fn compacting_log() -> Vec<Bytes> {
-    let seal = || Command::stamp(Command::encode_seal(Index(0)), 0);
+    let seal = || Command::stamp(Command::encode_seal(RaftIndex(0)), 0);
     let mut log: Vec<Bytes> = (0..3).flat_map(|key| [batch(key, 9 - i64::try_from(key).unwrap()), seal()]).collect();
     log.extend([batch(3, 1), compacting_seal(0, 2)]);
     log
@@ -192,7 +193,8 @@ fn compacting_log() -> Vec<Bytes> {
 #[test]
 fn replicas_that_compact_at_different_times_end_with_the_same_files() {
     let log = compacting_log();
-    let (mut prompt, mut late, mut restarted) = (Replica::new(1), Replica::new(2), Replica::new(3));
+    let (mut prompt, mut late, mut restarted) =
+        (TestShardReplica::new(1), TestShardReplica::new(2), TestShardReplica::new(3));
     for end in 1..=log.len() {
         prompt.catch_up(&log[..end]);
         prompt.carry_out_seals();
@@ -219,8 +221,8 @@ fn replicas_that_compact_at_different_times_end_with_the_same_files() {
 #[test]
 fn segments_of_one_stream_share_its_labels() {
     let log = compacting_log();
-    let mut replica = Replica::new(1);
-    let held = |replica: &Replica| {
+    let mut replica = TestShardReplica::new(1);
+    let held = |replica: &TestShardReplica| {
         let segments = replica.state_machine.view().unwrap().segments;
         let labels = |segment: &Arc<Segment>| segment.streams()[0].labels.get("app").map(std::ptr::from_ref).unwrap();
         segments.iter().map(labels).collect::<Vec<*const str>>()
@@ -240,7 +242,7 @@ fn segments_of_one_stream_share_its_labels() {
 fn compaction_skips_a_range_that_is_one_segment_or_splits_a_segment() {
     let mut log = compacting_log();
     log.extend([compacting_seal(0, 2), compacting_seal(1, 3), compacting_seal(0, 3)]);
-    let mut replica = Replica::new(1);
+    let mut replica = TestShardReplica::new(1);
     replica.catch_up(&log[..log.len() - 1]);
     replica.carry_out_seals();
     assert_eq!(replica.segments(), [name(0, 2), name(3, 3)]);
@@ -254,7 +256,7 @@ fn power_loss_at_any_point_of_a_compaction_loses_nothing() {
     let log = compacting_log();
     for (seed, after) in (0..).zip(0..60) {
         let disk = LossyDisk::new(seed);
-        let mut replica = Replica::on(&disk);
+        let mut replica = TestShardReplica::on(&disk);
         replica.catch_up(&log[..log.len() - 1]);
         replica.carry_out_seals();
         replica.catch_up(&log);
@@ -262,7 +264,7 @@ fn power_loss_at_any_point_of_a_compaction_loses_nothing() {
         disk.power_off_after(after);
         let done = replica.carry_out(&work).is_ok();
         disk.crash();
-        let mut replica = Replica::on(&disk);
+        let mut replica = TestShardReplica::on(&disk);
         replica.catch_up(&log);
         assert_eq!(replica.query_offsets(), [0, 1, 2, 3], "after {after} operations");
         replica.carry_out_seals();
@@ -274,7 +276,7 @@ fn power_loss_at_any_point_of_a_compaction_loses_nothing() {
 #[test]
 fn a_damaged_segment_skips_compaction_but_not_the_seal() {
     let (log, disk) = (compacting_log(), LossyDisk::new(1));
-    let mut replica = Replica::on(&disk);
+    let mut replica = TestShardReplica::on(&disk);
     replica.catch_up(&log[..log.len() - 1]);
     replica.carry_out_seals();
     assert!(disk.flip_bit(&format!("{}/{}", segment::shard_dir(SHARD), name(1, 1)), 40, 3));
@@ -299,12 +301,12 @@ fn a_damaged_segment_skips_compaction_but_not_the_seal() {
 
 #[test]
 fn a_repair_replaces_the_segments_that_cover_the_same_offsets() {
-    let (log, mut fine, mut coarse) = (compacting_log(), Replica::new(1), Replica::new(2));
+    let (log, mut fine, mut coarse) = (compacting_log(), TestShardReplica::new(1), TestShardReplica::new(2));
     coarse.catch_up(&log);
     coarse.carry_out_seals();
     fine.catch_up(&log[..log.len() - 1]);
     fine.carry_out_seals();
-    let segments = |replica: &Replica| {
+    let segments = |replica: &TestShardReplica| {
         let StateMachine::Shard(state_machine) = &replica.state_machine else { panic!("expected a shard") };
         state_machine.segments.clone()
     };

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use ractor::{ActorCell, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
 
-use super::Children;
-use super::address::{ActorSlot, Envelope, SelfRef};
+use super::SupervisedChildren;
+use super::address::{ActorSlot, MailboxEnvelope, SelfRef};
 
 /// An error that stops an actor. It is recorded as the exit reason.
 pub type ActorError = ActorProcessingErr;
@@ -52,7 +52,7 @@ pub trait Actor: Sized + Send + Sync + 'static {
     }
 
     /// Returns a supervisor's children, so that the wrapper can forward supervision events. Other actors return `None`.
-    fn children<'s>(&self, _state: &'s mut Self::State) -> Option<&'s mut Children> {
+    fn children<'s>(&self, _state: &'s mut Self::State) -> Option<&'s mut SupervisedChildren> {
         None
     }
 }
@@ -84,14 +84,14 @@ impl<M: Send + 'static> Drop for IncarnationGuard<M> {
     }
 }
 
-pub(super) struct WrapperState<A: Actor> {
+pub(super) struct ActorWrapperState<A: Actor> {
     guard: IncarnationGuard<A::Message>,
     state: A::State,
 }
 
 impl<A: Actor> ractor::Actor for ActorWrapper<A> {
-    type Msg = Envelope<A::Message>;
-    type State = WrapperState<A>;
+    type Msg = MailboxEnvelope<A::Message>;
+    type State = ActorWrapperState<A>;
     type Arguments = A::Arguments;
 
     async fn pre_start(
@@ -101,7 +101,7 @@ impl<A: Actor> ractor::Actor for ActorWrapper<A> {
     ) -> Result<Self::State, ActorProcessingErr> {
         let guard = IncarnationGuard(self.slot.occupy(myself));
         let state = self.actor.pre_start(&guard.0, arguments).await?;
-        Ok(WrapperState { guard, state })
+        Ok(ActorWrapperState { guard, state })
     }
 
     async fn post_start(&self, _: ActorRef<Self::Msg>, state: &mut Self::State) -> Result<(), ActorProcessingErr> {
@@ -117,12 +117,12 @@ impl<A: Actor> ractor::Actor for ActorWrapper<A> {
     ) -> Result<(), ActorProcessingErr> {
         state.guard.0.count_handled();
         match envelope {
-            Envelope::Message(message) => self.actor.handle(&state.guard.0, message, &mut state.state).await,
-            Envelope::Child(notice) => match self.actor.children(&mut state.state) {
+            MailboxEnvelope::Message(message) => self.actor.handle(&state.guard.0, message, &mut state.state).await,
+            MailboxEnvelope::Child(notice) => match self.actor.children(&mut state.state) {
                 Some(children) => children.on_start_result(notice),
                 None => Ok(()),
             },
-            Envelope::Crash => panic!("crashed on purpose"),
+            MailboxEnvelope::Crash => panic!("crashed on purpose"),
         }
     }
 

@@ -13,44 +13,44 @@ use millpond::id::Incarnation;
 use ractor::{ActorCell, ActorRef};
 use tokio::task::JoinHandle;
 
-use super::children::StartResult;
-use super::history::EventKind;
+use super::children::ChildStartResult;
+use super::history::NodeEventKind;
 use super::record::{ActorRecord, MailboxCounters};
 
 /// A mailbox item: a message for the actor or for its wrapper.
-pub(super) enum Envelope<M> {
+pub(super) enum MailboxEnvelope<M> {
     Message(M),
     /// The result of starting one of the actor's children.
-    Child(StartResult),
+    Child(ChildStartResult),
     /// Makes the actor panic, for fault injection.
     Crash,
 }
 
-impl<M: Send + 'static> ractor::Message for Envelope<M> {}
+impl<M: Send + 'static> ractor::Message for MailboxEnvelope<M> {}
 
 /// The error for a message sent to an actor that is not running. It returns the message to the sender.
-pub struct Undelivered<M> {
+pub struct UndeliveredMessage<M> {
     pub actor: Arc<str>,
     pub message: M,
 }
 
-impl<M> fmt::Debug for Undelivered<M> {
+impl<M> fmt::Debug for UndeliveredMessage<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Undelivered").field("actor", &self.actor).finish_non_exhaustive()
     }
 }
 
-impl<M> fmt::Display for Undelivered<M> {
+impl<M> fmt::Display for UndeliveredMessage<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} is not running", self.actor)
     }
 }
 
-impl<M> std::error::Error for Undelivered<M> {}
+impl<M> std::error::Error for UndeliveredMessage<M> {}
 
 /// The mailbox of one run of an actor. A restart creates a new one.
 pub(super) struct Mailbox<M> {
-    actor: ActorRef<Envelope<M>>,
+    actor: ActorRef<MailboxEnvelope<M>>,
     counters: Arc<MailboxCounters>,
     incarnation: Incarnation,
 }
@@ -62,7 +62,7 @@ impl<M> Clone for Mailbox<M> {
 }
 
 impl<M: Send + 'static> Mailbox<M> {
-    fn send(&self, envelope: Envelope<M>) -> Result<(), Option<Envelope<M>>> {
+    fn send(&self, envelope: MailboxEnvelope<M>) -> Result<(), Option<MailboxEnvelope<M>>> {
         self.counters.sent.fetch_add(1, Ordering::Relaxed);
         self.actor.send_message(envelope).map_err(|error| {
             self.counters.sent.fetch_sub(1, Ordering::Relaxed);
@@ -73,11 +73,13 @@ impl<M: Send + 'static> Mailbox<M> {
         })
     }
 
-    fn cast(&self, actor: &Arc<str>, message: M) -> Result<(), Undelivered<M>> {
-        match self.send(Envelope::Message(message)) {
+    fn cast(&self, actor: &Arc<str>, message: M) -> Result<(), UndeliveredMessage<M>> {
+        match self.send(MailboxEnvelope::Message(message)) {
             Ok(()) => Ok(()),
-            Err(Some(Envelope::Message(message))) => Err(Undelivered { actor: Arc::clone(actor), message }),
-            Err(Some(Envelope::Child(_) | Envelope::Crash) | None) => {
+            Err(Some(MailboxEnvelope::Message(message))) => {
+                Err(UndeliveredMessage { actor: Arc::clone(actor), message })
+            }
+            Err(Some(MailboxEnvelope::Child(_) | MailboxEnvelope::Crash) | None) => {
                 unreachable!("a local mailbox of the same message type returns a rejected message")
             }
         }
@@ -105,10 +107,10 @@ impl<M: Send + 'static> ActorSlot<M> {
 
     /// Tells the actor to panic. Returns whether it was running.
     fn crash(&self) -> bool {
-        self.mailbox().is_some_and(|mailbox| mailbox.send(Envelope::Crash).is_ok())
+        self.mailbox().is_some_and(|mailbox| mailbox.send(MailboxEnvelope::Crash).is_ok())
     }
 
-    pub(super) fn occupy(self: &Arc<Self>, actor: ActorRef<Envelope<M>>) -> SelfRef<M> {
+    pub(super) fn occupy(self: &Arc<Self>, actor: ActorRef<MailboxEnvelope<M>>) -> SelfRef<M> {
         let (incarnation, counters) = self.record.begin_incarnation();
         let mailbox = Mailbox { actor, counters, incarnation };
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = Some(mailbox.clone());
@@ -125,24 +127,24 @@ impl<M: Send + 'static> ActorSlot<M> {
     }
 }
 
-/// An actor's stable address. [`super::TreeHandle::register`] creates it before the actor starts, and it stays valid across restarts.
-pub struct Address<M> {
+/// An actor's stable address. [`super::SupervisionTreeHandle::register`] creates it before the actor starts, and it stays valid across restarts.
+pub struct ActorAddress<M> {
     slot: Arc<ActorSlot<M>>,
 }
 
-impl<M> Clone for Address<M> {
+impl<M> Clone for ActorAddress<M> {
     fn clone(&self) -> Self {
         Self { slot: Arc::clone(&self.slot) }
     }
 }
 
-impl<M: Send + 'static> fmt::Debug for Address<M> {
+impl<M: Send + 'static> fmt::Debug for ActorAddress<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Address({})", self.name())
     }
 }
 
-impl<M: Send + 'static> Address<M> {
+impl<M: Send + 'static> ActorAddress<M> {
     pub(crate) fn new(slot: Arc<ActorSlot<M>>) -> Self {
         Self { slot }
     }
@@ -169,11 +171,11 @@ impl<M: Send + 'static> Address<M> {
     ///
     /// # Errors
     /// Returns the message if the actor is not running.
-    pub fn cast(&self, message: M) -> Result<(), Undelivered<M>> {
+    pub fn cast(&self, message: M) -> Result<(), UndeliveredMessage<M>> {
         let current = self.slot.current.read().unwrap_or_else(PoisonError::into_inner);
         match &*current {
             Some(mailbox) => mailbox.cast(self.name(), message),
-            None => Err(Undelivered { actor: Arc::clone(self.name()), message }),
+            None => Err(UndeliveredMessage { actor: Arc::clone(self.name()), message }),
         }
     }
 
@@ -212,8 +214,8 @@ impl<M: Send + 'static> SelfRef<M> {
     }
 
     /// Returns the actor's stable address.
-    pub fn address(&self) -> Address<M> {
-        Address::new(Arc::clone(&self.slot))
+    pub fn address(&self) -> ActorAddress<M> {
+        ActorAddress::new(Arc::clone(&self.slot))
     }
 
     /// Returns whether this run of the actor is still alive. Work started by a run that has ended must have no effects.
@@ -230,7 +232,7 @@ impl<M: Send + 'static> SelfRef<M> {
     ///
     /// # Errors
     /// Returns the message if this incarnation has ended.
-    pub fn cast(&self, message: M) -> Result<(), Undelivered<M>> {
+    pub fn cast(&self, message: M) -> Result<(), UndeliveredMessage<M>> {
         self.mailbox.cast(self.name(), message)
     }
 
@@ -265,7 +267,7 @@ impl<M: Send + 'static> SelfRef<M> {
     }
 
     /// Stops after the current message and restarts immediately. This is not a failure and does not count against the restart budget.
-    pub fn renew(&self, reason: &str) {
+    pub fn restart_self(&self, reason: &str) {
         self.slot.record.renew(self.incarnation());
         self.stop(reason);
     }
@@ -276,14 +278,14 @@ impl<M: Send + 'static> SelfRef<M> {
     }
 
     /// Adds an event to the node's list of recent actor and peer events.
-    pub fn record_event(&self, kind: EventKind, text: &str) {
+    pub fn record_event(&self, kind: NodeEventKind, text: &str) {
         self.slot.record.record_event(kind, text);
     }
 
-    pub(super) fn notifier(&self) -> impl Fn(StartResult) + Send + Sync + 'static {
+    pub(super) fn notifier(&self) -> impl Fn(ChildStartResult) + Send + Sync + 'static {
         let own = self.clone();
         // The send fails only if the supervisor has stopped, which also stops its children.
-        move |notice| drop(own.mailbox.send(Envelope::Child(notice)))
+        move |notice| drop(own.mailbox.send(MailboxEnvelope::Child(notice)))
     }
 
     pub(super) fn count_handled(&self) {

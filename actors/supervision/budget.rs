@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 /// What a supervisor does when a child actor has been restarted too often.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GiveUp {
+pub enum RestartLimitAction {
     /// The supervisor fails with the child's exit reason, which escalates to its own supervisor.
     StopParent,
     /// The child is marked `down` and retried after this delay. Its siblings keep running.
@@ -28,7 +28,7 @@ pub struct RestartPolicy {
     /// The initial and maximum restart delay. The delay doubles with each restart within `period`.
     pub backoff: (Duration, Duration),
     /// The action to take when the actor fails more than `intensity` times within `period`.
-    pub after_budget: GiveUp,
+    pub after_budget: RestartLimitAction,
 }
 
 impl RestartPolicy {
@@ -37,21 +37,21 @@ impl RestartPolicy {
         intensity: 5,
         period: Duration::from_secs(60),
         backoff: (Duration::from_millis(50), Duration::from_secs(2)),
-        after_budget: GiveUp::StopParent,
+        after_budget: RestartLimitAction::StopParent,
     };
     /// For actors whose failure must not affect their siblings: a few restarts, then marked down and retried every minute.
     pub const ISOLATED: Self = Self {
         intensity: 5,
         period: Duration::from_secs(60),
         backoff: (Duration::from_millis(50), Duration::from_secs(2)),
-        after_budget: GiveUp::DownThenRetry(Duration::from_secs(60)),
+        after_budget: RestartLimitAction::DownThenRetry(Duration::from_secs(60)),
     };
     /// For actors that cannot be restarted within the process: the first exit stops the parent.
     pub const NEVER: Self = Self {
         intensity: 0,
         period: Duration::from_secs(60),
         backoff: (Duration::ZERO, Duration::ZERO),
-        after_budget: GiveUp::StopParent,
+        after_budget: RestartLimitAction::StopParent,
     };
 }
 
@@ -64,8 +64,8 @@ impl fmt::Display for RestartPolicy {
             write!(f, "{} restarts in {:?}, backoff {first:?} to {longest:?}", self.intensity, self.period)?;
         }
         match self.after_budget {
-            GiveUp::StopParent => f.write_str(", then the parent stops"),
-            GiveUp::DownThenRetry(after) => write!(f, ", then down, retry after {after:?}"),
+            RestartLimitAction::StopParent => f.write_str(", then the parent stops"),
+            RestartLimitAction::DownThenRetry(after) => write!(f, ", then down, retry after {after:?}"),
         }
     }
 }
@@ -76,7 +76,7 @@ pub enum RestartDecision {
     /// Restart the child after this delay.
     RestartAfter(Duration),
     /// The budget is exhausted: apply [`RestartPolicy::after_budget`].
-    GiveUp,
+    RestartLimitAction,
 }
 
 /// Counts the recent exits of one child actor, to decide whether it may be restarted again. Holds at most `intensity + 1` entries.
@@ -88,7 +88,7 @@ pub struct RestartBudget {
 
 /// An actor's restart limit and how much of it is used, as shown in the live status.
 #[derive(Debug, Hash, Serialize)]
-pub(super) struct BudgetRow {
+pub(super) struct RestartBudgetRow {
     /// The number of restarts allowed within `seconds`.
     allowed: u32,
     seconds: u64,
@@ -107,14 +107,14 @@ impl RestartBudget {
         self.policy
     }
 
-    pub(super) fn row(&self, now: Instant) -> BudgetRow {
+    pub(super) fn row(&self, now: Instant) -> RestartBudgetRow {
         let RestartPolicy { intensity, period, after_budget, .. } = self.policy;
         let spent = self.exits.iter().filter(|exit| now.duration_since(**exit) < period).count();
         let down_seconds = match after_budget {
-            GiveUp::StopParent => None,
-            GiveUp::DownThenRetry(after) => Some(after.as_secs()),
+            RestartLimitAction::StopParent => None,
+            RestartLimitAction::DownThenRetry(after) => Some(after.as_secs()),
         };
-        BudgetRow { allowed: intensity, seconds: period.as_secs(), spent, down_seconds }
+        RestartBudgetRow { allowed: intensity, seconds: period.as_secs(), spent, down_seconds }
     }
 
     /// Records an exit and decides whether to restart.
@@ -123,7 +123,7 @@ impl RestartBudget {
             self.exits.pop_front();
         }
         if self.exits.len() >= self.policy.intensity as usize {
-            return RestartDecision::GiveUp;
+            return RestartDecision::RestartLimitAction;
         }
         let (first, longest) = self.policy.backoff;
         let doublings = u32::try_from(self.exits.len()).unwrap_or(u32::MAX).min(31);
@@ -140,7 +140,7 @@ mod tests {
         intensity: 3,
         period: Duration::from_secs(10),
         backoff: (Duration::from_millis(100), Duration::from_millis(250)),
-        after_budget: GiveUp::StopParent,
+        after_budget: RestartLimitAction::StopParent,
     };
 
     #[test]
@@ -150,7 +150,7 @@ mod tests {
         for wait in [100, 200, 250] {
             assert_eq!(budget.on_exit(now), RestartDecision::RestartAfter(Duration::from_millis(wait)));
         }
-        assert_eq!(budget.on_exit(now), RestartDecision::GiveUp);
+        assert_eq!(budget.on_exit(now), RestartDecision::RestartLimitAction);
     }
 
     #[test]
@@ -160,7 +160,7 @@ mod tests {
         for second in [0, 4, 8] {
             budget.on_exit(start + Duration::from_secs(second));
         }
-        assert_eq!(budget.on_exit(start + Duration::from_secs(9)), RestartDecision::GiveUp);
+        assert_eq!(budget.on_exit(start + Duration::from_secs(9)), RestartDecision::RestartLimitAction);
         assert_eq!(
             budget.on_exit(start + Duration::from_secs(10)),
             RestartDecision::RestartAfter(Duration::from_millis(250)),
@@ -170,7 +170,10 @@ mod tests {
 
     #[test]
     fn zero_intensity_means_no_restart() {
-        assert_eq!(RestartBudget::new(RestartPolicy::NEVER).on_exit(Instant::now()), RestartDecision::GiveUp);
+        assert_eq!(
+            RestartBudget::new(RestartPolicy::NEVER).on_exit(Instant::now()),
+            RestartDecision::RestartLimitAction
+        );
     }
 
     #[test]

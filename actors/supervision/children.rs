@@ -1,6 +1,6 @@
 //! A supervisor's children, restarted one-for-one.
 //!
-//! A supervisor keeps a [`Children`] in its state, and the actor wrapper forwards supervision events to it. A child's first start may be
+//! A supervisor keeps a [`SupervisedChildren`] in its state, and the actor wrapper forwards supervision events to it. A child's first start may be
 //! awaited, because a starting supervisor has nothing else to do. Every later start runs in a background task and reports back, so a slow
 //! start does not block the supervisor.
 
@@ -17,8 +17,8 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::actor::{Actor, ActorError, ActorWrapper};
-use super::address::{Address, SelfRef};
-use super::budget::{GiveUp, RestartBudget, RestartDecision, RestartPolicy};
+use super::address::{ActorAddress, SelfRef};
+use super::budget::{RestartBudget, RestartDecision, RestartLimitAction, RestartPolicy};
 use super::record::ActorRecord;
 
 /// How long a stopping supervisor waits for each child.
@@ -27,13 +27,13 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of exits kept for children whose start has not been reported yet. Few children start concurrently.
 const EARLY_EXITS_MAX: usize = 64;
 
-type Starting = Pin<Box<dyn Future<Output = Result<ActorCell, SpawnErr>> + Send>>;
+type ChildStartFuture = Pin<Box<dyn Future<Output = Result<ActorCell, SpawnErr>> + Send>>;
 
 /// The recipe for starting and restarting a child.
 pub struct ChildSpec {
     record: Arc<ActorRecord>,
     restart: RestartPolicy,
-    start: Arc<dyn Fn(ActorCell) -> Starting + Send + Sync>,
+    start: Arc<dyn Fn(ActorCell) -> ChildStartFuture + Send + Sync>,
 }
 
 impl fmt::Debug for ChildSpec {
@@ -45,12 +45,12 @@ impl fmt::Debug for ChildSpec {
 impl ChildSpec {
     /// Describes a child at `address`. `make` creates the actor and its arguments for each incarnation.
     pub fn new<A: Actor>(
-        address: &Address<A::Message>,
+        address: &ActorAddress<A::Message>,
         restart: RestartPolicy,
         make: impl Fn() -> (A, A::Arguments) + Send + Sync + 'static,
     ) -> Self {
         let actor_record = Arc::clone(address.slot());
-        let start = move |supervisor: ActorCell| -> Starting {
+        let start = move |supervisor: ActorCell| -> ChildStartFuture {
             let (actor, arguments) = make();
             Box::pin(ActorWrapper::spawn(actor, Arc::clone(&actor_record), arguments, supervisor))
         };
@@ -68,7 +68,7 @@ impl ChildSpec {
         F: Future<Output = Result<ActorCell, SpawnErr>> + Send + 'static,
     {
         let actor_record = Arc::clone(&record);
-        let start = move |supervisor: ActorCell| -> Starting {
+        let start = move |supervisor: ActorCell| -> ChildStartFuture {
             let (incarnation, _) = actor_record.begin_incarnation();
             let starting = start(incarnation, supervisor);
             let actor_record = Arc::clone(&actor_record);
@@ -83,20 +83,20 @@ impl ChildSpec {
 }
 
 /// The result of starting a child actor in a background task.
-pub(super) struct StartResult {
+pub(super) struct ChildStartResult {
     child: Arc<str>,
     attempt: u64,
     outcome: Result<ActorCell, SpawnErr>,
 }
 
 enum ChildPhase {
-    Starting(JoinHandle<()>),
+    ChildStartFuture(JoinHandle<()>),
     Running(ActorCell),
     /// The child was asked to stop. Once it exits, it is removed, or replaced by the given specification.
     Stopping(ActorCell, Option<ChildSpec>),
 }
 
-struct Child {
+struct SupervisedChild {
     spec: ChildSpec,
     budget: RestartBudget,
     order: u64,
@@ -105,32 +105,32 @@ struct Child {
 }
 
 /// The children of one supervisor. Each has its own restart budget, and one child's exit does not affect the others.
-pub struct Children {
+pub struct SupervisedChildren {
     supervisor: ActorCell,
-    notify: Arc<dyn Fn(StartResult) + Send + Sync>,
-    children: BTreeMap<Arc<str>, Child>,
+    notify: Arc<dyn Fn(ChildStartResult) + Send + Sync>,
+    children: BTreeMap<Arc<str>, SupervisedChild>,
     attempts: u64,
     /// Child actors that exited before the supervisor learned that they had started, oldest first.
     early_exits: VecDeque<(ActorCell, String)>,
 }
 
-impl fmt::Debug for Children {
+impl fmt::Debug for SupervisedChildren {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.children.keys()).finish()
     }
 }
 
-impl Drop for Children {
+impl Drop for SupervisedChildren {
     fn drop(&mut self) {
         for child in self.children.values() {
-            if let ChildPhase::Starting(start) = &child.phase {
+            if let ChildPhase::ChildStartFuture(start) = &child.phase {
                 start.abort();
             }
         }
     }
 }
 
-impl Children {
+impl SupervisedChildren {
     pub fn new<M: Send + 'static>(myself: &SelfRef<M>) -> Self {
         Self {
             supervisor: myself.cell(),
@@ -169,20 +169,20 @@ impl Children {
         if let Some(child) = self.children.get_mut(spec.record.name()) {
             match &mut child.phase {
                 ChildPhase::Stopping(_, next) => *next = Some(spec),
-                ChildPhase::Starting(_) | ChildPhase::Running(_) => {}
+                ChildPhase::ChildStartFuture(_) | ChildPhase::Running(_) => {}
             }
             return;
         }
         spec.record.set_policy(spec.restart);
         let start = self.spawn_start(&spec, Duration::ZERO);
-        self.insert(spec, ChildPhase::Starting(start));
+        self.insert(spec, ChildPhase::ChildStartFuture(start));
     }
 
     /// Stops a child and removes it once it has exited. Returns whether the child existed.
     pub fn remove(&mut self, name: &str, reason: &str) -> bool {
         let Some(child) = self.children.get_mut(name) else { return false };
         match &mut child.phase {
-            ChildPhase::Starting(start) => {
+            ChildPhase::ChildStartFuture(start) => {
                 start.abort();
                 child.spec.record.record_exit(reason, ActorState::Stopped);
                 self.children.remove(name);
@@ -203,11 +203,11 @@ impl Children {
 
     /// Stops the children in reverse start order, waiting a few seconds at most for each. Any that remain are killed with the supervisor.
     pub async fn stop_all(&mut self) {
-        let mut children: Vec<Child> = std::mem::take(&mut self.children).into_values().collect();
+        let mut children: Vec<SupervisedChild> = std::mem::take(&mut self.children).into_values().collect();
         children.sort_by_key(|child| std::cmp::Reverse(child.order));
         for child in children {
             match child.phase {
-                ChildPhase::Starting(start) => start.abort(),
+                ChildPhase::ChildStartFuture(start) => start.abort(),
                 ChildPhase::Running(cell) | ChildPhase::Stopping(cell, _) => {
                     let stopped =
                         cell.stop_and_wait(Some("the supervisor is stopping".to_owned()), Some(STOP_TIMEOUT)).await;
@@ -222,7 +222,7 @@ impl Children {
     fn insert(&mut self, spec: ChildSpec, phase: ChildPhase) {
         let budget = RestartBudget::new(spec.restart);
         let name = Arc::clone(spec.record.name());
-        let child = Child { spec, budget, order: self.attempts, attempt: self.attempts, phase };
+        let child = SupervisedChild { spec, budget, order: self.attempts, attempt: self.attempts, phase };
         self.attempts += 1;
         self.children.insert(name, child);
     }
@@ -234,13 +234,13 @@ impl Children {
         tokio::spawn(async move {
             tokio::time::sleep(wait).await;
             let outcome = start(supervisor).await;
-            notify(StartResult { child, attempt, outcome });
+            notify(ChildStartResult { child, attempt, outcome });
         })
     }
 
-    pub(super) fn on_start_result(&mut self, result: StartResult) -> Result<(), ActorError> {
+    pub(super) fn on_start_result(&mut self, result: ChildStartResult) -> Result<(), ActorError> {
         let awaited = self.children.get_mut(&result.child).filter(|child| child.attempt == result.attempt);
-        let Some(child) = awaited.filter(|child| matches!(child.phase, ChildPhase::Starting(_))) else {
+        let Some(child) = awaited.filter(|child| matches!(child.phase, ChildPhase::ChildStartFuture(_))) else {
             // The child was removed while it was starting, so stop the orphaned incarnation.
             if let Ok(cell) = result.outcome {
                 cell.stop(Some("removed while starting".to_owned()));
@@ -274,7 +274,7 @@ impl Children {
         };
         let ended = self.children.iter().find(|(_, child)| match &child.phase {
             ChildPhase::Running(running) | ChildPhase::Stopping(running, _) => running == cell,
-            ChildPhase::Starting(_) => false,
+            ChildPhase::ChildStartFuture(_) => false,
         });
         let Some((name, child)) = ended.map(|(name, child)| (Arc::clone(name), child)) else {
             if self.early_exits.len() == EARLY_EXITS_MAX {
@@ -295,7 +295,7 @@ impl Children {
         child.spec.record.record_exit(reason, ActorState::Stopped);
         match child.phase {
             ChildPhase::Stopping(_, Some(next)) => self.add(next),
-            ChildPhase::Stopping(_, None) | ChildPhase::Starting(_) | ChildPhase::Running(_) => {}
+            ChildPhase::Stopping(_, None) | ChildPhase::ChildStartFuture(_) | ChildPhase::Running(_) => {}
         }
     }
 
@@ -319,14 +319,14 @@ impl Children {
                 record.record_exit(&reason, ActorState::BackingOff);
                 wait
             }
-            RestartDecision::GiveUp => {
+            RestartDecision::RestartLimitAction => {
                 record.record_exit(&reason, ActorState::Down);
                 match child.spec.restart.after_budget {
-                    GiveUp::StopParent => {
+                    RestartLimitAction::StopParent => {
                         tracing::error!(actor = %name, error = %reason, "actor exhausted its restart budget; stopping its parent");
                         return Err(format!("{name} failed permanently: {reason}").into());
                     }
-                    GiveUp::DownThenRetry(wait) => {
+                    RestartLimitAction::DownThenRetry(wait) => {
                         tracing::error!(name: "actor_down", actor = %name, error = %reason, wait = ?wait, "actor is down");
                         wait
                     }
@@ -334,7 +334,7 @@ impl Children {
             }
         };
         child.attempt = self.attempts;
-        child.phase = ChildPhase::Starting(self.spawn_start(&child.spec, wait));
+        child.phase = ChildPhase::ChildStartFuture(self.spawn_start(&child.spec, wait));
         self.attempts += 1;
         self.children.insert(Arc::clone(name), child);
         Ok(())
@@ -349,9 +349,9 @@ fn start_reason(error: &SpawnErr) -> String {
 }
 
 pub enum SupervisorMessage {
-    /// Starts a child. See [`Children::add`].
+    /// Starts a child. See [`SupervisedChildren::add`].
     Add(ChildSpec),
-    /// Stops and removes a child. See [`Children::remove`].
+    /// Stops and removes a child. See [`SupervisedChildren::remove`].
     Remove {
         name: Arc<str>,
         /// The reason for the removal, shown in the supervision tree and the server log.
@@ -366,14 +366,14 @@ pub struct SupervisorActor;
 impl Actor for SupervisorActor {
     type Message = SupervisorMessage;
     type Arguments = Vec<ChildSpec>;
-    type State = Children;
+    type State = SupervisedChildren;
 
     async fn pre_start(
         &self,
         myself: &SelfRef<SupervisorMessage>,
         specs: Vec<ChildSpec>,
-    ) -> Result<Children, ActorError> {
-        let mut children = Children::new(myself);
+    ) -> Result<SupervisedChildren, ActorError> {
+        let mut children = SupervisedChildren::new(myself);
         for spec in specs {
             children.start(spec).await?;
         }
@@ -384,7 +384,7 @@ impl Actor for SupervisorActor {
         &self,
         _: &SelfRef<SupervisorMessage>,
         message: SupervisorMessage,
-        children: &mut Children,
+        children: &mut SupervisedChildren,
     ) -> Result<(), ActorError> {
         match message {
             SupervisorMessage::Add(spec) => children.add(spec),
@@ -393,7 +393,7 @@ impl Actor for SupervisorActor {
         Ok(())
     }
 
-    fn children<'s>(&self, state: &'s mut Children) -> Option<&'s mut Children> {
+    fn children<'s>(&self, state: &'s mut SupervisedChildren) -> Option<&'s mut SupervisedChildren> {
         Some(state)
     }
 }

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 /// The kind of event that happened to an actor or to a link's peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum EventKind {
+pub enum NodeEventKind {
     /// The actor failed and will be restarted.
     Failed,
     /// The actor failed and exhausted its restart budget.
@@ -28,31 +28,37 @@ pub enum EventKind {
 
 /// An actor failure or restart, or a peer connection change, in the node's list of recent events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Event {
+pub struct NodeHistoryEvent {
     /// The sequence number within this process, starting at 1.
     pub number: u64,
     /// Milliseconds since the Unix epoch.
     pub at_ms: i64,
     pub actor: String,
-    pub kind: EventKind,
+    pub kind: NodeEventKind,
     /// The reason or other details.
     pub text: String,
 }
 
 /// The recent actor and peer events of a node. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct History(watch::Sender<VecDeque<Event>>);
+pub struct NodeEventHistory(watch::Sender<VecDeque<NodeHistoryEvent>>);
 
-fn newest(events: &VecDeque<Event>) -> u64 {
+fn newest(events: &VecDeque<NodeHistoryEvent>) -> u64 {
     events.back().map_or(0, |event| event.number)
 }
 
-impl History {
+impl NodeEventHistory {
     /// Adds an event; `now` is in nanoseconds since the Unix epoch.
-    pub(super) fn record(&self, now: i64, actor: &str, kind: EventKind, text: &str) {
+    pub(super) fn record(&self, now: i64, actor: &str, kind: NodeEventKind, text: &str) {
         let (actor, text) = (actor.to_owned(), text.chars().take(limits::HISTORY_REASON_MAX).collect());
         self.0.send_modify(|events| {
-            events.push_back(Event { number: newest(events) + 1, at_ms: now / 1_000_000, actor, kind, text });
+            events.push_back(NodeHistoryEvent {
+                number: newest(events) + 1,
+                at_ms: now / 1_000_000,
+                actor,
+                kind,
+                text,
+            });
             if events.len() > limits::HISTORY_EVENTS_MAX {
                 events.pop_front();
             }
@@ -65,7 +71,7 @@ impl History {
     }
 
     /// Returns the events after event `number`, oldest first.
-    pub fn after(&self, number: u64) -> Vec<Event> {
+    pub fn after(&self, number: u64) -> Vec<NodeHistoryEvent> {
         self.0.borrow().iter().filter(|event| event.number > number).cloned().collect()
     }
 
@@ -82,9 +88,9 @@ mod tests {
 
     #[test]
     fn the_oldest_events_are_dropped_and_numbering_continues() {
-        let (history, max_events) = (History::default(), limits::HISTORY_EVENTS_MAX as u64);
+        let (history, max_events) = (NodeEventHistory::default(), limits::HISTORY_EVENTS_MAX as u64);
         for _ in 0..max_events + 2 {
-            history.record(0, "placer", EventKind::Failed, &"ü".repeat(2 * limits::HISTORY_REASON_MAX));
+            history.record(0, "placer", NodeEventKind::Failed, &"ü".repeat(2 * limits::HISTORY_REASON_MAX));
         }
         let events = history.after(0);
         assert_eq!((events.len() as u64, events[0].number, history.newest()), (max_events, 3, max_events + 2));

@@ -3,11 +3,11 @@
 use millpond_api::tree::ActorState;
 use prometheus_client::metrics::MetricType::{Counter, Gauge};
 
-use super::{ActorRecord, TreeHandle};
+use super::{ActorRecord, SupervisionTreeHandle};
 use crate::metrics::Metrics;
 
 /// Registers metrics that are read from the record of each actor.
-pub fn register(metrics: &Metrics, tree: &TreeHandle) {
+pub fn register(metrics: &Metrics, tree: &SupervisionTreeHandle) {
     let per_actor = |name, help, kind, read: fn(&ActorRecord) -> u64| {
         let tree = tree.clone();
         metrics.sampled(name, help, kind, move || {
@@ -26,14 +26,14 @@ pub fn register(metrics: &Metrics, tree: &TreeHandle) {
 mod tests {
     use super::*;
     use crate::metrics::tests::assert_scraped;
-    use crate::supervision::Address;
+    use crate::supervision::ActorAddress;
     use crate::supervision::tests::test_tree;
 
     #[test]
     fn every_registered_actor_is_exported() {
         let registry = Metrics::default();
         let tree = test_tree(false);
-        let _: Address<()> = tree.register("ingest", None);
+        let _: ActorAddress<()> = tree.register("ingest", None);
         register(&registry, &tree);
         assert_scraped(
             &registry,

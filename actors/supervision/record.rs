@@ -10,8 +10,8 @@ use millpond_api::tree::{ActorReport, ActorState};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::budget::{BudgetRow, RestartBudget, RestartPolicy};
-use super::history::{EventKind, History};
+use super::budget::{RestartBudget, RestartBudgetRow, RestartPolicy};
+use super::history::{NodeEventHistory, NodeEventKind};
 use crate::clock::Clock;
 use crate::timestamp;
 
@@ -42,7 +42,7 @@ pub struct ActorRecord {
     pub(super) name: Arc<str>,
     pub(super) parent: Option<Arc<str>>,
     clock: Arc<dyn Clock>,
-    history: History,
+    history: NodeEventHistory,
     status: Mutex<ActorStatus>,
 }
 
@@ -56,7 +56,7 @@ pub struct ActorRow<'r> {
     restarts: u64,
     last_reason: Option<&'r str>,
     mailbox: u64,
-    budget: Option<BudgetRow>,
+    budget: Option<RestartBudgetRow>,
     details: &'r BTreeMap<&'static str, String>,
 }
 
@@ -82,7 +82,12 @@ impl fmt::Debug for ActorRecord {
 }
 
 impl ActorRecord {
-    pub(super) fn new(name: Arc<str>, parent: Option<Arc<str>>, clock: Arc<dyn Clock>, history: History) -> Self {
+    pub(super) fn new(
+        name: Arc<str>,
+        parent: Option<Arc<str>>,
+        clock: Arc<dyn Clock>,
+        history: NodeEventHistory,
+    ) -> Self {
         let status = ActorStatus {
             state: ActorState::Stopped,
             since: clock.now(),
@@ -138,7 +143,7 @@ impl ActorRecord {
     }
 
     /// Adds an event for this actor to the node's list of recent events.
-    pub(super) fn record_event(&self, kind: EventKind, text: &str) {
+    pub(super) fn record_event(&self, kind: NodeEventKind, text: &str) {
         self.history.record(self.clock.now(), &self.name, kind, text);
     }
 
@@ -170,7 +175,7 @@ impl ActorRecord {
             status.enter(ActorState::Running, now);
             if let Some(failed_at) = status.failed_at.take() {
                 self.record_event(
-                    EventKind::Back,
+                    NodeEventKind::Back,
                     &format!("after {} ms", now.saturating_sub(failed_at).max(0) / 1_000_000),
                 );
             }
@@ -193,12 +198,12 @@ impl ActorRecord {
         status.last_exit = Some((reason.to_owned(), now));
         status.enter(state, now);
         let kind = match state {
-            ActorState::BackingOff if status.renewed == Some(status.incarnation) => Some(EventKind::Renewed),
-            ActorState::BackingOff => Some(EventKind::Failed),
-            ActorState::Down => Some(EventKind::Down),
+            ActorState::BackingOff if status.renewed == Some(status.incarnation) => Some(NodeEventKind::Renewed),
+            ActorState::BackingOff => Some(NodeEventKind::Failed),
+            ActorState::Down => Some(NodeEventKind::Down),
             ActorState::Starting | ActorState::Running | ActorState::Stopped => None,
         };
-        status.failed_at = kind.filter(|kind| *kind != EventKind::Renewed).map(|_| now);
+        status.failed_at = kind.filter(|kind| *kind != NodeEventKind::Renewed).map(|_| now);
         if let Some(kind) = kind {
             self.record_event(kind, reason);
         }

@@ -7,7 +7,7 @@ use ractor::{ActorCell, ActorProcessingErr, ActorRef, SupervisionEvent};
 use tokio::sync::oneshot;
 
 use super::actor::{Actor, ActorError, ActorWrapper};
-use super::address::Address;
+use super::address::ActorAddress;
 use super::record::ActorRecord;
 
 /// The way that a root actor exited.
@@ -19,12 +19,12 @@ pub enum RootExit {
 
 /// A handle to a running root actor.
 #[derive(Debug)]
-pub struct Root {
+pub struct RootActorHandle {
     cell: ActorCell,
     outcome: oneshot::Receiver<RootExit>,
 }
 
-impl Root {
+impl RootActorHandle {
     /// Asks the root to stop. Its children are stopped first, in reverse start order.
     pub fn stop(&self, reason: &str) {
         self.cell.stop(Some(reason.to_owned()));
@@ -45,16 +45,16 @@ impl Root {
 
 /// Starts an actor without a supervisor and waits until it and its children are running.
 pub async fn spawn_root<A: Actor>(
-    address: &Address<A::Message>,
+    address: &ActorAddress<A::Message>,
     actor: A,
     arguments: A::Arguments,
-) -> Result<Root, ActorError> {
+) -> Result<RootActorHandle, ActorError> {
     let record = Arc::clone(address.record());
     let (end, outcome) = oneshot::channel();
     let watch = RootMonitor { record: Arc::clone(&record) };
     let (watch, _ends) = ractor::Actor::spawn(None, watch, end).await?;
     match ActorWrapper::spawn(actor, Arc::clone(address.slot()), arguments, watch.get_cell()).await {
-        Ok(cell) => Ok(Root { cell, outcome }),
+        Ok(cell) => Ok(RootActorHandle { cell, outcome }),
         Err(error) => {
             watch.stop(None);
             record.record_exit(&error.to_string(), ActorState::Stopped);

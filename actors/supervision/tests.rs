@@ -22,9 +22,9 @@ impl Clock for FixedClock {
 }
 
 /// Returns an empty tree whose clock is stopped at 0.
-pub(crate) fn test_tree(crash_allowed: bool) -> TreeHandle {
+pub(crate) fn test_tree(crash_allowed: bool) -> SupervisionTreeHandle {
     let identity = TreeIdentity { node: NodeId(1), name: "node-1".to_owned(), boot: BootId(1) };
-    TreeHandle::new(identity, Arc::new(FixedClock), crash_allowed)
+    SupervisionTreeHandle::new(identity, Arc::new(FixedClock), crash_allowed)
 }
 
 enum WorkerMessage {
@@ -35,14 +35,14 @@ enum WorkerMessage {
 }
 
 /// A test actor that reports each of its starts, and panics or fails on request.
-struct Worker {
+struct FailingWorker {
     incarnations: mpsc::UnboundedSender<(u64, Instant)>,
     /// The number of upcoming starts that will fail.
     refused: Arc<AtomicU64>,
     tick: Option<Duration>,
 }
 
-impl Actor for Worker {
+impl Actor for FailingWorker {
     type Message = WorkerMessage;
     type Arguments = ();
     type State = u64;
@@ -75,25 +75,25 @@ impl Actor for Worker {
     }
 }
 
-struct Fixture {
-    tree: TreeHandle,
-    first: Address<WorkerMessage>,
-    second: Address<WorkerMessage>,
+struct SupervisionFixture {
+    tree: SupervisionTreeHandle,
+    first: ActorAddress<WorkerMessage>,
+    second: ActorAddress<WorkerMessage>,
     incarnations: mpsc::UnboundedReceiver<(u64, Instant)>,
     other_incarnations: mpsc::UnboundedReceiver<(u64, Instant)>,
     refused: Arc<AtomicU64>,
-    node: Address<SupervisorMessage>,
-    root: Root,
+    node: ActorAddress<SupervisorMessage>,
+    root: RootActorHandle,
 }
 
 const BUDGET: RestartPolicy = RestartPolicy {
     intensity: 2,
     period: Duration::from_secs(10),
     backoff: (Duration::from_millis(100), Duration::from_secs(1)),
-    after_budget: GiveUp::DownThenRetry(Duration::from_secs(60)),
+    after_budget: RestartLimitAction::DownThenRetry(Duration::from_secs(60)),
 };
 
-async fn fixture(restart: RestartPolicy, tick: Option<Duration>) -> Fixture {
+async fn fixture(restart: RestartPolicy, tick: Option<Duration>) -> SupervisionFixture {
     let tree = test_tree(true);
     let node = tree.register("node", None);
     let (first, second) = (tree.register("first", Some("node")), tree.register("second", Some("node")));
@@ -104,19 +104,19 @@ async fn fixture(restart: RestartPolicy, tick: Option<Duration>) -> Fixture {
         let (incarnations, seen) = mpsc::unbounded_channel();
         let refused = Arc::clone(&refused);
         specs.push(ChildSpec::new(address, restart, move || {
-            (Worker { incarnations: incarnations.clone(), refused: Arc::clone(&refused), tick }, ())
+            (FailingWorker { incarnations: incarnations.clone(), refused: Arc::clone(&refused), tick }, ())
         }));
         watched.push(seen);
     }
     let root = spawn_root(&node, SupervisorActor, specs).await.unwrap();
     let (other_incarnations, incarnations) = (watched.pop().unwrap(), watched.pop().unwrap());
-    let mut fixture = Fixture { tree, first, second, incarnations, other_incarnations, refused, node, root };
+    let mut fixture = SupervisionFixture { tree, first, second, incarnations, other_incarnations, refused, node, root };
     assert_eq!(fixture.incarnations.recv().await.unwrap().0, 1);
     assert_eq!(fixture.other_incarnations.recv().await.unwrap().0, 1);
     fixture
 }
 
-async fn ask(address: &Address<WorkerMessage>) -> u64 {
+async fn ask(address: &ActorAddress<WorkerMessage>) -> u64 {
     let (reply, answer) = oneshot::channel();
     address.cast(WorkerMessage::Ask(reply)).unwrap();
     answer.await.unwrap()
@@ -219,7 +219,7 @@ async fn a_child_is_removed_and_added_again_after_it_has_ended() {
     let (incarnations, mut seen) = mpsc::unbounded_channel();
     let refused = Arc::clone(&fixture.refused);
     let again = ChildSpec::new(&fixture.first, BUDGET, move || {
-        (Worker { incarnations: incarnations.clone(), refused: Arc::clone(&refused), tick: None }, ())
+        (FailingWorker { incarnations: incarnations.clone(), refused: Arc::clone(&refused), tick: None }, ())
     });
     fixture.node.cast(SupervisorMessage::Remove { name: "first".into(), reason: "moved away".to_owned() }).unwrap();
     fixture.node.cast(SupervisorMessage::Add(again)).unwrap();
@@ -245,7 +245,7 @@ async fn the_root_fails_to_start_if_a_child_does() {
     let child = tree.register("child", Some("node"));
     let (incarnations, _seen) = mpsc::unbounded_channel();
     let spec = ChildSpec::new(&child, BUDGET, move || {
-        (Worker { incarnations: incarnations.clone(), refused: Arc::new(AtomicU64::new(1)), tick: None }, ())
+        (FailingWorker { incarnations: incarnations.clone(), refused: Arc::new(AtomicU64::new(1)), tick: None }, ())
     });
     let refused = spawn_root(&node, SupervisorActor, vec![spec]).await.unwrap_err();
     assert_eq!(refused.to_string(), "child did not start: not yet");

@@ -14,8 +14,8 @@ use millpond_api::tree::{ActorReport, ActorState, TreeReport};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::address::{ActorSlot, Address};
-use super::history::History;
+use super::address::{ActorAddress, ActorSlot};
+use super::history::NodeEventHistory;
 use super::record::{ActorRecord, ActorRow, lock_unpoisoned, seconds_between};
 use crate::clock::Clock;
 use crate::timestamp;
@@ -26,7 +26,7 @@ pub const ROOT: &str = "node";
 /// The maximum number of suggestions for an unknown actor name.
 const SUGGESTIONS_MAX: usize = 5;
 
-type CrashSwitch = Box<dyn Fn() -> bool + Send + Sync>;
+type PanicInjector = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// The node that a supervision tree belongs to.
 #[derive(Clone, Debug)]
@@ -40,14 +40,14 @@ pub struct TreeIdentity {
 
 /// The registry of a node's actors. Cheap to clone; clones share the same tree.
 #[derive(Clone)]
-pub struct TreeHandle(Arc<Tree>);
+pub struct SupervisionTreeHandle(Arc<SupervisionTree>);
 
-struct Tree {
+struct SupervisionTree {
     identity: TreeIdentity,
     clock: Arc<dyn Clock>,
     crash_allowed: bool,
     started: i64,
-    history: History,
+    history: NodeEventHistory,
     entries: Mutex<TreeEntries>,
 }
 
@@ -61,11 +61,11 @@ struct TreeEntries {
 struct TreeEntry {
     record: Arc<ActorRecord>,
     slot: Option<Arc<dyn Any + Send + Sync>>,
-    crash: Option<CrashSwitch>,
+    crash: Option<PanicInjector>,
     order: u64,
 }
 
-impl fmt::Debug for TreeHandle {
+impl fmt::Debug for SupervisionTreeHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "TreeHandle(node {})", self.0.identity.node)
     }
@@ -73,7 +73,7 @@ impl fmt::Debug for TreeHandle {
 
 /// The reason that a panic could not be injected into an actor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum CrashRefused {
+pub enum CrashRequestError {
     /// The node was started without fault injection.
     #[error("fault injection is off: start the node with `--fault-injection` or set `fault_injection = true`")]
     NotAllowed,
@@ -91,16 +91,16 @@ fn format_suggestions(near: &[String]) -> String {
     if near.is_empty() { String::new() } else { format!("; did you mean {}?", near.join(", ")) }
 }
 
-impl TreeHandle {
+impl SupervisionTreeHandle {
     /// Creates an empty tree. `crash_allowed` enables panic injection.
     pub fn new(identity: TreeIdentity, clock: Arc<dyn Clock>, crash_allowed: bool) -> Self {
         let started = clock.now();
-        Self(Arc::new(Tree {
+        Self(Arc::new(SupervisionTree {
             identity,
             clock,
             crash_allowed,
             started,
-            history: History::default(),
+            history: NodeEventHistory::default(),
             entries: Mutex::default(),
         }))
     }
@@ -111,20 +111,22 @@ impl TreeHandle {
     ///
     /// # Panics
     /// Panics if the name is registered with a different message type.
-    pub fn register<M: Send + 'static>(&self, name: &str, parent: Option<&str>) -> Address<M> {
+    pub fn register<M: Send + 'static>(&self, name: &str, parent: Option<&str>) -> ActorAddress<M> {
         let mut entries = lock_unpoisoned(&self.0.entries);
         if let Some(entry) = entries.by_name.get(name) {
             let slot = entry.slot.clone().and_then(|slot| slot.downcast().ok());
-            return Address::new(slot.unwrap_or_else(|| panic!("{name} is registered with a different message type")));
+            return ActorAddress::new(
+                slot.unwrap_or_else(|| panic!("{name} is registered with a different message type")),
+            );
         }
         let record = Arc::new(self.record(name, parent));
-        let address = Address::new(Arc::new(ActorSlot::<M>::new(Arc::clone(&record))));
+        let address = ActorAddress::new(Arc::new(ActorSlot::<M>::new(Arc::clone(&record))));
         let (slot, crash) = address.erased();
         entries.insert(record, Some(slot), Some(Box::new(crash)));
         address
     }
 
-    /// Returns the record of a plain ractor actor, which has no [`Address`], registering it on first use.
+    /// Returns the record of a plain ractor actor, which has no [`ActorAddress`], registering it on first use.
     pub fn register_plain(&self, name: &str, parent: Option<&str>) -> Arc<ActorRecord> {
         let mut entries = lock_unpoisoned(&self.0.entries);
         if let Some(entry) = entries.by_name.get(name) {
@@ -151,20 +153,20 @@ impl TreeHandle {
     }
 
     /// Makes an actor panic, for fault injection.
-    pub fn crash(&self, name: &str) -> Result<(), CrashRefused> {
+    pub fn crash(&self, name: &str) -> Result<(), CrashRequestError> {
         if !self.0.crash_allowed {
-            return Err(CrashRefused::NotAllowed);
+            return Err(CrashRequestError::NotAllowed);
         }
         let entries = lock_unpoisoned(&self.0.entries);
         let Some(entry) = entries.by_name.get(name) else {
             let near = near(name, entries.by_name.keys().map(|name| &**name));
-            return Err(CrashRefused::Unknown { name: name.to_owned(), near });
+            return Err(CrashRequestError::Unknown { name: name.to_owned(), near });
         };
         if entry.crash.as_ref().is_some_and(|crash| crash()) {
             tracing::warn!(actor = name, "injecting a panic");
             return Ok(());
         }
-        Err(CrashRefused::NotRunning { name: name.to_owned(), state: entry.record.state() })
+        Err(CrashRequestError::NotRunning { name: name.to_owned(), state: entry.record.state() })
     }
 
     pub fn identity(&self) -> &TreeIdentity {
@@ -179,7 +181,7 @@ impl TreeHandle {
         ordered.into_iter().map(|entry| Arc::clone(&entry.record)).collect()
     }
 
-    pub fn history(&self) -> &History {
+    pub fn history(&self) -> &NodeEventHistory {
         &self.0.history
     }
 
@@ -218,7 +220,7 @@ impl TreeEntries {
         &mut self,
         record: Arc<ActorRecord>,
         slot: Option<Arc<dyn Any + Send + Sync>>,
-        crash: Option<CrashSwitch>,
+        crash: Option<PanicInjector>,
     ) {
         let name = Arc::clone(&record.name);
         self.by_name.insert(name, TreeEntry { record, slot, crash, order: self.registered });
@@ -255,18 +257,18 @@ mod tests {
         }
     }
 
-    fn tree(crash_allowed: bool) -> TreeHandle {
+    fn tree(crash_allowed: bool) -> SupervisionTreeHandle {
         let identity = TreeIdentity { node: NodeId(1), name: "node-1".to_owned(), boot: BootId(7) };
-        TreeHandle::new(identity, Arc::new(FixedClock(1_700_000_000_123_456_789)), crash_allowed)
+        SupervisionTreeHandle::new(identity, Arc::new(FixedClock(1_700_000_000_123_456_789)), crash_allowed)
     }
 
     #[test]
     fn children_are_nested_in_the_order_of_registration() {
         let tree = tree(false);
-        let _: Address<()> = tree.register("node", None);
-        let _: Address<()> = tree.register("shards", Some("node"));
+        let _: ActorAddress<()> = tree.register("node", None);
+        let _: ActorAddress<()> = tree.register("shards", Some("node"));
         for shard in [10, 2] {
-            let _: Address<()> = tree.register(&format!("shard-{shard}"), Some("shards"));
+            let _: ActorAddress<()> = tree.register(&format!("shard-{shard}"), Some("shards"));
         }
         tree.register_plain("gateway", Some("node"));
         let report = tree.report();
@@ -281,17 +283,17 @@ mod tests {
     #[test]
     fn registering_a_name_twice_returns_the_same_address() {
         let tree = tree(false);
-        let first: Address<u8> = tree.register("ingest", None);
-        let again: Address<u8> = tree.register("ingest", None);
+        let first: ActorAddress<u8> = tree.register("ingest", None);
+        let again: ActorAddress<u8> = tree.register("ingest", None);
         assert!(Arc::ptr_eq(first.record(), again.record()));
     }
 
     #[test]
     fn unregistering_an_actor_removes_its_descendants() {
         let tree = tree(false);
-        let _: Address<()> = tree.register("shards", None);
-        let _: Address<()> = tree.register("shard-1", Some("shards"));
-        let _: Address<()> = tree.register("shard-1/replica", Some("shard-1"));
+        let _: ActorAddress<()> = tree.register("shards", None);
+        let _: ActorAddress<()> = tree.register("shard-1", Some("shards"));
+        let _: ActorAddress<()> = tree.register("shard-1/replica", Some("shard-1"));
         tree.unregister("shard-1");
         let names: Vec<String> = tree.records().iter().map(|record| record.name().to_string()).collect();
         assert_eq!(names, ["shards"]);
@@ -299,17 +301,17 @@ mod tests {
 
     #[test]
     fn a_crash_is_refused_if_disabled_or_if_the_actor_is_unknown_or_not_running() {
-        assert_eq!(tree(false).crash("node"), Err(CrashRefused::NotAllowed));
+        assert_eq!(tree(false).crash("node"), Err(CrashRequestError::NotAllowed));
         let tree = tree(true);
-        let _: Address<()> = tree.register("shard-1/replica", None);
-        let _: Address<()> = tree.register("shard-2/replica", None);
+        let _: ActorAddress<()> = tree.register("shard-1/replica", None);
+        let _: ActorAddress<()> = tree.register("shard-2/replica", None);
         let unknown = tree.crash("shard-1/replca").unwrap_err();
         assert_eq!(
             unknown.to_string(),
             "no actor is named `shard-1/replca`; did you mean shard-1/replica?",
             "the longest common prefix wins"
         );
-        assert!(matches!(tree.crash("replica"), Err(CrashRefused::Unknown { near, .. }) if near.len() == 2));
-        assert!(matches!(tree.crash("shard-1/replica"), Err(CrashRefused::NotRunning { .. })));
+        assert!(matches!(tree.crash("replica"), Err(CrashRequestError::Unknown { near, .. }) if near.len() == 2));
+        assert!(matches!(tree.crash("shard-1/replica"), Err(CrashRequestError::NotRunning { .. })));
     }
 }

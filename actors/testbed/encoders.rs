@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use jiff::Timestamp;
 use jiff::tz::Offset;
-use millpond::protocol::BodyKind;
-use millpond_client::http::{self, StreamBody};
+use millpond::protocol::RequestBodyFormat;
+use millpond_client::http::{self, PushStreamEncoder};
 use prost::encoding::{self as proto, WireType};
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_128;
@@ -150,8 +150,8 @@ fn otlp_json(of_service: &[SampleRecord<'_>]) -> Value {
     json!({ "resource": { "attributes": [service] }, "scopeLogs": [{ "logRecords": records }] })
 }
 
-fn loki(of_service: &[SampleRecord<'_>]) -> StreamBody {
-    let mut stream = StreamBody::new(format!("{{service_name=\"{}\"}}", of_service[0].service));
+fn loki(of_service: &[SampleRecord<'_>]) -> PushStreamEncoder {
+    let mut stream = PushStreamEncoder::new(format!("{{service_name=\"{}\"}}", of_service[0].service));
     of_service.iter().for_each(|sample| stream.push(sample.time, sample.text, sample.fields.iter().copied()));
     stream
 }
@@ -163,19 +163,19 @@ impl WireProtocol {
     }
 
     /// Returns the body format that the decoder expects.
-    pub fn kind(self) -> BodyKind {
+    pub fn kind(self) -> RequestBodyFormat {
         match self {
-            Self::Loki => BodyKind::LokiProtobuf,
-            Self::Otlp => BodyKind::OtlpProtobuf,
-            Self::OtlpJson => BodyKind::OtlpJson,
-            Self::OtlpGrpc => BodyKind::OtlpGrpc,
-            Self::Elasticsearch => BodyKind::Bulk,
-            Self::Splunk => BodyKind::Splunk,
-            Self::Datadog => BodyKind::Datadog,
-            Self::Journald => BodyKind::Journal,
-            Self::Gelf => BodyKind::Gelf,
-            Self::Syslog => BodyKind::Syslog,
-            Self::Forward => BodyKind::Forward,
+            Self::Loki => RequestBodyFormat::LokiProtobuf,
+            Self::Otlp => RequestBodyFormat::OtlpProtobuf,
+            Self::OtlpJson => RequestBodyFormat::OtlpJson,
+            Self::OtlpGrpc => RequestBodyFormat::OtlpGrpc,
+            Self::Elasticsearch => RequestBodyFormat::Bulk,
+            Self::Splunk => RequestBodyFormat::Splunk,
+            Self::Datadog => RequestBodyFormat::Datadog,
+            Self::Journald => RequestBodyFormat::Journal,
+            Self::Gelf => RequestBodyFormat::Gelf,
+            Self::Syslog => RequestBodyFormat::Syslog,
+            Self::Forward => RequestBodyFormat::Forward,
         }
     }
 

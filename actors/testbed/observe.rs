@@ -15,7 +15,7 @@ pub const PAGE_RECORDS: u64 = 20_000;
 
 /// An error in reading a cluster's state.
 #[derive(Debug, Error)]
-pub enum ObserveError {
+pub enum ClusterReadError {
     #[error(transparent)]
     Load(#[from] ClientError),
     /// The response has an error status.
@@ -82,20 +82,20 @@ impl ReadSource {
     }
 }
 
-async fn get(client: &Client, url: &str) -> Result<Bytes, ObserveError> {
+async fn get(client: &Client, url: &str) -> Result<Bytes, ClusterReadError> {
     let response = client.get(url).await?;
     if !response.status.is_success() {
-        return Err(ObserveError::Status { url: url.to_owned(), status: response.status, text: response.text() });
+        return Err(ClusterReadError::Status { url: url.to_owned(), status: response.status, text: response.text() });
     }
     Ok(response.body)
 }
 
 /// Returns the shards as `node` sees them, sorted by number.
-pub async fn shards(client: &Client, node: &str) -> Result<Vec<ShardView>, ObserveError> {
+pub async fn shards(client: &Client, node: &str) -> Result<Vec<ShardView>, ClusterReadError> {
     let url = format!("{node}/api/v1/shards");
     let body = get(client, &url).await?;
     let mut shards: Vec<ShardView> =
-        serde_json::from_slice(&body).map_err(|source| ObserveError::Decode { url, source })?;
+        serde_json::from_slice(&body).map_err(|source| ClusterReadError::Decode { url, source })?;
     shards.sort_by_key(|shard| shard.shard);
     Ok(shards)
 }
@@ -113,7 +113,7 @@ pub async fn read_shard(
     from: u64,
     source: ReadSource,
     mut visit: impl FnMut(RecordView<'_>),
-) -> Result<u64, ObserveError> {
+) -> Result<u64, ClusterReadError> {
     let mut next = from;
     loop {
         let source = source.as_str();
@@ -122,7 +122,7 @@ pub async fn read_shard(
         let began = next;
         for line in page.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
             let record: RecordView<'_> =
-                serde_json::from_slice(line).map_err(|source| ObserveError::Decode { url: url.clone(), source })?;
+                serde_json::from_slice(line).map_err(|source| ClusterReadError::Decode { url: url.clone(), source })?;
             next = next.max(record.offset + 1);
             visit(record);
         }

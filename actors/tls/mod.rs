@@ -34,7 +34,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 pub use error::{TlsError, certificate_rejection_reason, describe_handshake_error};
 use files::{CaBundle, CertificateWithKey};
 pub use revoked::RevocationList;
-use session::PeerRegistry;
+use session::TlsPeerRegistry;
 pub use session::TlsSession;
 pub use stream::MaybeTlsStream;
 
@@ -43,14 +43,14 @@ pub const FIRST_BYTE: u8 = 0x16;
 
 /// A node's TLS configuration. Cheap to clone; all clones see reloaded files.
 #[derive(Clone)]
-pub struct Tls {
+pub struct NodeTlsContext {
     settings: Arc<TlsSettings>,
     cluster: Arc<str>,
     current: Arc<RwLock<Arc<LoadedTlsConfig>>>,
-    peers: Arc<PeerRegistry>,
+    peers: Arc<TlsPeerRegistry>,
 }
 
-impl fmt::Debug for Tls {
+impl fmt::Debug for NodeTlsContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Tls").field("settings", &self.settings).finish_non_exhaustive()
     }
@@ -163,7 +163,7 @@ impl LoadedTlsConfig {
     }
 }
 
-impl Tls {
+impl NodeTlsContext {
     /// Loads the certificate, key and CA files named in `settings`.
     pub fn load(settings: &TlsSettings, cluster: &str) -> Result<Self, TlsError> {
         let current = Arc::new(RwLock::new(Arc::new(LoadedTlsConfig::read(settings, files::hash(settings)?)?)));

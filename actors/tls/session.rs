@@ -55,9 +55,9 @@ impl PeerCertificates {
 
 /// The peers of all open connections that presented a certificate.
 #[derive(Debug, Default)]
-pub(super) struct PeerRegistry(Mutex<Vec<Weak<PeerCertificates>>>);
+pub(super) struct TlsPeerRegistry(Mutex<Vec<Weak<PeerCertificates>>>);
 
-impl PeerRegistry {
+impl TlsPeerRegistry {
     fn locked(&self) -> MutexGuard<'_, Vec<Weak<PeerCertificates>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

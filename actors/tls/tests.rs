@@ -70,7 +70,7 @@ impl TestCa {
     }
 
     /// Loads a node's TLS configuration with the named certificate.
-    fn node(&self, file: &str) -> Result<Tls, TlsError> {
+    fn node(&self, file: &str) -> Result<NodeTlsContext, TlsError> {
         let settings = TlsSettings {
             certificate: self.file(&format!("{file}.pem")),
             key: self.file(&format!("{file}.key")),
@@ -80,12 +80,12 @@ impl TestCa {
             clients_certificate: None,
             clients_key: None,
         };
-        Tls::load(&settings, "logs")
+        NodeTlsContext::load(&settings, "logs")
     }
 }
 
 /// Connects node 1 to node 2. Returns whether the client's connection works, and whether the server identified it as node 1.
-async fn try_connect(one: &Tls, two: &Tls) -> (bool, bool) {
+async fn try_connect(one: &NodeTlsContext, two: &NodeTlsContext) -> (bool, bool) {
     let (near, far) = tokio::io::duplex(1 << 16);
     let dialled = async {
         let mut stream = one.dial(NodeId(2), near).await.ok()?;
@@ -165,13 +165,13 @@ fn load_errors_name_the_file() {
 }
 
 /// Returns nodes 1 and 2. Each certificate's serial number is the node ID.
-fn pair(authority: &TestCa) -> (Tls, Tls) {
+fn pair(authority: &TestCa) -> (NodeTlsContext, NodeTlsContext) {
     authority.write_numbered("one", &["node-1.logs.millpond"], 1);
     authority.write_numbered("two", &["node-2.logs.millpond"], 2);
     (authority.node("one").unwrap(), authority.node("two").unwrap())
 }
 
-async fn connected(one: &Tls, two: &Tls) -> (TlsSession<DuplexStream>, TlsSession<DuplexStream>) {
+async fn connected(one: &NodeTlsContext, two: &NodeTlsContext) -> (TlsSession<DuplexStream>, TlsSession<DuplexStream>) {
     let (near, far) = tokio::io::duplex(1 << 16);
     tokio::try_join!(one.dial(NodeId(2), near), two.accept_node(far)).unwrap()
 }

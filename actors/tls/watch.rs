@@ -1,7 +1,7 @@
 //! The `certificates` actor, which reloads changed certificate files and warns before a certificate expires.
 //!
 //! Parent: `node`. It checks the files every few seconds on a worker thread. It sends no messages, because connections use the shared
-//! [`Tls`] handle. If the new files are invalid, the previous ones stay in use. A restart loses nothing.
+//! [`NodeTlsContext`] handle. If the new files are invalid, the previous ones stay in use. A restart loses nothing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use std::sync::Arc;
 use millpond::limits;
 use tokio::time::Instant;
 
-use super::{CertificateExpiry, Tls, TlsError, TrustSummary};
-use crate::env::{Env, Pool};
+use super::{CertificateExpiry, NodeTlsContext, TlsError, TrustSummary};
+use crate::env::{Env, ThreadPoolKind};
 use crate::supervision::{Actor, ActorError, SelfRef};
 use crate::tls::metrics::TlsMetrics;
 
@@ -21,7 +21,7 @@ const DAY: i64 = 86_400;
 pub enum CertificatesMessage {
     /// Checks the certificate files for changes.
     Check,
-    /// The result of [`Tls::reload`].
+    /// The result of [`NodeTlsContext::reload`].
     Reloaded(Result<Option<usize>, TlsError>),
 }
 
@@ -32,7 +32,7 @@ pub struct CertificateWatcher;
 #[derive(Debug)]
 pub struct CertificatesArguments {
     /// The configuration to reload.
-    pub tls: Tls,
+    pub tls: NodeTlsContext,
     pub env: Env,
     /// The metrics that report when the first certificate expires.
     pub metrics: Arc<TlsMetrics>,
@@ -81,7 +81,7 @@ impl Actor for CertificateWatcher {
                     // The actor may have stopped in the meantime.
                     let _ = myself.cast(CertificatesMessage::Reloaded(tls.reload()));
                 };
-                state.arguments.env.blocking.run(Pool::Work, Box::new(read));
+                state.arguments.env.blocking.run(ThreadPoolKind::Work, Box::new(read));
             }
             CertificatesMessage::Reloaded(outcome) => {
                 state.reading = false;

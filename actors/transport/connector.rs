@@ -12,7 +12,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond::cluster::ArrivalDecision;
+use millpond::cluster::DuplicateNodeDecision;
 use millpond::config::TlsMode;
 use millpond::id::NodeId;
 use millpond::limits::{ACCEPT_RETRY, ARRIVAL_POLL, DIAL_DEADLINE, PEER_ARRIVALS_MAX, REDIAL_BACKOFF};
@@ -24,10 +24,12 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use super::TransportShared;
-use super::preamble::{ConnectionPurpose, DuplicateProcess, PREAMBLE_BYTES, Preamble, RejectReason, cluster_name_hash};
+use super::preamble::{
+    ConnectionPreamble, ConnectionPurpose, ConnectionRejectReason, DuplicateProcess, PREAMBLE_BYTES, cluster_name_hash,
+};
 use super::stream::PeerStream;
 use crate::supervision::{Actor, ActorError, SelfRef};
-use crate::tls::{self, MaybeTlsStream, Tls};
+use crate::tls::{self, MaybeTlsStream, NodeTlsContext};
 
 /// A message to the actor that opens and accepts connections to other nodes.
 #[derive(Debug)]
@@ -256,11 +258,11 @@ async fn dial(
     let purpose = if config.node < peer { ConnectionPurpose::Session } else { ConnectionPurpose::Knock };
     let mut wire = connect_with_tls_fallback(config.tls.as_ref(), peer, address).await?;
     let cluster = cluster_name_hash(&config.cluster);
-    wire.write_all(&Preamble { purpose, from: config.node, to: peer, cluster }.encode()).await?;
+    wire.write_all(&ConnectionPreamble { purpose, from: config.node, to: peer, cluster }.encode()).await?;
     wire.flush().await?;
     // A rejection of our certificate surfaces on this read, because the server verifies it after our side of the handshake is done.
     let verdict = wire.read_u8().await.map_err(to_dial_error);
-    if let Some(reason) = RejectReason::from_code(verdict?) {
+    if let Some(reason) = ConnectionRejectReason::from_code(verdict?) {
         return Err(match DuplicateProcess::read(&mut wire).await {
             // A delayed dial-back request can arrive after this process has connected, so the reported duplicate may be this process
             // itself.
@@ -279,7 +281,7 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
 
 /// Connects to a peer. In `TlsMode::Both`, falls back to plaintext for peers that have not migrated to TLS yet.
 async fn connect_with_tls_fallback(
-    tls: Option<&Tls>,
+    tls: Option<&NodeTlsContext>,
     peer: NodeId,
     address: &str,
 ) -> Result<MaybeTlsStream<TcpStream>, DialError> {
@@ -344,7 +346,7 @@ async fn listen(listener: TcpListener, shared: Arc<TransportShared>, connector: 
 
 /// Performs the TLS handshake if the client starts one. Returns the stream as the inner `Err` if it is plaintext and TLS is required.
 async fn negotiate_tls(
-    tls: Option<&Tls>,
+    tls: Option<&NodeTlsContext>,
     stream: TcpStream,
 ) -> Result<Result<MaybeTlsStream<TcpStream>, TcpStream>, DialError> {
     stream.set_nodelay(true)?;
@@ -369,11 +371,11 @@ async fn handle_incoming(
 ) -> Result<(), DialError> {
     let mut wire = match negotiate_tls(shared.config.tls.as_ref(), stream).await? {
         Ok(wire) => wire,
-        Err(plain) => return reject(MaybeTlsStream::Plain(plain), RejectReason::TlsRequired).await,
+        Err(plain) => return reject(MaybeTlsStream::Plain(plain), ConnectionRejectReason::TlsRequired).await,
     };
     let mut bytes = [0; PREAMBLE_BYTES];
     wire.read_exact(&mut bytes).await?;
-    let validated = Preamble::decode(&bytes).and_then(|preamble| validate_preamble(shared, preamble));
+    let validated = ConnectionPreamble::decode(&bytes).and_then(|preamble| validate_preamble(shared, preamble));
     let preamble = match validated.and_then(|preamble| verify_certificate_name(shared, &wire, preamble)) {
         Ok(preamble) => preamble,
         Err(reason) => return reject(wire, reason).await,
@@ -394,7 +396,7 @@ async fn handle_incoming(
     Ok(())
 }
 
-async fn reject(mut wire: MaybeTlsStream<TcpStream>, reason: RejectReason) -> Result<(), DialError> {
+async fn reject(mut wire: MaybeTlsStream<TcpStream>, reason: ConnectionRejectReason) -> Result<(), DialError> {
     wire.write_u8(reason as u8).await?;
     wire.flush().await?;
     let from = wire.stream().peer_addr().map_or_else(|_| String::new(), |from| from.to_string());
@@ -406,10 +408,14 @@ async fn reject(mut wire: MaybeTlsStream<TcpStream>, reason: RejectReason) -> Re
 fn verify_certificate_name(
     shared: &TransportShared,
     wire: &MaybeTlsStream<TcpStream>,
-    preamble: Preamble,
-) -> Result<Preamble, RejectReason> {
+    preamble: ConnectionPreamble,
+) -> Result<ConnectionPreamble, ConnectionRejectReason> {
     let (Some(tls), Some(certificate)) = (&shared.config.tls, wire.certificate()) else { return Ok(preamble) };
-    if tls.is_certificate_of(certificate, preamble.from) { Ok(preamble) } else { Err(RejectReason::WrongCertificate) }
+    if tls.is_certificate_of(certificate, preamble.from) {
+        Ok(preamble)
+    } else {
+        Err(ConnectionRejectReason::WrongCertificate)
+    }
 }
 
 /// Probes the process already connected as `node`. Returns it if it is alive, or `None` once the new connection may replace it.
@@ -419,10 +425,12 @@ async fn find_duplicate_process(shared: &TransportShared, node: NodeId) -> Optio
     loop {
         // A connected process whose handshake was rejected (it has another data directory) must not lock out the real node.
         let route = shared.route(node).filter(|_| shared.links.is_connected(node));
-        match ArrivalDecision::of(route.is_some(), answered.is_some()) {
-            ArrivalDecision::Accept => return None,
-            ArrivalDecision::Duplicate => return Some(DuplicateProcess { boot: answered?, address: route?.address }),
-            ArrivalDecision::Wait => {}
+        match DuplicateNodeDecision::of(route.is_some(), answered.is_some()) {
+            DuplicateNodeDecision::Accept => return None,
+            DuplicateNodeDecision::Duplicate => {
+                return Some(DuplicateProcess { boot: answered?, address: route?.address });
+            }
+            DuplicateNodeDecision::Wait => {}
         }
         tokio::select! {
             biased;
@@ -433,17 +441,20 @@ async fn find_duplicate_process(shared: &TransportShared, node: NodeId) -> Optio
     }
 }
 
-fn validate_preamble(shared: &TransportShared, preamble: Preamble) -> Result<Preamble, RejectReason> {
+fn validate_preamble(
+    shared: &TransportShared,
+    preamble: ConnectionPreamble,
+) -> Result<ConnectionPreamble, ConnectionRejectReason> {
     let config = &shared.config;
     let lower = preamble.from < config.node;
     if preamble.cluster != cluster_name_hash(&config.cluster) {
-        Err(RejectReason::WrongCluster)
+        Err(ConnectionRejectReason::WrongCluster)
     } else if preamble.to != config.node {
-        Err(RejectReason::WrongNode)
+        Err(ConnectionRejectReason::WrongNode)
     } else if !shared.links.is_peer(preamble.from) {
-        Err(RejectReason::UnknownNode)
+        Err(ConnectionRejectReason::UnknownNode)
     } else if lower != (preamble.purpose == ConnectionPurpose::Session) {
-        Err(RejectReason::WrongDirection)
+        Err(ConnectionRejectReason::WrongDirection)
     } else {
         Ok(preamble)
     }

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use ractor::message::{BoxedDowncastErr, SerializedMessage};
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, SpawnErr};
 
-use crate::env::Frame;
-use crate::links::Links;
+use crate::env::PeerFrame;
+use crate::links::PeerLinks;
 
 /// The name of the ractor process group through which nodes discover each other's gateway actors.
 pub(super) const GROUP: &str = "millpond-gateways";
@@ -18,7 +18,7 @@ pub(super) const GROUP: &str = "millpond-gateways";
 /// A message to the gateway actor, which receives all frames from other nodes.
 #[derive(Debug)]
 pub(super) enum GatewayMessage {
-    Frame(Frame),
+    Frame(PeerFrame),
     /// A message that nodes of this version never send.
     Unknown,
 }
@@ -30,7 +30,7 @@ impl ractor::Message for GatewayMessage {
 
     fn serialize(self) -> Result<SerializedMessage, BoxedDowncastErr> {
         match self {
-            Self::Frame(Frame { header, payload }) => Ok(SerializedMessage::Cast {
+            Self::Frame(PeerFrame { header, payload }) => Ok(SerializedMessage::Cast {
                 variant: String::new(),
                 args: payload.into(),
                 metadata: Some(header.into()),
@@ -43,7 +43,7 @@ impl ractor::Message for GatewayMessage {
     fn deserialize(message: SerializedMessage) -> Result<Self, BoxedDowncastErr> {
         Ok(match message {
             SerializedMessage::Cast { args, metadata: Some(header), .. } => {
-                Self::Frame(Frame { header: Bytes::from(header), payload: Bytes::from(args) })
+                Self::Frame(PeerFrame { header: Bytes::from(header), payload: Bytes::from(args) })
             }
             SerializedMessage::Cast { metadata: None, .. }
             | SerializedMessage::Call { .. }
@@ -55,7 +55,7 @@ impl ractor::Message for GatewayMessage {
 pub(super) struct GatewayActor;
 
 impl GatewayActor {
-    pub(super) async fn spawn(links: Links, supervisor: ActorCell) -> Result<ActorCell, SpawnErr> {
+    pub(super) async fn spawn(links: PeerLinks, supervisor: ActorCell) -> Result<ActorCell, SpawnErr> {
         let (gateway, _ends) = Actor::spawn_linked(None, Self, links, supervisor).await?;
         Ok(gateway.get_cell())
     }
@@ -63,10 +63,14 @@ impl GatewayActor {
 
 impl Actor for GatewayActor {
     type Msg = GatewayMessage;
-    type Arguments = Links;
-    type State = Links;
+    type Arguments = PeerLinks;
+    type State = PeerLinks;
 
-    async fn pre_start(&self, myself: ActorRef<GatewayMessage>, links: Links) -> Result<Links, ActorProcessingErr> {
+    async fn pre_start(
+        &self,
+        myself: ActorRef<GatewayMessage>,
+        links: PeerLinks,
+    ) -> Result<PeerLinks, ActorProcessingErr> {
         ractor::pg::join(GROUP.to_owned(), vec![myself.get_cell()]);
         Ok(links)
     }
@@ -75,12 +79,12 @@ impl Actor for GatewayActor {
         &self,
         _: ActorRef<GatewayMessage>,
         message: GatewayMessage,
-        links: &mut Links,
+        links: &mut PeerLinks,
     ) -> Result<(), ActorProcessingErr> {
         match message {
             GatewayMessage::Frame(frame) => links.receive_frame(frame),
             // Pass on an empty header, so that the message is counted and logged like any malformed frame.
-            GatewayMessage::Unknown => links.receive_frame(Frame { header: Bytes::new(), payload: Bytes::new() }),
+            GatewayMessage::Unknown => links.receive_frame(PeerFrame { header: Bytes::new(), payload: Bytes::new() }),
         }
         Ok(())
     }
@@ -96,7 +100,7 @@ mod tests {
     fn a_frame_is_moved_not_copied() {
         let payload = Bytes::from(vec![7u8; 100_000]);
         let at = payload.as_ptr();
-        let frame = Frame { header: Bytes::from_static(b"header"), payload };
+        let frame = PeerFrame { header: Bytes::from_static(b"header"), payload };
         let message = GatewayMessage::Frame(frame).serialize().unwrap();
         let GatewayMessage::Frame(back) = GatewayMessage::deserialize(message).unwrap() else {
             panic!("a frame should deserialize as a frame");

@@ -12,7 +12,7 @@
 //!   responds to a heartbeat, and accepted if the existing connection is lost.
 //! - A connection is closed if a read or write stalls for too long ([`stream`]), if the link suspects the peer, or if the peer is removed.
 //!
-//! The peer set comes from [`Links`], which tracks cluster membership. A joining node is rejected until its peers know about it, and keeps
+//! The peer set comes from [`PeerLinks`], which tracks cluster membership. A joining node is rejected until its peers know about it, and keeps
 //! retrying. A node dials or knocks as soon as it learns of a new peer.
 //!
 //! A cast to a remote actor returns `Ok` even if the peer is paused or down, so the transport never confirms delivery; the link layer
@@ -42,10 +42,10 @@ use millpond::limits::LINK_SUSPECT_AFTER;
 use ractor::ActorRef;
 use ractor_cluster::{NodeServerMessage, NodeSessionMessage};
 
-use crate::env::{Frame, PeerLink, Random};
-use crate::links::{Links, SUPERVISOR};
-use crate::supervision::{Address, ChildSpec, RestartPolicy, TreeHandle};
-use crate::tls::Tls;
+use crate::env::{PeerFrame, PeerLink, RandomSource};
+use crate::links::{PeerLinks, SUPERVISOR};
+use crate::supervision::{ActorAddress, ChildSpec, RestartPolicy, SupervisionTreeHandle};
+use crate::tls::NodeTlsContext;
 
 use connector::{ConnectorActor, ConnectorMessage};
 use gateway::{GatewayActor, GatewayMessage};
@@ -66,8 +66,8 @@ pub struct TransportConfig {
     pub cookie: String,
     pub listen: SocketAddr,
     /// Provides jitter for the reconnect backoff.
-    pub random: Arc<dyn Random>,
-    pub tls: Option<Tls>,
+    pub random: Arc<dyn RandomSource>,
+    pub tls: Option<NodeTlsContext>,
 }
 
 /// The connection to a peer, and the peer's gateway actor, which receives the frames sent over it.
@@ -84,7 +84,7 @@ struct PeerRoute {
 /// closes.
 struct TransportShared {
     config: TransportConfig,
-    links: Links,
+    links: PeerLinks,
     routes: RwLock<BTreeMap<NodeId, PeerRoute>>,
     sessions: RwLock<Option<ActorRef<NodeServerMessage>>>,
     /// The next session number. It identifies a session's remote actors, so it must stay unique across restarts of `sessions`.
@@ -124,7 +124,7 @@ impl TransportShared {
 }
 
 impl PeerLink for TransportShared {
-    fn send(&self, to: NodeId, frame: Frame) {
+    fn send(&self, to: NodeId, frame: PeerFrame) {
         let routes = self.routes.read().unwrap_or_else(PoisonError::into_inner);
         if let Some(route) = routes.get(&to) {
             // If the session just ended, the frame is lost, as it can be on any network.
@@ -144,13 +144,13 @@ impl PeerLink for TransportShared {
 #[derive(Debug)]
 pub struct Transport {
     shared: Arc<TransportShared>,
-    connector: Address<ConnectorMessage>,
-    tree: TreeHandle,
+    connector: ActorAddress<ConnectorMessage>,
+    tree: SupervisionTreeHandle,
 }
 
 impl Transport {
     /// Creates a transport that delivers incoming frames to `links`. It is inactive until the actors from [`Self::specs`] start.
-    pub fn new(config: TransportConfig, tree: &TreeHandle, links: &Links) -> Self {
+    pub fn new(config: TransportConfig, tree: &SupervisionTreeHandle, links: &PeerLinks) -> Self {
         let shared = TransportShared {
             config,
             links: links.clone(),

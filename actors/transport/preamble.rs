@@ -31,7 +31,7 @@ pub(super) enum ConnectionPurpose {
 
 /// The first message on a connection. Identifies both nodes and the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Preamble {
+pub(super) struct ConnectionPreamble {
     pub(super) purpose: ConnectionPurpose,
     pub(super) from: NodeId,
     pub(super) to: NodeId,
@@ -40,7 +40,7 @@ pub(super) struct Preamble {
 
 /// The reason a connection was rejected. The error messages are worded for the rejected node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub(super) enum RejectReason {
+pub(super) enum ConnectionRejectReason {
     /// The connection's first message is malformed or has an unsupported version.
     #[error("the peer uses an incompatible protocol version")]
     Version = 1,
@@ -62,7 +62,7 @@ pub(super) enum RejectReason {
     WrongCertificate = 7,
 }
 
-impl RejectReason {
+impl ConnectionRejectReason {
     /// Returns the reason worded for the log of the rejecting node.
     pub(super) const fn local_message(self) -> &'static str {
         match self {
@@ -105,7 +105,7 @@ impl DuplicateProcess {
     pub(super) fn encode(&self) -> Vec<u8> {
         let address = &self.address.as_bytes()[..self.address.len().min(usize::from(u8::MAX))];
         let length = u8::try_from(address.len()).expect("the address was truncated to 255 bytes");
-        [&[RejectReason::UnknownNode as u8][..], &self.boot.0.to_le_bytes(), &[length], address].concat()
+        [&[ConnectionRejectReason::UnknownNode as u8][..], &self.boot.0.to_le_bytes(), &[length], address].concat()
     }
 
     /// Reads the duplicate process's boot number and address, which follow the rejection code.
@@ -122,7 +122,7 @@ pub(super) fn cluster_name_hash(name: &str) -> u64 {
     xxh3_64(name.as_bytes())
 }
 
-impl Preamble {
+impl ConnectionPreamble {
     pub(super) fn encode(&self) -> [u8; PREAMBLE_BYTES] {
         let mut bytes = [0; PREAMBLE_BYTES];
         bytes[..4].copy_from_slice(&MAGIC);
@@ -134,7 +134,7 @@ impl Preamble {
         bytes
     }
 
-    pub(super) fn decode(bytes: &[u8; PREAMBLE_BYTES]) -> Result<Self, RejectReason> {
+    pub(super) fn decode(bytes: &[u8; PREAMBLE_BYTES]) -> Result<Self, ConnectionRejectReason> {
         let number = |at: usize| {
             let mut eight = [0; 8];
             eight.copy_from_slice(&bytes[at..at + 8]);
@@ -143,10 +143,10 @@ impl Preamble {
         let purpose = match bytes[5] {
             0 => ConnectionPurpose::Session,
             1 => ConnectionPurpose::Knock,
-            _ => return Err(RejectReason::Version),
+            _ => return Err(ConnectionRejectReason::Version),
         };
         if bytes[..4] != MAGIC || bytes[4] != VERSION {
-            return Err(RejectReason::Version);
+            return Err(ConnectionRejectReason::Version);
         }
         Ok(Self { purpose, from: NodeId(number(6)), to: NodeId(number(14)), cluster: number(22) })
     }
@@ -163,13 +163,13 @@ mod tests {
         #[test]
         fn preamble_round_trips(from: u64, to: u64, cluster: u64, knock: bool) {
             let purpose = if knock { ConnectionPurpose::Knock } else { ConnectionPurpose::Session };
-            let preamble = Preamble { purpose, from: NodeId(from), to: NodeId(to), cluster };
-            prop_assert_eq!(Preamble::decode(&preamble.encode()), Ok(preamble));
+            let preamble = ConnectionPreamble { purpose, from: NodeId(from), to: NodeId(to), cluster };
+            prop_assert_eq!(ConnectionPreamble::decode(&preamble.encode()), Ok(preamble));
         }
 
         #[test]
         fn arbitrary_bytes_never_panic(bytes in prop::array::uniform30(any::<u8>())) {
-            let _ = Preamble::decode(&bytes);
+            let _ = ConnectionPreamble::decode(&bytes);
         }
     }
 
@@ -177,7 +177,7 @@ mod tests {
     async fn duplicate_process_round_trips_after_a_backward_compatible_code() {
         let twin = DuplicateProcess { boot: BootId(u64::MAX - 1), address: "10.0.0.5:3101".to_owned() };
         let written = twin.encode();
-        assert_eq!(RejectReason::from_code(written[0]), Some(RejectReason::UnknownNode));
+        assert_eq!(ConnectionRejectReason::from_code(written[0]), Some(ConnectionRejectReason::UnknownNode));
         assert_eq!(DuplicateProcess::read(&mut &written[1..]).await.unwrap(), twin);
         assert!(
             DuplicateProcess::read(&mut &written[1..5]).await.is_err()
@@ -189,17 +189,17 @@ mod tests {
 
     #[test]
     fn rejection_codes_round_trip() {
-        let of_tls = [RejectReason::TlsRequired, RejectReason::WrongCertificate];
+        let of_tls = [ConnectionRejectReason::TlsRequired, ConnectionRejectReason::WrongCertificate];
         let others = [
-            RejectReason::Version,
-            RejectReason::WrongNode,
-            RejectReason::WrongCluster,
-            RejectReason::UnknownNode,
-            RejectReason::WrongDirection,
+            ConnectionRejectReason::Version,
+            ConnectionRejectReason::WrongNode,
+            ConnectionRejectReason::WrongCluster,
+            ConnectionRejectReason::UnknownNode,
+            ConnectionRejectReason::WrongDirection,
         ];
         for turned in others.into_iter().chain(of_tls) {
-            assert_eq!(RejectReason::from_code(turned as u8), Some(turned));
+            assert_eq!(ConnectionRejectReason::from_code(turned as u8), Some(turned));
         }
-        assert_eq!(RejectReason::from_code(0), None);
+        assert_eq!(ConnectionRejectReason::from_code(0), None);
     }
 }

@@ -24,7 +24,7 @@ use super::connector::ConnectorMessage;
 use super::gateway::GROUP;
 use super::stream::parse_label;
 use super::{PEER_REMOVED, PeerRoute, TransportShared};
-use crate::supervision::Address;
+use crate::supervision::ActorAddress;
 
 /// The allowance for ractor_cluster's envelope around a frame's header and payload.
 const ENVELOPE_BYTES_MAX: u64 = 4 << 10;
@@ -65,7 +65,7 @@ fn own_name<M: Message + Default>(node: NodeId, boot: BootId) -> M {
 #[derive(Clone)]
 pub(super) struct SessionsArguments {
     pub(super) shared: Arc<TransportShared>,
-    pub(super) connector: Address<ConnectorMessage>,
+    pub(super) connector: ActorAddress<ConnectorMessage>,
 }
 
 pub(super) struct SessionsActor;

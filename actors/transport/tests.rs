@@ -18,9 +18,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::*;
 use crate::clock::Clock;
 use crate::env::knobs::Knobs;
-use crate::env::{Blocking, Env, Halt};
+use crate::env::{BlockingExecutor, Env, ProcessHalter};
 use crate::links::tests::{StubEnv, add_node_command, apply_and_publish, single_node_cluster};
-use crate::links::{Fault, Inbound, LinksActor, LinksArguments, Method, PeerState, RpcResponder};
+use crate::links::{InboundHandler, LinksActor, LinksArguments, PeerState, RpcFault, RpcMethod, RpcResponder};
 use crate::supervision::{TreeIdentity, spawn_root};
 use tokio::sync::watch;
 
@@ -33,7 +33,7 @@ const MIB: u64 = 1 << 20;
 #[derive(Debug, Default)]
 struct CounterRandom(AtomicU64);
 
-impl Random for CounterRandom {
+impl RandomSource for CounterRandom {
     fn next_u64(&self) -> u64 {
         self.0.fetch_add(97, Ordering::Relaxed)
     }
@@ -48,14 +48,14 @@ fn print_event(line: &str) {
     println!("@ {line}");
 }
 
-impl Inbound for PrintingInbound {
+impl InboundHandler for PrintingInbound {
     fn raft(&self, _: NodeId, batch: Vec<(ShardId, Bytes)>) {
         let bytes: usize = batch.iter().map(|(_, message)| message.len()).sum();
         self.received.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    fn call(&self, _: NodeId, method: Method, body: Bytes, answer: RpcResponder) {
-        answer.send(if method == Method::Append { Ok(body) } else { Err(Fault::application(body)) });
+    fn call(&self, _: NodeId, method: RpcMethod, body: Bytes, answer: RpcResponder) {
+        answer.send(if method == RpcMethod::Append { Ok(body) } else { Err(RpcFault::application(body)) });
     }
 
     fn validate_hello(&self, _: NodeId, hello: Bytes) -> Result<(), String> {
@@ -74,7 +74,7 @@ impl Inbound for PrintingInbound {
         print_event(&format!("changed {peer} {state:?}"));
     }
 
-    fn peer_doubted(&self, _: NodeId) {}
+    fn peer_unresponsive(&self, _: NodeId) {}
 
     fn peer_restarted(&self, peer: NodeId, _: BootId) {
         print_event(&format!("restarted {peer}"));
@@ -100,9 +100,9 @@ async fn child(config: &str) {
     let nothing = Arc::new(StubEnv);
     let clock = Arc::clone(&nothing) as Arc<dyn Clock>;
     let identity = TreeIdentity { node, name: format!("node-{node}"), boot };
-    let tree = TreeHandle::new(identity, Arc::clone(&clock), true);
-    let links = Links::new(node, &tree, &peers, 0);
-    let random: Arc<dyn Random> = Arc::new(CounterRandom::default());
+    let tree = SupervisionTreeHandle::new(identity, Arc::clone(&clock), true);
+    let links = PeerLinks::new(node, &tree, &peers, 0);
+    let random: Arc<dyn RandomSource> = Arc::new(CounterRandom::default());
     let config = TransportConfig {
         node,
         boot,
@@ -120,12 +120,12 @@ async fn child(config: &str) {
         random,
         disk: Arc::clone(&nothing) as _,
         peers: transport.peers(),
-        blocking: Arc::clone(&nothing) as Arc<dyn Blocking>,
-        halt: nothing as Arc<dyn Halt>,
+        blocking: Arc::clone(&nothing) as Arc<dyn BlockingExecutor>,
+        halt: nothing as Arc<dyn ProcessHalter>,
         knobs: Knobs::default(),
     };
     let received = Arc::new(AtomicU64::new(0));
-    let inbound: Arc<dyn Inbound> = Arc::new(PrintingInbound { received: Arc::clone(&received) });
+    let inbound: Arc<dyn InboundHandler> = Arc::new(PrintingInbound { received: Arc::clone(&received) });
     let node_state = watch::Sender::new(Arc::new(single_node_cluster(node)));
     let (links_of, cluster, transport) = (links.clone(), node_state.subscribe(), transport.specs());
     let arguments = LinksArguments { links: links_of, env, inbound, cluster, transport };
@@ -147,8 +147,8 @@ async fn child(config: &str) {
 
 async fn run_command(
     command: &str,
-    links: &Links,
-    tree: &TreeHandle,
+    links: &PeerLinks,
+    tree: &SupervisionTreeHandle,
     node_state: &watch::Sender<Arc<ClusterState>>,
     received: &AtomicU64,
 ) {
@@ -157,7 +157,8 @@ async fn run_command(
         ["bulk", peer] => drop(tokio::spawn(bulk(links.clone(), NodeId(peer.parse().unwrap())))),
         ["call", peer] => {
             let (body, began) = (Bytes::from(vec![3; 300_000]), Instant::now());
-            let answer = links.call(NodeId(peer.parse().unwrap()), Method::Append, body, Duration::from_secs(1)).await;
+            let answer =
+                links.call(NodeId(peer.parse().unwrap()), RpcMethod::Append, body, Duration::from_secs(1)).await;
             print_event(&answer.map_or_else(
                 |error| format!("call failed {error:?} after {:?}", began.elapsed()),
                 |body| format!("call answered {}", body.len()),
@@ -193,7 +194,7 @@ fn cpu() -> u64 {
 }
 
 /// Sends bulk data forever, faster than the link can transmit it.
-async fn bulk(links: Links, peer: NodeId) {
+async fn bulk(links: PeerLinks, peer: NodeId) {
     let message = Bytes::from(vec![1; 128 << 10]);
     loop {
         for _ in 0..16 {

@@ -11,7 +11,7 @@ const DIM: &str = "\x1b[2m";
 const BOLD: &str = "\x1b[1m";
 const RESET: &str = "\x1b[0m";
 
-struct Row {
+struct ActorTreeRow {
     cells: [String; 6],
     notes: String,
     state: ActorState,
@@ -102,7 +102,7 @@ fn paint(state: ActorState) -> &'static str {
 
 /// Appends the table rows of an actor and its descendants. `before` holds the tree-drawing prefixes for the actor's own row and for the
 /// rows below it.
-fn collect(actor: &ActorReport, detail: TreeDetail, before: [&str; 2], rows: &mut Vec<Row>) {
+fn collect(actor: &ActorReport, detail: TreeDetail, before: [&str; 2], rows: &mut Vec<ActorTreeRow>) {
     let [first, rest] = before;
     let folds = |actor: &ActorReport| detail == TreeDetail::Folded && is_healthy(actor);
     // The root is never collapsed.
@@ -137,9 +137,9 @@ fn collect(actor: &ActorReport, detail: TreeDetail, before: [&str; 2], rows: &mu
     }
 }
 
-fn row(actor: &ActorReport, first: &str, notes: String) -> Row {
+fn row(actor: &ActorReport, first: &str, notes: String) -> ActorTreeRow {
     let leaf = actor.name.rsplit('/').next().unwrap_or(&actor.name);
-    Row {
+    ActorTreeRow {
         cells: [
             format!("{first}{}", printable(leaf)),
             actor.state.to_string(),

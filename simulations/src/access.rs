@@ -8,15 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use millpond::access::{AccessError, Grant, Principal, RateLimit, Role, TenantLimits, Token, TokenHash};
+use millpond::access::{AccessError, AccessGrant, Principal, RateLimit, Role, TenantLimits, Token, TokenHash};
 use millpond::cluster::ClusterCommand;
 use millpond::id::NodeId;
 use millpond::limits::TOKEN_LEASE;
 use tokio::time::{Instant, sleep};
 
 use crate::generator::SimRng;
-use crate::node::Node;
-use crate::observe::Observer;
+use crate::node::SimNode;
+use crate::observe::SimulationObserver;
 
 /// The rate-limited tenant.
 const TENANT: &str = "limited";
@@ -30,13 +30,13 @@ pub struct AccessModel(Mutex<AccessModelState>);
 #[derive(Debug, Default)]
 struct AccessModelState {
     /// Each created token, with its revocation state and the time of the last change.
-    tokens: BTreeMap<u64, (Revoked, Instant)>,
+    tokens: BTreeMap<u64, (RevocationState, Instant)>,
     /// When the rate limit was acknowledged.
     limited_since: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Revoked {
+enum RevocationState {
     #[default]
     No,
     Maybe,
@@ -60,7 +60,7 @@ impl AccessModel {
 
     /// Returns the command that creates a token.
     pub(crate) fn create(token: u64) -> ClusterCommand {
-        let grant = Grant { roles: [Role::Read].into(), ..Grant::default() };
+        let grant = AccessGrant { roles: [Role::Read].into(), ..AccessGrant::default() };
         ClusterCommand::CreateToken {
             hash: hash(token),
             token: Token { name: name(token), grant, created: 0, expires: None },
@@ -69,7 +69,7 @@ impl AccessModel {
 
     /// Returns the command that revokes a token, or `None` if its creation has not been acknowledged.
     pub(crate) fn revoke(&self, token: u64) -> Option<ClusterCommand> {
-        *self.state().tokens.get_mut(&token)? = (Revoked::Maybe, Instant::now());
+        *self.state().tokens.get_mut(&token)? = (RevocationState::Maybe, Instant::now());
         Some(ClusterCommand::RevokeToken { name: name(token) })
     }
 
@@ -84,9 +84,9 @@ impl AccessModel {
         let mut known = self.state();
         let of = |name: &str| name.strip_prefix("token-").and_then(|token| token.parse().ok()).unwrap_or_default();
         if let ClusterCommand::CreateToken { token, .. } = command {
-            known.tokens.insert(of(&token.name), (Revoked::No, Instant::now()));
+            known.tokens.insert(of(&token.name), (RevocationState::No, Instant::now()));
         } else if let ClusterCommand::RevokeToken { name } = command {
-            known.tokens.insert(of(name), (Revoked::Yes, Instant::now()));
+            known.tokens.insert(of(name), (RevocationState::Yes, Instant::now()));
         } else if let ClusterCommand::SetTenant { .. } = command {
             known.limited_since = Some(Instant::now());
         }
@@ -94,7 +94,7 @@ impl AccessModel {
 
     /// Returns a violation if any node's token state contradicts an acknowledged change. Only valid once all faults are healed and all
     /// nodes have caught up.
-    pub(crate) fn check_converged(&self, nodes: &[Arc<Node>]) -> Option<String> {
+    pub(crate) fn check_converged(&self, nodes: &[Arc<SimNode>]) -> Option<String> {
         let known = self.state();
         nodes.iter().filter_map(|node| Some((node.id, node.up()?))).find_map(|(id, up)| {
             let cluster = up.context.state.cluster().borrow().clone();
@@ -107,15 +107,15 @@ impl AccessModel {
 
     /// Returns a violation if a node authenticates a token incorrectly more than `TOKEN_LEASE` after it was created or revoked. Valid at
     /// any time, even during faults.
-    fn check_after_lease(&self, nodes: &[Arc<Node>], observed: &Observer) -> Option<String> {
+    fn check_after_lease(&self, nodes: &[Arc<SimNode>], observed: &SimulationObserver) -> Option<String> {
         let known = self.state();
         let settled = || known.tokens.iter().filter(|(_, (_, since))| since.elapsed() >= TOKEN_LEASE);
         nodes.iter().filter_map(|node| Some((node.id, node.up()?))).find_map(|(id, up)| {
             settled().find_map(|(token, (revoked, _))| {
                 let (node_state, hash) = (&up.context.state, hash(*token));
                 let authenticated = node_state.freshness().identify(&hash, 1);
-                let is_unaware =
-                    *revoked == Revoked::Yes && node_state.cluster().borrow().access().authenticate(&hash, 1).is_ok();
+                let is_unaware = *revoked == RevocationState::Yes
+                    && node_state.cluster().borrow().access().authenticate(&hash, 1).is_ok();
                 if is_unaware && authenticated == Err(AccessError::StaleClusterState) {
                     observed.saw("revoked token refused by a stale node");
                 }
@@ -128,12 +128,12 @@ impl AccessModel {
 fn contradiction(
     node: NodeId,
     token: u64,
-    revoked: Revoked,
+    revoked: RevocationState,
     authenticated: &Result<Principal, AccessError>,
 ) -> Option<String> {
     match (revoked, authenticated) {
-        (Revoked::Yes, Ok(_)) => Some(format!("node {node} accepts revoked token {token}")),
-        (Revoked::No, Err(AccessError::UnknownToken)) => {
+        (RevocationState::Yes, Ok(_)) => Some(format!("node {node} accepts revoked token {token}")),
+        (RevocationState::No, Err(AccessError::UnknownToken)) => {
             Some(format!("node {node} does not know token {token}, although its creation was acknowledged"))
         }
         (_, _) => None,
@@ -143,8 +143,8 @@ fn contradiction(
 /// Sends as much as the rate-limited tenant is allowed to, through any node that is in contact with a majority. Checks token authentication
 /// on every node between requests. Runs until cancelled.
 pub(crate) async fn run_limited_tenant(
-    nodes: Vec<Arc<Node>>,
-    observed: Arc<Observer>,
+    nodes: Vec<Arc<SimNode>>,
+    observed: Arc<SimulationObserver>,
     access_model: Arc<AccessModel>,
     mut dice: SimRng,
 ) {

@@ -1,16 +1,16 @@
 //! Corrupts sealed blocks in transit from a leader to a follower, by flipping a bit or by substituting a valid block with wrong records.
 
 use bytes::Bytes;
-use millpond::block::l1::{BlockEncoder, L1Block};
-use millpond::block::rows::Projection;
+use millpond::block::l1::{BlockEncoder, SealedBlockReader};
+use millpond::block::rows::ColumnProjection;
 use millpond::limits::FRAME_BYTES_MAX;
 use millpond::link::{FrameHeader, FrameKind};
 use millpond::storage::lossy::SeededRng;
 use millpond::transfer::wire::BlockResponse;
-use millpond_actors::env::Frame;
+use millpond_actors::env::PeerFrame;
 
 /// Corrupts `share` per thousand of the frames that carry a whole block. Returns `None` if the frame is unchanged.
-pub fn maybe_corrupt(frame: &Frame, share: u64, rng: &mut SeededRng) -> Option<Frame> {
+pub fn maybe_corrupt(frame: &PeerFrame, share: u64, rng: &mut SeededRng) -> Option<PeerFrame> {
     let block = BlockResponse::decode(&frame.payload).ok()?;
     let header = FrameHeader::decode(&frame.header).ok().filter(|header| header.kind == FrameKind::Answer)?;
     if rng.below(1_000) >= share {
@@ -24,12 +24,12 @@ pub fn maybe_corrupt(frame: &Frame, share: u64, rng: &mut SeededRng) -> Option<F
         BlockResponse { bytes: forge_block(block.bytes, rng)?, ..block }.encode()
     };
     let length = u32::try_from(payload.len()).ok().filter(|_| payload.len() <= FRAME_BYTES_MAX)?;
-    Some(Frame { header: FrameHeader { length, ..header }.encode(), payload })
+    Some(PeerFrame { header: FrameHeader { length, ..header }.encode(), payload })
 }
 
 /// Returns a valid block in which one record is missing or has a different line.
 fn forge_block(block: Bytes, rng: &mut SeededRng) -> Option<Bytes> {
-    let rows = L1Block::open(block).ok()?.rows(Projection::ALL).ok()?;
+    let rows = SealedBlockReader::open(block).ok()?.rows(ColumnProjection::ALL).ok()?;
     let (wrong, is_missing) = (rng.below(rows.len() as u64) as usize, rows.len() > 1 && rng.below(2) == 0);
     let mut encoder = BlockEncoder::new();
     for row in (0..rows.len()).filter(|row| !is_missing || *row != wrong) {

@@ -9,21 +9,21 @@ use serde::{Deserialize, Serialize};
 /// The complete input of one simulation run. The same input always produces a byte-identical event trace.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Case {
+pub struct SimulationCase {
     /// The seed from which all randomness in the run is derived.
     pub seed: u64,
     /// Number of initial nodes. Each shard has replicas on three of them.
     pub nodes: u64,
     #[serde(default)]
     pub membership: MembershipSettings,
-    pub knobs: Knobs,
+    pub knobs: SimulationKnobs,
     /// Duration of the phase with client writes and faults. All faults are healed afterwards.
     pub busy_ms: u64,
     /// Faults, sorted by time.
     pub faults: Vec<TimedFault>,
     /// Operator actions, sorted by time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub operations: Vec<TimedOperation>,
+    pub operations: Vec<TimedOperatorAction>,
     /// Whether all nodes start on a build that only supports the previous cluster version.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub upgrades: bool,
@@ -56,16 +56,16 @@ impl Default for MembershipSettings {
 /// An operator action and its start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct TimedOperation {
+pub struct TimedOperatorAction {
     pub at_ms: u64,
-    pub operation: Operation,
+    pub operation: OperatorAction,
 }
 
 /// An operator action. It is retried on one node after another until it succeeds, is rejected or times out. Nodes are numbered from one,
 /// shards from zero.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
-pub enum Operation {
+pub enum OperatorAction {
     /// Starts a spare node without adding it to the cluster.
     Start {
         node: u64,
@@ -259,7 +259,7 @@ pub enum FileKind {
 /// Tuning parameters for nodes and clients, randomized per seed so that correctness cannot depend on the defaults in `millpond::limits`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Knobs {
+pub struct SimulationKnobs {
     pub shards: u32,
     /// Minimum ticks without a leader before a replica campaigns.
     pub election_ticks: usize,

@@ -25,7 +25,7 @@ const CLOCK_TICKS: u64 = 100;
 
 /// Options for child processes.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct ChildrenArgs {
+pub(crate) struct ChildProcessArgs {
     /// Number of parallel processes (default: number of CPU cores)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     jobs: Option<u16>,
@@ -34,7 +34,7 @@ pub(crate) struct ChildrenArgs {
     patience: u64,
 }
 
-impl ChildrenArgs {
+impl ChildProcessArgs {
     /// Returns the number of parallel processes.
     pub(crate) fn jobs(&self) -> usize {
         let cores = || thread::available_parallelism().map_or(1, usize::from);
@@ -178,8 +178,8 @@ fn read_tail(mut from: impl Read) -> String {
 mod tests {
     use super::*;
 
-    fn children(jobs: u16) -> ChildrenArgs {
-        ChildrenArgs { jobs: Some(jobs), patience: 1 }
+    fn children(jobs: u16) -> ChildProcessArgs {
+        ChildProcessArgs { jobs: Some(jobs), patience: 1 }
     }
 
     #[test]

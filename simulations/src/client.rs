@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use millpond_actors::listeners::http::auth::ConnectionInfo;
 
-use crate::node::Node;
+use crate::node::SimNode;
 
 /// How long a client waits for a response.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -25,7 +25,7 @@ pub struct HttpResponse {
 
 /// Sends a request. Returns `None` if the node is down, dies during the request, or times out.
 pub async fn call(
-    node: &Node,
+    node: &SimNode,
     method: Method,
     uri: &str,
     headers: &[(&str, &str)],
@@ -53,7 +53,7 @@ pub async fn call(
 }
 
 /// Sends a GET request. See [`call`].
-pub async fn get(node: &Node, uri: &str) -> Option<HttpResponse> {
+pub async fn get(node: &SimNode, uri: &str) -> Option<HttpResponse> {
     call(node, Method::GET, uri, &[], Bytes::new()).await
 }
 

@@ -4,16 +4,16 @@
 
 use std::sync::Arc;
 
-use millpond::cluster::Generations;
+use millpond::cluster::DataDirGenerations;
 use millpond::id::ShardId;
 use millpond::storage::lossy::LossyDisk;
-use millpond::storage::registry::Registry;
+use millpond::storage::registry::NodeMetadataFile;
 use millpond::storage::repair::{self, SegmentHealth};
 use millpond::storage::segment;
 use millpond_actors::metadata::StoredGenerations;
 
 use crate::membership;
-use crate::node::Node;
+use crate::node::SimNode;
 
 /// Verifies the files listed in a group's newest snapshot, and returns the first problem.
 pub fn verify_snapshot_files(disk: &LossyDisk, shard: &str) -> Option<String> {
@@ -35,7 +35,7 @@ pub fn verify_snapshot_files(disk: &LossyDisk, shard: &str) -> Option<String> {
 
 /// Returns true if every other member can recognize `copy` as a stale copy of `node`'s data directory, because it has durably recorded a
 /// later value of the directory's generation counter.
-pub fn is_outdated(copy: &LossyDisk, node: &Node, nodes: &[Arc<Node>]) -> bool {
+pub fn is_outdated(copy: &LossyDisk, node: &SimNode, nodes: &[Arc<SimNode>]) -> bool {
     let (Some(data_dir), Some(copied)) = (node.data_dir_id(), durable_generations(copy)) else { return false };
     let cluster = membership::latest(nodes);
     let others = nodes.iter().filter(|other| other.id != node.id && membership::state(&cluster, other).is_some());
@@ -46,7 +46,7 @@ pub fn is_outdated(copy: &LossyDisk, node: &Node, nodes: &[Arc<Node>]) -> bool {
 }
 
 /// Returns the data directory generation counters, which detect stale copies, that a node would recover if it crashed now.
-fn durable_generations(disk: &LossyDisk) -> Option<Generations> {
-    let mut registry = Registry::open(&(Arc::new(disk.crash_image(0, "meta.redb")) as _)).ok()?;
+fn durable_generations(disk: &LossyDisk) -> Option<DataDirGenerations> {
+    let mut registry = NodeMetadataFile::open(&(Arc::new(disk.crash_image(0, "meta.redb")) as _)).ok()?;
     StoredGenerations::read(&mut registry).ok().map(|stored| stored.ages)
 }

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use millpond::storage::lossy::{LossyDisk, SeededRng};
 use millpond_actors::clock::Clock;
-use millpond_actors::env::{Blocking, ExitReason, Halt, Pool, Random};
+use millpond_actors::env::{BlockingExecutor, ExitReason, ProcessHalter, RandomSource, ThreadPoolKind};
 use tokio::time::{Instant, sleep};
 
 use crate::node::SimIncarnation;
-use crate::observe::Observer;
+use crate::observe::SimulationObserver;
 
 /// The simulated time at the start of a run, without clock skew: 2026-01-01, in nanoseconds since the Unix epoch.
 pub const EPOCH: i64 = 1_767_225_600 * 1_000_000_000;
@@ -53,7 +53,7 @@ impl SimRandom {
     }
 }
 
-impl Random for SimRandom {
+impl RandomSource for SimRandom {
     fn next_u64(&self) -> u64 {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
     }
@@ -99,8 +99,8 @@ pub struct SimThreads {
     pub halt: Arc<SimHalt>,
 }
 
-impl Blocking for SimThreads {
-    fn run(&self, pool: Pool, work: Box<dyn FnOnce() + Send>) {
+impl BlockingExecutor for SimThreads {
+    fn run(&self, pool: ThreadPoolKind, work: Box<dyn FnOnce() + Send>) {
         let (incarnation, disk, halt, wait) =
             (Arc::clone(&self.incarnation), self.disk.clone(), Arc::clone(&self.halt), self.latency.sample());
         tokio::spawn(async move {
@@ -111,7 +111,7 @@ impl Blocking for SimThreads {
             let done = catch_unwind(AssertUnwindSafe(work));
             if disk.is_powered_off() {
                 incarnation.end(crate::node::StopReason::PowerLost);
-            } else if done.is_err() && pool == Pool::Wal {
+            } else if done.is_err() && pool == ThreadPoolKind::Wal {
                 halt.halt(ExitReason::Wal, "the WAL thread panicked");
             }
         });
@@ -127,7 +127,7 @@ pub struct SimHalt {
     pub incarnation: Arc<SimIncarnation>,
     /// The node's disk. If it has lost power, the exit counts as a power loss.
     pub disk: LossyDisk,
-    pub observed: Arc<Observer>,
+    pub observed: Arc<SimulationObserver>,
 }
 
 impl std::fmt::Debug for SimHalt {
@@ -136,7 +136,7 @@ impl std::fmt::Debug for SimHalt {
     }
 }
 
-impl Halt for SimHalt {
+impl ProcessHalter for SimHalt {
     fn halt(&self, end: ExitReason, why: &str) {
         if !self.incarnation.is_alive() {
             return;

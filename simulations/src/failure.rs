@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
-use millpond_simulations::case::Case;
+use millpond_simulations::case::SimulationCase;
 
 use crate::children::ChildExit;
 
 /// Formats a full failure report. `again` is the command that reproduces the failure.
-pub(crate) fn describe(case: &Case, ending: &ChildExit, again: &str) -> String {
+pub(crate) fn describe(case: &SimulationCase, ending: &ChildExit, again: &str) -> String {
     let mut text = String::new();
     let mutant = case.mutant.as_ref().map_or_else(String::new, |name| format!(", mutant {name}"));
     let _ = writeln!(text, "failed     seed {} with {} nodes{mutant}", case.seed, case.nodes);
@@ -54,7 +54,7 @@ pub(crate) fn first_violation(ending: &ChildExit) -> String {
 }
 
 /// Returns the command that reruns a seed.
-pub(crate) fn run_command(case: &Case) -> String {
+pub(crate) fn run_command(case: &SimulationCase) -> String {
     let mutant = case.mutant.as_ref().map_or_else(String::new, |name| format!(" --mutant {name}"));
     format!("{} run --seed {} --nodes {}{mutant}", cargo_run(), case.seed, case.nodes)
 }
@@ -71,7 +71,7 @@ pub(crate) fn cargo_run() -> String {
 }
 
 /// Saves a case for `replay` and returns its path. The file name contains the seed, and the node count unless it is three.
-pub(crate) fn save_plan(dir: &Path, prefix: &str, case: &Case) -> Result<PathBuf> {
+pub(crate) fn save_plan(dir: &Path, prefix: &str, case: &SimulationCase) -> Result<PathBuf> {
     let nodes = if case.nodes == 3 { String::new() } else { format!("-nodes-{}", case.nodes) };
     let path = dir.join(format!("{prefix}seed-{}{nodes}.json", case.seed));
     write(&path, case)?;
@@ -79,7 +79,7 @@ pub(crate) fn save_plan(dir: &Path, prefix: &str, case: &Case) -> Result<PathBuf
 }
 
 /// Writes a case to a file, creating the parent directory.
-pub(crate) fn write(path: &Path, case: &Case) -> Result<()> {
+pub(crate) fn write(path: &Path, case: &SimulationCase) -> Result<()> {
     let text = serde_json::to_string_pretty(case).expect("a case is plain data") + "\n";
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
     dir.map_or(Ok(()), fs::create_dir_all)

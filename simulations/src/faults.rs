@@ -7,12 +7,12 @@ use millpond::id::NodeId;
 use millpond::storage::lossy::LossyDisk;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::case::{Case, Fault, FileKind};
+use crate::case::{Fault, FileKind, SimulationCase};
 use crate::disk_checks;
 use crate::membership;
-use crate::network::{Network, NetworkConditions};
-use crate::node::{DesiredState, Node, StopReason};
-use crate::observe::Observer;
+use crate::network::{NetworkConditions, SimNetwork};
+use crate::node::{DesiredNodeState, SimNode, StopReason};
+use crate::observe::SimulationObserver;
 
 /// Actors whose panics may stop the node: the WAL writer immediately, the others when their restart budget is exhausted.
 const CRITICAL_ACTORS: [&str; 7] = ["log-writer", "node", "links", "shards", "metadata", "ingest", "query"];
@@ -25,13 +25,13 @@ const LOSS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Injects faults into the nodes and the network.
 pub struct FaultInjector {
     /// All nodes, starting with node 1.
-    pub nodes: Vec<Arc<Node>>,
-    pub network: Network,
+    pub nodes: Vec<Arc<SimNode>>,
+    pub network: SimNetwork,
     /// Network conditions when no fault is active.
     pub baseline_conditions: NetworkConditions,
-    pub observed: Arc<Observer>,
+    pub observed: Arc<SimulationObserver>,
     /// Processes started by `Fault::Clone`, each on a stale copy of a running node's data directory.
-    pub duplicates: Mutex<Vec<Arc<Node>>>,
+    pub duplicates: Mutex<Vec<Arc<SimNode>>>,
 }
 
 fn millis(ms: u64) -> Duration {
@@ -39,7 +39,7 @@ fn millis(ms: u64) -> Duration {
 }
 
 /// Injects all faults of a case, each at its scheduled time.
-pub async fn inject_all(injector: Arc<FaultInjector>, case: &Case) {
+pub async fn inject_all(injector: Arc<FaultInjector>, case: &SimulationCase) {
     let start = Instant::now();
     let end = start + millis(case.busy_ms);
     for timed in &case.faults {
@@ -77,12 +77,12 @@ fn duration_ms(fault: &Fault) -> u64 {
 }
 
 impl FaultInjector {
-    fn node(&self, id: u64) -> Option<&Arc<Node>> {
+    fn node(&self, id: u64) -> Option<&Arc<SimNode>> {
         self.nodes.iter().find(|node| node.id == NodeId(id))
     }
 
     /// Returns the duplicate processes started by `Fault::Clone`.
-    pub fn duplicates(&self) -> Vec<Arc<Node>> {
+    pub fn duplicates(&self) -> Vec<Arc<SimNode>> {
         self.duplicates.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -146,14 +146,14 @@ impl FaultInjector {
         }
     }
 
-    fn with_live_node(&self, node: u64, inject: impl FnOnce(&Arc<Node>)) {
-        if let Some(node) = self.node(node).filter(|node| node.desired_state() == DesiredState::Running) {
+    fn with_live_node(&self, node: u64, inject: impl FnOnce(&Arc<SimNode>)) {
+        if let Some(node) = self.node(node).filter(|node| node.desired_state() == DesiredNodeState::Running) {
             inject(node);
         }
     }
 
     /// Injects a fault that destroys a node's data, once every Raft group can tolerate the loss.
-    fn inject_when_tolerable(self: &Arc<Self>, node: u64, end: Instant, inject: impl Fn(&Node) + Send + 'static) {
+    fn inject_when_tolerable(self: &Arc<Self>, node: u64, end: Instant, inject: impl Fn(&SimNode) + Send + 'static) {
         let Some(node) = self.node(node).map(Arc::clone) else { return };
         self.inject_when(node, end, |_| true, move |_, node| inject(node));
     }
@@ -165,7 +165,7 @@ impl FaultInjector {
         node: u64,
         end: Instant,
         after_ms: u64,
-        inject: impl Fn(&Arc<Self>, &Arc<Node>, LossyDisk) + Send + 'static,
+        inject: impl Fn(&Arc<Self>, &Arc<SimNode>, LossyDisk) + Send + 'static,
     ) {
         let Some(node) = self.node(node).map(Arc::clone) else { return };
         let cluster = membership::latest(&self.nodes);
@@ -177,13 +177,13 @@ impl FaultInjector {
         let injector = Arc::clone(self);
         run_after(after_ms, move || {
             let (others, old) = (injector.nodes.clone(), copy.clone());
-            let is_old = move |node: &Arc<Node>| disk_checks::is_outdated(&old, node, &others);
+            let is_old = move |node: &Arc<SimNode>| disk_checks::is_outdated(&old, node, &others);
             injector.inject_when(node, end, is_old, move |injector, node| inject(injector, node, copy.clone()));
         });
     }
 
     /// Starts a duplicate process of a node on the given disk.
-    fn start_duplicate(self: &Arc<Self>, node: &Arc<Node>, copy: LossyDisk) {
+    fn start_duplicate(self: &Arc<Self>, node: &Arc<SimNode>, copy: LossyDisk) {
         let twin = node.duplicate(copy);
         self.duplicates.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(&twin));
         tokio::spawn(twin.run());
@@ -192,10 +192,10 @@ impl FaultInjector {
     /// Calls `inject` once every Raft group can tolerate losing the node and `is_due` returns true. Skips the fault if that takes too long.
     fn inject_when(
         self: &Arc<Self>,
-        node: Arc<Node>,
+        node: Arc<SimNode>,
         end: Instant,
-        is_due: impl Fn(&Arc<Node>) -> bool + Send + 'static,
-        inject: impl Fn(&Arc<Self>, &Arc<Node>) + Send + 'static,
+        is_due: impl Fn(&Arc<SimNode>) -> bool + Send + 'static,
+        inject: impl Fn(&Arc<Self>, &Arc<SimNode>) + Send + 'static,
     ) {
         let (injector, deadline) = (Arc::clone(self), end.min(Instant::now() + LOSS_TIMEOUT));
         tokio::spawn(async move {

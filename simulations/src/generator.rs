@@ -16,10 +16,10 @@ mod upgrade;
 use millpond::storage::lossy::SeededRng;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::case::Case;
+use crate::case::SimulationCase;
 
 /// Generates the case for a seed and cluster size.
-pub fn generate_case(seed: u64, nodes: u64) -> Case {
+pub fn generate_case(seed: u64, nodes: u64) -> SimulationCase {
     let mut knobs = knobs::generate(&mut SimRng::new(seed, "knobs"));
     knobs.asking = Some(knobs::query_knobs(&mut SimRng::new(seed, "asking")));
     knobs.merging = Some(knobs::compaction_knobs(&mut SimRng::new(seed, "merging")));
@@ -37,7 +37,7 @@ pub fn generate_case(seed: u64, nodes: u64) -> Case {
     operations.extend(access::generate(seed, busy_ms));
     operations.extend(stream_limit);
     operations.sort_by_key(|planned| planned.at_ms);
-    Case { seed, nodes, membership, knobs, busy_ms, faults, operations, upgrades, mutant: None }
+    SimulationCase { seed, nodes, membership, knobs, busy_ms, faults, operations, upgrades, mutant: None }
 }
 
 /// Returns a random generator derived from a seed and a name. Different names give independent generators.

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// A Raft configuration as reported by a replica, as sets of replica ids.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Configuration {
+pub struct RaftConfiguration {
     pub voters: BTreeSet<u64>,
     /// The old voters of a joint configuration.
     pub outgoing: BTreeSet<u64>,
@@ -26,7 +26,7 @@ fn is_rehoming(why: &str) -> bool {
 }
 
 #[derive(Debug)]
-struct Move {
+struct ObservedReplicaMove {
     began: Duration,
     rehomes: bool,
     finished: bool,
@@ -34,29 +34,29 @@ struct Move {
 
 /// The membership and move history of all Raft groups in a run.
 #[derive(Debug, Default)]
-pub struct GroupChecker {
+pub struct RaftGroupChecker {
     /// Configurations by group and by the index of the entry that set them.
-    configurations: BTreeMap<String, BTreeMap<u64, Configuration>>,
+    configurations: BTreeMap<String, BTreeMap<u64, RaftConfiguration>>,
     /// The data directory of every replica that has started, by group and replica id.
     replica_data_dirs: BTreeMap<(String, u64), u128>,
     /// The current data directory of each node.
     node_data_dirs: BTreeMap<u64, u128>,
     /// Nodes that are not cluster members, and since when.
     non_member: BTreeMap<u64, Duration>,
-    moves: BTreeMap<u64, Move>,
+    moves: BTreeMap<u64, ObservedReplicaMove>,
     /// Start and end time of each injected fault.
     faults: Vec<(Duration, Duration)>,
     draining: BTreeSet<u64>,
     reported: BTreeSet<(u64, &'static str)>,
 }
 
-impl GroupChecker {
+impl RaftGroupChecker {
     /// Records the data directory that a node started with.
     pub fn node_started(&mut self, node: u64, data_dir: u128) {
         self.node_data_dirs.insert(node, data_dir);
     }
 
-    /// Records that a node is not a cluster member, until [`GroupChecker::node_admitted`] is called.
+    /// Records that a node is not a cluster member, until [`RaftGroupChecker::node_admitted`] is called.
     pub fn non_member(&mut self, node: u64, now: Duration) {
         self.non_member.insert(node, now);
     }
@@ -89,7 +89,7 @@ impl GroupChecker {
         &mut self,
         shard: &str,
         index: u64,
-        members: Configuration,
+        members: RaftConfiguration,
         node: &str,
     ) -> (Option<String>, bool) {
         let group = self.configurations.entry(shard.to_owned()).or_default();
@@ -114,10 +114,10 @@ impl GroupChecker {
         &mut self,
         shard: &str,
         index: u64,
-        members: &Configuration,
+        members: &RaftConfiguration,
         node: &str,
     ) -> Option<String> {
-        if *members == Configuration::default() {
+        if *members == RaftConfiguration::default() {
             return None;
         }
         if index == 0 {
@@ -162,7 +162,7 @@ impl GroupChecker {
 
     /// Records the start of a replica move.
     pub fn move_started(&mut self, id: u64, why: &str, now: Duration) {
-        self.moves.entry(id).or_insert(Move { began: now, rehomes: is_rehoming(why), finished: false });
+        self.moves.entry(id).or_insert(ObservedReplicaMove { began: now, rehomes: is_rehoming(why), finished: false });
     }
 
     /// Records the completion of a replica move. Returns the coverage counters to increment and any violation. Only the first report
@@ -220,14 +220,14 @@ impl GroupChecker {
 mod tests {
     use super::*;
 
-    fn configuration(voters: &[u64], outgoing: &[u64], learners: &[u64]) -> Configuration {
+    fn configuration(voters: &[u64], outgoing: &[u64], learners: &[u64]) -> RaftConfiguration {
         let set = |ids: &[u64]| ids.iter().copied().collect();
-        Configuration { voters: set(voters), outgoing: set(outgoing), learners: set(learners) }
+        RaftConfiguration { voters: set(voters), outgoing: set(outgoing), learners: set(learners) }
     }
 
     #[test]
     fn configurations_must_match_at_the_same_index_and_at_replica_start() {
-        let mut groups = GroupChecker::default();
+        let mut groups = RaftGroupChecker::default();
         let learner = configuration(&[1, 2, 3], &[], &[4]);
         assert_eq!(groups.configuration_changed("shard-0", 7, learner.clone(), "1"), (None, false));
         assert_eq!(groups.configuration_changed("shard-0", 7, learner.clone(), "2"), (None, false));
@@ -241,7 +241,7 @@ mod tests {
             "no configuration is known at that index"
         );
         assert_eq!(
-            groups.check_initial_configuration("shard-0", 8, &Configuration::default(), "4"),
+            groups.check_initial_configuration("shard-0", 8, &RaftConfiguration::default(), "4"),
             None,
             "the replica learns its configuration from the Raft log"
         );
@@ -256,7 +256,7 @@ mod tests {
 
     #[test]
     fn a_move_counts_once_and_must_not_complete_in_a_joint_configuration() {
-        let mut groups = GroupChecker::default();
+        let mut groups = RaftGroupChecker::default();
         let second = Duration::from_secs;
         groups.record_fault(second(1), second(2));
         groups.move_started(1, "rehome", second(3));
@@ -278,7 +278,7 @@ mod tests {
 
     #[test]
     fn a_current_or_outgoing_voter_must_not_be_removed() {
-        let mut groups = GroupChecker::default();
+        let mut groups = RaftGroupChecker::default();
         groups.configuration_changed("shard-0", 9, configuration(&[1, 2, 4], &[1, 2, 3], &[5]), "1");
         assert!(
             groups.check_removed_replica("shard-0", 3).is_some()
@@ -294,7 +294,7 @@ mod tests {
 
     #[test]
     fn a_replica_id_belongs_to_one_data_directory() {
-        let mut groups = GroupChecker::default();
+        let mut groups = RaftGroupChecker::default();
         groups.node_started(1, 100);
         groups.node_started(2, 200);
         assert_eq!(groups.replica_started(1, "shard-0", 5), None);
@@ -307,7 +307,7 @@ mod tests {
 
     #[test]
     fn a_non_member_must_not_participate_in_any_group() {
-        let mut groups = GroupChecker::default();
+        let mut groups = RaftGroupChecker::default();
         let (then, now) = (Duration::from_secs(1), Duration::from_secs(2));
         groups.non_member(4, then);
         assert!(

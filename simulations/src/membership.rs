@@ -9,26 +9,26 @@ use std::sync::Arc;
 
 use millpond::cluster::ClusterState;
 use millpond::id::{NodeId, ReplicaId, ShardId};
-use millpond::placement::{MemberState, Placement};
+use millpond::placement::{MemberState, ShardPlacement};
 
-use crate::node::{DesiredState, Node};
+use crate::node::{DesiredNodeState, SimNode};
 
 /// Returns the newest cluster metadata that any node has ever applied, even before a restart. It includes everything that a node has acted
 /// on.
-pub fn latest(nodes: &[Arc<Node>]) -> Arc<ClusterState> {
+pub fn latest(nodes: &[Arc<SimNode>]) -> Arc<ClusterState> {
     let known = nodes.iter().map(|node| node.latest_cluster());
     known.max_by_key(|cluster| cluster.applied()).unwrap_or_default()
 }
 
 /// Returns a node's member state, or `None` if it is not a member with its current data directory.
-pub fn state(cluster: &ClusterState, node: &Node) -> Option<MemberState> {
+pub fn state(cluster: &ClusterState, node: &SimNode) -> Option<MemberState> {
     let member = cluster.members().get(&node.id)?;
-    let belongs = node.data_dir_id() == Some(member.store) && node.desired_state() == DesiredState::Running;
+    let belongs = node.data_dir_id() == Some(member.store) && node.desired_state() == DesiredNodeState::Running;
     belongs.then_some(member.state).filter(|state| *state != MemberState::Removed)
 }
 
 /// Returns true if a member can lose all its data without any group losing its majority or its last replica.
-pub fn can_tolerate_loss(nodes: &[Arc<Node>], lost: &Node) -> bool {
+pub fn can_tolerate_loss(nodes: &[Arc<SimNode>], lost: &SimNode) -> bool {
     let cluster = latest(nodes);
     if cluster.shards().shards.is_empty() || state(&cluster, lost).is_none() {
         return false;
@@ -48,19 +48,19 @@ pub fn can_tolerate_loss(nodes: &[Arc<Node>], lost: &Node) -> bool {
     })
 }
 
-fn groups(cluster: &ClusterState) -> impl Iterator<Item = &Placement> {
+fn groups(cluster: &ClusterState) -> impl Iterator<Item = &ShardPlacement> {
     cluster.shards().shards.iter().chain(cluster.placement(ShardId::METADATA))
 }
 
 /// Returns true if the cluster metadata places a replica of the shard on this member, and that replica is not marked as lost.
-pub fn has_replica(cluster: &ClusterState, node: &Node, shard: ShardId) -> bool {
+pub fn has_replica(cluster: &ClusterState, node: &SimNode, shard: ShardId) -> bool {
     let placed = cluster.placement(shard).and_then(|placement| placement.replicas.get(&node.id));
     state(cluster, node).is_some() && placed.is_some_and(|replica| !cluster.lost().contains(replica))
 }
 
 /// Returns a placement problem that should not exist after convergence: a move in progress, a replica on a lost or draining node although
 /// another node could take it, or a wrong replica count.
-pub fn placement_problem(cluster: &ClusterState, nodes: &[Arc<Node>]) -> Option<String> {
+pub fn placement_problem(cluster: &ClusterState, nodes: &[Arc<SimNode>]) -> Option<String> {
     if cluster.shards().shards.is_empty() {
         return Some("the shards have not been placed".to_owned());
     }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use millpond_actors::context::memory::MemoryPool;
 use tokio::time::sleep;
 
-use crate::node::Node;
-use crate::observe::Observer;
+use crate::node::SimNode;
+use crate::observe::SimulationObserver;
 
 /// Interval between checks of the nodes' memory use, in virtual time.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const CANCELLATION_DELAY: Duration = Duration::from_millis(500);
 
 /// Returns a node's memory pools, or none if it is down.
-fn pools(node: &Node) -> Vec<(&'static str, MemoryPool)> {
+fn pools(node: &SimNode) -> Vec<(&'static str, MemoryPool)> {
     let of = |up: crate::node::RunningNode| {
         vec![("requests", up.context.memory.requests), ("queries", up.context.memory.queries)]
     };
@@ -24,7 +24,7 @@ fn pools(node: &Node) -> Vec<(&'static str, MemoryPool)> {
 }
 
 /// Checks the memory limits periodically until cancelled.
-pub(crate) async fn watch(nodes: Vec<Arc<Node>>, observed: Arc<Observer>) {
+pub(crate) async fn watch(nodes: Vec<Arc<SimNode>>, observed: Arc<SimulationObserver>) {
     loop {
         for node in &nodes {
             for (what, account) in pools(node) {
@@ -43,7 +43,7 @@ pub(crate) async fn watch(nodes: Vec<Arc<Node>>, observed: Arc<Observer>) {
 }
 
 /// Waits for cancellations to propagate, then returns a violation if any memory is still reserved.
-pub(crate) async fn find_leak(nodes: &[Arc<Node>]) -> Option<String> {
+pub(crate) async fn find_leak(nodes: &[Arc<SimNode>]) -> Option<String> {
     sleep(CANCELLATION_DELAY).await;
     nodes.iter().find_map(|node| {
         let charged = pools(node).into_iter().find(|(_, account)| account.used() > 0)?;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 
-use millpond::entry::{Entry, HardState, Position, RecoveredRaftLog};
-use millpond::id::{Index, ReplicaId, ShardId};
+use millpond::entry::{HardState, RaftEntry, RaftPosition, RecoveredRaftLog};
+use millpond::id::{RaftIndex, ReplicaId, ShardId};
 use millpond::storage::wal::RaftLogOp;
 
 /// Identifies one Raft log in the WAL.
@@ -12,21 +12,21 @@ pub type RaftLogId = (ShardId, ReplicaId);
 
 /// An atomic change to a Raft log. A crash may preserve any prefix of the unflushed changes.
 #[derive(Clone)]
-pub enum Step {
+pub enum RaftLogChange {
     HardState(HardState),
     /// Removes the entries at and after an index.
-    Truncate(Index),
+    Truncate(RaftIndex),
     /// Appends an entry.
-    Entry(Entry),
+    Entry(RaftEntry),
     /// Removes the entries up to and including a position.
-    Trim(Position),
+    Trim(RaftPosition),
     /// Resets the Raft log to start after a snapshot.
-    Install(Position, HardState),
+    Install(RaftPosition, HardState),
     /// Deletes the Raft log.
     Forget,
 }
 
-impl fmt::Debug for Step {
+impl fmt::Debug for RaftLogChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::HardState(state) => write!(f, "{state:?}"),
@@ -46,23 +46,23 @@ pub struct WalModel {
 }
 
 impl WalModel {
-    pub fn step(&mut self, owner: RaftLogId, step: &Step) {
+    pub fn step(&mut self, owner: RaftLogId, step: &RaftLogChange) {
         let log = self.raft_logs.entry(owner).or_default();
         match step {
-            Step::HardState(state) => log.hard_state = *state,
-            Step::Truncate(from) => log.entries.retain(|entry| entry.index < *from),
-            Step::Entry(entry) => log.entries.push(entry.clone()),
-            Step::Trim(through) => {
+            RaftLogChange::HardState(state) => log.hard_state = *state,
+            RaftLogChange::Truncate(from) => log.entries.retain(|entry| entry.index < *from),
+            RaftLogChange::Entry(entry) => log.entries.push(entry.clone()),
+            RaftLogChange::Trim(through) => {
                 log.entries.retain(|entry| entry.index > through.index);
                 if through.index >= log.trimmed.index {
                     log.trimmed = *through;
                 }
             }
-            Step::Install(at, state) => {
+            RaftLogChange::Install(at, state) => {
                 log.entries.clear();
                 (log.trimmed, log.hard_state) = (*at, *state);
             }
-            Step::Forget => drop(self.raft_logs.remove(&owner)),
+            RaftLogChange::Forget => drop(self.raft_logs.remove(&owner)),
         }
     }
 
@@ -82,22 +82,22 @@ impl WalModel {
 }
 
 /// Returns the last index of a Raft log.
-pub fn last_index(log: &RecoveredRaftLog) -> Index {
+pub fn last_index(log: &RecoveredRaftLog) -> RaftIndex {
     log.entries.last().map_or(log.trimmed.index, |entry| entry.index)
 }
 
 /// Splits an operation into atomic steps, for a Raft log whose last index is `end`.
-pub fn steps(op: &RaftLogOp, end: Index) -> Vec<Step> {
+pub fn steps(op: &RaftLogOp, end: RaftIndex) -> Vec<RaftLogChange> {
     match op {
         RaftLogOp::Append { truncate_from, entries, hard_state } => {
             let first = entries.first().map(|entry| entry.index);
             let cut = truncate_from.iter().copied().chain(first).min().filter(|from| *from <= end);
-            let state = hard_state.map(Step::HardState);
-            let entries = entries.iter().cloned().map(Step::Entry);
-            state.into_iter().chain(cut.map(Step::Truncate)).chain(entries).collect()
+            let state = hard_state.map(RaftLogChange::HardState);
+            let entries = entries.iter().cloned().map(RaftLogChange::Entry);
+            state.into_iter().chain(cut.map(RaftLogChange::Truncate)).chain(entries).collect()
         }
-        RaftLogOp::Trim { through } => vec![Step::Trim(*through)],
-        RaftLogOp::Install { at, hard_state } => vec![Step::Install(*at, *hard_state)],
+        RaftLogOp::Trim { through } => vec![RaftLogChange::Trim(*through)],
+        RaftLogOp::Install { at, hard_state } => vec![RaftLogChange::Install(*at, *hard_state)],
     }
 }
 
@@ -113,6 +113,6 @@ pub fn describe(logs: &BTreeMap<RaftLogId, RecoveredRaftLog>) -> String {
 }
 
 /// Formats an entry as `index@term:bytes`.
-pub fn describe_entry(entry: &Entry) -> String {
+pub fn describe_entry(entry: &RaftEntry) -> String {
     format!("{}@{}:{}", entry.index, entry.term, entry.payload.len())
 }

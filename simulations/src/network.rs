@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use millpond::cluster::ArrivalDecision;
+use millpond::cluster::DuplicateNodeDecision;
 use millpond::id::NodeId;
 use millpond::storage::lossy::SeededRng;
-use millpond_actors::env::{Frame, PeerLink};
-use millpond_actors::links::Links;
+use millpond_actors::env::{PeerFrame, PeerLink};
+use millpond_actors::links::PeerLinks;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::block_corruption;
 use crate::node::{SimIncarnation, StopReason};
-use crate::observe::Observer;
+use crate::observe::SimulationObserver;
 
 /// Delay before reconnecting after a connection is dropped.
 const RECONNECT_DELAY: Duration = Duration::from_millis(50);
@@ -33,14 +33,14 @@ pub struct NetworkConditions {
 }
 
 /// A node's process and the handle that receives its frames.
-type Endpoint = (Arc<SimIncarnation>, Links);
+type NetworkEndpoint = (Arc<SimIncarnation>, PeerLinks);
 
-struct State {
+struct SimNetworkState {
     rng: SeededRng,
     conditions: NetworkConditions,
-    endpoints: BTreeMap<NodeId, Endpoint>,
+    endpoints: BTreeMap<NodeId, NetworkEndpoint>,
     /// Processes that were replaced by another process of the same node. They keep trying to connect.
-    displaced: BTreeMap<NodeId, Endpoint>,
+    displaced: BTreeMap<NodeId, NetworkEndpoint>,
     /// The latest scheduled frame arrival per (sender, receiver), used to keep frames in order.
     last_arrival: BTreeMap<(NodeId, NodeId), Instant>,
     /// Number of active faults that block traffic, per (sender, receiver).
@@ -49,22 +49,27 @@ struct State {
 
 /// The simulated network. Clones share the same state.
 #[derive(Clone)]
-pub struct Network {
-    state: Arc<Mutex<State>>,
+pub struct SimNetwork {
+    state: Arc<Mutex<SimNetworkState>>,
     /// Sealed blocks corrupted in transit, per thousand.
     corruption_per_mille: u64,
-    observed: Arc<Observer>,
+    observed: Arc<SimulationObserver>,
 }
 
-impl std::fmt::Debug for Network {
+impl std::fmt::Debug for SimNetwork {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Network")
     }
 }
 
-impl Network {
-    pub fn new(seed: u64, conditions: NetworkConditions, corruption_per_mille: u64, observed: Arc<Observer>) -> Self {
-        let state = State {
+impl SimNetwork {
+    pub fn new(
+        seed: u64,
+        conditions: NetworkConditions,
+        corruption_per_mille: u64,
+        observed: Arc<SimulationObserver>,
+    ) -> Self {
+        let state = SimNetworkState {
             rng: SeededRng::new(seed),
             conditions,
             endpoints: BTreeMap::new(),
@@ -76,7 +81,7 @@ impl Network {
     }
 
     /// Connects a process to the network. If its node already has a connected process, the peers decide which one to keep.
-    pub fn attach(&self, incarnation: &Arc<SimIncarnation>, links: &Links) {
+    pub fn attach(&self, incarnation: &Arc<SimIncarnation>, links: &PeerLinks) {
         if self.state().endpoints.contains_key(&incarnation.node) {
             tokio::spawn(self.clone().attach_duplicate(Arc::clone(incarnation), links.clone()));
         } else {
@@ -86,7 +91,7 @@ impl Network {
 
     /// Connects a second process with the same node id. As in the real transport, each peer probes the process that it is already connected
     /// to, and rejects the new one if that responds.
-    async fn attach_duplicate(self, incarnation: Arc<SimIncarnation>, links: Links) {
+    async fn attach_duplicate(self, incarnation: Arc<SimIncarnation>, links: PeerLinks) {
         while incarnation.is_alive() {
             let ends = self.state().endpoints.clone();
             let reaches = |peer: &NodeId| {
@@ -97,12 +102,12 @@ impl Network {
                 let answered = matches!(timeout(RECONNECT_DELAY * 20, others.probe(incarnation.node)).await, Ok(Ok(_)));
                 let connected =
                     self.state().endpoints.contains_key(&incarnation.node) && others.is_connected(incarnation.node);
-                match ArrivalDecision::of(connected, answered) {
-                    ArrivalDecision::Accept => {}
-                    ArrivalDecision::Duplicate => {
+                match DuplicateNodeDecision::of(connected, answered) {
+                    DuplicateNodeDecision::Accept => {}
+                    DuplicateNodeDecision::Duplicate => {
                         return links.report_duplicate_process(format!("a host connected to node {peer}"));
                     }
-                    ArrivalDecision::Wait => waits = true,
+                    DuplicateNodeDecision::Wait => waits = true,
                 }
             }
             if !waits {
@@ -113,7 +118,7 @@ impl Network {
     }
 
     /// Registers a process and connects it to every other node.
-    fn register(&self, incarnation: &Arc<SimIncarnation>, links: &Links) {
+    fn register(&self, incarnation: &Arc<SimIncarnation>, links: &PeerLinks) {
         let others: Vec<NodeId> = self.state().endpoints.keys().copied().collect();
         let before = self.state().endpoints.insert(incarnation.node, (Arc::clone(incarnation), links.clone()));
         if let Some(before) = before.filter(|(before, _)| before.is_alive()) {
@@ -156,7 +161,7 @@ impl Network {
         self.state().conditions = conditions;
     }
 
-    /// Blocks traffic for these (sender, receiver) pairs until [`Network::heal`] has been called once for each `cut`.
+    /// Blocks traffic for these (sender, receiver) pairs until [`SimNetwork::heal`] has been called once for each `cut`.
     pub fn cut(&self, directions: &[(NodeId, NodeId)]) {
         let mut state = self.state();
         for direction in directions {
@@ -164,7 +169,7 @@ impl Network {
         }
     }
 
-    /// Unblocks traffic for these (sender, receiver) pairs, reverting one [`Network::cut`].
+    /// Unblocks traffic for these (sender, receiver) pairs, reverting one [`SimNetwork::cut`].
     pub fn heal(&self, directions: &[(NodeId, NodeId)]) {
         let mut state = self.state();
         for direction in directions {
@@ -181,10 +186,10 @@ impl Network {
 
     /// Returns the link through which a node's process sends frames.
     pub fn port(&self, incarnation: &Arc<SimIncarnation>) -> Arc<dyn PeerLink> {
-        Arc::new(Port { incarnation: Arc::clone(incarnation), network: self.clone() })
+        Arc::new(SimPeerLink { incarnation: Arc::clone(incarnation), network: self.clone() })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, SimNetworkState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -204,7 +209,7 @@ impl Network {
             if !(network.is_reachable(from, to) && network.is_reachable(to, from)) {
                 return;
             }
-            let ends: Vec<(Links, NodeId)> = {
+            let ends: Vec<(PeerLinks, NodeId)> = {
                 let state = network.state();
                 let (Some(one), Some(other)) = (state.endpoints.get(&from), state.endpoints.get(&to)) else { return };
                 vec![(one.1.clone(), to), (other.1.clone(), from)]
@@ -233,7 +238,7 @@ impl Network {
         (0..copies).map(arrival).collect()
     }
 
-    fn deliver(&self, from: NodeId, to: NodeId, frame: Frame) {
+    fn deliver(&self, from: NodeId, to: NodeId, frame: PeerFrame) {
         let end = self.state().endpoints.get(&to).cloned();
         if let Some((incarnation, links)) = end.filter(|_| self.is_reachable(from, to))
             && incarnation.is_alive()
@@ -244,13 +249,13 @@ impl Network {
 }
 
 #[derive(Debug)]
-struct Port {
+struct SimPeerLink {
     incarnation: Arc<SimIncarnation>,
-    network: Network,
+    network: SimNetwork,
 }
 
-impl PeerLink for Port {
-    fn send(&self, to: NodeId, frame: Frame) {
+impl PeerLink for SimPeerLink {
+    fn send(&self, to: NodeId, frame: PeerFrame) {
         let from = self.incarnation.node;
         if !self.incarnation.is_alive() || self.network.is_displaced(&self.incarnation) {
             return;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use millpond::class::ErrorClass;
-use millpond::cluster::{Build, ClusterState, VersionRange};
+use millpond::cluster::{BuildVersions, ClusterState, VersionRange};
 use millpond::config::Config;
 use millpond::id::{ClusterVersion, DataDirId, NodeId};
 use millpond::storage::disk::Disk as _;
@@ -16,7 +16,7 @@ use millpond_actors::boot::{BootError, BootHandles, DataDir, start};
 use millpond_actors::clock::Clock;
 use millpond_actors::context::NodeContext;
 use millpond_actors::env::knobs::Knobs;
-use millpond_actors::env::{Env, ExitReason, Random};
+use millpond_actors::env::{Env, ExitReason, RandomSource};
 use millpond_actors::listeners::http::server::service::HttpService;
 use millpond_actors::node::NodeHandle;
 use millpond_actors::query::QueryAdmission;
@@ -24,8 +24,8 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::environment::{SimClock, SimHalt, SimRandom, SimThreads, WorkLatency};
-use crate::network::Network;
-use crate::observe::Observer;
+use crate::network::SimNetwork;
+use crate::observe::SimulationObserver;
 
 /// Restart delay after a failed start or a self-initiated exit.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
@@ -97,7 +97,7 @@ pub struct RunningNode {
 
 /// Whether the simulation wants a node to be running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DesiredState {
+pub enum DesiredNodeState {
     /// The node is running or will restart.
     Running,
     /// The node will never restart.
@@ -106,10 +106,10 @@ pub enum DesiredState {
     Off,
 }
 
-struct State {
+struct SimNodeState {
     disk: LossyDisk,
     up: Option<RunningNode>,
-    desired_state: DesiredState,
+    desired_state: DesiredNodeState,
     /// The id of the data directory, once initialized.
     data_dir_id: Option<DataDirId>,
     /// The newest cluster state that the node applied before its last restart.
@@ -137,8 +137,8 @@ struct State {
     is_duplicate: bool,
 }
 
-impl State {
-    fn new(disk: LossyDisk, desired_state: DesiredState, older: bool) -> Self {
+impl SimNodeState {
+    fn new(disk: LossyDisk, desired_state: DesiredNodeState, older: bool) -> Self {
         Self {
             disk,
             up: None,
@@ -161,7 +161,7 @@ impl State {
 }
 
 /// A simulated node, running or not.
-pub struct Node {
+pub struct SimNode {
     pub id: NodeId,
     pub clock: Arc<SimClock>,
     pub latency: Arc<WorkLatency>,
@@ -170,15 +170,15 @@ pub struct Node {
     wal: WalOptions,
     workers: usize,
     random: Arc<SimRandom>,
-    network: Network,
-    observed: Arc<Observer>,
-    state: Mutex<State>,
+    network: SimNetwork,
+    observed: Arc<SimulationObserver>,
+    state: Mutex<SimNodeState>,
     /// True once fault injection has ended.
     heal: watch::Sender<bool>,
 }
 
-/// The arguments of [`Node::new`].
-pub struct NodeParts {
+/// The arguments of [`SimNode::new`].
+pub struct SimNodeOptions {
     pub config: Config,
     pub knobs: Knobs,
     pub wal: WalOptions,
@@ -194,11 +194,12 @@ pub struct NodeParts {
     pub older: bool,
 }
 
-impl Node {
+impl SimNode {
     /// Creates a node without starting it.
-    pub fn new(parts: NodeParts, network: Network, observed: Arc<Observer>) -> Self {
-        let NodeParts { config, knobs, wal, workers, clock, latency, random, disk, starts, older } = parts;
-        let state = State::new(disk, if starts { DesiredState::Running } else { DesiredState::Off }, older);
+    pub fn new(parts: SimNodeOptions, network: SimNetwork, observed: Arc<SimulationObserver>) -> Self {
+        let SimNodeOptions { config, knobs, wal, workers, clock, latency, random, disk, starts, older } = parts;
+        let state =
+            SimNodeState::new(disk, if starts { DesiredNodeState::Running } else { DesiredNodeState::Off }, older);
         Self {
             id: config.node.id,
             clock,
@@ -215,7 +216,7 @@ impl Node {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, SimNodeState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -224,7 +225,7 @@ impl Node {
         self.state().up.clone().filter(|up| up.incarnation.is_alive())
     }
 
-    pub fn desired_state(&self) -> DesiredState {
+    pub fn desired_state(&self) -> DesiredNodeState {
         self.state().desired_state
     }
 
@@ -251,9 +252,9 @@ impl Node {
 
     /// Starts a spare node. Returns false if it was already started.
     pub fn switch_on(self: &Arc<Self>) -> bool {
-        let off = self.desired_state() == DesiredState::Off;
+        let off = self.desired_state() == DesiredNodeState::Off;
         if off {
-            self.state().desired_state = DesiredState::Running;
+            self.state().desired_state = DesiredNodeState::Running;
             tokio::spawn(Arc::clone(self).run());
         }
         off
@@ -325,13 +326,13 @@ impl Node {
 
     /// Stops the node at the end of the run.
     pub fn shut_down(&self) {
-        self.state().desired_state = DesiredState::Lost;
+        self.state().desired_state = DesiredNodeState::Lost;
         self.end(StopReason::Killed, RESTART_DELAY);
     }
 
     /// Stops the node permanently, as a fault.
     pub fn lose(&self) {
-        self.state().desired_state = DesiredState::Lost;
+        self.state().desired_state = DesiredNodeState::Lost;
         self.observed.saw("node lost for good");
         self.end(StopReason::PowerLost, RESTART_DELAY);
     }
@@ -373,10 +374,10 @@ impl Node {
 
     /// Creates a second process with this node's id, on a copy of its disk. The cluster must make that process exit.
     pub fn duplicate(&self, copy: LossyDisk) -> Arc<Self> {
-        let state = State {
+        let state = SimNodeState {
             is_duplicate: true,
             has_lost_data: true,
-            ..State::new(copy, DesiredState::Running, self.is_older())
+            ..SimNodeState::new(copy, DesiredNodeState::Running, self.is_older())
         };
         Arc::new(Self {
             id: self.id,
@@ -416,7 +417,7 @@ impl Node {
     /// Runs and restarts the node until it is stopped permanently.
     pub async fn run(self: Arc<Self>) {
         loop {
-            if self.desired_state() == DesiredState::Lost {
+            if self.desired_state() == DesiredNodeState::Lost {
                 return;
             }
             match self.start().await {
@@ -476,10 +477,10 @@ impl Node {
                     self.observed.saw("sync failed");
                 }
                 if state.is_duplicate && expected {
-                    state.desired_state = DesiredState::Lost;
+                    state.desired_state = DesiredNodeState::Lost;
                     self.observed.saw("clone turned away");
                 } else if *end == ExitReason::BadDataDir && expected {
-                    state.desired_state = DesiredState::Lost;
+                    state.desired_state = DesiredNodeState::Lost;
                     self.observed.saw("removed node ended itself");
                 } else if *end == ExitReason::StaleDataDir && expected {
                     drop(state);
@@ -519,13 +520,13 @@ impl Node {
     }
 
     /// Returns the build information that the node advertises.
-    fn build(&self) -> Build {
+    fn build(&self) -> BuildVersions {
         let known = |cluster_version: ClusterVersion| VersionRange {
             oldest: ClusterVersion::FIRST.0,
             newest: cluster_version.0,
         };
         let protocol = known(if self.is_older() { ClusterVersion::FIRST } else { ClusterVersion::NEWEST });
-        Build { protocol, ..Build::default() }
+        BuildVersions { protocol, ..BuildVersions::default() }
     }
 
     fn handle_start_failure(&self, why: BootError) {
@@ -596,7 +597,7 @@ impl Node {
             node: self.id,
             boot,
             clock: Arc::clone(&self.clock) as Arc<dyn Clock>,
-            random: Arc::clone(&self.random) as Arc<dyn Random>,
+            random: Arc::clone(&self.random) as Arc<dyn RandomSource>,
             disk: shared,
             peers: self.network.port(&incarnation),
             blocking: Arc::new(SimThreads {

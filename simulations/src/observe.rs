@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use millpond::id::{DataDirId, NodeId};
 use millpond::storage::lossy::LossyDisk;
-use millpond_actors::env::Frame;
+use millpond_actors::env::PeerFrame;
 use tracing::field::{Field, Visit};
 use tracing::span;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::disk_checks;
-use crate::groups::{Configuration, GroupChecker};
-use crate::trace::Trace;
+use crate::groups::{RaftConfiguration, RaftGroupChecker};
+use crate::trace::SimulationTrace;
 
 /// Maximum number of violations reported per run.
 const VIOLATIONS_MAX: usize = 20;
@@ -93,7 +93,7 @@ pub const COVERAGE_COUNTERS: &[&str] = &[
 ];
 
 #[derive(Default)]
-struct State {
+struct ObserverState {
     /// Term, payload digest and node of the first application of each committed entry.
     applied: BTreeMap<(String, u64), (u64, u64, String)>,
     leaders: BTreeMap<(String, u64), String>,
@@ -103,7 +103,7 @@ struct State {
     recovering: u32,
     /// Whether panics in redb are expected, because a disk was corrupted.
     damage_allowed: bool,
-    groups: GroupChecker,
+    groups: RaftGroupChecker,
     disks: BTreeMap<u64, LossyDisk>,
     damaged: BTreeSet<u64>,
     /// Spare nodes, which are not initial members of the cluster.
@@ -111,18 +111,18 @@ struct State {
 }
 
 /// Collects the trace, violations and coverage counters of one run.
-pub struct Observer {
-    pub trace: Trace,
-    state: Mutex<State>,
+pub struct SimulationObserver {
+    pub trace: SimulationTrace,
+    state: Mutex<ObserverState>,
 }
 
-impl Observer {
-    pub fn new(trace: Trace) -> Self {
+impl SimulationObserver {
+    pub fn new(trace: SimulationTrace) -> Self {
         let seen = COVERAGE_COUNTERS.iter().map(|counter| (*counter, 0)).collect();
-        Self { trace, state: Mutex::new(State { seen, ..State::default() }) }
+        Self { trace, state: Mutex::new(ObserverState { seen, ..ObserverState::default() }) }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, ObserverState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -150,7 +150,7 @@ impl Observer {
         self.state().damage_allowed = true;
     }
 
-    /// Marks a node as a non-member. It must not participate in any group until [`Observer::node_admitted`].
+    /// Marks a node as a non-member. It must not participate in any group until [`SimulationObserver::node_admitted`].
     pub fn mark_non_member(&self, node: NodeId) {
         let now = self.trace.elapsed();
         self.state().groups.non_member(node.0, now);
@@ -200,7 +200,7 @@ impl Observer {
     }
 
     /// Traces a sent frame and the number of times it will be delivered.
-    pub fn frame(&self, from: NodeId, to: NodeId, frame: &Frame, copies: usize) {
+    pub fn frame(&self, from: NodeId, to: NodeId, frame: &PeerFrame, copies: usize) {
         if copies > 1 {
             self.saw("frame repeated");
         }
@@ -307,7 +307,7 @@ impl Observer {
 }
 
 /// Handlers for Raft membership changes and replica moves.
-impl Observer {
+impl SimulationObserver {
     fn report_if_any(&self, wrong: Option<String>) {
         if let Some(wrong) = wrong {
             self.violation(wrong);
@@ -417,8 +417,8 @@ impl EventFields {
     }
 
     /// Parses a Raft configuration from the event's `voters`, `outgoing` and `learners` fields.
-    fn configuration(&self) -> Configuration {
-        Configuration {
+    fn configuration(&self) -> RaftConfiguration {
+        RaftConfiguration {
             voters: self.numbers("voters"),
             outgoing: self.numbers("outgoing"),
             learners: self.numbers("learners"),
@@ -438,8 +438,8 @@ impl Visit for EventFields {
     }
 }
 
-/// A `tracing` subscriber that forwards Millpond's events to [`Observer`].
-pub struct EventSubscriber(pub Arc<Observer>);
+/// A `tracing` subscriber that forwards Millpond's events to [`SimulationObserver`].
+pub struct EventSubscriber(pub Arc<SimulationObserver>);
 
 impl tracing::Subscriber for EventSubscriber {
     fn enabled(&self, metadata: &tracing::Metadata<'_>) -> bool {

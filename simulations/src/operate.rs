@@ -10,7 +10,7 @@ use std::time::Duration;
 use millpond::access::TenantLimits;
 use millpond::class::ErrorClass;
 use millpond::cluster::{ClusterCommand, ClusterState};
-use millpond::consensus::Role;
+use millpond::consensus::RaftRole;
 use millpond::id::{ClusterVersion, NodeId, ShardId};
 use millpond::placement::{MemberState, MoveReason};
 use millpond_actors::messages::ReplicaMessage;
@@ -20,10 +20,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::access::AccessModel;
-use crate::case::{Case, Operation};
+use crate::case::{OperatorAction, SimulationCase};
 use crate::membership::{latest, state};
-use crate::node::{Node, RunningNode};
-use crate::observe::Observer;
+use crate::node::{RunningNode, SimNode};
+use crate::observe::SimulationObserver;
 use crate::workload::STREAM_LIMITED_TENANT;
 
 /// How long an operation is retried.
@@ -32,17 +32,17 @@ const OPERATION_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_DELAY: Duration = Duration::from_millis(300);
 
 /// Performs the operator actions of a simulation run, such as adding or draining nodes.
-pub struct Operators {
+pub struct SimulatedOperators {
     /// All nodes, with the spares last.
-    pub nodes: Vec<Arc<Node>>,
-    pub observed: Arc<Observer>,
+    pub nodes: Vec<Arc<SimNode>>,
+    pub observed: Arc<SimulationObserver>,
     /// Whether an operator has asked to raise the cluster version.
     pub is_finishing_upgrade: AtomicBool,
     pub access_model: Arc<AccessModel>,
 }
 
 /// The result of one attempt at an operation.
-enum Attempt {
+enum OperatorAttemptResult {
     Done,
     /// Rejected permanently, with the reason.
     Refused(String),
@@ -51,7 +51,7 @@ enum Attempt {
 }
 
 /// Performs all operator actions of a simulation run, each at its scheduled time. Dropping the future abandons the unfinished ones.
-pub async fn run_operations(operators: Arc<Operators>, case: &Case) {
+pub async fn run_operations(operators: Arc<SimulatedOperators>, case: &SimulationCase) {
     let start = Instant::now();
     let mut under_way = JoinSet::new();
     for planned in case.operations.iter().copied() {
@@ -65,18 +65,18 @@ pub async fn run_operations(operators: Arc<Operators>, case: &Case) {
     while under_way.join_next().await.is_some() {}
 }
 
-impl Operators {
-    async fn perform(&self, operation: Operation) {
+impl SimulatedOperators {
+    async fn perform(&self, operation: OperatorAction) {
         let deadline = Instant::now() + OPERATION_TIMEOUT;
         for attempt_number in 0.. {
             let (rare, message) = match self.attempt(operation, attempt_number).await {
-                Attempt::Done => ("operation done", String::new()),
-                Attempt::Refused(why) => ("operation refused", why),
-                Attempt::Retry(_) if Instant::now() < deadline => {
+                OperatorAttemptResult::Done => ("operation done", String::new()),
+                OperatorAttemptResult::Refused(why) => ("operation refused", why),
+                OperatorAttemptResult::Retry(_) if Instant::now() < deadline => {
                     sleep(RETRY_DELAY).await;
                     continue;
                 }
-                Attempt::Retry(why) => ("operation given up", why),
+                OperatorAttemptResult::Retry(why) => ("operation given up", why),
             };
             self.observed.saw(rare);
             self.observed.trace.line(format_args!("{rare}: {operation:?} {message}"));
@@ -88,39 +88,39 @@ impl Operators {
     }
 
     /// Increments the coverage counter for a successful operation, if it has one.
-    fn count_coverage(&self, operation: Operation) {
-        if matches!(operation, Operation::ReplaceStore { .. }) {
+    fn count_coverage(&self, operation: OperatorAction) {
+        if matches!(operation, OperatorAction::ReplaceStore { .. }) {
             self.observed.saw("store replaced");
-        } else if matches!(operation, Operation::Exchange { newer: false, .. }) {
+        } else if matches!(operation, OperatorAction::Exchange { newer: false, .. }) {
             self.observed.saw("node went back to the build before");
-        } else if matches!(operation, Operation::FinishUpgrade) {
+        } else if matches!(operation, OperatorAction::FinishUpgrade) {
             self.observed.saw("upgrade finished");
         }
     }
 
-    async fn attempt(&self, operation: Operation, attempt_number: usize) -> Attempt {
+    async fn attempt(&self, operation: OperatorAction, attempt_number: usize) -> OperatorAttemptResult {
         let cluster = latest(&self.nodes);
         let command = match operation {
-            Operation::Start { node } => return self.start(node),
-            Operation::TransferLeader { shard, pick } => return self.transfer(&cluster, ShardId(shard), pick),
-            Operation::Add { node } => self.add(node),
-            Operation::ReplaceStore { node } => self.replace(&cluster, node),
-            Operation::Remove { node } => self.remove(node),
-            Operation::Move { shard, pick } => move_command(&cluster, ShardId(shard), pick),
-            Operation::Drain { node } => Ok(ClusterCommand::DrainNode { node: NodeId(node) }),
-            Operation::Undrain { node } => Ok(ClusterCommand::UndrainNode { node: NodeId(node) }),
-            Operation::SetReplication { copies: replication_factor } => {
+            OperatorAction::Start { node } => return self.start(node),
+            OperatorAction::TransferLeader { shard, pick } => return self.transfer(&cluster, ShardId(shard), pick),
+            OperatorAction::Add { node } => self.add(node),
+            OperatorAction::ReplaceStore { node } => self.replace(&cluster, node),
+            OperatorAction::Remove { node } => self.remove(node),
+            OperatorAction::Move { shard, pick } => move_command(&cluster, ShardId(shard), pick),
+            OperatorAction::Drain { node } => Ok(ClusterCommand::DrainNode { node: NodeId(node) }),
+            OperatorAction::Undrain { node } => Ok(ClusterCommand::UndrainNode { node: NodeId(node) }),
+            OperatorAction::SetReplication { copies: replication_factor } => {
                 self.set_replication(&cluster, replication_factor)
             }
-            Operation::Exchange { node, newer } => return self.switch_build(node, newer),
-            Operation::FinishUpgrade => self.finish_upgrade(attempt_number),
-            Operation::CreateToken { token } => Ok(AccessModel::create(token)),
-            Operation::RevokeToken { token } => self
+            OperatorAction::Exchange { node, newer } => return self.switch_build(node, newer),
+            OperatorAction::FinishUpgrade => self.finish_upgrade(attempt_number),
+            OperatorAction::CreateToken { token } => Ok(AccessModel::create(token)),
+            OperatorAction::RevokeToken { token } => self
                 .access_model
                 .revoke(token)
-                .ok_or_else(|| Attempt::Retry("the token has not been created yet".to_owned())),
-            Operation::LimitTenant { rate } => Ok(AccessModel::limit(rate)),
-            Operation::LimitStreams { streams } => {
+                .ok_or_else(|| OperatorAttemptResult::Retry("the token has not been created yet".to_owned())),
+            OperatorAction::LimitTenant { rate } => Ok(AccessModel::limit(rate)),
+            OperatorAction::LimitStreams { streams } => {
                 let limits = TenantLimits { streams: Some(streams), ..TenantLimits::default() };
                 Ok(ClusterCommand::SetTenant { tenant: STREAM_LIMITED_TENANT.to_owned(), limits: Some(limits) })
             }
@@ -132,12 +132,14 @@ impl Operators {
                 if command.min_cluster_version() > cluster.version()
                     && !matches!(command, ClusterCommand::RaiseLevel { .. }) =>
             {
-                Attempt::Retry("the upgrade is not finished".to_owned())
+                OperatorAttemptResult::Retry("the upgrade is not finished".to_owned())
             }
             Ok(command) => {
                 let attempt = self.propose(attempt_number, command.clone()).await;
                 // `AccessModel` would mistake a stream limit for the rate limit that it checks.
-                if matches!(attempt, Attempt::Done) && !matches!(operation, Operation::LimitStreams { .. }) {
+                if matches!(attempt, OperatorAttemptResult::Done)
+                    && !matches!(operation, OperatorAction::LimitStreams { .. })
+                {
                     self.access_model.record_acknowledged(&command);
                 }
                 attempt
@@ -146,27 +148,27 @@ impl Operators {
         }
     }
 
-    fn node(&self, id: u64) -> Result<&Arc<Node>, Attempt> {
+    fn node(&self, id: u64) -> Result<&Arc<SimNode>, OperatorAttemptResult> {
         let node = self.nodes.iter().find(|node| node.id == NodeId(id));
-        node.ok_or_else(|| Attempt::Refused(format!("there is no node {id}")))
+        node.ok_or_else(|| OperatorAttemptResult::Refused(format!("there is no node {id}")))
     }
 
-    fn start(&self, node: u64) -> Attempt {
+    fn start(&self, node: u64) -> OperatorAttemptResult {
         match self.node(node) {
-            Ok(node) if node.switch_on() => Attempt::Done,
-            Ok(_) => Attempt::Refused("the node is already started".to_owned()),
+            Ok(node) if node.switch_on() => OperatorAttemptResult::Done,
+            Ok(_) => OperatorAttemptResult::Refused("the node is already started".to_owned()),
             Err(not) => not,
         }
     }
 
-    fn switch_build(&self, id: u64, newer: bool) -> Attempt {
+    fn switch_build(&self, id: u64, newer: bool) -> OperatorAttemptResult {
         if !newer && self.is_finishing_upgrade.load(Ordering::Relaxed) {
-            return Attempt::Refused("the upgrade is being finished".to_owned());
+            return OperatorAttemptResult::Refused("the upgrade is being finished".to_owned());
         }
         match self.node(id) {
             Ok(node) => {
                 node.switch_build(newer);
-                Attempt::Done
+                OperatorAttemptResult::Done
             }
             Err(not) => not,
         }
@@ -174,14 +176,14 @@ impl Operators {
 
     /// Returns the command that raises the cluster version, if the member chosen for this attempt sees no node that blocks the upgrade.
     /// Also waits until that member knows of every downgraded node.
-    fn finish_upgrade(&self, attempt_number: usize) -> Result<ClusterCommand, Attempt> {
-        let again = |why: &str| Attempt::Retry(why.to_owned());
+    fn finish_upgrade(&self, attempt_number: usize) -> Result<ClusterCommand, OperatorAttemptResult> {
+        let again = |why: &str| OperatorAttemptResult::Retry(why.to_owned());
         let ups: Vec<RunningNode> = self.nodes.iter().filter_map(|node| node.up()).filter(is_member).collect();
         let up = ups.get(attempt_number % ups.len().max(1)).ok_or_else(|| again("no cluster member is up"))?;
         let node_state = &up.context.state;
         let cluster_versions = node_state.peers().supported_versions();
         let unheard =
-            |node: &Arc<Node>| node.is_older() && cluster_versions.get(&node.id) > Some(&ClusterVersion::FIRST);
+            |node: &Arc<SimNode>| node.is_older() && cluster_versions.get(&node.id) > Some(&ClusterVersion::FIRST);
         let upgrade = node_state.cluster().borrow().upgrade_status(&cluster_versions);
         if upgrade.blocking_nodes.is_empty() && !self.nodes.iter().any(unheard) {
             self.is_finishing_upgrade.store(true, Ordering::Relaxed);
@@ -193,21 +195,26 @@ impl Operators {
 
     /// Lowers the replication factor only while all members are up. Otherwise a node that is down could hold one of two remaining replicas,
     /// and the group would have no majority.
-    fn set_replication(&self, cluster: &ClusterState, replication_factor: u32) -> Result<ClusterCommand, Attempt> {
-        let is_away = |node: &&Arc<Node>| state(cluster, node).is_some() && node.up().is_none();
+    fn set_replication(
+        &self,
+        cluster: &ClusterState,
+        replication_factor: u32,
+    ) -> Result<ClusterCommand, OperatorAttemptResult> {
+        let is_away = |node: &&Arc<SimNode>| state(cluster, node).is_some() && node.up().is_none();
         match self.nodes.iter().find(is_away) {
             Some(away) if replication_factor < cluster.replication_factor() => {
-                Err(Attempt::Retry(format!("node {} is down", away.id)))
+                Err(OperatorAttemptResult::Retry(format!("node {} is down", away.id)))
             }
             Some(_) | None => Ok(ClusterCommand::SetReplication { copies: replication_factor }),
         }
     }
 
-    fn add(&self, id: u64) -> Result<ClusterCommand, Attempt> {
+    fn add(&self, id: u64) -> Result<ClusterCommand, OperatorAttemptResult> {
         let node = self.node(id)?;
         node.switch_on();
-        let data_dir =
-            node.data_dir_id().ok_or_else(|| Attempt::Retry("the node has no data directory yet".to_owned()))?;
+        let data_dir = node
+            .data_dir_id()
+            .ok_or_else(|| OperatorAttemptResult::Retry("the node has no data directory yet".to_owned()))?;
         let settings = node.config.cluster.node(node.id).expect("a node is listed in its own cluster file");
         let zone = settings.zone.as_ref().map_or("", |zone| zone.as_str()).to_owned();
         self.observed.node_admitted(node.id);
@@ -215,64 +222,65 @@ impl Operators {
     }
 
     /// Returns the command that accepts a node's new data directory, if it differs from the one that the cluster has recorded.
-    fn replace(&self, cluster: &ClusterState, id: u64) -> Result<ClusterCommand, Attempt> {
+    fn replace(&self, cluster: &ClusterState, id: u64) -> Result<ClusterCommand, OperatorAttemptResult> {
         let node = self.node(id)?;
-        let data_dir =
-            node.data_dir_id().ok_or_else(|| Attempt::Retry("the node has no data directory yet".to_owned()))?;
+        let data_dir = node
+            .data_dir_id()
+            .ok_or_else(|| OperatorAttemptResult::Retry("the node has no data directory yet".to_owned()))?;
         let member = cluster.members().get(&node.id);
         if member.is_none_or(|member| member.store == data_dir) {
-            return Err(Attempt::Retry("the node's data directory has not changed".to_owned()));
+            return Err(OperatorAttemptResult::Retry("the node's data directory has not changed".to_owned()));
         }
         self.observed.node_admitted(node.id);
         Ok(ClusterCommand::ReplaceStore { node: node.id, store: data_dir })
     }
 
-    fn remove(&self, id: u64) -> Result<ClusterCommand, Attempt> {
+    fn remove(&self, id: u64) -> Result<ClusterCommand, OperatorAttemptResult> {
         let node = self.node(id)?;
         node.expect_removal();
         Ok(ClusterCommand::RemoveNode { node: node.id })
     }
 
     /// Proposes a command through a running member, chosen round-robin.
-    async fn propose(&self, attempt_number: usize, command: ClusterCommand) -> Attempt {
+    async fn propose(&self, attempt_number: usize, command: ClusterCommand) -> OperatorAttemptResult {
         let ups: Vec<RunningNode> = self.nodes.iter().filter_map(|node| node.up()).filter(is_member).collect();
         if ups.is_empty() {
-            return Attempt::Retry("no cluster member is up".to_owned());
+            return OperatorAttemptResult::Retry("no cluster member is up".to_owned());
         }
         let up = &ups[attempt_number % ups.len()];
         let carried = tokio::select! {
             biased;
-            () = up.incarnation.ended() => return Attempt::Retry("the node stopped during the request".to_owned()),
+            () = up.incarnation.ended() => return OperatorAttemptResult::Retry("the node stopped during the request".to_owned()),
             carried = propose_command(&up.context, command) => carried,
         };
         match carried {
-            Ok(MetadataOutcome::Done) => Attempt::Done,
-            Ok(MetadataOutcome::Refused { class: ErrorClass::Retry, why }) => Attempt::Retry(why),
-            Ok(MetadataOutcome::Refused { why, .. }) => Attempt::Refused(why),
-            Err(why) => Attempt::Retry(why.to_string()),
+            Ok(MetadataOutcome::Done) => OperatorAttemptResult::Done,
+            Ok(MetadataOutcome::Refused { class: ErrorClass::Retry, why }) => OperatorAttemptResult::Retry(why),
+            Ok(MetadataOutcome::Refused { why, .. }) => OperatorAttemptResult::Refused(why),
+            Err(why) => OperatorAttemptResult::Retry(why.to_string()),
         }
     }
 
-    fn transfer(&self, cluster: &ClusterState, shard: ShardId, pick: u64) -> Attempt {
+    fn transfer(&self, cluster: &ClusterState, shard: ShardId, pick: u64) -> OperatorAttemptResult {
         let Some(placement) = cluster.placement(shard) else {
-            return Attempt::Retry("the shard has not been placed yet".to_owned());
+            return OperatorAttemptResult::Retry("the shard has not been placed yet".to_owned());
         };
         let leads = |up: &RunningNode| {
-            up.context.state.shards().status(shard).is_some_and(|status| status.role == Role::Leader)
+            up.context.state.shards().status(shard).is_some_and(|status| status.role == RaftRole::Leader)
         };
         let Some(leader) = self.nodes.iter().filter_map(|node| node.up()).find(leads) else {
-            return Attempt::Retry("the shard has no leader".to_owned());
+            return OperatorAttemptResult::Retry("the shard has no leader".to_owned());
         };
         let others: Vec<NodeId> =
             placement.replicas.keys().copied().filter(|node| *node != leader.context.env.node).collect();
         let Some(to) = pick_node(&others, pick) else {
-            return Attempt::Refused("the shard has no other replica".to_owned());
+            return OperatorAttemptResult::Refused("the shard has no other replica".to_owned());
         };
         let replica = leader.context.state.shards().replica(shard);
         if replica.is_some_and(|replica| replica.cast(ReplicaMessage::TransferLeadership(to)).is_ok()) {
-            Attempt::Done
+            OperatorAttemptResult::Done
         } else {
-            Attempt::Retry("the leader's replica is not running".to_owned())
+            OperatorAttemptResult::Retry("the leader's replica is not running".to_owned())
         }
     }
 }
@@ -289,9 +297,10 @@ fn pick_node(nodes: &[NodeId], pick: u64) -> Option<NodeId> {
 }
 
 /// Returns the command that moves a replica of a shard to a node that has none.
-fn move_command(cluster: &ClusterState, shard: ShardId, pick: u64) -> Result<ClusterCommand, Attempt> {
-    let placement =
-        cluster.placement(shard).ok_or_else(|| Attempt::Retry("the shard has not been placed yet".to_owned()))?;
+fn move_command(cluster: &ClusterState, shard: ShardId, pick: u64) -> Result<ClusterCommand, OperatorAttemptResult> {
+    let placement = cluster
+        .placement(shard)
+        .ok_or_else(|| OperatorAttemptResult::Retry("the shard has not been placed yet".to_owned()))?;
     let from: Vec<NodeId> = placement.replicas.keys().copied().collect();
     let able = cluster.members().iter().filter(|(_, member)| member.state == MemberState::Active);
     let to: Vec<NodeId> = able.map(|(node, _)| *node).filter(|node| !placement.replicas.contains_key(node)).collect();
@@ -303,6 +312,8 @@ fn move_command(cluster: &ClusterState, shard: ShardId, pick: u64) -> Result<Clu
             why: MoveReason::Requested,
             expects: cluster.shards().epoch,
         }),
-        (Some(_) | None, Some(_) | None) => Err(Attempt::Retry("no node can take the replica".to_owned())),
+        (Some(_) | None, Some(_) | None) => {
+            Err(OperatorAttemptResult::Retry("no node can take the replica".to_owned()))
+        }
     }
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::thread;
 
 use anyhow::{Context as _, Result, ensure};
-use millpond_simulations::case::{Case, RunReport};
+use millpond_simulations::case::{RunReport, SimulationCase};
 use millpond_simulations::world;
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,7 @@ const STACK_BYTES: usize = 64 << 20;
 /// A simulation's input and its result, as a child process prints them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct RunOutput {
-    pub(crate) case: Case,
+    pub(crate) case: SimulationCase,
     pub(crate) report: RunReport,
     /// Number of `getrandom` calls that bypassed the simulation's seeded random generators.
     pub(crate) random_calls: u64,
@@ -30,7 +30,7 @@ pub(crate) struct RunOutput {
 /// # Errors
 /// Fails if the libc clock and random overrides are not active or the trace cannot be written. A panic in the simulation is reported as a
 /// violation instead.
-pub(crate) fn run_case(case: Case, trace: Option<&Path>) -> Result<RunOutput> {
+pub(crate) fn run_case(case: SimulationCase, trace: Option<&Path>) -> Result<RunOutput> {
     ensure!(millpond_shim::is_active(), "the shim does not control this process's clocks and randomness");
     let trace = trace.map(TraceFile::create).transpose()?;
     millpond_shim::freeze(case.seed);

@@ -1,7 +1,7 @@
 //! Minimizes a failing case: first its faults and operations, then its duration, then its clients. The caller runs the candidates and
 //! decides which of them fail.
 
-use crate::case::Case;
+use crate::case::SimulationCase;
 
 /// Minimum duration of the write phase. Shorter runs exercise nothing useful.
 const BUSY_MS_MIN: u64 = 1_000;
@@ -14,14 +14,14 @@ pub trait CandidateRunner {
     type Error;
 
     /// Returns the index of the first candidate that fails, or `None` if all pass.
-    fn first_failing(&mut self, candidates: &[Case]) -> Result<Option<usize>, Self::Error>;
+    fn first_failing(&mut self, candidates: &[SimulationCase]) -> Result<Option<usize>, Self::Error>;
 }
 
 /// The result of minimizing a failing simulation case.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ShrinkResult {
     /// The smallest failing case found.
-    pub case: Case,
+    pub case: SimulationCase,
     /// True if no step can shrink the case further, false if the attempts ran out.
     pub is_minimal: bool,
     /// Number of candidates tried.
@@ -29,8 +29,12 @@ pub struct ShrinkResult {
 }
 
 /// Shrinks a failing case, trying at most `attempts_max` candidates.
-pub fn shrink<T: CandidateRunner>(case: Case, attempts_max: u32, runner: &mut T) -> Result<ShrinkResult, T::Error> {
-    let mut shrinking = Shrinker { case, attempts: 0, attempts_max, runner };
+pub fn shrink<T: CandidateRunner>(
+    case: SimulationCase,
+    attempts_max: u32,
+    runner: &mut T,
+) -> Result<ShrinkResult, T::Error> {
+    let mut shrinking = CaseShrinker { case, attempts: 0, attempts_max, runner };
     loop {
         let before = shrinking.case.clone();
         shrinking.fewer_faults()?;
@@ -43,16 +47,16 @@ pub fn shrink<T: CandidateRunner>(case: Case, attempts_max: u32, runner: &mut T)
     }
 }
 
-struct Shrinker<'a, T> {
-    case: Case,
+struct CaseShrinker<'a, T> {
+    case: SimulationCase,
     attempts: u32,
     attempts_max: u32,
     runner: &'a mut T,
 }
 
-impl<T: CandidateRunner> Shrinker<'_, T> {
+impl<T: CandidateRunner> CaseShrinker<'_, T> {
     /// Makes the first failing candidate the current case, and returns its index. Tries only as many candidates as there are attempts left.
-    fn try_candidates(&mut self, mut candidates: Vec<Case>) -> Result<Option<usize>, T::Error> {
+    fn try_candidates(&mut self, mut candidates: Vec<SimulationCase>) -> Result<Option<usize>, T::Error> {
         let left = self.attempts_max - self.attempts;
         candidates.truncate(usize::try_from(left).unwrap_or(usize::MAX));
         if candidates.is_empty() {
@@ -87,7 +91,7 @@ impl<T: CandidateRunner> Shrinker<'_, T> {
     }
 
     /// Returns the case without the items in `from..to`, where faults are numbered before operations.
-    fn without(&self, from: usize, to: usize) -> Case {
+    fn without(&self, from: usize, to: usize) -> SimulationCase {
         let mut case = self.case.clone();
         let faults = case.faults.len();
         case.operations.drain(from.saturating_sub(faults)..to.saturating_sub(faults));
@@ -101,8 +105,8 @@ impl<T: CandidateRunner> Shrinker<'_, T> {
         let times = times.chain(self.case.operations.iter().map(|planned| planned.at_ms));
         let least = times.max().map_or(0, |at_ms| at_ms + 1).max(BUSY_MS_MIN);
         let spare = self.case.busy_ms.saturating_sub(least);
-        let mut candidates: Vec<Case> = (0..BUSY_STEPS)
-            .map(|step| Case { busy_ms: least + spare * step / BUSY_STEPS, ..self.case.clone() })
+        let mut candidates: Vec<SimulationCase> = (0..BUSY_STEPS)
+            .map(|step| SimulationCase { busy_ms: least + spare * step / BUSY_STEPS, ..self.case.clone() })
             .filter(|shorter| shorter.busy_ms < self.case.busy_ms)
             .collect();
         candidates.dedup();
@@ -111,12 +115,12 @@ impl<T: CandidateRunner> Shrinker<'_, T> {
     }
 
     fn fewer_clients(&mut self) -> Result<(), T::Error> {
-        let with = |change: &dyn Fn(&mut Case)| {
+        let with = |change: &dyn Fn(&mut SimulationCase)| {
             let mut case = self.case.clone();
             change(&mut case);
             case
         };
-        let mut candidates: Vec<Case> = Vec::new();
+        let mut candidates: Vec<SimulationCase> = Vec::new();
         if self.case.knobs.asking.is_some() {
             candidates.push(with(&|case| case.knobs.asking = None));
         }
@@ -135,23 +139,23 @@ impl<T: CandidateRunner> Shrinker<'_, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::case::{Operation, TimedFault, TimedOperation};
+    use crate::case::{OperatorAction, TimedFault, TimedOperatorAction};
     use crate::generator;
 
     /// Fails the candidates that match a predicate, and counts the attempts.
     struct PredicateRunner<F>(F, u32);
 
-    impl<F: Fn(&Case) -> bool> CandidateRunner for PredicateRunner<F> {
+    impl<F: Fn(&SimulationCase) -> bool> CandidateRunner for PredicateRunner<F> {
         type Error = std::convert::Infallible;
 
-        fn first_failing(&mut self, candidates: &[Case]) -> Result<Option<usize>, Self::Error> {
+        fn first_failing(&mut self, candidates: &[SimulationCase]) -> Result<Option<usize>, Self::Error> {
             let found = candidates.iter().position(&self.0);
             self.1 += u32::try_from(found.map_or(candidates.len(), |at| at + 1)).unwrap();
             Ok(found)
         }
     }
 
-    fn shrunk(case: &Case, attempts: u32, fails: impl Fn(&Case) -> bool) -> ShrinkResult {
+    fn shrunk(case: &SimulationCase, attempts: u32, fails: impl Fn(&SimulationCase) -> bool) -> ShrinkResult {
         assert!(fails(case));
         let mut predicate_runner = PredicateRunner(&fails, 0);
         let Ok(shrunk) = shrink(case.clone(), attempts, &mut predicate_runner);
@@ -161,7 +165,7 @@ mod tests {
     }
 
     /// Returns a generated case with many faults at distinct times.
-    fn case_with_many_faults() -> Case {
+    fn case_with_many_faults() -> SimulationCase {
         let mut case =
             (0..).map(|seed| generator::generate_case(seed, 3)).find(|case| case.faults.len() >= 12).unwrap();
         case.knobs.clients = 4;
@@ -180,8 +184,9 @@ mod tests {
     fn shrinking_keeps_only_the_two_required_faults() {
         let case = case_with_many_faults();
         let (first, second) = (case.faults[2].clone(), case.faults[9].clone());
-        let fails =
-            |case: &Case| case.faults.contains(&first) && case.faults.contains(&second) && case.knobs.clients > 1;
+        let fails = |case: &SimulationCase| {
+            case.faults.contains(&first) && case.faults.contains(&second) && case.knobs.clients > 1
+        };
         let found = shrunk(&case, 500, fails);
         assert_eq!(found.case.faults, [first.clone(), second.clone()]);
         assert_eq!((found.case.busy_ms, found.case.knobs.clients, found.is_minimal), (second.at_ms + 1, 2, true));
@@ -191,8 +196,8 @@ mod tests {
     #[test]
     fn shrinking_removes_irrelevant_operations() {
         let operations =
-            (1..=6).map(|node| TimedOperation { at_ms: node * 3_000, operation: Operation::Drain { node } });
-        let case = Case { operations: operations.collect(), ..case_with_many_faults() };
+            (1..=6).map(|node| TimedOperatorAction { at_ms: node * 3_000, operation: OperatorAction::Drain { node } });
+        let case = SimulationCase { operations: operations.collect(), ..case_with_many_faults() };
         let (fault, operation) = (case.faults[7].clone(), case.operations[4]);
         let found = shrunk(&case, 500, |case| case.faults.contains(&fault) && case.operations.contains(&operation));
         assert_eq!((&found.case.faults, &found.case.operations), (&vec![fault], &vec![operation]));
@@ -219,7 +224,7 @@ mod tests {
         let last = case.faults.last().unwrap().clone();
         let mut fewest = usize::MAX;
         for attempts in 0..40 {
-            let found = shrunk(&case, attempts, |case: &Case| case.faults.contains(&last));
+            let found = shrunk(&case, attempts, |case: &SimulationCase| case.faults.contains(&last));
             assert!(found.attempts <= attempts && found.attempts < 40, "{} of {attempts}", found.attempts);
             assert_eq!(found.is_minimal, found.attempts < attempts);
             assert!(found.case.faults.len() <= fewest, "more attempts left more faults");
@@ -230,7 +235,7 @@ mod tests {
 
     #[test]
     fn shrinking_keeps_the_minimum_required_number_of_faults() {
-        let found = shrunk(&case_with_many_faults(), 500, |case: &Case| case.faults.len() >= 3);
+        let found = shrunk(&case_with_many_faults(), 500, |case: &SimulationCase| case.faults.len() >= 3);
         assert_eq!(found.case.faults.len(), 3);
     }
 }

@@ -11,12 +11,12 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::case::TAIL_LINES;
 
-pub struct Trace {
+pub struct SimulationTrace {
     start: Instant,
-    lines: Mutex<Lines>,
+    lines: Mutex<TraceLines>,
 }
 
-struct Lines {
+struct TraceLines {
     digest: Xxh3,
     count: u64,
     tail: VecDeque<String>,
@@ -33,10 +33,10 @@ pub struct TraceSummary {
     pub tail: Vec<String>,
 }
 
-impl Trace {
+impl SimulationTrace {
     /// Starts a trace. Lines are also written to `out`, if given.
     pub fn new(out: Option<Box<dyn Write + Send>>) -> Self {
-        let lines = Lines { digest: Xxh3::new(), count: 0, tail: VecDeque::new(), out };
+        let lines = TraceLines { digest: Xxh3::new(), count: 0, tail: VecDeque::new(), out };
         Self { start: Instant::now(), lines: Mutex::new(lines) }
     }
 
@@ -72,7 +72,7 @@ impl Trace {
         TraceSummary { digest: lines.digest.digest(), count: lines.count, tail: lines.tail.iter().cloned().collect() }
     }
 
-    fn lines(&self) -> MutexGuard<'_, Lines> {
+    fn lines(&self) -> MutexGuard<'_, TraceLines> {
         self.lines.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -11,11 +11,11 @@ use anyhow::{Context as _, Result};
 #[derive(Clone, Debug)]
 pub(crate) struct TraceFile {
     path: PathBuf,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<TraceFileState>>,
 }
 
 #[derive(Debug)]
-struct State {
+struct TraceFileState {
     file: BufWriter<File>,
     failed: Option<io::Error>,
 }
@@ -23,7 +23,7 @@ struct State {
 impl TraceFile {
     pub(crate) fn create(path: &Path) -> Result<Self> {
         let file = File::create(path).with_context(|| format!("creating {}", path.display()))?;
-        let state = State { file: BufWriter::new(file), failed: None };
+        let state = TraceFileState { file: BufWriter::new(file), failed: None };
         Ok(Self { path: path.to_owned(), state: Arc::new(Mutex::new(state)) })
     }
 
@@ -39,7 +39,7 @@ impl TraceFile {
         failed.map_or(Ok(()), Err).with_context(|| format!("writing {}", self.path.display()))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, TraceFileState> {
         self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 }

@@ -11,14 +11,14 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use millpond::class::ErrorClass;
-use millpond::entry::{Entry, EntryKind, HardState, Position, RecoveredRaftLog};
-use millpond::id::{Index, ReplicaId, ShardId, Term};
+use millpond::entry::{HardState, RaftEntry, RaftEntryKind, RaftPosition, RecoveredRaftLog};
+use millpond::id::{RaftIndex, ReplicaId, ShardId, Term};
 use millpond::storage::disk::Disk;
 use millpond::storage::error::StorageError;
 use millpond::storage::lossy::{LossyDisk, SeededRng};
 use millpond::storage::wal::{RaftLogOp, Wal, WalOptions};
 
-use crate::model::{RaftLogId, Step, WalModel, describe, last_index, steps};
+use crate::model::{RaftLogChange, RaftLogId, WalModel, describe, last_index, steps};
 
 /// Default number of random WAL operations and faults per seed.
 pub const STEPS: u32 = 300;
@@ -76,12 +76,12 @@ pub fn run(seed: u64, steps: u32) -> Result<WalRunSummary> {
 
 /// A durable state of the WAL, and the changes appended to it since.
 #[derive(Debug, Default)]
-struct PendingSteps {
+struct PendingWalChanges {
     base: WalModel,
-    steps: Vec<(RaftLogId, Step)>,
+    steps: Vec<(RaftLogId, RaftLogChange)>,
 }
 
-impl PendingSteps {
+impl PendingWalChanges {
     /// Finds the longest prefix of the pending changes that explains the recovered Raft logs `found`, and returns the model after that
     /// prefix.
     fn matching(&self, found: &BTreeMap<RaftLogId, RecoveredRaftLog>) -> Option<WalModel> {
@@ -108,9 +108,9 @@ struct WalSimulation {
     disk: LossyDisk,
     options: WalOptions,
     wal: Option<Wal>,
-    pending: PendingSteps,
+    pending: PendingWalChanges,
     /// The state before the last flush and the steps of that flush, which recovery may truncate if they are corrupted.
-    last_group: PendingSteps,
+    last_group: PendingWalChanges,
     term: u64,
     summary: WalRunSummary,
 }
@@ -132,8 +132,8 @@ impl WalSimulation {
             disk,
             options,
             wal: None,
-            pending: PendingSteps::default(),
-            last_group: PendingSteps::default(),
+            pending: PendingWalChanges::default(),
+            last_group: PendingWalChanges::default(),
             term: 1,
             summary: WalRunSummary::default(),
         };
@@ -181,7 +181,7 @@ impl WalSimulation {
         if self.rng.below(40) == 0 {
             return match self.wal().forget(owner.0, owner.1) {
                 Ok(()) => {
-                    self.pending.steps.push((owner, Step::Forget));
+                    self.pending.steps.push((owner, RaftLogChange::Forget));
                     Ok(())
                 }
                 Err(error) => self.failed(error),
@@ -202,10 +202,10 @@ impl WalSimulation {
         match self.rng.below(12) {
             0 | 1 if !log.entries.is_empty() => {
                 let entry = &log.entries[self.rng.below(log.entries.len() as u64) as usize];
-                RaftLogOp::Trim { through: Position { index: entry.index, term: entry.term } }
+                RaftLogOp::Trim { through: RaftPosition { index: entry.index, term: entry.term } }
             }
             2 if self.rng.below(4) == 0 => {
-                let at = Position { index: Index(end.0 + self.rng.below(20)), term: Term(self.term) };
+                let at = RaftPosition { index: RaftIndex(end.0 + self.rng.below(20)), term: Term(self.term) };
                 let commit = at.index;
                 RaftLogOp::Install { at, hard_state: HardState { term: Term(self.term), vote: None, commit } }
             }
@@ -220,23 +220,23 @@ impl WalSimulation {
             self.term += 1;
             let from = trimmed + 1 + self.rng.below(end - trimmed);
             end = from - 1;
-            truncate_from = (self.rng.below(2) == 0).then_some(Index(from));
+            truncate_from = (self.rng.below(2) == 0).then_some(RaftIndex(from));
         }
         let count = self.rng.below(5).max(u64::from(truncate_from.is_none() && end != last_index(log).0));
-        let entries: Vec<Entry> = (end + 1..=end + count).map(|index| self.entry(Index(index))).collect();
+        let entries: Vec<RaftEntry> = (end + 1..=end + count).map(|index| self.entry(RaftIndex(index))).collect();
         let vote = Some(ReplicaId(self.rng.below(3))).filter(|replica| replica.0 != 0);
         // Keep the commit index within the earlier entries. If recovery clamped it, the check could not tell which hard state was
         // recovered.
-        let commit = Index(trimmed + self.rng.below(end - trimmed + 1));
+        let commit = RaftIndex(trimmed + self.rng.below(end - trimmed + 1));
         let state = HardState { term: Term(self.term), vote, commit };
         RaftLogOp::Append { truncate_from, entries, hard_state: (self.rng.below(2) == 0).then_some(state) }
     }
 
-    fn entry(&mut self, index: Index) -> Entry {
+    fn entry(&mut self, index: RaftIndex) -> RaftEntry {
         let size = if self.rng.below(8) == 0 { self.rng.below(2500) } else { self.rng.below(200) };
         let fill = self.rng.next_u64().to_le_bytes();
         let payload: Bytes = (0..size as usize).map(|at| fill[at % 8]).collect();
-        Entry { index, term: Term(self.term), kind: EntryKind::Normal, payload }
+        RaftEntry { index, term: Term(self.term), kind: RaftEntryKind::Normal, payload }
     }
 
     fn flush(&mut self) -> Result<()> {
@@ -254,7 +254,7 @@ impl WalSimulation {
     fn flushed(&mut self) {
         self.summary.flushes += 1;
         let base = self.pending.apply_all();
-        self.last_group = std::mem::replace(&mut self.pending, PendingSteps { base, steps: Vec::new() });
+        self.last_group = std::mem::replace(&mut self.pending, PendingWalChanges { base, steps: Vec::new() });
     }
 
     fn maintain(&mut self) -> Result<()> {
@@ -292,7 +292,7 @@ impl WalSimulation {
         for (owner, log) in durable.as_loaded() {
             let newer = durable.as_loaded().keys().any(|other| other.0 == owner.0 && other.1 > owner.1);
             let (Some(first), false) = (log.entries.first(), newer) else { continue };
-            let read = match self.wal().read(owner.0, first.index, Index(last_index(&log).0 + 1), usize::MAX) {
+            let read = match self.wal().read(owner.0, first.index, RaftIndex(last_index(&log).0 + 1), usize::MAX) {
                 Ok(read) => read,
                 Err(StorageError::Io { .. }) => return self.crash(true),
                 Err(error) => bail!("reading {owner:?}: {error}"),
@@ -349,15 +349,15 @@ impl WalSimulation {
                 describe(&found)
             )
         };
-        self.pending = PendingSteps { base, steps: Vec::new() };
-        self.last_group = PendingSteps { base: self.pending.base.clone(), steps: Vec::new() };
+        self.pending = PendingWalChanges { base, steps: Vec::new() };
+        self.last_group = PendingWalChanges { base: self.pending.base.clone(), steps: Vec::new() };
         Ok(())
     }
 
     fn try_open(&mut self) -> Result<BTreeMap<RaftLogId, RecoveredRaftLog>, StorageError> {
         let (mut wal, report) = Wal::open(self.shared(), self.options, self.rng.next_u64())?;
         self.summary.cuts += u64::from(report.torn_tail.is_some());
-        let owners = wal.shards();
+        let owners = wal.stored_replicas();
         let found = owners.into_iter().map(|owner| Ok((owner, wal.load(owner.0, owner.1)?))).collect();
         self.wal = Some(wal);
         found
@@ -389,8 +389,8 @@ impl WalSimulation {
                      {steps:?}"
                     )
                 };
-                self.pending = PendingSteps { base, steps: Vec::new() };
-                self.last_group = PendingSteps { base: self.pending.base.clone(), steps: Vec::new() };
+                self.pending = PendingWalChanges { base, steps: Vec::new() };
+                self.last_group = PendingWalChanges { base: self.pending.base.clone(), steps: Vec::new() };
                 Ok(())
             }
             Err(StorageError::Full { .. }) => {

@@ -28,16 +28,16 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::case::Knobs;
+use crate::case::SimulationKnobs;
 use crate::client::{HttpResponse, call, escape, get};
 use crate::environment::EPOCH;
 use crate::generator::SimRng;
-use crate::history::{AppendResult, History, SentRecord, StoredRecord};
-use crate::node::{DesiredState, Node};
-use crate::observe::Observer;
+use crate::history::{AppendResult, ClientHistory, SentRecord, StoredRecord};
+use crate::node::{DesiredNodeState, SimNode};
+use crate::observe::SimulationObserver;
 use crate::query_check::RANGE;
-use crate::reference::Record;
-use line::{Format, LineFields};
+use crate::reference::ReferenceRecord;
+use line::{LineFields, WorkloadLineFormat};
 use query_client::QueryClient;
 pub(crate) use senders::STREAM_LIMITED_TENANT;
 use senders::{ReturnedRecord, SenderKind, SenderLedger, StreamSender, UNREADABLE};
@@ -60,11 +60,11 @@ const READ_OVERLAP: u64 = 100;
 const MILLISECOND: i64 = 1_000_000;
 
 /// State shared by all clients.
-pub struct Workload {
-    nodes: Vec<Arc<Node>>,
-    knobs: Knobs,
-    observed: Arc<Observer>,
-    history: Mutex<History>,
+pub struct ClientWorkload {
+    nodes: Vec<Arc<SimNode>>,
+    knobs: SimulationKnobs,
+    observed: Arc<SimulationObserver>,
+    history: Mutex<ClientHistory>,
     sent_records: Mutex<SentRecords>,
     ledger: Mutex<SenderLedger>,
     /// The tails that use a LogQL filter, kept so that their output can be checked at the end of the run.
@@ -76,8 +76,8 @@ pub struct Workload {
     running_clients: Mutex<BTreeSet<String>>,
 }
 
-impl Workload {
-    pub fn new(nodes: Vec<Arc<Node>>, knobs: Knobs, observed: Arc<Observer>) -> Arc<Self> {
+impl ClientWorkload {
+    pub fn new(nodes: Vec<Arc<SimNode>>, knobs: SimulationKnobs, observed: Arc<SimulationObserver>) -> Arc<Self> {
         Arc::new(Self {
             nodes,
             knobs,
@@ -92,7 +92,7 @@ impl Workload {
         })
     }
 
-    pub fn history(&self) -> MutexGuard<'_, History> {
+    pub fn history(&self) -> MutexGuard<'_, ClientHistory> {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -135,10 +135,10 @@ impl Workload {
         let mut seeds = SeededRng::new(seed);
         for client in 0..u64::from(self.knobs.clients) {
             let (workload, rng) = (Arc::clone(self), SeededRng::new(seeds.next_u64()));
-            self.client(format!("writer {client}"), async move { Writer { workload, rng, client }.run().await });
+            self.client(format!("writer {client}"), async move { WriterClient { workload, rng, client }.run().await });
         }
         let (workload, rng) = (Arc::clone(self), SeededRng::new(seeds.next_u64()));
-        let reader = Reader { workload, rng, reads: 0, ends: BTreeMap::new() };
+        let reader = ReaderClient { workload, rng, reads: 0, ends: BTreeMap::new() };
         self.client("reader".to_owned(), reader.run());
         for follower in 0..TAIL_CLIENTS {
             let (workload, rng) = (Arc::clone(self), SeededRng::new(seeds.next_u64()));
@@ -199,14 +199,14 @@ impl Workload {
     }
 
     /// Returns a random node that has been started. It may be down or not be a member.
-    fn any_node(&self, rng: &mut SeededRng) -> Arc<Node> {
+    fn any_node(&self, rng: &mut SeededRng) -> Arc<SimNode> {
         let on = self.nodes_on();
         let at = usize::try_from(rng.below(on.len() as u64)).expect("few nodes");
         Arc::clone(&on[at])
     }
 
-    fn nodes_on(&self) -> Vec<Arc<Node>> {
-        self.nodes.iter().filter(|node| node.desired_state() != DesiredState::Off).cloned().collect()
+    fn nodes_on(&self) -> Vec<Arc<SimNode>> {
+        self.nodes.iter().filter(|node| node.desired_state() != DesiredNodeState::Off).cloned().collect()
     }
 
     fn pause(&self, rng: &mut SeededRng) -> Duration {
@@ -226,7 +226,7 @@ impl Workload {
 }
 
 /// A push request, reused unchanged for retries.
-struct Push {
+struct SimPushRequest {
     uri: &'static str,
     kind: &'static str,
     key: Option<String>,
@@ -237,16 +237,16 @@ struct Push {
 struct GeneratedRecord {
     stream: u64,
     trace: Option<&'static str>,
-    record: Record,
+    record: ReferenceRecord,
 }
 
-struct Writer {
-    workload: Arc<Workload>,
+struct WriterClient {
+    workload: Arc<ClientWorkload>,
     rng: SeededRng,
     client: u64,
 }
 
-impl Writer {
+impl WriterClient {
     fn protocol(&self) -> Option<WireProtocol> {
         self.workload.knobs.dialects.get(usize::try_from(self.client).ok()?).copied()
     }
@@ -297,7 +297,7 @@ impl Writer {
         workload.observed.trace.line(format_args!("client {} {call} {outcome:?}", self.client));
     }
 
-    async fn attempt(&mut self, push: &Push) -> Option<HttpResponse> {
+    async fn attempt(&mut self, push: &SimPushRequest) -> Option<HttpResponse> {
         let node = self.workload.any_node(&mut self.rng);
         if let Some(dialect) = self.protocol() {
             return protocols::send(dialect, &node, push.body.clone()).await;
@@ -309,7 +309,7 @@ impl Writer {
         call(&node, Method::POST, push.uri, &headers, push.body.clone()).await
     }
 
-    fn request(&mut self) -> Push {
+    fn request(&mut self) -> SimPushRequest {
         let count = 1 + self.rng.below(RECORDS_MAX);
         let line_bytes = self.workload.knobs.request_bytes / usize::try_from(count).expect("few records");
         let first = self.workload.ids.fetch_add(count, Ordering::Relaxed);
@@ -331,7 +331,7 @@ impl Writer {
         };
         let body = self.protocol().map_or(body, |dialect| protocols::body(dialect, &generated));
         generated.into_iter().for_each(|generated| self.workload.sent_records().sent(generated.record));
-        Push { uri, kind, key, body, sent }
+        SimPushRequest { uri, kind, key, body, sent }
     }
 
     fn make(&mut self, id: u64, now: i64, line_bytes: usize) -> GeneratedRecord {
@@ -339,12 +339,12 @@ impl Writer {
         let time = now - i64::try_from(self.rng.below(4_000_000_000)).unwrap_or(0);
         let stream = self.rng.below(u64::from(self.workload.knobs.streams));
         let fields = LineFields::of(id);
-        let mut record = Record {
+        let mut record = ReferenceRecord {
             timestamp: time - time % MILLISECOND,
             position: (0, id),
             labels: line::labels(self.client, stream),
             metadata: fields.metadata(),
-            line: line::write(id, self.client, Format::of(self.client, stream), &words),
+            line: line::write(id, self.client, WorkloadLineFormat::of(self.client, stream), &words),
         };
         if let Some(dialect) = self.protocol() {
             protocols::add_protocol_fields(dialect, &mut record);
@@ -369,7 +369,7 @@ impl Writer {
 }
 
 fn loki(generated: &[GeneratedRecord]) -> Bytes {
-    let mut streams: BTreeMap<u64, (&Record, Vec<Value>)> = BTreeMap::new();
+    let mut streams: BTreeMap<u64, (&ReferenceRecord, Vec<Value>)> = BTreeMap::new();
     for GeneratedRecord { stream, trace, record } in generated {
         let (time, line) = (record.timestamp.to_string(), &record.line);
         let value = match trace {
@@ -397,8 +397,8 @@ fn ndjson(generated: &[GeneratedRecord]) -> Bytes {
 }
 
 /// A client that reads by offset, searches and counts.
-struct Reader {
-    workload: Arc<Workload>,
+struct ReaderClient {
+    workload: Arc<ClientWorkload>,
     rng: SeededRng,
     /// Number of reads by offset so far.
     reads: u64,
@@ -406,7 +406,7 @@ struct Reader {
     ends: BTreeMap<ShardId, u64>,
 }
 
-impl Reader {
+impl ReaderClient {
     async fn run(mut self) {
         while !self.workload.is_ending() {
             match self.rng.below(4) {
@@ -524,12 +524,12 @@ fn number_of(body: &[u8]) -> Option<u64> {
     }
 }
 
-impl Workload {
+impl ClientWorkload {
     /// Reads a shard from an offset to its end. Returns the offset, id and digest of each record, and the end offset that the first page
     /// reported. Returns `None` if a request fails, and reports a violation for a gap in the offsets.
     pub async fn records(
         &self,
-        node: &Node,
+        node: &SimNode,
         shard: ShardId,
         source: &str,
         from: u64,

@@ -12,32 +12,32 @@ use std::time::Duration;
 
 use millpond::cluster::ClusterState;
 use millpond::compaction::CompactionThresholds;
-use millpond::config::{ByteSize, ClusterFile, Config, ConfigDuration, NodeFile};
-use millpond::consensus::Role;
+use millpond::config::{ByteSize, ClusterConfigFile, Config, ConfigDuration, NodeConfigFile};
+use millpond::consensus::RaftRole;
 use millpond::id::{Offset, ShardId};
 use millpond::limits;
 use millpond::memory::MemoryPlan;
 use millpond::storage::lossy::LossyDisk;
 use millpond::storage::wal::WalOptions;
 use millpond_actors::env::knobs::Knobs as NodeKnobs;
-use millpond_actors::supervision::{GiveUp, RestartPolicy};
+use millpond_actors::supervision::{RestartLimitAction, RestartPolicy};
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::access;
-use crate::case::{Case, CompactionKnobs, RunReport};
+use crate::case::{CompactionKnobs, RunReport, SimulationCase};
 use crate::environment::{SimClock, SimRandom, WorkLatency};
 use crate::faults::{FaultInjector, inject_all};
 use crate::generator::SimRng;
 use crate::history::{StoredRecord, check};
 use crate::membership;
 use crate::memory;
-use crate::network::{Network, NetworkConditions};
-use crate::node::{DesiredState, Node, NodeParts};
-use crate::observe::{EventSubscriber, Observer};
-use crate::operate::{self, Operators};
-use crate::trace::Trace;
-use crate::workload::Workload;
+use crate::network::{NetworkConditions, SimNetwork};
+use crate::node::{DesiredNodeState, SimNode, SimNodeOptions};
+use crate::observe::{EventSubscriber, SimulationObserver};
+use crate::operate::{self, SimulatedOperators};
+use crate::trace::SimulationTrace;
+use crate::workload::ClientWorkload;
 
 /// Virtual time after the last fault within which replicas must converge and writes must resume.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -54,7 +54,7 @@ fn stream(seed: u64, name: &str) -> u64 {
 }
 
 /// Runs one case. Call this only once per process, because ractor's registries are global.
-pub fn run(case: &Case, trace: Option<Box<dyn Write + Send>>) -> RunReport {
+pub fn run(case: &SimulationCase, trace: Option<Box<dyn Write + Send>>) -> RunReport {
     #[cfg(debug_assertions)]
     if let Some(mutant) = &case.mutant {
         millpond::mutant::plant(mutant).expect("the mutant name was validated");
@@ -62,7 +62,7 @@ pub fn run(case: &Case, trace: Option<Box<dyn Write + Send>>) -> RunReport {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     let runtime = runtime.expect("a runtime without I/O or worker threads can be built");
     runtime.block_on(async {
-        let observer = Arc::new(Observer::new(Trace::new(trace)));
+        let observer = Arc::new(SimulationObserver::new(SimulationTrace::new(trace)));
         let listener = tracing::Dispatch::new(EventSubscriber(Arc::clone(&observer)));
         let _listening = tracing::dispatcher::set_default(&listener);
         let hook = Arc::clone(&observer);
@@ -83,7 +83,7 @@ pub fn panic_message(payload: &dyn std::any::Any) -> &str {
     words.unwrap_or("panic without a message")
 }
 
-fn report(observer: &Observer) -> RunReport {
+fn report(observer: &SimulationObserver) -> RunReport {
     let (violations, seen) = observer.outcome();
     for violation in &violations {
         observer.trace.line(format_args!("violated: {violation}"));
@@ -94,11 +94,11 @@ fn report(observer: &Observer) -> RunReport {
 }
 
 struct Simulation {
-    nodes: Vec<Arc<Node>>,
+    nodes: Vec<Arc<SimNode>>,
     injector: Arc<FaultInjector>,
-    operators: Arc<Operators>,
-    workload: Arc<Workload>,
-    observer: Arc<Observer>,
+    operators: Arc<SimulatedOperators>,
+    workload: Arc<ClientWorkload>,
+    observer: Arc<SimulationObserver>,
     shards: u32,
     /// Time allowed for convergence after the last fault.
     convergence_timeout: Duration,
@@ -106,15 +106,15 @@ struct Simulation {
 }
 
 impl Simulation {
-    fn new(case: &Case, observer: Arc<Observer>) -> Self {
+    fn new(case: &SimulationCase, observer: Arc<SimulationObserver>) -> Self {
         let knobs = &case.knobs;
         let conditions = NetworkConditions { drop: 0, repeat: 0, delay_us: knobs.latency_us, reorders: false };
         let network =
-            Network::new(stream(case.seed, "network"), conditions, knobs.spoiled_blocks, Arc::clone(&observer));
+            SimNetwork::new(stream(case.seed, "network"), conditions, knobs.spoiled_blocks, Arc::clone(&observer));
         let start = Instant::now();
         let membership = &case.membership;
-        let nodes: Vec<Arc<Node>> = (1..=case.nodes + membership.spares)
-            .map(|id| Arc::new(Node::new(parts(case, id, start), network.clone(), Arc::clone(&observer))))
+        let nodes: Vec<Arc<SimNode>> = (1..=case.nodes + membership.spares)
+            .map(|id| Arc::new(SimNode::new(parts(case, id, start), network.clone(), Arc::clone(&observer))))
             .collect();
         let injector = FaultInjector {
             nodes: nodes.clone(),
@@ -123,8 +123,8 @@ impl Simulation {
             observed: Arc::clone(&observer),
             duplicates: Mutex::default(),
         };
-        let workload = Workload::new(nodes.clone(), knobs.clone(), Arc::clone(&observer));
-        let operators = Arc::new(Operators {
+        let workload = ClientWorkload::new(nodes.clone(), knobs.clone(), Arc::clone(&observer));
+        let operators = Arc::new(SimulatedOperators {
             nodes: nodes.clone(),
             observed: Arc::clone(&observer),
             is_finishing_upgrade: AtomicBool::new(false),
@@ -138,9 +138,9 @@ impl Simulation {
         Self { nodes, injector, operators, workload, observer, shards, convergence_timeout, actors_before }
     }
 
-    async fn run(&self, case: &Case) {
+    async fn run(&self, case: &SimulationCase) {
         for node in &self.nodes {
-            if node.desired_state() == DesiredState::Off {
+            if node.desired_state() == DesiredNodeState::Off {
                 self.observer.mark_spare(node.id);
             } else {
                 tokio::spawn(Arc::clone(node).run());
@@ -221,14 +221,14 @@ impl Simulation {
     }
 
     /// Returns the members with uncorrupted disks, which must have complete data at the end.
-    fn intact_members<'a>(&'a self, cluster: &'a ClusterState) -> impl Iterator<Item = &'a Arc<Node>> {
+    fn intact_members<'a>(&'a self, cluster: &'a ClusterState) -> impl Iterator<Item = &'a Arc<SimNode>> {
         self.nodes.iter().filter(|node| membership::state(cluster, node).is_some() && !node.is_damaged())
     }
 
     /// Returns a reason why the cluster has not converged, if any.
     fn convergence_problem(&self) -> Option<String> {
-        let runs = |node: &&Arc<Node>| {
-            node.has_lost_data() && node.desired_state() == DesiredState::Running && node.up().is_some()
+        let runs = |node: &&Arc<SimNode>| {
+            node.has_lost_data() && node.desired_state() == DesiredNodeState::Running && node.up().is_some()
         };
         if let Some(node) = self.nodes.iter().chain(&self.injector.duplicates()).find(runs) {
             return Some(format!("node {} is running with a data directory that has lost data", node.id));
@@ -264,7 +264,7 @@ impl Simulation {
                     node.id
                 ));
             }
-            ends.push((status.next_offset, node.id, status.role == Role::Leader));
+            ends.push((status.next_offset, node.id, status.role == RaftRole::Leader));
         }
         let apart = ends.windows(2).any(|pair| pair[0].0 != pair[1].0);
         apart.then(|| format!("replicas of {shard} have different end offsets: {ends:?}"))
@@ -303,9 +303,9 @@ impl Simulation {
     }
 
     /// Checks LogQL query results against the shards' final records. Skipped after a violation, which the queries would only repeat.
-    async fn check_queries(&self, case: &Case, content: &BTreeMap<ShardId, Vec<StoredRecord>>) {
+    async fn check_queries(&self, case: &SimulationCase, content: &BTreeMap<ShardId, Vec<StoredRecord>>) {
         let cluster = membership::latest(&self.nodes);
-        let nodes: Vec<Arc<Node>> = self.intact_members(&cluster).cloned().collect();
+        let nodes: Vec<Arc<SimNode>> = self.intact_members(&cluster).cloned().collect();
         if self.observer.has_no_violations() && !nodes.is_empty() && content.len() == self.shards as usize {
             self.workload
                 .check_queries_after_convergence(&nodes, content, &mut SimRng::new(case.seed, "asking at rest"))
@@ -313,7 +313,7 @@ impl Simulation {
         }
     }
 
-    async fn read(&self, node: &Arc<Node>, shard: ShardId) -> Option<Vec<StoredRecord>> {
+    async fn read(&self, node: &Arc<SimNode>, shard: ShardId) -> Option<Vec<StoredRecord>> {
         let records = self.workload.records(node, shard, "local", 0).await;
         let held = |(offset, id, digest)| StoredRecord { offset: Offset(offset), id, digest };
         match records {
@@ -353,23 +353,23 @@ impl Simulation {
     }
 }
 
-fn parts(case: &Case, id: u64, start: Instant) -> NodeParts {
+fn parts(case: &SimulationCase, id: u64, start: Instant) -> SimNodeOptions {
     let knobs = &case.knobs;
     let seed = |name: &str| stream(case.seed, &format!("node {id} {name}"));
     let mut rng = millpond::storage::lossy::SeededRng::new(seed("clock"));
     let skew = i64::try_from(rng.below(2 * knobs.skew_ms + 1)).unwrap_or(0) - i64::try_from(knobs.skew_ms).unwrap_or(0);
     let mut isolated = RestartPolicy { intensity: knobs.restart_intensity, ..RestartPolicy::ISOLATED };
-    isolated.after_budget = GiveUp::DownThenRetry(Duration::from_millis(knobs.down_ms));
-    NodeParts {
+    isolated.after_budget = RestartLimitAction::DownThenRetry(Duration::from_millis(knobs.down_ms));
+    SimNodeOptions {
         config: config(case, id),
         knobs: NodeKnobs {
-            consensus: millpond::consensus::Knobs {
+            consensus: millpond::consensus::RaftTuning {
                 election_ticks: knobs.election_ticks,
                 heartbeat_ticks: knobs.heartbeat_ticks,
                 append_bytes_max: knobs.append_bytes_max,
                 inflight_appends_max: knobs.inflight_appends_max,
                 apply_bytes_max: knobs.apply_bytes_max,
-                ..millpond::consensus::Knobs::default()
+                ..millpond::consensus::RaftTuning::default()
             },
             part_bytes_max: knobs.part_bytes,
             entry_bytes_max: knobs.entry_bytes,
@@ -414,7 +414,7 @@ fn compaction_knobs(generated: Option<&CompactionKnobs>) -> NodeKnobs {
     })
 }
 
-fn config(case: &Case, id: u64) -> Config {
+fn config(case: &SimulationCase, id: u64) -> Config {
     let replication = if case.nodes < 3 { 1 } else { 3 };
     let membership = &case.membership;
     let mut text = format!(
@@ -434,9 +434,9 @@ fn config(case: &Case, id: u64) -> Config {
             text.push_str(&format!("zone = \"zone-{zone}\"\n"));
         }
     }
-    let cluster = ClusterFile::parse(&text, "cluster.toml").expect("the generated cluster file is valid");
+    let cluster = ClusterConfigFile::parse(&text, "cluster.toml").expect("the generated cluster file is valid");
     let node = format!("cluster = \"cluster.toml\"\nid = {id}\nfault_injection = true\n");
-    let node = NodeFile::parse(&node, "node.toml").expect("the generated node file is valid");
+    let node = NodeConfigFile::parse(&node, "node.toml").expect("the generated node file is valid");
     let mut config = node
         .resolve("node.toml", Some((cluster, "cluster.toml")))
         .expect("the generated node and cluster files are consistent");

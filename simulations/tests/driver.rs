@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use millpond_simulations::case::{Case, Fault, Knobs, MembershipSettings, TimedFault};
+use millpond_simulations::case::{Fault, MembershipSettings, SimulationCase, SimulationKnobs, TimedFault};
 use millpond_simulations::generator;
 
 fn simulations(arguments: &[&str]) -> Output {
@@ -25,7 +25,7 @@ fn expect(output: &Output, code: i32) -> String {
 }
 
 /// Returns a case that loses a majority of nodes, mixed with irrelevant faults.
-fn failing_case() -> Case {
+fn failing_case() -> SimulationCase {
     let mut case = generator::generate_case(1, 3);
     let faults = [
         (6_500, Fault::ClockJump { node: 3, by_ms: 5 }),
@@ -38,11 +38,11 @@ fn failing_case() -> Case {
     case.operations.clear();
     case.membership = MembershipSettings::default();
     // A light load keeps the run short.
-    case.knobs = Knobs { shards: 1, clients: 1, streams: 1, request_bytes: 100, pause_ms: 200, ..case.knobs };
+    case.knobs = SimulationKnobs { shards: 1, clients: 1, streams: 1, request_bytes: 100, pause_ms: 200, ..case.knobs };
     case
 }
 
-fn write(dir: &Path, case: &Case) -> PathBuf {
+fn write(dir: &Path, case: &SimulationCase) -> PathBuf {
     let path = dir.join("plan.json");
     fs::write(&path, serde_json::to_string(case).unwrap()).unwrap();
     path
@@ -97,7 +97,10 @@ fn text_and_json_output_describe_the_same_run() {
     let digest = outcome["report"]["digest"].as_u64().unwrap();
     assert!(stdout.starts_with("passed     seed 8 with 3 nodes: "), "{stdout}");
     assert!(stdout.contains(&format!("digest {digest:016x}\n")), "{stdout}\n{json}");
-    assert_eq!(serde_json::from_value::<Case>(outcome["case"].clone()).unwrap(), generator::generate_case(8, 3));
+    assert_eq!(
+        serde_json::from_value::<SimulationCase>(outcome["case"].clone()).unwrap(),
+        generator::generate_case(8, 3)
+    );
     let lines = fs::read_to_string(trace).unwrap().lines().count() as u64;
     assert_eq!(outcome["report"]["lines"].as_u64(), Some(lines));
 }
@@ -126,7 +129,7 @@ fn shrink_keeps_only_the_faults_that_cause_the_failure() {
     let (plan, out) = (write(dir.path(), &failing_case()), dir.path().join("shrunk/plan.json"));
     let arguments = ["shrink", plan.to_str().unwrap(), "--out", out.to_str().unwrap(), "--attempts", "30"];
     let stdout = expect(&simulations(&arguments), 0);
-    let shrunk: Case = serde_json::from_str(&fs::read_to_string(&out).unwrap()).unwrap();
+    let shrunk: SimulationCase = serde_json::from_str(&fs::read_to_string(&out).unwrap()).unwrap();
     let lost: Vec<&Fault> = shrunk.faults.iter().map(|timed| &timed.fault).collect();
     assert_eq!(lost, [&Fault::Lose { node: 1, heedless: true }, &Fault::Lose { node: 2, heedless: true }], "{stdout}");
     assert!(stdout.contains("4 faults to 2 in "), "{stdout}");

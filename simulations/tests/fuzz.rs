@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::thread;
 
-use millpond_simulations::fuzz::{FuzzTarget, Fuzzer, InputResult, THREAD};
+use millpond_simulations::fuzz::{FuzzInputResult, FuzzTarget, Fuzzer, THREAD};
 
 /// Runs the first inputs of a target on a dedicated thread, and returns the results.
-fn run_inputs(target: FuzzTarget, inputs: u64) -> Vec<InputResult> {
+fn run_inputs(target: FuzzTarget, inputs: u64) -> Vec<FuzzInputResult> {
     let run = move || {
         let mut fuzzer = Fuzzer::new(target, Vec::new());
         let one = |number| {

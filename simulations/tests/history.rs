@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use millpond::id::{NodeId, Offset, ShardId};
 use millpond::storage::lossy::SeededRng;
-use millpond_simulations::history::{AppendResult, Event, History, SentRecord, StoredRecord, check};
+use millpond_simulations::history::{AppendResult, ClientHistory, HistoryPosition, SentRecord, StoredRecord, check};
 use todc_utils::{Action, Specification, WGLChecker};
 
 const SHARD: ShardId = ShardId(0);
@@ -28,7 +28,7 @@ const CASES: u64 = 30_000;
 
 /// A call and its response.
 #[derive(Clone, Debug)]
-enum Operation {
+enum ModelClientCall {
     Append { ids: Vec<u64>, outcome: AppendResult },
     Read { from: usize, ids: Vec<u64>, end: usize },
     Local { from: usize, ids: Vec<u64> },
@@ -38,7 +38,7 @@ enum Operation {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Edge {
+enum CallBoundary {
     Begin,
     End,
 }
@@ -46,8 +46,8 @@ enum Edge {
 /// A small history: the calls, their start and end events in order, and the shard's final content.
 #[derive(Clone, Debug, Default)]
 struct SmallHistory {
-    operations: Vec<Operation>,
-    edges: Vec<(usize, Edge)>,
+    operations: Vec<ModelClientCall>,
+    edges: Vec<(usize, CallBoundary)>,
     content: Vec<u64>,
 }
 
@@ -62,7 +62,7 @@ struct PendingCall {
 }
 
 /// A model of a correct shard and its clients.
-struct Model<'a> {
+struct CorrectShardModel<'a> {
     rng: &'a mut SeededRng,
     counts: bool,
     small: SmallHistory,
@@ -75,7 +75,7 @@ struct Model<'a> {
 impl SmallHistory {
     /// Generates a linearizable history.
     fn generate(rng: &mut SeededRng, counts: bool) -> Self {
-        let mut model = Model {
+        let mut model = CorrectShardModel {
             rng,
             counts,
             small: Self::default(),
@@ -101,7 +101,7 @@ impl SmallHistory {
                 self.operations[at].mutate(rng, &self.content);
             }
             _ => {
-                if let Some(last) = self.edges.iter().rposition(|(_, edge)| *edge == Edge::End) {
+                if let Some(last) = self.edges.iter().rposition(|(_, edge)| *edge == CallBoundary::End) {
                     self.edges.remove(last);
                 }
             }
@@ -140,9 +140,9 @@ impl SmallHistory {
         self.content.iter_mut().for_each(swap);
         for operation in &mut self.operations {
             match operation {
-                Operation::Read { ids, .. } | Operation::Local { ids, .. } => ids.iter_mut().for_each(swap),
-                Operation::Shown { id, .. } | Operation::Search { id, .. } => swap(id),
-                Operation::Append { .. } | Operation::Count { .. } => {}
+                ModelClientCall::Read { ids, .. } | ModelClientCall::Local { ids, .. } => ids.iter_mut().for_each(swap),
+                ModelClientCall::Shown { id, .. } | ModelClientCall::Search { id, .. } => swap(id),
+                ModelClientCall::Append { .. } | ModelClientCall::Count { .. } => {}
             }
         }
     }
@@ -159,7 +159,7 @@ impl SmallHistory {
     }
 }
 
-impl Operation {
+impl ModelClientCall {
     fn mutate(&mut self, rng: &mut SeededRng, content: &[u64]) {
         match self {
             Self::Append { outcome, .. } => {
@@ -200,7 +200,7 @@ fn pick(rng: &mut SeededRng, length: usize) -> usize {
     rng.below(length as u64) as usize
 }
 
-impl Model<'_> {
+impl CorrectShardModel<'_> {
     /// Advances a random process by one step.
     fn step(&mut self, operations: usize) {
         if self.rng.below(3) == 0
@@ -227,24 +227,27 @@ impl Model<'_> {
                 let refused = self.rng.below(8) == 0;
                 flight.left.extend(ids.iter().filter(|_| !refused));
                 flight.must_observe = false;
-                Operation::Append { ids, outcome: if refused { AppendResult::Refused } else { AppendResult::Stored } }
+                ModelClientCall::Append {
+                    ids,
+                    outcome: if refused { AppendResult::Refused } else { AppendResult::Stored },
+                }
             }
-            5..=7 => Operation::Read { from: 0, ids: Vec::new(), end: 0 },
+            5..=7 => ModelClientCall::Read { from: 0, ids: Vec::new(), end: 0 },
             8 => {
                 let from = pick(self.rng, length + 1);
                 let shown = pick(self.rng, length - from + 1);
                 let ids = self.small.content[from..from + shown].to_vec();
-                return self.show(Operation::Local { from, ids });
+                return self.show(ModelClientCall::Local { from, ids });
             }
             9 if length > 0 => {
                 let offset = pick(self.rng, length);
-                return self.show(Operation::Shown { offset, id: self.small.content[offset] });
+                return self.show(ModelClientCall::Shown { offset, id: self.small.content[offset] });
             }
-            9..=10 => Operation::Search { id: self.any_id(), found: 0 },
-            _ => Operation::Count { producer: self.rng.below(PROCESSES), count: 0 },
+            9..=10 => ModelClientCall::Search { id: self.any_id(), found: 0 },
+            _ => ModelClientCall::Count { producer: self.rng.below(PROCESSES), count: 0 },
         };
         self.small.operations.push(operation);
-        self.small.edges.push((number, Edge::Begin));
+        self.small.edges.push((number, CallBoundary::Begin));
         self.pending_calls[process] = Some(flight);
     }
 
@@ -256,28 +259,28 @@ impl Model<'_> {
     /// Returns a random id that was sent, or 0 if there is none.
     fn any_id(&mut self) -> u64 {
         let appended = self.small.operations.iter().filter_map(|operation| match operation {
-            Operation::Append { ids, .. } => Some(ids),
-            Operation::Read { .. }
-            | Operation::Local { .. }
-            | Operation::Shown { .. }
-            | Operation::Search { .. }
-            | Operation::Count { .. } => None,
+            ModelClientCall::Append { ids, .. } => Some(ids),
+            ModelClientCall::Read { .. }
+            | ModelClientCall::Local { .. }
+            | ModelClientCall::Shown { .. }
+            | ModelClientCall::Search { .. }
+            | ModelClientCall::Count { .. } => None,
         });
         let ids: Vec<u64> = appended.flatten().copied().collect();
         ids.get(pick(self.rng, ids.len())).copied().unwrap_or_default()
     }
 
-    fn show(&mut self, operation: Operation) {
-        self.small.edges.push((self.small.operations.len(), Edge::End));
+    fn show(&mut self, operation: ModelClientCall) {
+        self.small.edges.push((self.small.operations.len(), CallBoundary::End));
         self.small.operations.push(operation);
     }
 
     /// Advances a call: stores a record, observes the shard, responds, or gives up.
     fn advance(&mut self, mut flight: PendingCall) -> Option<PendingCall> {
-        let ended = (flight.operation, Edge::End);
+        let ended = (flight.operation, CallBoundary::End);
         if self.rng.below(6) == 0 {
             self.late.append(&mut flight.left);
-            if let Operation::Append { outcome, .. } = &mut self.small.operations[flight.operation]
+            if let ModelClientCall::Append { outcome, .. } = &mut self.small.operations[flight.operation]
                 && *outcome == AppendResult::Stored
             {
                 *outcome = AppendResult::Maybe;
@@ -301,15 +304,15 @@ impl Model<'_> {
     fn observe(&mut self, number: usize) {
         let content = &self.small.content;
         match &mut self.small.operations[number] {
-            Operation::Read { from, ids, end } => {
+            ModelClientCall::Read { from, ids, end } => {
                 *end = content.len();
                 *from = pick(self.rng, 2).min(*end);
                 *ids = content[*from..].to_vec();
                 ids.truncate(ids.len() - pick(self.rng, 2).min(ids.len()));
             }
-            Operation::Search { id, found } => *found = u64::from(content.contains(id)),
-            Operation::Count { producer, count } => *count = produced(content, *producer),
-            Operation::Append { .. } | Operation::Local { .. } | Operation::Shown { .. } => {}
+            ModelClientCall::Search { id, found } => *found = u64::from(content.contains(id)),
+            ModelClientCall::Count { producer, count } => *count = produced(content, *producer),
+            ModelClientCall::Append { .. } | ModelClientCall::Local { .. } | ModelClientCall::Shown { .. } => {}
         }
     }
 }
@@ -320,31 +323,33 @@ fn produced(content: &[u64], producer: u64) -> u64 {
 
 /// Returns the violations found by the history checker.
 fn direct(small: &SmallHistory) -> Vec<String> {
-    let mut history = History::default();
-    let mut calls: BTreeMap<usize, Event> = BTreeMap::new();
+    let mut history = ClientHistory::default();
+    let mut calls: BTreeMap<usize, HistoryPosition> = BTreeMap::new();
     let at = |offset: &usize| Offset(*offset as u64);
     for (number, edge) in &small.edges {
         match (&small.operations[*number], edge) {
-            (Operation::Append { ids, .. }, Edge::Begin) => {
+            (ModelClientCall::Append { ids, .. }, CallBoundary::Begin) => {
                 let records = ids.iter().map(|id| SentRecord { id: *id, digest: 0, stream: 1, shard: Some(SHARD) });
                 let producer = ids[0] / IDS_PER_PRODUCER;
                 calls.insert(*number, history.begin_append(producer, records.collect()));
             }
-            (Operation::Append { outcome, .. }, Edge::End) => history.end_append(calls[number], *outcome),
-            (Operation::Read { from, .. }, Edge::Begin) => {
+            (ModelClientCall::Append { outcome, .. }, CallBoundary::End) => history.end_append(calls[number], *outcome),
+            (ModelClientCall::Read { from, .. }, CallBoundary::Begin) => {
                 calls.insert(*number, history.begin_read(NODES[0], SHARD, at(from)));
             }
-            (Operation::Read { ids, end, .. }, Edge::End) => history.end_read(calls[number], ids.clone(), at(end)),
-            (Operation::Search { id, .. }, Edge::Begin) => {
+            (ModelClientCall::Read { ids, end, .. }, CallBoundary::End) => {
+                history.end_read(calls[number], ids.clone(), at(end))
+            }
+            (ModelClientCall::Search { id, .. }, CallBoundary::Begin) => {
                 calls.insert(*number, history.begin_search(*id));
             }
-            (Operation::Search { found, .. }, Edge::End) => history.end_search(calls[number], *found),
-            (Operation::Count { producer, .. }, Edge::Begin) => {
+            (ModelClientCall::Search { found, .. }, CallBoundary::End) => history.end_search(calls[number], *found),
+            (ModelClientCall::Count { producer, .. }, CallBoundary::Begin) => {
                 calls.insert(*number, history.begin_count(*producer));
             }
-            (Operation::Count { count, .. }, Edge::End) => history.end_count(calls[number], *count),
-            (Operation::Local { from, ids }, _) => history.local_read(NODES[1], SHARD, at(from), ids.clone()),
-            (Operation::Shown { offset, id }, _) => {
+            (ModelClientCall::Count { count, .. }, CallBoundary::End) => history.end_count(calls[number], *count),
+            (ModelClientCall::Local { from, ids }, _) => history.local_read(NODES[1], SHARD, at(from), ids.clone()),
+            (ModelClientCall::Shown { offset, id }, _) => {
                 let tail = history.open_tail(BTreeMap::from([(SHARD, at(offset))]));
                 history.record_tail_output(tail, SHARD, at(offset), *id);
             }
@@ -360,10 +365,10 @@ fn direct(small: &SmallHistory) -> Vec<String> {
 }
 
 /// The sequential specification of a shard, for the general-purpose linearizability checker.
-struct Shard;
+struct ShardSpecification;
 
 #[derive(Clone, Debug)]
-enum Step {
+enum AtomicShardOperation {
     Append { id: u64, behind: Option<u64> },
     Read { from: usize, ids: Vec<u64>, end: usize },
     Shown { from: usize, ids: Vec<u64> },
@@ -371,25 +376,27 @@ enum Step {
     Count { producer: u64, count: u64 },
 }
 
-impl Specification for Shard {
+impl Specification for ShardSpecification {
     type State = Vec<u64>;
-    type Operation = Step;
+    type Operation = AtomicShardOperation;
 
     fn init() -> Vec<u64> {
         Vec::new()
     }
 
-    fn apply(step: &Step, state: &Vec<u64>) -> (bool, Vec<u64>) {
+    fn apply(step: &AtomicShardOperation, state: &Vec<u64>) -> (bool, Vec<u64>) {
         let shows = |from: usize, ids: &[u64]| ids.is_empty() || state.get(from..from + ids.len()) == Some(ids);
         let valid = match step {
-            Step::Append { id, behind } if behind.is_none_or(|behind| state.contains(&behind)) => {
+            AtomicShardOperation::Append { id, behind } if behind.is_none_or(|behind| state.contains(&behind)) => {
                 return (true, state.iter().chain([id]).copied().collect());
             }
-            Step::Append { .. } => false,
-            Step::Read { from, ids, end } => state.len() == *end && shows(*from, ids),
-            Step::Shown { from, ids } => shows(*from, ids),
-            Step::Search { id, found } => state.iter().filter(|held| *held == id).count() as u64 == *found,
-            Step::Count { producer, count } => produced(state, *producer) == *count,
+            AtomicShardOperation::Append { .. } => false,
+            AtomicShardOperation::Read { from, ids, end } => state.len() == *end && shows(*from, ids),
+            AtomicShardOperation::Shown { from, ids } => shows(*from, ids),
+            AtomicShardOperation::Search { id, found } => {
+                state.iter().filter(|held| *held == id).count() as u64 == *found
+            }
+            AtomicShardOperation::Count { producer, count } => produced(state, *producer) == *count,
         };
         (valid, state.clone())
     }
@@ -397,7 +404,7 @@ impl Specification for Shard {
 
 /// When a client call may take effect, for the general-purpose linearizability checker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Span {
+enum EffectInterval {
     /// The call takes effect between its start and its response.
     Call,
     /// The call takes effect at any time before its response, so it may be stale.
@@ -407,32 +414,40 @@ enum Span {
 }
 
 /// Splits a client call into atomic operations for the general-purpose checker. A call without a response has none, unless it is an append.
-fn steps(operation: &Operation, ended: bool, content: &[u64]) -> (Vec<Step>, Span) {
+fn steps(operation: &ModelClientCall, ended: bool, content: &[u64]) -> (Vec<AtomicShardOperation>, EffectInterval) {
     match operation {
-        Operation::Append { ids, outcome } => {
+        ModelClientCall::Append { ids, outcome } => {
             let stored = ended && *outcome == AppendResult::Stored;
             let refused = ended && *outcome == AppendResult::Refused;
             let mut behind = None;
             let known = ids.iter().filter(|id| !refused && (stored || content.contains(id)));
-            let steps = known.map(|id| Step::Append { id: *id, behind: behind.replace(*id) });
-            (steps.collect(), if stored { Span::Call } else { Span::Since })
+            let steps = known.map(|id| AtomicShardOperation::Append { id: *id, behind: behind.replace(*id) });
+            (steps.collect(), if stored { EffectInterval::Call } else { EffectInterval::Since })
         }
-        Operation::Read { .. }
-        | Operation::Local { .. }
-        | Operation::Shown { .. }
-        | Operation::Search { .. }
-        | Operation::Count { .. }
+        ModelClientCall::Read { .. }
+        | ModelClientCall::Local { .. }
+        | ModelClientCall::Shown { .. }
+        | ModelClientCall::Search { .. }
+        | ModelClientCall::Count { .. }
             if !ended =>
         {
-            (Vec::new(), Span::Call)
+            (Vec::new(), EffectInterval::Call)
         }
-        Operation::Read { from, ids, end } => {
-            (vec![Step::Read { from: *from, ids: ids.clone(), end: *end }], Span::Call)
+        ModelClientCall::Read { from, ids, end } => {
+            (vec![AtomicShardOperation::Read { from: *from, ids: ids.clone(), end: *end }], EffectInterval::Call)
         }
-        Operation::Local { from, ids } => (vec![Step::Shown { from: *from, ids: ids.clone() }], Span::Before),
-        Operation::Shown { offset, id } => (vec![Step::Shown { from: *offset, ids: vec![*id] }], Span::Before),
-        Operation::Search { id, found } => (vec![Step::Search { id: *id, found: *found }], Span::Call),
-        Operation::Count { producer, count } => (vec![Step::Count { producer: *producer, count: *count }], Span::Call),
+        ModelClientCall::Local { from, ids } => {
+            (vec![AtomicShardOperation::Shown { from: *from, ids: ids.clone() }], EffectInterval::Before)
+        }
+        ModelClientCall::Shown { offset, id } => {
+            (vec![AtomicShardOperation::Shown { from: *offset, ids: vec![*id] }], EffectInterval::Before)
+        }
+        ModelClientCall::Search { id, found } => {
+            (vec![AtomicShardOperation::Search { id: *id, found: *found }], EffectInterval::Call)
+        }
+        ModelClientCall::Count { producer, count } => {
+            (vec![AtomicShardOperation::Count { producer: *producer, count: *count }], EffectInterval::Call)
+        }
     }
 }
 
@@ -441,33 +456,33 @@ fn general(small: &SmallHistory) -> bool {
     let (mut before, mut during, mut after) = (Vec::new(), Vec::new(), Vec::new());
     let mut processes = 0..;
     for (number, operation) in small.operations.iter().enumerate() {
-        let begun = small.edges.iter().position(|edge| *edge == (number, Edge::Begin));
-        let ended = small.edges.iter().position(|edge| *edge == (number, Edge::End));
+        let begun = small.edges.iter().position(|edge| *edge == (number, CallBoundary::Begin));
+        let ended = small.edges.iter().position(|edge| *edge == (number, CallBoundary::End));
         let (steps, span) = steps(operation, ended.is_some(), &small.content);
         for (step, process) in steps.into_iter().zip(&mut processes) {
             let (call, response) = ((process, Action::Call(step.clone())), (process, Action::Response(step)));
             match (span, begun, ended) {
-                (Span::Before, _, Some(ended)) => {
+                (EffectInterval::Before, _, Some(ended)) => {
                     before.push(call);
                     during.push((ended, response));
                 }
-                (Span::Call, Some(begun), Some(ended)) => during.extend([(begun, call), (ended, response)]),
-                (Span::Since, Some(begun), _) => {
+                (EffectInterval::Call, Some(begun), Some(ended)) => during.extend([(begun, call), (ended, response)]),
+                (EffectInterval::Since, Some(begun), _) => {
                     during.push((begun, call));
                     after.push(response);
                 }
-                (Span::Before | Span::Call | Span::Since, _, _) => {
+                (EffectInterval::Before | EffectInterval::Call | EffectInterval::Since, _, _) => {
                     panic!("{operation:?} has steps but no start or end event")
                 }
             }
         }
     }
     during.sort_by_key(|(at, _)| *at);
-    let content = Step::Read { from: 0, ids: small.content.clone(), end: small.content.len() };
+    let content = AtomicShardOperation::Read { from: 0, ids: small.content.clone(), end: small.content.len() };
     let process = processes.next().expect("the range is unbounded");
     let last = [(process, Action::Call(content.clone())), (process, Action::Response(content))];
     let actions = before.into_iter().chain(during.into_iter().map(|(_, action)| action)).chain(after).chain(last);
-    WGLChecker::<Shard>::is_linearizable(todc_utils::History::from_actions(actions.collect()))
+    WGLChecker::<ShardSpecification>::is_linearizable(todc_utils::History::from_actions(actions.collect()))
 }
 
 #[test]

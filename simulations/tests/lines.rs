@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millpond::block::l0::BatchEncoder;
-use millpond::block::l1::L1Block;
-use millpond::block::rows::{Projection, Rows};
-use millpond::id::{IdempotencyKey, Index, ShardId, Term};
+use millpond::block::l1::SealedBlockReader;
+use millpond::block::rows::{ColumnProjection, DecodedRows};
+use millpond::id::{IdempotencyKey, RaftIndex, ShardId, Term};
 use millpond::label::Labels;
 use millpond::record::{Record, StreamRecords};
 use millpond::shard::{Command, SealJob, Shard, ShardApplyResult, ShardError, ShardOptions, SubBatch};
@@ -25,7 +25,7 @@ const LINES_PER_BATCH: usize = 500;
 const BATCHES_PER_SEGMENT: usize = 9;
 
 /// A service name and a log line.
-type Line = (String, String);
+type ServiceLogLine = (String, String);
 
 fn sealed(disk: &dyn Disk, job: &SealJob) -> Arc<Segment> {
     let mut writer =
@@ -40,14 +40,14 @@ fn sealed(disk: &dyn Disk, job: &SealJob) -> Arc<Segment> {
 }
 
 /// Seals the lines into segments. Each line's offset is its index in `lines`.
-fn segments(disk: &dyn Disk, lines: &[Line]) -> Vec<Arc<Segment>> {
+fn segments(disk: &dyn Disk, lines: &[ServiceLogLine]) -> Vec<Arc<Segment>> {
     let (mut shard, mut segments, mut index) = (Shard::new(SHARD, ShardOptions::default()), Vec::new(), 0);
     let mut apply = |shard: &mut Shard, payload| {
         index += 1;
-        shard.apply(Index(index), Term(1), &payload).expect("entries are applied in order")
+        shard.apply(RaftIndex(index), Term(1), &payload).expect("entries are applied in order")
     };
     for (number, batch) in lines.chunks(LINES_PER_BATCH).enumerate() {
-        let record = |at: usize, (service, line): &Line| StreamRecords {
+        let record = |at: usize, (service, line): &ServiceLogLine| StreamRecords {
             labels: Labels::new([("service", service.as_str())]),
             records: vec![Record {
                 timestamp: (number * LINES_PER_BATCH + at) as i64 * 1_000_003,
@@ -67,7 +67,7 @@ fn segments(disk: &dyn Disk, lines: &[Line]) -> Vec<Arc<Segment>> {
         };
         apply(&mut shard, Command::encode_batch(&[sub]));
         if (number + 1) % BATCHES_PER_SEGMENT == 0 || (number + 1) * LINES_PER_BATCH >= lines.len() {
-            let ShardApplyResult::Seal(job) = apply(&mut shard, Command::encode_seal(Index(0))) else {
+            let ShardApplyResult::Seal(job) = apply(&mut shard, Command::encode_seal(RaftIndex(0))) else {
                 panic!("expected a seal job")
             };
             segments.push(sealed(disk, &job));
@@ -78,11 +78,12 @@ fn segments(disk: &dyn Disk, lines: &[Line]) -> Vec<Arc<Segment>> {
 }
 
 /// Asserts that the segments contain exactly `lines`, in offset order.
-fn assert_contents(segments: &[Arc<Segment>], lines: &[Line]) {
+fn assert_contents(segments: &[Arc<Segment>], lines: &[ServiceLogLine]) {
     let blocks = segments.iter().flat_map(|segment| (0..segment.blocks().len()).map(|block| segment.read(block)));
-    let read =
-        |block: Bytes| L1Block::open(block).and_then(|block| block.rows(Projection::ALL)).expect("a block decodes");
-    let rows: Vec<Rows> = blocks.map(|block| read(block.expect("the block is intact"))).collect();
+    let read = |block: Bytes| {
+        SealedBlockReader::open(block).and_then(|block| block.rows(ColumnProjection::ALL)).expect("a block decodes")
+    };
+    let rows: Vec<DecodedRows> = blocks.map(|block| read(block.expect("the block is intact"))).collect();
     let mut found: Vec<(u64, &str, &str)> = Vec::new();
     for rows in &rows {
         found.extend(
@@ -104,9 +105,9 @@ fn every_line_round_trips_through_sealing_and_compaction() {
     let text = std::fs::read_to_string(path).unwrap();
     let field =
         |line: &str, name: &str| serde_json::from_str::<Value>(line).ok()?.get(name)?.as_str().map(str::to_owned);
-    let whole: Vec<Line> =
+    let whole: Vec<ServiceLogLine> =
         text.lines().map(|line| (field(line, "service").unwrap_or_default(), line.to_owned())).collect();
-    let messages: Vec<Line> =
+    let messages: Vec<ServiceLogLine> =
         whole.iter().filter_map(|(service, line)| Some((service.clone(), field(line, "message")?))).collect();
     for lines in [whole, messages].into_iter().filter(|lines| !lines.is_empty()) {
         let disk: Arc<dyn Disk> = Arc::new(LossyDisk::new(1));

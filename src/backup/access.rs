@@ -21,16 +21,16 @@ use crate::access::{AccessState, TenantLimits, Token, TokenHash};
 
 /// The tokens and tenant limits of the cluster that was backed up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AccessEntry {
+pub struct BackupAccess {
     /// The limits of each tenant that had any.
     pub tenants: BTreeMap<String, TenantLimits>,
     /// The access tokens, sorted by name.
-    pub tokens: Vec<TokenEntry>,
+    pub tokens: Vec<BackupToken>,
 }
 
 /// A token in a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TokenEntry {
+pub struct BackupToken {
     #[serde(with = "hex")]
     pub sha256: TokenHash,
     #[serde(flatten)]
@@ -39,7 +39,7 @@ pub struct TokenEntry {
 
 /// The changes that a restore makes to tenant limits. Limits already set in the new cluster are newer than the backup and are kept.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LimitsPlan {
+pub struct TenantLimitsRestorePlan {
     /// The tenant limits that the restore sets. Includes limits that the cluster already has, because an interrupted restore may not have
     /// confirmed them on every node.
     pub set: BTreeMap<String, TenantLimits>,
@@ -49,16 +49,16 @@ pub struct LimitsPlan {
     pub other_retention: Vec<String>,
 }
 
-impl From<&AccessState> for AccessEntry {
+impl From<&AccessState> for BackupAccess {
     fn from(access: &AccessState) -> Self {
-        let entry = |(hash, token): (&TokenHash, &Token)| TokenEntry { sha256: *hash, token: token.clone() };
-        let mut tokens: Vec<TokenEntry> = access.tokens.iter().map(entry).collect();
+        let entry = |(hash, token): (&TokenHash, &Token)| BackupToken { sha256: *hash, token: token.clone() };
+        let mut tokens: Vec<BackupToken> = access.tokens.iter().map(entry).collect();
         tokens.sort_by(|one, other| one.token.name.cmp(&other.token.name));
         Self { tenants: access.tenants().clone(), tokens }
     }
 }
 
-impl AccessEntry {
+impl BackupAccess {
     /// Decodes the `access` member of a manifest. Returns `None` if the version that wrote the manifest did not save it.
     ///
     /// # Errors
@@ -66,15 +66,15 @@ impl AccessEntry {
     pub fn decode(id: &str, manifest: &[u8]) -> Result<Option<Self>, BackupError> {
         #[derive(Deserialize)]
         struct Body {
-            access: Option<AccessEntry>,
+            access: Option<BackupAccess>,
         }
         Ok(read_body::<Body>(id, manifest)?.access)
     }
 
     /// Plans the restore of limits into a cluster whose current limits are `present`.
     #[must_use]
-    pub fn plan_limits(&self, present: &BTreeMap<String, TenantLimits>) -> LimitsPlan {
-        let mut plan = LimitsPlan::default();
+    pub fn plan_limits(&self, present: &BTreeMap<String, TenantLimits>) -> TenantLimitsRestorePlan {
+        let mut plan = TenantLimitsRestorePlan::default();
         for (tenant, saved) in &self.tenants {
             let Some(other) = present.get(tenant).filter(|limits| *limits != saved) else {
                 plan.set.insert(tenant.clone(), *saved);

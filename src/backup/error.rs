@@ -5,7 +5,7 @@ use thiserror::Error;
 use crate::block::BlockError;
 use crate::class::ErrorClass;
 use crate::storage::segment::SegmentError;
-use crate::versioned::VersionedError;
+use crate::versioned::VersionedDecodeError;
 
 #[derive(Debug, Error)]
 pub enum BackupError {
@@ -58,11 +58,11 @@ impl BackupError {
     }
 }
 
-impl From<VersionedError> for BackupError {
-    fn from(error: VersionedError) -> Self {
+impl From<VersionedDecodeError> for BackupError {
+    fn from(error: VersionedDecodeError) -> Self {
         match error {
-            VersionedError::Version { found, .. } => Self::MessageVersion { found },
-            VersionedError::Undecodable(source) => Self::Decode(source),
+            VersionedDecodeError::Version { found, .. } => Self::MessageVersion { found },
+            VersionedDecodeError::Undecodable(source) => Self::Decode(source),
         }
     }
 }

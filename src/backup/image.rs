@@ -6,27 +6,27 @@ use std::sync::Arc;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{BackupError, SegmentEntry};
-use crate::block::l1::L1Block;
-use crate::block::rows::{Projection, Rows};
+use super::{BackupError, BackupSegmentEntry};
+use crate::block::l1::SealedBlockReader;
+use crate::block::rows::{ColumnProjection, DecodedRows};
 use crate::id::ShardId;
 use crate::storage::disk::{Disk, DiskFile, OpenMode};
 use crate::storage::segment::Segment;
 
 /// An in-memory segment whose length, hash, index and recorded digest match its manifest entry.
 #[derive(Debug)]
-pub struct SegmentImage {
+pub struct DownloadedSegment {
     name: String,
     digest: u128,
     segment: Segment,
 }
 
-impl SegmentImage {
+impl DownloadedSegment {
     /// Opens a downloaded segment. Blocks are verified when they are read.
     ///
     /// # Errors
     /// Fails if the bytes do not match `entry`.
-    pub fn open(shard: ShardId, entry: &SegmentEntry, bytes: Bytes) -> Result<Self, BackupError> {
+    pub fn open(shard: ShardId, entry: &BackupSegmentEntry, bytes: Bytes) -> Result<Self, BackupError> {
         let name = format!("segments/{}", entry.object());
         let damaged = |what: String| BackupError::Damaged { name: name.clone(), what };
         if bytes.len() as u64 != entry.bytes {
@@ -44,13 +44,13 @@ impl SegmentImage {
     ///
     /// # Errors
     /// Fails if a block cannot be decoded or the records do not match the segment's digest.
-    pub fn rows(&self) -> Result<Vec<Rows>, BackupError> {
+    pub fn rows(&self) -> Result<Vec<DecodedRows>, BackupError> {
         let mut rows = Vec::with_capacity(self.segment.blocks().len());
         let mut digest = 0_u128;
         for block in 0..self.segment.blocks().len() {
             let bytes = self.segment.read(block);
             let bytes = bytes.map_err(|source| BackupError::Segment { name: self.name.clone(), source })?;
-            let decoded = L1Block::open(bytes).and_then(|block| block.rows(Projection::ALL));
+            let decoded = SealedBlockReader::open(bytes).and_then(|block| block.rows(ColumnProjection::ALL));
             let decoded = decoded.map_err(|source| BackupError::Block { name: self.name.clone(), block, source })?;
             digest = digest.wrapping_add(decoded.digest());
             rows.push(decoded);

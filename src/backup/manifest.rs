@@ -33,9 +33,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{AccessEntry, BackupError};
-use crate::entry::{Position, SegmentMeta};
-use crate::id::{ClusterId, Index, Offset, ShardId, Term};
+use super::{BackupAccess, BackupError};
+use crate::entry::{RaftPosition, SegmentMeta};
+use crate::id::{ClusterId, Offset, RaftIndex, ShardId, Term};
 use crate::limits::{BACKUP_MANIFEST_BYTES_MAX, SHARDS_MAX};
 
 const VERSION: u64 = 2;
@@ -61,26 +61,26 @@ pub struct BackupManifest {
     pub ended: i64,
     /// The cluster's retention settings. `None` in version 1 manifests.
     #[serde(default)]
-    pub retention: Option<RetentionEntry>,
+    pub retention: Option<BackupRetention>,
     /// All shards, in shard order.
-    pub shards: Vec<ShardEntry>,
+    pub shards: Vec<BackupShardEntry>,
 }
 
 /// A cluster's retention settings, in the syntax of the cluster file. The default keeps records forever.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RetentionEntry {
+pub struct BackupRetention {
     /// Records older than this are deleted.
     pub age: Option<String>,
     /// The oldest records are deleted once sealed data exceeds this size.
     pub bytes: Option<String>,
     /// Rules that hide the records of some streams sooner.
     #[serde(default)]
-    pub rules: Vec<RuleEntry>,
+    pub rules: Vec<BackupRetentionRule>,
 }
 
 /// A retention rule for a set of streams.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RuleEntry {
+pub struct BackupRetentionRule {
     /// A LogQL stream selector.
     pub selector: String,
     /// The maximum age of visible records.
@@ -91,19 +91,19 @@ pub struct RuleEntry {
 
 /// One shard of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ShardEntry {
+pub struct BackupShardEntry {
     pub shard: u32,
     /// The index of the last Raft entry in the shard's snapshot, or zero if the shard has no snapshot.
     pub index: u64,
     /// The term of the last Raft entry in the shard's snapshot.
     pub term: u64,
     /// The shard's segments, in offset order.
-    pub segments: Vec<SegmentEntry>,
+    pub segments: Vec<BackupSegmentEntry>,
 }
 
 /// One segment of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SegmentEntry {
+pub struct BackupSegmentEntry {
     /// The offset of the first record.
     pub from: u64,
     /// The offset of the last record.
@@ -124,7 +124,7 @@ pub struct SegmentEntry {
     pub raw_bytes: u64,
 }
 
-impl From<&SegmentMeta> for SegmentEntry {
+impl From<&SegmentMeta> for BackupSegmentEntry {
     fn from(meta: &SegmentMeta) -> Self {
         Self {
             from: meta.from.0,
@@ -139,7 +139,7 @@ impl From<&SegmentMeta> for SegmentEntry {
     }
 }
 
-impl SegmentEntry {
+impl BackupSegmentEntry {
     /// Returns the name of this segment's object within the backup store's `segments/` directory.
     #[must_use]
     pub fn object(&self) -> String {
@@ -162,11 +162,11 @@ impl SegmentEntry {
     }
 }
 
-impl ShardEntry {
+impl BackupShardEntry {
     /// Creates the entry for a shard whose snapshot ends at `position`.
     #[must_use]
-    pub const fn new(shard: ShardId, position: Position, segments: Vec<SegmentEntry>) -> Self {
-        let (Index(index), Term(term)) = (position.index, position.term);
+    pub const fn new(shard: ShardId, position: RaftPosition, segments: Vec<BackupSegmentEntry>) -> Self {
+        let (RaftIndex(index), Term(term)) = (position.index, position.term);
         Self { shard: shard.0, index, term, segments }
     }
 }
@@ -185,7 +185,7 @@ struct ManifestBody<'a> {
     #[serde(flatten)]
     manifest: &'a BackupManifest,
     #[serde(skip_serializing_if = "Option::is_none")]
-    access: Option<&'a AccessEntry>,
+    access: Option<&'a BackupAccess>,
 }
 
 /// Verifies a manifest's second line against the header, then decodes it.
@@ -227,7 +227,7 @@ impl BackupManifest {
     /// # Panics
     /// Never: plain data always serializes.
     #[must_use]
-    pub fn encode_with(&self, access: Option<&AccessEntry>) -> Bytes {
+    pub fn encode_with(&self, access: Option<&BackupAccess>) -> Bytes {
         let body = serde_json::to_vec(&ManifestBody { manifest: self, access }).expect("plain data serializes to JSON");
         let header = ManifestHeader { millpond_backup: VERSION, bytes: body.len() as u64, xxh3_128: xxh3_128(&body) };
         let mut bytes = serde_json::to_vec(&header).expect("plain data serializes to JSON");
@@ -268,7 +268,7 @@ impl BackupManifest {
     }
 
     /// Returns every segment with its shard.
-    pub fn segments(&self) -> impl Iterator<Item = (ShardId, &SegmentEntry)> {
+    pub fn segments(&self) -> impl Iterator<Item = (ShardId, &BackupSegmentEntry)> {
         self.shards.iter().flat_map(|shard| shard.segments.iter().map(|segment| (ShardId(shard.shard), segment)))
     }
 

@@ -32,12 +32,13 @@ pub mod replay;
 mod tests;
 pub mod wire;
 
-pub use access::{AccessEntry, LimitsPlan, TokenEntry};
+pub use access::{BackupAccess, BackupToken, TenantLimitsRestorePlan};
 pub use error::BackupError;
 pub use expire::{BackupCatalogue, ExpiryPlan, RetiredManifest, expire};
-pub use image::SegmentImage;
+pub use image::DownloadedSegment;
 pub use manifest::{
-    BackupManifest, RetentionEntry, RuleEntry, SegmentEntry, ShardEntry, backup_id, is_backup_id, manifest_id,
+    BackupManifest, BackupRetention, BackupRetentionRule, BackupSegmentEntry, BackupShardEntry, backup_id,
+    is_backup_id, manifest_id,
 };
-pub use plan::{ListedObject, SegmentAction, StoreContents, plan, unexpired_segments};
+pub use plan::{BackupStoreContents, ListedObject, SegmentBackupAction, plan, unexpired_segments};
 pub use progress::RestoreProgress;

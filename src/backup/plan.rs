@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{BackupManifest, SegmentEntry};
+use super::{BackupManifest, BackupSegmentEntry};
 use crate::entry::SegmentMeta;
 use crate::id::{Offset, ShardId};
 use crate::limits::BACKUP_REUSE_AGE;
@@ -18,27 +18,27 @@ pub struct ListedObject {
 
 /// The segments that a backup store already has when a backup starts.
 #[derive(Clone, Debug, Default)]
-pub struct StoreContents {
+pub struct BackupStoreContents {
     /// The segments of the cluster's newest backup, by shard, offset range and record digest.
-    records: BTreeMap<(ShardId, u64, u64, u128), SegmentEntry>,
+    records: BTreeMap<(ShardId, u64, u64, u128), BackupSegmentEntry>,
     referenced: BTreeSet<String>,
     files: BTreeMap<String, ListedObject>,
 }
 
 /// Whether a backup uploads a segment or reuses an object that is already in the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SegmentAction {
+pub enum SegmentBackupAction {
     /// The store already has the segment's records, in this object.
-    Reuse(SegmentEntry),
-    Upload(SegmentEntry),
+    Reuse(BackupSegmentEntry),
+    Upload(BackupSegmentEntry),
 }
 
-impl StoreContents {
+impl BackupStoreContents {
     /// Combines the cluster's newest manifest with the listing of `segments/`.
     #[must_use]
     pub fn new(newest: Option<&BackupManifest>, files: BTreeMap<String, ListedObject>) -> Self {
         let segments = || newest.into_iter().flat_map(BackupManifest::segments);
-        let key = |shard, segment: &SegmentEntry| (shard, segment.from, segment.to, segment.digest);
+        let key = |shard, segment: &BackupSegmentEntry| (shard, segment.from, segment.to, segment.digest);
         Self {
             records: segments().map(|(shard, segment)| (key(shard, segment), *segment)).collect(),
             referenced: segments().map(|(_, segment)| segment.object()).collect(),
@@ -46,7 +46,7 @@ impl StoreContents {
         }
     }
 
-    fn can_reuse(&self, segment: &SegmentEntry) -> bool {
+    fn can_reuse(&self, segment: &BackupSegmentEntry) -> bool {
         let object = segment.object();
         let safe = |file: &&ListedObject| self.referenced.contains(&object) || file.age < BACKUP_REUSE_AGE;
         self.files.get(&object).filter(safe).is_some_and(|file| file.bytes == segment.bytes)
@@ -64,12 +64,12 @@ pub fn unexpired_segments(mut segments: Vec<SegmentMeta>, first: Offset) -> Vec<
 /// Decides for each segment of a shard's snapshot, in order, whether to upload it or reuse a stored object. A new leader may have encoded
 /// the same records differently, so segments are matched by their records and not only by their bytes.
 #[must_use]
-pub fn plan(shard: ShardId, snapshot: &[SegmentMeta], known: &StoreContents) -> Vec<SegmentAction> {
+pub fn plan(shard: ShardId, snapshot: &[SegmentMeta], known: &BackupStoreContents) -> Vec<SegmentBackupAction> {
     let step = |meta: &SegmentMeta| {
-        let own = SegmentEntry::from(meta);
+        let own = BackupSegmentEntry::from(meta);
         let earlier = known.records.get(&(shard, own.from, own.to, own.digest)).copied();
         let reused = earlier.into_iter().chain([own]).find(|segment| known.can_reuse(segment));
-        reused.map_or(SegmentAction::Upload(own), SegmentAction::Reuse)
+        reused.map_or(SegmentBackupAction::Upload(own), SegmentBackupAction::Reuse)
     };
     snapshot.iter().map(step).collect()
 }

@@ -10,13 +10,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::{BackupError, SegmentEntry};
-use crate::block::l0::{BatchEncoder, L0Batch};
-use crate::block::rows::{Projection, Rows};
+use super::{BackupError, BackupSegmentEntry};
+use crate::block::l0::{BatchEncoder, EncodedBatch};
+use crate::block::rows::{ColumnProjection, DecodedRows};
 use crate::id::{IdempotencyKey, ShardId};
 use crate::label::Labels;
 use crate::limits::{BATCH_RAW_BYTES_MAX, BATCH_ROWS_MAX, RESTORE_REQUEST_RAW_BYTES};
-use crate::record::{Record, StreamRecords, Text};
+use crate::record::{Record, SharedText, StreamRecords};
 
 /// The bytes counted per row, field or label in addition to its text when sizing a restore request. It is higher than the overhead that any
 /// other module counts.
@@ -34,8 +34,8 @@ pub struct RestoreRequest {
 
 /// Generates the requests that restore one segment, in the order in which they must be stored.
 #[derive(Debug)]
-pub struct Replay {
-    rows: Vec<Rows>,
+pub struct SegmentReplay {
+    rows: Vec<DecodedRows>,
     /// The block and row of each record, in offset order.
     order: Vec<(u32, u32)>,
     at: usize,
@@ -44,10 +44,10 @@ pub struct Replay {
     seed: Vec<u8>,
 }
 
-impl Replay {
+impl SegmentReplay {
     /// Prepares the restore requests for a segment, given all of its decoded rows.
     #[must_use]
-    pub fn new(backup: &str, shard: ShardId, entry: &SegmentEntry, rows: Vec<Rows>) -> Self {
+    pub fn new(backup: &str, shard: ShardId, entry: &BackupSegmentEntry, rows: Vec<DecodedRows>) -> Self {
         let number = |number: usize| u32::try_from(number).expect("bounded by the size of a segment and a block");
         let mut order: Vec<(u32, u32)> = (0..rows.len())
             .flat_map(|block| (0..rows[block].len()).map(move |row| (number(block), number(row))))
@@ -106,8 +106,8 @@ impl Replay {
     }
 }
 
-fn record_of(rows: &Rows, row: usize) -> Record {
-    let metadata = rows.metadata(row).map(|(name, value)| (Text::from(name), Text::from(value)));
+fn record_of(rows: &DecodedRows, row: usize) -> Record {
+    let metadata = rows.metadata(row).map(|(name, value)| (SharedText::from(name), SharedText::from(value)));
     Record { timestamp: rows.timestamp(row), line: rows.line(row).into(), metadata: metadata.collect() }
 }
 
@@ -116,8 +116,8 @@ fn record_of(rows: &Rows, row: usize) -> Record {
 /// # Errors
 /// Fails if the body is not a valid batch or a record is larger than any that could have been stored.
 pub fn decode(body: Bytes) -> Result<(Arc<str>, Vec<StreamRecords>), BackupError> {
-    let batch = L0Batch::open(body).map_err(|_| BackupError::InvalidRequest("it is not a complete batch"))?;
-    let rows = batch.rows(0, Projection::ALL).map_err(|_| BackupError::InvalidRequest("its batch is damaged"))?;
+    let batch = EncodedBatch::open(body).map_err(|_| BackupError::InvalidRequest("it is not a complete batch"))?;
+    let rows = batch.rows(0, ColumnProjection::ALL).map_err(|_| BackupError::InvalidRequest("its batch is damaged"))?;
     let mut streams: Vec<StreamRecords> = Vec::new();
     let mut last = None;
     for (row, stream) in rows.stream_indexes().iter().enumerate() {

@@ -6,14 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::replay::{self, Replay};
+use super::replay::{self, SegmentReplay};
 use super::wire::{BackupPeerRequest, ScrubRequest, SealRequest, SealResponse};
 use super::*;
 use crate::access::TenantLimits;
 use crate::block::l0::BatchEncoder;
 use crate::block::l1;
-use crate::entry::{Position, SegmentMeta};
-use crate::id::{ClusterId, Index, Offset, ShardId, Term};
+use crate::entry::{RaftPosition, SegmentMeta};
+use crate::id::{ClusterId, Offset, RaftIndex, ShardId, Term};
 use crate::label::Labels;
 use crate::limits::{BACKUP_REUSE_AGE, BACKUP_RUN_MAX, BACKUP_SAFETY, KEY_TTL, LINE_BYTES_MAX};
 use crate::record::{Record, Stream, StreamRecords};
@@ -38,14 +38,14 @@ fn segment(from: u64, digest: u128, hash: u128) -> SegmentMeta {
     }
 }
 
-fn retention() -> RetentionEntry {
-    let rule = RuleEntry { selector: r#"{app="debug"}"#.to_owned(), age: "1d".to_owned(), tenant: None };
-    RetentionEntry { age: Some("30d".to_owned()), bytes: None, rules: vec![rule] }
+fn retention() -> BackupRetention {
+    let rule = BackupRetentionRule { selector: r#"{app="debug"}"#.to_owned(), age: "1d".to_owned(), tenant: None };
+    BackupRetention { age: Some("30d".to_owned()), bytes: None, rules: vec![rule] }
 }
 
 fn manifest(id: &str, cluster: ClusterId, segments: &[SegmentMeta]) -> BackupManifest {
-    let position = Position { index: Index(4), term: Term(2) };
-    let entries = segments.iter().map(SegmentEntry::from).collect();
+    let position = RaftPosition { index: RaftIndex(4), term: Term(2) };
+    let entries = segments.iter().map(BackupSegmentEntry::from).collect();
     BackupManifest {
         id: id.to_owned(),
         cluster: cluster.0,
@@ -56,8 +56,8 @@ fn manifest(id: &str, cluster: ClusterId, segments: &[SegmentMeta]) -> BackupMan
         ended: 2,
         retention: Some(retention()),
         shards: vec![
-            ShardEntry::new(ShardId(0), Position::default(), Vec::new()),
-            ShardEntry::new(SHARD, position, entries),
+            BackupShardEntry::new(ShardId(0), RaftPosition::default(), Vec::new()),
+            BackupShardEntry::new(SHARD, position, entries),
         ],
     }
 }
@@ -108,8 +108,8 @@ fn backup_messages_round_trip() {
     let request = SealRequest { shard: SHARD };
     assert_eq!(SealRequest::decode(&request.encode()).unwrap(), request);
     for manifest in [None, Some(serde_bytes::ByteBuf::from(vec![1, 2, 3]))] {
-        let sealed = SealResponse { end: Offset(9), manifest };
-        assert_eq!(SealResponse::decode(&sealed.encode()).unwrap(), sealed);
+        let build_segment = SealResponse { end: Offset(9), manifest };
+        assert_eq!(SealResponse::decode(&build_segment.encode()).unwrap(), build_segment);
     }
     assert_eq!(BackupPeerRequest::decode(&request.encode()).unwrap(), BackupPeerRequest::Seal(request));
     let look = ScrubRequest { shard: SHARD, offset: Offset(7) };
@@ -142,7 +142,7 @@ fn expired_segments_are_not_backed_up() {
 
 fn listed(files: &[(&SegmentMeta, Duration)]) -> BTreeMap<String, ListedObject> {
     let file = |(meta, age): &(&SegmentMeta, Duration)| {
-        (SegmentEntry::from(*meta).object(), ListedObject { bytes: meta.bytes, age: *age })
+        (BackupSegmentEntry::from(*meta).object(), ListedObject { bytes: meta.bytes, age: *age })
     };
     files.iter().map(file).collect()
 }
@@ -153,14 +153,14 @@ fn records_in_the_last_backup_are_reused_even_if_a_new_leader_encoded_them_diffe
     let last = manifest("a", CLUSTER, &[same, otherwise]);
     let files = listed(&[(&same, BACKUP_SAFETY * 9), (&otherwise, BACKUP_SAFETY * 9)]);
     let of_new_leader = SegmentMeta { hash: 22, bytes: 101, ..otherwise };
-    let steps = plan(SHARD, &[same, of_new_leader, new], &StoreContents::new(Some(&last), files));
-    let entry = |meta: &SegmentMeta| SegmentEntry::from(meta);
+    let steps = plan(SHARD, &[same, of_new_leader, new], &BackupStoreContents::new(Some(&last), files));
+    let entry = |meta: &SegmentMeta| BackupSegmentEntry::from(meta);
     assert_eq!(
         steps,
         [
-            SegmentAction::Reuse(entry(&same)),
-            SegmentAction::Reuse(entry(&otherwise)),
-            SegmentAction::Upload(entry(&new))
+            SegmentBackupAction::Reuse(entry(&same)),
+            SegmentBackupAction::Reuse(entry(&otherwise)),
+            SegmentBackupAction::Upload(entry(&new))
         ]
     );
 }
@@ -170,9 +170,9 @@ fn a_missing_truncated_or_old_object_is_uploaded_again() {
     let (lost, old, young, cut) = (segment(0, 1, 1), segment(10, 2, 2), segment(20, 3, 3), segment(30, 4, 4));
     let last = manifest("a", CLUSTER, &[lost]);
     let mut files = listed(&[(&old, BACKUP_REUSE_AGE), (&young, BACKUP_REUSE_AGE - HOUR), (&cut, HOUR)]);
-    files.get_mut(&SegmentEntry::from(&cut).object()).unwrap().bytes -= 1;
-    let steps = plan(SHARD, &[lost, old, young, cut], &StoreContents::new(Some(&last), files));
-    let kinds: Vec<bool> = steps.iter().map(|step| matches!(step, SegmentAction::Upload(_))).collect();
+    files.get_mut(&BackupSegmentEntry::from(&cut).object()).unwrap().bytes -= 1;
+    let steps = plan(SHARD, &[lost, old, young, cut], &BackupStoreContents::new(Some(&last), files));
+    let kinds: Vec<bool> = steps.iter().map(|step| matches!(step, SegmentBackupAction::Upload(_))).collect();
     assert_eq!(kinds, [true, true, false, true]);
 }
 
@@ -199,7 +199,7 @@ struct StoreModel {
 
 struct BackupModel {
     began: Duration,
-    steps: Vec<SegmentAction>,
+    steps: Vec<SegmentBackupAction>,
     at: usize,
 }
 
@@ -209,7 +209,7 @@ impl StoreModel {
         let files =
             self.files.iter().map(|(name, written)| (name.clone(), ListedObject { bytes: 100, age: age(written) }));
         let newest = self.live.iter().max_by_key(|manifest| manifest.id.clone());
-        let steps = plan(SHARD, segments, &StoreContents::new(newest, files.collect()));
+        let steps = plan(SHARD, segments, &BackupStoreContents::new(newest, files.collect()));
         self.running.push(BackupModel { began: self.now, steps, at: 0 });
     }
 
@@ -222,18 +222,18 @@ impl StoreModel {
         }
         if let Some(step) = run.steps.get(run.at) {
             run.at += 1;
-            if let SegmentAction::Upload(entry) = step {
+            if let SegmentBackupAction::Upload(entry) = step {
                 self.files.insert(entry.object(), self.now);
             }
             return;
         }
         let run = self.running.remove(at);
         let entries = run.steps.iter().map(|step| match step {
-            SegmentAction::Reuse(entry) | SegmentAction::Upload(entry) => *entry,
+            SegmentBackupAction::Reuse(entry) | SegmentBackupAction::Upload(entry) => *entry,
         });
         self.runs += 1;
         let mut whole = manifest(&format!("{:09}", self.runs), CLUSTER, &[]);
-        whole.shards = vec![ShardEntry::new(SHARD, Position::default(), entries.collect())];
+        whole.shards = vec![BackupShardEntry::new(SHARD, RaftPosition::default(), entries.collect())];
         self.live.push(whole);
     }
 
@@ -273,9 +273,9 @@ impl StoreModel {
 }
 
 /// A test record: stream number, timestamp, line and metadata.
-type Row = (u8, i64, String, Vec<(String, String)>);
+type BackupTestRecord = (u8, i64, String, Vec<(String, String)>);
 
-fn records() -> impl Strategy<Value = Vec<Row>> {
+fn records() -> impl Strategy<Value = Vec<BackupTestRecord>> {
     let field = ("[a-z]{1,6}", "[ -~]{0,12}");
     let line = prop_oneof![8 => ".{0,60}", 1 => Just("x".repeat(LINE_BYTES_MAX))];
     prop::collection::vec((0_u8..6, any::<i64>(), line, prop::collection::vec(field, 0..4)), 1..60)
@@ -287,7 +287,7 @@ fn stream(number: u8) -> Stream {
 }
 
 /// Builds a segment object from `records`, with at most `block_rows` rows per block.
-fn sealed(records: &[Row], block_rows: usize) -> (SegmentEntry, Bytes) {
+fn build_segment(records: &[BackupTestRecord], block_rows: usize) -> (BackupSegmentEntry, Bytes) {
     let mut order: Vec<usize> = (0..records.len()).collect();
     order.sort_by_key(|at| (stream(records[*at].0), records[*at].1, *at));
     let disk = LossyDisk::new(1);
@@ -302,20 +302,20 @@ fn sealed(records: &[Row], block_rows: usize) -> (SegmentEntry, Bytes) {
             encoder.push(&stream(*of), 100 + *at as u64, *timestamp, line.as_bytes(), metadata.into_iter());
         }
         let block = encoder.finish();
-        let opened = l1::L1Block::open(block.clone()).unwrap();
-        digest = digest.wrapping_add(opened.rows(crate::block::rows::Projection::ALL).unwrap().digest());
+        let opened = l1::SealedBlockReader::open(block.clone()).unwrap();
+        digest = digest.wrapping_add(opened.rows(crate::block::rows::ColumnProjection::ALL).unwrap().digest());
         writer.push(&block, opened.summary(), opened.streams()).unwrap();
     }
     let meta = writer.finish(digest).unwrap();
     let file = disk.open(&format!("{}/{}", shard_dir(SHARD), meta.name()), OpenMode::Read).unwrap();
     let mut bytes = vec![0; usize::try_from(meta.bytes).unwrap()];
     file.read_at(0, &mut bytes).unwrap();
-    (SegmentEntry::from(&meta), bytes.into())
+    (BackupSegmentEntry::from(&meta), bytes.into())
 }
 
-fn requests(entry: &SegmentEntry, bytes: &Bytes) -> Vec<replay::RestoreRequest> {
-    let rows = SegmentImage::open(SHARD, entry, bytes.clone()).unwrap().rows().unwrap();
-    let mut replay = Replay::new("backup", SHARD, entry, rows);
+fn requests(entry: &BackupSegmentEntry, bytes: &Bytes) -> Vec<replay::RestoreRequest> {
+    let rows = DownloadedSegment::open(SHARD, entry, bytes.clone()).unwrap().rows().unwrap();
+    let mut replay = SegmentReplay::new("backup", SHARD, entry, rows);
     let mut encoder = BatchEncoder::new();
     let requests: Vec<replay::RestoreRequest> = std::iter::from_fn(|| replay.next(&mut encoder)).collect();
     assert_eq!(replay.remaining(), 0);
@@ -371,7 +371,7 @@ proptest! {
     fn replay_returns_every_record_with_each_stream_in_offset_order(
         records in records(), block_rows in 1_usize..40,
     ) {
-        let (entry, bytes) = sealed(&records, block_rows);
+        let (entry, bytes) = build_segment(&records, block_rows);
         let requests = requests(&entry, &bytes);
         let keys: BTreeSet<_> = requests.iter().map(|request| request.key).collect();
         prop_assert_eq!(keys.len(), requests.len(), "each request has a unique key");
@@ -395,20 +395,20 @@ proptest! {
 
     #[test]
     fn restore_requests_do_not_depend_on_block_boundaries(records in records(), rows in 1_usize..40) {
-        let ((one, one_bytes), (other, other_bytes)) = (sealed(&records, rows), sealed(&records, 1_000));
+        let ((one, one_bytes), (other, other_bytes)) = (build_segment(&records, rows), build_segment(&records, 1_000));
         prop_assert_eq!((one.from, one.to, one.digest), (other.from, other.to, other.digest));
         prop_assert_eq!(requests(&one, &one_bytes), requests(&other, &other_bytes));
     }
 
     #[test]
     fn every_bit_flip_in_an_object_is_detected(records in records(), at: prop::sample::Index, bit in 0..8_u8) {
-        let (entry, bytes) = sealed(&records, 20);
+        let (entry, bytes) = build_segment(&records, 20);
         let mut damaged = bytes.to_vec();
         damaged[at.index(bytes.len())] ^= 1 << bit;
-        prop_assert!(SegmentImage::open(SHARD, &entry, damaged.clone().into()).is_err());
+        prop_assert!(DownloadedSegment::open(SHARD, &entry, damaged.clone().into()).is_err());
         // The damage is detected even if the hash is recomputed from the damaged bytes.
-        let renamed = SegmentEntry { hash: xxhash_rust::xxh3::xxh3_128(&damaged), ..entry };
-        let found = SegmentImage::open(SHARD, &renamed, damaged.into()).and_then(|image| image.rows());
+        let renamed = BackupSegmentEntry { hash: xxhash_rust::xxh3::xxh3_128(&damaged), ..entry };
+        let found = DownloadedSegment::open(SHARD, &renamed, damaged.into()).and_then(|image| image.rows());
         prop_assert!(found.is_err());
     }
 
@@ -430,11 +430,11 @@ fn tokens_and_limits_are_checksummed_and_do_not_change_the_manifest_version() {
     let text = std::str::from_utf8(&bytes).unwrap();
     assert!(text.starts_with(r#"{"millpond_backup":2,"#) && text.contains(&ACCESS.replace('\n', "")), "{text}");
     assert_eq!(BackupManifest::decode("a", &bytes).unwrap(), manifest);
-    assert_eq!(AccessEntry::decode("a", &bytes).unwrap(), Some(access));
-    assert!(AccessEntry::decode("a", text.replace("3600", "3601").as_bytes()).is_err());
-    assert_eq!(AccessEntry::decode("a", &manifest.encode()).unwrap(), None);
+    assert_eq!(BackupAccess::decode("a", &bytes).unwrap(), Some(access));
+    assert!(BackupAccess::decode("a", text.replace("3600", "3601").as_bytes()).is_err());
+    assert_eq!(BackupAccess::decode("a", &manifest.encode()).unwrap(), None);
     for wrong in ["", "0", "+0ff", "\u{e4}ff", "0000ff"] {
-        assert!(serde_json::from_str::<AccessEntry>(&ACCESS.replace("00ff", wrong)).is_err(), "{wrong}");
+        assert!(serde_json::from_str::<BackupAccess>(&ACCESS.replace("00ff", wrong)).is_err(), "{wrong}");
     }
 }
 
@@ -443,7 +443,7 @@ fn existing_limits_are_kept_and_a_different_retention_is_reported() {
     let limits = |streams, kept| TenantLimits { streams: Some(streams), retention_seconds: kept, ..Default::default() };
     let saved = ["absent", "equal", "longer", "wider"].map(|tenant| (tenant.to_owned(), limits(1, Some(60))));
     let present = [("equal", limits(1, Some(60))), ("longer", limits(1, None)), ("wider", limits(2, Some(60)))];
-    let access = AccessEntry { tenants: saved.into(), tokens: Vec::new() };
+    let access = BackupAccess { tenants: saved.into(), tokens: Vec::new() };
     let plan = access.plan_limits(&present.map(|(tenant, limits)| (tenant.to_owned(), limits)).into());
     assert_eq!(plan.set.keys().collect::<Vec<_>>(), ["absent", "equal"]);
     assert_eq!(plan.kept, ["longer", "wider"]);

@@ -7,32 +7,32 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::class::ErrorClass;
-use crate::id::{Index, Offset, ReplicaId, ShardId, Term};
+use crate::id::{Offset, RaftIndex, ReplicaId, ShardId, Term};
 use crate::limits;
-use crate::versioned::{self, VersionedError};
+use crate::versioned::{self, VersionedDecodeError};
 
 const MEMBERS_VERSION: u8 = 1;
 
 /// The type of a Raft entry's payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[repr(u8)]
-pub enum EntryKind {
+pub enum RaftEntryKind {
     /// A state machine command. An empty payload is the no-op entry of a new leader.
     Normal = 0,
     /// A single-step configuration change from older versions of raft. Never proposed.
     Configuration = 1,
-    /// A configuration change. The payload is the encoded [`Members`] that apply from this entry on, or empty to leave a joint
+    /// A configuration change. The payload is the encoded [`GroupMembership`] that apply from this entry on, or empty to leave a joint
     /// configuration.
     JointConfiguration = 2,
 }
 
 /// An entry in a group's Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
-    pub index: Index,
+pub struct RaftEntry {
+    pub index: RaftIndex,
     /// The term in which a leader proposed the entry.
     pub term: Term,
-    pub kind: EntryKind,
+    pub kind: RaftEntryKind,
     /// The proposed command, as opaque bytes. A batch of records is encoded once and never re-encoded.
     pub payload: Bytes,
 }
@@ -45,13 +45,13 @@ pub struct HardState {
     /// The replica that this one voted for in the current term.
     pub vote: Option<ReplicaId>,
     /// The highest index known to be committed. This is only a hint and may lag.
-    pub commit: Index,
+    pub commit: RaftIndex,
 }
 
 /// The index and term of a Raft entry, such as the last one that a snapshot covers. Zero stands for the start of the Raft log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Position {
-    pub index: Index,
+pub struct RaftPosition {
+    pub index: RaftIndex,
     pub term: Term,
 }
 
@@ -59,7 +59,7 @@ pub struct Position {
 ///
 /// A group changes its voters through a joint configuration, in which every decision needs a majority of both the old and the new voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Members {
+pub struct GroupMembership {
     /// The voters. In a joint configuration, the new voters.
     pub voters: BTreeSet<ReplicaId>,
     /// The old voters in a joint configuration. Empty otherwise.
@@ -72,7 +72,7 @@ pub struct Members {
     pub auto_leave: bool,
 }
 
-/// The error for bytes that are not a valid encoding of [`Members`].
+/// The error for bytes that are not a valid encoding of [`GroupMembership`].
 #[derive(Debug, thiserror::Error)]
 #[error("invalid group membership ({bytes} bytes): {what}")]
 pub struct MembersError {
@@ -88,7 +88,7 @@ impl MembersError {
     }
 }
 
-impl Members {
+impl GroupMembership {
     /// Creates a configuration that is not joint.
     pub fn new(voters: impl IntoIterator<Item = ReplicaId>, learners: impl IntoIterator<Item = ReplicaId>) -> Self {
         Self { voters: voters.into_iter().collect(), learners: learners.into_iter().collect(), ..Self::default() }
@@ -146,19 +146,19 @@ impl Members {
         versioned::encode(MEMBERS_VERSION, self).into()
     }
 
-    /// Decodes the output of [`Members::encode`].
+    /// Decodes the output of [`GroupMembership::encode`].
     ///
     /// # Errors
-    /// Fails for any other bytes, and for a configuration that [`Members::check`] rejects.
+    /// Fails for any other bytes, and for a configuration that [`GroupMembership::check`] rejects.
     pub fn decode(input: &[u8]) -> Result<Self, MembersError> {
         let refuse = |what| MembersError { bytes: input.len(), what, source: None };
         if input.len() > limits::MEMBERS_BYTES_MAX {
             return Err(refuse("too many bytes"));
         }
         let members: Self = versioned::decode(MEMBERS_VERSION, input).map_err(|error| match error {
-            VersionedError::Version { found: None, .. } => refuse("the input is empty"),
-            VersionedError::Version { found: Some(_), .. } => refuse("unknown version"),
-            VersionedError::Undecodable(source) => {
+            VersionedDecodeError::Version { found: None, .. } => refuse("the input is empty"),
+            VersionedDecodeError::Version { found: Some(_), .. } => refuse("unknown version"),
+            VersionedDecodeError::Undecodable(source) => {
                 MembersError { source: Some(source), ..refuse("the input cannot be decoded") }
             }
         })?;
@@ -173,9 +173,9 @@ impl Members {
 pub struct RecoveredRaftLog {
     pub hard_state: HardState,
     /// The last entry that was removed from the start of the Raft log.
-    pub trimmed: Position,
+    pub trimmed: RaftPosition,
     /// All entries after `trimmed`, contiguous and in order.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<RaftEntry>,
 }
 
 /// A manifest's description of a sealed segment: enough to locate it, verify it, or skip it in a query.
@@ -258,7 +258,7 @@ pub fn segment_offsets(name: &str) -> Option<(Offset, Offset)> {
 pub struct ShardSnapshot {
     pub shard: ShardId,
     /// The last Raft entry in the snapshot.
-    pub position: Position,
+    pub position: RaftPosition,
     /// The lowest retained offset. Retention has deleted all earlier records.
     pub first_offset: Offset,
     /// The offset of the next record.
@@ -283,13 +283,13 @@ mod tests {
         proptest::collection::btree_set(range.prop_map(ReplicaId), 0..4)
     }
 
-    fn any_members() -> impl Strategy<Value = Members> {
+    fn any_members() -> impl Strategy<Value = GroupMembership> {
         let numbers = prop_oneof![Just(0..6_u64), Just(1..300), Just(1..u64::MAX)];
         numbers
             .prop_flat_map(|range| {
                 (ids(range.clone()), ids(range.clone()), ids(range.clone()), ids(range), any::<bool>())
             })
-            .prop_map(|(voters, outgoing, learners, learners_next, auto_leave)| Members {
+            .prop_map(|(voters, outgoing, learners, learners_next, auto_leave)| GroupMembership {
                 voters,
                 outgoing,
                 learners,
@@ -303,7 +303,7 @@ mod tests {
 
         #[test]
         fn valid_members_round_trip_and_invalid_ones_are_rejected(members in any_members()) {
-            let decoded = Members::decode(&members.encode());
+            let decoded = GroupMembership::decode(&members.encode());
             match members.check() {
                 Ok(()) => prop_assert_eq!(decoded.unwrap(), members),
                 Err(why) => prop_assert_eq!(decoded.unwrap_err().what, why),
@@ -322,7 +322,7 @@ mod tests {
             } else if more {
                 bytes.push(bit);
             }
-            if let Ok(other) = Members::decode(&bytes) {
+            if let Ok(other) = GroupMembership::decode(&bytes) {
                 prop_assert_eq!(other.encode(), bytes);
             }
         }
@@ -332,14 +332,14 @@ mod tests {
     fn the_maximum_number_of_members_fits_the_size_limit() {
         let many = |from: u64| (0..limits::MEMBERS_MAX as u64 / 2).map(move |n| ReplicaId(u64::MAX - from - n));
         let half = limits::MEMBERS_MAX as u64 / 2;
-        let members = Members {
+        let members = GroupMembership {
             outgoing: many(half).collect(),
             learners_next: many(half).collect(),
             auto_leave: true,
-            ..Members::new(many(0), [])
+            ..GroupMembership::new(many(0), [])
         };
-        assert_eq!(Members::decode(&members.encode()).unwrap(), members);
-        let more = Members { learners: [ReplicaId(1)].into(), ..members };
+        assert_eq!(GroupMembership::decode(&members.encode()).unwrap(), members);
+        let more = GroupMembership { learners: [ReplicaId(1)].into(), ..members };
         assert_eq!(more.check(), Err("there are too many members"));
     }
 }

@@ -39,7 +39,7 @@ number! {
 }
 number! {
     /// An index in a group's Raft log. The first entry has index 1.
-    Index(u64)
+    RaftIndex(u64)
 }
 number! {
     /// The position of a record in its shard. Offsets are contiguous from 0 and never change.
@@ -47,7 +47,7 @@ number! {
 }
 number! {
     /// The version number of the shard map, which assigns replicas to nodes.
-    Epoch(u64)
+    ShardMapEpoch(u64)
 }
 number! {
     /// Identifies one run of an actor, such as a replica, between restarts. Larger is newer. Results of work that an older run started are

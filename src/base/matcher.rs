@@ -54,14 +54,14 @@ impl MatchOp {
 
 impl fmt::Display for Matcher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}{}", self.name, self.op.as_str(), Quoted(&self.value))
+        write!(f, "{}{}{}", self.name, self.op.as_str(), QuotedLogqlString(&self.value))
     }
 }
 
 /// Formats a LogQL string literal.
-pub struct Quoted<'a>(pub &'a str);
+pub struct QuotedLogqlString<'a>(pub &'a str);
 
-impl fmt::Display for Quoted<'_> {
+impl fmt::Display for QuotedLogqlString<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("\"")?;
         for c in self.0.chars() {

@@ -10,9 +10,9 @@ use crate::label::Labels;
 
 /// UTF-8 text that shares the buffer it was decoded from.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Text(Bytes);
+pub struct SharedText(Bytes);
 
-impl Text {
+impl SharedText {
     /// Returns `None` if the bytes are not valid UTF-8.
     pub fn from_utf8(bytes: Bytes) -> Option<Self> {
         // The ASCII check is faster, especially for short strings.
@@ -41,7 +41,7 @@ impl Text {
         &self.0
     }
 
-    /// Returns the underlying buffer, for [`Text::within`].
+    /// Returns the underlying buffer, for [`SharedText::within`].
     pub fn buffer(&self) -> &Bytes {
         &self.0
     }
@@ -56,25 +56,25 @@ impl Text {
     }
 }
 
-impl AsRef<str> for Text {
+impl AsRef<str> for SharedText {
     fn as_ref(&self) -> &str {
         self.as_str()
     }
 }
 
-impl From<String> for Text {
+impl From<String> for SharedText {
     fn from(text: String) -> Self {
         Self(text.into())
     }
 }
 
-impl From<&str> for Text {
+impl From<&str> for SharedText {
     fn from(text: &str) -> Self {
         Self(Bytes::copy_from_slice(text.as_bytes()))
     }
 }
 
-impl fmt::Debug for Text {
+impl fmt::Debug for SharedText {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.as_str().fmt(f)
     }
@@ -86,9 +86,9 @@ pub struct Record {
     /// Nanoseconds since the Unix epoch.
     pub timestamp: i64,
     /// The line as it was sent.
-    pub line: Text,
+    pub line: SharedText,
     /// Structured metadata, in the order in which it was sent.
-    pub metadata: Vec<(Text, Text)>,
+    pub metadata: Vec<(SharedText, SharedText)>,
 }
 
 impl Record {
@@ -173,7 +173,7 @@ fn take_text<'a>(bytes: &mut &'a [u8]) -> Option<&'a str> {
 
 /// The offset range, time range and size of a set of records, known without reading them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Summary {
+pub struct RecordsSummary {
     /// The lowest offset.
     pub first_offset: u64,
     /// The highest offset. The offsets need not be contiguous.
@@ -187,7 +187,7 @@ pub struct Summary {
     pub raw_bytes: u64,
 }
 
-impl Summary {
+impl RecordsSummary {
     /// Returns whether the records' time range overlaps `times`.
     pub fn overlaps(&self, times: &RangeInclusive<i64>) -> bool {
         self.max_timestamp >= *times.start() && self.min_timestamp <= *times.end()
@@ -202,15 +202,15 @@ mod tests {
     fn text_shares_its_source_buffer() {
         let buffer = Bytes::from(b"one two".to_vec());
         let text = std::str::from_utf8(&buffer[4..]).unwrap();
-        let shared = Text::within(&buffer, text);
+        let shared = SharedText::within(&buffer, text);
         assert_eq!(shared.as_str(), "two");
         assert_eq!(shared.as_bytes().as_ptr(), buffer[4..].as_ptr());
     }
 
     #[test]
     fn invalid_utf8_is_rejected() {
-        assert_eq!(Text::from_utf8(Bytes::from_static(b"\xff")), None);
-        assert_eq!(Text::from_utf8(Bytes::from_static(b"ok")), Some(Text::from_static("ok")));
+        assert_eq!(SharedText::from_utf8(Bytes::from_static(b"\xff")), None);
+        assert_eq!(SharedText::from_utf8(Bytes::from_static(b"ok")), Some(SharedText::from_static("ok")));
     }
 
     #[test]

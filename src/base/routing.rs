@@ -42,7 +42,7 @@ pub struct RequestKey {
 
 /// The inputs from which a request's idempotency key is derived.
 #[derive(Clone, Copy, Debug)]
-pub struct KeySource<'a> {
+pub struct IdempotencyKeyInputs<'a> {
     pub tenant: &'a str,
     /// The idempotency key that the client sent, if any.
     pub idempotency_key: Option<&'a str>,
@@ -79,7 +79,7 @@ impl RequestKey {
 
     /// Derives a separate idempotency key for a request part whose predecessor was refused. A shard accepts the parts of one key only in
     /// order.
-    pub fn for_detached_part(key: IdempotencyKey, part: u32) -> IdempotencyKey {
+    pub fn for_part_after_refusal(key: IdempotencyKey, part: u32) -> IdempotencyKey {
         IdempotencyKey(xxh3_128(&[&key.0.to_le_bytes()[..], &part.to_le_bytes()].concat()))
     }
 
@@ -88,7 +88,7 @@ impl RequestKey {
     ///
     /// The decoder's decisions are part of the key. The same body may produce different records when it is decoded later or by another
     /// build, and those parts must not be mistaken for duplicates.
-    pub fn derive(source: &KeySource<'_>) -> Self {
+    pub fn derive(source: &IdempotencyKeyInputs<'_>) -> Self {
         let body_hash = xxh3_64(source.body);
         let random = source.random.to_le_bytes();
         let (kind, bytes) = match source.idempotency_key {
@@ -426,8 +426,8 @@ mod tests {
         assert_eq!(counts, [2, 2, 2, 2]);
     }
 
-    fn source<'a>(body: &'a [u8], idempotency_key: Option<&'a str>) -> KeySource<'a> {
-        KeySource {
+    fn source<'a>(body: &'a [u8], idempotency_key: Option<&'a str>) -> IdempotencyKeyInputs<'a> {
+        IdempotencyKeyInputs {
             tenant: "fake",
             idempotency_key,
             body,
@@ -441,23 +441,23 @@ mod tests {
 
     #[test]
     fn a_key_comes_from_the_client_or_the_body_or_is_random() {
-        let of = |source: KeySource<'_>| RequestKey::derive(&source);
+        let of = |source: IdempotencyKeyInputs<'_>| RequestKey::derive(&source);
         assert_eq!(of(source(b"x", None)), of(source(b"x", None)));
         assert_ne!(of(source(b"x", None)).key, of(source(b"y", None)).key);
-        assert_ne!(of(source(b"x", None)).key, of(KeySource { tenant: "other", ..source(b"x", None) }).key);
+        assert_ne!(of(source(b"x", None)).key, of(IdempotencyKeyInputs { tenant: "other", ..source(b"x", None) }).key);
         assert_ne!(of(source(b"x", None)).key, of(source(b"x", Some("x"))).key);
         let (first, second) = (of(source(b"x", Some("k"))), of(source(b"y", Some("k"))));
         assert!(first.key == second.key && first.body_hash != second.body_hash);
-        let untimed = of(KeySource { equal_is_retry: false, ..source(b"x", None) });
-        let drawn_again = of(KeySource { equal_is_retry: false, random: 10, ..source(b"x", None) });
+        let untimed = of(IdempotencyKeyInputs { equal_is_retry: false, ..source(b"x", None) });
+        let drawn_again = of(IdempotencyKeyInputs { equal_is_retry: false, random: 10, ..source(b"x", None) });
         assert!(untimed.key != drawn_again.key && !untimed.is_from_body && of(source(b"x", None)).is_from_body);
-        let untimed = of(KeySource { equal_is_retry: false, ..source(b"x", Some("k")) });
+        let untimed = of(IdempotencyKeyInputs { equal_is_retry: false, ..source(b"x", Some("k")) });
         assert!(untimed == first && !first.is_from_body);
     }
 
     #[test]
     fn different_decoder_decisions_give_a_different_key() {
-        let of = |source: KeySource<'_>| RequestKey::derive(&source);
-        assert_ne!(of(source(b"x", None)).key, of(KeySource { decisions: 1, ..source(b"x", None) }).key);
+        let of = |source: IdempotencyKeyInputs<'_>| RequestKey::derive(&source);
+        assert_ne!(of(source(b"x", None)).key, of(IdempotencyKeyInputs { decisions: 1, ..source(b"x", None) }).key);
     }
 }

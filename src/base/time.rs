@@ -11,9 +11,9 @@ use jiff::civil::{Date, DateTime};
 use jiff::tz::Offset;
 
 pub use formats::MONTHS;
-pub use formats::{TimeContext, parse_epoch};
-pub use parsed::{DateEvidence, DateOrder, ParsedTime};
-pub use zone::Zone;
+pub use formats::{TimestampDefaults, parse_epoch};
+pub use parsed::{DateOrder, ObservedDateOrders, ParsedTime};
+pub use zone::SourceTimeZone;
 
 const NANOS: i64 = 1_000_000_000;
 const DAY: i64 = 86_400;

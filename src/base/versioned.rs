@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 
 /// An error from decoding a versioned value.
 #[derive(Debug, thiserror::Error)]
-pub enum VersionedError {
+pub enum VersionedDecodeError {
     /// The version byte is wrong or missing.
     #[error("cannot decode a message or stored value: expected format version {expected}, found {found:?}")]
     Version {
@@ -30,10 +30,10 @@ pub fn encode(version: u8, value: &impl Serialize) -> Vec<u8> {
 }
 
 /// Decodes the output of [`encode`].
-pub fn decode<T: DeserializeOwned>(version: u8, bytes: &[u8]) -> Result<T, VersionedError> {
+pub fn decode<T: DeserializeOwned>(version: u8, bytes: &[u8]) -> Result<T, VersionedDecodeError> {
     match bytes.split_first() {
         Some((found, value)) if *found == version => Ok(rmp_serde::from_slice(value)?),
-        found => Err(VersionedError::Version { found: found.map(|(found, _)| *found), expected: version }),
+        found => Err(VersionedDecodeError::Version { found: found.map(|(found, _)| *found), expected: version }),
     }
 }
 
@@ -46,9 +46,9 @@ mod tests {
         let bytes = encode(3, &(7_u32, "seven"));
         assert_eq!((bytes[0], decode::<(u32, String)>(3, &bytes).unwrap()), (3, (7, "seven".to_owned())));
         let other = decode::<(u32, String)>(4, &bytes).unwrap_err();
-        assert!(matches!(other, VersionedError::Version { found: Some(3), expected: 4 }), "{other}");
+        assert!(matches!(other, VersionedDecodeError::Version { found: Some(3), expected: 4 }), "{other}");
         let empty = decode::<(u32, String)>(3, &[]).unwrap_err();
-        assert!(matches!(empty, VersionedError::Version { found: None, .. }), "{empty}");
-        assert!(matches!(decode::<String>(3, &bytes), Err(VersionedError::Undecodable(_))));
+        assert!(matches!(empty, VersionedDecodeError::Version { found: None, .. }), "{empty}");
+        assert!(matches!(decode::<String>(3, &bytes), Err(VersionedDecodeError::Undecodable(_))));
     }
 }

@@ -1,7 +1,7 @@
 //! Groups the rows of a block by stream and by selected metadata fields. A *class* is a number that the caller assigns to rows it treats
 //! alike, such as the rows of one result series.
 //!
-//! The caller's [`FieldClassifier`] is consulted once per combination of values, not once per row. If it rules out a whole stream, that
+//! The caller's [`GroupByFields`] is consulted once per combination of values, not once per row. If it rules out a whole stream, that
 //! stream's per-row values are not read.
 
 use std::cell::{Cell, OnceCell};
@@ -11,17 +11,17 @@ use millpond_base::limits::BLOCK_DECOMPRESSED_BYTES_MAX;
 use millpond_base::mutant;
 
 use super::fields::{FieldSchema, FieldsReader, malformed};
-use super::value_counts::ValueCounts;
+use super::value_counts::FieldValueCounts;
 use super::values::VariableValues;
 use super::{BlockError, get_or_try_init};
 
 /// The most combinations of field values for which the classifier's result is cached per stream. Above this, it is called for each row.
 const COMBINATIONS_MAX: usize = 1 << 12;
-/// A generous estimate of how many rows can be scanned in the time of one [`FieldClassifier`] call.
+/// A generous estimate of how many rows can be scanned in the time of one [`GroupByFields`] call.
 const ROWS_PER_CLASSIFIER_CALL: usize = 16;
 
 /// Groups rows by their stream and metadata fields. Each group is identified by a number of the implementor's choice, called its class.
-pub trait FieldClassifier {
+pub trait GroupByFields {
     /// Returns true if the metadata field with this name can affect how rows are grouped.
     fn uses_field(&self, name: &str) -> bool;
 
@@ -34,13 +34,13 @@ pub trait FieldClassifier {
 }
 
 /// Merges consecutive rows with the same class (caller-assigned group number) into ranges and passes them to a callback.
-pub(super) struct ClassRunBuilder<'a> {
+pub(super) struct RowRangeMerger<'a> {
     start: u32,
     class: Option<u32>,
     each: &'a mut dyn FnMut(Range<u32>, u32),
 }
 
-impl<'a> ClassRunBuilder<'a> {
+impl<'a> RowRangeMerger<'a> {
     pub(super) fn new(start: u32, each: &'a mut dyn FnMut(Range<u32>, u32)) -> Self {
         Self { start, class: None, each }
     }
@@ -62,10 +62,10 @@ impl<'a> ClassRunBuilder<'a> {
 
 /// Caches the classifier's result for the most recent stream, for when rows are grouped by stream only.
 #[derive(Default)]
-pub(super) struct StreamClassCache(Option<(u32, Option<u32>)>);
+pub(super) struct LastStreamGroupCache(Option<(u32, Option<u32>)>);
 
-impl StreamClassCache {
-    pub(super) fn class(&mut self, stream: u32, classifier: &mut dyn FieldClassifier) -> Option<u32> {
+impl LastStreamGroupCache {
+    pub(super) fn class(&mut self, stream: u32, classifier: &mut dyn GroupByFields) -> Option<u32> {
         match self.0 {
             Some((last, known)) if last == stream => known,
             _ => self.0.insert((stream, classifier.class(stream, &[]))).1,
@@ -74,7 +74,7 @@ impl StreamClassCache {
 }
 
 /// Groups the rows that share one schema (list of metadata field names) by their field values.
-struct SchemaClassifier<'a> {
+struct SchemaRowGrouper<'a> {
     fields: &'a FieldsReader,
     schema: &'a FieldSchema,
     /// The positions in the schema of the fields that rows are grouped by.
@@ -92,16 +92,16 @@ struct SchemaClassifier<'a> {
 
 /// The classifier method that field values are being decoded for.
 #[derive(Clone, Copy)]
-enum ClassifierCall {
+enum FieldDecodePurpose {
     MayMatch,
     Class,
 }
 
-impl<'a> SchemaClassifier<'a> {
+impl<'a> SchemaRowGrouper<'a> {
     fn new(
         fields: &'a FieldsReader,
         schema: &'a FieldSchema,
-        classifier: &dyn FieldClassifier,
+        classifier: &dyn GroupByFields,
     ) -> Result<Self, BlockError> {
         let message: Vec<usize> =
             (0..schema.names.len()).filter(|at| classifier.uses_field(fields.name(schema, *at))).collect();
@@ -132,7 +132,7 @@ impl<'a> SchemaClassifier<'a> {
     /// Calls `ask` with the name and value of each field that rows are grouped by. `write` appends a field's value to a buffer.
     fn with_field_values<T>(
         &self,
-        request: ClassifierCall,
+        request: FieldDecodePurpose,
         mut write: impl FnMut(usize, &mut Vec<u8>) -> Result<(), BlockError>,
         ask: impl FnOnce(&[(&str, &str)]) -> T,
     ) -> Result<T, BlockError> {
@@ -144,7 +144,7 @@ impl<'a> SchemaClassifier<'a> {
         let written = &self.written[request as usize];
         written.set(written.get() + texts.len());
         // Each row is classified at most once, so a valid block cannot exceed the block size limit here.
-        if written.get() > BLOCK_DECOMPRESSED_BYTES_MAX && matches!(request, ClassifierCall::Class) {
+        if written.get() > BLOCK_DECOMPRESSED_BYTES_MAX && matches!(request, FieldDecodePurpose::Class) {
             return Err(malformed());
         }
         let texts = std::str::from_utf8(&texts).map_err(|_| malformed())?;
@@ -160,7 +160,7 @@ impl<'a> SchemaClassifier<'a> {
     /// field, and the last field varies fastest.
     fn with_dictionary_values<T>(
         &self,
-        request: ClassifierCall,
+        request: FieldDecodePurpose,
         combination: usize,
         ask: impl FnOnce(&[(&str, &str)]) -> T,
     ) -> Result<T, BlockError> {
@@ -174,11 +174,11 @@ impl<'a> SchemaClassifier<'a> {
 
     /// Returns true if the classifier accepts any combination of this schema's field values in `stream`, or if testing them all is too
     /// expensive.
-    fn may_match(&self, stream: u32, classifier: &dyn FieldClassifier) -> Result<bool, BlockError> {
+    fn may_match(&self, stream: u32, classifier: &dyn GroupByFields) -> Result<bool, BlockError> {
         for combination in 0..self.classes.len() {
-            let is_costly = self.written[ClassifierCall::MayMatch as usize].get() > BLOCK_DECOMPRESSED_BYTES_MAX;
+            let is_costly = self.written[FieldDecodePurpose::MayMatch as usize].get() > BLOCK_DECOMPRESSED_BYTES_MAX;
             if is_costly
-                || self.with_dictionary_values(ClassifierCall::MayMatch, combination, |fields| {
+                || self.with_dictionary_values(FieldDecodePurpose::MayMatch, combination, |fields| {
                     classifier.may_match(stream, fields)
                 })?
             {
@@ -195,23 +195,24 @@ impl<'a> SchemaClassifier<'a> {
         &self,
         combination: usize,
         stream: u32,
-        classifier: &mut dyn FieldClassifier,
+        classifier: &mut dyn GroupByFields,
     ) -> Result<Option<u32>, BlockError> {
         if let Some(known) = self.classes[combination].get() {
             return Ok(known);
         }
-        let class =
-            self.with_dictionary_values(ClassifierCall::Class, combination, |fields| classifier.class(stream, fields))?;
+        let class = self.with_dictionary_values(FieldDecodePurpose::Class, combination, |fields| {
+            classifier.class(stream, fields)
+        })?;
         self.classes[combination].set(Some(class));
         Ok(class)
     }
 
     /// Returns the class (group number) of a row. `rank` is its position among the rows of this schema.
-    fn class(&self, rank: usize, stream: u32, classifier: &mut dyn FieldClassifier) -> Result<Option<u32>, BlockError> {
+    fn class(&self, rank: usize, stream: u32, classifier: &mut dyn GroupByFields) -> Result<Option<u32>, BlockError> {
         let values = self.values()?;
         if self.classes.is_empty() {
             let write = |at: usize, texts: &mut Vec<u8>| values[at].write(rank, texts);
-            return self.with_field_values(ClassifierCall::Class, write, |fields| classifier.class(stream, fields));
+            return self.with_field_values(FieldDecodePurpose::Class, write, |fields| classifier.class(stream, fields));
         }
         let both = values.iter().zip(&self.dictionaries);
         let combination = both.fold(0, |all, (values, (_, words))| all * words + values.code(rank));
@@ -232,7 +233,7 @@ impl<'a> SchemaClassifier<'a> {
         &self,
         counts: &[u32],
         stream: u32,
-        classifier: &mut dyn FieldClassifier,
+        classifier: &mut dyn GroupByFields,
         each: &mut dyn FnMut(u32, usize),
     ) -> Result<(), BlockError> {
         for (combination, rows) in counts.iter().enumerate().filter(|(_, rows)| **rows > 0) {
@@ -284,12 +285,12 @@ fn histogram(bytes: &[u8]) -> [u32; 256] {
 }
 
 /// A cursor over a block's rows that counts how many rows of each schema (list of field names) precede the current row.
-struct RankCursor {
+struct SchemaRowCounter {
     row: usize,
     of: Vec<u32>,
 }
 
-impl RankCursor {
+impl SchemaRowCounter {
     fn advance(&mut self, fields: &FieldsReader, row: usize) -> Result<(), BlockError> {
         if row == fields.rows() {
             self.of = fields.schemas.iter().map(|form| form.rows as u32).collect();
@@ -304,42 +305,42 @@ impl RankCursor {
 }
 
 /// Groups the rows of a sealed block by stream and metadata field values.
-pub(super) struct BlockClassifier<'a> {
+pub(super) struct BlockRowGrouper<'a> {
     fields: &'a FieldsReader,
-    forms: Vec<SchemaClassifier<'a>>,
+    schema_groupers: Vec<SchemaRowGrouper<'a>>,
     /// The minimum number of rows in a stream for which it pays to first ask whether any combination of field values can match. If none
     /// can, the stream's per-row values are not read.
     min_rows_to_precheck: usize,
     last: Option<u32>,
 }
 
-impl<'a> BlockClassifier<'a> {
-    pub(super) fn new(fields: &'a FieldsReader, classifier: &dyn FieldClassifier) -> Result<Self, BlockError> {
-        let forms = fields
+impl<'a> BlockRowGrouper<'a> {
+    pub(super) fn new(fields: &'a FieldsReader, classifier: &dyn GroupByFields) -> Result<Self, BlockError> {
+        let schema_groupers = fields
             .schemas
             .iter()
-            .map(|form| SchemaClassifier::new(fields, form, classifier))
+            .map(|form| SchemaRowGrouper::new(fields, form, classifier))
             .collect::<Result<Vec<_>, _>>()?;
         let min_rows_to_precheck =
-            ROWS_PER_CLASSIFIER_CALL * forms.iter().map(|form| form.classes.len().max(1)).sum::<usize>();
-        Ok(Self { fields, forms, min_rows_to_precheck, last: None })
+            ROWS_PER_CLASSIFIER_CALL * schema_groupers.iter().map(|form| form.classes.len().max(1)).sum::<usize>();
+        Ok(Self { fields, schema_groupers, min_rows_to_precheck, last: None })
     }
 
     /// Switches to `stream`. If it differs from the previous stream, clears the cached classifier results, which are valid for one stream
     /// only.
     fn begin(&mut self, stream: u32) {
         if self.last.replace(stream) != Some(stream) && !mutant!(StreamBeforeRemembered) {
-            self.forms.iter().flat_map(|form| &form.classes).for_each(|class| class.set(None));
+            self.schema_groupers.iter().flat_map(|form| &form.classes).for_each(|class| class.set(None));
         }
     }
 
     /// Returns false if the classifier would skip every row of `stream`. Returns true without checking if `rows` is too small for the check
     /// to pay.
-    fn may_match(&self, stream: u32, rows: usize, classifier: &dyn FieldClassifier) -> Result<bool, BlockError> {
+    fn may_match(&self, stream: u32, rows: usize, classifier: &dyn GroupByFields) -> Result<bool, BlockError> {
         if rows < self.min_rows_to_precheck {
             return Ok(true);
         }
-        for form in &self.forms {
+        for form in &self.schema_groupers {
             if form.may_match(stream, classifier)? {
                 return Ok(true);
             }
@@ -352,7 +353,7 @@ impl<'a> BlockClassifier<'a> {
     pub(super) fn classify(
         &mut self,
         runs: impl Iterator<Item = (u32, Range<u32>)>,
-        classifier: &mut dyn FieldClassifier,
+        classifier: &mut dyn GroupByFields,
         each: &mut dyn FnMut(Range<u32>, u32),
     ) -> Result<(), BlockError> {
         for (stream, run) in runs {
@@ -368,11 +369,11 @@ impl<'a> BlockClassifier<'a> {
         &self,
         stream: u32,
         run: Range<u32>,
-        classifier: &mut dyn FieldClassifier,
+        classifier: &mut dyn GroupByFields,
         each: &mut dyn FnMut(Range<u32>, u32),
     ) -> Result<(), BlockError> {
-        let mut neighbours = ClassRunBuilder::new(run.start, each);
-        match self.forms.as_slice() {
+        let mut neighbours = RowRangeMerger::new(run.start, each);
+        match self.schema_groupers.as_slice() {
             forms if forms.iter().all(|form| form.relevant_fields.is_empty()) => {
                 neighbours.add(run.start, forms[0].class_of_codes(0, stream, classifier)?);
             }
@@ -406,12 +407,13 @@ impl<'a> BlockClassifier<'a> {
         &mut self,
         all: &[(u32, Range<u32>)],
         runs: impl Iterator<Item = (u32, Range<u32>)>,
-        classifier: &mut dyn FieldClassifier,
+        classifier: &mut dyn GroupByFields,
         each: &mut dyn FnMut(u32, usize),
     ) -> Result<(), BlockError> {
-        let is_counted = self.forms.iter().all(|form| form.relevant_fields.len() <= 1 && !form.classes.is_empty());
+        let is_counted =
+            self.schema_groupers.iter().all(|form| form.relevant_fields.len() <= 1 && !form.classes.is_empty());
         let tallies = OnceCell::new();
-        let mut ranks = RankCursor { row: 0, of: vec![0; self.forms.len()] };
+        let mut ranks = SchemaRowCounter { row: 0, of: vec![0; self.schema_groupers.len()] };
         for (stream, run) in runs {
             self.begin(stream);
             let whole = all.binary_search_by_key(&run.start, |(_, run)| run.start).ok();
@@ -419,7 +421,7 @@ impl<'a> BlockClassifier<'a> {
             if let Some(whole) = whole.filter(|at| is_counted && all[*at].1 == run)
                 && let Some(tallies) = get_or_try_init(&tallies, || self.value_counts(all))?
             {
-                for (at, form) in self.forms.iter().enumerate() {
+                for (at, form) in self.schema_groupers.iter().enumerate() {
                     form.add(tallies.of(at, whole), stream, classifier, each)?;
                 }
                 continue;
@@ -434,7 +436,7 @@ impl<'a> BlockClassifier<'a> {
             ranks.advance(self.fields, run.start as usize)?;
             let before = ranks.of.clone();
             ranks.advance(self.fields, run.end as usize)?;
-            for ((form, from), to) in self.forms.iter().zip(before).zip(&ranks.of) {
+            for ((form, from), to) in self.schema_groupers.iter().zip(before).zip(&ranks.of) {
                 form.add(&form.count(from as usize..*to as usize)?, stream, classifier, each)?;
             }
         }
@@ -442,10 +444,10 @@ impl<'a> BlockClassifier<'a> {
     }
 
     /// Returns the block's precomputed row counts per value of the fields that rows are grouped by, if it stores them.
-    fn value_counts(&self, runs: &[(u32, Range<u32>)]) -> Result<Option<ValueCounts>, BlockError> {
+    fn value_counts(&self, runs: &[(u32, Range<u32>)]) -> Result<Option<FieldValueCounts>, BlockError> {
         let message =
-            |form: &SchemaClassifier<'_>| form.relevant_fields.first().copied().filter(|_| form.classes.len() > 1);
-        let message: Vec<Option<usize>> = self.forms.iter().map(message).collect();
+            |form: &SchemaRowGrouper<'_>| form.relevant_fields.first().copied().filter(|_| form.classes.len() > 1);
+        let message: Vec<Option<usize>> = self.schema_groupers.iter().map(message).collect();
         // With one schema and no field to group by, each stream's row count is already the answer.
         if message == [None] { Ok(None) } else { self.fields.value_counts(runs, &message) }
     }

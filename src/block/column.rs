@@ -39,13 +39,13 @@ use super::BlockError;
 use super::fields::{FieldsEncoder, read_names};
 use super::frame::{BlockContainer, BlockHeader, BlockWriter, Column};
 use super::minutes;
-use super::planes::{BytePlanes, PlaneLayout};
+use super::planes::{BytePlaneLayout, BytePlanes};
 use super::rows::RowMetadata;
 use super::text::{self, LineInput, TextEncoder};
 
 /// Accumulates a block's header statistics (row count, time and offset range, size) and its runs of consecutive rows from one stream.
 #[derive(Debug, Default)]
-struct HeaderBuilder {
+struct BlockHeaderBuilder {
     /// Pairs of stream index and row count, in row order.
     runs: Vec<(u32, u32)>,
     streams_used: u32,
@@ -54,7 +54,7 @@ struct HeaderBuilder {
     raw: u64,
 }
 
-impl HeaderBuilder {
+impl BlockHeaderBuilder {
     fn push(&mut self, stream: u32, offset: u64, timestamp: i64) {
         match self.runs.last_mut() {
             Some((current, rows)) if *current == stream => *rows += 1,
@@ -93,7 +93,7 @@ impl HeaderBuilder {
 /// Builds the columns of a batch. Reused across batches.
 #[derive(Debug, Default)]
 pub(super) struct BatchColumns {
-    spans: HeaderBuilder,
+    spans: BlockHeaderBuilder,
     times: Vec<u8>,
     lengths: Vec<u8>,
     fields: Vec<u8>,
@@ -172,7 +172,7 @@ impl BatchColumns {
 /// Builds the columns of a sealed block. Reused across blocks.
 #[derive(Debug)]
 pub(super) struct SealedColumns {
-    spans: HeaderBuilder,
+    spans: BlockHeaderBuilder,
     times: Vec<i64>,
     offsets: Vec<u8>,
     last_offset: u64,
@@ -183,7 +183,7 @@ pub(super) struct SealedColumns {
 impl SealedColumns {
     pub(super) fn new() -> Self {
         Self {
-            spans: HeaderBuilder::default(),
+            spans: BlockHeaderBuilder::default(),
             times: Vec::new(),
             offsets: Vec::new(),
             last_offset: 0,
@@ -296,7 +296,7 @@ pub(super) fn read_times(block: &BlockContainer, runs: &[(u32, Range<u32>)]) -> 
     let bytes = block.column(Column::Times)?;
     let mut reader = ColumnReader(&bytes);
     let unit = reader.varint().ok_or_else(malformed)?;
-    let layout = reader.byte().zip(reader.byte()).and_then(|(bytes, noise)| PlaneLayout::new(bytes, noise));
+    let layout = reader.byte().zip(reader.byte()).and_then(|(bytes, noise)| BytePlaneLayout::new(bytes, noise));
     let layout = layout.ok_or_else(malformed)?;
     let firsts = runs.iter().map(|_| reader.signed()).collect::<Option<Vec<i64>>>().ok_or_else(malformed)?;
     let noise = block.column(Column::TimesIncompressible)?;

@@ -11,7 +11,7 @@
 use millpond_base::record::put_text;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::rows::Rows;
+use super::rows::DecodedRows;
 use super::values::SLACK;
 
 /// The number of rows serialized before any is hashed. Reading bytes right after writing them in small pieces stalls the CPU.
@@ -19,7 +19,10 @@ const HASH_BATCH_ROWS: usize = 32;
 
 /// Computes the digest of `rows`, which must include metadata. `line` appends a row's line on demand, so the lines need not be held in
 /// memory.
-pub(super) fn digest<E>(rows: &Rows, mut line: impl FnMut(usize, &mut Vec<u8>) -> Result<(), E>) -> Result<u128, E> {
+pub(super) fn digest<E>(
+    rows: &DecodedRows,
+    mut line: impl FnMut(usize, &mut Vec<u8>) -> Result<(), E>,
+) -> Result<u128, E> {
     let metadata = rows.metadata.as_ref().expect("metadata is in the projection");
     let mut bytes = Vec::new();
     let streams = rows.streams.iter().map(|stream| {

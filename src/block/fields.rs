@@ -26,10 +26,10 @@ use super::grouping::{self, RowGrouping};
 use super::intern_table::InternTable;
 use super::rows::RowMetadata;
 use super::selection::RowSelection;
-use super::value_counts::{self, ValueCounts};
+use super::value_counts::{self, FieldValueCounts};
 use super::values::{
-    self, EncodingCursor, FEW_VALUES, Interner, PackedValue, StringStorage, ValueEncoding, ValuesEncoder, ValuesReader,
-    VariableValues,
+    self, EncodingCursor, FEW_VALUES, PackedValue, StringStorage, ValueEncoding, ValueInterner, ValuesEncoder,
+    ValuesReader, VariableValues,
 };
 use super::{BlockError, get_or_try_init};
 
@@ -58,7 +58,7 @@ pub(super) struct FieldsEncoder {
     /// The index in `values` of each row's first field.
     firsts: Vec<u32>,
     values: Vec<PackedValue>,
-    interner: Interner,
+    interner: ValueInterner,
     row: Vec<u32>,
     written: EncodedFieldColumns,
 }
@@ -299,12 +299,12 @@ impl FieldsReader {
         &self,
         runs: &[(u32, Range<u32>)],
         selected_fields: &[Option<usize>],
-    ) -> Result<Option<ValueCounts>, BlockError> {
+    ) -> Result<Option<FieldValueCounts>, BlockError> {
         let bytes = self.block.column(Column::ValueCounts)?;
         if bytes.is_empty() {
             Ok(None)
         } else {
-            ValueCounts::read(&bytes, runs, &self.schemas, selected_fields).ok_or_else(malformed)
+            FieldValueCounts::read(&bytes, runs, &self.schemas, selected_fields).ok_or_else(malformed)
         }
     }
 

@@ -217,7 +217,7 @@ pub(super) struct BlockHeader {
 }
 
 #[derive(Clone, Debug)]
-struct Frame {
+struct FrameDirectoryEntry {
     column: Column,
     codec: u8,
     at: usize,
@@ -227,7 +227,7 @@ struct Frame {
 }
 
 /// Random access to a block that is not held in memory.
-pub trait BlockBytes: Send + Sync + fmt::Debug {
+pub trait BlockReadAt: Send + Sync + fmt::Debug {
     /// Fills `into` with the bytes at offset `at` of the block.
     ///
     /// # Errors
@@ -239,7 +239,7 @@ pub trait BlockBytes: Send + Sync + fmt::Debug {
 #[derive(Clone, Debug)]
 struct BlockSource {
     front: Bytes,
-    rest: Option<Arc<dyn BlockBytes>>,
+    rest: Option<Arc<dyn BlockReadAt>>,
 }
 
 impl BlockSource {
@@ -265,7 +265,7 @@ pub(super) fn raw_bytes(block: &[u8]) -> u64 {
 pub(super) struct BlockContainer {
     source: BlockSource,
     pub(super) header: BlockHeader,
-    frames: Arc<[Frame]>,
+    frames: Arc<[FrameDirectoryEntry]>,
 }
 
 impl BlockContainer {
@@ -277,7 +277,7 @@ impl BlockContainer {
 
     /// Opens a block of `len` bytes that is not in memory, validating its header and frame directory. Reads the first `BLOCK_FRONT_BYTES`
     /// eagerly.
-    pub(super) fn open_at(reader: Arc<dyn BlockBytes>, len: usize, kind: u8) -> Result<Self, BlockError> {
+    pub(super) fn open_at(reader: Arc<dyn BlockReadAt>, len: usize, kind: u8) -> Result<Self, BlockError> {
         let mut front = vec![0; len.min(BLOCK_FRONT_BYTES)];
         reader.read_at(0, &mut front)?;
         Self::read(BlockSource { front: front.into(), rest: Some(reader) }, len, kind)
@@ -339,12 +339,12 @@ impl BlockContainer {
         let of_column = self.frames.iter().enumerate().filter(|(_, frame)| frame.column == column);
         let parts = of_column.map(|(at, frame)| {
             end += frame.raw;
-            LazyFrame { at, end, bytes: OnceCell::new() }
+            LazyColumnFrame { at, end, bytes: OnceCell::new() }
         });
         LazyColumn { parts: parts.collect(), whole: OnceCell::new(), column, block: self.clone() }
     }
 
-    fn frame(&self, frame: &Frame) -> Result<Bytes, BlockError> {
+    fn frame(&self, frame: &FrameDirectoryEntry) -> Result<Bytes, BlockError> {
         let part = frame.column.name();
         let stored = self.source.read(frame.at, frame.stored)?;
         if crc32c::crc32c(&stored) != frame.checksum && !mutant!(DamageServed) {
@@ -360,7 +360,7 @@ impl BlockContainer {
 
     /// Returns the heap memory used, in bytes.
     pub(super) fn memory(&self) -> usize {
-        self.source.front.len() + self.frames.len() * size_of::<Frame>()
+        self.source.front.len() + self.frames.len() * size_of::<FrameDirectoryEntry>()
     }
 
     /// Returns the block's encoded bytes. For a block that is read from disk on demand, this is only the prefix held in memory.
@@ -374,13 +374,13 @@ impl BlockContainer {
 pub(super) struct LazyColumn {
     block: BlockContainer,
     column: Column,
-    parts: Box<[LazyFrame]>,
+    parts: Box<[LazyColumnFrame]>,
     /// The whole column, loaded if a read spans several frames.
     whole: OnceCell<Bytes>,
 }
 
 #[derive(Debug)]
-struct LazyFrame {
+struct LazyColumnFrame {
     /// The frame's index in the block's list of frames.
     at: usize,
     /// The frame's end offset in the column.
@@ -439,7 +439,7 @@ fn read_header(fixed: &[u8; HEADER_BYTES]) -> Result<BlockHeader, BlockError> {
     Ok(header)
 }
 
-fn read_directory(directory: &[u8], data: usize, len: usize) -> Result<Vec<Frame>, BlockError> {
+fn read_directory(directory: &[u8], data: usize, len: usize) -> Result<Vec<FrameDirectoryEntry>, BlockError> {
     let malformed = BlockError::Malformed { part: "directory" };
     let (mut at, mut uncompressed) = (data, 0);
     let mut frames = Vec::with_capacity(directory.len() / DIRECTORY_ENTRY_BYTES);
@@ -450,7 +450,7 @@ fn read_directory(directory: &[u8], data: usize, len: usize) -> Result<Vec<Frame
         if raw > BLOCK_FRAME_RAW_BYTES_MAX || uncompressed > BLOCK_DECOMPRESSED_BYTES_MAX || stored > len - at {
             return Err(malformed);
         }
-        frames.push(Frame { column, codec: entry[1], at, stored, raw, checksum: u32_at(entry, 12) });
+        frames.push(FrameDirectoryEntry { column, codec: entry[1], at, stored, raw, checksum: u32_at(entry, 12) });
         at += stored;
     }
     if at == len { Ok(frames) } else { Err(malformed) }

@@ -15,8 +15,8 @@
 //! Each minimizer sets three bits in one bucket.
 
 use super::BlockError;
-use super::frame::BlockBytes;
-use super::masks::{WINDOW, characters, mask, ones, within};
+use super::frame::BlockReadAt;
+use super::masks::{WINDOW, ascii_letters, mask, ones, within};
 
 /// The minimum number of letters and digits for a word in a log line to be indexed as an ID, such as a trace ID.
 const ID_LEN_MIN: usize = 10;
@@ -29,9 +29,9 @@ const BITS_PER_MINIMIZER: usize = 6;
 
 /// An in-memory Bloom filter of the IDs, such as trace IDs, that occur in a set of log lines.
 #[derive(Clone, Debug)]
-pub struct IdFilter(Box<[u8]>);
+pub struct IdBloomFilter(Box<[u8]>);
 
-impl IdFilter {
+impl IdBloomFilter {
     /// Returns the size in bytes.
     pub fn len(&self) -> usize {
         self.0.len()
@@ -43,7 +43,7 @@ impl IdFilter {
     }
 }
 
-impl BlockBytes for IdFilter {
+impl BlockReadAt for IdBloomFilter {
     fn read_at(&self, at: usize, into: &mut [u8]) -> Result<(), BlockError> {
         let cut = BlockError::Truncated { have: self.0.len(), need: at + into.len() };
         into.copy_from_slice(self.0.get(at..at + into.len()).ok_or(cut)?);
@@ -54,7 +54,7 @@ impl BlockBytes for IdFilter {
 /// The Bloom filter keys for the IDs (such as trace IDs) in some text. Each is the hash of a minimizer, a selected six-character substring
 /// of an ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct IdMinimizers(Vec<u64>);
+pub struct IdBloomKeys(Vec<u64>);
 
 /// Hashes a six-character substring of an ID, given as a little-endian integer.
 fn hash(characters: u64) -> u64 {
@@ -62,14 +62,14 @@ fn hash(characters: u64) -> u64 {
     hash ^ (hash >> 32)
 }
 
-impl IdMinimizers {
+impl IdBloomKeys {
     /// Finds the IDs in `text` (long alphanumeric words with a digit) and adds their Bloom filter keys.
     pub fn add(&mut self, text: &[u8]) {
         let (windows, rest) = text.as_chunks();
         let (mut last, mut start) = ([b' '; WINDOW], 0);
         last[..rest.len()].copy_from_slice(rest);
         for (at, window) in (0..).step_by(WINDOW).zip(windows.iter().chain([&last])) {
-            let words = mask(window, |bytes| within(bytes, b'0', b'9') | characters(bytes));
+            let words = mask(window, |bytes| within(bytes, b'0', b'9') | ascii_letters(bytes));
             for end in ones(!words) {
                 let word = &text[start.min(text.len())..(at + end).min(text.len())];
                 if word.len() >= ID_LEN_MIN && word.iter().any(u8::is_ascii_digit) {
@@ -139,8 +139,8 @@ impl IdMinimizers {
     }
 
     /// Builds an in-memory Bloom filter from these keys.
-    pub(super) fn into_filter(self) -> IdFilter {
-        IdFilter(self.filter().into())
+    pub(super) fn into_filter(self) -> IdBloomFilter {
+        IdBloomFilter(self.filter().into())
     }
 
     /// Looks up these keys in the Bloom filter that ends at offset `end` of the block read through `position`. Returns false only if one is
@@ -148,7 +148,7 @@ impl IdMinimizers {
     ///
     /// # Errors
     /// `BlockError::Checksum` if a bucket is corrupt, or any error from reading the block.
-    pub fn may_be_in(&self, position: &dyn BlockBytes, end: usize) -> Result<bool, BlockError> {
+    pub fn may_be_in(&self, position: &dyn BlockReadAt, end: usize) -> Result<bool, BlockError> {
         let damaged = BlockError::Checksum { part: "ids" };
         let (mut count, mut bucket) = ([0; 4], [0; BUCKET]);
         position.read_at(end.checked_sub(4).ok_or(damaged.clone())?, &mut count)?;
@@ -188,14 +188,14 @@ mod tests {
 
     use super::*;
 
-    fn ids(text: &str) -> IdMinimizers {
-        let mut ids = IdMinimizers::default();
+    fn ids(text: &str) -> IdBloomKeys {
+        let mut ids = IdBloomKeys::default();
         ids.add(text.as_bytes());
         ids
     }
 
-    fn filter(texts: &[String]) -> IdFilter {
-        let mut all = IdMinimizers::default();
+    fn filter(texts: &[String]) -> IdBloomFilter {
+        let mut all = IdBloomKeys::default();
         texts.iter().for_each(|text| all.add(text.as_bytes()));
         all.into_filter()
     }

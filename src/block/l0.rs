@@ -15,7 +15,7 @@ use super::BlockError;
 use super::column::{self, BatchColumns};
 use super::frame::{self, BlockContainer, BlockWriter};
 use super::records::RecordReader;
-use super::rows::{Projection, Rows, Stream, Summary};
+use super::rows::{ColumnProjection, DecodedRows, RecordsSummary, Stream};
 
 const KIND: u8 = 0;
 /// The zstd level. Higher levels cost more than they save in the Raft log, and levels below 1 compress at least 20% worse.
@@ -65,7 +65,12 @@ impl BatchEncoder {
 
     /// Concatenates `batches` into one, including only the streams for which `keeps` returns true. `keeps` receives a stream's index within
     /// its own batch.
-    fn write(&mut self, batches: &[Rows], keeps: impl Fn(u32) -> bool, compress: bool) -> Result<L0Batch, BlockError> {
+    fn write(
+        &mut self,
+        batches: &[DecodedRows],
+        keeps: impl Fn(u32) -> bool,
+        compress: bool,
+    ) -> Result<EncodedBatch, BlockError> {
         let (mut distinct, mut seen, mut offset) = (Vec::new(), BTreeMap::new(), 0);
         for rows in batches {
             let mut indexes = Vec::with_capacity(rows.streams().len());
@@ -88,7 +93,7 @@ impl BatchEncoder {
         let block = self.columns.finish(KIND, &distinct, &mut self.writer);
         self.writer.compress = true;
         let block = BlockContainer::open(block.into(), KIND)?;
-        Ok(L0Batch { block, streams: distinct.into() })
+        Ok(EncodedBatch { block, streams: distinct.into() })
     }
 }
 
@@ -105,11 +110,12 @@ thread_local! {
 ///
 /// # Panics
 /// If `batches` is empty or has more than `BATCH_ROWS_MAX` records in total.
-pub fn join(batches: &[&L0Batch], compress: bool) -> Result<L0Batch, BlockError> {
+pub fn join(batches: &[&EncodedBatch], compress: bool) -> Result<EncodedBatch, BlockError> {
     let rows: u32 = batches.iter().map(|batch| batch.len()).sum();
     assert!((1..=BATCH_ROWS_MAX).contains(&(rows as usize)), "invalid batch size: {rows} rows");
     // Decode all batches first, so that a corrupt one leaves no partial state in the shared encoder.
-    let read = batches.iter().map(|batch| batch.rows(0, Projection::ALL)).collect::<Result<Vec<Rows>, _>>()?;
+    let read =
+        batches.iter().map(|batch| batch.rows(0, ColumnProjection::ALL)).collect::<Result<Vec<DecodedRows>, _>>()?;
     JOINER.with_borrow_mut(|encoder| encoder.write(&read, |_| true, compress))
 }
 
@@ -120,12 +126,12 @@ pub fn raw_bytes(batch: &[u8]) -> u64 {
 
 /// A batch with a validated header, directory and stream list. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct L0Batch {
+pub struct EncodedBatch {
     block: BlockContainer,
     streams: Arc<[Stream]>,
 }
 
-impl L0Batch {
+impl EncodedBatch {
     /// Validates the header, directory and streams, without decompressing other columns.
     pub fn open(bytes: Bytes) -> Result<Self, BlockError> {
         let block = BlockContainer::open(bytes, KIND)?;
@@ -154,9 +160,9 @@ impl L0Batch {
     }
 
     /// Returns the batch's offset range, time range and size, given that its first record has offset `base`.
-    pub fn summary(&self, base: u64) -> Summary {
+    pub fn summary(&self, base: u64) -> RecordsSummary {
         let header = &self.block.header;
-        Summary {
+        RecordsSummary {
             first_offset: base,
             last_offset: base.saturating_add(header.last_offset),
             rows: u64::from(header.rows),
@@ -189,7 +195,7 @@ impl L0Batch {
     /// # Panics
     /// If no record would remain.
     pub fn filter_streams(&self, keep: &[bool]) -> Result<Self, BlockError> {
-        let rows = self.rows(0, Projection::ALL)?;
+        let rows = self.rows(0, ColumnProjection::ALL)?;
         JOINER.with_borrow_mut(|encoder| encoder.write(&[rows], |stream| keep[stream as usize], true))
     }
 
@@ -214,7 +220,7 @@ impl L0Batch {
     }
 
     /// Decodes the records in the order they were sent, verifying the checksum of every frame read.
-    pub fn rows(&self, base: u64, projection: Projection) -> Result<Rows, BlockError> {
+    pub fn rows(&self, base: u64, projection: ColumnProjection) -> Result<DecodedRows, BlockError> {
         self.records(base)?.into_rows(projection)
     }
 }

@@ -10,9 +10,9 @@ use millpond_base::limits::{BLOCK_DECOMPRESSED_BYTES_MAX, BLOCK_RAW_BYTES, BLOCK
 use super::BlockError;
 use super::column::{self, SealedColumns};
 use super::digest::digest;
-use super::frame::{BlockBytes, BlockContainer, BlockWriter};
+use super::frame::{BlockContainer, BlockReadAt, BlockWriter};
 use super::records::RecordReader;
-use super::rows::{Projection, Rows, Stream, Summary};
+use super::rows::{ColumnProjection, DecodedRows, RecordsSummary, Stream};
 use super::text::{LineInput, TemplatedText, TokenizedLines};
 
 const KIND: u8 = 1;
@@ -99,25 +99,25 @@ impl BlockEncoder {
 /// The rows of a sealed block, ready for compaction into another. Lines stay split into templates and values.
 #[derive(Debug)]
 pub struct TokenizedRows {
-    rows: Rows,
+    rows: DecodedRows,
     lines: TokenizedLines,
 }
 
 impl TokenizedRows {
     /// Returns the rows without their lines.
-    pub fn rows(&self) -> &Rows {
+    pub fn rows(&self) -> &DecodedRows {
         &self.rows
     }
 }
 
 /// A sealed block with a validated header, directory and stream list. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct L1Block {
+pub struct SealedBlockReader {
     block: BlockContainer,
     streams: Arc<[Stream]>,
 }
 
-impl L1Block {
+impl SealedBlockReader {
     /// Opens an in-memory block. Validates the header, directory and streams, without decompressing other columns.
     pub fn open(bytes: Bytes) -> Result<Self, BlockError> {
         let block = BlockContainer::open(bytes, KIND)?;
@@ -127,7 +127,7 @@ impl L1Block {
 
     /// Opens an external block of `len` bytes, whose columns are read on demand. The caller supplies the streams, because decoding them
     /// takes longer than most searches.
-    pub fn open_at(reader: Arc<dyn BlockBytes>, len: usize, streams: Arc<[Stream]>) -> Result<Self, BlockError> {
+    pub fn open_at(reader: Arc<dyn BlockReadAt>, len: usize, streams: Arc<[Stream]>) -> Result<Self, BlockError> {
         Self::with(BlockContainer::open_at(reader, len, KIND)?, streams)
     }
 
@@ -139,9 +139,9 @@ impl L1Block {
     }
 
     /// Returns the block's offset range, time range and size.
-    pub fn summary(&self) -> Summary {
+    pub fn summary(&self) -> RecordsSummary {
         let header = &self.block.header;
-        Summary {
+        RecordsSummary {
             first_offset: header.first_offset,
             last_offset: header.last_offset,
             rows: u64::from(header.rows),
@@ -168,18 +168,18 @@ impl L1Block {
 
     /// Decodes the rows for compaction, leaving each line split into template and values. See [`BlockEncoder::push_tokenized`].
     pub fn tokenized_rows(&self) -> Result<TokenizedRows, BlockError> {
-        let rows = self.rows(Projection { lines: false, metadata: true })?;
+        let rows = self.rows(ColumnProjection { lines: false, metadata: true })?;
         let lines = TokenizedLines::new(&TemplatedText::of_lines(&self.block)?)?;
         let bytes: usize = (0..rows.len()).map(|row| lines.get(row).len()).sum();
         rows.check_raw_bytes(bytes, self.block.header.raw_bytes)?;
         Ok(TokenizedRows { rows, lines })
     }
 
-    /// Computes the order-independent hash of the block's records, like [`Rows::digest`], but hashes each line as it is reconstructed.
+    /// Computes the order-independent hash of the block's records, like [`DecodedRows::digest`], but hashes each line as it is reconstructed.
     /// Skips UTF-8 validation, which a matching digest makes redundant.
     pub fn digest(&self) -> Result<u128, BlockError> {
         let (rows, text) =
-            (self.rows(Projection { lines: false, metadata: true })?, TemplatedText::of_lines(&self.block)?);
+            (self.rows(ColumnProjection { lines: false, metadata: true })?, TemplatedText::of_lines(&self.block)?);
         let (mut lines, mut bytes) = (text.all_lines()?, 0);
         let digest = digest(&rows, |row, out| {
             let start = out.len();
@@ -192,7 +192,7 @@ impl L1Block {
     }
 
     /// Decodes the records, sorted by stream, timestamp and offset. Verifies the checksum of every frame read.
-    pub fn rows(&self, projection: Projection) -> Result<Rows, BlockError> {
+    pub fn rows(&self, projection: ColumnProjection) -> Result<DecodedRows, BlockError> {
         self.records()?.into_rows(projection)
     }
 }

@@ -47,10 +47,12 @@ mod text;
 mod value_counts;
 mod values;
 
-pub use classes::FieldClassifier;
+pub use classes::GroupByFields;
 pub use error::BlockError;
-pub use frame::BlockBytes;
-pub use text::{CharClass, GroupVisitor, LineClassifier, LinePredicate, Needles, TemplateGroup, VariableSpan};
+pub use frame::BlockReadAt;
+pub use text::{
+    CharClass, GroupByLine, LinePredicate, SearchStrings, SimilarLines, SimilarLinesVisitor, TemplateVariableSpan,
+};
 
 use std::cell::OnceCell;
 

@@ -28,7 +28,7 @@ pub(super) fn within(bytes: u8x16, first: u8, last: u8) -> u8x16 {
 
 /// Returns a SIMD mask of the lanes that hold an ASCII letter.
 #[inline(always)]
-pub(super) fn characters(bytes: u8x16) -> u8x16 {
+pub(super) fn ascii_letters(bytes: u8x16) -> u8x16 {
     within(bytes | u8x16::splat(0x20), b'a', b'z')
 }
 

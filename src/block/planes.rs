@@ -21,7 +21,7 @@ pub(super) struct BytePlanes {
 /// Describes integers stored as byte planes (plane n holds the nth byte of every integer): the number of planes, and a mask of those stored
 /// uncompressed. Bit 0 is the lowest plane.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct PlaneLayout {
+pub(super) struct BytePlaneLayout {
     pub(super) bytes: u8,
     pub(super) incompressible_mask: u8,
 }
@@ -54,7 +54,7 @@ fn is_incompressible(values: &[u64], plane: u8) -> bool {
 
 impl BytePlanes {
     /// Appends `values` as byte planes: the lowest byte of every value, then the next byte of every value, and so on.
-    pub(super) fn put(&mut self, values: &[u64]) -> PlaneLayout {
+    pub(super) fn put(&mut self, values: &[u64]) -> BytePlaneLayout {
         let bytes = width(values.iter().fold(0, |all, value| all | value));
         let mut incompressible_mask = 0;
         for plane in 0..bytes {
@@ -66,7 +66,7 @@ impl BytePlanes {
             };
             into.extend(values.iter().map(|value| byte(*value, plane)));
         }
-        PlaneLayout { bytes, incompressible_mask }
+        BytePlaneLayout { bytes, incompressible_mask }
     }
 
     pub(super) fn clear(&mut self) {
@@ -75,7 +75,7 @@ impl BytePlanes {
     }
 }
 
-impl PlaneLayout {
+impl BytePlaneLayout {
     /// Validates a stored layout. Returns `None` for more than eight byte planes, or if the mask marks a plane that does not exist.
     pub(super) fn new(bytes: u8, incompressible_mask: u8) -> Option<Self> {
         (bytes <= 8 && u32::from(incompressible_mask) >> bytes == 0).then_some(Self { bytes, incompressible_mask })
@@ -89,8 +89,8 @@ impl PlaneLayout {
 
     /// Opens `count` integers whose compressible bytes start `packed` and whose incompressible bytes start `noise`. Returns `None` if
     /// either is too short.
-    pub(super) fn read<'a>(self, packed: &'a [u8], noise: &'a [u8], count: usize) -> Option<PlaneNumbers<'a>> {
-        let mut numbers = PlaneNumbers { planes: [&[]; 8], bytes: self.bytes, count };
+    pub(super) fn read<'a>(self, packed: &'a [u8], noise: &'a [u8], count: usize) -> Option<BytePlaneIntegers<'a>> {
+        let mut numbers = BytePlaneIntegers { planes: [&[]; 8], bytes: self.bytes, count };
         let (mut packed, mut noise) = (packed, noise);
         for plane in 0..self.bytes {
             let from = if self.incompressible_mask >> plane & 1 == 1 { &mut noise } else { &mut packed };
@@ -103,13 +103,13 @@ impl PlaneLayout {
 
 /// Integers stored as one slice per byte position (byte planes), and reassembled on access.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct PlaneNumbers<'a> {
+pub(super) struct BytePlaneIntegers<'a> {
     planes: [&'a [u8]; 8],
     bytes: u8,
     count: usize,
 }
 
-impl<'a> PlaneNumbers<'a> {
+impl<'a> BytePlaneIntegers<'a> {
     pub(super) fn len(&self) -> usize {
         self.count
     }
@@ -185,7 +185,7 @@ mod tests {
         ) {
             let mut planes = BytePlanes { compressible: vec![7; before], incompressible: vec![7; 2 * before] };
             let layout = planes.put(&values);
-            prop_assert_eq!(PlaneLayout::new(layout.bytes, layout.incompressible_mask), Some(layout));
+            prop_assert_eq!(BytePlaneLayout::new(layout.bytes, layout.incompressible_mask), Some(layout));
             let (packed, noise) = layout.counts();
             prop_assert_eq!(planes.compressible.len() + planes.incompressible.len(), 3 * before + (packed + noise) * values.len());
             let read = layout.read(&planes.compressible[before..], &planes.incompressible[2 * before..], values.len()).unwrap();
@@ -209,7 +209,7 @@ mod tests {
         };
         let values: Vec<u64> = (0..5_000).map(|at| (at / 1_000) << 16 | random() & 0xffff).collect();
         let mut planes = BytePlanes::default();
-        assert_eq!(planes.put(&values), PlaneLayout { bytes: 3, incompressible_mask: 0b011 });
+        assert_eq!(planes.put(&values), BytePlaneLayout { bytes: 3, incompressible_mask: 0b011 });
         assert_eq!((planes.compressible.len(), planes.incompressible.len()), (5_000, 10_000));
     }
 }

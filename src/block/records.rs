@@ -7,15 +7,15 @@ use std::sync::Arc;
 
 use memchr::memmem::Finder;
 
-use super::classes::{BlockClassifier, ClassRunBuilder, FieldClassifier, StreamClassCache};
+use super::classes::{BlockRowGrouper, GroupByFields, LastStreamGroupCache, RowRangeMerger};
 use super::column;
 use super::fields::FieldsReader;
 use super::frame::{BlockContainer, Column};
-use super::ids::{IdFilter, IdMinimizers};
+use super::ids::{IdBloomFilter, IdBloomKeys};
 use super::minutes;
-use super::rows::{Projection, RowMetadata, Rows, Stream};
+use super::rows::{ColumnProjection, DecodedRows, RowMetadata, Stream};
 use super::selection::RowSelection;
-use super::text::{LineClassifier, LinePredicate, TemplatedText, mark_pieces};
+use super::text::{GroupByLine, LinePredicate, TemplatedText, mark_pieces};
 use super::{BlockError, get_or_try_init};
 
 /// A batch's lines are searched individually if fewer than one in this many rows is selected.
@@ -182,8 +182,8 @@ impl RecordReader {
     }
 
     /// Builds a Bloom filter of the IDs, such as trace IDs, in all lines of a batch. A sealed block already stores one.
-    pub fn ids(&self) -> Result<IdFilter, BlockError> {
-        let (mut ids, all) = (IdMinimizers::default(), RowSelection::all(self.block.header.rows));
+    pub fn ids(&self) -> Result<IdBloomFilter, BlockError> {
+        let (mut ids, all) = (IdBloomKeys::default(), RowSelection::all(self.block.header.rows));
         let (ends, lines) = self.read_lines(&all)?;
         (0..ends.len()).for_each(|row| ids.add(line(&ends, &lines, row).as_bytes()));
         Ok(ids.into_filter())
@@ -221,12 +221,12 @@ impl RecordReader {
     pub fn classify(
         &self,
         rows: &RowSelection,
-        classifier: &mut dyn FieldClassifier,
+        classifier: &mut dyn GroupByFields,
         each: &mut dyn FnMut(Range<u32>, u32),
     ) -> Result<(), BlockError> {
         match self.metadata()? {
             MetadataColumns::None => {
-                let mut known = StreamClassCache::default();
+                let mut known = LastStreamGroupCache::default();
                 for (stream, run) in self.by_stream(rows) {
                     if let Some(class) = known.class(stream, classifier) {
                         each(run, class);
@@ -234,7 +234,7 @@ impl RecordReader {
                 }
             }
             MetadataColumns::Schemas(fields) => {
-                BlockClassifier::new(fields, classifier)?.classify(self.by_stream(rows), classifier, each)?
+                BlockRowGrouper::new(fields, classifier)?.classify(self.by_stream(rows), classifier, each)?
             }
             MetadataColumns::Rows(metadata) => {
                 let is_relevant: Vec<bool> = metadata.names.iter().map(|name| classifier.uses_field(name)).collect();
@@ -250,7 +250,7 @@ impl RecordReader {
     pub fn count(
         &self,
         rows: &RowSelection,
-        classifier: &mut dyn FieldClassifier,
+        classifier: &mut dyn GroupByFields,
         each: &mut dyn FnMut(u32, usize),
     ) -> Result<(), BlockError> {
         if !self.has_field(&|name| classifier.uses_field(name))? {
@@ -266,7 +266,7 @@ impl RecordReader {
         }
         match self.metadata()? {
             MetadataColumns::Schemas(fields) => {
-                BlockClassifier::new(fields, classifier)?.count(&self.runs, self.by_stream(rows), classifier, each)
+                BlockRowGrouper::new(fields, classifier)?.count(&self.runs, self.by_stream(rows), classifier, each)
             }
             MetadataColumns::None | MetadataColumns::Rows(_) => {
                 self.classify(rows, classifier, &mut |run, class| each(class, run.len()))
@@ -288,7 +288,7 @@ impl RecordReader {
     pub fn classify_lines(
         &self,
         rows: &RowSelection,
-        classifier: &mut dyn LineClassifier,
+        classifier: &mut dyn GroupByLine,
         each: &mut dyn FnMut(Range<u32>, u32),
     ) -> Result<bool, BlockError> {
         let LineColumns::Templates(lines) = self.lines()? else { return Ok(false) };
@@ -297,12 +297,12 @@ impl RecordReader {
     }
 
     /// Decodes the selected rows.
-    pub fn read(&self, rows: &RowSelection, projection: Projection) -> Result<Rows, BlockError> {
+    pub fn read(&self, rows: &RowSelection, projection: ColumnProjection) -> Result<DecodedRows, BlockError> {
         let mut stream = Vec::with_capacity(rows.len());
         for (of, run) in self.by_stream(rows) {
             stream.resize(stream.len() + run.len(), of);
         }
-        Ok(Rows {
+        Ok(DecodedRows {
             streams: Arc::clone(&self.streams),
             stream,
             offset: select(self.offsets()?, rows),
@@ -313,7 +313,7 @@ impl RecordReader {
     }
 
     /// Decodes all rows. For a batch, the decoded columns are moved instead of copied.
-    pub fn into_rows(self, projection: Projection) -> Result<Rows, BlockError> {
+    pub fn into_rows(self, projection: ColumnProjection) -> Result<DecodedRows, BlockError> {
         let declared = self.block.header.raw_bytes;
         let rows = self.take_rows(projection)?;
         if let Some((_, lines)) = &rows.lines {
@@ -322,12 +322,13 @@ impl RecordReader {
         Ok(rows)
     }
 
-    fn take_rows(mut self, projection: Projection) -> Result<Rows, BlockError> {
+    fn take_rows(mut self, projection: ColumnProjection) -> Result<DecodedRows, BlockError> {
         let all = RowSelection::all(self.block.header.rows);
         if self.base.is_none() {
             return self.read(&all, projection);
         }
-        let Rows { mut lines, mut metadata, .. } = self.read(&RowSelection::default(), Projection::default())?;
+        let DecodedRows { mut lines, mut metadata, .. } =
+            self.read(&RowSelection::default(), ColumnProjection::default())?;
         if projection.lines {
             self.lines()?;
             lines = match self.lines.take() {
@@ -350,7 +351,7 @@ impl RecordReader {
         }
         let offset = self.offsets.take().expect("offsets were decoded above");
         let timestamp = self.times.take().expect("timestamps were decoded above");
-        Ok(Rows { streams: self.streams, stream, offset, timestamp, lines, metadata })
+        Ok(DecodedRows { streams: self.streams, stream, offset, timestamp, lines, metadata })
     }
 
     fn read_lines(&self, rows: &RowSelection) -> Result<(Vec<u32>, String), BlockError> {
@@ -394,10 +395,10 @@ fn classify_run(
     is_relevant: &[bool],
     stream: u32,
     run: Range<u32>,
-    classifier: &mut dyn FieldClassifier,
+    classifier: &mut dyn GroupByFields,
     each: &mut dyn FnMut(Range<u32>, u32),
 ) {
-    let mut neighbours = ClassRunBuilder::new(run.start, each);
+    let mut neighbours = RowRangeMerger::new(run.start, each);
     let mut known: BTreeMap<Vec<(&str, &str)>, Option<u32>> = BTreeMap::new();
     let mut last: Option<Vec<(&str, &str)>> = None;
     for row in run.clone() {

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-pub use millpond_base::record::{Stream, Summary};
+pub use millpond_base::record::{RecordsSummary, Stream};
 
 use super::BlockError;
 use super::digest::digest;
@@ -11,19 +11,19 @@ use millpond_base::label::Labels;
 
 /// The columns to decode in addition to streams, offsets and timestamps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Projection {
+pub struct ColumnProjection {
     pub lines: bool,
     pub metadata: bool,
 }
 
-impl Projection {
+impl ColumnProjection {
     pub const ALL: Self = Self { lines: true, metadata: true };
 }
 
 /// Decoded records, by column. Rows of a batch are in the order they were sent. Rows of a sealed block are sorted by stream, timestamp and
 /// offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rows {
+pub struct DecodedRows {
     pub(super) streams: Arc<[Stream]>,
     pub(super) stream: Vec<u32>,
     pub(super) offset: Vec<u64>,
@@ -70,7 +70,7 @@ impl RowMetadata {
     }
 }
 
-impl Rows {
+impl DecodedRows {
     pub fn len(&self) -> usize {
         self.timestamp.len()
     }
@@ -79,12 +79,12 @@ impl Rows {
         self.timestamp.is_empty()
     }
 
-    /// Returns the distinct streams, which [`Rows::stream_indexes`] indexes.
+    /// Returns the distinct streams, which [`DecodedRows::stream_indexes`] indexes.
     pub fn streams(&self) -> &[Stream] {
         &self.streams
     }
 
-    /// Returns each row's index into [`Rows::streams`].
+    /// Returns each row's index into [`DecodedRows::streams`].
     pub fn stream_indexes(&self) -> &[u32] {
         &self.stream
     }
@@ -136,7 +136,7 @@ impl Rows {
         metadata.fields(row).map(|(name, value)| (&*metadata.names[name as usize], value))
     }
 
-    /// Like [`Rows::metadata`], but as bytes.
+    /// Like [`DecodedRows::metadata`], but as bytes.
     pub fn metadata_bytes(&self, row: usize) -> impl ExactSizeIterator<Item = (&[u8], &[u8])> {
         self.metadata(row).map(|(name, value)| (name.as_bytes(), value.as_bytes()))
     }

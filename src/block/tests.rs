@@ -1,12 +1,12 @@
 use bytes::Bytes;
 use millpond_base::label::Labels;
-use millpond_base::record::{Record, StreamRecords, Text, put_text};
+use millpond_base::record::{Record, SharedText, StreamRecords, put_text};
 use proptest::prelude::*;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::l0::{self, L0Batch};
-use super::l1::{self, L1Block};
-use super::rows::{Projection, Rows, Stream};
+use super::l0::{self, EncodedBatch};
+use super::l1::{self, SealedBlockReader};
+use super::rows::{ColumnProjection, DecodedRows, Stream};
 use super::selection::RowSelection;
 
 fn text() -> impl Strategy<Value = String> {
@@ -27,7 +27,7 @@ fn record() -> impl Strategy<Value = Record> {
     (time, text(), metadata).prop_map(|(timestamp, line, metadata)| Record {
         timestamp,
         line: line.into(),
-        metadata: metadata.into_iter().map(|(name, value)| (Text::from(name), Text::from(value))).collect(),
+        metadata: metadata.into_iter().map(|(name, value)| (SharedText::from(name), SharedText::from(value))).collect(),
     })
 }
 
@@ -47,7 +47,7 @@ fn flat(streams: &[StreamRecords], base: u64) -> Vec<FlatRecord> {
     records.zip(base..).map(|((labels, record), offset)| ("acme".to_owned(), labels, offset, record)).collect()
 }
 
-fn read(rows: &Rows) -> Vec<FlatRecord> {
+fn read(rows: &DecodedRows) -> Vec<FlatRecord> {
     let record = |row| Record {
         timestamp: rows.timestamp(row),
         line: rows.line(row).into(),
@@ -70,16 +70,16 @@ fn seal(mut records: Vec<FlatRecord>) -> (Vec<FlatRecord>, Bytes) {
 }
 
 fn read_l0(bytes: Bytes) -> Result<Vec<FlatRecord>, super::BlockError> {
-    Ok(read(&L0Batch::open(bytes)?.rows(9, Projection::ALL)?))
+    Ok(read(&EncodedBatch::open(bytes)?.rows(9, ColumnProjection::ALL)?))
 }
 
 fn read_l1(bytes: Bytes) -> Result<Vec<FlatRecord>, super::BlockError> {
-    Ok(read(&L1Block::open(bytes)?.rows(Projection::ALL)?))
+    Ok(read(&SealedBlockReader::open(bytes)?.rows(ColumnProjection::ALL)?))
 }
 
 /// Compacts a single block into a new one.
 fn compacted(bytes: Bytes) -> Result<Bytes, super::BlockError> {
-    let (cut, mut encoder) = (L1Block::open(bytes)?.tokenized_rows()?, l1::BlockEncoder::new());
+    let (cut, mut encoder) = (SealedBlockReader::open(bytes)?.tokenized_rows()?, l1::BlockEncoder::new());
     for (row, stream) in cut.rows().stream_indexes().iter().enumerate() {
         encoder.push_tokenized(&cut.rows().streams()[*stream as usize], &cut, row);
     }
@@ -124,15 +124,15 @@ proptest! {
     fn batch_and_sealed_block_digests_match_the_reference(streams in streams()) {
         let records = flat(&streams, 9);
         let plain = records.iter().map(reference_digest).fold(0, u128::wrapping_add);
-        let batch = L0Batch::open(l0::BatchEncoder::new().encode("acme", &streams)).unwrap();
-        prop_assert_eq!(batch.rows(9, Projection::ALL).unwrap().digest(), plain);
-        prop_assert_eq!(L1Block::open(seal(records).1).unwrap().digest(), Ok(plain));
+        let batch = EncodedBatch::open(l0::BatchEncoder::new().encode("acme", &streams)).unwrap();
+        prop_assert_eq!(batch.rows(9, ColumnProjection::ALL).unwrap().digest(), plain);
+        prop_assert_eq!(SealedBlockReader::open(seal(records).1).unwrap().digest(), Ok(plain));
     }
 
     #[test]
     fn batch_round_trips_in_order(streams in streams()) {
         let bytes = l0::BatchEncoder::new().encode("acme", &streams);
-        let batch = L0Batch::open(bytes.clone()).unwrap();
+        let batch = EncodedBatch::open(bytes.clone()).unwrap();
         let expected = flat(&streams, 9);
         let summary = batch.summary(9);
         prop_assert_eq!(summary.rows, expected.len() as u64);
@@ -145,9 +145,9 @@ proptest! {
     #[test]
     fn sealed_block_round_trips_in_sorted_order(streams in streams()) {
         let (sorted, bytes) = seal(flat(&streams, 3));
-        let block = L1Block::open(bytes.clone()).unwrap();
+        let block = SealedBlockReader::open(bytes.clone()).unwrap();
         prop_assert_eq!(block.summary().rows, sorted.len() as u64);
-        let times = block.rows(Projection::default()).unwrap();
+        let times = block.rows(ColumnProjection::default()).unwrap();
         prop_assert_eq!(times.timestamps(), sorted.iter().map(|r| r.3.timestamp).collect::<Vec<_>>());
         prop_assert_eq!(read_l1(bytes).unwrap(), sorted);
     }
@@ -196,12 +196,12 @@ proptest! {
         // A buggy writer could produce any content, so only check that nothing panics.
         let block = super::frame::replace_column(block, 1, column, &content);
         let _ = (read_l1(block.clone()), compacted(block.clone()));
-        if let Ok(records) = L1Block::open(block).and_then(|block| block.records()) {
+        if let Ok(records) = SealedBlockReader::open(block).and_then(|block| block.records()) {
             for text in ["", "1", "a1 2", "x=", "\"", "\0"] {
                 let mut rows = RowSelection::all(sorted.len() as u32);
                 let _ = records.retain(&memchr::memmem::Finder::new(text), true, &mut rows);
             }
-            let (all, mut sorter) = (RowSelection::all(sorted.len() as u32), PrefixClassifier::new(records.streams(), ""));
+            let (all, mut sorter) = (RowSelection::all(sorted.len() as u32), GroupByFieldPrefix::new(records.streams(), ""));
             let _ = records.classify(&all, &mut sorter, &mut |_, _| {});
             let _ = records.count(&all, &mut sorter, &mut |_, _| {});
             let _ = records.minutes(&mut |_, _, _| {});
@@ -231,7 +231,7 @@ fn small_batch() -> Bytes {
 
 #[test]
 fn newer_format_version_is_a_fatal_error() {
-    let error = L0Batch::open(super::frame::with_header_bytes(small_batch(), 4, &[4])).unwrap_err();
+    let error = EncodedBatch::open(super::frame::with_header_bytes(small_batch(), 4, &[4])).unwrap_err();
     assert_eq!(error, super::BlockError::Version { found: 4, known: 3 });
     assert_eq!(error.class(), millpond_base::class::ErrorClass::Fatal);
 }
@@ -239,7 +239,7 @@ fn newer_format_version_is_a_fatal_error() {
 #[test]
 fn header_with_an_excessive_raw_size_is_rejected() {
     let most = millpond_base::limits::BATCH_RAW_BYTES_MAX as u64;
-    let message = |raw: u64| L0Batch::open(super::frame::with_header_bytes(small_batch(), 48, &raw.to_le_bytes()));
+    let message = |raw: u64| EncodedBatch::open(super::frame::with_header_bytes(small_batch(), 48, &raw.to_le_bytes()));
     assert_eq!(message(most).unwrap().summary(0).raw_bytes, most);
     let malformed = super::BlockError::Malformed { part: "raw bytes" };
     assert_eq!(message(most + 1).unwrap_err(), malformed);
@@ -275,14 +275,14 @@ fn columns_that_expand_beyond_the_block_limit_are_rejected() {
     let block = super::frame::replace_column(block, 1, super::frame::ENCODINGS_COLUMN, &constant_mib_encoding());
     let malformed = super::BlockError::Malformed { part: "lines" };
     assert_eq!(read_l1(block.clone()).unwrap_err(), malformed);
-    let records = L1Block::open(block).unwrap().records().unwrap();
+    let records = SealedBlockReader::open(block).unwrap().records().unwrap();
     let found = records.retain(&memchr::memmem::Finder::new("s\""), true, &mut RowSelection::all(1_000));
     assert_eq!(found, Err(malformed));
 }
 
 #[test]
 fn sealed_block_cannot_be_opened_as_a_batch() {
-    let error = L0Batch::open(super::frame::with_header_bytes(small_batch(), 5, &[1])).unwrap_err();
+    let error = EncodedBatch::open(super::frame::with_header_bytes(small_batch(), 5, &[1])).unwrap_err();
     assert_eq!(error, super::BlockError::NotABlock { kind: 0 });
 }
 
@@ -310,7 +310,7 @@ proptest! {
         for (offset, line) in (0..).zip(&lines) {
             encoder.push(&stream, offset, 7, line.as_bytes(), std::iter::empty());
         }
-        let found = L1Block::open(encoder.finish()).unwrap().records().unwrap();
+        let found = SealedBlockReader::open(encoder.finish()).unwrap().records().unwrap();
         let is_picked = |row: &usize| !of_one_kind || chosen[*row].0 % kinds.len() == 0;
         for holds in [true, false] {
             let picked = (0..lines.len()).filter(is_picked);
@@ -322,17 +322,17 @@ proptest! {
     }
 }
 
-type ClassKey = (Labels, Vec<(String, String)>);
+type StreamAndFields = (Labels, Vec<(String, String)>);
 
 /// Puts each combination of stream and fields whose names start with `prefix` in its own group. Skips rows in which such a field equals
 /// `SKIPPED_VALUE`.
-struct PrefixClassifier<'a> {
+struct GroupByFieldPrefix<'a> {
     streams: &'a [Stream],
     prefix: &'static str,
-    keys: Vec<ClassKey>,
+    keys: Vec<StreamAndFields>,
 }
 
-impl<'a> PrefixClassifier<'a> {
+impl<'a> GroupByFieldPrefix<'a> {
     fn new(streams: &'a [Stream], prefix: &'static str) -> Self {
         Self { streams, prefix, keys: Vec::new() }
     }
@@ -340,7 +340,7 @@ impl<'a> PrefixClassifier<'a> {
 
 const SKIPPED_VALUE: &str = "0";
 
-impl super::FieldClassifier for PrefixClassifier<'_> {
+impl super::GroupByFields for GroupByFieldPrefix<'_> {
     fn uses_field(&self, name: &str) -> bool {
         name.starts_with(self.prefix)
     }
@@ -363,8 +363,8 @@ fn check_classes(records: &super::records::RecordReader, flat: &[FlatRecord], be
         let telling = record.metadata.iter().filter(|(name, _)| name.as_str().starts_with(begin));
         telling.map(|(name, value)| (name.as_str().to_owned(), value.as_str().to_owned())).collect()
     };
-    let mut expected: std::collections::BTreeMap<ClassKey, usize> = std::collections::BTreeMap::new();
-    let mut of: Vec<Option<ClassKey>> = vec![None; flat.len()];
+    let mut expected: std::collections::BTreeMap<StreamAndFields, usize> = std::collections::BTreeMap::new();
+    let mut of: Vec<Option<StreamAndFields>> = vec![None; flat.len()];
     for ((_, labels, _, record), of) in flat.iter().zip(&mut of) {
         let fields = message(record);
         if fields.iter().all(|(_, value)| value != SKIPPED_VALUE) {
@@ -372,18 +372,21 @@ fn check_classes(records: &super::records::RecordReader, flat: &[FlatRecord], be
             *expected.entry((labels.clone(), message(record))).or_default() += 1;
         }
     }
-    let (mut kinds, mut sorted) = (PrefixClassifier::new(records.streams(), begin), vec![None; flat.len()]);
+    let (mut kinds, mut sorted) = (GroupByFieldPrefix::new(records.streams(), begin), vec![None; flat.len()]);
     let mut each = |rows: std::ops::Range<u32>, class| rows.for_each(|row| sorted[row as usize] = Some(class));
     records.classify(&all, &mut kinds, &mut each).unwrap();
-    let sorted: Vec<Option<ClassKey>> =
+    let sorted: Vec<Option<StreamAndFields>> =
         sorted.into_iter().map(|class: Option<u32>| class.map(|class| kinds.keys[class as usize].clone())).collect();
     assert_eq!(sorted, of);
     assert_eq!(counted(records, begin), expected);
 }
 
 /// Counts the records per stream and values of the fields whose names start with `begin`.
-fn counted(records: &super::records::RecordReader, begin: &'static str) -> std::collections::BTreeMap<ClassKey, usize> {
-    let (mut kinds, mut counts) = (PrefixClassifier::new(records.streams(), begin), Vec::new());
+fn counted(
+    records: &super::records::RecordReader,
+    begin: &'static str,
+) -> std::collections::BTreeMap<StreamAndFields, usize> {
+    let (mut kinds, mut counts) = (GroupByFieldPrefix::new(records.streams(), begin), Vec::new());
     let all = RowSelection::all(records.len() as u32);
     records.count(&all, &mut kinds, &mut |class, rows| counts.push((class, rows))).unwrap();
     let mut counted = std::collections::BTreeMap::new();
@@ -405,7 +408,7 @@ fn low_cardinality_fields_are_counted_without_per_row_columns() {
     };
     let stream = |a| StreamRecords { labels: Labels::new([("a", a)]), records: (0..400).map(record).collect() };
     let (sorted, block) = seal(flat(&["b", "c"].map(stream), 3));
-    let records = |block| L1Block::open(block).unwrap().records().unwrap();
+    let records = |block| SealedBlockReader::open(block).unwrap().records().unwrap();
     check_classes(&records(block.clone()), &sorted, "level");
     let unread = super::frame::PER_ROW_FIELD_COLUMNS.into_iter();
     let unread = unread.fold(block.clone(), |block, column| super::frame::replace_column(block, 1, column, &[]));
@@ -425,8 +428,8 @@ proptest! {
             }
         }
         let (sorted, block) = seal(flat(&streams, 3));
-        let block = L1Block::open(block).unwrap();
-        let batch = L0Batch::open(l0::BatchEncoder::new().encode("acme", &streams)).unwrap();
+        let block = SealedBlockReader::open(block).unwrap();
+        let batch = EncodedBatch::open(l0::BatchEncoder::new().encode("acme", &streams)).unwrap();
         for begin in ["", "a", "none"] {
             check_classes(&block.records().unwrap(), &sorted, begin);
             check_classes(&batch.records(3).unwrap(), &flat(&streams, 3), begin);

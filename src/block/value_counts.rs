@@ -80,7 +80,7 @@ impl ValueCountsEncoder {
 
 /// Precomputed row counts per stream and field value, for one selected field of each schema (list of field names).
 #[derive(Debug)]
-pub(super) struct ValueCounts(Vec<SchemaValueCounts>);
+pub(super) struct FieldValueCounts(Vec<SchemaValueCounts>);
 
 /// Row counts per stream and field value, for the rows that share one schema (list of field names).
 #[derive(Debug)]
@@ -90,7 +90,7 @@ struct SchemaValueCounts {
     counts: Vec<u32>,
 }
 
-impl ValueCounts {
+impl FieldValueCounts {
     /// Decodes the row counts per stream and field value. `selected` holds, for each schema in `forms`, the field to count by, or `None` to
     /// count all its rows. There must be at least one schema.
     ///
@@ -202,7 +202,7 @@ mod tests {
             let first = if several { split.index(end as usize + 1) } else { end as usize };
             let form = |rows| FieldSchema { names: Vec::new(), rows, encodings: Vec::new() };
             let forms: Vec<FieldSchema> = [first, end as usize - first].into_iter().take(1 + usize::from(several)).map(form).collect();
-            if let Some(Some(tallies)) = ValueCounts::read(&bytes, &runs, &forms, &vec![None; forms.len()]) {
+            if let Some(Some(tallies)) = FieldValueCounts::read(&bytes, &runs, &forms, &vec![None; forms.len()]) {
                 for (run, rows) in rows.iter().enumerate() {
                     let counted: u32 = (0..forms.len()).flat_map(|form| tallies.of(form, run)).sum();
                     prop_assert_eq!(counted, *rows);

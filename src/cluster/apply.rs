@@ -3,27 +3,30 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond_base::id::{ClusterId, ClusterVersion, DataDirId, Epoch, NodeId, ReplicaId, ShardId};
+use millpond_base::id::{ClusterId, ClusterVersion, DataDirId, NodeId, ReplicaId, ShardId, ShardMapEpoch};
 use millpond_base::limits;
 use millpond_base::mutant;
 use millpond_placement::{
-    MemberState, Move, MoveId, MoveReason, Placement, ReplicaIdAllocator, ReplicaLocation, ShardMap,
+    MemberState, MoveId, MoveReason, ReplicaIdAllocator, ReplicaLocation, ReplicaMove, ShardMap, ShardPlacement,
 };
 
-use super::{ClusterCommand, ClusterMember, ClusterState, CommandError, CommandOutcome, FormationRecord, cluster_id};
+use super::{
+    ClusterCommand, ClusterCommandError, ClusterCommandOutcome, ClusterMember, ClusterState, FormationRecord,
+    cluster_id,
+};
 
-type Outcome = Result<CommandOutcome, CommandError>;
+type CommandResult = Result<ClusterCommandOutcome, ClusterCommandError>;
 
 /// Returns `number + 1`, or an error on overflow.
-fn checked_increment(number: u64) -> Result<u64, CommandError> {
-    number.checked_add(1).ok_or(CommandError::IdsExhausted)
+fn checked_increment(number: u64) -> Result<u64, ClusterCommandError> {
+    number.checked_add(1).ok_or(ClusterCommandError::IdsExhausted)
 }
 
 impl ClusterState {
     /// Applies a command and asserts that it decreased no id counter, epoch or version and deleted no member or shard.
     ///
     /// Snapshots are not validated, so these assertions must hold whatever the state was before the command.
-    pub(super) fn execute(&mut self, command: ClusterCommand) -> Outcome {
+    pub(super) fn execute(&mut self, command: ClusterCommand) -> CommandResult {
         let (cluster_id, member_count, version) = (self.identity, self.members.len(), self.level);
         let (epoch, highest_replica, highest_move) = (self.shards.epoch, self.replica_ids.highest(), self.highest_move);
         let shard_count = self.shards.shards.len();
@@ -41,7 +44,7 @@ impl ClusterState {
         outcome
     }
 
-    fn dispatch(&mut self, command: ClusterCommand) -> Outcome {
+    fn dispatch(&mut self, command: ClusterCommand) -> CommandResult {
         match command {
             ClusterCommand::Form { cluster, members, highest_replica } => self.form(cluster, members, highest_replica),
             ClusterCommand::PlaceShards { map } => self.place_shards(map),
@@ -72,13 +75,13 @@ impl ClusterState {
         cluster: ClusterId,
         members: BTreeMap<NodeId, ClusterMember>,
         highest_replica: ReplicaId,
-    ) -> Outcome {
+    ) -> CommandResult {
         if let Some(ours) = self.identity {
             let same = ours == cluster;
             return if same {
-                Ok(CommandOutcome::Nothing)
+                Ok(ClusterCommandOutcome::Nothing)
             } else {
-                Err(CommandError::OtherCluster { ours, theirs: cluster })
+                Err(ClusterCommandError::OtherCluster { ours, theirs: cluster })
             };
         }
         let data_dirs = members.iter().map(|(node, member)| (*node, member.store)).collect();
@@ -91,48 +94,48 @@ impl ClusterState {
             })
             && cluster_id(&data_dirs) == cluster;
         if !usable {
-            return Err(CommandError::InvalidMembers { members: members.len() });
+            return Err(ClusterCommandError::InvalidMembers { members: members.len() });
         }
         let group = FormationRecord { cluster, stores: data_dirs }.metadata_group();
         let in_use = group.replicas.values().copied().max().unwrap_or_default();
         let (voters, observers) = group.replicas.into_iter().partition(|(_, replica)| group.voters.contains(replica));
         self.identity = Some(cluster);
         self.members = members;
-        self.metadata = Placement { shard: ShardId::METADATA, replicas: voters };
+        self.metadata = ShardPlacement { shard: ShardId::METADATA, replicas: voters };
         self.observers = observers;
         self.replica_ids = ReplicaIdAllocator::after(highest_replica.max(in_use));
-        Ok(CommandOutcome::Formed { cluster })
+        Ok(ClusterCommandOutcome::Formed { cluster })
     }
 
-    fn place_shards(&mut self, map: ShardMap) -> Outcome {
+    fn place_shards(&mut self, map: ShardMap) -> CommandResult {
         self.require_formed()?;
         let (ours, theirs) = (self.shards.epoch, map.epoch);
         if !self.shards.shards.is_empty() {
-            return Err(CommandError::AlreadyPlaced { epoch: ours });
+            return Err(ClusterCommandError::AlreadyPlaced { epoch: ours });
         }
         if ours.0.checked_add(1) != Some(theirs.0) {
-            return Err(CommandError::UnexpectedEpoch { ours, theirs });
+            return Err(ClusterCommandError::UnexpectedEpoch { ours, theirs });
         }
         map.check()?;
         for placement in &map.shards {
             for (&node, &replica) in &placement.replicas {
                 self.require_active(node)?;
                 if replica <= self.replica_ids.highest() {
-                    return Err(CommandError::ReplicaReused { replica });
+                    return Err(ClusterCommandError::ReplicaReused { replica });
                 }
             }
             let (shard, replicas) = (placement.shard, placement.replicas.len());
             if replicas > limits::REPLICATION_MAX as usize {
-                return Err(CommandError::TooManyReplicas { shard, replicas });
+                return Err(ClusterCommandError::TooManyReplicas { shard, replicas });
             }
         }
         let most = map.shards.iter().map(|placement| placement.replicas.len()).max().unwrap_or_default();
         self.copies = u32::try_from(most).expect("the replica count was checked above");
         self.replica_ids = ReplicaIdAllocator::after(self.replica_ids.highest().max(map.highest_replica()));
-        let founders = |placement: &Placement| (placement.shard, placement.replicas.values().copied().collect());
+        let founders = |placement: &ShardPlacement| (placement.shard, placement.replicas.values().copied().collect());
         self.founders = map.shards.iter().map(founders).collect();
         self.shards = map;
-        Ok(CommandOutcome::Placed { epoch: theirs })
+        Ok(ClusterCommandOutcome::Placed { epoch: theirs })
     }
 
     fn begin_move(
@@ -141,27 +144,27 @@ impl ClusterState {
         add: Option<NodeId>,
         remove: Option<NodeId>,
         why: MoveReason,
-        expects: Epoch,
-    ) -> Outcome {
+        expects: ShardMapEpoch,
+    ) -> CommandResult {
         self.require_placed()?;
         if expects != self.shards.epoch {
-            return Err(CommandError::Outdated { ours: self.shards.epoch, expected: expects });
+            return Err(ClusterCommandError::Outdated { ours: self.shards.epoch, expected: expects });
         }
-        let placement = self.placement(shard).ok_or(CommandError::NoShard { shard })?;
+        let placement = self.placement(shard).ok_or(ClusterCommandError::NoShard { shard })?;
         if let Some(before) = self.moves.get(&shard) {
-            return Err(CommandError::MoveInProgress { shard, id: before.id });
+            return Err(ClusterCommandError::MoveInProgress { shard, id: before.id });
         }
         if self.moves.len() >= limits::MOVES_MAX {
-            return Err(CommandError::TooManyMoves { moves: self.moves.len() });
+            return Err(ClusterCommandError::TooManyMoves { moves: self.moves.len() });
         }
         let leaving = remove.map(|node| replica_on(placement, node)).transpose()?;
         match (add, leaving) {
-            (None, None) => return Err(CommandError::EmptyMove { shard }),
+            (None, None) => return Err(ClusterCommandError::EmptyMove { shard }),
             (None, Some(ReplicaLocation { node, .. })) if placement.replicas.len() == 1 => {
-                return Err(CommandError::LastReplica { shard, node });
+                return Err(ClusterCommandError::LastReplica { shard, node });
             }
             (Some(_), None) if placement.replicas.len() >= replicas_max(shard) => {
-                return Err(CommandError::TooManyReplicas { shard, replicas: placement.replicas.len() });
+                return Err(ClusterCommandError::TooManyReplicas { shard, replicas: placement.replicas.len() });
             }
             (Some(_), _) | (None, Some(_)) => {}
         }
@@ -170,36 +173,41 @@ impl ClusterState {
         }
         let id = MoveId(checked_increment(self.highest_move.0)?);
         let joining = add.map(|node| self.new_replica_location(shard, node)).transpose()?;
-        let begun = Move { id, shard, add: joining, remove: leaving, why, confirmed: false, also: None };
+        let begun = ReplicaMove { id, shard, add: joining, remove: leaving, why, confirmed: false, also: None };
         self.replica_ids =
             ReplicaIdAllocator::after(self.replica_ids.highest().max(joining.map_or(ReplicaId(0), |s| s.replica)));
         self.highest_move = id;
         let replaced = self.moves.insert(shard, begun);
         assert!(replaced.is_none(), "move {id} overwrote another move of {shard}");
-        Ok(CommandOutcome::MoveStarted { begun })
+        Ok(ClusterCommandOutcome::MoveStarted { begun })
     }
 
     /// Checks that `node` can take a new replica of the shard, given that the replica on `remove` is leaving.
-    fn check_target(&self, placement: &Placement, node: NodeId, remove: Option<NodeId>) -> Result<(), CommandError> {
+    fn check_target(
+        &self,
+        placement: &ShardPlacement,
+        node: NodeId,
+        remove: Option<NodeId>,
+    ) -> Result<(), ClusterCommandError> {
         self.require_active(node)?;
         if let Some(replica) = placement.replicas.get(&node) {
             // A node never holds two replicas of a shard, so its existing replica must be one that was lost with its data directory and
             // that this move removes.
             if remove != Some(node) || !self.lost.contains(replica) {
-                return Err(CommandError::ReplicaExists { shard: placement.shard, node });
+                return Err(ClusterCommandError::ReplicaExists { shard: placement.shard, node });
             }
         }
         let onto =
             self.moves.values().filter(|active_move| active_move.add.is_some_and(|location| location.node == node));
         let moves = onto.count();
         if moves >= limits::MOVES_PER_NODE_MAX {
-            return Err(CommandError::NodeBusy { node, moves });
+            return Err(ClusterCommandError::NodeBusy { node, moves });
         }
         Ok(())
     }
 
     /// Returns the replica that a move will make a voter on `node`. For the metadata group, this is the node's existing non-voting replica.
-    fn new_replica_location(&self, shard: ShardId, node: NodeId) -> Result<ReplicaLocation, CommandError> {
+    fn new_replica_location(&self, shard: ShardId, node: NodeId) -> Result<ReplicaLocation, ClusterCommandError> {
         let observer = self.observers.get(&node).copied().filter(|_| shard == ShardId::METADATA);
         let replica = match observer {
             Some(replica) => replica,
@@ -208,64 +216,64 @@ impl ClusterState {
         Ok(ReplicaLocation { node, replica })
     }
 
-    fn end_move(&mut self, id: MoveId) -> Outcome {
+    fn end_move(&mut self, id: MoveId) -> CommandResult {
         let ended = self.active_move(id)?;
-        let epoch = Epoch(checked_increment(self.shards.epoch.0)?);
+        let epoch = ShardMapEpoch(checked_increment(self.shards.epoch.0)?);
         if ended.shard == ShardId::METADATA {
             (self.metadata, self.observers) = self.metadata_after(&ended);
         } else {
             let placement = self.shards.shards.iter_mut().find(|placement| placement.shard == ended.shard);
-            let placement = placement.ok_or(CommandError::NoShard { shard: ended.shard })?;
+            let placement = placement.ok_or(ClusterCommandError::NoShard { shard: ended.shard })?;
             ended.apply_to(&mut placement.replicas);
         }
         self.shards.epoch = epoch;
         self.remove_move(&ended);
-        Ok(CommandOutcome::MoveEnded { ended, epoch })
+        Ok(ClusterCommandOutcome::MoveEnded { ended, epoch })
     }
 
-    fn confirm_move(&mut self, id: MoveId) -> Outcome {
+    fn confirm_move(&mut self, id: MoveId) -> CommandResult {
         let shard = self.active_move(id)?.shard;
-        let confirmed = self.moves.get_mut(&shard).ok_or(CommandError::NoMove { id })?;
+        let confirmed = self.moves.get_mut(&shard).ok_or(ClusterCommandError::NoMove { id })?;
         if std::mem::replace(&mut confirmed.confirmed, true) {
-            return Ok(CommandOutcome::Nothing);
+            return Ok(ClusterCommandOutcome::Nothing);
         }
-        Ok(CommandOutcome::Confirmed { confirmed: *confirmed })
+        Ok(ClusterCommandOutcome::Confirmed { confirmed: *confirmed })
     }
 
-    fn extend_removal(&mut self, id: MoveId, node: NodeId) -> Outcome {
-        let Move { shard, add, remove, also, confirmed, .. } = self.active_move(id)?;
-        let placement = self.placement(shard).ok_or(CommandError::NoShard { shard })?;
+    fn extend_removal(&mut self, id: MoveId, node: NodeId) -> CommandResult {
+        let ReplicaMove { shard, add, remove, also, confirmed, .. } = self.active_move(id)?;
+        let placement = self.placement(shard).ok_or(ClusterCommandError::NoShard { shard })?;
         let leaving = replica_on(placement, node)?;
         if also == Some(leaving) {
-            return Ok(CommandOutcome::Nothing);
+            return Ok(ClusterCommandOutcome::Nothing);
         }
         let is_removal = add.is_none() && remove.is_some_and(|location| location != leaving);
         if !confirmed || !is_removal || also.is_some() {
-            return Err(CommandError::CannotExtendRemoval { id });
+            return Err(ClusterCommandError::CannotExtendRemoval { id });
         }
         if placement.replicas.len() <= 2 {
-            return Err(CommandError::LastReplica { shard, node });
+            return Err(ClusterCommandError::LastReplica { shard, node });
         }
-        let widened = self.moves.get_mut(&shard).ok_or(CommandError::NoMove { id })?;
+        let widened = self.moves.get_mut(&shard).ok_or(ClusterCommandError::NoMove { id })?;
         widened.also = Some(leaving);
-        Ok(CommandOutcome::RemovalExtended { widened: *widened })
+        Ok(ClusterCommandOutcome::RemovalExtended { widened: *widened })
     }
 
-    fn cancel_move(&mut self, id: MoveId) -> Outcome {
+    fn cancel_move(&mut self, id: MoveId) -> CommandResult {
         let cancelled = self.active_move(id)?;
         if cancelled.confirmed {
-            return Err(CommandError::AlreadyConfirmed { id });
+            return Err(ClusterCommandError::AlreadyConfirmed { id });
         }
         self.remove_move(&cancelled);
-        Ok(CommandOutcome::Cancelled { cancelled })
+        Ok(ClusterCommandOutcome::Cancelled { cancelled })
     }
 
-    fn active_move(&self, id: MoveId) -> Result<Move, CommandError> {
-        self.moves.values().find(|active_move| active_move.id == id).copied().ok_or(CommandError::NoMove { id })
+    fn active_move(&self, id: MoveId) -> Result<ReplicaMove, ClusterCommandError> {
+        self.moves.values().find(|active_move| active_move.id == id).copied().ok_or(ClusterCommandError::NoMove { id })
     }
 
     /// Removes a finished or cancelled move, and forgets lost replicas that are no longer placed.
-    fn remove_move(&mut self, over: &Move) {
+    fn remove_move(&mut self, over: &ReplicaMove) {
         self.moves.remove(&over.shard);
         let placed_replicas = self.placed_replicas();
         self.lost.retain(|replica| placed_replicas.contains(replica));
@@ -278,30 +286,34 @@ impl ClusterState {
         voters.chain(joining).collect()
     }
 
-    fn add_node(&mut self, node: NodeId, member: ClusterMember) -> Outcome {
+    fn add_node(&mut self, node: NodeId, member: ClusterMember) -> CommandResult {
         self.require_formed()?;
         if !(1..=u64::from(u32::MAX)).contains(&node.0) {
-            return Err(CommandError::InvalidNodeId { node });
+            return Err(ClusterCommandError::InvalidNodeId { node });
         }
         if let Some(before) = self.members.get(&node) {
             let state = before.state;
             let same = *before == ClusterMember { state, ..member } && state != MemberState::Removed;
-            return if same { Ok(CommandOutcome::Nothing) } else { Err(CommandError::NodeIdTaken { node, state }) };
+            return if same {
+                Ok(ClusterCommandOutcome::Nothing)
+            } else {
+                Err(ClusterCommandError::NodeIdTaken { node, state })
+            };
         }
         if !(1..=limits::ADDRESS_BYTES_MAX).contains(&member.address.len()) {
-            return Err(CommandError::InvalidAddress { bytes: member.address.len() });
+            return Err(ClusterCommandError::InvalidAddress { bytes: member.address.len() });
         }
         if member.zone.len() > limits::ZONE_BYTES_MAX {
-            return Err(CommandError::InvalidZone { bytes: member.zone.len() });
+            return Err(ClusterCommandError::InvalidZone { bytes: member.zone.len() });
         }
         self.require_unused_data_dir(member.store)?;
         let present = self.members.iter().filter(|(_, other)| other.state != MemberState::Removed);
         if let Some((node, _)) = present.clone().find(|(_, other)| other.address == member.address) {
-            return Err(CommandError::AddressTaken { node: *node });
+            return Err(ClusterCommandError::AddressTaken { node: *node });
         }
         let (nodes, ever) = (present.count(), self.members.len());
         if nodes >= limits::NODES_MAX || ever >= limits::NODES_EVER_MAX {
-            return Err(CommandError::TooManyNodes { nodes, ever });
+            return Err(ClusterCommandError::TooManyNodes { nodes, ever });
         }
         let observer = ReplicaId(checked_increment(self.replica_ids.highest().0)?);
         self.replica_ids = ReplicaIdAllocator::after(observer);
@@ -309,43 +321,43 @@ impl ClusterState {
         let state = member.state;
         let replaced = self.members.insert(node, member);
         assert!(replaced.is_none(), "adding node {node} overwrote an existing member");
-        Ok(CommandOutcome::NodeChanged { node, state })
+        Ok(ClusterCommandOutcome::NodeChanged { node, state })
     }
 
     /// Switches a node between active and draining.
-    fn set_state(&mut self, node: NodeId, state: MemberState) -> Outcome {
+    fn set_state(&mut self, node: NodeId, state: MemberState) -> CommandResult {
         let before = self.require_member(node)?.state;
         if before == state {
-            return Ok(CommandOutcome::Nothing);
+            return Ok(ClusterCommandOutcome::Nothing);
         }
         self.members.entry(node).and_modify(|member| member.state = state);
-        Ok(CommandOutcome::NodeChanged { node, state })
+        Ok(ClusterCommandOutcome::NodeChanged { node, state })
     }
 
-    fn remove_node(&mut self, node: NodeId) -> Outcome {
+    fn remove_node(&mut self, node: NodeId) -> CommandResult {
         self.require_formed()?;
-        let member = self.members.get(&node).ok_or(CommandError::NotMember { node })?;
+        let member = self.members.get(&node).ok_or(ClusterCommandError::NotMember { node })?;
         if member.state == MemberState::Removed {
-            return Ok(CommandOutcome::Nothing);
+            return Ok(ClusterCommandOutcome::Nothing);
         }
         if let Some(active_move) = self.moves.values().find(|active_move| active_move.involves(node)) {
-            return Err(CommandError::InMove { node, shard: active_move.shard, id: active_move.id });
+            return Err(ClusterCommandError::InMove { node, shard: active_move.shard, id: active_move.id });
         }
         let holding =
             self.groups().filter(|placement| placement.replicas.contains_key(&node)).map(|placement| placement.shard);
         let holding: Vec<ShardId> = holding.collect();
         if let Some(&first) = holding.first() {
-            return Err(CommandError::NotEmpty { node, groups: holding.len(), first });
+            return Err(ClusterCommandError::NotEmpty { node, groups: holding.len(), first });
         }
         let state = MemberState::Removed;
         self.observers.remove(&node);
         self.members.entry(node).and_modify(|member| member.state = state);
-        Ok(CommandOutcome::NodeChanged { node, state })
+        Ok(ClusterCommandOutcome::NodeChanged { node, state })
     }
 
-    fn replace_data_dir(&mut self, node: NodeId, data_dir: DataDirId) -> Outcome {
+    fn replace_data_dir(&mut self, node: NodeId, data_dir: DataDirId) -> CommandResult {
         if self.require_member(node)?.store == data_dir {
-            return Ok(CommandOutcome::Nothing);
+            return Ok(ClusterCommandOutcome::Nothing);
         }
         self.require_unused_data_dir(data_dir)?;
         let voters = self.groups().filter_map(|placement| placement.replicas.get(&node).copied());
@@ -355,7 +367,7 @@ impl ClusterState {
         let lost = leaving.difference(&self.lost).count();
         let observer = ReplicaId(checked_increment(self.replica_ids.highest().0)?);
         // Increment the shard map epoch to invalidate any planned move that relied on the lost replicas.
-        let epoch = if lost > 0 { Epoch(checked_increment(self.shards.epoch.0)?) } else { self.shards.epoch };
+        let epoch = if lost > 0 { ShardMapEpoch(checked_increment(self.shards.epoch.0)?) } else { self.shards.epoch };
         self.replica_ids = ReplicaIdAllocator::after(observer);
         self.observers.insert(node, observer);
         self.shards.epoch = epoch;
@@ -363,72 +375,72 @@ impl ClusterState {
             self.lost.extend(leaving);
         }
         self.members.entry(node).and_modify(|member| member.store = data_dir);
-        Ok(CommandOutcome::DataDirReplaced { node, lost })
+        Ok(ClusterCommandOutcome::DataDirReplaced { node, lost })
     }
 
-    fn set_replication(&mut self, replication_factor: u32) -> Outcome {
+    fn set_replication(&mut self, replication_factor: u32) -> CommandResult {
         self.require_placed()?;
         if !limits::REPLICATION_ALLOWED.contains(&replication_factor) {
-            return Err(CommandError::InvalidReplicationFactor { replication_factor });
+            return Err(ClusterCommandError::InvalidReplicationFactor { replication_factor });
         }
         let nodes = self.members.values().filter(|member| member.state == MemberState::Active).count();
         if (replication_factor as usize) > nodes {
-            return Err(CommandError::TooFewNodes { replication_factor, nodes });
+            return Err(ClusterCommandError::TooFewNodes { replication_factor, nodes });
         }
         if replication_factor == self.copies {
-            return Ok(CommandOutcome::Nothing);
+            return Ok(ClusterCommandOutcome::Nothing);
         }
         self.copies = replication_factor;
-        Ok(CommandOutcome::ReplicationSet { replication_factor })
+        Ok(ClusterCommandOutcome::ReplicationSet { replication_factor })
     }
 
-    fn raise_version(&mut self, cluster_version: ClusterVersion) -> Outcome {
+    fn raise_version(&mut self, cluster_version: ClusterVersion) -> CommandResult {
         self.require_formed()?;
         if cluster_version <= self.level {
-            return Ok(CommandOutcome::Nothing);
+            return Ok(ClusterCommandOutcome::Nothing);
         }
         self.level = cluster_version;
-        Ok(CommandOutcome::VersionRaised { cluster_version })
+        Ok(ClusterCommandOutcome::VersionRaised { cluster_version })
     }
 
-    fn require_formed(&self) -> Result<(), CommandError> {
-        self.identity.map(|_| ()).ok_or(CommandError::NotFormed)
+    fn require_formed(&self) -> Result<(), ClusterCommandError> {
+        self.identity.map(|_| ()).ok_or(ClusterCommandError::NotFormed)
     }
 
-    fn require_placed(&self) -> Result<(), CommandError> {
+    fn require_placed(&self) -> Result<(), ClusterCommandError> {
         self.require_formed()?;
-        if self.shards.shards.is_empty() { Err(CommandError::NotPlaced) } else { Ok(()) }
+        if self.shards.shards.is_empty() { Err(ClusterCommandError::NotPlaced) } else { Ok(()) }
     }
 
     /// Returns a member, or an error if it is unknown or removed.
-    fn require_member(&self, node: NodeId) -> Result<&ClusterMember, CommandError> {
+    fn require_member(&self, node: NodeId) -> Result<&ClusterMember, ClusterCommandError> {
         self.require_formed()?;
-        let member = self.members.get(&node).ok_or(CommandError::NotMember { node })?;
+        let member = self.members.get(&node).ok_or(ClusterCommandError::NotMember { node })?;
         match member.state {
-            MemberState::Removed => Err(CommandError::NotActive { node, state: member.state }),
+            MemberState::Removed => Err(ClusterCommandError::NotActive { node, state: member.state }),
             MemberState::Active | MemberState::Draining => Ok(member),
         }
     }
 
     /// Checks that a node can be given replicas.
-    fn require_active(&self, node: NodeId) -> Result<(), CommandError> {
-        let state = self.members.get(&node).ok_or(CommandError::NotMember { node })?.state;
-        if state == MemberState::Active { Ok(()) } else { Err(CommandError::NotActive { node, state }) }
+    fn require_active(&self, node: NodeId) -> Result<(), ClusterCommandError> {
+        let state = self.members.get(&node).ok_or(ClusterCommandError::NotMember { node })?.state;
+        if state == MemberState::Active { Ok(()) } else { Err(ClusterCommandError::NotActive { node, state }) }
     }
 
     /// Checks that no current or removed member uses this data directory.
-    fn require_unused_data_dir(&self, data_dir: DataDirId) -> Result<(), CommandError> {
+    fn require_unused_data_dir(&self, data_dir: DataDirId) -> Result<(), ClusterCommandError> {
         match self.members.iter().find(|(_, member)| member.store == data_dir) {
-            Some((node, _)) => Err(CommandError::DataDirTaken { data_dir, node: *node }),
+            Some((node, _)) => Err(ClusterCommandError::DataDirTaken { data_dir, node: *node }),
             None => Ok(()),
         }
     }
 }
 
 /// Returns the shard's replica on `node`.
-fn replica_on(placement: &Placement, node: NodeId) -> Result<ReplicaLocation, CommandError> {
+fn replica_on(placement: &ShardPlacement, node: NodeId) -> Result<ReplicaLocation, ClusterCommandError> {
     let replica = placement.replicas.get(&node).copied();
-    let replica = replica.ok_or(CommandError::NoReplica { shard: placement.shard, node })?;
+    let replica = replica.ok_or(ClusterCommandError::NoReplica { shard: placement.shard, node })?;
     Ok(ReplicaLocation { node, replica })
 }
 

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use millpond_base::access::{TenantLimits, Token, TokenHash};
 use millpond_base::class::ErrorClass;
-use millpond_base::id::{ClusterId, ClusterVersion, DataDirId, Epoch, NodeId, ReplicaId, ShardId};
+use millpond_base::id::{ClusterId, ClusterVersion, DataDirId, NodeId, ReplicaId, ShardId, ShardMapEpoch};
 use millpond_base::limits;
-use millpond_placement::{MemberState, Move, MoveId, MoveReason, PlacementError, ShardMap};
+use millpond_placement::{MemberState, MoveId, MoveReason, PlacementError, ReplicaMove, ShardMap};
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterError, ClusterMember, decode, encode};
+use super::{ClusterDecodeError, ClusterMember, decode, encode};
 
 /// A change to the cluster state, which the metadata group replicates. Add new variants at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +37,7 @@ pub enum ClusterCommand {
         remove: Option<NodeId>,
         why: MoveReason,
         /// The epoch of the shard map that the move was planned against.
-        expects: Epoch,
+        expects: ShardMapEpoch,
     },
     /// Finishes a move whose Raft membership change is complete, and updates the placement.
     EndMove { id: MoveId },
@@ -125,14 +125,14 @@ impl ClusterCommand {
     }
 
     /// Decodes a Raft proposal.
-    pub fn decode(bytes: &[u8]) -> Result<Self, ClusterError> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, ClusterDecodeError> {
         decode("a command of the metadata group", bytes)
     }
 }
 
 /// The result of applying a command, which is the same on every node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CommandOutcome {
+pub enum ClusterCommandOutcome {
     /// Nothing changed: the entry was a new leader's empty entry, or the command was already in effect.
     Nothing,
     /// The cluster was formed.
@@ -140,25 +140,25 @@ pub enum CommandOutcome {
     /// The shard replicas of a new cluster were assigned to nodes.
     Placed {
         /// The epoch of the new shard map.
-        epoch: Epoch,
+        epoch: ShardMapEpoch,
     },
     /// A replica move started.
     MoveStarted {
         /// The move, including the id of the joining replica.
-        begun: Move,
+        begun: ReplicaMove,
     },
     /// A replica move finished.
     MoveEnded {
-        ended: Move,
+        ended: ReplicaMove,
         /// The epoch of the new shard map.
-        epoch: Epoch,
+        epoch: ShardMapEpoch,
     },
     /// A replica move was confirmed, so its Raft group may change its voters.
-    Confirmed { confirmed: Move },
+    Confirmed { confirmed: ReplicaMove },
     /// A move that removes a replica was extended to also remove a second, dead one.
-    RemovalExtended { widened: Move },
+    RemovalExtended { widened: ReplicaMove },
     /// A replica move was cancelled.
-    Cancelled { cancelled: Move },
+    Cancelled { cancelled: ReplicaMove },
     /// A node was added or its membership state changed.
     NodeChanged { node: NodeId, state: MemberState },
     /// A node's data directory was replaced.
@@ -174,12 +174,12 @@ pub enum CommandOutcome {
     /// A token or a tenant's limits changed.
     AccessChanged,
     /// The command was rejected and the state is unchanged.
-    Refused { why: CommandError },
+    Refused { why: ClusterCommandError },
 }
 
 /// The reason why a command was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CommandError {
+pub enum ClusterCommandError {
     #[error("the cluster is already formed with id {ours} and cannot become {theirs}")]
     OtherCluster { ours: ClusterId, theirs: ClusterId },
     /// The initial members are invalid.
@@ -192,10 +192,10 @@ pub enum CommandError {
     #[error("the shards are not placed yet")]
     NotPlaced,
     #[error("the shards are already placed (shard map epoch {epoch})")]
-    AlreadyPlaced { epoch: Epoch },
+    AlreadyPlaced { epoch: ShardMapEpoch },
     /// The initial shard map's epoch is not the current epoch plus one.
     #[error("shard map epoch {theirs} does not follow the current epoch {ours}")]
-    UnexpectedEpoch { ours: Epoch, theirs: Epoch },
+    UnexpectedEpoch { ours: ShardMapEpoch, theirs: ShardMapEpoch },
     #[error("the proposed assignment of shard replicas to nodes is invalid")]
     InvalidMap(#[from] PlacementError),
     #[error("node {node} is not a member of the cluster")]
@@ -203,7 +203,7 @@ pub enum CommandError {
     #[error("replica id {replica} has already been used")]
     ReplicaReused { replica: ReplicaId },
     #[error("the move was planned against shard map epoch {expected}, but the current epoch is {ours}")]
-    Outdated { ours: Epoch, expected: Epoch },
+    Outdated { ours: ShardMapEpoch, expected: ShardMapEpoch },
     #[error("{shard} does not exist")]
     NoShard { shard: ShardId },
     #[error("the move of {shard} neither adds nor removes a replica")]
@@ -297,7 +297,7 @@ pub enum CommandError {
     IdsExhausted,
 }
 
-impl CommandError {
+impl ClusterCommandError {
     pub fn class(&self) -> ErrorClass {
         match self {
             // Commands rejected for these reasons may succeed once the cluster state has changed.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use millpond_base::access::{Grant, TenantLimits, Token};
+use millpond_base::access::{AccessGrant, TenantLimits, Token};
 use millpond_base::id::{NodeId, ShardId};
 
 use super::ClusterCommand;
@@ -50,7 +50,7 @@ fn describe_move(
 }
 
 fn describe_token(f: &mut fmt::Formatter<'_>, Token { name, grant, .. }: &Token) -> fmt::Result {
-    let Grant { roles, tenants, matchers } = grant;
+    let AccessGrant { roles, tenants, matchers } = grant;
     let roles: Vec<&str> = roles.iter().map(|role| role.as_str()).collect();
     write!(f, "create token {name} with roles {}", roles.join(", "))?;
     if !tenants.is_empty() {
@@ -82,7 +82,7 @@ mod tests {
     #[test]
     fn a_token_is_described_by_its_name_and_permissions() {
         let grant =
-            Grant { roles: [Role::Write, Role::Read].into(), tenants: ["acme".into()].into(), matchers: vec![] };
+            AccessGrant { roles: [Role::Write, Role::Read].into(), tenants: ["acme".into()].into(), matchers: vec![] };
         let token = Token { name: "ci".into(), grant, created: 0, expires: None };
         let description = ClusterCommand::CreateToken { hash: TokenHash([7; 32]), token }.to_string();
         assert_eq!(description, "create token ci with roles write, read for tenants acme");

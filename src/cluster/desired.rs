@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use millpond_base::id::{DataDirId, NodeId, ReplicaId, ShardId};
 use millpond_base::mutant;
-use millpond_placement::{MemberState, Move, Placement, ReplicaLocation, ShardMap};
+use millpond_placement::{MemberState, ReplicaLocation, ReplicaMove, ShardMap, ShardPlacement};
 
 use super::{ClusterState, Membership, MembershipEntry};
 
@@ -40,7 +40,7 @@ pub struct DesiredMembers {
 
 impl ClusterState {
     /// Returns the placement of the voters of a shard or of the metadata group.
-    pub fn placement(&self, shard: ShardId) -> Option<&Placement> {
+    pub fn placement(&self, shard: ShardId) -> Option<&ShardPlacement> {
         if shard == ShardId::METADATA {
             return Some(&self.metadata).filter(|group| !group.replicas.is_empty());
         }
@@ -53,14 +53,14 @@ impl ClusterState {
         let mut map = self.shards.clone();
         for placement in map.shards.iter_mut().filter(|placement| placement.replicas.len() > 1) {
             let leaving: Vec<ReplicaLocation> =
-                self.moves.get(&placement.shard).into_iter().flat_map(Move::leaving).collect();
+                self.moves.get(&placement.shard).into_iter().flat_map(ReplicaMove::leaving).collect();
             placement.replicas.retain(|_, replica| leaving.iter().all(|location| location.replica != *replica));
         }
         map
     }
 
     /// Returns the voting replicas of every Raft group. The metadata group comes last, and is empty before the cluster is formed.
-    pub(super) fn groups(&self) -> impl Iterator<Item = &Placement> {
+    pub(super) fn groups(&self) -> impl Iterator<Item = &ShardPlacement> {
         self.shards.shards.iter().chain([&self.metadata])
     }
 
@@ -81,7 +81,7 @@ impl ClusterState {
             if let Some(replica) = placement.replicas.get(&node).copied().filter(is_intact) {
                 let active_move = self.moves.get(&shard);
                 let leaves =
-                    active_move.into_iter().flat_map(Move::leaving).any(|location| location.replica == replica);
+                    active_move.into_iter().flat_map(ReplicaMove::leaving).any(|location| location.replica == replica);
                 if mutant!(RemovedWhileJoint) && leaves && active_move.is_some_and(|active_move| active_move.confirmed)
                 {
                     continue;
@@ -134,7 +134,7 @@ impl ClusterState {
 
     /// Returns the voters and observers (learners) of the metadata group after a replica move. A removed voter whose data directory still
     /// exists becomes an observer, because every node must follow the group.
-    pub(super) fn metadata_after(&self, active_move: &Move) -> (Placement, BTreeMap<NodeId, ReplicaId>) {
+    pub(super) fn metadata_after(&self, active_move: &ReplicaMove) -> (ShardPlacement, BTreeMap<NodeId, ReplicaId>) {
         let mut observers = self.observers.clone();
         if let Some(joining) = active_move.add {
             observers.retain(|_, replica| *replica != joining.replica);

@@ -1,6 +1,6 @@
 //! The state of the metadata group: the cluster id, its members, the placement of every replica, and the moves in progress.
 //!
-//! [`ClusterState`] is a replicated state machine: applying the same committed commands gives the same state on every node. [`Formation`] runs
+//! [`ClusterState`] is a replicated state machine: applying the same committed commands gives the same state on every node. [`ClusterFormation`] runs
 //! before the group exists, and decides whether this node may join one and which peers it accepts. Neither depends on consensus, networking
 //! or files.
 //!
@@ -24,18 +24,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use millpond_base::access::AccessState;
 use millpond_base::class::ErrorClass;
-use millpond_base::id::{ClusterId, ClusterVersion, DataDirId, Index, NodeId, ReplicaId, ShardId};
-use millpond_placement::{MemberState, Move, MoveId, Placement, ReplicaIdAllocator, ShardMap};
+use millpond_base::id::{ClusterId, ClusterVersion, DataDirId, NodeId, RaftIndex, ReplicaId, ShardId};
+use millpond_placement::{MemberState, MoveId, ReplicaIdAllocator, ReplicaMove, ShardMap, ShardPlacement};
 use serde::{Deserialize, Serialize};
 
-pub use command::{ClusterCommand, CommandError, CommandOutcome};
+pub use command::{ClusterCommand, ClusterCommandError, ClusterCommandOutcome};
 pub use desired::{DesiredMembers, ReplicaAssignment};
 pub use formation::{
-    AnnouncedGeneration, ArrivalDecision, Build, ClusterClaim, Formation, FormationDecision, FormationError,
-    FormationRecord, FormationSettings, Generations, Hello, HelloError, IncompatibleBuild, JoinRecord, Membership,
-    MembershipEntry, MetadataGroup, NodeIdentity, NotMember, SettingsFingerprint, VersionRange, cluster_id,
+    AnnouncedGeneration, BuildVersions, ClusterClaim, ClusterFormation, DataDirGenerations, DuplicateNodeDecision,
+    FormationDecision, FormationError, FormationRecord, FormationSettings, HelloError, HelloMessage, IncompatibleBuild,
+    JoinRecord, Membership, MembershipEntry, MetadataGroupConfig, NodeIdentity, SettingsFingerprint, UnregisteredNode,
+    VersionRange, cluster_id,
 };
-pub use reconcile::{GroupView, MembershipStep};
+pub use reconcile::{MembershipStep, RaftGroupView};
 pub use version::UpgradeStatus;
 
 /// The oldest and newest encoding versions of commands and snapshots that this build reads.
@@ -64,7 +65,7 @@ impl ClusterMember {
 /// The replicated state of the metadata group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterState {
-    applied: Index,
+    applied: RaftIndex,
     identity: Option<ClusterId>,
     members: BTreeMap<NodeId, ClusterMember>,
     shards: ShardMap,
@@ -74,11 +75,11 @@ pub struct ClusterState {
     /// The replication factor, or 0 before the shards are placed.
     copies: u32,
     /// The voters of the metadata group.
-    metadata: Placement,
+    metadata: ShardPlacement,
     /// The non-voting replicas of the metadata group.
     observers: BTreeMap<NodeId, ReplicaId>,
     /// The replica moves in progress, at most one per Raft group.
-    moves: BTreeMap<ShardId, Move>,
+    moves: BTreeMap<ShardId, ReplicaMove>,
     highest_move: MoveId,
     /// Voting or joining replicas whose data directory is lost.
     lost: BTreeSet<ReplicaId>,
@@ -100,7 +101,7 @@ fn is_first_cluster_version(cluster_version: &ClusterVersion) -> bool {
 
 /// An error that prevents this node from following the metadata group.
 #[derive(Debug, thiserror::Error)]
-pub enum ClusterError {
+pub enum ClusterDecodeError {
     /// A committed command or a snapshot has an unsupported encoding version.
     #[error(
         "{what} has version {version}, but this build reads versions {OLDEST} to {NEWEST}; {}",
@@ -117,7 +118,7 @@ pub enum ClusterError {
     },
 }
 
-impl ClusterError {
+impl ClusterDecodeError {
     pub fn class(&self) -> ErrorClass {
         match self {
             Self::Version { .. } | Self::Undecodable { .. } => ErrorClass::Fatal,
@@ -128,14 +129,14 @@ impl ClusterError {
 impl Default for ClusterState {
     fn default() -> Self {
         Self {
-            applied: Index(0),
+            applied: RaftIndex(0),
             identity: None,
             members: BTreeMap::new(),
             shards: ShardMap::default(),
             replica_ids: ReplicaIdAllocator::after(ReplicaId(0)),
             founders: BTreeMap::new(),
             copies: 0,
-            metadata: Placement { shard: ShardId::METADATA, replicas: BTreeMap::new() },
+            metadata: ShardPlacement { shard: ShardId::METADATA, replicas: BTreeMap::new() },
             observers: BTreeMap::new(),
             moves: BTreeMap::new(),
             highest_move: MoveId(0),
@@ -169,12 +170,12 @@ impl ClusterState {
     }
 
     /// Returns the placement of the metadata group's voters, which is empty before the cluster is formed.
-    pub fn metadata(&self) -> &Placement {
+    pub fn metadata(&self) -> &ShardPlacement {
         &self.metadata
     }
 
     /// Returns the replica moves in progress.
-    pub fn moves(&self) -> &BTreeMap<ShardId, Move> {
+    pub fn moves(&self) -> &BTreeMap<ShardId, ReplicaMove> {
         &self.moves
     }
 
@@ -200,7 +201,7 @@ impl ClusterState {
     }
 
     /// Returns the index of the last applied entry.
-    pub fn applied(&self) -> Index {
+    pub fn applied(&self) -> RaftIndex {
         self.applied
     }
 
@@ -208,14 +209,14 @@ impl ClusterState {
     ///
     /// # Errors
     /// Fails if the payload cannot be decoded. The node must then stop following the group; other nodes may run a newer build.
-    pub fn apply(&mut self, index: Index, payload: &[u8]) -> Result<CommandOutcome, ClusterError> {
+    pub fn apply(&mut self, index: RaftIndex, payload: &[u8]) -> Result<ClusterCommandOutcome, ClusterDecodeError> {
         if index <= self.applied {
-            return Ok(CommandOutcome::Nothing);
+            return Ok(ClusterCommandOutcome::Nothing);
         }
         let command = if payload.is_empty() { None } else { Some(ClusterCommand::decode(payload)?) };
         self.applied = index;
-        let outcome = command.map_or(Ok(CommandOutcome::Nothing), |command| self.execute(command));
-        Ok(outcome.unwrap_or_else(|why| CommandOutcome::Refused { why }))
+        let outcome = command.map_or(Ok(ClusterCommandOutcome::Nothing), |command| self.execute(command));
+        Ok(outcome.unwrap_or_else(|why| ClusterCommandOutcome::Refused { why }))
     }
 
     /// Encodes the whole state as a snapshot.
@@ -224,7 +225,7 @@ impl ClusterState {
     }
 
     /// Decodes a snapshot.
-    pub fn decode(bytes: &[u8]) -> Result<Self, ClusterError> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, ClusterDecodeError> {
         decode("a snapshot of the metadata group", bytes)
     }
 }
@@ -233,13 +234,13 @@ fn encode(cluster_version: ClusterVersion, value: &impl Serialize) -> Vec<u8> {
     rmp_serde::to_vec(&(cluster_version.encoding(), value)).expect("serializing plain data cannot fail")
 }
 
-fn decode<T: for<'a> Deserialize<'a>>(what: &'static str, bytes: &[u8]) -> Result<T, ClusterError> {
+fn decode<T: for<'a> Deserialize<'a>>(what: &'static str, bytes: &[u8]) -> Result<T, ClusterDecodeError> {
     // `[version, value]`: 0x92 starts a two-element array, and a small integer takes one byte.
     match bytes {
         [0x92, OLDEST..=NEWEST, value @ ..] => rmp_serde::from_slice(value)
-            .map_err(|source| ClusterError::Undecodable { what, bytes: bytes.len(), source: Some(source) }),
-        [0x92, version @ 0..=0x7f, ..] => Err(ClusterError::Version { what, version: *version }),
-        [..] => Err(ClusterError::Undecodable { what, bytes: bytes.len(), source: None }),
+            .map_err(|source| ClusterDecodeError::Undecodable { what, bytes: bytes.len(), source: Some(source) }),
+        [0x92, version @ 0..=0x7f, ..] => Err(ClusterDecodeError::Version { what, version: *version }),
+        [..] => Err(ClusterDecodeError::Undecodable { what, bytes: bytes.len(), source: None }),
     }
 }
 

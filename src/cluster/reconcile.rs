@@ -16,19 +16,19 @@
 
 use std::collections::BTreeSet;
 
-use millpond_base::entry::Members;
+use millpond_base::entry::GroupMembership;
 use millpond_base::id::{NodeId, ReplicaId, ShardId};
-use millpond_placement::{Move, ReplicaLocation};
+use millpond_placement::{ReplicaLocation, ReplicaMove};
 
 use super::{ClusterCommand, ClusterState};
 
 /// The state of a Raft group as seen by its leader.
 #[derive(Clone, Copy, Debug)]
-pub struct GroupView<'a> {
+pub struct RaftGroupView<'a> {
     pub shard: ShardId,
     pub leader: ReplicaId,
     /// The membership as of the leader's applied index.
-    pub members: &'a Members,
+    pub members: &'a GroupMembership,
     /// The followers that are caught up with the leader.
     pub caught_up: &'a BTreeSet<ReplicaId>,
 }
@@ -49,7 +49,7 @@ pub enum MembershipStep {
     TransferLeadership,
 }
 
-impl GroupView<'_> {
+impl RaftGroupView<'_> {
     /// Returns the step that promotes `add` and removes `remove`, or `Idle` until a majority of the resulting voters is responsive.
     fn replace(&self, add: Option<ReplicaId>, remove: Option<ReplicaId>) -> MembershipStep {
         let Self { leader, members, .. } = *self;
@@ -74,8 +74,8 @@ impl GroupView<'_> {
 
 impl ClusterState {
     /// Returns the next membership action of a group's leader.
-    pub fn next_step(&self, group: GroupView<'_>) -> MembershipStep {
-        let GroupView { shard, members, .. } = group;
+    pub fn next_step(&self, group: RaftGroupView<'_>) -> MembershipStep {
+        let RaftGroupView { shard, members, .. } = group;
         let Some(wanted) = self.desired_members(shard) else { return MembershipStep::Idle };
         if members.is_joint() {
             return MembershipStep::Idle;
@@ -123,8 +123,8 @@ impl ClusterState {
     /// accept the new replica, and `is_dead` whether a replica counts as dead.
     pub fn advance_move(
         &self,
-        group: GroupView<'_>,
-        target_accepts: impl FnOnce(&Move) -> bool,
+        group: RaftGroupView<'_>,
+        target_accepts: impl FnOnce(&ReplicaMove) -> bool,
         is_dead: impl Fn(ReplicaLocation) -> bool,
     ) -> Option<ClusterCommand> {
         let active_move = self.moves().get(&group.shard)?;
@@ -152,8 +152,8 @@ impl ClusterState {
     /// If removing a replica would leave no live majority, returns the node of a dead replica whose additional removal restores one.
     fn blocking_dead_node(
         &self,
-        group: GroupView<'_>,
-        active_move: &Move,
+        group: RaftGroupView<'_>,
+        active_move: &ReplicaMove,
         is_dead: impl Fn(ReplicaLocation) -> bool,
     ) -> Option<NodeId> {
         let voters = &group.members.voters;
@@ -171,7 +171,7 @@ impl ClusterState {
     }
 
     /// Returns whether the Raft membership reflects the replica move. Once it does, it stays that way until the move ends.
-    fn is_move_complete(&self, members: &Members, active_move: &Move) -> bool {
+    fn is_move_complete(&self, members: &GroupMembership, active_move: &ReplicaMove) -> bool {
         !members.is_joint()
             && active_move.add.is_none_or(|location| members.voters.contains(&location.replica))
             && active_move.leaving().all(|location| !members.is_voter(location.replica))
@@ -193,7 +193,7 @@ mod tests {
     struct TestGroup {
         cluster: ClusterState,
         shard: ShardId,
-        members: Members,
+        members: GroupMembership,
         leader: ReplicaId,
         /// Whether the target node of the move accepts the new replica.
         target_accepts: bool,
@@ -205,7 +205,7 @@ mod tests {
         fn new(nodes: u64, replication_factor: usize, shard: ShardId) -> Self {
             let cluster = placed_cluster(nodes, replication_factor);
             let wanted = cluster.desired_members(shard).unwrap();
-            let members = Members::new(wanted.voters, wanted.learners);
+            let members = GroupMembership::new(wanted.voters, wanted.learners);
             let leader = *members.voters.first().unwrap();
             Self { cluster, shard, members, leader, target_accepts: true, dead: BTreeSet::new() }
         }
@@ -216,7 +216,7 @@ mod tests {
             let command =
                 ClusterCommand::BeginMove { shard: self.shard, add, remove, why: MoveReason::Requested, expects };
             let applied = apply(&mut self.cluster, &command);
-            assert!(matches!(applied, crate::CommandOutcome::MoveStarted { .. }), "{applied:?}");
+            assert!(matches!(applied, crate::ClusterCommandOutcome::MoveStarted { .. }), "{applied:?}");
         }
 
         /// Runs one leader step and applies one metadata command. Returns a description, or `None` if there was nothing to do.
@@ -235,8 +235,8 @@ mod tests {
             (step != MembershipStep::Idle || next_command.is_some()).then(|| format!("{step:?} {next_command:?}"))
         }
 
-        fn group<'g>(&'g self, caught_up: &'g BTreeSet<ReplicaId>) -> GroupView<'g> {
-            GroupView { shard: self.shard, leader: self.leader, members: &self.members, caught_up }
+        fn group<'g>(&'g self, caught_up: &'g BTreeSet<ReplicaId>) -> RaftGroupView<'g> {
+            RaftGroupView { shard: self.shard, leader: self.leader, members: &self.members, caught_up }
         }
 
         /// Returns the node and replica id of the shard's `nth` replica.
@@ -314,7 +314,7 @@ mod tests {
                 assert!(done.len() < 30, "the membership does not converge: {done:?}");
             }
             let wanted = self.cluster.desired_members(self.shard).unwrap();
-            assert_eq!(self.members, Members::new(wanted.voters, wanted.learners), "{done:?}");
+            assert_eq!(self.members, GroupMembership::new(wanted.voters, wanted.learners), "{done:?}");
             assert!(self.cluster.moves().is_empty(), "{done:?}");
             done
         }
@@ -372,7 +372,7 @@ mod tests {
             world.kill(dead);
             let done = world.converge();
             assert!(done[0].starts_with("Idle Some(WidenMove"), "{done:?}");
-            assert_eq!(world.members, Members::new([world.replica(0).1], []), "{done:?}");
+            assert_eq!(world.members, GroupMembership::new([world.replica(0).1], []), "{done:?}");
         }
     }
 

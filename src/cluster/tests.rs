@@ -4,7 +4,7 @@ mod escalation;
 mod membership;
 mod world;
 
-use millpond_base::id::Epoch;
+use millpond_base::id::ShardMapEpoch;
 use millpond_placement::{MoveReason, plan_initial};
 use proptest::prelude::*;
 
@@ -29,13 +29,15 @@ fn form(count: u64) -> ClusterCommand {
     ClusterCommand::Form { cluster: cluster_id(&data_dirs), members, highest_replica: ReplicaId(count) }
 }
 
-pub(super) fn apply(cluster: &mut ClusterState, command: &ClusterCommand) -> CommandOutcome {
-    cluster.apply(Index(cluster.applied().0 + 1), &command.encode()).unwrap()
+pub(super) fn apply(cluster: &mut ClusterState, command: &ClusterCommand) -> ClusterCommandOutcome {
+    cluster.apply(RaftIndex(cluster.applied().0 + 1), &command.encode()).unwrap()
 }
 
-fn expect_rejected(cluster: &mut ClusterState, command: &ClusterCommand) -> CommandError {
+fn expect_rejected(cluster: &mut ClusterState, command: &ClusterCommand) -> ClusterCommandError {
     let before = cluster.clone();
-    let CommandOutcome::Refused { why } = apply(cluster, command) else { panic!("the command was not rejected") };
+    let ClusterCommandOutcome::Refused { why } = apply(cluster, command) else {
+        panic!("the command was not rejected")
+    };
     assert_eq!(
         ClusterState { applied: before.applied, ..cluster.clone() },
         before,
@@ -50,7 +52,10 @@ pub(super) fn placed_cluster(nodes: u64, replication_factor: usize) -> ClusterSt
     apply(&mut cluster, &form(nodes));
     let nodes: BTreeSet<_> = cluster.members().keys().copied().collect();
     let map = plan_initial(&nodes, 4, replication_factor, &mut cluster.replica_ids());
-    assert_eq!(apply(&mut cluster, &ClusterCommand::PlaceShards { map }), CommandOutcome::Placed { epoch: Epoch(1) });
+    assert_eq!(
+        apply(&mut cluster, &ClusterCommand::PlaceShards { map }),
+        ClusterCommandOutcome::Placed { epoch: ShardMapEpoch(1) }
+    );
     cluster
 }
 
@@ -65,15 +70,15 @@ fn a_cluster_is_formed_once_and_placed() {
     assert_eq!(cluster.shards().shards.len(), 4);
     assert_eq!(cluster.replica_ids().highest(), ReplicaId(15), "three metadata replicas and twelve shard replicas");
     let mut cluster = cluster;
-    assert_eq!(apply(&mut cluster, &form(3)), CommandOutcome::Nothing);
-    assert!(matches!(expect_rejected(&mut cluster, &form(2)), CommandError::OtherCluster { .. }));
+    assert_eq!(apply(&mut cluster, &form(3)), ClusterCommandOutcome::Nothing);
+    assert!(matches!(expect_rejected(&mut cluster, &form(2)), ClusterCommandError::OtherCluster { .. }));
 }
 
 #[test]
 fn empty_and_duplicate_entries_are_no_ops() {
     let mut cluster = ClusterState::default();
-    assert_eq!(cluster.apply(Index(1), &[]).unwrap(), CommandOutcome::Nothing);
-    assert_eq!(cluster.apply(Index(1), &form(3).encode()).unwrap(), CommandOutcome::Nothing);
+    assert_eq!(cluster.apply(RaftIndex(1), &[]).unwrap(), ClusterCommandOutcome::Nothing);
+    assert_eq!(cluster.apply(RaftIndex(1), &form(3).encode()).unwrap(), ClusterCommandOutcome::Nothing);
     assert_eq!(cluster.id(), None);
 }
 
@@ -82,8 +87,8 @@ fn invalid_initial_members_are_rejected() {
     let mut cluster = ClusterState::default();
     let ClusterCommand::Form { members, highest_replica, .. } = form(3) else { panic!() };
     let other = ClusterCommand::Form { cluster: ClusterId(1), members, highest_replica };
-    assert!(matches!(expect_rejected(&mut cluster, &other), CommandError::InvalidMembers { members: 3 }));
-    assert!(matches!(expect_rejected(&mut cluster, &form(0)), CommandError::InvalidMembers { members: 0 }));
+    assert!(matches!(expect_rejected(&mut cluster, &other), ClusterCommandError::InvalidMembers { members: 3 }));
+    assert!(matches!(expect_rejected(&mut cluster, &form(0)), ClusterCommandError::InvalidMembers { members: 0 }));
 }
 
 #[test]
@@ -92,7 +97,7 @@ fn invalid_initial_shard_maps_are_rejected() {
     let map = good.clone();
     assert_eq!(
         expect_rejected(&mut ClusterState::default(), &ClusterCommand::PlaceShards { map }),
-        CommandError::NotFormed
+        ClusterCommandError::NotFormed
     );
     let mut formed = ClusterState::default();
     apply(&mut formed, &form(3));
@@ -101,26 +106,26 @@ fn invalid_initial_shard_maps_are_rejected() {
         spoil(&mut map);
         expect_rejected(&mut formed.clone(), &ClusterCommand::PlaceShards { map })
     };
-    assert!(matches!(spoiled(&|map| map.epoch = Epoch(2)), CommandError::UnexpectedEpoch { .. }));
-    assert!(matches!(spoiled(&|map| map.shards.clear()), CommandError::InvalidMap(_)));
+    assert!(matches!(spoiled(&|map| map.epoch = ShardMapEpoch(2)), ClusterCommandError::UnexpectedEpoch { .. }));
+    assert!(matches!(spoiled(&|map| map.shards.clear()), ClusterCommandError::InvalidMap(_)));
     let stranger = |map: &mut ShardMap| map.shards[0].replicas.extend([(NodeId(9), ReplicaId(99))]);
-    assert_eq!(spoiled(&stranger), CommandError::NotMember { node: NodeId(9) });
+    assert_eq!(spoiled(&stranger), ClusterCommandError::NotMember { node: NodeId(9) });
     let reused = |map: &mut ShardMap| map.shards[0].replicas.extend([(NodeId(1), ReplicaId(2))]);
-    assert_eq!(spoiled(&reused), CommandError::ReplicaReused { replica: ReplicaId(2) });
+    assert_eq!(spoiled(&reused), ClusterCommandError::ReplicaReused { replica: ReplicaId(2) });
 }
 
 #[test]
 fn shards_are_placed_once() {
     let mut cluster = default_placed_cluster();
-    let map = ShardMap { epoch: Epoch(2), ..cluster.shards().clone() };
-    let why = CommandError::AlreadyPlaced { epoch: Epoch(1) };
+    let map = ShardMap { epoch: ShardMapEpoch(2), ..cluster.shards().clone() };
+    let why = ClusterCommandError::AlreadyPlaced { epoch: ShardMapEpoch(1) };
     assert_eq!(expect_rejected(&mut cluster, &ClusterCommand::PlaceShards { map }), why);
 }
 
 #[test]
 fn an_unsupported_encoding_version_is_reported() {
-    let error = ClusterState::default().apply(Index(1), &[0x92, NEWEST + 1, 0xc0]).unwrap_err();
-    assert!(matches!(error, ClusterError::Version { version: 7, .. }));
+    let error = ClusterState::default().apply(RaftIndex(1), &[0x92, NEWEST + 1, 0xc0]).unwrap_err();
+    assert!(matches!(error, ClusterDecodeError::Version { version: 7, .. }));
     assert!(error.to_string().contains("upgrade this node"), "{error}");
     assert_eq!(error.class(), ErrorClass::Fatal);
     let error = ClusterState::decode(&[0x92, 1, 0xc0]).unwrap_err();
@@ -142,7 +147,7 @@ proptest! {
         let nodes = members(count).into_keys().collect();
         let map = plan_initial(&nodes, shards, 3, &mut ReplicaIdAllocator::after(ReplicaId(count)));
         let (node, id, data_dir_id) = (NodeId(number), MoveId(number), DataDirId(u128::from(number) << 64 | 1));
-        let begin = |shard, add, remove, why| ClusterCommand::BeginMove { shard, add, remove, why, expects: Epoch(number) };
+        let begin = |shard, add, remove, why| ClusterCommand::BeginMove { shard, add, remove, why, expects: ShardMapEpoch(number) };
         for command in [
             form(count),
             ClusterCommand::PlaceShards { map },
@@ -183,7 +188,7 @@ proptest! {
         bytes[at] ^= 1 << bit;
         if let Ok(mut cluster) = ClusterState::decode(&bytes) {
             for command in membership::all_commands(&cluster) {
-                let index = Index(cluster.applied().0.saturating_add(1));
+                let index = RaftIndex(cluster.applied().0.saturating_add(1));
                 let _ = cluster.apply(index, &command.encode());
                 membership::read_derived_state(&cluster);
             }

@@ -63,8 +63,8 @@ impl ClusterState {
 mod tests {
     use super::*;
     use crate::tests::{apply, placed_cluster};
-    use crate::{ClusterCommand, ClusterError, CommandOutcome};
-    use millpond_base::id::{DataDirId, Index};
+    use crate::{ClusterCommand, ClusterCommandOutcome, ClusterDecodeError};
+    use millpond_base::id::{DataDirId, RaftIndex};
 
     #[test]
     fn the_first_releases_encoding_is_used_until_the_cluster_version_is_raised() {
@@ -77,9 +77,9 @@ mod tests {
         assert_eq!(raise.encode()[..2], [0x92, 4]);
         assert_eq!(
             apply(&mut cluster, &raise),
-            CommandOutcome::VersionRaised { cluster_version: ClusterVersion::PARTIAL_BATCHES }
+            ClusterCommandOutcome::VersionRaised { cluster_version: ClusterVersion::PARTIAL_BATCHES }
         );
-        assert_eq!(apply(&mut cluster, &raise), CommandOutcome::Nothing);
+        assert_eq!(apply(&mut cluster, &raise), ClusterCommandOutcome::Nothing);
         assert_eq!(cluster.encode()[..3], [0x92, 4, 0x9d]);
         assert_eq!(ClusterState::decode(&cluster.encode()).unwrap(), cluster);
     }
@@ -96,8 +96,8 @@ mod tests {
     fn an_unsupported_cluster_version_is_an_error() {
         let mut cluster = placed_cluster(3, 3);
         let later = ClusterCommand::RaiseLevel { level: ClusterVersion(ClusterVersion::NEWEST.0 + 1) }.encode();
-        let refused = cluster.apply(Index(cluster.applied().0 + 1), &later).unwrap_err();
-        assert!(matches!(refused, ClusterError::Version { version: 7, .. }), "{refused}");
+        let refused = cluster.apply(RaftIndex(cluster.applied().0 + 1), &later).unwrap_err();
+        assert!(matches!(refused, ClusterDecodeError::Version { version: 7, .. }), "{refused}");
     }
 
     #[test]

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::{ConfigError, Selector, check_range};
-use crate::access::{AccessError, Grant, Principal, Role, check_tenant};
+use super::{ConfigError, ConfigStreamSelector, check_range};
+use crate::access::{AccessError, AccessGrant, Principal, Role, check_tenant};
 use crate::limits;
 
 /// The clock skew tolerated when checking a JWT's validity period, in seconds.
@@ -84,7 +84,7 @@ pub struct ClaimGrant {
     /// A claim that lists the tenants, overriding `tenants`.
     pub tenants_claim: Option<String>,
     /// A selector that limits which streams the token may read. If unset, all are visible.
-    pub select: Option<Selector>,
+    pub select: Option<ConfigStreamSelector>,
 }
 
 /// The value that a JWT claim must have for a permission rule to match.
@@ -108,12 +108,12 @@ pub struct CertificateGrant {
     #[serde(default)]
     pub tenants: BTreeSet<String>,
     /// A selector that limits which streams the client may read. If unset, all are visible.
-    pub select: Option<Selector>,
+    pub select: Option<ConfigStreamSelector>,
 }
 
-fn grant(roles: &BTreeSet<Role>, tenants: BTreeSet<String>, select: Option<&Selector>) -> Grant {
+fn grant(roles: &BTreeSet<Role>, tenants: BTreeSet<String>, select: Option<&ConfigStreamSelector>) -> AccessGrant {
     let matchers = select.map_or_else(Vec::new, |select| select.matchers().to_vec());
-    Grant { roles: roles.clone(), tenants, matchers }
+    AccessGrant { roles: roles.clone(), tenants, matchers }
 }
 
 impl CertificateGrant {

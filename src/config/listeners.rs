@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{ConfigError, check_range};
 use crate::access::{AUDIT_TENANT, check_tenant};
 use crate::limits;
-use crate::time::Zone;
+use crate::time::SourceTimeZone;
 
 /// The protocol of an additional listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,7 +75,7 @@ pub struct ListenerConfig {
 
 /// The security settings of the node's main HTTP port.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct NodeSecurity {
+pub(super) struct HttpPortSecurity {
     /// Whether the port may be reachable from other hosts.
     pub(super) allows_remote: bool,
     /// Whether clients must authenticate.
@@ -85,7 +85,7 @@ pub(super) struct NodeSecurity {
 }
 
 impl ListenerConfig {
-    fn validation_error(&self, node: NodeSecurity) -> Option<&'static str> {
+    fn validation_error(&self, node: HttpPortSecurity) -> Option<&'static str> {
         let is_http = self.protocol == ListenerProtocol::Http;
         let rules = [
             (
@@ -109,7 +109,7 @@ impl ListenerConfig {
                 "only nodes write to the tenant `audit`: choose another tenant",
             ),
             (
-                self.timezone.as_ref().is_some_and(|name| name.parse::<Zone>().is_err()),
+                self.timezone.as_ref().is_some_and(|name| name.parse::<SourceTimeZone>().is_err()),
                 "`timezone` must be a name such as \"Europe/Berlin\" or \"UTC\", or an offset such as \"+08:00\"",
             ),
             (self.labels.len() > limits::LABELS_MAX, "`labels` lists more labels than a stream may have"),
@@ -128,7 +128,7 @@ impl ListenerConfig {
 }
 
 /// Validates the listeners, and rejects any that would bypass the node's security without opting in.
-pub(super) fn check(file: &str, listeners: &[ListenerConfig], node: NodeSecurity) -> Result<(), ConfigError> {
+pub(super) fn check(file: &str, listeners: &[ListenerConfig], node: HttpPortSecurity) -> Result<(), ConfigError> {
     check_range(file, "listeners", listeners.len() as u64, 0, limits::LISTENERS_MAX as u64)?;
     let flawed = listeners.iter().find_map(|listener| Some((listener, listener.validation_error(node)?)));
     flawed.map_or(Ok(()), |(ListenerConfig { protocol, address, .. }, why)| {
@@ -139,10 +139,10 @@ pub(super) fn check(file: &str, listeners: &[ListenerConfig], node: NodeSecurity
 
 #[cfg(test)]
 mod tests {
-    use super::super::NodeFile;
+    use super::super::NodeConfigFile;
 
     fn error_message(node: &str, listener: &str) -> String {
-        let file = NodeFile::parse(&format!("{node}\nlisteners = [{{ {listener} }}]"), "node.toml").unwrap();
+        let file = NodeConfigFile::parse(&format!("{node}\nlisteners = [{{ {listener} }}]"), "node.toml").unwrap();
         file.resolve("node.toml", None).err().map(|error| error.to_string()).unwrap_or_default()
     }
 

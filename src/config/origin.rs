@@ -61,13 +61,13 @@ impl TryFrom<String> for Host {
 
 /// The value of a `Host` header: a host and an optional port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Authority {
+pub struct HostHeader {
     pub host: Host,
     /// The port, if it is explicit.
     pub port: Option<u16>,
 }
 
-impl Authority {
+impl HostHeader {
     /// Parses `host`, `host:port` or `[address]:port`.
     pub fn parse(text: &str) -> Option<Self> {
         let (host, port) = match text.rsplit_once(':') {
@@ -80,10 +80,10 @@ impl Authority {
     }
 }
 
-/// The value of an `Origin` header: scheme, host and port.
+/// The value of an `WebOrigin` header: scheme, host and port.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-pub struct Origin {
+pub struct WebOrigin {
     scheme: String,
     host: Host,
     port: Option<u16>,
@@ -98,15 +98,15 @@ fn default_port(scheme: &str) -> Option<u16> {
     }
 }
 
-impl Origin {
-    /// Parses an `Origin` header. Returns `None` for the opaque origin `null`.
+impl WebOrigin {
+    /// Parses an `WebOrigin` header. Returns `None` for the opaque origin `null`.
     pub fn parse(text: &str) -> Option<Self> {
         let (scheme, authority) = text.split_once("://")?;
         let fine = |b: u8| b.is_ascii_alphanumeric() || b"+-.".contains(&b);
         if !scheme.starts_with(|c: char| c.is_ascii_alphabetic()) || !scheme.bytes().all(fine) {
             return None;
         }
-        let (scheme, Authority { host, port }) = (scheme.to_ascii_lowercase(), Authority::parse(authority)?);
+        let (scheme, HostHeader { host, port }) = (scheme.to_ascii_lowercase(), HostHeader::parse(authority)?);
         let port = port.or(default_port(&scheme));
         Some(Self { scheme, host, port })
     }
@@ -115,13 +115,13 @@ impl Origin {
     ///
     /// Either HTTP scheme matches, because a TLS-terminating proxy may be in front of the node. A missing port means the default port of
     /// the origin's scheme.
-    pub fn is_same_origin(&self, authority: &Authority) -> bool {
+    pub fn is_same_origin(&self, authority: &HostHeader) -> bool {
         let usual = default_port(&self.scheme);
         usual.is_some() && self.host == authority.host && self.port == authority.port.or(usual)
     }
 }
 
-impl fmt::Display for Origin {
+impl fmt::Display for WebOrigin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}://{}", self.scheme, self.host)?;
         match self.port {
@@ -131,7 +131,7 @@ impl fmt::Display for Origin {
     }
 }
 
-impl TryFrom<String> for Origin {
+impl TryFrom<String> for WebOrigin {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     fn is_own(origin: &str, host: &str) -> bool {
-        Origin::parse(origin).is_some_and(|origin| origin.is_same_origin(&Authority::parse(host).unwrap()))
+        WebOrigin::parse(origin).is_some_and(|origin| origin.is_same_origin(&HostHeader::parse(host).unwrap()))
     }
 
     #[test]
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn only_ip_addresses_and_host_names_parse_as_hosts() {
-        let host = |text: &str| Authority::parse(text).map(|authority| (authority.host.to_string(), authority.port));
+        let host = |text: &str| HostHeader::parse(text).map(|authority| (authority.host.to_string(), authority.port));
         assert_eq!(host("[::1]"), Some(("[::1]".to_owned(), None)));
         assert_eq!(host("node_1:80"), Some(("node_1".to_owned(), Some(80))));
         assert_eq!(host("a:"), Some(("a".to_owned(), None)), "an empty port means the default port");
@@ -208,14 +208,14 @@ mod tests {
     proptest! {
         #[test]
         fn an_origin_round_trips_through_display(text in "(http|https|app)://(\\[::[0-9a-f]{1,4}\\]|[a-zA-Z0-9._-]{1,9})(:[0-9]{1,5})?") {
-            if let Some(origin) = Origin::parse(&text) {
-                prop_assert_eq!(Origin::parse(&origin.to_string()), Some(origin));
+            if let Some(origin) = WebOrigin::parse(&text) {
+                prop_assert_eq!(WebOrigin::parse(&origin.to_string()), Some(origin));
             }
         }
 
         #[test]
         fn arbitrary_text_never_panics(text in "\\PC{0,40}") {
-            let _ = (Origin::parse(&text), Authority::parse(&text));
+            let _ = (WebOrigin::parse(&text), HostHeader::parse(&text));
         }
     }
 }

@@ -11,14 +11,14 @@ use serde::{Deserialize, Serialize, Serializer};
 use super::{ByteSize, ConfigDuration, ConfigError, check_range, millis};
 use crate::limits;
 use crate::matcher::Matcher;
-use crate::query::filters::StreamPattern;
+use crate::query::filters::CompiledStreamSelector;
 use crate::query::parser::parse_selector;
 use crate::retention::{RetentionPolicy, RetentionRule};
 
 /// The `[retention]` table of a cluster file, before validation.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct RetentionFile {
+pub struct RawRetentionSettings {
     age: Option<ConfigDuration>,
     bytes: Option<ByteSize>,
     #[serde(default)]
@@ -43,7 +43,7 @@ pub struct RetentionSettings {
 #[serde(deny_unknown_fields)]
 pub struct RetentionRuleConfig {
     /// A LogQL stream selector.
-    pub selector: Selector,
+    pub selector: ConfigStreamSelector,
     /// The maximum age of the records that queries and tails return.
     pub age: ConfigDuration,
     /// The tenant that the rule applies to. If unset, it applies to all.
@@ -53,23 +53,23 @@ pub struct RetentionRuleConfig {
 /// A stream selector with at least one matcher, such as `{app="debug"}`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-pub struct Selector {
+pub struct ConfigStreamSelector {
     text: String,
     matchers: Vec<Matcher>,
 }
 
-impl Selector {
+impl ConfigStreamSelector {
     pub fn matchers(&self) -> &[Matcher] {
         &self.matchers
     }
 }
 
-impl TryFrom<String> for Selector {
+impl TryFrom<String> for ConfigStreamSelector {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
         let matchers = parse_selector(&text).map_err(|error| format!("invalid stream selector `{text}`: {error}"))?;
-        StreamPattern::new(&matchers).map_err(|error| format!("invalid stream selector `{text}`: {error}"))?;
+        CompiledStreamSelector::new(&matchers).map_err(|error| format!("invalid stream selector `{text}`: {error}"))?;
         if matchers.is_empty() {
             return Err(format!("`{text}` selects every stream: set `age` in `[retention]` instead"));
         }
@@ -77,19 +77,19 @@ impl TryFrom<String> for Selector {
     }
 }
 
-impl fmt::Display for Selector {
+impl fmt::Display for ConfigStreamSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
     }
 }
 
-impl Serialize for Selector {
+impl Serialize for ConfigStreamSelector {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_str(&self.text)
     }
 }
 
-impl RetentionFile {
+impl RawRetentionSettings {
     pub(super) fn resolve(self, file: &str) -> Result<RetentionSettings, ConfigError> {
         let Self { age, bytes, rules } = self;
         let (least, most) = limits::RETENTION_AGE_BOUNDS;

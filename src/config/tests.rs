@@ -19,8 +19,8 @@ nodes = [
 "#;
 
 fn resolve(node: &str, cluster: &str) -> Result<Config, ConfigError> {
-    let cluster = ClusterFile::parse(cluster, "cluster.toml")?;
-    NodeFile::parse(node, "node.toml")?.resolve("node.toml", Some((cluster, "cluster.toml")))
+    let cluster = ClusterConfigFile::parse(cluster, "cluster.toml")?;
+    NodeConfigFile::parse(node, "node.toml")?.resolve("node.toml", Some((cluster, "cluster.toml")))
 }
 
 fn error_message(node: &str, cluster: &str) -> String {
@@ -226,7 +226,7 @@ fn zones_and_rebalancing_are_configurable() {
     let cluster = CLUSTER.replace("3102\"", "3102\", zone = \"b\"");
     let cluster = cluster.replace("name = \"three\"", "name = \"three\"\nrehome_after = \"5s\"\nrebalance = false");
     let config = resolve("id = 2", &cluster).unwrap();
-    let zones: Vec<_> = config.cluster.nodes.iter().map(|node| node.zone.as_ref().map(Name::as_str)).collect();
+    let zones: Vec<_> = config.cluster.nodes.iter().map(|node| node.zone.as_ref().map(ConfigName::as_str)).collect();
     assert_eq!(zones, [None, Some("b"), None]);
     assert_eq!(
         (config.cluster.rehome_after, config.cluster.rebalance),
@@ -272,8 +272,8 @@ proptest! {
 
     #[test]
     fn arbitrary_text_never_causes_a_panic(text in "\\PC{0,200}|[a-z_]{1,12} = [\"0-9a-zA-Z.: \\[\\]\n]{0,40}") {
-        let _ = NodeFile::parse(&text, "node.toml").map(|node| node.resolve("node.toml", None));
-        let _ = ClusterFile::parse(&text, "cluster.toml").map(|cluster| cluster.resolve("cluster.toml"));
+        let _ = NodeConfigFile::parse(&text, "node.toml").map(|node| node.resolve("node.toml", None));
+        let _ = ClusterConfigFile::parse(&text, "cluster.toml").map(|cluster| cluster.resolve("cluster.toml"));
     }
 
     #[test]

@@ -20,7 +20,7 @@ pub enum TlsMode {
 /// The `[tls]` table of a node file, before defaults and validation.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct TlsFile {
+pub struct RawTlsSettings {
     certificate: String,
     key: String,
     authority: String,
@@ -59,7 +59,7 @@ impl TlsSettings {
     }
 }
 
-impl TlsFile {
+impl RawTlsSettings {
     /// Maps every file path through `map_path`. Paths in a node file are relative to that file.
     #[must_use]
     pub fn with_paths(self, map_path: impl Fn(String) -> String) -> Self {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::origin::{Authority, Host, Origin};
+use super::origin::{Host, HostHeader, WebOrigin};
 use crate::limits::BACKUP_URL_BYTES_MAX;
 use crate::units::{DURATION_SYNTAX, SIZE_SYNTAX, parse_duration, parse_size};
 
@@ -107,7 +107,7 @@ impl HostPort {
     }
 
     pub fn host(&self) -> Option<Host> {
-        Authority::parse(&self.0).map(|authority| authority.host)
+        HostHeader::parse(&self.0).map(|authority| authority.host)
     }
 }
 
@@ -136,21 +136,21 @@ impl TryFrom<String> for HostPort {
 /// The name of a cluster, a node or a zone: 1 to 63 letters, digits, `-`, `_` and `.`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(try_from = "String")]
-pub struct Name(pub(super) String);
+pub struct ConfigName(pub(super) String);
 
-impl Name {
+impl ConfigName {
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for ConfigName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl TryFrom<String> for Name {
+impl TryFrom<String> for ConfigName {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
@@ -236,27 +236,27 @@ macro_rules! written_as_displayed {
         }
     )*};
 }
-written_as_displayed!(ByteSize, ConfigDuration, HostPort, Name, StoreUrl, Host, Origin);
+written_as_displayed!(ByteSize, ConfigDuration, HostPort, ConfigName, StoreUrl, Host, WebOrigin);
 
 /// A value that nodes exchange before they communicate. It keeps clusters apart, but is not a security measure.
 #[derive(Clone, PartialEq, Eq, Deserialize)]
 #[serde(transparent)]
-pub struct Cookie(pub(super) String);
+pub struct ClusterCookie(pub(super) String);
 
-impl Cookie {
+impl ClusterCookie {
     /// Returns the unredacted value.
     pub fn reveal(&self) -> &str {
         &self.0
     }
 }
 
-impl fmt::Debug for Cookie {
+impl fmt::Debug for ClusterCookie {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Cookie(hidden)")
     }
 }
 
-impl Serialize for Cookie {
+impl Serialize for ClusterCookie {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_str("(hidden)")
     }

@@ -9,12 +9,16 @@ use std::collections::BTreeSet;
 use raft::eraftpb;
 
 use super::{MembershipChange, ProposalError};
-use crate::entry::{Entry, EntryKind, Members};
-use crate::id::{Index, ReplicaId};
+use crate::entry::{GroupMembership, RaftEntry, RaftEntryKind};
+use crate::id::{RaftIndex, ReplicaId};
 use crate::limits;
 
 /// Returns the membership after `change`. A change that affects more than one replica uses joint consensus.
-pub(super) fn target(members: &Members, leader: ReplicaId, change: MembershipChange) -> Result<Members, ProposalError> {
+pub(super) fn members_after_change(
+    members: &GroupMembership,
+    leader: ReplicaId,
+    change: MembershipChange,
+) -> Result<GroupMembership, ProposalError> {
     let mut next = members.clone();
     match change {
         MembershipChange::AddLearner(id) => {
@@ -44,7 +48,7 @@ pub(super) fn target(members: &Members, leader: ReplicaId, change: MembershipCha
 }
 
 fn replace(
-    next: &mut Members,
+    next: &mut GroupMembership,
     leader: ReplicaId,
     add: Option<ReplicaId>,
     remove: Option<ReplicaId>,
@@ -67,12 +71,12 @@ fn replace(
 }
 
 /// Checks that a Raft log entry is either a normal entry or a valid membership change of a supported type.
-pub(super) fn check(entry: &Entry) -> Result<(), &'static str> {
+pub(super) fn check(entry: &RaftEntry) -> Result<(), &'static str> {
     match entry.kind {
-        EntryKind::Normal => Ok(()),
-        EntryKind::Configuration => Err("an entry has an unsupported configuration change type"),
-        EntryKind::JointConfiguration if entry.payload.is_empty() => Ok(()),
-        EntryKind::JointConfiguration => match Members::decode(&entry.payload) {
+        RaftEntryKind::Normal => Ok(()),
+        RaftEntryKind::Configuration => Err("an entry has an unsupported configuration change type"),
+        RaftEntryKind::JointConfiguration if entry.payload.is_empty() => Ok(()),
+        RaftEntryKind::JointConfiguration => match GroupMembership::decode(&entry.payload) {
             Ok(members) if members.is_empty() => Err("an entry leaves the group without members"),
             Ok(_) => Ok(()),
             Err(_) => Err("an entry contains an invalid membership"),
@@ -82,12 +86,12 @@ pub(super) fn check(entry: &Entry) -> Result<(), &'static str> {
 
 /// Builds a raft-rs progress tracker for `members` from scratch, with no replication progress. raft-rs requires adding voters one at a
 /// time, and can enter a joint configuration only from a complete one.
-pub(super) fn tracker(members: &Members, inflight_max: usize, next: Index) -> raft::ProgressTracker {
+pub(super) fn tracker(members: &GroupMembership, inflight_max: usize, next: RaftIndex) -> raft::ProgressTracker {
     let mut tracker = raft::ProgressTracker::new(inflight_max);
     let first = if members.is_joint() { &members.outgoing } else { &members.voters };
     let voters = first.iter().map(|id| change(eraftpb::ConfChangeTransition::Auto, vec![voter(*id)]));
     let rest: Vec<_> = if members.is_joint() {
-        vec![step(&Members::new(first.iter().copied(), []), members)]
+        vec![step(&GroupMembership::new(first.iter().copied(), []), members)]
     } else {
         let learners = members.learners.iter();
         learners.map(|id| change(eraftpb::ConfChangeTransition::Auto, vec![learner(*id)])).collect()
@@ -126,7 +130,7 @@ fn change(transition: eraftpb::ConfChangeTransition, changes: Vec<eraftpb::ConfC
 }
 
 /// Returns the difference between two memberships as a raft-rs configuration change.
-pub(super) fn step(from: &Members, to: &Members) -> eraftpb::ConfChangeV2 {
+pub(super) fn step(from: &GroupMembership, to: &GroupMembership) -> eraftpb::ConfChangeV2 {
     let learners: BTreeSet<ReplicaId> = to.learners.union(&to.learners_next).copied().collect();
     let known: BTreeSet<ReplicaId> = from.voters.union(&from.learners).copied().collect();
     let kept: BTreeSet<ReplicaId> = to.voters.union(&learners).copied().collect();
@@ -141,7 +145,7 @@ pub(super) fn step(from: &Members, to: &Members) -> eraftpb::ConfChangeV2 {
     change(transition, add.chain(learn).chain(remove).collect())
 }
 
-pub(super) fn conf_state(members: &Members) -> eraftpb::ConfState {
+pub(super) fn conf_state(members: &GroupMembership) -> eraftpb::ConfState {
     let numbers = |ids: &BTreeSet<ReplicaId>| ids.iter().map(|id| id.0).collect::<Vec<_>>();
     let mut state = eraftpb::ConfState::default();
     state.set_voters(numbers(&members.voters));
@@ -152,9 +156,9 @@ pub(super) fn conf_state(members: &Members) -> eraftpb::ConfState {
     state
 }
 
-pub(super) fn members(state: &eraftpb::ConfState) -> Members {
+pub(super) fn members(state: &eraftpb::ConfState) -> GroupMembership {
     let ids = |numbers: &[u64]| numbers.iter().copied().map(ReplicaId).collect();
-    Members {
+    GroupMembership {
         voters: ids(state.get_voters()),
         outgoing: ids(state.get_voters_outgoing()),
         learners: ids(state.get_learners()),
@@ -171,30 +175,40 @@ mod tests {
         ids.iter().copied().map(ReplicaId).collect()
     }
 
-    fn three() -> Members {
-        Members::new(ids(&[1, 2, 3]), ids(&[4]))
+    fn three() -> GroupMembership {
+        GroupMembership::new(ids(&[1, 2, 3]), ids(&[4]))
     }
 
-    fn change(change: MembershipChange) -> Result<Members, ProposalError> {
-        target(&three(), ReplicaId(1), change)
+    fn change(change: MembershipChange) -> Result<GroupMembership, ProposalError> {
+        members_after_change(&three(), ReplicaId(1), change)
     }
 
-    fn swap(add: Option<u64>, remove: Option<u64>) -> Result<Members, ProposalError> {
+    fn swap(add: Option<u64>, remove: Option<u64>) -> Result<GroupMembership, ProposalError> {
         change(MembershipChange::Replace { add: add.map(ReplicaId), remove: remove.map(ReplicaId) })
     }
 
     #[test]
     fn one_voter_changes_directly_and_two_use_joint_consensus() {
-        assert_eq!(swap(Some(4), None), Ok(Members::new(ids(&[1, 2, 3, 4]), [])));
-        assert_eq!(swap(None, Some(3)), Ok(Members::new(ids(&[1, 2]), ids(&[4]))));
-        let joint = Members { outgoing: ids(&[1, 2, 3]), auto_leave: true, ..Members::new(ids(&[1, 2, 4]), []) };
+        assert_eq!(swap(Some(4), None), Ok(GroupMembership::new(ids(&[1, 2, 3, 4]), [])));
+        assert_eq!(swap(None, Some(3)), Ok(GroupMembership::new(ids(&[1, 2]), ids(&[4]))));
+        let joint = GroupMembership {
+            outgoing: ids(&[1, 2, 3]),
+            auto_leave: true,
+            ..GroupMembership::new(ids(&[1, 2, 4]), [])
+        };
         assert_eq!(swap(Some(4), Some(3)), Ok(joint));
     }
 
     #[test]
     fn learners_can_be_added_and_removed() {
-        assert_eq!(change(MembershipChange::AddLearner(ReplicaId(5))), Ok(Members::new(ids(&[1, 2, 3]), ids(&[4, 5]))));
-        assert_eq!(change(MembershipChange::RemoveLearner(ReplicaId(4))), Ok(Members::new(ids(&[1, 2, 3]), [])));
+        assert_eq!(
+            change(MembershipChange::AddLearner(ReplicaId(5))),
+            Ok(GroupMembership::new(ids(&[1, 2, 3]), ids(&[4, 5])))
+        );
+        assert_eq!(
+            change(MembershipChange::RemoveLearner(ReplicaId(4))),
+            Ok(GroupMembership::new(ids(&[1, 2, 3]), []))
+        );
     }
 
     #[test]
@@ -219,22 +233,22 @@ mod tests {
         assert_eq!(swap(Some(9), Some(3)), Err(ProposalError::InvalidReplica { id: ReplicaId(9) }));
         assert_eq!(swap(Some(4), Some(4)), Err(ProposalError::InvalidReplica { id: ReplicaId(4) }));
         assert_eq!(swap(Some(4), Some(1)), Err(ProposalError::RemovesLeader));
-        let single = Members::new(ids(&[2]), []);
+        let single = GroupMembership::new(ids(&[2]), []);
         let last = MembershipChange::Replace { add: None, remove: Some(ReplicaId(2)) };
-        assert_eq!(target(&single, ReplicaId(1), last), Err(ProposalError::NoVoters));
+        assert_eq!(members_after_change(&single, ReplicaId(1), last), Err(ProposalError::NoVoters));
     }
 
     #[test]
     fn the_progress_tracker_matches_the_requested_membership() {
-        let joint = Members {
+        let joint = GroupMembership {
             outgoing: ids(&[1, 2, 3]),
             learners_next: ids(&[3]),
             auto_leave: true,
-            ..Members::new(ids(&[1, 4]), ids(&[5]))
+            ..GroupMembership::new(ids(&[1, 4]), ids(&[5]))
         };
-        let explicit = Members { auto_leave: false, ..joint.clone() };
-        for to in [Members::default(), three(), joint, explicit] {
-            let tracker = tracker(&to, 8, Index(1));
+        let explicit = GroupMembership { auto_leave: false, ..joint.clone() };
+        for to in [GroupMembership::default(), three(), joint, explicit] {
+            let tracker = tracker(&to, 8, RaftIndex(1));
             assert_eq!(members(&tracker.conf().to_conf_state()), to);
             assert_eq!(tracker.iter().len(), to.all().len());
         }

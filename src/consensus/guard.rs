@@ -25,18 +25,18 @@
 //! same term are rejected.
 
 use super::changes;
-use super::message::{MessageKind, RaftMessage};
-use crate::entry::Members;
-use crate::id::{Index, ReplicaId, Term};
+use super::message::{RaftMessage, RaftMessageKind};
+use crate::entry::GroupMembership;
+use crate::id::{RaftIndex, ReplicaId, Term};
 use crate::limits;
 
 /// The replica state needed to validate a message.
-pub(super) struct MessageValidator {
+pub(super) struct RaftMessageValidator {
     pub(super) id: ReplicaId,
     pub(super) term: Term,
     /// The leader of the current term, if known. May be this replica.
     pub(super) leader: Option<ReplicaId>,
-    pub(super) last_index: Index,
+    pub(super) last_index: RaftIndex,
     /// Whether this replica is the leader. A former leader that restarted in the same term may receive valid responses beyond the end of
     /// its log.
     pub(super) is_leader: bool,
@@ -44,7 +44,7 @@ pub(super) struct MessageValidator {
     pub(super) vote_requests_unsent: bool,
 }
 
-impl MessageValidator {
+impl RaftMessageValidator {
     pub(super) fn check(&self, message: &RaftMessage) -> Result<(), &'static str> {
         if message.to != self.id {
             return Err("it is addressed to another replica");
@@ -53,21 +53,24 @@ impl MessageValidator {
             return Err("the sender id is zero or this replica's own");
         }
         check_numbers(message)?;
-        if message.kind != MessageKind::Append && !message.entries.is_empty() {
+        if message.kind != RaftMessageKind::Append && !message.entries.is_empty() {
             return Err("only an append may contain entries");
         }
         match message.kind {
-            MessageKind::Append | MessageKind::Heartbeat | MessageKind::Snapshot | MessageKind::TimeoutNow
+            RaftMessageKind::Append
+            | RaftMessageKind::Heartbeat
+            | RaftMessageKind::Snapshot
+            | RaftMessageKind::TimeoutNow
                 if message.term == self.term && self.leader.is_some_and(|leader| leader != message.from) =>
             {
                 Err("another replica is the leader of this term")
             }
-            MessageKind::Append => check_append(message),
-            MessageKind::Snapshot => check_offer(message),
-            MessageKind::Heartbeat if message.term >= self.term && message.commit > self.last_index => {
+            RaftMessageKind::Append => check_append(message),
+            RaftMessageKind::Snapshot => check_offer(message),
+            RaftMessageKind::Heartbeat if message.term >= self.term && message.commit > self.last_index => {
                 Err("the heartbeat commits beyond the end of the log")
             }
-            MessageKind::AppendResponse
+            RaftMessageKind::AppendResponse
                 if self.is_leader
                     && message.term == self.term
                     && !message.reject
@@ -75,17 +78,17 @@ impl MessageValidator {
             {
                 Err("the response acknowledges entries that were never sent")
             }
-            MessageKind::RequestVoteResponse if message.term == self.term && self.vote_requests_unsent => {
+            RaftMessageKind::RequestVoteResponse if message.term == self.term && self.vote_requests_unsent => {
                 Err("the vote arrived before it was requested")
             }
-            MessageKind::AppendResponse
-            | MessageKind::RequestVote
-            | MessageKind::RequestVoteResponse
-            | MessageKind::Heartbeat
-            | MessageKind::HeartbeatResponse
-            | MessageKind::TimeoutNow
-            | MessageKind::RequestPreVote
-            | MessageKind::RequestPreVoteResponse => Ok(()),
+            RaftMessageKind::AppendResponse
+            | RaftMessageKind::RequestVote
+            | RaftMessageKind::RequestVoteResponse
+            | RaftMessageKind::Heartbeat
+            | RaftMessageKind::HeartbeatResponse
+            | RaftMessageKind::TimeoutNow
+            | RaftMessageKind::RequestPreVote
+            | RaftMessageKind::RequestPreVoteResponse => Ok(()),
         }
     }
 }
@@ -103,7 +106,7 @@ fn check_numbers(message: &RaftMessage) -> Result<(), &'static str> {
 }
 
 fn check_append(message: &RaftMessage) -> Result<(), &'static str> {
-    if (message.index == Index(0)) != (message.log_term == Term(0)) {
+    if (message.index == RaftIndex(0)) != (message.log_term == Term(0)) {
         return Err("the index and term of the preceding entry are inconsistent");
     }
     let mut at = (message.index, message.log_term);
@@ -121,12 +124,12 @@ fn check_append(message: &RaftMessage) -> Result<(), &'static str> {
 }
 
 fn check_offer(message: &RaftMessage) -> Result<(), &'static str> {
-    if message.index == Index(0) || message.log_term == Term(0) {
+    if message.index == RaftIndex(0) || message.log_term == Term(0) {
         return Err("the snapshot offer has a zero index or term");
     }
     if message.log_term > message.term {
         return Err("the snapshot offer has a higher term than its leader");
     }
     // An empty membership is valid: a replica that replays the log from the start can take a snapshot before it learns the membership.
-    Members::decode(&message.context).map(drop).map_err(|_| "the snapshot offer contains no valid membership")
+    GroupMembership::decode(&message.context).map(drop).map_err(|_| "the snapshot offer contains no valid membership")
 }

@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use super::ConsensusError;
 use super::changes;
-use crate::entry::{Entry, EntryKind};
-use crate::id::{Index, ReplicaId, Term};
+use crate::entry::{RaftEntry, RaftEntryKind};
+use crate::id::{RaftIndex, ReplicaId, Term};
 use crate::limits;
 
 const VERSION: u8 = 1;
@@ -28,7 +28,7 @@ const PREFIX_BYTES: usize = 5;
 /// The type of a Raft message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
-pub enum MessageKind {
+pub enum RaftMessageKind {
     /// A leader's entries, or a probe if there are none.
     Append = 1,
     AppendResponse = 2,
@@ -45,7 +45,7 @@ pub enum MessageKind {
     Snapshot = 10,
 }
 
-impl MessageKind {
+impl RaftMessageKind {
     const ALL: [Self; 10] = [
         Self::Append,
         Self::AppendResponse,
@@ -92,7 +92,7 @@ impl MessageKind {
 /// A message between two replicas of a group. Which fields are used depends on the kind.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaftMessage {
-    pub kind: MessageKind,
+    pub kind: RaftMessageKind,
     pub to: ReplicaId,
     pub from: ReplicaId,
     /// The sender's term, or the term it would campaign in for a pre-vote.
@@ -101,34 +101,34 @@ pub struct RaftMessage {
     pub log_term: Term,
     /// Depending on the kind: the entry before `entries`, a candidate's last entry, the matched or rejected index, or a snapshot's last
     /// entry.
-    pub index: Index,
+    pub index: RaftIndex,
     /// The sender's commit index, capped to what the receiver may use.
-    pub commit: Index,
+    pub commit: RaftIndex,
     /// The term of the entry at `commit`, in vote messages.
     pub commit_term: Term,
     /// Whether the response is a rejection.
     pub reject: bool,
     /// The index at which a rejecting follower's log may match the leader's.
-    pub reject_hint: Index,
+    pub reject_hint: RaftIndex,
     /// Depending on the message kind: the id of a batch of linearizable reads, the leadership transfer marker, or the encoded membership of
     /// a snapshot.
     pub context: Bytes,
     /// The entries that follow `index`.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<RaftEntry>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Header<'a> {
+struct RaftMessageHeader<'a> {
     kind: u8,
     to: ReplicaId,
     from: ReplicaId,
     term: Term,
     log_term: Term,
-    index: Index,
-    commit: Index,
+    index: RaftIndex,
+    commit: RaftIndex,
     commit_term: Term,
     reject: bool,
-    reject_hint: Index,
+    reject_hint: RaftIndex,
     #[serde(borrow, with = "serde_bytes")]
     context: &'a [u8],
     entries: Vec<(Term, u8, u32)>,
@@ -171,12 +171,12 @@ impl RaftMessage {
         Ok(message)
     }
 
-    fn header(&self) -> Header<'_> {
-        let lengths = |entry: &Entry| {
+    fn header(&self) -> RaftMessageHeader<'_> {
+        let lengths = |entry: &RaftEntry| {
             let length = u32::try_from(entry.payload.len()).expect("an entry is at most ENTRY_BYTES_MAX long");
             (entry.term, entry.kind as u8, length)
         };
-        Header {
+        RaftMessageHeader {
             kind: self.kind as u8,
             to: self.to,
             from: self.from,
@@ -192,9 +192,9 @@ impl RaftMessage {
         }
     }
 
-    fn from_header(input: usize, header: &Header<'_>, payloads: &mut Bytes) -> Result<Self, ConsensusError> {
+    fn from_header(input: usize, header: &RaftMessageHeader<'_>, payloads: &mut Bytes) -> Result<Self, ConsensusError> {
         let refuse = |what| Err(undecodable(input, what));
-        let Some(kind) = MessageKind::from_code(header.kind) else { return refuse("unknown message kind") };
+        let Some(kind) = RaftMessageKind::from_code(header.kind) else { return refuse("unknown message kind") };
         if header.context.len() > kind.context_bytes_max() {
             return refuse("the context is too long");
         }
@@ -211,7 +211,7 @@ impl RaftMessage {
                 return refuse("the payloads are truncated");
             }
             index = next;
-            entries.push(Entry { index: Index(index), term: *term, kind, payload: payloads.split_to(length) });
+            entries.push(RaftEntry { index: RaftIndex(index), term: *term, kind, payload: payloads.split_to(length) });
         }
         Ok(Self {
             kind,
@@ -254,16 +254,16 @@ impl RaftMessage {
         }
         let entries = message.take_entries().into_iter().map(|entry| entry_from_raft(&entry)).collect();
         Some(Self {
-            kind: MessageKind::from_raft(message.get_msg_type())?,
+            kind: RaftMessageKind::from_raft(message.get_msg_type())?,
             to: ReplicaId(message.to),
             from: ReplicaId(message.from),
             term: Term(message.term),
             log_term: Term(message.log_term),
-            index: Index(message.index),
-            commit: Index(message.commit),
+            index: RaftIndex(message.index),
+            commit: RaftIndex(message.commit),
             commit_term: Term(message.commit_term),
             reject: message.reject,
-            reject_hint: Index(message.reject_hint),
+            reject_hint: RaftIndex(message.reject_hint),
             context: message.take_context(),
             entries,
         })
@@ -288,7 +288,7 @@ fn unframe(input: &Bytes) -> Result<(Bytes, Bytes), ConsensusError> {
     Ok((input.slice(PREFIX_BYTES..PREFIX_BYTES + length), input.slice(PREFIX_BYTES + length..)))
 }
 
-fn parse(input: usize, header: &[u8]) -> Result<Header<'_>, ConsensusError> {
+fn parse(input: usize, header: &[u8]) -> Result<RaftMessageHeader<'_>, ConsensusError> {
     rmp_serde::from_slice(header).map_err(|source| ConsensusError::Undecodable {
         bytes: input,
         what: "the header is malformed",
@@ -300,18 +300,18 @@ fn undecodable(bytes: usize, what: &'static str) -> ConsensusError {
     ConsensusError::Undecodable { bytes, what, source: None }
 }
 
-fn entry_kind_from_code(code: u8) -> Option<EntryKind> {
-    [EntryKind::Normal, EntryKind::Configuration, EntryKind::JointConfiguration]
+fn entry_kind_from_code(code: u8) -> Option<RaftEntryKind> {
+    [RaftEntryKind::Normal, RaftEntryKind::Configuration, RaftEntryKind::JointConfiguration]
         .into_iter()
         .find(|kind| *kind as u8 == code)
 }
 
-pub(super) fn entry_to_raft(entry: Entry) -> eraftpb::Entry {
+pub(super) fn entry_to_raft(entry: RaftEntry) -> eraftpb::Entry {
     let mut out = eraftpb::Entry::default();
     out.set_entry_type(match entry.kind {
-        EntryKind::Normal => eraftpb::EntryType::EntryNormal,
-        EntryKind::Configuration => eraftpb::EntryType::EntryConfChange,
-        EntryKind::JointConfiguration => eraftpb::EntryType::EntryConfChangeV2,
+        RaftEntryKind::Normal => eraftpb::EntryType::EntryNormal,
+        RaftEntryKind::Configuration => eraftpb::EntryType::EntryConfChange,
+        RaftEntryKind::JointConfiguration => eraftpb::EntryType::EntryConfChangeV2,
     });
     out.index = entry.index.0;
     out.term = entry.term.0;
@@ -319,13 +319,13 @@ pub(super) fn entry_to_raft(entry: Entry) -> eraftpb::Entry {
     out
 }
 
-pub(super) fn entry_from_raft(entry: &eraftpb::Entry) -> Entry {
+pub(super) fn entry_from_raft(entry: &eraftpb::Entry) -> RaftEntry {
     let kind = match entry.get_entry_type() {
-        eraftpb::EntryType::EntryNormal => EntryKind::Normal,
-        eraftpb::EntryType::EntryConfChange => EntryKind::Configuration,
-        eraftpb::EntryType::EntryConfChangeV2 => EntryKind::JointConfiguration,
+        eraftpb::EntryType::EntryNormal => RaftEntryKind::Normal,
+        eraftpb::EntryType::EntryConfChange => RaftEntryKind::Configuration,
+        eraftpb::EntryType::EntryConfChangeV2 => RaftEntryKind::JointConfiguration,
     };
-    Entry { index: Index(entry.index), term: Term(entry.term), kind, payload: entry.data.clone() }
+    RaftEntry { index: RaftIndex(entry.index), term: Term(entry.term), kind, payload: entry.data.clone() }
 }
 
 #[cfg(test)]
@@ -333,14 +333,14 @@ pub(super) mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::entry::Members;
+    use crate::entry::GroupMembership;
 
     pub(crate) fn any_message() -> impl Strategy<Value = RaftMessage> {
         let numbers = (0..5u64, 0..5u64, small(), small(), small(), small(), small(), small());
         let payload = prop_oneof![
-            4 => proptest::collection::vec(any::<u8>(), 0..20).prop_map(|bytes| (EntryKind::Normal, bytes)),
-            2 => any_members().prop_map(|members| (EntryKind::JointConfiguration, members.encode().to_vec())),
-            1 => Just((EntryKind::JointConfiguration, Vec::new())),
+            4 => proptest::collection::vec(any::<u8>(), 0..20).prop_map(|bytes| (RaftEntryKind::Normal, bytes)),
+            2 => any_members().prop_map(|members| (RaftEntryKind::JointConfiguration, members.encode().to_vec())),
+            1 => Just((RaftEntryKind::JointConfiguration, Vec::new())),
         ];
         let entries = proptest::collection::vec((small(), payload), 0..4);
         let context = prop_oneof![
@@ -349,26 +349,26 @@ pub(super) mod tests {
             1 => Just(b"CampaignTransfer".to_vec()),
             2 => any_members().prop_map(|members| members.encode().to_vec()),
         ];
-        (0..MessageKind::ALL.len(), numbers, any::<bool>(), context, entries).prop_map(
+        (0..RaftMessageKind::ALL.len(), numbers, any::<bool>(), context, entries).prop_map(
             |(kind, (to, from, term, log_term, index, commit, commit_term, hint), reject, context, entries)| {
                 let index = index.min(u64::MAX - 8);
-                let entry = |(at, (term, (kind, payload))): (usize, (u64, (EntryKind, Vec<u8>)))| Entry {
-                    index: Index(index + 1 + at as u64),
+                let entry = |(at, (term, (kind, payload))): (usize, (u64, (RaftEntryKind, Vec<u8>)))| RaftEntry {
+                    index: RaftIndex(index + 1 + at as u64),
                     term: Term(term),
                     kind,
                     payload: payload.into(),
                 };
                 RaftMessage {
-                    kind: MessageKind::ALL[kind],
+                    kind: RaftMessageKind::ALL[kind],
                     to: ReplicaId(to),
                     from: ReplicaId(from),
                     term: Term(term),
                     log_term: Term(log_term),
-                    index: Index(index),
-                    commit: Index(commit),
+                    index: RaftIndex(index),
+                    commit: RaftIndex(commit),
                     commit_term: Term(commit_term),
                     reject,
-                    reject_hint: Index(hint),
+                    reject_hint: RaftIndex(hint),
                     context: context.into(),
                     entries: entries.into_iter().enumerate().map(entry).collect(),
                 }
@@ -377,13 +377,13 @@ pub(super) mod tests {
     }
 
     /// Generates small memberships, some of them invalid.
-    fn any_members() -> impl Strategy<Value = Members> {
+    fn any_members() -> impl Strategy<Value = GroupMembership> {
         let ids = || proptest::collection::btree_set((1..5u64).prop_map(ReplicaId), 0..4);
         (ids(), ids(), ids(), any::<bool>(), any::<bool>()).prop_map(
             |(voters, outgoing, learners, joint, auto_leave)| {
                 let learners = learners.into_iter().filter(|id| !voters.contains(id) && !outgoing.contains(id));
-                let simple = Members::new(voters.clone(), learners);
-                if joint { Members { outgoing, auto_leave, ..simple } } else { simple }
+                let simple = GroupMembership::new(voters.clone(), learners);
+                if joint { GroupMembership { outgoing, auto_leave, ..simple } } else { simple }
             },
         )
     }
@@ -426,11 +426,11 @@ pub(super) mod tests {
 
     #[test]
     fn payloads_are_slices_of_the_input() {
-        let mut message = empty(MessageKind::Append);
-        message.entries = vec![Entry {
-            index: Index(1),
+        let mut message = empty(RaftMessageKind::Append);
+        message.entries = vec![RaftEntry {
+            index: RaftIndex(1),
             term: Term(1),
-            kind: EntryKind::Normal,
+            kind: RaftEntryKind::Normal,
             payload: Bytes::from_static(b"payload"),
         }];
         let input = Bytes::from(message.encode());
@@ -441,22 +441,22 @@ pub(super) mod tests {
 
     #[test]
     fn an_idle_heartbeat_is_small() {
-        let bytes = empty(MessageKind::Heartbeat).encode();
+        let bytes = empty(RaftMessageKind::Heartbeat).encode();
         assert!(bytes.len() <= 20, "{} bytes", bytes.len());
     }
 
-    fn empty(kind: MessageKind) -> RaftMessage {
+    fn empty(kind: RaftMessageKind) -> RaftMessage {
         RaftMessage {
             kind,
             to: ReplicaId(1),
             from: ReplicaId(2),
             term: Term(1),
             log_term: Term(0),
-            index: Index(0),
-            commit: Index(0),
+            index: RaftIndex(0),
+            commit: RaftIndex(0),
             commit_term: Term(0),
             reject: false,
-            reject_hint: Index(0),
+            reject_hint: RaftIndex(0),
             context: Bytes::new(),
             entries: Vec::new(),
         }

@@ -1,6 +1,6 @@
 //! Raft consensus for one group of replicas, as a deterministic state machine without I/O.
 //!
-//! This is the only module that uses raft-rs. [`Replica::step`] takes one [`Event`] and appends the [`Effect`]s that the caller must
+//! This is the only module that uses raft-rs. [`RaftReplica::step`] takes one [`Event`] and appends the [`Effect`]s that the caller must
 //! execute in order. An effect never steps the replica directly; its result comes back as an event. Time is counted in ticks and election
 //! timeouts derive from a seed, so the same events always produce the same effects.
 //!
@@ -33,11 +33,14 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::class::ErrorClass;
-use crate::entry::{Entry, EntryKind, HardState, Members, Position};
-use crate::id::{Index, ReplicaId, ShardId, Term};
+use crate::entry::{GroupMembership, HardState, RaftEntry, RaftEntryKind, RaftPosition};
+use crate::id::{RaftIndex, ReplicaId, ShardId, Term};
 
-pub use message::{MessageKind, RaftMessage};
-pub use replica::{Knobs, PeerState, PeerStatus, Replica, ReplicaOptions, ReplicaStatus, hard_state_after_snapshot};
+pub use message::{RaftMessage, RaftMessageKind};
+pub use replica::{
+    FollowerReplicationState, RaftFollowerStatus, RaftReplica, RaftTuning, ReplicaOptions, ReplicaStatus,
+    hard_state_after_snapshot,
+};
 
 /// An input to a replica.
 #[derive(Clone, Debug)]
@@ -66,7 +69,7 @@ pub enum Event {
     /// The state machine has applied all entries through this index.
     Applied {
         /// The index of an entry emitted by [`Effect::Apply`]. Must not decrease.
-        through: Index,
+        through: RaftIndex,
     },
     /// Requests a linearizable read. Results in exactly one of [`Effect::ReadReady`] or [`Effect::ReadFailed`].
     Read {
@@ -80,24 +83,24 @@ pub enum Event {
     /// A local snapshot through this index, including its membership, is durable and can be offered to followers.
     SnapshotWritten {
         /// The last index that the snapshot covers, at most the applied index. An index below the previous snapshot is ignored.
-        through: Index,
+        through: RaftIndex,
     },
     /// Allows the Raft log to discard all entries through this index.
     Trim {
         /// The last index to discard, at most that of the newest snapshot.
-        through: Index,
+        through: RaftIndex,
     },
     /// Allows entries through this index to be dropped from memory. They remain on disk.
     Evict {
         /// The last index to drop from memory, at most the applied index.
-        through: Index,
+        through: RaftIndex,
     },
     /// Raft log entries were read from disk, as requested by [`Effect::Fetch`].
     Fetched {
         /// The id of the [`Effect::Fetch`] that this responds to.
         number: u64,
         /// Contiguous entries starting at the fetch's `from`, or empty if they could not be read.
-        entries: Vec<Entry>,
+        entries: Vec<RaftEntry>,
     },
     /// A message to this peer is known to be lost, or its link is down.
     Unreachable { peer: ReplicaId },
@@ -111,9 +114,9 @@ pub enum Effect {
         /// Identifies this write in [`Event::Persisted`]. Strictly increasing.
         number: u64,
         /// Discard all entries from this index on before appending the new ones.
-        truncate_from: Option<Index>,
+        truncate_from: Option<RaftIndex>,
         /// The consecutive entries to append. May be empty.
-        entries: Vec<Entry>,
+        entries: Vec<RaftEntry>,
         /// The hard state, if it changed.
         hard_state: Option<HardState>,
     },
@@ -127,32 +130,32 @@ pub enum Effect {
     /// The membership changes at `index`. This effect precedes the [`Effect::Apply`] that starts with that entry, so a snapshot at an
     /// earlier index has the previous membership.
     Members {
-        members: Members,
+        members: GroupMembership,
         /// The index of the membership change entry.
-        index: Index,
+        index: RaftIndex,
     },
     /// The leader has trimmed entries that this replica needs. Fetch a snapshot at least this new, and recreate the replica from it
-    /// ([`Replica::install_hard_state`]). Emitted once per leader and position, so the caller must retry a failed fetch itself. The replica
+    /// ([`RaftReplica::install_hard_state`]). Emitted once per leader and position, so the caller must retry a failed fetch itself. The replica
     /// keeps running in the meantime.
     SnapshotOffered {
         from: ReplicaId,
         /// The last entry that the snapshot contains.
-        position: Position,
+        position: RaftPosition,
         /// The membership at that position. Empty if the snapshot was taken before its replica knew the membership, which is then in the
         /// Raft log.
-        members: Members,
+        members: GroupMembership,
     },
     /// The proposal was not appended, so it is safe to retry elsewhere.
     Refused { ticket: u64, why: ProposalError },
     /// Leadership was lost before the proposal was known to be committed. It may or may not be applied.
     Abandoned { ticket: u64 },
     /// The read may be served once the state machine has applied `index`.
-    ReadReady { ticket: u64, index: Index },
+    ReadReady { ticket: u64, index: RaftIndex },
     /// The read failed or timed out.
     ReadFailed { ticket: u64, why: ReadIndexError },
     /// The role, term or known leader changed.
-    Role {
-        role: Role,
+    RaftRole {
+        role: RaftRole,
         term: Term,
         /// The leader of that term, if known. May be this replica.
         leader: Option<ReplicaId>,
@@ -160,25 +163,25 @@ pub enum Effect {
     /// Read Raft log entries that are no longer in memory from disk, for a slow follower. Then send [`Event::Fetched`].
     Fetch {
         number: u64,
-        from: Index,
+        from: RaftIndex,
         /// The last index to read, inclusive. The caller may return fewer entries.
-        through: Index,
+        through: RaftIndex,
         /// The limit on payload bytes. At least one entry must be returned regardless.
         bytes_max: u64,
     },
     /// The Raft log was trimmed, so the entries through this position may be deleted from disk.
     Trimmed {
         /// The last trimmed entry.
-        position: Position,
+        position: RaftPosition,
     },
 }
 
 /// A committed entry for the state machine to apply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommittedEntry {
-    pub index: Index,
+    pub index: RaftIndex,
     pub term: Term,
-    pub kind: EntryKind,
+    pub kind: RaftEntryKind,
     /// The proposed bytes or the encoded [`Members`]. Empty for a new leader's first entry and for the entry that leaves a joint
     /// configuration.
     pub payload: Bytes,
@@ -237,7 +240,7 @@ pub enum ReadIndexError {
 /// The Raft role of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Role {
+pub enum RaftRole {
     /// Follows a leader and never campaigns: a learner, or a replica that is not currently a member.
     Learner,
     Follower,
@@ -264,17 +267,17 @@ pub enum ConsensusError {
         shard: ShardId,
         /// The claimed sender.
         from: ReplicaId,
-        kind: MessageKind,
+        kind: RaftMessageKind,
         why: &'static str,
     },
     /// The recovered Raft log is inconsistent.
     #[error("the recovered Raft log of {shard} is invalid at index {index}: {why}")]
-    InvalidRecoveredLog { shard: ShardId, index: Index, why: &'static str },
+    InvalidRecoveredLog { shard: ShardId, index: RaftIndex, why: &'static str },
     /// The entries read from disk for a follower differ from those that were written.
     #[error(
         "the entries of {shard} read from disk do not match its Raft log at index {index}; the WAL file is corrupt"
     )]
-    FetchMismatch { shard: ShardId, index: Index },
+    FetchMismatch { shard: ShardId, index: RaftIndex },
     /// The replica options are inconsistent.
     #[error("the replica options of {shard} are invalid: {why}")]
     InvalidOptions { shard: ShardId, why: &'static str },

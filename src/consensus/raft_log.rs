@@ -8,8 +8,8 @@ use raft::eraftpb;
 use raft::{GetEntriesContext, RaftState, StorageError};
 
 use super::message::entry_to_raft;
-use crate::entry::{Entry, Position};
-use crate::id::{Index, Term};
+use crate::entry::{RaftEntry, RaftPosition};
+use crate::id::{RaftIndex, Term};
 use crate::limits;
 use crate::mutant;
 
@@ -25,8 +25,8 @@ struct TermRun {
 
 /// A request from raft-rs for Raft log entries that are only on disk.
 pub(super) struct FetchRequest {
-    pub(super) from: Index,
-    pub(super) through: Index,
+    pub(super) from: RaftIndex,
+    pub(super) through: RaftIndex,
     pub(super) bytes_max: u64,
     pub(super) context: GetEntriesContext,
 }
@@ -42,10 +42,10 @@ struct PendingFetches {
 
 pub(super) struct RaftLogStorage {
     state: RaftState,
-    trimmed: Position,
+    trimmed: RaftPosition,
     /// The position and membership of the snapshot offered to followers that need deleted entries. Never older than `trimmed`; index 0
     /// means that there is none.
-    snapshot: (Position, eraftpb::ConfState),
+    snapshot: (RaftPosition, eraftpb::ConfState),
     /// The last index whose entry is no longer in memory. At least `trimmed.index`.
     evicted: u64,
     /// The terms of all entries, run-length encoded. The first run starts at `trimmed.index`; never empty.
@@ -61,7 +61,7 @@ pub(super) struct RaftLogStorage {
 impl RaftLogStorage {
     /// Creates the storage from a recovered Raft log. The caller must have checked that `entries` directly follow the last deleted entry,
     /// `trimmed`.
-    pub(super) fn new(state: RaftState, trimmed: Position, entries: Vec<Entry>) -> Self {
+    pub(super) fn new(state: RaftState, trimmed: RaftPosition, entries: Vec<RaftEntry>) -> Self {
         let mut log = Self {
             state,
             trimmed,
@@ -77,12 +77,12 @@ impl RaftLogStorage {
         log
     }
 
-    pub(super) fn trimmed(&self) -> Position {
+    pub(super) fn trimmed(&self) -> RaftPosition {
         self.trimmed
     }
 
-    pub(super) fn evicted(&self) -> Index {
-        Index(self.evicted)
+    pub(super) fn evicted(&self) -> RaftIndex {
+        RaftIndex(self.evicted)
     }
 
     /// Returns the payload bytes in memory.
@@ -94,7 +94,7 @@ impl RaftLogStorage {
         self.evicted + self.entries.len() as u64
     }
 
-    pub(super) fn term_at(&self, index: Index) -> Option<Term> {
+    pub(super) fn term_at(&self, index: RaftIndex) -> Option<Term> {
         if index < self.trimmed.index || index.0 > self.last() {
             return None;
         }
@@ -103,7 +103,7 @@ impl RaftLogStorage {
     }
 
     /// Appends entries, first truncating any that they replace. Returns the first truncated index, if any.
-    pub(super) fn append(&mut self, entries: Vec<eraftpb::Entry>) -> Option<Index> {
+    pub(super) fn append(&mut self, entries: Vec<eraftpb::Entry>) -> Option<RaftIndex> {
         let first = entries.first()?.index;
         assert!(
             first > self.evicted && first <= self.last() + 1,
@@ -124,10 +124,10 @@ impl RaftLogStorage {
             self.bytes += entry.data.len();
             self.entries.push_back(entry);
         }
-        cut.then_some(Index(first))
+        cut.then_some(RaftIndex(first))
     }
 
-    pub(super) fn evict(&mut self, through: Index) {
+    pub(super) fn evict(&mut self, through: RaftIndex) {
         while self.evicted < through.0 {
             let gone = self.entries.pop_front().expect("applied entries are in the Raft log");
             self.bytes -= gone.data.len();
@@ -135,22 +135,22 @@ impl RaftLogStorage {
         }
     }
 
-    pub(super) fn trim(&mut self, through: Index) {
+    pub(super) fn trim(&mut self, through: RaftIndex) {
         let term = self.term_at(through).expect("applied entries are in the Raft log");
         self.evict(through);
         while self.runs.get(1).is_some_and(|run| run.first <= through.0) {
             self.runs.pop_front();
         }
         self.runs[0].first = through.0;
-        self.trimmed = Position { index: through, term };
+        self.trimmed = RaftPosition { index: through, term };
     }
 
     /// Records the position and membership of the newest durable snapshot.
-    pub(super) fn set_snapshot(&mut self, position: Position, conf: eraftpb::ConfState) {
+    pub(super) fn set_snapshot(&mut self, position: RaftPosition, conf: eraftpb::ConfState) {
         self.snapshot = (position, conf);
     }
 
-    pub(super) fn snapshot_position(&self) -> Position {
+    pub(super) fn snapshot_position(&self) -> RaftPosition {
         self.snapshot.0
     }
 
@@ -159,12 +159,12 @@ impl RaftLogStorage {
     }
 
     /// Marks the disk read of the entries starting at `from` as finished or abandoned.
-    pub(super) fn fetch_ended(&mut self, from: Index) {
+    pub(super) fn fetch_ended(&mut self, from: RaftIndex) {
         self.pending.get_mut().in_progress.remove(&from.0);
     }
 
     /// Makes entries that were read from disk available to raft-rs until the next call.
-    pub(super) fn set_fetched(&mut self, entries: Vec<Entry>) {
+    pub(super) fn set_fetched(&mut self, entries: Vec<RaftEntry>) {
         self.fetched = entries.into_iter().map(entry_to_raft).collect();
     }
 
@@ -178,8 +178,8 @@ impl RaftLogStorage {
     fn request_fetch(&self, low: u64, high: u64, bytes_max: u64, context: GetEntriesContext) {
         let mut pending = self.pending.borrow_mut();
         if pending.in_progress.len() < limits::FETCHES_WAITING_MAX && pending.in_progress.insert(low) {
-            let through = Index(self.evicted.min(high - 1));
-            pending.fetches.push(FetchRequest { from: Index(low), through, bytes_max, context });
+            let through = RaftIndex(self.evicted.min(high - 1));
+            pending.fetches.push(FetchRequest { from: RaftIndex(low), through, bytes_max, context });
         }
     }
 }
@@ -239,7 +239,7 @@ impl raft::Storage for RaftLogStorage {
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        match self.term_at(Index(index)) {
+        match self.term_at(RaftIndex(index)) {
             Some(_) if mutant!(TermAtTrim) && index == self.trimmed.index.0 && index > 0 => {
                 Ok(self.runs.back().expect("the list of term runs is never empty").term)
             }
@@ -260,7 +260,7 @@ impl raft::Storage for RaftLogStorage {
     /// Returns the offer of the newest snapshot, which contains only its position and membership.
     fn snapshot(&self, _request_index: u64, _to: u64) -> raft::Result<eraftpb::Snapshot> {
         let (position, conf) = &self.snapshot;
-        if position.index == Index(0) {
+        if position.index == RaftIndex(0) {
             return Err(StorageError::SnapshotTemporarilyUnavailable.into());
         }
         let mut snapshot = eraftpb::Snapshot::default();

@@ -25,11 +25,11 @@ fn three_replicas_elect_one_leader_and_replicate() {
         let texts: Vec<_> = world.test_replica(at).applied.iter().map(|entry| entry.payload.clone()).collect();
         assert_eq!(texts, [Bytes::new(), payload("one"), payload("two")]);
     }
-    assert_eq!(world.test_replica(leader).commit_index_of(1), Some(Index(2)));
-    assert_eq!(world.test_replica(leader).commit_index_of(2), Some(Index(3)));
+    assert_eq!(world.test_replica(leader).commit_index_of(1), Some(RaftIndex(2)));
+    assert_eq!(world.test_replica(leader).commit_index_of(2), Some(RaftIndex(3)));
     let peers = world.replica(leader).peers();
-    assert_eq!(peers.iter().map(|peer| peer.matched).collect::<Vec<_>>(), [Index(3), Index(3)]);
-    assert!(peers.iter().all(|peer| peer.state == PeerState::Replicating && peer.active));
+    assert_eq!(peers.iter().map(|peer| peer.matched).collect::<Vec<_>>(), [RaftIndex(3), RaftIndex(3)]);
+    assert!(peers.iter().all(|peer| peer.state == FollowerReplicationState::Replicating && peer.active));
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn two_followers_that_suspect_the_leader_elect_one_of_them_without_a_tick() {
                 }
             }
             world.run();
-            assert_eq!(world.replica(winner).role(), Role::Leader, "{order:?} {together} {behind:?}");
+            assert_eq!(world.replica(winner).role(), RaftRole::Leader, "{order:?} {together} {behind:?}");
         }
     }
 }
@@ -63,7 +63,7 @@ fn a_preferred_pre_candidate_without_a_majority_does_not_block_the_other() {
     world.partition(&[id(1)], &[id(3)]);
     (1..=3).for_each(|at| world.step(id(at), Event::Campaign));
     world.tick(6 * limits::ELECTION_TICKS);
-    assert_eq!(world.replica(2).role(), Role::Leader);
+    assert_eq!(world.replica(2).role(), RaftRole::Leader);
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn a_learner_that_installs_a_snapshot_of_the_whole_log_counts_as_caught_up() {
     assert!(world.install(4));
     world.tick(2 * limits::HEARTBEAT_TICKS);
     let peer = world.replica(1).peers().into_iter().find(|peer| peer.id == id(4)).unwrap();
-    assert_eq!((peer.state, peer.matched, peer.active), (PeerState::Replicating, last, true));
+    assert_eq!((peer.state, peer.matched, peer.active), (FollowerReplicationState::Replicating, last, true));
 }
 
 /// Restarts all remaining replicas from their durable state.
@@ -136,10 +136,10 @@ fn a_moved_single_voter_group_restarts_without_its_old_replica() {
     world.tick(limits::HEARTBEAT_TICKS);
     world.change(2, 3, MembershipChange::Replace { add: None, remove: Some(id(1)) });
     world.tick(limits::HEARTBEAT_TICKS);
-    assert_eq!(*world.replica(2).members(), Members::new([id(2)], []));
+    assert_eq!(*world.replica(2).members(), GroupMembership::new([id(2)], []));
     world.replicas.remove(&id(1));
     restart_all(&mut world);
-    assert_eq!(world.replica(2).role(), Role::Leader);
+    assert_eq!(world.replica(2).role(), RaftRole::Leader);
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn a_sole_voter_handles_timeout_now_once_its_log_is_durable() {
     world.step(id(2), Event::Campaign);
     world.run();
     // The leader proposes to remove the other replica, and crashes before it learns that the entry is committed.
-    world.lost.insert(MessageKind::AppendResponse);
+    world.lost.insert(RaftMessageKind::AppendResponse);
     world.change(2, 1, MembershipChange::Replace { add: None, remove: Some(id(1)) });
     world.run();
     world.kill(2);
@@ -175,7 +175,7 @@ fn a_sole_voter_handles_timeout_now_once_its_log_is_durable() {
     world.heal();
     world.step(id(1), Event::Campaign);
     world.run();
-    assert_eq!(*world.replica(2).members(), Members::new([id(2)], []));
+    assert_eq!(*world.replica(2).members(), GroupMembership::new([id(2)], []));
     assert_eq!(world.leader(), 2, "the transfer must complete without a tick");
 }
 
@@ -195,7 +195,7 @@ fn leadership_is_not_transferred_during_a_membership_change() {
     world.step(id(1), Event::Transfer { to: id(2) });
     world.run();
     assert_eq!((world.leader(), world.replica(1).term()), (1, Term(1)));
-    assert_eq!(*world.replica(1).members(), Members::new([id(1), id(2), id(4)], []));
+    assert_eq!(*world.replica(1).members(), GroupMembership::new([id(1), id(2), id(4)], []));
     world.step(id(1), Event::Transfer { to: id(2) });
     world.run();
     assert_eq!((world.leader(), world.replica(2).term()), (2, Term(2)));
@@ -210,7 +210,7 @@ fn a_restarted_majority_does_not_need_a_replaced_replica() {
     world.change(1, 2, MembershipChange::Replace { add: Some(id(4)), remove: Some(id(3)) });
     world.tick(2 * limits::HEARTBEAT_TICKS);
     for at in [1, 2, 4] {
-        assert_eq!(*world.replica(at).members(), Members::new([id(1), id(2), id(4)], []), "{at}");
+        assert_eq!(*world.replica(at).members(), GroupMembership::new([id(1), id(2), id(4)], []), "{at}");
     }
     world.replicas.remove(&id(3));
     world.isolate(1);
@@ -225,13 +225,13 @@ fn a_single_replica_commits_once_its_own_write_is_durable() {
     world.tick(2 * limits::ELECTION_TICKS);
     world.propose(1, 1, "one");
     world.run();
-    assert_eq!(world.replica(1).role(), Role::Leader);
-    assert_eq!(world.replica(1).committed(), Index(0));
+    assert_eq!(world.replica(1).role(), RaftRole::Leader);
+    assert_eq!(world.replica(1).committed(), RaftIndex(0));
     world.test_replica(1).stuck = false;
     world.run();
-    assert_eq!(world.test_replica(1).commit_index_of(1), Some(Index(2)));
+    assert_eq!(world.test_replica(1).commit_index_of(1), Some(RaftIndex(2)));
     world.step(id(1), Event::Read { ticket: 9 });
-    assert!(world.test_replica(1).notices.contains(&Effect::ReadReady { ticket: 9, index: Index(2) }));
+    assert!(world.test_replica(1).notices.contains(&Effect::ReadReady { ticket: 9, index: RaftIndex(2) }));
 }
 
 #[test]
@@ -256,7 +256,7 @@ fn a_read_survives_lost_messages() {
     world.step(id(1), Event::Read { ticket: 10 });
     world.wire.clear();
     world.tick(limits::HEARTBEAT_TICKS);
-    assert!(world.test_replica(1).notices.contains(&Effect::ReadReady { ticket: 10, index: Index(1) }));
+    assert!(world.test_replica(1).notices.contains(&Effect::ReadReady { ticket: 10, index: RaftIndex(1) }));
 }
 
 #[test]
@@ -276,7 +276,7 @@ fn a_failed_or_timed_out_fetch_is_retried() {
         world.propose(1, ticket, "entry");
         world.run();
     }
-    world.step(id(1), Event::Evict { through: Index(4) });
+    world.step(id(1), Event::Evict { through: RaftIndex(4) });
     world.heal();
     world.test_replica(1).stuck = true;
     world.tick(limits::HEARTBEAT_TICKS);
@@ -303,14 +303,14 @@ fn fetched_entries_that_do_not_match_the_log_are_a_fatal_error() {
         world.propose(1, ticket, "entry");
         world.run();
     }
-    world.step(id(1), Event::Evict { through: Index(4) });
+    world.step(id(1), Event::Evict { through: RaftIndex(4) });
     world.heal();
     world.test_replica(1).stuck = true;
     world.tick(limits::HEARTBEAT_TICKS);
     let Some(Effect::Fetch { number, from, .. }) = world.test_replica(1).fetches.pop_front() else {
         panic!("no fetch")
     };
-    let wrong = Entry { index: from, term: Term(99), kind: EntryKind::Normal, payload: payload("entry") };
+    let wrong = RaftEntry { index: from, term: Term(99), kind: RaftEntryKind::Normal, payload: payload("entry") };
     let event = Event::Fetched { number, entries: vec![wrong] };
     let error = world.test_replica(1).replica.as_mut().unwrap().step(event, &mut Vec::new()).unwrap_err();
     assert!(matches!(error, ConsensusError::FetchMismatch { .. }));
@@ -326,17 +326,17 @@ fn a_group_restarts_from_its_disks_and_trimmed_logs() {
     world.run();
     world.tick(limits::HEARTBEAT_TICKS);
     for at in 1..=3 {
-        let through = Index(at + 2);
+        let through = RaftIndex(at + 2);
         world.trim(at, through);
-        assert_eq!(world.replica(at).first_index(), Index(at + 3));
-        assert_eq!(world.replica(at).position(through), Some(Position { index: through, term: Term(1) }));
-        assert_eq!(world.replica(at).position(Index(at + 1)), None);
+        assert_eq!(world.replica(at).first_index(), RaftIndex(at + 3));
+        assert_eq!(world.replica(at).position(through), Some(RaftPosition { index: through, term: Term(1) }));
+        assert_eq!(world.replica(at).position(RaftIndex(at + 1)), None);
         world.kill(at);
     }
     world.wire.clear();
     for at in 1..=3 {
         world.restart(at);
-        assert_eq!(world.replica(at).applied(), Index(at + 2));
+        assert_eq!(world.replica(at).applied(), RaftIndex(at + 2));
     }
     world.tick(4 * limits::ELECTION_TICKS);
     let leader = world.leader();
@@ -352,36 +352,40 @@ fn a_group_restarts_from_its_disks_and_trimmed_logs() {
 
 #[test]
 fn a_torn_write_of_a_new_term_starts_in_that_term_without_a_vote() {
-    let entry = |index, term| Entry {
-        index: Index(index),
+    let entry = |index, term| RaftEntry {
+        index: RaftIndex(index),
         term: Term(term),
-        kind: EntryKind::Normal,
+        kind: RaftEntryKind::Normal,
         payload: payload("entry"),
     };
     let disk = RecoveredRaftLog {
-        hard_state: HardState { term: Term(1), vote: Some(id(3)), commit: Index(9) },
-        trimmed: Position::default(),
+        hard_state: HardState { term: Term(1), vote: Some(id(3)), commit: RaftIndex(9) },
+        trimmed: RaftPosition::default(),
         entries: vec![entry(1, 1), entry(2, 4)],
     };
     let mut world = TestGroup::new(3, 1);
-    let kept = (Index(0), Members::new([1, 2, 3].map(id), []));
+    let kept = (RaftIndex(0), GroupMembership::new([1, 2, 3].map(id), []));
     world.start(id(2), disk, kept, Vec::new());
     assert_eq!(world.replica(2).term(), Term(4));
-    assert_eq!(world.replica(2).committed(), Index(2));
+    assert_eq!(world.replica(2).committed(), RaftIndex(2));
     world.run();
 }
 
 #[test]
 fn an_inconsistent_recovered_log_is_rejected() {
-    let entry =
-        |index, term| Entry { index: Index(index), term: Term(term), kind: EntryKind::Normal, payload: payload("e") };
-    let start = |trimmed: (u64, u64), entries: Vec<Entry>, applied| {
+    let entry = |index, term| RaftEntry {
+        index: RaftIndex(index),
+        term: Term(term),
+        kind: RaftEntryKind::Normal,
+        payload: payload("e"),
+    };
+    let start = |trimmed: (u64, u64), entries: Vec<RaftEntry>, applied| {
         let recovered = RecoveredRaftLog {
             hard_state: HardState::default(),
-            trimmed: Position { index: Index(trimmed.0), term: Term(trimmed.1) },
+            trimmed: RaftPosition { index: RaftIndex(trimmed.0), term: Term(trimmed.1) },
             entries,
         };
-        Replica::new(options(1), recovered, Index(applied)).map(|_| ()).map_err(|error| error.class())
+        RaftReplica::new(options(1), recovered, RaftIndex(applied)).map(|_| ()).map_err(|error| error.class())
     };
     assert_eq!(start((4, 2), vec![entry(5, 2), entry(6, 3)], 5), Ok(()));
     assert_eq!(start((4, 2), vec![entry(6, 2)], 4), Err(ErrorClass::Fatal));
@@ -389,20 +393,24 @@ fn an_inconsistent_recovered_log_is_rejected() {
     assert_eq!(start((4, 2), vec![entry(5, 2)], 3), Err(ErrorClass::Fatal));
     assert_eq!(start((4, 2), vec![entry(5, 2)], 6), Err(ErrorClass::Fatal));
     assert_eq!(start((4, 0), vec![], 4), Err(ErrorClass::Fatal));
-    let twice = ReplicaOptions { members: Members::new([1, 2].map(id), [id(2)]), ..options(1) };
+    let twice = ReplicaOptions { members: GroupMembership::new([1, 2].map(id), [id(2)]), ..options(1) };
     assert!(matches!(
-        Replica::new(twice, RecoveredRaftLog::default(), Index(0)),
+        RaftReplica::new(twice, RecoveredRaftLog::default(), RaftIndex(0)),
         Err(ConsensusError::InvalidOptions { shard: SHARD, .. })
     ));
 }
 
 #[test]
 fn a_non_voter_never_campaigns() {
-    for members in [Members::new([1, 2, 3].map(id), [id(4)]), Members::new([1, 2, 3].map(id), []), Members::default()] {
+    for members in [
+        GroupMembership::new([1, 2, 3].map(id), [id(4)]),
+        GroupMembership::new([1, 2, 3].map(id), []),
+        GroupMembership::default(),
+    ] {
         let options = ReplicaOptions { members, ..options(4) };
-        let mut learner = Replica::new(options, RecoveredRaftLog::default(), Index(0)).unwrap();
+        let mut learner = RaftReplica::new(options, RecoveredRaftLog::default(), RaftIndex(0)).unwrap();
         let mut effects = Vec::new();
-        assert_eq!(learner.role(), Role::Learner);
+        assert_eq!(learner.role(), RaftRole::Learner);
         learner.step(Event::Campaign, &mut effects).unwrap();
         for _ in 0..10 * limits::ELECTION_TICKS {
             learner.step(Event::Tick, &mut effects).unwrap();
@@ -417,17 +425,17 @@ fn a_leader_reports_the_role_and_progress_of_its_peers() {
     world.join(4);
     world.change(1, 7, MembershipChange::AddLearner(id(4)));
     world.run();
-    assert_eq!(world.test_replica(1).commit_index_of(7), Some(Index(2)));
-    let members = Members::new([1, 2, 3].map(id), [id(4)]);
+    assert_eq!(world.test_replica(1).commit_index_of(7), Some(RaftIndex(2)));
+    let members = GroupMembership::new([1, 2, 3].map(id), [id(4)]);
     assert_eq!(world.replica(1).members(), &members);
-    assert_eq!(world.replica(1).members_at(Index(1)), Some(&Members::new([1, 2, 3].map(id), [])));
-    assert_eq!(world.replica(1).members_at(Index(2)), Some(&members));
+    assert_eq!(world.replica(1).members_at(RaftIndex(1)), Some(&GroupMembership::new([1, 2, 3].map(id), [])));
+    assert_eq!(world.replica(1).members_at(RaftIndex(2)), Some(&members));
     let peers = world.replica(1).peers();
     assert_eq!(
         peers.iter().map(|peer| (peer.id.0, peer.learner)).collect::<Vec<_>>(),
         [(2, false), (3, false), (4, true)]
     );
-    assert!(peers.iter().all(|peer| (peer.matched, peer.next) == (Index(2), Index(3))));
+    assert!(peers.iter().all(|peer| (peer.matched, peer.next) == (RaftIndex(2), RaftIndex(3))));
 }
 
 #[test]
@@ -439,7 +447,7 @@ fn a_membership_change_is_abandoned_when_leadership_is_lost() {
     assert!(world.test_replica(1).notices.contains(&Effect::Abandoned { ticket: 7 }));
     world.heal();
     world.tick(3 * limits::ELECTION_TICKS);
-    assert_eq!(world.replica(1).members(), &Members::new([1, 2, 3].map(id), []));
+    assert_eq!(world.replica(1).members(), &GroupMembership::new([1, 2, 3].map(id), []));
 }
 
 #[test]
@@ -449,29 +457,29 @@ fn a_snapshot_is_not_installed_if_the_log_has_caught_up_since_the_offer() {
     world.propose(1, 1, "one");
     world.propose(1, 2, "two");
     world.run();
-    world.trim(1, Index(2));
+    world.trim(1, RaftIndex(2));
     world.heal();
     world.tick(2 * limits::HEARTBEAT_TICKS);
-    let position = Position { index: Index(2), term: Term(1) };
-    let before = HardState { term: Term(1), vote: Some(id(1)), commit: Index(2) };
+    let position = RaftPosition { index: RaftIndex(2), term: Term(1) };
+    let before = HardState { term: Term(1), vote: Some(id(1)), commit: RaftIndex(2) };
     assert_eq!(world.replica(3).install_hard_state(position), Some(before));
-    let later = Position { index: Index(9), term: Term(4) };
-    let after = HardState { term: Term(4), vote: None, commit: Index(9) };
+    let later = RaftPosition { index: RaftIndex(9), term: Term(4) };
+    let after = HardState { term: Term(4), vote: None, commit: RaftIndex(9) };
     assert_eq!(world.replica(3).install_hard_state(later), Some(after));
     // The next leader still has the whole log.
     world.isolate(1);
     world.tick(4 * limits::ELECTION_TICKS);
-    assert_eq!(world.replica(3).committed(), Index(4));
+    assert_eq!(world.replica(3).committed(), RaftIndex(4));
     assert_eq!(world.replica(3).install_hard_state(position), None);
 }
 
 #[test]
 fn a_sole_voter_sends_to_learners_only_once_its_term_is_durable() {
-    let options = ReplicaOptions { members: Members::new([id(1)], [id(2)]), ..options(1) };
-    let mut replica = Replica::new(options, RecoveredRaftLog::default(), Index(0)).unwrap();
+    let options = ReplicaOptions { members: GroupMembership::new([id(1)], [id(2)]), ..options(1) };
+    let mut replica = RaftReplica::new(options, RecoveredRaftLog::default(), RaftIndex(0)).unwrap();
     let mut effects = Vec::new();
     replica.step(Event::Campaign, &mut effects).unwrap();
-    assert_eq!(replica.role(), Role::Leader);
+    assert_eq!(replica.role(), RaftRole::Leader);
     assert!(!effects.iter().any(|effect| matches!(effect, Effect::Send { .. })));
     replica.step(Event::Persisted { number: 1 }, &mut effects).unwrap();
     assert!(effects.iter().any(|effect| matches!(effect, Effect::Send { .. })));
@@ -507,11 +515,11 @@ fn options(id_: u64) -> ReplicaOptions {
     ReplicaOptions {
         shard: SHARD,
         id: id(id_),
-        members: Members::new([1, 2, 3].map(id), []),
+        members: GroupMembership::new([1, 2, 3].map(id), []),
         boot: BootId(1),
         incarnation: Incarnation(1),
         seed: 1,
-        knobs: Knobs::default(),
+        knobs: RaftTuning::default(),
     }
 }
 
@@ -553,7 +561,7 @@ fn any_fuzz_input() -> impl Strategy<Value = FuzzInput> {
 }
 
 /// Feeds one input, which may be an arbitrary message, to the replica and executes the effects as a correct caller would.
-fn feed_input(replica: &mut Replica, writes: &mut VecDeque<u64>, feed_input: FuzzInput) {
+fn feed_input(replica: &mut RaftReplica, writes: &mut VecDeque<u64>, feed_input: FuzzInput) {
     let event = match feed_input {
         FuzzInput::ArbitraryMessage(mut message) => {
             message.to = replica.id();
@@ -594,7 +602,7 @@ fn feed_input(replica: &mut Replica, writes: &mut VecDeque<u64>, feed_input: Fuz
 
 /// Applies one random fault or operation to a group of up to seven replicas.
 fn random_operation(world: &mut TestGroup, ticket: u64, (what, one, other, records): (u8, u64, u64, usize)) {
-    let leads = |seat: &TestReplica| seat.replica.as_ref().is_some_and(|replica| replica.role() == Role::Leader);
+    let leads = |seat: &TestReplica| seat.replica.as_ref().is_some_and(|replica| replica.role() == RaftRole::Leader);
     let leader = world.replicas.iter().find(|(_, seat)| leads(seat)).map(|(at, _)| at.0);
     let at = world.replica_ids()[one as usize % world.replicas.len()].0;
     match what {
@@ -612,7 +620,7 @@ fn random_operation(world: &mut TestGroup, ticket: u64, (what, one, other, recor
             world.restart(at);
         }
         11 | 12 => {
-            let through = Index(world.replica(at).applied().0.saturating_sub(records as u64));
+            let through = RaftIndex(world.replica(at).applied().0.saturating_sub(records as u64));
             let kept = world.replicas[&id(at)].snapshot.0;
             world.trim(at, through.max(kept));
         }
@@ -640,9 +648,9 @@ proptest! {
     fn no_message_makes_a_replica_panic(pokes in proptest::collection::vec(any_fuzz_input(), 1..120), single: bool) {
         let mut options = options(1);
         if single {
-            options.members = Members::new([id(1)], [id(2)]);
+            options.members = GroupMembership::new([id(1)], [id(2)]);
         }
-        let mut replica = Replica::new(options, RecoveredRaftLog::default(), Index(0)).unwrap();
+        let mut replica = RaftReplica::new(options, RecoveredRaftLog::default(), RaftIndex(0)).unwrap();
         let mut writes = VecDeque::new();
         for next in pokes {
             feed_input(&mut replica, &mut writes, next);

@@ -21,7 +21,7 @@ pub(super) fn payload(text: &str) -> Bytes {
 
 /// A replica with its simulated disk and its recorded effects.
 pub(super) struct TestReplica {
-    pub(super) replica: Option<Replica>,
+    pub(super) replica: Option<RaftReplica>,
     pub(super) disk: RecoveredRaftLog,
     pub(super) writes: VecDeque<Effect>,
     /// Whether the disk is stalled, so writes and fetches do not complete.
@@ -30,15 +30,15 @@ pub(super) struct TestReplica {
     pub(super) busy: bool,
     pub(super) fetches: VecDeque<Effect>,
     /// The last index and the membership of the newest snapshot.
-    pub(super) snapshot: (Index, Members),
+    pub(super) snapshot: (RaftIndex, GroupMembership),
     /// The last snapshot offer received.
-    pub(super) offered: Option<(ReplicaId, Position, Members)>,
+    pub(super) offered: Option<(ReplicaId, RaftPosition, GroupMembership)>,
     pub(super) applied: Vec<CommittedEntry>,
     pub(super) notices: Vec<Effect>,
 }
 
 impl TestReplica {
-    pub(super) fn commit_index_of(&self, ticket: u64) -> Option<Index> {
+    pub(super) fn commit_index_of(&self, ticket: u64) -> Option<RaftIndex> {
         self.applied.iter().find(|entry| entry.ticket == Some(ticket)).map(|entry| entry.index)
     }
 
@@ -59,7 +59,7 @@ impl TestReplica {
         if let Some(from) = truncate_from.filter(|_| records >= before) {
             self.disk.entries.retain(|entry| entry.index < from);
         }
-        let entries: Vec<Entry> = entries.into_iter().take(records.saturating_sub(before)).collect();
+        let entries: Vec<RaftEntry> = entries.into_iter().take(records.saturating_sub(before)).collect();
         let last = self.disk.entries.last().map_or(self.disk.trimmed.index, |entry| entry.index);
         assert!(entries.first().is_none_or(|first| first.index.0 == last.0 + 1), "the write leaves a gap on disk");
         self.disk.entries.extend(entries);
@@ -69,7 +69,7 @@ impl TestReplica {
     /// Completes the oldest pending read of Raft log entries from the simulated disk, with at most two entries.
     pub(super) fn fetch(&mut self) -> Option<Event> {
         let Some(Effect::Fetch { number, from, through, .. }) = self.fetches.pop_front() else { return None };
-        let wanted = |entry: &&Entry| entry.index >= from && entry.index <= through;
+        let wanted = |entry: &&RaftEntry| entry.index >= from && entry.index <= through;
         Some(Event::Fetched { number, entries: self.disk.entries.iter().filter(wanted).take(2).cloned().collect() })
     }
 }
@@ -80,26 +80,26 @@ pub(super) struct TestGroup {
     /// The `(sender, receiver)` links that drop every message.
     pub(super) cut: BTreeSet<(ReplicaId, ReplicaId)>,
     /// The message kinds that are dropped on every link.
-    pub(super) lost: BTreeSet<MessageKind>,
+    pub(super) lost: BTreeSet<RaftMessageKind>,
     /// Every effect, in order.
     pub(super) trace: Vec<(ReplicaId, Effect)>,
-    knobs: Knobs,
+    knobs: RaftTuning,
     seed: u64,
     boots: u64,
     leaders: BTreeMap<Term, ReplicaId>,
     /// Every entry that any replica applied. All replicas must apply the same entry at each index.
-    history: BTreeMap<Index, CommittedEntry>,
+    history: BTreeMap<RaftIndex, CommittedEntry>,
     /// The membership from each index on, as reported by the first replica to reach it.
-    pub(super) configurations: BTreeMap<Index, Members>,
+    pub(super) configurations: BTreeMap<RaftIndex, GroupMembership>,
 }
 
 impl TestGroup {
     pub(super) fn new(size: u64, seed: u64) -> Self {
-        Self::with_knobs(size, 0, seed, Knobs { append_bytes_max: 64, ..Knobs::default() })
+        Self::with_knobs(size, 0, seed, RaftTuning { append_bytes_max: 64, ..RaftTuning::default() })
     }
 
     /// Creates a group with ids for the voters first, then the learners.
-    pub(super) fn with_knobs(voters: u64, learners: u64, seed: u64, knobs: Knobs) -> Self {
+    pub(super) fn with_knobs(voters: u64, learners: u64, seed: u64, knobs: RaftTuning) -> Self {
         let mut world = Self {
             replicas: BTreeMap::new(),
             wire: VecDeque::new(),
@@ -113,11 +113,11 @@ impl TestGroup {
             history: BTreeMap::new(),
             configurations: BTreeMap::new(),
         };
-        let members = Members::new((1..=voters).map(id), (voters + 1..=voters + learners).map(id));
+        let members = GroupMembership::new((1..=voters).map(id), (voters + 1..=voters + learners).map(id));
         for member in members.all() {
-            world.start(member, RecoveredRaftLog::default(), (Index(0), members.clone()), Vec::new());
+            world.start(member, RecoveredRaftLog::default(), (RaftIndex(0), members.clone()), Vec::new());
         }
-        world.configurations.insert(Index(0), members);
+        world.configurations.insert(RaftIndex(0), members);
         world
     }
 
@@ -129,7 +129,7 @@ impl TestGroup {
     /// Starts a new replica with an empty membership.
     pub(super) fn join(&mut self, at: u64) {
         assert!(!self.replicas.contains_key(&id(at)), "replica ids must not be reused");
-        self.start(id(at), RecoveredRaftLog::default(), (Index(0), Members::default()), Vec::new());
+        self.start(id(at), RecoveredRaftLog::default(), (RaftIndex(0), GroupMembership::default()), Vec::new());
     }
 
     /// Returns three replicas, of which the first is the leader and has committed its first entry.
@@ -137,7 +137,7 @@ impl TestGroup {
         let mut world = Self::new(3, 1);
         world.step(id(1), Event::Campaign);
         world.run();
-        assert_eq!(world.replica(1).role(), Role::Leader);
+        assert_eq!(world.replica(1).role(), RaftRole::Leader);
         world
     }
 
@@ -145,7 +145,7 @@ impl TestGroup {
         &mut self,
         at: ReplicaId,
         disk: RecoveredRaftLog,
-        snapshot: (Index, Members),
+        snapshot: (RaftIndex, GroupMembership),
         applied: Vec<CommittedEntry>,
     ) {
         self.boots += 1;
@@ -158,7 +158,7 @@ impl TestGroup {
             seed: self.seed,
             knobs: self.knobs,
         };
-        let replica = Replica::new(options, disk.clone(), snapshot.0).unwrap();
+        let replica = RaftReplica::new(options, disk.clone(), snapshot.0).unwrap();
         let test_replica = TestReplica {
             replica: Some(replica),
             disk,
@@ -193,7 +193,7 @@ impl TestGroup {
     }
 
     /// Takes a snapshot through an index, which is durable immediately.
-    pub(super) fn snapshot(&mut self, at: u64, through: Index) {
+    pub(super) fn snapshot(&mut self, at: u64, through: RaftIndex) {
         let members = self.replica(at).members_at(through).cloned();
         if let Some(members) = members.filter(|_| through >= self.replicas[&id(at)].snapshot.0) {
             self.test_replica(at).snapshot = (through, members);
@@ -202,7 +202,7 @@ impl TestGroup {
     }
 
     /// Takes a snapshot through an index and trims the Raft log to it.
-    pub(super) fn trim(&mut self, at: u64, through: Index) {
+    pub(super) fn trim(&mut self, at: u64, through: RaftIndex) {
         self.snapshot(at, through);
         self.step(id(at), Event::Trim { through });
     }
@@ -219,7 +219,7 @@ impl TestGroup {
         true
     }
 
-    pub(super) fn replica(&self, at: u64) -> &Replica {
+    pub(super) fn replica(&self, at: u64) -> &RaftReplica {
         self.replicas[&id(at)].replica.as_ref().unwrap()
     }
 
@@ -257,7 +257,7 @@ impl TestGroup {
                 }
                 Effect::Apply { entries } => {
                     let next = test_replica.applied.len() as u64 + 1;
-                    assert_eq!(entries[0].index, Index(next), "replica {at} applies entries out of order");
+                    assert_eq!(entries[0].index, RaftIndex(next), "replica {at} applies entries out of order");
                     applied = entries.last().map(|entry| entry.index);
                     for entry in &entries {
                         let bare = CommittedEntry { ticket: None, ..entry.clone() };
@@ -271,7 +271,11 @@ impl TestGroup {
                 }
                 Effect::Members { members, index } => {
                     let next = test_replica.applied.len() as u64 + 1;
-                    assert_eq!(index, Index(next), "replica {at} must emit the membership directly before its entry");
+                    assert_eq!(
+                        index,
+                        RaftIndex(next),
+                        "replica {at} must emit the membership directly before its entry"
+                    );
                     let first = self.configurations.entry(index).or_insert_with(|| members.clone());
                     assert_eq!(*first, members, "replica {at} has a different membership at index {index}");
                 }
@@ -286,7 +290,7 @@ impl TestGroup {
                 | Effect::Abandoned { .. }
                 | Effect::ReadReady { .. }
                 | Effect::ReadFailed { .. }
-                | Effect::Role { .. } => test_replica.notices.push(effect),
+                | Effect::RaftRole { .. } => test_replica.notices.push(effect),
             }
         }
         for (index, term) in fresh {
@@ -304,10 +308,10 @@ impl TestGroup {
 
     /// Returns whether a quorum has persisted an entry. A leader commits with the membership it has applied, which may be one change behind
     /// the last change before the entry.
-    fn is_durable(&self, index: Index, term: Term) -> bool {
+    fn is_durable(&self, index: RaftIndex, term: Term) -> bool {
         let has = |voter: &&ReplicaId| {
             self.replicas.get(voter).is_some_and(|test_replica| {
-                let holds = |entry: &Entry| (entry.index, entry.term) == (index, term);
+                let holds = |entry: &RaftEntry| (entry.index, entry.term) == (index, term);
                 test_replica.disk.trimmed.index >= index || test_replica.disk.entries.iter().any(holds)
             })
         };
@@ -324,7 +328,7 @@ impl TestGroup {
         let marks = [status.trimmed, status.evicted, status.applied, status.committed, status.last];
         assert!(marks.is_sorted(), "{marks:?}");
         assert!(status.applied <= status.persisted && status.persisted <= status.last);
-        if status.role == Role::Leader {
+        if status.role == RaftRole::Leader {
             let leader = *self.leaders.entry(status.term).or_insert(at);
             assert_eq!(leader, at, "term {} has two leaders", status.term);
         }
@@ -410,7 +414,7 @@ impl TestGroup {
     /// Returns the only leader that is not isolated.
     pub(super) fn leader(&self) -> u64 {
         let leads = |(at, test_replica): (&ReplicaId, &TestReplica)| {
-            let leads = test_replica.replica.as_ref().is_some_and(|replica| replica.role() == Role::Leader);
+            let leads = test_replica.replica.as_ref().is_some_and(|replica| replica.role() == RaftRole::Leader);
             (leads && !self.is_isolated(*at)).then_some(at.0)
         };
         let leaders: Vec<u64> = self.replicas.iter().filter_map(leads).collect();

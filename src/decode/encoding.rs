@@ -1,7 +1,7 @@
 //! Detects text encodings and converts input to UTF-8. Supports UTF-8, UTF-16 and Windows-1252.
 
 use bytes::Bytes;
-use millpond_base::record::Text;
+use millpond_base::record::SharedText;
 
 /// The text encoding of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub enum TextEncoding {
 
 /// The error for a file that is not text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotText {
+pub enum NotTextError {
     /// The file has a recognized binary format.
     #[error("this is {0}, not text")]
     Known(&'static str),
@@ -54,7 +54,7 @@ const CONTROL_RATIO: usize = 20;
 ///
 /// # Errors
 /// Fails if the file is not text.
-pub fn sniff(start: &[u8]) -> Result<TextEncoding, NotText> {
+pub fn sniff(start: &[u8]) -> Result<TextEncoding, NotTextError> {
     if start.starts_with(b"\xff\xfe") {
         return Ok(TextEncoding::Utf16Little);
     }
@@ -62,10 +62,10 @@ pub fn sniff(start: &[u8]) -> Result<TextEncoding, NotText> {
         return Ok(TextEncoding::Utf16Big);
     }
     if let Some((_, kind)) = BINARY_FORMATS.iter().find(|(magic, _)| start.starts_with(magic)) {
-        return Err(NotText::Known(kind));
+        return Err(NotTextError::Known(kind));
     }
     if start.get(257..262) == Some(b"ustar") {
-        return Err(NotText::Known("a tar archive: extract it first"));
+        return Err(NotTextError::Known("a tar archive: extract it first"));
     }
     let pairs = start.chunks_exact(2);
     let (all, [high, low]) = (pairs.len(), [0, 1].map(|at| pairs.clone().filter(|pair| pair[at] == 0).count()));
@@ -81,7 +81,7 @@ pub fn sniff(start: &[u8]) -> Result<TextEncoding, NotText> {
     let is_control = |byte: &&u8| **byte < b' ' && !b"\t\n\r\x08\x0b\x0c\x1b".contains(byte);
     let controls = text.iter().filter(is_control).count();
     if controls * CONTROL_RATIO > text.len() || text.is_empty() && !start.is_empty() {
-        return Err(NotText::Binary);
+        return Err(NotTextError::Binary);
     }
     Ok(TextEncoding::Bytes)
 }
@@ -133,10 +133,10 @@ impl TextDecoder {
 ///
 /// If no non-ASCII byte sequence is valid UTF-8, the line is decoded as Windows-1252, the most common legacy Western encoding. If only some
 /// are invalid, those are replaced and the rest are kept.
-pub(crate) fn text(bytes: &Bytes) -> Text {
+pub(crate) fn text(bytes: &Bytes) -> SharedText {
     let zeros = bytes.iter().take_while(|byte| **byte == 0).count();
     let bytes = bytes.slice(zeros..bytes.len() - usize::from(bytes.len() > zeros && bytes.ends_with(b"\r")));
-    if let Some(text) = Text::from_utf8(bytes.clone()) {
+    if let Some(text) = SharedText::from_utf8(bytes.clone()) {
         return text;
     }
     let has_utf8 = bytes.utf8_chunks().any(|chunk| !chunk.valid().is_ascii());
@@ -191,8 +191,8 @@ mod tests {
     #[test]
     fn binary_files_are_detected_and_known_formats_are_named() {
         assert!(sniff(b"PK\x03\x04\x14").unwrap_err().to_string().contains("zip"));
-        assert_eq!(sniff(&[7, 1, 2, 3, 0, 0, 5, 200]), Err(NotText::Binary));
-        assert_eq!(sniff(&[0; 64]), Err(NotText::Binary));
+        assert_eq!(sniff(&[7, 1, 2, 3, 0, 0, 5, 200]), Err(NotTextError::Binary));
+        assert_eq!(sniff(&[0; 64]), Err(NotTextError::Binary));
         for text in [&b""[..], b"\0\0\0\0one line\n", b"\x1b[32mINFO\x1b[0m x\n", "größer\n".as_bytes(), b"a"] {
             assert_eq!(sniff(text), Ok(TextEncoding::Bytes), "{text:?}");
         }

@@ -88,13 +88,13 @@ wire! {
         /// The successful response to a call.
         Answer = 4,
         /// The error response to a call.
-        Fault = 5,
+        RpcFault = 5,
     }
 }
 
 wire! {
-    /// The remote procedures that a node serves. An unknown number gets `FaultCode::UnknownMethod`.
-    Method {
+    /// The remote procedures that a node serves. An unknown number gets `RpcFaultCode::UnknownMethod`.
+    RpcMethod {
         /// Appends an encoded batch to a shard that the node leads.
         Append = 1,
         /// Runs part of a query.
@@ -133,7 +133,7 @@ wire! {
 
 wire! {
     /// The error code of a failed call. Codes below 128 are reserved for the link.
-    FaultCode {
+    RpcFaultCode {
         /// The node runs a version that does not have this method.
         UnknownMethod = 1,
         /// The node is serving too many calls and did not start this one.
@@ -149,23 +149,23 @@ wire! {
 
 /// The error response to a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault {
-    pub code: FaultCode,
+pub struct RpcFault {
+    pub code: RpcFaultCode,
     /// Method-specific detail. Empty for the link's own codes.
     pub detail: Bytes,
 }
 
-impl Fault {
+impl RpcFault {
     /// Creates an RPC error response without detail.
     #[must_use]
-    pub const fn of(code: FaultCode) -> Self {
+    pub const fn of(code: RpcFaultCode) -> Self {
         Self { code, detail: Bytes::new() }
     }
 
     /// Creates an RPC error response with a reason in the method's own encoding.
     #[must_use]
     pub const fn application(detail: Bytes) -> Self {
-        Self { code: FaultCode::Application, detail }
+        Self { code: RpcFaultCode::Application, detail }
     }
 }
 

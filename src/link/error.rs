@@ -5,7 +5,7 @@ use thiserror::Error;
 use super::envelope::{LinkIncarnation, VERSION};
 use crate::class::ErrorClass;
 use crate::id::NodeId;
-use crate::versioned::VersionedError;
+use crate::versioned::VersionedDecodeError;
 
 /// The reason why a frame was rejected.
 #[derive(Debug, Error)]
@@ -77,12 +77,12 @@ impl LinkError {
     }
 }
 
-impl From<VersionedError> for LinkError {
-    fn from(error: VersionedError) -> Self {
+impl From<VersionedDecodeError> for LinkError {
+    fn from(error: VersionedDecodeError) -> Self {
         match error {
-            VersionedError::Version { found: None, .. } => Self::Empty,
-            VersionedError::Version { found: Some(found), .. } => Self::Version { found },
-            VersionedError::Undecodable(source) => Self::Decode(source),
+            VersionedDecodeError::Version { found: None, .. } => Self::Empty,
+            VersionedDecodeError::Version { found: Some(found), .. } => Self::Version { found },
+            VersionedDecodeError::Undecodable(source) => Self::Decode(source),
         }
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::envelope::{Fault, FrameHeader, LinkIncarnation, Method};
+use super::envelope::{FrameHeader, LinkIncarnation, RpcFault, RpcMethod};
 use super::error::LinkError;
 use crate::id::{BootId, ShardId};
 
@@ -38,9 +38,9 @@ pub enum Event {
     Call {
         /// A call number that this process has not used before.
         call: u64,
-        method: Method,
+        method: RpcMethod,
         body: Bytes,
-        /// When the call times out, measured like the `now` passed to [`Link::step`].
+        /// When the call times out, measured like the `now` passed to [`LinkEndpoint::step`].
         deadline: Duration,
     },
     /// Queues the response to an `Effect::Request` until the next `Flush`.
@@ -48,9 +48,9 @@ pub enum Event {
         /// The run of the peer that sent the request.
         incarnation: LinkIncarnation,
         call: u64,
-        outcome: Result<Bytes, Fault>,
+        outcome: Result<Bytes, RpcFault>,
     },
-    /// Sends a heartbeat immediately. [`Link::last_acknowledged_heartbeat`] shows when the peer has echoed it.
+    /// Sends a heartbeat immediately. [`LinkEndpoint::last_acknowledged_heartbeat`] shows when the peer has echoed it.
     Probe,
     /// Sends as much queued data as flow control allows.
     Flush,
@@ -66,7 +66,7 @@ pub enum Effect {
     /// Raft messages arrived.
     Raft(Vec<(ShardId, Bytes)>),
     /// Handle the peer's call, then send `Event::Response`.
-    Request { incarnation: LinkIncarnation, call: u64, method: Method, body: Bytes },
+    Request { incarnation: LinkIncarnation, call: u64, method: RpcMethod, body: Bytes },
     /// An outgoing call completed.
     CallCompleted { call: u64, outcome: Result<Bytes, CallFailure> },
     /// The link state changed.
@@ -95,7 +95,7 @@ pub enum CallFailure {
     /// The body is longer than `MESSAGE_BYTES_MAX`.
     TooLarge,
     /// The peer responded with an error.
-    Fault(Fault),
+    Fault(RpcFault),
 }
 
 /// The connection state of a link.

@@ -23,7 +23,7 @@ struct PartialMessage {
 /// Invariant: there is at most one partial message per stream (Raft and calls), each at most `MESSAGE_BYTES_MAX`. A peer can therefore make
 /// this node buffer at most twice that.
 #[derive(Debug, Default)]
-pub(super) struct Incoming {
+pub(super) struct LinkReceiveState {
     /// The highest sequence number received. `seen` is a bitmap of the `WINDOW` frames up to it.
     pub(super) highest: u64,
     seen: u128,
@@ -43,10 +43,10 @@ pub(super) struct Incoming {
     /// Bytes that the peer sent but that never arrived.
     pub(super) lost: u64,
     /// Messages that lost a fragment.
-    pub(super) torn: u64,
+    pub(super) incomplete_messages: u64,
 }
 
-impl Incoming {
+impl LinkReceiveState {
     /// Records a frame's sequence number. Fails if the frame is a duplicate.
     pub(super) fn admit(&mut self, sequence: u64) -> Result<(), LinkError> {
         if self.highest == 0 {
@@ -123,7 +123,7 @@ impl Incoming {
             let mut buffer = Vec::with_capacity(header.length as usize);
             buffer.extend_from_slice(&payload);
             let replaced = self.partials[stream].replace(PartialMessage { message: header.message, next: 1, buffer });
-            self.torn += u64::from(replaced.is_some());
+            self.incomplete_messages += u64::from(replaced.is_some());
             return Ok(None);
         }
         let torn = LinkError::MissingFragment { message: header.message };
@@ -131,7 +131,7 @@ impl Incoming {
             return Err(torn);
         };
         if partial.next != header.fragment {
-            self.torn += 1;
+            self.incomplete_messages += 1;
             return Err(torn);
         }
         partial.next += 1;
@@ -146,7 +146,7 @@ impl Incoming {
     /// Discards partial messages after their connection has closed.
     pub(super) fn forget_partials(&mut self) {
         for partial in &mut self.partials {
-            self.torn += u64::from(partial.take().is_some());
+            self.incomplete_messages += u64::from(partial.take().is_some());
         }
     }
 }

@@ -29,12 +29,12 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub use envelope::{
-    Fault, FaultCode, FrameHeader, FrameKind, Heartbeat, LinkIncarnation, LinkPriority, Method, VERSION,
+    FrameHeader, FrameKind, Heartbeat, LinkIncarnation, LinkPriority, RpcFault, RpcFaultCode, RpcMethod, VERSION,
 };
 pub use error::LinkError;
 pub use events::{CallFailure, Effect, Event, LinkCounters, LinkState, LinkStatus};
-use incoming::{Incoming, split_batch};
-use outgoing::{CallMessage, Outgoing, OutgoingFrame, RAFT_PREFIX_BYTES};
+use incoming::{LinkReceiveState, split_batch};
+use outgoing::{CallMessage, LinkSendState, OutgoingFrame, RAFT_PREFIX_BYTES};
 
 use crate::id::{BootId, NodeId};
 use crate::limits::{
@@ -59,7 +59,7 @@ struct PeerSession {
     verdict: HelloVerdict,
     /// Whether the peer has accepted this node's handshake.
     peer_verdict: HelloVerdict,
-    incoming: Incoming,
+    incoming: LinkReceiveState,
     /// The peer's calls that this node has not responded to yet.
     serving: BTreeSet<u64>,
     /// The send time in the peer's last heartbeat, and the local time at which it arrived. Used to measure the round trip.
@@ -73,13 +73,13 @@ struct PeerSession {
 struct PendingCall {
     deadline: Duration,
     /// Set once the first fragment of the request is sent.
-    departure: Option<Departure>,
+    departure: Option<RequestSendPosition>,
 }
 
 /// The frame sequence numbers of both ends when a request was sent, used to tell whether a lost frame may belong to that call. The
 /// request's frames are at or after `sequence`, and the response's frames are after `peer_sequence`.
 #[derive(Clone, Copy, Debug)]
-struct Departure {
+struct RequestSendPosition {
     /// The sequence number of the frame that carried the start of the request.
     sequence: u64,
     /// The sequence number of the newest frame received from the peer when the request was sent.
@@ -87,7 +87,7 @@ struct Departure {
 }
 
 #[derive(Debug)]
-pub struct Link {
+pub struct LinkEndpoint {
     node: NodeId,
     peer_node: NodeId,
     incarnation: LinkIncarnation,
@@ -102,7 +102,7 @@ pub struct Link {
     sequence: u64,
     state: LinkState,
     peer: Option<PeerSession>,
-    outgoing: Outgoing,
+    outgoing: LinkSendState,
     /// Whether the last flush left data queued for lack of flow control credit.
     starved: bool,
     /// The received byte counts that were last reported to the peer, per priority class.
@@ -115,7 +115,7 @@ pub struct Link {
     lost_before: (u64, u64),
 }
 
-impl Link {
+impl LinkEndpoint {
     /// Creates an idle link from `node` to `peer`. `incarnation` identifies this run of the link, and `hello` is this node's handshake
     /// message. `credit_bytes` limits the bytes in flight per priority class. It is normally `LINK_CREDIT_BYTES`, and must be the same on
     /// both ends.
@@ -138,7 +138,7 @@ impl Link {
             sequence: 0,
             state: LinkState::Connecting,
             peer: None,
-            outgoing: Outgoing::new(credit_bytes),
+            outgoing: LinkSendState::new(credit_bytes),
             starved: false,
             reported_received: [0; 2],
             calls: BTreeMap::new(),
@@ -220,7 +220,7 @@ impl Link {
     #[must_use]
     pub fn report(&self) -> LinkStatus {
         let mut counters = self.counters;
-        let current = self.peer.as_ref().map_or((0, 0), |peer| (peer.incoming.lost, peer.incoming.torn));
+        let current = self.peer.as_ref().map_or((0, 0), |peer| (peer.incoming.lost, peer.incoming.incomplete_messages));
         counters.lost_bytes = self.lost_before.0.saturating_add(current.0);
         counters.torn = self.lost_before.1 + current.1;
         LinkStatus {
@@ -283,7 +283,7 @@ impl Link {
         match header.kind {
             FrameKind::Heartbeat => self.on_heartbeat(&header, &payload, effects)?,
             FrameKind::Grant => {}
-            FrameKind::Raft | FrameKind::Request | FrameKind::Answer | FrameKind::Fault => {
+            FrameKind::Raft | FrameKind::Request | FrameKind::Answer | FrameKind::RpcFault => {
                 self.on_message(&header, payload, effects)?
             }
         }
@@ -308,14 +308,14 @@ impl Link {
         }
         if let Some(peer) = self.peer.take() {
             self.lost_before.0 = self.lost_before.0.saturating_add(peer.incoming.lost);
-            self.lost_before.1 += peer.incoming.torn;
+            self.lost_before.1 += peer.incoming.incomplete_messages;
         }
         self.peer = Some(PeerSession {
             incarnation,
             hello: None,
             verdict: HelloVerdict::Pending,
             peer_verdict: HelloVerdict::Pending,
-            incoming: Incoming::default(),
+            incoming: LinkReceiveState::default(),
             serving: BTreeSet::new(),
             echo: None,
             missed: 0,
@@ -373,7 +373,8 @@ impl Link {
     fn fail_lost_calls(&mut self, effects: &mut Vec<Effect>) {
         let Some(peer) = &self.peer else { return };
         let (of_ours, of_theirs) = (peer.missed, peer.incoming.missed);
-        let may_be_lost = |departure: Departure| departure.sequence <= of_ours || departure.peer_sequence < of_theirs;
+        let may_be_lost =
+            |departure: RequestSendPosition| departure.sequence <= of_ours || departure.peer_sequence < of_theirs;
         let lost = self.calls.iter().filter(|(_, waiting)| waiting.departure.is_some_and(may_be_lost));
         for call in lost.map(|(call, _)| *call).collect::<Vec<u64>>() {
             self.answered(call, Err(CallFailure::Unknown), effects);
@@ -403,9 +404,9 @@ impl Link {
                 }
             }
             FrameKind::Answer => self.answered(header.call, Ok(body), effects),
-            FrameKind::Fault => {
-                let code = FaultCode::try_from(header.code)?;
-                self.answered(header.call, Err(CallFailure::Fault(Fault { code, detail: body })), effects);
+            FrameKind::RpcFault => {
+                let code = RpcFaultCode::try_from(header.code)?;
+                self.answered(header.call, Err(CallFailure::Fault(RpcFault { code, detail: body })), effects);
             }
             FrameKind::Heartbeat | FrameKind::Grant => unreachable!("heartbeats and grants are handled by the caller"),
         }
@@ -417,10 +418,10 @@ impl Link {
         match header.kind {
             // If the link is down, the peer's calls have already failed and nothing queued would be sent.
             FrameKind::Request if self.state == LinkState::Connected => {
-                self.queue_fault(header.call, Fault::of(FaultCode::Unanswered));
+                self.queue_fault(header.call, RpcFault::of(RpcFaultCode::Unanswered));
                 self.flush(effects);
             }
-            FrameKind::Answer | FrameKind::Fault => self.answered(header.call, Err(CallFailure::Unknown), effects),
+            FrameKind::Answer | FrameKind::RpcFault => self.answered(header.call, Err(CallFailure::Unknown), effects),
             FrameKind::Request | FrameKind::Raft | FrameKind::Heartbeat | FrameKind::Grant => {}
         }
     }
@@ -428,47 +429,47 @@ impl Link {
     fn serve(&mut self, header: &FrameHeader, body: Bytes, effects: &mut Vec<Effect>) {
         let Some(peer) = &mut self.peer else { return };
         let (incarnation, call) = (peer.incarnation, header.call);
-        let code = match Method::try_from(header.code) {
+        let code = match RpcMethod::try_from(header.code) {
             Ok(method) if peer.serving.len() < CALLS_WAITING_MAX => {
                 peer.serving.insert(call);
                 effects.push(Effect::Request { incarnation, call, method, body });
                 return;
             }
-            Ok(_) => FaultCode::Overloaded,
-            Err(_) => FaultCode::UnknownMethod,
+            Ok(_) => RpcFaultCode::Overloaded,
+            Err(_) => RpcFaultCode::UnknownMethod,
         };
-        self.queue_fault(call, Fault::of(code));
+        self.queue_fault(call, RpcFault::of(code));
     }
 
-    fn answer(&mut self, incarnation: LinkIncarnation, call: u64, outcome: Result<Bytes, Fault>) {
+    fn answer(&mut self, incarnation: LinkIncarnation, call: u64, outcome: Result<Bytes, RpcFault>) {
         let known =
             self.peer.as_mut().is_some_and(|peer| peer.incarnation == incarnation && peer.serving.remove(&call));
         if !known || self.state != LinkState::Connected {
             return;
         }
         let outcome = match outcome {
-            Ok(body) if body.len() > MESSAGE_BYTES_MAX => Err(Fault::of(FaultCode::TooLarge)),
-            Err(fault) if fault.detail.len() > FAULT_BYTES_MAX => Err(Fault::of(fault.code)),
+            Ok(body) if body.len() > MESSAGE_BYTES_MAX => Err(RpcFault::of(RpcFaultCode::TooLarge)),
+            Err(fault) if fault.detail.len() > FAULT_BYTES_MAX => Err(RpcFault::of(fault.code)),
             Ok(_) | Err(_) => outcome,
         };
         match outcome {
             Ok(body) => {
                 if !self.outgoing.push_call_message(CallMessage { kind: FrameKind::Answer, code: 0, call, body }) {
-                    self.queue_fault(call, Fault::of(FaultCode::Unanswered));
+                    self.queue_fault(call, RpcFault::of(RpcFaultCode::Unanswered));
                 }
             }
             Err(fault) => self.queue_fault(call, fault),
         }
     }
 
-    fn queue_fault(&mut self, call: u64, fault: Fault) {
-        let call_message = CallMessage { kind: FrameKind::Fault, code: fault.code.into(), call, body: fault.detail };
+    fn queue_fault(&mut self, call: u64, fault: RpcFault) {
+        let call_message = CallMessage { kind: FrameKind::RpcFault, code: fault.code.into(), call, body: fault.detail };
         if !self.outgoing.push_call_message(call_message) {
             self.counters.dropped += 1;
         }
     }
 
-    fn call(&mut self, call: u64, method: Method, body: Bytes, deadline: Duration, effects: &mut Vec<Effect>) {
+    fn call(&mut self, call: u64, method: RpcMethod, body: Bytes, deadline: Duration, effects: &mut Vec<Effect>) {
         let failure = if self.state != LinkState::Connected {
             Some(CallFailure::Unreachable)
         } else if body.len() > MESSAGE_BYTES_MAX {
@@ -606,7 +607,7 @@ impl Link {
             && let Some(waiting) = self.calls.get_mut(&frame.call)
         {
             let received = self.peer.as_ref().map_or(0, |peer| peer.incoming.highest);
-            waiting.departure = Some(Departure { sequence: self.sequence, peer_sequence: received });
+            waiting.departure = Some(RequestSendPosition { sequence: self.sequence, peer_sequence: received });
         }
         self.reported_received = self.peer.as_ref().map_or([0; 2], |peer| peer.incoming.received);
         let header = FrameHeader {

@@ -43,22 +43,22 @@ pub(super) struct CallMessage {
 
 /// The send progress of the message at the front of a queue.
 #[derive(Clone, Copy, Debug)]
-struct Progress {
+struct FragmentProgress {
     message: u64,
     fragment: u32,
 }
 
 /// The sending side of a link: its queues and flow control counters.
 #[derive(Debug, Default)]
-pub(super) struct Outgoing {
+pub(super) struct LinkSendState {
     /// The maximum bytes in flight per priority class.
     pub(super) credit_bytes: u64,
     control: VecDeque<(ShardId, Bytes)>,
     control_bytes: usize,
     push_raft: VecDeque<(ShardId, Bytes)>,
-    raft_progress: Option<Progress>,
+    raft_progress: Option<FragmentProgress>,
     call_messages: VecDeque<CallMessage>,
-    call_progress: Option<Progress>,
+    call_progress: Option<FragmentProgress>,
     bulk_bytes: usize,
     calls_next: bool,
     messages: u64,
@@ -67,7 +67,7 @@ pub(super) struct Outgoing {
     acknowledged: [u64; 2],
 }
 
-impl Outgoing {
+impl LinkSendState {
     pub(super) fn new(credit_bytes: usize) -> Self {
         Self { credit_bytes: credit_bytes as u64, ..Self::default() }
     }
@@ -95,7 +95,7 @@ impl Outgoing {
     /// instead of bytes, so one can still be sent when the real response did not fit.
     pub(super) fn push_call_message(&mut self, character: CallMessage) -> bool {
         let bytes = FRAME_OVERHEAD_BYTES + character.body.len();
-        let full = if character.kind == FrameKind::Fault {
+        let full = if character.kind == FrameKind::RpcFault {
             self.call_messages.len() >= LINK_CALL_QUEUE_MAX
         } else {
             self.bulk_bytes + bytes > LINK_QUEUE_BYTES_MAX
@@ -254,7 +254,7 @@ impl Outgoing {
         };
         let number = self.raft_progress.map_or_else(|| self.next_message_number(), |progress| progress.message);
         let fragments = u32::try_from(fragment_count(length)).expect("the message size is limited");
-        self.raft_progress = Some(Progress { message: number, fragment: fragment + 1 });
+        self.raft_progress = Some(FragmentProgress { message: number, fragment: fragment + 1 });
         if fragment + 1 == fragments {
             self.raft_progress = None;
             self.push_raft.pop_front();
@@ -277,7 +277,7 @@ impl Outgoing {
         let message = self.call_progress.map_or_else(|| self.next_message_number(), |progress| progress.message);
         let fragments = u32::try_from(fragment_count(body.len())).expect("the message size is limited");
         let length = u32::try_from(body.len()).expect("the message size is limited");
-        self.call_progress = Some(Progress { message, fragment: fragment + 1 });
+        self.call_progress = Some(FragmentProgress { message, fragment: fragment + 1 });
         if fragment + 1 == fragments {
             self.call_progress = None;
             self.call_messages.pop_front();

@@ -11,16 +11,16 @@ use crate::limits::{FRAME_BYTES_MAX, FRAME_OVERHEAD_BYTES, LINK_CREDIT_BYTES, LI
 const STEP: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug)]
-struct Faults {
+struct FrameFaultRates {
     lose: u64,
     repeat: u64,
     reorder: u64,
 }
 
-const NO_FAULTS: Faults = Faults { lose: 0, repeat: 0, reorder: 0 };
+const NO_FAULTS: FrameFaultRates = FrameFaultRates { lose: 0, repeat: 0, reorder: 0 };
 
 struct TestEndpoint {
-    link: Link,
+    link: LinkEndpoint,
     events: Vec<LinkState>,
     restarts: usize,
     unresponsive_count: usize,
@@ -34,7 +34,7 @@ struct LinkPair {
     now: Duration,
     ends: [TestEndpoint; 2],
     wires: [Vec<(Bytes, Bytes)>; 2],
-    faults: Faults,
+    faults: FrameFaultRates,
     seed: u64,
     refuse: bool,
 }
@@ -48,7 +48,7 @@ fn message(number: u64, length: usize) -> Bytes {
 fn end(index: usize, incarnation: u64) -> TestEndpoint {
     let (node, peer) = (NodeId(index as u64 + 1), NodeId(2 - index as u64));
     let life = LinkIncarnation { boot: BootId(7), incarnation };
-    let link = Link::new(node, peer, life, Bytes::from_static(b"hello"), LINK_CREDIT_BYTES);
+    let link = LinkEndpoint::new(node, peer, life, Bytes::from_static(b"hello"), LINK_CREDIT_BYTES);
     TestEndpoint {
         link,
         events: vec![],
@@ -61,7 +61,7 @@ fn end(index: usize, incarnation: u64) -> TestEndpoint {
 }
 
 impl LinkPair {
-    fn new(seed: u64, faults: Faults) -> Self {
+    fn new(seed: u64, faults: FrameFaultRates) -> Self {
         let ends = [end(0, 1), end(1, 1)];
         Self { now: Duration::ZERO, ends, wires: [vec![], vec![]], faults, seed: seed | 1, refuse: false }
     }
@@ -96,7 +96,7 @@ impl LinkPair {
                     }
                 }
                 Effect::Request { incarnation, call, method, body } => {
-                    let outcome = if method == Method::Append { Ok(body) } else { Err(Fault::application(body)) };
+                    let outcome = if method == RpcMethod::Append { Ok(body) } else { Err(RpcFault::application(body)) };
                     later.extend([Event::Response { incarnation, call, outcome }, Event::Flush]);
                 }
                 Effect::CallCompleted { call, outcome } => {
@@ -156,7 +156,7 @@ impl LinkPair {
         self.step(from, Event::Raft { shard: ShardId(3), message: message(number, length), control });
     }
 
-    fn call(&mut self, from: usize, call: u64, method: Method, body: Bytes) {
+    fn call(&mut self, from: usize, call: u64, method: RpcMethod, body: Bytes) {
         let deadline = self.now + Duration::from_secs(2);
         self.step(from, Event::Call { call, method, body, deadline });
         self.step(from, Event::Flush);
@@ -194,7 +194,7 @@ fn nothing_is_delivered_before_the_hello_is_accepted() {
     let reason = "another cluster".to_owned();
     assert_eq!(*world.ends[0].link.state(), LinkState::Refused { by_us: true, reason });
     world.raft(0, 1, 10, true);
-    world.call(0, 1, Method::Append, Bytes::new());
+    world.call(0, 1, RpcMethod::Append, Bytes::new());
     assert_eq!(world.ends[0].dropped, 1);
     assert_eq!(world.ends[0].outcomes[&1], Err(CallFailure::Unreachable));
     world.refuse = false;
@@ -230,7 +230,7 @@ fn a_silent_peer_is_reported_unresponsive_once_before_it_is_suspected() {
 #[test]
 fn an_exited_peer_is_suspected_immediately_and_until_it_responds() {
     let mut world = connected();
-    world.call(0, 1, Method::Append, Bytes::from_static(b"x"));
+    world.call(0, 1, RpcMethod::Append, Bytes::from_static(b"x"));
     world.step(0, Event::PeerExited);
     assert_eq!((world.ends[0].unresponsive_count, &world.ends[0].outcomes[&1]), (1, &Err(CallFailure::Unknown)));
     assert_eq!(*world.ends[0].link.state(), LinkState::Suspected);
@@ -245,9 +245,9 @@ fn a_silent_peer_is_suspected_and_its_queues_are_dropped() {
     for number in 0..100 {
         world.raft(0, number, 200_000, false);
     }
-    world.call(0, 1, Method::Append, Bytes::from_static(b"x"));
+    world.call(0, 1, RpcMethod::Append, Bytes::from_static(b"x"));
     world.step(0, Event::Flush);
-    world.call(0, 2, Method::Append, message(2, 300_000));
+    world.call(0, 2, RpcMethod::Append, message(2, 300_000));
     world.advance(LINK_SUSPECT_AFTER + LINK_HEARTBEAT);
     assert_eq!(*world.ends[0].link.state(), LinkState::Suspected);
     assert_eq!(world.ends[0].link.queued(), 0);
@@ -274,7 +274,7 @@ fn a_call_whose_request_or_response_is_lost_fails_before_its_deadline() {
     for lose_answer in [false, true] {
         let mut world = connected();
         world.advance(2 * LINK_HEARTBEAT);
-        world.call(0, 1, Method::Append, Bytes::from_static(b"x"));
+        world.call(0, 1, RpcMethod::Append, Bytes::from_static(b"x"));
         if lose_answer {
             let (header, payload) = world.wires[1].pop().unwrap();
             world.step(1, Event::Frame { header: FrameHeader::decode(&header).unwrap(), payload });
@@ -283,7 +283,7 @@ fn a_call_whose_request_or_response_is_lost_fails_before_its_deadline() {
         world.advance(3 * LINK_HEARTBEAT);
         assert_eq!(world.ends[0].outcomes[&1], Err(CallFailure::Unknown), "response lost: {lose_answer}");
         assert!(world.connected());
-        world.call(0, 2, Method::Append, Bytes::from_static(b"y"));
+        world.call(0, 2, RpcMethod::Append, Bytes::from_static(b"y"));
         world.deliver_all();
         world.advance(3 * LINK_HEARTBEAT);
         assert_eq!(world.ends[0].outcomes[&2], Ok(Bytes::from_static(b"y")), "a loss must not fail later calls");
@@ -299,7 +299,7 @@ fn a_loss_before_a_call_was_sent_does_not_fail_it() {
     world.faults = NO_FAULTS;
     world.advance(LINK_HEARTBEAT);
     assert!(world.connected(), "the silence was too short for suspicion");
-    world.call(0, 1, Method::Append, Bytes::from_static(b"x"));
+    world.call(0, 1, RpcMethod::Append, Bytes::from_static(b"x"));
     let request = world.wires[1].pop().unwrap();
     let missed = |world: &LinkPair| [0, 1].map(|at| world.ends[at].link.peer.as_ref().unwrap().missed);
     for _ in 0..20 {
@@ -318,7 +318,7 @@ fn a_loss_before_a_call_was_sent_does_not_fail_it() {
 fn a_call_whose_request_or_response_loses_a_fragment_fails_immediately() {
     for tear_answer in [false, true] {
         let mut world = connected();
-        world.call(0, 1, Method::Append, message(1, 600_000));
+        world.call(0, 1, RpcMethod::Append, message(1, 600_000));
         if tear_answer {
             for (header, payload) in std::mem::take(&mut world.wires[1]) {
                 world.step(1, Event::Frame { header: FrameHeader::decode(&header).unwrap(), payload });
@@ -344,7 +344,7 @@ fn late_frames_do_not_hide_a_later_loss() {
     world.wires[1] = late;
     world.deliver_all();
     assert_eq!(world.ends[1].delivered.len(), 5, "late frames must be delivered");
-    world.call(0, 1, Method::Append, Bytes::from_static(b"x"));
+    world.call(0, 1, RpcMethod::Append, Bytes::from_static(b"x"));
     world.wires[1].clear();
     world.advance(3 * LINK_HEARTBEAT);
     assert_eq!(world.ends[0].outcomes.get(&1), Some(&Err(CallFailure::Unknown)));
@@ -352,10 +352,10 @@ fn late_frames_do_not_hide_a_later_loss() {
 
 #[test]
 fn reordered_frames_do_not_count_as_lost() {
-    let mut world = LinkPair::new(3, Faults { reorder: 60, ..NO_FAULTS });
+    let mut world = LinkPair::new(3, FrameFaultRates { reorder: 60, ..NO_FAULTS });
     world.advance(Duration::from_secs(1));
     for call in 0..200 {
-        world.call(0, call, Method::Append, message(call, 1_000));
+        world.call(0, call, RpcMethod::Append, message(call, 1_000));
         world.advance(STEP);
     }
     world.advance(Duration::from_secs(1));
@@ -388,7 +388,7 @@ fn a_full_queue_drops_new_messages() {
     }
     assert!(world.ends[0].link.queued() <= LINK_QUEUE_BYTES_MAX);
     assert!(world.ends[0].dropped > 100);
-    world.call(0, 1, Method::Append, message(1, 1 << 20));
+    world.call(0, 1, RpcMethod::Append, message(1, 1 << 20));
     assert_eq!(world.ends[0].outcomes[&1], Err(CallFailure::Overloaded));
     world.deliver_all();
     assert_eq!(world.ends[1].delivered.len(), 300 - world.ends[0].dropped);
@@ -398,12 +398,12 @@ fn a_full_queue_drops_new_messages() {
 fn a_call_returns_the_peers_response() {
     let mut world = connected();
     let body = message(5, 3 * FRAME_BYTES_MAX + 17);
-    world.call(0, 1, Method::Append, body.clone());
-    world.call(0, 2, Method::Records, Bytes::from_static(b"no"));
-    world.call(0, 3, Method::Append, message(0, MESSAGE_BYTES_MAX + 1));
+    world.call(0, 1, RpcMethod::Append, body.clone());
+    world.call(0, 2, RpcMethod::Records, Bytes::from_static(b"no"));
+    world.call(0, 3, RpcMethod::Append, message(0, MESSAGE_BYTES_MAX + 1));
     world.deliver_all();
     assert_eq!(world.ends[0].outcomes[&1], Ok(body));
-    let fault = Fault::application(Bytes::from_static(b"no"));
+    let fault = RpcFault::application(Bytes::from_static(b"no"));
     assert_eq!(world.ends[0].outcomes[&2], Err(CallFailure::Fault(fault)));
     assert_eq!(world.ends[0].outcomes[&3], Err(CallFailure::TooLarge));
 }
@@ -411,13 +411,13 @@ fn a_call_returns_the_peers_response() {
 #[test]
 fn an_unknown_method_returns_a_fault() {
     let mut world = connected();
-    world.call(0, 1, Method::Append, Bytes::new());
+    world.call(0, 1, RpcMethod::Append, Bytes::new());
     let (header, payload) = world.wires[1].pop().unwrap();
     let mut header = FrameHeader::decode(&header).unwrap();
     header.code = 99;
     world.step(1, Event::Frame { header, payload });
     world.deliver_all();
-    let fault = Fault::of(FaultCode::UnknownMethod);
+    let fault = RpcFault::of(RpcFaultCode::UnknownMethod);
     assert_eq!(world.ends[0].outcomes[&1], Err(CallFailure::Fault(fault)));
 }
 
@@ -427,7 +427,7 @@ fn a_restarted_peer_is_a_new_incarnation() {
     for number in 0..40 {
         world.raft(0, number, 100_000, false);
     }
-    world.call(0, 1, Method::Append, Bytes::from_static(b"x"));
+    world.call(0, 1, RpcMethod::Append, Bytes::from_static(b"x"));
     world.wires = [vec![], vec![]];
     world.ends[1] = end(1, 1);
     world.ends[1].link.incarnation.boot = BootId(8);
@@ -516,7 +516,7 @@ fn run_actions(world: &mut LinkPair, acts: &[TestAction]) -> [BTreeSet<u64>; 2] 
                 sent[from].insert(number);
                 world.raft(from, number, length, control);
             }
-            TestAction::Call { from, length } => world.call(from, number, Method::Append, message(number, length)),
+            TestAction::Call { from, length } => world.call(from, number, RpcMethod::Append, message(number, length)),
             TestAction::Pass(steps) => {
                 world.step(0, Event::Flush);
                 world.step(1, Event::Flush);
@@ -535,7 +535,7 @@ proptest! {
         seed: u64, lose in 0u64..60, repeat in 0u64..40, reorder in 0u64..60,
         acts in prop::collection::vec(any_action(), 1..60),
     ) {
-        let mut world = LinkPair::new(seed, Faults { lose, repeat, reorder });
+        let mut world = LinkPair::new(seed, FrameFaultRates { lose, repeat, reorder });
         world.advance(Duration::from_secs(1));
         let sent = run_actions(&mut world, &acts);
         world.faults = NO_FAULTS;

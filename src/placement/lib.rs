@@ -10,16 +10,16 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use millpond_base::class::ErrorClass;
-use millpond_base::id::{Epoch, NodeId, ReplicaId, ShardId};
+use millpond_base::id::{NodeId, ReplicaId, ShardId, ShardMapEpoch};
 use millpond_base::limits;
 use serde::{Deserialize, Serialize};
 
-pub use moves::{MemberState, Move, MoveId, MoveReason, ProposedMove, ReplicaLocation};
-pub use plan::{DesiredState, NodeView, ObservedState, ShardView, plan_moves};
+pub use moves::{MemberState, MoveId, MoveReason, ProposedMove, ReplicaLocation, ReplicaMove};
+pub use plan::{NodeView, ObservedClusterState, PlacementGoals, ShardView, plan_moves};
 
 /// The voting replicas of one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Placement {
+pub struct ShardPlacement {
     pub shard: ShardId,
     /// The id of the shard's replica on each node that holds one.
     pub replicas: BTreeMap<NodeId, ReplicaId>,
@@ -29,9 +29,9 @@ pub struct Placement {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardMap {
     /// The version of the map. Epoch 0 is the empty map before the first placement.
-    pub epoch: Epoch,
+    pub epoch: ShardMapEpoch,
     /// One placement per shard, ordered by shard id.
-    pub shards: Vec<Placement>,
+    pub shards: Vec<ShardPlacement>,
 }
 
 /// The error for an invalid shard map.
@@ -61,7 +61,7 @@ impl PlacementError {
 }
 
 impl ShardMap {
-    pub fn placement(&self, shard: ShardId) -> Option<&Placement> {
+    pub fn placement(&self, shard: ShardId) -> Option<&ShardPlacement> {
         self.shards.get(usize::try_from(shard.0).ok()?).filter(|placement| placement.shard == shard)
     }
 
@@ -160,7 +160,10 @@ impl ShardMap {
 }
 
 /// Returns the nodes that may lead a shard.
-fn leader_candidates<'a>(placement: &'a Placement, without: &'a BTreeSet<NodeId>) -> impl Iterator<Item = &'a NodeId> {
+fn leader_candidates<'a>(
+    placement: &'a ShardPlacement,
+    without: &'a BTreeSet<NodeId>,
+) -> impl Iterator<Item = &'a NodeId> {
     placement.replicas.keys().filter(|node| !without.contains(node))
 }
 
@@ -204,9 +207,9 @@ pub fn plan_initial(
     let mut deal = nodes.iter().copied().cycle();
     let position = |shard| {
         let hand = deal.by_ref().take(replication_factor.min(nodes.len()));
-        Placement { shard: ShardId(shard), replicas: hand.map(|node| (node, ids.allocate())).collect() }
+        ShardPlacement { shard: ShardId(shard), replicas: hand.map(|node| (node, ids.allocate())).collect() }
     };
-    ShardMap { epoch: Epoch(1), shards: (0..shards).map(position).collect() }
+    ShardMap { epoch: ShardMapEpoch(1), shards: (0..shards).map(position).collect() }
 }
 
 /// A planned leadership transfer.

@@ -1,5 +1,5 @@
 //! Replica moves. A move adds a replica, removes one, or replaces one with another. A [`ProposedMove`] is a move that the planner proposes, and a
-//! [`Move`] is one that the cluster has committed and is executing. This module does not execute moves.
+//! [`ReplicaMove`] is one that the cluster has committed and is executing. This module does not execute moves.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,7 +7,7 @@ use std::fmt;
 use millpond_base::id::{NodeId, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
 
-use super::Placement;
+use super::ShardPlacement;
 
 /// The id of a replica move. Ids are never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -81,7 +81,7 @@ impl fmt::Display for MoveReason {
 /// The addition, removal or relocation of a shard's replica, while it is in progress. The shard map does not change until the move ends, so
 /// the new replica is recorded only here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Move {
+pub struct ReplicaMove {
     pub id: MoveId,
     pub shard: ShardId,
     /// The replica being added, or `None` if the move only removes one.
@@ -97,7 +97,7 @@ pub struct Move {
     pub also: Option<ReplicaLocation>,
 }
 
-impl Move {
+impl ReplicaMove {
     /// Returns the replicas that this move removes.
     pub fn leaving(&self) -> impl Iterator<Item = ReplicaLocation> {
         self.remove.into_iter().chain(self.also)
@@ -120,7 +120,7 @@ impl Move {
     }
 
     /// Returns the shard's placement after the move.
-    pub fn placement_after(&self, placement: &Placement) -> Placement {
+    pub fn placement_after(&self, placement: &ShardPlacement) -> ShardPlacement {
         let mut after = placement.clone();
         self.apply_to(&mut after.replicas);
         after

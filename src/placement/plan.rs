@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use millpond_base::id::{NodeId, ReplicaId, ShardId};
 use millpond_base::limits;
 
-use super::{MemberState, Move, MoveReason, Placement, ProposedMove, ReplicaLocation, ShardMap};
+use super::{MemberState, MoveReason, ProposedMove, ReplicaLocation, ReplicaMove, ShardMap, ShardPlacement};
 
 /// A node as seen by the planner of replica moves.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,23 +51,23 @@ pub struct ShardView {
 
 /// The observed state of the cluster.
 #[derive(Clone, Debug)]
-pub struct ObservedState<'a> {
+pub struct ObservedClusterState<'a> {
     /// The state of each node. A node that holds replicas but is missing here counts as removed.
     pub nodes: BTreeMap<NodeId, NodeView>,
     pub map: &'a ShardMap,
     /// The placement of the metadata group's voters.
-    pub metadata: &'a Placement,
+    pub metadata: &'a ShardPlacement,
     /// The replicas whose data directory is lost.
     pub lost: &'a BTreeSet<ReplicaId>,
     /// The replica moves in progress.
-    pub moves: &'a BTreeMap<ShardId, Move>,
+    pub moves: &'a BTreeMap<ShardId, ReplicaMove>,
     /// The state of each Raft group. A group that is missing here counts as having no live majority.
     pub shards: BTreeMap<ShardId, ShardView>,
 }
 
 /// The goals and thresholds for planning replica moves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DesiredState {
+pub struct PlacementGoals {
     pub replication_factor: usize,
     /// How long a node may be unreachable before its replicas count as dead, in milliseconds.
     pub grace_ms: u64,
@@ -79,7 +79,7 @@ pub struct DesiredState {
     pub byte_gain_min: u64,
 }
 
-impl DesiredState {
+impl PlacementGoals {
     /// Creates the desired state with the default rebalancing thresholds.
     pub fn new(replication_factor: usize, grace_ms: u64, rebalance: bool) -> Self {
         Self {
@@ -94,9 +94,9 @@ impl DesiredState {
 
 /// Returns the moves that should start now, at most one per shard. Together with the running moves, they stay within `MOVES_MAX` in total
 /// and `MOVES_PER_NODE_MAX` per target node. The result is empty if nothing can be improved.
-pub fn plan_moves(observed: &ObservedState<'_>, desired: &DesiredState) -> Vec<ProposedMove> {
-    let mut plan = PlanBuilder::new(observed, desired);
-    let mut needs: Vec<(PlacementProblem, &Placement)> = Vec::new();
+pub fn plan_moves(observed: &ObservedClusterState<'_>, desired: &PlacementGoals) -> Vec<ProposedMove> {
+    let mut plan = MovePlanBuilder::new(observed, desired);
+    let mut needs: Vec<(PlacementProblem, &ShardPlacement)> = Vec::new();
     for placement in observed.placements().filter(|placement| !observed.moves.contains_key(&placement.shard)) {
         needs.extend(plan.problems(placement).into_iter().map(|need| (need, placement)));
     }
@@ -127,9 +127,9 @@ impl MoveReason {
     }
 }
 
-impl<'a> ObservedState<'a> {
+impl<'a> ObservedClusterState<'a> {
     /// Returns all placements, with the metadata group last.
-    pub(super) fn placements(&self) -> impl Iterator<Item = &'a Placement> + use<'a> {
+    pub(super) fn placements(&self) -> impl Iterator<Item = &'a ShardPlacement> + use<'a> {
         self.map.shards.iter().chain([self.metadata])
     }
 }
@@ -165,15 +165,15 @@ pub(super) struct NodeLoad {
 }
 
 /// Collects proposed replica moves and tracks their effect on each node's load.
-pub(super) struct PlanBuilder<'a> {
-    pub(super) observed: &'a ObservedState<'a>,
-    pub(super) desired: &'a DesiredState,
+pub(super) struct MovePlanBuilder<'a> {
+    pub(super) observed: &'a ObservedClusterState<'a>,
+    pub(super) desired: &'a PlacementGoals,
     pub(super) load: BTreeMap<NodeId, NodeLoad>,
     pub(super) proposed_moves: Vec<ProposedMove>,
 }
 
-impl<'a> PlanBuilder<'a> {
-    fn new(observed: &'a ObservedState<'a>, desired: &'a DesiredState) -> Self {
+impl<'a> MovePlanBuilder<'a> {
+    fn new(observed: &'a ObservedClusterState<'a>, desired: &'a PlacementGoals) -> Self {
         let node = |(node, view): (&NodeId, &NodeView)| (*node, NodeLoad { bytes: view.bytes, ..NodeLoad::default() });
         let mut plan =
             Self { observed, desired, load: observed.nodes.iter().map(node).collect(), proposed_moves: Vec::new() };
@@ -182,7 +182,7 @@ impl<'a> PlanBuilder<'a> {
                 plan.load.entry(*node).or_default().replicas += 1;
             }
         }
-        for Move { shard, add, remove, also, .. } in observed.moves.values() {
+        for ReplicaMove { shard, add, remove, also, .. } in observed.moves.values() {
             let node = |location: &Option<ReplicaLocation>| location.map(|location| location.node);
             plan.account_for_move(*shard, node(add), node(remove));
             plan.account_for_move(*shard, None, node(also));
@@ -227,7 +227,7 @@ impl<'a> PlanBuilder<'a> {
 
     /// Returns a shard's placement problems of the most urgent kind. All dead replicas are listed, so that if one cannot be replaced,
     /// another still can.
-    fn problems(&self, placement: &Placement) -> Vec<PlacementProblem> {
+    fn problems(&self, placement: &ShardPlacement) -> Vec<PlacementProblem> {
         let dead = |(node, replica): (&NodeId, &ReplicaId)| {
             let why = self.dead_reason(placement.shard, *node, *replica)?;
             Some(PlacementProblem::Dead { node: *node, why })
@@ -279,18 +279,18 @@ impl<'a> PlanBuilder<'a> {
     }
 
     /// Returns the number of live voters beyond a majority, or `None` if there is no live majority.
-    pub(super) fn spare_voters(&self, placement: &Placement) -> Option<usize> {
+    pub(super) fn spare_voters(&self, placement: &ShardPlacement) -> Option<usize> {
         let live = placement.replicas.values().filter(|replica| self.is_live(placement.shard, **replica)).count();
         live.checked_sub(placement.replicas.len() / 2 + 1)
     }
 
     /// Returns whether every replica of a shard is live.
-    pub(super) fn is_fully_live(&self, placement: &Placement) -> bool {
+    pub(super) fn is_fully_live(&self, placement: &ShardPlacement) -> bool {
         placement.replicas.values().all(|replica| self.is_live(placement.shard, *replica))
     }
 
     /// Returns a move that addresses `need`, if one can start now.
-    fn move_for(&self, need: PlacementProblem, placement: &Placement) -> Option<ProposedMove> {
+    fn move_for(&self, need: PlacementProblem, placement: &ShardPlacement) -> Option<ProposedMove> {
         let majority = self.spare_voters(placement).is_some();
         if !majority || !self.has_slot() || self.is_moving(placement.shard) {
             return None;
@@ -312,7 +312,7 @@ impl<'a> PlanBuilder<'a> {
     }
 
     /// Returns whether the group has a live majority after the move.
-    fn keeps_majority(&self, placement: &Placement, proposed: &ProposedMove) -> bool {
+    fn keeps_majority(&self, placement: &ShardPlacement, proposed: &ProposedMove) -> bool {
         let stays = placement.replicas.iter().filter(|(node, _)| Some(**node) != proposed.remove);
         let live = stays.clone().filter(|(_, replica)| self.is_live(placement.shard, **replica)).count();
         let come = usize::from(proposed.add.is_some());
@@ -321,7 +321,7 @@ impl<'a> PlanBuilder<'a> {
 
     /// Picks the surplus replica to remove. Prefers a replica that is not live, then one in the zone with the most replicas, then the one
     /// on the fullest node, and finally one that is not the leader.
-    fn surplus_node(&self, placement: &Placement) -> Option<NodeId> {
+    fn surplus_node(&self, placement: &ShardPlacement) -> Option<NodeId> {
         let leader = self.observed.shards.get(&placement.shard).and_then(|view| view.leader);
         let by = |(node, replica): &(&NodeId, &ReplicaId)| {
             let load = self.load.get(*node).copied().unwrap_or_default();
@@ -338,14 +338,14 @@ impl<'a> PlanBuilder<'a> {
     }
 
     /// Returns the number of the shard's replicas in the zone of `node`, excluding the one on `leaving`.
-    pub(super) fn replicas_in_zone(&self, node: NodeId, placement: &Placement, leaving: Option<NodeId>) -> usize {
+    pub(super) fn replicas_in_zone(&self, node: NodeId, placement: &ShardPlacement, leaving: Option<NodeId>) -> usize {
         let zone = |node: &NodeId| self.observed.nodes.get(node).map(|view| view.zone.as_str());
         let stays = placement.replicas.keys().filter(|other| Some(**other) != leaving);
         stays.filter(|other| zone(other).is_some() && zone(other) == zone(&node)).count()
     }
 
     /// Returns whether `node` can take a replica of the shard once the one on `leaving` is removed.
-    pub(super) fn can_take(&self, node: NodeId, placement: &Placement, leaving: Option<NodeId>) -> bool {
+    pub(super) fn can_take(&self, node: NodeId, placement: &ShardPlacement, leaving: Option<NodeId>) -> bool {
         // The metadata group is small enough to fit in the reserved space of any disk.
         let small = placement.shard == ShardId::METADATA;
         let fit = self.observed.nodes.get(&node).is_some_and(|view| {
@@ -366,7 +366,7 @@ impl<'a> PlanBuilder<'a> {
 
     /// Picks the node for a new replica: among those that spread zones best, the one with the fewest replicas, then the fewest bytes. If
     /// all of those are busy, the shard waits.
-    fn target(&self, placement: &Placement, leaving: Option<NodeId>) -> Option<NodeId> {
+    fn target(&self, placement: &ShardPlacement, leaving: Option<NodeId>) -> Option<NodeId> {
         let able = self.observed.nodes.keys().filter(|node| self.can_take(**node, placement, leaving));
         let crowd = |node: &NodeId| self.replicas_in_zone(*node, placement, leaving);
         let least = able.clone().map(crowd).min()?;

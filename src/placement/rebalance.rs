@@ -10,10 +10,10 @@ use std::cmp::Reverse;
 
 use millpond_base::id::{NodeId, ShardId};
 
-use super::plan::PlanBuilder;
-use super::{MoveReason, Placement, ProposedMove};
+use super::plan::MovePlanBuilder;
+use super::{MoveReason, ProposedMove, ShardPlacement};
 
-impl PlanBuilder<'_> {
+impl MovePlanBuilder<'_> {
     /// Proposes replica moves for as long as one improves the balance enough and the limit of concurrent moves allows.
     pub(super) fn rebalance(&mut self) {
         while self.has_slot() {
@@ -24,12 +24,12 @@ impl PlanBuilder<'_> {
     }
 
     /// Returns whether a shard may be moved for rebalancing.
-    fn is_movable(&self, placement: &Placement) -> bool {
+    fn is_movable(&self, placement: &ShardPlacement) -> bool {
         !self.is_moving(placement.shard) && self.is_fully_live(placement)
     }
 
     /// Returns the shards that can move from `from` to `to` without worsening their zone spread.
-    fn movable_shards(&self, from: NodeId, to: NodeId) -> impl Iterator<Item = &Placement> {
+    fn movable_shards(&self, from: NodeId, to: NodeId) -> impl Iterator<Item = &ShardPlacement> {
         self.observed.map.shards.iter().filter(move |placement| {
             placement.replicas.contains_key(&from)
                 && self.can_take(to, placement, Some(from))
@@ -79,7 +79,7 @@ impl PlanBuilder<'_> {
     fn by_replicas(&self) -> Option<(ShardId, NodeId, NodeId)> {
         let apart = self.desired.replica_imbalance_min.max(2);
         self.imbalanced_pairs(apart).into_iter().find_map(|(from, to)| {
-            let better = |placement: &&Placement| {
+            let better = |placement: &&ShardPlacement| {
                 let shard = placement.shard;
                 (self.byte_difference_after(from, to, shard), self.leads(from, shard), shard)
             };
@@ -92,11 +92,11 @@ impl PlanBuilder<'_> {
     fn by_bytes(&self) -> Option<(ShardId, NodeId, NodeId)> {
         self.imbalanced_pairs(1).into_iter().find_map(|(from, to)| {
             let apart = self.load[&from].bytes.checked_sub(self.load[&to].bytes)?;
-            let enough = |placement: &&Placement| {
+            let enough = |placement: &&ShardPlacement| {
                 let gain = apart.saturating_sub(self.byte_difference_after(from, to, placement.shard));
                 gain > 0 && gain >= self.desired.byte_gain_min
             };
-            let better = |placement: &&Placement| {
+            let better = |placement: &&ShardPlacement| {
                 (self.byte_difference_after(from, to, placement.shard), self.leads(from, placement.shard))
             };
             self.movable_shards(from, to).filter(enough).min_by_key(better).map(|placement| (placement.shard, from, to))

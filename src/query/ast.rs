@@ -12,7 +12,7 @@ pub(super) use text::{DurationLiteral, STAGES, SizeLiteral};
 
 /// A LogQL query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Expr {
+pub enum LogQlExpr {
     /// A log query.
     Logs(LogExpr),
     /// A metric query.
@@ -25,16 +25,16 @@ pub struct LogExpr {
     /// The stream selector's label matchers. A stream must satisfy all of them.
     pub matchers: Vec<Matcher>,
     /// The pipeline stages, in source order.
-    pub stages: Vec<Stage>,
+    pub stages: Vec<PipelineStage>,
 }
 
 /// One stage of a pipeline.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Stage {
+pub enum PipelineStage {
     /// A line filter.
     Filter(LineFilter),
     /// `| json`: extracts the listed fields as labels, or all scalars if the list is empty.
-    Json(Vec<Extraction>),
+    Json(Vec<LabelExtraction>),
     /// `| logfmt`: extracts key-value pairs as labels.
     Logfmt {
         /// `--strict`: a line that is not valid logfmt is an error.
@@ -42,7 +42,7 @@ pub enum Stage {
         /// `--keep-empty`: keys without a value become empty labels.
         keep_empty: bool,
         /// The fields to extract. Empty means all.
-        fields: Vec<Extraction>,
+        fields: Vec<LabelExtraction>,
     },
     /// `| pattern "<ip> - <user>"`: extracts the captures as labels.
     Pattern(String),
@@ -100,7 +100,7 @@ pub enum FilterOperand {
 
 /// A `label="expression"` argument of `json` or `logfmt`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Extraction {
+pub struct LabelExtraction {
     /// The label to set.
     pub label: String,
     /// A JSON path such as `a.b[0]["c d"]`, or a logfmt key.
@@ -189,7 +189,7 @@ pub enum LabelSelection {
 
 /// An `unwrap` clause, which takes the sample value of a range aggregation from a label.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Unwrap {
+pub struct UnwrapClause {
     pub label: String,
     pub convert: UnwrapConversion,
     /// Label filters applied after the conversion, such as `__error__=""`, in source order.
@@ -274,7 +274,7 @@ pub enum BinaryOp {
 
 /// The `by` or `without` clause of an aggregation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Grouping {
+pub enum LabelGrouping {
     /// Groups by these labels. An empty list gives a single series.
     By(Vec<String>),
     /// Groups by all other labels.
@@ -292,7 +292,7 @@ pub enum VectorMatching {
 
 /// The cardinality of vector matching.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Cardinality {
+pub enum MatchCardinality {
     OneToOne,
     /// `group_left`, with the labels to copy from the right side.
     ManyToOne(Vec<String>),
@@ -308,13 +308,13 @@ pub struct RangeExpr {
     pub parameter: Option<f64>,
     pub logs: LogExpr,
     /// The source of sample values. If `None`, records or bytes are counted.
-    pub unwrap: Option<Unwrap>,
+    pub unwrap: Option<UnwrapClause>,
     /// The window length in nanoseconds, always positive. At time t the window is (t - offset - window, t - offset].
     pub window: i64,
     /// Shifts the window into the past, in nanoseconds. Negative values shift it into the future.
     pub offset: i64,
     /// The `by` or `without` clause. If `None`, each distinct label set is its own series.
-    pub grouping: Option<Grouping>,
+    pub grouping: Option<LabelGrouping>,
 }
 
 /// A metric query expression.
@@ -332,7 +332,7 @@ pub enum MetricExpr {
         /// The `k` of `topk`, `bottomk` and `approx_topk`.
         parameter: Option<u32>,
         /// Defaults to a single group.
-        grouping: Grouping,
+        grouping: LabelGrouping,
         inner: Box<MetricExpr>,
     },
     /// An arithmetic, comparison or set operation between two metric expressions.
@@ -341,7 +341,7 @@ pub enum MetricExpr {
         /// Whether a comparison returns 0 or 1 instead of filtering.
         bool_modifier: bool,
         matching: VectorMatching,
-        cardinality: Cardinality,
+        cardinality: MatchCardinality,
         left: Box<MetricExpr>,
         right: Box<MetricExpr>,
     },
@@ -593,7 +593,7 @@ impl MetricExpr {
             op,
             bool_modifier: false,
             matching: VectorMatching::Ignoring(Vec::new()),
-            cardinality: Cardinality::OneToOne,
+            cardinality: MatchCardinality::OneToOne,
             left: Box::new(left),
             right: Box::new(right),
         }

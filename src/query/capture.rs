@@ -26,7 +26,7 @@ pub enum PatternExprError {
 #[derive(Clone, Debug)]
 enum PatternPiece {
     /// A capture with its name, or `None` for `<_>`.
-    PatternExpr(Option<String>),
+    CaptureSlot(Option<String>),
     Literal(Box<Finder<'static>>),
 }
 
@@ -71,11 +71,11 @@ impl PatternExpr {
         }
         std::iter::from_fn(move || {
             loop {
-                let Some(PatternPiece::PatternExpr(name)) = parts.next() else { return None };
+                let Some(PatternPiece::CaptureSlot(name)) = parts.next() else { return None };
                 let from = rest?;
                 let found = match parts.next() {
                     Some(PatternPiece::Literal(literal)) => split(literal, from),
-                    Some(PatternPiece::PatternExpr(_)) | None => None,
+                    Some(PatternPiece::CaptureSlot(_)) | None => None,
                 };
                 let value = found.map_or(from, |(before, _)| before);
                 rest = found.map(|(_, after)| after);
@@ -90,7 +90,7 @@ impl PatternExpr {
     pub fn longest_literal(&self) -> &[u8] {
         let literals = self.parts.iter().map(|part| match part {
             PatternPiece::Literal(literal) => literal.needle(),
-            PatternPiece::PatternExpr(_) => &[],
+            PatternPiece::CaptureSlot(_) => &[],
         });
         literals.max_by_key(|literal| literal.len()).unwrap_or_default()
     }
@@ -124,7 +124,7 @@ impl PatternExpr {
 
 fn name(part: &PatternPiece) -> Option<&str> {
     match part {
-        PatternPiece::PatternExpr(name) => name.as_deref(),
+        PatternPiece::CaptureSlot(name) => name.as_deref(),
         PatternPiece::Literal(_) => None,
     }
 }
@@ -150,7 +150,7 @@ fn parts(text: &str) -> Result<Vec<PatternPiece>, PatternExprError> {
             return Err(PatternExprError::Adjacent);
         }
         let name = &text[open + 1..=open + length];
-        parts.push(PatternPiece::PatternExpr((name != "_").then(|| name.to_owned())));
+        parts.push(PatternPiece::CaptureSlot((name != "_").then(|| name.to_owned())));
         at = open + length + 2;
         literal_from = at;
     }

@@ -4,8 +4,8 @@
 
 use millpond_base::class::ErrorClass;
 use millpond_base::id::ShardId;
-use millpond_base::versioned::VersionedError;
-use millpond_storage::segment::LostRange;
+use millpond_base::versioned::VersionedDecodeError;
+use millpond_storage::segment::DamagedRecordRange;
 use serde::{Deserialize, Serialize};
 
 /// The reason for a parse error.
@@ -207,7 +207,7 @@ pub enum QueryError {
     Damaged {
         shard: ShardId,
         /// The unreadable records, if known.
-        range: Option<LostRange>,
+        range: Option<DamagedRecordRange>,
         /// The storage error, with file and position.
         what: String,
     },
@@ -267,10 +267,12 @@ pub enum QueryError {
 
 impl QueryError {
     /// Converts an error from decoding a message from another node. `supported_version` is the version that this node supports.
-    pub fn from_decode_error(what: &str, supported_version: u8, error: VersionedError) -> Self {
+    pub fn from_decode_error(what: &str, supported_version: u8, error: VersionedDecodeError) -> Self {
         let (version, why) = match error {
-            VersionedError::Version { found, .. } => (found, format!("this node supports version {supported_version}")),
-            VersionedError::Undecodable(source) => (Some(supported_version), source.to_string()),
+            VersionedDecodeError::Version { found, .. } => {
+                (found, format!("this node supports version {supported_version}"))
+            }
+            VersionedDecodeError::Undecodable(source) => (Some(supported_version), source.to_string()),
         };
         Self::Codec { what: what.to_owned(), version, why }
     }

@@ -5,16 +5,16 @@ use memchr::memmem;
 use millpond_base::label::Labels;
 use millpond_base::limits::{REGEX_BYTES_MAX, REGEX_LITERAL_BYTES_MAX, REGEX_LITERALS_MAX, REGEX_NEST_MAX};
 use millpond_base::mutant;
-use millpond_block::ids::IdMinimizers;
+use millpond_block::ids::IdBloomKeys;
 use millpond_block::records::RecordReader;
 use millpond_block::selection::RowSelection;
-use millpond_block::{BlockError, LinePredicate, Needles};
+use millpond_block::{BlockError, LinePredicate, SearchStrings};
 use regex_automata::meta::Regex;
 use regex_automata::util::syntax;
 use regex_syntax::hir::literal::{Extractor, Literal, Seq};
 use regex_syntax::hir::{Hir, HirKind, Look};
 
-use super::ast::{FilterOp, FilterOperand, LineFilter, MatchOp, Matcher, Stage};
+use super::ast::{FilterOp, FilterOperand, LineFilter, MatchOp, Matcher, PipelineStage};
 use super::capture::PatternExpr;
 use super::error::{ParseCause, QueryError};
 use super::ip::IpRange;
@@ -70,7 +70,7 @@ pub(super) fn value_regex(pattern: &str) -> Result<Regex, QueryError> {
 #[derive(Clone, Debug)]
 enum ValueMatcher {
     /// Matches any of these strings exactly.
-    SubstringFilter(Vec<String>),
+    EqualsAny(Vec<String>),
     /// Matches any non-empty value.
     NonEmpty,
     Regex(Regex),
@@ -84,25 +84,25 @@ fn simple_matcher(pattern: &str) -> Option<ValueMatcher> {
         _ => pattern
             .split('|')
             .all(is_text)
-            .then(|| ValueMatcher::SubstringFilter(pattern.split('|').map(str::to_owned).collect())),
+            .then(|| ValueMatcher::EqualsAny(pattern.split('|').map(str::to_owned).collect())),
     }
 }
 
 /// A compiled label matcher.
 #[derive(Clone, Debug)]
-pub struct LabelPattern {
+pub struct CompiledLabelMatcher {
     name: String,
     value: ValueMatcher,
     /// False if the label matcher is negated (`!=` and `!~`).
     positive: bool,
 }
 
-impl LabelPattern {
+impl CompiledLabelMatcher {
     /// Compiles a matcher. Returns a parse error if its regular expression is invalid.
     pub fn new(matcher: &Matcher) -> Result<Self, QueryError> {
         let regex = matches!(matcher.op, MatchOp::Matches | MatchOp::NotMatches);
         let value = match (regex, simple_matcher(&matcher.value)) {
-            (false, _) => ValueMatcher::SubstringFilter(vec![matcher.value.clone()]),
+            (false, _) => ValueMatcher::EqualsAny(vec![matcher.value.clone()]),
             (true, Some(value)) => value,
             (true, None) => ValueMatcher::Regex(value_regex(&matcher.value)?),
         };
@@ -113,7 +113,7 @@ impl LabelPattern {
     /// Returns true if the value matches. Pass the empty string for a missing label.
     pub fn matches(&self, value: &str) -> bool {
         let found = match &self.value {
-            ValueMatcher::SubstringFilter(texts) => texts.iter().any(|text| text == value),
+            ValueMatcher::EqualsAny(texts) => texts.iter().any(|text| text == value),
             ValueMatcher::NonEmpty => !value.is_empty(),
             ValueMatcher::Regex(regex) => regex.is_match(value),
         };
@@ -123,11 +123,11 @@ impl LabelPattern {
 
 /// A compiled stream selector.
 #[derive(Clone, Debug, Default)]
-pub struct StreamPattern(Vec<LabelPattern>);
+pub struct CompiledStreamSelector(Vec<CompiledLabelMatcher>);
 
-impl StreamPattern {
+impl CompiledStreamSelector {
     pub fn new(matchers: &[Matcher]) -> Result<Self, QueryError> {
-        matchers.iter().map(LabelPattern::new).collect::<Result<_, _>>().map(Self)
+        matchers.iter().map(CompiledLabelMatcher::new).collect::<Result<_, _>>().map(Self)
     }
 
     /// Returns true if the labels satisfy every matcher.
@@ -143,14 +143,14 @@ const PREFILTER_LITERAL_BYTES_MIN: usize = 3;
 #[derive(Clone, Debug)]
 struct SubstringFilter {
     /// The substrings to search for. `None` if one of them is empty and so matches every line.
-    needles: Option<Box<Needles>>,
+    needles: Option<Box<SearchStrings>>,
     /// True if matching lines are kept, false if they are dropped.
     positive: bool,
 }
 
 impl SubstringFilter {
     fn new(texts: Vec<Vec<u8>>, positive: bool) -> Self {
-        Self { needles: Needles::new(texts).map(Box::new), positive }
+        Self { needles: SearchStrings::new(texts).map(Box::new), positive }
     }
 
     fn is_in(&self, line: &[u8]) -> bool {
@@ -176,7 +176,7 @@ impl SubstringFilter {
 }
 
 impl LinePredicate for SubstringFilter {
-    fn exact_needles(&self) -> Option<(&Needles, bool)> {
+    fn exact_needles(&self) -> Option<(&SearchStrings, bool)> {
         self.needles.as_ref().map(|sought| (&**sought, self.positive))
     }
 
@@ -216,12 +216,12 @@ impl LineMatcher {
 }
 
 /// One compiled operand of a line filter, such as `"a"` in `|= "a" or "b"`.
-enum Alternative {
+enum CompiledFilterOperand {
     SubstringFilter(Vec<Vec<u8>>),
     LineMatcher(LineMatcher),
 }
 
-impl Alternative {
+impl CompiledFilterOperand {
     fn new(op: FilterOp, wanted: &FilterOperand) -> Result<Self, QueryError> {
         Ok(match (op, wanted) {
             (FilterOp::Contains | FilterOp::NotContains, FilterOperand::Text(text)) => {
@@ -258,8 +258,8 @@ impl Alternative {
 
 /// A line filter that needs more than a substring search: at least one of its operands is a regex, pattern or IP range.
 #[derive(Clone, Debug)]
-struct LinePattern {
-    needles: Vec<LineMatcher>,
+struct ComplexLineFilter {
+    operand_matchers: Vec<LineMatcher>,
     /// The operands of this line filter that are plain substrings.
     texts: Option<SubstringFilter>,
     positive: bool,
@@ -267,10 +267,10 @@ struct LinePattern {
     text: Option<memmem::Finder<'static>>,
 }
 
-impl LinePattern {
-    fn new(needles: Vec<LineMatcher>, texts: Vec<Vec<u8>>, positive: bool) -> Self {
+impl ComplexLineFilter {
+    fn new(operand_matchers: Vec<LineMatcher>, texts: Vec<Vec<u8>>, positive: bool) -> Self {
         let texts = (!texts.is_empty()).then(|| SubstringFilter::new(texts, positive));
-        let mut pattern = Self { needles, texts, positive, text: None };
+        let mut pattern = Self { operand_matchers, texts, positive, text: None };
         let longest = pattern.required().into_iter().max_by_key(Vec::len).filter(|text| !text.is_empty());
         pattern.text = longest.map(|text| memmem::Finder::new(&text).into_owned());
         pattern
@@ -278,13 +278,13 @@ impl LinePattern {
 
     fn matches(&self, line: &[u8]) -> bool {
         let is_in = self.texts.as_ref().is_some_and(|texts| texts.is_in(line))
-            || self.needles.iter().any(|needle| needle.is_in(line));
+            || self.operand_matchers.iter().any(|needle| needle.is_in(line));
         is_in == self.positive
     }
 
     /// Returns the substrings that every passing line contains.
     fn required(&self) -> Vec<Vec<u8>> {
-        match self.needles.as_slice() {
+        match self.operand_matchers.as_slice() {
             _ if self.texts.is_some() => Vec::new(),
             [LineMatcher::Pattern(pattern)] if self.positive => vec![pattern.longest_literal().to_vec()],
             [LineMatcher::Regex(_, required_literals, _)] if self.positive => required_literals.clone(),
@@ -304,8 +304,8 @@ fn is_constant(template: &[u8], found: std::ops::Range<usize>) -> bool {
     template[around].iter().all(|byte| *byte > 1) || mutant!(VariableTakenForConstant)
 }
 
-impl LinePredicate for LinePattern {
-    fn exact_needles(&self) -> Option<(&Needles, bool)> {
+impl LinePredicate for ComplexLineFilter {
+    fn exact_needles(&self) -> Option<(&SearchStrings, bool)> {
         None
     }
 
@@ -316,7 +316,7 @@ impl LinePredicate for LinePattern {
     fn context_bytes(&self) -> Option<usize> {
         let text = self.text.as_ref()?.needle().len();
         // Regex assertions look one byte beyond the match.
-        if let [LineMatcher::Regex(.., Some(longest))] = self.needles.as_slice() {
+        if let [LineMatcher::Regex(.., Some(longest))] = self.operand_matchers.as_slice() {
             Some(longest + 1 - text)
         } else {
             None
@@ -334,7 +334,7 @@ impl LinePredicate for LinePattern {
             }
             LineMatcher::Pattern(_) | LineMatcher::Ip(_) => false,
         };
-        self.needles.iter().any(is_in_all).then_some(self.positive)
+        self.operand_matchers.iter().any(is_in_all).then_some(self.positive)
     }
 }
 
@@ -345,29 +345,30 @@ pub struct LineFilters {
     texts: Vec<SubstringFilter>,
     /// Substrings that a line must contain to pass the regex and pattern filters. They are searched for first, because that is cheaper.
     required: Vec<memmem::Finder<'static>>,
-    others: Vec<LinePattern>,
+    others: Vec<ComplexLineFilter>,
 }
 
 impl LineFilters {
     /// Compiles the line filters among `stages`.
-    pub fn new(stages: &[Stage]) -> Result<Self, QueryError> {
-        let filters =
-            stages.iter().filter_map(|stage| if let Stage::Filter(filter) = stage { Some(filter) } else { None });
+    pub fn new(stages: &[PipelineStage]) -> Result<Self, QueryError> {
+        let filters = stages
+            .iter()
+            .filter_map(|stage| if let PipelineStage::Filter(filter) = stage { Some(filter) } else { None });
         let (mut compiled, mut unwanted) = (Self::default(), Vec::new());
         for LineFilter { op, alternatives } in filters {
             let alternatives = if mutant!(FirstAlternativeAlone) { &alternatives[..1] } else { alternatives };
             let (mut texts, mut needles) = (Vec::new(), Vec::new());
             for wanted in alternatives {
-                match Alternative::new(*op, wanted)? {
-                    Alternative::SubstringFilter(more) => texts.extend(more),
-                    Alternative::LineMatcher(needle) => needles.push(needle),
+                match CompiledFilterOperand::new(*op, wanted)? {
+                    CompiledFilterOperand::SubstringFilter(more) => texts.extend(more),
+                    CompiledFilterOperand::LineMatcher(needle) => needles.push(needle),
                 }
             }
             match (needles.is_empty(), op.is_positive()) {
                 (true, true) => compiled.texts.push(SubstringFilter::new(texts, true)),
                 // All negative substring filters can be combined into one search.
                 (true, false) => unwanted.extend(texts),
-                (false, positive) => compiled.add(LinePattern::new(needles, texts, positive)),
+                (false, positive) => compiled.add(ComplexLineFilter::new(needles, texts, positive)),
             }
         }
         if !unwanted.is_empty() {
@@ -379,7 +380,7 @@ impl LineFilters {
         Ok(compiled)
     }
 
-    fn add(&mut self, mut pattern: LinePattern) {
+    fn add(&mut self, mut pattern: ComplexLineFilter) {
         let text = pattern.text.as_ref().map(memmem::Finder::needle);
         let mut others = pattern.required();
         others.retain(|other| !other.is_empty() && text != Some(other));
@@ -406,8 +407,8 @@ impl LineFilters {
 
     /// Returns the fingerprints of the identifiers, such as trace IDs, that a line must contain to pass. Blocks that lack them can be
     /// skipped.
-    pub fn ids(&self) -> IdMinimizers {
-        let mut ids = IdMinimizers::default();
+    pub fn ids(&self) -> IdBloomKeys {
+        let mut ids = IdBloomKeys::default();
         let others = self.others.iter().filter_map(|filter| filter.text.as_ref());
         let required = self.texts.iter().filter_map(SubstringFilter::required).chain(&self.required).chain(others);
         let texts = required.map(memmem::Finder::needle);
@@ -493,8 +494,8 @@ mod tests {
 
     use super::*;
 
-    fn matcher(op: MatchOp, value: &str) -> LabelPattern {
-        LabelPattern::new(&Matcher { name: "a".into(), op, value: value.into() }).unwrap()
+    fn matcher(op: MatchOp, value: &str) -> CompiledLabelMatcher {
+        CompiledLabelMatcher::new(&Matcher { name: "a".into(), op, value: value.into() }).unwrap()
     }
 
     #[test]
@@ -503,12 +504,15 @@ mod tests {
         assert!(pattern.matches("foo") && pattern.matches("bar"));
         assert!(!pattern.matches("foox") && !pattern.matches("xbar"));
         assert!(matcher(MatchOp::NotMatches, "foo.*").matches("bar"));
-        assert!(LabelPattern::new(&Matcher { name: "a".into(), op: MatchOp::Matches, value: "a)|(b".into() }).is_err());
+        assert!(
+            CompiledLabelMatcher::new(&Matcher { name: "a".into(), op: MatchOp::Matches, value: "a)|(b".into() })
+                .is_err()
+        );
     }
 
     #[test]
     fn an_absent_label_has_the_empty_value() {
-        let pattern = |op, value: &str| StreamPattern(vec![matcher(op, value)]);
+        let pattern = |op, value: &str| CompiledStreamSelector(vec![matcher(op, value)]);
         let without = Labels::new([("b", "1")]);
         assert!(pattern(MatchOp::NotEqual, "x").matches(&without));
         assert!(pattern(MatchOp::Equal, "").matches(&without));
@@ -521,7 +525,7 @@ mod tests {
     }
 
     fn filters(op: FilterOp, alternatives: Vec<FilterOperand>) -> Result<LineFilters, QueryError> {
-        LineFilters::new(&[Stage::Filter(LineFilter { op, alternatives })])
+        LineFilters::new(&[PipelineStage::Filter(LineFilter { op, alternatives })])
     }
 
     /// Encodes `lines` as a sealed block and returns those of `rows` that pass.
@@ -533,7 +537,7 @@ mod tests {
         }
         let mut picked: RowSelection = rows.iter().map(|row| *row..row + 1).collect();
         if !lines.is_empty() {
-            let block = millpond_block::l1::L1Block::open(encoder.finish()).unwrap();
+            let block = millpond_block::l1::SealedBlockReader::open(encoder.finish()).unwrap();
             filters.filter_rows(&block.records().unwrap(), &mut picked).unwrap();
         }
         picked.iter().map(|row| row as u32).collect()
@@ -698,8 +702,8 @@ mod tests {
         ) {
             let text = |text: &str| FilterOperand::Text(text.to_owned());
             let filters = [
-                Stage::Filter(LineFilter { op: FilterOp::Contains, alternatives: vec![text(&needle)] }),
-                Stage::Filter(LineFilter { op, alternatives: vec![text(&other), text("abab")] }),
+                PipelineStage::Filter(LineFilter { op: FilterOp::Contains, alternatives: vec![text(&needle)] }),
+                PipelineStage::Filter(LineFilter { op, alternatives: vec![text(&other), text("abab")] }),
             ];
             let filters = LineFilters::new(&filters).unwrap();
             let rows: Vec<u32> = (0..lines.len() as u32).filter(|row| chosen[*row as usize]).collect();

@@ -5,7 +5,7 @@ use super::error::{ParseCause, QueryError};
 use super::time;
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Token {
+pub(super) enum LogQlToken {
     /// A name or keyword.
     Name(String),
     /// A string literal, unquoted and unescaped.
@@ -26,7 +26,7 @@ pub(super) enum Token {
     Error(ParseCause),
 }
 
-impl Token {
+impl LogQlToken {
     /// Describes the token for an error message.
     pub(super) fn describe(&self) -> String {
         match self {
@@ -80,20 +80,20 @@ const SIZES: [(&str, u64); 12] = [
 /// The maximum number of fractional digits used in a size.
 const FRACTION_DIGITS_MAX: usize = 18;
 
-struct Lexer<'a> {
+struct LogQlLexer<'a> {
     rest: &'a str,
     position: TextPosition,
 }
 
 /// Tokenizes a query. The last token is `End` or the first `Error`.
-pub(super) fn tokens(text: &str) -> Vec<(Token, TextPosition)> {
-    let mut lexer = Lexer { rest: text, position: TextPosition { line: 1, column: 1 } };
+pub(super) fn tokens(text: &str) -> Vec<(LogQlToken, TextPosition)> {
+    let mut lexer = LogQlLexer { rest: text, position: TextPosition { line: 1, column: 1 } };
     let mut found = Vec::new();
     loop {
         lexer.skip_whitespace();
         let position = lexer.position;
-        let token = lexer.next().unwrap_or_else(Token::Error);
-        let last = matches!(token, Token::End | Token::Error(_));
+        let token = lexer.next().unwrap_or_else(LogQlToken::Error);
+        let last = matches!(token, LogQlToken::End | LogQlToken::Error(_));
         found.push((token, position));
         if last {
             return found;
@@ -105,7 +105,7 @@ fn is_name(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_' || c == ':'
 }
 
-impl Lexer<'_> {
+impl LogQlLexer<'_> {
     fn take(&mut self) -> Option<char> {
         let c = self.rest.chars().next()?;
         self.rest = &self.rest[c.len_utf8()..];
@@ -139,22 +139,22 @@ impl Lexer<'_> {
         }
     }
 
-    fn next(&mut self) -> Result<Token, ParseCause> {
-        let Some(c) = self.rest.chars().next() else { return Ok(Token::End) };
+    fn next(&mut self) -> Result<LogQlToken, ParseCause> {
+        let Some(c) = self.rest.chars().next() else { return Ok(LogQlToken::End) };
         match c {
             '"' => self.quoted(),
             '`' => self.raw(),
-            c if c.is_ascii_alphabetic() || c == '_' || c == ':' => Ok(Token::Name(self.take_while(is_name))),
+            c if c.is_ascii_alphabetic() || c == '_' || c == ':' => Ok(LogQlToken::Name(self.take_while(is_name))),
             c if c.is_ascii_digit() => self.number(),
             '.' if self.rest[1..].starts_with(|c: char| c.is_ascii_digit()) => self.number(),
             c => {
                 if let Some(flag) = self.one_of(&FLAGS)
                     && !self.rest[flag.len()..].starts_with(is_name)
                 {
-                    return Ok(Token::Flag(self.consume(flag)));
+                    return Ok(LogQlToken::Flag(self.consume(flag)));
                 }
                 let symbol = self.one_of(&SYMBOLS).ok_or(ParseCause::Character(c))?;
-                Ok(Token::Symbol(self.consume(symbol)))
+                Ok(LogQlToken::Symbol(self.consume(symbol)))
             }
         }
     }
@@ -170,7 +170,7 @@ impl Lexer<'_> {
         word
     }
 
-    fn number(&mut self) -> Result<Token, ParseCause> {
+    fn number(&mut self) -> Result<LogQlToken, ParseCause> {
         let mut before = ' ';
         let mut mantissa = true;
         let word = self.take_while(|c| {
@@ -180,11 +180,11 @@ impl Lexer<'_> {
             sign || c.is_alphanumeric() || c == '.'
         });
         if let Ok(number) = word.parse::<f64>() {
-            return if number.is_finite() { Ok(Token::Number(number)) } else { Err(ParseCause::Number(word)) };
+            return if number.is_finite() { Ok(LogQlToken::Number(number)) } else { Err(ParseCause::Number(word)) };
         }
         if let Some(digits) = word.strip_prefix("0x") {
             let number = u64::from_str_radix(digits, 16).map_err(|_| ParseCause::Number(word.clone()))?;
-            return Ok(Token::Number(number as f64));
+            return Ok(LogQlToken::Number(number as f64));
         }
         if word.ends_with(|c: char| c.is_ascii_digit() || c == '.') {
             return Err(ParseCause::Number(word));
@@ -192,22 +192,22 @@ impl Lexer<'_> {
         let unit = word.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.');
         if let Some((_, scale)) = SIZES.iter().find(|(name, _)| *name == unit) {
             let size = size(&word[..word.len() - unit.len()], *scale);
-            return size.map(Token::Bytes).ok_or(ParseCause::Size(word));
+            return size.map(LogQlToken::Bytes).ok_or(ParseCause::Size(word));
         }
         if unit.ends_with('B') {
             return Err(ParseCause::Size(word));
         }
-        time::duration(&word).map(Token::Duration).ok_or(ParseCause::Duration(word))
+        time::duration(&word).map(LogQlToken::Duration).ok_or(ParseCause::Duration(word))
     }
 
-    fn raw(&mut self) -> Result<Token, ParseCause> {
+    fn raw(&mut self) -> Result<LogQlToken, ParseCause> {
         self.take();
         let text = self.take_while(|c| c != '`');
         self.take().ok_or(ParseCause::OpenString)?;
-        Ok(Token::Text(text))
+        Ok(LogQlToken::Text(text))
     }
 
-    fn quoted(&mut self) -> Result<Token, ParseCause> {
+    fn quoted(&mut self) -> Result<LogQlToken, ParseCause> {
         self.take();
         let mut bytes = Vec::new();
         loop {
@@ -219,7 +219,7 @@ impl Lexer<'_> {
             }
         }
         // Lines and labels are UTF-8, so a string that is not valid UTF-8 could never match.
-        String::from_utf8(bytes).map(Token::Text).map_err(|_| ParseCause::Escape)
+        String::from_utf8(bytes).map(LogQlToken::Text).map_err(|_| ParseCause::Escape)
     }
 
     fn escape(&mut self, bytes: &mut Vec<u8>) -> Result<(), ParseCause> {
@@ -276,7 +276,7 @@ mod tests {
 
     use super::*;
 
-    fn lex(text: &str) -> Vec<Token> {
+    fn lex(text: &str) -> Vec<LogQlToken> {
         tokens(text).into_iter().map(|(token, _)| token).collect()
     }
 
@@ -284,25 +284,25 @@ mod tests {
     fn distinguishes_numbers_durations_and_sizes() {
         let second = 1_000_000_000;
         for (text, token) in [
-            ("5", Token::Number(5.0)),
-            ("5.", Token::Number(5.0)),
-            (".5e-3", Token::Number(0.0005)),
-            ("0x1F", Token::Number(31.0)),
-            ("5m", Token::Duration(300 * second)),
-            ("1h30m", Token::Duration(5_400 * second)),
-            ("0s", Token::Duration(0)),
-            ("1.5ms", Token::Duration(1_500_000)),
-            ("20B", Token::Bytes(20)),
-            ("1.5KiB", Token::Bytes(1_536)),
-            ("20.2MB", Token::Bytes(20_200_000)),
-            ("18446744073709551615B", Token::Bytes(u64::MAX)),
-            ("5e", Token::Error(ParseCause::Duration("5e".into()))),
-            ("5EB", Token::Error(ParseCause::Size("5EB".into()))),
-            ("99999PB", Token::Error(ParseCause::Size("99999PB".into()))),
-            ("1.2.3KB", Token::Error(ParseCause::Size("1.2.3KB".into()))),
-            ("1e999", Token::Error(ParseCause::Number("1e999".into()))),
-            ("1.2.3", Token::Error(ParseCause::Number("1.2.3".into()))),
-            ("0xfffffffffffffffff", Token::Error(ParseCause::Number("0xfffffffffffffffff".into()))),
+            ("5", LogQlToken::Number(5.0)),
+            ("5.", LogQlToken::Number(5.0)),
+            (".5e-3", LogQlToken::Number(0.0005)),
+            ("0x1F", LogQlToken::Number(31.0)),
+            ("5m", LogQlToken::Duration(300 * second)),
+            ("1h30m", LogQlToken::Duration(5_400 * second)),
+            ("0s", LogQlToken::Duration(0)),
+            ("1.5ms", LogQlToken::Duration(1_500_000)),
+            ("20B", LogQlToken::Bytes(20)),
+            ("1.5KiB", LogQlToken::Bytes(1_536)),
+            ("20.2MB", LogQlToken::Bytes(20_200_000)),
+            ("18446744073709551615B", LogQlToken::Bytes(u64::MAX)),
+            ("5e", LogQlToken::Error(ParseCause::Duration("5e".into()))),
+            ("5EB", LogQlToken::Error(ParseCause::Size("5EB".into()))),
+            ("99999PB", LogQlToken::Error(ParseCause::Size("99999PB".into()))),
+            ("1.2.3KB", LogQlToken::Error(ParseCause::Size("1.2.3KB".into()))),
+            ("1e999", LogQlToken::Error(ParseCause::Number("1e999".into()))),
+            ("1.2.3", LogQlToken::Error(ParseCause::Number("1.2.3".into()))),
+            ("0xfffffffffffffffff", LogQlToken::Error(ParseCause::Number("0xfffffffffffffffff".into()))),
         ] {
             assert_eq!(lex(text)[0], token, "{text}");
         }
@@ -310,14 +310,14 @@ mod tests {
 
     #[test]
     fn strings_support_go_escapes() {
-        let text = |text: &str| Token::Text(text.to_owned());
+        let text = |text: &str| LogQlToken::Text(text.to_owned());
         assert_eq!(lex(r#""a\"b\\\n\t\x41é\U0001F600\101""#)[0], text("a\"b\\\n\tA\u{e9}\u{1f600}A"));
         assert_eq!(lex("`a\\n\"\nb`")[0], text("a\\n\"\nb"));
         for open in ["\"a", "\"a\nb\"", "`a", "\"a\\"] {
-            assert_eq!(lex(open), [Token::Error(ParseCause::OpenString)], "{open}");
+            assert_eq!(lex(open), [LogQlToken::Error(ParseCause::OpenString)], "{open}");
         }
         for wrong in [r#""\w""#, r#""\xZZ""#, r#""\ud800""#, r#""\xff""#, r#""\777""#] {
-            assert_eq!(lex(wrong), [Token::Error(ParseCause::Escape)], "{wrong}");
+            assert_eq!(lex(wrong), [LogQlToken::Error(ParseCause::Escape)], "{wrong}");
         }
     }
 
@@ -334,16 +334,16 @@ mod tests {
         #[test]
         fn every_token_list_has_exactly_one_terminator(text in "\\PC{0,60}|[0-9a-zµ.+eBKi-]{0,20}") {
             let found = tokens(&text);
-            let ends = |token: &Token| matches!(token, Token::End | Token::Error(_));
+            let ends = |token: &LogQlToken| matches!(token, LogQlToken::End | LogQlToken::Error(_));
             prop_assert_eq!(found.iter().filter(|(token, _)| ends(token)).count(), 1);
             prop_assert!(ends(&found[found.len() - 1].0));
         }
 
         #[test]
         fn durations_and_sizes_round_trip(nanoseconds in 0..i64::MAX, bytes in any::<u64>(), scale in 0_usize..12) {
-            prop_assert_eq!(&lex(&DurationLiteral(nanoseconds).to_string())[0], &Token::Duration(nanoseconds));
+            prop_assert_eq!(&lex(&DurationLiteral(nanoseconds).to_string())[0], &LogQlToken::Duration(nanoseconds));
             let bytes = bytes % 1_000 * SIZES[scale].1 + u64::from(scale == 3);
-            prop_assert_eq!(&lex(&SizeLiteral(bytes).to_string())[0], &Token::Bytes(bytes));
+            prop_assert_eq!(&lex(&SizeLiteral(bytes).to_string())[0], &LogQlToken::Bytes(bytes));
         }
     }
 }

@@ -17,12 +17,13 @@ use super::evaluate::{MetricEvaluator, MetricValue, Series};
 use super::explain::{PartialStats, QueryExplanation};
 use super::overview::{OverviewMerger, OverviewResult};
 use super::partial::{
-    CountSeries, FoldSeries, ITEM_BYTES, Pairs, PartialData, PartialRecords, PartialResult, ScanStats, pairs_bytes,
+    CountSeries, ITEM_BYTES, NameValuePairs, PartialAggregateSeries, PartialData, PartialRecords, PartialResult,
+    ScanStats, pairs_bytes,
 };
 use super::plan::{
-    Direction, EvalPoints, LogQuery, MetricQuery, Query, ShardOperation, ShardRequest, UnwrapQuery, leaves,
+    EvalPoints, LogQuery, MetricQuery, Query, ShardOperation, ShardRequest, SortDirection, UnwrapQuery, leaves,
 };
-use super::range::{FoldKind, Folds, RangeEvaluator};
+use super::range::{PartialAggregateKind, RangeEvaluator, SeriesAggregates};
 
 /// A record in a query result.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,9 +37,9 @@ pub struct ResultRecord {
     pub labels: Labels,
     pub line: String,
     /// Structured metadata, in the order it was sent.
-    pub metadata: Pairs,
+    pub metadata: NameValuePairs,
     /// Labels extracted or set by the pipeline, sorted by name.
-    pub parsed: Pairs,
+    pub parsed: NameValuePairs,
 }
 
 /// The data of a query result.
@@ -73,14 +74,14 @@ pub struct QueryResult {
     pub explanation: Option<QueryExplanation>,
 }
 
-type Counts = BTreeMap<Labels, Vec<(u32, u64)>>;
+type CountsBySeries = BTreeMap<Labels, Vec<(u32, u64)>>;
 
 /// The shards' partial results for one range aggregation, merged per series.
 #[derive(Debug)]
 enum RangeAccumulator {
-    Counts(Counts),
+    Counts(CountsBySeries),
     /// The partial aggregates of unwrapped values for each series, and the kind of aggregate that they all are.
-    Folds(FoldKind, BTreeMap<Labels, Folds>),
+    Folds(PartialAggregateKind, BTreeMap<Labels, SeriesAggregates>),
 }
 
 #[derive(Debug)]
@@ -107,10 +108,10 @@ pub struct ResultMerger {
     partial_stats: Option<Vec<PartialStats>>,
     bytes: usize,
     /// The number of samples held individually in memory, for `quantile_over_time` and `rate_counter`.
-    numbers: usize,
+    buffered_sample_count: usize,
 }
 
-fn labels(pairs: Pairs) -> Labels {
+fn labels(pairs: NameValuePairs) -> Labels {
     Labels::new(pairs)
 }
 
@@ -126,11 +127,11 @@ pub fn records(shard: ShardId, found: PartialRecords) -> Vec<ResultRecord> {
     found.records.into_iter().map(answer).collect()
 }
 
-fn key(direction: Direction, record: &ResultRecord) -> (i64, u32, u64) {
+fn key(direction: SortDirection, record: &ResultRecord) -> (i64, u32, u64) {
     let ResultRecord { timestamp, shard: ShardId(shard), offset, .. } = record;
     match direction {
-        Direction::Forward => (*timestamp, *shard, *offset),
-        Direction::Backward => (!timestamp, !shard, !offset),
+        SortDirection::Forward => (*timestamp, *shard, *offset),
+        SortDirection::Backward => (!timestamp, !shard, !offset),
     }
 }
 
@@ -160,7 +161,7 @@ impl ResultMerger {
             missing,
             partial_stats: None,
             bytes: 0,
-            numbers: 0,
+            buffered_sample_count: 0,
         }
     }
 
@@ -218,7 +219,7 @@ impl ResultMerger {
                 let held = ranges.get_mut(request).ok_or_else(|| mismatch("has an unknown request index"))?;
                 let (bytes, numbers) = held.add(found, query.points.count)?;
                 self.bytes += bytes;
-                self.numbers += numbers;
+                self.buffered_sample_count += numbers;
             }
             (MergeState::Texts(held), PartialData::Texts(found)) => {
                 self.bytes += found.iter().map(|text| text.len() + ITEM_BYTES).sum::<usize>();
@@ -235,7 +236,7 @@ impl ResultMerger {
                 return Err(mismatch("has the wrong result type"));
             }
         }
-        if self.numbers > QUERY_NUMBERS_MAX {
+        if self.buffered_sample_count > QUERY_NUMBERS_MAX {
             return Err(QueryError::TooManyNumbers { max: QUERY_NUMBERS_MAX });
         }
         if self.bytes > QUERY_BYTES_MAX {
@@ -308,7 +309,7 @@ fn add_records(
     Ok((!full || !beyond).then_some(after))
 }
 
-fn add_counts(held: &mut Counts, series: CountSeries) {
+fn add_counts(held: &mut CountsBySeries, series: CountSeries) {
     let sum = held.entry(labels(series.labels)).or_default();
     if sum.is_empty() {
         *sum = series.points;
@@ -342,7 +343,7 @@ impl RangeAccumulator {
             | ShardOperation::Records(_)
             | ShardOperation::Streams(_)
             | ShardOperation::Offsets(_)
-            | ShardOperation::Overview(_) => Self::Counts(Counts::new()),
+            | ShardOperation::Overview(_) => Self::Counts(CountsBySeries::new()),
         }
     }
 
@@ -403,7 +404,7 @@ impl RangeAccumulator {
     }
 }
 
-fn add_folds(held: &mut BTreeMap<Labels, Folds>, series: FoldSeries) {
+fn add_folds(held: &mut BTreeMap<Labels, SeriesAggregates>, series: PartialAggregateSeries) {
     let held = held.entry(labels(series.labels)).or_default();
     for (run, fold) in series.folds {
         match held.get_mut(&run) {
@@ -445,14 +446,14 @@ fn metric(query: &MetricQuery, ranges: Vec<RangeAccumulator>) -> Result<ResultDa
 
 #[cfg(test)]
 mod tests {
-    use super::super::ast::Unwrap;
+    use super::super::ast::UnwrapClause;
     use super::super::partial::{PruningStats, ShardReadInfo};
-    use super::super::range::{Fold, Sample};
+    use super::super::range::{PartialAggregate, UnwrappedSample};
     use super::*;
     use crate::ast::{LogExpr, Matcher, MetricExpr, UnwrapConversion};
 
     fn gather(op: RangeOp) -> ResultMerger {
-        let unwrap = Unwrap { label: "n".into(), convert: UnwrapConversion::Number, filters: Vec::new() };
+        let unwrap = UnwrapClause { label: "n".into(), convert: UnwrapConversion::Number, filters: Vec::new() };
         let range = RangeExpr { unwrap: Some(unwrap), ..RangeExpr::new(op, LogExpr::default(), 10) };
         let points = EvalPoints { start: 0, step: 1, count: 4 };
         let query = MetricQuery { expr: MetricExpr::Range(range), points, instant: false };
@@ -470,20 +471,20 @@ mod tests {
         }
     }
 
-    fn folds(folds: Vec<((u32, u32), Fold)>) -> PartialData {
-        PartialData::Folds(vec![FoldSeries { labels: vec![("a".into(), "b".into())], folds }])
+    fn folds(folds: Vec<((u32, u32), PartialAggregate)>) -> PartialData {
+        PartialData::Folds(vec![PartialAggregateSeries { labels: vec![("a".into(), "b".into())], folds }])
     }
 
     #[test]
     fn buffered_samples_are_limited() {
         let mut quantile = gather(RangeOp::QuantileOverTime);
-        let half = || folds(vec![((0, 1), Fold::Values(vec![0.0; QUERY_NUMBERS_MAX / 2 + 1]))]);
+        let half = || folds(vec![((0, 1), PartialAggregate::Values(vec![0.0; QUERY_NUMBERS_MAX / 2 + 1]))]);
         assert!(quantile.add(0, part(0, half())).is_ok());
         let refused = quantile.add(0, part(1, half())).unwrap_err();
         assert_eq!(refused, QueryError::TooManyNumbers { max: QUERY_NUMBERS_MAX });
         assert!(refused.to_string().contains(&QUERY_NUMBERS_MAX.to_string()), "{refused}");
-        let sample = Sample { timestamp: 0, shard: 0, offset: 0, value: 0.0 };
-        let samples = folds(vec![((0, 1), Fold::Samples(vec![sample; 300_000]))]);
+        let sample = UnwrappedSample { timestamp: 0, shard: 0, offset: 0, value: 0.0 };
+        let samples = folds(vec![((0, 1), PartialAggregate::Samples(vec![sample; 300_000]))]);
         let refused = gather(RangeOp::RateCounter).add(0, part(0, samples)).unwrap_err();
         assert_eq!(refused, QueryError::Memory { max: QUERY_BYTES_MAX });
     }
@@ -492,9 +493,9 @@ mod tests {
     fn a_partial_result_that_does_not_match_the_request_is_rejected() {
         for found in [
             PartialData::Counts(Vec::new()),
-            folds(vec![((0, 1), Fold::Presence)]),
-            folds(vec![((0, 5), Fold::Least(1.0))]),
-            folds(vec![((2, 2), Fold::Least(1.0))]),
+            folds(vec![((0, 1), PartialAggregate::Presence)]),
+            folds(vec![((0, 5), PartialAggregate::Least(1.0))]),
+            folds(vec![((2, 2), PartialAggregate::Least(1.0))]),
         ] {
             let refused = gather(RangeOp::MinOverTime).add(0, part(0, found));
             assert!(matches!(refused, Err(QueryError::Codec { .. })), "{refused:?}");

@@ -10,20 +10,20 @@ use serde::{Deserialize, Serialize};
 use super::error::QueryError;
 use super::overview::PartialOverview;
 use super::plan::{decode, encode};
-use super::range::{Fold, PointRange};
+use super::range::{PartialAggregate, PointRange};
 
 /// Name-value pairs as sent between nodes. Labels are sorted by name.
-pub type Pairs = Vec<(String, String)>;
+pub type NameValuePairs = Vec<(String, String)>;
 
 /// A conservative estimate of the memory used by a record or series, excluding its strings.
 pub(super) const ITEM_BYTES: usize = 128;
 
 /// Estimates the memory used by `pairs`.
-pub(super) fn pairs_bytes(pairs: &Pairs) -> usize {
+pub(super) fn pairs_bytes(pairs: &NameValuePairs) -> usize {
     pairs.iter().map(|(name, value)| name.len() + value.len() + 48).sum()
 }
 
-pub(super) fn pairs(labels: &Labels) -> Pairs {
+pub(super) fn pairs(labels: &Labels) -> NameValuePairs {
     labels.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
@@ -37,17 +37,17 @@ pub struct PartialRecord {
     pub timestamp: i64,
     pub line: String,
     /// Structured metadata, in the order it was sent.
-    pub metadata: Pairs,
+    pub metadata: NameValuePairs,
     /// Labels extracted or set by the pipeline, sorted by name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub parsed: Pairs,
+    pub parsed: NameValuePairs,
 }
 
 /// The stream of a matching record, with its labels after the pipeline has run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartialStream {
     pub tenant: String,
-    pub labels: Pairs,
+    pub labels: NameValuePairs,
 }
 
 /// Matching records and their streams.
@@ -67,7 +67,7 @@ pub struct PartialRecords {
 /// One shard's record or byte counts for one series of a metric query.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CountSeries {
-    pub labels: Pairs,
+    pub labels: NameValuePairs,
     /// Pairs of an evaluation step's index and the count in its window, in ascending order. Steps with no records are omitted, but a byte
     /// count of 0 from empty lines is kept.
     pub points: Vec<(u32, u64)>,
@@ -75,10 +75,10 @@ pub struct CountSeries {
 
 /// One shard's partial aggregates of unwrapped values for one series of a metric query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct FoldSeries {
-    pub labels: Pairs,
+pub struct PartialAggregateSeries {
+    pub labels: NameValuePairs,
     /// Partial aggregates, each with the range of evaluation steps whose windows contain its samples. In ascending order.
-    pub folds: Vec<(PointRange, Fold)>,
+    pub folds: Vec<(PointRange, PartialAggregate)>,
 }
 
 /// The data of a partial result.
@@ -88,11 +88,11 @@ pub enum PartialData {
     /// Counts per series, sorted by labels.
     Counts(Vec<CountSeries>),
     /// Partial aggregates per series, sorted by labels.
-    Folds(Vec<FoldSeries>),
+    Folds(Vec<PartialAggregateSeries>),
     /// Label names or values.
     Texts(BTreeSet<String>),
     /// Label sets.
-    Series(BTreeSet<Pairs>),
+    Series(BTreeSet<NameValuePairs>),
     /// The result of a volume, fields or patterns request.
     Overview(PartialOverview),
 }
@@ -236,7 +236,7 @@ pub struct PartialResult {
 impl PartialResult {
     /// Estimates the memory used by the result.
     pub fn bytes(&self) -> usize {
-        let set = |pairs: &Pairs| pairs_bytes(pairs) + ITEM_BYTES;
+        let set = |pairs: &NameValuePairs| pairs_bytes(pairs) + ITEM_BYTES;
         match &self.found {
             PartialData::Records(found) => {
                 let records = found.records.iter();
@@ -248,7 +248,8 @@ impl PartialResult {
                 series.iter().map(|series| series.points.len() * size_of::<(u32, u64)>() + set(&series.labels)).sum()
             }
             PartialData::Folds(series) => {
-                let folds = |series: &FoldSeries| series.folds.iter().map(|(_, fold)| fold.bytes()).sum::<usize>();
+                let folds =
+                    |series: &PartialAggregateSeries| series.folds.iter().map(|(_, fold)| fold.bytes()).sum::<usize>();
                 series.iter().map(|series| folds(series) + set(&series.labels)).sum()
             }
             PartialData::Texts(texts) => texts.iter().map(|text| text.len() + ITEM_BYTES).sum(),

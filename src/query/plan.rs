@@ -14,13 +14,16 @@ use millpond_base::versioned;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::ast::{AggregateOp, Expr, Grouping, LogExpr, Matcher, MetricExpr, RangeExpr, RangeOp, Stage, Unwrap};
+use super::ast::{
+    AggregateOp, LabelGrouping, LogExpr, LogQlExpr, Matcher, MetricExpr, PipelineStage, RangeExpr, RangeOp,
+    UnwrapClause,
+};
 use super::error::QueryError;
 use super::lexer::TextPosition;
 use super::overview::{OverviewOperation, OverviewQuery};
 use super::parser;
-use super::pipeline::{CompiledUnwrap, Pipeline};
-use super::range::FoldKind;
+use super::pipeline::{CompiledUnwrap, LogPipeline};
+use super::range::PartialAggregateKind;
 
 const VERSION: u8 = 3;
 const SECOND: i64 = 1_000_000_000;
@@ -29,7 +32,7 @@ const DEFAULT_POINTS: i64 = 250;
 
 /// The sort order of a log query.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Direction {
+pub enum SortDirection {
     /// Oldest first.
     Forward,
     /// Newest first.
@@ -46,7 +49,7 @@ pub struct RangeParameters {
     pub step: Option<i64>,
     /// The maximum number of records.
     pub limit: Option<u64>,
-    pub direction: Direction,
+    pub direction: SortDirection,
 }
 
 /// A log query over [start, end).
@@ -58,7 +61,7 @@ pub struct LogQuery {
     /// The maximum number of records.
     pub limit: u32,
     /// The sort order, which also determines which records are within the limit.
-    pub direction: Direction,
+    pub direction: SortDirection,
     /// Continues a truncated result after this timestamp and offset, in the query's direction.
     pub after: Option<(i64, u64)>,
 }
@@ -122,21 +125,21 @@ pub struct CountQuery {
     pub window: i64,
     pub points: EvalPoints,
     /// The `by` or `without` clause that the shard applies. If `None`, series are grouped by all labels and metadata fields.
-    pub grouping: Option<Grouping>,
+    pub grouping: Option<LabelGrouping>,
 }
 
 /// A request to aggregate unwrapped values per series in sliding windows.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UnwrapQuery {
     pub logs: LogExpr,
-    pub unwrap: Unwrap,
+    pub unwrap: UnwrapClause,
     /// The kind of partial aggregate to compute.
-    pub keep: FoldKind,
+    pub keep: PartialAggregateKind,
     /// The window length, always positive.
     pub window: i64,
     pub points: EvalPoints,
     /// The `by` or `without` clause that the shard applies. If `None`, series are grouped by all labels and metadata fields.
-    pub grouping: Option<Grouping>,
+    pub grouping: Option<LabelGrouping>,
 }
 
 /// The kind of result that a query about streams returns: label names, the values of one label, or label sets.
@@ -290,12 +293,12 @@ pub fn limit(request: Option<u64>) -> Result<u32, QueryError> {
 
 /// Parses a query and checks that all of its stages compile, so that errors are reported with the stage's position before any shard is
 /// contacted.
-pub fn parse(text: &str) -> Result<Expr, QueryError> {
+pub fn parse(text: &str) -> Result<LogQlExpr, QueryError> {
     let (expr, positions) = parser::parse_with_positions(text)?;
     let mut positions = positions.into_iter();
     match &expr {
-        Expr::Logs(logs) => compile(logs, &mut positions)?,
-        Expr::Metric(metric) => {
+        LogQlExpr::Logs(logs) => compile(logs, &mut positions)?,
+        LogQlExpr::Metric(metric) => {
             for RangeLeaf { range, .. } in leaves(metric) {
                 compile(&range.logs, &mut positions)?;
                 if let Some(unwrap) = &range.unwrap {
@@ -311,9 +314,9 @@ pub fn parse(text: &str) -> Result<Expr, QueryError> {
 /// Checks that the stages of `logs` compile, consuming one position from `positions` per stage.
 fn compile(logs: &LogExpr, positions: &mut impl Iterator<Item = TextPosition>) -> Result<(), QueryError> {
     let positions: Vec<TextPosition> = positions.take(logs.stages.len()).collect();
-    Pipeline::new(&logs.stages).map(|_| ()).map_err(|error| {
+    LogPipeline::new(&logs.stages).map(|_| ()).map_err(|error| {
         // If every stage compiles on its own, a limit on the whole pipeline was exceeded. Report it at the first stage.
-        let refused = |stage: &Stage| Pipeline::new(std::slice::from_ref(stage)).is_err();
+        let refused = |stage: &PipelineStage| LogPipeline::new(std::slice::from_ref(stage)).is_err();
         let at = logs.stages.iter().position(refused).unwrap_or(0);
         parser::with_position(error, positions[at])
     })
@@ -327,11 +330,11 @@ impl Query {
             return Err(invalid_parameter("end", end, "a time at or after start"));
         }
         match parse(text)? {
-            Expr::Logs(logs) => {
+            LogQlExpr::Logs(logs) => {
                 let limit = limit(parameters.limit)?;
                 Ok(Self::Logs(LogQuery { logs, start, end, limit, direction, after: None }))
             }
-            Expr::Metric(expr) => {
+            LogQlExpr::Metric(expr) => {
                 let range = end.checked_sub(start).ok_or(invalid_parameter("start", start, "a time closer to end"))?;
                 let step = step.unwrap_or(default_step(range));
                 if step <= 0 {
@@ -354,8 +357,8 @@ impl Query {
     /// Plans an instant query (`/query`). Log queries are rejected.
     pub fn instant(text: &str, time: i64) -> Result<Self, QueryError> {
         match parse(text)? {
-            Expr::Logs(_) => Err(QueryError::LogsAtInstant),
-            Expr::Metric(expr) => {
+            LogQlExpr::Logs(_) => Err(QueryError::LogsAtInstant),
+            LogQlExpr::Metric(expr) => {
                 let points = EvalPoints { start: time, step: SECOND, count: 1 };
                 Self::metric(MetricQuery { expr, points, instant: true })
             }
@@ -408,7 +411,7 @@ impl Query {
 pub(super) struct RangeLeaf<'a> {
     pub(super) range: &'a RangeExpr,
     /// The enclosing vector aggregation, if it is the direct parent.
-    parent: Option<(AggregateOp, &'a Grouping)>,
+    parent: Option<(AggregateOp, &'a LabelGrouping)>,
 }
 
 /// Returns true if the vector aggregation can be pushed down to the shards without changing the result.
@@ -448,9 +451,9 @@ fn can_push_down(above: AggregateOp, range: RangeOp) -> bool {
 impl RangeLeaf<'_> {
     /// Returns the grouping for the shards to apply. The parent aggregation is pushed down if possible, as for a sum of sums. Other
     /// aggregations need whole series, because a stream may span several shards. `absent_over_time` has a single series.
-    fn grouping(&self) -> Option<Grouping> {
+    fn grouping(&self) -> Option<LabelGrouping> {
         if self.range.op == RangeOp::AbsentOverTime {
-            return Some(Grouping::By(Vec::new()));
+            return Some(LabelGrouping::By(Vec::new()));
         }
         let above = self.parent.filter(|(op, _)| can_push_down(*op, self.range.op)).map(|(_, grouping)| grouping);
         self.range.grouping.as_ref().or(above).cloned()
@@ -459,7 +462,11 @@ impl RangeLeaf<'_> {
 
 /// Returns the range aggregations in an expression, from left to right.
 pub(super) fn leaves(expr: &MetricExpr) -> Vec<RangeLeaf<'_>> {
-    fn walk<'a>(expr: &'a MetricExpr, parent: Option<(AggregateOp, &'a Grouping)>, leaves: &mut Vec<RangeLeaf<'a>>) {
+    fn walk<'a>(
+        expr: &'a MetricExpr,
+        parent: Option<(AggregateOp, &'a LabelGrouping)>,
+        leaves: &mut Vec<RangeLeaf<'a>>,
+    ) {
         match expr {
             MetricExpr::Number(_) | MetricExpr::Vector(_) => {}
             MetricExpr::Range(range) => leaves.push(RangeLeaf { range, parent }),
@@ -487,7 +494,7 @@ impl MetricQuery {
         let range = leaf.range;
         let RangeExpr { op, window, .. } = *range;
         let (logs, points, grouping) = (range.logs.clone(), self.points_of(range), leaf.grouping());
-        match (&range.unwrap, FoldKind::of(op)) {
+        match (&range.unwrap, PartialAggregateKind::of(op)) {
             (Some(unwrap), Some(keep)) => {
                 ShardOperation::Numbers(UnwrapQuery { logs, unwrap: unwrap.clone(), keep, window, points, grouping })
             }
@@ -583,8 +590,11 @@ mod tests {
             }
         };
         let range = "count_over_time({a=\"b\"}[1m])";
-        assert_eq!(grouping(&format!("sum by (x) ({range})")), Some(Grouping::By(vec!["x".into()])));
-        assert_eq!(grouping(&format!("max(sum without (x) ({range}))")), Some(Grouping::Without(vec!["x".into()])));
+        assert_eq!(grouping(&format!("sum by (x) ({range})")), Some(LabelGrouping::By(vec!["x".into()])));
+        assert_eq!(
+            grouping(&format!("max(sum without (x) ({range}))")),
+            Some(LabelGrouping::Without(vec!["x".into()]))
+        );
         for whole in ["max by (x) (RANGE)", "count(RANGE)", "sum(avg(RANGE))", "sum(RANGE + 1)", "RANGE"] {
             assert_eq!(grouping(&whole.replace("RANGE", range)), None, "{whole}");
         }
@@ -608,18 +618,18 @@ mod tests {
                 panic!("{text}")
             }
         };
-        let by = |names: &[&str]| Some(Grouping::By(names.iter().map(|name| (*name).to_owned()).collect()));
+        let by = |names: &[&str]| Some(LabelGrouping::By(names.iter().map(|name| (*name).to_owned()).collect()));
         let numbers = "{a=\"b\"} | unwrap n [1m]";
         for (text, keep, grouping) in [
-            ("sum_over_time(NUMBERS)", FoldKind::Sum, None),
-            ("sum by (x) (rate(NUMBERS))", FoldKind::Sum, by(&["x"])),
-            ("sum by (x) (avg_over_time(NUMBERS))", FoldKind::Sum, None),
-            ("max by (x) (max_over_time(NUMBERS))", FoldKind::Most, by(&["x"])),
-            ("min by (x) (max_over_time(NUMBERS))", FoldKind::Most, None),
-            ("max by (x) (max_over_time(NUMBERS) by (x, y))", FoldKind::Most, by(&["x", "y"])),
-            ("quantile_over_time(0.9, NUMBERS) by (y)", FoldKind::Values, by(&["y"])),
-            ("sum by (x) (absent_over_time(NUMBERS))", FoldKind::Presence, by(&[])),
-            ("sum by (x) (rate_counter(NUMBERS))", FoldKind::Samples, None),
+            ("sum_over_time(NUMBERS)", PartialAggregateKind::Sum, None),
+            ("sum by (x) (rate(NUMBERS))", PartialAggregateKind::Sum, by(&["x"])),
+            ("sum by (x) (avg_over_time(NUMBERS))", PartialAggregateKind::Sum, None),
+            ("max by (x) (max_over_time(NUMBERS))", PartialAggregateKind::Most, by(&["x"])),
+            ("min by (x) (max_over_time(NUMBERS))", PartialAggregateKind::Most, None),
+            ("max by (x) (max_over_time(NUMBERS) by (x, y))", PartialAggregateKind::Most, by(&["x", "y"])),
+            ("quantile_over_time(0.9, NUMBERS) by (y)", PartialAggregateKind::Values, by(&["y"])),
+            ("sum by (x) (absent_over_time(NUMBERS))", PartialAggregateKind::Presence, by(&[])),
+            ("sum by (x) (rate_counter(NUMBERS))", PartialAggregateKind::Samples, None),
         ] {
             assert_eq!(of(&text.replace("NUMBERS", numbers)), (keep, grouping), "{text}");
         }

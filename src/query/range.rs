@@ -1,7 +1,7 @@
 //! Range aggregations: the partial aggregates that shards compute, and their evaluation at each point (evaluation time) of a query.
 //!
 //! Each record falls in the windows of a contiguous range of points, called a [`PointRange`]. Later records have later ranges. Samples with
-//! the same range are combined into one partial aggregate, a [`Fold`], so each sample is stored once however much the windows overlap.
+//! the same range are combined into one partial aggregate, a [`PartialAggregate`], so each sample is stored once however much the windows overlap.
 //! Aggregates with the same range merge across shards in any order. The value at a point combines all aggregates whose range contains it.
 
 mod quantile;
@@ -27,7 +27,7 @@ pub type PointRange = (u32, u32);
 
 /// Returns the points whose windows contain `timestamp`, or `None` if there are none. `window` must be positive, and `timestamp` must be
 /// after the start of the first window and not after the last point.
-pub fn run(points: EvalPoints, window: i64, timestamp: i64) -> Option<PointRange> {
+pub fn points_covering(points: EvalPoints, window: i64, timestamp: i64) -> Option<PointRange> {
     let EvalPoints { start, step, count } = points;
     let since = timestamp - start;
     let window = if mutant!(WindowHoldsItsStart) { window + 1 } else { window };
@@ -37,9 +37,13 @@ pub fn run(points: EvalPoints, window: i64, timestamp: i64) -> Option<PointRange
     (first <= last).then(|| (point(first), point(last + 1)))
 }
 
-/// Returns the evaluation steps whose windows contain `timestamp`, like [`run`], and a range of timestamps around it that fall in the same
+/// Returns the evaluation steps whose windows contain `timestamp`, like [`points_covering`], and a range of timestamps around it that fall in the same
 /// windows.
-pub fn stretch(points: EvalPoints, window: i64, timestamp: i64) -> (Option<PointRange>, RangeInclusive<i64>) {
+pub fn points_covering_with_span(
+    points: EvalPoints,
+    window: i64,
+    timestamp: i64,
+) -> (Option<PointRange>, RangeInclusive<i64>) {
     let EvalPoints { start, step, count } = points;
     let reach = if mutant!(WindowHoldsItsStart) { window } else { window - 1 };
     let since = timestamp - start;
@@ -51,12 +55,12 @@ pub fn stretch(points: EvalPoints, window: i64, timestamp: i64) -> (Option<Point
     let first = if past == 0 { i64::MIN } else { point(past - 1).saturating_add(1) };
     let is_last = held == i64::from(count) - 1 || mutant!(WindowBeginsUnnoticed);
     let last = if is_last { i64::MAX } else { point(held + 1).saturating_sub(reach).saturating_sub(1) };
-    (run(points, window, timestamp), first.max(point(held).saturating_sub(reach))..=point(past).min(last))
+    (points_covering(points, window, timestamp), first.max(point(held).saturating_sub(reach))..=point(past).min(last))
 }
 
 /// The number that `unwrap` extracted from one record, with the record's position.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Sample {
+pub struct UnwrappedSample {
     /// Nanoseconds since the Unix epoch.
     pub timestamp: i64,
     pub shard: u32,
@@ -64,7 +68,7 @@ pub struct Sample {
     pub value: f64,
 }
 
-impl Sample {
+impl UnwrappedSample {
     /// Returns the key that totally orders the samples of a query.
     fn key(&self) -> (i64, u32, u64) {
         (self.timestamp, self.shard, self.offset)
@@ -73,7 +77,7 @@ impl Sample {
 
 /// The kind of partial aggregate that a range aggregation needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FoldKind {
+pub enum PartialAggregateKind {
     /// Only whether a sample exists.
     Presence,
     /// The count and sum.
@@ -94,7 +98,7 @@ pub enum FoldKind {
     Samples,
 }
 
-impl FoldKind {
+impl PartialAggregateKind {
     /// Returns the kind that `op` needs, or `None` if it does not support `unwrap`.
     pub fn of(op: RangeOp) -> Option<Self> {
         Some(match op {
@@ -114,7 +118,7 @@ impl FoldKind {
 
 /// A partial aggregate, such as a sum or minimum, of the unwrapped values that fall in the same sliding windows of a metric query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Fold {
+pub enum PartialAggregate {
     /// At least one sample exists.
     Presence,
     /// The count and sum.
@@ -124,55 +128,55 @@ pub enum Fold {
     Least(f64),
     /// The maximum.
     Most(f64),
-    First(Sample),
-    Last(Sample),
+    First(UnwrappedSample),
+    Last(UnwrappedSample),
     /// All values, unordered.
     Values(Vec<f64>),
     /// All samples, unordered.
-    Samples(Vec<Sample>),
+    Samples(Vec<UnwrappedSample>),
 }
 
-impl Fold {
+impl PartialAggregate {
     /// Creates an aggregate of one sample.
-    pub fn new(keep: FoldKind, sample: Sample) -> Self {
+    pub fn new(keep: PartialAggregateKind, sample: UnwrappedSample) -> Self {
         let value = sample.value;
         match keep {
-            FoldKind::Presence => Self::Presence,
-            FoldKind::Sum => {
+            PartialAggregateKind::Presence => Self::Presence,
+            PartialAggregateKind::Sum => {
                 let mut sum = ExactSum::default();
                 sum.add(value);
                 Self::Sum(1, sum)
             }
-            FoldKind::Moments => {
+            PartialAggregateKind::Moments => {
                 let mut moments = ExactMoments::default();
                 moments.add(value);
                 Self::Moments(moments)
             }
-            FoldKind::Least => Self::Least(value),
-            FoldKind::Most => Self::Most(value),
-            FoldKind::First => Self::First(sample),
-            FoldKind::Last => Self::Last(sample),
-            FoldKind::Values => Self::Values(vec![value]),
-            FoldKind::Samples => Self::Samples(vec![sample]),
+            PartialAggregateKind::Least => Self::Least(value),
+            PartialAggregateKind::Most => Self::Most(value),
+            PartialAggregateKind::First => Self::First(sample),
+            PartialAggregateKind::Last => Self::Last(sample),
+            PartialAggregateKind::Values => Self::Values(vec![value]),
+            PartialAggregateKind::Samples => Self::Samples(vec![sample]),
         }
     }
 
     /// Returns the kind of aggregate.
-    pub fn kind(&self) -> FoldKind {
+    pub fn kind(&self) -> PartialAggregateKind {
         match self {
-            Self::Presence => FoldKind::Presence,
-            Self::Sum(..) => FoldKind::Sum,
-            Self::Moments(_) => FoldKind::Moments,
-            Self::Least(_) => FoldKind::Least,
-            Self::Most(_) => FoldKind::Most,
-            Self::First(_) => FoldKind::First,
-            Self::Last(_) => FoldKind::Last,
-            Self::Values(_) => FoldKind::Values,
-            Self::Samples(_) => FoldKind::Samples,
+            Self::Presence => PartialAggregateKind::Presence,
+            Self::Sum(..) => PartialAggregateKind::Sum,
+            Self::Moments(_) => PartialAggregateKind::Moments,
+            Self::Least(_) => PartialAggregateKind::Least,
+            Self::Most(_) => PartialAggregateKind::Most,
+            Self::First(_) => PartialAggregateKind::First,
+            Self::Last(_) => PartialAggregateKind::Last,
+            Self::Values(_) => PartialAggregateKind::Values,
+            Self::Samples(_) => PartialAggregateKind::Samples,
         }
     }
 
-    pub fn add(&mut self, sample: Sample) {
+    pub fn add(&mut self, sample: UnwrappedSample) {
         match self {
             Self::Presence => {}
             Self::Sum(count, sum) => {
@@ -251,16 +255,16 @@ impl Fold {
     }
 }
 
-fn earlier(a: Sample, b: Sample) -> Sample {
+fn earlier(a: UnwrappedSample, b: UnwrappedSample) -> UnwrappedSample {
     if b.key() < a.key() { b } else { a }
 }
 
-fn later(a: Sample, b: Sample) -> Sample {
+fn later(a: UnwrappedSample, b: UnwrappedSample) -> UnwrappedSample {
     if b.key() > a.key() { b } else { a }
 }
 
 /// The partial aggregates of one series, keyed by the range of evaluation steps that each contributes to.
-pub type Folds = BTreeMap<PointRange, Fold>;
+pub type SeriesAggregates = BTreeMap<PointRange, PartialAggregate>;
 
 /// Computes the value of a range aggregation, such as `rate`, at each evaluation time from the shards' merged results.
 #[derive(Clone, Copy, Debug)]
@@ -294,7 +298,7 @@ impl RangeEvaluator {
 
     /// Computes a series' value at each evaluation step from its partial aggregates, which must be of the kind that `op` needs. `Presence`
     /// evaluates to 1.
-    pub fn evaluate_folds(&self, folds: Folds) -> Vec<(u32, f64)> {
+    pub fn evaluate_folds(&self, folds: SeriesAggregates) -> Vec<(u32, f64)> {
         let count = self.points.count;
         match self.op {
             RangeOp::QuantileOverTime => quantile(self.parameter.unwrap_or(f64::NAN), folds, count),
@@ -313,17 +317,17 @@ impl RangeEvaluator {
             | RangeOp::StdvarOverTime
             | RangeOp::AbsentOverTime => {
                 let mut values = Vec::new();
-                let join = |left: &mut Fold, right: &Fold| left.merge(right);
+                let join = |left: &mut PartialAggregate, right: &PartialAggregate| left.merge(right);
                 slide(folds.into_iter().collect(), count, join, |point, fold| values.push((point, self.value(fold))));
                 values
             }
         }
     }
 
-    fn value(&self, fold: &Fold) -> f64 {
+    fn value(&self, fold: &PartialAggregate) -> f64 {
         match fold {
-            Fold::Presence => 1.0,
-            Fold::Sum(count, sum) => match self.op {
+            PartialAggregate::Presence => 1.0,
+            PartialAggregate::Sum(count, sum) => match self.op {
                 RangeOp::Rate => sum.value() / self.seconds(),
                 RangeOp::AvgOverTime => sum.value() / *count as f64,
                 RangeOp::CountOverTime
@@ -340,27 +344,29 @@ impl RangeEvaluator {
                 | RangeOp::QuantileOverTime
                 | RangeOp::AbsentOverTime => sum.value(),
             },
-            Fold::Moments(moments) if self.op == RangeOp::StddevOverTime => moments.variance().sqrt(),
-            Fold::Moments(moments) => moments.variance(),
-            Fold::Least(value) | Fold::Most(value) => *value,
-            Fold::First(sample) | Fold::Last(sample) => sample.value,
-            Fold::Values(_) | Fold::Samples(_) => unreachable!("quantiles and counters are evaluated separately"),
+            PartialAggregate::Moments(moments) if self.op == RangeOp::StddevOverTime => moments.variance().sqrt(),
+            PartialAggregate::Moments(moments) => moments.variance(),
+            PartialAggregate::Least(value) | PartialAggregate::Most(value) => *value,
+            PartialAggregate::First(sample) | PartialAggregate::Last(sample) => sample.value,
+            PartialAggregate::Values(_) | PartialAggregate::Samples(_) => {
+                unreachable!("quantiles and counters are evaluated separately")
+            }
         }
     }
 
-    fn rate_counter(&self, folds: Folds) -> Vec<(u32, f64)> {
-        let samples = |(range, fold): (PointRange, Fold)| match fold {
-            Fold::Samples(samples) => samples.into_iter().map(|sample| (range, sample)).collect(),
-            Fold::Presence
-            | Fold::Sum(..)
-            | Fold::Moments(_)
-            | Fold::Least(_)
-            | Fold::Most(_)
-            | Fold::First(_)
-            | Fold::Last(_)
-            | Fold::Values(_) => Vec::new(),
+    fn rate_counter(&self, folds: SeriesAggregates) -> Vec<(u32, f64)> {
+        let samples = |(range, fold): (PointRange, PartialAggregate)| match fold {
+            PartialAggregate::Samples(samples) => samples.into_iter().map(|sample| (range, sample)).collect(),
+            PartialAggregate::Presence
+            | PartialAggregate::Sum(..)
+            | PartialAggregate::Moments(_)
+            | PartialAggregate::Least(_)
+            | PartialAggregate::Most(_)
+            | PartialAggregate::First(_)
+            | PartialAggregate::Last(_)
+            | PartialAggregate::Values(_) => Vec::new(),
         };
-        let mut samples: Vec<(PointRange, Sample)> = folds.into_iter().flat_map(samples).collect();
+        let mut samples: Vec<(PointRange, UnwrappedSample)> = folds.into_iter().flat_map(samples).collect();
         samples.sort_by_key(|(_, sample)| sample.key());
         let spans = samples.into_iter().map(|(range, sample)| (range, CounterSpan::new(sample))).collect();
         let mut values = Vec::new();
@@ -375,15 +381,15 @@ impl RangeEvaluator {
 /// A summary of consecutive samples of a counter.
 #[derive(Clone, Debug)]
 struct CounterSpan {
-    first: Sample,
-    last: Sample,
+    first: UnwrappedSample,
+    last: UnwrappedSample,
     count: u64,
     /// The sum of the counter's values just before each reset.
     resets: ExactSum,
 }
 
 impl CounterSpan {
-    fn new(sample: Sample) -> Self {
+    fn new(sample: UnwrappedSample) -> Self {
         Self { first: sample, last: sample, count: 1, resets: ExactSum::default() }
     }
 

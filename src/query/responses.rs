@@ -167,7 +167,7 @@ pub fn offsets_json(shard: ShardId, records: Vec<ResultRecord>, next: u64, end: 
 #[cfg(test)]
 mod tests {
     use super::super::evaluate::Series;
-    use super::super::partial::{Pairs, ScanStats};
+    use super::super::partial::{NameValuePairs, ScanStats};
     use super::super::plan::EvalPoints;
     use super::*;
     use millpond_base::label::Labels;
@@ -185,7 +185,7 @@ mod tests {
         }
     }
 
-    fn pairs(pairs: &[(&str, &str)]) -> Pairs {
+    fn pairs(pairs: &[(&str, &str)]) -> NameValuePairs {
         pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
     }
 

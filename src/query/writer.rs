@@ -22,7 +22,7 @@ use super::responses::LabelEncoding;
 #[derive(Debug)]
 pub struct ResponseWriter {
     /// The text to write before the next item.
-    before: String,
+    pending_text: String,
     items: ResponseItems,
     /// The text to write after the last item. `None` once it has been written.
     end: Option<String>,
@@ -66,7 +66,7 @@ fn set_bytes(labels: &Labels) -> usize {
 impl ResponseWriter {
     pub(super) fn new(prefix: String, items: ResponseItems, end: String) -> Self {
         let remaining_bytes = items.bytes();
-        Self { before: prefix, items, end: Some(end), remaining_bytes }
+        Self { pending_text: prefix, items, end: Some(end), remaining_bytes }
     }
 
     pub(super) fn from_text(text: String) -> Self {
@@ -87,12 +87,12 @@ impl ResponseWriter {
     pub fn next_chunk(&mut self, bytes: usize) -> Vec<u8> {
         let mut piece = Vec::new();
         while piece.len() < bytes {
-            piece.extend_from_slice(std::mem::take(&mut self.before).as_bytes());
+            piece.extend_from_slice(std::mem::take(&mut self.pending_text).as_bytes());
             match self.items.write_next(&mut piece) {
                 Some((freed, between)) => {
                     self.remaining_bytes = self.remaining_bytes.saturating_sub(freed);
                     if !self.items.is_empty() {
-                        self.before.push_str(between);
+                        self.pending_text.push_str(between);
                     }
                 }
                 None => {
@@ -372,7 +372,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::super::merge::{QueryResult, ResultData};
-    use super::super::partial::{Pairs, ScanStats};
+    use super::super::partial::{NameValuePairs, ScanStats};
     use super::super::responses::QueryTimings;
     use super::*;
     use millpond_base::id::ShardId;
@@ -382,7 +382,7 @@ mod tests {
         QueryResult { data, stats: ScanStats::default(), parts: 1, missing, explanation: None }
     }
 
-    fn arb_pairs() -> impl Strategy<Value = Pairs> {
+    fn arb_pairs() -> impl Strategy<Value = NameValuePairs> {
         let name = prop_oneof!["[ab]", "a_extracted"];
         prop::collection::btree_map(name, "[\"\\\\\u{1}x]{0,2}", 0..3).prop_map(|pairs| pairs.into_iter().collect())
     }

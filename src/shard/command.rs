@@ -32,7 +32,7 @@
 //! An empty payload is a new leader's first entry, not a command.
 
 use bytes::Bytes;
-use millpond_base::id::{IdempotencyKey, Index, Offset};
+use millpond_base::id::{IdempotencyKey, Offset, RaftIndex};
 use millpond_base::limits::SUB_BATCHES_MAX;
 use millpond_block::l0;
 
@@ -90,7 +90,7 @@ pub enum Command {
         stamp: u64,
         /// The last Raft entry that all responsive replicas had when the seal was proposed. Later entries stay in the Raft log for lagging
         /// replicas.
-        hold: Index,
+        hold: RaftIndex,
         /// The first and last offset of older segments to compact.
         compaction: Option<(Offset, Offset)>,
     },
@@ -154,13 +154,13 @@ impl Command {
     }
 
     /// Encodes a command that writes the in-memory records to a segment. The leader fills in its timestamp later.
-    pub fn encode_seal(hold: Index) -> Bytes {
+    pub fn encode_seal(hold: RaftIndex) -> Bytes {
         Self::encode_compacting_seal(hold, None)
     }
 
     /// Encodes a command that writes the in-memory records to a segment and optionally compacts the segments in an offset range. The leader
     /// fills in its timestamp later.
-    pub fn encode_compacting_seal(hold: Index, compaction: Option<(Offset, Offset)>) -> Bytes {
+    pub fn encode_compacting_seal(hold: RaftIndex, compaction: Option<(Offset, Offset)>) -> Bytes {
         let mut out = begin(SEAL, COMPACTING_SEAL_BYTES);
         out.extend_from_slice(&ENCODING.to_le_bytes());
         out.extend_from_slice(&hold.0.to_le_bytes());
@@ -275,7 +275,7 @@ fn checksum(payload: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&payload[..4]), &payload[HEADER_BYTES..])
 }
 
-fn decode_seal(body: &[u8]) -> Option<(Index, Option<(Offset, Offset)>)> {
+fn decode_seal(body: &[u8]) -> Option<(RaftIndex, Option<(Offset, Offset)>)> {
     let number = |at: usize| u64::from_le_bytes(field(body, at));
     let compaction = match body.len() {
         PLAIN_SEAL_BYTES => None,
@@ -283,7 +283,7 @@ fn decode_seal(body: &[u8]) -> Option<(Index, Option<(Offset, Offset)>)> {
         _ => return None,
     };
     let known = body[..4] == ENCODING.to_le_bytes() && compaction.is_none_or(|(from, to)| from <= to);
-    known.then(|| (Index(number(4)), compaction))
+    known.then(|| (RaftIndex(number(4)), compaction))
 }
 
 /// Returns the size of a sub-batch header.

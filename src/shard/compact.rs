@@ -9,14 +9,14 @@ use std::ops::Range;
 use bytes::Bytes;
 use millpond_base::entry::SegmentMeta;
 use millpond_base::id::ShardId;
-use millpond_block::l1::{BlockEncoder, L1Block, TokenizedRows};
-use millpond_block::rows::{Stream, Summary};
+use millpond_block::l1::{BlockEncoder, SealedBlockReader, TokenizedRows};
+use millpond_block::rows::{RecordsSummary, Stream};
 
 use super::ShardError;
-use super::seal::{Digest, SealedBlock, VerifiedDigest, check_span, join_summaries, verify_block};
+use super::seal::{RecordSetDigest, SealedBlock, VerifiedDigest, check_span, join_summaries, verify_block};
 
 /// The sort order within a segment: stream, timestamp, offset.
-type SortKey<'r> = (&'r Stream, i64, u64);
+type RecordSortKey<'r> = (&'r Stream, i64, u64);
 
 /// Compacts segments, each given with its number of blocks. `read` returns a block by segment and block index, and `write` receives the
 /// output blocks. The output must not be registered unless this returns `Ok`. Blocking.
@@ -35,16 +35,16 @@ pub fn compact<E: From<ShardError>>(
     let expected = SegmentMeta::joined(segments.iter().map(|(meta, _)| meta))
         .expect("compaction inputs must be adjacent and in order");
     let mut open = |segment: usize, block: usize| -> Result<TokenizedRows, E> {
-        let rows = L1Block::open(read(segment, block)?).and_then(|block| block.tokenized_rows());
+        let rows = SealedBlockReader::open(read(segment, block)?).and_then(|block| block.tokenized_rows());
         Ok(rows.map_err(|source| ShardError::Unreadable { shard, source })?)
     };
     let mut cursors = Vec::with_capacity(segments.len());
     for (segment, (_, blocks)) in segments.iter().enumerate() {
         if *blocks > 0 {
-            cursors.push(Cursor { segment, blocks: 1..*blocks, block: open(segment, 0)?, row: 0 });
+            cursors.push(SegmentMergeCursor { segment, blocks: 1..*blocks, block: open(segment, 0)?, row: 0 });
         }
     }
-    let (mut sealed, mut summary) = (Digest::default(), None::<Summary>);
+    let (mut sealed, mut summary) = (RecordSetDigest::default(), None::<RecordsSummary>);
     let mut end_block = |encoder: &mut BlockEncoder| -> Result<(), E> {
         let block = verify_block(shard, encoder.finish(), &mut sealed)?;
         summary = Some(summary.map_or(block.summary, |all| join_summaries(all, block.summary)));
@@ -87,7 +87,7 @@ pub fn compact<E: From<ShardError>>(
 }
 
 /// The position in one input segment. It always points at a record.
-struct Cursor {
+struct SegmentMergeCursor {
     segment: usize,
     /// The blocks not yet read.
     blocks: Range<usize>,
@@ -95,7 +95,7 @@ struct Cursor {
     row: usize,
 }
 
-impl Cursor {
+impl SegmentMergeCursor {
     /// Moves to `row`, or to the next block if this one is exhausted. Returns false at the end of the segment. Blocks are never empty.
     fn advance_to<E>(
         &mut self,
@@ -110,13 +110,13 @@ impl Cursor {
         Ok(true)
     }
 
-    fn sort_key(&self) -> SortKey<'_> {
+    fn sort_key(&self) -> RecordSortKey<'_> {
         let stream = &self.block.rows().streams()[self.block.rows().stream_indexes()[self.row] as usize];
         (stream, self.block.rows().timestamp(self.row), self.block.rows().offset(self.row))
     }
 
     /// Returns the current row and the following rows of the same stream that sort before `until`.
-    fn run(&self, until: Option<SortKey<'_>>) -> Range<usize> {
+    fn run(&self, until: Option<RecordSortKey<'_>>) -> Range<usize> {
         let (indexes, (stream, ..)) = (self.block.rows().stream_indexes(), self.sort_key());
         let bound = until.filter(|until| until.0 == stream).map(|(_, time, offset)| (time, offset));
         let within = |row: &usize| {
@@ -129,7 +129,7 @@ impl Cursor {
 }
 
 /// Returns the cursor with the smallest record, and its rows that sort before those of all other cursors.
-fn next_run(cursors: &[Cursor]) -> Option<(usize, Range<usize>)> {
+fn next_run(cursors: &[SegmentMergeCursor]) -> Option<(usize, Range<usize>)> {
     let (at, _) = cursors.iter().enumerate().min_by_key(|(_, cursor)| cursor.sort_key())?;
     let others = cursors.iter().enumerate().filter(|(other, _)| *other != at);
     Some((at, cursors[at].run(others.map(|(_, cursor)| cursor.sort_key()).min())))

@@ -1,8 +1,8 @@
 //! Errors of the shard state machine.
 
 use millpond_base::class::ErrorClass;
-use millpond_base::entry::Position;
-use millpond_base::id::{Index, Offset, ShardId, Term};
+use millpond_base::entry::RaftPosition;
+use millpond_base::id::{Offset, RaftIndex, ShardId, Term};
 use millpond_block::BlockError;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -18,7 +18,7 @@ pub enum ShardError {
     UnknownCommand { tag: u8 },
     /// An entry was applied twice or out of order.
     #[error("{shard}: entry {index} of term {term} is out of order; the last applied entry is {} of term {}", applied.index, applied.term)]
-    OutOfOrder { shard: ShardId, applied: Position, index: Index, term: Term },
+    OutOfOrder { shard: ShardId, applied: RaftPosition, index: RaftIndex, term: Term },
     /// A snapshot has valid checksums but invalid contents.
     #[error("snapshot is malformed: {part}")]
     Snapshot {

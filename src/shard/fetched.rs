@@ -5,7 +5,7 @@ use millpond_base::id::{Offset, ShardId};
 use millpond_base::mutant;
 
 use super::ShardError;
-use super::seal::{Digest, SealedBlock, check_span, join_summaries, verify_block};
+use super::seal::{RecordSetDigest, SealedBlock, check_span, join_summaries, verify_block};
 
 /// Decodes the blocks of a segment and checks that they hold exactly the offsets `from` to `to`, with this digest. Blocking.
 pub fn verify_fetched(
@@ -14,7 +14,7 @@ pub fn verify_fetched(
     digest: u128,
     blocks: Vec<Bytes>,
 ) -> Result<Vec<SealedBlock>, ShardError> {
-    let (mut found, rows) = (Digest::default(), to.0 - from.0 + 1);
+    let (mut found, rows) = (RecordSetDigest::default(), to.0 - from.0 + 1);
     let blocks: Vec<_> =
         blocks.into_iter().map(|bytes| verify_block(shard, bytes, &mut found)).collect::<Result<_, _>>()?;
     if found.rows == rows && (found.sum == digest || mutant!(FetchedOnlyCounted)) {

@@ -9,30 +9,30 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
-use millpond_base::id::{Index, Offset};
+use millpond_base::id::{Offset, RaftIndex};
 use millpond_base::limits::{
     BATCH_ROWS_MAX, BATCHES_PER_CHUNK, JOINED_BATCHES, JOINED_BYTES_MAX, JOINED_RAW_BYTES_MAX,
 };
 use millpond_base::mutant;
 use millpond_block::BlockError;
-use millpond_block::ids::{IdFilter, IdMinimizers};
-use millpond_block::l0::{self, L0Batch};
+use millpond_block::ids::{IdBloomFilter, IdBloomKeys};
+use millpond_block::l0::{self, EncodedBatch};
 use millpond_block::records::RecordReader;
-use millpond_block::rows::{Projection, Rows, Stream, Summary};
+use millpond_block::rows::{ColumnProjection, DecodedRows, RecordsSummary, Stream};
 
 /// A batch of records that is held in memory until it is sealed, with its first offset and the index of its Raft entry.
 #[derive(Clone, Debug)]
 pub struct HeadBatch {
     base: Offset,
-    index: Index,
+    index: RaftIndex,
     time: u64,
-    l0: L0Batch,
+    l0: EncodedBatch,
     /// A Bloom filter of the IDs, such as trace IDs, in the batch's lines. Built on the first search for an ID.
-    ids: OnceLock<IdFilter>,
+    ids: OnceLock<IdBloomFilter>,
 }
 
 impl HeadBatch {
-    pub(super) fn new(base: Offset, index: Index, time: u64, l0: L0Batch) -> Self {
+    pub(super) fn new(base: Offset, index: RaftIndex, time: u64, l0: EncodedBatch) -> Self {
         Self { base, index, time, l0, ids: OnceLock::new() }
     }
 
@@ -47,11 +47,11 @@ impl HeadBatch {
     }
 
     /// Returns the index of the Raft entry that added the batch. If it was merged from several small batches, this is the last entry.
-    pub fn index(&self) -> Index {
+    pub fn index(&self) -> RaftIndex {
         self.index
     }
 
-    pub fn summary(&self) -> Summary {
+    pub fn summary(&self) -> RecordsSummary {
         self.l0.summary(self.base.0)
     }
 
@@ -62,7 +62,7 @@ impl HeadBatch {
 
     /// Returns false if the batch's lines certainly do not contain all of these IDs. The first call scans all lines to build a Bloom
     /// filter.
-    pub fn may_contain(&self, ids: &IdMinimizers) -> Result<bool, BlockError> {
+    pub fn may_contain(&self, ids: &IdBloomKeys) -> Result<bool, BlockError> {
         let filter = match self.ids.get() {
             Some(filter) => filter,
             None => {
@@ -91,18 +91,18 @@ impl HeadBatch {
     }
 
     /// Decodes the batch's records in offset order.
-    pub fn rows(&self, projection: Projection) -> Result<Rows, BlockError> {
+    pub fn rows(&self, projection: ColumnProjection) -> Result<DecodedRows, BlockError> {
         self.l0.rows(self.base.0, projection)
     }
 }
 
-pub(super) type Chunk = Arc<Vec<Arc<HeadBatch>>>;
+pub(super) type HeadBatchChunk = Arc<Vec<Arc<HeadBatch>>>;
 
 /// Joins consecutive batches into one, or returns `None` if one of them is damaged. If each has only one record, the result is not
 /// compressed, because it will soon be joined again.
 fn join(batches: &[Arc<HeadBatch>]) -> Option<HeadBatch> {
     let (first, last) = (batches.first()?, batches.last()?);
-    let parts: Vec<&L0Batch> = batches.iter().map(|batch| &batch.l0).collect();
+    let parts: Vec<&EncodedBatch> = batches.iter().map(|batch| &batch.l0).collect();
     Some(HeadBatch::new(first.base, last.index, first.time, l0::join(&parts, batches.len() < rows(batches)).ok()?))
 }
 
@@ -136,17 +136,17 @@ impl HeadSize {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Head {
-    chunks: VecDeque<Chunk>,
+pub(super) struct ShardHead {
+    chunks: VecDeque<HeadBatchChunk>,
     /// The number of chunks at the end whose records are not yet being written to a segment.
     unsealed: usize,
     all: HeadSize,
     unsealed_size: HeadSize,
     /// The last Raft entry whose batch was copied into a merged batch. Payloads up to it are no longer needed in memory.
-    joined: Index,
+    joined: RaftIndex,
 }
 
-impl Head {
+impl ShardHead {
     pub(super) fn push(&mut self, batch: HeadBatch) {
         if let Some(last) = self.chunks.back().and_then(|chunk| chunk.last()) {
             assert_eq!(last.end(), batch.base, "the offsets in the head must be contiguous");
@@ -195,7 +195,7 @@ impl Head {
 
     /// Returns the last entry that the Raft log may evict from memory. Each batch up to it was copied into a merged batch or is too large
     /// to merge.
-    pub(super) fn joined(&self) -> Index {
+    pub(super) fn joined(&self) -> RaftIndex {
         self.joined
     }
 
@@ -206,7 +206,7 @@ impl Head {
         HeadView { chunks: self.chunks.range(from..).cloned().collect() }
     }
 
-    pub(super) fn release_sealed(&mut self, through: Index) {
+    pub(super) fn release_sealed(&mut self, through: RaftIndex) {
         while self.chunks.len() > self.unsealed && self.chunks[0].last().is_some_and(|last| last.index <= through) {
             let chunk = self.chunks.pop_front().expect("the loop condition checked that a chunk exists");
             chunk.iter().for_each(|batch| self.all.remove(HeadSize::of(batch)));
@@ -235,7 +235,7 @@ impl Head {
 /// An immutable view of a shard's records that are not in a segment yet. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct HeadView {
-    chunks: Vec<Chunk>,
+    chunks: Vec<HeadBatchChunk>,
 }
 
 impl HeadView {

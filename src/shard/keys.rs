@@ -18,7 +18,7 @@ const ENTRY_BYTES: usize = 44;
 
 /// Records that one batch of a request was stored under an idempotency key, so that a retry can be recognized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct KeyEntry {
+pub(super) struct IdempotencyKeyEntry {
     pub(super) key: IdempotencyKey,
     pub(super) body: u64,
     pub(super) part: u32,
@@ -26,7 +26,7 @@ pub(super) struct KeyEntry {
     pub(super) time: u64,
 }
 
-impl KeyEntry {
+impl IdempotencyKeyEntry {
     fn read(stored: &[u8; ENTRY_BYTES]) -> Self {
         Self {
             key: IdempotencyKey(u128::from_le_bytes(field(stored, 0))),
@@ -50,15 +50,15 @@ impl KeyEntry {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct IdempotencyKeys {
-    list: KeyList,
+    list: IdempotencyKeyList,
     /// The number of idempotency keys evicted so far, which is also the sequence number of the oldest remaining one.
     evicted: u64,
-    table: KeyTable,
+    table: IdempotencyKeyIndex,
 }
 
 /// A shard's idempotency key entries, oldest first. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(super) struct KeyList {
+pub(super) struct IdempotencyKeyList {
     /// Full chunks of `KEYS_PER_CHUNK` entries.
     frozen: VecDeque<Arc<[[u8; ENTRY_BYTES]]>>,
     open: Vec<[u8; ENTRY_BYTES]>,
@@ -66,21 +66,21 @@ pub(super) struct KeyList {
     skip: usize,
 }
 
-impl KeyList {
+impl IdempotencyKeyList {
     fn len(&self) -> usize {
         self.frozen.len() * KEYS_PER_CHUNK + self.open.len() - self.skip
     }
 
-    fn get(&self, at: usize) -> Option<KeyEntry> {
+    fn get(&self, at: usize) -> Option<IdempotencyKeyEntry> {
         let at = at + self.skip;
         let stored = match self.frozen.get(at / KEYS_PER_CHUNK) {
             Some(chunk) => chunk.get(at % KEYS_PER_CHUNK),
             None => self.open.get(at - self.frozen.len() * KEYS_PER_CHUNK),
         };
-        stored.map(KeyEntry::read)
+        stored.map(IdempotencyKeyEntry::read)
     }
 
-    fn push(&mut self, entry: &KeyEntry) {
+    fn push(&mut self, entry: &IdempotencyKeyEntry) {
         self.open.push(entry.stored());
         if self.open.len() == KEYS_PER_CHUNK {
             self.frozen.push_back(self.open.as_slice().into());
@@ -123,7 +123,7 @@ impl KeyList {
 /// A hash table with linear probing that indexes the list of idempotency keys. A slot holds an entry's sequence number plus 1, or 0 if it
 /// is empty. A map that stored the keys would use five times as much memory.
 #[derive(Clone, Debug, Default)]
-struct KeyTable {
+struct IdempotencyKeyIndex {
     /// The length is a power of two, and at most three quarters of the slots are used.
     slots: Vec<u32>,
     taken: usize,
@@ -142,7 +142,7 @@ fn hash(key: IdempotencyKey) -> usize {
     (folded.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize
 }
 
-impl KeyTable {
+impl IdempotencyKeyIndex {
     fn next(&self, at: usize) -> usize {
         (at + 1) & (self.slots.len() - 1)
     }
@@ -168,7 +168,7 @@ impl IdempotencyKeys {
         let mut keys = Self::default();
         for piece in pieces {
             let (stored, []) = piece.as_chunks::<ENTRY_BYTES>() else { return Err(malformed) };
-            for entry in stored.iter().map(KeyEntry::read) {
+            for entry in stored.iter().map(IdempotencyKeyEntry::read) {
                 if keys.get(entry.key, entry.part).is_some() {
                     return Err(malformed);
                 }
@@ -193,12 +193,16 @@ impl IdempotencyKeys {
         self.find(|known| known.key == key, key).map(|(_, known)| known.body)
     }
 
-    pub(super) fn get(&self, key: IdempotencyKey, part: u32) -> Option<KeyEntry> {
+    pub(super) fn get(&self, key: IdempotencyKey, part: u32) -> Option<IdempotencyKeyEntry> {
         self.find(|known| known.key == key && known.part == part, key).map(|(_, known)| known)
     }
 
     /// Returns the slot and the entry of the first match in the key's probe sequence.
-    fn find(&self, fits: impl Fn(&KeyEntry) -> bool, key: IdempotencyKey) -> Option<(usize, KeyEntry)> {
+    fn find(
+        &self,
+        fits: impl Fn(&IdempotencyKeyEntry) -> bool,
+        key: IdempotencyKey,
+    ) -> Option<(usize, IdempotencyKeyEntry)> {
         let mut at = hash(key) & self.table.slots.len().checked_sub(1)?;
         while self.table.slots[at] != 0 {
             let known = self.entry(at);
@@ -211,7 +215,7 @@ impl IdempotencyKeys {
     }
 
     /// Returns the entry for an occupied slot.
-    fn entry(&self, at: usize) -> KeyEntry {
+    fn entry(&self, at: usize) -> IdempotencyKeyEntry {
         let behind = (u64::from(self.table.slots[at] - 1) + SEQUENCE_MODULUS - self.evicted % SEQUENCE_MODULUS)
             % SEQUENCE_MODULUS;
         let known = usize::try_from(behind).ok().and_then(|behind| self.list.get(behind));
@@ -219,7 +223,7 @@ impl IdempotencyKeys {
     }
 
     /// Adds the idempotency key entry of a newly stored batch, then evicts the oldest entries until at most `bound` remain.
-    pub(super) fn insert(&mut self, entry: &KeyEntry, bound: usize) {
+    pub(super) fn insert(&mut self, entry: &IdempotencyKeyEntry, bound: usize) {
         let is_new = self.get(entry.key, entry.part).is_none() || mutant!(KeyWithoutPart);
         assert!(is_new, "part {} of a request was stored twice", entry.part);
         self.append(entry);
@@ -233,7 +237,7 @@ impl IdempotencyKeys {
         }
     }
 
-    fn append(&mut self, entry: &KeyEntry) {
+    fn append(&mut self, entry: &IdempotencyKeyEntry) {
         let sequence = self.evicted + self.list.len() as u64;
         if (self.table.taken + 1) * 4 > self.table.slots.len() * 3 {
             self.rebuild_table();
@@ -246,7 +250,7 @@ impl IdempotencyKeys {
     /// Rebuilds the table with at least twice as many slots as entries.
     fn rebuild_table(&mut self) {
         let slots = (self.len() * 2 + 8).next_power_of_two();
-        self.table = KeyTable { slots: vec![0; slots], taken: 0 };
+        self.table = IdempotencyKeyIndex { slots: vec![0; slots], taken: 0 };
         for at in 0..self.len() {
             let known = self.list.get(at).expect("the index is below the length");
             self.table.insert(known.key, self.evicted + at as u64);
@@ -287,7 +291,7 @@ impl IdempotencyKeys {
         self.table.taken -= 1;
     }
 
-    pub(super) fn capture(&self) -> KeyList {
+    pub(super) fn capture(&self) -> IdempotencyKeyList {
         self.list.clone()
     }
 }
@@ -302,8 +306,14 @@ mod tests {
 
     use super::*;
 
-    fn part(key: u128, part: u32, time: u64) -> KeyEntry {
-        KeyEntry { key: IdempotencyKey(key), body: u64::try_from(key % 97).unwrap(), part, first: time * 3, time }
+    fn part(key: u128, part: u32, time: u64) -> IdempotencyKeyEntry {
+        IdempotencyKeyEntry {
+            key: IdempotencyKey(key),
+            body: u64::try_from(key % 97).unwrap(),
+            part,
+            first: time * 3,
+            time,
+        }
     }
 
     proptest! {
@@ -320,7 +330,7 @@ mod tests {
             for (key, number, later) in steps {
                 time += later;
                 keys.evict_before(time.saturating_sub(50));
-                list.retain(|known: &KeyEntry| known.time >= time.saturating_sub(50));
+                list.retain(|known: &IdempotencyKeyEntry| known.time >= time.saturating_sub(50));
                 let new = part(if clash { key << 64 | key } else { key }, number, time);
                 if keys.get(new.key, number).is_none() {
                     keys.insert(&new, bound);

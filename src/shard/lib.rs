@@ -17,12 +17,12 @@ mod streams;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keys::{IdempotencyKeys, KeyEntry};
-use millpond_base::entry::{Position, ShardSnapshot};
-use millpond_base::id::{IdempotencyKey, Index, Offset, ShardId, Term};
+use keys::{IdempotencyKeyEntry, IdempotencyKeys};
+use millpond_base::entry::{RaftPosition, ShardSnapshot};
+use millpond_base::id::{IdempotencyKey, Offset, RaftIndex, ShardId, Term};
 use millpond_base::limits;
 use millpond_base::mutant;
-use millpond_block::l0::L0Batch;
+use millpond_block::l0::EncodedBatch;
 use millpond_block::rows::Stream;
 use serde::{Deserialize, Serialize};
 use streams::ActiveStreams;
@@ -133,7 +133,7 @@ pub struct RefusedStreams {
 
 impl RefusedStreams {
     /// Describes the records of `batch` that are missing from `kept`. `keep` has one flag per stream.
-    fn of(batch: &L0Batch, kept: &L0Batch, keep: &[bool]) -> Self {
+    fn of(batch: &EncodedBatch, kept: &EncodedBatch, keep: &[bool]) -> Self {
         let mut refused = (0_u32..).zip(keep).filter(|(_, kept)| !**kept).map(|(stream, _)| stream);
         let named = std::array::from_fn(|_| refused.next());
         let streams = keep.iter().fold(0, |streams, kept| streams + u32::from(!*kept));
@@ -159,7 +159,7 @@ fn assert_offsets_ordered(shard: ShardId, first: Offset, cut: Offset, next: Offs
 pub struct Shard {
     id: ShardId,
     options: ShardOptions,
-    applied: Position,
+    applied: RaftPosition,
     /// Retention has dropped every record below this offset.
     first_offset: Offset,
     /// The first offset after the last seal. Records below it are in a segment or are being written to one.
@@ -169,7 +169,7 @@ pub struct Shard {
     time: u64,
     keys: IdempotencyKeys,
     streams: ActiveStreams,
-    head: head::Head,
+    head: head::ShardHead,
 }
 
 impl Shard {
@@ -178,14 +178,14 @@ impl Shard {
         Self {
             id,
             options,
-            applied: Position::default(),
+            applied: RaftPosition::default(),
             first_offset: Offset(0),
             cut_offset: Offset(0),
             next_offset: Offset(0),
             time: 0,
             keys: IdempotencyKeys::default(),
             streams: ActiveStreams::default(),
-            head: head::Head::default(),
+            head: head::ShardHead::default(),
         }
     }
 
@@ -208,7 +208,7 @@ impl Shard {
             time: snapshot.time,
             keys: IdempotencyKeys::decode(&snapshot.keys)?,
             streams: ActiveStreams::decode(&snapshot.streams)?,
-            head: head::Head::default(),
+            head: head::ShardHead::default(),
         })
     }
 
@@ -216,7 +216,7 @@ impl Shard {
     ///
     /// # Errors
     /// Fails, without changing the state, if the entry is out of order or its command tag is unknown. The replica must then stop.
-    pub fn apply(&mut self, index: Index, term: Term, payload: &Bytes) -> Result<ShardApplyResult, ShardError> {
+    pub fn apply(&mut self, index: RaftIndex, term: Term, payload: &Bytes) -> Result<ShardApplyResult, ShardError> {
         if index <= self.applied.index || term < self.applied.term {
             return Err(ShardError::OutOfOrder { shard: self.id, applied: self.applied, index, term });
         }
@@ -224,7 +224,7 @@ impl Shard {
         if mutant!(KeysForgottenByTerm) && term > self.applied.term {
             self.keys = IdempotencyKeys::default();
         }
-        self.applied = Position { index, term };
+        self.applied = RaftPosition { index, term };
         if payload.is_empty() {
             return Ok(ShardApplyResult::Nothing);
         }
@@ -234,7 +234,7 @@ impl Shard {
         Ok(applied)
     }
 
-    fn apply_command(&mut self, index: Index, command: Command) -> ShardApplyResult {
+    fn apply_command(&mut self, index: RaftIndex, command: Command) -> ShardApplyResult {
         match command {
             Command::Batch { stamp, subs, allow_partial } => {
                 self.advance_time(stamp);
@@ -272,12 +272,12 @@ impl Shard {
         self.keys.evict_before(self.time.saturating_sub(self.options.key_ttl));
     }
 
-    fn apply_sub_batch(&mut self, index: Index, sub: &SubBatch, in_part: bool) -> SubBatchResult {
+    fn apply_sub_batch(&mut self, index: RaftIndex, sub: &SubBatch, in_part: bool) -> SubBatchResult {
         let outcome = self.check_and_store(index, sub, in_part);
         SubBatchResult { key: sub.key, part: sub.part, outcome }
     }
 
-    fn check_and_store(&mut self, index: Index, sub: &SubBatch, in_part: bool) -> SubBatchOutcome {
+    fn check_and_store(&mut self, index: RaftIndex, sub: &SubBatch, in_part: bool) -> SubBatchOutcome {
         if self.keys.body(sub.key).is_some_and(|body| body != sub.body) {
             return SubBatchOutcome::Conflict;
         }
@@ -293,7 +293,7 @@ impl Shard {
         if sub.part > 0 && self.keys.get(sub.key, sub.part - 1).is_none() {
             return SubBatchOutcome::Gap;
         }
-        let Ok(l0) = L0Batch::open(sub.batch.clone()) else { return SubBatchOutcome::Malformed };
+        let Ok(l0) = EncodedBatch::open(sub.batch.clone()) else { return SubBatchOutcome::Malformed };
         let own = sub.streams_max.map_or(usize::MAX, |most| most as usize);
         let options = ShardOptions { streams_per_tenant: self.options.streams_per_tenant.min(own), ..self.options };
         if sub.restored || self.streams.admit(l0.streams(), self.time, &options) {
@@ -311,12 +311,12 @@ impl Shard {
     }
 
     /// Adds a batch's records to the in-memory head and remembers its idempotency key. Returns the first offset and the number of records.
-    fn store(&mut self, index: Index, sub: &SubBatch, l0: L0Batch, mark: u64) -> (Offset, u32) {
+    fn store(&mut self, index: RaftIndex, sub: &SubBatch, l0: EncodedBatch, mark: u64) -> (Offset, u32) {
         let (first, rows) = (self.next_offset, l0.len());
         self.next_offset = Offset(first.0 + u64::from(rows));
         assert!(self.next_offset.0 < PARTIAL_FLAG, "{}: offset {first} would overlap the partial-store flag", self.id);
         let SubBatch { key, body, part, .. } = *sub;
-        let remembered = KeyEntry { key, body, part, first: first.0 | mark, time: self.time };
+        let remembered = IdempotencyKeyEntry { key, body, part, first: first.0 | mark, time: self.time };
         self.keys.insert(&remembered, self.options.keys);
         let known = self.streams.share_labels(l0.streams());
         self.head.push(HeadBatch::new(first, index, self.time, l0.share_streams(known)));
@@ -325,7 +325,7 @@ impl Shard {
 
     /// Applies a seal command: returns a job that writes the unsealed records to a segment. The requested compaction is skipped if
     /// retention has dropped part of its range since it was proposed, because its output would bring those records back.
-    fn cut(&mut self, hold: Index, merge: Option<(Offset, Offset)>) -> SealJob {
+    fn cut(&mut self, hold: RaftIndex, merge: Option<(Offset, Offset)>) -> SealJob {
         let compaction = merge.filter(|(from, to)| *from >= self.first_offset && *to < self.cut_offset);
         let batches = self.head.cut();
         let start = batches.iter().next().map_or(self.next_offset, |batch| batch.base());
@@ -362,7 +362,7 @@ impl Shard {
     }
 
     /// Returns the index of the last applied entry.
-    pub fn applied(&self) -> Index {
+    pub fn applied(&self) -> RaftIndex {
         self.applied.index
     }
 
@@ -397,7 +397,7 @@ impl Shard {
     }
 
     /// Returns the last Raft entry whose payload the shard no longer references. The Raft log may evict entries up to it from memory.
-    pub fn evictable_through(&self) -> Index {
+    pub fn evictable_through(&self) -> RaftIndex {
         self.head.joined()
     }
 
@@ -427,7 +427,7 @@ impl Shard {
     }
 
     /// Frees the in-memory records covered by the seal at Raft index `through`. Call it once queries are served from their segment.
-    pub fn release_sealed(&mut self, through: Index) {
+    pub fn release_sealed(&mut self, through: RaftIndex) {
         assert!(through <= self.applied.index, "{}: the seal at entry {through} was never applied", self.id);
         self.head.release_sealed(through);
     }

@@ -24,14 +24,14 @@ use std::time::Duration;
 
 use millpond_base::class::ErrorClass;
 use millpond_base::entry::SegmentMeta;
-use millpond_base::id::{Index, Offset};
+use millpond_base::id::{Offset, RaftIndex};
 use millpond_base::mutant;
 
 use millpond_base::{compaction, limits, retention};
 
 /// A replica's sealing, compaction and retention settings. They do not change while it runs.
 #[derive(Clone, Debug)]
-pub struct LifecycleOptions {
+pub struct SegmentLifecycleOptions {
     /// False for the metadata group, which has snapshots but no segments.
     pub has_records: bool,
     /// In-memory records are sealed once the oldest is this old, regardless of their size, so that a quiet shard does not keep its Raft log
@@ -47,7 +47,7 @@ pub struct LifecycleOptions {
 
 /// The replica and node state that sealing, compaction and retention decisions read. It is a trait so that costly values are computed only
 /// if a decision needs them.
-pub trait LifecycleContext {
+pub trait SegmentLifecycleContext {
     /// Returns the monotonic time since the replica started.
     fn uptime(&self) -> Duration;
     /// Returns the wall-clock time, in nanoseconds since the Unix epoch.
@@ -55,7 +55,7 @@ pub trait LifecycleContext {
     /// Returns the replica's role and its applied and sealed positions, or `None` until the snapshot and the Raft log are loaded.
     fn progress(&self) -> Option<ReplicaProgress>;
     /// Returns the lowest match index of the responsive followers, if there are any.
-    fn slowest_follower(&self) -> Option<Index>;
+    fn slowest_follower(&self) -> Option<RaftIndex>;
     /// Returns the replica's segments in offset order, including expired ones that the newest snapshot still lists.
     fn segments(&self) -> Vec<SegmentStatus>;
     /// Returns true if every node with a replica of the shard has disk space for a compaction, and no such peer is stopping.
@@ -76,9 +76,9 @@ pub struct ReplicaProgress {
     pub is_leader: bool,
     /// True once an entry of the current term is applied. Until then, a leader may not know what its predecessor compacted.
     pub applied_current_term: bool,
-    pub applied: Index,
+    pub applied: RaftIndex,
     /// The last entry covered by a durable snapshot.
-    pub sealed: Index,
+    pub sealed: RaftIndex,
     /// The lowest offset that retention has not dropped.
     pub first_offset: Offset,
     pub next_offset: Offset,
@@ -119,7 +119,7 @@ pub enum CompactionOutcome {
     Failed,
 }
 
-/// An input to [`Lifecycle::step`]. `through` identifies a seal by the index of its entry.
+/// An input to [`SegmentLifecycle::step`]. `through` identifies a seal by the index of its entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A periodic check of whether the in-memory records should be written to a segment. `tick` counts the replica's ticks.
@@ -137,7 +137,7 @@ pub enum Event {
     /// A proposal of any kind was refused or abandoned.
     ProposalFailed { ticket: u64 },
     /// A seal entry was applied. `hold` is the last entry that all responsive replicas had when it was proposed.
-    SealApplied { through: Index, hold: Index, compacts: bool },
+    SealApplied { through: RaftIndex, hold: RaftIndex, compacts: bool },
     /// An entry of the metadata group was applied.
     MetadataApplied,
     /// Work on the oldest pending seal may continue: a snapshot transfer ended, or this is the response to [`Effect::Resume`].
@@ -149,13 +149,13 @@ pub enum Event {
     /// It is time to retry a failed segment or snapshot write, as scheduled by [`Effect::RetryLater`].
     RetryDue,
     /// The segment is durable. `compact` is true if the seal requests a compaction and its inputs are available.
-    SegmentWritten { through: Index, compact: bool },
+    SegmentWritten { through: RaftIndex, compact: bool },
     /// The compaction stage ended. The seal continues whatever the outcome.
-    CompactionEnded { through: Index, outcome: CompactionOutcome },
+    CompactionEnded { through: RaftIndex, outcome: CompactionOutcome },
     /// The snapshot is durable.
-    SnapshotWritten { through: Index },
+    SnapshotWritten { through: RaftIndex },
     /// Writing the segment or the snapshot failed.
-    WriteFailed { through: Index, stage: SealStage, class: ErrorClass, error: String },
+    WriteFailed { through: RaftIndex, stage: SealStage, class: ErrorClass, error: String },
 }
 
 /// An action for the replica actor.
@@ -166,7 +166,7 @@ pub enum Effect {
     /// Return the node's compaction permit, so that another shard can compact.
     ReleaseCompactionSlot,
     /// Respond with [`Event::SealProposed`], then propose the seal.
-    ProposeSeal { hold: Index, compaction: Option<(Offset, Offset)> },
+    ProposeSeal { hold: RaftIndex, compaction: Option<(Offset, Offset)> },
     /// Propose to drop the records below this offset.
     ProposeDrop { below: Offset },
     /// Propose to evict all but the newest `keep` idempotency keys.
@@ -181,26 +181,26 @@ pub enum Effect {
     /// Exclude the segment that contains this offset from compaction until it is repaired.
     MarkUnreadable(Offset),
     /// Complete the oldest pending seal: serve queries from its segments, free its records from memory, and remove it from the queue.
-    Register { through: Index },
+    Register { through: RaftIndex },
     /// Notify Raft that a snapshot through this entry is durable.
-    ReportSnapshot { through: Index },
+    ReportSnapshot { through: RaftIndex },
     /// Remove Raft entries through this one from memory.
-    Evict { through: Index },
+    Evict { through: RaftIndex },
     /// Remove Raft entries through this one from the WAL, unless they are already removed.
-    Trim { through: Index },
+    Trim { through: RaftIndex },
     /// Publish the replica's status.
     Publish,
     /// Send [`Event::RetryDue`] after `delay`.
-    RetryLater { through: Index, delay: Duration, error: String },
+    RetryLater { through: RaftIndex, delay: Duration, error: String },
     /// Stop the replica. After the restart it rebuilds its head from the Raft log.
-    Stop { through: Index, error: String },
+    Stop { through: RaftIndex, error: String },
 }
 
 /// A seal that is applied but not yet durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct PendingSeal {
-    through: Index,
-    hold: Index,
+    through: RaftIndex,
+    hold: RaftIndex,
     compacts: bool,
     stage: SealStage,
     /// True while a worker has the current stage, so that it is not dispatched twice.
@@ -209,8 +209,8 @@ struct PendingSeal {
 
 /// The state machine that decides when one replica seals, compacts, trims its Raft log and drops expired segments.
 #[derive(Clone, Debug)]
-pub struct Lifecycle {
-    options: LifecycleOptions,
+pub struct SegmentLifecycle {
+    options: SegmentLifecycleOptions,
     /// Seals that are applied but not yet durable, in log order. Only the first is being processed.
     seals: VecDeque<PendingSeal>,
     /// The proposal ID of the seal command that this leader has proposed and not yet applied.
@@ -223,8 +223,8 @@ pub struct Lifecycle {
     force_trim: bool,
 }
 
-impl Lifecycle {
-    pub fn new(options: LifecycleOptions) -> Self {
+impl SegmentLifecycle {
+    pub fn new(options: SegmentLifecycleOptions) -> Self {
         Self {
             options,
             seals: VecDeque::new(),
@@ -242,12 +242,12 @@ impl Lifecycle {
     }
 
     /// Returns true if the oldest seal is `through` and is at `stage`. Any other result from a worker is a duplicate.
-    pub fn awaits(&self, through: Index, stage: SealStage) -> bool {
+    pub fn awaits(&self, through: RaftIndex, stage: SealStage) -> bool {
         self.seals.front().is_some_and(|seal| seal.through == through && seal.stage == stage)
     }
 
     /// Handles one event and returns the effects to carry out, in order.
-    pub fn step(&mut self, event: Event, context: &dyn LifecycleContext) -> Vec<Effect> {
+    pub fn step(&mut self, event: Event, context: &dyn SegmentLifecycleContext) -> Vec<Effect> {
         let mut effects = Vec::new();
         let out = &mut effects;
         match event {
@@ -296,7 +296,7 @@ impl Lifecycle {
 
     /// Requests a seal if the in-memory records are old, if they are large and the shard is idle, or if they are small, grow slowly and a
     /// compaction is due.
-    fn check_seal(&mut self, tick: u64, context: &dyn LifecycleContext, out: &mut Vec<Effect>) {
+    fn check_seal(&mut self, tick: u64, context: &dyn SegmentLifecycleContext, out: &mut Vec<Effect>) {
         if !self.is_sealing() && std::mem::take(&mut self.holds_compaction_slot) {
             out.push(Effect::ReleaseCompactionSlot);
         }
@@ -318,7 +318,7 @@ impl Lifecycle {
     }
 
     /// Drops expired segments, but not during a compaction, whose output would bring their records back.
-    fn check_retention(&mut self, tick: u64, context: &dyn LifecycleContext, out: &mut Vec<Effect>) {
+    fn check_retention(&mut self, tick: u64, context: &dyn SegmentLifecycleContext, out: &mut Vec<Effect>) {
         let compacting = self.holds_compaction_slot || self.seals.iter().any(|seal| seal.compacts);
         if !tick.is_multiple_of(limits::RETENTION_TICKS) || compacting {
             return;
@@ -333,14 +333,18 @@ impl Lifecycle {
     }
 
     /// Returns the offset range of the segments that a seal proposed now should compact, if any.
-    fn due_compaction(&self, progress: &ReplicaProgress, context: &dyn LifecycleContext) -> Option<(Offset, Offset)> {
+    fn due_compaction(
+        &self,
+        progress: &ReplicaProgress,
+        context: &dyn SegmentLifecycleContext,
+    ) -> Option<(Offset, Offset)> {
         if !progress.applied_current_term || context.uptime() < self.compact_after || !context.has_disk_space() {
             return None;
         }
         progress.next_compaction(&self.options.compaction, &context.segments(), context.has_memory_pressure())
     }
 
-    fn request_seal(&mut self, context: &dyn LifecycleContext, out: &mut Vec<Effect>) {
+    fn request_seal(&mut self, context: &dyn SegmentLifecycleContext, out: &mut Vec<Effect>) {
         let Some(progress) = context.progress().filter(|_| !self.is_sealing()) else { return };
         // A full WAL is waiting for this seal, so a compaction must not delay it.
         let may_compact = progress.is_leader && !self.force_trim;
@@ -354,7 +358,7 @@ impl Lifecycle {
     fn propose_seal(
         &mut self,
         compaction: Option<(Offset, Offset)>,
-        context: &dyn LifecycleContext,
+        context: &dyn SegmentLifecycleContext,
         out: &mut Vec<Effect>,
     ) {
         let Some(ReplicaProgress { is_leader, applied, sealed, .. }) = context.progress() else { return };
@@ -374,10 +378,10 @@ impl Lifecycle {
     }
 
     /// Starts a snapshot of the metadata group if one is due and none is in progress.
-    fn check_metadata_snapshot(&mut self, context: &dyn LifecycleContext, out: &mut Vec<Effect>) {
+    fn check_metadata_snapshot(&mut self, context: &dyn SegmentLifecycleContext, out: &mut Vec<Effect>) {
         let Some(ReplicaProgress { applied: through, sealed, .. }) = context.progress() else { return };
         if self.seals.is_empty() && through.0.saturating_sub(sealed.0) >= limits::METADATA_ENTRIES_PER_SNAPSHOT {
-            let hold = Index(through.0.saturating_sub(limits::METADATA_ENTRIES_KEPT));
+            let hold = RaftIndex(through.0.saturating_sub(limits::METADATA_ENTRIES_KEPT));
             self.enqueue(PendingSeal { through, hold, compacts: false, stage: SealStage::Snapshot, dispatched: false });
             out.push(Effect::CaptureMetadata);
             self.dispatch(context, out);
@@ -392,7 +396,7 @@ impl Lifecycle {
 
     /// Sends the oldest pending seal to its worker, unless a snapshot transfer is waiting or running, whose files the worker could
     /// overwrite.
-    fn dispatch(&mut self, context: &dyn LifecycleContext, out: &mut Vec<Effect>) {
+    fn dispatch(&mut self, context: &dyn SegmentLifecycleContext, out: &mut Vec<Effect>) {
         let ready = |seal: &&mut PendingSeal| !seal.dispatched && !context.needs_snapshot_transfer();
         if let Some(seal) = self.seals.front_mut().filter(ready) {
             seal.dispatched = true;
@@ -409,13 +413,13 @@ impl Lifecycle {
     }
 
     /// Moves the oldest seal from one stage to the next and returns it. Returns `None` for a duplicate result.
-    fn finish_stage(&mut self, through: Index, stage: SealStage, next: SealStage) -> Option<PendingSeal> {
+    fn finish_stage(&mut self, through: RaftIndex, stage: SealStage, next: SealStage) -> Option<PendingSeal> {
         let seal = self.seals.front_mut().filter(|seal| seal.through == through && seal.stage == stage)?;
         (seal.stage, seal.dispatched) = (next, false);
         Some(*seal)
     }
 
-    fn segment_written(&mut self, through: Index, compact: bool, out: &mut Vec<Effect>) {
+    fn segment_written(&mut self, through: RaftIndex, compact: bool, out: &mut Vec<Effect>) {
         let next = if compact { SealStage::Compaction } else { SealStage::Snapshot };
         let Some(seal) = self.finish_stage(through, SealStage::Segment, next) else { return };
         assert!(seal.compacts || !compact, "the seal at entry {through} did not request a compaction");
@@ -428,9 +432,9 @@ impl Lifecycle {
 
     fn compaction_ended(
         &mut self,
-        through: Index,
+        through: RaftIndex,
         outcome: CompactionOutcome,
-        context: &dyn LifecycleContext,
+        context: &dyn SegmentLifecycleContext,
         out: &mut Vec<Effect>,
     ) {
         if self.finish_stage(through, SealStage::Compaction, SealStage::Snapshot).is_none() {
@@ -444,7 +448,7 @@ impl Lifecycle {
         out.push(Effect::Resume);
     }
 
-    fn snapshot_written(&mut self, through: Index, out: &mut Vec<Effect>) {
+    fn snapshot_written(&mut self, through: RaftIndex, out: &mut Vec<Effect>) {
         let Some(seal) = self.seals.front().copied().filter(|seal| seal.through == through) else { return };
         assert_eq!(seal.stage, SealStage::Snapshot, "the snapshot at entry {through} was written before its segments");
         self.seals.pop_front();
@@ -454,7 +458,7 @@ impl Lifecycle {
     }
 
     /// Evicts all sealed entries from memory, and trims those that no follower needs from the WAL.
-    fn trim(&mut self, sealed: Index, hold: Index, out: &mut Vec<Effect>) {
+    fn trim(&mut self, sealed: RaftIndex, hold: RaftIndex, out: &mut Vec<Effect>) {
         let through = if std::mem::take(&mut self.force_trim) { sealed } else { sealed.min(hold) };
         out.extend([Effect::Evict { through: sealed }, Effect::Trim { through }]);
     }
@@ -496,7 +500,7 @@ impl ReplicaProgress {
 
 /// Evicts idempotency keys that exceed the leader's memory limit. This needs a cluster version at which every node knows the
 /// command: an older build would keep the keys and store different records.
-fn key_eviction(tick: u64, context: &dyn LifecycleContext) -> Option<Effect> {
+fn key_eviction(tick: u64, context: &dyn SegmentLifecycleContext) -> Option<Effect> {
     if !tick.is_multiple_of(limits::RETENTION_TICKS) || leader_progress(context).is_none() {
         return None;
     }
@@ -504,7 +508,7 @@ fn key_eviction(tick: u64, context: &dyn LifecycleContext) -> Option<Effect> {
     Some(Effect::ProposeKeyEviction { keep })
 }
 
-fn leader_progress(context: &dyn LifecycleContext) -> Option<ReplicaProgress> {
+fn leader_progress(context: &dyn SegmentLifecycleContext) -> Option<ReplicaProgress> {
     context.progress().filter(|progress| progress.is_leader)
 }
 

@@ -10,28 +10,28 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use millpond_base::entry::{Position, SegmentMeta, ShardSnapshot};
-use millpond_base::id::{Index, Offset, ShardId};
+use millpond_base::entry::{RaftPosition, SegmentMeta, ShardSnapshot};
+use millpond_base::id::{Offset, RaftIndex, ShardId};
 use millpond_base::limits::SEAL_RAW_BYTES_MAX;
 use millpond_base::mutant;
-use millpond_block::l1::{BlockEncoder, L1Block};
-use millpond_block::rows::{Projection, Rows, Stream, Summary};
+use millpond_block::l1::{BlockEncoder, SealedBlockReader};
+use millpond_block::rows::{ColumnProjection, DecodedRows, RecordsSummary, Stream};
 
-use super::keys::KeyList;
+use super::keys::IdempotencyKeyList;
 use super::streams::ActiveStreams;
 use super::{HeadView, ShardError};
 
 /// The in-memory records that a seal command writes to a segment, and the shard's state at that Raft entry for the snapshot.
 #[derive(Clone, Debug)]
 pub struct SealJob {
-    pub(super) hold: Index,
+    pub(super) hold: RaftIndex,
     pub(super) compaction: Option<(Offset, Offset)>,
     pub(super) shard: ShardId,
-    pub(super) position: Position,
+    pub(super) position: RaftPosition,
     pub(super) first_offset: Offset,
     pub(super) next_offset: Offset,
     pub(super) time: u64,
-    pub(super) keys: KeyList,
+    pub(super) keys: IdempotencyKeyList,
     pub(super) streams: ActiveStreams,
     pub(super) batches: HeadView,
 }
@@ -39,9 +39,9 @@ pub struct SealJob {
 /// One encoded block of a segment.
 #[derive(Clone, Debug)]
 pub struct SealedBlock {
-    /// The block's encoded bytes, which [`L1Block`] reads.
+    /// The block's encoded bytes, which [`SealedBlockReader`] reads.
     pub bytes: Bytes,
-    pub summary: Summary,
+    pub summary: RecordsSummary,
     /// The block's distinct streams, sorted.
     pub streams: Vec<Stream>,
 }
@@ -52,12 +52,12 @@ pub struct VerifiedDigest {
     /// The sum of the hashes of all records. It is the same on every replica.
     pub digest: u128,
     /// The combined summary of all blocks.
-    pub summary: Summary,
+    pub summary: RecordsSummary,
 }
 
 /// A reference to a record in the head, with the timestamp to sort by.
 #[derive(Clone, Copy)]
-struct RowRef {
+struct HeadRowRef {
     timestamp: i64,
     batch: u32,
     row: u32,
@@ -69,7 +69,7 @@ impl SealJob {
     }
 
     /// Returns the Raft index and term of the seal command, which is the last entry that the job covers.
-    pub fn position(&self) -> Position {
+    pub fn position(&self) -> RaftPosition {
         self.position
     }
 
@@ -79,7 +79,7 @@ impl SealJob {
     }
 
     /// Returns the last entry that all responsive replicas had when the seal was proposed.
-    pub fn hold(&self) -> Index {
+    pub fn hold(&self) -> RaftIndex {
         self.hold
     }
 
@@ -133,10 +133,10 @@ impl SealJob {
             return Ok(None);
         }
         let mut sorted = self.sort()?;
-        let mut applied = Digest::default();
-        let mut sealed = Digest::default();
+        let mut applied = RecordSetDigest::default();
+        let mut sealed = RecordSetDigest::default();
         let mut encoder = BlockEncoder::new();
-        let mut summary: Option<Summary> = None;
+        let mut summary: Option<RecordsSummary> = None;
         for set in sorted.sets(set_bytes) {
             let kept = self.decompress(&mut sorted, &set, (set.start == 0).then_some(&mut applied))?;
             let mut stream = sorted.stream_at(set.start);
@@ -171,9 +171,9 @@ impl SealJob {
 
     /// Returns the order-independent hash of the records to be sealed, which [`SealJob::encode`] verifies its blocks against.
     pub fn digest(&self) -> Result<u128, ShardError> {
-        let mut applied = Digest::default();
+        let mut applied = RecordSetDigest::default();
         for batch in self.batches.iter() {
-            let rows = batch.rows(Projection::ALL).map_err(|source| self.damaged(batch.base(), source))?;
+            let rows = batch.rows(ColumnProjection::ALL).map_err(|source| self.damaged(batch.base(), source))?;
             applied.add(rows.digest(), rows.len() as u64);
         }
         Ok(applied.sum)
@@ -191,16 +191,16 @@ impl SealJob {
         for (rank, (_, slot)) in ranks.iter_mut().enumerate() {
             *slot = rank;
         }
-        let mut by_stream: Vec<Vec<RowRef>> = vec![Vec::new(); ranks.len()];
+        let mut by_stream: Vec<Vec<HeadRowRef>> = vec![Vec::new(); ranks.len()];
         let mut costs = Vec::new();
         let mut starts = Vec::new();
         let mut total = 0;
         for (number, batch) in self.batches.iter().enumerate() {
-            let rows = batch.rows(Projection::default()).map_err(|source| self.damaged(batch.base(), source))?;
+            let rows = batch.rows(ColumnProjection::default()).map_err(|source| self.damaged(batch.base(), source))?;
             let local: Vec<usize> = rows.streams().iter().map(|stream| ranks[stream]).collect();
             let number = u32::try_from(number).expect("a head has fewer than 2^32 batches");
             for (row, stream) in (0_u32..).zip(rows.stream_indexes()) {
-                let row_ref = RowRef { timestamp: rows.timestamp(row as usize), batch: number, row };
+                let row_ref = HeadRowRef { timestamp: rows.timestamp(row as usize), batch: number, row };
                 by_stream[local[*stream as usize]].push(row_ref);
             }
             costs.push(batch.summary().raw_bytes / rows.len() as u64);
@@ -229,11 +229,11 @@ impl SealJob {
         &self,
         sorted: &mut SortedRows,
         set: &std::ops::Range<usize>,
-        mut applied: Option<&mut Digest>,
-    ) -> Result<Vec<Rows>, ShardError> {
+        mut applied: Option<&mut RecordSetDigest>,
+    ) -> Result<Vec<DecodedRows>, ShardError> {
         let mut kept = Vec::with_capacity(sorted.starts.len());
         for (batch, start) in self.batches.iter().zip(&sorted.starts) {
-            let rows = batch.rows(Projection::ALL).map_err(|source| self.damaged(batch.base(), source))?;
+            let rows = batch.rows(ColumnProjection::ALL).map_err(|source| self.damaged(batch.base(), source))?;
             if let Some(applied) = &mut applied {
                 applied.add(rows.digest(), rows.len() as u64);
             }
@@ -254,9 +254,13 @@ impl SealJob {
 }
 
 /// Decodes a sealed block and adds its records to the digest `sealed`.
-pub(super) fn verify_block(shard: ShardId, bytes: Bytes, sealed: &mut Digest) -> Result<SealedBlock, ShardError> {
+pub(super) fn verify_block(
+    shard: ShardId,
+    bytes: Bytes,
+    sealed: &mut RecordSetDigest,
+) -> Result<SealedBlock, ShardError> {
     let unreadable = |source| ShardError::Unreadable { shard, source };
-    let block = L1Block::open(bytes.clone()).map_err(unreadable)?;
+    let block = SealedBlockReader::open(bytes.clone()).map_err(unreadable)?;
     sealed.add(block.digest().map_err(unreadable)?, block.summary().rows);
     Ok(SealedBlock { bytes, summary: block.summary(), streams: block.streams().to_vec() })
 }
@@ -264,7 +268,7 @@ pub(super) fn verify_block(shard: ShardId, bytes: Bytes, sealed: &mut Digest) ->
 /// Fails unless blocks with this combined summary span exactly `offsets`. The segment's file name is derived from the summary.
 pub(super) fn check_span(
     shard: ShardId,
-    summary: Option<Summary>,
+    summary: Option<RecordsSummary>,
     offsets: (Offset, Offset),
 ) -> Result<(), ShardError> {
     if summary.is_some_and(|summary| (Offset(summary.first_offset), Offset(summary.last_offset)) == offsets) {
@@ -276,7 +280,7 @@ pub(super) fn check_span(
 /// References to the records being sealed, sorted by stream, timestamp and offset.
 struct SortedRows {
     streams: Vec<Stream>,
-    row_refs: Vec<RowRef>,
+    row_refs: Vec<HeadRowRef>,
     /// For each stream, the end of its rows in `row_refs`.
     ends: Vec<usize>,
     /// For each row, in batch order, its position in `row_refs`.
@@ -312,20 +316,20 @@ impl SortedRows {
 
 /// A hash of a set of records that does not depend on their order. It is a sum, so a duplicate record counts twice.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Digest {
+pub(super) struct RecordSetDigest {
     pub(super) sum: u128,
     pub(super) rows: u64,
 }
 
-impl Digest {
+impl RecordSetDigest {
     fn add(&mut self, sum: u128, rows: u64) {
         self.sum = self.sum.wrapping_add(sum);
         self.rows += rows;
     }
 }
 
-pub(super) fn join_summaries(a: Summary, b: Summary) -> Summary {
-    Summary {
+pub(super) fn join_summaries(a: RecordsSummary, b: RecordsSummary) -> RecordsSummary {
+    RecordsSummary {
         first_offset: a.first_offset.min(b.first_offset),
         last_offset: a.last_offset.max(b.last_offset),
         rows: a.rows + b.rows,

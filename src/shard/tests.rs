@@ -5,12 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use millpond_base::class::ErrorClass;
 use millpond_base::entry::SegmentMeta;
-use millpond_base::id::{IdempotencyKey, Index, Offset, ShardId, Term};
+use millpond_base::id::{IdempotencyKey, Offset, RaftIndex, ShardId, Term};
 use millpond_base::label::Labels;
 use millpond_base::record::{Record, StreamRecords};
 use millpond_block::l0::BatchEncoder;
-use millpond_block::l1::L1Block;
-use millpond_block::rows::Projection;
+use millpond_block::l1::SealedBlockReader;
+use millpond_block::rows::ColumnProjection;
 use proptest::prelude::*;
 
 use super::command::{Command, SubBatch};
@@ -52,7 +52,7 @@ impl TestShard {
     fn apply(&mut self, payload: Bytes) -> ShardApplyResult {
         self.index += 1;
         let payload = if payload.is_empty() { payload } else { Command::stamp(payload, self.now) };
-        self.shard.apply(Index(self.index), Term(1), &payload).unwrap()
+        self.shard.apply(RaftIndex(self.index), Term(1), &payload).unwrap()
     }
 
     fn store(&mut self, subs: &[SubBatch]) -> Vec<SubBatchOutcome> {
@@ -62,7 +62,7 @@ impl TestShard {
     }
 
     fn seal(&mut self) -> Arc<SealJob> {
-        let applied = self.apply(Command::encode_seal(Index(0)));
+        let applied = self.apply(Command::encode_seal(RaftIndex(0)));
         let ShardApplyResult::Seal(job) = applied else { panic!("{applied:?}") };
         job
     }
@@ -101,7 +101,7 @@ fn raw_bytes_of_a_payload_match_what_it_adds_to_the_head() {
     fixture.store(&subs);
     assert_eq!(Command::raw_bytes(&payload), fixture.shard.head().raw);
     assert!(fixture.shard.head().raw > 0);
-    for other in [Bytes::new(), payload.slice(..40), Command::encode_seal(Index(1))] {
+    for other in [Bytes::new(), payload.slice(..40), Command::encode_seal(RaftIndex(1))] {
         assert_eq!(Command::raw_bytes(&other), 0);
     }
 }
@@ -229,7 +229,7 @@ fn a_compaction_range_with_dropped_or_unsealed_records_is_skipped() {
         fixture.seal();
     }
     let merge = |fixture: &mut TestShard, from, to| {
-        let applied = fixture.apply(Command::encode_compacting_seal(Index(0), Some((Offset(from), Offset(to)))));
+        let applied = fixture.apply(Command::encode_compacting_seal(RaftIndex(0), Some((Offset(from), Offset(to)))));
         let ShardApplyResult::Seal(job) = applied else { panic!("{applied:?}") };
         job.compaction()
     };
@@ -257,7 +257,10 @@ fn a_malformed_entry_changes_only_the_applied_index() {
     assert!(matches!(fixture.apply(Bytes::from_static(&[9; 40])), ShardApplyResult::Malformed));
     assert_eq!(fixture.store(&[sub(1, 0, Bytes::from_static(b"no batch"))]), [SubBatchOutcome::Malformed]);
     assert!(matches!(fixture.apply(Bytes::new()), ShardApplyResult::Nothing));
-    assert_eq!((fixture.shard.applied(), fixture.shard.next_offset(), fixture.shard.keys()), (Index(3), Offset(0), 0));
+    assert_eq!(
+        (fixture.shard.applied(), fixture.shard.next_offset(), fixture.shard.keys()),
+        (RaftIndex(3), Offset(0), 0)
+    );
 }
 
 /// Returns a command with any tag, an empty body and a valid checksum.
@@ -272,13 +275,13 @@ fn an_unknown_command_tag_is_fatal_and_changes_nothing() {
     fixture.store(&[sub(1, 0, batch("a", &[5]))]);
     for tag in [0, 7, 255] {
         let payload = Command::stamp(tagged(tag), 99_999);
-        let error = fixture.shard.apply(Index(2), Term(2), &payload).unwrap_err();
+        let error = fixture.shard.apply(RaftIndex(2), Term(2), &payload).unwrap_err();
         assert_eq!((&error, error.class()), (&ShardError::UnknownCommand { tag }, ErrorClass::Fatal));
         let message = error.to_string();
         assert!(message.contains(&format!("tag {tag},")) && message.contains("upgrade this node"), "{message}");
         assert_eq!((Command::check_tag(&payload), Command::decode(&payload)), (Err(error.clone()), Err(error)));
         let shard = &fixture.shard;
-        assert_eq!((shard.applied(), shard.applied_term()), (Index(1), Term(1)));
+        assert_eq!((shard.applied(), shard.applied_term()), (RaftIndex(1), Term(1)));
         assert_eq!((shard.shard_time(), shard.keys()), (10_000, 1));
     }
 }
@@ -292,14 +295,14 @@ fn a_malformed_known_command_or_a_bad_checksum_is_refused_without_stopping() {
         assert_eq!(Command::check_tag(&payload), Ok(()));
         assert!(matches!(fixture.apply(payload), ShardApplyResult::Malformed));
     }
-    assert_eq!(fixture.shard.applied(), Index(7));
+    assert_eq!(fixture.shard.applied(), RaftIndex(7));
 }
 
 #[test]
 fn applying_an_entry_twice_is_an_error() {
     let mut fixture = TestShard::new();
     fixture.apply(Bytes::new());
-    let error = fixture.shard.apply(Index(1), Term(1), &Bytes::new()).unwrap_err();
+    let error = fixture.shard.apply(RaftIndex(1), Term(1), &Bytes::new()).unwrap_err();
     assert!(matches!(error, ShardError::OutOfOrder { .. }));
 }
 
@@ -319,7 +322,7 @@ fn a_seal_cuts_at_its_entry_and_a_registered_segment_leaves_the_head() {
     assert_eq!(fixture.shard.unsealed_since(), Some(10_000));
 
     let blocks = blocks(&job);
-    let rows = L1Block::open(blocks[0].bytes.clone()).unwrap().rows(Projection::ALL).unwrap();
+    let rows = SealedBlockReader::open(blocks[0].bytes.clone()).unwrap().rows(ColumnProjection::ALL).unwrap();
     let order: Vec<(i64, u64)> = (0..3).map(|row| (rows.timestamp(row), rows.offset(row))).collect();
     assert_eq!(order, [(4, 2), (3, 1), (5, 0)]);
 }
@@ -340,16 +343,16 @@ fn restored_streams_are_not_refused_and_do_not_count_as_active() {
 
 #[test]
 fn a_seal_command_carries_its_hold_index_and_compaction_range() {
-    let payload = Command::stamp(Command::encode_seal(Index(12)), 5);
-    assert_eq!(Command::decode(&payload), Ok(Command::Seal { stamp: 5, hold: Index(12), compaction: None }));
+    let payload = Command::stamp(Command::encode_seal(RaftIndex(12)), 5);
+    assert_eq!(Command::decode(&payload), Ok(Command::Seal { stamp: 5, hold: RaftIndex(12), compaction: None }));
     let compaction = Some((Offset(3), Offset(9)));
-    let payload = Command::stamp(Command::encode_compacting_seal(Index(12), compaction), 5);
-    assert_eq!(Command::decode(&payload), Ok(Command::Seal { stamp: 5, hold: Index(12), compaction }));
-    let backwards = Command::encode_compacting_seal(Index(12), Some((Offset(9), Offset(3))));
+    let payload = Command::stamp(Command::encode_compacting_seal(RaftIndex(12), compaction), 5);
+    assert_eq!(Command::decode(&payload), Ok(Command::Seal { stamp: 5, hold: RaftIndex(12), compaction }));
+    let backwards = Command::encode_compacting_seal(RaftIndex(12), Some((Offset(9), Offset(3))));
     assert!(Command::decode(&backwards).is_err());
     let mut shard = Shard::new(ShardId(3), OPTIONS);
-    let applied = shard.apply(Index(20), Term(1), &payload).unwrap();
-    assert!(matches!(applied, ShardApplyResult::Seal(job) if job.hold() == Index(12)));
+    let applied = shard.apply(RaftIndex(20), Term(1), &payload).unwrap();
+    assert!(matches!(applied, ShardApplyResult::Seal(job) if job.hold() == RaftIndex(12)));
 }
 
 #[test]
@@ -392,7 +395,7 @@ fn an_empty_seal_has_a_snapshot_but_no_blocks() {
     let mut fixture = TestShard::new();
     let job = fixture.seal();
     assert_eq!((job.offsets(), blocks(&job).len()), (None, 0));
-    assert_eq!(job.snapshot(Vec::new()).position.index, Index(1));
+    assert_eq!(job.snapshot(Vec::new()).position.index, RaftIndex(1));
 }
 
 #[test]
@@ -423,7 +426,7 @@ fn sealing_in_several_passes_gives_the_same_records_in_the_same_order() {
     let seal = |set_bytes| {
         let mut records = Vec::new();
         let write = |block: SealedBlock| {
-            let rows = L1Block::open(block.bytes).unwrap().rows(Projection::ALL).unwrap();
+            let rows = SealedBlockReader::open(block.bytes).unwrap().rows(ColumnProjection::ALL).unwrap();
             let record =
                 |row| (rows.stream(row).clone(), rows.timestamp(row), rows.offset(row), rows.line(row).to_owned());
             records.extend((0..rows.len()).map(record));
@@ -549,12 +552,12 @@ proptest! {
         for (key, part, stream, times, wait, seal) in steps {
             all.now += wait;
             let payload = match seal {
-                0 => Command::encode_seal(Index(0)),
+                0 => Command::encode_seal(RaftIndex(0)),
                 8 => Command::encode_drop(Offset(key.try_into().unwrap())),
                 _ => Command::encode_batch(&[sub(key, part, batch(["a", "b", "c", "d"][stream], &times))]),
             };
             let payload = Command::stamp(payload, all.now);
-            let other = restored.apply(Index(all.index + 1), Term(1), &payload).unwrap();
+            let other = restored.apply(RaftIndex(all.index + 1), Term(1), &payload).unwrap();
             match (all.apply(payload), other) {
                 (ShardApplyResult::Batch(a), ShardApplyResult::Batch(b)) => prop_assert_eq!(a, b),
                 (ShardApplyResult::Dropped, ShardApplyResult::Dropped) => {
@@ -577,9 +580,10 @@ proptest! {
 
 /// Returns the offset, timestamp and line of every record in the head, in order.
 fn head_records(shard: &Shard) -> Vec<(u64, i64, String)> {
-    let rows = shard.view().iter().map(|batch| batch.rows(Projection::ALL).unwrap()).collect::<Vec<_>>();
-    let record =
-        |rows: &millpond_block::rows::Rows, row| (rows.offset(row), rows.timestamp(row), rows.line(row).to_owned());
+    let rows = shard.view().iter().map(|batch| batch.rows(ColumnProjection::ALL).unwrap()).collect::<Vec<_>>();
+    let record = |rows: &millpond_block::rows::DecodedRows, row| {
+        (rows.offset(row), rows.timestamp(row), rows.line(row).to_owned())
+    };
     rows.iter().flat_map(|rows| (0..rows.len()).map(|row| record(rows, row))).collect()
 }
 
@@ -600,7 +604,7 @@ fn small_batches_are_joined_and_hold_the_same_records_in_the_same_order() {
     assert_eq!(head_records(&fixture.shard), sent);
     let (taken, batches) = (fixture.shard.head(), fixture.shard.view().len());
     assert!(batches < 200 && taken.memory < 9_000 * 60, "{batches} batches take {taken:?}");
-    assert!(fixture.shard.evictable_through() > Index(8_900));
+    assert!(fixture.shard.evictable_through() > RaftIndex(8_900));
     let job = fixture.seal();
     let proof = job.encode(|_| Ok::<_, ShardError>(())).unwrap().unwrap();
     assert_eq!((proof.summary.rows, fixture.shard.unsealed()), (9_000, HeadSize::default()));
@@ -677,8 +681,12 @@ fn an_eviction_command_keeps_only_the_newest_keys() {
 #[test]
 fn only_commands_unknown_to_older_builds_need_a_newer_wal_version() {
     let parts = [sub(1, 0, batch("a", &[1]))];
-    let old =
-        [Command::encode_batch(&parts), Command::encode_seal(Index(0)), Command::encode_drop(Offset(1)), Bytes::new()];
+    let old = [
+        Command::encode_batch(&parts),
+        Command::encode_seal(RaftIndex(0)),
+        Command::encode_drop(Offset(1)),
+        Bytes::new(),
+    ];
     let new = [Command::encode_partial_batch(&parts), Command::encode_evict_keys(1)];
     assert!(old.iter().all(|payload| Command::wal_version(payload) == 0));
     assert!(new.iter().all(|payload| Command::wal_version(payload) == 3));

@@ -3,7 +3,7 @@
 use std::io;
 
 use millpond_base::class::ErrorClass;
-use millpond_base::id::{Index, ReplicaId, ShardId};
+use millpond_base::id::{RaftIndex, ReplicaId, ShardId};
 use thiserror::Error;
 
 #[derive(Debug, Error)]
@@ -63,7 +63,7 @@ pub enum StorageError {
         shard: ShardId,
         replica: ReplicaId,
         /// The first missing index.
-        index: Index,
+        index: RaftIndex,
     },
     /// The WAL cannot grow because the disk is full. Stored data is safe, and small consensus records can still be written.
     #[error("the disk is full: cannot write {bytes} bytes to the WAL. Free space on the disk of the data directory")]
@@ -77,7 +77,7 @@ pub enum StorageError {
         shard: ShardId,
         replica: ReplicaId,
         /// The first requested entry that is missing.
-        index: Index,
+        index: RaftIndex,
     },
     /// The WAL options are inconsistent.
     #[error("invalid WAL option {name} = {value}: {why}")]

@@ -143,7 +143,7 @@ fn dir_of(path: &str) -> &str {
 }
 
 #[derive(Debug)]
-struct DiskState {
+struct LossyDiskState {
     rng: SeededRng,
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
@@ -158,7 +158,7 @@ struct DiskState {
     sync_fails_at: Option<u64>,
 }
 
-impl DiskState {
+impl LossyDiskState {
     /// Counts a mutating operation. Fails if the power is off.
     fn count_operation(&mut self) -> io::Result<()> {
         self.check_power()?;
@@ -207,13 +207,13 @@ impl DiskState {
 /// An in-memory disk. Clones share the same disk.
 #[derive(Clone, Debug)]
 pub struct LossyDisk {
-    state: Arc<Mutex<DiskState>>,
+    state: Arc<Mutex<LossyDiskState>>,
 }
 
 impl LossyDisk {
     /// Creates an empty disk with unlimited capacity. The same seed and the same calls produce the same losses.
     pub fn new(seed: u64) -> Self {
-        let state = DiskState {
+        let state = LossyDiskState {
             rng: SeededRng::new(seed),
             names: BTreeMap::new(),
             durable_names: BTreeMap::new(),
@@ -229,14 +229,14 @@ impl LossyDisk {
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
-    fn state(&self) -> MutexGuard<'_, DiskState> {
+    fn state(&self) -> MutexGuard<'_, LossyDiskState> {
         self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
     /// Simulates a host crash and reboot: unsynced changes may be lost or torn, open files become invalid and pending faults are cleared.
     pub fn crash(&self) {
         let mut state = self.state();
-        let DiskState { rng, contents, dir_changes, durable_names, .. } = &mut *state;
+        let LossyDiskState { rng, contents, dir_changes, durable_names, .. } = &mut *state;
         for content in contents.values_mut() {
             for change in content.changes.drain(..) {
                 change.survive(&mut content.durable, rng);
@@ -249,7 +249,7 @@ impl LossyDisk {
             }
         }
         state.names = state.durable_names.clone();
-        let DiskState { contents, names, .. } = &mut *state;
+        let LossyDiskState { contents, names, .. } = &mut *state;
         contents.retain(|id, _| names.values().any(|named| named == id));
         state.incarnation += 1;
         state.power_off_at = None;
@@ -438,7 +438,7 @@ impl Disk for LossyDisk {
         let mut state = self.state();
         state.count_operation()?;
         let within = |path: &str| path.strip_prefix(from).is_some_and(|rest| rest.starts_with('/'));
-        let DiskState { names, durable_names, dir_changes, .. } = &mut *state;
+        let LossyDiskState { names, durable_names, dir_changes, .. } = &mut *state;
         // Unsynced entries are treated as synced, because nothing reads a directory after it was moved.
         dir_changes.retain(|dir_change| !within(dir_change.path()));
         durable_names.retain(|path, _| !within(path));
@@ -455,7 +455,7 @@ impl Disk for LossyDisk {
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
         let mut state = self.state();
         state.count_operation()?;
-        let DiskState { dir_changes, durable_names, .. } = &mut *state;
+        let LossyDiskState { dir_changes, durable_names, .. } = &mut *state;
         dir_changes.retain(|dir_change| {
             let synced = dir_change.dir() == dir;
             if synced {
@@ -481,7 +481,7 @@ impl Disk for LossyDisk {
 
 #[derive(Debug)]
 struct LossyFile {
-    state: Arc<Mutex<DiskState>>,
+    state: Arc<Mutex<LossyDiskState>>,
     id: u64,
     incarnation: u64,
     writable: bool,
@@ -489,7 +489,7 @@ struct LossyFile {
 
 impl LossyFile {
     /// Locks the disk state. Fails if this file was opened before a crash.
-    fn state(&self) -> io::Result<MutexGuard<'_, DiskState>> {
+    fn state(&self) -> io::Result<MutexGuard<'_, LossyDiskState>> {
         let state = self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         if state.incarnation == self.incarnation { Ok(state) } else { Err(io::Error::other("opened before a crash")) }
     }
@@ -533,7 +533,7 @@ impl DiskFile for LossyFile {
         if fails {
             state.sync_fails_at = None;
         }
-        let DiskState { contents, rng, .. } = &mut *state;
+        let LossyDiskState { contents, rng, .. } = &mut *state;
         let Some(FileContent { durable, changes, .. }) = contents.get_mut(&self.id) else { return Ok(()) };
         for change in changes.drain(..) {
             if fails { change.survive(durable, rng) } else { change.apply(durable) }

@@ -1,7 +1,7 @@
 //! Storage backends for redb on top of a [`DiskFile`], so that it also runs on a simulated disk. This module does not know what the
 //! databases contain.
 //!
-//! redb writes to a file when it opens it, even without a transaction. [`Overlay`] keeps those writes in memory, so an immutable file keeps
+//! redb writes to a file when it opens it, even without a transaction. [`CopyOnWriteBackend`] keeps those writes in memory, so an immutable file keeps
 //! matching its manifest, and a file that was transferred while open can still be opened.
 //!
 //! redb mutates a backend through a shared reference, so the overlay needs a lock.
@@ -19,9 +19,9 @@ type Lock<T> = std::sync::Mutex<T>;
 
 /// A redb backend that reads and writes a file.
 #[derive(Debug)]
-pub(super) struct DiskBackend(pub(super) Arc<dyn DiskFile>);
+pub(super) struct RedbFileBackend(pub(super) Arc<dyn DiskFile>);
 
-impl StorageBackend for DiskBackend {
+impl StorageBackend for RedbFileBackend {
     fn len(&self) -> io::Result<u64> {
         self.0.len()
     }
@@ -47,13 +47,13 @@ const PAGE: u64 = 4_096;
 
 /// A redb backend for a read-only file. Writes are kept in memory and discarded on close.
 #[derive(Debug)]
-pub(super) struct Overlay {
+pub(super) struct CopyOnWriteBackend {
     file: Arc<dyn DiskFile>,
-    state: Lock<OverlayState>,
+    state: Lock<CopyOnWriteState>,
 }
 
 #[derive(Debug)]
-struct OverlayState {
+struct CopyOnWriteState {
     len: u64,
     /// The length of the file's prefix that `set_len` has never truncated.
     file_len: u64,
@@ -61,18 +61,18 @@ struct OverlayState {
     pages: BTreeMap<u64, Box<[u8]>>,
 }
 
-impl Overlay {
+impl CopyOnWriteBackend {
     pub(super) fn new(file: Arc<dyn DiskFile>) -> io::Result<Self> {
         let len = file.len()?;
-        Ok(Self { file, state: Lock::new(OverlayState { len, file_len: len, pages: BTreeMap::new() }) })
+        Ok(Self { file, state: Lock::new(CopyOnWriteState { len, file_len: len, pages: BTreeMap::new() }) })
     }
 
-    fn state(&self) -> MutexGuard<'_, OverlayState> {
+    fn state(&self) -> MutexGuard<'_, CopyOnWriteState> {
         self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
     /// Reads from the underlying file, with zeros beyond its visible length.
-    fn read_file(&self, state: &OverlayState, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read_file(&self, state: &CopyOnWriteState, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let there = usize::try_from(state.file_len.saturating_sub(offset)).unwrap_or(usize::MAX).min(out.len());
         let (from_file, zeros) = out.split_at_mut(there);
         zeros.fill(0);
@@ -93,7 +93,7 @@ fn pages(offset: u64, len: usize) -> impl Iterator<Item = (u64, std::ops::Range<
     })
 }
 
-impl StorageBackend for Overlay {
+impl StorageBackend for CopyOnWriteBackend {
     fn len(&self) -> io::Result<u64> {
         Ok(self.state().len)
     }
@@ -161,15 +161,16 @@ mod tests {
     use crate::lossy::LossyDisk;
 
     #[derive(Clone, Debug)]
-    enum Step {
+    enum FileOperation {
         Write(u64, Vec<u8>),
         Length(u64),
     }
 
-    fn step() -> impl Strategy<Value = Step> {
+    fn step() -> impl Strategy<Value = FileOperation> {
         prop_oneof![
-            (0_u64..20_000, prop::collection::vec(any::<u8>(), 1..9_000)).prop_map(|(at, data)| Step::Write(at, data)),
-            (0_u64..20_000).prop_map(Step::Length),
+            (0_u64..20_000, prop::collection::vec(any::<u8>(), 1..9_000))
+                .prop_map(|(at, data)| FileOperation::Write(at, data)),
+            (0_u64..20_000).prop_map(FileOperation::Length),
         ]
     }
 
@@ -182,11 +183,11 @@ mod tests {
             let original: Vec<u8> = (0..10_000_u32).map(|at| at.to_le_bytes()[0] | 1).collect();
             disk.open("f", OpenMode::CreateNew).unwrap().write_at(0, &[&original]).unwrap();
             let file = disk.open("f", OpenMode::Read).unwrap();
-            let overlay = Overlay::new(file.clone()).unwrap();
+            let overlay = CopyOnWriteBackend::new(file.clone()).unwrap();
             let mut model = original.clone();
             for step in steps {
                 match step {
-                    Step::Write(at, data) => {
+                    FileOperation::Write(at, data) => {
                         let at = usize::try_from(at).unwrap();
                         let fits = at + data.len() <= model.len();
                         prop_assert_eq!(overlay.write(at as u64, &data).is_ok(), fits);
@@ -194,7 +195,7 @@ mod tests {
                             model[at..at + data.len()].copy_from_slice(&data);
                         }
                     }
-                    Step::Length(len) => {
+                    FileOperation::Length(len) => {
                         overlay.set_len(len).unwrap();
                         model.resize(usize::try_from(len).unwrap(), 0);
                     }

@@ -34,13 +34,13 @@ const QUARANTINE: &str = "aside";
 const COMMITS: usize = 2;
 
 /// The node's `meta.redb`, open for reading and writing. Calls block.
-pub struct Registry {
+pub struct NodeMetadataFile {
     disk: Arc<dyn Disk>,
     /// `None` while the database is being reopened.
     database: Option<Database>,
 }
 
-impl Drop for Registry {
+impl Drop for NodeMetadataFile {
     fn drop(&mut self) {
         close(&mut self.database);
     }
@@ -52,13 +52,13 @@ fn close(database: &mut Option<Database>) {
     let _ = catch_unwind(AssertUnwindSafe(|| drop(database)));
 }
 
-impl std::fmt::Debug for Registry {
+impl std::fmt::Debug for NodeMetadataFile {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Registry").finish_non_exhaustive()
     }
 }
 
-impl Registry {
+impl NodeMetadataFile {
     /// Opens the file, creating it if it does not exist.
     pub fn open(disk: &Arc<dyn Disk>) -> Result<Self, SnapshotError> {
         let file = match disk.open(FILE, OpenMode::ReadWrite) {
@@ -202,8 +202,8 @@ mod tests {
     use super::*;
     use crate::lossy::LossyDisk;
 
-    fn open(disk: &LossyDisk) -> Result<Registry, SnapshotError> {
-        Registry::open(&(Arc::new(disk.clone()) as Arc<dyn Disk>))
+    fn open(disk: &LossyDisk) -> Result<NodeMetadataFile, SnapshotError> {
+        NodeMetadataFile::open(&(Arc::new(disk.clone()) as Arc<dyn Disk>))
     }
 
     #[test]

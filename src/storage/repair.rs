@@ -14,8 +14,8 @@ use std::fmt;
 use std::io;
 
 use millpond_base::class::ErrorClass;
-use millpond_base::entry::{Position, SegmentMeta, ShardSnapshot, segments_within};
-use millpond_base::id::{Index, Offset, ShardId};
+use millpond_base::entry::{RaftPosition, SegmentMeta, ShardSnapshot, segments_within};
+use millpond_base::id::{Offset, RaftIndex, ShardId};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::disk::{Disk, OpenMode, remove_if_exists};
@@ -45,7 +45,7 @@ impl RepairError {
 
 /// A description of a damaged file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Damage {
+pub struct FileDamage {
     /// The path, relative to the data directory.
     pub file: String,
     /// The offset at which the damage starts, if known.
@@ -53,7 +53,7 @@ pub struct Damage {
     pub why: String,
 }
 
-impl Damage {
+impl FileDamage {
     fn from_error(shard: ShardId, meta: &SegmentMeta, error: &SegmentError) -> Self {
         let at = match error {
             SegmentError::DamagedBlock { position, .. } => Some(*position),
@@ -66,7 +66,7 @@ impl Damage {
     }
 }
 
-impl fmt::Display for Damage {
+impl fmt::Display for FileDamage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.why)
     }
@@ -78,7 +78,7 @@ pub enum OpenedSegment {
     /// The segment matches its manifest, or is a valid, different encoding of the same records.
     Readable(Segment),
     /// The segment is unreadable. Holds its placeholder and the reason.
-    Lost(Segment, Damage),
+    Lost(Segment, FileDamage),
 }
 
 /// Opens a segment that a snapshot references, or returns a placeholder if it is damaged or missing.
@@ -91,7 +91,7 @@ pub fn open(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<Opene
     Ok(match open_if_equivalent(disk, shard, meta)? {
         Some(segment) => OpenedSegment::Readable(segment),
         None => {
-            let damage = Damage::from_error(shard, meta, &error);
+            let damage = FileDamage::from_error(shard, meta, &error);
             OpenedSegment::Lost(Segment::lost(shard, meta, &damage.why), damage)
         }
     })
@@ -143,14 +143,14 @@ pub enum ScrubStep {
     More(SegmentScrub),
     /// The segment file has the expected length and hash.
     Intact,
-    Damaged(Damage),
+    Damaged(FileDamage),
 }
 
 /// Starts scrubbing a segment.
 pub fn start_scrub(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<ScrubStep, SegmentError> {
     match Segment::open(disk, shard, meta) {
         Ok(segment) => Ok(ScrubStep::More(SegmentScrub { shard, segment, hash: Box::default(), at: 0 })),
-        Err(error) if error.is_damage() => Ok(ScrubStep::Damaged(Damage::from_error(shard, meta, &error))),
+        Err(error) if error.is_damage() => Ok(ScrubStep::Damaged(FileDamage::from_error(shard, meta, &error))),
         Err(error) => Err(error),
     }
 }
@@ -169,7 +169,7 @@ impl SegmentScrub {
             Ok(()) => {}
             Err(error) if error.is_damage() => {
                 let at = Some(self.at);
-                return Ok(ScrubStep::Damaged(Damage { at, ..Damage::from_error(self.shard, &meta, &error) }));
+                return Ok(ScrubStep::Damaged(FileDamage { at, ..FileDamage::from_error(self.shard, &meta, &error) }));
             }
             Err(error) => return Err(error),
         }
@@ -184,7 +184,9 @@ impl SegmentScrub {
         match self.segment.verify() {
             // The read error was transient: a second read returned the right bytes.
             Ok(()) => Ok(ScrubStep::Intact),
-            Err(error) if error.is_damage() => Ok(ScrubStep::Damaged(Damage::from_error(self.shard, &meta, &error))),
+            Err(error) if error.is_damage() => {
+                Ok(ScrubStep::Damaged(FileDamage::from_error(self.shard, &meta, &error)))
+            }
             Err(error) => Err(error),
         }
     }
@@ -200,12 +202,14 @@ pub enum SegmentHealth {
     /// The segment is intact and has the right records, but in a different encoding. [`update_snapshot_entry`] must rewrite the snapshot.
     Reencoded(Segment),
     /// The segment is damaged or missing and must be fetched from another replica.
-    Damaged(SegmentMeta, Damage),
+    Damaged(SegmentMeta, FileDamage),
 }
 
 /// Fully checks the segment with these offsets. Reads the whole file.
 pub fn check_segment(disk: &dyn Disk, shard: ShardId, offsets: (Offset, Offset)) -> Result<SegmentHealth, RepairError> {
-    let Some((_, meta)) = named(disk, shard, offsets)? else { return Ok(SegmentHealth::Unreferenced) };
+    let Some((_, meta)) = find_in_newest_snapshot(disk, shard, offsets)? else {
+        return Ok(SegmentHealth::Unreferenced);
+    };
     let error = match Segment::open(disk, shard, &meta).and_then(|segment| segment.verify().map(|()| segment)) {
         Ok(segment) => return Ok(SegmentHealth::Intact(segment)),
         Err(error) if error.is_damage() => error,
@@ -213,16 +217,16 @@ pub fn check_segment(disk: &dyn Disk, shard: ShardId, offsets: (Offset, Offset))
     };
     Ok(match open_if_equivalent(disk, shard, &meta)? {
         Some(segment) => SegmentHealth::Reencoded(segment),
-        None => SegmentHealth::Damaged(meta, Damage::from_error(shard, &meta, &error)),
+        None => SegmentHealth::Damaged(meta, FileDamage::from_error(shard, &meta, &error)),
     })
 }
 
 /// Returns the newest intact snapshot and its entry for the segment with these offsets.
-fn named(
+fn find_in_newest_snapshot(
     disk: &dyn Disk,
     shard: ShardId,
     offsets: (Offset, Offset),
-) -> Result<Option<(snapshot::StoredShard, SegmentMeta)>, SnapshotError> {
+) -> Result<Option<(snapshot::StoredShardSnapshot, SegmentMeta)>, SnapshotError> {
     let Some(stored) = snapshot::latest(disk, shard)?.newest else { return Ok(None) };
     let meta = stored.snapshot.segments.iter().find(|meta| (meta.from, meta.to) == offsets).copied();
     Ok(meta.map(|meta| (stored, meta)))
@@ -272,11 +276,11 @@ pub fn install_segments(
     let (Some(mut stored), Some(all)) = (latest, SegmentMeta::joined(replacements)) else {
         return reject("there is no local segment to replace");
     };
-    let named = &mut stored.snapshot.segments;
-    let Some(within) = segments_within(named, all.offsets(), |meta| meta) else {
+    let find_in_newest_snapshot = &mut stored.snapshot.segments;
+    let Some(within) = segments_within(find_in_newest_snapshot, all.offsets(), |meta| meta) else {
         return reject("the newest local snapshot no longer references it");
     };
-    let own = &named[within.clone()];
+    let own = &find_in_newest_snapshot[within.clone()];
     if SegmentMeta::joined(own).is_none_or(|own| own.digest != all.digest) {
         return reject("the replacement has different records");
     }
@@ -299,8 +303,8 @@ pub fn install_segments(
     }
     let open = |meta| Segment::open(disk, shard, meta);
     let segments = metas.iter().map(open).collect::<Result<_, _>>()?;
-    if named[within.clone()] != metas[..] {
-        named.splice(within, metas);
+    if find_in_newest_snapshot[within.clone()] != metas[..] {
+        find_in_newest_snapshot.splice(within, metas);
         snapshot::write(disk, &stored.snapshot, &stored.conf)?;
     }
     Ok(RepairOutcome::Done(segments))
@@ -308,10 +312,15 @@ pub fn install_segments(
 
 /// Rewrites the newest snapshot to describe the segment as `meta`, unless it already does.
 pub fn update_snapshot_entry(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<(), RepairError> {
-    let Some((mut stored, own)) = named(disk, shard, (meta.from, meta.to))? else { return Ok(()) };
+    let Some((mut stored, own)) = find_in_newest_snapshot(disk, shard, (meta.from, meta.to))? else { return Ok(()) };
     if own != *meta {
-        for named in stored.snapshot.segments.iter_mut().filter(|named| named.name() == meta.name()) {
-            *named = *meta;
+        for find_in_newest_snapshot in stored
+            .snapshot
+            .segments
+            .iter_mut()
+            .filter(|find_in_newest_snapshot| find_in_newest_snapshot.name() == meta.name())
+        {
+            *find_in_newest_snapshot = *meta;
         }
         snapshot::write(disk, &stored.snapshot, &stored.conf)?;
     }
@@ -322,7 +331,7 @@ pub fn update_snapshot_entry(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScrubTargets {
     /// A damaged snapshot that is newer than every intact one, if any.
-    pub damaged: Option<(Index, Damage)>,
+    pub damaged: Option<(RaftIndex, FileDamage)>,
     /// The size of the newest intact snapshot, which has already been read.
     pub bytes: u64,
     /// The segments that the newest intact snapshot references, in offset order.
@@ -334,7 +343,7 @@ pub fn scrub_targets(disk: &dyn Disk, shard: ShardId) -> Result<ScrubTargets, Sn
     let latest = snapshot::latest(disk, shard)?;
     let damaged = latest.damaged.into_iter().next().map(|(index, error)| {
         let file = snapshot::path(shard, index);
-        (index, Damage { file, at: None, why: error.to_string() })
+        (index, FileDamage { file, at: None, why: error.to_string() })
     });
     let Some(stored) = latest.newest else { return Ok(ScrubTargets { damaged, ..ScrubTargets::default() }) };
     let path = snapshot::path(shard, stored.snapshot.position.index);
@@ -348,7 +357,7 @@ pub fn scrub_targets(disk: &dyn Disk, shard: ShardId) -> Result<ScrubTargets, Sn
 pub fn install_snapshot(
     disk: &dyn Disk,
     shard: ShardId,
-    position: Position,
+    position: RaftPosition,
     fits: FileChecksum,
 ) -> Result<RepairOutcome<()>, RepairError> {
     let name = snapshot::name(position.index);

@@ -30,7 +30,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-pub use self::index::BlockEntry;
+pub use self::index::BlockIndexEntry;
 use self::index::{decode_index, field, index_sum};
 pub use self::writer::SegmentWriter;
 use super::disk::{Disk, DiskFile, OpenMode, is_full, remove_if_exists, remove_unless_leased};
@@ -39,7 +39,7 @@ use millpond_base::entry::{SegmentMeta, segment_offsets};
 use millpond_base::id::{Offset, ShardId};
 use millpond_base::limits::SEGMENT_INDEX_BYTES_MAX;
 use millpond_base::mutant;
-use millpond_base::record::{Stream, Summary};
+use millpond_base::record::{RecordsSummary, Stream};
 
 const HEADER_BYTES: usize = 16;
 const FOOTER_BYTES: usize = 56;
@@ -68,7 +68,7 @@ pub enum SegmentError {
         block: usize,
         /// The block's position in the file.
         position: u64,
-        range: LostRange,
+        range: DamagedRecordRange,
     },
     /// The segment could not be opened when its replica started.
     #[error("{file} could not be opened ({why}): {range} must be read from another replica")]
@@ -76,7 +76,7 @@ pub enum SegmentError {
         /// The path, relative to the data directory.
         file: String,
         why: Arc<str>,
-        range: LostRange,
+        range: DamagedRecordRange,
     },
     /// The file is corrupt outside its blocks, or does not match its manifest.
     #[error("{file} is damaged: {part}. It must be copied from another replica")]
@@ -117,7 +117,7 @@ impl SegmentError {
 
 /// The offsets and time range covered by a damaged part of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LostRange {
+pub struct DamagedRecordRange {
     pub first: Offset,
     pub last: Offset,
     /// The earliest timestamp of the affected records, in nanoseconds since the Unix epoch.
@@ -125,8 +125,8 @@ pub struct LostRange {
     pub latest: i64,
 }
 
-impl LostRange {
-    fn from_summary(summary: &Summary) -> Self {
+impl DamagedRecordRange {
+    fn from_summary(summary: &RecordsSummary) -> Self {
         Self {
             first: Offset(summary.first_offset),
             last: Offset(summary.last_offset),
@@ -136,7 +136,7 @@ impl LostRange {
     }
 }
 
-impl fmt::Display for LostRange {
+impl fmt::Display for DamagedRecordRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { first, last, earliest, latest } = self;
         write!(f, "offsets {first} to {last}, times {earliest} to {latest}")
@@ -208,7 +208,7 @@ pub struct Segment {
     body: SegmentBody,
     meta: SegmentMeta,
     streams: Arc<[Stream]>,
-    blocks: Arc<[BlockEntry]>,
+    blocks: Arc<[BlockIndexEntry]>,
 }
 
 impl Segment {
@@ -254,7 +254,7 @@ impl Segment {
     /// Creates a placeholder for a segment that cannot be opened. It has one block that covers the manifest's whole range and has no known
     /// streams. Every read fails.
     pub fn lost(shard: ShardId, meta: &SegmentMeta, why: &str) -> Self {
-        let summary = Summary {
+        let summary = RecordsSummary {
             first_offset: meta.from.0,
             last_offset: meta.to.0,
             rows: (meta.to.0 - meta.from.0).saturating_add(1),
@@ -262,7 +262,7 @@ impl Segment {
             max_timestamp: meta.max_timestamp,
             raw_bytes: meta.raw_bytes,
         };
-        let block = BlockEntry { summary, position: 0, len: 0, sum: 0, streams: [].into() };
+        let block = BlockIndexEntry { summary, position: 0, len: 0, sum: 0, streams: [].into() };
         let path = format!("{}/{}", shard_dir(shard), meta.name()).into();
         Self { path, body: SegmentBody::Lost(why.into()), meta: *meta, streams: [].into(), blocks: [block].into() }
     }
@@ -282,7 +282,7 @@ impl Segment {
     }
 
     /// Returns the index entries of the blocks, in file order.
-    pub fn blocks(&self) -> &[BlockEntry] {
+    pub fn blocks(&self) -> &[BlockIndexEntry] {
         &self.blocks
     }
 
@@ -323,8 +323,8 @@ impl Segment {
     ///
     /// # Panics
     /// Panics if `block` is out of range.
-    pub fn range(&self, block: usize) -> LostRange {
-        LostRange::from_summary(&self.blocks[block].summary)
+    pub fn range(&self, block: usize) -> DamagedRecordRange {
+        DamagedRecordRange::from_summary(&self.blocks[block].summary)
     }
 
     /// Reads a block and verifies its checksum.
@@ -333,7 +333,8 @@ impl Segment {
     /// Panics if `block` is out of range.
     pub fn read(&self, block: usize) -> Result<Bytes, SegmentError> {
         let entry = &self.blocks[block];
-        let (file, position, range) = (self.path.to_string(), entry.position, LostRange::from_summary(&entry.summary));
+        let (file, position, range) =
+            (self.path.to_string(), entry.position, DamagedRecordRange::from_summary(&entry.summary));
         let mut bytes = vec![0; entry.len as usize];
         match self.read_at(position, &mut bytes) {
             Ok(()) if xxh3_64(&bytes) == entry.sum || mutant!(DamageServed) => Ok(bytes.into()),
@@ -349,9 +350,9 @@ impl Segment {
     /// # Panics
     /// Panics if `block` is out of range.
     pub fn read_part(&self, block: usize, at: usize, into: &mut [u8]) -> Result<(), SegmentError> {
-        let BlockEntry { position, len, summary, .. } = &self.blocks[block];
+        let BlockIndexEntry { position, len, summary, .. } = &self.blocks[block];
         if at + into.len() > *len as usize {
-            let (file, range) = (self.path.to_string(), LostRange::from_summary(summary));
+            let (file, range) = (self.path.to_string(), DamagedRecordRange::from_summary(summary));
             return Err(SegmentError::DamagedBlock { file, block, position: *position, range });
         }
         self.read_at(position + at as u64, into)
@@ -362,7 +363,7 @@ impl Segment {
         match &self.body {
             SegmentBody::Open(file) => file.read_at(at, into).map_err(failed("read", &self.path)),
             SegmentBody::Lost(why) => {
-                let range = LostRange::from_summary(&self.blocks[0].summary);
+                let range = DamagedRecordRange::from_summary(&self.blocks[0].summary);
                 Err(SegmentError::Lost { file: self.path.to_string(), why: Arc::clone(why), range })
             }
         }
@@ -423,8 +424,8 @@ mod tests {
         Stream { tenant: "acme".into(), labels: Labels::new([("app", name)]) }
     }
 
-    fn summary(first: u64, last: u64) -> Summary {
-        Summary {
+    fn summary(first: u64, last: u64) -> RecordsSummary {
+        RecordsSummary {
             first_offset: first,
             last_offset: last,
             rows: last - first + 1,

@@ -28,14 +28,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millpond_base::class::ErrorClass;
-use millpond_base::entry::{Position, SegmentMeta, ShardSnapshot, segment_name};
-use millpond_base::id::{Index, Offset, ShardId, Term};
+use millpond_base::entry::{RaftPosition, SegmentMeta, ShardSnapshot, segment_name};
+use millpond_base::id::{Offset, RaftIndex, ShardId, Term};
 use millpond_base::limits::{REDB_CACHE_BYTES, SNAPSHOT_VALUE_BYTES_MAX};
 use redb::{Database, ReadableDatabase, TableDefinition};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::disk::{self, Disk, DiskFile, OpenMode, remove_if_exists, remove_unless_leased};
-use super::redb_backend::{DiskBackend, Overlay};
+use super::redb_backend::{CopyOnWriteBackend, RedbFileBackend};
 use super::segment::shard_dir;
 
 const VALUES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("values");
@@ -102,7 +102,7 @@ fn is_full(error: &redb::Error) -> bool {
 
 /// A shard's snapshot, with the group's configuration at that point.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoredShard {
+pub struct StoredShardSnapshot {
     pub snapshot: ShardSnapshot,
     /// The Raft group's encoded membership.
     pub conf: Bytes,
@@ -110,9 +110,9 @@ pub struct StoredShard {
 
 /// The metadata group's snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoredMetadata {
+pub struct StoredMetadataSnapshot {
     /// The last Raft entry in the snapshot.
-    pub position: Position,
+    pub position: RaftPosition,
     /// The Raft group's encoded membership.
     pub conf: Bytes,
     /// The encoded cluster metadata.
@@ -125,12 +125,12 @@ pub struct LatestSnapshot<T> {
     /// The newest intact snapshot.
     pub newest: Option<T>,
     /// Newer snapshots that are damaged. If the Raft log was trimmed up to one of these, `newest` is too old to start from.
-    pub damaged: Vec<(Index, SnapshotError)>,
+    pub damaged: Vec<(RaftIndex, SnapshotError)>,
 }
 
 /// Durably writes a shard's snapshot, replacing any with the same index.
 pub fn write(disk: &dyn Disk, snapshot: &ShardSnapshot, conf: &[u8]) -> Result<(), SnapshotError> {
-    let image = SnapshotImage {
+    let image = SnapshotFileContents {
         shard: snapshot.shard,
         position: snapshot.position,
         first_offset: snapshot.first_offset,
@@ -148,8 +148,8 @@ pub fn write(disk: &dyn Disk, snapshot: &ShardSnapshot, conf: &[u8]) -> Result<(
 }
 
 /// Durably writes a snapshot of the metadata group, replacing any with the same index.
-pub fn write_metadata(disk: &dyn Disk, snapshot: &StoredMetadata) -> Result<(), SnapshotError> {
-    let image = SnapshotImage {
+pub fn write_metadata(disk: &dyn Disk, snapshot: &StoredMetadataSnapshot) -> Result<(), SnapshotError> {
+    let image = SnapshotFileContents {
         shard: ShardId::METADATA,
         position: snapshot.position,
         first_offset: Offset(0),
@@ -161,7 +161,7 @@ pub fn write_metadata(disk: &dyn Disk, snapshot: &StoredMetadata) -> Result<(), 
 }
 
 /// Reads and fully verifies a shard's snapshot.
-pub fn read(disk: &dyn Disk, shard: ShardId, index: Index) -> Result<StoredShard, SnapshotError> {
+pub fn read(disk: &dyn Disk, shard: ShardId, index: RaftIndex) -> Result<StoredShardSnapshot, SnapshotError> {
     read_from(disk, path(shard, index), shard, index)
 }
 
@@ -170,9 +170,9 @@ pub(super) fn read_from(
     disk: &dyn Disk,
     path: String,
     shard: ShardId,
-    index: Index,
-) -> Result<StoredShard, SnapshotError> {
-    let image = SnapshotImage::read(disk, path.clone(), shard, index)?;
+    index: RaftIndex,
+) -> Result<StoredShardSnapshot, SnapshotError> {
+    let image = SnapshotFileContents::read(disk, path.clone(), shard, index)?;
     let [conf, segments, keys, streams, _] = image.sections;
     let segments =
         decode_segments(&segments).ok_or_else(|| SnapshotError::Damaged { file: path, part: "segments".to_owned() })?;
@@ -186,29 +186,29 @@ pub(super) fn read_from(
         keys,
         streams,
     };
-    Ok(StoredShard { snapshot, conf: conf.concat().into() })
+    Ok(StoredShardSnapshot { snapshot, conf: conf.concat().into() })
 }
 
 /// Reads and fully verifies a snapshot of the metadata group.
-pub fn read_metadata(disk: &dyn Disk, index: Index) -> Result<StoredMetadata, SnapshotError> {
-    let image = SnapshotImage::read(disk, path(ShardId::METADATA, index), ShardId::METADATA, index)?;
+pub fn read_metadata(disk: &dyn Disk, index: RaftIndex) -> Result<StoredMetadataSnapshot, SnapshotError> {
+    let image = SnapshotFileContents::read(disk, path(ShardId::METADATA, index), ShardId::METADATA, index)?;
     let [conf, _, _, _, state] = image.sections;
-    Ok(StoredMetadata { position: image.position, conf: conf.concat().into(), state: state.concat().into() })
+    Ok(StoredMetadataSnapshot { position: image.position, conf: conf.concat().into(), state: state.concat().into() })
 }
 
 /// Finds a shard's newest intact snapshot.
-pub fn latest(disk: &dyn Disk, shard: ShardId) -> Result<LatestSnapshot<StoredShard>, SnapshotError> {
+pub fn latest(disk: &dyn Disk, shard: ShardId) -> Result<LatestSnapshot<StoredShardSnapshot>, SnapshotError> {
     find_latest(disk, shard, |index| read(disk, shard, index))
 }
 
 /// Finds the metadata group's newest intact snapshot.
-pub fn latest_metadata(disk: &dyn Disk) -> Result<LatestSnapshot<StoredMetadata>, SnapshotError> {
+pub fn latest_metadata(disk: &dyn Disk) -> Result<LatestSnapshot<StoredMetadataSnapshot>, SnapshotError> {
     find_latest(disk, ShardId::METADATA, |index| read_metadata(disk, index))
 }
 
 /// Deletes a group's unfinished snapshots and those older than index `registered`. Files that another node is fetching are left for a later
 /// call.
-pub fn remove_older(disk: &dyn Disk, shard: ShardId, registered: Index) -> Result<(), SnapshotError> {
+pub fn remove_older(disk: &dyn Disk, shard: ShardId, registered: RaftIndex) -> Result<(), SnapshotError> {
     let dir = shard_dir(shard);
     for name in disk.list(&dir).map_err(failed("list", &dir))? {
         let unfinished = name.starts_with("snapshot-") && name.ends_with(".redb.tmp");
@@ -243,27 +243,27 @@ pub fn remove_replaced(
 }
 
 /// Returns a snapshot's path, relative to the data directory.
-pub fn path(shard: ShardId, index: Index) -> String {
+pub fn path(shard: ShardId, index: RaftIndex) -> String {
     format!("{}/{}", shard_dir(shard), name(index))
 }
 
 /// Returns a snapshot's file name within its group's directory.
-pub fn name(index: Index) -> String {
+pub fn name(index: RaftIndex) -> String {
     format!("snapshot-{:020}.redb", index.0)
 }
 
-fn index_of(name: &str) -> Option<Index> {
-    name.strip_prefix("snapshot-")?.strip_suffix(".redb")?.parse().ok().map(Index)
+fn index_of(name: &str) -> Option<RaftIndex> {
+    name.strip_prefix("snapshot-")?.strip_suffix(".redb")?.parse().ok().map(RaftIndex)
 }
 
 fn find_latest<T>(
     disk: &dyn Disk,
     shard: ShardId,
-    read: impl Fn(Index) -> Result<T, SnapshotError>,
+    read: impl Fn(RaftIndex) -> Result<T, SnapshotError>,
 ) -> Result<LatestSnapshot<T>, SnapshotError> {
     let dir = shard_dir(shard);
     let names = disk.list(&dir).map_err(failed("list", &dir))?;
-    let mut indexes: Vec<Index> = names.iter().filter_map(|name| index_of(name)).collect();
+    let mut indexes: Vec<RaftIndex> = names.iter().filter_map(|name| index_of(name)).collect();
     indexes.sort_unstable();
     let mut damaged = Vec::new();
     for index in indexes.into_iter().rev() {
@@ -277,16 +277,16 @@ fn find_latest<T>(
 }
 
 /// The stored form of a snapshot: its header fields and sections 1 to 5.
-struct SnapshotImage {
+struct SnapshotFileContents {
     shard: ShardId,
-    position: Position,
+    position: RaftPosition,
     first_offset: Offset,
     next_offset: Offset,
     time: u64,
     sections: [Vec<Bytes>; 5],
 }
 
-impl SnapshotImage {
+impl SnapshotFileContents {
     fn write(&self, disk: &dyn Disk) -> Result<(), SnapshotError> {
         let dir = shard_dir(self.shard);
         disk.create_dir(&dir).map_err(failed("create", &dir))?;
@@ -331,9 +331,9 @@ impl SnapshotImage {
         value_sum(self.shard, self.position.index, key, value)
     }
 
-    fn read(disk: &dyn Disk, path: String, shard: ShardId, index: Index) -> Result<Self, SnapshotError> {
+    fn read(disk: &dyn Disk, path: String, shard: ShardId, index: RaftIndex) -> Result<Self, SnapshotError> {
         let file = disk.open(&path, OpenMode::Read).map_err(failed("open", &path))?;
-        let overlay = Overlay::new(file).map_err(failed("open", &path))?;
+        let overlay = CopyOnWriteBackend::new(file).map_err(failed("open", &path))?;
         // redb trusts its file, so a damaged one may cause a panic as well as wrong results.
         let read = catch_unwind(AssertUnwindSafe(|| {
             let database = redb::Builder::new().set_cache_size(REDB_CACHE_BYTES).create_with_backend(overlay)?;
@@ -354,7 +354,7 @@ impl SnapshotImage {
     fn read_values(
         database: &Database,
         shard: ShardId,
-        index: Index,
+        index: RaftIndex,
     ) -> Result<Result<Self, SnapshotFault>, redb::Error> {
         let table = database.begin_read()?.open_table(VALUES)?;
         let value = |key: u64| -> Result<Result<Bytes, SnapshotFault>, redb::Error> {
@@ -395,7 +395,7 @@ impl SnapshotImage {
         let counts = std::array::from_fn(|section| u32::from_le_bytes(field(header, 37 + section * 4)));
         let image = Self {
             shard: ShardId(u32::from_le_bytes(field(header, 1))),
-            position: Position { index: Index(number(0)), term: Term(number(1)) },
+            position: RaftPosition { index: RaftIndex(number(0)), term: Term(number(1)) },
             first_offset,
             next_offset: Offset(number(2)),
             time: number(3),
@@ -432,7 +432,7 @@ pub(super) fn create_file(
 pub(super) fn database_on(file: Arc<dyn DiskFile>, path: &str) -> Result<Database, SnapshotError> {
     redb::Builder::new()
         .set_cache_size(REDB_CACHE_BYTES)
-        .create_with_backend(DiskBackend(file))
+        .create_with_backend(RedbFileBackend(file))
         .map_err(|error| redb_error("open", path)(error.into()))
 }
 
@@ -442,7 +442,7 @@ pub(super) fn verified(stored: &[u8], sum: impl FnOnce(&[u8]) -> u64) -> Option<
     (sum(value).to_le_bytes() == *found).then(|| Bytes::copy_from_slice(value))
 }
 
-fn value_sum(shard: ShardId, index: Index, key: u64, value: &[u8]) -> u64 {
+fn value_sum(shard: ShardId, index: RaftIndex, key: u64, value: &[u8]) -> u64 {
     let mut hash = Xxh3::new();
     hash.update(&shard.0.to_le_bytes());
     hash.update(&index.0.to_le_bytes());
@@ -532,7 +532,7 @@ mod tests {
         };
         ShardSnapshot {
             shard: SHARD,
-            position: Position { index: Index(index), term: Term(3) },
+            position: RaftPosition { index: RaftIndex(index), term: Term(3) },
             first_offset: Offset(0),
             next_offset: Offset(8_000),
             time: 99,
@@ -555,16 +555,16 @@ mod tests {
         let written = snapshot(5, 3);
         write(&disk, &written, b"conf").unwrap();
         disk.crash();
-        let before = bytes_of(&disk, &path(SHARD, Index(5)));
+        let before = bytes_of(&disk, &path(SHARD, RaftIndex(5)));
         let found = latest(&disk, SHARD).unwrap();
         assert!(found.damaged.is_empty());
-        assert_eq!(found.newest, Some(StoredShard { snapshot: written, conf: Bytes::from_static(b"conf") }));
-        assert_eq!(bytes_of(&disk, &path(SHARD, Index(5))), before);
+        assert_eq!(found.newest, Some(StoredShardSnapshot { snapshot: written, conf: Bytes::from_static(b"conf") }));
+        assert_eq!(bytes_of(&disk, &path(SHARD, RaftIndex(5))), before);
     }
 
     /// Returns a file's values by section and number, without their checksums.
     fn values(disk: &LossyDisk, path: &str) -> BTreeMap<(u64, u64), Vec<u8>> {
-        let overlay = Overlay::new(disk.open(path, OpenMode::Read).unwrap()).unwrap();
+        let overlay = CopyOnWriteBackend::new(disk.open(path, OpenMode::Read).unwrap()).unwrap();
         let database = redb::Builder::new().create_with_backend(overlay).unwrap();
         let table = database.begin_read().unwrap().open_table(VALUES).unwrap();
         let value = |(key, value): (redb::AccessGuard<'_, u64>, redb::AccessGuard<'_, &[u8]>)| {
@@ -581,7 +581,7 @@ mod tests {
         written.segments.remove(0);
         written.first_offset = Offset(10);
         write(&disk, &written, b"conf").unwrap();
-        let values = values(&disk, &path(SHARD, Index(5)));
+        let values = values(&disk, &path(SHARD, RaftIndex(5)));
         let hex = |key| values[&key].iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let header = "02 02000000 0500000000000000 0300000000000000 401f000000000000 6300000000000000 \
                     01000000 01000000 01000000 01000000 00000000 0a00000000000000";
@@ -597,7 +597,7 @@ mod tests {
     #[test]
     fn a_version_1_snapshot_has_first_offset_zero() {
         let disk = LossyDisk::new(1);
-        let (index, written) = (Index(5), snapshot(5, 0));
+        let (index, written) = (RaftIndex(5), snapshot(5, 0));
         write(&disk, &written, b"conf").unwrap();
         let path = path(SHARD, index);
         let database = database_on(disk.open(&path, OpenMode::ReadWrite).unwrap(), &path).unwrap();
@@ -618,8 +618,8 @@ mod tests {
     fn a_metadata_snapshot_round_trips_with_a_state_of_several_chunks() {
         let disk = LossyDisk::new(2);
         assert_eq!(latest_metadata(&disk).unwrap().newest, None);
-        let written = StoredMetadata {
-            position: Position { index: Index(9), term: Term(1) },
+        let written = StoredMetadataSnapshot {
+            position: RaftPosition { index: RaftIndex(9), term: Term(1) },
             conf: Bytes::new(),
             state: (0..200_000_u32).map(|at| at.to_le_bytes()[0]).collect::<Vec<u8>>().into(),
         };
@@ -633,22 +633,22 @@ mod tests {
         for index in [4, 12, 30] {
             write(&disk, &snapshot(index, 0), b"").unwrap();
         }
-        let file = disk.open(&path(SHARD, Index(30)), OpenMode::ReadWrite).unwrap();
+        let file = disk.open(&path(SHARD, RaftIndex(30)), OpenMode::ReadWrite).unwrap();
         file.write_at(0, &[&[0; 8192]]).unwrap();
         let found = latest(&disk, SHARD).unwrap();
-        assert_eq!(found.newest.unwrap().snapshot.position.index, Index(12));
-        assert_eq!(found.damaged[0].0, Index(30));
-        remove_older(&disk, SHARD, Index(12)).unwrap();
-        assert!(matches!(read(&disk, SHARD, Index(4)), Err(SnapshotError::Io { .. })));
-        read(&disk, SHARD, Index(12)).unwrap();
+        assert_eq!(found.newest.unwrap().snapshot.position.index, RaftIndex(12));
+        assert_eq!(found.damaged[0].0, RaftIndex(30));
+        remove_older(&disk, SHARD, RaftIndex(12)).unwrap();
+        assert!(matches!(read(&disk, SHARD, RaftIndex(4)), Err(SnapshotError::Io { .. })));
+        read(&disk, SHARD, RaftIndex(12)).unwrap();
     }
 
     #[test]
     fn a_snapshot_renamed_to_another_index_is_damaged() {
         let disk = LossyDisk::new(4);
         write(&disk, &snapshot(4, 0), b"").unwrap();
-        disk.rename(&path(SHARD, Index(4)), &path(SHARD, Index(5))).unwrap();
-        assert!(matches!(read(&disk, SHARD, Index(5)), Err(SnapshotError::Damaged { .. })));
+        disk.rename(&path(SHARD, RaftIndex(4)), &path(SHARD, RaftIndex(5))).unwrap();
+        assert!(matches!(read(&disk, SHARD, RaftIndex(5)), Err(SnapshotError::Damaged { .. })));
     }
 
     proptest! {
@@ -664,21 +664,21 @@ mod tests {
             let found = latest(&disk, SHARD).unwrap();
             prop_assert!(found.damaged.is_empty());
             let index = found.newest.unwrap().snapshot.position.index;
-            prop_assert!(index == Index(2) || !done && index == Index(1));
+            prop_assert!(index == RaftIndex(2) || !done && index == RaftIndex(1));
             write(&disk, &snapshot(2, 1), b"new").unwrap();
         }
 
         #[test]
         fn a_bit_flip_is_detected_or_harmless(seed in any::<u64>(), flips in prop::collection::vec(any::<u64>(), 8)) {
             let disk = LossyDisk::new(seed);
-            let written = StoredShard { snapshot: snapshot(6, 2), conf: Bytes::from_static(b"conf") };
+            let written = StoredShardSnapshot { snapshot: snapshot(6, 2), conf: Bytes::from_static(b"conf") };
             write(&disk, &written.snapshot, &written.conf).unwrap();
-            let path = path(SHARD, Index(6));
+            let path = path(SHARD, RaftIndex(6));
             let len = bytes_of(&disk, &path).len() as u64;
             for flip in flips {
                 let (offset, bit) = ((flip >> 3) % len.min(300_000), u8::try_from(flip % 8).unwrap());
                 disk.flip_bit(&path, offset, bit);
-                if let Ok(read) = read(&disk, SHARD, Index(6)) {
+                if let Ok(read) = read(&disk, SHARD, RaftIndex(6)) {
                     prop_assert!(read == written);
                 }
                 disk.flip_bit(&path, offset, bit);

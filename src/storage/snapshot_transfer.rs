@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use bytes::Bytes;
-use millpond_base::entry::{Position, SegmentMeta};
-use millpond_base::id::{Index, ShardId};
+use millpond_base::entry::{RaftPosition, SegmentMeta};
+use millpond_base::id::{RaftIndex, ShardId};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::disk::{Disk, DiskFile, OpenMode, is_sync_due, remove_if_exists, remove_unless_leased};
@@ -34,7 +34,7 @@ const READ_BYTES: usize = 1 << 20;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotDescription {
     /// The last Raft entry in the snapshot.
-    pub position: Position,
+    pub position: RaftPosition,
     /// The length and hash of the snapshot file.
     pub file: FileChecksum,
     /// The segments that the snapshot references, in offset order.
@@ -50,7 +50,7 @@ pub struct FileChecksum {
 
 /// The contents of a shard's directory before a transfer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LocalFiles {
+pub struct LocalShardFiles {
     /// The length of each file, by name.
     pub files: BTreeMap<String, u64>,
     /// The segments that the newest intact local snapshot references.
@@ -62,7 +62,7 @@ pub struct LocalFiles {
 pub struct ReceivedSnapshot {
     pub shard: ShardId,
     /// The last Raft entry in the snapshot.
-    pub position: Position,
+    pub position: RaftPosition,
     /// The segments that the received snapshot references.
     pub segments: Vec<SegmentMeta>,
     /// The received files that still have the temporary `.part` suffix. The others already have their final names.
@@ -75,14 +75,14 @@ pub struct ReceivedSnapshot {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InstalledSnapshot {
     /// The last Raft entry in the snapshot.
-    pub position: Position,
+    pub position: RaftPosition,
     /// The Raft group's encoded membership as of the snapshot.
     pub conf: Bytes,
 }
 
 /// The result of installing a received snapshot with [`install`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum InstallOutcome {
+pub enum SnapshotInstallOutcome {
     /// The snapshot is installed and durable.
     Done(InstalledSnapshot),
     /// The named file is missing. Nothing was changed.
@@ -103,7 +103,7 @@ pub fn describe_newest(disk: &dyn Disk, shard: ShardId) -> Result<Option<Snapsho
 pub fn all_files_exist(
     disk: &dyn Disk,
     shard: ShardId,
-    index: Index,
+    index: RaftIndex,
     segments: &[SegmentMeta],
 ) -> Result<bool, SnapshotError> {
     let names = names(disk, shard)?;
@@ -126,7 +126,7 @@ pub fn read_chunk(disk: &dyn Disk, path: &str, offset: u64, len: usize) -> Resul
 }
 
 /// Lists a group's files and the segments of its newest snapshot.
-pub fn list_local(disk: &dyn Disk, shard: ShardId) -> Result<LocalFiles, SnapshotError> {
+pub fn list_local(disk: &dyn Disk, shard: ShardId) -> Result<LocalShardFiles, SnapshotError> {
     let dir = shard_dir(shard);
     let mut files = BTreeMap::new();
     for name in names(disk, shard)? {
@@ -135,7 +135,7 @@ pub fn list_local(disk: &dyn Disk, shard: ShardId) -> Result<LocalFiles, Snapsho
         files.insert(name, file.len().map_err(failed("get the size of", &path))?);
     }
     let segments = snapshot::latest(disk, shard)?.newest.map_or_else(Vec::new, |stored| stored.snapshot.segments);
-    Ok(LocalFiles { files, segments })
+    Ok(LocalShardFiles { files, segments })
 }
 
 /// Writes a chunk of a `.part` file at `offset`, first truncating any data beyond `offset`. At offset 0 the file is recreated, with space
@@ -211,7 +211,7 @@ pub fn checksum_file(disk: &dyn Disk, shard: ShardId, name: &str) -> Result<Opti
 
 /// Durably installs a fully received snapshot and deletes the leftovers of other transfers. The caller needs exclusive access to the
 /// directory. Segments that the snapshot does not reference are kept until the replica starts from it.
-pub fn install(disk: &dyn Disk, incoming: &ReceivedSnapshot) -> Result<InstallOutcome, SnapshotError> {
+pub fn install(disk: &dyn Disk, incoming: &ReceivedSnapshot) -> Result<SnapshotInstallOutcome, SnapshotError> {
     let (shard, index) = (incoming.shard, incoming.position.index);
     let (dir, snapshot_name) = (shard_dir(shard), snapshot::name(index));
     let current_name = |name: &str| {
@@ -220,17 +220,17 @@ pub fn install(disk: &dyn Disk, incoming: &ReceivedSnapshot) -> Result<InstallOu
     let names = names(disk, shard)?;
     let needed = incoming.segments.iter().map(SegmentMeta::name).chain([snapshot_name.clone()]);
     if let Some(lacking) = needed.map(|name| current_name(&name)).find(|name| !names.contains(name)) {
-        return Ok(InstallOutcome::MissingFile(lacking));
+        return Ok(SnapshotInstallOutcome::MissingFile(lacking));
     }
     let read = snapshot::read_from(disk, format!("{dir}/{}", current_name(&snapshot_name)), shard, index);
     let mut stored = match read {
         Ok(stored) => stored,
-        Err(error @ SnapshotError::Damaged { .. }) => return Ok(InstallOutcome::Mismatch(error.to_string())),
+        Err(error @ SnapshotError::Damaged { .. }) => return Ok(SnapshotInstallOutcome::Mismatch(error.to_string())),
         Err(error) => return Err(error),
     };
     if stored.snapshot.position != incoming.position || stored.snapshot.segments != incoming.segments {
         let why = format!("the received snapshot through index {index} does not match its manifest");
-        return Ok(InstallOutcome::Mismatch(why));
+        return Ok(SnapshotInstallOutcome::Mismatch(why));
     }
     let rename_part = |name: &str| {
         let (from, to) = (format!("{dir}/{name}{PART_SUFFIX}"), format!("{dir}/{name}"));
@@ -254,7 +254,7 @@ pub fn install(disk: &dyn Disk, incoming: &ReceivedSnapshot) -> Result<InstallOu
         disk.sync_dir(&dir).map_err(failed("sync", &dir))?;
     }
     remove_part_files(disk, shard)?;
-    Ok(InstallOutcome::Done(InstalledSnapshot { position: incoming.position, conf: stored.conf }))
+    Ok(SnapshotInstallOutcome::Done(InstalledSnapshot { position: incoming.position, conf: stored.conf }))
 }
 
 /// Deletes all files of a group whose replica was removed. Returns `false` if leased files remain for a later call.

@@ -1,9 +1,9 @@
 //! Tests a shard's files across seals and crashes, against a model of the registered segments.
 
 use bytes::Bytes;
-use millpond_base::entry::{Position, SegmentMeta, ShardSnapshot};
-use millpond_base::id::{Index, Offset, ShardId, Term};
-use millpond_base::record::Summary;
+use millpond_base::entry::{RaftPosition, SegmentMeta, ShardSnapshot};
+use millpond_base::id::{Offset, RaftIndex, ShardId, Term};
+use millpond_base::record::RecordsSummary;
 use proptest::prelude::*;
 
 use super::lossy::LossyDisk;
@@ -14,17 +14,17 @@ const SHARD: ShardId = ShardId(3);
 
 /// A randomly generated test action: a seal or a crash.
 #[derive(Clone, Copy, Debug)]
-enum Step {
+enum SealOrCrash {
     /// Seals `records` records, with a power loss after `power` disk operations.
     Seal { records: u64, power: u64 },
     /// Crashes the process or the whole host.
     Stop { host: bool },
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = SealOrCrash> {
     prop_oneof![
-        4 => (1..40_u64, 1..120_u64).prop_map(|(records, power)| Step::Seal { records, power }),
-        1 => any::<bool>().prop_map(|host| Step::Stop { host }),
+        4 => (1..40_u64, 1..120_u64).prop_map(|(records, power)| SealOrCrash::Seal { records, power }),
+        1 => any::<bool>().prop_map(|host| SealOrCrash::Stop { host }),
     ]
 }
 
@@ -39,7 +39,7 @@ enum SealError {
 /// Returns the expected state after a seal: `before` plus one segment.
 fn sealed(before: &ShardSnapshot, meta: SegmentMeta) -> ShardSnapshot {
     let mut after = before.clone();
-    after.position = Position { index: Index(before.position.index.0 + 1), term: Term(1) };
+    after.position = RaftPosition { index: RaftIndex(before.position.index.0 + 1), term: Term(1) };
     after.next_offset = Offset(meta.to.0 + 1);
     after.time += 7;
     after.segments.push(meta);
@@ -54,7 +54,7 @@ fn seal(disk: &LossyDisk, before: &ShardSnapshot, records: u64) -> Result<ShardS
     for (at, offset) in (from.0..from.0 + records).enumerate().step_by(7) {
         let last = (offset + 6).min(from.0 + records - 1);
         let time = i64::try_from(at).unwrap();
-        let summary = Summary {
+        let summary = RecordsSummary {
             first_offset: offset,
             last_offset: last,
             rows: last - offset + 1,
@@ -84,7 +84,7 @@ fn restore(disk: &LossyDisk) -> Result<ShardSnapshot, SealError> {
 fn empty_snapshot() -> ShardSnapshot {
     ShardSnapshot {
         shard: SHARD,
-        position: Position::default(),
+        position: RaftPosition::default(),
         first_offset: Offset(0),
         next_offset: Offset(0),
         time: 0,
@@ -103,7 +103,7 @@ proptest! {
         let mut registered = empty_snapshot();
         for step in steps {
             match step {
-                Step::Seal { records, power } => {
+                SealOrCrash::Seal { records, power } => {
                     disk.power_off_after(power);
                     if let Ok(after) = seal(&disk, &registered, records) {
                         registered = after;
@@ -111,8 +111,8 @@ proptest! {
                     }
                     disk.crash();
                 }
-                Step::Stop { host: true } => disk.crash(),
-                Step::Stop { host: false } => disk.kill(),
+                SealOrCrash::Stop { host: true } => disk.crash(),
+                SealOrCrash::Stop { host: false } => disk.kill(),
             }
             let found = restore(&disk).unwrap();
             let more = found.segments.len() - registered.segments.len();

@@ -19,10 +19,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use hyper::Method;
 use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec, LocalNode, wait_ready};
-use millpond_actors::testbed::observe::{self, ObserveError, ReadSource, ShardView};
+use millpond_actors::testbed::observe::{self, ClusterReadError, ReadSource, ShardView};
 use millpond_api::nodes::{ClusterReport, MemberReport, NodeReport};
 use millpond_api::tree::{ActorReport, TreeReport};
-use millpond_client::http::{Client, HttpResponse, Pusher, StreamBody, encode};
+use millpond_client::http::{Client, HttpResponse, PushStreamEncoder, RetryingPushClient, encode};
 use millpond_client::input::LineGenerator;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
@@ -261,7 +261,7 @@ impl TestCluster {
     }
 
     /// Returns the lines of a shard, read through node `id`.
-    pub async fn shard_lines(&self, id: u64, shard: u32, source: ReadSource) -> Result<Vec<String>, ObserveError> {
+    pub async fn shard_lines(&self, id: u64, shard: u32, source: ReadSource) -> Result<Vec<String>, ClusterReadError> {
         let mut lines = Vec::new();
         observe::read_shard(&self.client, &self.url(id), shard, 0, source, |record| {
             lines.push(record.line.into_owned());
@@ -440,7 +440,7 @@ impl Producers {
         };
         let progress: Vec<Arc<ProducerProgress>> = before.acknowledged.iter().map(from).map(Arc::new).collect();
         let spawn = |(at, progress): (usize, &Arc<ProducerProgress>)| {
-            let pusher = Pusher::new(client.clone(), cluster.urls(), at, RETRY_TIMEOUT);
+            let pusher = RetryingPushClient::new(client.clone(), cluster.urls(), at, RETRY_TIMEOUT);
             tokio::spawn(produce(at, pusher, load, Arc::clone(progress), Arc::clone(&stop)))
         };
         let tasks = progress.iter().enumerate().map(spawn).collect();
@@ -493,7 +493,7 @@ impl Producers {
 
 async fn produce(
     at: usize,
-    mut pusher: Pusher,
+    mut pusher: RetryingPushClient,
     load: Load,
     progress: Arc<ProducerProgress>,
     stop: Arc<AtomicBool>,
@@ -503,7 +503,7 @@ async fn produce(
     let mut next = progress.acknowledged.load(Ordering::SeqCst);
     let mut ticks = tokio::time::interval(load.interval.max(Duration::from_millis(1)));
     while !stop.load(Ordering::SeqCst) {
-        let mut stream = StreamBody::new(format!(r#"{{service_name="producer",producer="{at}"}}"#));
+        let mut stream = PushStreamEncoder::new(format!(r#"{{service_name="producer",producer="{at}"}}"#));
         for number in next..next + load.records {
             if load.random_lines {
                 padding = noise(&mut rng, load.line_bytes);
@@ -541,7 +541,7 @@ impl ReplicaContents {
         url: &str,
         shard: u32,
         source: ReadSource,
-    ) -> Result<(), ObserveError> {
+    ) -> Result<(), ClusterReadError> {
         let from = self.next;
         observe::read_shard(client, url, shard, from, source, |record| {
             assert_eq!(record.offset, self.next, "shard {shard} at {url}: offsets must be contiguous");
@@ -625,9 +625,9 @@ impl TestCluster {
 
     /// Pushes lines to one stream through a node, and retries until they are stored. Returns the shards that stored them.
     pub async fn store(&self, id: u64, labels: &str, lines: &[String]) -> Vec<u32> {
-        let mut stream = StreamBody::new(labels);
+        let mut stream = PushStreamEncoder::new(labels);
         lines.iter().for_each(|line| stream.push(now(), line, []));
-        let mut pusher = Pusher::new(self.client.clone(), vec![self.url(id)], 0, WAIT_TIMEOUT);
+        let mut pusher = RetryingPushClient::new(self.client.clone(), vec![self.url(id)], 0, WAIT_TIMEOUT);
         pusher.push(&encode([&stream])).await.unwrap_or_else(|error| panic!("{error}")).shards
     }
 

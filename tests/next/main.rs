@@ -7,21 +7,21 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
-use millpond::cluster::{Build, VersionRange};
+use millpond::cluster::{BuildVersions, VersionRange};
 use millpond_actors::boot;
 use millpond_actors::host::{settings, telemetry};
 use millpond_actors::supervision::RootExit;
 use tokio::signal::unix::{SignalKind, signal};
 
-fn build() -> Build {
-    let old = Build::default();
+fn build() -> BuildVersions {
+    let old = BuildVersions::default();
     let drops = std::env::var_os("DROPS_OLD").is_some();
     let later = |VersionRange { oldest, newest }| {
         let newest = newest + 1;
         VersionRange { oldest: if drops { newest } else { oldest }, newest }
     };
     let name = if drops { "after-next" } else { "next" };
-    Build { version: format!("{}+{name}", old.version), protocol: later(old.protocol), disk: later(old.disk) }
+    BuildVersions { version: format!("{}+{name}", old.version), protocol: later(old.protocol), disk: later(old.disk) }
 }
 
 /// Accepts only `serve --config FILE --die-with-parent`, the arguments with which local clusters start their nodes.

@@ -137,9 +137,9 @@ async fn a_stream_over_the_limit_blocks_no_other_record_and_a_fluent_retry_adds_
 
     // The rejected stream fills the first parts of the request, and the existing stream follows in the same shard.
     let long = "x".repeat(200_000);
-    let mut push = millpond_client::http::StreamBody::new(r#"{service_name="new"}"#);
+    let mut push = millpond_client::http::PushStreamEncoder::new(r#"{service_name="new"}"#);
     (0..4).for_each(|_| push.push(now(), &long, []));
-    let mut known = millpond_client::http::StreamBody::new(r#"{service_name="c", index="logs"}"#);
+    let mut known = millpond_client::http::PushStreamEncoder::new(r#"{service_name="c", index="logs"}"#);
     known.push(now(), &long, []);
     let body = millpond_client::http::encode([&push, &known]);
     let answer = world.post(1, "/loki/api/v1/push", "application/x-protobuf", body).await;

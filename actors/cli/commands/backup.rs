@@ -12,7 +12,7 @@ use clap::{Args as ClapArgs, Subcommand};
 use futures_util::stream::{self, StreamExt};
 use hyper::StatusCode;
 use indicatif::{ProgressBar, ProgressStyle};
-use millpond::backup::{BackupManifest, SegmentEntry, SegmentImage};
+use millpond::backup::{BackupManifest, BackupSegmentEntry, DownloadedSegment};
 use millpond::config::StoreUrl;
 use millpond::id::ShardId;
 use millpond_actors::backup::store::BackupStore;
@@ -21,7 +21,7 @@ use millpond_api::backup::{BackupCounts, BackupReport, BackupRequest, BackupStar
 use millpond_client::http::Client;
 
 use super::admin::{fit_columns, table};
-use super::screen::Screen;
+use super::screen::OutputTerminal;
 use super::{NodesArgs, describe_no_response, fetch_with_node, human_bytes, no_response_error, pluralize};
 
 /// Interval between polls of the backup's progress.
@@ -196,7 +196,7 @@ async fn list(url: &StoreUrl, json: bool) -> Result<ExitCode> {
         }
     }
     if rows.len() > 1 {
-        let lines = table(&fit_columns(rows, &OPTIONAL_COLUMNS, Screen::stdout().width()));
+        let lines = table(&fit_columns(rows, &OPTIONAL_COLUMNS, OutputTerminal::stdout().width()));
         lines.iter().try_for_each(|line| say!("{line}"))?;
     }
     Ok(if wrong { ExitCode::FAILURE } else { ExitCode::SUCCESS })
@@ -247,7 +247,7 @@ async fn verify(url: &StoreUrl, backup: Option<String>) -> Result<ExitCode> {
     let store = BackupStore::open(url)?;
     let manifest = select_manifest(&store, url, backup).await?;
     // Two shards of a healthy cluster never share a segment, but if they do, it is read only once.
-    let segments: BTreeMap<String, (ShardId, SegmentEntry)> =
+    let segments: BTreeMap<String, (ShardId, BackupSegmentEntry)> =
         manifest.segments().map(|(shard, entry)| (entry.object(), (shard, *entry))).collect();
     let mut progress = ProgressReporter::new(&format!("verify {}", manifest.id));
     let (mut bytes, mut records) = (0, 0);
@@ -278,11 +278,15 @@ async fn verify(url: &StoreUrl, backup: Option<String>) -> Result<ExitCode> {
 }
 
 /// Downloads and decodes a segment, and returns its record count.
-async fn check(store: &BackupStore, shard: ShardId, entry: SegmentEntry) -> (ShardId, SegmentEntry, Result<u64>) {
+async fn check(
+    store: &BackupStore,
+    shard: ShardId,
+    entry: BackupSegmentEntry,
+) -> (ShardId, BackupSegmentEntry, Result<u64>) {
     let outcome = async {
         let bytes = store.segment(&entry).await?;
         let decoded = tokio::task::spawn_blocking(move || {
-            let rows = SegmentImage::open(shard, &entry, bytes)?.rows()?;
+            let rows = DownloadedSegment::open(shard, &entry, bytes)?.rows()?;
             Ok::<_, anyhow::Error>(rows.iter().map(|rows| rows.len() as u64).sum())
         });
         decoded.await?

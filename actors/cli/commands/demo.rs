@@ -23,14 +23,14 @@ use clap::Args as ClapArgs;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use indicatif::{ProgressBar, ProgressStyle};
 use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec, wait_ready};
-use millpond_actors::testbed::observe::{self, ObserveError, ReadSource, RecordView, ShardView};
+use millpond_actors::testbed::observe::{self, ClusterReadError, ReadSource, RecordView, ShardView};
 use millpond_client::http::Client;
-use millpond_client::input::{self, Line, LineGenerator};
+use millpond_client::input::{self, InputLogLine, LineGenerator};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::replication_status::{ReplicationRecovery, ReplicationSnapshot, wait_until_replicated};
-use super::traffic::{LoadProfile, ReadBackResult, Traffic};
+use super::replication_status::{ReplicationHealth, ReplicationRecovery, wait_until_replicated};
+use super::traffic::{LoadProfile, ReadBackResult, WriteLoadGenerator};
 use super::{human_bytes, token};
 
 /// Timeout for a node to become ready.
@@ -200,7 +200,7 @@ async fn run_demo(args: &Args, dir: &Path) -> Result<(bool, LocalCluster)> {
     }
     show_tree(&cluster.nodes[0].url, &dir.join("tls"));
 
-    let traffic = Traffic::discover(lines, client.clone(), cluster.urls()).await?;
+    let traffic = WriteLoadGenerator::discover(lines, client.clone(), cluster.urls()).await?;
     let pressure = LoadProfile {
         writers_per_shard: 2,
         request_bytes: 256 << 10,
@@ -234,7 +234,7 @@ async fn run_demo(args: &Args, dir: &Path) -> Result<(bool, LocalCluster)> {
     let found = read_back(&traffic, &client, &cluster, kill.node).await?;
     let mut under_replicated = None;
     if args.lose_node {
-        let glance = ReplicationSnapshot::fetch(&client, &running_urls(&cluster), SHARDS, REPLICATION_FACTOR).await?;
+        let glance = ReplicationHealth::fetch(&client, &running_urls(&cluster), SHARDS, REPLICATION_FACTOR).await?;
         under_replicated = Some(glance.under_replicated);
     } else {
         cluster.node(kill.node).start()?;
@@ -253,13 +253,13 @@ fn running_urls(cluster: &LocalCluster) -> Vec<String> {
 async fn wait_for_replication(
     cluster: &LocalCluster,
     node: u64,
-    traffic: &Traffic,
+    traffic: &WriteLoadGenerator,
     writers: &mut JoinSet<Result<()>>,
     client: &Client,
     bar: &ProgressBar,
 ) -> Result<ReplicationRecovery> {
     let mut shown = BTreeSet::new();
-    let look = |glance: &ReplicationSnapshot| {
+    let look = |glance: &ReplicationHealth| {
         while let Some(writer) = writers.try_join_next() {
             writer.context("writer task failed")??;
         }
@@ -276,7 +276,7 @@ async fn wait_for_replication(
     wait_until_replicated(client, &running_urls(cluster), SHARDS, REPLICATION_TIMEOUT, look).await
 }
 
-fn find_input(args: &Args) -> Result<Vec<Line>> {
+fn find_input(args: &Args) -> Result<Vec<InputLogLine>> {
     if let Some(path) = &args.input {
         let mut lines =
             input::read_all(path, INPUT_BYTES_MAX).with_context(|| format!("reading {}", path.display()))?;
@@ -294,7 +294,7 @@ fn find_input(args: &Args) -> Result<Vec<Line>> {
     Ok(LineGenerator::new(1).lines(GENERATED_LINES))
 }
 
-fn set_default_service(lines: &mut [Line], service: &str) {
+fn set_default_service(lines: &mut [InputLogLine], service: &str) {
     for line in lines {
         if !line.labels.iter().any(|(name, _)| name == "service_name") {
             line.labels.push(("service_name".to_owned(), service.to_owned()));
@@ -303,7 +303,7 @@ fn set_default_service(lines: &mut [Line], service: &str) {
 }
 
 /// Reads the text files in a directory and its direct subdirectories, up to a size limit. Skips unreadable files.
-fn read_var_log(dir: &Path) -> Vec<Line> {
+fn read_var_log(dir: &Path) -> Vec<InputLogLine> {
     let entries = |dir: &Path| -> Vec<PathBuf> {
         let Ok(entries) = dir.read_dir() else { return Vec::new() };
         let mut paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
@@ -355,7 +355,7 @@ fn show_tree(url: &str, certificates: &Path) {
 
 /// Runs the writers until `until`. Fails as soon as one of them fails.
 async fn send_until(
-    traffic: &Traffic,
+    traffic: &WriteLoadGenerator,
     writers: &mut JoinSet<Result<()>>,
     bar: &ProgressBar,
     began: Instant,
@@ -376,7 +376,7 @@ async fn send_until(
 
 /// Waits until a shard has requests in flight, then kills its leader. The node is frozen first, so that it cannot respond between the check
 /// and the kill.
-async fn kill_a_leader(cluster: &mut LocalCluster, traffic: &Traffic, client: &Client) -> Result<NodeKill> {
+async fn kill_a_leader(cluster: &mut LocalCluster, traffic: &WriteLoadGenerator, client: &Client) -> Result<NodeKill> {
     let deadline = Instant::now() + IN_FLIGHT_TIMEOUT;
     let views = led_shards(client, &cluster.urls(), &traffic.shards()).await?;
     loop {
@@ -423,7 +423,12 @@ async fn led_shards(client: &Client, urls: &[String], of: &BTreeSet<u32>) -> Res
 }
 
 /// Reads every shard by offset from its leader.
-async fn read_back(traffic: &Traffic, client: &Client, cluster: &LocalCluster, killed: u64) -> Result<ReadBackResult> {
+async fn read_back(
+    traffic: &WriteLoadGenerator,
+    client: &Client,
+    cluster: &LocalCluster,
+    killed: u64,
+) -> Result<ReadBackResult> {
     let urls: Vec<String> =
         cluster.nodes.iter().filter(|node| node.id != killed).map(|node| node.url.clone()).collect();
     let bar = ProgressBar::new(traffic.totals().acknowledged);
@@ -453,7 +458,7 @@ async fn read_shard(client: &Client, urls: &[String], shard: u32, see: &impl Fn(
         match read.await {
             Ok(_) => break,
             Err(error) => {
-                let refused = matches!(&error, ObserveError::Status { status, .. } if status.is_client_error());
+                let refused = matches!(&error, ClusterReadError::Status { status, .. } if status.is_client_error());
                 if refused || Instant::now() >= deadline {
                     return Err(error).with_context(|| format!("reading shard {shard}"));
                 }
@@ -466,7 +471,7 @@ async fn read_shard(client: &Client, urls: &[String], shard: u32, see: &impl Fn(
 }
 
 fn summarize(
-    traffic: &Traffic,
+    traffic: &WriteLoadGenerator,
     found: &ReadBackResult,
     kill: &NodeKill,
     took: Duration,

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::range::RangeArgs;
-use super::screen::Screen;
+use super::screen::OutputTerminal;
 use super::{RecordsArgs, search};
 
 #[derive(Args, Clone, Debug)]
@@ -30,7 +30,7 @@ pub(crate) struct ListArgs {
 }
 
 #[derive(Deserialize)]
-struct Envelope<T> {
+struct ListResponseBody<T> {
     data: Vec<T>,
 }
 
@@ -59,9 +59,9 @@ impl ListArgs {
         // A parse error does not identify its selector, so its position can be marked only if there is exactly one.
         let only = if let [(_, selector)] = params { Some(*selector) } else { None };
         let body = search::query_api(&self.nodes.nodes_with_tenant(), path, &pairs, only).await?;
-        let answer: Result<Envelope<T>, _> = serde_json::from_slice(&body);
-        let Envelope { data } = answer.context("unexpected response from the node")?;
-        let screen = Screen::stdout();
+        let answer: Result<ListResponseBody<T>, _> = serde_json::from_slice(&body);
+        let ListResponseBody { data } = answer.context("unexpected response from the node")?;
+        let screen = OutputTerminal::stdout();
         if data.is_empty() {
             screen.report_empty_result();
         }

@@ -321,7 +321,7 @@ impl TextStyle {
     /// Escapes control characters on a terminal, because log text is untrusted.
     pub(crate) fn sanitize(self, text: &str) -> String {
         if self.terminal {
-            shown(text, |character| character != '\t' && is_terminal_control(character))
+            escape_chars(text, |character| character != '\t' && is_terminal_control(character))
         } else {
             text.to_owned()
         }
@@ -329,15 +329,15 @@ impl TextStyle {
 }
 
 /// Escapes the characters for which `escaped` returns true.
-fn shown(text: &str, escaped: impl Fn(char) -> bool) -> String {
+fn escape_chars(text: &str, escaped: impl Fn(char) -> bool) -> String {
     if !text.contains(&escaped) {
         return text.to_owned();
     }
-    let mut shown = String::with_capacity(text.len() + 8);
+    let mut escape_chars = String::with_capacity(text.len() + 8);
     for character in text.chars() {
-        if escaped(character) { shown.extend(character.escape_default()) } else { shown.push(character) }
+        if escaped(character) { escape_chars.extend(character.escape_default()) } else { escape_chars.push(character) }
     }
-    shown
+    escape_chars
 }
 
 #[cfg(test)]

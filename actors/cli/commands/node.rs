@@ -9,7 +9,7 @@ use millpond_api::nodes::{ClusterReport, JoinCandidate, MemberReport, Membership
 use serde_json::json;
 
 use super::admin::{PollStatus, cluster, describe_move, fit_columns, member, post, print_result, table, wait};
-use super::screen::Screen;
+use super::screen::OutputTerminal;
 use super::{CredentialsArgs, NodesArgs, default_nodes, fetch, fetch_json, node_argument};
 
 /// Timeout for a new member to catch up with the cluster metadata.
@@ -139,10 +139,9 @@ async fn list(args: &NodeListArgs) -> Result<()> {
         say!("{}", serde_json::to_string_pretty(&cluster)?)?;
         return Ok(());
     }
-    let screen = Screen::stdout();
-    for (line, cluster_version) in lines(&cluster, screen.width()) {
-        let line = cluster_version
-            .map_or_else(|| screen.paint.sanitize(&line), |cluster_version| screen.paint.level(cluster_version, &line));
+    let screen = OutputTerminal::stdout();
+    for (line, level) in lines(&cluster, screen.width()) {
+        let line = level.map_or_else(|| screen.paint.sanitize(&line), |level| screen.paint.level(level, &line));
         say!("{line}")?;
     }
     Ok(())
@@ -174,15 +173,14 @@ fn lines(cluster: &ClusterReport, width: Option<usize>) -> Vec<(String, Option<&
     };
     let mut rows = vec![header.map(str::to_owned).to_vec()];
     rows.extend(cluster.nodes.iter().map(row));
-    let cluster_version = |member: &MemberReport| match (member.state.as_str(), member.link.as_str()) {
+    let level = |member: &MemberReport| match (member.state.as_str(), member.link.as_str()) {
         ("removed", _) => Some("debug"),
         (_, "suspected" | "refused" | "connecting" | "none") => Some("error"),
         ("active", _) => None,
         (_, _) => Some("warn"),
     };
-    let cluster_versions = [Some("debug")].into_iter().chain(cluster.nodes.iter().map(cluster_version));
-    let mut lines: Vec<_> =
-        table(&fit_columns(rows, &OPTIONAL_COLUMNS, width)).into_iter().zip(cluster_versions).collect();
+    let levels = [Some("debug")].into_iter().chain(cluster.nodes.iter().map(level));
+    let mut lines: Vec<_> = table(&fit_columns(rows, &OPTIONAL_COLUMNS, width)).into_iter().zip(levels).collect();
     for member in &cluster.nodes {
         let reason = member.reason.iter().map(|reason| (format!("node {}: {reason}", member.node), Some("error")));
         lines.extend(reason);

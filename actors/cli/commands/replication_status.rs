@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 /// The cluster's replica moves, under-replicated shards and leader counts at one point in time.
 #[derive(Clone, Debug)]
-pub(crate) struct ReplicationSnapshot {
+pub(crate) struct ReplicationHealth {
     /// The moves in progress, according to the first node.
     pub(crate) moves: Vec<MoveReport>,
     /// Number of shards without a live leader or with too few live, caught-up replicas.
@@ -36,7 +36,7 @@ pub(crate) struct ReplicationRecovery {
     pub(crate) moves: usize,
 }
 
-impl ReplicationSnapshot {
+impl ReplicationHealth {
     /// Fetches the replication state from the given running nodes. Fails if any of them does not return a valid response.
     pub(crate) async fn fetch(client: &Client, urls: &[String], shards: u32, copies: usize) -> Result<Self> {
         let (mut reports, mut leads, mut moves) = (Vec::<ReplicaStatus>::new(), BTreeMap::new(), None);
@@ -93,12 +93,12 @@ pub(crate) async fn wait_until_replicated(
     urls: &[String],
     shards: u32,
     timeout: Duration,
-    mut on_poll: impl FnMut(&ReplicationSnapshot) -> Result<()>,
+    mut on_poll: impl FnMut(&ReplicationHealth) -> Result<()>,
 ) -> Result<ReplicationRecovery> {
     let (started, mut began) = (Instant::now(), None);
     let (mut moves, mut last) = (BTreeSet::new(), "no poll completed".to_owned());
     while started.elapsed() < timeout {
-        match ReplicationSnapshot::fetch(client, urls, shards, REPLICATION_FACTOR).await {
+        match ReplicationHealth::fetch(client, urls, shards, REPLICATION_FACTOR).await {
             Ok(snapshot) => {
                 on_poll(&snapshot)?;
                 moves.extend(snapshot.moves.iter().map(|under_way| under_way.id));
@@ -131,7 +131,7 @@ pub(crate) async fn get<T: DeserializeOwned>(client: &Client, url: &str) -> Resu
 
 #[cfg(test)]
 mod tests {
-    use millpond::id::{Index, ReplicaId, Term};
+    use millpond::id::{RaftIndex, ReplicaId, Term};
 
     use super::*;
 
@@ -142,12 +142,12 @@ mod tests {
             learner,
             caught_up: false,
             node: NodeId(node),
-            matched: Index(matched),
+            matched: RaftIndex(matched),
             active: true,
             needs_snapshot: false,
         };
         let followers = (2..).zip(followers).map(follower).collect();
-        let (term, committed) = (Term(term), Index(1_000));
+        let (term, committed) = (Term(term), RaftIndex(1_000));
         ReplicaStatus { role: ReplicaRole::Leader, term, committed, followers, ..ReplicaStatus::absent(SHARD) }
     }
 
@@ -177,7 +177,7 @@ mod tests {
     fn a_leader_from_an_earlier_term_is_ignored() {
         let of = [led(4, &[(false, 1_000)]), led(3, &[(false, 1_000), (false, 1_000)])];
         assert_eq!(healthy_replicas(SHARD, &of, &live_nodes(&[1, 2, 3])), 2);
-        let snapshot = ReplicationSnapshot { moves: Vec::new(), under_replicated: 1, leads: BTreeMap::new() };
+        let snapshot = ReplicationHealth { moves: Vec::new(), under_replicated: 1, leads: BTreeMap::new() };
         assert!(!snapshot.is_fully_replicated() && snapshot.summary().starts_with("1 shards under-replicated"));
     }
 }

@@ -15,7 +15,7 @@ const COMMAND_NOT_RUN_CODES: [i32; 2] = [126, 127];
 
 /// The terminal capabilities of standard output: colour, Unicode and size.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Screen {
+pub(crate) struct OutputTerminal {
     pub(crate) paint: TextStyle,
     /// Whether the locale supports UTF-8.
     pub(crate) unicode: bool,
@@ -23,7 +23,7 @@ pub(crate) struct Screen {
     size: Option<(usize, usize)>,
 }
 
-impl Screen {
+impl OutputTerminal {
     pub(crate) fn stdout() -> Self {
         let size = io::stdout().is_terminal().then(|| {
             let size = rustix::termios::tcgetwinsize(io::stdout());

@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::Parser;
 use millpond::class::ErrorClass;
-use millpond::cluster::Build;
-use millpond::config::{Config, LogFormat, NodeFile, TlsMode};
+use millpond::cluster::BuildVersions;
+use millpond::config::{Config, LogFormat, NodeConfigFile, TlsMode};
 use millpond::id::NodeId;
 use millpond_actors::boot::{self, BootError};
 use millpond_actors::env::ExitReason;
@@ -80,7 +80,7 @@ impl Args {
     }
 
     /// Applies the command-line flags, which override the file.
-    fn apply_overrides(&self, node: &mut NodeFile) {
+    fn apply_overrides(&self, node: &mut NodeConfigFile) {
         node.data = self.data.clone().or(node.data.take());
         node.id = self.id.map(NodeId).or(node.id);
         node.http = self.http.or(node.http);
@@ -118,7 +118,7 @@ async fn serve(args: &Args, config: Config) -> anyhow::Result<ExitCode> {
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
     let mut hangup = signal(SignalKind::hangup()).context("cannot listen for SIGHUP")?;
     let active_config = config.to_toml();
-    let mut running = match boot::boot(config, Build::default()).await {
+    let mut running = match boot::boot(config, BuildVersions::default()).await {
         Ok(running) => running,
         Err(error) => return Ok(report_boot_error(&error)),
     };

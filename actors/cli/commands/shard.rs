@@ -14,7 +14,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::admin::{PollStatus, cluster, post, print_result, table, wait};
-use super::screen::Screen;
+use super::screen::OutputTerminal;
 use super::split_brain;
 use super::{NodesArgs, fetch_json};
 
@@ -145,11 +145,10 @@ async fn list(args: &ShardListArgs) -> Result<ExitCode> {
     let mut shards: Vec<ShardView> = fetch_json(&args.nodes, "/api/v1/shards").await?;
     shards.sort_by_key(|shard| shard.shard);
     let cluster = cluster(&args.nodes).await?;
-    let screen = Screen::stdout();
+    let screen = OutputTerminal::stdout();
     let mut text = Vec::new();
-    for (line, cluster_version) in lines(&shards, &cluster) {
-        let line = cluster_version
-            .map_or_else(|| screen.paint.sanitize(&line), |cluster_version| screen.paint.level(cluster_version, &line));
+    for (line, level) in lines(&shards, &cluster) {
+        let line = level.map_or_else(|| screen.paint.sanitize(&line), |level| screen.paint.level(level, &line));
         writeln!(text, "{line}")?;
     }
     screen.show(&text, true)?;
@@ -159,7 +158,7 @@ async fn list(args: &ShardListArgs) -> Result<ExitCode> {
 /// Returns the output lines, each with the log level that selects its colour.
 fn lines(shards: &[ShardView], cluster: &ClusterReport) -> Vec<(String, Option<&'static str>)> {
     let mut rows = vec![["SHARD", "LEADER", "NODES", "MOVE"].map(str::to_owned).to_vec()];
-    let mut cluster_versions = vec![Some("debug")];
+    let mut levels = vec![Some("debug")];
     for shard in shards {
         let nodes: Vec<String> = shard.replicas.iter().map(|replica| replica.node.to_string()).collect();
         let moves = cluster.moves.iter().filter(|under_way| under_way.shard == ShardId(shard.shard).to_string());
@@ -173,7 +172,7 @@ fn lines(shards: &[ShardView], cluster: &ClusterReport) -> Vec<(String, Option<&
             moves.collect::<Vec<_>>().join(", "),
         ]);
         let few = shard.replicas.len() < cluster.copies as usize;
-        cluster_versions.push(if shard.leader.is_none() {
+        levels.push(if shard.leader.is_none() {
             Some("error")
         } else if few {
             Some("warn")
@@ -181,7 +180,7 @@ fn lines(shards: &[ShardView], cluster: &ClusterReport) -> Vec<(String, Option<&
             None
         });
     }
-    table(&rows).into_iter().zip(cluster_versions).collect()
+    table(&rows).into_iter().zip(levels).collect()
 }
 
 async fn begin_move(args: &MoveArgs) -> Result<ExitCode> {
@@ -278,8 +277,8 @@ mod tests {
         let cluster = ClusterReport { moves, ..test_cluster(vec![test_member(1, 3)]) };
         let shards = [view(0, Some(1), &[1, 2, 3]), view(1, Some(2), &[1, 2]), view(2, None, &[1, 2, 3])];
         let lines = lines(&shards, &cluster);
-        let cluster_versions: Vec<_> = lines.iter().map(|(_, cluster_version)| *cluster_version).collect();
-        assert_eq!(cluster_versions, [Some("debug"), None, Some("warn"), Some("error")]);
+        let levels: Vec<_> = lines.iter().map(|(_, level)| *level).collect();
+        assert_eq!(levels, [Some("debug"), None, Some("warn"), Some("error")]);
         assert_eq!(lines[2].0, "1      2       1 2    - to 3 (replication): caught up");
     }
 }

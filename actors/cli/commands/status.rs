@@ -63,11 +63,8 @@ fn lines(status: &StatusReport, cluster: &ClusterReport, paint: TextStyle) -> St
         line("clock", &paint.level("warn", &message));
     }
     if let Some(message) = disk(&status.space.disk) {
-        let cluster_version = if status.space.disk.mark == Watermark::Refusing { "error" } else { "warn" };
-        line(
-            "disk",
-            &if status.space.disk.mark == Watermark::None { message } else { paint.level(cluster_version, &message) },
-        );
+        let level = if status.space.disk.mark == Watermark::Refusing { "error" } else { "warn" };
+        line("disk", &if status.space.disk.mark == Watermark::None { message } else { paint.level(level, &message) });
     }
     if status.space.dropped_segments > 0 {
         let SpaceReport { dropped_segments, dropped_bytes, .. } = status.space;

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use super::width::{display_width, pad_left, pad_right};
-use super::{TextStyle, is_terminal_control, shown};
+use super::{TextStyle, escape_chars, is_terminal_control};
 
 /// The column separator.
 const GAP: &str = "  ";
@@ -18,11 +18,11 @@ pub(crate) enum ColumnAlignment {
 #[derive(Debug)]
 pub(crate) struct Table {
     header: Vec<(String, ColumnAlignment)>,
-    rows: Vec<Row>,
+    rows: Vec<TextTableRow>,
 }
 
 #[derive(Debug)]
-struct Row {
+struct TextTableRow {
     /// An optional line printed above the row.
     above: Option<String>,
     cells: Vec<String>,
@@ -32,7 +32,7 @@ struct Row {
 
 /// Escapes control characters, so that the text stays on one line and cannot move the cursor.
 fn escape_controls(text: &str) -> String {
-    shown(text, is_terminal_control)
+    escape_chars(text, is_terminal_control)
 }
 
 impl Table {
@@ -60,7 +60,7 @@ impl Table {
     fn add(&mut self, above: Option<String>, cells: impl IntoIterator<Item = String>, level: &str) {
         let cells: Vec<String> = cells.into_iter().map(|cell| escape_controls(&cell)).collect();
         debug_assert_eq!(cells.len(), self.header.len(), "a row must have one cell per column");
-        self.rows.push(Row { above, cells, level: level.to_owned() });
+        self.rows.push(TextTableRow { above, cells, level: level.to_owned() });
     }
 
     fn widths(&self) -> Vec<usize> {
@@ -92,7 +92,7 @@ impl Table {
         };
         let header: Vec<String> = self.header.iter().enumerate().map(|(at, (title, _))| aligned(at, title)).collect();
         writeln!(out, "{}", paint.bold(&header.join(GAP)))?;
-        for Row { above, cells, level } in &self.rows {
+        for TextTableRow { above, cells, level } in &self.rows {
             if let Some(above) = above {
                 writeln!(out, "{above}")?;
             }

@@ -41,7 +41,7 @@ pub(crate) struct Args {
 }
 
 #[derive(Deserialize)]
-struct Frame {
+struct TailWebSocketFrame {
     #[serde(default)]
     streams: Vec<Stream>,
 }
@@ -97,7 +97,7 @@ fn show(text: &str, args: &Args, paint: TextStyle) -> Result<()> {
     if args.json {
         writeln!(out, "{}", text.trim())?;
     } else {
-        let frame: Frame = serde_json::from_str(text).context("unexpected frame from the node")?;
+        let frame: TailWebSocketFrame = serde_json::from_str(text).context("unexpected frame from the node")?;
         frame.streams.iter().try_for_each(|stream| stream.write(&mut out, paint, args.raw))?;
     }
     out.flush()?;

@@ -13,8 +13,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use millpond_actors::testbed::observe::RecordView;
-use millpond_client::http::{self, Client, PushAck, Pusher, StreamBody};
-use millpond_client::input::Line;
+use millpond_client::http::{self, Client, PushAck, PushStreamEncoder, RetryingPushClient};
+use millpond_client::input::InputLogLine;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
@@ -31,7 +31,7 @@ const LINE_BYTES_MAX: usize = millpond::limits::LINE_BYTES_MAX - 64;
 
 /// A generated stream: its labels, the input lines that it cycles through, and its shard.
 #[derive(Debug)]
-struct Stream {
+struct TrafficStream {
     labels: Vec<(String, String)>,
     selector: String,
     lines: Vec<usize>,
@@ -42,7 +42,7 @@ struct Stream {
 /// A push request that was sent. It holds the records with sequence numbers `base..base + count`, taken from a stream starting at its line
 /// `cursor`.
 #[derive(Clone, Copy, Debug)]
-struct Request {
+struct SentPushRequest {
     base: u64,
     count: u64,
     stream: usize,
@@ -53,21 +53,21 @@ struct Request {
 
 /// A record of every push request that the load generator has sent, and which were acknowledged.
 #[derive(Debug, Default)]
-struct Ledger {
+struct SentRequestLedger {
     /// All requests sent, sorted by their first sequence number.
-    requests: Vec<Request>,
+    requests: Vec<SentPushRequest>,
     next: u64,
     /// Maps the first sequence number of each request in flight to its shard.
     in_flight: BTreeMap<u64, u32>,
     /// Acknowledgements per shard, in time order.
-    acknowledged: BTreeMap<u32, Vec<Acknowledgement>>,
+    acknowledged: BTreeMap<u32, Vec<PushAckTiming>>,
     line_bytes: u64,
     retries: u64,
 }
 
 /// The timing of an acknowledged request.
 #[derive(Clone, Copy, Debug)]
-struct Acknowledgement {
+struct PushAckTiming {
     at: Instant,
     /// When the request was scheduled to be sent.
     due: Instant,
@@ -78,15 +78,15 @@ struct Acknowledgement {
 
 /// A write load generator. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Traffic {
-    shared: Arc<TrafficState>,
+pub(crate) struct WriteLoadGenerator {
+    shared: Arc<WriteLoadState>,
 }
 
 #[derive(Debug)]
-struct TrafficState {
-    lines: Vec<Line>,
-    streams: Vec<Stream>,
-    ledger: Mutex<Ledger>,
+struct WriteLoadState {
+    lines: Vec<InputLogLine>,
+    streams: Vec<TrafficStream>,
+    ledger: Mutex<SentRequestLedger>,
     client: Client,
     nodes: Vec<String>,
     stop: AtomicBool,
@@ -108,7 +108,7 @@ pub(crate) struct LoadProfile {
 
 impl LoadProfile {
     /// Returns the interval between one writer's requests, given the number of writers.
-    fn pause(&self, writers: usize) -> Option<Duration> {
+    fn request_interval(&self, writers: usize) -> Option<Duration> {
         let rate = self.bytes_per_second? as f64 / writers as f64;
         Some(Duration::from_secs_f64(self.request_bytes as f64 / rate))
     }
@@ -116,7 +116,7 @@ impl LoadProfile {
 
 /// The totals of what the load generator has sent.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct TrafficTotals {
+pub(crate) struct WriteLoadTotals {
     /// Records sent at least once.
     pub(crate) sent: u64,
     /// Records in acknowledged requests.
@@ -143,16 +143,16 @@ pub(crate) struct ReadBackResult {
     pub(crate) altered_examples: Vec<String>,
 }
 
-impl Traffic {
+impl WriteLoadGenerator {
     /// Splits the lines into streams and discovers each stream's shard by sending one record.
     ///
     /// Fails if there is no usable line or a response does not name exactly one shard.
-    pub(crate) async fn discover(lines: Vec<Line>, client: Client, nodes: Vec<String>) -> Result<Self> {
-        let lines: Vec<Line> = lines.into_iter().filter(|line| line.text.len() <= LINE_BYTES_MAX).collect();
+    pub(crate) async fn discover(lines: Vec<InputLogLine>, client: Client, nodes: Vec<String>) -> Result<Self> {
+        let lines: Vec<InputLogLine> = lines.into_iter().filter(|line| line.text.len() <= LINE_BYTES_MAX).collect();
         ensure!(!lines.is_empty(), "the input has no usable lines");
         let mut streams = split(&lines);
-        let mut ledger = Ledger::default();
-        let mut pusher = Pusher::new(client.clone(), nodes.clone(), 0, Duration::from_secs(30));
+        let mut ledger = SentRequestLedger::default();
+        let mut pusher = RetryingPushClient::new(client.clone(), nodes.clone(), 0, Duration::from_secs(30));
         for (at, stream) in streams.iter_mut().enumerate() {
             let request = ledger.begin(stream, at, 1);
             let body = body(&lines, stream, &request);
@@ -166,7 +166,7 @@ impl Traffic {
             stream.shard = shard;
             ledger.end(request.base, true);
         }
-        let shared = TrafficState {
+        let shared = WriteLoadState {
             lines,
             streams,
             ledger: Mutex::new(ledger),
@@ -183,12 +183,12 @@ impl Traffic {
         self.shared.streams.iter().map(|stream| stream.shard).collect()
     }
 
-    /// Starts the writers; they run until [`Traffic::stop`].
+    /// Starts the writers; they run until [`WriteLoadGenerator::stop`].
     pub(crate) fn start(&self, pressure: LoadProfile) -> JoinSet<Result<()>> {
         self.shared.stop.store(false, Ordering::Relaxed);
         let (mut writers, shards) = (JoinSet::new(), self.shards());
         let (count, began) = (shards.len() * pressure.writers_per_shard, Instant::now());
-        let pause = pressure.pause(count);
+        let pause = pressure.request_interval(count);
         let assignments =
             shards.iter().flat_map(|shard| (0..pressure.writers_per_shard).map(|writer| (*shard, writer)));
         for (at, (shard, writer)) in assignments.enumerate() {
@@ -226,7 +226,8 @@ impl Traffic {
         let shared = &self.shared;
         let own: Vec<usize> = (0..shared.streams.len()).filter(|at| shared.streams[*at].shard == shard).collect();
         let at = shard as usize + writer;
-        let mut pusher = Pusher::new(shared.client.clone(), shared.nodes.clone(), at, pressure.retry_timeout);
+        let mut pusher =
+            RetryingPushClient::new(shared.client.clone(), shared.nodes.clone(), at, pressure.retry_timeout);
         for round in writer.. {
             if let Some(pause) = pause {
                 sleep_until(next).await;
@@ -249,7 +250,7 @@ impl Traffic {
             ledger.retries += u64::from(acknowledged.attempts - 1);
             let PushAck { attempts, attempt_began, .. } = acknowledged;
             let of_shard = ledger.acknowledged.entry(shard).or_default();
-            of_shard.push(Acknowledgement { at: Instant::now(), due, attempt_began, attempts });
+            of_shard.push(PushAckTiming { at: Instant::now(), due, attempt_began, attempts });
             let bytes: usize = (0..count).map(|row| shared.line(&request, row).text.len()).sum();
             ledger.line_bytes += bytes as u64;
             shared.acknowledged_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
@@ -269,7 +270,7 @@ impl Traffic {
         count
     }
 
-    fn ledger(&self) -> MutexGuard<'_, Ledger> {
+    fn ledger(&self) -> MutexGuard<'_, SentRequestLedger> {
         self.shared.ledger.lock().expect("the ledger lock is not poisoned")
     }
 
@@ -313,10 +314,10 @@ impl Traffic {
         times.iter().filter(|of| of.attempt_began > from).map(|of| of.at).min()
     }
 
-    pub(crate) fn totals(&self) -> TrafficTotals {
+    pub(crate) fn totals(&self) -> WriteLoadTotals {
         let ledger = self.ledger();
         let acknowledged = ledger.requests.iter().filter(|request| request.acknowledged).map(|request| request.count);
-        TrafficTotals {
+        WriteLoadTotals {
             sent: ledger.next,
             acknowledged: acknowledged.sum(),
             requests: ledger.requests.len() as u64,
@@ -338,19 +339,20 @@ impl Traffic {
     }
 }
 
-impl TrafficState {
-    fn line(&self, request: &Request, row: u64) -> &Line {
+impl WriteLoadState {
+    fn line(&self, request: &SentPushRequest, row: u64) -> &InputLogLine {
         let stream = &self.streams[request.stream];
         let row = usize::try_from(row).expect("a row index fits in usize");
         &self.lines[stream.lines[(request.cursor + row) % stream.lines.len()]]
     }
 }
 
-impl Ledger {
-    fn begin(&mut self, stream: &Stream, at: usize, count: u64) -> Request {
+impl SentRequestLedger {
+    fn begin(&mut self, stream: &TrafficStream, at: usize, count: u64) -> SentPushRequest {
         let lines = usize::try_from(count).expect("a line count fits in usize");
         let cursor = stream.cursor.fetch_add(lines, Ordering::Relaxed);
-        let request = Request { base: self.next, count, stream: at, cursor, timestamp: now(), acknowledged: false };
+        let request =
+            SentPushRequest { base: self.next, count, stream: at, cursor, timestamp: now(), acknowledged: false };
         self.next += count;
         self.in_flight.insert(request.base, stream.shard);
         self.requests.push(request);
@@ -366,7 +368,7 @@ impl Ledger {
 }
 
 /// Groups the lines by stream and splits the groups into about [`STREAMS`] streams.
-fn split(lines: &[Line]) -> Vec<Stream> {
+fn split(lines: &[InputLogLine]) -> Vec<TrafficStream> {
     let mut groups: BTreeMap<Vec<(String, String)>, Vec<usize>> = BTreeMap::new();
     for (at, line) in lines.iter().enumerate() {
         let mut labels = line.labels.clone();
@@ -380,7 +382,7 @@ fn split(lines: &[Line]) -> Vec<Stream> {
         let mut labels = labels.clone();
         labels.push(("part".to_owned(), part.to_string()));
         let selector = selector(labels.iter().map(|(name, value)| (name.as_str(), value.as_str())));
-        Stream { labels, selector, lines: lines.to_vec(), cursor: AtomicUsize::new(0), shard: 0 }
+        TrafficStream { labels, selector, lines: lines.to_vec(), cursor: AtomicUsize::new(0), shard: 0 }
     };
     let of_group = |(labels, lines): (&Vec<(String, String)>, &Vec<usize>)| {
         (0..parts).map(|at| part(labels, at, lines)).collect::<Vec<_>>()
@@ -388,8 +390,8 @@ fn split(lines: &[Line]) -> Vec<Stream> {
     groups.iter().flat_map(of_group).collect()
 }
 
-fn body(lines: &[Line], stream: &Stream, request: &Request) -> Bytes {
-    let mut encoded = StreamBody::new(stream.selector.as_str());
+fn body(lines: &[InputLogLine], stream: &TrafficStream, request: &SentPushRequest) -> Bytes {
+    let mut encoded = PushStreamEncoder::new(stream.selector.as_str());
     let mut text = String::new();
     let count = usize::try_from(request.count).expect("a line count fits in usize");
     for (row, timestamp) in (0..count).zip(request.timestamp..) {
@@ -400,7 +402,7 @@ fn body(lines: &[Line], stream: &Stream, request: &Request) -> Bytes {
     http::encode([&encoded])
 }
 
-fn tagged(into: &mut String, line: &Line, number: u64) {
+fn tagged(into: &mut String, line: &InputLogLine, number: u64) {
     into.clear();
     into.push_str(&line.text);
     into.push_str(TAG);
@@ -410,8 +412,8 @@ fn tagged(into: &mut String, line: &Line, number: u64) {
 /// Counts records as they are read back and compares each with what was sent.
 #[derive(Debug)]
 pub(crate) struct ReadBackVerifier {
-    shared: Arc<TrafficState>,
-    requests: Vec<Request>,
+    shared: Arc<WriteLoadState>,
+    requests: Vec<SentPushRequest>,
     seen: Vec<u8>,
     found: ReadBackResult,
 }
@@ -478,10 +480,10 @@ mod tests {
 
     use super::*;
 
-    fn traffic() -> Traffic {
+    fn traffic() -> WriteLoadGenerator {
         let lines = LineGenerator::new(1).lines(500);
         let streams = split(&lines);
-        let shared = TrafficState {
+        let shared = WriteLoadState {
             lines,
             streams,
             ledger: Mutex::default(),
@@ -490,10 +492,10 @@ mod tests {
             stop: AtomicBool::new(false),
             acknowledged_bytes: AtomicU64::new(0),
         };
-        Traffic { shared: Arc::new(shared) }
+        WriteLoadGenerator { shared: Arc::new(shared) }
     }
 
-    fn see(verifier: &mut ReadBackVerifier, request: &Request, row: u64, altered: &str) {
+    fn see(verifier: &mut ReadBackVerifier, request: &SentPushRequest, row: u64, altered: &str) {
         let shared = Arc::clone(&verifier.shared);
         let mut line = String::new();
         tagged(&mut line, shared.line(request, row), request.base + row);
@@ -543,7 +545,7 @@ mod tests {
         let (traffic, began) = (traffic(), Instant::now());
         let at = |millis| began + Duration::from_millis(millis);
         let acknowledged = [(10, 5, 1), (40, 20, 3), (50, 45, 1), (90, 70, 2)];
-        let acknowledged = acknowledged.map(|(ack, due, attempts)| Acknowledgement {
+        let acknowledged = acknowledged.map(|(ack, due, attempts)| PushAckTiming {
             at: at(ack),
             due: at(due),
             attempt_began: at(ack - 1),
@@ -563,8 +565,8 @@ mod tests {
         let retry_timeout = Duration::from_secs(1);
         let paced =
             LoadProfile { writers_per_shard: 1, request_bytes: 1_000, retry_timeout, bytes_per_second: Some(4_000) };
-        assert_eq!(paced.pause(16), Some(Duration::from_secs(4)));
-        assert_eq!(LoadProfile { bytes_per_second: None, ..paced }.pause(16), None);
+        assert_eq!(paced.request_interval(16), Some(Duration::from_secs(4)));
+        assert_eq!(LoadProfile { bytes_per_second: None, ..paced }.request_interval(16), None);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use clap::Args as ClapArgs;
 use millpond_actors::tree::{TreeDetail, render};
 use millpond_api::tree::{NodeTree, TreeReport};
 
-use super::screen::Screen;
+use super::screen::OutputTerminal;
 use super::{NodesArgs, fetch_json, format_error_chain};
 
 /// Refresh interval of `--watch`.
@@ -46,7 +46,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    let screen = Screen::stdout();
+    let screen = OutputTerminal::stdout();
     if !args.watch {
         let (text, complete) = render_tree(&args, &screen).await?;
         screen.show(text.as_bytes(), !args.no_pager)?;
@@ -56,7 +56,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     loop {
         ticks.tick().await;
         // The terminal may have been resized.
-        let screen = Screen::stdout();
+        let screen = OutputTerminal::stdout();
         // Show errors and keep watching, because an unreachable node may come back.
         let text = render_tree(&args, &screen)
             .await
@@ -83,7 +83,7 @@ fn truncate_to_height(text: &str, height: usize) -> String {
 }
 
 /// Returns the output, and whether every node returned its tree.
-async fn render_tree(args: &Args, screen: &Screen) -> Result<(String, bool)> {
+async fn render_tree(args: &Args, screen: &OutputTerminal) -> Result<(String, bool)> {
     let (paint, width) = (screen.paint, screen.width().unwrap_or(usize::MAX));
     let detail = if args.full { TreeDetail::Full } else { TreeDetail::Folded };
     let render = |tree: &TreeReport| render(tree, detail, paint.colour(), width);

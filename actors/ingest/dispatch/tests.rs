@@ -50,7 +50,7 @@ struct SentEntry {
 
 /// Drives a dispatcher without an actor. The test supplies the outcome of each entry.
 struct TestIngester {
-    dispatch: Dispatcher,
+    dispatch: IngestDispatcher,
     cluster: FakeClusterView,
     now: Instant,
     sent: Vec<SentEntry>,
@@ -63,7 +63,7 @@ impl TestIngester {
     fn new() -> Self {
         let cluster =
             FakeClusterView { leaders: [(SHARD, ONE), (OTHER, ONE)].into(), in_part: true, has_majority: false };
-        let (dispatch, now) = (Dispatcher::new(1 << 20, 1), Instant::now());
+        let (dispatch, now) = (IngestDispatcher::new(1 << 20, 1), Instant::now());
         Self { dispatch, cluster, now, sent: Vec::new(), answers: Vec::new(), duplicates: 0 }
     }
 
@@ -290,7 +290,7 @@ fn a_malformed_or_empty_request_is_answered_immediately() {
     ingester.request(&[], 0, false);
     assert!(matches!(ingester.answers[0].1.status, IngestStatus::Stored));
     let request = ingester.dispatch.open(ingester.now, false);
-    let error = millpond::protocol::BodyKind::of_push(Some("no type")).unwrap_err();
+    let error = millpond::protocol::RequestBodyFormat::of_push(Some("no type")).unwrap_err();
     ingester.handle(Event::Prepared { request, outcome: Err(error) });
     assert!(matches!(ingester.answers[1].1.status, IngestStatus::Malformed(_)) && ingester.dispatch.is_idle());
 }

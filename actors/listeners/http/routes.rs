@@ -14,7 +14,7 @@ use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use millpond::access::{Operation, Principal, Role};
+use millpond::access::{AccessOperation, Principal, Role};
 use percent_encoding::percent_decode_str;
 
 use crate::listeners::error::RequestError;
@@ -47,13 +47,13 @@ impl RequiredAccess {
     }
 
     /// Returns the operation to authorize for a request with this method, or `None` if no role is needed.
-    pub(super) fn operation(self, method: &Method) -> Option<Operation<'static>> {
+    pub(super) fn operation(self, method: &Method) -> Option<AccessOperation<'static>> {
         match self {
             Self::Public | Self::Metrics | Self::Authenticated => None,
-            Self::Role(role @ (Role::Write | Role::Read)) => Some(Operation::Use(role)),
-            Self::Role(Role::Operate) if method.is_safe() => Some(Operation::Use(Role::Operate)),
-            Self::Role(role @ (Role::Operate | Role::Admin)) => Some(Operation::ClusterWide(role)),
-            Self::AnyAdmin => Some(Operation::Use(Role::Admin)),
+            Self::Role(role @ (Role::Write | Role::Read)) => Some(AccessOperation::Use(role)),
+            Self::Role(Role::Operate) if method.is_safe() => Some(AccessOperation::Use(Role::Operate)),
+            Self::Role(role @ (Role::Operate | Role::Admin)) => Some(AccessOperation::ClusterWide(role)),
+            Self::AnyAdmin => Some(AccessOperation::Use(Role::Admin)),
         }
     }
 
@@ -75,7 +75,7 @@ pub enum RouteClass {
 }
 
 /// Serves the requests of a route.
-pub trait Handler: Send + Sync {
+pub trait RouteHandler: Send + Sync {
     /// Serves a request that has been authorized.
     fn call(&self, request: Request, principal: Arc<Principal>) -> BoxFuture<'_, Response>;
 
@@ -92,7 +92,7 @@ struct Route {
     path: &'static str,
     is_catch_all: bool,
     access: RequiredAccess,
-    handler: Arc<dyn Handler>,
+    handler: Arc<dyn RouteHandler>,
 }
 
 impl fmt::Debug for Route {
@@ -118,7 +118,7 @@ impl Routes {
         methods: &[Method],
         path: &'static str,
         access: RequiredAccess,
-        handler: Arc<dyn Handler>,
+        handler: Arc<dyn RouteHandler>,
     ) {
         let is_catch_all = path.split('/').skip(1).all(|segment| segment.starts_with('{'));
         self.push(Route { class, methods: methods.to_vec(), path, is_catch_all, access, handler });
@@ -294,7 +294,7 @@ struct FnHandler {
     function: Box<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>,
 }
 
-impl Handler for FnHandler {
+impl RouteHandler for FnHandler {
     fn call(&self, mut request: Request, principal: Arc<Principal>) -> BoxFuture<'_, Response> {
         match PathParams::parse(self.pattern, request.uri().path()) {
             Ok(params) => {

@@ -74,7 +74,7 @@ impl PendingWebSocket {
 }
 
 /// Sends frames and pings until either side closes the socket.
-async fn send_frames<S: Socket>(mut socket: S, mut frames: impl Stream<Item = Result<Message, String>> + Unpin) {
+async fn send_frames<S: WebSocketIo>(mut socket: S, mut frames: impl Stream<Item = Result<Message, String>> + Unpin) {
     let mut pings = interval_at(Instant::now() + limits::TAIL_PING, limits::TAIL_PING);
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut is_alive = true;
@@ -109,14 +109,14 @@ async fn send_frames<S: Socket>(mut socket: S, mut frames: impl Stream<Item = Re
 }
 
 /// A WebSocket, or a mock in tests.
-trait Socket: Stream<Item = Result<Message, axum::Error>> + Sink<Message, Error = axum::Error> + Unpin {}
+trait WebSocketIo: Stream<Item = Result<Message, axum::Error>> + Sink<Message, Error = axum::Error> + Unpin {}
 
-impl<S: Stream<Item = Result<Message, axum::Error>> + Sink<Message, Error = axum::Error> + Unpin> Socket for S {}
+impl<S: Stream<Item = Result<Message, axum::Error>> + Sink<Message, Error = axum::Error> + Unpin> WebSocketIo for S {}
 
 /// The maximum length of the reason in a close frame.
 const REASON_BYTES_MAX: usize = 123;
 
-async fn close(mut socket: impl Socket, code: u16, why: &str) {
+async fn close(mut socket: impl WebSocketIo, code: u16, why: &str) {
     let mut end = why.len().min(REASON_BYTES_MAX);
     while !why.is_char_boundary(end) {
         end -= 1;

@@ -14,18 +14,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use millpond::cluster::{ClusterCommand, ClusterState};
-use millpond::consensus::Role;
-use millpond::id::{Epoch, NodeId, ShardId};
+use millpond::consensus::RaftRole;
+use millpond::id::{NodeId, ShardId, ShardMapEpoch};
 use millpond::limits;
-use millpond::link::Fault;
-use millpond::placement::{MemberState, Move, ReplicaLocation, plan_initial, plan_leaders};
+use millpond::link::RpcFault;
+use millpond::placement::{MemberState, ReplicaLocation, ReplicaMove, plan_initial, plan_leaders};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use self::plan::{MovePlan, MovePlanner, live_nodes};
 use self::report::NodeReport;
 use crate::context::NodeContext;
-use crate::links::{Method, PeerState, RpcResponder};
+use crate::links::{PeerState, RpcMethod, RpcResponder};
 use crate::messages::ReplicaMessage;
 use crate::messages::append::AppendReply;
 use crate::state::FollowerProgress;
@@ -37,7 +37,7 @@ pub enum PlacerMessage {
     /// A node's response to a request for its disk space and the state of the Raft groups that it leads.
     Report(NodeId, NodeReport),
     /// A request for the running and proposed replica moves.
-    GetPlan(PlanReply),
+    GetPlan(MovePlanReply),
 }
 
 /// While no replica move is in progress, the placer actor acts only once per this many ticks.
@@ -45,13 +45,13 @@ const IDLE_TICK_INTERVAL: u32 = (limits::PLACER_TICK.as_millis() / limits::PLACE
 
 /// The reply channel of a request for the replica move plan. Dropping it signals that there is no plan.
 #[derive(Debug)]
-pub enum PlanReply {
+pub enum MovePlanReply {
     /// The requester is a task on this node.
     Local(oneshot::Sender<MovePlan>),
     Peer(RpcResponder),
 }
 
-impl PlanReply {
+impl MovePlanReply {
     fn send(self, plan: Option<MovePlan>) {
         match (self, plan) {
             // The requester may have timed out.
@@ -62,7 +62,7 @@ impl PlanReply {
             }
             (Self::Peer(answer), None) => {
                 let why = b"this node is not the leader of the metadata group";
-                answer.send(Err(Fault::application(Bytes::from_static(why))));
+                answer.send(Err(RpcFault::application(Bytes::from_static(why))));
             }
         }
     }
@@ -77,16 +77,16 @@ pub async fn plan(context: &NodeContext) -> Option<MovePlan> {
     let leader = context.state.shards().leader(ShardId::METADATA)?;
     if leader == context.env.node {
         let (reply, plan) = oneshot::channel();
-        context.tree.register("placer", Some(ROOT)).cast(PlacerMessage::GetPlan(PlanReply::Local(reply))).ok()?;
+        context.tree.register("placer", Some(ROOT)).cast(PlacerMessage::GetPlan(MovePlanReply::Local(reply))).ok()?;
         return plan.await.ok();
     }
-    let request = context.links.call(leader, Method::Plan, Bytes::new(), limits::PLACER_TICK).await;
+    let request = context.links.call(leader, RpcMethod::Plan, Bytes::new(), limits::PLACER_TICK).await;
     rmp_serde::from_slice(&request.ok()?).ok()
 }
 
 /// The actor that assigns shard replicas to nodes, plans replica moves and balances leaders.
 #[derive(Debug)]
-pub struct Placer;
+pub struct ReplicaPlacer;
 
 #[derive(Debug)]
 pub struct PlacerState {
@@ -99,7 +99,7 @@ pub struct PlacerState {
     ticks: u32,
 }
 
-impl Actor for Placer {
+impl Actor for ReplicaPlacer {
     type Message = PlacerMessage;
     type Arguments = NodeContext;
     type State = PlacerState;
@@ -181,7 +181,7 @@ impl PlacerState {
     /// Returns whether the cluster is formed and this node leads the metadata group.
     fn is_planner(&self, cluster: &ClusterState) -> bool {
         let metadata = self.context.state.shards().status(ShardId::METADATA);
-        cluster.id().is_some() && metadata.is_some_and(|status| status.role == Role::Leader)
+        cluster.id().is_some() && metadata.is_some_and(|status| status.role == RaftRole::Leader)
     }
 
     /// Refreshes this node's status report, expires old reports of other nodes and tracks since when nodes have been unreachable.
@@ -211,7 +211,7 @@ impl PlacerState {
     fn request_reports(&self) {
         for peer in self.context.links.peers().into_iter().filter(|peer| peer.state == PeerState::Connected) {
             let (node, myself) = (peer.node, self.myself.clone());
-            let call = self.context.links.call(node, Method::Report, Bytes::new(), limits::PLACER_TICK);
+            let call = self.context.links.call(node, RpcMethod::Report, Bytes::new(), limits::PLACER_TICK);
             tokio::spawn(async move {
                 // If the node does not respond, the next tick retries.
                 if let Some(report) = call.await.ok().and_then(|bytes| NodeReport::decode(&bytes)) {
@@ -238,7 +238,7 @@ impl PlacerState {
             if nodes.is_empty() { "none".to_owned() } else { nodes.join(" and ") }
         };
         let descriptions = cluster.moves().values().map(|active_move| {
-            let Move { id, shard, add, why, .. } = active_move;
+            let ReplicaMove { id, shard, add, why, .. } = active_move;
             let stage = stages.get(id).map_or_else(String::new, ToString::to_string);
             let (from, to) = (nodes(&mut active_move.leaving()), nodes(&mut add.iter().copied()));
             format!("{shard} from {from} to {to} ({why}): {stage}")
@@ -268,7 +268,7 @@ fn initial_placement_command(context: &NodeContext, cluster: &ClusterState) -> O
     }
     let replication_factor = usize::try_from(settings.replication).expect("the replication factor fits in usize");
     let mut map = plan_initial(&nodes, settings.shards, replication_factor, &mut cluster.replica_ids());
-    map.epoch = Epoch(cluster.shards().epoch.0 + 1);
+    map.epoch = ShardMapEpoch(cluster.shards().epoch.0 + 1);
     Some(ClusterCommand::PlaceShards { map })
 }
 
@@ -298,7 +298,7 @@ fn balance_leaders(context: &NodeContext) {
 pub fn transfer_all_leaderships(context: &NodeContext) -> bool {
     let statuses =
         context.state.shards().statuses().into_iter().chain(context.state.shards().status(ShardId::METADATA));
-    let led = statuses.filter(|status| status.role == Role::Leader && !status.followers.is_empty());
+    let led = statuses.filter(|status| status.role == RaftRole::Leader && !status.followers.is_empty());
     led.fold(false, |_, status| {
         let able = |follower: &&FollowerProgress| {
             follower.active

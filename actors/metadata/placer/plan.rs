@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use millpond::cluster::{ClusterCommand, ClusterState, GroupView};
-use millpond::id::{Epoch, NodeId, ShardId};
+use millpond::cluster::{ClusterCommand, ClusterState, RaftGroupView};
+use millpond::id::{NodeId, ShardId, ShardMapEpoch};
 use millpond::placement::{
-    DesiredState, MemberState, Move, MoveId, NodeView, ObservedState, ProposedMove, ReplicaLocation, ShardView,
-    plan_moves,
+    MemberState, MoveId, NodeView, ObservedClusterState, PlacementGoals, ProposedMove, ReplicaLocation, ReplicaMove,
+    ShardView, plan_moves,
 };
 use millpond_api::moves::MoveStage;
 use serde::{Deserialize, Serialize};
@@ -38,7 +38,7 @@ pub struct MovePlan {
     /// The replica moves that should start now.
     pub wishes: Vec<ProposedMove>,
     /// The epoch of the shard map that the plan is based on.
-    pub epoch: Epoch,
+    pub epoch: ShardMapEpoch,
 }
 
 /// Returns the nodes that are connected or that some leader reports as active.
@@ -58,7 +58,7 @@ impl<'a> MovePlanner<'a> {
         let commands = self.cluster.moves().values().filter_map(|active_move| {
             let led = led.get(&active_move.shard)?;
             let (caught_up, shard) = (led.caught_up(), active_move.shard);
-            let group = GroupView { shard, leader: led.leader, members: &led.members, caught_up: &caught_up };
+            let group = RaftGroupView { shard, leader: led.leader, members: &led.members, caught_up: &caught_up };
             self.cluster.advance_move(
                 group,
                 |active_move| self.target_can_accept(active_move),
@@ -79,7 +79,7 @@ impl<'a> MovePlanner<'a> {
     /// Returns the replica moves that should start now.
     pub fn proposed_moves(&self, rebalance: bool) -> Vec<ProposedMove> {
         let cluster = self.cluster;
-        let observed = ObservedState {
+        let observed = ObservedClusterState {
             nodes: self.nodes(),
             map: cluster.shards(),
             metadata: cluster.metadata(),
@@ -90,7 +90,7 @@ impl<'a> MovePlanner<'a> {
         let replication_factor =
             usize::try_from(cluster.replication_factor()).expect("the replication factor fits in usize");
         let grace = u64::try_from(self.grace.as_millis()).unwrap_or(u64::MAX);
-        plan_moves(&observed, &DesiredState::new(replication_factor, grace, rebalance))
+        plan_moves(&observed, &PlacementGoals::new(replication_factor, grace, rebalance))
     }
 
     /// Returns the stage of each running move.
@@ -152,7 +152,7 @@ impl<'a> MovePlanner<'a> {
     }
 
     /// Returns whether the target node of a move can still accept the new replica.
-    fn target_can_accept(&self, active_move: &Move) -> bool {
+    fn target_can_accept(&self, active_move: &ReplicaMove) -> bool {
         let Some(location) = active_move.add else { return true };
         let active =
             self.cluster.members().get(&location.node).is_some_and(|member| member.state == MemberState::Active);
@@ -162,7 +162,7 @@ impl<'a> MovePlanner<'a> {
     }
 }
 
-fn stage(active_move: &Move, led: Option<&LeaderReport>) -> MoveStage {
+fn stage(active_move: &ReplicaMove, led: Option<&LeaderReport>) -> MoveStage {
     let Some(led) = led else { return MoveStage::WaitsForLeader };
     let joining = active_move.add.map(|location| location.replica);
     let joins = joining.is_some_and(|id| !led.members.is_voter(id));
@@ -182,9 +182,9 @@ fn stage(active_move: &Move, led: Option<&LeaderReport>) -> MoveStage {
 
 #[cfg(test)]
 mod tests {
-    use millpond::cluster::{ClusterMember, CommandOutcome, cluster_id};
-    use millpond::entry::Members;
-    use millpond::id::{DataDirId, Index, ReplicaId};
+    use millpond::cluster::{ClusterCommandOutcome, ClusterMember, cluster_id};
+    use millpond::entry::GroupMembership;
+    use millpond::id::{DataDirId, RaftIndex, ReplicaId};
     use millpond::placement::{MoveReason, plan_initial};
 
     use super::super::report::FollowerReport;
@@ -193,8 +193,8 @@ mod tests {
     const GRACE: Duration = Duration::from_secs(5);
 
     fn apply(cluster: &mut ClusterState, command: &ClusterCommand) {
-        let applied = cluster.apply(Index(cluster.applied().0 + 1), &command.encode()).unwrap();
-        assert!(!matches!(applied, CommandOutcome::Refused { .. }), "{applied:?}");
+        let applied = cluster.apply(RaftIndex(cluster.applied().0 + 1), &command.encode()).unwrap();
+        assert!(!matches!(applied, ClusterCommandOutcome::Refused { .. }), "{applied:?}");
     }
 
     /// Returns a cluster of four nodes with two shards of three replicas each.
@@ -220,7 +220,7 @@ mod tests {
             replica: *replica,
             node: *node,
             active: true,
-            matched: Index(9),
+            matched: RaftIndex(9),
             needs_snapshot: false,
             caught_up: true,
         };
@@ -228,8 +228,8 @@ mod tests {
             shard,
             leader,
             bytes: 10,
-            members: Members::new(cluster.placement(shard).unwrap().replicas.values().copied(), []),
-            committed: Index(9),
+            members: GroupMembership::new(cluster.placement(shard).unwrap().replicas.values().copied(), []),
+            committed: RaftIndex(9),
             peers: homes.iter().filter(|(replica, _)| **replica != leader).map(peer).collect(),
         }
     }
@@ -314,7 +314,7 @@ mod tests {
         follows.members.learners.insert(joining);
         let replication_factor = |peer: &mut FollowerReport| (peer.caught_up, peer.needs_snapshot) = (false, true);
         follows.peers.iter_mut().filter(|peer| peer.replica == joining).for_each(replication_factor);
-        follows.committed = Index(10);
+        follows.committed = RaftIndex(10);
         reports.insert(NodeId(2), report(follows.clone()));
         assert_eq!(evaluate(&cluster, &reports), (MoveStage::Copying, vec![]));
         let caught_up = |peer: &mut FollowerReport| (peer.caught_up, peer.needs_snapshot) = (true, false);

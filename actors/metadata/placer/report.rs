@@ -1,15 +1,15 @@
 //! A node's report to the move planner: disk space, stored bytes, failed replicas and the groups that it leads.
 //!
-//! The request is `Method::Report` with an empty body, and the response is MessagePack. `plan.rs` interprets the reports. A second
-//! MessagePack value, the [`StateFreshness`], may follow the report. Older builds ignore it.
+//! The request is `RpcMethod::Report` with an empty body, and the response is MessagePack. `plan.rs` interprets the reports. A second
+//! MessagePack value, the [`ClusterStateFreshness`], may follow the report. Older builds ignore it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::consensus::Role;
-use millpond::entry::Members;
-use millpond::id::{Index, NodeId, ReplicaId, ShardId};
+use millpond::consensus::RaftRole;
+use millpond::entry::GroupMembership;
+use millpond::id::{NodeId, RaftIndex, ReplicaId, ShardId};
 use millpond_api::tree::ActorState;
 use serde::{Deserialize, Serialize};
 
@@ -28,14 +28,14 @@ pub struct NodeReport {
     pub led: Vec<LeaderReport>,
     /// How current the node's copy of the cluster state is, if that has ever been confirmed.
     #[serde(skip)]
-    pub state: Option<StateFreshness>,
+    pub state: Option<ClusterStateFreshness>,
 }
 
 /// How current a node's copy of the cluster state is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StateFreshness {
+pub struct ClusterStateFreshness {
     /// The last entry of the metadata group that the node has applied.
-    pub applied: Index,
+    pub applied: RaftIndex,
     /// The node's cluster state includes every command that was committed at least this long ago.
     pub age: Duration,
 }
@@ -48,9 +48,9 @@ pub struct LeaderReport {
     /// The total size of one replica's sealed segments.
     pub bytes: u64,
     /// The membership as of the leader's applied index.
-    pub members: Members,
+    pub members: GroupMembership,
     /// The commit index.
-    pub committed: Index,
+    pub committed: RaftIndex,
     pub peers: Vec<FollowerReport>,
 }
 
@@ -62,7 +62,7 @@ pub struct FollowerReport {
     /// Whether the follower has responded recently.
     pub active: bool,
     /// The highest index that the follower is known to have persisted.
-    pub matched: Index,
+    pub matched: RaftIndex,
     pub needs_snapshot: bool,
     /// Whether the follower has all of the leader's entries except those in flight.
     pub caught_up: bool,
@@ -82,7 +82,7 @@ impl NodeReport {
             let down = context.state.shards().replica(status.shard)?.record().state() == ActorState::Down;
             Some((status.shard, status.replica.filter(|_| down && status.phase == LocalReplicaPhase::Down)?))
         };
-        let state = context.state.freshness().last_confirmation().map(|last| StateFreshness {
+        let state = context.state.freshness().last_confirmation().map(|last| ClusterStateFreshness {
             applied: context.state.cluster().borrow().applied(),
             age: last.as_of.elapsed(),
         });
@@ -96,11 +96,11 @@ impl NodeReport {
     }
 
     /// Returns the freshness of the node's cluster state, or `None` unless it leads the metadata group.
-    pub fn leader_state(&self) -> Option<StateFreshness> {
+    pub fn leader_state(&self) -> Option<ClusterStateFreshness> {
         let led = self.led.iter().find(|led| led.shard == ShardId::METADATA)?;
         // Older builds do not report freshness. Their claim to lead is good enough, because a leader that loses its majority steps down
         // within two election timeouts.
-        Some(self.state.unwrap_or(StateFreshness { applied: led.committed, age: Duration::ZERO }))
+        Some(self.state.unwrap_or(ClusterStateFreshness { applied: led.committed, age: Duration::ZERO }))
     }
 
     pub fn encode(&self) -> Bytes {
@@ -119,7 +119,7 @@ impl NodeReport {
 impl LeaderReport {
     /// Builds the report for a Raft group, or returns `None` unless the local replica is its leader.
     fn of(status: &ReplicaReport) -> Option<Self> {
-        let leader = status.replica.filter(|_| status.role == Role::Leader)?;
+        let leader = status.replica.filter(|_| status.role == RaftRole::Leader)?;
         let peer = |follower: &FollowerProgress| FollowerReport {
             replica: follower.replica,
             node: follower.node,
@@ -159,7 +159,7 @@ mod tests {
             replica: ReplicaId(7),
             node: NodeId(2),
             active: true,
-            matched: Index(40),
+            matched: RaftIndex(40),
             needs_snapshot: false,
             caught_up: true,
         };
@@ -167,12 +167,12 @@ mod tests {
             shard: ShardId(3),
             leader: ReplicaId(5),
             bytes: 99,
-            members: Members::new([ReplicaId(5), ReplicaId(6)], [ReplicaId(7)]),
-            committed: Index(41),
+            members: GroupMembership::new([ReplicaId(5), ReplicaId(6)], [ReplicaId(7)]),
+            committed: RaftIndex(41),
             peers: vec![peer, FollowerReport { replica: ReplicaId(6), active: false, caught_up: false, ..peer }],
         };
         let given_up = BTreeMap::from([(ShardId(1), ReplicaId(9))]);
-        let state = Some(StateFreshness { applied: Index(9), age: Duration::from_millis(1_200) });
+        let state = Some(ClusterStateFreshness { applied: RaftIndex(9), age: Duration::from_millis(1_200) });
         let report = NodeReport { has_room: true, bytes: 12, given_up, led: vec![led.clone()], state };
         assert_eq!(NodeReport::decode(&report.encode()).as_ref(), Some(&report));
         // Older builds write the report without the trailing freshness value, and decode with `from_slice`.

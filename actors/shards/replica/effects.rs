@@ -4,9 +4,11 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use millpond::class::ErrorClass;
-use millpond::consensus::{CommittedEntry, Effect, Event, PeerState, PeerStatus, ProposalError, ReadIndexError};
-use millpond::entry::EntryKind;
-use millpond::id::{Index, Offset, ReplicaId};
+use millpond::consensus::{
+    CommittedEntry, Effect, Event, FollowerReplicationState, ProposalError, RaftFollowerStatus, ReadIndexError,
+};
+use millpond::entry::RaftEntryKind;
+use millpond::id::{Offset, RaftIndex, ReplicaId};
 use millpond::shard::lifecycle::Event as LifecycleEvent;
 use millpond::storage::wal::RaftLogOp;
 use xxhash_rust::xxh3::xxh3_64;
@@ -85,7 +87,7 @@ impl ReplicaState {
                     }));
                 }
             }
-            Effect::Role { role, term, leader } => {
+            Effect::RaftRole { role, term, leader } => {
                 let leader = leader.and_then(|leader| self.node_of(leader));
                 tracing::info!(
                     name: "role_changed", node = self.arguments.env.node.0, shard = %self.arguments.group.shard, role = ?role, term = term.0,
@@ -154,8 +156,8 @@ impl ReplicaState {
             self.state_machine.as_mut().expect("entries are committed only after the snapshot is loaded");
         // A membership change is applied as an empty entry. It must still advance the applied index, which reads wait for.
         let payload = match committed.kind {
-            EntryKind::Normal => committed.payload,
-            EntryKind::Configuration | EntryKind::JointConfiguration => Bytes::new(),
+            RaftEntryKind::Normal => committed.payload,
+            RaftEntryKind::Configuration | RaftEntryKind::JointConfiguration => Bytes::new(),
         };
         let applied = state_machine.apply(committed.index, committed.term, &payload)?;
         let waiting = committed.ticket.and_then(|ticket| self.proposals.remove(&ticket));
@@ -181,7 +183,7 @@ impl ReplicaState {
 
     /// Returns the last entry that can be evicted from memory: the head no longer references its payload, and every responsive follower has
     /// it. Other followers are served from the WAL.
-    fn evictable_through(&self) -> Option<Index> {
+    fn evictable_through(&self) -> Option<RaftIndex> {
         let (state_machine, core) = (self.state_machine.as_ref()?, self.core.as_ref()?);
         let joined = state_machine.evictable_through().min(state_machine.applied());
         if joined <= core.evicted() {
@@ -195,7 +197,7 @@ impl ReplicaState {
     /// Responds to the reads whose index is applied.
     fn answer_ready_reads(&mut self) {
         let Some(state_machine) = &self.state_machine else { return };
-        let later = self.reads_awaiting_apply.split_off(&Index(state_machine.applied().0 + 1));
+        let later = self.reads_awaiting_apply.split_off(&RaftIndex(state_machine.applied().0 + 1));
         for reply in std::mem::replace(&mut self.reads_awaiting_apply, later).into_values().flatten() {
             // The caller may have stopped waiting.
             let _ = reply.send(state_machine.view().ok_or(ReadRefusal::NoRecords));
@@ -253,14 +255,14 @@ impl ReplicaState {
         status.appended = core.last_index();
         status.members = core.members().clone();
         let caught_up = self.caught_up();
-        let follower = |peer: PeerStatus| {
+        let follower = |peer: RaftFollowerStatus| {
             Some(FollowerProgress {
                 replica: peer.id,
                 node: self.node_of(peer.id)?,
                 learner: peer.learner,
                 matched: peer.matched,
                 active: peer.active,
-                needs_snapshot: peer.state == PeerState::NeedsSnapshot,
+                needs_snapshot: peer.state == FollowerReplicationState::NeedsSnapshot,
                 caught_up: caught_up.contains(&peer.id),
             })
         };

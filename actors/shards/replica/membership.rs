@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use millpond::cluster::{GroupView, MembershipStep};
-use millpond::consensus::{Event, MembershipChange, PeerState, PeerStatus, Role};
-use millpond::id::{Index, ReplicaId, ShardId};
+use millpond::cluster::{MembershipStep, RaftGroupView};
+use millpond::consensus::{Event, FollowerReplicationState, MembershipChange, RaftFollowerStatus, RaftRole};
+use millpond::id::{RaftIndex, ReplicaId, ShardId};
 use millpond::limits;
 
 use super::ReplicaState;
@@ -16,11 +16,11 @@ use crate::supervision::ActorError;
 impl ReplicaState {
     /// Proposes the next membership change, if this replica is the leader and one is needed.
     pub(super) fn reconcile_membership(&mut self) -> Result<(), ActorError> {
-        let Some(core) = self.core.as_ref().filter(|core| core.role() == Role::Leader) else { return Ok(()) };
+        let Some(core) = self.core.as_ref().filter(|core| core.role() == RaftRole::Leader) else { return Ok(()) };
         let cluster = self.arguments.node_state.cluster().borrow().clone();
         let (leader, caught_up) = (core.id(), self.caught_up());
         let group =
-            GroupView { shard: self.arguments.group.shard, leader, members: core.members(), caught_up: &caught_up };
+            RaftGroupView { shard: self.arguments.group.shard, leader, members: core.members(), caught_up: &caught_up };
         let change = match cluster.next_step(group) {
             MembershipStep::Idle => return Ok(()),
             MembershipStep::TransferLeadership => return self.hand_over(&caught_up),
@@ -37,11 +37,11 @@ impl ReplicaState {
     /// state only on the next entry, which a quiet group may never get.
     pub(super) fn caught_up(&self) -> BTreeSet<ReplicaId> {
         let Some(core) = &self.core else { return BTreeSet::new() };
-        let close = Index(core.committed().0.saturating_sub(limits::CAUGHT_UP_ENTRIES));
-        let follows = |peer: &PeerStatus| match peer.state {
-            PeerState::Replicating => peer.active && peer.matched >= close,
-            PeerState::Probing => peer.active && peer.matched >= core.committed(),
-            PeerState::NeedsSnapshot => false,
+        let close = RaftIndex(core.committed().0.saturating_sub(limits::CAUGHT_UP_ENTRIES));
+        let follows = |peer: &RaftFollowerStatus| match peer.state {
+            FollowerReplicationState::Replicating => peer.active && peer.matched >= close,
+            FollowerReplicationState::Probing => peer.active && peer.matched >= core.committed(),
+            FollowerReplicationState::NeedsSnapshot => false,
         };
         core.peers().iter().filter(|peer| follows(peer)).map(|peer| peer.id).collect()
     }
@@ -49,7 +49,7 @@ impl ReplicaState {
     /// Transfers leadership to the caught-up voter with the highest match index.
     fn hand_over(&mut self, caught_up: &BTreeSet<ReplicaId>) -> Result<(), ActorError> {
         let Some(core) = &self.core else { return Ok(()) };
-        let able = |peer: &&PeerStatus| {
+        let able = |peer: &&RaftFollowerStatus| {
             // The metadata group must keep working on nodes with full disks.
             let metadata = self.arguments.group.shard == ShardId::METADATA;
             let fit =

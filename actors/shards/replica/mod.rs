@@ -1,4 +1,4 @@
-//! The `replica` actor: drives one `consensus::Replica` and its state machine.
+//! The `replica` actor: drives one `consensus::RaftReplica` and its state machine.
 //!
 //! Parent: `shard-N` or `metadata`. It receives ticks, Raft messages, proposals, reads and the results of its own effects. It sends to the
 //! WAL writer, to peers, and to its sealer and snapshotter. At startup it loads its snapshot, then its Raft log, and joins the group only
@@ -15,27 +15,27 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millpond::compaction;
-use millpond::consensus::{Effect, Event, PeerStatus, RaftMessage};
-use millpond::consensus::{Replica as Core, ReplicaOptions, Role, hard_state_after_snapshot};
-use millpond::entry::{Members, RecoveredRaftLog};
-use millpond::id::{Incarnation, Index, NodeId, ReplicaId, ShardId};
+use millpond::consensus::{Effect, Event, RaftFollowerStatus, RaftMessage};
+use millpond::consensus::{RaftReplica as Core, RaftRole, ReplicaOptions, hard_state_after_snapshot};
+use millpond::entry::{GroupMembership, RecoveredRaftLog};
+use millpond::id::{Incarnation, NodeId, RaftIndex, ReplicaId, ShardId};
 use millpond::limits;
 use millpond::query::ShardView;
 use millpond::retention::RetentionPolicy;
 use millpond::shard::Command;
-use millpond::shard::lifecycle::{Event as LifecycleEvent, Lifecycle, LifecycleOptions};
+use millpond::shard::lifecycle::{Event as LifecycleEvent, SegmentLifecycle, SegmentLifecycleOptions};
 use millpond::storage::wal::RaftLogOp;
 use ractor::RpcReplyPort;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-use crate::context::group_dir::GroupDir;
-use crate::context::transfers::Transfers;
-use crate::env::{Env, Pool};
-use crate::links::Links;
+use crate::context::group_dir::GroupDirQueue;
+use crate::context::transfers::TransferCoordinator;
+use crate::env::{Env, ThreadPoolKind};
+use crate::links::PeerLinks;
 use crate::messages::append::{AppendOutcome, AppendReply};
 use crate::messages::{ReadRefusal, ReplicaMessage};
-use crate::shards::GroupConfig;
+use crate::shards::RaftGroupConfig;
 use crate::shards::metrics::ShardMetrics;
 use crate::shards::sealer::SealerMessage;
 use crate::shards::snapshotter::SnapshotterMessage;
@@ -43,7 +43,7 @@ use crate::shards::transfer::fetcher::FetcherMessage;
 use crate::state::heads::{HeadLimits, HeadTotals, ThrottleDecision, WriteThrottle};
 use crate::state::{LocalReplicaPhase, NodeState, ReplicaReport};
 use crate::state_machine::{RestoredSnapshot, StateMachine};
-use crate::supervision::{Actor, ActorError, Address, SelfRef};
+use crate::supervision::{Actor, ActorAddress, ActorError, SelfRef};
 use crate::wal_writer::WalWriterMessage;
 
 #[derive(Debug)]
@@ -52,10 +52,10 @@ pub struct ReplicaActor;
 pub struct ReplicaArguments {
     /// The group and the local replica. In a new group the preferred leader campaigns immediately, so that leaders are spread over the
     /// nodes from the start.
-    pub group: GroupConfig,
+    pub group: RaftGroupConfig,
     /// The node's head memory limits.
     pub head_limits: HeadLimits,
-    pub dir: GroupDir,
+    pub dir: GroupDirQueue,
     /// A head older than this is sealed regardless of its size.
     pub head_age_max: Duration,
     pub retention: Arc<RetentionPolicy>,
@@ -63,17 +63,17 @@ pub struct ReplicaArguments {
     /// The node's single permit to run a compaction, shared by the shards that it leads.
     pub compaction_slots: Arc<Semaphore>,
     /// The actor that writes this shard's segments. `None` for the metadata group.
-    pub sealer: Option<Address<SealerMessage>>,
-    pub snapshotter: Address<SnapshotterMessage>,
-    pub fetcher: Address<FetcherMessage>,
-    pub wal: Address<WalWriterMessage>,
-    pub links: Links,
+    pub sealer: Option<ActorAddress<SealerMessage>>,
+    pub snapshotter: ActorAddress<SnapshotterMessage>,
+    pub fetcher: ActorAddress<FetcherMessage>,
+    pub wal: ActorAddress<WalWriterMessage>,
+    pub links: PeerLinks,
     /// The shared node state, where the replica publishes its status.
     pub node_state: NodeState,
     pub env: Env,
     pub metrics: Arc<ShardMetrics>,
     /// Notified of ingest, so that snapshot transfers are throttled while the node ingests.
-    pub transfers: Transfers,
+    pub transfers: TransferCoordinator,
 }
 
 impl ReplicaArguments {
@@ -83,9 +83,9 @@ impl ReplicaArguments {
         self.node_state.time().clamped_now(self.env.clock.now())
     }
 
-    fn lifecycle_options(&self) -> LifecycleOptions {
+    fn lifecycle_options(&self) -> SegmentLifecycleOptions {
         let (idle_after, idle_bytes_min) = self.env.knobs.head_idle;
-        LifecycleOptions {
+        SegmentLifecycleOptions {
             has_records: self.group.shard != ShardId::METADATA,
             head_age_max: self.head_age_max,
             idle_after,
@@ -115,10 +115,10 @@ pub struct ReplicaState {
     proposals: BTreeMap<u64, (AppendReply, Instant)>,
     reads: BTreeMap<u64, RpcReplyPort<Result<ShardView, ReadRefusal>>>,
     /// Linearizable reads whose read index Raft has confirmed, waiting until that index is applied.
-    reads_awaiting_apply: BTreeMap<Index, Vec<RpcReplyPort<Result<ShardView, ReadRefusal>>>>,
-    lifecycle: Lifecycle,
+    reads_awaiting_apply: BTreeMap<RaftIndex, Vec<RpcReplyPort<Result<ShardView, ReadRefusal>>>>,
+    lifecycle: SegmentLifecycle,
     /// The data of each seal that is applied but not yet durable, oldest first.
-    seals: VecDeque<segments::SealData>,
+    seals: VecDeque<segments::PendingSealData>,
     /// Set while the replica needs a snapshot because the leader has trimmed the entries that it lacks.
     snapshot_fetch: Option<snapshot_fetch::SnapshotFetch>,
     /// The node's single compaction permit, held while this leader compacts segments.
@@ -142,7 +142,7 @@ impl Actor for ReplicaActor {
     ) -> Result<ReplicaState, ActorError> {
         let mut state = ReplicaState {
             myself: myself.clone(),
-            lifecycle: Lifecycle::new(arguments.lifecycle_options()),
+            lifecycle: SegmentLifecycle::new(arguments.lifecycle_options()),
             arguments,
             locations: BTreeMap::new(),
             learned_locations: BTreeMap::new(),
@@ -181,7 +181,7 @@ impl Actor for ReplicaActor {
 impl Drop for ReplicaState {
     /// Publishes that the replica is down, so that it does not appear to be leader after a stop or a crash.
     fn drop(&mut self) {
-        let GroupConfig { shard, id, .. } = self.arguments.group;
+        let RaftGroupConfig { shard, id, .. } = self.arguments.group;
         self.arguments.node_state.shards().set_status(ReplicaReport {
             phase: LocalReplicaPhase::Down,
             replica: Some(id),
@@ -242,7 +242,7 @@ impl ReplicaState {
                         .as_ref()
                         .is_some_and(|state_machine| state_machine.has_corrupt_newer_snapshot())
                 {
-                    self.myself.renew("restarting from a repaired snapshot");
+                    self.myself.restart_self("restarting from a repaired snapshot");
                 }
                 Ok(())
             }
@@ -254,7 +254,7 @@ impl ReplicaState {
     fn restore(&self) {
         let ReplicaArguments { env, group, dir, .. } = &self.arguments;
         let (disk, shard) = (Arc::clone(&env.disk), group.shard);
-        dir.run(env, Pool::Files, &self.myself, "reading the snapshot", move || {
+        dir.run(env, ThreadPoolKind::Files, &self.myself, "reading the snapshot", move || {
             let restored =
                 StateMachine::restore(&disk, shard).map(|(state_machine, origin)| (Box::new(state_machine), origin));
             ReplicaMessage::Restored(restored.map_err(|error| error.to_string()))
@@ -274,7 +274,7 @@ impl ReplicaState {
     }
 
     fn open_raft_log(&self) -> Result<(), ActorError> {
-        let GroupConfig { shard, id: replica, .. } = self.arguments.group;
+        let RaftGroupConfig { shard, id: replica, .. } = self.arguments.group;
         let (incarnation, reply) = (self.myself.incarnation(), self.myself.clone());
         self.arguments.wal.cast(WalWriterMessage::Open { shard, replica, incarnation, reply })?;
         Ok(())
@@ -292,7 +292,7 @@ impl ReplicaState {
             // The snapshot was fetched from a peer and is ahead of the Raft log. Reset the log to it, then open the log again.
             return self.persist(0, RaftLogOp::Install { at, hard_state });
         }
-        let GroupConfig { shard, id, initial_members, .. } = &self.arguments.group;
+        let RaftGroupConfig { shard, id, initial_members, .. } = &self.arguments.group;
         let options = ReplicaOptions {
             shard: *shard,
             id: *id,
@@ -305,7 +305,7 @@ impl ReplicaState {
             seed: self.arguments.env.random.next_u64(),
             knobs: self.arguments.env.knobs.consensus,
         };
-        let Members { voters, outgoing, learners, .. } = &options.members;
+        let GroupMembership { voters, outgoing, learners, .. } = &options.members;
         tracing::debug!(
             name: "replica_started", node = self.arguments.env.node.0, shard = %shard, replica = id.0, index = state_machine.applied().0, ?voters,
             ?outgoing, ?learners, "replica started"
@@ -402,7 +402,7 @@ impl ReplicaState {
     /// Proposes an entry, with a delay if sealing has fallen behind. A delay is better than a refusal, because the client's retries would
     /// take resources from sealing.
     fn append(&mut self, payload: Bytes, reply: AppendReply) -> Result<(), ActorError> {
-        let leads = self.core.as_ref().is_some_and(|core| core.role() == Role::Leader);
+        let leads = self.core.as_ref().is_some_and(|core| core.role() == RaftRole::Leader);
         let Some(state_machine) = self.state_machine.as_ref().filter(|_| leads && self.ingests()) else {
             return self.propose(payload, reply);
         };
@@ -435,7 +435,7 @@ impl ReplicaState {
             reply.send(AppendOutcome::NotLeader(None));
             return Ok(());
         };
-        if core.role() != Role::Leader {
+        if core.role() != RaftRole::Leader {
             reply.send(AppendOutcome::NotLeader(self.leader()));
             return Ok(());
         }
@@ -472,7 +472,7 @@ impl ReplicaState {
             let _ = reply.send(state_machine.view().ok_or(ReadRefusal::NoRecords));
             return Ok(());
         }
-        if core.role() != Role::Leader {
+        if core.role() != RaftRole::Leader {
             let _ = reply.send(Err(ReadRefusal::NotLeader(self.leader())));
             return Ok(());
         }
@@ -497,8 +497,9 @@ impl ReplicaState {
     fn transfer_leadership(&mut self, node: NodeId) -> Result<(), ActorError> {
         let Some(core) = &self.core else { return Ok(()) };
         let caught_up = self.caught_up();
-        let fit =
-            |peer: &&PeerStatus| self.node_of(peer.id) == Some(node) && !peer.learner && caught_up.contains(&peer.id);
+        let fit = |peer: &&RaftFollowerStatus| {
+            self.node_of(peer.id) == Some(node) && !peer.learner && caught_up.contains(&peer.id)
+        };
         let to = core.peers().iter().find(fit).map(|peer| peer.id);
         to.map_or(Ok(()), |to| self.advance(Event::Transfer { to }))
     }
@@ -515,10 +516,10 @@ impl ReplicaState {
 
 /// Returns true if the group has never had a leader.
 fn never_had_leader(core: &Core) -> bool {
-    core.last_index() == Index(0) && core.leader().is_none()
+    core.last_index() == RaftIndex(0) && core.leader().is_none()
 }
 
 /// Returns true if `id` is the only voter and can elect itself.
-fn is_sole_voter(members: &Members, id: ReplicaId) -> bool {
+fn is_sole_voter(members: &GroupMembership, id: ReplicaId) -> bool {
     !members.is_joint() && members.voters.iter().eq([&id])
 }

@@ -1,17 +1,17 @@
-//! Connects the replica actor to its [`Lifecycle`], which makes all seal, compaction and retention decisions. This module turns
+//! Connects the replica actor to its [`SegmentLifecycle`], which makes all seal, compaction and retention decisions. This module turns
 //! messages into events, carries out the effects, and holds the data of the pending seals.
 //!
-//! [`Lifecycle`]: millpond::shard::lifecycle::Lifecycle
+//! [`SegmentLifecycle`]: millpond::shard::lifecycle::Lifecycle
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::consensus::{Event as RaftEvent, Replica as Core, Role};
-use millpond::id::{ClusterVersion, Index, NodeId, Offset, ReplicaId};
+use millpond::consensus::{Event as RaftEvent, RaftReplica as Core, RaftRole};
+use millpond::id::{ClusterVersion, NodeId, Offset, RaftIndex, ReplicaId};
 use millpond::shard::lifecycle::{
-    CompactionOutcome, Effect, Event, LifecycleContext, ReplicaProgress, SealStage, SegmentStatus,
+    CompactionOutcome, Effect, Event, ReplicaProgress, SealStage, SegmentLifecycleContext, SegmentStatus,
 };
 use millpond::shard::{Command, SealJob};
 use millpond::storage::segment::Segment;
@@ -23,19 +23,19 @@ use crate::messages::ReplicaMessage;
 use crate::messages::append::AppendReply;
 use crate::shards::sealer::{SealResultCache, SealerJob, SealerMessage};
 use crate::shards::snapshotter::SnapshotterMessage;
-use crate::state_machine::{SealWork, StateMachine, StateMachineError, WrittenSegments};
+use crate::state_machine::{SealInput, StateMachine, StateMachineError, WrittenSegments};
 use crate::supervision::ActorError;
 
 /// The input and output of a seal whose Raft entry is applied but whose segment and snapshot are not yet durable.
-pub(super) struct SealData {
-    work: Arc<SealWork>,
+pub(super) struct PendingSealData {
+    work: Arc<SealInput>,
     written: Option<WrittenSegments>,
     compaction_inputs: Option<Vec<Arc<Segment>>>,
     done: Arc<SealResultCache>,
 }
 
-impl SealData {
-    fn new(work: Arc<SealWork>) -> Self {
+impl PendingSealData {
+    fn new(work: Arc<SealInput>) -> Self {
         Self { work, written: None, compaction_inputs: None, done: Arc::default() }
     }
 }
@@ -50,7 +50,7 @@ struct ReplicaContext<'a> {
     needs_transfer: bool,
 }
 
-impl LifecycleContext for ReplicaContext<'_> {
+impl SegmentLifecycleContext for ReplicaContext<'_> {
     fn uptime(&self) -> Duration {
         self.started.elapsed()
     }
@@ -61,10 +61,10 @@ impl LifecycleContext for ReplicaContext<'_> {
 
     fn progress(&self) -> Option<ReplicaProgress> {
         let (state_machine, core) = (self.state_machine?, self.core?);
-        Some(state_machine.progress(core.role() == Role::Leader, core.term()))
+        Some(state_machine.progress(core.role() == RaftRole::Leader, core.term()))
     }
 
-    fn slowest_follower(&self) -> Option<Index> {
+    fn slowest_follower(&self) -> Option<RaftIndex> {
         self.core?.peers().iter().filter(|peer| peer.active).map(|peer| peer.matched).min()
     }
 
@@ -142,7 +142,7 @@ impl ReplicaState {
             Effect::CaptureMetadata => {
                 let work =
                     self.loaded_state_machine().capture_metadata().expect("only the metadata group captures its state");
-                self.seals.push_back(SealData::new(Arc::new(work)));
+                self.seals.push_back(PendingSealData::new(Arc::new(work)));
             }
             Effect::Dispatch(stage) => {
                 if !self.dispatch_seal(stage) {
@@ -221,13 +221,13 @@ impl ReplicaState {
             hold: job.hold(),
             compacts: job.compaction().is_some(),
         };
-        self.seals.push_back(SealData::new(Arc::new(SealWork::Shard(job))));
+        self.seals.push_back(PendingSealData::new(Arc::new(SealInput::Shard(job))));
         self.step_lifecycle(event)
     }
 
     pub(super) fn segment_written(
         &mut self,
-        through: Index,
+        through: RaftIndex,
         outcome: Result<WrittenSegments, StateMachineError>,
     ) -> Result<(), ActorError> {
         let awaited = self.lifecycle.awaits(through, SealStage::Segment);
@@ -244,7 +244,7 @@ impl ReplicaState {
 
     pub(super) fn compaction_ended(
         &mut self,
-        through: Index,
+        through: RaftIndex,
         result: Result<Arc<Segment>, Option<Offset>>,
     ) -> Result<(), ActorError> {
         let awaited = self.lifecycle.awaits(through, SealStage::Compaction);
@@ -263,7 +263,7 @@ impl ReplicaState {
 
     pub(super) fn snapshot_written(
         &mut self,
-        through: Index,
+        through: RaftIndex,
         outcome: Result<(), StateMachineError>,
     ) -> Result<(), ActorError> {
         match outcome {
@@ -272,15 +272,20 @@ impl ReplicaState {
         }
     }
 
-    fn write_failed(&mut self, through: Index, stage: SealStage, error: &StateMachineError) -> Result<(), ActorError> {
+    fn write_failed(
+        &mut self,
+        through: RaftIndex,
+        stage: SealStage,
+        error: &StateMachineError,
+    ) -> Result<(), ActorError> {
         self.step_lifecycle(Event::WriteFailed { through, stage, class: error.class(), error: error.to_string() })
     }
 
     /// Returns a segment that a follower requests. Only a leader responds `Busy` for one that is still being written, so that two
     /// replicas never wait for each other.
     pub(super) fn segment(&self, offsets: (Offset, Offset)) -> Result<Arc<Segment>, TransferRefusal> {
-        let leads = self.core.as_ref().is_some_and(|core| core.role() == Role::Leader);
-        let of_seal = |seal: &SealData| {
+        let leads = self.core.as_ref().is_some_and(|core| core.role() == RaftRole::Leader);
+        let of_seal = |seal: &PendingSealData| {
             let names = [seal.work.head(), seal.work.compaction()].contains(&Some(offsets));
             names.then(|| {
                 seal.done.segment(offsets).ok_or(if leads { TransferRefusal::Busy } else { TransferRefusal::Gone })

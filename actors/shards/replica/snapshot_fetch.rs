@@ -3,7 +3,7 @@
 //! The fetcher downloads the snapshot into the group's directory, and the replica restarts from it. Sealing pauses meanwhile, because a
 //! segment or snapshot of the old state could overwrite a downloaded one.
 
-use millpond::entry::Position;
+use millpond::entry::RaftPosition;
 use millpond::id::{NodeId, ReplicaId};
 use millpond::limits;
 use millpond::shard::lifecycle::Event;
@@ -11,7 +11,7 @@ use millpond::storage::snapshot_transfer::InstalledSnapshot;
 
 use super::ReplicaState;
 use crate::messages::ReplicaMessage;
-use crate::shards::transfer::fetcher::{FetchReply, FetcherMessage};
+use crate::shards::transfer::fetcher::{FetcherMessage, SnapshotFetchReply};
 use crate::supervision::ActorError;
 
 /// A snapshot that this replica needs.
@@ -20,14 +20,14 @@ pub(super) struct SnapshotFetch {
     /// The leader that offered the snapshot.
     leader: ReplicaId,
     /// The snapshot must cover at least this entry.
-    position: Position,
+    position: RaftPosition,
     /// True once the download of the snapshot has been requested.
     started: bool,
 }
 
 impl ReplicaState {
     /// Handles a leader's snapshot offer. An offer that arrives during a transfer is kept in case that transfer fails.
-    pub(super) fn snapshot_offered(&mut self, leader: ReplicaId, position: Position) {
+    pub(super) fn snapshot_offered(&mut self, leader: ReplicaId, position: RaftPosition) {
         let started = self.snapshot_fetch.is_some_and(|copying| copying.started);
         self.snapshot_fetch = Some(SnapshotFetch { leader, position, started });
         self.start_snapshot_fetch();
@@ -43,7 +43,7 @@ impl ReplicaState {
         let SnapshotFetch { leader, position, .. } = *copying;
         let myself = self.myself.clone();
         // If this actor has stopped, its next run is offered a snapshot again.
-        let reply = FetchReply::new(move |outcome| drop(myself.cast(ReplicaMessage::SnapshotFetched(outcome))));
+        let reply = SnapshotFetchReply::new(move |outcome| drop(myself.cast(ReplicaMessage::SnapshotFetched(outcome))));
         let ask = FetcherMessage::Fetch { at_least: position.index, sources: self.sources(leader), reply };
         // If the fetcher is not running, the reply is dropped and reports an error.
         let _ = self.arguments.fetcher.cast(ask);
@@ -65,7 +65,7 @@ impl ReplicaState {
                     name: "snapshot_installed", node = self.arguments.env.node.0, shard = %self.arguments.group.shard,
                     index = arrived.position.index.0, "snapshot installed"
                 );
-                self.myself.renew("restarting from a fetched snapshot");
+                self.myself.restart_self("restarting from a fetched snapshot");
                 return Ok(());
             }
             Ok(_) => {
@@ -88,7 +88,7 @@ impl ReplicaState {
     }
 
     /// Retries the transfer from the current leader, if the snapshot is still needed.
-    pub(super) fn retry_snapshot_fetch(&mut self, leader: ReplicaId, position: Position) {
+    pub(super) fn retry_snapshot_fetch(&mut self, leader: ReplicaId, position: RaftPosition) {
         let Some(core) = &self.core else { return };
         if self.snapshot_fetch.is_none() && core.install_hard_state(position).is_some() {
             self.snapshot_offered(core.leader().unwrap_or(leader), position);

@@ -49,7 +49,7 @@ impl Actor for StubReplica {
 fn actors(context: &NodeContext) -> Vec<ChildSpec> {
     let (replica, here) = (context.state.shards().replica(SHARD).unwrap(), context.clone());
     let stub = ChildSpec::new(&replica, RestartPolicy::ISOLATED, move || (StubReplica, here.clone()));
-    let dir = GroupDir::default();
+    let dir = GroupDirQueue::default();
     vec![stub, scrubber_spec(context, SHARD, &dir), fetcher_spec(context, SHARD, &dir)]
 }
 
@@ -63,9 +63,9 @@ async fn pair() -> (Node, Node) {
     let cluster = cluster_id(&members.iter().map(|(node, member)| (*node, member.store)).collect());
     let mut state = ClusterState::default();
     let form = ClusterCommand::Form { cluster, members, highest_replica: ReplicaId(2) };
-    state.apply(Index(1), &form.encode()).unwrap();
+    state.apply(RaftIndex(1), &form.encode()).unwrap();
     let map = plan_initial(&[SOURCE, TARGET].into(), 4, 2, &mut state.replica_ids());
-    state.apply(Index(2), &ClusterCommand::PlaceShards { map }.encode()).unwrap();
+    state.apply(RaftIndex(2), &ClusterCommand::PlaceShards { map }.encode()).unwrap();
     assert_eq!(state.replica_locations(SHARD).len(), 2);
     for node in [&source, &target] {
         node.context.state.cluster().replace(Arc::new(state.clone()));
@@ -124,7 +124,7 @@ async fn a_round_repairs_a_flipped_bit_a_truncated_file_and_a_missing_file() {
     wait_for_metric(&target, REPAIRED, 3).await;
     assert_eq!(metric(&target, "scrub_damaged_total"), 3);
     target.disk.crash();
-    assert_eq!(verified_snapshot_index(&target.disk), Some(Index(40)));
+    assert_eq!(verified_snapshot_index(&target.disk), Some(RaftIndex(40)));
     assert!(detail(&target, "shard-2/replica", "serves").is_some());
     assert!(detail(&target, "shard-2/scrubber", "repair").unwrap().contains("is repaired"));
     assert_eq!(target.disk.paths(snapshot_transfer::PART_SUFFIX), Vec::<String>::new());
@@ -148,7 +148,7 @@ async fn a_damaged_segment_is_replaced_by_a_peers_compacted_segment() {
     assert!(target.disk.flip_bit(&path_of(&own[1]), 900, 3));
     wait_for_metric(&target, REPAIRED, 1).await;
     target.disk.crash();
-    assert_eq!(verified_snapshot_index(&target.disk), Some(Index(40)));
+    assert_eq!(verified_snapshot_index(&target.disk), Some(RaftIndex(40)));
     let named = snapshot::latest(&target.disk, SHARD).unwrap().newest.unwrap().snapshot.segments;
     assert_eq!(named, [merged, own[2]]);
     assert_eq!(detail(&target, "shard-2/replica", "serves"), Some(merged.bytes.to_string()));
@@ -164,7 +164,7 @@ async fn a_replacement_with_different_bytes_is_listed_in_the_snapshot_and_served
     target.disk.crash();
     let named = snapshot::latest(&target.disk, SHARD).unwrap().newest.unwrap().snapshot.segments;
     assert_eq!((named[0], named[1]), (own[0], theirs[1]));
-    assert_eq!(verified_snapshot_index(&target.disk), Some(Index(40)));
+    assert_eq!(verified_snapshot_index(&target.disk), Some(RaftIndex(40)));
     assert_eq!(detail(&target, "shard-2/replica", "serves"), Some(theirs[1].bytes.to_string()));
     assert_eq!(metric(&target, "divergence_total"), 0, "the records are the same");
 }
@@ -185,7 +185,7 @@ async fn damage_reported_by_reads_is_repaired_immediately_and_once() {
     wait_for_metric(&target, REPAIRED, 1).await;
     assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
     assert_eq!(metric(&target, "scrub_damaged_total"), 1);
-    assert_eq!(verified_snapshot_index(&target.disk), Some(Index(40)));
+    assert_eq!(verified_snapshot_index(&target.disk), Some(RaftIndex(40)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -201,11 +201,11 @@ async fn a_repair_is_retried_until_a_peer_has_an_intact_file() {
     assert!(source.disk.flip_bit(&path_of(&theirs[0]), 900, 3));
     wait_for_metric(&target, REPAIRED, 1).await;
     assert_eq!(metric(&target, "scrub_damaged_total"), 1, "the same damage is counted once");
-    assert_eq!(verified_snapshot_index(&target.disk), Some(Index(40)));
+    assert_eq!(verified_snapshot_index(&target.disk), Some(RaftIndex(40)));
 }
 
 fn corrupt_snapshot(node: &Node, index: u64) {
-    let file = node.disk.open(&snapshot::path(SHARD, Index(index)), OpenMode::ReadWrite).unwrap();
+    let file = node.disk.open(&snapshot::path(SHARD, RaftIndex(index)), OpenMode::ReadWrite).unwrap();
     file.write_at(0, &[&[0; 8_192]]).unwrap();
     file.sync().unwrap();
 }
@@ -218,7 +218,7 @@ async fn a_damaged_snapshot_is_replaced_by_the_same_one_of_a_peer() {
     corrupt_snapshot(&target, 40);
     wait_for_metric(&target, REPAIRED, 1).await;
     target.disk.crash();
-    assert_eq!(verified_snapshot_index(&target.disk), Some(Index(40)));
+    assert_eq!(verified_snapshot_index(&target.disk), Some(RaftIndex(40)));
     let named = snapshot::latest(&target.disk, SHARD).unwrap().newest.unwrap().snapshot.segments;
     assert_eq!(named, own, "local segments with different bytes are kept");
     assert_eq!(detail(&target, "shard-2/replica", "serves"), Some("from a repaired snapshot".to_owned()));
@@ -231,8 +231,8 @@ async fn a_leader_writes_a_new_snapshot_if_no_peer_has_the_damaged_one() {
     write_snapshot(&target.disk, 40, &[1_000, 8_000]);
     corrupt_snapshot(&target, 40);
     target.context.state.shards().watch(SHARD).unwrap().send_modify(|status| {
-        (status.report.role, status.report.phase) = (Role::Leader, LocalReplicaPhase::Serving);
-        status.report.applied = Index(44);
+        (status.report.role, status.report.phase) = (RaftRole::Leader, LocalReplicaPhase::Serving);
+        status.report.applied = RaftIndex(44);
     });
     wait_for_metric(&target, "repairs_total{outcome=\"renewed\"}", 1).await;
     assert_eq!(detail(&target, "shard-2/replica", "serves"), Some("sealed".to_owned()));
@@ -246,7 +246,7 @@ async fn a_replica_that_cannot_start_fetches_a_newer_snapshot() {
     corrupt_snapshot(&target, 40);
     wait_for_metric(&target, REPAIRED, 1).await;
     target.disk.crash();
-    assert_eq!(verified_snapshot_index(&target.disk), Some(Index(50)));
+    assert_eq!(verified_snapshot_index(&target.disk), Some(RaftIndex(50)));
     assert_eq!(detail(&target, "shard-2/replica", "serves"), Some("from a repaired snapshot".to_owned()));
 }
 

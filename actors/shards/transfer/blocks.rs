@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::source;
 use crate::context::NodeContext;
-use crate::links::{CallError, Fault, Method, RpcResponder};
+use crate::links::{CallError, RpcFault, RpcMethod, RpcResponder};
 use crate::messages::ReplicaMessage;
 use crate::supervision::SelfRef;
 
@@ -34,7 +34,7 @@ pub fn serve(context: &NodeContext, body: &[u8], answer: RpcResponder) {
     drop(replica.cast(ReplicaMessage::Segment { offsets, reply: reply.into() }));
     tokio::spawn(async move {
         match found.await.unwrap_or(Err(TransferRefusal::Gone)) {
-            Err(refusal) => answer.send(Err(Fault::application(refusal.encode()))),
+            Err(refusal) => answer.send(Err(RpcFault::application(refusal.encode()))),
             Ok(segment) => source::run(&context, answer, move || {
                 segment.blocks().get(block).ok_or(TransferRefusal::Gone)?;
                 let bytes = segment.read(block).map_err(|error| TransferRefusal::Failed(error.to_string()))?;
@@ -77,7 +77,7 @@ async fn request_block(
     waiting: &SelfRef<ReplicaMessage>,
 ) -> Option<BlockResponse> {
     while waiting.is_current() {
-        let why = match context.links.call(leader, Method::Block, request.encode(), limits::FETCHED_WITHIN).await {
+        let why = match context.links.call(leader, RpcMethod::Block, request.encode(), limits::FETCHED_WITHIN).await {
             Ok(answer) => match BlockResponse::decode(&answer) {
                 Ok(block) => return Some(block),
                 Err(error) => error.to_string(),

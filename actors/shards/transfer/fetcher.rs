@@ -9,7 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::id::{Index, NodeId, ShardId};
+use millpond::id::{NodeId, RaftIndex, ShardId};
 use millpond::limits;
 use millpond::storage::snapshot_transfer::{self, InstalledSnapshot};
 use millpond::transfer::wire::{ChunkRequest, ManifestRequest, SnapshotManifest, TransferRefusal};
@@ -18,11 +18,11 @@ use millpond_api::moves::TransferKind;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::context::NodeContext;
-use crate::context::group_dir::GroupDir;
+use crate::context::group_dir::GroupDirQueue;
 use crate::context::progress::TransferProgress;
-use crate::links::{CallError, FaultCode, Method};
+use crate::links::{CallError, RpcFaultCode, RpcMethod};
 use crate::shards::metrics::TransferMetrics;
-use crate::supervision::{Actor, ActorError, Address, ChildSpec, SelfRef};
+use crate::supervision::{Actor, ActorAddress, ActorError, ChildSpec, SelfRef};
 
 #[derive(Debug)]
 pub enum FetcherMessage {
@@ -30,10 +30,10 @@ pub enum FetcherMessage {
     /// replaces any request that is already waiting.
     Fetch {
         /// The snapshot must cover at least this entry.
-        at_least: Index,
+        at_least: RaftIndex,
         /// The nodes to try, in order.
         sources: Vec<NodeId>,
-        reply: FetchReply,
+        reply: SnapshotFetchReply,
     },
     /// The node's limit on concurrent transfers now allows this one to start.
     SlotAcquired(OwnedSemaphorePermit),
@@ -52,11 +52,11 @@ pub enum FetcherMessage {
 }
 
 /// The reply handle for a snapshot download. If it is dropped unused, it reports an error.
-pub struct FetchReply(Option<FetchCallback>);
+pub struct SnapshotFetchReply(Option<FetchCallback>);
 
 type FetchCallback = Box<dyn FnOnce(Result<InstalledSnapshot, String>) + Send>;
 
-impl FetchReply {
+impl SnapshotFetchReply {
     /// Replies through a callback, which is called once and must not block.
     pub fn new(notify: impl FnOnce(Result<InstalledSnapshot, String>) + Send + 'static) -> Self {
         Self(Some(Box::new(notify)))
@@ -73,28 +73,28 @@ impl FetchReply {
     }
 }
 
-impl fmt::Debug for FetchReply {
+impl fmt::Debug for SnapshotFetchReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("FetchReply")
     }
 }
 
-impl Drop for FetchReply {
+impl Drop for SnapshotFetchReply {
     fn drop(&mut self) {
         self.send_once(Err("the transfer was interrupted or replaced by another request".to_owned()));
     }
 }
 
 #[derive(Debug)]
-pub struct Fetcher;
+pub struct SnapshotFetcher;
 
 #[derive(Clone, Debug)]
 pub struct FetcherArguments {
     pub shard: ShardId,
     /// The lock on the group's directory, held while files get their final names.
-    pub dir: GroupDir,
+    pub dir: GroupDirQueue,
     /// The lock on the partially downloaded files. Only this group's fetcher uses it, and it survives restarts of that actor.
-    pub parts: GroupDir,
+    pub parts: GroupDirQueue,
     pub context: NodeContext,
 }
 
@@ -104,20 +104,20 @@ pub struct FetcherState {
     arguments: FetcherArguments,
     /// The sequence number of the latest transfer since this actor started.
     number: u64,
-    running: Option<RunningFetch>,
-    waiting: Option<FetchRequest>,
+    running: Option<RunningSnapshotFetch>,
+    waiting: Option<SnapshotFetchRequest>,
 }
 
 #[derive(Debug)]
-struct FetchRequest {
-    at_least: Index,
+struct SnapshotFetchRequest {
+    at_least: RaftIndex,
     sources: Vec<NodeId>,
-    reply: FetchReply,
+    reply: SnapshotFetchReply,
 }
 
 #[derive(Debug)]
-struct RunningFetch {
-    request: FetchRequest,
+struct RunningSnapshotFetch {
+    request: SnapshotFetchRequest,
     fetch: SnapshotTransfer,
     progress_report: TransferProgress,
     /// The permit under the node's limit on concurrent transfers. The transfer does not start until it has one.
@@ -125,17 +125,20 @@ struct RunningFetch {
 }
 
 /// Returns the specification of the supervised actor that downloads a Raft group's snapshots.
-pub fn fetcher_spec(context: &NodeContext, shard: ShardId, dir: &GroupDir) -> ChildSpec {
-    let arguments = FetcherArguments { shard, dir: dir.clone(), parts: GroupDir::default(), context: context.clone() };
-    ChildSpec::new(&fetcher_address(context, shard), context.env.knobs.isolated, move || (Fetcher, arguments.clone()))
+pub fn fetcher_spec(context: &NodeContext, shard: ShardId, dir: &GroupDirQueue) -> ChildSpec {
+    let arguments =
+        FetcherArguments { shard, dir: dir.clone(), parts: GroupDirQueue::default(), context: context.clone() };
+    ChildSpec::new(&fetcher_address(context, shard), context.env.knobs.isolated, move || {
+        (SnapshotFetcher, arguments.clone())
+    })
 }
 
 /// Returns the address of the actor that downloads a Raft group's snapshots.
-pub fn fetcher_address(context: &NodeContext, shard: ShardId) -> Address<FetcherMessage> {
+pub fn fetcher_address(context: &NodeContext, shard: ShardId) -> ActorAddress<FetcherMessage> {
     context.tree.register(&format!("{shard}/fetcher"), Some(&shard.to_string()))
 }
 
-impl Actor for Fetcher {
+impl Actor for SnapshotFetcher {
     type Message = FetcherMessage;
     type Arguments = FetcherArguments;
     type State = FetcherState;
@@ -179,13 +182,13 @@ impl Actor for Fetcher {
 }
 
 impl FetcherState {
-    fn request(&mut self, at_least: Index, mut sources: Vec<NodeId>, reply: FetchReply) {
+    fn request(&mut self, at_least: RaftIndex, mut sources: Vec<NodeId>, reply: SnapshotFetchReply) {
         sources.retain(|source| *source != self.arguments.context.env.node);
         sources.truncate(limits::TRANSFER_SOURCES_MAX);
         if sources.is_empty() {
             return reply.send(Err("there is no other node to copy from".to_owned()));
         }
-        let request = FetchRequest { at_least, sources, reply };
+        let request = SnapshotFetchRequest { at_least, sources, reply };
         match &mut self.running {
             None => self.start(request),
             Some(running) if running.request.at_least >= at_least => running.request.reply = request.reply,
@@ -193,12 +196,12 @@ impl FetcherState {
         }
     }
 
-    fn start(&mut self, request: FetchRequest) {
+    fn start(&mut self, request: SnapshotFetchRequest) {
         self.number += 1;
         let fetch = SnapshotTransfer::new(self.arguments.shard, request.at_least, request.sources.clone());
         let progress_report =
             self.arguments.context.transfers.progress().begin(self.arguments.shard, TransferKind::Snapshot);
-        self.running = Some(RunningFetch { request, fetch, progress_report, slot: None });
+        self.running = Some(RunningSnapshotFetch { request, fetch, progress_report, slot: None });
         self.myself.detail("copy", "waiting for a transfer slot");
         let (slots, myself) = (self.arguments.context.transfers.slots(), self.myself.clone());
         tokio::spawn(async move {
@@ -267,7 +270,7 @@ impl FetcherState {
         }
     }
 
-    fn work(&self, dir: &GroupDir, what: &'static str, work: impl FnOnce() -> Event + Send + 'static) {
+    fn work(&self, dir: &GroupDirQueue, what: &'static str, work: impl FnOnce() -> Event + Send + 'static) {
         let (number, panicked) = (self.number, FetcherMessage::Panicked(what));
         let work = move || FetcherMessage::IoEnded { number, event: work() };
         dir.run_for(&self.arguments.context.env, &self.myself, panicked, work);
@@ -276,7 +279,7 @@ impl FetcherState {
     fn request_manifest(&self, ticket: u64, source: NodeId) {
         let body = ManifestRequest { shard: self.arguments.shard, keep: true }.encode();
         let call =
-            self.arguments.context.links.call(source, Method::Manifest, body, limits::TRANSFER_MANIFEST_DEADLINE);
+            self.arguments.context.links.call(source, RpcMethod::Manifest, body, limits::TRANSFER_MANIFEST_DEADLINE);
         let (myself, number) = (self.myself.clone(), self.number);
         tokio::spawn(async move {
             let read = |bytes: Bytes| {
@@ -293,7 +296,7 @@ impl FetcherState {
         let (links, myself, number) = (self.arguments.context.links.clone(), self.myself.clone(), self.number);
         tokio::spawn(async move {
             tokio::time::sleep(wait).await;
-            let call = links.call(source, Method::Chunk, request.encode(), limits::TRANSFER_CHUNK_DEADLINE);
+            let call = links.call(source, RpcMethod::Chunk, request.encode(), limits::TRANSFER_CHUNK_DEADLINE);
             let outcome = call.await.map_err(failure);
             // The response is not needed if this run of the actor has ended.
             let _ = myself.cast(FetcherMessage::IoEnded { number, event: Event::Chunk { ticket, outcome } });
@@ -332,9 +335,11 @@ fn failure(error: CallError) -> FetchFailure {
         CallError::Overloaded(_) | CallError::Timeout(_) => FetchFailure::Busy(why),
         CallError::Unreachable(_) | CallError::TooLarge(_) => FetchFailure::Unusable(why),
         CallError::Fault { node, fault } => match fault.code {
-            FaultCode::Overloaded => FetchFailure::Busy(why),
-            FaultCode::UnknownMethod | FaultCode::Unanswered | FaultCode::TooLarge => FetchFailure::Unusable(why),
-            FaultCode::Application => match TransferRefusal::decode(&fault.detail) {
+            RpcFaultCode::Overloaded => FetchFailure::Busy(why),
+            RpcFaultCode::UnknownMethod | RpcFaultCode::Unanswered | RpcFaultCode::TooLarge => {
+                FetchFailure::Unusable(why)
+            }
+            RpcFaultCode::Application => match TransferRefusal::decode(&fault.detail) {
                 TransferRefusal::Busy => FetchFailure::Busy(format!("node {node} is serving too many transfers")),
                 TransferRefusal::Gone => FetchFailure::Gone(format!("node {node} no longer has the file")),
                 TransferRefusal::NoSnapshot => FetchFailure::Unusable(format!("node {node} has no snapshot")),

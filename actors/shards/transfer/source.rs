@@ -13,8 +13,8 @@ use millpond::transfer::wire::{ChunkRequest, ManifestRequest, SnapshotManifest, 
 use millpond::transfer::{LeasePurpose, TransferError};
 
 use crate::context::NodeContext;
-use crate::env::Pool;
-use crate::links::{Fault, FaultCode, RpcResponder};
+use crate::env::ThreadPoolKind;
+use crate::links::{RpcFault, RpcFaultCode, RpcResponder};
 use crate::shards::metrics::TransferMetrics;
 
 /// The number of attempts to protect the newest snapshot's files from deletion with a lease. A newer snapshot may replace it at any time.
@@ -52,35 +52,44 @@ pub(super) fn run(
     work: impl FnOnce() -> Result<Bytes, TransferRefusal> + Send + 'static,
 ) {
     let Ok(permit) = context.transfers.reads().try_acquire_owned() else {
-        answer.send(Err(Fault::of(FaultCode::Overloaded)));
+        answer.send(Err(RpcFault::of(RpcFaultCode::Overloaded)));
         return;
     };
     let job = move || {
         // If the job panics, dropping `answer` reports the call as unanswered.
-        answer.send(work().map_err(|refusal| Fault::application(refusal.encode())));
+        answer.send(work().map_err(|refusal| RpcFault::application(refusal.encode())));
         drop(permit);
     };
-    context.env.blocking.run(Pool::Files, Box::new(job));
+    context.env.blocking.run(ThreadPoolKind::Files, Box::new(job));
 }
 
 fn read_manifest(context: &NodeContext, from: NodeId, body: &[u8]) -> Result<Bytes, TransferRefusal> {
     let ManifestRequest { shard, keep } = ManifestRequest::decode(body).map_err(unreadable)?;
-    let manifest =
-        if keep { newest(context, from, LeasePurpose::Replica, shard)? } else { unleased_manifest(context, shard)? };
+    let manifest = if keep {
+        lease_newest_snapshot(context, from, LeasePurpose::Replica, shard)?
+    } else {
+        unleased_manifest(context, shard)?
+    };
     Ok(manifest.encode())
 }
 
 /// Returns the manifest of a group's newest snapshot without a lease, so its files may be deleted at any time. Blocking.
 fn unleased_manifest(context: &NodeContext, shard: ShardId) -> Result<SnapshotManifest, TransferRefusal> {
-    let newest = snapshot_transfer::describe_newest(&*context.env.disk, shard)
+    let lease_newest_snapshot = snapshot_transfer::describe_newest(&*context.env.disk, shard)
         .map_err(failed)?
         .ok_or(TransferRefusal::NoSnapshot)?;
-    let (bytes, hash) = (newest.file.bytes, newest.file.hash);
-    Ok(SnapshotManifest { lease: 0, position: newest.position, bytes, hash, segments: newest.segments })
+    let (bytes, hash) = (lease_newest_snapshot.file.bytes, lease_newest_snapshot.file.hash);
+    Ok(SnapshotManifest {
+        lease: 0,
+        position: lease_newest_snapshot.position,
+        bytes,
+        hash,
+        segments: lease_newest_snapshot.segments,
+    })
 }
 
 /// Returns the manifest of a group's newest snapshot, and grants a node a lease that keeps its files from being deleted. Blocking.
-pub fn newest(
+pub fn lease_newest_snapshot(
     context: &NodeContext,
     from: NodeId,
     purpose: LeasePurpose,
@@ -88,9 +97,9 @@ pub fn newest(
 ) -> Result<SnapshotManifest, TransferRefusal> {
     let (disk, transfers) = (&*context.env.disk, &context.transfers);
     for _ in 0..LEASE_ATTEMPTS_MAX {
-        let newest =
+        let lease_newest_snapshot =
             snapshot_transfer::describe_newest(disk, shard).map_err(failed)?.ok_or(TransferRefusal::NoSnapshot)?;
-        let (position, segments) = (newest.position, newest.segments);
+        let (position, segments) = (lease_newest_snapshot.position, lease_newest_snapshot.segments);
         if segments.len() > limits::TRANSFER_SEGMENTS_MAX {
             return Err(TransferRefusal::Failed(format!(
                 "the snapshot has too many segments to transfer ({})",
@@ -106,8 +115,8 @@ pub fn newest(
             return Ok(SnapshotManifest {
                 lease,
                 position,
-                bytes: newest.file.bytes,
-                hash: newest.file.hash,
+                bytes: lease_newest_snapshot.file.bytes,
+                hash: lease_newest_snapshot.file.hash,
                 segments,
             });
         }

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millpond::config::Config;
-use millpond::entry::{Position, SegmentMeta, ShardSnapshot};
-use millpond::id::{BootId, DataDirId, Index, NodeId, Offset, ShardId, Term};
+use millpond::entry::{RaftPosition, SegmentMeta, ShardSnapshot};
+use millpond::id::{BootId, DataDirId, NodeId, Offset, RaftIndex, ShardId, Term};
 use millpond::label::Labels;
 use millpond::limits;
-use millpond::link::Method;
-use millpond::record::{Stream, Summary};
+use millpond::link::RpcMethod;
+use millpond::record::{RecordsSummary, Stream};
 use millpond::storage::lossy::LossyDisk;
 use millpond::storage::segment::{self, Segment, SegmentWriter};
 use millpond::storage::snapshot;
@@ -23,18 +23,20 @@ use tokio::time::Instant;
 
 use super::source;
 use crate::context::NodeContext;
-use crate::context::group_dir::{GroupDir, GroupDirs};
+use crate::context::group_dir::{GroupDirQueue, GroupDirQueues};
 use crate::context::memory::MemoryPools;
-use crate::context::transfers::Transfers;
+use crate::context::transfers::TransferCoordinator;
 use crate::env::knobs::Knobs;
-use crate::env::{Env, Frame, InlineBlocking, PeerLink};
+use crate::env::{Env, InlineBlocking, PeerFrame, PeerLink};
 use crate::host::system::{ProcessExit, SystemClock, SystemRandom};
-use crate::links::{Inbound, Links, PeerState, RpcResponder};
+use crate::links::{InboundHandler, PeerLinks, PeerState, RpcResponder};
 use crate::shards::snapshotter::{ObsoleteSegments, SnapshotterMessage};
 use crate::shards::snapshotter_spec;
-use crate::shards::transfer::fetcher::{FetchReply, FetcherMessage, fetcher_address, fetcher_spec};
+use crate::shards::transfer::fetcher::{FetcherMessage, SnapshotFetchReply, fetcher_address, fetcher_spec};
 use crate::state::NodeState;
-use crate::supervision::{ChildSpec, ROOT, Root, SupervisorActor, TreeHandle, TreeIdentity, spawn_root};
+use crate::supervision::{
+    ChildSpec, ROOT, RootActorHandle, SupervisionTreeHandle, SupervisorActor, TreeIdentity, spawn_root,
+};
 
 pub(crate) const SHARD: ShardId = ShardId(2);
 pub(crate) const SOURCE: NodeId = NodeId(1);
@@ -42,10 +44,10 @@ pub(crate) const TARGET: NodeId = NodeId(2);
 
 /// Delivers frames directly to the other node's links.
 #[derive(Debug, Default)]
-struct MemoryNetwork(Mutex<BTreeMap<NodeId, Links>>);
+struct MemoryNetwork(Mutex<BTreeMap<NodeId, PeerLinks>>);
 
 impl PeerLink for MemoryNetwork {
-    fn send(&self, to: NodeId, frame: Frame) {
+    fn send(&self, to: NodeId, frame: PeerFrame) {
         let end = self.0.lock().unwrap().get(&to).cloned();
         if let Some(links) = end {
             links.receive_frame(frame);
@@ -57,28 +59,28 @@ impl PeerLink for MemoryNetwork {
 #[derive(Default)]
 struct TransferHandler(OnceLock<NodeContext>);
 
-impl Inbound for TransferHandler {
+impl InboundHandler for TransferHandler {
     fn raft(&self, _: NodeId, _: Vec<(ShardId, Bytes)>) {}
 
-    fn call(&self, from: NodeId, method: Method, body: Bytes, answer: RpcResponder) {
+    fn call(&self, from: NodeId, method: RpcMethod, body: Bytes, answer: RpcResponder) {
         let context = self.0.get().unwrap();
         match method {
-            Method::Manifest => source::manifest(context, from, body, answer),
-            Method::Chunk => source::chunk(context, from, body, answer),
-            Method::Append
-            | Method::Scan
-            | Method::Records
-            | Method::Govern
-            | Method::Report
-            | Method::Plan
-            | Method::Transfer
-            | Method::Seal
-            | Method::Leave
-            | Method::Tree
-            | Method::Live
-            | Method::Crash
-            | Method::Block
-            | Method::Copies => drop(answer),
+            RpcMethod::Manifest => source::manifest(context, from, body, answer),
+            RpcMethod::Chunk => source::chunk(context, from, body, answer),
+            RpcMethod::Append
+            | RpcMethod::Scan
+            | RpcMethod::Records
+            | RpcMethod::Govern
+            | RpcMethod::Report
+            | RpcMethod::Plan
+            | RpcMethod::Transfer
+            | RpcMethod::Seal
+            | RpcMethod::Leave
+            | RpcMethod::Tree
+            | RpcMethod::Live
+            | RpcMethod::Crash
+            | RpcMethod::Block
+            | RpcMethod::Copies => drop(answer),
         }
     }
 
@@ -96,7 +98,7 @@ impl Inbound for TransferHandler {
 
     fn peer_state_changed(&self, _: NodeId, _: PeerState) {}
 
-    fn peer_doubted(&self, _: NodeId) {}
+    fn peer_unresponsive(&self, _: NodeId) {}
 
     fn peer_restarted(&self, _: NodeId, _: BootId) {}
 }
@@ -104,7 +106,7 @@ impl Inbound for TransferHandler {
 pub(crate) struct Node {
     pub(crate) context: NodeContext,
     pub(crate) disk: LossyDisk,
-    _root: Root,
+    _root: RootActorHandle,
 }
 
 async fn node(
@@ -114,8 +116,8 @@ async fn node(
     actors: fn(&NodeContext) -> Vec<ChildSpec>,
 ) -> Node {
     let identity = TreeIdentity { node, name: format!("node-{node}"), boot: BootId(1) };
-    let tree = TreeHandle::new(identity, Arc::new(SystemClock), true);
-    let (disk, transfers) = (LossyDisk::new(node.0), Transfers::new(BootId(1)));
+    let tree = SupervisionTreeHandle::new(identity, Arc::new(SystemClock), true);
+    let (disk, transfers) = (LossyDisk::new(node.0), TransferCoordinator::new(BootId(1)));
     let env = Env {
         node,
         boot: BootId(1),
@@ -131,10 +133,10 @@ async fn node(
         build: Arc::default(),
         config: Arc::new(Config::single()),
         data_dir_id: DataDirId(u128::from(node.0)),
-        group_dirs: GroupDirs::default(),
+        group_dirs: GroupDirQueues::default(),
         state: NodeState::new(node, 4, &tree),
         log_writer: tree.register("log-writer", Some(ROOT)),
-        links: Links::new(node, &tree, &[(peer, "nowhere:1".to_owned())], 0),
+        links: PeerLinks::new(node, &tree, &[(peer, "nowhere:1".to_owned())], 0),
         memory: MemoryPools::default(),
         metrics: Arc::default(),
         compaction_permit: Arc::new(Semaphore::new(1)),
@@ -146,7 +148,7 @@ async fn node(
     wire.0.lock().unwrap().insert(node, context.links.clone());
     let handler = Arc::new(TransferHandler::default());
     assert!(handler.0.set(context.clone()).is_ok());
-    let mut specs = context.links.specs(&context.env, &(handler as Arc<dyn Inbound>));
+    let mut specs = context.links.specs(&context.env, &(handler as Arc<dyn InboundHandler>));
     specs.extend(actors(&context));
     let root = spawn_root(&context.tree.register(ROOT, None), SupervisorActor, specs).await.unwrap();
     Node { context, disk, _root: root }
@@ -155,7 +157,7 @@ async fn node(
 /// Returns a connected source and target.
 async fn pair() -> (Node, Node) {
     let actors = |context: &NodeContext| {
-        let dir = GroupDir::default();
+        let dir = GroupDirQueue::default();
         vec![fetcher_spec(context, SHARD, &dir), snapshotter_spec(context, SHARD, &dir)]
     };
     pair_of(actors).await
@@ -187,8 +189,14 @@ pub(crate) fn write_snapshot_with_digest(
 ) -> Vec<SegmentMeta> {
     let seal = |(at, bytes): (u64, &usize)| {
         let mut writer = SegmentWriter::create(disk, SHARD, Offset(at)).unwrap();
-        let summary =
-            Summary { first_offset: at, last_offset: at, rows: 1, min_timestamp: 0, max_timestamp: 1, raw_bytes: 9 };
+        let summary = RecordsSummary {
+            first_offset: at,
+            last_offset: at,
+            rows: 1,
+            min_timestamp: 0,
+            max_timestamp: 1,
+            raw_bytes: 9,
+        };
         let stream = Stream { tenant: "acme".into(), labels: Labels::new([("app", "a")]) };
         writer.push(&vec![7; *bytes], summary, &[stream]).unwrap();
         writer.finish(digest).unwrap()
@@ -196,7 +204,7 @@ pub(crate) fn write_snapshot_with_digest(
     let segments: Vec<SegmentMeta> = (0..).zip(segments).map(seal).collect();
     let snapshot = ShardSnapshot {
         shard: SHARD,
-        position: Position { index: Index(index), term: Term(1) },
+        position: RaftPosition { index: RaftIndex(index), term: Term(1) },
         first_offset: Offset(0),
         next_offset: Offset(segments.len() as u64),
         time: 1,
@@ -208,7 +216,7 @@ pub(crate) fn write_snapshot_with_digest(
     segments
 }
 
-pub(crate) fn verified_snapshot_index(disk: &LossyDisk) -> Option<Index> {
+pub(crate) fn verified_snapshot_index(disk: &LossyDisk) -> Option<RaftIndex> {
     let snapshot = snapshot::latest(disk, SHARD).unwrap().newest?.snapshot;
     for meta in &snapshot.segments {
         Segment::open(disk, SHARD, meta).and_then(|segment| segment.verify()).unwrap();
@@ -218,8 +226,8 @@ pub(crate) fn verified_snapshot_index(disk: &LossyDisk) -> Option<Index> {
 
 fn fetch(node: &Node, at_least: u64, sources: &[NodeId]) -> oneshot::Receiver<Result<InstalledSnapshot, String>> {
     let (notify, told) = oneshot::channel();
-    let reply = FetchReply::new(move |outcome| drop(notify.send(outcome)));
-    let message = FetcherMessage::Fetch { at_least: Index(at_least), sources: sources.to_vec(), reply };
+    let reply = SnapshotFetchReply::new(move |outcome| drop(notify.send(outcome)));
+    let message = FetcherMessage::Fetch { at_least: RaftIndex(at_least), sources: sources.to_vec(), reply };
     fetcher_address(&node.context, SHARD).cast(message).unwrap();
     told
 }
@@ -238,9 +246,9 @@ async fn a_snapshot_is_transferred_within_the_rate_limit() {
     });
     let arrived = fetch(&target, 40, &[TARGET, NodeId(9), SOURCE]).await.unwrap().unwrap();
     writer.abort();
-    assert_eq!((arrived.position.index, &arrived.conf[..]), (Index(40), &b"conf"[..]));
+    assert_eq!((arrived.position.index, &arrived.conf[..]), (RaftIndex(40), &b"conf"[..]));
     target.disk.crash();
-    assert_eq!(verified_snapshot_index(&target.disk), Some(Index(40)));
+    assert_eq!(verified_snapshot_index(&target.disk), Some(RaftIndex(40)));
     let bytes = source.disk.used_bytes();
     let least = (bytes - limits::TRANSFER_BURST_BYTES) * 1_000 / limits::TRANSFER_BYTES_PER_SECOND;
     assert!(began.elapsed() >= Duration::from_millis(least), "{bytes} bytes in {:?}", began.elapsed());
@@ -280,7 +288,7 @@ async fn a_restarted_fetcher_fails_its_transfer_and_the_next_one_resumes_it() {
     assert!(interrupted.await.unwrap().unwrap_err().contains("interrupted"));
     tokio::time::sleep(Duration::from_secs(1)).await;
     fetch(&target, 40, &[SOURCE]).await.unwrap().unwrap();
-    assert_eq!(verified_snapshot_index(&target.disk), Some(Index(40)));
+    assert_eq!(verified_snapshot_index(&target.disk), Some(RaftIndex(40)));
     let (text, total) = (target.context.metrics.encode().unwrap(), source.disk.used_bytes());
     let fetched =
         text.lines().find_map(|line| line.strip_prefix("millpond_transfer_bytes_total{direction=\"fetched\"} "));
@@ -314,9 +322,9 @@ async fn a_request_for_a_newer_snapshot_runs_after_the_current_transfer() {
     }
     write_snapshot(&source.disk, 50, &[3 << 20, 10]);
     let second = fetch(&target, 50, &[SOURCE]);
-    assert_eq!(first.await.unwrap().unwrap().position.index, Index(40));
-    assert_eq!(second.await.unwrap().unwrap().position.index, Index(50));
-    assert_eq!(verified_snapshot_index(&target.disk), Some(Index(50)));
+    assert_eq!(first.await.unwrap().unwrap().position.index, RaftIndex(40));
+    assert_eq!(second.await.unwrap().unwrap().position.index, RaftIndex(50));
+    assert_eq!(verified_snapshot_index(&target.disk), Some(RaftIndex(50)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -324,30 +332,30 @@ async fn leased_files_are_kept_until_the_lease_ends() {
     let (source, target) = pair().await;
     let old = write_snapshot(&source.disk, 40, &[1_000, 2_000]);
     let body = ManifestRequest { shard: SHARD, keep: true }.encode();
-    let call = target.context.links.call(SOURCE, Method::Manifest, body, Duration::from_secs(1));
+    let call = target.context.links.call(SOURCE, RpcMethod::Manifest, body, Duration::from_secs(1));
     let manifest = SnapshotManifest::decode(&call.await.unwrap()).unwrap();
     assert_eq!(manifest.segments, old);
     let new = write_snapshot(&source.disk, 50, &[]);
     let disk = &*source.context.env.disk;
     let body = ManifestRequest { shard: SHARD, keep: false }.encode();
-    let call = target.context.links.call(SOURCE, Method::Manifest, body, Duration::from_secs(1));
+    let call = target.context.links.call(SOURCE, RpcMethod::Manifest, body, Duration::from_secs(1));
     let compared = SnapshotManifest::decode(&call.await.unwrap()).unwrap();
     assert_eq!(
         (compared.lease, compared.position.index),
-        (0, Index(50)),
+        (0, RaftIndex(50)),
         "a manifest request for comparison takes no lease"
     );
     let clean = || {
-        snapshot::remove_older(disk, SHARD, Index(50)).unwrap();
+        snapshot::remove_older(disk, SHARD, RaftIndex(50)).unwrap();
         segment::remove_unregistered(disk, SHARD, &new).unwrap();
     };
     clean();
-    assert!(snapshot_transfer::all_files_exist(disk, SHARD, Index(40), &old).unwrap());
-    let held = disk.remove(&snapshot::path(SHARD, Index(40))).unwrap_err();
+    assert!(snapshot_transfer::all_files_exist(disk, SHARD, RaftIndex(40), &old).unwrap());
+    let held = disk.remove(&snapshot::path(SHARD, RaftIndex(40))).unwrap_err();
     assert_eq!(held.kind(), io::ErrorKind::ResourceBusy);
     tokio::time::sleep(limits::TRANSFER_LEASE).await;
     clean();
-    assert_eq!(disk.list(&segment::shard_dir(SHARD)).unwrap(), [snapshot::name(Index(50))]);
+    assert_eq!(disk.list(&segment::shard_dir(SHARD)).unwrap(), [snapshot::name(RaftIndex(50))]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -355,7 +363,7 @@ async fn an_obsolete_segment_is_deleted_once_its_lease_ends() {
     let (source, target) = pair().await;
     let segments = write_snapshot(&source.disk, 40, &[1_000, 2_000, 3_000]);
     let body = ManifestRequest { shard: SHARD, keep: true }.encode();
-    target.context.links.call(SOURCE, Method::Manifest, body, Duration::from_secs(1)).await.unwrap();
+    target.context.links.call(SOURCE, RpcMethod::Manifest, body, Duration::from_secs(1)).await.unwrap();
     let mut stored = snapshot::latest(&source.disk, SHARD).unwrap().newest.unwrap();
     stored.snapshot.segments.pop();
     snapshot::write(&source.disk, &stored.snapshot, &stored.conf).unwrap();
@@ -365,9 +373,9 @@ async fn an_obsolete_segment_is_deleted_once_its_lease_ends() {
     remove(ObsoleteSegments::new(Offset(0), segments[1..].iter().map(SegmentMeta::offsets).collect()));
     tokio::time::sleep(limits::TRANSFER_LEASE / 2).await;
     let disk = &*source.context.env.disk;
-    assert!(snapshot_transfer::all_files_exist(disk, SHARD, Index(40), &segments).unwrap());
+    assert!(snapshot_transfer::all_files_exist(disk, SHARD, RaftIndex(40), &segments).unwrap());
     tokio::time::sleep(limits::TRANSFER_LEASE).await;
-    let there = |at: usize| snapshot_transfer::all_files_exist(disk, SHARD, Index(40), &segments[at..=at]).unwrap();
+    let there = |at: usize| snapshot_transfer::all_files_exist(disk, SHARD, RaftIndex(40), &segments[at..=at]).unwrap();
     assert_eq!([0, 1, 2].map(there), [false, true, false], "a segment that the snapshot lists is kept");
 }
 

@@ -34,7 +34,7 @@ static CLOCK_CALLS: AtomicU64 = AtomicU64::new(0);
 
 /// Number of calls to the overridden `getrandom` and `clock_gettime` since [`freeze`] made them deterministic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CallCounts {
+pub struct LibcCallCounts {
     /// Number of `getrandom` calls.
     pub random: u64,
     /// Number of `clock_gettime` calls that returned the fixed (frozen) time.
@@ -58,8 +58,8 @@ pub fn set_now(nanoseconds: u64) {
 }
 
 /// Returns the number of `getrandom` and `clock_gettime` calls since [`freeze`] made them deterministic.
-pub fn calls() -> CallCounts {
-    CallCounts { random: RANDOM_CALLS.load(Ordering::SeqCst), clock: CLOCK_CALLS.load(Ordering::SeqCst) }
+pub fn calls() -> LibcCallCounts {
+    LibcCallCounts { random: RANDOM_CALLS.load(Ordering::SeqCst), clock: CLOCK_CALLS.load(Ordering::SeqCst) }
 }
 
 /// Returns true if [`freeze`] was called and the standard library's clocks return the fixed time. This detects a linker that dropped the

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::Args as ClapArgs;
-use millpond_simulations::fuzz::{Finding, FuzzTarget, Fuzzer, InputResult, THREAD};
+use millpond_simulations::fuzz::{FuzzFinding, FuzzInputResult, FuzzTarget, Fuzzer, THREAD};
 
 use report::FuzzReport;
 
@@ -177,7 +177,7 @@ impl FuzzRun {
                 if self.report.peak_bytes > MEMORY_BYTES_MAX {
                     let what =
                         format!("peak memory reached {} bytes on this input or shortly before", self.report.peak_bytes);
-                    self.report_finding(number, &Finding { what, input: String::new(), bytes: Vec::new() })?;
+                    self.report_finding(number, &FuzzFinding { what, input: String::new(), bytes: Vec::new() })?;
                     break;
                 }
                 if self.report.cpu >= self.limits.cpu_time {
@@ -220,7 +220,7 @@ impl FuzzRun {
     }
 
     /// Reruns an input whose wall time exceeded the time limit, and returns the lowest CPU time of the reruns.
-    fn min_cpu_time(&mut self, number: u64, tried: &InputResult, most: Duration) -> Result<Duration> {
+    fn min_cpu_time(&mut self, number: u64, tried: &FuzzInputResult, most: Duration) -> Result<Duration> {
         let mut least = Duration::MAX;
         for _ in 0..SLOW_INPUT_RERUNS {
             let began = cpu_time()?;
@@ -237,7 +237,7 @@ impl FuzzRun {
         Ok(least)
     }
 
-    fn report_finding(&mut self, number: u64, finding: &Finding) -> Result<()> {
+    fn report_finding(&mut self, number: u64, finding: &FuzzFinding) -> Result<()> {
         self.report.findings += 1;
         let path = self.out.join(format!("fuzz-{}-{number}.input", self.target.name()));
         fs::write(&path, &finding.bytes).with_context(|| format!("writing {}", path.display()))?;

@@ -8,11 +8,11 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
 use clap::Args as ClapArgs;
-use millpond_simulations::case::Case;
+use millpond_simulations::case::SimulationCase;
 use millpond_simulations::generator;
 
 use super::{NodesArgs, OutputDirArgs};
-use crate::children::{ChildExit, ChildrenArgs, RunStatus};
+use crate::children::{ChildExit, ChildProcessArgs, RunStatus};
 use crate::failure;
 
 /// Check determinism: run each seed in two processes and compare the traces byte by byte
@@ -32,13 +32,13 @@ pub(crate) struct Args {
     #[command(flatten)]
     cluster: NodesArgs,
     #[command(flatten)]
-    children: ChildrenArgs,
+    children: ChildProcessArgs,
     #[command(flatten)]
     dir: OutputDirArgs,
 }
 
 /// The result of comparing two runs of one case.
-enum Comparison {
+enum DeterminismResult {
     Identical { verdict: RunStatus },
     Differ(String),
 }
@@ -56,11 +56,11 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
         |case, outcome| {
             bar.inc(1);
             match outcome {
-                Ok(Comparison::Identical { verdict }) => {
+                Ok(DeterminismResult::Identical { verdict }) => {
                     alike += 1;
                     broken += u64::from(verdict == RunStatus::Violated);
                 }
-                Ok(Comparison::Differ(how)) => {
+                Ok(DeterminismResult::Differ(how)) => {
                     differing += 1;
                     bar.suspend(|| output!("seed {}: {how}\n", case.seed));
                 }
@@ -75,7 +75,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     Ok(if differing == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn run_twice(args: &Args, case: &Case) -> Result<Comparison> {
+fn run_twice(args: &Args, case: &SimulationCase) -> Result<DeterminismResult> {
     let path = |which: &str| args.dir.out.join(format!("seed-{}-nodes-{}-{which}.trace", case.seed, case.nodes));
     let paths = [path("first"), path("second")];
     let mut endings = Vec::new();
@@ -92,18 +92,18 @@ fn run_twice(args: &Args, case: &Case) -> Result<Comparison> {
             .iter()
             .find(|ending| !matches!(ending, ChildExit::Finished(_)))
             .expect("one of the runs has no report");
-        return Ok(Comparison::Differ(failure::describe(case, failed, &failure::run_command(case))));
+        return Ok(DeterminismResult::Differ(failure::describe(case, failed, &failure::run_command(case))));
     };
     if let Some(difference) = difference(first, second)? {
-        return Ok(Comparison::Differ(difference));
+        return Ok(DeterminismResult::Differ(difference));
     }
     if one.report != other.report {
-        return Ok(Comparison::Differ(format!(
+        return Ok(DeterminismResult::Differ(format!(
             "the traces are identical, but the reports differ:\n  {one:?}\n  {other:?}"
         )));
     }
     paths.iter().try_for_each(|path| fs::remove_file(path).with_context(|| format!("removing {}", path.display())))?;
-    Ok(Comparison::Identical { verdict: endings[0].verdict() })
+    Ok(DeterminismResult::Identical { verdict: endings[0].verdict() })
 }
 
 /// Describes the first line in which two files differ, if any.

@@ -20,7 +20,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use millpond_simulations::case::Case;
+use millpond_simulations::case::SimulationCase;
 
 use crate::children::ChildExit;
 use crate::failure;
@@ -54,7 +54,7 @@ pub(crate) struct RunCaseArgs {
 }
 
 /// Runs a case in this process and prints the result. `again` is the command that reproduces it.
-pub(crate) fn run_and_report(case: Case, args: &RunCaseArgs, again: &str) -> Result<ExitCode> {
+pub(crate) fn run_and_report(case: SimulationCase, args: &RunCaseArgs, again: &str) -> Result<ExitCode> {
     if let Some(mutant) = &case.mutant {
         mutants::ensure_exists(mutant)?;
     }
@@ -83,13 +83,13 @@ pub(crate) fn run_and_report(case: Case, args: &RunCaseArgs, again: &str) -> Res
 }
 
 /// Reads a simulation case from a JSON file (a plan).
-pub(crate) fn read_case(path: &Path) -> Result<Case> {
+pub(crate) fn read_case(path: &Path) -> Result<SimulationCase> {
     let text = fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
     serde_json::from_str(&text).with_context(|| format!("{} is not a valid simulation plan file", path.display()))
 }
 
 /// Returns the arguments that make a child process generate and run this case.
-pub(crate) fn run_arguments(case: &Case) -> Vec<OsString> {
+pub(crate) fn run_arguments(case: &SimulationCase) -> Vec<OsString> {
     let mut arguments = vec!["run".to_owned(), "--seed".to_owned(), case.seed.to_string()];
     arguments.extend(["--nodes".to_owned(), case.nodes.to_string()]);
     arguments.extend(case.mutant.iter().flat_map(|name| ["--mutant".to_owned(), name.clone()]));

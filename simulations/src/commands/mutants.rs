@@ -7,11 +7,11 @@ use std::process::ExitCode;
 
 use anyhow::{Result, bail, ensure};
 use clap::Args as ClapArgs;
-use millpond_simulations::case::Case;
+use millpond_simulations::case::SimulationCase;
 use millpond_simulations::generator;
 
 use super::NodesArgs;
-use crate::children::{ChildrenArgs, RunStatus};
+use crate::children::{ChildProcessArgs, RunStatus};
 use crate::failure;
 
 #[cfg(debug_assertions)]
@@ -65,7 +65,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     cluster: NodesArgs,
     #[command(flatten)]
-    children: ChildrenArgs,
+    children: ChildProcessArgs,
 }
 
 /// Fails unless this build has an injectable bug (mutant) with the given name.
@@ -105,7 +105,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
 
 /// Which seeds detected one injected bug.
 #[derive(Debug, Default)]
-struct Detection {
+struct MutantDetection {
     /// The first seed that detects the injected bug, and the violation that it reported.
     first: Option<(u64, String)>,
     /// Number of seeds that detect the injected bug.
@@ -122,8 +122,8 @@ struct MutantSearch<'a> {
 }
 
 impl MutantSearch<'_> {
-    fn find(&mut self, name: &str) -> Result<Detection> {
-        let mut found = Detection::default();
+    fn find(&mut self, name: &str) -> Result<MutantDetection> {
+        let mut found = MutantDetection::default();
         let mut from = 0;
         while from < self.seeds_max {
             let (broken, next) = self.find_violations(name, from, &mut found)?;
@@ -143,12 +143,17 @@ impl MutantSearch<'_> {
 
     /// Runs seeds starting at `from` until one has a violation, or all of them with `--count`. Returns the violations by seed and the next
     /// seed to run.
-    fn find_violations(&self, name: &str, from: u64, found: &mut Detection) -> Result<(BTreeMap<u64, String>, u64)> {
+    fn find_violations(
+        &self,
+        name: &str,
+        from: u64,
+        found: &mut MutantDetection,
+    ) -> Result<(BTreeMap<u64, String>, u64)> {
         let bar = super::progress(self.seeds_max, "seeds");
         bar.set_position(from);
         bar.set_message(name.to_owned());
         let (mut broken, mut first_error) = (BTreeMap::new(), None);
-        let cases = (from..self.seeds_max).map(|seed| Case {
+        let cases = (from..self.seeds_max).map(|seed| SimulationCase {
             mutant: Some(name.to_owned()),
             ..generator::generate_case(seed, self.args.cluster.nodes)
         });
@@ -198,7 +203,7 @@ impl MutantSearch<'_> {
 }
 
 /// Formats a table with one row per injected bug. `counted` is the number of seeds run, if the detecting seeds were counted.
-fn table(rows: &[(&str, Detection)], counted: Option<u64>) -> String {
+fn table(rows: &[(&str, MutantDetection)], counted: Option<u64>) -> String {
     let width = rows.iter().map(|(name, _)| name.len()).chain(["mutant".len()]).max().unwrap_or(0);
     let mut text = String::new();
     let hits = |hits: String| if counted.is_some() { format!("{hits:>8}  ") } else { String::new() };
@@ -222,8 +227,8 @@ mod tests {
     #[test]
     fn the_table_has_a_row_per_mutant_and_marks_undetected_ones() {
         let rows = [
-            ("short", Detection { first: Some((12, "a record is gone".to_owned())), hits: 41, lost: 2 }),
-            ("a-longer-name", Detection::default()),
+            ("short", MutantDetection { first: Some((12, "a record is gone".to_owned())), hits: 41, lost: 2 }),
+            ("a-longer-name", MutantDetection::default()),
         ];
         assert_eq!(
             table(&rows, None),

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::Args as ClapArgs;
-use millpond_simulations::case::Case;
+use millpond_simulations::case::SimulationCase;
 use millpond_simulations::generator;
 
 use super::{NodesArgs, RunCaseArgs};
@@ -35,7 +35,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> Result<ExitCode> {
-    let case = Case { mutant: args.mutant, ..generator::generate_case(args.seed, args.cluster.nodes) };
+    let case = SimulationCase { mutant: args.mutant, ..generator::generate_case(args.seed, args.cluster.nodes) };
     let again = failure::run_command(&case);
     super::run_and_report(case, &args.play, &again)
 }

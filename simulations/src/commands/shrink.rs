@@ -7,13 +7,13 @@ use std::process::ExitCode;
 use anyhow::{Result, bail};
 use clap::Args as ClapArgs;
 use indicatif::ProgressBar;
-use millpond_simulations::case::Case;
+use millpond_simulations::case::SimulationCase;
 use millpond_simulations::generator;
 use millpond_simulations::shrink::{CandidateRunner, shrink};
 use tempfile::TempDir;
 
 use super::NodesArgs;
-use crate::children::{ChildExit, ChildrenArgs, RunStatus};
+use crate::children::{ChildExit, ChildProcessArgs, RunStatus};
 use crate::failure;
 
 /// Minimize a failing case and save it as a plan
@@ -45,14 +45,14 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
     attempts: u32,
     #[command(flatten)]
-    children: ChildrenArgs,
+    children: ChildProcessArgs,
 }
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let case = match (&args.plan, args.seed) {
         (Some(plan), _) => super::read_case(plan)?,
         (None, Some(seed)) => {
-            Case { mutant: args.mutant.clone(), ..generator::generate_case(seed, args.cluster.nodes) }
+            SimulationCase { mutant: args.mutant.clone(), ..generator::generate_case(seed, args.cluster.nodes) }
         }
         (None, None) => unreachable!("clap requires a plan or a seed"),
     };
@@ -83,7 +83,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
 }
 
 /// Runs a case in a child process.
-fn play(args: &Args, dir: &Path, name: &str, case: &Case) -> Result<ChildExit> {
+fn play(args: &Args, dir: &Path, name: &str, case: &SimulationCase) -> Result<ChildExit> {
     let path = dir.join(format!("{name}.json"));
     failure::write(&path, case)?;
     args.children.run_child(&["replay".into(), path.into()])
@@ -104,7 +104,7 @@ struct ChildRunner<'a> {
 impl CandidateRunner for ChildRunner<'_> {
     type Error = anyhow::Error;
 
-    fn first_failing(&mut self, candidates: &[Case]) -> Result<Option<usize>> {
+    fn first_failing(&mut self, candidates: &[SimulationCase]) -> Result<Option<usize>> {
         self.batch += 1;
         let (mut found, mut first_error): (Option<(usize, ChildExit)>, _) = (None, None);
         let name = |at: usize| format!("{}-{at}", self.batch);

@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use clap::Args as ClapArgs;
 use clap::builder::PossibleValuesParser;
-use millpond_simulations::case::Case;
+use millpond_simulations::case::SimulationCase;
 use millpond_simulations::generator;
 use millpond_simulations::observe::COVERAGE_COUNTERS;
 
 use super::{NodesArgs, OutputDirArgs};
-use crate::children::{ChildExit, ChildrenArgs, RunStatus, children_cpu_time};
+use crate::children::{ChildExit, ChildProcessArgs, RunStatus, children_cpu_time};
 use crate::failure;
 
 /// Run many seeds in parallel, each in its own process
@@ -37,7 +37,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     cluster: NodesArgs,
     #[command(flatten)]
-    children: ChildrenArgs,
+    children: ChildProcessArgs,
     #[command(flatten)]
     dir: OutputDirArgs,
     /// Number of failures to print in full, lowest seeds first
@@ -104,11 +104,11 @@ struct SweepTotals {
     passed: u64,
     virtual_ms: u64,
     seen: BTreeMap<String, u64>,
-    failures: BTreeMap<u64, (Case, ChildExit)>,
+    failures: BTreeMap<u64, (SimulationCase, ChildExit)>,
 }
 
 impl SweepTotals {
-    fn add(&mut self, case: Case, ending: ChildExit) {
+    fn add(&mut self, case: SimulationCase, ending: ChildExit) {
         if let ChildExit::Finished(outcome) = &ending {
             self.virtual_ms += outcome.report.virtual_ms;
             for (name, count) in &outcome.report.seen {
@@ -172,7 +172,7 @@ mod tests {
     use super::*;
     use crate::outcome::RunOutput;
 
-    fn played(seed: u64, violations: &[&str], seen: &[(&str, u64)]) -> (Case, ChildExit) {
+    fn played(seed: u64, violations: &[&str], seen: &[(&str, u64)]) -> (SimulationCase, ChildExit) {
         let case = generator::generate_case(seed, 3);
         let report = RunReport {
             violations: violations.iter().map(|text| (*text).to_owned()).collect(),

@@ -5,30 +5,30 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use memchr::memmem::Finder;
-use millpond::block::ids::IdMinimizers;
-use millpond::block::l1::{BlockEncoder, L1Block, TokenizedRows};
+use millpond::block::ids::IdBloomKeys;
+use millpond::block::l1::{BlockEncoder, SealedBlockReader, TokenizedRows};
 use millpond::block::records::RecordReader;
-use millpond::block::rows::{Projection, Rows};
+use millpond::block::rows::{ColumnProjection, DecodedRows};
 use millpond::block::selection::RowSelection;
-use millpond::block::{BlockBytes, BlockError};
+use millpond::block::{BlockError, BlockReadAt};
 use millpond::limits::BLOCK_RAW_BYTES;
-use millpond::query::ast::{FilterOp, FilterOperand, LineFilter, Stage};
+use millpond::query::ast::{FilterOp, FilterOperand, LineFilter, PipelineStage};
 use millpond::query::filters::LineFilters;
 
 use super::mutator::{Mutator, varint};
 use super::scan::FieldGrouper;
-use super::{CurrentInput, TargetResult, checksums, lines};
+use super::{CurrentFuzzInput, FuzzTargetResult, checksums, lines};
 
 /// Number of column ids to choose from, including one that does not exist.
 const COLUMNS: usize = 41;
 /// The ids of the block columns that describe how values are encoded: `FieldEncodings`, `Encodings` and `TextEncodings`.
-const SHAPES: [u8; 3] = [13, 24, 33];
+const ENCODING_COLUMNS: [u8; 3] = [13, 24, 33];
 
 /// A block that is accessed through ranged reads, like one in a file.
 #[derive(Debug)]
 pub(super) struct RangeReadBlock(pub(super) Bytes);
 
-impl BlockBytes for RangeReadBlock {
+impl BlockReadAt for RangeReadBlock {
     fn read_at(&self, at: usize, into: &mut [u8]) -> Result<(), BlockError> {
         let cut = BlockError::Truncated { have: self.0.len(), need: at + into.len() };
         into.copy_from_slice(self.0.get(at..at + into.len()).ok_or(cut)?);
@@ -43,7 +43,11 @@ fn long_values(mutator: &mut Mutator) -> Vec<u8> {
 }
 
 /// Replaces, adds, removes or mutates columns.
-fn damage_columns(mutator: &mut Mutator, columns: &mut Vec<checksums::Column>, others: Vec<checksums::Column>) {
+fn damage_columns(
+    mutator: &mut Mutator,
+    columns: &mut Vec<checksums::BlockColumnBytes>,
+    others: Vec<checksums::BlockColumnBytes>,
+) {
     for _ in 0..1 + mutator.below(2) {
         if columns.is_empty() {
             return;
@@ -60,7 +64,7 @@ fn damage_columns(mutator: &mut Mutator, columns: &mut Vec<checksums::Column>, o
                 let same = others.iter().find(|other| other.0 == columns[at].0);
                 columns[at].1 = same.map_or_else(Vec::new, |other| other.1.clone());
             }
-            _ if SHAPES.contains(&columns[at].0) && mutator.one_in(3) => columns[at].1 = long_values(mutator),
+            _ if ENCODING_COLUMNS.contains(&columns[at].0) && mutator.one_in(3) => columns[at].1 = long_values(mutator),
             _ => mutator.mutate(&mut columns[at].1, &[], &[]),
         }
     }
@@ -101,11 +105,11 @@ fn run_query_operations(mutator: &mut Mutator, records: &RecordReader, texts: &[
         let mut rows = all.clone();
         let _ = records.retain(&Finder::new(text), mutator.one_in(2), &mut rows);
         let (op, needle) = (FilterOp::Matches, FilterOperand::Text(format!("{}.?[0-9]", regex::escape(text))));
-        let filter = Stage::Filter(LineFilter { op, alternatives: vec![needle] });
+        let filter = PipelineStage::Filter(LineFilter { op, alternatives: vec![needle] });
         if let Ok(filters) = LineFilters::new(&[filter]) {
             let _ = filters.filter_rows(records, &mut all.clone());
         }
-        let _ = records.read(&rows, Projection { lines: mutator.one_in(2), metadata: true });
+        let _ = records.read(&rows, ColumnProjection { lines: mutator.one_in(2), metadata: true });
     }
     let tells = |name: &str| name.len() != 1;
     let mut sorter =
@@ -117,7 +121,7 @@ fn run_query_operations(mutator: &mut Mutator, records: &RecordReader, texts: &[
 }
 
 /// Checks that the rows round-trip through the encoder.
-fn check_round_trip(rows: &Rows, cut: Option<&TokenizedRows>) -> Result<(), String> {
+fn check_round_trip(rows: &DecodedRows, cut: Option<&TokenizedRows>) -> Result<(), String> {
     let bytes = |row: usize| rows.line(row).len() + rows.metadata(row).map(|(n, v)| n.len() + v.len()).sum::<usize>();
     // The encoder never gets more than `BLOCK_RAW_BYTES`, so skip the round trip for larger blocks.
     if (0..rows.len()).map(bytes).sum::<usize>() > BLOCK_RAW_BYTES {
@@ -134,7 +138,7 @@ fn check_round_trip(rows: &Rows, cut: Option<&TokenizedRows>) -> Result<(), Stri
             None => encoder.push(stream, rows.offset(row), rows.timestamp(row), line, metadata),
         }
     }
-    let read = L1Block::open(encoder.finish()).and_then(|block| block.rows(Projection::ALL));
+    let read = SealedBlockReader::open(encoder.finish()).and_then(|block| block.rows(ColumnProjection::ALL));
     match read {
         Ok(read) if (read.len(), read.digest()) == (rows.len(), rows.digest()) => Ok(()),
         Ok(_) => Err("the decoded rows changed in a round trip".to_owned()),
@@ -142,30 +146,30 @@ fn check_round_trip(rows: &Rows, cut: Option<&TokenizedRows>) -> Result<(), Stri
     }
 }
 
-pub(super) fn run(mutator: &mut Mutator, current_input: &mut CurrentInput) -> TargetResult {
+pub(super) fn run(mutator: &mut Mutator, current_input: &mut CurrentFuzzInput) -> FuzzTargetResult {
     let mut sent = lines::rows(&lines::sent(mutator));
     let good = lines::seal(&mut sent);
     let (kind, bytes) = damaged(mutator, &good);
     current_input.input(kind, &bytes);
     let bytes: Bytes = bytes.into();
-    let opened = L1Block::open(bytes.clone());
+    let opened = SealedBlockReader::open(bytes.clone());
     // Opening a block for ranged reads takes the stream list as an argument, so fall back to the list of the undamaged block.
-    let streams = opened.clone().or_else(|_| L1Block::open(good)).map(|block| block.streams().into());
+    let streams = opened.clone().or_else(|_| SealedBlockReader::open(good)).map(|block| block.streams().into());
     let source = Arc::new(RangeReadBlock(bytes.clone()));
-    let elsewhere = streams.and_then(|streams| L1Block::open_at(source, bytes.len(), streams));
+    let elsewhere = streams.and_then(|streams| SealedBlockReader::open_at(source, bytes.len(), streams));
     if let (Ok(_), Err(error)) = (&opened, &elsewhere) {
         return Err(format!("the block opens in memory but not with ranged reads: {error}"));
     }
     let texts: Vec<String> = (0..3).map(|_| lines::random_substring(mutator, &sent)).collect();
-    let mut ids = IdMinimizers::default();
+    let mut ids = IdBloomKeys::default();
     texts.iter().for_each(|text| ids.add(text.as_bytes()));
     let _ = ids.may_be_in(&RangeReadBlock(bytes.clone()), bytes.len());
     if let Ok(records) = elsewhere.and_then(|block| block.records()) {
         run_query_operations(mutator, &records, &texts);
     }
     let Ok(block) = opened else { return Ok(false) };
-    let read = block.rows(Projection::ALL);
-    if kind == "good" && read.as_ref().map(Rows::len) != Ok(sent.len()) {
+    let read = block.rows(ColumnProjection::ALL);
+    if kind == "good" && read.as_ref().map(DecodedRows::len) != Ok(sent.len()) {
         return Err(format!("a valid block of {} records decoded as {read:?}", sent.len()));
     }
     let digest = block.digest();

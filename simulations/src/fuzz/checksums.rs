@@ -69,12 +69,12 @@ pub(super) fn block(bytes: &mut [u8]) {
 }
 
 /// A block column's id and bytes.
-pub(super) type Column = (u8, Vec<u8>);
+pub(super) type BlockColumnBytes = (u8, Vec<u8>);
 
 /// Returns the decompressed columns of a block, up to the first that cannot be read.
-pub(super) fn columns(bytes: &[u8]) -> Vec<Column> {
+pub(super) fn columns(bytes: &[u8]) -> Vec<BlockColumnBytes> {
     let Some(end) = directory_end(bytes) else { return Vec::new() };
-    let (mut at, mut columns) = (end, Vec::<Column>::new());
+    let (mut at, mut columns) = (end, Vec::<BlockColumnBytes>::new());
     for entry in (BLOCK_HEADER..end).step_by(BLOCK_ENTRY) {
         let (Some(stored), Some(raw)) = (u32_at(bytes, entry + 4), u32_at(bytes, entry + 8)) else { break };
         let Some(content) = bytes.get(at..at + stored) else { break };
@@ -93,7 +93,7 @@ pub(super) fn columns(bytes: &[u8]) -> Vec<Column> {
 }
 
 /// Builds a block with valid checksums from an existing header and uncompressed columns.
-pub(super) fn with_columns(header: &[u8], columns: &[Column]) -> Vec<u8> {
+pub(super) fn with_columns(header: &[u8], columns: &[BlockColumnBytes]) -> Vec<u8> {
     let frames: Vec<(u8, &[u8])> = columns
         .iter()
         .flat_map(|(column, bytes)| bytes.chunks(BLOCK_FRAME_RAW_BYTES_MAX).map(|piece| (*column, piece)))

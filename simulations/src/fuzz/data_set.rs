@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use millpond::block::l0;
-use millpond::id::{IdempotencyKey, Index, ShardId, Term};
+use millpond::id::{IdempotencyKey, RaftIndex, ShardId, Term};
 use millpond::label::Labels;
 use millpond::limits::LINE_BYTES_MAX;
 use millpond::query::ShardView;
@@ -120,7 +120,7 @@ pub(super) fn data_set_for(cache: &mut Option<CachedDataSet>, input: u64) -> &Fu
     &cache.as_ref().expect("the cache was filled above").data_set
 }
 
-struct Batch {
+struct GeneratedShardBatch {
     shard: u32,
     seal: bool,
     streams: Vec<StreamRecords>,
@@ -140,10 +140,10 @@ impl FuzzDataSet {
 }
 
 /// Returns the records of the reference evaluator's generator, with some lines mutated.
-fn reference_batches(mutator: &mut Mutator) -> Vec<Batch> {
+fn reference_batches(mutator: &mut Mutator) -> Vec<GeneratedShardBatch> {
     let mut batches = Vec::new();
     for generated in data::batches(&mut SimRng::new(mutator.next_u64(), "fuzz")) {
-        let stored = |record: &crate::reference::Record| {
+        let stored = |record: &crate::reference::ReferenceRecord| {
             let labels = Labels::new(record.labels.iter().map(|(name, value)| (name.as_str(), value.as_str())));
             let metadata = record.metadata.iter().map(|(name, value)| (name.as_str().into(), value.as_str().into()));
             let line = if mutator.one_in(8) { damaged(mutator, &record.line) } else { record.line.clone() };
@@ -152,12 +152,12 @@ fn reference_batches(mutator: &mut Mutator) -> Vec<Batch> {
             StreamRecords { labels, records: vec![record] }
         };
         let streams = generated.records.iter().map(stored).collect();
-        batches.push(Batch { shard: generated.shard, seal: generated.seal, streams });
+        batches.push(GeneratedShardBatch { shard: generated.shard, seal: generated.seal, streams });
     }
     batches
 }
 
-fn batches(mutator: &mut Mutator) -> Vec<Batch> {
+fn batches(mutator: &mut Mutator) -> Vec<GeneratedShardBatch> {
     if mutator.one_in(3) {
         return reference_batches(mutator);
     }
@@ -168,7 +168,11 @@ fn batches(mutator: &mut Mutator) -> Vec<Batch> {
         .map(|at| {
             let records = 1 + mutator.below(6);
             let streams = (0..records).map(|_| record(mutator, at as i64 * LENGTH / count as i64, &mut long)).collect();
-            Batch { shard: u32::try_from(mutator.below(3)).expect("below three"), seal: mutator.one_in(3), streams }
+            GeneratedShardBatch {
+                shard: u32::try_from(mutator.below(3)).expect("below three"),
+                seal: mutator.one_in(3),
+                streams,
+            }
         })
         .collect()
 }
@@ -310,7 +314,12 @@ fn odd(mutator: &mut Mutator) -> String {
     }
 }
 
-fn view<'a>(disk: &LossyDisk, id: ShardId, batches: impl Iterator<Item = &'a Batch>, seals: bool) -> ShardView {
+fn view<'a>(
+    disk: &LossyDisk,
+    id: ShardId,
+    batches: impl Iterator<Item = &'a GeneratedShardBatch>,
+    seals: bool,
+) -> ShardView {
     let mut shard = Shard::new(id, ShardOptions::default());
     let (mut index, mut segments) = (0, Vec::new());
     let mut encoder = l0::BatchEncoder::new();
@@ -325,11 +334,12 @@ fn view<'a>(disk: &LossyDisk, id: ShardId, batches: impl Iterator<Item = &'a Bat
             streams_max: None,
             batch: bytes,
         };
-        let applied = shard.apply(Index(index), Term(1), &Command::encode_batch(&[sub]));
+        let applied = shard.apply(RaftIndex(index), Term(1), &Command::encode_batch(&[sub]));
         assert!(matches!(applied, Ok(ShardApplyResult::Batch(_))), "a batch was not applied: {applied:?}");
         if seals && batch.seal {
             index += 1;
-            let Ok(ShardApplyResult::Seal(job)) = shard.apply(Index(index), Term(1), &Command::encode_seal(Index(0)))
+            let Ok(ShardApplyResult::Seal(job)) =
+                shard.apply(RaftIndex(index), Term(1), &Command::encode_seal(RaftIndex(0)))
             else {
                 panic!("a seal command did not produce a seal job")
             };

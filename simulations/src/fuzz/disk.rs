@@ -5,22 +5,24 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::backup::{self, RestoreProgress, SegmentEntry, SegmentImage, ShardEntry};
-use millpond::block::l0::{BatchEncoder, L0Batch};
-use millpond::block::l1::L1Block;
-use millpond::block::rows::{Projection, Rows};
-use millpond::config::{ClusterFile, NodeFile};
-use millpond::entry::{Entry, EntryKind, HardState, Position, RecoveredRaftLog, SegmentMeta, segment_offsets};
-use millpond::id::{ClusterId, IdempotencyKey, Index, Offset, ReplicaId, ShardId, Term};
+use millpond::backup::{self, BackupSegmentEntry, BackupShardEntry, DownloadedSegment, RestoreProgress};
+use millpond::block::l0::{BatchEncoder, EncodedBatch};
+use millpond::block::l1::SealedBlockReader;
+use millpond::block::rows::{ColumnProjection, DecodedRows};
+use millpond::config::{ClusterConfigFile, NodeConfigFile};
+use millpond::entry::{
+    HardState, RaftEntry, RaftEntryKind, RaftPosition, RecoveredRaftLog, SegmentMeta, segment_offsets,
+};
+use millpond::id::{ClusterId, IdempotencyKey, Offset, RaftIndex, ReplicaId, ShardId, Term};
 use millpond::query::ShardView;
 use millpond::query::plan::Query;
-use millpond::query::scan::Scan;
+use millpond::query::scan::ShardScan;
 use millpond::shard::{Command, Shard, ShardApplyResult, ShardError, ShardOptions, SubBatch};
 use millpond::storage::disk::{Disk, OpenMode};
 use millpond::storage::lossy::LossyDisk;
-use millpond::storage::registry::Registry;
+use millpond::storage::registry::NodeMetadataFile;
 use millpond::storage::segment::{Segment, SegmentWriter};
-use millpond::storage::snapshot::{self, StoredMetadata};
+use millpond::storage::snapshot::{self, StoredMetadataSnapshot};
 use millpond::storage::wal::{RaftLogOp, Wal, WalOptions};
 use millpond_actors::metadata::StoredIdentity;
 use millpond_actors::shards::local_replicas::LocalReplicas;
@@ -28,7 +30,7 @@ use millpond_actors::shards::local_replicas::LocalReplicas;
 use super::checksums;
 use super::data_set::{self, LENGTH, START, TENANT};
 use super::mutator::Mutator;
-use super::{CurrentInput, TargetResult};
+use super::{CurrentFuzzInput, FuzzTargetResult};
 
 const SHARD: ShardId = ShardId(1);
 const CLUSTER: &str = include_str!("../../../cluster-config/three/cluster.toml");
@@ -62,25 +64,25 @@ const TOML: &[&[u8]] = &[
 ];
 
 /// A list of file paths and their contents.
-type Files = Vec<(String, Vec<u8>)>;
+type FileContentsList = Vec<(String, Vec<u8>)>;
 
 /// Valid files of every kind.
 #[derive(Debug)]
 pub(super) struct DiskFixtures {
-    wal_files: Files,
+    wal_files: FileContentsList,
     batches: Vec<Bytes>,
     blocks: Vec<Bytes>,
-    segment: (SegmentMeta, Files),
-    snapshot: Files,
-    metadata: Files,
-    registry: Files,
+    segment: (SegmentMeta, FileContentsList),
+    snapshot: FileContentsList,
+    metadata: FileContentsList,
+    registry: FileContentsList,
     manifest: Vec<u8>,
     progress: Vec<u8>,
     keys: Vec<Bytes>,
     streams: Vec<Bytes>,
 }
 
-fn files(disk: &LossyDisk) -> Files {
+fn files(disk: &LossyDisk) -> FileContentsList {
     let read = |path: String| {
         let file = disk.open(&path, OpenMode::Read).expect("a listed file exists");
         let mut bytes = vec![0; usize::try_from(file.len().expect("in memory")).expect("small")];
@@ -90,7 +92,7 @@ fn files(disk: &LossyDisk) -> Files {
     disk.paths("").into_iter().map(read).collect()
 }
 
-fn disk_of(files: &Files) -> LossyDisk {
+fn disk_of(files: &FileContentsList) -> LossyDisk {
     let disk = LossyDisk::new(1);
     for (path, bytes) in files {
         let file = disk.open(path, OpenMode::CreateNew).expect("paths are unique");
@@ -101,16 +103,16 @@ fn disk_of(files: &Files) -> LossyDisk {
     disk
 }
 
-fn wal_files() -> Files {
+fn wal_files() -> FileContentsList {
     let disk = LossyDisk::new(1);
     let (mut wal, _) = Wal::open(Arc::new(disk.clone()), WAL, 7).expect("a WAL opens on an empty disk");
-    let entry = |index, len| Entry {
-        index: Index(index),
+    let entry = |index, len| RaftEntry {
+        index: RaftIndex(index),
         term: Term(2),
-        kind: EntryKind::Normal,
+        kind: RaftEntryKind::Normal,
         payload: Bytes::from(vec![b'e'; len]),
     };
-    let hard_state = |commit| Some(HardState { term: Term(2), vote: Some(ReplicaId(1)), commit: Index(commit) });
+    let hard_state = |commit| Some(HardState { term: Term(2), vote: Some(ReplicaId(1)), commit: RaftIndex(commit) });
     for index in 1..=24 {
         for (shard, replica) in [(1, 1), (2, 5)] {
             let entries = vec![entry(index, 40 * index as usize)];
@@ -119,10 +121,10 @@ fn wal_files() -> Files {
         }
         wal.flush().expect("in memory");
         if index == 16 {
-            let through = Position { index: Index(9), term: Term(2) };
+            let through = RaftPosition { index: RaftIndex(9), term: Term(2) };
             wal.append(SHARD, ReplicaId(1), RaftLogOp::Trim { through }).expect("the WAL has space");
-            let at = Position { index: Index(12), term: Term(2) };
-            let hard_state = HardState { term: Term(2), vote: None, commit: Index(12) };
+            let at = RaftPosition { index: RaftIndex(12), term: Term(2) };
+            let hard_state = HardState { term: Term(2), vote: None, commit: RaftIndex(12) };
             wal.append(ShardId(2), ReplicaId(5), RaftLogOp::Install { at, hard_state }).expect("the WAL has space");
             let op = RaftLogOp::Append {
                 truncate_from: None,
@@ -153,10 +155,11 @@ impl DiskFixtures {
                 streams_max: None,
                 batch: batch.clone(),
             };
-            shard.apply(Index(index), Term(1), &Command::encode_batch(&[sub])).expect("the batch is valid");
+            shard.apply(RaftIndex(index), Term(1), &Command::encode_batch(&[sub])).expect("the batch is valid");
             batches.push(batch);
         }
-        let Ok(ShardApplyResult::Seal(job)) = shard.apply(Index(index + 1), Term(1), &Command::encode_seal(Index(0)))
+        let Ok(ShardApplyResult::Seal(job)) =
+            shard.apply(RaftIndex(index + 1), Term(1), &Command::encode_seal(RaftIndex(0)))
         else {
             panic!("a seal command did not produce a seal job")
         };
@@ -173,13 +176,13 @@ impl DiskFixtures {
             files(&disk)
         };
         let snapshot = of(&|disk| snapshot::write(disk, &state, b"conf").expect("in memory"));
-        let position = Position { index: Index(7), term: Term(1) };
+        let position = RaftPosition { index: RaftIndex(7), term: Term(1) };
         let metadata =
-            StoredMetadata { position, conf: Bytes::from_static(b"conf"), state: Bytes::from(vec![7; 70_000]) };
+            StoredMetadataSnapshot { position, conf: Bytes::from_static(b"conf"), state: Bytes::from(vec![7; 70_000]) };
         let metadata = of(&|disk| snapshot::write_metadata(disk, &metadata).expect("in memory"));
         let registry = of(&|disk| {
             let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-            let mut registry = Registry::open(&disk).expect("in memory");
+            let mut registry = NodeMetadataFile::open(&disk).expect("in memory");
             registry.set_identity(b"identity").expect("in memory");
         });
         let progress = RestoreProgress::new(BACKUP, ClusterId(9), START).encode().to_vec();
@@ -201,8 +204,12 @@ impl DiskFixtures {
 
 fn manifest(meta: SegmentMeta) -> Vec<u8> {
     let shards = vec![
-        ShardEntry::new(ShardId(0), Position::default(), Vec::new()),
-        ShardEntry::new(SHARD, Position { index: Index(7), term: Term(1) }, vec![SegmentEntry::from(&meta)]),
+        BackupShardEntry::new(ShardId(0), RaftPosition::default(), Vec::new()),
+        BackupShardEntry::new(
+            SHARD,
+            RaftPosition { index: RaftIndex(7), term: Term(1) },
+            vec![BackupSegmentEntry::from(&meta)],
+        ),
     ];
     let (name, version) = ("three".to_owned(), "0.1.0".to_owned());
     let manifest = backup::BackupManifest {
@@ -223,8 +230,8 @@ pub(super) fn run(
     mutator: &mut Mutator,
     fixtures: &DiskFixtures,
     corpus: &[Vec<u8>],
-    current_input: &mut CurrentInput,
-) -> TargetResult {
+    current_input: &mut CurrentFuzzInput,
+) -> FuzzTargetResult {
     match mutator.below(13) {
         0 | 1 => fuzz_wal(mutator, fixtures, current_input),
         2 | 3 => batch(mutator, fixtures, current_input),
@@ -240,7 +247,7 @@ pub(super) fn run(
 }
 
 /// Corrupts or deletes one of the files, and returns its index.
-fn damage_one(mutator: &mut Mutator, files: &mut Files) -> usize {
+fn damage_one(mutator: &mut Mutator, files: &mut FileContentsList) -> usize {
     let at = mutator.below(files.len());
     let others: Vec<Vec<u8>> = files.iter().map(|(_, bytes)| bytes[..bytes.len().min(4_096)].to_vec()).collect();
     let others: Vec<&[u8]> = others.iter().map(Vec::as_slice).collect();
@@ -270,7 +277,7 @@ fn damage_file(mutator: &mut Mutator, bytes: &mut Vec<u8>, others: &[&[u8]]) {
     }
 }
 
-fn fuzz_wal(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut CurrentInput) -> TargetResult {
+fn fuzz_wal(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut CurrentFuzzInput) -> FuzzTargetResult {
     let mut files = fixtures.wal_files.clone();
     let at = damage_one(mutator, &mut files);
     let kind = if mutator.one_in(2) {
@@ -295,8 +302,12 @@ fn fuzz_wal(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut 
     }
     // The append may fail on a corrupted WAL, but it must not panic.
     if let Some(next) = last.0.checked_add(1) {
-        let entry =
-            Entry { index: Index(next), term: Term(u64::MAX >> 2), kind: EntryKind::Normal, payload: Bytes::new() };
+        let entry = RaftEntry {
+            index: RaftIndex(next),
+            term: Term(u64::MAX >> 2),
+            kind: RaftEntryKind::Normal,
+            payload: Bytes::new(),
+        };
         let op = RaftLogOp::Append { truncate_from: None, entries: vec![entry], hard_state: None };
         if wal.append(*shard, *replica, op).is_ok() {
             let _ = wal.flush();
@@ -307,12 +318,12 @@ fn fuzz_wal(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut 
 
 /// Returns every Raft log that can be loaded.
 fn load(wal: &mut Wal) -> Vec<((ShardId, ReplicaId), RecoveredRaftLog)> {
-    let owners = wal.shards().into_iter();
+    let owners = wal.stored_replicas().into_iter();
     owners.filter_map(|owner| wal.load(owner.0, owner.1).ok().map(|recovered| (owner, recovered))).collect()
 }
 
 /// Accesses every field of every row, as a query might.
-fn touch(rows: &Rows) -> usize {
+fn touch(rows: &DecodedRows) -> usize {
     (0..rows.len())
         .map(|row| {
             let fields: usize = rows.metadata(row).map(|(name, value)| name.len() + value.len()).sum();
@@ -335,13 +346,13 @@ fn damaged_block(mutator: &mut Mutator, bytes: &Bytes) -> Vec<u8> {
     damaged
 }
 
-fn batch(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut CurrentInput) -> TargetResult {
+fn batch(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut CurrentFuzzInput) -> FuzzTargetResult {
     let at = mutator.below(fixtures.batches.len());
     let bytes: Bytes = damaged_block(mutator, &fixtures.batches[at]).into();
     current_input.input("batch", &bytes);
-    let Ok(batch) = L0Batch::open(bytes.clone()) else { return Ok(false) };
+    let Ok(batch) = EncodedBatch::open(bytes.clone()) else { return Ok(false) };
     let _ = (batch.len(), batch.streams().len(), batch.tenant().len(), batch.summary(mutator.number() >> 1));
-    let rows = batch.rows(0, Projection::ALL).map(|rows| touch(&rows)).is_ok();
+    let rows = batch.rows(0, ColumnProjection::ALL).map(|rows| touch(&rows)).is_ok();
     if let Ok((tenant, streams)) = backup::replay::decode(bytes.clone()) {
         let again = BatchEncoder::new().encode(&tenant, &streams);
         let read = backup::replay::decode(again);
@@ -360,9 +371,9 @@ fn batch(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut Cur
         batch,
     };
     let subs = [sub(1, fixtures.batches[0].clone()), sub(2, bytes.clone()), sub(3, bytes)];
-    shard.apply(Index(1), Term(1), &Command::encode_batch(&subs)).map_err(|error| error.to_string())?;
+    shard.apply(RaftIndex(1), Term(1), &Command::encode_batch(&subs)).map_err(|error| error.to_string())?;
     run_queries(&view(&shard, Vec::new()));
-    if let Ok(ShardApplyResult::Seal(job)) = shard.apply(Index(2), Term(1), &Command::encode_seal(Index(0))) {
+    if let Ok(ShardApplyResult::Seal(job)) = shard.apply(RaftIndex(2), Term(1), &Command::encode_seal(RaftIndex(0))) {
         let proof = job.encode(|_| Ok::<_, ShardError>(()));
         if proof.is_ok() != rows {
             return Err(format!(
@@ -400,7 +411,7 @@ fn run_queries(view: &ShardView) {
     ];
     for query in questions.into_iter().flatten() {
         for request in query.requests(TENANT) {
-            if let Ok(mut scan) = Scan::new(&request, view) {
+            if let Ok(mut scan) = ShardScan::new(&request, view) {
                 while matches!(scan.step(), Ok(true)) {}
                 let _ = scan.finish().encode();
             }
@@ -408,16 +419,16 @@ fn run_queries(view: &ShardView) {
     }
 }
 
-fn block(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut CurrentInput) -> TargetResult {
+fn block(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut CurrentFuzzInput) -> FuzzTargetResult {
     let at = mutator.below(fixtures.blocks.len());
     let bytes: Bytes = damaged_block(mutator, &fixtures.blocks[at]).into();
     current_input.input("block", &bytes);
-    let Ok(block) = L1Block::open(bytes.clone()) else { return Ok(false) };
+    let Ok(block) = SealedBlockReader::open(bytes.clone()) else { return Ok(false) };
     let _ = (block.summary(), block.streams().len());
-    let read = block.rows(Projection::ALL);
-    let _ = block.rows(Projection::default());
+    let read = block.rows(ColumnProjection::ALL);
+    let _ = block.rows(ColumnProjection::default());
     // Also query the block inside a segment.
-    let summary = L1Block::open(fixtures.blocks[at].clone()).map_err(|error| error.to_string())?.summary();
+    let summary = SealedBlockReader::open(fixtures.blocks[at].clone()).map_err(|error| error.to_string())?.summary();
     let disk = LossyDisk::new(1);
     let write = || {
         let mut writer = SegmentWriter::create(&disk, SHARD, Offset(summary.first_offset))?;
@@ -429,7 +440,7 @@ fn block(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut Cur
     Ok(read.map(|rows| touch(&rows)).is_ok())
 }
 
-fn segment(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut CurrentInput) -> TargetResult {
+fn segment(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut CurrentFuzzInput) -> FuzzTargetResult {
     let (mut meta, mut files) = (fixtures.segment.0, fixtures.segment.1.clone());
     let bytes = &mut files[0].1;
     let index_only = mutator.one_in(2);
@@ -449,19 +460,19 @@ fn segment(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut C
     if let Ok(segment) = &opened {
         for at in 0..segment.blocks().len() {
             let _ = (segment.range(at), segment.streams_of(at).count());
-            if let Ok(Ok(block)) = segment.read(at).map(L1Block::open) {
-                let _ = block.rows(Projection::ALL).map(|rows| touch(&rows));
+            if let Ok(Ok(block)) = segment.read(at).map(SealedBlockReader::open) {
+                let _ = block.rows(ColumnProjection::ALL).map(|rows| touch(&rows));
             }
         }
         let _ = segment.verify();
         let shard = Shard::new(SHARD, ShardOptions::default());
         run_queries(&view(&shard, vec![Arc::new(segment.clone())]));
     }
-    let entry = SegmentEntry::from(&meta);
-    if let Ok(image) = SegmentImage::open(SHARD, &entry, whole)
+    let entry = BackupSegmentEntry::from(&meta);
+    if let Ok(image) = DownloadedSegment::open(SHARD, &entry, whole)
         && let Ok(rows) = image.rows()
     {
-        let mut replay = backup::replay::Replay::new(BACKUP, SHARD, &entry, rows);
+        let mut replay = backup::replay::SegmentReplay::new(BACKUP, SHARD, &entry, rows);
         let mut encoder = BatchEncoder::new();
         while replay.next(&mut encoder).is_some() {}
     }
@@ -470,7 +481,7 @@ fn segment(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut C
 }
 
 /// Fuzzes the redb database files: shard snapshots, metadata snapshots and the node's registry of its identity and replicas.
-fn database(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut CurrentInput) -> TargetResult {
+fn database(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut CurrentFuzzInput) -> FuzzTargetResult {
     let kind = mutator.below(3);
     let mut files = [&fixtures.snapshot, &fixtures.metadata, &fixtures.registry][kind].clone();
     let at = damage_one(mutator, &mut files);
@@ -482,7 +493,7 @@ fn database(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut 
         1 => snapshot::latest_metadata(&disk).is_ok_and(|latest| latest.newest.is_some()),
         _ => {
             let disk: Arc<dyn Disk> = Arc::new(disk);
-            Registry::open(&disk).is_ok_and(|mut registry| {
+            NodeMetadataFile::open(&disk).is_ok_and(|mut registry| {
                 let read = registry.identity().is_ok();
                 let _ = (registry.local_replicas(), registry.set_identity(b"another"));
                 read
@@ -492,7 +503,11 @@ fn database(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut 
 }
 
 /// Fuzzes the idempotency key and stream tables of a snapshot, which are only decoded when a shard is restored from it.
-fn snapshot_tables(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut CurrentInput) -> TargetResult {
+fn snapshot_tables(
+    mutator: &mut Mutator,
+    fixtures: &DiskFixtures,
+    current_input: &mut CurrentFuzzInput,
+) -> FuzzTargetResult {
     let (mut keys, mut streams) = (fixtures.keys.clone(), fixtures.streams.clone());
     let part = if mutator.one_in(2) { &mut keys } else { &mut streams };
     if let Some(first) = part.first_mut() {
@@ -504,7 +519,7 @@ fn snapshot_tables(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input
     let meta = fixtures.segment.0;
     let snapshot = millpond::entry::ShardSnapshot {
         shard: SHARD,
-        position: Position { index: Index(7), term: Term(1) },
+        position: RaftPosition { index: RaftIndex(7), term: Term(1) },
         first_offset: Offset(0),
         next_offset: Offset(meta.to.0 + 1),
         time: 0,
@@ -522,15 +537,16 @@ fn snapshot_tables(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input
         batch: fixtures.batches[0].clone(),
     };
     let stamped = Command::stamp(Command::encode_batch(&[sub]), mutator.number());
-    shard.apply(Index(8), Term(1), &stamped).map_err(|error| error.to_string())?;
-    let Ok(ShardApplyResult::Seal(job)) = shard.apply(Index(9), Term(1), &Command::encode_seal(Index(0))) else {
+    shard.apply(RaftIndex(8), Term(1), &stamped).map_err(|error| error.to_string())?;
+    let Ok(ShardApplyResult::Seal(job)) = shard.apply(RaftIndex(9), Term(1), &Command::encode_seal(RaftIndex(0)))
+    else {
         return Err("a seal command did not produce a seal job".to_owned());
     };
     let again = Shard::restore(&job.snapshot(Vec::new()), ShardOptions::default());
     again.map(|_| true).map_err(|error| format!("the shard cannot restore its own snapshot: {error}"))
 }
 
-fn command(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut CurrentInput) -> TargetResult {
+fn command(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut CurrentFuzzInput) -> FuzzTargetResult {
     let sub = |key| SubBatch {
         key: IdempotencyKey(key),
         body: 3,
@@ -540,7 +556,7 @@ fn command(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut C
         batch: fixtures.batches[0].clone(),
     };
     let bytes = match mutator.below(4) {
-        0 => Command::encode_seal(Index(4)),
+        0 => Command::encode_seal(RaftIndex(4)),
         1 => Command::encode_drop(Offset(3)),
         _ => Command::encode_batch(&[sub(1), sub(2)]),
     };
@@ -552,7 +568,7 @@ fn command(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut C
     let decoded = Command::decode(&bytes);
     let mut shard = Shard::new(SHARD, ShardOptions::default());
     for index in 1..3 {
-        let applied = match (shard.apply(Index(index), Term(1), &bytes), &decoded) {
+        let applied = match (shard.apply(RaftIndex(index), Term(1), &bytes), &decoded) {
             (Err(ShardError::UnknownCommand { .. }), Err(ShardError::UnknownCommand { .. })) => return Ok(false),
             (applied, _) => applied.map_err(|error| error.to_string())?,
         };
@@ -571,7 +587,11 @@ fn command(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut C
 }
 
 /// Fuzzes backup manifests, restore progress files and the object names in them.
-fn backup_files(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut CurrentInput) -> TargetResult {
+fn backup_files(
+    mutator: &mut Mutator,
+    fixtures: &DiskFixtures,
+    current_input: &mut CurrentFuzzInput,
+) -> FuzzTargetResult {
     let words: &[&[u8]] = &[b"{", b"}", b"[", b"]", b"\"", b"null", b"-1", b"18446744073709551615", b"1e9", b","];
     let manifest = mutator.one_in(2);
     let mut bytes = if manifest { fixtures.manifest.clone() } else { fixtures.progress.clone() };
@@ -603,11 +623,11 @@ fn backup_files(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &
 }
 
 /// Fuzzes the values in a node's on-disk registry: its list of replicas and its identity.
-fn registry_values(mutator: &mut Mutator, current_input: &mut CurrentInput) -> TargetResult {
+fn registry_values(mutator: &mut Mutator, current_input: &mut CurrentFuzzInput) -> FuzzTargetResult {
     let disk: Arc<dyn Disk> = Arc::new(LossyDisk::new(1));
-    let mut registry = Registry::open(&disk).map_err(|error| error.to_string())?;
+    let mut registry = NodeMetadataFile::open(&disk).map_err(|error| error.to_string())?;
     let mut local_replicas = LocalReplicas::default();
-    let members = millpond::entry::Members::new([ReplicaId(4), ReplicaId(5)], [ReplicaId(6)]);
+    let members = millpond::entry::GroupMembership::new([ReplicaId(4), ReplicaId(5)], [ReplicaId(6)]);
     local_replicas.add(SHARD, ReplicaId(4), &members);
     local_replicas.write(&mut registry).map_err(|error| error.to_string())?;
     let mut bytes =
@@ -625,7 +645,7 @@ fn registry_values(mutator: &mut Mutator, current_input: &mut CurrentInput) -> T
     Ok(true)
 }
 
-fn config(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut CurrentInput) -> TargetResult {
+fn config(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut CurrentFuzzInput) -> FuzzTargetResult {
     let cluster = mutator.one_in(2);
     let mut bytes = if cluster { CLUSTER.as_bytes().to_vec() } else { NODE.as_bytes().to_vec() };
     // Uncomment the example settings.
@@ -641,10 +661,12 @@ fn config(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut Current
     let text = String::from_utf8_lossy(&bytes).into_owned();
     current_input.input(if cluster { "cluster file" } else { "node file" }, text.as_bytes());
     let (cluster, node) = if cluster { (text.as_str(), NODE) } else { (CLUSTER, text.as_str()) };
-    let Ok(cluster) = ClusterFile::parse(cluster, "cluster.toml").map_err(|error| error.to_string()) else {
+    let Ok(cluster) = ClusterConfigFile::parse(cluster, "cluster.toml").map_err(|error| error.to_string()) else {
         return Ok(false);
     };
-    let Ok(node) = NodeFile::parse(node, "node.toml").map_err(|error| error.to_string()) else { return Ok(false) };
+    let Ok(node) = NodeConfigFile::parse(node, "node.toml").map_err(|error| error.to_string()) else {
+        return Ok(false);
+    };
     match node.resolve("node.toml", Some((cluster, "cluster.toml"))) {
         Ok(config) => {
             let _ = (config.to_toml(), config.cluster.fingerprint());

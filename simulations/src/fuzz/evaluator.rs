@@ -11,20 +11,20 @@ use millpond::query::error::QueryError;
 use millpond::query::merge::{QueryResult, ResultMerger};
 use millpond::query::overview::{FieldParameters, VolumeParameters};
 use millpond::query::partial::PartialResult;
-use millpond::query::plan::{Direction, Query, RangeParameters, ShardRequest, StreamsResultKind};
+use millpond::query::plan::{Query, RangeParameters, ShardRequest, SortDirection, StreamsResultKind};
 use millpond::query::responses::{LabelEncoding, QueryTimings};
-use millpond::query::scan::Scan;
+use millpond::query::scan::ShardScan;
 
 use super::data_set::{self, CachedDataSet, LENGTH, SECOND, START, TENANT};
 use super::mutator::Mutator;
-use super::{CurrentInput, TargetResult, queries};
+use super::{CurrentFuzzInput, FuzzTargetResult, queries};
 
 pub(super) fn run(
     number: u64,
     mutator: &mut Mutator,
     worlds: &mut Option<CachedDataSet>,
-    current_input: &mut CurrentInput,
-) -> TargetResult {
+    current_input: &mut CurrentFuzzInput,
+) -> FuzzTargetResult {
     current_input.input("records", &[]);
     let world = data_set::data_set_for(worlds, number);
     let text = if mutator.one_in(2) {
@@ -91,7 +91,7 @@ fn random_query(mutator: &mut Mutator, text: &str) -> (&'static str, bool, Resul
     let selector = format!("{{{selector}}}");
     match kind {
         0..=8 => {
-            let direction = if mutator.one_in(2) { Direction::Forward } else { Direction::Backward };
+            let direction = if mutator.one_in(2) { SortDirection::Forward } else { SortDirection::Backward };
             ("range", true, Query::range(text, RangeParameters { start, end, step, limit, direction }))
         }
         9..=13 => ("instant", true, Query::instant(text, start)),
@@ -159,7 +159,7 @@ fn scan_via_wire(request: &ShardRequest, view: &ShardView) -> Result<Result<Part
 }
 
 fn scan(request: &ShardRequest, view: &ShardView) -> Result<PartialResult, QueryError> {
-    let mut scan = Scan::new(request, view)?;
+    let mut scan = ShardScan::new(request, view)?;
     while scan.step()? {}
     Ok(scan.finish())
 }

@@ -11,17 +11,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use millpond::backup::wire::{SealRequest, SealResponse};
 use millpond::cluster::{
-    Build, ClusterCommand, ClusterMember, ClusterState, Formation, FormationSettings, NodeIdentity, SettingsFingerprint,
+    BuildVersions, ClusterCommand, ClusterFormation, ClusterMember, ClusterState, FormationSettings, NodeIdentity,
+    SettingsFingerprint,
 };
-use millpond::consensus::{MessageKind, RaftMessage};
-use millpond::entry::{Entry, EntryKind, Members, Position, SegmentMeta};
+use millpond::consensus::{RaftMessage, RaftMessageKind};
+use millpond::entry::{GroupMembership, RaftEntry, RaftEntryKind, RaftPosition, SegmentMeta};
 use millpond::id::{
-    BootId, ClusterId, ClusterVersion, DataDirId, Epoch, IdempotencyKey, Index, NodeId, Offset, ReplicaId, ShardId,
-    Term,
+    BootId, ClusterId, ClusterVersion, DataDirId, IdempotencyKey, NodeId, Offset, RaftIndex, ReplicaId, ShardId,
+    ShardMapEpoch, Term,
 };
 use millpond::limits::{LINK_CREDIT_BYTES, LINK_QUEUE_BYTES_MAX};
 use millpond::link::{
-    Effect, Event, Fault, FaultCode, FrameHeader, FrameKind, Heartbeat, Link, LinkIncarnation, LinkPriority, Method,
+    Effect, Event, FrameHeader, FrameKind, Heartbeat, LinkEndpoint, LinkIncarnation, LinkPriority, RpcFault,
+    RpcFaultCode, RpcMethod,
 };
 use millpond::placement::{MoveReason, ReplicaIdAllocator, plan_initial};
 use millpond::query::ShardView;
@@ -30,17 +32,17 @@ use millpond::query::overview::FieldParameters;
 use millpond::query::partial::PartialResult;
 use millpond::query::plan::{Query, RangeParameters, ShardRequest};
 use millpond::query::responses::{LabelEncoding, QueryTimings};
-use millpond::query::scan::Scan;
+use millpond::query::scan::ShardScan;
 use millpond::shard::{SubBatchOutcome as Stored, SubBatchResult};
 use millpond::transfer::wire::{ChunkRequest, ManifestRequest, SnapshotFile, SnapshotManifest, TransferRefusal};
 use millpond_actors::messages::append::AppendOutcome;
-use millpond_actors::metadata::Handshake;
+use millpond_actors::metadata::HandshakeState;
 use millpond_actors::metadata::placer::report::NodeReport;
-use millpond_actors::state::{Announcement, TenantUsage};
+use millpond_actors::state::{NodeAnnouncement, TenantUsage};
 
 use super::data_set::{FuzzDataSet, LENGTH, SECOND, START, TENANT};
 use super::mutator::Mutator;
-use super::{CurrentInput, TargetResult, queries};
+use super::{CurrentFuzzInput, FuzzTargetResult, queries};
 use crate::generator::stream;
 
 /// Byte sequences that are significant in MessagePack.
@@ -72,7 +74,7 @@ pub(super) struct MessageFixtures {
     messages: Vec<(&'static str, MessageDecoder, Vec<u8>)>,
     world: FuzzDataSet,
     cluster: ClusterState,
-    greeting: Handshake,
+    greeting: HandshakeState,
 }
 
 impl Debug for MessageFixtures {
@@ -82,75 +84,75 @@ impl Debug for MessageFixtures {
 }
 
 /// Decodes one kind of message. Returns whether the bytes were valid, or an error if the message does not round-trip.
-type MessageDecoder = fn(&[u8], &MessageFixtures) -> TargetResult;
+type MessageDecoder = fn(&[u8], &MessageFixtures) -> FuzzTargetResult;
 
-fn check_round_trip<T: PartialEq + Debug>(read: T, again: Option<T>) -> TargetResult {
+fn check_round_trip<T: PartialEq + Debug>(read: T, again: Option<T>) -> FuzzTargetResult {
     match again {
         Some(again) if again == read || format!("{again:?}") == format!("{read:?}") => Ok(true),
         again => Err(format!("{read:?} changed in a round trip to {again:?}")),
     }
 }
 
-fn members(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
-    Members::decode(bytes)
-        .map_or(Ok(false), |read| check_round_trip(read.clone(), Members::decode(&read.encode()).ok()))
+fn members(bytes: &[u8], _: &MessageFixtures) -> FuzzTargetResult {
+    GroupMembership::decode(bytes)
+        .map_or(Ok(false), |read| check_round_trip(read.clone(), GroupMembership::decode(&read.encode()).ok()))
 }
 
-fn header(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
+fn header(bytes: &[u8], _: &MessageFixtures) -> FuzzTargetResult {
     FrameHeader::decode(bytes)
         .map_or(Ok(false), |read| check_round_trip(read.clone(), FrameHeader::decode(&read.encode()).ok()))
 }
 
-fn heartbeat(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
+fn heartbeat(bytes: &[u8], _: &MessageFixtures) -> FuzzTargetResult {
     Heartbeat::decode(bytes)
         .map_or(Ok(false), |read| check_round_trip(read.clone(), Heartbeat::decode(&read.encode()).ok()))
 }
 
-fn raft(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
+fn raft(bytes: &[u8], _: &MessageFixtures) -> FuzzTargetResult {
     let read = RaftMessage::decode(&Bytes::copy_from_slice(bytes));
     read.map_or(Ok(false), |read| check_round_trip(read.clone(), RaftMessage::decode(&read.encode().into()).ok()))
 }
 
-fn manifest_request(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
+fn manifest_request(bytes: &[u8], _: &MessageFixtures) -> FuzzTargetResult {
     ManifestRequest::decode(bytes)
         .map_or(Ok(false), |read| check_round_trip(read, ManifestRequest::decode(&read.encode()).ok()))
 }
 
-fn manifest(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
+fn manifest(bytes: &[u8], _: &MessageFixtures) -> FuzzTargetResult {
     SnapshotManifest::decode(bytes)
         .map_or(Ok(false), |read| check_round_trip(read.clone(), SnapshotManifest::decode(&read.encode()).ok()))
 }
 
-fn chunk(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
+fn chunk(bytes: &[u8], _: &MessageFixtures) -> FuzzTargetResult {
     match ChunkRequest::decode(bytes) {
         Ok(Some(read)) => check_round_trip(Some(read), ChunkRequest::decode(&read.encode()).ok()),
         Ok(None) | Err(_) => Ok(false),
     }
 }
 
-fn refusal(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
+fn refusal(bytes: &[u8], _: &MessageFixtures) -> FuzzTargetResult {
     let read = TransferRefusal::decode(bytes);
     let _ = TransferRefusal::decode(&read.encode());
     Ok(!matches!(read, TransferRefusal::Failed(_)))
 }
 
-fn seal_request(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
+fn seal_request(bytes: &[u8], _: &MessageFixtures) -> FuzzTargetResult {
     SealRequest::decode(bytes)
         .map_or(Ok(false), |read| check_round_trip(read, SealRequest::decode(&read.encode()).ok()))
 }
 
-fn sealed(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
+fn sealed(bytes: &[u8], _: &MessageFixtures) -> FuzzTargetResult {
     SealResponse::decode(bytes)
         .map_or(Ok(false), |read| check_round_trip(read.clone(), SealResponse::decode(&read.encode()).ok()))
 }
 
-fn appended(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
+fn appended(bytes: &[u8], _: &MessageFixtures) -> FuzzTargetResult {
     let read = AppendOutcome::decode(bytes);
     check_round_trip(read.clone(), Some(AppendOutcome::decode(&read.encode())))?;
     Ok(read != AppendOutcome::Unknown)
 }
 
-fn report(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
+fn report(bytes: &[u8], _: &MessageFixtures) -> FuzzTargetResult {
     let Some(read) = NodeReport::decode(bytes) else { return Ok(false) };
     for led in &read.led {
         let _ = (led.live(), led.caught_up());
@@ -158,11 +160,11 @@ fn report(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
     check_round_trip(read.clone(), NodeReport::decode(&read.encode()))
 }
 
-fn command(bytes: &[u8], fixtures: &MessageFixtures) -> TargetResult {
+fn command(bytes: &[u8], fixtures: &MessageFixtures) -> FuzzTargetResult {
     let Ok(read) = ClusterCommand::decode(bytes) else { return Ok(false) };
     for mut cluster in [ClusterState::default(), fixtures.cluster.clone()] {
         let before = cluster.clone();
-        let index = Index(cluster.applied().0 + 1);
+        let index = RaftIndex(cluster.applied().0 + 1);
         let applied =
             cluster.apply(index, bytes).map_err(|error| format!("a decodable command failed to apply: {error}"))?;
         let state = ClusterState::decode(&cluster.encode());
@@ -175,12 +177,12 @@ fn command(bytes: &[u8], fixtures: &MessageFixtures) -> TargetResult {
     check_round_trip(read.clone(), ClusterCommand::decode(&read.encode()).ok())
 }
 
-fn state(bytes: &[u8], _: &MessageFixtures) -> TargetResult {
+fn state(bytes: &[u8], _: &MessageFixtures) -> FuzzTargetResult {
     ClusterState::decode(bytes)
         .map_or(Ok(false), |read| check_round_trip(read.clone(), ClusterState::decode(&read.encode()).ok()))
 }
 
-fn hello(bytes: &[u8], fixtures: &MessageFixtures) -> TargetResult {
+fn hello(bytes: &[u8], fixtures: &MessageFixtures) -> FuzzTargetResult {
     let Ok(greeted) = fixtures.greeting.decode_hello(NodeId(2), bytes, ClusterVersion::FIRST) else { return Ok(false) };
     let (hello, leadership) = (greeted.hello, greeted.announced);
     let _ = leadership.leads_shard(ShardId(u32::MAX)) || leadership.leads_shard(ShardId(3));
@@ -223,7 +225,7 @@ impl MessageFixtures {
                 vec![
                     self::greeting(2)
                         .encode_hello(
-                            &Announcement::new(true, START, [ShardId(3), ShardId(9)]),
+                            &NodeAnnouncement::new(true, START, [ShardId(3), ShardId(9)]),
                             &vec![TenantUsage { tenant: 7, node: NodeId(2), boot: BootId(1), bytes: 9 }],
                             ClusterVersion::ACCESS,
                         )
@@ -266,10 +268,10 @@ fn heartbeats() -> Vec<Vec<u8>> {
 }
 
 fn raft_messages() -> Vec<Vec<u8>> {
-    let entry = |index, payload: &'static [u8]| Entry {
-        index: Index(index),
+    let entry = |index, payload: &'static [u8]| RaftEntry {
+        index: RaftIndex(index),
         term: Term(3),
-        kind: EntryKind::Normal,
+        kind: RaftEntryKind::Normal,
         payload: Bytes::from_static(payload),
     };
     let message = |kind, entries, context: Bytes| RaftMessage {
@@ -278,23 +280,23 @@ fn raft_messages() -> Vec<Vec<u8>> {
         from: ReplicaId(1),
         term: Term(3),
         log_term: Term(2),
-        index: Index(6),
-        commit: Index(5),
+        index: RaftIndex(6),
+        commit: RaftIndex(5),
         commit_term: Term(2),
         reject: false,
-        reject_hint: Index(0),
+        reject_hint: RaftIndex(0),
         context,
         entries,
     };
-    let append = message(MessageKind::Append, vec![entry(7, b""), entry(8, b"payload")], Bytes::new());
-    let snapshot = message(MessageKind::Snapshot, Vec::new(), joint().encode());
-    let vote = message(MessageKind::RequestVote, Vec::new(), Bytes::from_static(b"CampaignTransfer"));
+    let append = message(RaftMessageKind::Append, vec![entry(7, b""), entry(8, b"payload")], Bytes::new());
+    let snapshot = message(RaftMessageKind::Snapshot, Vec::new(), joint().encode());
+    let vote = message(RaftMessageKind::RequestVote, Vec::new(), Bytes::from_static(b"CampaignTransfer"));
     [append, snapshot, vote].iter().map(RaftMessage::encode).collect()
 }
 
-fn joint() -> Members {
+fn joint() -> GroupMembership {
     let outgoing = BTreeSet::from([ReplicaId(1), ReplicaId(2), ReplicaId(3)]);
-    Members { outgoing, ..Members::new([ReplicaId(1), ReplicaId(2), ReplicaId(4)], [ReplicaId(5)]) }
+    GroupMembership { outgoing, ..GroupMembership::new([ReplicaId(1), ReplicaId(2), ReplicaId(4)], [ReplicaId(5)]) }
 }
 
 fn snapshot_manifest() -> SnapshotManifest {
@@ -308,7 +310,7 @@ fn snapshot_manifest() -> SnapshotManifest {
         max_timestamp: START + LENGTH,
         raw_bytes: 9_000,
     };
-    let position = Position { index: Index(90), term: Term(3) };
+    let position = RaftPosition { index: RaftIndex(90), term: Term(3) };
     SnapshotManifest {
         lease: 4,
         position,
@@ -360,7 +362,7 @@ fn cluster() -> ClusterState {
     let nodes: BTreeSet<NodeId> = (1..=4).map(NodeId).collect();
     let map = plan_initial(&nodes, 4, 3, &mut ids);
     for command in [form(), ClusterCommand::PlaceShards { map }] {
-        let index = Index(cluster.applied().0 + 1);
+        let index = RaftIndex(cluster.applied().0 + 1);
         cluster.apply(index, &command.encode()).expect("the command is valid");
     }
     cluster
@@ -368,7 +370,7 @@ fn cluster() -> ClusterState {
 
 fn commands(cluster: &ClusterState) -> Vec<ClusterCommand> {
     let (node, id) = (NodeId(4), millpond::placement::MoveId(1));
-    let expects: Epoch = cluster.shards().epoch;
+    let expects: ShardMapEpoch = cluster.shards().epoch;
     let why = MoveReason::Requested;
     vec![
         form(),
@@ -392,21 +394,21 @@ fn commands(cluster: &ClusterState) -> Vec<ClusterCommand> {
     ]
 }
 
-fn greeting(node: u64) -> Handshake {
+fn greeting(node: u64) -> HandshakeState {
     let fingerprint =
         SettingsFingerprint { lasting: BTreeMap::from([("name".to_owned(), 7)]), founding: BTreeMap::new() };
     let initial = (1..=3).map(NodeId).collect();
     let settings = FormationSettings { node: NodeId(node), initial, fingerprint };
     let identity = NodeIdentity { store: DataDirId(u128::from(node)), node: NodeId(node), belongs: None };
-    Handshake::new(Formation::new(settings, identity), BootId(7), Arc::new(Build::default()))
+    HandshakeState::new(ClusterFormation::new(settings, identity), BootId(7), Arc::new(BuildVersions::default()))
 }
 
 pub(super) fn run(
     mutator: &mut Mutator,
     fixtures: &MessageFixtures,
     corpus: &[Vec<u8>],
-    current_input: &mut CurrentInput,
-) -> TargetResult {
+    current_input: &mut CurrentFuzzInput,
+) -> FuzzTargetResult {
     match mutator.below(10) {
         0 | 1 => link(mutator, current_input),
         2 | 3 => request(mutator, fixtures, current_input),
@@ -419,8 +421,8 @@ fn message(
     mutator: &mut Mutator,
     fixtures: &MessageFixtures,
     corpus: &[Vec<u8>],
-    current_input: &mut CurrentInput,
-) -> TargetResult {
+    current_input: &mut CurrentFuzzInput,
+) -> FuzzTargetResult {
     let (name, read, bytes) = &fixtures.messages[mutator.below(fixtures.messages.len())];
     let mut bytes = if corpus.is_empty() || mutator.one_in(2) {
         bytes.clone()
@@ -456,7 +458,11 @@ fn damaged(mutator: &mut Mutator, bytes: &mut Vec<u8>, fixtures: &MessageFixture
 }
 
 /// Fuzzes the request that a querying node sends to a shard.
-fn request(mutator: &mut Mutator, fixtures: &MessageFixtures, current_input: &mut CurrentInput) -> TargetResult {
+fn request(
+    mutator: &mut Mutator,
+    fixtures: &MessageFixtures,
+    current_input: &mut CurrentFuzzInput,
+) -> FuzzTargetResult {
     current_input.input("request", &[]);
     let Some(query) = random_query(mutator) else { return Ok(false) };
     let requests = query.requests(TENANT);
@@ -477,13 +483,17 @@ fn request(mutator: &mut Mutator, fixtures: &MessageFixtures, current_input: &mu
 }
 
 fn scanned(request: &ShardRequest, view: &ShardView) -> Option<PartialResult> {
-    let mut scan = Scan::new(request, view).ok()?;
+    let mut scan = ShardScan::new(request, view).ok()?;
     while scan.step().ok()? {}
     Some(scan.finish())
 }
 
 /// Fuzzes one shard's query result, and merges it with a valid one and with itself.
-fn partial(mutator: &mut Mutator, fixtures: &MessageFixtures, current_input: &mut CurrentInput) -> TargetResult {
+fn partial(
+    mutator: &mut Mutator,
+    fixtures: &MessageFixtures,
+    current_input: &mut CurrentFuzzInput,
+) -> FuzzTargetResult {
     current_input.input("partial result", &[]);
     let Some(query) = random_query(mutator) else { return Ok(false) };
     let mut gather = ResultMerger::new(query, TENANT);
@@ -512,7 +522,7 @@ fn partial(mutator: &mut Mutator, fixtures: &MessageFixtures, current_input: &mu
 
 /// The two ends of a link between nodes, whose frames are mutated in transit.
 struct LinkPair {
-    links: [Link; 2],
+    links: [LinkEndpoint; 2],
     now: Duration,
     wires: [Vec<(Bytes, Bytes)>; 2],
     delivered: u64,
@@ -522,7 +532,13 @@ impl LinkPair {
     fn new() -> Self {
         let link = |at: u64| {
             let incarnation = LinkIncarnation { boot: BootId(7), incarnation: 1 };
-            Link::new(NodeId(at + 1), NodeId(2 - at), incarnation, Bytes::from_static(b"hello"), LINK_CREDIT_BYTES)
+            LinkEndpoint::new(
+                NodeId(at + 1),
+                NodeId(2 - at),
+                incarnation,
+                Bytes::from_static(b"hello"),
+                LINK_CREDIT_BYTES,
+            )
         };
         Self { links: [link(0), link(1)], now: Duration::ZERO, wires: [Vec::new(), Vec::new()], delivered: 0 }
     }
@@ -542,7 +558,7 @@ impl LinkPair {
                     Effect::Request { incarnation, call, body, .. } => {
                         self.delivered += 1;
                         events.push(Event::Flush);
-                        let fault = Fault::of(FaultCode::Overloaded);
+                        let fault = RpcFault::of(RpcFaultCode::Overloaded);
                         let outcome = if body.len().is_multiple_of(3) { Err(fault) } else { Ok(body) };
                         events.push(Event::Response { incarnation, call, outcome });
                     }
@@ -571,7 +587,7 @@ impl LinkPair {
         let event = match mutator.below(6) {
             0 => Event::Call {
                 call: mutator.next_u64(),
-                method: Method::Scan,
+                method: RpcMethod::Scan,
                 body,
                 deadline: self.now + Duration::from_secs(2),
             },
@@ -611,7 +627,7 @@ fn mutate_frame(mutator: &mut Mutator, mut header: FrameHeader, mut payload: Byt
     (header, payload)
 }
 
-fn link(mutator: &mut Mutator, current_input: &mut CurrentInput) -> TargetResult {
+fn link(mutator: &mut Mutator, current_input: &mut CurrentFuzzInput) -> FuzzTargetResult {
     let mut ends = LinkPair::new();
     let mut headers = Vec::new();
     for round in 0..20 + mutator.below(60) {

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use millpond::block::l1;
 use millpond::label::Labels;
-use millpond::record::{Record, Stream, StreamRecords, Text};
+use millpond::record::{Record, SharedText, Stream, StreamRecords};
 
 use super::mutator::Mutator;
 
@@ -110,7 +110,7 @@ fn random_template(mutator: &mut Mutator) -> Vec<(&'static str, ValueKind)> {
 }
 
 /// Generates structured metadata with one of a few field schemas.
-fn metadata(mutator: &mut Mutator, form: usize) -> Vec<(Text, Text)> {
+fn metadata(mutator: &mut Mutator, form: usize) -> Vec<(SharedText, SharedText)> {
     let names: &[&str] = [&[][..], &["trace"], &["trace", "level"], &["level", "trace", "trace"], &["n"]][form];
     let value = |mutator: &mut Mutator, name: &str| match name {
         "trace" => random_chars(mutator, b"0123456789abcdef", 4),
@@ -146,17 +146,17 @@ pub(super) fn sent(mutator: &mut Mutator) -> Vec<StreamRecords> {
 }
 
 /// A record with its stream and offset.
-pub(super) type Row = (Stream, u64, Record);
+pub(super) type PositionedRecord = (Stream, u64, Record);
 
 /// Assigns offsets to the records, in send order.
-pub(super) fn rows(sent: &[StreamRecords]) -> Vec<Row> {
+pub(super) fn rows(sent: &[StreamRecords]) -> Vec<PositionedRecord> {
     let stream = |sent: &StreamRecords| Stream { tenant: TENANT.into(), labels: sent.labels.clone() };
     let records = sent.iter().flat_map(|sent| sent.records.iter().map(move |record| (stream(sent), record.clone())));
     records.zip(0..).map(|((stream, record), offset)| (stream, offset, record)).collect()
 }
 
 /// Sorts the rows by stream, timestamp and offset, as sealing does, and encodes them as a block.
-pub(super) fn seal(rows: &mut [Row]) -> Bytes {
+pub(super) fn seal(rows: &mut [PositionedRecord]) -> Bytes {
     rows.sort_by(|a, b| (&a.0, a.2.timestamp, a.1).cmp(&(&b.0, b.2.timestamp, b.1)));
     let mut encoder = l1::BlockEncoder::new();
     for (stream, offset, record) in rows {
@@ -167,7 +167,7 @@ pub(super) fn seal(rows: &mut [Row]) -> Bytes {
 }
 
 /// Returns a random, usually short substring of one of the lines.
-pub(super) fn random_substring(mutator: &mut Mutator, rows: &[Row]) -> String {
+pub(super) fn random_substring(mutator: &mut Mutator, rows: &[PositionedRecord]) -> String {
     let line: Vec<char> = rows[mutator.below(rows.len())].2.line.as_str().chars().collect();
     let from = mutator.below(line.len() + 1);
     let most = if mutator.one_in(3) { 40 } else { 12 };

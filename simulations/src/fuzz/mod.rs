@@ -2,7 +2,7 @@
 //! module is unchanged. To keep a finding longer, add a regression test next to the fix.
 //!
 //! The fuzzer is not coverage-guided. It generates valid structured inputs and mutates them in a few places, so that they get past the
-//! first validation. [`InputResult`] reports whether each input was accepted. Besides the absence of panics, every target checks the
+//! first validation. [`FuzzInputResult`] reports whether each input was accepted. Besides the absence of panics, every target checks the
 //! properties described in its module.
 //!
 //! The caller is responsible for enforcing [`FuzzTarget::time_max`].
@@ -125,7 +125,7 @@ impl FuzzTarget {
 
 /// The result of an input that passed all checks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct InputResult {
+pub struct FuzzInputResult {
     /// The kind of input, for statistics.
     pub kind: &'static str,
     /// Whether the code under test accepted the input.
@@ -133,16 +133,16 @@ pub struct InputResult {
     pub input: Vec<u8>,
 }
 
-impl InputResult {
+impl FuzzInputResult {
     /// Turns this result into a finding with the given description.
-    pub fn finding(self, what: &str) -> Finding {
-        Finding { what: format!("{}: {what}", self.kind), input: printable(&self.input), bytes: self.input }
+    pub fn finding(self, what: &str) -> FuzzFinding {
+        FuzzFinding { what: format!("{}: {what}", self.kind), input: printable(&self.input), bytes: self.input }
     }
 }
 
 /// An input that failed a check.
 #[derive(Clone, Debug)]
-pub struct Finding {
+pub struct FuzzFinding {
     /// A description of the failure.
     pub what: String,
     /// A printable, possibly truncated form of the input.
@@ -153,25 +153,25 @@ pub struct Finding {
 
 /// The current input and its kind. It is recorded before it is run, so that a panic can be reported with it.
 #[derive(Debug, Default)]
-struct CurrentInput {
+struct CurrentFuzzInput {
     kind: &'static str,
     input: Vec<u8>,
 }
 
-impl CurrentInput {
+impl CurrentFuzzInput {
     fn input(&mut self, kind: &'static str, input: &[u8]) {
         self.kind = kind;
         self.input.clear();
         self.input.extend_from_slice(input);
     }
 
-    fn into_result(self, accepted: bool) -> InputResult {
-        InputResult { kind: self.kind, accepted, input: self.input }
+    fn into_result(self, accepted: bool) -> FuzzInputResult {
+        FuzzInputResult { kind: self.kind, accepted, input: self.input }
     }
 }
 
 /// Whether a target accepted its input, or a description of the failed check.
-type TargetResult = Result<bool, String>;
+type FuzzTargetResult = Result<bool, String>;
 
 /// Runs inputs of one target, and caches the fixtures that they share.
 #[derive(Debug)]
@@ -215,8 +215,8 @@ impl Fuzzer {
     }
 
     /// Generates and runs one input. Call this on a thread named [`THREAD`] with the same stack size as a node's threads.
-    pub fn run(&mut self, number: u64) -> Result<InputResult, Finding> {
-        let mut current_input = CurrentInput::default();
+    pub fn run(&mut self, number: u64) -> Result<FuzzInputResult, FuzzFinding> {
+        let mut current_input = CurrentFuzzInput::default();
         let mut mutator = Mutator::new(stream(number, self.target.name()));
         let ran = catch_unwind(AssertUnwindSafe(|| self.outcome(number, &mut mutator, &mut current_input)));
         let what = match ran {
@@ -229,7 +229,12 @@ impl Fuzzer {
         Err(current_input.into_result(false).finding(&what))
     }
 
-    fn outcome(&mut self, number: u64, mutator: &mut Mutator, current_input: &mut CurrentInput) -> TargetResult {
+    fn outcome(
+        &mut self,
+        number: u64,
+        mutator: &mut Mutator,
+        current_input: &mut CurrentFuzzInput,
+    ) -> FuzzTargetResult {
         match self.target {
             FuzzTarget::Parser => parser::run(mutator, &self.corpus, current_input),
             FuzzTarget::Evaluator => evaluator::run(number, mutator, &mut self.worlds, current_input),

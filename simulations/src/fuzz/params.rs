@@ -2,11 +2,11 @@
 //! and give valid JSON for an empty result. Timestamps must round-trip, and durations must be positive.
 
 use millpond::id::ShardId;
-use millpond::protocol::{BodyKind, ContentEncoding};
+use millpond::protocol::{ContentEncoding, RequestBodyFormat};
 use millpond::query::error::QueryError;
 use millpond::query::merge::ResultMerger;
 use millpond::query::overview::{FieldParameters, VolumeParameters};
-use millpond::query::plan::{self, Direction, Query, RangeParameters, ShardRequest, StreamsResultKind};
+use millpond::query::plan::{self, Query, RangeParameters, ShardRequest, SortDirection, StreamsResultKind};
 use millpond::query::responses::{LabelEncoding, QueryTimings, tail_frame};
 use millpond::query::time::{parse_duration, parse_time};
 use millpond_actors::listeners::http::common::params::{RequestParams, parse_shard};
@@ -14,7 +14,7 @@ use millpond_actors::timestamp;
 
 use super::data_set::TENANT;
 use super::mutator::Mutator;
-use super::{CurrentInput, TargetResult, queries};
+use super::{CurrentFuzzInput, FuzzTargetResult, queries};
 
 const NAMES: &[&str] = &[
     "query",
@@ -111,7 +111,7 @@ const WORDS: &[&[u8]] = &[
     b"9",
 ];
 
-pub(super) fn run(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut CurrentInput) -> TargetResult {
+pub(super) fn run(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut CurrentFuzzInput) -> FuzzTargetResult {
     match mutator.below(8) {
         0 => timestamps(mutator, current_input),
         1 => headers(mutator, current_input),
@@ -128,7 +128,7 @@ fn damaged(mutator: &mut Mutator, text: &str) -> String {
 }
 
 /// Fuzzes the API and CLI parsers for timestamps and durations.
-fn timestamps(mutator: &mut Mutator, current_input: &mut CurrentInput) -> TargetResult {
+fn timestamps(mutator: &mut Mutator, current_input: &mut CurrentFuzzInput) -> FuzzTargetResult {
     let text = mutator.pick(VALUES);
     let text = damaged(mutator, text);
     current_input.input("timestamp", text.as_bytes());
@@ -155,7 +155,7 @@ fn timestamps(mutator: &mut Mutator, current_input: &mut CurrentInput) -> Target
     Ok(nanoseconds.is_ok() || duration.is_ok() || other.is_ok() || timestamp::parse(&text).is_some() || shard.is_ok())
 }
 
-fn headers(mutator: &mut Mutator, current_input: &mut CurrentInput) -> TargetResult {
+fn headers(mutator: &mut Mutator, current_input: &mut CurrentFuzzInput) -> FuzzTargetResult {
     let text = mutator.pick(&[
         "application/json",
         "application/x-protobuf",
@@ -170,7 +170,7 @@ fn headers(mutator: &mut Mutator, current_input: &mut CurrentInput) -> TargetRes
     ]);
     let text = damaged(mutator, text);
     current_input.input("header", text.as_bytes());
-    let (push, records) = (BodyKind::of_push(Some(&text)), BodyKind::of_records(Some(&text)));
+    let (push, records) = (RequestBodyFormat::of_push(Some(&text)), RequestBodyFormat::of_records(Some(&text)));
     let encoding = ContentEncoding::from_header(Some(&text));
     for error in [push.as_ref().err(), records.as_ref().err(), encoding.as_ref().err()].into_iter().flatten() {
         // The error may quote the header, but must truncate it.
@@ -187,7 +187,7 @@ fn percent_encoded(mutator: &mut Mutator, text: &str) -> String {
     text.bytes().map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
 }
 
-fn form(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut CurrentInput) -> TargetResult {
+fn form(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut CurrentFuzzInput) -> FuzzTargetResult {
     let pairs: Vec<(String, String)> = (0..1 + mutator.below(8))
         .map(|_| {
             let name = mutator.pick(NAMES);
@@ -255,7 +255,7 @@ fn questions(mutator: &mut Mutator, params: &RequestParams) -> Vec<Result<Query,
         Ok(request) => request,
         Err(error) => return vec![Err(error)],
     };
-    let direction = if params.flag("partial") == Ok(true) { Direction::Forward } else { Direction::Backward };
+    let direction = if params.flag("partial") == Ok(true) { SortDirection::Forward } else { SortDirection::Backward };
     let target = params.get("targetLabels");
     let selectors: Vec<&str> = params.all(&["match[]", "query"]).collect();
     let volume = |ranged, by_labels| {

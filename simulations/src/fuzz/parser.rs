@@ -7,9 +7,9 @@ use millpond::query::{parser, plan};
 
 use super::mutator::Mutator;
 use super::queries;
-use super::{CurrentInput, TargetResult};
+use super::{CurrentFuzzInput, FuzzTargetResult};
 
-pub(super) fn run(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut CurrentInput) -> TargetResult {
+pub(super) fn run(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut CurrentFuzzInput) -> FuzzTargetResult {
     let (kind, text) = queries::text(mutator, corpus);
     current_input.input(kind, text.as_bytes());
     selector(&text)?;

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millpond::protocol::{
-    BodyKind, ContentEncoding, DecodeOptions, FluentChunk, Framer, Framing, GelfReassembler, MessageScanner,
-    TimestampBounds, decode, decompress_body, forward, syslog,
+    ContentEncoding, DecodeOptions, FluentChunk, FluentMessageScanner, GelfReassembler, MessageFramer, MessageFraming,
+    RequestBodyFormat, TimestampBounds, decode, decompress_body, forward, syslog,
 };
 use millpond_actors::testbed::encoders::{SampleRecord, WireProtocol};
 
 use super::mutator::Mutator;
 use super::push::{self, NOW};
-use super::{CurrentInput, TargetResult};
+use super::{CurrentFuzzInput, FuzzTargetResult};
 
 const ACCEPTANCE: TimestampBounds = TimestampBounds { now: NOW, latest: NOW, oldest: None };
 const TEXTS: &[&str] = &[
@@ -62,19 +62,19 @@ const TOKENS: &[&[u8]] = &[
 ];
 
 /// Valid bodies with protocol features that the test encoder (`WireProtocol`) does not produce.
-const RICH: &[(BodyKind, &[u8])] = &[
-    (BodyKind::OtlpProtobuf, b"\x0a\x3b\x12\x39\x0a\x03\x0a\x01s\x12\x32\x10\x0d\x4a\x02\xab\xcd\x45\x01\0\0\0\x2a\x11\x2a\x0f\x0a\x02\x10\x01\x0a\x09\x21\0\0\0\0\0\0\xf8\x3f\x32\x12\x0a\x01k\x12\x0d\x32\x0b\x0a\x09\x0a\x01a\x12\x04\x3a\x02\xff\x00"),
-    (BodyKind::OtlpJson, br#"{"resourceLogs":[{"scopeLogs":[{"scope":{"name":"s"},"logRecords":[{"severityNumber":9,"traceId":"AB","body":{"arrayValue":{"values":[{"intValue":"1"},{}]}},"attributes":[{"key":"k","value":{"kvlistValue":{"values":[{"key":"a","value":{"doubleValue":"NaN"}}]}}}]}]}]}]}"#),
-    (BodyKind::Bulk, b"{\"create\":{\"_index\":\"a-2023.11.14\",\"_id\":1}}\n{\"msg\":\"x\",\"host\":{\"name\":\"h\"}}\n{\"delete\":{}}\n{\"update\":{\"_id\":\"2\"}}\n{\"doc\":{\"a\":{\"b\":[1]}},\"doc_as_upsert\":true}\n"),
-    (BodyKind::Splunk, br#"{"event":{"line":"x","a":{"b":1}},"time":"1.7E9","host":"h","fields":[1]} {"event":7,"index":"i"}"#),
-    (BodyKind::Datadog, br#"{"message":"x","status":"notice","ddtags":"a:b,a:c,d,:e","hostname":"h","u":{"v":null}}"#),
-    (BodyKind::Gelf, br#"{"short_message":"x","full_message":"y","level":3,"_level":1,"_":2,"facility":"f","host":"h"}"#),
-    (BodyKind::Journal, b"__CURSOR=s\n_HOSTNAME=h\n_COMM=c\nPRIORITY=3\nMESSAGE\n\x03\0\0\0\0\0\0\0a\n\xff\n\nA=1\n"),
-    (BodyKind::Syslog, b"<38>Nov  4 20:00:00 h sshd[9]: x\n<189>52: r1: *Nov 14 2023 20:00:00.1 UTC: %A-5-B: y\0<1>2023-11-14T20:00:00+01:00 am a: z\r\n<1>1 - h a 1 2 [a b=\"c\\]\"][d b=\"\"] x\n"),
-    (BodyKind::Syslog, b"<189>7: pe1 RP/0/RP0/CPU0:Nov 14 19:59:58 : cfg[6]: %A-B-6-C : x\n<187>: 2023 Nov 14 19:59:58 CST: %A-3-B: y\n<1>1 - h a - - [a@1][b] z\n"),
-    (BodyKind::Journal, b"CONTAINER_PARTIAL_ID=a\nCONTAINER_PARTIAL_LAST=false\nMESSAGE=x\n\nCONTAINER_PARTIAL_ID=a\nCONTAINER_PARTIAL_LAST=true\nMESSAGE=y\n\n"),
-    (BodyKind::Gelf, b"{\"short_message\":\"x\",\"_file\":\"/var/log/pods/n_p_u/c/0.log\",\"_a.b\":1,\"_a_b\":NaN}\n{\n\"short_message\":\"[ERR] y\"\n}\n"),
-    (BodyKind::Forward, b"\x94\xa1t\xce\x65\0\0\0\x82\xa3log\xa1x\xa1k\x81\x01\x93\xca\x3f\xc0\0\0\xd0\xff\xd4\x01\x02\x81\xa5chunk\xa1c\xc0\x92\xa1t\x91\x92\x92\xd7\0\x65\0\0\0\0\0\0\x01\x80\x80\x96\xa4PING\xa1h\xa1s\xa1d\xa0\xa0"),
+const RICH: &[(RequestBodyFormat, &[u8])] = &[
+    (RequestBodyFormat::OtlpProtobuf, b"\x0a\x3b\x12\x39\x0a\x03\x0a\x01s\x12\x32\x10\x0d\x4a\x02\xab\xcd\x45\x01\0\0\0\x2a\x11\x2a\x0f\x0a\x02\x10\x01\x0a\x09\x21\0\0\0\0\0\0\xf8\x3f\x32\x12\x0a\x01k\x12\x0d\x32\x0b\x0a\x09\x0a\x01a\x12\x04\x3a\x02\xff\x00"),
+    (RequestBodyFormat::OtlpJson, br#"{"resourceLogs":[{"scopeLogs":[{"scope":{"name":"s"},"logRecords":[{"severityNumber":9,"traceId":"AB","body":{"arrayValue":{"values":[{"intValue":"1"},{}]}},"attributes":[{"key":"k","value":{"kvlistValue":{"values":[{"key":"a","value":{"doubleValue":"NaN"}}]}}}]}]}]}]}"#),
+    (RequestBodyFormat::Bulk, b"{\"create\":{\"_index\":\"a-2023.11.14\",\"_id\":1}}\n{\"msg\":\"x\",\"host\":{\"name\":\"h\"}}\n{\"delete\":{}}\n{\"update\":{\"_id\":\"2\"}}\n{\"doc\":{\"a\":{\"b\":[1]}},\"doc_as_upsert\":true}\n"),
+    (RequestBodyFormat::Splunk, br#"{"event":{"line":"x","a":{"b":1}},"time":"1.7E9","host":"h","fields":[1]} {"event":7,"index":"i"}"#),
+    (RequestBodyFormat::Datadog, br#"{"message":"x","status":"notice","ddtags":"a:b,a:c,d,:e","hostname":"h","u":{"v":null}}"#),
+    (RequestBodyFormat::Gelf, br#"{"short_message":"x","full_message":"y","level":3,"_level":1,"_":2,"facility":"f","host":"h"}"#),
+    (RequestBodyFormat::Journal, b"__CURSOR=s\n_HOSTNAME=h\n_COMM=c\nPRIORITY=3\nMESSAGE\n\x03\0\0\0\0\0\0\0a\n\xff\n\nA=1\n"),
+    (RequestBodyFormat::Syslog, b"<38>Nov  4 20:00:00 h sshd[9]: x\n<189>52: r1: *Nov 14 2023 20:00:00.1 UTC: %A-5-B: y\0<1>2023-11-14T20:00:00+01:00 am a: z\r\n<1>1 - h a 1 2 [a b=\"c\\]\"][d b=\"\"] x\n"),
+    (RequestBodyFormat::Syslog, b"<189>7: pe1 RP/0/RP0/CPU0:Nov 14 19:59:58 : cfg[6]: %A-B-6-C : x\n<187>: 2023 Nov 14 19:59:58 CST: %A-3-B: y\n<1>1 - h a - - [a@1][b] z\n"),
+    (RequestBodyFormat::Journal, b"CONTAINER_PARTIAL_ID=a\nCONTAINER_PARTIAL_LAST=false\nMESSAGE=x\n\nCONTAINER_PARTIAL_ID=a\nCONTAINER_PARTIAL_LAST=true\nMESSAGE=y\n\n"),
+    (RequestBodyFormat::Gelf, b"{\"short_message\":\"x\",\"_file\":\"/var/log/pods/n_p_u/c/0.log\",\"_a.b\":1,\"_a_b\":NaN}\n{\n\"short_message\":\"[ERR] y\"\n}\n"),
+    (RequestBodyFormat::Forward, b"\x94\xa1t\xce\x65\0\0\0\x82\xa3log\xa1x\xa1k\x81\x01\x93\xca\x3f\xc0\0\0\xd0\xff\xd4\x01\x02\x81\xa5chunk\xa1c\xc0\x92\xa1t\x91\x92\x92\xd7\0\x65\0\0\0\0\0\0\x01\x80\x80\x96\xa4PING\xa1h\xa1s\xa1d\xa0\xa0"),
 ];
 
 fn samples(mutator: &mut Mutator) -> Vec<SampleRecord<'static>> {
@@ -92,7 +92,7 @@ fn samples(mutator: &mut Mutator) -> Vec<SampleRecord<'static>> {
     (0..).take(count).map(sample).collect()
 }
 
-fn check_round_trip(kind: BodyKind, body: &Bytes, samples: &[SampleRecord<'_>]) -> Result<(), String> {
+fn check_round_trip(kind: RequestBodyFormat, body: &Bytes, samples: &[SampleRecord<'_>]) -> Result<(), String> {
     let decoded = decode(kind, body, &ACCEPTANCE, &DecodeOptions::default()).map_err(|error| error.to_string())?;
     let is_there = |sample: &SampleRecord<'_>| {
         let streams = decoded.streams.iter().filter(|stream| stream.labels.get("service_name") == Some(sample.service));
@@ -109,8 +109,8 @@ fn check_round_trip(kind: BodyKind, body: &Bytes, samples: &[SampleRecord<'_>]) 
 }
 
 /// Feeds a stream in chunks of `piece` bytes. Returns the message end offsets, and whether framing failed after them.
-fn ends(framing: Framing, stream: &[u8], piece: usize) -> (Vec<usize>, bool) {
-    let (mut framer, mut ends, mut at, mut come) = (Framer::new(framing), Vec::new(), 0, 0);
+fn ends(framing: MessageFraming, stream: &[u8], piece: usize) -> (Vec<usize>, bool) {
+    let (mut framer, mut ends, mut at, mut come) = (MessageFramer::new(framing), Vec::new(), 0, 0);
     loop {
         match framer.next(&stream[at..come]) {
             Ok(Some(length)) => {
@@ -123,39 +123,39 @@ fn ends(framing: Framing, stream: &[u8], piece: usize) -> (Vec<usize>, bool) {
     }
 }
 
-fn check_framing(mutator: &mut Mutator, framing: Framing, body: &Bytes) -> Result<(), String> {
+fn check_framing(mutator: &mut Mutator, framing: MessageFraming, body: &Bytes) -> Result<(), String> {
     let (cut, whole) = (ends(framing, body, 1 + mutator.below(40)), ends(framing, body, body.len()));
     if cut != whole {
         return Err(format!("the messages end at {whole:?}, but at {cut:?} when fed in chunks"));
     }
     match framing {
-        Framing::Syslog => {
+        MessageFraming::Syslog => {
             let framed = syslog::framed(body);
             (ends(framing, &framed, framed.len()).0 == [framed.len()])
                 .then_some(())
                 .ok_or("the datagram was not framed as exactly one message")?;
         }
-        Framing::Gelf => check_gelf_chunks(mutator, body)?,
-        Framing::Forward => {
+        MessageFraming::Gelf => check_gelf_chunks(mutator, body)?,
+        MessageFraming::Forward => {
             for start in [0].into_iter().chain(whole.0).take(8) {
-                drop((forward::handling(&body[start..]), forward::Ping::read(&body.slice(start..))));
+                drop((forward::handling(&body[start..]), forward::FluentHandshakePing::read(&body.slice(start..))));
                 check_fluent_chunk(mutator, &body.slice(start..))?;
             }
         }
-        Framing::Journal | Framing::JsonLines => {}
+        MessageFraming::Journal | MessageFraming::JsonLines => {}
     }
     Ok(())
 }
 
 /// Checks that incremental parsing of a Fluent message agrees with the framer, and that its pieces can be decoded.
 fn check_fluent_chunk(mutator: &mut Mutator, stream: &Bytes) -> Result<(), String> {
-    let (mut outline, mut at, mut come, step) = (MessageScanner::default(), 0, 0, 1 + mutator.below(40));
+    let (mut outline, mut at, mut come, step) = (FluentMessageScanner::default(), 0, 0, 1 + mutator.below(40));
     while !outline.is_complete() && come < stream.len() {
         come = stream.len().min(come + step);
         let Ok(consumed) = outline.feed(&stream[at..come]) else { return Ok(()) };
         at += consumed;
     }
-    let framed = Framer::new(Framing::Forward).next(stream).ok().flatten();
+    let framed = MessageFramer::new(MessageFraming::Forward).next(stream).ok().flatten();
     if outline.is_complete().then_some(at) != framed {
         return Err(format!("the outline ends at {at}, but the frame ends at {framed:?}"));
     }
@@ -164,7 +164,7 @@ fn check_fluent_chunk(mutator: &mut Mutator, stream: &Bytes) -> Result<(), Strin
     };
     let Ok(mut chunk) = FluentChunk::open(&outline, &source) else { return Ok(()) };
     while let Ok(Some((piece, _))) = chunk.next_piece() {
-        push::read(BodyKind::Forward, &piece, &ACCEPTANCE, &DecodeOptions::default())?;
+        push::read(RequestBodyFormat::Forward, &piece, &ACCEPTANCE, &DecodeOptions::default())?;
     }
     Ok(())
 }
@@ -192,8 +192,8 @@ pub(super) fn run(
     mutator: &mut Mutator,
     dialect: WireProtocol,
     corpus: &[Vec<u8>],
-    current_input: &mut CurrentInput,
-) -> TargetResult {
+    current_input: &mut CurrentFuzzInput,
+) -> FuzzTargetResult {
     let dialect = if dialect == WireProtocol::Otlp {
         [dialect, WireProtocol::OtlpJson, WireProtocol::OtlpJson, dialect, WireProtocol::OtlpGrpc][mutator.below(5)]
     } else {
@@ -208,9 +208,9 @@ pub(super) fn run(
         body = mutator.pick(&good).to_vec();
         mutator.mutate(&mut body, TOKENS, &good);
         let siblings = [
-            (BodyKind::Bulk, BodyKind::Document),
-            (BodyKind::Splunk, BodyKind::SplunkRaw),
-            (BodyKind::Gelf, BodyKind::JsonLines),
+            (RequestBodyFormat::Bulk, RequestBodyFormat::Document),
+            (RequestBodyFormat::Splunk, RequestBodyFormat::SplunkRaw),
+            (RequestBodyFormat::Gelf, RequestBodyFormat::JsonLines),
         ];
         kind = siblings.iter().find(|(of, _)| *of == kind && mutator.one_in(10)).map_or(kind, |(_, sibling)| *sibling);
     }
@@ -221,9 +221,15 @@ pub(super) fn run(
     if is_whole {
         check_round_trip(kind, &body, &samples)?;
     }
-    if let Some(framing) = [Framing::Syslog, Framing::Gelf, Framing::Forward, Framing::Journal, Framing::JsonLines]
-        .into_iter()
-        .find(|framing| framing.kind() == kind)
+    if let Some(framing) = [
+        MessageFraming::Syslog,
+        MessageFraming::Gelf,
+        MessageFraming::Forward,
+        MessageFraming::Journal,
+        MessageFraming::JsonLines,
+    ]
+    .into_iter()
+    .find(|framing| framing.kind() == kind)
     {
         check_framing(mutator, framing, &body)?;
     }

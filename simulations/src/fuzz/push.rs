@@ -8,18 +8,19 @@ use std::io::Write as _;
 use bytes::Bytes;
 use flate2::Compression;
 use millpond::backup::replay;
-use millpond::block::l0::{BatchEncoder, L0Batch};
-use millpond::block::rows::Projection;
+use millpond::block::l0::{BatchEncoder, EncodedBatch};
+use millpond::block::rows::ColumnProjection;
 use millpond::limits::{
     BATCH_ROWS_MAX, LABELS_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX, REFUSALS_LISTED_MAX,
     REQUEST_DECOMPRESSED_BYTES_MAX, TIMESTAMP_AHEAD_MAX,
 };
 use millpond::protocol::{
-    BodyKind, ContentEncoding, DecodeOptions, DecodedRequest, TimestampBounds, decode, decompress_body, parse_labels,
+    ContentEncoding, DecodeOptions, DecodedRequest, RequestBodyFormat, TimestampBounds, decode, decompress_body,
+    parse_labels,
 };
 
 use super::mutator::{Mutator, varint};
-use super::{CurrentInput, TargetResult};
+use super::{CurrentFuzzInput, FuzzTargetResult};
 
 /// The current time during fuzzing.
 pub(super) const NOW: i64 = 1_700_000_000_000_000_000;
@@ -246,15 +247,15 @@ fn bomb(mutator: &mut Mutator, encoding: ContentEncoding) -> Vec<u8> {
     encoded(encoding, &decompressed)
 }
 
-pub(super) fn run(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut CurrentInput) -> TargetResult {
+pub(super) fn run(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut CurrentFuzzInput) -> FuzzTargetResult {
     if mutator.one_in(12) {
         return label_text(mutator, current_input);
     }
     let (kind, name, mut body) = match mutator.below(if corpus.is_empty() { 3 } else { 4 }) {
-        0 => (BodyKind::LokiJson, "json", loki_json(mutator)),
-        1 => (BodyKind::Json, "ndjson", ndjson(mutator)),
-        2 => (BodyKind::LokiProtobuf, "protobuf", protobuf(mutator)),
-        _ => (BodyKind::LokiJson, "json", corpus[mutator.below(corpus.len())].clone()),
+        0 => (RequestBodyFormat::LokiJson, "json", loki_json(mutator)),
+        1 => (RequestBodyFormat::Json, "ndjson", ndjson(mutator)),
+        2 => (RequestBodyFormat::LokiProtobuf, "protobuf", protobuf(mutator)),
+        _ => (RequestBodyFormat::LokiJson, "json", corpus[mutator.below(corpus.len())].clone()),
     };
     let others: &[&[u8]] =
         &[br#"{"streams":[{"stream":{"a":"b"},"values":[["1","x"]]}]}"#, b"\x0a\x09\x0a\x07{a=\"b\"}"];
@@ -266,10 +267,11 @@ pub(super) fn run(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut
         1 => ContentEncoding::Deflate,
         2 => ContentEncoding::Zstd,
         // Skip Snappy for protobuf: a mutated body that is compressed twice can be indistinguishable from one compressed once.
-        3 if kind != BodyKind::LokiProtobuf => ContentEncoding::Snappy,
+        3 if kind != RequestBodyFormat::LokiProtobuf => ContentEncoding::Snappy,
         _ => ContentEncoding::Identity,
     };
-    let block = if kind == BodyKind::LokiProtobuf { snap::raw::Encoder::new().compress_vec(&body).ok() } else { None };
+    let block =
+        if kind == RequestBodyFormat::LokiProtobuf { snap::raw::Encoder::new().compress_vec(&body).ok() } else { None };
     let mut sent = encoded(encoding, block.as_deref().unwrap_or(&body));
     if mutator.one_in(200) {
         sent = bomb(mutator, encoding);
@@ -298,7 +300,12 @@ pub(super) fn run(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut
     read(kind, &decompressed, &acceptance, &DecodeOptions::default())
 }
 
-pub(super) fn read(kind: BodyKind, body: &Bytes, acceptance: &TimestampBounds, preset: &DecodeOptions) -> TargetResult {
+pub(super) fn read(
+    kind: RequestBodyFormat,
+    body: &Bytes,
+    acceptance: &TimestampBounds,
+    preset: &DecodeOptions,
+) -> FuzzTargetResult {
     let Ok(mut decoded) = decode(kind, body, acceptance, preset) else { return Ok(false) };
     if decode(kind, body, acceptance, preset).as_ref() != Ok(&decoded) {
         return Err("decoding the same body twice gave different results".to_owned());
@@ -343,15 +350,16 @@ fn check_counts(decoded: &DecodedRequest) -> Result<(), String> {
 }
 
 /// Checks that the accepted records round-trip through a batch.
-fn check_batch_round_trip(decoded: DecodedRequest) -> TargetResult {
+fn check_batch_round_trip(decoded: DecodedRequest) -> FuzzTargetResult {
     let streams: Vec<_> = decoded.streams.into_iter().filter(|stream| !stream.records.is_empty()).collect();
     if !(1..=BATCH_ROWS_MAX).contains(&decoded.accepted) {
         return Ok(decoded.accepted > 0);
     }
     let bytes = BatchEncoder::new().encode("t", &streams);
-    let batch = L0Batch::open(bytes.clone()).map_err(|error| format!("the encoded batch does not open: {error}"))?;
+    let batch =
+        EncodedBatch::open(bytes.clone()).map_err(|error| format!("the encoded batch does not open: {error}"))?;
     let rows = batch
-        .rows(0, Projection::ALL)
+        .rows(0, ColumnProjection::ALL)
         .map_err(|error| format!("the rows of the encoded batch do not decode: {error}"))?;
     let mut row = 0;
     for stream in &streams {
@@ -375,7 +383,7 @@ fn check_batch_round_trip(decoded: DecodedRequest) -> TargetResult {
 }
 
 /// Fuzzes the label set parser. Parsed labels must round-trip through printing.
-fn label_text(mutator: &mut Mutator, current_input: &mut CurrentInput) -> TargetResult {
+fn label_text(mutator: &mut Mutator, current_input: &mut CurrentFuzzInput) -> FuzzTargetResult {
     let mut text = format!("{{{}}}", pairs(mutator, "=")).into_bytes();
     if !mutator.one_in(4) {
         mutator.mutate(&mut text, TOKENS, &[b"{a=`b`, c=\"\\x41\\u00e9\\U0001f600\\101\"}"]);

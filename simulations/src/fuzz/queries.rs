@@ -2,7 +2,7 @@
 //! cases that the reference evaluator does not support, or from the parser's grammar test corpus. They are then mutated by token or by
 //! byte.
 
-use super::CurrentInput;
+use super::CurrentFuzzInput;
 use super::mutator::{INPUT_BYTES_MAX, Mutator};
 use crate::generator::SimRng;
 use crate::reference::generate;
@@ -507,7 +507,7 @@ pub(super) fn text(mutator: &mut Mutator, corpus: &[Vec<u8>]) -> (&'static str, 
 }
 
 /// Generates a query, usually mutated, and records it as the current fuzz input.
-pub(super) fn recorded_text(mutator: &mut Mutator, current_input: &mut CurrentInput, corpus: &[Vec<u8>]) -> String {
+pub(super) fn recorded_text(mutator: &mut Mutator, current_input: &mut CurrentFuzzInput, corpus: &[Vec<u8>]) -> String {
     let (kind, text) = text(mutator, corpus);
     current_input.input(kind, text.as_bytes());
     text

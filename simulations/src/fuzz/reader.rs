@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use millpond::limits::{LINE_BYTES_MAX, READ_BYTES_MAX};
-use millpond::normalize::{Normalizer, SourceOptions};
-use millpond::reader::{FileOptions, InputFormat, LogReader, Multiline, ReadError, ReadRecord, SNIFFED_BYTES};
-use millpond::time::TimeContext;
+use millpond::normalize::{RecordNormalizer, SourceOptions};
+use millpond::reader::{FileOptions, InputFormat, LogReader, MultilineMode, ReadError, RecordAtLine, SNIFFED_BYTES};
+use millpond::time::TimestampDefaults;
 
 use super::mutator::Mutator;
-use super::{CurrentInput, TargetResult};
+use super::{CurrentFuzzInput, FuzzTargetResult};
 
 const NOW: i64 = 1_797_886_800_000_000_000;
 const MANNERS: [InputFormat; 4] =
@@ -212,7 +212,7 @@ fn encoded(mutator: &mut Mutator, text: &str) -> (&'static str, Vec<u8>) {
     }
 }
 
-type ReadEntries = Vec<Result<ReadRecord, ReadError>>;
+type ReadEntries = Vec<Result<RecordAtLine, ReadError>>;
 
 /// Reads the bytes as a file if `options` is set, otherwise as a request body. `cut` chooses each chunk size.
 fn read(
@@ -222,8 +222,8 @@ fn read(
     mut cut: impl FnMut(usize) -> usize,
 ) -> ReadEntries {
     let mut reader = match options {
-        Some(options) => LogReader::of_file(manner, TimeContext::utc(NOW), options.clone()),
-        None => LogReader::explicit(manner, TimeContext::utc(NOW)),
+        Some(options) => LogReader::of_file(manner, TimestampDefaults::utc(NOW), options.clone()),
+        None => LogReader::explicit(manner, TimestampDefaults::utc(NOW)),
     };
     let (mut found, mut at) = (Vec::new(), 0);
     while at < bytes.len() {
@@ -284,7 +284,7 @@ fn check_no_lost_lines(bytes: &[u8], found: &ReadEntries) -> Result<(), String> 
 
 /// Checks that each member of a valid JSON object becomes the record's timestamp, line, a label or a field, unless the whole object becomes
 /// the line.
-fn check_no_lost_members(mutator: &mut Mutator, current_input: &mut CurrentInput) -> Result<(), String> {
+fn check_no_lost_members(mutator: &mut Mutator, current_input: &mut CurrentFuzzInput) -> Result<(), String> {
     let (text, count) = object(mutator);
     current_input.input("a valid object", text.as_bytes());
     let found = read(InputFormat::Json, None, &Bytes::from(text.clone()), |left| left);
@@ -299,7 +299,7 @@ fn check_no_lost_members(mutator: &mut Mutator, current_input: &mut CurrentInput
     }
 }
 
-pub(super) fn run(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut CurrentInput) -> TargetResult {
+pub(super) fn run(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut CurrentFuzzInput) -> FuzzTargetResult {
     check_no_lost_members(mutator, current_input)?;
     let (kind, text) = match mutator.below(9) {
         0 | 1 => ("lines", lines(mutator)),
@@ -321,7 +321,7 @@ pub(super) fn run(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut
     current_input.input(if encoding.is_empty() { kind } else { encoding }, &bytes);
     let bytes = Bytes::from(bytes);
     let mut accepted = false;
-    let multiline = if mutator.one_in(4) { "^2026".parse()? } else { Multiline::Traces };
+    let multiline = if mutator.one_in(4) { "^2026".parse()? } else { MultilineMode::Traces };
     let file = FileOptions { multiline, is_table: mutator.one_in(4) };
     let of_files = [(InputFormat::Auto, Some(&file)), (InputFormat::Json, Some(&file))];
     for (manner, options) in MANNERS.map(|manner| (manner, None)).into_iter().chain(of_files) {
@@ -338,8 +338,10 @@ pub(super) fn run(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut
         accepted |= whole.iter().any(Result::is_ok);
         if manner == InputFormat::Auto {
             check_no_lost_lines(&bytes, &whole)?;
-            let normalizer =
-                Normalizer::new(TimeContext::utc(NOW), SourceOptions { is_file: true, ..SourceOptions::default() });
+            let normalizer = RecordNormalizer::new(
+                TimestampDefaults::utc(NOW),
+                SourceOptions { is_file: true, ..SourceOptions::default() },
+            );
             whole.into_iter().flatten().for_each(|mut entry| normalizer.normalize(&mut entry.record));
         }
     }

@@ -4,21 +4,21 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 use memchr::memmem::Finder;
-use millpond::block::ids::IdMinimizers;
-use millpond::block::l0::{self, L0Batch};
-use millpond::block::l1::L1Block;
+use millpond::block::ids::IdBloomKeys;
+use millpond::block::l0::{self, EncodedBatch};
+use millpond::block::l1::SealedBlockReader;
 use millpond::block::records::RecordReader;
-use millpond::block::rows::{Projection, Stream};
+use millpond::block::rows::{ColumnProjection, Stream};
 use millpond::block::selection::RowSelection;
-use millpond::block::{BlockError, FieldClassifier};
+use millpond::block::{BlockError, GroupByFields};
 use millpond::label::Labels;
-use millpond::query::ast::{FilterOp, FilterOperand, LineFilter, Stage};
+use millpond::query::ast::{FilterOp, FilterOperand, LineFilter, PipelineStage};
 use millpond::query::filters::LineFilters;
 
 use super::blocks::RangeReadBlock;
-use super::lines::{self, Row};
+use super::lines::{self, PositionedRecord};
 use super::mutator::Mutator;
-use super::{CurrentInput, TargetResult};
+use super::{CurrentFuzzInput, FuzzTargetResult};
 
 /// A grouping key: stream labels and metadata fields.
 pub(super) type GroupKey = (Labels, Vec<(String, String)>);
@@ -28,8 +28,8 @@ const SEARCHES: usize = 4;
 
 /// The same records as a sealed block and as a batch, each with its rows in stored order.
 struct EncodedRecords {
-    sealed: (RecordReader, Vec<Row>),
-    batch: (RecordReader, Vec<Row>),
+    sealed: (RecordReader, Vec<PositionedRecord>),
+    batch: (RecordReader, Vec<PositionedRecord>),
     block: Bytes,
 }
 
@@ -37,18 +37,18 @@ impl EncodedRecords {
     fn new(mutator: &mut Mutator) -> Result<Self, BlockError> {
         let sent = lines::sent(mutator);
         let rows = lines::rows(&sent);
-        let batch = L0Batch::open(l0::BatchEncoder::new().encode(lines::TENANT, &sent))?.records(0)?;
+        let batch = EncodedBatch::open(l0::BatchEncoder::new().encode(lines::TENANT, &sent))?.records(0)?;
         let mut sealed = rows.clone();
         let block = lines::seal(&mut sealed);
-        Ok(Self { sealed: (L1Block::open(block.clone())?.records()?, sealed), batch: (batch, rows), block })
+        Ok(Self { sealed: (SealedBlockReader::open(block.clone())?.records()?, sealed), batch: (batch, rows), block })
     }
 
-    fn of(&self, sealed: bool) -> &(RecordReader, Vec<Row>) {
+    fn of(&self, sealed: bool) -> &(RecordReader, Vec<PositionedRecord>) {
         if sealed { &self.sealed } else { &self.batch }
     }
 
     /// Returns whether the index of id-like tokens (such as trace ids) in the block or batch may contain `ids`.
-    fn may_hold(&self, ids: &IdMinimizers, sealed: bool) -> Result<bool, String> {
+    fn may_hold(&self, ids: &IdBloomKeys, sealed: bool) -> Result<bool, String> {
         let found = if sealed {
             ids.may_be_in(&RangeReadBlock(self.block.clone()), self.block.len())
         } else {
@@ -85,7 +85,7 @@ fn expression(mutator: &mut Mutator, text: &str) -> String {
     out
 }
 
-fn filter(mutator: &mut Mutator, rows: &[Row]) -> LineFilter {
+fn filter(mutator: &mut Mutator, rows: &[PositionedRecord]) -> LineFilter {
     let op = FilterOp::ALL[mutator.below(FilterOp::ALL.len())];
     let alternatives = if mutator.one_in(4) { 2 } else { 1 };
     let needle = |_| {
@@ -103,9 +103,9 @@ fn filter(mutator: &mut Mutator, rows: &[Row]) -> LineFilter {
 fn check_kept_rows(
     what: &dyn Debug,
     (selection, kept): (&RowSelection, Result<RowSelection, BlockError>),
-    rows: &[Row],
-    stays: impl Fn(&Row) -> bool,
-) -> TargetResult {
+    rows: &[PositionedRecord],
+    stays: impl Fn(&PositionedRecord) -> bool,
+) -> FuzzTargetResult {
     let kept = kept.map_err(|error| format!("{what:?} failed: {error}"))?;
     let mut expected = selection.clone();
     expected.retain(|row| stays(&rows[row]));
@@ -119,9 +119,9 @@ fn check_kept_rows(
 
 fn by_text(
     mutator: &mut Mutator,
-    (records, rows): &(RecordReader, Vec<Row>),
-    current_input: &mut CurrentInput,
-) -> TargetResult {
+    (records, rows): &(RecordReader, Vec<PositionedRecord>),
+    current_input: &mut CurrentFuzzInput,
+) -> FuzzTargetResult {
     let (text, holds, selection) =
         (lines::random_substring(mutator, rows), !mutator.one_in(3), random_selection(mutator, rows.len()));
     current_input.input("text", text.as_bytes());
@@ -134,10 +134,11 @@ fn by_filters(
     mutator: &mut Mutator,
     stored: &EncodedRecords,
     sealed: bool,
-    current_input: &mut CurrentInput,
-) -> TargetResult {
+    current_input: &mut CurrentFuzzInput,
+) -> FuzzTargetResult {
     let (records, rows) = stored.of(sealed);
-    let stages: Vec<Stage> = (0..1 + mutator.below(2)).map(|_| Stage::Filter(filter(mutator, rows))).collect();
+    let stages: Vec<PipelineStage> =
+        (0..1 + mutator.below(2)).map(|_| PipelineStage::Filter(filter(mutator, rows))).collect();
     current_input.input("filters", format!("{stages:?}").as_bytes());
     let Ok(filters) = LineFilters::new(&stages) else { return Ok(false) };
     let selection = random_selection(mutator, rows.len());
@@ -159,7 +160,7 @@ pub(super) struct FieldGrouper<'a> {
     pub(super) classes: Vec<GroupKey>,
 }
 
-impl FieldClassifier for FieldGrouper<'_> {
+impl GroupByFields for FieldGrouper<'_> {
     fn uses_field(&self, name: &str) -> bool {
         (self.tells)(name)
     }
@@ -178,9 +179,9 @@ impl FieldClassifier for FieldGrouper<'_> {
 /// Checks that grouping sees the right stream and fields for every row, and that counting gives the same totals.
 fn by_fields(
     mutator: &mut Mutator,
-    (records, rows): &(RecordReader, Vec<Row>),
-    current_input: &mut CurrentInput,
-) -> TargetResult {
+    (records, rows): &(RecordReader, Vec<PositionedRecord>),
+    current_input: &mut CurrentFuzzInput,
+) -> FuzzTargetResult {
     let names: &[&str] = [&[][..], &["trace"], &["level"], &["trace", "level"], &["n"], &["none"]][mutator.below(6)];
     current_input.input("fields", names.join(" ").as_bytes());
     let (selection, tells) = (random_selection(mutator, rows.len()), |name: &str| names.contains(&name));
@@ -220,13 +221,14 @@ fn by_fields(
 
 fn by_reading(
     mutator: &mut Mutator,
-    (records, rows): &(RecordReader, Vec<Row>),
-    current_input: &mut CurrentInput,
-) -> TargetResult {
+    (records, rows): &(RecordReader, Vec<PositionedRecord>),
+    current_input: &mut CurrentFuzzInput,
+) -> FuzzTargetResult {
     let selection = random_selection(mutator, rows.len());
     current_input.input("rows", format!("{:?}", selection.runs()).as_bytes());
-    let read =
-        records.read(&selection, Projection::ALL).map_err(|error| format!("reading {selection:?} failed: {error}"))?;
+    let read = records
+        .read(&selection, ColumnProjection::ALL)
+        .map_err(|error| format!("reading {selection:?} failed: {error}"))?;
     for (at, row) in selection.iter().enumerate() {
         let (stream, offset, record) = &rows[row];
         let fields = record.metadata.iter().map(|(name, value)| (name.as_str(), value.as_str()));
@@ -239,7 +241,7 @@ fn by_reading(
     Ok(read.len() == selection.len() && !read.is_empty())
 }
 
-pub(super) fn run(mutator: &mut Mutator, current_input: &mut CurrentInput) -> TargetResult {
+pub(super) fn run(mutator: &mut Mutator, current_input: &mut CurrentFuzzInput) -> FuzzTargetResult {
     let stored =
         EncodedRecords::new(mutator).map_err(|error| format!("the encoded records cannot be decoded: {error}"))?;
     let (kind, mut found) = (mutator.below(8), false);

@@ -28,7 +28,7 @@ use millpond::limits;
 use millpond::placement::{ReplicaIdAllocator, ShardMap, plan_initial};
 
 use super::SimRng;
-use crate::case::{Fault, FileKind, Operation, TimedFault, TimedOperation};
+use crate::case::{Fault, FileKind, OperatorAction, TimedFault, TimedOperatorAction};
 
 /// The replication factor, if there are enough nodes.
 const REPLICATION_FACTOR: usize = 3;
@@ -93,12 +93,16 @@ fn damage_node(rng: &mut SimRng, node: u64, busy_ms: u64) -> Vec<TimedFault> {
 
 /// Generates extra segment bit flips shortly before replica moves, on nodes that already have flips. This makes it likely that a corrupted
 /// file is transferred, which flips at random times rarely achieve.
-pub(super) fn before_moves(rng: &mut SimRng, flips: &[TimedFault], operations: &[TimedOperation]) -> Vec<TimedFault> {
+pub(super) fn before_moves(
+    rng: &mut SimRng,
+    flips: &[TimedFault],
+    operations: &[TimedOperatorAction],
+) -> Vec<TimedFault> {
     let nodes: BTreeSet<u64> = flips
         .iter()
         .filter_map(|timed| if let Fault::FlipBit { node, .. } = timed.fault { Some(node) } else { None })
         .collect();
-    let moves = operations.iter().filter(|planned| matches!(planned.operation, Operation::Move { .. }));
+    let moves = operations.iter().filter(|planned| matches!(planned.operation, OperatorAction::Move { .. }));
     let mut faults = Vec::new();
     for at_ms in moves.map(|planned| planned.at_ms).filter(|at_ms| *at_ms >= FORMED_MS) {
         for node in &nodes {

@@ -16,7 +16,7 @@ use millpond::placement::ShardMap;
 
 use super::shortage::DiskShortage;
 use super::{SimRng, damage, mistakes, scenario};
-use crate::case::{Fault, Knobs, MembershipSettings, TimedFault, TimedOperation};
+use crate::case::{Fault, MembershipSettings, SimulationKnobs, TimedFault, TimedOperatorAction};
 
 /// Maximum number of independently generated faults.
 const FAULTS_MAX: u64 = 14;
@@ -73,7 +73,7 @@ enum FaultKind {
 /// The generated faults, operator actions and membership settings of a simulation run.
 pub(super) struct FaultPlan {
     pub(super) membership: MembershipSettings,
-    pub(super) operations: Vec<TimedOperation>,
+    pub(super) operations: Vec<TimedOperatorAction>,
     /// Duration of the phase with client writes and faults.
     pub(super) busy_ms: u64,
     /// The faults, sorted by time.
@@ -81,7 +81,7 @@ pub(super) struct FaultPlan {
 }
 
 /// Generates the faults and operations for a seed.
-pub(super) fn generate(seed: u64, nodes: u64, knobs: &Knobs, shortage: Option<DiskShortage>) -> FaultPlan {
+pub(super) fn generate(seed: u64, nodes: u64, knobs: &SimulationKnobs, shortage: Option<DiskShortage>) -> FaultPlan {
     let mut rng = SimRng::new(seed, "faults");
     let busy_ms = rng.between(8_000, 25_000);
     let map = damage::placement(nodes, knobs.shards);
@@ -159,7 +159,7 @@ struct FaultGenerator<'a> {
     /// Number of initial nodes.
     initial_nodes: u64,
     map: ShardMap,
-    knobs: &'a Knobs,
+    knobs: &'a SimulationKnobs,
     far_jumped: bool,
 }
 

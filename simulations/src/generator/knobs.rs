@@ -10,7 +10,7 @@ use millpond::limits;
 use millpond_actors::testbed::encoders::WireProtocol;
 
 use super::SimRng;
-use crate::case::{CompactionKnobs, Knobs, QueryKnobs, SlowClientKnobs};
+use crate::case::{CompactionKnobs, QueryKnobs, SimulationKnobs, SlowClientKnobs};
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -21,11 +21,11 @@ const REQUESTS_PER_SECOND_MAX: u64 = 200;
 /// Maximum total uncompressed bytes per second, assuming instant responses.
 const BYTES_PER_SECOND_MAX: u64 = MIB;
 
-pub(super) fn generate(rng: &mut SimRng) -> Knobs {
+pub(super) fn generate(rng: &mut SimRng) -> SimulationKnobs {
     let election_ticks = rng.edge_biased(5, 12, limits::ELECTION_TICKS as u64);
     let wal_segment_bytes = rng.edge_biased(256 * KIB, 4 * MIB, limits::WAL_FILE_BYTES);
-    let load = Load::generate(rng);
-    Knobs {
+    let load = WriteLoad::generate(rng);
+    SimulationKnobs {
         shards: narrow(rng.between(1, 4)),
         election_ticks: narrow(election_ticks),
         heartbeat_ticks: narrow(rng.edge_biased(1, (election_ticks - 1) / 2, limits::HEARTBEAT_TICKS as u64)),
@@ -95,14 +95,14 @@ pub(super) fn slow_client_knobs(rng: &mut SimRng) -> SlowClientKnobs {
 }
 
 /// The number of writing clients, and the size and rate of their requests.
-struct Load {
+struct WriteLoad {
     clients: u32,
     streams: u32,
     request_bytes: usize,
     pause_ms: u64,
 }
 
-impl Load {
+impl WriteLoad {
     fn generate(rng: &mut SimRng) -> Self {
         let clients = rng.between(1, 4);
         let request_bytes = if rng.one_in(12) { 64 * KIB } else { rng.edge_biased(100, 8 * KIB, KIB) };

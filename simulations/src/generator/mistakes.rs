@@ -4,7 +4,7 @@
 use super::SimRng;
 use super::damage::FORMED_MS;
 use super::faults::FAR_JUMP_MS;
-use crate::case::{Fault, Operation, TimedFault, TimedOperation};
+use crate::case::{Fault, OperatorAction, TimedFault, TimedOperatorAction};
 
 /// Minimum time between a simulated operator mistake and the end of client writes, so that the mistake has an effect.
 const LAST_MS: u64 = 500;
@@ -14,7 +14,12 @@ const AFTER_MS: (u64, u64) = (500, 6_000);
 
 /// Generates operator mistakes for a seed, and the actions that repair them. `far` is true if a node's clock already jumps by hours. A
 /// second such jump is not allowed, because two wrong clocks out of three would be a majority.
-pub(super) fn generate(seed: u64, nodes: u64, busy_ms: u64, mut far: bool) -> (Vec<TimedFault>, Vec<TimedOperation>) {
+pub(super) fn generate(
+    seed: u64,
+    nodes: u64,
+    busy_ms: u64,
+    mut far: bool,
+) -> (Vec<TimedFault>, Vec<TimedOperatorAction>) {
     let mut rng = SimRng::new(seed, "mistakes");
     let (mut faults, mut operations) = (Vec::new(), Vec::new());
     if !rng.one_in(3) {
@@ -36,9 +41,9 @@ pub(super) fn generate(seed: u64, nodes: u64, busy_ms: u64, mut far: bool) -> (V
             }
         };
         if matches!(fault, Fault::PutBack { .. } | Fault::LoseLog { .. }) && !rng.one_in(4) {
-            let planned = TimedOperation {
+            let planned = TimedOperatorAction {
                 at_ms: at_ms + rng.log_uniform(100, 6_000),
-                operation: Operation::ReplaceStore { node },
+                operation: OperatorAction::ReplaceStore { node },
             };
             operations.extend(Some(planned).filter(|planned| planned.at_ms < busy_ms));
         }

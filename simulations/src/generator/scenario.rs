@@ -7,7 +7,7 @@
 //! the fault may be delayed or skipped. Only one combination is excluded here: bit flips with a replication factor of one.
 
 use super::SimRng;
-use crate::case::{Fault, Knobs, MembershipSettings, Operation, TimedFault, TimedOperation};
+use crate::case::{Fault, MembershipSettings, OperatorAction, SimulationKnobs, TimedFault, TimedOperatorAction};
 
 /// Range of the duration of client writes and faults. It is long enough to declare a node dead and rebuild its replicas elsewhere.
 const BUSY_MS: (u64, u64) = (18_000, 36_000);
@@ -23,9 +23,9 @@ const EPISODES_MAX: u64 = 3;
 const MOVES_MAX: u64 = 5;
 
 /// The generated membership changes of a simulation run: operator actions, lost nodes and placement settings.
-pub(super) struct Scenario {
+pub(super) struct MembershipScenario {
     pub(super) membership: MembershipSettings,
-    pub(super) operations: Vec<TimedOperation>,
+    pub(super) operations: Vec<TimedOperatorAction>,
     /// Faults that lose or wipe a node.
     pub(super) losses: Vec<TimedFault>,
     /// Duration of the phase with client writes and faults, or `None` to choose it from the normal range.
@@ -33,7 +33,7 @@ pub(super) struct Scenario {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Episode {
+enum MembershipChangeKind {
     Loss,
     Wipe,
     Drain,
@@ -43,8 +43,8 @@ enum Episode {
 }
 
 /// The kinds of membership change to choose from, each repeated according to its weight.
-const EPISODES: [Episode; 16] = {
-    use Episode::{Drain, Leaders, Loss, Moves, ReplicationFactor, Wipe};
+const EPISODES: [MembershipChangeKind; 16] = {
+    use MembershipChangeKind::{Drain, Leaders, Loss, Moves, ReplicationFactor, Wipe};
     [
         Loss,
         Loss,
@@ -66,7 +66,7 @@ const EPISODES: [Episode; 16] = {
 };
 
 /// Generates the membership changes for a seed. `flips` is true if the run has bit flips on disk.
-pub(super) fn generate(seed: u64, nodes: u64, knobs: &Knobs, flips: bool) -> Scenario {
+pub(super) fn generate(seed: u64, nodes: u64, knobs: &SimulationKnobs, flips: bool) -> MembershipScenario {
     let rng = SimRng::new(seed, "story");
     let mut generator = ScenarioGenerator {
         rng,
@@ -83,14 +83,14 @@ pub(super) fn generate(seed: u64, nodes: u64, knobs: &Knobs, flips: bool) -> Sce
     let rebalance = generator.rng.one_in(2);
     if nodes < 3 || generator.rng.one_in(3) {
         let membership = MembershipSettings { spares: 0, rehome_after_ms, rebalance, zones };
-        return Scenario { membership, operations: Vec::new(), losses: Vec::new(), busy_ms: None };
+        return MembershipScenario { membership, operations: Vec::new(), losses: Vec::new(), busy_ms: None };
     }
     generator.busy_ms = generator.rng.between(BUSY_MS.0, BUSY_MS.1);
     generator.spares = generator.rng.between(1, SPARES_MAX);
     generator.spares();
     if flips {
         // Add replica moves, to check that corruption does not spread to other nodes.
-        generator.add_episode(Episode::Moves);
+        generator.add_episode(MembershipChangeKind::Moves);
     }
     for _ in 0..generator.rng.between(1, EPISODES_MAX) {
         let episode = *generator.rng.pick(&EPISODES);
@@ -100,17 +100,17 @@ pub(super) fn generate(seed: u64, nodes: u64, knobs: &Knobs, flips: bool) -> Sce
     operations.retain(|planned| planned.at_ms < busy_ms);
     operations.sort_by_key(|planned| planned.at_ms);
     let membership = MembershipSettings { spares, rehome_after_ms, rebalance, zones };
-    Scenario { membership, operations, losses, busy_ms: Some(busy_ms) }
+    MembershipScenario { membership, operations, losses, busy_ms: Some(busy_ms) }
 }
 
 struct ScenarioGenerator<'a> {
     rng: SimRng,
     nodes: u64,
     spares: u64,
-    knobs: &'a Knobs,
+    knobs: &'a SimulationKnobs,
     flips: bool,
     busy_ms: u64,
-    operations: Vec<TimedOperation>,
+    operations: Vec<TimedOperatorAction>,
     losses: Vec<TimedFault>,
 }
 
@@ -119,8 +119,8 @@ impl ScenarioGenerator<'_> {
         self.rng.between(FROM_MS, self.busy_ms - LAST_MS)
     }
 
-    fn schedule(&mut self, at_ms: u64, operation: Operation) {
-        self.operations.push(TimedOperation { at_ms, operation });
+    fn schedule(&mut self, at_ms: u64, operation: OperatorAction) {
+        self.operations.push(TimedOperatorAction { at_ms, operation });
     }
 
     /// Returns a random node, which may be a spare.
@@ -138,51 +138,53 @@ impl ScenarioGenerator<'_> {
             let at_ms = if self.rng.one_in(4) { self.at() } else { self.rng.between(FROM_MS, 2 * FROM_MS) };
             if self.rng.one_in(2) {
                 let started_ms = self.rng.below(at_ms);
-                self.schedule(started_ms, Operation::Start { node });
+                self.schedule(started_ms, OperatorAction::Start { node });
             }
-            self.schedule(at_ms, Operation::Add { node });
+            self.schedule(at_ms, OperatorAction::Add { node });
         }
     }
 
-    fn add_episode(&mut self, episode: Episode) {
+    fn add_episode(&mut self, episode: MembershipChangeKind) {
         let (at_ms, node) = (self.at(), self.node());
         match episode {
-            Episode::Loss => self.losses.push(TimedFault { at_ms, fault: Fault::Lose { node, heedless: false } }),
-            Episode::Wipe => {
+            MembershipChangeKind::Loss => {
+                self.losses.push(TimedFault { at_ms, fault: Fault::Lose { node, heedless: false } })
+            }
+            MembershipChangeKind::Wipe => {
                 self.losses.push(TimedFault { at_ms, fault: Fault::Wipe { node } });
                 if !self.rng.one_in(4) {
                     let replaced_ms = at_ms + self.rng.log_uniform(100, 6_000);
-                    self.schedule(replaced_ms, Operation::ReplaceStore { node });
+                    self.schedule(replaced_ms, OperatorAction::ReplaceStore { node });
                 }
             }
-            Episode::Drain => {
-                self.schedule(at_ms, Operation::Drain { node });
+            MembershipChangeKind::Drain => {
+                self.schedule(at_ms, OperatorAction::Drain { node });
                 let later_ms = at_ms + self.rng.log_uniform(100, 8_000);
                 match self.rng.below(4) {
-                    0 => self.schedule(later_ms, Operation::Undrain { node }),
+                    0 => self.schedule(later_ms, OperatorAction::Undrain { node }),
                     1 => {}
-                    _ => self.schedule(later_ms, Operation::Remove { node }),
+                    _ => self.schedule(later_ms, OperatorAction::Remove { node }),
                 }
             }
-            Episode::Moves => {
+            MembershipChangeKind::Moves => {
                 for _ in 0..self.rng.between(1, MOVES_MAX) {
                     let (at_ms, shard, pick) = (self.at(), self.shard(), self.rng.below(60));
-                    self.schedule(at_ms, Operation::Move { shard, pick });
+                    self.schedule(at_ms, OperatorAction::Move { shard, pick });
                 }
             }
-            Episode::Leaders => {
+            MembershipChangeKind::Leaders => {
                 for _ in 0..self.rng.between(1, MOVES_MAX) {
                     let (at_ms, shard, pick) = (self.at(), self.shard(), self.rng.below(60));
-                    self.schedule(at_ms, Operation::TransferLeader { shard, pick });
+                    self.schedule(at_ms, OperatorAction::TransferLeader { shard, pick });
                 }
             }
-            Episode::ReplicationFactor => {
+            MembershipChangeKind::ReplicationFactor => {
                 let least = if self.flips { 3 } else { 1 };
                 let replication_factor = *self.rng.pick(&[least, 3, 5]);
-                self.schedule(at_ms, Operation::SetReplication { copies: replication_factor });
+                self.schedule(at_ms, OperatorAction::SetReplication { copies: replication_factor });
                 if self.rng.one_in(2) {
                     let back_ms = at_ms + self.rng.log_uniform(500, 8_000);
-                    self.schedule(back_ms, Operation::SetReplication { copies: 3 });
+                    self.schedule(back_ms, OperatorAction::SetReplication { copies: 3 });
                 }
             }
         }

@@ -2,17 +2,17 @@
 //! clients, and most of those also limit one client's number of log streams.
 
 use super::SimRng;
-use crate::case::{Operation, SenderKnobs, TimedOperation};
+use crate::case::{OperatorAction, SenderKnobs, TimedOperatorAction};
 
 /// Returns the settings of the syslog, GELF, Fluent and journald clients, and the operator action that limits one's log streams, if the
 /// seed has them.
-pub(super) fn generate(seed: u64) -> (Option<SenderKnobs>, Option<TimedOperation>) {
+pub(super) fn generate(seed: u64) -> (Option<SenderKnobs>, Option<TimedOperatorAction>) {
     let mut rng = SimRng::new(seed, "senders");
     if rng.one_in(2) {
         return (None, None);
     }
     let senders = SenderKnobs { pause_ms: rng.log_uniform(250, 1_500), unusable_times: !rng.one_in(4) };
-    let operation = Operation::LimitStreams { streams: *rng.pick(&[1, 2, 3]) };
-    let limit = TimedOperation { at_ms: rng.between(500, 4_000), operation };
+    let operation = OperatorAction::LimitStreams { streams: *rng.pick(&[1, 2, 3]) };
+    let limit = TimedOperatorAction { at_ms: rng.between(500, 4_000), operation };
     (Some(senders), (!rng.one_in(4)).then_some(limit))
 }

@@ -4,7 +4,7 @@
 //! more than clients send during a fault. These cases use small WAL files and keep the disk full for seconds.
 
 use super::SimRng;
-use crate::case::{Fault, Knobs, TimedFault};
+use crate::case::{Fault, SimulationKnobs, TimedFault};
 
 const KIB: u64 = 1 << 10;
 /// In one of this many seeds, the WAL runs out of disk space.
@@ -21,7 +21,7 @@ pub(super) struct DiskShortage(SimRng);
 
 impl DiskShortage {
     /// Decides whether disks fill up in this seed's run. If so, shrinks the WAL files and all sizes that must fit in one.
-    pub(super) fn generate(seed: u64, knobs: &mut Knobs) -> Option<Self> {
+    pub(super) fn generate(seed: u64, knobs: &mut SimulationKnobs) -> Option<Self> {
         let mut rng = SimRng::new(seed, "shortage");
         if !rng.one_in(ONE_IN) {
             return None;

@@ -5,16 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::damage::{FORMED_MS, is_tolerable, placement};
 use super::faults::{is_far, is_loss, node_of};
 use super::*;
-use crate::case::{Fault, Operation, TimedFault, TimedOperation};
+use crate::case::{Fault, OperatorAction, TimedFault, TimedOperatorAction};
 
 const SEEDS: u64 = 2_000;
 
-fn cases() -> impl Iterator<Item = Case> {
+fn cases() -> impl Iterator<Item = SimulationCase> {
     [3, 5].into_iter().flat_map(|nodes| (0..SEEDS).map(move |seed| generate_case(seed, nodes)))
 }
 
 /// Returns the cases with fixed membership.
-fn fixed_membership_cases() -> impl Iterator<Item = Case> {
+fn fixed_membership_cases() -> impl Iterator<Item = SimulationCase> {
     cases().filter(|case| case.membership.spares == 0)
 }
 
@@ -45,7 +45,7 @@ fn the_first_hundred_seeds_use_every_protocol() {
 fn a_case_round_trips_through_json() {
     for case in cases().step_by(37) {
         let text = serde_json::to_string_pretty(&case).unwrap();
-        assert_eq!(serde_json::from_str::<Case>(&text).unwrap(), case);
+        assert_eq!(serde_json::from_str::<SimulationCase>(&text).unwrap(), case);
     }
 }
 
@@ -68,7 +68,7 @@ fn every_fault_kind_is_common_and_plans_are_bounded() {
 #[test]
 fn a_plan_is_sorted_and_refers_only_to_existing_nodes() {
     for case in cases() {
-        let Case { seed, ref faults, ref operations, .. } = case;
+        let SimulationCase { seed, ref faults, ref operations, .. } = case;
         let nodes = case.nodes + case.membership.spares;
         assert!(operations.is_sorted_by_key(|planned| planned.at_ms), "seed {seed}");
         assert!(faults.is_sorted_by_key(|timed| timed.at_ms), "seed {seed}");
@@ -126,20 +126,20 @@ fn most_seeds_change_membership_and_every_operation_occurs() {
         let (seed, all) = (case.seed, case.nodes + case.membership.spares);
         with_spares += 1;
         losses += case.faults.iter().filter(|timed| is_loss(&timed.fault)).count();
-        let added = |node| case.operations.iter().any(|planned| planned.operation == Operation::Add { node });
+        let added = |node| case.operations.iter().any(|planned| planned.operation == OperatorAction::Add { node });
         assert!((case.nodes + 1..=all).all(added), "seed {seed}: a spare node is never added");
-        for TimedOperation { at_ms, operation } in &case.operations {
+        for TimedOperatorAction { at_ms, operation } in &case.operations {
             assert!(*at_ms < case.busy_ms, "seed {seed}: {operation:?} at {at_ms}");
             *seen.entry(kind(operation)).or_default() += 1;
         }
         let flips = case.faults.iter().any(|timed| matches!(timed.fault, Fault::FlipBit { .. }));
-        let single = |planned: &TimedOperation| planned.operation == Operation::SetReplication { copies: 1 };
+        let single = |planned: &TimedOperatorAction| planned.operation == OperatorAction::SetReplication { copies: 1 };
         assert!(!(flips && case.operations.iter().any(single)), "seed {seed}: a bit flip may corrupt the only replica");
     }
     assert_eq!(seen.len(), 15, "{seen:?}");
     assert!(seen.values().all(|times| *times > 100), "{seen:?}");
     assert!(with_spares > SEEDS && losses > 1_000, "{with_spares} seeds with {losses} losses");
-    let keeps_members = |planned: &TimedOperation| {
+    let keeps_members = |planned: &TimedOperatorAction| {
         ["replace-store", "create-token", "revoke-token", "limit-tenant", "limit-streams"]
             .contains(&kind(&planned.operation).as_str())
     };
@@ -153,7 +153,7 @@ fn an_upgrade_ends_with_every_node_on_the_current_build() {
         upgraded += 1;
         let mut newer = BTreeMap::new();
         for planned in &case.operations {
-            if let Operation::Exchange { node, newer: is_newer } = planned.operation {
+            if let OperatorAction::Exchange { node, newer: is_newer } = planned.operation {
                 newer.insert(node, is_newer);
                 back += u64::from(!is_newer);
             }
@@ -211,7 +211,7 @@ fn at_most_one_clock_jump_is_large_and_the_rest_stay_within_the_accepted_skew() 
 #[test]
 fn knobs_respect_the_limits_and_reach_both_ends_of_their_ranges() {
     let (mut least, mut most) = ((u64::MAX, usize::MAX, u64::MAX), (0, 0, 0));
-    for Case { seed, knobs, .. } in cases() {
+    for SimulationCase { seed, knobs, .. } in cases() {
         assert!(knobs.heartbeat_ticks > 0 && knobs.heartbeat_ticks * 2 < knobs.election_ticks, "seed {seed}");
         assert!(2 * knobs.group_bytes as u64 <= knobs.wal_segment_bytes, "seed {seed}");
         assert!(2 * knobs.entry_bytes as u64 <= knobs.wal_segment_bytes, "seed {seed}");

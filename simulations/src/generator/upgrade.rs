@@ -2,7 +2,7 @@
 //! temporarily downgraded again. An operator tries to finish the upgrade at a random time, often too early.
 
 use super::SimRng;
-use crate::case::{Operation, TimedOperation};
+use crate::case::{OperatorAction, TimedOperatorAction};
 
 /// Earliest upgrade time. The cluster has usually formed by then.
 const FROM_MS: u64 = 2_000;
@@ -10,7 +10,7 @@ const FROM_MS: u64 = 2_000;
 const LAST_MS: u64 = 3_000;
 
 /// Generates the upgrade operations for a seed, or none if it has no upgrade.
-pub(super) fn generate(seed: u64, nodes: u64, busy_ms: u64) -> Vec<TimedOperation> {
+pub(super) fn generate(seed: u64, nodes: u64, busy_ms: u64) -> Vec<TimedOperatorAction> {
     let mut rng = SimRng::new(seed, "upgrade");
     if !rng.one_in(4) {
         return Vec::new();
@@ -19,14 +19,20 @@ pub(super) fn generate(seed: u64, nodes: u64, busy_ms: u64) -> Vec<TimedOperatio
     let mut planned = Vec::new();
     for (position, node) in (0..).zip(rng.shuffled((1..=nodes).collect())) {
         let at_ms = FROM_MS + position * step_ms + rng.below(step_ms);
-        planned.push(TimedOperation { at_ms, operation: Operation::Exchange { node, newer: true } });
+        planned.push(TimedOperatorAction { at_ms, operation: OperatorAction::Exchange { node, newer: true } });
         if rng.one_in(4) {
             let (back_ms, again_ms) = (at_ms + rng.below(step_ms), at_ms + step_ms + rng.below(step_ms));
-            planned.push(TimedOperation { at_ms: back_ms, operation: Operation::Exchange { node, newer: false } });
-            planned.push(TimedOperation { at_ms: again_ms, operation: Operation::Exchange { node, newer: true } });
+            planned.push(TimedOperatorAction {
+                at_ms: back_ms,
+                operation: OperatorAction::Exchange { node, newer: false },
+            });
+            planned.push(TimedOperatorAction {
+                at_ms: again_ms,
+                operation: OperatorAction::Exchange { node, newer: true },
+            });
         }
     }
     let at_ms = rng.between(FROM_MS, busy_ms - LAST_MS);
-    planned.push(TimedOperation { at_ms, operation: Operation::FinishUpgrade });
+    planned.push(TimedOperatorAction { at_ms, operation: OperatorAction::FinishUpgrade });
     planned
 }

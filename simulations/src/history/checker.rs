@@ -6,13 +6,13 @@ use millpond::id::{Offset, ShardId};
 
 use super::replicas::reference_content;
 use super::timeline::{LowerBoundReason, ShardTimeline, UpperBoundReason};
-use super::violations::{Rule, Violations};
+use super::violations::{ConsistencyRule, ConsistencyViolations};
 use super::{
-    AppendRequest, AppendResult, Call, EXTERNAL_ID_BIT, Event, History, QueryMatches, ReadRequest, SentRecord,
-    StoredRecord, Tail, counts,
+    AppendRequest, AppendResult, ClientHistory, EXTERNAL_ID_BIT, HistoryPosition, QueryMatches, ReadRequest,
+    RecordedCall, RecordedTail, SentRecord, StoredRecord, counts,
 };
 
-pub(super) fn check(history: &History) -> Vec<String> {
+pub(super) fn check(history: &ClientHistory) -> Vec<String> {
     let mut check = HistoryChecker::new(history);
     check.check_presence();
     check.check_order();
@@ -32,15 +32,15 @@ pub(super) fn check(history: &History) -> Vec<String> {
 pub(super) type RecordPositions = BTreeMap<u64, (ShardId, usize)>;
 
 struct HistoryChecker<'a> {
-    history: &'a History,
+    history: &'a ClientHistory,
     timelines: BTreeMap<ShardId, ShardTimeline<'a>>,
     positions: RecordPositions,
-    findings: Violations,
+    findings: ConsistencyViolations,
 }
 
 impl<'a> HistoryChecker<'a> {
-    fn new(history: &'a History) -> Self {
-        let mut findings = Violations::default();
+    fn new(history: &'a ClientHistory) -> Self {
+        let mut findings = ConsistencyViolations::default();
         let timelines: BTreeMap<_, _> = reference_content(history, &mut findings)
             .into_iter()
             .map(|(shard, records)| (shard, ShardTimeline::new(shard, records)))
@@ -51,7 +51,7 @@ impl<'a> HistoryChecker<'a> {
                 let first = *positions.entry(held.id).or_insert((*shard, position));
                 if first != (*shard, position) {
                     let (id, (there, offset)) = (held.id, first);
-                    findings.add(Rule::Stored, || {
+                    findings.add(ConsistencyRule::Stored, || {
                         format!(
                             "id {id} is stored twice, in {there} at offset {offset} and in {shard} at offset {position}"
                         )
@@ -72,16 +72,21 @@ impl<'a> HistoryChecker<'a> {
         for (id, (shard, position)) in &self.positions {
             if id & EXTERNAL_ID_BIT == 0 && !self.history.sent.contains(id) {
                 let message = || format!("{shard} has id {id} at offset {position}, which was never sent");
-                self.findings.add(Rule::Stored, message);
+                self.findings.add(ConsistencyRule::Stored, message);
             }
         }
     }
 
-    fn check_record(&mut self, sent_at: Event, call: &Call<AppendRequest, AppendResult>, record: &SentRecord) {
+    fn check_record(
+        &mut self,
+        sent_at: HistoryPosition,
+        call: &RecordedCall<AppendRequest, AppendResult>,
+        record: &SentRecord,
+    ) {
         let (id, producer) = (record.id, call.request.producer);
         let Some((shard, position)) = self.positions.get(&id).copied() else {
             if let Some(at) = call.stored() {
-                self.findings.add(Rule::Stored, || {
+                self.findings.add(ConsistencyRule::Stored, || {
                     format!(
                         "id {id} is lost, although the request that producer {producer} sent at {sent_at} was acknowledged at {at}"
                     )
@@ -90,7 +95,7 @@ impl<'a> HistoryChecker<'a> {
             return;
         };
         if let Some(at) = call.refused() {
-            self.findings.add(Rule::Stored, || {
+            self.findings.add(ConsistencyRule::Stored, || {
                 format!(
                     "{shard} has id {id} at offset {position}, although the request that producer {producer} sent at {sent_at} was \
                      rejected at {at}"
@@ -100,13 +105,13 @@ impl<'a> HistoryChecker<'a> {
         if let Some(named) = record.shard.filter(|named| *named != shard) {
             let message =
                 || format!("id {id}, sent at {sent_at} for {named}, is stored in {shard} at offset {position}");
-            self.findings.add(Rule::Stored, message);
+            self.findings.add(ConsistencyRule::Stored, message);
         }
         let line = self.timelines.get_mut(&shard).expect("every stored record is in a shard with a timeline");
         let held = line.records[position].digest;
         if held != record.digest {
             let sent = record.digest;
-            self.findings.add(Rule::Stored, || {
+            self.findings.add(ConsistencyRule::Stored, || {
                 format!(
                     "id {id} at offset {position} of {shard} has digest {held:#x}, but producer {producer} sent {sent:#x} at \
                      {sent_at}"
@@ -128,7 +133,7 @@ impl<'a> HistoryChecker<'a> {
                 let last = lasts.insert((record.stream, shard), (record.id, position));
                 if let Some((before, behind)) = last.filter(|(_, last)| *last > position) {
                     let (id, stream, producer) = (record.id, record.stream, call.request.producer);
-                    self.findings.add(Rule::Order, || {
+                    self.findings.add(ConsistencyRule::Order, || {
                         format!(
                             "producer {producer} sent id {before} before id {id} in stream {stream} of its request at {sent_at}, \
                              but {shard} stores them at offsets {behind} and {position}"
@@ -149,16 +154,16 @@ impl<'a> HistoryChecker<'a> {
             let (held, end) = (line.records.len(), position(view.end));
             if end > held {
                 let message = || format!("{message} reported end offset {end}, but the final end offset is {held}");
-                self.findings.add(Rule::Read, message);
+                self.findings.add(ConsistencyRule::Read, message);
             }
             if !view.ids.is_empty() && position(from).saturating_add(view.ids.len()) > end {
                 let shown = view.ids.len();
                 let message =
                     || format!("{message} returned {shown} records, which exceeds its reported end offset {end}");
-                self.findings.add(Rule::Read, message);
+                self.findings.add(ConsistencyRule::Read, message);
             }
             if let Some(difference) = difference(line.records, from, &view.ids) {
-                self.findings.add(Rule::Read, || format!("{message} {difference}"));
+                self.findings.add(ConsistencyRule::Read, || format!("{message} {difference}"));
             }
             line.add_lower_bound(end, *began, LowerBoundReason::MissingFromRead { node, end });
             if let Some(last) = end.min(held).checked_sub(1) {
@@ -172,7 +177,7 @@ impl<'a> HistoryChecker<'a> {
             let (ReadRequest { node, shard, from }, at) = (read.request, read.returned);
             let Some(line) = self.timelines.get_mut(&shard) else { continue };
             if let Some(difference) = difference(line.records, from, &read.ids) {
-                self.findings.add(Rule::Read, || {
+                self.findings.add(ConsistencyRule::Read, || {
                     format!("the local read of {shard} on node {node} from offset {from}, at {at}, {difference}")
                 });
             } else if let Some(last) = read.ids.len().checked_sub(1) {
@@ -187,22 +192,29 @@ impl<'a> HistoryChecker<'a> {
             let (id, Some((returned, found))) = (call.request, &call.response) else { continue };
             if *found > 1 {
                 let message = || format!("the search for id {id}, from {began} to {returned}, found it {found} times");
-                self.findings.add(Rule::Search, message);
+                self.findings.add(ConsistencyRule::Search, message);
             }
-            self.check_found(Rule::Search, id, *found > 0, (*began, *returned), &stored);
+            self.check_found(ConsistencyRule::Search, id, *found > 0, (*began, *returned), &stored);
         }
         for (began, call) in &self.history.queries {
             let Some((returned, QueryMatches { found, missed })) = &call.response else { continue };
             for (ids, shown) in [(found, true), (missed, false)] {
                 for id in ids {
-                    self.check_found(Rule::Query, *id, shown, (*began, *returned), &stored);
+                    self.check_found(ConsistencyRule::Query, *id, shown, (*began, *returned), &stored);
                 }
             }
         }
     }
 
     /// Checks one record that a search or query returned or omitted.
-    fn check_found(&mut self, rule: Rule, id: u64, found: bool, call: (Event, Event), stored: &BTreeMap<u64, Event>) {
+    fn check_found(
+        &mut self,
+        rule: ConsistencyRule,
+        id: u64,
+        found: bool,
+        call: (HistoryPosition, HistoryPosition),
+        stored: &BTreeMap<u64, HistoryPosition>,
+    ) {
         let (began, returned) = call;
         let message = |what: &str| format!("the {rule} for id {id}, from {began} to {returned}, {what}");
         let Some((shard, position)) = self.positions.get(&id) else {
@@ -227,7 +239,7 @@ impl<'a> HistoryChecker<'a> {
         }
     }
 
-    fn check_tail(&mut self, opened: Event, tail: &Tail) {
+    fn check_tail(&mut self, opened: HistoryPosition, tail: &RecordedTail) {
         let mut next = tail.start.clone();
         for shown in &tail.records {
             let (at, shard, offset, id) = (shown.at, shown.shard, shown.offset, shown.id);
@@ -239,7 +251,7 @@ impl<'a> HistoryChecker<'a> {
                     _ if offset < passed => "moved backwards instead of returning",
                     _ => "returned a non-matching record before",
                 };
-                self.findings.add(Rule::Tail, || {
+                self.findings.add(ConsistencyRule::Tail, || {
                     format!(
                         "the tail opened at {opened} {how} offset {expected} of {shard}: at {at} it returned offset {offset}"
                     )
@@ -247,8 +259,9 @@ impl<'a> HistoryChecker<'a> {
             }
             let Some(line) = self.timelines.get_mut(&shard) else { continue };
             if let Some(difference) = difference(line.records, offset, &[id]) {
-                self.findings
-                    .add(Rule::Tail, || format!("the tail opened at {opened}, in {shard} at {at}, {difference}"));
+                self.findings.add(ConsistencyRule::Tail, || {
+                    format!("the tail opened at {opened}, in {shard} at {at}, {difference}")
+                });
             } else {
                 line.add_upper_bound(position(offset), at, UpperBoundReason::Tailed { opened });
             }
@@ -257,7 +270,7 @@ impl<'a> HistoryChecker<'a> {
         for (shard, cursor) in cursors {
             let reached = next.get(shard).copied().unwrap_or_default();
             if reached != *cursor {
-                self.findings.add(Rule::Tail, || {
+                self.findings.add(ConsistencyRule::Tail, || {
                     format!(
                         "the tail opened at {opened} was closed at {at} with cursor {cursor} in {shard}, but had returned records \
                          up to offset {reached}"
@@ -268,7 +281,7 @@ impl<'a> HistoryChecker<'a> {
     }
 
     /// Returns the offset of the next record that a tail must return, at or after `from`.
-    fn next_wanted(&self, tail: &Tail, shard: ShardId, from: Offset) -> Offset {
+    fn next_wanted(&self, tail: &RecordedTail, shard: ShardId, from: Offset) -> Offset {
         let Some(line) = self.timelines.get(&shard) else { return from };
         let is_wanted = |id: u64| tail.wanted.as_ref().map_or(id & EXTERNAL_ID_BIT == 0, |wanted| wanted.contains(&id));
         let held = line.records.iter().skip(position(from));
@@ -278,7 +291,7 @@ impl<'a> HistoryChecker<'a> {
 }
 
 /// Returns when each acknowledged record was acknowledged, by record id.
-fn stored(history: &History) -> BTreeMap<u64, Event> {
+fn stored(history: &ClientHistory) -> BTreeMap<u64, HistoryPosition> {
     let calls = history.appends.values().filter_map(|call| Some((call, call.stored()?)));
     calls.flat_map(|(call, at)| call.request.records.iter().map(move |record| (record.id, at))).collect()
 }

@@ -5,33 +5,33 @@ use std::collections::BTreeMap;
 use millpond::id::ShardId;
 
 use super::checker::RecordPositions;
-use super::timeline::Window;
-use super::violations::{Rule, Violations};
-use super::{Event, History};
+use super::timeline::LinearizationWindow;
+use super::violations::{ConsistencyRule, ConsistencyViolations};
+use super::{ClientHistory, HistoryPosition};
 
 /// For one writing client, the sorted logical times after which each of its records may be stored, and by which it must be.
 #[derive(Debug, Default)]
-struct Presence {
-    possible: Vec<Event>,
-    certain: Vec<Event>,
+struct RecordVisibilityBounds {
+    possible: Vec<HistoryPosition>,
+    certain: Vec<HistoryPosition>,
 }
 
 /// Checks each count query's result against the stored records and against earlier counts.
 pub(super) fn check(
-    history: &History,
-    windows: &BTreeMap<ShardId, Vec<Window>>,
+    history: &ClientHistory,
+    windows: &BTreeMap<ShardId, Vec<LinearizationWindow>>,
     positions: &RecordPositions,
-    findings: &mut Violations,
+    findings: &mut ConsistencyViolations,
 ) {
     let producers = presences(history, windows, positions);
-    let none = Presence::default();
+    let none = RecordVisibilityBounds::default();
     for (began, call) in &history.counts {
         let (producer, Some((returned, count))) = (call.request, &call.response) else { continue };
         let presence = producers.get(&producer).unwrap_or(&none);
         let least = below(&presence.certain, *began);
         let most = below(&presence.possible, *returned);
         if !(least..=most).contains(count) {
-            findings.add(Rule::Count, || {
+            findings.add(ConsistencyRule::Count, || {
                 format!(
                     "the count of producer {producer}, from {began} to {returned}, returned {count}, expected at least {least} and \
                      at most {most}"
@@ -45,15 +45,15 @@ pub(super) fn check(
 /// Computes, for each writing client, when its records may and must be stored. Falls back to the send and acknowledgement times if a
 /// shard's order is contradictory or an acknowledged record is lost. Both cases are reported elsewhere.
 fn presences(
-    history: &History,
-    windows: &BTreeMap<ShardId, Vec<Window>>,
+    history: &ClientHistory,
+    windows: &BTreeMap<ShardId, Vec<LinearizationWindow>>,
     positions: &RecordPositions,
-) -> BTreeMap<u64, Presence> {
-    let mut producers: BTreeMap<u64, Presence> = BTreeMap::new();
+) -> BTreeMap<u64, RecordVisibilityBounds> {
+    let mut producers: BTreeMap<u64, RecordVisibilityBounds> = BTreeMap::new();
     for (sent_at, call) in &history.appends {
         let presence = producers.entry(call.request.producer).or_default();
         for record in &call.request.records {
-            let known = Window { after: *sent_at, by: call.stored() };
+            let known = LinearizationWindow { after: *sent_at, by: call.stored() };
             let window = match positions.get(&record.id) {
                 Some((shard, position)) => windows.get(shard).map_or(known, |of_shard| of_shard[*position]),
                 None if known.by.is_some() => known,
@@ -71,15 +71,15 @@ fn presences(
 }
 
 /// Checks that successive counts never decrease, since records are never removed.
-fn check_monotonic(history: &History, findings: &mut Violations) {
+fn check_monotonic(history: &ClientHistory, findings: &mut ConsistencyViolations) {
     let answered = history.counts.values().filter_map(|call| {
         let (at, count) = call.response.as_ref()?;
         Some((*at, call.request, *count))
     });
-    let mut answered: Vec<(Event, u64, u64)> = answered.collect();
+    let mut answered: Vec<(HistoryPosition, u64, u64)> = answered.collect();
     answered.sort_unstable();
     let mut earlier = answered.into_iter().peekable();
-    let mut highest: BTreeMap<u64, (u64, Event)> = BTreeMap::new();
+    let mut highest: BTreeMap<u64, (u64, HistoryPosition)> = BTreeMap::new();
     for (began, call) in &history.counts {
         while let Some((at, producer, count)) = earlier.next_if(|(at, _, _)| at < began) {
             let most = highest.entry(producer).or_insert((count, at));
@@ -87,7 +87,7 @@ fn check_monotonic(history: &History, findings: &mut Violations) {
         }
         let (producer, Some((returned, count))) = (call.request, &call.response) else { continue };
         if let Some((most, at)) = highest.get(&producer).filter(|(most, _)| most > count) {
-            findings.add(Rule::Count, || {
+            findings.add(ConsistencyRule::Count, || {
                 format!(
                     "the count of producer {producer}, from {began} to {returned}, returned {count}, but an earlier count returned \
                      {most} at {at}"
@@ -97,6 +97,6 @@ fn check_monotonic(history: &History, findings: &mut Violations) {
     }
 }
 
-fn below(sorted: &[Event], event: Event) -> u64 {
+fn below(sorted: &[HistoryPosition], event: HistoryPosition) -> u64 {
     sorted.partition_point(|at| *at < event) as u64
 }

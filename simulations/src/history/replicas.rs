@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use millpond::id::{NodeId, ShardId};
 
-use super::violations::{Rule, Violations};
-use super::{History, StoredRecord};
+use super::violations::{ConsistencyRule, ConsistencyViolations};
+use super::{ClientHistory, StoredRecord};
 
 /// Compares the replicas of each shard, and returns the content of the longest one without gaps.
 pub(super) fn reference_content<'a>(
-    history: &'a History,
-    findings: &mut Violations,
+    history: &'a ClientHistory,
+    findings: &mut ConsistencyViolations,
 ) -> BTreeMap<ShardId, &'a [StoredRecord]> {
     let mut settled = BTreeMap::new();
     for (shard, replicas) in &history.contents {
@@ -35,17 +35,22 @@ pub(super) fn reference_content<'a>(
     let local = history.local_reads.iter().map(|read| read.request.shard);
     let known: BTreeSet<ShardId> = named.chain(read).chain(shown).chain(local).collect();
     for shard in known.iter().filter(|shard| !settled.contains_key(shard)) {
-        findings.add(Rule::Replicas, || format!("no replica reported the final content of {shard}"));
+        findings.add(ConsistencyRule::Replicas, || format!("no replica reported the final content of {shard}"));
     }
     settled
 }
 
-fn check_contiguous(node: NodeId, shard: ShardId, records: &[StoredRecord], findings: &mut Violations) -> bool {
+fn check_contiguous(
+    node: NodeId,
+    shard: ShardId,
+    records: &[StoredRecord],
+    findings: &mut ConsistencyViolations,
+) -> bool {
     let Some((expected, held)) = (0..).zip(records).find(|(expected, held)| held.offset.0 != *expected) else {
         return true;
     };
     let (offset, id) = (held.offset, held.id);
-    findings.add(Rule::Replicas, || {
+    findings.add(ConsistencyRule::Replicas, || {
         format!("node {node} has id {id} at offset {offset} of {shard}, expected offset {expected}")
     });
     false
@@ -56,7 +61,7 @@ fn compare(
     shard: ShardId,
     best: (NodeId, &[StoredRecord]),
     other: (NodeId, &[StoredRecord]),
-    findings: &mut Violations,
+    findings: &mut ConsistencyViolations,
 ) {
     let ((node, records), (other, others)) = (best, other);
     let differ = records.iter().zip(others).find(|(record, other)| record != other);
@@ -64,10 +69,12 @@ fn compare(
         let held =
             |held: &StoredRecord| format!("id {} with digest {:#x} at offset {}", held.id, held.digest, held.offset);
         let (left, right) = (held(left), held(right));
-        findings.add(Rule::Replicas, || format!("in {shard} node {node} has {left}, but node {other} has {right}"));
+        findings.add(ConsistencyRule::Replicas, || {
+            format!("in {shard} node {node} has {left}, but node {other} has {right}")
+        });
     } else if records.len() != others.len() {
         let (count, others) = (records.len(), others.len());
-        findings.add(Rule::Replicas, || {
+        findings.add(ConsistencyRule::Replicas, || {
             format!("in {shard} node {node} has {count} records, but node {other} has {others}")
         });
     }

@@ -16,43 +16,43 @@ fn held(ids: &[u64]) -> Vec<StoredRecord> {
 }
 
 /// Records a completed append.
-fn append(history: &mut History, producer: u64, ids: &[u64], outcome: AppendResult) -> Event {
+fn append(history: &mut ClientHistory, producer: u64, ids: &[u64], outcome: AppendResult) -> HistoryPosition {
     let call = history.begin_append(producer, ids.iter().copied().map(sent).collect());
     history.end_append(call, outcome);
     call
 }
 
 /// Records a read from offset 0 on node 1.
-fn read(history: &mut History, ids: &[u64]) {
+fn read(history: &mut ClientHistory, ids: &[u64]) {
     let call = history.begin_read(NODES[0], SHARD, Offset(0));
     history.end_read(call, ids.to_vec(), Offset(ids.len() as u64));
 }
 
-fn search(history: &mut History, id: u64, found: u64) {
+fn search(history: &mut ClientHistory, id: u64, found: u64) {
     let call = history.begin_search(id);
     history.end_search(call, found);
 }
 
-fn count(history: &mut History, producer: u64, count: u64) {
+fn count(history: &mut ClientHistory, producer: u64, count: u64) {
     let call = history.begin_count(producer);
     history.end_count(call, count);
 }
 
 /// Sets the final content of every replica of the first shard.
-fn set_final_content(history: &mut History, ids: &[u64]) {
+fn set_final_content(history: &mut ClientHistory, ids: &[u64]) {
     for node in NODES {
         history.final_content(node, SHARD, held(ids));
     }
 }
 
 #[track_caller]
-fn assert_violation(history: &History, sentence: &str) {
+fn assert_violation(history: &ClientHistory, sentence: &str) {
     assert_eq!(check(history), [sentence]);
 }
 
 #[test]
 fn a_valid_history_has_no_violations() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     let tail = history.open_tail(BTreeMap::from([(OTHER, Offset(1))]));
     let elsewhere = SentRecord { id: 9, digest: 144, stream: 2, shard: Some(OTHER) };
     let first = history.begin_append(1, vec![sent(1), elsewhere, sent(2)]);
@@ -92,7 +92,7 @@ fn a_valid_history_has_no_violations() {
 
 #[test]
 fn a_replica_whose_offsets_have_a_gap_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1, 2], AppendResult::Stored);
     history.final_content(NODES[0], SHARD, held(&[1, 2]));
     let mut gap = held(&[1, 2]);
@@ -107,7 +107,7 @@ fn a_replica_whose_offsets_have_a_gap_is_reported() {
 
 #[test]
 fn a_replica_with_a_different_record_or_digest_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1, 2], AppendResult::Stored);
     history.final_content(NODES[0], SHARD, held(&[1, 2]));
     history.final_content(NODES[1], SHARD, held(&[1, 3]));
@@ -128,7 +128,7 @@ fn a_replica_with_a_different_record_or_digest_is_reported() {
 
 #[test]
 fn a_replica_that_lacks_the_last_record_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1, 2], AppendResult::Stored);
     history.final_content(NODES[0], SHARD, held(&[1]));
     history.final_content(NODES[1], SHARD, held(&[1, 2]));
@@ -137,10 +137,10 @@ fn a_replica_that_lacks_the_last_record_is_reported() {
 
 #[test]
 fn a_shard_without_final_content_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1], AppendResult::Maybe);
     assert_violation(&history, "replicas: no replica reported the final content of shard-0.");
-    let named: [fn(&mut History); 3] = [
+    let named: [fn(&mut ClientHistory); 3] = [
         |history| history.local_read(NODES[0], SHARD, Offset(0), Vec::new()),
         |history| {
             history.begin_read(NODES[0], SHARD, Offset(0));
@@ -151,7 +151,7 @@ fn a_shard_without_final_content_is_reported() {
         },
     ];
     for name in named {
-        let mut history = History::default();
+        let mut history = ClientHistory::default();
         name(&mut history);
         assert_violation(&history, "replicas: no replica reported the final content of shard-0.");
     }
@@ -159,14 +159,14 @@ fn a_shard_without_final_content_is_reported() {
 
 #[test]
 fn a_shard_with_only_rejected_requests_needs_no_final_content() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1], AppendResult::Refused);
     assert_eq!(check(&history), Vec::<String>::new());
 }
 
 #[test]
 fn a_replica_with_a_gap_is_not_used_as_the_reference() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1, 2], AppendResult::Stored);
     read(&mut history, &[1, 2]);
     let mut gap = held(&[1, 7, 2]);
@@ -183,7 +183,7 @@ fn a_replica_with_a_gap_is_not_used_as_the_reference() {
 
 #[test]
 fn a_lost_acknowledged_record_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1, 2], AppendResult::Stored);
     set_final_content(&mut history, &[1]);
     assert_violation(
@@ -195,11 +195,11 @@ fn a_lost_acknowledged_record_is_reported() {
 #[test]
 fn a_duplicate_within_or_across_shards_is_reported_for_any_outcome() {
     for outcome in [AppendResult::Stored, AppendResult::Maybe] {
-        let mut history = History::default();
+        let mut history = ClientHistory::default();
         append(&mut history, 1, &[1, 2], outcome);
         set_final_content(&mut history, &[1, 2, 1]);
         assert_violation(&history, "stored: id 1 is stored twice, in shard-0 at offset 0 and in shard-0 at offset 2.");
-        let mut history = History::default();
+        let mut history = ClientHistory::default();
         append(&mut history, 1, &[1], outcome);
         set_final_content(&mut history, &[1]);
         history.final_content(NODES[0], OTHER, held(&[1]));
@@ -209,7 +209,7 @@ fn a_duplicate_within_or_across_shards_is_reported_for_any_outcome() {
 
 #[test]
 fn a_stored_record_of_a_rejected_request_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1], AppendResult::Refused);
     set_final_content(&mut history, &[1]);
     assert_violation(
@@ -220,7 +220,7 @@ fn a_stored_record_of_a_rejected_request_is_reported() {
 
 #[test]
 fn a_stored_record_that_was_never_sent_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1], AppendResult::Stored);
     set_final_content(&mut history, &[1, 7]);
     assert_violation(&history, "stored: shard-0 has id 7 at offset 1, which was never sent.");
@@ -228,7 +228,7 @@ fn a_stored_record_that_was_never_sent_is_reported() {
 
 #[test]
 fn a_wrong_digest_is_reported_even_if_all_replicas_agree() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     let call = history.begin_append(1, vec![SentRecord { digest: 1, ..sent(1) }]);
     history.end_append(call, AppendResult::Maybe);
     set_final_content(&mut history, &[1]);
@@ -240,7 +240,7 @@ fn a_wrong_digest_is_reported_even_if_all_replicas_agree() {
 
 #[test]
 fn a_record_in_the_wrong_shard_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1], AppendResult::Stored);
     set_final_content(&mut history, &[]);
     history.final_content(NODES[0], OTHER, held(&[1]));
@@ -251,7 +251,7 @@ fn a_record_in_the_wrong_shard_is_reported() {
 
 #[test]
 fn reordered_records_of_one_request_and_stream_are_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1, 2, 3], AppendResult::Maybe);
     set_final_content(&mut history, &[3, 1]);
     assert_violation(
@@ -262,7 +262,7 @@ fn reordered_records_of_one_request_and_stream_are_reported() {
 
 #[test]
 fn records_of_one_request_in_different_streams_may_be_reordered() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     let call = history.begin_append(1, vec![sent(1), SentRecord { stream: 2, ..sent(2) }]);
     history.end_append(call, AppendResult::Stored);
     set_final_content(&mut history, &[2, 1]);
@@ -273,7 +273,7 @@ fn records_of_one_request_in_different_streams_may_be_reordered() {
 
 #[test]
 fn reordered_requests_of_one_producer_are_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1], AppendResult::Stored);
     append(&mut history, 1, &[2], AppendResult::Maybe);
     set_final_content(&mut history, &[2, 1]);
@@ -286,7 +286,7 @@ fn reordered_requests_of_one_producer_are_reported() {
 
 #[test]
 fn concurrent_and_unacknowledged_requests_may_be_reordered() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1], AppendResult::Maybe);
     let first = history.begin_append(1, vec![sent(2)]);
     let second = history.begin_append(2, vec![sent(3)]);
@@ -298,7 +298,7 @@ fn concurrent_and_unacknowledged_requests_may_be_reordered() {
 
 #[test]
 fn a_read_that_misses_an_acknowledged_record_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1], AppendResult::Stored);
     read(&mut history, &[]);
     set_final_content(&mut history, &[1]);
@@ -311,7 +311,7 @@ fn a_read_that_misses_an_acknowledged_record_is_reported() {
 
 #[test]
 fn a_read_of_a_record_sent_after_it_returned_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     read(&mut history, &[1]);
     append(&mut history, 1, &[1], AppendResult::Stored);
     set_final_content(&mut history, &[1]);
@@ -324,7 +324,7 @@ fn a_read_of_a_record_sent_after_it_returned_is_reported() {
 
 #[test]
 fn a_read_that_returns_less_than_an_earlier_read_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1, 2], AppendResult::Maybe);
     read(&mut history, &[1, 2]);
     read(&mut history, &[1]);
@@ -338,7 +338,7 @@ fn a_read_that_returns_less_than_an_earlier_read_is_reported() {
 
 #[test]
 fn a_read_that_misses_a_record_from_an_earlier_local_read_tail_or_search_is_reported() {
-    let showed: [fn(&mut History); 3] = [
+    let showed: [fn(&mut ClientHistory); 3] = [
         |history| history.local_read(NODES[1], SHARD, Offset(0), vec![1]),
         |history| {
             let tail = history.open_tail(BTreeMap::new());
@@ -352,7 +352,7 @@ fn a_read_that_misses_a_record_from_an_earlier_local_read_tail_or_search_is_repo
         ("event 5", "event 4 (a search that began at event 3 found it)"),
     ];
     for (show, (after, by)) in showed.into_iter().zip(message) {
-        let mut history = History::default();
+        let mut history = ClientHistory::default();
         append(&mut history, 1, &[1], AppendResult::Maybe);
         show(&mut history);
         read(&mut history, &[]);
@@ -367,7 +367,7 @@ fn a_read_that_misses_a_record_from_an_earlier_local_read_tail_or_search_is_repo
 
 #[test]
 fn a_bound_with_many_contradictions_is_reported_once() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1], AppendResult::Stored);
     append(&mut history, 1, &[2], AppendResult::Stored);
     read(&mut history, &[]);
@@ -379,7 +379,7 @@ fn a_bound_with_many_contradictions_is_reported_once() {
 
 #[test]
 fn a_read_that_returns_the_wrong_record_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     let call = history.begin_append(1, vec![sent(1), sent(2), sent(3)]);
     let request = history.begin_read(NODES[0], SHARD, Offset(1));
     history.end_read(request, vec![3], Offset(2));
@@ -394,7 +394,7 @@ fn a_read_that_returns_the_wrong_record_is_reported() {
 
 #[test]
 fn a_read_beyond_the_final_end_offset_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1], AppendResult::Stored);
     let request = history.begin_read(NODES[0], SHARD, Offset(0));
     history.end_read(request, vec![1], Offset(2));
@@ -408,7 +408,7 @@ fn a_read_beyond_the_final_end_offset_is_reported() {
 
 #[test]
 fn a_read_beyond_its_own_end_offset_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     let call = history.begin_append(1, vec![sent(1), sent(2)]);
     let request = history.begin_read(NODES[0], SHARD, Offset(0));
     history.end_read(request, vec![1, 2], Offset(1));
@@ -423,7 +423,7 @@ fn a_read_beyond_its_own_end_offset_is_reported() {
 
 #[test]
 fn a_wrong_local_read_is_reported_but_a_stale_one_is_not() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1, 2], AppendResult::Stored);
     history.local_read(NODES[2], SHARD, Offset(0), vec![1]);
     history.local_read(NODES[2], SHARD, Offset(1), vec![1]);
@@ -444,7 +444,7 @@ fn a_wrong_local_read_is_reported_but_a_stale_one_is_not() {
 
 #[test]
 fn a_search_that_misses_an_acknowledged_record_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1], AppendResult::Stored);
     search(&mut history, 1, 0);
     set_final_content(&mut history, &[1]);
@@ -457,7 +457,7 @@ fn a_search_that_misses_an_acknowledged_record_is_reported() {
 
 #[test]
 fn a_search_that_misses_a_lost_record_reports_when_it_was_missing() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     search(&mut history, 1, 0);
     append(&mut history, 1, &[1], AppendResult::Stored);
     search(&mut history, 1, 0);
@@ -473,7 +473,7 @@ fn a_search_that_misses_a_lost_record_reports_when_it_was_missing() {
 
 #[test]
 fn a_search_that_finds_a_record_twice_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1], AppendResult::Stored);
     search(&mut history, 1, 2);
     set_final_content(&mut history, &[1]);
@@ -482,7 +482,7 @@ fn a_search_that_finds_a_record_twice_is_reported() {
 
 #[test]
 fn a_search_that_finds_a_record_missing_from_the_final_content_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1], AppendResult::Maybe);
     search(&mut history, 1, 1);
     set_final_content(&mut history, &[]);
@@ -496,7 +496,7 @@ fn a_search_that_finds_a_record_missing_from_the_final_content_is_reported() {
 
 #[test]
 fn a_query_may_omit_records_sent_after_it_started() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1], AppendResult::Stored);
     let query = history.begin_query();
     append(&mut history, 1, &[2, 3], AppendResult::Stored);
@@ -507,7 +507,7 @@ fn a_query_may_omit_records_sent_after_it_started() {
 
 #[test]
 fn a_query_that_omits_a_record_returned_by_an_earlier_query_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1], AppendResult::Maybe);
     for (found, missed) in [(vec![1], vec![]), (vec![], vec![1])] {
         let query = history.begin_query();
@@ -523,7 +523,7 @@ fn a_query_that_omits_a_record_returned_by_an_earlier_query_is_reported() {
 
 #[test]
 fn a_query_that_returns_a_record_missing_from_the_final_content_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1], AppendResult::Maybe);
     let query = history.begin_query();
     history.end_query(query, vec![1], vec![]);
@@ -537,7 +537,7 @@ fn a_query_that_returns_a_record_missing_from_the_final_content_is_reported() {
 #[test]
 fn a_filtered_tail_must_return_exactly_the_matching_records() {
     let message = |shown: &[u64]| {
-        let mut history = History::default();
+        let mut history = ClientHistory::default();
         append(&mut history, 1, &[1, 2, 3, 4, 5], AppendResult::Stored);
         let tail = history.open_tail(BTreeMap::new());
         shown.iter().for_each(|id| history.record_tail_output(tail, SHARD, Offset(id - 1), *id));
@@ -562,7 +562,7 @@ fn a_filtered_tail_must_return_exactly_the_matching_records() {
 
 #[test]
 fn a_count_below_the_acknowledged_records_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1, 2], AppendResult::Stored);
     count(&mut history, 1, 1);
     set_final_content(&mut history, &[1, 2]);
@@ -574,7 +574,7 @@ fn a_count_below_the_acknowledged_records_is_reported() {
 
 #[test]
 fn a_count_below_the_previously_returned_records_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1, 2], AppendResult::Maybe);
     search(&mut history, 2, 1);
     count(&mut history, 1, 1);
@@ -587,7 +587,7 @@ fn a_count_below_the_previously_returned_records_is_reported() {
 
 #[test]
 fn a_count_above_the_sent_or_stored_records_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1, 2], AppendResult::Maybe);
     append(&mut history, 2, &[3], AppendResult::Maybe);
     count(&mut history, 1, 2);
@@ -601,7 +601,7 @@ fn a_count_above_the_sent_or_stored_records_is_reported() {
 
 #[test]
 fn a_count_below_an_earlier_one_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1, 2], AppendResult::Maybe);
     let slow = history.begin_count(1);
     count(&mut history, 1, 2);
@@ -617,7 +617,7 @@ fn a_count_below_an_earlier_one_is_reported() {
 
 #[test]
 fn a_count_is_compared_with_all_counts_that_returned_before_it_started() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1, 2], AppendResult::Maybe);
     let slow = history.begin_count(1);
     count(&mut history, 1, 2);
@@ -631,7 +631,7 @@ fn a_count_is_compared_with_all_counts_that_returned_before_it_started() {
 
 #[test]
 fn a_tail_that_skips_repeats_or_starts_at_the_wrong_offset_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1, 2, 3], AppendResult::Stored);
     let gap = history.open_tail(BTreeMap::new());
     history.record_tail_output(gap, SHARD, Offset(0), 1);
@@ -656,7 +656,7 @@ fn a_tail_that_skips_repeats_or_starts_at_the_wrong_offset_is_reported() {
 
 #[test]
 fn a_tail_that_returns_the_wrong_record_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1, 2], AppendResult::Stored);
     let tail = history.open_tail(BTreeMap::new());
     history.record_tail_output(tail, SHARD, Offset(0), 2);
@@ -669,7 +669,7 @@ fn a_tail_that_returns_the_wrong_record_is_reported() {
 
 #[test]
 fn a_tail_closed_with_a_wrong_cursor_is_reported() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1, 2], AppendResult::Stored);
     let tail = history.open_tail(BTreeMap::new());
     history.record_tail_output(tail, SHARD, Offset(0), 1);
@@ -685,7 +685,7 @@ fn a_tail_closed_with_a_wrong_cursor_is_reported() {
 
 #[test]
 fn only_the_first_violations_of_a_rule_are_listed_and_the_rest_counted() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     let lost: Vec<u64> = (1..=MESSAGES_PER_RULE_MAX as u64 + 3).collect();
     append(&mut history, 1, &lost, AppendResult::Stored);
     set_final_content(&mut history, &[]);
@@ -697,7 +697,7 @@ fn only_the_first_violations_of_a_rule_are_listed_and_the_rest_counted() {
 #[test]
 fn the_checker_scales_to_a_hundred_thousand_records() {
     const RECORDS: u64 = 100_000;
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     let tail = history.open_tail(BTreeMap::new());
     for id in 0..RECORDS {
         let producer = id % 16;
@@ -719,7 +719,7 @@ fn the_checker_scales_to_a_hundred_thousand_records() {
 #[test]
 #[should_panic(expected = "id 1 was already sent")]
 fn sending_an_id_twice_panics() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     append(&mut history, 1, &[1], AppendResult::Refused);
     append(&mut history, 1, &[1], AppendResult::Stored);
 }
@@ -727,7 +727,7 @@ fn sending_an_id_twice_panics() {
 #[test]
 #[should_panic(expected = "the call at event 1 is not open")]
 fn ending_a_call_twice_panics() {
-    let mut history = History::default();
+    let mut history = ClientHistory::default();
     let call = append(&mut history, 1, &[1], AppendResult::Refused);
     history.end_append(call, AppendResult::Stored);
 }

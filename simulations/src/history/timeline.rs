@@ -8,8 +8,8 @@
 
 use millpond::id::{NodeId, ShardId};
 
-use super::violations::{Rule, Violations};
-use super::{Event, StoredRecord};
+use super::violations::{ConsistencyRule, ConsistencyViolations};
+use super::{HistoryPosition, StoredRecord};
 
 /// The evidence that a record was appended after a given point in the history.
 #[derive(Clone, Copy, Debug)]
@@ -26,22 +26,22 @@ pub(super) enum LowerBoundReason {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum UpperBoundReason {
     /// The record's request was acknowledged.
-    Stored { producer: u64, sent: Event },
+    Stored { producer: u64, sent: HistoryPosition },
     /// A read reported an end offset after the record.
-    Read { node: NodeId, began: Event },
+    Read { node: NodeId, began: HistoryPosition },
     /// A search found the record.
-    Found { began: Event },
+    Found { began: HistoryPosition },
     /// A local read returned the record.
     Local { node: NodeId },
     /// A tail returned the record.
-    Tailed { opened: Event },
+    Tailed { opened: HistoryPosition },
 }
 
 /// The range of logical times that contains a record's linearization point.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Window {
-    pub(super) after: Event,
-    pub(super) by: Option<Event>,
+pub(super) struct LinearizationWindow {
+    pub(super) after: HistoryPosition,
+    pub(super) by: Option<HistoryPosition>,
 }
 
 /// The records of one shard, with the bounds on their linearization points.
@@ -49,8 +49,8 @@ pub(super) struct Window {
 pub(super) struct ShardTimeline<'a> {
     shard: ShardId,
     pub(super) records: &'a [StoredRecord],
-    after: Vec<Option<(Event, LowerBoundReason)>>,
-    by: Vec<Option<(Event, UpperBoundReason)>>,
+    after: Vec<Option<(HistoryPosition, LowerBoundReason)>>,
+    by: Vec<Option<(HistoryPosition, UpperBoundReason)>>,
 }
 
 impl<'a> ShardTimeline<'a> {
@@ -59,7 +59,7 @@ impl<'a> ShardTimeline<'a> {
     }
 
     /// Notes that the record at `position` was appended after `event`. Does nothing if there is no such record.
-    pub(super) fn add_lower_bound(&mut self, position: usize, event: Event, why: LowerBoundReason) {
+    pub(super) fn add_lower_bound(&mut self, position: usize, event: HistoryPosition, why: LowerBoundReason) {
         if let Some(bound) = self.after.get_mut(position)
             && bound.is_none_or(|(highest, _)| highest < event)
         {
@@ -68,7 +68,7 @@ impl<'a> ShardTimeline<'a> {
     }
 
     /// Notes that the record at `position` was stored by `event`. Does nothing if there is no such record.
-    pub(super) fn add_upper_bound(&mut self, position: usize, event: Event, why: UpperBoundReason) {
+    pub(super) fn add_upper_bound(&mut self, position: usize, event: HistoryPosition, why: UpperBoundReason) {
         if let Some(bound) = self.by.get_mut(position)
             && bound.is_none_or(|(lowest, _)| lowest > event)
         {
@@ -78,9 +78,9 @@ impl<'a> ShardTimeline<'a> {
 
     /// Reports each contradiction between the earliest and latest possible linearization points of the records, once. If there is none,
     /// returns each record's possible range.
-    pub(super) fn check(&self, findings: &mut Violations) -> Option<Vec<Window>> {
+    pub(super) fn check(&self, findings: &mut ConsistencyViolations) -> Option<Vec<LinearizationWindow>> {
         let mut windows = Vec::with_capacity(self.records.len());
-        let mut highest: Option<(usize, Event, LowerBoundReason)> = None;
+        let mut highest: Option<(usize, HistoryPosition, LowerBoundReason)> = None;
         let (mut reported, mut consistent) = (false, true);
         for (position, (after, by)) in self.after.iter().zip(&self.by).enumerate() {
             if let Some((event, why)) = *after
@@ -88,14 +88,17 @@ impl<'a> ShardTimeline<'a> {
             {
                 (highest, reported) = (Some((position, event, why)), false);
             }
-            windows.push(Window { after: highest.map_or(Event::default(), |(_, event, _)| event), by: None });
+            windows.push(LinearizationWindow {
+                after: highest.map_or(HistoryPosition::default(), |(_, event, _)| event),
+                by: None,
+            });
             let (Some(lower), Some((event, why))) = (highest, *by) else { continue };
             if lower.1 >= event && !reported {
                 (reported, consistent) = (true, false);
-                findings.add(Rule::Linearizable, || self.contradiction(lower, (position, event, why)));
+                findings.add(ConsistencyRule::Linearizable, || self.contradiction(lower, (position, event, why)));
             }
         }
-        let mut lowest: Option<Event> = None;
+        let mut lowest: Option<HistoryPosition> = None;
         for (window, by) in windows.iter_mut().zip(&self.by).rev() {
             lowest = lowest.into_iter().chain(by.map(|(event, _)| event)).min();
             window.by = lowest;
@@ -105,8 +108,8 @@ impl<'a> ShardTimeline<'a> {
 
     fn contradiction(
         &self,
-        lower: (usize, Event, LowerBoundReason),
-        upper: (usize, Event, UpperBoundReason),
+        lower: (usize, HistoryPosition, LowerBoundReason),
+        upper: (usize, HistoryPosition, UpperBoundReason),
     ) -> String {
         let (at, after, why_after) = lower;
         let (behind, by, why_by) = upper;

@@ -8,7 +8,7 @@ pub(super) const MESSAGES_PER_RULE_MAX: usize = 10;
 
 /// A consistency rule that the recorded client calls must satisfy. See the module documentation of `history.rs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Rule {
+pub(super) enum ConsistencyRule {
     Replicas,
     Stored,
     Order,
@@ -20,7 +20,7 @@ pub(super) enum Rule {
     Tail,
 }
 
-impl fmt::Display for Rule {
+impl fmt::Display for ConsistencyRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Replicas => "replicas",
@@ -37,10 +37,10 @@ impl fmt::Display for Rule {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Violations(BTreeMap<Rule, (Vec<String>, usize)>);
+pub(super) struct ConsistencyViolations(BTreeMap<ConsistencyRule, (Vec<String>, usize)>);
 
-impl Violations {
-    pub(super) fn add(&mut self, rule: Rule, sentence: impl FnOnce() -> String) {
+impl ConsistencyViolations {
+    pub(super) fn add(&mut self, rule: ConsistencyRule, sentence: impl FnOnce() -> String) {
         let (messages, more) = self.0.entry(rule).or_default();
         if messages.len() < MESSAGES_PER_RULE_MAX {
             messages.push(sentence());

@@ -2,19 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond::query::ast::{Expr, LogExpr, MetricExpr};
+use millpond::query::ast::{LogExpr, LogQlExpr, MetricExpr};
 
-use super::{ApiQuery, ParsedResponse, QueryKind, RANGE, ResponseData, Stream};
+use super::{ApiQuery, ParsedResponse, ParsedResponseData, QueryKind, RANGE, ResultStreamRows};
 use crate::reference::check::{differs, near, points};
 use crate::reference::{
-    EvaluationError, LabelMap, QueryTime, Record, ReferenceResult, apply_pipeline, evaluate_query, matches_selector,
-    step_bounds,
+    EvaluationError, LabelMap, QueryTime, ReferenceRecord, ReferenceResult, apply_pipeline, evaluate_query,
+    matches_selector, step_bounds,
 };
 
 /// The records that may be stored at the time of a response.
 pub struct CandidateRecords<'a> {
     /// The records in the query's time range, each with a flag that is true if it was acknowledged before the query started.
-    pub records: Vec<(&'a Record, bool)>,
+    pub records: Vec<(&'a ReferenceRecord, bool)>,
     /// Whether each record's `position` field holds its real shard and offset, instead of its send order.
     pub offsets_known: bool,
 }
@@ -36,13 +36,13 @@ pub struct CheckedResponse {
 pub fn time_range(question: &ApiQuery, epoch: i64) -> (i64, i64) {
     match &question.what {
         QueryKind::Query { generated, .. } => match (&generated.query, generated.ask) {
-            (Expr::Logs(_), QueryTime::Range { start, end, .. }) => (start, end),
-            (Expr::Logs(_), QueryTime::Instant(time)) => (time, time),
-            (Expr::Metric(expr), QueryTime::Range { start, end, step, .. }) => {
+            (LogQlExpr::Logs(_), QueryTime::Range { start, end, .. }) => (start, end),
+            (LogQlExpr::Logs(_), QueryTime::Instant(time)) => (time, time),
+            (LogQlExpr::Metric(expr), QueryTime::Range { start, end, step, .. }) => {
                 let (first, last) = step_bounds(start, end, step);
                 window_range(expr, first, last)
             }
-            (Expr::Metric(expr), QueryTime::Instant(time)) => window_range(expr, time, time),
+            (LogQlExpr::Metric(expr), QueryTime::Instant(time)) => window_range(expr, time, time),
         },
         QueryKind::Names | QueryKind::Values(_) | QueryKind::Series(_) | QueryKind::Volume(_) => {
             (epoch - RANGE, epoch + RANGE)
@@ -73,14 +73,15 @@ pub fn check_response(
         return Err("the response is partial, but the request did not allow that".to_owned());
     }
     match (&question.what, response) {
-        (QueryKind::Query { generated, .. }, Ok(ParsedResponse { partial, found: ResponseData::Rows(streams) })) => {
-            match (&generated.query, generated.ask) {
-                (Expr::Logs(logs), QueryTime::Range { limit, forward, .. }) => {
-                    LogResultChecker { logs, limit, forward, partial: *partial, known }.check_response(streams)
-                }
-                (Expr::Logs(_) | Expr::Metric(_), _) => Err("got log records for a metric query".to_owned()),
+        (
+            QueryKind::Query { generated, .. },
+            Ok(ParsedResponse { partial, found: ParsedResponseData::Rows(streams) }),
+        ) => match (&generated.query, generated.ask) {
+            (LogQlExpr::Logs(logs), QueryTime::Range { limit, forward, .. }) => {
+                LogResultChecker { logs, limit, forward, partial: *partial, known }.check_response(streams)
             }
-        }
+            (LogQlExpr::Logs(_) | LogQlExpr::Metric(_), _) => Err("got log records for a metric query".to_owned()),
+        },
         (QueryKind::Query { .. }, response) => check_metric_result(question, response, known),
         (_, Err(why)) => Err(format!("the query was rejected: {why}")),
         (what, Ok(response)) => check_metadata_result(what, response, known),
@@ -106,7 +107,7 @@ struct LogResultChecker<'a> {
 }
 
 impl LogResultChecker<'_> {
-    fn check_response(&self, streams: &[Stream]) -> Result<CheckedResponse, String> {
+    fn check_response(&self, streams: &[ResultStreamRows]) -> Result<CheckedResponse, String> {
         let count = streams.iter().map(Vec::len).sum::<usize>();
         if count > self.limit {
             return Err(format!("got {count} records, more than {}", self.limit));
@@ -118,7 +119,7 @@ impl LogResultChecker<'_> {
                 return Err(format!("wrong order: {:?} comes before {:?}", pair[0], pair[1]));
             }
         }
-        let select = |(record, certain): &(&Record, bool)| {
+        let select = |(record, certain): &(&ReferenceRecord, bool)| {
             let (labels, line) = apply_pipeline(record, self.logs)?;
             Some(MatchingRecord {
                 position: record.position,
@@ -143,7 +144,7 @@ impl LogResultChecker<'_> {
     fn check_bounds(
         &self,
         selected: &[MatchingRecord],
-        streams: &[Stream],
+        streams: &[ResultStreamRows],
         count: usize,
     ) -> Result<CheckedResponse, String> {
         let mut expected: BTreeMap<&ResultRow, (u64, Vec<u64>)> = BTreeMap::new();
@@ -196,7 +197,7 @@ fn without_details((mut labels, time, line): ResultRow) -> (ResultRow, bool) {
 }
 
 /// Checks that each label set has exactly the expected records, in order.
-fn check_exact_order(rows: Vec<MatchingRecord>, streams: &[Stream]) -> Result<(), String> {
+fn check_exact_order(rows: Vec<MatchingRecord>, streams: &[ResultStreamRows]) -> Result<(), String> {
     let mut expected: BTreeMap<LabelMap, Vec<(i64, String)>> = BTreeMap::new();
     for MatchingRecord { shown: (labels, time, line), .. } in rows {
         expected.entry(labels).or_default().push((time, line));
@@ -243,7 +244,7 @@ fn check_metric_result(
         }
         (Ok(response), _, _) => response,
     };
-    let ResponseData::Numbers(found) = &response.found else {
+    let ParsedResponseData::Numbers(found) = &response.found else {
         return Err(format!("expected a metric result, but got {:?}", response.found));
     };
     match (least, most) {
@@ -295,7 +296,7 @@ fn check_metadata_result(
     let certain = || known.records.iter().filter(|(_, certain)| *certain).map(|(record, _)| *record);
     let possible = || known.records.iter().map(|(record, _)| *record);
     match (what, &response.found) {
-        (QueryKind::Names | QueryKind::Values(_), ResponseData::Texts(found)) => {
+        (QueryKind::Names | QueryKind::Values(_), ParsedResponseData::Texts(found)) => {
             let texts = |streams: BTreeSet<&LabelMap>| -> BTreeSet<String> {
                 let texts = streams.into_iter().flat_map(|labels| match what {
                     QueryKind::Values(name) => labels.get(name).into_iter().collect::<Vec<_>>(),
@@ -308,13 +309,13 @@ fn check_metadata_result(
             let (least, most) = (streams(certain()), streams(possible()));
             check_set_bounds(&texts(least), found, &texts(most), response.partial)
         }
-        (QueryKind::Series(selector), ResponseData::Series(found)) => {
+        (QueryKind::Series(selector), ParsedResponseData::Series(found)) => {
             let logs = self::selector(selector);
             let least = streams(certain().filter(|record| matches_selector(record, &logs)));
             let most = streams(possible().filter(|record| matches_selector(record, &logs)));
             check_set_bounds(&least, &found.iter().collect(), &most, response.partial)
         }
-        (QueryKind::Volume(selector), ResponseData::Numbers(found)) => {
+        (QueryKind::Volume(selector), ParsedResponseData::Numbers(found)) => {
             let nothing = ReferenceResult::Vector(Vec::new());
             let logs = self::selector(selector);
             let least = if response.partial { nothing } else { volume(certain(), &logs) };
@@ -326,17 +327,17 @@ fn check_metadata_result(
 
 fn selector(text: &str) -> LogExpr {
     match millpond::query::parser::parse(text) {
-        Ok(Expr::Logs(logs)) => logs,
-        Ok(Expr::Metric(_)) | Err(_) => panic!("{text} is not a selector"),
+        Ok(LogQlExpr::Logs(logs)) => logs,
+        Ok(LogQlExpr::Metric(_)) | Err(_) => panic!("{text} is not a selector"),
     }
 }
 
-fn streams<'a>(records: impl Iterator<Item = &'a Record>) -> BTreeSet<&'a LabelMap> {
+fn streams<'a>(records: impl Iterator<Item = &'a ReferenceRecord>) -> BTreeSet<&'a LabelMap> {
     records.map(|record| &record.labels).collect()
 }
 
 /// Returns the bytes of lines and metadata per client.
-fn volume<'a>(records: impl Iterator<Item = &'a Record>, logs: &LogExpr) -> ReferenceResult {
+fn volume<'a>(records: impl Iterator<Item = &'a ReferenceRecord>, logs: &LogExpr) -> ReferenceResult {
     let mut bytes: BTreeMap<LabelMap, f64> = BTreeMap::new();
     for record in records.filter(|record| matches_selector(record, logs)) {
         let beside: usize = record.metadata.iter().map(|(name, value)| name.len() + value.len()).sum();

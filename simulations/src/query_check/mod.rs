@@ -17,9 +17,9 @@ use crate::reference::QueryTime;
 use crate::reference::generate::GeneratedQuery;
 
 pub use check::{CandidateRecords, CheckedResponse, check_response, time_range};
-pub use random_queries::QueryContext;
+pub use random_queries::QueryGenerationContext;
 pub(crate) use random_queries::{question, tail};
-pub use response::{ParsedResponse, ResponseData, Stream, parse_response};
+pub use response::{ParsedResponse, ParsedResponseData, ResultStreamRows, parse_response};
 
 /// All record timestamps are within this many nanoseconds of the start of the run.
 pub const RANGE: i64 = 3_600 * 1_000_000_000;

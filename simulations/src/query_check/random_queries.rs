@@ -4,7 +4,7 @@
 use millpond::query::parser;
 
 use super::{ApiQuery, QueryKind};
-use crate::case::Knobs;
+use crate::case::SimulationKnobs;
 use crate::generator::SimRng;
 use crate::reference::QueryTime;
 use crate::reference::generate::GeneratedQuery;
@@ -15,8 +15,8 @@ const MILLISECOND: i64 = 1_000_000;
 
 /// Facts about the workload's records that guide query generation.
 #[derive(Clone, Copy, Debug)]
-pub struct QueryContext<'a> {
-    pub knobs: &'a Knobs,
+pub struct QueryGenerationContext<'a> {
+    pub knobs: &'a SimulationKnobs,
     /// The earliest possible record timestamp.
     pub from: i64,
     /// The latest possible record timestamp.
@@ -28,7 +28,7 @@ pub struct QueryContext<'a> {
 }
 
 /// Generates a random query API request.
-pub(crate) fn question(rng: &mut SimRng, context: QueryContext<'_>) -> ApiQuery {
+pub(crate) fn question(rng: &mut SimRng, context: QueryGenerationContext<'_>) -> ApiQuery {
     let mut generator = QueryGenerator { rng, context, monotonic: true };
     let what = match generator.rng.below(20) {
         0 => QueryKind::Names,
@@ -43,7 +43,7 @@ pub(crate) fn question(rng: &mut SimRng, context: QueryContext<'_>) -> ApiQuery 
 }
 
 /// Generates a log query for a tail. Every output line starts with the record's original line.
-pub(crate) fn tail(rng: &mut SimRng, context: QueryContext<'_>) -> String {
+pub(crate) fn tail(rng: &mut SimRng, context: QueryGenerationContext<'_>) -> String {
     let mut generator = QueryGenerator { rng, context, monotonic: true };
     let text = loop {
         let text = generator.logs();
@@ -56,7 +56,7 @@ pub(crate) fn tail(rng: &mut SimRng, context: QueryContext<'_>) -> String {
 
 struct QueryGenerator<'a> {
     rng: &'a mut SimRng,
-    context: QueryContext<'a>,
+    context: QueryGenerationContext<'a>,
     /// Whether the query is monotonic: adding a record never decreases a value in the result.
     monotonic: bool,
 }
@@ -103,7 +103,7 @@ impl QueryGenerator<'_> {
 
     /// Returns a time range that usually contains records, and often starts or ends exactly at a record's timestamp.
     fn times(&mut self) -> (i64, i64) {
-        let QueryContext { from, to, anchor, .. } = self.context;
+        let QueryGenerationContext { from, to, anchor, .. } = self.context;
         let length = *self.rng.pick(&[1, 1, 2, 3, 3, 5, 8, 60]) * SECOND;
         match self.rng.below(4) {
             0 => (anchor, anchor + length),
@@ -117,7 +117,7 @@ impl QueryGenerator<'_> {
 
     /// Returns an evaluation time that usually has records, and often puts a record exactly on a window boundary.
     fn time(&mut self) -> i64 {
-        let QueryContext { from, to, anchor, .. } = self.context;
+        let QueryGenerationContext { from, to, anchor, .. } = self.context;
         match self.rng.below(3) {
             0 => anchor + *self.rng.pick(&[0, 1, 2, 5]) * SECOND,
             _ => from + self.milliseconds(to - from + SECOND),
@@ -361,8 +361,13 @@ mod tests {
     fn every_generated_query_parses() {
         let knobs = crate::generator::generate_case(1, 3).knobs;
         for seed in 0..60 {
-            let context =
-                QueryContext { knobs: &knobs, from: 0, to: 9 * SECOND, anchor: SECOND, offsets_known: seed % 2 == 0 };
+            let context = QueryGenerationContext {
+                knobs: &knobs,
+                from: 0,
+                to: 9 * SECOND,
+                anchor: SECOND,
+                offsets_known: seed % 2 == 0,
+            };
             let mut rng = SimRng::new(seed, "questions");
             for _ in 0..10 {
                 let _ = question(&mut rng, context);

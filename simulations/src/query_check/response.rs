@@ -12,14 +12,14 @@ use crate::reference::{LabelMap, QueryTime, ReferenceResult, step_bounds};
 pub struct ParsedResponse {
     /// Whether the response is marked as missing a shard.
     pub partial: bool,
-    pub found: ResponseData,
+    pub found: ParsedResponseData,
 }
 
 /// The data in a response.
 #[derive(Clone, Debug, PartialEq)]
-pub enum ResponseData {
+pub enum ParsedResponseData {
     /// Log records, grouped by stream.
-    Rows(Vec<Stream>),
+    Rows(Vec<ResultStreamRows>),
     /// A metric result.
     Numbers(ReferenceResult),
     /// Label names or values.
@@ -29,7 +29,7 @@ pub enum ResponseData {
 }
 
 /// The records of one result stream, in order: labels (including extracted ones), timestamp and line.
-pub type Stream = Vec<(LabelMap, i64, String)>;
+pub type ResultStreamRows = Vec<(LabelMap, i64, String)>;
 
 /// Parses a response body. Returns `None` if it is not a valid response to `question`.
 pub fn parse_response(question: &ApiQuery, body: &[u8]) -> Option<ParsedResponse> {
@@ -38,12 +38,14 @@ pub fn parse_response(question: &ApiQuery, body: &[u8]) -> Option<ParsedResponse
     let data = &whole["data"];
     let found = match &question.what {
         QueryKind::Names | QueryKind::Values(_) => {
-            ResponseData::Texts(data.as_array()?.iter().map(text).collect::<Option<_>>()?)
+            ParsedResponseData::Texts(data.as_array()?.iter().map(text).collect::<Option<_>>()?)
         }
-        QueryKind::Series(_) => ResponseData::Series(data.as_array()?.iter().map(set).collect::<Option<_>>()?),
+        QueryKind::Series(_) => ParsedResponseData::Series(data.as_array()?.iter().map(set).collect::<Option<_>>()?),
         QueryKind::Volume(_) => numbers(data, None)?,
         QueryKind::Query { generated, .. } => match data["resultType"].as_str()? {
-            "streams" => ResponseData::Rows(data["result"].as_array()?.iter().map(stream).collect::<Option<_>>()?),
+            "streams" => {
+                ParsedResponseData::Rows(data["result"].as_array()?.iter().map(stream).collect::<Option<_>>()?)
+            }
             _ => numbers(data, Some(generated.ask))?,
         },
     };
@@ -58,7 +60,7 @@ fn set(value: &Value) -> Option<LabelMap> {
     value.as_object()?.iter().map(|(name, value)| Some((name.clone(), text(value)?))).collect()
 }
 
-fn stream(stream: &Value) -> Option<Stream> {
+fn stream(stream: &Value) -> Option<ResultStreamRows> {
     let of_stream = set(&stream["stream"])?;
     let row = |value: &Value| {
         let mut labels = of_stream.clone();
@@ -73,10 +75,10 @@ fn stream(stream: &Value) -> Option<Stream> {
     stream["values"].as_array()?.iter().map(row).collect()
 }
 
-fn numbers(data: &Value, ask: Option<QueryTime>) -> Option<ResponseData> {
+fn numbers(data: &Value, ask: Option<QueryTime>) -> Option<ParsedResponseData> {
     let result = &data["result"];
     let series = || result.as_array().map(|series| series.iter());
-    Some(ResponseData::Numbers(match data["resultType"].as_str()? {
+    Some(ParsedResponseData::Numbers(match data["resultType"].as_str()? {
         "scalar" => ReferenceResult::Scalar(sample(result)?.1),
         "vector" => {
             let one = |series: &Value| Some((set(&series["metric"])?, sample(&series["value"])?.1));

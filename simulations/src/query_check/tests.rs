@@ -3,19 +3,19 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::reference::Record;
-use crate::workload::line::{self, Format, LineFields};
+use crate::reference::ReferenceRecord;
+use crate::workload::line::{self, LineFields, WorkloadLineFormat};
 
 const SECOND: i64 = 1_000_000_000;
 
 /// Returns one record per second, starting at one second.
-fn records(count: u64) -> Vec<Record> {
-    let record = |id: u64| Record {
+fn records(count: u64) -> Vec<ReferenceRecord> {
+    let record = |id: u64| ReferenceRecord {
         timestamp: (1 + id as i64) * SECOND,
         position: (0, id),
         labels: line::labels(0, 0),
         metadata: LineFields::of(id).metadata(),
-        line: line::write(id, 0, Format::Logfmt, "db "),
+        line: line::write(id, 0, WorkloadLineFormat::Logfmt, "db "),
     };
     (0..count).map(record).collect()
 }
@@ -32,8 +32,8 @@ fn all(limit: usize) -> QueryTime {
 }
 
 /// Returns a response body with these records.
-fn response_body(records: &[&Record]) -> Value {
-    let value = |record: &&Record| {
+fn response_body(records: &[&ReferenceRecord]) -> Value {
+    let value = |record: &&ReferenceRecord| {
         let beside: serde_json::Map<String, Value> =
             record.metadata.iter().map(|(name, value)| (name.clone(), value.as_str().into())).collect();
         json!([record.timestamp.to_string(), record.line, { "structuredMetadata": beside }])
@@ -44,7 +44,12 @@ fn response_body(records: &[&Record]) -> Value {
 }
 
 /// Checks a response, treating the last `open` records as unacknowledged.
-fn check_body(question: &ApiQuery, body: &Value, records: &[Record], open: usize) -> Result<CheckedResponse, String> {
+fn check_body(
+    question: &ApiQuery,
+    body: &Value,
+    records: &[ReferenceRecord],
+    open: usize,
+) -> Result<CheckedResponse, String> {
     let received = parse_response(question, body.to_string().as_bytes()).expect("the response is valid for the query");
     let certain = records.len() - open;
     let records = records.iter().enumerate().map(|(at, record)| (record, at < certain)).collect();
@@ -56,7 +61,7 @@ fn check_body(question: &ApiQuery, body: &Value, records: &[Record], open: usize
 #[test]
 fn acknowledged_records_are_required_and_others_are_optional() {
     let (records, question) = (records(4), question("{app=\"sim\"} |= \"id\"", all(10), true));
-    let checked = |shown: &[&Record], open| check_body(&question, &response_body(shown), &records, open);
+    let checked = |shown: &[&ReferenceRecord], open| check_body(&question, &response_body(shown), &records, open);
     let [first, second, third, last] = &records[..] else { panic!("expected four records") };
     let whole = checked(&[first, second, third, last], 0).unwrap();
     assert_eq!((whole.found.len(), whole.missed.len(), whole.exact, whole.truncated), (4, 0, true, false));
@@ -65,7 +70,7 @@ fn acknowledged_records_are_required_and_others_are_optional() {
     assert!(checked(&[first, second, last], 1).unwrap_err().contains("0 times that was stored 1 times"));
     assert!(checked(&[first, second, second, third], 1).unwrap_err().contains("duplicated record 2 times"));
     assert!(checked(&[second, first, third], 1).unwrap_err().contains("comes before"));
-    let unsent = Record { line: "id=9 level=info".to_owned(), ..first.clone() };
+    let unsent = ReferenceRecord { line: "id=9 level=info".to_owned(), ..first.clone() };
     assert!(
         checked(&[first, &unsent, second, third], 1).unwrap_err().contains("unexpected or duplicated record 1 times")
     );
@@ -75,7 +80,7 @@ fn acknowledged_records_are_required_and_others_are_optional() {
 fn a_limit_may_only_cut_off_the_last_records() {
     let (records, question) = (records(4), question("{app=\"sim\"}", all(2), true));
     let [first, second, third, last] = &records[..] else { panic!("expected four records") };
-    let checked = |shown: &[&Record]| check_body(&question, &response_body(shown), &records, 1);
+    let checked = |shown: &[&ReferenceRecord]| check_body(&question, &response_body(shown), &records, 1);
     let cut = checked(&[first, second]).unwrap();
     assert_eq!((cut.found, cut.missed, cut.truncated), (vec![0, 1], vec![], true));
     assert!(checked(&[first, third]).unwrap_err().contains("0 times"));

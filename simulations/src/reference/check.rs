@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::ops::AddAssign;
 
 use anyhow::{Context as _, Result};
-use millpond::query::ast::{AggregateOp, Expr, MetricExpr};
+use millpond::query::ast::{AggregateOp, LogQlExpr, MetricExpr};
 use millpond::query::error::QueryError;
 
 use super::engine::EngineShards;
 use super::generate::{self, GeneratedQuery};
-use super::{EvaluationError, LabelMap, QueryTime, Record, ReferenceResult, evaluate_query};
+use super::{EvaluationError, LabelMap, QueryTime, ReferenceRecord, ReferenceResult, evaluate_query};
 use crate::generator::SimRng;
 
 /// Number of queries per seed. They all run on the same data.
@@ -29,12 +29,12 @@ pub struct ComparisonReport {
     pub failed: u64,
     /// How often each LogQL construct was used.
     pub constructs: BTreeMap<String, u64>,
-    pub differences: Vec<Difference>,
+    pub differences: Vec<EvaluatorMismatch>,
 }
 
 /// A query for which the engine and the reference evaluator disagree.
 #[derive(Clone, Debug)]
-pub struct Difference {
+pub struct EvaluatorMismatch {
     pub seed: u64,
     /// The index of this query among the queries generated from the seed.
     pub number: u64,
@@ -58,7 +58,7 @@ impl AddAssign for ComparisonReport {
 pub fn run(seed: u64) -> Result<ComparisonReport> {
     let batches = generate::data::batches(&mut SimRng::new(seed, "logql data"));
     let world = EngineShards::new(&batches).with_context(|| format!("storing the records of seed {seed}"))?;
-    let records: Vec<Record> = batches.into_iter().flat_map(|batch| batch.records).collect();
+    let records: Vec<ReferenceRecord> = batches.into_iter().flat_map(|batch| batch.records).collect();
     let mut rng = SimRng::new(seed, "logql queries");
     let mut report = ComparisonReport::default();
     for number in 0..QUERIES {
@@ -80,7 +80,7 @@ pub fn run(seed: u64) -> Result<ComparisonReport> {
         };
         report.differences.extend(what.map(|what| {
             let GeneratedQuery { query, ask } = generated;
-            Difference { seed, number, query: query.to_string(), ask, what }
+            EvaluatorMismatch { seed, number, query: query.to_string(), ask, what }
         }));
     }
     Ok(report)
@@ -96,7 +96,7 @@ fn is_non_empty(answer: &ReferenceResult) -> bool {
 }
 
 fn compare(
-    records: &[Record],
+    records: &[ReferenceRecord],
     generated: &GeneratedQuery,
     expected: Result<ReferenceResult, EvaluationError>,
     found: Result<ReferenceResult, QueryError>,
@@ -118,7 +118,7 @@ fn compare(
 /// Describes the difference between two results, if any. Floats are compared with a tolerance, and ties in rankings may be broken either
 /// way.
 pub(crate) fn differs<'a>(
-    records: impl IntoIterator<Item = &'a Record>,
+    records: impl IntoIterator<Item = &'a ReferenceRecord>,
     generated: &GeneratedQuery,
     expected: &ReferenceResult,
     found: &ReferenceResult,
@@ -126,11 +126,11 @@ pub(crate) fn differs<'a>(
     let same = match (&generated.query, expected, found) {
         (_, ReferenceResult::Rows(expected), ReferenceResult::Rows(found)) => expected == found,
         (_, ReferenceResult::Scalar(expected), ReferenceResult::Scalar(found)) => near(*expected, *found),
-        (Expr::Metric(MetricExpr::Aggregate { op, inner, .. }), _, _) if is_ranking(*op) => {
+        (LogQlExpr::Metric(MetricExpr::Aggregate { op, inner, .. }), _, _) if is_ranking(*op) => {
             rankings_match(records, inner, generated.ask, expected, found)
         }
         (
-            Expr::Metric(MetricExpr::Aggregate { op: AggregateOp::Sort | AggregateOp::SortDesc, .. }),
+            LogQlExpr::Metric(MetricExpr::Aggregate { op: AggregateOp::Sort | AggregateOp::SortDesc, .. }),
             ReferenceResult::Vector(in_order),
             ReferenceResult::Vector(found_order),
         ) => {
@@ -147,17 +147,17 @@ fn is_ranking(op: AggregateOp) -> bool {
 }
 
 /// The values of a metric result, by series and step index.
-pub(crate) type Points = BTreeMap<(LabelMap, u32), f64>;
+pub(crate) type MetricPointMap = BTreeMap<(LabelMap, u32), f64>;
 
-pub(crate) fn points(answer: &ReferenceResult) -> Points {
+pub(crate) fn points(answer: &ReferenceResult) -> MetricPointMap {
     match answer {
-        ReferenceResult::Rows(_) => Points::new(),
+        ReferenceResult::Rows(_) => MetricPointMap::new(),
         ReferenceResult::Matrix(series) => {
             let all = series.iter().flat_map(|(labels, points)| points.iter().map(move |point| (labels, point)));
             all.map(|(labels, (point, value))| ((labels.clone(), *point), *value)).collect()
         }
         ReferenceResult::Vector(series) => series.iter().map(|(labels, value)| ((labels.clone(), 0), *value)).collect(),
-        ReferenceResult::Scalar(number) => Points::from([((LabelMap::new(), 0), *number)]),
+        ReferenceResult::Scalar(number) => MetricPointMap::from([((LabelMap::new(), 0), *number)]),
     }
 }
 
@@ -168,7 +168,7 @@ pub(crate) fn near(left: f64, right: f64) -> bool {
         || (left - right).abs() <= (left.abs().max(right.abs()) * RELATIVE_TOLERANCE).max(ABSOLUTE_TOLERANCE)
 }
 
-fn points_match(expected: &Points, found: &Points) -> bool {
+fn points_match(expected: &MetricPointMap, found: &MetricPointMap) -> bool {
     expected.len() == found.len()
         && expected.iter().zip(found).all(|(expected, found)| expected.0 == found.0 && near(*expected.1, *found.1))
 }
@@ -176,7 +176,7 @@ fn points_match(expected: &Points, found: &Points) -> bool {
 /// Compares `topk` or `bottomk` results, allowing for ties. Each step must have the same values, and each returned series must really have
 /// its value.
 fn rankings_match<'a>(
-    records: impl IntoIterator<Item = &'a Record>,
+    records: impl IntoIterator<Item = &'a ReferenceRecord>,
     inner: &MetricExpr,
     ask: QueryTime,
     expected: &ReferenceResult,
@@ -188,7 +188,7 @@ fn rankings_match<'a>(
         values.sort_unstable();
         values
     };
-    let Ok(all) = evaluate_query(records, &Expr::Metric(inner.clone()), ask) else { return false };
+    let Ok(all) = evaluate_query(records, &LogQlExpr::Metric(inner.clone()), ask) else { return false };
     let all = points(&all);
     values(expected) == values(found) && points(found).iter().all(|(series, value)| all.get(series) == Some(value))
 }

@@ -6,22 +6,22 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use millpond::block::l0;
-use millpond::id::{IdempotencyKey, Index, ShardId, Term};
+use millpond::id::{IdempotencyKey, RaftIndex, ShardId, Term};
 use millpond::label::Labels;
 use millpond::query::ShardView;
-use millpond::query::ast::Expr;
+use millpond::query::ast::LogQlExpr;
 use millpond::query::error::QueryError;
 use millpond::query::merge::{ResultData, ResultMerger, ResultRecord};
 use millpond::query::partial::PartialResult;
-use millpond::query::plan::{Direction, Query, RangeParameters, ShardRequest};
-use millpond::query::scan::Scan;
+use millpond::query::plan::{Query, RangeParameters, ShardRequest, SortDirection};
+use millpond::query::scan::ShardScan;
 use millpond::record::{Record as Stored, StreamRecords};
 use millpond::shard::{Command, SealJob, Shard, ShardApplyResult, ShardError, ShardOptions, SubBatch};
 use millpond::storage::lossy::LossyDisk;
 use millpond::storage::segment::{Segment, SegmentWriter};
 
-use super::generate::data::Batch;
-use super::{LabelMap, QueryTime, Record, ReferenceResult, Row};
+use super::generate::data::ReferenceRecordBatch;
+use super::{LabelMap, QueryTime, ReferenceLogRow, ReferenceRecord, ReferenceResult};
 
 const TENANT: &str = "t";
 
@@ -29,7 +29,7 @@ const TENANT: &str = "t";
 pub(super) struct EngineShards(Vec<ShardView>);
 
 impl EngineShards {
-    pub(super) fn new(batches: &[Batch]) -> Result<Self> {
+    pub(super) fn new(batches: &[ReferenceRecordBatch]) -> Result<Self> {
         let disk = LossyDisk::new(1);
         let mut shards: Vec<u32> = batches.iter().map(|batch| batch.shard).collect();
         shards.sort_unstable();
@@ -41,14 +41,14 @@ impl EngineShards {
     /// Runs the query's text through the engine. The shards' partial results are merged starting with shard index `first`.
     pub(super) fn answer(
         &self,
-        query: &Expr,
+        query: &LogQlExpr,
         ask: QueryTime,
         first: usize,
     ) -> Result<Result<ReferenceResult, QueryError>> {
         let text = query.to_string();
         let parsed = match ask {
             QueryTime::Range { start, end, step, limit, forward } => {
-                let direction = if forward { Direction::Forward } else { Direction::Backward };
+                let direction = if forward { SortDirection::Forward } else { SortDirection::Backward };
                 let parameters = RangeParameters { start, end, step: Some(step), limit: Some(limit as u64), direction };
                 Query::range(&text, parameters)
             }
@@ -59,8 +59,8 @@ impl EngineShards {
             Err(error) => return Ok(Err(error)),
         };
         let same = match &parsed {
-            Query::Logs(logs) => *query == Expr::Logs(logs.logs.clone()),
-            Query::Metric(metric) => *query == Expr::Metric(metric.expr.clone()),
+            Query::Logs(logs) => *query == LogQlExpr::Logs(logs.logs.clone()),
+            Query::Metric(metric) => *query == LogQlExpr::Metric(metric.expr.clone()),
             Query::Streams(_) | Query::Overview(_) => false,
         };
         ensure!(same, "the printed query parsed as a different query: {parsed:?}");
@@ -84,12 +84,16 @@ impl EngineShards {
 
 fn scan_via_wire(request: &ShardRequest, view: &ShardView) -> Result<PartialResult, QueryError> {
     let request = ShardRequest::decode(&request.encode())?;
-    let mut scan = Scan::new(&request, view)?;
+    let mut scan = ShardScan::new(&request, view)?;
     while scan.step()? {}
     PartialResult::decode(&scan.finish().encode()?)
 }
 
-fn view<'a>(disk: &LossyDisk, id: ShardId, batches: impl Iterator<Item = &'a Batch>) -> Result<ShardView> {
+fn view<'a>(
+    disk: &LossyDisk,
+    id: ShardId,
+    batches: impl Iterator<Item = &'a ReferenceRecordBatch>,
+) -> Result<ShardView> {
     let mut shard = Shard::new(id, ShardOptions::default());
     let (mut index, mut segments) = (0, Vec::new());
     let mut encoder = l0::BatchEncoder::new();
@@ -105,10 +109,11 @@ fn view<'a>(disk: &LossyDisk, id: ShardId, batches: impl Iterator<Item = &'a Bat
             streams_max: None,
             batch: batch_bytes,
         };
-        shard.apply(Index(index), Term(1), &Command::encode_batch(&[sub])).context("applying a batch")?;
+        shard.apply(RaftIndex(index), Term(1), &Command::encode_batch(&[sub])).context("applying a batch")?;
         if batch.seal {
             index += 1;
-            let applied = shard.apply(Index(index), Term(1), &Command::encode_seal(Index(0))).context("sealing")?;
+            let applied =
+                shard.apply(RaftIndex(index), Term(1), &Command::encode_seal(RaftIndex(0))).context("sealing")?;
             let ShardApplyResult::Seal(job) = applied else { bail!("a seal command did not produce a seal job") };
             segments.push(sealed(disk, &job)?);
             shard.release_sealed(job.position().index);
@@ -118,7 +123,7 @@ fn view<'a>(disk: &LossyDisk, id: ShardId, batches: impl Iterator<Item = &'a Bat
     Ok(ShardView { shard: id, first, end, head: shard.view(), segments })
 }
 
-fn stream(record: &Record) -> StreamRecords {
+fn stream(record: &ReferenceRecord) -> StreamRecords {
     let labels = Labels::new(record.labels.iter().map(|(name, value)| (name.as_str(), value.as_str())));
     let metadata = record.metadata.iter().map(|(name, value)| (name.as_str().into(), value.as_str().into())).collect();
     StreamRecords {
@@ -159,7 +164,7 @@ fn answer(outcome: ResultData) -> ReferenceResult {
 }
 
 /// Converts a record to a result row. Metadata becomes labels, with the suffix `_extracted` if a stream label has the same name.
-pub(crate) fn row(record: ResultRecord) -> Row {
+pub(crate) fn row(record: ResultRecord) -> ReferenceLogRow {
     let mut labels = set(&record.labels);
     for (name, value) in record.metadata {
         let name = if record.labels.get(&name).is_some() { format!("{name}_extracted") } else { name };

@@ -3,21 +3,21 @@
 use std::collections::BTreeMap;
 
 use millpond::query::ast::{
-    AggregateOp, BinaryOp, Cardinality, Grouping, MetricExpr, RangeExpr, RangeOp, VectorMatching,
+    AggregateOp, BinaryOp, LabelGrouping, MatchCardinality, MetricExpr, RangeExpr, RangeOp, VectorMatching,
 };
 
 use super::pipeline::comparison_holds;
-use super::samples::{Sample, evaluate_range, grouped, samples};
-use super::{EvaluationError, LabelMap, Record, ReferenceResult, texts};
+use super::samples::{ReferenceSample, evaluate_range, grouped, samples};
+use super::{EvaluationError, LabelMap, ReferenceRecord, ReferenceResult, texts};
 
 /// The value of an expression at one point in time.
-pub(super) enum Value {
+pub(super) enum MetricExprValue {
     Scalar(f64),
     /// Series and their values. The order only matters if the outermost expression sorts.
     Vector(Vec<(LabelMap, f64)>),
 }
 
-impl Value {
+impl MetricExprValue {
     pub(super) fn answer(self) -> ReferenceResult {
         match self {
             Self::Scalar(number) => ReferenceResult::Scalar(number),
@@ -34,14 +34,14 @@ impl Value {
     }
 }
 
-pub(super) struct Evaluator<'a> {
-    records: Vec<&'a Record>,
+pub(super) struct ReferenceMetricEvaluator<'a> {
+    records: Vec<&'a ReferenceRecord>,
     /// Caches the samples of each range expression by its address, since they do not depend on the evaluation time.
-    selected: BTreeMap<*const RangeExpr, Vec<Sample>>,
+    selected: BTreeMap<*const RangeExpr, Vec<ReferenceSample>>,
 }
 
-impl<'a> Evaluator<'a> {
-    pub(super) fn new(records: Vec<&'a Record>) -> Self {
+impl<'a> ReferenceMetricEvaluator<'a> {
+    pub(super) fn new(records: Vec<&'a ReferenceRecord>) -> Self {
         Self { records, selected: BTreeMap::new() }
     }
 
@@ -49,7 +49,7 @@ impl<'a> Evaluator<'a> {
     fn ranged(
         &mut self,
         range: &RangeExpr,
-        above: Option<&Grouping>,
+        above: Option<&LabelGrouping>,
         time: i64,
     ) -> Result<Vec<(LabelMap, f64)>, EvaluationError> {
         let groups = range.grouping.as_ref().or(above);
@@ -57,11 +57,11 @@ impl<'a> Evaluator<'a> {
         evaluate_range(range, samples, time)
     }
 
-    pub(super) fn at(&mut self, expr: &MetricExpr, time: i64) -> Result<Value, EvaluationError> {
+    pub(super) fn at(&mut self, expr: &MetricExpr, time: i64) -> Result<MetricExprValue, EvaluationError> {
         Ok(match expr {
-            MetricExpr::Number(number) => Value::Scalar(*number),
-            MetricExpr::Vector(number) => Value::Vector(vec![(LabelMap::new(), *number)]),
-            MetricExpr::Range(range) => Value::Vector(self.ranged(range, None, time)?),
+            MetricExpr::Number(number) => MetricExprValue::Scalar(*number),
+            MetricExpr::Vector(number) => MetricExprValue::Vector(vec![(LabelMap::new(), *number)]),
+            MetricExpr::Range(range) => MetricExprValue::Vector(self.ranged(range, None, time)?),
             MetricExpr::Aggregate { op, parameter, grouping, inner } => {
                 let series = if let MetricExpr::Range(range) = &**inner
                     && can_push_down_grouping(*op, range.op)
@@ -70,21 +70,25 @@ impl<'a> Evaluator<'a> {
                 } else {
                     self.at(inner, time)?.series()
                 };
-                Value::Vector(aggregate(*op, *parameter, grouping, series))
+                MetricExprValue::Vector(aggregate(*op, *parameter, grouping, series))
             }
             MetricExpr::Binary { op, bool_modifier, matching, cardinality, left, right } => {
-                let operator = Operator { op: *op, gives_bool: *bool_modifier, matching, cardinality };
+                let operator = VectorBinaryOperator { op: *op, gives_bool: *bool_modifier, matching, cardinality };
                 match (self.at(left, time)?, self.at(right, time)?) {
-                    (Value::Scalar(left), Value::Scalar(right)) => Value::Scalar(operator.number(left, right)),
-                    (Value::Vector(left), Value::Scalar(right)) => {
+                    (MetricExprValue::Scalar(left), MetricExprValue::Scalar(right)) => {
+                        MetricExprValue::Scalar(operator.number(left, right))
+                    }
+                    (MetricExprValue::Vector(left), MetricExprValue::Scalar(right)) => {
                         let value = |(labels, left)| Some((labels, operator.apply_to_sample(left, left, right)?));
-                        Value::Vector(left.into_iter().filter_map(value).collect())
+                        MetricExprValue::Vector(left.into_iter().filter_map(value).collect())
                     }
-                    (Value::Scalar(left), Value::Vector(right)) => {
+                    (MetricExprValue::Scalar(left), MetricExprValue::Vector(right)) => {
                         let value = |(labels, right)| Some((labels, operator.apply_to_sample(right, left, right)?));
-                        Value::Vector(right.into_iter().filter_map(value).collect())
+                        MetricExprValue::Vector(right.into_iter().filter_map(value).collect())
                     }
-                    (Value::Vector(left), Value::Vector(right)) => Value::Vector(operator.vectors(left, right)?),
+                    (MetricExprValue::Vector(left), MetricExprValue::Vector(right)) => {
+                        MetricExprValue::Vector(operator.vectors(left, right)?)
+                    }
                 }
             }
             MetricExpr::LabelReplace { inner, to, replacement, from, regex } => {
@@ -99,7 +103,7 @@ impl<'a> Evaluator<'a> {
                         labels.retain(|_, value| !value.is_empty());
                     }
                 }
-                Value::Vector(require_unique_labels(series)?)
+                MetricExprValue::Vector(require_unique_labels(series)?)
             }
         })
     }
@@ -134,7 +138,7 @@ fn require_unique_labels(series: Vec<(LabelMap, f64)>) -> Result<Vec<(LabelMap, 
 fn aggregate(
     op: AggregateOp,
     parameter: Option<u32>,
-    grouping: &Grouping,
+    grouping: &LabelGrouping,
     series: Vec<(LabelMap, f64)>,
 ) -> Vec<(LabelMap, f64)> {
     let mut groups: BTreeMap<LabelMap, Vec<(LabelMap, f64)>> = BTreeMap::new();
@@ -166,14 +170,14 @@ fn aggregate(
     groups.into_iter().flat_map(one).collect()
 }
 
-struct Operator<'a> {
+struct VectorBinaryOperator<'a> {
     op: BinaryOp,
     gives_bool: bool,
     matching: &'a VectorMatching,
-    cardinality: &'a Cardinality,
+    cardinality: &'a MatchCardinality,
 }
 
-impl Operator<'_> {
+impl VectorBinaryOperator<'_> {
     /// Applies the operator to two numbers. A comparison gives 0 or 1.
     fn number(&self, left: f64, right: f64) -> f64 {
         match self.op {
@@ -200,8 +204,8 @@ impl Operator<'_> {
     /// Returns the labels on which series are matched.
     fn key(&self, labels: &LabelMap) -> LabelMap {
         match self.matching {
-            VectorMatching::On(names) => grouped(&Grouping::By(names.clone()), labels),
-            VectorMatching::Ignoring(names) => grouped(&Grouping::Without(names.clone()), labels),
+            VectorMatching::On(names) => grouped(&LabelGrouping::By(names.clone()), labels),
+            VectorMatching::Ignoring(names) => grouped(&LabelGrouping::Without(names.clone()), labels),
         }
     }
 
@@ -226,9 +230,13 @@ impl Operator<'_> {
             | BinaryOp::Modulo
             | BinaryOp::Power
             | BinaryOp::Compare(_) => match self.cardinality {
-                Cardinality::OneToOne => self.joined(&left, &right, None, |value, other| (value, other)),
-                Cardinality::ManyToOne(taken) => self.joined(&left, &right, Some(taken), |value, other| (value, other)),
-                Cardinality::OneToMany(taken) => self.joined(&right, &left, Some(taken), |value, other| (other, value)),
+                MatchCardinality::OneToOne => self.joined(&left, &right, None, |value, other| (value, other)),
+                MatchCardinality::ManyToOne(taken) => {
+                    self.joined(&left, &right, Some(taken), |value, other| (value, other))
+                }
+                MatchCardinality::OneToMany(taken) => {
+                    self.joined(&right, &left, Some(taken), |value, other| (other, value))
+                }
             },
         }
     }

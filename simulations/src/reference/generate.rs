@@ -9,7 +9,7 @@ pub mod data;
 mod metrics;
 mod stages;
 
-use millpond::query::ast::Expr;
+use millpond::query::ast::LogQlExpr;
 
 use super::QueryTime;
 use crate::generator::SimRng;
@@ -20,7 +20,7 @@ pub use constructs::{constructs, used};
 /// A generated query and its time parameters.
 #[derive(Clone, Debug)]
 pub struct GeneratedQuery {
-    pub query: Expr,
+    pub query: LogQlExpr,
     pub ask: QueryTime,
 }
 
@@ -28,12 +28,12 @@ pub struct GeneratedQuery {
 pub(crate) fn query(rng: &mut SimRng) -> GeneratedQuery {
     if rng.below(100) < 40 {
         let kind = stages::LineKind::random(rng);
-        let query = Expr::Logs(stages::logs(rng, kind));
+        let query = LogQlExpr::Logs(stages::logs(rng, kind));
         return GeneratedQuery { query, ask: range(rng) };
     }
     let (expr, instant) = metrics::expr(rng);
     let ask = if instant { QueryTime::Instant(time(rng)) } else { range(rng) };
-    GeneratedQuery { query: Expr::Metric(expr), ask }
+    GeneratedQuery { query: LogQlExpr::Metric(expr), ask }
 }
 
 /// Returns a time within the data's range, often the exact timestamp of a record.

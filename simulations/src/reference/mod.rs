@@ -17,11 +17,11 @@ mod texts;
 
 use std::collections::BTreeMap;
 
-use millpond::query::ast::{Expr, LogExpr, MatchOp, Matcher};
+use millpond::query::ast::{LogExpr, LogQlExpr, MatchOp, Matcher};
 
 pub(crate) use engine::row;
 
-use evaluate::Evaluator;
+use evaluate::ReferenceMetricEvaluator;
 use pipeline::PipelineEntry;
 
 /// A label set. An empty value is equivalent to an absent label.
@@ -29,7 +29,7 @@ pub type LabelMap = BTreeMap<String, String>;
 
 /// A stored record.
 #[derive(Clone, Debug)]
-pub struct Record {
+pub struct ReferenceRecord {
     /// Nanoseconds since the Unix epoch.
     pub timestamp: i64,
     /// Shard and offset, which order records with equal timestamps.
@@ -59,13 +59,13 @@ pub enum QueryTime {
 }
 
 /// A result row: timestamp, shard and offset, labels (including extracted ones) and line.
-pub type Row = (i64, (u32, u64), LabelMap, String);
+pub type ReferenceLogRow = (i64, (u32, u64), LabelMap, String);
 
 /// A query result.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ReferenceResult {
     /// Log records, in result order.
-    Rows(Vec<Row>),
+    Rows(Vec<ReferenceLogRow>),
     /// Series, each with its step indexes and values.
     Matrix(BTreeMap<LabelMap, Vec<(u32, f64)>>),
     /// One value per series. The order only matters if the query sorts.
@@ -85,27 +85,27 @@ pub enum EvaluationError {
 }
 
 /// Returns true if the record's stream matches the query's selector.
-pub fn matches_selector(record: &Record, logs: &LogExpr) -> bool {
+pub fn matches_selector(record: &ReferenceRecord, logs: &LogExpr) -> bool {
     let value = |name: &str| record.labels.get(name).map_or("", String::as_str);
     logs.matchers.iter().all(|matcher| matches_label(matcher, value(&matcher.name)))
 }
 
 /// Runs a log query on one record. Returns the resulting labels and line, or `None` if the record is filtered out.
-pub fn apply_pipeline(record: &Record, logs: &LogExpr) -> Option<(LabelMap, String)> {
+pub fn apply_pipeline(record: &ReferenceRecord, logs: &LogExpr) -> Option<(LabelMap, String)> {
     PipelineEntry::select(record, logs).map(|entry| (entry.labels(), entry.line))
 }
 
 /// Evaluates a query over the given records.
 pub fn evaluate_query<'a>(
-    records: impl IntoIterator<Item = &'a Record>,
-    query: &Expr,
+    records: impl IntoIterator<Item = &'a ReferenceRecord>,
+    query: &LogQlExpr,
     ask: QueryTime,
 ) -> Result<ReferenceResult, EvaluationError> {
     let records = records.into_iter();
     match (query, ask) {
-        (Expr::Logs(_), QueryTime::Instant(_)) => Err(EvaluationError::LogsAtInstant),
-        (Expr::Logs(logs), QueryTime::Range { start, end, limit, forward, .. }) => {
-            let mut rows: Vec<Row> = Vec::new();
+        (LogQlExpr::Logs(_), QueryTime::Instant(_)) => Err(EvaluationError::LogsAtInstant),
+        (LogQlExpr::Logs(logs), QueryTime::Range { start, end, limit, forward, .. }) => {
+            let mut rows: Vec<ReferenceLogRow> = Vec::new();
             for record in records.filter(|record| (start..end).contains(&record.timestamp)) {
                 if let Some((labels, line)) = apply_pipeline(record, logs) {
                     rows.push((record.timestamp, record.position, labels, line));
@@ -118,11 +118,11 @@ pub fn evaluate_query<'a>(
             rows.truncate(limit);
             Ok(ReferenceResult::Rows(rows))
         }
-        (Expr::Metric(expr), QueryTime::Instant(time)) => {
-            Evaluator::new(records.collect()).at(expr, time).map(evaluate::Value::answer)
+        (LogQlExpr::Metric(expr), QueryTime::Instant(time)) => {
+            ReferenceMetricEvaluator::new(records.collect()).at(expr, time).map(evaluate::MetricExprValue::answer)
         }
-        (Expr::Metric(expr), QueryTime::Range { start, end, step, .. }) => {
-            let mut evaluator = Evaluator::new(records.collect());
+        (LogQlExpr::Metric(expr), QueryTime::Range { start, end, step, .. }) => {
+            let mut evaluator = ReferenceMetricEvaluator::new(records.collect());
             let mut matrix: BTreeMap<LabelMap, Vec<(u32, f64)>> = BTreeMap::new();
             let (first, last) = step_bounds(start, end, step);
             for (point, time) in (0..).zip((first..=last).step_by(usize::try_from(step).expect("the step is positive")))

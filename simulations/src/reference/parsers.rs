@@ -1,23 +1,23 @@
 //! JSON and logfmt parsers for label extraction.
 
 /// A JSON value and its source text.
-pub(super) struct Json<'a> {
+pub(super) struct ParsedJsonValue<'a> {
     raw: &'a str,
-    kind: Kind<'a>,
+    kind: ParsedJsonKind<'a>,
     /// Whether the value is complete. A truncated value holds everything before the error.
     is_complete: bool,
 }
 
-enum Kind<'a> {
+enum ParsedJsonKind<'a> {
     Text(String),
     /// A number or boolean, kept as source text.
     Bare,
     Null,
-    Array(Vec<Json<'a>>),
-    Object(Vec<(String, Json<'a>)>),
+    Array(Vec<ParsedJsonValue<'a>>),
+    Object(Vec<(String, ParsedJsonValue<'a>)>),
 }
 
-impl<'a> Json<'a> {
+impl<'a> ParsedJsonValue<'a> {
     /// Parses a complete document with no trailing text.
     pub(super) fn parse(text: &'a str) -> Option<Self> {
         let mut rest = text;
@@ -40,23 +40,23 @@ impl<'a> Json<'a> {
     }
 
     pub(super) fn is_list(&self) -> bool {
-        matches!(self.kind, Kind::Array(_))
+        matches!(self.kind, ParsedJsonKind::Array(_))
     }
 
     pub(super) fn is_object(&self) -> bool {
-        matches!(self.kind, Kind::Object(_))
+        matches!(self.kind, ParsedJsonKind::Object(_))
     }
 
     /// Flattens an object, joining nested names with `_`. Nulls and arrays are skipped.
     pub(super) fn properties(&self) -> Vec<(String, String)> {
-        let Kind::Object(fields) = &self.kind else { return Vec::new() };
+        let ParsedJsonKind::Object(fields) = &self.kind else { return Vec::new() };
         let mut found = Vec::new();
         for (name, field) in fields {
             match &field.kind {
-                Kind::Text(text) => found.push((name.clone(), text.clone())),
-                Kind::Bare => found.push((name.clone(), field.raw.to_owned())),
-                Kind::Null | Kind::Array(_) => {}
-                Kind::Object(_) => {
+                ParsedJsonKind::Text(text) => found.push((name.clone(), text.clone())),
+                ParsedJsonKind::Bare => found.push((name.clone(), field.raw.to_owned())),
+                ParsedJsonKind::Null | ParsedJsonKind::Array(_) => {}
+                ParsedJsonKind::Object(_) => {
                     found.extend(field.properties().into_iter().map(|(inner, text)| (format!("{name}_{inner}"), text)));
                 }
             }
@@ -66,10 +66,10 @@ impl<'a> Json<'a> {
 
     /// Returns the top-level string fields.
     pub(super) fn texts(&self) -> Vec<(String, String)> {
-        let Kind::Object(fields) = &self.kind else { return Vec::new() };
-        let text = |(name, field): &(String, Json<'_>)| match &field.kind {
-            Kind::Text(text) => Some((name.clone(), text.clone())),
-            Kind::Bare | Kind::Null | Kind::Array(_) | Kind::Object(_) => None,
+        let ParsedJsonKind::Object(fields) = &self.kind else { return Vec::new() };
+        let text = |(name, field): &(String, ParsedJsonValue<'_>)| match &field.kind {
+            ParsedJsonKind::Text(text) => Some((name.clone(), text.clone())),
+            ParsedJsonKind::Bare | ParsedJsonKind::Null | ParsedJsonKind::Array(_) | ParsedJsonKind::Object(_) => None,
         };
         fields.iter().filter_map(text).collect()
     }
@@ -80,26 +80,28 @@ impl<'a> Json<'a> {
         let mut here = self;
         for step in steps(path) {
             here = match (&here.kind, step) {
-                (Kind::Object(fields), Step::Name(name)) => &fields.iter().find(|field| field.0 == name)?.1,
-                (Kind::Array(items), Step::Index(at)) => items.get(at)?,
+                (ParsedJsonKind::Object(fields), JsonPathElement::Name(name)) => {
+                    &fields.iter().find(|field| field.0 == name)?.1
+                }
+                (ParsedJsonKind::Array(items), JsonPathElement::Index(at)) => items.get(at)?,
                 _ => return None,
             };
         }
         here.is_complete.then(|| match &here.kind {
-            Kind::Text(text) => Some(text.clone()),
-            Kind::Null => None,
-            Kind::Bare | Kind::Array(_) | Kind::Object(_) => Some(here.raw.to_owned()),
+            ParsedJsonKind::Text(text) => Some(text.clone()),
+            ParsedJsonKind::Null => None,
+            ParsedJsonKind::Bare | ParsedJsonKind::Array(_) | ParsedJsonKind::Object(_) => Some(here.raw.to_owned()),
         })
     }
 }
 
 const SPACE: [char; 4] = [' ', '\t', '\r', '\n'];
 
-fn value<'a>(rest: &mut &'a str) -> Option<Json<'a>> {
+fn value<'a>(rest: &mut &'a str) -> Option<ParsedJsonValue<'a>> {
     *rest = rest.trim_start_matches(SPACE);
     let from = *rest;
     let (kind, is_complete) = match from.chars().next()? {
-        '"' => (Kind::Text(quoted(rest)?), true),
+        '"' => (ParsedJsonKind::Text(quoted(rest)?), true),
         '{' => {
             let (fields, is_complete) = list(rest, '}', |rest| {
                 *rest = rest.trim_start_matches(SPACE);
@@ -107,27 +109,27 @@ fn value<'a>(rest: &mut &'a str) -> Option<Json<'a>> {
                 *rest = rest.trim_start_matches(SPACE).strip_prefix(':')?;
                 value(rest).map(|value| (value.is_complete, (name, value)))
             });
-            (Kind::Object(fields), is_complete)
+            (ParsedJsonKind::Object(fields), is_complete)
         }
         '[' => {
             let (items, is_complete) = list(rest, ']', |rest| value(rest).map(|value| (value.is_complete, value)));
-            (Kind::Array(items), is_complete)
+            (ParsedJsonKind::Array(items), is_complete)
         }
         _ => (word(rest)?, true),
     };
-    Some(Json { raw: &from[..from.len() - rest.len()], kind, is_complete })
+    Some(ParsedJsonValue { raw: &from[..from.len() - rest.len()], kind, is_complete })
 }
 
 /// Parses a leading number, boolean or null.
-fn word<'a>(rest: &mut &'a str) -> Option<Kind<'a>> {
+fn word<'a>(rest: &mut &'a str) -> Option<ParsedJsonKind<'a>> {
     let end = rest.find(|character: char| !character.is_ascii_alphanumeric() && !"+-.".contains(character));
     let (word, after) = rest.split_at(end.unwrap_or(rest.len()));
     *rest = after;
     let number = super::texts::regex(r"^-?(0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?$");
     match word {
-        "null" => Some(Kind::Null),
-        "true" | "false" => Some(Kind::Bare),
-        word => number.is_match(word).then_some(Kind::Bare),
+        "null" => Some(ParsedJsonKind::Null),
+        "true" | "false" => Some(ParsedJsonKind::Bare),
+        word => number.is_match(word).then_some(ParsedJsonKind::Bare),
     }
 }
 
@@ -185,21 +187,23 @@ fn quoted(rest: &mut &str) -> Option<String> {
     }
 }
 
-enum Step {
+enum JsonPathElement {
     Name(String),
     Index(usize),
 }
 
-fn steps(path: &str) -> Vec<Step> {
+fn steps(path: &str) -> Vec<JsonPathElement> {
     let (mut steps, mut rest) = (Vec::new(), path);
     while !rest.is_empty() {
         if let Some(inside) = rest.strip_prefix('[') {
             let mut after = inside;
             match quoted(&mut after) {
-                Some(name) => steps.push(Step::Name(name)),
+                Some(name) => steps.push(JsonPathElement::Name(name)),
                 None => {
                     let end = inside.find(']').expect("generated JSON paths are valid");
-                    steps.push(Step::Index(inside[..end].parse().expect("generated array indexes are valid")));
+                    steps.push(JsonPathElement::Index(
+                        inside[..end].parse().expect("generated array indexes are valid"),
+                    ));
                     after = &inside[end..];
                 }
             }
@@ -207,7 +211,7 @@ fn steps(path: &str) -> Vec<Step> {
         } else {
             rest = rest.strip_prefix('.').unwrap_or(rest);
             let end = rest.find(['.', '[']).unwrap_or(rest.len());
-            steps.push(Step::Name(rest[..end].to_owned()));
+            steps.push(JsonPathElement::Name(rest[..end].to_owned()));
             rest = &rest[end..];
         }
     }

@@ -1,13 +1,13 @@
 //! Runs one record through the stages of a log pipeline.
 
 use millpond::query::ast::{
-    CompareOp, Extraction, FilterOp, FilterOperand, LabelFilter, LabelFormat, LabelSelection, LabelSource, LineFilter,
-    LogExpr, MatchOp, Matcher, Stage, Unwrap, UnwrapConversion,
+    CompareOp, FilterOp, FilterOperand, LabelExtraction, LabelFilter, LabelFormat, LabelSelection, LabelSource,
+    LineFilter, LogExpr, MatchOp, Matcher, PipelineStage, UnwrapClause, UnwrapConversion,
 };
 
-use super::parsers::{Json, logfmt};
+use super::parsers::{ParsedJsonValue, logfmt};
 use super::texts::{addresses, bytes, captures, duration, is_within, number, regex};
-use super::{LabelMap, Record, matches_label, matches_selector, template};
+use super::{LabelMap, ReferenceRecord, matches_label, matches_selector, template};
 
 const ERROR: &str = "__error__";
 /// The error label value for a failed `unwrap` conversion.
@@ -15,7 +15,7 @@ const UNREADABLE_NUMBER: &str = "SampleExtractionErr";
 
 /// A record's current line and labels as it passes through a LogQL pipeline.
 pub(super) struct PipelineEntry<'a> {
-    record: &'a Record,
+    record: &'a ReferenceRecord,
     /// The record's line, as modified by the pipeline stages so far.
     pub(super) line: String,
     /// Stream labels and structured metadata. An extracted label with one of these names gets the suffix `_extracted`.
@@ -28,7 +28,7 @@ pub(super) struct PipelineEntry<'a> {
 
 impl<'a> PipelineEntry<'a> {
     /// Runs the query on a record. Returns `None` if the selector does not match or a stage filters it out.
-    pub(super) fn select(record: &'a Record, logs: &LogExpr) -> Option<Self> {
+    pub(super) fn select(record: &'a ReferenceRecord, logs: &LogExpr) -> Option<Self> {
         if !matches_selector(record, logs) {
             return None;
         }
@@ -92,44 +92,48 @@ impl<'a> PipelineEntry<'a> {
         }
     }
 
-    fn pass(&mut self, stage: &Stage) -> bool {
+    fn pass(&mut self, stage: &PipelineStage) -> bool {
         match stage {
-            Stage::Filter(filter) => return passes(filter, &self.line),
-            Stage::Labels(filter) => return self.passes(filter),
-            Stage::Json(fields) => self.json(fields),
-            Stage::Logfmt { strict, keep_empty, fields } => self.logfmt(*strict, *keep_empty, fields),
-            Stage::Pattern(pattern) => {
+            PipelineStage::Filter(filter) => return passes(filter, &self.line),
+            PipelineStage::Labels(filter) => return self.passes(filter),
+            PipelineStage::Json(fields) => self.json(fields),
+            PipelineStage::Logfmt { strict, keep_empty, fields } => self.logfmt(*strict, *keep_empty, fields),
+            PipelineStage::Pattern(pattern) => {
                 captures(pattern, &self.line.clone()).into_iter().for_each(|(name, value)| self.extract(&name, value));
             }
-            Stage::Regexp(expression) => self.regexp(expression),
-            Stage::Unpack => self.unpack(),
-            Stage::LineFormat(text) => match self.render(text) {
+            PipelineStage::Regexp(expression) => self.regexp(expression),
+            PipelineStage::Unpack => self.unpack(),
+            PipelineStage::LineFormat(text) => match self.render(text) {
                 Some(line) => self.line = line,
                 None => self.fail("TemplateFormatErr"),
             },
-            Stage::LabelFormat(formats) => formats.iter().for_each(|format| self.format(format)),
-            Stage::Drop(choices) => self.labels.retain(|name, value| !choices.iter().any(|c| chosen(c, name, value))),
-            Stage::Keep(choices) => self.labels.retain(|name, value| {
+            PipelineStage::LabelFormat(formats) => formats.iter().for_each(|format| self.format(format)),
+            PipelineStage::Drop(choices) => {
+                self.labels.retain(|name, value| !choices.iter().any(|c| chosen(c, name, value)))
+            }
+            PipelineStage::Keep(choices) => self.labels.retain(|name, value| {
                 [ERROR, "__error_details__"].contains(&name.as_str()) || choices.iter().any(|c| chosen(c, name, value))
             }),
-            Stage::Decolorize => self.line = regex("\x1b\\[[0-9;]*[A-Za-z]").replace_all(&self.line, "").into_owned(),
+            PipelineStage::Decolorize => {
+                self.line = regex("\x1b\\[[0-9;]*[A-Za-z]").replace_all(&self.line, "").into_owned()
+            }
         }
         true
     }
 
-    fn json(&mut self, fields: &[Extraction]) {
+    fn json(&mut self, fields: &[LabelExtraction]) {
         let line = self.line.clone();
         if fields.is_empty() {
-            return match Json::first(&line).filter(Json::is_object) {
+            return match ParsedJsonValue::first(&line).filter(ParsedJsonValue::is_object) {
                 None => self.fail("JSONParserErr"),
                 Some(json) => json.properties().into_iter().for_each(|(name, value)| self.extract(&name, value)),
             };
         }
         // Undocumented: in truncated JSON, paths before the error are still found, and the first path that is not found is an error.
-        let Some(json) = Json::parse_prefix(&line).filter(|json| json.is_object() || json.is_list()) else {
+        let Some(json) = ParsedJsonValue::parse_prefix(&line).filter(|json| json.is_object() || json.is_list()) else {
             return self.fail("JSONParserErr");
         };
-        for Extraction { label, expression } in fields {
+        for LabelExtraction { label, expression } in fields {
             match json.at(expression) {
                 Some(value) => value.into_iter().for_each(|value| self.extract(label, value)),
                 None if json.is_complete() => {}
@@ -138,7 +142,7 @@ impl<'a> PipelineEntry<'a> {
         }
     }
 
-    fn logfmt(&mut self, strict: bool, keep_empty: bool, fields: &[Extraction]) {
+    fn logfmt(&mut self, strict: bool, keep_empty: bool, fields: &[LabelExtraction]) {
         let (pairs, whole) = logfmt(&self.line, strict);
         for (key, value) in pairs {
             if fields.is_empty() && (keep_empty || !value.is_empty()) {
@@ -168,7 +172,9 @@ impl<'a> PipelineEntry<'a> {
 
     fn unpack(&mut self) {
         let line = self.line.clone();
-        let Some(json) = Json::parse(&line).filter(Json::is_object) else { return self.fail("JSONParserErr") };
+        let Some(json) = ParsedJsonValue::parse(&line).filter(ParsedJsonValue::is_object) else {
+            return self.fail("JSONParserErr");
+        };
         let texts = json.texts();
         // Undocumented: a line without `_entry` is not a packed line, so no labels are extracted.
         if texts.iter().all(|(name, _)| name != "_entry") {
@@ -247,7 +253,7 @@ impl<'a> PipelineEntry<'a> {
     /// a filter rejects the record.
     ///
     /// Undocumented: the filters after `unwrap` still see the label.
-    pub(super) fn unwrap(&mut self, unwrap: &Unwrap, keep_label: bool) -> Option<f64> {
+    pub(super) fn unwrap(&mut self, unwrap: &UnwrapClause, keep_label: bool) -> Option<f64> {
         let text = self.get(&unwrap.label)?.to_owned();
         let value = match unwrap.convert {
             UnwrapConversion::Number => number(&text),

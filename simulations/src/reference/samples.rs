@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use millpond::query::ast::{Grouping, MatchOp, RangeExpr, RangeOp};
+use millpond::query::ast::{LabelGrouping, MatchOp, RangeExpr, RangeOp};
 
 use super::pipeline::PipelineEntry;
-use super::{EvaluationError, LabelMap, Record};
+use super::{EvaluationError, LabelMap, ReferenceRecord};
 
 /// One record as input to a range aggregation.
-pub(super) struct Sample {
+pub(super) struct ReferenceSample {
     timestamp: i64,
     position: (u32, u64),
     series: LabelMap,
@@ -20,13 +20,17 @@ pub(super) struct Sample {
 
 /// Returns a sample for every matching record, sorted by time. A pipeline error is ignored only if all grouping labels are present and the
 /// value was converted successfully.
-pub(super) fn samples(records: &[&Record], range: &RangeExpr, groups: Option<&Grouping>) -> Vec<Sample> {
+pub(super) fn samples(
+    records: &[&ReferenceRecord],
+    range: &RangeExpr,
+    groups: Option<&LabelGrouping>,
+) -> Vec<ReferenceSample> {
     let request = match groups {
         _ if range.op == RangeOp::AbsentOverTime => Some(Vec::new()),
-        Some(Grouping::By(names)) => Some(names.clone()),
-        Some(Grouping::Without(_)) | None => None,
+        Some(LabelGrouping::By(names)) => Some(names.clone()),
+        Some(LabelGrouping::Without(_)) | None => None,
     };
-    let sample = |record: &Record| {
+    let sample = |record: &ReferenceRecord| {
         let mut entry = PipelineEntry::select(record, &range.logs)?;
         let value = match &range.unwrap {
             Some(unwrap) => {
@@ -37,7 +41,7 @@ pub(super) fn samples(records: &[&Record], range: &RangeExpr, groups: Option<&Gr
         let has_grouping_labels = request.as_ref().is_some_and(|names| names.iter().all(|name| entry.has(name)));
         let series = range.grouping.as_ref().map_or_else(|| entry.labels(), |by| grouped(by, &entry.labels()));
         let (timestamp, position, bytes) = (record.timestamp, record.position, entry.line.len() as f64);
-        Some(Sample {
+        Some(ReferenceSample {
             timestamp,
             position,
             series,
@@ -46,17 +50,17 @@ pub(super) fn samples(records: &[&Record], range: &RangeExpr, groups: Option<&Gr
             failed: entry.has_error() && (!has_grouping_labels || entry.lacks_number()),
         })
     };
-    let mut samples: Vec<Sample> = records.iter().copied().filter_map(sample).collect();
+    let mut samples: Vec<ReferenceSample> = records.iter().copied().filter_map(sample).collect();
     samples.sort_by_key(|sample| (sample.timestamp, sample.position));
     samples
 }
 
 /// Returns the labels that identify a series' group.
-pub(super) fn grouped(grouping: &Grouping, labels: &LabelMap) -> LabelMap {
+pub(super) fn grouped(grouping: &LabelGrouping, labels: &LabelMap) -> LabelMap {
     let mut labels = labels.clone();
     match grouping {
-        Grouping::By(names) => labels.retain(|name, _| names.contains(name)),
-        Grouping::Without(names) => labels.retain(|name, _| !names.contains(name)),
+        LabelGrouping::By(names) => labels.retain(|name, _| names.contains(name)),
+        LabelGrouping::Without(names) => labels.retain(|name, _| !names.contains(name)),
     }
     labels
 }
@@ -64,12 +68,12 @@ pub(super) fn grouped(grouping: &Grouping, labels: &LabelMap) -> LabelMap {
 /// Evaluates a range aggregation at one point in time.
 pub(super) fn evaluate_range(
     range: &RangeExpr,
-    samples: &[Sample],
+    samples: &[ReferenceSample],
     time: i64,
 ) -> Result<Vec<(LabelMap, f64)>, EvaluationError> {
     let end = time - range.offset;
     let window = (end - range.window, end);
-    let mut series: BTreeMap<LabelMap, Vec<&Sample>> = BTreeMap::new();
+    let mut series: BTreeMap<LabelMap, Vec<&ReferenceSample>> = BTreeMap::new();
     for sample in samples.iter().filter(|sample| sample.timestamp > window.0 && sample.timestamp <= window.1) {
         if sample.failed {
             return Err(EvaluationError::Pipeline);
@@ -79,7 +83,7 @@ pub(super) fn evaluate_range(
     if range.op == RangeOp::AbsentOverTime {
         return Ok(if series.is_empty() { vec![(absent(range), 1.0)] } else { Vec::new() });
     }
-    let value = |(labels, inside): (LabelMap, Vec<&Sample>)| Some((labels, value(range, &inside, window)?));
+    let value = |(labels, inside): (LabelMap, Vec<&ReferenceSample>)| Some((labels, value(range, &inside, window)?));
     Ok(series.into_iter().filter_map(value).collect())
 }
 
@@ -92,7 +96,7 @@ fn absent(range: &RangeExpr) -> LabelMap {
 }
 
 /// Aggregates the samples of one series. `inside` must not be empty.
-fn value(range: &RangeExpr, inside: &[&Sample], window: (i64, i64)) -> Option<f64> {
+fn value(range: &RangeExpr, inside: &[&ReferenceSample], window: (i64, i64)) -> Option<f64> {
     let seconds = range.window as f64 / 1e9;
     let values: Vec<f64> = inside.iter().map(|sample| sample.value).collect();
     let (count, sum): (f64, f64) = (values.len() as f64, values.iter().sum());
@@ -138,7 +142,7 @@ fn quantile(share: f64, values: &[f64]) -> f64 {
 ///
 /// The increase is extrapolated to the window's edges, but only by half a sample interval if an edge is far from the nearest sample, and
 /// never below a counter value of zero. A decrease is a counter reset. A single sample gives zero.
-fn counter(inside: &[&Sample], (start, end): (i64, i64)) -> f64 {
+fn counter(inside: &[&ReferenceSample], (start, end): (i64, i64)) -> f64 {
     let (first, last) = (inside[0], inside[inside.len() - 1]);
     let seconds = |from: i64, to: i64| (to - from) as f64 / 1e9;
     let sampled = seconds(first.timestamp, last.timestamp);

@@ -14,15 +14,15 @@ mod dates;
 /// Renders a template for a record. Returns `None` if parsing or execution fails.
 pub(super) fn render(text: &str, line: &str, timestamp: i64, labels: &LabelMap) -> Option<String> {
     let tokens = tokens(text)?;
-    let (nodes, end) = Parser { tokens: &tokens }.nodes()?;
+    let (nodes, end) = GoTemplateParser { tokens: &tokens }.nodes()?;
     let mut run = TemplateExecutor { line, timestamp, labels, variables: Vec::new(), written: String::new() };
     end.is_none().then_some(())?;
-    run.nodes(&nodes, &Value::Labels)?;
+    run.nodes(&nodes, &GoTemplateValue::Labels)?;
     Some(run.written)
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum Value {
+enum GoTemplateValue {
     Text(String),
     Int(i64),
     Float(f64),
@@ -33,7 +33,7 @@ enum Value {
     Labels,
 }
 
-impl Value {
+impl GoTemplateValue {
     fn json(json: &Json) -> Self {
         match json {
             Json::String(text) => Self::Text(text.clone()),
@@ -117,7 +117,7 @@ fn shortest(float: f64) -> String {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum Token {
+enum GoTemplateToken {
     /// Literal text outside of `{{ }}`.
     Literal(String),
     Text(String),
@@ -128,14 +128,14 @@ enum Token {
     End,
 }
 
-fn tokens(text: &str) -> Option<Vec<Token>> {
+fn tokens(text: &str) -> Option<Vec<GoTemplateToken>> {
     let (mut tokens, mut rest) = (Vec::new(), text);
     while let Some((outside, action)) = rest.split_once("{{") {
         let (outside, action) = match action.strip_prefix("- ") {
             Some(action) => (outside.trim_end(), action),
             None => (outside, action),
         };
-        tokens.push(Token::Literal(outside.to_owned()));
+        tokens.push(GoTemplateToken::Literal(outside.to_owned()));
         rest = action;
         if let Some(comment) = action.strip_prefix("/*") {
             rest = comment.split_once("*/")?.1.trim_start_matches(" -").strip_prefix("}}")?;
@@ -153,20 +153,20 @@ fn tokens(text: &str) -> Option<Vec<Token>> {
             }
             tokens.push(token(&mut rest)?);
         }
-        tokens.push(Token::End);
+        tokens.push(GoTemplateToken::End);
     }
-    tokens.push(Token::Literal(rest.to_owned()));
+    tokens.push(GoTemplateToken::Literal(rest.to_owned()));
     Some(tokens)
 }
 
-fn token(rest: &mut &str) -> Option<Token> {
+fn token(rest: &mut &str) -> Option<GoTemplateToken> {
     let text = *rest;
-    type Make = fn(&str) -> Option<Token>;
-    let shapes: [(&str, Make); 4] = [
-        ("^`[^`]*`", |raw| Some(Token::Text(raw[1..raw.len() - 1].to_owned()))),
-        (r#"^"([^"\\]|\\.)*""#, |quoted| Some(Token::Text(serde_json::from_str(quoted).ok()?))),
-        (r"^[-+]?\d[\d.]*", |number| Some(Token::Number(number.to_owned()))),
-        (r"^([$]\w*(\.\w+)*|\.(\w+(\.\w+)*)?|\w+|:=|[=|(),])", |word| Some(Token::Word(word.to_owned()))),
+    type SyntaxConstructor = fn(&str) -> Option<GoTemplateToken>;
+    let shapes: [(&str, SyntaxConstructor); 4] = [
+        ("^`[^`]*`", |raw| Some(GoTemplateToken::Text(raw[1..raw.len() - 1].to_owned()))),
+        (r#"^"([^"\\]|\\.)*""#, |quoted| Some(GoTemplateToken::Text(serde_json::from_str(quoted).ok()?))),
+        (r"^[-+]?\d[\d.]*", |number| Some(GoTemplateToken::Number(number.to_owned()))),
+        (r"^([$]\w*(\.\w+)*|\.(\w+(\.\w+)*)?|\w+|:=|[=|(),])", |word| Some(GoTemplateToken::Word(word.to_owned()))),
     ];
     let found = shapes.iter().find_map(|(shape, make)| Some((regex(shape).find(text)?.end(), make)));
     let (end, make) = found?;
@@ -174,43 +174,43 @@ fn token(rest: &mut &str) -> Option<Token> {
     make(&text[..end])
 }
 
-enum Node {
+enum GoTemplateNode {
     Text(String),
-    Print(Pipe),
-    If(Pipe, Vec<Node>, Vec<Node>),
-    With(Pipe, Vec<Node>, Vec<Node>),
-    Range(Pipe, Vec<Node>, Vec<Node>),
+    Print(GoTemplatePipeline),
+    If(GoTemplatePipeline, Vec<GoTemplateNode>, Vec<GoTemplateNode>),
+    With(GoTemplatePipeline, Vec<GoTemplateNode>, Vec<GoTemplateNode>),
+    Range(GoTemplatePipeline, Vec<GoTemplateNode>, Vec<GoTemplateNode>),
 }
 
 /// A template pipeline. Each command receives the previous one's result, and the last result is assigned to the variables.
-struct Pipe {
+struct GoTemplatePipeline {
     variables: Vec<String>,
-    commands: Vec<Vec<Operand>>,
+    commands: Vec<Vec<GoTemplateOperand>>,
 }
 
-enum Operand {
-    Value(Value),
+enum GoTemplateOperand {
+    GoTemplateValue(GoTemplateValue),
     /// A field path on `.`.
     Dot(Vec<String>),
     /// A field path on a variable.
     Variable(String, Vec<String>),
     Function(String),
-    Pipe(Pipe, Vec<String>),
+    GoTemplatePipeline(GoTemplatePipeline, Vec<String>),
 }
 
-struct Parser<'a> {
-    tokens: &'a [Token],
+struct GoTemplateParser<'a> {
+    tokens: &'a [GoTemplateToken],
 }
 
-impl Parser<'_> {
-    fn next(&mut self) -> Option<&Token> {
+impl GoTemplateParser<'_> {
+    fn next(&mut self) -> Option<&GoTemplateToken> {
         let (first, rest) = self.tokens.split_first()?;
         self.tokens = rest;
         Some(first)
     }
 
     fn word(&mut self, word: &str) -> bool {
-        let is_next = matches!(self.tokens.first(), Some(Token::Word(next)) if next == word);
+        let is_next = matches!(self.tokens.first(), Some(GoTemplateToken::Word(next)) if next == word);
         if is_next {
             self.tokens = &self.tokens[1..];
         }
@@ -218,13 +218,13 @@ impl Parser<'_> {
     }
 
     /// Parses nodes up to the end of the text, or up to an `end` or `else`, which is returned too.
-    fn nodes(&mut self) -> Option<(Vec<Node>, Option<&'static str>)> {
+    fn nodes(&mut self) -> Option<(Vec<GoTemplateNode>, Option<&'static str>)> {
         let mut nodes = Vec::new();
         loop {
             match self.tokens.first() {
                 None => return Some((nodes, None)),
-                Some(Token::Literal(text)) => {
-                    nodes.push(Node::Text(text.clone()));
+                Some(GoTemplateToken::Literal(text)) => {
+                    nodes.push(GoTemplateNode::Text(text.clone()));
                     self.next();
                 }
                 Some(_) if self.word("end") => {
@@ -237,19 +237,20 @@ impl Parser<'_> {
         }
     }
 
-    fn action(&mut self) -> Option<Node> {
-        type Make = fn(Pipe, Vec<Node>, Vec<Node>) -> Node;
-        let kinds: [(&str, Make); 3] = [("if", Node::If), ("with", Node::With), ("range", Node::Range)];
+    fn action(&mut self) -> Option<GoTemplateNode> {
+        type SyntaxConstructor = fn(GoTemplatePipeline, Vec<GoTemplateNode>, Vec<GoTemplateNode>) -> GoTemplateNode;
+        let kinds: [(&str, SyntaxConstructor); 3] =
+            [("if", GoTemplateNode::If), ("with", GoTemplateNode::With), ("range", GoTemplateNode::Range)];
         let Some((_, make)) = kinds.into_iter().find(|(word, _)| self.word(word)) else {
             let pipe = self.pipe()?;
-            return matches!(self.next()?, Token::End).then_some(Node::Print(pipe));
+            return matches!(self.next()?, GoTemplateToken::End).then_some(GoTemplateNode::Print(pipe));
         };
         let pipe = self.pipe()?;
         self.next()?;
         let (then, mut end) = self.nodes()?;
         let mut otherwise = Vec::new();
         if end == Some("else") {
-            if matches!(self.tokens.first(), Some(Token::End)) {
+            if matches!(self.tokens.first(), Some(GoTemplateToken::End)) {
                 self.next();
                 (otherwise, end) = self.nodes()?;
             } else {
@@ -261,65 +262,72 @@ impl Parser<'_> {
         (end == Some("end")).then(|| make(pipe, then, otherwise))
     }
 
-    fn pipe(&mut self) -> Option<Pipe> {
-        let assigns = self
-            .tokens
-            .iter()
-            .take(4)
-            .any(|token| *token == Token::Word(":=".into()) || *token == Token::Word("=".into()));
+    fn pipe(&mut self) -> Option<GoTemplatePipeline> {
+        let assigns =
+            self.tokens.iter().take(4).any(|token| {
+                *token == GoTemplateToken::Word(":=".into()) || *token == GoTemplateToken::Word("=".into())
+            });
         let mut variables = Vec::new();
         while assigns && !self.word(":=") && !self.word("=") {
             match self.next()? {
-                Token::Word(word) if word == "," => {}
-                Token::Word(word) => variables.push(word.clone()),
-                Token::Literal(_) | Token::Text(_) | Token::Number(_) | Token::End => return None,
+                GoTemplateToken::Word(word) if word == "," => {}
+                GoTemplateToken::Word(word) => variables.push(word.clone()),
+                GoTemplateToken::Literal(_)
+                | GoTemplateToken::Text(_)
+                | GoTemplateToken::Number(_)
+                | GoTemplateToken::End => return None,
             }
         }
         let mut commands = vec![Vec::new()];
         loop {
             match self.tokens.first()? {
-                Token::End => break,
-                Token::Word(word) if word == ")" => break,
-                Token::Word(word) if word == "|" => {
+                GoTemplateToken::End => break,
+                GoTemplateToken::Word(word) if word == ")" => break,
+                GoTemplateToken::Word(word) if word == "|" => {
                     commands.push(Vec::new());
                     self.next();
                 }
-                Token::Literal(_) | Token::Text(_) | Token::Number(_) | Token::Word(_) => {
+                GoTemplateToken::Literal(_)
+                | GoTemplateToken::Text(_)
+                | GoTemplateToken::Number(_)
+                | GoTemplateToken::Word(_) => {
                     let operand = self.operand()?;
                     commands.last_mut()?.push(operand);
                 }
             }
         }
-        Some(Pipe { variables, commands })
+        Some(GoTemplatePipeline { variables, commands })
     }
 
-    fn operand(&mut self) -> Option<Operand> {
+    fn operand(&mut self) -> Option<GoTemplateOperand> {
         let fields = |word: &str| word.split('.').skip(1).filter(|f| !f.is_empty()).map(str::to_owned).collect();
         Some(match self.next()?.clone() {
-            Token::Text(text) => Operand::Value(Value::Text(text)),
-            Token::Number(number) => Operand::Value(match number.parse() {
-                Ok(int) => Value::Int(int),
-                Err(_) => Value::Float(number.parse().ok()?),
+            GoTemplateToken::Text(text) => GoTemplateOperand::GoTemplateValue(GoTemplateValue::Text(text)),
+            GoTemplateToken::Number(number) => GoTemplateOperand::GoTemplateValue(match number.parse() {
+                Ok(int) => GoTemplateValue::Int(int),
+                Err(_) => GoTemplateValue::Float(number.parse().ok()?),
             }),
-            Token::Word(word) if word == "(" => {
+            GoTemplateToken::Word(word) if word == "(" => {
                 let pipe = self.pipe()?;
                 self.word(")").then_some(())?;
                 let after = match self.tokens.first() {
-                    Some(Token::Word(word)) if word.starts_with('.') && word.len() > 1 => fields(word),
+                    Some(GoTemplateToken::Word(word)) if word.starts_with('.') && word.len() > 1 => fields(word),
                     _ => Vec::new(),
                 };
                 if !after.is_empty() {
                     self.next();
                 }
-                Operand::Pipe(pipe, after)
+                GoTemplateOperand::GoTemplatePipeline(pipe, after)
             }
-            Token::Word(word) if word.starts_with('.') => Operand::Dot(fields(&word)),
-            Token::Word(word) if word.starts_with('$') => {
-                Operand::Variable(word.split('.').next()?.to_owned(), fields(&word))
+            GoTemplateToken::Word(word) if word.starts_with('.') => GoTemplateOperand::Dot(fields(&word)),
+            GoTemplateToken::Word(word) if word.starts_with('$') => {
+                GoTemplateOperand::Variable(word.split('.').next()?.to_owned(), fields(&word))
             }
-            Token::Word(word) if word == "true" || word == "false" => Operand::Value(Value::Bool(word == "true")),
-            Token::Word(word) => Operand::Function(word),
-            Token::Literal(_) | Token::End => return None,
+            GoTemplateToken::Word(word) if word == "true" || word == "false" => {
+                GoTemplateOperand::GoTemplateValue(GoTemplateValue::Bool(word == "true"))
+            }
+            GoTemplateToken::Word(word) => GoTemplateOperand::Function(word),
+            GoTemplateToken::Literal(_) | GoTemplateToken::End => return None,
         })
     }
 }
@@ -328,48 +336,62 @@ struct TemplateExecutor<'a> {
     line: &'a str,
     timestamp: i64,
     labels: &'a LabelMap,
-    variables: Vec<(String, Value)>,
+    variables: Vec<(String, GoTemplateValue)>,
     written: String,
 }
 
 impl TemplateExecutor<'_> {
-    fn nodes(&mut self, nodes: &[Node], dot: &Value) -> Option<()> {
+    fn nodes(&mut self, nodes: &[GoTemplateNode], dot: &GoTemplateValue) -> Option<()> {
         let scope = self.variables.len();
         for node in nodes {
             match node {
-                Node::Text(text) => self.written.push_str(text),
-                Node::Print(pipe) => {
+                GoTemplateNode::Text(text) => self.written.push_str(text),
+                GoTemplateNode::Print(pipe) => {
                     let value = self.pipe(pipe, dot)?;
                     if pipe.variables.is_empty() {
                         self.written.push_str(&value.text());
                     }
                 }
-                Node::If(pipe, then, otherwise) => {
+                GoTemplateNode::If(pipe, then, otherwise) => {
                     let chosen = if self.pipe(pipe, dot)?.is_true() { then } else { otherwise };
                     self.nodes(chosen, dot)?;
                 }
-                Node::With(pipe, then, otherwise) => {
+                GoTemplateNode::With(pipe, then, otherwise) => {
                     let value = self.pipe(pipe, dot)?;
                     if value.is_true() { self.nodes(then, &value)? } else { self.nodes(otherwise, dot)? }
                 }
-                Node::Range(pipe, then, otherwise) => self.range(pipe, then, otherwise, dot)?,
+                GoTemplateNode::Range(pipe, then, otherwise) => self.range(pipe, then, otherwise, dot)?,
             }
         }
         self.variables.truncate(scope);
         Some(())
     }
 
-    fn range(&mut self, pipe: &Pipe, then: &[Node], otherwise: &[Node], dot: &Value) -> Option<()> {
-        let items: Vec<(Value, Value)> = match self.commands(&pipe.commands, dot)? {
-            Value::Json(Json::Array(items)) => {
-                (0..).zip(&items).map(|(at, item)| (Value::Int(at), Value::json(item))).collect()
+    fn range(
+        &mut self,
+        pipe: &GoTemplatePipeline,
+        then: &[GoTemplateNode],
+        otherwise: &[GoTemplateNode],
+        dot: &GoTemplateValue,
+    ) -> Option<()> {
+        let items: Vec<(GoTemplateValue, GoTemplateValue)> = match self.commands(&pipe.commands, dot)? {
+            GoTemplateValue::Json(Json::Array(items)) => {
+                (0..).zip(&items).map(|(at, item)| (GoTemplateValue::Int(at), GoTemplateValue::json(item))).collect()
             }
-            Value::Json(Json::Object(fields)) => {
+            GoTemplateValue::Json(Json::Object(fields)) => {
                 let sorted: BTreeMap<String, Json> = fields.into_iter().collect();
-                sorted.iter().map(|(name, field)| (Value::Text(name.clone()), Value::json(field))).collect()
+                sorted
+                    .iter()
+                    .map(|(name, field)| (GoTemplateValue::Text(name.clone()), GoTemplateValue::json(field)))
+                    .collect()
             }
-            Value::Json(_) => Vec::new(),
-            Value::Text(_) | Value::Int(_) | Value::Float(_) | Value::Bool(_) | Value::Time(_) | Value::Labels => {
+            GoTemplateValue::Json(_) => Vec::new(),
+            GoTemplateValue::Text(_)
+            | GoTemplateValue::Int(_)
+            | GoTemplateValue::Float(_)
+            | GoTemplateValue::Bool(_)
+            | GoTemplateValue::Time(_)
+            | GoTemplateValue::Labels => {
                 return None;
             }
         };
@@ -392,7 +414,7 @@ impl TemplateExecutor<'_> {
         Some(())
     }
 
-    fn pipe(&mut self, pipe: &Pipe, dot: &Value) -> Option<Value> {
+    fn pipe(&mut self, pipe: &GoTemplatePipeline, dot: &GoTemplateValue) -> Option<GoTemplateValue> {
         let value = self.commands(&pipe.commands, dot)?;
         for name in &pipe.variables {
             match self.variables.iter_mut().rev().find(|(known, _)| known == name) {
@@ -403,18 +425,21 @@ impl TemplateExecutor<'_> {
         Some(value)
     }
 
-    fn commands(&mut self, commands: &[Vec<Operand>], dot: &Value) -> Option<Value> {
+    fn commands(&mut self, commands: &[Vec<GoTemplateOperand>], dot: &GoTemplateValue) -> Option<GoTemplateValue> {
         let mut last = None;
         for command in commands {
             let (first, rest) = command.split_first()?;
             last = Some(match first {
-                Operand::Function(name) => {
-                    let mut arguments: Vec<Value> =
+                GoTemplateOperand::Function(name) => {
+                    let mut arguments: Vec<GoTemplateValue> =
                         rest.iter().map(|operand| self.operand(operand, dot)).collect::<Option<_>>()?;
                     arguments.extend(last);
                     self.call(name, &arguments)?
                 }
-                Operand::Value(_) | Operand::Dot(_) | Operand::Variable(..) | Operand::Pipe(..) => {
+                GoTemplateOperand::GoTemplateValue(_)
+                | GoTemplateOperand::Dot(_)
+                | GoTemplateOperand::Variable(..)
+                | GoTemplateOperand::GoTemplatePipeline(..) => {
                     (rest.is_empty() && last.is_none()).then_some(())?;
                     self.operand(first, dot)?
                 }
@@ -423,22 +448,29 @@ impl TemplateExecutor<'_> {
         last
     }
 
-    fn operand(&mut self, operand: &Operand, dot: &Value) -> Option<Value> {
+    fn operand(&mut self, operand: &GoTemplateOperand, dot: &GoTemplateValue) -> Option<GoTemplateValue> {
         let (mut value, fields) = match operand {
-            Operand::Value(value) => return Some(value.clone()),
-            Operand::Function(name) => return self.call(name, &[]),
-            Operand::Dot(fields) => (dot.clone(), fields),
-            Operand::Variable(name, fields) if name == "$" => (Value::Labels, fields),
-            Operand::Variable(name, fields) => {
+            GoTemplateOperand::GoTemplateValue(value) => return Some(value.clone()),
+            GoTemplateOperand::Function(name) => return self.call(name, &[]),
+            GoTemplateOperand::Dot(fields) => (dot.clone(), fields),
+            GoTemplateOperand::Variable(name, fields) if name == "$" => (GoTemplateValue::Labels, fields),
+            GoTemplateOperand::Variable(name, fields) => {
                 (self.variables.iter().rev().find(|(known, _)| known == name)?.1.clone(), fields)
             }
-            Operand::Pipe(pipe, fields) => (self.pipe(pipe, dot)?, fields),
+            GoTemplateOperand::GoTemplatePipeline(pipe, fields) => (self.pipe(pipe, dot)?, fields),
         };
         for field in fields {
             value = match value {
-                Value::Labels => Value::Text(self.labels.get(field).cloned().unwrap_or_default()),
-                Value::Json(Json::Object(fields)) => fields.get(field).map_or(Value::Json(Json::Null), Value::json),
-                Value::Text(_) | Value::Int(_) | Value::Float(_) | Value::Bool(_) | Value::Time(_) | Value::Json(_) => {
+                GoTemplateValue::Labels => GoTemplateValue::Text(self.labels.get(field).cloned().unwrap_or_default()),
+                GoTemplateValue::Json(Json::Object(fields)) => {
+                    fields.get(field).map_or(GoTemplateValue::Json(Json::Null), GoTemplateValue::json)
+                }
+                GoTemplateValue::Text(_)
+                | GoTemplateValue::Int(_)
+                | GoTemplateValue::Float(_)
+                | GoTemplateValue::Bool(_)
+                | GoTemplateValue::Time(_)
+                | GoTemplateValue::Json(_) => {
                     return None;
                 }
             };
@@ -446,12 +478,12 @@ impl TemplateExecutor<'_> {
         Some(value)
     }
 
-    fn call(&self, name: &str, arguments: &[Value]) -> Option<Value> {
+    fn call(&self, name: &str, arguments: &[GoTemplateValue]) -> Option<GoTemplateValue> {
         match (name, arguments) {
-            ("__line__", []) => Some(Value::Text(self.line.to_owned())),
-            ("__timestamp__", []) => Some(Value::Time(self.timestamp)),
+            ("__line__", []) => Some(GoTemplateValue::Text(self.line.to_owned())),
+            ("__timestamp__", []) => Some(GoTemplateValue::Time(self.timestamp)),
             // Return the record's timestamp for `now`. Any time works, because a query that prints `now` has no deterministic result.
-            ("now", []) => Some(Value::Time(self.timestamp)),
+            ("now", []) => Some(GoTemplateValue::Time(self.timestamp)),
             _ => call_builtin(name, arguments)
                 .or_else(|| call_string_function(name, arguments))
                 .or_else(|| call_math_function(name, arguments))
@@ -461,13 +493,13 @@ impl TemplateExecutor<'_> {
 }
 
 /// Calls one of Go's built-in template functions.
-fn call_builtin(name: &str, arguments: &[Value]) -> Option<Value> {
-    let bool = |bool| Some(Value::Bool(bool));
-    let order = |a: &Value, b: &Value| match (a, b) {
-        (Value::Text(a), Value::Text(b)) => Some(a.cmp(b)),
-        (Value::Int(a), Value::Int(b)) => Some(a.cmp(b)),
-        (Value::Float(a), Value::Float(b)) => a.partial_cmp(b),
-        (Value::Bool(a), Value::Bool(b)) => Some(a.cmp(b)),
+fn call_builtin(name: &str, arguments: &[GoTemplateValue]) -> Option<GoTemplateValue> {
+    let bool = |bool| Some(GoTemplateValue::Bool(bool));
+    let order = |a: &GoTemplateValue, b: &GoTemplateValue| match (a, b) {
+        (GoTemplateValue::Text(a), GoTemplateValue::Text(b)) => Some(a.cmp(b)),
+        (GoTemplateValue::Int(a), GoTemplateValue::Int(b)) => Some(a.cmp(b)),
+        (GoTemplateValue::Float(a), GoTemplateValue::Float(b)) => a.partial_cmp(b),
+        (GoTemplateValue::Bool(a), GoTemplateValue::Bool(b)) => Some(a.cmp(b)),
         _ => None,
     };
     match (name, arguments) {
@@ -483,32 +515,34 @@ fn call_builtin(name: &str, arguments: &[Value]) -> Option<Value> {
         ("le", [a, b]) => bool(order(a, b)?.is_le()),
         ("gt", [a, b]) => bool(order(a, b)?.is_gt()),
         ("ge", [a, b]) => bool(order(a, b)?.is_ge()),
-        ("len", [Value::Text(text)]) => Some(Value::Int(text.len() as i64)),
-        ("len", [Value::Json(Json::Array(items))]) => Some(Value::Int(items.len() as i64)),
-        ("index", [Value::Json(json), at]) => match (json, at) {
-            (Json::Array(items), Value::Int(at)) => Some(Value::json(items.get(usize::try_from(*at).ok()?)?)),
-            (Json::Object(fields), Value::Text(name)) => {
-                Some(fields.get(name).map_or(Value::Json(Json::Null), Value::json))
+        ("len", [GoTemplateValue::Text(text)]) => Some(GoTemplateValue::Int(text.len() as i64)),
+        ("len", [GoTemplateValue::Json(Json::Array(items))]) => Some(GoTemplateValue::Int(items.len() as i64)),
+        ("index", [GoTemplateValue::Json(json), at]) => match (json, at) {
+            (Json::Array(items), GoTemplateValue::Int(at)) => {
+                Some(GoTemplateValue::json(items.get(usize::try_from(*at).ok()?)?))
+            }
+            (Json::Object(fields), GoTemplateValue::Text(name)) => {
+                Some(fields.get(name).map_or(GoTemplateValue::Json(Json::Null), GoTemplateValue::json))
             }
             _ => None,
         },
         ("print", all) => {
             let mut text = String::new();
             for (at, value) in all.iter().enumerate() {
-                let words = |value: &Value| !matches!(value, Value::Text(_));
+                let words = |value: &GoTemplateValue| !matches!(value, GoTemplateValue::Text(_));
                 if at > 0 && words(value) && words(&all[at - 1]) {
                     text.push(' ');
                 }
                 text.push_str(&value.text());
             }
-            Some(Value::Text(text))
+            Some(GoTemplateValue::Text(text))
         }
-        ("printf", [Value::Text(format), rest @ ..]) => Some(Value::Text(printf(format, rest)?)),
+        ("printf", [GoTemplateValue::Text(format), rest @ ..]) => Some(GoTemplateValue::Text(printf(format, rest)?)),
         _ => None,
     }
 }
 
-fn printf(format: &str, arguments: &[Value]) -> Option<String> {
+fn printf(format: &str, arguments: &[GoTemplateValue]) -> Option<String> {
     let (mut text, mut from, mut arguments) = (String::new(), 0, arguments.iter());
     for found in regex(r"%([-+0]*)(\d*)(?:\.(\d+))?([a-z%])").captures_iter(format) {
         let (whole, part) = (found.get(0)?, |at: usize| found.get(at).map_or("", |part| part.as_str()));
@@ -524,10 +558,10 @@ fn printf(format: &str, arguments: &[Value]) -> Option<String> {
                 Some(most) => value.text().chars().take(most).collect(),
                 None => value.text(),
             },
-            ("q", Value::Text(text)) => format!("{text:?}"),
-            ("d", Value::Int(int)) => int.to_string(),
-            ("f", Value::Float(float)) => format!("{float:.*}", precision.unwrap_or(6)),
-            ("t", Value::Bool(bool)) => bool.to_string(),
+            ("q", GoTemplateValue::Text(text)) => format!("{text:?}"),
+            ("d", GoTemplateValue::Int(int)) => int.to_string(),
+            ("f", GoTemplateValue::Float(float)) => format!("{float:.*}", precision.unwrap_or(6)),
+            ("t", GoTemplateValue::Bool(bool)) => bool.to_string(),
             _ => return None,
         };
         let (width, missing) = (part(2).parse().unwrap_or(0_usize), written.chars().count());
@@ -543,33 +577,36 @@ fn printf(format: &str, arguments: &[Value]) -> Option<String> {
 }
 
 /// Calls a string function. Counts and positions must be integers. All other arguments are converted to strings.
-fn call_string_function(name: &str, arguments: &[Value]) -> Option<Value> {
-    let strings: Vec<String> = arguments.iter().map(Value::text).collect();
+fn call_string_function(name: &str, arguments: &[GoTemplateValue]) -> Option<GoTemplateValue> {
+    let strings: Vec<String> = arguments.iter().map(GoTemplateValue::text).collect();
     let words: Vec<&str> = strings.iter().map(String::as_str).collect();
     let int = |at: usize| match arguments.get(at) {
-        Some(Value::Int(int)) => Some(*int),
+        Some(GoTemplateValue::Int(int)) => Some(*int),
         _ => None,
     };
     let size = |at: usize| usize::try_from(int(at)?).ok();
     let characters = |text: &str| text.chars().collect::<Vec<char>>();
     let cut = |text: &str, from: usize, to: usize| characters(text)[from..to].iter().collect::<String>();
     let padded = |text: &str, at: usize| Some(" ".repeat(size(at)?.saturating_sub(characters(text).len())));
-    Some(Value::Text(match (name, words.as_slice()) {
+    Some(GoTemplateValue::Text(match (name, words.as_slice()) {
         ("alignLeft", [_, text]) => cut(text, 0, characters(text).len().min(size(0)?)) + &padded(text, 0)?,
         ("alignRight", [_, text]) => {
             padded(text, 0)? + &cut(text, characters(text).len().saturating_sub(size(0)?), characters(text).len())
         }
         ("b64enc", [text]) => base64(text.as_bytes()),
         ("b64dec", [text]) => from_base64(text)?,
-        ("bytes", [text]) => return Some(Value::Float(texts::bytes(text)? as f64)),
-        ("contains", [part, text]) => return Some(Value::Bool(text.contains(part))),
-        ("count", [pattern, text]) => return Some(Value::Int(regex(pattern).find_iter(text).count() as i64)),
+        ("bytes", [text]) => return Some(GoTemplateValue::Float(texts::bytes(text)? as f64)),
+        ("contains", [part, text]) => return Some(GoTemplateValue::Bool(text.contains(part))),
+        ("count", [pattern, text]) => return Some(GoTemplateValue::Int(regex(pattern).find_iter(text).count() as i64)),
         ("default", [other, text]) => (if text.is_empty() { other } else { text }).to_string(),
         ("fromJson", [text]) => {
-            return Some(serde_json::from_str(text).map_or(Value::Text(String::new()), |json| Value::json(&json)));
+            return Some(
+                serde_json::from_str(text)
+                    .map_or(GoTemplateValue::Text(String::new()), |json| GoTemplateValue::json(&json)),
+            );
         }
-        ("hasPrefix", [prefix, text]) => return Some(Value::Bool(text.starts_with(prefix))),
-        ("hasSuffix", [suffix, text]) => return Some(Value::Bool(text.ends_with(suffix))),
+        ("hasPrefix", [prefix, text]) => return Some(GoTemplateValue::Bool(text.starts_with(prefix))),
+        ("hasSuffix", [suffix, text]) => return Some(GoTemplateValue::Bool(text.ends_with(suffix))),
         ("indent" | "nindent", [_, text]) => {
             let pad = " ".repeat(size(0)?);
             let start = if name == "nindent" { "\n" } else { "" };
@@ -657,11 +694,11 @@ fn from_url(text: &str) -> Option<String> {
     String::from_utf8(bytes).ok()
 }
 
-fn call_math_function(name: &str, arguments: &[Value]) -> Option<Value> {
-    let ints = || arguments.iter().map(Value::int);
-    let floats = || arguments.iter().map(Value::float);
-    let float = |float| Some(Value::Float(float));
-    Some(Value::Int(match (name, arguments) {
+fn call_math_function(name: &str, arguments: &[GoTemplateValue]) -> Option<GoTemplateValue> {
+    let ints = || arguments.iter().map(GoTemplateValue::int);
+    let floats = || arguments.iter().map(GoTemplateValue::float);
+    let float = |float| Some(GoTemplateValue::Float(float));
+    Some(GoTemplateValue::Int(match (name, arguments) {
         ("add", _) => ints().sum(),
         ("mul", _) => ints().product(),
         ("sub", [a, b]) => a.int() - b.int(),
@@ -683,7 +720,7 @@ fn call_math_function(name: &str, arguments: &[Value]) -> Option<Value> {
             return float(texts::duration(&value.text())? as f64 / 1e9);
         }
         ("round", [value, digits, rest @ ..]) => {
-            let (power, on) = (10_f64.powf(digits.float()), rest.first().map_or(0.5, Value::float));
+            let (power, on) = (10_f64.powf(digits.float()), rest.first().map_or(0.5, GoTemplateValue::float));
             let digit = value.float() * power;
             return float(if digit.fract() >= on { digit.ceil() } else { digit.floor() } / power);
         }

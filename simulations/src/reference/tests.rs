@@ -1,17 +1,17 @@
 //! Tests the reference evaluator against the examples in Loki's documentation.
 
-use millpond::query::ast::Expr;
+use millpond::query::ast::LogQlExpr;
 use millpond::query::parser;
 
 use super::*;
 
 /// Runs a pipeline on a line. Returns the resulting labels and line, or `None` if it is filtered out.
 fn run(line: &str, pipeline: &str) -> Option<(LabelMap, String)> {
-    let Expr::Logs(logs) = parser::parse(&format!("{{job=\"varlogs\"}} {pipeline}")).unwrap() else {
+    let LogQlExpr::Logs(logs) = parser::parse(&format!("{{job=\"varlogs\"}} {pipeline}")).unwrap() else {
         panic!("expected a log query")
     };
     let labels = LabelMap::from([("job".to_owned(), "varlogs".to_owned())]);
-    let record = Record {
+    let record = ReferenceRecord {
         timestamp: 1_679_577_215_123_456_789,
         position: (0, 0),
         labels,

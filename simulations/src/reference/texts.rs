@@ -131,25 +131,25 @@ pub(super) fn addresses(line: &str) -> Vec<IpAddr> {
 }
 
 /// An element of a `pattern` expression.
-enum Part {
+enum PatternExprElement {
     Literal(String),
     /// A capture and its name. `<_>` has none.
     Capture(Option<String>),
 }
 
-fn parts(pattern: &str) -> Vec<Part> {
+fn parts(pattern: &str) -> Vec<PatternExprElement> {
     let mut parts = Vec::new();
     let mut from = 0;
     for found in regex("<[A-Za-z_][A-Za-z0-9_]*>").find_iter(pattern) {
         if found.start() > from {
-            parts.push(Part::Literal(pattern[from..found.start()].to_owned()));
+            parts.push(PatternExprElement::Literal(pattern[from..found.start()].to_owned()));
         }
         let name = &pattern[found.start() + 1..found.end() - 1];
-        parts.push(Part::Capture((name != "_").then(|| name.to_owned())));
+        parts.push(PatternExprElement::Capture((name != "_").then(|| name.to_owned())));
         from = found.end();
     }
     if from < pattern.len() {
-        parts.push(Part::Literal(pattern[from..].to_owned()));
+        parts.push(PatternExprElement::Literal(pattern[from..].to_owned()));
     }
     parts
 }
@@ -160,14 +160,14 @@ pub(super) fn captures(pattern: &str, line: &str) -> Vec<(String, String)> {
     let mut parts = parts(pattern).into_iter().peekable();
     while let Some(part) = parts.next() {
         match part {
-            Part::Literal(text) => match rest.strip_prefix(text.as_str()) {
+            PatternExprElement::Literal(text) => match rest.strip_prefix(text.as_str()) {
                 Some(after) => rest = after,
                 None => break,
             },
-            Part::Capture(name) => {
+            PatternExprElement::Capture(name) => {
                 let next = match parts.peek() {
-                    Some(Part::Literal(next)) => rest.find(next.as_str()),
-                    Some(Part::Capture(_)) | None => None,
+                    Some(PatternExprElement::Literal(next)) => rest.find(next.as_str()),
+                    Some(PatternExprElement::Capture(_)) | None => None,
                 };
                 // Undocumented: if the literal after a capture is missing, the capture extends to the end of the line.
                 let (value, after) = rest.split_at(next.unwrap_or(rest.len()));

@@ -20,12 +20,12 @@ const NUMBERS: [&str; 16] = ["0", "1", "2", "3", "4", "5", "6", "7", "8", "0.5",
 
 /// The format of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
+pub enum WorkloadLineFormat {
     Logfmt,
     Json,
 }
 
-impl Format {
+impl WorkloadLineFormat {
     /// Returns the format of a client's stream.
     pub fn of(client: u64, stream: u64) -> Self {
         if (client + stream).is_multiple_of(2) { Self::Logfmt } else { Self::Json }
@@ -46,7 +46,7 @@ pub fn labels(client: u64, stream: u64) -> LabelMap {
     let labels = [
         ("app", "sim".to_owned()),
         ("client", client.to_string()),
-        ("format", Format::of(client, stream).name().to_owned()),
+        ("format", WorkloadLineFormat::of(client, stream).name().to_owned()),
         ("service_name", "sim".to_owned()),
         ("stream", stream.to_string()),
         ("tier", tier.to_owned()),
@@ -89,17 +89,17 @@ impl LineFields {
 }
 
 /// Formats the line of a record.
-pub fn write(id: u64, client: u64, format: Format, words: &str) -> String {
+pub fn write(id: u64, client: u64, format: WorkloadLineFormat, words: &str) -> String {
     let LineFields { level, status, took, size, number, .. } = LineFields::of(id);
     match format {
-        Format::Logfmt => {
+        WorkloadLineFormat::Logfmt => {
             let text = format!(
                 "id={id} client={client} level={level} status={status} took={took} size={size} n={number} {words}"
             );
             let sum = xxh3_64(text.as_bytes());
             format!("{text} sum={sum:016x}")
         }
-        Format::Json => {
+        WorkloadLineFormat::Json => {
             let text = format!(
                 r#"{{"id":{id},"client":{client},"level":"{level}","status":{status},"took":"{took}","size":"{size}","n":"{number}","text":"{words}""#
             );
@@ -138,7 +138,9 @@ mod tests {
 
     #[test]
     fn changing_any_byte_invalidates_a_line() {
-        for (id, format) in [(0, Format::Logfmt), (7, Format::Json), (1_234, Format::Json)] {
+        for (id, format) in
+            [(0, WorkloadLineFormat::Logfmt), (7, WorkloadLineFormat::Json), (1_234, WorkloadLineFormat::Json)]
+        {
             let line = write(id, 3, format, "GET /api timeout 17 ");
             assert_eq!(super::id(&line), Some(id), "{line}");
             for at in 0..line.len() {
@@ -152,15 +154,20 @@ mod tests {
 
     #[test]
     fn the_filter_for_a_record_matches_no_other_record() {
-        for (id, format, other) in [(5, Format::Json, 15), (5, Format::Logfmt, 51)] {
+        for (id, format, other) in [(5, WorkloadLineFormat::Json, 15), (5, WorkloadLineFormat::Logfmt, 51)] {
             let text = format!("{{app=\"sim\"}} {}", filter(id));
-            let Ok(millpond::query::ast::Expr::Logs(logs)) = millpond::query::parser::parse(&text) else {
+            let Ok(millpond::query::ast::LogQlExpr::Logs(logs)) = millpond::query::parser::parse(&text) else {
                 panic!("{text} is not a log query")
             };
             let found = |id| {
                 let (labels, line) = (labels(0, 0), write(id, 0, format, "db "));
-                let record =
-                    crate::reference::Record { timestamp: 0, position: (0, 0), labels, metadata: Vec::new(), line };
+                let record = crate::reference::ReferenceRecord {
+                    timestamp: 0,
+                    position: (0, 0),
+                    labels,
+                    metadata: Vec::new(),
+                    line,
+                };
                 crate::reference::apply_pipeline(&record, &logs).is_some()
             };
             assert!(found(id) && !found(other), "{text}");

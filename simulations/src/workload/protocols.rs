@@ -6,21 +6,21 @@ use std::future::pending;
 use axum::http::{Method, StatusCode};
 use bytes::Bytes;
 use millpond::access::SINGLE_TENANT;
-use millpond::protocol::{DecodeOptions, Framing};
-use millpond_actors::listeners::relay::Relay;
+use millpond::protocol::{DecodeOptions, MessageFraming};
+use millpond_actors::listeners::relay::IngestRelay;
 use millpond_actors::listeners::stream;
 use millpond_actors::testbed::encoders::{SAMPLE_INDEX, SampleRecord, WireProtocol};
 use tokio::io::join;
 
 use super::GeneratedRecord;
 use crate::client::{HttpResponse, call};
-use crate::node::Node;
-use crate::reference::Record;
+use crate::node::SimNode;
+use crate::reference::ReferenceRecord;
 
 const LABELS: [&str; 5] = ["app", "client", "format", "stream", "tier"];
 
 /// Adds the labels and metadata that the protocol implies to an expected record.
-pub(super) fn add_protocol_fields(dialect: WireProtocol, record: &mut Record) {
+pub(super) fn add_protocol_fields(dialect: WireProtocol, record: &mut ReferenceRecord) {
     let under = [(WireProtocol::Elasticsearch, "index"), (WireProtocol::Forward, "tag")]
         .into_iter()
         .find(|(of, _)| *of == dialect);
@@ -46,7 +46,7 @@ pub(super) fn body(dialect: WireProtocol, made: &[GeneratedRecord]) -> Bytes {
 
 /// Sends a body to a node once, with the given protocol. A TCP connection counts as acknowledged if the node closed it cleanly and, for
 /// Fluent, sent an ack.
-pub(super) async fn send(dialect: WireProtocol, node: &Node, body: Bytes) -> Option<HttpResponse> {
+pub(super) async fn send(dialect: WireProtocol, node: &SimNode, body: Bytes) -> Option<HttpResponse> {
     if let Some((path, media)) = dialect.route() {
         let headers = [("content-type", media), ("x-millpond-labels", &LABELS.join(","))];
         let mut answer = call(node, Method::POST, path, &headers, body).await?;
@@ -58,9 +58,10 @@ pub(super) async fn send(dialect: WireProtocol, node: &Node, body: Bytes) -> Opt
         return (dialect != WireProtocol::OtlpGrpc || !answer.body.is_empty()).then_some(answer);
     }
     let up = node.up()?;
-    let framing = if dialect == WireProtocol::Syslog { Framing::Syslog } else { Framing::Forward };
+    let framing = if dialect == WireProtocol::Syslog { MessageFraming::Syslog } else { MessageFraming::Forward };
     let preset = DecodeOptions { labels: LABELS.map(str::to_owned).into(), ..DecodeOptions::default() };
-    let (relay, mut acks) = (Relay::new(up.http.ingest_handler().clone(), framing, SINGLE_TENANT, preset), Vec::new());
+    let (relay, mut acks) =
+        (IngestRelay::new(up.http.ingest_handler().clone(), framing, SINGLE_TENANT, preset), Vec::new());
     // A node that is not a cluster member blocks a syslog connection forever, so time out. Two such attempts must fit in the time that the
     // cluster has to converge.
     let serving = tokio::time::timeout(
@@ -72,7 +73,7 @@ pub(super) async fn send(dialect: WireProtocol, node: &Node, body: Bytes) -> Opt
         () = up.incarnation.ended() => return None,
         served = serving => served.ok()?.ok()?,
     }
-    (framing == Framing::Syslog || !acks.is_empty()).then(|| HttpResponse {
+    (framing == MessageFraming::Syslog || !acks.is_empty()).then(|| HttpResponse {
         status: StatusCode::OK,
         end: None,
         body: acks.into(),

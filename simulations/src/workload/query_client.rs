@@ -9,18 +9,18 @@ use bytes::Bytes;
 use millpond::id::ShardId;
 use tokio::time::{Instant, sleep};
 
-use super::Workload;
+use super::ClientWorkload;
 use super::sent_records::{LogicalTime, SentRecords};
 use crate::case::QueryKnobs;
 use crate::client::{REQUEST_TIMEOUT, call};
 use crate::environment::EPOCH;
 use crate::generator::SimRng;
 use crate::history::StoredRecord;
-use crate::node::{DesiredState, Node};
+use crate::node::{DesiredNodeState, SimNode};
 use crate::query_check::{
-    self, ApiQuery, CandidateRecords, CheckedResponse, ParsedResponse, QueryContext, ResponseData,
+    self, ApiQuery, CandidateRecords, CheckedResponse, ParsedResponse, ParsedResponseData, QueryGenerationContext,
 };
-use crate::reference::Record;
+use crate::reference::ReferenceRecord;
 
 /// Retry delay and maximum attempts for a query after convergence.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -40,12 +40,12 @@ enum QueryAttempt {
 
 /// The client that sends queries during faults.
 pub(super) struct QueryClient {
-    workload: Arc<Workload>,
+    workload: Arc<ClientWorkload>,
     knobs: QueryKnobs,
 }
 
 impl QueryClient {
-    pub(super) fn new(workload: Arc<Workload>, knobs: QueryKnobs) -> Self {
+    pub(super) fn new(workload: Arc<ClientWorkload>, knobs: QueryKnobs) -> Self {
         Self { workload, knobs }
     }
 
@@ -61,7 +61,8 @@ impl QueryClient {
         let (now, count) = (workload.now(), workload.sent_records().count());
         let anchor = count.checked_sub(1).map(|last| rng.between(last.saturating_sub(200), last));
         let anchor = anchor.and_then(|id| Some(workload.sent_records().record(id)?.timestamp)).unwrap_or(now);
-        let context = QueryContext { knobs: &workload.knobs, from: EPOCH, to: now, anchor, offsets_known: false };
+        let context =
+            QueryGenerationContext { knobs: &workload.knobs, from: EPOCH, to: now, anchor, offsets_known: false };
         let question = query_check::question(rng, context);
         let node = rng.pick(&workload.nodes_on()).clone();
         workload.observed.trace.line(format_args!("n{} receives query {question}", node.id));
@@ -72,13 +73,13 @@ impl QueryClient {
                 workload.check_during_faults(&question, Err(&why), began);
             }
             QueryAttempt::Answered(response) => {
-                let away = |node: &Arc<Node>| node.desired_state() != DesiredState::Off && node.up().is_none();
+                let away = |node: &Arc<SimNode>| node.desired_state() != DesiredNodeState::Off && node.up().is_none();
                 let rare = if response.partial { "answer partial" } else { "answer whole with a node away" };
                 if response.partial || workload.nodes.iter().any(away) {
                     workload.observed.saw(rare);
                 }
                 let checked = workload.check_during_faults(&question, Ok(&response), began);
-                if let (ResponseData::Rows(_), false, Some(CheckedResponse { found, missed, .. })) =
+                if let (ParsedResponseData::Rows(_), false, Some(CheckedResponse { found, missed, .. })) =
                     (&response.found, response.partial, checked)
                 {
                     workload.history().end_query(request, found, missed);
@@ -88,7 +89,7 @@ impl QueryClient {
     }
 }
 
-async fn send_query(node: &Node, question: &ApiQuery) -> QueryAttempt {
+async fn send_query(node: &SimNode, question: &ApiQuery) -> QueryAttempt {
     let request = Instant::now();
     let answer = call(node, Method::GET, &question.uri(EPOCH), &question.headers(), Bytes::new()).await;
     match answer {
@@ -115,7 +116,7 @@ fn known<'a>(book: &'a SentRecords, question: &ApiQuery, began: LogicalTime) -> 
     CandidateRecords { records, offsets_known: false }
 }
 
-impl Workload {
+impl ClientWorkload {
     /// Checks a response while writes are still in progress.
     fn check_during_faults(
         &self,
@@ -157,16 +158,16 @@ impl Workload {
     /// Sends queries after convergence. The responses must match the reference evaluator on the final shard contents.
     pub(crate) async fn check_queries_after_convergence(
         &self,
-        nodes: &[Arc<Node>],
+        nodes: &[Arc<SimNode>],
         content: &BTreeMap<ShardId, Vec<StoredRecord>>,
         rng: &mut SimRng,
     ) {
         let Some(asking) = self.knobs.asking.clone() else { return };
-        let mut records: Vec<Record> = Vec::new();
+        let mut records: Vec<ReferenceRecord> = Vec::new();
         for (shard, held) in content {
             let book = self.sent_records();
             let placed = |held: &StoredRecord| {
-                Some(Record { position: (shard.0, held.offset.0), ..book.record(held.id)?.clone() })
+                Some(ReferenceRecord { position: (shard.0, held.offset.0), ..book.record(held.id)?.clone() })
             };
             records.extend(held.iter().filter_map(placed));
         }
@@ -175,7 +176,7 @@ impl Workload {
         for _ in 0..asking.at_rest {
             let anchor = rng.pick(&records).timestamp;
             let (from, to) = (first.timestamp, last.timestamp);
-            let context = QueryContext { knobs: &self.knobs, from, to, anchor, offsets_known: true };
+            let context = QueryGenerationContext { knobs: &self.knobs, from, to, anchor, offsets_known: true };
             let question = ApiQuery { partial: false, ..query_check::question(rng, context) };
             self.check_query_after_convergence(nodes, &records, &question, rng).await;
         }
@@ -183,8 +184,8 @@ impl Workload {
 
     async fn check_query_after_convergence(
         &self,
-        nodes: &[Arc<Node>],
-        records: &[Record],
+        nodes: &[Arc<SimNode>],
+        records: &[ReferenceRecord],
         question: &ApiQuery,
         rng: &mut SimRng,
     ) {

@@ -18,20 +18,20 @@ use std::time::Duration;
 
 use axum::http::Method;
 use millpond::limits;
-use millpond::protocol::{DecodeOptions, Framing};
-use millpond_actors::listeners::relay::Relay;
+use millpond::protocol::{DecodeOptions, MessageFraming};
+use millpond_actors::listeners::relay::IngestRelay;
 use millpond_actors::listeners::stream;
 use tokio::io::{AsyncWriteExt as _, join, simplex};
 use tokio::time::{sleep, timeout};
 
-use super::{MILLISECOND, RETRY_DELAY, Workload};
+use super::{ClientWorkload, MILLISECOND, RETRY_DELAY};
 use crate::case::SenderKnobs;
 use crate::client::call;
 use crate::generator::SimRng;
-use crate::node::Node;
+use crate::node::SimNode;
 pub(super) use ledger::{ReturnedRecord, SenderLedger};
 pub(super) use wire::UNREADABLE;
-use wire::{Message, SentTimestamp};
+use wire::{SenderLogMessage, SentTimestamp};
 
 /// The tenant whose streams an operator may limit.
 pub(crate) const STREAM_LIMITED_TENANT: &str = "crowded";
@@ -80,12 +80,12 @@ impl SenderKind {
         }
     }
 
-    fn framing(self) -> Framing {
+    fn framing(self) -> MessageFraming {
         match self {
-            Self::Syslog => Framing::Syslog,
-            Self::Gelf => Framing::Gelf,
-            Self::ForwardUnacknowledged | Self::Forward | Self::ForwardStreamLimited => Framing::Forward,
-            Self::Journald => Framing::Journal,
+            Self::Syslog => MessageFraming::Syslog,
+            Self::Gelf => MessageFraming::Gelf,
+            Self::ForwardUnacknowledged | Self::Forward | Self::ForwardStreamLimited => MessageFraming::Forward,
+            Self::Journald => MessageFraming::Journal,
         }
     }
 
@@ -96,7 +96,7 @@ impl SenderKind {
 }
 
 pub(super) struct StreamSender {
-    workload: Arc<Workload>,
+    workload: Arc<ClientWorkload>,
     kind: SenderKind,
     rng: SimRng,
     /// Number of batches so far, also used as the batch id.
@@ -106,7 +106,7 @@ pub(super) struct StreamSender {
 }
 
 impl StreamSender {
-    pub(super) fn new(workload: Arc<Workload>, kind: SenderKind, rng: SimRng) -> Self {
+    pub(super) fn new(workload: Arc<ClientWorkload>, kind: SenderKind, rng: SimRng) -> Self {
         Self { workload, kind, rng, batches: 0, attempts: 0 }
     }
 
@@ -133,7 +133,7 @@ impl StreamSender {
         if self.rng.one_in(3) { self.rng.between(2, 3) } else { 1 }
     }
 
-    fn messages(&mut self, unusable_times: bool) -> Vec<Message> {
+    fn messages(&mut self, unusable_times: bool) -> Vec<SenderLogMessage> {
         let now = self.workload.now();
         let now = now - now % MILLISECOND;
         // Half of the batches have only valid timestamps, because only those can be mistaken for a retry based on their content.
@@ -154,7 +154,7 @@ impl StreamSender {
     }
 
     /// Sends a new batch. Returns how many copies of it were acknowledged.
-    async fn send(&mut self, messages: &[Message]) -> u64 {
+    async fn send(&mut self, messages: &[SenderLogMessage]) -> u64 {
         (self.batches, self.attempts) = (self.batches + 1, 0);
         // Senders that expect no acknowledgement may write the same batch several times on one connection.
         let copies = if self.kind.retries() { 1 } else { self.repeats() };
@@ -214,11 +214,12 @@ impl StreamSender {
     }
 
     /// Writes copies of `body` to one connection and closes it. Returns whether the node read it to the end, and the node's response.
-    async fn connect(&mut self, node: &Node, body: &[u8], copies: u64) -> Option<(bool, Vec<u8>)> {
+    async fn connect(&mut self, node: &SimNode, body: &[u8], copies: u64) -> Option<(bool, Vec<u8>)> {
         let up = node.up()?;
         let tenant =
             if self.kind == SenderKind::ForwardStreamLimited { STREAM_LIMITED_TENANT } else { UNLIMITED_TENANT };
-        let relay = Relay::new(up.http.ingest_handler().clone(), self.kind.framing(), tenant, DecodeOptions::default());
+        let relay =
+            IngestRelay::new(up.http.ingest_handler().clone(), self.kind.framing(), tenant, DecodeOptions::default());
         let ((incoming, mut outgoing), mut response) = (simplex(CONNECTION_BYTES), Vec::new());
         let gap = Duration::from_millis(self.rng.log_uniform(1, 200));
         let writing = async {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::reference::Record;
+use crate::reference::ReferenceRecord;
 
 /// A logical timestamp that orders acknowledgements and queries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -12,13 +12,13 @@ pub(super) struct LogicalTime(u64);
 #[derive(Debug, Default)]
 pub(super) struct SentRecords {
     now: LogicalTime,
-    records: Vec<(Record, Option<LogicalTime>)>,
+    records: Vec<(ReferenceRecord, Option<LogicalTime>)>,
     by_time: BTreeSet<(i64, u64)>,
 }
 
 impl SentRecords {
     /// Adds a sent record. Ids must be consecutive, starting at zero.
-    pub(super) fn sent(&mut self, record: Record) {
+    pub(super) fn sent(&mut self, record: ReferenceRecord) {
         let id = record.position.1;
         assert_eq!(id, self.records.len() as u64, "record ids must be consecutive");
         self.by_time.insert((record.timestamp, id));
@@ -39,7 +39,7 @@ impl SentRecords {
         self.now
     }
 
-    pub(super) fn record(&self, id: u64) -> Option<&Record> {
+    pub(super) fn record(&self, id: u64) -> Option<&ReferenceRecord> {
         usize::try_from(id).ok().and_then(|at| self.records.get(at)).map(|(record, _)| record)
     }
 
@@ -48,13 +48,18 @@ impl SentRecords {
     }
 
     /// Returns all records in id order.
-    pub(super) fn records(&self) -> impl Iterator<Item = &Record> {
+    pub(super) fn records(&self) -> impl Iterator<Item = &ReferenceRecord> {
         self.records.iter().map(|(record, _)| record)
     }
 
     /// Returns the records with timestamps in `[from, to)` in time order, and whether each was acknowledged before the logical time
     /// `before`.
-    pub(super) fn between(&self, from: i64, to: i64, before: LogicalTime) -> impl Iterator<Item = (&Record, bool)> {
+    pub(super) fn between(
+        &self,
+        from: i64,
+        to: i64,
+        before: LogicalTime,
+    ) -> impl Iterator<Item = (&ReferenceRecord, bool)> {
         self.by_time.range((from, 0)..(to, 0)).map(move |(_, id)| {
             let (record, stored) = &self.records[usize::try_from(*id).expect("an id is a valid index")];
             (record, stored.is_some_and(|at| at < before))

@@ -13,7 +13,7 @@ use http_body_util::BodyExt as _;
 use millpond_actors::listeners::http::auth::ConnectionInfo;
 use tokio::time::{sleep, timeout};
 
-use super::{Workload, range};
+use super::{ClientWorkload, range};
 use crate::case::SlowClientKnobs;
 use crate::client::escape;
 use crate::generator::SimRng;
@@ -29,12 +29,12 @@ const EXPENSIVE_QUERIES: [&str; 4] = [
 
 /// A client that sends stalled or abandoned requests, with pauses in between.
 pub(super) struct SlowClient {
-    workload: Arc<Workload>,
+    workload: Arc<ClientWorkload>,
     knobs: SlowClientKnobs,
 }
 
 impl SlowClient {
-    pub(super) fn new(workload: Arc<Workload>, knobs: SlowClientKnobs) -> Self {
+    pub(super) fn new(workload: Arc<ClientWorkload>, knobs: SlowClientKnobs) -> Self {
         Self { workload, knobs }
     }
 

@@ -5,20 +5,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millpond::id::{Offset, ShardId};
-use millpond::query::ast::{Expr, LogExpr};
+use millpond::query::ast::{LogExpr, LogQlExpr};
 use millpond::query::merge::ResultRecord;
 use millpond::query::parser;
 use millpond::storage::lossy::SeededRng;
 use millpond_actors::query::{QueryScope, TailRequest};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{Workload, line};
+use super::{ClientWorkload, line};
 use crate::environment::EPOCH;
 use crate::generator::SimRng;
-use crate::history::Event;
-use crate::node::Node;
-use crate::query_check::{self, QueryContext, RANGE};
-use crate::reference::{Row, apply_pipeline, row};
+use crate::history::HistoryPosition;
+use crate::node::SimNode;
+use crate::query_check::{self, QueryGenerationContext, RANGE};
+use crate::reference::{ReferenceLogRow, apply_pipeline, row};
 
 /// Maximum number of existing records that a tail returns when it opens.
 const TAIL_LIMIT: u32 = 5_000;
@@ -26,13 +26,13 @@ const TAIL_LIMIT: u32 = 5_000;
 /// A tail with a LogQL filter: its call in the history and its query.
 #[derive(Clone, Debug)]
 pub(super) struct FilteredTail {
-    call: Event,
+    call: HistoryPosition,
     logs: LogExpr,
 }
 
 /// A client that runs tails.
 pub(super) struct TailClient {
-    workload: Arc<Workload>,
+    workload: Arc<ClientWorkload>,
     rng: SeededRng,
     /// The generator for random queries. `None` means unfiltered tails.
     filter_rng: Option<SimRng>,
@@ -41,7 +41,7 @@ pub(super) struct TailClient {
 }
 
 impl TailClient {
-    pub(super) fn new(workload: Arc<Workload>, rng: SeededRng, filter_rng: Option<SimRng>) -> Self {
+    pub(super) fn new(workload: Arc<ClientWorkload>, rng: SeededRng, filter_rng: Option<SimRng>) -> Self {
         Self { workload, rng, filter_rng, was_cut: false }
     }
 
@@ -56,7 +56,7 @@ impl TailClient {
         let text = match &mut self.filter_rng {
             Some(dice) => {
                 let now = self.workload.now();
-                let ground = QueryContext {
+                let ground = QueryGenerationContext {
                     knobs: &self.workload.knobs,
                     from: EPOCH,
                     to: now,
@@ -68,8 +68,8 @@ impl TailClient {
             None => "{app=\"sim\"}".to_owned(),
         };
         match parser::parse(&text) {
-            Ok(Expr::Logs(logs)) => logs,
-            Ok(Expr::Metric(_)) | Err(_) => panic!("{text} is not a log query"),
+            Ok(LogQlExpr::Logs(logs)) => logs,
+            Ok(LogQlExpr::Metric(_)) | Err(_) => panic!("{text} is not a log query"),
         }
     }
 
@@ -133,7 +133,7 @@ impl TailClient {
         self.trace(&node, "closed the tail");
     }
 
-    fn trace(&self, node: &Node, what: &str) {
+    fn trace(&self, node: &SimNode, what: &str) {
         self.workload.observed.trace.line(format_args!("n{} a client {what}", node.id));
     }
 
@@ -161,10 +161,10 @@ impl TailClient {
     }
 }
 
-impl Workload {
+impl ClientWorkload {
     /// Checks a record from a filtered tail against the reference evaluator, and returns its id if it matches.
     fn check_tail_record(&self, logs: &LogExpr, shown: ResultRecord) -> Option<u64> {
-        let (time, _, labels, line): Row = row(shown);
+        let (time, _, labels, line): ReferenceLogRow = row(shown);
         let id = line::unverified_id(&line);
         let sent = id.and_then(|id| {
             let book = self.sent_records();
@@ -176,7 +176,7 @@ impl Workload {
         }
         self.observed.violation(format_args!(
             "tail: a tail of {} returned {labels:?} {line:?} at {time}, expected {sent:?}",
-            Expr::Logs(logs.clone())
+            LogQlExpr::Logs(logs.clone())
         ));
         None
     }

@@ -3,11 +3,11 @@
 //! A principal is *restricted* if it is bound to tenants or limited by a selector. It may view the cluster if it has the required role, but
 //! may not change it, because a backup, a restore or a new node gives access to the records of every tenant.
 
-use super::{AUDIT_TENANT, AccessError, Grant, Principal, Role, TenantLimits, Token};
+use super::{AUDIT_TENANT, AccessError, AccessGrant, Principal, Role, TenantLimits, Token};
 
 /// An operation that requires authorization.
 #[derive(Clone, Copy, Debug)]
-pub enum Operation<'a> {
+pub enum AccessOperation<'a> {
     /// Use a role within the principal's own tenants and streams, or read the state of the cluster.
     Use(Role),
     /// Use a role on the whole cluster.
@@ -22,7 +22,7 @@ pub enum Operation<'a> {
     SetLimits { tenant: &'a str, before: TenantLimits, after: TenantLimits },
 }
 
-impl Grant {
+impl AccessGrant {
     /// Returns whether the grant is bound to tenants or limited by a selector.
     pub fn is_restricted(&self) -> bool {
         !self.tenants.is_empty() || !self.matchers.is_empty()
@@ -41,18 +41,20 @@ impl Grant {
 
 impl Principal {
     /// Checks that this principal may perform the operation.
-    pub fn authorize(&self, operation: Operation<'_>) -> Result<(), AccessError> {
+    pub fn authorize(&self, operation: AccessOperation<'_>) -> Result<(), AccessError> {
         let name = || self.name.to_string();
         let require = |holds: bool, error: &dyn Fn() -> AccessError| if holds { Ok(()) } else { Err(error()) };
         match operation {
-            Operation::Use(role) => require(self.has_role(role), &|| AccessError::MissingRole { name: name(), role }),
-            Operation::ClusterWide(role) => {
-                self.authorize(Operation::Use(role))?;
+            AccessOperation::Use(role) => {
+                require(self.has_role(role), &|| AccessError::MissingRole { name: name(), role })
+            }
+            AccessOperation::ClusterWide(role) => {
+                self.authorize(AccessOperation::Use(role))?;
                 require(!self.grant.is_restricted(), &|| AccessError::Restricted { name: name() })
             }
             // An admin has every role, so the roles of the token need no check.
-            Operation::CreateToken(token) => {
-                self.authorize(Operation::Use(Role::Admin))?;
+            AccessOperation::CreateToken(token) => {
+                self.authorize(AccessOperation::Use(Role::Admin))?;
                 require(self.grant.contains(&token.grant), &|| AccessError::WiderToken { name: name() })?;
                 match self.expires {
                     Some(own) if token.expires.is_none_or(|expires| expires > own) => {
@@ -63,21 +65,21 @@ impl Principal {
                 }
             }
             // A restricted admin gets the same error for a token that does not exist as for one of another tenant.
-            Operation::ManageToken(token) => {
-                self.authorize(Operation::Use(Role::Admin))?;
+            AccessOperation::ManageToken(token) => {
+                self.authorize(AccessOperation::Use(Role::Admin))?;
                 let is_own = token.is_some_and(|token| self.grant.contains(&token.grant));
                 require(is_own || !self.grant.is_restricted(), &|| AccessError::OtherToken { name: name() })
             }
-            Operation::ViewLimits(tenant) => {
-                self.authorize(Operation::Use(Role::Operate))?;
+            AccessOperation::ViewLimits(tenant) => {
+                self.authorize(AccessOperation::Use(Role::Operate))?;
                 self.check_tenant_access(tenant)
             }
-            Operation::SetLimits { tenant, before, after } => {
-                self.authorize(Operation::Use(Role::Admin))?;
+            AccessOperation::SetLimits { tenant, before, after } => {
+                self.authorize(AccessOperation::Use(Role::Admin))?;
                 self.check_tenant_access(tenant)?;
                 // Limits apply to streams outside a selector too, and a limit on the audit log hides or delays its records.
                 if self.has_stream_selector() || tenant == AUDIT_TENANT {
-                    return self.authorize(Operation::ClusterWide(Role::Admin));
+                    return self.authorize(AccessOperation::ClusterWide(Role::Admin));
                 }
                 let allowed = !self.grant.is_restricted() || after.is_within(&before);
                 require(allowed, &|| AccessError::HigherLimits { name: name() })

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::matcher::Matcher;
 
-pub use authorize::Operation;
+pub use authorize::AccessOperation;
 pub use error::AccessError;
 pub use rate_limit::{RateLimit, TenantRateLimiter};
 pub use redact::{REDACTED, TOKEN_PREFIX, contains_token, redact};
@@ -70,7 +70,7 @@ impl FromStr for Role {
 
 /// A set of roles, and the tenants and streams that they apply to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Grant {
+pub struct AccessGrant {
     pub roles: BTreeSet<Role>,
     /// The accessible tenants. Empty means all.
     pub tenants: BTreeSet<String>,
@@ -83,7 +83,7 @@ pub struct Grant {
 pub struct Principal {
     /// The name shown in errors and in the audit log.
     pub name: Arc<str>,
-    pub grant: Grant,
+    pub grant: AccessGrant,
     /// The expiry of the grant, in nanoseconds since the Unix epoch. Only cluster tokens have one: the grant of a certificate or JWT is in
     /// the cluster file and outlasts the credential.
     pub expires: Option<i64>,
@@ -97,7 +97,7 @@ impl Principal {
 
     /// Returns a principal with one role in all tenants.
     pub fn with_role(name: &str, role: Role) -> Self {
-        Self { name: name.into(), grant: Grant { roles: [role].into(), ..Grant::default() }, expires: None }
+        Self { name: name.into(), grant: AccessGrant { roles: [role].into(), ..AccessGrant::default() }, expires: None }
     }
 
     /// Returns whether the principal has a role. An admin has every role.

@@ -36,7 +36,7 @@ pub struct TenantRateLimiter {
     /// The bytes left in the token bucket. Negative if other nodes admitted more than this node knew of.
     left: i128,
     at: Duration,
-    spent: u64,
+    admitted_bytes: u64,
     others: BTreeMap<NodeId, PeerUsage>,
     /// The bytes that this node admitted since `window_at`, and in the previous window.
     windows: [u64; 2],
@@ -52,7 +52,7 @@ impl TenantRateLimiter {
     /// Creates a full bucket.
     pub fn new(now: Duration, rate: RateLimit) -> Self {
         let left = i128::from(rate.burst);
-        Self { left, at: now, spent: 0, others: BTreeMap::new(), windows: [0; 2], window_at: now }
+        Self { left, at: now, admitted_bytes: 0, others: BTreeMap::new(), windows: [0; 2], window_at: now }
     }
 
     fn refill(&mut self, now: Duration, rate: RateLimit) {
@@ -83,7 +83,7 @@ impl TenantRateLimiter {
             return Err((self.window_at + ALLOWANCE_WINDOW).saturating_sub(now));
         }
         self.left -= i128::from(bytes);
-        self.spent = self.spent.saturating_add(bytes);
+        self.admitted_bytes = self.admitted_bytes.saturating_add(bytes);
         self.windows[0] = self.windows[0].saturating_add(bytes);
         Ok(())
     }
@@ -95,8 +95,8 @@ impl TenantRateLimiter {
     }
 
     /// Returns the total bytes that this node has admitted.
-    pub fn spent(&self) -> u64 {
-        self.spent
+    pub fn admitted_bytes(&self) -> u64 {
+        self.admitted_bytes
     }
 
     /// Returns each other node's last known boot id and the bytes that it has admitted for this tenant since that boot.
@@ -190,7 +190,7 @@ mod tests {
                 // The nodes exchange their counts every two seconds.
                 while report + 2_000 <= now {
                     report += 2_000;
-                    let spent = nodes.each_ref().map(TenantRateLimiter::spent);
+                    let spent = nodes.each_ref().map(TenantRateLimiter::admitted_bytes);
                     for (here, limiter) in nodes.iter_mut().enumerate() {
                         for (there, spent) in spent.iter().enumerate().filter(|(there, _)| *there != here) {
                             limiter.record_peer_usage(at(report), NodeId(there as u64), (BootId(1), *spent), false, RATE);

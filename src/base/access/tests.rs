@@ -7,7 +7,7 @@ fn reader_of(tenants: &[&str]) -> Principal {
     let tenants = tenants.iter().map(|tenant| (*tenant).to_owned()).collect();
     Principal {
         name: "ci".into(),
-        grant: Grant { roles: [Role::Read].into(), tenants, matchers: Vec::new() },
+        grant: AccessGrant { roles: [Role::Read].into(), tenants, matchers: Vec::new() },
         expires: None,
     }
 }

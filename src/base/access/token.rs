@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{AccessError, Grant, Principal, TenantLimits};
+use super::{AccessError, AccessGrant, Principal, TenantLimits};
 
 /// The SHA-256 hash of a token. The token itself is never stored.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ impl fmt::Debug for TokenHash {
 pub struct Token {
     /// The token's name, unique within the cluster.
     pub name: String,
-    pub grant: Grant,
+    pub grant: AccessGrant,
     /// The creation time, in nanoseconds since the Unix epoch.
     pub created: i64,
     /// The expiry time, or `None` if the token is valid until revoked.

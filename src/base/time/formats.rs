@@ -10,7 +10,7 @@
 //! in the future, the zone must be wrong and the timestamp is invalid.
 
 use super::zone::candidate_offsets;
-use super::{DAY, DateOrder, NANOS, ParsedTime, Zone, civil_from_seconds, days_since_epoch, to_nanos};
+use super::{DAY, DateOrder, NANOS, ParsedTime, SourceTimeZone, civil_from_seconds, days_since_epoch, to_nanos};
 use crate::limits::TIMESTAMP_AHEAD_MAX;
 
 /// The three-letter month abbreviations.
@@ -20,17 +20,17 @@ const WEEKDAYS: [&[u8; 3]; 7] = [b"mon", b"tue", b"wed", b"thu", b"fri", b"sat",
 
 /// The current time and default time zone, used to complete partial timestamps.
 #[derive(Clone, Debug)]
-pub struct TimeContext {
+pub struct TimestampDefaults {
     /// The current time, in nanoseconds since the Unix epoch.
     pub now: i64,
     /// The time zone for timestamps that have none.
-    pub zone: Zone,
+    pub zone: SourceTimeZone,
 }
 
-impl TimeContext {
+impl TimestampDefaults {
     /// Creates a context with UTC as the default zone.
     pub fn utc(now: i64) -> Self {
-        Self { now, zone: Zone::UTC }
+        Self { now, zone: SourceTimeZone::UTC }
     }
 
     /// Parses text that consists only of a timestamp. A number is taken as seconds, milliseconds, microseconds or nanoseconds, by its
@@ -50,7 +50,7 @@ impl TimeContext {
         parts.map_or(ParsedTime::Invalid, |parts| parts.resolve(self))
     }
 
-    /// Like [`TimeContext::parse`], but returns only an unambiguous timestamp.
+    /// Like [`TimestampDefaults::parse`], but returns only an unambiguous timestamp.
     pub fn parse_unambiguous(&self, text: &str) -> Option<i64> {
         self.parse(text).nanos()
     }
@@ -63,7 +63,7 @@ impl TimeContext {
         is_over.then(|| (parts.resolve(self), text.len() - cursor.0.len()))
     }
 
-    /// Like [`TimeContext::parse_start`], but returns only an unambiguous timestamp.
+    /// Like [`TimestampDefaults::parse_start`], but returns only an unambiguous timestamp.
     pub fn parse_start_unambiguous(&self, text: &[u8]) -> Option<(i64, usize)> {
         self.parse_start(text).and_then(|(time, length)| Some((time.nanos()?, length)))
     }
@@ -160,7 +160,7 @@ enum ZoneSpec {
 }
 
 impl TimestampParts {
-    fn resolve(self, time_context: &TimeContext) -> ParsedTime {
+    fn resolve(self, time_context: &TimestampDefaults) -> ParsedTime {
         let usable = |nanos: &i64| !matches!(self.zone, ZoneSpec::Absent) || !time_context.is_ahead(*nanos);
         let as_written = self.nanos(time_context);
         if !self.is_unordered || self.day == self.month {
@@ -176,7 +176,7 @@ impl TimestampParts {
         }
     }
 
-    fn nanos(&self, time_context: &TimeContext) -> Option<i64> {
+    fn nanos(&self, time_context: &TimestampDefaults) -> Option<i64> {
         let year = self.year.unwrap_or_else(|| {
             // Allow one day ahead, for time zones further east.
             let latest = time_context.now.div_euclid(NANOS) + DAY;
@@ -447,7 +447,7 @@ impl<'a> TimestampParser<'a> {
         (self.0.starts_with(b"/") && AREAS.contains(&area)).then_some(())?;
         let length =
             self.0.iter().take(64).take_while(|byte| byte.is_ascii_alphabetic() || b"/_-".contains(byte)).count();
-        let zone: Zone = std::str::from_utf8(&[area, &self.0[..length]].concat()).ok()?.parse().ok()?;
+        let zone: SourceTimeZone = std::str::from_utf8(&[area, &self.0[..length]].concat()).ok()?.parse().ok()?;
         let offset = zone.offset(time.wall(time.year?)?);
         self.0 = &self.0[length..];
         Some(offset)
@@ -538,17 +538,17 @@ mod tests {
     const AT: i64 = 1_797_883_200 * NANOS;
     const MILLI: i64 = 1_000_000;
 
-    fn time_context() -> TimeContext {
-        TimeContext::utc(AT + 3_600 * NANOS)
+    fn time_context() -> TimestampDefaults {
+        TimestampDefaults::utc(AT + 3_600 * NANOS)
     }
 
-    fn zone(posix: &str) -> Zone {
+    fn zone(posix: &str) -> SourceTimeZone {
         jiff::tz::TimeZone::posix(posix).unwrap().into()
     }
 
     #[test]
     fn an_ambiguous_abbreviation_follows_the_configured_zone() {
-        let read = |posix, text| TimeContext { now: AT, zone: zone(posix) }.parse_unambiguous(text);
+        let read = |posix, text| TimestampDefaults { now: AT, zone: zone(posix) }.parse_unambiguous(text);
         assert_eq!(read("CST-8", "2026-12-22 04:00:00 CST"), Some(AT));
         assert_eq!(read("CET-1", "2026-12-21 14:00:00 CST"), Some(AT));
         assert_eq!(read("IST-2", "2026-12-21 22:00:00 IST"), Some(AT));
@@ -634,7 +634,7 @@ mod tests {
 
     #[test]
     fn timestamp_without_a_year_is_within_the_last_twelve_months() {
-        let of = |now, text| TimeContext::utc(now).parse_unambiguous(text);
+        let of = |now, text| TimestampDefaults::utc(now).parse_unambiguous(text);
         let new_year = (1_797_883_200 + 11 * DAY) * NANOS;
         assert_eq!(of(new_year, "Dec 21 20:00:00"), Some(AT));
         assert_eq!(of(AT, "Dec 22 19:59:59"), None, "further ahead than the allowed clock skew");
@@ -643,10 +643,10 @@ mod tests {
 
     #[test]
     fn timestamp_without_a_zone_is_local_and_never_in_the_future() {
-        let berlin = TimeContext { now: AT, zone: zone("CET-1") };
+        let berlin = TimestampDefaults { now: AT, zone: zone("CET-1") };
         assert_eq!(berlin.parse_unambiguous("2026-12-21 21:00:00"), Some(AT));
         assert_eq!(berlin.parse_unambiguous("2026-12-21 20:00:00Z"), Some(AT));
-        assert_eq!(TimeContext::utc(AT).parse_unambiguous("2026-12-21 21:00:00"), None);
+        assert_eq!(TimestampDefaults::utc(AT).parse_unambiguous("2026-12-21 21:00:00"), None);
     }
 
     #[test]
@@ -676,8 +676,8 @@ mod tests {
 
         #[test]
         fn arbitrary_text_never_panics(text in "(?s)[0-9A-Za-z+:/., ()-]{0,40}", now: i64) {
-            let _ = TimeContext::utc(now).parse_unambiguous(&text);
-            let _ = TimeContext::utc(now).parse_start_unambiguous(text.as_bytes());
+            let _ = TimestampDefaults::utc(now).parse_unambiguous(&text);
+            let _ = TimestampDefaults::utc(now).parse_start_unambiguous(text.as_bytes());
         }
 
         #[test]

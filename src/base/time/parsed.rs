@@ -69,12 +69,12 @@ impl ParsedTime {
 
 /// Tracks whether a file's unambiguous dates put the day or the month first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DateEvidence {
+pub struct ObservedDateOrders {
     day_first: bool,
     month_first: bool,
 }
 
-impl DateEvidence {
+impl ObservedDateOrders {
     pub fn add(&mut self, time: ParsedTime) {
         self.day_first |= matches!(time, ParsedTime::Ordered(_, DateOrder::DayFirst));
         self.month_first |= matches!(time, ParsedTime::Ordered(_, DateOrder::MonthFirst));

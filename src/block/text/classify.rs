@@ -9,11 +9,11 @@ use std::ops::Range;
 
 use memchr::memmem::Finder;
 
-use super::super::classes::ClassRunBuilder;
+use super::super::classes::RowRangeMerger;
 use super::super::selection::RowSelection;
 use super::super::values::VariableValues;
 use super::super::{BlockError, get_or_try_init};
-use super::groups::GroupVisitor;
+use super::groups::SimilarLinesVisitor;
 use super::read::TemplatedText;
 use super::tokenize::QUOTED;
 
@@ -39,7 +39,7 @@ pub enum CharClass {
 
 /// A part of a sample line that differs between the lines sharing its template.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct VariableSpan {
+pub struct TemplateVariableSpan {
     /// The variable's byte range in the sample line.
     pub span: Range<usize>,
     /// The characters that can occur in the variable's values.
@@ -47,17 +47,17 @@ pub struct VariableSpan {
 }
 
 /// Groups log lines by their text. Each group is identified by a number of the implementor's choice, called its class.
-pub trait LineClassifier {
+pub trait GroupByLine {
     /// Given a sample line and its variable parts in `varying`, returns the indexes of the parts that determine which group such a line
     /// belongs to, or `None` if that is unknown.
-    fn relevant_variables(&mut self, line: &str, varying: &[VariableSpan]) -> Option<Vec<usize>>;
+    fn relevant_variables(&mut self, line: &str, varying: &[TemplateVariableSpan]) -> Option<Vec<usize>>;
 
     /// Returns the class (group number) of a line in the given stream, or `None` to skip the line.
     fn class(&mut self, stream: u32, line: &str) -> Option<u32>;
 
     /// Returns a visitor if the caller wants whole groups of lines with a common pattern, instead of a class per line. The other methods
     /// are then not called.
-    fn group_visitor(&mut self) -> Option<&mut dyn GroupVisitor> {
+    fn group_visitor(&mut self) -> Option<&mut dyn SimilarLinesVisitor> {
         None
     }
 }
@@ -66,14 +66,14 @@ pub trait LineClassifier {
 const COMBINATIONS_MAX: usize = 1 << 10;
 
 /// How lines that share a template and a stream are assigned to groups: by a few variables, or line by line.
-enum ClassifyStrategy<'a> {
-    ByVariables(RelevantVariables<'a>),
+enum LineGroupingStrategy<'a> {
+    ByVariables(GroupByVariablesCache<'a>),
     /// Each line is reconstructed and classified separately.
     PerLine,
 }
 
 /// Assigns a template's lines to groups by only the variables that affect the group, caching the result per combination of values.
-struct RelevantVariables<'a> {
+struct GroupByVariablesCache<'a> {
     /// One line with this template. Other lines are approximated by substituting their variable values into it.
     line: String,
     /// For each variable that affects the group, its span in the sample line and its values.
@@ -88,7 +88,7 @@ struct RelevantVariables<'a> {
     by_values: BTreeMap<Vec<u8>, Option<u32>>,
 }
 
-impl RelevantVariables<'_> {
+impl GroupByVariablesCache<'_> {
     /// Returns the class (group number) of a line, calling `ask` on a cache miss. `rank` is the line's position among its template's lines.
     fn class(
         &mut self,
@@ -139,19 +139,19 @@ impl TemplatedText {
     pub(in super::super) fn classify(
         &self,
         runs: impl Iterator<Item = (u32, Range<u32>)>,
-        classifier: &mut dyn LineClassifier,
+        classifier: &mut dyn GroupByLine,
         each: &mut dyn FnMut(Range<u32>, u32),
     ) -> Result<(), BlockError> {
         if let Some(gatherer) = classifier.group_visitor() {
             return self.group_lines(runs.map(|(_, run)| run), gatherer);
         }
         let (kinds, mut lines, mut line, escaped) = (self.grouping()?, self.lines()?, Vec::new(), OnceCell::new());
-        let (mut alike, mut last): (BTreeMap<usize, ClassifyStrategy<'_>>, _) = (BTreeMap::new(), None);
+        let (mut alike, mut last): (BTreeMap<usize, LineGroupingStrategy<'_>>, _) = (BTreeMap::new(), None);
         for (stream, run) in runs {
             if last.replace(stream) != Some(stream) {
                 alike.clear();
             }
-            let mut neighbours = ClassRunBuilder::new(run.start, each);
+            let mut neighbours = RowRangeMerger::new(run.start, each);
             for row in run.clone() {
                 let at = row as usize;
                 let kind = kinds.group(at);
@@ -164,12 +164,12 @@ impl TemplatedText {
                     Ok(classifier.class(stream, line))
                 };
                 let class = match held {
-                    ClassifyStrategy::ByVariables(relevant)
+                    LineGroupingStrategy::ByVariables(relevant)
                         if !(relevant.unless_escaped && get_or_try_init(&escaped, || self.escaped())?[at]) =>
                     {
                         relevant.class(kinds.rank(at), ask)?
                     }
-                    ClassifyStrategy::ByVariables(_) | ClassifyStrategy::PerLine => {
+                    LineGroupingStrategy::ByVariables(_) | LineGroupingStrategy::PerLine => {
                         line.clear();
                         lines.write(at, false, &mut line)?;
                         ask(&line)?
@@ -195,10 +195,10 @@ impl TemplatedText {
         &self,
         kind: usize,
         rank: usize,
-        classifier: &mut dyn LineClassifier,
-    ) -> Result<ClassifyStrategy<'_>, BlockError> {
+        classifier: &mut dyn GroupByLine,
+    ) -> Result<LineGroupingStrategy<'_>, BlockError> {
         let Some(template) = kind.checked_sub(1).map(|number| &self.templates[number]) else {
-            return Ok(ClassifyStrategy::PerLine);
+            return Ok(LineGroupingStrategy::PerLine);
         };
         let (mut line, mut varying, mut numbers) = (Vec::new(), Vec::new(), Vec::new());
         let (mut variable, mut unless_escaped) = (template.first, false);
@@ -220,14 +220,14 @@ impl TemplatedText {
                 self.open_values(variable)?.write(rank, &mut line)?;
             }
             if !shape.is_constant() {
-                varying.push(VariableSpan { span: start..line.len(), kind });
+                varying.push(TemplateVariableSpan { span: start..line.len(), kind });
                 numbers.push(variable);
             }
             variable += 1;
         }
         let line = String::from_utf8(line).map_err(|_| BlockError::Malformed { part: "lines" })?;
         let Some(telling) = classifier.relevant_variables(&line, &varying) else {
-            return Ok(ClassifyStrategy::PerLine);
+            return Ok(LineGroupingStrategy::PerLine);
         };
         let open = |at: usize| Ok((varying[at].span.clone(), self.open_values(numbers[at])?));
         let variables = telling.into_iter().map(open).collect::<Result<Vec<_>, BlockError>>()?;
@@ -235,6 +235,12 @@ impl TemplatedText {
             values.dictionary_len().and_then(|words| words.checked_mul(all)).filter(|all| *all <= COMBINATIONS_MAX)
         });
         let (by_codes, by_values) = (vec![None; combinations.unwrap_or(0)], BTreeMap::new());
-        Ok(ClassifyStrategy::ByVariables(RelevantVariables { line, variables, unless_escaped, by_codes, by_values }))
+        Ok(LineGroupingStrategy::ByVariables(GroupByVariablesCache {
+            line,
+            variables,
+            unless_escaped,
+            by_codes,
+            by_values,
+        }))
     }
 }

@@ -6,7 +6,7 @@ use millpond_base::mutant;
 use super::super::BlockError;
 use super::super::grouping::RowGrouping;
 use super::super::values::{PackedValue, SLACK, overwrite};
-use super::read::{Template, TemplatedText};
+use super::read::{LineTemplate, TemplatedText};
 use super::tokenize::{LineTokenizer, QUOTED};
 
 /// The fully decoded lines of one template. Long values are stored in a pool owned by the caller.
@@ -23,7 +23,7 @@ pub(super) struct DecodedTemplate {
 }
 
 impl DecodedTemplate {
-    pub(super) fn new(text: &TemplatedText, template: &Template, pool: &mut Vec<u8>) -> Result<Self, BlockError> {
+    pub(super) fn new(text: &TemplatedText, template: &LineTemplate, pool: &mut Vec<u8>) -> Result<Self, BlockError> {
         let (bytes, rows, variables) = (text.template(template), template.rows as usize, template.variables as usize);
         let (mut values, mut column) = (vec![PackedValue::default(); rows * variables], Vec::with_capacity(rows));
         let mut lengths = vec![bytes.len() - variables; rows];

@@ -11,10 +11,10 @@ use millpond_base::mutant;
 use super::super::BlockError;
 use super::super::masks::{WINDOW, is, mask, ones};
 use super::super::selection::RowSelection;
-use super::super::values::{FEW_VALUES, Hit, Hits, ValueHint, ValuePredicate};
-use super::needles::Needles;
-use super::patterns::{WordCondition, WordMatch};
-use super::read::{Template, TemplatedText};
+use super::super::values::{FEW_VALUES, MatchVerdict, MatchedPositions, ValuePredicate, ValueSearchHint};
+use super::needles::SearchStrings;
+use super::patterns::{WordCondition, WordMatchMode};
+use super::read::{LineTemplate, TemplatedText};
 use super::tokenize::{QUOTED, WORD, variables};
 
 /// For at most this many rows, reconstructing the lines is cheaper than searching the whole block.
@@ -24,7 +24,7 @@ const FEW_ROWS: usize = 32;
 pub trait LinePredicate {
     /// If the filter is equivalent to a substring search, returns its search strings. With `true`, a line passes if it contains any of
     /// them; with `false`, if it contains none. The other methods are then not used for large selections.
-    fn exact_needles(&self) -> Option<(&Needles, bool)>;
+    fn exact_needles(&self) -> Option<(&SearchStrings, bool)>;
 
     /// Returns a substring that every line passing the filter must contain, if there is one.
     fn required_literal(&self) -> Option<&Finder<'_>>;
@@ -42,16 +42,16 @@ pub trait LinePredicate {
 
 /// The search result for the lines of one template, or for the lines without a template.
 #[derive(Clone, Debug, Default)]
-struct TemplateHits {
-    coverage: HitCoverage,
+struct TemplateSearchResult {
+    coverage: TemplateMatchScope,
     /// For each line of the template, whether its variable values match the search. Empty if none do.
-    rows: Vec<Hit>,
+    rows: Vec<MatchVerdict>,
 }
 
 /// Which lines of a template match.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum HitCoverage {
-    /// Only the lines marked individually in `TemplateHits::rows`. Those marked as possible matches must be reconstructed and checked.
+enum TemplateMatchScope {
+    /// Only the lines marked individually in `TemplateSearchResult::rows`. Those marked as possible matches must be reconstructed and checked.
     #[default]
     Marked,
     /// Any line may match, so each must be reconstructed and checked.
@@ -59,15 +59,15 @@ enum HitCoverage {
     All,
 }
 
-impl TemplateHits {
+impl TemplateSearchResult {
     fn is_none(&self) -> bool {
-        self.coverage == HitCoverage::Marked && self.rows.is_empty()
+        self.coverage == TemplateMatchScope::Marked && self.rows.is_empty()
     }
 
     /// Records search matches, each given by the line's position within its template. `count` is the template's number of lines.
-    fn mark(&mut self, count: usize, hits: impl IntoIterator<Item = (usize, Hit)>) {
+    fn mark(&mut self, count: usize, hits: impl IntoIterator<Item = (usize, MatchVerdict)>) {
         for (rank, hit) in hits {
-            self.rows.resize(count, Hit::No);
+            self.rows.resize(count, MatchVerdict::No);
             self.rows[rank] = hit.max(self.rows[rank]);
         }
     }
@@ -86,7 +86,7 @@ impl SubstringSearch for Finder<'_> {
     }
 }
 
-impl SubstringSearch for Needles {
+impl SubstringSearch for SearchStrings {
     #[inline]
     fn first(&self, text: &[u8]) -> Option<Range<usize>> {
         self.find(text)
@@ -124,7 +124,7 @@ impl TemplatedText {
         holds: bool,
         rows: &mut RowSelection,
     ) -> Result<(), BlockError> {
-        match Needles::new(vec![text.needle().to_vec()]) {
+        match SearchStrings::new(vec![text.needle().to_vec()]) {
             Some(needles) => self.retain_any(&needles, holds, rows),
             None => Ok(()),
         }
@@ -133,7 +133,7 @@ impl TemplatedText {
     /// Keeps the rows whose line contains any of `needles`, or, if `holds` is false, those whose line contains none.
     pub(in super::super) fn retain_any(
         &self,
-        needles: &Needles,
+        needles: &SearchStrings,
         holds: bool,
         rows: &mut RowSelection,
     ) -> Result<(), BlockError> {
@@ -151,7 +151,7 @@ impl TemplatedText {
             return self.retain_any(needles, holds, rows);
         }
         let text = check.required_literal().filter(|_| rows.len() > FEW_ROWS);
-        let needles = text.and_then(|text| Some((text, Needles::new(vec![text.needle().to_vec()])?)));
+        let needles = text.and_then(|text| Some((text, SearchStrings::new(vec![text.needle().to_vec()])?)));
         let Some((text, needles)) = needles else {
             return self.keep(rows, &self.apply_predicate_to_templates(check, self.unknown(rows)?), true, |line| {
                 check.matches_line(line)
@@ -161,7 +161,11 @@ impl TemplatedText {
             let is_inside = |reach: usize| {
                 text.find_iter(value).all(|hit| hit >= reach && hit + text.needle().len() + reach <= value.len())
             };
-            if check.context_bytes().is_some_and(is_inside) { check.matches_line(value).into() } else { Hit::Maybe }
+            if check.context_bytes().is_some_and(is_inside) {
+                check.matches_line(value).into()
+            } else {
+                MatchVerdict::Maybe
+            }
         };
         let held = self.apply_predicate_to_templates(check, self.find_hits(&needles, Some(&verdict), rows)?);
         self.keep(rows, &held, true, |line| check.matches_line(line))
@@ -172,21 +176,21 @@ impl TemplatedText {
     fn apply_predicate_to_templates(
         &self,
         check: &dyn LinePredicate,
-        mut held: Vec<TemplateHits>,
-    ) -> Vec<TemplateHits> {
+        mut held: Vec<TemplateSearchResult>,
+    ) -> Vec<TemplateSearchResult> {
         for (template, held) in
-            self.templates.iter().zip(&mut held[1..]).filter(|(_, held)| held.coverage != HitCoverage::Marked)
+            self.templates.iter().zip(&mut held[1..]).filter(|(_, held)| held.coverage != TemplateMatchScope::Marked)
         {
             held.coverage = match check.matches_template(self.template(template)) {
-                Some(true) => HitCoverage::All,
+                Some(true) => TemplateMatchScope::All,
                 Some(false) => {
-                    *held = TemplateHits::default();
-                    HitCoverage::Marked
+                    *held = TemplateSearchResult::default();
+                    TemplateMatchScope::Marked
                 }
-                None if held.coverage == HitCoverage::All && self.is_literal_isolated(template, check) => {
-                    HitCoverage::Marked
+                None if held.coverage == TemplateMatchScope::All && self.is_literal_isolated(template, check) => {
+                    TemplateMatchScope::Marked
                 }
-                None => HitCoverage::Unknown,
+                None => TemplateMatchScope::Unknown,
             };
         }
         held
@@ -194,17 +198,17 @@ impl TemplatedText {
 
     /// Returns per-template search results that mark every selected line as needing a check. Templates without selected rows have no
     /// matches.
-    fn unknown(&self, rows: &RowSelection) -> Result<Vec<TemplateHits>, BlockError> {
-        let held = |is_asked| TemplateHits {
-            coverage: if is_asked { HitCoverage::Unknown } else { HitCoverage::Marked },
-            ..TemplateHits::default()
+    fn unknown(&self, rows: &RowSelection) -> Result<Vec<TemplateSearchResult>, BlockError> {
+        let held = |is_asked| TemplateSearchResult {
+            coverage: if is_asked { TemplateMatchScope::Unknown } else { TemplateMatchScope::Marked },
+            ..TemplateSearchResult::default()
         };
         Ok(self.selected_templates(rows)?.into_iter().map(held).collect())
     }
 
     /// Returns true if, wherever the filter's required substring occurs in the template, no variable is close enough to affect the match.
     /// Such an occurrence makes either all lines pass or none.
-    fn is_literal_isolated(&self, template: &Template, check: &dyn LinePredicate) -> bool {
+    fn is_literal_isolated(&self, template: &LineTemplate, check: &dyn LinePredicate) -> bool {
         let (Some(text), Some(reach)) = (check.required_literal(), check.context_bytes()) else { return false };
         let bytes = self.template(template);
         let is_apart = |hit: usize| {
@@ -218,26 +222,27 @@ impl TemplatedText {
     /// decides whether a variable value that contains a search string is really a match.
     fn find_hits(
         &self,
-        needles: &Needles,
+        needles: &SearchStrings,
         verdict: Option<ValuePredicate<'_>>,
         rows: &RowSelection,
-    ) -> Result<Vec<TemplateHits>, BlockError> {
+    ) -> Result<Vec<TemplateSearchResult>, BlockError> {
         let (mut held, request) =
-            (vec![TemplateHits::default(); self.templates.len() + 1], self.selected_templates(rows)?);
+            (vec![TemplateSearchResult::default(); self.templates.len() + 1], self.selected_templates(rows)?);
         // With a filter, finding a search string in template text or a verbatim line is only a possible match. The whole line must be
         // checked.
-        let found = if verdict.is_some() { Hit::Maybe } else { Hit::Yes };
+        let found = if verdict.is_some() { MatchVerdict::Maybe } else { MatchVerdict::Yes };
         if self.raw_rows > 0 && request[0] {
             let (ends, raw) = self.raw()?;
             mark_pieces(needles, raw, ends, |row| held[0].mark(self.raw_rows, [(row, found)]));
         }
         self.find_in_templates(needles, found, &request, &mut held)?;
-        let is_open = |(kind, template): &(usize, &Template)| {
-            let is_known = held[*kind].coverage == HitCoverage::All && found == Hit::Yes;
+        let is_open = |(kind, template): &(usize, &LineTemplate)| {
+            let is_known = held[*kind].coverage == TemplateMatchScope::All && found == MatchVerdict::Yes;
             let can_hold = || needles.fits_a_word || memchr::memchr(QUOTED, self.template(template)).is_some();
             request[*kind] && !is_known && template.variables > 0 && can_hold()
         };
-        let open: Vec<&Template> = (1..).zip(&self.templates).filter(is_open).map(|(_, template)| template).collect();
+        let open: Vec<&LineTemplate> =
+            (1..).zip(&self.templates).filter(is_open).map(|(_, template)| template).collect();
         if !open.is_empty() {
             let variables = open.iter().flat_map(|template| template.first..template.first + template.variables);
             let mark = |variable, hits| {
@@ -261,14 +266,14 @@ impl TemplatedText {
     }
 
     /// Flattens per-template search results into one entry per line, ordered by template. Also returns each template's start index.
-    fn hits(&self, held: &[TemplateHits]) -> (Vec<Hit>, Vec<usize>) {
+    fn hits(&self, held: &[TemplateSearchResult]) -> (Vec<MatchVerdict>, Vec<usize>) {
         let (mut hits, mut starts) = (Vec::with_capacity(self.rows() as usize), Vec::with_capacity(held.len()));
         let counts = [self.raw_rows].into_iter().chain(self.templates.iter().map(|template| template.rows as usize));
-        for (TemplateHits { coverage, rows }, count) in held.iter().zip(counts) {
+        for (TemplateSearchResult { coverage, rows }, count) in held.iter().zip(counts) {
             let least = match coverage {
-                HitCoverage::Marked => Hit::No,
-                HitCoverage::Unknown => Hit::Maybe,
-                HitCoverage::All => Hit::Yes,
+                TemplateMatchScope::Marked => MatchVerdict::No,
+                TemplateMatchScope::Unknown => MatchVerdict::Maybe,
+                TemplateMatchScope::All => MatchVerdict::Yes,
             };
             starts.push(hits.len());
             hits.extend(rows.iter().map(|hit| least.max(*hit)));
@@ -281,11 +286,11 @@ impl TemplatedText {
     fn keep(
         &self,
         rows: &mut RowSelection,
-        held: &[TemplateHits],
+        held: &[TemplateSearchResult],
         holds: bool,
         holds_line: impl Fn(&[u8]) -> bool,
     ) -> Result<(), BlockError> {
-        if held.iter().all(TemplateHits::is_none) {
+        if held.iter().all(TemplateSearchResult::is_none) {
             if holds {
                 rows.clear();
             }
@@ -293,20 +298,22 @@ impl TemplatedText {
         }
         let (kinds, mut lines, mut line, mut failed) = (self.grouping()?, self.lines()?, Vec::new(), None);
         let ((hits, starts), mut rebuilt) = (self.hits(held), 0);
-        let unknown = self.templates.iter().zip(&held[1..]).filter(|(_, held)| held.coverage == HitCoverage::Unknown);
+        let unknown =
+            self.templates.iter().zip(&held[1..]).filter(|(_, held)| held.coverage == TemplateMatchScope::Unknown);
         let are_many = rows.len() * FEW_VALUES >= unknown.map(|(template, _)| template.rows as usize).sum();
         rows.retain_masks(|rows| {
-            let mut known = [Hit::No as u8; WINDOW];
+            let mut known = [MatchVerdict::No as u8; WINDOW];
             for (known, (kind, rank)) in known.iter_mut().zip(kinds.each(rows.clone())) {
                 *known = hits[starts[kind] + rank] as u8;
             }
-            let [mut yes, perhaps] = [Hit::Yes, Hit::Maybe].map(|hit| mask(&known, |known| is(known, hit as u8)));
+            let [mut yes, perhaps] =
+                [MatchVerdict::Yes, MatchVerdict::Maybe].map(|hit| mask(&known, |known| is(known, hit as u8)));
             for at in ones(perhaps) {
                 if failed.is_some() {
                     break;
                 }
                 line.clear();
-                let are_many = are_many && held[kinds.group(rows.start + at)].coverage == HitCoverage::Unknown;
+                let are_many = are_many && held[kinds.group(rows.start + at)].coverage == TemplateMatchScope::Unknown;
                 failed = lines.write(rows.start + at, are_many, &mut line).err();
                 rebuilt += line.len();
                 // Limit the decoded size, which can be far larger than the encoded size.
@@ -324,10 +331,10 @@ impl TemplatedText {
     /// that span constant text and variables. Marks the rows as `found`.
     fn find_in_templates(
         &self,
-        needles: &Needles,
-        found: Hit,
+        needles: &SearchStrings,
+        found: MatchVerdict,
         request: &[bool],
-        held: &mut [TemplateHits],
+        held: &mut [TemplateSearchResult],
     ) -> Result<(), BlockError> {
         let (mut template, mut last, mut outcome) = (0, 0, Ok(()));
         needles.template_patterns.each(&self.texts, &mut |position, hit| {
@@ -344,19 +351,20 @@ impl TemplatedText {
             if outcome.is_err()
                 || !is_inside
                 || !request[template + 1]
-                || held.coverage == HitCoverage::All && found == Hit::Yes
+                || held.coverage == TemplateMatchScope::All && found == MatchVerdict::Yes
             {
                 return;
             }
             if position.tokens.is_empty() {
                 // If the search is only the first step of a filter, one uncertain occurrence means that all the template's lines must be
                 // checked.
-                let is_all = position.is_certain && (held.coverage != HitCoverage::Unknown || found == Hit::Yes);
-                held.coverage = if is_all { HitCoverage::All } else { HitCoverage::Unknown };
+                let is_all =
+                    position.is_certain && (held.coverage != TemplateMatchScope::Unknown || found == MatchVerdict::Yes);
+                held.coverage = if is_all { TemplateMatchScope::All } else { TemplateMatchScope::Unknown };
             } else {
-                let found = if position.is_certain { found } else { Hit::Maybe };
+                let found = if position.is_certain { found } else { MatchVerdict::Maybe };
                 let rows = self.rows_with(of, &position.tokens, hit);
-                let at_most_found = |(rank, hit): (usize, Hit)| (rank, found.min(hit));
+                let at_most_found = |(rank, hit): (usize, MatchVerdict)| (rank, found.min(hit));
                 outcome = rows.map(|rows| held.mark(of.rows as usize, rows.into_iter().map(at_most_found)));
             }
         });
@@ -365,20 +373,25 @@ impl TemplatedText {
 
     /// Returns the lines of a template whose consecutive variables satisfy the non-empty conditions `words`. The first such variable is at
     /// or after byte `hit` of the templates column.
-    fn rows_with(&self, template: &Template, words: &[WordCondition], hit: usize) -> Result<Hits, BlockError> {
+    fn rows_with(
+        &self,
+        template: &LineTemplate,
+        words: &[WordCondition],
+        hit: usize,
+    ) -> Result<MatchedPositions, BlockError> {
         let first = template.first + variables(&self.texts[template.from as usize..hit]) as u32;
         let conditions = || (first..).zip(words);
         // Start with a whole-word condition, which is the most selective.
         let (best, words) = conditions()
-            .min_by_key(|(_, words)| words.fit != WordMatch::Whole)
+            .min_by_key(|(_, words)| words.match_mode != WordMatchMode::Whole)
             .expect("there is at least one condition");
-        let fits = match (words.fit, words.tokens.as_slice()) {
-            (WordMatch::Whole, [word]) => ValueHint::Equals(word),
-            (WordMatch::Suffix, [word]) => ValueHint::EndsWith(word),
-            _ => ValueHint::Contains(words.digits),
+        let fits = match (words.match_mode, words.tokens.as_slice()) {
+            (WordMatchMode::Whole, [word]) => ValueSearchHint::Equals(word),
+            (WordMatchMode::Suffix, [word]) => ValueSearchHint::EndsWith(word),
+            _ => ValueSearchHint::Contains(words.digits),
         };
         let (shape, count) = self.encodings()?.get(best)?;
-        let mut rows = shape.find_hits(&self.values, count, None, fits, &|value| words.fit(value).into())?;
+        let mut rows = shape.find_hits(&self.values, count, None, fits, &|value| words.match_mode(value).into())?;
         let mut value = Vec::new();
         for (variable, words) in conditions().filter(|(variable, _)| *variable != best) {
             if rows.is_empty() || mutant!(SeamsUnchecked) {
@@ -388,9 +401,9 @@ impl TemplatedText {
             for (at, hit) in &mut rows {
                 value.clear();
                 values.write(*at, &mut value)?;
-                *hit = words.fit(&value).into();
+                *hit = words.match_mode(&value).into();
             }
-            rows.retain(|(_, hit)| *hit == Hit::Yes);
+            rows.retain(|(_, hit)| *hit == MatchVerdict::Yes);
         }
         Ok(rows)
     }

@@ -16,16 +16,16 @@ use super::read::TemplatedText;
 use super::tokenize::{LineTokenizer, QUOTED, WORD};
 
 /// Receives groups of similar lines.
-pub trait GroupVisitor {
+pub trait SimilarLinesVisitor {
     /// Called once per group. Every line belongs to exactly one group.
-    fn visit(&mut self, alike: &TemplateGroup<'_, '_>) -> Result<(), BlockError>;
+    fn visit(&mut self, alike: &SimilarLines<'_, '_>) -> Result<(), BlockError>;
 }
 
 /// A group of lines that differ only in words that contain a digit.
-pub struct TemplateGroup<'a, 't> {
+pub struct SimilarLines<'a, 't> {
     grouper: &'a LineGrouper<'t>,
     rows: &'a [u32],
-    common: &'a GroupPattern,
+    common: &'a SharedLinePattern,
 }
 
 /// The byte that stands for a varying word in the pattern shared by a group of similar lines.
@@ -33,14 +33,14 @@ const ANY_WORD: u8 = b'0';
 
 /// The text that a group of similar log lines has in common, with placeholders for the words that vary.
 #[derive(Default)]
-struct GroupPattern {
+struct SharedLinePattern {
     /// The line, with each variable word replaced by `ANY_WORD`.
     line: Vec<u8>,
-    tokens: Vec<PatternWord>,
+    tokens: Vec<VaryingWordPosition>,
 }
 
 /// The location of a word that varies between otherwise identical log lines.
-struct PatternWord {
+struct VaryingWordPosition {
     /// The byte position of the word's placeholder in the group's shared pattern.
     at: usize,
     /// If the word is inside a quoted string, the number of the template variable that holds that string.
@@ -51,7 +51,7 @@ struct PatternWord {
 
 /// Determines which lines, or quoted strings, are grouped as similar: those with equal templates.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum GroupKey {
+enum LineSimilarityKey {
     /// The text is stored with the template of this number.
     Template(usize),
     /// The text is stored verbatim, and tokenizing it at query time yields the temporary template of this number.
@@ -64,7 +64,7 @@ fn malformed() -> BlockError {
     BlockError::Malformed { part: "lines" }
 }
 
-impl TemplateGroup<'_, '_> {
+impl SimilarLines<'_, '_> {
     /// Returns the group's row numbers in ascending order.
     pub fn rows(&self) -> &[u32] {
         self.rows
@@ -78,7 +78,7 @@ impl TemplateGroup<'_, '_> {
     /// Returns the text that all `rows` have at the range `range` of the pattern, or `None` if it differs between them. The range must not
     /// split a variable word.
     pub fn common_text(&self, range: Range<usize>, rows: &[u32]) -> Result<Option<Cow<'_, str>>, BlockError> {
-        let GroupPattern { line, tokens } = self.common;
+        let SharedLinePattern { line, tokens } = self.common;
         let (mut out, mut from, mut value) = (Vec::new(), range.start, Vec::new());
         let first = tokens.partition_point(|word| word.at < range.start);
         if tokens.get(first).is_none_or(|word| word.at >= range.end) {
@@ -136,12 +136,13 @@ impl<'a> CachedTextReader<'a> {
         get_or_try_init(&self.values[variable as usize], || self.text.open_values(variable))
     }
 
-    fn group_key(&self, row: usize) -> Result<GroupKey, BlockError> {
+    fn group_key(&self, row: usize) -> Result<LineSimilarityKey, BlockError> {
         Ok(match self.kinds.group(row).checked_sub(1) {
-            Some(template) => GroupKey::Template(template),
+            Some(template) => LineSimilarityKey::Template(template),
             None => {
                 let untold = get_or_try_init(&self.raw_tokens, || self.tokenize_raw_lines())?;
-                untold.templates[self.kinds.rank(row)].map_or(GroupKey::Unique, GroupKey::AdHocTemplate)
+                untold.templates[self.kinds.rank(row)]
+                    .map_or(LineSimilarityKey::Unique, LineSimilarityKey::AdHocTemplate)
             }
         })
     }
@@ -189,11 +190,11 @@ impl<'a> CachedTextReader<'a> {
     fn write(
         &self,
         row: usize,
-        like: GroupKey,
+        like: LineSimilarityKey,
         line: &mut Vec<u8>,
         mut differs: impl FnMut(u32, bool, &mut Vec<u8>) -> Result<(), BlockError>,
     ) -> Result<(), BlockError> {
-        let GroupKey::Template(number) = like else {
+        let LineSimilarityKey::Template(number) = like else {
             let ((text, spans), mut from) = (self.raw_tokens(row)?, 0);
             for (variable, span) in (0..).zip(spans) {
                 line.extend_from_slice(&text[from..span.start]);
@@ -259,13 +260,13 @@ impl TemplatedText {
     pub(super) fn group_lines(
         &self,
         rows: impl Iterator<Item = Range<u32>>,
-        gatherer: &mut dyn GroupVisitor,
+        gatherer: &mut dyn SimilarLinesVisitor,
     ) -> Result<(), BlockError> {
         let (mut gathered, mut key) = (LineGrouper::new(self)?, Vec::new());
         for row in rows.flatten() {
             gathered.add(row, &mut key)?;
         }
-        let (mut written, mut common) = (0, GroupPattern::default());
+        let (mut written, mut common) = (0, SharedLinePattern::default());
         let ((all, ends), mut start) = (gathered.groups(), 0);
         for end in ends {
             let rows = &all[std::mem::replace(&mut start, end)..end];
@@ -274,7 +275,7 @@ impl TemplatedText {
             if written > BLOCK_DECOMPRESSED_BYTES_MAX {
                 return Err(malformed());
             }
-            gatherer.visit(&TemplateGroup { grouper: &gathered, rows, common: &common })?;
+            gatherer.visit(&SimilarLines { grouper: &gathered, rows, common: &common })?;
         }
         Ok(())
     }
@@ -298,13 +299,13 @@ impl<'a> LineGrouper<'a> {
     fn add(&mut self, row: u32, key: &mut Vec<u8>) -> Result<(), BlockError> {
         let (like, next) = (self.lines.group_key(row as usize)?, self.counts.len() as u32);
         let group = match like {
-            GroupKey::Unique => next,
-            GroupKey::AdHocTemplate(number) => {
+            LineSimilarityKey::Unique => next,
+            LineSimilarityKey::AdHocTemplate(number) => {
                 key.clear();
                 put(key, b'u', number as usize);
                 self.group_of(key)
             }
-            GroupKey::Template(template) => {
+            LineSimilarityKey::Template(template) => {
                 if self.quoted[template].is_none() {
                     self.quoted[template] = Some(self.quoted_of(template)?);
                 }
@@ -364,13 +365,13 @@ impl<'a> LineGrouper<'a> {
     /// Appends to a row's grouping key the template of one of its quoted strings, or the string itself if it has none.
     fn append_key(&self, variable: u32, row: usize, key: &mut Vec<u8>) -> Result<(), BlockError> {
         match self.text_of(variable, row)? {
-            Some((_, number, GroupKey::Unique)) => put(key, b'i', number),
-            Some((_, _, GroupKey::AdHocTemplate(number))) => put(key, b'u', number as usize),
+            Some((_, number, LineSimilarityKey::Unique)) => put(key, b'i', number),
+            Some((_, _, LineSimilarityKey::AdHocTemplate(number))) => put(key, b'u', number as usize),
             // A nested quoted string may differ in more than words.
-            Some((texts, number, GroupKey::Template(template))) if texts.has_quoted_variables(template) => {
+            Some((texts, number, LineSimilarityKey::Template(template))) if texts.has_quoted_variables(template) => {
                 put(key, b'i', number)
             }
-            Some((_, _, GroupKey::Template(template))) => put(key, b't', template),
+            Some((_, _, LineSimilarityKey::Template(template))) => put(key, b't', template),
             None => {
                 let start = key.len();
                 self.lines.write_word(row, variable, key)?;
@@ -386,7 +387,7 @@ impl<'a> LineGrouper<'a> {
         &self,
         variable: u32,
         row: usize,
-    ) -> Result<Option<(&CachedTextReader<'a>, usize, GroupKey)>, BlockError> {
+    ) -> Result<Option<(&CachedTextReader<'a>, usize, LineSimilarityKey)>, BlockError> {
         let number = self.lines.values(variable)?.text(self.lines.kinds.rank(row));
         let Some((texts, number)) = self.texts.as_ref().zip(number) else { return Ok(None) };
         if number >= texts.text.rows() as usize {
@@ -396,12 +397,16 @@ impl<'a> LineGrouper<'a> {
     }
 
     /// Builds the text that `row` shares with the similar lines of its group, with a placeholder for each varying word.
-    fn write_pattern(&self, row: usize, GroupPattern { line, tokens }: &mut GroupPattern) -> Result<(), BlockError> {
+    fn write_pattern(
+        &self,
+        row: usize,
+        SharedLinePattern { line, tokens }: &mut SharedLinePattern,
+    ) -> Result<(), BlockError> {
         line.clear();
         tokens.clear();
         self.lines.write(row, self.lines.group_key(row)?, line, |variable, is_quoted, line| {
             if !is_quoted {
-                tokens.push(PatternWord { at: line.len(), quoted: None, variable });
+                tokens.push(VaryingWordPosition { at: line.len(), quoted: None, variable });
                 line.push(ANY_WORD);
                 return Ok(());
             }
@@ -412,7 +417,7 @@ impl<'a> LineGrouper<'a> {
                 if is_quoted {
                     return texts.write_word(number, within, line);
                 }
-                tokens.push(PatternWord { at: line.len(), quoted: Some(variable), variable: within });
+                tokens.push(VaryingWordPosition { at: line.len(), quoted: Some(variable), variable: within });
                 line.push(ANY_WORD);
                 Ok(())
             })
@@ -421,13 +426,13 @@ impl<'a> LineGrouper<'a> {
 
     /// Returns true if a word is known to vary across `rows` without reading it: the rows cover their whole template, and the variable is
     /// not stored as a constant.
-    fn differs(&self, word: &PatternWord, rows: &[u32]) -> bool {
+    fn differs(&self, word: &VaryingWordPosition, rows: &[u32]) -> bool {
         let template = self.lines.kinds.group(rows[0] as usize).checked_sub(1).filter(|_| word.quoted.is_none());
         template.is_some_and(|template| self.lines.text.templates[template].rows as usize == rows.len())
     }
 
     /// Appends a row's value for a variable word.
-    fn write_word(&self, word: &PatternWord, row: usize, out: &mut Vec<u8>) -> Result<(), BlockError> {
+    fn write_word(&self, word: &VaryingWordPosition, row: usize, out: &mut Vec<u8>) -> Result<(), BlockError> {
         let Some(quoted) = word.quoted else { return self.lines.write_word(row, word.variable, out) };
         let (texts, number, _) = self.text_of(quoted, row)?.ok_or_else(malformed)?;
         texts.write_word(number, word.variable, out)

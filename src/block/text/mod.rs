@@ -29,13 +29,13 @@ mod write;
 use super::frame::Column;
 use super::values::{self, StringStorage};
 
-pub use classify::{CharClass, LineClassifier, VariableSpan};
+pub use classify::{CharClass, GroupByLine, TemplateVariableSpan};
 pub(super) use decoded::{LineInput, TokenizedLines};
 pub use find::LinePredicate;
 pub(super) use find::mark_pieces;
-pub use groups::{GroupVisitor, TemplateGroup};
-pub use needles::Needles;
-pub(super) use needles::NumericNeedles;
+pub use groups::{SimilarLines, SimilarLinesVisitor};
+pub(super) use needles::NumericSearchHints;
+pub use needles::SearchStrings;
 pub(super) use read::{LineDecoder, TemplatedText};
 pub(super) use write::TextEncoder;
 

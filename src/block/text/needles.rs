@@ -11,33 +11,33 @@ use super::tokenize::is_word;
 
 /// A set of non-empty search strings.
 #[derive(Clone, Debug)]
-pub struct Needles {
-    finder: NeedleSearcher,
+pub struct SearchStrings {
+    finder: MultiStringSearcher,
     pub(super) template_patterns: TemplatePatterns,
     /// Whether any search string consists only of letters and digits. If not, the only template variables that can contain one are quoted
     /// strings.
     pub(super) fits_a_word: bool,
     /// Whether the search strings can occur in values that are stored as integers or packed hex digits.
-    pub(in super::super) digits: NumericNeedles,
+    pub(in super::super) digits: NumericSearchHints,
 }
 
 /// Searches for one or more strings in a single pass.
 #[derive(Clone, Debug)]
-enum NeedleSearcher {
+enum MultiStringSearcher {
     One(Box<Finder<'static>>),
     Any(AhoCorasick),
 }
 
 /// Describes which search strings can occur in integer- or hex-encoded values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in super::super) struct NumericNeedles {
+pub(in super::super) struct NumericSearchHints {
     /// The length of the shortest search string that consists only of decimal digits.
     pub(in super::super) number: Option<usize>,
     /// Whether any search string consists only of lowercase hex digits.
     pub(in super::super) hex: bool,
 }
 
-impl NumericNeedles {
+impl NumericSearchHints {
     pub(in super::super) fn of<'a>(texts: impl Iterator<Item = &'a [u8]>) -> Self {
         texts.fold(Self::default(), |known, text| {
             let length = text.iter().all(u8::is_ascii_digit).then_some(text.len());
@@ -49,7 +49,7 @@ impl NumericNeedles {
     }
 }
 
-impl Needles {
+impl SearchStrings {
     /// Prepares a search. Returns `None` if `texts` is empty or contains the empty string, which matches everything.
     pub fn new(mut texts: Vec<Vec<u8>>) -> Option<Self> {
         texts.sort_unstable();
@@ -58,15 +58,15 @@ impl Needles {
             return None;
         }
         let finder = match texts.as_slice() {
-            [text] => NeedleSearcher::One(Box::new(Finder::new(text).into_owned())),
+            [text] => MultiStringSearcher::One(Box::new(Finder::new(text).into_owned())),
             _ => {
                 let all = build_automaton(&texts);
                 // Drop strings that contain another search string, because the shorter one matches whenever they do.
                 texts.retain(|text| all.find_overlapping_iter(text).all(|found| found.len() == text.len()));
-                NeedleSearcher::Any(build_automaton(&texts))
+                MultiStringSearcher::Any(build_automaton(&texts))
             }
         };
-        let digits = NumericNeedles::of(texts.iter().map(Vec::as_slice));
+        let digits = NumericSearchHints::of(texts.iter().map(Vec::as_slice));
         let fits_a_word = texts.iter().any(|text| text.iter().all(|byte| is_word(*byte)));
         Some(Self { finder, fits_a_word, template_patterns: TemplatePatterns::new(&texts), digits })
     }
@@ -75,22 +75,22 @@ impl Needles {
     #[inline]
     pub(in super::super) fn find(&self, text: &[u8]) -> Option<Range<usize>> {
         match &self.finder {
-            NeedleSearcher::One(finder) => finder.find(text).map(|at| at..at + finder.needle().len()),
-            NeedleSearcher::Any(all) => all.find(text).map(|found| found.range()),
+            MultiStringSearcher::One(finder) => finder.find(text).map(|at| at..at + finder.needle().len()),
+            MultiStringSearcher::Any(all) => all.find(text).map(|found| found.range()),
         }
     }
 
     /// Returns the substring searcher, if the set has exactly one search string.
     pub fn as_single(&self) -> Option<&Finder<'static>> {
-        if let NeedleSearcher::One(finder) = &self.finder { Some(finder) } else { None }
+        if let MultiStringSearcher::One(finder) = &self.finder { Some(finder) } else { None }
     }
 
     /// Returns true if `text` contains any of the search strings.
     #[inline]
     pub fn is_match(&self, text: &[u8]) -> bool {
         match &self.finder {
-            NeedleSearcher::One(finder) => finder.find(text).is_some(),
-            NeedleSearcher::Any(all) => all.is_match(text),
+            MultiStringSearcher::One(finder) => finder.find(text).is_some(),
+            MultiStringSearcher::Any(all) => all.is_match(text),
         }
     }
 }

@@ -12,12 +12,12 @@ use aho_corasick::AhoCorasick;
 use memchr::memmem::Finder;
 use millpond_base::mutant;
 
-use super::needles::{NumericNeedles, build_automaton};
+use super::needles::{NumericSearchHints, build_automaton};
 use super::tokenize::{QUOTED, WORD, is_word};
 
 /// The part of a line's word that a search word must match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum WordMatch {
+pub(super) enum WordMatchMode {
     Whole,
     Prefix,
     Suffix,
@@ -26,34 +26,34 @@ pub(super) enum WordMatch {
 /// A condition that a search puts on one template variable: its value must equal, start with or end with one of `tokens`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct WordCondition {
-    pub(super) fit: WordMatch,
+    pub(super) match_mode: WordMatchMode,
     /// The accepted words, sorted and deduplicated.
     pub(super) tokens: Vec<Vec<u8>>,
-    pub(super) digits: NumericNeedles,
+    pub(super) digits: NumericSearchHints,
 }
 
 impl WordCondition {
-    fn new(fit: WordMatch, tokens: BTreeSet<&[u8]>) -> Self {
-        let digits = NumericNeedles::of(tokens.iter().copied());
-        Self { fit, tokens: tokens.into_iter().map(<[u8]>::to_vec).collect(), digits }
+    fn new(match_mode: WordMatchMode, tokens: BTreeSet<&[u8]>) -> Self {
+        let digits = NumericSearchHints::of(tokens.iter().copied());
+        Self { match_mode, tokens: tokens.into_iter().map(<[u8]>::to_vec).collect(), digits }
     }
 
     /// Returns true if the value satisfies the condition.
-    pub(super) fn fit(&self, value: &[u8]) -> bool {
+    pub(super) fn match_mode(&self, value: &[u8]) -> bool {
         let is_known = |part: &[u8]| self.tokens.binary_search_by(|word| word.as_slice().cmp(part)).is_ok();
-        match (self.fit, self.tokens.as_slice()) {
-            (WordMatch::Prefix, [word]) => value.starts_with(word),
-            (WordMatch::Suffix, [word]) => value.ends_with(word),
-            (WordMatch::Whole, _) => is_known(value),
-            (WordMatch::Prefix, _) => (1..=value.len()).any(|end| is_known(&value[..end])),
-            (WordMatch::Suffix, _) => (0..value.len()).any(|start| is_known(&value[start..])),
+        match (self.match_mode, self.tokens.as_slice()) {
+            (WordMatchMode::Prefix, [word]) => value.starts_with(word),
+            (WordMatchMode::Suffix, [word]) => value.ends_with(word),
+            (WordMatchMode::Whole, _) => is_known(value),
+            (WordMatchMode::Prefix, _) => (1..=value.len()).any(|end| is_known(&value[..end])),
+            (WordMatchMode::Suffix, _) => (0..value.len()).any(|start| is_known(&value[start..])),
         }
     }
 }
 
 /// A template pattern that a search string can match, with conditions on its variables.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct TemplateMatch {
+pub(super) struct TemplateSearchPattern {
     /// The bytes to look for in templates, with a placeholder byte for each variable.
     pub(super) bytes: Vec<u8>,
     /// One condition per variable in the pattern, in order.
@@ -67,7 +67,7 @@ pub(super) struct TemplateMatch {
 /// one variable.
 #[derive(Clone, Debug)]
 pub(super) struct TemplatePatterns {
-    patterns: Vec<TemplateMatch>,
+    patterns: Vec<TemplateSearchPattern>,
     finder: PatternSearcher,
 }
 
@@ -99,7 +99,7 @@ fn atoms(text: &[u8]) -> Vec<&[u8]> {
 /// How to treat a digit-free word at the start or end of a search string. In a line, it may be part of a longer word that has a digit and
 /// is therefore stored as a variable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Edge {
+enum BoundaryWordAssumption {
     /// Assume that the word is in the template's constant text.
     Constant,
     /// Assume that the word is part of a variable's value.
@@ -109,22 +109,26 @@ enum Edge {
 }
 
 /// A template pattern and the words that its variables must match.
-type PatternWithWords<'a> = (Vec<u8>, Vec<(WordMatch, &'a [u8])>);
+type PatternWithWords<'a> = (Vec<u8>, Vec<(WordMatchMode, &'a [u8])>);
 
 /// Converts a search string, split into words and separators, into the pattern to look for in line templates. `first` and `last` say
 /// whether its outer words are assumed to be constant or variable.
-fn build_pattern<'a>(atoms: &[&'a [u8]], first: Edge, last: Edge) -> PatternWithWords<'a> {
+fn build_pattern<'a>(
+    atoms: &[&'a [u8]],
+    first: BoundaryWordAssumption,
+    last: BoundaryWordAssumption,
+) -> PatternWithWords<'a> {
     let (mut bytes, mut tokens) = (Vec::new(), Vec::new());
     for (at, atom) in atoms.iter().enumerate() {
         let (edge, fit) = match at {
-            0 => (first, WordMatch::Suffix),
-            at if at + 1 == atoms.len() => (last, WordMatch::Prefix),
-            _ => (Edge::Constant, WordMatch::Whole),
+            0 => (first, WordMatchMode::Suffix),
+            at if at + 1 == atoms.len() => (last, WordMatchMode::Prefix),
+            _ => (BoundaryWordAssumption::Constant, WordMatchMode::Whole),
         };
-        if is_word(atom[0]) && (has_digit(atom) || edge == Edge::Variable) {
+        if is_word(atom[0]) && (has_digit(atom) || edge == BoundaryWordAssumption::Variable) {
             bytes.push(WORD);
             tokens.push((fit, *atom));
-        } else if !is_word(atom[0]) || edge == Edge::Constant {
+        } else if !is_word(atom[0]) || edge == BoundaryWordAssumption::Constant {
             bytes.extend_from_slice(atom);
         }
     }
@@ -133,7 +137,7 @@ fn build_pattern<'a>(atoms: &[&'a [u8]], first: Edge, last: Edge) -> PatternWith
 
 /// Converts part of a search string into a template pattern, leaving out outer words that could be either constant or variable.
 fn certain_pattern(text: &[u8]) -> Vec<u8> {
-    build_pattern(&atoms(text), Edge::Unknown, Edge::Unknown).0
+    build_pattern(&atoms(text), BoundaryWordAssumption::Unknown, BoundaryWordAssumption::Unknown).0
 }
 
 /// Returns the template patterns for occurrences of the search string `text` outside quoted variables. A single word with a digit has none,
@@ -141,12 +145,16 @@ fn certain_pattern(text: &[u8]) -> Vec<u8> {
 fn unquoted_patterns(text: &[u8]) -> Vec<PatternWithWords<'_>> {
     let atoms = atoms(text);
     let edges = |atom: &[u8]| {
-        if !is_word(atom[0]) || has_digit(atom) { &[Edge::Constant][..] } else { &[Edge::Constant, Edge::Variable] }
+        if !is_word(atom[0]) || has_digit(atom) {
+            &[BoundaryWordAssumption::Constant][..]
+        } else {
+            &[BoundaryWordAssumption::Constant, BoundaryWordAssumption::Variable]
+        }
     };
     match atoms.as_slice() {
         [] => Vec::new(),
         [word] if has_digit(word) => Vec::new(),
-        [_] => vec![build_pattern(&atoms, Edge::Constant, Edge::Constant)],
+        [_] => vec![build_pattern(&atoms, BoundaryWordAssumption::Constant, BoundaryWordAssumption::Constant)],
         [first, .., last] => {
             let both = edges(first).iter().flat_map(|first| edges(last).iter().map(move |last| (*first, *last)));
             both.map(|(first, last)| build_pattern(&atoms, first, last)).collect()
@@ -184,7 +192,7 @@ fn quoted_patterns(text: &[u8]) -> Vec<Vec<u8>> {
 
 impl TemplatePatterns {
     pub(super) fn new(texts: &[Vec<u8>]) -> Self {
-        let (mut uncertain, mut known) = (BTreeSet::new(), BTreeMap::<_, Vec<(WordMatch, BTreeSet<&[u8]>)>>::new());
+        let (mut uncertain, mut known) = (BTreeSet::new(), BTreeMap::<_, Vec<(WordMatchMode, BTreeSet<&[u8]>)>>::new());
         for text in texts {
             // In a templated line, placeholder bytes can only occur inside quoted variables.
             let is_quoted = memchr::memchr2(WORD, QUOTED, text).is_some();
@@ -203,11 +211,11 @@ impl TemplatePatterns {
             let tokens: Vec<WordCondition> =
                 tokens.into_iter().map(|(fit, tokens)| WordCondition::new(fit, tokens)).collect();
             let is_certain = tokens.len() <= 1 || tokens.iter().all(|tokens| tokens.tokens.len() == 1);
-            TemplateMatch { bytes, tokens, is_certain }
+            TemplateSearchPattern { bytes, tokens, is_certain }
         });
         let uncertain =
-            uncertain.into_iter().map(|bytes| TemplateMatch { bytes, tokens: Vec::new(), is_certain: false });
-        let patterns: Vec<TemplateMatch> = known.chain(uncertain).collect();
+            uncertain.into_iter().map(|bytes| TemplateSearchPattern { bytes, tokens: Vec::new(), is_certain: false });
+        let patterns: Vec<TemplateSearchPattern> = known.chain(uncertain).collect();
         let bytes = patterns.iter().map(|pattern_match| &pattern_match.bytes);
         let finder = if patterns.len() <= FEW_PATTERNS {
             PatternSearcher::OneByOne(bytes.map(|bytes| Finder::new(bytes).into_owned()).collect())
@@ -218,7 +226,7 @@ impl TemplatePatterns {
     }
 
     /// Calls `visit` with each pattern that occurs in `templates` and its position.
-    pub(super) fn each(&self, templates: &[u8], visit: &mut dyn FnMut(&TemplateMatch, usize)) {
+    pub(super) fn each(&self, templates: &[u8], visit: &mut dyn FnMut(&TemplateSearchPattern, usize)) {
         match &self.finder {
             PatternSearcher::OneByOne(finders) => {
                 for (pattern_match, finder) in self.patterns.iter().zip(finders) {
@@ -250,9 +258,9 @@ mod tests {
         let texts: Vec<Vec<u8>> = texts.iter().map(|text| text.as_bytes().to_vec()).collect();
         let tokens = |tokens: &WordCondition| {
             let all: Vec<String> = tokens.tokens.iter().map(|word| shown(word)).collect();
-            format!("{:?} {}", tokens.fit, all.join("|"))
+            format!("{:?} {}", tokens.match_mode, all.join("|"))
         };
-        let pattern_match = |pattern_match: &TemplateMatch| {
+        let pattern_match = |pattern_match: &TemplateSearchPattern| {
             (shown(&pattern_match.bytes), pattern_match.tokens.iter().map(tokens).collect(), pattern_match.is_certain)
         };
         TemplatePatterns::new(&texts).patterns.iter().map(pattern_match).collect()
@@ -261,19 +269,19 @@ mod tests {
     #[test]
     fn only_the_first_and_last_word_of_a_search_string_are_ambiguous() {
         for (text, expected) in [
-            ("12.34.5", vec![("#.#.#", vec!["End 12", "Whole 34", "Start 5"])]),
-            ("password for ", vec![("# for ", vec!["End password"]), ("password for ", vec![])]),
-            (" from 1", vec![(" from #", vec!["Start 1"])]),
+            ("12.34.5", vec![("#.#.#", vec!["Suffix 12", "Whole 34", "Prefix 5"])]),
+            ("password for ", vec![("# for ", vec!["Suffix password"]), ("password for ", vec![])]),
+            (" from 1", vec![(" from #", vec!["Prefix 1"])]),
             (
                 "a b",
                 vec![
-                    ("# #", vec!["End a", "Start b"]),
-                    ("# b", vec!["End a"]),
-                    ("a #", vec!["Start b"]),
+                    ("# #", vec!["Suffix a", "Prefix b"]),
+                    ("# b", vec!["Suffix a"]),
+                    ("a #", vec!["Prefix b"]),
                     ("a b", vec![]),
                 ],
             ),
-            ("x1 y z2", vec![("# y #", vec!["End x1", "Start z2"])]),
+            ("x1 y z2", vec![("# y #", vec!["Suffix x1", "Prefix z2"])]),
             (": ", vec![(": ", vec![])]),
             ("error", vec![("error", vec![])]),
             ("a5", vec![]),
@@ -292,18 +300,18 @@ mod tests {
             (bytes.to_owned(), tokens.iter().map(|tokens| (*tokens).to_owned()).collect(), is_certain)
         };
         assert_eq!(patterns(&["=1 ", "=2 "]), [pattern_match("=# ", &["Whole 1|2"], true)]);
-        assert_eq!(patterns(&["1.2", "3.4"]), [pattern_match("#.#", &["End 1|3", "Start 2|4"], false)]);
+        assert_eq!(patterns(&["1.2", "3.4"]), [pattern_match("#.#", &["Suffix 1|3", "Prefix 2|4"], false)]);
     }
 
     #[test]
     fn values_match_by_whole_word_prefix_or_suffix() {
         let tokens = |fit| WordCondition::new(fit, [&b"12"[..], b"3"].into());
         for (fit, values) in [
-            (WordMatch::Whole, [true, true, false, false, false]),
-            (WordMatch::Prefix, [true, true, true, false, false]),
-            (WordMatch::Suffix, [true, true, false, true, false]),
+            (WordMatchMode::Whole, [true, true, false, false, false]),
+            (WordMatchMode::Prefix, [true, true, true, false, false]),
+            (WordMatchMode::Suffix, [true, true, false, true, false]),
         ] {
-            let fits = ["12", "3", "120", "013", "412a"].map(|value| tokens(fit).fit(value.as_bytes()));
+            let fits = ["12", "3", "120", "013", "412a"].map(|value| tokens(fit).match_mode(value.as_bytes()));
             assert_eq!(fits, values, "{fit:?}");
         }
     }

@@ -19,7 +19,7 @@ use super::tokenize::{self, QUOTED, WORD};
 
 /// A line template (the constant text that several lines share), located by its byte range in the templates column.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Template {
+pub(super) struct LineTemplate {
     pub(super) from: u32,
     pub(super) to: u32,
     /// The number of lines that use this template.
@@ -37,7 +37,7 @@ pub(in super::super) struct TemplatedText {
     rows: u32,
     /// The decompressed templates column, which holds the text of every template.
     pub(super) texts: Bytes,
-    pub(super) templates: Vec<Template>,
+    pub(super) templates: Vec<LineTemplate>,
     pub(super) values: ValuesReader,
     /// The number of lines without a template.
     pub(super) raw_rows: usize,
@@ -129,7 +129,7 @@ impl TemplatedText {
     }
 
     /// Returns a template's bytes, including the variable placeholders.
-    pub(super) fn template(&self, template: &Template) -> &[u8] {
+    pub(super) fn template(&self, template: &LineTemplate) -> &[u8] {
         &self.texts[template.from as usize..template.to as usize]
     }
 
@@ -230,7 +230,7 @@ impl LineDecoder<'_> {
     }
 }
 
-fn open_template<'a>(text: &'a TemplatedText, template: &Template) -> Result<TemplateDecoder<'a>, BlockError> {
+fn open_template<'a>(text: &'a TemplatedText, template: &LineTemplate) -> Result<TemplateDecoder<'a>, BlockError> {
     let mut parts = text.template(template).split(|byte| matches!(*byte, WORD | QUOTED));
     let before = parts.next().expect("split yields at least one part");
     let mut variables = Vec::with_capacity(template.variables as usize);
@@ -241,7 +241,7 @@ fn open_template<'a>(text: &'a TemplatedText, template: &Template) -> Result<Tem
 }
 
 /// Decodes the templates column into the total line count and the templates.
-fn read_templates(bytes: &[u8]) -> Option<(u32, Vec<Template>)> {
+fn read_templates(bytes: &[u8]) -> Option<(u32, Vec<LineTemplate>)> {
     let mut reader = ColumnReader(bytes);
     let lines = if bytes.is_empty() { 0 } else { u32::try_from(reader.varint()?).ok()? };
     if lines as usize > BLOCK_VALUES_MAX {
@@ -257,7 +257,7 @@ fn read_templates(bytes: &[u8]) -> Option<(u32, Vec<Template>)> {
             return None;
         }
         let variables = variables as u32;
-        templates.push(Template { from, to: from + len as u32, rows, first, variables });
+        templates.push(LineTemplate { from, to: from + len as u32, rows, first, variables });
         first += variables;
     }
     Some((lines, templates))

@@ -10,7 +10,7 @@ use std::ops::Range;
 
 use millpond_base::limits::TEMPLATE_VARIABLES_MAX;
 
-use super::super::masks::{WINDOW, characters, is, mask, within};
+use super::super::masks::{WINDOW, ascii_letters, is, mask, within};
 use super::super::values::overwrite;
 
 /// The byte that replaces a word containing a digit in a line template.
@@ -65,7 +65,7 @@ fn tokenize_window(
 ) -> Option<usize> {
     let window = window(padded, at);
     let digits = mask(window, |bytes| within(bytes, b'0', b'9'));
-    let characters = mask(window, |bytes| characters(bytes) | within(bytes, 0x80, 0xff));
+    let characters = mask(window, |bytes| ascii_letters(bytes) | within(bytes, 0x80, 0xff));
     let (words, mut stops) = (digits | characters, mask(window, |bytes| is(bytes, b'"') | within(bytes, WORD, QUOTED)));
     // Adding the digit mask to the word mask carries into the bit just after each word that has a digit.
     let mut ends = words.wrapping_add(digits) & !words;
@@ -155,15 +155,15 @@ mod tests {
 
     use super::*;
 
-    type Tokenized = Option<(Vec<u8>, Vec<Range<usize>>)>;
+    type TemplateAndSpans = Option<(Vec<u8>, Vec<Range<usize>>)>;
 
-    fn tokenize(line: &[u8]) -> Tokenized {
+    fn tokenize(line: &[u8]) -> TemplateAndSpans {
         let mut spans = Vec::new();
         Some((LineTokenizer::default().tokenize(line, |_, span| spans.push(span))?.to_vec(), spans))
     }
 
     /// A scalar reference implementation of the tokenizer. Searches of stored blocks depend on its rules.
-    fn tokenize_scalar(line: &[u8]) -> Tokenized {
+    fn tokenize_scalar(line: &[u8]) -> TemplateAndSpans {
         let quoted_end = |mut at: usize| {
             let mut varies = false;
             while line.get(at).is_some_and(|byte| *byte != b'"') {

@@ -6,9 +6,9 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::super::column::put;
 use super::super::frame::Column;
 use super::super::grouping;
-use super::super::ids::IdMinimizers;
+use super::super::ids::IdBloomKeys;
 use super::super::intern_table::InternTable;
-use super::super::values::{Interner, PackedValue, ValuesEncoder};
+use super::super::values::{PackedValue, ValueInterner, ValuesEncoder};
 use super::tokenize::{LineTokenizer, QUOTED};
 use super::{LineInput, TextColumns};
 
@@ -18,7 +18,7 @@ const WHOLE_LINE_TEMPLATE: &[u8] = &[QUOTED];
 /// A distinct template and its row count.
 #[derive(Clone, Copy, Debug)]
 struct TemplateEntry {
-    /// The start of the template's text in `Templates::bytes`. It ends at `to`.
+    /// The start of the template's text in `TemplateInterner::bytes`. It ends at `to`.
     from: usize,
     to: usize,
     rows: u32,
@@ -26,7 +26,7 @@ struct TemplateEntry {
 
 #[derive(Clone, Copy, Debug)]
 struct TokenizedRow {
-    /// The row's line template, as an index into `Templates::seen`.
+    /// The row's line template, as an index into `TemplateInterner::seen`.
     template: u32,
     /// The index of the row's first variable value in the encoder's list of values.
     values: u32,
@@ -34,13 +34,13 @@ struct TokenizedRow {
 
 /// The distinct templates of the lines added so far.
 #[derive(Debug, Default)]
-struct Templates {
+struct TemplateInterner {
     bytes: Vec<u8>,
     seen: Vec<TemplateEntry>,
     known: InternTable,
 }
 
-impl Templates {
+impl TemplateInterner {
     /// Counts one line for `template` and returns the template's number.
     fn add(&mut self, template: &[u8]) -> u32 {
         let Self { bytes, seen, known } = self;
@@ -78,9 +78,9 @@ pub(in super::super) struct TextEncoder {
     rows: Vec<TokenizedRow>,
     /// The variable values of all lines: those of the first line, then those of the second, and so on.
     values: Vec<PackedValue>,
-    interner: Interner,
-    templates: Templates,
-    ids: IdMinimizers,
+    interner: ValueInterner,
+    templates: TemplateInterner,
+    ids: IdBloomKeys,
     written: EncodedTextColumns,
 }
 
@@ -103,9 +103,9 @@ impl TextEncoder {
             tokenizer: LineTokenizer::default(),
             rows: Vec::new(),
             values: Vec::new(),
-            interner: Interner::default(),
-            templates: Templates::default(),
-            ids: IdMinimizers::default(),
+            interner: ValueInterner::default(),
+            templates: TemplateInterner::default(),
+            ids: IdBloomKeys::default(),
             written: EncodedTextColumns { columns, templates, row_templates, raw, raw_lengths, values },
         }
     }

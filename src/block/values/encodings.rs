@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::super::BlockError;
 use super::super::column::ColumnReader;
-use super::super::planes::PlaneLayout;
+use super::super::planes::BytePlaneLayout;
 use super::{
     CONSTANT, DELTAS, DICTIONARY, DICTIONARY_LEN_MAX, DIGITS_MAX, HEX, NUMBERS, PARTIAL_DICTIONARY,
     PARTIAL_DICTIONARY_LEN_MAX, STRING_TAGS, ValueEncoding, ValuesReader, malformed,
@@ -143,7 +143,7 @@ impl<'a> EncodingCursor<'a> {
             }
             kind @ (NUMBERS | DELTAS) => {
                 let digits = shapes.byte().filter(|digits| usize::from(*digits) <= DIGITS_MAX)?;
-                let (min, planes) = (shapes.varint()?, PlaneLayout::new(shapes.byte()?, shapes.byte()?)?);
+                let (min, planes) = (shapes.varint()?, BytePlaneLayout::new(shapes.byte()?, shapes.byte()?)?);
                 // Reject deltas that are zero bytes wide, because they would expand in memory from no input. Such a variable would have
                 // been stored as a constant.
                 if kind == DELTAS && planes.bytes == 0 {
@@ -161,7 +161,7 @@ impl<'a> EncodingCursor<'a> {
             }
             shape => {
                 let (_, kind) = STRING_TAGS.iter().find(|(of, _)| *of == shape)?;
-                ValueEncoding::DecodedStrings { first: take(&mut self.offsets.texts, count)?, char_class: *kind }
+                ValueEncoding::StoredStrings { first: take(&mut self.offsets.texts, count)?, char_class: *kind }
             }
         };
         self.offsets.encodings = (all.len() - shapes.0.len()) as u32;

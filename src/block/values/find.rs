@@ -3,16 +3,16 @@
 use millpond_base::mutant;
 
 use super::super::BlockError;
-use super::super::planes::PlaneNumbers;
+use super::super::planes::BytePlaneIntegers;
 use super::super::selection::RowSelection;
-use super::super::text::{Needles, NumericNeedles, mark_pieces};
+use super::super::text::{NumericSearchHints, SearchStrings, mark_pieces};
 use super::read::VariableValues;
 use super::value::write_number;
 use super::{DecodedStrings, EncodingIndex, StringStorage, ValueEncoding, ValuesReader, malformed};
 
 /// Whether a value or line matches a search.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(in super::super) enum Hit {
+pub(in super::super) enum MatchVerdict {
     #[default]
     No,
     /// The search may match, but the whole line must be checked to be sure.
@@ -20,17 +20,17 @@ pub(in super::super) enum Hit {
     Yes,
 }
 
-impl From<bool> for Hit {
+impl From<bool> for MatchVerdict {
     fn from(is_hit: bool) -> Self {
         if is_hit { Self::Yes } else { Self::No }
     }
 }
 
 /// Decides whether a value that contains a search string is a match.
-pub(in super::super) type ValuePredicate<'a> = &'a dyn Fn(&[u8]) -> Hit;
+pub(in super::super) type ValuePredicate<'a> = &'a dyn Fn(&[u8]) -> MatchVerdict;
 
 /// The positions of matching values, without duplicates and in no particular order.
-pub(in super::super) type Hits = Vec<(usize, Hit)>;
+pub(in super::super) type MatchedPositions = Vec<(usize, MatchVerdict)>;
 
 /// Up to this many matching dictionary entries, it is faster to scan the rows' dictionary indexes once per entry than to use a lookup
 /// table.
@@ -38,19 +38,19 @@ const FEW_ENTRIES: usize = 4;
 
 /// A condition that every matching value satisfies, which lets a search compare integers without formatting them or skip them entirely.
 #[derive(Clone, Copy, Debug)]
-pub(in super::super) enum ValueHint<'a> {
+pub(in super::super) enum ValueSearchHint<'a> {
     /// The value equals this string.
     Equals(&'a [u8]),
     /// The value ends with this string.
     EndsWith(&'a [u8]),
     /// The value contains one of the search strings.
-    Contains(NumericNeedles),
+    Contains(NumericSearchHints),
 }
 
-impl ValueHint<'_> {
-    fn digits(&self) -> NumericNeedles {
+impl ValueSearchHint<'_> {
+    fn digits(&self) -> NumericSearchHints {
         match self {
-            Self::Equals(text) | Self::EndsWith(text) => NumericNeedles::of(std::iter::once(*text)),
+            Self::Equals(text) | Self::EndsWith(text) => NumericSearchHints::of(std::iter::once(*text)),
             Self::Contains(digits) => *digits,
         }
     }
@@ -64,11 +64,11 @@ impl ValueEncoding {
         &self,
         stored: &ValuesReader,
         count: usize,
-        known: Option<&[Hit]>,
-        fits: ValueHint<'_>,
+        known: Option<&[MatchVerdict]>,
+        fits: ValueSearchHint<'_>,
         hit: ValuePredicate<'_>,
-    ) -> Result<Hits, BlockError> {
-        let mut marked = Hits::new();
+    ) -> Result<MatchedPositions, BlockError> {
+        let mut marked = MatchedPositions::new();
         match self {
             Self::Dictionary { count: distinct, dictionary, .. } => {
                 let hits = dictionary.find_hits(stored, *distinct as usize, known, fits, hit)?;
@@ -89,7 +89,7 @@ impl ValueEncoding {
             }
             Self::Numbers { .. } if fits.digits().number.is_none() => {}
             Self::Hex { .. } if !fits.digits().hex => {}
-            Self::Constant { .. } | Self::Numbers { .. } | Self::Hex { .. } | Self::DecodedStrings { .. } => {
+            Self::Constant { .. } | Self::Numbers { .. } | Self::Hex { .. } | Self::StoredStrings { .. } => {
                 self.open_with(stored, count, known)?.positions(fits, hit, &mut |at, hit| marked.push((at, hit)))?;
             }
         }
@@ -99,17 +99,21 @@ impl ValueEncoding {
 
 /// Returns the positions of the values that refer to one of the matching entries in `dictionary`. `word_at` returns a value's dictionary
 /// index, and `low` holds the low byte of each index.
-fn positions_with_codes(dictionary: &Hits, low: &[u8], word_at: impl Fn(usize) -> usize) -> Hits {
-    let mut marked = Hits::new();
+fn positions_with_codes(
+    dictionary: &MatchedPositions,
+    low: &[u8],
+    word_at: impl Fn(usize) -> usize,
+) -> MatchedPositions {
+    let mut marked = MatchedPositions::new();
     if dictionary.len() <= FEW_ENTRIES {
         for (word, hit) in dictionary {
             let found = memchr::memchr_iter(*word as u8, low).filter(|at| word_at(*at) == *word);
             marked.extend(found.map(|at| (at, *hit)));
         }
     } else {
-        let mut hits = vec![Hit::No; dictionary.iter().map(|(word, _)| word + 1).fold(256, usize::max)];
+        let mut hits = vec![MatchVerdict::No; dictionary.iter().map(|(word, _)| word + 1).fold(256, usize::max)];
         dictionary.iter().for_each(|(word, hit)| hits[*word] = *hit);
-        let hit = |at| hits.get(word_at(at)).filter(|hit| **hit > Hit::No).map(|hit| (at, *hit));
+        let hit = |at| hits.get(word_at(at)).filter(|hit| **hit > MatchVerdict::No).map(|hit| (at, *hit));
         marked.extend((0..low.len()).filter_map(hit));
     }
     marked
@@ -119,25 +123,28 @@ impl VariableValues<'_> {
     /// Calls `visit` with the position of each matching value.
     fn positions(
         &self,
-        fits: ValueHint<'_>,
+        fits: ValueSearchHint<'_>,
         hit: ValuePredicate<'_>,
-        visit: &mut dyn FnMut(usize, Hit),
+        visit: &mut dyn FnMut(usize, MatchVerdict),
     ) -> Result<(), BlockError> {
         match self {
             Self::Constant(value, count) => {
                 let hit = hit(value);
-                (0..*count).filter(|_| hit > Hit::No).for_each(|at| visit(at, hit));
+                (0..*count).filter(|_| hit > MatchVerdict::No).for_each(|at| visit(at, hit));
             }
             Self::Numbers(digits, least, numbers) => find_numbers(*digits, *least, numbers, fits, hit, visit),
             Self::Dictionary(..) | Self::PartialDictionary(_) => unreachable!("dictionaries are searched by entry"),
             Self::SearchResults(hits) => {
-                hits.iter().enumerate().filter(|(_, hit)| **hit > Hit::No).for_each(|(at, hit)| visit(at, *hit));
+                hits.iter()
+                    .enumerate()
+                    .filter(|(_, hit)| **hit > MatchVerdict::No)
+                    .for_each(|(at, hit)| visit(at, *hit));
             }
             Self::Texts(first, count, texts) => {
                 let texts = texts.stored.texts()?;
                 for at in 0..*count {
                     let hit = hit(texts.get(first + at).ok_or_else(malformed)?);
-                    if hit > Hit::No {
+                    if hit > MatchVerdict::No {
                         visit(at, hit);
                     }
                 }
@@ -152,14 +159,14 @@ impl VariableValues<'_> {
         &self,
         count: usize,
         hit: ValuePredicate<'_>,
-        visit: &mut dyn FnMut(usize, Hit),
+        visit: &mut dyn FnMut(usize, MatchVerdict),
     ) -> Result<(), BlockError> {
         let mut value = Vec::new();
         for at in 0..count {
             value.clear();
             self.write(at, &mut value)?;
             let hit = hit(&value);
-            if hit > Hit::No {
+            if hit > MatchVerdict::No {
                 visit(at, hit);
             }
         }
@@ -172,28 +179,28 @@ impl VariableValues<'_> {
 fn find_numbers(
     digits: usize,
     least: u64,
-    numbers: &PlaneNumbers<'_>,
-    fits: ValueHint<'_>,
+    numbers: &BytePlaneIntegers<'_>,
+    fits: ValueSearchHint<'_>,
     hit: ValuePredicate<'_>,
-    visit: &mut dyn FnMut(usize, Hit),
+    visit: &mut dyn FnMut(usize, MatchVerdict),
 ) {
     let Some(len) = fits.digits().number else { return };
     let written = |number: u64| digits.max(number.checked_ilog10().unwrap_or(0) as usize + 1);
     let power = || u32::try_from(len).ok().and_then(|len| 10_u64.checked_pow(len));
     match fits {
-        ValueHint::Equals(text) => {
+        ValueSearchHint::Equals(text) => {
             if let Some(number) = number(text).filter(|number| written(*number) == len && *number >= least) {
-                numbers.positions_of(number - least, |at| visit(at, Hit::Yes));
+                numbers.positions_of(number - least, |at| visit(at, MatchVerdict::Yes));
             }
         }
-        ValueHint::EndsWith(text) if let (Some(number), Some(power)) = (number(text), power()) => {
+        ValueSearchHint::EndsWith(text) if let (Some(number), Some(power)) = (number(text), power()) => {
             let ends = |at: &usize| {
                 let value = least.wrapping_add(numbers.get(*at));
                 value % power == number && written(value) >= len
             };
-            (0..numbers.len()).filter(ends).for_each(|at| visit(at, Hit::Yes));
+            (0..numbers.len()).filter(ends).for_each(|at| visit(at, MatchVerdict::Yes));
         }
-        ValueHint::EndsWith(_) | ValueHint::Contains(_) => {
+        ValueSearchHint::EndsWith(_) | ValueSearchHint::Contains(_) => {
             if written(least.saturating_add(numbers.upper_bound())) < len {
                 return;
             }
@@ -202,7 +209,7 @@ fn find_numbers(
                 text.clear();
                 write_number(least.wrapping_add(numbers.get(at)), digits, &mut text);
                 let hit = hit(&text);
-                if hit > Hit::No {
+                if hit > MatchVerdict::No {
                     visit(at, hit);
                 }
             }
@@ -220,20 +227,20 @@ fn number(word: &[u8]) -> Option<u64> {
 
 impl ValuesReader {
     /// Returns, for each string value, whether it contains a search string.
-    fn texts_with(&self, needles: &Needles) -> Result<Vec<Hit>, BlockError> {
+    fn texts_with(&self, needles: &SearchStrings) -> Result<Vec<MatchVerdict>, BlockError> {
         match self.columns.texts {
             StringStorage::Whole(..) => {
                 let DecodedStrings { ends, bytes } = self.texts()?;
-                let mut hits = vec![Hit::No; ends.len()];
-                mark_pieces(needles, bytes, ends, |at| hits[at] = Hit::Yes);
+                let mut hits = vec![MatchVerdict::No; ends.len()];
+                mark_pieces(needles, bytes, ends, |at| hits[at] = MatchVerdict::Yes);
                 Ok(hits)
             }
             StringStorage::Lines(columns) => {
                 let lines = self.lines(columns)?;
                 let mut rows = RowSelection::all(lines.rows());
-                let mut hits = vec![Hit::No; rows.len()];
+                let mut hits = vec![MatchVerdict::No; rows.len()];
                 lines.retain_any(needles, true, &mut rows)?;
-                rows.runs().iter().for_each(|run| hits[run.start as usize..run.end as usize].fill(Hit::Yes));
+                rows.runs().iter().for_each(|run| hits[run.start as usize..run.end as usize].fill(MatchVerdict::Yes));
                 Ok(hits)
             }
         }
@@ -244,31 +251,31 @@ impl ValuesReader {
     /// match is possible.
     pub(in super::super) fn find<'s>(
         &self,
-        needles: &Needles,
+        needles: &SearchStrings,
         verdict: Option<ValuePredicate<'_>>,
         shapes: impl Fn() -> Result<&'s EncodingIndex, BlockError>,
         variables: impl Iterator<Item = u32>,
-        mut visit: impl FnMut(u32, Hits),
+        mut visit: impl FnMut(u32, MatchedPositions),
     ) -> Result<(), BlockError> {
-        let NumericNeedles { number, hex: is_hex } = needles.digits;
+        let NumericSearchHints { number, hex: is_hex } = needles.digits;
         let mut texts = self.texts_with(needles)?;
-        let in_texts = texts.contains(&Hit::Yes);
+        let in_texts = texts.contains(&MatchVerdict::Yes);
         // Also search the encodings column, because that is where constant values are stored.
         if !in_texts && !is_hex && !needles.is_match(self.encodings()?) {
             return Ok(());
         }
         if let Some(verdict) = verdict {
             let (single, mut value) = (self.single_texts(), Vec::new());
-            for (number, hit) in texts.iter_mut().enumerate().filter(|(_, hit)| **hit == Hit::Yes) {
+            for (number, hit) in texts.iter_mut().enumerate().filter(|(_, hit)| **hit == MatchVerdict::Yes) {
                 value.clear();
                 single.write(number, &mut value)?;
                 *hit = verdict(&value);
             }
         }
         let hit = |value: &[u8]| match verdict {
-            _ if !needles.is_match(value) => Hit::No,
+            _ if !needles.is_match(value) => MatchVerdict::No,
             Some(verdict) => verdict(value),
-            None => Hit::Yes,
+            None => MatchVerdict::Yes,
         };
         let shapes = shapes()?;
         let ends = shapes.ends();
@@ -276,13 +283,16 @@ impl ValuesReader {
         mark_pieces(needles, self.encodings()?, &ends, |variable| in_shape[variable] = true);
         for variable in variables {
             let own = texts.get(shapes.texts(variable)).ok_or_else(malformed)?;
-            let is_seen = in_shape[variable as usize] || in_texts && own.iter().any(|hit| *hit > Hit::No);
+            let is_seen = in_shape[variable as usize] || in_texts && own.iter().any(|hit| *hit > MatchVerdict::No);
             if !is_seen && !is_hex {
                 continue;
             }
             let (shape, count) = shapes.get(variable)?;
             if is_seen || number.is_some() && shape.has_digits(false) || shape.has_digits(true) {
-                visit(variable, shape.find_hits(self, count, Some(&texts), ValueHint::Contains(needles.digits), &hit)?);
+                visit(
+                    variable,
+                    shape.find_hits(self, count, Some(&texts), ValueSearchHint::Contains(needles.digits), &hit)?,
+                );
             }
         }
         Ok(())

@@ -46,15 +46,15 @@ use bytes::Bytes;
 
 use super::column::{ColumnReader, read_lengths};
 use super::frame::{BlockContainer, Column, LazyColumn};
-use super::planes::PlaneLayout;
+use super::planes::BytePlaneLayout;
 use super::selection::RowSelection;
 use super::text::{self, CharClass, LineDecoder, TemplatedText};
 use super::{BlockError, get_or_try_init};
 
 pub(super) use encodings::{EncodingCursor, EncodingIndex};
-pub(super) use find::{Hit, Hits, ValueHint, ValuePredicate};
+pub(super) use find::{MatchVerdict, MatchedPositions, ValuePredicate, ValueSearchHint};
 pub(super) use read::VariableValues;
-pub(super) use value::{Interner, PackedValue, SLACK, overwrite};
+pub(super) use value::{PackedValue, SLACK, ValueInterner, overwrite};
 pub(super) use write::ValuesEncoder;
 
 const CONSTANT: u8 = 0;
@@ -160,7 +160,7 @@ const TEMPLATE_SLOTS_PER_STRING: usize = 128;
 
 /// Names one of the five columns that store encoded values. Used as an index into `ValueColumns::of`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ValueColumn {
+enum ValueColumnKind {
     Encodings,
     Numbers,
     Incompressible,
@@ -181,17 +181,17 @@ impl ValuesReader {
         }
     }
 
-    fn frames(&self, column: ValueColumn) -> &LazyColumn {
+    fn frames(&self, column: ValueColumnKind) -> &LazyColumn {
         self.read[column as usize].get_or_init(|| self.block.frames(self.columns.of[column as usize]))
     }
 
     /// Reads `bytes` bytes at offset `from` of a column. A variable's data is within one frame unless it is very long.
-    fn part(&self, column: ValueColumn, from: u32, bytes: usize) -> Result<&[u8], BlockError> {
+    fn part(&self, column: ValueColumnKind, from: u32, bytes: usize) -> Result<&[u8], BlockError> {
         self.frames(column).read(from as usize, bytes)
     }
 
     fn encodings(&self) -> Result<&[u8], BlockError> {
-        let frames = self.frames(ValueColumn::Encodings);
+        let frames = self.frames(ValueColumnKind::Encodings);
         frames.read(0, frames.len())
     }
 
@@ -274,7 +274,7 @@ pub(super) enum ValueEncoding {
         delta: bool,
         digits: u8,
         min: u64,
-        planes: PlaneLayout,
+        planes: BytePlaneLayout,
         numbers: u32,
         incompressible: u32,
     },
@@ -283,7 +283,7 @@ pub(super) enum ValueEncoding {
         hex: u32,
     },
     /// Values stored as strings: the index of the first among the block's strings, and the characters that can occur in them.
-    DecodedStrings {
+    StoredStrings {
         first: u32,
         char_class: CharClass,
     },
@@ -313,7 +313,7 @@ impl ValueEncoding {
             Self::Constant { .. }
             | Self::Numbers { .. }
             | Self::Hex { .. }
-            | Self::DecodedStrings { .. }
+            | Self::StoredStrings { .. }
             | Self::PartialDictionary { .. } => None,
         }
     }
@@ -336,8 +336,8 @@ impl ValueEncoding {
             Self::Numbers { digits: 0, .. } if !quoted => CharClass::Number,
             Self::Numbers { .. } => digits,
             Self::Hex { .. } => word,
-            Self::DecodedStrings { char_class, .. } if quoted => *char_class,
-            Self::DecodedStrings { .. } => CharClass::Word,
+            Self::StoredStrings { char_class, .. } if quoted => *char_class,
+            Self::StoredStrings { .. } => CharClass::Word,
             Self::Dictionary { dictionary, .. } => dictionary.char_class(stored, quoted)?,
             Self::PartialDictionary { both, .. } => {
                 let (common, rest) = (both[0].1.char_class(stored, quoted)?, both[1].1.char_class(stored, quoted)?);
@@ -358,7 +358,7 @@ impl ValueEncoding {
             Self::Hex { .. } => hex,
             Self::Dictionary { dictionary, .. } => dictionary.has_digits(hex),
             Self::PartialDictionary { both, .. } => both.iter().any(|(_, shape)| shape.has_digits(hex)),
-            Self::Constant { .. } | Self::DecodedStrings { .. } => false,
+            Self::Constant { .. } | Self::StoredStrings { .. } => false,
         }
     }
 }

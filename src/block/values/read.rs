@@ -5,9 +5,9 @@ use millpond_base::limits::BLOCK_DECOMPRESSED_BYTES_MAX;
 use super::super::BlockError;
 use super::super::column::unzigzag;
 use super::super::masks::{WINDOW, all_within, ones};
-use super::super::planes::PlaneNumbers;
+use super::super::planes::BytePlaneIntegers;
 use super::value::{PackedValue, write_number};
-use super::{Hit, LazyStrings, ValueColumn, ValueEncoding, ValuesReader, malformed};
+use super::{LazyStrings, MatchVerdict, ValueColumnKind, ValueEncoding, ValuesReader, malformed};
 
 /// Random access to the values of one template variable or metadata field, in their stored encoding.
 #[derive(Debug)]
@@ -15,14 +15,14 @@ pub(in super::super) enum VariableValues<'a> {
     /// A constant and the number of values.
     Constant(&'a [u8], usize),
     /// Integers: their zero-padded width (or 0), their minimum, and each one's distance from the minimum.
-    Numbers(usize, u64, PlaneNumbers<'a>),
+    Numbers(usize, u64, BytePlaneIntegers<'a>),
     /// Delta-encoded integers: their zero-padded width (or 0) and their decoded values.
     Deltas(usize, Vec<u64>),
     Hex(usize, &'a [u8]),
     /// Strings: the index of the first among the block's strings, their count, and a reader for them.
     Texts(usize, usize, LazyStrings<'a>),
     /// Strings that are not decoded. Only whether each matches a search is known.
-    SearchResults(&'a [Hit]),
+    SearchResults(&'a [MatchVerdict]),
     /// Dictionary-encoded values: the entries, the number of entries, and each value's index into them.
     Dictionary(Box<Self>, usize, DictionaryCodes<'a>),
     PartialDictionary(Box<PartialDictionary<'a>>),
@@ -102,7 +102,7 @@ impl ValueEncoding {
     /// Reads and validates the dictionary indexes of `count` dictionary-encoded values.
     pub(super) fn codes<'a>(&self, stored: &'a ValuesReader, count: usize) -> Result<DictionaryCodes<'a>, BlockError> {
         let Self::Dictionary { count: distinct, planes, indexes, .. } = self else { return Err(malformed()) };
-        let bytes = stored.part(ValueColumn::Indexes, *indexes, usize::from(*planes) * count)?;
+        let bytes = stored.part(ValueColumnKind::Indexes, *indexes, usize::from(*planes) * count)?;
         let (low, high) = bytes.split_at(count);
         let index = DictionaryCodes { low, high: (!high.is_empty()).then_some(high) };
         if index.is_below(*distinct as usize) { Ok(index) } else { Err(malformed()) }
@@ -116,7 +116,7 @@ impl ValueEncoding {
         count: usize,
     ) -> Result<(&'a [u8], RareValueIndex), BlockError> {
         let Self::PartialDictionary { indexes, both } = self else { return Err(malformed()) };
-        let indexes = stored.part(ValueColumn::Indexes, *indexes, count)?;
+        let indexes = stored.part(ValueColumnKind::Indexes, *indexes, count)?;
         let (mut rare, mut others) = (Vec::with_capacity(count / WINDOW + 1), 0);
         for mask in all_within(indexes, both[0].0 as u8, u8::MAX) {
             rare.push((mask, others));
@@ -137,7 +137,7 @@ impl ValueEncoding {
             Self::Dictionary { count, dictionary, .. } => {
                 Some((dictionary.open(stored, *count as usize)?, *count as usize))
             }
-            Self::Numbers { .. } | Self::Hex { .. } | Self::DecodedStrings { .. } | Self::PartialDictionary { .. } => {
+            Self::Numbers { .. } | Self::Hex { .. } | Self::StoredStrings { .. } | Self::PartialDictionary { .. } => {
                 None
             }
         })
@@ -149,16 +149,16 @@ impl ValueEncoding {
         &self,
         stored: &'a ValuesReader,
         count: usize,
-        known: Option<&'a [Hit]>,
+        known: Option<&'a [MatchVerdict]>,
     ) -> Result<VariableValues<'a>, BlockError> {
         Ok(match self {
             Self::Constant { from, to } => {
-                VariableValues::Constant(stored.part(ValueColumn::Encodings, *from, (to - from) as usize)?, count)
+                VariableValues::Constant(stored.part(ValueColumnKind::Encodings, *from, (to - from) as usize)?, count)
             }
             Self::Numbers { delta, digits, min, planes, numbers, incompressible } => {
                 let (packed, random) = planes.counts();
-                let packed = stored.part(ValueColumn::Numbers, *numbers, packed * count)?;
-                let random = stored.part(ValueColumn::Incompressible, *incompressible, random * count)?;
+                let packed = stored.part(ValueColumnKind::Numbers, *numbers, packed * count)?;
+                let random = stored.part(ValueColumnKind::Incompressible, *incompressible, random * count)?;
                 let read = planes.read(packed, random, count).ok_or_else(malformed)?;
                 if *delta {
                     decode_deltas(*digits, *min, read)
@@ -168,9 +168,9 @@ impl ValueEncoding {
             }
             Self::Hex { digits, hex } => {
                 let bytes = usize::from(*digits).div_ceil(2) * count;
-                VariableValues::Hex((*digits).into(), stored.part(ValueColumn::Hex, *hex, bytes)?)
+                VariableValues::Hex((*digits).into(), stored.part(ValueColumnKind::Hex, *hex, bytes)?)
             }
-            Self::DecodedStrings { first, .. } => {
+            Self::StoredStrings { first, .. } => {
                 let first = *first as usize;
                 match known {
                     Some(known) => {
@@ -202,7 +202,7 @@ impl ValueEncoding {
     }
 }
 
-fn decode_deltas<'a>(digits: u8, least: u64, steps: PlaneNumbers<'a>) -> VariableValues<'a> {
+fn decode_deltas<'a>(digits: u8, least: u64, steps: BytePlaneIntegers<'a>) -> VariableValues<'a> {
     let mut numbers = steps.all();
     let mut before = least;
     for value in &mut numbers {

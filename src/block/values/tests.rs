@@ -27,7 +27,7 @@ fn stored(block: Vec<u8>) -> ValuesReader {
 }
 
 fn put(stores: &mut ValuesEncoder, column: &[String]) {
-    let mut interner = Interner::default();
+    let mut interner = ValueInterner::default();
     let values: Vec<PackedValue> = column.iter().map(|text| interner.value(text.as_bytes(), text.len())).collect();
     stores.put(&values, interner.pool());
 }

@@ -184,13 +184,13 @@ pub(super) fn write_number(number: u64, digits: usize, out: &mut Vec<u8>) {
 
 /// Interns byte strings as `PackedValue`s, which then compare equal if and only if their bytes do.
 #[derive(Debug, Default)]
-pub(in super::super) struct Interner {
+pub(in super::super) struct ValueInterner {
     pool: Vec<u8>,
     long: Vec<PackedValue>,
     known: InternTable,
 }
 
-impl Interner {
+impl ValueInterner {
     /// Interns the first `len` bytes of `text`.
     #[inline]
     pub(in super::super) fn value(&mut self, text: &[u8], len: usize) -> PackedValue {
@@ -257,7 +257,7 @@ mod tests {
 
         #[test]
         fn only_digit_strings_parse_as_numbers(text in "[0-9]{0,12}[/:aé]?[0-9]{0,9}") {
-            let mut interner = Interner::default();
+            let mut interner = ValueInterner::default();
             let value = interner.value(text.as_bytes(), text.len());
             let expected = text.parse::<u64>().ok().filter(|_| text.len() <= DIGITS_MAX);
             prop_assert_eq!(value.number(interner.pool()), expected.map(|number| (number, number.to_string() != text)));

@@ -42,21 +42,21 @@ impl fmt::Display for VersionRange {
 
 /// The version and supported formats of a Millpond build.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Build {
+pub struct BuildVersions {
     /// The release version, for display only.
     pub version: String,
     pub protocol: VersionRange,
     pub disk: VersionRange,
 }
 
-impl Default for Build {
+impl Default for BuildVersions {
     /// Returns the running build.
     fn default() -> Self {
         Self { version: env!("CARGO_PKG_VERSION").to_owned(), protocol: PROTOCOL, disk: DISK }
     }
 }
 
-impl Build {
+impl BuildVersions {
     /// Returns this build with its oldest protocol version raised to the cluster version, which excludes builds that do not support it.
     pub fn at_cluster_version(&self, cluster_version: ClusterVersion) -> Self {
         let mut build = self.clone();
@@ -110,9 +110,9 @@ impl IncompatibleBuild {
 mod tests {
     use super::*;
 
-    fn build(version: &str, protocol: (u16, u16), disk: (u16, u16)) -> Build {
+    fn build(version: &str, protocol: (u16, u16), disk: (u16, u16)) -> BuildVersions {
         let of = |(oldest, newest)| VersionRange { oldest, newest };
-        Build { version: version.to_owned(), protocol: of(protocol), disk: of(disk) }
+        BuildVersions { version: version.to_owned(), protocol: of(protocol), disk: of(disk) }
     }
 
     #[test]
@@ -123,7 +123,7 @@ mod tests {
             assert_eq!(one.check_compatible(NodeId(2), other).is_ok(), together, "{one:?} {other:?}");
             assert_eq!(other.check_compatible(NodeId(1), one).is_ok(), together, "{other:?} {one:?}");
         }
-        assert_eq!(Build::default().check_compatible(NodeId(2), &Build::default()), Ok(()));
+        assert_eq!(BuildVersions::default().check_compatible(NodeId(2), &BuildVersions::default()), Ok(()));
     }
 
     #[test]
@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn an_oversized_version_string_is_not_echoed() {
         let long = build(&"9".repeat(limits::BUILD_VERSION_BYTES_MAX + 1), (1, 1), (1, 1));
-        let message = Build::default().check_compatible(NodeId(7), &long).unwrap_err().to_string();
+        let message = BuildVersions::default().check_compatible(NodeId(7), &long).unwrap_err().to_string();
         assert!(message.contains("of unknown version"), "{message}");
     }
 }

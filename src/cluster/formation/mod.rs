@@ -11,7 +11,7 @@
 //!   directory, and voting again could contradict them. The node waits until the cluster adds the new directory to the membership, which
 //!   gives it a new replica id.
 //! - A data directory that was restored from an older copy lacks state that other nodes rely on. Peers that saw a later state of it reject
-//!   it, and the node moves it aside (see [`Generations`]).
+//!   it, and the node moves it aside (see [`DataDirGenerations`]).
 //! - Once the cluster exists, its membership decides who belongs to it, and configuration files do not. The newest membership that a node
 //!   has seen wins, from any source: it was committed, and a node that was offline may know only an older one.
 
@@ -25,18 +25,18 @@ use std::collections::BTreeMap;
 
 use millpond_base::id::{BootId, ClusterId, DataDirId, NodeId};
 
-pub use arrival::ArrivalDecision;
-pub use build::{Build, IncompatibleBuild, VersionRange};
+pub use arrival::DuplicateNodeDecision;
+pub use build::{BuildVersions, IncompatibleBuild, VersionRange};
 pub use error::{FormationError, HelloError};
-pub use generation::{AnnouncedGeneration, Generations};
+pub use generation::{AnnouncedGeneration, DataDirGenerations};
 pub use types::{
-    ClusterClaim, FormationRecord, FormationSettings, Hello, JoinRecord, Membership, MembershipEntry, MetadataGroup,
-    NodeIdentity, SettingsFingerprint, cluster_id,
+    ClusterClaim, FormationRecord, FormationSettings, HelloMessage, JoinRecord, Membership, MembershipEntry,
+    MetadataGroupConfig, NodeIdentity, SettingsFingerprint, cluster_id,
 };
 
 /// Describes a node that found a cluster whose membership does not list its data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NotMember {
+pub struct UnregisteredNode {
     pub node: NodeId,
     /// This node's data directory.
     pub data_dir: DataDirId,
@@ -56,8 +56,8 @@ pub enum FormationDecision {
         refused: Vec<(NodeId, HelloError)>,
     },
     /// Wait until the cluster adds this node and its data directory. The node must not vote.
-    NotMember(NotMember),
-    /// Persist this record of joining the cluster, then call [`Formation::on_persisted`] and start the metadata group's replica.
+    UnregisteredNode(UnregisteredNode),
+    /// Persist this record of joining the cluster, then call [`ClusterFormation::on_persisted`] and start the metadata group's replica.
     Form(JoinRecord),
     /// Start the metadata replica. The node's membership is already persisted.
     Resume(JoinRecord),
@@ -69,41 +69,41 @@ pub enum FormationDecision {
 
 /// The state machine that decides whether this node forms, joins or resumes a cluster, and which peers it accepts.
 #[derive(Clone, Debug)]
-pub struct Formation {
+pub struct ClusterFormation {
     settings: FormationSettings,
     identity: NodeIdentity,
     /// The newest known membership of this node's cluster, or `None` while the node is uninitialized.
     membership: Option<Membership>,
     /// The last handshake message of each connected peer, including rejected ones.
-    peers: BTreeMap<NodeId, Hello>,
-    generations: Generations,
+    peers: BTreeMap<NodeId, HelloMessage>,
+    generations: DataDirGenerations,
     /// A peer that has seen a later state of this node's data directory, which proves that the directory is an older copy.
     stale_reported_by: Option<NodeId>,
     /// The address of another process with this node's id.
     duplicate_address: Option<String>,
 }
 
-impl Formation {
+impl ClusterFormation {
     /// Creates the initial state from the configuration and the persisted identity.
     pub fn new(settings: FormationSettings, identity: NodeIdentity) -> Self {
         let membership = identity.belongs.as_ref().map(JoinRecord::membership);
-        let (peers, generations) = (BTreeMap::new(), Generations::default());
+        let (peers, generations) = (BTreeMap::new(), DataDirGenerations::default());
         Self { settings, identity, membership, peers, generations, stale_reported_by: None, duplicate_address: None }
     }
 
     /// Sets the generation counters that were read from disk. They detect data directories restored from an older copy.
     #[must_use]
-    pub fn with_generations(self, generations: Generations) -> Self {
+    pub fn with_generations(self, generations: DataDirGenerations) -> Self {
         Self { generations, ..self }
     }
 
     /// Returns the generation of this data directory and the last known generations of its peers.
-    pub fn generations(&self) -> &Generations {
+    pub fn generations(&self) -> &DataDirGenerations {
         &self.generations
     }
 
     /// Records that the data directory generation in `stored` is durable. Keeps peer generations that were learned in the meantime.
-    pub fn on_generations_persisted(&mut self, stored: &Generations) {
+    pub fn on_generations_persisted(&mut self, stored: &DataDirGenerations) {
         self.generations.advance_to(stored);
     }
 
@@ -118,9 +118,9 @@ impl Formation {
     }
 
     /// Returns this node's handshake message.
-    pub fn hello(&self, boot: BootId) -> Hello {
+    pub fn hello(&self, boot: BootId) -> HelloMessage {
         let claim = self.identity.belongs.as_ref().zip(self.membership.as_ref());
-        Hello {
+        HelloMessage {
             node: self.settings.node,
             store: self.identity.store,
             boot,
@@ -131,12 +131,12 @@ impl Formation {
         }
     }
 
-    /// Handles a new or changed handshake message from a peer. The message counts for [`Formation::decide`] even if it is rejected. One
+    /// Handles a new or changed handshake message from a peer. The message counts for [`ClusterFormation::decide`] even if it is rejected. One
     /// from an earlier run of a connected peer is validated but not stored.
     ///
     /// # Errors
     /// An error means that no other messages may be exchanged with this peer.
-    pub fn on_hello(&mut self, hello: Hello) -> Result<(), HelloError> {
+    pub fn on_hello(&mut self, hello: HelloMessage) -> Result<(), HelloError> {
         let verdict = self.validate(&hello);
         let claim = self.valid_claim(&hello).filter(|claim| self.is_ours(claim));
         if let Some(claim) = claim {
@@ -157,7 +157,7 @@ impl Formation {
 
     /// Checks whether a peer's handshake shows that this data directory is an older copy. If the peer was accepted, also records its
     /// generation counter.
-    fn compare_generations(&mut self, hello: &Hello, generations: &Generations, accepted: bool) {
+    fn compare_generations(&mut self, hello: &HelloMessage, generations: &DataDirGenerations, accepted: bool) {
         if generations.last_seen(self.identity.store).is_some_and(|last_seen| self.generations.is_stale(last_seen)) {
             self.stale_reported_by = Some(hello.node);
         }
@@ -205,7 +205,7 @@ impl Formation {
     }
 
     /// Returns the cluster that the peer says it belongs to, if that information is within the size limits and consistent.
-    fn valid_claim<'a>(&self, hello: &'a Hello) -> Option<&'a ClusterClaim> {
+    fn valid_claim<'a>(&self, hello: &'a HelloMessage) -> Option<&'a ClusterClaim> {
         hello.claim.as_ref().filter(|claim| hello.is_within_limits() && claim.is_consistent())
     }
 
@@ -214,7 +214,7 @@ impl Formation {
     }
 
     /// Checks whether a peer is accepted. Both sides of a connection run this check.
-    pub fn validate(&self, hello: &Hello) -> Result<(), HelloError> {
+    pub fn validate(&self, hello: &HelloMessage) -> Result<(), HelloError> {
         let node = hello.node;
         if node == self.settings.node {
             return Err(HelloError::SameNode { node });
@@ -257,7 +257,7 @@ impl Formation {
     }
 
     /// Returns whether the peer's data directory is an older copy, because this node has seen a later state of it.
-    fn is_peer_stale(&self, hello: &Hello) -> bool {
+    fn is_peer_stale(&self, hello: &HelloMessage) -> bool {
         let last_seen = self.generations.last_seen(hello.store);
         hello.ages.as_ref().zip(last_seen).is_some_and(|(generations, last_seen)| generations.is_stale(last_seen))
     }
@@ -320,7 +320,7 @@ impl Formation {
         if let Some(claim) = self.discovered_cluster()? {
             return Ok(self.decide_join(claim));
         }
-        let refusal = |hello: &Hello| self.validate(hello).err().map(|why| (hello.node, why));
+        let refusal = |hello: &HelloMessage| self.validate(hello).err().map(|why| (hello.node, why));
         let refused: Vec<_> = self.peers.values().filter_map(refusal).collect();
         let others = self.settings.initial.iter().filter(|other| **other != node);
         let missing: Vec<_> = others.copied().filter(|other| !self.peers.contains_key(other)).collect();
@@ -341,7 +341,12 @@ impl Formation {
         let enrolled = membership.nodes.get(&node);
         if !membership.has_member(node, data_dir) {
             let recorded = enrolled.map(|enrolled| enrolled.store);
-            return FormationDecision::NotMember(NotMember { node, data_dir, cluster: formed.cluster, recorded });
+            return FormationDecision::UnregisteredNode(UnregisteredNode {
+                node,
+                data_dir,
+                cluster: formed.cluster,
+                recorded,
+            });
         }
         // If the node still has the replica id assigned when the cluster formed, it is one of the initial nodes.
         let founder = enrolled.map(|enrolled| enrolled.replica) == formed.metadata_group().replicas.get(&node).copied();

@@ -1,6 +1,6 @@
 //! Tests of cluster formation and of the validation of hellos.
 
-use millpond_base::id::{Index, ReplicaId};
+use millpond_base::id::{RaftIndex, ReplicaId};
 use millpond_base::limits;
 
 use super::*;
@@ -14,10 +14,10 @@ fn fingerprint(hash: u64, nodes: u64) -> SettingsFingerprint {
     SettingsFingerprint { lasting: of("name", hash), founding: of("nodes", nodes) }
 }
 
-fn formation(node: u64, nodes: u64) -> Formation {
+fn formation(node: u64, nodes: u64) -> ClusterFormation {
     let initial = (1..=nodes).map(NodeId).collect();
     let settings = FormationSettings { node: NodeId(node), initial, fingerprint: fingerprint(7, nodes) };
-    Formation::new(settings, NodeIdentity { store: data_dir_id(node), node: NodeId(node), belongs: None })
+    ClusterFormation::new(settings, NodeIdentity { store: data_dir_id(node), node: NodeId(node), belongs: None })
 }
 
 fn formed(nodes: u64) -> FormationRecord {
@@ -28,7 +28,7 @@ fn founded(formed: FormationRecord) -> JoinRecord {
     JoinRecord { formed, joined: None }
 }
 
-fn member(node: u64) -> Formation {
+fn member(node: u64) -> ClusterFormation {
     let mut member = formation(node, 3);
     member.on_persisted(founded(formed(3)));
     member
@@ -38,16 +38,16 @@ fn member(node: u64) -> Formation {
 fn membership<R>(applied: u64, change: impl FnOnce(&mut BTreeMap<NodeId, MembershipEntry>) -> R) -> Membership {
     let mut nodes = founded(formed(3)).membership().nodes;
     change(&mut nodes);
-    Membership { applied: Index(applied), nodes }
+    Membership { applied: RaftIndex(applied), nodes }
 }
 
-fn member_with(node: u64, membership: &Membership) -> Formation {
+fn member_with(node: u64, membership: &Membership) -> ClusterFormation {
     let mut member = member(node);
     member.update_membership(membership.clone());
     member
 }
 
-fn hello(formation: &Formation) -> Hello {
+fn hello(formation: &ClusterFormation) -> HelloMessage {
     formation.hello(BootId(1))
 }
 
@@ -98,8 +98,8 @@ fn a_wiped_node_does_not_join_even_if_it_meets_only_one_member() {
     let cluster = formed(3).cluster;
     let refusal = HelloError::SelfNotMember { node: NodeId(1), cluster };
     assert_eq!(wiped.on_hello(hello(&member(1))), Err(refusal));
-    let outside = NotMember { node: NodeId(3), data_dir: DataDirId(5), cluster, recorded: Some(data_dir_id(3)) };
-    assert_eq!(wiped.decide(), FormationDecision::NotMember(outside));
+    let outside = UnregisteredNode { node: NodeId(3), data_dir: DataDirId(5), cluster, recorded: Some(data_dir_id(3)) };
+    assert_eq!(wiped.decide(), FormationDecision::UnregisteredNode(outside));
     let other_store =
         HelloError::WrongDataDir { node: NodeId(3), cluster, recorded: data_dir_id(3), theirs: DataDirId(5) };
     assert_eq!(member(1).validate(&hello(&wiped)), Err(other_store));
@@ -111,7 +111,7 @@ fn wiped_nodes_do_not_form_a_new_cluster_next_to_a_member() {
     wiped.identity.store = DataDirId(5);
     wiped.on_hello(hello(&formation(2, 3))).unwrap();
     assert!(wiped.on_hello(hello(&member(1))).is_err());
-    assert!(matches!(wiped.decide(), FormationDecision::NotMember(_)));
+    assert!(matches!(wiped.decide(), FormationDecision::UnregisteredNode(_)));
 }
 
 #[test]
@@ -143,8 +143,9 @@ fn a_wiped_node_joins_as_a_new_replica_once_its_data_directory_is_registered() {
 fn a_new_node_joins_once_added_even_though_its_config_lists_an_extra_node() {
     let mut fourth = formation(4, 4);
     assert!(fourth.on_hello(hello(&member(1))).is_err());
-    let outside = NotMember { node: NodeId(4), data_dir: data_dir_id(4), cluster: formed(3).cluster, recorded: None };
-    assert_eq!(fourth.decide(), FormationDecision::NotMember(outside));
+    let outside =
+        UnregisteredNode { node: NodeId(4), data_dir: data_dir_id(4), cluster: formed(3).cluster, recorded: None };
+    assert_eq!(fourth.decide(), FormationDecision::UnregisteredNode(outside));
     assert_eq!(member(1).validate(&hello(&fourth)), Err(HelloError::UnknownNode { node: NodeId(4) }));
     let added = membership(9, |nodes| {
         nodes.insert(
@@ -215,10 +216,10 @@ fn an_oversized_hello_is_rejected() {
     let nodes = (1..=65).map(|node| {
         (NodeId(node), MembershipEntry { store: data_dir_id(node), replica: ReplicaId(node), address: String::new() })
     });
-    swollen.claim.as_mut().unwrap().roll = Membership { applied: Index(9), nodes: nodes.collect() };
+    swollen.claim.as_mut().unwrap().roll = Membership { applied: RaftIndex(9), nodes: nodes.collect() };
     let mut one = member(1);
     assert_eq!(one.on_hello(swollen), Err(HelloError::TooLarge { node: NodeId(2) }));
-    assert_eq!(one.membership().unwrap().applied, Index(0), "its membership must be ignored");
+    assert_eq!(one.membership().unwrap().applied, RaftIndex(0), "its membership must be ignored");
     let mut far = hello(&member(2));
     let nodes = &mut far.claim.as_mut().unwrap().roll.nodes;
     nodes.get_mut(&NodeId(3)).unwrap().address = "a".repeat(limits::ADDRESS_BYTES_MAX + 1);

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond_base::id::{BootId, ClusterId, DataDirId, Index, NodeId, ReplicaId};
+use millpond_base::id::{BootId, ClusterId, DataDirId, NodeId, RaftIndex, ReplicaId};
 use millpond_base::limits;
 use millpond_base::mutant;
 use serde::{Deserialize, Serialize};
 
-use super::generation::Generations;
+use super::generation::DataDirGenerations;
 
 /// The record of a cluster's formation, stored by every founder and every node that joins later. It never changes, and its hash is the
 /// cluster id.
@@ -25,11 +25,11 @@ impl FormationRecord {
     }
 
     /// Returns the initial metadata group, which is the same on every node.
-    pub fn metadata_group(&self) -> MetadataGroup {
+    pub fn metadata_group(&self) -> MetadataGroupConfig {
         let replicas: BTreeMap<_, _> = self.stores.keys().copied().zip((1..).map(ReplicaId)).collect();
         let ids: Vec<_> = replicas.values().copied().collect();
         let (voters, learners) = ids.split_at(ids.len().min(limits::METADATA_VOTERS_MAX));
-        MetadataGroup { voters: voters.to_vec(), learners: learners.to_vec(), replicas }
+        MetadataGroupConfig { voters: voters.to_vec(), learners: learners.to_vec(), replicas }
     }
 
     /// Returns the membership before any entry has been applied.
@@ -39,13 +39,13 @@ impl FormationRecord {
         let nodes = data_dirs.map(|((node, data_dir), replica)| {
             (*node, MembershipEntry { store: *data_dir, replica: *replica, address: String::new() })
         });
-        Membership { applied: Index(0), nodes: nodes.collect() }
+        Membership { applied: RaftIndex(0), nodes: nodes.collect() }
     }
 }
 
 /// The configuration with which a replica of the metadata group starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MetadataGroup {
+pub struct MetadataGroupConfig {
     /// The replica of each node.
     pub replicas: BTreeMap<NodeId, ReplicaId>,
     /// The initial voters. Empty if this node joined later, because it learns the voters from the Raft log.
@@ -77,7 +77,7 @@ pub struct MembershipEntry {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
     /// The metadata group's Raft log index that this membership reflects, or 0 for the initial membership.
-    pub applied: Index,
+    pub applied: RaftIndex,
     pub nodes: BTreeMap<NodeId, MembershipEntry>,
 }
 
@@ -103,10 +103,10 @@ impl JoinRecord {
     }
 
     /// Returns the configuration with which the node's metadata replica starts.
-    pub fn metadata_group(&self) -> MetadataGroup {
+    pub fn metadata_group(&self) -> MetadataGroupConfig {
         let Some(membership) = &self.joined else { return self.formed.metadata_group() };
         let replicas = membership.nodes.iter().map(|(node, enrolled)| (*node, enrolled.replica)).collect();
-        MetadataGroup { replicas, voters: Vec::new(), learners: Vec::new() }
+        MetadataGroupConfig { replicas, voters: Vec::new(), learners: Vec::new() }
     }
 }
 
@@ -175,7 +175,7 @@ impl ClusterClaim {
 
 /// The handshake message, sent on connect and whenever its content changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hello {
+pub struct HelloMessage {
     /// The sender.
     pub node: NodeId,
     pub store: DataDirId,
@@ -187,10 +187,10 @@ pub struct Hello {
     /// The data directory generation counters that the sender knows, or `None` for older builds. Encoded separately, after the other
     /// fields.
     #[serde(skip)]
-    pub ages: Option<Generations>,
+    pub ages: Option<DataDirGenerations>,
 }
 
-impl Hello {
+impl HelloMessage {
     /// Returns whether this handshake message is within the size limits.
     pub(super) fn is_within_limits(&self) -> bool {
         let few = |claim: &ClusterClaim| {

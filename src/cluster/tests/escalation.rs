@@ -4,7 +4,9 @@
 //! Operations are authorized the same way as in the HTTP routes. Access is measured by probing, independently of the grant comparison under
 //! test.
 
-use millpond_base::access::{AUDIT_TENANT, Grant, Operation, Principal, Role, TenantLimits, Token, TokenHash};
+use millpond_base::access::{
+    AUDIT_TENANT, AccessGrant, AccessOperation, Principal, Role, TenantLimits, Token, TokenHash,
+};
 use millpond_base::id::{ClusterVersion, NodeId};
 use proptest::collection::{btree_set, vec};
 use proptest::option;
@@ -14,7 +16,7 @@ use proptest::test_runner::RngSeed;
 use serde_json::{from_value, json};
 
 use super::{apply, placed_cluster};
-use crate::{ClusterCommand, ClusterState, CommandOutcome};
+use crate::{ClusterCommand, ClusterCommandOutcome, ClusterState};
 
 const TENANTS: [&str; 3] = ["a", "b", AUDIT_TENANT];
 /// A tenant that no generated credential is explicitly granted.
@@ -37,10 +39,10 @@ fn capabilities(principal: &Principal) -> Vec<Capability> {
     let may = |operation| principal.authorize(operation).is_ok();
     let mut capabilities = Vec::new();
     for tenant in TENANTS.into_iter().chain([UNNAMED]) {
-        if may(Operation::Use(Role::Write)) && principal.write_tenant(Some(tenant)).is_ok() {
+        if may(AccessOperation::Use(Role::Write)) && principal.write_tenant(Some(tenant)).is_ok() {
             capabilities.push(Capability::Sends(tenant));
         }
-        if may(Operation::Use(Role::Read)) && principal.query_tenants(Some(tenant)).is_ok() {
+        if may(AccessOperation::Use(Role::Read)) && principal.query_tenants(Some(tenant)).is_ok() {
             let is_seen = |stream: &&[&str]| principal.grant.matchers.iter().all(|one| stream.contains(&&*one.name));
             capabilities.extend(
                 STREAMS.into_iter().filter(|stream| is_seen(stream)).map(|stream| Capability::Reads(tenant, stream)),
@@ -48,8 +50,8 @@ fn capabilities(principal: &Principal) -> Vec<Capability> {
         }
     }
     for role in [Role::Operate, Role::Admin] {
-        capabilities.extend(may(Operation::Use(role)).then_some(Capability::Has(role)));
-        capabilities.extend(may(Operation::ClusterWide(role)).then_some(Capability::ClusterWide(role)));
+        capabilities.extend(may(AccessOperation::Use(role)).then_some(Capability::Has(role)));
+        capabilities.extend(may(AccessOperation::ClusterWide(role)).then_some(Capability::ClusterWide(role)));
     }
     capabilities
 }
@@ -63,14 +65,14 @@ fn is_looser(before: TenantLimits, after: TenantLimits) -> bool {
         || rose(before.retention_seconds, after.retention_seconds)
 }
 
-fn grant() -> impl Strategy<Value = Grant> {
+fn grant() -> impl Strategy<Value = AccessGrant> {
     // Favor the admin role, since most operations require it.
     let roles = prop_oneof![Just([Role::Admin].into()), btree_set(select(&Role::ALL[..]), 1..3)];
     let labels = prop_oneof![Just(Vec::new()), subsequence(&LABELS[..], 1..=2)];
     (roles, subsequence(&TENANTS[..], 0..=2), labels).prop_map(|(roles, tenants, labels)| {
         let matcher = |name: &str| from_value(json!({"name": name, "op": "Equal", "value": "x"})).unwrap();
         let tenants = tenants.into_iter().map(str::to_owned).collect();
-        Grant { roles, tenants, matchers: labels.into_iter().map(matcher).collect() }
+        AccessGrant { roles, tenants, matchers: labels.into_iter().map(matcher).collect() }
     })
 }
 
@@ -159,7 +161,7 @@ proptest! {
                 continue;
             }
             let before = cluster.clone();
-            if let (CommandOutcome::AccessChanged, ClusterCommand::CreateToken { token, .. }) = (apply(&mut cluster, &command), &command) {
+            if let (ClusterCommandOutcome::AccessChanged, ClusterCommand::CreateToken { token, .. }) = (apply(&mut cluster, &command), &command) {
                 credentials.push(principal_of(token));
             }
             check(&principal, &before, &cluster)?;
@@ -168,9 +170,9 @@ proptest! {
 
     #[test]
     fn an_admin_may_create_and_revoke_a_token_like_its_own(grant in grant(), expires in expiry()) {
-        let grant = Grant { roles: [Role::Admin].into(), ..grant };
+        let grant = AccessGrant { roles: [Role::Admin].into(), ..grant };
         let token = Token { name: "twin".to_owned(), grant, created: 0, expires };
-        prop_assert_eq!(principal_of(&token).authorize(Operation::CreateToken(&token)), Ok(()));
-        prop_assert_eq!(principal_of(&token).authorize(Operation::ManageToken(Some(&token))), Ok(()));
+        prop_assert_eq!(principal_of(&token).authorize(AccessOperation::CreateToken(&token)), Ok(()));
+        prop_assert_eq!(principal_of(&token).authorize(AccessOperation::ManageToken(Some(&token))), Ok(()));
     }
 }

@@ -17,15 +17,17 @@ fn begin(cluster: &ClusterState, shard: u32, add: Option<u64>, remove: Option<u6
     }
 }
 
-fn begun(cluster: &mut ClusterState, shard: u32, add: Option<u64>, remove: Option<u64>) -> Move {
+fn begun(cluster: &mut ClusterState, shard: u32, add: Option<u64>, remove: Option<u64>) -> ReplicaMove {
     let command = begin(cluster, shard, add, remove);
-    let CommandOutcome::MoveStarted { begun } = apply(cluster, &command) else { panic!("the command was rejected") };
+    let ClusterCommandOutcome::MoveStarted { begun } = apply(cluster, &command) else {
+        panic!("the command was rejected")
+    };
     begun
 }
 
 fn finish_move(cluster: &mut ClusterState, id: MoveId) {
-    let epoch = Epoch(cluster.shards().epoch.0 + 1);
-    let CommandOutcome::MoveEnded { epoch: now, .. } = apply(cluster, &ClusterCommand::EndMove { id }) else {
+    let epoch = ShardMapEpoch(cluster.shards().epoch.0 + 1);
+    let ClusterCommandOutcome::MoveEnded { epoch: now, .. } = apply(cluster, &ClusterCommand::EndMove { id }) else {
         panic!("the command was rejected")
     };
     assert_eq!(now, epoch, "finishing a move must increment the epoch");
@@ -64,7 +66,7 @@ pub(super) fn complex_cluster() -> ClusterState {
 pub(super) fn all_commands(cluster: &ClusterState) -> Vec<ClusterCommand> {
     let node = NodeId(3);
     vec![
-        ClusterCommand::PlaceShards { map: ShardMap { epoch: Epoch(2), ..cluster.shards().clone() } },
+        ClusterCommand::PlaceShards { map: ShardMap { epoch: ShardMapEpoch(2), ..cluster.shards().clone() } },
         begin(cluster, 0, Some(4), Some(3)),
         begin(cluster, 1, Some(3), Some(4)),
         begin(cluster, u32::MAX, Some(6), None),
@@ -140,7 +142,7 @@ fn a_replica_moves_from_one_node_to_another() {
         cluster.initial_voters(ShardId(0)).unwrap().iter().eq(before.replicas.values()),
         "the initial voters must not change"
     );
-    let no_move = CommandError::NoMove { id: active_move.id };
+    let no_move = ClusterCommandError::NoMove { id: active_move.id };
     assert_eq!(expect_rejected(&mut cluster, &ClusterCommand::EndMove { id: active_move.id }), no_move);
 }
 
@@ -151,7 +153,7 @@ fn a_cancelled_move_only_consumes_ids() {
     let first = begun(&mut cluster, 0, Some(4), Some(1));
     assert_eq!(
         apply(&mut cluster, &ClusterCommand::CancelMove { id: first.id }),
-        CommandOutcome::Cancelled { cancelled: first }
+        ClusterCommandOutcome::Cancelled { cancelled: first }
     );
     assert_eq!((cluster.shards(), cluster.moves()), (before.shards(), before.moves()));
     let second = begun(&mut cluster, 0, Some(4), Some(1));
@@ -162,37 +164,37 @@ fn a_cancelled_move_only_consumes_ids() {
 fn an_extended_removal_permanently_removes_both_replicas() {
     let mut cluster = placed_cluster(4, 3);
     let shard = ShardId(0);
-    let Move { id, .. } = begun(&mut cluster, 0, None, Some(2));
+    let ReplicaMove { id, .. } = begun(&mut cluster, 0, None, Some(2));
     let widen = |node: u64| ClusterCommand::WidenMove { id, remove: NodeId(node) };
     assert_eq!(
         expect_rejected(&mut cluster, &widen(3)),
-        CommandError::CannotExtendRemoval { id },
+        ClusterCommandError::CannotExtendRemoval { id },
         "an unconfirmed move cannot be extended"
     );
     apply(&mut cluster, &ClusterCommand::ConfirmMove { id });
     assert_eq!(
         expect_rejected(&mut cluster, &widen(2)),
-        CommandError::CannotExtendRemoval { id },
+        ClusterCommandError::CannotExtendRemoval { id },
         "that replica is already being removed"
     );
-    assert_eq!(expect_rejected(&mut cluster, &widen(4)), CommandError::NoReplica { shard, node: NodeId(4) });
-    let CommandOutcome::RemovalExtended { widened } = apply(&mut cluster, &widen(3)) else {
+    assert_eq!(expect_rejected(&mut cluster, &widen(4)), ClusterCommandError::NoReplica { shard, node: NodeId(4) });
+    let ClusterCommandOutcome::RemovalExtended { widened } = apply(&mut cluster, &widen(3)) else {
         panic!("the command was rejected")
     };
     let leaving: Vec<NodeId> = widened.leaving().map(|location| location.node).collect();
     assert_eq!(leaving, [NodeId(2), NodeId(3)]);
-    assert_eq!(apply(&mut cluster, &widen(3)), CommandOutcome::Nothing, "a duplicate command must be a no-op");
+    assert_eq!(apply(&mut cluster, &widen(3)), ClusterCommandOutcome::Nothing, "a duplicate command must be a no-op");
     assert_eq!(
         expect_rejected(&mut cluster, &widen(1)),
-        CommandError::CannotExtendRemoval { id },
+        ClusterCommandError::CannotExtendRemoval { id },
         "a removal can be extended only once"
     );
     assert_eq!(
         expect_rejected(&mut cluster, &ClusterCommand::CancelMove { id }),
-        CommandError::AlreadyConfirmed { id }
+        ClusterCommandError::AlreadyConfirmed { id }
     );
     let remove = ClusterCommand::RemoveNode { node: NodeId(3) };
-    assert_eq!(expect_rejected(&mut cluster, &remove), CommandError::InMove { node: NodeId(3), shard, id });
+    assert_eq!(expect_rejected(&mut cluster, &remove), ClusterCommandError::InMove { node: NodeId(3), shard, id });
     for location in widened.leaving() {
         assert_eq!(
             cluster.assignments(location.node, data_dir_id(location.node.0))[&shard],
@@ -217,7 +219,7 @@ fn an_extended_removal_permanently_removes_both_replicas() {
 #[test]
 fn an_extended_removal_keeps_one_voter_and_removed_metadata_voters_become_observers() {
     let mut cluster = placed_cluster(5, 3);
-    let Move { id, .. } = begun(&mut cluster, u32::MAX, None, Some(1));
+    let ReplicaMove { id, .. } = begun(&mut cluster, u32::MAX, None, Some(1));
     apply(&mut cluster, &ClusterCommand::ConfirmMove { id });
     apply(&mut cluster, &ClusterCommand::WidenMove { id, remove: NodeId(2) });
     finish_move(&mut cluster, id);
@@ -228,12 +230,15 @@ fn an_extended_removal_keeps_one_voter_and_removed_metadata_voters_become_observ
             ReplicaAssignment::Observer(ReplicaId(node))
         );
     }
-    let Move { id, .. } = begun(&mut cluster, u32::MAX, None, Some(3));
+    let ReplicaMove { id, .. } = begun(&mut cluster, u32::MAX, None, Some(3));
     finish_move(&mut cluster, id);
-    let Move { id, .. } = begun(&mut cluster, u32::MAX, None, Some(4));
+    let ReplicaMove { id, .. } = begun(&mut cluster, u32::MAX, None, Some(4));
     apply(&mut cluster, &ClusterCommand::ConfirmMove { id });
     let last = ClusterCommand::WidenMove { id, remove: NodeId(5) };
-    assert_eq!(expect_rejected(&mut cluster, &last), CommandError::LastReplica { shard: METADATA, node: NodeId(5) });
+    assert_eq!(
+        expect_rejected(&mut cluster, &last),
+        ClusterCommandError::LastReplica { shard: METADATA, node: NodeId(5) }
+    );
 }
 
 #[test]
@@ -244,28 +249,31 @@ fn invalid_moves_are_rejected() {
         let command = begin(&cluster, shard, add, remove);
         expect_rejected(&mut cluster, &command)
     };
-    assert_eq!(why(0, None, None), CommandError::EmptyMove { shard });
-    assert_eq!(why(9, Some(4), None), CommandError::NoShard { shard: ShardId(9) });
-    assert_eq!(why(0, Some(4), Some(4)), CommandError::NoReplica { shard, node: NodeId(4) });
-    assert_eq!(why(0, Some(2), Some(1)), CommandError::ReplicaExists { shard, node: NodeId(2) });
-    assert_eq!(why(0, Some(1), Some(1)), CommandError::ReplicaExists { shard, node: NodeId(1) });
-    assert_eq!(why(0, Some(9), Some(1)), CommandError::NotMember { node: NodeId(9) });
+    assert_eq!(why(0, None, None), ClusterCommandError::EmptyMove { shard });
+    assert_eq!(why(9, Some(4), None), ClusterCommandError::NoShard { shard: ShardId(9) });
+    assert_eq!(why(0, Some(4), Some(4)), ClusterCommandError::NoReplica { shard, node: NodeId(4) });
+    assert_eq!(why(0, Some(2), Some(1)), ClusterCommandError::ReplicaExists { shard, node: NodeId(2) });
+    assert_eq!(why(0, Some(1), Some(1)), ClusterCommandError::ReplicaExists { shard, node: NodeId(1) });
+    assert_eq!(why(0, Some(9), Some(1)), ClusterCommandError::NotMember { node: NodeId(9) });
     let outdated = begin(&ClusterState::default(), 0, Some(4), Some(1));
-    let expected = CommandError::Outdated { ours: Epoch(1), expected: Epoch(0) };
+    let expected = ClusterCommandError::Outdated { ours: ShardMapEpoch(1), expected: ShardMapEpoch(0) };
     assert_eq!(expect_rejected(&mut cluster, &outdated), expected);
     let (node, state) = (NodeId(4), MemberState::Draining);
     apply(&mut cluster, &ClusterCommand::DrainNode { node });
     let onto_draining = begin(&cluster, 0, Some(4), Some(1));
-    assert_eq!(expect_rejected(&mut cluster, &onto_draining), CommandError::NotActive { node, state });
+    assert_eq!(expect_rejected(&mut cluster, &onto_draining), ClusterCommandError::NotActive { node, state });
     apply(&mut cluster, &ClusterCommand::UndrainNode { node });
     let active_move = begun(&mut cluster, 0, Some(4), Some(1));
     let second = begin(&cluster, 0, Some(4), Some(2));
-    assert_eq!(expect_rejected(&mut cluster, &second), CommandError::MoveInProgress { shard, id: active_move.id });
+    assert_eq!(
+        expect_rejected(&mut cluster, &second),
+        ClusterCommandError::MoveInProgress { shard, id: active_move.id }
+    );
     let mut formed = ClusterState::default();
     apply(&mut formed, &form(3));
     assert_eq!(
         expect_rejected(&mut formed, &begin(&ClusterState::default(), 0, Some(1), None)),
-        CommandError::NotPlaced
+        ClusterCommandError::NotPlaced
     );
 }
 
@@ -273,10 +281,16 @@ fn invalid_moves_are_rejected() {
 fn the_replica_count_stays_between_one_and_the_maximum() {
     let mut single = placed_cluster(3, 1);
     let last = begin(&single, 0, None, Some(1));
-    assert_eq!(expect_rejected(&mut single, &last), CommandError::LastReplica { shard: ShardId(0), node: NodeId(1) });
+    assert_eq!(
+        expect_rejected(&mut single, &last),
+        ClusterCommandError::LastReplica { shard: ShardId(0), node: NodeId(1) }
+    );
     let mut full = placed_cluster(6, 5);
     let another = begin(&full, 0, Some(6), None);
-    assert_eq!(expect_rejected(&mut full, &another), CommandError::TooManyReplicas { shard: ShardId(0), replicas: 5 });
+    assert_eq!(
+        expect_rejected(&mut full, &another),
+        ClusterCommandError::TooManyReplicas { shard: ShardId(0), replicas: 5 }
+    );
 }
 
 #[test]
@@ -292,21 +306,21 @@ fn concurrent_moves_are_limited() {
         begun(&mut cluster, shard, Some(9), None);
     }
     let another = begin(&cluster, of_one, Some(9), None);
-    assert_eq!(expect_rejected(&mut cluster, &another), CommandError::NodeBusy { node: NodeId(9), moves });
+    assert_eq!(expect_rejected(&mut cluster, &another), ClusterCommandError::NodeBusy { node: NodeId(9), moves });
     for shard in of_one..of_all {
         begun(&mut cluster, shard, Some(u64::from(4 + shard % 5)), None);
     }
     let another = begin(&cluster, of_all, Some(7), None);
-    assert_eq!(expect_rejected(&mut cluster, &another), CommandError::TooManyMoves { moves: limits::MOVES_MAX });
+    assert_eq!(expect_rejected(&mut cluster, &another), ClusterCommandError::TooManyMoves { moves: limits::MOVES_MAX });
 }
 
 #[test]
 fn a_new_node_observes_the_metadata_group_and_can_be_promoted() {
     let mut cluster = default_placed_cluster();
     let node = NodeId(4);
-    let changed = CommandOutcome::NodeChanged { node, state: MemberState::Active };
+    let changed = ClusterCommandOutcome::NodeChanged { node, state: MemberState::Active };
     assert_eq!(apply(&mut cluster, &add(4)), changed);
-    assert_eq!(apply(&mut cluster, &add(4)), CommandOutcome::Nothing, "a duplicate command must be a no-op");
+    assert_eq!(apply(&mut cluster, &add(4)), ClusterCommandOutcome::Nothing, "a duplicate command must be a no-op");
     let duties = cluster.assignments(node, data_dir_id(4));
     let Some(ReplicaAssignment::Observer(observer)) = duties.get(&METADATA).copied() else { panic!("{duties:?}") };
     assert_eq!(duties.len(), 1);
@@ -334,24 +348,30 @@ fn a_new_node_observes_the_metadata_group_and_can_be_promoted() {
 #[test]
 fn invalid_new_nodes_are_rejected() {
     let mut cluster = default_placed_cluster();
-    assert_eq!(expect_rejected(&mut ClusterState::default(), &add(4)), CommandError::NotFormed);
-    assert_eq!(expect_rejected(&mut cluster, &add(0)), CommandError::InvalidNodeId { node: NodeId(0) });
+    assert_eq!(expect_rejected(&mut ClusterState::default(), &add(4)), ClusterCommandError::NotFormed);
+    assert_eq!(expect_rejected(&mut cluster, &add(0)), ClusterCommandError::InvalidNodeId { node: NodeId(0) });
     let active = MemberState::Active;
-    assert_eq!(expect_rejected(&mut cluster, &add(3)), CommandError::NodeIdTaken { node: NodeId(3), state: active });
+    assert_eq!(
+        expect_rejected(&mut cluster, &add(3)),
+        ClusterCommandError::NodeIdTaken { node: NodeId(3), state: active }
+    );
     let mut with = |store_of: u64, address: String, zone: String| {
         let add = ClusterCommand::AddNode { node: NodeId(4), store: data_dir_id(store_of), address, zone };
         expect_rejected(&mut cluster, &add)
     };
     let text = |bytes| "x".repeat(bytes);
-    assert_eq!(with(2, address(4), text(0)), CommandError::DataDirTaken { data_dir: data_dir_id(2), node: NodeId(2) });
-    assert_eq!(with(4, address(2), text(0)), CommandError::AddressTaken { node: NodeId(2) });
-    assert_eq!(with(4, text(0), text(0)), CommandError::InvalidAddress { bytes: 0 });
-    assert_eq!(with(4, text(257), text(0)), CommandError::InvalidAddress { bytes: 257 });
-    assert_eq!(with(4, address(4), text(64)), CommandError::InvalidZone { bytes: 64 });
+    assert_eq!(
+        with(2, address(4), text(0)),
+        ClusterCommandError::DataDirTaken { data_dir: data_dir_id(2), node: NodeId(2) }
+    );
+    assert_eq!(with(4, address(2), text(0)), ClusterCommandError::AddressTaken { node: NodeId(2) });
+    assert_eq!(with(4, text(0), text(0)), ClusterCommandError::InvalidAddress { bytes: 0 });
+    assert_eq!(with(4, text(257), text(0)), ClusterCommandError::InvalidAddress { bytes: 257 });
+    assert_eq!(with(4, address(4), text(64)), ClusterCommandError::InvalidZone { bytes: 64 });
     for node in 4..=64 {
-        assert!(matches!(apply(&mut cluster, &add(node)), CommandOutcome::NodeChanged { .. }));
+        assert!(matches!(apply(&mut cluster, &add(node)), ClusterCommandOutcome::NodeChanged { .. }));
     }
-    assert_eq!(expect_rejected(&mut cluster, &add(65)), CommandError::TooManyNodes { nodes: 64, ever: 64 });
+    assert_eq!(expect_rejected(&mut cluster, &add(65)), ClusterCommandError::TooManyNodes { nodes: 64, ever: 64 });
 }
 
 #[test]
@@ -361,33 +381,33 @@ fn a_node_is_drained_and_removed_and_its_id_is_never_reused() {
     let drain = ClusterCommand::DrainNode { node };
     apply(&mut cluster, &drain);
     assert_eq!(cluster.draining(), BTreeSet::from([node]));
-    assert_eq!(apply(&mut cluster, &drain), CommandOutcome::Nothing);
+    assert_eq!(apply(&mut cluster, &drain), ClusterCommandOutcome::Nothing);
     apply(&mut cluster, &ClusterCommand::UndrainNode { node });
     assert_eq!(cluster.draining(), BTreeSet::new());
     apply(&mut cluster, &drain);
     let remove = ClusterCommand::RemoveNode { node };
-    let not_empty = CommandError::NotEmpty { node, groups: 2, first: ShardId(3) };
+    let not_empty = ClusterCommandError::NotEmpty { node, groups: 2, first: ShardId(3) };
     assert_eq!(expect_rejected(&mut cluster, &remove), not_empty);
     let first = begun(&mut cluster, 3, Some(1), Some(4));
-    let in_move = CommandError::InMove { node, shard: ShardId(3), id: first.id };
+    let in_move = ClusterCommandError::InMove { node, shard: ShardId(3), id: first.id };
     assert_eq!(expect_rejected(&mut cluster, &remove), in_move);
     finish_move(&mut cluster, first.id);
     let second = begun(&mut cluster, u32::MAX, None, Some(4));
     finish_move(&mut cluster, second.id);
     let state = MemberState::Removed;
-    assert_eq!(apply(&mut cluster, &remove), CommandOutcome::NodeChanged { node, state });
+    assert_eq!(apply(&mut cluster, &remove), ClusterCommandOutcome::NodeChanged { node, state });
     assert_eq!(cluster.assignments(node, data_dir_id(4)), BTreeMap::new());
     assert!(
         !cluster.membership().unwrap().nodes.contains_key(&node)
             && cluster.desired_members(METADATA).unwrap().learners.is_empty()
     );
-    assert_eq!(apply(&mut cluster, &remove), CommandOutcome::Nothing);
+    assert_eq!(apply(&mut cluster, &remove), ClusterCommandOutcome::Nothing);
     for command in [drain, ClusterCommand::UndrainNode { node }, replace(4, 7)] {
-        assert_eq!(expect_rejected(&mut cluster, &command), CommandError::NotActive { node, state });
+        assert_eq!(expect_rejected(&mut cluster, &command), ClusterCommandError::NotActive { node, state });
     }
-    assert_eq!(expect_rejected(&mut cluster, &add(4)), CommandError::NodeIdTaken { node, state });
+    assert_eq!(expect_rejected(&mut cluster, &add(4)), ClusterCommandError::NodeIdTaken { node, state });
     let unknown = ClusterCommand::RemoveNode { node: NodeId(9) };
-    assert_eq!(expect_rejected(&mut cluster, &unknown), CommandError::NotMember { node: NodeId(9) });
+    assert_eq!(expect_rejected(&mut cluster, &unknown), ClusterCommandError::NotMember { node: NodeId(9) });
 }
 
 #[test]
@@ -398,10 +418,14 @@ fn replacing_a_data_directory_loses_its_replicas_and_allows_new_ones_on_the_same
     let old: BTreeSet<ReplicaId> =
         cluster.assignments(node, data_dir_id(3)).into_values().map(ReplicaAssignment::replica).collect();
     assert_eq!(old.len(), 5, "four shards and the metadata group");
-    assert_eq!(apply(&mut cluster, &replace(3, 777)), CommandOutcome::DataDirReplaced { node, lost: 5 });
+    assert_eq!(apply(&mut cluster, &replace(3, 777)), ClusterCommandOutcome::DataDirReplaced { node, lost: 5 });
     assert_eq!(cluster.lost(), &old);
     assert!(cluster.shards().epoch > before.shards().epoch, "earlier plans must be invalidated");
-    assert_eq!(apply(&mut cluster, &replace(3, 777)), CommandOutcome::Nothing, "a duplicate command must be a no-op");
+    assert_eq!(
+        apply(&mut cluster, &replace(3, 777)),
+        ClusterCommandOutcome::Nothing,
+        "a duplicate command must be a no-op"
+    );
     assert_eq!(
         cluster.assignments(node, data_dir_id(3)),
         BTreeMap::new(),
@@ -429,7 +453,7 @@ fn replacing_a_data_directory_loses_its_replicas_and_allows_new_ones_on_the_same
         assert!(!cluster.lost().contains(&gone.replica), "a removed replica must leave the lost set");
     }
     assert_eq!(cluster.desired_members(METADATA).unwrap().learners, BTreeSet::new());
-    let taken = CommandError::DataDirTaken { data_dir: data_dir_id(2), node: NodeId(2) };
+    let taken = ClusterCommandError::DataDirTaken { data_dir: data_dir_id(2), node: NodeId(2) };
     let stolen = ClusterCommand::ReplaceStore { node, store: data_dir_id(2) };
     assert_eq!(expect_rejected(&mut cluster, &stolen), taken);
 }
@@ -441,7 +465,10 @@ fn replacing_a_data_directory_also_loses_a_joining_replica() {
         apply(&mut cluster, &add(4));
         let active_move = begun(&mut cluster, shard, Some(4), Some(1));
         let joining = active_move.add.unwrap().replica;
-        assert_eq!(apply(&mut cluster, &replace(4, 777)), CommandOutcome::DataDirReplaced { node: NodeId(4), lost: 1 });
+        assert_eq!(
+            apply(&mut cluster, &replace(4, 777)),
+            ClusterCommandOutcome::DataDirReplaced { node: NodeId(4), lost: 1 }
+        );
         let observer = ReplicaAssignment::Observer(cluster.replica_ids().highest());
         assert_eq!(cluster.assignments(NodeId(4), DataDirId(777)), BTreeMap::from([(METADATA, observer)]));
         let mut ended_anyway = cluster.clone();
@@ -459,16 +486,16 @@ fn the_replication_factor_is_one_three_or_five_and_at_most_the_node_count() {
     assert_eq!(cluster.replication_factor(), 3);
     assert_eq!(
         apply(&mut cluster, &ClusterCommand::SetReplication { copies: 1 }),
-        CommandOutcome::ReplicationSet { replication_factor: 1 }
+        ClusterCommandOutcome::ReplicationSet { replication_factor: 1 }
     );
-    assert_eq!(apply(&mut cluster, &ClusterCommand::SetReplication { copies: 1 }), CommandOutcome::Nothing);
+    assert_eq!(apply(&mut cluster, &ClusterCommand::SetReplication { copies: 1 }), ClusterCommandOutcome::Nothing);
     for replication_factor in [0, 2, 4, 7] {
         assert_eq!(
             expect_rejected(&mut cluster, &ClusterCommand::SetReplication { copies: replication_factor }),
-            CommandError::InvalidReplicationFactor { replication_factor }
+            ClusterCommandError::InvalidReplicationFactor { replication_factor }
         );
     }
-    let too_few = CommandError::TooFewNodes { replication_factor: 5, nodes: 3 };
+    let too_few = ClusterCommandError::TooFewNodes { replication_factor: 5, nodes: 3 };
     assert_eq!(expect_rejected(&mut cluster, &ClusterCommand::SetReplication { copies: 5 }), too_few);
 }
 
@@ -478,7 +505,7 @@ fn commands_that_need_a_new_id_are_rejected_once_ids_are_exhausted() {
     cluster.replica_ids = ReplicaIdAllocator::after(ReplicaId(u64::MAX));
     let commands = [begin(&cluster, 0, Some(4), Some(1)), add(9), replace(3, 777)];
     for command in commands {
-        assert_eq!(expect_rejected(&mut cluster, &command), CommandError::IdsExhausted);
+        assert_eq!(expect_rejected(&mut cluster, &command), ClusterCommandError::IdsExhausted);
     }
 }
 

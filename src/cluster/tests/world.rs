@@ -3,7 +3,7 @@
 //! must converge.
 
 use millpond_base::limits;
-use millpond_placement::{DesiredState, NodeView, ObservedState, ProposedMove, ShardView, plan_moves};
+use millpond_placement::{NodeView, ObservedClusterState, PlacementGoals, ProposedMove, ShardView, plan_moves};
 use proptest::sample::Index as Pick;
 
 use super::*;
@@ -17,7 +17,7 @@ const BYTES_MAX: u64 = 1 << 40;
 const ROUNDS_MAX: usize = 200;
 
 #[derive(Clone, Debug)]
-enum Step {
+enum ModelAction {
     Kill(Pick),
     Revive(Pick),
     Wipe(Pick),
@@ -35,24 +35,24 @@ enum Step {
     Cancel(Pick),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = ModelAction> {
     let pick = any::<Pick>;
     prop_oneof![
-        2 => pick().prop_map(Step::Kill),
-        2 => pick().prop_map(Step::Revive),
-        1 => pick().prop_map(Step::Wipe),
-        1 => pick().prop_map(Step::GiveUp),
-        2 => (0..3_u8).prop_map(Step::Join),
-        1 => pick().prop_map(Step::Drain),
-        1 => pick().prop_map(Step::Undrain),
-        1 => pick().prop_map(Step::Remove),
-        1 => pick().prop_map(Step::Grow),
-        1 => pick().prop_map(Step::Fill),
-        1 => prop_oneof![Just(1), Just(3), Just(5)].prop_map(Step::Replication),
-        1 => (pick(), pick(), pick()).prop_map(|(shard, add, remove)| Step::Request(shard, add, remove)),
-        8 => Just(Step::Plan),
-        8 => pick().prop_map(Step::End),
-        1 => pick().prop_map(Step::Cancel),
+        2 => pick().prop_map(ModelAction::Kill),
+        2 => pick().prop_map(ModelAction::Revive),
+        1 => pick().prop_map(ModelAction::Wipe),
+        1 => pick().prop_map(ModelAction::GiveUp),
+        2 => (0..3_u8).prop_map(ModelAction::Join),
+        1 => pick().prop_map(ModelAction::Drain),
+        1 => pick().prop_map(ModelAction::Undrain),
+        1 => pick().prop_map(ModelAction::Remove),
+        1 => pick().prop_map(ModelAction::Grow),
+        1 => pick().prop_map(ModelAction::Fill),
+        1 => prop_oneof![Just(1), Just(3), Just(5)].prop_map(ModelAction::Replication),
+        1 => (pick(), pick(), pick()).prop_map(|(shard, add, remove)| ModelAction::Request(shard, add, remove)),
+        8 => Just(ModelAction::Plan),
+        8 => pick().prop_map(ModelAction::End),
+        1 => pick().prop_map(ModelAction::Cancel),
     ]
 }
 
@@ -90,7 +90,7 @@ impl ClusterModel {
         Self { cluster, zones, now: 0, gone, full, bytes, given_up, used, next_node: nodes, next_store: 10_000 }
     }
 
-    fn groups(&self) -> Vec<Placement> {
+    fn groups(&self) -> Vec<ShardPlacement> {
         self.cluster.shards().shards.iter().chain([self.cluster.metadata()]).cloned().collect()
     }
 
@@ -100,7 +100,7 @@ impl ClusterModel {
         live.map(|(replica, _)| replica).collect()
     }
 
-    fn has_majority(&self, placement: &Placement) -> bool {
+    fn has_majority(&self, placement: &ShardPlacement) -> bool {
         let live = self.live(placement.shard);
         placement.replicas.values().filter(|replica| live.contains(replica)).count() * 2 > placement.replicas.len()
     }
@@ -114,7 +114,7 @@ impl ClusterModel {
         })
     }
 
-    fn observed(&self) -> ObservedState<'_> {
+    fn observed(&self) -> ObservedClusterState<'_> {
         let held = |node: &NodeId| {
             let shards = self.cluster.shards().shards.iter();
             let held = shards.filter(|placement| placement.replicas.contains_key(node));
@@ -130,14 +130,14 @@ impl ClusterModel {
             };
             (*node, view)
         };
-        let shard = |placement: Placement| {
+        let shard = |placement: ShardPlacement| {
             let shard = placement.shard;
             let live = self.live(shard);
             let leader = placement.replicas.iter().find(|(_, replica)| live.contains(replica)).map(|(node, _)| *node);
             let bytes = self.bytes.get(&shard).copied().unwrap_or_default();
             (shard, ShardView { leader, bytes, live, given_up: self.given_up.clone() })
         };
-        ObservedState {
+        ObservedClusterState {
             nodes: self.cluster.members().iter().map(view).collect(),
             map: self.cluster.shards(),
             metadata: self.cluster.metadata(),
@@ -147,8 +147,8 @@ impl ClusterModel {
         }
     }
 
-    fn desired(&self) -> DesiredState {
-        DesiredState::new(self.cluster.replication_factor() as usize, GRACE_MS, true)
+    fn desired(&self) -> PlacementGoals {
+        PlacementGoals::new(self.cluster.replication_factor() as usize, GRACE_MS, true)
     }
 
     fn plan(&self) -> Vec<ProposedMove> {
@@ -158,7 +158,7 @@ impl ClusterModel {
     }
 
     /// Returns whether `node` may be given a replica. Restates the rule independently of the planner.
-    fn may_take(&self, node: NodeId, placement: &Placement, remove: Option<NodeId>) -> bool {
+    fn may_take(&self, node: NodeId, placement: &ShardPlacement, remove: Option<NodeId>) -> bool {
         let active = self.cluster.members().get(&node).is_some_and(|member| member.state == MemberState::Active);
         let has_space = !self.full.contains(&node) || placement.shard == ShardId::METADATA;
         let held = placement.replicas.get(&node);
@@ -195,7 +195,7 @@ impl ClusterModel {
         let expects = self.cluster.shards().epoch;
         let observers = self.cluster.observers.clone();
         let outcome = apply(&mut self.cluster, &ClusterCommand::BeginMove { shard, add, remove, why, expects });
-        let CommandOutcome::MoveStarted { begun } = outcome else { panic!("{proposed:?}: {outcome:?}") };
+        let ClusterCommandOutcome::MoveStarted { begun } = outcome else { panic!("{proposed:?}: {outcome:?}") };
         if let Some(come) = begun.add {
             let promoted = shard == ShardId::METADATA && observers.get(&come.node) == Some(&come.replica);
             assert!(promoted || self.used.insert(come.replica), "replica id {} was reused", come.replica);
@@ -204,7 +204,7 @@ impl ClusterModel {
     }
 
     /// Finishes a move if a real group could: the old and new voters both have a live majority, and the new replica is live.
-    fn end(&mut self, active_move: Move) -> bool {
+    fn end(&mut self, active_move: ReplicaMove) -> bool {
         let placement = self.cluster.placement(active_move.shard).unwrap().clone();
         let live = self.live(active_move.shard);
         let able = active_move.add.is_none_or(|location| live.contains(&location.replica))
@@ -212,7 +212,7 @@ impl ClusterModel {
             && self.has_majority(&active_move.placement_after(&placement));
         if able {
             let outcome = apply(&mut self.cluster, &ClusterCommand::EndMove { id: active_move.id });
-            assert!(matches!(outcome, CommandOutcome::MoveEnded { .. }), "{outcome:?}");
+            assert!(matches!(outcome, ClusterCommandOutcome::MoveEnded { .. }), "{outcome:?}");
         }
         able
     }
@@ -231,15 +231,15 @@ impl ClusterModel {
         nodes[pick.index(nodes.len())]
     }
 
-    fn nth_move(&self, pick: &Pick) -> Option<Move> {
-        let moves: Vec<Move> = self.cluster.moves().values().copied().collect();
+    fn nth_move(&self, pick: &Pick) -> Option<ReplicaMove> {
+        let moves: Vec<ReplicaMove> = self.cluster.moves().values().copied().collect();
         (!moves.is_empty()).then(|| moves[pick.index(moves.len())])
     }
 
     /// Applies a command that may be rejected.
     fn try_apply(&mut self, command: &ClusterCommand) {
         let before = self.cluster.clone();
-        if let CommandOutcome::Refused { .. } = apply(&mut self.cluster, command) {
+        if let ClusterCommandOutcome::Refused { .. } = apply(&mut self.cluster, command) {
             assert_eq!(
                 ClusterState { applied: before.applied, ..self.cluster.clone() },
                 before,
@@ -250,54 +250,54 @@ impl ClusterModel {
         self.used.extend(new.map(ReplicaId));
     }
 
-    fn apply_step(&mut self, step: Step) {
+    fn apply_step(&mut self, step: ModelAction) {
         self.now += STEP_MS;
         match step {
-            Step::Kill(pick) => {
+            ModelAction::Kill(pick) => {
                 let node = self.nth_node(&pick);
                 self.inject_fault(|world| {
                     world.gone.entry(node).or_insert(world.now);
                 });
             }
-            Step::Revive(pick) => {
+            ModelAction::Revive(pick) => {
                 self.gone.remove(&self.nth_node(&pick));
             }
-            Step::Wipe(pick) => {
+            ModelAction::Wipe(pick) => {
                 let (node, data_dir) = (self.nth_node(&pick), DataDirId(self.next_store));
                 self.next_store += 1;
                 self.inject_fault(|world| world.try_apply(&ClusterCommand::ReplaceStore { node, store: data_dir }));
             }
-            Step::GiveUp(pick) => {
+            ModelAction::GiveUp(pick) => {
                 let placement = self.groups().swap_remove(pick.index(self.groups().len() - 1));
                 let replica = *placement.replicas.values().nth(pick.index(placement.replicas.len())).unwrap();
                 self.inject_fault(|world| {
                     world.given_up.insert(replica);
                 });
             }
-            Step::Join(in_zone) => {
+            ModelAction::Join(in_zone) => {
                 self.next_node += 1;
                 let (node, data_dir) = (NodeId(self.next_node), DataDirId(self.next_store));
                 self.next_store += 1;
                 let (address, zone) = (address(node.0), zone(self.zones, in_zone.into()));
                 self.try_apply(&ClusterCommand::AddNode { node, store: data_dir, address, zone });
             }
-            Step::Drain(pick) => self.try_apply(&ClusterCommand::DrainNode { node: self.nth_node(&pick) }),
-            Step::Undrain(pick) => self.try_apply(&ClusterCommand::UndrainNode { node: self.nth_node(&pick) }),
-            Step::Remove(pick) => self.try_apply(&ClusterCommand::RemoveNode { node: self.nth_node(&pick) }),
-            Step::Grow(pick) => {
+            ModelAction::Drain(pick) => self.try_apply(&ClusterCommand::DrainNode { node: self.nth_node(&pick) }),
+            ModelAction::Undrain(pick) => self.try_apply(&ClusterCommand::UndrainNode { node: self.nth_node(&pick) }),
+            ModelAction::Remove(pick) => self.try_apply(&ClusterCommand::RemoveNode { node: self.nth_node(&pick) }),
+            ModelAction::Grow(pick) => {
                 let shard = ShardId(u32::try_from(pick.index(self.bytes.len())).unwrap());
                 self.bytes.entry(shard).and_modify(|bytes| *bytes = (*bytes * 3).min(BYTES_MAX));
             }
-            Step::Fill(pick) => {
+            ModelAction::Fill(pick) => {
                 let node = self.nth_node(&pick);
                 if !self.full.remove(&node) {
                     self.full.insert(node);
                 }
             }
-            Step::Replication(replication_factor) => {
+            ModelAction::Replication(replication_factor) => {
                 self.try_apply(&ClusterCommand::SetReplication { copies: replication_factor })
             }
-            Step::Request(shard, add, remove) => {
+            ModelAction::Request(shard, add, remove) => {
                 let shard = self.groups()[shard.index(self.groups().len())].shard;
                 let (add, remove) = (Some(self.nth_node(&add)), Some(self.nth_node(&remove)));
                 let (why, expects) = (MoveReason::Requested, self.cluster.shards().epoch);
@@ -305,17 +305,17 @@ impl ClusterModel {
                     world.try_apply(&ClusterCommand::BeginMove { shard, add, remove, why, expects })
                 });
             }
-            Step::Plan => {
+            ModelAction::Plan => {
                 for proposed in self.plan() {
                     self.begin(proposed);
                 }
             }
-            Step::End(pick) => {
+            ModelAction::End(pick) => {
                 if let Some(active_move) = self.nth_move(&pick) {
                     self.end(active_move);
                 }
             }
-            Step::Cancel(pick) => {
+            ModelAction::Cancel(pick) => {
                 if let Some(active_move) = self.nth_move(&pick) {
                     self.try_apply(&ClusterCommand::CancelMove { id: active_move.id });
                 }
@@ -349,7 +349,7 @@ impl ClusterModel {
     fn converge(&mut self) {
         for _ in 0..ROUNDS_MAX {
             self.now += GRACE_MS;
-            let active_move: Vec<Move> = self.cluster.moves().values().copied().collect();
+            let active_move: Vec<ReplicaMove> = self.cluster.moves().values().copied().collect();
             for active_move in &active_move {
                 if !self.end(*active_move) {
                     self.try_apply(&ClusterCommand::CancelMove { id: active_move.id });
@@ -433,7 +433,7 @@ proptest! {
 fn a_new_node_takes_its_share_and_a_drained_node_ends_up_empty() {
     let mut world = ClusterModel::new(4, 16, 3, false);
     world.converge();
-    world.apply_step(Step::Join(0));
+    world.apply_step(ModelAction::Join(0));
     world.converge();
     let held = |world: &ClusterModel, node: u64| {
         world.cluster.shards().shards.iter().filter(|placement| placement.replicas.contains_key(&NodeId(node))).count()
@@ -446,7 +446,7 @@ fn a_new_node_takes_its_share_and_a_drained_node_ends_up_empty() {
     assert_eq!(held(&world, 2), 0);
     assert!(matches!(
         apply(&mut world.cluster, &ClusterCommand::RemoveNode { node }),
-        CommandOutcome::NodeChanged { .. }
+        ClusterCommandOutcome::NodeChanged { .. }
     ));
     assert_eq!(world.cluster.metadata().replicas.len(), 4);
 }
@@ -464,7 +464,7 @@ fn a_lost_node_is_replaced_only_after_the_grace_period() {
         "{proposed_moves:?}"
     );
     world.converge();
-    let holds = |placement: &Placement| placement.replicas.contains_key(&NodeId(1));
+    let holds = |placement: &ShardPlacement| placement.replicas.contains_key(&NodeId(1));
     assert!(
         !world.groups().iter().any(holds),
         "the node must also leave the metadata group, which has three other voters"

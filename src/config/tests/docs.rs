@@ -31,20 +31,20 @@ listeners = [{ protocol = "syslog", address = "127.0.0.1:514" }]
 "#;
 
 #[derive(Clone, Copy, Debug)]
-enum File {
+enum ConfigFileKind {
     Node,
     Cluster,
 }
 
 /// A row of a table in `docs/CONFIG.md`.
 #[derive(Debug)]
-struct Row {
+struct DocumentedSetting {
     kind: &'static str,
     default: &'static str,
     bounds: &'static str,
 }
 
-impl File {
+impl ConfigFileKind {
     /// Returns the section of `docs/CONFIG.md` about this file.
     fn section(self) -> &'static str {
         let title = match self {
@@ -64,7 +64,7 @@ impl File {
     /// Resolves `text` and returns the settings as a TOML table.
     fn settings(self, text: &str) -> Result<Table, ConfigError> {
         let (table, config) = match self {
-            Self::Node => ("node", NodeFile::parse(text, "node.toml")?.resolve("node.toml", None)?),
+            Self::Node => ("node", NodeConfigFile::parse(text, "node.toml")?.resolve("node.toml", None)?),
             Self::Cluster => ("cluster", resolve("id = 1", text)?),
         };
         let mut shown: Table = config.to_toml().parse().unwrap();
@@ -132,7 +132,7 @@ impl File {
     }
 
     /// Returns the documented row of each key. A TOML table has a heading instead of a row.
-    fn rows(self) -> BTreeMap<String, Option<Row>> {
+    fn rows(self) -> BTreeMap<String, Option<DocumentedSetting>> {
         let (mut rows, mut prefix, mut of_keys) = (BTreeMap::new(), String::new(), false);
         for line in self.section().lines() {
             if let Some(table) = line.strip_prefix("### `[") {
@@ -144,7 +144,7 @@ impl File {
             if let (true, Some(cells)) = (of_keys, line.strip_prefix("| `")) {
                 let cells: Vec<&str> = cells.split('|').map(str::trim).collect();
                 let path = format!("{prefix}{}", cells[0].trim_end_matches('`'));
-                let row = Row { kind: cells[1], default: cells[2], bounds: cells[3] };
+                let row = DocumentedSetting { kind: cells[1], default: cells[2], bounds: cells[3] };
                 assert!(rows.insert(path.clone(), Some(row)).is_none(), "{path} is documented twice");
             }
         }
@@ -167,7 +167,7 @@ fn parent_table<'t, 'p>(table: &'t mut Table, path: &'p str) -> (&'t mut Table, 
 
 #[test]
 fn the_docs_list_exactly_the_supported_keys() {
-    for file in [File::Node, File::Cluster] {
+    for file in [ConfigFileKind::Node, ConfigFileKind::Cluster] {
         let (known, written) = (file.keys("", "@"), file.rows().into_keys().collect::<BTreeSet<_>>());
         let missing: Vec<_> = known.difference(&written).collect();
         let unknown: Vec<_> = written.difference(&known).collect();
@@ -178,7 +178,7 @@ fn the_docs_list_exactly_the_supported_keys() {
 
 #[test]
 fn the_documented_defaults_and_ranges_match_the_code() {
-    for file in [File::Node, File::Cluster] {
+    for file in [ConfigFileKind::Node, ConfigFileKind::Cluster] {
         for (path, row) in file.rows().into_iter().filter_map(|(path, row)| Some((path, row?))) {
             assert_eq!(row.default, file.default_of(&path), "the default of `{path}` in docs/CONFIG.md");
             let bounds = file.bounds_of(&path, row.kind).unwrap_or_default();
@@ -189,6 +189,6 @@ fn the_documented_defaults_and_ranges_match_the_code() {
 
 #[test]
 fn the_documented_examples_form_a_valid_configuration() {
-    let config = resolve(File::Node.example(), File::Cluster.example()).unwrap();
+    let config = resolve(ConfigFileKind::Node.example(), ConfigFileKind::Cluster.example()).unwrap();
     assert_eq!((config.node.id, config.cluster.nodes.len()), (NodeId(1), 3));
 }

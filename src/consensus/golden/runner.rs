@@ -45,33 +45,33 @@ fn link(word: &str) -> Result<(ReplicaId, ReplicaId), String> {
     Ok((id(number(from)?), id(number(to)?)))
 }
 
-fn kind(word: &str) -> Result<MessageKind, String> {
+fn kind(word: &str) -> Result<RaftMessageKind, String> {
     let found = show::KINDS.into_iter().find(|kind| show::kind(*kind) == word);
     found.ok_or_else(|| format!("`{word}` is not a message kind"))
 }
 
 /// Selects the messages that a command applies to.
 #[derive(Default)]
-struct Filter {
+struct InFlightMessageFilter {
     link: Option<(ReplicaId, ReplicaId)>,
-    kind: Option<MessageKind>,
+    kind: Option<RaftMessageKind>,
     /// Restricts the selection to the first or last matching message.
-    only: Option<Only>,
+    only: Option<MatchPosition>,
 }
 
 #[derive(Clone, Copy)]
-enum Only {
+enum MatchPosition {
     First,
     Last,
 }
 
-impl Filter {
+impl InFlightMessageFilter {
     fn of(args: &[&str]) -> Result<Self, String> {
         let mut filter = Self::default();
         for word in args {
             match *word {
-                "first" => filter.only = Some(Only::First),
-                "last" => filter.only = Some(Only::Last),
+                "first" => filter.only = Some(MatchPosition::First),
+                "last" => filter.only = Some(MatchPosition::Last),
                 word if word.contains("->") => filter.link = Some(link(word)?),
                 word => filter.kind = Some(kind(word)?),
             }
@@ -87,8 +87,8 @@ impl Filter {
         };
         let mut indexes: Vec<usize> = (0..wire.len()).filter(|at| fits(&wire[*at])).collect();
         match self.only {
-            Some(Only::First) => indexes.truncate(1),
-            Some(Only::Last) => drop(indexes.drain(..indexes.len().saturating_sub(1))),
+            Some(MatchPosition::First) => indexes.truncate(1),
+            Some(MatchPosition::Last) => drop(indexes.drain(..indexes.len().saturating_sub(1))),
             None => {}
         }
         // Remove from the back, so that earlier indexes stay valid.
@@ -124,7 +124,7 @@ impl ScriptRunner {
             "join" => self.join(&args),
             "install" => self.install(&args),
             "add" | "replace" | "forget" => self.change(&args),
-            "evict" => self.step(args.number(1)?, Event::Evict { through: Index(args.number(2)?) }),
+            "evict" => self.step(args.number(1)?, Event::Evict { through: RaftIndex(args.number(2)?) }),
             "propose" | "read" => self.propose_or_read(&args),
             "deliver" | "drop" | "repeat" => self.route_messages(&args),
             "forge" => self.forge(&args),
@@ -139,7 +139,7 @@ impl ScriptRunner {
     }
 
     fn group(&mut self, args: &CommandArgs<'_>) -> CommandOutput {
-        let mut knobs = Knobs::default();
+        let mut knobs = RaftTuning::default();
         for (name, value) in &args.named {
             let value = number(value)?;
             match *name {
@@ -186,7 +186,7 @@ impl ScriptRunner {
         world.run();
         world.tick(limits::HEARTBEAT_TICKS);
         world.trace.clear();
-        let leads = world.replica(at).role() == Role::Leader;
+        let leads = world.replica(at).role() == RaftRole::Leader;
         leads.then(Vec::new).ok_or_else(|| format!("{at} was not elected"))
     }
 
@@ -220,7 +220,7 @@ impl ScriptRunner {
     }
 
     fn snapshot_or_trim(&mut self, args: &CommandArgs<'_>) -> CommandOutput {
-        let (at, through) = (args.number(1)?, Index(args.number(2)?));
+        let (at, through) = (args.number(1)?, RaftIndex(args.number(2)?));
         let world = self.world()?;
         if args.positional(0)? == "trim" {
             world.trim(at, through)
@@ -258,7 +258,7 @@ impl ScriptRunner {
     }
 
     fn route_messages(&mut self, args: &CommandArgs<'_>) -> CommandOutput {
-        let filter = Filter::of(&args.plain[1..])?;
+        let filter = InFlightMessageFilter::of(&args.plain[1..])?;
         let world = self.world()?;
         let before = world.wire.clone();
         let meant = filter.take(&mut world.wire);
@@ -305,24 +305,24 @@ impl ScriptRunner {
             from,
             term: Term(args.named("term", 0)?),
             log_term: Term(args.named("log_term", 0)?),
-            index: Index(args.named("index", 0)?),
-            commit: Index(args.named("commit", 0)?),
+            index: RaftIndex(args.named("index", 0)?),
+            commit: RaftIndex(args.named("commit", 0)?),
             commit_term: Term(0),
             reject: args.named.contains_key("reject"),
-            reject_hint: Index(0),
+            reject_hint: RaftIndex(0),
             context: Bytes::new(),
             entries: Vec::new(),
         };
         for entry in args.named.get("entries").into_iter().flat_map(|entries| entries.split(',')) {
             let (index, term) = entry.split_once('@').ok_or("entries must be written as index@term")?;
             let kind = match term.chars().last() {
-                Some('!') => EntryKind::Configuration,
-                Some('?') => EntryKind::JointConfiguration,
-                Some(_) | None => EntryKind::Normal,
+                Some('!') => RaftEntryKind::Configuration,
+                Some('?') => RaftEntryKind::JointConfiguration,
+                Some(_) | None => RaftEntryKind::Normal,
             };
             let term = Term(number(term.trim_end_matches(['!', '?']))?);
-            message.entries.push(Entry {
-                index: Index(number(index)?),
+            message.entries.push(RaftEntry {
+                index: RaftIndex(number(index)?),
                 term,
                 kind,
                 payload: Bytes::from_static(b"forged"),
@@ -330,7 +330,7 @@ impl ScriptRunner {
         }
         if let Some(voters) = args.named.get("members") {
             let voters: Result<Vec<u64>, String> = voters.split(',').map(number).collect();
-            message.context = Members::new(voters?.into_iter().map(id), []).encode();
+            message.context = GroupMembership::new(voters?.into_iter().map(id), []).encode();
         }
         let at = args.named("at", to.0)?;
         let shown = show::message(&message);

@@ -22,26 +22,27 @@ fn ids(ids: &BTreeSet<ReplicaId>) -> String {
 }
 
 /// Formats a membership as `{voters, from outgoing, learners .., learners then learners_next}`, omitting empty sets.
-pub(super) fn members(members: &Members) -> String {
-    let Members { voters, outgoing, learners, learners_next, .. } = members;
+pub(super) fn members(members: &GroupMembership) -> String {
+    let GroupMembership { voters, outgoing, learners, learners_next, .. } = members;
     let named = |name: &str, set| format!("{name}{}", ids(set));
     let sets = [("", voters), ("from ", outgoing), ("learners ", learners), ("learners then ", learners_next)];
     let shown: Vec<_> = sets.iter().filter(|(_, set)| !set.is_empty()).map(|(name, set)| named(name, set)).collect();
     format!("{{{}}}", if shown.is_empty() { "nobody".to_owned() } else { shown.join(", ") })
 }
 
-fn entry_payload(kind: EntryKind, bytes: &Bytes) -> String {
+fn entry_payload(kind: RaftEntryKind, bytes: &Bytes) -> String {
     match kind {
-        EntryKind::Normal => payload(bytes),
-        EntryKind::JointConfiguration if bytes.is_empty() => "{leave}".to_owned(),
-        EntryKind::Configuration | EntryKind::JointConfiguration => {
-            Members::decode(bytes).map_or_else(|_| payload(bytes), |decoded| members(&decoded))
+        RaftEntryKind::Normal => payload(bytes),
+        RaftEntryKind::JointConfiguration if bytes.is_empty() => "{leave}".to_owned(),
+        RaftEntryKind::Configuration | RaftEntryKind::JointConfiguration => {
+            GroupMembership::decode(bytes).map_or_else(|_| payload(bytes), |decoded| members(&decoded))
         }
     }
 }
 
-fn entries(entries: &[Entry]) -> String {
-    let one = |entry: &Entry| format!("{}@{} {}", entry.index, entry.term, entry_payload(entry.kind, &entry.payload));
+fn entries(entries: &[RaftEntry]) -> String {
+    let one =
+        |entry: &RaftEntry| format!("{}@{} {}", entry.index, entry.term, entry_payload(entry.kind, &entry.payload));
     entries.iter().map(one).collect::<Vec<_>>().join(", ")
 }
 
@@ -52,38 +53,38 @@ fn hard_state(state: &HardState) -> String {
 
 pub(super) fn disk(at: ReplicaId, disk: &RecoveredRaftLog) -> String {
     let mut parts = vec![hard_state(&disk.hard_state)];
-    if disk.trimmed != Position::default() {
+    if disk.trimmed != RaftPosition::default() {
         parts.push(format!("trimmed {}@{}", disk.trimmed.index, disk.trimmed.term));
     }
     parts.extend((!disk.entries.is_empty()).then(|| entries(&disk.entries)));
     format!("{at} holds {}", parts.join("; "))
 }
 
-pub(super) const KINDS: [MessageKind; 10] = [
-    MessageKind::Append,
-    MessageKind::AppendResponse,
-    MessageKind::RequestVote,
-    MessageKind::RequestVoteResponse,
-    MessageKind::Heartbeat,
-    MessageKind::HeartbeatResponse,
-    MessageKind::TimeoutNow,
-    MessageKind::RequestPreVote,
-    MessageKind::RequestPreVoteResponse,
-    MessageKind::Snapshot,
+pub(super) const KINDS: [RaftMessageKind; 10] = [
+    RaftMessageKind::Append,
+    RaftMessageKind::AppendResponse,
+    RaftMessageKind::RequestVote,
+    RaftMessageKind::RequestVoteResponse,
+    RaftMessageKind::Heartbeat,
+    RaftMessageKind::HeartbeatResponse,
+    RaftMessageKind::TimeoutNow,
+    RaftMessageKind::RequestPreVote,
+    RaftMessageKind::RequestPreVoteResponse,
+    RaftMessageKind::Snapshot,
 ];
 
-pub(super) fn kind(kind: MessageKind) -> &'static str {
+pub(super) fn kind(kind: RaftMessageKind) -> &'static str {
     match kind {
-        MessageKind::Append => "append",
-        MessageKind::AppendResponse => "appended",
-        MessageKind::RequestVote => "vote?",
-        MessageKind::RequestVoteResponse => "vote!",
-        MessageKind::Heartbeat => "heartbeat",
-        MessageKind::HeartbeatResponse => "heard",
-        MessageKind::TimeoutNow => "stand-now",
-        MessageKind::RequestPreVote => "pre-vote?",
-        MessageKind::RequestPreVoteResponse => "pre-vote!",
-        MessageKind::Snapshot => "snapshot",
+        RaftMessageKind::Append => "append",
+        RaftMessageKind::AppendResponse => "appended",
+        RaftMessageKind::RequestVote => "vote?",
+        RaftMessageKind::RequestVoteResponse => "vote!",
+        RaftMessageKind::Heartbeat => "heartbeat",
+        RaftMessageKind::HeartbeatResponse => "heard",
+        RaftMessageKind::TimeoutNow => "stand-now",
+        RaftMessageKind::RequestPreVote => "pre-vote?",
+        RaftMessageKind::RequestPreVoteResponse => "pre-vote!",
+        RaftMessageKind::Snapshot => "snapshot",
     }
 }
 
@@ -102,28 +103,28 @@ fn round(context: &[u8]) -> String {
 pub(super) fn message(message: &RaftMessage) -> String {
     let RaftMessage { kind: which, from, to, term, log_term, index, commit, commit_term, reject, reject_hint, .. } =
         message;
-    let context = if *which == MessageKind::Snapshot { String::new() } else { round(&message.context) };
+    let context = if *which == RaftMessageKind::Snapshot { String::new() } else { round(&message.context) };
     let entry_payload = match which {
-        MessageKind::Append if message.entries.is_empty() => format!(" after {index}@{log_term}; commit {commit}"),
-        MessageKind::Append => {
+        RaftMessageKind::Append if message.entries.is_empty() => format!(" after {index}@{log_term}; commit {commit}"),
+        RaftMessageKind::Append => {
             format!(" after {index}@{log_term}: {}; commit {commit}", entries(&message.entries))
         }
-        MessageKind::AppendResponse if *reject => {
+        RaftMessageKind::AppendResponse if *reject => {
             format!(" no to {index}, try {reject_hint}@{log_term}; commit {commit}")
         }
-        MessageKind::AppendResponse => format!(" through {index}; commit {commit}"),
-        MessageKind::RequestVote | MessageKind::RequestPreVote => {
+        RaftMessageKind::AppendResponse => format!(" through {index}; commit {commit}"),
+        RaftMessageKind::RequestVote | RaftMessageKind::RequestPreVote => {
             format!(" log {index}@{log_term}; commit {commit}@{commit_term}")
         }
-        MessageKind::RequestVoteResponse | MessageKind::RequestPreVoteResponse if *reject => {
+        RaftMessageKind::RequestVoteResponse | RaftMessageKind::RequestPreVoteResponse if *reject => {
             format!(" no; commit {commit}@{commit_term}")
         }
-        MessageKind::RequestVoteResponse | MessageKind::RequestPreVoteResponse => " yes".to_owned(),
-        MessageKind::Heartbeat => format!("; commit {commit}"),
-        MessageKind::HeartbeatResponse => format!("; commit {commit}"),
-        MessageKind::TimeoutNow => String::new(),
-        MessageKind::Snapshot => {
-            let decoded = Members::decode(&message.context);
+        RaftMessageKind::RequestVoteResponse | RaftMessageKind::RequestPreVoteResponse => " yes".to_owned(),
+        RaftMessageKind::Heartbeat => format!("; commit {commit}"),
+        RaftMessageKind::HeartbeatResponse => format!("; commit {commit}"),
+        RaftMessageKind::TimeoutNow => String::new(),
+        RaftMessageKind::Snapshot => {
+            let decoded = GroupMembership::decode(&message.context);
             let shown = decoded.map_or_else(|_| payload(&message.context), |decoded| members(&decoded));
             format!(" through {index}@{log_term} {shown}")
         }
@@ -135,20 +136,20 @@ fn leader(leader: Option<ReplicaId>) -> String {
     leader.map_or("the leader is unknown".to_owned(), |leader| format!("the leader is {leader}"))
 }
 
-fn persist(truncate_from: Option<Index>, written: &[Entry], state: Option<&HardState>) -> String {
+fn persist(truncate_from: Option<RaftIndex>, written: &[RaftEntry], state: Option<&HardState>) -> String {
     let mut parts: Vec<String> = state.map(hard_state).into_iter().collect();
     parts.extend(truncate_from.map(|from| format!("cut from {from}")));
     parts.extend((!written.is_empty()).then(|| entries(written)));
     parts.join("; ")
 }
 
-pub(super) fn role(role: Role) -> &'static str {
+pub(super) fn role(role: RaftRole) -> &'static str {
     match role {
-        Role::Learner => "learner",
-        Role::Follower => "follower",
-        Role::PreCandidate => "pre-candidate",
-        Role::Candidate => "candidate",
-        Role::Leader => "leader",
+        RaftRole::Learner => "learner",
+        RaftRole::Follower => "follower",
+        RaftRole::PreCandidate => "pre-candidate",
+        RaftRole::Candidate => "candidate",
+        RaftRole::Leader => "leader",
     }
 }
 
@@ -187,7 +188,7 @@ pub(super) fn effect(at: ReplicaId, effect: &Effect, names: TicketNames<'_>) -> 
             };
             format!("{at} fails {}: {why}", names(*ticket))
         }
-        Effect::Role { role: now, term, leader: known } => {
+        Effect::RaftRole { role: now, term, leader: known } => {
             let known = known.filter(|known| *known != at).map_or(String::new(), |known| format!(", led by {known}"));
             format!("{at} is {} in term {term}{known}", role(*now))
         }
@@ -196,7 +197,7 @@ pub(super) fn effect(at: ReplicaId, effect: &Effect, names: TicketNames<'_>) -> 
         }
         Effect::Members { members: now, index } => format!("{at} has the members {} from {index} on", members(now)),
         Effect::SnapshotOffered { from, position, members: then } => {
-            let Position { index, term } = position;
+            let RaftPosition { index, term } = position;
             format!("{at} is offered a snapshot by {from} through {index}@{term} {}", members(then))
         }
         Effect::Trimmed { position } => format!("{at} trims through {}@{}", position.index, position.term),
@@ -209,7 +210,7 @@ pub(super) fn status(status: &ReplicaStatus) -> String {
         parts.push(format!("led by {leader}"));
     }
     for (name, mark) in [("trimmed", status.trimmed), ("evicted", status.evicted)] {
-        parts.extend((mark > Index(0)).then(|| format!("{name} {mark}")));
+        parts.extend((mark > RaftIndex(0)).then(|| format!("{name} {mark}")));
     }
     let marks = [status.applied, status.committed, status.persisted, status.last];
     let names = ["applied", "committed", "persisted", "last"];
@@ -219,9 +220,9 @@ pub(super) fn status(status: &ReplicaStatus) -> String {
     }
     for peer in &status.peers {
         let state = match peer.state {
-            PeerState::Probing => "probing",
-            PeerState::Replicating => "replicating",
-            PeerState::NeedsSnapshot => "needs a snapshot",
+            FollowerReplicationState::Probing => "probing",
+            FollowerReplicationState::Replicating => "replicating",
+            FollowerReplicationState::NeedsSnapshot => "needs a snapshot",
         };
         let silent = if peer.active { "" } else { ", silent" };
         parts.push(format!("[{} {state}, matched {}{silent}]", peer.id, peer.matched));

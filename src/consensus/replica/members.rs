@@ -9,12 +9,12 @@ use raft::eraftpb;
 
 use super::super::changes;
 use super::super::{CommittedEntry, Effect, MembershipChange, ProposalError};
-use super::Replica;
-use crate::entry::Members;
-use crate::id::Index;
+use super::RaftReplica;
+use crate::entry::GroupMembership;
+use crate::id::RaftIndex;
 use crate::limits;
 
-impl Replica {
+impl RaftReplica {
     pub(super) fn change(&mut self, ticket: u64, change: MembershipChange, effects: &mut Vec<Effect>) {
         match self.append_change(change) {
             Ok(()) => self.await_commit(ticket),
@@ -31,7 +31,7 @@ impl Replica {
         if !is_settled || self.proposals.len() >= limits::PROPOSALS_WAITING_MAX {
             return Err(ProposalError::Busy);
         }
-        let target = changes::target(&self.members, self.id(), change)?;
+        let target = changes::members_after_change(&self.members, self.id(), change)?;
         let mut entry = eraftpb::Entry { data: target.encode(), ..Default::default() };
         entry.set_entry_type(eraftpb::EntryType::EntryConfChangeV2);
         let raft = &mut self.raw.raft;
@@ -45,7 +45,7 @@ impl Replica {
 
     /// Records the applied index. If that completes a joint configuration, raft-rs appends the entry that leaves it. This sends that entry
     /// immediately; raft-rs would wait for the next heartbeat.
-    pub(super) fn applied_through(&mut self, through: Index) {
+    pub(super) fn applied_through(&mut self, through: RaftIndex) {
         assert!(
             through >= self.applied() && through <= self.emitted,
             "{}: applied index {through} is not in [{}, {}]",
@@ -66,7 +66,8 @@ impl Replica {
             // raft-rs returns an error if the configuration is not joint, but no correct leader proposes that.
             let _ = self.raw.apply_conf_change(&eraftpb::ConfChangeV2::default());
         } else {
-            let target = Members::decode(&entry.payload).expect("entries are validated before they are appended");
+            let target =
+                GroupMembership::decode(&entry.payload).expect("entries are validated before they are appended");
             self.switch_to(&target);
         }
         let members = self.raft_members();
@@ -83,7 +84,7 @@ impl Replica {
 
     /// Changes raft-rs's membership to `target` by applying the difference from the previous membership, which always suffices on a leader.
     /// A replica that did not know the previous membership adopts `target` outright.
-    fn switch_to(&mut self, target: &Members) {
+    fn switch_to(&mut self, target: &GroupMembership) {
         let step = changes::step(&self.members, target);
         let _ = self.raw.apply_conf_change(&step);
         if self.raft_members() != *target {
@@ -93,7 +94,7 @@ impl Replica {
         }
     }
 
-    fn raft_members(&self) -> Members {
+    fn raft_members(&self) -> GroupMembership {
         changes::members(&self.raw.raft.prs().conf().to_conf_state())
     }
 

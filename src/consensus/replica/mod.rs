@@ -26,18 +26,18 @@ use raft::{GetEntriesContext, RaftState, RawNode, StateRole};
 
 use self::start::{SplitMix64, check_recovered, raft_config};
 use super::changes;
-use super::guard::MessageValidator;
-use super::message::{MessageKind, RaftMessage, entry_from_raft};
+use super::guard::RaftMessageValidator;
+use super::message::{RaftMessage, RaftMessageKind, entry_from_raft};
 use super::raft_log::RaftLogStorage;
 use super::reads::ReadQueue;
-use super::{CommittedEntry, ConsensusError, Effect, Event, ProposalError, ReadIndexError, Role};
-use crate::entry::{Entry, EntryKind, HardState, Members, Position, RecoveredRaftLog};
-use crate::id::{Index, ReplicaId, ShardId, Term};
+use super::{CommittedEntry, ConsensusError, Effect, Event, ProposalError, RaftRole, ReadIndexError};
+use crate::entry::{GroupMembership, HardState, RaftEntry, RaftEntryKind, RaftPosition, RecoveredRaftLog};
+use crate::id::{RaftIndex, ReplicaId, ShardId, Term};
 use crate::limits;
 use crate::mutant;
 
-pub use self::start::{Knobs, ReplicaOptions, hard_state_after_snapshot};
-pub use self::status::{PeerState, PeerStatus, ReplicaStatus};
+pub use self::start::{RaftTuning, ReplicaOptions, hard_state_after_snapshot};
+pub use self::status::{FollowerReplicationState, RaftFollowerStatus, ReplicaStatus};
 
 /// A batch of raft-rs output (a `Ready`) that is waiting for its own write or an earlier one to become durable.
 struct PendingReady {
@@ -49,37 +49,37 @@ struct PendingReady {
     messages: Vec<eraftpb::Message>,
 }
 
-struct Proposal {
+struct PendingProposal {
     term: Term,
     ticket: u64,
 }
 
 struct PendingFetch {
-    from: Index,
+    from: RaftIndex,
     context: GetEntriesContext,
     ticks: u32,
 }
 
 /// One replica of a Raft group. See the `consensus` module docs for its guarantees.
-pub struct Replica {
+pub struct RaftReplica {
     shard: ShardId,
     /// The membership as of the last committed entry that was passed to the caller.
-    members: Members,
+    members: GroupMembership,
     /// The group's membership, by the Raft log index from which it applies. The first is that of the newest snapshot.
-    configurations: BTreeMap<Index, Members>,
-    knobs: Knobs,
+    configurations: BTreeMap<RaftIndex, GroupMembership>,
+    knobs: RaftTuning,
     raw: RawNode<RaftLogStorage>,
     rng: SplitMix64,
     /// The randomized election timeout, with the term and role it was generated for. It overrides raft-rs's own unseeded timeout after
     /// every call.
     timeout: (Term, StateRole, usize),
-    reported_role: (Role, Term, Option<ReplicaId>),
+    reported_role: (RaftRole, Term, Option<ReplicaId>),
     pending: VecDeque<PendingReady>,
     durable_term: Term,
     /// The hard state of the last write. `unwritten` is a newer one that waits for the next write.
     written: HardState,
     unwritten: Option<HardState>,
-    proposals: BTreeMap<Index, Proposal>,
+    proposals: BTreeMap<RaftIndex, PendingProposal>,
     reads: ReadQueue,
     fetches: BTreeMap<u64, PendingFetch>,
     fetches_begun: u64,
@@ -88,29 +88,33 @@ pub struct Replica {
     /// The ticks since a snapshot was offered to each peer.
     offers: BTreeMap<ReplicaId, u32>,
     /// The last snapshot offer that was reported to the caller.
-    offered: Option<(ReplicaId, Position)>,
+    offered: Option<(ReplicaId, RaftPosition)>,
     /// The last committed entry that was passed to the caller to apply.
-    emitted: Index,
+    emitted: RaftIndex,
     /// A leadership transfer request (`TimeoutNow`) from the leader that cannot be handled yet.
     deferred_timeout_now: Option<RaftMessage>,
     /// The remaining ticks during which, if two replicas request pre-votes at once, the less up-to-date one yields.
     tie_break_ticks: usize,
 }
 
-impl fmt::Debug for Replica {
+impl fmt::Debug for RaftReplica {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Replica").field("status", &self.status()).finish_non_exhaustive()
     }
 }
 
-impl Replica {
+impl RaftReplica {
     /// Starts a replica from its durable Raft log. `applied` is the index of the state machine's snapshot, and the membership in `options`
     /// must be as of that index.
     ///
     /// # Errors
     /// Returns `InvalidOptions` if the membership is inconsistent, and `InvalidRecoveredLog` if the log has gaps or does not cover
     /// `applied`.
-    pub fn new(options: ReplicaOptions, recovered: RecoveredRaftLog, applied: Index) -> Result<Self, ConsensusError> {
+    pub fn new(
+        options: ReplicaOptions,
+        recovered: RecoveredRaftLog,
+        applied: RaftIndex,
+    ) -> Result<Self, ConsensusError> {
         let ReplicaOptions { shard, id, members, boot, incarnation, seed, knobs } = options;
         members.check().map_err(|why| ConsensusError::InvalidOptions { shard, why })?;
         let (hard_state, written) = check_recovered(shard, &recovered, applied)?;
@@ -118,7 +122,7 @@ impl Replica {
         let mut log =
             RaftLogStorage::new(RaftState::new(hard_state, conf.clone()), recovered.trimmed, recovered.entries);
         let term = log.term_at(applied).expect("the recovered log was validated");
-        log.set_snapshot(Position { index: applied, term }, conf);
+        log.set_snapshot(RaftPosition { index: applied, term }, conf);
         let config = raft_config(id, applied, knobs);
         // Discard raft-rs's unstructured logging. Role and term changes are reported as effects.
         let logger = slog::Logger::root(slog::Discard, slog::o!());
@@ -132,7 +136,7 @@ impl Replica {
             raw,
             rng: SplitMix64::new(seed, shard, id),
             timeout: (term, StateRole::Follower, 0),
-            reported_role: (Role::Follower, term, None),
+            reported_role: (RaftRole::Follower, term, None),
             pending: VecDeque::new(),
             durable_term: term,
             written,
@@ -183,7 +187,7 @@ impl Replica {
             }
             Event::Read { ticket } => self.read(ticket, effects),
             Event::Transfer { to } => {
-                if self.role() == Role::Leader && self.members.voters.contains(&to) && !self.is_changing() {
+                if self.role() == RaftRole::Leader && self.members.voters.contains(&to) && !self.is_changing() {
                     self.raw.transfer_leader(to.0);
                 }
             }
@@ -231,37 +235,37 @@ impl Replica {
 
     /// Returns whether this replica is the sole voter and has pending writes, so it would win an election before its log is durable.
     fn wins_too_early(&self) -> bool {
-        let Members { voters, outgoing, .. } = &self.members;
+        let GroupMembership { voters, outgoing, .. } = &self.members;
         let alone = self.raw.raft.promotable() && voters.iter().chain(outgoing).all(|voter| *voter == self.id());
         alone && self.writes_pending()
     }
 
     fn may_campaign(&self) -> bool {
-        self.role() == Role::Leader || !self.wins_too_early()
+        self.role() == RaftRole::Leader || !self.wins_too_early()
     }
 
     fn receive(&mut self, message: RaftMessage, effects: &mut Vec<Effect>) -> Result<(), ConsensusError> {
-        let validator = MessageValidator {
+        let validator = RaftMessageValidator {
             id: self.id(),
             term: self.term(),
             leader: self.leader(),
             last_index: self.last_index(),
-            is_leader: self.role() == Role::Leader,
-            vote_requests_unsent: self.role() == Role::Candidate && self.writes_pending(),
+            is_leader: self.role() == RaftRole::Leader,
+            vote_requests_unsent: self.role() == RaftRole::Candidate && self.writes_pending(),
         };
         let (shard, from, kind) = (self.shard, message.from, message.kind);
         validator.check(&message).map_err(|why| ConsensusError::InvalidMessage { shard, from, kind, why })?;
         match kind {
-            MessageKind::Snapshot => return self.receive_offer(message, effects),
-            MessageKind::TimeoutNow => return self.on_timeout_now(message),
-            MessageKind::RequestPreVote => return self.on_pre_vote_request(message),
-            MessageKind::HeartbeatResponse => self.on_peer_commit(from, message.commit),
-            MessageKind::Append
-            | MessageKind::AppendResponse
-            | MessageKind::RequestVote
-            | MessageKind::RequestVoteResponse
-            | MessageKind::Heartbeat
-            | MessageKind::RequestPreVoteResponse => {}
+            RaftMessageKind::Snapshot => return self.receive_offer(message, effects),
+            RaftMessageKind::TimeoutNow => return self.on_timeout_now(message),
+            RaftMessageKind::RequestPreVote => return self.on_pre_vote_request(message),
+            RaftMessageKind::HeartbeatResponse => self.on_peer_commit(from, message.commit),
+            RaftMessageKind::Append
+            | RaftMessageKind::AppendResponse
+            | RaftMessageKind::RequestVote
+            | RaftMessageKind::RequestVoteResponse
+            | RaftMessageKind::Heartbeat
+            | RaftMessageKind::RequestPreVoteResponse => {}
         }
         self.step_raft(message)
     }
@@ -276,7 +280,7 @@ impl Replica {
         if !too_early {
             self.step_raft(message)?;
         }
-        let has_unapplied = self.role() == Role::Follower && self.committed() > self.applied();
+        let has_unapplied = self.role() == RaftRole::Follower && self.committed() > self.applied();
         self.deferred_timeout_now = (too_early || has_unapplied).then_some(deferred_timeout_now);
         Ok(())
     }
@@ -307,7 +311,7 @@ impl Replica {
 
     /// Returns whether this replica is the leader and is not transferring leadership.
     fn accepts_proposals(&self) -> bool {
-        self.role() == Role::Leader && self.raw.raft.lead_transferee.is_none()
+        self.role() == RaftRole::Leader && self.raw.raft.lead_transferee.is_none()
     }
 
     fn propose(&mut self, ticket: u64, payload: Bytes, effects: &mut Vec<Effect>) {
@@ -329,7 +333,7 @@ impl Replica {
 
     /// Records the caller's proposal id for the entry just appended, so that it can be reported when the entry commits.
     fn await_commit(&mut self, ticket: u64) {
-        let proposal = Proposal { term: self.term(), ticket };
+        let proposal = PendingProposal { term: self.term(), ticket };
         let before = self.proposals.insert(self.last_index(), proposal);
         assert!(before.is_none(), "{}: two proposals at index {}", self.shard, self.last_index());
     }
@@ -368,7 +372,7 @@ impl Replica {
     }
 
     fn read(&mut self, ticket: u64, effects: &mut Vec<Effect>) {
-        let why = if self.role() != Role::Leader {
+        let why = if self.role() != RaftRole::Leader {
             ReadIndexError::NotLeader { leader: self.other_leader() }
         } else if self.reads.push(ticket) {
             return;
@@ -378,12 +382,12 @@ impl Replica {
         effects.push(Effect::ReadFailed { ticket, why });
     }
 
-    fn fetched(&mut self, number: u64, entries: Vec<Entry>) -> Result<(), ConsensusError> {
+    fn fetched(&mut self, number: u64, entries: Vec<RaftEntry>) -> Result<(), ConsensusError> {
         let Some(PendingFetch { from, context, .. }) = self.fetches.remove(&number) else { return Ok(()) };
         let log = self.raw.mut_store();
         log.fetch_ended(from);
-        let other = |(at, entry): (usize, &Entry)| {
-            let index = Index(from.0 + at as u64);
+        let other = |(at, entry): (usize, &RaftEntry)| {
+            let index = RaftIndex(from.0 + at as u64);
             let trimmed_since = index < log.trimmed().index;
             (entry.index != index || !trimmed_since && log.term_at(index) != Some(entry.term)).then_some(index)
         };
@@ -427,9 +431,10 @@ impl Replica {
             return;
         }
         let (role, term, leader) = now;
-        let lost = self.reported_role.0 == Role::Leader && (role != Role::Leader || term != self.reported_role.1);
+        let lost =
+            self.reported_role.0 == RaftRole::Leader && (role != RaftRole::Leader || term != self.reported_role.1);
         self.reported_role = now;
-        effects.push(Effect::Role { role, term, leader });
+        effects.push(Effect::RaftRole { role, term, leader });
         if lost {
             for proposal in std::mem::take(&mut self.proposals).into_values() {
                 effects.push(Effect::Abandoned { ticket: proposal.ticket });
@@ -446,7 +451,7 @@ impl Replica {
     fn begin_reads(&mut self) {
         // raft-rs drops reads before the leader's first commit in a term. Once it has accepted a read, heartbeats repeat the leadership
         // check until a majority responds or leadership is lost.
-        if self.role() == Role::Leader
+        if self.role() == RaftRole::Leader
             && self.raw.raft.commit_to_current_term()
             && let Some(context) = self.reads.begin()
         {
@@ -474,7 +479,7 @@ impl Replica {
             self.unwritten = Some(HardState {
                 term: Term(hard_state.term),
                 vote: replica(hard_state.vote),
-                commit: Index(hard_state.commit),
+                commit: RaftIndex(hard_state.commit),
             });
         }
         if self.durable_term == self.term() {
@@ -494,7 +499,7 @@ impl Replica {
         self.apply(committed, effects);
         for read in reads {
             for ticket in self.reads.complete_round(&read.request_ctx) {
-                effects.push(Effect::ReadReady { ticket, index: Index(read.index) });
+                effects.push(Effect::ReadReady { ticket, index: RaftIndex(read.index) });
             }
         }
     }
@@ -514,13 +519,13 @@ impl Replica {
         if entries.is_empty() && !voted && !changes {
             return false;
         }
-        let to_persist: Vec<Entry> = entries.iter().map(entry_from_raft).collect();
+        let to_persist: Vec<RaftEntry> = entries.iter().map(entry_from_raft).collect();
         let truncate_from = self.raw.mut_store().append(entries);
         let mut hard_state = self.unwritten.take();
         if let (Some(hard_state), Some(first)) = (&mut hard_state, to_persist.first()) {
             // A torn write may persist the hard state but not the truncation after it. The commit index must then not cover entries that
             // were about to be truncated.
-            hard_state.commit = hard_state.commit.min(Index(first.index.0 - 1));
+            hard_state.commit = hard_state.commit.min(RaftIndex(first.index.0 - 1));
         }
         self.written = hard_state.unwrap_or(self.written);
         let hard_state = hard_state.filter(|_| !mutant!(HardStateDropped));
@@ -531,14 +536,14 @@ impl Replica {
     /// Emits committed entries. A membership change starts a new `Apply`, so the caller knows the membership at any index it snapshots.
     fn apply(&mut self, committed: Vec<eraftpb::Entry>, effects: &mut Vec<Effect>) {
         let Some(last) = committed.last() else { return };
-        self.emitted = Index(last.index);
+        self.emitted = RaftIndex(last.index);
         let mut entries = Vec::with_capacity(committed.len());
         for entry in &committed {
-            let Entry { index, term, kind, payload } = entry_from_raft(entry);
+            let RaftEntry { index, term, kind, payload } = entry_from_raft(entry);
             let proposal = self.proposals.remove(&index).filter(|proposal| proposal.term == term);
             let committed =
                 CommittedEntry { index, term, kind, payload, ticket: proposal.map(|proposal| proposal.ticket) };
-            if kind == EntryKind::JointConfiguration {
+            if kind == RaftEntryKind::JointConfiguration {
                 if !entries.is_empty() {
                     effects.push(Effect::Apply { entries: std::mem::take(&mut entries) });
                 }

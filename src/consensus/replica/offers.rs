@@ -9,16 +9,16 @@ use bytes::Bytes;
 use raft::{ProgressState, SnapshotStatus};
 
 use super::super::changes;
-use super::super::message::{MessageKind, RaftMessage};
-use super::super::{ConsensusError, Effect, Role};
-use super::Replica;
-use crate::entry::{HardState, Members, Position};
-use crate::id::{Index, ReplicaId, Term};
+use super::super::message::{RaftMessage, RaftMessageKind};
+use super::super::{ConsensusError, Effect, RaftRole};
+use super::RaftReplica;
+use crate::entry::{GroupMembership, HardState, RaftPosition};
+use crate::id::{RaftIndex, ReplicaId, Term};
 use crate::limits;
 
-impl Replica {
+impl RaftReplica {
     /// Records a durable snapshot as the one to offer to lagging followers.
-    pub(super) fn snapshot_written(&mut self, through: Index) {
+    pub(super) fn snapshot_written(&mut self, through: RaftIndex) {
         assert!(through <= self.applied(), "{}: snapshot index {through} is not applied", self.shard);
         if through <= self.raw.store().snapshot_position().index {
             return;
@@ -30,7 +30,7 @@ impl Replica {
         self.configurations.insert(through, members);
     }
 
-    pub(super) fn trim(&mut self, through: Index, effects: &mut Vec<Effect>) {
+    pub(super) fn trim(&mut self, through: RaftIndex, effects: &mut Vec<Effect>) {
         let newest = self.raw.store().snapshot_position().index;
         assert!(through <= newest, "{}: cannot trim through {through}, which no snapshot covers", self.shard);
         if through > self.trimmed().index {
@@ -48,19 +48,25 @@ impl Replica {
         if offer.term < self.term() {
             return Ok(());
         }
-        let (from, term, position) = (offer.from, offer.term, Position { index: offer.index, term: offer.log_term });
-        let members = Members::decode(&offer.context).expect("the offer's membership was validated");
+        let (from, term, position) =
+            (offer.from, offer.term, RaftPosition { index: offer.index, term: offer.log_term });
+        let members = GroupMembership::decode(&offer.context).expect("the offer's membership was validated");
         let needed = !self.has_position(position);
-        let substitute =
-            RaftMessage { log_term: Term(0), index: Index(0), commit: Index(0), context: Bytes::new(), ..offer };
+        let substitute = RaftMessage {
+            log_term: Term(0),
+            index: RaftIndex(0),
+            commit: RaftIndex(0),
+            context: Bytes::new(),
+            ..offer
+        };
         self.step_raft(if needed {
-            RaftMessage { kind: MessageKind::Heartbeat, ..substitute }
+            RaftMessage { kind: RaftMessageKind::Heartbeat, ..substitute }
         } else if position.index <= self.committed() {
             // raft-rs responds to an append below the commit index with the commit index.
-            RaftMessage { kind: MessageKind::Append, ..substitute }
+            RaftMessage { kind: RaftMessageKind::Append, ..substitute }
         } else {
-            let Position { index, term: log_term } = position;
-            RaftMessage { kind: MessageKind::Append, index, log_term, commit: index, ..substitute }
+            let RaftPosition { index, term: log_term } = position;
+            RaftMessage { kind: RaftMessageKind::Append, index, log_term, commit: index, ..substitute }
         })?;
         let follows = self.term() == term && self.leader() == Some(from);
         if needed && follows && self.offered.replace((from, position)) != Some((from, position)) {
@@ -70,7 +76,7 @@ impl Replica {
     }
 
     /// Returns whether the log contains a committed position, so that no snapshot is needed to reach it.
-    fn has_position(&self, position: Position) -> bool {
+    fn has_position(&self, position: RaftPosition) -> bool {
         position.index <= self.committed() || self.raw.raft.raft_log.match_term(position.index.0, position.term.0)
     }
 
@@ -79,7 +85,7 @@ impl Replica {
     ///
     /// Returns `None` if the replica has reached the position on its own. The snapshot must then not be installed, because the replica may
     /// have acknowledged entries beyond it.
-    pub fn install_hard_state(&self, position: Position) -> Option<HardState> {
+    pub fn install_hard_state(&self, position: RaftPosition) -> Option<HardState> {
         if self.has_position(position) {
             return None;
         }
@@ -89,9 +95,9 @@ impl Replica {
     }
 
     /// Resumes log replication to a peer whose commit index shows that it has reached the offered snapshot.
-    pub(super) fn on_peer_commit(&mut self, peer: ReplicaId, commit: Index) {
+    pub(super) fn on_peer_commit(&mut self, peer: ReplicaId, commit: RaftIndex) {
         let offered = self.raw.raft.prs().get(peer.0).filter(|progress| progress.state == ProgressState::Snapshot);
-        if self.role() == Role::Leader && offered.is_some_and(|progress| commit.0 >= progress.pending_snapshot) {
+        if self.role() == RaftRole::Leader && offered.is_some_and(|progress| commit.0 >= progress.pending_snapshot) {
             self.end_offer(peer, SnapshotStatus::Finish);
         }
     }
@@ -104,7 +110,7 @@ impl Replica {
     /// Expires snapshot offers that got no response. raft-rs repeats them with the next heartbeat.
     pub(super) fn tick_offers(&mut self) {
         let mut waiting = Vec::new();
-        if self.role() == Role::Leader {
+        if self.role() == RaftRole::Leader {
             let peers = self.raw.raft.prs().iter();
             waiting
                 .extend(peers.filter(|(_, peer)| peer.state == ProgressState::Snapshot).map(|(id, _)| ReplicaId(*id)));

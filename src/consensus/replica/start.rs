@@ -5,13 +5,13 @@ use raft::eraftpb;
 
 use super::super::ConsensusError;
 use super::super::changes;
-use crate::entry::{EntryKind, HardState, Members, Position, RecoveredRaftLog};
-use crate::id::{BootId, Incarnation, Index, ReplicaId, ShardId, Term};
+use crate::entry::{GroupMembership, HardState, RaftEntryKind, RaftPosition, RecoveredRaftLog};
+use crate::id::{BootId, Incarnation, RaftIndex, ReplicaId, ShardId, Term};
 use crate::limits;
 
 /// Raft tuning parameters. The defaults are the constants of the same names in `limits`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Knobs {
+pub struct RaftTuning {
     /// The minimum ticks without a leader before a replica campaigns. The timeout is random in `[election_ticks, 2 * election_ticks)`.
     pub election_ticks: usize,
     /// Ticks between a leader's heartbeats.
@@ -26,7 +26,7 @@ pub struct Knobs {
     pub apply_bytes_max: u64,
 }
 
-impl Default for Knobs {
+impl Default for RaftTuning {
     fn default() -> Self {
         Self {
             election_ticks: limits::ELECTION_TICKS,
@@ -47,14 +47,14 @@ pub struct ReplicaOptions {
     /// The membership as of the state machine's snapshot. Later changes are replayed from the Raft log. Without a snapshot, this is the
     /// group's initial membership, or empty for a replica that was added later. Such a replica follows any leader and learns the membership
     /// from the first change in the log.
-    pub members: Members,
+    pub members: GroupMembership,
     /// Identifies the current run of the node's process.
     pub boot: BootId,
     /// Counts the restarts of this replica within the process.
     pub incarnation: Incarnation,
     /// The seed for election timeouts.
     pub seed: u64,
-    pub knobs: Knobs,
+    pub knobs: RaftTuning,
 }
 
 /// A deterministic random number generator (splitmix64) for election timeouts.
@@ -78,7 +78,7 @@ impl SplitMix64 {
     }
 }
 
-pub(super) fn raft_config(id: ReplicaId, applied: Index, knobs: Knobs) -> raft::Config {
+pub(super) fn raft_config(id: ReplicaId, applied: RaftIndex, knobs: RaftTuning) -> raft::Config {
     raft::Config {
         id: id.0,
         election_tick: knobs.election_ticks,
@@ -106,11 +106,11 @@ pub(super) fn raft_config(id: ReplicaId, applied: Index, knobs: Knobs) -> raft::
 pub(super) fn check_recovered(
     shard: ShardId,
     recovered: &RecoveredRaftLog,
-    applied: Index,
+    applied: RaftIndex,
 ) -> Result<(eraftpb::HardState, HardState), ConsensusError> {
     let damaged = |index, why| Err(ConsensusError::InvalidRecoveredLog { shard, index, why });
     let mut at = recovered.trimmed;
-    if (at.index == Index(0)) != (at.term == Term(0)) {
+    if (at.index == RaftIndex(0)) != (at.term == Term(0)) {
         return damaged(at.index, "the index and term of the trimmed position are inconsistent");
     }
     for entry in &recovered.entries {
@@ -123,7 +123,7 @@ pub(super) fn check_recovered(
         if let Err(why) = changes::check(entry) {
             return damaged(entry.index, why);
         }
-        at = Position { index: entry.index, term: entry.term };
+        at = RaftPosition { index: entry.index, term: entry.term };
     }
     if applied < recovered.trimmed.index || applied > at.index {
         return damaged(applied, "the snapshot's index is not in the log");
@@ -145,7 +145,7 @@ pub(super) fn check_recovered(
 
 /// Returns the hard state for continuing after a snapshot that was transferred from another replica and is newer than the whole log.
 /// Returns `None` if the log contains the position or was trimmed past it, in which case nothing may be replaced.
-pub fn hard_state_after_snapshot(recovered: &RecoveredRaftLog, snapshot: Position) -> Option<HardState> {
+pub fn hard_state_after_snapshot(recovered: &RecoveredRaftLog, snapshot: RaftPosition) -> Option<HardState> {
     let RecoveredRaftLog { hard_state, trimmed, entries } = recovered;
     let reached = entries.iter().any(|entry| entry.index == snapshot.index && entry.term == snapshot.term);
     if reached || snapshot.index <= trimmed.index {
@@ -161,7 +161,7 @@ pub fn hard_state_after_snapshot(recovered: &RecoveredRaftLog, snapshot: Positio
 /// A leader proposes a change only after applying the previous one, so every change but the last is committed, whatever the commit hint
 /// says. Campaigning with an older membership could produce two leaders in one term, because only the majorities of consecutive
 /// configurations are guaranteed to overlap.
-fn last_committed_change(recovered: &RecoveredRaftLog) -> Index {
-    let changes = recovered.entries.iter().rev().filter(|entry| entry.kind == EntryKind::JointConfiguration);
+fn last_committed_change(recovered: &RecoveredRaftLog) -> RaftIndex {
+    let changes = recovered.entries.iter().rev().filter(|entry| entry.kind == RaftEntryKind::JointConfiguration);
     changes.map(|entry| entry.index).nth(1).unwrap_or_default()
 }

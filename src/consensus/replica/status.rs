@@ -2,28 +2,28 @@
 
 use raft::{ProgressState, StateRole};
 
-use super::super::Role;
-use super::{Replica, replica};
-use crate::entry::{Members, Position};
-use crate::id::{Index, ReplicaId, ShardId, Term};
+use super::super::RaftRole;
+use super::{RaftReplica, replica};
+use crate::entry::{GroupMembership, RaftPosition};
+use crate::id::{RaftIndex, ReplicaId, ShardId, Term};
 
 /// A follower as seen by its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PeerStatus {
+pub struct RaftFollowerStatus {
     pub id: ReplicaId,
     pub learner: bool,
     /// The highest index that the peer is known to have persisted.
-    pub matched: Index,
+    pub matched: RaftIndex,
     /// The index of the next entry to send.
-    pub next: Index,
+    pub next: RaftIndex,
     /// Whether the peer has responded within the last one or two election timeouts.
     pub active: bool,
-    pub state: PeerState,
+    pub state: FollowerReplicationState,
 }
 
 /// The leader's replication state for a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PeerState {
+pub enum FollowerReplicationState {
     /// The leader is searching for the last entry that both logs share.
     Probing,
     /// The leader is streaming new entries.
@@ -37,30 +37,30 @@ pub enum PeerState {
 pub struct ReplicaStatus {
     pub shard: ShardId,
     pub id: ReplicaId,
-    pub role: Role,
+    pub role: RaftRole,
     pub term: Term,
     pub leader: Option<ReplicaId>,
     /// The last entry that was deleted from the Raft log.
-    pub trimmed: Index,
+    pub trimmed: RaftIndex,
     /// The last entry that was dropped from memory.
-    pub evicted: Index,
+    pub evicted: RaftIndex,
     /// The last entry that the state machine has applied.
-    pub applied: Index,
-    pub committed: Index,
+    pub applied: RaftIndex,
+    pub committed: RaftIndex,
     /// The last entry known to be durable locally.
-    pub persisted: Index,
-    pub last: Index,
+    pub persisted: RaftIndex,
+    pub last: RaftIndex,
     /// The total payload size of the Raft log entries held in memory.
     pub log_bytes: usize,
     pub proposals_waiting: usize,
     pub reads_waiting: usize,
     /// The membership as of the last entry emitted for applying.
-    pub members: Members,
+    pub members: GroupMembership,
     /// The other replicas, ordered by id. Empty unless this replica is the leader.
-    pub peers: Vec<PeerStatus>,
+    pub peers: Vec<RaftFollowerStatus>,
 }
 
-impl Replica {
+impl RaftReplica {
     pub fn shard(&self) -> ShardId {
         self.shard
     }
@@ -69,13 +69,13 @@ impl Replica {
         ReplicaId(self.raw.raft.id)
     }
 
-    pub fn role(&self) -> Role {
+    pub fn role(&self) -> RaftRole {
         match self.raw.raft.state {
-            StateRole::Follower if self.raw.raft.promotable() => Role::Follower,
-            StateRole::Follower => Role::Learner,
-            StateRole::PreCandidate => Role::PreCandidate,
-            StateRole::Candidate => Role::Candidate,
-            StateRole::Leader => Role::Leader,
+            StateRole::Follower if self.raw.raft.promotable() => RaftRole::Follower,
+            StateRole::Follower => RaftRole::Learner,
+            StateRole::PreCandidate => RaftRole::PreCandidate,
+            StateRole::Candidate => RaftRole::Candidate,
+            StateRole::Leader => RaftRole::Leader,
         }
     }
 
@@ -93,71 +93,71 @@ impl Replica {
     }
 
     /// Returns the commit index.
-    pub fn committed(&self) -> Index {
-        Index(self.raw.raft.raft_log.committed)
+    pub fn committed(&self) -> RaftIndex {
+        RaftIndex(self.raw.raft.raft_log.committed)
     }
 
     /// Returns the last index that the state machine has reported as applied.
-    pub fn applied(&self) -> Index {
-        Index(self.raw.raft.raft_log.applied)
+    pub fn applied(&self) -> RaftIndex {
+        RaftIndex(self.raw.raft.raft_log.applied)
     }
 
     /// Returns the last index known to be durable locally.
-    pub fn persisted(&self) -> Index {
-        Index(self.raw.raft.raft_log.persisted)
+    pub fn persisted(&self) -> RaftIndex {
+        RaftIndex(self.raw.raft.raft_log.persisted)
     }
 
-    pub fn first_index(&self) -> Index {
-        Index(self.trimmed().index.0 + 1)
+    pub fn first_index(&self) -> RaftIndex {
+        RaftIndex(self.trimmed().index.0 + 1)
     }
 
-    pub fn last_index(&self) -> Index {
-        Index(self.raw.raft.raft_log.last_index())
+    pub fn last_index(&self) -> RaftIndex {
+        RaftIndex(self.raw.raft.raft_log.last_index())
     }
 
     /// Returns the last index that was dropped from memory.
-    pub fn evicted(&self) -> Index {
+    pub fn evicted(&self) -> RaftIndex {
         self.raw.store().evicted()
     }
 
     /// Returns the position of the last trimmed entry.
-    pub fn trimmed(&self) -> Position {
+    pub fn trimmed(&self) -> RaftPosition {
         self.raw.store().trimmed()
     }
 
     /// Returns the position of an entry in the log, or of the last trimmed entry.
-    pub fn position(&self, index: Index) -> Option<Position> {
-        self.raw.store().term_at(index).map(|term| Position { index, term })
+    pub fn position(&self, index: RaftIndex) -> Option<RaftPosition> {
+        self.raw.store().term_at(index).map(|term| RaftPosition { index, term })
     }
 
     /// Returns the membership as of the last entry emitted for applying.
-    pub fn members(&self) -> &Members {
+    pub fn members(&self) -> &GroupMembership {
         &self.members
     }
 
     /// Returns the membership as of an emitted entry, which a snapshot at that index must record. Returns `None` for an index before the
     /// newest snapshot.
-    pub fn members_at(&self, index: Index) -> Option<&Members> {
+    pub fn members_at(&self, index: RaftIndex) -> Option<&GroupMembership> {
         self.configurations.range(..=index).next_back().map(|(_, members)| members)
     }
 
     /// Returns the other replicas, ordered by id. Empty unless this replica is the leader.
-    pub fn peers(&self) -> Vec<PeerStatus> {
-        if self.role() != Role::Leader {
+    pub fn peers(&self) -> Vec<RaftFollowerStatus> {
+        if self.role() != RaftRole::Leader {
             return Vec::new();
         }
         let peer = |(id, progress): (&u64, &raft::Progress)| {
             let id = ReplicaId(*id);
             let state = match progress.state {
-                ProgressState::Replicate => PeerState::Replicating,
-                ProgressState::Probe => PeerState::Probing,
-                ProgressState::Snapshot => PeerState::NeedsSnapshot,
+                ProgressState::Replicate => FollowerReplicationState::Replicating,
+                ProgressState::Probe => FollowerReplicationState::Probing,
+                ProgressState::Snapshot => FollowerReplicationState::NeedsSnapshot,
             };
-            PeerStatus {
+            RaftFollowerStatus {
                 id,
                 learner: self.members.learners.contains(&id),
-                matched: Index(progress.matched),
-                next: Index(progress.next_idx),
+                matched: RaftIndex(progress.matched),
+                next: RaftIndex(progress.next_idx),
                 active: progress.recent_active
                     || self.recently_active.0 == self.term() && self.recently_active.1.contains(&id),
                 state,

@@ -12,11 +12,11 @@ use std::cmp::Reverse;
 
 use raft::{INVALID_ID, StateRole};
 
-use super::Replica;
+use super::RaftReplica;
 use crate::consensus::ConsensusError;
 use crate::consensus::message::RaftMessage;
 
-impl Replica {
+impl RaftReplica {
     /// Requests pre-votes immediately. Replicas with an active leader ignore the request.
     pub(super) fn campaign(&mut self) {
         if self.other_leader().is_some() {

@@ -2,16 +2,16 @@
 
 use bytes::Bytes;
 use millpond_base::limits::{DOCUMENT_MEMBERS_MAX, DOCUMENT_MEMBERS_SPARE, LINE_BYTES_MAX};
-use millpond_base::record::Text;
+use millpond_base::record::SharedText;
 
 use super::{JsonText, members, sanitized};
 
 /// An object's members in the order they were sent. Null members are omitted.
 #[derive(Debug, Default)]
-pub(crate) struct Document(pub(crate) Vec<(Text, JsonText)>);
+pub(crate) struct JsonObjectMembers(pub(crate) Vec<(SharedText, JsonText)>);
 
 impl JsonText {
-    pub(crate) fn string(text: Text) -> Self {
+    pub(crate) fn string(text: SharedText) -> Self {
         Self { text, is_string: true }
     }
 
@@ -30,8 +30,8 @@ impl JsonText {
     }
 
     /// Parses the members, if the value is an object.
-    pub(crate) fn members(&self) -> Option<Document> {
-        self.is_object().then(|| Document::read(self.text.buffer())).flatten()
+    pub(crate) fn members(&self) -> Option<JsonObjectMembers> {
+        self.is_object().then(|| JsonObjectMembers::read(self.text.buffer())).flatten()
     }
 }
 
@@ -49,12 +49,12 @@ impl JsonBuilder {
 
     /// Appends an array item, or an object member if `name` is given. Content beyond the line size limit is dropped, and the record is
     /// later marked as truncated.
-    pub(crate) fn push(&mut self, name: Option<&Text>, value: Option<&JsonText>) {
+    pub(crate) fn push(&mut self, name: Option<&SharedText>, value: Option<&JsonText>) {
         let json = &mut self.0;
         if json.len() > LINE_BYTES_MAX {
             return;
         }
-        let quote = |json: &mut Vec<u8>, text: &Text| {
+        let quote = |json: &mut Vec<u8>, text: &SharedText| {
             let text = text.as_str();
             let text = &text[..text.ceil_char_boundary(LINE_BYTES_MAX)];
             serde_json::to_writer(json, text).expect("writing to a Vec cannot fail");
@@ -75,11 +75,11 @@ impl JsonBuilder {
 
     pub(crate) fn finish(mut self) -> JsonText {
         self.0.push(if self.0[0] == b'[' { b']' } else { b'}' });
-        JsonText { text: Text::from_utf8(self.0.into()).expect("built from valid UTF-8"), is_string: false }
+        JsonText { text: SharedText::from_utf8(self.0.into()).expect("built from valid UTF-8"), is_string: false }
     }
 }
 
-impl Document {
+impl JsonObjectMembers {
     /// Parses `bytes` as a single JSON object, repairing invalid UTF-8, lone surrogates and non-finite numbers if necessary.
     pub(crate) fn read(bytes: &Bytes) -> Option<Self> {
         Self::read_exactly(bytes).or_else(|| Self::read_exactly(&sanitized(bytes)?))
@@ -93,7 +93,7 @@ impl Document {
 
     /// Adds a member. Members beyond the limit are dropped, and the record is later marked as truncated.
     #[inline]
-    pub(crate) fn push(&mut self, name: Text, value: Option<JsonText>) {
+    pub(crate) fn push(&mut self, name: SharedText, value: Option<JsonText>) {
         if let Some(value) = value
             && self.0.len() < DOCUMENT_MEMBERS_MAX + DOCUMENT_MEMBERS_SPARE
         {
@@ -110,19 +110,19 @@ impl Document {
         Some(self.0.remove(self.position(wanted)?).1)
     }
 
-    pub(crate) fn take_text(&mut self, wanted: &str) -> Option<Text> {
+    pub(crate) fn take_text(&mut self, wanted: &str) -> Option<SharedText> {
         self.take(wanted).map(|value| value.text)
     }
 
     /// Serializes the object as compact JSON.
-    pub(crate) fn to_json(&self) -> Text {
+    pub(crate) fn to_json(&self) -> SharedText {
         let mut whole = JsonBuilder::object();
         self.0.iter().for_each(|(name, value)| whole.push(Some(name), Some(value)));
         whole.finish().text
     }
 
     /// Returns a member's value as text.
-    pub(crate) fn get(&self, wanted: &str) -> Option<&Text> {
+    pub(crate) fn get(&self, wanted: &str) -> Option<&SharedText> {
         Some(&self.0[self.position(wanted)?].1.text)
     }
 }

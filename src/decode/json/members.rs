@@ -2,11 +2,11 @@
 //! eight bytes at a time. Other values are left to `serde_json`.
 
 use bytes::Bytes;
-use millpond_base::record::Text;
+use millpond_base::record::SharedText;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::{Document, JsonText, JsonTextSeed, text_in_body};
+use super::{JsonObjectMembers, JsonText, JsonTextSeed, text_in_body};
 
 /// Very common member names. A static string is cheaper than a reference-counted slice of the body.
 const COMMON_NAMES: [&str; 14] = [
@@ -78,7 +78,7 @@ impl<'b> MemberParser<'b> {
     }
 
     /// Consumes a string with escapes. The common two-character escapes are handled here, because lines that are themselves JSON have many.
-    fn escaped(&mut self) -> Option<Text> {
+    fn escaped(&mut self) -> Option<SharedText> {
         let (mut text, mut rest) = (String::with_capacity(self.rest.len().min(256)), self.rest.strip_prefix('"')?);
         loop {
             let (plain, end) = rest.split_at(plain_length(rest.as_bytes()));
@@ -91,16 +91,16 @@ impl<'b> MemberParser<'b> {
                 [b'\\', sign @ (b'"' | b'\\' | b'/'), ..] => char::from(*sign),
                 [b'\\', b'n', ..] => '\n',
                 [b'\\', b't', ..] => '\t',
-                _ => return self.parsed::<String>().map(Text::from),
+                _ => return self.parsed::<String>().map(SharedText::from),
             });
             rest = &end[2..];
         }
     }
 
-    fn member(&mut self, document: &mut Document) -> Option<()> {
+    fn member(&mut self, document: &mut JsonObjectMembers) -> Option<()> {
         let name = match self.plain() {
             Some(name) => match COMMON_NAMES.iter().find(|usual| **usual == name) {
-                Some(usual) => Text::from_static(usual),
+                Some(usual) => SharedText::from_static(usual),
                 None => text_in_body(self.body, name),
             },
             None => self.escaped()?,
@@ -119,8 +119,8 @@ impl<'b> MemberParser<'b> {
 }
 
 /// Parses the object at the start of `json`, which must be a slice of `body`. Also returns the remaining text, without leading whitespace.
-pub(crate) fn read<'b>(body: &'b Bytes, json: &'b str) -> Option<(Document, &'b str)> {
-    let (mut cursor, mut document) = (MemberParser { body, rest: json }, Document(Vec::with_capacity(8)));
+pub(crate) fn read<'b>(body: &'b Bytes, json: &'b str) -> Option<(JsonObjectMembers, &'b str)> {
+    let (mut cursor, mut document) = (MemberParser { body, rest: json }, JsonObjectMembers(Vec::with_capacity(8)));
     cursor.eat('{')?;
     let mut more = !cursor.rest.starts_with('}');
     while more {
@@ -154,7 +154,7 @@ mod tests {
         #[test]
         fn valid_and_corrupted_objects_parse_like_serde_json(mut json in object(), at in 0..200_usize, stray in r#"["\\,:{}\x0c\x1f x]?"#) {
             json.insert_str(json.floor_char_boundary(at), &stray);
-            let body = Text::from(json.as_str());
+            let body = SharedText::from(json.as_str());
             let value = |JsonText { text, is_string }| if is_string { text.as_str().into() } else { serde_json::from_str(text.as_str()).unwrap() };
             let ours = read(body.buffer(), body.as_str()).filter(|(_, rest)| rest.is_empty());
             let ours = ours.map(|(document, _)| document.0.into_iter().map(|(name, any)| (name.as_str().to_owned(), value(any))).collect());

@@ -14,10 +14,10 @@ use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
-pub(crate) use self::document::{Document, JsonBuilder};
+pub(crate) use self::document::{JsonBuilder, JsonObjectMembers};
 pub(crate) use self::sanitize::{quote_non_finite, sanitized};
 use millpond_base::limits::JSON_DEPTH_MAX;
-use millpond_base::record::Text;
+use millpond_base::record::SharedText;
 
 /// Deserializes a string, borrowing from the body if it has no escapes.
 #[derive(Clone, Copy, Debug)]
@@ -28,33 +28,33 @@ pub(crate) struct BorrowedTextSeed<'a> {
 }
 
 impl<'de> DeserializeSeed<'de> for BorrowedTextSeed<'_> {
-    type Value = Text;
+    type Value = SharedText;
 
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Text, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<SharedText, D::Error> {
         deserializer.deserialize_str(self)
     }
 }
 
 impl<'de> Visitor<'de> for BorrowedTextSeed<'_> {
-    type Value = Text;
+    type Value = SharedText;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.expected)
     }
 
-    fn visit_borrowed_str<E: Error>(self, text: &'de str) -> Result<Text, E> {
+    fn visit_borrowed_str<E: Error>(self, text: &'de str) -> Result<SharedText, E> {
         Ok(text_in_body(self.body, text))
     }
 
-    fn visit_str<E: Error>(self, text: &str) -> Result<Text, E> {
+    fn visit_str<E: Error>(self, text: &str) -> Result<SharedText, E> {
         Ok(text.into())
     }
 }
 
-/// Converts a string borrowed from `body` into a [`Text`] that shares its buffer.
-pub(crate) fn text_in_body(body: &Bytes, text: &str) -> Text {
+/// Converts a string borrowed from `body` into a [`SharedText`] that shares its buffer.
+pub(crate) fn text_in_body(body: &Bytes, text: &str) -> SharedText {
     // An empty string may not point into the body.
-    if text.is_empty() { Text::default() } else { Text::within(body, text) }
+    if text.is_empty() { SharedText::default() } else { SharedText::within(body, text) }
 }
 
 fn too_deep<E: Error>() -> E {
@@ -130,7 +130,7 @@ impl<'de> Visitor<'de> for SkipValue {
 /// A JSON value in text form.
 #[derive(Clone, Debug)]
 pub(crate) struct JsonText {
-    pub(crate) text: Text,
+    pub(crate) text: SharedText,
     /// True for a JSON string, whose `text` is unquoted. Otherwise `text` is JSON source.
     pub(crate) is_string: bool,
 }

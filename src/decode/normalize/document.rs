@@ -7,13 +7,13 @@ use bytes::Bytes;
 use millpond_base::limits::{
     DOCUMENT_MEMBERS_MAX, LABEL_NAME_BYTES_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX,
 };
-use millpond_base::record::Text;
-use millpond_base::time::{ParsedTime, TimeContext};
+use millpond_base::record::SharedText;
+use millpond_base::time::{ParsedTime, TimestampDefaults};
 
 use super::time::{any_time_of_value, time_of_value};
-use super::{Pairs, RawRecord};
+use super::{RawRecord, TextPairs};
 use crate::encoding;
-use crate::json::{Document, JsonText};
+use crate::json::{JsonObjectMembers, JsonText};
 
 /// The limits on the number and size of a document's fields. They leave space for fields added by the protocol and by normalization.
 const FIELDS_MAX: usize = METADATA_FIELDS_MAX - 8;
@@ -75,7 +75,7 @@ pub(crate) struct DocumentLayout {
 }
 
 impl DocumentLayout {
-    pub(crate) fn of(document: &Document, time_context: &TimeContext) -> Self {
+    pub(crate) fn of(document: &JsonObjectMembers, time_context: &TimestampDefaults) -> Self {
         let (mut layout, mut time_rank, mut text_rank) = (Self::default(), u8::MAX, (true, u8::MAX));
         for (at, (name, value)) in document.0.iter().enumerate() {
             match role(name.as_bytes()) {
@@ -104,8 +104,8 @@ impl DocumentLayout {
     }
 
     /// If no plausible timestamp was found, uses a member whose name clearly means the timestamp, even if its value is implausible.
-    fn or_explicit_time(self, document: &Document, time_context: &TimeContext) -> Self {
-        let explicit = |(at, (name, value)): (usize, &(Text, JsonText))| {
+    fn or_explicit_time(self, document: &JsonObjectMembers, time_context: &TimestampDefaults) -> Self {
+        let explicit = |(at, (name, value)): (usize, &(SharedText, JsonText))| {
             let is_explicit =
                 matches!(role(name.as_bytes()), MemberRole::Time(..VAGUE_TIME)) && name.as_bytes() != b"time";
             let nanos = is_explicit.then(|| any_time_of_value(value.text.as_str(), time_context).nanos())??;
@@ -116,8 +116,8 @@ impl DocumentLayout {
 }
 
 /// Adds a field. An object is flattened into its members if they fit, leaving space for `later` more fields.
-fn flatten(fields: &mut Pairs, name: Text, value: JsonText, later: usize) {
-    let fits = |inner: &Document| {
+fn flatten(fields: &mut TextPairs, name: SharedText, value: JsonText, later: usize) {
+    let fits = |inner: &JsonObjectMembers| {
         let named = inner.0.iter().all(|(member, _)| name.len() + member.len() < LABEL_NAME_BYTES_MAX);
         named && !inner.0.is_empty() && fields.len() + inner.0.len() + later <= FIELDS_MAX
     };
@@ -129,7 +129,7 @@ fn flatten(fields: &mut Pairs, name: Text, value: JsonText, later: usize) {
 }
 
 /// Adds all members of a document to the fields of a record.
-pub(crate) fn flatten_into(document: Document, fields: &mut Pairs) {
+pub(crate) fn flatten_into(document: JsonObjectMembers, fields: &mut TextPairs) {
     // Reserve one extra slot for the `detected_level` field.
     fields.reserve_exact(document.0.len() + 1);
     for (later, (name, value)) in (0..document.0.len()).rev().zip(document.0) {
@@ -140,7 +140,11 @@ pub(crate) fn flatten_into(document: Document, fields: &mut Pairs) {
 impl RawRecord {
     /// Converts a document into a record. `time` is a timestamp supplied by the protocol; if it is set, the document's own timestamp stays
     /// a field.
-    pub(crate) fn of_document(document: Document, time: Option<i64>, time_context: &TimeContext) -> Self {
+    pub(crate) fn of_document(
+        document: JsonObjectMembers,
+        time: Option<i64>,
+        time_context: &TimestampDefaults,
+    ) -> Self {
         let layout = DocumentLayout::of(&document, time_context);
         let layout =
             time.map_or(layout, |nanos| DocumentLayout { time: ParsedTime::At(nanos), time_at: None, ..layout });
@@ -148,7 +152,7 @@ impl RawRecord {
     }
 
     /// Converts a document into a record, using the member `name` as the line.
-    pub(crate) fn of_member(document: Document, name: &str, time: Option<i64>) -> Self {
+    pub(crate) fn of_member(document: JsonObjectMembers, name: &str, time: Option<i64>) -> Self {
         let layout = DocumentLayout { text_at: document.position(name), time_at: None, time: time.into() };
         Self::of_layout(document, layout, None)
     }
@@ -156,16 +160,16 @@ impl RawRecord {
     /// Converts a document sent to `/api/v1/records`. That API guarantees to keep explicit timestamps, store nested objects as JSON fields,
     /// and reject records with too many fields. Flattened members are therefore only added as extra fields, and only if they fit.
     pub(crate) fn of_explicit(
-        document: Document,
+        document: JsonObjectMembers,
         layout: DocumentLayout,
         source: &Bytes,
-        time_context: &TimeContext,
+        time_context: &TimestampDefaults,
     ) -> Self {
         let layout @ DocumentLayout { text_at, time_at, time } = layout.or_explicit_time(&document, time_context);
         if text_at.is_none() {
             return Self::of_layout(document, layout, Some(source));
         }
-        let (mut record, mut inner) = (Self { time, ..Self::default() }, Pairs::new());
+        let (mut record, mut inner) = (Self { time, ..Self::default() }, TextPairs::new());
         record.fields.reserve_exact(document.0.len());
         for (at, (name, value)) in document.0.into_iter().enumerate() {
             if Some(at) == text_at {
@@ -191,7 +195,7 @@ impl RawRecord {
     }
 
     /// Converts a document into a record using `layout`. `source` is the original JSON text, if there is one.
-    pub(crate) fn of_layout(mut document: Document, layout: DocumentLayout, source: Option<&Bytes>) -> Self {
+    pub(crate) fn of_layout(mut document: JsonObjectMembers, layout: DocumentLayout, source: Option<&Bytes>) -> Self {
         let DocumentLayout { text_at, time_at, time } = layout;
         let (mut record, members) = (Self { time, ..Self::default() }, &document.0);
         let others = || members.iter().enumerate().filter(|(at, _)| Some(*at) != text_at).map(|(_, member)| member);

@@ -4,7 +4,7 @@
 //! name is not a label, because pods are replaced often and each would create a stream. The agent's own names are kept, because queries use
 //! them.
 
-use millpond_base::record::Text;
+use millpond_base::record::SharedText;
 
 use super::{RawRecord, is_named, is_valid_label_value};
 
@@ -31,10 +31,10 @@ pub(super) fn may_describe_pod(name: &[u8]) -> bool {
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct PodMetadata {
-    namespace: Option<Text>,
-    pub(super) name: Option<Text>,
-    pub(super) container: Option<Text>,
-    node: Option<Text>,
+    namespace: Option<SharedText>,
+    pub(super) name: Option<SharedText>,
+    pub(super) container: Option<SharedText>,
+    node: Option<SharedText>,
 }
 
 /// Splits a path or tag after the container log directory. The flag is true for `pods` and false for `containers`.
@@ -90,7 +90,7 @@ impl PodMetadata {
     }
 
     /// Parses `/var/log/containers/POD_NAMESPACE_CONTAINER-ID.log` or `/var/log/pods/NAMESPACE_POD_UID/CONTAINER/0.log`.
-    pub(super) fn of_path(path: &Text) -> Option<Self> {
+    pub(super) fn of_path(path: &SharedText) -> Option<Self> {
         let (_, rest, is_in_pods) = split_path(path.as_str())?;
         let mut parts = rest.splitn(3, '_');
         let (first, second, last) = (parts.next()?, parts.next()?, parts.next()?);
@@ -99,7 +99,7 @@ impl PodMetadata {
         } else {
             (second, first, last.rsplit_once('-')?.0)
         };
-        let part = |part: &str| (!part.is_empty()).then(|| Text::within(path.buffer(), part));
+        let part = |part: &str| (!part.is_empty()).then(|| SharedText::within(path.buffer(), part));
         Some(Self { namespace: part(namespace), name: part(name), container: part(container), node: None })
     }
 

@@ -1,10 +1,10 @@
 //! Determines a record's labels: its service, host and pod, and the fields that its source promotes to labels.
 
 use millpond_base::limits::LABELS_MAX;
-use millpond_base::record::Text;
+use millpond_base::record::SharedText;
 
 use super::kubernetes::{self, PodMetadata};
-use super::{Normalizer, RawRecord, is_valid_label_value};
+use super::{RawRecord, RecordNormalizer, is_valid_label_value};
 
 /// The label that names a record's service.
 pub(crate) const SERVICE_NAME: &str = "service_name";
@@ -44,14 +44,14 @@ const CONTAINER_RANK: usize = 6;
 
 /// Label candidates found in a single pass over a record's fields.
 #[derive(Default)]
-struct LabelHints {
+struct LabelCandidates {
     /// The index in `SERVICE_FIELDS` of the most preferred service name field that the record has.
     service_rank: Option<usize>,
     has_host: bool,
     may_have_pod_metadata: bool,
 }
 
-impl LabelHints {
+impl LabelCandidates {
     fn of(record: &RawRecord) -> Self {
         let mut hints = Self::default();
         for (name, value) in record.members() {
@@ -83,11 +83,11 @@ impl LabelHints {
 }
 
 /// Returns true if a field value can serve as a service or host name. A JSON array or object cannot.
-fn is_name(value: &Text) -> bool {
+fn is_name(value: &SharedText) -> bool {
     is_valid_label_value(value) && !matches!(value.as_bytes(), [b'{', .., b'}'] | [b'[', b'"' | b'{', .., b']'])
 }
 
-fn is_word(value: &Text) -> bool {
+fn is_word(value: &SharedText) -> bool {
     is_name(value) && value.as_str().parse::<f64>().is_err()
 }
 
@@ -103,10 +103,10 @@ fn is_generated(host: &str) -> bool {
 
 impl RawRecord {
     /// Adds a label unless it already exists or the value is invalid. Returns true if it was added.
-    pub(super) fn add_label(&mut self, name: &'static str, value: &Text) -> bool {
+    pub(super) fn add_label(&mut self, name: &'static str, value: &SharedText) -> bool {
         let fits = !self.has_label(name) && is_valid_label_value(value);
         if fits {
-            self.labels.push((Text::from_static(name), value.clone()));
+            self.labels.push((SharedText::from_static(name), value.clone()));
         }
         fits
     }
@@ -124,26 +124,26 @@ impl RawRecord {
     fn add_host_label(&mut self, pod: Option<&PodMetadata>) {
         self.move_to_labels(HOST);
         let is_stable =
-            |host: &&Text| !is_generated(host.as_str()) && pod.is_none_or(|pod| pod.name.as_ref() != Some(*host));
+            |host: &&SharedText| !is_generated(host.as_str()) && pod.is_none_or(|pod| pod.name.as_ref() != Some(*host));
         if let Some(host) = self.get("host_name").or_else(|| self.get("host.hostname")).filter(is_stable).cloned() {
             self.add_label(HOST, &host);
         }
     }
 
-    fn service_field(&mut self, rank: usize) -> Option<Text> {
+    fn service_field(&mut self, rank: usize) -> Option<SharedText> {
         let wanted = SERVICE_FIELDS[rank];
         if rank < 2 {
             return self.take(wanted);
         }
         let (_, value) = self.members().find(|(name, value)| name.as_bytes() == wanted.as_bytes() && is_name(value))?;
         // Docker prefixes container names with a slash.
-        Some(value.as_str().strip_prefix('/').map_or_else(|| value.clone(), Text::from))
+        Some(value.as_str().strip_prefix('/').map_or_else(|| value.clone(), SharedText::from))
     }
 }
 
-impl Normalizer {
+impl RecordNormalizer {
     pub(super) fn decide_labels(&self, record: &mut RawRecord) {
-        let (hints, labels_max) = (LabelHints::of(record), record.labels.len().max(LABELS_MAX));
+        let (hints, labels_max) = (LabelCandidates::of(record), record.labels.len().max(LABELS_MAX));
         let pod = hints.may_have_pod_metadata.then(|| PodMetadata::of_fields(record)).flatten();
         let pod = pod.or_else(|| PodMetadata::of_path(self.source.path.as_ref()?));
         let service = self.service(record, hints.service_rank, pod.as_ref());
@@ -175,10 +175,10 @@ impl Normalizer {
     }
 
     /// Returns the record's service, or `None` if one of its labels should provide it.
-    fn service(&self, record: &mut RawRecord, rank: Option<usize>, pod: Option<&PodMetadata>) -> Option<Text> {
+    fn service(&self, record: &mut RawRecord, rank: Option<usize>, pod: Option<&PodMetadata>) -> Option<SharedText> {
         let container = pod.and_then(|pod| pod.container.clone());
         if container.is_some() {
-            let is_placeholder = |value: &Text| value.as_bytes().starts_with(UNKNOWN_SERVICE.as_bytes());
+            let is_placeholder = |value: &SharedText| value.as_bytes().starts_with(UNKNOWN_SERVICE.as_bytes());
             record.labels.retain(|(name, value)| name.as_bytes() != SERVICE_NAME.as_bytes() || !is_placeholder(value));
         }
         let has_other_label = |record: &RawRecord| SERVICE_LABELS.iter().any(|name| record.has_label(name));

@@ -11,7 +11,7 @@
 //! | `names.rs` | new names for fields whose names collide |
 //! | `repair.rs` | how a record that exceeds a limit is repaired |
 //!
-//! [`Normalizer::normalize`] runs wherever a record is extracted, which for `millpond send` is the client. [`finish`] runs on the node for
+//! [`RecordNormalizer::normalize`] runs wherever a record is extracted, which for `millpond send` is the client. [`finish`] runs on the node for
 //! every record. That includes Loki pushes, whose sender chooses the timestamp and labels itself.
 
 mod document;
@@ -29,18 +29,18 @@ pub(crate) use self::kubernetes::stable_tag;
 pub use self::labels::SERVICE_LABELS;
 pub(crate) use self::labels::{SERVICE_NAME, service_of_labels};
 pub(crate) use self::level::{
-    DETECTED_LEVEL, Level, SEVERITIES, of_fields as level_of_fields, of_line as level_of_line, split_priority,
+    DETECTED_LEVEL, LogSeverity, SEVERITIES, of_fields as level_of_fields, of_line as level_of_line, split_priority,
     without_colors_at_start,
 };
-pub use self::repair::{ORIGINAL_TIMESTAMP, Repair, TRUNCATED, fit};
+pub use self::repair::{ORIGINAL_TIMESTAMP, RecordRepair, TRUNCATED, fit};
 pub(crate) use self::time::{in_likely_unit, time_of_value};
 use millpond_base::label::label_name;
 use millpond_base::limits::{LABEL_VALUE_BYTES_MAX, LABELS_MAX};
-use millpond_base::record::{Record, Text};
-use millpond_base::time::{DateOrder, ParsedTime, TimeContext};
+use millpond_base::record::{Record, SharedText};
+use millpond_base::time::{DateOrder, ParsedTime, TimestampDefaults};
 
 /// A list of names and values.
-pub type Pairs = Vec<(Text, Text)>;
+pub type TextPairs = Vec<(SharedText, SharedText)>;
 
 /// A record as extracted by a decoder or the file reader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,80 +48,80 @@ pub struct RawRecord {
     /// The record's timestamp. If it is invalid, the original text is kept in the fields or the line.
     pub time: ParsedTime,
     /// The log line. It may still exceed the line size limit.
-    pub text: Text,
+    pub text: SharedText,
     /// The labels that the protocol defines.
-    pub labels: Pairs,
+    pub labels: TextPairs,
     /// The record's metadata fields. If two have the same name, the later one keeps the name.
-    pub fields: Pairs,
+    pub fields: TextPairs,
     /// The members of a document that is stored whole as the line. They are only used to find labels and the level.
-    pub embedded_fields: Pairs,
+    pub embedded_fields: TextPairs,
     /// The default service, used unless the record names one. After normalization, the value for `service_name`, or `None` if a label
     /// provides it.
-    pub service: Option<Text>,
+    pub service: Option<SharedText>,
     /// The log level, if the protocol carries it outside the fields.
-    pub(crate) level: Option<Level>,
+    pub(crate) level: Option<LogSeverity>,
     /// How the decoder has already altered the record to make it storable, if at all.
-    pub(crate) repair: Option<Repair>,
+    pub(crate) repair: Option<RecordRepair>,
 }
 
-fn is_valid_label_value(value: &Text) -> bool {
+fn is_valid_label_value(value: &SharedText) -> bool {
     (1..=LABEL_VALUE_BYTES_MAX).contains(&value.len())
 }
 
 /// Returns true if `name` equals `wanted` as queries see it, with every punctuation character replaced by an underscore.
-fn is_named(name: &Text, wanted: &str) -> bool {
+fn is_named(name: &SharedText, wanted: &str) -> bool {
     let same = |(one, other): (&u8, u8)| *one == other || other == b'_' && !one.is_ascii_alphanumeric();
     name.len() == wanted.len() && name.as_bytes().iter().zip(wanted.bytes()).all(same)
 }
 
 impl RawRecord {
     /// Creates a plain text record from a message that is not valid in its protocol.
-    pub(crate) fn unreadable(text: Text, why: impl ToString) -> Self {
-        let mut record = Self { text, repair: Some(Repair::Unreadable), ..Self::default() };
+    pub(crate) fn unreadable(text: SharedText, why: impl ToString) -> Self {
+        let mut record = Self { text, repair: Some(RecordRepair::Unreadable), ..Self::default() };
         record.field(repair::UNREADABLE, Some(why.to_string().into()));
         record
     }
 
     /// Marks the timestamp as invalid and keeps the original in a field.
-    pub(crate) fn invalid_time(&mut self, written: Text) {
+    pub(crate) fn invalid_time(&mut self, written: SharedText) {
         self.time = ParsedTime::Invalid;
         self.fields.push((ORIGINAL_TIMESTAMP, written));
     }
 
     /// Adds a field, unless it is absent or empty.
     #[inline]
-    pub(crate) fn field(&mut self, name: &'static str, value: Option<Text>) {
+    pub(crate) fn field(&mut self, name: &'static str, value: Option<SharedText>) {
         if let Some(value) = value
             && !value.is_empty()
         {
-            self.fields.push((Text::from_static(name), value));
+            self.fields.push((SharedText::from_static(name), value));
         }
     }
 
     /// Adds a label, or a field if the value is too long for a label.
     #[inline]
-    pub(crate) fn label(&mut self, name: &'static str, value: Option<Text>) {
+    pub(crate) fn label(&mut self, name: &'static str, value: Option<SharedText>) {
         match value {
-            Some(value) if is_valid_label_value(&value) => self.labels.push((Text::from_static(name), value)),
+            Some(value) if is_valid_label_value(&value) => self.labels.push((SharedText::from_static(name), value)),
             other => self.field(name, other),
         }
     }
 
     /// Returns the value of a field, if it is valid as a label value.
-    pub(crate) fn get(&self, wanted: &str) -> Option<&Text> {
+    pub(crate) fn get(&self, wanted: &str) -> Option<&SharedText> {
         let mut members = self.members();
         members.find(|(name, value)| is_named(name, wanted) && is_valid_label_value(value)).map(|(_, value)| value)
     }
 
     /// Removes and returns the value of a field, if it is valid as a label value.
-    pub(crate) fn take(&mut self, wanted: &str) -> Option<Text> {
+    pub(crate) fn take(&mut self, wanted: &str) -> Option<SharedText> {
         [&mut self.fields, &mut self.embedded_fields].into_iter().find_map(|fields| {
             let at = fields.iter().position(|(name, value)| is_named(name, wanted) && is_valid_label_value(value))?;
             Some(fields.remove(at).1)
         })
     }
 
-    fn members(&self) -> impl Iterator<Item = &(Text, Text)> + Clone {
+    fn members(&self) -> impl Iterator<Item = &(SharedText, SharedText)> + Clone {
         self.fields.iter().chain(&self.embedded_fields)
     }
 
@@ -136,7 +136,7 @@ impl RawRecord {
     }
 
     /// Returns the `detected_level` field if the level is already determined. Otherwise [`finish`] derives it from the stored record.
-    pub fn level_field(&self) -> Option<(Text, Text)> {
+    pub fn level_field(&self) -> Option<(SharedText, SharedText)> {
         let level = self.level.filter(|_| self.fields.iter().all(|(name, _)| *name != DETECTED_LEVEL))?;
         Some((DETECTED_LEVEL, level.text()))
     }
@@ -148,9 +148,9 @@ pub struct SourceOptions {
     /// The fields that become labels.
     pub labels: Vec<String>,
     /// The default host, for records that do not name one.
-    pub host: Option<Text>,
+    pub host: Option<SharedText>,
     /// The path of the source file, which may identify a Kubernetes pod.
-    pub path: Option<Text>,
+    pub path: Option<SharedText>,
     /// Whether the source is a file read by `millpond send`. If so, the `level` field becomes a label, and day/month order is never
     /// guessed.
     pub is_file: bool,
@@ -162,19 +162,19 @@ pub struct SourceOptions {
 
 /// Normalizes the records of one source.
 #[derive(Clone, Debug)]
-pub struct Normalizer {
+pub struct RecordNormalizer {
     /// The current time and the source's time zone.
-    pub time_context: TimeContext,
+    pub time_context: TimestampDefaults,
     /// The order of day and month in the source's dates, if it is known.
     pub date_order: Option<DateOrder>,
     source: SourceOptions,
     /// The fields listed in `source.labels`, converted to valid label names.
-    promoted: Vec<Text>,
+    promoted: Vec<SharedText>,
 }
 
-impl Normalizer {
-    pub fn new(time_context: TimeContext, source: SourceOptions) -> Self {
-        let promoted = source.labels.iter().take(LABELS_MAX).map(|name| Text::from(&*label_name(name))).collect();
+impl RecordNormalizer {
+    pub fn new(time_context: TimestampDefaults, source: SourceOptions) -> Self {
+        let promoted = source.labels.iter().take(LABELS_MAX).map(|name| SharedText::from(&*label_name(name))).collect();
         Self { time_context, date_order: None, source, promoted }
     }
 
@@ -198,7 +198,7 @@ impl Normalizer {
 
 /// Finalizes a record for storage: adds `detected_level` and makes its field names unique. `of_stream` is the level from the stream's
 /// labels. Returns true if a field was renamed or removed.
-pub(crate) fn finish(record: &mut Record, of_stream: Option<Level>) -> bool {
+pub(crate) fn finish(record: &mut Record, of_stream: Option<LogSeverity>) -> bool {
     level::add(record, of_stream);
     names::make_distinct(&mut record.metadata)
 }

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use millpond_base::label::label_name;
 use millpond_base::limits::LABEL_NAME_BYTES_MAX;
-use millpond_base::record::Text;
+use millpond_base::record::SharedText;
 
-use super::Pairs;
+use super::TextPairs;
 
 /// Bytes reserved for the suffix, such as `_2`, that makes a colliding field name unique.
 const SUFFIX_BYTES: usize = 8;
@@ -20,7 +20,7 @@ fn folded(byte: u8) -> u8 {
 
 /// Returns true if two field names may be equal as queries see them. It has no false negatives, and compares names only if their hashes
 /// match because it runs for every record.
-fn may_collide(fields: &Pairs) -> bool {
+fn may_collide(fields: &TextPairs) -> bool {
     let mut seen = [0_u64; 4];
     fields.iter().enumerate().any(|(at, (name, _))| {
         let name = name.as_bytes();
@@ -29,7 +29,7 @@ fn may_collide(fields: &Pairs) -> bool {
         let hash = name.len() * 37 + usize::from(folded(*first)) * 11 + usize::from(folded(*last));
         let (word, bit) = (&mut seen[hash / 64 % 4], 1 << (hash % 64));
         let is_seen = std::mem::replace(word, *word | bit) & bit != 0;
-        let is_same = |(other, _): &(Text, Text)| {
+        let is_same = |(other, _): &(SharedText, SharedText)| {
             other.len() == name.len() && other.as_bytes().iter().zip(name).all(|(a, b)| folded(*a) == folded(*b))
         };
         first.is_ascii_digit() || is_seen && fields[..at].iter().any(is_same)
@@ -37,7 +37,7 @@ fn may_collide(fields: &Pairs) -> bool {
 }
 
 /// Renames colliding fields. Returns true if a field was renamed or removed.
-pub(super) fn make_distinct(fields: &mut Pairs) -> bool {
+pub(super) fn make_distinct(fields: &mut TextPairs) -> bool {
     if fields.len() < 2 || !may_collide(fields) {
         return false;
     }
@@ -70,7 +70,7 @@ mod tests {
 
     use super::*;
 
-    fn pairs(fields: &[(&str, &str)]) -> Pairs {
+    fn pairs(fields: &[(&str, &str)]) -> TextPairs {
         fields.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect()
     }
 
@@ -86,7 +86,7 @@ mod tests {
 
         #[test]
         fn all_field_names_are_unique_in_queries(names in prop::collection::vec("[a2._@яж]{1,3}", 0..8)) {
-            let mut fields: Pairs = names.iter().zip(0..).map(|(name, at): (_, u8)| (name.as_str().into(), at.to_string().into())).collect();
+            let mut fields: TextPairs = names.iter().zip(0..).map(|(name, at): (_, u8)| (name.as_str().into(), at.to_string().into())).collect();
             make_distinct(&mut fields);
             let query_name: BTreeSet<String> = fields.iter().map(|(name, _)| label_name(name.as_str()).into_owned()).collect();
             prop_assert_eq!(query_name.len(), names.len());

@@ -1,13 +1,14 @@
 use super::*;
-use crate::json::Document;
+use crate::json::JsonObjectMembers;
 
 /// The current time in these tests: 2026-12-21T20:00:00Z.
 const NOW: i64 = 1_797_883_200_000_000_000;
 
 fn normalized_by(source: SourceOptions, json: &str) -> RawRecord {
-    let time_context = TimeContext::utc(NOW);
-    let mut record = RawRecord::of_document(Document::read(&json.to_owned().into()).unwrap(), None, &time_context);
-    Normalizer::new(time_context, source).normalize(&mut record);
+    let time_context = TimestampDefaults::utc(NOW);
+    let mut record =
+        RawRecord::of_document(JsonObjectMembers::read(&json.to_owned().into()).unwrap(), None, &time_context);
+    RecordNormalizer::new(time_context, source).normalize(&mut record);
     record
 }
 
@@ -15,7 +16,7 @@ fn normalized(json: &str) -> RawRecord {
     normalized_by(SourceOptions::default(), json)
 }
 
-fn format_pairs(pairs: &Pairs) -> String {
+fn format_pairs(pairs: &TextPairs) -> String {
     pairs.iter().map(|(name, value)| format!("{}={}", name.as_str(), value.as_str())).collect::<Vec<_>>().join(" ")
 }
 

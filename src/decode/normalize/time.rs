@@ -3,9 +3,9 @@
 
 use std::ops::Range;
 
-use millpond_base::time::{ParsedTime, TimeContext, to_nanos, to_rfc3339};
+use millpond_base::time::{ParsedTime, TimestampDefaults, to_nanos, to_rfc3339};
 
-use super::{Normalizer, ORIGINAL_TIMESTAMP, RawRecord};
+use super::{ORIGINAL_TIMESTAMP, RawRecord, RecordNormalizer};
 
 const SECOND: i64 = 1_000_000_000;
 const DAY: i64 = 86_400 * SECOND;
@@ -22,14 +22,14 @@ fn is_unset(nanos: i64) -> bool {
 }
 
 /// Parses the value of a timestamp field. An implausible number yields [`ParsedTime::Absent`].
-pub(crate) fn time_of_value(value: &str, time_context: &TimeContext) -> ParsedTime {
+pub(crate) fn time_of_value(value: &str, time_context: &TimestampDefaults) -> ParsedTime {
     let time = any_time_of_value(value, time_context);
     let is_implausible = |nanos| nanos < EARLIEST_NUMBER || nanos > time_context.now.saturating_add(YEAR);
     if time.nanos().is_some_and(is_implausible) && value.parse::<f64>().is_ok() { ParsedTime::Absent } else { time }
 }
 
 /// Parses a timestamp without checking plausibility. Also accepts the wrapper objects of MongoDB and Log4j.
-pub(super) fn any_time_of_value(value: &str, time_context: &TimeContext) -> ParsedTime {
+pub(super) fn any_time_of_value(value: &str, time_context: &TimestampDefaults) -> ParsedTime {
     let wrapped = || {
         if let Some(date) = value.strip_prefix("{\"$date\":\"") {
             return time_context.parse_unambiguous(date.strip_suffix("\"}")?);
@@ -60,7 +60,7 @@ pub(crate) fn in_likely_unit(nanos: i64, now: i64) -> i64 {
         .unwrap_or(nanos)
 }
 
-impl Normalizer {
+impl RecordNormalizer {
     pub(super) fn decide_time(&self, record: &mut RawRecord) {
         if !record.time.is_readable() {
             return;

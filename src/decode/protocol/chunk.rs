@@ -1,7 +1,7 @@
 //! Reads a compressed or oversized Fluent message in pieces of bounded size.
 //!
 //! The chunk ID and compression option follow the entries, so nothing can be stored until the whole message has arrived. A
-//! [`MessageScanner`] finds the message's end and its parts while the caller buffers the bytes. A [`FluentChunk`] then reads the entries
+//! [`FluentMessageScanner`] finds the message's end and its parts while the caller buffers the bytes. A [`FluentChunk`] then reads the entries
 //! back. The pieces depend only on the message, so a resent chunk yields the same pieces.
 
 use std::io::{self, Read};
@@ -31,7 +31,7 @@ fn damaged(what: impl ToString) -> ProtocolError {
 
 /// Finds the boundaries of the tag, entries and options in a Fluent forward message as its bytes arrive.
 #[derive(Clone, Debug, Default)]
-pub struct MessageScanner {
+pub struct FluentMessageScanner {
     /// The end offset of the message's MessagePack array header, then of each array item.
     ends: Vec<u64>,
     items: u64,
@@ -41,7 +41,7 @@ pub struct MessageScanner {
     bytes_left: usize,
 }
 
-impl MessageScanner {
+impl FluentMessageScanner {
     /// Returns true once the whole message has been scanned.
     pub fn is_complete(&self) -> bool {
         self.ends.len() as u64 > self.items
@@ -110,7 +110,7 @@ impl FluentChunk {
     ///
     /// # Errors
     /// If the message is incomplete, does not contain logs, or uses an unknown compression.
-    pub fn open(outline: &MessageScanner, source: RangeReader<'_>) -> Result<Self, ProtocolError> {
+    pub fn open(outline: &FluentMessageScanner, source: RangeReader<'_>) -> Result<Self, ProtocolError> {
         let item = |at| outline.item(at).ok_or_else(|| damaged("the message is incomplete"));
         let start_of = |range: Range<u64>| {
             let mut bytes = Vec::new();
@@ -223,7 +223,7 @@ mod tests {
 
     use super::*;
     use crate::normalize::TRUNCATED;
-    use crate::protocol::{BodyKind, DecodeOptions, TimestampBounds, decode};
+    use crate::protocol::{DecodeOptions, RequestBodyFormat, TimestampBounds, decode};
     use millpond_base::record::Record;
 
     fn entry(text: &str) -> Vec<u8> {
@@ -237,7 +237,7 @@ mod tests {
 
     /// Feeds a message in steps of `step` bytes, followed by the start of another, and decodes all its pieces.
     fn records(message: &[u8], step: usize) -> Result<Vec<Record>, ProtocolError> {
-        let (stream, mut outline) = (Bytes::from([message, b"\x93\xa1t"].concat()), MessageScanner::default());
+        let (stream, mut outline) = (Bytes::from([message, b"\x93\xa1t"].concat()), FluentMessageScanner::default());
         let (mut consumed, mut arrived) = (0, 0);
         while !outline.is_complete() {
             arrived = stream.len().min(arrived + step);
@@ -252,7 +252,7 @@ mod tests {
         while let Some((piece, _)) = chunk.next_piece()? {
             assert!(piece.len() < STREAM_BATCH_BYTES + READ_BYTES_MAX + 2 * STRING_BYTES_MAX);
             let acceptance = TimestampBounds { now: 0, latest: i64::MAX, oldest: None };
-            let request = decode(BodyKind::Forward, &piece, &acceptance, &DecodeOptions::default())?;
+            let request = decode(RequestBodyFormat::Forward, &piece, &acceptance, &DecodeOptions::default())?;
             records.extend(request.streams.into_iter().flat_map(|stream| stream.records));
         }
         Ok(records)
@@ -303,6 +303,6 @@ mod tests {
     #[test]
     fn corrupt_compression_and_excessive_length_are_errors() {
         assert!(matches!(records(&packed(b"not gzip at all", "gzip"), 9), Err(ProtocolError::Corrupt { .. })));
-        assert_eq!(MessageScanner::default().feed(b"\x93\xa1t\xc6\xff\xff\xff\xff"), Err(TOO_LARGE));
+        assert_eq!(FluentMessageScanner::default().feed(b"\x93\xa1t\xc6\xff\xff\xff\xff"), Err(TOO_LARGE));
     }
 }

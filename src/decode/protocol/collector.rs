@@ -6,30 +6,30 @@
 use millpond_base::label::Labels;
 use millpond_base::limits::REQUEST_EXPANDED_BYTES_MAX;
 use millpond_base::record::{Record, StreamRecords};
-use millpond_base::time::{ParsedTime, TimeContext};
+use millpond_base::time::{ParsedTime, TimestampDefaults};
 
 use super::streams::StreamGrouper;
 use super::validate::{MetadataBuilder, RecordValidator, SentTimestamp};
 use super::{
-    BodyPosition, DecodeOptions, DecodedRequest, KeyedRecord, ProtocolError, RecordRejection, RejectionReason,
+    BodyPosition, DecodeOptions, DecodedRequest, ProtocolError, RecordRejection, RecordWithDedupKey, RejectionReason,
     TimestampBounds,
 };
-use crate::normalize::{Normalizer, RawRecord, Repair, SourceOptions, fit};
+use crate::normalize::{RawRecord, RecordNormalizer, RecordRepair, SourceOptions, fit};
 
 /// Normalizes, repairs and validates the records of one request body, and groups them into streams.
 pub(super) struct RecordCollector<'a> {
     pub(super) options: &'a DecodeOptions,
-    pub(super) normalizer: Normalizer,
+    pub(super) normalizer: RecordNormalizer,
     validator: RecordValidator<'a>,
     streams: StreamGrouper,
-    keyed: Vec<KeyedRecord>,
+    keyed: Vec<RecordWithDedupKey>,
     records: usize,
     bytes: usize,
 }
 
 impl<'a> RecordCollector<'a> {
     pub(super) fn new(bounds: &'a TimestampBounds, options: &'a DecodeOptions) -> Self {
-        let time_context = TimeContext { now: bounds.now, zone: options.times.zone.clone() };
+        let time_context = TimestampDefaults { now: bounds.now, zone: options.times.zone.clone() };
         let source = SourceOptions {
             labels: options.labels.clone(),
             host: options.get("host"),
@@ -38,7 +38,7 @@ impl<'a> RecordCollector<'a> {
         };
         Self {
             options,
-            normalizer: Normalizer::new(time_context, source),
+            normalizer: RecordNormalizer::new(time_context, source),
             // The validator must not replace bad timestamps, because `RecordCollector::validate` does that itself, before it fits the
             // fields to the limits.
             validator: RecordValidator::new(bounds, false),
@@ -49,7 +49,7 @@ impl<'a> RecordCollector<'a> {
         }
     }
 
-    pub(super) fn time_context(&self) -> &TimeContext {
+    pub(super) fn time_context(&self) -> &TimestampDefaults {
         &self.normalizer.time_context
     }
 
@@ -79,7 +79,7 @@ impl<'a> RecordCollector<'a> {
         let taken = self.validate(raw)?.map(|(stream, record)| {
             let mut stream = StreamRecords { labels: self.streams.list[stream].labels.clone(), records: vec![record] };
             self.validator.accept(&stream.labels, &mut stream.records);
-            self.keyed.push(KeyedRecord { item: self.records - 1, key, stream });
+            self.keyed.push(RecordWithDedupKey { item: self.records - 1, key, stream });
         });
         Ok(taken)
     }
@@ -105,7 +105,7 @@ impl<'a> RecordCollector<'a> {
         fields.extend(level);
         let mut stamp = SentTimestamp::of(time);
         fields.extend(self.validator.replace_unusable_timestamp(&mut stamp));
-        let of_time = (time == ParsedTime::Invalid).then_some(Repair::InvalidTimestamp);
+        let of_time = (time == ParsedTime::Invalid).then_some(RecordRepair::InvalidTimestamp);
         for repair in [repair, of_time, fit(&mut text, &mut fields)].into_iter().flatten() {
             self.validator.repaired(repair);
         }

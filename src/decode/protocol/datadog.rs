@@ -8,16 +8,16 @@
 
 use bytes::Bytes;
 use millpond_base::limits::METADATA_FIELDS_MAX;
-use millpond_base::record::Text;
+use millpond_base::record::SharedText;
 
 use super::ProtocolError;
 use super::collector::RecordCollector;
 use super::document::each_document;
-use crate::json::Document;
+use crate::json::JsonObjectMembers;
 use crate::json::text_in_body;
-use crate::normalize::{Level, RawRecord};
+use crate::normalize::{LogSeverity, RawRecord};
 
-fn add_tags(raw_record: &mut RawRecord, tags: &Text) {
+fn add_tags(raw_record: &mut RawRecord, tags: &SharedText) {
     let mut left = Vec::new();
     for tag in tags.as_str().splitn(METADATA_FIELDS_MAX, ',').map(str::trim).filter(|tag| !tag.is_empty()) {
         let is_new =
@@ -33,9 +33,9 @@ fn add_tags(raw_record: &mut RawRecord, tags: &Text) {
     raw_record.field("ddtags", Some(left.join(",").into()));
 }
 
-fn raw_record(mut log: Document, collector: &RecordCollector<'_>) -> RawRecord {
+fn raw_record(mut log: JsonObjectMembers, collector: &RecordCollector<'_>) -> RawRecord {
     let status = log.0.iter().find(|(name, value)| name.as_bytes() == b"status" && value.is_string);
-    let level = status.and_then(|(_, status)| Level::of_word(status.text.as_bytes()));
+    let level = status.and_then(|(_, status)| LogSeverity::of_word(status.text.as_bytes()));
     let reserved = ["service", "hostname", "ddsource", "ddtags"];
     let [service, host, source, tags] =
         reserved.map(|name| log.take_text(name).or_else(|| collector.options.get(name)));

@@ -10,7 +10,7 @@ use flate2::bufread::{DeflateDecoder, MultiGzDecoder, ZlibDecoder};
 use flate2::{Decompress, FlushDecompress, Status};
 use millpond_base::limits::{DECOMPRESS_CHUNK_BYTES, REQUEST_DECOMPRESSED_BYTES_MAX, REQUEST_ZSTD_WINDOW_LOG_MAX};
 
-use super::{BodyKind, ProtocolError};
+use super::{ProtocolError, RequestBodyFormat};
 
 /// A supported `Content-Encoding`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,19 +44,19 @@ impl ContentEncoding {
 }
 
 /// A callback that reserves this many more bytes of memory, or returns false if it cannot.
-pub type ReserveMemory<'a> = &'a mut dyn FnMut(usize) -> bool;
+pub type MemoryReservationCallback<'a> = &'a mut dyn FnMut(usize) -> bool;
 
 /// Removes the content encoding and, for Loki protobuf, the snappy compression. Reserves memory through `reserve_memory` before allocating it.
 ///
 /// # Errors
 /// If the body is corrupt, exceeds the decompressed size limit, or needs more memory than `reserve_memory` grants.
 pub fn decompress_body(
-    kind: BodyKind,
+    kind: RequestBodyFormat,
     encoding: ContentEncoding,
     body: Bytes,
-    reserve_memory: ReserveMemory<'_>,
+    reserve_memory: MemoryReservationCallback<'_>,
 ) -> Result<Bytes, ProtocolError> {
-    let (encoding, body) = if kind == BodyKind::OtlpGrpc { grpc(encoding, &body)? } else { (encoding, body) };
+    let (encoding, body) = if kind == RequestBodyFormat::OtlpGrpc { grpc(encoding, &body)? } else { (encoding, body) };
     let body = match encoding {
         ContentEncoding::Identity | ContentEncoding::Snappy if body.len() > REQUEST_DECOMPRESSED_BYTES_MAX => {
             return Err(TOO_LARGE);
@@ -65,11 +65,13 @@ pub fn decompress_body(
         ContentEncoding::Gzip => read_bounded(MultiGzDecoder::new(&*body), "gzip", reserve_memory)?,
         ContentEncoding::Deflate => deflate(&body, reserve_memory)?,
         ContentEncoding::Zstd => zstd(&body, reserve_memory)?,
-        ContentEncoding::Snappy if kind == BodyKind::LokiProtobuf => return snappy_push(&body, reserve_memory),
+        ContentEncoding::Snappy if kind == RequestBodyFormat::LokiProtobuf => {
+            return snappy_push(&body, reserve_memory);
+        }
         ContentEncoding::Snappy if body.starts_with(SNAPPY_STREAM_START) => snappy_stream(&body, reserve_memory)?,
         ContentEncoding::Snappy => snappy_or_plain(body, reserve_memory)?,
     };
-    if kind == BodyKind::LokiProtobuf { snappy(&body, reserve_memory) } else { Ok(body) }
+    if kind == RequestBodyFormat::LokiProtobuf { snappy(&body, reserve_memory) } else { Ok(body) }
 }
 
 /// Extracts the single message of a gRPC call and its encoding. The prefix is a one-byte compression flag and a four-byte length.
@@ -92,7 +94,7 @@ fn damaged(encoding: &'static str, what: impl ToString) -> ProtocolError {
 }
 
 /// Grows the output buffer after reserving the memory.
-fn reserve(decompressed: &mut Vec<u8>, reserve_memory: ReserveMemory<'_>) -> Result<(), ProtocolError> {
+fn reserve(decompressed: &mut Vec<u8>, reserve_memory: MemoryReservationCallback<'_>) -> Result<(), ProtocolError> {
     // Double the output buffer each time, to limit copying.
     let more =
         decompressed.len().max(DECOMPRESS_CHUNK_BYTES).min(REQUEST_DECOMPRESSED_BYTES_MAX + 1 - decompressed.len());
@@ -103,7 +105,7 @@ fn reserve(decompressed: &mut Vec<u8>, reserve_memory: ReserveMemory<'_>) -> Res
     Ok(())
 }
 
-fn zstd(body: &[u8], reserve_memory: ReserveMemory<'_>) -> Result<Bytes, ProtocolError> {
+fn zstd(body: &[u8], reserve_memory: MemoryReservationCallback<'_>) -> Result<Bytes, ProtocolError> {
     if let Ok(Some(size)) = zstd::zstd_safe::get_frame_content_size(body)
         && size > REQUEST_DECOMPRESSED_BYTES_MAX as u64
     {
@@ -137,7 +139,7 @@ pub(super) fn stream(
 fn read_bounded(
     mut reader: impl Read,
     encoding: &'static str,
-    reserve_memory: ReserveMemory<'_>,
+    reserve_memory: MemoryReservationCallback<'_>,
 ) -> Result<Bytes, ProtocolError> {
     let mut decompressed = Vec::new();
     loop {
@@ -163,7 +165,7 @@ fn is_zlib(body: &[u8]) -> bool {
         && (usize::from(body[0]) << 8 | usize::from(body[1])) % 31 == 0
 }
 
-fn deflate(body: &[u8], reserve_memory: ReserveMemory<'_>) -> Result<Bytes, ProtocolError> {
+fn deflate(body: &[u8], reserve_memory: MemoryReservationCallback<'_>) -> Result<Bytes, ProtocolError> {
     let mut stream = Decompress::new(is_zlib(body));
     let mut decompressed = Vec::new();
     reserve(&mut decompressed, reserve_memory)?;
@@ -189,7 +191,7 @@ fn deflate(body: &[u8], reserve_memory: ReserveMemory<'_>) -> Result<Bytes, Prot
 }
 
 /// Decompresses a snappy block, validating its declared length before allocating.
-fn snappy(body: &[u8], reserve_memory: ReserveMemory<'_>) -> Result<Bytes, ProtocolError> {
+fn snappy(body: &[u8], reserve_memory: MemoryReservationCallback<'_>) -> Result<Bytes, ProtocolError> {
     if body.is_empty() {
         return Err(damaged("snappy", "the block is empty"));
     }
@@ -204,13 +206,13 @@ fn snappy(body: &[u8], reserve_memory: ReserveMemory<'_>) -> Result<Bytes, Proto
     Ok(decompressed.into())
 }
 
-fn snappy_stream(body: &[u8], reserve_memory: ReserveMemory<'_>) -> Result<Bytes, ProtocolError> {
+fn snappy_stream(body: &[u8], reserve_memory: MemoryReservationCallback<'_>) -> Result<Bytes, ProtocolError> {
     read_bounded(snap::read::FrameDecoder::new(body), "snappy", reserve_memory)
 }
 
 /// Decompresses a Loki protobuf push with `Content-Encoding: snappy`. The header usually describes the push's own compression, but a
 /// generic HTTP client compresses the body a second time.
-fn snappy_push(body: &[u8], reserve_memory: ReserveMemory<'_>) -> Result<Bytes, ProtocolError> {
+fn snappy_push(body: &[u8], reserve_memory: MemoryReservationCallback<'_>) -> Result<Bytes, ProtocolError> {
     let inner = if body.starts_with(SNAPPY_STREAM_START) {
         snappy_stream(body, reserve_memory)
     } else {
@@ -220,7 +222,7 @@ fn snappy_push(body: &[u8], reserve_memory: ReserveMemory<'_>) -> Result<Bytes, 
 }
 
 /// Decompresses a snappy block. A block has no signature, so a body that is not a valid block is taken to be uncompressed.
-fn snappy_or_plain(body: Bytes, reserve_memory: ReserveMemory<'_>) -> Result<Bytes, ProtocolError> {
+fn snappy_or_plain(body: Bytes, reserve_memory: MemoryReservationCallback<'_>) -> Result<Bytes, ProtocolError> {
     if !may_be_snappy(&body) {
         return Ok(body);
     }
@@ -258,7 +260,11 @@ mod tests {
 
     use super::*;
 
-    fn decompress_unlimited(kind: BodyKind, encoding: ContentEncoding, body: Bytes) -> Result<Bytes, ProtocolError> {
+    fn decompress_unlimited(
+        kind: RequestBodyFormat,
+        encoding: ContentEncoding,
+        body: Bytes,
+    ) -> Result<Bytes, ProtocolError> {
         decompress_body(kind, encoding, body, &mut |_| true)
     }
 
@@ -296,28 +302,28 @@ mod tests {
         #[test]
         fn every_encoding_round_trips(body in proptest::collection::vec(any::<u8>(), 0..4096)) {
             for encoding in ENCODINGS {
-                prop_assert_eq!(&decompress_unlimited(BodyKind::Json, encoding, compress(encoding, &body)).unwrap()[..], &body[..]);
+                prop_assert_eq!(&decompress_unlimited(RequestBodyFormat::Json, encoding, compress(encoding, &body)).unwrap()[..], &body[..]);
                 let block = snap::raw::Encoder::new().compress_vec(&body).unwrap();
                 let sent = compress(encoding, &block);
-                prop_assert_eq!(&decompress_unlimited(BodyKind::LokiProtobuf, encoding, sent).unwrap()[..], &body[..]);
+                prop_assert_eq!(&decompress_unlimited(RequestBodyFormat::LokiProtobuf, encoding, sent).unwrap()[..], &body[..]);
             }
             let mut encoder = ZlibEncoder::new(Vec::new(), Compression::fast());
             encoder.write_all(&body).unwrap();
             let sent = encoder.finish().unwrap().into();
-            prop_assert_eq!(&decompress_unlimited(BodyKind::Json, ContentEncoding::Deflate, sent).unwrap()[..], &body[..]);
+            prop_assert_eq!(&decompress_unlimited(RequestBodyFormat::Json, ContentEncoding::Deflate, sent).unwrap()[..], &body[..]);
         }
 
         #[test]
         fn snappy_block_and_stream_formats_round_trip(body in "[a-c]{0,200}|[ -~]{0,200}|.{0,2000}") {
             for sent in [compress(ContentEncoding::Snappy, body.as_bytes()), framed(body.as_bytes())] {
-                prop_assert_eq!(decompress_unlimited(BodyKind::Records, ContentEncoding::Snappy, sent).unwrap(), body.as_bytes());
+                prop_assert_eq!(decompress_unlimited(RequestBodyFormat::Records, ContentEncoding::Snappy, sent).unwrap(), body.as_bytes());
             }
         }
 
         #[test]
         fn arbitrary_bytes_never_panic(body in proptest::collection::vec(any::<u8>(), 0..512)) {
             for encoding in ENCODINGS.into_iter().chain([ContentEncoding::Snappy]) {
-                for kind in [BodyKind::Json, BodyKind::LokiProtobuf] {
+                for kind in [RequestBodyFormat::Json, RequestBodyFormat::LokiProtobuf] {
                     let _ = decompress_unlimited(kind, encoding, body.clone().into());
                 }
             }
@@ -328,7 +334,7 @@ mod tests {
             for encoding in [ContentEncoding::Gzip, ContentEncoding::Deflate, ContentEncoding::Zstd] {
                 let whole = compress(encoding, &body);
                 let kept = whole.len().saturating_sub(cut).max(1);
-                prop_assert!(decompress_unlimited(BodyKind::Json, encoding, whole.slice(..kept)).is_err());
+                prop_assert!(decompress_unlimited(RequestBodyFormat::Json, encoding, whole.slice(..kept)).is_err());
             }
         }
     }
@@ -338,7 +344,10 @@ mod tests {
         let push = b"\x0a\x09\x0a\x07{a=\"b\"}";
         let block = compress(ContentEncoding::Snappy, push);
         for sent in [framed(push), framed(&block), compress(ContentEncoding::Snappy, &block), block] {
-            assert_eq!(decompress_unlimited(BodyKind::LokiProtobuf, ContentEncoding::Snappy, sent).unwrap(), &push[..]);
+            assert_eq!(
+                decompress_unlimited(RequestBodyFormat::LokiProtobuf, ContentEncoding::Snappy, sent).unwrap(),
+                &push[..]
+            );
         }
     }
 
@@ -357,7 +366,8 @@ mod tests {
         ];
         for body in bodies {
             assert!(
-                decompress_unlimited(BodyKind::Records, ContentEncoding::Snappy, Bytes::copy_from_slice(body)).unwrap()
+                decompress_unlimited(RequestBodyFormat::Records, ContentEncoding::Snappy, Bytes::copy_from_slice(body))
+                    .unwrap()
                     == body
             );
         }
@@ -366,19 +376,24 @@ mod tests {
     #[test]
     fn truncated_snappy_stream_is_rejected() {
         let whole = framed(b"one line\nand another\n");
-        let refused = decompress_unlimited(BodyKind::Records, ContentEncoding::Snappy, whole.slice(..whole.len() - 1))
-            .unwrap_err();
+        let refused =
+            decompress_unlimited(RequestBodyFormat::Records, ContentEncoding::Snappy, whole.slice(..whole.len() - 1))
+                .unwrap_err();
         assert!(matches!(refused, ProtocolError::Corrupt { .. }), "{refused}");
     }
 
     #[test]
     fn decompression_bombs_are_rejected_as_too_large() {
         let zeros = vec![0; REQUEST_DECOMPRESSED_BYTES_MAX + 1];
-        assert_eq!(decompress_unlimited(BodyKind::Json, ContentEncoding::Snappy, framed(&zeros)), Err(TOO_LARGE));
+        assert_eq!(
+            decompress_unlimited(RequestBodyFormat::Json, ContentEncoding::Snappy, framed(&zeros)),
+            Err(TOO_LARGE)
+        );
         for encoding in
             [ContentEncoding::Gzip, ContentEncoding::Deflate, ContentEncoding::Zstd, ContentEncoding::Snappy]
         {
-            let refused = decompress_unlimited(BodyKind::Json, encoding, compress(encoding, &zeros)).unwrap_err();
+            let refused =
+                decompress_unlimited(RequestBodyFormat::Json, encoding, compress(encoding, &zeros)).unwrap_err();
             assert!(matches!(refused, ProtocolError::TooLarge { .. }), "{encoding:?}: {refused}");
         }
     }
@@ -389,7 +404,11 @@ mod tests {
         for encoding in [ContentEncoding::Gzip, ContentEncoding::Deflate, ContentEncoding::Zstd] {
             let sent = compress(encoding, trace.as_bytes());
             assert!(sent.len() * 100 < trace.len(), "{encoding:?}");
-            assert_eq!(decompress_unlimited(BodyKind::Json, encoding, sent).unwrap(), trace.as_bytes(), "{encoding:?}");
+            assert_eq!(
+                decompress_unlimited(RequestBodyFormat::Json, encoding, sent).unwrap(),
+                trace.as_bytes(),
+                "{encoding:?}"
+            );
         }
     }
 
@@ -398,12 +417,12 @@ mod tests {
         let lines = vec![b'a'; 4 << 20];
         let block = snap::raw::Encoder::new().compress_vec(&lines).unwrap();
         for (kind, encoding, sent) in [
-            (BodyKind::Json, ContentEncoding::Gzip, compress(ContentEncoding::Gzip, &lines)),
-            (BodyKind::Json, ContentEncoding::Deflate, compress(ContentEncoding::Deflate, &lines)),
-            (BodyKind::Json, ContentEncoding::Zstd, compress(ContentEncoding::Zstd, &lines)),
-            (BodyKind::Json, ContentEncoding::Snappy, compress(ContentEncoding::Snappy, &lines)),
-            (BodyKind::Json, ContentEncoding::Snappy, framed(&lines)),
-            (BodyKind::LokiProtobuf, ContentEncoding::Identity, block.into()),
+            (RequestBodyFormat::Json, ContentEncoding::Gzip, compress(ContentEncoding::Gzip, &lines)),
+            (RequestBodyFormat::Json, ContentEncoding::Deflate, compress(ContentEncoding::Deflate, &lines)),
+            (RequestBodyFormat::Json, ContentEncoding::Zstd, compress(ContentEncoding::Zstd, &lines)),
+            (RequestBodyFormat::Json, ContentEncoding::Snappy, compress(ContentEncoding::Snappy, &lines)),
+            (RequestBodyFormat::Json, ContentEncoding::Snappy, framed(&lines)),
+            (RequestBodyFormat::LokiProtobuf, ContentEncoding::Identity, block.into()),
         ] {
             let reserve_memory = |left: usize| {
                 let mut left = left;
@@ -422,7 +441,7 @@ mod tests {
     fn snappy_header_with_an_excessive_length_is_rejected() {
         let claims_4_gib = Bytes::from_static(&[0xff, 0xff, 0xff, 0xff, 0x0f, 0x00]);
         let refused =
-            decompress_unlimited(BodyKind::LokiProtobuf, ContentEncoding::Identity, claims_4_gib).unwrap_err();
+            decompress_unlimited(RequestBodyFormat::LokiProtobuf, ContentEncoding::Identity, claims_4_gib).unwrap_err();
         assert!(matches!(refused, ProtocolError::TooLarge { .. }), "{refused}");
     }
 
@@ -432,9 +451,10 @@ mod tests {
         encoder.window_log(27).unwrap();
         encoder.write_all(&vec![1; 4 << 20]).unwrap();
         let wide = encoder.finish().unwrap();
-        assert!(decompress_unlimited(BodyKind::Json, ContentEncoding::Zstd, wide.into()).is_err());
+        assert!(decompress_unlimited(RequestBodyFormat::Json, ContentEncoding::Zstd, wide.into()).is_err());
         let oversized = zstd::bulk::compress(&vec![0; 65 << 20], 1).unwrap();
-        let refused = decompress_unlimited(BodyKind::Json, ContentEncoding::Zstd, oversized.into()).unwrap_err();
+        let refused =
+            decompress_unlimited(RequestBodyFormat::Json, ContentEncoding::Zstd, oversized.into()).unwrap_err();
         assert!(matches!(refused, ProtocolError::TooLarge { .. }), "{refused}");
     }
 
@@ -442,7 +462,7 @@ mod tests {
     fn trailing_data_after_a_deflate_stream_is_rejected() {
         let mut body = compress(ContentEncoding::Deflate, b"hello").to_vec();
         body.push(0);
-        assert!(decompress_unlimited(BodyKind::Json, ContentEncoding::Deflate, body.into()).is_err());
+        assert!(decompress_unlimited(RequestBodyFormat::Json, ContentEncoding::Deflate, body.into()).is_err());
     }
 
     #[test]

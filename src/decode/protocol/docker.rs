@@ -7,10 +7,10 @@ use std::sync::LazyLock;
 
 use memchr::memmem::Finder;
 use millpond_base::limits::LINE_BYTES_MAX;
-use millpond_base::record::Text;
+use millpond_base::record::SharedText;
 
 use super::collector::RecordCollector;
-use super::{Framing, ProtocolError, forward, journal};
+use super::{MessageFraming, ProtocolError, forward, journal};
 use crate::normalize::RawRecord;
 
 /// The names of the fields that mark a partial line.
@@ -37,7 +37,7 @@ pub(super) const JOURNAL: PartialFieldNames = PartialFieldNames {
 
 impl PartialFieldNames {
     /// Returns the ID of the line that a record is part of, and whether it is the last part.
-    fn part(&self, record: &RawRecord) -> Option<(Text, bool)> {
+    fn part(&self, record: &RawRecord) -> Option<(SharedText, bool)> {
         let get = |wanted: &str| record.fields.iter().find(|(name, _)| name.as_bytes() == wanted.as_bytes());
         Some((get(self.id)?.1.clone(), get(self.is_last)?.1.as_bytes() == b"true"))
     }
@@ -53,7 +53,7 @@ impl PartialFieldNames {
 pub(super) struct PartialLineJoiner {
     marks: &'static PartialFieldNames,
     /// The first part and accumulated text of each unfinished line.
-    open: BTreeMap<Text, (RawRecord, String)>,
+    open: BTreeMap<SharedText, (RawRecord, String)>,
 }
 
 impl PartialLineJoiner {
@@ -72,7 +72,12 @@ impl PartialLineJoiner {
         if is_last { self.end(&id, true, collector) } else { Ok(()) }
     }
 
-    fn end(&mut self, id: &Text, has_last: bool, collector: &mut RecordCollector<'_>) -> Result<(), ProtocolError> {
+    fn end(
+        &mut self,
+        id: &SharedText,
+        has_last: bool,
+        collector: &mut RecordCollector<'_>,
+    ) -> Result<(), ProtocolError> {
         let Some((mut record, text)) = self.open.remove(id) else { return Ok(()) };
         if has_last && record.get(self.marks.ordinal).is_none_or(|ordinal| ordinal.as_bytes() == b"1") {
             self.marks.remove(&mut record);
@@ -92,14 +97,14 @@ impl PartialLineJoiner {
 /// Tracks the split lines on a connection whose last part has not arrived.
 #[derive(Debug, Default)]
 pub struct OpenLines {
-    ids: BTreeSet<Text>,
+    ids: BTreeSet<SharedText>,
     /// The number of other messages since the last part.
     others: usize,
 }
 
 impl OpenLines {
     /// Updates the state from the next complete message.
-    pub fn observe(&mut self, framing: Framing, message: &[u8]) {
+    pub fn observe(&mut self, framing: MessageFraming, message: &[u8]) {
         /// Every part but the last is longer than this.
         const PART_BYTES_MIN: usize = 16 << 10;
         /// Give up after this many other messages, because a container that exits mid-line never sends the last part.
@@ -109,13 +114,17 @@ impl OpenLines {
             return;
         }
         let part = match framing {
-            Framing::Forward if IDS[0].find(message).is_some() => {
+            MessageFraming::Forward if IDS[0].find(message).is_some() => {
                 forward::single_record(message).and_then(|record| FLUENT.part(&record))
             }
-            Framing::Journal if IDS[1].find(message).is_some() => {
+            MessageFraming::Journal if IDS[1].find(message).is_some() => {
                 journal::single_record(message).and_then(|record| JOURNAL.part(&record))
             }
-            Framing::Forward | Framing::Journal | Framing::Syslog | Framing::Gelf | Framing::JsonLines => None,
+            MessageFraming::Forward
+            | MessageFraming::Journal
+            | MessageFraming::Syslog
+            | MessageFraming::Gelf
+            | MessageFraming::JsonLines => None,
         };
         self.others = if part.is_some() { 0 } else { self.others + 1 };
         match part {

@@ -4,20 +4,20 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use bytes::Bytes;
-use millpond_base::time::TimeContext;
+use millpond_base::time::TimestampDefaults;
 use serde::de::{Deserialize, DeserializeSeed, Deserializer, Error as _, SeqAccess, Visitor};
 
 use super::{ProtocolError, RejectionReason};
-use crate::json::{Document, members, quote_non_finite};
+use crate::json::{JsonObjectMembers, members, quote_non_finite};
 use crate::normalize::time_of_value;
 
 /// Parses `bytes` as a single object.
-pub(super) fn read(bytes: &Bytes) -> Result<Document, RejectionReason> {
-    Document::read(bytes).ok_or(RejectionReason::Malformed)
+pub(super) fn read(bytes: &Bytes) -> Result<JsonObjectMembers, RejectionReason> {
+    JsonObjectMembers::read(bytes).ok_or(RejectionReason::Malformed)
 }
 
 /// Removes and returns the timestamp of a protocol's envelope. An unusable one is left in place.
-pub(super) fn take_time(envelope: &mut Document, name: &str, time_context: &TimeContext) -> Option<i64> {
+pub(super) fn take_time(envelope: &mut JsonObjectMembers, name: &str, time_context: &TimestampDefaults) -> Option<i64> {
     let at = envelope.position(name)?;
     let time = time_of_value(envelope.0[at].1.text.as_str(), time_context);
     let nanos = time.in_order(time.likely_order())?;
@@ -75,7 +75,7 @@ pub(super) fn each<'j, T: Deserialize<'j>>(
 /// Calls `take` for each document in a body. The body is an array of documents or a sequence of them, optionally separated by whitespace.
 pub(super) fn each_document(
     body: &Bytes,
-    mut take: impl FnMut(Result<Document, RejectionReason>) -> Result<(), ProtocolError>,
+    mut take: impl FnMut(Result<JsonObjectMembers, RejectionReason>) -> Result<(), ProtocolError>,
 ) -> Result<(), ProtocolError> {
     let body = super::validate::text(body, 0..body.len());
     let json = body.as_str().trim_start_matches('\u{feff}');

@@ -11,12 +11,12 @@
 use bytes::Bytes;
 use millpond_base::label::Labels;
 use millpond_base::limits::{BULK_ITEMS_MAX, BULK_NAME_BYTES_MAX};
-use millpond_base::record::Text;
+use millpond_base::record::SharedText;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::collector::RecordCollector;
 use super::{ProtocolError, RejectionReason, document};
-use crate::json::Document;
+use crate::json::JsonObjectMembers;
 use crate::normalize::RawRecord;
 
 /// The action of a bulk item.
@@ -43,7 +43,7 @@ impl BulkAction {
         }
     }
 
-    fn of(name: &Text) -> Option<Self> {
+    fn of(name: &SharedText) -> Option<Self> {
         [Self::Create, Self::Index, Self::Update, Self::Delete]
             .into_iter()
             .find(|action| action.name() == name.as_str())
@@ -66,26 +66,26 @@ pub enum BulkOutcome {
 pub struct BulkItem {
     pub action: BulkAction,
     /// The index name, or empty if there is none.
-    pub index: Text,
+    pub index: SharedText,
     /// The ID supplied by the client.
-    pub id: Option<Text>,
+    pub id: Option<SharedText>,
     pub outcome: BulkOutcome,
     /// The labels of the item's stream, if it was accepted and has no deduplication key of its own.
     pub stream: Option<Labels>,
 }
 
 impl BulkItem {
-    fn new(action: BulkAction, index: Option<Text>, id: Option<Text>) -> Result<Self, &'static str> {
+    fn new(action: BulkAction, index: Option<SharedText>, id: Option<SharedText>) -> Result<Self, &'static str> {
         if index.iter().chain(&id).any(|name| name.len() > BULK_NAME_BYTES_MAX) {
             return Err("`_index` or `_id` is too long");
         }
-        let own = |text: Text| Text::from(text.as_str());
+        let own = |text: SharedText| SharedText::from(text.as_str());
         let id = id.filter(|id| !id.is_empty()).map(own);
         Ok(Self { action, index: index.map(own).unwrap_or_default(), id, outcome: BulkOutcome::Accepted, stream: None })
     }
 
     fn read(line: &Bytes, collector: &RecordCollector<'_>) -> Result<Self, &'static str> {
-        let members = Document::read(line).unwrap_or_default().0;
+        let members = JsonObjectMembers::read(line).unwrap_or_default().0;
         let named = members.iter().find_map(|(name, value)| Some((BulkAction::of(name)?, value.members()?)));
         let (action, mut about) = named.ok_or("expected an action such as {\"create\":{}}")?;
         Self::new(action, about.take_text("_index").or_else(|| collector.options.get("index")), about.take_text("_id"))
@@ -125,17 +125,17 @@ impl BulkItem {
     }
 }
 
-fn upserted(mut update: Document) -> Option<Document> {
+fn upserted(mut update: JsonObjectMembers) -> Option<JsonObjectMembers> {
     update.take_text("doc_as_upsert").filter(|flag| flag.as_bytes() == b"true")?;
     update.take("doc")?.members()
 }
 
 /// Strips a date suffix, turning `logs-2026.12.21` into `logs`, so that the service name stays the same from day to day.
-fn strip_date_suffix(index: &Text) -> Text {
+fn strip_date_suffix(index: &SharedText) -> SharedText {
     let name = index.as_str();
     let dated = name.trim_end_matches(|character: char| character.is_ascii_digit() || ".-_".contains(character)).len();
     let end = name[dated..].find(['-', '_']).map(|at| dated + at).filter(|end| *end > 0 && name.len() - end > 5);
-    end.map_or_else(|| index.clone(), |end| Text::within(index.buffer(), &name[..end]))
+    end.map_or_else(|| index.clone(), |end| SharedText::within(index.buffer(), &name[..end]))
 }
 
 pub(super) fn bulk(body: &Bytes, collector: &mut RecordCollector<'_>) -> Result<Vec<BulkItem>, ProtocolError> {

@@ -15,14 +15,14 @@
 
 use bytes::Bytes;
 use millpond_base::limits::STREAM_BATCH_BYTES;
-use millpond_base::record::Text;
-use millpond_base::time::{TimeContext, to_nanos};
+use millpond_base::record::SharedText;
+use millpond_base::time::{TimestampDefaults, to_nanos};
 use serde::Serialize;
 
 use super::collector::RecordCollector;
 use super::msgpack::{MsgpackCursor, MsgpackToken, token_header};
 use super::{ProtocolError, RejectionReason, docker, validate};
-use crate::json::{Document, text_in_body};
+use crate::json::{JsonObjectMembers, text_in_body};
 use crate::normalize::{RawRecord, flatten_into, stable_tag};
 
 const INVALID_ENTRY: RejectionReason = RejectionReason::Unreadable("an entry must be a time and a map");
@@ -72,7 +72,7 @@ impl Default for ForwardOptions {
 
 impl ForwardOptions {
     pub(super) fn read(mut cursor: MsgpackCursor<'_>) -> Option<Self> {
-        let mut options = Document::default();
+        let mut options = JsonObjectMembers::default();
         if cursor.peek()? != MsgpackToken::Nil {
             cursor.members(&mut options)?;
         }
@@ -88,7 +88,7 @@ impl ForwardOptions {
 }
 
 struct ForwardMessage<'b> {
-    tag: Text,
+    tag: SharedText,
     mode: ForwardMode,
     /// The message's encoded log entries, which lie between its tag and its options.
     entries: &'b [u8],
@@ -153,11 +153,14 @@ impl<'b> ForwardMessage<'b> {
     }
 
     /// Returns the value for the `tag` label: the Fluent tag without container-specific parts. `first` is the message's first record.
-    fn label(&self, first: &RawRecord) -> Text {
-        text_in_body(self.tag.buffer(), stable_tag(self.tag.as_str(), first.get("container_id").map(Text::as_str)))
+    fn label(&self, first: &RawRecord) -> SharedText {
+        text_in_body(
+            self.tag.buffer(),
+            stable_tag(self.tag.as_str(), first.get("container_id").map(SharedText::as_str)),
+        )
     }
 
-    fn tagged(&self, mut raw_record: RawRecord, label: Text) -> RawRecord {
+    fn tagged(&self, mut raw_record: RawRecord, label: SharedText) -> RawRecord {
         raw_record.field("full_tag", (label.len() < self.tag.len()).then(|| self.tag.clone()));
         raw_record.service = Some(label.clone());
         raw_record.label("tag", Some(label));
@@ -173,8 +176,8 @@ fn unreadable(bytes: &Bytes, why: RejectionReason) -> RawRecord {
 }
 
 /// Reads one Fluent entry, which is a timestamp followed by a map of fields.
-fn entry(cursor: &mut MsgpackCursor<'_>, time_context: &TimeContext) -> Option<RawRecord> {
-    let (mut record, mut metadata) = (Document::default(), Document::default());
+fn entry(cursor: &mut MsgpackCursor<'_>, time_context: &TimestampDefaults) -> Option<RawRecord> {
+    let (mut record, mut metadata) = (JsonObjectMembers::default(), JsonObjectMembers::default());
     let has_metadata = cursor.peek() == Some(MsgpackToken::List(2)) && cursor.next().is_some();
     let mut written = cursor.value()?;
     let time = time(written, time_context);
@@ -203,7 +206,7 @@ fn entry(cursor: &mut MsgpackCursor<'_>, time_context: &TimeContext) -> Option<R
     Some(raw_record)
 }
 
-fn time(mut cursor: MsgpackCursor<'_>, time_context: &TimeContext) -> Option<i64> {
+fn time(mut cursor: MsgpackCursor<'_>, time_context: &TimestampDefaults) -> Option<i64> {
     let number = |bytes: &[u8]| bytes.iter().fold(0, |all, byte| all << 8 | i64::from(*byte));
     match cursor.next()? {
         MsgpackToken::Nil => Some(0),
@@ -243,7 +246,7 @@ pub(super) fn single_record(message: &[u8]) -> Option<RawRecord> {
     let body = Bytes::copy_from_slice(message);
     let message = ForwardMessage::read(MsgpackCursor { body: &body, at: 0 })
         .filter(|message| message.mode == ForwardMode::Single)?;
-    entry(&mut MsgpackCursor { body: &body.slice_ref(message.entries), at: 0 }, &TimeContext::utc(0))
+    entry(&mut MsgpackCursor { body: &body.slice_ref(message.entries), at: 0 }, &TimestampDefaults::utc(0))
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
@@ -252,7 +255,7 @@ fn encode(value: &impl Serialize) -> Vec<u8> {
 
 /// How a listener should process a Fluent forward message.
 #[derive(Debug, PartialEq, Eq)]
-pub enum MessageHandling {
+pub enum FluentMessageHandling {
     /// Store the message in a batch with neighbouring messages.
     Batched,
     /// Store the message separately, then send these bytes as its acknowledgement.
@@ -262,15 +265,15 @@ pub enum MessageHandling {
 }
 
 /// Determines how to process a complete message.
-pub fn handling(message: &[u8]) -> MessageHandling {
+pub fn handling(message: &[u8]) -> FluentMessageHandling {
     if message.len() > STREAM_BATCH_BYTES {
-        return MessageHandling::InPieces;
+        return FluentMessageHandling::InPieces;
     }
     let body = Bytes::copy_from_slice(message);
     match ForwardMessage::read(MsgpackCursor { body: &body, at: 0 }).map(|message| message.options).unwrap_or_default()
     {
-        ForwardOptions { compression: Some(_), has_logs: true, .. } => MessageHandling::InPieces,
-        ForwardOptions { ack, .. } => ack.map_or(MessageHandling::Batched, MessageHandling::Acknowledged),
+        ForwardOptions { compression: Some(_), has_logs: true, .. } => FluentMessageHandling::InPieces,
+        ForwardOptions { ack, .. } => ack.map_or(FluentMessageHandling::Batched, FluentMessageHandling::Acknowledged),
     }
 }
 
@@ -281,7 +284,7 @@ pub fn helo(nonce: &str) -> Vec<u8> {
 
 /// The client's PING response to HELO.
 #[derive(Debug)]
-pub struct Ping {
+pub struct FluentHandshakePing {
     /// The client's host name.
     pub host: Bytes,
     pub salt: Bytes,
@@ -289,7 +292,7 @@ pub struct Ping {
     pub digest: Bytes,
 }
 
-impl Ping {
+impl FluentHandshakePing {
     /// Returns `None` if the message is not a PING.
     pub fn read(message: &Bytes) -> Option<Self> {
         let mut cursor = MsgpackCursor { body: message, at: 0 };

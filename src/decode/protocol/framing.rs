@@ -4,11 +4,11 @@
 
 use millpond_base::limits::{LINE_BYTES_MAX, REQUEST_BYTES_MAX};
 
-use super::{BodyKind, ProtocolError, journal, msgpack, syslog};
+use super::{ProtocolError, RequestBodyFormat, journal, msgpack, syslog};
 
 /// How messages are delimited in each protocol that is received over a TCP stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Framing {
+pub enum MessageFraming {
     /// A syslog message has a length prefix, or ends at a zero byte or at the line break before the next message.
     Syslog,
     /// A GELF message ends at a zero byte or a line break.
@@ -21,23 +21,23 @@ pub enum Framing {
     Journal,
 }
 
-impl Framing {
+impl MessageFraming {
     /// Returns the body format of a batch of complete messages.
-    pub fn kind(self) -> BodyKind {
+    pub fn kind(self) -> RequestBodyFormat {
         match self {
-            Self::Syslog => BodyKind::Syslog,
-            Self::Gelf => BodyKind::Gelf,
-            Self::JsonLines => BodyKind::JsonLines,
-            Self::Forward => BodyKind::Forward,
-            Self::Journal => BodyKind::Journal,
+            Self::Syslog => RequestBodyFormat::Syslog,
+            Self::Gelf => RequestBodyFormat::Gelf,
+            Self::JsonLines => RequestBodyFormat::JsonLines,
+            Self::Forward => RequestBodyFormat::Forward,
+            Self::Journal => RequestBodyFormat::Journal,
         }
     }
 }
 
 /// Finds where each message ends in the bytes received from a TCP connection.
 #[derive(Clone, Debug)]
-pub struct Framer {
-    framing: Framing,
+pub struct MessageFramer {
+    framing: MessageFraming,
     /// The number of bytes of the current message scanned so far.
     seen: usize,
     /// The start of the incomplete journal field or syslog line.
@@ -46,8 +46,8 @@ pub struct Framer {
     open: u64,
 }
 
-impl Framer {
-    pub fn new(framing: Framing) -> Self {
+impl MessageFramer {
+    pub fn new(framing: MessageFraming) -> Self {
         Self { framing, seen: 0, field: 0, open: 1 }
     }
 
@@ -57,20 +57,22 @@ impl Framer {
     /// If the framing is invalid and the stream cannot be resynchronized.
     pub fn next(&mut self, bytes: &[u8]) -> Result<Option<usize>, ProtocolError> {
         let length = match self.framing {
-            Framing::Syslog => match syslog::octet_counted(bytes) {
+            MessageFraming::Syslog => match syslog::octet_counted(bytes) {
                 Some(message) => Some(message.end).filter(|end| *end <= bytes.len()),
                 None => self.lines(bytes),
             },
-            Framing::Gelf => self.gelf(bytes),
-            Framing::JsonLines => self.find(bytes, b'\n', 0).map(|end| end + 1),
-            Framing::Forward => self.value(bytes)?,
-            Framing::Journal => self.entry(bytes)?,
+            MessageFraming::Gelf => self.gelf(bytes),
+            MessageFraming::JsonLines => self.find(bytes, b'\n', 0).map(|end| end + 1),
+            MessageFraming::Forward => self.value(bytes)?,
+            MessageFraming::Journal => self.entry(bytes)?,
         };
         let length = match (length.unwrap_or(bytes.len()) > REQUEST_BYTES_MAX, self.framing) {
             (false, _) => length,
             // Split an oversized message and treat the rest as another message. Failing here would lose everything that follows.
-            (true, Framing::Syslog | Framing::Gelf | Framing::JsonLines) => Some(REQUEST_BYTES_MAX),
-            (true, Framing::Forward | Framing::Journal) => {
+            (true, MessageFraming::Syslog | MessageFraming::Gelf | MessageFraming::JsonLines) => {
+                Some(REQUEST_BYTES_MAX)
+            }
+            (true, MessageFraming::Forward | MessageFraming::Journal) => {
                 return Err(ProtocolError::TooLarge { what: "bytes in a message", bound: REQUEST_BYTES_MAX });
             }
         };
@@ -83,7 +85,7 @@ impl Framer {
     /// Returns the length of the pending syslog message, assuming that no continuation line follows. Only a pause in the stream can confirm
     /// that.
     pub fn if_not_continued(&self) -> Option<usize> {
-        (self.framing == Framing::Syslog && self.field > 0).then_some(self.field)
+        (self.framing == MessageFraming::Syslog && self.field > 0).then_some(self.field)
     }
 
     /// Finds the end of a syslog message and its continuation lines. A line that would make it too long starts a new record.

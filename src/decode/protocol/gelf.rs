@@ -15,18 +15,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millpond_base::limits::{GELF_CHUNKS_BYTES, GELF_CHUNKS_MAX, GELF_CHUNKS_WITHIN, READ_BYTES_MAX};
-use millpond_base::record::Text;
+use millpond_base::record::SharedText;
 
 use super::collector::RecordCollector;
 use super::document::{self, each_document, take_time};
-use super::{BodyKind, ContentEncoding, Framer, Framing, ProtocolError, RejectionReason, decompress_body, validate};
-use crate::json::Document;
+use super::{
+    ContentEncoding, MessageFramer, MessageFraming, ProtocolError, RejectionReason, RequestBodyFormat, decompress_body,
+    validate,
+};
+use crate::json::JsonObjectMembers;
 use crate::normalize::RawRecord;
 
 /// The bytes of memory counted for each buffered GELF chunk, in addition to its data.
 const CHUNK_OVERHEAD: usize = 512;
 
-fn raw_record(mut message: Document, collector: &RecordCollector<'_>) -> Result<RawRecord, RejectionReason> {
+fn raw_record(mut message: JsonObjectMembers, collector: &RecordCollector<'_>) -> Result<RawRecord, RejectionReason> {
     let text = ["short_message", "message", "full_message"].into_iter().find(|name| message.get(name).is_some());
     // If there is no message field, the whole object becomes the line.
     let text =
@@ -46,7 +49,7 @@ fn raw_record(mut message: Document, collector: &RecordCollector<'_>) -> Result<
             if let Some(bare) =
                 name.as_str().strip_prefix('_').filter(|bare| !(bare.is_empty() || has_level && *bare == "level"))
             {
-                *name = Text::within(name.buffer(), bare);
+                *name = SharedText::within(name.buffer(), bare);
             }
         }
     }
@@ -60,7 +63,7 @@ pub(super) fn decode(body: &Bytes, collector: &mut RecordCollector<'_>) -> Resul
             collector.add(message.and_then(|message| raw_record(message, collector))).map(drop)
         });
     }
-    let (mut framer, mut rest) = (Framer::new(Framing::Gelf), &body[..]);
+    let (mut framer, mut rest) = (MessageFramer::new(MessageFraming::Gelf), &body[..]);
     while !rest.is_empty() {
         let (frame, after) = rest.split_at(framer.next(rest)?.unwrap_or(rest.len()));
         let message = frame.strip_suffix(b"\0").unwrap_or(frame).trim_ascii_end();
@@ -80,10 +83,10 @@ pub(super) fn decode(body: &Bytes, collector: &mut RecordCollector<'_>) -> Resul
     Ok(())
 }
 
-type MessageId = (IpAddr, [u8; 8]);
+type GelfMessageId = (IpAddr, [u8; 8]);
 
 #[derive(Debug)]
-struct PartialMessage {
+struct PartialGelfMessage {
     since: Duration,
     chunks: BTreeMap<u8, Bytes>,
 }
@@ -91,8 +94,8 @@ struct PartialMessage {
 /// Reassembles GELF messages from the datagrams of one listener.
 #[derive(Debug, Default)]
 pub struct GelfReassembler {
-    partial: BTreeMap<MessageId, PartialMessage>,
-    by_age: std::collections::BTreeSet<(Duration, MessageId)>,
+    partial: BTreeMap<GelfMessageId, PartialGelfMessage>,
+    by_age: std::collections::BTreeSet<(Duration, GelfMessageId)>,
     bytes: usize,
     lost: u64,
 }
@@ -121,7 +124,7 @@ impl GelfReassembler {
         };
         let mut left = READ_BYTES_MAX;
         let mut reserve_memory = |more| left.checked_sub(more).map(|rest| left = rest).is_some();
-        match decompress_body(BodyKind::Gelf, encoding, whole.into(), &mut reserve_memory) {
+        match decompress_body(RequestBodyFormat::Gelf, encoding, whole.into(), &mut reserve_memory) {
             Err(ProtocolError::OutOfMemory) => {
                 Err(ProtocolError::TooLarge { what: "bytes in a message", bound: READ_BYTES_MAX })
             }
@@ -142,7 +145,8 @@ impl GelfReassembler {
             return Err(ProtocolError::Corrupt { encoding: "GELF", what: "invalid chunk header".to_owned() });
         };
         let id = (from, id);
-        let partial = self.partial.entry(id).or_insert_with(|| PartialMessage { since: now, chunks: BTreeMap::new() });
+        let partial =
+            self.partial.entry(id).or_insert_with(|| PartialGelfMessage { since: now, chunks: BTreeMap::new() });
         self.by_age.insert((partial.since, id));
         partial.chunks.entry(number).or_insert_with(|| {
             self.bytes += data.len() + CHUNK_OVERHEAD;
@@ -151,8 +155,8 @@ impl GelfReassembler {
         Ok(partial.chunks.keys().copied().eq(0..count).then(|| self.end(id).concat()))
     }
 
-    fn end(&mut self, id: MessageId) -> Vec<Bytes> {
-        let Some(PartialMessage { since, chunks }) = self.partial.remove(&id) else { return Vec::new() };
+    fn end(&mut self, id: GelfMessageId) -> Vec<Bytes> {
+        let Some(PartialGelfMessage { since, chunks }) = self.partial.remove(&id) else { return Vec::new() };
         self.by_age.remove(&(since, id));
         self.bytes -= chunks.values().map(|data| data.len() + CHUNK_OVERHEAD).sum::<usize>();
         chunks.into_values().collect()

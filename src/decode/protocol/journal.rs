@@ -13,7 +13,7 @@ use millpond_base::limits::REQUEST_BYTES_MAX;
 
 use super::collector::RecordCollector;
 use super::{ProtocolError, docker, validate};
-use crate::json::Document;
+use crate::json::JsonObjectMembers;
 use crate::json::JsonText;
 use crate::normalize::{RawRecord, in_likely_unit};
 
@@ -48,7 +48,7 @@ pub(super) fn field(bytes: &[u8], line: usize) -> Result<Option<JournalField>, P
     }
 }
 
-fn raw_record(mut entry: Document, now: i64) -> RawRecord {
+fn raw_record(mut entry: JsonObjectMembers, now: i64) -> RawRecord {
     let written = entry.take_text("__REALTIME_TIMESTAMP");
     let time = written.as_ref().and_then(|micros| micros.as_str().parse::<i64>().ok()?.checked_mul(1_000));
     entry.0.retain(|(name, _)| !name.as_bytes().starts_with(b"__"));
@@ -81,8 +81,11 @@ pub(super) fn single_record(entry: &[u8]) -> Option<RawRecord> {
     record
 }
 
-fn each_entry(body: &Bytes, mut take: impl FnMut(Document) -> Result<(), ProtocolError>) -> Result<(), ProtocolError> {
-    let (mut at, mut entry) = (0, Document::default());
+fn each_entry(
+    body: &Bytes,
+    mut take: impl FnMut(JsonObjectMembers) -> Result<(), ProtocolError>,
+) -> Result<(), ProtocolError> {
+    let (mut at, mut entry) = (0, JsonObjectMembers::default());
     while at <= body.len() {
         if body.get(at).is_none_or(|byte| *byte == b'\n') {
             if !entry.0.is_empty() {

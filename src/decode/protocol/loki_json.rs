@@ -16,7 +16,7 @@ use std::fmt;
 use bytes::Bytes;
 use millpond_base::label::Labels;
 use millpond_base::limits::METADATA_FIELDS_MAX;
-use millpond_base::record::{Record, Text};
+use millpond_base::record::{Record, SharedText};
 use millpond_base::time::parse_rfc3339;
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
@@ -89,9 +89,9 @@ macro_rules! seed {
 }
 
 /// Wraps a serde `DeserializeSeed` to yield `None` for JSON `null`.
-struct Nullable<S>(S);
+struct NullableSeed<S>(S);
 
-impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Nullable<S> {
+impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for NullableSeed<S> {
     type Value = Option<S::Value>;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
@@ -99,7 +99,7 @@ impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Nullable<S> {
     }
 }
 
-impl<'de, S: DeserializeSeed<'de>> Visitor<'de> for Nullable<S> {
+impl<'de, S: DeserializeSeed<'de>> Visitor<'de> for NullableSeed<S> {
     type Value = Option<S::Value>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -129,10 +129,10 @@ impl<'de> Visitor<'de> for PushVisitor<'_, '_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
         let mut has_streams = false;
-        while let Some(name) = fields.next_key::<Name<'_>>()? {
+        while let Some(name) = fields.next_key::<BorrowedJsonKey<'_>>()? {
             if name.0 == "streams" {
                 has_streams = true;
-                fields.next_value_seed(Nullable(StreamsVisitor(self.0)))?;
+                fields.next_value_seed(NullableSeed(StreamsVisitor(self.0)))?;
             } else {
                 fields.next_value_seed(SkipValue { depth: 1 })?;
             }
@@ -142,7 +142,7 @@ impl<'de> Visitor<'de> for PushVisitor<'_, '_> {
 }
 
 #[derive(Deserialize)]
-struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
+struct BorrowedJsonKey<'a>(#[serde(borrow)] Cow<'a, str>);
 
 struct StreamsVisitor<'r, 'a>(&'r mut PushDecoder<'a>);
 
@@ -156,7 +156,7 @@ impl<'de> Visitor<'de> for StreamsVisitor<'_, '_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut streams: A) -> Result<(), A::Error> {
-        while let Some(stream) = streams.next_element_seed(Nullable(StreamVisitor(&mut *self.0)))? {
+        while let Some(stream) = streams.next_element_seed(NullableSeed(StreamVisitor(&mut *self.0)))? {
             if stream.is_none() {
                 // A null stream still gets a number, so that errors refer to later streams by their position in the body.
                 let numbered = self.0.validator.stream();
@@ -185,21 +185,21 @@ impl<'de> Visitor<'de> for StreamVisitor<'_, '_> {
         let (mut labels, mut has_values) =
             (validate::labels::<&str, &str>(&[]).map_err(|reason| (reason, None)), false);
         let mut records = PendingRecords { stream, read: 0, accepted: Vec::new() };
-        while let Some(name) = fields.next_key::<Name<'_>>()? {
+        while let Some(name) = fields.next_key::<BorrowedJsonKey<'_>>()? {
             match &*name.0 {
                 "stream" => {
                     let pairs = fields.next_value_seed(FieldsVisitor { body: decoder.body, depth: 3 })?;
                     labels = validate::labels(&pairs).map_err(|reason| (reason, None));
                 }
                 "labels" => {
-                    if let Some(Name(text)) = fields.next_value()? {
+                    if let Some(BorrowedJsonKey(text)) = fields.next_value()? {
                         labels = labels_of_text(&text);
                     }
                 }
                 name @ ("values" | "entries") => {
                     has_values = true;
                     let tuples = name == "values";
-                    fields.next_value_seed(Nullable(EntriesVisitor { decoder, records: &mut records, tuples }))?;
+                    fields.next_value_seed(NullableSeed(EntriesVisitor { decoder, records: &mut records, tuples }))?;
                 }
                 _ => fields.next_value_seed(SkipValue { depth: 3 })?,
             }
@@ -250,9 +250,9 @@ impl<'de> Visitor<'de> for EntriesVisitor<'_, '_, '_> {
         let Self { decoder, records, tuples } = self;
         loop {
             let found = if tuples {
-                entries.next_element_seed(Nullable(TupleVisitor(&mut *decoder)))?
+                entries.next_element_seed(NullableSeed(LokiEntryTupleVisitor(&mut *decoder)))?
             } else {
-                entries.next_element_seed(Nullable(EntryVisitor(&mut *decoder)))?
+                entries.next_element_seed(NullableSeed(EntryVisitor(&mut *decoder)))?
             };
             let Some(entry) = found else { return Ok(()) };
             records.read += 1;
@@ -264,14 +264,14 @@ impl<'de> Visitor<'de> for EntriesVisitor<'_, '_, '_> {
     }
 }
 
-type ParsedEntry = (SentTimestamp, Text, MetadataBuilder);
+type ParsedEntry = (SentTimestamp, SharedText, MetadataBuilder);
 
 /// A serde visitor for a Loki entry `["<ns>", "line"]`, with an optional metadata object as the third item.
-struct TupleVisitor<'r, 'a>(&'r mut PushDecoder<'a>);
+struct LokiEntryTupleVisitor<'r, 'a>(&'r mut PushDecoder<'a>);
 
-seed!(TupleVisitor, ParsedEntry, deserialize_seq);
+seed!(LokiEntryTupleVisitor, ParsedEntry, deserialize_seq);
 
-impl<'de> Visitor<'de> for TupleVisitor<'_, '_> {
+impl<'de> Visitor<'de> for LokiEntryTupleVisitor<'_, '_> {
     type Value = ParsedEntry;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -279,9 +279,10 @@ impl<'de> Visitor<'de> for TupleVisitor<'_, '_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<ParsedEntry, A::Error> {
-        let nanos = items.next_element_seed(NanosVisitor)?.ok_or_else(|| Error::invalid_length(0, &self))?;
+        let nanos = items.next_element_seed(NanosTimestampVisitor)?.ok_or_else(|| Error::invalid_length(0, &self))?;
         let line = items.next_element_seed(self.0.text(5))?;
-        let line = line.ok_or_else(|| Error::invalid_length(1, &self))?.map_or_else(Text::default, |line| line.text);
+        let line =
+            line.ok_or_else(|| Error::invalid_length(1, &self))?.map_or_else(SharedText::default, |line| line.text);
         let metadata = items.next_element_seed(FieldsVisitor { body: self.0.body, depth: 5 })?.unwrap_or_default();
         if items.next_element_seed(SkipValue { depth: 6 })?.is_some() {
             return Err(Error::invalid_length(4, &self));
@@ -291,9 +292,9 @@ impl<'de> Visitor<'de> for TupleVisitor<'_, '_> {
 }
 
 /// Visits a string of integer nanoseconds. Any other scalar rejects only its own record.
-struct NanosVisitor;
+struct NanosTimestampVisitor;
 
-impl<'de> DeserializeSeed<'de> for NanosVisitor {
+impl<'de> DeserializeSeed<'de> for NanosTimestampVisitor {
     type Value = SentTimestamp;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<SentTimestamp, D::Error> {
@@ -301,7 +302,7 @@ impl<'de> DeserializeSeed<'de> for NanosVisitor {
     }
 }
 
-impl Visitor<'_> for NanosVisitor {
+impl Visitor<'_> for NanosTimestampVisitor {
     type Value = SentTimestamp;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -329,7 +330,7 @@ impl Visitor<'_> for NanosVisitor {
     }
 }
 
-fn metadata_of(fields: Vec<(Text, Text)>) -> MetadataBuilder {
+fn metadata_of(fields: Vec<(SharedText, SharedText)>) -> MetadataBuilder {
     let mut metadata = MetadataBuilder::default();
     fields.into_iter().for_each(|(name, value)| metadata.push(name, value));
     metadata
@@ -342,7 +343,7 @@ struct FieldsVisitor<'a> {
 }
 
 impl<'de> DeserializeSeed<'de> for FieldsVisitor<'_> {
-    type Value = Vec<(Text, Text)>;
+    type Value = Vec<(SharedText, SharedText)>;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
         deserializer.deserialize_any(self)
@@ -350,7 +351,7 @@ impl<'de> DeserializeSeed<'de> for FieldsVisitor<'_> {
 }
 
 impl<'de> Visitor<'de> for FieldsVisitor<'_> {
-    type Value = Vec<(Text, Text)>;
+    type Value = Vec<(SharedText, SharedText)>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object of names and values")
@@ -390,17 +391,19 @@ impl<'de> Visitor<'de> for EntryVisitor<'_, '_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<ParsedEntry, A::Error> {
         let mut stamp = SentTimestamp::Bad(RejectionReason::MissingTimestamp);
-        let mut line = Text::default();
+        let mut line = SharedText::default();
         let mut metadata = MetadataBuilder::default();
-        while let Some(name) = fields.next_key::<Name<'_>>()? {
+        while let Some(name) = fields.next_key::<BorrowedJsonKey<'_>>()? {
             match &*name.0 {
                 "ts" | "timestamp" => {
-                    if let Some(Name(text)) = fields.next_value()? {
+                    if let Some(BorrowedJsonKey(text)) = fields.next_value()? {
                         stamp = parse_rfc3339(&text)
                             .map_or(SentTimestamp::Bad(RejectionReason::InvalidTimestamp), SentTimestamp::At);
                     }
                 }
-                "line" => line = fields.next_value_seed(self.0.text(5))?.map_or_else(Text::default, |line| line.text),
+                "line" => {
+                    line = fields.next_value_seed(self.0.text(5))?.map_or_else(SharedText::default, |line| line.text)
+                }
                 "structuredMetadata" => {
                     metadata = metadata_of(fields.next_value_seed(FieldsVisitor { body: self.0.body, depth: 5 })?);
                 }

@@ -15,7 +15,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use millpond_base::label::Labels;
 use millpond_base::limits::REQUEST_RECORDS_MAX;
-use millpond_base::record::{Record, Text};
+use millpond_base::record::{Record, SharedText};
 use millpond_base::time::to_nanos;
 
 use super::label_text::parse_labels;
@@ -71,7 +71,7 @@ fn entry(
     at: BodyPosition,
 ) -> Result<Option<Record>, ProtocolError> {
     let mut stamp = SentTimestamp::Bad(RejectionReason::MissingTimestamp);
-    let mut line = Text::default();
+    let mut line = SharedText::default();
     let mut metadata = MetadataBuilder::default();
     for field in ProtobufFields::new(body, message.clone()) {
         match field? {
@@ -99,8 +99,8 @@ fn timestamp(body: &[u8], message: Range<usize>) -> Result<SentTimestamp, Protoc
     Ok(to_nanos(seconds, nanos).map_or(SentTimestamp::Bad(RejectionReason::InvalidTimestamp), SentTimestamp::Nanos))
 }
 
-fn pair(body: &Bytes, message: Range<usize>) -> Result<(Text, Text), ProtocolError> {
-    let (mut name, mut text) = (Text::default(), Text::default());
+fn pair(body: &Bytes, message: Range<usize>) -> Result<(SharedText, SharedText), ProtocolError> {
+    let (mut name, mut text) = (SharedText::default(), SharedText::default());
     for field in ProtobufFields::new(body, message.clone()) {
         match field? {
             (1, value) => name = validate::text(body, bytes(value, &message)?),

@@ -1,7 +1,7 @@
 //! Decodes ingest requests into records. `decompress_body` decompresses a body, and `decode` parses it and validates each record against `limits`.
 //!
 //! An unreadable body is a [`ProtocolError`]. In a Loki push or on the native route, a record that exceeds a limit is rejected with a
-//! [`RecordRejection`], and the other records are accepted. Senders of other protocols cannot handle rejections, so their records get a [`Repair`].
+//! [`RecordRejection`], and the other records are accepted. Senders of other protocols cannot handle rejections, so their records get a [`RecordRepair`].
 //! Routing records and encoding responses are handled elsewhere.
 
 mod chunk;
@@ -34,17 +34,17 @@ use std::fmt;
 
 use bytes::Bytes;
 
-pub use self::chunk::{FluentChunk, MessageScanner};
+pub use self::chunk::{FluentChunk, FluentMessageScanner};
 use self::collector::RecordCollector;
-pub use self::decompress::{ContentEncoding, ReserveMemory, decompress_body};
+pub use self::decompress::{ContentEncoding, MemoryReservationCallback, decompress_body};
 pub use self::docker::OpenLines;
 pub use self::elasticsearch::{BulkAction, BulkItem, BulkOutcome};
-pub use self::framing::{Framer, Framing};
+pub use self::framing::{MessageFramer, MessageFraming};
 pub use self::gelf::GelfReassembler;
 pub use self::label_text::{LabelTextError, parse_labels};
 pub use self::options::{DecodeOptions, TimeSettings};
 use self::validate::RecordValidator;
-use crate::normalize::Repair;
+use crate::normalize::RecordRepair;
 use crate::reader::InputFormat;
 use millpond_base::class::ErrorClass;
 use millpond_base::limits::{
@@ -65,7 +65,7 @@ pub const DECODING_VERSION: u64 = 2;
 
 /// The protocol and format of a request body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BodyKind {
+pub enum RequestBodyFormat {
     /// A snappy-compressed Loki `PushRequest` in protobuf.
     LokiProtobuf,
     /// A Loki push in JSON.
@@ -102,7 +102,7 @@ pub enum BodyKind {
     JsonLines,
 }
 
-impl BodyKind {
+impl RequestBodyFormat {
     /// Selects the format of an OTLP/HTTP request by its `Content-Type`, which must be JSON or protobuf.
     pub fn of_otlp(content_type: Option<&str>) -> Result<Self, ProtocolError> {
         match media_type(content_type)?.to_ascii_lowercase().as_str() {
@@ -188,14 +188,14 @@ pub struct DecodedRequest {
     /// replaced. A retry with a different hash counts as a new request. It is 0 if the first release decodes the body to the same records.
     pub decisions_hash: u64,
     /// Records with their own deduplication key. They count as accepted but are not in `streams`.
-    pub keyed: Vec<KeyedRecord>,
+    pub keyed: Vec<RecordWithDedupKey>,
     /// The per-item results, for protocols whose response lists every item.
     pub items: Vec<BulkItem>,
 }
 
 /// A record that is deduplicated by its own key, across requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyedRecord {
+pub struct RecordWithDedupKey {
     /// The index of the record's bulk item in `DecodedRequest::items`.
     pub item: usize,
     pub key: String,
@@ -213,7 +213,7 @@ pub struct RecordRejections {
     /// The number of accepted records with an unparseable timestamp. They get the arrival time and keep the original as a field.
     pub invalid_timestamps: usize,
     /// The number of repaired records, by reason.
-    pub repairs: BTreeMap<Repair, usize>,
+    pub repairs: BTreeMap<RecordRepair, usize>,
 }
 
 impl RecordRejections {
@@ -457,7 +457,7 @@ pub enum ProtocolError {
 
 /// The HTTP status for a [`ProtocolError`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ErrorStatus {
+pub enum ProtocolErrorStatus {
     /// 400 Bad Request.
     Malformed,
     /// 413 Content Too Large.
@@ -472,15 +472,15 @@ pub enum ErrorStatus {
 
 impl ProtocolError {
     /// Returns the HTTP status to respond with.
-    pub fn status(&self) -> ErrorStatus {
+    pub fn status(&self) -> ProtocolErrorStatus {
         match self {
             Self::Corrupt { .. } | Self::Protobuf { .. } | Self::Json { .. } | Self::NoContentType => {
-                ErrorStatus::Malformed
+                ProtocolErrorStatus::Malformed
             }
-            Self::TooLarge { .. } => ErrorStatus::TooLarge,
-            Self::RateLimited { .. } => ErrorStatus::RateLimited,
-            Self::OutOfMemory => ErrorStatus::OutOfMemory,
-            Self::UnknownContentType { .. } | Self::UnknownEncoding { .. } => ErrorStatus::UnsupportedType,
+            Self::TooLarge { .. } => ProtocolErrorStatus::TooLarge,
+            Self::RateLimited { .. } => ProtocolErrorStatus::RateLimited,
+            Self::OutOfMemory => ProtocolErrorStatus::OutOfMemory,
+            Self::UnknownContentType { .. } | Self::UnknownEncoding { .. } => ProtocolErrorStatus::UnsupportedType,
         }
     }
 
@@ -496,29 +496,31 @@ impl ProtocolError {
 
 /// Decodes a body returned by [`decompress_body`]. Lines that need no unescaping are slices of the body.
 pub fn decode(
-    kind: BodyKind,
+    kind: RequestBodyFormat,
     body: &Bytes,
     bounds: &TimestampBounds,
     options: &DecodeOptions,
 ) -> Result<DecodedRequest, ProtocolError> {
     let (mut collector, mut items) = (RecordCollector::new(bounds, options), Vec::new());
     match kind {
-        BodyKind::LokiProtobuf => return loki_protobuf::decode(body, RecordValidator::new(bounds, options.lenient)),
-        BodyKind::LokiJson => return loki_json::decode(body, bounds, options.lenient),
-        BodyKind::Json => return records::decode(InputFormat::Json, body, bounds, options),
-        BodyKind::Records => return records::decode(InputFormat::FromFirstRecord, body, bounds, options),
-        BodyKind::OtlpProtobuf | BodyKind::OtlpGrpc => otlp::protobuf::decode(body, &mut collector)?,
-        BodyKind::OtlpJson => otlp::json::decode(body, &mut collector)?,
-        BodyKind::Bulk => items = elasticsearch::bulk(body, &mut collector)?,
-        BodyKind::Document => items = elasticsearch::single(body, &mut collector)?,
-        BodyKind::Splunk => splunk::events(body, &mut collector)?,
-        BodyKind::SplunkRaw => splunk::raw(body, &mut collector)?,
-        BodyKind::Datadog => datadog::decode(body, &mut collector)?,
-        BodyKind::Gelf => gelf::decode(body, &mut collector)?,
-        BodyKind::Journal => journal::decode(body, &mut collector)?,
-        BodyKind::Syslog => syslog::decode(body, &mut collector)?,
-        BodyKind::Forward => forward::decode(body, &mut collector)?,
-        BodyKind::JsonLines => json_lines::decode(body, &mut collector)?,
+        RequestBodyFormat::LokiProtobuf => {
+            return loki_protobuf::decode(body, RecordValidator::new(bounds, options.lenient));
+        }
+        RequestBodyFormat::LokiJson => return loki_json::decode(body, bounds, options.lenient),
+        RequestBodyFormat::Json => return records::decode(InputFormat::Json, body, bounds, options),
+        RequestBodyFormat::Records => return records::decode(InputFormat::FromFirstRecord, body, bounds, options),
+        RequestBodyFormat::OtlpProtobuf | RequestBodyFormat::OtlpGrpc => otlp::protobuf::decode(body, &mut collector)?,
+        RequestBodyFormat::OtlpJson => otlp::json::decode(body, &mut collector)?,
+        RequestBodyFormat::Bulk => items = elasticsearch::bulk(body, &mut collector)?,
+        RequestBodyFormat::Document => items = elasticsearch::single(body, &mut collector)?,
+        RequestBodyFormat::Splunk => splunk::events(body, &mut collector)?,
+        RequestBodyFormat::SplunkRaw => splunk::raw(body, &mut collector)?,
+        RequestBodyFormat::Datadog => datadog::decode(body, &mut collector)?,
+        RequestBodyFormat::Gelf => gelf::decode(body, &mut collector)?,
+        RequestBodyFormat::Journal => journal::decode(body, &mut collector)?,
+        RequestBodyFormat::Syslog => syslog::decode(body, &mut collector)?,
+        RequestBodyFormat::Forward => forward::decode(body, &mut collector)?,
+        RequestBodyFormat::JsonLines => json_lines::decode(body, &mut collector)?,
     }
     Ok(DecodedRequest { items, ..collector.finish() })
 }

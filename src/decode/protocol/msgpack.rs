@@ -4,12 +4,12 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use millpond_base::limits::JSON_DEPTH_MAX;
-use millpond_base::record::Text;
+use millpond_base::record::SharedText;
 use rmp::Marker;
 
 use super::validate;
 use crate::json::JsonText;
-use crate::json::{Document, JsonBuilder};
+use crate::json::{JsonBuilder, JsonObjectMembers};
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum MsgpackToken {
@@ -166,13 +166,13 @@ impl MsgpackCursor<'_> {
         }))
     }
 
-    fn pair(&mut self, depth: usize) -> Option<(Text, Option<JsonText>)> {
+    fn pair(&mut self, depth: usize) -> Option<(SharedText, Option<JsonText>)> {
         // Keys must not nest, because maps used as keys would double their escapes at each level.
         Some((self.any(depth.max(JSON_DEPTH_MAX))?.map(|name| name.text).unwrap_or_default(), self.any(depth)?))
     }
 
     /// Adds the pairs of a map to a document.
-    pub(super) fn members(&mut self, document: &mut Document) -> Option<()> {
+    pub(super) fn members(&mut self, document: &mut JsonObjectMembers) -> Option<()> {
         let MsgpackToken::Map(pairs) = self.next()? else { return None };
         (0..pairs).try_for_each(|_| self.pair(1).map(|(name, value)| document.push(name, value)))
     }

@@ -1,14 +1,14 @@
 //! Settings from the request or listener that apply to all records in a body.
 
-use millpond_base::record::Text;
-use millpond_base::time::Zone;
+use millpond_base::record::SharedText;
+use millpond_base::time::SourceTimeZone;
 use xxhash_rust::xxh3::Xxh3;
 
 /// How a listener treats timestamps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TimeSettings {
     /// The time zone for timestamps that have none.
-    pub zone: Zone,
+    pub zone: SourceTimeZone,
     /// Whether every record gets the arrival time instead of its own timestamp.
     pub arrival_time: bool,
 }
@@ -17,7 +17,7 @@ pub struct TimeSettings {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DecodeOptions {
     /// Default values for records, by their protocol-specific names: `index`, `host`, `sourcetype`.
-    pub defaults: Vec<(&'static str, Text)>,
+    pub defaults: Vec<(&'static str, SharedText)>,
     /// Fields that become labels.
     pub labels: Vec<String>,
     /// The listener's timestamp settings.
@@ -29,7 +29,7 @@ pub struct DecodeOptions {
 
 impl DecodeOptions {
     /// Returns a default value by name.
-    pub fn get(&self, name: &str) -> Option<Text> {
+    pub fn get(&self, name: &str) -> Option<SharedText> {
         self.defaults.iter().find(|(known, _)| *known == name).map(|(_, value)| value.clone())
     }
 

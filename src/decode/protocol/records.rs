@@ -9,16 +9,16 @@
 
 use bytes::Bytes;
 use millpond_base::limits::LINE_BYTES_MAX;
-use millpond_base::record::Text;
-use millpond_base::time::{DateEvidence, TimeContext};
+use millpond_base::record::SharedText;
+use millpond_base::time::{ObservedDateOrders, TimestampDefaults};
 
 use super::streams::StreamGrouper;
 use super::validate::{MetadataBuilder, RecordValidator, SentTimestamp};
 use super::{
     BodyPosition, DecodeOptions, DecodedRequest, ProtocolError, RecordRejection, RejectionReason, TimestampBounds,
 };
-use crate::normalize::{Normalizer, RawRecord, SourceOptions};
-use crate::reader::{InputFormat, LogReader, ReadError, ReadErrorKind, ReadRecord};
+use crate::normalize::{RawRecord, RecordNormalizer, SourceOptions};
+use crate::reader::{InputFormat, LogReader, ReadError, ReadErrorKind, RecordAtLine};
 
 pub(super) fn decode(
     format: InputFormat,
@@ -27,9 +27,9 @@ pub(super) fn decode(
     options: &DecodeOptions,
 ) -> Result<DecodedRequest, ProtocolError> {
     let (mut validator, mut streams) = (RecordValidator::new(acceptance, false), StreamGrouper::default());
-    let time_context = TimeContext { now: acceptance.now, zone: options.times.zone.clone() };
+    let time_context = TimestampDefaults { now: acceptance.now, zone: options.times.zone.clone() };
     let mut normalizer =
-        Normalizer::new(time_context.clone(), SourceOptions { is_explicit: true, ..SourceOptions::default() });
+        RecordNormalizer::new(time_context.clone(), SourceOptions { is_explicit: true, ..SourceOptions::default() });
     let mut date_scanner = Some(LogReader::explicit(format, time_context.clone()));
     let mut reader = LogReader::explicit(format, time_context);
     reader.feed(body.clone());
@@ -39,7 +39,7 @@ pub(super) fn decode(
             Ok(entry) => {
                 if let Some(date_scanner) = date_scanner.take_if(|_| entry.record.time.is_ambiguous()) {
                     normalizer.date_order =
-                        date_scanner.scan_date_order(DateEvidence::default(), [body.clone()].into_iter()).order();
+                        date_scanner.scan_date_order(ObservedDateOrders::default(), [body.clone()].into_iter()).order();
                 }
                 take(&mut validator, &mut streams, &normalizer, entry)?;
             }
@@ -69,8 +69,8 @@ impl From<ReadErrorKind> for RejectionReason {
 fn take(
     validator: &mut RecordValidator<'_>,
     streams: &mut StreamGrouper,
-    normalizer: &Normalizer,
-    entry: ReadRecord,
+    normalizer: &RecordNormalizer,
+    entry: RecordAtLine,
 ) -> Result<(), ProtocolError> {
     let (at, mut raw) = (BodyPosition::Line(entry.line), entry.record);
     if raw.text.len() > LINE_BYTES_MAX {
@@ -95,11 +95,11 @@ fn take(
 
 /// Returns true if the first release may have derived a different service name. It recognized fewer service fields and no nested members.
 fn may_differ_from_first_release(raw: &RawRecord) -> bool {
-    let names_it = |(name, value): &(Text, Text)| {
+    let names_it = |(name, value): &(SharedText, SharedText)| {
         matches!(name.as_bytes(), b"service" | b"app" | b"application" | b"app_name")
             && Some(value) == raw.service.as_ref()
     };
-    let is_object = |(name, value): &(Text, Text)| {
+    let is_object = |(name, value): &(SharedText, SharedText)| {
         value.as_bytes().starts_with(b"{")
             && ["service", "app"].iter().any(|start| name.as_bytes().starts_with(start.as_bytes()))
     };

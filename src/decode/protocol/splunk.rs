@@ -7,17 +7,17 @@
 //! `host`, `index` and `sourcetype` become labels. `source` stays a field, because it is often a file path.
 
 use bytes::Bytes;
-use millpond_base::time::{DateEvidence, ParsedTime};
+use millpond_base::time::{ObservedDateOrders, ParsedTime};
 
 use super::collector::RecordCollector;
 use super::document::{each_document, take_time};
 use super::{DecodeOptions, ProtocolError, RejectionReason};
-use crate::json::Document;
+use crate::json::JsonObjectMembers;
 use crate::normalize::{RawRecord, flatten_into};
-use crate::reader::{InputFormat, LogReader, ReadRecord};
+use crate::reader::{InputFormat, LogReader, RecordAtLine};
 
 /// Adds the metadata from the event's envelope, falling back to the request's defaults.
-fn with_envelope(mut raw_record: RawRecord, mut envelope: Document, preset: &DecodeOptions) -> RawRecord {
+fn with_envelope(mut raw_record: RawRecord, mut envelope: JsonObjectMembers, preset: &DecodeOptions) -> RawRecord {
     let mut value_of = |name| envelope.take_text(name).filter(|value| !value.is_empty()).or_else(|| preset.get(name));
     let (kind, index) = (value_of("sourcetype"), value_of("index"));
     raw_record.service = kind.clone().or_else(|| index.clone());
@@ -35,7 +35,7 @@ fn with_envelope(mut raw_record: RawRecord, mut envelope: Document, preset: &Dec
     raw_record
 }
 
-fn event(mut envelope: Document, collector: &RecordCollector<'_>) -> Result<RawRecord, RejectionReason> {
+fn event(mut envelope: JsonObjectMembers, collector: &RecordCollector<'_>) -> Result<RawRecord, RejectionReason> {
     let event = envelope.take("event").ok_or(RejectionReason::Missing("event"))?;
     let time = take_time(&mut envelope, "time", collector.time_context());
     let mut raw_record = match event.members() {
@@ -62,11 +62,11 @@ pub(super) fn raw(body: &Bytes, collector: &mut RecordCollector<'_>) -> Result<(
         let is_ambiguous = read.as_ref().is_ok_and(|entry| entry.record.time.is_ambiguous());
         if let Some(date_scanner) = date_scanner.take_if(|_| is_ambiguous) {
             collector.normalizer.date_order =
-                date_scanner.scan_date_order(DateEvidence::default(), [body.clone()].into_iter()).order();
+                date_scanner.scan_date_order(ObservedDateOrders::default(), [body.clone()].into_iter()).order();
         }
-        let raw_record = read.map(|ReadRecord { mut record, .. }| {
+        let raw_record = read.map(|RecordAtLine { mut record, .. }| {
             record.fields.append(&mut record.labels);
-            with_envelope(record, Document::default(), collector.options)
+            with_envelope(record, JsonObjectMembers::default(), collector.options)
         });
         collector.add(raw_record.map_err(|refused| refused.why.into())).map(drop)?;
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use millpond_base::label::Labels;
-use millpond_base::record::{StreamRecords, Text};
+use millpond_base::record::{SharedText, StreamRecords};
 
 use super::validate::{self, RecordValidator};
 use super::{DecodedRequest, ProtocolError, RejectionReason};
@@ -27,10 +27,10 @@ impl StreamGrouper {
     pub(super) fn find(
         &mut self,
         validator: &mut RecordValidator<'_>,
-        labels: &[(Text, Text)],
-        service: Option<&Text>,
+        labels: &[(SharedText, SharedText)],
+        service: Option<&SharedText>,
     ) -> Result<Result<usize, RejectionReason>, ProtocolError> {
-        let service = service.map(|service| (Text::from_static(SERVICE_NAME), service.clone()));
+        let service = service.map(|service| (SharedText::from_static(SERVICE_NAME), service.clone()));
         std::mem::swap(&mut self.sent, &mut self.sent_before);
         self.sent.clear();
         for text in labels.iter().chain(&service).flat_map(|(name, value)| [name, value]) {
@@ -64,7 +64,10 @@ impl StreamGrouper {
 }
 
 /// Validates the labels, then sets the service. A service derived from a field does not count toward the label limit.
-fn validate_labels(labels: &[(Text, Text)], service: Option<(Text, Text)>) -> Result<Labels, RejectionReason> {
+fn validate_labels(
+    labels: &[(SharedText, SharedText)],
+    service: Option<(SharedText, SharedText)>,
+) -> Result<Labels, RejectionReason> {
     let labels = validate::labels(labels)?;
     match &service {
         Some((_, value)) => {

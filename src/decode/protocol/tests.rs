@@ -13,7 +13,7 @@ use crate::normalize::SERVICE_NAME;
 /// Loki's push messages, encoded by an independent protobuf implementation.
 mod push {
     #[derive(Clone, PartialEq, prost::Message)]
-    pub(super) struct Request {
+    pub(super) struct ProtoPushRequest {
         #[prost(message, repeated, tag = "1")]
         pub(super) streams: Vec<Stream>,
     }
@@ -23,19 +23,19 @@ mod push {
         #[prost(string, tag = "1")]
         pub(super) labels: String,
         #[prost(message, repeated, tag = "2")]
-        pub(super) entries: Vec<Entry>,
+        pub(super) entries: Vec<ProtoPushEntry>,
         #[prost(uint64, tag = "3")]
         pub(super) hash: u64,
     }
 
     #[derive(Clone, PartialEq, prost::Message)]
-    pub(super) struct Entry {
+    pub(super) struct ProtoPushEntry {
         #[prost(message, optional, tag = "1")]
         pub(super) timestamp: Option<Timestamp>,
         #[prost(string, tag = "2")]
         pub(super) line: String,
         #[prost(message, repeated, tag = "3")]
-        pub(super) metadata: Vec<Pair>,
+        pub(super) metadata: Vec<ProtoLabelPair>,
     }
 
     #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -47,7 +47,7 @@ mod push {
     }
 
     #[derive(Clone, PartialEq, prost::Message)]
-    pub(super) struct Pair {
+    pub(super) struct ProtoLabelPair {
         #[prost(string, tag = "1")]
         pub(super) name: String,
         #[prost(string, tag = "2")]
@@ -57,15 +57,16 @@ mod push {
 
 const NOW: i64 = 1_795_046_400_000_000_000;
 const ACCEPTANCE: TimestampBounds = TimestampBounds { now: NOW, latest: NOW, oldest: None };
-const KINDS: [BodyKind; 3] = [BodyKind::LokiProtobuf, BodyKind::LokiJson, BodyKind::Json];
+const KINDS: [RequestBodyFormat; 3] =
+    [RequestBodyFormat::LokiProtobuf, RequestBodyFormat::LokiJson, RequestBodyFormat::Json];
 
-fn decode(kind: BodyKind, body: impl Into<Vec<u8>>) -> Result<DecodedRequest, ProtocolError> {
+fn decode(kind: RequestBodyFormat, body: impl Into<Vec<u8>>) -> Result<DecodedRequest, ProtocolError> {
     super::decode(kind, &Bytes::from(body.into()), &ACCEPTANCE, &Default::default())
 }
 
 /// Returns an entry with the current time.
-fn entry(line: &str) -> push::Entry {
-    push::Entry { timestamp: Some(stamp(NOW)), line: line.to_string(), metadata: Vec::new() }
+fn entry(line: &str) -> push::ProtoPushEntry {
+    push::ProtoPushEntry { timestamp: Some(stamp(NOW)), line: line.to_string(), metadata: Vec::new() }
 }
 
 /// The year 2000. Much smaller timestamps would be mistaken for another unit.
@@ -76,16 +77,16 @@ fn stamp(timestamp: i64) -> push::Timestamp {
     push::Timestamp { seconds: timestamp.div_euclid(1_000_000_000), nanos }
 }
 
-fn stream(labels: &str, entries: Vec<push::Entry>) -> push::Stream {
+fn stream(labels: &str, entries: Vec<push::ProtoPushEntry>) -> push::Stream {
     push::Stream { labels: labels.to_string(), entries, hash: 7 }
 }
 
 fn protobuf(streams: Vec<push::Stream>) -> Result<DecodedRequest, ProtocolError> {
-    decode(BodyKind::LokiProtobuf, push::Request { streams }.encode_to_vec())
+    decode(RequestBodyFormat::LokiProtobuf, push::ProtoPushRequest { streams }.encode_to_vec())
 }
 
 /// Decodes a push with one entry and valid labels.
-fn decode_entry(entry: push::Entry) -> DecodedRequest {
+fn decode_entry(entry: push::ProtoPushEntry) -> DecodedRequest {
     protobuf(vec![stream("{app=\"x\"}", vec![entry])]).unwrap()
 }
 
@@ -112,13 +113,13 @@ fn push_strategy() -> impl Strategy<Value = GeneratedPush> {
 }
 
 fn sent_as_protobuf(sent: &GeneratedPush) -> Vec<u8> {
-    let entry = |(timestamp, line, metadata): &(i64, String, Vec<(String, String)>)| push::Entry {
+    let entry = |(timestamp, line, metadata): &(i64, String, Vec<(String, String)>)| push::ProtoPushEntry {
         timestamp: Some(stamp(*timestamp)),
         line: line.clone(),
-        metadata: metadata.iter().map(|(n, v)| push::Pair { name: n.clone(), value: v.clone() }).collect(),
+        metadata: metadata.iter().map(|(n, v)| push::ProtoLabelPair { name: n.clone(), value: v.clone() }).collect(),
     };
     let streams = sent.iter().map(|(l, entries)| stream(&l.to_string(), entries.iter().map(entry).collect()));
-    push::Request { streams: streams.collect() }.encode_to_vec()
+    push::ProtoPushRequest { streams: streams.collect() }.encode_to_vec()
 }
 
 fn object<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> serde_json::Value {
@@ -150,22 +151,22 @@ proptest! {
     #[test]
     fn corrupted_push_never_panics(sent in push_strategy(), at: prop::sample::Index, byte: u8, json: bool) {
         let (kind, mut body) = if json {
-            (BodyKind::LokiJson, sent_as_json(&sent))
+            (RequestBodyFormat::LokiJson, sent_as_json(&sent))
         } else {
-            (BodyKind::LokiProtobuf, sent_as_protobuf(&sent))
+            (RequestBodyFormat::LokiProtobuf, sent_as_protobuf(&sent))
         };
         if !body.is_empty() {
             let at = at.index(body.len());
             body[at] = byte;
         }
         let _ = decode(kind, body.clone());
-        let _ = decode(BodyKind::Json, body);
+        let _ = decode(RequestBodyFormat::Json, body);
     }
 
     #[test]
     fn protobuf_and_json_pushes_decode_identically(sent in push_strategy()) {
-        let request = decode(BodyKind::LokiProtobuf, sent_as_protobuf(&sent)).unwrap();
-        prop_assert_eq!(&decode(BodyKind::LokiJson, sent_as_json(&sent)).unwrap(), &request);
+        let request = decode(RequestBodyFormat::LokiProtobuf, sent_as_protobuf(&sent)).unwrap();
+        prop_assert_eq!(&decode(RequestBodyFormat::LokiJson, sent_as_json(&sent)).unwrap(), &request);
         prop_assert!(request.refusals.is_empty() && request.every_record_timed);
         let want: Vec<_> = sent.iter().flat_map(|(_, entries)| entries).collect();
         let found = records(&request);
@@ -188,7 +189,7 @@ proptest! {
         let line = serde_json::json!({
             "ts": timestamp + MILLENNIUM, "msg": message, "extra": extra, "number": number, "labels": {"app": app},
         });
-        let (request, number) = (decode(BodyKind::Json, format!("\n{line}\r\n{line}")).unwrap(), number.to_string());
+        let (request, number) = (decode(RequestBodyFormat::Json, format!("\n{line}\r\n{line}")).unwrap(), number.to_string());
         prop_assert_eq!((request.accepted, request.streams.len()), (2, 1));
         prop_assert_eq!(request.streams[0].labels.get("app"), Some(app.as_str()));
         for record in records(&request) {
@@ -208,11 +209,11 @@ fn lines_are_slices_of_the_body() {
         assert_eq!(line.as_str(), "no escapes here");
         assert!(body.as_ptr_range().contains(&line.as_bytes().as_ptr()), "{kind:?}");
     };
-    let sent = push::Request { streams: vec![stream("{a=\"b\"}", vec![entry("no escapes here")])] };
-    inside(BodyKind::LokiProtobuf, sent.encode_to_vec());
+    let sent = push::ProtoPushRequest { streams: vec![stream("{a=\"b\"}", vec![entry("no escapes here")])] };
+    inside(RequestBodyFormat::LokiProtobuf, sent.encode_to_vec());
     let json = br#"{"streams":[{"stream":{"a":"b"},"values":[["1","no escapes here"]]}]}"#;
-    inside(BodyKind::LokiJson, json.to_vec());
-    inside(BodyKind::Json, br#"{"ts":1,"msg":"no escapes here"}"#.to_vec());
+    inside(RequestBodyFormat::LokiJson, json.to_vec());
+    inside(RequestBodyFormat::Json, br#"{"ts":1,"msg":"no escapes here"}"#.to_vec());
 }
 
 #[test]
@@ -235,9 +236,11 @@ fn timestamps_are_bounded_on_both_sides() {
     let mut at = entry("x");
     let mut reasons_at = |timestamp, oldest| {
         at.timestamp = Some(stamp(timestamp));
-        let body = push::Request { streams: vec![stream("{app=\"x\"}", vec![at.clone()])] }.encode_to_vec();
+        let body = push::ProtoPushRequest { streams: vec![stream("{app=\"x\"}", vec![at.clone()])] }.encode_to_vec();
         let acceptance = TimestampBounds { now: NOW, latest: NOW, oldest };
-        reasons(&super::decode(BodyKind::LokiProtobuf, &body.into(), &acceptance, &Default::default()).unwrap())
+        reasons(
+            &super::decode(RequestBodyFormat::LokiProtobuf, &body.into(), &acceptance, &Default::default()).unwrap(),
+        )
     };
     assert_eq!(reasons_at(NOW + 600_000_000_000, None), []);
     assert_eq!(reasons_at(NOW + 600_000_000_001, None), [RejectionReason::TimestampTooNew]);
@@ -266,8 +269,8 @@ fn oversized_line_is_rejected() {
 #[test]
 fn all_metadata_limits_are_enforced() {
     let with = |pairs: Vec<(String, String)>| {
-        let metadata = pairs.into_iter().map(|(name, value)| push::Pair { name, value }).collect();
-        reasons(&decode_entry(push::Entry { metadata, ..entry("x") }))
+        let metadata = pairs.into_iter().map(|(name, value)| push::ProtoLabelPair { name, value }).collect();
+        reasons(&decode_entry(push::ProtoPushEntry { metadata, ..entry("x") }))
     };
     let many = |count: usize, bytes: usize| (0..count).map(|n| (format!("n{n}"), "v".repeat(bytes))).collect();
     assert_eq!(with(many(METADATA_FIELDS_MAX, 1)), []);
@@ -300,8 +303,8 @@ fn all_label_limits_are_enforced() {
 
 #[test]
 fn invalid_unicode_does_not_reject_a_record() {
-    let mut body =
-        push::Request { streams: vec![stream("{a=\"b\"}", vec![entry("good"), entry("b@d")])] }.encode_to_vec();
+    let mut body = push::ProtoPushRequest { streams: vec![stream("{a=\"b\"}", vec![entry("good"), entry("b@d")])] }
+        .encode_to_vec();
     let at = body.iter().position(|byte| *byte == b'@').unwrap();
     body[at] = 0xff;
     let lines = |kind, body: Vec<u8>| -> Vec<String> {
@@ -309,22 +312,22 @@ fn invalid_unicode_does_not_reject_a_record() {
         assert!(request.refusals.is_empty(), "{}", request.refusals);
         records(&request).iter().map(|record| record.line.as_str().to_owned()).collect()
     };
-    assert_eq!(lines(BodyKind::LokiProtobuf, body), ["good", "b\u{fffd}d"]);
+    assert_eq!(lines(RequestBodyFormat::LokiProtobuf, body), ["good", "b\u{fffd}d"]);
     let json = |line: &[u8]| {
         let values =
             [&b"{\"streams\":[{\"stream\":{\"a\":\"b\"},\"values\":[[\"1\",\"good\"],[\"1\",\""[..], line, b"\"]]}]}"];
-        lines(BodyKind::LokiJson, values.concat())
+        lines(RequestBodyFormat::LokiJson, values.concat())
     };
     assert_eq!(json(b"cut \\ud83d"), ["good", "cut \u{fffd}"]);
     assert_eq!(json("ö\\ud83d\\ude00 \\\\ud83d".as_bytes()), ["good", "ö\u{1f600} \\ud83d"]);
     assert_eq!(json("ö\u{fffd}".as_bytes()), json(&["ö".as_bytes(), b"\xff"].concat()));
-    assert_eq!(lines(BodyKind::Json, b"{\"msg\":\"\xe9\"}\n{\"msg\":\"good\"}".to_vec()), ["é", "good"]);
+    assert_eq!(lines(RequestBodyFormat::Json, b"{\"msg\":\"\xe9\"}\n{\"msg\":\"good\"}".to_vec()), ["é", "good"]);
 }
 
 #[test]
 fn non_string_values_become_text_and_nulls_are_omitted() {
     let body = r#"{"streams":[{"stream":{"e":5,"no":null},"values":[["1","x",{"a":1,"b":null}],["2",7],["3",null],["4",{"c":2}]]}]}"#;
-    let request = decode(BodyKind::LokiJson, body).unwrap();
+    let request = decode(RequestBodyFormat::LokiJson, body).unwrap();
     assert_eq!(request.streams[0].labels.to_string(), "{e=\"5\", service_name=\"unknown_service\"}");
     let lines: Vec<_> = records(&request).iter().map(|record| record.line.as_str().to_owned()).collect();
     assert_eq!(lines, ["x", "7", "", "{\"c\":2}"]);
@@ -335,7 +338,7 @@ fn non_string_values_become_text_and_nulls_are_omitted() {
 fn timestamp_in_the_wrong_unit_is_rejected_and_the_unit_is_named() {
     for (divisor, unit) in [(1_000_000_000, "seconds"), (1_000_000, "milliseconds"), (1_000, "microseconds")] {
         let body = format!("{{\"streams\":[{{\"stream\":{{}},\"values\":[[\"{}\",\"x\"]]}}]}}", NOW / divisor);
-        let request = decode(BodyKind::LokiJson, body).unwrap();
+        let request = decode(RequestBodyFormat::LokiJson, body).unwrap();
         assert_eq!(reasons(&request), [RejectionReason::TimestampUnit(unit)]);
         assert!(request.refusals.to_string().contains(unit), "{}", request.refusals);
     }
@@ -347,21 +350,21 @@ fn a_request_has_a_bounded_number_of_records_and_streams() {
         let mut body = vec![0x0a];
         prost::encoding::encode_varint(count as u64 * 2, &mut body);
         body.extend([0x12, 0x00].repeat(count));
-        decode(BodyKind::LokiProtobuf, body)
+        decode(RequestBodyFormat::LokiProtobuf, body)
     };
     assert_eq!(empty_entries(1_000).unwrap().refusals.total(), 1_000);
     let refused = empty_entries(REQUEST_RECORDS_MAX + 1).unwrap_err();
-    assert_eq!(refused.status(), ErrorStatus::TooLarge);
-    let refused = decode(BodyKind::LokiProtobuf, [0x0a, 0x00].repeat(REQUEST_STREAMS_MAX + 1)).unwrap_err();
-    assert_eq!(refused.status(), ErrorStatus::TooLarge);
+    assert_eq!(refused.status(), ProtocolErrorStatus::TooLarge);
+    let refused = decode(RequestBodyFormat::LokiProtobuf, [0x0a, 0x00].repeat(REQUEST_STREAMS_MAX + 1)).unwrap_err();
+    assert_eq!(refused.status(), ProtocolErrorStatus::TooLarge);
     let streams = vec!["{\"values\":[]}"; REQUEST_STREAMS_MAX + 1].join(",");
     let streams = format!("{{\"streams\":[{streams}]}}");
-    assert_eq!(decode(BodyKind::LokiJson, streams).unwrap_err().status(), ErrorStatus::TooLarge);
+    assert_eq!(decode(RequestBodyFormat::LokiJson, streams).unwrap_err().status(), ProtocolErrorStatus::TooLarge);
 }
 
 #[test]
 fn only_the_first_rejections_are_listed() {
-    let late = push::Entry { timestamp: None, ..entry("x") };
+    let late = push::ProtoPushEntry { timestamp: None, ..entry("x") };
     let request = protobuf(vec![stream("{a=\"b\"}", vec![late; 50])]).unwrap();
     assert_eq!((request.refusals.listed.len(), request.refusals.total()), (REFUSALS_LISTED_MAX, 50));
     assert_eq!(request.refusals.to_string().lines().count(), REFUSALS_LISTED_MAX + 2);
@@ -394,8 +397,9 @@ fn service_name_is_derived_from_labels() {
 #[test]
 fn detected_level_is_added_to_each_record() {
     let level = |labels: &str, metadata: &[(&str, &str)], line: &str| {
-        let pair = |(name, value): &(&str, &str)| push::Pair { name: name.to_string(), value: value.to_string() };
-        let sent = push::Entry { metadata: metadata.iter().map(pair).collect(), ..entry(line) };
+        let pair =
+            |(name, value): &(&str, &str)| push::ProtoLabelPair { name: name.to_string(), value: value.to_string() };
+        let sent = push::ProtoPushEntry { metadata: metadata.iter().map(pair).collect(), ..entry(line) };
         let request = protobuf(vec![stream(labels, vec![sent])]).unwrap();
         let record = records(&request)[0].clone();
         assert_eq!(record.metadata.iter().filter(|(name, _)| name.as_str() == "detected_level").count(), 1);
@@ -420,9 +424,9 @@ fn malformed_protobuf_is_rejected() {
         &[0x0a, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff], // varint overflow
         &[0x0a, 0x04, 0x12, 0x02, 0x0a, 0x7f],                                     // truncated nested field
     ] {
-        let refused = decode(BodyKind::LokiProtobuf, body).unwrap_err();
+        let refused = decode(RequestBodyFormat::LokiProtobuf, body).unwrap_err();
         assert!(matches!(refused, ProtocolError::Protobuf { .. }), "{body:?}: {refused}");
-        assert!(push::Request::decode(body).is_err(), "{body:?}");
+        assert!(push::ProtoPushRequest::decode(body).is_err(), "{body:?}");
     }
 }
 
@@ -434,16 +438,16 @@ fn labels_may_come_after_the_entries() {
     let mut body = vec![0x0a];
     prost::encoding::encode_varint(stream.len() as u64, &mut body);
     body.extend(stream);
-    assert_eq!(decode(BodyKind::LokiProtobuf, body).unwrap().accepted, 1);
+    assert_eq!(decode(RequestBodyFormat::LokiProtobuf, body).unwrap().accepted, 1);
     let json = br#"{"x":[{}],"streams":[{"values":[["1","x"]],"more":{"a":[1]},"stream":{"a":"b"}}]}"#;
-    assert_eq!(decode(BodyKind::LokiJson, &json[..]).unwrap().accepted, 1);
+    assert_eq!(decode(RequestBodyFormat::LokiJson, &json[..]).unwrap().accepted, 1);
 }
 
 #[test]
 fn legacy_json_format_is_decoded() {
     let json =
         br#"{"streams":[{"labels":"{a=\"b\"}","entries":[{"ts":"2026-11-19T00:00:00.5Z","line":"x"},{"line":"y"}]}]}"#;
-    let request = decode(BodyKind::LokiJson, &json[..]).unwrap();
+    let request = decode(RequestBodyFormat::LokiJson, &json[..]).unwrap();
     assert_eq!(records(&request)[0].timestamp, NOW + 500_000_000);
     assert_eq!(reasons(&request), [RejectionReason::MissingTimestamp]);
 }
@@ -466,24 +470,25 @@ fn json_with_the_wrong_structure_is_rejected_with_a_reason() {
         ("{\"streams\":[".to_string(), "EOF"),
         (String::new(), "EOF"),
     ] {
-        let refused = decode(BodyKind::LokiJson, body.clone()).unwrap_err();
-        assert_eq!(refused.status(), ErrorStatus::Malformed);
+        let refused = decode(RequestBodyFormat::LokiJson, body.clone()).unwrap_err();
+        assert_eq!(refused.status(), ProtocolErrorStatus::Malformed);
         assert!(refused.to_string().contains(expected), "{body}: {refused}");
         assert!(refused.to_string().contains("column"), "{body}: {refused}");
     }
-    let request = decode(BodyKind::LokiJson, value("[\"1.5\",\"x\"],[\"-2\",\"y\"]")).unwrap();
+    let request = decode(RequestBodyFormat::LokiJson, value("[\"1.5\",\"x\"],[\"-2\",\"y\"]")).unwrap();
     assert_eq!((request.accepted, reasons(&request)), (1, vec![RejectionReason::InvalidTimestamp]));
 }
 
 #[test]
 fn nesting_is_bounded() {
     let nested = |depth: usize| format!("{}1{}", "[".repeat(depth), "]".repeat(depth));
-    let push = |depth| decode(BodyKind::LokiJson, format!("{{\"streams\":[],\"other\":{}}}", nested(depth)));
+    let push = |depth| decode(RequestBodyFormat::LokiJson, format!("{{\"streams\":[],\"other\":{}}}", nested(depth)));
     assert!(push(JSON_DEPTH_MAX - 1).is_ok());
     for depth in [JSON_DEPTH_MAX, 100, 100_000] {
-        assert_eq!(push(depth).unwrap_err().status(), ErrorStatus::Malformed);
+        assert_eq!(push(depth).unwrap_err().status(), ProtocolErrorStatus::Malformed);
     }
-    let line = |depth| decode(BodyKind::Json, format!("{{\"msg\":\"x\",\"other\":{}}}", nested(depth))).unwrap();
+    let line =
+        |depth| decode(RequestBodyFormat::Json, format!("{{\"msg\":\"x\",\"other\":{}}}", nested(depth))).unwrap();
     assert_eq!(field(records(&line(3))[0], "other"), Some("[[[1]]]"));
     assert!(line(JSON_DEPTH_MAX - 1).refusals.is_empty());
     for depth in [JSON_DEPTH_MAX, 100, 100_000] {
@@ -495,7 +500,7 @@ fn nesting_is_bounded() {
 fn ndjson_rejections_report_line_and_column() {
     let body =
         "{\"msg\":\"good\"}\n\n{\"msg\": bad}\n[]\n{\"msg\":\"x\",\"ts\":\"never\"}\n{\"labels\":{\"a-b\":\"c\"}}";
-    let request = decode(BodyKind::Json, body).unwrap();
+    let request = decode(RequestBodyFormat::Json, body).unwrap();
     assert_eq!((request.accepted, request.refusals.invalid_timestamps), (3, 1));
     let named: Vec<_> =
         request.refusals.listed.iter().map(|refusal| (refusal.at, refusal.column, refusal.reason)).collect();
@@ -512,7 +517,7 @@ fn ndjson_rejections_report_line_and_column() {
 #[test]
 fn format_is_detected_from_the_first_record_without_a_content_type() {
     let lines = |body: &'static str| {
-        let request = decode(BodyKind::Records, body).unwrap();
+        let request = decode(RequestBodyFormat::Records, body).unwrap();
         let lines = records(&request).iter().map(|record| record.line.as_str().to_owned()).collect::<Vec<_>>();
         (lines, request.refusals.total())
     };
@@ -529,7 +534,7 @@ fn ndjson_takes_time_line_labels_and_metadata_from_their_fields() {
         "\n",
         r#"{"status":500,"path":"/"}"#,
     );
-    let request = decode(BodyKind::Json, body).unwrap();
+    let request = decode(RequestBodyFormat::Json, body).unwrap();
     assert_eq!(request.accepted, 3);
     assert!(!request.every_record_timed);
     let labels: Vec<_> = request.streams.iter().map(|stream| stream.labels.to_string()).collect();
@@ -549,7 +554,7 @@ fn ndjson_takes_time_line_labels_and_metadata_from_their_fields() {
 fn ndjson_groups_records_by_stream() {
     let line = |app: &str, n: usize| format!("{{\"ts\":{n},\"msg\":\"{n}\",\"labels\":{{\"app\":\"{app}\"}}}}\n");
     let body: String = (0..10).map(|n| line(if n % 2 == 0 { "even" } else { "odd" }, n)).collect();
-    let request = decode(BodyKind::Json, body).unwrap();
+    let request = decode(RequestBodyFormat::Json, body).unwrap();
     let seconds = |seconds: i64| seconds * 1_000_000_000;
     let times = |at: usize| request.streams[at].records.iter().map(|record| record.timestamp).collect::<Vec<_>>();
     assert_eq!((times(0), times(1)), ([0, 2, 4, 6, 8].map(seconds).to_vec(), [1, 3, 5, 7, 9].map(seconds).to_vec()));
@@ -559,18 +564,21 @@ fn ndjson_groups_records_by_stream() {
 #[test]
 fn service_field_becomes_a_label() {
     let body = r#"{"msg":"x","app":"second","service":"first","name":"no","labels":{"zone":"a"}}"#;
-    let request = decode(BodyKind::Json, body).unwrap();
+    let request = decode(RequestBodyFormat::Json, body).unwrap();
     assert_eq!(request.streams[0].labels.to_string(), "{service_name=\"first\", zone=\"a\"}");
 }
 
 #[test]
 fn content_types_choose_the_decoder() {
-    assert_eq!(BodyKind::of_push(Some("application/json; charset=utf-8")), Ok(BodyKind::LokiJson));
-    assert_eq!(BodyKind::of_push(Some("application/x-protobuf")), Ok(BodyKind::LokiProtobuf));
-    assert_eq!(BodyKind::of_push(Some("text/whatever")), Ok(BodyKind::LokiProtobuf));
-    assert_eq!(BodyKind::of_push(None).unwrap_err().status(), ErrorStatus::Malformed);
-    assert_eq!(BodyKind::of_push(Some("json")).unwrap_err().status(), ErrorStatus::UnsupportedType);
-    assert_eq!(BodyKind::of_records(None), Ok(BodyKind::Records));
-    assert_eq!(BodyKind::of_records(Some("application/x-ndjson")), Ok(BodyKind::Json));
-    assert_eq!(BodyKind::of_records(Some("image/png")).unwrap_err().status(), ErrorStatus::UnsupportedType);
+    assert_eq!(RequestBodyFormat::of_push(Some("application/json; charset=utf-8")), Ok(RequestBodyFormat::LokiJson));
+    assert_eq!(RequestBodyFormat::of_push(Some("application/x-protobuf")), Ok(RequestBodyFormat::LokiProtobuf));
+    assert_eq!(RequestBodyFormat::of_push(Some("text/whatever")), Ok(RequestBodyFormat::LokiProtobuf));
+    assert_eq!(RequestBodyFormat::of_push(None).unwrap_err().status(), ProtocolErrorStatus::Malformed);
+    assert_eq!(RequestBodyFormat::of_push(Some("json")).unwrap_err().status(), ProtocolErrorStatus::UnsupportedType);
+    assert_eq!(RequestBodyFormat::of_records(None), Ok(RequestBodyFormat::Records));
+    assert_eq!(RequestBodyFormat::of_records(Some("application/x-ndjson")), Ok(RequestBodyFormat::Json));
+    assert_eq!(
+        RequestBodyFormat::of_records(Some("image/png")).unwrap_err().status(),
+        ProtocolErrorStatus::UnsupportedType
+    );
 }

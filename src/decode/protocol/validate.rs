@@ -9,14 +9,14 @@ use millpond_base::limits::{
     LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX,
     REQUEST_FIELDS_MAX, REQUEST_RECORDS_MAX, REQUEST_STREAMS_MAX, TIMESTAMP_AHEAD_MAX,
 };
-use millpond_base::record::{Record, StreamRecords, Text};
+use millpond_base::record::{Record, SharedText, StreamRecords};
 use millpond_base::time::{ParsedTime, to_rfc3339};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
     BodyPosition, DECODING_VERSION, DecodedRequest, ProtocolError, RecordRejection, RejectionReason, TimestampBounds,
 };
-use crate::normalize::{self, ORIGINAL_TIMESTAMP, Repair, SERVICE_NAME, level_of_fields, service_of_labels};
+use crate::normalize::{self, ORIGINAL_TIMESTAMP, RecordRepair, SERVICE_NAME, level_of_fields, service_of_labels};
 
 /// `DecodedRequest::decisions_hash` covers the number of each record whose timestamp was rejected. These flag bits distinguish its other
 /// inputs, such as a replaced timestamp.
@@ -52,21 +52,21 @@ impl SentTimestamp {
 /// Accumulates and validates a record's metadata. Fields beyond the limits are counted but not kept.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MetadataBuilder {
-    fields: Vec<(Text, Text)>,
+    fields: Vec<(SharedText, SharedText)>,
     bytes: usize,
     violation: Option<RejectionReason>,
 }
 
 impl MetadataBuilder {
     /// Adds a field, or records which limit it exceeds.
-    pub(super) fn push(&mut self, name: Text, value: Text) {
+    pub(super) fn push(&mut self, name: SharedText, value: SharedText) {
         if self.admits(self.fields.len(), &name, &value) {
             self.fields.push((name, value));
         }
     }
 
     /// Validates all fields of a record at once.
-    pub(super) fn of(mut fields: Vec<(Text, Text)>) -> Self {
+    pub(super) fn of(mut fields: Vec<(SharedText, SharedText)>) -> Self {
         let mut metadata = Self::default();
         let good = (0..).zip(&fields).take_while(|(at, (name, value))| metadata.admits(*at, name, value)).count();
         fields.truncate(good);
@@ -74,7 +74,7 @@ impl MetadataBuilder {
     }
 
     /// Returns true if a field is within the limits, given that `others` fields precede it.
-    fn admits(&mut self, others: usize, name: &Text, value: &Text) -> bool {
+    fn admits(&mut self, others: usize, name: &SharedText, value: &SharedText) -> bool {
         self.bytes += name.len() + value.len();
         let reason = if name.is_empty() {
             RejectionReason::EmptyName
@@ -140,7 +140,7 @@ impl<'a> RecordValidator<'a> {
         &mut self,
         at: BodyPosition,
         mut stamp: SentTimestamp,
-        line: Text,
+        line: SharedText,
         mut metadata: MetadataBuilder,
     ) -> Result<Option<Record>, ProtocolError> {
         if self.lenient
@@ -156,7 +156,7 @@ impl<'a> RecordValidator<'a> {
         &mut self,
         at: BodyPosition,
         stamp: SentTimestamp,
-        line: Text,
+        line: SharedText,
         metadata: MetadataBuilder,
     ) -> Result<Result<Record, RejectionReason>, ProtocolError> {
         self.count(metadata.fields.len())?;
@@ -236,13 +236,13 @@ impl<'a> RecordValidator<'a> {
     }
 
     /// Replaces the next record's timestamp with the arrival time if it is unusable. Returns a field with the original.
-    pub(super) fn replace_unusable_timestamp(&mut self, stamp: &mut SentTimestamp) -> Option<(Text, Text)> {
+    pub(super) fn replace_unusable_timestamp(&mut self, stamp: &mut SentTimestamp) -> Option<(SharedText, SharedText)> {
         let (original, repair) = match *stamp {
             SentTimestamp::Nanos(time) if likely_unit(time, self.bounds.now).is_some() => {
-                (time, Repair::InvalidTimestamp)
+                (time, RecordRepair::InvalidTimestamp)
             }
             SentTimestamp::At(time) | SentTimestamp::Nanos(time) if self.is_ahead(time) => {
-                (time, Repair::TimestampTooNew)
+                (time, RecordRepair::TimestampTooNew)
             }
             SentTimestamp::At(_) | SentTimestamp::Nanos(_) | SentTimestamp::Arrival { .. } | SentTimestamp::Bad(_) => {
                 return None;
@@ -255,7 +255,7 @@ impl<'a> RecordValidator<'a> {
         Some((ORIGINAL_TIMESTAMP, to_rfc3339(original).to_string().into()))
     }
 
-    pub(super) fn repaired(&mut self, repair: Repair) {
+    pub(super) fn repaired(&mut self, repair: RecordRepair) {
         *self.decoded.refusals.repairs.entry(repair).or_default() += 1;
     }
 
@@ -351,7 +351,7 @@ pub(super) fn labels<N: AsRef<str>, V: AsRef<str>>(pairs: &[(N, V)]) -> Result<L
 }
 
 /// Converts part of a body to text, replacing invalid UTF-8 with U+FFFD.
-pub(super) fn text(body: &Bytes, range: std::ops::Range<usize>) -> Text {
-    Text::from_utf8(body.slice(range.clone()))
+pub(super) fn text(body: &Bytes, range: std::ops::Range<usize>) -> SharedText {
+    SharedText::from_utf8(body.slice(range.clone()))
         .unwrap_or_else(|| String::from_utf8_lossy(&body[range]).into_owned().into())
 }

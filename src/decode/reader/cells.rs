@@ -1,13 +1,13 @@
 //! Splits a table row into cells. Quoting follows RFC 4180, and any other quote is treated as ordinary text.
 
 use millpond_base::limits::DOCUMENT_MEMBERS_MAX;
-use millpond_base::record::Text;
+use millpond_base::record::SharedText;
 
 use crate::json::text_in_body;
 
 #[derive(Debug, Default)]
-pub(super) struct Cells {
-    pub(super) values: Vec<Text>,
+pub(super) struct TableRowCells {
+    pub(super) values: Vec<SharedText>,
     /// Whether the row ends inside a quoted cell.
     pub(super) is_open: bool,
 }
@@ -24,11 +24,11 @@ fn quoted_length(text: &str) -> Option<usize> {
     }
 }
 
-pub(super) fn split(row: &Text, separator: char, is_quoted: bool) -> Cells {
-    let (mut cells, mut rest) = (Cells::default(), Some(row.as_str()));
+pub(super) fn split(row: &SharedText, separator: char, is_quoted: bool) -> TableRowCells {
+    let (mut cells, mut rest) = (TableRowCells::default(), Some(row.as_str()));
     while let Some(text) = rest {
         if let Some(quoted) = text.trim_start_matches(' ').strip_prefix('"').filter(|_| is_quoted) {
-            let Some(length) = quoted_length(quoted) else { return Cells { is_open: true, ..cells } };
+            let Some(length) = quoted_length(quoted) else { return TableRowCells { is_open: true, ..cells } };
             let (value, after) = (&quoted[..length], quoted[length + 1..].trim_start_matches(' '));
             if after.is_empty() || after.starts_with(separator) {
                 let has_quotes = value.contains('"');
@@ -50,7 +50,7 @@ pub(super) fn split(row: &Text, separator: char, is_quoted: bool) -> Cells {
 
 /// Scans a line that continues a quoted cell. Returns the number of cells that end in it and whether another is left open, or `None` if its
 /// first quote cannot close a cell.
-pub(super) fn continue_row(line: &Text, separator: char) -> Option<(usize, bool)> {
+pub(super) fn continue_row(line: &SharedText, separator: char) -> Option<(usize, bool)> {
     let text = line.as_str();
     let Some(length) = quoted_length(text) else { return Some((0, true)) };
     let after = text[length + 1..].trim_start_matches(' ');
@@ -68,7 +68,7 @@ mod tests {
     #[test]
     fn quotes_protect_separators_and_a_stray_quote_is_text() {
         let cells = split(&r#"a, "b,""c""" ,,5" disk,"GET /" 200,"#.into(), ',', true);
-        let values: Vec<&str> = cells.values.iter().map(Text::as_str).collect();
+        let values: Vec<&str> = cells.values.iter().map(SharedText::as_str).collect();
         assert_eq!((values, cells.is_open), (vec!["a", "b,\"c\"", "", "5\" disk", "\"GET /\" 200", ""], false));
         assert!(split(&"a;\"b;".into(), ';', true).is_open);
     }

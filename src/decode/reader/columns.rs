@@ -1,10 +1,10 @@
 //! Detects table headers and converts rows into records.
 
-use millpond_base::record::Text;
-use millpond_base::time::{ParsedTime, TimeContext};
+use millpond_base::record::SharedText;
+use millpond_base::time::{ParsedTime, TimestampDefaults};
 
 use super::cells::split;
-use crate::normalize::{Level, MemberRole, RawRecord, role, time_of_value};
+use crate::normalize::{LogSeverity, MemberRole, RawRecord, role, time_of_value};
 
 const SEPARATORS: [char; 4] = ['|', ',', ';', '\t'];
 const NAME_BYTES_MAX: usize = 96;
@@ -19,7 +19,7 @@ enum TimeColumn {
 
 #[derive(Clone, Debug)]
 pub(super) struct TableColumns {
-    names: Vec<Text>,
+    names: Vec<SharedText>,
     pub(super) separator: char,
     /// False for W3C logs, which do not quote values and write `-` for an empty one.
     pub(super) is_quoted: bool,
@@ -28,7 +28,7 @@ pub(super) struct TableColumns {
     time: Option<TimeColumn>,
 }
 
-fn is_name(cell: &Text) -> bool {
+fn is_name(cell: &SharedText) -> bool {
     let name = cell.as_str();
     name.len() <= NAME_BYTES_MAX
         && name.starts_with(|first: char| first.is_alphabetic() || "@_#".contains(first))
@@ -37,7 +37,7 @@ fn is_name(cell: &Text) -> bool {
         && name.split(' ').count() <= NAME_WORDS_MAX
 }
 
-fn is_time_name(name: &Text) -> bool {
+fn is_time_name(name: &SharedText) -> bool {
     let lower = name.as_str().to_ascii_lowercase();
     let has_word = lower.split([' ', '_', '-', '.', '(']).any(|word| matches!(word, "time" | "date" | "timestamp"));
     has_word || matches!(role(name.as_bytes()), MemberRole::Time(_))
@@ -45,14 +45,14 @@ fn is_time_name(name: &Text) -> bool {
 
 impl TableColumns {
     /// Parses a line as the header of a CSV-like table, if it looks like one.
-    pub(super) fn of_header(line: &Text, is_expected: bool) -> Option<Self> {
+    pub(super) fn of_header(line: &SharedText, is_expected: bool) -> Option<Self> {
         let splits = SEPARATORS.into_iter().map(|separator| (split(line, separator, true), separator));
         let (cells, separator) =
             splits.filter(|(cells, _)| !cells.is_open).max_by_key(|(cells, _)| cells.values.len())?;
         let named = || cells.values.iter().filter(|name| !name.is_empty());
         // A spreadsheet pads its title row with separators.
         (named().count() >= 2 && 2 * named().count() > cells.values.len() && named().all(is_name)).then_some(())?;
-        let has_level = named().any(|name| Level::of_word(name.as_bytes()).is_some());
+        let has_level = named().any(|name| LogSeverity::of_word(name.as_bytes()).is_some());
         let columns = Self { names: cells.values, separator, is_quoted: true, is_utc: false, time: None };
         let is_sentence = line.as_str().contains(", ") || line.as_str().contains("; ");
         (is_expected || columns.has_known_names() || columns.names.len() >= 3 && !is_sentence && !has_level)
@@ -63,13 +63,13 @@ impl TableColumns {
     pub(super) fn of_w3c(line: &str, is_local: bool) -> Option<Self> {
         let names = line.strip_prefix("#Fields:").or_else(|| line.strip_prefix("#fields\t"))?.trim_ascii();
         let separator = [',', '\t'].into_iter().find(|separator| names.contains(*separator)).unwrap_or(' ');
-        let names = names.split(separator).filter(|name| !name.is_empty()).map(Text::from).collect();
+        let names = names.split(separator).filter(|name| !name.is_empty()).map(SharedText::from).collect();
         Some(Self { names, separator, is_quoted: false, is_utc: !is_local, time: None })
     }
 
     /// Returns true if a column has a typical timestamp name, or two have typical log column names such as level and message.
     pub(super) fn has_known_names(&self) -> bool {
-        let is_known = |name: &Text| {
+        let is_known = |name: &SharedText| {
             let exact = ["level", "severity", "date and time", "date time", "date/time"];
             role(name.as_bytes()) != MemberRole::Other
                 || exact.iter().any(|known| name.as_bytes().eq_ignore_ascii_case(known.as_bytes()))
@@ -84,12 +84,17 @@ impl TableColumns {
     }
 
     /// Returns true if a row has a cell for each column.
-    pub(super) fn is_complete(&self, cells: &[Text]) -> bool {
+    pub(super) fn is_complete(&self, cells: &[SharedText]) -> bool {
         (self.names.len()..=self.cells_max()).contains(&cells.len())
     }
 
     /// Returns true if the first row confirms that the line before it is a header.
-    pub(super) fn is_confirmed_by(&self, cells: &[Text], is_expected: bool, time_context: &TimeContext) -> bool {
+    pub(super) fn is_confirmed_by(
+        &self,
+        cells: &[SharedText],
+        is_expected: bool,
+        time_context: &TimestampDefaults,
+    ) -> bool {
         let is_timed = self.has_known_names() && self.find_time(cells, time_context).is_some();
         let is_typed = cells.iter().any(|cell| cell.as_bytes().first().is_some_and(u8::is_ascii_digit));
         let repeats_a_name = cells.iter().zip(&self.names).any(|(cell, name)| cell == name && !cell.is_empty());
@@ -97,8 +102,8 @@ impl TableColumns {
             || cells.len() == self.names.len() && !repeats_a_name && (is_expected || is_typed || self.has_known_names())
     }
 
-    fn read_time(&self, column: TimeColumn, cells: &[Text], time_context: &TimeContext) -> ParsedTime {
-        let cell = |at: usize| cells.get(at).map_or("", Text::as_str);
+    fn read_time(&self, column: TimeColumn, cells: &[SharedText], time_context: &TimestampDefaults) -> ParsedTime {
+        let cell = |at: usize| cells.get(at).map_or("", SharedText::as_str);
         match column {
             TimeColumn::One(at) if cell(at).is_empty() => ParsedTime::Absent,
             TimeColumn::One(at) => time_of_value(cell(at), time_context),
@@ -108,7 +113,7 @@ impl TableColumns {
 
     /// Finds the timestamp column, preferring columns with a timestamp name. Any other column must hold a formatted date, because a large
     /// number could be anything.
-    fn find_time(&self, cells: &[Text], time_context: &TimeContext) -> Option<TimeColumn> {
+    fn find_time(&self, cells: &[SharedText], time_context: &TimestampDefaults) -> Option<TimeColumn> {
         let named =
             |wanted: &str| self.names.iter().position(|name| name.as_bytes().eq_ignore_ascii_case(wanted.as_bytes()));
         let pair = named("date").zip(named("time")).map(|(date, time)| TimeColumn::Pair { date, time });
@@ -122,13 +127,18 @@ impl TableColumns {
     }
 
     /// Converts a row into a record. Returns `None` if the line has no separator.
-    pub(super) fn record(&mut self, row: &Text, mut cells: Vec<Text>, time_context: &TimeContext) -> Option<RawRecord> {
+    pub(super) fn record(
+        &mut self,
+        row: &SharedText,
+        mut cells: Vec<SharedText>,
+        time_context: &TimestampDefaults,
+    ) -> Option<RawRecord> {
         // CloudFront separates names with spaces but values with tabs. Exchange quotes its values.
         if !self.is_quoted && (self.separator == ',' || row.as_bytes().contains(&b'\t')) {
             cells = if self.separator == ',' { split(row, ',', true) } else { split(row, '\t', false) }.values;
         }
         (cells.len() > 1).then_some(())?;
-        let utc = TimeContext::utc(time_context.now);
+        let utc = TimestampDefaults::utc(time_context.now);
         let time_context = if self.is_utc { &utc } else { time_context };
         self.time = self.time.or_else(|| self.find_time(&cells, time_context));
         let time = match self.time {
@@ -145,7 +155,7 @@ impl TableColumns {
                 .cloned()
                 .unwrap_or_else(|| format!("column_{}", at + 1).into())
         };
-        let has_value = |cell: &Text| !cell.is_empty() && (self.is_quoted || cell.as_bytes() != b"-");
+        let has_value = |cell: &SharedText| !cell.is_empty() && (self.is_quoted || cell.as_bytes() != b"-");
         let fields =
             cells.into_iter().enumerate().filter(|(_, cell)| has_value(cell)).map(|(at, cell)| (name(at), cell));
         Some(RawRecord { time, text: row.clone(), fields: fields.collect(), ..RawRecord::default() })

@@ -1,7 +1,7 @@
 //! Parses text lines: extracts the timestamp and strips a container runtime's prefix. Everything else stays in the text.
 
-use millpond_base::record::Text;
-use millpond_base::time::{MONTHS, ParsedTime, TimeContext};
+use millpond_base::record::SharedText;
+use millpond_base::time::{MONTHS, ParsedTime, TimestampDefaults};
 
 use super::parts::LinePart;
 use super::trace::TraceLineKind;
@@ -13,20 +13,20 @@ const SEARCHED_BYTES: usize = 256;
 const WORDS_BEFORE_MAX: usize = 3;
 
 /// Parses a line. If a container runtime wrote it, also returns its stream and whether it completes a line.
-pub(super) fn read(text: Text, time_context: &TimeContext) -> (RawRecord, Option<LinePart>) {
+pub(super) fn read(text: SharedText, time_context: &TimestampDefaults) -> (RawRecord, Option<LinePart>) {
     let (line, mut record) = (text.as_bytes(), RawRecord::default());
     match time_context.parse_start(line) {
         Some((time, length)) => {
             record.time = time;
             if let Some((part, rest)) = container(&line[length..]) {
                 record.field("stream", Some(part.output.clone()));
-                record.text = Text::within(text.buffer(), &text.as_str()[line.len() - rest.len()..]);
+                record.text = SharedText::within(text.buffer(), &text.as_str()[line.len() - rest.len()..]);
                 return (record, Some(part));
             }
         }
         None => {
             let (severity, rest) = priority(line).map_or((None, line), |(severity, rest)| (Some(severity), rest));
-            record.field("severity", severity.map(Text::from_static));
+            record.field("severity", severity.map(SharedText::from_static));
             record.time = search(rest, time_context).unwrap_or_default();
         }
     }
@@ -44,7 +44,7 @@ fn container(rest: &[u8]) -> Option<(LinePart, &[u8])> {
     let end = memchr::memchr(b' ', rest).unwrap_or(rest.len());
     let ([flag @ (b'F' | b'P')] | [flag @ (b'F' | b'P'), b':', ..]) = &rest[..end] else { return None };
     Some((
-        LinePart { output: Text::from_static(output), is_last: *flag == b'F' },
+        LinePart { output: SharedText::from_static(output), is_last: *flag == b'F' },
         rest.get(end + 1..).unwrap_or_default(),
     ))
 }
@@ -56,11 +56,11 @@ fn priority(line: &[u8]) -> Option<(&'static str, &[u8])> {
 }
 
 /// Finds the timestamp of a line, ignoring dates in the middle of a sentence.
-pub(super) fn search(line: &[u8], time_context: &TimeContext) -> Option<ParsedTime> {
+pub(super) fn search(line: &[u8], time_context: &TimestampDefaults) -> Option<ParsedTime> {
     let line = without_colors_at_start(line);
     // W3C logs are in UTC.
     if let Some(date) = line.strip_prefix(b"#Date: ") {
-        return at_start(date, &TimeContext::utc(time_context.now));
+        return at_start(date, &TimestampDefaults::utc(time_context.now));
     }
     let searched = &line[..line.len().min(SEARCHED_BYTES)];
     let marked = |at: usize| match line[at] {
@@ -79,12 +79,12 @@ pub(super) fn search(line: &[u8], time_context: &TimeContext) -> Option<ParsedTi
     })
 }
 
-fn at_start(text: &[u8], time_context: &TimeContext) -> Option<ParsedTime> {
+fn at_start(text: &[u8], time_context: &TimestampDefaults) -> Option<ParsedTime> {
     time_context.parse_start(text).map(|(time, _)| time)
 }
 
 /// Finds a timestamp after a short header: `INFO 2026-..`, `https 2026-..`, `1:M 21 Dec 2026 ..`, `# Time: 2026-..`, `"2026-..",`.
-fn after_header(line: &[u8], time_context: &TimeContext) -> Option<ParsedTime> {
+fn after_header(line: &[u8], time_context: &TimestampDefaults) -> Option<ParsedTime> {
     const PLAIN_WORDS: [&str; 12] =
         ["http", "https", "grpcs", "ws", "wss", "tls", "trace", "debug", "info", "warn", "warning", "error"];
     let mut rest = line;
@@ -110,7 +110,7 @@ fn after_header(line: &[u8], time_context: &TimeContext) -> Option<ParsedTime> {
 }
 
 /// Parses `1797883200.123` (Squid, auditd) or `1797883200]` (Nagios). Ten bare digits could be any number.
-fn unix_time(text: &[u8], time_context: &TimeContext) -> Option<ParsedTime> {
+fn unix_time(text: &[u8], time_context: &TimestampDefaults) -> Option<ParsedTime> {
     matches!(text.get(10)?, b'.' | b']').then_some(())?;
     let length = text.iter().take(32).take_while(|byte| byte.is_ascii_digit() || **byte == b'.').count();
     let nanos = time_of_value(std::str::from_utf8(&text[..length]).ok()?, time_context).nanos()?;
@@ -118,7 +118,7 @@ fn unix_time(text: &[u8], time_context: &TimeContext) -> Option<ParsedTime> {
 }
 
 /// Parses the timestamp in a logfmt pair, given the text before and after its `=`.
-fn of_key(before: &[u8], value: &[u8], time_context: &TimeContext) -> Option<ParsedTime> {
+fn of_key(before: &[u8], value: &[u8], time_context: &TimestampDefaults) -> Option<ParsedTime> {
     let mut words = before.rsplit(|byte| *byte == b' ');
     let key = words.next()?;
     if key == b"msg" {
@@ -142,7 +142,7 @@ fn of_key(before: &[u8], value: &[u8], time_context: &TimeContext) -> Option<Par
 }
 
 /// Parses Kubernetes klog lines such as `I1221 20:00:00.123456 7 main.go:12] text`.
-fn klog(line: &[u8], time_context: &TimeContext) -> Option<ParsedTime> {
+fn klog(line: &[u8], time_context: &TimestampDefaults) -> Option<ParsedTime> {
     let (level, date) = (line.first()?, line.get(1..5)?);
     if !b"IWEF".contains(level) || !date.iter().all(u8::is_ascii_digit) {
         return None;

@@ -37,17 +37,17 @@ use std::fmt;
 
 use bytes::Bytes;
 
-pub use self::multiline::Multiline;
 use self::multiline::MultilineJoiner;
+pub use self::multiline::MultilineMode;
 use self::parts::{LinePart, PartialLines};
-use self::split::{Delimiting, RecordSlice, RecordSplitter};
+use self::split::{RecordDelimiting, RecordSlice, RecordSplitter};
 use self::table::{TableOutput, TableReader};
 use crate::encoding;
-pub use crate::encoding::{NotText, SNIFFED_BYTES, TextEncoding, sniff};
+pub use crate::encoding::{NotTextError, SNIFFED_BYTES, TextEncoding, sniff};
 use crate::normalize::RawRecord;
 use millpond_base::limits::LINE_BYTES_MAX;
-use millpond_base::record::Text;
-use millpond_base::time::{DateEvidence, ParsedTime, TimeContext};
+use millpond_base::record::SharedText;
+use millpond_base::time::{ObservedDateOrders, ParsedTime, TimestampDefaults};
 
 /// The expected input format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -65,7 +65,7 @@ pub enum InputFormat {
 
 /// A record and its position in the input.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ReadRecord {
+pub struct RecordAtLine {
     /// The input line on which the record starts, counting from 1.
     pub line: usize,
     pub record: RawRecord,
@@ -107,7 +107,7 @@ impl fmt::Display for ReadError {
 #[derive(Clone, Debug, Default)]
 pub struct FileOptions {
     /// The rule for joining consecutive lines into one record.
-    pub multiline: Multiline,
+    pub multiline: MultilineMode,
     /// Whether the file is known to be a table, such as CSV. Otherwise a table is detected from its header.
     pub is_table: bool,
 }
@@ -116,7 +116,7 @@ pub struct FileOptions {
 #[derive(Debug)]
 pub struct LogReader {
     format: InputFormat,
-    time_context: TimeContext,
+    time_context: TimestampDefaults,
     is_explicit: bool,
     splitter: RecordSplitter,
     table: Option<TableReader>,
@@ -124,12 +124,12 @@ pub struct LogReader {
     joiner: MultilineJoiner,
     /// The most recent timestamp of a text line. Lines without a timestamp inherit it.
     last: ParsedTime,
-    ready: VecDeque<Result<ReadRecord, ReadError>>,
+    ready: VecDeque<Result<RecordAtLine, ReadError>>,
 }
 
 impl LogReader {
     /// Creates a reader for a request body.
-    pub fn new(format: InputFormat, time_context: TimeContext) -> Self {
+    pub fn new(format: InputFormat, time_context: TimestampDefaults) -> Self {
         Self {
             format,
             time_context,
@@ -137,7 +137,7 @@ impl LogReader {
             splitter: RecordSplitter::new(format),
             table: None,
             parts: PartialLines::default(),
-            joiner: MultilineJoiner::new(Multiline::Off),
+            joiner: MultilineJoiner::new(MultilineMode::Off),
             last: ParsedTime::Absent,
             ready: VecDeque::new(),
         }
@@ -145,16 +145,16 @@ impl LogReader {
 
     /// Creates a reader for `/api/v1/records`, which keeps the sender's timestamps and labels. See
     /// [`crate::normalize::SourceOptions::is_explicit`].
-    pub fn explicit(format: InputFormat, time_context: TimeContext) -> Self {
+    pub fn explicit(format: InputFormat, time_context: TimestampDefaults) -> Self {
         Self { is_explicit: true, ..Self::new(format, time_context) }
     }
 
     /// Creates a reader for a file. [`InputFormat::Text`] disables multi-line joining and table detection.
-    pub fn of_file(format: InputFormat, time_context: TimeContext, options: FileOptions) -> Self {
+    pub fn of_file(format: InputFormat, time_context: TimestampDefaults, options: FileOptions) -> Self {
         let mut reader = Self::new(format, time_context);
         if format != InputFormat::Text {
             reader.splitter.unwraps = true;
-            let may_be_table = options.is_table || !matches!(options.multiline, Multiline::Start(_));
+            let may_be_table = options.is_table || !matches!(options.multiline, MultilineMode::Start(_));
             reader.table = (format == InputFormat::Auto && may_be_table).then(|| TableReader::new(options.is_table));
             reader.joiner = MultilineJoiner::new(options.multiline);
         }
@@ -169,7 +169,11 @@ impl LogReader {
     }
 
     /// Scans a whole input to find out whether its dates put the day or the month first. No records are returned.
-    pub fn scan_date_order(mut self, mut evidence: DateEvidence, pieces: impl Iterator<Item = Bytes>) -> DateEvidence {
+    pub fn scan_date_order(
+        mut self,
+        mut evidence: ObservedDateOrders,
+        pieces: impl Iterator<Item = Bytes>,
+    ) -> ObservedDateOrders {
         for piece in pieces.map(Some).chain([None]) {
             match piece {
                 Some(piece) => self.feed(piece),
@@ -226,7 +230,7 @@ impl LogReader {
     }
 
     /// Returns the next record or error, or `None` if more input is needed.
-    pub fn next_entry(&mut self) -> Option<Result<ReadRecord, ReadError>> {
+    pub fn next_entry(&mut self) -> Option<Result<RecordAtLine, ReadError>> {
         loop {
             if let Some(found) = self.ready.pop_front() {
                 return Some(found);
@@ -250,20 +254,23 @@ impl LogReader {
         self.joiner.flush(&mut self.ready);
     }
 
-    fn with_table(&mut self, step: impl FnOnce(&mut TableReader, &TimeContext, &mut Vec<TableOutput>)) {
+    fn with_table(&mut self, step: impl FnOnce(&mut TableReader, &TimestampDefaults, &mut Vec<TableOutput>)) {
         let (Some(table), mut outputs) = (&mut self.table, Vec::new()) else { return };
         step(table, &self.time_context, &mut outputs);
         for output in outputs {
             match output {
                 TableOutput::Row(entry) => self.emit(Ok(entry)),
-                TableOutput::Other(line, text) => self.read_record(line, text.buffer(), Delimiting::Lines),
+                TableOutput::Other(line, text) => self.read_record(line, text.buffer(), RecordDelimiting::Lines),
             }
         }
     }
 
     fn read(&mut self, piece: RecordSlice) {
         let RecordSlice { line, bytes, is_truncated, form } = piece;
-        if !is_truncated && form == Delimiting::Lines && self.table.as_ref().is_some_and(|table| table.wants(&bytes)) {
+        if !is_truncated
+            && form == RecordDelimiting::Lines
+            && self.table.as_ref().is_some_and(|table| table.wants(&bytes))
+        {
             return self
                 .with_table(|table, time_context, out| table.push((line, encoding::text(&bytes)), time_context, out));
         }
@@ -279,14 +286,14 @@ impl LogReader {
             return self.emit(Err(ReadError { line, column: None, why: ReadErrorKind::TooLong }));
         }
         let time = Some(line::read(text.clone(), &self.time_context).0.time).filter(|time| *time != ParsedTime::Absent);
-        self.emit(Ok(ReadRecord {
+        self.emit(Ok(RecordAtLine {
             line,
             record: RawRecord { time: time.unwrap_or(self.last), text, ..RawRecord::default() },
         }));
     }
 
-    fn read_record(&mut self, line: usize, bytes: &Bytes, form: Delimiting) {
-        let is_object = form == Delimiting::Objects || bytes.trim_ascii_start().starts_with(b"{");
+    fn read_record(&mut self, line: usize, bytes: &Bytes, form: RecordDelimiting) {
+        let is_object = form == RecordDelimiting::Objects || bytes.trim_ascii_start().starts_with(b"{");
         if self.format == InputFormat::FromFirstRecord {
             self.format = if is_object { InputFormat::Json } else { InputFormat::Text };
         }
@@ -296,25 +303,25 @@ impl LogReader {
             return self.read_text(line, encoding::text(bytes));
         }
         match object::read(bytes, &self.time_context, self.is_explicit) {
-            Ok((record, Some(part))) => self.take_part(ReadRecord { line, record }, part),
+            Ok((record, Some(part))) => self.take_part(RecordAtLine { line, record }, part),
             Ok((mut record, None)) => {
                 if let shared @ [_, ..] = self.splitter.shared_fields() {
                     record.fields.splice(..0, shared.iter().cloned());
                 }
-                self.emit(Ok(ReadRecord { line, record }));
+                self.emit(Ok(RecordAtLine { line, record }));
             }
             Err(_) if self.format == InputFormat::Auto => self.read_text(line, encoding::text(bytes)),
             Err(column) => {
-                let column = (form == Delimiting::Lines).then_some(column);
+                let column = (form == RecordDelimiting::Lines).then_some(column);
                 self.emit(Err(ReadError { line, column, why: ReadErrorKind::Malformed }));
             }
         }
     }
 
-    fn read_text(&mut self, line: usize, text: Text) {
+    fn read_text(&mut self, line: usize, text: SharedText) {
         let (mut record, part) = line::read(text, &self.time_context);
         if let Some(part) = part {
-            return self.take_part(ReadRecord { line, record }, part);
+            return self.take_part(RecordAtLine { line, record }, part);
         }
         let is_timed = record.time != ParsedTime::Absent;
         if is_timed {
@@ -322,24 +329,26 @@ impl LogReader {
         } else {
             record.time = self.last;
         }
-        self.joiner
-            .push(multiline::TextLine { entry: ReadRecord { line, record }, is_timed, output: None }, &mut self.ready);
+        self.joiner.push(
+            multiline::TextLine { entry: RecordAtLine { line, record }, is_timed, output: None },
+            &mut self.ready,
+        );
     }
 
-    fn take_part(&mut self, entry: ReadRecord, part: LinePart) {
+    fn take_part(&mut self, entry: RecordAtLine, part: LinePart) {
         if let Some(whole) = self.parts.join(entry, &part) {
             self.push_container_line(whole, part.output);
         }
     }
 
-    fn push_container_line(&mut self, entry: ReadRecord, output: Text) {
+    fn push_container_line(&mut self, entry: RecordAtLine, output: SharedText) {
         let text = entry.record.text.as_bytes();
         let is_timed = text.starts_with(b"{") || line::search(text, &self.time_context).is_some();
         self.joiner.push(multiline::TextLine { entry, is_timed, output: Some(output) }, &mut self.ready);
     }
 
     /// Emits a record or error that cannot be part of a multi-line record, after flushing the lines held before it.
-    fn emit(&mut self, found: Result<ReadRecord, ReadError>) {
+    fn emit(&mut self, found: Result<RecordAtLine, ReadError>) {
         self.joiner.flush(&mut self.ready);
         self.ready.push_back(found);
     }

@@ -7,12 +7,12 @@ use std::collections::VecDeque;
 use std::str::FromStr;
 
 use millpond_base::limits::LINE_BYTES_MAX;
-use millpond_base::record::Text;
+use millpond_base::record::SharedText;
 use regex_automata::meta::Regex;
 
-use super::ReadRecord;
+use super::RecordAtLine;
 use super::trace::{self, TraceLineKind};
-use crate::normalize::{Level, level_of_line};
+use crate::normalize::{LogSeverity, level_of_line};
 
 /// The most lines that may lie between the start of a stack trace, such as an exception message, and its first frame.
 const CANDIDATES_MAX: usize = 64;
@@ -23,7 +23,7 @@ const BLANK_LINES_MAX: usize = 8;
 
 /// The rule for joining consecutive lines of a file into one record.
 #[derive(Clone, Debug, Default)]
-pub enum Multiline {
+pub enum MultilineMode {
     /// No lines are joined.
     Off,
     /// Stack traces are joined.
@@ -33,7 +33,7 @@ pub enum Multiline {
     Start(Regex),
 }
 
-impl FromStr for Multiline {
+impl FromStr for MultilineMode {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -46,11 +46,11 @@ impl FromStr for Multiline {
 
 #[derive(Debug)]
 pub(super) struct TextLine {
-    pub(super) entry: ReadRecord,
+    pub(super) entry: RecordAtLine,
     /// Whether the line contains a timestamp.
     pub(super) is_timed: bool,
     /// The container's output stream (stdout or stderr), if a container wrote the line.
-    pub(super) output: Option<Text>,
+    pub(super) output: Option<SharedText>,
 }
 
 impl TextLine {
@@ -61,7 +61,7 @@ impl TextLine {
 
 /// Which part of a stack trace, if any, the multi-line record being assembled currently ends in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum TraceState {
+enum StackTraceState {
     /// Not a stack trace so far.
     #[default]
     Plain,
@@ -81,13 +81,13 @@ enum TraceState {
 
 #[derive(Debug)]
 pub(super) struct MultilineJoiner {
-    mode: Multiline,
+    mode: MultilineMode,
     /// The first line of the multi-line record being assembled.
     first: Option<TextLine>,
     /// The record's text, once it has several lines. `last_line` is the number of its last line.
     joined: String,
     last_line: usize,
-    state: TraceState,
+    state: StackTraceState,
     candidates: Vec<TextLine>,
     /// Whether the lines held back as a possible start of a stack trace are a multi-line message, which any line without a log level
     /// continues.
@@ -96,10 +96,10 @@ pub(super) struct MultilineJoiner {
     deferred: Vec<TextLine>,
 }
 
-type Out = VecDeque<Result<ReadRecord, super::ReadError>>;
+type RecordOutputQueue = VecDeque<Result<RecordAtLine, super::ReadError>>;
 
 impl MultilineJoiner {
-    pub(super) fn new(mode: Multiline) -> Self {
+    pub(super) fn new(mode: MultilineMode) -> Self {
         let (first, joined, last_line, state, candidates, deferred) = Default::default();
         Self { mode, first, joined, last_line, state, candidates, is_in_message: false, deferred }
     }
@@ -112,86 +112,95 @@ impl MultilineJoiner {
     /// Returns true if the configured record start pattern makes this line continue the current record, even though it may look like JSON.
     pub(super) fn is_continued_by(&self, line: &[u8]) -> bool {
         let is_open = self.first.as_ref().is_some_and(|first| first.output.is_none());
-        is_open && matches!(&self.mode, Multiline::Start(start) if !start.is_match(line))
+        is_open && matches!(&self.mode, MultilineMode::Start(start) if !start.is_match(line))
     }
 
-    pub(super) fn push(&mut self, line: TextLine, out: &mut Out) {
+    pub(super) fn push(&mut self, line: TextLine, out: &mut RecordOutputQueue) {
         while self.first.as_ref().or(self.candidates.first()).is_some_and(|open| open.output != line.output) {
-            if self.state != TraceState::Plain && self.deferred.len() < DEFERRED_MAX {
+            if self.state != StackTraceState::Plain && self.deferred.len() < DEFERRED_MAX {
                 return self.deferred.push(line);
             }
             self.end_record(out);
             self.replay(out);
         }
         match &self.mode {
-            Multiline::Off => out.push_back(Ok(line.entry)),
-            Multiline::Start(start) if start.is_match(line.bytes()) => self.begin(line, TraceState::Plain, out),
-            Multiline::Start(_) => self.append(line, TraceState::Frames, out),
-            Multiline::Traces => self.push_to_trace(line, out),
+            MultilineMode::Off => out.push_back(Ok(line.entry)),
+            MultilineMode::Start(start) if start.is_match(line.bytes()) => {
+                self.begin(line, StackTraceState::Plain, out)
+            }
+            MultilineMode::Start(_) => self.append(line, StackTraceState::Frames, out),
+            MultilineMode::Traces => self.push_to_trace(line, out),
         }
     }
 
     /// Emits the record being assembled and all other lines that are held back.
-    pub(super) fn flush(&mut self, out: &mut Out) {
+    pub(super) fn flush(&mut self, out: &mut RecordOutputQueue) {
         while self.first.is_some() || !self.candidates.is_empty() {
             self.end_record(out);
             self.replay(out);
         }
     }
 
-    fn replay(&mut self, out: &mut Out) {
+    fn replay(&mut self, out: &mut RecordOutputQueue) {
         std::mem::take(&mut self.deferred).into_iter().for_each(|line| self.push(line, out));
     }
 
-    fn push_to_trace(&mut self, line: TextLine, out: &mut Out) {
+    fn push_to_trace(&mut self, line: TextLine, out: &mut RecordOutputQueue) {
         let bytes = line.bytes();
         if line.is_timed && !bytes.first().is_some_and(u8::is_ascii_whitespace) {
             let is_traceback = bytes.ends_with(b"Traceback (most recent call last):");
-            return self.begin(line, if is_traceback { TraceState::PythonFrames } else { TraceState::Plain }, out);
+            return self.begin(
+                line,
+                if is_traceback { StackTraceState::PythonFrames } else { StackTraceState::Plain },
+                out,
+            );
         }
         let (shape, is_indented) = (TraceLineKind::of(bytes), bytes.first().is_some_and(u8::is_ascii_whitespace));
         match (self.state, shape) {
-            (TraceState::Properties, _) if is_indented => self.append(line, TraceState::Properties, out),
-            (TraceState::Properties, _) if bytes == b"}" => self.append(line, TraceState::Frames, out),
-            (TraceState::PythonFrames, _) if is_indented || shape == TraceLineKind::Blank => {
-                self.append(line, TraceState::PythonFrames, out)
+            (StackTraceState::Properties, _) if is_indented => self.append(line, StackTraceState::Properties, out),
+            (StackTraceState::Properties, _) if bytes == b"}" => self.append(line, StackTraceState::Frames, out),
+            (StackTraceState::PythonFrames, _) if is_indented || shape == TraceLineKind::Blank => {
+                self.append(line, StackTraceState::PythonFrames, out)
             }
-            (TraceState::PythonFrames, TraceLineKind::Header | TraceLineKind::Other) => {
-                self.append(line, TraceState::PythonEnd, out)
+            (StackTraceState::PythonFrames, TraceLineKind::Header | TraceLineKind::Other) => {
+                self.append(line, StackTraceState::PythonEnd, out)
             }
-            (TraceState::PythonFrames | TraceState::PythonEnd, TraceLineKind::Chained) => {
-                self.confirm(line, TraceState::PythonChained, out)
+            (StackTraceState::PythonFrames | StackTraceState::PythonEnd, TraceLineKind::Chained) => {
+                self.confirm(line, StackTraceState::PythonChained, out)
             }
             // If records start with a timestamp, a line without one must continue the exception message.
-            (TraceState::PythonEnd, TraceLineKind::Header | TraceLineKind::Indented | TraceLineKind::Other)
+            (StackTraceState::PythonEnd, TraceLineKind::Header | TraceLineKind::Indented | TraceLineKind::Other)
                 if self.is_timed() =>
             {
-                self.confirm(line, TraceState::PythonEnd, out);
+                self.confirm(line, StackTraceState::PythonEnd, out);
             }
-            (TraceState::PythonChained, TraceLineKind::Traceback) => self.confirm(line, TraceState::PythonFrames, out),
-            (TraceState::Go, _) if shape == TraceLineKind::Goroutine || trace::continues_go_panic(bytes) => {
-                self.confirm(line, TraceState::Go, out)
+            (StackTraceState::PythonChained, TraceLineKind::Traceback) => {
+                self.confirm(line, StackTraceState::PythonFrames, out)
             }
-            (TraceState::Frames, _) if trace::is_node_version(bytes) && self.has_only_blank_candidates() => {
-                self.confirm(line, TraceState::Frames, out);
+            (StackTraceState::Go, _) if shape == TraceLineKind::Goroutine || trace::continues_go_panic(bytes) => {
+                self.confirm(line, StackTraceState::Go, out)
+            }
+            (StackTraceState::Frames, _) if trace::is_node_version(bytes) && self.has_only_blank_candidates() => {
+                self.confirm(line, StackTraceState::Frames, out);
             }
             (_, TraceLineKind::Frame) => {
-                let state = if bytes.ends_with(b" {") { TraceState::Properties } else { TraceState::Frames };
+                let state = if bytes.ends_with(b" {") { StackTraceState::Properties } else { StackTraceState::Frames };
                 self.start_trace(line, state, out);
             }
-            (_, TraceLineKind::Cause) => self.start_trace(line, TraceState::Cause, out),
+            (_, TraceLineKind::Cause) => self.start_trace(line, StackTraceState::Cause, out),
             (_, TraceLineKind::Traceback | TraceLineKind::Goroutine) => {
-                let state = if shape == TraceLineKind::Traceback { TraceState::PythonFrames } else { TraceState::Go };
+                let state =
+                    if shape == TraceLineKind::Traceback { StackTraceState::PythonFrames } else { StackTraceState::Go };
                 let is_of_thread =
                     self.first.is_none() && self.candidates.len() == 1 && self.candidates[0].bytes().ends_with(b":");
                 let is_near = self.is_timed() || self.has_only_blank_candidates();
-                if is_of_thread || self.state == TraceState::Plain && is_near && self.is_announced() {
+                if is_of_thread || self.state == StackTraceState::Plain && is_near && self.is_announced() {
                     self.confirm(line, state, out);
                 } else {
                     self.begin(line, state, out);
                 }
             }
-            (_, TraceLineKind::GoPanic) => self.begin(line, TraceState::Go, out),
+            (_, TraceLineKind::GoPanic) => self.begin(line, StackTraceState::Go, out),
             (
                 _,
                 TraceLineKind::Uncaught
@@ -219,43 +228,44 @@ impl MultilineJoiner {
     }
 
     /// Holds a line back if a later stack frame could still make it part of a stack trace.
-    fn push_candidate(&mut self, line: TextLine, shape: TraceLineKind, out: &mut Out) {
+    fn push_candidate(&mut self, line: TextLine, shape: TraceLineKind, out: &mut RecordOutputQueue) {
         if shape == TraceLineKind::Uncaught {
             self.flush(out);
         } else if self.candidates.is_empty() {
-            let is_of_log_line = self.state == TraceState::Plain && self.is_timed() && self.is_announced();
-            self.is_in_message = is_of_log_line || matches!(self.state, TraceState::Cause | TraceState::PythonEnd);
+            let is_of_log_line = self.state == StackTraceState::Plain && self.is_timed() && self.is_announced();
+            self.is_in_message =
+                is_of_log_line || matches!(self.state, StackTraceState::Cause | StackTraceState::PythonEnd);
         }
         let is_start = matches!(shape, TraceLineKind::Header | TraceLineKind::Uncaught);
-        let is_unmarked = || self.first.is_none() || level_of_line(line.bytes()) == Level::Unknown;
+        let is_unmarked = || self.first.is_none() || level_of_line(line.bytes()) == LogSeverity::Unknown;
         let may_join = shape != TraceLineKind::Other || self.is_in_message && is_unmarked();
         let is_open = is_start || self.first_line().is_some();
         if may_join && is_open && self.candidates.len() < CANDIDATES_MAX {
             self.is_in_message |= is_start;
             self.candidates.push(line);
         } else {
-            self.begin(line, TraceState::Plain, out);
+            self.begin(line, StackTraceState::Plain, out);
         }
     }
 
     /// Handles a stack frame, deciding which of the preceding lines belong to its trace.
-    fn start_trace(&mut self, line: TextLine, state: TraceState, out: &mut Out) {
+    fn start_trace(&mut self, line: TextLine, state: StackTraceState, out: &mut RecordOutputQueue) {
         let shapes: Vec<TraceLineKind> = self.candidates.iter().map(|line| TraceLineKind::of(line.bytes())).collect();
         let uncaught = shapes.first().filter(|shape| **shape == TraceLineKind::Uncaught).map(|_| 0);
         let header = uncaught.or_else(|| shapes.iter().rposition(|shape| *shape == TraceLineKind::Header));
         let is_only_header = shapes.iter().filter(|shape| **shape == TraceLineKind::Header).count() == 1;
         let continues = match self.state {
-            TraceState::Plain => (is_only_header || self.is_timed()) && self.is_announced(),
+            StackTraceState::Plain => (is_only_header || self.is_timed()) && self.is_announced(),
             // zap writes each function name on a separate line, before its file.
-            TraceState::Frames => {
+            StackTraceState::Frames => {
                 self.candidates.len() == 1 && line.bytes().starts_with(b"\t") && !line.bytes().starts_with(b"\tat ")
             }
-            TraceState::Cause => true,
-            TraceState::Properties
-            | TraceState::Go
-            | TraceState::PythonFrames
-            | TraceState::PythonEnd
-            | TraceState::PythonChained => false,
+            StackTraceState::Cause => true,
+            StackTraceState::Properties
+            | StackTraceState::Go
+            | StackTraceState::PythonFrames
+            | StackTraceState::PythonEnd
+            | StackTraceState::PythonChained => false,
         };
         if let Some(header) = header.filter(|_| !continues) {
             let trace = self.candidates.split_off(header);
@@ -266,13 +276,13 @@ impl MultilineJoiner {
     }
 
     /// Appends `line` to the record being assembled, after the lines that were held back as a possible start of its stack trace.
-    fn confirm(&mut self, line: TextLine, state: TraceState, out: &mut Out) {
+    fn confirm(&mut self, line: TextLine, state: StackTraceState, out: &mut RecordOutputQueue) {
         for line in std::mem::take(&mut self.candidates).into_iter().chain([line]) {
             self.append(line, state, out);
         }
     }
 
-    fn append(&mut self, mut line: TextLine, state: TraceState, out: &mut Out) {
+    fn append(&mut self, mut line: TextLine, state: StackTraceState, out: &mut RecordOutputQueue) {
         let Some(first) = &self.first else { return self.begin(line, state, out) };
         // The splitter skips blank lines, but a container's blank lines have a prefix and do arrive here.
         let skipped = if line.output.is_some() { 0 } else { line.entry.line.saturating_sub(self.last_line + 1) };
@@ -289,29 +299,34 @@ impl MultilineJoiner {
         (self.last_line, self.state) = (line.entry.line, state);
     }
 
-    fn begin(&mut self, line: TextLine, state: TraceState, out: &mut Out) {
+    fn begin(&mut self, line: TextLine, state: StackTraceState, out: &mut RecordOutputQueue) {
         self.flush(out);
         (self.last_line, self.state, self.first) = (line.entry.line, state, Some(line));
     }
 
     /// Returns the level of a record that starts with this line. A trace without a level marker is an error.
-    fn level_of(&self, first: &TextLine) -> Level {
+    fn level_of(&self, first: &TextLine) -> LogSeverity {
         let level = level_of_line(first.bytes());
-        if level == Level::Unknown && matches!(self.mode, Multiline::Traces) { Level::Error } else { level }
+        if level == LogSeverity::Unknown && matches!(self.mode, MultilineMode::Traces) {
+            LogSeverity::Error
+        } else {
+            level
+        }
     }
 
     /// Emits the record being assembled. Lines held back as a possible start of a stack trace each become a separate record.
-    fn end_record(&mut self, out: &mut Out) {
+    fn end_record(&mut self, out: &mut RecordOutputQueue) {
         if let Some(mut first) = self.first.take() {
             if !self.joined.is_empty() {
                 if first.entry.record.level.is_none() {
-                    first.entry.record.level = Some(self.level_of(&first)).filter(|level| *level != Level::Unknown);
+                    first.entry.record.level =
+                        Some(self.level_of(&first)).filter(|level| *level != LogSeverity::Unknown);
                 }
                 first.entry.record.text = std::mem::take(&mut self.joined).into();
             }
             out.push_back(Ok(first.entry));
         }
-        self.state = TraceState::Plain;
+        self.state = StackTraceState::Plain;
         if !self.candidates.is_empty() {
             out.extend(self.candidates.drain(..).map(|line| Ok(line.entry)));
         }

@@ -5,7 +5,7 @@
 
 /// The result of scanning one more byte of a JSON object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ScanStep {
+pub(super) enum JsonScanResult {
     /// The JSON object continues after this byte.
     Inside,
     /// This byte closes the JSON object.
@@ -15,7 +15,7 @@ pub(super) enum ScanStep {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct ObjectScanner {
+pub(super) struct JsonObjectScanner {
     depth: usize,
     /// A stack with one bit for each of the innermost 64 JSON nesting levels, set for an object and clear for an array.
     objects: u64,
@@ -26,7 +26,7 @@ pub(super) struct ObjectScanner {
     is_new_line: bool,
 }
 
-impl ObjectScanner {
+impl JsonObjectScanner {
     /// Returns true while inside an object.
     pub(super) fn is_open(&self) -> bool {
         self.depth > 0
@@ -39,21 +39,21 @@ impl ObjectScanner {
 
     /// Processes the next byte. The first must be `{`.
     #[inline]
-    pub(super) fn step(&mut self, byte: u8) -> ScanStep {
+    pub(super) fn step(&mut self, byte: u8) -> JsonScanResult {
         if self.in_string {
             if byte == b'\n' {
-                return ScanStep::Broken;
+                return JsonScanResult::Broken;
             }
             self.in_string = self.is_escaped || byte != b'"';
             self.is_escaped = !self.is_escaped && byte == b'\\';
-            return ScanStep::Inside;
+            return JsonScanResult::Inside;
         }
         if byte.is_ascii_whitespace() {
             self.is_new_line |= byte == b'\n';
-            return ScanStep::Inside;
+            return JsonScanResult::Inside;
         }
         if std::mem::take(&mut self.is_new_line) && !self.may_follow(byte) {
-            return ScanStep::Broken;
+            return JsonScanResult::Broken;
         }
         self.last = byte;
         match byte {
@@ -62,7 +62,7 @@ impl ObjectScanner {
             b'}' | b']' => (self.depth, self.objects) = (self.depth - 1, self.objects >> 1),
             _ => {}
         }
-        if self.is_open() { ScanStep::Inside } else { ScanStep::End }
+        if self.is_open() { JsonScanResult::Inside } else { JsonScanResult::End }
     }
 
     fn may_follow(&self, byte: u8) -> bool {

@@ -5,14 +5,14 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use millpond_base::label::label_name;
-use millpond_base::record::Text;
-use millpond_base::time::TimeContext;
+use millpond_base::record::SharedText;
+use millpond_base::time::TimestampDefaults;
 use serde::de::Deserializer as _;
 
 use super::parts::LinePart;
 use crate::encoding;
-use crate::json::{Document, JsonText, SkipValue, sanitized};
-use crate::normalize::{DocumentLayout, Pairs, RawRecord};
+use crate::json::{JsonObjectMembers, JsonText, SkipValue, sanitized};
+use crate::normalize::{DocumentLayout, RawRecord, TextPairs};
 
 /// Container runtimes split lines longer than this.
 const CONTAINER_PART_BYTES: usize = 16 << 10;
@@ -23,15 +23,15 @@ const CONTAINER_PART_BYTES: usize = 16 << 10;
 /// The column of the first syntax error.
 pub(super) fn read(
     bytes: &Bytes,
-    time_context: &TimeContext,
+    time_context: &TimestampDefaults,
     is_explicit: bool,
 ) -> Result<(RawRecord, Option<LinePart>), usize> {
     let valid;
-    let (mut document, source) = match Document::read_exactly(bytes) {
+    let (mut document, source) = match JsonObjectMembers::read_exactly(bytes) {
         Some(document) => (document, bytes),
         None => {
             valid = sanitized(bytes).ok_or_else(|| error_column(bytes))?;
-            (Document::read_exactly(&valid).ok_or_else(|| error_column(&valid))?, &valid)
+            (JsonObjectMembers::read_exactly(&valid).ok_or_else(|| error_column(&valid))?, &valid)
         }
     };
     let labels = take_labels(&mut document);
@@ -53,11 +53,11 @@ fn error_column(bytes: &[u8]) -> usize {
 }
 
 /// Removes the `labels` object and returns its members, with names converted to valid label names.
-fn take_labels(document: &mut Document) -> Pairs {
-    let mut labels = Pairs::new();
+fn take_labels(document: &mut JsonObjectMembers) -> TextPairs {
+    let mut labels = TextPairs::new();
     document.0.retain(|(name, value)| {
         let members = name.as_bytes().eq_ignore_ascii_case(b"labels").then(|| value.members()).flatten();
-        let Some(Document(members)) = members else { return true };
+        let Some(JsonObjectMembers(members)) = members else { return true };
         labels.extend(members.into_iter().map(|(name, value)| match label_name(name.as_str()) {
             Cow::Owned(valid) => (valid.into(), value.text),
             Cow::Borrowed(_) => (name, value.text),
@@ -68,7 +68,7 @@ fn take_labels(document: &mut Document) -> Pairs {
 }
 
 /// Removes the encoding that Docker and `journalctl` apply to a record's text.
-fn unwrap_text(document: &mut Document, at: usize) -> Option<LinePart> {
+fn unwrap_text(document: &mut JsonObjectMembers, at: usize) -> Option<LinePart> {
     let is_docker =
         document.0.iter().all(|(name, _)| matches!(name.as_bytes(), b"log" | b"stream" | b"time" | b"attrs"));
     let output = is_docker.then(|| document.get("stream")).flatten();
@@ -83,7 +83,7 @@ fn unwrap_text(document: &mut Document, at: usize) -> Option<LinePart> {
     let part =
         LinePart { output: output?, is_last: text.as_bytes().ends_with(b"\n") || text.len() < CONTAINER_PART_BYTES };
     if let Some(line) = text.as_str().strip_suffix('\n') {
-        *text = Text::within(text.buffer(), line.strip_suffix('\r').unwrap_or(line));
+        *text = SharedText::within(text.buffer(), line.strip_suffix('\r').unwrap_or(line));
     }
     Some(part)
 }

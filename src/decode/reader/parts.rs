@@ -3,22 +3,22 @@
 use std::collections::BTreeMap;
 
 use millpond_base::limits::LINE_BYTES_MAX;
-use millpond_base::record::Text;
+use millpond_base::record::SharedText;
 
-use super::ReadRecord;
+use super::RecordAtLine;
 
 /// Describes a line or partial line written by a container runtime.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LinePart {
     /// The output stream: `stdout` or `stderr`.
-    pub(super) output: Text,
+    pub(super) output: SharedText,
     /// Whether this part ends the line.
     pub(super) is_last: bool,
 }
 
 /// Buffers the long lines that a container runtime split into parts, one each for stdout and stderr, until their last part arrives.
 #[derive(Debug, Default)]
-pub(super) struct PartialLines(BTreeMap<Text, (ReadRecord, String)>);
+pub(super) struct PartialLines(BTreeMap<SharedText, (RecordAtLine, String)>);
 
 impl PartialLines {
     pub(super) fn is_empty(&self) -> bool {
@@ -26,7 +26,7 @@ impl PartialLines {
     }
 
     /// Adds a part, and returns the line if it is complete. The line has the timestamp and fields of its first part.
-    pub(super) fn join(&mut self, entry: ReadRecord, part: &LinePart) -> Option<ReadRecord> {
+    pub(super) fn join(&mut self, entry: RecordAtLine, part: &LinePart) -> Option<RecordAtLine> {
         let Some((_, text)) = self.0.get_mut(&part.output) else {
             if part.is_last {
                 return Some(entry);
@@ -43,12 +43,12 @@ impl PartialLines {
     }
 
     /// Removes and returns an unfinished line and its output stream.
-    pub(super) fn take_any(&mut self) -> Option<(ReadRecord, Text)> {
+    pub(super) fn take_any(&mut self) -> Option<(RecordAtLine, SharedText)> {
         self.0.pop_first().map(|(output, begun)| (whole(begun), output))
     }
 }
 
-fn whole((mut entry, text): (ReadRecord, String)) -> ReadRecord {
+fn whole((mut entry, text): (RecordAtLine, String)) -> RecordAtLine {
     entry.record.text = text.into();
     entry
 }

@@ -4,24 +4,24 @@ use std::mem;
 
 use bytes::Bytes;
 use millpond_base::limits::{LINE_BYTES_MAX, READ_BYTES_MAX};
-use millpond_base::record::Text;
+use millpond_base::record::SharedText;
 
 use super::InputFormat;
-use super::nesting::{ObjectScanner, ScanStep};
-use super::wrapper::{self, NoWrapper};
+use super::nesting::{JsonObjectScanner, JsonScanResult};
+use super::wrapper::{self, WrapperDetectionError};
 use crate::encoding::TextDecoder;
-use crate::normalize::Pairs;
+use crate::normalize::TextPairs;
 
 /// How records are delimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Delimiting {
+pub(super) enum RecordDelimiting {
     /// One record per line.
     Lines,
     /// One record per JSON object, regardless of line breaks.
     Objects,
 }
 
-impl Delimiting {
+impl RecordDelimiting {
     /// Detects from the start of the input whether records are lines or JSON objects. Returns `None` if more input is needed.
     fn of(text: &[u8], format: InputFormat, is_end: bool) -> Option<Self> {
         let text = text.trim_ascii_start();
@@ -56,14 +56,14 @@ pub(super) struct RecordSlice {
     pub(super) bytes: Bytes,
     /// Whether the record was too long and was truncated to `READ_BYTES_MAX`.
     pub(super) is_truncated: bool,
-    pub(super) form: Delimiting,
+    pub(super) form: RecordDelimiting,
 }
 
 /// The splitter's position in an object that wraps a list of records.
 #[derive(Debug)]
-enum WrapperState {
+enum JsonWrapperPosition {
     /// Inside the JSON array of records. Each record inherits these fields from the enclosing object.
-    List(Pairs),
+    List(TextPairs),
     /// After the array of records, in the remaining members of the enclosing object.
     Rest,
 }
@@ -72,7 +72,7 @@ enum WrapperState {
 pub(super) struct RecordSplitter {
     format: InputFormat,
     decoder: TextDecoder,
-    form: Option<Delimiting>,
+    form: Option<RecordDelimiting>,
     /// The latest input. `at` is the read position in it.
     fed: Bytes,
     at: usize,
@@ -82,7 +82,7 @@ pub(super) struct RecordSplitter {
     /// The current line number. `start_line` is the line on which `partial` starts.
     line: usize,
     start_line: usize,
-    nesting: ObjectScanner,
+    nesting: JsonObjectScanner,
     /// The unread lines of a truncated object, and the number of the first.
     broken: (Bytes, usize),
     has_recovered: bool,
@@ -91,7 +91,7 @@ pub(super) struct RecordSplitter {
     is_end: bool,
     /// Whether a JSON object that wraps an array of records, as in a CloudWatch export, is split into those records.
     pub(super) unwraps: bool,
-    wrapper: Option<WrapperState>,
+    wrapper: Option<JsonWrapperPosition>,
 }
 
 impl RecordSplitter {
@@ -106,7 +106,7 @@ impl RecordSplitter {
             is_too_long: false,
             line: 1,
             start_line: 1,
-            nesting: ObjectScanner::default(),
+            nesting: JsonObjectScanner::default(),
             broken: (Bytes::new(), 0),
             has_recovered: false,
             is_list: false,
@@ -146,8 +146,8 @@ impl RecordSplitter {
     }
 
     /// Returns the fields that the last record inherits from the JSON object wrapping its array, if any.
-    pub(super) fn shared_fields(&self) -> &[(Text, Text)] {
-        if let Some(WrapperState::List(shared)) = &self.wrapper { shared } else { &[] }
+    pub(super) fn shared_fields(&self) -> &[(SharedText, SharedText)] {
+        if let Some(JsonWrapperPosition::List(shared)) = &self.wrapper { shared } else { &[] }
     }
 
     /// Returns the number of the next line to read.
@@ -169,15 +169,15 @@ impl RecordSplitter {
         }
         loop {
             let piece = match self.form.or_else(|| self.decide_form())? {
-                Delimiting::Lines => return self.next_line(),
-                Delimiting::Objects => self.next_object()?,
+                RecordDelimiting::Lines => return self.next_line(),
+                RecordDelimiting::Objects => self.next_object()?,
             };
-            if !matches!(self.wrapper, Some(WrapperState::Rest)) {
+            if !matches!(self.wrapper, Some(JsonWrapperPosition::Rest)) {
                 return Some(piece);
             }
             // Another object that wraps an array of records may follow, as in concatenated files.
             (self.wrapper, self.form) = (None, None);
-            if piece.form == Delimiting::Lines {
+            if piece.form == RecordDelimiting::Lines {
                 return Some(piece);
             }
             let members = piece.bytes[1..].trim_ascii_start();
@@ -189,20 +189,20 @@ impl RecordSplitter {
     }
 
     /// Detects how records are delimited. Returns `None` if more input is needed.
-    fn decide_form(&mut self) -> Option<Delimiting> {
+    fn decide_form(&mut self) -> Option<RecordDelimiting> {
         let text = &self.fed[self.at..];
         let searched = &text[..text.len().min(READ_BYTES_MAX)];
-        match if self.unwraps { wrapper::wrapper_start(searched) } else { Err(NoWrapper::NotAWrapper) } {
+        match if self.unwraps { wrapper::wrapper_start(searched) } else { Err(WrapperDetectionError::NotAWrapper) } {
             Ok(opening) => {
                 self.line += memchr::memchr_iter(b'\n', &text[..opening.length]).count();
                 self.at += opening.length;
                 (self.wrapper, self.is_list, self.form) =
-                    (Some(WrapperState::List(opening.shared)), true, Some(Delimiting::Objects));
+                    (Some(JsonWrapperPosition::List(opening.shared)), true, Some(RecordDelimiting::Objects));
             }
-            Err(NoWrapper::Incomplete) if !self.is_end && text.len() < READ_BYTES_MAX => {}
-            Err(NoWrapper::Incomplete | NoWrapper::NotAWrapper) => {
+            Err(WrapperDetectionError::Incomplete) if !self.is_end && text.len() < READ_BYTES_MAX => {}
+            Err(WrapperDetectionError::Incomplete | WrapperDetectionError::NotAWrapper) => {
                 self.is_list = text.trim_ascii_start().starts_with(b"[");
-                self.form = Delimiting::of(text, self.format, self.is_end);
+                self.form = RecordDelimiting::of(text, self.format, self.is_end);
             }
         }
         self.form
@@ -222,7 +222,7 @@ impl RecordSplitter {
                 self.keep(&bytes);
                 return None;
             }
-            let piece = self.complete(bytes, Delimiting::Lines);
+            let piece = self.complete(bytes, RecordDelimiting::Lines);
             if piece.is_truncated || !piece.bytes.trim_ascii().is_empty() {
                 return Some(piece);
             }
@@ -242,7 +242,7 @@ impl RecordSplitter {
                 Some(b'{') => {}
                 // The wrapping object's members after the array of records are read as a separate object.
                 Some(b']') if self.wrapper.is_some() => {
-                    (self.wrapper, self.at) = (Some(WrapperState::Rest), self.at + 1);
+                    (self.wrapper, self.at) = (Some(JsonWrapperPosition::Rest), self.at + 1);
                     self.nesting.resume_object();
                     self.keep(b"{");
                 }
@@ -252,12 +252,12 @@ impl RecordSplitter {
         let mut at = self.at;
         while let Some(&byte) = self.fed.get(at) {
             match self.nesting.step(byte) {
-                ScanStep::Inside => at += 1,
-                ScanStep::End => {
+                JsonScanResult::Inside => at += 1,
+                JsonScanResult::End => {
                     let bytes = self.take(at + 1 - self.at);
-                    return Some(self.complete(bytes, Delimiting::Objects));
+                    return Some(self.complete(bytes, RecordDelimiting::Objects));
                 }
-                ScanStep::Broken => return self.abandon_object(at),
+                JsonScanResult::Broken => return self.abandon_object(at),
             }
             self.line += usize::from(byte == b'\n');
             // Give up on an oversized multi-line object, so that it does not swallow all following lines.
@@ -275,9 +275,9 @@ impl RecordSplitter {
 
     /// Ends a truncated object before `at`. Its lines are reread individually, because some may be complete records.
     fn abandon_object(&mut self, at: usize) -> Option<RecordSlice> {
-        (self.nesting, self.has_recovered) = (ObjectScanner::default(), true);
+        (self.nesting, self.has_recovered) = (JsonObjectScanner::default(), true);
         let bytes = self.take(at - self.at);
-        let piece = self.complete(bytes, Delimiting::Lines);
+        let piece = self.complete(bytes, RecordDelimiting::Lines);
         if piece.is_truncated {
             return Some(piece);
         }
@@ -292,7 +292,7 @@ impl RecordSplitter {
             let (bytes, line) = (rest.slice(..end.unwrap_or(rest.len())), *number);
             (*rest, *number) = (end.map_or_else(Bytes::new, |end| rest.slice(end + 1..)), line + 1);
             if !bytes.trim_ascii().is_empty() {
-                return Some(RecordSlice { line, bytes, is_truncated: false, form: Delimiting::Lines });
+                return Some(RecordSlice { line, bytes, is_truncated: false, form: RecordDelimiting::Lines });
             }
         }
         None
@@ -323,7 +323,7 @@ impl RecordSplitter {
     }
 
     /// Completes the buffered record with `bytes`.
-    fn complete(&mut self, mut bytes: Bytes, form: Delimiting) -> RecordSlice {
+    fn complete(&mut self, mut bytes: Bytes, form: RecordDelimiting) -> RecordSlice {
         if !self.partial.is_empty() || bytes.len() > READ_BYTES_MAX {
             self.keep(&bytes);
             bytes = mem::take(&mut self.partial).into();

@@ -8,24 +8,24 @@
 use std::collections::VecDeque;
 
 use millpond_base::limits::LINE_BYTES_MAX;
-use millpond_base::record::Text;
-use millpond_base::time::TimeContext;
+use millpond_base::record::SharedText;
+use millpond_base::time::TimestampDefaults;
 
-use super::ReadRecord;
-use super::cells::{Cells, continue_row, split};
+use super::RecordAtLine;
+use super::cells::{TableRowCells, continue_row, split};
 use super::columns::TableColumns;
 
 /// A table's header must be within this many lines of the start of the file.
 const HEADER_WITHIN_LINES: usize = 16;
 
 /// A line number and its text.
-type NumberedLine = (usize, Text);
+type NumberedLine = (usize, SharedText);
 
 #[derive(Debug)]
 pub(super) enum TableOutput {
-    Row(ReadRecord),
+    Row(RecordAtLine),
     /// A line that is not a table row.
-    Other(usize, Text),
+    Other(usize, SharedText),
 }
 
 #[derive(Clone, Debug)]
@@ -79,7 +79,7 @@ impl TableReader {
         }
     }
 
-    pub(super) fn push(&mut self, line: NumberedLine, time_context: &TimeContext, out: &mut Vec<TableOutput>) {
+    pub(super) fn push(&mut self, line: NumberedLine, time_context: &TimestampDefaults, out: &mut Vec<TableOutput>) {
         // A table's title line does not start with a timestamp, so a line that does indicates an ordinary log.
         let is_log =
             self.columns.is_none() && !self.is_expected && time_context.parse_start(line.1.as_bytes()).is_some();
@@ -88,7 +88,7 @@ impl TableReader {
     }
 
     /// Releases the held lines. Except at the end of the file, a likely header keeps waiting for its first row.
-    pub(super) fn flush(&mut self, is_end: bool, time_context: &TimeContext, out: &mut Vec<TableOutput>) {
+    pub(super) fn flush(&mut self, is_end: bool, time_context: &TimestampDefaults, out: &mut Vec<TableOutput>) {
         while !self.open.is_empty() {
             let mut again = VecDeque::new();
             self.end_row(None, time_context, &mut again, out);
@@ -100,7 +100,12 @@ impl TableReader {
         }
     }
 
-    fn take_all(&mut self, mut lines: VecDeque<NumberedLine>, time_context: &TimeContext, out: &mut Vec<TableOutput>) {
+    fn take_all(
+        &mut self,
+        mut lines: VecDeque<NumberedLine>,
+        time_context: &TimestampDefaults,
+        out: &mut Vec<TableOutput>,
+    ) {
         while let Some(line) = lines.pop_front() {
             let Some(line) = self.take_directive(line, out) else { continue };
             let Some(columns) = &self.columns else {
@@ -176,8 +181,8 @@ impl TableReader {
     /// Ends the open row. `cells` is `None` if a quote was never closed. Lines that must be reread are pushed to the front of `again`.
     fn end_row(
         &mut self,
-        cells: Option<Cells>,
-        time_context: &TimeContext,
+        cells: Option<TableRowCells>,
+        time_context: &TimestampDefaults,
         again: &mut VecDeque<NumberedLine>,
         out: &mut Vec<TableOutput>,
     ) {
@@ -197,15 +202,15 @@ impl TableReader {
         }
         let (line, text) = (lines[0].0, join(&lines));
         out.push(match columns.record(&text, cells.values, time_context) {
-            Some(record) => TableOutput::Row(ReadRecord { line, record }),
+            Some(record) => TableOutput::Row(RecordAtLine { line, record }),
             None => TableOutput::Other(line, text),
         });
     }
 }
 
 /// Joins the lines of a row, restoring the blank lines that the splitter skipped.
-fn join(lines: &[NumberedLine]) -> Text {
-    let [(first, text), rest @ ..] = lines else { return Text::default() };
+fn join(lines: &[NumberedLine]) -> SharedText {
+    let [(first, text), rest @ ..] = lines else { return SharedText::default() };
     if rest.is_empty() {
         return text.clone();
     }

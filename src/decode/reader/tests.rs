@@ -5,15 +5,15 @@ use super::*;
 /// The reference time in these tests: 2026-12-21T20:00:00Z.
 const AT: i64 = 1_797_883_200_000_000_000;
 
-fn time_context() -> TimeContext {
-    TimeContext::utc(AT + 3_600_000_000_000)
+fn time_context() -> TimestampDefaults {
+    TimestampDefaults::utc(AT + 3_600_000_000_000)
 }
 
-fn read_in(format: InputFormat, text: &[u8], piece: usize) -> Vec<Result<ReadRecord, ReadError>> {
+fn read_in(format: InputFormat, text: &[u8], piece: usize) -> Vec<Result<RecordAtLine, ReadError>> {
     read_with(LogReader::of_file(format, time_context(), FileOptions::default()), text, piece)
 }
 
-fn read_with(mut reader: LogReader, text: &[u8], piece: usize) -> Vec<Result<ReadRecord, ReadError>> {
+fn read_with(mut reader: LogReader, text: &[u8], piece: usize) -> Vec<Result<RecordAtLine, ReadError>> {
     let mut found = Vec::new();
     for piece in text.chunks(piece.max(1)) {
         reader.feed(Bytes::copy_from_slice(piece));
@@ -24,13 +24,13 @@ fn read_with(mut reader: LogReader, text: &[u8], piece: usize) -> Vec<Result<Rea
     found
 }
 
-fn entries(text: impl AsRef<[u8]>) -> Vec<ReadRecord> {
+fn entries(text: impl AsRef<[u8]>) -> Vec<RecordAtLine> {
     let found = read_in(InputFormat::Auto, text.as_ref(), usize::MAX);
     found.into_iter().map(|read| read.unwrap()).collect()
 }
 
 /// Returns an entry's text, its time relative to `AT`, and its fields.
-fn summarize(entry: &ReadRecord) -> (String, Option<i64>, Vec<(String, String)>) {
+fn summarize(entry: &RecordAtLine) -> (String, Option<i64>, Vec<(String, String)>) {
     let fields = entry.record.fields.iter().map(|(name, value)| (name.as_str().to_owned(), value.as_str().to_owned()));
     (entry.record.text.as_str().to_owned(), entry.record.time.nanos().map(|time| time - AT), fields.collect())
 }
@@ -276,7 +276,7 @@ fn stack_trace_joins_the_preceding_error_line_but_not_an_info_line() {
     assert_records_round_trip(&["2026-12-21 20:00:00 ERROR x", "INFO started", python]);
     assert_eq!(
         entries("/a.js:1\nnull.x\n\nTypeError: x\n    at /a.js:1:6")[0].record.level,
-        Some(crate::normalize::Level::Error)
+        Some(crate::normalize::LogSeverity::Error)
     );
     assert_records_round_trip(&[
         "Error: one\n    at f (/a.js:1:2)",

@@ -1,6 +1,6 @@
 //! Recognizes the lines of stack traces: Java, .NET, Node, Python and Go.
 
-use crate::normalize::{Level, level_of_line};
+use crate::normalize::{LogSeverity, level_of_line};
 
 /// The role that a line may have in a stack trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,18 +124,18 @@ impl TraceLineKind {
 /// error.
 pub(super) fn introduces_trace(line: &[u8], is_timed: bool) -> bool {
     match level_of_line(line) {
-        Level::Unknown => {
+        LogSeverity::Unknown => {
             let lower = line.to_ascii_lowercase();
             is_timed
                 || line.ends_with(b":")
                 || ["error", "exception", "fail", "panic"].iter().any(|word| contains(&lower, word))
         }
-        level @ (Level::Trace
-        | Level::Debug
-        | Level::Info
-        | Level::Warn
-        | Level::Error
-        | Level::Critical
-        | Level::Fatal) => level >= Level::Warn,
+        level @ (LogSeverity::Trace
+        | LogSeverity::Debug
+        | LogSeverity::Info
+        | LogSeverity::Warn
+        | LogSeverity::Error
+        | LogSeverity::Critical
+        | LogSeverity::Fatal) => level >= LogSeverity::Warn,
     }
 }

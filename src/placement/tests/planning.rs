@@ -10,9 +10,9 @@ const GIB: u64 = 1 << 30;
 struct PlannerFixture {
     nodes: BTreeMap<NodeId, NodeView>,
     map: ShardMap,
-    metadata: Placement,
+    metadata: ShardPlacement,
     lost: BTreeSet<ReplicaId>,
-    moves: BTreeMap<ShardId, Move>,
+    moves: BTreeMap<ShardId, ReplicaMove>,
     bytes: BTreeMap<ShardId, u64>,
     given_up: BTreeSet<ReplicaId>,
     replication_factor: usize,
@@ -36,7 +36,7 @@ impl PlannerFixture {
             nodes: nodes(holding + spare).into_iter().map(|node| (node, view.clone())).collect(),
             bytes: map.shards.iter().map(|placement| (placement.shard, GIB)).collect(),
             map,
-            metadata: Placement { shard: ShardId::METADATA, replicas },
+            metadata: ShardPlacement { shard: ShardId::METADATA, replicas },
             lost: BTreeSet::new(),
             moves: BTreeMap::new(),
             given_up: BTreeSet::new(),
@@ -64,7 +64,7 @@ impl PlannerFixture {
     }
 
     fn proposed_moves(&self) -> Vec<ProposedMove> {
-        let shard = |placement: &Placement| {
+        let shard = |placement: &ShardPlacement| {
             let incarnations = |(node, replica): &(&NodeId, &ReplicaId)| {
                 self.nodes.get(node).is_some_and(|view| view.unreachable_ms.is_none())
                     && !self.given_up.contains(replica)
@@ -78,7 +78,7 @@ impl PlannerFixture {
             };
             (placement.shard, view)
         };
-        let observed = ObservedState {
+        let observed = ObservedClusterState {
             nodes: self.nodes.clone(),
             map: &self.map,
             metadata: &self.metadata,
@@ -86,7 +86,7 @@ impl PlannerFixture {
             moves: &self.moves,
             shards: self.map.shards.iter().chain([&self.metadata]).map(shard).collect(),
         };
-        plan_moves(&observed, &DesiredState::new(self.replication_factor, GRACE_MS, true))
+        plan_moves(&observed, &PlacementGoals::new(self.replication_factor, GRACE_MS, true))
     }
 
     /// Returns the proposed moves as `(shard, to, from)`, excluding the metadata group.
@@ -99,7 +99,7 @@ impl PlannerFixture {
 
     fn apply_move(&mut self, proposed: &ProposedMove) {
         let location = |node: NodeId, replica: u64| ReplicaLocation { node, replica: ReplicaId(replica) };
-        let active_move = Move {
+        let active_move = ReplicaMove {
             id: MoveId(self.next),
             shard: proposed.shard,
             add: proposed.add.map(|node| location(node, self.next)),
@@ -248,7 +248,7 @@ fn concurrent_moves_to_one_node_are_limited() {
     assert_eq!(onto(&scene), limits::MOVES_PER_NODE_MAX);
     let location = |node, replica| Some(ReplicaLocation { node: NodeId(node), replica: ReplicaId(replica) });
     let shard = ShardId(7);
-    let active_move = Move {
+    let active_move = ReplicaMove {
         id: MoveId(1),
         shard,
         add: location(4, 500),
@@ -326,7 +326,7 @@ proptest! {
         }
         scene.update_node_bytes();
         scene.converge();
-        let in_zone = |placement: &Placement, zone: u64| placement.replicas.keys().filter(|node| node.0 % zones == zone).count();
+        let in_zone = |placement: &ShardPlacement, zone: u64| placement.replicas.keys().filter(|node| node.0 % zones == zone).count();
         for placement in &scene.map.shards {
             prop_assert_eq!(placement.replicas.len(), 3);
             for (node, other) in placement.replicas.keys().flat_map(|node| scene.nodes.keys().map(move |other| (node, other))) {

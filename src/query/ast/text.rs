@@ -3,11 +3,12 @@
 
 use std::fmt;
 
-use millpond_base::matcher::Quoted;
+use millpond_base::matcher::QuotedLogqlString;
 
 use super::{
-    BinaryOp, Cardinality, Expr, Extraction, FilterOperand, Grouping, LabelFilter, LabelFormat, LabelSelection,
-    LabelSource, LineFilter, LogExpr, Matcher, MetricExpr, RangeExpr, Stage, Unwrap, UnwrapConversion, VectorMatching,
+    BinaryOp, FilterOperand, LabelExtraction, LabelFilter, LabelFormat, LabelGrouping, LabelSelection, LabelSource,
+    LineFilter, LogExpr, LogQlExpr, MatchCardinality, Matcher, MetricExpr, PipelineStage, RangeExpr, UnwrapClause,
+    UnwrapConversion, VectorMatching,
 };
 
 /// Formats a LogQL number literal.
@@ -85,8 +86,8 @@ impl<T: fmt::Display> fmt::Display for CommaSeparated<'_, T> {
 impl fmt::Display for FilterOperand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Text(text) => Quoted(text).fmt(f),
-            Self::Ip(range) => write!(f, "ip({})", Quoted(range)),
+            Self::Text(text) => QuotedLogqlString(text).fmt(f),
+            Self::Ip(range) => write!(f, "ip({})", QuotedLogqlString(range)),
         }
     }
 }
@@ -101,10 +102,10 @@ impl fmt::Display for LineFilter {
     }
 }
 
-impl fmt::Display for Extraction {
+impl fmt::Display for LabelExtraction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.label)?;
-        if self.label == self.expression { Ok(()) } else { write!(f, "={}", Quoted(&self.expression)) }
+        if self.label == self.expression { Ok(()) } else { write!(f, "={}", QuotedLogqlString(&self.expression)) }
     }
 }
 
@@ -162,7 +163,7 @@ impl fmt::Display for LabelFilter {
             Self::Duration { name, op, value } => write!(f, "{name} {} {}", op.as_str(), DurationLiteral(*value)),
             Self::Bytes { name, op, value } => write!(f, "{name} {} {}", op.as_str(), SizeLiteral(*value)),
             Self::Ip { name, negative, range } => {
-                write!(f, "{name} {} ip({})", if *negative { "!=" } else { "=" }, Quoted(range))
+                write!(f, "{name} {} ip({})", if *negative { "!=" } else { "=" }, QuotedLogqlString(range))
             }
             Self::And(left, right) => {
                 let enclosed = (matches!(**left, Self::Or(..)), matches!(**right, Self::Or(..) | Self::And(..)));
@@ -211,7 +212,7 @@ impl fmt::Display for LabelFormat {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.source {
             LabelSource::Rename(from) => write!(f, "{}={from}", self.label),
-            LabelSource::Template(template) => write!(f, "{}={}", self.label, Quoted(template)),
+            LabelSource::Template(template) => write!(f, "{}={}", self.label, QuotedLogqlString(template)),
         }
     }
 }
@@ -225,7 +226,7 @@ impl fmt::Display for LabelSelection {
     }
 }
 
-impl fmt::Display for Stage {
+impl fmt::Display for PipelineStage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let space = |empty: bool| if empty { "" } else { " " };
         match self {
@@ -236,11 +237,11 @@ impl fmt::Display for Stage {
                 let keep = if *keep_empty { " --keep-empty" } else { "" };
                 write!(f, "| logfmt{strict}{keep}{}{}", space(fields.is_empty()), CommaSeparated(fields))
             }
-            Self::Pattern(pattern) => write!(f, "| pattern {}", Quoted(pattern)),
-            Self::Regexp(regex) => write!(f, "| regexp {}", Quoted(regex)),
+            Self::Pattern(pattern) => write!(f, "| pattern {}", QuotedLogqlString(pattern)),
+            Self::Regexp(regex) => write!(f, "| regexp {}", QuotedLogqlString(regex)),
             Self::Unpack => f.write_str("| unpack"),
             Self::Labels(filter) => LabelFilterStage(filter).fmt(f),
-            Self::LineFormat(template) => write!(f, "| line_format {}", Quoted(template)),
+            Self::LineFormat(template) => write!(f, "| line_format {}", QuotedLogqlString(template)),
             Self::LabelFormat(formats) => write!(f, "| label_format {}", CommaSeparated(formats)),
             Self::Drop(choices) => write!(f, "| drop {}", CommaSeparated(choices)),
             Self::Keep(choices) => write!(f, "| keep {}", CommaSeparated(choices)),
@@ -256,7 +257,7 @@ impl fmt::Display for LogExpr {
     }
 }
 
-impl fmt::Display for Unwrap {
+impl fmt::Display for UnwrapClause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let label = &self.label;
         match self.convert {
@@ -269,7 +270,7 @@ impl fmt::Display for Unwrap {
     }
 }
 
-impl fmt::Display for Grouping {
+impl fmt::Display for LabelGrouping {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::By(names) => write!(f, "by ({})", CommaSeparated(names)),
@@ -307,7 +308,7 @@ impl fmt::Display for VectorMatching {
     }
 }
 
-impl fmt::Display for Cardinality {
+impl fmt::Display for MatchCardinality {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::OneToOne => Ok(()),
@@ -325,7 +326,7 @@ impl fmt::Display for MetricExpr {
             Self::Range(range) => range.fmt(f),
             Self::Aggregate { op, parameter, grouping, inner } => {
                 write!(f, "{}", op.as_str())?;
-                if *grouping != Grouping::By(Vec::new()) {
+                if *grouping != LabelGrouping::By(Vec::new()) {
                     write!(f, " {grouping} ")?;
                 }
                 match parameter {
@@ -337,19 +338,20 @@ impl fmt::Display for MetricExpr {
                 let bool_modifier = if *bool_modifier { " bool" } else { "" };
                 let (left, right) = op.enclosed(left, right);
                 // `group_left` and `group_right` must follow `on` or `ignoring`, even if the label list is empty.
-                let bare = *matching == VectorMatching::Ignoring(Vec::new()) && *cardinality != Cardinality::OneToOne;
+                let bare =
+                    *matching == VectorMatching::Ignoring(Vec::new()) && *cardinality != MatchCardinality::OneToOne;
                 let ignoring = if bare { " ignoring ()" } else { "" };
                 write!(f, "{left} {}{bool_modifier}{ignoring}{matching}{cardinality} {right}", op.as_str())
             }
             Self::LabelReplace { inner, to, replacement, from, regex } => {
-                let texts = [to, replacement, from, regex].map(|text| Quoted(text));
+                let texts = [to, replacement, from, regex].map(|text| QuotedLogqlString(text));
                 write!(f, "label_replace({inner}, {}, {}, {}, {})", texts[0], texts[1], texts[2], texts[3])
             }
         }
     }
 }
 
-impl fmt::Display for Expr {
+impl fmt::Display for LogQlExpr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Logs(logs) => logs.fmt(f),

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use millpond_base::label::Labels;
 
 use super::Series;
-use crate::ast::{AggregateOp, Grouping};
+use crate::ast::{AggregateOp, LabelGrouping};
 use crate::exact::{ExactMoments, ExactSum, max_ignoring_nan, min_ignoring_nan};
 use crate::scan::group_labels;
 
-fn groups(grouping: &Grouping, series: Vec<Series>) -> BTreeMap<Labels, Vec<Series>> {
+fn groups(grouping: &LabelGrouping, series: Vec<Series>) -> BTreeMap<Labels, Vec<Series>> {
     let mut groups: BTreeMap<Labels, Vec<Series>> = BTreeMap::new();
     for series in series {
         groups.entry(group_labels(grouping, &series.labels)).or_default().push(series);
@@ -29,7 +29,7 @@ fn by_points(members: &[Series]) -> Vec<(u32, usize, f64)> {
 }
 
 /// Aggregates each group into one series.
-pub(super) fn aggregate(op: AggregateOp, grouping: &Grouping, series: Vec<Series>) -> Vec<Series> {
+pub(super) fn aggregate(op: AggregateOp, grouping: &LabelGrouping, series: Vec<Series>) -> Vec<Series> {
     let group = |(labels, members): (Labels, Vec<Series>)| {
         let values = by_points(&members);
         let chunks = values.chunk_by(|a, b| a.0 == b.0);
@@ -76,7 +76,7 @@ fn order(descending: bool, a: f64, b: f64) -> Ordering {
 
 /// Implements `topk` and `bottomk`: keeps the `count` largest or smallest values of each group at each point. Ties go to the series whose
 /// labels sort first.
-pub(super) fn top_k(count: u32, largest: bool, grouping: &Grouping, series: Vec<Series>) -> Vec<Series> {
+pub(super) fn top_k(count: u32, largest: bool, grouping: &LabelGrouping, series: Vec<Series>) -> Vec<Series> {
     let mut kept = Vec::new();
     for mut members in groups(grouping, series).into_values() {
         members.sort_by(|a, b| a.labels.cmp(&b.labels));

@@ -9,7 +9,7 @@ use millpond_base::label::Labels;
 use millpond_base::mutant;
 
 use super::{BinaryOperation, Series, merge_same_labels, non_empty};
-use crate::ast::{BinaryOp, Cardinality, Grouping, VectorMatching};
+use crate::ast::{BinaryOp, LabelGrouping, MatchCardinality, VectorMatching};
 use crate::error::{OperandSide, QueryError};
 use crate::scan::group_labels;
 
@@ -22,8 +22,8 @@ struct MatchGroup {
 
 fn groups(matching: &VectorMatching, left: Vec<Series>, right: Vec<Series>) -> BTreeMap<Labels, MatchGroup> {
     let grouping = match matching {
-        VectorMatching::On(names) => Grouping::By(names.clone()),
-        VectorMatching::Ignoring(names) => Grouping::Without(names.clone()),
+        VectorMatching::On(names) => LabelGrouping::By(names.clone()),
+        VectorMatching::Ignoring(names) => LabelGrouping::Without(names.clone()),
     };
     let mut groups: BTreeMap<Labels, MatchGroup> = BTreeMap::new();
     for series in left {
@@ -75,13 +75,13 @@ pub(super) fn apply_set_operator(
 }
 
 /// The series on the "one" side of one-to-one or many-to-one vector matching, indexed by evaluation step.
-struct OneSide<'a> {
+struct UniqueMatchSide<'a> {
     series: &'a [Series],
     /// All samples as (evaluation step, index into `series`, value), sorted by step.
     values: Vec<(u32, usize, f64)>,
 }
 
-impl<'a> OneSide<'a> {
+impl<'a> UniqueMatchSide<'a> {
     fn new(series: &'a [Series], side: OperandSide, group: &Labels) -> Result<Self, QueryError> {
         let mut values: Vec<(u32, usize, f64)> = Vec::new();
         for (index, series) in series.iter().enumerate() {
@@ -110,21 +110,21 @@ impl<'a> OneSide<'a> {
 pub(super) fn apply_binary_operator(
     operation: BinaryOperation,
     matching: &VectorMatching,
-    cardinality: &Cardinality,
+    cardinality: &MatchCardinality,
     left: Vec<Series>,
     right: Vec<Series>,
 ) -> Result<Vec<Series>, QueryError> {
     let mut found = Vec::new();
     for (labels, MatchGroup { left, right }) in groups(matching, left, right) {
         match cardinality {
-            Cardinality::OneToOne => found.extend(one_to_one(operation, labels, &left, &right)?),
-            Cardinality::ManyToOne(included) => {
-                let one_side = OneSide::new(&right, OperandSide::Right, &labels)?;
+            MatchCardinality::OneToOne => found.extend(one_to_one(operation, labels, &left, &right)?),
+            MatchCardinality::ManyToOne(included) => {
+                let one_side = UniqueMatchSide::new(&right, OperandSide::Right, &labels)?;
                 let apply = |many, one| operation.apply(many, one);
                 found.extend(left.iter().flat_map(|many| many_to_one(many, &one_side, included, apply)));
             }
-            Cardinality::OneToMany(included) => {
-                let one_side = OneSide::new(&left, OperandSide::Left, &labels)?;
+            MatchCardinality::OneToMany(included) => {
+                let one_side = UniqueMatchSide::new(&left, OperandSide::Left, &labels)?;
                 let apply = |many, one| operation.apply(one, many);
                 found.extend(right.iter().flat_map(|many| many_to_one(many, &one_side, included, apply)));
             }
@@ -139,7 +139,7 @@ fn one_to_one(
     left: &[Series],
     right: &[Series],
 ) -> Result<Option<Series>, QueryError> {
-    let one_side = OneSide::new(right, OperandSide::Right, &labels)?;
+    let one_side = UniqueMatchSide::new(right, OperandSide::Right, &labels)?;
     let mut points: Vec<(u32, f64)> = Vec::new();
     for (point, number) in left.iter().flat_map(|series| &series.points) {
         let Some((_, _, other)) = one_side.at(*point) else { continue };
@@ -156,7 +156,7 @@ fn one_to_one(
 /// that it matches at some time.
 fn many_to_one(
     many: &Series,
-    one_side: &OneSide<'_>,
+    one_side: &UniqueMatchSide<'_>,
     included: &[String],
     apply: impl Fn(f64, f64) -> Option<f64>,
 ) -> Vec<Series> {

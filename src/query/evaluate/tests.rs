@@ -1,7 +1,7 @@
 //! Table tests for metric expressions, mostly examples from the Loki and Prometheus documentation.
 
 use super::*;
-use crate::ast::Expr;
+use crate::ast::LogQlExpr;
 use crate::parser;
 
 /// A test series: labels as `a=1,b=2`, and values by point. NaN marks a missing value.
@@ -21,7 +21,7 @@ fn evaluated(text: &str, instant: bool, ranges: &[&[TestSeries]]) -> Result<Metr
     let points = EvalPoints { start: 0, step: 1, count: count as u32 };
     // `X` and `Y` are placeholders for range aggregations.
     let text = text.replace('X', "count_over_time({x=\"x\"}[1s])").replace('Y', "count_over_time({y=\"y\"}[1s])");
-    let Expr::Metric(expr) = parser::parse(&text).unwrap() else { panic!("{text} is not a metric query") };
+    let LogQlExpr::Metric(expr) = parser::parse(&text).unwrap() else { panic!("{text} is not a metric query") };
     let mut ranges = ranges.iter().map(|range| range.iter().map(series).collect::<Vec<_>>());
     MetricEvaluator { points, instant }.evaluate(&expr, &mut ranges)
 }

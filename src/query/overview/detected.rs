@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::DetectedField;
-use crate::ast::{LogExpr, Stage};
-use crate::pipeline::{ERROR, ERROR_DETAILS, LabelOrigin, Pipeline, PipelineInput, json_paths};
+use crate::ast::{LogExpr, PipelineStage};
+use crate::pipeline::{ERROR, ERROR_DETAILS, LabelOrigin, LogPipeline, PipelineInput, json_paths};
 use crate::time::duration;
 
 /// A request for the fields of the newest records in [start, end).
@@ -125,15 +125,16 @@ enum FieldSource {
 
 /// The compiled `json` and `logfmt` parsers that are run on sampled lines to detect their fields.
 pub struct DetectionParsers {
-    json: Pipeline,
-    logfmt: Pipeline,
+    json: LogPipeline,
+    logfmt: LogPipeline,
 }
 
 impl DetectionParsers {
     pub fn new() -> Self {
-        let one = |stage: Stage| Pipeline::new(&[stage]).expect("a parser without arguments always compiles");
-        let logfmt = Stage::Logfmt { strict: false, keep_empty: false, fields: Vec::new() };
-        Self { json: one(Stage::Json(Vec::new())), logfmt: one(logfmt) }
+        let one =
+            |stage: PipelineStage| LogPipeline::new(&[stage]).expect("a parser without arguments always compiles");
+        let logfmt = PipelineStage::Logfmt { strict: false, keep_empty: false, fields: Vec::new() };
+        Self { json: one(PipelineStage::Json(Vec::new())), logfmt: one(logfmt) }
     }
 }
 
@@ -145,7 +146,7 @@ impl Default for DetectionParsers {
 
 /// Accumulates detected fields from records or from partial results.
 #[derive(Debug)]
-pub struct FieldSet {
+pub struct DetectedFieldAccumulator {
     limit: u32,
     field: Option<String>,
     fields: BTreeMap<String, PartialField>,
@@ -153,7 +154,7 @@ pub struct FieldSet {
     bytes: usize,
 }
 
-impl FieldSet {
+impl DetectedFieldAccumulator {
     pub fn new(query: &FieldsQuery) -> Self {
         let (limit, field) = (query.limit, query.field.clone());
         Self { limit, field, fields: BTreeMap::new(), hashes: 0, bytes: 0 }
@@ -281,15 +282,15 @@ mod tests {
         FieldsQuery { logs: LogExpr::default(), start: 0, end: 1, line_limit: 100, limit: 1_000, field }
     }
 
-    fn detect(field: Option<&str>, lines: &[&str]) -> FieldSet {
-        let mut set = FieldSet::new(&query(field));
+    fn detect(field: Option<&str>, lines: &[&str]) -> DetectedFieldAccumulator {
+        let mut set = DetectedFieldAccumulator::new(&query(field));
         let stream = Labels::new([("app", "a")]);
         let metadata = [("detected_level", "info")];
         lines.iter().for_each(|line| set.read(&DetectionParsers::new(), &stream, &metadata, line));
         set
     }
 
-    fn describe(set: FieldSet) -> Vec<String> {
+    fn describe(set: DetectedFieldAccumulator) -> Vec<String> {
         let show = |field: DetectedField| {
             let (kind, count) = (field.kind.as_str(), field.cardinality);
             format!("{} {kind} {count} {} {}", field.label, field.parsers.join("+"), field.path.join("/"))
@@ -354,7 +355,7 @@ mod tests {
             detect(None, &[r#"{"c_d":2}"#, r#"{"c":{"d":2}}"#]).into_partial(),
         ];
         let sum = |order: [usize; 4]| {
-            let mut set = FieldSet::new(&query(None));
+            let mut set = DetectedFieldAccumulator::new(&query(None));
             order.into_iter().for_each(|at| set.merge(parts[at].clone()));
             describe(set)
         };

@@ -9,20 +9,20 @@ pub mod volume;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use detected::{FieldSet, FieldsQuery, PartialField};
+use detected::{DetectedFieldAccumulator, FieldsQuery, PartialField};
 use millpond_base::label::Labels;
 use millpond_base::limits;
 use patterns::{PartialPattern, PatternMiner, PatternsQuery};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use volume::{PartialVolume, VolumeAccumulator, VolumeBy, VolumeQuery};
+use volume::{PartialVolume, VolumeAccumulator, VolumeGrouping, VolumeQuery};
 
-use super::ast::Expr;
+use super::ast::LogQlExpr;
 use super::error::QueryError;
 use super::evaluate::Series;
 use super::merge::ResultData;
 use super::parser;
-use super::partial::{Pairs, PartialData};
+use super::partial::{NameValuePairs, PartialData};
 use super::plan::{self, EvalPoints, Query, ShardOperation, StreamsQuery, StreamsResultKind};
 
 /// A conservative estimate of the memory used by a label set or field, excluding its strings.
@@ -142,7 +142,13 @@ impl Query {
     pub fn stats(selector: &str, start: i64, end: i64) -> Result<Self, QueryError> {
         let buckets = time_buckets(start, end, Some(i64::MAX))?;
         let matchers = parser::parse_selector(selector)?;
-        Ok(Self::Overview(OverviewQuery::Stats(VolumeQuery { matchers, start, end, buckets, by: VolumeBy::Whole })))
+        Ok(Self::Overview(OverviewQuery::Stats(VolumeQuery {
+            matchers,
+            start,
+            end,
+            buckets,
+            by: VolumeGrouping::Whole,
+        })))
     }
 
     /// Plans a query for bytes per series (`/index/volume` and `/index/volume_range`).
@@ -159,7 +165,7 @@ impl Query {
         let mut names: Vec<String> = listed.unwrap_or_else(selected);
         names.sort();
         names.dedup();
-        let by = if by_labels { VolumeBy::Labels(names) } else { VolumeBy::Series { names, required } };
+        let by = if by_labels { VolumeGrouping::Labels(names) } else { VolumeGrouping::Series { names, required } };
         let query = VolumeQuery { matchers, start, end, buckets, by };
         Ok(Self::Overview(if ranged {
             OverviewQuery::VolumeRange(query, limit)
@@ -177,7 +183,7 @@ impl Query {
     /// Plans a query for the fields of the newest records (`/detected_fields`), or the values of one (`/detected_field/{name}/values`).
     pub fn detected_fields(text: &str, field: Option<String>, parameters: FieldParameters) -> Result<Self, QueryError> {
         let FieldParameters { start, end, line_limit, limit } = parameters;
-        let Expr::Logs(logs) = plan::parse(text)? else {
+        let LogQlExpr::Logs(logs) = plan::parse(text)? else {
             return Err(invalid_parameter("query", text, "a log query"));
         };
         if end < start {
@@ -237,7 +243,7 @@ impl OverviewOperation {
 enum OverviewState {
     Volume(VolumeAccumulator),
     Labels(BTreeMap<String, BTreeSet<String>>),
-    Fields(FieldSet),
+    Fields(DetectedFieldAccumulator),
     Patterns(PatternMiner),
 }
 
@@ -256,7 +262,9 @@ impl OverviewMerger {
                 OverviewState::Volume(VolumeAccumulator::default())
             }
             OverviewQuery::Labels(_) => OverviewState::Labels(BTreeMap::new()),
-            OverviewQuery::Fields(query) | OverviewQuery::Values(query) => OverviewState::Fields(FieldSet::new(query)),
+            OverviewQuery::Fields(query) | OverviewQuery::Values(query) => {
+                OverviewState::Fields(DetectedFieldAccumulator::new(query))
+            }
             OverviewQuery::Patterns(query) => OverviewState::Patterns(PatternMiner::new(query.buckets)),
         };
         Self { overview: overview.clone(), parts, bytes: 0 }
@@ -372,7 +380,7 @@ impl OverviewResult {
     }
 }
 
-fn labels(pairs: Pairs) -> Labels {
+fn labels(pairs: NameValuePairs) -> Labels {
     Labels::new(pairs)
 }
 
@@ -430,14 +438,14 @@ mod tests {
     fn volume_groups_by_the_selector_labels_by_default() {
         let range = VolumeParameters { start: 0, end: 100 * SECOND, ..VolumeParameters::default() };
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
-        let of = |names, required| VolumeBy::Series { names, required };
+        let of = |names, required| VolumeGrouping::Series { names, required };
         assert_eq!(volume(range).unwrap().by, of(names(&["app", "env"]), false));
         let named = VolumeParameters { target: Some("team, job"), ..range };
         assert_eq!(volume(named).unwrap().by, of(names(&["job", "team"]), true));
         let labels = VolumeParameters { by_labels: true, ..named };
-        assert_eq!(volume(labels).unwrap().by, VolumeBy::Labels(names(&["job", "team"])));
+        assert_eq!(volume(labels).unwrap().by, VolumeGrouping::Labels(names(&["job", "team"])));
         let all = VolumeParameters { by_labels: true, ..range };
-        assert_eq!(volume(all).unwrap().by, VolumeBy::Labels(Vec::new()));
+        assert_eq!(volume(all).unwrap().by, VolumeGrouping::Labels(Vec::new()));
         assert_eq!(volume(range).unwrap().buckets.count, 1);
         assert_eq!(volume(VolumeParameters { ranged: true, step: Some(SECOND), ..range }).unwrap().buckets.count, 100);
         assert!(volume(VolumeParameters { limit: Some(5_001), ..range }).is_err());

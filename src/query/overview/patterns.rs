@@ -107,14 +107,14 @@ static SEPARATORS: [bool; 256] = {
     table
 };
 
-fn cuts(byte: u8) -> bool {
+fn is_separator_byte(byte: u8) -> bool {
     SEPARATORS[usize::from(byte)]
 }
 
 /// Returns true if the byte at `at` is a separator.
 fn is_separator_at(line: &[u8], at: usize) -> bool {
-    let beside = |at: Option<usize>| at.and_then(|at| line.get(at)).is_some_and(|byte| cuts(*byte));
-    cuts(line[at]) || (line[at] == b':' && (beside(at.checked_sub(1)) || beside(at.checked_add(1))))
+    let beside = |at: Option<usize>| at.and_then(|at| line.get(at)).is_some_and(|byte| is_separator_byte(*byte));
+    is_separator_byte(line[at]) || (line[at] == b':' && (beside(at.checked_sub(1)) || beside(at.checked_add(1))))
 }
 
 fn kind(word: &[u8]) -> WordKind {
@@ -133,7 +133,7 @@ fn kind(word: &[u8]) -> WordKind {
 fn length(line: &[u8], from: usize) -> usize {
     let mut at = from;
     loop {
-        at += line[at..].iter().take_while(|byte| !cuts(**byte) && **byte != b':').count();
+        at += line[at..].iter().take_while(|byte| !is_separator_byte(**byte) && **byte != b':').count();
         if at == line.len() || is_separator_at(line, at) {
             return at - from;
         }

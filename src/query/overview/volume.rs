@@ -9,13 +9,13 @@ use serde::{Deserialize, Serialize};
 use super::{ITEM_BYTES, OverviewResult, labels};
 use crate::ast::Matcher;
 use crate::evaluate::Series;
-use crate::partial::{Pairs, pairs};
+use crate::partial::{NameValuePairs, pairs};
 use crate::plan::EvalPoints;
 use crate::scan::is_internal_label;
 
 /// How a volume query groups streams into series.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum VolumeBy {
+pub enum VolumeGrouping {
     /// A single series. The matching streams are listed separately.
     Whole,
     /// By the values of the named labels, or of all labels if none are named.
@@ -28,7 +28,7 @@ pub enum VolumeBy {
     Labels(Vec<String>),
 }
 
-impl VolumeBy {
+impl VolumeGrouping {
     /// Returns true if series are grouped by label name.
     pub(super) fn is_names(&self) -> bool {
         matches!(self, Self::Labels(_))
@@ -43,7 +43,7 @@ pub struct VolumeQuery {
     pub end: i64,
     /// The time buckets. The first starts at `start`.
     pub buckets: EvalPoints,
-    pub by: VolumeBy,
+    pub by: VolumeGrouping,
 }
 
 /// The bytes and records of one series in one time bucket.
@@ -66,11 +66,11 @@ impl VolumeAmount {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartialVolume {
     /// The matching label sets, if requested.
-    pub streams: BTreeSet<Pairs>,
+    pub streams: BTreeSet<NameValuePairs>,
     /// The number of batches and blocks with a matching record.
     pub chunks: u64,
     /// For each series, bucket indexes and amounts in ascending order.
-    pub series: Vec<(Pairs, Vec<(u32, VolumeAmount)>)>,
+    pub series: Vec<(NameValuePairs, Vec<(u32, VolumeAmount)>)>,
 }
 
 impl VolumeQuery {
@@ -84,12 +84,12 @@ impl VolumeQuery {
             pairs(stream).into_iter().filter(|(name, _)| wanted(name)).collect()
         };
         match &self.by {
-            VolumeBy::Whole => vec![Labels::new::<&str, &str>([])],
-            VolumeBy::Series { names, required } => {
+            VolumeGrouping::Whole => vec![Labels::new::<&str, &str>([])],
+            VolumeGrouping::Series { names, required } => {
                 let held = held(names);
                 if *required && held.len() < names.len() { Vec::new() } else { vec![Labels::new(held)] }
             }
-            VolumeBy::Labels(names) => {
+            VolumeGrouping::Labels(names) => {
                 held(names).into_iter().map(|(name, _)| Labels::new([(name.as_str(), name.as_str())])).collect()
             }
         }
@@ -105,7 +105,7 @@ impl VolumeQuery {
 /// Accumulates amounts per series and bucket. The result does not depend on the order of the inputs.
 #[derive(Debug, Default)]
 pub struct VolumeAccumulator {
-    streams: BTreeSet<Pairs>,
+    streams: BTreeSet<NameValuePairs>,
     chunks: u64,
     series: BTreeMap<Labels, BTreeMap<u32, VolumeAmount>>,
     bytes: usize,
@@ -191,7 +191,7 @@ impl VolumeAccumulator {
 mod tests {
     use super::*;
 
-    fn query(by: VolumeBy) -> VolumeQuery {
+    fn query(by: VolumeGrouping) -> VolumeQuery {
         let buckets = EvalPoints { start: 100, step: 10, count: 3 };
         VolumeQuery { matchers: Vec::new(), start: 100, end: 125, buckets, by }
     }
@@ -201,14 +201,14 @@ mod tests {
         let stream = Labels::new([("app", "a"), ("env", "x"), ("team", "t")]);
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
         let series = |by| query(by).series_of(&stream, false);
-        let by = |listed: &[&str], required| series(VolumeBy::Series { names: names(listed), required });
+        let by = |listed: &[&str], required| series(VolumeGrouping::Series { names: names(listed), required });
         assert_eq!(by(&["app", "env"], true), [Labels::new([("app", "a"), ("env", "x")])]);
         assert_eq!(by(&["app", "none"], false), [Labels::new([("app", "a")])]);
         assert_eq!(by(&["app", "none"], true), []);
-        let listed = series(VolumeBy::Labels(names(&["app", "none", "team"])));
+        let listed = series(VolumeGrouping::Labels(names(&["app", "none", "team"])));
         assert_eq!(listed, [Labels::new([("app", "app")]), Labels::new([("team", "team")])]);
         assert_eq!(by(&[], false), std::slice::from_ref(&stream));
-        assert_eq!(series(VolumeBy::Labels(Vec::new())).len(), 3);
+        assert_eq!(series(VolumeGrouping::Labels(Vec::new())).len(), 3);
         let mut volume = VolumeAccumulator::default();
         volume.add(&listed[0], 0, VolumeAmount { bytes: 1, entries: 1 });
         assert_eq!(volume.series(1, true)[0].labels.iter().collect::<Vec<_>>(), [("app", "")]);
@@ -216,7 +216,7 @@ mod tests {
 
     #[test]
     fn timestamps_map_to_their_bucket() {
-        let query = query(VolumeBy::Whole);
+        let query = query(VolumeGrouping::Whole);
         assert_eq!([100, 109, 110, 124].map(|time| query.bucket(time)), [0, 0, 1, 2]);
     }
 

@@ -3,7 +3,7 @@
 
 use super::super::ast::{CompareOp, LabelFilter};
 use super::super::error::QueryError;
-use super::super::lexer::Token;
+use super::super::lexer::LogQlToken;
 use super::LogQlParser;
 
 /// Joins two filters with `and`, keeping the tree left-associative.
@@ -43,8 +43,8 @@ impl LogQlParser {
     /// Returns true if another predicate follows with an implicit `and`. Here `or` is always the keyword, never a label.
     fn is_predicate(&self) -> bool {
         let compares =
-            matches!(self.peek_second(), Token::Symbol("=" | "!=" | "=~" | "!~" | "==" | ">" | ">=" | "<" | "<="));
-        self.is_symbol("(") || (matches!(self.peek(), Token::Name(_)) && !self.is_word("or") && compares)
+            matches!(self.peek_second(), LogQlToken::Symbol("=" | "!=" | "=~" | "!~" | "==" | ">" | ">=" | "<" | "<="));
+        self.is_symbol("(") || (matches!(self.peek(), LogQlToken::Name(_)) && !self.is_word("or") && compares)
     }
 
     fn predicate(&mut self) -> Result<LabelFilter, QueryError> {
@@ -66,7 +66,7 @@ impl LogQlParser {
             Some(_) | None => return self.expected("one of = != =~ !~ == > >= < <="),
         };
         let textual = self.is_symbol("=") || self.is_symbol("!=");
-        if textual && matches!(self.peek_second(), Token::Text(_)) {
+        if textual && matches!(self.peek_second(), LogQlToken::Text(_)) {
             return self.matcher(name).map(LabelFilter::Text);
         }
         self.skip();
@@ -85,7 +85,7 @@ impl LogQlParser {
         if let Some(value) = self.signed_duration() {
             return Ok(LabelFilter::Duration { name, op, value });
         }
-        if let Token::Bytes(value) = *self.peek() {
+        if let LogQlToken::Bytes(value) = *self.peek() {
             self.skip();
             return Ok(LabelFilter::Bytes { name, op, value });
         }

@@ -1,12 +1,12 @@
 //! Parses stream selectors and pipeline stages.
 
 use super::super::ast::{
-    Extraction, FilterOp, FilterOperand, LabelFormat, LabelSelection, LabelSource, LineFilter, LogExpr, MatchOp,
-    Matcher, STAGES, Stage, Unwrap, UnwrapConversion,
+    FilterOp, FilterOperand, LabelExtraction, LabelFormat, LabelSelection, LabelSource, LineFilter, LogExpr, MatchOp,
+    Matcher, PipelineStage, STAGES, UnwrapClause, UnwrapConversion,
 };
 use super::super::error::{ParseCause, QueryError};
 use super::super::filters;
-use super::super::lexer::{TextPosition, Token};
+use super::super::lexer::{LogQlToken, TextPosition};
 use super::{LogQlParser, SELECTOR, with_position};
 
 /// The label that holds a record's pipeline error. Queries may read or drop it, but not set it.
@@ -34,7 +34,7 @@ impl LogQlParser {
         let position = self.position();
         let matchers = self.matchers()?;
         for matcher in &matchers {
-            if !filters::LabelPattern::new(matcher)?.matches("") {
+            if !filters::CompiledLabelMatcher::new(matcher)?.matches("") {
                 return Ok(matchers);
             }
         }
@@ -75,18 +75,18 @@ impl LogQlParser {
         let matcher = Matcher { name, op, value };
         if matches!(op, MatchOp::Matches | MatchOp::NotMatches) {
             self.count_regex(position)?;
-            filters::LabelPattern::new(&matcher).map_err(|error| with_position(error, position))?;
+            filters::CompiledLabelMatcher::new(&matcher).map_err(|error| with_position(error, position))?;
         }
         Ok(matcher)
     }
 
     /// Parses the remaining stages into `stages`. Returns the trailing `unwrap` clause, if any.
-    pub(super) fn pipeline(&mut self, stages: &mut Vec<Stage>) -> Result<Option<Unwrap>, QueryError> {
+    pub(super) fn pipeline(&mut self, stages: &mut Vec<PipelineStage>) -> Result<Option<UnwrapClause>, QueryError> {
         loop {
             let position = self.position();
             if let Some(filter) = self.line_filter()? {
                 self.stages.push(position);
-                stages.push(Stage::Filter(filter));
+                stages.push(PipelineStage::Filter(filter));
             } else if self.take_symbol("|") {
                 self.stages.push(self.position());
                 if self.take_word("unwrap") {
@@ -119,7 +119,7 @@ impl LogQlParser {
             self.skip();
             return self.string_argument().map(FilterOperand::Ip);
         }
-        if let Token::Text(_) = self.peek() {
+        if let LogQlToken::Text(_) = self.peek() {
             return self.string().map(FilterOperand::Text);
         }
         self.expected(if ip { "a string or ip(\"..\")" } else { "a string" })
@@ -127,63 +127,63 @@ impl LogQlParser {
 
     /// Returns true if the next tokens are a call to `name`, which is case-sensitive.
     pub(super) fn is_call(&self, name: &str) -> bool {
-        matches!(self.peek(), Token::Name(here) if here == name) && *self.peek_second() == Token::Symbol("(")
+        matches!(self.peek(), LogQlToken::Name(here) if here == name) && *self.peek_second() == LogQlToken::Symbol("(")
     }
 
     /// Parses the stage after a `|`.
-    fn stage(&mut self) -> Result<Stage, QueryError> {
+    fn stage(&mut self) -> Result<PipelineStage, QueryError> {
         let word = match self.peek() {
-            Token::Name(name) => name.to_ascii_lowercase(),
-            Token::Symbol("(") => "(".to_owned(),
-            Token::Text(_)
-            | Token::Number(_)
-            | Token::Duration(_)
-            | Token::Bytes(_)
-            | Token::Flag(_)
-            | Token::Symbol(_)
-            | Token::End
-            | Token::Error(_) => return self.expected(&format!("a label filter or one of {}", STAGES.join(", "))),
+            LogQlToken::Name(name) => name.to_ascii_lowercase(),
+            LogQlToken::Symbol("(") => "(".to_owned(),
+            LogQlToken::Text(_)
+            | LogQlToken::Number(_)
+            | LogQlToken::Duration(_)
+            | LogQlToken::Bytes(_)
+            | LogQlToken::Flag(_)
+            | LogQlToken::Symbol(_)
+            | LogQlToken::End
+            | LogQlToken::Error(_) => return self.expected(&format!("a label filter or one of {}", STAGES.join(", "))),
         };
         let at = self.at;
         self.skip();
         match word.as_str() {
-            "json" => self.extractions().map(Stage::Json),
+            "json" => self.extractions().map(PipelineStage::Json),
             "logfmt" => self.logfmt(),
-            "pattern" => self.string().map(Stage::Pattern),
-            "regexp" => self.regex(true).map(Stage::Regexp),
-            "unpack" => Ok(Stage::Unpack),
-            "line_format" => self.string().map(Stage::LineFormat),
-            "label_format" => self.label_formats().map(Stage::LabelFormat),
-            "drop" => self.comma_separated(Self::label_selection).map(Stage::Drop),
-            "keep" => self.comma_separated(Self::label_selection).map(Stage::Keep),
-            "decolorize" => Ok(Stage::Decolorize),
+            "pattern" => self.string().map(PipelineStage::Pattern),
+            "regexp" => self.regex(true).map(PipelineStage::Regexp),
+            "unpack" => Ok(PipelineStage::Unpack),
+            "line_format" => self.string().map(PipelineStage::LineFormat),
+            "label_format" => self.label_formats().map(PipelineStage::LabelFormat),
+            "drop" => self.comma_separated(Self::label_selection).map(PipelineStage::Drop),
+            "keep" => self.comma_separated(Self::label_selection).map(PipelineStage::Keep),
+            "decolorize" => Ok(PipelineStage::Decolorize),
             _ => {
                 self.at = at;
-                self.label_filter().map(Stage::Labels)
+                self.label_filter().map(PipelineStage::Labels)
             }
         }
     }
 
     /// Parses a possibly empty comma-separated list of `label` or `label="expression"`.
-    fn extractions(&mut self) -> Result<Vec<Extraction>, QueryError> {
-        if !matches!(self.peek(), Token::Name(_)) {
+    fn extractions(&mut self) -> Result<Vec<LabelExtraction>, QueryError> {
+        if !matches!(self.peek(), LogQlToken::Name(_)) {
             return Ok(Vec::new());
         }
         self.comma_separated(|parser| {
             let label = parser.name("a label to set, such as status or status=\"response.code\"")?;
             let expression = if parser.take_symbol("=") { parser.string()? } else { label.clone() };
-            Ok(Extraction { label, expression })
+            Ok(LabelExtraction { label, expression })
         })
     }
 
-    fn logfmt(&mut self) -> Result<Stage, QueryError> {
+    fn logfmt(&mut self) -> Result<PipelineStage, QueryError> {
         let (mut strict, mut keep_empty) = (false, false);
-        while let Token::Flag(flag) = *self.peek() {
+        while let LogQlToken::Flag(flag) = *self.peek() {
             strict |= flag == "--strict";
             keep_empty |= flag == "--keep-empty";
             self.skip();
         }
-        Ok(Stage::Logfmt { strict, keep_empty, fields: self.extractions()? })
+        Ok(PipelineStage::Logfmt { strict, keep_empty, fields: self.extractions()? })
     }
 
     fn label_formats(&mut self) -> Result<Vec<LabelFormat>, QueryError> {
@@ -206,15 +206,15 @@ impl LogQlParser {
 
     fn label_source(&mut self) -> Result<LabelSource, QueryError> {
         match self.peek() {
-            Token::Name(_) => self.name("a label").map(LabelSource::Rename),
-            Token::Text(_) => self.string().map(LabelSource::Template),
-            Token::Number(_)
-            | Token::Duration(_)
-            | Token::Bytes(_)
-            | Token::Flag(_)
-            | Token::Symbol(_)
-            | Token::End
-            | Token::Error(_) => self.expected("the name of a label or a template such as \"{{.level}}\""),
+            LogQlToken::Name(_) => self.name("a label").map(LabelSource::Rename),
+            LogQlToken::Text(_) => self.string().map(LabelSource::Template),
+            LogQlToken::Number(_)
+            | LogQlToken::Duration(_)
+            | LogQlToken::Bytes(_)
+            | LogQlToken::Flag(_)
+            | LogQlToken::Symbol(_)
+            | LogQlToken::End
+            | LogQlToken::Error(_) => self.expected("the name of a label or a template such as \"{{.level}}\""),
         }
     }
 
@@ -228,7 +228,7 @@ impl LogQlParser {
     }
 
     /// Parses the rest of an `unwrap` clause, which only label filters may follow.
-    fn unwrap(&mut self) -> Result<Unwrap, QueryError> {
+    fn unwrap(&mut self) -> Result<UnwrapClause, QueryError> {
         const CONVERSIONS: [(&str, UnwrapConversion); 3] = [
             ("duration", UnwrapConversion::Duration),
             ("duration_seconds", UnwrapConversion::DurationSeconds),
@@ -249,13 +249,14 @@ impl LogQlParser {
         };
         let mut filters = Vec::new();
         while self.take_symbol("|") {
-            let stage = matches!(self.peek(), Token::Name(name) if STAGES.iter().any(|s| s.eq_ignore_ascii_case(name)));
-            if stage || !matches!(self.peek(), Token::Name(_) | Token::Symbol("(")) {
+            let stage =
+                matches!(self.peek(), LogQlToken::Name(name) if STAGES.iter().any(|s| s.eq_ignore_ascii_case(name)));
+            if stage || !matches!(self.peek(), LogQlToken::Name(_) | LogQlToken::Symbol("(")) {
                 return self.expected("a label filter: nothing else may follow unwrap");
             }
             filters.push(self.label_filter()?);
         }
-        Ok(Unwrap { label, convert, filters })
+        Ok(UnwrapClause { label, convert, filters })
     }
 }
 

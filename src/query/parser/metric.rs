@@ -1,39 +1,40 @@
 //! Parses metric queries: binary operators, vector aggregations, functions and range aggregations.
 
 use super::super::ast::{
-    AggregateOp, BinaryOp, Cardinality, Grouping, LogExpr, MetricExpr, RangeExpr, RangeOp, Unwrap, VectorMatching,
+    AggregateOp, BinaryOp, LabelGrouping, LogExpr, MatchCardinality, MetricExpr, RangeExpr, RangeOp, UnwrapClause,
+    VectorMatching,
 };
 use super::super::error::{ParseCause, QueryError};
 use super::super::filters;
-use super::super::lexer::{TextPosition, Token};
+use super::super::lexer::{LogQlToken, TextPosition};
 use super::{LogQlParser, with_position};
 
 /// The argument of a range aggregation.
 struct LogRange {
     logs: LogExpr,
-    unwrap: Option<Unwrap>,
+    unwrap: Option<UnwrapClause>,
     /// The window length and the `offset` in nanoseconds, once they have been parsed.
     window: Option<(i64, i64)>,
 }
 
 /// The modifiers between a binary operator and its right operand.
-struct Modifiers {
+struct BinaryOpModifiers {
     bool_modifier: bool,
     matching: VectorMatching,
-    cardinality: Cardinality,
+    cardinality: MatchCardinality,
 }
 
-fn binary_of(token: &Token) -> Option<BinaryOp> {
+fn binary_of(token: &LogQlToken) -> Option<BinaryOp> {
     let as_written = |op: &BinaryOp| match token {
-        Token::Symbol(symbol) => op.as_str() == *symbol,
-        Token::Name(name) => op.is_set() && op.as_str().eq_ignore_ascii_case(name),
-        Token::Text(_)
-        | Token::Number(_)
-        | Token::Duration(_)
-        | Token::Bytes(_)
-        | Token::Flag(_)
-        | Token::End
-        | Token::Error(_) => false,
+        LogQlToken::Symbol(symbol) => op.as_str() == *symbol,
+        LogQlToken::Name(name) => op.is_set() && op.as_str().eq_ignore_ascii_case(name),
+        LogQlToken::Text(_)
+        | LogQlToken::Number(_)
+        | LogQlToken::Duration(_)
+        | LogQlToken::Bytes(_)
+        | LogQlToken::Flag(_)
+        | LogQlToken::End
+        | LogQlToken::Error(_) => false,
     };
     BinaryOp::ALL.into_iter().find(as_written)
 }
@@ -54,7 +55,7 @@ impl LogQlParser {
             self.count_node()?;
             let position = self.position();
             self.skip();
-            let Modifiers { bool_modifier, matching, cardinality } = self.modifiers(op)?;
+            let BinaryOpModifiers { bool_modifier, matching, cardinality } = self.modifiers(op)?;
             // `^` is right-associative, so its right operand may contain another `^`.
             let precedence = op.precedence();
             let right = self.metric(if op == BinaryOp::Power { precedence } else { precedence + 1 })?;
@@ -65,7 +66,7 @@ impl LogQlParser {
         Ok(left)
     }
 
-    fn modifiers(&mut self, op: BinaryOp) -> Result<Modifiers, QueryError> {
+    fn modifiers(&mut self, op: BinaryOp) -> Result<BinaryOpModifiers, QueryError> {
         let compares = matches!(op, BinaryOp::Compare(_));
         let refuse = |position: TextPosition, word: &str, allowed: &str| {
             let (word, op, allowed) = (word.to_owned(), op.as_str().to_owned(), allowed.to_owned());
@@ -82,12 +83,12 @@ impl LogQlParser {
             VectorMatching::Ignoring(self.label_list(true)?)
         } else {
             let matching = VectorMatching::Ignoring(Vec::new());
-            return Ok(Modifiers { bool_modifier, matching, cardinality: Cardinality::OneToOne });
+            return Ok(BinaryOpModifiers { bool_modifier, matching, cardinality: MatchCardinality::OneToOne });
         };
         let position = self.position();
         let (left, right) = (self.take_word("group_left"), self.take_word("group_right"));
         if !left && !right {
-            return Ok(Modifiers { bool_modifier, matching, cardinality: Cardinality::OneToOne });
+            return Ok(BinaryOpModifiers { bool_modifier, matching, cardinality: MatchCardinality::OneToOne });
         }
         if op.is_set() {
             return refuse(position, if left { "group_left" } else { "group_right" }, "arithmetic or a comparison");
@@ -99,8 +100,8 @@ impl LogQlParser {
             let (label, lists) = (label.clone(), "\"on\" and the group modifier".to_owned());
             return Err(position.error(ParseCause::LabelTwice { label, place: lists }));
         }
-        let cardinality = if left { Cardinality::ManyToOne(labels) } else { Cardinality::OneToMany(labels) };
-        Ok(Modifiers { bool_modifier, matching, cardinality })
+        let cardinality = if left { MatchCardinality::ManyToOne(labels) } else { MatchCardinality::OneToMany(labels) };
+        Ok(BinaryOpModifiers { bool_modifier, matching, cardinality })
     }
 
     /// Parses a parenthesized list of label names, and sorts and deduplicates it. `trailing` allows a trailing comma.
@@ -132,7 +133,7 @@ impl LogQlParser {
         if self.is_symbol("{") {
             return self.expected("a number or a function (wrap a log query in a function such as count_over_time)");
         }
-        let Token::Name(name) = self.peek().clone() else {
+        let LogQlToken::Name(name) = self.peek().clone() else {
             return self
                 .expected("a stream selector such as {app=\"x\"}, a number, or a function such as count_over_time");
         };
@@ -179,14 +180,14 @@ impl LogQlParser {
         if grouping.is_some() && !op.takes_grouping() {
             return Err(start.error(ParseCause::GroupingUnwanted(op.as_str().to_owned())));
         }
-        let grouping = grouping.unwrap_or(Grouping::By(Vec::new()));
+        let grouping = grouping.unwrap_or(LabelGrouping::By(Vec::new()));
         Ok(MetricExpr::Aggregate { op, parameter, grouping, inner: Box::new(inner) })
     }
 
     /// Parses the `k` in `topk(k, ..)`, if present.
     fn number_of_series(&mut self, op: AggregateOp) -> Result<Option<u32>, QueryError> {
         let number = match (self.peek(), self.peek_second()) {
-            (Token::Number(number), Token::Symbol(",")) => *number,
+            (LogQlToken::Number(number), LogQlToken::Symbol(",")) => *number,
             _ if op.takes_parameter() => {
                 return self.expected(&format!("the number of series, as in {}(10, ..)", op.as_str()));
             }
@@ -218,12 +219,12 @@ impl LogQlParser {
         Ok(inner)
     }
 
-    fn grouping(&mut self) -> Result<Option<Grouping>, QueryError> {
+    fn grouping(&mut self) -> Result<Option<LabelGrouping>, QueryError> {
         if self.take_word("by") {
-            return self.label_list(false).map(Grouping::By).map(Some);
+            return self.label_list(false).map(LabelGrouping::By).map(Some);
         }
         if self.take_word("without") {
-            return self.label_list(false).map(Grouping::Without).map(Some);
+            return self.label_list(false).map(LabelGrouping::Without).map(Some);
         }
         Ok(None)
     }
@@ -273,7 +274,7 @@ impl LogQlParser {
     /// Parses the quantile in `quantile_over_time(0.99, ..)`.
     fn quantile(&mut self, op: RangeOp) -> Result<Option<f64>, QueryError> {
         let wanted = op == RangeOp::QuantileOverTime;
-        let Token::Number(number) = *self.peek() else {
+        let LogQlToken::Number(number) = *self.peek() else {
             let example = "a quantile, as in quantile_over_time(0.99, ..)";
             return if wanted { self.expected(example) } else { Ok(None) };
         };
@@ -311,7 +312,7 @@ impl LogQlParser {
 
     /// Parses the window and optional offset after `[`.
     fn window(&mut self) -> Result<(i64, i64), QueryError> {
-        let Token::Duration(window @ 1..) = *self.peek() else {
+        let LogQlToken::Duration(window @ 1..) = *self.peek() else {
             return self.expected("a positive duration such as 5m");
         };
         self.skip();

@@ -15,15 +15,15 @@ mod tests;
 
 use millpond_base::limits::{QUERY_DEPTH_MAX, QUERY_REGEXES_MAX, QUERY_TEXT_BYTES_MAX};
 
-use super::ast::{Expr, Matcher};
+use super::ast::{LogQlExpr, Matcher};
 use super::error::{ParseCause, QueryError};
 use super::filters;
-use super::lexer::{TextPosition, Token, tokens};
+use super::lexer::{LogQlToken, TextPosition, tokens};
 
 const SELECTOR: &str = "a stream selector such as {app=\"x\"}";
 
 struct LogQlParser {
-    tokens: Vec<(Token, TextPosition)>,
+    tokens: Vec<(LogQlToken, TextPosition)>,
     at: usize,
     /// The number of operators and calls so far. Limiting it limits the depth of the tree.
     nodes: usize,
@@ -35,17 +35,17 @@ struct LogQlParser {
 }
 
 /// Parses a query.
-pub fn parse(text: &str) -> Result<Expr, QueryError> {
+pub fn parse(text: &str) -> Result<LogQlExpr, QueryError> {
     Ok(parse_with_positions(text)?.0)
 }
 
 /// Like [`parse`], but also returns the position of each stage and `unwrap`, in source order.
-pub(super) fn parse_with_positions(text: &str) -> Result<(Expr, Vec<TextPosition>), QueryError> {
+pub(super) fn parse_with_positions(text: &str) -> Result<(LogQlExpr, Vec<TextPosition>), QueryError> {
     let mut parser = LogQlParser::new(text)?;
     let expr = parser.expr()?;
     let expected = match &expr {
-        Expr::Logs(_) => "a stage or the end of the query",
-        Expr::Metric(_) => "an operator or the end of the query",
+        LogQlExpr::Logs(_) => "a stage or the end of the query",
+        LogQlExpr::Metric(_) => "an operator or the end of the query",
     };
     parser.end(expected)?;
     Ok((expr, parser.stages))
@@ -73,12 +73,12 @@ impl LogQlParser {
         Ok(Self { tokens: tokens(text), at: 0, nodes: 0, open: 0, regexes: 0, stages: Vec::new() })
     }
 
-    fn peek(&self) -> &Token {
+    fn peek(&self) -> &LogQlToken {
         &self.tokens[self.at].0
     }
 
     /// Returns the token after the next one.
-    fn peek_second(&self) -> &Token {
+    fn peek_second(&self) -> &LogQlToken {
         &self.tokens[(self.at + 1).min(self.tokens.len() - 1)].0
     }
 
@@ -92,7 +92,7 @@ impl LogQlParser {
     }
 
     fn peek_symbol(&self) -> Option<&'static str> {
-        if let Token::Symbol(symbol) = self.peek() { Some(symbol) } else { None }
+        if let LogQlToken::Symbol(symbol) = self.peek() { Some(symbol) } else { None }
     }
 
     fn is_symbol(&self, symbol: &str) -> bool {
@@ -109,7 +109,7 @@ impl LogQlParser {
 
     /// Returns true if the next token is the keyword `word`, ignoring case.
     fn is_word(&self, word: &str) -> bool {
-        matches!(self.peek(), Token::Name(here) if here.eq_ignore_ascii_case(word))
+        matches!(self.peek(), LogQlToken::Name(here) if here.eq_ignore_ascii_case(word))
     }
 
     fn take_word(&mut self, word: &str) -> bool {
@@ -122,7 +122,7 @@ impl LogQlParser {
 
     /// Returns a syntax error at the next token. If that token is a lexical error, returns that error instead.
     fn expected<T>(&self, expected: &str) -> Result<T, QueryError> {
-        if let Token::Error(cause) = self.peek() {
+        if let LogQlToken::Error(cause) = self.peek() {
             return Err(self.position().error(cause.clone()));
         }
         let cause = ParseCause::Expected { expected: expected.to_owned(), found: self.peek().describe() };
@@ -134,17 +134,17 @@ impl LogQlParser {
     }
 
     fn end(&self, expected: &str) -> Result<(), QueryError> {
-        if *self.peek() == Token::End { Ok(()) } else { self.expected(expected) }
+        if *self.peek() == LogQlToken::End { Ok(()) } else { self.expected(expected) }
     }
 
     fn name(&mut self, what: &str) -> Result<String, QueryError> {
-        let Token::Name(name) = self.peek().clone() else { return self.expected(what) };
+        let LogQlToken::Name(name) = self.peek().clone() else { return self.expected(what) };
         self.skip();
         Ok(name)
     }
 
     fn string(&mut self) -> Result<String, QueryError> {
-        let Token::Text(text) = self.peek().clone() else { return self.expected("a string") };
+        let LogQlToken::Text(text) = self.peek().clone() else { return self.expected("a string") };
         self.skip();
         Ok(text)
     }
@@ -160,9 +160,9 @@ impl LogQlParser {
     /// Parses an optionally signed number. Consumes nothing if there is none.
     fn signed_number(&mut self) -> Option<f64> {
         let (number, consumed) = match (self.peek_symbol(), self.peek(), self.peek_second()) {
-            (_, Token::Number(number), _) => (*number, 1),
-            (Some("-"), _, Token::Number(number)) => (-number, 2),
-            (Some("+"), _, Token::Number(number)) => (*number, 2),
+            (_, LogQlToken::Number(number), _) => (*number, 1),
+            (Some("-"), _, LogQlToken::Number(number)) => (-number, 2),
+            (Some("+"), _, LogQlToken::Number(number)) => (*number, 2),
             (_, _, _) => return None,
         };
         self.at += consumed;
@@ -172,8 +172,8 @@ impl LogQlParser {
     /// Parses an optionally negative duration into nanoseconds. Consumes nothing if there is none.
     fn signed_duration(&mut self) -> Option<i64> {
         let (duration, consumed) = match (self.peek_symbol(), self.peek(), self.peek_second()) {
-            (_, Token::Duration(duration), _) => (*duration, 1),
-            (Some("-"), _, Token::Duration(duration)) => (-duration, 2),
+            (_, LogQlToken::Duration(duration), _) => (*duration, 1),
+            (Some("-"), _, LogQlToken::Duration(duration)) => (-duration, 2),
             (_, _, _) => return None,
         };
         self.at += consumed;
@@ -234,11 +234,11 @@ impl LogQlParser {
         Ok(text)
     }
 
-    fn expr(&mut self) -> Result<Expr, QueryError> {
+    fn expr(&mut self) -> Result<LogQlExpr, QueryError> {
         // Handle parentheses around a log query here. The metric parser handles its own.
-        let opened = self.tokens.iter().take_while(|(token, _)| *token == Token::Symbol("(")).count();
-        if !matches!(self.tokens[opened].0, Token::Symbol("{")) {
-            return Ok(Expr::Metric(self.metric(0)?));
+        let opened = self.tokens.iter().take_while(|(token, _)| *token == LogQlToken::Symbol("(")).count();
+        if !matches!(self.tokens[opened].0, LogQlToken::Symbol("{")) {
+            return Ok(LogQlExpr::Metric(self.metric(0)?));
         }
         for _ in 0..opened {
             self.skip();
@@ -248,7 +248,7 @@ impl LogQlParser {
         for _ in 0..opened {
             self.close()?;
         }
-        Ok(Expr::Logs(logs))
+        Ok(LogQlExpr::Logs(logs))
     }
 }
 

@@ -15,15 +15,15 @@ fn cause(text: &str) -> String {
     parse_error.split_once(": ").expect("the error starts with a position").1.to_owned()
 }
 
-fn stages(text: &str) -> Vec<Stage> {
-    let Expr::Logs(logs) = parse(text).unwrap_or_else(|error| panic!("{text}: {error}")) else {
+fn stages(text: &str) -> Vec<PipelineStage> {
+    let LogQlExpr::Logs(logs) = parse(text).unwrap_or_else(|error| panic!("{text}: {error}")) else {
         panic!("expected a log query: {text}")
     };
     logs.stages
 }
 
 fn metric_of(text: &str) -> MetricExpr {
-    let Expr::Metric(metric) = parse(text).unwrap_or_else(|error| panic!("{text}: {error}")) else {
+    let LogQlExpr::Metric(metric) = parse(text).unwrap_or_else(|error| panic!("{text}: {error}")) else {
         panic!("expected a metric query: {text}")
     };
     metric
@@ -94,7 +94,7 @@ fn every_construct_has_a_canonical_form() {
 #[test]
 fn label_filter_precedence_follows_the_loki_docs() {
     let filter = |text: &str| match &stages(&format!("{{a=`b`}} | {text}"))[..] {
-        [Stage::Labels(filter)] => filter.clone(),
+        [PipelineStage::Labels(filter)] => filter.clone(),
         stages => panic!("{text}: {stages:?}"),
     };
     let documented = filter("duration >= 20ms or (size == 20KB and method!~\"2..\")");
@@ -121,8 +121,8 @@ fn label_filter_precedence_follows_the_loki_docs() {
         "a == -1m30s or b == 1536B or b >= 0B or c > 1e300",
     ] {
         let found = filter(text);
-        let written = Stage::Labels(found.clone()).to_string();
-        assert_eq!(stages(&format!("{{a=`b`}} {written}")), [Stage::Labels(found)], "{written}");
+        let written = PipelineStage::Labels(found.clone()).to_string();
+        assert_eq!(stages(&format!("{{a=`b`}} {written}")), [PipelineStage::Labels(found)], "{written}");
     }
 }
 
@@ -330,10 +330,10 @@ fn line_filter() -> impl Strategy<Value = LineFilter> {
     })
 }
 
-fn extractions() -> impl Strategy<Value = Vec<Extraction>> {
+fn extractions() -> impl Strategy<Value = Vec<LabelExtraction>> {
     let one = (name(), prop::option::of(text())).prop_map(|(label, expression)| {
         let expression = expression.unwrap_or_else(|| label.clone());
-        Extraction { label, expression }
+        LabelExtraction { label, expression }
     });
     prop::collection::vec(one, 0..3)
 }
@@ -344,28 +344,28 @@ fn label_formats() -> impl Strategy<Value = Vec<LabelFormat>> {
         .prop_map(|formats| formats.into_iter().map(|(label, source)| LabelFormat { label, source }).collect())
 }
 
-fn stage() -> impl Strategy<Value = Stage> {
+fn stage() -> impl Strategy<Value = PipelineStage> {
     let choices = || {
         let one = prop_oneof![name().prop_map(LabelSelection::Name), matcher().prop_map(LabelSelection::Where)];
         prop::collection::vec(one, 1..3)
     };
     prop_oneof![
-        line_filter().prop_map(Stage::Filter),
-        extractions().prop_map(Stage::Json),
-        (any::<bool>(), any::<bool>(), extractions()).prop_map(|(strict, keep_empty, fields)| Stage::Logfmt {
+        line_filter().prop_map(PipelineStage::Filter),
+        extractions().prop_map(PipelineStage::Json),
+        (any::<bool>(), any::<bool>(), extractions()).prop_map(|(strict, keep_empty, fields)| PipelineStage::Logfmt {
             strict,
             keep_empty,
             fields
         }),
-        text().prop_map(Stage::Pattern),
-        Just(Stage::Regexp("(?P<x>a+)".to_owned())),
-        Just(Stage::Unpack),
-        label_filter().prop_map(Stage::Labels),
-        text().prop_map(Stage::LineFormat),
-        label_formats().prop_map(Stage::LabelFormat),
-        choices().prop_map(Stage::Drop),
-        choices().prop_map(Stage::Keep),
-        Just(Stage::Decolorize),
+        text().prop_map(PipelineStage::Pattern),
+        Just(PipelineStage::Regexp("(?P<x>a+)".to_owned())),
+        Just(PipelineStage::Unpack),
+        label_filter().prop_map(PipelineStage::Labels),
+        text().prop_map(PipelineStage::LineFormat),
+        label_formats().prop_map(PipelineStage::LabelFormat),
+        choices().prop_map(PipelineStage::Drop),
+        choices().prop_map(PipelineStage::Keep),
+        Just(PipelineStage::Decolorize),
     ]
 }
 
@@ -377,20 +377,21 @@ fn logs() -> impl Strategy<Value = LogExpr> {
 }
 
 /// Removes the stages that LogQL cannot express: directly after a label name in `drop` or `keep`, `!=` and `!~` parse as a label matcher.
-fn expressible(stages: Vec<Stage>) -> Vec<Stage> {
-    let mut kept: Vec<Stage> = Vec::new();
+fn expressible(stages: Vec<PipelineStage>) -> Vec<PipelineStage> {
+    let mut kept: Vec<PipelineStage> = Vec::new();
     for stage in stages {
-        let name = matches!(kept.last(), Some(Stage::Drop(list) | Stage::Keep(list)) if matches!(list.last(), Some(LabelSelection::Name(_))));
+        let name = matches!(kept.last(), Some(PipelineStage::Drop(list) | PipelineStage::Keep(list)) if matches!(list.last(), Some(LabelSelection::Name(_))));
         let negative = |filter: &LineFilter| matches!(filter.op, FilterOp::NotContains | FilterOp::NotMatches);
-        if !(name && matches!(&stage, Stage::Filter(filter) if negative(filter))) {
+        if !(name && matches!(&stage, PipelineStage::Filter(filter) if negative(filter))) {
             kept.push(stage);
         }
     }
     kept
 }
 
-fn grouping() -> impl Strategy<Value = Grouping> {
-    (any::<bool>(), names()).prop_map(|(by, names)| if by { Grouping::By(names) } else { Grouping::Without(names) })
+fn grouping() -> impl Strategy<Value = LabelGrouping> {
+    (any::<bool>(), names())
+        .prop_map(|(by, names)| if by { LabelGrouping::By(names) } else { LabelGrouping::Without(names) })
 }
 
 fn range() -> impl Strategy<Value = RangeExpr> {
@@ -401,7 +402,7 @@ fn range() -> impl Strategy<Value = RangeExpr> {
         UnwrapConversion::Bytes,
     ];
     let unwrap = (name(), prop::sample::select(convert.to_vec()), prop::collection::vec(label_filter(), 0..2))
-        .prop_map(|(label, convert, filters)| Unwrap { label, convert, filters });
+        .prop_map(|(label, convert, filters)| UnwrapClause { label, convert, filters });
     let op = prop::sample::select(RangeOp::ALL.to_vec());
     let window = (1..=i64::MAX, prop_oneof![Just(0), -i64::MAX..=i64::MAX]);
     (op, 0.0..2.0_f64, logs(), any::<bool>(), unwrap, window, prop::option::of(grouping())).prop_map(
@@ -424,7 +425,7 @@ fn series(expr: MetricExpr) -> MetricExpr {
     if expr.is_scalar() { MetricExpr::Vector(1.0) } else { expr }
 }
 
-fn modifiers() -> impl Strategy<Value = Modifiers> {
+fn modifiers() -> impl Strategy<Value = ModifierTuple> {
     let matching = prop_oneof![
         Just(VectorMatching::Ignoring(Vec::new())),
         names().prop_map(VectorMatching::On),
@@ -435,17 +436,17 @@ fn modifiers() -> impl Strategy<Value = Modifiers> {
             labels.retain(|label| !on.contains(label));
         }
         let cardinality = match side {
-            0 => Cardinality::OneToOne,
-            1 => Cardinality::ManyToOne(labels),
-            _ => Cardinality::OneToMany(labels),
+            0 => MatchCardinality::OneToOne,
+            1 => MatchCardinality::ManyToOne(labels),
+            _ => MatchCardinality::OneToMany(labels),
         };
         (bool_modifier, matching, cardinality)
     })
 }
 
-type Modifiers = (bool, VectorMatching, Cardinality);
+type ModifierTuple = (bool, VectorMatching, MatchCardinality);
 
-fn binary() -> impl Fn((BinaryOp, Modifiers, MetricExpr, MetricExpr)) -> MetricExpr {
+fn binary() -> impl Fn((BinaryOp, ModifierTuple, MetricExpr, MetricExpr)) -> MetricExpr {
     |(op, (bool_modifier, matching, cardinality), left, right)| {
         let (left, right) = if op.is_set() { (series(left), series(right)) } else { (left, right) };
         let scalars = left.is_scalar() && right.is_scalar();
@@ -453,7 +454,7 @@ fn binary() -> impl Fn((BinaryOp, Modifiers, MetricExpr, MetricExpr)) -> MetricE
             op,
             bool_modifier: bool_modifier && matches!(op, BinaryOp::Compare(_)) && !scalars,
             matching,
-            cardinality: if op.is_set() { Cardinality::OneToOne } else { cardinality },
+            cardinality: if op.is_set() { MatchCardinality::OneToOne } else { cardinality },
             left: Box::new(left),
             right: Box::new(right),
         }
@@ -473,7 +474,7 @@ fn metric() -> impl Strategy<Value = MetricExpr> {
             aggregate.prop_map(|(op, parameter, grouping, inner)| MetricExpr::Aggregate {
                 op,
                 parameter: op.takes_parameter().then_some(parameter),
-                grouping: if op.takes_grouping() { grouping } else { Grouping::By(Vec::new()) },
+                grouping: if op.takes_grouping() { grouping } else { LabelGrouping::By(Vec::new()) },
                 inner: Box::new(series(inner)),
             }),
             (prop::sample::select(BinaryOp::ALL.to_vec()), modifiers(), inner.clone(), inner.clone())
@@ -588,7 +589,7 @@ proptest! {
 
     #[test]
     fn formatted_trees_round_trip(logs in logs(), metric in metric()) {
-        for expr in [Expr::Logs(logs.clone()), Expr::Metric(metric.clone())] {
+        for expr in [LogQlExpr::Logs(logs.clone()), LogQlExpr::Metric(metric.clone())] {
             let text = expr.to_string();
             match parse(&text) {
                 Ok(back) => prop_assert_eq!(back, expr, "{}", text),

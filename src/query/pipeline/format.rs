@@ -8,15 +8,15 @@ use super::ProcessedRecord;
 use super::fields::{ERROR, ERROR_DETAILS, LabelOrigin, PipelineErrorKind, RecordLabels};
 use crate::ast::{LabelFormat, LabelSelection, LabelSource};
 use crate::error::QueryError;
-use crate::filters::{LabelPattern, invalid_argument};
-use crate::template::{Template, TemplateContext};
+use crate::filters::{CompiledLabelMatcher, invalid_argument};
+use crate::template::{GoTemplate, TemplateContext};
 
-fn template(text: &str) -> Result<Template, QueryError> {
-    Template::new(text).map_err(|why| invalid_argument("template", text, why))
+fn template(text: &str) -> Result<GoTemplate, QueryError> {
+    GoTemplate::new(text).map_err(|why| invalid_argument("template", text, why))
 }
 
 /// Renders a template for a record. On failure, sets the error labels and returns `None`.
-fn rendered(template: &Template, timestamp: i64, record: &mut ProcessedRecord<'_>) -> Option<String> {
+fn rendered(template: &GoTemplate, timestamp: i64, record: &mut ProcessedRecord<'_>) -> Option<String> {
     let lookup = |name: &str| record.fields.get(name);
     let text = template.render(&TemplateContext { line: &record.line, timestamp, lookup: &lookup });
     match text {
@@ -29,7 +29,7 @@ fn rendered(template: &Template, timestamp: i64, record: &mut ProcessedRecord<'_
 }
 
 /// The `| line_format` stage. If the template fails, the line is unchanged.
-pub(super) struct LineFormatter(Template);
+pub(super) struct LineFormatter(GoTemplate);
 
 impl LineFormatter {
     /// Compiles a `line_format` stage. Returns a parse error if the template is invalid.
@@ -51,7 +51,7 @@ impl LineFormatter {
 enum CompiledLabelSource {
     /// Renames the given label.
     Rename(String),
-    Template(Template),
+    Template(GoTemplate),
 }
 
 /// The `| label_format` stage. Assignments run from left to right and see the results of earlier ones. If a template fails, its label is
@@ -101,7 +101,7 @@ impl LabelFormatter {
 
 /// The `| keep` and `| drop` stages. `keep` never removes `__error__` or `__error_details__`.
 pub(super) struct KeepOrDropStage {
-    choices: Vec<(String, Option<LabelPattern>)>,
+    choices: Vec<(String, Option<CompiledLabelMatcher>)>,
     is_keep: bool,
 }
 
@@ -110,14 +110,15 @@ impl KeepOrDropStage {
     pub(super) fn new(choices: &[LabelSelection], is_keep: bool) -> Result<Self, QueryError> {
         let choice = |choice: &LabelSelection| match choice {
             LabelSelection::Name(name) => Ok((name.clone(), None)),
-            LabelSelection::Where(matcher) => Ok((matcher.name.clone(), Some(LabelPattern::new(matcher)?))),
+            LabelSelection::Where(matcher) => Ok((matcher.name.clone(), Some(CompiledLabelMatcher::new(matcher)?))),
         };
         Ok(Self { choices: choices.iter().map(choice).collect::<Result<_, _>>()?, is_keep })
     }
 
     pub(super) fn apply(&self, fields: &mut RecordLabels<'_>) {
         let chosen = |name: &str, value: &str| {
-            let fits = |pattern: &Option<LabelPattern>| pattern.as_ref().is_none_or(|pattern| pattern.matches(value));
+            let fits =
+                |pattern: &Option<CompiledLabelMatcher>| pattern.as_ref().is_none_or(|pattern| pattern.matches(value));
             self.choices.iter().any(|(chosen, pattern)| chosen == name && fits(pattern))
         };
         fields.retain(|name, value| {

@@ -13,7 +13,7 @@ use millpond_base::limits::{FIELD_BYTES_PER_RECORD_MAX, FIELDS_PER_RECORD_MAX, J
 
 use super::fields::{LabelLimitExceeded, into_label_name};
 use super::{LabelSink, LineParseError, LineParser, PipelineErrorKind};
-use crate::ast::Extraction;
+use crate::ast::LabelExtraction;
 use crate::error::QueryError;
 use crate::filters::invalid_argument;
 
@@ -274,14 +274,14 @@ pub(super) fn unescaped(quoted: &str) -> Option<Cow<'_, str>> {
 
 /// An object key or array index in a path.
 #[derive(Debug, PartialEq)]
-enum PathStep {
+enum JsonPathStep {
     Key(String),
     Index(usize),
 }
 
 /// A JSON path such as `a.b[0]["c d"]`.
 #[derive(Debug, PartialEq)]
-struct JsonPath(Vec<PathStep>);
+struct JsonPath(Vec<JsonPathStep>);
 
 impl JsonPath {
     fn new(text: &str) -> Result<Self, QueryError> {
@@ -293,9 +293,9 @@ impl JsonPath {
                 let mut reader = JsonReader::new(inner);
                 let value = reader.value().map_err(|error| invalid(&error.details))?;
                 let part = match value {
-                    JsonValue::Text(key) => PathStep::Key(key.into_owned()),
+                    JsonValue::Text(key) => JsonPathStep::Key(key.into_owned()),
                     JsonValue::Plain(number) => {
-                        PathStep::Index(number.parse().map_err(|_| invalid("invalid array index"))?)
+                        JsonPathStep::Index(number.parse().map_err(|_| invalid("invalid array index"))?)
                     }
                     JsonValue::Null | JsonValue::Nested(_) => {
                         return Err(invalid("expected a quoted key or an array index in brackets"));
@@ -314,7 +314,7 @@ impl JsonPath {
                 if end == 0 || key.starts_with(|first: char| first.is_ascii_digit()) {
                     return Err(invalid("expected a key"));
                 }
-                parts.push(PathStep::Key(key[..end].to_owned()));
+                parts.push(JsonPathStep::Key(key[..end].to_owned()));
                 rest = &key[end..];
             }
             if parts.len() > JSON_DEPTH_MAX {
@@ -327,7 +327,7 @@ impl JsonPath {
     }
 
     /// Returns the value at the path, if any.
-    fn find<'a>(parts: &[PathStep], reader: &mut JsonReader<'a>) -> JsonResult<Option<JsonValue<'a>>> {
+    fn find<'a>(parts: &[JsonPathStep], reader: &mut JsonReader<'a>) -> JsonResult<Option<JsonValue<'a>>> {
         let Some((part, rest)) = parts.split_first() else { return reader.value().map(Some) };
         let mut found = None;
         let mut met = false;
@@ -341,9 +341,9 @@ impl JsonPath {
             }
         };
         let read = match (part, reader.peek()) {
-            (PathStep::Key(wanted), Some(b'{')) => reader.object(&mut |reader, key| visit(reader, key == *wanted)),
-            (PathStep::Index(wanted), Some(b'[')) => reader.array(&mut |reader, at| visit(reader, at == *wanted)),
-            (PathStep::Key(_) | PathStep::Index(_), _) => reader.value().map(|_| ()),
+            (JsonPathStep::Key(wanted), Some(b'{')) => reader.object(&mut |reader, key| visit(reader, key == *wanted)),
+            (JsonPathStep::Index(wanted), Some(b'[')) => reader.array(&mut |reader, at| visit(reader, at == *wanted)),
+            (JsonPathStep::Key(_) | JsonPathStep::Index(_), _) => reader.value().map(|_| ()),
         };
         // Ignore JSON syntax errors that come after the value was found.
         if found.is_none() { read.map(|()| None) } else { Ok(found) }
@@ -355,8 +355,9 @@ pub(super) struct JsonParser(Vec<(String, JsonPath)>);
 
 impl JsonParser {
     /// Compiles a `| json` stage. Returns a parse error if a JSON path is invalid.
-    pub(super) fn new(extractions: &[Extraction]) -> Result<Self, QueryError> {
-        let path = |extraction: &Extraction| Ok((extraction.label.clone(), JsonPath::new(&extraction.expression)?));
+    pub(super) fn new(extractions: &[LabelExtraction]) -> Result<Self, QueryError> {
+        let path =
+            |extraction: &LabelExtraction| Ok((extraction.label.clone(), JsonPath::new(&extraction.expression)?));
         extractions.iter().map(path).collect::<Result<_, _>>().map(Self)
     }
 }
@@ -410,8 +411,8 @@ fn flatten<'l>(line: &'l str, found: LabelSink<'_, 'l>) -> Result<(), LineParseE
 
 /// Maps each label that a plain `| json` would extract to its JSON path. Stops at the first syntax error.
 pub(crate) fn paths(line: &str) -> BTreeMap<String, Vec<String>> {
-    type Paths = BTreeMap<String, Vec<String>>;
-    fn walk(reader: &mut JsonReader<'_>, path: &mut Vec<String>, paths: &mut Paths) -> JsonResult<()> {
+    type JsonPathsByLabel = BTreeMap<String, Vec<String>>;
+    fn walk(reader: &mut JsonReader<'_>, path: &mut Vec<String>, paths: &mut JsonPathsByLabel) -> JsonResult<()> {
         reader.object(&mut |reader, key| {
             path.push(key.into_owned());
             if reader.peek() == Some(b'{') {
@@ -423,7 +424,7 @@ pub(crate) fn paths(line: &str) -> BTreeMap<String, Vec<String>> {
             Ok(())
         })
     }
-    let mut paths = Paths::new();
+    let mut paths = JsonPathsByLabel::new();
     // On a syntax error, keep the paths found so far.
     let _ = walk(&mut JsonReader::new(line), &mut Vec::new(), &mut paths);
     paths

@@ -7,7 +7,7 @@
 
 use std::borrow::Cow;
 
-use millpond_block::{CharClass, VariableSpan};
+use millpond_block::{CharClass, TemplateVariableSpan};
 
 use super::LineParser;
 use super::json::JsonParser;
@@ -17,7 +17,7 @@ use super::json::JsonParser;
 pub(super) fn relevant_variables(
     json: &JsonParser,
     line: &str,
-    varying: &[VariableSpan],
+    varying: &[TemplateVariableSpan],
     wanted: &dyn Fn(&str) -> bool,
 ) -> Option<Vec<usize>> {
     if !has_one_shape(line.as_bytes(), varying) {
@@ -30,7 +30,7 @@ pub(super) fn relevant_variables(
             match value {
                 Cow::Borrowed(value) => {
                     let start = value.as_ptr() as usize - line.as_ptr() as usize;
-                    let holds = |variable: &VariableSpan| {
+                    let holds = |variable: &TemplateVariableSpan| {
                         variable.span.start < start + value.len() && variable.span.end > start
                     };
                     relevant_variables.extend((0..varying.len()).filter(|at| holds(&varying[*at])));
@@ -47,7 +47,7 @@ pub(super) fn relevant_variables(
 }
 
 /// Returns true if, given that this line is valid JSON, every line of the template is valid JSON with the same keys and nesting.
-fn has_one_shape(line: &[u8], varying: &[VariableSpan]) -> bool {
+fn has_one_shape(line: &[u8], varying: &[TemplateVariableSpan]) -> bool {
     let (mut in_string, mut escaped, mut varies) = (false, false, false);
     let (mut at, mut next) = (0, varying.iter().enumerate().peekable());
     while at < line.len() {
@@ -88,8 +88,8 @@ fn has_one_shape(line: &[u8], varying: &[VariableSpan]) -> bool {
 
 /// Returns true if a template variable outside JSON strings is an integer, or the fractional digits of a number, in every line with that
 /// template.
-fn is_number(line: &[u8], varying: &[VariableSpan], number: usize) -> bool {
-    let VariableSpan { span, kind } = &varying[number];
+fn is_number(line: &[u8], varying: &[TemplateVariableSpan], number: usize) -> bool {
+    let TemplateVariableSpan { span, kind } = &varying[number];
     let (before, behind) = (line[..span.start].last(), line.get(span.end));
     let ends = matches!(behind, Some(b',' | b'}' | b']' | b' '));
     let is_point = |at: usize| line[at] == b'.';
@@ -110,8 +110,8 @@ fn is_number(line: &[u8], varying: &[VariableSpan], number: usize) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ast::Stage;
-    use crate::pipeline::Pipeline;
+    use crate::ast::PipelineStage;
+    use crate::pipeline::LogPipeline;
 
     /// Returns the values of the relevant variables. In `marked`, a variable is written as `<`, a letter for its kind, its value and `>`.
     fn relevant_values(marked: &str, names: &[&str]) -> Option<Vec<String>> {
@@ -128,12 +128,12 @@ mod tests {
                 "p" => CharClass::Plain,
                 _ => CharClass::Text,
             };
-            varying.push(VariableSpan { span: line.len()..line.len() + value.len(), kind });
+            varying.push(TemplateVariableSpan { span: line.len()..line.len() + value.len(), kind });
             line.push_str(value);
             line.push_str(behind);
         }
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-        let pipeline = Pipeline::new(&[Stage::Json(Vec::new())]).unwrap();
+        let pipeline = LogPipeline::new(&[PipelineStage::Json(Vec::new())]).unwrap();
         let relevant_variables = pipeline.relevant_variables(&names, &line, &varying)?;
         Some(relevant_variables.into_iter().map(|at| line[varying[at].span.clone()].to_owned()).collect())
     }

@@ -6,7 +6,7 @@
 use super::fields::{ERROR, ERROR_DETAILS, PipelineErrorKind, RecordLabels};
 use crate::ast::{CompareOp, LabelFilter, MatchOp};
 use crate::error::QueryError;
-use crate::filters::{LabelPattern, invalid_argument};
+use crate::filters::{CompiledLabelMatcher, invalid_argument};
 use crate::ip::IpRange;
 use crate::quantity;
 
@@ -16,7 +16,7 @@ pub(super) enum CompiledLabelFilter {
     Anything,
     Text {
         name: String,
-        pattern: LabelPattern,
+        pattern: CompiledLabelMatcher,
     },
     Number {
         name: String,
@@ -51,7 +51,7 @@ impl CompiledLabelFilter {
         Ok(match filter {
             LabelFilter::Text(matcher) if matcher.op == MatchOp::Matches && matcher.value.is_empty() => Self::Anything,
             LabelFilter::Text(matcher) => {
-                Self::Text { name: matcher.name.clone(), pattern: LabelPattern::new(matcher)? }
+                Self::Text { name: matcher.name.clone(), pattern: CompiledLabelMatcher::new(matcher)? }
             }
             LabelFilter::Number { name, op, value } => Self::Number { name: name.clone(), op: *op, value: *value },
             LabelFilter::Duration { name, op, value } => Self::Duration { name: name.clone(), op: *op, value: *value },

@@ -10,7 +10,7 @@ use millpond_base::label::label_name;
 
 use super::json::unescaped;
 use super::{LabelSink, LineParseError, LineParser, PipelineErrorKind};
-use crate::ast::Extraction;
+use crate::ast::LabelExtraction;
 
 /// The `| logfmt` stage.
 pub(super) struct LogfmtParser {
@@ -21,7 +21,7 @@ pub(super) struct LogfmtParser {
 }
 
 impl LogfmtParser {
-    pub(super) fn new(strict: bool, keep_empty: bool, fields: &[Extraction]) -> Self {
+    pub(super) fn new(strict: bool, keep_empty: bool, fields: &[LabelExtraction]) -> Self {
         let keys = fields.iter().map(|field| (field.label.clone(), field.expression.clone())).collect();
         Self { strict, keep_empty, keys }
     }

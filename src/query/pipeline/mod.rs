@@ -20,7 +20,7 @@ pub use fields::{ERROR, ERROR_DETAILS, LabelOrigin, PipelineErrorKind, RecordLab
 pub(super) use json::paths as json_paths;
 pub use unwrap::CompiledUnwrap;
 
-use super::ast::Stage;
+use super::ast::PipelineStage;
 use super::capture::PatternExpr;
 use super::error::{ParseCause, QueryError};
 use super::filters::{LineFilters, invalid_argument};
@@ -32,7 +32,7 @@ use labels::CompiledLabelFilter;
 use logfmt::LogfmtParser;
 use millpond_base::label::Labels;
 use millpond_base::limits::QUERY_REGEXES_MAX;
-use millpond_block::VariableSpan;
+use millpond_block::TemplateVariableSpan;
 use regexp::RegexpParser;
 
 /// A stored record, as input to a pipeline.
@@ -102,7 +102,7 @@ enum CompiledStage {
     Filter(LineFilters),
     Json(JsonParser),
     Logfmt(LogfmtParser),
-    Pattern(CaptureParser),
+    Pattern(PatternStageParser),
     Regexp(RegexpParser),
     Unpack,
     Labels(CompiledLabelFilter),
@@ -113,9 +113,9 @@ enum CompiledStage {
 }
 
 /// The `| pattern` parser.
-struct CaptureParser(PatternExpr);
+struct PatternStageParser(PatternExpr);
 
-impl LineParser for CaptureParser {
+impl LineParser for PatternStageParser {
     fn parse<'l>(&'l self, line: &'l str, sink: LabelSink<'_, 'l>) -> Result<(), LineParseError> {
         for (name, value) in self.0.captures(line) {
             sink(Cow::Borrowed(name), Cow::Borrowed(value))?;
@@ -125,7 +125,7 @@ impl LineParser for CaptureParser {
 }
 
 /// A compiled pipeline.
-pub struct Pipeline {
+pub struct LogPipeline {
     leading_line_filters: LineFilters,
     /// The label filters that precede all parsers and formatters, and so see only stream labels and structured metadata. `names` lists the
     /// labels they read.
@@ -141,21 +141,21 @@ pub enum StoredFilterResult {
     Fails,
     /// The record passes the label filters unchanged.
     Passes,
-    /// The record passes the label filters, but has `__error__` set. Use [`Pipeline::run`] to get the error labels.
+    /// The record passes the label filters, but has `__error__` set. Use [`LogPipeline::run`] to get the error labels.
     PassesWithError,
 }
 
-impl Pipeline {
+impl LogPipeline {
     /// Compiles the stages.
     ///
     /// # Errors
     /// `QueryError::Parse` if a regex, pattern or template is invalid, or the templates contain too many regexes.
-    pub fn new(stages: &[Stage]) -> Result<Self, QueryError> {
+    pub fn new(stages: &[PipelineStage]) -> Result<Self, QueryError> {
         // Line filters before the first stage that may rewrite the line see the stored line, so they can run first.
         let written = stages.iter().position(writes_line).unwrap_or(stages.len());
-        let is_filter = |stage: &&Stage| matches!(stage, Stage::Filter(_));
+        let is_filter = |stage: &&PipelineStage| matches!(stage, PipelineStage::Filter(_));
         let (before, after) = stages.split_at(written);
-        let leading: Vec<Stage> = before.iter().filter(is_filter).cloned().collect();
+        let leading: Vec<PipelineStage> = before.iter().filter(is_filter).cloned().collect();
         let rest = before.iter().filter(|stage| !is_filter(stage)).chain(after);
         let steps: Vec<CompiledStage> = rest.map(CompiledStage::new).collect::<Result<_, _>>()?;
         if steps.iter().map(CompiledStage::regexes_of_templates).sum::<usize>() > QUERY_REGEXES_MAX {
@@ -188,7 +188,7 @@ impl Pipeline {
     }
 
     /// Evaluates the label filters that precede all parsers and formatters. `metadata` must include every field for which
-    /// [`Pipeline::reads_field`] is true.
+    /// [`LogPipeline::reads_field`] is true.
     pub fn check_stored_labels(&self, labels: &Labels, metadata: &[(&str, &str)]) -> StoredFilterResult {
         let is_error = || labels.get(ERROR).is_some() || metadata.iter().any(|(name, _)| *name == ERROR);
         if self.stored_filters.is_empty() && !is_error() {
@@ -204,7 +204,7 @@ impl Pipeline {
     }
 
     /// If the pipeline's only stage other than line and label filters is one `| json`, returns the names of the labels that the filters
-    /// read. Pass them to [`Pipeline::relevant_variables`].
+    /// read. Pass them to [`LogPipeline::relevant_variables`].
     pub fn json_filter_labels(&self) -> Option<Vec<String>> {
         let [CompiledStage::Json(_), conditions @ ..] = self.steps.as_slice() else { return None };
         let mut names = self.names.clone();
@@ -217,12 +217,17 @@ impl Pipeline {
 
     /// Blocks store each line as a template and its variables. Returns the indexes of the variables from which `| json` extracts the labels
     /// in `names`. The result holds for every line with the same template as `line`. Returns `None` if that cannot be proven.
-    pub fn relevant_variables(&self, names: &[String], line: &str, varying: &[VariableSpan]) -> Option<Vec<usize>> {
+    pub fn relevant_variables(
+        &self,
+        names: &[String],
+        line: &str,
+        varying: &[TemplateVariableSpan],
+    ) -> Option<Vec<usize>> {
         let Some(CompiledStage::Json(json)) = self.steps.first() else { return None };
         json_variables::relevant_variables(json, line, varying, &|name| matches_any_name(names, name))
     }
 
-    /// Returns the line filters that apply to the stored line. [`Pipeline::run`] assumes that the caller has applied them.
+    /// Returns the line filters that apply to the stored line. [`LogPipeline::run`] assumes that the caller has applied them.
     pub fn leading_line_filters(&self) -> &LineFilters {
         &self.leading_line_filters
     }
@@ -232,7 +237,7 @@ impl Pipeline {
         self.stored_filters.is_empty() && self.steps.is_empty()
     }
 
-    /// Runs the pipeline on a record that has passed [`Pipeline::leading_line_filters`]. Returns `None` if a stage drops it.
+    /// Runs the pipeline on a record that has passed [`LogPipeline::leading_line_filters`]. Returns `None` if a stage drops it.
     pub fn run<'a>(&'a self, record: &PipelineInput<'a>) -> Option<ProcessedRecord<'a>> {
         let mut processed = ProcessedRecord::new(record);
         let passes = self.stored_filters.iter().all(|condition| condition.matches(&mut processed.fields))
@@ -242,40 +247,40 @@ impl Pipeline {
 }
 
 /// Returns true if the stage may rewrite the line.
-fn writes_line(stage: &Stage) -> bool {
+fn writes_line(stage: &PipelineStage) -> bool {
     match stage {
-        Stage::LineFormat(_) | Stage::Decolorize | Stage::Unpack => true,
-        Stage::Filter(_)
-        | Stage::Json(_)
-        | Stage::Logfmt { .. }
-        | Stage::Pattern(_)
-        | Stage::Regexp(_)
-        | Stage::Labels(_)
-        | Stage::LabelFormat(_)
-        | Stage::Drop(_)
-        | Stage::Keep(_) => false,
+        PipelineStage::LineFormat(_) | PipelineStage::Decolorize | PipelineStage::Unpack => true,
+        PipelineStage::Filter(_)
+        | PipelineStage::Json(_)
+        | PipelineStage::Logfmt { .. }
+        | PipelineStage::Pattern(_)
+        | PipelineStage::Regexp(_)
+        | PipelineStage::Labels(_)
+        | PipelineStage::LabelFormat(_)
+        | PipelineStage::Drop(_)
+        | PipelineStage::Keep(_) => false,
     }
 }
 
 impl CompiledStage {
-    fn new(stage: &Stage) -> Result<Self, QueryError> {
+    fn new(stage: &PipelineStage) -> Result<Self, QueryError> {
         Ok(match stage {
-            Stage::Filter(_) => Self::Filter(LineFilters::new(std::slice::from_ref(stage))?),
-            Stage::Json(extractions) => Self::Json(JsonParser::new(extractions)?),
-            Stage::Logfmt { strict, keep_empty, fields } => {
+            PipelineStage::Filter(_) => Self::Filter(LineFilters::new(std::slice::from_ref(stage))?),
+            PipelineStage::Json(extractions) => Self::Json(JsonParser::new(extractions)?),
+            PipelineStage::Logfmt { strict, keep_empty, fields } => {
                 Self::Logfmt(LogfmtParser::new(*strict, *keep_empty, fields))
             }
-            Stage::Pattern(text) => Self::Pattern(CaptureParser(
+            PipelineStage::Pattern(text) => Self::Pattern(PatternStageParser(
                 PatternExpr::parser(text).map_err(|why| invalid_argument("pattern", text, why))?,
             )),
-            Stage::Regexp(text) => Self::Regexp(RegexpParser::new(text)?),
-            Stage::Unpack => Self::Unpack,
-            Stage::Labels(filter) => Self::Labels(CompiledLabelFilter::new(filter)?),
-            Stage::LineFormat(template) => Self::LineFormat(LineFormatter::new(template)?),
-            Stage::LabelFormat(formats) => Self::LabelFormat(LabelFormatter::new(formats)?),
-            Stage::Drop(choices) => Self::Keep(KeepOrDropStage::new(choices, false)?),
-            Stage::Keep(choices) => Self::Keep(KeepOrDropStage::new(choices, true)?),
-            Stage::Decolorize => Self::Decolorize,
+            PipelineStage::Regexp(text) => Self::Regexp(RegexpParser::new(text)?),
+            PipelineStage::Unpack => Self::Unpack,
+            PipelineStage::Labels(filter) => Self::Labels(CompiledLabelFilter::new(filter)?),
+            PipelineStage::LineFormat(template) => Self::LineFormat(LineFormatter::new(template)?),
+            PipelineStage::LabelFormat(formats) => Self::LabelFormat(LabelFormatter::new(formats)?),
+            PipelineStage::Drop(choices) => Self::Keep(KeepOrDropStage::new(choices, false)?),
+            PipelineStage::Keep(choices) => Self::Keep(KeepOrDropStage::new(choices, true)?),
+            PipelineStage::Decolorize => Self::Decolorize,
         })
     }
 

@@ -9,8 +9,8 @@ use serde_json::Value;
 
 use super::*;
 use crate::ast::{
-    CompareOp, Extraction, FilterOp, FilterOperand, LabelFilter, LabelFormat, LabelSelection, LabelSource, LineFilter,
-    MatchOp, Matcher, Unwrap, UnwrapConversion,
+    CompareOp, FilterOp, FilterOperand, LabelExtraction, LabelFilter, LabelFormat, LabelSelection, LabelSource,
+    LineFilter, MatchOp, Matcher, UnwrapClause, UnwrapConversion,
 };
 
 /// A processed record: its line and its labels. The names of stream and metadata labels have a suffix that gives their origin.
@@ -29,8 +29,13 @@ fn labels_with_origin(fields: &RecordLabels<'_>) -> Vec<(String, String)> {
     fields.iter().map(|(field, value, origin)| (name(field, origin), value.to_owned())).collect()
 }
 
-fn run_stages(stages: &[Stage], labels: &Labels, metadata: &[(&str, &str)], line: &str) -> Option<LineAndLabels> {
-    let pipeline = Pipeline::new(stages).unwrap();
+fn run_stages(
+    stages: &[PipelineStage],
+    labels: &Labels,
+    metadata: &[(&str, &str)],
+    line: &str,
+) -> Option<LineAndLabels> {
+    let pipeline = LogPipeline::new(stages).unwrap();
     if !pipeline.leading_line_filters().matches(line.as_bytes()) {
         return None;
     }
@@ -43,7 +48,7 @@ fn none() -> Labels {
 }
 
 /// Runs the stages on a record without labels, which must pass, and returns the labels they set.
-fn found(stages: &[Stage], line: &str) -> Vec<(String, String)> {
+fn found(stages: &[PipelineStage], line: &str) -> Vec<(String, String)> {
     run_stages(stages, &none(), &[], line).expect("the record passes").1
 }
 
@@ -51,20 +56,20 @@ fn pairs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
     pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
 }
 
-fn json() -> Stage {
-    Stage::Json(Vec::new())
+fn json() -> PipelineStage {
+    PipelineStage::Json(Vec::new())
 }
 
-fn extractions(wanted: &[(&str, &str)]) -> Vec<Extraction> {
-    let extraction = |(label, expression): &(&str, &str)| Extraction {
+fn extractions(wanted: &[(&str, &str)]) -> Vec<LabelExtraction> {
+    let extraction = |(label, expression): &(&str, &str)| LabelExtraction {
         label: (*label).to_owned(),
         expression: (*expression).to_owned(),
     };
     wanted.iter().map(extraction).collect()
 }
 
-fn logfmt(strict: bool, keep_empty: bool, fields: &[(&str, &str)]) -> Stage {
-    Stage::Logfmt { strict, keep_empty, fields: extractions(fields) }
+fn logfmt(strict: bool, keep_empty: bool, fields: &[(&str, &str)]) -> PipelineStage {
+    PipelineStage::Logfmt { strict, keep_empty, fields: extractions(fields) }
 }
 
 fn matcher(name: &str, op: MatchOp, value: &str) -> Matcher {
@@ -79,8 +84,11 @@ fn above(name: &str, value: f64) -> LabelFilter {
     LabelFilter::Number { name: name.to_owned(), op: CompareOp::Greater, value }
 }
 
-fn contains(text: &str) -> Stage {
-    Stage::Filter(LineFilter { op: FilterOp::Contains, alternatives: vec![FilterOperand::Text(text.to_owned())] })
+fn contains(text: &str) -> PipelineStage {
+    PipelineStage::Filter(LineFilter {
+        op: FilterOp::Contains,
+        alternatives: vec![FilterOperand::Text(text.to_owned())],
+    })
 }
 
 fn error_of(found: &[(String, String)]) -> Option<&str> {
@@ -140,13 +148,13 @@ fn json_extracts_values_by_path() {
         ("status", "401"),
         ("ua", "curl/7.68.0"),
     ];
-    assert_eq!(found(&[Stage::Json(extractions(&wanted))], DOCUMENT), pairs(&expected));
-    let nested = Stage::Json(extractions(&[("a", "x[1][0].b"), ("c", "x[0]"), ("d", "[0]")]));
+    assert_eq!(found(&[PipelineStage::Json(extractions(&wanted))], DOCUMENT), pairs(&expected));
+    let nested = PipelineStage::Json(extractions(&[("a", "x[1][0].b"), ("c", "x[0]"), ("d", "[0]")]));
     assert_eq!(found(&[nested], r#"{"x": [null, [{"b": false}]]}"#), pairs(&[("a", "false")]));
     for path in
         ["", ".a", "a.", "a[", "a[0", "a[x]", "a[-1]", "a[1.5]", "a[[0]]", "a b", "1a", "a]", "a..b", "é", "a[null]"]
     {
-        assert!(Pipeline::new(&[Stage::Json(extractions(&[("a", path)]))]).is_err(), "{path}");
+        assert!(LogPipeline::new(&[PipelineStage::Json(extractions(&[("a", path)]))]).is_err(), "{path}");
     }
 }
 
@@ -159,7 +167,7 @@ fn json_sets_an_error_if_the_line_does_not_start_with_a_complete_object() {
     }
     let broken = found(&[json()], r#"{"a":x}"#);
     assert_eq!(broken[1].1, r#"expected a value, found 'x' at byte 5"#);
-    let paths = Stage::Json(extractions(&[("a", "a")]));
+    let paths = PipelineStage::Json(extractions(&[("a", "a")]));
     for line in [r#"{"b":1"#, "3", "INFO"] {
         assert_eq!(error_of(&found(std::slice::from_ref(&paths), line)), Some("JSONParserErr"), "{line}");
     }
@@ -242,7 +250,8 @@ fn logfmt_skips_malformed_pairs_unless_strict() {
 fn pattern_and_regexp_extract_their_captures() {
     let line = "0.191.12.2 - - [10/Jun/2021:09:14:29 +0000] \"GET /api/plugins/versioncheck HTTP/1.1\" 200 2 \"-\" \
         \"Go-http-client/2.0\" \"13.76.247.102, 34.120.177.193\" \"TLSv1.2\" \"US\" \"\"";
-    let pattern = Stage::Pattern("<ip> - - <_> \"<method> <uri> <_>\" <status> <size> <_> \"<agent>\" <_>".to_owned());
+    let pattern =
+        PipelineStage::Pattern("<ip> - - <_> \"<method> <uri> <_>\" <status> <size> <_> \"<agent>\" <_>".to_owned());
     let expected = [
         ("agent", "Go-http-client/2.0"),
         ("ip", "0.191.12.2"),
@@ -252,18 +261,19 @@ fn pattern_and_regexp_extract_their_captures() {
         ("uri", "/api/plugins/versioncheck"),
     ];
     assert_eq!(found(&[pattern], line), pairs(&expected));
-    let regexp = Stage::Regexp(r"(?P<method>\w+) (?P<path>[\w|/]+) \((?P<status>\d+?)\) (?P<duration>.*)".to_owned());
+    let regexp =
+        PipelineStage::Regexp(r"(?P<method>\w+) (?P<path>[\w|/]+) \((?P<status>\d+?)\) (?P<duration>.*)".to_owned());
     let line = "POST /api/prom/api/v1/query_range (200) 1.5s";
     let expected =
         [("duration", "1.5s"), ("method", "POST"), ("path", "/api/prom/api/v1/query_range"), ("status", "200")];
     assert_eq!(found(std::slice::from_ref(&regexp), line), pairs(&expected));
     assert_eq!(found(&[regexp], "nothing of it"), pairs(&[]));
-    let optional = Stage::Regexp("(?P<a>x)|(?P<b>y)".to_owned());
+    let optional = PipelineStage::Regexp("(?P<a>x)|(?P<b>y)".to_owned());
     assert_eq!(found(&[optional], "y"), pairs(&[("b", "y")]));
     for refused in ["no capture", "(unnamed)", "(?P<a.b>x)", "(", "(?P<a>x)(?P<a>y)"] {
-        assert!(Pipeline::new(&[Stage::Regexp(refused.to_owned())]).is_err(), "{refused}");
+        assert!(LogPipeline::new(&[PipelineStage::Regexp(refused.to_owned())]).is_err(), "{refused}");
     }
-    let refused = Pipeline::new(&[Stage::Pattern("<a><b>".to_owned())]).err().unwrap().to_string();
+    let refused = LogPipeline::new(&[PipelineStage::Pattern("<a><b>".to_owned())]).err().unwrap().to_string();
     assert!(refused.contains(r#"invalid pattern "<a><b>""#), "{refused}");
 }
 
@@ -271,7 +281,7 @@ fn pattern_and_regexp_extract_their_captures() {
 fn unpack_restores_the_line_and_labels() {
     let line =
         r#"{"container": "myapp", "app": "other", "pod": "pod-3223f", "n": 3, "_entry": "original \"log\" message"}"#;
-    let (entry, labels) = run_stages(&[Stage::Unpack], &stream(), &[], line).unwrap();
+    let (entry, labels) = run_stages(&[PipelineStage::Unpack], &stream(), &[], line).unwrap();
     assert_eq!(entry, "original \"log\" message");
     let expected = [
         ("app of the stream", "web"),
@@ -282,10 +292,11 @@ fn unpack_restores_the_line_and_labels() {
     ];
     assert_eq!(labels, pairs(&expected));
     let plain = r#"{"container": "myapp"}"#;
-    assert_eq!(run_stages(&[Stage::Unpack], &none(), &[], plain), Some((plain.to_owned(), pairs(&[]))));
-    assert_eq!(error_of(&found(&[Stage::Unpack], "x")), Some("JSONParserErr"));
+    assert_eq!(run_stages(&[PipelineStage::Unpack], &none(), &[], plain), Some((plain.to_owned(), pairs(&[]))));
+    assert_eq!(error_of(&found(&[PipelineStage::Unpack], "x")), Some("JSONParserErr"));
     let twice = r#"{"a": "1", "_entry": "{\"b\": \"2\", \"_entry\": \"{\\\"c\\\": 3}\"}"}"#;
-    let (line, labels) = run_stages(&[Stage::Unpack, Stage::Unpack, json()], &none(), &[], twice).unwrap();
+    let (line, labels) =
+        run_stages(&[PipelineStage::Unpack, PipelineStage::Unpack, json()], &none(), &[], twice).unwrap();
     assert_eq!((line.as_str(), labels), (r#"{"c": 3}"#, pairs(&[("a", "1"), ("b", "2"), ("c", "3")])));
 }
 
@@ -310,9 +321,9 @@ fn extracted_labels_do_not_overwrite_stored_labels() {
         ("level_extracted of the metadata", "debug"),
         ("trace of the metadata", "t"),
     ];
-    let dropped = Stage::Drop(vec![LabelSelection::Name("none".to_owned())]);
+    let dropped = PipelineStage::Drop(vec![LabelSelection::Name("none".to_owned())]);
     assert_eq!(run_stages(&[dropped], &stream(), &metadata, line).unwrap().1, pairs(&expected));
-    let drop = Stage::Drop(vec![LabelSelection::Name("app".to_owned())]);
+    let drop = PipelineStage::Drop(vec![LabelSelection::Name("app".to_owned())]);
     let dropped = run_stages(&[drop, json()], &stream(), &[], r#"{"app": "a"}"#).unwrap().1;
     assert_eq!(dropped, pairs(&[("app_extracted", "a"), ("level of the stream", "low")]));
 }
@@ -320,15 +331,15 @@ fn extracted_labels_do_not_overwrite_stored_labels() {
 #[test]
 fn the_first_value_of_a_duplicate_label_wins() {
     assert_eq!(found(&[json()], r#"{"a": 1, "a": 2, "b": {"c": 3}, "b_c": 4}"#), pairs(&[("a", "1"), ("b_c", "3")]));
-    assert_eq!(found(&[Stage::Json(extractions(&[("x", "a")]))], r#"{"a": 1, "a": 2}"#), pairs(&[("x", "1")]));
+    assert_eq!(found(&[PipelineStage::Json(extractions(&[("x", "a")]))], r#"{"a": 1, "a": 2}"#), pairs(&[("x", "1")]));
     assert_eq!(found(&[logfmt(false, false, &[])], "a=1 a=2"), pairs(&[("a", "1")]));
-    let regexp = Stage::Regexp("(?P<a>.)(?P<b>.)".to_owned());
+    let regexp = PipelineStage::Regexp("(?P<a>.)(?P<b>.)".to_owned());
     assert_eq!(found(&[logfmt(false, false, &[]), regexp], "a=1"), pairs(&[("a", "1"), ("b", "=")]));
-    let drop = Stage::Drop(vec![LabelSelection::Name("a".to_owned())]);
+    let drop = PipelineStage::Drop(vec![LabelSelection::Name("a".to_owned())]);
     assert_eq!(found(&[json(), drop, json()], r#"{"a": 1, "b": 2}"#), pairs(&[("b", "2")]));
     let rename =
         |label: &str, from: &str| LabelFormat { label: label.to_owned(), source: LabelSource::Rename(from.to_owned()) };
-    let renamed = Stage::LabelFormat(vec![rename("a", "app"), rename("c", "b")]);
+    let renamed = PipelineStage::LabelFormat(vec![rename("a", "app"), rename("c", "b")]);
     let found = run_stages(&[json(), renamed, json()], &stream(), &[], r#"{"a": 1, "b": 2, "c": 3}"#).unwrap().1;
     assert_eq!(found, pairs(&[("a", "web"), ("c", "2"), ("level of the stream", "low")]));
 }
@@ -337,7 +348,7 @@ fn the_first_value_of_a_duplicate_label_wins() {
 fn label_filters_convert_values_to_the_type_of_the_operand() {
     let line = r#"{"n": "1e3", "d": "1.5s", "b": "20 KB", "ip": "10.1.2.3", "word": "abc", "empty": ""}"#;
     let passes = |filter: LabelFilter| {
-        let seen = run_stages(&[json(), Stage::Labels(filter)], &stream(), &[], line);
+        let seen = run_stages(&[json(), PipelineStage::Labels(filter)], &stream(), &[], line);
         assert!(seen.as_ref().is_none_or(|(_, found)| error_of(found).is_none()), "{seen:?}");
         seen.is_some()
     };
@@ -360,15 +371,15 @@ fn label_filters_convert_values_to_the_type_of_the_operand() {
     assert!(passes(both(yes(), yes())) && !passes(both(yes(), no())) && !passes(both(no(), yes())));
     assert!(passes(either(yes(), no())) && passes(either(no(), yes())) && !passes(either(no(), no())));
     let bad = LabelFilter::Ip { name: "ip".to_owned(), negative: false, range: "10.0".to_owned() };
-    assert!(Pipeline::new(&[Stage::Labels(bad)]).is_err());
+    assert!(LogPipeline::new(&[PipelineStage::Labels(bad)]).is_err());
 }
 
 #[test]
 fn a_conversion_error_sets_the_error_label_and_keeps_the_record() {
-    let filter = |filter| [json(), Stage::Labels(filter)];
+    let filter = |filter| [json(), PipelineStage::Labels(filter)];
     let line = r#"{"word": "abc", "empty": ""}"#;
     assert_eq!(error_of(&found(&filter(above("word", 0.0)), line)), Some("LabelFilterErr"));
-    let passes = |stages: &[Stage], line| run_stages(stages, &stream(), &[], line).is_some();
+    let passes = |stages: &[PipelineStage], line| run_stages(stages, &stream(), &[], line).is_some();
     assert!(!passes(&filter(above("empty", 0.0)), line), "an empty label counts as missing");
     let broken = run_stages(&filter(above("app", 0.0)), &stream(), &[], "x").unwrap().1;
     assert_eq!(error_of(&broken), Some("JSONParserErr"), "the first error is kept");
@@ -399,14 +410,14 @@ fn drop_and_keep_select_labels_by_name_and_value() {
     let with = |name: &str, op, value: &str| LabelSelection::Where(matcher(name, op, value));
     let choices =
         || vec![name("level"), with("method", MatchOp::Equal, "GET"), with("app", MatchOp::Matches, "other.*")];
-    let drop = [json(), Stage::Drop(choices())];
+    let drop = [json(), PipelineStage::Drop(choices())];
     assert_eq!(found(&drop, line), pairs(&[("app", "some-api-service"), ("path", "/")]));
-    let keep = [json(), Stage::Keep(choices())];
+    let keep = [json(), PipelineStage::Keep(choices())];
     assert_eq!(found(&keep, line), pairs(&[("level", "info"), ("method", "GET")]));
     let kept = run_stages(&keep, &stream(), &[("k", "v")], "x").unwrap().1;
     let names: Vec<&str> = kept.iter().map(|(name, _)| name.as_str()).collect();
     assert_eq!(names, [ERROR, ERROR_DETAILS, "level of the stream"]);
-    let without_error = [json(), Stage::Drop(vec![name(ERROR), name(ERROR_DETAILS)])];
+    let without_error = [json(), PipelineStage::Drop(vec![name(ERROR), name(ERROR_DETAILS)])];
     assert_eq!(run_stages(&without_error, &none(), &[], "INFO GET /"), Some(("INFO GET /".to_owned(), pairs(&[]))));
 }
 
@@ -414,22 +425,23 @@ fn drop_and_keep_select_labels_by_name_and_value() {
 fn a_renamed_label_counts_as_parsed_and_renaming_a_missing_label_does_nothing() {
     let rename =
         |label: &str, from: &str| LabelFormat { label: label.to_owned(), source: LabelSource::Rename(from.to_owned()) };
-    let stages = [Stage::LabelFormat(vec![rename("service", "app"), rename("trace", "k"), rename("level", "absent")])];
+    let stages =
+        [PipelineStage::LabelFormat(vec![rename("service", "app"), rename("trace", "k"), rename("level", "absent")])];
     let labels = stream();
     let renamed = run_stages(&stages, &labels, &[("k", "v")], "x").unwrap().1;
     let expected = [("level of the stream", "low"), ("service", "web"), ("trace", "v")];
     assert_eq!(renamed, pairs(&expected));
-    let pipeline = Pipeline::new(&stages).unwrap();
+    let pipeline = LogPipeline::new(&stages).unwrap();
     let record = PipelineInput { timestamp: 0, line: "x", labels: &labels, metadata: &[] };
     let changed = pipeline.run(&record).unwrap().fields.stream();
     assert_eq!(changed, Some(Labels::new([("level", "low")])));
-    let parsed = Pipeline::new(&[json()]).unwrap();
+    let parsed = LogPipeline::new(&[json()]).unwrap();
     assert_eq!(parsed.run(&record).unwrap().fields.stream(), None);
 }
 
 #[test]
 fn templates_rewrite_the_line_and_labels_unless_they_fail() {
-    let line_format = |text: &str| Stage::LineFormat(text.to_owned());
+    let line_format = |text: &str| PipelineStage::LineFormat(text.to_owned());
     let write = |label: &str, text: &str| LabelFormat {
         label: label.to_owned(),
         source: LabelSource::Template(text.to_owned()),
@@ -442,17 +454,17 @@ fn templates_rewrite_the_line_and_labels_unless_they_fail() {
     assert_eq!(labels.len(), 4);
     let formats =
         vec![write("app", "{{.app}}!"), write("level", "{{.app}}"), write("new", "{{__timestamp__ | unixEpochNanos}}")];
-    let (kept, labels) = run_stages(&[Stage::LabelFormat(formats)], &stream(), &[], line).unwrap();
+    let (kept, labels) = run_stages(&[PipelineStage::LabelFormat(formats)], &stream(), &[], line).unwrap();
     assert_eq!((kept.as_str(), labels), (line, pairs(&[("app", "web!"), ("level", "web!"), ("new", "7")])));
     let broken = "{{div 1 0}}";
-    let stages = [line_format(broken), Stage::LabelFormat(vec![write("app", broken), write("level", "new")])];
+    let stages = [line_format(broken), PipelineStage::LabelFormat(vec![write("app", broken), write("level", "new")])];
     let (kept, labels) = run_stages(&stages, &stream(), &[], line).unwrap();
     assert_eq!((kept.as_str(), error_of(&labels)), (line, Some("TemplateFormatErr")));
     assert_eq!(labels[2..], pairs(&[("app of the stream", "web"), ("level", "new")]));
-    assert!(Pipeline::new(&[line_format("{{.x")]).is_err());
+    assert!(LogPipeline::new(&[line_format("{{.x")]).is_err());
     let regex = r#"{{regexReplaceAll "a" .x "b"}}"#;
     let many = vec![line_format(regex); QUERY_REGEXES_MAX + 1];
-    assert!(Pipeline::new(&many[1..]).is_ok() && Pipeline::new(&many).is_err());
+    assert!(LogPipeline::new(&many[1..]).is_ok() && LogPipeline::new(&many).is_err());
 }
 
 #[test]
@@ -462,7 +474,7 @@ fn the_size_of_labels_set_by_templates_is_limited() {
         label: format!("l{label}"),
         source: LabelSource::Template("{{__line__}}".to_owned()),
     };
-    let found = found(&[Stage::LabelFormat((0..5).map(write).collect())], &long);
+    let found = found(&[PipelineStage::LabelFormat((0..5).map(write).collect())], &long);
     assert_eq!(error_of(&found), Some("RecordLimitErr"));
     assert_eq!(found.iter().filter(|(_, value)| *value == long).count(), 3);
 }
@@ -479,13 +491,13 @@ fn decolorize_removes_control_sequences() {
         ("plain", "plain"),
     ];
     for (line, expected) in lines {
-        assert_eq!(run_stages(&[Stage::Decolorize], &none(), &[], line).unwrap().0, expected, "{line:?}");
+        assert_eq!(run_stages(&[PipelineStage::Decolorize], &none(), &[], line).unwrap().0, expected, "{line:?}");
     }
 }
 
 #[test]
 fn line_filters_run_first_unless_an_earlier_stage_rewrites_the_line() {
-    let stages = |stages: &[Stage]| Pipeline::new(stages).unwrap();
+    let stages = |stages: &[PipelineStage]| LogPipeline::new(stages).unwrap();
     let early = stages(&[contains("a"), json(), contains("b")]);
     assert!(
         early.leading_line_filters().matches(b"ab")
@@ -493,14 +505,14 @@ fn line_filters_run_first_unless_an_earlier_stage_rewrites_the_line() {
             && !early.has_only_line_filters()
     );
     assert!(stages(&[contains("a")]).has_only_line_filters());
-    let unpacked = [Stage::Unpack, contains("original")];
+    let unpacked = [PipelineStage::Unpack, contains("original")];
     assert!(stages(&unpacked).leading_line_filters().is_empty());
     assert!(run_stages(&unpacked, &none(), &[], r#"{"_entry": "original"}"#).is_some());
     assert!(run_stages(&unpacked, &none(), &[], r#"{"_entry": "x", "y": "original"}"#).is_none());
 }
 
-fn unwrapped(unwrap: &Unwrap, line: &str) -> Option<(f64, Vec<(String, String)>)> {
-    let (pipeline, labels) = (Pipeline::new(&[json()]).unwrap(), none());
+fn unwrapped(unwrap: &UnwrapClause, line: &str) -> Option<(f64, Vec<(String, String)>)> {
+    let (pipeline, labels) = (LogPipeline::new(&[json()]).unwrap(), none());
     let mut processed = pipeline.run(&PipelineInput { timestamp: 0, line, labels: &labels, metadata: &[] }).unwrap();
     let value = CompiledUnwrap::new(unwrap).unwrap().read(&mut processed.fields, None)?;
     Some((value, labels_with_origin(&processed.fields)))
@@ -508,7 +520,7 @@ fn unwrapped(unwrap: &Unwrap, line: &str) -> Option<(f64, Vec<(String, String)>)
 
 #[test]
 fn unwrap_converts_the_label_and_removes_it() {
-    let unwrap = |convert| Unwrap { label: "x".to_owned(), convert, filters: Vec::new() };
+    let unwrap = |convert| UnwrapClause { label: "x".to_owned(), convert, filters: Vec::new() };
     let read = |convert, value: &str| {
         let (number, rest) = unwrapped(&unwrap(convert), &format!(r#"{{"x": "{value}", "y": 1}}"#)).unwrap();
         assert_eq!(rest.last(), Some(&("y".to_owned(), "1".to_owned())));
@@ -525,8 +537,10 @@ fn unwrap_converts_the_label_and_removes_it() {
     }
     let bad = unwrapped(&unwrap(UnwrapConversion::Number), r#"{"x": "abc"}"#).unwrap();
     assert_eq!((bad.0, error_of(&bad.1)), (0.0, Some("SampleExtractionErr")));
-    let filtered =
-        Unwrap { filters: vec![text(ERROR, MatchOp::Equal, ""), above("x", 2.0)], ..unwrap(UnwrapConversion::Number) };
+    let filtered = UnwrapClause {
+        filters: vec![text(ERROR, MatchOp::Equal, ""), above("x", 2.0)],
+        ..unwrap(UnwrapConversion::Number)
+    };
     assert_eq!(unwrapped(&filtered, r#"{"x": "abc"}"#), None);
     assert_eq!(unwrapped(&filtered, r#"{"x": 2}"#), None);
     assert_eq!(unwrapped(&filtered, r#"{"x": 3}"#), Some((3.0, pairs(&[]))));
@@ -618,7 +632,7 @@ proptest! {
             Value::String(text) => pairs(&[("x", text)]),
             Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => pairs(&[("x", &value.to_string())]),
         };
-        let stage = Stage::Json(extractions(&[("x", &expression)]));
+        let stage = PipelineStage::Json(extractions(&[("x", &expression)]));
         prop_assert_eq!(found(&[stage], &document.to_string()), expected);
     }
 
@@ -631,19 +645,19 @@ proptest! {
 
     #[test]
     fn parsers_never_panic_or_drop_a_record(line in "\\PC*|[{}\"=\\\\a\u{1b}\u{9b}\\[\\];m0 \u{7}é]{0,24}", expression in "\\PC{0,8}|[a.\\[\\]\"0]{0,8}") {
-        let path = Pipeline::new(&[Stage::Json(extractions(&[("x", &expression)]))]);
+        let path = LogPipeline::new(&[PipelineStage::Json(extractions(&[("x", &expression)]))]);
         let stages = [
             json(),
             logfmt(false, true, &[]),
             logfmt(true, false, &[("a", "a")]),
-            Stage::Pattern("<a>=<b> <_>".to_owned()),
-            Stage::Regexp("(?P<c>=.*)".to_owned()),
-            Stage::Decolorize,
-            Stage::Unpack,
+            PipelineStage::Pattern("<a>=<b> <_>".to_owned()),
+            PipelineStage::Regexp("(?P<c>=.*)".to_owned()),
+            PipelineStage::Decolorize,
+            PipelineStage::Unpack,
         ];
         let labels = stream();
         let record = PipelineInput { timestamp: 0, line: &line, labels: &labels, metadata: &[("k", "v")] };
-        prop_assert!(Pipeline::new(&stages).unwrap().run(&record).is_some());
+        prop_assert!(LogPipeline::new(&stages).unwrap().run(&record).is_some());
         if let Ok(path) = path {
             prop_assert!(path.run(&record).is_some());
         }
@@ -651,7 +665,7 @@ proptest! {
 
     #[test]
     fn decolorize_never_lengthens_a_line_and_leaves_plain_text_unchanged(line in "[\u{1b}\u{9b}\\[\\]();0-9mKé \u{7}\\\\x]{0,24}") {
-        let once = run_stages(&[Stage::Decolorize], &none(), &[], &line).unwrap().0;
+        let once = run_stages(&[PipelineStage::Decolorize], &none(), &[], &line).unwrap().0;
         prop_assert!(once.len() <= line.len());
         if !line.contains(['\u{1b}', '\u{9b}']) {
             prop_assert_eq!(once, line);

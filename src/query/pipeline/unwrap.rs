@@ -2,7 +2,7 @@
 
 use super::fields::{PipelineErrorKind, RecordLabels};
 use super::labels::{CompiledLabelFilter, number};
-use crate::ast::{Grouping, Unwrap, UnwrapConversion};
+use crate::ast::{LabelGrouping, UnwrapClause, UnwrapConversion};
 use crate::error::QueryError;
 use crate::quantity;
 
@@ -15,14 +15,14 @@ pub struct CompiledUnwrap {
 
 impl CompiledUnwrap {
     /// Compiles an `unwrap` clause. Returns `QueryError::Parse` if one of its label filters is invalid.
-    pub fn new(unwrap: &Unwrap) -> Result<Self, QueryError> {
+    pub fn new(unwrap: &UnwrapClause) -> Result<Self, QueryError> {
         let filters = unwrap.filters.iter().map(CompiledLabelFilter::new).collect::<Result<_, _>>()?;
         Ok(Self { label: unwrap.label.clone(), convert: unwrap.convert, filters })
     }
 
     /// Returns the record's sample value and removes its label, unless `grouping` groups by it. A value that cannot be converted is 0 and
     /// sets `__error__`. Returns `None` if the label is missing or empty, or the record fails the clause's filters.
-    pub fn read(&self, fields: &mut RecordLabels<'_>, grouping: Option<&Grouping>) -> Option<f64> {
+    pub fn read(&self, fields: &mut RecordLabels<'_>, grouping: Option<&LabelGrouping>) -> Option<f64> {
         let text = fields.get(&self.label).filter(|text| !text.is_empty())?;
         let (value, what) = match self.convert {
             UnwrapConversion::Number => (number(text), "a number"),
@@ -37,7 +37,7 @@ impl CompiledUnwrap {
         if !self.filters.iter().all(|filter| filter.matches(fields)) {
             return None;
         }
-        if !matches!(grouping, Some(Grouping::By(names)) if names.contains(&self.label)) {
+        if !matches!(grouping, Some(LabelGrouping::By(names)) if names.contains(&self.label)) {
             fields.remove(&self.label);
         }
         Some(value.unwrap_or(0.0))

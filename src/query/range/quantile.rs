@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use super::{Fold, Folds, PointRange};
+use super::{PartialAggregate, PointRange, SeriesAggregates};
 
 /// A Fenwick tree that tracks which of a series' values are in the sliding window, by rank (position in sorted order). Node n counts the
 /// present ranks below n, down to n with its lowest set bit cleared.
@@ -51,11 +51,11 @@ fn order(a: f64, b: f64) -> Ordering {
 
 /// Returns the quantile `q` at each point that has values, interpolating linearly between the two nearest ranks. The result is -Inf for `q`
 /// below 0 and +Inf above 1.
-pub(super) fn quantile(q: f64, folds: Folds, points: u32) -> Vec<(u32, f64)> {
+pub(super) fn quantile(q: f64, folds: SeriesAggregates, points: u32) -> Vec<(u32, f64)> {
     let mut runs: Vec<PointRange> = Vec::new();
     let mut values: Vec<f64> = Vec::new();
     for (run, fold) in folds {
-        let Fold::Values(held) = fold else { continue };
+        let PartialAggregate::Values(held) = fold else { continue };
         runs.resize(runs.len() + held.len(), run);
         values.extend(held);
     }
@@ -115,12 +115,12 @@ mod tests {
             points in 0_u32..20,
         ) {
             let (mut first, mut past) = (0, 1);
-            let mut folds = Folds::new();
+            let mut folds = SeriesAggregates::new();
             for (begin, end, numbers) in steps {
                 first += begin;
                 past = (past + end).max(first + 1);
                 let numbers = numbers.iter().map(|number| f64::from(*number) / 2.0).collect();
-                folds.insert((first, past), Fold::Values(numbers));
+                folds.insert((first, past), PartialAggregate::Values(numbers));
             }
             let found = quantile(q, folds.clone(), points);
             let mut expected = Vec::new();
@@ -128,7 +128,7 @@ mod tests {
                 let inside = folds.iter().filter(|((first, past), _)| (*first..*past).contains(&point));
                 let mut values: Vec<f64> = Vec::new();
                 for (_, fold) in inside {
-                    let Fold::Values(held) = fold else { unreachable!() };
+                    let PartialAggregate::Values(held) = fold else { unreachable!() };
                     values.extend(held);
                 }
                 values.sort_by(f64::total_cmp);

@@ -6,17 +6,22 @@ use super::*;
 
 const SECOND: i64 = 1_000_000_000;
 
-fn fold_all(keep: FoldKind, points: EvalPoints, window: i64, samples: &[Sample]) -> Folds {
-    let mut folds = Folds::new();
+fn fold_all(
+    keep: PartialAggregateKind,
+    points: EvalPoints,
+    window: i64,
+    samples: &[UnwrappedSample],
+) -> SeriesAggregates {
+    let mut folds = SeriesAggregates::new();
     for sample in samples {
-        let Some(run) = run(points, window, sample.timestamp) else { continue };
-        folds.entry(run).and_modify(|fold| fold.add(*sample)).or_insert_with(|| Fold::new(keep, *sample));
+        let Some(run) = points_covering(points, window, sample.timestamp) else { continue };
+        folds.entry(run).and_modify(|fold| fold.add(*sample)).or_insert_with(|| PartialAggregate::new(keep, *sample));
     }
     folds
 }
 
 /// Evaluates one window directly. The samples must be sorted by key.
-fn reference_value(op: RangeOp, q: f64, window: i64, at: i64, samples: &[Sample]) -> Option<f64> {
+fn reference_value(op: RangeOp, q: f64, window: i64, at: i64, samples: &[UnwrappedSample]) -> Option<f64> {
     let values: Vec<f64> = samples.iter().map(|sample| sample.value).collect();
     let (count, sum) = (values.len() as f64, values.iter().sum::<f64>());
     let variance = values.iter().map(|value| (value - sum / count).powi(2)).sum::<f64>() / count;
@@ -72,7 +77,7 @@ proptest! {
         }
         let holds = |point: &u32| timestamp > points.at(*point) - window && timestamp <= points.at(*point);
         let expected: Vec<u32> = (0..count).filter(holds).collect();
-        let found: Vec<u32> = run(points, window, timestamp).map_or(vec![], |(first, past)| (first..past).collect());
+        let found: Vec<u32> = points_covering(points, window, timestamp).map_or(vec![], |(first, past)| (first..past).collect());
         prop_assert_eq!(found, expected);
     }
 
@@ -86,21 +91,21 @@ proptest! {
         q in 0.0..1.0_f64,
         (step, count, window) in (1..9_i64, 1_u32..12, 1..40_i64),
     ) {
-        let Some(keep) = FoldKind::of(op) else { return Ok(()) };
+        let Some(keep) = PartialAggregateKind::of(op) else { return Ok(()) };
         let points = EvalPoints { start: 0, step, count };
         let inside = |(at, ..): &&(i64, u32, f64)| *at > -window && *at <= points.end();
-        let samples: Vec<Sample> = numbers
+        let samples: Vec<UnwrappedSample> = numbers
             .iter()
             .filter(inside)
             .zip(0..)
-            .map(|(&(timestamp, shard, value), offset)| Sample { timestamp, shard, offset, value })
+            .map(|(&(timestamp, shard, value), offset)| UnwrappedSample { timestamp, shard, offset, value })
             .collect();
         let windows = RangeEvaluator { op, parameter: Some(q), window, points };
         let whole = windows.evaluate_folds(fold_all(keep, points, window, &samples));
-        let shuffled: Vec<Sample> = order.iter().filter_map(|at| samples.get(*at)).copied().collect();
-        let mut merged = Folds::new();
+        let shuffled: Vec<UnwrappedSample> = order.iter().filter_map(|at| samples.get(*at)).copied().collect();
+        let mut merged = SeriesAggregates::new();
         for part in part_order {
-            let own: Vec<Sample> =
+            let own: Vec<UnwrappedSample> =
                 shuffled.iter().zip(&parts).filter(|(_, of)| **of == part).map(|(sample, _)| *sample).collect();
             for (run, fold) in fold_all(keep, points, window, &own) {
                 merged.entry(run).and_modify(|held| held.merge(&fold)).or_insert(fold);
@@ -108,12 +113,12 @@ proptest! {
         }
         prop_assert_eq!(windows.evaluate_folds(merged), whole.clone());
         let mut sorted = samples;
-        sorted.sort_by_key(Sample::key);
+        sorted.sort_by_key(UnwrappedSample::key);
         let mut expected = Vec::new();
         for point in 0..count {
             let at = points.at(point);
             let inside = sorted.iter().filter(|sample| sample.timestamp > at - window && sample.timestamp <= at);
-            let inside: Vec<Sample> = inside.copied().collect();
+            let inside: Vec<UnwrappedSample> = inside.copied().collect();
             expected.extend(reference_value(op, q, window, at, &inside).map(|value| (point, value)));
         }
         prop_assert!(close(&whole, &expected), "{whole:?} {expected:?}");
@@ -122,12 +127,17 @@ proptest! {
 
 fn at_one_point(op: RangeOp, parameter: Option<f64>, numbers: &[(i64, f64)]) -> Option<f64> {
     let points = EvalPoints { start: 60 * SECOND, step: SECOND, count: 1 };
-    let samples: Vec<Sample> = numbers
+    let samples: Vec<UnwrappedSample> = numbers
         .iter()
         .zip(0..)
-        .map(|((second, value), offset)| Sample { timestamp: second * SECOND, shard: 0, offset, value: *value })
+        .map(|((second, value), offset)| UnwrappedSample {
+            timestamp: second * SECOND,
+            shard: 0,
+            offset,
+            value: *value,
+        })
         .collect();
-    let folds = fold_all(FoldKind::of(op).unwrap(), points, 60 * SECOND, &samples);
+    let folds = fold_all(PartialAggregateKind::of(op).unwrap(), points, 60 * SECOND, &samples);
     RangeEvaluator { op, parameter, window: 60 * SECOND, points }.evaluate_folds(folds).first().map(|(_, value)| *value)
 }
 

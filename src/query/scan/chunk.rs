@@ -6,18 +6,18 @@ use std::ops::RangeInclusive;
 use millpond_base::id::ShardId;
 use millpond_block::minutes::MINUTE;
 use millpond_block::records::RecordReader;
-use millpond_block::rows::{Projection, Rows, Stream, Summary};
+use millpond_block::rows::{ColumnProjection, DecodedRows, RecordsSummary, Stream};
 use millpond_block::selection::RowSelection;
-use millpond_block::{BlockError, FieldClassifier};
+use millpond_block::{BlockError, GroupByFields};
 
 use super::source::ChunkSource;
 use crate::error::QueryError;
-use crate::pipeline::{Pipeline, StoredFilterResult};
+use crate::pipeline::{LogPipeline, StoredFilterResult};
 
 pub(super) struct OpenChunk<'a> {
     pub(super) shard: ShardId,
     pub(super) source: &'a ChunkSource,
-    pub(super) span: Summary,
+    pub(super) span: RecordsSummary,
     pub(super) records: RecordReader,
     /// For each stream, the timestamp before which retention rules hide its records, or `None` if the query excludes the stream.
     pub(super) visible_from: Vec<Option<i64>>,
@@ -81,7 +81,7 @@ impl OpenChunk<'_> {
     }
 
     /// Removes the rows that fail the pipeline's leading line filters.
-    pub(super) fn apply_line_filters(&self, pipeline: &Pipeline, rows: &mut RowSelection) -> Result<(), QueryError> {
+    pub(super) fn apply_line_filters(&self, pipeline: &LogPipeline, rows: &mut RowSelection) -> Result<(), QueryError> {
         let filters = pipeline.leading_line_filters();
         if rows.is_empty() || filters.is_empty() {
             Ok(())
@@ -94,14 +94,14 @@ impl OpenChunk<'_> {
     /// more processing: there are no other stages, and no row has an error.
     pub(super) fn apply_stored_filters(
         &self,
-        pipeline: &Pipeline,
+        pipeline: &LogPipeline,
         rows: &mut RowSelection,
     ) -> Result<bool, QueryError> {
         if rows.is_empty() || !pipeline.has_stored_filters() {
             return Ok(pipeline.has_only_line_filters());
         }
         let (mut kept, mut clean) = (RowSelection::default(), true);
-        let mut conditions = StoredFilterClassifier { pipeline, streams: self.records.streams() };
+        let mut conditions = StoredLabelRowFilter { pipeline, streams: self.records.streams() };
         let mut keep = |run, class| {
             kept.push(run);
             clean &= class != WITH_ERROR;
@@ -111,7 +111,11 @@ impl OpenChunk<'_> {
         Ok(clean && pipeline.needs_only_stored_data())
     }
 
-    pub(super) fn decode_rows(&self, rows: &RowSelection, projection: Projection) -> Result<Rows, QueryError> {
+    pub(super) fn decode_rows(
+        &self,
+        rows: &RowSelection,
+        projection: ColumnProjection,
+    ) -> Result<DecodedRows, QueryError> {
         self.with_location(self.records.read(rows, projection))
     }
 }
@@ -120,12 +124,12 @@ impl OpenChunk<'_> {
 const WITH_ERROR: u32 = 1;
 
 /// Applies a pipeline's leading label filters to the stream labels and metadata of rows, and tags those that pass with an error.
-struct StoredFilterClassifier<'a> {
-    pipeline: &'a Pipeline,
+struct StoredLabelRowFilter<'a> {
+    pipeline: &'a LogPipeline,
     streams: &'a [Stream],
 }
 
-impl FieldClassifier for StoredFilterClassifier<'_> {
+impl GroupByFields for StoredLabelRowFilter<'_> {
     fn uses_field(&self, name: &str) -> bool {
         self.pipeline.reads_field(name)
     }

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use millpond_base::limits::PARTIAL_BYTES;
 use millpond_base::mutant;
-use millpond_block::rows::{Projection, Rows, Stream, Summary};
+use millpond_block::rows::{ColumnProjection, DecodedRows, RecordsSummary, Stream};
 use millpond_block::selection::RowSelection;
 
 use super::chunk::OpenChunk;
 use super::{ChunkProgress, ScanControl, ScanControlFn};
 use crate::error::QueryError;
-use crate::partial::{Pairs, PartialRecord, PartialRecords, PartialStream, pairs};
-use crate::pipeline::{LabelOrigin, Pipeline, PipelineInput, ProcessedRecord};
+use crate::partial::{NameValuePairs, PartialRecord, PartialRecords, PartialStream, pairs};
+use crate::pipeline::{LabelOrigin, LogPipeline, PipelineInput, ProcessedRecord};
 
 /// A conservative estimate of a record's encoded size, excluding its strings.
 const RECORD_BYTES: usize = 64;
@@ -42,7 +42,7 @@ impl RecordOrder {
     }
 
     /// Returns the smallest key that a record in the chunk can have.
-    pub(super) fn first(self, chunk: &Summary) -> SortKey {
+    pub(super) fn first(self, chunk: &RecordsSummary) -> SortKey {
         match self {
             Self::Oldest | Self::Offset => self.key(chunk.min_timestamp, chunk.first_offset),
             Self::Newest => self.key(chunk.max_timestamp, chunk.last_offset),
@@ -67,8 +67,8 @@ struct CollectedRecord {
     timestamp: i64,
     stream: u32,
     line: String,
-    metadata: Pairs,
-    parsed: Pairs,
+    metadata: NameValuePairs,
+    parsed: NameValuePairs,
 }
 
 impl CollectedRecord {
@@ -80,7 +80,7 @@ impl CollectedRecord {
 
 pub(super) struct RecordCollector {
     options: CollectOptions,
-    pipeline: Arc<Pipeline>,
+    pipeline: Arc<LogPipeline>,
     /// The records collected so far. They are sorted only when the list is truncated to the limit.
     kept: Vec<CollectedRecord>,
     /// The estimated encoded size of the records and all streams.
@@ -92,7 +92,7 @@ pub(super) struct RecordCollector {
 }
 
 impl RecordCollector {
-    pub(super) fn new(options: CollectOptions, pipeline: Pipeline) -> Self {
+    pub(super) fn new(options: CollectOptions, pipeline: LogPipeline) -> Self {
         let pipeline = Arc::new(pipeline);
         let (kept, streams, indexes) = (Vec::new(), Vec::new(), BTreeMap::new());
         Self { options, pipeline, kept, bytes: 0, cutoff: None, streams, indexes }
@@ -107,14 +107,14 @@ impl RecordCollector {
         self.cutoff.is_some_and(|bound| first >= bound || mutant!(LateRecordsPassedOver))
     }
 
-    pub(super) fn may_hold(&self, chunk: &Summary) -> bool {
+    pub(super) fn may_hold(&self, chunk: &RecordsSummary) -> bool {
         let (start, end) = self.options.time;
         chunk.max_timestamp >= start
             && end.is_none_or(|end| chunk.min_timestamp < end)
             && chunk.last_offset >= self.options.from
     }
 
-    pub(super) fn pipeline(&self) -> &Pipeline {
+    pub(super) fn pipeline(&self) -> &LogPipeline {
         &self.pipeline
     }
 
@@ -150,7 +150,7 @@ impl RecordCollector {
         if picked.is_empty() {
             return Ok(picked);
         }
-        let rows = chunk.decode_rows(&picked, Projection::ALL)?;
+        let rows = chunk.decode_rows(&picked, ColumnProjection::ALL)?;
         let mut order: Vec<usize> = (0..rows.len()).collect();
         order.sort_unstable_by_key(|row| self.options.order.key(rows.timestamp(*row), rows.offset(*row)));
         let done = self.collect_rows(&rows, &order, control)?;
@@ -197,7 +197,12 @@ impl RecordCollector {
     ///
     /// # Errors
     /// `QueryError::Cancelled` if the scan was stopped. The collected records are then incomplete.
-    fn collect_rows(&mut self, rows: &Rows, order: &[usize], control: ScanControlFn<'_>) -> Result<usize, QueryError> {
+    fn collect_rows(
+        &mut self,
+        rows: &DecodedRows,
+        order: &[usize],
+        control: ScanControlFn<'_>,
+    ) -> Result<usize, QueryError> {
         let pipeline = Arc::clone(&self.pipeline);
         let mut indexes: Vec<Option<u32>> = vec![None; rows.streams().len()];
         let (mut bytes, mut count, mut done) = (0, 0, order.len());
@@ -305,7 +310,7 @@ impl RecordCollector {
     }
 }
 
-fn owned<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> Pairs {
+fn owned<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> NameValuePairs {
     pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 

@@ -6,20 +6,20 @@ use std::ops::Range;
 use millpond_base::label::Labels;
 use millpond_base::limits::QUERY_BYTES_MAX;
 use millpond_block::minutes::MINUTE;
-use millpond_block::rows::{Projection, Rows, Stream, Summary};
+use millpond_block::rows::{ColumnProjection, DecodedRows, RecordsSummary, Stream};
 use millpond_block::selection::RowSelection;
-use millpond_block::{FieldClassifier, LineClassifier, VariableSpan};
+use millpond_block::{GroupByFields, GroupByLine, TemplateVariableSpan};
 
 use super::chunk::OpenChunk;
 use super::sample::{needs_lines, process, series_of, skip_rows};
 use super::stream_filter::PerStreamCache;
 use super::{ChunkProgress, ScanControlFn};
-use crate::ast::Grouping;
+use crate::ast::LabelGrouping;
 use crate::error::QueryError;
 use crate::partial::{CountSeries, pairs};
-use crate::pipeline::{Pipeline, PipelineInput, StoredFilterResult, matches_any_name, visible_name};
+use crate::pipeline::{LogPipeline, PipelineInput, StoredFilterResult, matches_any_name, visible_name};
 use crate::plan::{CountQuery, EvalPoints};
-use crate::range::{PointRange, run, stretch};
+use crate::range::{PointRange, points_covering, points_covering_with_span};
 
 /// A conservative estimate of the memory used by a series, excluding its labels and counts.
 const SERIES_BYTES: usize = 256;
@@ -32,15 +32,15 @@ pub fn merged_labels<'a>(labels: &'a Labels, metadata: impl Iterator<Item = (&'a
 }
 
 /// Returns true if the grouping keeps this label.
-pub(super) fn keeps(grouping: &Grouping, name: &str) -> bool {
+pub(super) fn keeps(grouping: &LabelGrouping, name: &str) -> bool {
     match grouping {
-        Grouping::By(names) => names.iter().any(|wanted| wanted == name),
-        Grouping::Without(names) => names.iter().all(|unwanted| unwanted != name),
+        LabelGrouping::By(names) => names.iter().any(|wanted| wanted == name),
+        LabelGrouping::Without(names) => names.iter().all(|unwanted| unwanted != name),
     }
 }
 
 /// Returns the labels of the group that a series belongs to.
-pub fn group_labels(grouping: &Grouping, labels: &Labels) -> Labels {
+pub fn group_labels(grouping: &LabelGrouping, labels: &Labels) -> Labels {
     Labels::new(labels.iter().filter(|(name, _)| keeps(grouping, name)))
 }
 
@@ -137,13 +137,13 @@ impl SeriesCounts {
 }
 
 pub(super) struct WindowCounter {
-    pipeline: Pipeline,
+    pipeline: LogPipeline,
     /// Whether the query needs the text of the lines, so that they must be decoded.
     lines: bool,
     bytes_of_lines: bool,
     window: i64,
     points: EvalPoints,
-    grouping: Option<Grouping>,
+    grouping: Option<LabelGrouping>,
     series: Vec<SeriesCounts>,
     indexes: BTreeMap<Labels, u32>,
     /// Caches the index of the series that each stream's records count toward, if their metadata does not affect grouping.
@@ -153,7 +153,7 @@ pub(super) struct WindowCounter {
 impl WindowCounter {
     pub(super) fn new(query: &CountQuery) -> Result<Self, QueryError> {
         Ok(Self {
-            pipeline: Pipeline::new(&query.logs.stages)?,
+            pipeline: LogPipeline::new(&query.logs.stages)?,
             lines: query.bytes || needs_lines(&query.logs.stages),
             bytes_of_lines: query.bytes,
             window: query.window,
@@ -165,11 +165,11 @@ impl WindowCounter {
         })
     }
 
-    pub(super) fn may_hold(&self, chunk: &Summary) -> bool {
+    pub(super) fn may_hold(&self, chunk: &RecordsSummary) -> bool {
         chunk.overlaps(&self.points.covered_range(self.window))
     }
 
-    pub(super) fn pipeline(&self) -> &Pipeline {
+    pub(super) fn pipeline(&self) -> &LogPipeline {
         &self.pipeline
     }
 
@@ -213,7 +213,7 @@ impl WindowCounter {
         control: ScanControlFn<'_>,
     ) -> Result<RowSelection, QueryError> {
         let done =
-            self.process(&chunk.decode_rows(&rows, Projection { lines: self.lines, metadata: true })?, control)?;
+            self.process(&chunk.decode_rows(&rows, ColumnProjection { lines: self.lines, metadata: true })?, control)?;
         Ok(skip_rows(rows, done))
     }
 
@@ -244,16 +244,16 @@ impl WindowCounter {
         let mut add = |stream: u32, end: i64, rows: u32| {
             let Some(class) = classes[stream as usize].filter(|_| reach.contains(&end)) else { return };
             seen += u64::from(rows);
-            if let Some(run) = run(self.points, *window, end) {
+            if let Some(run) = points_covering(self.points, *window, end) {
                 series[class as usize].add(count, run, rows as usize, 0);
             }
         };
         Ok(chunk.with_location(chunk.records.minutes(&mut add))?.then_some(seen))
     }
 
-    fn process(&mut self, rows: &Rows, control: ScanControlFn<'_>) -> Result<usize, QueryError> {
+    fn process(&mut self, rows: &DecodedRows, control: ScanControlFn<'_>) -> Result<usize, QueryError> {
         let Self { pipeline, series, indexes, grouping, points, .. } = self;
-        let run = |timestamp| run(*points, self.window, timestamp);
+        let run = |timestamp| points_covering(*points, self.window, timestamp);
         process(pipeline, rows, self.lines, run, control, |_, run, processed| {
             let labels = series_of(&processed.fields, grouping.as_ref())?;
             let index = index(series, indexes, labels, self.bytes_of_lines);
@@ -269,13 +269,13 @@ impl WindowCounter {
         let Self { pipeline, grouping, series, indexes, by_stream, bytes_of_lines: bytes, points, .. } = self;
         let (grouping, streams, bytes) = (grouping.as_ref(), chunk.records.streams(), *bytes);
         let mut stored =
-            StoredLabelClassifier { pipeline, grouping, streams, series, indexes, by_stream, bytes, failed: false };
+            StoredLabelSeriesAssigner { pipeline, grouping, streams, series, indexes, by_stream, bytes, failed: false };
         let Some(windows) = windows else {
             let mut classes = Vec::new();
             chunk.with_location(
                 chunk.records.classify(rows, &mut stored, &mut |run, class| classes.push((run, class))),
             )?;
-            return if stored.failed { Ok(false) } else { self.add_classes(chunk, classes).map(|()| true) };
+            return if stored.failed { Ok(false) } else { self.add_rows_to_series(chunk, classes).map(|()| true) };
         };
         let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
         let mut add = |class, rows| *counts.entry(class).or_default() += rows;
@@ -293,7 +293,7 @@ impl WindowCounter {
     /// variables that affect the filtered or grouped labels are read. Returns false without counting if those cannot be determined or a
     /// line produces an error.
     fn count_by_variables(&mut self, chunk: &OpenChunk<'_>, rows: &RowSelection) -> Result<bool, QueryError> {
-        let (Some(mut names), Some(Grouping::By(by)), false) =
+        let (Some(mut names), Some(LabelGrouping::By(by)), false) =
             (self.pipeline.json_filter_labels(), &self.grouping, self.bytes_of_lines)
         else {
             return Ok(false);
@@ -305,7 +305,7 @@ impl WindowCounter {
         let mut classes = Vec::new();
         let Self { pipeline, grouping, series, indexes, .. } = self;
         let streams = chunk.records.streams();
-        let mut found = JsonVariableClassifier {
+        let mut found = JsonSeriesAssigner {
             pipeline,
             names: &names,
             grouping: grouping.as_ref(),
@@ -318,7 +318,7 @@ impl WindowCounter {
         if !chunk.with_location(chunk.records.classify_lines(rows, &mut found, &mut each))? || found.failed {
             return Ok(false);
         }
-        self.add_classes(chunk, classes)?;
+        self.add_rows_to_series(chunk, classes)?;
         Ok(true)
     }
 
@@ -326,12 +326,13 @@ impl WindowCounter {
     /// `None` if they differ, or if bytes are counted.
     fn common_point_range(&self, chunk: &OpenChunk<'_>) -> Option<Option<PointRange>> {
         let reach = self.points.covered_range(self.window);
-        let (run, within) = stretch(self.points, self.window, chunk.span.min_timestamp.max(*reach.start()));
+        let (run, within) =
+            points_covering_with_span(self.points, self.window, chunk.span.min_timestamp.max(*reach.start()));
         (!self.bytes_of_lines && within.contains(&chunk.span.max_timestamp.min(*reach.end()))).then_some(run)
     }
 
     /// Counts each range of rows toward the series whose index is paired with it.
-    fn add_classes(&mut self, chunk: &OpenChunk<'_>, classes: Vec<(Range<u32>, u32)>) -> Result<(), QueryError> {
+    fn add_rows_to_series(&mut self, chunk: &OpenChunk<'_>, classes: Vec<(Range<u32>, u32)>) -> Result<(), QueryError> {
         if let Some(windows) = self.common_point_range(chunk) {
             if let Some(run) = windows {
                 let points = self.points.count;
@@ -341,7 +342,7 @@ impl WindowCounter {
         }
         let lines = if self.bytes_of_lines {
             let rows: RowSelection = classes.iter().map(|(rows, _)| rows.clone()).collect();
-            Some(chunk.decode_rows(&rows, Projection { lines: true, metadata: false })?)
+            Some(chunk.decode_rows(&rows, ColumnProjection { lines: true, metadata: false })?)
         } else {
             None
         };
@@ -363,7 +364,7 @@ impl WindowCounter {
     fn add(&mut self, class: u32, times: &[i64], bytes: impl Fn(usize, usize) -> usize) {
         let mut from = 0;
         while let Some(time) = times.get(from) {
-            let (run, within) = stretch(self.points, self.window, *time);
+            let (run, within) = points_covering_with_span(self.points, self.window, *time);
             let alike = times[from..].iter().take_while(|time| within.contains(time)).count();
             if let Some(run) = run {
                 self.series[class as usize].add(self.points.count, run, alike, bytes(from, from + alike));
@@ -387,9 +388,9 @@ impl WindowCounter {
 }
 
 /// Assigns records to series by their stream labels and metadata, dropping those that fail a filter on them.
-struct StoredLabelClassifier<'a> {
-    pipeline: &'a Pipeline,
-    grouping: Option<&'a Grouping>,
+struct StoredLabelSeriesAssigner<'a> {
+    pipeline: &'a LogPipeline,
+    grouping: Option<&'a LabelGrouping>,
     streams: &'a [Stream],
     series: &'a mut Vec<SeriesCounts>,
     indexes: &'a mut BTreeMap<Labels, u32>,
@@ -399,7 +400,7 @@ struct StoredLabelClassifier<'a> {
     failed: bool,
 }
 
-impl FieldClassifier for StoredLabelClassifier<'_> {
+impl GroupByFields for StoredLabelSeriesAssigner<'_> {
     fn uses_field(&self, name: &str) -> bool {
         self.pipeline.reads_field(name) || affects_grouping(self.grouping, name)
     }
@@ -426,7 +427,7 @@ impl FieldClassifier for StoredLabelClassifier<'_> {
 }
 
 /// Returns the series labels of a record with this stream and metadata.
-fn labels_of(grouping: Option<&Grouping>, stream: &Stream, fields: &[(&str, &str)]) -> Labels {
+fn labels_of(grouping: Option<&LabelGrouping>, stream: &Stream, fields: &[(&str, &str)]) -> Labels {
     let whole = merged_labels(&stream.labels, fields.iter().copied());
     match grouping {
         Some(grouping) => group_labels(grouping, &whole),
@@ -436,10 +437,10 @@ fn labels_of(grouping: Option<&Grouping>, stream: &Stream, fields: &[(&str, &str
 
 /// Assigns lines to series for a query with `| json` and label filters, looking only at the varying parts of each line that affect those
 /// labels.
-struct JsonVariableClassifier<'a> {
-    pipeline: &'a Pipeline,
+struct JsonSeriesAssigner<'a> {
+    pipeline: &'a LogPipeline,
     names: &'a [String],
-    grouping: Option<&'a Grouping>,
+    grouping: Option<&'a LabelGrouping>,
     streams: &'a [Stream],
     series: &'a mut Vec<SeriesCounts>,
     indexes: &'a mut BTreeMap<Labels, u32>,
@@ -447,8 +448,8 @@ struct JsonVariableClassifier<'a> {
     failed: bool,
 }
 
-impl LineClassifier for JsonVariableClassifier<'_> {
-    fn relevant_variables(&mut self, line: &str, varying: &[VariableSpan]) -> Option<Vec<usize>> {
+impl GroupByLine for JsonSeriesAssigner<'_> {
+    fn relevant_variables(&mut self, line: &str, varying: &[TemplateVariableSpan]) -> Option<Vec<usize>> {
         self.pipeline.relevant_variables(self.names, line, varying)
     }
 
@@ -466,10 +467,10 @@ impl LineClassifier for JsonVariableClassifier<'_> {
 }
 
 /// Returns true if a metadata field with this name affects grouping.
-fn affects_grouping(grouping: Option<&Grouping>, name: &str) -> bool {
+fn affects_grouping(grouping: Option<&LabelGrouping>, name: &str) -> bool {
     match grouping {
-        None | Some(Grouping::Without(_)) => true,
-        Some(Grouping::By(names)) => matches_any_name(names, name),
+        None | Some(LabelGrouping::Without(_)) => true,
+        Some(LabelGrouping::By(names)) => matches_any_name(names, name),
     }
 }
 

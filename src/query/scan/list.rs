@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use millpond_base::label::Labels;
 use millpond_base::limits::QUERY_BYTES_MAX;
-use millpond_block::rows::Summary;
+use millpond_block::rows::RecordsSummary;
 
 use crate::error::QueryError;
-use crate::partial::{Pairs, PartialData, pairs};
+use crate::partial::{NameValuePairs, PartialData, pairs};
 use crate::plan::{StreamsQuery, StreamsResultKind};
 use crate::tenant_label::TENANT_LABEL;
 
@@ -16,7 +16,7 @@ pub(super) struct LabelLister {
     time: (i64, i64),
     tenant_label: bool,
     texts: BTreeSet<String>,
-    series: BTreeSet<Pairs>,
+    series: BTreeSet<NameValuePairs>,
     bytes: usize,
 }
 
@@ -36,7 +36,7 @@ impl LabelLister {
     }
 
     /// Returns true if a batch or block overlaps the query's time range, including both ends.
-    pub(super) fn may_hold(&self, span: &Summary) -> bool {
+    pub(super) fn may_hold(&self, span: &RecordsSummary) -> bool {
         span.overlaps(&(self.time.0..=self.time.1))
     }
 

@@ -24,20 +24,20 @@ pub use count::{group_labels, merged_labels};
 pub(super) use list::is_internal_label;
 
 use super::error::QueryError;
-use super::filters::StreamPattern;
-use super::overview::detected::{DetectionParsers, FieldSet, FieldsQuery, PartialField};
+use super::filters::CompiledStreamSelector;
+use super::overview::detected::{DetectedFieldAccumulator, DetectionParsers, FieldsQuery, PartialField};
 use super::overview::{OverviewOperation, PartialOverview};
 use super::partial::{PartialData, PartialResult, PruningStats, ScanStats, ShardReadInfo, SkipCounts};
-use super::pipeline::Pipeline;
-use super::plan::{Direction, LogQuery, OffsetQuery, ShardOperation, ShardRequest};
+use super::pipeline::LogPipeline;
+use super::plan::{LogQuery, OffsetQuery, ShardOperation, ShardRequest, SortDirection};
 use chunk::OpenChunk;
 use collect::{CollectOptions, RecordCollector, RecordOrder, SortKey};
 use count::WindowCounter;
 use list::LabelLister;
 use millpond_base::id::{Offset, ShardId};
 use millpond_base::label::Labels;
-use millpond_block::ids::IdMinimizers;
-use millpond_block::rows::Summary;
+use millpond_block::ids::IdBloomKeys;
+use millpond_block::rows::RecordsSummary;
 use millpond_block::selection::RowSelection;
 use millpond_shard::HeadView;
 use millpond_storage::segment::Segment;
@@ -62,7 +62,7 @@ pub struct ShardView {
 
 /// A batch or block that may contain matching records.
 struct PendingChunk {
-    span: Summary,
+    span: RecordsSummary,
     /// The smallest sort key that a record in this batch or block can have in the requested order.
     first: SortKey,
     source: ChunkSource,
@@ -75,17 +75,17 @@ enum ScanOperator {
     List(LabelLister),
     Overview(OverviewScanner),
     /// Collects sample records for field detection.
-    DetectFields(RecordCollector, FieldSet),
+    DetectFields(RecordCollector, DetectedFieldAccumulator),
 }
 
 /// The execution state of one request on one shard.
-pub struct Scan {
+pub struct ShardScan {
     shard: ShardId,
     end: Offset,
     stream_filter: StreamFilter,
     operator: ScanOperator,
     /// Fingerprints of the identifiers, such as trace IDs, that the line filters require. Blocks that lack them are skipped.
-    ids: IdMinimizers,
+    ids: IdBloomKeys,
     chunks: VecDeque<PendingChunk>,
     /// The batch or block in which the scan paused, and its unprocessed rows.
     paused: Option<(PendingChunk, RowSelection)>,
@@ -180,18 +180,18 @@ impl ScanOperator {
     }
 
     /// Returns the fingerprints of the identifiers, such as trace IDs, that a line must contain to pass the line filters.
-    fn ids(&self) -> IdMinimizers {
+    fn ids(&self) -> IdBloomKeys {
         match self {
             Self::Collect(collector) | Self::DetectFields(collector, _) => {
                 collector.pipeline().leading_line_filters().ids()
             }
             Self::Count(counter) => counter.pipeline().leading_line_filters().ids(),
             Self::Aggregate(sampler) => sampler.pipeline().leading_line_filters().ids(),
-            Self::List(_) | Self::Overview(_) => IdMinimizers::default(),
+            Self::List(_) | Self::Overview(_) => IdBloomKeys::default(),
         }
     }
 
-    fn may_hold(&self, span: &Summary) -> bool {
+    fn may_hold(&self, span: &RecordsSummary) -> bool {
         match self {
             Self::Collect(collector) | Self::DetectFields(collector, _) => collector.may_hold(span),
             Self::Count(counter) => counter.may_hold(span),
@@ -201,7 +201,7 @@ impl ScanOperator {
         }
     }
 
-    fn first(&self, span: &Summary) -> SortKey {
+    fn first(&self, span: &RecordsSummary) -> SortKey {
         match self {
             Self::Collect(collector) | Self::DetectFields(collector, _) => collector.order().first(span),
             Self::Count(_) | Self::Aggregate(_) | Self::List(_) | Self::Overview(_) => RecordOrder::Offset.first(span),
@@ -211,8 +211,8 @@ impl ScanOperator {
 
 fn record_collector(query: &LogQuery) -> Result<RecordCollector, QueryError> {
     let order = match query.direction {
-        Direction::Forward => RecordOrder::Oldest,
-        Direction::Backward => RecordOrder::Newest,
+        SortDirection::Forward => RecordOrder::Oldest,
+        SortDirection::Backward => RecordOrder::Newest,
     };
     let wanted = CollectOptions {
         order,
@@ -221,7 +221,7 @@ fn record_collector(query: &LogQuery) -> Result<RecordCollector, QueryError> {
         after: query.after.map(|(timestamp, offset)| order.key(timestamp, offset)),
         limit: query.limit as usize,
     };
-    Ok(RecordCollector::new(wanted, Pipeline::new(&query.logs.stages)?))
+    Ok(RecordCollector::new(wanted, LogPipeline::new(&query.logs.stages)?))
 }
 
 fn offset_collector(query: &OffsetQuery) -> Result<RecordCollector, QueryError> {
@@ -232,14 +232,14 @@ fn offset_collector(query: &OffsetQuery) -> Result<RecordCollector, QueryError> 
         after: None,
         limit: query.limit as usize,
     };
-    Ok(RecordCollector::new(wanted, Pipeline::new(query.logs.as_ref().map_or(&[], |logs| &logs.stages))?))
+    Ok(RecordCollector::new(wanted, LogPipeline::new(query.logs.as_ref().map_or(&[], |logs| &logs.stages))?))
 }
 
 /// Returns the scan operator and stream selectors for a volume, patterns or detected fields request.
 fn overview_operator(
     want: &OverviewOperation,
     tenant_label: bool,
-) -> Result<(ScanOperator, Vec<StreamPattern>), QueryError> {
+) -> Result<(ScanOperator, Vec<CompiledStreamSelector>), QueryError> {
     let (work, matchers) = match want {
         OverviewOperation::Volume(query) => {
             (ScanOperator::Overview(OverviewScanner::for_volume(query, tenant_label)), &query.matchers)
@@ -249,16 +249,19 @@ fn overview_operator(
         }
         OverviewOperation::Fields(query) => {
             let FieldsQuery { logs, start, end, line_limit: limit, .. } = query;
-            let (logs, direction) = (logs.clone(), Direction::Backward);
+            let (logs, direction) = (logs.clone(), SortDirection::Backward);
             let newest = LogQuery { logs, start: *start, end: *end, limit: *limit, direction, after: None };
-            (ScanOperator::DetectFields(record_collector(&newest)?, FieldSet::new(query)), &query.logs.matchers)
+            (
+                ScanOperator::DetectFields(record_collector(&newest)?, DetectedFieldAccumulator::new(query)),
+                &query.logs.matchers,
+            )
         }
     };
-    Ok((work, vec![StreamPattern::new(matchers)?]))
+    Ok((work, vec![CompiledStreamSelector::new(matchers)?]))
 }
 
 /// Detects the fields of the collected records. A truncated set of records is still a sufficient sample.
-fn detect_fields(collector: RecordCollector, mut fields: FieldSet) -> Vec<PartialField> {
+fn detect_fields(collector: RecordCollector, mut fields: DetectedFieldAccumulator) -> Vec<PartialField> {
     let (found, parsers) = (collector.finish(0), DetectionParsers::new());
     let streams: Vec<Labels> = found.streams.into_iter().map(|stream| Labels::new(stream.labels)).collect();
     for record in &found.records {
@@ -270,7 +273,7 @@ fn detect_fields(collector: RecordCollector, mut fields: FieldSet) -> Vec<Partia
     fields.into_partial()
 }
 
-impl Scan {
+impl ShardScan {
     /// Prepares a scan by selecting the head batches and segment blocks to read, without reading them.
     ///
     /// # Errors
@@ -282,7 +285,7 @@ impl Scan {
         {
             return Err(QueryError::Removed { shard: view.shard, offset, first: view.first.0 });
         }
-        let one = |logs: &super::ast::LogExpr| Ok(vec![StreamPattern::new(&logs.matchers)?]);
+        let one = |logs: &super::ast::LogExpr| Ok(vec![CompiledStreamSelector::new(&logs.matchers)?]);
         let (operator, selectors) = match &request.want {
             ShardOperation::Records(query) => (ScanOperator::Collect(record_collector(query)?), one(&query.logs)?),
             ShardOperation::Counts(query) => (ScanOperator::Count(WindowCounter::new(query)?), one(&query.logs)?),
@@ -294,7 +297,7 @@ impl Scan {
             }
             ShardOperation::Overview(want) => overview_operator(want, request.tenant_label)?,
             ShardOperation::Streams(query) => {
-                let selectors = query.selectors.iter().map(|matchers| StreamPattern::new(matchers));
+                let selectors = query.selectors.iter().map(|matchers| CompiledStreamSelector::new(matchers));
                 (
                     ScanOperator::List(LabelLister::new(query, request.tenant_label)),
                     selectors.collect::<Result<_, _>>()?,
@@ -379,10 +382,10 @@ impl Scan {
         self.operator.bytes()
     }
 
-    /// Like [`Scan::step`], but lets `control` pause or cancel the step.
+    /// Like [`ShardScan::step`], but lets `control` pause or cancel the step.
     ///
     /// # Errors
-    /// Same as [`Scan::step`], or `QueryError::Cancelled` if `control` stops the scan.
+    /// Same as [`ShardScan::step`], or `QueryError::Cancelled` if `control` stops the scan.
     pub fn step_with(&mut self, control: ScanControlFn<'_>) -> Result<bool, QueryError> {
         if let Some((chunk, left)) = self.paused.take() {
             let left =
@@ -464,7 +467,7 @@ impl Scan {
         self.stats.add(&ScanStats { records, bytes, chunks: 1, ..chunks });
     }
 
-    /// Returns the results so far. They are complete once [`Scan::step`] has returned false.
+    /// Returns the results so far. They are complete once [`ShardScan::step`] has returned false.
     pub fn finish(self) -> PartialResult {
         let found = match self.operator {
             ScanOperator::Collect(collector) => PartialData::Records(collector.finish(self.end.0)),

@@ -7,16 +7,16 @@ use std::ops::Range;
 use millpond_base::label::Labels;
 use millpond_base::limits::QUERY_BYTES_MAX;
 use millpond_block::records::RecordReader;
-use millpond_block::rows::{Projection, Rows, Stream, Summary};
+use millpond_block::rows::{ColumnProjection, DecodedRows, RecordsSummary, Stream};
 use millpond_block::selection::RowSelection;
-use millpond_block::{BlockError, FieldClassifier, GroupVisitor, LineClassifier, TemplateGroup, VariableSpan};
+use millpond_block::{BlockError, GroupByFields, GroupByLine, SimilarLines, SimilarLinesVisitor, TemplateVariableSpan};
 
 use super::IsCancelledFn;
 use super::chunk::OpenChunk;
 use crate::error::QueryError;
 use crate::overview::PartialOverview;
 use crate::overview::patterns::{PatternMiner, PatternsQuery};
-use crate::overview::volume::{VolumeAccumulator, VolumeAmount, VolumeBy, VolumeQuery};
+use crate::overview::volume::{VolumeAccumulator, VolumeAmount, VolumeGrouping, VolumeQuery};
 
 /// The metadata field that holds a record's log level.
 const LEVEL: &str = "detected_level";
@@ -43,7 +43,7 @@ impl OverviewScanner {
         }
     }
 
-    pub(super) fn may_hold(&self, span: &Summary) -> bool {
+    pub(super) fn may_hold(&self, span: &RecordsSummary) -> bool {
         let (start, end) = self.time();
         span.max_timestamp >= start && span.min_timestamp < end
     }
@@ -53,7 +53,7 @@ impl OverviewScanner {
     /// retention does not hide.
     pub(super) fn add_from_summary<'a>(
         &mut self,
-        span: &Summary,
+        span: &RecordsSummary,
         streams: impl Iterator<Item = (Cow<'a, Stream>, Option<i64>)>,
     ) -> bool {
         let (start, end) = self.time();
@@ -78,7 +78,7 @@ impl OverviewScanner {
         if !series.is_empty() {
             volume.count_chunk();
         }
-        if query.by == VolumeBy::Whole {
+        if query.by == VolumeGrouping::Whole {
             held.iter().for_each(|stream| volume.add_stream(&stream.labels));
         }
         true
@@ -90,7 +90,7 @@ impl OverviewScanner {
         let picked = chunk.select_rows(&(start..=end - 1))?;
         let (seen, held) = match self {
             Self::Volume { query, tenant_label, volume } => (
-                add_volume(query, *tenant_label, volume, &chunk.decode_rows(&picked, Projection::ALL)?),
+                add_volume(query, *tenant_label, volume, &chunk.decode_rows(&picked, ColumnProjection::ALL)?),
                 volume.bytes(),
             ),
             Self::Patterns(_, miner) => {
@@ -100,7 +100,7 @@ impl OverviewScanner {
                     return Err(QueryError::Cancelled);
                 }
                 if !is_done {
-                    mine_lines(miner, &chunk.decode_rows(&picked, Projection::ALL)?, stopped)?;
+                    mine_lines(miner, &chunk.decode_rows(&picked, ColumnProjection::ALL)?, stopped)?;
                 }
                 (picked.len() as u64, miner.bytes())
             }
@@ -116,7 +116,7 @@ impl OverviewScanner {
     }
 }
 
-fn add_volume(query: &VolumeQuery, tenant_label: bool, volume: &mut VolumeAccumulator, rows: &Rows) -> u64 {
+fn add_volume(query: &VolumeQuery, tenant_label: bool, volume: &mut VolumeAccumulator, rows: &DecodedRows) -> u64 {
     let series: Vec<Vec<Labels>> =
         rows.streams().iter().map(|stream| query.series_of(&stream.labels, tenant_label)).collect();
     let mut met = vec![false; series.len()];
@@ -132,7 +132,7 @@ fn add_volume(query: &VolumeQuery, tenant_label: bool, volume: &mut VolumeAccumu
     if (0..met.len()).any(counted) {
         volume.count_chunk();
     }
-    if query.by == VolumeBy::Whole {
+    if query.by == VolumeGrouping::Whole {
         let streams = rows.streams().iter().zip(&met).filter(|(_, met)| **met);
         streams.for_each(|(stream, _)| volume.add_stream(&stream.labels));
     }
@@ -140,7 +140,7 @@ fn add_volume(query: &VolumeQuery, tenant_label: bool, volume: &mut VolumeAccumu
 }
 
 /// Mines patterns line by line.
-fn mine_lines(miner: &mut PatternMiner, rows: &Rows, stopped: IsCancelledFn<'_>) -> Result<(), QueryError> {
+fn mine_lines(miner: &mut PatternMiner, rows: &DecodedRows, stopped: IsCancelledFn<'_>) -> Result<(), QueryError> {
     for row in 0..rows.len() {
         if stopped() {
             return Err(QueryError::Cancelled);
@@ -162,7 +162,7 @@ fn mine_templates(
     if rows.is_empty() || !records.is_time_sorted() {
         return Ok(rows.is_empty());
     }
-    let (mut levels, mut level_of) = (LevelClassifier { names: Vec::new() }, vec![0; records.len()]);
+    let (mut levels, mut level_of) = (LogLevelClassifier { names: Vec::new() }, vec![0; records.len()]);
     let mut each = |run: Range<u32>, level| level_of[run.start as usize..run.end as usize].fill(level);
     records.classify(rows, &mut levels, &mut each)?;
     let times = records.timestamps()?;
@@ -171,11 +171,11 @@ fn mine_templates(
 }
 
 /// Classifies records by log level.
-struct LevelClassifier {
+struct LogLevelClassifier {
     names: Vec<String>,
 }
 
-impl FieldClassifier for LevelClassifier {
+impl GroupByFields for LogLevelClassifier {
     fn uses_field(&self, name: &str) -> bool {
         name == LEVEL
     }
@@ -204,8 +204,8 @@ struct TemplateMiner<'a> {
     stopped: IsCancelledFn<'a>,
 }
 
-impl LineClassifier for TemplateMiner<'_> {
-    fn relevant_variables(&mut self, _: &str, _: &[VariableSpan]) -> Option<Vec<usize>> {
+impl GroupByLine for TemplateMiner<'_> {
+    fn relevant_variables(&mut self, _: &str, _: &[TemplateVariableSpan]) -> Option<Vec<usize>> {
         None
     }
 
@@ -213,13 +213,13 @@ impl LineClassifier for TemplateMiner<'_> {
         None
     }
 
-    fn group_visitor(&mut self) -> Option<&mut dyn GroupVisitor> {
+    fn group_visitor(&mut self) -> Option<&mut dyn SimilarLinesVisitor> {
         Some(self)
     }
 }
 
-impl GroupVisitor for TemplateMiner<'_> {
-    fn visit(&mut self, alike: &TemplateGroup<'_, '_>) -> Result<(), BlockError> {
+impl SimilarLinesVisitor for TemplateMiner<'_> {
+    fn visit(&mut self, alike: &SimilarLines<'_, '_>) -> Result<(), BlockError> {
         if (self.stopped)() {
             return Ok(());
         }
@@ -236,7 +236,7 @@ impl GroupVisitor for TemplateMiner<'_> {
 
 impl TemplateMiner<'_> {
     /// Counts rows that share a line template and a log level under their pattern, per time bucket.
-    fn count(&mut self, alike: &TemplateGroup<'_, '_>, level: u32, rows: &[u32]) -> Result<(), BlockError> {
+    fn count(&mut self, alike: &SimilarLines<'_, '_>, level: u32, rows: &[u32]) -> Result<(), BlockError> {
         let mut samples: Vec<(u32, u64)> = Vec::new();
         for row in rows {
             let bucket = self.miner.bucket(self.times[*row as usize]);
@@ -287,7 +287,7 @@ mod tests {
                 encoder.push(&stream, offset, *time, line.as_bytes(), std::iter::once(field).filter(|_| !level.is_empty()));
                 one_by_one.count(level, line, *time);
             }
-            let block = l1::L1Block::open(encoder.finish()).unwrap().records().unwrap();
+            let block = l1::SealedBlockReader::open(encoder.finish()).unwrap().records().unwrap();
             let (mut alike, all) = (PatternMiner::new(buckets), RowSelection::all(records.len() as u32));
             prop_assert!(mine_templates(&mut alike, &block, &all, &|| false).unwrap());
             prop_assert_eq!(alike.patterns(), one_by_one.patterns());

@@ -6,31 +6,35 @@ use std::collections::btree_map::Entry;
 use millpond_base::id::ShardId;
 use millpond_base::label::Labels;
 use millpond_base::limits::{QUERY_BYTES_MAX, QUERY_NUMBERS_MAX};
-use millpond_block::rows::{Projection, Rows, Summary};
+use millpond_block::rows::{ColumnProjection, DecodedRows, RecordsSummary};
 use millpond_block::selection::RowSelection;
 
 use super::chunk::OpenChunk;
 use super::count::{keeps, labels_bytes};
 use super::{ChunkProgress, ScanControl, ScanControlFn};
-use crate::ast::{Grouping, LabelSource, Stage};
+use crate::ast::{LabelGrouping, LabelSource, PipelineStage};
 use crate::error::QueryError;
-use crate::partial::{FoldSeries, pairs};
-use crate::pipeline::{CompiledUnwrap, Pipeline, PipelineErrorKind, PipelineInput, ProcessedRecord, RecordLabels};
+use crate::partial::{PartialAggregateSeries, pairs};
+use crate::pipeline::{CompiledUnwrap, LogPipeline, PipelineErrorKind, PipelineInput, ProcessedRecord, RecordLabels};
 use crate::plan::{EvalPoints, UnwrapQuery};
-use crate::range::{Fold, FoldKind, Folds, PointRange, Sample, run};
+use crate::range::{
+    PartialAggregate, PartialAggregateKind, PointRange, SeriesAggregates, UnwrappedSample, points_covering,
+};
 
 /// Returns true if any stage needs the line.
-pub(super) fn needs_lines(stages: &[Stage]) -> bool {
+pub(super) fn needs_lines(stages: &[PipelineStage]) -> bool {
     stages.iter().any(|stage| match stage {
-        Stage::Filter(_)
-        | Stage::Json(_)
-        | Stage::Logfmt { .. }
-        | Stage::Pattern(_)
-        | Stage::Regexp(_)
-        | Stage::Unpack
-        | Stage::LineFormat(_) => true,
-        Stage::LabelFormat(formats) => formats.iter().any(|format| matches!(format.source, LabelSource::Template(_))),
-        Stage::Labels(_) | Stage::Drop(_) | Stage::Keep(_) | Stage::Decolorize => false,
+        PipelineStage::Filter(_)
+        | PipelineStage::Json(_)
+        | PipelineStage::Logfmt { .. }
+        | PipelineStage::Pattern(_)
+        | PipelineStage::Regexp(_)
+        | PipelineStage::Unpack
+        | PipelineStage::LineFormat(_) => true,
+        PipelineStage::LabelFormat(formats) => {
+            formats.iter().any(|format| matches!(format.source, LabelSource::Template(_)))
+        }
+        PipelineStage::Labels(_) | PipelineStage::Drop(_) | PipelineStage::Keep(_) | PipelineStage::Decolorize => false,
     })
 }
 
@@ -40,8 +44,8 @@ pub(super) fn needs_lines(stages: &[Stage]) -> bool {
 /// The rows must have passed the pipeline's leading line and label filters, and include all metadata. If `lines` is false, every line is
 /// treated as empty.
 pub(super) fn process(
-    pipeline: &Pipeline,
-    rows: &Rows,
+    pipeline: &LogPipeline,
+    rows: &DecodedRows,
     lines: bool,
     run: impl Fn(i64) -> Option<PointRange>,
     control: ScanControlFn<'_>,
@@ -82,9 +86,9 @@ pub(super) fn skip_rows(mut rows: RowSelection, done: usize) -> RowSelection {
 /// # Errors
 /// `QueryError::Pipeline` if the record has a pipeline error. It is tolerated only if it is not an unwrap error and all `by` labels are
 /// present, since a failed stage might have extracted a missing label.
-pub(super) fn series_of(fields: &RecordLabels<'_>, grouping: Option<&Grouping>) -> Result<Labels, QueryError> {
+pub(super) fn series_of(fields: &RecordLabels<'_>, grouping: Option<&LabelGrouping>) -> Result<Labels, QueryError> {
     let has_all = |names: &[String]| names.iter().all(|name| fields.get(name).is_some());
-    let has_group_labels = matches!(grouping, Some(Grouping::By(names)) if has_all(names));
+    let has_group_labels = matches!(grouping, Some(LabelGrouping::By(names)) if has_all(names));
     if let Some(error) =
         fields.error().filter(|error| !has_group_labels || *error == PipelineErrorKind::Sample.as_str())
     {
@@ -97,14 +101,14 @@ pub(super) fn series_of(fields: &RecordLabels<'_>, grouping: Option<&Grouping>) 
 /// Aggregates the values that `unwrap` extracts from one shard's records, per series and sliding window.
 pub(super) struct SampleAggregator {
     shard: ShardId,
-    pipeline: Pipeline,
+    pipeline: LogPipeline,
     unwrap: CompiledUnwrap,
     lines: bool,
-    fold_kind: FoldKind,
+    fold_kind: PartialAggregateKind,
     window: i64,
     points: EvalPoints,
-    grouping: Option<Grouping>,
-    series: BTreeMap<Labels, Folds>,
+    grouping: Option<LabelGrouping>,
+    series: BTreeMap<Labels, SeriesAggregates>,
     bytes: usize,
     numbers: usize,
 }
@@ -113,7 +117,7 @@ impl SampleAggregator {
     pub(super) fn new(query: &UnwrapQuery, shard: ShardId) -> Result<Self, QueryError> {
         Ok(Self {
             shard,
-            pipeline: Pipeline::new(&query.logs.stages)?,
+            pipeline: LogPipeline::new(&query.logs.stages)?,
             unwrap: CompiledUnwrap::new(&query.unwrap)?,
             lines: needs_lines(&query.logs.stages),
             fold_kind: query.keep,
@@ -126,11 +130,11 @@ impl SampleAggregator {
         })
     }
 
-    pub(super) fn may_hold(&self, chunk: &Summary) -> bool {
+    pub(super) fn may_hold(&self, chunk: &RecordsSummary) -> bool {
         chunk.overlaps(&self.points.covered_range(self.window))
     }
 
-    pub(super) fn pipeline(&self) -> &Pipeline {
+    pub(super) fn pipeline(&self) -> &LogPipeline {
         &self.pipeline
     }
 
@@ -161,23 +165,24 @@ impl SampleAggregator {
         if rows.is_empty() {
             return Ok(rows);
         }
-        let done = self.fold(&chunk.decode_rows(&rows, Projection { lines: self.lines, metadata: true })?, control)?;
+        let done =
+            self.fold(&chunk.decode_rows(&rows, ColumnProjection { lines: self.lines, metadata: true })?, control)?;
         Ok(skip_rows(rows, done))
     }
 
     /// Runs the remaining stages and aggregates the rows that pass. Returns the number of rows handled. `rows` must include all metadata.
-    fn fold(&mut self, rows: &Rows, control: ScanControlFn<'_>) -> Result<usize, QueryError> {
+    fn fold(&mut self, rows: &DecodedRows, control: ScanControlFn<'_>) -> Result<usize, QueryError> {
         let Self { pipeline, unwrap, series, bytes, numbers, .. } = self;
-        let run = |timestamp| run(self.points, self.window, timestamp);
+        let run = |timestamp| points_covering(self.points, self.window, timestamp);
         let done =
             process(pipeline, rows, self.lines, run, control, |row, run, ProcessedRecord { mut fields, .. }| {
                 let Some(value) = unwrap.read(&mut fields, self.grouping.as_ref()) else { return Ok(()) };
                 let labels = series_of(&fields, self.grouping.as_ref())?;
                 let (timestamp, offset) = (rows.timestamp(row), rows.offset(row));
-                let sample = Sample { timestamp, shard: self.shard.0, offset, value };
+                let sample = UnwrappedSample { timestamp, shard: self.shard.0, offset, value };
                 let folds = series.entry(labels).or_insert_with_key(|labels| {
                     *bytes += labels_bytes(labels);
-                    Folds::new()
+                    SeriesAggregates::new()
                 });
                 match folds.entry(run) {
                     Entry::Occupied(mut held) => {
@@ -187,7 +192,7 @@ impl SampleAggregator {
                         *numbers += held.get().buffered_samples() - counted;
                     }
                     Entry::Vacant(entry) => {
-                        let fold = entry.insert(Fold::new(self.fold_kind, sample));
+                        let fold = entry.insert(PartialAggregate::new(self.fold_kind, sample));
                         *bytes += fold.bytes();
                         *numbers += fold.buffered_samples();
                     }
@@ -200,8 +205,8 @@ impl SampleAggregator {
         if self.bytes > QUERY_BYTES_MAX { Err(QueryError::Memory { max: QUERY_BYTES_MAX }) } else { Ok(done) }
     }
 
-    pub(super) fn finish(self) -> Vec<FoldSeries> {
-        let series = |(labels, folds): (Labels, Folds)| FoldSeries {
+    pub(super) fn finish(self) -> Vec<PartialAggregateSeries> {
+        let series = |(labels, folds): (Labels, SeriesAggregates)| PartialAggregateSeries {
             labels: pairs(&labels),
             folds: folds.into_iter().collect(),
         };

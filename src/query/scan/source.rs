@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use millpond_base::id::ShardId;
-use millpond_block::ids::IdMinimizers;
-use millpond_block::l1::L1Block;
+use millpond_block::ids::IdBloomKeys;
+use millpond_block::l1::SealedBlockReader;
 use millpond_block::records::RecordReader;
-use millpond_block::rows::{Stream, Summary};
-use millpond_block::{BlockBytes, BlockError};
+use millpond_block::rows::{RecordsSummary, Stream};
+use millpond_block::{BlockError, BlockReadAt};
 use millpond_shard::HeadBatch;
 use millpond_storage::segment::{Segment, SegmentError};
 
@@ -32,7 +32,7 @@ impl SegmentBlockRef {
     }
 }
 
-impl BlockBytes for SegmentBlockRef {
+impl BlockReadAt for SegmentBlockRef {
     fn read_at(&self, at: usize, into: &mut [u8]) -> Result<(), BlockError> {
         self.segment.read_part(self.block, at, into).map_err(|error| match error {
             error if error.is_damage() => BlockError::Truncated { have: self.len(), need: at + into.len() },
@@ -42,7 +42,7 @@ impl BlockBytes for SegmentBlockRef {
 }
 
 impl ChunkSource {
-    pub(super) fn summary(&self) -> Summary {
+    pub(super) fn summary(&self) -> RecordsSummary {
         match self {
             Self::Head(batch) => batch.summary(),
             Self::Sealed(location) => location.segment.blocks()[location.block].summary,
@@ -66,7 +66,7 @@ impl ChunkSource {
 
     /// Returns false if no line in this batch or block contains the identifiers, such as trace IDs, that `ids` describes. Returns true on a
     /// read error, which the next read then reports.
-    pub(super) fn may_hold(&self, ids: &IdMinimizers) -> bool {
+    pub(super) fn may_hold(&self, ids: &IdBloomKeys) -> bool {
         let found = match self {
             Self::Head(batch) => batch.may_contain(ids),
             Self::Sealed(location) => ids.may_be_in(location, location.len()),
@@ -84,7 +84,7 @@ impl ChunkSource {
             }
             Self::Sealed(location) => {
                 let streams = location.segment.shared_streams_of(location.block);
-                L1Block::open_at(Arc::new(location.clone()), location.len(), streams).and_then(|block| {
+                SealedBlockReader::open_at(Arc::new(location.clone()), location.len(), streams).and_then(|block| {
                     // A block read from the wrong position has valid checksums too, so compare its summary with the one in the segment's
                     // index.
                     let summary_matches = block.summary() == self.summary();

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use millpond_base::limits::SCAN_STREAMS_CACHED;
 use millpond_base::retention::HiddenRecords;
 use millpond_block::records::RecordReader;
-use millpond_block::rows::{Stream, Summary};
+use millpond_block::rows::{RecordsSummary, Stream};
 
 use crate::error::QueryError;
-use crate::filters::StreamPattern;
+use crate::filters::CompiledStreamSelector;
 use crate::plan::ShardRequest;
 use crate::tenant_label::with_tenant_label;
 
@@ -44,16 +44,16 @@ impl<T: Clone> PerStreamCache<T> {
 
 /// A compiled rule that hides the records of matching streams before a timestamp, for retention or for a token's stream restrictions.
 #[derive(Debug)]
-struct HiddenPattern {
+struct CompiledHidingRule {
     tenant: Option<String>,
-    streams: StreamPattern,
+    streams: CompiledStreamSelector,
     before: i64,
 }
 
-impl HiddenPattern {
+impl CompiledHidingRule {
     fn new(hidden: &HiddenRecords) -> Result<Self, QueryError> {
         let HiddenRecords { tenant, matchers, before } = hidden;
-        Ok(Self { tenant: tenant.clone(), streams: StreamPattern::new(matchers)?, before: *before })
+        Ok(Self { tenant: tenant.clone(), streams: CompiledStreamSelector::new(matchers)?, before: *before })
     }
 
     fn matches(&self, stream: &Stream) -> bool {
@@ -66,8 +66,8 @@ impl HiddenPattern {
 pub(super) struct StreamFilter {
     tenant: Option<String>,
     /// The query's stream selectors. A stream must match at least one. If empty, all streams match.
-    selectors: Vec<StreamPattern>,
-    hidden: Vec<HiddenPattern>,
+    selectors: Vec<CompiledStreamSelector>,
+    hidden: Vec<CompiledHidingRule>,
     cache: PerStreamCache<Option<i64>>,
     labeler: TenantLabeler,
 }
@@ -86,8 +86,8 @@ impl TenantLabeler {
 }
 
 impl StreamFilter {
-    pub(super) fn new(request: &ShardRequest, selectors: Vec<StreamPattern>) -> Result<Self, QueryError> {
-        let hidden = request.hidden.iter().map(HiddenPattern::new).collect::<Result<_, _>>()?;
+    pub(super) fn new(request: &ShardRequest, selectors: Vec<CompiledStreamSelector>) -> Result<Self, QueryError> {
+        let hidden = request.hidden.iter().map(CompiledHidingRule::new).collect::<Result<_, _>>()?;
         let labeler = TenantLabeler(request.tenant_label.then(PerStreamCache::default));
         Ok(Self { tenant: request.tenant.clone(), selectors, hidden, cache: PerStreamCache::default(), labeler })
     }
@@ -122,7 +122,7 @@ impl StreamFilter {
     }
 
     /// Returns true if the stream may have visible records within `span`.
-    pub(super) fn may_be_visible(&mut self, stream: &Stream, span: &Summary) -> bool {
+    pub(super) fn may_be_visible(&mut self, stream: &Stream, span: &RecordsSummary) -> bool {
         self.visible_from(stream).is_some_and(|from| span.max_timestamp >= from)
     }
 }

@@ -5,7 +5,7 @@ mod reference;
 mod restricted;
 
 use fixtures::*;
-use millpond_base::id::{IdempotencyKey as RequestKey, Index, Term};
+use millpond_base::id::{IdempotencyKey as RequestKey, RaftIndex, Term};
 use millpond_base::label::Labels;
 use millpond_base::record::{Record, StreamRecords};
 use millpond_base::retention::HiddenRecords;
@@ -19,8 +19,8 @@ use reference::*;
 
 use super::*;
 use crate::ast::{
-    Expr, FilterOp, FilterOperand, LabelFilter, LabelFormat, LabelSelection, LabelSource, LineFilter, LogExpr, MatchOp,
-    Matcher, MetricExpr, Stage,
+    FilterOp, FilterOperand, LabelFilter, LabelFormat, LabelSelection, LabelSource, LineFilter, LogExpr, LogQlExpr,
+    MatchOp, Matcher, MetricExpr, PipelineStage,
 };
 use crate::merge::{ResultData, ResultMerger, ResultRecord, records};
 use crate::overview::{FieldParameters, OverviewResult, VolumeParameters};
@@ -125,7 +125,7 @@ proptest! {
         forward in any::<bool>(),
         swapped in any::<bool>(),
     ) {
-        let direction = if forward { Direction::Forward } else { Direction::Backward };
+        let direction = if forward { SortDirection::Forward } else { SortDirection::Backward };
         let end = start + length;
         let parameters = RangeParameters { start, end, limit: Some(limit), direction, step: None };
         let text = format!("{} {}", SELECTORS[selector].0, FILTERS[filter].0);
@@ -150,7 +150,7 @@ proptest! {
         forward in any::<bool>(),
         swapped in any::<bool>(),
     ) {
-        let direction = if forward { Direction::Forward } else { Direction::Backward };
+        let direction = if forward { SortDirection::Forward } else { SortDirection::Backward };
         let (end, (stages, process)) = (start + length, PIPELINES[stages]);
         let logs = LogExpr { stages: stages(), ..everything() };
         let query = LogQuery { logs, start, end, limit, direction, after: None };
@@ -194,8 +194,8 @@ proptest! {
         before in 0_i64..40,
     ) {
         let view = &worlds[0].view;
-        let Expr::Logs(logs) = crate::parser::parse(SELECTORS[selector].0).unwrap() else { panic!("expected a log query") };
-        let direction = Direction::Backward;
+        let LogQlExpr::Logs(logs) = crate::parser::parse(SELECTORS[selector].0).unwrap() else { panic!("expected a log query") };
+        let direction = SortDirection::Backward;
         let want = ShardOperation::Records(LogQuery { logs, start, end: start + length, limit, direction, after: None });
         let hidden = HiddenRecords { tenant: None, matchers: everything().matchers, before };
         let request = ShardRequest { tenant: Some("t".into()), want, hidden: vec![hidden], tenant_label: false };
@@ -206,7 +206,7 @@ proptest! {
         prop_assert_eq!(batches.all, view.head.iter().count() as u64);
         prop_assert_eq!(blocks.all, skipped(blocks) + seen.chunks - seen.head_chunks);
         prop_assert_eq!(batches.all, skipped(batches) + seen.head_chunks);
-        let outside = |span: Summary| span.max_timestamp < start || span.min_timestamp >= start + length;
+        let outside = |span: RecordsSummary| span.max_timestamp < start || span.min_timestamp >= start + length;
         let spans = view.segments.iter().flat_map(|segment| segment.blocks()).map(|block| block.summary);
         prop_assert_eq!(blocks.out_of_range, spans.filter(|span| outside(*span)).count() as u64);
         prop_assert_eq!(batches.out_of_range, view.head.iter().filter(|batch| outside(batch.summary())).count() as u64);
@@ -215,7 +215,7 @@ proptest! {
 
     #[test]
     fn a_truncated_result_continues_where_it_ended(worlds in worlds(), limit in 1_u32..6, forward in any::<bool>()) {
-        let direction = if forward { Direction::Forward } else { Direction::Backward };
+        let direction = if forward { SortDirection::Forward } else { SortDirection::Backward };
         let world = &worlds[0];
         let mut query = LogQuery { logs: everything(), start: 0, end: 100, limit, direction, after: None };
         let mut found = Vec::new();
@@ -279,7 +279,7 @@ proptest! {
         let ask = |text: &str, parameters| {
             run_query_with_hidden(Query::range(text, parameters).unwrap(), &worlds, &[0, 1], hidden.clone())
         };
-        let parameters = RangeParameters { start: 0, end: 100, limit: Some(limit), direction: Direction::Forward, step: Some(100) };
+        let parameters = RangeParameters { start: 0, end: 100, limit: Some(limit), direction: SortDirection::Forward, step: Some(100) };
         let found = ask("{app=~`.+`}", parameters);
         let first: Vec<ResultRecord> = expected.iter().take(usize::try_from(limit).unwrap()).cloned().collect();
         prop_assert_eq!(found, ResultData::Records(first));
@@ -309,7 +309,7 @@ proptest! {
         }
         let left: Vec<ResultRecord> = world.all.iter().filter(|record| record.offset > last).cloned().collect();
         let found = |from| {
-            let mut scan = Scan::new(&offsets(OffsetQuery { logs: None, from, limit: 99 }), &view)?;
+            let mut scan = ShardScan::new(&offsets(OffsetQuery { logs: None, from, limit: 99 }), &view)?;
             while scan.step()? {}
             let PartialData::Records(part) = scan.finish().found else { panic!("expected records") };
             Ok(records(ShardId(0), part))
@@ -504,7 +504,7 @@ fn a_corrupt_block_fails_the_scan() {
     let disk = LossyDisk::new(1);
     let ShardFixture { view, .. } = shard_fixture_on(&disk, 0, &[vec![sent]]);
     assert!(disk.flip_bit(view.segments[0].path(), 60, 3));
-    let mut scan = Scan::new(&offsets(OffsetQuery { logs: None, from: None, limit: 10 }), &view).unwrap();
+    let mut scan = ShardScan::new(&offsets(OffsetQuery { logs: None, from: None, limit: 10 }), &view).unwrap();
     let error = scan.step().unwrap_err();
     assert!(
         matches!(&error, QueryError::Damaged { shard: ShardId(0), range: Some(range), .. } if range.last.0 == 0),
@@ -522,7 +522,7 @@ fn a_lost_segment_fails_only_the_queries_that_need_it() {
     let first = |start, end| {
         let parameters = RangeParameters { start, end, ..Default::default() };
         let query = Query::range("{app=`a`}", parameters).unwrap();
-        let mut scan = Scan::new(&query.requests("t")[0], &view).unwrap();
+        let mut scan = ShardScan::new(&query.requests("t")[0], &view).unwrap();
         while scan.step()? {}
         Ok(scan.finish().seen.records)
     };
@@ -536,7 +536,7 @@ fn a_lost_segment_fails_only_the_queries_that_need_it() {
         end: 100,
     });
     let mut scan =
-        Scan::new(&ShardRequest { tenant: None, want: listed, hidden: Vec::new(), tenant_label: false }, &view)
+        ShardScan::new(&ShardRequest { tenant: None, want: listed, hidden: Vec::new(), tenant_label: false }, &view)
             .unwrap();
     assert!(matches!(scan.step(), Err(QueryError::Damaged { .. })));
 }
@@ -559,7 +559,7 @@ fn a_cancelled_scan_stops_at_the_next_record() {
         "sum_over_time({app=`a`} | logfmt | unwrap n [9ns])",
     ] {
         let query = Query::range(text, parameters).unwrap();
-        let mut scan = Scan::new(&query.requests("t")[0], &view).unwrap();
+        let mut scan = ShardScan::new(&query.requests("t")[0], &view).unwrap();
         let request = std::cell::Cell::new(0);
         let control = || {
             request.set(request.get() + 1);
@@ -576,7 +576,7 @@ fn a_pipeline_error_fails_a_metric_query() {
     let ShardFixture { view, .. } = world(0, &[vec![sent]]);
     let found = |text: &str| {
         let query = Query::instant(text, 5).unwrap();
-        let mut scan = Scan::new(&query.requests("t")[0], &view)?;
+        let mut scan = ShardScan::new(&query.requests("t")[0], &view)?;
         while scan.step()? {}
         Ok(scan.finish().found)
     };

@@ -47,21 +47,21 @@ struct CivilTime {
 
 /// An element of a Go time layout, such as `2006` for the year.
 #[derive(Clone, Copy, PartialEq)]
-enum LayoutItem {
+enum TimeLayoutItem {
     Year,
     ShortYear,
     Month,
     ShortMonth,
     /// The month as a number.
-    MonthNumber(Pad),
+    MonthNumber(NumberPadding),
     Weekday,
     ShortWeekday,
-    Day(Pad),
-    DayOfYear(Pad),
+    Day(NumberPadding),
+    DayOfYear(NumberPadding),
     Hour,
-    Hour12(Pad),
-    Minute(Pad),
-    Second(Pad),
+    Hour12(NumberPadding),
+    Minute(NumberPadding),
+    Second(NumberPadding),
     Noon {
         upper: bool,
     },
@@ -82,37 +82,37 @@ enum LayoutItem {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Pad {
+enum NumberPadding {
     None,
     Zero,
     Space,
 }
 
 /// The elements of Go time layouts. Each is listed before its prefixes, so that the longest match wins.
-const PARTS: [(&str, LayoutItem); 37] = [
-    ("January", LayoutItem::Month),
-    ("Jan", LayoutItem::ShortMonth),
-    ("Monday", LayoutItem::Weekday),
-    ("Mon", LayoutItem::ShortWeekday),
-    ("MST", LayoutItem::Zone),
-    ("002", LayoutItem::DayOfYear(Pad::Zero)),
-    ("01", LayoutItem::MonthNumber(Pad::Zero)),
-    ("02", LayoutItem::Day(Pad::Zero)),
-    ("03", LayoutItem::Hour12(Pad::Zero)),
-    ("04", LayoutItem::Minute(Pad::Zero)),
-    ("05", LayoutItem::Second(Pad::Zero)),
-    ("06", LayoutItem::ShortYear),
-    ("15", LayoutItem::Hour),
-    ("1", LayoutItem::MonthNumber(Pad::None)),
-    ("2006", LayoutItem::Year),
-    ("2", LayoutItem::Day(Pad::None)),
-    ("__2", LayoutItem::DayOfYear(Pad::Space)),
-    ("_2", LayoutItem::Day(Pad::Space)),
-    ("3", LayoutItem::Hour12(Pad::None)),
-    ("4", LayoutItem::Minute(Pad::None)),
-    ("5", LayoutItem::Second(Pad::None)),
-    ("PM", LayoutItem::Noon { upper: true }),
-    ("pm", LayoutItem::Noon { upper: false }),
+const PARTS: [(&str, TimeLayoutItem); 37] = [
+    ("January", TimeLayoutItem::Month),
+    ("Jan", TimeLayoutItem::ShortMonth),
+    ("Monday", TimeLayoutItem::Weekday),
+    ("Mon", TimeLayoutItem::ShortWeekday),
+    ("MST", TimeLayoutItem::Zone),
+    ("002", TimeLayoutItem::DayOfYear(NumberPadding::Zero)),
+    ("01", TimeLayoutItem::MonthNumber(NumberPadding::Zero)),
+    ("02", TimeLayoutItem::Day(NumberPadding::Zero)),
+    ("03", TimeLayoutItem::Hour12(NumberPadding::Zero)),
+    ("04", TimeLayoutItem::Minute(NumberPadding::Zero)),
+    ("05", TimeLayoutItem::Second(NumberPadding::Zero)),
+    ("06", TimeLayoutItem::ShortYear),
+    ("15", TimeLayoutItem::Hour),
+    ("1", TimeLayoutItem::MonthNumber(NumberPadding::None)),
+    ("2006", TimeLayoutItem::Year),
+    ("2", TimeLayoutItem::Day(NumberPadding::None)),
+    ("__2", TimeLayoutItem::DayOfYear(NumberPadding::Space)),
+    ("_2", TimeLayoutItem::Day(NumberPadding::Space)),
+    ("3", TimeLayoutItem::Hour12(NumberPadding::None)),
+    ("4", TimeLayoutItem::Minute(NumberPadding::None)),
+    ("5", TimeLayoutItem::Second(NumberPadding::None)),
+    ("PM", TimeLayoutItem::Noon { upper: true }),
+    ("pm", TimeLayoutItem::Noon { upper: false }),
     ("-070000", offset(false, false, true, true)),
     ("-07:00:00", offset(false, true, true, true)),
     ("-0700", offset(false, false, true, false)),
@@ -129,31 +129,31 @@ const PARTS: [(&str, LayoutItem); 37] = [
     (",9", fraction(',', true)),
 ];
 
-const fn offset(z: bool, colons: bool, minutes: bool, seconds: bool) -> LayoutItem {
-    LayoutItem::Offset { z, colons, minutes, seconds }
+const fn offset(z: bool, colons: bool, minutes: bool, seconds: bool) -> TimeLayoutItem {
+    TimeLayoutItem::Offset { z, colons, minutes, seconds }
 }
 
-const fn fraction(point: char, trimmed: bool) -> LayoutItem {
-    LayoutItem::Fraction { point, digits: 1, trimmed }
+const fn fraction(point: char, trimmed: bool) -> TimeLayoutItem {
+    TimeLayoutItem::Fraction { point, digits: 1, trimmed }
 }
 
 /// Returns the element at the start of `layout` and its length.
-fn part_at(layout: &str) -> Option<(LayoutItem, usize)> {
+fn part_at(layout: &str) -> Option<(TimeLayoutItem, usize)> {
     // An underscore before `2006` is literal.
     let (name, part) = PARTS.iter().find(|(name, _)| layout.starts_with(name) && !layout.starts_with("_2006"))?;
     let after = &layout[name.len()..];
-    let short = matches!(part, LayoutItem::ShortMonth | LayoutItem::ShortWeekday);
+    let short = matches!(part, TimeLayoutItem::ShortMonth | TimeLayoutItem::ShortWeekday);
     if short && after.starts_with(|c: char| c.is_ascii_lowercase()) {
         return None;
     }
-    let LayoutItem::Fraction { point, trimmed, .. } = *part else { return Some((*part, name.len())) };
+    let TimeLayoutItem::Fraction { point, trimmed, .. } = *part else { return Some((*part, name.len())) };
     let digits = layout.len() - 1 - layout[1..].trim_start_matches(if trimmed { '9' } else { '0' }).len();
     let ends = !layout[1 + digits..].starts_with(|c: char| c.is_ascii_digit());
-    ends.then_some((LayoutItem::Fraction { point, digits, trimmed }, 1 + digits))
+    ends.then_some((TimeLayoutItem::Fraction { point, digits, trimmed }, 1 + digits))
 }
 
 /// Splits a layout into its leading literal text, its first element and the remainder.
-fn next_part(layout: &str) -> (&str, Option<LayoutItem>, &str) {
+fn next_part(layout: &str) -> (&str, Option<TimeLayoutItem>, &str) {
     for (at, _) in layout.char_indices() {
         if let Some((part, length)) = part_at(&layout[at..]) {
             return (&layout[..at], Some(part), &layout[at + length..]);
@@ -210,39 +210,39 @@ impl TemplateTime {
         }
     }
 
-    fn format_part(&self, part: LayoutItem, civil: &CivilTime, out: &mut String) {
+    fn format_part(&self, part: TimeLayoutItem, civil: &CivilTime, out: &mut String) {
         let (hour, minute, second) =
             (civil.second_of_day / 3_600, civil.second_of_day / 60 % 60, civil.second_of_day % 60);
         let hour12 = if hour % 12 == 0 { 12 } else { hour % 12 };
         let month = MONTHS[civil.month as usize - 1];
         let text = match part {
-            LayoutItem::Year if civil.year < 0 => format!("-{:04}", -civil.year),
-            LayoutItem::Year => format!("{:04}", civil.year),
-            LayoutItem::ShortYear => format!("{:02}", civil.year.rem_euclid(100)),
-            LayoutItem::Month => month.to_owned(),
-            LayoutItem::ShortMonth => month[..3].to_owned(),
-            LayoutItem::MonthNumber(pad) => padded(civil.month, pad, 2),
-            LayoutItem::Weekday => WEEKDAYS[civil.weekday].to_owned(),
-            LayoutItem::ShortWeekday => WEEKDAYS[civil.weekday][..3].to_owned(),
-            LayoutItem::Day(pad) => padded(civil.day, pad, 2),
-            LayoutItem::DayOfYear(pad) => padded(civil.day_of_year, pad, 3),
-            LayoutItem::Hour => padded(hour, Pad::Zero, 2),
-            LayoutItem::Hour12(pad) => padded(hour12, pad, 2),
-            LayoutItem::Minute(pad) => padded(minute, pad, 2),
-            LayoutItem::Second(pad) => padded(second, pad, 2),
-            LayoutItem::Noon { upper } => match (hour >= 12, upper) {
+            TimeLayoutItem::Year if civil.year < 0 => format!("-{:04}", -civil.year),
+            TimeLayoutItem::Year => format!("{:04}", civil.year),
+            TimeLayoutItem::ShortYear => format!("{:02}", civil.year.rem_euclid(100)),
+            TimeLayoutItem::Month => month.to_owned(),
+            TimeLayoutItem::ShortMonth => month[..3].to_owned(),
+            TimeLayoutItem::MonthNumber(pad) => padded(civil.month, pad, 2),
+            TimeLayoutItem::Weekday => WEEKDAYS[civil.weekday].to_owned(),
+            TimeLayoutItem::ShortWeekday => WEEKDAYS[civil.weekday][..3].to_owned(),
+            TimeLayoutItem::Day(pad) => padded(civil.day, pad, 2),
+            TimeLayoutItem::DayOfYear(pad) => padded(civil.day_of_year, pad, 3),
+            TimeLayoutItem::Hour => padded(hour, NumberPadding::Zero, 2),
+            TimeLayoutItem::Hour12(pad) => padded(hour12, pad, 2),
+            TimeLayoutItem::Minute(pad) => padded(minute, pad, 2),
+            TimeLayoutItem::Second(pad) => padded(second, pad, 2),
+            TimeLayoutItem::Noon { upper } => match (hour >= 12, upper) {
                 (true, true) => "PM",
                 (true, false) => "pm",
                 (false, true) => "AM",
                 (false, false) => "am",
             }
             .to_owned(),
-            LayoutItem::Zone => self.zone.clone().unwrap_or_else(|| {
+            TimeLayoutItem::Zone => self.zone.clone().unwrap_or_else(|| {
                 let whole = self.offset % 3_600 == 0;
                 self.format(if whole { "-07" } else { "-0700" })
             }),
-            LayoutItem::Offset { z: true, .. } if self.offset == 0 => "Z".to_owned(),
-            LayoutItem::Offset { colons, minutes, seconds, .. } => {
+            TimeLayoutItem::Offset { z: true, .. } if self.offset == 0 => "Z".to_owned(),
+            TimeLayoutItem::Offset { colons, minutes, seconds, .. } => {
                 let (sign, east) = (if self.offset < 0 { '-' } else { '+' }, self.offset.abs());
                 let colon = if colons { ":" } else { "" };
                 let mut text = format!("{sign}{:02}", east / 3_600);
@@ -254,7 +254,7 @@ impl TemplateTime {
                 }
                 text
             }
-            LayoutItem::Fraction { point, digits, trimmed } => {
+            TimeLayoutItem::Fraction { point, digits, trimmed } => {
                 let all = format!("{:09}", self.nanos);
                 let kept = &all[..digits.min(9)];
                 let kept = if trimmed { kept.trim_end_matches('0') } else { kept };
@@ -272,7 +272,7 @@ impl TemplateTime {
             let (before, part, after) = next_part(layout);
             text = skip(before, text)?;
             let Some(part) = part else { break };
-            let fraction_follows = matches!(part_at(after), Some((LayoutItem::Fraction { .. }, _)));
+            let fraction_follows = matches!(part_at(after), Some((TimeLayoutItem::Fraction { .. }, _)));
             text = found.read(part, fraction_follows, text)?;
             layout = after;
         }
@@ -288,11 +288,11 @@ impl fmt::Display for TemplateTime {
     }
 }
 
-fn padded(number: i64, pad: Pad, width: usize) -> String {
+fn padded(number: i64, pad: NumberPadding, width: usize) -> String {
     match pad {
-        Pad::None => number.to_string(),
-        Pad::Zero => format!("{number:0width$}"),
-        Pad::Space => format!("{number:width$}"),
+        NumberPadding::None => number.to_string(),
+        NumberPadding::Zero => format!("{number:0width$}"),
+        NumberPadding::Space => format!("{number:width$}"),
     }
 }
 
@@ -336,11 +336,11 @@ fn digits(text: &str, least: usize, most: usize, bounds: (i64, i64)) -> Option<(
     (length >= least).then_some((number, &text[length..]))
 }
 
-fn number(text: &str, pad: Pad, width: usize, bounds: (i64, i64)) -> Option<(i64, &str)> {
+fn number(text: &str, pad: NumberPadding, width: usize, bounds: (i64, i64)) -> Option<(i64, &str)> {
     match pad {
-        Pad::Zero => digits(text, width, width, bounds),
-        Pad::None => digits(text, 1, width, bounds),
-        Pad::Space => digits(text.trim_start_matches(' '), 1, width, bounds),
+        NumberPadding::Zero => digits(text, width, width, bounds),
+        NumberPadding::None => digits(text, 1, width, bounds),
+        NumberPadding::Space => digits(text.trim_start_matches(' '), 1, width, bounds),
     }
 }
 
@@ -354,7 +354,7 @@ fn match_name<'a>(names: &[&str], length: Option<usize>, text: &'a str) -> Optio
 }
 
 impl ParsedTimeFields {
-    fn read<'a>(&mut self, part: LayoutItem, fraction_follows: bool, text: &'a str) -> Option<&'a str> {
+    fn read<'a>(&mut self, part: TimeLayoutItem, fraction_follows: bool, text: &'a str) -> Option<&'a str> {
         let mut rest = text;
         let mut take = |found: Option<(i64, &'a str)>| {
             let (number, after) = found?;
@@ -362,45 +362,47 @@ impl ParsedTimeFields {
             Some(number)
         };
         match part {
-            LayoutItem::Year => self.year = take(digits(text, 4, 4, (0, 9_999)))?,
-            LayoutItem::ShortYear => {
+            TimeLayoutItem::Year => self.year = take(digits(text, 4, 4, (0, 9_999)))?,
+            TimeLayoutItem::ShortYear => {
                 let year = take(digits(text, 2, 2, (0, 99)))?;
                 self.year = if year >= 69 { 1_900 + year } else { 2_000 + year };
             }
-            LayoutItem::MonthNumber(pad) => self.month = Some(take(number(text, pad, 2, (1, 12)))?),
-            LayoutItem::Day(pad) => self.day = Some(take(number(text, pad, 2, (1, 31)))?),
-            LayoutItem::DayOfYear(pad) => self.day_of_year = Some(take(number(text, pad, 3, (1, 366)))?),
-            LayoutItem::Hour => self.hour = take(digits(text, 1, 2, (0, 23)))?,
-            LayoutItem::Hour12(pad) => self.hour = take(number(text, pad, 2, (0, 12)))?,
-            LayoutItem::Minute(pad) => self.minute = take(number(text, pad, 2, (0, 59)))?,
-            LayoutItem::Second(pad) => {
+            TimeLayoutItem::MonthNumber(pad) => self.month = Some(take(number(text, pad, 2, (1, 12)))?),
+            TimeLayoutItem::Day(pad) => self.day = Some(take(number(text, pad, 2, (1, 31)))?),
+            TimeLayoutItem::DayOfYear(pad) => self.day_of_year = Some(take(number(text, pad, 3, (1, 366)))?),
+            TimeLayoutItem::Hour => self.hour = take(digits(text, 1, 2, (0, 23)))?,
+            TimeLayoutItem::Hour12(pad) => self.hour = take(number(text, pad, 2, (0, 12)))?,
+            TimeLayoutItem::Minute(pad) => self.minute = take(number(text, pad, 2, (0, 59)))?,
+            TimeLayoutItem::Second(pad) => {
                 self.second = take(number(text, pad, 2, (0, 59)))?;
                 // Fractional seconds are accepted even if the layout has none.
                 let fraction =
                     rest.strip_prefix(['.', ',']).is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
                 return if fraction && !fraction_follows { self.fraction(rest, None) } else { Some(rest) };
             }
-            LayoutItem::Fraction { digits, trimmed, .. } => return self.fraction(text, (!trimmed).then_some(digits)),
-            LayoutItem::Month | LayoutItem::ShortMonth => {
-                let (at, after) = match_name(&MONTHS, (part == LayoutItem::ShortMonth).then_some(3), text)?;
+            TimeLayoutItem::Fraction { digits, trimmed, .. } => {
+                return self.fraction(text, (!trimmed).then_some(digits));
+            }
+            TimeLayoutItem::Month | TimeLayoutItem::ShortMonth => {
+                let (at, after) = match_name(&MONTHS, (part == TimeLayoutItem::ShortMonth).then_some(3), text)?;
                 self.month = Some(at as i64 + 1);
                 rest = after;
             }
-            LayoutItem::Weekday | LayoutItem::ShortWeekday => {
-                rest = match_name(&WEEKDAYS, (part == LayoutItem::ShortWeekday).then_some(3), text)?.1;
+            TimeLayoutItem::Weekday | TimeLayoutItem::ShortWeekday => {
+                rest = match_name(&WEEKDAYS, (part == TimeLayoutItem::ShortWeekday).then_some(3), text)?.1;
             }
-            LayoutItem::Noon { upper } => {
+            TimeLayoutItem::Noon { upper } => {
                 let (at, after) = match_name(if upper { &["AM", "PM"] } else { &["am", "pm"] }, None, text)?;
                 self.after_noon = Some(at == 1);
                 rest = after;
             }
-            LayoutItem::Zone => {
+            TimeLayoutItem::Zone => {
                 let length = text.bytes().take_while(u8::is_ascii_uppercase).count();
                 let zone = (3..=5).contains(&length).then(|| &text[..length])?;
                 self.zone = Some(zone.to_owned());
                 rest = &text[length..];
             }
-            LayoutItem::Offset { z, colons, minutes, seconds } => {
+            TimeLayoutItem::Offset { z, colons, minutes, seconds } => {
                 return self.offset(text, z, colons, minutes, seconds);
             }
         }

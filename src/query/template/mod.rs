@@ -32,9 +32,9 @@ pub struct TemplateContext<'a> {
 
 /// A compiled template.
 #[derive(Clone, Debug)]
-pub struct Template(parser::TemplateTree);
+pub struct GoTemplate(parser::TemplateTree);
 
-impl Template {
+impl GoTemplate {
     /// Parses a template. Fails if it is invalid or exceeds a limit.
     pub fn new(text: &str) -> Result<Self, TemplateError> {
         parser::parse(text).map(Self)

@@ -23,7 +23,7 @@ pub(super) struct TemplateExpr {
 
 /// The template function that a regular expression is passed to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RegexUse {
+pub(super) enum TemplateRegexFunction {
     Count,
     Replace,
     /// `regexReplaceAllLiteral`, which does not expand `$` in the replacement.
@@ -51,7 +51,7 @@ pub(super) enum TemplateExprKind {
     And(Vec<TemplateExpr>),
     /// `or`, which evaluates to the first true argument, or the last.
     Or(Vec<TemplateExpr>),
-    Regex(RegexUse, Box<Regex>, Vec<TemplateExpr>),
+    Regex(TemplateRegexFunction, Box<Regex>, Vec<TemplateExpr>),
 }
 
 /// One branch of `if` or `with`.
@@ -99,7 +99,7 @@ pub(super) struct TemplateTree {
 
 /// The action that ends a template block: `{{end}}`, `{{else}}` or the end of the template.
 #[derive(Clone, Copy, PartialEq)]
-enum BlockTerminator {
+enum TemplateBlockEnd {
     End,
     /// `else`. `has_condition` is set if another condition follows, as in `else if`.
     Else {
@@ -132,11 +132,11 @@ pub(super) fn parse(text: &str) -> Result<TemplateTree, TemplateError> {
     };
     let (nodes, stop, at) = parser.nodes()?;
     match stop {
-        BlockTerminator::EndOfInput => {
+        TemplateBlockEnd::EndOfInput => {
             Ok(TemplateTree { nodes, variables: parser.variables_max, regexes: parser.regexes })
         }
-        BlockTerminator::End => Err(unexpected(at, "the end of the template", &TemplateToken::Name("end".into()))),
-        BlockTerminator::Else { .. } => {
+        TemplateBlockEnd::End => Err(unexpected(at, "the end of the template", &TemplateToken::Name("end".into()))),
+        TemplateBlockEnd::Else { .. } => {
             Err(unexpected(at, "the end of the template", &TemplateToken::Name("else".into())))
         }
     }
@@ -217,7 +217,7 @@ impl TemplateParser {
     }
 
     /// Parses nodes up to `end`, `else` or the end of the template. Also returns the terminator and its position.
-    fn nodes(&mut self) -> Result<(Vec<TemplateNode>, BlockTerminator, usize), TemplateError> {
+    fn nodes(&mut self) -> Result<(Vec<TemplateNode>, TemplateBlockEnd, usize), TemplateError> {
         let mut nodes = Vec::new();
         loop {
             let (token, at) = self.next();
@@ -226,7 +226,7 @@ impl TemplateParser {
                 continue;
             }
             if token == TemplateToken::End {
-                return Ok((nodes, BlockTerminator::EndOfInput, at));
+                return Ok((nodes, TemplateBlockEnd::EndOfInput, at));
             }
             self.skip_whitespace();
             let word = if let TemplateToken::Name(name) = self.peek() { name.clone() } else { String::new() };
@@ -234,7 +234,7 @@ impl TemplateParser {
                 "end" => {
                     self.next();
                     self.close()?;
-                    return Ok((nodes, BlockTerminator::End, at));
+                    return Ok((nodes, TemplateBlockEnd::End, at));
                 }
                 "else" => {
                     self.next();
@@ -243,7 +243,7 @@ impl TemplateParser {
                     if !has_condition {
                         self.next();
                     }
-                    return Ok((nodes, BlockTerminator::Else { has_condition }, at));
+                    return Ok((nodes, TemplateBlockEnd::Else { has_condition }, at));
                 }
                 word => nodes.push(self.action(word, at)?),
             }
@@ -328,10 +328,10 @@ impl TemplateParser {
                 parser.variables.truncate(inner);
                 arms.push(ConditionalArm { test, variable, body });
                 let otherwise = match stop {
-                    BlockTerminator::Else { has_condition: true } => continue,
-                    BlockTerminator::Else { has_condition: false } => parser.else_block(at)?,
-                    BlockTerminator::End => Vec::new(),
-                    BlockTerminator::EndOfInput => return Err(unexpected(at, "{{end}}", &TemplateToken::End)),
+                    TemplateBlockEnd::Else { has_condition: true } => continue,
+                    TemplateBlockEnd::Else { has_condition: false } => parser.else_block(at)?,
+                    TemplateBlockEnd::End => Vec::new(),
+                    TemplateBlockEnd::EndOfInput => return Err(unexpected(at, "{{end}}", &TemplateToken::End)),
                 };
                 parser.variables.truncate(scope);
                 return Ok(TemplateNode::Conditional { changes_dot: word == "with", arms, otherwise });
@@ -345,9 +345,9 @@ impl TemplateParser {
         let (nodes, stop, end) = self.nodes()?;
         self.variables.truncate(scope);
         match stop {
-            BlockTerminator::End => Ok(nodes),
-            BlockTerminator::Else { .. } => Err(unexpected(end, "{{end}}", &TemplateToken::Name("else".into()))),
-            BlockTerminator::EndOfInput => Err(unexpected(at.max(end), "{{end}}", &TemplateToken::End)),
+            TemplateBlockEnd::End => Ok(nodes),
+            TemplateBlockEnd::Else { .. } => Err(unexpected(end, "{{end}}", &TemplateToken::Name("else".into()))),
+            TemplateBlockEnd::EndOfInput => Err(unexpected(at.max(end), "{{end}}", &TemplateToken::End)),
         }
     }
 
@@ -391,10 +391,10 @@ impl TemplateParser {
             parser.variables.truncate(inner);
             parser.loops -= 1;
             let otherwise = match stop {
-                BlockTerminator::End => Vec::new(),
-                BlockTerminator::Else { has_condition: false } => parser.else_block(at)?,
-                BlockTerminator::Else { has_condition: true } => return parser.expected("\"}}\""),
-                BlockTerminator::EndOfInput => return Err(unexpected(at, "{{end}}", &TemplateToken::End)),
+                TemplateBlockEnd::End => Vec::new(),
+                TemplateBlockEnd::Else { has_condition: false } => parser.else_block(at)?,
+                TemplateBlockEnd::Else { has_condition: true } => return parser.expected("\"}}\""),
+                TemplateBlockEnd::EndOfInput => return Err(unexpected(at, "{{end}}", &TemplateToken::End)),
             };
             parser.variables.truncate(scope);
             Ok(TemplateNode::Range { of, key: slots.pop(), value, body, otherwise })
@@ -517,15 +517,15 @@ impl TemplateParser {
             }
             "count" => {
                 fits("count", 2, 2, "2".into())?;
-                self.regex("count", RegexUse::Count, args)?
+                self.regex("count", TemplateRegexFunction::Count, args)?
             }
             "regexReplaceAll" => {
                 fits("regexReplaceAll", 3, 3, "3".into())?;
-                self.regex("regexReplaceAll", RegexUse::Replace, args)?
+                self.regex("regexReplaceAll", TemplateRegexFunction::Replace, args)?
             }
             "regexReplaceAllLiteral" => {
                 fits("regexReplaceAllLiteral", 3, 3, "3".into())?;
-                self.regex("regexReplaceAllLiteral", RegexUse::ReplaceLiteral, args)?
+                self.regex("regexReplaceAllLiteral", TemplateRegexFunction::ReplaceLiteral, args)?
             }
             "now" => return Err(TemplateError { at, cause: TemplateErrorKind::Unsupported("now") }),
             "call" => return Err(TemplateError { at, cause: TemplateErrorKind::Unsupported("call") }),
@@ -544,7 +544,7 @@ impl TemplateParser {
     fn regex(
         &mut self,
         name: &'static str,
-        usage: RegexUse,
+        usage: TemplateRegexFunction,
         mut args: Vec<TemplateExpr>,
     ) -> Result<TemplateExprKind, TemplateError> {
         let first = args.remove(0);

@@ -42,7 +42,7 @@ struct FormatFlags {
     precision: Option<usize>,
 }
 
-struct Printer<'c, 'r> {
+struct PrintfFormatter<'c, 'r> {
     values: &'c [TemplateValue<'r>],
     next: usize,
     /// Whether the format uses explicit argument indexes. If so, unused arguments are not reported.
@@ -53,7 +53,7 @@ struct Printer<'c, 'r> {
 /// The `printf` template function, which formats its arguments with a Go format string.
 pub(super) fn printf<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
     let mut printer =
-        Printer { values: &call.args[1..], next: 0, has_explicit_index: false, out: TemplateOutput::default() };
+        PrintfFormatter { values: &call.args[1..], next: 0, has_explicit_index: false, out: TemplateOutput::default() };
     let mut rest = call.text(0)?;
     while let Some(start) = rest.find('%') {
         printer.out.push(&rest[..start])?;
@@ -64,7 +64,7 @@ pub(super) fn printf<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValu
     Ok(TemplateValue::text(printer.out.0))
 }
 
-impl<'c, 'r> Printer<'c, 'r> {
+impl<'c, 'r> PrintfFormatter<'c, 'r> {
     fn write_extra_args(&mut self) -> Result<(), TemplateErrorKind> {
         let left = self.values.get(self.next..).unwrap_or_default();
         if self.has_explicit_index || left.is_empty() {

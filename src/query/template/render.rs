@@ -9,7 +9,9 @@ use super::TemplateContext;
 use super::dates::TemplateTime;
 use super::error::{TemplateError, TemplateErrorKind};
 use super::functions::{FunctionCall, text as text_of};
-use super::parser::{ConditionalArm, RegexUse, TemplateExpr, TemplateExprKind, TemplateNode, TemplateTree};
+use super::parser::{
+    ConditionalArm, TemplateExpr, TemplateExprKind, TemplateNode, TemplateRegexFunction, TemplateTree,
+};
 use super::value::{TemplateOutput, TemplateValue, WorkAllowance};
 
 /// Tells the enclosing `range` loop whether a template node hit `break` or `continue`.
@@ -20,7 +22,7 @@ enum LoopFlow {
     Continue,
 }
 
-struct Renderer<'r, 'a> {
+struct TemplateRenderer<'r, 'a> {
     context: &'r TemplateContext<'a>,
     variables: Vec<TemplateValue<'r>>,
     dot: TemplateValue<'r>,
@@ -31,7 +33,7 @@ struct Renderer<'r, 'a> {
 pub(super) fn render<'r>(tree: &'r TemplateTree, context: &'r TemplateContext<'_>) -> Result<String, TemplateError> {
     let mut variables = vec![TemplateValue::Nil; tree.variables];
     variables[0] = TemplateValue::Labels;
-    let mut run = Renderer {
+    let mut run = TemplateRenderer {
         context,
         variables,
         dot: TemplateValue::Labels,
@@ -42,7 +44,7 @@ pub(super) fn render<'r>(tree: &'r TemplateTree, context: &'r TemplateContext<'_
     Ok(run.out.0)
 }
 
-impl<'r, 'a: 'r> Renderer<'r, 'a> {
+impl<'r, 'a: 'r> TemplateRenderer<'r, 'a> {
     fn nodes(&mut self, nodes: &'r [TemplateNode]) -> Result<LoopFlow, TemplateError> {
         for node in nodes {
             let flow = self.node(node)?;
@@ -223,23 +225,25 @@ impl<'r, 'a: 'r> Renderer<'r, 'a> {
 
     fn regex(
         &mut self,
-        usage: RegexUse,
+        usage: TemplateRegexFunction,
         regex: &Regex,
         args: &[TemplateValue<'r>],
     ) -> Result<TemplateValue<'r>, TemplateErrorKind> {
         let name = match usage {
-            RegexUse::Count => "count",
-            RegexUse::Replace => "regexReplaceAll",
-            RegexUse::ReplaceLiteral => "regexReplaceAllLiteral",
+            TemplateRegexFunction::Count => "count",
+            TemplateRegexFunction::Replace => "regexReplaceAll",
+            TemplateRegexFunction::ReplaceLiteral => "regexReplaceAllLiteral",
         };
         let text = text_of(name, &args[0])?;
         let with = args.get(1).map_or(Ok(""), |with| text_of(name, with))?;
         // A regex search may scan the text more than once to find the bounds of a match.
         self.work.spend(text.len() * 4)?;
         match usage {
-            RegexUse::Count => Ok(TemplateValue::Int(regex.find_iter(text).count() as i64)),
-            RegexUse::Replace => replaced(regex, text, |captures, out| expand(with, regex, captures, text, out)),
-            RegexUse::ReplaceLiteral => replaced(regex, text, |_, out| out.push(with)),
+            TemplateRegexFunction::Count => Ok(TemplateValue::Int(regex.find_iter(text).count() as i64)),
+            TemplateRegexFunction::Replace => {
+                replaced(regex, text, |captures, out| expand(with, regex, captures, text, out))
+            }
+            TemplateRegexFunction::ReplaceLiteral => replaced(regex, text, |_, out| out.push(with)),
         }
     }
 }

@@ -3,7 +3,7 @@
 use millpond_base::limits::{TEMPLATE_BYTES_MAX, TEMPLATE_DEPTH_MAX};
 use proptest::prelude::*;
 
-use super::{Template, TemplateContext, TemplateError, TemplateErrorKind};
+use super::{GoTemplate, TemplateContext, TemplateError, TemplateErrorKind};
 
 const LABELS: [(&str, &str); 16] = [
     ("a", "1"),
@@ -27,7 +27,7 @@ const LABELS: [(&str, &str); 16] = [
 fn rendered(template: &str) -> Result<String, TemplateError> {
     let lookup = |name: &str| LABELS.iter().find(|(label, _)| *label == name).map(|(_, value)| *value);
     let context = TemplateContext { line: "The LINE", timestamp: 1_700_000_000_123_456_789, lookup: &lookup };
-    Template::new(template)?.render(&context)
+    GoTemplate::new(template)?.render(&context)
 }
 
 #[track_caller]
@@ -415,7 +415,7 @@ fn nesting_depth_and_regex_count_are_limited() {
     }
     let counts = "{{ count \"a\" .a }}".repeat(17);
     assert!(matches!(rendered(&counts).unwrap_err().cause, TemplateErrorKind::TooMany { .. }));
-    assert_eq!(Template::new("{{ count \"a\" .a }}{{ regexReplaceAll \"b\" .a .a }}").unwrap().regex_count(), 2);
+    assert_eq!(GoTemplate::new("{{ count \"a\" .a }}{{ regexReplaceAll \"b\" .a .a }}").unwrap().regex_count(), 2);
 }
 
 const FRAGMENTS: [&str; 10] = [
@@ -493,7 +493,7 @@ proptest! {
         let function = &super::functions::FUNCTIONS[function];
         for count in function.min_args..=function.max_args.min(3) {
             let template = format!("{{{{ {} {} }}}}", function.name, args[..count].join(" "));
-            prop_assert!(Template::new(&template).is_ok(), "{}", template);
+            prop_assert!(GoTemplate::new(&template).is_ok(), "{}", template);
             let _ = rendered(&template);
         }
     }

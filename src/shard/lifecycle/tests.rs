@@ -5,7 +5,7 @@ use super::*;
 
 const SECOND: i64 = 1_000_000_000;
 const RANGE: (Offset, Offset) = (Offset(0), Offset(19));
-const THROUGH: Index = Index(10);
+const THROUGH: RaftIndex = RaftIndex(10);
 const SEAL_CHECK: Event = Event::SealCheck { tick: 0 };
 const RETENTION_CHECK: Event = Event::RetentionCheck { tick: 0 };
 const REQUEST: Event = Event::SealRequested { force_trim: false };
@@ -17,7 +17,7 @@ struct FakeContext {
     seconds: i64,
     loaded: bool,
     progress: ReplicaProgress,
-    slowest_follower: Option<Index>,
+    slowest_follower: Option<RaftIndex>,
     segments: Vec<SegmentStatus>,
     disk_space: bool,
     memory_pressure: bool,
@@ -26,7 +26,7 @@ struct FakeContext {
     key_eviction: bool,
 }
 
-impl LifecycleContext for FakeContext {
+impl SegmentLifecycleContext for FakeContext {
     fn uptime(&self) -> Duration {
         self.uptime
     }
@@ -36,7 +36,7 @@ impl LifecycleContext for FakeContext {
     fn progress(&self) -> Option<ReplicaProgress> {
         self.loaded.then_some(self.progress)
     }
-    fn slowest_follower(&self) -> Option<Index> {
+    fn slowest_follower(&self) -> Option<RaftIndex> {
         self.slowest_follower
     }
     fn segments(&self) -> Vec<SegmentStatus> {
@@ -60,14 +60,14 @@ impl LifecycleContext for FakeContext {
 }
 
 struct Fixture {
-    lifecycle: Lifecycle,
+    lifecycle: SegmentLifecycle,
     context: FakeContext,
 }
 
 impl Fixture {
     /// A leader that has applied entry 9 and sealed entry 5, with a follower at entry 3. Records expire after 1,000 seconds.
     fn leader() -> Self {
-        let options = LifecycleOptions {
+        let options = SegmentLifecycleOptions {
             has_records: true,
             head_age_max: Duration::from_secs(60),
             idle_after: Duration::from_secs(10),
@@ -85,8 +85,8 @@ impl Fixture {
         let progress = ReplicaProgress {
             is_leader: true,
             applied_current_term: true,
-            applied: Index(9),
-            sealed: Index(5),
+            applied: RaftIndex(9),
+            sealed: RaftIndex(5),
             ..ReplicaProgress::default()
         };
         let context = FakeContext {
@@ -94,7 +94,7 @@ impl Fixture {
             seconds: 0,
             loaded: true,
             progress,
-            slowest_follower: Some(Index(3)),
+            slowest_follower: Some(RaftIndex(3)),
             segments: Vec::new(),
             disk_space: true,
             memory_pressure: false,
@@ -102,7 +102,7 @@ impl Fixture {
             keys_to_keep: None,
             key_eviction: true,
         };
-        Self { lifecycle: Lifecycle::new(options), context }
+        Self { lifecycle: SegmentLifecycle::new(options), context }
     }
 
     /// A leader with two segments, covering `RANGE`, that are due for compaction.
@@ -151,19 +151,19 @@ impl Fixture {
     }
 }
 
-fn applied(through: Index, compacts: bool) -> Event {
-    Event::SealApplied { through, hold: Index(7), compacts }
+fn applied(through: RaftIndex, compacts: bool) -> Event {
+    Event::SealApplied { through, hold: RaftIndex(7), compacts }
 }
 
 fn trim(evict: u64, trim: u64) -> [Effect; 2] {
-    [Effect::Evict { through: Index(evict) }, Effect::Trim { through: Index(trim) }]
+    [Effect::Evict { through: RaftIndex(evict) }, Effect::Trim { through: RaftIndex(trim) }]
 }
 
 fn proposal(compaction: Option<(Offset, Offset)>) -> Vec<Effect> {
-    [&trim(5, 3)[..], &[Effect::ProposeSeal { hold: Index(3), compaction }]].concat()
+    [&trim(5, 3)[..], &[Effect::ProposeSeal { hold: RaftIndex(3), compaction }]].concat()
 }
 
-fn completion(through: Index, trimmed: u64) -> Vec<Effect> {
+fn completion(through: RaftIndex, trimmed: u64) -> Vec<Effect> {
     let register = [Effect::Register { through }, Effect::ReportSnapshot { through }];
     [register, trim(through.0, trimmed), [Effect::Resume, Effect::Publish]].concat()
 }
@@ -179,14 +179,14 @@ fn a_leader_trims_to_its_slowest_follower_and_proposes_a_seal() {
     fixture.context.slowest_follower = None;
     assert_eq!(
         fixture.step(REQUEST)[1..],
-        [trim(5, 5)[1].clone(), Effect::ProposeSeal { hold: Index(9), compaction: None }]
+        [trim(5, 5)[1].clone(), Effect::ProposeSeal { hold: RaftIndex(9), compaction: None }]
     );
 }
 
 #[test]
 fn a_leader_with_nothing_new_only_trims() {
     let mut fixture = Fixture::leader();
-    fixture.context.progress.applied = Index(5);
+    fixture.context.progress.applied = RaftIndex(5);
     assert_eq!(fixture.step(REQUEST), trim(5, 3));
 }
 
@@ -209,7 +209,7 @@ fn a_forced_trim_is_remembered_while_loading_and_skips_compaction() {
     fixture.context.loaded = false;
     assert_eq!(fixture.step(FORCED_REQUEST), []);
     fixture.context.loaded = true;
-    let expected = [&trim(5, 5)[..], &[Effect::ProposeSeal { hold: Index(3), compaction: None }]].concat();
+    let expected = [&trim(5, 5)[..], &[Effect::ProposeSeal { hold: RaftIndex(3), compaction: None }]].concat();
     assert_eq!(fixture.step(REQUEST), expected);
 }
 
@@ -285,7 +285,7 @@ fn a_seal_goes_ahead_without_compaction_if_anything_prevents_it() {
 #[test]
 fn a_compaction_is_proposed_even_without_new_entries() {
     let mut fixture = Fixture::with_segments();
-    fixture.context.progress.applied = Index(5);
+    fixture.context.progress.applied = RaftIndex(5);
     fixture.propose_compaction();
 }
 
@@ -309,17 +309,20 @@ fn a_seal_without_compaction_releases_a_leftover_slot() {
     fixture.propose_compaction();
     fixture.step(Event::ProposalFailed { ticket: 1 });
     let effects = fixture.step(Event::CompactionSlot { range: RANGE, acquired: false });
-    assert_eq!(effects[2..], [Effect::ReleaseCompactionSlot, Effect::ProposeSeal { hold: Index(3), compaction: None }]);
+    assert_eq!(
+        effects[2..],
+        [Effect::ReleaseCompactionSlot, Effect::ProposeSeal { hold: RaftIndex(3), compaction: None }]
+    );
 }
 
 #[test]
 fn seals_complete_one_at_a_time_in_log_order() {
     let mut fixture = Fixture::at(Snapshot);
-    assert_eq!(fixture.step(applied(Index(11), false)), []);
-    assert_eq!(fixture.step(Event::SegmentWritten { through: Index(11), compact: false }), []);
+    assert_eq!(fixture.step(applied(RaftIndex(11), false)), []);
+    assert_eq!(fixture.step(Event::SegmentWritten { through: RaftIndex(11), compact: false }), []);
     assert_eq!(fixture.step(Event::SnapshotWritten { through: THROUGH }), completion(THROUGH, 7));
     assert_eq!(fixture.step(Event::Resumed), [Effect::Dispatch(Segment)]);
-    assert!(fixture.lifecycle.awaits(Index(11), Segment));
+    assert!(fixture.lifecycle.awaits(RaftIndex(11), Segment));
     assert_eq!(fixture.step(Event::SnapshotWritten { through: THROUGH }), [], "a duplicate");
 }
 
@@ -449,13 +452,13 @@ fn the_metadata_group_snapshots_by_entry_count_and_never_proposes_a_seal() {
     let mut fixture = Fixture::leader();
     fixture.lifecycle.options.has_records = false;
     assert_eq!(fixture.step(REQUEST), trim(5, 3));
-    let through = Index(5_000);
-    fixture.context.progress.sealed = Index(through.0 - limits::METADATA_ENTRIES_PER_SNAPSHOT);
-    fixture.context.progress.applied = Index(through.0 - 1);
+    let through = RaftIndex(5_000);
+    fixture.context.progress.sealed = RaftIndex(through.0 - limits::METADATA_ENTRIES_PER_SNAPSHOT);
+    fixture.context.progress.applied = RaftIndex(through.0 - 1);
     assert_eq!(fixture.step(Event::MetadataApplied), []);
     fixture.context.progress.applied = through;
     assert_eq!(fixture.step(Event::MetadataApplied), [Effect::CaptureMetadata, Effect::Dispatch(Snapshot)]);
-    fixture.context.progress.applied = Index(through.0 + 1);
+    fixture.context.progress.applied = RaftIndex(through.0 + 1);
     assert_eq!(fixture.step(Event::MetadataApplied), [], "one snapshot at a time");
     let trimmed = through.0 - limits::METADATA_ENTRIES_KEPT;
     assert_eq!(fixture.step(Event::SnapshotWritten { through }), completion(through, trimmed));

@@ -54,7 +54,7 @@ fn repair_segment(disk: &LossyDisk, peer: &LossyDisk, theirs: &SegmentMeta) -> R
 }
 
 /// Scrubs a segment in chunks of `piece` bytes.
-fn scrub(disk: &LossyDisk, meta: &SegmentMeta, piece: usize) -> Result<(), Damage> {
+fn scrub(disk: &LossyDisk, meta: &SegmentMeta, piece: usize) -> Result<(), FileDamage> {
     let mut read = start_scrub(disk, SHARD, meta).unwrap();
     loop {
         read = match read {
@@ -260,12 +260,12 @@ proptest! {
         if gone {
             corrupt(&disk, &path_of(&ours[1]), &Corruption::Gone);
         }
-        let file = disk.open(&snapshot::path(SHARD, Index(INDEX)), OpenMode::ReadWrite).unwrap();
+        let file = disk.open(&snapshot::path(SHARD, RaftIndex(INDEX)), OpenMode::ReadWrite).unwrap();
         file.write_at(0, &[&[0; 8_192]]).unwrap();
         file.sync().unwrap();
-        let position = snapshot::read(&peer, SHARD, Index(INDEX)).unwrap().snapshot.position;
+        let position = snapshot::read(&peer, SHARD, RaftIndex(INDEX)).unwrap().snapshot.position;
         let replace = || -> Result<RepairOutcome<()>, RepairError> {
-            let fits = fetch_replacement(&peer, &disk, &snapshot::name(Index(INDEX)))?;
+            let fits = fetch_replacement(&peer, &disk, &snapshot::name(RaftIndex(INDEX)))?;
             install_snapshot(&disk, SHARD, position, fits)
         };
         disk.power_off_after(after);

@@ -3,22 +3,22 @@
 use std::collections::BTreeMap;
 
 use millpond_base::limits::{BLOCK_DECOMPRESSED_BYTES_MAX, SEGMENT_INDEX_BYTES_MAX};
-use millpond_base::record::{Stream, Summary};
+use millpond_base::record::{RecordsSummary, Stream};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::HEADER_BYTES;
 
 /// The index entry of one block.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BlockEntry {
-    pub summary: Summary,
+pub struct BlockIndexEntry {
+    pub summary: RecordsSummary,
     pub(super) position: u64,
     pub(super) len: u32,
     pub(super) sum: u64,
     pub(super) streams: Box<[u32]>,
 }
 
-impl BlockEntry {
+impl BlockIndexEntry {
     /// Returns the block's size on disk.
     pub fn bytes(&self) -> u32 {
         self.len
@@ -33,7 +33,7 @@ pub(super) fn index_sum(header: &[u8], index: &[u8], footer: &[u8]) -> u128 {
     hash.digest128()
 }
 
-pub(super) fn encode_index(streams: &BTreeMap<Stream, u32>, blocks: &[BlockEntry]) -> Vec<u8> {
+pub(super) fn encode_index(streams: &BTreeMap<Stream, u32>, blocks: &[BlockIndexEntry]) -> Vec<u8> {
     let mut by_id: Vec<(&u32, &Stream)> = streams.iter().map(|(stream, id)| (id, stream)).collect();
     by_id.sort_unstable();
     let mut index = Vec::new();
@@ -63,7 +63,7 @@ pub(super) fn encode_index(streams: &BTreeMap<Stream, u32>, blocks: &[BlockEntry
 }
 
 /// Decodes an index into streams and blocks. `end` is the index's position in the file, where the last block must end.
-pub(super) fn decode_index(index: &[u8], end: u64) -> Option<(Vec<Stream>, Vec<BlockEntry>)> {
+pub(super) fn decode_index(index: &[u8], end: u64) -> Option<(Vec<Stream>, Vec<BlockIndexEntry>)> {
     let mut rest = index;
     let mut streams = Vec::new();
     for _ in 0..take_u32(&mut rest)? {
@@ -75,7 +75,7 @@ pub(super) fn decode_index(index: &[u8], end: u64) -> Option<(Vec<Stream>, Vec<B
         let at = take_u64(&mut rest)?;
         let len = take_u32(&mut rest)?;
         let sum = take_u64(&mut rest)?;
-        let summary = Summary {
+        let summary = RecordsSummary {
             first_offset: take_u64(&mut rest)?,
             last_offset: take_u64(&mut rest)?,
             rows: take_u64(&mut rest)?,
@@ -91,7 +91,7 @@ pub(super) fn decode_index(index: &[u8], end: u64) -> Option<(Vec<Stream>, Vec<B
         for _ in 0..take_u32(&mut rest)? {
             ids.push(take_u32(&mut rest).filter(|id| (*id as usize) < streams.len())?);
         }
-        blocks.push(BlockEntry { summary, position: at, len, sum, streams: ids.into() });
+        blocks.push(BlockIndexEntry { summary, position: at, len, sum, streams: ids.into() });
     }
     (rest.is_empty() && position == end).then_some((streams, blocks))
 }

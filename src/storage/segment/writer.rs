@@ -8,10 +8,10 @@ use millpond_base::entry::SegmentMeta;
 use millpond_base::id::{Offset, ShardId};
 use millpond_base::limits::BLOCK_DECOMPRESSED_BYTES_MAX;
 use millpond_base::mutant;
-use millpond_base::record::{Stream, Summary};
+use millpond_base::record::{RecordsSummary, Stream};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use super::index::{BlockEntry, encode_index, index_sum};
+use super::index::{BlockIndexEntry, encode_index, index_sum};
 use super::{FOOTER_BYTES, HEADER_BYTES, MAGIC, MAGIC_END, SegmentError, VERSION, failed, shard_dir, unfinished};
 use crate::disk::{Disk, DiskFile, OpenMode, is_sync_due, remove_if_exists};
 
@@ -26,7 +26,7 @@ pub struct SegmentWriter<'a> {
     position: u64,
     hash: Box<Xxh3Debug>,
     streams: BTreeMap<Stream, u32>,
-    blocks: Vec<BlockEntry>,
+    blocks: Vec<BlockIndexEntry>,
 }
 
 /// Wraps the running hash of the file, which does not implement `Debug`.
@@ -73,7 +73,7 @@ impl<'a> SegmentWriter<'a> {
     ///
     /// # Panics
     /// Panics if the block exceeds the maximum block size.
-    pub fn push(&mut self, block: &[u8], summary: Summary, streams: &[Stream]) -> Result<(), SegmentError> {
+    pub fn push(&mut self, block: &[u8], summary: RecordsSummary, streams: &[Stream]) -> Result<(), SegmentError> {
         assert!(block.len() <= BLOCK_DECOMPRESSED_BYTES_MAX, "the block is too large: {} bytes", block.len());
         let position = self.position;
         assert_eq!(position, self.blocks_end(), "the blocks of a segment must be contiguous");
@@ -91,7 +91,7 @@ impl<'a> SegmentWriter<'a> {
             .collect();
         ids.sort_unstable();
         let len = u32::try_from(block.len()).expect("asserted above");
-        self.blocks.push(BlockEntry { summary, position, len, sum: xxh3_64(block), streams: ids.into() });
+        self.blocks.push(BlockIndexEntry { summary, position, len, sum: xxh3_64(block), streams: ids.into() });
         Ok(())
     }
 

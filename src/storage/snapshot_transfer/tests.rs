@@ -3,7 +3,7 @@
 use millpond_base::entry::ShardSnapshot;
 use millpond_base::id::{Offset, Term};
 use millpond_base::label::Labels;
-use millpond_base::record::{Stream, Summary};
+use millpond_base::record::{RecordsSummary, Stream};
 use proptest::prelude::*;
 
 use super::*;
@@ -15,7 +15,7 @@ const SHARD: ShardId = ShardId(3);
 /// Seals ten records starting at offset `at * 10`. Their digest does not depend on `bytes`.
 pub(crate) fn seal(disk: &LossyDisk, shard: ShardId, at: u64, bytes: &[u8]) -> SegmentMeta {
     let mut writer = SegmentWriter::create(disk, shard, Offset(at * 10)).unwrap();
-    let summary = Summary {
+    let summary = RecordsSummary {
         first_offset: at * 10,
         last_offset: at * 10 + 9,
         rows: 10,
@@ -32,7 +32,7 @@ pub(crate) fn seal(disk: &LossyDisk, shard: ShardId, at: u64, bytes: &[u8]) -> S
 pub(crate) fn write_snapshot(disk: &LossyDisk, shard: ShardId, index: u64, segments: &[SegmentMeta]) {
     let snapshot = ShardSnapshot {
         shard,
-        position: Position { index: Index(index), term: Term(2) },
+        position: RaftPosition { index: RaftIndex(index), term: Term(2) },
         first_offset: Offset(0),
         next_offset: Offset(segments.len() as u64 * 10),
         time: 9,
@@ -82,7 +82,7 @@ fn transfer(
 }
 
 /// Verifies the newest snapshot and all its segments, and returns its index.
-fn readable(disk: &LossyDisk) -> Option<Index> {
+fn readable(disk: &LossyDisk) -> Option<RaftIndex> {
     let latest = snapshot::latest(disk, SHARD).unwrap();
     assert!(latest.damaged.is_empty(), "{:?}", latest.damaged);
     let snapshot = latest.newest?.snapshot;
@@ -99,9 +99,9 @@ fn an_installed_snapshot_is_identical_to_the_source() {
     let incoming = transfer(&source, &target, &[], &[]).unwrap();
     assert_eq!(readable(&target), None, "nothing is installed yet");
     let arrived = InstalledSnapshot { position: incoming.position, conf: Bytes::from_static(b"conf") };
-    assert_eq!(install(&target, &incoming).unwrap(), InstallOutcome::Done(arrived));
+    assert_eq!(install(&target, &incoming).unwrap(), SnapshotInstallOutcome::Done(arrived));
     target.crash();
-    assert_eq!(readable(&target), Some(Index(40)));
+    assert_eq!(readable(&target), Some(RaftIndex(40)));
     for name in &incoming.part_files {
         assert_eq!(bytes_of(&target, name), bytes_of(&source, name));
     }
@@ -115,19 +115,19 @@ fn an_incomplete_or_mismatched_transfer_changes_nothing() {
     let before = list_local(&target, SHARD).unwrap();
     let mut more = incoming.clone();
     more.segments.push(SegmentMeta { from: Offset(30), to: Offset(39), ..more.segments[0] });
-    assert!(matches!(install(&target, &more).unwrap(), InstallOutcome::MissingFile(_)));
+    assert!(matches!(install(&target, &more).unwrap(), SnapshotInstallOutcome::MissingFile(_)));
     let mut fewer = incoming.clone();
     fewer.segments.pop();
-    assert!(matches!(install(&target, &fewer).unwrap(), InstallOutcome::Mismatch(_)));
+    assert!(matches!(install(&target, &fewer).unwrap(), SnapshotInstallOutcome::Mismatch(_)));
     let mut newer = incoming.clone();
     newer.position.term = Term(3);
-    assert!(matches!(install(&target, &newer).unwrap(), InstallOutcome::Mismatch(_)));
-    let part = format!("{}{PART_SUFFIX}", snapshot::path(SHARD, Index(40)));
+    assert!(matches!(install(&target, &newer).unwrap(), SnapshotInstallOutcome::Mismatch(_)));
+    let part = format!("{}{PART_SUFFIX}", snapshot::path(SHARD, RaftIndex(40)));
     target.flip_bit(&part, 0, 1);
-    assert!(matches!(install(&target, &incoming).unwrap(), InstallOutcome::Mismatch(_)));
+    assert!(matches!(install(&target, &incoming).unwrap(), SnapshotInstallOutcome::Mismatch(_)));
     assert_eq!(list_local(&target, SHARD).unwrap(), before);
     target.remove(&part).unwrap();
-    assert!(matches!(install(&target, &incoming).unwrap(), InstallOutcome::MissingFile(_)));
+    assert!(matches!(install(&target, &incoming).unwrap(), SnapshotInstallOutcome::MissingFile(_)));
 }
 
 #[test]
@@ -136,17 +136,17 @@ fn a_local_segment_with_a_different_encoding_is_kept_and_referenced() {
     let own = list_local(&target, SHARD).unwrap().segments;
     let incoming = transfer(&source, &target, &[], &own).unwrap();
     assert_eq!(incoming.part_files.len(), 2);
-    assert!(matches!(install(&target, &incoming).unwrap(), InstallOutcome::Done(_)));
-    assert_eq!(readable(&target), Some(Index(40)));
+    assert!(matches!(install(&target, &incoming).unwrap(), SnapshotInstallOutcome::Done(_)));
+    assert_eq!(readable(&target), Some(RaftIndex(40)));
     let now = list_local(&target, SHARD).unwrap().segments;
     assert_eq!(now, [own[0], own[1], incoming.segments[2]]);
-    let stored = snapshot::read(&target, SHARD, Index(40)).unwrap();
+    let stored = snapshot::read(&target, SHARD, RaftIndex(40)).unwrap();
     assert_eq!((stored.snapshot.keys.len(), stored.conf), (1, Bytes::from_static(b"conf")));
 }
 
 /// Performs the cleanup of a replica that starts from the installed state and then writes a snapshot.
 fn clean(disk: &dyn Disk, segments: &[SegmentMeta]) -> Result<(), Box<dyn std::error::Error>> {
-    snapshot::remove_older(disk, SHARD, Index(40))?;
+    snapshot::remove_older(disk, SHARD, RaftIndex(40))?;
     Ok(remove_unregistered(disk, SHARD, segments)?)
 }
 
@@ -157,13 +157,13 @@ fn cleanup_after_an_install_removes_only_obsolete_files() {
     let here = describe_newest(&source, SHARD).unwrap().unwrap().segments[..2].to_vec();
     let incoming = transfer(&source, &target, &here, &[]).unwrap();
     append(&target, SHARD, "left", 6, 0, b"over").unwrap();
-    assert!(matches!(install(&target, &incoming).unwrap(), InstallOutcome::Done(_)));
+    assert!(matches!(install(&target, &incoming).unwrap(), SnapshotInstallOutcome::Done(_)));
     let files = list_local(&target, SHARD).unwrap().files;
     assert!(files.contains_key(&stray.name()) && !files.contains_key("left.part"), "{files:?}");
     clean(&target, &incoming.segments).unwrap();
-    let named = incoming.segments.iter().map(SegmentMeta::name).chain([snapshot::name(Index(40))]);
+    let named = incoming.segments.iter().map(SegmentMeta::name).chain([snapshot::name(RaftIndex(40))]);
     assert_eq!(list_local(&target, SHARD).unwrap().files.into_keys().collect::<BTreeSet<_>>(), named.collect());
-    assert_eq!(readable(&target), Some(Index(40)));
+    assert_eq!(readable(&target), Some(RaftIndex(40)));
 }
 
 #[test]
@@ -198,10 +198,10 @@ fn a_part_file_is_deleted_if_its_sync_fails() {
 fn a_source_detects_missing_files() {
     let disk = state(1, 40, 3, 1);
     let newest = describe_newest(&disk, SHARD).unwrap().unwrap();
-    assert!(all_files_exist(&disk, SHARD, Index(40), &newest.segments).unwrap());
-    assert!(!all_files_exist(&disk, SHARD, Index(41), &newest.segments).unwrap());
+    assert!(all_files_exist(&disk, SHARD, RaftIndex(40), &newest.segments).unwrap());
+    assert!(!all_files_exist(&disk, SHARD, RaftIndex(41), &newest.segments).unwrap());
     disk.remove(&format!("{}/{}", shard_dir(SHARD), newest.segments[1].name())).unwrap();
-    assert!(!all_files_exist(&disk, SHARD, Index(40), &newest.segments).unwrap());
+    assert!(!all_files_exist(&disk, SHARD, RaftIndex(40), &newest.segments).unwrap());
 }
 
 proptest! {
@@ -223,17 +223,17 @@ proptest! {
         target.crash();
         let found = readable(&target);
         match installed {
-            Ok(InstallOutcome::Done(_)) => prop_assert_eq!(found, Some(Index(40))),
-            Ok(InstallOutcome::MissingFile(_) | InstallOutcome::Mismatch(_)) => prop_assert!(false, "the transfer was complete and valid"),
-            Err(_) => prop_assert!(matches!(found, Some(Index(30 | 40)))),
+            Ok(SnapshotInstallOutcome::Done(_)) => prop_assert_eq!(found, Some(RaftIndex(40))),
+            Ok(SnapshotInstallOutcome::MissingFile(_) | SnapshotInstallOutcome::Mismatch(_)) => prop_assert!(false, "the transfer was complete and valid"),
+            Err(_) => prop_assert!(matches!(found, Some(RaftIndex(30 | 40)))),
         }
         // Leftovers of the crash must not block the next attempt.
         let incoming = transfer(&source, &target, &here, &own).unwrap();
-        prop_assert!(matches!(install(&target, &incoming).unwrap(), InstallOutcome::Done(_)));
-        let named = snapshot::read(&target, SHARD, Index(40)).unwrap().snapshot.segments;
+        prop_assert!(matches!(install(&target, &incoming).unwrap(), SnapshotInstallOutcome::Done(_)));
+        let named = snapshot::read(&target, SHARD, RaftIndex(40)).unwrap().snapshot.segments;
         target.power_off_after(after % 8);
         let _ = clean(&target, &named);
         target.crash();
-        prop_assert_eq!(readable(&target), Some(Index(40)));
+        prop_assert_eq!(readable(&target), Some(RaftIndex(40)));
     }
 }

@@ -1,7 +1,7 @@
 //! Errors in transfer messages from another node.
 
 use millpond_base::class::ErrorClass;
-use millpond_base::versioned::VersionedError;
+use millpond_base::versioned::VersionedDecodeError;
 use thiserror::Error;
 
 use super::wire::VERSION;
@@ -36,11 +36,11 @@ impl TransferError {
     }
 }
 
-impl From<VersionedError> for TransferError {
-    fn from(error: VersionedError) -> Self {
+impl From<VersionedDecodeError> for TransferError {
+    fn from(error: VersionedDecodeError) -> Self {
         match error {
-            VersionedError::Version { found, .. } => Self::Version { found },
-            VersionedError::Undecodable(source) => Self::Decode(source),
+            VersionedDecodeError::Version { found, .. } => Self::Version { found },
+            VersionedDecodeError::Undecodable(source) => Self::Decode(source),
         }
     }
 }

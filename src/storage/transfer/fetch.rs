@@ -19,16 +19,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millpond_base::entry::SegmentMeta;
-use millpond_base::id::{Index, NodeId, ShardId};
+use millpond_base::id::{NodeId, RaftIndex, ShardId};
 use millpond_base::limits::{
     TRANSFER_CHUNK_BYTES, TRANSFER_CHUNKS_IN_FLIGHT, TRANSFER_RETRY, TRANSFER_ROUNDS_MAX, TRANSFER_SOURCES_MAX,
 };
 use millpond_base::mutant;
 
-use super::plan::{FetchPlan, FileAction, LocalFile, LocalMatch, PartialFile, TargetFile};
+use super::plan::{FetchPlan, FileFetchAction, FileToFetch, LocalFile, LocalFileMatch, PartialFile};
 use super::wire::{ChunkRequest, SnapshotFile, SnapshotManifest};
 use crate::snapshot_transfer::{
-    FileChecksum, InstallOutcome, InstalledSnapshot, LocalFiles, PART_SUFFIX, ReceivedSnapshot,
+    FileChecksum, InstalledSnapshot, LocalShardFiles, PART_SUFFIX, ReceivedSnapshot, SnapshotInstallOutcome,
 };
 
 /// An input to a [`SnapshotTransfer`]. `ticket` identifies the effect that the event completes, and events with stale tickets are ignored. A `String`
@@ -42,7 +42,7 @@ pub enum Event {
     /// A chunk of a file, in response to `Effect::RequestChunk`.
     Chunk { ticket: u64, outcome: Result<Bytes, FetchFailure> },
     /// The local files of the shard, in response to `Effect::ListLocal`.
-    Listed { ticket: u64, outcome: Result<LocalFiles, String> },
+    Listed { ticket: u64, outcome: Result<LocalShardFiles, String> },
     /// The result of writing a chunk to disk for `Effect::Append`.
     Appended { ticket: u64, outcome: Result<(), String> },
     /// A local file's length and hash, in response to `Effect::Checksum`.
@@ -52,7 +52,7 @@ pub enum Event {
         outcome: Result<Option<FileChecksum>, String>,
     },
     /// The result of installing the fetched snapshot for `Effect::Install`.
-    Installed { ticket: u64, outcome: Result<InstallOutcome, String> },
+    Installed { ticket: u64, outcome: Result<SnapshotInstallOutcome, String> },
 }
 
 /// The reason that a request to the node that serves a snapshot failed.
@@ -114,7 +114,7 @@ pub struct FetchProgress {
 
 /// A disk operation in progress.
 #[derive(Debug)]
-enum DiskJob {
+enum TransferDiskJob {
     ListLocal,
     Append { bytes: u64 },
     Checksum { name: String },
@@ -123,7 +123,7 @@ enum DiskJob {
 
 /// An outstanding request to a source.
 #[derive(Debug)]
-enum PendingRequest {
+enum PendingSourceRequest {
     Manifest,
     Chunk { offset: u64, length: u32 },
 }
@@ -132,7 +132,7 @@ enum PendingRequest {
 #[derive(Debug)]
 pub struct SnapshotTransfer {
     shard: ShardId,
-    at_least: Index,
+    at_least: RaftIndex,
     sources: Vec<NodeId>,
     now: Duration,
     /// The number of times that the transfer has moved on to another source node. It selects the current one, round-robin.
@@ -148,8 +148,8 @@ pub struct SnapshotTransfer {
     parts: BTreeMap<String, PartialFile>,
     local_segments: BTreeMap<String, SegmentMeta>,
     plan: Option<FetchPlan>,
-    job: Option<(u64, DiskJob)>,
-    calls: BTreeMap<u64, PendingRequest>,
+    job: Option<(u64, TransferDiskJob)>,
+    calls: BTreeMap<u64, PendingSourceRequest>,
     /// A failure to handle once the current disk job ends.
     failed: Option<FetchFailure>,
     finished: bool,
@@ -161,7 +161,7 @@ impl SnapshotTransfer {
     /// # Panics
     /// Panics if `sources` is empty or longer than `TRANSFER_SOURCES_MAX`.
     #[must_use]
-    pub fn new(shard: ShardId, at_least: Index, sources: Vec<NodeId>) -> Self {
+    pub fn new(shard: ShardId, at_least: RaftIndex, sources: Vec<NodeId>) -> Self {
         assert!((1..=TRANSFER_SOURCES_MAX).contains(&sources.len()), "invalid number of sources: {}", sources.len());
         Self {
             shard,
@@ -199,7 +199,7 @@ impl SnapshotTransfer {
                 }
             }
             Event::Chunk { ticket, outcome } => {
-                if let Some(PendingRequest::Chunk { offset, length }) = self.calls.remove(&ticket) {
+                if let Some(PendingSourceRequest::Chunk { offset, length }) = self.calls.remove(&ticket) {
                     self.on_chunk(offset, length, outcome);
                 }
             }
@@ -212,7 +212,7 @@ impl SnapshotTransfer {
                 }
             }
             Event::Appended { ticket, outcome } => {
-                if let Some(DiskJob::Append { bytes }) = self.take_job(ticket) {
+                if let Some(TransferDiskJob::Append { bytes }) = self.take_job(ticket) {
                     match outcome {
                         Ok(()) => self.on_appended(bytes),
                         Err(why) => self.give_up(why, effects),
@@ -220,7 +220,7 @@ impl SnapshotTransfer {
                 }
             }
             Event::Checksummed { ticket, outcome } => {
-                if let Some(DiskJob::Checksum { name }) = self.take_job(ticket) {
+                if let Some(TransferDiskJob::Checksum { name }) = self.take_job(ticket) {
                     match outcome {
                         Ok(found) => self.on_checksummed(&name, found),
                         Err(why) => self.give_up(why, effects),
@@ -262,11 +262,11 @@ impl SnapshotTransfer {
     }
 
     /// Takes the current disk job if `ticket` matches it.
-    fn take_job(&mut self, ticket: u64) -> Option<DiskJob> {
+    fn take_job(&mut self, ticket: u64) -> Option<TransferDiskJob> {
         self.job.take_if(|(waited, _)| *waited == ticket).map(|(_, job)| job)
     }
 
-    fn listed(&mut self, local: LocalFiles) {
+    fn listed(&mut self, local: LocalShardFiles) {
         self.listed = true;
         self.local_segments = local.segments.into_iter().map(|meta| (meta.name(), meta)).collect();
         (self.local_files, self.parts) = (BTreeMap::new(), BTreeMap::new());
@@ -347,18 +347,18 @@ impl SnapshotTransfer {
         }
     }
 
-    fn on_installed(&mut self, outcome: Result<InstallOutcome, String>, effects: &mut Vec<Effect>) {
+    fn on_installed(&mut self, outcome: Result<SnapshotInstallOutcome, String>, effects: &mut Vec<Effect>) {
         match outcome {
-            Ok(InstallOutcome::Done(arrived)) => {
+            Ok(SnapshotInstallOutcome::Done(arrived)) => {
                 assert!(arrived.position.index >= self.at_least, "the installed snapshot is older than required");
                 self.finished = true;
                 effects.push(Effect::Completed(arrived));
             }
-            Ok(InstallOutcome::MissingFile(name)) => {
+            Ok(SnapshotInstallOutcome::MissingFile(name)) => {
                 self.listed = false;
                 self.fail(FetchFailure::Gone(format!("{name} disappeared before it was installed")));
             }
-            Ok(InstallOutcome::Mismatch(why)) => {
+            Ok(SnapshotInstallOutcome::Mismatch(why)) => {
                 if let Some(plan) = &self.plan {
                     self.parts.remove(&plan.name(SnapshotFile::Snapshot));
                     self.local_files.remove(&plan.name(SnapshotFile::Snapshot));
@@ -428,13 +428,13 @@ impl SnapshotTransfer {
         self.backoff_until = None;
         if !self.listed {
             if self.job.is_none() {
-                let ticket = self.start_job(DiskJob::ListLocal);
+                let ticket = self.start_job(TransferDiskJob::ListLocal);
                 effects.push(Effect::ListLocal { ticket });
             }
         } else if self.plan.is_none() {
             if self.calls.is_empty() {
                 let ticket = self.ticket();
-                self.calls.insert(ticket, PendingRequest::Manifest);
+                self.calls.insert(ticket, PendingSourceRequest::Manifest);
                 effects.push(Effect::RequestManifest { ticket, source: self.source() });
             }
         } else {
@@ -442,7 +442,7 @@ impl SnapshotTransfer {
         }
     }
 
-    fn start_job(&mut self, job: DiskJob) -> u64 {
+    fn start_job(&mut self, job: TransferDiskJob) -> u64 {
         assert!(self.job.is_none(), "only one disk job may run at a time");
         let ticket = self.ticket();
         self.job = Some((ticket, job));
@@ -455,7 +455,7 @@ impl SnapshotTransfer {
             let Some(target) = plan.target(plan.at) else {
                 if self.job.is_none() {
                     let incoming = Box::new(self.incoming());
-                    let ticket = self.start_job(DiskJob::Install);
+                    let ticket = self.start_job(TransferDiskJob::Install);
                     effects.push(Effect::Install { ticket, incoming });
                 }
                 return;
@@ -467,20 +467,20 @@ impl SnapshotTransfer {
                 self.parts.get(&name),
                 &name,
             ) {
-                FileAction::Nothing => {
+                FileFetchAction::Nothing => {
                     let is_drained = self.calls.is_empty() && plan.received.is_empty();
                     assert!(is_drained, "{name} is complete, but some of its chunks are still pending");
                     plan.at += 1;
                     plan.bytes.0 = plan.bytes.0.saturating_add(target.expected.bytes);
                 }
-                FileAction::Checksum(name) => {
+                FileFetchAction::Checksum(name) => {
                     if self.job.is_none() {
-                        let ticket = self.start_job(DiskJob::Checksum { name: name.clone() });
+                        let ticket = self.start_job(TransferDiskJob::Checksum { name: name.clone() });
                         effects.push(Effect::Checksum { ticket, name });
                     }
                     return;
                 }
-                FileAction::FetchFrom(from) => {
+                FileFetchAction::FetchFrom(from) => {
                     if from == 0 && self.job.is_none() {
                         // Any existing partial file is unusable. The first chunk recreates it.
                         self.parts.remove(&name);
@@ -493,7 +493,7 @@ impl SnapshotTransfer {
     }
 
     /// Requests chunks of a file that is on disk up to offset `from`, and writes the next chunk if it has arrived.
-    fn fetch_file(&mut self, target: &TargetFile, name: String, from: u64, effects: &mut Vec<Effect>) {
+    fn fetch_file(&mut self, target: &FileToFetch, name: String, from: u64, effects: &mut Vec<Effect>) {
         let Some(plan) = &mut self.plan else { return };
         if self.calls.is_empty() && plan.received.is_empty() && self.job.is_none() {
             plan.requested = from;
@@ -509,14 +509,14 @@ impl SnapshotTransfer {
             plan.requested += u64::from(length);
             self.tickets += 1;
             let (ticket, source) = (self.tickets, plan.source);
-            self.calls.insert(ticket, PendingRequest::Chunk { offset, length });
+            self.calls.insert(ticket, PendingSourceRequest::Chunk { offset, length });
             let request = ChunkRequest { shard: self.shard, lease, file: target.file, offset, length };
             effects.push(Effect::RequestChunk { ticket, source, request });
         }
         if self.job.is_none()
             && let Some(chunk_data) = plan.received.remove(&from)
         {
-            let ticket = self.start_job(DiskJob::Append { bytes: chunk_data.len() as u64 });
+            let ticket = self.start_job(TransferDiskJob::Append { bytes: chunk_data.len() as u64 });
             effects.push(Effect::Append { ticket, name, bytes: target.expected.bytes, offset: from, chunk_data });
         }
     }
@@ -528,8 +528,8 @@ impl SnapshotTransfer {
         for target in (0..plan.files()).filter_map(|at| plan.target(at)) {
             let name = plan.name(target.file);
             match target.local_match(self.local_files.get(&name), self.local_segments.get(&name)) {
-                Some(LocalMatch::Identical) => {}
-                Some(LocalMatch::Equivalent(meta)) => kept_segments.push(meta),
+                Some(LocalFileMatch::Identical) => {}
+                Some(LocalFileMatch::Equivalent(meta)) => kept_segments.push(meta),
                 None => {
                     let verified = self.parts.get(&name).and_then(|part| part.hash);
                     assert_eq!(verified, Some(target.expected.hash), "{name} must be verified before it is installed");

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use millpond_base::entry::{SegmentMeta, segment_offsets};
-use millpond_base::id::{Index, NodeId, Offset, ShardId};
+use millpond_base::id::{NodeId, Offset, RaftIndex, ShardId};
 use millpond_base::limits::{TRANSFER_LEASE, TRANSFER_LEASE_AFTER_REMOVAL, TRANSFER_LEASES_MAX};
 
 use super::wire::SnapshotFile;
@@ -22,11 +22,11 @@ pub enum LeasePurpose {
 }
 
 #[derive(Clone, Debug)]
-struct Lease {
+struct SnapshotLease {
     holder: NodeId,
     purpose: LeasePurpose,
     shard: ShardId,
-    index: Index,
+    index: RaftIndex,
     segments: BTreeSet<(Offset, Offset)>,
     until: Duration,
 }
@@ -36,12 +36,12 @@ struct Lease {
 ///
 /// Invariant: there are at most `TRANSFER_LEASES_MAX`, and at most one per holder, purpose and shard.
 #[derive(Clone, Debug)]
-pub struct Leases {
-    leases: BTreeMap<u64, Lease>,
+pub struct SnapshotLeases {
+    leases: BTreeMap<u64, SnapshotLease>,
     last_number: u64,
 }
 
-impl Leases {
+impl SnapshotLeases {
     /// Creates an empty set whose lease numbers start above `first`. If each run of the node starts above all numbers of the previous run,
     /// an old lease is never mistaken for a new one.
     #[must_use]
@@ -57,18 +57,20 @@ impl Leases {
         holder: NodeId,
         purpose: LeasePurpose,
         shard: ShardId,
-        index: Index,
+        index: RaftIndex,
         segments: &[SegmentMeta],
     ) -> Option<u64> {
-        let replaced = |lease: &Lease| (lease.holder, lease.purpose, lease.shard) == (holder, purpose, shard);
+        let replaced = |lease: &SnapshotLease| (lease.holder, lease.purpose, lease.shard) == (holder, purpose, shard);
         self.leases.retain(|_, lease| lease.until > now && !replaced(lease));
         if self.leases.len() >= TRANSFER_LEASES_MAX {
             return None;
         }
         self.last_number = self.last_number.wrapping_add(1);
         let segments = segments.iter().map(|meta| (meta.from, meta.to)).collect();
-        self.leases
-            .insert(self.last_number, Lease { holder, purpose, shard, index, segments, until: now + TRANSFER_LEASE });
+        self.leases.insert(
+            self.last_number,
+            SnapshotLease { holder, purpose, shard, index, segments, until: now + TRANSFER_LEASE },
+        );
         Some(self.last_number)
     }
 
@@ -144,18 +146,20 @@ mod tests {
 
     #[test]
     fn a_lease_protects_only_its_own_files_until_it_expires() {
-        let mut leases = Leases::new(7);
+        let mut leases = SnapshotLeases::new(7);
         let (one, other) = (meta(0, 9), meta(10, 19));
         let mut now = Duration::from_secs(3);
-        let lease = leases.grant(now, NODE, LeasePurpose::Replica, SHARD, Index(5), &[one]).unwrap();
+        let lease = leases.grant(now, NODE, LeasePurpose::Replica, SHARD, RaftIndex(5), &[one]).unwrap();
         let file = SnapshotFile::Segment { from: one.from, to: one.to };
         for _ in 0..5 {
             now += TRANSFER_LEASE / 2;
             assert_eq!(leases.renew(now, NODE, lease, SHARD, file), Some(path_of(&one)));
         }
-        assert!(leases.is_leased(now, &path_of(&one)) && leases.is_leased(now, &snapshot::path(SHARD, Index(5))));
-        assert!(!leases.is_leased(now, &path_of(&other)) && !leases.is_leased(now, &snapshot::path(SHARD, Index(4))));
-        let elsewhere = [snapshot::path(ShardId(5), Index(5)), one.name(), format!("{}.tmp", path_of(&one))];
+        assert!(leases.is_leased(now, &path_of(&one)) && leases.is_leased(now, &snapshot::path(SHARD, RaftIndex(5))));
+        assert!(
+            !leases.is_leased(now, &path_of(&other)) && !leases.is_leased(now, &snapshot::path(SHARD, RaftIndex(4)))
+        );
+        let elsewhere = [snapshot::path(ShardId(5), RaftIndex(5)), one.name(), format!("{}.tmp", path_of(&one))];
         assert!(elsewhere.iter().all(|path| !leases.is_leased(now, path)));
         now += TRANSFER_LEASE;
         assert!(!leases.is_leased(now, &path_of(&one)));
@@ -164,10 +168,10 @@ mod tests {
 
     #[test]
     fn a_lease_is_valid_only_for_its_holder_shard_and_files() {
-        let mut leases = Leases::new(0);
+        let mut leases = SnapshotLeases::new(0);
         let now = Duration::ZERO;
-        let lease = leases.grant(now, NODE, LeasePurpose::Replica, SHARD, Index(5), &[meta(0, 9)]).unwrap();
-        let path = snapshot::path(SHARD, Index(5));
+        let lease = leases.grant(now, NODE, LeasePurpose::Replica, SHARD, RaftIndex(5), &[meta(0, 9)]).unwrap();
+        let path = snapshot::path(SHARD, RaftIndex(5));
         assert_eq!(leases.renew(now, NODE, lease, SHARD, SnapshotFile::Snapshot), Some(path));
         assert_eq!(leases.renew(now, NodeId(3), lease, SHARD, SnapshotFile::Snapshot), None);
         assert_eq!(leases.renew(now, NODE, lease, ShardId(5), SnapshotFile::Snapshot), None);
@@ -178,14 +182,14 @@ mod tests {
 
     #[test]
     fn a_new_lease_replaces_the_old_one_and_the_number_of_leases_is_bounded() {
-        let mut leases = Leases::new(0);
+        let mut leases = SnapshotLeases::new(0);
         let now = Duration::ZERO;
-        let first = leases.grant(now, NODE, LeasePurpose::Replica, SHARD, Index(5), &[]).unwrap();
-        let second = leases.grant(now, NODE, LeasePurpose::Replica, SHARD, Index(6), &[]).unwrap();
+        let first = leases.grant(now, NODE, LeasePurpose::Replica, SHARD, RaftIndex(5), &[]).unwrap();
+        let second = leases.grant(now, NODE, LeasePurpose::Replica, SHARD, RaftIndex(6), &[]).unwrap();
         assert!(first != second && leases.active(now) == 1);
-        assert!(!leases.is_leased(now, &snapshot::path(SHARD, Index(5))));
-        let backup = leases.grant(now, NODE, LeasePurpose::Backup, SHARD, Index(7), &[]).unwrap();
-        let path = snapshot::path(SHARD, Index(6));
+        assert!(!leases.is_leased(now, &snapshot::path(SHARD, RaftIndex(5))));
+        let backup = leases.grant(now, NODE, LeasePurpose::Backup, SHARD, RaftIndex(7), &[]).unwrap();
+        let path = snapshot::path(SHARD, RaftIndex(6));
         assert_eq!(
             leases.renew(now, NODE, second, SHARD, SnapshotFile::Snapshot),
             Some(path),
@@ -193,11 +197,11 @@ mod tests {
         );
         assert!(leases.renew(now, NODE, backup, SHARD, SnapshotFile::Snapshot).is_some());
         for shard in 0..TRANSFER_LEASES_MAX as u32 - 2 {
-            leases.grant(now, NodeId(9), LeasePurpose::Replica, ShardId(shard), Index(1), &[]).unwrap();
+            leases.grant(now, NodeId(9), LeasePurpose::Replica, ShardId(shard), RaftIndex(1), &[]).unwrap();
         }
-        assert_eq!(leases.grant(now, NodeId(10), LeasePurpose::Replica, SHARD, Index(1), &[]), None);
+        assert_eq!(leases.grant(now, NodeId(10), LeasePurpose::Replica, SHARD, RaftIndex(1), &[]), None);
         assert!(
-            leases.grant(now + TRANSFER_LEASE, NodeId(10), LeasePurpose::Replica, SHARD, Index(1), &[]).is_some(),
+            leases.grant(now + TRANSFER_LEASE, NodeId(10), LeasePurpose::Replica, SHARD, RaftIndex(1), &[]).is_some(),
             "the old leases have expired"
         );
         assert_eq!(leases.active(now + TRANSFER_LEASE), 1);
@@ -205,11 +209,11 @@ mod tests {
 
     #[test]
     fn only_active_leases_survive_the_removal_of_a_replica() {
-        let mut leases = Leases::new(0);
+        let mut leases = SnapshotLeases::new(0);
         let start = Duration::from_secs(1);
-        let idle = leases.grant(start, NODE, LeasePurpose::Replica, SHARD, Index(5), &[]).unwrap();
-        let asks = leases.grant(start, NodeId(3), LeasePurpose::Replica, SHARD, Index(5), &[]).unwrap();
-        leases.grant(start, NODE, LeasePurpose::Replica, ShardId(9), Index(1), &[]).unwrap();
+        let idle = leases.grant(start, NODE, LeasePurpose::Replica, SHARD, RaftIndex(5), &[]).unwrap();
+        let asks = leases.grant(start, NodeId(3), LeasePurpose::Replica, SHARD, RaftIndex(5), &[]).unwrap();
+        leases.grant(start, NODE, LeasePurpose::Replica, ShardId(9), RaftIndex(1), &[]).unwrap();
         leases.on_replica_removed(start, SHARD);
         assert_eq!(leases.active(start), 3, "a new lease does not count as idle");
         let now = start + TRANSFER_LEASE_AFTER_REMOVAL;
@@ -217,13 +221,16 @@ mod tests {
         leases.on_replica_removed(now, SHARD);
         assert_eq!(leases.renew(now, NODE, idle, SHARD, SnapshotFile::Snapshot), None);
         assert!(leases.renew(now, NodeId(3), asks, SHARD, SnapshotFile::Snapshot).is_some());
-        assert!(leases.is_leased(now, &snapshot::path(ShardId(9), Index(1))), "another shard's lease is not affected");
+        assert!(
+            leases.is_leased(now, &snapshot::path(ShardId(9), RaftIndex(1))),
+            "another shard's lease is not affected"
+        );
     }
 
     #[test]
     fn a_segment_file_has_the_same_name_as_in_its_manifest() {
         let meta = meta(12, 345);
-        assert_eq!(SnapshotFile::Segment { from: meta.from, to: meta.to }.name(Index(1)), meta.name());
+        assert_eq!(SnapshotFile::Segment { from: meta.from, to: meta.to }.name(RaftIndex(1)), meta.name());
         assert_eq!(segment_offsets(&meta.name()), Some((meta.from, meta.to)));
     }
 }

@@ -28,7 +28,7 @@ pub(super) struct PartialFile {
 
 /// A file that a snapshot transfer must obtain, with its expected length and hash.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct TargetFile {
+pub(super) struct FileToFetch {
     pub(super) file: SnapshotFile,
     pub(super) expected: FileChecksum,
     /// The sum of a segment's record digests. `None` for the snapshot file.
@@ -37,7 +37,7 @@ pub(super) struct TargetFile {
 
 /// The next step to obtain one file of a snapshot: nothing, hash the local file, or fetch from an offset.
 #[derive(Debug)]
-pub(super) enum FileAction {
+pub(super) enum FileFetchAction {
     Nothing,
     Checksum(String),
     FetchFrom(u64),
@@ -60,24 +60,24 @@ pub(super) struct FetchPlan {
 
 /// The way in which an existing local file satisfies a manifest entry.
 #[derive(Debug)]
-pub(super) enum LocalMatch {
+pub(super) enum LocalFileMatch {
     /// The local file is identical to the source node's file.
     Identical,
     /// The local segment is an intact, different encoding of the same records.
     Equivalent(SegmentMeta),
 }
 
-impl TargetFile {
+impl FileToFetch {
     /// Returns how an existing local file satisfies this target, if it does.
-    pub(super) fn local_match(&self, local: Option<&LocalFile>, own: Option<&SegmentMeta>) -> Option<LocalMatch> {
+    pub(super) fn local_match(&self, local: Option<&LocalFile>, own: Option<&SegmentMeta>) -> Option<LocalFileMatch> {
         let local = local?;
         let found = FileChecksum { bytes: local.bytes, hash: local.hash? };
         if found == self.expected {
-            return Some(LocalMatch::Identical);
+            return Some(LocalFileMatch::Identical);
         }
         let own = own.filter(|own| self.digest == Some(own.digest));
         own.filter(|own| found == FileChecksum { bytes: own.bytes, hash: own.hash })
-            .map(|own| LocalMatch::Equivalent(*own))
+            .map(|own| LocalFileMatch::Equivalent(*own))
     }
 
     /// Returns the next action for the file `name`.
@@ -87,16 +87,16 @@ impl TargetFile {
         own: Option<&SegmentMeta>,
         part: Option<&PartialFile>,
         name: &str,
-    ) -> FileAction {
+    ) -> FileFetchAction {
         if self.local_match(local, own).is_some() {
-            return FileAction::Nothing;
+            return FileFetchAction::Nothing;
         }
         let same_records = own.filter(|own| self.digest == Some(own.digest));
         let length_fits = |local: &LocalFile| {
             local.bytes == self.expected.bytes || same_records.is_some_and(|own| own.bytes == local.bytes)
         };
         if local.is_some_and(|local| local.hash.is_none() && length_fits(local)) {
-            return FileAction::Checksum(name.to_owned());
+            return FileFetchAction::Checksum(name.to_owned());
         }
         let usable = part.filter(|part| {
             part.bytes <= self.expected.bytes
@@ -104,10 +104,12 @@ impl TargetFile {
                 && part.hash.is_none_or(|hash| hash == self.expected.hash)
         });
         match usable {
-            None => FileAction::FetchFrom(0),
-            Some(part) if part.hash == Some(self.expected.hash) => FileAction::Nothing,
-            Some(part) if part.bytes == self.expected.bytes => FileAction::Checksum(format!("{name}{PART_SUFFIX}")),
-            Some(part) => FileAction::FetchFrom(part.bytes),
+            None => FileFetchAction::FetchFrom(0),
+            Some(part) if part.hash == Some(self.expected.hash) => FileFetchAction::Nothing,
+            Some(part) if part.bytes == self.expected.bytes => {
+                FileFetchAction::Checksum(format!("{name}{PART_SUFFIX}"))
+            }
+            Some(part) => FileFetchAction::FetchFrom(part.bytes),
         }
     }
 }
@@ -123,13 +125,13 @@ impl FetchPlan {
     }
 
     /// Returns the file at index `at`. The segments come first, then the snapshot.
-    pub(super) fn target(&self, at: usize) -> Option<TargetFile> {
+    pub(super) fn target(&self, at: usize) -> Option<FileToFetch> {
         if at == self.manifest.segments.len() {
-            return Some(TargetFile { file: SnapshotFile::Snapshot, expected: self.manifest.file(), digest: None });
+            return Some(FileToFetch { file: SnapshotFile::Snapshot, expected: self.manifest.file(), digest: None });
         }
         let meta = self.manifest.segments.get(at)?;
         let expected = FileChecksum { bytes: meta.bytes, hash: meta.hash };
-        Some(TargetFile {
+        Some(FileToFetch {
             file: SnapshotFile::Segment { from: meta.from, to: meta.to },
             expected,
             digest: Some(meta.digest),

@@ -1,7 +1,7 @@
 //! Selects the files to fetch from a peer to replace a damaged one, and compares the segments of two replicas. This module does no I/O.
 
-use millpond_base::entry::{Position, SegmentMeta};
-use millpond_base::id::{Index, NodeId, Offset, ShardId};
+use millpond_base::entry::{RaftPosition, SegmentMeta};
+use millpond_base::id::{NodeId, Offset, RaftIndex, ShardId};
 use millpond_base::limits::TRANSFER_CHUNK_BYTES;
 
 use super::wire::{ChunkRequest, SnapshotFile, SnapshotManifest};
@@ -13,17 +13,17 @@ pub enum DamagedFile {
     /// A segment, as the newest local snapshot describes it. Another replica may encode its records differently.
     Segment(SegmentMeta),
     /// The snapshot at this Raft index. Only a snapshot at the same index can replace it, because the Raft log continues from there.
-    Snapshot(Index),
+    Snapshot(RaftIndex),
 }
 
 /// A file on another node that can replace a damaged local file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Replacement {
+pub enum ReplacementFile {
     Segment(SegmentMeta),
-    Snapshot(Position, FileChecksum),
+    Snapshot(RaftPosition, FileChecksum),
 }
 
-impl Replacement {
+impl ReplacementFile {
     /// Returns the file's identifier in requests to the source.
     #[must_use]
     pub const fn file(&self) -> SnapshotFile {
@@ -65,18 +65,18 @@ impl Replacement {
 ///
 /// # Errors
 /// Returns a description of why the source has none.
-pub fn find(source: NodeId, manifest: &SnapshotManifest, wanted: &DamagedFile) -> Result<Replacement, String> {
+pub fn find(source: NodeId, manifest: &SnapshotManifest, wanted: &DamagedFile) -> Result<ReplacementFile, String> {
     match wanted {
         DamagedFile::Segment(own) => {
             let theirs = manifest.segments.iter().find(|meta| (meta.from, meta.to) == (own.from, own.to));
             match theirs {
-                Some(theirs) if theirs.digest == own.digest => Ok(Replacement::Segment(*theirs)),
+                Some(theirs) if theirs.digest == own.digest => Ok(ReplacementFile::Segment(*theirs)),
                 Some(_) => Err(format!("{} on node {source} has different records", own.name())),
                 None => Err(format!("node {source} has no {}", own.name())),
             }
         }
         DamagedFile::Snapshot(index) if manifest.position.index == *index => {
-            Ok(Replacement::Snapshot(manifest.position, manifest.file()))
+            Ok(ReplacementFile::Snapshot(manifest.position, manifest.file()))
         }
         DamagedFile::Snapshot(index) => {
             let found = manifest.position.index;
@@ -96,7 +96,7 @@ pub fn replacements(
     source: NodeId,
     manifest: &SnapshotManifest,
     wanted: &DamagedFile,
-) -> Result<Vec<Replacement>, String> {
+) -> Result<Vec<ReplacementFile>, String> {
     let exact = find(source, manifest, wanted);
     let (DamagedFile::Segment(own), Err(why)) = (wanted, &exact) else {
         return exact.map(|replacement| vec![replacement]);
@@ -106,13 +106,13 @@ pub fn replacements(
     let holds_more = all.is_some_and(|all| {
         all.from <= own.from && own.to <= all.to && (all.offsets() != own.offsets() || all.digest == own.digest)
     });
-    if holds_more { Ok(theirs().copied().map(Replacement::Segment).collect()) } else { Err(why.clone()) }
+    if holds_more { Ok(theirs().copied().map(ReplacementFile::Segment).collect()) } else { Err(why.clone()) }
 }
 
 /// Returns the offset ranges of segments that both replicas have but whose records differ. In that case one replica has diverged from what
 /// the group committed.
 #[must_use]
-pub fn diverging(own: &[SegmentMeta], theirs: &[SegmentMeta]) -> Vec<(Offset, Offset)> {
+pub fn diverging_segments(own: &[SegmentMeta], theirs: &[SegmentMeta]) -> Vec<(Offset, Offset)> {
     let mut theirs = theirs.iter().peekable();
     let mut found = Vec::new();
     for own in own {
@@ -152,7 +152,7 @@ mod tests {
     fn manifest(segments: Vec<SegmentMeta>) -> SnapshotManifest {
         SnapshotManifest {
             lease: 1,
-            position: Position { index: Index(40), term: Term(2) },
+            position: RaftPosition { index: RaftIndex(40), term: Term(2) },
             bytes: 5,
             hash: 6,
             segments,
@@ -164,7 +164,7 @@ mod tests {
         let own = meta(10, 19, 3);
         let theirs = SegmentMeta { bytes: 900, hash: 1, ..own };
         let has = manifest(vec![meta(0, 9, 1), theirs]);
-        assert_eq!(find(PEER, &has, &DamagedFile::Segment(own)), Ok(Replacement::Segment(theirs)));
+        assert_eq!(find(PEER, &has, &DamagedFile::Segment(own)), Ok(ReplacementFile::Segment(theirs)));
         let other = find(PEER, &has, &DamagedFile::Segment(meta(10, 19, 4))).unwrap_err();
         assert!(other.contains("different records"), "{other}");
         let none = find(PEER, &has, &DamagedFile::Segment(meta(10, 18, 3))).unwrap_err();
@@ -176,7 +176,7 @@ mod tests {
         let has = manifest(vec![meta(0, 9, 1), meta(10, 39, 6), meta(40, 49, 4), meta(50, 59, 5)]);
         let of = |from, to, digest| {
             let offers = replacements(PEER, &has, &DamagedFile::Segment(meta(from, to, digest)))?;
-            Ok::<_, String>(offers.iter().map(Replacement::name).collect::<Vec<_>>())
+            Ok::<_, String>(offers.iter().map(ReplacementFile::name).collect::<Vec<_>>())
         };
         let names = |at: &[usize]| Ok(at.iter().map(|at| has.segments[*at].name()).collect());
         assert_eq!(of(0, 9, 1), names(&[0]));
@@ -191,15 +191,15 @@ mod tests {
     #[test]
     fn only_a_snapshot_at_the_same_index_is_a_replacement() {
         let has = manifest(Vec::new());
-        let replacement = find(PEER, &has, &DamagedFile::Snapshot(Index(40))).unwrap();
-        assert_eq!(replacement, Replacement::Snapshot(has.position, FileChecksum { bytes: 5, hash: 6 }));
-        assert!(find(PEER, &has, &DamagedFile::Snapshot(Index(39))).unwrap_err().contains("through index 40"));
+        let replacement = find(PEER, &has, &DamagedFile::Snapshot(RaftIndex(40))).unwrap();
+        assert_eq!(replacement, ReplacementFile::Snapshot(has.position, FileChecksum { bytes: 5, hash: 6 }));
+        assert!(find(PEER, &has, &DamagedFile::Snapshot(RaftIndex(39))).unwrap_err().contains("through index 40"));
     }
 
     proptest! {
         #[test]
         fn chunk_requests_cover_the_file_once_and_in_order(bytes in 1..3_000_000_u64) {
-            let replacement = Replacement::Segment(SegmentMeta { bytes, ..meta(0, 9, 1) });
+            let replacement = ReplacementFile::Segment(SegmentMeta { bytes, ..meta(0, 9, 1) });
             let mut end = 0;
             for request in replacement.chunk_requests(ShardId(3), 8) {
                 prop_assert_eq!(request.offset, end);
@@ -222,7 +222,7 @@ mod tests {
                 theirs.iter().any(|b| (a.from, a.to) == (b.from, b.to) && a.digest != b.digest)
             };
             let expected: Vec<_> = own.iter().filter(differs).map(|meta| (meta.from, meta.to)).collect();
-            prop_assert_eq!(diverging(&own, &theirs), expected);
+            prop_assert_eq!(diverging_segments(&own, &theirs), expected);
         }
     }
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond_base::entry::{Position, SegmentMeta};
-use millpond_base::id::{Index, NodeId, ShardId};
+use millpond_base::entry::{RaftPosition, SegmentMeta};
+use millpond_base::id::{NodeId, RaftIndex, ShardId};
 use millpond_base::limits::{TRANSFER_CHUNK_BYTES, TRANSFER_CHUNKS_IN_FLIGHT, TRANSFER_ROUNDS_MAX, TRANSFER_TICK};
 use proptest::prelude::*;
 
@@ -19,7 +19,7 @@ use crate::snapshot_transfer::{self, PART_SUFFIX};
 
 const SHARD: ShardId = ShardId(2);
 const NODE: NodeId = NodeId(9);
-const WANTED: Index = Index(40);
+const WANTED: RaftIndex = RaftIndex(40);
 
 /// Returns a segment's bytes, between a partial chunk and several chunks long. They depend on `flavour`.
 fn segment_bytes(at: u64, flavour: u64) -> Vec<u8> {
@@ -43,7 +43,7 @@ fn state(seed: u64, index: u64, segments: u64, flavour: u64) -> LossyDisk {
 }
 
 /// Verifies a disk's newest snapshot and its segments, and returns its index and their digests.
-fn verified_state(disk: &LossyDisk) -> Option<(Index, Vec<u128>)> {
+fn verified_state(disk: &LossyDisk) -> Option<(RaftIndex, Vec<u128>)> {
     let latest = snapshot::latest(disk, SHARD).unwrap();
     assert!(latest.damaged.is_empty(), "{:?}", latest.damaged);
     let snapshot = latest.newest?.snapshot;
@@ -56,14 +56,14 @@ fn verified_state(disk: &LossyDisk) -> Option<(Index, Vec<u128>)> {
 /// A simulated source node.
 struct FakeSource {
     disk: LossyDisk,
-    leases: Leases,
+    leases: SnapshotLeases,
     /// The percentage of chunks with a corrupt byte.
     corrupt_percent: u64,
 }
 
 impl FakeSource {
     fn new(disk: LossyDisk) -> Self {
-        Self { disk, leases: Leases::new(0), corrupt_percent: 0 }
+        Self { disk, leases: SnapshotLeases::new(0), corrupt_percent: 0 }
     }
 
     fn manifest(&mut self, now: Duration) -> Result<SnapshotManifest, FetchFailure> {
@@ -92,7 +92,7 @@ impl FakeSource {
 }
 
 /// A receiving node, its sources, and the pending effects.
-struct Fixture {
+struct TransferFixture {
     now: Duration,
     rng: SeededRng,
     /// The percentage of requests that fail.
@@ -101,12 +101,12 @@ struct Fixture {
     sources: Vec<FakeSource>,
     fetch: SnapshotTransfer,
     pending: Vec<Effect>,
-    outcome: Option<Result<Position, String>>,
+    outcome: Option<Result<RaftPosition, String>>,
     chunks: u64,
     copied: u64,
 }
 
-impl Fixture {
+impl TransferFixture {
     fn new(seed: u64, disk: LossyDisk, sources: Vec<FakeSource>) -> Self {
         let fetch = Self::fetch(&sources);
         let rng = SeededRng::new(seed);
@@ -200,7 +200,7 @@ impl Fixture {
         self.event(event);
     }
 
-    fn run(&mut self) -> Result<Position, String> {
+    fn run(&mut self) -> Result<RaftPosition, String> {
         for _ in 0..20_000 {
             if let Some(outcome) = self.outcome.take() {
                 return outcome;
@@ -219,8 +219,8 @@ fn bytes_of(disk: &LossyDisk, part: &str) -> u64 {
 fn a_transfer_to_an_empty_directory_sends_each_byte_once() {
     let source = state(1, 45, 5, 0);
     let total = bytes_of(&source, "/");
-    let mut fixture = Fixture::new(1, LossyDisk::new(2), vec![FakeSource::new(source.clone())]);
-    assert_eq!(fixture.run().unwrap().index, Index(45));
+    let mut fixture = TransferFixture::new(1, LossyDisk::new(2), vec![FakeSource::new(source.clone())]);
+    assert_eq!(fixture.run().unwrap().index, RaftIndex(45));
     fixture.disk.crash();
     assert_eq!(verified_state(&fixture.disk), verified_state(&source));
     assert_eq!(fixture.copied, total);
@@ -232,7 +232,7 @@ fn only_missing_files_are_transferred() {
     let source = state(1, 45, 5, 0);
     let target = state(2, 30, 3, 0);
     let total = bytes_of(&source, "/") - bytes_of(&target, ".blocks");
-    let mut fixture = Fixture::new(1, target, vec![FakeSource::new(source)]);
+    let mut fixture = TransferFixture::new(1, target, vec![FakeSource::new(source)]);
     fixture.run().unwrap();
     assert_eq!(fixture.copied, total);
     assert!(verified_state(&fixture.disk).is_some());
@@ -243,7 +243,7 @@ fn local_segments_with_a_different_encoding_are_kept() {
     let source = state(1, 45, 5, 0);
     let target = state(2, 30, 3, 1);
     let own = snapshot_transfer::list_local(&target, SHARD).unwrap().segments;
-    let mut fixture = Fixture::new(1, target, vec![FakeSource::new(source)]);
+    let mut fixture = TransferFixture::new(1, target, vec![FakeSource::new(source)]);
     fixture.run().unwrap();
     assert_eq!(snapshot_transfer::list_local(&fixture.disk, SHARD).unwrap().segments[..3], own);
     assert_eq!(verified_state(&fixture.disk).unwrap().1, [1, 2, 3, 4, 5]);
@@ -254,7 +254,7 @@ fn a_damaged_local_segment_is_fetched_again() {
     let target = state(2, 30, 3, 0);
     let damaged = snapshot_transfer::list_local(&target, SHARD).unwrap().segments[1];
     assert!(target.flip_bit(&format!("{}/{}", shard_dir(SHARD), damaged.name()), 400, 3));
-    let mut fixture = Fixture::new(1, target, vec![FakeSource::new(state(1, 45, 5, 0))]);
+    let mut fixture = TransferFixture::new(1, target, vec![FakeSource::new(state(1, 45, 5, 0))]);
     fixture.run().unwrap();
     assert!(verified_state(&fixture.disk).is_some());
 }
@@ -266,9 +266,9 @@ fn sources_with_an_old_snapshot_or_none_are_skipped() {
         FakeSource::new(LossyDisk::new(3)),
         FakeSource::new(state(4, 41, 5, 0)),
     ];
-    let mut fixture = Fixture::new(1, LossyDisk::new(2), sources);
-    assert_eq!(fixture.run().unwrap().index, Index(41));
-    let mut fixture = Fixture::new(1, LossyDisk::new(2), vec![FakeSource::new(state(1, 39, 5, 0))]);
+    let mut fixture = TransferFixture::new(1, LossyDisk::new(2), sources);
+    assert_eq!(fixture.run().unwrap().index, RaftIndex(41));
+    let mut fixture = TransferFixture::new(1, LossyDisk::new(2), vec![FakeSource::new(state(1, 39, 5, 0))]);
     let why = fixture.run().unwrap_err();
     assert!(why.contains("is through 39, 40 is needed"), "{why}");
 }
@@ -276,12 +276,13 @@ fn sources_with_an_old_snapshot_or_none_are_skipped() {
 #[test]
 fn corrupt_data_is_never_installed_and_another_source_replaces_it() {
     let corrupt_source = || FakeSource { corrupt_percent: 100, ..FakeSource::new(state(1, 45, 5, 0)) };
-    let mut fixture = Fixture::new(1, state(2, 30, 2, 0), vec![corrupt_source()]);
+    let mut fixture = TransferFixture::new(1, state(2, 30, 2, 0), vec![corrupt_source()]);
     let why = fixture.run().unwrap_err();
     assert!(why.contains("does not match the length and hash"), "{why}");
-    assert_eq!(verified_state(&fixture.disk).unwrap().0, Index(30));
+    assert_eq!(verified_state(&fixture.disk).unwrap().0, RaftIndex(30));
     assert!(fixture.chunks <= u64::from(TRANSFER_ROUNDS_MAX) * 6, "{} chunks", fixture.chunks);
-    let mut fixture = Fixture::new(1, LossyDisk::new(2), vec![corrupt_source(), FakeSource::new(state(1, 45, 5, 0))]);
+    let mut fixture =
+        TransferFixture::new(1, LossyDisk::new(2), vec![corrupt_source(), FakeSource::new(state(1, 45, 5, 0))]);
     fixture.run().unwrap();
     assert!(verified_state(&fixture.disk).is_some());
 }
@@ -289,10 +290,10 @@ fn corrupt_data_is_never_installed_and_another_source_replaces_it() {
 #[test]
 fn every_corrupt_chunk_is_detected_before_installation() {
     let source = state(1, 45, 4, 0);
-    let mut honest = Fixture::new(1, LossyDisk::new(2), vec![FakeSource::new(source.clone())]);
+    let mut honest = TransferFixture::new(1, LossyDisk::new(2), vec![FakeSource::new(source.clone())]);
     honest.run().unwrap();
     for wrong in 0..honest.chunks {
-        let mut fixture = Fixture::new(wrong, LossyDisk::new(2), vec![FakeSource::new(source.clone())]);
+        let mut fixture = TransferFixture::new(wrong, LossyDisk::new(2), vec![FakeSource::new(source.clone())]);
         let mut corrupted = false;
         while fixture.outcome.is_none() {
             fixture.sources[0].corrupt_percent = if fixture.chunks == wrong && !corrupted { 100 } else { 0 };
@@ -310,17 +311,17 @@ fn every_corrupt_chunk_is_detected_before_installation() {
 fn a_partial_file_is_resumed_and_a_corrupt_one_is_fetched_again() {
     let source = state(1, 45, 5, 0);
     let total = bytes_of(&source, "/");
-    let mut fixture = Fixture::new(1, LossyDisk::new(2), vec![FakeSource::new(source.clone())]);
+    let mut fixture = TransferFixture::new(1, LossyDisk::new(2), vec![FakeSource::new(source.clone())]);
     while fixture.copied < total / 2 {
         fixture.step();
     }
     let before = fixture.copied;
     fixture.disk.kill();
-    fixture.fetch = Fixture::fetch(&fixture.sources);
+    fixture.fetch = TransferFixture::fetch(&fixture.sources);
     fixture.pending.clear();
     fixture.run().unwrap();
     assert_eq!(fixture.copied, total, "{before} bytes were already present");
-    let mut fixture = Fixture::new(1, LossyDisk::new(2), vec![FakeSource::new(source.clone())]);
+    let mut fixture = TransferFixture::new(1, LossyDisk::new(2), vec![FakeSource::new(source.clone())]);
     let first = snapshot_transfer::describe_newest(&source, SHARD).unwrap().unwrap().segments[0];
     snapshot_transfer::append(&fixture.disk, SHARD, &first.name(), 5_000, 0, &[0; 5_000]).unwrap();
     fixture.run().unwrap();
@@ -331,39 +332,39 @@ fn a_partial_file_is_resumed_and_a_corrupt_one_is_fetched_again() {
 #[test]
 fn a_transfer_keeps_its_leased_snapshot_when_the_source_takes_a_new_one() {
     let source = state(1, 45, 5, 0);
-    let mut fixture = Fixture::new(1, LossyDisk::new(2), vec![FakeSource::new(source.clone())]);
+    let mut fixture = TransferFixture::new(1, LossyDisk::new(2), vec![FakeSource::new(source.clone())]);
     while fixture.copied == 0 {
         fixture.step();
     }
     write_state(&source, 50, 6, 0);
-    assert_eq!(fixture.run().unwrap().index, Index(45));
+    assert_eq!(fixture.run().unwrap().index, RaftIndex(45));
     assert!(verified_state(&fixture.disk).is_some());
 }
 
 #[test]
 fn a_source_that_lost_its_leases_is_asked_for_a_new_manifest() {
     let source = state(1, 45, 5, 0);
-    let mut fixture = Fixture::new(1, LossyDisk::new(2), vec![FakeSource::new(source.clone())]);
+    let mut fixture = TransferFixture::new(1, LossyDisk::new(2), vec![FakeSource::new(source.clone())]);
     while fixture.copied < 300_000 {
         fixture.step();
     }
     write_state(&source, 50, 6, 0);
-    source.remove(&snapshot::path(SHARD, Index(45))).unwrap();
-    fixture.sources[0].leases = Leases::new(100);
-    assert_eq!(fixture.run().unwrap().index, Index(50));
+    source.remove(&snapshot::path(SHARD, RaftIndex(45))).unwrap();
+    fixture.sources[0].leases = SnapshotLeases::new(100);
+    assert_eq!(fixture.run().unwrap().index, RaftIndex(50));
     assert_eq!(verified_state(&fixture.disk), verified_state(&source));
 }
 
 #[test]
 fn a_full_disk_fails_the_transfer_and_keeps_the_old_state() {
     let target = state(2, 30, 2, 0);
-    let mut fixture = Fixture::new(1, target.clone(), vec![FakeSource::new(state(1, 45, 5, 0))]);
+    let mut fixture = TransferFixture::new(1, target.clone(), vec![FakeSource::new(state(1, 45, 5, 0))]);
     target.set_capacity(target.used_bytes() + 100_000);
     let why = fixture.run().unwrap_err();
     assert!(why.contains("cannot write"), "{why}");
-    assert_eq!(verified_state(&target).unwrap().0, Index(30));
+    assert_eq!(verified_state(&target).unwrap().0, RaftIndex(30));
     target.heal();
-    Fixture::new(1, target.clone(), vec![FakeSource::new(state(1, 45, 5, 0))]).run().unwrap();
+    TransferFixture::new(1, target.clone(), vec![FakeSource::new(state(1, 45, 5, 0))]).run().unwrap();
     assert!(target.paths(PART_SUFFIX).is_empty());
 }
 
@@ -387,7 +388,7 @@ proptest! {
             ..FakeSource::new(state(seed ^ at as u64, 40 + at as u64, 4, *flavour))
         };
         let sources: Vec<FakeSource> = flavours.iter().enumerate().map(source).collect();
-        let mut fixture = Fixture::new(seed, target, sources);
+        let mut fixture = TransferFixture::new(seed, target, sources);
         fixture.failure_percent = failure_percent;
         let mut restarts = restarts;
         let outcome = loop {
@@ -415,7 +416,7 @@ proptest! {
         // With healthy sources, leftovers must not block the next transfer.
         fixture.failure_percent = 0;
         fixture.sources.iter_mut().for_each(|source| source.corrupt_percent = 0);
-        fixture.fetch = Fixture::fetch(&fixture.sources);
+        fixture.fetch = TransferFixture::fetch(&fixture.sources);
         fixture.pending.clear();
         prop_assert!(fixture.run().is_ok());
         prop_assert_eq!(verified_state(&fixture.disk).unwrap().1, vec![1, 2, 3, 4]);

@@ -16,8 +16,8 @@
 //! ```
 
 use bytes::Bytes;
-use millpond_base::entry::{Position, SegmentMeta, segment_name};
-use millpond_base::id::{Index, Offset, ShardId};
+use millpond_base::entry::{RaftPosition, SegmentMeta, segment_name};
+use millpond_base::id::{Offset, RaftIndex, ShardId};
 use millpond_base::limits::{FAULT_BYTES_MAX, TRANSFER_CHUNK_BYTES, TRANSFER_SEGMENTS_MAX};
 use millpond_base::versioned;
 use serde::de::DeserializeOwned;
@@ -46,7 +46,7 @@ pub struct SnapshotManifest {
     /// The id of the lease that keeps the files from deletion, which expires after `TRANSFER_LEASE` without use. 0 if there is no lease.
     pub lease: u64,
     /// The last Raft entry in the snapshot.
-    pub position: Position,
+    pub position: RaftPosition,
     /// The length of the snapshot file.
     pub bytes: u64,
     /// The xxh3-128 of the snapshot file.
@@ -70,7 +70,7 @@ pub enum SnapshotFile {
 impl SnapshotFile {
     /// Returns the file's name in its group's directory. `index` is the snapshot's index.
     #[must_use]
-    pub fn name(self, index: Index) -> String {
+    pub fn name(self, index: RaftIndex) -> String {
         match self {
             Self::Snapshot => snapshot::name(index),
             Self::Segment { from, to } => segment_name(from, to),
@@ -264,7 +264,7 @@ mod tests {
                 let segments = lengths.into_iter().map(meta).collect();
                 SnapshotManifest {
                     lease,
-                    position: Position { index: Index(index), term: Term(term) },
+                    position: RaftPosition { index: RaftIndex(index), term: Term(term) },
                     bytes,
                     hash,
                     segments,
@@ -341,7 +341,7 @@ mod tests {
         let segment = SnapshotFile::Segment { from: Offset(1), to: Offset(2) };
         let request = ChunkRequest { file: segment, ..request };
         assert_eq!(request.encode(), &b"\x01\x95\x03\x09\x81\xa7Segment\x92\x01\x02\x04\x05"[..]);
-        let position = Position { index: Index(7), term: Term(1) };
+        let position = RaftPosition { index: RaftIndex(7), term: Term(1) };
         let manifest = SnapshotManifest { lease: 2, position, bytes: 6, hash: 5, segments: Vec::new() };
         let hash = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 5];
         assert_eq!(manifest.encode(), [&b"\x01\x95\x02\x92\x07\x01\x06\xc4\x10"[..], &hash, b"\x90"].concat());
@@ -366,7 +366,8 @@ mod tests {
         };
         let disorders = [vec![meta(0, 5, 1), meta(5, 6, 1)], vec![meta(3, 2, 1)], vec![meta(0, 1, 0)]];
         for segments in disorders {
-            let manifest = SnapshotManifest { lease: 1, position: Position::default(), bytes: 1, hash: 1, segments };
+            let manifest =
+                SnapshotManifest { lease: 1, position: RaftPosition::default(), bytes: 1, hash: 1, segments };
             assert!(matches!(SnapshotManifest::decode(&manifest.encode()), Err(TransferError::Manifest(_))));
         }
     }
@@ -384,7 +385,8 @@ mod tests {
             raw_bytes: u64::MAX,
         };
         let segments = (0..TRANSFER_SEGMENTS_MAX as u64).map(meta).collect();
-        let manifest = SnapshotManifest { lease: u64::MAX, position: Position::default(), bytes: 1, hash: 1, segments };
+        let manifest =
+            SnapshotManifest { lease: u64::MAX, position: RaftPosition::default(), bytes: 1, hash: 1, segments };
         let bytes = manifest.encode();
         assert!(bytes.len() < millpond_base::limits::MESSAGE_BYTES_MAX, "{}", bytes.len());
         assert_eq!(SnapshotManifest::decode(&bytes).unwrap(), manifest);

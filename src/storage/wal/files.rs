@@ -11,7 +11,7 @@ use std::sync::Arc;
 use millpond_base::limits;
 
 use super::WalOptions;
-use super::format::{HeaderError, RECORDS_AT, VERSIONS, WalFileHeader};
+use super::format::{RECORDS_AT, VERSIONS, WalFileHeader, WalHeaderError};
 use crate::disk::{Disk, DiskFile, OpenMode, is_full, remove_if_exists};
 use crate::error::{StorageError, io_error};
 
@@ -21,7 +21,7 @@ const RESERVES: [&str; 2] = ["wal/reserve-1", "wal/reserve-2"];
 
 /// An open, preallocated WAL file: in use, spare, or reserved for a full disk.
 #[derive(Debug)]
-pub(super) struct AllocatedFile {
+pub(super) struct PreallocatedWalFile {
     pub(super) name: String,
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) capacity: u64,
@@ -31,20 +31,20 @@ pub(super) struct AllocatedFile {
 
 /// The preallocated WAL files that are not in use: spares, and those reserved for a full disk.
 #[derive(Debug)]
-pub(super) struct FilePool {
+pub(super) struct WalFilePool {
     disk: Arc<dyn Disk>,
     options: WalOptions,
     next: u64,
-    spares: VecDeque<AllocatedFile>,
-    reserves: Vec<AllocatedFile>,
+    spares: VecDeque<PreallocatedWalFile>,
+    reserves: Vec<PreallocatedWalFile>,
 }
 
-impl FilePool {
+impl WalFilePool {
     /// Opens the directory and every `.seg` file in it, and reads their headers.
     pub(super) fn open(
         disk: Arc<dyn Disk>,
         options: WalOptions,
-    ) -> Result<(Self, Vec<(AllocatedFile, WalFileHeader)>), StorageError> {
+    ) -> Result<(Self, Vec<(PreallocatedWalFile, WalFileHeader)>), StorageError> {
         disk.create_dir(WAL_DIR).map_err(io_error("create", WAL_DIR))?;
         // A killed process may have left renames that are not durable yet.
         disk.sync_dir(WAL_DIR).map_err(io_error("sync", WAL_DIR))?;
@@ -68,7 +68,7 @@ impl FilePool {
     }
 
     /// Opens an existing reserve file. Deletes it if its size or header is wrong.
-    fn open_reserve(&self, name: &str) -> Result<Option<AllocatedFile>, StorageError> {
+    fn open_reserve(&self, name: &str) -> Result<Option<PreallocatedWalFile>, StorageError> {
         let file = match self.disk.open(name, OpenMode::ReadWrite) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -80,7 +80,7 @@ impl FilePool {
             && file.read_at(0, &mut sector).is_ok()
             && WalFileHeader::decode(&sector).is_ok();
         if valid {
-            return Ok(Some(AllocatedFile { name: name.to_owned(), file, capacity, reserved: true }));
+            return Ok(Some(PreallocatedWalFile { name: name.to_owned(), file, capacity, reserved: true }));
         }
         self.disk.remove(name).map_err(io_error("remove", name))?;
         Ok(None)
@@ -96,13 +96,13 @@ impl FilePool {
         self.reserves.len() == RESERVES.len()
     }
 
-    pub(super) fn take(&mut self) -> Option<AllocatedFile> {
+    pub(super) fn take(&mut self) -> Option<PreallocatedWalFile> {
         self.spares.pop_front()
     }
 
     /// Returns a file for recovery that can hold `bytes` bytes of records: a spare, a new file, or a reserve file, even the last one.
     /// Returns `None` if the disk is full.
-    pub(super) fn take_for_recovery(&mut self, bytes: u64) -> Result<Option<AllocatedFile>, StorageError> {
+    pub(super) fn take_for_recovery(&mut self, bytes: u64) -> Result<Option<PreallocatedWalFile>, StorageError> {
         if RECORDS_AT + bytes <= self.options.file_bytes && (!self.spares.is_empty() || self.add_spare()?) {
             return Ok(self.take());
         }
@@ -111,7 +111,11 @@ impl FilePool {
 
     /// Durably renames a reserve file to a `.seg` name and returns it, if it can hold `bytes` bytes of records and at least `left` reserve
     /// files remain afterwards.
-    pub(super) fn take_reserve(&mut self, bytes: u64, left: usize) -> Result<Option<AllocatedFile>, StorageError> {
+    pub(super) fn take_reserve(
+        &mut self,
+        bytes: u64,
+        left: usize,
+    ) -> Result<Option<PreallocatedWalFile>, StorageError> {
         if self.reserves.len() <= left || RECORDS_AT + bytes > self.options.reserve_bytes {
             return Ok(None);
         }
@@ -125,7 +129,7 @@ impl FilePool {
     pub(super) fn add_spare(&mut self) -> Result<bool, StorageError> {
         let name = self.next_name();
         let Some(file) = self.create(&name, self.options.file_bytes)? else { return Ok(false) };
-        self.spares.push_back(AllocatedFile { name, file, capacity: self.options.file_bytes, reserved: false });
+        self.spares.push_back(PreallocatedWalFile { name, file, capacity: self.options.file_bytes, reserved: false });
         Ok(true)
     }
 
@@ -134,7 +138,7 @@ impl FilePool {
         while let Some(name) = self.reserve_name() {
             let capacity = self.options.reserve_bytes;
             let Some(file) = self.create(name, capacity)? else { return Ok(false) };
-            self.reserves.push(AllocatedFile { name: name.to_owned(), file, capacity, reserved: true });
+            self.reserves.push(PreallocatedWalFile { name: name.to_owned(), file, capacity, reserved: true });
         }
         Ok(true)
     }
@@ -145,7 +149,7 @@ impl FilePool {
     }
 
     /// Takes back a file that is no longer needed. It becomes a spare or a reserve file, or is deleted.
-    pub(super) fn recycle(&mut self, mut file: AllocatedFile) -> Result<(), StorageError> {
+    pub(super) fn recycle(&mut self, mut file: PreallocatedWalFile) -> Result<(), StorageError> {
         if file.capacity == self.options.file_bytes && self.spares.len() < limits::WAL_SPARE_FILES_MAX {
             file.reserved = false;
             self.spares.push_back(file);
@@ -154,7 +158,7 @@ impl FilePool {
         let reserve = self.reserve_name().filter(|_| file.capacity == self.options.reserve_bytes);
         if let Some(name) = reserve {
             self.rename(&file.name, name)?;
-            self.reserves.push(AllocatedFile { name: name.to_owned(), reserved: true, ..file });
+            self.reserves.push(PreallocatedWalFile { name: name.to_owned(), reserved: true, ..file });
             return Ok(());
         }
         self.disk.remove(&file.name).map_err(io_error("remove", &file.name))?;
@@ -214,7 +218,7 @@ pub(super) fn newest_generation(disk: &dyn Disk) -> Result<Option<u64>, StorageE
     Ok(newest_generation)
 }
 
-fn open_wal_file(disk: &dyn Disk, name: String) -> Result<(AllocatedFile, WalFileHeader), StorageError> {
+fn open_wal_file(disk: &dyn Disk, name: String) -> Result<(PreallocatedWalFile, WalFileHeader), StorageError> {
     let file = disk.open(&name, OpenMode::ReadWrite).map_err(io_error("open", &name))?;
     let capacity = file.len().map_err(io_error("get the size of", &name))?;
     let mut sector = [0; RECORDS_AT as usize];
@@ -222,9 +226,9 @@ fn open_wal_file(disk: &dyn Disk, name: String) -> Result<(AllocatedFile, WalFil
         file.read_at(0, &mut sector).map_err(io_error("read", &name))?;
     }
     match WalFileHeader::decode(&sector) {
-        Ok(header) => Ok((AllocatedFile { name, file, capacity, reserved: false }, header)),
-        Err(HeaderError::Version(found)) => Err(StorageError::Version { file: name, found, read: VERSIONS.1 }),
-        Err(HeaderError::Damaged) => {
+        Ok(header) => Ok((PreallocatedWalFile { name, file, capacity, reserved: false }, header)),
+        Err(WalHeaderError::Version(found)) => Err(StorageError::Version { file: name, found, read: VERSIONS.1 }),
+        Err(WalHeaderError::Damaged) => {
             let why = "its header does not match its checksum";
             Err(StorageError::Damaged { file: name, offset: 0, durable: RECORDS_AT, why })
         }

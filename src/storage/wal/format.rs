@@ -54,8 +54,8 @@
 use std::ops::Range;
 
 use crc32c::{crc32c, crc32c_append};
-use millpond_base::entry::{EntryKind, HardState, Position};
-use millpond_base::id::{Index, ReplicaId, ShardId, Term};
+use millpond_base::entry::{HardState, RaftEntryKind, RaftPosition};
+use millpond_base::id::{RaftIndex, ReplicaId, ShardId, Term};
 use millpond_base::mutant;
 
 /// The offset of the first record, after the header sector.
@@ -82,7 +82,7 @@ pub(super) struct WalPosition {
 
 /// The reason that a header cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum HeaderError {
+pub(super) enum WalHeaderError {
     Damaged,
     /// The header is valid but has an unsupported version.
     Version(u32),
@@ -116,14 +116,14 @@ impl WalFileHeader {
         sector
     }
 
-    pub(super) fn decode(sector: &[u8]) -> Result<Self, HeaderError> {
+    pub(super) fn decode(sector: &[u8]) -> Result<Self, WalHeaderError> {
         let valid = sector.starts_with(HEADER_MAGIC) && u32_at(sector, 64) == sector.get(..HEADER_COVERED).map(crc32c);
         match u32_at(sector, 8) {
             Some(version) if valid && (VERSIONS.0..=VERSIONS.1).contains(&version) => {
-                Self::read(sector, version).ok_or(HeaderError::Damaged)
+                Self::read(sector, version).ok_or(WalHeaderError::Damaged)
             }
-            Some(version) if valid => Err(HeaderError::Version(version)),
-            Some(_) | None => Err(HeaderError::Damaged),
+            Some(version) if valid => Err(WalHeaderError::Version(version)),
+            Some(_) | None => Err(WalHeaderError::Damaged),
         }
     }
 
@@ -156,11 +156,11 @@ pub(super) type RaftLogId = (ShardId, ReplicaId);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WalRecord {
     Mark { durable: WalPosition, first: u64 },
-    Entry { index: Index, term: Term, kind: EntryKind },
+    Entry { index: RaftIndex, term: Term, kind: RaftEntryKind },
     HardState(HardState),
-    Truncate { from: Index },
-    Trim(Position),
-    Install { at: Position, hard_state: HardState },
+    Truncate { from: RaftIndex },
+    Trim(RaftPosition),
+    Install { at: RaftPosition, hard_state: HardState },
     Forget,
 }
 
@@ -201,7 +201,7 @@ impl WalRecord {
 
 /// The position at which a WAL record is written, with the file's salt and the checksum seed needed to encode it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct RecordSlot {
+pub(super) struct WalRecordContext {
     pub(super) position: WalPosition,
     pub(super) salt: u64,
     pub(super) chain: u32,
@@ -209,7 +209,13 @@ pub(super) struct RecordSlot {
 
 /// Appends a record's header and fixed payload to `into`. An entry's `payload` is included in the checksum, but the caller must write it
 /// directly afterwards. Returns the chain value for the next record.
-pub(super) fn encode(into: &mut Vec<u8>, slot: RecordSlot, owner: RaftLogId, item: &WalRecord, payload: &[u8]) -> u32 {
+pub(super) fn encode(
+    into: &mut Vec<u8>,
+    slot: WalRecordContext,
+    owner: RaftLogId,
+    item: &WalRecord,
+    payload: &[u8],
+) -> u32 {
     let inline = item.inline_bytes();
     let length =
         u32::try_from(inline + payload.len()).expect("a record fits in a WAL file, which is smaller than 4 GiB");
@@ -245,13 +251,13 @@ pub(super) fn encode(into: &mut Vec<u8>, slot: RecordSlot, owner: RaftLogId, ite
 
 /// The first fields of a record, not yet verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct RecordHeader {
+pub(super) struct WalRecordHeader {
     pub(super) checksum: u32,
     pub(super) length: u32,
     pub(super) generation: u64,
 }
 
-impl RecordHeader {
+impl WalRecordHeader {
     /// Returns `None` if `bytes` is too short.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         Some(Self { checksum: u32_at(bytes, 0)?, length: u32_at(bytes, 4)?, generation: u64_at(bytes, 8)? })
@@ -260,26 +266,28 @@ impl RecordHeader {
 
 /// Decodes a complete WAL record. Returns `None` if it is malformed or its checksum, seeded with `chain`, does not match.
 pub(super) fn decode(record: &[u8], chain: u32) -> Option<(RaftLogId, WalRecord)> {
-    let header = RecordHeader::decode(record)?;
+    let header = WalRecordHeader::decode(record)?;
     let valid =
         record.len() == RECORD_BYTES + header.length as usize && crc32c_append(chain, &record[4..]) == header.checksum;
     valid.then_some(())?;
     let (index, term) = (u64_at(record, 16)?, u64_at(record, 24)?);
     let owner = (ShardId(u32_at(record, 40)?), ReplicaId(u64_at(record, 32)?));
     let payload = &record[RECORD_BYTES..];
-    let position = Position { index: Index(index), term: Term(term) };
+    let position = RaftPosition { index: RaftIndex(index), term: Term(term) };
     let item = match (record[44], record[45]) {
         (1, 0) => {
             WalRecord::Mark { durable: WalPosition { generation: term, offset: index }, first: u64_at(payload, 8)? }
         }
-        (2, kind) => WalRecord::Entry { index: Index(index), term: Term(term), kind: entry_kind(kind)? },
-        (3, 0) => {
-            WalRecord::HardState(HardState { term: Term(term), vote: vote(u64_at(payload, 0)?), commit: Index(index) })
-        }
-        (4, 0) => WalRecord::Truncate { from: Index(index) },
+        (2, kind) => WalRecord::Entry { index: RaftIndex(index), term: Term(term), kind: entry_kind(kind)? },
+        (3, 0) => WalRecord::HardState(HardState {
+            term: Term(term),
+            vote: vote(u64_at(payload, 0)?),
+            commit: RaftIndex(index),
+        }),
+        (4, 0) => WalRecord::Truncate { from: RaftIndex(index) },
         (5, 0) => WalRecord::Trim(position),
         (6, 0) => {
-            let (term, commit) = (Term(u64_at(payload, 0)?), Index(u64_at(payload, 16)?));
+            let (term, commit) = (Term(u64_at(payload, 0)?), RaftIndex(u64_at(payload, 16)?));
             WalRecord::Install { at: position, hard_state: HardState { term, vote: vote(u64_at(payload, 8)?), commit } }
         }
         (7, 0) => WalRecord::Forget,
@@ -295,7 +303,7 @@ pub(super) fn decode_unchained_mark(record: &[u8], salt: u64, position: WalPosit
     let payload = record.get(RECORD_BYTES..RECORD_BYTES + MARK_PAYLOAD_BYTES)?;
     let durable = WalPosition { generation: u64_at(record, 24)?, offset: u64_at(record, 16)? };
     let own = payload.starts_with(MARK_MAGIC)
-        && RecordHeader::decode(record)?.generation == position.generation
+        && WalRecordHeader::decode(record)?.generation == position.generation
         && u32_at(payload, 16)? == mark_checksum(salt, position, durable, u64_at(payload, 8)?);
     own.then_some(durable)
 }
@@ -306,8 +314,8 @@ fn mark_checksum(salt: u64, position: WalPosition, durable: WalPosition, first: 
         .fold(0, |sum, number| crc32c_append(sum, &number.to_le_bytes()))
 }
 
-fn entry_kind(code: u8) -> Option<EntryKind> {
-    [EntryKind::Normal, EntryKind::Configuration, EntryKind::JointConfiguration]
+fn entry_kind(code: u8) -> Option<RaftEntryKind> {
+    [RaftEntryKind::Normal, RaftEntryKind::Configuration, RaftEntryKind::JointConfiguration]
         .into_iter()
         .find(|kind| *kind as u8 == code)
 }

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use millpond_base::entry::{HardState, Position};
-use millpond_base::id::{Index, Term};
+use millpond_base::entry::{HardState, RaftPosition};
+use millpond_base::id::{RaftIndex, Term};
 
 use super::format::{RaftLogId, WalRecord};
 use crate::error::StorageError;
@@ -31,7 +31,7 @@ pub(super) struct EntryLocation {
 pub(super) struct RaftLogIndex {
     pub(super) hard_state: HardState,
     pub(super) hard_state_generation: u64,
-    pub(super) trimmed: Position,
+    pub(super) trimmed: RaftPosition,
     pub(super) trimmed_generation: u64,
     pub(super) entries: BTreeMap<u64, EntryLocation>,
     pub(super) live_bytes: BTreeMap<u64, u64>,
@@ -39,11 +39,11 @@ pub(super) struct RaftLogIndex {
 
 impl RaftLogIndex {
     /// Returns the last index, or the trim index if there are no entries.
-    pub(super) fn last(&self) -> Index {
-        Index(self.entries.last_key_value().map_or(self.trimmed.index.0, |(index, _)| *index))
+    pub(super) fn last(&self) -> RaftIndex {
+        RaftIndex(self.entries.last_key_value().map_or(self.trimmed.index.0, |(index, _)| *index))
     }
 
-    fn insert(&mut self, index: Index, location: EntryLocation) {
+    fn insert(&mut self, index: RaftIndex, location: EntryLocation) {
         if index <= self.trimmed.index {
             return;
         }
@@ -53,13 +53,13 @@ impl RaftLogIndex {
         }
     }
 
-    fn truncate(&mut self, from: Index) {
+    fn truncate(&mut self, from: RaftIndex) {
         for location in self.entries.split_off(&from.0).values() {
             release(&mut self.live_bytes, location);
         }
     }
 
-    fn trim(&mut self, through: Position, generation: u64) {
+    fn trim(&mut self, through: RaftPosition, generation: u64) {
         if through.index >= self.trimmed.index {
             (self.trimmed, self.trimmed_generation) = (through, generation);
         }
@@ -69,7 +69,7 @@ impl RaftLogIndex {
         }
     }
 
-    fn install(&mut self, at: Position, generation: u64) {
+    fn install(&mut self, at: RaftPosition, generation: u64) {
         self.entries.clear();
         self.live_bytes.clear();
         (self.trimmed, self.trimmed_generation) = (at, generation);
@@ -147,7 +147,7 @@ impl WalIndex {
         for (owner, raft_log) in &self.raft_logs {
             for (index, expected) in raft_log.entries.keys().zip(raft_log.trimmed.index.0 + 1..) {
                 if *index != expected {
-                    return Err(StorageError::Hole { shard: owner.0, replica: owner.1, index: Index(expected) });
+                    return Err(StorageError::Hole { shard: owner.0, replica: owner.1, index: RaftIndex(expected) });
                 }
             }
         }

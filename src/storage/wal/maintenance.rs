@@ -5,7 +5,7 @@
 //! and once that mark is durable the file is free.
 
 use bytes::Bytes;
-use millpond_base::id::{Index, ShardId};
+use millpond_base::id::{RaftIndex, ShardId};
 
 use super::format::{RaftLogId, WalRecord};
 use super::{MaintenanceReport, Wal, WalSpace};
@@ -108,7 +108,7 @@ impl Wal {
                 carried.push((owner, WalRecord::Trim(log.trimmed), Bytes::new()));
             }
             for (index, location) in log.entries.iter().filter(|(_, location)| location.generation == first) {
-                let entry = self.read_entry(owner, Index(*index), location)?;
+                let entry = self.read_entry(owner, RaftIndex(*index), location)?;
                 let item = WalRecord::Entry { index: entry.index, term: entry.term, kind: entry.kind };
                 carried.push((owner, item, entry.payload));
             }

@@ -30,14 +30,14 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond_base::entry::{Entry, HardState, Position, RecoveredRaftLog};
-use millpond_base::id::{Index, ReplicaId, ShardId};
+use millpond_base::entry::{HardState, RaftEntry, RaftPosition, RecoveredRaftLog};
+use millpond_base::id::{RaftIndex, ReplicaId, ShardId};
 use millpond_base::limits;
 use millpond_base::mutant;
 
-use self::files::{AllocatedFile, FilePool};
+use self::files::{PreallocatedWalFile, WalFilePool};
 use self::format::{
-    MARK_BYTES, RECORD_BYTES, RECORDS_AT, RaftLogId, RecordSlot, VERSIONS, WalFileHeader, WalPosition, WalRecord,
+    MARK_BYTES, RECORD_BYTES, RECORDS_AT, RaftLogId, VERSIONS, WalFileHeader, WalPosition, WalRecord, WalRecordContext,
     encode,
 };
 use self::index::{EntryLocation, WalIndex};
@@ -117,20 +117,20 @@ pub enum RaftLogOp {
     /// entries at or after the first new entry are always removed.
     Append {
         /// The first index to remove.
-        truncate_from: Option<Index>,
-        entries: Vec<Entry>,
+        truncate_from: Option<RaftIndex>,
+        entries: Vec<RaftEntry>,
         /// The new hard state, if it changed.
         hard_state: Option<HardState>,
     },
     /// Removes a prefix of entries that a snapshot covers.
     Trim {
         /// The last entry to remove.
-        through: Position,
+        through: RaftPosition,
     },
     /// Records an installed snapshot: removes all entries, and the Raft log continues after `at`.
     Install {
         /// The last entry in the snapshot.
-        at: Position,
+        at: RaftPosition,
         hard_state: HardState,
     },
 }
@@ -186,7 +186,7 @@ pub struct MaintenanceReport {
 /// A WAL file in use. Its end offset and running checksum (`chain`) include records that are not flushed yet.
 #[derive(Debug)]
 struct WalFile {
-    file: AllocatedFile,
+    file: PreallocatedWalFile,
     header: WalFileHeader,
     end: u64,
     chain: u32,
@@ -200,21 +200,21 @@ impl WalFile {
 
 /// The pending write to one WAL file.
 #[derive(Debug)]
-struct PendingWrite {
+struct PendingWalWrite {
     generation: u64,
     at: u64,
     /// A buffer for the small pieces of the write: record headers, group commit markers and short payloads.
     scratch: Vec<u8>,
-    parts: Vec<WritePiece>,
+    parts: Vec<WalWriteBuffer>,
 }
 
 #[derive(Debug)]
-enum WritePiece {
+enum WalWriteBuffer {
     Scratch(Range<usize>),
     Payload(Bytes),
 }
 
-impl PendingWrite {
+impl PendingWalWrite {
     fn new(generation: u64, at: u64) -> Self {
         Self { generation, at, scratch: Vec::new(), parts: Vec::new() }
     }
@@ -223,8 +223,8 @@ impl PendingWrite {
     fn push_scratch(&mut self, from: usize) {
         let to = self.scratch.len();
         match self.parts.last_mut() {
-            Some(WritePiece::Scratch(range)) if range.end == from => range.end = to,
-            Some(_) | None => self.parts.push(WritePiece::Scratch(from..to)),
+            Some(WalWriteBuffer::Scratch(range)) if range.end == from => range.end = to,
+            Some(_) | None => self.parts.push(WalWriteBuffer::Scratch(from..to)),
         }
     }
 
@@ -234,7 +234,7 @@ impl PendingWrite {
             self.scratch.extend_from_slice(&payload);
             self.push_scratch(from);
         } else {
-            self.parts.push(WritePiece::Payload(payload));
+            self.parts.push(WalWriteBuffer::Payload(payload));
         }
     }
 
@@ -242,10 +242,10 @@ impl PendingWrite {
         self.parts.iter().map(|part| self.slice(part)).collect()
     }
 
-    fn slice<'a>(&'a self, part: &'a WritePiece) -> &'a [u8] {
+    fn slice<'a>(&'a self, part: &'a WalWriteBuffer) -> &'a [u8] {
         match part {
-            WritePiece::Scratch(range) => &self.scratch[range.clone()],
-            WritePiece::Payload(payload) => payload,
+            WalWriteBuffer::Scratch(range) => &self.scratch[range.clone()],
+            WalWriteBuffer::Payload(payload) => payload,
         }
     }
 }
@@ -253,7 +253,7 @@ impl PendingWrite {
 /// The writes and index changes that wait for the next flush.
 #[derive(Debug, Default)]
 struct PendingFlush {
-    groups: Vec<PendingWrite>,
+    groups: Vec<PendingWalWrite>,
     changes: Vec<(RaftLogId, WalRecord, EntryLocation)>,
     /// The sequence number (generation) of the oldest WAL file that is still needed, as this flush will record it.
     first: u64,
@@ -264,15 +264,15 @@ struct PendingFlush {
 pub struct Wal {
     options: WalOptions,
     seed: u64,
-    files: FilePool,
+    files: WalFilePool,
     /// The WAL files in use, oldest first. The last one is the tail, which receives new records.
     wal_files: VecDeque<WalFile>,
     /// The WAL format version that new records require. If the current file has an older version, a new file is started.
     version: u32,
-    newest: u64,
+    newest_file_generation: u64,
     index: WalIndex,
     /// The last index of each Raft log, including pending changes.
-    ends: BTreeMap<RaftLogId, Index>,
+    ends: BTreeMap<RaftLogId, RaftIndex>,
     pending: PendingFlush,
     /// The sequence number (generation) of the oldest WAL file that is still needed.
     first: u64,
@@ -306,8 +306,8 @@ impl Wal {
     }
 
     /// Returns the sequence number (generation) of the newest WAL file. See [`Wal::newest_generation_on`].
-    pub fn newest(&self) -> u64 {
-        self.newest
+    pub fn newest_file_generation(&self) -> u64 {
+        self.newest_file_generation
     }
 
     /// Queues a change for the next flush. Only short payloads are copied. Any new files are allocated here, so that `flush` cannot fail on
@@ -393,7 +393,7 @@ impl Wal {
         assert_eq!(log.entries.len() as u64, expected, "the Raft log of {shard}, replica {replica}, has a gap");
         let mut hard_state = log.hard_state;
         hard_state.commit = hard_state.commit.clamp(log.trimmed.index, log.last());
-        let entries = log.entries.iter().map(|(index, location)| self.read_entry(owner, Index(*index), location));
+        let entries = log.entries.iter().map(|(index, location)| self.read_entry(owner, RaftIndex(*index), location));
         Ok(RecoveredRaftLog { hard_state, trimmed: log.trimmed, entries: entries.collect::<Result<_, _>>()? })
     }
 
@@ -402,7 +402,13 @@ impl Wal {
     ///
     /// # Errors
     /// Returns [`StorageError::EntryUnavailable`] if entry `from` is not in the WAL, and [`StorageError::Damaged`] if an entry is corrupt.
-    pub fn read(&self, shard: ShardId, from: Index, to: Index, bytes_max: usize) -> Result<Vec<Entry>, StorageError> {
+    pub fn read(
+        &self,
+        shard: ShardId,
+        from: RaftIndex,
+        to: RaftIndex,
+        bytes_max: usize,
+    ) -> Result<Vec<RaftEntry>, StorageError> {
         self.check_not_poisoned()?;
         let newest = self.index.iter().filter(|(owner, _)| owner.0 == shard).last();
         let not_held = |replica| StorageError::EntryUnavailable { shard, replica, index: from };
@@ -413,8 +419,8 @@ impl Wal {
             if bytes >= bytes_max && !entries.is_empty() {
                 break;
             }
-            let entry = self.read_entry(owner, Index(*index), location)?;
-            let follows = entries.last().is_none_or(|last: &Entry| last.index.0 + 1 == *index);
+            let entry = self.read_entry(owner, RaftIndex(*index), location)?;
+            let follows = entries.last().is_none_or(|last: &RaftEntry| last.index.0 + 1 == *index);
             assert!(follows, "the Raft log of {shard} has a gap before entry {index}");
             bytes += entry.payload.len();
             entries.push(entry);
@@ -424,7 +430,7 @@ impl Wal {
     }
 
     /// Returns every replica that has a durable Raft log.
-    pub fn shards(&self) -> Vec<(ShardId, ReplicaId)> {
+    pub fn stored_replicas(&self) -> Vec<(ShardId, ReplicaId)> {
         self.index.iter().map(|(owner, _)| owner).collect()
     }
 
@@ -466,7 +472,7 @@ impl Wal {
         outcome
     }
 
-    fn write(&self, group: &PendingWrite) -> Result<u64, StorageError> {
+    fn write(&self, group: &PendingWalWrite) -> Result<u64, StorageError> {
         let wal_file = self.wal_file(group.generation).expect("a pending write targets a WAL file in use");
         let slices = group.slices();
         let bytes: u64 = slices.iter().map(|slice| slice.len() as u64).sum();
@@ -488,13 +494,18 @@ impl Wal {
         self.wal_files.get(at)
     }
 
-    fn read_entry(&self, owner: RaftLogId, index: Index, location: &EntryLocation) -> Result<Entry, StorageError> {
+    fn read_entry(
+        &self,
+        owner: RaftLogId,
+        index: RaftIndex,
+        location: &EntryLocation,
+    ) -> Result<RaftEntry, StorageError> {
         let wal_file = self.wal_file(location.generation).expect("a WAL file with live entries is never freed");
         let offset = u64::from(location.offset);
         let read = scan::read_record(&wal_file.file, offset, location.length, location.chain);
         match read.map_err(io_error("read", &wal_file.file.name))? {
             Some((record, of, WalRecord::Entry { index: found, term, kind })) if of == owner && found == index => {
-                Ok(Entry { index, term, kind, payload: Bytes::from(record).slice(RECORD_BYTES..) })
+                Ok(RaftEntry { index, term, kind, payload: Bytes::from(record).slice(RECORD_BYTES..) })
             }
             Some(_) | None => {
                 let (file, durable) = (wal_file.file.name.clone(), wal_file.end);
@@ -572,23 +583,23 @@ impl Wal {
     }
 
     /// Makes `file` the WAL file that receives new records, and queues its header and first group commit marker.
-    fn rotate(&mut self, file: AllocatedFile) {
+    fn rotate(&mut self, file: PreallocatedWalFile) {
         let previous = self.end();
-        assert!(previous.generation <= self.newest, "WAL generations must increase");
+        assert!(previous.generation <= self.newest_file_generation, "WAL generations must increase");
         assert!(file.capacity >= RECORDS_AT + MARK_BYTES, "a WAL file must have space for its header and a mark");
-        self.newest += 1;
+        self.newest_file_generation += 1;
         if self.wal_files.is_empty() {
-            self.first = self.newest;
+            self.first = self.newest_file_generation;
         }
         let header = WalFileHeader {
             version: self.version,
-            generation: self.newest,
-            salt: salt(self.seed, self.newest),
+            generation: self.newest_file_generation,
+            salt: salt(self.seed, self.newest_file_generation),
             first: self.first,
             previous,
             durable: RECORDS_AT,
         };
-        let mut group = PendingWrite::new(self.newest, 0);
+        let mut group = PendingWalWrite::new(self.newest_file_generation, 0);
         group.scratch.extend_from_slice(&header.encode());
         group.push_scratch(0);
         if !self.group_is_open() {
@@ -604,7 +615,7 @@ impl Wal {
         assert!(!self.group_is_open(), "a WAL file gets at most one write per flush");
         let end = self.end();
         self.pending.first = self.first;
-        self.pending.groups.push(PendingWrite::new(end.generation, end.offset));
+        self.pending.groups.push(PendingWalWrite::new(end.generation, end.offset));
         self.mark(end);
     }
 
@@ -630,7 +641,7 @@ impl Wal {
         assert_eq!(group.generation, position.generation, "the open group must belong to the tail of the WAL");
         assert!(tail.end + length <= tail.file.capacity, "a record must fit in the preallocated WAL file");
         let from = group.scratch.len();
-        let slot = RecordSlot { position, salt: tail.header.salt, chain };
+        let slot = WalRecordContext { position, salt: tail.header.salt, chain };
         tail.chain = encode(&mut group.scratch, slot, owner, &item, &payload);
         tail.end += length;
         group.push_scratch(from);
@@ -669,7 +680,7 @@ fn salt(seed: u64, generation: u64) -> u64 {
 
 /// Converts a change to WAL records and returns them with the Raft log's new last index. The hard state comes first, so that recovery never
 /// finds entries of a term that the hard state does not know.
-fn records_of(op: RaftLogOp, end: Index) -> (Vec<(WalRecord, Bytes)>, Index) {
+fn records_of(op: RaftLogOp, end: RaftIndex) -> (Vec<(WalRecord, Bytes)>, RaftIndex) {
     let bare = |item| (item, Bytes::new());
     match op {
         RaftLogOp::Append { truncate_from, entries, hard_state } => {
@@ -677,8 +688,8 @@ fn records_of(op: RaftLogOp, end: Index) -> (Vec<(WalRecord, Bytes)>, Index) {
             let first = entries.first().map(|entry| entry.index);
             let cut = truncate_from.into_iter().chain(first).min().filter(|from| *from <= end);
             items.extend(cut.map(|from| bare(WalRecord::Truncate { from })));
-            let mut end = cut.map_or(end, |from| Index(from.0.saturating_sub(1)));
-            for Entry { index, term, kind, payload } in entries {
+            let mut end = cut.map_or(end, |from| RaftIndex(from.0.saturating_sub(1)));
+            for RaftEntry { index, term, kind, payload } in entries {
                 assert_eq!(index.0, end.0 + 1, "appended entries must be contiguous with the Raft log");
                 end = index;
                 items.push((WalRecord::Entry { index, term, kind }, payload));

@@ -8,13 +8,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use millpond_base::id::Index;
+use millpond_base::id::RaftIndex;
 use millpond_base::mutant;
 
-use super::files::{AllocatedFile, FilePool, WAL_DIR};
-use super::format::{RECORDS_AT, RecordSlot, VERSIONS, WalFileHeader, WalPosition, WalRecord, encode};
+use super::files::{PreallocatedWalFile, WAL_DIR, WalFilePool};
+use super::format::{RECORDS_AT, VERSIONS, WalFileHeader, WalPosition, WalRecord, WalRecordContext, encode};
 use super::index::{EntryLocation, WalIndex};
-use super::scan::{ScannedRecord, WalScanner};
+use super::scan::{ScannedWalRecord, WalScanner};
 use super::{PendingFlush, RecoveryReport, Wal, WalFile, WalOptions, locate, salt};
 use crate::disk::Disk;
 use crate::error::{StorageError, io_error};
@@ -23,8 +23,8 @@ const BROKEN_CHAIN: &str = "the chain of record checksums is broken";
 const BAD_GENERATIONS: &str = "its generation numbers are inconsistent";
 
 pub(super) fn open(disk: Arc<dyn Disk>, options: WalOptions, seed: u64) -> Result<(Wal, RecoveryReport), StorageError> {
-    let (mut files, found) = FilePool::open(disk, options)?;
-    let mut by_generation: BTreeMap<u64, (AllocatedFile, WalFileHeader)> = BTreeMap::new();
+    let (mut files, found) = WalFilePool::open(disk, options)?;
+    let mut by_generation: BTreeMap<u64, (PreallocatedWalFile, WalFileHeader)> = BTreeMap::new();
     let mut unused = Vec::new();
     for (file, header) in found {
         if header.generation == 0 {
@@ -40,7 +40,7 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: WalOptions, seed: u64) -> Resul
         newest = by_generation.iter().max_by_key(|(_, (file, _))| &file.name).map(|(generation, _)| *generation);
     }
     if let Some((file, header)) = newest.and_then(|newest| by_generation.remove(&newest)) {
-        let tail = RecoveredTail::scan(file, header, &mut replay.report)?;
+        let tail = RecoveredWalTail::scan(file, header, &mut replay.report)?;
         let (mut chain, retained) = chain(&mut by_generation, &tail)?;
         for (file, header, end) in chain.drain(..) {
             replay.replay_file(&file, header, end)?;
@@ -60,26 +60,39 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: WalOptions, seed: u64) -> Resul
     let WalReplay { index, mut report } = replay;
     report.files = wal_files.len();
     let ends = index.iter().map(|(owner, log)| (owner, log.last())).collect();
-    let (newest, first) = wal_files.back().map_or((0, 0), |tail| (tail.header.generation, tail.header.first));
+    let (newest_file_generation, first) =
+        wal_files.back().map_or((0, 0), |tail| (tail.header.generation, tail.header.first));
     let pending = PendingFlush::default();
     let (first_durable, poisoned) = (first, false);
     let version = wal_files.back().map_or(VERSIONS.0, |tail| tail.header.version);
-    let mut wal =
-        Wal { options, seed, files, wal_files, version, newest, index, ends, pending, first, first_durable, poisoned };
+    let mut wal = Wal {
+        options,
+        seed,
+        files,
+        wal_files,
+        version,
+        newest_file_generation,
+        index,
+        ends,
+        pending,
+        first,
+        first_durable,
+        poisoned,
+    };
     wal.preallocate()?;
     Ok((wal, report))
 }
 
 /// A WAL file before the tail, with the end offset of its records.
-type CompleteFile = (AllocatedFile, WalFileHeader, u64);
+type FinishedWalFile = (PreallocatedWalFile, WalFileHeader, u64);
 
 /// Follows the headers back from the newest WAL file. Returns the earlier files that are needed, oldest first, and the files that are
 /// unneeded only according to a group commit marker that may not be durable. The latter must be kept until the new tail's header is
 /// durable, but may already be gone.
 fn chain(
-    files: &mut BTreeMap<u64, (AllocatedFile, WalFileHeader)>,
-    tail: &RecoveredTail,
-) -> Result<(Vec<CompleteFile>, Vec<AllocatedFile>), StorageError> {
+    files: &mut BTreeMap<u64, (PreallocatedWalFile, WalFileHeader)>,
+    tail: &RecoveredWalTail,
+) -> Result<(Vec<FinishedWalFile>, Vec<PreallocatedWalFile>), StorageError> {
     let (mut chain, mut retained) = (Vec::new(), Vec::new());
     let mut previous = tail.header.previous;
     while previous.generation >= tail.first_durable && previous.generation != 0 {
@@ -104,8 +117,8 @@ fn chain(
 
 /// The newest WAL file, after recovery has scanned its records.
 #[derive(Debug)]
-struct RecoveredTail {
-    file: AllocatedFile,
+struct RecoveredWalTail {
+    file: PreallocatedWalFile,
     header: WalFileHeader,
     /// The offset at which the file's valid records end.
     end: u64,
@@ -117,9 +130,13 @@ struct RecoveredTail {
     first_durable: u64,
 }
 
-impl RecoveredTail {
+impl RecoveredWalTail {
     /// Scans the newest WAL file. A record with a bad checksum is corruption if it is below the durable offset, and a torn write otherwise.
-    fn scan(file: AllocatedFile, header: WalFileHeader, report: &mut RecoveryReport) -> Result<Self, StorageError> {
+    fn scan(
+        file: PreallocatedWalFile,
+        header: WalFileHeader,
+        report: &mut RecoveryReport,
+    ) -> Result<Self, StorageError> {
         let mut scanner = WalScanner::new(&file, header);
         let (mut durable, mut first, mut first_durable) = (header.durable, header.first, header.first);
         while let Some(found) = scanner.next()? {
@@ -155,10 +172,10 @@ struct WalReplay {
 }
 
 impl WalReplay {
-    fn apply(&mut self, found: &ScannedRecord, location: EntryLocation) {
+    fn apply(&mut self, found: &ScannedWalRecord, location: EntryLocation) {
         if mutant!(TruncateIgnored) {
             let log = self.index.get(found.owner);
-            let held = |index: Index| log.is_some_and(|log| log.entries.contains_key(&index.0));
+            let held = |index: RaftIndex| log.is_some_and(|log| log.entries.contains_key(&index.0));
             let again = matches!(found.item, WalRecord::Entry { index, .. } if held(index));
             if again || matches!(found.item, WalRecord::Truncate { .. }) {
                 return;
@@ -171,7 +188,7 @@ impl WalReplay {
     }
 
     /// Replays a file up to `end`. Everything below `end` was durable.
-    fn replay_file(&mut self, file: &AllocatedFile, header: WalFileHeader, end: u64) -> Result<(), StorageError> {
+    fn replay_file(&mut self, file: &PreallocatedWalFile, header: WalFileHeader, end: u64) -> Result<(), StorageError> {
         let mut scanner = WalScanner::new(file, header);
         while scanner.at() < end {
             let Some(found) = scanner.next()? else { break };
@@ -188,9 +205,9 @@ impl WalReplay {
     /// Replays the last file and creates the new tail. Also returns the old file, unless the new one replaces it completely.
     fn replay_tail(
         &mut self,
-        files: &mut FilePool,
+        files: &mut WalFilePool,
         options: WalOptions,
-        tail: RecoveredTail,
+        tail: RecoveredWalTail,
         seed: u64,
     ) -> Result<(Option<WalFile>, WalFile), StorageError> {
         // A reserve file also counts as small, because it must be freed for the next restart on a full disk.
@@ -236,7 +253,7 @@ impl WalReplay {
     /// for the next record.
     fn rewrite(
         &mut self,
-        tail: &RecoveredTail,
+        tail: &RecoveredWalTail,
         from: u64,
         new: &WalFileHeader,
     ) -> Result<(Vec<u8>, u32), StorageError> {
@@ -251,7 +268,7 @@ impl WalReplay {
                 position = WalPosition { generation: new.generation, offset: RECORDS_AT + records.len() as u64 };
                 continued = chain;
                 let payload = if let WalRecord::Entry { .. } = found.item { scanner.payload(&found)? } else { &[] };
-                let slot = RecordSlot { position, salt: new.salt, chain };
+                let slot = WalRecordContext { position, salt: new.salt, chain };
                 chain = encode(&mut records, slot, found.owner, &found.item, payload);
                 records.extend_from_slice(payload);
             }
@@ -266,7 +283,7 @@ impl WalReplay {
     }
 }
 
-fn bad_generations(file: &AllocatedFile) -> StorageError {
+fn bad_generations(file: &PreallocatedWalFile) -> StorageError {
     StorageError::Damaged { file: file.name.clone(), offset: 0, durable: RECORDS_AT, why: BAD_GENERATIONS }
 }
 
@@ -275,7 +292,7 @@ fn start_of(header: &WalFileHeader) -> WalPosition {
 }
 
 /// Syncs the records, and then the header that adds them to the WAL.
-fn publish(file: &AllocatedFile, records: &[u8], header: &WalFileHeader) -> Result<(), StorageError> {
+fn publish(file: &PreallocatedWalFile, records: &[u8], header: &WalFileHeader) -> Result<(), StorageError> {
     let name = &file.name;
     let end = RECORDS_AT + records.len() as u64;
     assert!(end <= file.capacity, "the rewritten records must fit in the preallocated WAL file");
@@ -290,7 +307,7 @@ fn publish(file: &AllocatedFile, records: &[u8], header: &WalFileHeader) -> Resu
 }
 
 /// Writes and syncs a header. This is also needed for a header that was only read, because its writer may have died before syncing it.
-fn write_header(file: &AllocatedFile, header: &WalFileHeader) -> Result<(), StorageError> {
+fn write_header(file: &PreallocatedWalFile, header: &WalFileHeader) -> Result<(), StorageError> {
     let name = &file.name;
     file.file.write_at(0, &[&header.encode()]).map_err(io_error("write", name))?;
     file.file.sync().map_err(io_error("sync", name))

@@ -7,10 +7,10 @@ use std::ops::Range;
 use memchr::memmem;
 use millpond_base::mutant;
 
-use super::files::AllocatedFile;
+use super::files::PreallocatedWalFile;
 use super::format::{
-    MARK_BYTES, MARK_MAGIC, RECORD_BYTES, RECORDS_AT, RaftLogId, RecordHeader, WalFileHeader, WalPosition, WalRecord,
-    decode, decode_unchained_mark, next_chain,
+    MARK_BYTES, MARK_MAGIC, RECORD_BYTES, RECORDS_AT, RaftLogId, WalFileHeader, WalPosition, WalRecord,
+    WalRecordHeader, decode, decode_unchained_mark, next_chain,
 };
 use crate::error::{StorageError, io_error};
 
@@ -19,13 +19,13 @@ const WINDOW_BYTES: u64 = 1 << 20;
 
 /// A read buffer over a file.
 #[derive(Debug)]
-struct Window<'a> {
-    file: &'a AllocatedFile,
+struct WalReadBuffer<'a> {
+    file: &'a PreallocatedWalFile,
     at: u64,
     bytes: Vec<u8>,
 }
 
-impl Window<'_> {
+impl WalReadBuffer<'_> {
     /// Returns a range of the file, or `None` if it extends past the end.
     fn get(&mut self, offset: u64, length: u64) -> Result<Option<&[u8]>, StorageError> {
         let Some(end) = offset.checked_add(length).filter(|end| *end <= self.file.capacity) else { return Ok(None) };
@@ -43,7 +43,7 @@ impl Window<'_> {
 
 /// A WAL record that was read and whose checksum is valid.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ScannedRecord {
+pub(super) struct ScannedWalRecord {
     pub(super) owner: RaftLogId,
     pub(super) item: WalRecord,
     pub(super) offset: u64,
@@ -56,15 +56,15 @@ pub(super) struct ScannedRecord {
 /// Reads the records of one WAL file in order, until one fails its checksum.
 #[derive(Debug)]
 pub(super) struct WalScanner<'a> {
-    window: Window<'a>,
+    window: WalReadBuffer<'a>,
     header: WalFileHeader,
     at: u64,
     chain: u32,
 }
 
 impl<'a> WalScanner<'a> {
-    pub(super) fn new(file: &'a AllocatedFile, header: WalFileHeader) -> Self {
-        Self { window: Window { file, at: 0, bytes: Vec::new() }, header, at: RECORDS_AT, chain: header.chain() }
+    pub(super) fn new(file: &'a PreallocatedWalFile, header: WalFileHeader) -> Self {
+        Self { window: WalReadBuffer { file, at: 0, bytes: Vec::new() }, header, at: RECORDS_AT, chain: header.chain() }
     }
 
     /// Returns the offset of the next record, or the end of the valid records.
@@ -73,7 +73,7 @@ impl<'a> WalScanner<'a> {
     }
 
     /// Returns the next record, or `None` if no valid record follows.
-    pub(super) fn next(&mut self) -> Result<Option<ScannedRecord>, StorageError> {
+    pub(super) fn next(&mut self) -> Result<Option<ScannedWalRecord>, StorageError> {
         match self.read()? {
             #[cfg(debug_assertions)]
             None if mutant!(GenerationIgnored) => self.read_past_end(),
@@ -84,7 +84,7 @@ impl<'a> WalScanner<'a> {
     /// Returns the first group commit marker after the last valid record, even one from an earlier use of the file. Only a deliberately
     /// injected bug calls this.
     #[cfg(debug_assertions)]
-    fn read_past_end(&mut self) -> Result<Option<ScannedRecord>, StorageError> {
+    fn read_past_end(&mut self) -> Result<Option<ScannedWalRecord>, StorageError> {
         let end = self.at;
         let rest = self.window.get(end, self.window.file.capacity - end)?.expect("within the file");
         let marks = memmem::find_iter(rest, MARK_MAGIC).filter_map(|magic| magic.checked_sub(RECORD_BYTES));
@@ -99,7 +99,7 @@ impl<'a> WalScanner<'a> {
         Ok(None)
     }
 
-    fn read(&mut self) -> Result<Option<ScannedRecord>, StorageError> {
+    fn read(&mut self) -> Result<Option<ScannedWalRecord>, StorageError> {
         let (offset, chain) = (self.at, self.chain);
         let Some(record_header) = self.record_header()? else { return Ok(None) };
         if record_header.generation != self.header.generation && !mutant!(GenerationIgnored) {
@@ -110,11 +110,11 @@ impl<'a> WalScanner<'a> {
         let Some((owner, item)) = decode(record, chain) else { return Ok(None) };
         let Ok(length) = u32::try_from(length) else { return Ok(None) };
         (self.at, self.chain) = (offset + u64::from(length), next_chain(record_header.checksum));
-        Ok(Some(ScannedRecord { owner, item, offset, length, chain }))
+        Ok(Some(ScannedWalRecord { owner, item, offset, length, chain }))
     }
 
     /// Returns the payload of the record that `next` just returned.
-    pub(super) fn payload(&mut self, found: &ScannedRecord) -> Result<&[u8], StorageError> {
+    pub(super) fn payload(&mut self, found: &ScannedWalRecord) -> Result<&[u8], StorageError> {
         let record = self.window.get(found.offset, u64::from(found.length))?;
         Ok(&record.expect("the record was already read in full")[RECORD_BYTES..])
     }
@@ -126,8 +126,8 @@ impl<'a> WalScanner<'a> {
         Ok(self.record_header()?.is_some_and(|record_header| record_header.generation == generation))
     }
 
-    fn record_header(&mut self) -> Result<Option<RecordHeader>, StorageError> {
-        Ok(self.window.get(self.at, RECORD_BYTES as u64)?.and_then(RecordHeader::decode))
+    fn record_header(&mut self) -> Result<Option<WalRecordHeader>, StorageError> {
+        Ok(self.window.get(self.at, RECORD_BYTES as u64)?.and_then(WalRecordHeader::decode))
     }
 
     /// Returns the highest offset known to be durable, according to the file's header and the group commit markers after the last valid
@@ -163,7 +163,7 @@ fn search_range(at: u64, capacity: u64) -> Option<Range<u64>> {
 
 /// Reads and verifies one record.
 pub(super) fn read_record(
-    file: &AllocatedFile,
+    file: &PreallocatedWalFile,
     offset: u64,
     length: u32,
     chain: u32,

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millpond_base::class::ErrorClass;
-use millpond_base::entry::{Entry, EntryKind, HardState, Position, RecoveredRaftLog};
-use millpond_base::id::{Index, ReplicaId, ShardId, Term};
+use millpond_base::entry::{HardState, RaftEntry, RaftEntryKind, RaftPosition, RecoveredRaftLog};
+use millpond_base::id::{RaftIndex, ReplicaId, ShardId, Term};
 use proptest::prelude::*;
 
 use super::format::{
-    RECORDS_AT, RecordSlot, VERSIONS, WalFileHeader, WalPosition, WalRecord, decode, decode_unchained_mark, encode,
+    RECORDS_AT, VERSIONS, WalFileHeader, WalPosition, WalRecord, WalRecordContext, decode, decode_unchained_mark,
+    encode,
 };
 use super::{RaftLogOp, Wal, WalOptions, WalSpace};
 use crate::disk::{Disk, OpenMode};
@@ -29,18 +30,18 @@ fn open_error(disk: &LossyDisk) -> StorageError {
     Wal::open(Arc::new(disk.clone()), OPTIONS, 99).map(|_| ()).unwrap_err()
 }
 
-fn entry(index: u64, term: u64, bytes: usize) -> Entry {
+fn entry(index: u64, term: u64, bytes: usize) -> RaftEntry {
     let payload = Bytes::from(vec![(index + term) as u8; bytes]);
-    Entry { index: Index(index), term: Term(term), kind: EntryKind::Normal, payload }
+    RaftEntry { index: RaftIndex(index), term: Term(term), kind: RaftEntryKind::Normal, payload }
 }
 
-fn append(wal: &mut Wal, entries: &[Entry]) -> Result<(), StorageError> {
+fn append(wal: &mut Wal, entries: &[RaftEntry]) -> Result<(), StorageError> {
     let op = RaftLogOp::Append { truncate_from: None, entries: entries.to_vec(), hard_state: None };
     wal.append(SHARD, REPLICA, op)
 }
 
 fn trim(wal: &mut Wal, index: u64, term: u64) {
-    let through = Position { index: Index(index), term: Term(term) };
+    let through = RaftPosition { index: RaftIndex(index), term: Term(term) };
     wal.append(SHARD, REPLICA, RaftLogOp::Trim { through }).unwrap();
 }
 
@@ -49,9 +50,9 @@ fn load(wal: &mut Wal) -> RecoveredRaftLog {
 }
 
 /// Writes three groups of one entry each into one WAL file. The first starts at `RECORDS_AT`.
-fn three_groups(disk: &LossyDisk) -> Vec<Entry> {
+fn three_groups(disk: &LossyDisk) -> Vec<RaftEntry> {
     let mut wal = open(disk, 1);
-    let entries: Vec<Entry> = (1..=3).map(|index| entry(index, 1, 1_500)).collect();
+    let entries: Vec<RaftEntry> = (1..=3).map(|index| entry(index, 1, 1_500)).collect();
     for entry in &entries {
         append(&mut wal, std::slice::from_ref(entry)).unwrap();
         wal.flush().unwrap();
@@ -63,7 +64,7 @@ fn three_groups(disk: &LossyDisk) -> Vec<Entry> {
 fn flushed_records_survive_a_crash_and_unflushed_ones_do_not() {
     let disk = LossyDisk::new(1);
     let mut wal = open(&disk, 1);
-    let state = HardState { term: Term(2), vote: Some(REPLICA), commit: Index(1) };
+    let state = HardState { term: Term(2), vote: Some(REPLICA), commit: RaftIndex(1) };
     let entries = vec![entry(1, 1, 0), entry(2, 2, 5_000)];
     let op = RaftLogOp::Append { truncate_from: None, entries: entries.clone(), hard_state: Some(state) };
     wal.append(SHARD, REPLICA, op).unwrap();
@@ -71,7 +72,7 @@ fn flushed_records_survive_a_crash_and_unflushed_ones_do_not() {
     assert_eq!((flushed.records, flushed.syncs), (3, 1));
     append(&mut wal, &[entry(3, 2, 10)]).unwrap();
     disk.crash();
-    let expected = RecoveredRaftLog { hard_state: state, trimmed: Position::default(), entries };
+    let expected = RecoveredRaftLog { hard_state: state, trimmed: RaftPosition::default(), entries };
     assert_eq!(load(&mut open(&disk, 2)), expected);
 }
 
@@ -85,7 +86,7 @@ fn one_group_serves_all_shards_with_one_sync() {
     let flushed = wal.flush().unwrap();
     assert_eq!((flushed.records, flushed.syncs), (20, 1));
     assert_eq!(wal.flush().unwrap().syncs, 0);
-    assert_eq!(wal.shards().len(), 20);
+    assert_eq!(wal.stored_replicas().len(), 20);
 }
 
 #[test]
@@ -97,7 +98,7 @@ fn a_truncated_and_rewritten_entry_is_recovered_as_rewritten() {
     append(&mut wal, &[entry(2, 2, 20)]).unwrap();
     wal.flush().unwrap();
     assert_eq!(load(&mut wal).entries, [entry(1, 1, 10), entry(2, 2, 20)]);
-    let op = RaftLogOp::Append { truncate_from: Some(Index(2)), entries: Vec::new(), hard_state: None };
+    let op = RaftLogOp::Append { truncate_from: Some(RaftIndex(2)), entries: Vec::new(), hard_state: None };
     wal.append(SHARD, REPLICA, op).unwrap();
     wal.flush().unwrap();
     disk.crash();
@@ -109,8 +110,8 @@ fn a_raft_log_continues_after_an_installed_snapshot_and_can_be_removed() {
     let disk = LossyDisk::new(1);
     let mut wal = open(&disk, 1);
     append(&mut wal, &[entry(1, 1, 10), entry(2, 1, 10)]).unwrap();
-    let at = Position { index: Index(90), term: Term(4) };
-    let hard_state = HardState { term: Term(5), vote: None, commit: Index(90) };
+    let at = RaftPosition { index: RaftIndex(90), term: Term(4) };
+    let hard_state = HardState { term: Term(5), vote: None, commit: RaftIndex(90) };
     wal.append(SHARD, REPLICA, RaftLogOp::Install { at, hard_state }).unwrap();
     append(&mut wal, &[entry(91, 5, 10)]).unwrap();
     wal.flush().unwrap();
@@ -120,32 +121,32 @@ fn a_raft_log_continues_after_an_installed_snapshot_and_can_be_removed() {
     wal.forget(SHARD, REPLICA).unwrap();
     wal.flush().unwrap();
     disk.crash();
-    assert!(open(&disk, 3).shards().is_empty());
+    assert!(open(&disk, 3).stored_replicas().is_empty());
 }
 
 #[test]
 fn a_commit_index_ahead_of_the_entries_is_clamped() {
     let disk = LossyDisk::new(1);
     let mut wal = open(&disk, 1);
-    let hard_state = Some(HardState { term: Term(1), vote: None, commit: Index(9) });
+    let hard_state = Some(HardState { term: Term(1), vote: None, commit: RaftIndex(9) });
     let op = RaftLogOp::Append { truncate_from: None, entries: vec![entry(1, 1, 10)], hard_state };
     wal.append(SHARD, REPLICA, op).unwrap();
-    assert_eq!(load(&mut wal).hard_state.commit, Index(1));
+    assert_eq!(load(&mut wal).hard_state.commit, RaftIndex(1));
 }
 
 #[test]
 fn reads_return_the_requested_range_and_fail_outside_the_raft_log() {
     let mut wal = open(&LossyDisk::new(1), 1);
-    let entries: Vec<Entry> = (1..=10).map(|index| entry(index, 1, 100)).collect();
+    let entries: Vec<RaftEntry> = (1..=10).map(|index| entry(index, 1, 100)).collect();
     append(&mut wal, &entries).unwrap();
     trim(&mut wal, 3, 1);
     wal.flush().unwrap();
-    assert_eq!(wal.read(SHARD, Index(4), Index(7), 10_000).unwrap(), entries[3..6]);
-    assert_eq!(wal.read(SHARD, Index(4), Index(11), 150).unwrap(), entries[3..5]);
-    assert_eq!(wal.read(SHARD, Index(4), Index(11), 0).unwrap(), entries[3..4]);
+    assert_eq!(wal.read(SHARD, RaftIndex(4), RaftIndex(7), 10_000).unwrap(), entries[3..6]);
+    assert_eq!(wal.read(SHARD, RaftIndex(4), RaftIndex(11), 150).unwrap(), entries[3..5]);
+    assert_eq!(wal.read(SHARD, RaftIndex(4), RaftIndex(11), 0).unwrap(), entries[3..4]);
     for from in [3, 11] {
-        let error = wal.read(SHARD, Index(from), Index(20), 100).unwrap_err();
-        assert!(matches!(error, StorageError::EntryUnavailable { index, .. } if index == Index(from)), "{error}");
+        let error = wal.read(SHARD, RaftIndex(from), RaftIndex(20), 100).unwrap_err();
+        assert!(matches!(error, StorageError::EntryUnavailable { index, .. } if index == RaftIndex(from)), "{error}");
     }
 }
 
@@ -359,7 +360,7 @@ fn a_full_disk_refuses_ingest_but_still_accepts_votes() {
     let error = append(&mut wal, &[entry(index + 1, 1, 5_000)]).unwrap_err();
     assert!(matches!(error, StorageError::Full { .. }) && error.class() == ErrorClass::Retry, "{error}");
     for term in 2..20 {
-        let hard_state = Some(HardState { term: Term(term), vote: None, commit: Index(0) });
+        let hard_state = Some(HardState { term: Term(term), vote: None, commit: RaftIndex(0) });
         let op = RaftLogOp::Append { truncate_from: None, entries: vec![entry(index + 1, term, 0)], hard_state };
         wal.append(SHARD, REPLICA, op).unwrap();
         wal.flush().unwrap();
@@ -413,7 +414,7 @@ fn filled(disk: &LossyDisk, options: WalOptions, terms: u64) -> (Wal, u64) {
         wal.flush().unwrap();
     }
     for term in 2..2 + terms {
-        let hard_state = Some(HardState { term: Term(term), vote: None, commit: Index(0) });
+        let hard_state = Some(HardState { term: Term(term), vote: None, commit: RaftIndex(0) });
         let op = RaftLogOp::Append { truncate_from: None, entries: vec![], hard_state };
         if wal.append(SHARD, REPLICA, op).is_err() {
             break;
@@ -443,7 +444,7 @@ fn a_trim_restores_the_reserve_on_a_full_disk() {
     let disk = LossyDisk::new(1);
     let (mut wal, index) = filled(&disk, OPTIONS, 10);
     assert_eq!(wal.maintain().unwrap().space, WalSpace::ReserveOnly);
-    let at = Position { index: Index(index), term: Term(1) };
+    let at = RaftPosition { index: RaftIndex(index), term: Term(1) };
     let hard_state = HardState { term: Term(1), vote: None, commit: at.index };
     wal.append(SHARD, REPLICA, RaftLogOp::Install { at, hard_state }).unwrap();
     let mut spaces = Vec::new();
@@ -482,22 +483,24 @@ fn items() -> impl Strategy<Value = WalRecord> {
     let state = (any::<u64>(), 0..3_u64, any::<u64>()).prop_map(|(term, vote, commit)| HardState {
         term: Term(term),
         vote: Some(ReplicaId(vote)).filter(|replica| replica.0 != 0),
-        commit: Index(commit),
+        commit: RaftIndex(commit),
     });
-    let position =
-        || (any::<u64>(), any::<u64>()).prop_map(|(index, term)| Position { index: Index(index), term: Term(term) });
+    let position = || {
+        (any::<u64>(), any::<u64>())
+            .prop_map(|(index, term)| RaftPosition { index: RaftIndex(index), term: Term(term) })
+    };
     prop_oneof![
         (any::<u64>(), any::<u64>(), any::<u64>()).prop_map(|(generation, offset, first)| WalRecord::Mark {
             durable: WalPosition { generation, offset },
             first
         }),
         (any::<u64>(), any::<u64>()).prop_map(|(index, term)| WalRecord::Entry {
-            index: Index(index),
+            index: RaftIndex(index),
             term: Term(term),
-            kind: EntryKind::JointConfiguration
+            kind: RaftEntryKind::JointConfiguration
         }),
         state.clone().prop_map(WalRecord::HardState),
-        any::<u64>().prop_map(|from| WalRecord::Truncate { from: Index(from) }),
+        any::<u64>().prop_map(|from| WalRecord::Truncate { from: RaftIndex(from) }),
         position().prop_map(WalRecord::Trim),
         (position(), state).prop_map(|(at, hard_state)| WalRecord::Install { at, hard_state }),
         Just(WalRecord::Forget),
@@ -518,7 +521,7 @@ proptest! {
         let position = WalPosition { generation: 3, offset: 700 };
         let owner = (ShardId(shard), ReplicaId(replica));
         let mut record = Vec::new();
-        encode(&mut record, RecordSlot { position, salt, chain }, owner, &item, payload);
+        encode(&mut record, WalRecordContext { position, salt, chain }, owner, &item, payload);
         record.extend_from_slice(payload);
         prop_assert_eq!(decode(&record, chain), Some((owner, item)));
         prop_assert_eq!(decode(&record, chain ^ 1), None);
@@ -561,8 +564,12 @@ proptest! {
 fn entries_that_need_a_newer_version_go_into_a_file_with_that_version() {
     let disk = LossyDisk::new(5);
     let open = |seed| Wal::open(Arc::new(disk.clone()), WalOptions::default(), seed).unwrap().0;
-    let entry =
-        |index| Entry { index: Index(index), term: Term(1), kind: EntryKind::Normal, payload: vec![7; 9].into() };
+    let entry = |index| RaftEntry {
+        index: RaftIndex(index),
+        term: Term(1),
+        kind: RaftEntryKind::Normal,
+        payload: vec![7; 9].into(),
+    };
     let append = |wal: &mut Wal, index| {
         let op = RaftLogOp::Append { truncate_from: None, entries: vec![entry(index)], hard_state: None };
         wal.append(ShardId(1), ReplicaId(1), op).unwrap();

@@ -8,16 +8,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use millpond::block::l1::{BlockEncoder, L1Block};
-use millpond::block::rows::Projection;
-use millpond::block::{BlockBytes, BlockError};
+use millpond::block::l1::{BlockEncoder, SealedBlockReader};
+use millpond::block::rows::ColumnProjection;
+use millpond::block::{BlockError, BlockReadAt};
 use millpond::id::ShardId;
 use millpond::label::Labels;
 use millpond::record::Stream;
 use millpond::storage::segment::Segment;
 use millpond::storage::snapshot;
 use millpond_actors::host::disk::DataDirDisk;
-use millpond_client::input::Line;
+use millpond_client::input::InputLogLine;
 
 use super::BenchReport;
 use super::clock::BenchClock;
@@ -48,7 +48,7 @@ struct SegmentBlock {
     block: usize,
 }
 
-impl BlockBytes for SegmentBlock {
+impl BlockReadAt for SegmentBlock {
     fn read_at(&self, at: usize, into: &mut [u8]) -> Result<(), BlockError> {
         let read = self.segment.read_part(self.block, at, into);
         read.map_err(|error| BlockError::Storage { what: error.to_string() })
@@ -76,16 +76,16 @@ impl BlockTotals {
             let bytes = segment.read(block)?;
             let (len, position) = (bytes.len(), Arc::new(SegmentBlock { segment: Arc::clone(segment), block }));
             let began = Instant::now();
-            black_box(L1Block::open_at(position, len, segment.shared_streams_of(block))?);
+            black_box(SealedBlockReader::open_at(position, len, segment.shared_streams_of(block))?);
             self.opening += began.elapsed();
-            self.block(&L1Block::open(bytes)?)?;
+            self.block(&SealedBlockReader::open(bytes)?)?;
         }
         Ok(())
     }
 
-    fn block(&mut self, block: &L1Block) -> Result<()> {
+    fn block(&mut self, block: &SealedBlockReader) -> Result<()> {
         let began = Instant::now();
-        black_box(block.rows(Projection::ALL)?);
+        black_box(block.rows(ColumnProjection::ALL)?);
         self.decoding += began.elapsed();
         for (name, stored, raw) in block.sizes() {
             let column = self.columns.entry(name).or_default();
@@ -168,12 +168,13 @@ pub(super) struct CompressedSizes {
 impl CompressedSizes {
     /// Compresses the lines with `zstd -3` in input order, and as sealed blocks sorted by stream and time. The blocks also hold timestamps
     /// and metadata.
-    pub(super) fn of(lines: &[Line]) -> Result<Self> {
+    pub(super) fn of(lines: &[InputLogLine]) -> Result<Self> {
         let mut packed = LineCompressor::new(ByteCounter(0))?;
         lines.iter().try_for_each(|line| packed.line(&line.text))?;
         let tenant: Arc<str> = "bench".into();
-        let labels = |line: &Line| Labels::new(line.labels.iter().map(|(name, value)| (name.as_str(), value.as_str())));
-        let position = |(at, line): (i64, &Line)| {
+        let labels =
+            |line: &InputLogLine| Labels::new(line.labels.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+        let position = |(at, line): (i64, &InputLogLine)| {
             let stream = Stream { tenant: Arc::clone(&tenant), labels: labels(line) };
             (stream, line.timestamp.unwrap_or(at * TIMESTAMP_STEP), at)
         };
@@ -181,7 +182,7 @@ impl CompressedSizes {
         rows.sort_unstable();
         let (mut encoder, mut sealed) = (BlockEncoder::new(), 0);
         for (stream, timestamp, at) in &rows {
-            let Line { text, metadata, .. } = &lines[usize::try_from(*at)?];
+            let InputLogLine { text, metadata, .. } = &lines[usize::try_from(*at)?];
             let metadata = metadata.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
             encoder.push(stream, at.unsigned_abs(), *timestamp, text.as_bytes(), metadata);
             if encoder.is_full() {
@@ -218,7 +219,7 @@ mod tests {
             for (at, line) in (0_u64..).zip(LineGenerator::new(block).lines(500)) {
                 encoder.push(&stream, at, 1, line.text.as_bytes(), [].into_iter());
             }
-            totals.block(&L1Block::open(encoder.finish()).unwrap()).unwrap();
+            totals.block(&SealedBlockReader::open(encoder.finish()).unwrap()).unwrap();
         }
         assert_eq!((totals.blocks, totals.rows), (2, 1_000));
         let mut report = BenchReport::new("query", "nothing");

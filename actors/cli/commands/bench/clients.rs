@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use hyper::StatusCode;
 use hyper::header::RETRY_AFTER;
 use millpond_actors::testbed::local::LocalCluster;
-use millpond_client::http::{Client, HttpResponse, Pusher};
+use millpond_client::http::{Client, HttpResponse, RetryingPushClient};
 use millpond_client::input::LineGenerator;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -58,7 +58,7 @@ pub(super) struct MixedLoad<'a> {
 
 /// The results of the query clients.
 #[derive(Debug, Default)]
-struct ClientResults {
+struct QueryClientResults {
     /// Latencies of correct responses, including retry delays.
     latencies: Vec<Duration>,
     /// Number of 429 responses.
@@ -71,7 +71,7 @@ impl MixedLoad<'_> {
     pub(super) async fn measure(&self, report: &mut BenchReport, clock: BenchClock) -> Result<()> {
         clock.phase("running each query once")?;
         for request in &*self.requests {
-            let answer = ask(self.client, request, Instant::now() + RETRY_TIMEOUT, &mut 0).await;
+            let answer = query_with_retries(self.client, request, Instant::now() + RETRY_TIMEOUT, &mut 0).await;
             answer.with_context(|| request.name.clone())?;
         }
         clock.phase(&format!("{CLIENTS} clients, no pushes"))?;
@@ -98,16 +98,16 @@ impl MixedLoad<'_> {
     }
 
     /// Runs the concurrent query clients for one run. The same seed picks the same queries.
-    async fn run_clients(&self, seed: u64) -> Result<ClientResults> {
+    async fn run_clients(&self, seed: u64) -> Result<QueryClientResults> {
         let (until, mut tasks) = (Instant::now() + RUN, JoinSet::new());
         for at in 0..CLIENTS {
             let (client, requests) = (self.client.clone(), Arc::clone(&self.requests));
             let mut random = LineGenerator::new(seed * CLIENTS + at);
             tasks.spawn(async move {
-                let mut answers = ClientResults::default();
+                let mut answers = QueryClientResults::default();
                 while Instant::now() < until {
                     let request = &requests[random.next_u64() as usize % requests.len()];
-                    match ask(&client, request, until, &mut answers.busy).await {
+                    match query_with_retries(&client, request, until, &mut answers.busy).await {
                         Ok(took) => answers.latencies.extend(took),
                         Err(error) => {
                             answers.wrong.push(format!("{}, with concurrent clients: {error:#}", request.name))
@@ -117,9 +117,9 @@ impl MixedLoad<'_> {
                 answers
             });
         }
-        let mut all = ClientResults::default();
+        let mut all = QueryClientResults::default();
         while let Some(answers) = tasks.join_next().await {
-            let ClientResults { latencies, busy, wrong } = answers.context("client task failed")?;
+            let QueryClientResults { latencies, busy, wrong } = answers.context("client task failed")?;
             all.latencies.extend(latencies);
             all.wrong.extend(wrong);
             all.busy += busy;
@@ -133,7 +133,7 @@ impl MixedLoad<'_> {
         let (next, acknowledged) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicU64::new(0)));
         let (until, mut tasks) = (Instant::now() + RUN, JoinSet::<Result<()>>::new());
         for writer in 0..WRITERS {
-            let mut pusher = Pusher::new(self.client.clone(), self.cluster.urls(), writer, RETRY_TIMEOUT);
+            let mut pusher = RetryingPushClient::new(self.client.clone(), self.cluster.urls(), writer, RETRY_TIMEOUT);
             let (pushes, next, acknowledged) = (Arc::clone(&self.pushes), Arc::clone(&next), Arc::clone(&acknowledged));
             tasks.spawn(async move {
                 while Instant::now() < until {
@@ -154,7 +154,7 @@ impl MixedLoad<'_> {
     }
 }
 
-impl ClientResults {
+impl QueryClientResults {
     /// Reports the query latencies and returns the p99. `alone` is the p99 without ingest, which sets the target.
     fn report(&self, report: &mut BenchReport, run: &str, alone: Option<Duration>) -> Duration {
         let (p50, p99) = (quantile(&self.latencies, 0.5), quantile(&self.latencies, 0.99));
@@ -162,7 +162,7 @@ impl ClientResults {
         report.milliseconds(&format!("{CLIENTS} query clients {run}: p50 latency"), p50);
         let figure = report.milliseconds(&format!("{CLIENTS} query clients {run}: p99 latency"), p99);
         if let Some(alone) = alone.map(|alone| alone.as_secs_f64() * 1e3) {
-            figure.over(alone).at_most(SLOWDOWN_MAX * alone);
+            figure.relative_to(alone).at_most(SLOWDOWN_MAX * alone);
         }
         report.figure(
             &format!("{CLIENTS} query clients {run}: queries rejected by backpressure"),
@@ -181,7 +181,12 @@ impl ClientResults {
 }
 
 /// Returns the latency of a correct response, or `None` if the node was still busy when the run ended. Counts 429 responses in `busy`.
-async fn ask(client: &Client, request: &CheckedQuery, until: Instant, busy: &mut u64) -> Result<Option<Duration>> {
+async fn query_with_retries(
+    client: &Client,
+    request: &CheckedQuery,
+    until: Instant,
+    busy: &mut u64,
+) -> Result<Option<Duration>> {
     let began = Instant::now();
     loop {
         let answer = client.get(&request.url).await?;
@@ -226,7 +231,7 @@ mod tests {
 
     #[test]
     fn query_latency_during_ingest_is_checked_against_the_idle_latency() {
-        let answers = |milliseconds, wrong| ClientResults {
+        let answers = |milliseconds, wrong| QueryClientResults {
             latencies: vec![Duration::from_millis(milliseconds); 3],
             busy: 2,
             wrong: vec!["not this".to_owned(); wrong],

@@ -7,7 +7,7 @@
 use std::io::{self, Write};
 
 use anyhow::{Result, bail, ensure};
-use millpond_client::input::{Line, LineGenerator};
+use millpond_client::input::{InputLogLine, LineGenerator};
 
 /// The `zstd -3` compression ratios that are typical of production logs. The generated data set must be in this range.
 const RATIO: (f64, f64) = (6.5, 7.2);
@@ -26,24 +26,24 @@ const HEX_LEN_MIN: usize = 8;
 const SHARE_DENOMINATOR: u64 = 1 << 16;
 
 /// An input line, and the positions of the numbers and IDs in it that can be replaced by random digits.
-struct Template {
+struct SampleLineTemplate {
     text: String,
     runs: Vec<(usize, usize, bool)>,
     level: String,
     status: Option<u16>,
 }
 
-struct Service {
+struct SimulatedService {
     name: String,
     hosts: usize,
-    templates: Vec<Template>,
+    templates: Vec<SampleLineTemplate>,
 }
 
 /// One record of the data set.
 #[derive(Clone, Debug, Default)]
 pub(super) struct DataSetRow {
     pub(super) timestamp: i64,
-    /// The index of this record's service in [`DataSet::services`].
+    /// The index of this record's service in [`QueryBenchDataSet::services`].
     pub(super) service: usize,
     pub(super) host: String,
     pub(super) level: String,
@@ -52,20 +52,20 @@ pub(super) struct DataSetRow {
 }
 
 /// A deterministic data set generator. The same seed, input and row count give the same lines.
-pub(super) struct DataSet {
-    services: Vec<Service>,
+pub(super) struct QueryBenchDataSet {
+    services: Vec<SimulatedService>,
     /// The probability that a number in a template line is replaced by random digits, out of [`SHARE_DENOMINATOR`].
     randomized_share: u64,
     rows: usize,
     start: i64,
 }
 
-impl DataSet {
+impl QueryBenchDataSet {
     /// Builds line templates from the input, and tunes how many of their numbers are randomized so that the result compresses like
     /// production logs. `end` is the latest timestamp.
     ///
     /// Fails if the input has no access log lines or no setting gives a realistic compression ratio.
-    pub(super) fn new(lines: &[Line], rows: usize, end: i64) -> Result<Self> {
+    pub(super) fn new(lines: &[InputLogLine], rows: usize, end: i64) -> Result<Self> {
         let services = services(lines)?;
         let mut set = Self { services, randomized_share: 0, rows, start: end - SPAN };
         let (mut low, mut high, mut ratio) = (0, SHARE_DENOMINATOR, 0.0);
@@ -116,7 +116,7 @@ impl DataSet {
     fn row(&self, random: &mut LineGenerator, timestamp: i64) -> DataSetRow {
         let mut below = |bound: usize| (random.next_u64() % bound as u64) as usize;
         let service = below(self.services.len());
-        let Service { name, hosts, templates } = &self.services[service];
+        let SimulatedService { name, hosts, templates } = &self.services[service];
         let host = format!("{name}-{}", below(*hosts));
         let template = &templates[below(templates.len())];
         let mut text = template.text.clone().into_bytes();
@@ -126,7 +126,7 @@ impl DataSet {
             }
         }
         let text = String::from_utf8(text).expect("only ASCII digits were replaced");
-        let Template { level, status, .. } = template;
+        let SampleLineTemplate { level, status, .. } = template;
         DataSetRow { timestamp, service, host, level: level.clone(), status: *status, text }
     }
 }
@@ -212,15 +212,15 @@ fn json(text: &str, status: u16) -> Option<String> {
     Some(line.to_string())
 }
 
-fn services(lines: &[Line]) -> Result<Vec<Service>> {
-    let mut services: Vec<Service> = Vec::new();
+fn services(lines: &[InputLogLine]) -> Result<Vec<SimulatedService>> {
+    let mut services: Vec<SimulatedService> = Vec::new();
     let mut add = |name: &str, level: &str, status: Option<u16>, text: String| {
         let at = services.iter().position(|service| service.name == name).unwrap_or_else(|| {
-            services.push(Service { name: name.to_owned(), hosts: HOSTS.0, templates: Vec::new() });
+            services.push(SimulatedService { name: name.to_owned(), hosts: HOSTS.0, templates: Vec::new() });
             services.len() - 1
         });
         let runs = runs(&text, status);
-        services[at].templates.push(Template { text, runs, level: level.to_owned(), status });
+        services[at].templates.push(SampleLineTemplate { text, runs, level: level.to_owned(), status });
     };
     for line in lines {
         let name = field(&line.labels, "service_name").unwrap_or("input");
@@ -238,14 +238,14 @@ fn services(lines: &[Line]) -> Result<Vec<Service>> {
     for at in 0..SERVICES.saturating_sub(services.len()) {
         // Each extra service takes a subset of an existing service's templates, so that no two services are identical.
         let (name, from) = (format!("{}-{}", services[at].name, at + 2), &services[at].templates);
-        let part = from.iter().skip(at % 2).step_by(2).map(|template| Template {
+        let part = from.iter().skip(at % 2).step_by(2).map(|template| SampleLineTemplate {
             text: template.text.clone(),
             runs: template.runs.clone(),
             level: template.level.clone(),
             status: template.status,
         });
         let templates = part.collect();
-        services.push(Service { name, hosts: HOSTS.0, templates });
+        services.push(SimulatedService { name, hosts: HOSTS.0, templates });
     }
     services.retain(|service| !service.templates.is_empty());
     services.truncate(SERVICES);
@@ -301,9 +301,9 @@ mod tests {
 
     #[test]
     fn generation_is_deterministic_and_preserves_the_line_structure() {
-        let lines: Vec<Line> = LineGenerator::new(5).lines(4_000);
+        let lines: Vec<InputLogLine> = LineGenerator::new(5).lines(4_000);
         let services = services(&lines).unwrap();
-        let set = DataSet { services, randomized_share: SHARE_DENOMINATOR, rows: 2_000, start: 0 };
+        let set = QueryBenchDataSet { services, randomized_share: SHARE_DENOMINATOR, rows: 2_000, start: 0 };
         let texts = || set.iter().map(|row| (row.timestamp, row.host, row.text)).collect::<Vec<_>>();
         assert_eq!(texts(), texts());
         assert!(set.iter().is_sorted_by_key(|row| row.timestamp) && set.iter().all(|row| row.timestamp <= SPAN));

@@ -11,8 +11,8 @@ use millpond_client::http::Client;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::super::replication_status::{ReplicationSnapshot, get};
-use super::super::traffic::{LoadProfile, Traffic};
+use super::super::replication_status::{ReplicationHealth, get};
+use super::super::traffic::{LoadProfile, WriteLoadGenerator};
 use super::super::{CredentialsArgs, NodesArgs, admin};
 use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, READY_TIMEOUT, ScratchDir, lines, quantile};
 
@@ -44,7 +44,7 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     let (settings, cluster_settings) = (String::new(), String::new());
     let plan = LocalClusterSpec { executable, dir, nodes: 4, shards: 16, settings, cluster_settings, secure: false };
     let cluster = LocalCluster::start(&plan, &client, READY_TIMEOUT).await?;
-    let traffic = Traffic::discover(lines, client.clone(), cluster.urls()).await?;
+    let traffic = WriteLoadGenerator::discover(lines, client.clone(), cluster.urls()).await?;
     let pressure = LoadProfile {
         writers_per_shard: 1,
         request_bytes: REQUEST_BYTES,
@@ -114,7 +114,7 @@ async fn wait_until_empty(cluster: &LocalCluster, client: &Client, node: u64) ->
     .await
 }
 
-fn led(snapshot: &ReplicationSnapshot, node: u64) -> usize {
+fn led(snapshot: &ReplicationHealth, node: u64) -> usize {
     snapshot.leads.get(&NodeId(node)).copied().unwrap_or(0)
 }
 
@@ -122,12 +122,12 @@ async fn wait_until(
     cluster: &LocalCluster,
     client: &Client,
     node: u64,
-    condition: impl Fn(&MemberReport, &ReplicationSnapshot) -> bool,
+    condition: impl Fn(&MemberReport, &ReplicationHealth) -> bool,
 ) -> Result<()> {
     let (deadline, url) = (Instant::now() + DONE_WITHIN, &cluster.nodes[0].url);
     loop {
         let report: ClusterReport = get(client, &format!("{url}/api/v1/nodes")).await?;
-        let snapshot = ReplicationSnapshot::fetch(client, &cluster.urls(), 16, 3).await?;
+        let snapshot = ReplicationHealth::fetch(client, &cluster.urls(), 16, 3).await?;
         if condition(admin::member(&report, node)?, &snapshot) {
             return Ok(());
         }

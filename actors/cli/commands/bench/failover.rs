@@ -10,7 +10,7 @@ use millpond_actors::testbed::observe;
 use millpond_client::http::Client;
 use tokio::time::{Instant, sleep};
 
-use super::super::traffic::{LoadProfile, Traffic};
+use super::super::traffic::{LoadProfile, WriteLoadGenerator};
 use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, READY_TIMEOUT, ScratchDir, lines, quantile, start};
 
 /// How long a request is retried.
@@ -40,7 +40,7 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     let client = Client::new(ATTEMPT_TIMEOUT);
     let mut cluster = start(&scratch, 3, 16, &client).await?;
     let urls = if args.silent { vec![cluster.nodes[0].url.clone()] } else { cluster.urls() };
-    let traffic = Traffic::discover(lines, client.clone(), urls).await?;
+    let traffic = WriteLoadGenerator::discover(lines, client.clone(), urls).await?;
     let mut writers = traffic.start(LoadProfile {
         writers_per_shard: 1,
         request_bytes: 16 << 10,
@@ -93,7 +93,7 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
 async fn choose(
     cluster: &LocalCluster,
     client: &Client,
-    traffic: &Traffic,
+    traffic: &WriteLoadGenerator,
     round: u64,
     spared: u64,
 ) -> Result<(u64, BTreeSet<u32>)> {
@@ -121,7 +121,7 @@ async fn choose(
 }
 
 /// Returns the sorted times from the kill to each shard's first acknowledgement of a request sent after the kill.
-async fn resume(traffic: &Traffic, led: &BTreeSet<u32>, killed: Instant) -> Result<Vec<Duration>> {
+async fn resume(traffic: &WriteLoadGenerator, led: &BTreeSet<u32>, killed: Instant) -> Result<Vec<Duration>> {
     while killed.elapsed() < RESUME_WITHIN {
         let resumed: Option<Vec<Duration>> =
             led.iter().map(|shard| Some(traffic.resumed_at(*shard, killed)? - killed)).collect();

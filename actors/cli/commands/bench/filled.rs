@@ -10,11 +10,11 @@ use indicatif::{ProgressBar, ProgressStyle};
 use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec};
 use millpond_api::replicas::ReplicaStatus;
 use millpond_client::http::Client;
-use millpond_client::input::{Line, LineGenerator};
+use millpond_client::input::{InputLogLine, LineGenerator};
 use tokio::time::{Instant, sleep};
 
 use super::super::replication_status::get;
-use super::super::traffic::{LoadProfile, Traffic};
+use super::super::traffic::{LoadProfile, WriteLoadGenerator};
 use super::settle::wait_until_settled;
 use super::{ATTEMPT_TIMEOUT, CommonBenchArgs, READY_TIMEOUT, ScratchDir};
 
@@ -47,7 +47,7 @@ pub(super) struct FillSpec<'a> {
 pub(super) struct FilledCluster {
     pub(super) cluster: LocalCluster,
     pub(super) client: Client,
-    pub(super) traffic: Traffic,
+    pub(super) traffic: WriteLoadGenerator,
     /// The segment files on the node that was filled. `sealed` is their total size.
     pub(super) files: Vec<PathBuf>,
     pub(super) sealed: u64,
@@ -71,7 +71,8 @@ impl FilledCluster {
             secure: false,
         };
         let mut cluster = LocalCluster::start(&plan, &client, READY_TIMEOUT).await?;
-        let traffic = Traffic::discover(incompressible(1, TEXT_BYTES), client.clone(), cluster.urls()).await?;
+        let traffic =
+            WriteLoadGenerator::discover(incompressible(1, TEXT_BYTES), client.clone(), cluster.urls()).await?;
         let (url, data) = (cluster.node(on).url.clone(), cluster.node(on).data.clone());
         fill(&traffic, &client, &url, sealed).await?;
         // Wait until the idle heads are sealed too, so that the segments stop changing.
@@ -89,7 +90,7 @@ impl FilledCluster {
 }
 
 /// Writes at full speed until the node holds `sealed` bytes of segments.
-async fn fill(traffic: &Traffic, client: &Client, url: &str, sealed: u64) -> Result<()> {
+async fn fill(traffic: &WriteLoadGenerator, client: &Client, url: &str, sealed: u64) -> Result<()> {
     let bar = ProgressBar::new(sealed);
     bar.set_style(ProgressStyle::with_template("filling {bar:40} {bytes}/{total_bytes}").expect("a valid template"));
     let pressure = LoadProfile {
@@ -118,7 +119,7 @@ async fn fill(traffic: &Traffic, client: &Client, url: &str, sealed: u64) -> Res
 }
 
 /// Generates lines of random base64 characters in a single stream.
-fn incompressible(seed: u64, bytes: usize) -> Vec<Line> {
+fn incompressible(seed: u64, bytes: usize) -> Vec<InputLogLine> {
     const CHARACTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut random = LineGenerator::new(seed);
     let mut line = || {
@@ -127,7 +128,7 @@ fn incompressible(seed: u64, bytes: usize) -> Vec<Line> {
             let bits = random.next_u64();
             text.extend((0..10).map(|at| char::from(CHARACTERS[(bits >> (6 * at)) as usize % 64])));
         }
-        Line { labels: vec![("service_name".to_owned(), "fill".to_owned())], text, ..Line::default() }
+        InputLogLine { labels: vec![("service_name".to_owned(), "fill".to_owned())], text, ..InputLogLine::default() }
     };
     (0..bytes.div_ceil(LINE_CHARACTERS)).map(|_| line()).collect()
 }

@@ -13,8 +13,8 @@ use clap::Args as ClapArgs;
 use indicatif::{ProgressBar, ProgressStyle};
 use millpond_actors::testbed::encoders::WireProtocol;
 use millpond_actors::testbed::local::LocalCluster;
-use millpond_client::http::{self, Client, Pusher, StreamBody};
-use millpond_client::input::Line;
+use millpond_client::http::{self, Client, PushStreamEncoder, RetryingPushClient};
+use millpond_client::input::InputLogLine;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
@@ -65,7 +65,7 @@ pub(super) struct EncodedPush {
 }
 
 /// The duration, bytes and latencies of sending a set of pushes.
-pub(super) struct LoadResult {
+pub(super) struct PushLoadResult {
     pub(super) took: Duration,
     pub(super) line_bytes: u64,
     pub(super) latencies: Vec<Duration>,
@@ -160,7 +160,7 @@ async fn at_half_rate(report: &mut BenchReport, args: &Args, pushes: Vec<Encoded
         due += every;
         sleep_until(due).await;
         bar.inc(push.line_bytes as u64);
-        let mut pusher = Pusher::new(client.clone(), cluster.urls(), number, RETRY_TIMEOUT);
+        let mut pusher = RetryingPushClient::new(client.clone(), cluster.urls(), number, RETRY_TIMEOUT);
         tasks.spawn(async move { pusher.push(&push.body).await.map(|_| due.elapsed()) });
     }
     let mut latencies = tasks.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
@@ -172,7 +172,7 @@ async fn at_half_rate(report: &mut BenchReport, args: &Args, pushes: Vec<Encoded
 }
 
 /// Encodes the lines, repeated to at least `bytes`, as pushes. Each record has a unique timestamp, so no push is deduplicated as a retry.
-fn prepare(lines: &[Line], bytes: u64) -> Vec<EncodedPush> {
+fn prepare(lines: &[InputLogLine], bytes: u64) -> Vec<EncodedPush> {
     let selectors: Vec<String> = lines
         .iter()
         .map(|line| selector(line.labels.iter().map(|(name, value)| (name.as_str(), value.as_str()))))
@@ -180,11 +180,11 @@ fn prepare(lines: &[Line], bytes: u64) -> Vec<EncodedPush> {
     let (mut pushes, mut total, mut timestamp) = (Vec::new(), 0, now());
     let mut rows = lines.iter().zip(&selectors).cycle();
     while total < bytes {
-        let mut streams: BTreeMap<&str, StreamBody> = BTreeMap::new();
+        let mut streams: BTreeMap<&str, PushStreamEncoder> = BTreeMap::new();
         let mut line_bytes = 0;
         while line_bytes < PUSH_BYTES {
             let (line, selector) = rows.next().expect("a cycle never ends");
-            let stream = streams.entry(selector).or_insert_with(|| StreamBody::new(selector.as_str()));
+            let stream = streams.entry(selector).or_insert_with(|| PushStreamEncoder::new(selector.as_str()));
             stream.push(timestamp, &line.text, line.metadata.iter().map(|(n, v)| (n.as_str(), v.as_str())));
             timestamp += 1;
             line_bytes += line.text.len();
@@ -211,13 +211,13 @@ pub(super) async fn load(
     bar: ProgressBar,
     pushes: impl Iterator<Item = EncodedPush>,
     writers: usize,
-) -> Result<LoadResult> {
+) -> Result<PushLoadResult> {
     let (sender, receiver) = mpsc::channel::<EncodedPush>(writers);
     let receiver = std::sync::Arc::new(tokio::sync::Mutex::new(receiver));
     let mut tasks: JoinSet<Result<Vec<Duration>>> = JoinSet::new();
     for writer in 0..writers {
         let (receiver, bar) = (receiver.clone(), bar.clone());
-        let mut pusher = Pusher::new(client.clone(), cluster.urls(), writer, RETRY_TIMEOUT);
+        let mut pusher = RetryingPushClient::new(client.clone(), cluster.urls(), writer, RETRY_TIMEOUT);
         tasks.spawn(async move {
             let mut latencies = Vec::new();
             loop {
@@ -244,7 +244,7 @@ pub(super) async fn load(
     }
     let took = began.elapsed();
     bar.finish_and_clear();
-    Ok(LoadResult { took, line_bytes, latencies })
+    Ok(PushLoadResult { took, line_bytes, latencies })
 }
 
 /// Returns the single-core time to decompress and decode every push.
@@ -285,11 +285,11 @@ mod wire {
         #[prost(string, tag = "1")]
         pub(super) labels: String,
         #[prost(message, repeated, tag = "2")]
-        pub(super) entries: Vec<Entry>,
+        pub(super) entries: Vec<LokiBaselineEntry>,
     }
 
     #[derive(Clone, PartialEq, Message)]
-    pub(super) struct Entry {
+    pub(super) struct LokiBaselineEntry {
         #[prost(message, optional, tag = "1")]
         pub(super) timestamp: Option<Timestamp>,
         #[prost(string, tag = "2")]

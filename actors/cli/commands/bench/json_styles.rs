@@ -3,11 +3,11 @@
 use anyhow::Result;
 use indicatif::ProgressBar;
 use millpond_actors::testbed::local::LocalCluster;
-use millpond_client::http::{self, StreamBody};
+use millpond_client::http::{self, PushStreamEncoder};
 use serde_json::{Map, Value};
 
 use super::BenchReport;
-use super::data_set::{DataSet, DataSetRow};
+use super::data_set::{DataSetRow, QueryBenchDataSet};
 use super::ingest::{self, EncodedPush};
 use super::queries::{BenchQuery, ExpectedResult};
 use super::query_runner::QueryRunner;
@@ -40,7 +40,7 @@ impl JsonStyle {
 
     fn push(self, rows: &[DataSetRow]) -> Result<EncodedPush> {
         let Self { around, blank, .. } = self;
-        let (mut stream, mut line_bytes) = (StreamBody::new(self.selector().as_str()), 0);
+        let (mut stream, mut line_bytes) = (PushStreamEncoder::new(self.selector().as_str()), 0);
         for row in rows {
             let member = |(name, value): (String, Value)| {
                 let value =
@@ -62,7 +62,7 @@ pub(super) async fn measure(
     report: &mut BenchReport,
     cluster: &LocalCluster,
     runner: &QueryRunner<'_>,
-    set: &DataSet,
+    set: &QueryBenchDataSet,
     failed: u64,
 ) -> Result<()> {
     let rows: Vec<DataSetRow> = set.iter().filter(|row| set.service(row) == "nginx-json").collect();
@@ -80,7 +80,7 @@ pub(super) async fn measure(
         match runner.median(&question).await {
             Ok((median, _)) => {
                 let baseline = first.get_or_insert(median).as_secs_f64() * 1e3;
-                report.milliseconds(&name, median).over(baseline);
+                report.milliseconds(&name, median).relative_to(baseline);
             }
             Err(error) => report.wrong(format!("{name}: {}: {error:#}", question.query)),
         }

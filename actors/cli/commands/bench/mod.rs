@@ -39,7 +39,7 @@ use anyhow::{Context as _, Result, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec};
 use millpond_client::http::Client;
-use millpond_client::input::{self, Line, LineGenerator};
+use millpond_client::input::{self, InputLogLine, LineGenerator};
 
 use report::BenchReport;
 
@@ -70,11 +70,11 @@ The nodes run as child processes on free ports of 127.0.0.1. Use a release build
 nodes, but only the nodes' CPU time is reported."#)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    bench: Bench,
+    bench: BenchSubcommand,
 }
 
 #[derive(Subcommand, Debug)]
-enum Bench {
+enum BenchSubcommand {
     /// Measure ingest throughput, CPU time, latency and disk usage
     Ingest(ingest::Args),
     /// Measure single-record requests from many connections: rate, CPU time and memory
@@ -120,22 +120,22 @@ struct CommonBenchArgs {
 }
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    let is_strict = matches!(&args.bench, Bench::Query(args) if args.strict);
+    let is_strict = matches!(&args.bench, BenchSubcommand::Query(args) if args.strict);
     let (report, json) = match args.bench {
-        Bench::Ingest(args) => (ingest::run(&args).await?, args.common.json),
-        Bench::Requests(args) => (requests::run(&args).await?, args.common.json),
-        Bench::Overload(args) => (overload::run(&args).await?, args.common.json),
-        Bench::Query(args) => (query::run(&args).await?, args.common.json),
-        Bench::Streams(args) => (streams::run(&args).await?, args.common.json),
-        Bench::Wal(args) => (wal::run(&args)?, args.common.json),
-        Bench::Failover(args) => (failover::run(&args).await?, args.common.json),
-        Bench::Idle(args) => (idle::run(&args).await?, args.common.json),
-        Bench::Rehome(args) => (rehome::run(&args).await?, args.common.json),
-        Bench::Fill(args) => (fill::run(&args).await?, args.common.json),
-        Bench::Drain(args) => (drain::run(&args).await?, args.common.json),
-        Bench::Read(args) => (read::run(&args)?, args.json),
-        Bench::Tenants(args) => (tenants::run(&args).await?, args.common.json),
-        Bench::Tokens(args) => (token::run(&args)?, args.json),
+        BenchSubcommand::Ingest(args) => (ingest::run(&args).await?, args.common.json),
+        BenchSubcommand::Requests(args) => (requests::run(&args).await?, args.common.json),
+        BenchSubcommand::Overload(args) => (overload::run(&args).await?, args.common.json),
+        BenchSubcommand::Query(args) => (query::run(&args).await?, args.common.json),
+        BenchSubcommand::Streams(args) => (streams::run(&args).await?, args.common.json),
+        BenchSubcommand::Wal(args) => (wal::run(&args)?, args.common.json),
+        BenchSubcommand::Failover(args) => (failover::run(&args).await?, args.common.json),
+        BenchSubcommand::Idle(args) => (idle::run(&args).await?, args.common.json),
+        BenchSubcommand::Rehome(args) => (rehome::run(&args).await?, args.common.json),
+        BenchSubcommand::Fill(args) => (fill::run(&args).await?, args.common.json),
+        BenchSubcommand::Drain(args) => (drain::run(&args).await?, args.common.json),
+        BenchSubcommand::Read(args) => (read::run(&args)?, args.json),
+        BenchSubcommand::Tenants(args) => (tenants::run(&args).await?, args.common.json),
+        BenchSubcommand::Tokens(args) => (token::run(&args)?, args.json),
     };
     if json {
         println!("{}", report.json());
@@ -206,7 +206,7 @@ async fn start_with(
 }
 
 /// Returns the lines to send and a description of them.
-fn lines(common: &CommonBenchArgs) -> Result<(Vec<Line>, String)> {
+fn lines(common: &CommonBenchArgs) -> Result<(Vec<InputLogLine>, String)> {
     let Some(path) = &common.input else {
         let lines = LineGenerator::new(1).lines(GENERATED_LINES);
         return Ok((lines, format!("{GENERATED_LINES} generated lines, seed 1")));

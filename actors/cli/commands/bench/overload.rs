@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::requests::body;
-use super::wire::{RawHttpClient, Reply};
+use super::wire::{RawHttpClient, RawHttpReply};
 use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, ScratchDir, quantile, start};
 
 /// The number of connections in the baseline run, which does not overload the node.
@@ -86,7 +86,7 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
         let before = quantile(&quiet, 0.5);
         report
             .milliseconds(&of("median query latency 1 s after overload, compared with before"), quantile(&after, 0.5))
-            .over(before.as_secs_f64() * 1e3);
+            .relative_to(before.as_secs_f64() * 1e3);
     }
     let held = count(&client, &url).await?;
     report.figure("records acknowledged", (stored * args.records as u64) as f64, "");
@@ -114,7 +114,7 @@ impl OverloadResult {
         self.stored as f64 / length.as_secs_f64()
     }
 
-    fn count(&mut self, reply: Reply) -> Result<()> {
+    fn count(&mut self, reply: RawHttpReply) -> Result<()> {
         match reply.status {
             204 => self.stored += 1,
             429 | 503 => {

@@ -12,7 +12,7 @@ use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec};
 use millpond_actors::testbed::ports::IngestAddresses;
 use millpond_api::replicas::ReplicaStatus;
 use millpond_client::http::Client;
-use millpond_client::input::Line;
+use millpond_client::input::InputLogLine;
 
 use super::super::now;
 use super::super::replication_status::get;
@@ -25,7 +25,7 @@ const COST_RATIO_MAX: f64 = 1.3;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Repeats the lines up to `bytes` and groups them into requests. Each record has a timestamp, a service and a text.
-fn requests(lines: &[Line], bytes: u64) -> Vec<Vec<SampleRecord<'_>>> {
+fn requests(lines: &[InputLogLine], bytes: u64) -> Vec<Vec<SampleRecord<'_>>> {
     let (mut rows, mut time) = (lines.iter().cycle(), now() / 1_000 * 1_000);
     let request = |_| {
         let (mut samples, mut filled) = (Vec::new(), 0);

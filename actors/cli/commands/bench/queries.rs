@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-use super::reference::{PAIR, PASSWORD, ReferenceCounts, ReferenceData, SUBSTRING, WORD};
+use super::reference::{ExpectedLineCounts, PAIR, PASSWORD, PlainTextDataSet, SUBSTRING, WORD};
 
 /// The `limit` of log queries.
 pub(super) const LIMIT: usize = 100;
@@ -30,7 +30,7 @@ pub(super) struct BenchQuery {
 }
 
 /// Returns the ten benchmark queries for a time range, such as `24h`, that ends at the end of the data set.
-pub(super) fn bench_queries(plain: &ReferenceData, counted: &ReferenceCounts, range: &str) -> Vec<BenchQuery> {
+pub(super) fn bench_queries(plain: &PlainTextDataSet, counted: &ExpectedLineCounts, range: &str) -> Vec<BenchQuery> {
     let all = r#"{service=~".+"}"#;
     let count = |query: &str| format!("sum(count_over_time({query} [{range}]))");
     let is_day = range == "24h";
@@ -77,7 +77,7 @@ pub(super) fn bench_queries(plain: &ReferenceData, counted: &ReferenceCounts, ra
 }
 
 /// Returns a regex query without letter literals, which has to scan every line.
-pub(super) fn pairs(counted: &ReferenceCounts) -> BenchQuery {
+pub(super) fn full_scan_query(counted: &ExpectedLineCounts) -> BenchQuery {
     BenchQuery {
         name: "no literal",
         query: format!("sum(count_over_time({{service=~\".+\"}} |~ `{PAIR}` [24h]))"),

@@ -13,8 +13,8 @@ use anyhow::{Context as _, Result};
 use clap::Args as ClapArgs;
 use indicatif::{ProgressBar, ProgressStyle};
 use millpond_actors::testbed::local::{LocalCluster, wait_ready};
-use millpond_client::http::{self, Client, StreamBody};
-use millpond_client::input::Line;
+use millpond_client::http::{self, Client, PushStreamEncoder};
+use millpond_client::input::InputLogLine;
 use serde_json::Value;
 use tokio::time::timeout_at;
 
@@ -23,11 +23,11 @@ use super::blocks::{self, CompressedSizes, ZstdSize};
 use super::clients::{CheckedQuery, MixedLoad};
 use super::clock::BenchClock;
 use super::cost::ZstdBaseline;
-use super::data_set::{self, DataSet, DataSetRow, SPAN};
-use super::ingest::{self, EncodedPush, LoadResult, PUSH_BYTES};
-use super::queries::{BenchQuery, ExpectedResult, bench_queries, check, pairs};
+use super::data_set::{self, DataSetRow, QueryBenchDataSet, SPAN};
+use super::ingest::{self, EncodedPush, PUSH_BYTES, PushLoadResult};
+use super::queries::{BenchQuery, ExpectedResult, bench_queries, check, full_scan_query};
 use super::query_runner::{MINUTE, QueryRunner};
-use super::reference::{ReferenceData, SearchTimes, Searcher};
+use super::reference::{GrepBaselineTimes, GrepBaselineTool, PlainTextDataSet};
 use super::settle::wait_until_settled;
 use super::{
     BenchReport, CommonBenchArgs, MEMORY_MAX_MB, READY_TIMEOUT, ScratchDir, amplification, json_styles, lines, start,
@@ -90,31 +90,31 @@ pub(super) struct Args {
 
 /// The generated data set, its copy in plain files, and the times to grep those files.
 struct DayOfLogs {
-    set: DataSet,
-    plain: ReferenceData,
+    set: QueryBenchDataSet,
+    plain: PlainTextDataSet,
     /// The end of the data set: the last whole minute before it was generated, as dashboards would request.
     end: i64,
-    searcher: Searcher,
-    searches: Vec<SearchTimes>,
+    searcher: GrepBaselineTool,
+    searches: Vec<GrepBaselineTimes>,
 }
 
 impl DayOfLogs {
-    fn make(rows: u64, mut input: Vec<Line>, dir: &Path, clock: BenchClock) -> Result<Self> {
+    fn make(rows: u64, mut input: Vec<InputLogLine>, dir: &Path, clock: BenchClock) -> Result<Self> {
         input.truncate(TEMPLATES_MAX);
         let end = now() / MINUTE * MINUTE;
         clock.phase("calibrating the compression ratio of the data set")?;
-        let set = DataSet::new(&input, usize::try_from(rows)?, end)?;
+        let set = QueryBenchDataSet::new(&input, usize::try_from(rows)?, end)?;
         drop(input);
         let plain = write_reference(&set, end, dir, clock)?;
         data_set::check_ratio(plain.ratio())?;
         clock.phase("running the baseline searches")?;
-        let searcher = Searcher::find();
+        let searcher = GrepBaselineTool::find();
         let searches = plain.searches(searcher)?;
         Ok(Self { set, plain, end, searcher, searches })
     }
 
     /// Returns every query with the name and length of its range.
-    fn questions(&self) -> impl Iterator<Item = (&'static str, i64, BenchQuery)> {
+    fn queries(&self) -> impl Iterator<Item = (&'static str, i64, BenchQuery)> {
         let ranges = [("24h", SPAN, &self.plain.day), ("15m", SHORT_RANGE, &self.plain.short)];
         ranges.into_iter().flat_map(|(range, span, counted)| {
             bench_queries(&self.plain, counted, range).into_iter().map(move |question| (range, span, question))
@@ -192,7 +192,7 @@ impl QueryBench<'_> {
     /// Returns the median latency of each query, or `None` for a wrong result.
     async fn measure_warm(&self, report: &mut BenchReport) -> Result<Vec<Option<Duration>>> {
         let mut warm = Vec::new();
-        for (range, span, question) in self.day.questions() {
+        for (range, span, question) in self.day.queries() {
             self.clock.phase(&format!("{}, {range}", question.name))?;
             warm.push(measure_warm(report, &self.runner(span), &question, range, &self.day.searches).await);
         }
@@ -201,7 +201,7 @@ impl QueryBench<'_> {
 
     /// Runs a regex without letter literals, which has to scan every line of the day.
     async fn search_without_a_literal(&self, report: &mut BenchReport) -> Result<()> {
-        let question = pairs(&self.day.plain.day);
+        let question = full_scan_query(&self.day.plain.day);
         self.clock.phase(question.name)?;
         let (median, cpu) = match self.runner(SPAN).median(&question).await {
             Ok(both) => both,
@@ -212,7 +212,7 @@ impl QueryBench<'_> {
         };
         let name = format!("latency of the `{}` query over 24h, warm", question.name);
         let search = self.day.searches.iter().find(|search| search.name == question.name);
-        report.milliseconds(&name, median).over(search.map_or(0.0, |search| search.raw.as_secs_f64() * 1e3));
+        report.milliseconds(&name, median).relative_to(search.map_or(0.0, |search| search.raw.as_secs_f64() * 1e3));
         let rate = self.day.plain.bytes as f64 / 1e6 / cpu.max(CPU_RESOLUTION).as_secs_f64();
         report
             .figure(&format!("scan throughput of the `{}` query per core", question.name), rate, "MB/s uncompressed")
@@ -221,7 +221,7 @@ impl QueryBench<'_> {
     }
 
     async fn measure_cold(&mut self, report: &mut BenchReport, warm: Vec<Option<Duration>>) -> Result<()> {
-        let of_day = self.day.questions().zip(warm).filter(|((_, span, _), _)| *span == SPAN);
+        let of_day = self.day.queries().zip(warm).filter(|((_, span, _), _)| *span == SPAN);
         for ((_, span, question), warm) in of_day {
             self.clock.phase(&format!("{}, cold", question.name))?;
             restart_cold(&mut self.cluster, &self.client).await?;
@@ -233,7 +233,7 @@ impl QueryBench<'_> {
     /// Inspects the node's blocks. Stops the node meanwhile, because a running node owns its data directory.
     async fn inspect_blocks(&mut self, report: &mut BenchReport) -> Result<()> {
         self.clock.phase("inspecting the blocks")?;
-        let ReferenceData { zstd_bytes, .. } = self.day.plain;
+        let PlainTextDataSet { zstd_bytes, .. } = self.day.plain;
         let node = &mut self.cluster.nodes[0];
         node.terminate(READY_TIMEOUT).await?;
         let lines = ZstdSize { rows: self.day.set.rows() as u64, zstd_bytes };
@@ -256,7 +256,7 @@ impl QueryBench<'_> {
         let crowd = MixedLoad {
             client: &self.client,
             cluster: &self.cluster,
-            requests: self.day.questions().map(request).collect(),
+            requests: self.day.queries().map(request).collect(),
             pushes: pushes(set, rows).take(PUSHES_READY).collect(),
         };
         if let Err(error) = crowd.measure(report, self.clock).await {
@@ -272,7 +272,7 @@ fn peak_mb(cluster: &LocalCluster) -> Result<f64> {
 }
 
 /// Writes the data set to plain files, and counts the expected result of each query from them.
-fn write_reference(set: &DataSet, end: i64, dir: &Path, clock: BenchClock) -> Result<ReferenceData> {
+fn write_reference(set: &QueryBenchDataSet, end: i64, dir: &Path, clock: BenchClock) -> Result<PlainTextDataSet> {
     clock.phase("writing the lines")?;
     let bar = ProgressBar::new(set.rows() as u64);
     bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} {per_sec}").expect("a valid template"));
@@ -280,7 +280,7 @@ fn write_reference(set: &DataSet, end: i64, dir: &Path, clock: BenchClock) -> Re
         bar.inc(1);
         if bar.position().is_multiple_of(ROWS_PER_DEADLINE_CHECK) { clock.check() } else { Ok(()) }
     };
-    let mut plain = ReferenceData::write(set, end - SHORT_RANGE, dir, tick)?;
+    let mut plain = PlainTextDataSet::write(set, end - SHORT_RANGE, dir, tick)?;
     bar.finish_and_clear();
     clock.phase("computing the reference counts")?;
     plain.count_lines()?;
@@ -289,7 +289,7 @@ fn write_reference(set: &DataSet, end: i64, dir: &Path, clock: BenchClock) -> Re
 
 fn report_load(
     report: &mut BenchReport,
-    loaded: &LoadResult,
+    loaded: &PushLoadResult,
     cpu: Duration,
     rested: bool,
     zstd: ZstdBaseline,
@@ -303,7 +303,7 @@ fn report_load(
 }
 
 /// Reports the disk usage of the segments, relative to the size of the same number of lines under `zstd -3`.
-async fn report_storage(report: &mut BenchReport, runner: &QueryRunner<'_>, plain: &ReferenceData) -> Result<()> {
+async fn report_storage(report: &mut BenchReport, runner: &QueryRunner<'_>, plain: &PlainTextDataSet) -> Result<()> {
     let all = BenchQuery {
         name: "all",
         query: r#"sum(count_over_time({service=~".+"}[24h]))"#.to_owned(),
@@ -352,7 +352,7 @@ async fn measure_warm(
     runner: &QueryRunner<'_>,
     question: &BenchQuery,
     range: &str,
-    searches: &[SearchTimes],
+    searches: &[GrepBaselineTimes],
 ) -> Option<Duration> {
     let name = format!("latency of the `{}` query over {range}, warm", question.name);
     let (median, cpu) = match runner.median(question).await {
@@ -366,7 +366,7 @@ async fn measure_warm(
     let search = searches.iter().find(|search| is_day && search.name == question.name);
     let plain = search.map_or(0.0, |search| search.raw.as_secs_f64() * 1e3);
     let most = if is_day { question.at_most.unwrap_or(SEARCH_RATIO_MAX * plain) } else { SHORT_MILLIS_MAX };
-    let figure = report.milliseconds(&name, median).at_most(most).over(plain);
+    let figure = report.milliseconds(&name, median).at_most(most).relative_to(plain);
     if figure.misses() {
         match runner.explained(question).await {
             Ok(explained) => {
@@ -403,26 +403,26 @@ async fn measure_cold(
 fn report_searches(report: &mut BenchReport, day: &DayOfLogs) {
     let DayOfLogs { plain, searcher, searches, .. } = day;
     let (raw, packed) = searcher.names();
-    for SearchTimes { name, raw: took, .. } in searches {
+    for GrepBaselineTimes { name, raw: took, .. } in searches {
         report.milliseconds(&format!("baseline: `{name}` search with {raw}"), *took);
     }
-    for SearchTimes { name, decompressed: took, .. } in searches {
+    for GrepBaselineTimes { name, decompressed: took, .. } in searches {
         report.milliseconds(&format!("baseline: `{name}` search with {packed}"), *took);
     }
     report.figure("baseline: size of all lines after zstd -3", plain.zstd_bytes as f64 / 1e6, "MB");
 }
 
 /// Encodes rows as pushes of about 1 MiB of lines.
-fn pushes(set: &DataSet, rows: impl Iterator<Item = DataSetRow>) -> impl Iterator<Item = EncodedPush> {
+fn pushes(set: &QueryBenchDataSet, rows: impl Iterator<Item = DataSetRow>) -> impl Iterator<Item = EncodedPush> {
     let mut rows = rows.peekable();
     std::iter::from_fn(move || {
         rows.peek()?;
-        let mut streams: BTreeMap<String, StreamBody> = BTreeMap::new();
+        let mut streams: BTreeMap<String, PushStreamEncoder> = BTreeMap::new();
         let mut line_bytes = 0;
         while line_bytes < PUSH_BYTES {
             let Some(row) = rows.next() else { break };
             let labels = selector([("service", set.service(&row)), ("host", row.host.as_str())]);
-            let stream = streams.entry(labels).or_insert_with_key(|labels| StreamBody::new(labels.as_str()));
+            let stream = streams.entry(labels).or_insert_with_key(|labels| PushStreamEncoder::new(labels.as_str()));
             let status = row.status.map(|status| status.to_string());
             let level = std::iter::once(("level", row.level.as_str()));
             let metadata = level.chain(status.as_deref().map(|status| ("status", status)));

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use bytes::Bytes;
 use clap::Args as ClapArgs;
-use millpond_client::input::{self, Line, LineGenerator, READ_BUFFER_BYTES};
+use millpond_client::input::{self, InputLogLine, LineGenerator, READ_BUFFER_BYTES};
 use serde_json::json;
 
-use super::report::Measurement;
+use super::report::BenchMeasurement;
 use super::{BenchReport, GENERATED_LINES};
 use crate::commands::now;
 
@@ -42,8 +42,9 @@ pub(super) fn run(args: &Args) -> Result<BenchReport> {
     let lines = LineGenerator::new(1).lines(GENERATED_LINES);
     let mut report = BenchReport::new("File parsing: 1 core", format!("{GENERATED_LINES} generated lines, seed 1"));
     let text: String = lines.iter().map(|line| format!("{TIME} {}\n", line.text)).collect();
-    let object =
-        |line: &Line| json!({ "time": TIME, "level": "info", "msg": line.text, "thread": 7 }).to_string() + "\n";
+    let object = |line: &InputLogLine| {
+        json!({ "time": TIME, "level": "info", "msg": line.text, "thread": 7 }).to_string() + "\n"
+    };
     let objects: String = lines.iter().map(object).collect();
     measure(&mut report, "plain text", &text.into()).at_least(TEXT_RATE_MIN);
     measure(&mut report, "JSON lines", &objects.into());
@@ -51,7 +52,7 @@ pub(super) fn run(args: &Args) -> Result<BenchReport> {
 }
 
 /// Reports the parse rate, relative to only finding the newlines.
-fn measure<'r>(report: &'r mut BenchReport, name: &str, bytes: &Bytes) -> &'r mut Measurement {
+fn measure<'r>(report: &'r mut BenchReport, name: &str, bytes: &Bytes) -> &'r mut BenchMeasurement {
     let rate = |took: Duration| bytes.len() as f64 / 1e6 / took.as_secs_f64();
     let baseline = rate(quickest(|| memchr::memchr_iter(b'\n', bytes).count()));
     let read = rate(quickest(|| records(bytes)));

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use regex::bytes::Regex;
 
-use super::data_set::{DataSet, DataSetRow, LineCompressor};
+use super::data_set::{DataSetRow, LineCompressor, QueryBenchDataSet};
 use super::quantile;
 
 /// The patterns that the benchmark queries search for.
@@ -33,7 +33,7 @@ const RUNS: (usize, usize) = (3, 1);
 
 /// The expected query results for a time range, counted directly from the generated lines.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ReferenceCounts {
+pub(super) struct ExpectedLineCounts {
     pub(super) by_service: BTreeMap<String, u64>,
     /// Lines of level `error`, by host.
     pub(super) errors: BTreeMap<String, u64>,
@@ -49,7 +49,7 @@ pub(super) struct ReferenceCounts {
     pub(super) pairs: u64,
 }
 
-impl ReferenceCounts {
+impl ExpectedLineCounts {
     fn add(&mut self, service: &str, row: &DataSetRow) {
         let failed = row.status.is_some_and(|status| status >= 500);
         *self.by_service.entry(service.to_owned()).or_default() += 1;
@@ -63,7 +63,7 @@ impl ReferenceCounts {
 }
 
 /// A data set written as plain lines in timestamp order.
-pub(super) struct ReferenceData {
+pub(super) struct PlainTextDataSet {
     path: PathBuf,
     compressed: PathBuf,
     /// The offset in the uncompressed file at which the data set's last 15 minutes begin.
@@ -75,12 +75,12 @@ pub(super) struct ReferenceData {
     /// An ID that occurs in exactly one line, before the data set's last 15 minutes. `absent` is a similar ID that occurs in no line.
     pub(super) needle: String,
     pub(super) absent: String,
-    pub(super) day: ReferenceCounts,
-    pub(super) short: ReferenceCounts,
+    pub(super) day: ExpectedLineCounts,
+    pub(super) short: ExpectedLineCounts,
 }
 
 /// The times to grep all lines for one pattern, in the uncompressed and in the compressed file.
-pub(super) struct SearchTimes {
+pub(super) struct GrepBaselineTimes {
     /// The name of the benchmark query that searches for the same pattern.
     pub(super) name: &'static str,
     pub(super) raw: Duration,
@@ -89,14 +89,14 @@ pub(super) struct SearchTimes {
 
 /// The tool that runs the grep baselines that queries are compared with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Searcher {
+pub(super) enum GrepBaselineTool {
     /// The commands `rg` and `zstd`.
     Commands,
     /// The crates `regex` and `zstd` in this process, on one core.
     Crates,
 }
 
-impl Searcher {
+impl GrepBaselineTool {
     /// Chooses the `rg` and `zstd` commands if both are installed, otherwise the in-process crates.
     pub(super) fn find() -> Self {
         let runs =
@@ -116,14 +116,19 @@ impl Searcher {
     }
 }
 
-impl ReferenceData {
+impl PlainTextDataSet {
     /// Writes the data set to plain files, and counts its lines by service, level and status. Calls `tick` for each row and stops if it
     /// fails.
-    pub(super) fn write(set: &DataSet, short_from: i64, dir: &Path, tick: impl Fn() -> Result<()>) -> Result<Self> {
+    pub(super) fn write(
+        set: &QueryBenchDataSet,
+        short_from: i64,
+        dir: &Path,
+        tick: impl Fn() -> Result<()>,
+    ) -> Result<Self> {
         let (path, packed_path) = (dir.join("raw.log"), dir.join("raw.log.zst"));
         let mut file = BufWriter::with_capacity(1 << 20, File::create(&path)?);
         let mut compressed = LineCompressor::new(BufWriter::new(File::create(&packed_path)?))?;
-        let (mut day, mut short) = (ReferenceCounts::default(), ReferenceCounts::default());
+        let (mut day, mut short) = (ExpectedLineCounts::default(), ExpectedLineCounts::default());
         let (mut bytes, mut short_at) = (0, None);
         let mut candidates = Vec::new();
         let every = (set.rows() as u64 / CANDIDATES).max(1);
@@ -184,7 +189,7 @@ impl ReferenceData {
     }
 
     /// Returns the median time of each baseline search. Raw lines are read from the page cache.
-    pub(super) fn searches(&self, searcher: Searcher) -> Result<Vec<SearchTimes>> {
+    pub(super) fn searches(&self, searcher: GrepBaselineTool) -> Result<Vec<GrepBaselineTimes>> {
         let texts = [("needle", &*self.needle), ("absent", &self.absent), ("substring", SUBSTRING), ("last", "block")];
         let texts = texts.map(|(name, text)| (name, regex::escape(text)));
         let expressions = [("regex", PASSWORD), ("word", WORD), ("JSON", JSON_STATUS), ("no literal", PAIR)];
@@ -192,20 +197,20 @@ impl ReferenceData {
         let searched = |(name, expression): (&'static str, String)| {
             let regex = ascii(&expression)?;
             let raw = median(RUNS.0, || match searcher {
-                Searcher::Commands => run(Command::new("rg").args(["-c", &expression]).arg(&self.path)),
-                Searcher::Crates => search(&mut open(&self.path, 0)?, &regex).map(drop),
+                GrepBaselineTool::Commands => run(Command::new("rg").args(["-c", &expression]).arg(&self.path)),
+                GrepBaselineTool::Crates => search(&mut open(&self.path, 0)?, &regex).map(drop),
             })?;
             let decompressed = median(RUNS.1, || match searcher {
-                Searcher::Commands => {
+                GrepBaselineTool::Commands => {
                     let piped = r#"zstd -dc "$1" | rg -c "$2""#;
                     run(Command::new("sh").args(["-c", piped, "sh"]).arg(&self.compressed).arg(&expression))
                 }
-                Searcher::Crates => {
+                GrepBaselineTool::Crates => {
                     let decompressed = zstd::stream::read::Decoder::new(File::open(&self.compressed)?)?;
                     search(&mut BufReader::with_capacity(CHUNK_BYTES, decompressed), &regex).map(drop)
                 }
             })?;
-            Ok(SearchTimes { name, raw, decompressed })
+            Ok(GrepBaselineTimes { name, raw, decompressed })
         };
         texts.into_iter().chain(expressions).map(searched).collect()
     }

@@ -12,7 +12,7 @@ pub(super) struct BenchReport {
     bench: String,
     machine: String,
     data: String,
-    figures: Vec<Measurement>,
+    figures: Vec<BenchMeasurement>,
     /// Remarks printed below the measurements.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     notes: Vec<String>,
@@ -23,7 +23,7 @@ pub(super) struct BenchReport {
 
 /// One named value in a benchmark report, with its unit and any targets.
 #[derive(Debug, Serialize)]
-pub(super) struct Measurement {
+pub(super) struct BenchMeasurement {
     name: String,
     value: f64,
     unit: String,
@@ -38,9 +38,9 @@ pub(super) struct Measurement {
     at_least: Option<f64>,
 }
 
-impl Measurement {
+impl BenchMeasurement {
     /// Records the ratio of this measurement to `baseline`.
-    pub(super) fn over(&mut self, baseline: f64) -> &mut Self {
+    pub(super) fn relative_to(&mut self, baseline: f64) -> &mut Self {
         self.ratio = (baseline > 0.0).then(|| self.value / baseline);
         self
     }
@@ -83,17 +83,17 @@ impl BenchReport {
         Self { bench: bench.into(), machine: host(), data: data.into(), figures: vec![], notes: vec![], wrong: vec![] }
     }
 
-    pub(super) fn figure(&mut self, name: &str, value: f64, unit: &str) -> &mut Measurement {
+    pub(super) fn figure(&mut self, name: &str, value: f64, unit: &str) -> &mut BenchMeasurement {
         let (name, unit) = (name.to_owned(), unit.to_owned());
-        self.figures.push(Measurement { name, value, unit, ratio: None, at_most: None, at_least: None });
+        self.figures.push(BenchMeasurement { name, value, unit, ratio: None, at_most: None, at_least: None });
         self.figures.last_mut().expect("a figure was just pushed")
     }
 
-    pub(super) fn figure_over(&mut self, name: &str, value: f64, unit: &str, baseline: f64) -> &mut Measurement {
-        self.figure(name, value, unit).over(baseline)
+    pub(super) fn figure_over(&mut self, name: &str, value: f64, unit: &str, baseline: f64) -> &mut BenchMeasurement {
+        self.figure(name, value, unit).relative_to(baseline)
     }
 
-    pub(super) fn milliseconds(&mut self, name: &str, value: Duration) -> &mut Measurement {
+    pub(super) fn milliseconds(&mut self, name: &str, value: Duration) -> &mut BenchMeasurement {
         self.figure(name, value.as_secs_f64() * 1e3, "ms")
     }
 
@@ -125,7 +125,7 @@ impl BenchReport {
         let mut text = format!("bench    {bench}\nmachine  {host}\ndata     {data}\n\n");
         let width = figures.iter().map(|figure| figure.name.chars().count()).max().unwrap_or(0);
         for figure in figures {
-            let Measurement { name, value, unit, ratio, .. } = figure;
+            let BenchMeasurement { name, value, unit, ratio, .. } = figure;
             let ratio = ratio.map_or_else(String::new, |ratio| format!("   {ratio:.2} x baseline"));
             let _ = writeln!(text, "{name:width$}  {value:>12.2} {unit}{ratio}{}", figure.verdict());
         }
@@ -176,7 +176,7 @@ mod tests {
     fn only_measurements_with_a_target_pass_or_miss() {
         let mut report = BenchReport::new("query", "nothing");
         report.milliseconds("needle", Duration::from_millis(6)).at_most(3.0);
-        report.milliseconds("absent", Duration::from_millis(2)).over(4.0).at_most(2.0);
+        report.milliseconds("absent", Duration::from_millis(2)).relative_to(4.0).at_most(2.0);
         report.figure("loaded", 9e9, "MB/s");
         let text = report.text();
         assert!(text.contains("6.00 ms   MISS: at most 3.00, 2.0 x target"), "{text}");

@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 use clap::Args as ClapArgs;
 use indicatif::{ProgressBar, ProgressStyle};
 use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec, wait_ready};
-use millpond_client::http::{self, Client, StreamBody};
+use millpond_client::http::{self, Client, PushStreamEncoder};
 use tokio::time::timeout_at;
 
 use super::super::now;
@@ -78,11 +78,11 @@ struct RecordGenerator {
 impl RecordGenerator {
     /// Returns a push with the next `bytes` bytes of lines.
     fn push(&mut self, bytes: usize) -> EncodedPush {
-        let (mut streams, mut line_bytes) = (BTreeMap::<u64, StreamBody>::new(), 0);
+        let (mut streams, mut line_bytes) = (BTreeMap::<u64, PushStreamEncoder>::new(), 0);
         while line_bytes < bytes {
             let (at, stream) = (self.sent, self.sent % self.streams);
             let line = format!("request req-{at:012} done in {} ms by worker {}", at * 7 % 900, at % 32);
-            let body = streams.entry(stream).or_insert_with(|| StreamBody::new(labels(stream)));
+            let body = streams.entry(stream).or_insert_with(|| PushStreamEncoder::new(labels(stream)));
             body.push(self.time(at), &line, []);
             line_bytes += line.len();
             self.sent += 1;
@@ -101,7 +101,7 @@ impl RecordGenerator {
         self.sent / self.streams + u64::from(self.sent % self.streams > stream)
     }
 
-    fn questions(&self) -> Vec<BenchQuery> {
+    fn queries(&self) -> Vec<BenchQuery> {
         let (all, stream, number) = (r#"{service=~".+"}"#, self.streams / 2, self.sent / 2);
         let of = |name, query, instant, expected| BenchQuery { name, query, instant, expected, at_most: None };
         let count = |selector: &str| format!("sum(count_over_time({selector}[24h]))");
@@ -213,7 +213,7 @@ async fn measure_queries(
     runner: &QueryRunner<'_>,
     clock: BenchClock,
 ) -> Result<()> {
-    for question in records.questions() {
+    for question in records.queries() {
         clock.phase(question.name)?;
         match runner.median(&question).await {
             Ok((median, _)) => {

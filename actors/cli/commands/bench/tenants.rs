@@ -84,7 +84,7 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
             &format!("push latency of the other tenants while the noisy tenant sends, {name}"),
             quantile(&beside.took, of),
         );
-        figure.over(without.as_secs_f64() * 1e3);
+        figure.relative_to(without.as_secs_f64() * 1e3);
         if of > 0.9 {
             figure.at_most(SLOWDOWN_MAX * without.as_secs_f64() * 1e3);
         }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use clap::Args as ClapArgs;
-use millpond::access::{AccessState, Grant, Role, Token};
+use millpond::access::{AccessGrant, AccessState, Role, Token};
 use millpond_actors::secrets;
 
 use super::BenchReport;
@@ -29,8 +29,11 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args) -> Result<BenchReport> {
     let tokens: Vec<String> = (0..args.tokens).map(|_| secrets::token()).collect::<Result<_, _>>()?;
-    let grant =
-        Grant { roles: [Role::Write, Role::Read].into(), tenants: ["acme".to_owned()].into(), matchers: Vec::new() };
+    let grant = AccessGrant {
+        roles: [Role::Write, Role::Read].into(),
+        tenants: ["acme".to_owned()].into(),
+        matchers: Vec::new(),
+    };
     let token = |at: usize| Token { name: format!("token-{at}"), grant: grant.clone(), created: now(), expires: None };
     let access: AccessState =
         tokens.iter().enumerate().map(|(at, secret)| (secrets::hash(secret), token(at))).collect();

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use clap::Args as ClapArgs;
-use millpond::entry::{Entry, EntryKind, Position};
-use millpond::id::{Index, ReplicaId, ShardId, Term};
+use millpond::entry::{RaftEntry, RaftEntryKind, RaftPosition};
+use millpond::id::{RaftIndex, ReplicaId, ShardId, Term};
 use millpond::storage::wal::{RaftLogOp, Wal, WalOptions};
 use millpond_actors::host::disk::DataDirDisk;
 use millpond_client::input::LineGenerator;
@@ -39,7 +39,7 @@ pub(super) struct Args {
     pub(super) common: CommonBenchArgs,
 }
 
-struct Round {
+struct WalBenchRound {
     took: Duration,
     payload: u64,
     written: u64,
@@ -62,7 +62,7 @@ pub(super) fn run(args: &Args) -> Result<BenchReport> {
         plain.push(append(&scratch.0.join(format!("plain-{round}")), args, &payload)?);
         logged.push(write_wal(&scratch.0.join(format!("log-{round}")), args, &payload, random.next_u64())?);
     }
-    let rate = |rounds: &[Round]| {
+    let rate = |rounds: &[WalBenchRound]| {
         let mut times: Vec<Duration> = rounds.iter().map(|round| round.took).collect();
         times.sort_unstable();
         rounds[0].payload as f64 / 1e6 / quantile(&times, 0.5).as_secs_f64()
@@ -81,9 +81,9 @@ pub(super) fn run(args: &Args) -> Result<BenchReport> {
 }
 
 /// Baseline: appends the same bytes to one growing file.
-fn append(path: &Path, args: &Args, payload: &[u8]) -> Result<Round> {
+fn append(path: &Path, args: &Args, payload: &[u8]) -> Result<WalBenchRound> {
     let mut file = File::create(path).with_context(|| format!("creating {}", path.display()))?;
-    let mut round = Round { took: Duration::ZERO, payload: 0, written: 0, syncs: 0 };
+    let mut round = WalBenchRound { took: Duration::ZERO, payload: 0, written: 0, syncs: 0 };
     let mut group = Vec::new();
     while (group.len() as u64) < GROUP_BYTES {
         group.extend_from_slice(payload);
@@ -102,12 +102,12 @@ fn append(path: &Path, args: &Args, payload: &[u8]) -> Result<Round> {
 }
 
 /// Writes the benchmark's payload through the WAL. Periodically trims old entries, as sealing would.
-fn write_wal(dir: &Path, args: &Args, payload: &Bytes, seed: u64) -> Result<Round> {
+fn write_wal(dir: &Path, args: &Args, payload: &Bytes, seed: u64) -> Result<WalBenchRound> {
     let disk = Arc::new(DataDirDisk::open(dir)?);
     let (mut wal, _) = Wal::open(disk, WalOptions::default(), seed)?;
     wal.maintain()?;
     let entries_per_shard = (GROUP_BYTES / args.entry).div_ceil(u64::from(SHARDS));
-    let mut round = Round { took: Duration::ZERO, payload: 0, written: 0, syncs: 0 };
+    let mut round = WalBenchRound { took: Duration::ZERO, payload: 0, written: 0, syncs: 0 };
     let (mut next, mut sealed) = (1, 0);
     let began = Instant::now();
     for group in 1.. {
@@ -115,8 +115,12 @@ fn write_wal(dir: &Path, args: &Args, payload: &Bytes, seed: u64) -> Result<Roun
             break;
         }
         for shard in 0..SHARDS {
-            let entry =
-                |index| Entry { index: Index(index), term: Term(1), kind: EntryKind::Normal, payload: payload.clone() };
+            let entry = |index| RaftEntry {
+                index: RaftIndex(index),
+                term: Term(1),
+                kind: RaftEntryKind::Normal,
+                payload: payload.clone(),
+            };
             let entries = (next..next + entries_per_shard).map(entry).collect();
             let op = RaftLogOp::Append { truncate_from: None, entries, hard_state: None };
             wal.append(ShardId(shard), ReplicaId(1), op)?;
@@ -128,7 +132,7 @@ fn write_wal(dir: &Path, args: &Args, payload: &Bytes, seed: u64) -> Result<Roun
         round.syncs += flushed.syncs;
         if group % GROUPS_PER_MAINTENANCE == 0 {
             for shard in (0..SHARDS).filter(|_| sealed > 0) {
-                let through = Position { index: Index(sealed), term: Term(1) };
+                let through = RaftPosition { index: RaftIndex(sealed), term: Term(1) };
                 wal.append(ShardId(shard), ReplicaId(1), RaftLogOp::Trim { through })?;
             }
             sealed = next - 1;

@@ -23,7 +23,7 @@ pub(super) struct RawHttpClient {
 
 /// The status and latency of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Reply {
+pub(super) struct RawHttpReply {
     pub(super) status: u16,
     /// Whether the response has a `Retry-After` header.
     pub(super) retry_after: bool,
@@ -44,7 +44,7 @@ impl RawHttpClient {
     }
 
     /// Pushes a JSON body.
-    pub(super) async fn push(&mut self, body: &str) -> io::Result<Reply> {
+    pub(super) async fn push(&mut self, body: &str) -> io::Result<RawHttpReply> {
         self.request.clear();
         let headers = "POST /loki/api/v1/push HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n";
         self.request.extend_from_slice(headers.as_bytes());
@@ -53,13 +53,13 @@ impl RawHttpClient {
         self.exchange().await
     }
 
-    pub(super) async fn get(&mut self, path: &str) -> io::Result<Reply> {
+    pub(super) async fn get(&mut self, path: &str) -> io::Result<RawHttpReply> {
         self.request.clear();
         self.request.extend_from_slice(format!("GET {path} HTTP/1.1\r\nhost: localhost\r\n\r\n").as_bytes());
         self.exchange().await
     }
 
-    async fn exchange(&mut self) -> io::Result<Reply> {
+    async fn exchange(&mut self) -> io::Result<RawHttpReply> {
         let began = Instant::now();
         self.stream.write_all(&self.request).await?;
         self.read.clear();
@@ -79,7 +79,7 @@ impl RawHttpClient {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
-        Ok(Reply { status: headers.status, retry_after: headers.retry_after, took: began.elapsed() })
+        Ok(RawHttpReply { status: headers.status, retry_after: headers.retry_after, took: began.elapsed() })
     }
 }
 

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use anyhow::{Result, ensure};
-use millpond::config::{HostPort, Name};
+use millpond::config::{ConfigName, HostPort};
 use millpond::id::NodeId;
 
 use super::ClusterFileArgs;
@@ -41,7 +41,7 @@ fn addresses(hosts: &[String]) -> Result<Vec<[HostPort; 2]>> {
 
 /// Writes the cluster file and the node files. Fails if a node file already exists.
 pub(super) fn write(position: &ClusterFileArgs, name: &str, hosts: &[String]) -> Result<Vec<WrittenFile>> {
-    let name = Name::try_from(name.to_owned()).map_err(anyhow::Error::msg)?;
+    let name = ConfigName::try_from(name.to_owned()).map_err(anyhow::Error::msg)?;
     let (addresses, dir) = (addresses(hosts)?, position.dir());
     let mut cluster = format!("# Must be identical on every node.\nname = \"{name}\"\n");
     let mut written = Vec::new();

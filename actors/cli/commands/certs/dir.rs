@@ -20,7 +20,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
 use super::authorities::{CaBundle, has_signed};
-use super::issue::{self, CertSubject, Signer};
+use super::issue::{self, CertSubject, SigningCa};
 use crate::commands::now;
 
 const DIR_NAME: &str = "tls";
@@ -141,7 +141,7 @@ impl CertDir {
     }
 
     /// Returns the signing CA: the one in `authority.pem` that matches `authority.key`, at any position.
-    fn signer(&self, authorities: &CaBundle) -> Result<Signer> {
+    fn signer(&self, authorities: &CaBundle) -> Result<SigningCa> {
         let (file, of_key) = self.files(AUTHORITY);
         let key = read_key(&of_key)?;
         let Some(certificate) = authorities.of_key(&key) else {
@@ -150,18 +150,18 @@ impl CertDir {
                 "{of_key} does not match any CA in {file}: add its certificate to that file, or restore the correct key"
             );
         };
-        Signer::new(certificate.clone(), key)
+        SigningCa::new(certificate.clone(), key)
     }
 
     /// Returns the rotated-out CAs that are still trusted, each with the path of its key.
-    pub(super) fn former_signers(&self, authorities: &CaBundle) -> Result<Vec<(PathBuf, Signer)>> {
+    pub(super) fn former_signers(&self, authorities: &CaBundle) -> Result<Vec<(PathBuf, SigningCa)>> {
         // An interrupted rotation leaves a copy of the current signing key.
         let current = self.signer(authorities).ok().map(|signer| signer.certificate);
         let mut found = Vec::new();
         for path in files_in(&self.0.join(REPLACED), "key")? {
             let key = read_key(&path)?;
             if let Some(certificate) = authorities.of_key(&key).filter(|found| Some(*found) != current.as_ref()) {
-                found.push((path, Signer::new(certificate.clone(), key)?));
+                found.push((path, SigningCa::new(certificate.clone(), key)?));
             }
         }
         Ok(found)
@@ -193,7 +193,7 @@ impl CertDir {
     pub(super) fn revoke(&self, files: &[PathBuf]) -> Result<WrittenFile> {
         let mut authorities = self.authorities()?;
         let former = self.former_signers(&authorities)?.into_iter().map(|(_, signer)| signer);
-        let signers: Vec<Signer> = former.chain([self.signer(&authorities)?]).collect();
+        let signers: Vec<SigningCa> = former.chain([self.signer(&authorities)?]).collect();
         for file in files {
             let (certificate, name) = (read_certificate(file)?, file.display());
             ensure!(

@@ -97,12 +97,12 @@ pub(super) fn serial(certificate: &[u8]) -> Result<Vec<u8>> {
 
 /// A CA with its private key.
 #[derive(Debug)]
-pub(super) struct Signer {
+pub(super) struct SigningCa {
     pub(super) certificate: CertificateDer<'static>,
     issuer: Issuer<'static, KeyPair>,
 }
 
-impl Signer {
+impl SigningCa {
     pub(super) fn new(certificate: CertificateDer<'static>, key: KeyPair) -> Result<Self> {
         Ok(Self { issuer: Issuer::from_ca_cert_der(&certificate, key)?, certificate })
     }

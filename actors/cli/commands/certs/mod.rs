@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond::access::Role;
-use millpond::config::{ClusterFile, ClusterSettings};
+use millpond::config::{ClusterConfigFile, ClusterSettings};
 
 use super::admin::table;
 use dir::{CertDir, WrittenFile};
@@ -174,7 +174,7 @@ impl ClusterFileArgs {
     fn read(&self) -> Result<ClusterSettings> {
         let name = self.cluster.display().to_string();
         let text = std::fs::read_to_string(&self.cluster).with_context(|| format!("cannot read {name}"))?;
-        Ok(ClusterFile::parse(&text, &name)?.resolve(&name)?)
+        Ok(ClusterConfigFile::parse(&text, &name)?.resolve(&name)?)
     }
 
     /// Returns the certificate directory. Fails if it has no CA.

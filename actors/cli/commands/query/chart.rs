@@ -24,7 +24,7 @@ const BARS_ASCII: [char; 8] = ['_', '.', ':', '-', '=', '+', '*', '#'];
 
 /// The settings for rendering a chart.
 #[derive(Clone, Copy)]
-pub(super) struct Canvas<'a> {
+pub(super) struct ChartRenderer<'a> {
     pub(super) width: usize,
     pub(super) unicode: bool,
     pub(super) paint: TextStyle,
@@ -35,9 +35,9 @@ pub(super) struct Canvas<'a> {
 }
 
 /// The points of a series as `(timestamp, value)`, without NaN and infinite values.
-type Curve = Vec<(f64, f64)>;
+type ChartPoints = Vec<(f64, f64)>;
 
-fn curve(series: &Series) -> Curve {
+fn curve(series: &Series) -> ChartPoints {
     let number =
         |(at, value): &(f64, String)| Some((*at, value.parse::<f64>().ok().filter(|value| value.is_finite())?));
     series.values.iter().filter_map(number).collect()
@@ -79,7 +79,7 @@ fn step(curve: &[(f64, f64)]) -> Option<f64> {
     gaps.filter(|gap| *gap > 0.0).min_by(f64::total_cmp)
 }
 
-impl Canvas<'_> {
+impl ChartRenderer<'_> {
     /// Writes the chart.
     pub(super) fn render(&self, out: &mut impl Write, series: &[Series]) -> io::Result<()> {
         match series {
@@ -214,7 +214,7 @@ impl Canvas<'_> {
             let labels = selector(shared.iter().map(|(name, value)| (*name, *value)));
             writeln!(out, "{}", self.paint.dim(&format!("all of {labels}")))?;
         }
-        let curves: Vec<Curve> = series.iter().map(curve).collect();
+        let curves: Vec<ChartPoints> = series.iter().map(curve).collect();
         let (start, end) = self.range;
         let step = curves.iter().filter_map(|curve| step(curve)).min_by(f64::total_cmp);
         let points = step.map_or(usize::MAX, |step| ((end - start) / step) as usize + 1);
@@ -301,7 +301,9 @@ mod tests {
 
     fn rendered(width: usize, unicode: bool, range: (f64, f64), series: &[Series]) -> Vec<String> {
         let mut out = Vec::new();
-        Canvas { width, unicode, paint: TextStyle::plain(), range, query: "rate(x)" }.render(&mut out, series).unwrap();
+        ChartRenderer { width, unicode, paint: TextStyle::plain(), range, query: "rate(x)" }
+            .render(&mut out, series)
+            .unwrap();
         String::from_utf8(out).unwrap().lines().map(str::to_owned).collect()
     }
 

@@ -11,14 +11,14 @@ use crate::commands::{TextStyle, human_bytes, pluralize};
 #[serde(rename_all = "camelCase")]
 pub(super) struct QueryExplanation {
     query: String,
-    requests: Vec<Request>,
+    requests: Vec<ExplainedScanRequest>,
     total: ScanTotals,
-    shards: Vec<Shard>,
-    time: Times,
+    shards: Vec<ExplainedShardScan>,
+    time: QueryPhaseTimings,
 }
 
 #[derive(Deserialize)]
-struct Request {
+struct ExplainedScanRequest {
     want: String,
     of: String,
 }
@@ -26,13 +26,13 @@ struct Request {
 #[derive(Deserialize)]
 struct ScanTotals {
     parts: u64,
-    considered: Counts,
+    considered: ConsideredDataCounts,
     skipped: BTreeMap<String, u64>,
-    read: ReadCounts,
+    read: ScannedDataCounts,
 }
 
 #[derive(Deserialize)]
-struct Counts {
+struct ConsideredDataCounts {
     segments: u64,
     blocks: u64,
     batches: u64,
@@ -40,7 +40,7 @@ struct Counts {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct ReadCounts {
+struct ScannedDataCounts {
     blocks: u64,
     batches: u64,
     records: u64,
@@ -49,24 +49,24 @@ struct ReadCounts {
 }
 
 #[derive(Deserialize)]
-struct Shard {
+struct ExplainedShardScan {
     shard: String,
     request: usize,
-    replicas: Vec<Replica>,
+    replicas: Vec<ExplainedReplica>,
     #[serde(flatten)]
     sum: ScanTotals,
-    time: ShardTimes,
+    time: ShardScanTimings,
 }
 
 #[derive(Deserialize)]
-struct Replica {
+struct ExplainedReplica {
     node: Option<u64>,
     role: String,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct ShardTimes {
+struct ShardScanTimings {
     asked_seconds: f64,
     view_seconds: f64,
     wait_seconds: f64,
@@ -75,7 +75,7 @@ struct ShardTimes {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Times {
+struct QueryPhaseTimings {
     queue_seconds: f64,
     gather_seconds: f64,
     merge_seconds: f64,
@@ -97,7 +97,7 @@ fn milliseconds(seconds: f64) -> String {
 impl ScanTotals {
     /// Writes how much data the query considered, skipped and read. Each line is prefixed with `indent`.
     fn write(&self, out: &mut impl Write, indent: &str) -> io::Result<()> {
-        let Counts { segments, blocks, batches } = self.considered;
+        let ConsideredDataCounts { segments, blocks, batches } = self.considered;
         let (segments, blocks) = (pluralize(segments, "segments"), pluralize(blocks, "blocks"));
         writeln!(out, "{indent}considered {segments} with {blocks}, {} in the head", pluralize(batches, "batches"))?;
         for kind in ["segments", "blocks", "batches"] {
@@ -107,7 +107,7 @@ impl ScanTotals {
                 }
             }
         }
-        let ReadCounts { blocks, batches, records, bytes, compressed_bytes } = self.read;
+        let ScannedDataCounts { blocks, batches, records, bytes, compressed_bytes } = self.read;
         let (blocks, batches) = (pluralize(blocks, "blocks"), pluralize(batches, "batches"));
         let (bytes, stored) = (human_bytes(bytes), human_bytes(compressed_bytes));
         writeln!(
@@ -122,7 +122,7 @@ impl QueryExplanation {
     /// Writes the explanation as an indented outline. Empty shards are summarized in one line.
     pub(super) fn write(&self, out: &mut impl Write, paint: TextStyle) -> io::Result<()> {
         writeln!(out, "{}", paint.bold(&self.query))?;
-        let Times { queue_seconds, gather_seconds, merge_seconds, total_seconds } = self.time;
+        let QueryPhaseTimings { queue_seconds, gather_seconds, merge_seconds, total_seconds } = self.time;
         let [total, queue] = [total_seconds, queue_seconds].map(milliseconds);
         let [gather, merge] = [gather_seconds, merge_seconds].map(milliseconds);
         writeln!(
@@ -130,10 +130,10 @@ impl QueryExplanation {
             "answered in {total} after {queue} in the queue; {gather} to gather, {merge} to merge the parts"
         )?;
         self.total.write(out, "")?;
-        for (number, Request { want, of }) in self.requests.iter().enumerate() {
+        for (number, ExplainedScanRequest { want, of }) in self.requests.iter().enumerate() {
             let parts = self.shards.iter().filter(|shard| shard.request == number).map(|shard| shard.sum.parts);
             writeln!(out, "{}", paint.bold(&format!("{want} of {of}: {}", pluralize(parts.sum(), "parts"))))?;
-            let (idle, busy): (Vec<&Shard>, Vec<&Shard>) =
+            let (idle, busy): (Vec<&ExplainedShardScan>, Vec<&ExplainedShardScan>) =
                 self.shards.iter().filter(|shard| shard.request == number).partition(|shard| shard.is_idle());
             busy.iter().try_for_each(|shard| shard.write(out))?;
             if !idle.is_empty() {
@@ -146,19 +146,19 @@ impl QueryExplanation {
     }
 }
 
-impl Shard {
+impl ExplainedShardScan {
     fn is_idle(&self) -> bool {
-        let Counts { segments, batches, .. } = self.sum.considered;
+        let ConsideredDataCounts { segments, batches, .. } = self.sum.considered;
         segments == 0 && batches == 0
     }
 
     fn write(&self, out: &mut impl Write) -> io::Result<()> {
-        let replica = |Replica { node, role }: &Replica| match node {
+        let replica = |ExplainedReplica { node, role }: &ExplainedReplica| match node {
             Some(node) => format!("{role} on node {node}"),
             None => role.clone(),
         };
         let replicas: Vec<String> = self.replicas.iter().map(replica).collect();
-        let ShardTimes { asked_seconds, view_seconds, wait_seconds, scan_seconds } = self.time;
+        let ShardScanTimings { asked_seconds, view_seconds, wait_seconds, scan_seconds } = self.time;
         let [request, view] = [asked_seconds, view_seconds].map(milliseconds);
         let [wait, scan] = [wait_seconds, scan_seconds].map(milliseconds);
         let parts = if self.sum.parts > 1 { format!(", {} parts", self.sum.parts) } else { String::new() };

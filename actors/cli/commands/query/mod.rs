@@ -14,12 +14,12 @@ use clap::{Args as ClapArgs, ValueEnum};
 use millpond_actors::timestamp;
 
 use super::range::RangeArgs;
-use super::screen::Screen;
+use super::screen::OutputTerminal;
 use super::table::{ColumnAlignment, Table};
 use super::{RecordsArgs, search};
-use chart::Canvas;
+use chart::ChartRenderer;
 pub(crate) use response::Stream;
-use response::{Data, Envelope, Series};
+use response::{QueryResponseBody, QueryResponseData, Series};
 
 /// Run a LogQL query
 #[derive(ClapArgs, Debug)]
@@ -112,8 +112,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 async fn query_and_print(args: &Args) -> Result<bool> {
     let (from, to) = args.range.bounds().unwrap_or_else(|error| error.exit());
     let body = send_query(args, from, to).await?;
-    let screen = Screen::stdout();
-    let envelope: Result<Envelope, _> = serde_json::from_slice(&body);
+    let screen = OutputTerminal::stdout();
+    let envelope: Result<QueryResponseBody, _> = serde_json::from_slice(&body);
     let mut text = Vec::new();
     let found;
     if args.json || args.output == Some(OutputFormat::Json) {
@@ -121,7 +121,7 @@ async fn query_and_print(args: &Args) -> Result<bool> {
         writeln!(text)?;
         found = envelope.is_ok_and(|envelope| !envelope.data.is_empty());
     } else {
-        let Envelope { data, partial } = envelope.context("unexpected response from the node")?;
+        let QueryResponseBody { data, partial } = envelope.context("unexpected response from the node")?;
         found = !data.is_empty();
         let seconds = |nanoseconds: i64| nanoseconds as f64 / 1e9;
         if args.explain {
@@ -166,21 +166,27 @@ async fn send_query(args: &Args, from: i64, to: i64) -> Result<bytes::Bytes> {
     .await
 }
 
-fn write(out: &mut Vec<u8>, args: &Args, screen: &Screen, range: (f64, f64), data: Data) -> Result<()> {
-    let over_time = matches!(data, Data::Matrix(_));
+fn write(
+    out: &mut Vec<u8>,
+    args: &Args,
+    screen: &OutputTerminal,
+    range: (f64, f64),
+    data: QueryResponseData,
+) -> Result<()> {
+    let over_time = matches!(data, QueryResponseData::Matrix(_));
     let series: Vec<Series> = match data {
-        Data::Streams(streams) => return write_records(out, args, screen, &streams),
-        Data::Matrix(series) => series,
-        Data::Vector(samples) => samples.into_iter().map(Series::from).collect(),
-        Data::Scalar(value) => vec![Series { metric: Default::default(), values: vec![value] }],
+        QueryResponseData::Streams(streams) => return write_records(out, args, screen, &streams),
+        QueryResponseData::Matrix(series) => series,
+        QueryResponseData::Vector(samples) => samples.into_iter().map(Series::from).collect(),
+        QueryResponseData::Scalar(value) => vec![Series { metric: Default::default(), values: vec![value] }],
     };
     let default_output =
         if over_time && screen.width().is_some() && !args.raw { OutputFormat::Chart } else { OutputFormat::Table };
     match args.output.unwrap_or(default_output) {
         OutputFormat::Chart if !over_time => bail!("a chart requires a range query: omit --instant"),
         OutputFormat::Chart => {
-            let (width, Screen { unicode, paint, .. }) = (screen.chart_width(), *screen);
-            Canvas { width, unicode, paint, range, query: &args.query }.render(out, &series)?;
+            let (width, OutputTerminal { unicode, paint, .. }) = (screen.chart_width(), *screen);
+            ChartRenderer { width, unicode, paint, range, query: &args.query }.render(out, &series)?;
         }
         OutputFormat::Lines => {
             let names: Vec<String> = series.iter().map(Series::name).collect();
@@ -193,7 +199,7 @@ fn write(out: &mut Vec<u8>, args: &Args, screen: &Screen, range: (f64, f64), dat
     Ok(())
 }
 
-fn write_records(out: &mut Vec<u8>, args: &Args, screen: &Screen, streams: &[Stream]) -> Result<()> {
+fn write_records(out: &mut Vec<u8>, args: &Args, screen: &OutputTerminal, streams: &[Stream]) -> Result<()> {
     let records = response::records(streams, args.direction);
     match args.output.unwrap_or(OutputFormat::Lines) {
         OutputFormat::Chart => {

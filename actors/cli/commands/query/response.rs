@@ -12,22 +12,22 @@ use super::explain::QueryExplanation;
 use crate::commands::{TextStyle, selector};
 
 #[derive(Deserialize)]
-pub(super) struct Envelope {
-    pub(super) data: Data,
+pub(super) struct QueryResponseBody {
+    pub(super) data: QueryResponseData,
     #[serde(default)]
     pub(super) partial: bool,
 }
 
 #[derive(Deserialize)]
 #[serde(tag = "resultType", content = "result", rename_all = "lowercase")]
-pub(super) enum Data {
+pub(super) enum QueryResponseData {
     Streams(Vec<Stream>),
     Matrix(Vec<Series>),
     Vector(Vec<Sample>),
     Scalar((f64, String)),
 }
 
-impl Data {
+impl QueryResponseData {
     pub(super) fn is_empty(&self) -> bool {
         match self {
             Self::Streams(streams) => streams.is_empty(),
@@ -41,14 +41,14 @@ impl Data {
 /// Decodes the `explain` section of a response. Fails if it is missing, as with older nodes.
 pub(super) fn decode_explain(body: &[u8]) -> Result<QueryExplanation> {
     #[derive(Deserialize)]
-    struct Envelope {
-        data: Data,
+    struct QueryResponseBody {
+        data: QueryResponseData,
     }
     #[derive(Deserialize)]
-    struct Data {
+    struct QueryResponseData {
         explain: Option<QueryExplanation>,
     }
-    let envelope: Envelope = serde_json::from_slice(body).context("unexpected response from the node")?;
+    let envelope: QueryResponseBody = serde_json::from_slice(body).context("unexpected response from the node")?;
     envelope.data.explain.context("the node does not support --explain; upgrade it")
 }
 
@@ -56,30 +56,30 @@ pub(super) fn decode_explain(body: &[u8]) -> Result<QueryExplanation> {
 #[derive(Debug, Deserialize)]
 pub(crate) struct Stream {
     stream: BTreeMap<String, String>,
-    values: Vec<Value>,
+    values: Vec<ResponseLogEntry>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
-enum Value {
+enum ResponseLogEntry {
     Plain(String, String),
     Rich(String, String, serde_json::Value),
 }
 
 /// A timestamp in seconds since the Unix epoch, and a value.
-pub(super) type Point = (f64, String);
+pub(super) type TimestampedValue = (f64, String);
 
 /// A time series.
 #[derive(Debug, Deserialize)]
 pub(super) struct Series {
     pub(super) metric: BTreeMap<String, String>,
-    pub(super) values: Vec<Point>,
+    pub(super) values: Vec<TimestampedValue>,
 }
 
 #[derive(Deserialize)]
 pub(super) struct Sample {
     metric: BTreeMap<String, String>,
-    value: Point,
+    value: TimestampedValue,
 }
 
 impl Series {
@@ -104,7 +104,7 @@ pub(super) fn time(seconds: f64) -> String {
 #[derive(Clone, Copy)]
 pub(super) struct Record<'a> {
     stream: &'a Stream,
-    value: &'a Value,
+    value: &'a ResponseLogEntry,
 }
 
 /// Merges the records of several streams by timestamp.
@@ -157,7 +157,7 @@ impl Stream {
     }
 }
 
-impl Value {
+impl ResponseLogEntry {
     fn timestamp(&self) -> i64 {
         let (Self::Plain(timestamp, _) | Self::Rich(timestamp, _, _)) = self;
         timestamp.parse().unwrap_or(0)
@@ -181,8 +181,8 @@ mod tests {
     use super::*;
 
     fn shown(body: &str, direction: Direction) -> String {
-        let envelope: Envelope = serde_json::from_str(body).unwrap();
-        let Data::Streams(streams) = envelope.data else { panic!("streams") };
+        let envelope: QueryResponseBody = serde_json::from_str(body).unwrap();
+        let QueryResponseData::Streams(streams) = envelope.data else { panic!("streams") };
         let mut out = Vec::new();
         for record in records(&streams, direction) {
             record.write(&mut out, TextStyle::plain(), true).unwrap();

@@ -1,7 +1,7 @@
 //! Restores tenant limits and tokens, and reports what was skipped.
 
 use anyhow::{Context as _, Result, ensure};
-use millpond::backup::{AccessEntry, BackupManifest, LimitsPlan, TokenEntry};
+use millpond::backup::{BackupAccess, BackupManifest, BackupToken, TenantLimitsRestorePlan};
 use millpond::limits;
 use millpond_api::restore::{RestoreStep, RestoredToken};
 
@@ -22,7 +22,7 @@ pub(super) fn not_saved_warning(manifest: &BackupManifest) -> String {
 }
 
 /// Returns the notice for a restore without `--tokens`.
-pub(super) fn skipped_tokens_notice(tokens: &[TokenEntry]) -> String {
+pub(super) fn skipped_tokens_notice(tokens: &[BackupToken]) -> String {
     format!(
         "skipped {} ({}), because they may have been revoked after the backup. Create new tokens, or run this command again with \
          --tokens",
@@ -37,9 +37,13 @@ fn names<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
 }
 
 /// Compares the tenant limits in the backup with the cluster's, and returns which to restore. Changes nothing.
-pub(super) async fn plan(nodes: &NodesArgs, saved: &AccessEntry, other_retention: bool) -> Result<LimitsPlan> {
+pub(super) async fn plan(
+    nodes: &NodesArgs,
+    saved: &BackupAccess,
+    other_retention: bool,
+) -> Result<TenantLimitsRestorePlan> {
     if saved.tenants.is_empty() {
-        return Ok(LimitsPlan::default());
+        return Ok(TenantLimitsRestorePlan::default());
     }
     let plan = saved.plan_limits(&fetch_json(nodes, "/api/v1/tenants").await?);
     ensure!(
@@ -51,7 +55,7 @@ pub(super) async fn plan(nodes: &NodesArgs, saved: &AccessEntry, other_retention
     Ok(plan)
 }
 
-pub(super) async fn restore_limits(target: &RestoreTarget, plan: LimitsPlan) -> Result<()> {
+pub(super) async fn restore_limits(target: &RestoreTarget, plan: TenantLimitsRestorePlan) -> Result<()> {
     let set: Vec<_> = plan.set.clone().into_iter().collect();
     for batch in set.chunks(limits::RESTORE_ACCESS_BATCH) {
         let done = target.step(RestoreStep::Limits(batch.iter().cloned().collect())).await;
@@ -66,10 +70,10 @@ pub(super) async fn restore_limits(target: &RestoreTarget, plan: LimitsPlan) -> 
     Ok(())
 }
 
-pub(super) async fn restore_tokens(target: &RestoreTarget, tokens: &[TokenEntry]) -> Result<()> {
+pub(super) async fn restore_tokens(target: &RestoreTarget, tokens: &[BackupToken]) -> Result<()> {
     let mut restored = Vec::new();
     for batch in tokens.chunks(limits::RESTORE_ACCESS_BATCH) {
-        let restored_token = |entry: &TokenEntry| RestoredToken { sha256: entry.sha256, token: entry.token.clone() };
+        let restored_token = |entry: &BackupToken| RestoredToken { sha256: entry.sha256, token: entry.token.clone() };
         let step = RestoreStep::Tokens(batch.iter().map(restored_token).collect());
         let report = target.step(step).await.context("restoring tokens")?.context(UNSUPPORTED_VERSION)?;
         for name in batch.iter().map(|entry| &entry.token.name) {

@@ -20,9 +20,10 @@ use clap::Args as ClapArgs;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use hyper::{Method, StatusCode};
 use millpond::access::AUDIT_TENANT;
-use millpond::backup::replay::{Replay, RestoreRequest};
+use millpond::backup::replay::{RestoreRequest, SegmentReplay};
 use millpond::backup::{
-    BackupManifest, LimitsPlan, RestoreProgress, RetentionEntry, RuleEntry, SegmentEntry, SegmentImage, ShardEntry,
+    BackupManifest, BackupRetention, BackupRetentionRule, BackupSegmentEntry, BackupShardEntry, DownloadedSegment,
+    RestoreProgress, TenantLimitsRestorePlan,
 };
 use millpond::block::l0::BatchEncoder;
 use millpond::config::StoreUrl;
@@ -78,7 +79,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
     #[command(flatten)]
-    nodes: ToArgs,
+    nodes: RestoreTargetArgs,
     /// Restore even if this cluster's retention settings differ from those in the backup
     #[arg(long)]
     other_retention: bool,
@@ -92,7 +93,7 @@ pub(crate) struct Args {
 
 /// The target cluster.
 #[derive(ClapArgs, Debug)]
-struct ToArgs {
+struct RestoreTargetArgs {
     /// URL of a node of the target cluster; repeat it to fail over to the next node
     #[arg(long = "to", value_name = "URL", required = true, value_parser = node_argument)]
     nodes: Vec<String>,
@@ -128,10 +129,10 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         RestoreTarget { client, nodes: nodes.urls(), retry_timeout: args.timeout, backup: manifest.id.clone() };
     let limits = match &saved {
         Some(saved) if !progress.limits => access::plan(&nodes, saved, args.other_retention).await?,
-        Some(_) => LimitsPlan::default(),
+        Some(_) => TenantLimitsRestorePlan::default(),
         None => {
             say!("{}", access::not_saved_warning(&manifest))?;
-            LimitsPlan::default()
+            TenantLimitsRestorePlan::default()
         }
     };
     if !progress.finished {
@@ -168,9 +169,9 @@ async fn restore_records(
 ) -> Result<RestoreProgress> {
     let (all, began) = (manifest.bytes(), Instant::now());
     let bar = ProgressReporter::new(&format!("restore {}", manifest.id));
-    let state = Mutex::new(State { progress, last_saved: began, bar, bytes: 0, records: 0 });
-    let restore = Restore { store, target, state, all };
-    let outcome = restore.everything(manifest).await;
+    let state = Mutex::new(RestoreJobState { progress, last_saved: began, bar, bytes: 0, records: 0 });
+    let restore = RestoreJob { store, target, state, all };
+    let outcome = restore.restore_all_shards(manifest).await;
     let state = restore.state.into_inner().unwrap_or_else(PoisonError::into_inner);
     state.bar.end();
     outcome?;
@@ -179,13 +180,13 @@ async fn restore_records(
     Ok(state.progress)
 }
 
-fn retention_entry(RetentionReport { age, bytes, rules }: RetentionReport) -> RetentionEntry {
-    let rule = |RetentionRuleReport { selector, age, tenant }| RuleEntry { selector, age, tenant };
-    RetentionEntry { age, bytes, rules: rules.into_iter().map(rule).collect() }
+fn retention_entry(RetentionReport { age, bytes, rules }: RetentionReport) -> BackupRetention {
+    let rule = |RetentionRuleReport { selector, age, tenant }| BackupRetentionRule { selector, age, tenant };
+    BackupRetention { age, bytes, rules: rules.into_iter().map(rule).collect() }
 }
 
 /// Fails if both clusters report their retention settings and they differ.
-fn check_same_retention(in_backup: Option<&RetentionEntry>, in_cluster: Option<&RetentionEntry>) -> Result<()> {
+fn check_same_retention(in_backup: Option<&BackupRetention>, in_cluster: Option<&BackupRetention>) -> Result<()> {
     let (Some(in_backup), Some(in_cluster)) = (in_backup, in_cluster) else { return Ok(()) };
     if in_backup == in_cluster {
         return Ok(());
@@ -201,8 +202,8 @@ fn check_same_retention(in_backup: Option<&RetentionEntry>, in_cluster: Option<&
 }
 
 /// Describes retention settings in one line.
-fn describe_retention(RetentionEntry { age, bytes, rules }: &RetentionEntry) -> String {
-    let rule = |RuleEntry { selector, age, tenant }: &RuleEntry| {
+fn describe_retention(BackupRetention { age, bytes, rules }: &BackupRetention) -> String {
+    let rule = |BackupRetentionRule { selector, age, tenant }: &BackupRetentionRule| {
         let tenant = tenant.as_ref().map_or_else(String::new, |tenant| format!(" of {tenant}"));
         format!("{selector}{tenant} shown for {age}")
     };
@@ -213,21 +214,21 @@ fn describe_retention(RetentionEntry { age, bytes, rules }: &RetentionEntry) -> 
 }
 
 /// Formats retention settings as a cluster file's TOML table.
-fn table(retention: &RetentionEntry) -> Result<String> {
+fn table(retention: &BackupRetention) -> Result<String> {
     let table = toml::to_string(&BTreeMap::from([("retention", retention)]))?;
-    Ok(if retention == &RetentionEntry::default() { "# without [retention]".to_owned() } else { table })
+    Ok(if retention == &BackupRetention::default() { "# without [retention]".to_owned() } else { table })
 }
 
 /// Fails unless the leader of every shard reports it empty. Ignores audit records, which a secured cluster writes on its own.
 async fn check_cluster_empty(client: &Client, nodes: &[String]) -> Result<()> {
     #[derive(Deserialize)]
-    struct Page {
+    struct RecordTenantsPage {
         next: u64,
         end: u64,
-        records: Vec<Owned>,
+        records: Vec<RecordTenant>,
     }
     #[derive(Deserialize)]
-    struct Owned {
+    struct RecordTenant {
         tenant: String,
     }
     let node = nodes.first().context("no node URL was given")?;
@@ -239,7 +240,7 @@ async fn check_cluster_empty(client: &Client, nodes: &[String]) -> Result<()> {
             if !answer.status.is_success() {
                 return Err(refusal(&url, answer.status, &answer.text()));
             }
-            let page: Page = serde_json::from_slice(&answer.body).context("unexpected response")?;
+            let page: RecordTenantsPage = serde_json::from_slice(&answer.body).context("unexpected response")?;
             if page.records.iter().any(|record| record.tenant != AUDIT_TENANT) {
                 bail!("the cluster already has records (shard {shard}): restore into an empty cluster");
             }
@@ -313,15 +314,15 @@ impl RestoreTarget {
     }
 }
 
-struct Restore<'a> {
+struct RestoreJob<'a> {
     store: &'a BackupStore,
     target: &'a RestoreTarget,
-    state: Mutex<State>,
+    state: Mutex<RestoreJobState>,
     /// The total size of the backup's segments.
     all: u64,
 }
 
-struct State {
+struct RestoreJobState {
     progress: RestoreProgress,
     last_saved: Instant,
     bar: ProgressReporter,
@@ -329,8 +330,8 @@ struct State {
     records: u64,
 }
 
-impl Restore<'_> {
-    async fn everything(&self, manifest: &BackupManifest) -> Result<()> {
+impl RestoreJob<'_> {
+    async fn restore_all_shards(&self, manifest: &BackupManifest) -> Result<()> {
         let shards = stream::iter(&manifest.shards).map(|shard| self.shard(shard));
         let shards: Vec<()> = shards.buffer_unordered(limits::RESTORE_SHARDS_AT_ONCE).try_collect().await?;
         drop(shards);
@@ -342,11 +343,11 @@ impl Restore<'_> {
         Ok(self.store.save_progress(&progress).await?)
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    fn change<T>(&self, change: impl FnOnce(&mut RestoreJobState) -> T) -> T {
         change(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    async fn shard(&self, shard: &ShardEntry) -> Result<()> {
+    async fn shard(&self, shard: &BackupShardEntry) -> Result<()> {
         let done = self.change(|state| state.progress.done.get(&shard.shard).copied().unwrap_or(0));
         for (number, entry) in shard.segments.iter().enumerate() {
             if number >= done {
@@ -371,13 +372,13 @@ impl Restore<'_> {
         Ok(())
     }
 
-    async fn segment(&self, shard: ShardId, entry: SegmentEntry) -> Result<()> {
+    async fn segment(&self, shard: ShardId, entry: BackupSegmentEntry) -> Result<()> {
         let bytes = self.store.segment(&entry).await?;
         let (sender, mut requests) = tokio::sync::mpsc::channel(REQUESTS_AHEAD_MAX);
         let backup = self.target.backup.clone();
         let encoding = tokio::task::spawn_blocking(move || {
-            let rows = SegmentImage::open(shard, &entry, bytes)?.rows()?;
-            let (mut replay, mut encoder) = (Replay::new(&backup, shard, &entry, rows), BatchEncoder::new());
+            let rows = DownloadedSegment::open(shard, &entry, bytes)?.rows()?;
+            let (mut replay, mut encoder) = (SegmentReplay::new(&backup, shard, &entry, rows), BatchEncoder::new());
             while let Some(request) = replay.next(&mut encoder) {
                 if sender.blocking_send(request).is_err() {
                     break;
@@ -404,12 +405,12 @@ mod tests {
 
     #[test]
     fn a_retention_mismatch_shows_both_settings_and_what_to_configure() {
-        let rule = |tenant: Option<&str>| RuleEntry {
+        let rule = |tenant: Option<&str>| BackupRetentionRule {
             selector: r#"{app="debug"}"#.to_owned(),
             age: "1d".to_owned(),
             tenant: tenant.map(str::to_owned),
         };
-        let in_backup = RetentionEntry {
+        let in_backup = BackupRetention {
             age: Some("30d".to_owned()),
             bytes: Some("500 GiB".to_owned()),
             rules: vec![rule(None), rule(Some("acme"))],
@@ -419,14 +420,16 @@ mod tests {
             check_same_retention(Some(&in_backup), None).is_ok()
                 && check_same_retention(None, Some(&in_backup)).is_ok()
         );
-        let message = check_same_retention(Some(&in_backup), Some(&RetentionEntry::default())).unwrap_err().to_string();
+        let message =
+            check_same_retention(Some(&in_backup), Some(&BackupRetention::default())).unwrap_err().to_string();
         assert!(message.contains("  cluster: kept forever\n"), "{message}");
         let shown = "kept for 30d, at most 500 GiB, {app=\"debug\"} shown for 1d, {app=\"debug\"} of acme shown for 1d";
         assert!(message.contains(shown), "{message}");
         let (_, table) = message.split_once("\n\n").unwrap();
         let read: toml::Table = table.parse().unwrap();
         assert_eq!(read["retention"]["rules"].as_array().unwrap().len(), 2, "{table}");
-        let message = check_same_retention(Some(&RetentionEntry::default()), Some(&in_backup)).unwrap_err().to_string();
+        let message =
+            check_same_retention(Some(&BackupRetention::default()), Some(&in_backup)).unwrap_err().to_string();
         assert!(message.ends_with("# without [retention]"), "{message}");
     }
 }

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use millpond::normalize::Normalizer;
-use millpond::reader::{LogReader, ReadRecord};
+use millpond::normalize::RecordNormalizer;
+use millpond::reader::{LogReader, RecordAtLine};
 use millpond::time::ParsedTime;
-use millpond_client::http::{self, StreamBody};
-use millpond_client::input::Line;
+use millpond_client::http::{self, PushStreamEncoder};
+use millpond_client::input::InputLogLine;
 use tokio::sync::mpsc;
 
 use super::checkpoint::CheckpointFile;
@@ -32,7 +32,7 @@ const OTHER_ORDER: &str =
     "a date that is valid only in the opposite order to --date-order: it is parsed in that order, so check the flag";
 
 /// An encoded batch of records, ready to send.
-pub(super) struct Batch {
+pub(super) struct EncodedSendBatch {
     pub(super) body: Bytes,
     pub(super) key: String,
     pub(super) records: usize,
@@ -50,7 +50,7 @@ pub(super) struct PendingCheckpoint {
 
 /// A message from a thread that reads input to the task that uploads batches.
 pub(super) enum ReaderEvent {
-    Batch(Batch),
+    EncodedSendBatch(EncodedSendBatch),
     /// A warning that does not fail the command, such as a temporary read error.
     Warning(String),
     /// Some input was permanently skipped or truncated.
@@ -58,14 +58,14 @@ pub(super) enum ReaderEvent {
 }
 
 /// Builds the batches of one file.
-pub(super) struct Batcher {
+pub(super) struct SendBatchBuilder {
     name: String,
     labels: Vec<(String, String)>,
     defaults: Vec<(String, String)>,
-    normalizer: Normalizer,
+    normalizer: RecordNormalizer,
     pub(super) dates: DateOrderDetector,
     pub(super) keys: IdempotencyKeys,
-    streams: BTreeMap<String, StreamBody>,
+    streams: BTreeMap<String, PushStreamEncoder>,
     encoded: usize,
     last: i64,
     read_bytes: u64,
@@ -76,7 +76,7 @@ pub(super) struct Batcher {
     events: mpsc::Sender<ReaderEvent>,
 }
 
-impl Batcher {
+impl SendBatchBuilder {
     /// Encoded bytes at which a batch is closed.
     const BYTES: usize = 1 << 20;
 
@@ -147,7 +147,7 @@ impl Batcher {
         true
     }
 
-    fn take(&mut self, ReadRecord { line: number, mut record }: ReadRecord) -> bool {
+    fn take(&mut self, RecordAtLine { line: number, mut record }: RecordAtLine) -> bool {
         self.normalizer.date_order = self.dates.order();
         let is_undecided = record.time.is_ambiguous() && self.normalizer.date_order.is_none();
         let is_contrary = matches!(record.time, ParsedTime::Ordered(_, order) if self.normalizer.date_order.is_some_and(|given| given != order));
@@ -165,7 +165,7 @@ impl Batcher {
                 return false;
             }
         }
-        let (line, is_cut) = Line::from_record(record, &self.labels);
+        let (line, is_cut) = InputLogLine::from_record(record, &self.labels);
         self.push(&line);
         !is_cut
             || self.report_problem(format_args!(
@@ -179,7 +179,7 @@ impl Batcher {
         self.refused > PROBLEMS_LISTED_MAX || self.notify(ReaderEvent::InputLost(format!("{}: {why}", self.name)))
     }
 
-    fn push(&mut self, line: &Line) {
+    fn push(&mut self, line: &InputLogLine) {
         if self.streams.is_empty() {
             self.began = Instant::now();
         }
@@ -190,7 +190,7 @@ impl Batcher {
             self.last = now().max(self.last + 1);
             self.last
         });
-        let stream = self.streams.entry(text).or_insert_with_key(|labels| StreamBody::new(labels.as_str()));
+        let stream = self.streams.entry(text).or_insert_with_key(|labels| PushStreamEncoder::new(labels.as_str()));
         let before = stream.encoded_bytes();
         let metadata = line.metadata.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         stream.push(timestamp, &line.text, metadata);
@@ -218,15 +218,15 @@ impl Batcher {
             return !self.events.is_closed();
         }
         let body = http::encode(streams.values());
-        let batch = Batch {
+        let batch = EncodedSendBatch {
             key: self.keys.next(&body),
             body,
-            records: streams.values().map(StreamBody::records).sum(),
-            line_bytes: streams.values().map(StreamBody::line_bytes).sum(),
+            records: streams.values().map(PushStreamEncoder::records).sum(),
+            line_bytes: streams.values().map(PushStreamEncoder::line_bytes).sum(),
             read_bytes,
             checkpoint,
         };
-        self.notify(ReaderEvent::Batch(batch))
+        self.notify(ReaderEvent::EncodedSendBatch(batch))
     }
 
     /// Reports how many skipped or truncated records were not listed individually.
@@ -248,7 +248,7 @@ mod tests {
     #[test]
     fn the_service_defaults_to_the_file_name_and_label_flags_take_precedence() {
         let labels = [("env".to_owned(), "test".to_owned())];
-        let mut batcher = Batcher::new(
+        let mut batcher = SendBatchBuilder::new(
             Path::new("/var/log/nginx.access.log.gz"),
             &ParseArgs::default(),
             &labels,
@@ -256,7 +256,7 @@ mod tests {
             mpsc::channel(1).0,
         );
         let brought = vec![("env".to_owned(), "no".to_owned()), ("host".to_owned(), "a".to_owned())];
-        batcher.push(&Line { labels: brought, text: "x".into(), ..Line::default() });
+        batcher.push(&InputLogLine { labels: brought, text: "x".into(), ..InputLogLine::default() });
         let streams: Vec<&str> = batcher.streams.keys().map(String::as_str).collect();
         assert_eq!(streams, [r#"{env="test",host="a",service_name="nginx"}"#]);
     }

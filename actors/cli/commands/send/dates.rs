@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use millpond::reader::{LogReader, ReadError, ReadRecord};
-use millpond::time::{DateEvidence, DateOrder};
+use millpond::reader::{LogReader, ReadError, RecordAtLine};
+use millpond::time::{DateOrder, ObservedDateOrders};
 use millpond_client::input;
 
 /// Size and time limits for buffering piped records while waiting for a date that shows whether the day or the month comes first.
@@ -16,7 +16,7 @@ const HELD_BYTES_MAX: usize = 32 << 20;
 const HELD_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// How to read ahead in an input to find out whether its dates put the day or the month first. Used at most once.
-pub(super) enum Lookahead {
+pub(super) enum DateOrderLookahead {
     File(PathBuf, Box<LogReader>),
     Pipe,
 }
@@ -24,17 +24,17 @@ pub(super) enum Lookahead {
 pub(super) struct DateOrderDetector {
     /// The value of `--date-order`.
     given: Option<DateOrder>,
-    evidence: DateEvidence,
-    lookahead: Option<Lookahead>,
-    held: VecDeque<Result<ReadRecord, ReadError>>,
+    evidence: ObservedDateOrders,
+    lookahead: Option<DateOrderLookahead>,
+    held: VecDeque<Result<RecordAtLine, ReadError>>,
     /// When buffering began and the bytes buffered, while records are held back until the date order is known.
     waiting: Option<(Instant, usize)>,
 }
 
 impl DateOrderDetector {
-    pub(super) fn new(given: Option<DateOrder>, lookahead: Lookahead) -> Self {
+    pub(super) fn new(given: Option<DateOrder>, lookahead: DateOrderLookahead) -> Self {
         let lookahead = given.is_none().then_some(lookahead);
-        Self { given, evidence: DateEvidence::default(), lookahead, held: VecDeque::new(), waiting: None }
+        Self { given, evidence: ObservedDateOrders::default(), lookahead, held: VecDeque::new(), waiting: None }
     }
 
     pub(super) fn order(&self) -> Option<DateOrder> {
@@ -47,7 +47,7 @@ impl DateOrderDetector {
     }
 
     /// Returns the next record, or `None` if there is none or records are being held back until the date order is known.
-    pub(super) fn next(&mut self, reader: &mut LogReader) -> Option<Result<ReadRecord, ReadError>> {
+    pub(super) fn next(&mut self, reader: &mut LogReader) -> Option<Result<RecordAtLine, ReadError>> {
         loop {
             let may_wait =
                 |(since, bytes): &(Instant, usize)| since.elapsed() < HELD_TIME_MAX && *bytes < HELD_BYTES_MAX;
@@ -60,22 +60,22 @@ impl DateOrderDetector {
                 self.observe(entry);
             }
             let Some((_, bytes)) = &mut self.waiting else { return Some(read) };
-            *bytes += size_of::<ReadRecord>() + read.as_ref().map_or(0, |entry| entry.record.text.len());
+            *bytes += size_of::<RecordAtLine>() + read.as_ref().map_or(0, |entry| entry.record.text.len());
             self.held.push_back(read);
         }
     }
 
-    fn observe(&mut self, entry: &ReadRecord) {
+    fn observe(&mut self, entry: &RecordAtLine) {
         self.evidence.add(entry.record.time);
         match self.lookahead.take_if(|_| entry.record.time.is_ambiguous()) {
             // If the file cannot be opened, the main read reports the error.
-            Some(Lookahead::File(path, reader)) => {
+            Some(DateOrderLookahead::File(path, reader)) => {
                 if let Ok(mut file) = input::open(&path) {
                     let piece = || input::read_chunk(&mut *file).ok().filter(|piece| !piece.is_empty());
                     self.evidence = reader.scan_date_order(self.evidence, std::iter::from_fn(piece));
                 }
             }
-            Some(Lookahead::Pipe) => self.waiting = Some((Instant::now(), 0)),
+            Some(DateOrderLookahead::Pipe) => self.waiting = Some((Instant::now(), 0)),
             None => {}
         }
     }

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use millpond::reader::LogReader;
 
-use super::batch::{Batcher, LINGER, PendingCheckpoint, ReaderEvent};
+use super::batch::{LINGER, PendingCheckpoint, ReaderEvent, SendBatchBuilder};
 use super::checkpoint::{CheckpointFile, FilePosition, encode};
 use super::reading::ParseArgs;
 
@@ -99,7 +99,7 @@ pub(super) struct FileFollower {
     checkpoint_file: Arc<CheckpointFile>,
     /// The open files, newest last.
     open: Vec<FollowedFile>,
-    batcher: Batcher,
+    batcher: SendBatchBuilder,
     consumed: u64,
     /// The serialized read positions of the last queued batch. `generation` counts how often the file was replaced or truncated.
     state: Vec<u8>,
@@ -109,7 +109,7 @@ pub(super) struct FileFollower {
 }
 
 impl FileFollower {
-    pub(super) fn new(path: &Path, reading: ParseArgs, position: CheckpointFile, batcher: Batcher) -> Self {
+    pub(super) fn new(path: &Path, reading: ParseArgs, position: CheckpointFile, batcher: SendBatchBuilder) -> Self {
         let position = Arc::new(position);
         let (open, state) = Default::default();
         Self {

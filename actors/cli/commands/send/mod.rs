@@ -26,13 +26,13 @@ use hyper::StatusCode;
 use indicatif::{ProgressBar, ProgressStyle};
 use millpond::reader::LogReader;
 use millpond_actors::timestamp;
-use millpond_client::http::{PushAck, PushError, Pusher};
+use millpond_client::http::{PushAck, PushError, RetryingPushClient};
 use millpond_client::input;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use self::batch::{Batch, Batcher, LINGER, ReaderEvent};
+use self::batch::{EncodedSendBatch, LINGER, ReaderEvent, SendBatchBuilder};
 use self::checkpoint::CheckpointFile;
 use self::follow::FileFollower;
 use self::key::InputRegistry;
@@ -103,7 +103,7 @@ pub(crate) struct Args {
 }
 
 #[derive(Default)]
-struct Summary {
+struct SendTotals {
     records: usize,
     line_bytes: usize,
     retries: u32,
@@ -131,9 +131,9 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let began = Instant::now();
     let timeout = if args.follow { Duration::MAX } else { args.timeout };
     let nodes = args.nodes.nodes_with_tenant();
-    let mut pusher = Pusher::new(nodes.client(ATTEMPT_TIMEOUT)?, nodes.urls(), 0, timeout);
+    let mut pusher = RetryingPushClient::new(nodes.client(ATTEMPT_TIMEOUT)?, nodes.urls(), 0, timeout);
     pusher.is_lenient = true;
-    let mut summary = Summary::default();
+    let mut summary = SendTotals::default();
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     // A random suffix makes this run's idempotency keys unique.
     let run = if args.no_dedup { format!("-{:016x}", RandomState::new().hash_one(())) } else { String::new() };
@@ -145,7 +145,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         };
         let batch = match event {
             None => break false,
-            Some(ReaderEvent::Batch(batch)) => Batch { key: batch.key + &run, ..batch },
+            Some(ReaderEvent::EncodedSendBatch(batch)) => EncodedSendBatch { key: batch.key + &run, ..batch },
             Some(ReaderEvent::Warning(message)) => {
                 bar.suspend(|| eprintln!("{message}"));
                 continue;
@@ -184,7 +184,7 @@ fn read(args: &Args, files: Vec<PathBuf>) -> mpsc::Receiver<ReaderEvent> {
     let destination = format!("{:?} {:?}", args.labels, args.nodes.nodes_with_tenant().urls());
     for file in files {
         let position = CheckpointFile::new(&dir, &file, &destination);
-        let batcher = Batcher::new(&file, &reading, &labels, inputs.clone(), sender.clone());
+        let batcher = SendBatchBuilder::new(&file, &reading, &labels, inputs.clone(), sender.clone());
         let follower = FileFollower::new(&file, reading.clone(), position, batcher);
         thread::spawn(move || follower.run());
     }
@@ -192,7 +192,11 @@ fn read(args: &Args, files: Vec<PathBuf>) -> mpsc::Receiver<ReaderEvent> {
 }
 
 /// Sends a batch with retries, and prints a notice if it is slow.
-async fn push(pusher: &mut Pusher, batch: &Batch, bar: &ProgressBar) -> Result<PushAck, PushError> {
+async fn push(
+    pusher: &mut RetryingPushClient,
+    batch: &EncodedSendBatch,
+    bar: &ProgressBar,
+) -> Result<PushAck, PushError> {
     let timeout = pusher.retry_timeout;
     let mut pushing = std::pin::pin!(pusher.push_with_key(Some(&batch.key), &batch.body));
     match tokio::time::timeout(SLOW_BATCH_NOTICE, &mut pushing).await {
@@ -215,7 +219,12 @@ fn excess_streams(pushed: &Result<PushAck, PushError>) -> Option<&str> {
     text.contains("new streams refused").then_some(text)
 }
 
-async fn send(pusher: &mut Pusher, batch: Batch, summary: &mut Summary, bar: &ProgressBar) -> Result<()> {
+async fn send(
+    pusher: &mut RetryingPushClient,
+    batch: EncodedSendBatch,
+    summary: &mut SendTotals,
+    bar: &ProgressBar,
+) -> Result<()> {
     let mut pushed = push(pusher, &batch, bar).await;
     // The checkpoint must not move past records that can still be stored. A retry adds only the rejected streams.
     if let Some(text) = excess_streams(&pushed).filter(|_| batch.checkpoint.is_some()) {
@@ -252,8 +261,8 @@ async fn send(pusher: &mut Pusher, batch: Batch, summary: &mut Summary, bar: &Pr
     Ok(())
 }
 
-fn report(summary: &Summary, took: Duration) {
-    let Summary { records, line_bytes, retries, refused, .. } = summary;
+fn report(summary: &SendTotals, took: Duration) {
+    let SendTotals { records, line_bytes, retries, refused, .. } = summary;
     let rate = *line_bytes as f64 / 1e6 / took.as_secs_f64().max(1e-9);
     let bytes = human_bytes(*line_bytes as u64);
     let records = pluralize(*records as u64, "records");
@@ -283,7 +292,7 @@ fn progress(args: &Args, files: &[PathBuf]) -> ProgressBar {
 fn read_files(files: &[PathBuf], reading: &ParseArgs, labels: &[(String, String)], events: &mpsc::Sender<ReaderEvent>) {
     let inputs = InputRegistry::default();
     for file in files {
-        let mut batcher = Batcher::new(file, reading, labels, inputs.clone(), events.clone());
+        let mut batcher = SendBatchBuilder::new(file, reading, labels, inputs.clone(), events.clone());
         match read_file(file, reading, &mut batcher) {
             Ok(true) => batcher.end(),
             Ok(false) => return,
@@ -296,7 +305,7 @@ fn read_files(files: &[PathBuf], reading: &ParseArgs, labels: &[(String, String)
 /// Reads one file into batches. Returns false if the task that uploads batches has stopped.
 ///
 /// Reads on a separate thread, because a pipe can deliver one line and then block for a long time.
-fn read_file(file: &Path, reading: &ParseArgs, batcher: &mut Batcher) -> io::Result<bool> {
+fn read_file(file: &Path, reading: &ParseArgs, batcher: &mut SendBatchBuilder) -> io::Result<bool> {
     let (sender, pieces) = sync_channel(CHUNKS_AHEAD_MAX);
     let path = file.to_owned();
     thread::spawn(move || {
@@ -357,7 +366,7 @@ fn read_file(file: &Path, reading: &ParseArgs, batcher: &mut Batcher) -> io::Res
 }
 
 /// Moves all available records into batches and queues each full one. Returns false if the task that uploads batches has stopped.
-fn drain(reader: &mut LogReader, batcher: &mut Batcher, consumed: u64) -> bool {
+fn drain(reader: &mut LogReader, batcher: &mut SendBatchBuilder, consumed: u64) -> bool {
     while batcher.fill(reader) {
         if !batcher.is_full() {
             return true;
@@ -384,7 +393,7 @@ mod tests {
         drop(sender);
         let (mut records, mut bytes, mut read) = (0, 0, 0);
         while let Some(events) = events.blocking_recv() {
-            let ReaderEvent::Batch(batch) = events else {
+            let ReaderEvent::EncodedSendBatch(batch) = events else {
                 panic!("the input is valid, so there should be only batches")
             };
             records += batch.records;

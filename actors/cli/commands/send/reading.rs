@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use clap::Args as ClapArgs;
-use millpond::normalize::{Normalizer, SourceOptions};
-use millpond::reader::{FileOptions, LogReader, Multiline};
-use millpond::time::{DateOrder, TimeContext, Zone};
-use millpond_client::input::{self, Format};
+use millpond::normalize::{RecordNormalizer, SourceOptions};
+use millpond::reader::{FileOptions, LogReader, MultilineMode};
+use millpond::time::{DateOrder, SourceTimeZone, TimestampDefaults};
+use millpond_client::input::{self, InputFormatArg};
 
-use super::dates::{DateOrderDetector, Lookahead};
+use super::dates::{DateOrderDetector, DateOrderLookahead};
 use crate::commands::now;
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -23,13 +23,13 @@ enum DateOrderArg {
 pub(super) struct ParseArgs {
     /// Input format
     #[arg(long, value_enum, default_value_t)]
-    format: Format,
+    format: InputFormatArg,
     /// Regex for the first line of a record; other lines are appended to it. `off` disables joining [default: join stack traces]
     #[arg(long, value_name = "REGEX|off")]
-    multiline: Option<Multiline>,
+    multiline: Option<MultilineMode>,
     /// Time zone of timestamps that have none, such as Europe/Berlin, UTC or +08:00 [default: the local zone]
     #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
-    timezone: Option<Zone>,
+    timezone: Option<SourceTimeZone>,
     /// Order of day and month in dates such as 01/02/2026 [default: inferred from the other dates in the input]
     #[arg(long, value_enum, value_name = "ORDER")]
     date_order: Option<DateOrderArg>,
@@ -44,25 +44,28 @@ pub(super) fn regular_file(input: &Path) -> Option<&Path> {
 impl ParseArgs {
     /// Returns an error message if the flags conflict.
     pub(super) fn conflict(&self) -> Option<&'static str> {
-        let conflicts = self.format == Format::Plain && matches!(self.multiline, Some(Multiline::Start(_)));
+        let conflicts = self.format == InputFormatArg::Plain && matches!(self.multiline, Some(MultilineMode::Start(_)));
         conflicts.then_some("--format plain never joins lines: omit --format or --multiline")
     }
 
-    fn timestamp(&self) -> TimeContext {
-        self.timezone.clone().map_or_else(|| input::local_time_context(now()), |zone| TimeContext { now: now(), zone })
+    fn timestamp(&self) -> TimestampDefaults {
+        self.timezone
+            .clone()
+            .map_or_else(|| input::local_time_context(now()), |zone| TimestampDefaults { now: now(), zone })
     }
 
     /// Returns a reader positioned at the start of a file.
     pub(super) fn reader(&self, file: &Path) -> LogReader {
         let name = file.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
-        let is_table = self.format == Format::Csv || name.split('.').skip(1).any(|part| matches!(part, "csv" | "tsv"));
+        let is_table =
+            self.format == InputFormatArg::Csv || name.split('.').skip(1).any(|part| matches!(part, "csv" | "tsv"));
         let options = FileOptions { multiline: self.multiline.clone().unwrap_or_default(), is_table };
         LogReader::of_file(self.format.record_format(), self.timestamp(), options)
     }
 
-    pub(super) fn normalizer(&self, file: &Path) -> Normalizer {
+    pub(super) fn normalizer(&self, file: &Path) -> RecordNormalizer {
         let path = std::path::absolute(file).ok().and_then(|path| Some(path.to_str()?.into()));
-        Normalizer::new(self.timestamp(), SourceOptions { path, is_file: true, ..SourceOptions::default() })
+        RecordNormalizer::new(self.timestamp(), SourceOptions { path, is_file: true, ..SourceOptions::default() })
     }
 
     pub(super) fn dates(&self, file: &Path) -> DateOrderDetector {
@@ -70,7 +73,7 @@ impl ParseArgs {
             DateOrderArg::Dmy => DateOrder::DayFirst,
             DateOrderArg::Mdy => DateOrder::MonthFirst,
         });
-        let again = |path: &Path| Lookahead::File(path.to_owned(), Box::new(self.reader(file)));
-        DateOrderDetector::new(given, regular_file(file).map_or(Lookahead::Pipe, again))
+        let again = |path: &Path| DateOrderLookahead::File(path.to_owned(), Box::new(self.reader(file)));
+        DateOrderDetector::new(given, regular_file(file).map_or(DateOrderLookahead::Pipe, again))
     }
 }

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use millpond::access::{AccessError, Grant, Operation, Principal, Role, TenantLimits, Token};
+use millpond::access::{AccessError, AccessGrant, AccessOperation, Principal, Role, TenantLimits, Token};
 use millpond::cluster::ClusterCommand;
 use millpond::limits;
 use millpond::matcher::Matcher;
-use millpond::query::filters::StreamPattern;
+use millpond::query::filters::CompiledStreamSelector;
 use millpond::query::parser::parse_selector;
 use millpond::query::tenant_label::TENANT_LABEL;
 use millpond_api::access::{TenantRequest, TokenReport, TokenRequest};
@@ -43,8 +43,8 @@ fn selector(matchers: &[Matcher]) -> Option<String> {
     (!written.is_empty()).then(|| format!("{{{}}}", written.join(", ")))
 }
 
-fn grant_report(name: &str, grant: &Grant) -> TokenReport {
-    let Grant { roles, tenants, matchers } = grant.clone();
+fn grant_report(name: &str, grant: &AccessGrant) -> TokenReport {
+    let AccessGrant { roles, tenants, matchers } = grant.clone();
     let (select, name) = (selector(&matchers), name.to_owned());
     TokenReport { name, roles, tenants, select, created: None, expires: None, token: None }
 }
@@ -56,7 +56,7 @@ fn token_report(Token { name, grant, created, expires }: &Token) -> TokenReport 
 
 fn new_token(request: TokenRequest, now: i64) -> Result<Token, RequestError> {
     let matchers = request.select.as_deref().map_or_else(|| Ok(Vec::new()), parse_selector)?;
-    StreamPattern::new(&matchers)?;
+    CompiledStreamSelector::new(&matchers)?;
     let can_read = request.roles.contains(&Role::Read);
     if request.select.is_some() && (matchers.is_empty() || !can_read || request.roles.contains(&Role::Admin)) {
         return Err(RequestError::bad_request(
@@ -70,7 +70,7 @@ fn new_token(request: TokenRequest, now: i64) -> Result<Token, RequestError> {
     }
     let lifetime =
         request.expires_in.map(|seconds| i64::try_from(u128::from(seconds) * 1_000_000_000).unwrap_or(i64::MAX));
-    let grant = Grant { roles: request.roles, tenants: request.tenants, matchers };
+    let grant = AccessGrant { roles: request.roles, tenants: request.tenants, matchers };
     Ok(Token {
         name: request.name,
         grant,
@@ -99,7 +99,7 @@ async fn propose_as(
 async fn tokens(context: NodeContext, request: Request) -> Result<Response, RequestError> {
     let principal = caller_identity(&request)?;
     let cluster = context.state.cluster().borrow().clone();
-    let is_shown = |token: &&Token| principal.authorize(Operation::ManageToken(Some(token))).is_ok();
+    let is_shown = |token: &&Token| principal.authorize(AccessOperation::ManageToken(Some(token))).is_ok();
     let mut tokens: Vec<TokenReport> = cluster.access().tokens().filter(is_shown).map(token_report).collect();
     tokens.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(json(StatusCode::OK, &tokens))
@@ -127,7 +127,8 @@ async fn revoke(context: NodeContext, request: Request) -> Result<Response, Requ
 async fn tenants(context: NodeContext, request: Request) -> Result<Response, RequestError> {
     let principal = caller_identity(&request)?;
     let cluster = context.state.cluster().borrow().clone();
-    let is_shown = |(tenant, _): &(&String, &TenantLimits)| principal.authorize(Operation::ViewLimits(tenant)).is_ok();
+    let is_shown =
+        |(tenant, _): &(&String, &TenantLimits)| principal.authorize(AccessOperation::ViewLimits(tenant)).is_ok();
     Ok(json(StatusCode::OK, &cluster.access().tenants().iter().filter(is_shown).collect::<BTreeMap<_, _>>()))
 }
 

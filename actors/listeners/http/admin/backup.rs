@@ -10,22 +10,22 @@ use millpond::config::StoreUrl;
 use millpond::limits;
 use millpond_api::backup::{BackupRequest, BackupStarted};
 
-use crate::backup::{Backups, BeginBackupError};
+use crate::backup::{BackupHandle, BeginBackupError};
 use crate::listeners::http::common::response::json;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
 
-pub fn routes(backups: Backups) -> Routes {
+pub fn routes(backups: BackupHandle) -> Routes {
     Routes::builder(RouteClass::Admin, backups)
         .get("/api/v1/backup", RequiredAccess::OPERATE, report)
         .post("/api/v1/backup", RequiredAccess::OPERATE, begin)
         .build()
 }
 
-async fn report(backups: Backups, _: Request) -> Response {
+async fn report(backups: BackupHandle, _: Request) -> Response {
     json(StatusCode::OK, &backups.report())
 }
 
-async fn begin(backups: Backups, mut request: Request) -> Response {
+async fn begin(backups: BackupHandle, mut request: Request) -> Response {
     DefaultBodyLimit::max(2 * limits::BACKUP_URL_BYTES_MAX).apply(&mut request);
     let body = match Bytes::from_request(request, &()).await {
         Ok(body) => body,

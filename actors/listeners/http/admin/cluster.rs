@@ -13,8 +13,8 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use millpond::class::ErrorClass;
-use millpond::cluster::{ClusterCommand, CommandError};
-use millpond::config::{HostPort, Name};
+use millpond::cluster::{ClusterCommand, ClusterCommandError};
+use millpond::config::{ConfigName, HostPort};
 use millpond::id::{DataDirId, NodeId, ShardId};
 use millpond::limits;
 use millpond::placement::{MoveReason, ProposedMove};
@@ -99,7 +99,7 @@ impl AddNodeBody {
         let data_dir = data_dir(&self.store)?;
         let address = HostPort::try_from(self.address).map_err(RequestError::bad_request)?.as_str().to_owned();
         if !self.zone.is_empty() {
-            Name::try_from(self.zone.clone()).map_err(RequestError::bad_request)?;
+            ConfigName::try_from(self.zone.clone()).map_err(RequestError::bad_request)?;
         }
         Ok(ClusterCommand::AddNode { node: self.node, store: data_dir, address, zone: self.zone })
     }
@@ -259,7 +259,7 @@ fn check_cluster_version(context: &NodeContext, command: &ClusterCommand) -> Res
     {
         return Ok(());
     }
-    Err(RequestError::new(StatusCode::CONFLICT, CommandError::ClusterVersionTooLow))
+    Err(RequestError::new(StatusCode::CONFLICT, ClusterCommandError::ClusterVersionTooLow))
 }
 
 fn check_proposal(outcome: Result<MetadataOutcome, ProposeError>) -> Result<(), RequestError> {

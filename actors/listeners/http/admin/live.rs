@@ -46,7 +46,7 @@ async fn watch((live, slots): (LiveUpdates, Arc<Semaphore>), mut request: Reques
         return Ok(initial_updates(&live).await);
     }
     let gzip = RequestParams::from_query(request.uri().query())?.flag("gzip")?;
-    let updates = stream::unfold(Watcher::new(live, gzip), |mut watcher| async move {
+    let updates = stream::unfold(LiveSubscriber::new(live, gzip), |mut watcher| async move {
         let message = match watcher.next().await? {
             LiveUpdate::Json(text) => Message::Text(text.into()),
             LiveUpdate::Gzip(bytes) => Message::Binary(bytes.into()),
@@ -131,12 +131,12 @@ impl ClusterFeed {
 
 /// A source of live status updates: the cluster as a whole, or one node.
 #[derive(Debug)]
-enum Feed {
+enum LiveFeed {
     Cluster(Box<ClusterFeed>),
     Node { node: NodeId, ask: LiveRequest, is_unresponsive: bool },
 }
 
-impl Feed {
+impl LiveFeed {
     async fn next(mut self, live: Arc<LiveUpdates>, gzip: bool) -> (Self, Option<LiveUpdate>) {
         let update = match &mut self {
             Self::Cluster(feed) => {
@@ -166,25 +166,25 @@ impl Feed {
 }
 
 /// Merges the live status updates of the cluster and all its nodes for one WebSocket client.
-struct Watcher {
+struct LiveSubscriber {
     live: Arc<LiveUpdates>,
     gzip: bool,
     /// The nodes that are being polled for updates.
     followed: BTreeSet<NodeId>,
     /// The current cluster members, which should be polled for updates.
     members: BTreeSet<NodeId>,
-    feeds: FuturesUnordered<BoxFuture<'static, (Feed, Option<LiveUpdate>)>>,
+    feeds: FuturesUnordered<BoxFuture<'static, (LiveFeed, Option<LiveUpdate>)>>,
 }
 
-impl Watcher {
+impl LiveSubscriber {
     fn new(live: LiveUpdates, gzip: bool) -> Self {
         let (followed, members, feeds) = Default::default();
         let watcher = Self { live: Arc::new(live), gzip, followed, members, feeds };
-        watcher.follow(Feed::Cluster(Box::default()));
+        watcher.follow(LiveFeed::Cluster(Box::default()));
         watcher
     }
 
-    fn follow(&self, feed: Feed) {
+    fn follow(&self, feed: LiveFeed) {
         self.feeds.push(feed.next(Arc::clone(&self.live), self.gzip).boxed());
     }
 
@@ -192,12 +192,12 @@ impl Watcher {
         loop {
             let (feed, update) = self.feeds.next().await?;
             match feed {
-                Feed::Cluster(_) if update.is_some() => self.follow_members(),
-                Feed::Node { node, .. } if !self.members.contains(&node) => {
+                LiveFeed::Cluster(_) if update.is_some() => self.follow_members(),
+                LiveFeed::Node { node, .. } if !self.members.contains(&node) => {
                     self.followed.remove(&node);
                     continue;
                 }
-                Feed::Cluster(_) | Feed::Node { .. } => {}
+                LiveFeed::Cluster(_) | LiveFeed::Node { .. } => {}
             }
             self.follow(feed);
             if update.is_some() {
@@ -209,7 +209,7 @@ impl Watcher {
     fn follow_members(&mut self) {
         self.members = node_urls(self.live.context()).into_iter().map(|(node, _)| node).collect();
         for &node in self.members.difference(&self.followed) {
-            self.follow(Feed::Node {
+            self.follow(LiveFeed::Node {
                 node,
                 ask: LiveRequest { gzip: self.gzip, ..LiveRequest::default() },
                 is_unresponsive: false,

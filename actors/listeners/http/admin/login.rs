@@ -9,26 +9,26 @@ use axum::response::Response;
 use millpond::class::ErrorClass;
 use millpond::limits;
 
-use crate::issuers::Issuers;
+use crate::issuers::TrustedJwtIssuers;
 use crate::listeners::error::RequestError;
-use crate::listeners::http::auth::NeedsToken;
+use crate::listeners::http::auth::TokenRequirement;
 use crate::listeners::http::common::body::read_json_limited;
 use crate::listeners::http::common::response::json;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
 
-pub fn routes(issuers: Issuers) -> Routes {
+pub fn routes(issuers: TrustedJwtIssuers) -> Routes {
     Routes::builder(RouteClass::Admin, issuers)
         .get("/api/v1/login", RequiredAccess::Public, login_options)
         .post("/api/v1/login", RequiredAccess::Public, redeem)
         .build()
 }
 
-async fn login_options(issuers: Issuers, request: Request) -> Response {
-    let needs_token = request.extensions().get::<NeedsToken>().is_none_or(|needs| needs.0);
+async fn login_options(issuers: TrustedJwtIssuers, request: Request) -> Response {
+    let needs_token = request.extensions().get::<TokenRequirement>().is_none_or(|needs| needs.0);
     json(StatusCode::OK, &serde_json::json!({ "needs_token": needs_token, "providers": issuers.providers() }))
 }
 
-async fn redeem(issuers: Issuers, request: Request) -> Result<Response, RequestError> {
+async fn redeem(issuers: TrustedJwtIssuers, request: Request) -> Result<Response, RequestError> {
     let grant = read_json_limited(request, limits::SIGN_IN_BYTES_MAX).await?;
     let tokens = issuers.redeem(grant).await.map_err(|error| {
         let is_passing = error.class() == ErrorClass::Retry;

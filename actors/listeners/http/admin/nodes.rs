@@ -14,7 +14,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::future::join_all;
 use millpond::cluster::{ClusterMember, ClusterState, UpgradeStatus};
 use millpond::id::{NodeId, ReplicaId, ShardId};
-use millpond::placement::{MemberState, Move, ProposedMove};
+use millpond::placement::{MemberState, ProposedMove, ReplicaMove};
 use millpond_api::moves::{MoveReport, MoveStage, ProposedMoveReport, TransferKind};
 use millpond_api::nodes::{ClusterReport, MemberReport, NodeReport, UpgradeReport};
 use tokio::sync::watch;
@@ -27,15 +27,15 @@ use crate::listeners::http::common::urls::node_url;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
 use crate::live::peers;
 use crate::metadata::placer;
-use crate::metadata::{self, Handshake};
+use crate::metadata::{self, HandshakeState};
 
 #[derive(Clone, Debug)]
 struct NodesState {
     context: NodeContext,
-    greeting: watch::Receiver<Arc<Handshake>>,
+    greeting: watch::Receiver<Arc<HandshakeState>>,
 }
 
-pub fn routes(context: NodeContext, greeting: watch::Receiver<Arc<Handshake>>) -> Routes {
+pub fn routes(context: NodeContext, greeting: watch::Receiver<Arc<HandshakeState>>) -> Routes {
     Routes::builder(RouteClass::Admin, NodesState { context, greeting })
         .get("/livez", RequiredAccess::Public, liveness)
         .get("/api/v1/node", RequiredAccess::OPERATE, node)
@@ -155,7 +155,7 @@ async fn move_reports(context: &NodeContext, cluster: &ClusterState) -> Vec<Move
         return Vec::new();
     }
     let plan = &placer::plan(context).await.unwrap_or_default();
-    let report = |active_move: Move| async move {
+    let report = |active_move: ReplicaMove| async move {
         let (shard, step) = (active_move.shard.to_string(), plan.stages.get(&active_move.id).cloned());
         let to = active_move.add.map(|location| location.node);
         let transfers = match to.filter(|_| step == Some(MoveStage::Copying)) {
@@ -184,7 +184,7 @@ fn member_report(cluster: &ClusterState, node: NodeId, member: &ClusterMember) -
     let placed = cluster.shards().shards.iter().filter_map(|placement| placement.replicas.get(&node));
     let (lost, held): (Vec<ReplicaId>, Vec<ReplicaId>) =
         placed.copied().partition(|replica| cluster.lost().contains(replica));
-    let joins = |active_move: &&Move| {
+    let joins = |active_move: &&ReplicaMove| {
         active_move.shard != ShardId::METADATA && active_move.add.is_some_and(|location| location.node == node)
     };
     let metadata = cluster.moves().get(&ShardId::METADATA).and_then(|active_move| active_move.add);
@@ -225,7 +225,7 @@ fn link_state(report: &PeerReport) -> (&'static str, Option<String>) {
 #[cfg(test)]
 mod tests {
     use millpond::cluster::{ClusterCommand, cluster_id};
-    use millpond::id::{ClusterVersion, DataDirId, Epoch, Index, ReplicaId};
+    use millpond::id::{ClusterVersion, DataDirId, RaftIndex, ReplicaId, ShardMapEpoch};
     use millpond::placement::{MoveReason, plan_initial};
 
     use super::*;
@@ -243,9 +243,9 @@ mod tests {
         };
         let mut cluster = ClusterState::default();
         let mut apply = |command: ClusterCommand| {
-            let index = Index(cluster.applied().0 + 1);
+            let index = RaftIndex(cluster.applied().0 + 1);
             let applied = cluster.apply(index, &command.encode()).unwrap();
-            assert!(!matches!(applied, millpond::cluster::CommandOutcome::Refused { .. }), "{applied:?}");
+            assert!(!matches!(applied, millpond::cluster::ClusterCommandOutcome::Refused { .. }), "{applied:?}");
             cluster.clone()
         };
         let formed = apply(form);
@@ -255,7 +255,7 @@ mod tests {
         apply(ClusterCommand::AddNode { node: NodeId(4), store: DataDirId(4), address, zone });
         let (add, remove) = (Some(NodeId(4)), Some(NodeId(1)));
         let why = MoveReason::Requested;
-        apply(ClusterCommand::BeginMove { shard: ShardId(0), add, remove, why, expects: Epoch(1) })
+        apply(ClusterCommand::BeginMove { shard: ShardId(0), add, remove, why, expects: ShardMapEpoch(1) })
     }
 
     fn report_of(cluster: &ClusterState, node: u64) -> MemberReport {
@@ -270,7 +270,7 @@ mod tests {
     fn lost_first() -> ClusterState {
         let mut cluster = cluster();
         let replace = ClusterCommand::ReplaceStore { node: NodeId(1), store: DataDirId(9) };
-        cluster.apply(Index(cluster.applied().0 + 1), &replace.encode()).unwrap();
+        cluster.apply(RaftIndex(cluster.applied().0 + 1), &replace.encode()).unwrap();
         cluster
     }
 
@@ -288,7 +288,7 @@ mod tests {
         cluster_versions.extend([(NodeId(2), ClusterVersion::NEWEST), (NodeId(4), ClusterVersion::NEWEST)]);
         assert!(next_step(&cluster, &cluster_versions).unwrap().contains("`millpond upgrade finish`"));
         let raise = ClusterCommand::RaiseLevel { level: ClusterVersion::NEWEST };
-        cluster.apply(Index(cluster.applied().0 + 1), &raise.encode()).unwrap();
+        cluster.apply(RaftIndex(cluster.applied().0 + 1), &raise.encode()).unwrap();
         assert_eq!(next_step(&cluster, &cluster_versions), None);
     }
 

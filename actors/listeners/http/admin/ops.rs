@@ -10,7 +10,7 @@ use axum::extract::Request;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::future::{BoxFuture, join_all};
-use millpond::cluster::Build;
+use millpond::cluster::BuildVersions;
 use millpond::config::Config;
 use millpond::id::NodeId;
 use millpond_api::backup::BackupReport;
@@ -19,40 +19,40 @@ use millpond_api::tree::{ActorReport, ActorState, NodeTree, TreeReport};
 use serde::Serialize;
 use tokio::sync::watch;
 
-use crate::backup::Backups;
+use crate::backup::BackupHandle;
 use crate::context::NodeContext;
 use crate::ingest::metrics::IngestMetrics;
 use crate::listeners::http::common::response::json;
 use crate::listeners::http::common::urls::node_urls;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_param};
 use crate::live::peers;
-use crate::metadata::Handshake;
+use crate::metadata::HandshakeState;
 use crate::metrics::{self, Metrics};
 use crate::state::NodeState;
-use crate::supervision::{CrashRefused, TreeHandle};
+use crate::supervision::{CrashRequestError, SupervisionTreeHandle};
 
 /// Fetches the supervision tree of another node.
 type FetchTree = Box<dyn Fn(NodeId) -> BoxFuture<'static, Result<TreeReport, String>> + Send + Sync>;
 
 /// The data sources of the monitoring routes.
-struct OpsState {
-    tree: TreeHandle,
+struct MonitoringState {
+    tree: SupervisionTreeHandle,
     /// Returns each node of the cluster with its URL.
     nodes: Box<dyn Fn() -> Vec<(NodeId, String)> + Send + Sync>,
     peer_tree: FetchTree,
     metrics: Arc<Metrics>,
     config: Arc<Config>,
-    build: Arc<Build>,
+    build: Arc<BuildVersions>,
     space: Box<dyn Fn() -> SpaceReport + Send + Sync>,
     /// Checks readiness. Returns the reason as an error if the node is not serving its shards.
     ready: Box<dyn Fn() -> Result<(), String> + Send + Sync>,
     backup: Box<dyn Fn() -> BackupReport + Send + Sync>,
 }
 
-pub fn routes(context: &NodeContext, greeting: watch::Receiver<Arc<Handshake>>, backups: Backups) -> Routes {
+pub fn routes(context: &NodeContext, greeting: watch::Receiver<Arc<HandshakeState>>, backups: BackupHandle) -> Routes {
     let (for_urls, for_trees, for_space, node_state) =
         (context.clone(), context.clone(), context.state.clone(), context.state.clone());
-    routes_for(OpsState {
+    routes_for(MonitoringState {
         tree: context.tree.clone(),
         nodes: Box::new(move || node_urls(&for_urls)),
         peer_tree: Box::new(move |node| {
@@ -80,7 +80,7 @@ fn space(node_state: &NodeState) -> SpaceReport {
     }
 }
 
-fn routes_for(state: OpsState) -> Routes {
+fn routes_for(state: MonitoringState) -> Routes {
     Routes::builder(RouteClass::Admin, Arc::new(state))
         .get("/api/v1/tree", RequiredAccess::OPERATE, tree)
         // An actor name may contain slashes, encoded or not. The path ends with `/crash`.
@@ -98,13 +98,13 @@ fn plain_text(status: StatusCode, reason: impl Display) -> Response {
     (status, format!("{reason}\n")).into_response()
 }
 
-async fn tree(state: Arc<OpsState>, request: Request) -> Response {
+async fn tree(state: Arc<MonitoringState>, request: Request) -> Response {
     let query = request.uri().query();
     let all = query.is_some_and(|query| query.split('&').any(|pair| pair == "all=true" || pair == "all"));
     if all { json(StatusCode::OK, &trees(&state).await) } else { json(StatusCode::OK, &state.tree.report()) }
 }
 
-async fn trees(state: &OpsState) -> Vec<NodeTree> {
+async fn trees(state: &MonitoringState) -> Vec<NodeTree> {
     let nodes = (state.nodes)().into_iter().map(|(node, url)| async move {
         let is_here = node == state.config.node.id;
         let shown = if is_here { Ok(state.tree.report()) } else { (state.peer_tree)(node).await };
@@ -117,7 +117,7 @@ async fn trees(state: &OpsState) -> Vec<NodeTree> {
     join_all(nodes).await
 }
 
-async fn crash(state: Arc<OpsState>, request: Request) -> Response {
+async fn crash(state: Arc<MonitoringState>, request: Request) -> Response {
     let path = path_param(&request, "actor");
     let Some(actor) = path.strip_suffix("/crash") else {
         return plain_text(StatusCode::NOT_FOUND, "expected POST /api/v1/tree/ACTOR/crash");
@@ -129,15 +129,15 @@ async fn crash(state: Arc<OpsState>, request: Request) -> Response {
 }
 
 /// Returns the HTTP status for a rejected crash request.
-pub(super) fn crash_status(refused: &CrashRefused) -> StatusCode {
+pub(super) fn crash_status(refused: &CrashRequestError) -> StatusCode {
     match refused {
-        CrashRefused::NotAllowed => StatusCode::FORBIDDEN,
-        CrashRefused::Unknown { .. } => StatusCode::NOT_FOUND,
-        CrashRefused::NotRunning { .. } => StatusCode::CONFLICT,
+        CrashRequestError::NotAllowed => StatusCode::FORBIDDEN,
+        CrashRequestError::Unknown { .. } => StatusCode::NOT_FOUND,
+        CrashRequestError::NotRunning { .. } => StatusCode::CONFLICT,
     }
 }
 
-async fn status(state: Arc<OpsState>, _: Request) -> Response {
+async fn status(state: Arc<MonitoringState>, _: Request) -> Response {
     let TreeReport { node, name, boot, started, seconds, actors } = state.tree.report();
     let mut all = Vec::new();
     flatten(actors, &mut all);
@@ -181,21 +181,21 @@ fn flatten(actors: Vec<ActorReport>, into: &mut Vec<ActorReport>) {
     }
 }
 
-async fn show_metrics(state: Arc<OpsState>, _: Request) -> Response {
+async fn show_metrics(state: Arc<MonitoringState>, _: Request) -> Response {
     match state.metrics.encode() {
         Ok(text) => ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response(),
         Err(error) => plain_text(StatusCode::INTERNAL_SERVER_ERROR, error),
     }
 }
 
-async fn ready(state: Arc<OpsState>, _: Request) -> Response {
+async fn ready(state: Arc<MonitoringState>, _: Request) -> Response {
     match (state.ready)() {
         Ok(()) => "ready\n".into_response(),
         Err(reason) => plain_text(StatusCode::SERVICE_UNAVAILABLE, reason),
     }
 }
 
-async fn config(state: Arc<OpsState>, _: Request) -> Response {
+async fn config(state: Arc<MonitoringState>, _: Request) -> Response {
     ([(header::CONTENT_TYPE, "application/toml")], state.config.to_toml()).into_response()
 }
 
@@ -212,7 +212,7 @@ struct BuildInfo<'a> {
 
 /// Responds in the format that Grafana expects from Loki. A client that detects features by version must not mistake Millpond for an old
 /// Loki, so the version is Millpond's own and the other fields are empty.
-async fn build_info(state: Arc<OpsState>, _: Request) -> Response {
+async fn build_info(state: Arc<MonitoringState>, _: Request) -> Response {
     json(
         StatusCode::OK,
         &BuildInfo {
@@ -235,12 +235,12 @@ mod tests {
 
     use super::*;
     use crate::supervision::tests::test_tree;
-    use crate::supervision::{Actor, ActorError, Address, Root, SelfRef, spawn_root};
+    use crate::supervision::{Actor, ActorAddress, ActorError, RootActorHandle, SelfRef, spawn_root};
     use millpond_client::http::HttpResponse;
 
-    struct Idle;
+    struct IdleActor;
 
-    impl Actor for Idle {
+    impl Actor for IdleActor {
         type Message = ();
         type Arguments = ();
         type State = ();
@@ -257,18 +257,18 @@ mod tests {
 
     struct Node {
         routes: Routes,
-        tree: TreeHandle,
-        replica: Root,
+        tree: SupervisionTreeHandle,
+        replica: RootActorHandle,
     }
 
     async fn node(crash_allowed: bool, ready: Result<(), String>) -> Node {
         let tree = test_tree(crash_allowed);
         let metrics = Arc::new(Metrics::default());
         crate::supervision::metrics::register(&metrics, &tree);
-        let _: Address<()> = tree.register("shard-1", None);
+        let _: ActorAddress<()> = tree.register("shard-1", None);
         let address = tree.register("shard-1/replica", Some("shard-1"));
-        let replica = spawn_root(&address, Idle, ()).await.unwrap();
-        let state = OpsState {
+        let replica = spawn_root(&address, IdleActor, ()).await.unwrap();
+        let state = MonitoringState {
             tree: tree.clone(),
             nodes: Box::new(|| vec![(NodeId(1), "http://127.0.0.1:3100".to_owned())]),
             peer_tree: Box::new(|node| {

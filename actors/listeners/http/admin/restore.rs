@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use millpond::access::TenantLimits;
 use millpond::backup::is_backup_id;
 use millpond::cluster::ClusterCommand;
-use millpond::id::{Index, NodeId, ShardId};
+use millpond::id::{NodeId, RaftIndex, ShardId};
 use millpond::limits;
 use millpond::placement::MemberState;
 use millpond_api::restore::{RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, RestoreStepRequest, RestoredToken};
@@ -117,17 +117,17 @@ async fn set_limits(context: &NodeContext, tenants: &BTreeMap<String, TenantLimi
 }
 
 /// Polls another node's supervision tree until it has applied the metadata group's Raft log up to `through`.
-async fn wait_until_applied(context: &NodeContext, node: NodeId, through: Index) {
+async fn wait_until_applied(context: &NodeContext, node: NodeId, through: RaftIndex) {
     let replica = format!("{}/replica", ShardId::METADATA);
     while !peers::tree(context, node).await.is_ok_and(|tree| applied(&tree.actors, &replica) >= Some(through)) {
         sleep(limits::ACCESS_APPLIED_POLL).await;
     }
 }
 
-fn applied(actors: &[ActorReport], replica: &str) -> Option<Index> {
+fn applied(actors: &[ActorReport], replica: &str) -> Option<RaftIndex> {
     actors.iter().find_map(|actor| {
         if actor.name == replica {
-            actor.details.get("applied")?.parse().ok().map(Index)
+            actor.details.get("applied")?.parse().ok().map(RaftIndex)
         } else {
             applied(&actor.children, replica)
         }

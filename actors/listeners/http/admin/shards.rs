@@ -3,7 +3,7 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use millpond::consensus::Role;
+use millpond::consensus::RaftRole;
 use millpond::id::{NodeId, ReplicaId, ShardId};
 use millpond_api::replicas::{FollowerStatus, ReplicaPhase, ReplicaRole, ReplicaStatus};
 use serde::Serialize;
@@ -30,7 +30,7 @@ struct PlacedReplica {
     node: NodeId,
     replica: ReplicaId,
     /// `Leader` or `Follower`, as far as this node knows.
-    role: Role,
+    role: RaftRole,
     url: Option<String>,
 }
 
@@ -50,7 +50,7 @@ async fn shards(context: NodeContext, _: Request) -> Response {
 fn report(context: &NodeContext, replica_report: ReplicaReport) -> ShardReport {
     let cluster = context.state.cluster().borrow().clone();
     let placed = cluster.shards().placement(replica_report.shard).map(|placement| placement.replicas.clone());
-    let role = |node| if replica_report.leader == Some(node) { Role::Leader } else { Role::Follower };
+    let role = |node| if replica_report.leader == Some(node) { RaftRole::Leader } else { RaftRole::Follower };
     let replicas = placed.into_iter().flatten();
     let replicas = replicas
         .map(|(node, replica)| PlacedReplica { node, replica, role: role(node), url: node_url(context, node) })
@@ -79,11 +79,11 @@ fn replica_status(report: ReplicaReport) -> ReplicaStatus {
             LocalReplicaPhase::Down => ReplicaPhase::Down,
         },
         role: match report.role {
-            Role::Learner => ReplicaRole::Learner,
-            Role::Follower => ReplicaRole::Follower,
-            Role::PreCandidate => ReplicaRole::PreCandidate,
-            Role::Candidate => ReplicaRole::Candidate,
-            Role::Leader => ReplicaRole::Leader,
+            RaftRole::Learner => ReplicaRole::Learner,
+            RaftRole::Follower => ReplicaRole::Follower,
+            RaftRole::PreCandidate => ReplicaRole::PreCandidate,
+            RaftRole::Candidate => ReplicaRole::Candidate,
+            RaftRole::Leader => ReplicaRole::Leader,
         },
         term: report.term,
         leader: report.leader,

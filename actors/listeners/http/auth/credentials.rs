@@ -16,11 +16,11 @@ use tokio::time::{Sleep, sleep};
 
 use crate::listeners::http::common::body::drain;
 
-type Check = dyn Fn() -> Result<(), AccessError> + Send + Sync;
+type TokenCheck = dyn Fn() -> Result<(), AccessError> + Send + Sync;
 
 /// The token that authenticated a request. Cheap to clone. The default is for a request without a token, and stays valid.
 #[derive(Clone, Default)]
-pub(crate) struct Credentials(Option<Arc<CredentialsState<Check>>>);
+pub(crate) struct Credentials(Option<Arc<CredentialsState<TokenCheck>>>);
 
 struct CredentialsState<C: ?Sized> {
     /// The first failed check of the token. It is permanent, even if the token becomes valid again.
@@ -76,19 +76,19 @@ impl Credentials {
         if self.0.is_none() || body.is_end_stream() {
             return body;
         }
-        Body::new(CheckedBody { body, credentials: self.clone(), next_check: None, discard })
+        Body::new(TokenCheckedBody { body, credentials: self.clone(), next_check: None, discard })
     }
 }
 
 /// An HTTP body that rechecks the caller's token before each frame, and periodically while it is idle.
-struct CheckedBody {
+struct TokenCheckedBody {
     body: Body,
     credentials: Credentials,
     next_check: Option<Pin<Box<Sleep>>>,
     discard: fn(Body),
 }
 
-impl HttpBody for CheckedBody {
+impl HttpBody for TokenCheckedBody {
     type Data = Bytes;
     type Error = axum::Error;
 

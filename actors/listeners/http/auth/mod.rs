@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use self::credentials::Credentials;
 use crate::clock::Clock;
 use crate::context::NodeContext;
-use crate::issuers::Issuers;
+use crate::issuers::TrustedJwtIssuers;
 use crate::listeners::http::common::headers::tenant_header;
 use crate::listeners::http::common::params::decode_segment;
 use crate::listeners::http::routes::RequiredAccess;
@@ -50,7 +50,7 @@ pub struct Authenticator {
     open_metrics: bool,
     cluster: String,
     certificates: Vec<CertificateGrant>,
-    issuers: Issuers,
+    issuers: TrustedJwtIssuers,
     metrics: Arc<ListenerMetrics>,
     node_state: NodeState,
     clock: Arc<dyn Clock>,
@@ -62,7 +62,7 @@ pub struct Authenticator {
 
 impl Authenticator {
     /// `admin_key` is the hash of the admin key in the node's data directory.
-    pub fn new(context: &NodeContext, admin_key: Option<TokenHash>, issuers: Issuers) -> Self {
+    pub fn new(context: &NodeContext, admin_key: Option<TokenHash>, issuers: TrustedJwtIssuers) -> Self {
         let (node, cluster) = (&context.config.node, &context.config.cluster);
         Self {
             is_enabled: node.authentication,
@@ -85,8 +85,8 @@ impl Authenticator {
     }
 
     /// Returns whether requests on this connection need a token, because it has no accepted certificate.
-    pub(super) fn needs_token(&self, connection: &ConnectionInfo) -> NeedsToken {
-        NeedsToken(self.is_enabled && self.identify_certificate(connection).is_none())
+    pub(super) fn needs_token(&self, connection: &ConnectionInfo) -> TokenRequirement {
+        TokenRequirement(self.is_enabled && self.identify_certificate(connection).is_none())
     }
 
     /// Authenticates a request and authorizes it for its route and for the tenants that it names.
@@ -205,7 +205,7 @@ struct PresentedToken {
 
 /// A request extension that is true if the connection needs a token.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct NeedsToken(pub(super) bool);
+pub(super) struct TokenRequirement(pub(super) bool);
 
 /// Authorizes a request from its method, path and headers. Handlers resolve the tenant again, but only a rejection here reaches the audit
 /// log.

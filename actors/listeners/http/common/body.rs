@@ -67,12 +67,12 @@ mod tests {
 
     #[derive(Debug, Deserialize)]
     #[serde(deny_unknown_fields)]
-    struct Nothing {}
+    struct EmptyJsonBody {}
 
     #[test]
     fn an_empty_body_is_an_empty_object_and_a_form_is_rejected() {
-        assert!(parse_json::<Nothing>(&Bytes::new()).is_ok());
-        assert!(parse_json::<Nothing>(&Bytes::from_static(b"{\"force\":true}")).is_err());
+        assert!(parse_json::<EmptyJsonBody>(&Bytes::new()).is_ok());
+        assert!(parse_json::<EmptyJsonBody>(&Bytes::from_static(b"{\"force\":true}")).is_err());
         let headers = |kind: &'static str| HeaderMap::from_iter([(header::CONTENT_TYPE, kind.parse().unwrap())]);
         assert!(check_content_type(&headers("application/json; charset=utf-8")).is_ok());
         for kind in ["text/plain", "application/x-www-form-urlencoded"] {

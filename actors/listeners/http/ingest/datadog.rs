@@ -4,7 +4,7 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
 use millpond::access::Principal;
-use millpond::protocol::BodyKind;
+use millpond::protocol::RequestBodyFormat;
 use serde_json::json;
 
 use super::request::{content, preset};
@@ -14,7 +14,7 @@ use crate::listeners::http::common::response::json as answer_json;
 use crate::listeners::ingest_handler::{IngestHandler, IngestResultRef, require_all_stored};
 
 pub(super) fn read(parts: &Parts, identity: &Principal) -> Result<SubmissionContent, RequestError> {
-    content(parts, identity, BodyKind::Datadog, preset(parts, &["service", "hostname", "ddsource", "ddtags"])?)
+    content(parts, identity, RequestBodyFormat::Datadog, preset(parts, &["service", "hostname", "ddsource", "ddtags"])?)
 }
 
 pub(super) fn respond(_: &Parts, result: IngestResultRef<'_>) -> Response {

@@ -8,7 +8,7 @@ use axum::http::request::Parts;
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use millpond::access::Principal;
-use millpond::protocol::{BodyKind, BulkAction, BulkItem, BulkOutcome, RejectionReason};
+use millpond::protocol::{BulkAction, BulkItem, BulkOutcome, RejectionReason, RequestBodyFormat};
 use serde_json::{Value, json};
 
 use super::request::{content, preset};
@@ -58,7 +58,7 @@ pub(super) fn read_bulk(parts: &Parts, identity: &Principal) -> Result<Submissio
     let mut preset = preset(parts, &[])?;
     let index = segment(parts, 1).and(segment(parts, 0)).map(decode_segment).transpose()?;
     preset.defaults.extend(index.map(|index| ("index", index.into())));
-    content(parts, identity, BodyKind::Bulk, preset)
+    content(parts, identity, RequestBodyFormat::Bulk, preset)
 }
 
 pub(super) fn read_document(parts: &Parts, identity: &Principal) -> Result<SubmissionContent, RequestError> {
@@ -71,7 +71,7 @@ pub(super) fn read_document(parts: &Parts, identity: &Principal) -> Result<Submi
     {
         preset.defaults.push(("action", "create".into()));
     }
-    content(parts, identity, BodyKind::Document, preset)
+    content(parts, identity, RequestBodyFormat::Document, preset)
 }
 
 fn failure(RequestError { status, message, .. }: &RequestError) -> Response {

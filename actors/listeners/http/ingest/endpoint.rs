@@ -13,29 +13,29 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use futures_util::future::BoxFuture;
 use millpond::access::Principal;
-use millpond::protocol::{ContentEncoding, Framing, SHARDS_HEADER};
+use millpond::protocol::{ContentEncoding, MessageFraming, SHARDS_HEADER};
 
 use super::body::{declared_length, read, read_probe_body};
 use super::journald;
 use crate::ingest::{IngestResult, SubmissionContent};
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::body::drain;
-use crate::listeners::http::routes::Handler;
+use crate::listeners::http::routes::RouteHandler;
 use crate::listeners::ingest_handler::{IngestHandler, IngestResultRef, stored_result};
-use crate::listeners::relay::Relay;
+use crate::listeners::relay::IngestRelay;
 
 /// A function that determines the tenant, format and encoding of a request's body from its URL and headers.
-pub(super) type ReadHead = fn(&Parts, &Principal) -> Result<SubmissionContent, RequestError>;
+pub(super) type ParseIngestHeaders = fn(&Parts, &Principal) -> Result<SubmissionContent, RequestError>;
 /// A function that builds a protocol's HTTP response from an ingest result.
 pub(super) type FormatResponse = fn(&Parts, IngestResultRef<'_>) -> Response;
 
 /// How an ingest endpoint handles the body of a request.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Mode {
+pub(super) enum EndpointMode {
     /// Reads the whole body and stores it as one request.
-    Whole(ReadHead),
+    Whole(ParseIngestHeaders),
     /// Stores the body in batches, because it may be unbounded.
-    Upload(ReadHead),
+    Upload(ParseIngestHeaders),
     /// Stores nothing: the client checks the server's version, health or settings.
     Probe(fn(&Parts, &[u8], &IngestHandler) -> Response),
 }
@@ -45,11 +45,11 @@ pub(super) struct IngestEndpoint {
     pub(super) ingest: Arc<IngestHandler>,
     /// The protocol label in metrics.
     pub(super) protocol: &'static str,
-    pub(super) mode: Mode,
+    pub(super) mode: EndpointMode,
     pub(super) format: FormatResponse,
 }
 
-impl Handler for IngestEndpoint {
+impl RouteHandler for IngestEndpoint {
     fn call(&self, request: Request, principal: Arc<Principal>) -> BoxFuture<'_, Response> {
         Box::pin(self.serve(request, principal))
     }
@@ -63,14 +63,16 @@ impl IngestEndpoint {
     async fn serve(&self, request: Request, principal: Arc<Principal>) -> Response {
         let (parts, body) = request.into_parts();
         let content = match self.mode {
-            Mode::Probe(probe) => return probe(&parts, &read_probe_body(body).await, &self.ingest),
-            Mode::Whole(read) => read(&parts, &principal),
-            Mode::Upload(read) => match read(&parts, &principal) {
+            EndpointMode::Probe(probe) => return probe(&parts, &read_probe_body(body).await, &self.ingest),
+            EndpointMode::Whole(read) => read(&parts, &principal),
+            EndpointMode::Upload(read) => match read(&parts, &principal) {
                 Ok(SubmissionContent::Client {
                     tenant, preset, retries, encoding: ContentEncoding::Identity, ..
                 }) => {
-                    let (relay, mut body) =
-                        (Relay::new(IngestHandler::clone(&self.ingest), Framing::Journal, &tenant, preset), body);
+                    let (relay, mut body) = (
+                        IngestRelay::new(IngestHandler::clone(&self.ingest), MessageFraming::Journal, &tenant, preset),
+                        body,
+                    );
                     // Boxed to keep the future of every other ingest request small. The upload records its own metrics.
                     let result = Box::pin(journald::upload(&relay, retries, &mut body)).await;
                     drain(body);

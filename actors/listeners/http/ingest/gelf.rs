@@ -4,7 +4,7 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse as _, Response};
 use millpond::access::Principal;
-use millpond::protocol::BodyKind;
+use millpond::protocol::RequestBodyFormat;
 
 use super::request::{content, preset};
 use crate::ingest::SubmissionContent;
@@ -12,7 +12,7 @@ use crate::listeners::error::RequestError;
 use crate::listeners::ingest_handler::{IngestResultRef, require_all_stored};
 
 pub(super) fn read(parts: &Parts, identity: &Principal) -> Result<SubmissionContent, RequestError> {
-    content(parts, identity, BodyKind::Gelf, preset(parts, &[])?)
+    content(parts, identity, RequestBodyFormat::Gelf, preset(parts, &[])?)
 }
 
 pub(super) fn respond(_: &Parts, result: IngestResultRef<'_>) -> Response {

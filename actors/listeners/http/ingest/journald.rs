@@ -11,7 +11,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use millpond::access::Principal;
 use millpond::limits;
-use millpond::protocol::BodyKind;
+use millpond::protocol::RequestBodyFormat;
 use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -20,8 +20,8 @@ use crate::ingest::{IngestResult, IngestStatus, RetryDetection, SubmissionConten
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::headers::header_text;
 use crate::listeners::ingest_handler::{IngestResultRef, stored_result};
-use crate::listeners::relay::{Relay, ResendPolicy};
-use crate::listeners::stream_buffer::Flush;
+use crate::listeners::relay::{IngestRelay, ResendPolicy};
+use crate::listeners::stream_buffer::FlushMode;
 
 const TYPE: &str = "application/vnd.fdo.journal";
 
@@ -30,17 +30,17 @@ pub(super) fn read(parts: &Parts, identity: &Principal) -> Result<SubmissionCont
         let why = format!("send the output of `journalctl -o export` with `Content-Type: {TYPE}`");
         return Err(RequestError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
     }
-    content(parts, identity, BodyKind::Journal, preset(parts, &[])?)
+    content(parts, identity, RequestBodyFormat::Journal, preset(parts, &[])?)
 }
 
 /// Stores a body of any length. Reading pauses while a batch is being stored.
 pub(super) async fn upload(
-    relay: &Relay,
+    relay: &IngestRelay,
     retries: RetryDetection,
     body: &mut Body,
 ) -> Result<IngestResult, RequestError> {
-    let (mut inbox, mut last_received) = (relay.inbox(), Instant::now());
-    let mut upload = Upload { relay, retries, all: IngestResult::empty(IngestStatus::Stored) };
+    let (mut inbox, mut last_received) = (relay.new_buffer(), Instant::now());
+    let mut upload = JournalUpload { relay, retries, all: IngestResult::empty(IngestStatus::Stored) };
     loop {
         let flush = match timeout(limits::UPLOAD_LINGER, body.frame()).await {
             Ok(None) => break,
@@ -54,13 +54,13 @@ pub(super) async fn upload(
             Ok(Some(Ok(frame))) => {
                 inbox.feed(&frame.into_data().unwrap_or_default()).await?;
                 last_received = Instant::now();
-                Flush::Full
+                FlushMode::Full
             }
             Err(_)
                 if last_received.elapsed()
                     < if inbox.len() > 0 { limits::BODY_TIMEOUT } else { limits::KEEP_ALIVE } =>
             {
-                Flush::Paused
+                FlushMode::Paused
             }
             Err(_) => return Err(RequestError::new(StatusCode::REQUEST_TIMEOUT, "the request body has stalled")),
         };
@@ -74,13 +74,13 @@ pub(super) async fn upload(
     Ok(upload.all)
 }
 
-struct Upload<'r> {
-    relay: &'r Relay,
+struct JournalUpload<'r> {
+    relay: &'r IngestRelay,
     retries: RetryDetection,
     all: IngestResult,
 }
 
-impl Upload<'_> {
+impl JournalUpload<'_> {
     async fn store(&mut self, batch: Bytes, entries: usize) -> Result<(), RequestError> {
         // The upload's position is a hash of all its batches so far, so that an identical batch later in the upload is not mistaken for a
         // retry.

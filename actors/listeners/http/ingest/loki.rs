@@ -30,15 +30,15 @@ fn text(status: StatusCode, why: &str) -> Response {
 #[cfg(test)]
 mod tests {
     use http_body_util::BodyExt;
-    use millpond::protocol::{BodyKind, TimestampBounds, decode};
+    use millpond::protocol::{RequestBodyFormat, TimestampBounds, decode};
 
     use super::*;
-    use crate::ingest::{IngestResult, IngestStatus, OverStreamLimit};
+    use crate::ingest::{IngestResult, IngestStatus, StreamLimitRejections};
     use crate::listeners::error::RequestError;
 
     fn ingest_result(verdict: IngestStatus, body: &'static str) -> IngestResult {
         let handler = decode(
-            BodyKind::Json,
+            RequestBodyFormat::Json,
             &body.into(),
             &TimestampBounds { now: 0, latest: 0, oldest: None },
             &Default::default(),
@@ -66,7 +66,7 @@ mod tests {
         assert_eq!(status, 504);
         assert!(text.contains("send the request again") && text.contains("line 1"), "{text}");
         let examples = vec!["{app=\"new\"}".to_owned()];
-        let over_stream_limit = OverStreamLimit { records: 2, streams: 1, examples, on_earlier_attempt: false };
+        let over_stream_limit = StreamLimitRejections { records: 2, streams: 1, examples, on_earlier_attempt: false };
         let (status, text) = status_and_text(respond(Ok(&IngestResult {
             over_stream_limit,
             ..ingest_result(IngestStatus::Stored, "{\"msg\":\"x\"}")

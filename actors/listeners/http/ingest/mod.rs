@@ -15,19 +15,19 @@ mod splunk;
 use std::sync::Arc;
 
 use axum::http::Method;
-use millpond::protocol::BodyKind;
+use millpond::protocol::RequestBodyFormat;
 
 use self::elasticsearch as es;
-use self::endpoint::Mode::{self, Probe, Upload, Whole};
-use self::endpoint::{FormatResponse, IngestEndpoint, ReadHead};
+use self::endpoint::EndpointMode::{self, Probe, Upload, Whole};
+use self::endpoint::{FormatResponse, IngestEndpoint, ParseIngestHeaders};
 use self::request::{content_from_type, restore_content};
-use crate::listeners::http::routes::{Handler, RequiredAccess, RouteClass, Routes};
+use crate::listeners::http::routes::{RequiredAccess, RouteClass, RouteHandler, Routes};
 use crate::listeners::ingest_handler::IngestHandler;
 
-const PUSH: ReadHead = |parts, identity| content_from_type(parts, identity, BodyKind::of_push, true);
-const RECORDS: ReadHead =
-    |parts, identity| content_from_type(parts, identity, BodyKind::of_records, records::allows_partial(parts));
-const RESTORE: ReadHead = |parts, _| restore_content(&parts.headers);
+const PUSH: ParseIngestHeaders = |parts, identity| content_from_type(parts, identity, RequestBodyFormat::of_push, true);
+const RECORDS: ParseIngestHeaders =
+    |parts, identity| content_from_type(parts, identity, RequestBodyFormat::of_records, records::allows_partial(parts));
+const RESTORE: ParseIngestHeaders = |parts, _| restore_content(&parts.headers);
 
 /// Returns the ingest routes. The busiest come first, because routes are matched in order.
 #[rustfmt::skip]
@@ -35,11 +35,11 @@ pub fn routes(ingest: IngestHandler) -> Routes {
     const WRITE: RequiredAccess = RequiredAccess::WRITE;
     let (post, post_put) = (&[Method::POST], &[Method::POST, Method::PUT]);
     let (ingest, mut routes) = (Arc::new(ingest), Routes::default());
-    let mut add = |protocol: &'static str, methods: &[Method], paths: &[&'static str], access: RequiredAccess, mode: Mode, format: FormatResponse| {
+    let mut add = |protocol: &'static str, methods: &[Method], paths: &[&'static str], access: RequiredAccess, mode: EndpointMode, format: FormatResponse| {
         // OPTIONS requests and public routes are not authenticated, so they must not store anything.
         let is_open = access == RequiredAccess::Public || methods.contains(&Method::OPTIONS);
         assert!(matches!(mode, Probe(_)) || !is_open, "{paths:?} would store records without authentication");
-        let handler: Arc<dyn Handler> = Arc::new(IngestEndpoint { ingest: Arc::clone(&ingest), protocol, mode, format });
+        let handler: Arc<dyn RouteHandler> = Arc::new(IngestEndpoint { ingest: Arc::clone(&ingest), protocol, mode, format });
         for path in paths {
             routes.add(RouteClass::Ingest, methods, path, access, Arc::clone(&handler));
         }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use millpond::access::Principal;
-use millpond::protocol::BodyKind;
+use millpond::protocol::RequestBodyFormat;
 use prost::Message;
 use serde_json::json;
 
@@ -48,12 +48,12 @@ struct RpcStatus {
     #[prost(string, tag = "2")]
     message: String,
     #[prost(message, optional, tag = "3")]
-    details: Option<Detail>,
+    details: Option<RetryInfoDetail>,
 }
 
 /// A `google.protobuf.Any` that holds a `google.rpc.RetryInfo`.
 #[derive(Message)]
-struct Detail {
+struct RetryInfoDetail {
     #[prost(string, tag = "1")]
     type_url: String,
     #[prost(message, required, tag = "2")]
@@ -97,7 +97,7 @@ impl RpcStatus {
             StatusCode::UNSUPPORTED_MEDIA_TYPE => UNIMPLEMENTED,
             _ => INVALID_ARGUMENT,
         };
-        let details = refused.retry_after_seconds().map(|retry_delay| Detail {
+        let details = refused.retry_after_seconds().map(|retry_delay| RetryInfoDetail {
             type_url: "type.googleapis.com/google.rpc.RetryInfo".to_owned(),
             value: RetryInfo { retry_delay },
         });
@@ -105,8 +105,8 @@ impl RpcStatus {
     }
 }
 
-fn kind(parts: &Parts) -> Result<BodyKind, RequestError> {
-    Ok(BodyKind::of_otlp(header_text(&parts.headers, header::CONTENT_TYPE.as_str())?)?)
+fn kind(parts: &Parts) -> Result<RequestBodyFormat, RequestError> {
+    Ok(RequestBodyFormat::of_otlp(header_text(&parts.headers, header::CONTENT_TYPE.as_str())?)?)
 }
 
 pub(super) fn read(parts: &Parts, identity: &Principal) -> Result<SubmissionContent, RequestError> {
@@ -114,7 +114,7 @@ pub(super) fn read(parts: &Parts, identity: &Principal) -> Result<SubmissionCont
 }
 
 pub(super) fn read_grpc(parts: &Parts, identity: &Principal) -> Result<SubmissionContent, RequestError> {
-    content(parts, identity, BodyKind::OtlpGrpc, preset(parts, &[])?)
+    content(parts, identity, RequestBodyFormat::OtlpGrpc, preset(parts, &[])?)
 }
 
 /// Responds in the encoding of the request.
@@ -124,7 +124,7 @@ pub(super) fn respond(parts: &Parts, result: IngestResultRef<'_>) -> Response {
     // Exporters do not retry a 408.
     let status = if status == StatusCode::REQUEST_TIMEOUT { StatusCode::SERVICE_UNAVAILABLE } else { status };
     let outcome = outcome.map_err(|refused| RpcStatus::of(&refused));
-    if kind(parts) == Ok(BodyKind::OtlpProtobuf) {
+    if kind(parts) == Ok(RequestBodyFormat::OtlpProtobuf) {
         let body = outcome.map_or_else(|status| status.encode_to_vec(), |exported| exported.encode_to_vec());
         return (status, [(header::CONTENT_TYPE, "application/x-protobuf")], body).into_response();
     }

@@ -92,14 +92,14 @@ pub(super) fn respond(result: IngestResultRef<'_>) -> Response {
 mod tests {
     use axum::extract::Request;
     use http_body_util::BodyExt;
-    use millpond::protocol::{BodyKind, TimestampBounds, decode};
+    use millpond::protocol::{RequestBodyFormat, TimestampBounds, decode};
 
     use super::*;
     use crate::ingest::{IngestResult, IngestStatus};
 
     async fn status_and_json(verdict: IngestStatus, accepted: usize, body: &'static str) -> (u16, serde_json::Value) {
         let handler = decode(
-            BodyKind::Json,
+            RequestBodyFormat::Json,
             &body.into(),
             &TimestampBounds { now: 0, latest: 0, oldest: None },
             &Default::default(),

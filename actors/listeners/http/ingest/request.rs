@@ -4,7 +4,7 @@ use axum::http::{HeaderMap, StatusCode, header, request};
 use millpond::access::Principal;
 use millpond::id::IdempotencyKey;
 use millpond::limits;
-use millpond::protocol::{BodyKind, ContentEncoding, DecodeOptions, LENIENT_HEADER, ProtocolError};
+use millpond::protocol::{ContentEncoding, DecodeOptions, LENIENT_HEADER, ProtocolError, RequestBodyFormat};
 
 use crate::ingest::{RetryDetection, SubmissionContent};
 use crate::listeners::error::RequestError;
@@ -23,7 +23,7 @@ const DEDUP_PARAMETER: &str = "dedup";
 pub(super) fn content_from_type(
     parts: &request::Parts,
     principal: &Principal,
-    kind: impl FnOnce(Option<&str>) -> Result<BodyKind, ProtocolError>,
+    kind: impl FnOnce(Option<&str>) -> Result<RequestBodyFormat, ProtocolError>,
     partial: bool,
 ) -> Result<SubmissionContent, RequestError> {
     let kind = kind(header_text(&parts.headers, header::CONTENT_TYPE.as_str())?)?;
@@ -41,7 +41,7 @@ pub(super) fn content_from_type(
 fn content_with_encoding(
     parts: &request::Parts,
     principal: &Principal,
-    (kind, encoding): (BodyKind, &str),
+    (kind, encoding): (RequestBodyFormat, &str),
     partial: bool,
     preset: DecodeOptions,
 ) -> Result<SubmissionContent, RequestError> {
@@ -117,10 +117,11 @@ pub(super) fn preset(parts: &request::Parts, parameters: &[&'static str]) -> Res
 pub(super) fn content(
     parts: &request::Parts,
     identity: &Principal,
-    kind: BodyKind,
+    kind: RequestBodyFormat,
     preset: DecodeOptions,
 ) -> Result<SubmissionContent, RequestError> {
-    let encoding = if kind == BodyKind::OtlpGrpc { "grpc-encoding" } else { header::CONTENT_ENCODING.as_str() };
+    let encoding =
+        if kind == RequestBodyFormat::OtlpGrpc { "grpc-encoding" } else { header::CONTENT_ENCODING.as_str() };
     content_with_encoding(parts, identity, (kind, encoding), true, preset)
 }
 
@@ -145,7 +146,7 @@ mod tests {
     }
 
     fn status(pairs: &[(&'static str, &str)]) -> u16 {
-        content_from_type(&parts(pairs), &Principal::anonymous_admin(), BodyKind::of_push, true)
+        content_from_type(&parts(pairs), &Principal::anonymous_admin(), RequestBodyFormat::of_push, true)
             .map_or_else(|refused| refused.status.as_u16(), |_| 0)
     }
 
@@ -159,23 +160,26 @@ mod tests {
         ];
         let want = SubmissionContent::Client {
             tenant: "team-a".into(),
-            kind: BodyKind::LokiJson,
+            kind: RequestBodyFormat::LokiJson,
             preset: DecodeOptions::default(),
             encoding: ContentEncoding::Gzip,
             retries: RetryDetection::by_key("k1".to_owned()),
             partial: true,
         };
-        assert_eq!(content_from_type(&parts(&pairs), &Principal::anonymous_admin(), BodyKind::of_push, true), Ok(want));
+        assert_eq!(
+            content_from_type(&parts(&pairs), &Principal::anonymous_admin(), RequestBodyFormat::of_push, true),
+            Ok(want)
+        );
         let bare = SubmissionContent::Client {
             tenant: "fake".into(),
-            kind: BodyKind::Records,
+            kind: RequestBodyFormat::Records,
             preset: DecodeOptions::default(),
             encoding: ContentEncoding::Identity,
             retries: RetryDetection::default(),
             partial: false,
         };
         assert_eq!(
-            content_from_type(&parts(&[]), &Principal::anonymous_admin(), BodyKind::of_records, false),
+            content_from_type(&parts(&[]), &Principal::anonymous_admin(), RequestBodyFormat::of_records, false),
             Ok(bare)
         );
     }

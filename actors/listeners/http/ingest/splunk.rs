@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
 use millpond::access::Principal;
-use millpond::protocol::{BodyKind, BodyPosition, RejectionReason};
+use millpond::protocol::{BodyPosition, RejectionReason, RequestBodyFormat};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -27,7 +27,7 @@ const PARAMETERS: [&str; 4] = ["host", "index", "source", "sourcetype"];
 
 /// Splunk's status codes.
 #[derive(Clone, Copy)]
-enum Code {
+enum SplunkStatusCode {
     Success = 0,
     TokenRequired = 2,
     InvalidToken = 4,
@@ -38,25 +38,27 @@ enum Code {
     Healthy = 17,
 }
 
-fn status_body(code: Code, text: &str) -> Value {
+fn status_body(code: SplunkStatusCode, text: &str) -> Value {
     json!({ "text": text, "code": code as u8 })
 }
 
 pub(super) fn read_events(parts: &Parts, identity: &Principal) -> Result<SubmissionContent, RequestError> {
-    content(parts, identity, BodyKind::Splunk, preset(parts, &PARAMETERS)?)
+    content(parts, identity, RequestBodyFormat::Splunk, preset(parts, &PARAMETERS)?)
 }
 
 pub(super) fn read_raw(parts: &Parts, identity: &Principal) -> Result<SubmissionContent, RequestError> {
-    content(parts, identity, BodyKind::SplunkRaw, preset(parts, &PARAMETERS)?)
+    content(parts, identity, RequestBodyFormat::SplunkRaw, preset(parts, &PARAMETERS)?)
 }
 
 fn failure(parts: &Parts, refused: &RequestError) -> Response {
     let (status, code) = match refused.status {
         StatusCode::UNAUTHORIZED if !parts.headers.contains_key("authorization") => {
-            (refused.status, Code::TokenRequired)
+            (refused.status, SplunkStatusCode::TokenRequired)
         }
-        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => (StatusCode::FORBIDDEN, Code::InvalidToken),
-        status => (status, if refused.is_retryable() { Code::Busy } else { Code::InvalidFormat }),
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => (StatusCode::FORBIDDEN, SplunkStatusCode::InvalidToken),
+        status => {
+            (status, if refused.is_retryable() { SplunkStatusCode::Busy } else { SplunkStatusCode::InvalidFormat })
+        }
     };
     answer_json(status, &status_body(code, &refused.message))
 }
@@ -65,16 +67,19 @@ fn stored(parts: &Parts, ingest_result: &IngestResult) -> Response {
     if let Some(why) = ingest_result.rejection_message() {
         let first = ingest_result.refusals.listed.first();
         let lacks_event = first.is_some_and(|refusal| matches!(refusal.reason, RejectionReason::Missing(_)));
-        let mut body = status_body(if lacks_event { Code::EventRequired } else { Code::InvalidFormat }, &why);
+        let mut body = status_body(
+            if lacks_event { SplunkStatusCode::EventRequired } else { SplunkStatusCode::InvalidFormat },
+            &why,
+        );
         if let Some(BodyPosition::Record(number)) = first.map(|refusal| refusal.at) {
             body["invalid-event-number"] = (number - 1).into();
         }
         return answer_json(StatusCode::BAD_REQUEST, &body);
     }
     if ingest_result.accepted == 0 {
-        return answer_json(StatusCode::BAD_REQUEST, &status_body(Code::NoData, "No data"));
+        return answer_json(StatusCode::BAD_REQUEST, &status_body(SplunkStatusCode::NoData, "No data"));
     }
-    let mut body = status_body(Code::Success, "Success");
+    let mut body = status_body(SplunkStatusCode::Success, "Success");
     let in_address = RequestParams::from_query(parts.uri.query()).is_ok_and(|params| params.get("channel").is_some());
     if in_address || parts.headers.contains_key("x-splunk-request-channel") {
         // The ack id is random instead of sequential, because a Splunk channel may send to several nodes. Some clients store it in 31 bits.
@@ -100,7 +105,7 @@ pub(super) fn acks(parts: &Parts, body: &[u8], _: &IngestHandler) -> Response {
 
 pub(super) fn health(parts: &Parts, _: &[u8], ingest: &IngestHandler) -> Response {
     match ingest.admission.ready() {
-        Ok(()) => answer_json(StatusCode::OK, &status_body(Code::Healthy, "HEC is healthy")),
+        Ok(()) => answer_json(StatusCode::OK, &status_body(SplunkStatusCode::Healthy, "HEC is healthy")),
         Err(why) => failure(parts, &RequestError::new(StatusCode::SERVICE_UNAVAILABLE, why)),
     }
 }

@@ -3,7 +3,7 @@
 use axum::extract::Request;
 use axum::response::Response;
 use millpond::query::QueryError;
-use millpond::query::plan::{Direction, Query, RangeParameters, StreamsResultKind};
+use millpond::query::plan::{Query, RangeParameters, SortDirection, StreamsResultKind};
 use millpond::query::time::parse_duration;
 
 use super::request::{
@@ -25,10 +25,10 @@ pub(super) fn routes(admission: QueryAdmission) -> Routes {
 }
 
 /// Parses `direction`, which defaults to backward.
-fn direction(params: &RequestParams) -> Result<Direction, QueryError> {
+fn direction(params: &RequestParams) -> Result<SortDirection, QueryError> {
     match params.get("direction").map(str::to_ascii_lowercase).as_deref() {
-        None | Some("backward") => Ok(Direction::Backward),
-        Some("forward") => Ok(Direction::Forward),
+        None | Some("backward") => Ok(SortDirection::Backward),
+        Some("forward") => Ok(SortDirection::Forward),
         Some(value) => Err(QueryError::Parameter {
             name: "direction".to_owned(),
             value: value.to_owned(),

@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::{StreamExt as _, stream};
 use millpond::query::QueryError;
-use millpond::query::ast::Expr;
+use millpond::query::ast::LogQlExpr;
 use millpond::query::plan;
 use millpond::query::responses::tail_frame;
 use millpond::query::tenant_label::TENANT_LABEL;
@@ -44,7 +44,7 @@ async fn tail(admission: QueryAdmission, mut request: Request) -> Result<Respons
 
 fn tail_request(admission: &QueryAdmission, request: &Request) -> Result<TailRequest, RequestError> {
     let params = RequestParams::from_query(request.uri().query())?;
-    let Expr::Logs(logs) = plan::parse(query_text(&params))? else {
+    let LogQlExpr::Logs(logs) = plan::parse(query_text(&params))? else {
         return Err(RequestError::new(StatusCode::BAD_REQUEST, "a tail needs a log query, not a metric query"));
     };
     let now = admission.context().env.clock.now();

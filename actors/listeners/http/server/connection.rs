@@ -20,10 +20,10 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::service::HttpService;
-use super::socket::{ClientSocket, SharedSocket, Slot};
+use super::socket::{ClientSocket, ConnectionPermit, SharedSocket};
 use super::timeouts::{ConnectionTimeout, PendingRequest};
 use crate::listeners::http::auth::ConnectionInfo;
-use crate::tls::{self, MaybeTlsStream, Tls};
+use crate::tls::{self, MaybeTlsStream, NodeTlsContext};
 
 /// The response to a client that does not finish its headers in time.
 const HEADERS_TIMED_OUT: &[u8] =
@@ -42,7 +42,7 @@ impl ClientSocket {
     async fn handshake(
         &self,
         stream: SharedSocket,
-        tls: Option<&Tls>,
+        tls: Option<&NodeTlsContext>,
         http: &HttpService,
         closing: &mut watch::Receiver<bool>,
     ) -> Option<(MaybeTlsStream<SharedSocket>, bool)> {
@@ -95,13 +95,13 @@ impl ClientSocket {
     pub(super) async fn serve(
         self: Arc<Self>,
         read_half: OwnedReadHalf,
-        taken: HeldSlots,
+        taken: ConnectionPermits,
         http: HttpService,
-        tls: Option<Tls>,
+        tls: Option<NodeTlsContext>,
         mut closing: watch::Receiver<bool>,
         others: Handle,
     ) {
-        let HeldSlots { accepted, slot } = taken;
+        let ConnectionPermits { accepted, slot } = taken;
         let stream = SharedSocket::new(Arc::clone(&self), read_half, slot);
         let Some((wire, is_http2)) = self.handshake(stream, tls.as_ref(), &http, &mut closing).await else { return };
         let info = Arc::new(ConnectionInfo {
@@ -142,7 +142,7 @@ impl ClientSocket {
     }
 
     /// Runs the connection to its end, and moves it to the `others` runtime when it sends a request that is not an ingest request.
-    async fn run<C: Connection + Send + 'static>(
+    async fn run<C: HttpServerConnection + Send + 'static>(
         self: Arc<Self>,
         mut connection: Pin<Box<C>>,
         served: ConnectionContext,
@@ -159,7 +159,7 @@ impl ClientSocket {
     }
 
     /// Runs the connection to its end. The future may be dropped and the method called again.
-    async fn drive<C: Connection>(&self, mut connection: Pin<&mut C>, closing: &mut watch::Receiver<bool>) {
+    async fn drive<C: HttpServerConnection>(&self, mut connection: Pin<&mut C>, closing: &mut watch::Receiver<bool>) {
         tokio::select! {
             // Ignore connection errors, which the client sees anyway.
             _ = connection.as_mut() => {}
@@ -189,12 +189,12 @@ fn set_host_header(request: &mut hyper::Request<Incoming>) {
 }
 
 /// An HTTP/1 or HTTP/2 connection.
-trait Connection: Future<Output = hyper::Result<()>> {
+trait HttpServerConnection: Future<Output = hyper::Result<()>> {
     /// Closes the connection once its current requests are complete.
     fn shut_down_gracefully(self: Pin<&mut Self>);
 }
 
-impl<S> Connection for http1::UpgradeableConnection<TokioIo<MaybeTlsStream<SharedSocket>>, S>
+impl<S> HttpServerConnection for http1::UpgradeableConnection<TokioIo<MaybeTlsStream<SharedSocket>>, S>
 where
     S: service::HttpService<Incoming, ResBody = Body, Error = Infallible>,
 {
@@ -203,7 +203,7 @@ where
     }
 }
 
-impl<S> Connection for http2::Connection<TokioIo<MaybeTlsStream<SharedSocket>>, S, TokioExecutor>
+impl<S> HttpServerConnection for http2::Connection<TokioIo<MaybeTlsStream<SharedSocket>>, S, TokioExecutor>
 where
     S: service::HttpService<Incoming, ResBody = Body, Error = Infallible> + 'static,
     S::Future: Send + 'static,
@@ -217,16 +217,16 @@ where
 struct ConnectionContext {
     closing: watch::Receiver<bool>,
     others: Handle,
-    accepted: Slot,
+    accepted: ConnectionPermit,
 }
 
 /// The two permits by which a connection counts against the connection limits.
 #[derive(Debug)]
-pub(super) struct HeldSlots {
+pub(super) struct ConnectionPermits {
     /// Counts the connection as accepted, until hyper has finished with it.
-    pub(super) accepted: Slot,
+    pub(super) accepted: ConnectionPermit,
     /// Counts the connection as being served, while its socket is open.
-    pub(super) slot: Slot,
+    pub(super) slot: ConnectionPermit,
 }
 
 /// Waits until the node stops.

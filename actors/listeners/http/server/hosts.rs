@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use axum::http::{HeaderMap, StatusCode, header};
-use millpond::config::{Authority, Host, HostPort};
+use millpond::config::{Host, HostHeader, HostPort};
 
 use crate::context::NodeContext;
 use crate::listeners::error::RequestError;
@@ -50,7 +50,7 @@ impl AllowedHosts {
             return Err(RequestError::new(StatusCode::BAD_REQUEST, "the header host appears more than once"));
         }
         let text = String::from_utf8_lossy(value.as_bytes());
-        if Authority::parse(&text).is_some_and(|request| self.allows(&request.host)) {
+        if HostHeader::parse(&text).is_some_and(|request| self.allows(&request.host)) {
             return Ok(());
         }
         let why = format!(
@@ -67,7 +67,7 @@ mod tests {
 
     use millpond::cluster::{ClusterCommand, ClusterState, cluster_id};
     use millpond::config::Config;
-    use millpond::id::{DataDirId, Index, NodeId, ReplicaId};
+    use millpond::id::{DataDirId, NodeId, RaftIndex, ReplicaId};
 
     use super::*;
     use crate::supervision::tests::test_tree;
@@ -76,7 +76,7 @@ mod tests {
     fn the_host_name_of_a_node_that_joined_later_is_allowed() {
         let node_state = NodeState::new(NodeId(1), 1, &test_tree(false));
         let names = AllowedHosts { configured: Config::single().hosts(), node_state: node_state.clone() };
-        let known = |host: &str| names.allows(&Authority::parse(host).unwrap().host);
+        let known = |host: &str| names.allows(&HostHeader::parse(host).unwrap().host);
         assert!(known("node-1:3100") && !known("late.example:3100"));
         let stores = [(NodeId(1), DataDirId(1))].into();
         let member =
@@ -87,7 +87,7 @@ mod tests {
             highest_replica: ReplicaId(1),
         };
         let mut cluster = ClusterState::default();
-        cluster.apply(Index(1), &form.encode()).unwrap();
+        cluster.apply(RaftIndex(1), &form.encode()).unwrap();
         node_state.cluster().publish(Arc::new(cluster));
         assert!(known("Late.Example:3100") && !known("later.example:3100"));
     }

@@ -17,15 +17,15 @@ use super::connection;
 use super::runtimes::ConnectionRuntimes;
 use super::service::HttpService;
 use super::slots::ConnectionSlots;
-use super::socket::{ClientSocket, Slot};
+use super::socket::{ClientSocket, ConnectionPermit};
 use crate::listeners::port::{BoundPort, PortSettings};
 use crate::supervision::{Actor, ActorError, SelfRef};
-use crate::tls::Tls;
+use crate::tls::NodeTlsContext;
 
 #[derive(Debug)]
 pub enum HttpMessage {
     /// A new connection, with the permit that counts it as accepted and the settings of its port.
-    Accepted(TcpStream, Slot, PortSettings),
+    Accepted(TcpStream, ConnectionPermit, PortSettings),
 }
 
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub struct ListenerSockets {
     /// The extra ports from `[[listeners]]`.
     pub ports: Vec<BoundPort>,
     pub threads: ConnectionRuntimes,
-    pub tls: Option<Tls>,
+    pub tls: Option<NodeTlsContext>,
     /// The hash of this node's admin key, or `None` if authentication is off.
     pub admin_key: Option<TokenHash>,
 }
@@ -56,7 +56,7 @@ pub struct HttpArguments {
 #[derive(Debug)]
 pub struct HttpState {
     threads: ConnectionRuntimes,
-    tls: Option<Tls>,
+    tls: Option<NodeTlsContext>,
     service: HttpService,
     slots: ConnectionSlots,
     closing: watch::Receiver<bool>,
@@ -106,7 +106,7 @@ impl Actor for HttpListener {
         let ((client, read_half), closing, tls) = (ClientSocket::new(stream), state.closing.clone(), state.tls.clone());
         let (senders, others) = (state.threads.ingest(), state.threads.general().clone());
         if let Some(slot) = state.slots.take() {
-            let (http, taken) = (state.service.for_port(port), connection::HeldSlots { accepted, slot });
+            let (http, taken) = (state.service.for_port(port), connection::ConnectionPermits { accepted, slot });
             senders.spawn(client.serve(read_half, taken, http, tls, closing, others));
             return Ok(());
         }
@@ -114,7 +114,7 @@ impl Actor for HttpListener {
         let (slot, http) = (state.slots.take_reserved(&client), state.service.for_reserved_slot());
         others.clone().spawn(async move {
             let Some(slot) = slot.await else { return client.refuse() };
-            client.serve(read_half, connection::HeldSlots { accepted, slot }, http, tls, closing, others).await;
+            client.serve(read_half, connection::ConnectionPermits { accepted, slot }, http, tls, closing, others).await;
         });
         Ok(())
     }

@@ -1,17 +1,17 @@
 //! CORS and CSRF protection.
 //!
-//! A browser sends any request that a page asks for, even to a node on loopback, and names the page's site in `Origin`. The node's own page
+//! A browser sends any request that a page asks for, even to a node on loopback, and names the page's site in `WebOrigin`. The node's own page
 //! may do everything. Pages from `allowed_origins` may send records and read the responses. Other pages cannot change anything or open a
 //! WebSocket. Their remaining requests are served, but without the CORS headers that would let them read the response.
 //!
-//! A request without `Origin` is not from a page, and is allowed. A page must also use a content type that requires a CORS preflight.
+//! A request without `WebOrigin` is not from a page, and is allowed. A page must also use a content type that requires a CORS preflight.
 
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::header::{self, HeaderName};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
-use millpond::config::{Authority, Config, Origin};
+use millpond::config::{Config, HostHeader, WebOrigin};
 use millpond::limits;
 
 use crate::listeners::error::RequestError;
@@ -30,13 +30,13 @@ const EXPOSED: HeaderValue = HeaderValue::from_static("retry-after, x-millpond-s
 #[derive(Debug)]
 pub(super) struct OriginPolicy {
     class: RouteClass,
-    allowed: Vec<Origin>,
+    allowed: Vec<WebOrigin>,
 }
 
-/// The source of a request, judging by its `Origin`.
+/// The source of a request, judging by its `WebOrigin`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RequestSource {
-    /// A client that sends no `Origin`.
+    /// A client that sends no `WebOrigin`.
     NonBrowser,
     /// A web page that this node served.
     SameOrigin,
@@ -96,8 +96,8 @@ impl OriginPolicy {
 
     fn source(&self, headers: &HeaderMap) -> RequestSource {
         let Some(origin) = headers.get(header::ORIGIN) else { return RequestSource::NonBrowser };
-        let Some(origin) = origin.to_str().ok().and_then(Origin::parse) else { return RequestSource::Foreign };
-        let request = headers.get(header::HOST).and_then(|host| Authority::parse(host.to_str().ok()?));
+        let Some(origin) = origin.to_str().ok().and_then(WebOrigin::parse) else { return RequestSource::Foreign };
+        let request = headers.get(header::HOST).and_then(|host| HostHeader::parse(host.to_str().ok()?));
         if request.is_some_and(|request| origin.is_same_origin(&request)) {
             RequestSource::SameOrigin
         } else if self.allowed.contains(&origin) {

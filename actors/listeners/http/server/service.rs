@@ -21,7 +21,7 @@ use tower_http::compression::{Compression, CompressionLevel};
 use super::hosts::AllowedHosts;
 use super::origins::OriginPolicy;
 use super::{header_limits, paths};
-use crate::audit::{Audit, AuditRequest};
+use crate::audit::{AuditHandle, AuditRequest};
 use crate::context::NodeContext;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::auth::credentials::Credentials;
@@ -55,7 +55,7 @@ struct ServiceState {
     query_origins: OriginPolicy,
     admin_origins: OriginPolicy,
     authenticator: Arc<Authenticator>,
-    audit: Audit,
+    audit: AuditHandle,
     metrics: Arc<ListenerMetrics>,
     ingest: IngestHandler,
 }
@@ -65,7 +65,7 @@ impl HttpService {
         context: &NodeContext,
         routes: Routes,
         authenticator: Authenticator,
-        audit: Audit,
+        audit: AuditHandle,
         ingest: IngestHandler,
     ) -> Self {
         let shared = ServiceState {

@@ -12,7 +12,7 @@ use millpond::limits;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::socket::{ClientSocket, Slot};
+use super::socket::{ClientSocket, ConnectionPermit};
 
 /// Enforces a node's connection limit, with one slot per connection and some slots reserved for operators. Clones share the slots.
 #[derive(Clone, Debug)]
@@ -43,7 +43,7 @@ impl ConnectionSlots {
     }
 
     /// Waits until another connection may be accepted.
-    pub async fn accept(&self) -> Slot {
+    pub async fn accept(&self) -> ConnectionPermit {
         Arc::clone(&self.accepted).acquire_owned().await.expect("the semaphore is never closed")
     }
 
@@ -55,7 +55,7 @@ impl ConnectionSlots {
     }
 
     /// Takes a connection slot that is not reserved for operators, if one is free.
-    pub fn take(&self) -> Option<Slot> {
+    pub fn take(&self) -> Option<ConnectionPermit> {
         Arc::clone(&self.normal).try_acquire_owned().ok()
     }
 
@@ -64,7 +64,7 @@ impl ConnectionSlots {
     pub(super) fn take_reserved(
         &mut self,
         client: &Arc<ClientSocket>,
-    ) -> impl Future<Output = Option<Slot>> + Send + use<> {
+    ) -> impl Future<Output = Option<ConnectionPermit>> + Send + use<> {
         let reserved = Arc::clone(&self.reserved);
         let max_wait = if self.evict_if_full() { limits::SLOT_EVICTION_WAIT } else { limits::SLOT_WAIT };
         self.claimants.push_back(Arc::downgrade(client));

@@ -20,7 +20,7 @@ const NO_FREE_SLOT: &[u8] =
 content-length: 81\r\n\r\nthis node has reached `limits.connections_max`: retry later or use another node\r\n";
 
 /// A permit for one connection under the connection limit, released when dropped.
-pub(super) type Slot = OwnedSemaphorePermit;
+pub(super) type ConnectionPermit = OwnedSemaphorePermit;
 
 /// The write half of a client's socket, and the state of its connection.
 #[derive(Debug)]
@@ -109,11 +109,11 @@ impl ClientSocket {
 pub(super) struct SharedSocket {
     client: Arc<ClientSocket>,
     read_half: OwnedReadHalf,
-    _slot: Slot,
+    _slot: ConnectionPermit,
 }
 
 impl SharedSocket {
-    pub(super) fn new(client: Arc<ClientSocket>, read_half: OwnedReadHalf, slot: Slot) -> Self {
+    pub(super) fn new(client: Arc<ClientSocket>, read_half: OwnedReadHalf, slot: ConnectionPermit) -> Self {
         Self { client, read_half, _slot: slot }
     }
 }

@@ -2,7 +2,7 @@
 
 use axum::extract::Request;
 use axum::http::Method;
-use millpond::cluster::Build;
+use millpond::cluster::BuildVersions;
 use millpond::config::Config;
 
 use super::paths::{audited_path, canonical, rewrite};
@@ -15,7 +15,7 @@ async fn node_routes() -> Routes {
     config.node.data = dir.path().to_str().unwrap().to_owned();
     config.node.http = "127.0.0.1:0".parse().unwrap();
     config.node.peer = None;
-    let node = boot(config, Build::default()).await.unwrap();
+    let node = boot(config, BuildVersions::default()).await.unwrap();
     let routes = node.http().routes().clone();
     node.stop("the test has the route table").await;
     routes

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use millpond_simulations::fuzz::{FuzzTarget, InputResult};
+use millpond_simulations::fuzz::{FuzzInputResult, FuzzTarget};
 
 /// How many fuzz inputs of one kind were run and accepted.
 #[derive(Clone, Copy, Debug, Default)]
-struct KindCounts {
+struct InputKindCounts {
     inputs: u64,
     accepted: u64,
 }
@@ -16,7 +16,7 @@ struct KindCounts {
 #[derive(Debug)]
 pub(super) struct FuzzReport {
     target: FuzzTarget,
-    kinds: BTreeMap<&'static str, KindCounts>,
+    kinds: BTreeMap<&'static str, InputKindCounts>,
     inputs: u64,
     accepted: u64,
     bytes: u64,
@@ -47,7 +47,7 @@ impl FuzzReport {
         }
     }
 
-    pub(super) fn add(&mut self, number: u64, tried: &InputResult, wall: Duration) {
+    pub(super) fn add(&mut self, number: u64, tried: &FuzzInputResult, wall: Duration) {
         let kind = self.kinds.entry(tried.kind).or_default();
         kind.inputs += 1;
         kind.accepted += u64::from(tried.accepted);

@@ -1,8 +1,8 @@
 //! Generates `line_format` and `label_format` templates, and names the LogQL constructs in a query for coverage statistics.
 
 use millpond::query::ast::{
-    Cardinality, Expr, FilterOp, FilterOperand, Grouping, LabelFilter, LabelSelection, LabelSource, LogExpr, MatchOp,
-    MetricExpr, RangeExpr, Stage, UnwrapConversion, VectorMatching,
+    FilterOp, FilterOperand, LabelFilter, LabelGrouping, LabelSelection, LabelSource, LogExpr, LogQlExpr,
+    MatchCardinality, MatchOp, MetricExpr, PipelineStage, RangeExpr, UnwrapConversion, VectorMatching,
 };
 
 use super::super::QueryTime;
@@ -259,15 +259,15 @@ pub fn constructs() -> Vec<String> {
 }
 
 /// Returns the constructs that a query uses, once per occurrence.
-pub fn used(query: &Expr, ask: QueryTime) -> Vec<String> {
+pub fn used(query: &LogQlExpr, ask: QueryTime) -> Vec<String> {
     let mut found = Vec::new();
     match query {
-        Expr::Logs(logs) => {
+        LogQlExpr::Logs(logs) => {
             of_logs(logs, &mut found);
             let forward = matches!(ask, QueryTime::Range { forward: true, .. });
             found.push(if forward { "forward" } else { "backward" }.to_owned());
         }
-        Expr::Metric(metric) => {
+        LogQlExpr::Metric(metric) => {
             of_metric(metric, &mut found);
             if matches!(ask, QueryTime::Instant(_)) {
                 found.push("instant".to_owned());
@@ -284,10 +284,10 @@ fn of_logs(logs: &LogExpr, into: &mut Vec<String>) {
     }
 }
 
-fn of_stage(stage: &Stage, into: &mut Vec<String>) {
+fn of_stage(stage: &PipelineStage, into: &mut Vec<String>) {
     let mut add = |name: &str| into.push(name.to_owned());
     match stage {
-        Stage::Filter(filter) => {
+        PipelineStage::Filter(filter) => {
             add(&format!("filter {}", filter.op.as_str()));
             if filter.alternatives.len() > 1 {
                 add("filter or");
@@ -299,8 +299,8 @@ fn of_stage(stage: &Stage, into: &mut Vec<String>) {
                 add("filter ip");
             }
         }
-        Stage::Json(fields) => add(if fields.is_empty() { "json" } else { "json fields" }),
-        Stage::Logfmt { strict, keep_empty, fields } => {
+        PipelineStage::Json(fields) => add(if fields.is_empty() { "json" } else { "json fields" }),
+        PipelineStage::Logfmt { strict, keep_empty, fields } => {
             add(if fields.is_empty() { "logfmt" } else { "logfmt fields" });
             if *strict {
                 add("logfmt --strict");
@@ -309,15 +309,15 @@ fn of_stage(stage: &Stage, into: &mut Vec<String>) {
                 add("logfmt --keep-empty");
             }
         }
-        Stage::Pattern(_) => add("pattern"),
-        Stage::Regexp(_) => add("regexp"),
-        Stage::Unpack => add("unpack"),
-        Stage::Labels(filter) => of_filter(filter, into),
-        Stage::LineFormat(template) => {
+        PipelineStage::Pattern(_) => add("pattern"),
+        PipelineStage::Regexp(_) => add("regexp"),
+        PipelineStage::Unpack => add("unpack"),
+        PipelineStage::Labels(filter) => of_filter(filter, into),
+        PipelineStage::LineFormat(template) => {
             add("line_format");
             template_constructs(template, into);
         }
-        Stage::LabelFormat(formats) => {
+        PipelineStage::LabelFormat(formats) => {
             for format in formats {
                 match &format.source {
                     LabelSource::Rename(_) => into.push("label_format rename".to_owned()),
@@ -328,13 +328,13 @@ fn of_stage(stage: &Stage, into: &mut Vec<String>) {
                 }
             }
         }
-        Stage::Drop(choices) => {
+        PipelineStage::Drop(choices) => {
             choices.iter().for_each(|choice| add(if is_name(choice) { "drop" } else { "drop where" }))
         }
-        Stage::Keep(choices) => {
+        PipelineStage::Keep(choices) => {
             choices.iter().for_each(|choice| add(if is_name(choice) { "keep" } else { "keep where" }))
         }
-        Stage::Decolorize => add("decolorize"),
+        PipelineStage::Decolorize => add("decolorize"),
     }
 }
 
@@ -363,8 +363,8 @@ fn of_range(range: &RangeExpr, into: &mut Vec<String>) {
     let mut add = |name: &str| into.push(name.to_owned());
     add(range.op.as_str());
     match &range.grouping {
-        Some(Grouping::By(_)) => add("range by"),
-        Some(Grouping::Without(_)) => add("range without"),
+        Some(LabelGrouping::By(_)) => add("range by"),
+        Some(LabelGrouping::Without(_)) => add("range without"),
         None => {}
     }
     match range.offset {
@@ -397,9 +397,9 @@ fn of_metric(metric: &MetricExpr, into: &mut Vec<String>) {
         MetricExpr::Aggregate { op, grouping, inner, .. } => {
             into.push(format!("aggregate {}", op.as_str()));
             into.push(match grouping {
-                Grouping::By(names) if names.is_empty() => "aggregate all".to_owned(),
-                Grouping::By(_) => "aggregate by".to_owned(),
-                Grouping::Without(_) => "aggregate without".to_owned(),
+                LabelGrouping::By(names) if names.is_empty() => "aggregate all".to_owned(),
+                LabelGrouping::By(_) => "aggregate by".to_owned(),
+                LabelGrouping::Without(_) => "aggregate without".to_owned(),
             });
             of_metric(inner, into);
         }
@@ -414,9 +414,9 @@ fn of_metric(metric: &MetricExpr, into: &mut Vec<String>) {
                 VectorMatching::Ignoring(_) => into.push("ignoring".to_owned()),
             }
             let (name, labels) = match cardinality {
-                Cardinality::OneToOne => (None, 0),
-                Cardinality::ManyToOne(labels) => (Some("group_left"), labels.len()),
-                Cardinality::OneToMany(labels) => (Some("group_right"), labels.len()),
+                MatchCardinality::OneToOne => (None, 0),
+                MatchCardinality::ManyToOne(labels) => (Some("group_left"), labels.len()),
+                MatchCardinality::OneToMany(labels) => (Some("group_right"), labels.len()),
             };
             into.extend(name.map(str::to_owned));
             if labels > 0 {

@@ -3,7 +3,7 @@
 //! In half of the seeds, most lines differ only in a few values and share a block, as in real logs. Sealed blocks store such lines as
 //! templates and the others verbatim. Some lines contain an id, and half of those ids come from a small fixed set.
 
-use super::super::{LabelMap, Record};
+use super::super::{LabelMap, ReferenceRecord};
 use super::pick_str;
 use crate::generator::SimRng;
 
@@ -19,26 +19,26 @@ const KINDS: [&str; 6] = ["json", "json", "logfmt", "logfmt", "plain", "packed"]
 
 /// Records that are appended to a shard together.
 #[derive(Clone, Debug)]
-pub struct Batch {
+pub struct ReferenceRecordBatch {
     pub shard: u32,
-    pub records: Vec<Record>,
+    pub records: Vec<ReferenceRecord>,
     /// Whether the shard's in-memory records are written to a segment after this batch.
     pub seal: bool,
 }
 
 /// Generates batches in arrival order. Timestamps mostly increase, but some records arrive late.
-pub(crate) fn batches(rng: &mut SimRng) -> Vec<Batch> {
+pub(crate) fn batches(rng: &mut SimRng) -> Vec<ReferenceRecordBatch> {
     // Blocks with few lines are searched line by line, so generate enough similar lines to exercise the search over a whole block.
     let similar = rng.one_in(2);
     let (shards, seals) = if similar { (1, 30) } else { (rng.between(1, 3), 5) };
     let count = if similar { rng.between(150, 350) } else { rng.between(30, 90) };
     let most = similar.then(|| *rng.pick(&KINDS));
     let mut offsets = [0_u64; 3];
-    let mut batches: Vec<Batch> = Vec::new();
+    let mut batches: Vec<ReferenceRecordBatch> = Vec::new();
     for at in 0..count {
         if at == 0 || rng.one_in(4) {
             let shard = rng.below(shards) as u32;
-            batches.push(Batch { shard, records: Vec::new(), seal: rng.one_in(seals) });
+            batches.push(ReferenceRecordBatch { shard, records: Vec::new(), seal: rng.one_in(seals) });
         }
         let batch = batches.last_mut().expect("the first record starts a batch");
         let offset = &mut offsets[batch.shard as usize];
@@ -50,7 +50,7 @@ pub(crate) fn batches(rng: &mut SimRng) -> Vec<Batch> {
 }
 
 /// Generates a record. If `most` is set, most lines have that format and similar values.
-fn record(rng: &mut SimRng, most: Option<&str>, progress: f64, position: (u32, u64)) -> Record {
+fn record(rng: &mut SimRng, most: Option<&str>, progress: f64, position: (u32, u64)) -> ReferenceRecord {
     let due = if rng.one_in(6) { 0.0 } else { progress };
     let steps = (due * 120.0) as i64 + rng.below(12).cast_signed();
     let jitter = if rng.one_in(8) { rng.below(3).cast_signed() - 1 } else { 0 };
@@ -77,7 +77,7 @@ fn record(rng: &mut SimRng, most: Option<&str>, progress: f64, position: (u32, u
         "plain" => plain(rng, similar),
         _ => packed(rng, similar),
     };
-    Record { timestamp, position, labels, metadata, line }
+    ReferenceRecord { timestamp, position, labels, metadata, line }
 }
 
 /// The field values of a line, independent of its format.

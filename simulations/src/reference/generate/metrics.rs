@@ -1,8 +1,8 @@
 //! Generates metric queries. Rankings (`topk`, `bottomk`) and comparisons are only applied to values without floating-point rounding error.
 
 use millpond::query::ast::{
-    AggregateOp, BinaryOp, Cardinality, CompareOp, Grouping, LabelFilter, MatchOp, MetricExpr, RangeExpr, RangeOp,
-    Stage, Unwrap, UnwrapConversion, VectorMatching,
+    AggregateOp, BinaryOp, CompareOp, LabelFilter, LabelGrouping, MatchCardinality, MatchOp, MetricExpr, PipelineStage,
+    RangeExpr, RangeOp, UnwrapClause, UnwrapConversion, VectorMatching,
 };
 
 use super::data::SECOND;
@@ -50,14 +50,14 @@ fn names(names: &[&str]) -> Vec<String> {
     names
 }
 
-fn grouping(rng: &mut SimRng) -> Grouping {
+fn grouping(rng: &mut SimRng) -> LabelGrouping {
     match rng.below(6) {
-        0 => Grouping::By(Vec::new()),
-        1 => Grouping::By(names(&["app"])),
-        2 => Grouping::By(names(&["method", "app"])),
-        3 => Grouping::By(names(&["status"])),
-        4 => Grouping::Without(names(&["msg", "user", "n", "took", "size", "ip", "path", "request_path"])),
-        _ => Grouping::Without(names(&["format", "level"])),
+        0 => LabelGrouping::By(Vec::new()),
+        1 => LabelGrouping::By(names(&["app"])),
+        2 => LabelGrouping::By(names(&["method", "app"])),
+        3 => LabelGrouping::By(names(&["status"])),
+        4 => LabelGrouping::Without(names(&["msg", "user", "n", "took", "size", "ip", "path", "request_path"])),
+        _ => LabelGrouping::Without(names(&["format", "level"])),
     }
 }
 
@@ -72,19 +72,19 @@ fn timed(rng: &mut SimRng, op: RangeOp, logs: millpond::query::ast::LogExpr) -> 
     RangeExpr { offset, ..RangeExpr::new(op, logs, window) }
 }
 
-fn without_errors(rng: &mut SimRng) -> Stage {
+fn without_errors(rng: &mut SimRng) -> PipelineStage {
     if rng.one_in(5) {
         let name = |name: &str| millpond::query::ast::LabelSelection::Name(name.to_owned());
-        return Stage::Drop(vec![name("__error__"), name("__error_details__")]);
+        return PipelineStage::Drop(vec![name("__error__"), name("__error_details__")]);
     }
-    Stage::Labels(LabelFilter::Text(matcher("__error__", MatchOp::Equal, "")))
+    PipelineStage::Labels(LabelFilter::Text(matcher("__error__", MatchOp::Equal, "")))
 }
 
 fn counted(rng: &mut SimRng, kind: LineKind) -> RangeExpr {
     let op = *rng.pick(&COUNTED);
     let mut logs = stages::parsed(rng, kind);
     if rng.one_in(3) {
-        logs.stages.retain(|stage| matches!(stage, Stage::Filter(_)));
+        logs.stages.retain(|stage| matches!(stage, PipelineStage::Filter(_)));
     }
     if op == RangeOp::AbsentOverTime && rng.one_in(2) {
         logs.matchers = vec![matcher("format", MatchOp::Equal, "none"), matcher("app", MatchOp::Equal, "api")];
@@ -109,7 +109,7 @@ fn unwrapped(rng: &mut SimRng, kind: LineKind) -> RangeExpr {
     // Without `keep`, high-cardinality labels would put each record in its own series.
     if rng.one_in(2) {
         let name = |name: &str| millpond::query::ast::LabelSelection::Name(name.to_owned());
-        logs.stages.push(Stage::Keep([label, "app", "method"].map(name).to_vec()));
+        logs.stages.push(PipelineStage::Keep([label, "app", "method"].map(name).to_vec()));
     }
     let mut filters = Vec::new();
     if !rng.one_in(12) {
@@ -119,7 +119,7 @@ fn unwrapped(rng: &mut SimRng, kind: LineKind) -> RangeExpr {
         filters.push(filter(rng, 1));
     }
     let mut range = timed(rng, UNWRAPPED[at], logs);
-    range.unwrap = Some(Unwrap { label: label.to_owned(), convert, filters });
+    range.unwrap = Some(UnwrapClause { label: label.to_owned(), convert, filters });
     range.grouping = (at >= GROUPED && rng.one_in(2)).then(|| grouping(rng));
     if UNWRAPPED[at] == RangeOp::QuantileOverTime {
         range.parameter = Some(*rng.pick(&[0.0, 0.25, 0.5, 0.9, 0.99, 1.0]));
@@ -161,7 +161,7 @@ fn exact_range(rng: &mut SimRng) -> MetricExpr {
     }
 }
 
-fn aggregate(op: AggregateOp, grouping: Grouping, inner: MetricExpr) -> MetricExpr {
+fn aggregate(op: AggregateOp, grouping: LabelGrouping, inner: MetricExpr) -> MetricExpr {
     MetricExpr::Aggregate { op, parameter: None, grouping, inner: Box::new(inner) }
 }
 
@@ -194,9 +194,9 @@ fn ranked(rng: &mut SimRng, instant: bool) -> (MetricExpr, bool) {
     let inner = if rng.one_in(3) { aggregate(AggregateOp::Sum, grouping(rng), inner) } else { inner };
     let parameter = op.takes_parameter().then(|| rng.between(1, 4) as u32);
     let sorts = matches!(op, AggregateOp::Sort | AggregateOp::SortDesc | AggregateOp::ApproxTopk);
-    let grouping = if sorts || rng.one_in(2) { Grouping::By(Vec::new()) } else { grouping(rng) };
+    let grouping = if sorts || rng.one_in(2) { LabelGrouping::By(Vec::new()) } else { grouping(rng) };
     let expr = MetricExpr::Aggregate { op, parameter, grouping, inner: Box::new(inner) };
-    let above = if rng.one_in(5) { aggregate(AggregateOp::Max, Grouping::By(Vec::new()), expr) } else { expr };
+    let above = if rng.one_in(5) { aggregate(AggregateOp::Max, LabelGrouping::By(Vec::new()), expr) } else { expr };
     (above, instant)
 }
 
@@ -205,7 +205,7 @@ fn binary(rng: &mut SimRng, op: BinaryOp, left: MetricExpr, right: MetricExpr) -
         op,
         bool_modifier: matches!(op, BinaryOp::Compare(_)) && rng.one_in(3),
         matching: VectorMatching::Ignoring(Vec::new()),
-        cardinality: Cardinality::OneToOne,
+        cardinality: MatchCardinality::OneToOne,
         left: Box::new(left),
         right: Box::new(right),
     }
@@ -237,7 +237,7 @@ fn vector_binary(rng: &mut SimRng) -> MetricExpr {
             }
         };
         let op = *rng.pick(&[AggregateOp::Sum, AggregateOp::Max, AggregateOp::Count]);
-        aggregate(op, Grouping::By(names(by)), inner)
+        aggregate(op, LabelGrouping::By(names(by)), inner)
     };
     if rng.one_in(8) {
         let (left, vector) = (side(rng, &[]), MetricExpr::Vector(3.0));
@@ -274,7 +274,7 @@ fn vector_binary(rng: &mut SimRng) -> MetricExpr {
     };
     if many {
         let taken = if takes { names(&["format"]) } else { Vec::new() };
-        *cardinality = if left_many { Cardinality::ManyToOne(taken) } else { Cardinality::OneToMany(taken) };
+        *cardinality = if left_many { MatchCardinality::ManyToOne(taken) } else { MatchCardinality::OneToMany(taken) };
     }
     expr
 }

@@ -1,8 +1,8 @@
 //! Generates stream selectors and log pipelines.
 
 use millpond::query::ast::{
-    CompareOp, Extraction, FilterOp, FilterOperand, LabelFilter, LabelFormat, LabelSelection, LabelSource, LineFilter,
-    LogExpr, MatchOp, Matcher, Stage,
+    CompareOp, FilterOp, FilterOperand, LabelExtraction, LabelFilter, LabelFormat, LabelSelection, LabelSource,
+    LineFilter, LogExpr, MatchOp, Matcher, PipelineStage,
 };
 
 use super::constructs;
@@ -69,13 +69,13 @@ pub(super) fn logs(rng: &mut SimRng, kind: LineKind) -> LogExpr {
 }
 
 /// Removes negative line filters that would be parsed as a matcher on the last label of a preceding `drop` or `keep`.
-fn remove_ambiguous_filters(mut stages: Vec<Stage>) -> Vec<Stage> {
+fn remove_ambiguous_filters(mut stages: Vec<PipelineStage>) -> Vec<PipelineStage> {
     let mut open = false;
     stages.retain(|stage| {
-        let negative = matches!(stage, Stage::Filter(filter) if [FilterOp::NotContains, FilterOp::NotMatches].contains(&filter.op));
+        let negative = matches!(stage, PipelineStage::Filter(filter) if [FilterOp::NotContains, FilterOp::NotMatches].contains(&filter.op));
         let stays = !(open && negative);
         if stays {
-            open = matches!(stage, Stage::Drop(choices) | Stage::Keep(choices) if matches!(choices.last(), Some(LabelSelection::Name(_))));
+            open = matches!(stage, PipelineStage::Drop(choices) | PipelineStage::Keep(choices) if matches!(choices.last(), Some(LabelSelection::Name(_))));
         }
         stays
     });
@@ -87,7 +87,7 @@ pub(super) fn parsed(rng: &mut SimRng, kind: LineKind) -> LogExpr {
     let mut stages = leading_filters(rng);
     stages.extend(parser(rng, kind));
     if rng.one_in(3) {
-        stages.push(Stage::Labels(filter(rng, 1)));
+        stages.push(PipelineStage::Labels(filter(rng, 1)));
     }
     if rng.one_in(6) {
         stages.push(random_stage(rng, kind));
@@ -114,11 +114,11 @@ fn selector(rng: &mut SimRng, kind: LineKind) -> Vec<Matcher> {
     matchers
 }
 
-fn leading_filters(rng: &mut SimRng) -> Vec<Stage> {
+fn leading_filters(rng: &mut SimRng) -> Vec<PipelineStage> {
     let count = *rng.pick(&[0, 0, 0, 1, 1, 1, 2]);
-    let mut stages: Vec<Stage> = (0..count).map(|_| Stage::Filter(line_filter(rng))).collect();
+    let mut stages: Vec<PipelineStage> = (0..count).map(|_| PipelineStage::Filter(line_filter(rng))).collect();
     if rng.one_in(8) {
-        stages.push(Stage::Labels(stored(rng)));
+        stages.push(PipelineStage::Labels(stored(rng)));
     }
     stages
 }
@@ -231,11 +231,11 @@ fn line_filter(rng: &mut SimRng) -> LineFilter {
     LineFilter { op, alternatives }
 }
 
-fn extraction(label: &str, expression: &str) -> Extraction {
-    Extraction { label: label.to_owned(), expression: expression.to_owned() }
+fn extraction(label: &str, expression: &str) -> LabelExtraction {
+    LabelExtraction { label: label.to_owned(), expression: expression.to_owned() }
 }
 
-fn fields(rng: &mut SimRng, from: &[(&str, &str)]) -> Vec<Extraction> {
+fn fields(rng: &mut SimRng, from: &[(&str, &str)]) -> Vec<LabelExtraction> {
     let mut all: Vec<&(&str, &str)> = from.iter().collect();
     all = rng.shuffled(all);
     let count = rng.between(1, 4) as usize;
@@ -243,7 +243,7 @@ fn fields(rng: &mut SimRng, from: &[(&str, &str)]) -> Vec<Extraction> {
 }
 
 /// Generates the parser stages for a line format, or occasionally for a random one.
-fn parser(rng: &mut SimRng, kind: LineKind) -> Vec<Stage> {
+fn parser(rng: &mut SimRng, kind: LineKind) -> Vec<PipelineStage> {
     let kind = if rng.one_in(12) { LineKind::random(rng) } else { kind };
     let expressions = [
         ("path", "request.path"),
@@ -272,37 +272,39 @@ fn parser(rng: &mut SimRng, kind: LineKind) -> Vec<Stage> {
         ("text", "msg"),
     ];
     match kind {
-        LineKind::Json if rng.one_in(4) => vec![Stage::Json(fields(rng, &expressions))],
-        LineKind::Json => vec![Stage::Json(Vec::new())],
+        LineKind::Json if rng.one_in(4) => vec![PipelineStage::Json(fields(rng, &expressions))],
+        LineKind::Json => vec![PipelineStage::Json(Vec::new())],
         LineKind::Logfmt => {
             let fields = if rng.one_in(4) { fields(rng, &keys) } else { Vec::new() };
-            vec![Stage::Logfmt { strict: rng.one_in(4), keep_empty: rng.one_in(4), fields }]
+            vec![PipelineStage::Logfmt { strict: rng.one_in(4), keep_empty: rng.one_in(4), fields }]
         }
         LineKind::Plain => vec![match rng.below(8) {
-            0 => Stage::Pattern("<ip> - <user> \"<method> <path> <_>\" <status> <took> n=<n> <msg>".to_owned()),
-            1 => Stage::Pattern("<ip> - <_> \"<method> <path> HTTP".to_owned()),
-            2 => Stage::Pattern("<_> n=<n> <_>".to_owned()),
-            3 => Stage::Pattern("10.0.0.1 - <level> <rest>".to_owned()),
-            4 => Stage::Regexp(r#""(?P<method>\w+) (?P<path>\S+)"#.to_owned()),
-            5 => Stage::Regexp(r"(?P<took>\d[\w.]*s) n=(?P<n>\S+)".to_owned()),
-            6 => Stage::Regexp(r"^(?P<ip>[\d.:a-f]+) - (?P<level>\w+)?".to_owned()),
-            _ => Stage::Regexp(r"(?P<method>GET|PUT)|(?P<status>\b\d{3}\b)".to_owned()),
+            0 => PipelineStage::Pattern("<ip> - <user> \"<method> <path> <_>\" <status> <took> n=<n> <msg>".to_owned()),
+            1 => PipelineStage::Pattern("<ip> - <_> \"<method> <path> HTTP".to_owned()),
+            2 => PipelineStage::Pattern("<_> n=<n> <_>".to_owned()),
+            3 => PipelineStage::Pattern("10.0.0.1 - <level> <rest>".to_owned()),
+            4 => PipelineStage::Regexp(r#""(?P<method>\w+) (?P<path>\S+)"#.to_owned()),
+            5 => PipelineStage::Regexp(r"(?P<took>\d[\w.]*s) n=(?P<n>\S+)".to_owned()),
+            6 => PipelineStage::Regexp(r"^(?P<ip>[\d.:a-f]+) - (?P<level>\w+)?".to_owned()),
+            _ => PipelineStage::Regexp(r"(?P<method>GET|PUT)|(?P<status>\b\d{3}\b)".to_owned()),
         }],
-        LineKind::Packed if rng.one_in(3) => vec![Stage::Unpack],
-        LineKind::Packed => vec![Stage::Unpack, Stage::Logfmt { strict: false, keep_empty: false, fields: Vec::new() }],
+        LineKind::Packed if rng.one_in(3) => vec![PipelineStage::Unpack],
+        LineKind::Packed => {
+            vec![PipelineStage::Unpack, PipelineStage::Logfmt { strict: false, keep_empty: false, fields: Vec::new() }]
+        }
     }
 }
 
 /// Generates a stage that is valid at any position.
-fn random_stage(rng: &mut SimRng, kind: LineKind) -> Stage {
+fn random_stage(rng: &mut SimRng, kind: LineKind) -> PipelineStage {
     match rng.below(19) {
-        0..=4 => Stage::Labels(filter(rng, 2)),
-        5..=7 => Stage::LineFormat(constructs::template(rng)),
-        8..=11 => Stage::LabelFormat(formats(rng)),
-        12 => Stage::Drop(choices(rng)),
-        13 | 14 => Stage::Keep(choices(rng)),
-        15 => Stage::Decolorize,
-        16 => Stage::Filter(line_filter(rng)),
+        0..=4 => PipelineStage::Labels(filter(rng, 2)),
+        5..=7 => PipelineStage::LineFormat(constructs::template(rng)),
+        8..=11 => PipelineStage::LabelFormat(formats(rng)),
+        12 => PipelineStage::Drop(choices(rng)),
+        13 | 14 => PipelineStage::Keep(choices(rng)),
+        15 => PipelineStage::Decolorize,
+        16 => PipelineStage::Filter(line_filter(rng)),
         _ => parser(rng, kind).swap_remove(0),
     }
 }

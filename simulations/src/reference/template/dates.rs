@@ -1,6 +1,6 @@
 //! Formats and parses UTC times like Go, where a layout is written as the reference time 2006-01-02 15:04:05.
 
-use super::Value;
+use super::GoTemplateValue;
 use crate::reference::texts::regex;
 
 const DAY: i64 = 86_400;
@@ -134,17 +134,27 @@ fn parse(layout: &str, text: &str) -> Option<i64> {
     (is_valid && second < 60 && rest.is_empty()).then_some(seconds * 1_000_000_000 + fraction)
 }
 
-pub(super) fn call(name: &str, arguments: &[Value]) -> Option<Value> {
+pub(super) fn call(name: &str, arguments: &[GoTemplateValue]) -> Option<GoTemplateValue> {
     Some(match (name, arguments) {
-        ("date", [Value::Text(layout), Value::Time(time)]) => Value::Text(format(layout, *time)),
-        ("toDate", [Value::Text(layout), Value::Text(text)]) => Value::Time(parse(layout, text)?),
-        ("toDateInZone", [Value::Text(layout), Value::Text(zone), Value::Text(text)]) if zone == "UTC" => {
-            Value::Time(parse(layout, text)?)
+        ("date", [GoTemplateValue::Text(layout), GoTemplateValue::Time(time)]) => {
+            GoTemplateValue::Text(format(layout, *time))
         }
-        ("unixEpoch", [Value::Time(time)]) => Value::Text(time.div_euclid(1_000_000_000).to_string()),
-        ("unixEpochMillis", [Value::Time(time)]) => Value::Text(time.div_euclid(1_000_000).to_string()),
-        ("unixEpochNanos", [Value::Time(time)]) => Value::Text(time.to_string()),
-        ("unixToTime", [Value::Text(epoch)]) => {
+        ("toDate", [GoTemplateValue::Text(layout), GoTemplateValue::Text(text)]) => {
+            GoTemplateValue::Time(parse(layout, text)?)
+        }
+        ("toDateInZone", [GoTemplateValue::Text(layout), GoTemplateValue::Text(zone), GoTemplateValue::Text(text)])
+            if zone == "UTC" =>
+        {
+            GoTemplateValue::Time(parse(layout, text)?)
+        }
+        ("unixEpoch", [GoTemplateValue::Time(time)]) => {
+            GoTemplateValue::Text(time.div_euclid(1_000_000_000).to_string())
+        }
+        ("unixEpochMillis", [GoTemplateValue::Time(time)]) => {
+            GoTemplateValue::Text(time.div_euclid(1_000_000).to_string())
+        }
+        ("unixEpochNanos", [GoTemplateValue::Time(time)]) => GoTemplateValue::Text(time.to_string()),
+        ("unixToTime", [GoTemplateValue::Text(epoch)]) => {
             // The number of digits determines the unit: days, seconds, milliseconds, microseconds or nanoseconds.
             let unit = match epoch.len() {
                 5 => DAY * 1_000_000_000,
@@ -154,7 +164,7 @@ pub(super) fn call(name: &str, arguments: &[Value]) -> Option<Value> {
                 19 => 1,
                 _ => return None,
             };
-            Value::Time(epoch.parse::<i64>().ok()? * unit)
+            GoTemplateValue::Time(epoch.parse::<i64>().ok()? * unit)
         }
         _ => return None,
     })

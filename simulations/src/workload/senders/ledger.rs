@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use millpond::id::{Offset, ShardId};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::wire::{Message, SentTimestamp};
+use super::wire::{SenderLogMessage, SentTimestamp};
 use crate::environment::EPOCH;
 use crate::history::EXTERNAL_ID_BIT;
 
@@ -19,8 +19,8 @@ const NUMBER_SHIFT: u32 = 36;
 const SHARD_SHIFT: u32 = 28;
 
 #[derive(Debug)]
-struct Entry {
-    message: Message,
+struct MessageSendCounts {
+    message: SenderLogMessage,
     sender: &'static str,
     /// Number of times the message was sent, excluding retries.
     sent: u64,
@@ -41,30 +41,30 @@ pub(in crate::workload) struct ReturnedRecord<'a> {
 /// Send and acknowledgement counts for all messages of a run, by message number.
 #[derive(Debug, Default)]
 pub(in crate::workload) struct SenderLedger {
-    entries: Vec<Entry>,
+    entries: Vec<MessageSendCounts>,
 }
 
 impl SenderLedger {
     /// Creates a message that has not been sent yet.
-    pub(super) fn message(&mut self, sender: &'static str, time: SentTimestamp, service: String) -> Message {
+    pub(super) fn message(&mut self, sender: &'static str, time: SentTimestamp, service: String) -> SenderLogMessage {
         let number = self.entries.len() as u64;
         let line = format!("message {number} of {sender} {:016x}", xxh3_64(&number.to_le_bytes()));
-        let message = Message { number, time, service, line };
-        self.entries.push(Entry { message: message.clone(), sender, sent: 0, acknowledged: 0 });
+        let message = SenderLogMessage { number, time, service, line };
+        self.entries.push(MessageSendCounts { message: message.clone(), sender, sent: 0, acknowledged: 0 });
         message
     }
 
     /// Records a send, which allows each message to be stored once more.
-    pub(super) fn sent(&mut self, messages: &[Message]) {
+    pub(super) fn sent(&mut self, messages: &[SenderLogMessage]) {
         messages.iter().for_each(|message| self.entry(message).sent += 1);
     }
 
     /// Records an acknowledgement, which requires each message to be stored once more.
-    pub(super) fn acknowledged(&mut self, messages: &[Message]) {
+    pub(super) fn acknowledged(&mut self, messages: &[SenderLogMessage]) {
         messages.iter().for_each(|message| self.entry(message).acknowledged += 1);
     }
 
-    fn entry(&mut self, message: &Message) -> &mut Entry {
+    fn entry(&mut self, message: &SenderLogMessage) -> &mut MessageSendCounts {
         &mut self.entries[usize::try_from(message.number).expect("a message number is a valid index")]
     }
 
@@ -75,7 +75,7 @@ impl SenderLedger {
     pub(in crate::workload) fn identify(&self, shown: ReturnedRecord<'_>) -> Result<u64, String> {
         let ReturnedRecord { shard, offset, timestamp, line, has_original } = shown;
         let entry = line.split(' ').nth(1).and_then(|number| self.entries.get(number.parse::<usize>().ok()?));
-        let Some(Entry { message, .. }) = entry.filter(|entry| entry.message.line == line) else {
+        let Some(MessageSendCounts { message, .. }) = entry.filter(|entry| entry.message.line == line) else {
             return Err(format!("damage: a node returned a line that was never sent: {line:?}"));
         };
         let is_kept = |sent: i64| timestamp == sent && !has_original;
@@ -104,8 +104,13 @@ impl SenderLedger {
         let counted = || self.entries.iter().map(|entry| (entry, copies.get(&entry.message.number).map_or(0, |n| *n)));
         let lost = counted().find(|(entry, found)| *found < entry.acknowledged).map(|found| ("lost", found));
         let doubled = counted().find(|(entry, found)| *found > entry.sent).map(|found| ("duplicated", found));
-        let describe = |(what, (entry, found)): (&str, (&Entry, u64))| {
-            let Entry { message: Message { number, time, service, .. }, sender, sent, acknowledged } = entry;
+        let describe = |(what, (entry, found)): (&str, (&MessageSendCounts, u64))| {
+            let MessageSendCounts {
+                message: SenderLogMessage { number, time, service, .. },
+                sender,
+                sent,
+                acknowledged,
+            } = entry;
             format!(
                 "streams: message {number} of {sender} is {what}: sent {sent}, acknowledged {acknowledged}, stored {found} \
                  (stream {service}, time {time:?})"
@@ -119,7 +124,7 @@ impl SenderLedger {
 mod tests {
     use super::*;
 
-    fn shown(message: &Message, offset: u64, timestamp: i64, has_original: bool) -> ReturnedRecord<'_> {
+    fn shown(message: &SenderLogMessage, offset: u64, timestamp: i64, has_original: bool) -> ReturnedRecord<'_> {
         ReturnedRecord { shard: ShardId(3), offset: Offset(offset), timestamp, line: &message.line, has_original }
     }
 
@@ -157,7 +162,7 @@ mod tests {
             let identified = ledger.identify(shown(message, 0, timestamp, has_original));
             assert_eq!(identified.is_ok(), is_right, "{message:?} at {timestamp}: {identified:?}");
         }
-        let changed = Message { line: format!("{} ", usable.line), ..usable };
+        let changed = SenderLogMessage { line: format!("{} ", usable.line), ..usable };
         assert!(ledger.identify(shown(&changed, 0, EPOCH, false)).unwrap_err().starts_with("damage"));
     }
 }

@@ -1,7 +1,7 @@
 //! Encodes syslog, GELF, Fluent and journald messages. The shared test encoder `WireProtocol` is not used, because these senders choose
 //! their own chunk ids and cursors, and may send unparsable timestamps.
 
-use millpond::protocol::Framing;
+use millpond::protocol::MessageFraming;
 
 const SECOND: i64 = 1_000_000_000;
 /// The text sent as an unparsable timestamp.
@@ -28,7 +28,7 @@ impl SentTimestamp {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Message {
+pub(super) struct SenderLogMessage {
     /// Identifies the message when counting how often it was sent and stored. Equal messages have the same number.
     pub(super) number: u64,
     pub(super) time: SentTimestamp,
@@ -38,15 +38,15 @@ pub(super) struct Message {
 }
 
 /// Encodes a batch. If `id` is set, Fluent requests an acknowledgement for that chunk id, and journald derives its cursors from it.
-pub(super) fn encode(framing: Framing, messages: &[Message], id: Option<u64>) -> Vec<u8> {
+pub(super) fn encode(framing: MessageFraming, messages: &[SenderLogMessage], id: Option<u64>) -> Vec<u8> {
     let each = messages.iter();
     match framing {
-        Framing::Syslog => each.flat_map(syslog).collect(),
-        Framing::Gelf | Framing::JsonLines => each.flat_map(gelf).collect(),
-        Framing::Journal => {
+        MessageFraming::Syslog => each.flat_map(syslog).collect(),
+        MessageFraming::Gelf | MessageFraming::JsonLines => each.flat_map(gelf).collect(),
+        MessageFraming::Journal => {
             each.enumerate().flat_map(|(at, message)| journal(message, id.map(|id| (id, at)))).collect()
         }
-        Framing::Forward => forward(messages, id),
+        MessageFraming::Forward => forward(messages, id),
     }
 }
 
@@ -55,21 +55,21 @@ pub(super) fn ack(id: u64) -> Vec<u8> {
     [vec![0x81], text("ack"), text(&chunk(id))].concat()
 }
 
-fn syslog(Message { time, service, line, .. }: &Message) -> Vec<u8> {
+fn syslog(SenderLogMessage { time, service, line, .. }: &SenderLogMessage) -> Vec<u8> {
     let time =
         time.text(|nanos| jiff::Timestamp::from_nanosecond(nanos.into()).expect("every i64 is in range").to_string());
     let message = format!("<14>1 {} - {service} - - - {line}", time.as_deref().unwrap_or(UNREADABLE));
     format!("{} {message}", message.len()).into()
 }
 
-fn gelf(Message { time, service, line, .. }: &Message) -> Vec<u8> {
+fn gelf(SenderLogMessage { time, service, line, .. }: &SenderLogMessage) -> Vec<u8> {
     let time = time.text(|nanos| format!("{}.{:09}", nanos / SECOND, nanos % SECOND));
     let time = time.unwrap_or_else(|| format!("\"{UNREADABLE}\""));
     let members = format!(r#""version":"1.1","timestamp":{time},"_service_name":"{service}","short_message":"{line}""#);
     format!("{{{members}}}\0").into()
 }
 
-fn journal(Message { time, service, line, .. }: &Message, cursor: Option<(u64, usize)>) -> Vec<u8> {
+fn journal(SenderLogMessage { time, service, line, .. }: &SenderLogMessage, cursor: Option<(u64, usize)>) -> Vec<u8> {
     let cursor = cursor.map(|(id, at)| format!("__CURSOR=s={id:x};i={at:x}\n")).unwrap_or_default();
     let time = time.text(|nanos| (nanos / 1_000).to_string());
     let time = time.as_deref().unwrap_or(UNREADABLE);
@@ -77,10 +77,10 @@ fn journal(Message { time, service, line, .. }: &Message, cursor: Option<(u64, u
 }
 
 /// Encodes a message in Forward mode: `[tag, [[time, record], ..], options]`.
-fn forward(messages: &[Message], id: Option<u64>) -> Vec<u8> {
+fn forward(messages: &[SenderLogMessage], id: Option<u64>) -> Vec<u8> {
     let count = u16::try_from(messages.len()).expect("a few messages");
     let mut bytes = [&[0x93][..], &text("senders"), &[0xdc], &count.to_be_bytes()].concat();
-    for Message { time, service, line, .. } in messages {
+    for SenderLogMessage { time, service, line, .. } in messages {
         let time = match time {
             SentTimestamp::Usable(nanos) | SentTimestamp::FarAhead(nanos) => {
                 [&[0xd7, 0][..], &(((nanos / SECOND) << 32) | (nanos % SECOND)).to_be_bytes()].concat()

@@ -1,12 +1,12 @@
 //! Finds the log level in fields or labels. A level name takes precedence over a number, whose meaning depends on the logger.
 
-use millpond_base::record::Text;
+use millpond_base::record::SharedText;
 
-use super::{Level, of_line};
+use super::{LogSeverity, of_line};
 
 /// The convention for interpreting a numeric log level, as implied by the name of its field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum LevelScale {
+enum NumericLevelScale {
     /// The level numbers of syslog, pino, bunyan and Monolog, or those of Windows in a Windows event.
     Common,
     /// The level numbers of Python's `logging`, where 50 is critical.
@@ -17,7 +17,7 @@ enum LevelScale {
     Priority,
 }
 
-fn scale(name: &[u8]) -> Option<LevelScale> {
+fn scale(name: &[u8]) -> Option<NumericLevelScale> {
     // Most field names can be ruled out as level fields by their first letter.
     if !matches!(name.first()?.to_ascii_lowercase(), b'l' | b's' | b'p' | b'@') {
         return None;
@@ -28,10 +28,10 @@ fn scale(name: &[u8]) -> Option<LevelScale> {
     lower.make_ascii_lowercase();
     Some(match &*lower {
         b"@l" | b"level" | b"lvl" | b"log_level" | b"log.level" | b"loglevel" | b"levelname" | b"level_name"
-        | b"leveldisplayname" | b"severity" | b"severity_text" | b"severitytext" => LevelScale::Common,
-        b"severity_number" | b"severitynumber" => LevelScale::OpenTelemetry,
-        b"levelno" => LevelScale::Python,
-        b"priority" => LevelScale::Priority,
+        | b"leveldisplayname" | b"severity" | b"severity_text" | b"severitytext" => NumericLevelScale::Common,
+        b"severity_number" | b"severitynumber" => NumericLevelScale::OpenTelemetry,
+        b"levelno" => NumericLevelScale::Python,
+        b"priority" => NumericLevelScale::Priority,
         _ => return None,
     })
 }
@@ -43,40 +43,63 @@ fn uncolored(value: &[u8]) -> &[u8] {
     rest.split(|byte| *byte == 0x1b).next().unwrap_or(rest)
 }
 
-fn of_windows_number(number: u16) -> Option<Level> {
+fn of_windows_number(number: u16) -> Option<LogSeverity> {
     // Windows Event Viewer shows level 0, which most security events have, as Information.
-    [Level::Info, Level::Critical, Level::Error, Level::Warn, Level::Info, Level::Trace]
-        .get(usize::from(number))
-        .copied()
+    [
+        LogSeverity::Info,
+        LogSeverity::Critical,
+        LogSeverity::Error,
+        LogSeverity::Warn,
+        LogSeverity::Info,
+        LogSeverity::Trace,
+    ]
+    .get(usize::from(number))
+    .copied()
 }
 
-fn search<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone, line: &[u8]) -> Option<Level> {
+fn search<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone, line: &[u8]) -> Option<LogSeverity> {
     let has = |wanted: &[&str]| {
         fields.clone().any(|(name, _)| wanted.iter().any(|wanted| name.eq_ignore_ascii_case(wanted.as_bytes())))
     };
     let of_number = |name: &[u8], scale, number: u16| match scale {
-        LevelScale::Common | LevelScale::Priority if number > 7 => {
-            Level::of_number(number).filter(|_| scale == LevelScale::Common)
+        NumericLevelScale::Common | NumericLevelScale::Priority if number > 7 => {
+            LogSeverity::of_number(number).filter(|_| scale == NumericLevelScale::Common)
         }
-        LevelScale::Common if name == b"Level" && has(&["EventID", "ProviderName", "Channel", "LogName"]) => {
+        NumericLevelScale::Common if name == b"Level" && has(&["EventID", "ProviderName", "Channel", "LogName"]) => {
             of_windows_number(number)
         }
-        LevelScale::Priority if name != b"PRIORITY" && !has(&["syslog_identifier", "syslog_facility", "facility"]) => {
+        NumericLevelScale::Priority
+            if name != b"PRIORITY" && !has(&["syslog_identifier", "syslog_facility", "facility"]) =>
+        {
             None
         }
         // Docker's log drivers use 3 for all of stderr and 6 for all of stdout.
-        LevelScale::Common | LevelScale::Priority if has(&["container_id"]) && matches!(number, 3 | 6) => {
-            Some(of_line(line)).filter(|level| *level != Level::Unknown).or(Level::of_number(number))
+        NumericLevelScale::Common | NumericLevelScale::Priority
+            if has(&["container_id"]) && matches!(number, 3 | 6) =>
+        {
+            Some(of_line(line)).filter(|level| *level != LogSeverity::Unknown).or(LogSeverity::of_number(number))
         }
-        LevelScale::Common => Level::of_number(number),
-        LevelScale::Priority => Some(Level::of_priority(number.try_into().ok()?, &[], line)),
-        LevelScale::Python => {
-            let levels =
-                [(10, Level::Debug), (20, Level::Info), (30, Level::Warn), (40, Level::Error), (50, Level::Critical)];
+        NumericLevelScale::Common => LogSeverity::of_number(number),
+        NumericLevelScale::Priority => Some(LogSeverity::of_priority(number.try_into().ok()?, &[], line)),
+        NumericLevelScale::Python => {
+            let levels = [
+                (10, LogSeverity::Debug),
+                (20, LogSeverity::Info),
+                (30, LogSeverity::Warn),
+                (40, LogSeverity::Error),
+                (50, LogSeverity::Critical),
+            ];
             levels.into_iter().find(|(known, _)| *known == number).map(|(_, level)| level)
         }
-        LevelScale::OpenTelemetry => {
-            let levels = [Level::Trace, Level::Debug, Level::Info, Level::Warn, Level::Error, Level::Fatal];
+        NumericLevelScale::OpenTelemetry => {
+            let levels = [
+                LogSeverity::Trace,
+                LogSeverity::Debug,
+                LogSeverity::Info,
+                LogSeverity::Warn,
+                LogSeverity::Error,
+                LogSeverity::Fatal,
+            ];
             levels.get(usize::from(number.checked_sub(1)?) / 4).copied()
         }
     };
@@ -84,7 +107,7 @@ fn search<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone, line: 
     for (name, value) in fields.clone() {
         let Some(scale) = scale(name) else { continue };
         let value = uncolored(value).trim_ascii();
-        if let Some(level) = Level::of_word(value) {
+        if let Some(level) = LogSeverity::of_word(value) {
             return Some(level);
         }
         numbered = numbered.or_else(|| of_number(name, scale, std::str::from_utf8(value).ok()?.parse().ok()?));
@@ -93,15 +116,15 @@ fn search<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone, line: 
 }
 
 /// Returns the log level stated in these fields or labels, if any.
-pub(crate) fn of_fields<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone) -> Option<Level> {
+pub(crate) fn of_fields<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone) -> Option<LogSeverity> {
     search(fields, b"")
 }
 
 /// Returns the level given by a record's fields. The line is examined only if the fields hold a logger's default level.
 pub(in crate::normalize) fn level_in_fields<'a>(
-    fields: impl Iterator<Item = &'a (Text, Text)> + Clone,
+    fields: impl Iterator<Item = &'a (SharedText, SharedText)> + Clone,
     line: &[u8],
-) -> Option<Level> {
+) -> Option<LogSeverity> {
     search(fields.map(|(name, value)| (name.as_bytes(), value.as_bytes())), line)
 }
 
@@ -109,28 +132,28 @@ pub(in crate::normalize) fn level_in_fields<'a>(
 mod tests {
     use super::*;
 
-    fn level(fields: &[(&str, &str)], line: &str) -> Option<Level> {
+    fn level(fields: &[(&str, &str)], line: &str) -> Option<LogSeverity> {
         search(fields.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())), line.as_bytes())
     }
 
     #[test]
     fn level_is_read_from_common_field_names() {
         for (fields, want) in [
-            (&[("app", "error"), ("Severity_Text", " WARN ")][..], Some(Level::Warn)),
-            (&[("level", "loud"), ("lvl", "dbg")], Some(Level::Debug)),
+            (&[("app", "error"), ("Severity_Text", " WARN ")][..], Some(LogSeverity::Warn)),
+            (&[("level", "loud"), ("lvl", "dbg")], Some(LogSeverity::Debug)),
             (&[("levels", "warn")], None),
-            (&[("level", "50")], Some(Level::Error)),
-            (&[("level", "3")], Some(Level::Error)),
-            (&[("level", "400")], Some(Level::Error)),
-            (&[("level", "notice")], Some(Level::Info)),
-            (&[("level", "SEVERE")], Some(Level::Error)),
-            (&[("PRIORITY", "6")], Some(Level::Info)),
+            (&[("level", "50")], Some(LogSeverity::Error)),
+            (&[("level", "3")], Some(LogSeverity::Error)),
+            (&[("level", "400")], Some(LogSeverity::Error)),
+            (&[("level", "notice")], Some(LogSeverity::Info)),
+            (&[("level", "SEVERE")], Some(LogSeverity::Error)),
+            (&[("PRIORITY", "6")], Some(LogSeverity::Info)),
             (&[("priority", "1")], None),
-            (&[("levelno", "50")], Some(Level::Critical)),
-            (&[("severity_number", "17")], Some(Level::Error)),
-            (&[("levelname", "WARNING")], Some(Level::Warn)),
-            (&[("log.level", "ERROR")], Some(Level::Error)),
-            (&[("level", "\u{1b}[31merror\u{1b}[39m")], Some(Level::Error)),
+            (&[("levelno", "50")], Some(LogSeverity::Critical)),
+            (&[("severity_number", "17")], Some(LogSeverity::Error)),
+            (&[("levelname", "WARNING")], Some(LogSeverity::Warn)),
+            (&[("log.level", "ERROR")], Some(LogSeverity::Error)),
+            (&[("level", "\u{1b}[31merror\u{1b}[39m")], Some(LogSeverity::Error)),
         ] {
             assert_eq!(level(fields, ""), want, "{fields:?}");
         }
@@ -138,17 +161,19 @@ mod tests {
 
     #[test]
     fn a_windows_event_has_its_own_scale() {
-        for (number, want) in [("0", Level::Info), ("2", Level::Error), ("3", Level::Warn), ("4", Level::Info)] {
+        for (number, want) in
+            [("0", LogSeverity::Info), ("2", LogSeverity::Error), ("3", LogSeverity::Warn), ("4", LogSeverity::Info)]
+        {
             assert_eq!(level(&[("Level", number), ("EventID", "4624")], ""), Some(want), "{number}");
         }
-        assert_eq!(level(&[("Level", "4"), ("LevelDisplayName", "Information")], ""), Some(Level::Info));
+        assert_eq!(level(&[("Level", "4"), ("LevelDisplayName", "Information")], ""), Some(LogSeverity::Info));
     }
 
     #[test]
     fn the_marker_of_a_line_overrides_only_a_default_priority() {
-        assert_eq!(level(&[("PRIORITY", "6")], "ERROR no disk"), Some(Level::Error));
-        assert_eq!(level(&[("PRIORITY", "6")], "error count is zero"), Some(Level::Info));
-        assert_eq!(level(&[("PRIORITY", "3")], "INFO started"), Some(Level::Error));
-        assert_eq!(level(&[("PRIORITY", "3"), ("CONTAINER_ID", "ab")], "INFO started"), Some(Level::Info));
+        assert_eq!(level(&[("PRIORITY", "6")], "ERROR no disk"), Some(LogSeverity::Error));
+        assert_eq!(level(&[("PRIORITY", "6")], "error count is zero"), Some(LogSeverity::Info));
+        assert_eq!(level(&[("PRIORITY", "3")], "INFO started"), Some(LogSeverity::Error));
+        assert_eq!(level(&[("PRIORITY", "3"), ("CONTAINER_ID", "ab")], "INFO started"), Some(LogSeverity::Info));
     }
 }

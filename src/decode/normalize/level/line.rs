@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use aho_corasick::{AhoCorasick, AhoCorasickKind, MatchKind};
 use millpond_base::limits::LEVEL_SCAN_BYTES;
 
-use super::Level;
+use super::LogSeverity;
 
 /// A level word in this many leading bytes of a line can override a syslog priority that is only the sender's default.
 const LEADING_BYTES: usize = 64;
@@ -38,32 +38,32 @@ static AUTOMATON: LazyLock<AhoCorasick> = LazyLock::new(|| {
 });
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum LevelMarker {
-    Certain(Level),
+enum LevelEvidence {
+    Certain(LogSeverity),
     /// A word that probably gives the line's log level. Used only if the line has no unambiguous one.
-    Likely(Level),
+    Likely(LogSeverity),
 }
 
 /// Detects the log level from a line's text, such as `[ERROR]` or `level=warn`. Returns `Unknown` if it states none.
-pub(crate) fn of_line(line: &[u8]) -> Level {
+pub(crate) fn of_line(line: &[u8]) -> LogSeverity {
     match first_marker(&line[..line.len().min(LEVEL_SCAN_BYTES)]) {
-        Some(LevelMarker::Certain(level) | LevelMarker::Likely(level)) => level,
-        None => Level::Unknown,
+        Some(LevelEvidence::Certain(level) | LevelEvidence::Likely(level)) => level,
+        None => LogSeverity::Unknown,
     }
 }
 
 /// Returns the log level if the line states it unambiguously near its start.
-pub(super) fn leading_marker(line: &[u8]) -> Option<Level> {
+pub(super) fn leading_marker(line: &[u8]) -> Option<LogSeverity> {
     // In a JSON line, the level key can be anywhere.
     let bytes = if line.starts_with(b"{") { LEVEL_SCAN_BYTES } else { LEADING_BYTES };
     let end = bytes + line.iter().skip(bytes).take(16).take_while(|byte| byte.is_ascii_alphanumeric()).count();
-    let LevelMarker::Certain(level) = first_marker(&line[..line.len().min(end)])? else { return None };
+    let LevelEvidence::Certain(level) = first_marker(&line[..line.len().min(end)])? else { return None };
     Some(level)
 }
 
-fn first_marker(line: &[u8]) -> Option<LevelMarker> {
+fn first_marker(line: &[u8]) -> Option<LevelEvidence> {
     if let Some(level) = of_prefix(line) {
-        return Some(LevelMarker::Certain(level));
+        return Some(LevelEvidence::Certain(level));
     }
     let mut likely = None;
     for found in AUTOMATON.find_iter(line) {
@@ -71,12 +71,12 @@ fn first_marker(line: &[u8]) -> Option<LevelMarker> {
         let (word, after) = rest.split_at(rest.iter().take_while(|byte| byte.is_ascii_alphabetic()).count());
         let marker = of_key(before, word, after);
         match marker.or_else(|| of_word(without_colors_at_end(before), word, without_colors_at_start(after))) {
-            Some(LevelMarker::Certain(level)) => return Some(LevelMarker::Certain(level)),
-            marker @ Some(LevelMarker::Likely(_)) => likely = likely.or(marker),
+            Some(LevelEvidence::Certain(level)) => return Some(LevelEvidence::Certain(level)),
+            marker @ Some(LevelEvidence::Likely(_)) => likely = likely.or(marker),
             None => {}
         }
     }
-    likely.or_else(|| starts_with_exception(line).then_some(LevelMarker::Likely(Level::Error)))
+    likely.or_else(|| starts_with_exception(line).then_some(LevelEvidence::Likely(LogSeverity::Error)))
 }
 
 /// Matches lines such as `TypeError: ..` and `java.io.IOException: ..`.
@@ -87,18 +87,23 @@ fn starts_with_exception(line: &[u8]) -> bool {
 }
 
 /// Detects markers that only occur at the start of a line: klog's letter, a syslog priority, Redis's symbol, and an uncaught exception.
-fn of_prefix(line: &[u8]) -> Option<Level> {
+fn of_prefix(line: &[u8]) -> Option<LogSeverity> {
     let starts_with = |start: &str| line.starts_with(start.as_bytes());
     match line {
         [character, b'0' | b'1', b'0'..=b'9', b'0'..=b'3', b'0'..=b'9', b' ', _, _, b':', ..] => {
-            let levels = [(b'I', Level::Info), (b'W', Level::Warn), (b'E', Level::Error), (b'F', Level::Fatal)];
+            let levels = [
+                (b'I', LogSeverity::Info),
+                (b'W', LogSeverity::Warn),
+                (b'E', LogSeverity::Error),
+                (b'F', LogSeverity::Fatal),
+            ];
             levels.into_iter().find(|(known, _)| known == character).map(|(_, level)| level)
         }
-        [b'<', ..] => Level::of_number(split_priority(line)?.0.into()),
+        [b'<', ..] => LogSeverity::of_number(split_priority(line)?.0.into()),
         [b'1'..=b'9', ..] => of_redis(line),
         [b'T' | b'E' | b'U', ..] => {
             let starts = ["Traceback (most recent call last)", "Exception in thread \"", "Unhandled exception"];
-            starts.into_iter().any(starts_with).then_some(Level::Error)
+            starts.into_iter().any(starts_with).then_some(LogSeverity::Error)
         }
         _ => None,
     }
@@ -113,19 +118,19 @@ pub(crate) fn split_priority(line: &[u8]) -> Option<(u8, &[u8])> {
 }
 
 /// Parses Redis lines such as `812:M 21 Dec 2026 20:00:00.000 # text`.
-fn of_redis(line: &[u8]) -> Option<Level> {
+fn of_redis(line: &[u8]) -> Option<LogSeverity> {
     let digits = line.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let [b':', b'M' | b'S' | b'C' | b'X', b' ', rest @ ..] = &line[digits..] else { return None };
     match rest.split(|byte| *byte == b' ').nth(4)? {
-        b"." | b"-" => Some(Level::Debug),
-        b"*" => Some(Level::Info),
-        b"#" => Some(Level::Warn),
+        b"." | b"-" => Some(LogSeverity::Debug),
+        b"*" => Some(LogSeverity::Info),
+        b"#" => Some(LogSeverity::Warn),
         _ => None,
     }
 }
 
 /// Parses key-value markers such as `level=warn`, `"severity": "WARN"` and `"logLevel":40`.
-fn of_key(before: &[u8], key: &[u8], after: &[u8]) -> Option<LevelMarker> {
+fn of_key(before: &[u8], key: &[u8], after: &[u8]) -> Option<LevelEvidence> {
     let keys = ["level", "lvl", "severity", "levelname", "severitytext", "leveldisplayname"];
     keys.iter().find(|known| key.eq_ignore_ascii_case(known.as_bytes()))?;
     let before = ["log", "Log", "log_", "log.", "@"]
@@ -143,11 +148,11 @@ fn of_key(before: &[u8], key: &[u8], after: &[u8]) -> Option<LevelMarker> {
     // A number is not a log level in plain text, and uses another scale in a Windows event.
     let is_inner = memchr::memchr_iter(b'{', before).count() > memchr::memchr_iter(b'}', before).count() + 1;
     let is_number_known = is_quoted && key != b"Level" && !is_inner;
-    let number = || Level::of_number(std::str::from_utf8(value).ok()?.parse().ok()?).filter(|_| is_number_known);
-    let level = Level::of_word(value).or_else(number)?;
+    let number = || LogSeverity::of_number(std::str::from_utf8(value).ok()?.parse().ok()?).filter(|_| is_number_known);
+    let level = LogSeverity::of_word(value).or_else(number)?;
     // A `level` key inside a quoted message or nested object has lower priority than a top-level one.
     let is_in_message = is_in_quotes(before.strip_suffix(b"\"").filter(|_| is_quoted).unwrap_or(before));
-    Some(if is_inner || is_in_message { LevelMarker::Likely(level) } else { LevelMarker::Certain(level) })
+    Some(if is_inner || is_in_message { LevelEvidence::Likely(level) } else { LevelEvidence::Certain(level) })
 }
 
 /// Returns true if `text` ends inside a quoted string.
@@ -171,7 +176,7 @@ fn ends_header(before: &[u8]) -> bool {
     is_end || is_time || before.ends_with(b"\t")
 }
 
-fn of_word(before: &[u8], word: &[u8], after: &[u8]) -> Option<LevelMarker> {
+fn of_word(before: &[u8], word: &[u8], after: &[u8]) -> Option<LevelEvidence> {
     let is_attached = |byte: &u8| byte.is_ascii_alphanumeric() || b"_/\\=?&%$@".contains(byte);
     let is_file_name = matches!(after, [b'.', next, ..] if next.is_ascii_alphanumeric());
     // An HTTP method, as in `"TRACE / HTTP/1.1"`.
@@ -180,7 +185,7 @@ fn of_word(before: &[u8], word: &[u8], after: &[u8]) -> Option<LevelMarker> {
         return None;
     }
     // PostgreSQL's `LOG:`.
-    let level = if word == b"LOG" { Level::Info } else { Level::of_word(word)? };
+    let level = if word == b"LOG" { LogSeverity::Info } else { LogSeverity::of_word(word)? };
     let is_enclosed = matches!(
         (before.trim_ascii_end().last(), after.trim_ascii_start().first()),
         (Some(b'[' | b':'), Some(b']')) | (Some(b'<'), Some(b'>')) | (Some(b'|'), Some(b'|'))
@@ -195,18 +200,18 @@ fn of_word(before: &[u8], word: &[u8], after: &[u8]) -> Option<LevelMarker> {
     // A later column, such as a CDN's result type `Error`, is not the log level.
     let is_early = || before.iter().filter(|byte| b"\t,;".contains(byte)).count() <= COLUMNS_BEFORE_MAX;
     if is_column && !before.starts_with(b"{") && (is_upper_case || is_early()) {
-        return Some(LevelMarker::Certain(level));
+        return Some(LevelEvidence::Certain(level));
     }
     if is_enclosed || is_label && is_after_header() || is_upper_case && !follows_prose(before) {
         // In a JSON or logfmt line, a quoted level word may be part of the message, and the real `level` key may still follow.
-        return Some(if is_quoted() { LevelMarker::Likely(level) } else { LevelMarker::Certain(level) });
+        return Some(if is_quoted() { LevelEvidence::Likely(level) } else { LevelEvidence::Certain(level) });
     }
     // Accept lines such as `Error reading the file`. The other level words start too many ordinary sentences.
     let is_usual = ["debug", "info", "warn", "warning", "error", "fatal"]
         .iter()
         .any(|usual| word.eq_ignore_ascii_case(usual.as_bytes()));
     let is_first_word = is_usual && matches!(after, [] | [b' ', ..]) && is_after_header();
-    is_first_word.then_some(LevelMarker::Likely(level))
+    is_first_word.then_some(LevelEvidence::Likely(level))
 }
 
 /// Returns true if `before` reads like a sentence, as in `state changed ERROR` or `no ERROR`. A single other word may be a logger or thread
@@ -254,44 +259,44 @@ mod tests {
     #[test]
     fn level_markers_of_common_log_formats_are_detected() {
         for (line, want) in [
-            ("081109 203615 148 INFO dfs.DataNode$PacketResponder: terminating", Level::Info),
-            ("[Sun Dec 04 04:47:44 2005] [error] mod_jk child workerEnv in error state 6", Level::Error),
-            ("[Mon Dec 21 20:00:00 2026] [core:notice] no error", Level::Info),
-            ("WARNING: 3 errors were ignored", Level::Warn),
-            ("{\"msg\":\"ERROR: of old\",\"level\":\"info\"}", Level::Info),
-            ("{\"level\":50,\"msg\":\"x\"}", Level::Error),
-            ("{\"logLevel\":\"Warning\"}", Level::Warn),
-            ("{\"severity\" : \"CRITICAL\"}", Level::Critical),
-            ("{\"Level\":4,\"LevelDisplayName\":\"Information\"}", Level::Info),
-            ("{\"log\":\"{\\\"level\\\":\\\"warn\\\"}\"}", Level::Warn),
-            ("ts=1 msg=\"[ERROR] x\" level=warn", Level::Warn),
-            ("msg=\"it said level=debug\" level=error", Level::Error),
-            ("{\"user\":{\"level\":3,\"severity\":\"debug\"},\"level\":\"warn\"}", Level::Warn),
-            ("ts=1 lvl=dbug msg=x", Level::Debug),
-            ("err: no disk, err no", Level::Error),
-            ("\u{1b}[2m2026-12-21T20:00:00Z\u{1b}[0m \u{1b}[1;31mERROR\u{1b}[0m x", Level::Error),
-            ("INFO archive written with compression level=3", Level::Info),
-            ("[INF] no error was found", Level::Info),
-            ("I0102 10:00:00.123456       1 sync.go:7] retry after error", Level::Info),
-            ("E0102 10:00:00.123456       1 sync.go:7] sync failed", Level::Error),
-            ("[20:00:00 ERR] payment failed", Level::Error),
-            ("[emerg] 1#1: bind() failed", Level::Fatal),
-            ("SEVERE [main] start failed", Level::Error),
-            ("fail: Shop.Cart[0]", Level::Error),
-            ("panic: assignment to entry in nil map", Level::Fatal),
-            ("fatal error: all goroutines are asleep", Level::Fatal),
-            ("<3>no disk", Level::Error),
-            ("Dec 21 20:00:00 web sshd[900]: error: kex failed", Level::Error),
-            ("[2026-12-21 20:00:00] production.ERROR: no disk", Level::Error),
-            ("2026-12-21T20:00:00Z\twarn\tmain.go:7\tno error", Level::Warn),
-            ("2026-12-21 20:00:00 main ERROR no appender", Level::Error),
-            ("2026-12-21 20:00:00 error no disk", Level::Error),
-            ("\"2026-12-21T20:00:00Z\",\"error\",\"payment failed\"", Level::Error),
-            ("2026-12-21 20:00:00 UTC [77] LOG:  no error", Level::Info),
-            ("[21-Dec-2026 20:00:00 UTC] PHP Warning:  x", Level::Warn),
-            ("java.lang.NullPointerException: x", Level::Error),
-            ("Error reading the file", Level::Error),
-            ("Traceback (most recent call last):", Level::Error),
+            ("081109 203615 148 INFO dfs.DataNode$PacketResponder: terminating", LogSeverity::Info),
+            ("[Sun Dec 04 04:47:44 2005] [error] mod_jk child workerEnv in error state 6", LogSeverity::Error),
+            ("[Mon Dec 21 20:00:00 2026] [core:notice] no error", LogSeverity::Info),
+            ("WARNING: 3 errors were ignored", LogSeverity::Warn),
+            ("{\"msg\":\"ERROR: of old\",\"level\":\"info\"}", LogSeverity::Info),
+            ("{\"level\":50,\"msg\":\"x\"}", LogSeverity::Error),
+            ("{\"logLevel\":\"Warning\"}", LogSeverity::Warn),
+            ("{\"severity\" : \"CRITICAL\"}", LogSeverity::Critical),
+            ("{\"Level\":4,\"LevelDisplayName\":\"Information\"}", LogSeverity::Info),
+            ("{\"log\":\"{\\\"level\\\":\\\"warn\\\"}\"}", LogSeverity::Warn),
+            ("ts=1 msg=\"[ERROR] x\" level=warn", LogSeverity::Warn),
+            ("msg=\"it said level=debug\" level=error", LogSeverity::Error),
+            ("{\"user\":{\"level\":3,\"severity\":\"debug\"},\"level\":\"warn\"}", LogSeverity::Warn),
+            ("ts=1 lvl=dbug msg=x", LogSeverity::Debug),
+            ("err: no disk, err no", LogSeverity::Error),
+            ("\u{1b}[2m2026-12-21T20:00:00Z\u{1b}[0m \u{1b}[1;31mERROR\u{1b}[0m x", LogSeverity::Error),
+            ("INFO archive written with compression level=3", LogSeverity::Info),
+            ("[INF] no error was found", LogSeverity::Info),
+            ("I0102 10:00:00.123456       1 sync.go:7] retry after error", LogSeverity::Info),
+            ("E0102 10:00:00.123456       1 sync.go:7] sync failed", LogSeverity::Error),
+            ("[20:00:00 ERR] payment failed", LogSeverity::Error),
+            ("[emerg] 1#1: bind() failed", LogSeverity::Fatal),
+            ("SEVERE [main] start failed", LogSeverity::Error),
+            ("fail: Shop.Cart[0]", LogSeverity::Error),
+            ("panic: assignment to entry in nil map", LogSeverity::Fatal),
+            ("fatal error: all goroutines are asleep", LogSeverity::Fatal),
+            ("<3>no disk", LogSeverity::Error),
+            ("Dec 21 20:00:00 web sshd[900]: error: kex failed", LogSeverity::Error),
+            ("[2026-12-21 20:00:00] production.ERROR: no disk", LogSeverity::Error),
+            ("2026-12-21T20:00:00Z\twarn\tmain.go:7\tno error", LogSeverity::Warn),
+            ("2026-12-21 20:00:00 main ERROR no appender", LogSeverity::Error),
+            ("2026-12-21 20:00:00 error no disk", LogSeverity::Error),
+            ("\"2026-12-21T20:00:00Z\",\"error\",\"payment failed\"", LogSeverity::Error),
+            ("2026-12-21 20:00:00 UTC [77] LOG:  no error", LogSeverity::Info),
+            ("[21-Dec-2026 20:00:00 UTC] PHP Warning:  x", LogSeverity::Warn),
+            ("java.lang.NullPointerException: x", LogSeverity::Error),
+            ("Error reading the file", LogSeverity::Error),
+            ("Traceback (most recent call last):", LogSeverity::Error),
         ] {
             assert_eq!(of_line(line.as_bytes()), want, "{line}");
         }
@@ -318,7 +323,7 @@ mod tests {
             "{\"error\":null,\"tags\":[\"a\",\"debug\",\"b\"]}",
             "",
         ] {
-            assert_eq!(of_line(line.as_bytes()), Level::Unknown, "{line}");
+            assert_eq!(of_line(line.as_bytes()), LogSeverity::Unknown, "{line}");
         }
     }
 
@@ -326,8 +331,8 @@ mod tests {
     fn only_the_start_of_a_line_is_scanned() {
         let mut line = vec![b' '; LEVEL_SCAN_BYTES];
         line.extend_from_slice(b"ERROR");
-        assert_eq!(of_line(&line), Level::Unknown);
-        assert_eq!(of_line(&line[5..]), Level::Error);
+        assert_eq!(of_line(&line), LogSeverity::Unknown);
+        assert_eq!(of_line(&line[5..]), LogSeverity::Error);
     }
 
     proptest! {

@@ -6,10 +6,10 @@ mod line;
 pub(super) use self::fields::level_in_fields;
 pub(crate) use self::fields::of_fields;
 pub(crate) use self::line::{of_line, split_priority, without_colors_at_start};
-use millpond_base::record::{Record, Text};
+use millpond_base::record::{Record, SharedText};
 
 /// The name of the field that carries the level.
-pub(crate) const DETECTED_LEVEL: Text = Text::from_static("detected_level");
+pub(crate) const DETECTED_LEVEL: SharedText = SharedText::from_static("detected_level");
 
 /// The syslog severity names, indexed by number.
 pub(crate) const SEVERITIES: [&str; 8] =
@@ -17,7 +17,7 @@ pub(crate) const SEVERITIES: [&str; 8] =
 
 /// A record's log level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Level {
+pub(crate) enum LogSeverity {
     Unknown,
     Trace,
     Debug,
@@ -28,10 +28,10 @@ pub(crate) enum Level {
     Fatal,
 }
 
-impl Level {
+impl LogSeverity {
     /// Returns the value for `detected_level`.
-    pub(crate) const fn text(self) -> Text {
-        Text::from_static(match self {
+    pub(crate) const fn text(self) -> SharedText {
+        SharedText::from_static(match self {
             Self::Trace => "trace",
             Self::Debug => "debug",
             Self::Info => "info",
@@ -77,7 +77,7 @@ impl Level {
 
     /// Returns the level of a line with a syslog severity. `logger` and systemd default to `notice` or `info`, so those two are overridden
     /// by the record's other fields, or else by a marker in the line.
-    pub(crate) fn of_priority(severity: u8, fields: &[(Text, Text)], line: &[u8]) -> Self {
+    pub(crate) fn of_priority(severity: u8, fields: &[(SharedText, SharedText)], line: &[u8]) -> Self {
         let level = Self::of_number(severity.into()).unwrap_or(Self::Unknown);
         if level == Self::Info {
             level_in_fields(fields.iter(), line).or_else(|| line::leading_marker(line)).unwrap_or(level)
@@ -88,10 +88,10 @@ impl Level {
 }
 
 /// Adds `detected_level`. If the client already set it to a known level, only normalizes the spelling.
-pub(super) fn add(record: &mut Record, of_stream: Option<Level>) {
+pub(super) fn add(record: &mut Record, of_stream: Option<LogSeverity>) {
     if let Some((_, given)) = record.metadata.iter_mut().rfind(|(name, _)| *name == DETECTED_LEVEL) {
         let as_field = || of_fields([(&b"level"[..], given.as_bytes())].into_iter());
-        if let Some(level) = Level::of_word(given.as_bytes()).or_else(as_field) {
+        if let Some(level) = LogSeverity::of_word(given.as_bytes()).or_else(as_field) {
             *given = level.text();
         }
         return;

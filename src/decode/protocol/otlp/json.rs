@@ -5,22 +5,22 @@ use std::fmt;
 
 use bytes::Bytes;
 use millpond_base::limits::{DOCUMENT_MEMBERS_MAX, JSON_DEPTH_MAX};
-use millpond_base::record::Text;
+use millpond_base::record::SharedText;
 use serde::Deserialize;
 use serde::de::{DeserializeSeed as _, Deserializer, Error as _, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::OtlpLogRecord;
 use crate::json::sanitized;
-use crate::json::{Document, JsonBuilder};
+use crate::json::{JsonBuilder, JsonObjectMembers};
 use crate::json::{JsonText, text_in_body};
 use crate::protocol::ProtocolError;
 use crate::protocol::collector::RecordCollector;
 use crate::protocol::document::{ForEachItem, each};
 
-type Read<T> = Result<T, ProtocolError>;
+type OtlpJsonResult<T> = Result<T, ProtocolError>;
 /// A value whose parsing is deferred, so that arrays can be processed one item at a time.
-type Deferred<'j> = Option<&'j RawValue>;
+type UnparsedJson<'j> = Option<&'j RawValue>;
 
 /// A JSON array that fails to deserialize if it exceeds a length limit. Used for items that contain no further arrays.
 struct BoundedVec<T>(Vec<T>);
@@ -41,13 +41,13 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for BoundedVec<T> {
 /// A JSON string that is borrowed from the body if possible. The wrapper is needed because serde borrows a `Cow` only if it is a direct
 /// field.
 #[derive(Deserialize)]
-struct Str<'j>(#[serde(borrow)] Cow<'j, str>);
+struct BorrowedJsonString<'j>(#[serde(borrow)] Cow<'j, str>);
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct ResourceLogs<'j> {
     #[serde(borrow)]
-    resource: Deferred<'j>,
+    resource: UnparsedJson<'j>,
     #[serde(alias = "scope_logs", alias = "instrumentationLibraryLogs")]
     scope_logs: Option<BoundedVec<ScopeLogs<'j>>>,
 }
@@ -56,70 +56,70 @@ struct ResourceLogs<'j> {
 #[serde(rename_all = "camelCase")]
 struct ScopeLogs<'j> {
     #[serde(borrow)]
-    scope: Deferred<'j>,
+    scope: UnparsedJson<'j>,
     #[serde(alias = "log_records")]
-    log_records: Deferred<'j>,
+    log_records: UnparsedJson<'j>,
 }
 
 /// An OpenTelemetry resource or instrumentation scope, which share one JSON structure.
 #[derive(Deserialize)]
 struct ResourceOrScope<'j> {
     #[serde(borrow)]
-    name: Option<Str<'j>>,
-    version: Option<Str<'j>>,
-    attributes: Option<BoundedVec<Pair<'j>>>,
+    name: Option<BorrowedJsonString<'j>>,
+    version: Option<BorrowedJsonString<'j>>,
+    attributes: Option<BoundedVec<OtlpKeyValue<'j>>>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct LogRecord<'j> {
     #[serde(borrow, alias = "time_unix_nano")]
-    time_unix_nano: Deferred<'j>,
+    time_unix_nano: UnparsedJson<'j>,
     #[serde(alias = "observed_time_unix_nano")]
-    observed_time_unix_nano: Deferred<'j>,
+    observed_time_unix_nano: UnparsedJson<'j>,
     #[serde(alias = "severity_number")]
-    severity_number: Deferred<'j>,
+    severity_number: UnparsedJson<'j>,
     #[serde(alias = "severity_text")]
-    severity_text: Option<Str<'j>>,
+    severity_text: Option<BorrowedJsonString<'j>>,
     body: Option<AnyValue<'j>>,
-    attributes: Option<BoundedVec<Pair<'j>>>,
-    flags: Deferred<'j>,
+    attributes: Option<BoundedVec<OtlpKeyValue<'j>>>,
+    flags: UnparsedJson<'j>,
     #[serde(alias = "trace_id")]
-    trace_id: Option<Str<'j>>,
+    trace_id: Option<BorrowedJsonString<'j>>,
     #[serde(alias = "span_id")]
-    span_id: Option<Str<'j>>,
+    span_id: Option<BorrowedJsonString<'j>>,
     #[serde(alias = "event_name")]
-    event_name: Option<Str<'j>>,
+    event_name: Option<BorrowedJsonString<'j>>,
 }
 
 #[derive(Deserialize)]
-struct Pair<'j> {
+struct OtlpKeyValue<'j> {
     #[serde(borrow)]
-    key: Option<Str<'j>>,
+    key: Option<BorrowedJsonString<'j>>,
     value: Option<AnyValue<'j>>,
 }
 
 #[derive(Deserialize)]
 struct AnyValue<'j> {
     #[serde(borrow, rename = "stringValue", alias = "string_value", alias = "bytesValue", alias = "bytes_value")]
-    text: Option<Str<'j>>,
+    text: Option<BorrowedJsonString<'j>>,
     #[serde(rename = "boolValue", alias = "bool_value")]
     truth: Option<bool>,
     #[serde(rename = "intValue", alias = "int_value", alias = "doubleValue", alias = "double_value")]
-    number: Deferred<'j>,
+    number: UnparsedJson<'j>,
     #[serde(rename = "arrayValue", alias = "array_value")]
-    list: Option<Values<'j>>,
+    list: Option<OtlpValueList<'j>>,
     #[serde(rename = "kvlistValue", alias = "kvlist_value")]
-    object: Option<Values<'j>>,
+    object: Option<OtlpValueList<'j>>,
 }
 
 #[derive(Deserialize)]
-struct Values<'j> {
+struct OtlpValueList<'j> {
     #[serde(borrow)]
-    values: Deferred<'j>,
+    values: UnparsedJson<'j>,
 }
 
-fn list(later: Deferred<'_>) -> &str {
+fn list(later: UnparsedJson<'_>) -> &str {
     later.map_or("[]", RawValue::get)
 }
 
@@ -127,7 +127,7 @@ fn unquoted(value: &RawValue) -> &str {
     value.get().trim_matches('"')
 }
 
-fn parse_integer(value: Deferred<'_>, name: &str) -> Read<u64> {
+fn parse_integer(value: UnparsedJson<'_>, name: &str) -> OtlpJsonResult<u64> {
     let wrong = |_| ProtocolError::Json { what: format!("`{name}` is not an integer") };
     value.map_or(Ok(0), |value| unquoted(value).parse().map_err(wrong))
 }
@@ -136,26 +136,26 @@ fn parse_integer(value: Deferred<'_>, name: &str) -> Read<u64> {
 struct OtlpJsonDecoder<'j>(&'j Bytes);
 
 impl<'j> OtlpJsonDecoder<'j> {
-    fn text(&self, text: Option<Str<'_>>) -> Option<Text> {
-        text.map(|Str(text)| match text {
+    fn text(&self, text: Option<BorrowedJsonString<'_>>) -> Option<SharedText> {
+        text.map(|BorrowedJsonString(text)| match text {
             Cow::Borrowed(text) => text_in_body(self.0, text),
             Cow::Owned(text) => text.into(),
         })
     }
 
-    fn any(&self, value: Option<AnyValue<'_>>, depth: usize) -> Read<Option<JsonText>> {
+    fn any(&self, value: Option<AnyValue<'_>>, depth: usize) -> OtlpJsonResult<Option<JsonText>> {
         let Some(value) = value else { return Ok(None) };
         if depth > JSON_DEPTH_MAX {
             return Err(ProtocolError::Json { what: "values are nested too deeply".to_owned() });
         }
-        if let Some(Values { values }) = value.list {
+        if let Some(OtlpValueList { values }) = value.list {
             let mut items = JsonBuilder::list();
             each(list(values), |item| self.any(item, depth + 1).map(|item| items.push(None, item.as_ref())))?;
             return Ok(Some(items.finish()));
         }
-        if let Some(Values { values }) = value.object {
+        if let Some(OtlpValueList { values }) = value.object {
             let mut object = JsonBuilder::object();
-            each(list(values), |Pair { key, value }| {
+            each(list(values), |OtlpKeyValue { key, value }| {
                 object.push(Some(&self.text(key).unwrap_or_default()), self.any(value, depth + 1)?.as_ref());
                 Ok(())
             })?;
@@ -168,23 +168,23 @@ impl<'j> OtlpJsonDecoder<'j> {
         Ok(self.text(value.text).map(JsonText::string).or(number).or_else(|| value.truth.map(JsonText::json)))
     }
 
-    fn attributes(&self, pairs: Option<BoundedVec<Pair<'_>>>) -> Read<Document> {
-        let mut document = Document::default();
-        for Pair { key, value } in pairs.into_iter().flat_map(|pairs| pairs.0) {
+    fn attributes(&self, pairs: Option<BoundedVec<OtlpKeyValue<'_>>>) -> OtlpJsonResult<JsonObjectMembers> {
+        let mut document = JsonObjectMembers::default();
+        for OtlpKeyValue { key, value } in pairs.into_iter().flat_map(|pairs| pairs.0) {
             document.push(self.text(key).unwrap_or_default(), self.any(value, 1)?);
         }
         Ok(document)
     }
 
-    fn log(&self, record: LogRecord<'_>) -> Read<OtlpLogRecord> {
+    fn log(&self, record: LogRecord<'_>) -> OtlpJsonResult<OtlpLogRecord> {
         // OTLP requires the number, but generic protobuf JSON encoders write the enum name.
         let named = record.severity_number.and_then(|value| unquoted(value).strip_prefix("SEVERITY_NUMBER_"));
-        let id = |id: Option<Str<'_>>| id.map(|Str(id)| id.to_ascii_lowercase().into());
+        let id = |id: Option<BorrowedJsonString<'_>>| id.map(|BorrowedJsonString(id)| id.to_ascii_lowercase().into());
         Ok(OtlpLogRecord {
             time: parse_integer(record.time_unix_nano, "timeUnixNano")?,
             observed: parse_integer(record.observed_time_unix_nano, "observedTimeUnixNano")?,
             severity_number: parse_integer(record.severity_number.filter(|_| named.is_none()), "severityNumber")?,
-            severity_text: self.text(record.severity_text).or_else(|| named.map(Text::from)),
+            severity_text: self.text(record.severity_text).or_else(|| named.map(SharedText::from)),
             body: self.any(record.body, 1)?,
             attributes: self.attributes(record.attributes)?,
             flags: parse_integer(record.flags, "flags")?,
@@ -194,9 +194,9 @@ impl<'j> OtlpJsonDecoder<'j> {
         })
     }
 
-    fn resource(&self, logs: ResourceLogs<'j>, collector: &mut RecordCollector<'_>) -> Read<()> {
+    fn resource(&self, logs: ResourceLogs<'j>, collector: &mut RecordCollector<'_>) -> OtlpJsonResult<()> {
         let described =
-            |later: Deferred<'j>| serde_json::from_str::<ResourceOrScope<'j>>(later.map_or("{}", RawValue::get));
+            |later: UnparsedJson<'j>| serde_json::from_str::<ResourceOrScope<'j>>(later.map_or("{}", RawValue::get));
         let resource = super::resource(self.attributes(described(logs.resource)?.attributes)?);
         for ScopeLogs { scope, log_records } in logs.scope_logs.into_iter().flat_map(|scopes| scopes.0) {
             let ResourceOrScope { name, version, attributes } = described(scope)?;
@@ -207,9 +207,9 @@ impl<'j> OtlpJsonDecoder<'j> {
     }
 }
 
-struct Request<'t, 'j>(ForEachItem<'t, ResourceLogs<'j>>);
+struct OtlpRequestVisitor<'t, 'j>(ForEachItem<'t, ResourceLogs<'j>>);
 
-impl<'j> Visitor<'j> for Request<'_, 'j> {
+impl<'j> Visitor<'j> for OtlpRequestVisitor<'_, 'j> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -218,7 +218,7 @@ impl<'j> Visitor<'j> for Request<'_, 'j> {
 
     fn visit_map<A: MapAccess<'j>>(mut self, mut members: A) -> Result<(), A::Error> {
         let (mut has_logs, mut has_others) = (false, false);
-        while let Some(Str(name)) = members.next_key()? {
+        while let Some(BorrowedJsonString(name)) = members.next_key()? {
             if name == "resourceLogs" || name == "resource_logs" {
                 has_logs = true;
                 members.next_value_seed(&mut self.0)?;
@@ -232,7 +232,7 @@ impl<'j> Visitor<'j> for Request<'_, 'j> {
     }
 }
 
-pub(in crate::protocol) fn decode(body: &Bytes, collector: &mut RecordCollector<'_>) -> Read<()> {
+pub(in crate::protocol) fn decode(body: &Bytes, collector: &mut RecordCollector<'_>) -> OtlpJsonResult<()> {
     let may_have_surrogates = [b"\\ud", b"\\uD"].iter().any(|half| memchr::memmem::find(body, *half).is_some());
     let body = may_have_surrogates.then(|| sanitized(body)).flatten().unwrap_or_else(|| body.clone());
     let body = crate::protocol::validate::text(&body, 0..body.len());
@@ -242,7 +242,8 @@ pub(in crate::protocol) fn decode(body: &Bytes, collector: &mut RecordCollector<
     let (mut json, mut failed) =
         (serde_json::Deserializer::from_str(body.as_str().trim_start_matches('\u{feff}')), None);
     let mut take = |logs| OtlpJsonDecoder(body.buffer()).resource(logs, collector);
-    let read =
-        json.deserialize_map(Request(ForEachItem { take: &mut take, failed: &mut failed })).and_then(|()| json.end());
+    let read = json
+        .deserialize_map(OtlpRequestVisitor(ForEachItem { take: &mut take, failed: &mut failed }))
+        .and_then(|()| json.end());
     read.map_err(|error| failed.unwrap_or_else(|| error.into()))
 }

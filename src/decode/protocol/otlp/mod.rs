@@ -6,11 +6,11 @@
 pub(super) mod json;
 pub(super) mod protobuf;
 
-use millpond_base::record::Text;
-use millpond_base::time::{ParsedTime, TimeContext};
+use millpond_base::record::SharedText;
+use millpond_base::time::{ParsedTime, TimestampDefaults};
 
 use super::collector::RecordCollector;
-use crate::json::Document;
+use crate::json::JsonObjectMembers;
 use crate::json::JsonText;
 use crate::normalize::{ORIGINAL_TIMESTAMP, RawRecord, flatten_into, in_likely_unit, level_of_fields};
 use crate::protocol::ProtocolError;
@@ -34,7 +34,7 @@ const LABELS: [&str; 14] = [
 ];
 
 /// Returns the labels and fields shared by all records of a resource.
-fn resource(attributes: Document) -> RawRecord {
+fn resource(attributes: JsonObjectMembers) -> RawRecord {
     let mut shared = RawRecord::default();
     flatten_into(attributes, &mut shared.fields);
     for name in LABELS {
@@ -45,7 +45,7 @@ fn resource(attributes: Document) -> RawRecord {
 }
 
 /// Returns the fields shared by all records of a scope.
-fn scope(name: Option<Text>, version: Option<Text>, attributes: Document) -> RawRecord {
+fn scope(name: Option<SharedText>, version: Option<SharedText>, attributes: JsonObjectMembers) -> RawRecord {
     let mut shared = RawRecord::default();
     shared.field("scope_name", name);
     shared.field("scope_version", version);
@@ -59,14 +59,14 @@ struct OtlpLogRecord {
     time: u64,
     observed: u64,
     severity_number: u64,
-    severity_text: Option<Text>,
+    severity_text: Option<SharedText>,
     body: Option<JsonText>,
-    attributes: Document,
+    attributes: JsonObjectMembers,
     flags: u64,
     /// The hex-encoded trace ID.
-    trace: Option<Text>,
-    span: Option<Text>,
-    event: Option<Text>,
+    trace: Option<SharedText>,
+    span: Option<SharedText>,
+    event: Option<SharedText>,
 }
 
 impl OtlpLogRecord {
@@ -79,7 +79,7 @@ impl OtlpLogRecord {
         collector.add(Ok(self.raw_record(resource, scope, collector.time_context()))).map(drop)
     }
 
-    fn raw_record(self, resource: &RawRecord, scope: &RawRecord, time_context: &TimeContext) -> RawRecord {
+    fn raw_record(self, resource: &RawRecord, scope: &RawRecord, time_context: &TimestampDefaults) -> RawRecord {
         let nanos =
             |time: u64| Some(in_likely_unit(i64::try_from(time).ok().filter(|time| *time > 0)?, time_context.now));
         let mut raw_record = match self.body.as_ref().and_then(JsonText::members) {
@@ -102,10 +102,10 @@ impl OtlpLogRecord {
         // Add the record's severity, trace and span fields last, so that they win name collisions with its attributes.
         let attributes = raw_record.fields.len();
         let number = |number: u64| (number > 0).then(|| number.to_string().into());
-        let id = |id: Option<Text>| id.filter(|id| id.as_bytes().iter().any(|digit| *digit != b'0'));
+        let id = |id: Option<SharedText>| id.filter(|id| id.as_bytes().iter().any(|digit| *digit != b'0'));
         raw_record.field("severity_text", self.severity_text);
         raw_record.field("severity_number", number(self.severity_number));
-        let level = |fields: &[(Text, Text)]| {
+        let level = |fields: &[(SharedText, SharedText)]| {
             level_of_fields(fields.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())))
         };
         // The severity also takes precedence over a level in the attributes.

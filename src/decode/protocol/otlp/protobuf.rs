@@ -17,18 +17,18 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use millpond_base::limits::JSON_DEPTH_MAX;
-use millpond_base::record::Text;
+use millpond_base::record::SharedText;
 
 use super::OtlpLogRecord;
 use crate::json::JsonText;
-use crate::json::{Document, JsonBuilder};
+use crate::json::{JsonBuilder, JsonObjectMembers};
 use crate::normalize::RawRecord;
 use crate::protocol::ProtocolError;
 use crate::protocol::collector::RecordCollector;
 use crate::protocol::validate;
 use crate::protocol::wire::{ProtobufFields, WireValue, bytes, fixed, malformed, number};
 
-type Read<T> = Result<T, ProtocolError>;
+type OtlpProtobufResult<T> = Result<T, ProtocolError>;
 
 /// The length of a trace ID. A span ID is half as long.
 const ID_BYTES_MAX: usize = 16;
@@ -45,23 +45,23 @@ impl<'b> ProtobufMessage<'b> {
         ProtobufFields::new(self.body, self.range.clone())
     }
 
-    fn inner(&self, value: WireValue) -> Read<Self> {
+    fn inner(&self, value: WireValue) -> OtlpProtobufResult<Self> {
         Ok(Self { body: self.body, range: bytes(value, &self.range)? })
     }
 
-    fn text(&self, value: WireValue) -> Read<Text> {
+    fn text(&self, value: WireValue) -> OtlpProtobufResult<SharedText> {
         Ok(validate::text(self.body, bytes(value, &self.range)?))
     }
 
     /// Calls `take` for each message in the field numbered `wanted`.
-    fn each(&self, wanted: u32, mut take: impl FnMut(Self) -> Read<()>) -> Read<()> {
+    fn each(&self, wanted: u32, mut take: impl FnMut(Self) -> OtlpProtobufResult<()>) -> OtlpProtobufResult<()> {
         self.fields().try_for_each(|field| {
             let (number, value) = field?;
             if number == wanted { take(self.inner(value)?) } else { Ok(()) }
         })
     }
 
-    fn id(&self, value: WireValue) -> Read<Text> {
+    fn id(&self, value: WireValue) -> OtlpProtobufResult<SharedText> {
         let id = &self.body[bytes(value, &self.range)?];
         if id.len() > 2 * ID_BYTES_MAX {
             return Err(malformed(self.range.start, "a trace ID or span ID is too long"));
@@ -70,7 +70,7 @@ impl<'b> ProtobufMessage<'b> {
         Ok(digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])).collect::<String>().into())
     }
 
-    fn any(&self, depth: usize) -> Read<Option<JsonText>> {
+    fn any(&self, depth: usize) -> OtlpProtobufResult<Option<JsonText>> {
         if depth > JSON_DEPTH_MAX {
             return Err(malformed(self.range.start, "values are nested too deeply"));
         }
@@ -89,7 +89,8 @@ impl<'b> ProtobufMessage<'b> {
                 }
                 (6, value) => {
                     let mut object = JsonBuilder::object();
-                    let mut push = |(name, value): (Text, Option<JsonText>)| object.push(Some(&name), value.as_ref());
+                    let mut push =
+                        |(name, value): (SharedText, Option<JsonText>)| object.push(Some(&name), value.as_ref());
                     self.inner(value)?.each(1, |pair| pair.pair(depth + 1).map(&mut push))?;
                     object.finish()
                 }
@@ -100,8 +101,8 @@ impl<'b> ProtobufMessage<'b> {
         Ok(any)
     }
 
-    fn pair(&self, depth: usize) -> Read<(Text, Option<JsonText>)> {
-        let mut pair = (Text::default(), None);
+    fn pair(&self, depth: usize) -> OtlpProtobufResult<(SharedText, Option<JsonText>)> {
+        let mut pair = (SharedText::default(), None);
         for field in self.fields() {
             match field? {
                 (1, value) => pair.0 = self.text(value)?,
@@ -112,12 +113,12 @@ impl<'b> ProtobufMessage<'b> {
         Ok(pair)
     }
 
-    fn attribute(&self, into: &mut Document) -> Read<()> {
+    fn attribute(&self, into: &mut JsonObjectMembers) -> OtlpProtobufResult<()> {
         self.pair(1).map(|(name, value)| into.push(name, value))
     }
 
-    fn scope(&self) -> Read<RawRecord> {
-        let (mut name, mut version, mut attributes) = (None, None, Document::default());
+    fn scope(&self) -> OtlpProtobufResult<RawRecord> {
+        let (mut name, mut version, mut attributes) = (None, None, JsonObjectMembers::default());
         for field in self.fields() {
             match field? {
                 (1, value) => name = Some(self.text(value)?),
@@ -129,7 +130,7 @@ impl<'b> ProtobufMessage<'b> {
         Ok(super::scope(name, version, attributes))
     }
 
-    fn log(&self) -> Read<OtlpLogRecord> {
+    fn log(&self) -> OtlpProtobufResult<OtlpLogRecord> {
         let mut log = OtlpLogRecord::default();
         for field in self.fields() {
             match field? {
@@ -151,9 +152,9 @@ impl<'b> ProtobufMessage<'b> {
 }
 
 /// Reads each resource and scope in a separate first pass, because they may come after their records.
-pub(in crate::protocol) fn decode(body: &Bytes, collector: &mut RecordCollector<'_>) -> Read<()> {
+pub(in crate::protocol) fn decode(body: &Bytes, collector: &mut RecordCollector<'_>) -> OtlpProtobufResult<()> {
     ProtobufMessage { body, range: 0..body.len() }.each(1, |of_resource| {
-        let mut attributes = Document::default();
+        let mut attributes = JsonObjectMembers::default();
         of_resource.each(1, |resource| resource.each(1, |pair| pair.attribute(&mut attributes)))?;
         let resource = super::resource(attributes);
         of_resource.each(2, |of_scope| {

@@ -7,7 +7,7 @@
 //!   sw-a: 2026 Dec 21 20:00:00 UTC: %ETHPORT-5-IF_UP: text                                     NX-OS
 //! ```
 
-use millpond_base::time::{ParsedTime, TimeContext};
+use millpond_base::time::{ParsedTime, TimestampDefaults};
 
 use super::is_number;
 
@@ -41,7 +41,7 @@ fn is_uptime(word: &str) -> bool {
 
 /// Splits a syslog message into its Cisco header and its text, which starts with a code such as `%SYS-5-CONFIG_I:`. Returns `None` unless
 /// it comes directly from a Cisco device.
-pub(super) fn split<'m>(message: &'m str, time_context: &TimeContext) -> Option<(CiscoHeader<'m>, &'m str)> {
+pub(super) fn split<'m>(message: &'m str, time_context: &TimestampDefaults) -> Option<(CiscoHeader<'m>, &'m str)> {
     let code = memchr::memchr(b'%', &message.as_bytes()[..message.len().min(HEADER_BYTES_MAX)])?;
     is_code(&message[code + 1..]).then_some(())?;
     let (mut header, mut rest, mut follows_time) = (CiscoHeader::default(), &message[..code], false);
@@ -107,7 +107,7 @@ mod tests {
             ("", None, None),
         ] {
             let message = format!("{header}%SYS-5-CONFIG_I: text");
-            let (read, text) = split(&message, &TimeContext::utc(AT)).unwrap_or_else(|| panic!("{header}"));
+            let (read, text) = split(&message, &TimestampDefaults::utc(AT)).unwrap_or_else(|| panic!("{header}"));
             assert_eq!((read.host, read.time.map(|(time, _)| time)), (host, time), "{header}");
             assert_eq!(text, "%SYS-5-CONFIG_I: text");
         }
@@ -116,7 +116,7 @@ mod tests {
     #[test]
     fn ordinary_message_that_quotes_a_code_is_not_parsed_as_cisco() {
         for message in ["Dec 21 20:00:00 web-1 app[7]: %SYS-5-CONFIG_I: x", "Dec 21 20:00:00 web-1 app: 5% done: x"] {
-            assert_eq!(split(message, &TimeContext::utc(AT)), None, "{message}");
+            assert_eq!(split(message, &TimestampDefaults::utc(AT)), None, "{message}");
         }
     }
 }

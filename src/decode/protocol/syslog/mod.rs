@@ -18,14 +18,14 @@ use bytes::Bytes;
 use millpond_base::limits::{
     LABEL_NAME_BYTES_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX, REQUEST_BYTES_MAX,
 };
-use millpond_base::record::Text;
-use millpond_base::time::{MONTHS, ParsedTime, TimeContext};
+use millpond_base::record::SharedText;
+use millpond_base::time::{MONTHS, ParsedTime, TimestampDefaults};
 
 use super::collector::RecordCollector;
-use super::{Framer, Framing, ProtocolError};
+use super::{MessageFramer, MessageFraming, ProtocolError};
 use crate::encoding;
 use crate::json::text_in_body;
-use crate::normalize::{Level, Pairs, RawRecord, SEVERITIES};
+use crate::normalize::{LogSeverity, RawRecord, SEVERITIES, TextPairs};
 
 const FACILITIES: [&str; 24] = [
     "kern", "user", "mail", "daemon", "auth", "syslog", "lpr", "news", "uucp", "cron", "authpriv", "ftp", "ntp",
@@ -117,18 +117,18 @@ fn quoted(text: &str) -> Option<(String, &str)> {
 
 /// The parser state for one message.
 struct SyslogParser<'m, 'g> {
-    whole: &'m Text,
+    whole: &'m SharedText,
     collector: &'m mut RecordCollector<'g>,
     /// The context for parsing timestamps, with its clock set one day ahead. Time zones are less than a day ahead of UTC, so any local time
     /// still parses.
-    tomorrow: &'m TimeContext,
+    tomorrow: &'m TimestampDefaults,
     host: Option<&'m str>,
     severity: Option<u8>,
     raw_record: RawRecord,
 }
 
 impl<'m> SyslogParser<'m, '_> {
-    fn part(&self, part: Option<&str>) -> Option<Text> {
+    fn part(&self, part: Option<&str>) -> Option<SharedText> {
         part.filter(|part| *part != "-").map(|part| text_in_body(self.whole.buffer(), part))
     }
 
@@ -137,7 +137,7 @@ impl<'m> SyslogParser<'m, '_> {
     }
 
     fn flag(&mut self, what: &'static str) {
-        self.raw_record.field("syslog_error", Some(Text::from_static(what)));
+        self.raw_record.field("syslog_error", Some(SharedText::from_static(what)));
     }
 
     /// Sets the timestamp. If it is invalid or too far in the future, also keeps the original as a field.
@@ -151,8 +151,8 @@ impl<'m> SyslogParser<'m, '_> {
     fn priority(&mut self, text: &'m str) -> Option<&'m str> {
         let (digits, rest) = text.strip_prefix('<')?.split_once('>').filter(|(digits, _)| is_number(digits))?;
         let priority: u8 = digits.parse().ok()?;
-        self.raw_record.field("facility", Some(Text::from_static(FACILITIES.get(usize::from(priority >> 3))?)));
-        self.raw_record.field("severity", Some(Text::from_static(SEVERITIES[usize::from(priority & 7)])));
+        self.raw_record.field("facility", Some(SharedText::from_static(FACILITIES.get(usize::from(priority >> 3))?)));
+        self.raw_record.field("severity", Some(SharedText::from_static(SEVERITIES[usize::from(priority & 7)])));
         self.severity = Some(priority & 7);
         Some(rest)
     }
@@ -188,8 +188,8 @@ impl<'m> SyslogParser<'m, '_> {
 
     /// Parses the structured data into fields, and returns them with the remaining text. A duplicate parameter name is prefixed with its
     /// element ID. An element without parameters becomes a field named after its ID.
-    fn structured(&self, text: &'m str) -> Option<(Pairs, &'m str)> {
-        let (mut fields, mut rest) = (Pairs::new(), text.strip_prefix('-').unwrap_or(text));
+    fn structured(&self, text: &'m str) -> Option<(TextPairs, &'m str)> {
+        let (mut fields, mut rest) = (TextPairs::new(), text.strip_prefix('-').unwrap_or(text));
         while let Some(element) = rest.strip_prefix('[') {
             let id;
             (id, rest) = element.split_at(element.find([' ', ']'])?);
@@ -199,7 +199,7 @@ impl<'m> SyslogParser<'m, '_> {
                     id.contains('@') || REGISTERED_IDS.contains(&id) || !fields.is_empty() || rest.starts_with("][");
                 (is_element && (1..=ID_BYTES_MAX).contains(&id.len()) && fields.len() < METADATA_FIELDS_MAX - 8)
                     .then_some(())?;
-                fields.push((text_in_body(self.whole.buffer(), id), Text::from_static("true")));
+                fields.push((text_in_body(self.whole.buffer(), id), SharedText::from_static("true")));
             }
             while let Some(parameter) = rest.strip_prefix(' ') {
                 let (name, after) =
@@ -295,9 +295,12 @@ impl<'m> SyslogParser<'m, '_> {
     }
 }
 
-fn raw_record(whole: &Text, tomorrow: &TimeContext, collector: &mut RecordCollector<'_>) -> RawRecord {
-    let raw_record =
-        RawRecord { service: Some(Text::from_static("syslog")), fields: Vec::with_capacity(4), ..RawRecord::default() };
+fn raw_record(whole: &SharedText, tomorrow: &TimestampDefaults, collector: &mut RecordCollector<'_>) -> RawRecord {
+    let raw_record = RawRecord {
+        service: Some(SharedText::from_static("syslog")),
+        fields: Vec::with_capacity(4),
+        ..RawRecord::default()
+    };
     let (mut message, line) =
         (SyslogParser { whole, collector, tomorrow, host: None, severity: None, raw_record }, whole.as_str());
     let text = match message.priority(line) {
@@ -315,15 +318,15 @@ fn raw_record(whole: &Text, tomorrow: &TimeContext, collector: &mut RecordCollec
     message.raw_record.label("host", message.part(message.host));
     // The first two fields are the facility and the severity.
     let data = message.raw_record.fields.get(2..).unwrap_or_default();
-    let level = message.severity.map(|severity| Level::of_priority(severity, data, text.as_bytes()));
+    let level = message.severity.map(|severity| LogSeverity::of_priority(severity, data, text.as_bytes()));
     RawRecord { level, text: text_in_body(whole.buffer(), text), ..message.raw_record }
 }
 
 /// Decodes a batch of messages. The last one may be unterminated.
 pub(super) fn decode(body: &Bytes, collector: &mut RecordCollector<'_>) -> Result<(), ProtocolError> {
-    let (mut framer, mut rest) = (Framer::new(Framing::Syslog), &body[..]);
+    let (mut framer, mut rest) = (MessageFramer::new(MessageFraming::Syslog), &body[..]);
     let tomorrow =
-        TimeContext { now: collector.time_context().now.saturating_add(DAY), ..collector.time_context().clone() };
+        TimestampDefaults { now: collector.time_context().now.saturating_add(DAY), ..collector.time_context().clone() };
     while !rest.is_empty() {
         let (frame, count) = (framer.next(rest)?.unwrap_or(rest.len()), octet_counted(rest));
         let message = &rest[count.as_ref().map_or(0, |message| message.start)..frame];
@@ -340,7 +343,7 @@ pub(super) fn decode(body: &Bytes, collector: &mut RecordCollector<'_>) -> Resul
             let mut raw_record = raw_record(&text, &tomorrow, collector);
             raw_record.field(
                 "syslog_error",
-                count.filter(|message| message.end > frame).map(|_| Text::from_static("it broke off")),
+                count.filter(|message| message.end > frame).map(|_| SharedText::from_static("it broke off")),
             );
             collector.add(Ok(raw_record)).map(drop)?;
         }

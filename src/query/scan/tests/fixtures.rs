@@ -30,7 +30,7 @@ pub(super) fn fields(sent: &TestRecord) -> Vec<(String, String)> {
 
 pub(super) fn apply(shard: &mut Shard, index: &mut u64, payload: bytes::Bytes) -> ShardApplyResult {
     *index += 1;
-    shard.apply(Index(*index), Term(1), &payload).unwrap()
+    shard.apply(RaftIndex(*index), Term(1), &payload).unwrap()
 }
 
 pub(super) fn world(id: u32, batches: &[Vec<TestRecord>]) -> ShardFixture {
@@ -73,7 +73,7 @@ pub(super) fn shard_fixture_on(disk: &LossyDisk, id: u32, batches: &[Vec<TestRec
         let applied = apply(&mut shard, &mut index, Command::encode_batch(&[sub]));
         assert!(matches!(applied, ShardApplyResult::Batch(_)));
         if batch.iter().any(|sent| sent.seal) {
-            let ShardApplyResult::Seal(job) = apply(&mut shard, &mut index, Command::encode_seal(Index(0))) else {
+            let ShardApplyResult::Seal(job) = apply(&mut shard, &mut index, Command::encode_seal(RaftIndex(0))) else {
                 panic!("expected a seal job")
             };
             segments.push(sealed(disk, &job));
@@ -99,7 +99,7 @@ pub(super) fn sealed(disk: &LossyDisk, job: &SealJob) -> Arc<Segment> {
 /// Runs a scan that pauses before every third record, and round-trips its request and result.
 pub(super) fn run_scan(request: &ShardRequest, view: &ShardView) -> PartialResult {
     let request = ShardRequest::decode(&request.encode()).unwrap();
-    let mut scan = Scan::new(&request, view).unwrap();
+    let mut scan = ShardScan::new(&request, view).unwrap();
     let asked = std::cell::Cell::new(0);
     let control = || {
         asked.set(asked.get() + 1);

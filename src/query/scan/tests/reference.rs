@@ -2,9 +2,9 @@
 
 use super::*;
 
-pub(super) type Rule<T> = (&'static str, fn(&T) -> bool);
+pub(super) type QueryTextWithPredicate<T> = (&'static str, fn(&T) -> bool);
 
-pub(super) const FILTERS: [Rule<str>; 7] = [
+pub(super) const FILTERS: [QueryTextWithPredicate<str>; 7] = [
     ("", |_| true),
     ("|= `a`", |line| line.contains('a')),
     ("!= `ab`", |line| !line.contains("ab")),
@@ -13,7 +13,7 @@ pub(super) const FILTERS: [Rule<str>; 7] = [
     ("|= `ab` or `ba` != ` `", |line| (line.contains("ab") || line.contains("ba")) && !line.contains(' ')),
     ("|= `aa` |= `b`", |line| line.contains("aa") && line.contains('b')),
 ];
-pub(super) const SELECTORS: [Rule<Labels>; 4] = [
+pub(super) const SELECTORS: [QueryTextWithPredicate<Labels>; 4] = [
     ("{app=`a`}", |labels| labels.get("app") == Some("a")),
     ("{app=~`a.*`}", |labels| labels.get("app") != Some("b")),
     ("{app=~`.+`, level=``}", |labels| labels.get("level").is_none()),
@@ -27,25 +27,28 @@ pub(super) fn passing(all: &[ResultRecord], selector: usize, filter: usize) -> V
 
 pub(super) fn everything() -> LogExpr {
     match crate::parser::parse("{app=~`.+`}").unwrap() {
-        Expr::Logs(logs) => logs,
-        Expr::Metric(_) => panic!("expected a log query"),
+        LogQlExpr::Logs(logs) => logs,
+        LogQlExpr::Metric(_) => panic!("expected a log query"),
     }
 }
 
-pub(super) type Stages = fn() -> Vec<Stage>;
-pub(super) type Process = fn(ResultRecord) -> Option<ResultRecord>;
+pub(super) type StagesBuilder = fn() -> Vec<PipelineStage>;
+pub(super) type ExpectedOutputFn = fn(ResultRecord) -> Option<ResultRecord>;
 
 /// Test pipelines, each with a function that computes its expected output.
-pub(super) const PIPELINES: [(Stages, Process); 6] = [
+pub(super) const PIPELINES: [(StagesBuilder, ExpectedOutputFn); 6] = [
     (
-        || vec![Stage::Regexp("(?P<app>[ab])".to_owned()), equal("app_extracted", "a")],
+        || vec![PipelineStage::Regexp("(?P<app>[ab])".to_owned()), equal("app_extracted", "a")],
         |mut record| {
             let first = record.line.chars().find(|character| *character != ' ')?;
             record.parsed = vec![("app_extracted".to_owned(), first.to_string())];
             (first == 'a').then(|| with_visible_metadata(record))
         },
     ),
-    (|| vec![Stage::Drop(vec![LabelSelection::Name("app".to_owned())])], |record| Some(without_label(record, "app"))),
+    (
+        || vec![PipelineStage::Drop(vec![LabelSelection::Name("app".to_owned())])],
+        |record| Some(without_label(record, "app")),
+    ),
     (
         || vec![equal("level", "l1")],
         |record| {
@@ -54,7 +57,7 @@ pub(super) const PIPELINES: [(Stages, Process); 6] = [
         },
     ),
     (
-        || vec![Stage::Keep(vec![LabelSelection::Name("k".to_owned())])],
+        || vec![PipelineStage::Keep(vec![LabelSelection::Name("k".to_owned())])],
         |mut record| {
             record.labels = Labels::new::<&str, &str>([]);
             record.metadata.retain(|(name, _)| name == "k");
@@ -64,7 +67,10 @@ pub(super) const PIPELINES: [(Stages, Process); 6] = [
     (
         || {
             let source = LabelSource::Rename("app".to_owned());
-            vec![Stage::LabelFormat(vec![LabelFormat { label: "name".to_owned(), source }]), Stage::Unpack]
+            vec![
+                PipelineStage::LabelFormat(vec![LabelFormat { label: "name".to_owned(), source }]),
+                PipelineStage::Unpack,
+            ]
         },
         |record| {
             let name = record.labels.get("app").unwrap_or("").to_owned();
@@ -84,8 +90,8 @@ pub(super) const PIPELINES: [(Stages, Process); 6] = [
     (
         || {
             vec![
-                Stage::Decolorize,
-                Stage::Filter(LineFilter {
+                PipelineStage::Decolorize,
+                PipelineStage::Filter(LineFilter {
                     op: FilterOp::Contains,
                     alternatives: vec![FilterOperand::Text("ab".to_owned())],
                 }),
@@ -95,8 +101,12 @@ pub(super) const PIPELINES: [(Stages, Process); 6] = [
     ),
 ];
 
-pub(super) fn equal(name: &str, value: &str) -> Stage {
-    Stage::Labels(LabelFilter::Text(Matcher { name: name.to_owned(), op: MatchOp::Equal, value: value.to_owned() }))
+pub(super) fn equal(name: &str, value: &str) -> PipelineStage {
+    PipelineStage::Labels(LabelFilter::Text(Matcher {
+        name: name.to_owned(),
+        op: MatchOp::Equal,
+        value: value.to_owned(),
+    }))
 }
 
 /// Sorts the metadata and adds `_extracted` to names that collide with a stream label, as a pipeline does.

@@ -61,7 +61,7 @@ proptest! {
         limit in 1_u64..20,
     ) {
         let matchers = crate::parser::parse_selector(TOKEN_SELECTORS[seen]).unwrap();
-        let pattern = StreamPattern::new(&matchers).unwrap();
+        let pattern = CompiledStreamSelector::new(&matchers).unwrap();
         let shards = |keeps: &dyn Fn(&TestRecord) -> bool| -> Vec<ShardFixture> {
             let of = |shard: usize| -> Vec<Vec<TestRecord>> {
                 let kept = |batch: &Vec<TestRecord>| batch.iter().filter(|sent| sent.shard == shard && keeps(sent)).cloned().collect();
