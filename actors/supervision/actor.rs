@@ -1,7 +1,9 @@
 //! The [`Actor`] trait, and the wrapper that runs it on ractor.
 
+use std::any::Any;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use ractor::{ActorCell, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
 
 use super::SupervisedChildren;
@@ -57,22 +59,21 @@ pub trait Actor: Sized + Send + Sync + 'static {
     }
 }
 
-pub(super) struct ActorWrapper<A: Actor> {
+/// Spawns `actor` on ractor, linked to `supervisor`.
+pub(super) fn spawn<A: Actor>(
     actor: A,
     slot: Arc<ActorSlot<A::Message>>,
-}
-
-impl<A: Actor> ActorWrapper<A> {
-    pub(super) async fn spawn(
-        actor: A,
-        slot: Arc<ActorSlot<A::Message>>,
-        arguments: A::Arguments,
-        supervisor: ActorCell,
-    ) -> Result<ActorCell, SpawnErr> {
-        let wrapper = Self { actor, slot };
-        let (actor, _ends) = ractor::Actor::spawn_linked(None, wrapper, arguments, supervisor).await?;
-        Ok(actor.get_cell())
-    }
+    arguments: A::Arguments,
+    supervisor: ActorCell,
+) -> BoxFuture<'static, Result<ActorCell, SpawnErr>> {
+    let start: StartActor = Box::new(move |mailbox| {
+        Box::pin(async move {
+            let guard = IncarnationGuard(slot.occupy(mailbox));
+            let state = actor.pre_start(&guard.0, arguments).await?;
+            Ok(Box::new(StartedActor { guard, state, actor }) as Box<dyn ErasedActor>)
+        })
+    });
+    ActorWrapper::spawn_erased(start, supervisor)
 }
 
 /// Detaches the actor's mailbox from its stable address when this run of the actor ends, for any reason.
@@ -84,28 +85,72 @@ impl<M: Send + 'static> Drop for IncarnationGuard<M> {
     }
 }
 
-pub(super) struct ActorWrapperState<A: Actor> {
+/// An actor with its state. The guard is dropped first, so that the address rejects messages before the state is gone.
+struct StartedActor<A: Actor> {
     guard: IncarnationGuard<A::Message>,
     state: A::State,
+    actor: A,
 }
 
-impl<A: Actor> ractor::Actor for ActorWrapper<A> {
-    type Msg = MailboxEnvelope<A::Message>;
-    type State = ActorWrapperState<A>;
-    type Arguments = A::Arguments;
+/// A [`StartedActor`] of any type.
+trait ErasedActor: Send {
+    fn mark_running(&self);
+    fn count_handled(&self);
+    fn handle(&mut self, message: Box<dyn Any + Send>) -> BoxFuture<'_, Result<(), ActorError>>;
+    fn post_stop(&mut self) -> BoxFuture<'_, Result<(), ActorError>>;
+    fn children(&mut self) -> Option<&mut SupervisedChildren>;
+}
 
-    async fn pre_start(
-        &self,
-        myself: ActorRef<Self::Msg>,
-        arguments: Self::Arguments,
-    ) -> Result<Self::State, ActorProcessingErr> {
-        let guard = IncarnationGuard(self.slot.occupy(myself));
-        let state = self.actor.pre_start(&guard.0, arguments).await?;
-        Ok(ActorWrapperState { guard, state })
+impl<A: Actor> ErasedActor for StartedActor<A> {
+    fn mark_running(&self) {
+        self.guard.0.slot().record().mark_running(self.guard.0.incarnation());
     }
 
-    async fn post_start(&self, _: ActorRef<Self::Msg>, state: &mut Self::State) -> Result<(), ActorProcessingErr> {
-        self.slot.record().mark_running(state.guard.0.incarnation());
+    fn count_handled(&self) {
+        self.guard.0.count_handled();
+    }
+
+    fn handle(&mut self, message: Box<dyn Any + Send>) -> BoxFuture<'_, Result<(), ActorError>> {
+        let message = message.downcast().expect("an address accepts only its actor's message type");
+        Box::pin(self.actor.handle(&self.guard.0, *message, &mut self.state))
+    }
+
+    fn post_stop(&mut self) -> BoxFuture<'_, Result<(), ActorError>> {
+        Box::pin(self.actor.post_stop(&self.guard.0, &mut self.state))
+    }
+
+    fn children(&mut self) -> Option<&mut SupervisedChildren> {
+        self.actor.children(&mut self.state)
+    }
+}
+
+/// Attaches a mailbox to the actor's address and runs [`Actor::pre_start`].
+type StartActor =
+    Box<dyn FnOnce(ActorRef<MailboxEnvelope>) -> BoxFuture<'static, Result<Box<dyn ErasedActor>, ActorError>> + Send>;
+
+/// Runs any [`Actor`] on ractor. It is not generic, because ractor's runtime is large and is compiled once per actor type.
+struct ActorWrapper;
+
+impl ActorWrapper {
+    fn spawn_erased(start: StartActor, supervisor: ActorCell) -> BoxFuture<'static, Result<ActorCell, SpawnErr>> {
+        Box::pin(async move {
+            let (actor, _task) = ractor::Actor::spawn_linked(None, Self, start, supervisor).await?;
+            Ok(actor.get_cell())
+        })
+    }
+}
+
+impl ractor::Actor for ActorWrapper {
+    type Msg = MailboxEnvelope;
+    type State = Box<dyn ErasedActor>;
+    type Arguments = StartActor;
+
+    async fn pre_start(&self, myself: ActorRef<Self::Msg>, start: StartActor) -> Result<Self::State, ActorError> {
+        start(myself).await
+    }
+
+    async fn post_start(&self, _: ActorRef<Self::Msg>, actor: &mut Self::State) -> Result<(), ActorError> {
+        actor.mark_running();
         Ok(())
     }
 
@@ -113,12 +158,12 @@ impl<A: Actor> ractor::Actor for ActorWrapper<A> {
         &self,
         _: ActorRef<Self::Msg>,
         envelope: Self::Msg,
-        state: &mut Self::State,
-    ) -> Result<(), ActorProcessingErr> {
-        state.guard.0.count_handled();
+        actor: &mut Self::State,
+    ) -> Result<(), ActorError> {
+        actor.count_handled();
         match envelope {
-            MailboxEnvelope::Message(message) => self.actor.handle(&state.guard.0, message, &mut state.state).await,
-            MailboxEnvelope::Child(notice) => match self.actor.children(&mut state.state) {
+            MailboxEnvelope::Message(message) => actor.handle(message).await,
+            MailboxEnvelope::Child(notice) => match actor.children() {
                 Some(children) => children.on_start_result(notice),
                 None => Ok(()),
             },
@@ -130,17 +175,17 @@ impl<A: Actor> ractor::Actor for ActorWrapper<A> {
         &self,
         _: ActorRef<Self::Msg>,
         event: SupervisionEvent,
-        state: &mut Self::State,
-    ) -> Result<(), ActorProcessingErr> {
-        match self.actor.children(&mut state.state) {
+        actor: &mut Self::State,
+    ) -> Result<(), ActorError> {
+        match actor.children() {
             Some(children) => children.on_event(event),
             None => Ok(()),
         }
     }
 
-    async fn post_stop(&self, _: ActorRef<Self::Msg>, state: &mut Self::State) -> Result<(), ActorProcessingErr> {
-        self.actor.post_stop(&state.guard.0, &mut state.state).await?;
-        if let Some(children) = self.actor.children(&mut state.state) {
+    async fn post_stop(&self, _: ActorRef<Self::Msg>, actor: &mut Self::State) -> Result<(), ActorError> {
+        actor.post_stop().await?;
+        if let Some(children) = actor.children() {
             children.stop_all().await;
         }
         Ok(())

@@ -5,6 +5,7 @@
 
 use std::any::Any;
 use std::fmt;
+use std::marker::PhantomData;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -18,15 +19,16 @@ use super::history::NodeEventKind;
 use super::record::{ActorRecord, MailboxCounters};
 
 /// A mailbox item: a message for the actor or for its wrapper.
-pub(super) enum MailboxEnvelope<M> {
-    Message(M),
+pub(super) enum MailboxEnvelope {
+    /// A value of the actor's message type.
+    Message(Box<dyn Any + Send>),
     /// The result of starting one of the actor's children.
     Child(ChildStartResult),
     /// Makes the actor panic, for fault injection.
     Crash,
 }
 
-impl<M: Send + 'static> ractor::Message for MailboxEnvelope<M> {}
+impl ractor::Message for MailboxEnvelope {}
 
 /// The error for a message sent to an actor that is not running. It returns the message to the sender.
 pub struct UndeliveredMessage<M> {
@@ -49,20 +51,15 @@ impl<M> fmt::Display for UndeliveredMessage<M> {
 impl<M> std::error::Error for UndeliveredMessage<M> {}
 
 /// The mailbox of one run of an actor. A restart creates a new one.
-pub(super) struct Mailbox<M> {
-    actor: ActorRef<MailboxEnvelope<M>>,
+#[derive(Clone)]
+pub(super) struct Mailbox {
+    actor: ActorRef<MailboxEnvelope>,
     counters: Arc<MailboxCounters>,
     incarnation: Incarnation,
 }
 
-impl<M> Clone for Mailbox<M> {
-    fn clone(&self) -> Self {
-        Self { actor: self.actor.clone(), counters: Arc::clone(&self.counters), incarnation: self.incarnation }
-    }
-}
-
-impl<M: Send + 'static> Mailbox<M> {
-    fn send(&self, envelope: MailboxEnvelope<M>) -> Result<(), Option<MailboxEnvelope<M>>> {
+impl Mailbox {
+    fn send(&self, envelope: MailboxEnvelope) -> Result<(), Option<MailboxEnvelope>> {
         self.counters.sent.fetch_add(1, Ordering::Relaxed);
         self.actor.send_message(envelope).map_err(|error| {
             self.counters.sent.fetch_sub(1, Ordering::Relaxed);
@@ -73,10 +70,11 @@ impl<M: Send + 'static> Mailbox<M> {
         })
     }
 
-    fn cast(&self, actor: &Arc<str>, message: M) -> Result<(), UndeliveredMessage<M>> {
-        match self.send(MailboxEnvelope::Message(message)) {
+    fn cast<M: Send + 'static>(&self, actor: &Arc<str>, message: M) -> Result<(), UndeliveredMessage<M>> {
+        match self.send(MailboxEnvelope::Message(Box::new(message))) {
             Ok(()) => Ok(()),
             Err(Some(MailboxEnvelope::Message(message))) => {
+                let message = *message.downcast().expect("the mailbox returns the message that was sent");
                 Err(UndeliveredMessage { actor: Arc::clone(actor), message })
             }
             Err(Some(MailboxEnvelope::Child(_) | MailboxEnvelope::Crash) | None) => {
@@ -89,19 +87,20 @@ impl<M: Send + 'static> Mailbox<M> {
 /// Holds the current mailbox of an actor, which changes at each restart. Shared by the actor and all its addresses.
 pub(crate) struct ActorSlot<M> {
     record: Arc<ActorRecord>,
-    current: RwLock<Option<Mailbox<M>>>,
+    current: RwLock<Option<Mailbox>>,
+    message_type: PhantomData<fn(M)>,
 }
 
 impl<M: Send + 'static> ActorSlot<M> {
     pub(crate) fn new(record: Arc<ActorRecord>) -> Self {
-        Self { record, current: RwLock::new(None) }
+        Self { record, current: RwLock::new(None), message_type: PhantomData }
     }
 
     pub(super) fn record(&self) -> &Arc<ActorRecord> {
         &self.record
     }
 
-    fn mailbox(&self) -> Option<Mailbox<M>> {
+    fn mailbox(&self) -> Option<Mailbox> {
         self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -110,7 +109,7 @@ impl<M: Send + 'static> ActorSlot<M> {
         self.mailbox().is_some_and(|mailbox| mailbox.send(MailboxEnvelope::Crash).is_ok())
     }
 
-    pub(super) fn occupy(self: &Arc<Self>, actor: ActorRef<MailboxEnvelope<M>>) -> SelfRef<M> {
+    pub(super) fn occupy(self: &Arc<Self>, actor: ActorRef<MailboxEnvelope>) -> SelfRef<M> {
         let (incarnation, counters) = self.record.begin_incarnation();
         let mailbox = Mailbox { actor, counters, incarnation };
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = Some(mailbox.clone());
@@ -188,7 +187,7 @@ impl<M: Send + 'static> ActorAddress<M> {
 /// A reference to one incarnation of an actor, which is one run between restarts. Messages sent through it never reach a later one.
 pub struct SelfRef<M> {
     slot: Arc<ActorSlot<M>>,
-    mailbox: Mailbox<M>,
+    mailbox: Mailbox,
 }
 
 impl<M> Clone for SelfRef<M> {
@@ -199,7 +198,7 @@ impl<M> Clone for SelfRef<M> {
 
 impl<M: Send + 'static> fmt::Debug for SelfRef<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Own({}, incarnation {})", self.name(), self.incarnation())
+        write!(f, "SelfRef({}, incarnation {})", self.name(), self.incarnation())
     }
 }
 

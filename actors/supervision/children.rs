@@ -16,7 +16,7 @@ use ractor::{ActorCell, SpawnErr, SupervisionEvent};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::actor::{Actor, ActorError, ActorWrapper};
+use super::actor::{Actor, ActorError, spawn};
 use super::address::{ActorAddress, SelfRef};
 use super::budget::{RestartBudget, RestartDecision, RestartLimitAction, RestartPolicy};
 use super::record::ActorRecord;
@@ -49,10 +49,10 @@ impl ChildSpec {
         restart: RestartPolicy,
         make: impl Fn() -> (A, A::Arguments) + Send + Sync + 'static,
     ) -> Self {
-        let actor_record = Arc::clone(address.slot());
+        let slot = Arc::clone(address.slot());
         let start = move |supervisor: ActorCell| -> ChildStartFuture {
             let (actor, arguments) = make();
-            Box::pin(ActorWrapper::spawn(actor, Arc::clone(&actor_record), arguments, supervisor))
+            spawn(actor, Arc::clone(&slot), arguments, supervisor)
         };
         Self { record: Arc::clone(address.record()), restart, start: Arc::new(start) }
     }

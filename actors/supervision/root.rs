@@ -6,7 +6,7 @@ use millpond_api::tree::ActorState;
 use ractor::{ActorCell, ActorProcessingErr, ActorRef, SupervisionEvent};
 use tokio::sync::oneshot;
 
-use super::actor::{Actor, ActorError, ActorWrapper};
+use super::actor::{Actor, ActorError, spawn};
 use super::address::ActorAddress;
 use super::record::ActorRecord;
 
@@ -53,7 +53,7 @@ pub async fn spawn_root<A: Actor>(
     let (end, outcome) = oneshot::channel();
     let watch = RootMonitor { record: Arc::clone(&record) };
     let (watch, _ends) = ractor::Actor::spawn(None, watch, end).await?;
-    match ActorWrapper::spawn(actor, Arc::clone(address.slot()), arguments, watch.get_cell()).await {
+    match spawn(actor, Arc::clone(address.slot()), arguments, watch.get_cell()).await {
         Ok(cell) => Ok(RootActorHandle { cell, outcome }),
         Err(error) => {
             watch.stop(None);
