@@ -10,91 +10,94 @@ use crate::harness::repository;
 type Rule = (&'static str, &'static str);
 
 /// The modules of `src/` that are not crates of their own. Cargo checks the imports between crates.
-const CORE: &[Rule] = &[("link", ""), ("consensus", ""), ("config", ""), ("backup", ""), ("lib", "")];
+const CORE: &[Rule] = &[("backup", ""), ("config", ""), ("consensus", ""), ("lib", ""), ("link", "")];
 
 /// The modules of `src/base/`.
 const BASE: &[Rule] = &[
-    ("id", ""),
-    ("limits", ""),
-    ("memory", "limits"),
-    ("time", "limits"),
     ("class", ""),
-    ("versioned", ""),
-    ("entry", "id limits class versioned"),
+    ("id", ""),
     ("label", ""),
+    ("limits", ""),
     ("matcher", ""),
-    ("access", "class id limits matcher"),
-    ("record", "label"),
-    ("routing", "record label id limits"),
-    ("retention", "id entry matcher"),
-    ("merging", "id entry limits"),
     ("mutant", ""),
+    ("units", ""),
+    ("versioned", ""),
+    ("access", "class id limits matcher"),
+    ("entry", "class id limits versioned"),
     ("lib", "mutant"),
+    ("memory", "limits"),
+    ("record", "label"),
+    ("time", "limits"),
+    ("compaction", "entry id limits"),
+    ("retention", "entry id matcher"),
+    ("routing", "id label limits record"),
 ];
 
 /// The modules of `src/decode/`.
 const DECODE: &[Rule] = &[
     ("encoding", ""),
+    ("lib", ""),
     ("json", "encoding"),
     ("normalize", "encoding json"),
     ("reader", "encoding json normalize"),
     ("protocol", "encoding json normalize reader"),
-    ("lib", ""),
 ];
 
 /// The modules of `actors/`.
 const ACTORS: &[Rule] = &[
     ("clock", ""),
-    ("moment", ""),
-    ("tree", ""),
+    ("lib", ""),
     ("metrics", ""),
-    ("supervision", "clock metrics moment"),
+    ("secrets", ""),
+    ("state_machine", ""),
+    ("timestamp", ""),
+    ("tree", ""),
+    ("supervision", "clock metrics timestamp"),
     ("env", "clock supervision"),
+    ("issuers", "supervision"),
     ("links", "env metrics supervision"),
     ("tls", "env metrics supervision"),
+    ("messages", "links state_machine"),
+    ("testbed", "tls"),
     ("transport", "env links supervision tls"),
-    ("secrets", ""),
-    ("issuers", "supervision"),
-    ("machine", ""),
-    ("messages", "links machine"),
-    ("board", "clock messages metrics supervision"),
-    ("log_writer", "board env messages metrics supervision"),
-    ("site", "board env links log_writer messages metrics supervision"),
-    ("host", "board clock env metrics supervision"),
-    ("shards", "board env links log_writer machine messages metrics site supervision"),
-    ("metadata", "board env links messages shards site supervision"),
-    ("ingest", "board env links messages metrics site supervision"),
-    ("query", "board env links messages metrics shards site supervision"),
-    ("backup", "env links messages metrics moment shards site supervision"),
+    ("state", "clock messages metrics supervision"),
+    ("host", "clock env metrics state supervision"),
+    ("wal_writer", "env messages metrics state supervision"),
+    ("context", "env links messages metrics state supervision wal_writer"),
+    ("ingest", "context env links messages metrics state supervision"),
+    ("live", "context links state supervision"),
+    ("shards", "context env links messages metrics state state_machine supervision wal_writer"),
     ("audit", "env ingest supervision"),
-    ("live", "board links site supervision"),
+    ("backup", "context env links messages metrics shards supervision timestamp"),
+    ("metadata", "context env links messages shards state supervision"),
+    ("query", "context env links messages metrics shards state supervision"),
+    ("inbound", "context links messages metadata shards supervision"),
     (
         "listeners",
-        "audit backup board clock env ingest issuers links live messages metadata metrics moment query secrets site supervision tls",
+        "audit backup clock context env ingest issuers links live messages metadata metrics query secrets state supervision \
+         timestamp tls",
     ),
-    ("testbed", "tls"),
-    ("inbound", "links messages metadata shards site supervision"),
     (
         "services",
-        "audit backup host inbound ingest issuers links listeners live log_writer messages metadata query shards site supervision tls transport",
+        "audit backup context host inbound ingest issuers links listeners live messages metadata query shards supervision tls \
+         transport wal_writer",
     ),
-    ("node", "audit backup issuers listeners metadata query services site supervision transport"),
-    ("boot", "board clock env host links listeners metadata node secrets shards site supervision tls transport"),
-    ("lib", ""),
+    ("node", "audit backup context issuers listeners metadata query services supervision transport"),
+    ("boot", "clock context env host links listeners metadata node secrets shards state supervision tls transport"),
 ];
 
 /// The modules of `actors/listeners/http/`.
 const HTTP: &[Rule] = &[
     ("common", ""),
+    ("mod", ""),
     ("routes", "common"),
     ("auth", "common routes"),
-    ("websocket", "auth"),
-    ("server", "auth common routes websocket"),
     ("ingest", "common routes"),
-    ("query", "auth common routes websocket"),
-    ("admin", "auth common routes websocket"),
     ("web", "ingest routes"),
-    ("mod", ""),
+    ("websocket", "auth"),
+    ("admin", "auth common routes websocket"),
+    ("query", "auth common routes websocket"),
+    ("server", "auth common routes websocket"),
 ];
 
 /// APIs that would make the core nondeterministic. Time and random numbers are passed to it instead.

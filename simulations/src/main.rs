@@ -1,7 +1,7 @@
 //! The `millpond-simulations` binary.
 
 /// Like `print!`, but ignores write errors such as a pipe closed by `head`. The exit code still reports the result.
-macro_rules! tell {
+macro_rules! output {
     ($($text:tt)*) => {{
         use std::io::Write as _;
         let _ = write!(std::io::stdout(), $($text)*);
