@@ -27,8 +27,12 @@ pub fn format(nanoseconds: i64) -> String {
 
 /// Parses a non-zero duration such as `90s`, `15m`, `1h30m`, `7d` or `250ms`.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let duration = units::parse_duration(text).filter(|duration| !duration.is_zero());
-    duration.ok_or_else(|| format!("`{text}` is not {DURATION_SYNTAX}, greater than zero"))
+    let duration = units::parse_duration(text).ok_or_else(|| format!("`{text}` is not {DURATION_SYNTAX}"))?;
+    if duration.is_zero() {
+        Err(format!("`{text}` is zero; the duration must be greater than zero"))
+    } else {
+        Ok(duration)
+    }
 }
 
 #[cfg(test)]

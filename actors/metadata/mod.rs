@@ -30,6 +30,7 @@ use millpond::cluster::{
     ClusterCommand, ClusterFormation, ClusterMember, ClusterState, DataDirGenerations, FormationDecision,
     FormationRecord, HelloError, HelloMessage, JoinRecord, MembershipEntry, UnregisteredNode,
 };
+use millpond::config::TlsMode;
 use millpond::consensus::RaftRole;
 use millpond::entry::GroupMembership;
 use millpond::id::{ClusterVersion, DataDirId, NodeId, ShardId};
@@ -228,7 +229,7 @@ impl MetadataState {
         match self.formation.decide() {
             FormationDecision::Waiting { missing, refused } => self.wait(self.missing_peers_reason(&missing, &refused)),
             FormationDecision::UnregisteredNode(outside) => {
-                let why = not_member_message(&outside, &http_address(&self.arguments.context));
+                let why = not_member_message(&outside, &self.arguments.context);
                 self.wait(FormationWaitReason { not_member: true, why });
             }
             FormationDecision::Form(belonging) => {
@@ -286,7 +287,7 @@ impl MetadataState {
             // An existing cluster does not respond to a node that is not a member.
             why.push_str(&format!(
                 "; if these nodes have already formed a cluster, run {}",
-                node_add_command(&http_address(context))
+                node_command("add", context)
             ));
         }
         FormationWaitReason { not_member: false, why }
@@ -444,24 +445,32 @@ pub fn http_address(context: &NodeContext) -> String {
     context.config.cluster.node(context.env.node).map_or_else(String::new, |member| member.http.as_str().to_owned())
 }
 
+/// Returns the scheme of the nodes' URLs. It is plain HTTP until TLS is mandatory, because other nodes may not support TLS yet.
+pub fn url_scheme(context: &NodeContext) -> &'static str {
+    let requires_tls = context.config.node.tls.as_ref().is_some_and(|tls| tls.clients == TlsMode::Only);
+    if requires_tls { "https" } else { "http" }
+}
+
 /// Returns an error message that tells the operator how to add this node to the cluster.
-fn not_member_message(outside: &UnregisteredNode, http_address: &str) -> String {
+fn not_member_message(outside: &UnregisteredNode, context: &NodeContext) -> String {
     let UnregisteredNode { node, data_dir, cluster, recorded } = outside;
     match recorded {
         None => format!(
             "node {node} (data directory {data_dir}) is not a member of cluster {cluster}: run {}",
-            node_add_command(http_address)
+            node_command("add", context)
         ),
         Some(recorded) => format!(
             "node {node} has data directory {data_dir}, but cluster {cluster} expects {recorded}: if that directory still exists, \
-             start the node with it; if it is lost, run `millpond node replace http://{http_address} --to http://ANY-NODE-OF-THE-CLUSTER`. \
-             Never restore an older copy of it"
+             start the node with it; if it is lost, run {}. Never restore an older copy of it",
+            node_command("replace", context)
         ),
     }
 }
 
-fn node_add_command(http_address: &str) -> String {
-    format!("`millpond node add http://{http_address} --to http://ANY-NODE-OF-THE-CLUSTER`")
+/// Returns the `millpond node` command that applies `action` to this node.
+fn node_command(action: &str, context: &NodeContext) -> String {
+    let (scheme, address) = (url_scheme(context), http_address(context));
+    format!("`millpond node {action} {scheme}://{address} --to {scheme}://ANY-NODE-OF-THE-CLUSTER`")
 }
 
 #[cfg(test)]

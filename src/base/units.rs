@@ -7,7 +7,8 @@ use std::time::Duration;
 /// The syntax of [`parse_duration`], for error messages.
 pub const DURATION_SYNTAX: &str = "a duration such as 90s, 1.5h or 1h30m (units: ns, us, ms, s, m, h, d, w, y)";
 /// The syntax of [`parse_size`], for error messages.
-pub const SIZE_SYNTAX: &str = "a size such as 1048576, 2MB or 64 MiB (units: B, kB, MB, GB, TB, KiB, MiB, GiB, TiB)";
+pub const SIZE_SYNTAX: &str =
+    "a size such as 1048576, 2MB or 64 MiB (an integer; units: B, kB, MB, GB, TB, KiB, MiB, GiB, TiB)";
 
 const SECOND: u64 = 1_000_000_000;
 const DAY: u64 = 86_400 * SECOND;

@@ -20,7 +20,7 @@ const PATH: &str = "/api/v1/tenants";
 #[derive(ClapArgs, Debug)]
 #[command(
     after_help = r#"A request's tenant comes from its X-Scope-OrgID header or its token. Without a limit, a tenant is bounded only by the capacity
-of the nodes. A request that exceeds a limit gets a 429 response with the time to wait. Changes apply immediately on every node.
+of the nodes. A request that exceeds a limit gets a 429 response with the time to wait. Changes reach every node within about a second.
 
 An admin that is restricted to certain tenants can see only their limits, and can only lower them.
 
@@ -46,7 +46,7 @@ enum Command {
 struct SetLimitsArgs {
     /// Tenant name
     tenant: String,
-    /// Ingest limit in bytes of lines and metadata per second, across the cluster
+    /// Ingest limit in bytes of lines and metadata per second, across the cluster; 0 counts as 1
     #[arg(long, value_name = "BYTES", value_parser = bytes_argument)]
     rate: Option<u64>,
     /// Burst size; the default and minimum is ten seconds' worth of --rate
@@ -62,7 +62,7 @@ struct SetLimitsArgs {
     #[arg(long, value_name = "N")]
     tails: Option<u64>,
     /// Retention period; older records are hidden from queries and rejected on ingest
-    #[arg(long, value_name = "DURATION", value_parser = timestamp::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = retention_argument)]
     retention: Option<Duration>,
     #[command(flatten)]
     nodes: NodesArgs,
@@ -93,6 +93,18 @@ struct TenantListArgs {
     /// Print the node's JSON response
     #[arg(long)]
     json: bool,
+}
+
+/// Parses `--retention`. A period that is shorter than intended hides records, so two likely mistakes are rejected.
+fn retention_argument(text: &str) -> Result<Duration, String> {
+    let retention = timestamp::parse_duration(text)?;
+    if text.replace("MS", "").replace("Ms", "").contains('M') {
+        return Err("`M` would mean minutes, not months; write `m` for minutes, or days such as `30d`".to_owned());
+    }
+    if retention < Duration::from_secs(1) {
+        return Err("the retention period must be at least 1s".to_owned());
+    }
+    Ok(retention)
 }
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
@@ -152,4 +164,17 @@ async fn list(args: &TenantListArgs) -> Result<()> {
     }
     table(&rows).iter().try_for_each(|line| say!("{line}"))?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_retention_that_looks_like_months_or_rounds_to_zero_is_rejected() {
+        assert!(retention_argument("1M").unwrap_err().contains("not months"));
+        assert!(retention_argument("500ms").unwrap_err().contains("at least 1s"));
+        assert_eq!(retention_argument("1m"), Ok(Duration::from_secs(60)));
+        assert_eq!(retention_argument("2000MS"), Ok(Duration::from_secs(2)));
+    }
 }

@@ -39,7 +39,7 @@ pub(super) struct Args {
     /// Records per request
     #[arg(long, default_value_t = 1)]
     records: usize,
-    /// The node's memory limit, in MiB
+    /// The node's planned memory, in MiB
     #[arg(long, default_value_t = 512)]
     memory: u64,
     #[command(flatten)]

@@ -1,6 +1,5 @@
 //! The URLs at which clients reach the nodes of the cluster.
 
-use millpond::config::TlsMode;
 use millpond::id::NodeId;
 use millpond::placement::MemberState;
 
@@ -15,9 +14,7 @@ pub fn node_url(context: &NodeContext, node: NodeId) -> Option<String> {
         context.state.peers().http_address(node)
     };
     let configured = || Some(context.config.cluster.node(node)?.http.as_str().to_owned());
-    // Use plain HTTP until TLS is mandatory, because other nodes may not support it yet.
-    let requires_tls = context.config.node.tls.as_ref().is_some_and(|tls| tls.clients == TlsMode::Only);
-    let scheme = if requires_tls { "https" } else { "http" };
+    let scheme = metadata::url_scheme(context);
     announced.filter(|address| !address.is_empty()).or_else(configured).map(|address| format!("{scheme}://{address}"))
 }
 
