@@ -236,7 +236,7 @@ async fn invalid_queries_get_400_with_an_explanation() {
         ("limit", query("%7Ba%3D%22b%22%7D", "&limit=5001")),
         ("points", query("rate%28%7Ba%3D%22b%22%7D%5B1m%5D%29", "&start=0&end=1000000&step=1s")),
         ("range", query("%7Ba%3D%22b%22%7D", "&start=2000&end=1000")),
-        ("a log query at one moment", "an instant log query".to_owned()),
+        ("an instant log query", "/loki/api/v1/query?query=%7Ba%3D%22b%22%7D".to_owned()),
         ("too long", query(&"x".repeat(17 << 10), "")),
     ];
     for (name, path) in cases {

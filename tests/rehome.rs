@@ -19,7 +19,7 @@ const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The CLI output expected during moves: a description, and the command name and substrings that one line must contain.
 const EXPECTED_OUTPUT: [(&str, &[&str]); 4] = [
-    ("the placer's moves in the tree", &["tree", "moves=shard-", "(rehome): "]),
+    ("the placer's moves in the tree", &["tree", "moves=", "shard-", "(rehome): "]),
     ("a transfer in the tree", &["tree", "copy="]),
     ("the moves of `node list`", &["node list", "move ", "(rehome): "]),
     ("the moves of `status`", &["status", "move ", "(rehome): "]),
@@ -38,9 +38,8 @@ impl TestCluster {
             }
             let spread = |of: &BTreeMap<u64, usize>| of.values().max().unwrap() - of.values().min().unwrap();
             let seen = format!("replicas {replicas:?}, leaders {leaders:?}");
-            let wait_until_balanced =
-                !shards.is_empty() && spread(&replicas) <= SPREAD_MAX && spread(&leaders) <= SPREAD_MAX;
-            if wait_until_balanced && self.members(via).await?.moves.is_empty() { Ok(()) } else { Err(seen) }
+            let is_balanced = !shards.is_empty() && spread(&replicas) <= SPREAD_MAX && spread(&leaders) <= SPREAD_MAX;
+            if is_balanced && self.members(via).await?.moves.is_empty() { Ok(()) } else { Err(seen) }
         })
         .await;
     }

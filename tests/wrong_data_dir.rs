@@ -129,7 +129,7 @@ async fn a_duplicate_node_id_and_mismatched_settings_are_rejected_with_the_reaso
     wait_until("the duplicate responds", WAIT_TIMEOUT, || world.node_report(duplicate)).await;
     let refused = world.run_failing(&["node", "add", &world.url(duplicate), "--to", &world.url(1)]).await;
     println!("{refused}");
-    assert!(refused.contains("node 3"), "{refused}");
+    assert!(refused.contains("node id 3 is already taken"), "{refused}");
     let until = Instant::now() + Duration::from_secs(3);
     while Instant::now() < until {
         let real = world.member(1, 3).await.unwrap();

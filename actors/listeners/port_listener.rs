@@ -43,7 +43,8 @@ impl BoundPort {
             return Ok(MaybeTlsStream::Plain(stream));
         };
         let (requires_tls, mut first) = (tls.client_mode() == TlsMode::Only && !self.settings.insecure, [0]);
-        // A plaintext client may be silent for hours, or wait for the server to start the handshake.
+        // The first byte shows whether the client speaks TLS. If plaintext is allowed, a silent client is not an error: it may have
+        // nothing to send for hours. With a shared key, Fluent's protocol has the server speak first, so wait only briefly.
         match (requires_tls, &self.key) {
             (true, _) => drop(timeout(limits::HEADER_TIMEOUT, stream.peek(&mut first)).await??),
             (false, Some(_)) => drop(timeout(limits::TLS_BEGINS_WITHIN, stream.peek(&mut first)).await),

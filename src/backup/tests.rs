@@ -108,8 +108,8 @@ fn backup_messages_round_trip() {
     let request = SealRequest { shard: SHARD };
     assert_eq!(SealRequest::decode(&request.encode()).unwrap(), request);
     for manifest in [None, Some(serde_bytes::ByteBuf::from(vec![1, 2, 3]))] {
-        let build_segment = SealResponse { end: Offset(9), manifest };
-        assert_eq!(SealResponse::decode(&build_segment.encode()).unwrap(), build_segment);
+        let response = SealResponse { end: Offset(9), manifest };
+        assert_eq!(SealResponse::decode(&response.encode()).unwrap(), response);
     }
     assert_eq!(BackupPeerRequest::decode(&request.encode()).unwrap(), BackupPeerRequest::Seal(request));
     let look = ScrubRequest { shard: SHARD, offset: Offset(7) };

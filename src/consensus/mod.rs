@@ -278,9 +278,8 @@ pub enum ConsensusError {
         "the entries of {shard} read from disk do not match its Raft log at index {index}; the WAL file is corrupt"
     )]
     FetchMismatch { shard: ShardId, index: RaftIndex },
-    /// The replica options are inconsistent.
-    #[error("the replica options of {shard} are invalid: {why}")]
-    InvalidOptions { shard: ShardId, why: &'static str },
+    #[error("cannot start the replica of {shard}: its Raft membership is invalid: {why}")]
+    InvalidMembership { shard: ShardId, why: &'static str },
     #[error("cannot start Raft for {shard}")]
     Start { shard: ShardId, source: raft::Error },
 }
@@ -291,7 +290,7 @@ impl ConsensusError {
             Self::Undecodable { .. } | Self::InvalidMessage { .. } => ErrorClass::Refuse,
             Self::InvalidRecoveredLog { .. }
             | Self::FetchMismatch { .. }
-            | Self::InvalidOptions { .. }
+            | Self::InvalidMembership { .. }
             | Self::Start { .. } => ErrorClass::Fatal,
         }
     }

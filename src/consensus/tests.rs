@@ -396,7 +396,7 @@ fn an_inconsistent_recovered_log_is_rejected() {
     let twice = ReplicaOptions { members: GroupMembership::new([1, 2].map(id), [id(2)]), ..options(1) };
     assert!(matches!(
         RaftReplica::new(twice, RecoveredRaftLog::default(), RaftIndex(0)),
-        Err(ConsensusError::InvalidOptions { shard: SHARD, .. })
+        Err(ConsensusError::InvalidMembership { shard: SHARD, .. })
     ));
 }
 

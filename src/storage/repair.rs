@@ -276,11 +276,11 @@ pub fn install_segments(
     let (Some(mut stored), Some(all)) = (latest, SegmentMeta::joined(replacements)) else {
         return reject("there is no local segment to replace");
     };
-    let find_in_newest_snapshot = &mut stored.snapshot.segments;
-    let Some(within) = segments_within(find_in_newest_snapshot, all.offsets(), |meta| meta) else {
+    let listed = &mut stored.snapshot.segments;
+    let Some(within) = segments_within(listed, all.offsets(), |meta| meta) else {
         return reject("the newest local snapshot no longer references it");
     };
-    let own = &find_in_newest_snapshot[within.clone()];
+    let own = &listed[within.clone()];
     if SegmentMeta::joined(own).is_none_or(|own| own.digest != all.digest) {
         return reject("the replacement has different records");
     }
@@ -303,8 +303,8 @@ pub fn install_segments(
     }
     let open = |meta| Segment::open(disk, shard, meta);
     let segments = metas.iter().map(open).collect::<Result<_, _>>()?;
-    if find_in_newest_snapshot[within.clone()] != metas[..] {
-        find_in_newest_snapshot.splice(within, metas);
+    if listed[within.clone()] != metas[..] {
+        listed.splice(within, metas);
         snapshot::write(disk, &stored.snapshot, &stored.conf)?;
     }
     Ok(RepairOutcome::Done(segments))
@@ -314,13 +314,8 @@ pub fn install_segments(
 pub fn update_snapshot_entry(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<(), RepairError> {
     let Some((mut stored, own)) = find_in_newest_snapshot(disk, shard, (meta.from, meta.to))? else { return Ok(()) };
     if own != *meta {
-        for find_in_newest_snapshot in stored
-            .snapshot
-            .segments
-            .iter_mut()
-            .filter(|find_in_newest_snapshot| find_in_newest_snapshot.name() == meta.name())
-        {
-            *find_in_newest_snapshot = *meta;
+        for listed in stored.snapshot.segments.iter_mut().filter(|listed| listed.name() == meta.name()) {
+            *listed = *meta;
         }
         snapshot::write(disk, &stored.snapshot, &stored.conf)?;
     }

@@ -342,8 +342,8 @@ impl SnapshotFileContents {
         let damaged = |part: String| SnapshotError::Damaged { file: path.clone(), part };
         match read {
             Ok(Ok(Ok(image))) => Ok(image),
-            Ok(Ok(Err(SnapshotFault::Version(found)))) => Err(SnapshotError::Version { file: path, found }),
-            Ok(Ok(Err(SnapshotFault::Value(key)))) => {
+            Ok(Ok(Err(SnapshotDecodeError::Version(found)))) => Err(SnapshotError::Version { file: path, found }),
+            Ok(Ok(Err(SnapshotDecodeError::Value(key)))) => {
                 Err(damaged(format!("value {} of section {}", key & 0xffff_ffff, key >> 32)))
             }
             Ok(Err(error)) => Err(damaged(error.to_string())),
@@ -355,12 +355,12 @@ impl SnapshotFileContents {
         database: &Database,
         shard: ShardId,
         index: RaftIndex,
-    ) -> Result<Result<Self, SnapshotFault>, redb::Error> {
+    ) -> Result<Result<Self, SnapshotDecodeError>, redb::Error> {
         let table = database.begin_read()?.open_table(VALUES)?;
-        let value = |key: u64| -> Result<Result<Bytes, SnapshotFault>, redb::Error> {
+        let value = |key: u64| -> Result<Result<Bytes, SnapshotDecodeError>, redb::Error> {
             let stored = table.get(key)?;
             let stored = stored.as_ref().map_or(&[][..], |stored| stored.value());
-            Ok(verified(stored, |value| value_sum(shard, index, key, value)).ok_or(SnapshotFault::Value(key)))
+            Ok(verified(stored, |value| value_sum(shard, index, key, value)).ok_or(SnapshotDecodeError::Value(key)))
         };
         let header = match value(0)? {
             Ok(header) => header,
@@ -369,10 +369,10 @@ impl SnapshotFileContents {
         let Some((mut image, counts)) = Self::from_header(&header) else {
             let found = header.first().copied().unwrap_or_default();
             let known = [VERSION_1, VERSION].contains(&found);
-            return Ok(Err(if known { SnapshotFault::Value(0) } else { SnapshotFault::Version(found) }));
+            return Ok(Err(if known { SnapshotDecodeError::Value(0) } else { SnapshotDecodeError::Version(found) }));
         };
         if (image.shard, image.position.index) != (shard, index) {
-            return Ok(Err(SnapshotFault::Value(0)));
+            return Ok(Err(SnapshotDecodeError::Value(0)));
         }
         for ((section, values), count) in (1_u64..).zip(&mut image.sections).zip(counts) {
             for number in 0..u64::from(count) {
@@ -405,7 +405,8 @@ impl SnapshotFileContents {
     }
 }
 
-enum SnapshotFault {
+/// The reason why a snapshot file cannot be read.
+enum SnapshotDecodeError {
     Value(u64),
     Version(u8),
 }

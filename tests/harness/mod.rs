@@ -376,7 +376,7 @@ async fn watch(nodes: Vec<String>, stop: Arc<AtomicBool>) -> BTreeSet<String> {
                 let words = command.split(' ').chain(["--node", node.as_str()]);
                 let output = tokio::process::Command::new(MILLPOND).args(words).output().await.unwrap();
                 let text = String::from_utf8_lossy(&output.stdout);
-                let about = |line: &&str| ["moves=shard-", "copy=", "move "].iter().any(|word| line.contains(word));
+                let about = |line: &&str| ["moves=", "copy=", "move "].iter().any(|word| line.contains(word));
                 shown.extend(text.lines().filter(about).map(|line| format!("{command}: {line}")));
             }
         }

@@ -116,8 +116,8 @@ fn a_count_must_be_between_the_acknowledged_and_sent_records() {
     };
     for (number, open, sound) in [(4, 0, true), (3, 0, false), (3, 1, true), (4, 1, true), (2, 1, false), (5, 1, false)]
     {
-        let check_body = check_body(&question, &vector(number), &records, open);
-        assert_eq!(check_body.is_ok(), sound, "{number} of four, {open} open: {check_body:?}");
+        let result = check_body(&question, &vector(number), &records, open);
+        assert_eq!(result.is_ok(), sound, "{number} of four, {open} open: {result:?}");
     }
     let nothing = json!({ "data": { "resultType": "vector", "result": [] } });
     assert!(check_body(&question, &nothing, &records, 3).unwrap_err().contains("at least 1"));

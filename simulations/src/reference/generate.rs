@@ -56,6 +56,6 @@ fn range(rng: &mut SimRng) -> QueryTime {
 
 /// Returns a random string from a non-empty slice.
 fn pick_str<'a>(rng: &mut SimRng, from: &[&'a str]) -> &'a str {
-    let pick_str: &&str = rng.pick(from);
-    pick_str
+    let picked: &&str = rng.pick(from);
+    picked
 }

@@ -108,7 +108,7 @@ impl RaftReplica {
     /// must be as of that index.
     ///
     /// # Errors
-    /// Returns `InvalidOptions` if the membership is inconsistent, and `InvalidRecoveredLog` if the log has gaps or does not cover
+    /// Returns `InvalidMembership` if the membership is inconsistent, and `InvalidRecoveredLog` if the log has gaps or does not cover
     /// `applied`.
     pub fn new(
         options: ReplicaOptions,
@@ -116,7 +116,7 @@ impl RaftReplica {
         applied: RaftIndex,
     ) -> Result<Self, ConsensusError> {
         let ReplicaOptions { shard, id, members, boot, incarnation, seed, knobs } = options;
-        members.check().map_err(|why| ConsensusError::InvalidOptions { shard, why })?;
+        members.check().map_err(|why| ConsensusError::InvalidMembership { shard, why })?;
         let (hard_state, written) = check_recovered(shard, &recovered, applied)?;
         let conf = changes::conf_state(&members);
         let mut log =

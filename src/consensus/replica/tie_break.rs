@@ -23,8 +23,7 @@ impl RaftReplica {
             self.tie_break_ticks = self.knobs.election_ticks;
         }
         if self.raw.raft.promotable() && self.may_campaign() {
-            // raft-rs returns errors only for messages from other replicas.
-            self.raw.campaign().expect("raft-rs accepts local messages");
+            self.raw.campaign().expect("raft-rs never rejects a request to campaign");
         }
     }
 

@@ -233,7 +233,7 @@ impl RecordSplitter {
     fn next_object(&mut self) -> Option<RecordSlice> {
         if !self.nesting.is_open() {
             if !self.partial.is_empty() || self.is_too_long {
-                // Continue an unterminated line between two objects.
+                // The last chunk of input ended inside a line of plain text between two JSON objects. Finish that line first.
                 return self.next_line();
             }
             self.skip_between();

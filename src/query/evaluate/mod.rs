@@ -186,12 +186,12 @@ fn map(mut series: Vec<Series>, apply: impl Fn(f64) -> Option<f64>) -> Vec<Serie
 /// # Errors
 /// Returns the labels of two such series if they have a value at the same point.
 fn merge_same_labels(all: impl Iterator<Item = Series>) -> Result<Vec<Series>, Labels> {
-    let mut merge_same_labels: BTreeMap<Labels, Vec<(u32, f64)>> = BTreeMap::new();
+    let mut by_labels: BTreeMap<Labels, Vec<(u32, f64)>> = BTreeMap::new();
     for Series { labels, points } in all {
-        merge_same_labels.entry(labels).or_default().extend(points);
+        by_labels.entry(labels).or_default().extend(points);
     }
-    let mut series = Vec::with_capacity(merge_same_labels.len());
-    for (labels, mut points) in merge_same_labels {
+    let mut series = Vec::with_capacity(by_labels.len());
+    for (labels, mut points) in by_labels {
         points.sort_by_key(|(point, _)| *point);
         if points.windows(2).any(|pair| pair[0].0 == pair[1].0) {
             return Err(labels);

@@ -44,13 +44,13 @@ impl<T: Clone> PerStreamCache<T> {
 
 /// A compiled rule that hides the records of matching streams before a timestamp, for retention or for a token's stream restrictions.
 #[derive(Debug)]
-struct CompiledHidingRule {
+struct CompiledExclusionRule {
     tenant: Option<String>,
     streams: CompiledStreamSelector,
     before: i64,
 }
 
-impl CompiledHidingRule {
+impl CompiledExclusionRule {
     fn new(hidden: &HiddenRecords) -> Result<Self, QueryError> {
         let HiddenRecords { tenant, matchers, before } = hidden;
         Ok(Self { tenant: tenant.clone(), streams: CompiledStreamSelector::new(matchers)?, before: *before })
@@ -67,7 +67,7 @@ pub(super) struct StreamFilter {
     tenant: Option<String>,
     /// The query's stream selectors. A stream must match at least one. If empty, all streams match.
     selectors: Vec<CompiledStreamSelector>,
-    hidden: Vec<CompiledHidingRule>,
+    hidden: Vec<CompiledExclusionRule>,
     cache: PerStreamCache<Option<i64>>,
     labeler: TenantLabeler,
 }
@@ -87,7 +87,7 @@ impl TenantLabeler {
 
 impl StreamFilter {
     pub(super) fn new(request: &ShardRequest, selectors: Vec<CompiledStreamSelector>) -> Result<Self, QueryError> {
-        let hidden = request.hidden.iter().map(CompiledHidingRule::new).collect::<Result<_, _>>()?;
+        let hidden = request.hidden.iter().map(CompiledExclusionRule::new).collect::<Result<_, _>>()?;
         let labeler = TenantLabeler(request.tenant_label.then(PerStreamCache::default));
         Ok(Self { tenant: request.tenant.clone(), selectors, hidden, cache: PerStreamCache::default(), labeler })
     }

@@ -329,7 +329,7 @@ mod tests {
         let good = "0123456789abcdef0123456789abcdef";
         assert!(node("ff", "a:1", "").message.contains("32 hexadecimal digits"));
         assert!(node(good, "nowhere", "").message.contains("host:port"));
-        assert!(node(good, "a:1", r#","zone":"a b""#).message.contains("no name"));
+        assert!(node(good, "a:1", r#","zone":"a b""#).message.contains("is not a valid name"));
         assert!(node(good, "a:1", r#","state":"active""#).message.contains("unknown field `state`"));
         assert!(refused("{}").message.contains("missing field `node`"));
         assert!(

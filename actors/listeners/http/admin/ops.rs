@@ -268,6 +268,9 @@ mod tests {
         let _: ActorAddress<()> = tree.register("shard-1", None);
         let address = tree.register("shard-1/replica", Some("shard-1"));
         let replica = spawn_root(&address, IdleActor, ()).await.unwrap();
+        while address.record().state() != ActorState::Running {
+            tokio::task::yield_now().await;
+        }
         let state = MonitoringState {
             tree: tree.clone(),
             nodes: Box::new(|| vec![(NodeId(1), "http://127.0.0.1:3100".to_owned())]),
