@@ -438,7 +438,7 @@ async fn scheduled_backups_keep_the_newest_and_continue_after_a_leader_change() 
     let status = run_ok(&["status", "--node", &world.url(leader)], &[]).await;
     assert!(status.contains("scheduled to file://"), "{status}");
     world.cluster.node(leader).kill().unwrap();
-    // Wait for two more, because the killed node may have retired one.
+    // Wait for two more backups to be retired, because the killed node may have retired one just before it died.
     retired(files(&backup_dir.path().join("retired"), ".json").len() + 2).await;
     let url = format!("file://{}", backup_dir.path().display());
     assert!(run_ok(&["backup", "verify", &url], &[]).await.contains("is intact: 1 segment, 1 record"));
@@ -526,7 +526,7 @@ async fn a_secured_cluster_is_restored_with_its_limits_and_with_its_tokens_only_
         wait_for_audit_record(&new, words).await;
     }
 
-    // Rewrite the manifest as an earlier build would have written it.
+    // Rewrite the backup manifest without tokens and tenant limits, as an earlier build would have written it.
     let file = only_file(&old.dir.path().join("backups/backups"), ".json");
     let manifest =
         BackupManifest::decode(file.file_stem().unwrap().to_str().unwrap(), &fs::read(&file).unwrap()).unwrap();

@@ -120,7 +120,7 @@ async fn same_origin_pages_and_non_browser_clients_are_allowed() {
     let host = host(&world);
     let own = world.url(1).replace("http://", "origin: http://");
     let backup_target = |name: &str| format!(r#"{{"url":"file://{}/{name}"}}"#, world.dir.path().display());
-    // Behind a TLS proxy the origin has a different scheme, and neither `WebOrigin` nor `Host` has a port.
+    // Behind a TLS proxy the origin has a different scheme, and neither the `Origin` nor the `Host` header has a port.
     for (host, origin) in [(host.as_str(), own.as_str()), ("host: localhost", "origin: https://localhost")] {
         let request_headers = [host, origin, JSON];
         assert_eq!(send_request(&world, PUSH, &request_headers, &push("own")).await.status(), 204);

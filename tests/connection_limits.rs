@@ -36,7 +36,7 @@ async fn clients_over_the_connection_limit_get_503_with_the_reason() {
         served += usize::from(!refused);
         open.push(socket);
     }
-    // The connections of the readiness checks may still be open.
+    // Allow a few clients fewer than the limit, because the harness's readiness checks may still hold connections.
     assert!((28..=32).contains(&served), "{served} clients were served concurrently");
     drop(open);
     wait_until("connection slots are free again", WAIT_TIMEOUT, || async {

@@ -68,7 +68,7 @@ async fn a_replica_that_exhausts_its_restart_budget_is_shown_as_down_and_others_
     let of_shard = |actor: &ActorReport| actor.name.split('/').next() == Some(shard.as_str());
     let mut down = false;
     for _ in 0..CRASHES_MAX {
-        // The command fails while the actor is restarting. A later iteration reaches it again.
+        // `millpond crash` fails while the actor is restarting. That is ignored, because the loop tries again.
         crash(&world, 1, &name).await;
         let actors = world.actors(1).await;
         down = actors.iter().any(|actor| of_shard(actor) && actor.state == ActorState::Down);

@@ -294,7 +294,7 @@ fn every_file_starts_with_a_module_doc() {
 
 #[test]
 fn no_file_has_outside_references_or_unfinished_work() {
-    // Concatenated so that this file does not contain them either.
+    // The forbidden strings are built from pieces, so that this file passes its own check.
     let outside = [["..", "/shared"].concat(), ["/wo", "rk/"].concat(), ["DESIGN", ".md"].concat()];
     // A test may be ignored only with a reason that names its prerequisite.
     let unfinished = [["to", "do!("].concat(), ["FIX", "ME"].concat(), ["#[ig", "nore]"].concat()];

@@ -345,7 +345,7 @@ async fn dashboards_get_the_same_points_labels_and_fields_as_from_loki() {
         .collect();
     assert!(times.iter().all(|time| time % 60 == 0) && times.last() == Some(&(second / 60 * 60 + 60)), "{times:?}");
     ask(format!("query_range?query={count}&start={}&end={second}&step=1", second - 11_000), Vec::new()).await;
-    // A renamed label is categorized as parsed.
+    // With `categorize-labels`, a label that `label_format` renamed is returned under `parsed`.
     let (from, query) = (second - 600, percent_encode(r#"{app="web"} | label_format p=pod"#));
     let flags = vec![("x-loki-response-encoding-flags", "categorize-labels")];
     let found = ask(format!("query_range?query={query}&start={from}&end={}", second + 1), flags).await;

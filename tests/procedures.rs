@@ -307,7 +307,7 @@ async fn certificates_are_renewed_by_the_ca_that_matches_the_key() {
     shell.run("cp tls/admin.pem tls/node-?.pem other/tls/").await;
     let listed = shell.run("millpond certs list --cluster other/cluster.toml").await;
     assert_eq!(listed.lines().filter(|line| line.ends_with("  valid")).count(), 4, "{listed}");
-    // The first CA plays the role of an external CA here, which a rotation must keep.
+    // The first certificate authority (CA) stands in for an external one, which `certs rotate` must keep in `authority.pem`.
     shell
         .run("millpond certs rotate\nmillpond certs revoke tls/admin.pem\nmillpond certs renew\nmillpond certs retire")
         .await;

@@ -104,7 +104,7 @@ fn all_promised_configuration_keys_exist_with_their_types() {
             table = format!("{file} {}.", heading.trim_matches(['[', ']', '`']));
         } else if let Some(row) = line.strip_prefix("| `") {
             let cells: Vec<&str> = row.split('|').map(str::trim).collect();
-            // Keys are in the rows with five cells.
+            // Only the table rows with five cells describe configuration keys.
             if let [key, kind, _, _, _, ""] = cells[..] {
                 keys.insert(format!("key {table}{} {kind}", key.trim_end_matches('`')));
             }

@@ -117,7 +117,7 @@ async fn check_golden_files(world: &TestCluster, ports: &IngestAddresses, scenar
         if scenario.is_empty() {
             answer += &stored(world, &mut offset).await;
         } else if scenario == "limited" {
-            // The retry delay depends on the clock.
+            // Mask the retry delay in the rate limit response, because it varies between runs.
             answer = wait.replace_all(&answer, "${1}N").into_owned();
         }
         if std::env::var("GOLDEN").is_ok_and(|value| value == "write") {

@@ -172,7 +172,7 @@ async fn check_cancellation(world: &TestCluster) {
         here[DISCONNECTS / 2],
         anywhere[DISCONNECTS - 1]
     );
-    // An idle host takes a few tens of milliseconds. The limit allows for a busy one.
+    // Cancelling a query takes tens of milliseconds on an idle host. The limit allows for a busy one.
     assert!(median < Duration::from_secs(1).min(took / 2), "{anywhere:?} of {took:?}");
 }
 

@@ -39,7 +39,7 @@ async fn the_openapi_file_lists_exactly_the_routes_with_their_required_access() 
         }
     }
     let routes = route_table().await;
-    // OpenAPI has one form of path parameter.
+    // OpenAPI writes every path parameter as `{name}`, so convert the router's `{+name}` and `{*name}`.
     let actual = routes.entries().map(|(method, path, access)| {
         format!("{method} {} {}", path.replace("{+", "{").replace("{*", "{"), access_name(access))
     });

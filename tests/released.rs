@@ -128,7 +128,7 @@ async fn the_tokens_and_tenant_limits_that_a_release_stored_are_kept() {
         let limits = &world.json(1, "/api/v1/tenants").await["acme"];
         assert_eq!((&limits["rate_bytes"], &limits["streams"]), (&json!(2_000_000), &json!(500)));
 
-        // The limit applies to each of the two shards, and only to that tenant.
+        // Tenant `acme`'s limit of 500 streams applies to each of the two shards, and not to other tenants.
         let many_streams = streams((0..1_200).map(|at| format!("a{at}")));
         let refused = world.post_with(1, PUSH, &[JSON, ("x-scope-orgid", "acme")], many_streams.clone()).await;
         assert!(refused.status.is_client_error() && refused.text().contains("streams"), "{}", refused.text());
@@ -163,7 +163,8 @@ async fn an_idempotency_key_stored_by_a_release_is_remembered_for_a_day() {
                 |app: u8| json!({"stream": {"app": app.to_string()}, "values": [[now.to_string(), "another"]]});
             let other = json!({"streams": (0..32).map(stream).collect::<Vec<_>>()}).to_string();
             let response = world.post_with(1, PUSH, &[JSON, ("idempotency-key", "release-1")], other).await;
-            // A different request with a known key is rejected. The key can only be known from the release's data.
+            // Reusing a remembered idempotency key with a different body is rejected, which proves that the key was loaded from the
+            // release's data directory.
             let expected = if known { 422 } else { 204 };
             assert_eq!(response.status, expected, "{}, {later} days later: {}", release.commit, response.text());
             running.stop("the test is over").await;
@@ -223,7 +224,8 @@ async fn a_cluster_of_a_release_is_upgraded_node_by_node_and_enables_new_feature
         assert_eq!(world.post_with(1, PUSH, &[JSON, ("x-scope-orgid", "crowd")], many_streams).await.status, 204);
         for (step, (id, binary)) in rolling_upgrade_steps(&old).into_iter().enumerate() {
             world.switch_under_load(id, binary, &producers).await;
-            // Below that cluster version, a node that runs the release could not tell which records were skipped.
+            // Before `ClusterVersion::PARTIAL_BATCHES`, a batch with a stream over the limit is rejected whole, because older nodes cannot
+            // store part of a batch.
             let (response, stored) = world.push_one_too_many(id, &format!("step{step}")).await;
             assert_eq!(
                 stored,
@@ -264,7 +266,7 @@ impl TestCluster {
     }
 }
 
-/// The fixtures hold only the hashes of their tokens, so the released binary creates these.
+/// The released binary creates fresh tokens for this test, because the fixtures hold only token hashes and not the secrets.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
 async fn the_tokens_and_certificates_of_a_release_authenticate_during_and_after_an_upgrade() {

@@ -30,7 +30,7 @@ async fn a_failed_replica_is_recreated_elsewhere_and_the_replication_factor_can_
     let watch = MoveWatcher::start(vec![node.clone()]);
     let mut down = false;
     for _ in 0..CRASHES_MAX {
-        // The command fails while the actor is restarting. A later iteration reaches it again.
+        // `millpond crash` fails while the actor is restarting. That is ignored, because the loop tries again.
         world.command(&["crash", &replica, "--node", &world.url(2)]).await;
         let actors = world.actors(2).await;
         let of_shard = |name: &str| name.split('/').next() == Some(owner.as_str());

@@ -167,7 +167,7 @@ async fn every_route_serves_only_clients_with_its_role() {
             let expected = match (*needs, *role) {
                 ("-", _) => "",
                 (_, "") => "nobody",
-                // These tokens are bound to a tenant.
+                // The test's tokens are bound to one tenant, so cluster-wide operations are refused even with the right role.
                 ("operate", "operate" | "admin") if *method == Method::POST => "cluster",
                 ("admin", "admin") if !path.starts_with("/api/v1/t") => "cluster",
                 ("*", _) | (_, "admin") => "",
@@ -232,7 +232,7 @@ async fn a_rate_limit_throttles_only_its_tenant() {
     let admin = || world.cluster.credentials().unwrap();
     let limit = json!({"tenant": "acme", "limits": {"rate_bytes": 1_000, "tails": 0}}).to_string();
     assert_eq!(send_request(&world, admin(), Method::POST, "/api/v1/tenants", &limit).await.0, 200);
-    // The burst allowance is ten seconds of the rate.
+    // A tenant may burst ten seconds' worth of its rate limit, here 10,000 bytes, so two of these lines fit and a third does not.
     let line = "x".repeat(4_500);
     let body = push(&[("a", "web", &line)]);
     let sends =

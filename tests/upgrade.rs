@@ -44,7 +44,7 @@ async fn a_cluster_is_upgraded_node_by_node_and_an_incompatible_build_is_rejecte
     let producers = Producers::start(&world.cluster, Load::light());
     producers.wait_for_progress(WAIT_TIMEOUT).await;
 
-    // Try to skip a version.
+    // Try to skip a version, by starting a build that no longer supports the cluster's current protocol.
     world.restart_with_executable(3, &next_build_path, &["env", "DROPS_OLD=1"]).await;
     let refusal = wait_until("`node list` names both builds", WAIT_TIMEOUT, || async {
         let list = world.run(&["node", "list", "--node", &world.url(1)]).await;

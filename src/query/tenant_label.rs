@@ -7,13 +7,13 @@ use millpond_base::label::Labels;
 use millpond_block::rows::Stream;
 
 pub const TENANT_LABEL: &str = "__tenant_id__";
-/// The name under which a stored label called [`TENANT_LABEL`] appears.
+/// A stream's own label named [`TENANT_LABEL`] is renamed to this in multi-tenant queries.
 const ORIGINAL: &str = "original___tenant_id__";
 
 /// Returns the stream with its tenant added as a label.
 pub(super) fn with_tenant_label(stream: &Stream) -> Stream {
     let original = stream.labels.get(TENANT_LABEL).map(|value| (ORIGINAL, value));
-    // If a name occurs twice, the last value wins.
+    // `Labels::new` keeps the last value of a repeated name, so the real tenant replaces a stored `__tenant_id__` label.
     let labels = Labels::new(stream.labels.iter().chain(original).chain([(TENANT_LABEL, &*stream.tenant)]));
     Stream { tenant: stream.tenant.clone(), labels }
 }

@@ -160,7 +160,7 @@ impl ResponseItems {
                     open_stream(&stream(&record, *encoding), into);
                 }
                 write_value(&record, *encoding, into);
-                // Close the stream if the next record starts a new one.
+                // Close the stream's JSON object if this was its last record.
                 let ends = records.as_slice().first().is_none_or(|(first, _)| *first);
                 if ends {
                     into.extend_from_slice(b"]}");
@@ -327,7 +327,7 @@ impl Serialize for SampleJson {
 
 impl Serialize for SampleValueJson {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // Counts are integers, which are faster to format.
+        // Format whole values, such as counts, as integers, which is faster than formatting a float.
         let whole = self.0 as i64;
         if self.0 > 0.0 && self.0 < 1e15 && whole as f64 == self.0 {
             serializer.collect_str(&whole)
@@ -348,7 +348,7 @@ impl<'a, I: Iterator<Item = (&'a str, &'a str)> + Clone> Serialize for PairsJson
     }
 }
 
-/// A record read by offset.
+/// The JSON form of a record in a response that reads a shard by offset.
 struct OffsetRecordJson<'a>(&'a ResultRecord);
 
 impl Serialize for OffsetRecordJson<'_> {

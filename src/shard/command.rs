@@ -65,8 +65,8 @@ pub struct SubBatch {
     pub body: u64,
     /// The number of this batch among the request's batches for this shard, from 0.
     pub part: u32,
-    /// True if the records come from a backup. Their streams were admitted once, though perhaps not all at the same time, so they bypass
-    /// the stream limit and do not count as active.
+    /// True if the records are being restored from a backup. Their streams already passed the stream limit when first ingested, so they
+    /// bypass it now and do not count as active.
     pub restored: bool,
     /// The tenant's stream limit in this shard, if it has its own.
     pub streams_max: Option<u32>,

@@ -170,7 +170,8 @@ impl ShardHead {
         self.unsealed_size.add(size);
     }
 
-    /// Joins the last `JOINED_BATCHES` batches of the last chunk, if each uses at most `bytes_max` bytes.
+    /// Merges the newest `JOINED_BATCHES` in-memory batches into one to save memory, if they are in one chunk and each uses at most
+    /// `bytes_max` bytes.
     fn join_tail(&mut self, bytes_max: u64) {
         let Some(chunk) = self.chunks.back_mut() else { return };
         let tail = chunk.iter().rev().take(JOINED_BATCHES);

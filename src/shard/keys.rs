@@ -197,7 +197,7 @@ impl IdempotencyKeys {
         self.find(|known| known.key == key && known.part == part, key).map(|(_, known)| known)
     }
 
-    /// Returns the slot and the entry of the first match in the key's probe sequence.
+    /// Searches the hash table from `key`'s first slot, and returns the first slot and idempotency key entry that `fits` accepts.
     fn find(
         &self,
         fits: impl Fn(&IdempotencyKeyEntry) -> bool,
@@ -214,7 +214,7 @@ impl IdempotencyKeys {
         None
     }
 
-    /// Returns the entry for an occupied slot.
+    /// Returns the idempotency key entry that the occupied hash table slot `at` refers to.
     fn entry(&self, at: usize) -> IdempotencyKeyEntry {
         let behind = (u64::from(self.table.slots[at] - 1) + SEQUENCE_MODULUS - self.evicted % SEQUENCE_MODULUS)
             % SEQUENCE_MODULUS;
@@ -230,7 +230,7 @@ impl IdempotencyKeys {
         self.keep(bound);
     }
 
-    /// Evicts the oldest entries until at most `bound` remain.
+    /// Evicts the oldest idempotency keys until at most `bound` remain.
     pub(super) fn keep(&mut self, bound: usize) {
         while self.len() > bound {
             self.evict_oldest();
@@ -247,7 +247,7 @@ impl IdempotencyKeys {
         assert_eq!(self.table.taken, self.list.len(), "the key table and the key list differ after an insert");
     }
 
-    /// Rebuilds the table with at least twice as many slots as entries.
+    /// Rebuilds the hash table of idempotency keys with at least twice as many slots as entries.
     fn rebuild_table(&mut self) {
         let slots = (self.len() * 2 + 8).next_power_of_two();
         self.table = IdempotencyKeyIndex { slots: vec![0; slots], taken: 0 };

@@ -132,7 +132,7 @@ pub struct RefusedStreams {
 }
 
 impl RefusedStreams {
-    /// Describes the records of `batch` that are missing from `kept`. `keep` has one flag per stream.
+    /// Summarizes what the stream limit removed from `batch`, leaving `kept`. `keep` says for each stream whether it was accepted.
     fn of(batch: &EncodedBatch, kept: &EncodedBatch, keep: &[bool]) -> Self {
         let mut refused = (0_u32..).zip(keep).filter(|(_, kept)| !**kept).map(|(stream, _)| stream);
         let named = std::array::from_fn(|_| refused.next());
@@ -352,7 +352,7 @@ impl Shard {
         }
     }
 
-    /// Returns equal streams that share the shard's label sets where possible, so that long-lived copies use no extra memory.
+    /// Returns copies of `streams` that point to the shard's own label sets where possible, so that each set is in memory only once.
     pub fn share_labels(&self, streams: &[Stream]) -> Vec<Stream> {
         self.streams.share_labels(streams)
     }

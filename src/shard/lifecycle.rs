@@ -241,7 +241,8 @@ impl SegmentLifecycle {
         self.seals.front().is_some_and(|seal| seal.dispatched)
     }
 
-    /// Returns true if the oldest seal is `through` and is at `stage`. Any other result from a worker is a duplicate.
+    /// Returns true if the oldest pending seal has Raft index `through` and is at `stage`. A worker's result for any other seal or stage is
+    /// a duplicate.
     pub fn awaits(&self, through: RaftIndex, stage: SealStage) -> bool {
         self.seals.front().is_some_and(|seal| seal.through == through && seal.stage == stage)
     }
@@ -281,7 +282,7 @@ impl SegmentLifecycle {
             Event::CompactionEnded { through, outcome } => self.compaction_ended(through, outcome, context, out),
             Event::SnapshotWritten { through } => self.snapshot_written(through, out),
             Event::WriteFailed { through, stage, .. } if !self.awaits(through, stage) => {}
-            // Nothing has been released yet, so a write that hit a full disk can be repeated.
+            // The records are still in memory and in the Raft log, so a segment or snapshot write that hit a full disk can be retried.
             Event::WriteFailed { through, class, error, .. } if class == ErrorClass::Retry => {
                 out.push(Effect::RetryLater { through, delay: limits::SEAL_RETRY, error });
             }
@@ -346,7 +347,7 @@ impl SegmentLifecycle {
 
     fn request_seal(&mut self, context: &dyn SegmentLifecycleContext, out: &mut Vec<Effect>) {
         let Some(progress) = context.progress().filter(|_| !self.is_sealing()) else { return };
-        // A full WAL is waiting for this seal, so a compaction must not delay it.
+        // `force_trim` means that the WAL is full until this seal completes, so skip the compaction, which would delay it.
         let may_compact = progress.is_leader && !self.force_trim;
         match may_compact.then(|| self.due_compaction(&progress, context)).flatten() {
             Some(range) => out.push(Effect::AcquireCompactionSlot { range }),
@@ -412,7 +413,8 @@ impl SegmentLifecycle {
         }
     }
 
-    /// Moves the oldest seal from one stage to the next and returns it. Returns `None` for a duplicate result.
+    /// Advances the oldest pending seal from `stage` to `next` and returns it. Returns `None` if it is not the seal at `through` or not at
+    /// `stage`, which means that a worker reported twice.
     fn finish_stage(&mut self, through: RaftIndex, stage: SealStage, next: SealStage) -> Option<PendingSeal> {
         let seal = self.seals.front_mut().filter(|seal| seal.through == through && seal.stage == stage)?;
         (seal.stage, seal.dispatched) = (next, false);

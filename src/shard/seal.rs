@@ -1,4 +1,4 @@
-//! Encodes a cut head as the blocks of a segment.
+//! Encodes a shard's in-memory records (the head) as the blocks of a segment.
 //!
 //! A job is immutable and self-contained, so it can run on any thread. It sorts the records, encodes blocks, and verifies them by decoding
 //! them and comparing with the applied records. The Raft log may be trimmed only after that. The caller does all file I/O, one block at a
@@ -46,7 +46,7 @@ pub struct SealedBlock {
     pub streams: Vec<Stream>,
 }
 
-/// The digest and summary of blocks that passed verification.
+/// The record hash and summary of a new segment whose blocks decoded to the expected records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VerifiedDigest {
     /// The sum of the hashes of all records. It is the same on every replica.
@@ -98,8 +98,8 @@ impl SealJob {
         &self.batches
     }
 
-    /// Returns the snapshot at the seal. `segments` must list all earlier segments and this seal's. Segments that had expired at the seal
-    /// are left out.
+    /// Returns the shard's snapshot as of the seal command's Raft entry. `segments` must list all earlier segments and the one that this
+    /// job wrote. Segments that retention had dropped by that entry are left out.
     pub fn snapshot(&self, mut segments: Vec<SegmentMeta>) -> ShardSnapshot {
         segments.retain(|segment| segment.to >= self.first_offset);
         ShardSnapshot {
@@ -296,7 +296,7 @@ impl SortedRows {
         self.ends.partition_point(|end| *end <= at)
     }
 
-    /// Splits the sorted rows into ranges of about `set_bytes` raw bytes, one for each pass.
+    /// Splits the sorted rows into ranges of about `set_bytes` uncompressed bytes. Encoding one range at a time bounds the memory use.
     fn sets(&self, set_bytes: u64) -> Vec<std::ops::Range<usize>> {
         let mut sets = Vec::new();
         let (mut start, mut bytes) = (0, 0);

@@ -74,7 +74,7 @@ impl ActiveStreams {
         streams.iter().map(admit).collect()
     }
 
-    /// Returns equal streams that share this table's label sets, so that a head with many batches stores each set once.
+    /// Returns copies of `streams` that point to the active streams' label sets, so that many in-memory batches store each set only once.
     pub(super) fn share_labels(&self, streams: &[Stream]) -> Vec<Stream> {
         let known = |stream: &Stream| {
             let (tenant, of_tenant) = self.tenants.get_key_value(&stream.tenant)?;

@@ -439,7 +439,7 @@ impl Disk for LossyDisk {
         state.count_operation()?;
         let within = |path: &str| path.strip_prefix(from).is_some_and(|rest| rest.starts_with('/'));
         let LossyDiskState { names, durable_names, dir_changes, .. } = &mut *state;
-        // Unsynced entries are treated as synced, because nothing reads a directory after it was moved.
+        // Treat the files in the renamed directory as durable, even if unsynced, because nothing reads a directory after it was moved.
         dir_changes.retain(|dir_change| !within(dir_change.path()));
         durable_names.retain(|path, _| !within(path));
         let moved: Vec<String> = names.keys().filter(|path| within(path)).cloned().collect();

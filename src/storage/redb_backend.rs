@@ -55,7 +55,7 @@ pub(super) struct CopyOnWriteBackend {
 #[derive(Debug)]
 struct CopyOnWriteState {
     len: u64,
-    /// The length of the file's prefix that `set_len` has never truncated.
+    /// How many leading bytes of the underlying file are still valid. Truncating with `set_len` lowers it, and it never grows.
     file_len: u64,
     /// Changed pages, by page number.
     pages: BTreeMap<u64, Box<[u8]>>,
@@ -71,7 +71,7 @@ impl CopyOnWriteBackend {
         self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    /// Reads from the underlying file, with zeros beyond its visible length.
+    /// Reads from the underlying file. Bytes beyond `state.file_len` read as zeros.
     fn read_file(&self, state: &CopyOnWriteState, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let there = usize::try_from(state.file_len.saturating_sub(offset)).unwrap_or(usize::MAX).min(out.len());
         let (from_file, zeros) = out.split_at_mut(there);

@@ -292,7 +292,7 @@ pub fn install_segments(
         }
     }
     let metas = match (own, replacements) {
-        // The other manifest fields depend only on the records, so keep this replica's values.
+        // The replacement holds the same records, so only its length and hash can differ from the local segment's metadata.
         ([own], [copy]) => vec![SegmentMeta { bytes: copy.bytes, hash: copy.hash, ..*own }],
         _ => replacements.to_vec(),
     };

@@ -34,7 +34,7 @@ pub const MILLPOND: &str = env!("CARGO_BIN_EXE_millpond");
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout of one producer attempt. It is shorter than the time for which tests freeze a node.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The timeout for the grace period plus the transfers of all shards, on a busy host.
+/// The timeout for moving all replicas off a lost node on a busy host, including the grace period before the moves start.
 pub const REHOME_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a producer retries one request.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(90);
@@ -403,8 +403,8 @@ pub struct WorstRequest {
 }
 
 impl ProducerTotals {
-    /// Returns the bounds for a backup that started at these acknowledged counts. It must contain those records, and may contain any that
-    /// were sent.
+    /// Returns the totals to verify a restored backup against. The backup must contain the `acknowledged` records, counted when it started,
+    /// and may contain any others that were sent.
     pub fn with_acknowledged(&self, acknowledged: Vec<u64>) -> Self {
         Self { acknowledged, sent: self.sent.clone() }
     }

@@ -77,7 +77,7 @@ async fn forward(ports: &IngestAddresses, tag: &str, record: &Value) {
         .unwrap();
 }
 
-/// The text, the input fields, the expected level, and the expected fields if they differ from the input.
+/// A test log event: its text, input fields, expected level, and expected fields if they differ from the input.
 type Event =
     (&'static str, &'static [(&'static str, &'static str)], &'static str, &'static [(&'static str, &'static str)]);
 
@@ -162,7 +162,7 @@ async fn twenty_events_are_the_same_through_every_protocol_and_through_send() {
     check("JSON lines", added_by(&world, port).await, &["host"]);
     let file = async { drop(send(&world, "app.json", &json_lines(), &[]).await) };
     check("send", added_by(&world, file).await, &["host"]);
-    // This route also keeps the object `service` as JSON.
+    // Unlike the other protocols, `/api/v1/records` also stores the nested `service` object as a JSON field.
     let records = post(&world, "/api/v1/records", "application/x-ndjson", json_lines());
     check("records", added_by(&world, records).await, &["service"]);
 }
@@ -209,7 +209,7 @@ async fn a_pod_has_the_same_names_through_every_agent() {
         };
         let ([record], name) = (&added_by(&world, step).await[..], text("agent")) else { panic!("{agent}") };
         assert_eq!((search(&world, query).await.len(), record.time), (sent, EVENT_TIME), "{name}: {record:?}");
-        // These two agents do not send the node name.
+        // The Datadog sample and the sample without the Kubernetes filter do not include the Kubernetes node name.
         let has_node = !name.contains("without the kubernetes filter") && !name.contains("Datadog");
         assert_eq!(record.names.get("node_name").map(String::as_str), has_node.then_some("node-7"), "{name}");
     }
@@ -276,7 +276,7 @@ async fn the_order_of_day_and_month_is_decided_once_for_a_file_or_a_pipe() {
     let (began, first_of_december) = (now(), EVENT_TIME - 20 * 86_400 * SECOND);
     let time_of =
         async |service: &str| search(&world, &format!("{{service_name=`{service}`}} |= `first`")).await[0].time;
-    // The first unambiguous date comes several batches later.
+    // `01/12/2026` could be day-first or month-first. Only the last line, several batches later, shows that the day comes first.
     let text = format!(
         "01/12/2026 8:00:00 PM first\n{}21/12/2026 20:00:00 last\n",
         "01/12/2026 20:00:01 between\n".repeat(60_000)

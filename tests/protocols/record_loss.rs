@@ -135,7 +135,8 @@ async fn a_stream_over_the_limit_blocks_no_other_record_and_a_fluent_retry_adds_
     }
     assert_eq!(count(&world, r#"{index="logs"}"#).await, 2);
 
-    // The rejected stream fills the first parts of the request, and the existing stream follows in the same shard.
+    // The push is split into several batches for one shard. The first ones hold only a new stream that is over the limit, and an existing
+    // stream follows.
     let long = "x".repeat(200_000);
     let mut push = millpond_client::http::PushStreamEncoder::new(r#"{service_name="new"}"#);
     (0..4).for_each(|_| push.push(now(), &long, []));

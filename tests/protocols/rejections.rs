@@ -45,7 +45,7 @@ enum DeliveryOutcome {
 fn expected(sender: Sender, reason: LimitViolation) -> DeliveryOutcome {
     match (sender, reason) {
         (Sender::Http(WireProtocol::Loki) | Sender::Records, _) => DeliveryOutcome::Error,
-        // A sender that retries would be stuck forever on a record that retention would remove anyway.
+        // Records that are too old are dropped without an error, because these senders would retry them forever.
         (Sender::Http(WireProtocol::Journald) | Sender::Port(_), LimitViolation::TooOld) => DeliveryOutcome::Reported,
         (Sender::Port(port), LimitViolation::TooManyStreams) if port != Forward => DeliveryOutcome::Reported,
         (_, LimitViolation::TooOld | LimitViolation::TooManyStreams) => DeliveryOutcome::Error,
@@ -75,7 +75,7 @@ async fn fails(world: &TestCluster, ports: &IngestAddresses, sender: Sender, sam
                 // The journal uploader checks only the status code.
                 return !answer.status.is_success();
             }
-            // An OTLP partial success contains this text, and a bulk response contains the flag.
+            // A successful status can still report rejected records: OTLP with "refused", and Elasticsearch bulk with `"errors":true`.
             !answer.status.is_success()
                 || ["refused", r#""errors":true"#].iter().any(|sign| answer.text().contains(sign))
         }
@@ -120,7 +120,7 @@ async fn record_of(world: &TestCluster, service: &str, from: usize) -> Option<Va
         .find(|record| record.to_string().contains(service))
 }
 
-/// Checks that a repaired record lost no data, or is marked as changed.
+/// Checks that a record which ingest adjusted to fit a limit lost no data, or is marked as changed.
 fn check_repair(record: &Value, reason: LimitViolation, case: &str) {
     let (whole, has) = (record.to_string(), |name: &str| record["metadata"].get(name).is_some());
     let time: i64 = record["timestamp"].to_string().trim_matches('"').parse().unwrap();

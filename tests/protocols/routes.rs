@@ -55,7 +55,7 @@ const ENCODINGS: [(&str, Compress); 10] = [
     ("snappy", |body| snap::raw::Encoder::new().compress_vec(body).unwrap()),
     ("snappy", snappy_stream),
     ("x-snappy-framed", snappy_stream),
-    // Loki ignores this header, and so did earlier releases.
+    // An uncompressed body labelled as `snappy` must be accepted, because Loki and earlier releases ignore that header value.
     ("snappy", <[u8]>::to_vec),
 ];
 

@@ -88,7 +88,7 @@ async fn a_node_without_a_quorum_or_cluster_state_returns_a_retryable_error() {
     until_status(&world, 3, &token, 204).await;
     assert_eq!(send(&world, 3, "mpt_wrong", PUSH).await.status, 401);
 
-    // `whoami` needs no quorum, so only the expiry of the lease can make it fail.
+    // `whoami` needs no quorum, so it fails only once the isolated node stops trusting its local copy of the tokens.
     let holder = Client::with_credentials(ATTEMPT_TIMEOUT, Credentials::default().token(&token).unwrap());
     for id in [1, 2] {
         world.cluster.node(id).kill().unwrap();

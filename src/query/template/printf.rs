@@ -120,7 +120,7 @@ impl<'c, 'r> PrintfFormatter<'c, 'r> {
         (&text[length..], count)
     }
 
-    /// Formats one verb, starting after its `%`, and returns the remainder.
+    /// Formats one `printf` verb such as `%5d`. `text` starts after the `%`. Returns the rest of the format string.
     fn verb<'t>(&mut self, text: &'t str) -> Result<&'t str, TemplateErrorKind> {
         let mut flags = FormatFlags::default();
         let length = text.find(|c: char| !matches!(c, '-' | '+' | '#' | ' ' | '0')).unwrap_or(text.len());

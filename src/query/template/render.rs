@@ -196,7 +196,7 @@ impl<'r, 'a: 'r> TemplateRenderer<'r, 'a> {
         exprs.iter().map(|expr| self.value(expr)).collect()
     }
 
-    /// Returns the first value whose truthiness equals `wanted`, or the last value.
+    /// Evaluates the operands of `and` or `or` in order. Returns the first whose truthiness equals `wanted`, or else the last.
     fn first_where(&mut self, parts: &'r [TemplateExpr], wanted: bool) -> Result<TemplateValue<'r>, TemplateError> {
         let mut found = TemplateValue::Nil;
         for part in parts {

@@ -58,7 +58,8 @@ fn bytes_of(disk: &LossyDisk, name: &str) -> Bytes {
     read_chunk(disk, &path, 0, len).unwrap().unwrap()
 }
 
-/// Transfers the source's newest snapshot into `.part` files, skipping the segments in `here` and `own`.
+/// Copies the newest snapshot of `from` into `.part` files on `to`, skipping the segments listed in `here` or `own`, which `to` already
+/// has.
 fn transfer(
     from: &LossyDisk,
     to: &LossyDisk,

@@ -338,7 +338,8 @@ impl SnapshotTransfer {
             self.failures = 0;
             return;
         }
-        // A partial file from an earlier transfer may belong to a different file. Blame the source only if this transfer wrote all of it.
+        // A partial file left by an earlier transfer may hold bytes from another node, so a hash mismatch counts against this source only
+        // if it sent the whole file.
         let given = part.source_hash.is_some();
         let why = format!("{name} from node {} does not match the length and hash in its manifest", plan.source);
         self.parts.remove(name);
@@ -521,7 +522,7 @@ impl SnapshotTransfer {
         }
     }
 
-    /// Describes the completed transfer for installation.
+    /// Lists the fetched files and the reused local segments, as the input for installing the snapshot.
     fn incoming(&self) -> ReceivedSnapshot {
         let plan = self.plan.as_ref().expect("the caller checked that there is a plan");
         let (mut part_files, mut kept_segments) = (BTreeSet::new(), Vec::new());

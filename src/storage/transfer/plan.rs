@@ -9,7 +9,7 @@ use millpond_base::id::NodeId;
 use super::wire::{SnapshotFile, SnapshotManifest};
 use crate::snapshot_transfer::{FileChecksum, PART_SUFFIX};
 
-/// A local file with its final name. `hash` is set once the file has been hashed.
+/// A complete file that is already in the shard's directory. `hash` is set once the file has been hashed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LocalFile {
     pub(super) bytes: u64,
@@ -68,7 +68,8 @@ pub(super) enum LocalFileMatch {
 }
 
 impl FileToFetch {
-    /// Returns how an existing local file satisfies this target, if it does.
+    /// Returns whether the local file can be used instead of fetching this one: it is identical, or encodes the same records differently.
+    /// Returns `None` otherwise.
     pub(super) fn local_match(&self, local: Option<&LocalFile>, own: Option<&SegmentMeta>) -> Option<LocalFileMatch> {
         let local = local?;
         let found = FileChecksum { bytes: local.bytes, hash: local.hash? };

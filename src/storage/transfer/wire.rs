@@ -55,7 +55,7 @@ pub struct SnapshotManifest {
     pub segments: Vec<SegmentMeta>,
 }
 
-/// Identifies one of a manifest's files.
+/// Identifies a file in a snapshot transfer: the snapshot file itself or one of its segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum SnapshotFile {
     Snapshot,

@@ -143,7 +143,7 @@ impl WalFilePool {
         Ok(true)
     }
 
-    /// Returns the name of a missing reserve file.
+    /// Returns the name of a WAL file that should be reserved for a full disk but is not available, if any.
     fn reserve_name(&self) -> Option<&'static str> {
         RESERVES.into_iter().find(|name| self.reserves.iter().all(|reserve| reserve.name != *name))
     }

@@ -165,7 +165,8 @@ pub(super) enum WalRecord {
 }
 
 impl WalRecord {
-    /// Returns the size of the fixed payload, which is zero for an entry.
+    /// Returns the size of the payload that is encoded together with the record header. It is zero for a Raft entry, whose payload is
+    /// written separately.
     pub(super) fn inline_bytes(&self) -> usize {
         match self {
             Self::Mark { .. } => MARK_PAYLOAD_BYTES,
@@ -207,8 +208,8 @@ pub(super) struct WalRecordContext {
     pub(super) chain: u32,
 }
 
-/// Appends a record's header and fixed payload to `into`. An entry's `payload` is included in the checksum, but the caller must write it
-/// directly afterwards. Returns the chain value for the next record.
+/// Appends a WAL record's header and fixed-size payload to `into`. A Raft entry's `payload` is included in the checksum, but the caller
+/// must write it directly afterwards. Returns the seed for the next record's checksum.
 pub(super) fn encode(
     into: &mut Vec<u8>,
     slot: WalRecordContext,

@@ -92,7 +92,8 @@ impl Wal {
         }
     }
 
-    /// Queues a rewrite of the oldest file's live records, if they are small enough.
+    /// Queues copies of the records still needed in the oldest WAL file, so that it can be recycled. Does nothing if its entries exceed
+    /// `pin_bytes_max`.
     fn rewrite_live_records(&mut self) -> Result<(), StorageError> {
         let (first, tail) = (self.first, self.end().generation);
         let live: u64 = self.index.live_bytes(first).map(|(_, bytes)| bytes).sum();
@@ -114,13 +115,14 @@ impl Wal {
             }
         }
         match self.queue_records(carried, true) {
-            // The file is kept until there is space.
+            // The disk has no space for the copied records, so the oldest WAL file stays in use for now.
             Err(StorageError::Full { .. }) => Ok(()),
             placed => placed,
         }
     }
 
-    /// Recreates the WAL files reserved for a full disk, then ensures half a file of free space, as far as the disk allows.
+    /// Recreates the WAL files reserved for a full disk, then adds a spare file if less than half a file of preallocated space is left. A
+    /// full disk is not an error.
     pub(super) fn preallocate(&mut self) -> Result<(), StorageError> {
         if self.files.restore_reserve()? && self.free_bytes() < self.options.file_bytes / 2 {
             self.files.add_spare()?;

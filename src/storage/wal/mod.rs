@@ -159,7 +159,7 @@ pub struct RecoveryReport {
     pub torn_tail: Option<(String, u64)>,
 }
 
-/// The space available for WAL writes.
+/// Whether the WAL accepts all writes, or only small ones because the disk is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WalSpace {
     /// All writes are accepted.
@@ -444,8 +444,8 @@ impl Wal {
         if self.can_admit(0) { WalSpace::Ample } else { WalSpace::ReserveOnly }
     }
 
-    /// Returns whether `bytes` more bytes of entries can be admitted. They must fit in existing files with an eighth of a file to spare,
-    /// the reserve must be unused, and the WAL must stay within 125% of its limit.
+    /// Returns whether the WAL can accept `bytes` more bytes of entries. They must fit in existing files with an eighth of a file to spare,
+    /// the files reserved for a full disk must be unused, and the WAL must stay within 125% of its size limit.
     pub fn can_admit(&self, bytes: u64) -> bool {
         let free = self.free_bytes().saturating_sub(self.options.file_bytes / 8);
         let bound = self.options.bytes_max.saturating_add(self.options.bytes_max / 4);

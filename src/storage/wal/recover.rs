@@ -141,7 +141,8 @@ impl RecoveredWalTail {
         let (mut durable, mut first, mut first_durable) = (header.durable, header.first, header.first);
         while let Some(found) = scanner.next()? {
             if let WalRecord::Mark { durable: named, first: needed } = found.item {
-                // The previous group's mark is durable, because this group was started only after it was synced.
+                // A group commit starts only after the previous one is synced, so finding this marker proves that the previous marker is
+                // durable.
                 first_durable = first;
                 first = first.max(needed);
                 if named.generation == header.generation {
@@ -202,7 +203,8 @@ impl WalReplay {
         Err(StorageError::Damaged { file, offset, durable: end, why: BROKEN_CHAIN })
     }
 
-    /// Replays the last file and creates the new tail. Also returns the old file, unless the new one replaces it completely.
+    /// Replays the newest WAL file and copies its possibly unsynced records into a new file. Returns the old file, unless all of it was
+    /// copied, and the new one.
     fn replay_tail(
         &mut self,
         files: &mut WalFilePool,
@@ -210,7 +212,7 @@ impl WalReplay {
         tail: RecoveredWalTail,
         seed: u64,
     ) -> Result<(Option<WalFile>, WalFile), StorageError> {
-        // A reserve file also counts as small, because it must be freed for the next restart on a full disk.
+        // A small WAL file is copied whole. This includes one reserved for a full disk, which must be free again for the next restart.
         let is_small = tail.end <= (RECORDS_AT + options.file_bytes / 4).max(options.reserve_bytes);
         let mut from = if is_small { RECORDS_AT } else { tail.durable };
         let mut target = files.take_for_recovery(tail.end - from)?;
@@ -249,8 +251,8 @@ impl WalReplay {
         Ok((Some(WalFile { file: tail.file, header: tail.header, end: from, chain: 0 }), new))
     }
 
-    /// Replays the last file and re-encodes its records from offset `from` for the new file. Returns the encoded bytes and the chain value
-    /// for the next record.
+    /// Replays the newest WAL file and re-encodes its records from offset `from` for a new file. Returns the encoded bytes and the seed for
+    /// the next record's checksum.
     fn rewrite(
         &mut self,
         tail: &RecoveredWalTail,

@@ -399,7 +399,7 @@ fn trimming_a_full_wal_frees_space() {
     append(&mut wal, &[entry(index + 1, 1, 5_000)]).unwrap();
 }
 
-/// Fills the disk with entries, then writes hard states into the reserve for up to `terms` terms.
+/// Fills the disk with entries, then writes up to `terms` hard states, which go to the WAL file reserved for a full disk.
 fn filled(disk: &LossyDisk, options: WalOptions, terms: u64) -> (Wal, u64) {
     let mut wal = Wal::open(Arc::new(disk.clone()), options, 1).unwrap().0;
     disk.set_capacity(disk.used_bytes());
