@@ -25,7 +25,7 @@ use crate::services::{self, NodeService, ServiceTable};
 use crate::supervision::{ActorError, ROOT, RootActorHandle, RootExit, SupervisorActor, spawn_root};
 use crate::transport::Transport;
 
-/// The resources that boot opens and hands to the services.
+/// The files and sockets that are opened at process startup and handed to the node's services.
 pub struct NodeResources {
     /// The WAL, recovered and synced.
     pub wal: Wal,

@@ -123,7 +123,8 @@ impl IngesterState {
         let streams_max = bounds.streams.map(|most| u32::try_from(most).unwrap_or(u32::MAX));
         let rules = SplitOptions { shards, strategy, part_bytes_max: env.knobs.part_bytes_max, streams_max };
         let (now, nonce) = (env.clock.now(), env.random.next_u64());
-        // Use the time agreed with the peers, so that a wrong local clock neither rejects nor timestamps records.
+        // Use this node's clock only within the bounds of its peers' clocks, so that a wrong local clock cannot reject records or give them
+        // wrong timestamps.
         let mut time = self.arguments.node_state.time().bounds(now);
         if millpond::mutant!(OwnClockTrusted) {
             time = TimeBounds { earliest: now, latest: now };

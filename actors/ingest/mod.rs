@@ -51,7 +51,7 @@ impl IngestSubmission {
 
     /// Returns true if preparing the request inline is faster than handing it to a worker thread.
     pub fn is_small(&self) -> bool {
-        // Snappy is fast and has a lower maximum compression ratio than the other encodings.
+        // Only uncompressed and Snappy bodies are decoded inline: Snappy is fast and cannot expand as much as the other encodings.
         let is_cheap = matches!(
             self.content,
             SubmissionContent::Client { encoding: ContentEncoding::Identity | ContentEncoding::Snappy, .. }
@@ -101,7 +101,7 @@ impl RetryDetection {
 /// The result of an ingest request.
 #[derive(Debug)]
 pub struct IngestResult {
-    /// The combined outcome of the request's per-shard parts. It is a failure if any part failed.
+    /// The combined outcome on all shards that the request was routed to. It is a failure if any of them failed.
     pub status: IngestStatus,
     /// The number of records stored, including those already stored under the same idempotency key.
     pub accepted: usize,
@@ -157,7 +157,7 @@ pub struct StreamLimitRejections {
     pub streams: usize,
     /// The first few rejected streams, in LogQL syntax.
     pub examples: Vec<String>,
-    /// Whether an earlier attempt stored this request and rejected some records. Shards do not remember which.
+    /// Whether an earlier attempt stored this request but rejected some records over the stream limit. Which records those were is unknown.
     pub on_earlier_attempt: bool,
 }
 

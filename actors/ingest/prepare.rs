@@ -24,7 +24,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::context::memory::MemoryReservation;
 use crate::ingest::{IngestSubmission, SubmissionContent};
 
-/// A request that has been split into per-shard parts.
+/// An ingest request that has been decoded, validated and split into encoded per-shard batches (parts).
 #[derive(Debug)]
 pub struct PreparedRequest {
     /// The encoded batches to store, each with its shard. Batches with the same idempotency key are in order. Empty if there is nothing to
@@ -48,7 +48,8 @@ pub struct PreparedRequest {
 pub struct RequestItems {
     /// The items in request order.
     pub list: Vec<BulkItem>,
-    /// Maps a part's `body` hash to an index in `list`, for bulk items that have their own idempotency key and therefore their own part.
+    /// Maps a batch's `body` hash to an index in `list`, for bulk items that have their own idempotency key and are therefore stored as a
+    /// separate batch.
     pub keyed: BTreeMap<u64, usize>,
 }
 
@@ -139,8 +140,8 @@ pub fn prepare(
     };
     let mut items = RequestItems { list: items, keyed: BTreeMap::new() };
     for RecordWithDedupKey { item, key, stream } in keyed {
-        // A shard rejects a known idempotency key with a different body hash. A random hash makes it reject the same item in a later
-        // request, but still recognize this batch when it is resent after a failover.
+        // A shard rejects a known idempotency key that comes with a different body hash. With a random body hash, a later request that
+        // repeats this bulk item is rejected as a conflict, while a resend of this batch after a failover is recognized as a retry.
         let origin = PartOrigin {
             key: RequestKey::for_record(&tenant, &key),
             body: nonce.wrapping_add(item as u64),
@@ -179,7 +180,7 @@ fn merge_by_labels(streams: Vec<StreamRecords>) -> impl Iterator<Item = StreamRe
 }
 
 impl PreparedRequest {
-    /// Shrinks the memory reservation to the size of the parts and items.
+    /// Shrinks the request's memory reservation to the size of its encoded batches and per-item outcomes.
     fn shrink_reservation(mut self) -> Self {
         let parts: usize = self.parts.iter().map(|(_, part)| part.batch.len() + Command::SUB_BATCH_OVERHEAD).sum();
         self.reservation
@@ -219,7 +220,7 @@ struct PartOrigin {
 }
 
 impl PartOrigin {
-    /// Splits `streams` into parts and encodes them.
+    /// Splits `streams` into per-shard batches and encodes them.
     fn parts(&self, streams: Vec<StreamRecords>, tenant: &str, rules: &SplitOptions) -> Vec<(ShardId, SubBatch)> {
         let Self { key, body, restored } = *self;
         let parts = split(streams, tenant, key, rules.shards, rules.strategy, rules.part_bytes_max);

@@ -18,7 +18,7 @@ pub(super) struct QueuedPart {
     pub(super) sequence: u64,
     pub(super) request: u64,
     pub(super) part: SubBatch,
-    /// Whether the part may be stored without the streams that exceed the tenant's stream limit.
+    /// Whether the rest of this batch may be stored if some of its streams exceed the tenant's stream limit.
     pub(super) allow_partial: bool,
     /// Whether an earlier send of this batch, within the same request, may already have stored it.
     pub(super) is_resent: bool,
@@ -35,7 +35,7 @@ impl QueuedPart {
 #[derive(Default)]
 pub(super) struct ShardQueue {
     waiting: BTreeMap<u64, QueuedPart>,
-    /// The total encoded size of the waiting parts.
+    /// The total encoded size of the batches that are waiting to be sent.
     waiting_bytes: usize,
     /// The number of Raft entries sent to the shard's leader that have no outcome yet.
     pub(super) in_flight: usize,
@@ -82,20 +82,20 @@ impl RetryReason {
 }
 
 impl ShardQueue {
-    /// Queues a part at its position in arrival order.
+    /// Queues a record batch at its position in arrival order.
     pub(super) fn put(&mut self, carried: QueuedPart) {
         self.waiting_bytes += carried.bytes();
         self.waiting.insert(carried.sequence, carried);
     }
 
-    /// Removes the parts of a request that has already been answered.
+    /// Removes the queued batches of an ingest request that has already been answered.
     pub(super) fn remove_request(&mut self, request: u64) {
         self.waiting.retain(|_, carried| carried.request != request);
         self.waiting_bytes = self.waiting.values().map(QueuedPart::bytes).sum();
     }
 
-    /// Returns true if the next entry may be sent. While an entry is in flight, a small batch waits for more parts, so that many small
-    /// requests share one entry.
+    /// Returns true if the next Raft entry may be sent to the leader. While an entry is in flight, a small amount of queued data waits for
+    /// more, so that many small requests share one entry.
     pub(super) fn is_ready(&self, now: Instant) -> bool {
         let blocked = self.backoff.is_some_and(|trouble| now < trouble.not_before);
         let lingers = self.in_flight > 0 && self.waiting_bytes < limits::ENTRY_BYTES_MIN;

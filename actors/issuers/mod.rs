@@ -166,7 +166,8 @@ impl TrustedJwtIssuers {
             }
             match verified {
                 Ok(()) => entries.push(at),
-                // The first issuer entry that accepts the token decides its roles, and this one might accept it once its keys are loaded.
+                // The first `[[issuers]]` entry that accepts the token decides its roles. This entry's keys are not loaded yet, so fail
+                // instead of letting a later entry decide.
                 Err(unread @ AccessError::KeysNotFetched { .. }) if entries.is_empty() => return Err(unread),
                 Err(why) => error = why,
             }

@@ -388,7 +388,8 @@ impl PeerLinks {
         known.peers.get(&peer).is_some_and(|peer| peer.report.borrow().state == PeerState::Connected)
     }
 
-    /// Sends a liveness probe. The receiver yields the boot number of the process that responds, and stays pending if none does.
+    /// Sends a liveness probe to a peer. The returned channel yields the `BootId` (which changes at each restart) of the process that
+    /// responds, and stays pending if none does.
     pub fn probe(&self, peer: NodeId) -> oneshot::Receiver<BootId> {
         let (reply, sign) = oneshot::channel();
         // If the peer link is not running, `reply` is dropped and the receiver gets an error.

@@ -55,11 +55,11 @@ pub enum PeerLinkMessage {
         deadline: Duration,
         reply: oneshot::Sender<Result<Bytes, CallError>>,
     },
-    /// Sends a liveness probe, and replies with the boot number of the process that responds.
+    /// Sends a liveness probe to the peer, and replies with the `BootId` (which changes at each restart) of the process that responds.
     Probe(oneshot::Sender<BootId>),
     /// The response to an RPC from the peer.
     Answer {
-        /// The run of the peer's link actor that sent the request.
+        /// Identifies which start of the peer's link actor sent the request. It changes when that actor restarts.
         incarnation: LinkIncarnation,
         /// The request ID.
         call: u64,
@@ -67,7 +67,7 @@ pub enum PeerLinkMessage {
     },
     /// The result of validating the peer's handshake.
     HelloValidated {
-        /// The run of the peer's link actor that sent the handshake.
+        /// Identifies which start of the peer's link actor sent the handshake. It changes when that actor restarts.
         incarnation: LinkIncarnation,
         /// `Err` holds the reason for rejecting the peer's handshake.
         verdict: Result<(), String>,
@@ -86,13 +86,13 @@ pub struct PeerLinkArguments {
     pub report: watch::Sender<PeerReport>,
 }
 
-/// Whether a `Flush` message is scheduled for this actor.
+/// Whether sending the queued outgoing messages to the peer is already scheduled, and how.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FlushSchedule {
     None,
-    /// A `Flush` message is already in the actor's mailbox.
+    /// The message that triggers sending the queued data is already in the actor's mailbox.
     Queued,
-    /// A timer will send a `Flush` message after a short batching delay.
+    /// A timer will trigger sending the queued data after a short batching delay.
     Later,
 }
 
@@ -294,9 +294,9 @@ impl PeerLinkState {
             return;
         }
         let Some((incarnation, answered)) = self.link.last_acknowledged_heartbeat() else { return };
-        // The peer echoes the send time truncated to microseconds.
+        // Complete every liveness probe sent up to the time that the peer echoed. Compare in microseconds, the precision of the echo.
         for (_, reply) in self.probes.extract_if(.., |(request, _)| request.as_micros() <= answered.as_micros()) {
-            // The probe's requester may have stopped waiting and accepted the new connection.
+            // The task that requested the liveness probe may have stopped waiting.
             let _ = reply.send(incarnation.boot);
         }
     }

@@ -138,7 +138,7 @@ impl PeerLink for MemoryNetwork {
     }
 }
 
-/// A handler that echoes `Append`, fails `Records`, and drops all other requests.
+/// A test handler that records traffic from peers. It echoes `Append` RPCs, fails `Records` RPCs, and leaves all others unanswered.
 #[derive(Default)]
 struct RecordingInbound {
     received: Mutex<Vec<(ShardId, Bytes)>>,

@@ -111,7 +111,8 @@ pub(super) async fn store(relay: &IngestRelay, message: Bytes) -> Result<StoredC
     store_pieces(relay, hash, open).await
 }
 
-/// Stores a chunk piece by piece. Each piece has its own idempotency key, so a resent chunk adds only the missing pieces.
+/// Stores a Fluent chunk as several smaller ingest requests (pieces). Each has its own idempotency key, so a resent chunk adds only the
+/// missing pieces.
 async fn store_pieces(
     relay: &IngestRelay,
     hash: u128,

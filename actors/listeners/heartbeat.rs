@@ -53,7 +53,7 @@ fn bind(listener: &TcpListener) -> io::Result<UdpSocket> {
 
 async fn reply_to_heartbeats(socket: &UdpSocket) {
     let mut replies = ReplyLimiter::new(socket.local_addr().map_or(0, |address| address.port()), Instant::now());
-    // The second byte distinguishes a longer datagram from a heartbeat.
+    // A heartbeat is one byte. The buffer holds two, so that a longer datagram is not truncated into one.
     let mut datagram = [0; 2];
     loop {
         match socket.recv_from(&mut datagram).await {
@@ -80,7 +80,7 @@ impl ReplyLimiter {
     }
 
     fn allow(&mut self, to: SocketAddr, now: Instant) -> bool {
-        // A datagram from the same port number comes from this listener or from another forward server.
+        // Avoid reply loops: do not answer low ports, or this listener's own port number, which another Fluent forward server may also use.
         if to.port() < SENDER_PORT_MIN || to.port() == self.own_port {
             return false;
         }

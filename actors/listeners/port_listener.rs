@@ -168,7 +168,7 @@ impl Actor for PortListener {
             PortSocket::Datagrams(framing, socket) => {
                 let relay = port.relay(framing, server.service.ingest_handler());
                 threads.ingest().spawn(async move {
-                    // Holding a connection slot makes a stopping node wait for this task, as it does for a connection.
+                    // Count the UDP task as an accepted connection, so that a stopping node waits for it to store its queued datagrams.
                     let _accepted = server.slots.accept().await;
                     datagrams::serve(&relay, &socket, async { drop(stop_receiver.await) }).await;
                 })
@@ -177,14 +177,15 @@ impl Actor for PortListener {
         let myself = myself.clone();
         tokio::spawn(async move {
             drop(serving.await);
-            // The cast fails if this run of the actor has ended, in which case the exit was requested.
+            // Sending fails if the actor has already stopped, in which case the socket task was meant to exit.
             drop(myself.cast(SocketTaskExited));
         });
         Ok(Some(stop_sender))
     }
 
     async fn post_stop(&self, _: &SelfRef<SocketTaskExited>, stop_sender: &mut Self::State) -> Result<(), ActorError> {
-        // A stopped actor's state stays in its parent's mailbox for a while. Stop the task now, or the HTTP listener would wait for it.
+        // Stop the socket task now, because the actor's state is dropped only later, by its supervisor. At shutdown, the HTTP listener
+        // waits for the tasks of all listeners.
         *stop_sender = None;
         Ok(())
     }

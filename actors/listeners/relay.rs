@@ -20,7 +20,8 @@ use crate::ingest::{IngestResult, IngestStatus, NOT_FORMED, RetryDetection, Subm
 /// Describes whether the sender resends a batch if this node fails.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ResendPolicy {
-    /// A Fluent sender resends the same bytes. The hash includes the chunk id. This node stops retrying after a timeout.
+    /// The batch is part number `piece` of a Fluent chunk, which the sender resends unchanged. `hash` identifies the chunk and covers its
+    /// id. This node stops retrying after a timeout.
     Chunk { hash: u128, piece: u64 },
     /// A client that streams an HTTP upload retries like any HTTP client. This node stops retrying after a timeout.
     Upload(RetryDetection),
@@ -123,11 +124,11 @@ impl IngestRelay {
                 return attempt.inspect(|result| result.rejection_message().iter().for_each(|why| self.warn(why)));
             };
             self.ingest.record_metrics(self.protocol(), failure.status, None);
-            // The batch may need more memory than will ever be available.
+            // Limit the retries after an out-of-memory error, because the batch may need more memory than will ever be available.
             let is_large =
                 matches!(attempt, Ok(IngestResult { status: IngestStatus::Malformed(ProtocolError::OutOfMemory), .. }));
             let gives_up = (is_resent || is_large) && since.elapsed() > limits::RELAY_TIMEOUT;
-            // This node may never join a cluster, so the sender should fail over to another.
+            // If this node has not joined a cluster, it may never do so. Fail at once if the sender can resend to another node.
             let is_not_member =
                 matches!(attempt, Ok(IngestResult { status: IngestStatus::Unavailable(NOT_FORMED), .. }));
             if gives_up || is_not_member && is_resent || !failure.is_retryable() {

@@ -85,7 +85,7 @@ struct NodeSample {
 impl NodeSample {
     fn refresh(&mut self, context: &NodeContext) {
         let (now, version) = (Instant::now(), self.cursor.version + 1);
-        // Read the event number first. A later event then triggers another sample, which includes its effects.
+        // Read the number of the newest supervision tree event before sampling, so that an event during sampling triggers another sample.
         self.cursor = LiveCursor { boot: context.env.boot, version, event: context.tree.history().newest() };
         self.at = Some(now);
         context.tree.rows(now, |name, row| self.actors.put(version, name, row));

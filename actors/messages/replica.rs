@@ -23,7 +23,7 @@ pub enum ReplicaMessage {
     Restored(Result<(Box<StateMachine>, Option<RestoredSnapshot>), String>),
     /// The Raft log was loaded from the WAL. It includes all writes from earlier runs of this replica actor.
     Opened {
-        /// The run of the replica actor that opened the Raft log.
+        /// Identifies which start of the replica actor opened the Raft log. It changes when the actor restarts.
         incarnation: Incarnation,
         recovered: RecoveredRaftLog,
     },
@@ -33,9 +33,9 @@ pub enum ReplicaMessage {
     Receive { from: NodeId, message: Bytes },
     /// A WAL write is durable.
     Persisted {
-        /// The run of the replica actor that requested the write.
+        /// Identifies which start of the replica actor requested the WAL write. It changes when the actor restarts.
         incarnation: Incarnation,
-        /// The write's sequence number within that run of the replica actor.
+        /// The WAL write's sequence number, counted since the replica actor last started.
         number: u64,
     },
     /// Raft entries that were read from the WAL because they were no longer in memory.
@@ -55,33 +55,34 @@ pub enum ReplicaMessage {
         linearizable: bool,
         reply: RpcReplyPort<Result<ShardView, ReadRefusal>>,
     },
-    /// Seals the head, if this replica is the leader and has something to seal.
+    /// Proposes a seal, which writes the shard's in-memory records (the head) to a segment file. Ignored unless this replica is the leader
+    /// and has something to seal.
     Seal {
         /// True if the WAL is full, so entries are trimmed even if a lagging replica still needs them.
         force_trim: bool,
     },
-    /// The actor that performs this stage of sealing started or restarted. If the oldest pending seal is at that stage, its job is sent
-    /// again.
+    /// The actor that performs one stage of flushing in-memory records to disk (a seal) started or restarted. If the oldest pending seal is
+    /// at that stage, its job is sent again.
     WorkerStarted(SealStage),
-    /// Retries the failed step (writing the segment or the snapshot) of the oldest pending seal.
+    /// Retries the failed step (writing the segment or the snapshot) of the oldest pending flush of in-memory records to disk.
     RetrySeal,
     /// A background job of this replica actor panicked on a worker thread. Contains the job's name, for the supervision tree.
     WorkPanicked(&'static str),
-    /// The sealer finished writing the head's records to a segment, for the oldest pending seal.
+    /// The sealer actor finished writing in-memory records to a segment file, for the oldest pending flush (seal).
     SegmentWritten {
-        /// The Raft index of the entry that ordered the seal.
+        /// The index of the Raft entry that ordered this flush of in-memory records to a segment.
         through: RaftIndex,
         outcome: Result<WrittenSegments, StateMachineError>,
     },
-    /// The sealer finished compacting segments, for the oldest pending seal.
+    /// The sealer actor finished the segment compaction that belongs to the oldest pending flush (seal).
     CompactionEnded {
-        /// The Raft index of the entry that ordered the seal and its compaction.
+        /// The index of the Raft entry that ordered this compaction.
         through: RaftIndex,
         /// The compacted segment. If a damaged input caused a failure, the error has a record offset in that input. On error the inputs are
         /// kept.
         result: Result<Arc<Segment>, Option<Offset>>,
     },
-    /// The snapshotter finished writing the snapshot for the oldest pending seal.
+    /// The snapshotter actor finished writing the Raft snapshot that completes the oldest pending flush (seal).
     SnapshotWritten {
         /// The last entry that the snapshot covers.
         through: RaftIndex,
@@ -98,7 +99,7 @@ pub enum ReplicaMessage {
     },
     /// Transfers leadership to a node.
     TransferLeadership(NodeId),
-    /// The failure detector suspects this node. If it is the leader, this replica campaigns immediately.
+    /// The failure detector suspects that the given node is down. If that node is the leader, this replica campaigns immediately.
     PeerSuspected(NodeId),
     /// A follower requests a segment that this replica wrote.
     Segment {

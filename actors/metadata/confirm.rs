@@ -34,7 +34,7 @@ impl FreshnessConfirmer {
         }
         let context = context.clone();
         self.0 = Some(tokio::spawn(async move {
-            // After a failure the confirmation is still due, so a later tick retries.
+            // If this check with the leader fails, nothing is recorded, so a later tick starts another.
             if let Ok(Some(confirmation)) = timeout(limits::STATE_CONFIRM_DEADLINE, confirm(&context, leader)).await {
                 context.state.freshness().record_confirmation(confirmation);
             }

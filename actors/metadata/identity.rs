@@ -1,5 +1,5 @@
-//! The node's own state in the registry: its identity, cluster, latest incarnation, and the generations of data directories. Encoded as
-//! MessagePack.
+//! What a node stores about itself in its local key-value file (the registry), as MessagePack: its identity, its cluster, its latest
+//! process start, and the counters that detect a data directory restored from an older copy.
 
 use millpond::cluster::{DataDirGenerations, JoinRecord, NodeIdentity};
 use millpond::id::BootId;
@@ -33,7 +33,8 @@ impl StoredIdentity {
 /// The persisted counters with which a node detects that its data directory was restored from an older copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredGenerations {
-    /// The generation of this data directory and the last known generations of its peers.
+    /// A counter that increases while this data directory is in use, and the last known counters of its peers. A lower value reveals an
+    /// older copy.
     pub ages: DataDirGenerations,
     /// The newest WAL generation when this process started. The WAL never falls below it.
     pub log: u64,
@@ -53,7 +54,7 @@ impl StoredGenerations {
     }
 }
 
-/// Updates the generation counters in the registry and blocks until they are durable.
+/// Updates the counters that detect an outdated copy of the data directory, and blocks until they are durable.
 pub(super) fn record_generations(
     registry: &mut NodeMetadataFile,
     generations: DataDirGenerations,

@@ -61,7 +61,7 @@ pub enum MetadataMessage {
     PeerDisconnected(NodeId),
     /// The metadata group applied an entry, so the membership may have changed.
     ClusterChanged,
-    /// The result of persisting the cluster formation.
+    /// The result of writing to disk which cluster this node has joined.
     FormationPersisted(Result<JoinRecord, String>),
     /// The result of persisting the generation counters, which detect a data directory restored from an older copy.
     GenerationsPersisted(Result<DataDirGenerations, String>),
@@ -80,7 +80,7 @@ pub struct MetadataSupervisor;
 #[derive(Clone, Debug)]
 pub struct MetadataArguments {
     pub context: NodeContext,
-    /// The node's on-disk registry, in which the node identity is persisted.
+    /// The node's local key-value file, in which the node identity is persisted.
     pub registry: SharedRegistry,
     /// Publishes this node's handshake state.
     pub greeting: watch::Sender<Arc<HandshakeState>>,
@@ -96,7 +96,7 @@ pub struct MetadataState {
     arguments: MetadataArguments,
     formation: ClusterFormation,
     phase: FormationPhase,
-    /// The membership in the last published handshake state.
+    /// The cluster membership that this node last published for its handshakes with peers.
     published: BTreeMap<NodeId, MembershipEntry>,
     /// The data directory generation counters as last persisted, and the time of that write.
     stored: (DataDirGenerations, Instant),
@@ -222,7 +222,8 @@ impl MetadataState {
         let unchanged = self.formation.membership().is_some_and(|membership| membership.nodes == self.published);
         match &self.phase {
             FormationPhase::Persisting => return,
-            // Nothing to do. Peers repeat an unchanged handshake message every few seconds.
+            // Nothing to do if the cluster is formed and its membership is unchanged. This is common, because peers repeat their handshake
+            // every few seconds.
             FormationPhase::Formed(_) if unchanged && !self.formation.must_stop() => return,
             FormationPhase::Waiting(_) | FormationPhase::Formed(_) => {}
         }
@@ -284,7 +285,7 @@ impl MetadataState {
         let refused: Vec<String> = refused.iter().map(|(node, why)| format!("node {node}: {why}")).collect();
         let mut why = format!("waiting for {}", [missing, refused].concat().join(", "));
         if alone {
-            // An existing cluster does not respond to a node that is not a member.
+            // The silent peers may already be a cluster, which does not respond to non-members, so also suggest adding this node.
             why.push_str(&format!(
                 "; if these nodes have already formed a cluster, run {}",
                 node_command("add", context)
@@ -312,7 +313,7 @@ impl MetadataState {
         });
     }
 
-    /// Runs a registry write on a worker thread and sends the result back to this actor.
+    /// Writes to the node's local key-value file on a worker thread, and sends the result back to this actor.
     fn write<T: Send + 'static>(
         &self,
         message: fn(Result<T, String>) -> MetadataMessage,
@@ -324,7 +325,7 @@ impl MetadataState {
                 let myself = myself.clone();
                 move || drop(myself.cast(message(Err("the registry write panicked".to_owned()))))
             });
-            // If the actor has stopped, it rereads the registry when it restarts.
+            // If the actor has stopped, it rereads the stored state from disk when it restarts.
             let _ = myself.cast(message(write()));
         };
         self.arguments.context.env.blocking.run(ThreadPoolKind::Work, Box::new(work));
@@ -363,7 +364,8 @@ impl MetadataState {
                 self.publish();
             }
             Err(error) => {
-                // The disk may be full. Keep announcing the last durable generation.
+                // The write may have failed because the disk is full. Keep telling peers the last data directory generation that was
+                // persisted.
                 tracing::debug!(%error, "cannot persist the generation of the data directory");
                 self.stored.1 = Instant::now();
             }
@@ -392,7 +394,7 @@ impl MetadataState {
     /// applied.
     fn tick(&mut self) {
         if matches!(self.phase, FormationPhase::Waiting(_)) {
-            // The reason why a node is not connected may have changed.
+            // Refresh the reported reason for not having joined a cluster, because the peers' connection errors may have changed.
             self.decide();
         }
         let FormationPhase::Formed(JoinRecord { formed, .. }) = &self.phase else { return };

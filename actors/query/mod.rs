@@ -120,7 +120,7 @@ pub struct QueryAdmission {
     queriers: Arc<[ActorAddress<QuerierMessage>]>,
     tickets: Arc<AtomicU64>,
     peers: PeerReadServer,
-    /// Per-tenant counts of open tails. `running` has the same for running queries.
+    /// The number of open live tails per tenant.
     tails: TenantQuota,
     running: TenantQuota,
 }
@@ -212,7 +212,7 @@ impl QueryAdmission {
     ) -> Result<RecordPage, QueryError> {
         let deadline = Instant::now() + limits::QUERY_DEADLINE;
         let reader = self.readers.reader(self.readers.scheduler().open_client()?);
-        // These records are returned as stored. Their tenant is in a separate field.
+        // Reads by offset return records as stored, with the tenant in a separate field, so do not add the `__tenant_id__` label.
         let scope = QueryScope { tenant_label: false, ..scope };
         let request = Arc::new(scope.request(ShardOperation::Offsets(query), scope.hidden().collect()));
         let read = async {

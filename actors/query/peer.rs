@@ -45,7 +45,7 @@ pub(super) enum PeerReadConsistency {
 /// Uniquely identifies a read among those sent by one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct PeerReadId {
-    /// The incarnation of the sending process.
+    /// Identifies the current run of the sending node's process. It changes at each restart.
     pub(super) boot: BootId,
     /// The highest bit is set, the next 31 bits identify the query, and the low 32 bits count its shard reads. Older versions send a plain
     /// request counter.

@@ -243,7 +243,7 @@ impl ShardReader {
     async fn deposed(&self, shard: ShardId, leader: NodeId) {
         let Some(status) = self.context.state.shards().watch(shard) else { return };
         let moved = |report: &crate::state::ReplicaReport| report.leader.is_some_and(|now| now != leader);
-        // The sender outlives all subscribers, so this cannot fail.
+        // Waiting cannot fail, because the sender of the shard's status channel outlives all subscribers.
         let _ = status.subscribe().wait_for(|status| moved(&status.report)).await;
     }
 
@@ -511,7 +511,8 @@ fn advance(
         if stopped() {
             return ScanControl::Stop;
         }
-        // Start timing the time slice at the first record. The work before it is repeated after every pause, so it is not progress.
+        // Start timing the time slice when the scan reaches a block's records. The setup before that is repeated after every pause, so
+        // counting it could prevent progress.
         let since = at_records.get().unwrap_or_else(|| {
             let now = Instant::now();
             at_records.set(Some(now));
@@ -539,7 +540,8 @@ fn advance(
             if !running_scan.held.try_resize(running_scan.scan.bytes())? {
                 return Ok(ScanSliceOutcome::OutOfMemory);
             }
-            // A core idles during the handoff between slices, so the query keeps its slice if no other query is waiting.
+            // Give up the worker thread only if the scan must stop or another query is waiting, because a CPU core idles during the
+            // handoff.
             if must_end || slice.are_others_waiting() {
                 return Ok(ScanSliceOutcome::More(Box::new(running_scan)));
             }

@@ -149,7 +149,8 @@ async fn history(
         }
     }
     let ResultData::Records(mut records) = gather.finish()?.data else { return Err(QueryError::Cancelled) };
-    // A follow-up request may have seen records past the shard's cursor. Drop them, because the shard's tail task will return them.
+    // A shard that was read more than once may have returned records past the offset at which live tailing starts. Drop them, so that they
+    // are not sent twice.
     records.retain(|record| record.offset < cursors[&record.shard]);
     records.reverse();
     reader.cost().mark_finished();
@@ -211,7 +212,7 @@ impl ShardTailer {
                 return Ok(None);
             }
             match self.reader.read_local_applied(self.shard, &request).await {
-                // Other replicas may be intact.
+                // The local replica's data is corrupt, so read through the leader, which can fall back to other replicas.
                 Err(QueryError::Damaged { .. }) => self.reader.read(self.shard, &request, deadline).await?,
                 read => read?,
             }

@@ -41,7 +41,7 @@ struct SchedulerState {
     core: scheduler::QueryScheduler,
     waiting: BTreeMap<SchedulerTicket, Sender<TimeSliceState>>,
     active: BTreeMap<SchedulerTicket, Arc<AtomicBool>>,
-    /// One metrics guard per running query.
+    /// One guard per running query, each of which adds one to the gauge of running queries.
     running: Vec<GaugeGuard>,
     reservation: MemoryReservation,
 }
@@ -117,7 +117,7 @@ impl SharedQueryScheduler {
         state.report_memory();
         drop(state);
         for (waiting, given) in given {
-            // A cancelled waiter releases its slice on drop.
+            // If the waiting query was cancelled, the time slice granted to it is released when its request is dropped.
             let _ = waiting.send(given);
         }
         changed

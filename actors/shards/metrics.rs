@@ -43,7 +43,7 @@ impl ShardMetrics {
         self.commit.observe(took);
     }
 
-    /// Records a seal of `raw_bytes` into a segment file of `file_bytes`.
+    /// Records that `raw_bytes` of in-memory records were written to a segment file of `file_bytes`.
     pub fn sealed(&self, raw_bytes: u64, file_bytes: u64, took: Duration) {
         self.sealed_bytes.inc_by(raw_bytes);
         self.written_bytes.get_or_create(&[("by", "seal".into())]).inc_by(file_bytes);
@@ -56,7 +56,7 @@ impl ShardMetrics {
         self.compaction.observe(took);
     }
 
-    /// Counts bytes that a seal or compaction fetched from the leader instead of encoding them.
+    /// Counts bytes of segment files that this replica downloaded from the leader instead of encoding them itself.
     pub fn adopted(&self, bytes: u64) {
         self.adopted_bytes.inc_by(bytes);
     }

@@ -112,7 +112,7 @@ enum ReplicaRunPhase {
     Deleting,
 }
 
-/// The number of tick messages between checks of head memory and pending deletions.
+/// The number of ticks between checks of the memory used by unflushed records and of pending replica deletions.
 const CHECK_INTERVAL_TICKS: u64 = 2;
 
 impl Actor for ShardsSupervisor {
@@ -308,7 +308,7 @@ impl ShardsState {
                 self.context.state.shards().set_status(SeatStanding::unknown(shard));
                 self.context.transfers.replica_removed(shard);
                 if !std::mem::replace(&mut running.raft_log_deleted, true) {
-                    // The WAL writer runs as long as the node does.
+                    // Sending cannot fail, because the WAL writer runs as long as the node does.
                     let _ = self.context.log_writer.cast(WalWriterMessage::Forget { shard, replica });
                 }
                 let disk = Arc::clone(&self.context.env.disk);
@@ -355,7 +355,8 @@ impl ShardsState {
         Ok(())
     }
 
-    /// Requests seals of the largest heads that this node leads, if it or a peer exceeds its head memory limit.
+    /// If this node or a peer holds too many records in memory, asks the shards that this node leads to flush them to segments, largest
+    /// first.
     fn relieve_memory(&self) {
         let (node_state, head_limits) = (&self.context.state, head_limits(&self.context));
         if !head_limits.pressure(node_state.shards().heads(&head_limits)).asks
@@ -381,7 +382,7 @@ impl ShardsState {
     }
 }
 
-/// Returns this node's head memory limits.
+/// Returns this node's memory limits for records that are not yet flushed to segments (the shards' heads).
 pub fn head_limits(context: &NodeContext) -> HeadLimits {
     let limits = &context.config.node.limits;
     HeadLimits::new(limits.head_bytes_max.0, limits.sealing_bytes_max.0, &context.memory.plan)

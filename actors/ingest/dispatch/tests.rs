@@ -38,7 +38,7 @@ impl DispatchClusterView for FakeClusterView {
     }
 }
 
-/// A summary of a sent entry.
+/// A summary of a Raft entry that the dispatcher sent to a shard's leader.
 #[derive(Debug, PartialEq, Eq)]
 struct SentEntry {
     entry_id: u64,
@@ -48,7 +48,7 @@ struct SentEntry {
     in_part: bool,
 }
 
-/// Drives a dispatcher without an actor. The test supplies the outcome of each entry.
+/// Drives an ingest dispatcher without an actor. The test supplies the outcome of each Raft entry that it sends.
 struct TestIngester {
     dispatch: IngestDispatcher,
     cluster: FakeClusterView,
@@ -83,7 +83,7 @@ impl TestIngester {
         }
     }
 
-    /// Submits a request with one part of `bytes` bytes per shard. The request id is also its key.
+    /// Submits an ingest request with one batch of `bytes` bytes per shard. The request id is also its idempotency key.
     fn request(&mut self, shards: &[ShardId], bytes: usize, in_part: bool) -> u64 {
         let request = self.dispatch.open(self.now, in_part);
         let part = |part| SubBatch {
@@ -107,7 +107,7 @@ impl TestIngester {
         request
     }
 
-    /// Returns the entries sent since the last call.
+    /// Returns the Raft entries that the dispatcher has sent since the last call.
     fn sent(&mut self) -> Vec<SentEntry> {
         std::mem::take(&mut self.sent)
     }
@@ -123,7 +123,7 @@ impl TestIngester {
         self.handle(Event::AppendCompleted { entry_id, outcome });
     }
 
-    /// Reports that the entry was applied, with `outcome` for each part.
+    /// Tells the dispatcher that the Raft entry was applied, with `outcome` for each record batch in it.
     fn applied(&mut self, entry: &SentEntry, outcome: SubBatchOutcome) {
         let verdicts =
             entry.keys.iter().map(|key| shard::SubBatchResult { key: IdempotencyKey(*key), part: 0, outcome });

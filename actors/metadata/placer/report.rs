@@ -20,7 +20,7 @@ use crate::state::{FollowerProgress, LocalReplicaPhase, ReplicaReport};
 pub struct NodeReport {
     /// Whether the disk has enough free space to accept writes.
     pub has_room: bool,
-    /// The total size of sealed segments.
+    /// The total size of the node's segment files.
     pub bytes: u64,
     /// The replicas that have crashed too often and are no longer restarted.
     pub given_up: BTreeMap<ShardId, ReplicaId>,
@@ -98,8 +98,8 @@ impl NodeReport {
     /// Returns the freshness of the node's cluster state, or `None` unless it leads the metadata group.
     pub fn leader_state(&self) -> Option<ClusterStateFreshness> {
         let led = self.led.iter().find(|led| led.shard == ShardId::METADATA)?;
-        // Older builds do not report freshness. Their claim to lead is good enough, because a leader that loses its majority steps down
-        // within two election timeouts.
+        // Older builds do not report how current their cluster state is. Treat it as current if they claim to lead, because a leader that
+        // loses its majority steps down within two election timeouts.
         Some(self.state.unwrap_or(ClusterStateFreshness { applied: led.committed, age: Duration::ZERO }))
     }
 

@@ -181,8 +181,8 @@ impl ReplicaState {
         Ok(())
     }
 
-    /// Returns the last entry that can be evicted from memory: the head no longer references its payload, and every responsive follower has
-    /// it. Other followers are served from the WAL.
+    /// Returns the last Raft entry that can be evicted from memory: the shard's in-memory records no longer reference its payload, and
+    /// every responsive follower has it. Other followers are served from the WAL.
     fn evictable_through(&self) -> Option<RaftIndex> {
         let (state_machine, core) = (self.state_machine.as_ref()?, self.core.as_ref()?);
         let joined = state_machine.evictable_through().min(state_machine.applied());

@@ -240,7 +240,7 @@ pub(super) async fn forward_command(
     let outcome = propose_command(context, command).await;
     tracing::info!(command = description, ?outcome, "an operator proposed a cluster change");
     check_proposal(outcome).map_err(|refused| {
-        // Check the nodes only after a rejection: the leader may know a node that this one does not know yet.
+        // Check for unknown node ids only after the command was rejected: the leader may know a node that this node does not know yet.
         let cluster = context.state.cluster().borrow().clone();
         let unknown = nodes.iter().any(|node| !cluster.members().contains_key(node));
         let status =

@@ -266,7 +266,7 @@ mod tests {
         report_of(&cluster(), node)
     }
 
-    /// Returns the same cluster after node 1 has lost its disk.
+    /// Returns the test cluster of `cluster()` after node 1 has lost its disk.
     fn lost_first() -> ClusterState {
         let mut cluster = cluster();
         let replace = ClusterCommand::ReplaceStore { node: NodeId(1), store: DataDirId(9) };

@@ -93,7 +93,8 @@ async fn set_limits(context: &NodeContext, tenants: &BTreeMap<String, TenantLimi
     if tenants.values().all(|limits| limits.retention_seconds.is_none()) {
         return Ok(());
     }
-    // Each node hides expired records using its own view of the limits, so all nodes must apply them before the first record is stored.
+    // Each node hides expired records using its own copy of the tenants' retention settings, so all nodes must apply the restored settings
+    // before any record is restored.
     let lag_error = |node: NodeId| {
         let why = format!("node {node} has not applied the retention of the restored tenants: start it, or remove it");
         RequestError::new(StatusCode::SERVICE_UNAVAILABLE, why)

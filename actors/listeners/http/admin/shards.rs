@@ -17,7 +17,7 @@ use crate::state::{FollowerProgress, LocalReplicaPhase, ReplicaReport};
 /// One item of the response to `GET /api/v1/shards`.
 #[derive(Debug, Serialize)]
 struct ShardReport {
-    /// Ordered by node.
+    /// The shard's replicas, ordered by node id.
     replicas: Vec<PlacedReplica>,
     leader_url: Option<String>,
     /// The state of the replica on this node.

@@ -114,7 +114,7 @@ impl Authenticator {
         };
         let principal = match identify() {
             Ok(principal) => principal,
-            // Boxed to keep the future of every other request small.
+            // Box the future that handles a failed login, so that it does not enlarge the future of every request.
             Err(error) => {
                 Box::pin(self.identify_later(error, identify)).await.inspect_err(|error| self.count_failure(error))?
             }
@@ -131,7 +131,8 @@ impl Authenticator {
         if error.class() == ErrorClass::Retry { self.metrics.login_deferred() } else { self.metrics.login_failed() }
     }
 
-    /// Returns the caller of a connection that may send records without a token.
+    /// Authenticates a connection whose protocol cannot carry a token, by its client certificate if authentication is on. Returns `None` if
+    /// it may not send records.
     pub(super) fn sender(&self, connection: &ConnectionInfo) -> Option<Principal> {
         if self.is_enabled {
             self.identify_certificate(connection).filter(|principal| principal.has_role(Role::Write))

@@ -82,8 +82,8 @@ struct JournalUpload<'r> {
 
 impl JournalUpload<'_> {
     async fn store(&mut self, batch: Bytes, entries: usize) -> Result<(), RequestError> {
-        // The upload's position is a hash of all its batches so far, so that an identical batch later in the upload is not mistaken for a
-        // retry.
+        // Mix a running hash of all batches so far into the idempotency key, so that an identical batch later in the upload is not mistaken
+        // for a retry.
         self.retries.position = xxh3_64_with_seed(&batch, self.retries.position).max(1);
         let stored = self.relay.store(batch, entries, ResendPolicy::Upload(self.retries.clone())).await?;
         if !stored.is_complete() {

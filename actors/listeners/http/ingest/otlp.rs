@@ -62,7 +62,7 @@ struct RetryInfoDetail {
 
 #[derive(Message)]
 struct RetryInfo {
-    /// A `Duration` of whole seconds has the same encoding as a wrapped integer.
+    /// The retry delay in seconds. A `google.protobuf.Duration` of whole seconds has the same encoding as a message that wraps one integer.
     #[prost(message, required, tag = "1")]
     retry_delay: u64,
 }
@@ -121,7 +121,7 @@ pub(super) fn read_grpc(parts: &Parts, identity: &Principal) -> Result<Submissio
 pub(super) fn respond(parts: &Parts, result: IngestResultRef<'_>) -> Response {
     let outcome = stored_result(result).map(ExportResponse::of);
     let status = outcome.as_ref().map_or_else(|refused| refused.status, |_| StatusCode::OK);
-    // Exporters do not retry a 408.
+    // Send 503 instead of 408, because OTLP exporters do not retry a 408.
     let status = if status == StatusCode::REQUEST_TIMEOUT { StatusCode::SERVICE_UNAVAILABLE } else { status };
     let outcome = outcome.map_err(|refused| RpcStatus::of(&refused));
     if kind(parts) == Ok(RequestBodyFormat::OtlpProtobuf) {

@@ -55,7 +55,7 @@ async fn watch(sending: Arc<Mutex<PendingResult>>) {
             }
             sending.last_read + patience
         };
-        // Wake up early, because other queries may start waiting for memory.
+        // Recheck before the deadline, because a shorter timeout applies once other queries start waiting for memory.
         sleep_until(slow_at.min(Instant::now() + limits::RESPONSE_STALL_TIMEOUT_LOW_MEMORY)).await;
     }
 }

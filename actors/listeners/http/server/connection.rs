@@ -133,7 +133,7 @@ impl ClientSocket {
             return self.run(Box::pin(connection), served).await;
         }
         let connection = http1::Builder::new()
-            // hyper's timeout would include the idle time between requests.
+            // Disable hyper's header timeout, which would include the idle time between requests. `ConnectionTimer` enforces one instead.
             .header_read_timeout(None)
             .max_buf_size(2 * limits::HEADER_BYTES_MAX)
             .serve_connection(TokioIo::new(wire), service)
@@ -213,7 +213,8 @@ where
     }
 }
 
-/// The shutdown signal, the runtime for non-ingest requests, and the permit that counts a connection as accepted.
+/// What the task of one HTTP connection holds: the shutdown signal, the runtime for non-ingest requests, and its permit under the limit on
+/// accepted connections.
 struct ConnectionContext {
     closing: watch::Receiver<bool>,
     others: Handle,
@@ -223,9 +224,10 @@ struct ConnectionContext {
 /// The two permits by which a connection counts against the connection limits.
 #[derive(Debug)]
 pub(super) struct ConnectionPermits {
-    /// Counts the connection as accepted, until hyper has finished with it.
+    /// Counts against the limit on accepted connections, which includes those still waiting to be served. Held until hyper has finished
+    /// with the connection.
     pub(super) accepted: ConnectionPermit,
-    /// Counts the connection as being served, while its socket is open.
+    /// Counts against the limit on connections being served. Held while the socket is open.
     pub(super) slot: ConnectionPermit,
 }
 

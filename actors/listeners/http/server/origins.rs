@@ -1,10 +1,11 @@
 //! CORS and CSRF protection.
 //!
-//! A browser sends any request that a page asks for, even to a node on loopback, and names the page's site in `WebOrigin`. The node's own page
-//! may do everything. Pages from `allowed_origins` may send records and read the responses. Other pages cannot change anything or open a
-//! WebSocket. Their remaining requests are served, but without the CORS headers that would let them read the response.
+//! A browser sends any request that a page asks for, even to a node on loopback, and names the page's site in the `Origin` header. The
+//! node's own page may do everything. Pages from `allowed_origins` may send records and read the responses. Other pages cannot change
+//! anything or open a WebSocket. Their remaining requests are served, but without the CORS headers that would let them read the response.
 //!
-//! A request without `WebOrigin` is not from a page, and is allowed. A page must also use a content type that requires a CORS preflight.
+//! A request without an `Origin` header is not from a page, and is allowed. A page must also use a content type that requires a CORS
+//! preflight.
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -33,10 +34,10 @@ pub(super) struct OriginPolicy {
     allowed: Vec<WebOrigin>,
 }
 
-/// The source of a request, judging by its `WebOrigin`.
+/// The source of a request, judging by its `Origin` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RequestSource {
-    /// A client that sends no `WebOrigin`.
+    /// A client that sends no `Origin` header.
     NonBrowser,
     /// A web page that this node served.
     SameOrigin,

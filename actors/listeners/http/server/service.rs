@@ -152,7 +152,8 @@ impl HttpService {
                 request.extensions_mut().insert(credentials.clone());
                 request.extensions_mut().insert(authenticator.needs_token(connection));
                 let response = self.dispatch_compressed(route, request, principal);
-                // A change that was proposed is reported and audited, even if it revoked the token of this request.
+                // A request that changes the cluster is not cancelled when its token becomes invalid, so that its result is reported and
+                // audited even if it revokes its own token.
                 if changes { response.await } else { while_valid(&credentials, response).await }
             }
         };
@@ -160,7 +161,8 @@ impl HttpService {
         if let Some(error) = credentials.failure() {
             return self.deny(route, &parts, connection, &name, error);
         }
-        // The record batches of a restore count as changes too. The audit log merges identical events, so they produce few audit records.
+        // Audit forbidden requests and changes to the cluster, including each record batch of a restore. The audit log merges identical
+        // events, so those batches produce few audit records.
         if changes || response.status() == StatusCode::FORBIDDEN {
             audit.completed(self.audit_request(&parts, connection, &name), &response);
         }
@@ -249,7 +251,7 @@ async fn while_valid(credentials: &Credentials, response: BoxFuture<'_, Response
     tokio::select! {
         biased;
         response = response => {
-            // A body of known length is already complete.
+            // A body of known length is already complete, so the token is rechecked only while a streamed body is sent.
             response.map(|body| if body.size_hint().exact().is_some() { body } else { credentials.limit_response(body) })
         }
         error = credentials.wait_for_failure() => RequestError::from(error).into_response(),
