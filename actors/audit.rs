@@ -20,7 +20,7 @@ use crate::env::Env;
 use crate::ingest::{IngestAdmission, IngestStatus, RetryDetection, SubmissionContent};
 use crate::supervision::{Actor, ActorAddress, ActorError, SelfRef};
 
-/// A response extension that describes what the request did, or why it did nothing.
+/// Text for the audit log that a handler attaches to its HTTP response: what the request did, or why it did nothing.
 #[derive(Clone, Debug)]
 pub struct AuditAction(pub Arc<str>);
 
@@ -98,7 +98,7 @@ impl AuditHandle {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
             return;
         }
-        // If the actor is restarting, this event is lost along with the other unsent ones.
+        // If the audit actor is restarting, this event is lost, along with any events that it had not stored yet.
         let _ = self.writer.cast(AuditMessage::Event(self.env.clock.now(), outcome));
     }
 }
@@ -201,7 +201,7 @@ impl AuditWriterState {
                     | IngestStatus::TimedOut
                     | IngestStatus::Malformed(ProtocolError::RateLimited { .. } | ProtocolError::OutOfMemory)
             );
-            // The send fails only if this run of the actor has ended.
+            // Ignore the error: it only means that the audit actor has stopped or restarted.
             let _ = myself.cast(AuditMessage::Sent(!again));
         });
     }

@@ -118,7 +118,8 @@ impl InboundHandler for PeerHandler {
         let state = &self.context.state;
         let mut announcement = state.announcement(self.context.env.clock.now());
         announcement.http = metadata::http_address(&self.context);
-        // A node with a full disk cannot seal its heads. It reports no memory pressure, so that its peers do not slow down writes for it.
+        // A node with a full disk cannot free memory by writing segments. It reports no memory pressure, so that its peers do not slow down
+        // writes for it.
         if state.disk().check_space().is_ok() {
             let limits = shards::head_limits(&self.context);
             announcement.pressure = limits.pressure(state.shards().heads(&limits));
@@ -141,11 +142,11 @@ impl InboundHandler for PeerHandler {
     fn peer_unresponsive(&self, peer: NodeId) {
         let shards = self.context.state.shards();
         for replica in shards.groups().filter_map(|shard| shards.replica(shard)) {
-            // A replica that is not running has no leader to suspect.
+            // Ignore the error: a replica that is not running does not need to learn that its leader may be down.
             let _ = replica.cast(ReplicaMessage::PeerSuspected(peer));
         }
     }
 
-    // The peer's next handshake carries its complete state, so there is nothing to reset.
+    // Nothing needs resetting when a peer restarts, because its next handshake carries its complete state.
     fn peer_restarted(&self, _: NodeId, _: BootId) {}
 }

@@ -8,8 +8,8 @@ use std::ffi::{CStr, c_char};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Returns freed memory to the system after two seconds instead of ten. Uses one arena per two cores instead of eight, so that a seal
-/// reuses the pages that the previous seal freed on another thread. This saves both memory and page faults.
+/// Returns freed memory to the system after two seconds instead of ten. Uses one arena per two cores instead of eight, so that writing a
+/// segment reuses the pages freed after the previous one was written on another thread. This saves both memory and page faults.
 const SETTINGS: &CStr = c"dirty_decay_ms:2000,muzzy_decay_ms:0,narenas_ratio:0.5";
 
 /// jemalloc reads its settings from here before `main`.

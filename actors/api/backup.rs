@@ -65,7 +65,7 @@ pub struct BackupCounts {
     pub segments_uploaded: u64,
     /// Segments that were not uploaded because the backup store already had them.
     pub segments_reused: u64,
-    /// Segments that were read from another replica because the leader's file did not match its manifest.
+    /// The number of segments that were read from another replica because the leader's copy was damaged or missing.
     #[serde(default)]
     pub segments_elsewhere: u64,
     /// The total size of the segments to back up that have been listed so far.

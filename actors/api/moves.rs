@@ -57,7 +57,7 @@ pub enum MoveStage {
     },
     /// The Raft membership change is in progress.
     ChangingMembers,
-    /// The end of the move is being committed to the metadata group.
+    /// The metadata group is committing the entry that marks the replica move as ended.
     Ending,
 }
 
@@ -90,7 +90,7 @@ pub struct TransferReport {
     /// The Raft group, such as `shard-3` or `metadata`.
     pub shard: String,
     pub kind: TransferKind,
-    /// The source node. `None` while the transfer waits for capacity or for a response.
+    /// The node that the data is downloaded from. `None` while the download is queued or waiting for a response.
     pub source: Option<NodeId>,
     /// Bytes received so far.
     pub bytes: u64,

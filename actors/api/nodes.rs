@@ -29,7 +29,7 @@ pub struct NodeReport {
     /// The node's progress in joining a cluster: `forming` while it waits for its peers, `outside` if a cluster exists that does not list
     /// its data directory as a member, or `member`.
     pub phase: String,
-    /// Explains what the node is waiting for, and the operator's next step.
+    /// If the node is not a cluster member yet, explains what it is waiting for and what the operator should do.
     pub waits: Option<String>,
     /// `active`, `draining` or `removed`, once the node has learned that it is a member.
     pub state: Option<String>,
@@ -45,7 +45,7 @@ pub struct JoinCandidate {
     pub address: String,
     /// The node's availability zone, or empty if it has none.
     pub zone: String,
-    /// Explains what the node is waiting for.
+    /// Explains why the node has not joined a cluster yet.
     pub waits: Option<String>,
 }
 
@@ -96,7 +96,7 @@ pub struct ClusterReport {
     pub upgrade: UpgradeReport,
 }
 
-/// The progress of a rolling upgrade. Builds without cluster versions omit it.
+/// The progress of a rolling upgrade. Older releases do not report it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpgradeReport {
     /// The cluster version, which determines the formats that nodes may write and send.
@@ -124,7 +124,7 @@ impl UpgradeReport {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberReport {
     pub node: NodeId,
-    /// Present if the responding node's configuration lists this node.
+    /// The node's name, if the responding node's configuration lists this node.
     pub name: Option<String>,
     /// `active`, `draining` or `removed`.
     pub state: String,

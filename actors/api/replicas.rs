@@ -31,12 +31,12 @@ pub struct ReplicaStatus {
     pub next_offset: Offset,
     /// The uncompressed size of the head: the applied records that are not in a segment yet.
     pub head_bytes: u64,
-    /// The bytes in the head that are not already being sealed into a segment.
+    /// The uncompressed size of the in-memory records that are neither in a segment nor being written to one.
     pub unsealed_bytes: u64,
     /// Memory used by the head: the records that are not in a segment yet.
     #[serde(default)]
     pub head_memory: u64,
-    /// Memory used by the head's records that are not already being sealed into a segment.
+    /// Memory used by the records that are neither in a segment nor being written to one.
     #[serde(default)]
     pub unsealed_memory: u64,
     /// The number of segments in the shard.

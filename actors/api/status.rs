@@ -50,7 +50,7 @@ pub struct SpaceReport {
     pub dropped_bytes: u64,
 }
 
-/// The highest disk usage watermark that has been reached.
+/// The highest disk usage threshold that has been reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Watermark {
@@ -58,7 +58,7 @@ pub enum Watermark {
     None,
     /// The disk is filling up. An operator should free or add space.
     Warning,
-    /// Ingest is rejected, to leave space for sealing, retention and consensus.
+    /// The disk is nearly full. Ingest is rejected, to leave space for writing segments, retention and Raft.
     Refusing,
 }
 

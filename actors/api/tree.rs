@@ -15,7 +15,7 @@ pub enum ActorState {
     Running,
     /// The actor failed and is waiting to be restarted.
     BackingOff,
-    /// The actor exhausted its restart budget. It is retried later, or its parent stops.
+    /// The actor failed more often than its restart policy allows. It is retried later, or its parent stops.
     Down,
     /// The actor is intentionally not running.
     Stopped,

@@ -132,7 +132,7 @@ struct RunningBackup {
 /// The cached start time of the newest backup in the object store for scheduled backups, in nanoseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NewestBackup {
-    /// Another node may have made a backup since the last lookup.
+    /// The newest backup must be looked up in the object store, because another node may have made one since the last lookup.
     Unknown,
     /// The object store is being searched for the newest backup.
     Loading,
@@ -210,7 +210,7 @@ impl BackupState {
             let work = tokio::spawn(run_and_expire(context, to, of, done, keep));
             let _abort = AbortOnDrop(work.abort_handle());
             let outcome = work.await.unwrap_or_else(|error| Err(BackupRunError::Interrupted(error.to_string())));
-            // If this run of the actor has ended, the backup was abandoned.
+            // Ignore the error: it only means that the backup actor has stopped or restarted, which abandons the backup.
             let _ = myself.cast(BackupMessage::Ended(outcome));
         });
         self.running = Some(RunningBackup { job, url, progress, task });
@@ -273,7 +273,7 @@ impl BackupState {
                 let age = newest.map(|began| context.env.clock.now().saturating_sub(began));
                 let age = age.map(|age| Duration::from_nanos(u64::try_from(age).unwrap_or(0)));
                 if age.is_none_or(|age| age >= schedule.every.0) {
-                    // This fails only if a backup is running, and the next tick checks again.
+                    // Starting fails only if another backup is running. The next tick checks the schedule again.
                     let _ = self.begin(schedule.url.clone(), Some(schedule.keep));
                 }
             }
@@ -285,7 +285,7 @@ impl BackupState {
         let (myself, url) = (self.myself.clone(), url.clone());
         tokio::spawn(async move {
             let look = async { Ok(open(url).await?.newest(cluster).await?.map(|manifest| manifest.began)) };
-            // The send fails only if this run of the actor has ended.
+            // Ignore the error: it only means that the backup actor has stopped or restarted.
             let _ = myself.cast(BackupMessage::NewestLoaded(look.await));
         });
     }
@@ -293,7 +293,8 @@ impl BackupState {
     fn on_newest_loaded(&mut self, outcome: Result<Option<i64>, BackupStoreError>) {
         match outcome {
             Ok(newest) => {
-                // If leadership was lost during the lookup, a tick has reset this to `Unknown`.
+                // Discard the lookup's result if this node lost the metadata group's leadership meanwhile, which resets `newest` to
+                // `Unknown`.
                 if self.newest == NewestBackup::Loading {
                     self.newest = NewestBackup::Known(newest);
                 }

@@ -73,7 +73,7 @@ impl BackupRunError {
 pub(super) struct BackupJob {
     pub(super) id: String,
     pub(super) cluster: ClusterId,
-    /// Nanoseconds since the Unix epoch.
+    /// The backup's start time, in nanoseconds since the Unix epoch.
     pub(super) began: i64,
 }
 
@@ -197,7 +197,7 @@ enum ShardBackupError {
 }
 
 impl ShardBackupError {
-    /// Turns `Damaged` into `Retry`, for a request that does not concern a file.
+    /// Turns a damaged-file error into a retryable one. For requests that read no segment file.
     fn into_retry(self) -> Self {
         match self {
             Self::Damaged(why) => Self::Retry(why),
@@ -402,7 +402,7 @@ impl BackupSource<'_> {
         let manifest = if self.is_local() {
             let (reply, manifest) = oneshot();
             let (context, node, shard) = (self.context.clone(), self.node, self.shard);
-            // A panic drops the sender, which the receiver detects.
+            // If this job panics, `reply` is dropped, and awaiting `manifest` below returns an error.
             let work =
                 move || drop(reply.send(source::lease_newest_snapshot(&context, node, LeasePurpose::Backup, shard)));
             self.context.env.blocking.run(ThreadPoolKind::Files, Box::new(work));
@@ -469,7 +469,7 @@ impl BackupSource<'_> {
     async fn read_local_chunk(&self, request: ChunkRequest) -> Result<Bytes, ShardBackupError> {
         let (reply, piece) = oneshot();
         let (context, node) = (self.context.clone(), self.node);
-        // If the receiver is gone, the backup was abandoned.
+        // Sending the chunk fails only if the backup was abandoned, so the error is ignored.
         let work = move || drop(reply.send(source::read_leased_chunk(&context, node, request)));
         self.context.env.blocking.run(ThreadPoolKind::Files, Box::new(work));
         let piece = piece.await.map_err(|_| ShardBackupError::Retry("reading a file panicked".to_owned()))?;

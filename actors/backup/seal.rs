@@ -26,7 +26,7 @@ use crate::messages::{ReadRefusal, ReplicaMessage};
 use crate::shards::scrubber::{ScrubberMessage, SuspectFile, scrubber_address};
 use crate::shards::transfer::source;
 
-/// How long to wait for a replica to return a view of its head and segments.
+/// How long to wait for a replica to return a read view of its in-memory records and segments.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Handles a peer's request. Responds to a seal request with the snapshot manifest once the shard is sealed, and to a scrub request
@@ -60,10 +60,12 @@ pub fn scrub_segment(context: &NodeContext, shard: ShardId, offset: Offset) {
     let _ = scrubber_address(context, shard).cast(ScrubberMessage::Check(SuspectFile::Segment(offset)));
 }
 
-/// Seals the head of a shard that this node leads. Returns the newest snapshot, whose files are kept while node `from` reads them.
+/// Writes the in-memory records of a shard that this node leads to a segment. Returns the newest snapshot, whose files are kept while node
+/// `from` reads them.
 ///
 /// # Errors
-/// Fails if this node does not lead the shard or cannot seal it at the moment.
+///
+/// Fails if this node does not lead the shard or cannot write the segment at the moment.
 pub async fn seal_and_lease(
     context: &NodeContext,
     from: NodeId,
@@ -82,7 +84,7 @@ pub async fn seal_and_lease(
     }
     let (reply, manifest) = oneshot();
     let here = context.clone();
-    // A panic drops the sender, which the receiver detects.
+    // If this job panics, `reply` is dropped, and awaiting `manifest` below returns an error.
     let work = move || drop(reply.send(source::lease_newest_snapshot(&here, from, LeasePurpose::Backup, shard)));
     context.env.blocking.run(ThreadPoolKind::Files, Box::new(work));
     let manifest =
@@ -95,13 +97,14 @@ fn is_in_head(view: &ShardView, end: Offset) -> bool {
     view.head.iter().any(|batch| batch.base() < end)
 }
 
-/// Requests a seal and waits a bounded time for it to finish.
+/// Asks the shard's replica to write its in-memory records to a segment, and waits a bounded time for that to finish.
 async fn seal(context: &NodeContext, shard: ShardId) -> Result<(), TransferRefusal> {
     let status = context.state.shards().watch(shard).ok_or_else(|| no_replica(shard))?;
     let mut watch = status.subscribe();
     let seal_and_lease = watch.borrow_and_update().report.sealed;
     let replica = context.state.shards().replica(shard).ok_or_else(|| no_replica(shard))?;
-    // The replica ignores this if a seal is in progress. The caller repeats the request until the records are sealed.
+    // The replica ignores this message if it is already writing a segment. The caller repeats it until all records to back up are in
+    // segments.
     replica.cast(ReplicaMessage::Seal { force_trim: false }).map_err(|_| no_replica(shard))?;
     let node = Some(context.env.node);
     let ended = watch.wait_for(|status| status.report.sealed != seal_and_lease || status.report.leader != node);

@@ -285,8 +285,8 @@ impl BackupStore {
         })
     }
 
-    /// Lists everything needed to decide what can be deleted. The read order matters: a manifest that moves from `backups/` to `retired/`
-    /// is seen in at least one of them, and a segment that is written concurrently appears as recent.
+    /// Lists the live backups, retired backups and segments, to decide what can be deleted. The read order matters: a manifest that moves
+    /// from `backups/` to `retired/` is seen in at least one of them, and a segment that is written concurrently appears as recent.
     pub async fn catalogue(&self, now: i64) -> Result<BackupCatalogue, BackupStoreError> {
         let (mut live, mut retired) = (Vec::new(), Vec::new());
         for id in self.backups().await? {
@@ -357,7 +357,7 @@ fn age(now: i64, written: i64) -> Duration {
     Duration::from_nanos(u64::try_from(now.saturating_sub(written)).unwrap_or(0))
 }
 
-/// A multipart upload. The store keeps, and bills for, the parts until the upload is completed or aborted.
+/// A multipart upload that is aborted on drop, because the object store would otherwise keep, and bill for, the uploaded parts.
 struct AbortingUpload(Option<WriteMultipart>);
 
 impl AbortingUpload {

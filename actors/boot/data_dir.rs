@@ -15,13 +15,14 @@ use crate::metadata::{StoredGenerations, StoredIdentity};
 use crate::shards::local_replicas::{LocalReplicaState, LocalReplicas};
 use crate::supervision::ActorError;
 
-/// The right shift that turns a random `u64` into the offset added to a boot id: at most about a millisecond, in nanoseconds.
+/// A boot id identifies one run of the process. It is the current time in nanoseconds, but at least the previous id plus a random step.
+/// This right shift limits the step to about a millisecond.
 const BOOT_SPREAD_SHIFT: u32 = 44;
 
 /// The recovered contents of a data directory.
 #[derive(Debug)]
 pub struct DataDir {
-    /// The WAL. Everything in it is durable.
+    /// The recovered WAL. All of its entries have been synced to disk.
     pub wal: Wal,
     pub registry: NodeMetadataFile,
     /// The node's identity, and the boot id of this run.

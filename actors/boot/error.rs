@@ -33,7 +33,7 @@ pub enum BootError {
          node {node} an empty data directory and run `millpond node replace`"
     )]
     WalOutdated { node: NodeId },
-    /// The data directory is a stale copy, and moving its contents aside failed.
+    /// The data directory was restored from an outdated copy, and moving its contents aside failed.
     #[error(
         "this data directory is a stale copy, and its contents cannot be quarantined: {0}. Move them away and start again"
     )]

@@ -174,7 +174,7 @@ fn listen(config: &Config, tls: Option<NodeTlsContext>) -> Result<ListenerSocket
     });
     let ports = ports.collect::<Result<_, _>>()?;
     if let Some(peer) = config.node.peer {
-        // The transport binds this address later. A trial bind reports a port conflict now, as for the HTTP address.
+        // The node-to-node transport binds the peer address later. Bind it briefly now, so that a port conflict is reported at startup.
         let failed = |source| BootError::Listen { address: peer.to_string(), what: "other nodes", source };
         drop(std::net::TcpListener::bind(peer).map_err(failed)?);
     }

@@ -119,7 +119,8 @@ pub fn open(path: &Path) -> io::Result<Box<dyn BufRead + Send>> {
     let file = File::open(path)?;
     let is_regular = file.metadata()?.is_file();
     let mut text = decompressed(file)?;
-    // Spreadsheets can still export classic Mac OS line endings. In a pipe, carriage returns are more likely a progress bar.
+    // Treat lone carriage returns as line endings, which some spreadsheets export. Not in a pipe, where they more likely come from a
+    // progress bar.
     let start = text.fill_buf()?;
     if is_regular && start.trim_ascii_end().contains(&b'\r') && !start.contains(&b'\n') && !start.contains(&0) {
         return Ok(Box::new(BufReader::with_capacity(READ_BUFFER_BYTES, CrToLfReader(text))));
@@ -349,7 +350,7 @@ mod tests {
         gz.write_all(text.as_bytes()).unwrap();
         bz.write_all(text.as_bytes()).unwrap();
         let zst = zstd::encode_all(text.as_bytes(), 1).unwrap();
-        // The file names do not match the formats.
+        // The file extensions are deliberately wrong: the compression format must be detected from the content.
         for (name, bytes) in [("a", gz.finish().unwrap()), ("b.gz", zst), ("c.log", bz.finish().unwrap())] {
             let path = dir.path().join(name);
             std::fs::write(&path, bytes).unwrap();

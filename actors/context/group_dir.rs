@@ -43,7 +43,7 @@ impl GroupDirQueue {
         self.enqueue(env, pool, move || run_and_reply(&waiting, ReplicaMessage::WorkPanicked(what), work));
     }
 
-    /// Like [`Self::run`], but awaits `input` first. The job holds the lock meanwhile, so later jobs cannot overtake it.
+    /// Like [`Self::run`], but awaits `input` first. The directory stays locked meanwhile, so later jobs cannot overtake this one.
     pub fn run_after<T: Send + 'static>(
         &self,
         env: &Env,
@@ -64,8 +64,8 @@ impl GroupDirQueue {
         });
     }
 
-    /// Runs `work` on a worker thread and sends the result, or `panicked`, to the waiting actor incarnation. If that incarnation has ended,
-    /// the job is skipped or its result is dropped: the next incarnation rereads the directory and schedules the remaining work.
+    /// Runs `work` on a worker thread and sends the result, or `panicked`, to the waiting actor. If that actor has stopped or restarted,
+    /// the job is skipped or its result is dropped: a restarted actor rereads the directory and schedules the remaining work.
     pub fn run_for<M: Send + 'static>(
         &self,
         env: &Env,
@@ -77,7 +77,8 @@ impl GroupDirQueue {
         self.enqueue(env, ThreadPoolKind::Files, move || run_and_reply(&waiting, panicked, work));
     }
 
-    /// Runs `work` on a worker thread and returns its result, or `None` if it panicked or the waiting incarnation ended before it began.
+    /// Runs `work` on a worker thread and returns its result, or `None` if it panicked or the waiting actor stopped or restarted before it
+    /// began.
     pub async fn run_and_wait<M: Send + 'static, T: Send + 'static>(
         &self,
         env: &Env,

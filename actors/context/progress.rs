@@ -99,7 +99,7 @@ mod tests {
     async fn a_transfer_reports_its_rate_then_a_stall_then_disappears() {
         let transfers = TransferTracker::default();
         let transfer = transfers.begin(ShardId(3), TransferKind::Snapshot);
-        // Bytes left by an earlier attempt do not count towards the rate.
+        // The transfer resumes at 70,000 bytes from an earlier attempt. Those must not count towards its rate.
         for step in 0..=50 {
             tokio::time::advance(Duration::from_millis(100)).await;
             transfer.update(NodeId(2), 70_000 + step * 100, 100_000);

@@ -39,7 +39,7 @@ struct TransferState {
 }
 
 impl TransferCoordinator {
-    /// Creates the state for one run of the node, with no leases.
+    /// Creates the coordinator for one run of the node, with no files leased to peers.
     #[must_use]
     pub fn new(boot: BootId) -> Self {
         let limiter = RateLimiter::during_ingest(limits::TRANSFER_BYTES_PER_SECOND, limits::TRANSFER_BURST_BYTES);
@@ -76,7 +76,7 @@ impl TransferCoordinator {
         &self.shared.progress
     }
 
-    /// Returns the time on the clock that leases and rate limiters use.
+    /// Returns the current time on the clock that file leases and transfer rate limiters use.
     pub(crate) fn now(&self) -> Duration {
         self.shared.began.elapsed()
     }
@@ -113,7 +113,7 @@ impl TransferCoordinator {
         Arc::clone(&self.shared.reads)
     }
 
-    /// Returns the semaphore that limits how many heads this node seals at once for backups run by peers.
+    /// Returns the semaphore that limits how many shards flush their in-memory records at once for backups run by peers.
     pub(crate) fn seals(&self) -> Arc<Semaphore> {
         Arc::clone(&self.shared.seals)
     }
@@ -123,7 +123,7 @@ impl TransferCoordinator {
         Arc::clone(&self.shared.fetched)
     }
 
-    /// Returns the permits for concurrent transfers.
+    /// Returns the semaphore that limits the number of concurrent file transfers.
     pub(crate) fn slots(&self) -> Arc<Semaphore> {
         Arc::clone(&self.shared.slots)
     }

@@ -16,7 +16,7 @@ pub struct Knobs {
     pub consensus: consensus::RaftTuning,
     /// The maximum uncompressed size of one part (a batch of a request's records for one shard). A larger record gets a part of its own.
     pub part_bytes_max: usize,
-    /// The maximum bytes of request parts that an ingester puts into one Raft entry. A larger part gets an entry of its own.
+    /// The maximum bytes of record batches that an ingester puts into one Raft entry. A larger batch gets an entry of its own.
     pub entry_bytes_max: usize,
     /// The maximum number of unacknowledged Raft entries per shard in an ingester.
     pub entries_in_flight_max: usize,

@@ -31,11 +31,12 @@ pub enum ThreadPoolKind {
     Work,
     /// The pool for queries. The query scheduler has already granted a time slice, so a job starts immediately.
     Query,
-    /// The pool for sealing heads into segments. This is slow, and memory is not freed until it finishes.
+    /// The pool for writing a shard's in-memory records to a segment. This is slow, and their memory is not freed until it finishes.
     Seal,
-    /// The pool for segment compaction, one at a time. Nothing waits for it, and it must not delay sealing.
+    /// The pool for segment compaction, one job at a time. Separate so that it never delays writing new segments.
     Compaction,
-    /// The pool for writing snapshots, after which a head frees its sealed records. Separate so that they never queue behind later seals.
+    /// The pool for writing snapshots, after which a shard frees the in-memory records that are now in segments. Separate so that snapshots
+    /// never queue behind later segment writes.
     Snapshot,
     /// The pool for all other work on the files of Raft groups: restoring, transferring, scrubbing and deleting.
     Files,
@@ -61,7 +62,7 @@ pub trait PeerLink: Send + Sync + fmt::Debug {
 /// A message between nodes: a small header and a payload that is moved, not copied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerFrame {
-    /// The encoded `millpond::link` envelope.
+    /// The frame's header, encoded by the node-to-node protocol in `millpond::link`.
     pub header: Bytes,
     pub payload: Bytes,
 }
@@ -80,8 +81,8 @@ pub enum ExitReason {
     Supervision = 70,
     /// A WAL write or sync failed, so the state on disk is unknown until recovery (74, EX_IOERR).
     Wal = 74,
-    /// The data directory is a stale copy. The node restarts itself and moves the contents aside. If it cannot restart itself, it must be
-    /// restarted externally (75, EX_TEMPFAIL).
+    /// The data directory was restored from an outdated copy. The node restarts itself and moves the contents aside. If it cannot restart
+    /// itself, it must be restarted externally (75, EX_TEMPFAIL).
     StaleDataDir = 75,
     /// The data directory is damaged or is not the one that the cluster expects (76, EX_PROTOCOL).
     BadDataDir = 76,

@@ -69,7 +69,7 @@ impl Actor for DiskWatch {
                 let (disk, myself) = (Arc::clone(&state.arguments.env.disk), myself.clone());
                 let check = move || {
                     let seen = disk.free_bytes().and_then(|free| Ok((free, disk.total_bytes()?)));
-                    // The send fails only if the actor has stopped or restarted.
+                    // Ignore the error: it only means that the disk watch actor has stopped or restarted.
                     let _ = myself.cast(DiskWatchMessage::Checked(seen));
                 };
                 state.arguments.env.blocking.run(ThreadPoolKind::Work, Box::new(check));

@@ -1,7 +1,7 @@
-//! The ingester's decision logic: batching parts into Raft entries, sending them to shard leaders, retrying, and responding.
+//! The ingester's decision logic. A request is split into parts, each a batch of records for one shard. This module batches parts into Raft
+//! entries, sends them to shard leaders, retries them, and responds.
 //!
-//! This module does no I/O. It receives events, the current time and the known leaders, and returns effects that the actor must execute in
-//! order.
+//! It does no I/O. It receives events, the current time and the known leaders, and returns effects that the actor must execute in order.
 //!
 //! Parts that failed, or may have failed, are retried in their original order on the current leader. The shard deduplicates parts by key
 //! when it applies them, so nothing is stored twice.
@@ -101,8 +101,8 @@ struct PendingIngest {
     refusals: RecordRejections,
     items: RequestItems,
     over_stream_limit: StreamLimitRejections,
-    /// The streams of the parts that were rejected entirely for the stream limit. `refused_parts` holds the first such part for each
-    /// idempotency key and shard.
+    /// The streams of the request's batches that were rejected entirely because of the tenant's stream limit. `refused_parts` holds the
+    /// number of the first such batch for each idempotency key and shard.
     refused_streams: BTreeSet<Labels>,
     refused_parts: BTreeMap<(IdempotencyKey, ShardId), u32>,
     is_keyed_by_body: bool,
@@ -213,8 +213,8 @@ impl IngestDispatcher {
         let shards = open.shards.clone();
         for (shard, part) in prepared.parts {
             let sequence = self.next_id();
-            // Only the Raft command that can reject individual streams carries a tenant's own stream limit. Tenant limits exist only at
-            // cluster versions that support that command.
+            // If the tenant has its own stream limit, use the Raft command that can reject individual streams, because only it carries that
+            // limit. Every cluster version with tenant limits supports that command.
             let allow_partial = part.streams_max.is_some();
             self.queues.entry(shard).or_default().put(QueuedPart {
                 sequence,
@@ -232,7 +232,7 @@ impl IngestDispatcher {
         }
     }
 
-    /// Sends a shard's queued parts as long as its leader is known and it is below the in-flight limit.
+    /// Sends a shard's queued record batches as long as its leader is known and it is below the limit on in-flight entries.
     fn send_ready(&mut self, context: EventContext<'_>, shard: ShardId) {
         loop {
             let Some(queue) = self.queues.get_mut(&shard) else { return };
@@ -314,7 +314,8 @@ impl IngestDispatcher {
                 if open.refused_parts.get(&(*key, shard)).is_none_or(|refused| refused > part) {
                     return Some(carried);
                 }
-                // The preceding part was rejected and will never be stored.
+                // An earlier batch of this request was rejected and will never be stored, so the shard would never accept this one under
+                // the same idempotency key.
                 if open.allow_partial {
                     let part =
                         SubBatch { key: RequestKey::for_part_after_refusal(*key, *part), part: 0, ..carried.part };
@@ -334,7 +335,8 @@ impl IngestDispatcher {
                     return Some(QueuedPart { allow_partial: true, ..carried });
                 }
                 open.refused_parts.entry((carried.part.key, shard)).or_insert(carried.part.part);
-                // Unless the shard checked each stream of the batch individually, some of the streams may be within the tenant's limit.
+                // Count the batch's streams as rejected only if each is known to be over the tenant's stream limit. Otherwise fail the
+                // request.
                 match batch.filter(|_| open.allow_partial && (carried.allow_partial || !has_others)) {
                     Some(batch) => {
                         open.refuse_whole(&batch);
@@ -362,7 +364,8 @@ impl IngestDispatcher {
         None
     }
 
-    /// If the part is a single bulk item with its own idempotency key, records that only this item was not stored and returns true.
+    /// If the batch is a single item of a bulk request with its own idempotency key, records that only this item was not stored and returns
+    /// true.
     fn record_item_outcome(&mut self, carried: &QueuedPart, fate: BulkOutcome) -> bool {
         let Some(open) = self.requests.get_mut(&carried.request) else { return false };
         let Some(item) = open.items.keyed.get(&carried.part.body) else { return false };
@@ -480,7 +483,7 @@ impl PendingIngest {
         (!self.allow_partial && !self.over_stream_limit.is_empty()).then_some(IngestStatus::TooManyStreams)
     }
 
-    /// Records that all streams of a part exceed the tenant's stream limit. Other parts are unaffected.
+    /// Records that all streams of one batch exceed the tenant's stream limit. The request's other batches are unaffected.
     fn refuse_whole(&mut self, batch: &EncodedBatch) {
         let labels = batch.streams().iter().map(|stream| &stream.labels);
         let new: Vec<&Labels> = labels.filter(|labels| self.refused_streams.insert((*labels).clone())).collect();

@@ -63,7 +63,7 @@ pub(crate) fn describe_move(MoveReport { id, shard, from, to, why, stage, .. }: 
 pub(crate) enum PollStatus {
     Done(String),
     Wait(String),
-    /// The awaited state can no longer be reached.
+    /// The cluster change that the command is waiting for can no longer finish.
     Failed(String),
 }
 

@@ -56,7 +56,7 @@ impl ListArgs {
         let (from, to) = self.range.bounds().unwrap_or_else(|error| error.exit());
         let (from, to) = (from.to_string(), to.to_string());
         let pairs = [&[("start", from.as_str()), ("end", to.as_str())], params].concat();
-        // A parse error does not identify its selector, so its position can be marked only if there is exactly one.
+        // A parse error from the node does not say which selector is wrong, so the error position is marked only if one selector was sent.
         let only = if let [(_, selector)] = params { Some(*selector) } else { None };
         let body = search::query_api(&self.nodes.nodes_with_tenant(), path, &pairs, only).await?;
         let answer: Result<ListResponseBody<T>, _> = serde_json::from_slice(&body);

@@ -84,8 +84,8 @@ fn healthy_replicas(shard: ShardId, reports: &[ReplicaStatus], live_nodes: &BTre
     1 + led.followers.iter().filter(follows).count()
 }
 
-/// Waits until at least one move has been seen, all moves have finished and every shard is fully replicated. Passes each snapshot to
-/// `on_poll`. Failed polls are retried.
+/// Waits until at least one replica move has been seen, all moves have finished and every shard is fully replicated. Passes each poll's
+/// result to `on_poll`. Failed polls are retried.
 ///
 /// Fails after `timeout`, or if `on_poll` fails.
 pub(crate) async fn wait_until_replicated(

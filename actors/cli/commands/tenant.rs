@@ -95,7 +95,8 @@ struct TenantListArgs {
     json: bool,
 }
 
-/// Parses `--retention`. A period that is shorter than intended hides records, so two likely mistakes are rejected.
+/// Parses `--retention`. Rejects `M` (minutes, easily mistaken for months) and periods under a second, because too short a period hides
+/// records.
 fn retention_argument(text: &str) -> Result<Duration, String> {
     let retention = timestamp::parse_duration(text)?;
     if text.replace("MS", "").replace("Ms", "").contains('M') {

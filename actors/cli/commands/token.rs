@@ -143,7 +143,7 @@ async fn revoke(args: &RevokeTokenArgs) -> Result<()> {
 /// Creates a token through `admin` and returns a client of the local cluster that uses it.
 pub(crate) async fn client(cluster: &LocalCluster, admin: &Client, deadline: Duration) -> Result<Client> {
     let roles = [Role::Write, Role::Read, Role::Operate].into();
-    // Restrict the token to its own tenant, because there are other writers, such as the audit log.
+    // Give the token its own tenant, so that its queries do not see records from other writers, such as the audit log.
     let (name, tenants) = ("this-machine".to_owned(), ["this-machine".to_owned()].into());
     let request = TokenRequest { name, roles, tenants, select: None, expires_in: None };
     let url = format!("{}/api/v1/tokens", cluster.nodes.first().context("the cluster has no nodes")?.url);

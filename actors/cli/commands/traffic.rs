@@ -279,7 +279,7 @@ impl WriteLoadGenerator {
         self.shared.acknowledged_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns the requests in flight to a shard.
+    /// Returns the first sequence number of each push request in flight to a shard.
     pub(crate) fn in_flight(&self, shard: u32) -> BTreeSet<u64> {
         self.ledger().in_flight.iter().filter(|(_, of)| **of == shard).map(|(base, _)| *base).collect()
     }

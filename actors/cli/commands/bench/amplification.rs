@@ -6,7 +6,7 @@ use millpond_client::http::Client;
 
 use super::BenchReport;
 
-/// Target for the bytes written per sealed byte: one seal and two compactions.
+/// Target write amplification: each byte is written once into a new segment and at most twice more by compaction.
 const AMPLIFICATION_MAX: f64 = 3.0;
 
 /// Reports the write amplification since the nodes started.

@@ -47,7 +47,7 @@ pub(super) struct CheckedQuery {
     pub(super) expected: ExpectedResult,
 }
 
-/// The query clients and writers of the benchmark.
+/// The concurrent query and push load that the benchmark runs against a cluster.
 pub(super) struct MixedLoad<'a> {
     pub(super) client: &'a Client,
     pub(super) cluster: &'a LocalCluster,

@@ -19,12 +19,14 @@ use super::{BenchReport, CommonBenchArgs, READY_TIMEOUT, quantile};
 const NODE: u64 = 1;
 /// Bytes of lines per 100 bytes of WAL. Random base64 compresses to three quarters of its size.
 const LINES_PER_WAL_PERCENT: u64 = 134;
-/// Added to the head size limit to cover the data written between two polls, so that no head fills up and is sealed.
+/// Added to the limit on a shard's in-memory records, so that data written between two size checks cannot reach the limit and be flushed to
+/// a segment.
 const HEAD_SLACK_BYTES: u64 = 64 << 20;
-/// Node memory as a multiple of the head size. Heads get less than a fifth of the memory, so this avoids sealing under memory pressure.
+/// Node memory as a multiple of the size of the in-memory records. These may use less than a fifth of the memory before they are flushed to
+/// segments early.
 const MEMORY_PER_HEAD_BYTE: u64 = 8;
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// Timeout for filling the heads.
+/// Timeout for writing the requested amount of records that are only in memory and in the WAL.
 const HEADS_FULL_WITHIN: Duration = Duration::from_secs(300);
 
 #[derive(ClapArgs, Debug)]
@@ -92,8 +94,8 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     Ok(report)
 }
 
-/// Writes until the heads hold `heads` bytes. Must run right before each kill, because idle heads are eventually sealed, which leaves
-/// nothing to replay.
+/// Writes until the node holds `heads` bytes of records that are not in segments yet. Must run right before each kill, because an idle node
+/// flushes them to segments, which leaves no WAL to replay.
 async fn fill_heads(filled: &mut FilledCluster, heads: u64) -> Result<NodeDataSize> {
     let (url, client) = (filled.cluster.node(NODE).url.clone(), &filled.client);
     let mut held = NodeDataSize::fetch(client, &url).await?;

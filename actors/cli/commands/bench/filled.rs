@@ -75,7 +75,7 @@ impl FilledCluster {
             WriteLoadGenerator::discover(incompressible(1, TEXT_BYTES), client.clone(), cluster.urls()).await?;
         let (url, data) = (cluster.node(on).url.clone(), cluster.node(on).data.clone());
         fill(&traffic, &client, &url, sealed).await?;
-        // Wait until the idle heads are sealed too, so that the segments stop changing.
+        // Wait until the remaining in-memory records are flushed and compaction has finished, so that the segments stop changing.
         wait_until_settled(&cluster, &client).await?;
         let files = segment_files(&data)?;
         let sealed = files.iter().map(|file| Ok(fs::metadata(file)?.len())).sum::<Result<u64>>()?;

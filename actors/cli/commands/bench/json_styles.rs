@@ -21,7 +21,7 @@ struct JsonStyle {
     name: &'static str,
     /// Text added at both ends of each string value.
     around: &'static str,
-    /// Whitespace after each colon and comma.
+    /// The whitespace that this JSON variant puts after each colon and comma.
     blank: &'static str,
 }
 

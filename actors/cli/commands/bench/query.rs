@@ -199,7 +199,7 @@ impl QueryBench<'_> {
         Ok(warm)
     }
 
-    /// Runs a regex without letter literals, which has to scan every line of the day.
+    /// Measures a regex query that contains no literal text to skip data by, so that it scans every line of the data set.
     async fn search_without_a_literal(&self, report: &mut BenchReport) -> Result<()> {
         let question = full_scan_query(&self.day.plain.day);
         self.clock.phase(question.name)?;

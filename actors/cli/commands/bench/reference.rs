@@ -24,9 +24,9 @@ pub(super) const PAIR: &str = "[a-z]+=[0-9]+";
 const JSON_STATUS: &str = r#""status":5[0-9][0-9]"#;
 /// Bytes of a file to search at a time.
 const CHUNK_BYTES: usize = 4 << 20;
-/// Number of lines sampled to find a unique ID.
+/// The number of lines to sample when looking for an ID that occurs only once in the data set.
 const CANDIDATES: u64 = 256;
-/// The minimum length of a word that counts as an ID for the single-match search.
+/// The minimum length of a word that counts as an ID, for the query that searches for an ID that occurs in one line.
 const ID_LEN_MIN: usize = 12;
 /// How often each grep baseline is run on the uncompressed and on the compressed file. The latter is slower and varies less.
 const RUNS: (usize, usize) = (3, 1);

@@ -17,16 +17,16 @@ use super::super::replication_status::get;
 const IDLE_THRESHOLD: (f64, Duration) = (0.05, Duration::from_secs(2));
 /// Timeout for becoming idle. After it, the benchmark continues anyway.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for the nodes to seal their idle heads, finish compaction and become idle.
+/// Timeout for the nodes to flush their in-memory records to segments, finish compaction and become idle.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The data held by one node's shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct NodeDataSize {
-    /// Uncompressed bytes not yet sealed.
+    /// The uncompressed size of the records that are not in a segment yet.
     pub(super) head_bytes: u64,
-    /// The size of the largest head.
+    /// The size of the in-memory records of the shard that has the most.
     pub(super) largest_head: u64,
     pub(super) segments: usize,
     pub(super) segment_bytes: u64,
@@ -46,12 +46,13 @@ impl NodeDataSize {
     }
 }
 
-/// Waits until the nodes' CPU usage is low. Idle heads may still be sealed later. Returns false on timeout.
+/// Waits until the nodes' CPU usage is low. They may still flush in-memory records to segments later. Returns false on timeout.
 pub(super) async fn wait_until_idle(cluster: &LocalCluster) -> Result<bool> {
     wait_until_idle_by(cluster, Instant::now() + IDLE_TIMEOUT).await
 }
 
-/// Waits until every head large enough to be sealed when idle has been sealed, and compaction has finished. Returns false on timeout.
+/// Waits until idle shards have flushed their in-memory records to segments, except for amounts too small to flush, and compaction has
+/// finished. Returns false on timeout.
 pub(super) async fn wait_until_settled(cluster: &LocalCluster, client: &Client) -> Result<bool> {
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     for node in &cluster.nodes {

@@ -25,13 +25,13 @@ use super::{BenchReport, CommonBenchArgs, MEMORY_MAX_MB, READY_TIMEOUT, ScratchD
 
 /// More shards than the default, because a shard is compacted once it has 125 segments.
 const SHARDS: u32 = 64;
-/// Node settings with the smallest allowed head size limit, to produce many small segments. Each head is sealed at about a thirtieth of the
-/// limit.
+/// Node settings with the smallest allowed limit on in-memory records, to produce many small segments. Each shard writes a segment at about
+/// a thirtieth of the limit.
 const SMALL_HEADS: &str = "\n[limits]\nhead_bytes_max = \"1 MiB\"\n";
 /// The HTTP timeout for a query. Longer than the node's own query timeout.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(65);
 const WRITERS: usize = 8;
-/// Uncompressed bytes per push while filling the node with data. Must be below the head size limit.
+/// Uncompressed bytes per push while filling the node with data. Must be below the node's `head_bytes_max` setting.
 const FILL_PUSH_BYTES: usize = 128 << 10;
 /// Number of pushes between checks of the segment count.
 const PUSHES_PER_POLL: usize = 32;

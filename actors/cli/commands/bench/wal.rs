@@ -23,7 +23,7 @@ use super::{BenchReport, CommonBenchArgs, ScratchDir, quantile};
 const GROUP_BYTES: u64 = 4 << 20;
 /// Number of shards that share the WAL.
 const SHARDS: u32 = 16;
-/// The number of group commits between WAL maintenance runs, which trim old entries as sealing would.
+/// The number of group commits between WAL maintenance runs, which trim old entries as a node does after writing a segment.
 const GROUPS_PER_MAINTENANCE: u64 = 8;
 const ROUNDS: usize = 3;
 
@@ -101,7 +101,7 @@ fn append(path: &Path, args: &Args, payload: &[u8]) -> Result<WalBenchRound> {
     Ok(round)
 }
 
-/// Writes the benchmark's payload through the WAL. Periodically trims old entries, as sealing would.
+/// Writes the benchmark's payload through the WAL. Periodically trims old entries, as a node does after writing a segment.
 fn write_wal(dir: &Path, args: &Args, payload: &Bytes, seed: u64) -> Result<WalBenchRound> {
     let disk = Arc::new(DataDirDisk::open(dir)?);
     let (mut wal, _) = Wal::open(disk, WalOptions::default(), seed)?;

@@ -50,7 +50,7 @@ impl fmt::Display for CertDir {
 pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
     let new = path.with_extension("new");
     let written = || {
-        // A temporary file left by an interrupted run may have different permissions.
+        // Remove any temporary file left by an interrupted run, because it may have different permissions.
         let _ = fs::remove_file(&new);
         let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&new)?;
         file.write_all(text.as_bytes())?;
@@ -155,7 +155,7 @@ impl CertDir {
 
     /// Returns the rotated-out CAs that are still trusted, each with the path of its key.
     pub(super) fn former_signers(&self, authorities: &CaBundle) -> Result<Vec<(PathBuf, SigningCa)>> {
-        // An interrupted rotation leaves a copy of the current signing key.
+        // Skip the current CA: an interrupted rotation leaves a copy of its key among the replaced keys.
         let current = self.signer(authorities).ok().map(|signer| signer.certificate);
         let mut found = Vec::new();
         for path in files_in(&self.0.join(REPLACED), "key")? {

@@ -46,7 +46,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 /// Page size for checking that the cluster is empty. Small, because records can be large.
 const PAGE_RECORDS: usize = 100;
-/// Number of a segment's requests to encode ahead of the one in flight.
+/// The number of restore requests to encode from a segment while the previous request is in flight.
 const REQUESTS_AHEAD_MAX: usize = 2;
 
 /// Restore a backup into an empty cluster

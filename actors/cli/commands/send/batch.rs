@@ -57,7 +57,7 @@ pub(super) enum ReaderEvent {
     InputLost(String),
 }
 
-/// Builds the batches of one file.
+/// Collects the records of one input file into push request bodies.
 pub(super) struct SendBatchBuilder {
     name: String,
     labels: Vec<(String, String)>,

@@ -32,7 +32,7 @@ struct FollowedFile {
     reader: LogReader,
     /// The read offset.
     read: u64,
-    /// The end of the last complete line. Used to detect that the file was replaced or truncated.
+    /// The position after the last complete line that was read. Used to detect that the file was replaced or truncated.
     seen: FilePosition,
     /// The position at which a restart resumes: the start of any multi-line record that may still be incomplete.
     resume_at: FilePosition,
@@ -101,7 +101,8 @@ pub(super) struct FileFollower {
     open: Vec<FollowedFile>,
     batcher: SendBatchBuilder,
     consumed: u64,
-    /// The serialized read positions of the last queued batch. `generation` counts how often the file was replaced or truncated.
+    /// The file read positions after the last queued batch, serialized for the checkpoint file. The `generation` field counts how often the
+    /// file was replaced or truncated.
     state: Vec<u8>,
     generation: u64,
     /// The last error reported, to avoid repeating it.
@@ -217,14 +218,14 @@ impl FileFollower {
             return Ok(());
         }
         self.generation += u64::from(!self.open.is_empty());
-        // A truncated or rewritten file has nothing left to read, but its reader may still hold a record.
+        // Close the files that were truncated or rewritten, after sending any record that their parsers still hold.
         let mut open = FollowedFile::new(file, &self.reading, &self.path, None)?;
         for mut cut in self.open.extract_if(.., |open| !open.seen.is_in(&open.file).unwrap_or(false)) {
             cut.reader.end();
             if !self.batcher.take_all(&mut cut.reader) {
                 break;
             }
-            // A program that writes CSV or a similar format does not repeat the header row when its file is truncated.
+            // Keep the header row from before the truncation, because a program that writes CSV or a similar format does not repeat it.
             if open.file.metadata().is_ok_and(|metadata| cut.seen.may_be_in(&metadata)) {
                 open.reader.resume_after(cut.reader, true);
             }

@@ -226,7 +226,8 @@ async fn send(
     bar: &ProgressBar,
 ) -> Result<()> {
     let mut pushed = push(pusher, &batch, bar).await;
-    // The checkpoint must not move past records that can still be stored. A retry adds only the rejected streams.
+    // With `--follow`, retry a batch that hit the tenant's stream limit, so that the checkpoint does not move past unstored records. A
+    // retry stores only the streams that were rejected.
     if let Some(text) = excess_streams(&pushed).filter(|_| batch.checkpoint.is_some()) {
         bar.suspend(|| eprintln!("{text}\nwaiting until the tenant's stream limit allows these streams"));
         while excess_streams(&pushed).is_some() {
