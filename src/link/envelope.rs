@@ -176,7 +176,8 @@ pub struct FrameHeader {
     pub to: NodeId,
     /// Identifies the current run of the sender's end of the link.
     pub life: LinkIncarnation,
-    /// The run of the receiver's end of the link as known to the sender, or zero if unknown.
+    /// The latest restart of the receiver's end of the link that the sender knows of, or zero if none. It shows whether the sender has
+    /// noticed a restart.
     pub heard: LinkIncarnation,
     /// The frame's sequence number, which starts at 1 whenever the sender's end of the link restarts.
     pub sequence: u64,
@@ -197,7 +198,8 @@ pub struct FrameHeader {
     pub length: u32,
     /// For flow control: the total bytes sent in each priority class since the sender's end of the link started, including this frame.
     pub sent: [u64; 2],
-    /// For flow control: the total bytes per priority class that the sender has received from the current run of the receiver.
+    /// For flow control: the total bytes per priority class that this frame's sender has received from the other node since that node's end
+    /// of the link last restarted.
     pub received: [u64; 2],
 }
 
@@ -250,7 +252,7 @@ pub struct Heartbeat {
     pub held: u64,
     /// Some of the receiver's frames up to this sequence number were lost. Zero if none were.
     pub missed: u64,
-    /// Whether the sender has accepted the handshake of the receiver's current run.
+    /// Whether the sender has accepted the handshake that the receiver sent after its last restart.
     pub accepted: bool,
     /// The reason why the sender rejected the receiver's handshake, or empty.
     pub refusal: String,

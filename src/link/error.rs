@@ -43,7 +43,7 @@ pub enum LinkError {
     MissingFragment { message: u64 },
     #[error("a batch of Raft messages is truncated at byte {at} of {length}")]
     TruncatedBatch {
-        /// The end of the last complete message.
+        /// The byte position in the truncated batch at which the last complete Raft message ends.
         at: usize,
         length: usize,
     },

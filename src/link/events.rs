@@ -21,7 +21,7 @@ pub enum Event {
     Hello(Bytes),
     /// The result of validating the peer's handshake, as requested by `Effect::ValidateHello`.
     HelloValidated {
-        /// The run of the peer whose handshake was validated.
+        /// Identifies the peer's end of the link at the time of the handshake, so that a result from before a peer restart is recognized.
         incarnation: LinkIncarnation,
         verdict: Result<(), String>,
     },
@@ -45,7 +45,7 @@ pub enum Event {
     },
     /// Queues the response to an `Effect::Request` until the next `Flush`.
     Response {
-        /// The run of the peer that sent the request.
+        /// Identifies the peer's end of the link at the time of the request, so that a response from before a peer restart is recognized.
         incarnation: LinkIncarnation,
         call: u64,
         outcome: Result<Bytes, RpcFault>,
@@ -126,7 +126,7 @@ pub struct LinkCounters {
     pub dropped: u64,
     /// Bytes that the peer sent but that never arrived.
     pub lost_bytes: u64,
-    /// Messages that lost a fragment.
+    /// The number of incoming messages that were discarded because one of their fragments never arrived.
     pub torn: u64,
 }
 

@@ -27,22 +27,23 @@ pub(super) struct LinkReceiveState {
     /// The highest sequence number received. `seen` is a bitmap of the `WINDOW` frames up to it.
     pub(super) highest: u64,
     seen: u128,
-    /// The bytes received in each priority class, by the sender's count.
+    /// For flow control: the total bytes received in each priority class, taken from the running totals in the peer's frame headers.
     pub(super) received: [u64; 2],
     /// The total bytes that the peer had sent in each priority class, according to its previous heartbeat.
     previous_sent: [u64; 2],
-    /// The sequence number of the previous heartbeat. `checked_through` is that of the one before it.
+    /// The frame sequence number of the peer's latest heartbeat. `checked_through` is that of the heartbeat before it, up to which frames
+    /// have been checked for loss.
     heartbeat: u64,
     checked_through: u64,
-    /// The number of frames that arrived out of those sent between the peer's last two heartbeats, and out of those sent after the last
-    /// one. Older frames were already declared lost, and counting them would hide a later loss.
+    /// Frame counts for loss detection. Index 0 counts the received frames that the peer sent between its last two heartbeats, and index 1
+    /// those it sent after the last one. Older frames are not counted: they were already declared lost, and would hide a later loss.
     arrived: [u64; 2],
     /// Some frame up to this sequence number was lost: it had not arrived by the second heartbeat sent after it.
     pub(super) missed: u64,
     partials: [Option<PartialMessage>; 2],
     /// Bytes that the peer sent but that never arrived.
     pub(super) lost: u64,
-    /// Messages that lost a fragment.
+    /// The number of messages that were discarded because one of their fragments never arrived.
     pub(super) incomplete_messages: u64,
 }
 
@@ -77,7 +78,8 @@ impl LinkReceiveState {
         Ok(())
     }
 
-    /// Advances the received count of a priority class to the frame's sent count, which also covers frames that it overtook.
+    /// Updates the received byte total of a priority class from `sent`, the peer's running totals in a frame header. Earlier frames that
+    /// have not arrived yet thus count as received too.
     pub(super) fn count(&mut self, priority: LinkPriority, sent: [u64; 2]) {
         let priority = priority as usize;
         self.received[priority] = self.received[priority].max(sent[priority]);

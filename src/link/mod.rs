@@ -94,7 +94,8 @@ pub struct LinkEndpoint {
     hello: Bytes,
     now: Duration,
     last_received_at: Duration,
-    /// The time since the last frame, summed over ticks. A late tick counts as a punctual one, so a local pause is not blamed on the peer.
+    /// How long the peer has sent nothing, summed over timer ticks. A late tick adds no more than an on-time one, so a pause of this
+    /// process does not make the peer look dead.
     silence: Duration,
     ticked: Duration,
     heartbeat: Duration,
@@ -295,8 +296,8 @@ impl LinkEndpoint {
         Ok(())
     }
 
-    /// Notes which run of the peer's link sent a frame. Resets the session if the peer has restarted, and returns an error if the frame is
-    /// from an earlier run.
+    /// Checks a frame's `incarnation` to detect a restart of the peer's end of the link. Resets the state kept about the peer after a
+    /// restart, and returns an error if the frame was sent before the latest restart.
     fn track_incarnation(&mut self, incarnation: LinkIncarnation, effects: &mut Vec<Effect>) -> Result<(), LinkError> {
         let known = self.peer.as_ref().map(|peer| peer.incarnation);
         if known == Some(incarnation) {
@@ -416,7 +417,8 @@ impl LinkEndpoint {
     /// Handles a message that lost a fragment, by failing the call that it belongs to.
     fn on_incomplete_message(&mut self, header: &FrameHeader, effects: &mut Vec<Effect>) {
         match header.kind {
-            // If the link is down, the peer's calls have already failed and nothing queued would be sent.
+            // Send an error response for the incomplete request only while connected. Otherwise the peer has already failed its calls, and
+            // nothing would be sent.
             FrameKind::Request if self.state == LinkState::Connected => {
                 self.queue_fault(header.call, RpcFault::of(RpcFaultCode::Unanswered));
                 self.flush(effects);

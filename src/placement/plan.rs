@@ -302,8 +302,8 @@ impl<'a> MovePlanBuilder<'a> {
             PlacementProblem::TooFew => (None, MoveReason::Replication),
             PlacementProblem::TooMany => (Some(self.surplus_node(placement)?), MoveReason::Replication),
         };
-        // A draining node that still holds shard replicas keeps its metadata vote unless another node takes it over. With one voter fewer,
-        // the next failure could cost the majority.
+        // The metadata replica on a draining node that still holds shard replicas may be replaced, but not just removed. With one voter
+        // fewer, the next failure could cost the metadata group its majority.
         let holds = |node: NodeId| self.load.get(&node).is_some_and(|load| load.replicas > 0);
         let keeps_vote = placement.shard == ShardId::METADATA && why == MoveReason::Drain && remove.is_some_and(holds);
         let add = if surplus && !keeps_vote { None } else { Some(self.target(placement, remove)?) };
@@ -351,7 +351,7 @@ impl<'a> MovePlanBuilder<'a> {
         let fit = self.observed.nodes.get(&node).is_some_and(|view| {
             view.state == MemberState::Active && view.unreachable_ms.is_none() && (view.has_disk_space || small)
         });
-        // A lost replica can be replaced on the same node.
+        // The node must not already hold a replica of this shard, unless that replica's data is lost and it is the one being replaced.
         let free = placement
             .replicas
             .get(&node)

@@ -331,7 +331,7 @@ pub enum MetricExpr {
         op: AggregateOp,
         /// The `k` of `topk`, `bottomk` and `approx_topk`.
         parameter: Option<u32>,
-        /// Defaults to a single group.
+        /// The `by` or `without` clause. If the query has none, all series form a single group.
         grouping: LabelGrouping,
         inner: Box<MetricExpr>,
     },

@@ -65,7 +65,8 @@ pub enum ParseCause {
         /// Describes the operators or operands that the modifier requires, such as "a comparison".
         allowed: String,
     },
-    /// A label that appears in two lists of one operator, or in two assignments of one stage.
+    /// A label is used twice: in two label lists of one binary operator (such as `on` and `group_left`), or as the target of two
+    /// assignments in one pipeline stage.
     #[error("label {label:?} appears twice in {place}: each label may be used only once")]
     LabelTwice {
         label: String,

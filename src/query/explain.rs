@@ -15,7 +15,7 @@ use super::responses::QueryTimings;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartialStats {
     pub shard: ShardId,
-    /// The index of the request among the query's shard requests.
+    /// Which of the query's shard requests this result answers, as an index. A metric query sends one request per range aggregation.
     pub request: usize,
     pub scanned: ScanStats,
     pub pruning: PruningStats,

@@ -35,7 +35,8 @@ pub(super) fn invalid_argument(what: &str, text: &str, why: impl ToString) -> Qu
 fn hir(pattern: &str, syntax: syntax::Config) -> Result<Hir, QueryError> {
     let rewritten = re2::translate(pattern);
     syntax::parse_with(&rewritten, &syntax.nest_limit(REGEX_NEST_MAX)).map_err(|error| {
-        // Omit the position, because it refers to the rewritten pattern.
+        // Leave the error's position out of the message, because it refers to the regex as translated from RE2 syntax, not as the user
+        // wrote it.
         if let regex_syntax::Error::Parse(error) = &error {
             regex_error(pattern, error.kind())
         } else if let regex_syntax::Error::Translate(error) = &error {
@@ -315,7 +316,7 @@ impl LinePredicate for ComplexLineFilter {
 
     fn context_bytes(&self) -> Option<usize> {
         let text = self.text.as_ref()?.needle().len();
-        // Regex assertions look one byte beyond the match.
+        // Add one byte to the longest possible match, because regex assertions such as `\b` look at the adjacent byte.
         if let [LineMatcher::Regex(.., Some(longest))] = self.operand_matchers.as_slice() {
             Some(longest + 1 - text)
         } else {
@@ -387,8 +388,8 @@ impl LineFilters {
         // Search for the longest substring first. Most blocks lack it, and short ones are slower to search for.
         let required = text.filter(|_| !others.is_empty()).into_iter().chain(others.iter().map(Vec::as_slice));
         self.required.extend(required.map(|text| memmem::Finder::new(&text).into_owned()));
-        // After these prefilters, every remaining line contains the longest substring. Searching for it again only helps if the match
-        // length is bounded, so that the regex can run on just the text around it.
+        // The substring searches added above already ensure that a line contains the regex's longest literal. Searching for that literal
+        // again only helps if the match length is bounded, so that the regex can run on just the text around it.
         if !others.is_empty() && pattern.context_bytes().is_none() {
             pattern.text = None;
         }

@@ -77,7 +77,7 @@ const SIZES: [(&str, u64); 12] = [
     ("TiB", 1 << 40),
     ("PiB", 1 << 50),
 ];
-/// The maximum number of fractional digits used in a size.
+/// The maximum number of digits after the decimal point that are used in a size literal such as `1.5MiB`. Further digits are ignored.
 const FRACTION_DIGITS_MAX: usize = 18;
 
 struct LogQlLexer<'a> {

@@ -347,7 +347,8 @@ impl RangeAccumulator {
         }
     }
 
-    /// Adds a shard's results. Returns their size in bytes and their number of individually buffered samples.
+    /// Merges one shard's counts or partial aggregates. Returns the memory they use in bytes, and how many samples they keep individually
+    /// (for `quantile_over_time` and `rate_counter`).
     fn add(&mut self, found: PartialData, points: u32) -> Result<(usize, usize), QueryError> {
         match (self, found) {
             (Self::Counts(held), PartialData::Counts(found)) => {

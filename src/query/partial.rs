@@ -203,9 +203,9 @@ pub struct ShardReadInfo {
     pub asked: u64,
     /// The microseconds spent getting a consistent view of the shard's head and segments from the replica.
     pub view: u64,
-    /// The time spent waiting for a worker thread.
+    /// The microseconds that the shard's scan spent waiting for a worker thread.
     pub waited: u64,
-    /// The time spent scanning.
+    /// The microseconds spent scanning the shard.
     pub scanned: u64,
 }
 

@@ -45,7 +45,7 @@ pub enum SortDirection {
 pub struct RangeParameters {
     pub start: i64,
     pub end: i64,
-    /// The time between points. Defaults to 1/250 of the range, and at least one second.
+    /// The time between evaluations of a metric query, in nanoseconds. Defaults to 1/250 of the range, and at least one second.
     pub step: Option<i64>,
     /// The maximum number of records.
     pub limit: Option<u64>,
@@ -77,7 +77,7 @@ pub struct EvalPoints {
 }
 
 impl EvalPoints {
-    /// Returns the time of the point with the given index.
+    /// Returns the evaluation time with the given index.
     pub fn at(&self, point: u32) -> i64 {
         self.start.saturating_add(self.step.saturating_mul(i64::from(point)))
     }
@@ -95,7 +95,7 @@ impl EvalPoints {
         known && steps.is_some_and(|steps| self.start.checked_add(steps).is_some())
     }
 
-    /// Returns the time of the last point.
+    /// Returns the last evaluation time.
     pub fn end(&self) -> i64 {
         self.at(self.count - 1)
     }
@@ -111,7 +111,7 @@ impl EvalPoints {
 pub struct MetricQuery {
     pub expr: MetricExpr,
     pub points: EvalPoints,
-    /// Whether this is an instant query, which has a single point.
+    /// Whether this is an instant query, which is evaluated at a single time.
     pub instant: bool,
 }
 

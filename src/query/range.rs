@@ -25,8 +25,8 @@ const COUNTER_SPAN_BYTES: usize = 256;
 /// The evaluation steps of a metric query whose windows contain a given timestamp, as a half-open range of indexes.
 pub type PointRange = (u32, u32);
 
-/// Returns the points whose windows contain `timestamp`, or `None` if there are none. `window` must be positive, and `timestamp` must be
-/// after the start of the first window and not after the last point.
+/// Returns the range of evaluation steps whose sliding windows contain `timestamp`, or `None` if there are none. `window` must be positive,
+/// and `timestamp` must be after the start of the first window and not after the last evaluation time.
 pub fn points_covering(points: EvalPoints, window: i64, timestamp: i64) -> Option<PointRange> {
     let EvalPoints { start, step, count } = points;
     let since = timestamp - start;
@@ -47,8 +47,8 @@ pub fn points_covering_with_span(
     let EvalPoints { start, step, count } = points;
     let reach = if mutant!(WindowHoldsItsStart) { window } else { window - 1 };
     let since = timestamp - start;
-    // `past` is the number of points before the timestamp. `held` is the last point whose window starts before it, capped at the final
-    // point.
+    // `past` is the number of evaluation times before the timestamp. `held` is the index of the last evaluation time whose window starts
+    // before the timestamp.
     let past = if since <= 0 { 0 } else { (since - 1) / step + 1 };
     let held = since.saturating_add(reach).div_euclid(step).min(i64::from(count) - 1);
     let point = |at: i64| at.saturating_mul(step).saturating_add(start);
@@ -228,7 +228,7 @@ impl PartialAggregate {
 
     /// Estimates the memory used, including the map key.
     pub fn bytes(&self) -> usize {
-        // A B-tree node is at least half full.
+        // Double the entry size, because the nodes of the `BTreeMap` that stores it may be only half full.
         2 * size_of::<(PointRange, Self)>()
             + match self {
                 Self::Sum(_, sum) => sum.heap_bytes(),

@@ -15,16 +15,18 @@ use std::collections::{BTreeMap, VecDeque};
 
 use millpond_base::limits::QUERY_BYTES_MAX;
 
-/// One query may use the free part of the shared memory pool divided by this.
+/// Limits one query's memory: it may use 1/`SHARE_DIVISOR` of what the other queries leave free in the shared pool.
 const SHARE_DIVISOR: u64 = 8;
-/// Queries may exceed their memory share until this many quarters of the shared memory pool are in use. The rest is kept for small queries.
+/// A query may exceed its fair share of memory while less than this many quarters of the shared pool are in use. The rest of the pool is
+/// kept for small queries.
 const EXCESS_QUARTERS: u64 = 3;
 /// One in this many time slices goes to the longest-waiting query.
 const OLDEST_EVERY: u64 = 8;
 /// The CPU time in microseconds that a query may use before it drops from the highest priority class. The threshold doubles with each
 /// class.
 const FIRST_CLASS_MICROS: u64 = 4_000;
-/// Queries below this priority class (under 16 ms of CPU time) may use one extra worker slot.
+/// Queries in a priority class below this one have used under 16 ms of CPU time. They count as short, and may run one scan beyond the
+/// normal limit of concurrent scans.
 const SHORT_QUERY_CLASS: u32 = 3;
 /// From this priority class (64 ms of CPU time) on, a running query may be suspended in favor of one that has used a quarter as much.
 const SUSPEND_CLASS: u32 = 5;
@@ -110,7 +112,7 @@ impl PendingRequests {
         }
     }
 
-    /// Returns the oldest request for each reason.
+    /// Returns the query's oldest waiting request of each kind: for admission, to resume work and to start new work.
     fn first(&self) -> impl Iterator<Item = (SchedulerTicket, WaitReason)> {
         let first = |pending: &VecDeque<SchedulerTicket>, reason| pending.front().map(|ticket| (*ticket, reason));
         let (admission, resume) =
@@ -142,8 +144,8 @@ impl PendingRequests {
 }
 
 impl QueryState {
-    /// Returns the priority class, which grows logarithmically with CPU time. Active slices count from their start, so that one query
-    /// cannot take all worker slots before any of its slices ends.
+    /// Returns the query's priority class, which grows logarithmically with its CPU time. Lower classes run first. Time slices that are
+    /// still running count too, so that one query cannot take all worker threads before any of its slices ends.
     fn class(&self) -> u32 {
         u64::BITS - (self.cpu_micros / FIRST_CLASS_MICROS + self.active).leading_zeros()
     }
@@ -246,7 +248,7 @@ impl QueryScheduler {
         }
     }
 
-    /// Subtracts time spent waiting for new records from the query's CPU time.
+    /// Raises a query's priority after it has waited for new records, by subtracting the wait from the CPU time charged to it.
     pub fn credit_idle_time(&mut self, query: QueryId, micros: u64) {
         if let Some(state) = self.queries.get_mut(&query) {
             state.cpu_micros = state.cpu_micros.saturating_sub(micros);

@@ -18,7 +18,7 @@ fn groups(grouping: &LabelGrouping, series: Vec<Series>) -> BTreeMap<Labels, Vec
     groups
 }
 
-/// Returns all samples of a group as (point, series index, value), sorted by point.
+/// Returns all samples of a group of series as (evaluation step, series index, value), sorted by step.
 fn by_points(members: &[Series]) -> Vec<(u32, usize, f64)> {
     let of = |(member, series): (usize, &Series)| {
         series.points.iter().map(|(point, value)| (*point, member, *value)).collect::<Vec<_>>()

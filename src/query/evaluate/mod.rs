@@ -35,7 +35,7 @@ pub enum MetricValue {
 #[derive(Clone, Copy, Debug)]
 pub struct MetricEvaluator {
     pub points: EvalPoints,
-    /// Whether this is an instant query, which has a single point.
+    /// Whether this is an instant query, which is evaluated at a single time.
     pub instant: bool,
 }
 
@@ -44,7 +44,7 @@ fn no_labels() -> Labels {
 }
 
 impl MetricEvaluator {
-    /// Returns an unlabeled series with the same value at every point.
+    /// Returns an unlabeled series with the same value at every evaluation time.
     pub fn constant(&self, number: f64) -> Series {
         Series { labels: no_labels(), points: (0..self.points.count).map(|point| (point, number)).collect() }
     }

@@ -130,7 +130,7 @@ fn group_left_and_group_right_take_labels_from_the_one_side() {
     ];
     assert_evaluates_to("X * on(user) group_left(org) Y", &[events, costs], expected);
     assert_evaluates_to("X * on(user) group_right(org) Y", &[costs, events], expected);
-    // The "one" side changes over time, and included labels that it lacks are removed.
+    // With `group_left`, a different right-hand series matches at each time. A label to be copied is removed if that series lacks it.
     let one: &[TestSeries] = &[("a=1,o=x", &[1.0, NONE]), ("a=1", &[NONE, 2.0])];
     let many: &[TestSeries] = &[("a=1,b=1,o=old", &[1.0, 1.0])];
     let expected: &[TestSeries] = &[("a=1,b=1", &[NONE, 2.0]), ("a=1,b=1,o=x", &[1.0])];
@@ -158,7 +158,7 @@ fn ambiguous_vector_matches_are_rejected() {
     let many: &[TestSeries] = &[("a=1,b=1", &[1.0]), ("a=1,b=2", &[1.0])];
     let refused = evaluation_error("X * on(a) group_left(b) Y", &[many, &[("a=1,b=3", &[1.0])]]);
     assert_eq!(refused, "multiple matches for labels: grouping labels must ensure unique matches");
-    // Series that have no point in common do not conflict.
+    // Series with the same matching labels do not conflict if they never have a value at the same time.
     let many: &[TestSeries] = &[("a=1,b=1", &[1.0, NONE]), ("a=1,b=2", &[NONE, 2.0])];
     assert_evaluates_to("X * on(a) Y", &[many, &[("a=1", &[3.0, 4.0])]], &[("a=1", &[3.0, 8.0])]);
 }
@@ -273,7 +273,7 @@ fn label_replace_changes_only_series_that_match() {
     assert_evaluates_to("label_replace(X, \"foo\", \"$1\", \"service\", \"(.*):.*\")", &[given], expected);
     let refused = evaluation_error("label_replace(X, \"service\", \"\", \"job\", \".*\")", &[given]);
     assert_eq!(refused, "vector cannot contain metrics with the same labelset: {job=\"api\"}");
-    // Series that have no point in common are merged.
+    // Series that end up with the same labels are merged if they never have a value at the same time.
     let apart: &[TestSeries] = &[("a=1", &[1.0, NONE]), ("a=2", &[NONE, 2.0])];
     assert_evaluates_to("label_replace(X, \"a\", \"\", \"a\", \".*\")", &[apart], &[("", &[1.0, 2.0])]);
 }

@@ -223,7 +223,8 @@ impl DetectedFieldAccumulator {
         held.kind = held.kind.widen(found.kind);
         held.json |= found.json;
         held.logfmt |= found.logfmt;
-        // Several paths can flatten to the same name. Keep the smallest, so that the result does not depend on record order.
+        // Different JSON paths can give the same label name, as `a.b` and `a_b` do. Keep the path that sorts first, so that the result does
+        // not depend on record order.
         if held.path.is_empty() || (!found.path.is_empty() && found.path < held.path) {
             held.path = found.path;
         }

@@ -28,9 +28,10 @@ const ANY: &str = "<_>";
 const ID_DIGITS: usize = 8;
 /// Words with more bytes than this are always shown as `<_>` in a pattern.
 const SHOWN_WORD_BYTES_MAX: usize = 64;
-/// Patterns are merged if at least this many words in ten agree.
+/// Two log patterns are merged if at least this many out of every ten words are the same.
 const SIMILAR_WORDS_IN_TEN: usize = 7;
-/// The maximum number of frequent patterns that a pattern is compared with. This keeps merging fast for any input.
+/// The maximum number of frequent log patterns that are searched for one similar enough to merge with. This keeps merging fast for any
+/// input.
 const COMPARED_MAX: usize = 64;
 /// Conservative estimates of the memory used by a pattern, excluding its strings, and by its count for one time bucket.
 const PATTERN_BYTES: usize = 256;
@@ -141,7 +142,7 @@ fn length(line: &[u8], from: usize) -> usize {
     }
 }
 
-/// Splits a line into words. Everything past the word or length limit becomes one variable.
+/// Splits a line into words. Text beyond `PATTERN_WORDS_MAX` words or `PATTERN_LINE_BYTES_MAX` bytes becomes one final `<_>` wildcard.
 fn split_words(line: &str, words: &mut Vec<WordSpan>) {
     words.clear();
     let bytes = line.as_bytes();

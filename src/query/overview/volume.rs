@@ -16,7 +16,7 @@ use crate::scan::is_internal_label;
 /// How a volume query groups streams into series.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VolumeGrouping {
-    /// A single series. The matching streams are listed separately.
+    /// All streams count toward a single series, as for index stats. Their label sets are returned separately so that they can be counted.
     Whole,
     /// By the values of the named labels, or of all labels if none are named.
     Series {
@@ -74,8 +74,8 @@ pub struct PartialVolume {
 }
 
 impl VolumeQuery {
-    /// Returns the series that a stream counts toward, if any. When grouping by name, a series uses the name as the label's value too.
-    /// `tenant_label` is true if the scan added the tenant label.
+    /// Returns the labels of each series that a stream's volume counts toward. When grouping by label name, there is one series
+    /// `name="name"` per label. `tenant_label` is true if the scan added `__tenant_id__` to the streams.
     pub fn series_of(&self, stream: &Labels, tenant_label: bool) -> Vec<Labels> {
         let held = |names: &[String]| -> Vec<(String, String)> {
             let wanted = |name: &str| {
@@ -116,7 +116,7 @@ fn text_bytes<'a>(texts: impl Iterator<Item = (&'a str, &'a str)>) -> usize {
 }
 
 impl VolumeAccumulator {
-    /// Counts one batch or block.
+    /// Counts one more segment block or in-memory record batch that has a matching record.
     pub fn count_chunk(&mut self) {
         self.chunks += 1;
     }
@@ -171,7 +171,8 @@ impl VolumeAccumulator {
         OverviewResult::Stats { streams: self.streams.len(), chunks: self.chunks, entries, bytes }
     }
 
-    /// Returns the bytes per series, sorted by descending total and then by labels. If `names` is set, the labels have empty values.
+    /// Returns the bytes per series, sorted by descending total and then by labels. Set `names` if the series are grouped by label name:
+    /// their labels then get empty values.
     pub(super) fn series(self, limit: usize, names: bool) -> Vec<Series> {
         let mut series: Vec<(u64, Series)> = Vec::with_capacity(self.series.len());
         for (labels, points) in self.series {

@@ -204,7 +204,7 @@ impl LogQlParser {
         }
         self.skip();
         self.skip();
-        // The cast is exact, as checked above.
+        // `number` was checked above to be a whole number that fits in a `u32`.
         Ok(Some(number as u32))
     }
 

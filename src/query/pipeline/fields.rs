@@ -186,7 +186,8 @@ impl<'a> RecordLabels<'a> {
         }
     }
 
-    /// Updates `parsed_bytes` and `stream_changed` for a label that is added (`is_added`) or removed.
+    /// Updates the total size of the labels set by stages, and whether the stream labels have changed, when a label is added (`is_added`)
+    /// or removed.
     fn track(&mut self, field: &RecordLabel<'_>, is_added: bool) {
         let bytes = field.name.len() + field.value.len();
         match field.origin {

@@ -35,7 +35,8 @@ pub(super) fn relevant_variables(
                     };
                     relevant_variables.extend((0..varying.len()).filter(|at| holds(&varying[*at])));
                 }
-                // The value was unescaped, so its position in the line is unknown.
+                // A JSON string that needed unescaping is a copy, not a slice of the line, so we cannot tell which of the line's varying
+                // parts it overlaps.
                 Cow::Owned(_) => proven = false,
             }
         }

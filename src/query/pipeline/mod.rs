@@ -87,7 +87,8 @@ impl<'a> ProcessedRecord<'a> {
         let Self { line, fields } = self;
         let parsed = match line {
             Cow::Borrowed(line) => parser.parse(line, &mut |name, value| fields.extract(name, value)),
-            // A later stage may replace a rewritten line, so labels must not borrow from it.
+            // An earlier stage rewrote the line and a later one may replace it again, so the extracted labels must be copied instead of
+            // borrowing from it.
             Cow::Owned(line) => parser
                 .parse(line, &mut |name, value| fields.extract(name.into_owned().into(), value.into_owned().into())),
         };

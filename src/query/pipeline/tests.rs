@@ -562,7 +562,7 @@ fn document() -> impl Strategy<Value = Value> {
     prop::collection::btree_map("[a-c.1é\"]{0,3}", value, 0..5).prop_map(|map| map.into_iter().collect())
 }
 
-/// A reference implementation of flattening, in key order.
+/// A reference implementation of `| json`: turns nested JSON fields into labels, in key order.
 fn flatten_reference(value: &Value, name: &str, found: &mut Vec<(String, String)>) {
     let sanitised =
         |key: &str| -> String { key.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect() };
@@ -590,7 +590,8 @@ proptest! {
     #[test]
     fn json_agrees_with_the_reference_flattening(document in document(), pretty in any::<bool>()) {
         let mut document = document;
-        // The reference implementation names the fields of an object with an empty key differently.
+        // Remove the top-level key `""`, because `| json` and the reference implementation give the fields nested under it different label
+        // names.
         document.as_object_mut().unwrap().remove("");
         let text = if pretty { serde_json::to_string_pretty(&document) } else { serde_json::to_string(&document) };
         let mut expected = Vec::new();

@@ -2,8 +2,8 @@
 
 use super::PointRange;
 
-/// A two-stack queue of the items in a sliding window. Each entry of `older` is already merged with all later entries of `older`, so the
-/// oldest item can be removed without recomputing the aggregate.
+/// A queue of the items in a sliding window that maintains their aggregate, built from two stacks. New items go on `newer`. Each entry of
+/// `older` holds the aggregate of its item and all later items in `older`, so removing the oldest item needs no recomputation.
 struct SlidingWindow<T> {
     /// For each older item, the evaluation step at which it leaves the window, and its aggregate with all later items in this stack. The
     /// oldest is last.

@@ -120,7 +120,7 @@ impl OpenChunk<'_> {
     }
 }
 
-/// The tag that the row classifier gives to rows that pass the label filters with `__error__` set.
+/// Marks a row that passes the pipeline's leading label filters but has `__error__` set, so that it must go through the full pipeline.
 const WITH_ERROR: u32 = 1;
 
 /// Applies a pipeline's leading label filters to the stream labels and metadata of rows, and tags those that pass with an error.

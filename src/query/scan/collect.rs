@@ -83,7 +83,7 @@ pub(super) struct RecordCollector {
     pipeline: Arc<LogPipeline>,
     /// The records collected so far. They are sorted only when the list is truncated to the limit.
     kept: Vec<CollectedRecord>,
-    /// The estimated encoded size of the records and all streams.
+    /// The estimated size in bytes of the collected records and their streams' labels, once encoded for sending to another node.
     bytes: usize,
     /// The sort key at which the result was truncated. Records at or after it are discarded.
     cutoff: Option<SortKey>,
@@ -245,7 +245,8 @@ impl RecordCollector {
             self.kept.push(kept);
         }
         self.bytes += bytes;
-        // Avoid sorting after every chunk, because a head may have thousands of single-record batches.
+        // Sort and truncate only when a limit may apply. A shard may hold thousands of single-record batches in memory, and sorting after
+        // each would be slow.
         if self.cutoff.is_some() || self.kept.len() > self.options.limit || self.bytes >= PARTIAL_BYTES {
             self.truncate();
         }

@@ -123,7 +123,7 @@ impl SeriesCounts {
         labels_bytes(&self.labels) + self.records.bytes() + self.bytes.as_ref().map_or(0, PointCounts::bytes)
     }
 
-    /// Returns the record or byte count at each point that has a record.
+    /// Returns the record or byte count at each evaluation step whose window contains a record.
     fn points(self, points: u32) -> Vec<(u32, u64)> {
         let records = (0..points).zip(self.records.counts(points));
         match self.bytes {
@@ -217,8 +217,9 @@ impl WindowCounter {
         Ok(skip_rows(rows, done))
     }
 
-    /// A fast path that uses the chunk's per-minute row counts. It applies if all windows are aligned to minutes and the query depends only
-    /// on stream labels. Returns the number of matching records, or `None` if it does not apply.
+    /// Counts a block's records from its stored per-minute row counts, without decoding them. This works if all sliding windows are aligned
+    /// to minutes and the query depends only on stream labels. Returns the number of matching records, or `None` if it does not work for
+    /// this block.
     fn count_by_minute(&mut self, chunk: &OpenChunk<'_>) -> Result<Option<u64>, QueryError> {
         let EvalPoints { start, step, count } = self.points;
         let are_minutes = [start, self.window, if count > 1 { step } else { 0 }].iter().all(|time| time % MINUTE == 0);
@@ -396,7 +397,7 @@ struct StoredLabelSeriesAssigner<'a> {
     indexes: &'a mut BTreeMap<Labels, u32>,
     by_stream: &'a mut PerStreamCache<u32>,
     bytes: bool,
-    /// Set if a record passed with an error, which requires running the full pipeline.
+    /// Set if a label filter set `__error__` on a record. The records must then be counted by running the full pipeline instead.
     failed: bool,
 }
 
@@ -444,7 +445,7 @@ struct JsonSeriesAssigner<'a> {
     streams: &'a [Stream],
     series: &'a mut Vec<SeriesCounts>,
     indexes: &'a mut BTreeMap<Labels, u32>,
-    /// Set if a line produced an error, which requires running the full pipeline.
+    /// Set if parsing or filtering a line set `__error__`. The lines must then be counted by running the full pipeline instead.
     failed: bool,
 }
 

@@ -54,7 +54,7 @@ pub struct ShardView {
     pub first: Offset,
     /// The end offset (exclusive).
     pub end: Offset,
-    /// The applied records that are not in any of `segments`.
+    /// The in-memory records that the replica has applied from the Raft log and that are not in any of `segments`.
     pub head: HeadView,
     /// The segments in offset order.
     pub segments: Vec<Arc<Segment>>,
@@ -328,7 +328,8 @@ impl ShardScan {
             }
             self.pruning.segments.count(nearest);
         }
-        // A batch leaves the head only after its segment is in the view, so skip batches that are in both.
+        // A batch stays in memory until after the segment that contains it is published, so it may briefly be in both. Skip such batches to
+        // avoid duplicates.
         let unsealed = view.segments.last().map_or(0, |last| last.meta().to.0 + 1).max(view.first.0);
         for batch in view.head.iter().filter(|batch| batch.base().0 >= unsealed) {
             let source = ChunkSource::Head(batch.clone());
@@ -395,7 +396,8 @@ impl ShardScan {
         let Some(chunk) = self.chunks.pop_front() else { return Ok(false) };
         if let ScanOperator::List(lister) = &mut self.operator {
             if chunk.source.is_lost() {
-                // The streams of a lost block are unknown. Opening it reports the data loss.
+                // This block's segment is lost, so its streams cannot be listed. Opening the block fails the query with the data loss
+                // error.
                 chunk.source.open(self.shard)?;
             }
             for stream in chunk.source.streams() {

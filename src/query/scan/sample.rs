@@ -84,8 +84,8 @@ pub(super) fn skip_rows(mut rows: RowSelection, done: usize) -> RowSelection {
 /// Returns the labels of the series that a record belongs to.
 ///
 /// # Errors
-/// `QueryError::Pipeline` if the record has a pipeline error. It is tolerated only if it is not an unwrap error and all `by` labels are
-/// present, since a failed stage might have extracted a missing label.
+/// `QueryError::Pipeline` if the record has `__error__` set. The error is ignored if it cannot affect the result: the query groups with
+/// `by`, the record has all of those labels, and the error did not come from `unwrap`.
 pub(super) fn series_of(fields: &RecordLabels<'_>, grouping: Option<&LabelGrouping>) -> Result<Labels, QueryError> {
     let has_all = |names: &[String]| names.iter().all(|name| fields.get(name).is_some());
     let has_group_labels = matches!(grouping, Some(LabelGrouping::By(names)) if has_all(names));

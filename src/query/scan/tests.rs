@@ -398,7 +398,8 @@ proptest! {
         generated in prop::collection::vec((0_usize..3, 0_usize..20, 0_u8..7), 20..160),
         plain in 1_usize..4,
     ) {
-        // Most values need no escaping. A head batch is parsed line by line, and a sealed block by template variables.
+        // JSON string values, of which the first three need no escaping. They test both ways of running `| json`: line by line for
+        // in-memory batches, and on only the varying parts of the lines for segment blocks.
         let texts = ["a b", "c/d", "e f", r#"say \"no\" to"#, r"C:\\ x", "tab\t x", r"\u0041 b"];
         let sent = |seal: bool| -> Vec<TestRecord> {
             let line = |(stream, text, status): &(usize, usize, u8)| {
@@ -585,7 +586,7 @@ fn a_pipeline_error_fails_a_metric_query() {
     assert!(error.to_string().starts_with("pipeline error: 'SampleExtractionErr' for series: '{__error__=\"Sample"));
     let error: QueryError = found("count_over_time({app=`a`} | json [9ns])").unwrap_err();
     assert!(matches!(&error, QueryError::Pipeline { error, .. } if error == "JSONParserErr"), "{error}");
-    // The grouping needs no label that the failed parser could have extracted.
+    // A JSON parse error does not fail the query if it groups only by a stream label, which the parser cannot affect.
     assert!(found("sum by (app) (count_over_time({app=`a`} | json [9ns]))").is_ok());
     let error: QueryError = found("sum by (n) (count_over_time({app=`a`} | json [9ns]))").unwrap_err();
     assert!(matches!(&error, QueryError::Pipeline { error, .. } if error == "JSONParserErr"), "{error}");
@@ -628,7 +629,8 @@ proptest! {
         let mut labels: Vec<Labels> = expected.iter().map(|record| record.labels.clone()).collect();
         labels.sort();
         labels.dedup();
-        // A block is counted from its summary only if it lies within the range, so the stream count is exact.
+        // The stream count is exact, because a block's streams are counted without reading its records only if the whole block lies within
+        // the time range.
         prop_assert_eq!(streams, labels.len());
 
         let parameters = VolumeParameters { start, end, step: Some(step), ranged: true, target: Some("app"), ..Default::default() };

@@ -92,7 +92,7 @@ pub enum TemplateErrorKind {
     /// The output or an intermediate string is too long.
     #[error("the template produces more than {max} bytes")]
     TooLong { max: usize },
-    /// Loops or functions on long strings exceeded the work limit.
+    /// Rendering one record took more than `TEMPLATE_WORK_MAX` units of work, because of loops or function calls on long strings.
     #[error("the template exceeds the work limit per record; use fewer loop iterations or shorter strings")]
     TooMuchWork,
 }

@@ -9,7 +9,7 @@ use super::value::{TemplateOutput, TemplateValue, WorkAllowance, from_json};
 use super::{number, printf, strings};
 use crate::quantity;
 
-/// The arguments of a template function call, and the work that rendering may still do for this record.
+/// The arguments of a template function call, and the remaining budget that limits the cost of rendering one record.
 pub(super) struct FunctionCall<'c, 'r> {
     pub(super) name: &'static str,
     pub(super) args: &'c [TemplateValue<'r>],

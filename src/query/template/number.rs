@@ -59,7 +59,7 @@ pub(super) fn general(value: f64, precision: Option<usize>) -> String {
     let exponent: i32 = exponent.parse().expect("Rust writes a decimal exponent");
     let digits = if digits.contains('.') { digits.trim_end_matches('0').trim_end_matches('.') } else { digits };
     let count = digits.bytes().filter(u8::is_ascii_digit).count() as i32;
-    // Without a precision, the exponent threshold is 6, so a million is 1e+06.
+    // Without a precision, Go switches to scientific notation at an exponent of 6, so a million is 1e+06.
     let limit = precision.map_or(6, |precision| precision.max(1) as i32);
     if exponent < -4 || exponent >= limit {
         return format!("{digits}{}", exponent_of(exponent));
