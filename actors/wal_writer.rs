@@ -76,7 +76,7 @@ pub struct FinishedGroupCommit {
     elapsed: Duration,
 }
 
-/// The effects of one group commit.
+/// What one group commit (one WAL write and sync for many shards) produced: the replies to send, the deferred writes and the WAL's state.
 #[derive(Default)]
 struct GroupCommit {
     bytes: u64,
@@ -258,7 +258,7 @@ impl WalWriterState {
                 WalReply::Opened(recovered) => ReplicaMessage::Opened { incarnation, recovered },
                 WalReply::Fetched(number, entries) => ReplicaMessage::Fetched { number, entries },
             };
-            // A replica that has stopped is restarted and opens its Raft log again.
+            // A failed send is harmless: a replica that has stopped reads its Raft log again when it restarts.
             let _ = replica.cast(message);
         }
         if !group.deferred.is_empty() {
@@ -382,7 +382,7 @@ pub struct WalMetrics {
 
 impl MetricSet for WalMetrics {
     fn register(metrics: &Metrics) -> Self {
-        // From 1 KiB to 16 MiB.
+        // Histogram buckets from 1 KiB to 16 MiB.
         let group_bytes = Histogram::new(exponential_buckets(1_024.0, 2.0, 15));
         metrics.insert("wal_group_bytes", "Bytes written by one group commit", group_bytes.clone());
         Self {

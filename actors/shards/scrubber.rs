@@ -151,7 +151,7 @@ impl Actor for Scrubber {
                 let (worker, clear) = (state.worker.clone(), state.check.is_none());
                 state.round = Some(AbortOnDrop(tokio::spawn(async move {
                     let outcome = worker.scrub_all_files(clear).await;
-                    // The result is not needed if this run of the actor has ended.
+                    // A failed send is harmless: the scrubber has stopped and no longer needs the result.
                     let _ = worker.myself.cast(ScrubberMessage::RoundEnded(outcome));
                 })));
             }
@@ -197,7 +197,7 @@ impl ScrubberState {
         let worker = self.worker.clone();
         self.check = Some(AbortOnDrop(tokio::spawn(async move {
             let outcome = worker.check(suspect).await;
-            // The result is not needed if this run of the actor has ended.
+            // A failed send is harmless: the scrubber has stopped and no longer needs the result.
             let _ = worker.myself.cast(ScrubberMessage::CheckEnded(suspect, outcome));
         })));
     }
@@ -280,7 +280,7 @@ impl ScrubWorker {
 
     /// Queues a damaged file for repair.
     fn report_suspect(&self, suspect: SuspectFile) {
-        // If this actor has stopped, its next run finds the damage again.
+        // A failed send is harmless: a restarted scrubber finds the damaged file again.
         let _ = self.myself.cast(ScrubberMessage::Check(suspect));
     }
 
@@ -345,7 +345,7 @@ impl ScrubWorker {
         for node in self.sources() {
             if let Ok(manifest) = self.manifest(node, false).await {
                 for offsets in diverging_segments(&files.segments, &manifest.segments) {
-                    // If this actor has stopped, its next run finds the divergence again.
+                    // A failed send is harmless: a restarted scrubber finds the difference between the replicas again.
                     let _ = self.myself.cast(ScrubberMessage::Diverges(node, offsets));
                 }
             }
@@ -376,7 +376,7 @@ impl ScrubWorker {
     }
 
     fn damaged(&self, damage: &FileDamage) {
-        // If this actor has stopped, its next run finds the damage again.
+        // A failed send is harmless: a restarted scrubber finds the damaged file again.
         let _ = self.myself.cast(ScrubberMessage::Damaged(damage.clone()));
     }
 
@@ -419,7 +419,8 @@ impl ScrubWorker {
         }
     }
 
-    /// Returns true if the local replica cannot start. A running replica will soon write a new snapshot itself.
+    /// Returns true if the local replica is not serving. Only then must a damaged snapshot be fetched, because a serving replica will soon
+    /// write a new one.
     fn is_stuck(&self) -> bool {
         let ScrubberArguments { shard, context, .. } = &self.arguments;
         context.state.shards().status(*shard).is_some_and(|status| status.phase != LocalReplicaPhase::Serving)
@@ -431,7 +432,7 @@ impl ScrubWorker {
         let (notify, message) = oneshot::channel();
         let reply = SnapshotFetchReply::new(move |outcome| drop(notify.send(outcome)));
         let ask = FetcherMessage::Fetch { at_least: damaged, sources: self.sources(), reply };
-        // If the fetcher is not running, the reply is dropped and reports an error.
+        // If the snapshot fetcher is not running, the request is dropped, which reports the download as failed.
         let _ = fetcher_address(context, *shard).cast(ask);
         message.await.map_err(|_| "the transfer was interrupted".to_owned())?.map(|_| ())
     }
@@ -518,7 +519,7 @@ impl ScrubWorker {
     fn notify_replica(&self, message: ReplicaMessage) {
         let ScrubberArguments { shard, context, .. } = &self.arguments;
         if let Some(replica) = context.state.shards().replica(*shard) {
-            // A replica that is not running opens the files when it starts.
+            // A failed send is harmless: a replica that is not running opens the repaired files when it starts.
             let _ = replica.cast(message);
         }
     }

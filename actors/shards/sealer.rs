@@ -29,7 +29,7 @@ use crate::supervision::{Actor, ActorAddress, ActorError, SelfRef};
 
 #[derive(Debug)]
 pub enum SealerMessage {
-    /// Writes the records that a seal cut from the head as a segment.
+    /// Writes a shard's in-memory records, up to a seal entry in the Raft log, to a segment file.
     Seal(SealerJob),
     /// Compacts these segments into one, as the seal's Raft entry requests.
     Compact(SealerJob, Vec<Arc<Segment>>),
@@ -134,7 +134,8 @@ impl SealerArguments {
                 let result =
                     once(&done.compacted, || this.write_compacted(through, &segments, fetched)).map_err(|error| {
                         log_compaction_failure(this.shard, &error);
-                        // A scrubber that is not running checks every file soon after it starts.
+                        // Report a damaged input segment to the scrubber for repair. If the scrubber is not running, it finds the damage
+                        // soon after it starts.
                         error.damaged_offset().inspect(|offset| {
                             drop(this.scrubber.cast(ScrubberMessage::Check(SuspectFile::Segment(*offset))))
                         })

@@ -26,7 +26,7 @@ use crate::supervision::{Actor, ActorAddress, ActorError, SelfRef};
 
 #[derive(Debug)]
 pub enum SnapshotterMessage {
-    /// Writes the snapshot that completes a seal.
+    /// Writes a Raft group's snapshot file. For a shard, this is the last step of a seal, after the segment is written.
     Write {
         work: Arc<SealInput>,
         /// All segments of the shard, including the one just sealed. Empty for the metadata group.
@@ -126,7 +126,7 @@ impl Actor for Snapshotter {
                     let outcome = work.write_snapshot(&disk, manifest, &members);
                     let obsolete = ObsoleteSegments::new(work.first_offset(), replaced);
                     if outcome.is_ok() && obsolete != ObsoleteSegments::default() {
-                        // If this run of the actor has ended, the replica deletes the files at its next start.
+                        // A failed send is harmless: the replica deletes obsolete segment files at its next start.
                         let _ = myself.cast(SnapshotterMessage::Remove { shard: work.shard(), obsolete });
                     }
                     ReplicaMessage::SnapshotWritten { through, outcome }

@@ -42,7 +42,8 @@ impl ClusterStateLease {
         }
     }
 
-    /// Makes readiness depend on a fresh cluster state. For nodes that authenticate their clients.
+    /// Makes the node report not ready while its copy of the cluster state is too old to check tokens. Called if the node authenticates
+    /// clients.
     pub fn require(&self) {
         self.required.store(true, Ordering::Relaxed);
     }
@@ -73,7 +74,7 @@ impl ClusterStateLease {
 
     pub fn record_confirmation(&self, new: ClusterStateConfirmation) {
         self.last.send_modify(|last| {
-            // A new leader may report an earlier time than the previous leader did.
+            // Never move the confirmation time backwards: a new metadata leader may report an earlier time than the previous one.
             let as_of = last.map_or(new.as_of, |last| last.as_of.max(new.as_of));
             *last = Some(ClusterStateConfirmation { as_of, ..new });
         });
@@ -84,7 +85,7 @@ impl ClusterStateLease {
     pub async fn catch_up(&self) {
         let (since, mut last) = (Instant::now(), self.last.subscribe());
         self.wanted.store(true, Ordering::Relaxed);
-        // `self` holds the sender, so the channel stays open.
+        // `wait_for` cannot fail, because `self` owns the channel's sender.
         drop(last.wait_for(|last| last.is_some_and(|last| last.requested_at >= since)).await);
     }
 

@@ -56,16 +56,17 @@ pub struct HeadTotals {
     pub bytes: u64,
     /// The part of `bytes` that is not being written to a segment yet.
     pub unsealed: u64,
-    /// The worst memory overrun among the other nodes that hold the shard being written, in millionths of the way to the hard limit.
+    /// The highest [`MemoryPressure::excess`] among the other nodes with a replica of the shard being written.
     pub peer_excess: u64,
 }
 
 /// A node's memory pressure, as announced to the leaders of the shards it follows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryPressure {
-    /// How far the node's heads exceed their size limits, in millionths of the way to the hard limit. 0 if they do not.
+    /// How far the node's in-memory records exceed their size limits: 0 within the limits, 1,000,000 at the hard limit.
     pub excess: u64,
-    /// Whether the node requests seals: its unsealed heads exceed their limit, and it cannot seal the shards that others lead.
+    /// Whether the node asks the leaders of the shards it follows to write their in-memory records to segments, because it holds too many.
+    /// Only a leader can start that.
     pub asks: bool,
 }
 
@@ -93,8 +94,8 @@ impl HeadLimits {
         (memory > part).then(|| scale(keys, part, memory) / 4 * 3)
     }
 
-    /// Returns the size that counts against the limits: the raw bytes of the head, or its memory use scaled to the same limits if that is
-    /// larger.
+    /// Returns the size of a shard's in-memory records that counts against the size limits: their uncompressed bytes or, if larger, their
+    /// memory use scaled from the memory limit to the size limits.
     pub fn weighted_size(&self, taken: HeadSize) -> u64 {
         taken.raw.max(scale(self.unsealed + 2 * self.sealing, taken.memory, self.memory))
     }
@@ -133,8 +134,8 @@ impl HeadLimits {
         MemoryPressure { excess: self.excess(heads), asks: heads.unsealed > self.unsealed }
     }
 
-    /// Returns how far the heads exceed the sum of the unsealed and sealing limits, in millionths of the distance to the hard limit. At 0,
-    /// writes are not throttled.
+    /// Returns how far the node's in-memory records exceed the sum of the `unsealed` and `sealing` limits: 0 within it (writes are not
+    /// throttled), 1,000,000 at the hard limit.
     fn excess(&self, heads: HeadTotals) -> u64 {
         let over = heads.bytes.saturating_sub(self.unsealed + self.sealing).min(self.sealing);
         scale(MILLION, over, self.sealing)
@@ -247,7 +248,7 @@ mod tests {
         assert_eq!(cut(&[head(0, true, 10, 64), head(1, true, 150, 0)]), [0_u32; 0]);
         assert_eq!(cut(&[head(0, true, 10, 63), head(1, true, 150, 0)]), [1]);
         assert_eq!(cut(&[head(0, true, 200, 0), head(1, true, 199, 0)]), [0]);
-        // This node leads one of four replicas, so its share is a quarter of the limit.
+        // This node leads one of its four shards, so its own seals may use a quarter of the limit on bytes being sealed.
         let quarter = [head(0, true, 1, 0), head(1, false, 60, 90), head(2, false, 60, 90), head(3, false, 60, 0)];
         assert_eq!(cut(&quarter), [0], "seals of shards led elsewhere do not block this one");
         let two = [head(0, true, 100, 0), head(1, true, 90, 32), head(2, false, 0, 0), head(3, false, 0, 0)];

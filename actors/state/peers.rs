@@ -59,7 +59,7 @@ impl PeerTable {
         !self.read().cannot_lead.contains(&peer)
     }
 
-    /// Returns whether any connected peer has requested that heads be sealed.
+    /// Returns whether any connected peer is short of memory and has asked shard leaders to write their in-memory records to segments.
     pub fn any_requests_seal(&self) -> bool {
         self.read().pressure.values().any(|pressure| pressure.asks)
     }

@@ -65,12 +65,12 @@ pub struct ReplicaReport {
     pub next_offset: Offset,
     /// Uncompressed bytes of applied records that are not yet in a durable segment.
     pub head_bytes: u64,
-    /// The part of `head_bytes` that is not being sealed yet.
+    /// Uncompressed bytes of in-memory records that are not being written to a segment yet.
     pub unsealed_bytes: u64,
-    /// The memory used by the records in `head_bytes`.
+    /// The memory used by applied records that are not yet in a durable segment.
     #[serde(default)]
     pub head_memory: u64,
-    /// The memory used by the records in `unsealed_bytes`.
+    /// The memory used by records that are not being written to a segment yet.
     #[serde(default)]
     pub unsealed_memory: u64,
     /// The number of the replica's durable segments.

@@ -84,7 +84,7 @@ impl ClusterTime {
         let connected: Vec<i64> = self.clocks(now, |reading| reading.is_connected).into_values().collect();
         let belongs = |member: &&ClusterMember| member.state != MemberState::Removed;
         let members = self.cluster.borrow().members().values().filter(belongs).count();
-        // A node that has just started does not know the members yet.
+        // A node that has just started knows no cluster members yet, and must not conclude that it reaches a majority.
         let is_majority = members > 0 && connected.len() * 2 > members;
         let time = TimeBounds::median(connected);
         if is_majority {

@@ -212,7 +212,8 @@ impl StateMachine {
         }
     }
 
-    /// Returns the last entry whose payload the head no longer references.
+    /// Returns the index up to which Raft entries may be evicted from memory, because the shard's in-memory records no longer point into
+    /// their payloads.
     pub fn evictable_through(&self) -> RaftIndex {
         match self {
             Self::Shard(state_machine) => state_machine.shard.evictable_through(),
@@ -249,7 +250,8 @@ impl StateMachine {
         })
     }
 
-    /// Fails if applying the payload would stop a shard's replicas. Metadata commands are checked when they arrive from a peer.
+    /// Fails if the payload is not a shard command that this build knows, because applying it would stop every replica. Metadata commands
+    /// always pass: they are checked when they arrive from a peer.
     pub fn check_proposal(&self, payload: &[u8]) -> Result<(), ShardError> {
         match self {
             Self::Shard(_) => Command::check_tag(payload),

@@ -167,8 +167,8 @@ impl StateMachine {
         (segments.iter().map(|segment| *segment.meta()).collect(), replaced)
     }
 
-    /// Completes a seal whose snapshot is durable: serves its segments and removes its records from the head. Also unregisters the segments
-    /// that had expired at the seal, and returns their totals.
+    /// Completes a seal whose snapshot is durable: queries now read its records from the new segments instead of memory. Also removes the
+    /// segments that had expired by then from the shard, and returns their number and size.
     pub fn register(&mut self, work: &SealInput, written: Option<WrittenSegments>) -> DroppedSegments {
         let (shard, through) = (work.shard(), work.through());
         assert!(self.sealed() < through, "{shard}: the seal at entry {through} is not newer than the last snapshot");

@@ -81,7 +81,7 @@ impl TestShardReplica {
         self.catch_up(log);
     }
 
-    /// Returns the drop command that this replica would propose as leader.
+    /// Returns the command that deletes expired segments, as this replica would propose it as leader.
     fn drop_command(&self, policy: &RetentionPolicy, now: i64) -> Option<Bytes> {
         let below = self.state_machine.progress(true, Term(1)).expired_below(
             policy,
@@ -164,7 +164,7 @@ fn replicas_that_seal_at_different_times_drop_the_same_and_remove_the_same_files
 
 #[test]
 fn a_payload_that_would_stop_the_replicas_cannot_be_proposed() {
-    // Tag 200 and its checksum, followed by a zero stamp and eight zero bytes.
+    // A shard command with the unknown type tag 200: its header and checksum, a zero timestamp and eight zero bytes.
     let unknown = Bytes::from([&[0xB1, 200, 0, 0, 0xF3, 0x29, 0xE8, 0xC0][..], &[0; 16]].concat());
     let mut state_machine = TestShardReplica::new(1).state_machine;
     assert_eq!(state_machine.check_proposal(&unknown), Err(ShardError::UnknownCommand { tag: 200 }));

@@ -222,7 +222,8 @@ impl<M: Send + 'static> SelfRef<M> {
         self.slot.mailbox().is_some_and(|mailbox| mailbox.incarnation == self.mailbox.incarnation)
     }
 
-    /// Returns the ractor cell, for linking actors that have no [`super::ChildSpec`].
+    /// Returns ractor's untyped handle to this actor, so that actors spawned without a [`super::ChildSpec`] can be linked to it as
+    /// children.
     pub fn cell(&self) -> ActorCell {
         self.mailbox.actor.get_cell()
     }

@@ -77,7 +77,7 @@ impl NodeEventHistory {
 
     /// Waits until there is an event after event `number`.
     pub async fn wait_for_event_after(&self, number: u64) {
-        // The sender is `self`, so the channel stays open.
+        // `wait_for` cannot fail, because `self` owns the channel's sender.
         drop(self.0.subscribe().wait_for(|events| newest(events) > number).await);
     }
 }

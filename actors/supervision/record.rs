@@ -31,7 +31,7 @@ pub(crate) struct MailboxCounters {
 
 impl MailboxCounters {
     fn depth(&self) -> u64 {
-        // With this read order, a concurrent message makes the depth too high by one, never negative.
+        // Read `handled` before `sent`, so that a concurrent message can make the mailbox length too high but never negative.
         let handled = self.handled.load(Ordering::Relaxed);
         self.sent.load(Ordering::Relaxed).saturating_sub(handled)
     }
@@ -182,7 +182,8 @@ impl ActorRecord {
         }
     }
 
-    /// Records an exit as seen by the actor itself. The state set by the supervisor wins, whichever is recorded first.
+    /// Marks the actor as stopped when one of its runs ends. A state that the supervisor sets for the same exit, earlier or later, takes
+    /// precedence.
     pub(crate) fn mark_stopped(&self, incarnation: Incarnation) {
         let now = self.clock.now();
         let mut status = lock_unpoisoned(&self.status);

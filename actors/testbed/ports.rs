@@ -1,6 +1,7 @@
-//! Sends a body in any protocol to a node of a local cluster.
+//! Sends log records to a node of a local test cluster, in any ingest protocol.
 //!
-//! Extra listeners reuse the first node's reserved port number on other loopback addresses.
+//! Listeners for protocols such as syslog need no ports of their own: they use the first node's reserved port number on other loopback
+//! addresses.
 
 use std::io;
 

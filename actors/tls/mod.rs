@@ -247,7 +247,8 @@ impl NodeTlsContext {
     fn register_session<S>(&self, session: TlsSession<S>, used: &Arc<LoadedTlsConfig>) -> TlsSession<S> {
         if let Some(peer) = &session.peer {
             self.peers.add(peer);
-            // A reload during the handshake would have missed this peer, which was not registered yet.
+            // If the certificate files were reloaded during the handshake, verify the peer again: the reload checked only connections that
+            // were already registered.
             let current = self.current();
             if !Arc::ptr_eq(used, &current) {
                 peer.reverify(&current);

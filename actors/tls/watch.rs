@@ -78,7 +78,7 @@ impl Actor for CertificateWatcher {
                 state.reading = true;
                 let (tls, myself) = (state.arguments.tls.clone(), myself.clone());
                 let read = move || {
-                    // The actor may have stopped in the meantime.
+                    // A failed send is harmless: the certificate watcher has stopped.
                     let _ = myself.cast(CertificatesMessage::Reloaded(tls.reload()));
                 };
                 state.arguments.env.blocking.run(ThreadPoolKind::Work, Box::new(read));

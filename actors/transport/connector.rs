@@ -76,7 +76,7 @@ struct DialState {
     connected: bool,
     /// Whether a connection attempt to this peer is in progress.
     trying: bool,
-    /// Whether an outgoing connection is in its session handshake.
+    /// Whether a connection that this node opened to the peer is still in the ractor_cluster handshake.
     handshaking: bool,
     attempts: u32,
     retry_timer: Option<JoinHandle<()>>,
@@ -190,7 +190,7 @@ impl ConnectorState {
         tokio::spawn(async move {
             let dialling = dial(&shared, node, &address);
             let outcome = tokio::time::timeout(DIAL_DEADLINE, dialling).await.unwrap_or(Err(DialError::Timeout));
-            // The connector may have stopped in the meantime.
+            // A failed send is harmless: the connector actor has stopped, and dials again when it restarts.
             let _ = myself.cast(ConnectorMessage::AttemptFinished(node, outcome));
         });
     }
@@ -207,7 +207,7 @@ impl ConnectorState {
             return;
         }
         match outcome {
-            // Allow time for the handshake, or for the peer to dial back.
+            // Delay the next connection attempt, so that the handshake can finish or the peer can connect back.
             Ok(dialled) => {
                 peer.handshaking = dialled.is_some();
                 self.schedule_retry(myself, node, Some(2 * DIAL_DEADLINE));
@@ -264,8 +264,8 @@ async fn dial(
     let verdict = wire.read_u8().await.map_err(to_dial_error);
     if let Some(reason) = ConnectionRejectReason::from_code(verdict?) {
         return Err(match DuplicateProcess::read(&mut wire).await {
-            // A delayed dial-back request can arrive after this process has connected, so the reported duplicate may be this process
-            // itself.
+            // The peer reports a connected process with this node's ID. Compare boot IDs, because it may be this very process if the
+            // request was delayed.
             Ok(twin) if twin.boot != config.boot => DialError::DuplicateProcess(twin.address),
             Ok(_) | Err(_) => DialError::Rejected(reason.to_string().into()),
         });
@@ -390,7 +390,7 @@ async fn handle_incoming(
     wire.flush().await?;
     match preamble.purpose {
         ConnectionPurpose::Session => hand_over(shared, wire, preamble.from, true),
-        // If the connector has stopped, it dials anyway when it restarts.
+        // The peer asks this node to connect to it. A failed send is harmless: the connector actor dials every peer when it restarts.
         ConnectionPurpose::Knock => drop(connector.cast(ConnectorMessage::DialRequested(preamble.from))),
     }
     Ok(())
@@ -423,7 +423,8 @@ async fn find_duplicate_process(shared: &TransportShared, node: NodeId) -> Optio
     let mut sign = shared.links.probe(node);
     let mut answered = None;
     loop {
-        // A connected process whose handshake was rejected (it has another data directory) must not lock out the real node.
+        // Count the existing connection only if its peer link is up. A process whose link was rejected for having the wrong data directory
+        // must not lock out the real node.
         let route = shared.route(node).filter(|_| shared.links.is_connected(node));
         match DuplicateNodeDecision::of(route.is_some(), answered.is_some()) {
             DuplicateNodeDecision::Accept => return None,
@@ -434,7 +435,7 @@ async fn find_duplicate_process(shared: &TransportShared, node: NodeId) -> Optio
         }
         tokio::select! {
             biased;
-            // If the peer link restarts, the probe is dropped and the new connection is accepted.
+            // If the peer link actor restarts, the liveness check of the existing process is abandoned and the new connection is accepted.
             boot = &mut sign => answered = Some(boot.ok()?),
             () = tokio::time::sleep(ARRIVAL_POLL) => {}
         }

@@ -101,7 +101,8 @@ pub(super) struct DuplicateProcess {
 }
 
 impl DuplicateProcess {
-    /// Encodes the `UnknownNode` code followed by the duplicate's details. Older builds read only the code.
+    /// Encodes the rejection of a second process with the same node ID: the `UnknownNode` code, then the connected process's boot ID and
+    /// address. Older builds read only the code.
     pub(super) fn encode(&self) -> Vec<u8> {
         let address = &self.address.as_bytes()[..self.address.len().min(usize::from(u8::MAX))];
         let length = u8::try_from(address.len()).expect("the address was truncated to 255 bytes");

@@ -26,7 +26,7 @@ use super::stream::parse_label;
 use super::{PEER_REMOVED, PeerRoute, TransportShared};
 use crate::supervision::ActorAddress;
 
-/// The allowance for ractor_cluster's envelope around a frame's header and payload.
+/// The maximum bytes that ractor_cluster's own encoding adds to a frame.
 const ENVELOPE_BYTES_MAX: u64 = 4 << 10;
 
 /// Mirrors ractor_cluster's node name message, which is not exported. It is converted by encoding and decoding it.
@@ -131,7 +131,7 @@ impl Actor for SessionsActor {
                 } else {
                     SessionCheckReply::OtherConnectionContinues
                 };
-                // The session may have ended in the meantime.
+                // A failed reply is harmless: the session that asked has ended.
                 let _ = reply.send(verdict);
             }
             NodeServerMessage::ConnectionAuthenticated(session) => state.authenticated(session),
@@ -261,7 +261,8 @@ impl SessionsState {
             let shared = &self.arguments.shared;
             shared.set_route(session.peer, Some(route));
             if !shared.links.is_peer(session.peer) {
-                // Checked after publishing the route, so that the connector sees the route and closes it if the peer is removed later.
+                // The node is no longer a peer. This is checked after its connection is added to the routes, so that a concurrent removal
+                // is caught either here or by the connector actor.
                 session.actor.stop(Some(PEER_REMOVED.to_owned()));
                 continue;
             }
@@ -286,7 +287,7 @@ impl SessionsState {
             shared.set_route(session.peer, None);
         }
         if self.sessions.values().any(|other| other.peer == session.peer) {
-            // The other session either replaces this one or reports the peer as down when it ends.
+            // Do not report the peer as down while it has another session. That session either takes over or reports it when it ends.
             return;
         }
         // This message may be lost: a restarted connector actor reads the routes anyway.

@@ -35,7 +35,7 @@ impl PeerStream {
     }
 }
 
-/// Parses the node ID and address from a stream's label.
+/// Parses the peer's node ID and address from the string that `PeerStream::peer_label` returns.
 pub(super) fn parse_label(label: &str) -> Option<(NodeId, String)> {
     let (peer, address) = label.split_once(' ')?;
     Some((NodeId(peer.parse().ok()?), address.to_owned()))

@@ -129,7 +129,7 @@ async fn child(config: &str) {
     let node_state = watch::Sender::new(Arc::new(single_node_cluster(node)));
     let (links_of, cluster, transport) = (links.clone(), node_state.subscribe(), transport.specs());
     let arguments = LinksArguments { links: links_of, env, inbound, cluster, transport };
-    // Print this first, because a running peer may connect before `spawn_root` returns.
+    // Print `started` before starting the actors, so that it precedes any connection event.
     print_event("started");
     let _root = spawn_root(&tree.register(SUPERVISOR, None), LinksActor, arguments).await.unwrap();
     let (lines, mut commands) = tokio::sync::mpsc::unbounded_channel();
@@ -383,7 +383,7 @@ fn paused_peer_does_not_grow_memory_and_reconnects() {
     let grown = one.resident_bytes().saturating_sub(before);
     assert!(grown < 64 * MIB, "the sender grew by {grown} bytes");
     two.signal(Signal::CONT);
-    // Check the sender, because the paused node may not have noticed the outage.
+    // Wait for the reconnection on the sending node, because the paused node may not have noticed that it was disconnected.
     assert!(one.connected(2) < Duration::from_secs(3));
     let came = two.ask_number("received");
     two.wait_for_bytes(came + 64 * MIB, Duration::from_secs(30));

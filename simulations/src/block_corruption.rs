@@ -9,7 +9,7 @@ use millpond::storage::lossy::SeededRng;
 use millpond::transfer::wire::BlockResponse;
 use millpond_actors::env::PeerFrame;
 
-/// Corrupts `share` per thousand of the frames that carry a whole block. Returns `None` if the frame is unchanged.
+/// Corrupts a network frame that carries a segment block, with a probability of `share` in 1,000. Returns `None` if the frame is unchanged.
 pub fn maybe_corrupt(frame: &PeerFrame, share: u64, rng: &mut SeededRng) -> Option<PeerFrame> {
     let block = BlockResponse::decode(&frame.payload).ok()?;
     let header = FrameHeader::decode(&frame.header).ok().filter(|header| header.kind == FrameKind::Answer)?;

@@ -322,7 +322,7 @@ pub struct SimulationKnobs {
     /// Settings of the clients that send logs over long-lived connections, such as syslog and Fluent. `None` disables them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub senders: Option<SenderKnobs>,
-    /// Blocks fetched by followers that are corrupted or contain wrong records, per thousand.
+    /// How many of every thousand segment blocks that followers download from a leader are corrupted in transit or given wrong records.
     #[serde(default)]
     pub spoiled_blocks: u64,
 }

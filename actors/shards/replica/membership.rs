@@ -50,7 +50,8 @@ impl ReplicaState {
     fn hand_over(&mut self, caught_up: &BTreeSet<ReplicaId>) -> Result<(), ActorError> {
         let Some(core) = &self.core else { return Ok(()) };
         let able = |peer: &&RaftFollowerStatus| {
-            // The metadata group must keep working on nodes with full disks.
+            // Any node may lead the metadata group, even one that refuses shard leadership, because the group must keep working if disks
+            // are full.
             let metadata = self.arguments.group.shard == ShardId::METADATA;
             let fit =
                 metadata || self.node_of(peer.id).is_some_and(|node| self.arguments.node_state.peers().may_lead(node));

@@ -117,7 +117,8 @@ pub struct ReplicaState {
     /// Linearizable reads whose read index Raft has confirmed, waiting until that index is applied.
     reads_awaiting_apply: BTreeMap<RaftIndex, Vec<RpcReplyPort<Result<ShardView, ReadRefusal>>>>,
     lifecycle: SegmentLifecycle,
-    /// The data of each seal that is applied but not yet durable, oldest first.
+    /// The pending seals (writes of in-memory records to a segment) whose Raft entries are applied but whose files are not yet durable,
+    /// oldest first.
     seals: VecDeque<segments::PendingSealData>,
     /// Set while the replica needs a snapshot because the leader has trimmed the entries that it lacks.
     snapshot_fetch: Option<snapshot_fetch::SnapshotFetch>,
@@ -381,7 +382,8 @@ impl ReplicaState {
         self.step_lifecycle(LifecycleEvent::RetentionCheck { tick })?;
         self.step_lifecycle(LifecycleEvent::KeyCheck { tick })?;
         if self.arguments.group.leads_first && self.core.as_ref().is_some_and(never_had_leader) {
-            // The other replicas may not be running yet, so this is repeated on every tick.
+            // The preferred leader of a new group campaigns on every tick until a leader is elected, because the other replicas may not be
+            // running yet.
             self.advance(Event::Campaign)?;
         }
         for _ in 0..limits::TICKS_AT_ONCE {
@@ -440,7 +442,8 @@ impl ReplicaState {
             return Ok(());
         }
         if let Err(error) = state_machine.check_proposal(&payload) {
-            // `Busy` means that the entry is in no log. A retry can succeed once the leader runs a newer build.
+            // Reply `Busy`, which tells the sender that the entry was not appended. The command is unknown to this build, so a retry can
+            // succeed after an upgrade.
             tracing::warn!(name: "proposal_rejected", shard = %self.arguments.group.shard, %error, "rejected a proposal");
             reply.send(AppendOutcome::Busy);
             return Ok(());

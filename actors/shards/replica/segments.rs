@@ -187,7 +187,8 @@ impl ReplicaState {
         self.advance(RaftEvent::Propose { ticket, payload })
     }
 
-    /// Sends the oldest pending seal to the actor that performs `stage`. Returns false if that actor is not running.
+    /// Sends the oldest pending seal to the actor that writes its segment or its snapshot, depending on `stage`. Returns false if that
+    /// actor is not running.
     fn dispatch_seal(&mut self, stage: SealStage) -> bool {
         let leader = self.leader().filter(|leader| *leader != self.arguments.env.node);
         let (Some(seal), Some(state_machine), Some(core)) = (self.seals.front(), &mut self.state_machine, &self.core)
@@ -281,8 +282,8 @@ impl ReplicaState {
         self.step_lifecycle(Event::WriteFailed { through, stage, class: error.class(), error: error.to_string() })
     }
 
-    /// Returns a segment that a follower requests. Only a leader responds `Busy` for one that is still being written, so that two
-    /// replicas never wait for each other.
+    /// Returns the segment with these offsets, for another replica to download. If it is still being written, a leader responds `Busy` and
+    /// a follower `Gone`, so that two replicas never wait for each other.
     pub(super) fn segment(&self, offsets: (Offset, Offset)) -> Result<Arc<Segment>, TransferRefusal> {
         let leads = self.core.as_ref().is_some_and(|core| core.role() == RaftRole::Leader);
         let of_seal = |seal: &PendingSealData| {

@@ -42,10 +42,10 @@ impl ReplicaState {
         copying.started = true;
         let SnapshotFetch { leader, position, .. } = *copying;
         let myself = self.myself.clone();
-        // If this actor has stopped, its next run is offered a snapshot again.
+        // A failed send is harmless: after the replica actor restarts, the leader offers it a snapshot again.
         let reply = SnapshotFetchReply::new(move |outcome| drop(myself.cast(ReplicaMessage::SnapshotFetched(outcome))));
         let ask = FetcherMessage::Fetch { at_least: position.index, sources: self.sources(leader), reply };
-        // If the fetcher is not running, the reply is dropped and reports an error.
+        // If the snapshot fetcher is not running, `reply` is dropped, which reports the download as failed.
         let _ = self.arguments.fetcher.cast(ask);
     }
 

@@ -26,8 +26,8 @@ use crate::supervision::{Actor, ActorAddress, ActorError, ChildSpec, SelfRef};
 
 #[derive(Debug)]
 pub enum FetcherMessage {
-    /// Fetches a snapshot. If the running transfer satisfies the request, the request takes over its reply. Otherwise it waits, and
-    /// replaces any request that is already waiting.
+    /// Downloads a snapshot. If the running download is recent enough, its result goes to this request instead of the earlier one.
+    /// Otherwise this request waits, replacing any other waiting request.
     Fetch {
         /// The snapshot must cover at least this entry.
         at_least: RaftIndex,
@@ -286,7 +286,7 @@ impl FetcherState {
                 SnapshotManifest::decode(&bytes).map_err(|error| FetchFailure::Unusable(error.to_string()))
             };
             let outcome = call.await.map_err(failure).and_then(read);
-            // The response is not needed if this run of the actor has ended.
+            // A failed send is harmless: the fetcher has stopped and abandoned this download.
             let _ = myself.cast(FetcherMessage::IoEnded { number, event: Event::Manifest { ticket, outcome } });
         });
     }
@@ -298,7 +298,7 @@ impl FetcherState {
             tokio::time::sleep(wait).await;
             let call = links.call(source, RpcMethod::Chunk, request.encode(), limits::TRANSFER_CHUNK_DEADLINE);
             let outcome = call.await.map_err(failure);
-            // The response is not needed if this run of the actor has ended.
+            // A failed send is harmless: the fetcher has stopped and abandoned this download.
             let _ = myself.cast(FetcherMessage::IoEnded { number, event: Event::Chunk { ticket, outcome } });
         });
     }

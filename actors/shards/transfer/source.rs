@@ -27,8 +27,8 @@ pub fn manifest(context: &NodeContext, from: NodeId, body: Bytes, answer: RpcRes
     run(context, answer, move || read_manifest(&here, from, &body));
 }
 
-/// Responds with a chunk of a file that is leased to the caller, within the node's rate limit. A caller has only a few requests in flight,
-/// so few wait here.
+/// Responds to a peer's request for a chunk of a snapshot or segment file that it has leased (protected from deletion). Waits for the
+/// node's transfer rate limit; few requests wait, because each peer has only a few in flight.
 pub fn chunk(context: &NodeContext, from: NodeId, body: Bytes, answer: RpcResponder) {
     let length = ChunkRequest::decode(&body).ok().flatten().map_or(0, |request| u64::from(request.length));
     let (here, wait) = (context.clone(), context.transfers.reserve_serving(length));
@@ -109,7 +109,7 @@ pub fn lease_newest_snapshot(
         let now = transfers.now();
         let lease = transfers.leases().grant(now, from, purpose, shard, position.index, &segments);
         let lease = lease.ok_or(TransferRefusal::Busy)?;
-        // A file may have been deleted before the lease was granted.
+        // Check that the snapshot's files still exist: one may have been deleted just before the lease began to protect it.
         if snapshot_transfer::all_files_exist(disk, shard, position.index, &segments).map_err(failed)? {
             tracing::info!(%shard, node = from.0, index = position.index.0, "serving a snapshot to another node");
             return Ok(SnapshotManifest {
@@ -132,7 +132,7 @@ fn read_chunk(context: &NodeContext, from: NodeId, body: &[u8]) -> Result<Bytes,
     Ok(read_leased_chunk)
 }
 
-/// Reads a chunk of a file that is leased to a node. Blocking.
+/// Reads a chunk of a snapshot or segment file that the requesting node has leased (protected from deletion). Blocking.
 pub fn read_leased_chunk(context: &NodeContext, from: NodeId, request: ChunkRequest) -> Result<Bytes, TransferRefusal> {
     let now = context.transfers.now();
     let path = context.transfers.leases().renew(now, from, request.lease, request.shard, request.file);

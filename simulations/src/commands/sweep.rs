@@ -122,7 +122,7 @@ impl SweepTotals {
         }
     }
 
-    /// Returns the given events that no run has reached.
+    /// Returns those of the named coverage events that occurred in no run.
     fn unreached<'a>(&self, events: &'a [String]) -> Vec<&'a String> {
         events.iter().filter(|event| self.seen.get(*event).is_none_or(|count| *count == 0)).collect()
     }

@@ -153,7 +153,8 @@ pub(super) fn run(mutator: &mut Mutator, current_input: &mut CurrentFuzzInput) -
     current_input.input(kind, &bytes);
     let bytes: Bytes = bytes.into();
     let opened = SealedBlockReader::open(bytes.clone());
-    // Opening a block for ranged reads takes the stream list as an argument, so fall back to the list of the undamaged block.
+    // Opening a block for ranged reads requires its list of streams. If the corrupted block does not open, take the list from the original
+    // block.
     let streams = opened.clone().or_else(|_| SealedBlockReader::open(good)).map(|block| block.streams().into());
     let source = Arc::new(RangeReadBlock(bytes.clone()));
     let elsewhere = streams.and_then(|streams| SealedBlockReader::open_at(source, bytes.len(), streams));

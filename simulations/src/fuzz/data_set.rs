@@ -139,7 +139,7 @@ impl FuzzDataSet {
     }
 }
 
-/// Returns the records of the reference evaluator's generator, with some lines mutated.
+/// Generates records as the differential LogQL test does (`crate::reference`), and mutates some of their lines.
 fn reference_batches(mutator: &mut Mutator) -> Vec<GeneratedShardBatch> {
     let mut batches = Vec::new();
     for generated in data::batches(&mut SimRng::new(mutator.next_u64(), "fuzz")) {
@@ -350,7 +350,7 @@ fn view<'a>(
     ShardView { shard: id, first: shard.first_offset(), end: shard.next_offset(), head: shard.view(), segments }
 }
 
-/// Runs a seal job and opens the resulting segment.
+/// Writes a shard's in-memory records to a segment file and opens it.
 pub(super) fn sealed(disk: &LossyDisk, job: &SealJob) -> Segment {
     let (from, _) = job.offsets().expect("the head contains a batch");
     let mut writer = SegmentWriter::create(disk, job.shard(), from).expect("the disk is in memory");

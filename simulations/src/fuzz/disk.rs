@@ -360,7 +360,7 @@ fn batch(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut Cur
             return Err(format!("the records changed in a round trip: {read:?}"));
         }
     }
-    // The batch could come from a peer or the WAL, so apply, query and seal it.
+    // A node can get such a corrupted batch from a peer or the WAL, so check that a shard can apply it, query it and write it to a segment.
     let mut shard = Shard::new(SHARD, ShardOptions::default());
     let sub = |key: u128, batch: Bytes| SubBatch {
         key: IdempotencyKey(key),
@@ -648,7 +648,7 @@ fn registry_values(mutator: &mut Mutator, current_input: &mut CurrentFuzzInput) 
 fn config(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut CurrentFuzzInput) -> FuzzTargetResult {
     let cluster = mutator.one_in(2);
     let mut bytes = if cluster { CLUSTER.as_bytes().to_vec() } else { NODE.as_bytes().to_vec() };
-    // Uncomment the example settings.
+    // In half of the inputs, enable the settings that are commented out in the example configuration file.
     if mutator.one_in(2) {
         bytes = String::from_utf8_lossy(&bytes).replace("\n# ", "\n").into_bytes();
     }

@@ -58,7 +58,7 @@ pub(super) fn run(
             Ok(true)
         }
         (Err(first), Err(second)) if discriminant(&first) == discriminant(&second) => Ok(true),
-        // Memory use depends on how the records are stored.
+        // Only one of the two runs may hit a memory limit, because memory use depends on whether the records are in memory or in segments.
         (Err(error), _) | (_, Err(error)) if is_memory_error(&error) => Ok(true),
         (first, second) => Err(format!("the outcome depends on sealing or shard order:\n{first:#?}\n{second:#?}")),
     }
@@ -101,7 +101,7 @@ fn random_query(mutator: &mut Mutator, text: &str) -> (&'static str, bool, Resul
                 1 => StreamsResultKind::Values("app".to_owned()),
                 _ => StreamsResultKind::Series,
             };
-            // These queries work at block granularity, so their results depend on sealing.
+            // Stream, statistics and volume queries work on whole blocks, so their results depend on which records are in segments.
             ("streams", false, Query::streams(want, &[&selector], start, end))
         }
         15 => ("stats", false, Query::stats(&selector, start, end)),

@@ -173,7 +173,7 @@ fn headers(mutator: &mut Mutator, current_input: &mut CurrentFuzzInput) -> FuzzT
     let (push, records) = (RequestBodyFormat::of_push(Some(&text)), RequestBodyFormat::of_records(Some(&text)));
     let encoding = ContentEncoding::from_header(Some(&text));
     for error in [push.as_ref().err(), records.as_ref().err(), encoding.as_ref().err()].into_iter().flatten() {
-        // The error may quote the header, but must truncate it.
+        // An error message may quote an invalid HTTP header value, but must truncate a long one.
         if error.to_string().len() > 1_024 {
             return Err(format!("the error message is too long: {error}"));
         }
@@ -227,7 +227,7 @@ fn form(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut CurrentFu
         check_round_trip(&question)?;
         accepted = true;
     }
-    // Also check the parameters that a tail uses, and its frame encoding.
+    // Also check the parameters of a live tail request, and the encoding of its response messages.
     let tail = plan::parse(params.get("query").unwrap_or_default()).is_ok()
         && params.number("limit").and_then(plan::limit).is_ok();
     let _ = tail_frame(&[], LabelEncoding::Categorized);

@@ -27,7 +27,7 @@ pub(super) fn run(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut
     match parser::parse(&printed) {
         Ok(again) if again == expr => {}
         Ok(again) => return Err(format!("{printed:?} parses as {again:?}, expected {expr:?}")),
-        // The printed form may exceed the query length limit.
+        // Not a failure: printing a query can make it longer than the parser's length limit.
         Err(QueryError::Parse { cause: ParseCause::TooLong { .. }, .. }) if printed.len() > QUERY_TEXT_BYTES_MAX => {}
         Err(error) => return Err(format!("the query prints as {printed:?}, which does not parse: {error}")),
     }

@@ -147,7 +147,7 @@ fn check_framing(mutator: &mut Mutator, framing: MessageFraming, body: &Bytes) -
     Ok(())
 }
 
-/// Checks that incremental parsing of a Fluent message agrees with the framer, and that its pieces can be decoded.
+/// Checks that scanning a Fluent message a few bytes at a time finds the same end as `MessageFramer`, and that its pieces can be decoded.
 fn check_fluent_chunk(mutator: &mut Mutator, stream: &Bytes) -> Result<(), String> {
     let (mut outline, mut at, mut come, step) = (FluentMessageScanner::default(), 0, 0, 1 + mutator.below(40));
     while !outline.is_complete() && come < stream.len() {

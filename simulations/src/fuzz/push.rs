@@ -349,7 +349,7 @@ fn check_counts(decoded: &DecodedRequest) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that the accepted records round-trip through a batch.
+/// Checks that the records accepted from a push request are unchanged after being encoded as a batch and decoded again.
 fn check_batch_round_trip(decoded: DecodedRequest) -> FuzzTargetResult {
     let streams: Vec<_> = decoded.streams.into_iter().filter(|stream| !stream.records.is_empty()).collect();
     if !(1..=BATCH_ROWS_MAX).contains(&decoded.accepted) {
