@@ -6,8 +6,8 @@ use crate::limits::{
     HEAD_MEMORY_DIVISOR, KEY_MEMORY_DIVISOR, QUERY_MEMORY_DIVISOR, REQUEST_MEMORY_BYTES_MIN, REQUEST_MEMORY_DIVISOR,
 };
 
-/// A node's memory limits, in bytes. The remainder is for the process itself: code, links, segment indexes and blocks that are being
-/// written.
+/// A node's memory limits, in bytes. Memory not covered by them is for code, connections to peers, segment indexes and blocks that are
+/// being written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryPlan {
     /// The memory for ingest requests in their received, decompressed and encoded forms, until a majority has stored them.

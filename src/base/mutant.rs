@@ -59,12 +59,13 @@ pub enum Mutant {
     /// A segment is renamed and registered without being synced. Acknowledged records are lost once the Raft log is trimmed. Triggered by a
     /// power loss at any time after a seal.
     SegmentUnsynced,
-    /// A seal takes the whole head while an earlier seal is still being written, instead of starting after it. That replica has the earlier
-    /// seal's records twice. Triggered when a replica handles two seals in a row, because it was absent for both or seals slowly.
+    /// Sealing writes all in-memory records to a new segment, including those that an earlier, unfinished seal is still writing. That
+    /// replica then has those records twice. Triggered when a replica handles two seals in a row, because it was absent for both or seals
+    /// slowly.
     SealCutElsewhere,
-    /// A link's receiver counts consumed bytes itself instead of using the sender's count. Credit for lost frames and for bytes consumed by
-    /// an earlier incarnation is never returned, so the link stalls. Triggered when frames are lost or a peer restarts, and a full credit
-    /// window of data follows.
+    /// In flow control between nodes, the receiver counts consumed bytes itself instead of using the sender's count. Credit for lost frames
+    /// and for bytes consumed before a restart is never returned, so the connection stalls. Triggered when frames are lost or a peer
+    /// restarts, and a full credit window of data follows.
     CreditNotReturned,
     /// A tail that is woken by a new leader's records resumes at the end of the shard, leaving a gap. Triggered by a leader change while a
     /// tail is open and records arrive.
@@ -90,8 +91,8 @@ pub enum Mutant {
     /// A query omits an unresponsive shard although the caller did not allow partial results. It misses acknowledged records. Triggered
     /// when a shard has no leader for longer than a query waits.
     MissingShardLeftOut,
-    /// A link does not detect lost frames. A caller whose response was lost waits until its deadline, so queries and tails hang for a
-    /// minute. Triggered by frame loss on a link that stays up.
+    /// A connection between nodes does not detect lost frames. A caller whose response was lost waits until its deadline, so queries and
+    /// tails hang for a minute. Triggered by frame loss on a connection that stays up.
     LossUnnoticed,
     /// When a node is readmitted with an empty data directory, its old replicas are not removed. It restarts them with their old ids but
     /// without their votes and entries. Triggered by replacing the data directory of a wiped node.
@@ -111,13 +112,14 @@ pub enum Mutant {
     /// A compacted segment replaces its inputs and also the following segment, whose records are lost. Triggered by reading past a
     /// compaction that has a following segment.
     NeighbourMergedAway,
-    /// A follower only counts the records in its leader's segment instead of comparing them. It keeps lines that no client sent. Triggered
-    /// when a leader serves a wrong segment.
+    /// A follower that downloads a segment from its leader checks only the number of records, not that they equal its own. It keeps lines
+    /// that no client sent. Triggered when a leader serves a wrong segment.
     FetchedOnlyCounted,
-    /// A follower rejects its leader's segment and does not encode its own, but still drops its head. Triggered when a leader serves a
-    /// wrong segment.
+    /// A follower rejects a segment downloaded from its leader and writes none of its own, but still drops those records from memory.
+    /// Triggered when a leader serves a wrong segment.
     RefusedNotSealed,
-    /// Compaction gives every line of a template the first line's values. Detected by the verification of any compaction.
+    /// Compaction gives all lines that share a line template the variable values of the first such line. Detected when any compaction's
+    /// output is verified.
     MergeRepeatsValues,
     /// A query's memory is not released if its client disconnects before the response. Each leak shrinks the query memory until none is
     /// left. Triggered by a disconnect during a query, and detected by checking query memory once no queries run.
@@ -165,8 +167,8 @@ pub enum Mutant {
     /// A log query's scan stops once it has skipped a record because of the result limit, as if records never arrived out of order.
     /// Triggered by out-of-order records.
     LateRecordsPassedOver,
-    /// For a search string that spans several variables of a line, only one part is checked. Triggered when a templated line matches that
-    /// part but not the others.
+    /// For a search string that spans several variables of a line template, only one variable is checked. Triggered when a line matches in
+    /// that variable but not in the others.
     SeamsUnchecked,
     /// The literals in the first branch of a regex alternation are treated as required for every match. Triggered by a line that matches
     /// another branch.
@@ -174,8 +176,8 @@ pub enum Mutant {
     /// A search string that contains a quote is not searched for inside quoted parts of a line. Triggered when a match starts or ends in
     /// one.
     QuotesNotEntered,
-    /// A block is searched for an id, such as a trace id, with one more character than the query has. Triggered by a query for part of an
-    /// id.
+    /// An extra character is appended to an id, such as a trace id, before it is looked up in a block's Bloom filter, so matching blocks
+    /// are skipped. Triggered by a query for part of an id.
     LetterBeyondId,
     /// A scan reuses the filter results and series that it cached for the previous stream's rows. Triggered by a block with several streams
     /// and with fields that a filter or a series uses.
@@ -183,11 +185,11 @@ pub enum Mutant {
     /// When the values of a line template's variable are searched, each infrequent value is attributed to the wrong row. Triggered when a
     /// variable has many values and only some are common.
     RareValueOfNextRow,
-    /// A regex that matches a template's variable placeholder is assumed to match every value. Triggered by a line whose value does not
-    /// match.
+    /// A regex that matches a line template's variable placeholder is assumed to match every value of that variable. Triggered by a line
+    /// whose value does not match.
     VariableTakenForConstant,
-    /// A metric query counts records in the same range windows as earlier records until the next evaluation time, even if a new window
-    /// starts before then. Triggered when a series has records on both sides of that start.
+    /// A metric query fails to notice a range window that starts between two evaluation times, and counts later records only in the windows
+    /// that were already open. Triggered when a series has records on both sides of that start.
     WindowBeginsUnnoticed,
 }
 

@@ -50,9 +50,9 @@ pub struct IdempotencyKeyInputs<'a> {
     pub body: &'a [u8],
     /// Whether an identical body counts as a retry. True if every record has its own timestamp and the sender has not disabled this.
     pub equal_is_retry: bool,
-    /// A hash of the choices that the decoder made for this body, from `DecodedRequest::decisions_hash`.
+    /// A hash of what, besides the body, affected the decoded records: the decoder's version and which timestamps it rejected or replaced.
     pub decisions: u64,
-    /// The position of this chunk within its upload, which distinguishes identical chunks. 0 for a whole request.
+    /// For a long upload that is stored in chunks, this chunk's position, which distinguishes identical chunks. 0 for a whole request.
     pub position: u64,
     /// A hash of the options that the request was decoded with, from `DecodeOptions::hash`.
     pub preset: Option<u64>,
@@ -83,11 +83,11 @@ impl RequestKey {
         IdempotencyKey(xxh3_128(&[&key.0.to_le_bytes()[..], &part.to_le_bytes()].concat()))
     }
 
-    /// Derives the key from the client's key if there is one, otherwise from the body if an identical body counts as a retry, and otherwise
-    /// from the random bits.
+    /// Derives the idempotency key from the client's key if there is one, otherwise from the body if an identical body counts as a retry,
+    /// and otherwise from `source.random`.
     ///
-    /// The decoder's decisions are part of the key. The same body may produce different records when it is decoded later or by another
-    /// build, and those parts must not be mistaken for duplicates.
+    /// `source.decisions` is also hashed in. The same body may produce different records when it is decoded later or by another build, and
+    /// those must not be mistaken for duplicates.
     pub fn derive(source: &IdempotencyKeyInputs<'_>) -> Self {
         let body_hash = xxh3_64(source.body);
         let random = source.random.to_le_bytes();
@@ -173,8 +173,8 @@ pub fn split(
     }
 }
 
-/// Returns whether this or an earlier release might split a request into several parts for one shard. The split points then depend on the
-/// length of each `detected_level`, which differs between releases.
+/// Returns whether this or an earlier release might split a request into several parts for one shard. If so, releases may split it at
+/// different records, because they add `detected_level` metadata values of different lengths.
 pub fn may_be_split(streams: &[StreamRecords], bytes_max: usize) -> bool {
     /// The difference in length between the log level names `critical` and `info`.
     const LEVEL_DIFFERENCE: usize = 4;

@@ -15,7 +15,8 @@ use super::value_counts::FieldValueCounts;
 use super::values::VariableValues;
 use super::{BlockError, get_or_try_init};
 
-/// The most combinations of field values for which the classifier's result is cached per stream. Above this, it is called for each row.
+/// The most combinations of field values for which the result of `GroupByFields::class` is cached per stream. Above this, it is called for
+/// each row.
 const COMBINATIONS_MAX: usize = 1 << 12;
 /// A generous estimate of how many rows can be scanned in the time of one [`GroupByFields`] call.
 const ROWS_PER_CLASSIFIER_CALL: usize = 16;
@@ -60,7 +61,7 @@ impl<'a> RowRangeMerger<'a> {
     }
 }
 
-/// Caches the classifier's result for the most recent stream, for when rows are grouped by stream only.
+/// Caches the group number of the most recent stream, for when rows are grouped by stream only.
 #[derive(Default)]
 pub(super) struct LastStreamGroupCache(Option<(u32, Option<u32>)>);
 
@@ -81,16 +82,16 @@ struct SchemaRowGrouper<'a> {
     relevant_fields: Vec<usize>,
     /// The dictionary of distinct values, and its size, for each field that rows are grouped by. Empty unless all are dictionary-encoded.
     dictionaries: Vec<(VariableValues<'a>, usize)>,
-    /// The classifier's cached result for each combination of field values. Empty if there are too many combinations or a field is not
-    /// dictionary-encoded.
+    /// The cached result of `GroupByFields::class` for each combination of field values. Empty if there are too many combinations or a
+    /// field is not dictionary-encoded.
     classes: Vec<Cell<Option<Option<u32>>>>,
     /// The values of each field that rows are grouped by, indexed by the row's position among the rows of this schema.
     values: OnceCell<Vec<VariableValues<'a>>>,
-    /// The bytes of field values decoded so far for each of the two classifier methods. Used to limit decoding work.
+    /// The bytes of field values decoded so far, indexed by `FieldDecodePurpose`. Used to limit decoding work.
     written: [Cell<usize>; 2],
 }
 
-/// The classifier method that field values are being decoded for.
+/// The `GroupByFields` method that field values are being decoded for.
 #[derive(Clone, Copy)]
 enum FieldDecodePurpose {
     MayMatch,
@@ -143,7 +144,8 @@ impl<'a> SchemaRowGrouper<'a> {
         }
         let written = &self.written[request as usize];
         written.set(written.get() + texts.len());
-        // Each row is classified at most once, so a valid block cannot exceed the block size limit here.
+        // A row's field values are decoded at most once to find its group, so in a valid block their total cannot exceed the block size
+        // limit.
         if written.get() > BLOCK_DECOMPRESSED_BYTES_MAX && matches!(request, FieldDecodePurpose::Class) {
             return Err(malformed());
         }
@@ -417,7 +419,7 @@ impl<'a> BlockRowGrouper<'a> {
         for (stream, run) in runs {
             self.begin(stream);
             let whole = all.binary_search_by_key(&run.start, |(_, run)| run.start).ok();
-            // Stored counts cover whole streams only, so they are not read unless a whole stream is selected.
+            // Precomputed row counts cover whole streams only, so they are not read unless a whole stream is selected.
             if let Some(whole) = whole.filter(|at| is_counted && all[*at].1 == run)
                 && let Some(tallies) = get_or_try_init(&tallies, || self.value_counts(all))?
             {
@@ -448,7 +450,8 @@ impl<'a> BlockRowGrouper<'a> {
         let message =
             |form: &SchemaRowGrouper<'_>| form.relevant_fields.first().copied().filter(|_| form.classes.len() > 1);
         let message: Vec<Option<usize>> = self.schema_groupers.iter().map(message).collect();
-        // With one schema and no field to group by, each stream's row count is already the answer.
+        // If all rows have the same field names and none is grouped by, the counts are just each stream's row count, so nothing needs to be
+        // read.
         if message == [None] { Ok(None) } else { self.fields.value_counts(runs, &message) }
     }
 }

@@ -42,8 +42,8 @@ const DIRECTORY_ENTRY_BYTES: usize = 16;
 const HEADER_CHECKSUM_OFFSET: usize = 60;
 /// The minimum frame size to compress. Below this, the zstd header outweighs the savings.
 const MIN_FRAME_BYTES_TO_COMPRESS: usize = 64;
-/// The minimum block size to compress. For a single-record request, compression would cost more than all other processing. If many such
-/// batches arrive, they are joined and compressed then.
+/// The minimum block size to compress. For a single-record request, compression would cost more than all other processing. If many small
+/// batches arrive, they are later joined into one and compressed together.
 const MIN_BLOCK_BYTES_TO_COMPRESS: usize = 1 << 10;
 const UNCOMPRESSED: u8 = 0;
 const ZSTD: u8 = 1;
@@ -432,7 +432,7 @@ fn read_header(fixed: &[u8; HEADER_BYTES]) -> Result<BlockHeader, BlockError> {
     if header.first_offset > header.last_offset || header.min_timestamp > header.max_timestamp {
         return Err(malformed("ranges"));
     }
-    // This size is only informational, but heads and segments sum it, so it must be bounded.
+    // The header's uncompressed size is not needed for decoding, but it is summed over many blocks, so it must be bounded.
     if header.raw_bytes > u64::from(header.rows) * BATCH_RAW_BYTES_MAX as u64 {
         return Err(malformed("raw bytes"));
     }

@@ -125,8 +125,8 @@ impl SealedBlockReader {
         Self::with(block, streams)
     }
 
-    /// Opens an external block of `len` bytes, whose columns are read on demand. The caller supplies the streams, because decoding them
-    /// takes longer than most searches.
+    /// Opens a block of `len` bytes that is not in memory, reading its columns on demand. The caller supplies the block's streams, because
+    /// decoding them takes longer than most searches.
     pub fn open_at(reader: Arc<dyn BlockReadAt>, len: usize, streams: Arc<[Stream]>) -> Result<Self, BlockError> {
         Self::with(BlockContainer::open_at(reader, len, KIND)?, streams)
     }

@@ -114,8 +114,8 @@ impl FieldValueCounts {
         is_whole.then(|| all.into_iter().collect::<Option<_>>().map(Self))
     }
 
-    /// Returns the number of rows per value of the selected field, for schema number `form` and stream run number `run`. Empty if the
-    /// stream has no rows with that schema.
+    /// Returns the number of rows per value of the field being counted, for the `form`th schema (list of field names) and the block's
+    /// `run`th stream. Empty if that stream has no rows with that schema.
     pub(super) fn of(&self, form: usize, run: usize) -> &[u32] {
         let SchemaValueCounts { ends, counts } = &self.0[form];
         let start = if run == 0 { 0 } else { ends[run - 1] };

@@ -31,7 +31,7 @@ impl ClusterState {
         let (epoch, highest_replica, highest_move) = (self.shards.epoch, self.replica_ids.highest(), self.highest_move);
         let shard_count = self.shards.shards.len();
         let outcome = self.dispatch(command);
-        // Forming the cluster overwrites the members and the replica ids.
+        // Skip these checks for the command that forms the cluster, because it overwrites the members and the replica ids.
         if cluster_id.is_some() {
             assert!(self.identity == cluster_id, "a command changed the cluster id");
             assert!(self.members.len() >= member_count, "a command deleted a member, so its id could be reused");
@@ -272,7 +272,7 @@ impl ClusterState {
         self.moves.values().find(|active_move| active_move.id == id).copied().ok_or(ClusterCommandError::NoMove { id })
     }
 
-    /// Removes a finished or cancelled move, and forgets lost replicas that are no longer placed.
+    /// Removes a finished or cancelled replica move, and forgets lost replicas that are no longer voting in or joining any Raft group.
     fn remove_move(&mut self, over: &ReplicaMove) {
         self.moves.remove(&over.shard);
         let placed_replicas = self.placed_replicas();

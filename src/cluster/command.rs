@@ -39,7 +39,7 @@ pub enum ClusterCommand {
         /// The epoch of the shard map that the move was planned against.
         expects: ShardMapEpoch,
     },
-    /// Finishes a move whose Raft membership change is complete, and updates the placement.
+    /// Finishes a replica move whose Raft membership change is complete, and records the group's new replicas.
     EndMove { id: MoveId },
     /// Cancels a replica move that has not been allowed to change the group's voters yet, and discards its new replica.
     CancelMove { id: MoveId },
@@ -73,7 +73,8 @@ pub enum ClusterCommand {
     },
     /// Records that a move's new replica has caught up. The Raft group may then change its voters, and the move can no longer be cancelled.
     ConfirmMove { id: MoveId },
-    /// Makes a confirmed replica removal also remove a dead replica, because the remaining voters would otherwise have no live majority.
+    /// Extends a move that is already removing a voter to also remove a dead replica, because the remaining voters would otherwise have no
+    /// live majority.
     WidenMove {
         id: MoveId,
         /// The node of the dead replica.

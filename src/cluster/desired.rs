@@ -39,7 +39,7 @@ pub struct DesiredMembers {
 }
 
 impl ClusterState {
-    /// Returns the placement of the voters of a shard or of the metadata group.
+    /// Returns the voting replicas of a shard or of the metadata group, and the nodes they are on.
     pub fn placement(&self, shard: ShardId) -> Option<&ShardPlacement> {
         if shard == ShardId::METADATA {
             return Some(&self.metadata).filter(|group| !group.replicas.is_empty());

@@ -31,8 +31,8 @@ pub const OPERATORS_MAX: usize = 64;
 pub const CONNECTIONS_WAITING_MAX: usize = 256;
 /// How long a connection waits for a connection slot reserved for operators. Requests on those slots finish within a few milliseconds.
 pub const SLOT_WAIT: Duration = Duration::from_millis(20);
-/// How long a connection waits for the slot of an idle client that is being disconnected. Closing is immediate, but a busy node may take a
-/// while to start it.
+/// How long a new connection waits for a free connection slot while an idle client is disconnected to make room. Closing is immediate, but
+/// a busy node may take a while to start it.
 pub const SLOT_EVICTION_WAIT: Duration = Duration::from_secs(1);
 /// The interval between log messages about exhausted connection slots.
 pub const SLOTS_FULL_LOG_EVERY: Duration = Duration::from_secs(10);
@@ -41,7 +41,7 @@ pub const SLOTS_FULL_LOG_EVERY: Duration = Duration::from_secs(10);
 pub const LISTEN_QUEUE: u32 = 4_096;
 /// The number of quarters of the file descriptor limit that connections may use. The rest are for data files.
 pub const CONNECTIONS_QUARTERS: usize = 3;
-/// Waiting connections may use 1/N of the file descriptor limit.
+/// Accepted connections that are waiting for a connection slot may use 1/N of the file descriptor limit.
 pub const CONNECTIONS_WAITING_SHARE: usize = 16;
 /// Segments open for reading may use 1/N of the file descriptor limit.
 pub const SEGMENTS_OPEN_SHARE: usize = 8;
@@ -67,16 +67,15 @@ pub const CERTIFICATE_WARNING_EVERY: Duration = Duration::from_secs(86_400);
 pub const LOGIN_FAILED_WAIT: Duration = Duration::from_millis(500);
 /// The maximum number of failed logins that are delayed at once. Further ones get an immediate response.
 pub const LOGINS_WAITING_MAX: usize = 256;
-/// The interval at which audit records are sent.
+/// The interval at which queued audit events are written to the audit log.
 pub const AUDIT_EVERY: Duration = Duration::from_secs(1);
 /// The maximum number of unsent audit events.
 pub const AUDIT_WAITING_MAX: usize = 4_096;
-/// The maximum size of an HTTP method, or of a name in a URL path, that the audit log keeps. Credentials are longer, so they are not
-/// logged.
+/// The maximum size of an HTTP method or URL path segment in the audit log. Longer ones are redacted, because they may be credentials.
 pub const AUDIT_NAME_BYTES_MAX: usize = 24;
 /// The maximum number of characters of a path in an audit record.
 pub const AUDIT_PATH_MAX: usize = 512;
-/// The timeout for fetching another node's actor tree.
+/// The timeout for fetching another node's supervision tree, which lists its actors and their status.
 pub const TREE_DEADLINE: Duration = Duration::from_secs(2);
 /// The maximum number of configured JWT issuers.
 pub const ISSUERS_MAX: usize = 16;
@@ -90,9 +89,9 @@ pub const ISSUER_RELOAD_INTERVAL_MIN: Duration = Duration::from_secs(10);
 pub const ISSUER_DEADLINE: Duration = Duration::from_secs(10);
 /// The maximum size of a JWT issuer's response.
 pub const ISSUER_RESPONSE_BYTES_MAX: usize = MIB;
-/// The maximum number of concurrent sign-in requests from a node to issuers. Starting a sign-in needs no authentication.
+/// The maximum number of concurrent sign-in requests from a node to JWT issuers. Bounded because anyone can start a sign-in.
 pub const SIGN_INS_MAX: usize = 8;
-/// The maximum body size of a sign-in request. Some issuers' codes and refresh tokens are several KiB.
+/// The maximum body size of a sign-in request. Some identity providers' authorization codes and refresh tokens are several KiB.
 pub const SIGN_IN_BYTES_MAX: usize = 32 * KIB;
 /// How long a node accepts tokens after its cluster state was last known to be current. This bounds how long a partitioned node accepts a
 /// revoked token. It outlasts several elections, so a failover refuses no request.

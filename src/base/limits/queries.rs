@@ -46,12 +46,12 @@ pub const TAIL_RETRY: Duration = Duration::from_millis(250);
 pub const TAIL_SLOW_AFTER: Duration = Duration::from_secs(10);
 /// The interval between a tail's pings, which detect a client that has gone away.
 pub const TAIL_PING: Duration = Duration::from_secs(15);
-/// The number of queriers per node.
+/// The number of querier actors per node. A querier sends a query to all shards and gathers their results.
 pub const QUERIERS: usize = 2;
 /// The number of shards that a query reads concurrently, which bounds the partial results in memory.
 pub const QUERY_FANOUT_MAX: usize = 8;
-/// A scan's time slice, after which it yields its worker thread to other queries. It covers a few of the slowest blocks, or all blocks of
-/// most searches, which then need one slice per shard.
+/// How long a shard scan runs before it yields its worker thread to other queries. Long enough to scan a few of the slowest blocks, or a
+/// whole shard for most searches.
 pub const SCAN_TIME_SLICE: Duration = Duration::from_millis(4);
 /// The minimum time that a scan spends in one block before it may yield, because resuming reads the block again.
 pub const SCAN_PAUSE_AFTER: Duration = Duration::from_millis(4);
@@ -65,16 +65,18 @@ pub const ADMIN_BODY_BYTES_MAX: usize = 4 * KIB;
 pub const QUERY_TEXT_BYTES_MAX: usize = 16 * KIB;
 /// The maximum number of operators, calls and parentheses in a query, which bounds the depth of its syntax tree.
 pub const QUERY_DEPTH_MAX: usize = 128;
-/// The number of streams whose selector results a shard scan caches. It exceeds a tenant's stream limit per shard.
+/// The number of streams for which a shard scan caches whether they match the query's selector. It exceeds a tenant's stream limit per
+/// shard.
 pub const SCAN_STREAMS_CACHED: usize = 2 * STREAMS_PER_TENANT_MAX;
 /// The maximum number of regular expressions per query. Each may compile to `REGEX_BYTES_MAX`.
 pub const QUERY_REGEXES_MAX: usize = 16;
-/// The maximum number of unwrapped values that a query keeps individually, for quantiles and counters. At 32 bytes each, including ranks,
-/// they fit in `QUERY_BYTES_MAX`.
+/// The maximum number of `unwrap` samples that a query buffers, as `quantile_over_time` and `rate_counter` must. At 32 bytes each,
+/// including sorting overhead, they fit in `QUERY_BYTES_MAX`.
 pub const QUERY_NUMBERS_MAX: usize = 2 * MIB;
 /// The maximum number of range expressions per query. Each scans every shard.
 pub const QUERY_RANGES_MAX: usize = 4;
-/// The maximum number of records in a read by offset. `PARTIAL_BYTES` ends the result earlier if the records are large.
+/// The maximum number of records per request to read a shard from a given offset. `PARTIAL_BYTES` ends the result earlier if the records
+/// are large.
 pub const RECORDS_BY_OFFSET_MAX: usize = 32_768;
 /// The maximum number of labels per record in a query, including stream labels and metadata. Pipeline stages extract no more.
 pub const FIELDS_PER_RECORD_MAX: usize = 1_024;
@@ -84,8 +86,8 @@ pub const FIELD_BYTES_PER_RECORD_MAX: usize = MIB;
 pub const ERROR_DETAILS_BYTES_MAX: usize = KIB;
 /// The maximum size of a `line_format` or `label_format` template's output for one record, and of each intermediate string: one line.
 pub const TEMPLATE_BYTES_MAX: usize = LINE_BYTES_MAX;
-/// The maximum bytes that a `line_format` or `label_format` template may process for one record. Steps without text are charged a few bytes
-/// each. Measured at 2 to 20 ms.
+/// The maximum bytes that a `line_format` or `label_format` template may process for one record, which takes 2 to 20 ms. Operations that
+/// process no text count as a few bytes each.
 pub const TEMPLATE_WORK_MAX: usize = 8 * MIB;
 /// The maximum nesting depth of blocks, parentheses and pipes in a template, which bounds the stack.
 pub const TEMPLATE_DEPTH_MAX: usize = 32;
@@ -93,25 +95,26 @@ pub const TEMPLATE_DEPTH_MAX: usize = 32;
 pub const REGEX_BYTES_MAX: usize = MIB;
 /// The maximum nesting depth of a regular expression.
 pub const REGEX_NEST_MAX: u32 = 64;
-/// The size at which a shard's partial result of a log query is closed and continued in another, because each is sent as one message.
+/// The size at which a shard's result for a log query is split into another part, because each part is sent as one message.
 pub const PARTIAL_BYTES: usize = 4 * MIB;
-/// The maximum size of an encoded partial result. If it is exceeded, the query is refused.
+/// The maximum encoded size of one part of a shard's query result. If it is exceeded, the query is refused.
 pub const PARTIAL_BYTES_MAX: usize = 7 * MIB;
-/// The default and maximum number of series in a volume result. These are sums, so they are cheaper than those of `SERIES_MAX`.
+/// The default and maximum number of series in a log volume result. Each is only a sum of bytes, so the maximum can exceed `SERIES_MAX`.
 pub const VOLUME_SERIES: (usize, usize) = (100, 5_000);
 /// The default and maximum number of records that a shard examines to detect fields.
 pub const FIELD_LINES: (usize, usize) = (100, 5_000);
-/// The default and maximum number of fields, or of values of one field, in a result.
+/// The default and maximum number of detected fields, or of values of one detected field, in a result.
 pub const FIELDS_PER_RESULT: (usize, usize) = (1_000, 5_000);
 /// The maximum number of fields kept during field detection.
 pub const FIELDS_HELD_MAX: usize = 5_000;
 /// The maximum number of distinct values that field detection counts, over all fields. Their hashes are sent as one message.
 pub const FIELD_VALUES_HELD_MAX: usize = 262_144;
-/// The maximum number of patterns kept while counting lines. Beyond that, similar patterns are merged and the rarest are dropped.
+/// The maximum number of log line patterns kept during pattern detection. Beyond that, similar patterns are merged and the rarest are
+/// dropped.
 pub const PATTERNS_HELD_MAX: usize = 1_024;
 /// The maximum number of patterns in a result, more than a person would read.
 pub const PATTERNS_PER_RESULT: usize = 300;
-/// The maximum number of words in a pattern. The rest of the line becomes one variable.
+/// The maximum number of words in a detected log line pattern. The rest of the line becomes one placeholder.
 pub const PATTERN_WORDS_MAX: usize = 256;
-/// The maximum prefix of a line that is split into words. The rest becomes one variable.
+/// The maximum number of bytes of a line that pattern detection splits into words. The rest becomes one placeholder.
 pub const PATTERN_LINE_BYTES_MAX: usize = 2 * KIB;

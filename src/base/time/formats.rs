@@ -28,7 +28,7 @@ pub struct TimestampDefaults {
 }
 
 impl TimestampDefaults {
-    /// Creates a context with UTC as the default zone.
+    /// Creates timestamp defaults with UTC as the time zone.
     pub fn utc(now: i64) -> Self {
         Self { now, zone: SourceTimeZone::UTC }
     }
@@ -178,7 +178,7 @@ impl TimestampParts {
 
     fn nanos(&self, time_context: &TimestampDefaults) -> Option<i64> {
         let year = self.year.unwrap_or_else(|| {
-            // Allow one day ahead, for time zones further east.
+            // A date without a year is assumed to be in the past. Allow it to be one day ahead, for time zones further east.
             let latest = time_context.now.div_euclid(NANOS) + DAY;
             let this = year_of(latest);
             if self.wall(this).is_some_and(|wall| wall <= latest) { this } else { this - 1 }
@@ -299,13 +299,14 @@ impl<'a> TimestampParser<'a> {
         self.eat(separator)?;
         let year = match self.number(4)? {
             (year, 4) => year,
-            // `26/12/20` has three interpretations. The year 0 makes it invalid, so that it is reported.
+            // A date such as `26/12/20` is ambiguous, because the year may come first or last. Use year 0, so that it is reported as
+            // invalid.
             (_, 2) if separator == b'/' => 0,
             _ => return None,
         };
         self.skip(b',');
         self.eat(b' ')?;
-        // With dots the day comes first, unless that is impossible.
+        // In a date such as `01.02.2026` the day comes first, unless the second number is too large for a month.
         let is_unordered = separator != b'.' || second > 12;
         self.clock(TimestampParts {
             year: Some(year),

@@ -62,7 +62,7 @@ pub trait GroupByLine {
     }
 }
 
-/// The most combinations of dictionary-encoded variable values for which a line template's classifier results are cached in an array.
+/// The most combinations of a line template's dictionary-encoded variable values for which the lines' group numbers are cached in an array.
 const COMBINATIONS_MAX: usize = 1 << 10;
 
 /// How lines that share a template and a stream are assigned to groups: by a few variables, or line by line.
@@ -78,13 +78,12 @@ struct GroupByVariablesCache<'a> {
     line: String,
     /// For each variable that affects the group, its span in the sample line and its values.
     variables: Vec<(Range<usize>, VariableValues<'a>)>,
-    /// If set, lines that contain a backslash bypass the cache and are passed to the classifier in full.
+    /// If set, a line that contains a backslash bypasses the cache, and its group is determined from its full text.
     unless_escaped: bool,
-    /// Cached classifier results, indexed by the combination of the variables' dictionary indexes. Empty unless all have small
-    /// dictionaries.
+    /// Cached group numbers, indexed by the combination of the variables' dictionary indexes. Empty unless all have small dictionaries.
     by_codes: Vec<Option<Option<u32>>>,
-    /// Cached classifier results for when `by_codes` is empty. The key is the variables' values, each terminated by 0xff, which cannot
-    /// occur in UTF-8.
+    /// Cached group numbers for when `by_codes` is empty. The key is the variables' values, each terminated by 0xff, which cannot occur in
+    /// UTF-8.
     by_values: BTreeMap<Vec<u8>, Option<u32>>,
 }
 
@@ -214,7 +213,8 @@ impl TemplatedText {
                 kind = CharClass::Plain;
             }
             if kind == CharClass::Plain && !shape.is_constant() {
-                // Any plain text works as a sample, which avoids reading the real value.
+                // In the sample line, any text without special characters can stand in for this variable, which avoids reading its real
+                // value.
                 line.push(b'x');
             } else {
                 self.open_values(variable)?.write(rank, &mut line)?;

@@ -9,7 +9,7 @@ use super::super::values::{PackedValue, SLACK, overwrite};
 use super::read::{LineTemplate, TemplatedText};
 use super::tokenize::{LineTokenizer, QUOTED};
 
-/// The fully decoded lines of one template. Long values are stored in a pool owned by the caller.
+/// The fully decoded lines of one line template. Variable values too long to store inline are in a buffer owned by the caller.
 #[derive(Debug)]
 pub(super) struct DecodedTemplate {
     /// The template text, followed by [`SLACK`] bytes of padding so that fixed-size copies can read past its end.

@@ -228,8 +228,8 @@ impl TemplatedText {
     ) -> Result<Vec<TemplateSearchResult>, BlockError> {
         let (mut held, request) =
             (vec![TemplateSearchResult::default(); self.templates.len() + 1], self.selected_templates(rows)?);
-        // With a filter, finding a search string in template text or a verbatim line is only a possible match. The whole line must be
-        // checked.
+        // If `verdict` is given, the search only preselects lines for a more complex filter. A hit in template text or a verbatim line is
+        // then just a possible match, and the whole line must be checked.
         let found = if verdict.is_some() { MatchVerdict::Maybe } else { MatchVerdict::Yes };
         if self.raw_rows > 0 && request[0] {
             let (ends, raw) = self.raw()?;
@@ -338,7 +338,7 @@ impl TemplatedText {
     ) -> Result<(), BlockError> {
         let (mut template, mut last, mut outcome) = (0, 0, Ok(()));
         needles.template_patterns.each(&self.texts, &mut |position, hit| {
-            // The search restarts at the first template for each pattern.
+            // Hits are reported pattern by pattern, so a lower offset means that the scan has restarted at the first template.
             if hit < last {
                 template = 0;
             }
@@ -356,8 +356,8 @@ impl TemplatedText {
                 return;
             }
             if position.tokens.is_empty() {
-                // If the search is only the first step of a filter, one uncertain occurrence means that all the template's lines must be
-                // checked.
+                // If the search only preselects lines for a more complex filter, one hit that is not a certain match means that all the
+                // template's lines must be checked.
                 let is_all =
                     position.is_certain && (held.coverage != TemplateMatchScope::Unknown || found == MatchVerdict::Yes);
                 held.coverage = if is_all { TemplateMatchScope::All } else { TemplateMatchScope::Unknown };
@@ -371,8 +371,8 @@ impl TemplatedText {
         outcome
     }
 
-    /// Returns the lines of a template whose consecutive variables satisfy the non-empty conditions `words`. The first such variable is at
-    /// or after byte `hit` of the templates column.
+    /// Returns the lines of a template whose consecutive variables satisfy the conditions `words`, which must not be empty. The first
+    /// condition applies to the first variable at or after byte `hit` of the templates column.
     fn rows_with(
         &self,
         template: &LineTemplate,

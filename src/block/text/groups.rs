@@ -1,5 +1,5 @@
-//! Groups lines that differ only in words that contain a digit. A group is usually the lines of one template, and these are not
-//! reconstructed. Quoted strings have their own templates, which also separate groups.
+//! Groups log lines that differ only in words that contain a digit. A group is usually the lines of one template, which then need not be
+//! reconstructed. Lines are also split into different groups if their quoted strings differ in more than such words.
 
 use std::borrow::Cow;
 use std::cell::OnceCell;
@@ -118,7 +118,8 @@ struct CachedTextReader<'a> {
 
 /// The result of tokenizing the lines or strings that were stored verbatim.
 struct TokenizedRawLines {
-    /// The number of each line's temporary template. `None` if the line has a quoted variable, which may differ in more than single words.
+    /// For each line, the number of the template computed for it at query time. `None` if the line has a quoted variable, which may differ
+    /// in more than single words.
     templates: Vec<Option<u32>>,
     /// The spans of the variable words of all lines. `ends` delimits each line's spans.
     spans: Vec<Range<usize>>,
@@ -243,9 +244,9 @@ struct LineGrouper<'a> {
     texts: Option<CachedTextReader<'a>>,
     /// For each template, its non-constant quoted variables. Computed on first use.
     quoted: Vec<Option<Vec<u32>>>,
-    /// The group number of each template whose quoted variables, if any, are all constant.
+    /// For each template, the group that all its lines belong to. Set only if no quoted string varies between them.
     plain: Vec<Option<u32>>,
-    /// Numbers the distinct grouping keys of rows whose template does not determine their group.
+    /// Assigns a number to each distinct grouping key. Rows need a key if their quoted strings vary or they have no stored template.
     known: InternTable,
     /// The distinct grouping keys, concatenated, and their boundary offsets, starting with 0.
     keys: (Vec<u8>, Vec<usize>),
@@ -367,7 +368,7 @@ impl<'a> LineGrouper<'a> {
         match self.text_of(variable, row)? {
             Some((_, number, LineSimilarityKey::Unique)) => put(key, b'i', number),
             Some((_, _, LineSimilarityKey::AdHocTemplate(number))) => put(key, b'u', number as usize),
-            // A nested quoted string may differ in more than words.
+            // This string contains a quoted string of its own, which may differ in more than single words, so do not group by its template.
             Some((texts, number, LineSimilarityKey::Template(template))) if texts.has_quoted_variables(template) => {
                 put(key, b'i', number)
             }
@@ -424,8 +425,8 @@ impl<'a> LineGrouper<'a> {
         })
     }
 
-    /// Returns true if a word is known to vary across `rows` without reading it: the rows cover their whole template, and the variable is
-    /// not stored as a constant.
+    /// Returns true if a word is known to vary across `rows` without reading it: `rows` are all the lines of their template, and the word's
+    /// variable is not stored as a constant.
     fn differs(&self, word: &VaryingWordPosition, rows: &[u32]) -> bool {
         let template = self.lines.kinds.group(rows[0] as usize).checked_sub(1).filter(|_| word.quoted.is_none());
         template.is_some_and(|template| self.lines.text.templates[template].rows as usize == rows.len())

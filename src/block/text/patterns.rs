@@ -15,7 +15,7 @@ use millpond_base::mutant;
 use super::needles::{NumericSearchHints, build_automaton};
 use super::tokenize::{QUOTED, WORD, is_word};
 
-/// The part of a line's word that a search word must match.
+/// Whether a word of a search string must match a whole word of a log line, or only its start or end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum WordMatchMode {
     Whole,
@@ -175,12 +175,13 @@ fn quoted_patterns(text: &[u8]) -> Vec<Vec<u8>> {
         let mut opens = certain_pattern(&text[..=*quote]);
         opens.push(QUOTED);
         match quotes.get(number + 1) {
-            // The whole text between the two quotes is the variable.
+            // The text between these two quotes contains a space or a slash, so a line may store it as one quoted variable.
             Some(next) if text[quote + 1..*next].iter().any(|byte| matches!(byte, b' ' | b'/')) => patterns.push(opens),
             None if !right.is_empty() => patterns.push(opens),
             Some(_) | None => {}
         }
-        // A quote at the start of the search string may be an escaped one.
+        // A quote at the very start of the search string may be an escaped quote inside a variable, so the second quote may also be the one
+        // that closes it.
         let is_first = number == 0 || number == 1 && quotes[0] == 0;
         if is_first && !left.is_empty() {
             let behind = &text[*quote..quotes.get(number + 1).map_or(text.len(), |next| next + 1)];
@@ -194,7 +195,8 @@ impl TemplatePatterns {
     pub(super) fn new(texts: &[Vec<u8>]) -> Self {
         let (mut uncertain, mut known) = (BTreeSet::new(), BTreeMap::<_, Vec<(WordMatchMode, BTreeSet<&[u8]>)>>::new());
         for text in texts {
-            // In a templated line, placeholder bytes can only occur inside quoted variables.
+            // If the search string contains a byte that templates use as a placeholder, a templated line can only match inside a quoted
+            // variable.
             let is_quoted = memchr::memchr2(WORD, QUOTED, text).is_some();
             if !mutant!(QuotesNotEntered) {
                 uncertain.extend(if is_quoted { vec![vec![QUOTED]] } else { quoted_patterns(text) });

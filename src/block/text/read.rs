@@ -184,8 +184,8 @@ pub(in super::super) struct LineDecoder<'a> {
 /// Decodes the lines of one template: one line at a time at first, and all at once when many are requested.
 #[derive(Debug)]
 enum TemplateDecoder<'a> {
-    /// Values are decoded per line. Holds the constant prefix, then each variable with the constant text after it. After `left` more lines,
-    /// the template is fully decoded.
+    /// Values are decoded per line. Holds the template's leading text, then each variable with the constant text after it. After `left`
+    /// more lines are requested, all lines of the template are decoded at once.
     PerLine {
         before: &'a [u8],
         variables: Vec<(VariableValues<'a>, &'a [u8])>,

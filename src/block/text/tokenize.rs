@@ -20,7 +20,7 @@ pub(super) const QUOTED: u8 = 1;
 
 /// Counts the variables in a template.
 pub(super) fn variables(template: &[u8]) -> usize {
-    // Summing in a byte lets the compiler vectorize 16 lanes at a time.
+    // Count in a `u8`, so that the compiler can process 16 bytes per SIMD instruction.
     let count = |part: &[u8]| part.iter().map(|byte| u8::from(*byte <= QUOTED)).sum::<u8>();
     template.chunks(128).map(|part| usize::from(count(part))).sum()
 }

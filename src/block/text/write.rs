@@ -159,8 +159,8 @@ impl TextEncoder {
         written.columns()
     }
 
-    /// Builds the Bloom filter of the IDs, such as trace IDs, in the lines. An ID has a digit and at least ten bytes, so scanning the
-    /// interned long variable values finds them all.
+    /// Builds the Bloom filter of the IDs, such as trace IDs, in the lines. Only the interner's buffer of long variable values is scanned:
+    /// an ID has a digit, so it is in a variable, and is too long to be stored inline.
     pub(in super::super) fn ids(&mut self) -> Vec<u8> {
         self.ids.clear();
         self.ids.add(self.interner.pool());

@@ -6,7 +6,8 @@ use super::{DICTIONARY_LEN_MAX, PARTIAL_DICTIONARY_LEN_MAX, PackedValue};
 
 /// The estimated compressed size of one byte of text, in bits.
 const BITS_PER_BYTE: u64 = 5;
-/// The estimated overhead of describing one more encoding in a block, in bits. A partial dictionary needs a second one for its rare values.
+/// The estimated size in bits of one more encoding descriptor in a block. A dictionary of only the common values needs an extra descriptor
+/// for the remaining values.
 const ENCODING_BITS: u64 = 16;
 /// Up to this many distinct values, a full dictionary is used whenever it saves anything, because precomputed row counts per value exist
 /// only for fully dictionary-encoded fields.
@@ -60,7 +61,8 @@ impl DistinctValues {
         for (value, of) in values.iter().zip(&mut self.of) {
             let hash = u128::from(value.bits()) * 0x9e37_79b9_7f4a_7c15;
             let mut at = (hash >> 64 ^ hash >> 40) as usize & (size - 1);
-            // A free slot resolves to the next ID, which already holds this value. That avoids branching on whether the value is new.
+            // Store the value under the next unused ID in advance. Probing treats a free slot as that ID and so finds a match there, which
+            // avoids branching on whether the value is new.
             distinct[next as usize] = (*value, 0);
             while distinct[slots[at].min(next) as usize].0 != *value {
                 at = (at + 1) & (size - 1);

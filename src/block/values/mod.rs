@@ -102,7 +102,7 @@ pub(super) struct ValuesReader {
     read: [OnceCell<LazyColumn>; 5],
     lines: OnceCell<Box<TemplatedText>>,
     texts: OnceCell<DecodedStrings>,
-    /// The number of strings requested individually, which decides when to decode them all.
+    /// The number of strings read one by one so far. Once it is high enough, all strings are decoded at once.
     strings_requested: Cell<usize>,
 }
 
@@ -126,7 +126,8 @@ impl DecodedStrings {
 #[derive(Debug)]
 pub(super) struct LazyStrings<'a> {
     stored: &'a ValuesReader,
-    /// The decoder for templated strings. Created on first use and kept, because that costs more than reading a string.
+    /// The decoder for strings stored as templates and variables. Created on first use and kept, because creating it costs more than
+    /// reading a string.
     lines: RefCell<Option<LineDecoder<'a>>>,
 }
 
@@ -154,8 +155,8 @@ impl LazyStrings<'_> {
     }
 }
 
-/// Creating a string decoder allocates a slot per template. This many slots count as one requested string when deciding to decode all
-/// strings at once, which bounds memory if there are many variables and many templates.
+/// The cost of creating a decoder for templated strings, which allocates memory per template: this many templates count as one read in
+/// `strings_requested`. Decoding all strings at once then starts sooner, which bounds memory if there are many variables and templates.
 const TEMPLATE_SLOTS_PER_STRING: usize = 128;
 
 /// Names one of the five columns that store encoded values. Used as an index into `ValueColumns::of`.

@@ -47,13 +47,13 @@ pub(in super::super) struct PartialDictionary<'a> {
     rare: RareValueIndex,
 }
 
-/// A rank/select index of the values that are not in the partial dictionary. For every 64 values, it holds a bit mask and the number of
-/// such values before them.
+/// Locates the values of a column that are too rare to be in its dictionary. For every 64 values, it holds a bit mask of the rare ones and
+/// the number of rare values before them.
 #[derive(Debug)]
 pub(super) struct RareValueIndex(Vec<(u64, usize)>);
 
 impl RareValueIndex {
-    /// Returns the number of rare values before position `at`.
+    /// Returns how many values before position `at` are not in the dictionary.
     fn before(&self, at: usize) -> usize {
         let (mask, before) = self.0[at / WINDOW];
         before + (mask & ((1 << (at % WINDOW)) - 1)).count_ones() as usize

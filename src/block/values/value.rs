@@ -200,7 +200,7 @@ impl ValueInterner {
         }
     }
 
-    /// Interns a value from another pool.
+    /// Interns a value whose bytes, unless they are inline, are in the external buffer `pool`.
     #[inline]
     pub(in super::super) fn adopt(&mut self, value: PackedValue, pool: &[u8]) -> PackedValue {
         if value.is_long() { self.long(value.text(pool)) } else { value }

@@ -57,7 +57,8 @@ impl Default for BuildVersions {
 }
 
 impl BuildVersions {
-    /// Returns this build with its oldest protocol version raised to the cluster version, which excludes builds that do not support it.
+    /// Returns a copy with the oldest supported protocol version raised to `cluster_version`, so that peers that do not support that
+    /// version count as incompatible.
     pub fn at_cluster_version(&self, cluster_version: ClusterVersion) -> Self {
         let mut build = self.clone();
         build.protocol.oldest = build.protocol.oldest.max(cluster_version.0);

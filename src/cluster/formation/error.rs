@@ -64,7 +64,7 @@ pub enum FormationError {
         owner: NodeId,
         configured: NodeId,
     },
-    /// The identity in the data directory contradicts itself.
+    /// The data directory records that it belongs to a cluster, but the membership stored with that record does not list it.
     #[error(
         "this data directory belongs to cluster {cluster}, but its stored membership does not list node {node} with directory id \
          {data_dir}; start with an empty directory and run `millpond node replace`"

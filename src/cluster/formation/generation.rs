@@ -57,7 +57,7 @@ impl DataDirGenerations {
         self.now = self.now.max(stored.now);
     }
 
-    /// Returns the data directories of the peers that have restarted since `stored` was saved.
+    /// Returns the data directory ids of the peers that have restarted since `stored`, an earlier copy of these counters, was saved.
     pub fn restarted_peers(&self, stored: &Self) -> impl Iterator<Item = DataDirId> {
         let known = |data_dir| stored.last_seen(data_dir).map(|lived| lived.boot);
         self.heard

@@ -158,7 +158,7 @@ fn a_new_node_joins_once_added_even_though_its_config_lists_an_extra_node() {
     let FormationDecision::Form(belonging) = fourth.decide() else { panic!("the node is a member and should join") };
     assert_eq!(belonging.metadata_group().replicas[&NodeId(4)], ReplicaId(70));
     fourth.on_persisted(belonging);
-    // The new node's replica first replays entries from before the node was added.
+    // While the new node replays the Raft log, it sees memberships from before it was added. These must be ignored.
     fourth.update_membership(membership(3, |_| ()));
     assert!(matches!(fourth.decide(), FormationDecision::Resume(_)));
     member_with(1, &added).validate(&hello(&fourth)).unwrap();

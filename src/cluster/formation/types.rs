@@ -69,11 +69,11 @@ pub struct MembershipEntry {
     pub store: DataDirId,
     /// The node's replica of the metadata group.
     pub replica: ReplicaId,
-    /// The peer address, for nodes whose configuration lacks it. Empty in the initial membership.
+    /// The node's address, used by peers whose configuration does not list it. Empty in the initial membership.
     pub address: String,
 }
 
-/// The cluster membership as of one entry of the metadata group. The membership with the higher index wins.
+/// The cluster's members as of one index of the metadata group's Raft log. Of two memberships, the one with the higher index is newer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
     /// The metadata group's Raft log index that this membership reflects, or 0 for the initial membership.
