@@ -108,8 +108,8 @@ impl RaftGroupChecker {
         (None, promoted)
     }
 
-    /// Checks the configuration that a replica starts with against the last known one at or before `index`. An empty configuration is
-    /// valid: the replica learns it from the Raft log.
+    /// Checks the Raft configuration that a replica starts with against the group's last reported configuration at or before log index
+    /// `index`. An empty configuration is valid: the replica learns it from the Raft log.
     pub fn check_initial_configuration(
         &mut self,
         shard: &str,

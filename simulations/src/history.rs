@@ -124,7 +124,7 @@ struct ReadResponse {
     end: Offset,
 }
 
-/// The records that match a query, split into those it returned and those it would have returned had they been stored.
+/// The ids of the records that match a log query, split into those in its response and those missing from it.
 #[derive(Clone, Debug)]
 struct QueryMatches {
     found: Vec<u64>,
@@ -141,7 +141,7 @@ struct LocalRead {
 #[derive(Clone, Debug)]
 struct RecordedTail {
     start: BTreeMap<ShardId, Offset>,
-    /// For a filtered tail, the ids of the matching records.
+    /// If the tail has a LogQL filter, the ids of all sent records that match the filter.
     wanted: Option<BTreeSet<u64>>,
     records: Vec<TailRecord>,
     closed: Option<(HistoryPosition, BTreeMap<ShardId, Offset>)>,
@@ -290,7 +290,8 @@ impl ClientHistory {
         assert!(earlier.is_none(), "the content of {shard} on node {node} was already recorded");
     }
 
-    /// Excludes a replica's final content from the check, because it was lost or is known to be behind.
+    /// Excludes a replica's records at the end of the run from the consistency check, because the replica was lost or is known to be
+    /// behind.
     pub fn exclude(&mut self, node: NodeId, shard: ShardId) {
         self.excluded.insert((shard, node));
     }

@@ -51,7 +51,7 @@ struct SimNetworkState {
 #[derive(Clone)]
 pub struct SimNetwork {
     state: Arc<Mutex<SimNetworkState>>,
-    /// Sealed blocks corrupted in transit, per thousand.
+    /// How many of every thousand segment blocks sent between nodes are corrupted in transit.
     corruption_per_mille: u64,
     observed: Arc<SimulationObserver>,
 }

@@ -29,7 +29,7 @@ use crate::observe::SimulationObserver;
 
 /// Restart delay after a failed start or a self-initiated exit.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
-/// A node that is not ready after this time no longer counts as recovering.
+/// How long a started node that is not ready counts as recovering, for the simulation's coverage counters.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Why a simulated node's process stopped.
@@ -95,7 +95,7 @@ pub struct RunningNode {
     pub queries: QueryAdmission,
 }
 
-/// Whether the simulation wants a node to be running.
+/// Whether a simulated node is supposed to be running, according to the faults and operator actions so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DesiredNodeState {
     /// The node is running or will restart.
@@ -492,7 +492,8 @@ impl SimNode {
             }
             StopReason::RootEnded(why) => {
                 state.disk.kill();
-                // Actors write to the node's on-disk registry, so a failed sync can crash them until their supervisors give up.
+                // A failed disk sync is a valid reason for the supervision tree to stop: it can crash actors that write to disk until their
+                // supervisors give up.
                 if !state.panics && !sync_failed {
                     drop(state);
                     self.observed.violation(format_args!(
@@ -565,11 +566,12 @@ impl SimNode {
             self.observed.saw("start on a full disk");
         }
         if wal_lost && data_dir.identity.identity.belongs.is_none() {
-            // The node had not joined a cluster yet, so it has lost nothing.
+            // The node had not joined a cluster yet, so losing its WAL lost no data.
             self.state().has_lost_data = false;
         }
         let mut config = self.config.clone();
-        // A node that has not stored the shard count yet learns it from its peers.
+        // Only misconfigure the shard count once the data directory has stored one. Before that, the node would learn the count from its
+        // peers.
         if self.state().other_shards && data_dir.shards.is_some() {
             config.cluster.shards += 1;
         }
@@ -622,12 +624,12 @@ impl SimNode {
         Ok((up, running))
     }
 
-    /// Counts the node as recovering until it is ready.
+    /// Tells the simulation's observer that this node is recovering, until the node is ready, stops or times out.
     fn watch_recovery(&self, up: RunningNode) {
         let observed = Arc::clone(&self.observed);
         observed.recovering(true);
         tokio::spawn(async move {
-            // A non-member never becomes ready.
+            // Stop waiting after a timeout, because a node that is not a cluster member never becomes ready.
             let outside = Instant::now() + RECOVERY_TIMEOUT;
             while up.incarnation.is_alive() && up.context.state.ready().is_err() && Instant::now() < outside {
                 sleep(RESTART_DELAY / 10).await;

@@ -94,7 +94,7 @@ pub const COVERAGE_COUNTERS: &[&str] = &[
 
 #[derive(Default)]
 struct ObserverState {
-    /// Term, payload digest and node of the first application of each committed entry.
+    /// For each Raft group and log index: the term and payload digest of the entry, and the node that applied it first.
     applied: BTreeMap<(String, u64), (u64, u64, String)>,
     leaders: BTreeMap<(String, u64), String>,
     violations: Vec<String>,
@@ -187,7 +187,7 @@ impl SimulationObserver {
         }
     }
 
-    /// Records a fault that starts now.
+    /// Records the time span of an injected fault that starts now.
     pub fn fault(&self, lasts: Duration) {
         let now = self.trace.elapsed();
         self.state().groups.record_fault(now, now + lasts);

@@ -136,7 +136,8 @@ impl SimulatedOperators {
             }
             Ok(command) => {
                 let attempt = self.propose(attempt_number, command.clone()).await;
-                // `AccessModel` would mistake a stream limit for the rate limit that it checks.
+                // Do not tell the access model about a limit on a tenant's streams, which it would mistake for the ingest rate limit that
+                // it checks.
                 if matches!(attempt, OperatorAttemptResult::Done)
                     && !matches!(operation, OperatorAction::LimitStreams { .. })
                 {

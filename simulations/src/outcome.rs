@@ -1,4 +1,5 @@
-//! Runs a case in the current process, and defines the result that a child prints with `--json` for its parent.
+//! Runs one simulation case in the current process, and defines the result that a child process prints for its parent when run with
+//! `--json`.
 
 use std::path::Path;
 use std::thread;
@@ -34,7 +35,7 @@ pub(crate) fn run_case(case: SimulationCase, trace: Option<&Path>) -> Result<Run
     ensure!(millpond_shim::is_active(), "the shim does not control this process's clocks and randomness");
     let trace = trace.map(TraceFile::create).transpose()?;
     millpond_shim::freeze(case.seed);
-    // A new thread gets its hash map keys from the seed, and can have a larger stack.
+    // Run the simulation on a new thread, so that its `HashMap` hash keys come from the seed and its stack can be larger.
     let (playing, writer) = (case.clone(), trace.as_ref().map(TraceFile::writer));
     let world = thread::Builder::new().name("world".to_owned()).stack_size(STACK_BYTES);
     let played = world.spawn(move || world::run(&playing, writer.map(|writer| Box::new(writer) as _)));

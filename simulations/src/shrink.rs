@@ -3,7 +3,7 @@
 
 use crate::case::SimulationCase;
 
-/// Minimum duration of the write phase. Shorter runs exercise nothing useful.
+/// The shortest time for which clients write in a minimized case. Shorter runs exercise nothing useful.
 const BUSY_MS_MIN: u64 = 1_000;
 /// Number of shorter run durations to try when minimizing a failing case.
 const BUSY_STEPS: u64 = 8;

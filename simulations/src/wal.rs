@@ -109,7 +109,7 @@ struct WalSimulation {
     options: WalOptions,
     wal: Option<Wal>,
     pending: PendingWalChanges,
-    /// The state before the last flush and the steps of that flush, which recovery may truncate if they are corrupted.
+    /// The WAL's state before the last group commit, and the changes in that commit. Recovery may drop those changes if they are corrupted.
     last_group: PendingWalChanges,
     term: u64,
     summary: WalRunSummary,
@@ -225,8 +225,8 @@ impl WalSimulation {
         let count = self.rng.below(5).max(u64::from(truncate_from.is_none() && end != last_index(log).0));
         let entries: Vec<RaftEntry> = (end + 1..=end + count).map(|index| self.entry(RaftIndex(index))).collect();
         let vote = Some(ReplicaId(self.rng.below(3))).filter(|replica| replica.0 != 0);
-        // Keep the commit index within the earlier entries. If recovery clamped it, the check could not tell which hard state was
-        // recovered.
+        // Choose a commit index among the entries from before this append. Recovery could clamp a higher one, and the simulation could then
+        // not tell which hard state was recovered.
         let commit = RaftIndex(trimmed + self.rng.below(end - trimmed + 1));
         let state = HardState { term: Term(self.term), vote, commit };
         RaftLogOp::Append { truncate_from, entries, hard_state: (self.rng.below(2) == 0).then_some(state) }

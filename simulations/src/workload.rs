@@ -256,7 +256,7 @@ impl WriterClient {
             self.push().await;
             sleep(self.workload.pause(&mut self.rng)).await;
         }
-        // Writes must work again after healing, so this last request must succeed.
+        // Send one last push request, which must succeed because all faults have been healed.
         self.push().await;
     }
 
@@ -396,7 +396,7 @@ fn ndjson(generated: &[GeneratedRecord]) -> Bytes {
     body.into()
 }
 
-/// A client that reads by offset, searches and counts.
+/// A simulated client that reads shards by offset, queries for single records and runs count queries.
 struct ReaderClient {
     workload: Arc<ClientWorkload>,
     rng: SeededRng,
@@ -572,8 +572,8 @@ impl ClientWorkload {
             }
             let shown = ReturnedRecord { shard, offset: Offset(offset), timestamp, line: &line, has_original };
             match self.ledger().identify(shown) {
-                // The id already identifies the line. Use the timestamp as the digest, to check that replicas agree on timestamps that a
-                // node assigned.
+                // Record the timestamp in place of the line's digest, to check that replicas agree on timestamps that a node assigned. The
+                // id already identifies the line.
                 Ok(id) => records.push((offset, id, timestamp.cast_unsigned())),
                 Err(violation) => self.observed.violation(violation),
             }

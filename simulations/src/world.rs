@@ -160,7 +160,8 @@ impl Simulation {
         let busy = Duration::from_millis(case.busy_ms);
         let faults = inject_all(Arc::clone(&self.injector), case);
         let operations = operate::run_operations(Arc::clone(&self.operators), case);
-        // Faults are generated to end before this timeout, and unfinished operations are cancelled, so nothing disturbs convergence.
+        // Run faults and operator actions for the whole write phase. Faults are generated to end within it, and the timeout cancels
+        // unfinished actions, so neither disturbs the recovery that follows.
         let _ = tokio::time::timeout(busy, async { tokio::join!(faults, operations, sleep(busy)) }).await;
         self.heal_and_converge().await;
         let content = self.read_final_content().await;
@@ -327,7 +328,7 @@ impl Simulation {
                 return Some(records);
             }
             None if node.is_damaged() => self.observer.saw("damaged record refused"),
-            // Rebalancing may have moved the replica in the meantime.
+            // A failed read is not a violation if rebalancing has since moved the replica off this node.
             None if !membership::has_replica(&membership::latest(&self.nodes), node, shard) => {}
             None => {
                 self.observer.violation(format_args!(

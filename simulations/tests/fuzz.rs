@@ -22,7 +22,8 @@ fn run_inputs(target: FuzzTarget, inputs: u64) -> Vec<FuzzInputResult> {
     })
 }
 
-/// Runs the first inputs. At least `percent` percent must be accepted, covering at least `kinds` kinds of input.
+/// Runs a fuzz target on its first `inputs` generated inputs. The code under test must accept at least `percent` percent of them, covering
+/// at least `kinds` kinds of input.
 fn assert_target_passes(target: FuzzTarget, inputs: u64, percent: usize, kinds: usize) {
     let run_inputs = run_inputs(target, inputs);
     let mut taken: BTreeMap<&str, usize> = BTreeMap::new();

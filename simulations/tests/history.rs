@@ -57,7 +57,7 @@ struct PendingCall {
     operation: usize,
     /// The records that an append has yet to store.
     left: VecDeque<u64>,
-    /// Whether a read, search or count has yet to observe the shard.
+    /// Whether this call is a read or query that has not taken its result from the model shard yet.
     must_observe: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Decides which scheduled backups to retire and which objects to delete.
+//! Decides which old scheduled backups to retire (mark for later deletion), and which objects to delete from the backup store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +17,7 @@ pub struct RetiredManifest {
 /// A listing of the manifests and segments in a backup store.
 #[derive(Clone, Debug, Default)]
 pub struct BackupCatalogue {
-    /// The live backups of all clusters.
+    /// The manifests of all clusters' backups that have not been retired (marked for deletion).
     pub live: Vec<BackupManifest>,
     pub retired: Vec<RetiredManifest>,
     /// The age of each object in `segments/`.

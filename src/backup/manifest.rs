@@ -39,7 +39,7 @@ use crate::id::{ClusterId, Offset, RaftIndex, ShardId, Term};
 use crate::limits::{BACKUP_MANIFEST_BYTES_MAX, SHARDS_MAX};
 
 const VERSION: u64 = 2;
-/// The format without retention settings.
+/// The first version of the manifest format, which has no retention settings.
 const VERSION_1: u64 = 1;
 
 /// The manifest of a backup.

@@ -8,7 +8,7 @@ use crate::entry::SegmentMeta;
 use crate::id::{Offset, ShardId};
 use crate::limits::BACKUP_REUSE_AGE;
 
-/// The listing entry of an object in `segments/`.
+/// An object in the backup store's `segments/` directory, as reported by listing that directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListedObject {
     pub bytes: u64,

@@ -18,8 +18,8 @@ use crate::label::Labels;
 use crate::limits::{BATCH_RAW_BYTES_MAX, BATCH_ROWS_MAX, RESTORE_REQUEST_RAW_BYTES};
 use crate::record::{Record, SharedText, StreamRecords};
 
-/// The bytes counted per row, field or label in addition to its text when sizing a restore request. It is higher than the overhead that any
-/// other module counts.
+/// The bytes counted per row, field or label in addition to its text when sizing a restore request. No other module counts more, so a
+/// request's size is never underestimated.
 const OVERHEAD_BYTES: usize = 16;
 
 /// A request that writes a batch of backed-up records to the cluster being restored.

@@ -353,7 +353,7 @@ proptest! {
                 0 => store.begin(&segments),
                 1 | 2 => store.advance(which),
                 3 => store.plan_cleanup(keep),
-                // A planned cleanup is applied before time advances, because a real one does not take a day.
+                // Advance time by some hours. No planned cleanup is pending, because a real cleanup finishes in far less time.
                 4 => store.now += HOUR * u32::try_from(hours).unwrap(),
                 5 => {
                     let from = segments.last().map_or(0, |last| last.to.0 + 1);

@@ -99,7 +99,8 @@ impl CompactionPolicy {
         })
     }
 
-    /// Returns the few adjacent segments with the smallest total size, unless even those are too large.
+    /// Returns the `COMPACTION_SEGMENTS_MIN` adjacent segments with the smallest total size, or `None` if even they exceed twice the
+    /// largest target size.
     fn smallest_run<'s>(&self, segments: &'s [SegmentMeta]) -> Option<&'s [SegmentMeta]> {
         let bytes = |run: &[SegmentMeta]| run.iter().map(|segment| segment.raw_bytes).sum::<u64>();
         let least = segments.windows(limits::COMPACTION_SEGMENTS_MIN).min_by_key(|run| bytes(run))?;

@@ -269,7 +269,7 @@ pub struct ShardSnapshot {
     pub segments: Vec<SegmentMeta>,
     /// The idempotency keys, oldest first, in chunks that only the shard decodes.
     pub keys: Vec<Bytes>,
-    /// The active streams, in chunks that only the shard decodes.
+    /// The recently written streams, which count towards their tenants' stream limits, in chunks that only the shard decodes.
     pub streams: Vec<Bytes>,
 }
 

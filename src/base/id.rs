@@ -106,7 +106,7 @@ wide! {
 impl ClusterVersion {
     /// The cluster version of the first release.
     pub const FIRST: Self = Self(1);
-    /// The cluster version that adds the shard commands of Raft log format 3.
+    /// The cluster version that adds shard commands to store only part of a batch and to expire idempotency keys.
     pub const PARTIAL_BATCHES: Self = Self(2);
     /// The cluster version that adds access tokens and tenant limits.
     pub const ACCESS: Self = Self(3);
@@ -115,7 +115,8 @@ impl ClusterVersion {
     /// The newest version that this build supports.
     pub const NEWEST: Self = Self::TENANT_LABEL;
 
-    /// Returns the encoding version of state and commands at this cluster version. Builds that do not support it refuse to decode them.
+    /// Returns the version byte with which cluster metadata and its commands are encoded at this cluster version. Builds that do not
+    /// support it refuse to decode them.
     pub const fn encoding(self) -> u8 {
         // Cluster version 1 was released with encoding version 3.
         (self.0 as u8).saturating_add(2)

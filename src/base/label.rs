@@ -29,7 +29,8 @@ impl Labels {
         Self(unique.into())
     }
 
-    /// Returns a single label with an empty value, which no real stream has. It represents all streams that have the label.
+    /// Returns a label set with only the label `name` and an empty value, which no real stream has. Volume queries use it to stand for all
+    /// streams that have that label.
     pub fn name_only(name: &str) -> Self {
         Self([(Box::from(name), Box::from(""))].into())
     }

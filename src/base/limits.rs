@@ -29,7 +29,8 @@ pub const REQUEST_DECOMPRESSED_BYTES_MAX: usize = 64 * MIB;
 pub const REQUEST_OVERHEAD_BYTES: usize = 2 * KIB;
 /// The interval at which a request body that makes no progress is checked.
 pub const BODY_STALL_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// If memory is short, a stalled body of at least this size is aborted at the next check.
+/// While request memory is low, a stalled request whose body holds at least this much memory is aborted without waiting for the idle
+/// timeout.
 pub const BODY_STALLED_BYTES_MAX: u64 = 64 * KIB as u64;
 /// The memory charged for a record in addition to its text during ingest.
 pub const RECORD_OVERHEAD_BYTES: usize = 192;
@@ -122,9 +123,11 @@ pub const BACKLOG_MAX: Duration = Duration::from_secs(3);
 pub const BACKLOG_PAUSE: Duration = Duration::from_millis(50);
 /// A body up to this size is processed inline, because handing it to a worker thread takes longer than the work.
 pub const SMALL_REQUEST_BYTES: usize = 4 * KIB;
-/// While a shard has a Raft entry in flight, less data than this waits, so that many small requests share the next entry.
+/// While a shard has a Raft entry in flight, its next entry is not proposed until this many bytes are queued, so that many small requests
+/// share one entry.
 pub const ENTRY_BYTES_MIN: usize = 16 * KIB;
-/// The maximum number of unacknowledged entries per shard in an ingester. Further data waits and is coalesced.
+/// The maximum number of unacknowledged Raft entries that one node's ingest path has sent to a shard. Further records wait and are combined
+/// into larger entries.
 pub const ENTRIES_IN_FLIGHT_PER_SHARD_MAX: usize = 4;
 /// How long a request may wait on a node without a quorum before it gets 503.
 pub const UNAVAILABLE_AFTER: Duration = Duration::from_millis(1_900);
@@ -136,7 +139,7 @@ pub const TICK: Duration = Duration::from_millis(100);
 /// The number of Raft ticks that one timer message advances a replica by. Two halves the messages on an idle node, at the cost of coarser
 /// timing.
 pub const TICKS_AT_ONCE: u32 = 2;
-/// The number of timer messages between two status updates of an idle replica.
+/// The interval at which an idle replica publishes its status, in periods of the replica's timer (`TICKS_AT_ONCE` Raft ticks each).
 pub const PUBLISH_TICKS: u64 = 5;
 /// The number of ticks between a leader's heartbeats.
 pub const HEARTBEAT_TICKS: usize = 4;
@@ -163,7 +166,7 @@ pub const READ_TICKS_MAX: u32 = 18;
 pub const FETCHES_WAITING_MAX: usize = 16;
 /// The number of Raft ticks after which an unanswered read of old entries from the WAL may be retried.
 pub const FETCH_TICKS_MAX: u32 = 50;
-/// The maximum size of a Raft message's context: the id of a read round, or the leadership transfer marker.
+/// The maximum size of a Raft message's `context` field, which holds the id of a ReadIndex request or marks a leadership transfer.
 pub const MESSAGE_CONTEXT_BYTES_MAX: usize = 32;
 /// The number of ticks after which an unanswered snapshot offer to a follower is repeated.
 pub const SNAPSHOT_OFFER_TICKS_MAX: u32 = 100;
@@ -217,7 +220,7 @@ pub const MOVES_MAX: usize = 16;
 pub const MOVES_PER_NODE_MAX: usize = TRANSFERS_RUNNING_MAX;
 /// The minimum difference in replica count between two nodes that triggers a move. With a smaller one, the replica would be moved back.
 pub const REBALANCE_REPLICAS_APART: usize = 2;
-/// The minimum improvement in byte balance between two nodes that justifies the cost of a move.
+/// The minimum by which a rebalancing move must reduce the difference in stored bytes between two nodes, to be worth its cost.
 pub const REBALANCE_BYTES_APART: u64 = 1024 * MIB as u64;
 /// How long a node may be down before its replicas are moved to other nodes. A reboot takes less.
 pub const REHOME_AFTER: Duration = Duration::from_secs(300);
@@ -241,7 +244,7 @@ pub const LINK_CREDIT_BYTES: usize = MIB;
 /// The maximum bytes of data messages, such as Raft appends, queued for one peer. Further messages are dropped, and Raft recovers from
 /// that.
 pub const LINK_QUEUE_BYTES_MAX: usize = 16 * MIB;
-/// The maximum number of control messages queued for one peer. Further ones are dropped.
+/// The maximum number of Raft messages without entries, such as votes and heartbeats, queued for one peer. Further ones are dropped.
 pub const LINK_CONTROL_QUEUE_MAX: usize = 4_096;
 /// The interval between heartbeats on a connection between two nodes.
 pub const LINK_HEARTBEAT: Duration = Duration::from_millis(250);
@@ -280,10 +283,11 @@ pub const PEER_READ_DEADLINE: Duration = Duration::from_secs(3);
 pub const HANDSHAKES_PER_PEER_MAX: usize = 4;
 /// The interval for checking whether a peer's old process has disconnected, while a new process with the same node id waits to connect.
 pub const ARRIVAL_POLL: Duration = Duration::from_millis(20);
-/// The interval at which a data directory's generation counter is incremented. A restored copy of the directory is detected if it predates
-/// the last increment.
+/// The interval at which a node increments the generation counter stored in its data directory. Peers remember the counter, so they can
+/// detect a directory restored from a copy that predates the last increment.
 pub const GENERATION_INTERVAL: Duration = Duration::from_secs(10);
-/// Like `GENERATION_INTERVAL`, but used if there is new information about a peer's data directory that must be persisted.
+/// Replaces `GENERATION_INTERVAL` after a peer has restarted, so that the node soon persists the new generation counter of that peer's data
+/// directory.
 pub const GENERATION_INTERVAL_URGENT: Duration = Duration::from_millis(500);
 /// The maximum number of peer connections that have not identified themselves yet.
 pub const PEER_ARRIVALS_MAX: usize = 64;
@@ -313,15 +317,15 @@ pub const REDIAL_BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Du
 pub const WAL_FILE_BYTES: u64 = 64 * MIB as u64;
 /// The size limit of a node's WAL. Above it, entries are no longer retained for absent replicas.
 pub const WAL_BYTES_MAX: u64 = 1024 * MIB as u64;
-/// The space preallocated so that Raft can keep writing while a full disk refuses ingest. It fits the largest group commit, because a node
-/// that restarts on a full disk rewrites its last group into it.
+/// The WAL space preallocated so that Raft can keep writing while a full disk refuses ingest. It fits the largest group commit, because a
+/// node that restarts on a full disk rewrites its last group commit into this space.
 pub const WAL_RESERVE_BYTES: u64 = 10 * MIB as u64;
 /// The delay before retrying a write that failed on a full disk.
 pub const DISK_FULL_RETRY: Duration = Duration::from_millis(500);
 /// The maximum size of one group commit. The rest waits for the next.
 pub const WAL_GROUP_BYTES_MAX: usize = 8 * MIB;
-/// The maximum live bytes in the oldest WAL file that are rewritten so that it can be recycled. 1/64 of a file keeps write amplification
-/// below 1.02. Shards with more live bytes are sealed instead.
+/// The maximum bytes of still-needed entries in the oldest WAL file that are copied forward so that the file can be recycled. 1/64 of a
+/// file keeps write amplification below 1.02. Shards that need more of the file write their records to segments instead.
 pub const WAL_PIN_BYTES_MAX: u64 = MIB as u64;
 /// The maximum size of a Raft log change that may use the WAL's reserved space on a full disk, enough for votes, empty entries, trims and
 /// configuration changes.
@@ -330,27 +334,28 @@ pub const WAL_RESERVE_OP_BYTES_MAX: u64 = 4 * KIB as u64;
 pub const WAL_SPARE_FILES_MAX: usize = 2;
 /// The limit on the uncompressed size of a node's unsealed records, over all shards. Above it, the shard with the most is sealed.
 pub const HEAD_BYTES_MAX: usize = 128 * MIB;
-/// The limit on the raw bytes that a node is sealing: several heads per sealing thread, and half of `HEAD_BYTES_MAX`. At this limit, memory
-/// pressure starts no further seals. If all heads together exceed `HEAD_BYTES_MAX` plus this, writes are throttled, and once they exceed it
-/// by the same amount again, writes are refused.
+/// The limit on the uncompressed bytes that a node is sealing (writing from memory to segments) at once: several shards' worth per sealing
+/// thread, and half of `HEAD_BYTES_MAX`. At this limit, memory pressure starts no further seals. If all in-memory records exceed
+/// `HEAD_BYTES_MAX` plus this, writes are throttled, and once they exceed it by the same amount again, writes are refused.
 pub const SEALING_BYTES_MAX: usize = 64 * MIB;
-/// The raw ingest rate of a node, over all its replicas, at the point where writes would be refused for lack of memory. The allowed rate is
-/// higher the further the node is from that point. Any host can seal this fast, so heads settle at the size where ingest equals sealing.
+/// The lowest rate to which backpressure throttles a node's writes, in uncompressed bytes over all its replicas. It applies just before
+/// writes are refused for lack of memory, and the rate is higher with more free memory. Any host can write segments this fast, so memory
+/// use settles where ingest equals the rate of writing segments.
 pub const THROTTLED_BYTES_PER_SECOND: u64 = 4 * MIB as u64;
 /// The maximum time that backpressure delays a write. A write that would wait longer is refused and sent again.
 pub const THROTTLE_DELAY_MAX: Duration = Duration::from_secs(1);
 /// The delay before resending an entry that a leader refused because of backpressure.
 pub const BUSY_RETRY: Duration = Duration::from_millis(200);
-/// The delay before retrying a seal that failed on a full disk.
+/// The delay before retrying to write a shard's in-memory records to a segment after the disk was full.
 pub const SEAL_RETRY: Duration = Duration::from_secs(5);
 /// The age at which a shard's in-memory records are written to a segment even if there are few, measured by the shard's replicated clock.
 pub const HEAD_AGE_MAX: Duration = Duration::from_secs(2 * 3600);
-/// The target raw size of a sealed block.
+/// The target uncompressed size of a block of records in a segment file.
 pub const BLOCK_RAW_BYTES: usize = 4 * MIB;
 /// The maximum uncompressed size of a frame, a separately compressed piece of a block.
 pub const BLOCK_FRAME_RAW_BYTES_MAX: usize = MIB;
-/// The size of the first read of a sealed block. The block's table of contents, streams and other small parts come first, and most queries
-/// need little else.
+/// The size of the first disk read of a segment block. The block's table of contents, streams and other small parts come first, and most
+/// queries need little else.
 pub const BLOCK_FRONT_BYTES: usize = 16 * KIB;
 /// The maximum number of rows per block, which bounds blocks of empty lines.
 pub const BLOCK_ROWS_MAX: usize = 131_072;
@@ -389,19 +394,20 @@ pub const SEGMENTS_PER_SHARD: usize = 125;
 pub const COMPACTION_WINDOW: Duration = Duration::from_secs(24 * 3600);
 /// The minimum number of segments that a shard's retained data spans, by time and by size. This sets the precision of retention.
 pub const RETAINED_SEGMENTS_MIN: u32 = 8;
-/// The number of timer messages between a leader's checks for compaction of an idle shard.
+/// The interval at which a leader checks whether an idle shard needs compaction, in periods of the replica's timer (`TICKS_AT_ONCE` Raft
+/// ticks each).
 pub const COMPACTION_TICKS: u64 = 5;
 /// The delay after a compaction failed with a disk error.
 pub const COMPACTION_RETRY: Duration = Duration::from_secs(300);
-/// The idle time after which a head is sealed even if it is neither old nor full. Queries read sealed blocks faster, and a restart replays
-/// less.
+/// The time without writes after which a shard's in-memory records are written to a segment, even if they are below the size and age
+/// limits. Queries read segments faster, and a restart replays less.
 pub const HEAD_IDLE: Duration = Duration::from_secs(20);
-/// The minimum raw size of a head that is sealed for being idle. Each seal also writes the idempotency keys, which is too costly for a
-/// trickle of records.
+/// The minimum uncompressed size at which an idle shard's in-memory records are written to a segment. Doing so also writes the shard's
+/// idempotency keys, which is too costly for a trickle of records.
 pub const HEAD_IDLE_BYTES_MIN: u64 = 256 * KIB as u64;
 /// The number of idempotency keys per immutable chunk. Snapshots share chunks instead of copying them.
 pub const KEYS_PER_CHUNK: usize = 4_096;
-/// The number of batches per chunk of a head. Readers share chunks instead of copying them.
+/// The number of record batches per chunk of a shard's in-memory records. Readers share chunks instead of copying them.
 pub const BATCHES_PER_CHUNK: usize = 256;
 /// The number of small in-memory batches of a shard that are joined into one. Otherwise each single-record request would cost a thousand
 /// bytes and one step of every query.
@@ -453,14 +459,15 @@ pub const RETENTION_AGE_BOUNDS: (Duration, Duration) =
 pub const RETENTION_BYTES_MIN: u64 = MIB as u64;
 /// The maximum number of retention rules. Each is matched against every stream that a query reads.
 pub const RETENTION_RULES_MAX: usize = 64;
-/// The number of timer messages between a leader's checks for expired data.
+/// The interval at which a leader checks for expired data, in periods of the replica's timer (`TICKS_AT_ONCE` Raft ticks each).
 pub const RETENTION_TICKS: u64 = 5;
 /// The delay before retrying to delete an expired file that another node was still fetching.
 pub const LEASED_RETRY: Duration = Duration::from_secs(30);
 /// The disk usage percentages at which a node warns and at which it refuses ingest. They leave space for a few minutes of sealing,
 /// snapshots and WAL growth.
 pub const DISK_PERCENT: (u64, u64) = (85, 95);
-/// The free bytes above which the two thresholds of `DISK_PERCENT` do not apply. A WAL of the usual size fits several times.
+/// The free disk space, in bytes, above which a node does not warn and does not refuse ingest, respectively, even if usage exceeds
+/// `DISK_PERCENT`. A WAL of the usual size fits several times.
 pub const DISK_FREE: (u64, u64) = (32 << 30, 4 << 30);
 /// The interval between checks of disk usage.
 pub const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -507,7 +514,8 @@ pub const TRANSFER_MANIFEST_DEADLINE: Duration = Duration::from_secs(60);
 pub const TRANSFER_RETRY: Duration = Duration::from_secs(1);
 /// The number of failures per source without completing a file after which a transfer fails. Fetched data stays on disk.
 pub const TRANSFER_ROUNDS_MAX: u32 = 5;
-/// The maximum bytes of segments fetched from leaders that await verification on one node. A larger segment is not fetched.
+/// The memory limit for segments that a node's followers have downloaded from their leaders, instead of encoding them, and not yet
+/// verified. A larger segment is not downloaded.
 pub const FETCHED_BYTES_MAX: usize = 32 * MIB;
 /// How long a follower waits for its leader's segment before it encodes its own. A large compaction takes seconds.
 pub const FETCHED_WITHIN: Duration = Duration::from_secs(10);
@@ -561,9 +569,11 @@ pub const BACKUP_PART_BYTES: usize = 8 * MIB;
 pub const BACKUP_PARTS_IN_FLIGHT: usize = 2;
 /// How long a leader tries to seal a shard and write its snapshot before it responds that it is busy.
 pub const BACKUP_SEAL_WAIT: Duration = Duration::from_secs(45);
-/// The interval between seal proposals while a backup waits.
+/// The interval at which a leader repeats its request to write a shard's in-memory records to a segment, while a backup waits for that
+/// segment.
 pub const BACKUP_SEAL_POLL: Duration = Duration::from_millis(500);
-/// The maximum number of concurrent seal requests for backups on one node. Further ones are refused and retried.
+/// The maximum number of concurrent requests on one node to write a shard's in-memory records to a segment for a backup. Further ones are
+/// refused and retried.
 pub const BACKUP_SEALS_MAX: usize = 16;
 /// The timeout for a backup's seal request to a leader.
 pub const BACKUP_SEAL_DEADLINE: Duration = Duration::from_secs(120);
@@ -582,7 +592,7 @@ pub const BACKUP_REUSE_AGE: Duration = Duration::from_secs(3 * 86_400);
 pub const BACKUP_SAFETY: Duration = Duration::from_secs(7 * 86_400);
 /// The maximum size of a backup manifest, enough for a million segments.
 pub const BACKUP_MANIFEST_BYTES_MAX: usize = 256 * MIB;
-/// The raw size at which a restore request is closed.
+/// The uncompressed size at which a restore stops adding records to a request and starts the next one.
 pub const RESTORE_REQUEST_RAW_BYTES: usize = 2 * MIB;
 /// The number of shards that a restore reads concurrently. Each keeps one decompressed segment in memory, of up to twice the larger of
 /// `COMPACTED_BYTES`.

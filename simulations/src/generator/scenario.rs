@@ -9,7 +9,8 @@
 use super::SimRng;
 use crate::case::{Fault, MembershipSettings, OperatorAction, SimulationKnobs, TimedFault, TimedOperatorAction};
 
-/// Range of the duration of client writes and faults. It is long enough to declare a node dead and rebuild its replicas elsewhere.
+/// Range of the length of the phase in which clients write and faults are injected. It is long enough to declare a node dead and rebuild
+/// its replicas elsewhere.
 const BUSY_MS: (u64, u64) = (18_000, 36_000);
 /// Earliest time of an operator action.
 const FROM_MS: u64 = 3_000;

@@ -4,8 +4,8 @@
 use super::SimRng;
 use crate::case::{OperatorAction, SenderKnobs, TimedOperatorAction};
 
-/// Returns the settings of the syslog, GELF, Fluent and journald clients, and the operator action that limits one's log streams, if the
-/// seed has them.
+/// Returns the settings of the syslog, GELF, Fluent and journald clients, and the operator action that limits the number of log streams of
+/// one client's tenant. Either is `None` if this seed's run does not use it.
 pub(super) fn generate(seed: u64) -> (Option<SenderKnobs>, Option<TimedOperatorAction>) {
     let mut rng = SimRng::new(seed, "senders");
     if rng.one_in(2) {

@@ -9,8 +9,8 @@ use crate::case::{Fault, SimulationKnobs, TimedFault};
 const KIB: u64 = 1 << 10;
 /// In one of this many seeds, the WAL runs out of disk space.
 const ONE_IN: u64 = 5;
-/// Range of the WAL file size. Even the smallest size leaves enough reserved space for two of the largest operations that are allowed on a
-/// full disk.
+/// Range of the WAL file size. Even at the smallest size, the space that the WAL reserves for a full disk fits two of the largest writes
+/// that may use it.
 const WAL_FILE_BYTES: (u64, u64) = (4 * millpond::limits::WAL_RESERVE_OP_BYTES_MAX, 48 * KIB);
 /// Earliest fault time. Most clusters have formed and are storing records by then.
 const FROM_MS: u64 = 2_500;

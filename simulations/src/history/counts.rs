@@ -42,8 +42,9 @@ pub(super) fn check(
     check_monotonic(history, findings);
 }
 
-/// Computes, for each writing client, when its records may and must be stored. Falls back to the send and acknowledgement times if a
-/// shard's order is contradictory or an acknowledged record is lost. Both cases are reported elsewhere.
+/// Computes, for each writing client, the logical times from which its records may be stored and by which they must be. Uses the send and
+/// acknowledgement times instead if a shard's record order is not linearizable or an acknowledged record is lost. Other checks report both
+/// cases.
 fn presences(
     history: &ClientHistory,
     windows: &BTreeMap<ShardId, Vec<LinearizationWindow>>,

@@ -1,4 +1,5 @@
-//! Compares the final content of each shard's replicas, and picks the reference content for the other checks.
+//! Compares the records that each shard's replicas hold at the end of a run, and picks one replica's records as the reference against which
+//! client calls are checked.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -179,7 +179,7 @@ fn a_replica_with_a_gap_is_not_used_as_the_reference() {
     assert_eq!(sentences.len(), 2, "{sentences:?}");
 }
 
-// Tests that records are stored as often as their acknowledgements require.
+// Tests that an acknowledged record is stored exactly once, a rejected one never, and one with an unknown outcome at most once.
 
 #[test]
 fn a_lost_acknowledged_record_is_reported() {

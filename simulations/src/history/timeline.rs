@@ -14,11 +14,11 @@ use super::{HistoryPosition, StoredRecord};
 /// The evidence that a record was appended after a given point in the history.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum LowerBoundReason {
-    /// The record was only sent at that point in the history.
+    /// The client first sent the record at this logical time, so it cannot have been appended earlier.
     Sent { producer: u64 },
-    /// A read that started at that point in the history ended at offset `end`, before the record.
+    /// A read that started at this logical time reported the shard's end offset as `end`, so the record was not stored yet.
     MissingFromRead { node: NodeId, end: usize },
-    /// A search that started at that point in the history did not find the record.
+    /// A query for this one record started at this logical time and did not find it.
     MissingFromSearch,
 }
 
@@ -29,7 +29,7 @@ pub(super) enum UpperBoundReason {
     Stored { producer: u64, sent: HistoryPosition },
     /// A read reported an end offset after the record.
     Read { node: NodeId, began: HistoryPosition },
-    /// A search found the record.
+    /// A query for this one record found it.
     Found { began: HistoryPosition },
     /// A local read returned the record.
     Local { node: NodeId },

@@ -1,4 +1,5 @@
-//! Collects violation messages, with a limit per rule, because one early bug can cause violations for the rest of a run.
+//! Collects the messages for violated consistency rules. It keeps a limited number per rule, because one early bug can cause violations for
+//! the rest of a run.
 
 use std::collections::BTreeMap;
 use std::fmt;

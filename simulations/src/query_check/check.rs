@@ -11,7 +11,7 @@ use crate::reference::{
     matches_selector, step_bounds,
 };
 
-/// The records that may be stored at the time of a response.
+/// The records that a query may return, because clients had sent them by the time of its response.
 pub struct CandidateRecords<'a> {
     /// The records in the query's time range, each with a flag that is true if it was acknowledged before the query started.
     pub records: Vec<(&'a ReferenceRecord, bool)>,
@@ -19,12 +19,12 @@ pub struct CandidateRecords<'a> {
     pub offsets_known: bool,
 }
 
-/// Information from a response that passed the check.
+/// What a query response returned and omitted, and how it was checked. Only produced for a correct response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CheckedResponse {
     /// The ids of the records that the query returned.
     pub found: Vec<u64>,
-    /// Matching records that would have been returned had they been stored.
+    /// The ids of matching records that are missing from the response, other than those that the query's limit may have cut off.
     pub missed: Vec<u64>,
     /// Whether the limit cut off records.
     pub truncated: bool,
@@ -140,7 +140,7 @@ impl LogResultChecker<'_> {
         Ok(checked)
     }
 
-    /// Checks that the returned records include all that must be stored, and only those that may be.
+    /// Checks that a log query returned every matching record that was acknowledged before it started, and only records that were sent.
     fn check_bounds(
         &self,
         selected: &[MatchingRecord],
@@ -261,7 +261,8 @@ fn check_metric_result(
     }
 }
 
-/// Checks that every value of a metric result lies between the reference results for the records that must be stored and those that may be.
+/// Checks that every value of a metric result lies between two results of the reference evaluator: one over the acknowledged records, and
+/// one over all sent records.
 fn check_metric_bounds(
     least: &ReferenceResult,
     most: Result<&ReferenceResult, &EvaluationError>,
@@ -275,7 +276,7 @@ fn check_metric_bounds(
             return Err(format!("{position:?} is {found}, expected at least {least}"));
         }
     }
-    // There is no upper bound if a possibly stored record makes the query fail.
+    // Skip the upper bound check if the reference evaluator fails on all sent records, because of one that may not be stored.
     let Ok(most) = most else { return Ok(CheckedResponse::default()) };
     let most = points(most);
     for (position, found) in &shown {
@@ -336,7 +337,7 @@ fn streams<'a>(records: impl Iterator<Item = &'a ReferenceRecord>) -> BTreeSet<&
     records.map(|record| &record.labels).collect()
 }
 
-/// Returns the bytes of lines and metadata per client.
+/// Returns the expected result of a volume request: the bytes of matching lines and metadata per value of the `client` label.
 fn volume<'a>(records: impl Iterator<Item = &'a ReferenceRecord>, logs: &LogExpr) -> ReferenceResult {
     let mut bytes: BTreeMap<LabelMap, f64> = BTreeMap::new();
     for record in records.filter(|record| matches_selector(record, logs)) {

@@ -1,5 +1,5 @@
 //! Runs the real query engine over the generated records, and converts its results to the reference evaluator's types. The shards have
-//! heads, sealed segments and late records, and are queried the same way as by a node.
+//! in-memory records, segments and out-of-order records, and are queried the same way as by a node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use super::{LabelMap, QueryTime, ReferenceLogRow, ReferenceRecord, ReferenceResu
 
 const TENANT: &str = "t";
 
-/// The shards that queries run on.
+/// The shards of generated records that the real query engine runs on.
 pub(super) struct EngineShards(Vec<ShardView>);
 
 impl EngineShards {
@@ -171,7 +171,7 @@ pub(crate) fn row(record: ResultRecord) -> ReferenceLogRow {
         labels.insert(name, value);
     }
     labels.extend(record.parsed.into_iter().filter(|(_, value)| !value.is_empty()));
-    // The wording of error details is specific to the engine.
+    // Drop the error details before comparing with the reference evaluator, because their wording is specific to the engine.
     labels.remove("__error_details__");
     (record.timestamp, (record.shard.0, record.offset), labels, record.line)
 }

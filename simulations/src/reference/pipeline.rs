@@ -176,7 +176,7 @@ impl<'a> PipelineEntry<'a> {
             return self.fail("JSONParserErr");
         };
         let texts = json.texts();
-        // Undocumented: a line without `_entry` is not a packed line, so no labels are extracted.
+        // Undocumented: `unpack` extracts no labels from a line without an `_entry` field.
         if texts.iter().all(|(name, _)| name != "_entry") {
             return;
         }
@@ -238,7 +238,8 @@ impl<'a> PipelineEntry<'a> {
             LabelFilter::Duration { name, op, value } => self.compare(name, *op, *value, duration),
             LabelFilter::Bytes { name, op, value } => self.compare(name, *op, *value, bytes),
             LabelFilter::Ip { name, negative, range } => {
-                // Undocumented: the address may appear anywhere in the value, and an absent label fails both `=` and `!=`.
+                // Undocumented: an `ip()` filter matches an address anywhere in the label value, and an absent label fails both `=`
+                // and `!=`.
                 self.has_error()
                     || self.get(name).is_some_and(|text| {
                         addresses(text).into_iter().any(|address| is_within(range, address)) != *negative

@@ -51,7 +51,7 @@ pub(super) async fn send(dialect: WireProtocol, node: &SimNode, body: Bytes) -> 
         let headers = [("content-type", media), ("x-millpond-labels", &LABELS.join(","))];
         let mut answer = call(node, Method::POST, path, &headers, body).await?;
         if answer.status.is_success() && memchr::memmem::find(&answer.body, b"timestamp").is_some() {
-            // These protocols report a rejected record inside a successful response.
+            // Some ingest protocols report a record with a rejected timestamp inside a successful response. Treat that as status 400.
             answer.status = StatusCode::BAD_REQUEST;
         }
         // A failed gRPC call has an empty body.

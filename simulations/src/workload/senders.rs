@@ -128,7 +128,7 @@ impl StreamSender {
         }
     }
 
-    /// Returns how many times to send the same content as a new batch.
+    /// Returns how many identical batches to send. They are not retries, so each must be stored.
     fn repeats(&mut self) -> u64 {
         if self.rng.one_in(3) { self.rng.between(2, 3) } else { 1 }
     }
@@ -136,10 +136,11 @@ impl StreamSender {
     fn messages(&mut self, unusable_times: bool) -> Vec<SenderLogMessage> {
         let now = self.workload.now();
         let now = now - now % MILLISECOND;
-        // Half of the batches have only valid timestamps, because only those can be mistaken for a retry based on their content.
+        // Give half of the batches only valid timestamps. Only such a batch can be wrongly deduplicated as a retry of an earlier one with
+        // the same content.
         let usable = SentTimestamp::Usable(now);
         let odd = *self.rng.pick(&[usable, usable, SentTimestamp::FarAhead(now + AHEAD), SentTimestamp::Unreadable]);
-        // A syslog message with an unparsable timestamp has no valid header, so the whole message would become the line.
+        // Never send an unparsable timestamp over syslog: the header would be invalid, so the whole message would be stored as the line.
         let is_sent = unusable_times && (self.kind, odd) != (SenderKind::Syslog, SentTimestamp::Unreadable);
         let odd = if is_sent { odd } else { usable };
         let mut messages = Vec::new();
@@ -158,15 +159,16 @@ impl StreamSender {
         (self.batches, self.attempts) = (self.batches + 1, 0);
         // Senders that expect no acknowledgement may write the same batch several times on one connection.
         let copies = if self.kind.retries() { 1 } else { self.repeats() };
-        // A node that cannot reach a majority cannot verify its clock, and keeps a far-future timestamp. A retry on another node may
-        // replace that timestamp, and then is not deduplicated.
+        // Allow a batch with a far-future timestamp to be stored twice. A node that cannot reach a majority cannot verify its clock and
+        // keeps the timestamp. A retry on another node may replace it, and then is not deduplicated.
         let versions =
             if messages.iter().any(|message| matches!(message.time, SentTimestamp::FarAhead(_))) { 2 } else { 1 };
         (0..copies * versions).for_each(|_| self.workload.ledger().sent(messages));
         let body = wire::encode(self.kind.framing(), messages, self.kind.retries().then_some(self.batches));
         let acknowledged =
             if self.kind.retries() { self.send_with_retries(&body).await } else { self.attempt(&body, copies).await };
-        // An upload is only deduplicated by its body if every entry has a valid timestamp.
+        // Allow each retry of this journald upload to be stored again, because uploads are only deduplicated if every entry has a valid
+        // timestamp.
         if self.kind == SenderKind::Journald
             && messages.iter().any(|message| !matches!(message.time, SentTimestamp::Usable(_)))
         {

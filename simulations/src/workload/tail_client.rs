@@ -181,7 +181,8 @@ impl ClientWorkload {
         None
     }
 
-    /// Records in the history which records match each filtered tail.
+    /// Tells the history of client calls which of the sent records match each tail's LogQL filter, so that the tail's output can be
+    /// checked.
     pub fn resolve_tail_filters(&self) {
         let (book, followed) = (self.sent_records(), self.filtered_tails());
         for FilteredTail { call, logs } in followed.iter() {

@@ -33,7 +33,7 @@ impl AccessGrant {
     /// Selectors are compared matcher by matcher, so a narrower selector that is written differently is not recognized.
     fn contains(&self, other: &Self) -> bool {
         let tenants = self.tenants.is_empty() || !other.tenants.is_empty() && other.tenants.is_subset(&self.tenants);
-        // A selector does not restrict writes.
+        // A grant that can only write needs no matching stream selector, because selectors do not restrict writes.
         let write_only = other.roles.iter().all(|role| *role == Role::Write);
         tenants && (write_only || self.matchers.iter().all(|matcher| other.matchers.contains(matcher)))
     }
@@ -77,7 +77,8 @@ impl Principal {
             AccessOperation::SetLimits { tenant, before, after } => {
                 self.authorize(AccessOperation::Use(Role::Admin))?;
                 self.check_tenant_access(tenant)?;
-                // Limits apply to streams outside a selector too, and a limit on the audit log hides or delays its records.
+                // Require a cluster-wide admin in two cases. A tenant's limits also affect streams outside the caller's stream selector,
+                // and a limit on the audit tenant hides or delays audit records.
                 if self.has_stream_selector() || tenant == AUDIT_TENANT {
                     return self.authorize(AccessOperation::ClusterWide(Role::Admin));
                 }

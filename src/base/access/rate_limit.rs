@@ -38,7 +38,8 @@ pub struct TenantRateLimiter {
     at: Duration,
     admitted_bytes: u64,
     others: BTreeMap<NodeId, PeerUsage>,
-    /// The bytes that this node admitted since `window_at`, and in the previous window.
+    /// The bytes that this node admitted for the tenant in the current and the previous `ALLOWANCE_WINDOW`. The current one started at
+    /// `window_at`.
     windows: [u64; 2],
     window_at: Duration,
 }
@@ -58,7 +59,7 @@ impl TenantRateLimiter {
     fn refill(&mut self, now: Duration, rate: RateLimit) {
         let passed = i128::try_from(now.saturating_sub(self.at).as_nanos()).unwrap_or(i128::MAX / SECOND);
         let gained = passed.saturating_mul(i128::from(rate.bytes)) / SECOND;
-        // Keep the old timestamp until a whole byte has accrued, so fractions are not lost.
+        // Only advance the time of the last refill once the bucket gains a whole byte, so that fractions of a byte are not lost.
         if gained > 0 {
             self.left = self.left.saturating_add(gained).min(i128::from(rate.burst));
             self.at = now;

@@ -16,7 +16,7 @@ const TOKEN_DIGITS_MIN: usize = 8;
 fn find(text: &str) -> Option<Range<usize>> {
     let bytes = text.as_bytes();
     let run = |from: usize, fits: fn(&u8) -> bool| bytes[from..].iter().take_while(|byte| fits(byte)).count();
-    // The end of the last run that started like a JWT but was not one. Skipping it keeps the search linear.
+    // The position after the last text that started like a JWT but was not one. Not looking for a JWT before it keeps the search linear.
     let mut no_jwt_before = 0;
     for at in 0..bytes.len() {
         if bytes[at..].starts_with(TOKEN_PREFIX.as_bytes()) {

@@ -28,7 +28,8 @@ pub struct ReferenceRecordBatch {
 
 /// Generates batches in arrival order. Timestamps mostly increase, but some records arrive late.
 pub(crate) fn batches(rng: &mut SimRng) -> Vec<ReferenceRecordBatch> {
-    // Blocks with few lines are searched line by line, so generate enough similar lines to exercise the search over a whole block.
+    // The query engine searches a block of many similar lines as a whole instead of line by line. Generate such lines in half of the seeds
+    // to test that.
     let similar = rng.one_in(2);
     let (shards, seals) = if similar { (1, 30) } else { (rng.between(1, 3), 5) };
     let count = if similar { rng.between(150, 350) } else { rng.between(30, 90) };
@@ -162,7 +163,8 @@ fn json(rng: &mut SimRng, similar: bool) -> String {
     if rng.one_in(2 * few) {
         line.push_str(r#""method":"twice","9lives":"cat","none":null,"#);
     }
-    // Keep invalid escapes rare, so that some blocks contain none and are flagged as having only valid escapes.
+    // Keep invalid JSON escapes rare, so that some segment blocks contain none, which tests the query engine's handling of blocks flagged
+    // that way.
     let quote = match rng.below(300) {
         0 => r"an \x41",
         1 => r"caf\u00e9 /",

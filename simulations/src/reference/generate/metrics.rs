@@ -106,7 +106,7 @@ fn unwrapped(rng: &mut SimRng, kind: LineKind) -> RangeExpr {
         ("size", UnwrapConversion::Bytes),
     ]);
     let mut logs = stages::parsed(rng, kind);
-    // Without `keep`, high-cardinality labels would put each record in its own series.
+    // Often add a `keep` stage, because otherwise high-cardinality labels put each record in its own series.
     if rng.one_in(2) {
         let name = |name: &str| millpond::query::ast::LabelSelection::Name(name.to_owned());
         logs.stages.push(PipelineStage::Keep([label, "app", "method"].map(name).to_vec()));

@@ -225,7 +225,7 @@ fn line_filter(rng: &mut SimRng) -> LineFilter {
     let mut alternatives: Vec<FilterOperand> =
         (0..count).map(|_| FilterOperand::Text((*rng.pick(texts)).to_owned())).collect();
     if matches!(op, FilterOp::Matches | FilterOp::NotMatches) {
-        // The number of regular expressions per query is limited.
+        // Use at most two alternatives, because the query engine limits the number of regular expressions per query.
         alternatives.truncate(2);
     }
     LineFilter { op, alternatives }

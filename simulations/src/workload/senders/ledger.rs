@@ -54,12 +54,12 @@ impl SenderLedger {
         message
     }
 
-    /// Records a send, which allows each message to be stored once more.
+    /// Records that the messages were sent, which raises the maximum number of stored copies of each by one.
     pub(super) fn sent(&mut self, messages: &[SenderLogMessage]) {
         messages.iter().for_each(|message| self.entry(message).sent += 1);
     }
 
-    /// Records an acknowledgement, which requires each message to be stored once more.
+    /// Records that the messages were acknowledged, which raises the minimum number of stored copies of each by one.
     pub(super) fn acknowledged(&mut self, messages: &[SenderLogMessage]) {
         messages.iter().for_each(|message| self.entry(message).acknowledged += 1);
     }
@@ -95,7 +95,8 @@ impl SenderLedger {
         Ok(EXTERNAL_ID_BIT | message.number << NUMBER_SHIFT | u64::from(shard.0) << SHARD_SHIFT | offset.0)
     }
 
-    /// Checks the ledger against the ids of all stored records. Returns the first lost and the first duplicated message.
+    /// Checks how often each message is stored, given the ids of all stored records. Returns violations for the first lost and the first
+    /// duplicated message.
     pub(in crate::workload) fn check(&self, held: impl Iterator<Item = u64>) -> Vec<String> {
         let mut copies: BTreeMap<u64, u64> = BTreeMap::new();
         for id in held.filter(|id| id & EXTERNAL_ID_BIT != 0) {
