@@ -216,7 +216,7 @@ pub struct NodeConfigFile {
     pub open_metrics: Option<bool>,
     /// Allows unsecured listeners to be reachable from other hosts.
     pub insecure: Option<bool>,
-    /// Allows operators to inject actor panics.
+    /// Allows operators to make the node's internal tasks (actors) panic, for fault testing.
     pub fault_injection: Option<bool>,
     pub log_format: Option<LogFormat>,
     #[serde(default)]
@@ -313,7 +313,7 @@ pub struct NodeSettings {
     pub open_metrics: bool,
     /// Whether unsecured listeners may be reachable from other hosts.
     pub insecure: bool,
-    /// Whether operators may inject actor panics.
+    /// Whether operators may make the node's internal tasks (actors) panic, for fault testing.
     pub fault_injection: bool,
     pub log_format: LogFormat,
     pub limits: NodeLimits,
@@ -333,8 +333,8 @@ pub struct NodeLimits {
     pub wal_bytes_max: ByteSize,
     /// The total uncompressed size of the node's heads (records not yet written to segments), above which the largest head is written out.
     pub head_bytes_max: ByteSize,
-    /// The limit for uncompressed in-memory records that are being written to segments, counted up to `head_bytes_max`. Above the sum of
-    /// both limits, the node applies backpressure to writes.
+    /// The size limit for uncompressed records that are still in memory while they are being written to segments, capped at
+    /// `head_bytes_max`. The node applies backpressure to writes when its in-memory records exceed the sum of both limits.
     pub sealing_bytes_max: ByteSize,
     /// The age, by the shard leader's clock, at which a shard's in-memory records are written to a segment even if there are few.
     pub head_age_max: ConfigDuration,

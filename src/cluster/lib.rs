@@ -81,7 +81,7 @@ pub struct ClusterState {
     /// The replica moves in progress, at most one per Raft group.
     moves: BTreeMap<ShardId, ReplicaMove>,
     highest_move: MoveId,
-    /// Voting or joining replicas whose data directory is lost.
+    /// The replicas whose node has lost its data directory, and that are still voters or are being added by a move.
     lost: BTreeSet<ReplicaId>,
     /// The cluster version. Not serialized while it is the first version, whose nodes cannot decode this field.
     #[serde(default = "first_cluster_version", skip_serializing_if = "is_first_cluster_version")]
@@ -179,7 +179,8 @@ impl ClusterState {
         &self.moves
     }
 
-    /// Returns the voting or joining replicas whose data directory is lost. They must never be started again.
+    /// Returns the replicas whose node has lost its data directory, and that are still voters or are being added by a move. They must never
+    /// be started again.
     pub fn lost(&self) -> &BTreeSet<ReplicaId> {
         &self.lost
     }

@@ -54,7 +54,8 @@ impl RaftGroupView<'_> {
     fn replace(&self, add: Option<ReplicaId>, remove: Option<ReplicaId>) -> MembershipStep {
         let Self { leader, members, .. } = *self;
         let hands_over = remove == Some(leader) && members.voters.len() > 1;
-        // A sole voter first promotes the joining replica, and is removed once that replica leads.
+        // If the leader is the only voter and is being removed, only promote the new replica now. The removal follows once that replica
+        // leads.
         let remove = remove.filter(|gone| hands_over || *gone != leader);
         if add.or(remove).is_none() || !self.has_quorum_after(add, remove.as_slice()) {
             return MembershipStep::Idle;

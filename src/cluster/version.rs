@@ -71,7 +71,7 @@ mod tests {
         let mut cluster = placed_cluster(3, 3);
         assert_eq!(cluster.version(), ClusterVersion::FIRST);
         assert_eq!(cluster.encode()[..2], [0x92, 3]);
-        // The first release expects an array of twelve fields.
+        // The first release decodes the cluster state as a MessagePack array of twelve fields, whose marker is 0x9c.
         assert_eq!(cluster.encode()[2], 0x9c);
         let raise = ClusterCommand::RaiseLevel { level: ClusterVersion::PARTIAL_BATCHES };
         assert_eq!(raise.encode()[..2], [0x92, 4]);

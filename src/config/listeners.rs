@@ -127,7 +127,7 @@ impl ListenerConfig {
     }
 }
 
-/// Validates the listeners, and rejects any that would bypass the node's security without opting in.
+/// Validates the additional listeners. Rejects any that is less secure than the node's main HTTP port, unless it is marked `insecure`.
 pub(super) fn check(file: &str, listeners: &[ListenerConfig], node: HttpPortSecurity) -> Result<(), ConfigError> {
     check_range(file, "listeners", listeners.len() as u64, 0, limits::LISTENERS_MAX as u64)?;
     let flawed = listeners.iter().find_map(|listener| Some((listener, listener.validation_error(node)?)));

@@ -80,7 +80,7 @@ impl HostHeader {
     }
 }
 
-/// The value of an `WebOrigin` header: scheme, host and port.
+/// The value of an HTTP `Origin` header: scheme, host and port.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct WebOrigin {
@@ -99,7 +99,7 @@ fn default_port(scheme: &str) -> Option<u16> {
 }
 
 impl WebOrigin {
-    /// Parses an `WebOrigin` header. Returns `None` for the opaque origin `null`.
+    /// Parses an HTTP `Origin` header. Returns `None` for the opaque origin `null`.
     pub fn parse(text: &str) -> Option<Self> {
         let (scheme, authority) = text.split_once("://")?;
         let fine = |b: u8| b.is_ascii_alphanumeric() || b"+-.".contains(&b);

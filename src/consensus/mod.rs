@@ -182,8 +182,8 @@ pub struct CommittedEntry {
     pub index: RaftIndex,
     pub term: Term,
     pub kind: RaftEntryKind,
-    /// The proposed bytes or the encoded [`Members`]. Empty for a new leader's first entry and for the entry that leaves a joint
-    /// configuration.
+    /// The proposed bytes, or the encoded [`GroupMembership`] of a membership change. Empty for a new leader's first entry and for the
+    /// entry that leaves a joint configuration.
     pub payload: Bytes,
     /// The id that the caller gave the proposal, if this replica proposed the entry in the entry's term.
     pub ticket: Option<u64>,

@@ -163,7 +163,7 @@ impl RaftLogStorage {
         self.pending.get_mut().in_progress.remove(&from.0);
     }
 
-    /// Makes entries that were read from disk available to raft-rs until the next call.
+    /// Makes Raft log entries that were read from disk available to raft-rs, replacing those set earlier.
     pub(super) fn set_fetched(&mut self, entries: Vec<RaftEntry>) {
         self.fetched = entries.into_iter().map(entry_to_raft).collect();
     }
@@ -220,7 +220,7 @@ impl raft::Storage for RaftLogStorage {
             self.last()
         );
         let bytes_max = max_size.into().unwrap_or(u64::MAX);
-        // Leave space for the one unstable entry that raft-rs may add to an append.
+        // Leave space in the append message for the one not yet persisted entry that raft-rs may add to it.
         let count_max = if context.can_async() { limits::APPEND_ENTRIES_MAX - 1 } else { usize::MAX };
         if low <= self.trimmed.index.0 {
             return Err(StorageError::Compacted.into());

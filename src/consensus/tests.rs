@@ -466,7 +466,7 @@ fn a_snapshot_is_not_installed_if_the_log_has_caught_up_since_the_offer() {
     let later = RaftPosition { index: RaftIndex(9), term: Term(4) };
     let after = HardState { term: Term(4), vote: None, commit: RaftIndex(9) };
     assert_eq!(world.replica(3).install_hard_state(later), Some(after));
-    // The next leader still has the whole log.
+    // Isolate the leader. Its successor has not trimmed its log, so replica 3 catches up without the snapshot.
     world.isolate(1);
     world.tick(4 * limits::ELECTION_TICKS);
     assert_eq!(world.replica(3).committed(), RaftIndex(4));

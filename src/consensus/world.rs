@@ -26,7 +26,7 @@ pub(super) struct TestReplica {
     pub(super) writes: VecDeque<Effect>,
     /// Whether the disk is stalled, so writes and fetches do not complete.
     pub(super) stuck: bool,
-    /// Whether the state machine is stalled, so emitted entries are not reported as applied.
+    /// Whether the state machine is stalled, so committed entries are not reported as applied.
     pub(super) busy: bool,
     pub(super) fetches: VecDeque<Effect>,
     /// The last index and the membership of the newest snapshot.
@@ -321,7 +321,8 @@ impl TestGroup {
         before.any(|members| majority(&members.voters) && majority(&members.outgoing))
     }
 
-    /// Checks that the indexes are ordered, each term has one leader, and the replica's membership matches its emitted entries.
+    /// Checks a replica's invariants: `trimmed <= evicted <= applied <= committed <= last`, one leader per term, and a membership that
+    /// matches the entries it has applied.
     fn check(&mut self, at: ReplicaId) {
         let test_replica = &self.replicas[&at];
         let status = test_replica.replica.as_ref().unwrap().status();

@@ -105,7 +105,7 @@ impl TextDecoder {
                 return Bytes::new();
             }
             None => {
-                // The caller may choose to read a binary file as text.
+                // If the input looks binary, decode it as single-byte text anyway. Rejecting binary files is up to the caller.
                 let encoding = sniff(&chunk[..chunk.len().min(SNIFFED_BYTES)]).unwrap_or(TextEncoding::Bytes);
                 self.encoding = Some(encoding);
                 let bom =

@@ -22,7 +22,7 @@ const TENANTS: [&str; 3] = ["a", "b", AUDIT_TENANT];
 /// A tenant that no generated credential is explicitly granted.
 const UNNAMED: &str = "c";
 const LABELS: [&str; 2] = ["team", "app"];
-/// The label names of each stream. All values are `x`.
+/// The label names of each test stream used to probe read access. Every label has the value `x`.
 const STREAMS: [&[&str]; 4] = [&[], &["team"], &["app"], &LABELS];
 const TIMES: [i64; 4] = [0, 10, 20, i64::MAX - 1];
 
@@ -106,7 +106,7 @@ fn principal_of(token: &Token) -> Principal {
     Principal { name: token.name.as_str().into(), grant: token.grant.clone(), expires: token.expires }
 }
 
-/// Checks the effect of one command against the principal's original access.
+/// Checks that a command, which changed the cluster state from `before` to `after`, did nothing beyond the principal's own permissions.
 fn check(principal: &Principal, before: &ClusterState, after: &ClusterState) -> Result<(), TestCaseError> {
     let held = capabilities(principal);
     let holds = |token: &Token| capabilities(&principal_of(token)).iter().all(|power| held.contains(power));

@@ -101,7 +101,7 @@ fn a_leaving_replica_is_not_a_leader_candidate_unless_it_is_the_only_replica() {
     assert_eq!(single.shards_without_leaving(), *single.shards());
 }
 
-/// Calls the accessors that derive data from the state.
+/// Calls the accessors that compute data from the cluster state, to check that they do not panic.
 pub(super) fn read_derived_state(cluster: &ClusterState) {
     for (node, member) in cluster.members() {
         let _ = cluster.assignments(*node, member.store);

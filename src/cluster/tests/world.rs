@@ -12,8 +12,8 @@ const GRACE_MS: u64 = 3_000;
 const STEP_MS: u64 = 1_000;
 const SHARD_BYTES: u64 = 1 << 30;
 const BYTES_MAX: u64 = 1 << 40;
-/// The number of planning rounds within which no more moves must be proposed. Each round finishes all running moves, and there are at most
-/// this many replicas.
+/// The move planner must stop proposing replica moves within this many rounds. Each round finishes all running moves, and the test cluster
+/// has at most this many replicas.
 const ROUNDS_MAX: usize = 200;
 
 #[derive(Clone, Debug)]

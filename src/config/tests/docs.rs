@@ -45,7 +45,7 @@ struct DocumentedSetting {
 }
 
 impl ConfigFileKind {
-    /// Returns the section of `docs/CONFIG.md` about this file.
+    /// Returns the section of `docs/CONFIG.md` that describes this kind of configuration file (node or cluster).
     fn section(self) -> &'static str {
         let title = match self {
             Self::Node => "The node file\n",
@@ -113,7 +113,8 @@ impl ConfigFileKind {
         table.get(key).map_or_else(|| "none".to_owned(), |value| format!("`{value}`"))
     }
 
-    /// Returns the range of a key in the documentation's format, if zero is out of range.
+    /// Returns the allowed range of a setting, formatted as in `docs/CONFIG.md`. The range is read from the error for setting it to zero,
+    /// so this returns `None` if zero is allowed.
     fn bounds_of(self, path: &str, kind: &str) -> Option<String> {
         let (nothing, written): (Value, fn(u64) -> String) = match kind {
             "size" => (0.into(), |bytes| format!("`\"{}\"`", ByteSize(bytes))),

@@ -63,7 +63,8 @@ impl RaftReplica {
     /// Switches to the configuration in a committed entry.
     pub(super) fn enter_configuration(&mut self, entry: &CommittedEntry, effects: &mut Vec<Effect>) {
         if entry.payload.is_empty() {
-            // raft-rs returns an error if the configuration is not joint, but no correct leader proposes that.
+            // An empty entry leaves the joint configuration. Ignore the error that raft-rs returns if there is none to leave, because no
+            // correct leader proposes that.
             let _ = self.raw.apply_conf_change(&eraftpb::ConfChangeV2::default());
         } else {
             let target =

@@ -76,7 +76,7 @@ pub struct RaftReplica {
     reported_role: (RaftRole, Term, Option<ReplicaId>),
     pending: VecDeque<PendingReady>,
     durable_term: Term,
-    /// The hard state of the last write. `unwritten` is a newer one that waits for the next write.
+    /// The Raft hard state last handed to the WAL. `unwritten` is a newer one that waits for the next WAL write.
     written: HardState,
     unwritten: Option<HardState>,
     proposals: BTreeMap<RaftIndex, PendingProposal>,
@@ -533,7 +533,8 @@ impl RaftReplica {
         true
     }
 
-    /// Emits committed entries. A membership change starts a new `Apply`, so the caller knows the membership at any index it snapshots.
+    /// Passes committed entries to the caller as `Apply` effects. A membership change starts a new effect, so the caller knows the
+    /// membership at any index it snapshots.
     fn apply(&mut self, committed: Vec<eraftpb::Entry>, effects: &mut Vec<Effect>) {
         let Some(last) = committed.last() else { return };
         self.emitted = RaftIndex(last.index);

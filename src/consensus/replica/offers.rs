@@ -62,7 +62,8 @@ impl RaftReplica {
         self.step_raft(if needed {
             RaftMessage { kind: RaftMessageKind::Heartbeat, ..substitute }
         } else if position.index <= self.committed() {
-            // raft-rs responds to an append below the commit index with the commit index.
+            // The offered snapshot is already committed here. Pass raft-rs an append below the commit index instead, so that it replies to
+            // the leader with this replica's commit index.
             RaftMessage { kind: RaftMessageKind::Append, ..substitute }
         } else {
             let RaftPosition { index, term: log_term } = position;
@@ -75,7 +76,8 @@ impl RaftReplica {
         Ok(())
     }
 
-    /// Returns whether the log contains a committed position, so that no snapshot is needed to reach it.
+    /// Returns whether this replica has already committed `position` or has that entry in its Raft log, so that it needs no snapshot to
+    /// reach it.
     fn has_position(&self, position: RaftPosition) -> bool {
         position.index <= self.committed() || self.raw.raft.raft_log.match_term(position.index.0, position.term.0)
     }

@@ -94,7 +94,7 @@ pub(super) fn raft_config(id: ReplicaId, applied: RaftIndex, knobs: RaftTuning) 
         // Followers learn of a commit with the next append or heartbeat. An empty append per commit would double the messages of a quiet
         // group.
         skip_bcast_commit: true,
-        // raft-rs would merge appends without regard to their size.
+        // Disabled, because raft-rs would merge append messages without regard to their size.
         batch_append: false,
         priority: 0,
         max_uncommitted_size: knobs.uncommitted_bytes_max,
@@ -134,7 +134,8 @@ pub(super) fn check_recovered(
         hard_state.term = written.term.0;
         hard_state.vote = written.vote.map_or(0, |vote| vote.0);
     } else {
-        // A torn write persisted entries but not the hard state. No response was sent in that term.
+        // A torn write persisted entries of a newer term but not the hard state. Adopting that term without a vote is safe, because the
+        // replica sent no response in it.
         hard_state.term = at.term.0;
     }
     // The commit index is only a hint. It may lag behind the snapshot, or point past the end of a torn log.

@@ -36,7 +36,8 @@ impl RaftReplica {
             return self.step_raft(message);
         }
         if is_ahead {
-            // Repeat the request. The other replica may have ignored the first one while it still trusted the leader.
+            // This replica wins the tie-break, so request pre-votes again. The other replica may have ignored the first request while it
+            // still trusted the leader.
             self.campaign();
             return Ok(());
         }

@@ -152,7 +152,7 @@ impl<'de> DeserializeSeed<'de> for JsonTextSeed<'_> {
 }
 
 impl JsonTextSeed<'_> {
-    /// Converts a raw value, which must be a slice of the body.
+    /// Converts an unparsed JSON value to text, or to `None` if it is null. `value` must be a slice of the request body.
     pub(crate) fn of<E: Error>(self, value: &RawValue) -> Result<Option<JsonText>, E> {
         let written = value.get();
         let text = match written.as_bytes()[0] {

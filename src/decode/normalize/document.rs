@@ -89,7 +89,8 @@ impl DocumentLayout {
                         layout.time = ParsedTime::Invalid;
                     }
                 }
-                // A member named like a message is used whatever its type. An empty one is used only if there is no other.
+                // A JSON member with a top-ranked message name becomes the log line whatever its type; other candidates must be strings. An
+                // empty one is used only if there is no other.
                 MemberRole::Text(rank)
                     if (rank == 0 || value.is_string) && (value.text.is_empty(), rank) < text_rank =>
                 {
@@ -157,8 +158,9 @@ impl RawRecord {
         Self::of_layout(document, layout, None)
     }
 
-    /// Converts a document sent to `/api/v1/records`. That API guarantees to keep explicit timestamps, store nested objects as JSON fields,
-    /// and reject records with too many fields. Flattened members are therefore only added as extra fields, and only if they fit.
+    /// Converts a JSON document sent to `/api/v1/records` into a record. That API keeps the sender's timestamps, stores each nested object
+    /// as one JSON-valued field, and rejects records with too many fields. The members of nested objects are therefore also added as dotted
+    /// fields only if they fit the limits.
     pub(crate) fn of_explicit(
         document: JsonObjectMembers,
         layout: DocumentLayout,

@@ -78,7 +78,8 @@ impl PodMetadata {
         let any = |names: &[&str]| names.iter().find_map(|name| record.get(name)).cloned();
         if pod.namespace.is_none() && pod.container.is_none() {
             let of_path = PATH.iter().find_map(|name| Self::of_path(record.get(name)?));
-            // Applications use these generic names too, so all three must be present.
+            // Applications also log fields named `namespace`, `pod` and `container`, so treat them as pod metadata only if all three are
+            // present.
             let plain = || {
                 let (namespace, name) = (any(&["namespace"])?, any(&["pod"])?);
                 let container = Some(any(&["container", "container_name"])?);
@@ -113,7 +114,8 @@ impl PodMetadata {
             let Some(value) = value.filter(|_| !record.has_label(name)) else { continue };
             match record.fields.iter_mut().find(|(has, _)| has.as_bytes() == name.as_bytes()) {
                 Some((_, same)) if *same == value => continue,
-                // Rename the application's field as queries would if the pod were a label, as it is in a Loki push.
+                // The application logged a different value under this name. Rename its field with `_extracted`, as LogQL does when a field
+                // collides with a label.
                 Some((own, _)) => *own = format!("{name}_extracted").into(),
                 None => {}
             }

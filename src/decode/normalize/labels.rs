@@ -42,7 +42,7 @@ const SERVICE_FIELDS: [&str; 7] =
     [SERVICE_NAME, "service.name", "service", "app", "application", "app_name", "container_name"];
 const CONTAINER_RANK: usize = 6;
 
-/// Label candidates found in a single pass over a record's fields.
+/// Which label sources (service name, host, pod metadata) a record's fields contain, found in a single pass.
 #[derive(Default)]
 struct LabelCandidates {
     /// The index in `SERVICE_FIELDS` of the most preferred service name field that the record has.
@@ -159,7 +159,8 @@ impl RecordNormalizer {
         if let Some(pod) = pod {
             pod.add_to(record);
         }
-        // Added labels must not cause the record to be rejected. `millpond send` enforces the limit later, once it knows its own labels.
+        // Turn labels beyond the limit into fields, so that labels added here do not get the record rejected. For files, `millpond send`
+        // enforces the limit later, once it knows its own labels.
         if record.labels.len() > labels_max && !self.source.is_file {
             record.fields.extend(record.labels.drain(labels_max..));
         }

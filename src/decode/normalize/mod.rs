@@ -181,7 +181,8 @@ impl RecordNormalizer {
     /// Determines the timestamp, labels and service of a record. Afterwards its time is absent, invalid or [`ParsedTime::At`].
     pub fn normalize(&self, record: &mut RawRecord) {
         self.decide_time(record);
-        // Find the level first, because `finish` sees only the stored fields and cannot tell which labels used to be fields.
+        // Read the log level from the fields now, because some are about to become labels or be dropped, and `finish` sees only the fields
+        // that are stored.
         let may_lose_fields = !record.embedded_fields.is_empty() || !self.promoted.is_empty() || self.source.is_file;
         let is_open = record.level.is_none() && may_lose_fields;
         let stated = is_open.then(|| level::level_in_fields(record.members(), record.text.as_bytes())).flatten();

@@ -113,7 +113,8 @@ fn take_excess(fields: &mut Vec<NameValueField>) -> Vec<NameValueField> {
     fields.extract_if(.., |_| stays.next() == Some(false)).collect()
 }
 
-/// Adds the excess fields back, truncating each to an equal share of the remaining bytes. Returns the names of the truncated ones.
+/// Adds the fields that exceeded the limits (`excess`) back to `fields`, truncating each to an equal share of the remaining bytes. Returns
+/// the names of the truncated ones.
 fn add_truncated(fields: &mut Vec<NameValueField>, mut excess: Vec<NameValueField>) -> Vec<SharedText> {
     let mut left = BYTES_MAX - fields.iter().map(size).sum::<usize>();
     let mut slots = FIELDS_MAX - fields.len();
@@ -128,7 +129,7 @@ fn add_truncated(fields: &mut Vec<NameValueField>, mut excess: Vec<NameValueFiel
     if !excess.is_empty() {
         added.push((OTHER_FIELDS, object(excess.iter())));
     }
-    // Handle smaller values first, so that larger ones get their unused share.
+    // Each field gets an equal share of the remaining bytes. Handle smaller values first, so that larger ones get what those leave unused.
     added.sort_by_key(|(_, value)| value.len());
     let mut truncated = Vec::new();
     for (sharing, (name, mut value)) in (1..=added.len()).rev().zip(added) {

@@ -38,7 +38,7 @@ pub(super) fn any_time_of_value(value: &str, time_context: &TimestampDefaults) -
         let (seconds, nanos) = instant.strip_suffix('}')?.split_once(",\"nanoOfSecond\":")?;
         to_nanos(seconds.parse().ok()?, nanos.parse().ok()?)
     };
-    // Java writes 1.7E9.
+    // Java writes Unix timestamps in scientific notation, such as `1.7E9`.
     let scientific = || time_context.parse_unambiguous(&value.parse::<f64>().ok()?.to_string());
     match time_context.parse(value) {
         ParsedTime::Invalid => wrapped().or_else(scientific).map_or(ParsedTime::Invalid, ParsedTime::At),

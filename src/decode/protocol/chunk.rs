@@ -148,7 +148,8 @@ impl FluentChunk {
     pub fn next_piece(&mut self) -> Result<Option<(Bytes, usize)>, ProtocolError> {
         let mut piece = [&[PAIR][..], &self.tag, &[BIN_32, 0, 0, 0, 0]].concat();
         let (start, mut entries) = (piece.len(), 0);
-        // An entry large enough to be truncated exceeds the piece size, so it always ends its piece.
+        // Collect Fluent entries up to the batch limits. An entry large enough to be truncated exceeds the byte limit, so it is always the
+        // last in its batch.
         while piece.len() < STREAM_BATCH_BYTES && entries < STREAM_BATCH_MESSAGES && !self.fill()?.is_empty() {
             self.copy_entry(&mut piece)?;
             entries += 1;

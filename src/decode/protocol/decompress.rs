@@ -353,7 +353,7 @@ mod tests {
 
     #[test]
     fn plain_body_declared_as_snappy_is_unchanged() {
-        // `{` declares 123 bytes, and each `|` a literal of 32.
+        // Plain text that is also a valid snappy block: `{` declares a length of 123 bytes, and each `|` starts a 32-byte literal.
         let valid_block = format!("{{|{0}|{0}|{0}h{1}", "a".repeat(32), "a".repeat(27));
         assert!(snap::raw::Decoder::new().decompress_vec(valid_block.as_bytes()).is_ok());
         let declares_too_much = format!("\u{feff}{}", "text\n".repeat(1 << 20));

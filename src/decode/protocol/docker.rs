@@ -13,7 +13,7 @@ use super::collector::RecordCollector;
 use super::{MessageFraming, ProtocolError, forward, journal};
 use crate::normalize::RawRecord;
 
-/// The names of the fields that mark a partial line.
+/// The names of the fields with which a Docker log driver marks a record as one part of a split line.
 #[derive(Debug)]
 pub(super) struct PartialFieldNames {
     id: &'static str,
@@ -48,7 +48,7 @@ impl PartialFieldNames {
     }
 }
 
-/// Forwards the records of one body, joining split lines.
+/// Joins the lines that Docker split into parts within one request body, and passes all records on to a `RecordCollector`.
 #[derive(Debug)]
 pub(super) struct PartialLineJoiner {
     marks: &'static PartialFieldNames,
@@ -63,7 +63,7 @@ impl PartialLineJoiner {
 
     pub(super) fn take(&mut self, record: RawRecord, collector: &mut RecordCollector<'_>) -> Result<(), ProtocolError> {
         let Some((id, is_last)) = self.marks.part(&record) else { return collector.add(Ok(record)).map(drop) };
-        // A line that is too long for one record becomes several, which keep their marker fields.
+        // If the joined line would exceed the line size limit, store it as several records, which keep Docker's partial-line fields.
         if self.open.get(&id).is_some_and(|(_, text)| text.len() + record.text.len() > LINE_BYTES_MAX) {
             self.end(&id, false, collector)?;
         }
@@ -98,16 +98,17 @@ impl PartialLineJoiner {
 #[derive(Debug, Default)]
 pub struct OpenLines {
     ids: BTreeSet<SharedText>,
-    /// The number of other messages since the last part.
+    /// The number of unrelated messages received since the last part of a split Docker line.
     others: usize,
 }
 
 impl OpenLines {
-    /// Updates the state from the next complete message.
+    /// Inspects the next complete message on the connection, to track which split Docker lines are still unfinished.
     pub fn observe(&mut self, framing: MessageFraming, message: &[u8]) {
-        /// Every part but the last is longer than this.
+        /// Every message that carries a non-final part of a split Docker line is longer than this.
         const PART_BYTES_MIN: usize = 16 << 10;
-        /// Give up after this many other messages, because a container that exits mid-line never sends the last part.
+        /// Stop waiting for the rest of a split line after this many unrelated messages, because a container that exits mid-line never
+        /// sends it.
         const OTHERS_MAX: usize = 100;
         static IDS: LazyLock<[Finder<'static>; 2]> = LazyLock::new(|| [FLUENT.id, JOURNAL.id].map(Finder::new));
         if self.ids.is_empty() && message.len() < PART_BYTES_MIN {

@@ -16,7 +16,8 @@ pub(super) fn read(bytes: &Bytes) -> Result<JsonObjectMembers, RejectionReason> 
     JsonObjectMembers::read(bytes).ok_or(RejectionReason::Malformed)
 }
 
-/// Removes and returns the timestamp of a protocol's envelope. An unusable one is left in place.
+/// Removes the member `name` from the JSON object that wraps an event, and returns it as a timestamp in nanoseconds. If it is not a usable
+/// timestamp, it is left in place.
 pub(super) fn take_time(envelope: &mut JsonObjectMembers, name: &str, time_context: &TimestampDefaults) -> Option<i64> {
     let at = envelope.position(name)?;
     let time = time_of_value(envelope.0[at].1.text.as_str(), time_context);
@@ -89,7 +90,8 @@ pub(super) fn each_document(
         }
         (next, taken) = (rest.strip_prefix(between), taken + 1);
     }
-    // An item is not an object or needs sanitizing. Reparse from the start with serde, so that errors have the right line and column.
+    // The fast parser failed on an item that is not an object or is invalid JSON. Reparse from the start with serde, so that errors have
+    // the right line and column.
     let body = quote_non_finite(json).map_or_else(|| body.clone(), Into::into);
     let json = body.as_str().trim_start_matches('\u{feff}');
     let mut known = 0..taken;

@@ -98,7 +98,8 @@ impl BulkItem {
             BulkAction::Delete => return Err(RejectionReason::AppendOnly),
         };
         let mut raw_record = RawRecord::of_document(document, None, collector.time_context());
-        // For backward compatibility, this route makes the host a label even if it is a pod name.
+        // For backward compatibility, the Elasticsearch endpoints make `host.name` a label even if it looks like a pod name, unlike other
+        // protocols.
         let host = raw_record.get("host.name").cloned();
         raw_record.label("host", host);
         raw_record.label("index", Some(self.index.clone()));

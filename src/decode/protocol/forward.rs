@@ -46,7 +46,8 @@ impl ForwardMode {
     pub(super) fn of(bytes: &[u8]) -> Option<Self> {
         Some(match token_header(bytes, 0)? {
             (MsgpackToken::List(_), header) => Self::Listed { header },
-            // Packed entries never start with a digit, but a timestamp string does.
+            // A string after the tag is either concatenated entries (PackedForward mode) or a single entry's timestamp. Only a timestamp
+            // starts with a digit.
             (MsgpackToken::Bytes(data), _) if data.is_empty() || !bytes.get(data.start)?.is_ascii_digit() => {
                 Self::Packed { header: data.start }
             }

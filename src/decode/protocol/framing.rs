@@ -117,7 +117,7 @@ impl MessageFramer {
                 // A multi-line JSON object ends at an unindented closing brace.
                 _ => line == b"}",
             };
-            // A new message may start after a truncated one.
+            // A next line that starts with `{` also ends this GELF message, which must have been truncated.
             if bytes[end] == 0 || has_ended || *bytes.get(end + 1)? == b'{' {
                 return Some(end + 1);
             }

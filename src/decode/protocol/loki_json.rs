@@ -217,7 +217,7 @@ fn labels_of_text(text: &str) -> Result<Labels, (RejectionReason, Option<usize>)
     validate::labels(&pairs).map_err(|reason| (reason, None))
 }
 
-/// The records of the current stream.
+/// The records decoded so far from the current stream of a Loki push.
 struct PendingRecords {
     stream: usize,
     read: usize,

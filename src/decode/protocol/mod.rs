@@ -59,8 +59,9 @@ pub const SHARDS_HEADER: &str = "x-millpond-shards";
 /// The request header that makes the Loki push endpoint repair records, as other protocols do. See [`DecodeOptions::lenient`].
 pub const LENIENT_HEADER: &str = "x-millpond-lenient";
 
-/// Increment this whenever a body decodes to different records than in the previous release. A shard deduplicates parts by key and part
-/// number only, so it would skip a retry across an upgrade even though the parts differ. With the version in the key, the retry is stored.
+/// The version of the decoding rules, which is mixed into a request's idempotency key. Increment it whenever a body decodes to different
+/// records than in the previous release. A request is written in parts, which shards deduplicate by key and part number only, so a retry
+/// after an upgrade would otherwise be skipped even though its parts hold different records.
 pub const DECODING_VERSION: u64 = 2;
 
 /// The protocol and format of a request body.
@@ -70,7 +71,7 @@ pub enum RequestBodyFormat {
     LokiProtobuf,
     /// A Loki push in JSON.
     LokiJson,
-    /// JSON objects in the native format.
+    /// JSON objects in Millpond's own record format (`/api/v1/records`).
     Json,
     /// JSON objects or text lines, detected from the first record.
     Records,
@@ -165,7 +166,8 @@ fn media_type(content_type: Option<&str>) -> Result<&str, ProtocolError> {
 pub struct TimestampBounds {
     /// The timestamp for records that have none, in nanoseconds since the Unix epoch.
     pub now: i64,
-    /// The latest time that any correct node clock could show. Record timestamps may be slightly ahead of it.
+    /// The latest time that any correct node clock could show now, in Unix nanoseconds. Record timestamps are accepted up to a small margin
+    /// beyond it.
     pub latest: i64,
     /// The oldest timestamp within retention. `None` if retention is unlimited.
     pub oldest: Option<i64>,
@@ -180,7 +182,7 @@ pub struct DecodedRequest {
     pub refusals: RecordRejections,
     /// The number of accepted records.
     pub accepted: usize,
-    /// The size of the accepted lines and their original metadata.
+    /// The total bytes of the accepted log lines and of the metadata fields that they were sent with.
     pub bytes_accepted: usize,
     /// Whether every accepted record had its own timestamp. Only then can an identical body be treated as a retry.
     pub every_record_timed: bool,

@@ -58,7 +58,7 @@ pub(super) fn token_header(bytes: &[u8], at: usize) -> Option<(MsgpackToken, usi
             MsgpackToken::Integer(((bits << (64 - 8 * width)).cast_signed() >> (64 - 8 * width)).into())
         })
     };
-    // Reads data whose length is a `width`-byte prefix plus `more`.
+    // Reads a string, binary or extension token: a `width`-byte length, then that many bytes plus `more` (for an extension's type byte).
     let data = |width: usize, more: u8, make: fn(Range<usize>) -> MsgpackToken| {
         let end = (first + width + usize::from(more)).checked_add(usize::try_from(number(width)?).ok()?)?;
         Some((make(first + width..end), end))
@@ -103,7 +103,8 @@ pub(super) fn token_header(bytes: &[u8], at: usize) -> Option<(MsgpackToken, usi
     }
 }
 
-/// Skips `open` values. Returns `None` if the input ends first; the call can then be resumed with the updated `at` and `open`.
+/// Skips MessagePack values from offset `at`, counting down `open`, the number still to skip. Returns `None` if the input ends first; the
+/// call can then be resumed with the updated `at` and `open`.
 pub(super) fn skip(bytes: &[u8], at: &mut usize, open: &mut u64) -> Option<()> {
     while *open > 0 {
         let (token, next) = token(bytes, *at)?;

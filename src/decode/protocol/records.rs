@@ -48,7 +48,8 @@ pub(super) fn decode(
             }
         }
     }
-    // Detect objects with `NaN` or `Infinity`. The first release rejected them, so it decoded such a body to different records.
+    // Millpond's first release decoded a body differently if it had a truncated object, `NaN` or `Infinity`. Record that, so that a retry
+    // across an upgrade is not dropped as a duplicate.
     let has_non_finite =
         || ["NaN", "Infinity"].iter().any(|word| memchr::memmem::find(body, word.as_bytes()).is_some());
     if reader.has_recovered() || has_non_finite() {
@@ -93,7 +94,8 @@ fn take(
     Ok(())
 }
 
-/// Returns true if the first release may have derived a different service name. It recognized fewer service fields and no nested members.
+/// Returns true if Millpond's first release may have derived a different `service_name` for this record. It recognized fewer service fields
+/// and no nested members.
 fn may_differ_from_first_release(raw: &RawRecord) -> bool {
     let names_it = |(name, value): &(SharedText, SharedText)| {
         matches!(name.as_bytes(), b"service" | b"app" | b"application" | b"app_name")

@@ -15,7 +15,8 @@ pub(super) struct StreamGrouper {
     pub(super) list: Vec<StreamRecords>,
     /// Maps the labels as sent, with each string terminated by 0xff, to a stream index.
     known: BTreeMap<Box<[u8]>, usize>,
-    /// The serialized labels of the latest record, kept with those of the record before it to skip the lookup if they are equal.
+    /// The serialized labels of the latest record. If they equal those of the previous record (`sent_before`), the stream lookup is
+    /// skipped.
     sent: Vec<u8>,
     sent_before: Vec<u8>,
     /// The stream of the latest record.

@@ -18,8 +18,8 @@ use super::{
 };
 use crate::normalize::{self, ORIGINAL_TIMESTAMP, RecordRepair, SERVICE_NAME, level_of_fields, service_of_labels};
 
-/// `DecodedRequest::decisions_hash` covers the number of each record whose timestamp was rejected. These flag bits distinguish its other
-/// inputs, such as a replaced timestamp.
+/// Flag bits for the values hashed into `DecodedRequest::decisions_hash`. `REPLACED` marks the number of a record whose timestamp was
+/// replaced, and `VERSION` the decoding version. A value without a flag is the number of a record whose timestamp was rejected.
 const REPLACED: u64 = 1 << 62;
 const VERSION: u64 = 1 << 63;
 
@@ -211,7 +211,8 @@ impl<'a> RecordValidator<'a> {
                 None => timestamp,
             },
             SentTimestamp::Arrival { is_unparseable } => {
-                // A timestamp without a zone is invalid only while it is in the future, so this outcome depends on the clock too.
+                // Whether a timestamp without a time zone is valid depends on the current time, so a retry may decode differently. Include
+                // its replacement in the hash that identifies retries.
                 if is_unparseable {
                     self.hash_decision(REPLACED | self.records as u64);
                 }
@@ -248,7 +249,8 @@ impl<'a> RecordValidator<'a> {
                 return None;
             }
         };
-        // The record still counts as having a timestamp, so an identical body is still treated as a retry.
+        // Use the arrival time, but count it as the record's own timestamp, so that resending an identical body is still recognized as a
+        // retry.
         *stamp = SentTimestamp::At(self.bounds.now);
         self.hash_decision(REPLACED | (self.records as u64 + 1));
         self.repaired(repair);
@@ -259,7 +261,8 @@ impl<'a> RecordValidator<'a> {
         *self.decoded.refusals.repairs.entry(repair).or_default() += 1;
     }
 
-    /// Records that an earlier release may decode this body differently.
+    /// Notes that an earlier release may decode this body to different records, so that a retry across an upgrade is not dropped as a
+    /// duplicate.
     pub(super) fn depends_on_version(&mut self) {
         self.hash_decision(VERSION | DECODING_VERSION);
     }

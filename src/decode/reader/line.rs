@@ -12,7 +12,8 @@ const SEARCHED_BYTES: usize = 256;
 /// How many header words may precede a timestamp that has no brackets and no key.
 const WORDS_BEFORE_MAX: usize = 3;
 
-/// Parses a line. If a container runtime wrote it, also returns its stream and whether it completes a line.
+/// Parses a text line into a record. If a container runtime wrote it, also returns its output (stdout or stderr) and whether it is the last
+/// part of a split line.
 pub(super) fn read(text: SharedText, time_context: &TimestampDefaults) -> (RawRecord, Option<LinePart>) {
     let (line, mut record) = (text.as_bytes(), RawRecord::default());
     match time_context.parse_start(line) {
@@ -73,7 +74,7 @@ pub(super) fn search(line: &[u8], time_context: &TimestampDefaults) -> Option<Pa
         .or_else(|| klog(line, time_context))
         .or_else(|| unix_time(line, time_context))
         .or_else(|| memchr::memchr2_iter(b'[', b'=', searched).find_map(marked));
-    // The message of an exception may quote any date.
+    // Ignore a date found in an exception line, because the exception's message may quote any date.
     time.filter(|_| {
         !matches!(TraceLineKind::of(line), TraceLineKind::Header | TraceLineKind::Cause | TraceLineKind::Uncaught)
     })

@@ -161,8 +161,8 @@ impl LogReader {
         reader
     }
 
-    /// Prepares a new reader to continue in the middle of a file or after truncation. If the file is a table, `earlier` must have read its
-    /// header.
+    /// Prepares this new reader to continue a file in the middle or after truncation, by taking over the table columns from `earlier`, a
+    /// previous reader of that file. If the file is a table, `earlier` must have read its header.
     pub fn resume_after(&mut self, mut earlier: Self, is_truncated: bool) {
         while earlier.next_entry().is_some() {}
         self.table = earlier.table.map(|table| table.resumed(is_truncated));
@@ -184,8 +184,8 @@ impl LogReader {
         evidence
     }
 
-    /// Supplies more input. All entries from earlier input must have been taken. The encoding is detected from the first piece, more
-    /// reliably the longer it is.
+    /// Supplies the next piece of input. Call it only after `next_entry` has returned `None`. The text encoding is detected from the first
+    /// piece, more reliably the longer it is.
     pub fn feed(&mut self, piece: Bytes) {
         self.splitter.feed(piece);
     }
@@ -280,7 +280,8 @@ impl LogReader {
         if !is_truncated {
             return self.read_record(line, &bytes, form);
         }
-        // The caller detects truncation by the text's length, but stripping leading zero bytes can bring it under the limit.
+        // This line was truncated, which the caller detects by its text exceeding the line size limit. If stripping leading zero bytes
+        // brings it under the limit, report an error instead.
         let text = encoding::text(&bytes);
         if text.len() <= LINE_BYTES_MAX {
             return self.emit(Err(ReadError { line, column: None, why: ReadErrorKind::TooLong }));

@@ -168,7 +168,7 @@ impl MultilineJoiner {
             (StackTraceState::PythonFrames | StackTraceState::PythonEnd, TraceLineKind::Chained) => {
                 self.confirm(line, StackTraceState::PythonChained, out)
             }
-            // If records start with a timestamp, a line without one must continue the exception message.
+            // After a Python traceback in a log whose records start with a timestamp, a line without one continues the exception message.
             (StackTraceState::PythonEnd, TraceLineKind::Header | TraceLineKind::Indented | TraceLineKind::Other)
                 if self.is_timed() =>
             {
@@ -284,7 +284,8 @@ impl MultilineJoiner {
 
     fn append(&mut self, mut line: TextLine, state: StackTraceState, out: &mut RecordOutputQueue) {
         let Some(first) = &self.first else { return self.begin(line, state, out) };
-        // The splitter skips blank lines, but a container's blank lines have a prefix and do arrive here.
+        // Count the blank lines that were dropped when the input was split, to restore them. A container's blank lines have a prefix, so
+        // they were not dropped.
         let skipped = if line.output.is_some() { 0 } else { line.entry.line.saturating_sub(self.last_line + 1) };
         let breaks = 1 + skipped.min(BLANK_LINES_MAX);
         if self.joined.len().max(first.bytes().len()) + breaks + line.bytes().len() > LINE_BYTES_MAX {

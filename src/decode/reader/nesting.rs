@@ -32,7 +32,7 @@ impl JsonObjectScanner {
         self.depth > 0
     }
 
-    /// Resumes inside an object, just after an array member.
+    /// Sets the scanner's state to that inside a top-level JSON object, just after the `]` of a member whose value is an array.
     pub(super) fn resume_object(&mut self) {
         *self = Self { depth: 1, objects: 1, last: b']', ..Self::default() };
     }

@@ -17,7 +17,8 @@ use crate::normalize::{DocumentLayout, RawRecord, TextPairs};
 /// Container runtimes split lines longer than this.
 const CONTAINER_PART_BYTES: usize = 16 << 10;
 
-/// Parses `bytes` as a single object. If Docker wrote it, also returns its stream and whether it completes a line.
+/// Parses `bytes` as a single JSON object and converts it to a record. If Docker wrote it, also returns its output (stdout or stderr) and
+/// whether it is the last part of a split line.
 ///
 /// # Errors
 /// The column of the first syntax error.
@@ -67,7 +68,8 @@ fn take_labels(document: &mut JsonObjectMembers) -> TextPairs {
     labels
 }
 
-/// Removes the encoding that Docker and `journalctl` apply to a record's text.
+/// Restores the original log line in the member at position `at`: decodes `journalctl`'s byte array, or strips Docker's trailing line
+/// break. For Docker, returns the output stream and whether this part ends the line.
 fn unwrap_text(document: &mut JsonObjectMembers, at: usize) -> Option<LinePart> {
     let is_docker =
         document.0.iter().all(|(name, _)| matches!(name.as_bytes(), b"log" | b"stream" | b"time" | b"attrs"));

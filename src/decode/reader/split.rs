@@ -76,14 +76,14 @@ pub(super) struct RecordSplitter {
     /// The latest input. `at` is the read position in it.
     fed: Bytes,
     at: usize,
-    /// The start of the current record, from earlier input.
+    /// The bytes of the current record that arrived in earlier pieces of input.
     partial: Vec<u8>,
     is_too_long: bool,
     /// The current line number. `start_line` is the line on which `partial` starts.
     line: usize,
     start_line: usize,
     nesting: JsonObjectScanner,
-    /// The unread lines of a truncated object, and the number of the first.
+    /// The remaining text of a truncated JSON object, which is reread line by line, and its first line number.
     broken: (Bytes, usize),
     has_recovered: bool,
     /// Whether the input is a single JSON array.

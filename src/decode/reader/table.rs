@@ -87,7 +87,8 @@ impl TableReader {
         self.take_all(VecDeque::from([line]), time_context, out);
     }
 
-    /// Releases the held lines. Except at the end of the file, a likely header keeps waiting for its first row.
+    /// Emits the lines held back as an unfinished row or an unconfirmed table header. Unless the file has ended, a likely header keeps
+    /// waiting for its first row.
     pub(super) fn flush(&mut self, is_end: bool, time_context: &TimestampDefaults, out: &mut Vec<TableOutput>) {
         while !self.open.is_empty() {
             let mut again = VecDeque::new();
@@ -121,7 +122,8 @@ impl TableReader {
                 }
                 continue;
             }
-            // Each line is scanned once, and a stray quote is detected by the next quote at the latest, so the cost stays linear.
+            // Scan only the new line of a multi-line quoted row, not the whole row again. A stray quote is detected at the next quote at
+            // the latest, so the total cost stays linear.
             let (continued, (bytes, cells)) = (continue_row(&line.1, columns.separator), &mut self.open_size);
             *bytes += line.1.len() + line.0.saturating_sub(self.open.last().map_or(0, |(number, _)| *number));
             *cells += continued.map_or(0, |(ended, _)| ended);
@@ -157,7 +159,8 @@ impl TableReader {
         if is_repeated || number == 1 && line.len() == 5 && line.starts_with("sep=") {
             return None;
         }
-        // Rows of `name,value` above the real header look like a table too.
+        // A later line may replace a header that has no well-known column names, because `name,value` lines above the real header look like
+        // a table too.
         let may_replace = self.lines_left > 0 && !self.columns.as_ref().is_some_and(TableColumns::has_known_names);
         let may_replace = may_replace || self.lines_left > 0 && number == 1;
         let columns = may_replace.then(|| TableColumns::of_header(&text, self.is_expected)).flatten();
@@ -178,7 +181,8 @@ impl TableReader {
         (self.columns, self.is_confirmed) = (None, false);
     }
 
-    /// Ends the open row. `cells` is `None` if a quote was never closed. Lines that must be reread are pushed to the front of `again`.
+    /// Finishes a row that may span several lines because of a quoted cell. `cells` is `None` if the quote was never closed. Lines that
+    /// must be reread are pushed to the front of `again`.
     fn end_row(
         &mut self,
         cells: Option<TableRowCells>,
@@ -208,7 +212,7 @@ impl TableReader {
     }
 }
 
-/// Joins the lines of a row, restoring the blank lines that the splitter skipped.
+/// Joins the lines of a multi-line table row, restoring the blank lines that were dropped when the input was split.
 fn join(lines: &[NumberedLine]) -> SharedText {
     let [(first, text), rest @ ..] = lines else { return SharedText::default() };
     if rest.is_empty() {

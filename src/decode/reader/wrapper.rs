@@ -53,7 +53,8 @@ impl JsonWrapperParser<'_> {
     fn value<T: for<'de> Deserialize<'de>>(&mut self) -> Result<T, WrapperDetectionError> {
         let mut values = serde_json::Deserializer::from_slice(self.0).into_iter();
         let value = values.next().ok_or(WrapperDetectionError::Incomplete)?.map_err(|error| {
-            // A number truncated after its sign or decimal point is reported as invalid, not as incomplete.
+            // serde_json reports a number cut off after its sign or decimal point as invalid, so treat any error at the end of the input as
+            // incomplete input.
             let line = self.0.split(|byte| *byte == b'\n').nth(error.line().saturating_sub(1)).unwrap_or_default();
             let is_at_end = error.column() >= line.len() && self.0.as_ptr_range().end == line.as_ptr_range().end;
             if error.is_eof() || is_at_end {

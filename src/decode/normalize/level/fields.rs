@@ -73,7 +73,7 @@ fn search<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone, line: 
         {
             None
         }
-        // Docker's log drivers use 3 for all of stderr and 6 for all of stdout.
+        // Docker's log drivers report syslog severity 3 for all of stderr and 6 for all of stdout, so prefer a level stated in the line.
         NumericLevelScale::Common | NumericLevelScale::Priority
             if has(&["container_id"]) && matches!(number, 3 | 6) =>
         {
@@ -120,7 +120,8 @@ pub(crate) fn of_fields<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])> +
     search(fields, b"")
 }
 
-/// Returns the level given by a record's fields. The line is examined only if the fields hold a logger's default level.
+/// Returns the log level given by a record's fields. `line` is searched too if the field's value is only a sender's default, such as
+/// Docker's severity for stdout.
 pub(in crate::normalize) fn level_in_fields<'a>(
     fields: impl Iterator<Item = &'a (SharedText, SharedText)> + Clone,
     line: &[u8],

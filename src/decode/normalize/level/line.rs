@@ -16,7 +16,8 @@ const LEADING_BYTES: usize = 64;
 /// In a delimited (CSV-like) line, a level word that is not in upper case counts only if at most this many columns precede it.
 const COLUMNS_BEFORE_MAX: usize = 3;
 
-/// Prefixes of level words and keys. The SIMD searcher supports up to 64 case-sensitive patterns.
+/// Prefixes of log level words (`WARN`) and key names (`level`) to search a line for. The SIMD searcher supports up to 64 case-sensitive
+/// patterns.
 #[rustfmt::skip]
 const PATTERNS: [&str; 56] = [
     "level", "Level", "LEVEL", "lvl", "LVL", "sever", "Sever", "SEVER",
@@ -145,7 +146,8 @@ fn of_key(before: &[u8], key: &[u8], after: &[u8]) -> Option<LevelEvidence> {
     let [b'=' | b':', rest @ ..] = without_colors_at_start(rest).trim_ascii_start() else { return None };
     let (rest, _) = without_quote(without_colors_at_start(rest).trim_ascii_start());
     let value = &rest[..rest.iter().take_while(|byte| byte.is_ascii_alphanumeric()).count()];
-    // A number is not a log level in plain text, and uses another scale in a Windows event.
+    // Accept a numeric level only under a top-level JSON key other than `Level`. In plain text a number is not a log level, and Windows
+    // events (`Level`) use another scale.
     let is_inner = memchr::memchr_iter(b'{', before).count() > memchr::memchr_iter(b'}', before).count() + 1;
     let is_number_known = is_quoted && key != b"Level" && !is_inner;
     let number = || LogSeverity::of_number(std::str::from_utf8(value).ok()?.parse().ok()?).filter(|_| is_number_known);
@@ -167,7 +169,8 @@ fn without_quote(text: &[u8]) -> (&[u8], bool) {
     }
 }
 
-/// Returns true if `before` looks like a complete line header, ending in a time, thread, process or source position.
+/// Returns true if `before`, the text preceding a possible level word, looks like a complete log line prefix that ends in a time, thread,
+/// process or source position.
 fn ends_header(before: &[u8]) -> bool {
     let header = before.trim_ascii_end();
     let last_word = header.rsplit(|byte| *byte == b' ').next().unwrap_or(header);
@@ -184,7 +187,7 @@ fn of_word(before: &[u8], word: &[u8], after: &[u8]) -> Option<LevelEvidence> {
     if before.last().is_some_and(is_attached) || after.first().is_some_and(is_attached) || is_file_name || is_method {
         return None;
     }
-    // PostgreSQL's `LOG:`.
+    // PostgreSQL marks informational lines with `LOG:`.
     let level = if word == b"LOG" { LogSeverity::Info } else { LogSeverity::of_word(word)? };
     let is_enclosed = matches!(
         (before.trim_ascii_end().last(), after.trim_ascii_start().first()),
@@ -206,7 +209,8 @@ fn of_word(before: &[u8], word: &[u8], after: &[u8]) -> Option<LevelEvidence> {
         // In a JSON or logfmt line, a quoted level word may be part of the message, and the real `level` key may still follow.
         return Some(if is_quoted() { LevelEvidence::Likely(level) } else { LevelEvidence::Certain(level) });
     }
-    // Accept lines such as `Error reading the file`. The other level words start too many ordinary sentences.
+    // Accept a common level word as the first word of the message, as in `Error reading the file`. Rarer ones, such as `trace`, start too
+    // many ordinary sentences.
     let is_usual = ["debug", "info", "warn", "warning", "error", "fatal"]
         .iter()
         .any(|usual| word.eq_ignore_ascii_case(usual.as_bytes()));

@@ -177,7 +177,8 @@ impl<'j> OtlpJsonDecoder<'j> {
     }
 
     fn log(&self, record: LogRecord<'_>) -> OtlpJsonResult<OtlpLogRecord> {
-        // OTLP requires the number, but generic protobuf JSON encoders write the enum name.
+        // OTLP requires `severityNumber` to be an integer, but generic protobuf JSON encoders write the enum name, such as
+        // `SEVERITY_NUMBER_INFO`.
         let named = record.severity_number.and_then(|value| unquoted(value).strip_prefix("SEVERITY_NUMBER_"));
         let id = |id: Option<BorrowedJsonString<'_>>| id.map(|BorrowedJsonString(id)| id.to_ascii_lowercase().into());
         Ok(OtlpLogRecord {

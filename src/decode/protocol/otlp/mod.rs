@@ -108,7 +108,7 @@ impl OtlpLogRecord {
         let level = |fields: &[(SharedText, SharedText)]| {
             level_of_fields(fields.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())))
         };
-        // The severity also takes precedence over a level in the attributes.
+        // The OpenTelemetry record's severity determines its log level, even if its attributes or body also state one.
         let (others, severity) = raw_record.fields.split_at(attributes);
         let is_contested = !severity.is_empty() && (!raw_record.embedded_fields.is_empty() || level(others).is_some());
         raw_record.level = is_contested.then(|| level(severity)).flatten();

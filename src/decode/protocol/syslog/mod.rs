@@ -316,7 +316,7 @@ fn raw_record(whole: &SharedText, tomorrow: &TimestampDefaults, collector: &mut 
         message.flag("the text was cut");
     }
     message.raw_record.label("host", message.part(message.host));
-    // The first two fields are the facility and the severity.
+    // Skip the record's first two fields, the syslog facility and severity, when looking for a log level in the others.
     let data = message.raw_record.fields.get(2..).unwrap_or_default();
     let level = message.severity.map(|severity| LogSeverity::of_priority(severity, data, text.as_bytes()));
     RawRecord { level, text: text_in_body(whole.buffer(), text), ..message.raw_record }
