@@ -229,7 +229,7 @@ impl MetadataState {
         match self.formation.decide() {
             FormationDecision::Waiting { missing, refused } => self.wait(self.missing_peers_reason(&missing, &refused)),
             FormationDecision::UnregisteredNode(outside) => {
-                let why = not_member_message(&outside, &self.arguments.context);
+                let why = not_member_message(&outside, &own_url(&self.arguments.context));
                 self.wait(FormationWaitReason { not_member: true, why });
             }
             FormationDecision::Form(belonging) => {
@@ -287,7 +287,7 @@ impl MetadataState {
             // An existing cluster does not respond to a node that is not a member.
             why.push_str(&format!(
                 "; if these nodes have already formed a cluster, run {}",
-                node_command("add", context)
+                node_command("add", &own_url(context))
             ));
         }
         FormationWaitReason { not_member: false, why }
@@ -452,25 +452,29 @@ pub fn url_scheme(context: &NodeContext) -> &'static str {
 }
 
 /// Returns an error message that tells the operator how to add this node to the cluster.
-fn not_member_message(outside: &UnregisteredNode, context: &NodeContext) -> String {
+fn not_member_message(outside: &UnregisteredNode, url: &str) -> String {
     let UnregisteredNode { node, data_dir, cluster, recorded } = outside;
     match recorded {
         None => format!(
             "node {node} (data directory {data_dir}) is not a member of cluster {cluster}: run {}",
-            node_command("add", context)
+            node_command("add", url)
         ),
         Some(recorded) => format!(
             "node {node} has data directory {data_dir}, but cluster {cluster} expects {recorded}: if that directory still exists, \
              start the node with it; if it is lost, run {}. Never restore an older copy of it",
-            node_command("replace", context)
+            node_command("replace", url)
         ),
     }
 }
 
-/// Returns the `millpond node` command that applies `action` to this node.
-fn node_command(action: &str, context: &NodeContext) -> String {
-    let (scheme, address) = (url_scheme(context), http_address(context));
-    format!("`millpond node {action} {scheme}://{address} --to {scheme}://ANY-NODE-OF-THE-CLUSTER`")
+fn own_url(context: &NodeContext) -> String {
+    format!("{}://{}", url_scheme(context), http_address(context))
+}
+
+/// Returns the `millpond node` command that applies `action` to the node at `url`.
+fn node_command(action: &str, url: &str) -> String {
+    let scheme = url.split(':').next().unwrap_or_default();
+    format!("`millpond node {action} {url} --to {scheme}://ANY-NODE-OF-THE-CLUSTER`")
 }
 
 #[cfg(test)]
@@ -482,10 +486,11 @@ mod tests {
     #[test]
     fn the_message_for_a_non_member_includes_the_command_to_join() {
         let new = UnregisteredNode { node: NodeId(4), data_dir: DataDirId(7), cluster: ClusterId(9), recorded: None };
-        let message = not_member_message(&new, "10.0.0.4:3100");
+        let message = not_member_message(&new, "http://10.0.0.4:3100");
         assert!(message.contains("`millpond node add http://10.0.0.4:3100 --to "), "{message}");
-        let wiped = not_member_message(&UnregisteredNode { recorded: Some(DataDirId(6)), ..new }, "10.0.0.4:3100");
-        assert!(wiped.contains("`millpond node replace http://10.0.0.4:3100 --to "), "{wiped}");
+        let wiped =
+            not_member_message(&UnregisteredNode { recorded: Some(DataDirId(6)), ..new }, "https://10.0.0.4:3100");
+        assert!(wiped.contains("`millpond node replace https://10.0.0.4:3100 --to https://"), "{wiped}");
         assert!(wiped.contains(&DataDirId(6).to_string()), "{wiped}");
     }
 }
