@@ -22,7 +22,7 @@ use crate::supervision::{Actor, ActorAddress, ActorError, SelfRef};
 
 /// Text for the audit log that a handler attaches to its HTTP response: what the request did, or why it did nothing.
 #[derive(Clone, Debug)]
-pub struct AuditAction(pub Arc<str>);
+pub struct AuditDetail(pub Arc<str>);
 
 /// The caller and the target of an audited request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -89,7 +89,7 @@ impl AuditHandle {
 
     /// Records an audited request and its response.
     pub fn completed(&self, request: AuditRequest, response: &Response) {
-        let detail = response.extensions().get::<AuditAction>().map_or_else(String::new, |did| redact(&did.0));
+        let detail = response.extensions().get::<AuditDetail>().map_or_else(String::new, |did| redact(&did.0));
         self.record(AuditEvent { request, status: response.status().as_u16(), detail });
     }
 

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use jiff::tz::TimeZone;
-use millpond::time::SourceTimeZone;
+use millpond::time::DefaultTimeZone;
 
 /// Wall-clock time.
 pub trait Clock: Send + Sync + fmt::Debug {
@@ -12,6 +12,6 @@ pub trait Clock: Send + Sync + fmt::Debug {
 }
 
 /// Returns the host's time zone, or UTC if it has none.
-pub fn local_zone() -> SourceTimeZone {
-    TimeZone::try_system().map_or(SourceTimeZone::UTC, SourceTimeZone::from)
+pub fn local_zone() -> DefaultTimeZone {
+    TimeZone::try_system().map_or(DefaultTimeZone::UTC, DefaultTimeZone::from)
 }

@@ -11,7 +11,7 @@ use millpond::link::{RpcFault, RpcFaultCode, RpcMethod};
 use tokio::sync::watch;
 
 use crate::context::NodeContext;
-use crate::links::{InboundHandler, PeerState, RpcResponder};
+use crate::links::{PeerState, PeerTrafficHandler, RpcResponder};
 use crate::messages::ReplicaMessage;
 use crate::metadata::{self, DecodedHello, HandshakeState, MetadataMessage};
 use crate::shards;
@@ -86,7 +86,7 @@ impl PeerHandler {
     }
 }
 
-impl InboundHandler for PeerHandler {
+impl PeerTrafficHandler for PeerHandler {
     fn raft(&self, from: NodeId, batch: Vec<(ShardId, Bytes)>) {
         for (shard, message) in batch {
             if let Some(replica) = self.context.state.shards().replica(shard) {

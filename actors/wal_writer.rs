@@ -16,14 +16,14 @@ use millpond::id::{Incarnation, RaftIndex, ReplicaId, ShardId};
 use millpond::limits;
 use millpond::shard::Command;
 use millpond::storage::error::StorageError;
-use millpond::storage::wal::{RaftLogOp, Wal, WalSpace};
+use millpond::storage::wal::{RaftLogOp, Wal, WalSpaceStatus};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use tokio::time::Instant;
 
 use crate::env::{Env, ExitReason, ThreadPoolKind};
 use crate::messages::ReplicaMessage;
 use crate::metrics::{DurationHistogram, MetricSet, Metrics, OptionalGauge};
-use crate::state::{DiskSpace, NodeState};
+use crate::state::{DiskSpaceLevel, NodeState};
 use crate::supervision::{Actor, ActorError, SelfRef};
 
 /// The approximate overhead of a WAL record, in addition to its payload.
@@ -64,7 +64,7 @@ pub enum WalWriterMessage {
         reply: SelfRef<ReplicaMessage>,
     },
     /// The WAL thread finished a group commit and returns the WAL.
-    FinishedGroupCommit(Box<FinishedGroupCommit>),
+    Committed(Box<FinishedGroupCommit>),
     /// Retries the writes that were deferred because the disk was full.
     Retry,
 }
@@ -86,7 +86,7 @@ struct GroupCommit {
     pinning: Vec<ShardId>,
     wal_bytes: u64,
     over_limit: bool,
-    disk_space: Option<DiskSpace>,
+    disk_space: Option<DiskSpaceLevel>,
 }
 
 enum WalReply {
@@ -165,7 +165,7 @@ impl Actor for WalWriter {
 impl WalWriterState {
     fn advance(&mut self, myself: &SelfRef<WalWriterMessage>, message: WalWriterMessage) {
         match message {
-            WalWriterMessage::FinishedGroupCommit(committed) => self.committed(myself, *committed),
+            WalWriterMessage::Committed(committed) => self.committed(myself, *committed),
             WalWriterMessage::Retry => {
                 self.needs_space_check = true;
                 self.retry_scheduled = false;
@@ -193,7 +193,7 @@ impl WalWriterState {
             let outcome = commit(&mut wal, group);
             let committed = FinishedGroupCommit { wal, outcome, elapsed: started.elapsed() };
             // The mailbox is closed only when the process is exiting, and then nothing waits for the result.
-            let _ = myself.cast(WalWriterMessage::FinishedGroupCommit(Box::new(committed)));
+            let _ = myself.cast(WalWriterMessage::Committed(Box::new(committed)));
         };
         self.env.blocking.run(ThreadPoolKind::Wal, Box::new(work));
     }
@@ -234,7 +234,7 @@ impl WalWriterState {
             WalWriterMessage::Trim { .. }
             | WalWriterMessage::Forget { .. }
             | WalWriterMessage::Read { .. }
-            | WalWriterMessage::FinishedGroupCommit(_)
+            | WalWriterMessage::Committed(_)
             | WalWriterMessage::Retry => false,
         }
     }
@@ -265,7 +265,7 @@ impl WalWriterState {
             tracing::warn!(name: "disk_full", entries = group.deferred.len(), "the disk is full: non-essential WAL writes are deferred until space is free");
             self.deferred.extend(group.deferred);
         }
-        let full = group.disk_space == Some(DiskSpace::ReserveOnly) || !self.deferred.is_empty();
+        let full = group.disk_space == Some(DiskSpaceLevel::ReserveOnly) || !self.deferred.is_empty();
         if full && !std::mem::replace(&mut self.retry_scheduled, true) {
             drop(myself.cast_after(limits::DISK_FULL_RETRY, WalWriterMessage::Retry));
         }
@@ -286,7 +286,7 @@ fn shard_of(message: &WalWriterMessage) -> Option<ShardId> {
         | WalWriterMessage::Open { shard, .. }
         | WalWriterMessage::Forget { shard, .. }
         | WalWriterMessage::Trim { shard, .. } => Some(*shard),
-        WalWriterMessage::Read { .. } | WalWriterMessage::FinishedGroupCommit(_) | WalWriterMessage::Retry => None,
+        WalWriterMessage::Read { .. } | WalWriterMessage::Committed(_) | WalWriterMessage::Retry => None,
     }
 }
 
@@ -354,7 +354,7 @@ fn commit(wal: &mut Wal, messages: Vec<WalWriterMessage>) -> Result<GroupCommit,
                 };
                 group.replies.push((reply, shard, Incarnation(u64::MAX), WalReply::Fetched(number, entries)));
             }
-            WalWriterMessage::FinishedGroupCommit(_) | WalWriterMessage::Retry => {
+            WalWriterMessage::Committed(_) | WalWriterMessage::Retry => {
                 unreachable!("handled before grouping")
             }
         }
@@ -366,8 +366,8 @@ fn commit(wal: &mut Wal, messages: Vec<WalWriterMessage>) -> Result<GroupCommit,
     group.over_limit = maintenance.over_limit;
     group.wal_bytes = wal.bytes();
     group.disk_space = Some(match wal.space() {
-        WalSpace::Ample => DiskSpace::Ample,
-        WalSpace::ReserveOnly => DiskSpace::ReserveOnly,
+        WalSpaceStatus::Ample => DiskSpaceLevel::Ample,
+        WalSpaceStatus::ReserveOnly => DiskSpaceLevel::ReserveOnly,
     });
     Ok(group)
 }

@@ -29,7 +29,7 @@ pub use listeners::{ListenerConfig, ListenerProtocol};
 pub use origin::{Host, HostHeader, WebOrigin};
 pub use retention::{ConfigStreamSelector, RawRetentionSettings, RetentionRuleConfig, RetentionSettings};
 pub use tls::{RawTlsSettings, TlsMode, TlsSettings};
-pub use values::{ByteSize, ClusterCookie, ConfigDuration, ConfigName, HostPort, StoreLocation, StoreUrl};
+pub use values::{BackupStoreLocation, BackupStoreUrl, ByteSize, ClusterCookie, ConfigDuration, ConfigName, HostPort};
 
 /// An invalid configuration. Every message names the file and the problem.
 #[derive(Debug, thiserror::Error)]
@@ -130,7 +130,7 @@ impl ShardRouting {
 /// The format of the server log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum LogFormat {
+pub enum ServerLogFormat {
     /// Pretty on a terminal, JSON otherwise.
     #[default]
     Auto,
@@ -153,7 +153,7 @@ pub struct ClusterConfigFile {
     rebalance: Option<bool>,
     #[serde(default)]
     retention: RawRetentionSettings,
-    nodes: Vec<NodeConfig>,
+    nodes: Vec<ClusterNodeEntry>,
     backup: Option<RawBackupSettings>,
     #[serde(default)]
     issuers: Vec<JwtIssuer>,
@@ -165,7 +165,7 @@ pub struct ClusterConfigFile {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawBackupSettings {
-    url: StoreUrl,
+    url: BackupStoreUrl,
     every: Option<ConfigDuration>,
     keep: Option<u64>,
 }
@@ -173,7 +173,7 @@ struct RawBackupSettings {
 /// A node's entry in the cluster file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct NodeConfig {
+pub struct ClusterNodeEntry {
     /// The node id, which is at least 1 and is never reused.
     pub id: NodeId,
     /// A human-readable name.
@@ -218,7 +218,7 @@ pub struct NodeConfigFile {
     pub insecure: Option<bool>,
     /// Allows operators to make the node's internal tasks (actors) panic, for fault testing.
     pub fault_injection: Option<bool>,
-    pub log_format: Option<LogFormat>,
+    pub log_format: Option<ServerLogFormat>,
     #[serde(default)]
     pub limits: RawNodeLimits,
     /// Listeners for receiving records, in addition to the main HTTP listener.
@@ -260,7 +260,7 @@ pub struct ClusterSettings {
     pub rebalance: bool,
     pub retention: RetentionSettings,
     /// The initial nodes, ordered by id. For a node that joins later, this lists itself and the nodes it can contact.
-    pub nodes: Vec<NodeConfig>,
+    pub nodes: Vec<ClusterNodeEntry>,
     /// The backup schedule. If `None`, backups run only on request.
     pub backup: Option<BackupSettings>,
     /// The accepted JWT issuers and the permissions that their tokens grant.
@@ -272,7 +272,7 @@ pub struct ClusterSettings {
 /// The backup schedule. The leader of the metadata group runs it from its own settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct BackupSettings {
-    pub url: StoreUrl,
+    pub url: BackupStoreUrl,
     /// The time from the start of one backup to the start of the next.
     pub every: ConfigDuration,
     /// The number of this cluster's backups to keep.
@@ -281,7 +281,7 @@ pub struct BackupSettings {
 
 /// The hash of one cluster setting, which nodes compare during the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SettingHash {
+pub struct ClusterSettingHash {
     /// The key in the cluster file.
     pub key: &'static str,
     /// The XXH3-64 hash of the key and its value.
@@ -315,7 +315,7 @@ pub struct NodeSettings {
     pub insecure: bool,
     /// Whether operators may make the node's internal tasks (actors) panic, for fault testing.
     pub fault_injection: bool,
-    pub log_format: LogFormat,
+    pub log_format: ServerLogFormat,
     pub limits: NodeLimits,
     /// `None` disables TLS.
     pub tls: Option<TlsSettings>,
@@ -472,14 +472,14 @@ impl ClusterSettings {
     ///
     /// Settings that describe the initial cluster, or that only the leader uses, must match only until the cluster is formed. After that,
     /// the cluster state holds the nodes and the replication factor, and the rest can be changed one node at a time.
-    pub fn setting_hashes(&self) -> Vec<SettingHash> {
-        let print = |key: &'static str, lasting: bool, value: &dyn fmt::Display| SettingHash {
+    pub fn setting_hashes(&self) -> Vec<ClusterSettingHash> {
+        let print = |key: &'static str, lasting: bool, value: &dyn fmt::Display| ClusterSettingHash {
             key,
             hash: xxh3_64(format!("{key}={value}").as_bytes()),
             lasting,
         };
         let mut nodes = String::new();
-        for NodeConfig { id, name, peer, http, zone } in &self.nodes {
+        for ClusterNodeEntry { id, name, peer, http, zone } in &self.nodes {
             let zone = zone.as_ref().map_or("", ConfigName::as_str);
             nodes.push_str(&format!("{id} {name} {peer} {http} {zone}\n"));
         }
@@ -503,12 +503,14 @@ impl ClusterSettings {
 
     /// Returns one hash of all settings, for display: XXH3-64 of one `key=hash` line per setting.
     pub fn fingerprint(&self) -> u64 {
-        let lines =
-            self.setting_hashes().into_iter().map(|SettingHash { key, hash, .. }| format!("{key}={hash:016x}\n"));
+        let lines = self
+            .setting_hashes()
+            .into_iter()
+            .map(|ClusterSettingHash { key, hash, .. }| format!("{key}={hash:016x}\n"));
         xxh3_64(lines.collect::<String>().as_bytes())
     }
 
-    pub fn node(&self, id: NodeId) -> Option<&NodeConfig> {
+    pub fn node(&self, id: NodeId) -> Option<&ClusterNodeEntry> {
         self.nodes.iter().find(|member| member.id == id)
     }
 
@@ -527,7 +529,7 @@ impl ClusterSettings {
             rehome_after: ConfigDuration(limits::REHOME_AFTER),
             rebalance: true,
             retention: RetentionSettings::default(),
-            nodes: vec![NodeConfig {
+            nodes: vec![ClusterNodeEntry {
                 id: NodeId(1),
                 name: ConfigName("node-1".to_owned()),
                 peer: local(4_100),

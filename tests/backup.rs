@@ -50,7 +50,7 @@ async fn records_of(world: &TestCluster, service: &str) -> Vec<ComparableRecord>
     let mut found = Vec::new();
     let url = world.running_urls().remove(0);
     for shard in world.wait_for_leaders().await {
-        let see = |record: observe::RecordView<'_>| {
+        let see = |record: observe::ApiLogRecord<'_>| {
             if record.labels.get("service_name").is_some_and(|name| name == service) {
                 let owned = |pairs: &BTreeMap<_, _>| {
                     let pair = |(name, value): (&std::borrow::Cow<'_, str>, &std::borrow::Cow<'_, str>)| {

@@ -23,7 +23,7 @@ use std::time::Duration;
 use crate::harness::{TestCluster, WAIT_TIMEOUT, wait_until};
 use futures_util::future::join_all;
 use millpond::config::ListenerProtocol::{self, Forward, Gelf, GelfUdp, JsonLines, Syslog, SyslogUdp};
-use millpond_actors::testbed::encoders::{SampleRecord, WireProtocol};
+use millpond_actors::testbed::encoders::{IngestWireFormat, SampleRecord};
 use millpond_actors::testbed::observe::ReadSource;
 use millpond_actors::testbed::ports::{IngestAddresses, exchange};
 use serde_json::{Value, json};
@@ -185,7 +185,7 @@ async fn a_node_that_requires_authentication_stores_nothing_from_unauthenticated
     assert!(!all.contains("stranger"), "{all}");
 }
 
-fn body(wire_protocol: WireProtocol, texts: &[String]) -> bytes::Bytes {
+fn body(wire_protocol: IngestWireFormat, texts: &[String]) -> bytes::Bytes {
     let sample = |text| SampleRecord { time: crate::harness::now(), service: "api", text, fields: Vec::new() };
     wire_protocol.encode(&texts.iter().map(String::as_str).map(sample).collect::<Vec<_>>())
 }
@@ -193,7 +193,7 @@ fn body(wire_protocol: WireProtocol, texts: &[String]) -> bytes::Bytes {
 /// Sends requests round-robin to `nodes` until `ends` is set, and retries each until it succeeds. Returns all lines that were sent.
 async fn run_sender(
     world: &(IngestAddresses, millpond_client::http::Client),
-    wire_protocol: WireProtocol,
+    wire_protocol: IngestWireFormat,
     nodes: &[usize],
     (answered, ends): (&Cell<u64>, &Cell<bool>),
 ) -> Vec<String> {
@@ -202,7 +202,7 @@ async fn run_sender(
         let texts: Vec<String> = (all.len()..all.len() + 10).map(|at| format!("{wire_protocol:?} {at}")).collect();
         let body = body(wire_protocol, &texts);
         // Send each request twice, as a client would after a lost response. Syslog has no responses, so it is sent once.
-        for _ in 0..if wire_protocol == WireProtocol::Syslog { 1 } else { 2 } {
+        for _ in 0..if wire_protocol == IngestWireFormat::Syslog { 1 } else { 2 } {
             wait_until("the request is stored", WAIT_TIMEOUT, || {
                 let sent = world.0.send(&world.1, wire_protocol, *nodes.next().unwrap(), body.clone());
                 async { sent.await.map_err(|error| error.to_string()) }
@@ -221,12 +221,12 @@ async fn every_protocol_stores_each_record_once_across_a_leader_failure() {
     world.start_all().await;
     let leader = world.wait_for_leaders().await[0].leader.unwrap();
     let (survivor, way, ends) = (leader % 3 + 1, (ports.clone(), world.client.clone()), Cell::new(false));
-    let (answered, surviving) = (vec![Cell::new(0); WireProtocol::all().len()], [survivor as usize]);
-    let senders = WireProtocol::all().iter().zip(&answered).map(|(wire_protocol, answered)| {
+    let (answered, surviving) = (vec![Cell::new(0); IngestWireFormat::all().len()], [survivor as usize]);
+    let senders = IngestWireFormat::all().iter().zip(&answered).map(|(wire_protocol, answered)| {
         run_sender(
             &way,
             *wire_protocol,
-            if *wire_protocol == WireProtocol::Syslog { &surviving } else { &[1, 2, 3] },
+            if *wire_protocol == IngestWireFormat::Syslog { &surviving } else { &[1, 2, 3] },
             (answered, &ends),
         )
     });
@@ -247,11 +247,14 @@ async fn every_protocol_stores_each_record_once_across_a_leader_failure() {
         world.cluster.node(leader).kill().unwrap();
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         socket
-            .send_to(&body(WireProtocol::Syslog, &unanswered[..1]), ports.address(SyslogUdp, survivor))
+            .send_to(&body(IngestWireFormat::Syslog, &unanswered[..1]), ports.address(SyslogUdp, survivor))
             .await
             .unwrap();
-        socket.send_to(&body(WireProtocol::Gelf, &unanswered[1..2]), ports.address(GelfUdp, survivor)).await.unwrap();
-        exchange(&ports.address(Gelf, survivor), &body(WireProtocol::Gelf, &unanswered[2..])).await.unwrap();
+        socket
+            .send_to(&body(IngestWireFormat::Gelf, &unanswered[1..2]), ports.address(GelfUdp, survivor))
+            .await
+            .unwrap();
+        exchange(&ports.address(Gelf, survivor), &body(IngestWireFormat::Gelf, &unanswered[2..])).await.unwrap();
         wait_for_progress().await;
         assert_eq!(create(&world).await, 409);
         ends.set(true);
@@ -275,7 +278,7 @@ async fn without_a_quorum_syslog_gets_backpressure_and_fluent_acknowledgements_a
     [2, 3].into_iter().for_each(|id| world.cluster.node(id).kill().unwrap());
     let connect = async |protocol| TcpStream::connect(ports.address(protocol, 1)).await.unwrap();
     let (mut syslog, mut fluent) = (connect(Syslog).await, connect(Forward).await);
-    fluent.write_all(&body(WireProtocol::Forward, &["fluent".to_owned()])).await.unwrap();
+    fluent.write_all(&body(IngestWireFormat::Forward, &["fluent".to_owned()])).await.unwrap();
     let (line, mut written) = (format!("<14>{}\n", "the same text ".repeat(700)), 0);
     while let Ok(bytes) =
         tokio::time::timeout(Duration::from_secs(3), syslog.write(&line.as_bytes()[written % line.len()..])).await
@@ -300,7 +303,7 @@ async fn a_journal_over_the_request_limit_is_stored_once_after_an_interrupted_up
     let (mut world, ports) = prepare_with_listeners(1, "", &[]);
     world.start_all().await;
     let texts: Vec<String> = (0..2_000).map(|at| format!("{at} {}", "history ".repeat(1_200))).collect();
-    let journal = body(WireProtocol::Journald, &texts);
+    let journal = body(IngestWireFormat::Journald, &texts);
     assert!(journal.len() > millpond::limits::REQUEST_BYTES_MAX);
     let header = format!(
         "POST /upload HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/vnd.fdo.journal\r\ncontent-length: {}\r\n\r\n",
@@ -311,7 +314,7 @@ async fn a_journal_over_the_request_limit_is_stored_once_after_an_interrupted_up
             .await,
     );
     assert!(!world.leader_lines(1, 0).await.is_empty(), "the upload must be stored incrementally");
-    ports.send(&world.client, WireProtocol::Journald, 1, journal.clone()).await.unwrap();
+    ports.send(&world.client, IngestWireFormat::Journald, 1, journal.clone()).await.unwrap();
     assert!(world.leader_lines(1, 0).await == texts);
     assert_eq!(world.post(1, "/_bulk", "application/json", journal).await.status, 413);
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The body of `POST /api/v1/tokens`, which creates a token.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub struct TokenRequest {
+pub struct CreateTokenRequest {
     pub name: String,
     pub roles: BTreeSet<Role>,
     /// The tenants that the token may access. Empty means all.
@@ -43,7 +43,7 @@ pub struct TokenReport {
 /// The body of `POST /api/v1/tenants`, which sets or clears the limits of a tenant.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub struct TenantRequest {
+pub struct SetTenantLimitsRequest {
     pub tenant: String,
     /// `None` resets the tenant to the default limits.
     pub limits: Option<TenantLimits>,

@@ -31,7 +31,7 @@ pub struct StatusReport {
     /// Restarts of all actors since the node started.
     pub restarts: u64,
     #[serde(default)]
-    pub space: SpaceReport,
+    pub space: DiskSpaceReport,
     #[serde(default)]
     pub backup: BackupReport,
     /// The records that the node has rejected since it started.
@@ -43,7 +43,7 @@ pub struct StatusReport {
 
 /// A node's disk usage, and the data that retention has removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SpaceReport {
+pub struct DiskSpaceReport {
     pub disk: DiskUsage,
     /// Segments that retention has removed since their replicas started.
     pub dropped_segments: u64,
@@ -53,7 +53,7 @@ pub struct SpaceReport {
 /// The highest disk usage threshold that has been reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Watermark {
+pub enum DiskWatermark {
     #[default]
     None,
     /// The disk is filling up. An operator should free or add space.
@@ -69,7 +69,7 @@ pub struct DiskUsage {
     pub free_bytes: u64,
     /// Free bytes plus used bytes.
     pub total_bytes: u64,
-    pub mark: Watermark,
+    pub mark: DiskWatermark,
 }
 
 impl DiskUsage {

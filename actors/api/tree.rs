@@ -35,7 +35,7 @@ impl fmt::Display for ActorState {
 
 /// The response to `GET /api/v1/tree`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct TreeReport {
+pub struct ActorTreeReport {
     pub node: NodeId,
     pub name: String,
     /// Identifies this run of the process.
@@ -48,7 +48,7 @@ pub struct TreeReport {
     pub actors: Vec<ActorReport>,
 }
 
-/// One actor of a [`TreeReport`].
+/// One actor of a [`ActorTreeReport`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ActorReport {
     /// The actor's full name, such as `shard-3/replica`. Unique within the node.
@@ -80,11 +80,11 @@ pub struct ActorReport {
 
 /// One item of the response to `GET /api/v1/tree?all=true`: a node's tree, or the error in fetching it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct NodeTree {
+pub struct NodeActorTree {
     pub node: NodeId,
     pub url: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub tree: Option<TreeReport>,
+    pub tree: Option<ActorTreeReport>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }

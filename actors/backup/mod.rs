@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millpond::backup::{BackupManifest, BackupRetention, BackupRetentionRule, backup_id};
-use millpond::config::{RetentionRuleConfig, RetentionSettings, StoreUrl};
+use millpond::config::{BackupStoreUrl, RetentionRuleConfig, RetentionSettings};
 use millpond::consensus::RaftRole;
 use millpond::id::{ClusterId, ShardId};
 use millpond::limits;
@@ -42,7 +42,7 @@ const SECOND: i64 = 1_000_000_000;
 pub enum BackupMessage {
     /// Starts a backup of the cluster.
     Begin {
-        url: StoreUrl,
+        url: BackupStoreUrl,
         /// Receives the id of the new backup.
         reply: RpcReplyPort<Result<String, BeginBackupError>>,
     },
@@ -58,7 +58,7 @@ pub enum BackupMessage {
 pub enum BeginBackupError {
     /// Another backup is running on this node.
     #[error("backup {0} is already running on this node")]
-    RunningBackup(String),
+    AlreadyRunning(String),
     #[error("the cluster has not formed yet")]
     NotFormed,
     #[error("the node's backup actor restarted; try again")]
@@ -99,7 +99,7 @@ impl BackupHandle {
     }
 
     /// Starts a backup and returns its id.
-    pub async fn begin(&self, url: StoreUrl) -> Result<String, BeginBackupError> {
+    pub async fn begin(&self, url: BackupStoreUrl) -> Result<String, BeginBackupError> {
         let (reply, begun) = oneshot();
         let sent = self.address.cast(BackupMessage::Begin { url, reply: reply.into() });
         sent.map_err(|_| BeginBackupError::Restarted)?;
@@ -112,11 +112,11 @@ impl BackupHandle {
 pub struct BackupActor;
 
 #[derive(Debug)]
-pub struct BackupState {
+pub struct BackupActorState {
     myself: SelfRef<BackupMessage>,
     backups: BackupHandle,
     running: Option<RunningBackup>,
-    newest: NewestBackup,
+    newest: NewestBackupTime,
     /// No scheduled backup starts before this time.
     not_before: Instant,
 }
@@ -124,14 +124,14 @@ pub struct BackupState {
 #[derive(Debug)]
 struct RunningBackup {
     job: BackupJob,
-    url: StoreUrl,
+    url: BackupStoreUrl,
     progress: BackupProgress,
     task: JoinHandle<()>,
 }
 
 /// The cached start time of the newest backup in the object store for scheduled backups, in nanoseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum NewestBackup {
+enum NewestBackupTime {
     /// The newest backup must be looked up in the object store, because another node may have made one since the last lookup.
     Unknown,
     /// The object store is being searched for the newest backup.
@@ -140,7 +140,7 @@ enum NewestBackup {
     Known(Option<i64>),
 }
 
-impl Drop for BackupState {
+impl Drop for BackupActorState {
     fn drop(&mut self) {
         if let Some(running) = self.running.take() {
             running.task.abort();
@@ -152,25 +152,25 @@ impl Drop for BackupState {
 impl Actor for BackupActor {
     type Message = BackupMessage;
     type Arguments = BackupHandle;
-    type State = BackupState;
+    type State = BackupActorState;
 
     async fn pre_start(
         &self,
         myself: &SelfRef<BackupMessage>,
         backups: BackupHandle,
-    ) -> Result<BackupState, ActorError> {
+    ) -> Result<BackupActorState, ActorError> {
         if backups.context.config.cluster.backup.is_some() {
             drop(myself.cast_every(limits::BACKUP_TICK, || BackupMessage::Tick));
         }
-        let (newest, not_before) = (NewestBackup::Unknown, Instant::now());
-        Ok(BackupState { myself: myself.clone(), backups, running: None, newest, not_before })
+        let (newest, not_before) = (NewestBackupTime::Unknown, Instant::now());
+        Ok(BackupActorState { myself: myself.clone(), backups, running: None, newest, not_before })
     }
 
     async fn handle(
         &self,
         _: &SelfRef<BackupMessage>,
         message: BackupMessage,
-        state: &mut BackupState,
+        state: &mut BackupActorState,
     ) -> Result<(), ActorError> {
         match message {
             BackupMessage::Begin { url, reply } => {
@@ -185,14 +185,14 @@ impl Actor for BackupActor {
     }
 }
 
-impl BackupState {
+impl BackupActorState {
     fn context(&self) -> &NodeContext {
         &self.backups.context
     }
 
-    fn begin(&mut self, url: StoreUrl, keep: Option<u64>) -> Result<String, BeginBackupError> {
+    fn begin(&mut self, url: BackupStoreUrl, keep: Option<u64>) -> Result<String, BeginBackupError> {
         if let Some(running) = &self.running {
-            return Err(BeginBackupError::RunningBackup(running.job.id.clone()));
+            return Err(BeginBackupError::AlreadyRunning(running.job.id.clone()));
         }
         let context = self.context().clone();
         let cluster = context.state.cluster().borrow().id().ok_or(BeginBackupError::NotFormed)?;
@@ -247,7 +247,7 @@ impl BackupState {
         });
         let scheduled = self.context().config.cluster.backup.as_ref().is_some_and(|schedule| schedule.url == url);
         match outcome {
-            Ok(_) if scheduled => self.newest = NewestBackup::Known(Some(job.began)),
+            Ok(_) if scheduled => self.newest = NewestBackupTime::Known(Some(job.began)),
             Ok(_) => {}
             Err(_) => self.not_before = Instant::now() + limits::BACKUP_RETRY,
         }
@@ -260,16 +260,16 @@ impl BackupState {
         let leads = metadata.is_some_and(|report| report.role == RaftRole::Leader);
         let cluster = context.state.cluster().borrow().id();
         let (Some(schedule), Some(cluster), true) = (&context.config.cluster.backup, cluster, leads) else {
-            self.newest = NewestBackup::Unknown;
+            self.newest = NewestBackupTime::Unknown;
             return;
         };
         if self.running.is_some() || Instant::now() < self.not_before {
             return;
         }
         match self.newest {
-            NewestBackup::Loading => {}
-            NewestBackup::Unknown => self.load_newest(&schedule.url, cluster),
-            NewestBackup::Known(newest) => {
+            NewestBackupTime::Loading => {}
+            NewestBackupTime::Unknown => self.load_newest(&schedule.url, cluster),
+            NewestBackupTime::Known(newest) => {
                 let age = newest.map(|began| context.env.clock.now().saturating_sub(began));
                 let age = age.map(|age| Duration::from_nanos(u64::try_from(age).unwrap_or(0)));
                 if age.is_none_or(|age| age >= schedule.every.0) {
@@ -280,8 +280,8 @@ impl BackupState {
         }
     }
 
-    fn load_newest(&mut self, url: &StoreUrl, cluster: ClusterId) {
-        self.newest = NewestBackup::Loading;
+    fn load_newest(&mut self, url: &BackupStoreUrl, cluster: ClusterId) {
+        self.newest = NewestBackupTime::Loading;
         let (myself, url) = (self.myself.clone(), url.clone());
         tokio::spawn(async move {
             let look = async { Ok(open(url).await?.newest(cluster).await?.map(|manifest| manifest.began)) };
@@ -295,8 +295,8 @@ impl BackupState {
             Ok(newest) => {
                 // Discard the lookup's result if this node lost the metadata group's leadership meanwhile, which resets `newest` to
                 // `Unknown`.
-                if self.newest == NewestBackup::Loading {
-                    self.newest = NewestBackup::Known(newest);
+                if self.newest == NewestBackupTime::Loading {
+                    self.newest = NewestBackupTime::Known(newest);
                 }
                 if let Some(began) = newest {
                     self.context().metrics.of::<BackupMetrics>().backup_found(began / SECOND);
@@ -307,7 +307,7 @@ impl BackupState {
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot read the store for scheduled backups");
-                (self.newest, self.not_before) = (NewestBackup::Unknown, Instant::now() + limits::BACKUP_RETRY);
+                (self.newest, self.not_before) = (NewestBackupTime::Unknown, Instant::now() + limits::BACKUP_RETRY);
             }
         }
     }
@@ -344,7 +344,7 @@ impl Drop for AbortOnDrop {
 
 async fn run_and_expire(
     context: NodeContext,
-    url: StoreUrl,
+    url: BackupStoreUrl,
     order: BackupJob,
     tally: BackupProgress,
     keep: Option<u64>,
@@ -361,7 +361,7 @@ async fn run_and_expire(
 }
 
 /// Opens the store on a blocking thread, because that accesses the disk or loads the system's certificates.
-async fn open(url: StoreUrl) -> Result<BackupStore, BackupStoreError> {
+async fn open(url: BackupStoreUrl) -> Result<BackupStore, BackupStoreError> {
     let failed = BackupStoreError::Open { url: url.to_string(), why: "opening it panicked".to_owned() };
     tokio::task::spawn_blocking(move || BackupStore::create(&url)).await.unwrap_or(Err(failed))
 }

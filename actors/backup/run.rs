@@ -23,7 +23,7 @@ use millpond::id::{ClusterId, NodeId, Offset, ShardId};
 use millpond::limits;
 use millpond::transfer::LeasePurpose;
 use millpond::transfer::repair::{DamagedFile, ReplacementFile, find};
-use millpond::transfer::wire::{ChunkRequest, ManifestRequest, SnapshotManifest, TransferRefusal};
+use millpond::transfer::wire::{ManifestRequest, SnapshotChunkRequest, SnapshotManifest, TransferRefusal};
 use millpond_api::backup::{BackupCounts, BackupReport};
 use ractor::concurrency::oneshot;
 use tokio::sync::watch;
@@ -34,7 +34,7 @@ use super::{retention_entry, seal};
 use crate::backup::metrics::BackupMetrics;
 use crate::context::NodeContext;
 use crate::env::ThreadPoolKind;
-use crate::links::{CallError, RpcFaultCode, RpcMethod};
+use crate::links::{PeerRpcError, RpcFaultCode, RpcMethod};
 use crate::shards::transfer::source;
 
 /// The reason that a backup failed.
@@ -250,7 +250,7 @@ async fn attempt(
 ) -> Result<BackupShardEntry, ShardBackupError> {
     let leader =
         context.state.shards().leader(shard).ok_or_else(|| ShardBackupError::Retry("no leader is known".to_owned()))?;
-    let source = BackupSource { context, shard, node: leader };
+    let source = BackupSourceNode { context, shard, node: leader };
     let (position, steps) = match source.seal().await? {
         Some(snapshot) => {
             let steps = plan(shard, &snapshot.segments, known);
@@ -309,13 +309,13 @@ struct UploadedSegment {
 
 /// A local or remote node to read a shard from. The leader is tried first.
 #[derive(Clone, Copy)]
-struct BackupSource<'a> {
+struct BackupSourceNode<'a> {
     context: &'a NodeContext,
     shard: ShardId,
     node: NodeId,
 }
 
-impl BackupSource<'_> {
+impl BackupSourceNode<'_> {
     fn is_local(&self) -> bool {
         self.node == self.context.env.node
     }
@@ -444,7 +444,7 @@ impl BackupSource<'_> {
     }
 
     /// Fetches one chunk of a file. Retries after a delay if the node is overloaded.
-    async fn fetch_chunk(&self, request: ChunkRequest) -> Result<Bytes, ShardBackupError> {
+    async fn fetch_chunk(&self, request: SnapshotChunkRequest) -> Result<Bytes, ShardBackupError> {
         let mut why = String::new();
         for _ in 0..limits::TRANSFER_ROUNDS_MAX {
             sleep(self.context.transfers.reserve(u64::from(request.length))).await;
@@ -466,7 +466,7 @@ impl BackupSource<'_> {
         Err(ShardBackupError::Retry(why))
     }
 
-    async fn read_local_chunk(&self, request: ChunkRequest) -> Result<Bytes, ShardBackupError> {
+    async fn read_local_chunk(&self, request: SnapshotChunkRequest) -> Result<Bytes, ShardBackupError> {
         let (reply, piece) = oneshot();
         let (context, node) = (self.context.clone(), self.node);
         // Sending the chunk fails only if the backup was abandoned, so the error is ignored.
@@ -477,11 +477,11 @@ impl BackupSource<'_> {
     }
 }
 
-fn is_busy(error: &CallError) -> bool {
+fn is_busy(error: &PeerRpcError) -> bool {
     match error {
-        CallError::Overloaded(_) | CallError::Timeout(_) => true,
-        CallError::Fault { fault, .. } => fault.code == RpcFaultCode::Overloaded,
-        CallError::Unreachable(_) | CallError::TooLarge(_) => false,
+        PeerRpcError::Overloaded(_) | PeerRpcError::Timeout(_) => true,
+        PeerRpcError::Fault { fault, .. } => fault.code == RpcFaultCode::Overloaded,
+        PeerRpcError::Unreachable(_) | PeerRpcError::TooLarge(_) => false,
     }
 }
 
@@ -496,15 +496,15 @@ fn attempt_error(refusal: TransferRefusal) -> ShardBackupError {
     }
 }
 
-fn from_call_error(error: CallError) -> ShardBackupError {
+fn from_call_error(error: PeerRpcError) -> ShardBackupError {
     match error {
-        CallError::Fault { fault, .. } if fault.code == RpcFaultCode::Application => {
+        PeerRpcError::Fault { fault, .. } if fault.code == RpcFaultCode::Application => {
             attempt_error(TransferRefusal::decode(&fault.detail))
         }
-        CallError::Fault { .. }
-        | CallError::Overloaded(_)
-        | CallError::Timeout(_)
-        | CallError::Unreachable(_)
-        | CallError::TooLarge(_) => ShardBackupError::Retry(error.to_string()),
+        PeerRpcError::Fault { .. }
+        | PeerRpcError::Overloaded(_)
+        | PeerRpcError::Timeout(_)
+        | PeerRpcError::Unreachable(_)
+        | PeerRpcError::TooLarge(_) => ShardBackupError::Retry(error.to_string()),
     }
 }

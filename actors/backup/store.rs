@@ -11,11 +11,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use millpond::backup::{
-    BackupAccess, BackupCatalogue, BackupError, BackupManifest, BackupSegmentEntry, ListedObject, RestoreProgress,
-    RetiredManifest, manifest_id,
+    BackupAccess, BackupCatalogue, BackupError, BackupManifest, BackupSegmentEntry, ListedSegmentObject,
+    RestoreProgress, RetiredManifest, manifest_id,
 };
 use millpond::class::ErrorClass;
-use millpond::config::{StoreLocation, StoreUrl};
+use millpond::config::{BackupStoreLocation, BackupStoreUrl};
 use millpond::id::ClusterId;
 use millpond::limits;
 use object_store::aws::AmazonS3Builder;
@@ -50,7 +50,7 @@ fn has_credentials() -> bool {
 pub enum BackupStoreError {
     /// The store rejected a request or is unreachable.
     #[error("cannot {action} {name} in {url}: {source}{advice}")]
-    BackupStore {
+    Request {
         action: &'static str,
         /// The path of the object or directory, relative to the backup store's URL.
         name: String,
@@ -92,7 +92,7 @@ pub enum BackupStoreError {
 impl BackupStoreError {
     pub fn class(&self) -> ErrorClass {
         match self {
-            Self::BackupStore { .. } | Self::IncompleteUpload { .. } | Self::HashMismatch { .. } => ErrorClass::Retry,
+            Self::Request { .. } | Self::IncompleteUpload { .. } | Self::HashMismatch { .. } => ErrorClass::Retry,
             Self::Open { .. } | Self::Missing { .. } => ErrorClass::Refuse,
             Self::Content { source, .. } => source.class(),
         }
@@ -119,18 +119,18 @@ impl BackupStore {
     ///
     /// # Errors
     /// Fails if the directory does not exist or the environment lacks the settings for the bucket.
-    pub fn open(url: &StoreUrl) -> Result<Self, BackupStoreError> {
+    pub fn open(url: &BackupStoreUrl) -> Result<Self, BackupStoreError> {
         let failed = |why: String| BackupStoreError::Open { url: url.to_string(), why };
         let refused = |error: object_store::Error| failed(error.to_string());
         let (objects, prefix): (Arc<dyn ObjectStore>, Path) = match url.location() {
-            StoreLocation::Directory(path) => {
+            BackupStoreLocation::Directory(path) => {
                 if !std::path::Path::new(path).is_dir() {
                     return Err(failed("no such directory".to_owned()));
                 }
                 let dir = LocalFileSystem::new_with_prefix(path).map_err(refused)?;
                 (Arc::new(dir.with_fsync(true)), Path::default())
             }
-            StoreLocation::Bucket { name, prefix } => {
+            BackupStoreLocation::Bucket { name, prefix } => {
                 // The crypto provider is process-wide and may already be installed.
                 drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
                 let bucket = AmazonS3Builder::from_env().with_bucket_name(name).with_retry(retry_config());
@@ -142,8 +142,8 @@ impl BackupStore {
     }
 
     /// Like [`BackupStore::open`], but for writing: creates the directory if it does not exist.
-    pub fn create(url: &StoreUrl) -> Result<Self, BackupStoreError> {
-        if let StoreLocation::Directory(path) = url.location() {
+    pub fn create(url: &BackupStoreUrl) -> Result<Self, BackupStoreError> {
+        if let BackupStoreLocation::Directory(path) = url.location() {
             let made = std::fs::create_dir_all(path);
             made.map_err(|error| BackupStoreError::Open { url: url.to_string(), why: error.to_string() })?;
         }
@@ -165,7 +165,7 @@ impl BackupStore {
                 return BackupStoreError::Missing { url, name };
             }
             let advice = if url.starts_with("s3://") && !has_credentials() { NO_CREDENTIALS } else { "" };
-            BackupStoreError::BackupStore { action, name, url, source: Box::new(source), advice }
+            BackupStoreError::Request { action, name, url, source: Box::new(source), advice }
         }
     }
 
@@ -251,10 +251,10 @@ impl BackupStore {
     }
 
     /// Lists all segment objects. `now` is in nanoseconds since the Unix epoch.
-    pub async fn segments(&self, now: i64) -> Result<BTreeMap<String, ListedObject>, BackupStoreError> {
+    pub async fn segments(&self, now: i64) -> Result<BTreeMap<String, ListedSegmentObject>, BackupStoreError> {
         let found = self.list(SEGMENTS).await?.into_iter();
         Ok(found
-            .map(|(name, found)| (name, ListedObject { bytes: found.bytes, age: age(now, found.written) }))
+            .map(|(name, found)| (name, ListedSegmentObject { bytes: found.bytes, age: age(now, found.written) }))
             .collect())
     }
 
@@ -270,7 +270,7 @@ impl BackupStore {
         let name = format!("{SEGMENTS}/{}", entry.object());
         let parts = if large {
             let upload = self.objects.put_multipart(&path).await.map_err(self.request_error("write", &name))?;
-            Some(AbortingUpload::new(upload))
+            Some(AbortOnDropUpload::new(upload))
         } else {
             None
         };
@@ -358,9 +358,9 @@ fn age(now: i64, written: i64) -> Duration {
 }
 
 /// A multipart upload that is aborted on drop, because the object store would otherwise keep, and bill for, the uploaded parts.
-struct AbortingUpload(Option<WriteMultipart>);
+struct AbortOnDropUpload(Option<WriteMultipart>);
 
-impl AbortingUpload {
+impl AbortOnDropUpload {
     fn new(upload: Box<dyn MultipartUpload>) -> Self {
         Self(Some(WriteMultipart::new_with_chunk_size(upload, limits::BACKUP_PART_BYTES)))
     }
@@ -378,7 +378,7 @@ impl AbortingUpload {
     }
 }
 
-impl Drop for AbortingUpload {
+impl Drop for AbortOnDropUpload {
     /// Aborts an unfinished upload. If the abort fails, cleanup is left to the store's own lifecycle rules.
     fn drop(&mut self) {
         if let Some(parts) = self.0.take()
@@ -394,7 +394,7 @@ pub struct SegmentUpload {
     store: BackupStore,
     entry: BackupSegmentEntry,
     name: String,
-    parts: Option<AbortingUpload>,
+    parts: Option<AbortOnDropUpload>,
     small: Vec<u8>,
     hash: Box<Xxh3>,
     bytes: u64,
@@ -468,10 +468,10 @@ mod tests {
     #[tokio::test]
     async fn dropping_an_unfinished_upload_aborts_it() {
         let (sender, mut aborted) = unbounded_channel();
-        let mut parts = AbortingUpload::new(Box::new(FakeUpload(sender.clone())));
+        let mut parts = AbortOnDropUpload::new(Box::new(FakeUpload(sender.clone())));
         parts.push(b"some").await.unwrap();
         parts.finish().await.unwrap();
-        let mut parts = AbortingUpload::new(Box::new(FakeUpload(sender)));
+        let mut parts = AbortOnDropUpload::new(Box::new(FakeUpload(sender)));
         parts.push(b"some").await.unwrap();
         drop(parts);
         assert_eq!(aborted.recv().await, Some(()));

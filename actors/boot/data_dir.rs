@@ -8,11 +8,11 @@ use millpond::storage::disk::Disk;
 use millpond::storage::quarantine::quarantine;
 use millpond::storage::registry::NodeMetadataFile;
 use millpond::storage::snapshot;
-use millpond::storage::wal::{RecoveryReport, Wal, WalOptions};
+use millpond::storage::wal::{Wal, WalOptions, WalRecoveryReport};
 
 use super::BootError;
-use crate::metadata::{StoredGenerations, StoredIdentity};
-use crate::shards::local_replicas::{LocalReplicaState, LocalReplicas};
+use crate::metadata::{StoredDataDirGenerations, StoredIdentity};
+use crate::shards::local_replicas::{LocalReplicaState, PersistedReplicaList};
 use crate::supervision::ActorError;
 
 /// A boot id identifies one run of the process. It is the current time in nanoseconds, but at least the previous id plus a random step.
@@ -31,7 +31,7 @@ pub struct DataDir {
     pub generations: DataDirGenerations,
     /// The number of shards that the cluster was formed with, if this node knows it.
     pub shards: Option<u32>,
-    pub report: RecoveryReport,
+    pub report: WalRecoveryReport,
 }
 
 impl DataDir {
@@ -45,7 +45,7 @@ impl DataDir {
     ) -> Result<Self, BootError> {
         let mut registry = open_registry(disk)?;
         let actors = |error: ActorError| BootError::Actors(error.to_string());
-        let aged = StoredGenerations::read(&mut registry).map_err(actors)?;
+        let aged = StoredDataDirGenerations::read(&mut registry).map_err(actors)?;
         let mut identity = match StoredIdentity::read(&mut registry).map_err(actors)? {
             Some(stored) => stored,
             None => {
@@ -68,7 +68,7 @@ impl DataDir {
         identity.write(&mut registry).map_err(actors)?;
         let (mut wal, report) = Wal::open(Arc::clone(disk), options, random[2])?;
         // Drops the entries of permanently removed replicas. This becomes durable with the first write.
-        let local_replicas = LocalReplicas::read(&mut registry).map_err(actors)?;
+        let local_replicas = PersistedReplicaList::read(&mut registry).map_err(actors)?;
         for (shard, replica) in wal.stored_replicas() {
             if shard != ShardId::METADATA
                 && local_replicas.state(shard, replica).map_err(actors)? == LocalReplicaState::Removed
@@ -77,8 +77,10 @@ impl DataDir {
             }
         }
         let shards = stored_shard_count(&**disk, &mut wal);
-        let aged =
-            StoredGenerations { ages: aged.ages.start_incarnation(identity.boot), log: wal.newest_file_generation() };
+        let aged = StoredDataDirGenerations {
+            ages: aged.ages.start_incarnation(identity.boot),
+            log: wal.newest_file_generation(),
+        };
         aged.write(&mut registry).map_err(actors)?;
         Ok(Self { wal, registry, identity, generations: aged.ages, shards, report })
     }

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use millpond::cluster::BuildVersions;
 use millpond::config::Config;
 use millpond::id::{BootId, ClusterVersion, NodeId};
-use millpond::memory::MemoryPlan;
+use millpond::memory::NodeMemoryLimits;
 use millpond::storage::disk::Disk;
-use millpond::storage::wal::{RecoveryReport, WalOptions};
+use millpond::storage::wal::{WalOptions, WalRecoveryReport};
 use tokio::sync::Semaphore;
 
 pub use self::data_dir::DataDir;
@@ -23,7 +23,7 @@ use crate::context::NodeContext;
 use crate::context::group_dir::GroupDirQueues;
 use crate::context::memory::MemoryPools;
 use crate::context::transfers::TransferCoordinator;
-use crate::env::knobs::Knobs;
+use crate::env::knobs::TuningParameters;
 use crate::env::{Env, PeerLink, RandomSource};
 use crate::host::disk::DataDirDisk;
 use crate::host::system::{NoOpPeerLink, ProcessExit, SystemClock, SystemRandom, SystemThreads};
@@ -54,7 +54,7 @@ pub async fn boot_at(config: Config, build: BuildVersions, clock: Arc<dyn Clock>
     let opened = tokio::task::spawn_blocking(move || {
         let disk: Arc<dyn Disk> = Arc::new(DataDirDisk::open(Path::new(&folder))?);
         let data_dir = DataDir::open(&disk, node, options, now, seeds)?;
-        let RecoveryReport { files, records, torn_tail, .. } = &data_dir.report;
+        let WalRecoveryReport { files, records, torn_tail, .. } = &data_dir.report;
         let cut = torn_tail.as_ref().map(|(file, offset)| format!("{file} at {offset}"));
         tracing::info!(
             folder, store = %data_dir.identity.identity.store, log_segments = files, log_records = records, torn = cut,
@@ -82,7 +82,7 @@ pub async fn boot_at(config: Config, build: BuildVersions, clock: Arc<dyn Clock>
     });
     let peers: Arc<dyn PeerLink> = transport.as_ref().map_or_else(|| Arc::new(NoOpPeerLink) as _, Transport::peers);
     let blocking = Arc::new(SystemThreads::start().map_err(BootError::Threads)?);
-    let (halt, knobs) = (Arc::new(ProcessExit), Knobs::default());
+    let (halt, knobs) = (Arc::new(ProcessExit), TuningParameters::default());
     let env = Env { node, boot, clock, random, disk, peers, blocking, halt, knobs };
     let listening = Some(ListenerSockets { admin_key, ..listening });
     start(config, env, handles, data_dir, transport, listening)
@@ -143,7 +143,7 @@ pub(crate) fn assemble(
     let BootHandles { tree, state: node_state, links, build } = handles;
     let DataDir { wal, registry, identity, generations, .. } = data_dir;
     node_state.peers().set_supported_version(config.node.id, ClusterVersion(build.protocol.newest));
-    let plan = env.knobs.memory.unwrap_or_else(|| MemoryPlan::new(config.node.memory_bytes.0));
+    let plan = env.knobs.memory.unwrap_or_else(|| NodeMemoryLimits::new(config.node.memory_bytes.0));
     let transfers = TransferCoordinator::new(env.boot);
     let context = NodeContext {
         config: Arc::new(config),

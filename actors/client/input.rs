@@ -11,9 +11,9 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use millpond_base::limits::{LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX};
 use millpond_base::record::SharedText;
-use millpond_base::time::{SourceTimeZone, TimestampDefaults};
+use millpond_base::time::{DefaultTimeZone, TimestampDefaults};
 use millpond_decode::normalize::{RawRecord, RecordNormalizer, RecordRepair, SourceOptions, fit};
-use millpond_decode::reader::{FileOptions, InputFormat, LogReader, RecordAtLine, sniff};
+use millpond_decode::reader::{InputFormat, LogFileOptions, LogReader, RecordAtLine, sniff};
 
 /// The size of the read buffer.
 pub const READ_BUFFER_BYTES: usize = 1 << 16;
@@ -57,12 +57,12 @@ impl InputFormatArg {
 
 /// Pairs `now`, in nanoseconds since the Unix epoch, with the system's time zone, or with UTC if it has none.
 pub fn local_time_context(now: i64) -> TimestampDefaults {
-    TimestampDefaults { now, zone: TimeZone::try_system().map_or(SourceTimeZone::UTC, SourceTimeZone::from) }
+    TimestampDefaults { now, zone: TimeZone::try_system().map_or(DefaultTimeZone::UTC, DefaultTimeZone::from) }
 }
 
 /// Returns a reader with the defaults of `millpond send`.
 pub fn default_reader(now: i64) -> LogReader {
-    LogReader::of_file(InputFormat::Auto, local_time_context(now), FileOptions::default())
+    LogReader::of_file(InputFormat::Auto, local_time_context(now), LogFileOptions::default())
 }
 
 impl InputLogLine {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use millpond::limits;
-use millpond::memory::MemoryPlan;
+use millpond::memory::NodeMemoryLimits;
 use prometheus_client::metrics::MetricType;
 
 use crate::metrics::Metrics;
@@ -15,7 +15,7 @@ use crate::metrics::Metrics;
 /// The memory pools of one node. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct MemoryPools {
-    pub plan: MemoryPlan,
+    pub plan: NodeMemoryLimits,
     /// The memory for ingest requests, reserved until their outcome is known.
     pub requests: MemoryPool,
     /// The memory for queries, reserved until their responses are sent.
@@ -23,7 +23,7 @@ pub struct MemoryPools {
 }
 
 impl MemoryPools {
-    pub fn new(plan: MemoryPlan) -> Self {
+    pub fn new(plan: NodeMemoryLimits) -> Self {
         Self { plan, requests: MemoryPool::new(plan.requests), queries: MemoryPool::new(plan.queries) }
     }
 
@@ -43,7 +43,7 @@ impl MemoryPools {
 impl Default for MemoryPools {
     /// Returns pools for the default memory size.
     fn default() -> Self {
-        Self::new(MemoryPlan::new(limits::MEMORY_BYTES))
+        Self::new(NodeMemoryLimits::new(limits::MEMORY_BYTES))
     }
 }
 

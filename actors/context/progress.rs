@@ -25,7 +25,7 @@ pub struct TransferTracker(Arc<Mutex<BTreeMap<u64, TrackedTransfer>>>);
 
 /// A handle that updates one transfer's progress. Dropping it removes the transfer from the status report.
 #[derive(Debug)]
-pub struct TransferProgress {
+pub struct DownloadProgressHandle {
     tracker: TransferTracker,
     number: u64,
 }
@@ -36,7 +36,7 @@ impl TransferTracker {
     }
 
     /// Starts tracking a transfer.
-    pub fn begin(&self, shard: ShardId, kind: TransferKind) -> TransferProgress {
+    pub fn begin(&self, shard: ShardId, kind: TransferKind) -> DownloadProgressHandle {
         let mut all = self.lock();
         let (number, shard) = (all.last_key_value().map_or(0, |(number, _)| number + 1), shard.to_string());
         let report = TransferReport {
@@ -49,7 +49,7 @@ impl TransferTracker {
             idle_seconds: 0,
         };
         all.insert(number, TrackedTransfer { report, advanced: Instant::now(), samples: VecDeque::new() });
-        TransferProgress { tracker: self.clone(), number }
+        DownloadProgressHandle { tracker: self.clone(), number }
     }
 
     /// Returns the progress of every running transfer.
@@ -67,7 +67,7 @@ impl TransferTracker {
     }
 }
 
-impl TransferProgress {
+impl DownloadProgressHandle {
     /// Records that `bytes` of `total_bytes` have arrived.
     pub fn update(&self, source: NodeId, bytes: u64, total_bytes: u64) {
         let (mut all, now) = (self.tracker.lock(), Instant::now());
@@ -83,7 +83,7 @@ impl TransferProgress {
     }
 }
 
-impl Drop for TransferProgress {
+impl Drop for DownloadProgressHandle {
     fn drop(&mut self) {
         self.tracker.lock().remove(&self.number);
     }

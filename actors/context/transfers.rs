@@ -11,7 +11,7 @@ use std::time::Duration;
 use millpond::id::{BootId, ShardId};
 use millpond::limits;
 use millpond::storage::disk::{Disk, DiskFile, OpenMode};
-use millpond::transfer::{RateLimiter, SnapshotLeases};
+use millpond::transfer::{SnapshotLeases, TransferRateLimiter};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -29,9 +29,9 @@ struct TransferState {
     began: Instant,
     progress: TransferTracker,
     leases: Mutex<SnapshotLeases>,
-    fetching: Mutex<RateLimiter>,
-    serving: Mutex<RateLimiter>,
-    scrubbing: Mutex<RateLimiter>,
+    fetching: Mutex<TransferRateLimiter>,
+    serving: Mutex<TransferRateLimiter>,
+    scrubbing: Mutex<TransferRateLimiter>,
     reads: Arc<Semaphore>,
     slots: Arc<Semaphore>,
     seals: Arc<Semaphore>,
@@ -42,8 +42,9 @@ impl TransferCoordinator {
     /// Creates the coordinator for one run of the node, with no files leased to peers.
     #[must_use]
     pub fn new(boot: BootId) -> Self {
-        let limiter = RateLimiter::during_ingest(limits::TRANSFER_BYTES_PER_SECOND, limits::TRANSFER_BURST_BYTES);
-        let scrubbing = RateLimiter::new(limits::SCRUB_BYTES_PER_SECOND, limits::SCRUB_CHUNK_BYTES as u64);
+        let limiter =
+            TransferRateLimiter::during_ingest(limits::TRANSFER_BYTES_PER_SECOND, limits::TRANSFER_BURST_BYTES);
+        let scrubbing = TransferRateLimiter::new(limits::SCRUB_BYTES_PER_SECOND, limits::SCRUB_CHUNK_BYTES as u64);
         let shared = TransferState {
             began: Instant::now(),
             progress: TransferTracker::default(),
@@ -129,7 +130,7 @@ impl TransferCoordinator {
     }
 }
 
-fn lock(limiter: &Mutex<RateLimiter>) -> MutexGuard<'_, RateLimiter> {
+fn lock(limiter: &Mutex<TransferRateLimiter>) -> MutexGuard<'_, TransferRateLimiter> {
     limiter.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -5,14 +5,14 @@
 
 use std::time::Duration;
 
-use millpond::memory::MemoryPlan;
+use millpond::memory::NodeMemoryLimits;
 use millpond::{compaction, consensus, limits};
 
 use crate::supervision::RestartPolicy;
 
 /// A node's tuning parameters. All nodes of a cluster use the same values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Knobs {
+pub struct TuningParameters {
     pub consensus: consensus::RaftTuning,
     /// The maximum uncompressed size of one part (a batch of a request's records for one shard). A larger record gets a part of its own.
     pub part_bytes_max: usize,
@@ -29,12 +29,12 @@ pub struct Knobs {
     /// The segment sizes for compaction.
     pub compaction: compaction::CompactionThresholds,
     /// How the node's memory is divided among its uses. If `None`, the limits are derived from the configured total.
-    pub memory: Option<MemoryPlan>,
+    pub memory: Option<NodeMemoryLimits>,
     /// The restart policy of actors whose failure must not affect their siblings.
     pub isolated: RestartPolicy,
 }
 
-impl Default for Knobs {
+impl Default for TuningParameters {
     fn default() -> Self {
         Self {
             consensus: consensus::RaftTuning::default(),

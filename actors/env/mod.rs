@@ -14,7 +14,7 @@ use millpond::id::{BootId, NodeId};
 use millpond::storage::disk::Disk;
 
 use crate::clock::Clock;
-use crate::env::knobs::Knobs;
+use crate::env::knobs::TuningParameters;
 
 /// A source of randomness for ids, jitter and election timeouts.
 pub trait RandomSource: Send + Sync + fmt::Debug {
@@ -117,7 +117,7 @@ pub struct Env {
     pub peers: Arc<dyn PeerLink>,
     pub blocking: Arc<dyn BlockingExecutor>,
     pub halt: Arc<dyn ProcessHalter>,
-    pub knobs: Knobs,
+    pub knobs: TuningParameters,
 }
 
 /// Runs work synchronously on the calling thread, for tests.

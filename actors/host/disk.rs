@@ -276,7 +276,7 @@ mod tests {
     use bytes::Bytes;
     use millpond::entry::{HardState, RaftEntry, RaftEntryKind};
     use millpond::id::{RaftIndex, ReplicaId, ShardId, Term};
-    use millpond::storage::wal::{RaftLogOp, Wal, WalOptions, WalSpace};
+    use millpond::storage::wal::{RaftLogOp, Wal, WalOptions, WalSpaceStatus};
 
     use super::*;
 
@@ -368,7 +368,7 @@ mod tests {
             let op = RaftLogOp::Append { truncate_from: None, entries: group.to_vec(), hard_state: Some(hard_state) };
             wal.append(shard, replica, op).unwrap();
             assert!(wal.flush().unwrap().bytes < 10 * 10_500);
-            assert_eq!(wal.maintain().unwrap().space, WalSpace::Ample);
+            assert_eq!(wal.maintain().unwrap().space, WalSpaceStatus::Ample);
         }
         drop(wal);
         let recovered = open(2).load(shard, replica).unwrap();

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use millpond::config::NodeLimits;
 use millpond::limits;
-use millpond_api::status::{DiskUsage, Watermark};
+use millpond_api::status::{DiskUsage, DiskWatermark};
 
 use crate::env::{Env, ThreadPoolKind};
 use crate::state::NodeState;
@@ -101,21 +101,21 @@ impl DiskWatchState {
 }
 
 /// Logs that disk usage has crossed a watermark.
-fn log_watermark_change(before: Watermark, usage: &DiskUsage) {
+fn log_watermark_change(before: DiskWatermark, usage: &DiskUsage) {
     let (used, free_bytes) = (usage.used_percent(), usage.free_bytes);
     match usage.mark {
-        Watermark::None => {
+        DiskWatermark::None => {
             tracing::info!(used_percent = used, free_bytes, "disk usage is back below the warning watermark")
         }
-        Watermark::Warning if before == Watermark::Refusing => {
+        DiskWatermark::Warning if before == DiskWatermark::Refusing => {
             tracing::warn!(
                 used_percent = used,
                 free_bytes,
                 "ingest is accepted again; disk usage is still above the warning watermark"
             );
         }
-        Watermark::Warning => tracing::warn!(used_percent = used, free_bytes, "the disk is filling up"),
-        Watermark::Refusing => {
+        DiskWatermark::Warning => tracing::warn!(used_percent = used, free_bytes, "the disk is filling up"),
+        DiskWatermark::Refusing => {
             tracing::error!(used_percent = used, free_bytes, "the disk is nearly full: ingest is refused");
         }
     }
@@ -125,20 +125,20 @@ fn log_watermark_change(before: Watermark, usage: &DiskUsage) {
 ///
 /// A watermark is cleared only once usage is 1% of the disk below it. Without this hysteresis, retention, WAL file recycling and other
 /// programs would make it flap. A watermark of 100% is disabled.
-fn current_watermark(usage: &DiskUsage, limits: &NodeLimits) -> Watermark {
+fn current_watermark(usage: &DiskUsage, limits: &NodeLimits) -> DiskWatermark {
     let used = usage.used_percent();
-    let at = |mark: Watermark, percent: u64, free: u64| {
+    let at = |mark: DiskWatermark, percent: u64, free: u64| {
         let (back, slack) = if usage.mark >= mark { (1, usage.total_bytes / 100) } else { (0, 0) };
         percent < 100 && used >= percent.saturating_sub(back) && usage.free_bytes <= free.saturating_add(slack)
     };
     if usage.total_bytes == 0 {
-        Watermark::None
-    } else if at(Watermark::Refusing, limits.disk_refuse_percent, limits.disk_refuse_free.0) {
-        Watermark::Refusing
-    } else if at(Watermark::Warning, limits.disk_warn_percent, limits.disk_warn_free.0) {
-        Watermark::Warning
+        DiskWatermark::None
+    } else if at(DiskWatermark::Refusing, limits.disk_refuse_percent, limits.disk_refuse_free.0) {
+        DiskWatermark::Refusing
+    } else if at(DiskWatermark::Warning, limits.disk_warn_percent, limits.disk_warn_free.0) {
+        DiskWatermark::Warning
     } else {
-        Watermark::None
+        DiskWatermark::None
     }
 }
 
@@ -159,7 +159,7 @@ mod tests {
         }
     }
 
-    fn disk_usage(mark: Watermark, free_bytes: u64, total_bytes: u64) -> DiskUsage {
+    fn disk_usage(mark: DiskWatermark, free_bytes: u64, total_bytes: u64) -> DiskUsage {
         DiskUsage { free_bytes, total_bytes, mark }
     }
 
@@ -167,24 +167,30 @@ mod tests {
     fn a_watermark_is_set_at_its_percentage_and_cleared_one_percent_below() {
         let wanted = limits((85, 95), (u64::MAX, u64::MAX));
         let at = |before, free| current_watermark(&disk_usage(before, free, 1_000), &wanted);
-        assert_eq!(at(Watermark::None, 151), Watermark::None);
-        assert_eq!(at(Watermark::None, 150), Watermark::Warning);
-        assert_eq!((at(Watermark::Warning, 160), at(Watermark::Warning, 161)), (Watermark::Warning, Watermark::None));
-        assert_eq!((at(Watermark::Warning, 51), at(Watermark::Warning, 50)), (Watermark::Warning, Watermark::Refusing));
+        assert_eq!(at(DiskWatermark::None, 151), DiskWatermark::None);
+        assert_eq!(at(DiskWatermark::None, 150), DiskWatermark::Warning);
         assert_eq!(
-            (at(Watermark::Refusing, 60), at(Watermark::Refusing, 61)),
-            (Watermark::Refusing, Watermark::Warning)
+            (at(DiskWatermark::Warning, 160), at(DiskWatermark::Warning, 161)),
+            (DiskWatermark::Warning, DiskWatermark::None)
         );
         assert_eq!(
-            current_watermark(&disk_usage(Watermark::None, 0, 0), &wanted),
-            Watermark::None,
+            (at(DiskWatermark::Warning, 51), at(DiskWatermark::Warning, 50)),
+            (DiskWatermark::Warning, DiskWatermark::Refusing)
+        );
+        assert_eq!(
+            (at(DiskWatermark::Refusing, 60), at(DiskWatermark::Refusing, 61)),
+            (DiskWatermark::Refusing, DiskWatermark::Warning)
+        );
+        assert_eq!(
+            current_watermark(&disk_usage(DiskWatermark::None, 0, 0), &wanted),
+            DiskWatermark::None,
             "the disk size is unknown"
         );
-        assert_eq!(current_watermark(&disk_usage(Watermark::None, 0, u64::MAX), &wanted), Watermark::Refusing);
+        assert_eq!(current_watermark(&disk_usage(DiskWatermark::None, 0, u64::MAX), &wanted), DiskWatermark::Refusing);
         let none = limits((100, 100), (u64::MAX, u64::MAX));
         assert_eq!(
-            current_watermark(&disk_usage(Watermark::None, 0, u64::MAX), &none),
-            Watermark::None,
+            current_watermark(&disk_usage(DiskWatermark::None, 0, u64::MAX), &none),
+            DiskWatermark::None,
             "the watermarks are disabled"
         );
     }
@@ -193,16 +199,25 @@ mod tests {
     fn a_watermark_also_requires_low_free_space() {
         let wanted = limits((85, 95), (30, 8));
         let at = |before, free| current_watermark(&disk_usage(before, free, 1_000), &wanted);
-        assert_eq!((at(Watermark::None, 31), at(Watermark::None, 30)), (Watermark::None, Watermark::Warning));
-        assert_eq!((at(Watermark::Warning, 40), at(Watermark::Warning, 41)), (Watermark::Warning, Watermark::None));
-        assert_eq!((at(Watermark::Warning, 9), at(Watermark::Warning, 8)), (Watermark::Warning, Watermark::Refusing));
         assert_eq!(
-            (at(Watermark::Refusing, 18), at(Watermark::Refusing, 19)),
-            (Watermark::Refusing, Watermark::Warning)
+            (at(DiskWatermark::None, 31), at(DiskWatermark::None, 30)),
+            (DiskWatermark::None, DiskWatermark::Warning)
         );
         assert_eq!(
-            current_watermark(&disk_usage(Watermark::None, 1, 10), &wanted),
-            Watermark::Warning,
+            (at(DiskWatermark::Warning, 40), at(DiskWatermark::Warning, 41)),
+            (DiskWatermark::Warning, DiskWatermark::None)
+        );
+        assert_eq!(
+            (at(DiskWatermark::Warning, 9), at(DiskWatermark::Warning, 8)),
+            (DiskWatermark::Warning, DiskWatermark::Refusing)
+        );
+        assert_eq!(
+            (at(DiskWatermark::Refusing, 18), at(DiskWatermark::Refusing, 19)),
+            (DiskWatermark::Refusing, DiskWatermark::Warning)
+        );
+        assert_eq!(
+            current_watermark(&disk_usage(DiskWatermark::None, 1, 10), &wanted),
+            DiskWatermark::Warning,
             "the percentage decides on a small disk"
         );
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use millpond::storage::disk::Disk;
-use millpond_api::status::Watermark;
+use millpond_api::status::DiskWatermark;
 
 use crate::metrics::Metrics;
 use crate::state::NodeState;
@@ -15,7 +15,7 @@ pub fn register(metrics: &Metrics, disk: &Arc<dyn Disk>, state: &NodeState) {
     metrics.gauge("disk_total_bytes", "Size of the data disk", move || for_total.total_bytes().ok());
     let (for_warning, for_full) = (state.clone(), state.clone());
     metrics.gauge("disk_warning", "1 if disk usage is above the warning watermark", move || {
-        Some((for_warning.disk().usage().mark >= Watermark::Warning).into())
+        Some((for_warning.disk().usage().mark >= DiskWatermark::Warning).into())
     });
     metrics.gauge("disk_full", "1 if ingest is refused because the disk is full or nearly full", move || {
         Some(for_full.disk().check_space().is_err().into())
@@ -37,7 +37,7 @@ mod tests {
         let (registry, state) = (Metrics::default(), NodeState::new(NodeId(1), 1, &test_tree(false)));
         let disk: Arc<dyn Disk> = Arc::new(LossyDisk::new(1));
         register(&registry, &disk, &state);
-        state.disk().set_usage(DiskUsage { mark: Watermark::Warning, ..DiskUsage::default() });
+        state.disk().set_usage(DiskUsage { mark: DiskWatermark::Warning, ..DiskUsage::default() });
         let free = format!("millpond_disk_free_bytes {}", disk.free_bytes().unwrap());
         let total = format!("millpond_disk_total_bytes {}", disk.total_bytes().unwrap());
         assert_scraped(&registry, &[&free, &total, "millpond_disk_warning 1", "millpond_disk_full 0"]);

@@ -9,7 +9,7 @@
 use std::io::IsTerminal;
 use std::panic::PanicHookInfo;
 
-use millpond::config::LogFormat;
+use millpond::config::ServerLogFormat;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::FmtSpan;
 
@@ -30,14 +30,14 @@ pub enum TelemetryError {
 }
 
 /// Installs the global subscriber, which writes to standard error, and a hook that logs panics.
-pub fn start(format: LogFormat) -> Result<(), TelemetryError> {
+pub fn start(format: ServerLogFormat) -> Result<(), TelemetryError> {
     let filter = filter(std::env::var(FILTER_VARIABLE).ok().as_deref())?;
     let events =
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_span_events(FmtSpan::NONE);
     let pretty = match format {
-        LogFormat::Auto => std::io::stderr().is_terminal(),
-        LogFormat::Pretty => true,
-        LogFormat::Json => false,
+        ServerLogFormat::Auto => std::io::stderr().is_terminal(),
+        ServerLogFormat::Pretty => true,
+        ServerLogFormat::Json => false,
     };
     let started = if pretty {
         events.with_target(false).with_ansi(std::io::stderr().is_terminal()).try_init()

@@ -17,7 +17,7 @@ pub struct IngestBacklog {
 
 /// A request's entry in the ingest queue, used to measure its queueing delay.
 #[derive(Clone, Debug)]
-pub struct QueueTicket {
+pub struct IngestQueueTicket {
     enqueued_at: Instant,
     backlog: IngestBacklog,
 }
@@ -35,8 +35,8 @@ impl IngestBacklog {
     }
 
     /// Records that a request has entered the queue.
-    pub fn enqueue(&self) -> QueueTicket {
-        QueueTicket { enqueued_at: Instant::now(), backlog: self.clone() }
+    pub fn enqueue(&self) -> IngestQueueTicket {
+        IngestQueueTicket { enqueued_at: Instant::now(), backlog: self.clone() }
     }
 
     fn micros(&self) -> u64 {
@@ -44,7 +44,7 @@ impl IngestBacklog {
     }
 }
 
-impl QueueTicket {
+impl IngestQueueTicket {
     /// Records that work on the request has started. If it waited too long, so have the requests behind it, and admission pauses briefly.
     pub fn start(&self) {
         if self.enqueued_at.elapsed() > limits::BACKLOG_MAX {

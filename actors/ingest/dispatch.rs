@@ -14,12 +14,12 @@ use millpond::id::{IdempotencyKey, NodeId, Offset, ShardId};
 use millpond::label::Labels;
 use millpond::limits;
 use millpond::protocol::{BulkOutcome, ProtocolError, RecordRejections, RejectionReason};
-use millpond::routing::RequestKey;
+use millpond::routing::RequestIdempotencyKey;
 use millpond::shard::{self, SubBatch, SubBatchOutcome};
 use tokio::time::Instant;
 
-use super::prepare::{PreparedRequest, RequestItems};
-use super::shard_queue::{QueuedPart, RetryReason, ShardQueue};
+use super::prepare::{BulkItemOutcomes, EncodedIngestRequest};
+use super::shard_queue::{QueuedShardBatch, RetryReason, ShardSendQueue};
 use super::{IngestResult, IngestStatus, StreamLimitRejections};
 use crate::context::memory::MemoryReservation;
 use crate::messages::append::AppendOutcome;
@@ -28,7 +28,7 @@ use crate::messages::append::AppendOutcome;
 #[derive(Debug)]
 pub enum Event {
     /// A request was decoded, routed and encoded, or was rejected.
-    Prepared { request: u64, outcome: Result<PreparedRequest, ProtocolError> },
+    Prepared { request: u64, outcome: Result<EncodedIngestRequest, ProtocolError> },
     /// A Raft entry that was sent to a shard's leader has an outcome.
     AppendCompleted {
         /// The id that the ingester assigned to the entry when it sent it.
@@ -73,7 +73,7 @@ pub(super) trait DispatchClusterView {
 
 /// The current time and this node's view of the cluster, for handling one ingester event.
 #[derive(Clone, Copy)]
-struct EventContext<'s> {
+struct IngestEventContext<'s> {
     now: Instant,
     cluster: &'s dyn DispatchClusterView,
 }
@@ -83,8 +83,8 @@ pub(super) struct IngestDispatcher {
     entry_bytes_max: usize,
     /// The maximum number of in-flight entries per shard.
     in_flight_max: usize,
-    requests: BTreeMap<u64, PendingIngest>,
-    queues: BTreeMap<ShardId, ShardQueue>,
+    requests: BTreeMap<u64, PendingIngestRequest>,
+    queues: BTreeMap<ShardId, ShardSendQueue>,
     in_flight: BTreeMap<u64, InFlightEntry>,
     /// The last id assigned. Requests, in-flight entries and queued parts share this counter.
     last_id: u64,
@@ -92,14 +92,14 @@ pub(super) struct IngestDispatcher {
 }
 
 /// A request that has not been answered yet.
-struct PendingIngest {
+struct PendingIngestRequest {
     since: Instant,
     /// The number of the request's per-shard parts that have no outcome yet.
     waiting: usize,
     accepted: usize,
     raw_bytes: usize,
     refusals: RecordRejections,
-    items: RequestItems,
+    items: BulkItemOutcomes,
     over_stream_limit: StreamLimitRejections,
     /// The streams of the request's batches that were rejected entirely because of the tenant's stream limit. `refused_parts` holds the
     /// number of the first such batch for each idempotency key and shard.
@@ -120,7 +120,7 @@ struct PendingIngest {
 struct InFlightEntry {
     shard: ShardId,
     to: NodeId,
-    parts: Vec<QueuedPart>,
+    parts: Vec<QueuedShardBatch>,
 }
 
 impl IngestDispatcher {
@@ -140,13 +140,13 @@ impl IngestDispatcher {
     /// Registers an ingest request that is still being decoded and returns its id.
     pub(super) fn open(&mut self, now: Instant, allow_partial: bool) -> u64 {
         let request = self.next_id();
-        let open = PendingIngest {
+        let open = PendingIngestRequest {
             since: now,
             waiting: 0,
             accepted: 0,
             raw_bytes: 0,
             refusals: RecordRejections::default(),
-            items: RequestItems::default(),
+            items: BulkItemOutcomes::default(),
             over_stream_limit: StreamLimitRejections::default(),
             refused_streams: BTreeSet::new(),
             refused_parts: BTreeMap::new(),
@@ -173,7 +173,7 @@ impl IngestDispatcher {
 
     /// Handles an event and returns the effects to execute.
     pub(super) fn handle(&mut self, now: Instant, cluster: &dyn DispatchClusterView, event: Event) -> Vec<Effect> {
-        let context = EventContext { now, cluster };
+        let context = IngestEventContext { now, cluster };
         match event {
             Event::Prepared { request, outcome } => self.on_prepared(context, request, outcome),
             Event::AppendCompleted { entry_id, outcome } => self.on_append_completed(context, entry_id, outcome),
@@ -189,9 +189,9 @@ impl IngestDispatcher {
 
     fn on_prepared(
         &mut self,
-        context: EventContext<'_>,
+        context: IngestEventContext<'_>,
         request: u64,
-        outcome: Result<PreparedRequest, ProtocolError>,
+        outcome: Result<EncodedIngestRequest, ProtocolError>,
     ) {
         let Some(open) = self.requests.get_mut(&request) else { return };
         let prepared = match outcome {
@@ -216,7 +216,7 @@ impl IngestDispatcher {
             // If the tenant has its own stream limit, use the Raft command that can reject individual streams, because only it carries that
             // limit. Every cluster version with tenant limits supports that command.
             let allow_partial = part.streams_max.is_some();
-            self.queues.entry(shard).or_default().put(QueuedPart {
+            self.queues.entry(shard).or_default().put(QueuedShardBatch {
                 sequence,
                 request,
                 part,
@@ -233,7 +233,7 @@ impl IngestDispatcher {
     }
 
     /// Sends a shard's queued record batches as long as its leader is known and it is below the limit on in-flight entries.
-    fn send_ready(&mut self, context: EventContext<'_>, shard: ShardId) {
+    fn send_ready(&mut self, context: IngestEventContext<'_>, shard: ShardId) {
         loop {
             let Some(queue) = self.queues.get_mut(&shard) else { return };
             if queue.in_flight >= self.in_flight_max || !queue.is_ready(context.now) {
@@ -251,7 +251,7 @@ impl IngestDispatcher {
         }
     }
 
-    fn on_append_completed(&mut self, context: EventContext<'_>, entry_id: u64, outcome: AppendOutcome) {
+    fn on_append_completed(&mut self, context: IngestEventContext<'_>, entry_id: u64, outcome: AppendOutcome) {
         let Some(InFlightEntry { shard, to, parts }) = self.in_flight.remove(&entry_id) else { return };
         let queue = self.queues.get_mut(&shard).expect("a shard queue outlives its in-flight entries");
         queue.in_flight -= 1;
@@ -262,7 +262,8 @@ impl IngestDispatcher {
                 return;
             }
             AppendOutcome::Applied(_) | AppendOutcome::Governed(_) | AppendOutcome::Unknown => {
-                let carried = parts.into_iter().map(|carried| QueuedPart { is_resent: true, ..carried }).collect();
+                let carried =
+                    parts.into_iter().map(|carried| QueuedShardBatch { is_resent: true, ..carried }).collect();
                 self.requeue(context, shard, carried, RetryReason::NoLeader);
                 return;
             }
@@ -285,11 +286,11 @@ impl IngestDispatcher {
     /// Handles a shard's result for one part (a batch of a request's records). Returns the part if it must be sent again.
     fn on_part_outcome(
         &mut self,
-        context: EventContext<'_>,
+        context: IngestEventContext<'_>,
         shard: ShardId,
-        carried: QueuedPart,
+        carried: QueuedShardBatch,
         outcome: SubBatchOutcome,
-    ) -> Option<QueuedPart> {
+    ) -> Option<QueuedShardBatch> {
         let request = carried.request;
         let failure = match outcome {
             SubBatchOutcome::Stored { .. } => None,
@@ -317,9 +318,12 @@ impl IngestDispatcher {
                 // An earlier batch of this request was rejected and will never be stored, so the shard would never accept this one under
                 // the same idempotency key.
                 if open.allow_partial {
-                    let part =
-                        SubBatch { key: RequestKey::for_part_after_refusal(*key, *part), part: 0, ..carried.part };
-                    return Some(QueuedPart { part, ..carried });
+                    let part = SubBatch {
+                        key: RequestIdempotencyKey::for_part_after_refusal(*key, *part),
+                        part: 0,
+                        ..carried.part
+                    };
+                    return Some(QueuedShardBatch { part, ..carried });
                 }
                 Some(IngestStatus::TooManyStreams)
             }
@@ -332,7 +336,7 @@ impl IngestDispatcher {
                     && !carried.allow_partial
                     && context.cluster.supports_partial_batches()
                 {
-                    return Some(QueuedPart { allow_partial: true, ..carried });
+                    return Some(QueuedShardBatch { allow_partial: true, ..carried });
                 }
                 open.refused_parts.entry((carried.part.key, shard)).or_insert(carried.part.part);
                 // Count the batch's streams as rejected only if each is known to be over the tenant's stream limit. Otherwise fail the
@@ -366,7 +370,7 @@ impl IngestDispatcher {
 
     /// If the batch is a single item of a bulk request with its own idempotency key, records that only this item was not stored and returns
     /// true.
-    fn record_item_outcome(&mut self, carried: &QueuedPart, fate: BulkOutcome) -> bool {
+    fn record_item_outcome(&mut self, carried: &QueuedShardBatch, fate: BulkOutcome) -> bool {
         let Some(open) = self.requests.get_mut(&carried.request) else { return false };
         let Some(item) = open.items.keyed.get(&carried.part.body) else { return false };
         open.items.list[*item].outcome = fate;
@@ -379,7 +383,13 @@ impl IngestDispatcher {
 
     /// Handles a not-leader response. If another leader is already known, retries there immediately. After a second failure in a row,
     /// retries after a delay.
-    fn on_not_leader(&mut self, context: EventContext<'_>, shard: ShardId, request: NodeId, carried: Vec<QueuedPart>) {
+    fn on_not_leader(
+        &mut self,
+        context: IngestEventContext<'_>,
+        shard: ShardId,
+        request: NodeId,
+        carried: Vec<QueuedShardBatch>,
+    ) {
         let elsewhere = context.cluster.leader(shard).is_some_and(|leader| leader != request);
         let first = self.queues.get(&shard).is_some_and(|queue| queue.backoff.is_none());
         self.requeue(context, shard, carried, RetryReason::NoLeader);
@@ -390,7 +400,13 @@ impl IngestDispatcher {
     }
 
     /// Puts failed request parts back into the shard's send queue at their original positions, to be retried after a delay.
-    fn requeue(&mut self, context: EventContext<'_>, shard: ShardId, carried: Vec<QueuedPart>, reason: RetryReason) {
+    fn requeue(
+        &mut self,
+        context: IngestEventContext<'_>,
+        shard: ShardId,
+        carried: Vec<QueuedShardBatch>,
+        reason: RetryReason,
+    ) {
         let queue = self.queues.get_mut(&shard).expect("a shard queue outlives its in-flight entries");
         for carried in carried {
             if self.requests.contains_key(&carried.request) {
@@ -431,7 +447,7 @@ impl IngestDispatcher {
     }
 
     /// Fails expired requests and retries shards whose leader may have changed.
-    fn tick(&mut self, context: EventContext<'_>) {
+    fn tick(&mut self, context: IngestEventContext<'_>) {
         for (request, verdict) in self.expired_requests(context) {
             self.requests.get_mut(&request).expect("an expired request is pending").failure = Some(verdict);
             self.respond(request);
@@ -444,14 +460,17 @@ impl IngestDispatcher {
     }
 
     /// Returns the expired requests, each with the status to respond with.
-    fn expired_requests(&self, EventContext { now, cluster }: EventContext<'_>) -> Vec<(u64, IngestStatus)> {
+    fn expired_requests(
+        &self,
+        IngestEventContext { now, cluster }: IngestEventContext<'_>,
+    ) -> Vec<(u64, IngestStatus)> {
         let stuck: BTreeMap<ShardId, RetryReason> =
             self.queues.iter().filter_map(|(shard, queue)| Some((*shard, queue.stall_reason(now)?))).collect();
         // Many clients drop data that is rejected, so keep retrying the request as long as a new leader can be elected.
         let is_transient = |reason: &RetryReason| {
             *reason == RetryReason::NoLeader && cluster.is_formed() && cluster.has_connected_majority()
         };
-        let late = |(request, open): (&u64, &PendingIngest)| {
+        let late = |(request, open): (&u64, &PendingIngestRequest)| {
             let age = now - open.since;
             let reason = open.shards.iter().find_map(|shard| stuck.get(shard));
             let timeout =
@@ -467,7 +486,7 @@ impl IngestDispatcher {
 
     /// Resends entries that are in flight to a deposed leader, without waiting for its response. It may be dead, and if it did store the
     /// parts, the shard deduplicates them.
-    fn resend_from_deposed_leaders(&mut self, context: EventContext<'_>) {
+    fn resend_from_deposed_leaders(&mut self, context: IngestEventContext<'_>) {
         let deposed =
             |entry: &InFlightEntry| context.cluster.leader(entry.shard).is_some_and(|leader| leader != entry.to);
         let left = self.in_flight.iter().filter(|(_, entry)| deposed(entry));
@@ -477,7 +496,7 @@ impl IngestDispatcher {
     }
 }
 
-impl PendingIngest {
+impl PendingIngestRequest {
     /// Fails an all-or-nothing request if any stream was rejected, although its other records may have been stored.
     fn failure_if_incomplete(&self) -> Option<IngestStatus> {
         (!self.allow_partial && !self.over_stream_limit.is_empty()).then_some(IngestStatus::TooManyStreams)
@@ -497,7 +516,7 @@ impl InFlightEntry {
     fn outcome(&self) -> AppendOutcome {
         if millpond::mutant!(DeposedLeaderTrusted) {
             let known = SubBatchOutcome::Known { first: Offset(0) };
-            let verdict = |QueuedPart { part, .. }: &QueuedPart| shard::SubBatchResult {
+            let verdict = |QueuedShardBatch { part, .. }: &QueuedShardBatch| shard::SubBatchResult {
                 key: part.key,
                 part: part.part,
                 outcome: known,

@@ -19,7 +19,7 @@ use super::dispatch::{DispatchClusterView, Effect, Event, IngestDispatcher};
 use super::{IngestResult, IngestSubmission, SubmissionContent};
 use crate::env::{Env, ThreadPoolKind};
 use crate::ingest::metrics::IngestMetrics;
-use crate::ingest::prepare::{SplitOptions, prepare};
+use crate::ingest::prepare::{ShardSplitOptions, prepare};
 use crate::links::{PeerLinks, RpcMethod};
 use crate::messages::ReplicaMessage;
 use crate::messages::append::{AppendOutcome, AppendReply};
@@ -41,7 +41,7 @@ pub struct IngesterArguments {
     /// The retention policy. Records that are already past retention are rejected.
     pub retention: Arc<RetentionPolicy>,
     /// How streams are routed to shards.
-    pub strategy: millpond::routing::RoutingStrategy,
+    pub strategy: millpond::routing::ShardRoutingStrategy,
     pub node_state: NodeState,
     pub links: PeerLinks,
     pub env: Env,
@@ -121,7 +121,7 @@ impl IngesterState {
         let bounds =
             tenant.as_ref().map(|tenant| self.arguments.node_state.tenants().limits(tenant)).unwrap_or_default();
         let streams_max = bounds.streams.map(|most| u32::try_from(most).unwrap_or(u32::MAX));
-        let rules = SplitOptions { shards, strategy, part_bytes_max: env.knobs.part_bytes_max, streams_max };
+        let rules = ShardSplitOptions { shards, strategy, part_bytes_max: env.knobs.part_bytes_max, streams_max };
         let (now, nonce) = (env.clock.now(), env.random.next_u64());
         // Use this node's clock only within the bounds of its peers' clocks, so that a wrong local clock cannot reject records or give them
         // wrong timestamps.

@@ -24,7 +24,7 @@ use millpond::protocol::{
 };
 use ractor::concurrency::oneshot;
 
-pub use self::backlog::{IngestBacklog, QueueTicket};
+pub use self::backlog::{IngestBacklog, IngestQueueTicket};
 pub use self::dispatch::NOT_FORMED;
 use crate::context::memory::{MemoryPool, MemoryReservation};
 use crate::ingest::ingester::IngesterMessage;
@@ -40,7 +40,7 @@ pub struct IngestSubmission {
     /// Memory reserved for the request until its outcome is known.
     pub reservation: MemoryReservation,
     /// Measures how long the request waits for a worker.
-    pub ticket: QueueTicket,
+    pub ticket: IngestQueueTicket,
 }
 
 impl IngestSubmission {

@@ -17,7 +17,7 @@ use millpond::protocol::{
     TimestampBounds, decode, decompress_body,
 };
 use millpond::record::{Record, StreamRecords};
-use millpond::routing::{IdempotencyKeyInputs, RequestKey, RoutingStrategy, may_be_split, split};
+use millpond::routing::{IdempotencyKeyInputs, RequestIdempotencyKey, ShardRoutingStrategy, may_be_split, split};
 use millpond::shard::{Command, SubBatch};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -26,7 +26,7 @@ use crate::ingest::{IngestSubmission, SubmissionContent};
 
 /// An ingest request that has been decoded, validated and split into encoded per-shard batches (parts).
 #[derive(Debug)]
-pub struct PreparedRequest {
+pub struct EncodedIngestRequest {
     /// The encoded batches to store, each with its shard. Batches with the same idempotency key are in order. Empty if there is nothing to
     /// store.
     pub parts: Vec<(ShardId, SubBatch)>,
@@ -38,14 +38,14 @@ pub struct PreparedRequest {
     pub refusals: RecordRejections,
     /// Memory reserved for the request's encoded batches.
     pub reservation: MemoryReservation,
-    pub items: RequestItems,
+    pub items: BulkItemOutcomes,
     /// Whether the idempotency key is derived only from the body.
     pub is_keyed_by_body: bool,
 }
 
 /// The per-item outcomes of a request, for protocols such as Elasticsearch bulk that respond per item.
 #[derive(Debug, Default)]
-pub struct RequestItems {
+pub struct BulkItemOutcomes {
     /// The items in request order.
     pub list: Vec<BulkItem>,
     /// Maps a batch's `body` hash to an index in `list`, for bulk items that have their own idempotency key and are therefore stored as a
@@ -60,11 +60,11 @@ thread_local! {
 
 /// Settings for splitting a request's records into per-shard batches (parts).
 #[derive(Clone, Copy, Debug)]
-pub struct SplitOptions {
+pub struct ShardSplitOptions {
     /// The number of shards.
     pub shards: u32,
     /// How streams are routed to shards.
-    pub strategy: RoutingStrategy,
+    pub strategy: ShardRoutingStrategy,
     /// The uncompressed size at which a shard's records are split into another batch (part).
     pub part_bytes_max: usize,
     /// The tenant's own limit of streams per shard, if it has one.
@@ -79,9 +79,9 @@ pub struct SplitOptions {
 pub fn prepare(
     submission: IngestSubmission,
     acceptance: &TimestampBounds,
-    rules: &SplitOptions,
+    rules: &ShardSplitOptions,
     nonce: u64,
-) -> Result<PreparedRequest, ProtocolError> {
+) -> Result<EncodedIngestRequest, ProtocolError> {
     let IngestSubmission { content, body, mut reservation, ticket: time_slice } = submission;
     time_slice.start();
     let (tenant, kind, encoding, retries, partial, preset) = match content {
@@ -102,20 +102,20 @@ pub fn prepare(
         items,
     } = decode(kind, &body, acceptance, &preset)?;
     if !partial && !refusals.is_empty() {
-        return Ok(PreparedRequest {
+        return Ok(EncodedIngestRequest {
             parts: Vec::new(),
             accepted: 0,
             raw_bytes: 0,
             refusals,
             reservation,
-            items: RequestItems::default(),
+            items: BulkItemOutcomes::default(),
             is_keyed_by_body: false,
         });
     }
     if !reservation.grow(((accepted + items.len()) * RECORD_OVERHEAD_BYTES) as u64) {
         return Err(ProtocolError::OutOfMemory);
     }
-    let request_key = RequestKey::derive(&IdempotencyKeyInputs {
+    let request_key = RequestIdempotencyKey::derive(&IdempotencyKeyInputs {
         tenant: &tenant,
         idempotency_key: retries.key.as_deref(),
         body: &body,
@@ -129,21 +129,21 @@ pub fn prepare(
         preset: preset.hash(),
         random: retries.nonce.unwrap_or(nonce),
     });
-    let origin = PartOrigin { key: request_key.key, body: request_key.body_hash, restored: false };
+    let origin = BatchDedupInfo { key: request_key.key, body: request_key.body_hash, restored: false };
     let mut parts = if has_a_key_per_stream(kind, preset.lenient) {
         let parts = |stream: StreamRecords| {
-            PartOrigin { key: request_key.for_stream(&stream.labels), ..origin }.parts(vec![stream], &tenant, rules)
+            BatchDedupInfo { key: request_key.for_stream(&stream.labels), ..origin }.parts(vec![stream], &tenant, rules)
         };
         merge_by_labels(streams).flat_map(parts).collect()
     } else {
         origin.parts(streams, &tenant, rules)
     };
-    let mut items = RequestItems { list: items, keyed: BTreeMap::new() };
+    let mut items = BulkItemOutcomes { list: items, keyed: BTreeMap::new() };
     for RecordWithDedupKey { item, key, stream } in keyed {
         // A shard rejects a known idempotency key that comes with a different body hash. With a random body hash, a later request that
         // repeats this bulk item is rejected as a conflict, while a resend of this batch after a failover is recognized as a retry.
-        let origin = PartOrigin {
-            key: RequestKey::for_record(&tenant, &key),
+        let origin = BatchDedupInfo {
+            key: RequestIdempotencyKey::for_record(&tenant, &key),
             body: nonce.wrapping_add(item as u64),
             restored: false,
         };
@@ -151,8 +151,16 @@ pub fn prepare(
         parts.extend(origin.parts(vec![stream], &tenant, rules));
     }
     let is_keyed_by_body = request_key.is_from_body;
-    Ok(PreparedRequest { parts, accepted, raw_bytes: bytes_accepted, refusals, reservation, items, is_keyed_by_body }
-        .shrink_reservation())
+    Ok(EncodedIngestRequest {
+        parts,
+        accepted,
+        raw_bytes: bytes_accepted,
+        refusals,
+        reservation,
+        items,
+        is_keyed_by_body,
+    }
+    .shrink_reservation())
 }
 
 /// Returns true if each stream of the request gets its own idempotency key.
@@ -179,7 +187,7 @@ fn merge_by_labels(streams: Vec<StreamRecords>) -> impl Iterator<Item = StreamRe
     by_labels.into_iter().map(|(labels, records)| StreamRecords { labels, records })
 }
 
-impl PreparedRequest {
+impl EncodedIngestRequest {
     /// Shrinks the request's memory reservation to the size of its encoded batches and per-item outcomes.
     fn shrink_reservation(mut self) -> Self {
         let parts: usize = self.parts.iter().map(|(_, part)| part.batch.len() + Command::SUB_BATCH_OVERHEAD).sum();
@@ -194,9 +202,9 @@ impl PreparedRequest {
 fn prepare_restored(
     body: Bytes,
     key: IdempotencyKey,
-    rules: &SplitOptions,
+    rules: &ShardSplitOptions,
     mut reservation: MemoryReservation,
-) -> Result<PreparedRequest, ProtocolError> {
+) -> Result<EncodedIngestRequest, ProtocolError> {
     let damaged = |error: BackupError| ProtocolError::Corrupt { encoding: "batch", what: error.to_string() };
     let (tenant, streams) = replay::decode(body).map_err(damaged)?;
     let records = || streams.iter().flat_map(|stream| &stream.records);
@@ -204,24 +212,24 @@ fn prepare_restored(
     if !reservation.grow((raw_bytes + accepted * RECORD_OVERHEAD_BYTES) as u64) {
         return Err(ProtocolError::OutOfMemory);
     }
-    let origin = PartOrigin { key, body: xxh3_64(&key.0.to_le_bytes()), restored: true };
+    let origin = BatchDedupInfo { key, body: xxh3_64(&key.0.to_le_bytes()), restored: true };
     let parts = origin.parts(streams, &tenant, rules);
     let (refusals, items) = Default::default();
-    Ok(PreparedRequest { parts, accepted, raw_bytes, refusals, reservation, items, is_keyed_by_body: false }
+    Ok(EncodedIngestRequest { parts, accepted, raw_bytes, refusals, reservation, items, is_keyed_by_body: false }
         .shrink_reservation())
 }
 
 /// The idempotency key, body hash and restore flag that all per-shard batches of a request share.
 #[derive(Clone, Copy)]
-struct PartOrigin {
+struct BatchDedupInfo {
     key: IdempotencyKey,
     body: u64,
     restored: bool,
 }
 
-impl PartOrigin {
+impl BatchDedupInfo {
     /// Splits `streams` into per-shard batches and encodes them.
-    fn parts(&self, streams: Vec<StreamRecords>, tenant: &str, rules: &SplitOptions) -> Vec<(ShardId, SubBatch)> {
+    fn parts(&self, streams: Vec<StreamRecords>, tenant: &str, rules: &ShardSplitOptions) -> Vec<(ShardId, SubBatch)> {
         let Self { key, body, restored } = *self;
         let parts = split(streams, tenant, key, rules.shards, rules.strategy, rules.part_bytes_max);
         let encoded = parts.into_iter().map(|part| {
@@ -243,9 +251,9 @@ mod tests {
     use crate::context::memory::MemoryPool;
     use crate::ingest::{IngestBacklog, RetryDetection};
 
-    const RULES: SplitOptions = SplitOptions {
+    const RULES: ShardSplitOptions = ShardSplitOptions {
         shards: 4,
-        strategy: RoutingStrategy::Hash,
+        strategy: ShardRoutingStrategy::Hash,
         part_bytes_max: millpond::limits::BATCH_RAW_BYTES_MAX,
         streams_max: None,
     };
@@ -272,7 +280,7 @@ mod tests {
         }
     }
 
-    fn prepared(body: &str, partial: bool, key: Option<&str>, nonce: u64) -> PreparedRequest {
+    fn prepared(body: &str, partial: bool, key: Option<&str>, nonce: u64) -> EncodedIngestRequest {
         let submission = submission(body.to_owned(), partial, key);
         prepare(submission, &TimestampBounds { now: NOW, latest: NOW, oldest: None }, &RULES, nonce).unwrap()
     }

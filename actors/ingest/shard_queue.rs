@@ -13,7 +13,7 @@ use crate::state::LEADER_POLL;
 
 /// A batch of one request's records for one shard, waiting to be sent or in flight.
 #[derive(Clone, Debug)]
-pub(super) struct QueuedPart {
+pub(super) struct QueuedShardBatch {
     /// A number that orders queued batches by arrival.
     pub(super) sequence: u64,
     pub(super) request: u64,
@@ -24,7 +24,7 @@ pub(super) struct QueuedPart {
     pub(super) is_resent: bool,
 }
 
-impl QueuedPart {
+impl QueuedShardBatch {
     /// Returns the encoded size of this batch within a Raft entry.
     fn bytes(&self) -> usize {
         self.part.batch.len() + Command::SUB_BATCH_OVERHEAD
@@ -33,8 +33,8 @@ impl QueuedPart {
 
 /// The record batches (parts) waiting to be sent to one shard's leader, in arrival order.
 #[derive(Default)]
-pub(super) struct ShardQueue {
-    waiting: BTreeMap<u64, QueuedPart>,
+pub(super) struct ShardSendQueue {
+    waiting: BTreeMap<u64, QueuedShardBatch>,
     /// The total encoded size of the batches that are waiting to be sent.
     waiting_bytes: usize,
     /// The number of Raft entries sent to the shard's leader that have no outcome yet.
@@ -81,9 +81,9 @@ impl RetryReason {
     }
 }
 
-impl ShardQueue {
+impl ShardSendQueue {
     /// Queues a record batch at its position in arrival order.
-    pub(super) fn put(&mut self, carried: QueuedPart) {
+    pub(super) fn put(&mut self, carried: QueuedShardBatch) {
         self.waiting_bytes += carried.bytes();
         self.waiting.insert(carried.sequence, carried);
     }
@@ -91,7 +91,7 @@ impl ShardQueue {
     /// Removes the queued batches of an ingest request that has already been answered.
     pub(super) fn remove_request(&mut self, request: u64) {
         self.waiting.retain(|_, carried| carried.request != request);
-        self.waiting_bytes = self.waiting.values().map(QueuedPart::bytes).sum();
+        self.waiting_bytes = self.waiting.values().map(QueuedShardBatch::bytes).sum();
     }
 
     /// Returns true if the next Raft entry may be sent to the leader. While an entry is in flight, a small amount of queued data waits for
@@ -124,8 +124,8 @@ impl ShardQueue {
     ///
     /// # Panics
     /// If the queue is empty.
-    pub(super) fn take_entry(&mut self, bytes_max: usize) -> (Vec<QueuedPart>, Bytes) {
-        let (mut carried, mut bytes) = (Vec::<QueuedPart>::new(), Command::BATCH_OVERHEAD);
+    pub(super) fn take_entry(&mut self, bytes_max: usize) -> (Vec<QueuedShardBatch>, Bytes) {
+        let (mut carried, mut bytes) = (Vec::<QueuedShardBatch>::new(), Command::BATCH_OVERHEAD);
         while let Some(next) = self.waiting.first_entry() {
             let size = next.get().bytes();
             let full = bytes + size > bytes_max || carried.len() == limits::SUB_BATCHES_MAX;
@@ -149,7 +149,7 @@ mod tests {
 
     use super::*;
 
-    fn part(sequence: u64, bytes: usize, allow_partial: bool) -> QueuedPart {
+    fn part(sequence: u64, bytes: usize, allow_partial: bool) -> QueuedShardBatch {
         let part = SubBatch {
             key: IdempotencyKey(sequence.into()),
             body: 0,
@@ -158,18 +158,19 @@ mod tests {
             streams_max: None,
             batch: vec![0; bytes].into(),
         };
-        QueuedPart { sequence, request: sequence, part, allow_partial, is_resent: false }
+        QueuedShardBatch { sequence, request: sequence, part, allow_partial, is_resent: false }
     }
 
     #[test]
     fn cancelling_the_backoff_keeps_the_time_of_the_first_failure() {
-        let mut queue = ShardQueue::default();
+        let mut queue = ShardSendQueue::default();
         queue.cancel_backoff();
         assert!(queue.backoff.is_none());
         let began = Instant::now();
         queue.back_off(began, RetryReason::NoLeader);
-        let waits =
-            |queue: &ShardQueue, now: Instant| queue.backoff.map(|trouble| (trouble.not_before > now, trouble.since));
+        let waits = |queue: &ShardSendQueue, now: Instant| {
+            queue.backoff.map(|trouble| (trouble.not_before > now, trouble.since))
+        };
         assert_eq!(waits(&queue, began), Some((true, began)));
         queue.cancel_backoff();
         assert_eq!(waits(&queue, began + LEADER_POLL / 2), Some((false, began)));
@@ -181,7 +182,7 @@ mod tests {
 
     #[test]
     fn a_small_batch_waits_while_an_entry_is_in_flight() {
-        let (mut queue, now) = (ShardQueue::default(), Instant::now());
+        let (mut queue, now) = (ShardSendQueue::default(), Instant::now());
         assert!(!queue.is_ready(now));
         queue.put(part(1, 100, false));
         assert!(queue.is_ready(now));
@@ -195,7 +196,7 @@ mod tests {
 
     #[test]
     fn parts_are_batched_in_order_and_partial_parts_are_batched_separately() {
-        let mut queue = ShardQueue::default();
+        let mut queue = ShardSendQueue::default();
         [(3, true), (1, false), (2, false), (4, false)].into_iter().for_each(|(at, some)| queue.put(part(at, 9, some)));
         let mut next = || {
             let (carried, payload) = queue.take_entry(1 << 20);

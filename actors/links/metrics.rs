@@ -3,12 +3,12 @@
 use millpond::limits;
 use prometheus_client::metrics::MetricType::{Counter, Gauge};
 
-use super::{PeerLinks, PeerReport, PeerState};
+use super::{PeerLinkReport, PeerLinks, PeerState};
 use crate::metrics::Metrics;
 
 /// Registers metrics that are read from the report of each link.
 pub fn register(metrics: &Metrics, links: &PeerLinks) {
-    let per_peer = |name, help, kind, read: fn(&PeerReport) -> u64| {
+    let per_peer = |name, help, kind, read: fn(&PeerLinkReport) -> u64| {
         let links = links.clone();
         metrics.sampled(name, help, kind, move || {
             links.peers().iter().map(|peer| ([("peer", peer.node.to_string())], read(peer))).collect()

@@ -1,6 +1,6 @@
 //! Messaging between nodes: one `peer-link` actor per peer, under the `links` supervisor, which tracks cluster membership.
 //!
-//! [`PeerLinks`] is the shared handle for sending. It stays valid across restarts of a peer link or the supervisor. [`InboundHandler`] handles
+//! [`PeerLinks`] is the shared handle for sending. It stays valid across restarts of a peer link or the supervisor. [`PeerTrafficHandler`] handles
 //! incoming traffic. The link protocol and its guarantees are in `millpond::link`; this module adds mailboxes, timers and reply channels.
 //! It is independent of the message contents and the transport.
 
@@ -41,7 +41,7 @@ use crate::supervision::{ActorAddress, ChildSpec, SupervisionTreeHandle};
 pub const SUPERVISOR: &str = "links";
 
 /// Handles traffic and events from peers. Implementations must not block.
-pub trait InboundHandler: Send + Sync + 'static {
+pub trait PeerTrafficHandler: Send + Sync + 'static {
     /// Handles a batch of Raft messages, each tagged with its shard, in the order they were sent.
     fn raft(&self, from: NodeId, batch: Vec<(ShardId, Bytes)>);
 
@@ -89,7 +89,7 @@ pub enum PeerState {
 
 /// The status and counters of the link to one peer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct PeerReport {
+pub struct PeerLinkReport {
     pub node: NodeId,
     /// The address used to connect to the peer.
     pub address: String,
@@ -122,7 +122,7 @@ pub struct PeerReport {
 
 /// An error from an RPC to another node.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum CallError {
+pub enum PeerRpcError {
     /// The peer is not connected, so the request was not sent.
     #[error("node {0} is not reachable")]
     Unreachable(NodeId),
@@ -140,7 +140,7 @@ pub enum CallError {
     Fault { node: NodeId, fault: RpcFault },
 }
 
-impl CallError {
+impl PeerRpcError {
     /// Returns true if the request was definitely not executed.
     #[must_use]
     pub const fn is_certainly_unsent(&self) -> bool {
@@ -297,7 +297,7 @@ impl PeerLinks {
     }
 
     /// Returns the specification with which the `links` supervisor starts each peer's link actor.
-    pub fn specs(&self, env: &Env, inbound: &Arc<dyn InboundHandler>) -> Vec<ChildSpec> {
+    pub fn specs(&self, env: &Env, inbound: &Arc<dyn PeerTrafficHandler>) -> Vec<ChildSpec> {
         let spec = |(&node, peer): (&NodeId, &PeerHandle)| {
             let (env, inbound, report) = (env.clone(), Arc::clone(inbound), peer.report.clone());
             ChildSpec::new(&peer.link, env.knobs.isolated, move || {
@@ -334,27 +334,27 @@ impl PeerLinks {
         method: RpcMethod,
         body: Bytes,
         deadline: Duration,
-    ) -> impl Future<Output = Result<Bytes, CallError>> + Send + use<> {
+    ) -> impl Future<Output = Result<Bytes, PeerRpcError>> + Send + use<> {
         let (reply, answer) = oneshot::channel();
         let cast = self.cast(to, PeerLinkMessage::Call { method, body, deadline, reply });
         async move {
             if !cast {
-                return Err(CallError::Unreachable(to));
+                return Err(PeerRpcError::Unreachable(to));
             }
             match tokio::time::timeout(deadline, answer).await {
                 Ok(Ok(outcome)) => outcome,
-                Ok(Err(_)) | Err(_) => Err(CallError::Timeout(to)),
+                Ok(Err(_)) | Err(_) => Err(PeerRpcError::Timeout(to)),
             }
         }
     }
 
     /// Returns the status of each peer, ordered by node ID.
-    pub fn peers(&self) -> Vec<PeerReport> {
+    pub fn peers(&self) -> Vec<PeerLinkReport> {
         self.shared.peer_set.borrow().peers.values().map(|peer| peer.report.borrow().clone()).collect()
     }
 
     /// Subscribes to a peer's status until the peer is removed. Returns `None` if the node is not a peer.
-    pub fn watch(&self, peer: NodeId) -> Option<watch::Receiver<PeerReport>> {
+    pub fn watch(&self, peer: NodeId) -> Option<watch::Receiver<PeerLinkReport>> {
         self.shared.peer_set.borrow().peers.get(&peer).map(|peer| peer.report.subscribe())
     }
 

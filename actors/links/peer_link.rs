@@ -1,7 +1,7 @@
 //! The `peer-link-N` actor, which runs this node's end of the link to node N.
 //!
 //! Parent: `links`. It receives outgoing messages for N, incoming frames from the transport, and timer ticks. It sends frames through
-//! `env.peers`, passes incoming messages to `InboundHandler`, and delivers RPC responses. If it restarts, or stops because N left the cluster,
+//! `env.peers`, passes incoming messages to `PeerTrafficHandler`, and delivers RPC responses. If it restarts, or stops because N left the cluster,
 //! queued messages are lost and pending RPCs fail. The peer sees a restart as a new incarnation of the link.
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use millpond::link::{
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
-use super::{CallError, InboundHandler, PeerReport, PeerState, RpcResponder};
+use super::{PeerLinkReport, PeerRpcError, PeerState, PeerTrafficHandler, RpcResponder};
 use crate::env::{Env, PeerFrame};
 use crate::supervision::{Actor, ActorError, NodeEventKind, SelfRef};
 
@@ -29,7 +29,7 @@ pub enum PeerLinkMessage {
     /// The periodic heartbeat timer fired.
     Tick,
     /// Sends the queued outgoing messages to the peer.
-    FlushSchedule,
+    Flush,
     /// The transport has opened a new connection to the peer.
     Opened,
     /// The peer's address refuses connections.
@@ -53,7 +53,7 @@ pub enum PeerLinkMessage {
         body: Bytes,
         /// How long the caller waits for the response.
         deadline: Duration,
-        reply: oneshot::Sender<Result<Bytes, CallError>>,
+        reply: oneshot::Sender<Result<Bytes, PeerRpcError>>,
     },
     /// Sends a liveness probe to the peer, and replies with the `BootId` (which changes at each restart) of the process that responds.
     Probe(oneshot::Sender<BootId>),
@@ -81,9 +81,9 @@ pub struct PeerLinkActor;
 pub struct PeerLinkArguments {
     pub peer: NodeId,
     pub env: Env,
-    pub inbound: Arc<dyn InboundHandler>,
+    pub inbound: Arc<dyn PeerTrafficHandler>,
     /// Publishes the link's status.
-    pub report: watch::Sender<PeerReport>,
+    pub report: watch::Sender<PeerLinkReport>,
 }
 
 /// Whether sending the queued outgoing messages to the peer is already scheduled, and how.
@@ -110,7 +110,7 @@ pub struct PeerLinkState {
     hello_scheduled: bool,
     ticks: u64,
     calls: u64,
-    waiting: BTreeMap<u64, oneshot::Sender<Result<Bytes, CallError>>>,
+    waiting: BTreeMap<u64, oneshot::Sender<Result<Bytes, PeerRpcError>>>,
     /// Pending liveness probes and their send times.
     probes: Vec<(Duration, oneshot::Sender<BootId>)>,
 }
@@ -163,7 +163,7 @@ impl Actor for PeerLinkActor {
     ) -> Result<(), ActorError> {
         match message {
             PeerLinkMessage::Tick => state.tick(myself),
-            PeerLinkMessage::FlushSchedule => {
+            PeerLinkMessage::Flush => {
                 state.flush = FlushSchedule::None;
                 state.flushed = Instant::now();
                 state.advance(myself, Event::Flush);
@@ -312,10 +312,10 @@ impl PeerLinkState {
         if since_flush >= LINK_LINGER || (queued >= FRAME_BYTES_MAX && !self.link.is_starved()) {
             self.flush = FlushSchedule::Queued;
             // Sending fails only if this actor is stopping, which discards the queue anyway.
-            let _ = myself.cast(PeerLinkMessage::FlushSchedule);
+            let _ = myself.cast(PeerLinkMessage::Flush);
         } else if self.flush == FlushSchedule::None {
             self.flush = FlushSchedule::Later;
-            drop(myself.cast_after(LINK_LINGER - since_flush, PeerLinkMessage::FlushSchedule));
+            drop(myself.cast_after(LINK_LINGER - since_flush, PeerLinkMessage::Flush));
         }
     }
 
@@ -353,12 +353,12 @@ fn peer_state(state: LinkState) -> PeerState {
     }
 }
 
-fn call_error(node: NodeId, failure: CallFailure) -> CallError {
+fn call_error(node: NodeId, failure: CallFailure) -> PeerRpcError {
     match failure {
-        CallFailure::Unreachable => CallError::Unreachable(node),
-        CallFailure::Unknown => CallError::Timeout(node),
-        CallFailure::Overloaded => CallError::Overloaded(node),
-        CallFailure::TooLarge => CallError::TooLarge(node),
-        CallFailure::Fault(fault) => CallError::Fault { node, fault },
+        CallFailure::Unreachable => PeerRpcError::Unreachable(node),
+        CallFailure::Unknown => PeerRpcError::Timeout(node),
+        CallFailure::Overloaded => PeerRpcError::Overloaded(node),
+        CallFailure::TooLarge => PeerRpcError::TooLarge(node),
+        CallFailure::Fault(fault) => PeerRpcError::Fault { node, fault },
     }
 }

@@ -12,7 +12,7 @@ use millpond::limits::NODES_MAX;
 use millpond::placement::MemberState;
 use tokio::sync::watch;
 
-use super::{PeerLinkMessage, PeerReport, PeerState};
+use super::{PeerLinkMessage, PeerLinkReport, PeerState};
 use crate::supervision::ActorAddress;
 
 /// The mailbox and status channel of the link to one peer.
@@ -20,13 +20,13 @@ pub(super) struct PeerHandle {
     /// The mailbox of the actor that runs the link to this peer.
     pub(super) link: ActorAddress<PeerLinkMessage>,
     /// The link status that the peer's link actor publishes.
-    pub(super) report: watch::Sender<PeerReport>,
+    pub(super) report: watch::Sender<PeerLinkReport>,
 }
 
 impl PeerHandle {
     /// Creates a peer in the `Connecting` state.
     pub(super) fn new(node: NodeId, address: String, link: ActorAddress<PeerLinkMessage>, since: i64) -> Self {
-        let report = PeerReport {
+        let report = PeerLinkReport {
             node,
             address,
             state: PeerState::Connecting,

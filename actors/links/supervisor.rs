@@ -10,7 +10,7 @@ use millpond::cluster::ClusterState;
 use millpond::limits;
 use tokio::sync::watch;
 
-use super::{InboundHandler, PeerLinks, PeerState};
+use super::{PeerLinks, PeerState, PeerTrafficHandler};
 use crate::env::Env;
 use crate::supervision::{Actor, ActorError, ChildSpec, SelfRef, SupervisedChildren};
 
@@ -29,7 +29,7 @@ pub struct LinksActor;
 pub struct LinksArguments {
     pub links: PeerLinks,
     pub env: Env,
-    pub inbound: Arc<dyn InboundHandler>,
+    pub inbound: Arc<dyn PeerTrafficHandler>,
     /// The state of the metadata group, as last applied on this node.
     pub cluster: watch::Receiver<Arc<ClusterState>>,
     /// The transport's actors, in start order. Empty if frames are delivered by other means.
@@ -39,7 +39,7 @@ pub struct LinksArguments {
 pub struct LinksState {
     links: PeerLinks,
     env: Env,
-    inbound: Arc<dyn InboundHandler>,
+    inbound: Arc<dyn PeerTrafficHandler>,
     cluster: watch::Receiver<Arc<ClusterState>>,
     myself: SelfRef<LinksMessage>,
     /// Whether the link to a removed node is being kept open briefly, so that the node learns of its removal. New peers are added only

@@ -11,7 +11,7 @@ use millpond_api::tree::ActorState;
 
 use super::*;
 use crate::clock::Clock;
-use crate::env::knobs::Knobs;
+use crate::env::knobs::TuningParameters;
 use crate::env::{BlockingExecutor, ExitReason, PeerLink, ProcessHalter, RandomSource, ThreadPoolKind};
 use crate::supervision::{
     ActorRecord, RestartPolicy, RootActorHandle, SupervisionTreeHandle, SupervisorActor, TreeIdentity, spawn_root,
@@ -148,7 +148,7 @@ struct RecordingInbound {
     hellos: AtomicU64,
 }
 
-impl InboundHandler for RecordingInbound {
+impl PeerTrafficHandler for RecordingInbound {
     fn raft(&self, _: NodeId, batch: Vec<(ShardId, Bytes)>) {
         self.received.lock().unwrap().extend(batch);
     }
@@ -197,7 +197,7 @@ impl TestNode {
         self.tree.records().into_iter().find(|record| &**record.name() == name)
     }
 
-    async fn call(&self, peer: u64) -> Result<Bytes, CallError> {
+    async fn call(&self, peer: u64) -> Result<Bytes, PeerRpcError> {
         self.links.call(NodeId(peer), RpcMethod::Append, Bytes::from_static(b"x"), Duration::from_secs(1)).await
     }
 
@@ -241,12 +241,12 @@ async fn start_node(node: u64, peers: &[u64], wire: &Arc<MemoryNetwork>) -> Test
         peers: Arc::clone(wire) as Arc<dyn PeerLink>,
         blocking: Arc::clone(&nothing) as Arc<dyn BlockingExecutor>,
         halt: nothing,
-        knobs: Knobs::default(),
+        knobs: TuningParameters::default(),
     };
     wire.ends.lock().unwrap().insert(NodeId(node), Arc::downgrade(&links.shared));
     let node_state = watch::Sender::new(Arc::new(single_node_cluster(NodeId(node))));
     let node = Arc::new(RecordingInbound::default());
-    let (inbound, cluster) = (Arc::clone(&node) as Arc<dyn InboundHandler>, node_state.subscribe());
+    let (inbound, cluster) = (Arc::clone(&node) as Arc<dyn PeerTrafficHandler>, node_state.subscribe());
     let supervisor = {
         let links = links.clone();
         ChildSpec::new(&tree.register(SUPERVISOR, Some("node")), RestartPolicy::VITAL, move || {
@@ -310,11 +310,11 @@ async fn call_returns_a_response_a_fault_or_unanswered() {
     assert_eq!(call(RpcMethod::Append).await.unwrap().len(), 600_000);
     let refused = call(RpcMethod::Records).await.unwrap_err();
     let fault = RpcFault::application(Bytes::from_static(b"not now"));
-    assert_eq!(refused, CallError::Fault { node: NodeId(2), fault });
+    assert_eq!(refused, PeerRpcError::Fault { node: NodeId(2), fault });
     let forgotten = call(RpcMethod::Scan).await.unwrap_err();
-    assert_eq!(forgotten, CallError::Fault { node: NodeId(2), fault: RpcFault::of(RpcFaultCode::Unanswered) });
+    assert_eq!(forgotten, PeerRpcError::Fault { node: NodeId(2), fault: RpcFault::of(RpcFaultCode::Unanswered) });
     let nobody = one.links.call(NodeId(9), RpcMethod::Append, Bytes::new(), Duration::from_secs(1)).await;
-    assert_eq!(nobody, Err(CallError::Unreachable(NodeId(9))));
+    assert_eq!(nobody, Err(PeerRpcError::Unreachable(NodeId(9))));
 }
 
 #[tokio::test(start_paused = true)]
@@ -322,12 +322,12 @@ async fn calls_to_a_suspected_peer_fail_immediately_until_it_reconnects() {
     let (wire, one, _two) = pair().await;
     *wire.cut.lock().unwrap() = true;
     let waiting = one.links.call(NodeId(2), RpcMethod::Append, Bytes::new(), Duration::from_secs(60));
-    assert_eq!(waiting.await, Err(CallError::Timeout(NodeId(2))), "the request was sent, so its outcome is unknown");
+    assert_eq!(waiting.await, Err(PeerRpcError::Timeout(NodeId(2))), "the request was sent, so its outcome is unknown");
     wait_for_state(&one, 2, &PeerState::Suspected).await;
     assert!(wire.reconnects.load(Ordering::Relaxed) > 0);
     let started = tokio::time::Instant::now();
     let refused = one.links.call(NodeId(2), RpcMethod::Append, Bytes::new(), Duration::from_secs(60)).await;
-    assert_eq!(refused, Err(CallError::Unreachable(NodeId(2))));
+    assert_eq!(refused, Err(PeerRpcError::Unreachable(NodeId(2))));
     assert_eq!(started.elapsed(), Duration::ZERO);
     *wire.cut.lock().unwrap() = false;
     wait_for_state(&one, 2, &PeerState::Connected).await;
@@ -373,7 +373,7 @@ async fn unroutable_frames_are_counted() {
 async fn a_member_is_a_peer_from_when_it_is_added_until_it_is_removed() {
     let wire = Arc::new(MemoryNetwork::default());
     let (one, two) = (start_node(1, &[], &wire).await, start_node(2, &[1], &wire).await);
-    assert_eq!(one.call(2).await, Err(CallError::Unreachable(NodeId(2))));
+    assert_eq!(one.call(2).await, Err(PeerRpcError::Unreachable(NodeId(2))));
     apply_and_publish(&one.node_state, &add_node_command(NodeId(2), "somewhere:2"));
     one.wait_for_peers(&[2]).await;
     for (end, peer) in [(&one, 2), (&two, 1)] {
@@ -387,7 +387,7 @@ async fn a_member_is_a_peer_from_when_it_is_added_until_it_is_removed() {
     apply_and_publish(&one.node_state, &ClusterCommand::DrainNode { node: NodeId(2) });
     apply_and_publish(&one.node_state, &ClusterCommand::RemoveNode { node: NodeId(2) });
     one.wait_for_peers(&[]).await;
-    assert_eq!(one.call(2).await, Err(CallError::Unreachable(NodeId(2))));
+    assert_eq!(one.call(2).await, Err(PeerRpcError::Unreachable(NodeId(2))));
     while report.changed().await.is_ok() {}
     assert_eq!(report.borrow().state, PeerState::Closed);
     assert_eq!(link.state(), ActorState::Stopped);
@@ -417,7 +417,7 @@ async fn restarted_supervisor_uses_the_current_peer_set() {
     assert_eq!(one.record(SUPERVISOR).unwrap().restarts(), 1);
     one.wait_for_successful_call(2).await;
     one.wait_for_successful_call(4).await;
-    assert_eq!(one.call(3).await, Err(CallError::Unreachable(NodeId(3))));
+    assert_eq!(one.call(3).await, Err(PeerRpcError::Unreachable(NodeId(3))));
     apply_and_publish(&one.node_state, &add_node_command(NodeId(5), "nowhere:5"));
     one.wait_for_peers(&[2, 4, 5]).await;
     assert!(one.record("peer-link-3").is_none());

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millpond::limits;
-use millpond::protocol::{FluentChunk, FluentMessageScanner};
+use millpond::protocol::{FluentChunkReader, FluentMessageScanner};
 use millpond::storage::disk::{DiskFile, OpenMode};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
@@ -67,10 +67,10 @@ impl SpooledChunk {
     }
 
     /// Ingests the records of the complete Fluent chunk, then frees its temporary file.
-    pub(super) async fn store(self, relay: &IngestRelay) -> Result<StoredChunk, RequestError> {
+    pub(super) async fn store(self, relay: &IngestRelay) -> Result<FluentChunkOutcome, RequestError> {
         let Self { file, outline, hash, space: _space } = self;
         let source = move |range| -> Box<dyn Read + Send> { Box::new(FileRange { file: Arc::clone(&file), range }) };
-        store_pieces(relay, hash.digest128(), move || Ok(FluentChunk::open(&outline, &source)?)).await
+        store_pieces(relay, hash.digest128(), move || Ok(FluentChunkReader::open(&outline, &source)?)).await
     }
 }
 
@@ -90,7 +90,7 @@ impl Read for FileRange {
 
 /// The result of storing a Fluent message.
 #[derive(Debug)]
-pub(super) struct StoredChunk {
+pub(super) struct FluentChunkOutcome {
     /// The acknowledgement that the sender expects, if any.
     pub(super) ack: Option<Vec<u8>>,
     /// False if the sender should resend the message because records were dropped.
@@ -98,7 +98,7 @@ pub(super) struct StoredChunk {
 }
 
 /// Ingests the records of a Fluent chunk that is in memory.
-pub(super) async fn store(relay: &IngestRelay, message: Bytes) -> Result<StoredChunk, RequestError> {
+pub(super) async fn store(relay: &IngestRelay, message: Bytes) -> Result<FluentChunkOutcome, RequestError> {
     let hash = xxh3_128(&message);
     let open = move || {
         let mut outline = FluentMessageScanner::default();
@@ -106,7 +106,7 @@ pub(super) async fn store(relay: &IngestRelay, message: Bytes) -> Result<StoredC
         let source = |range: Range<u64>| -> Box<dyn Read + Send> {
             Box::new(io::Cursor::new(message.slice(range.start as usize..range.end as usize)))
         };
-        Ok(FluentChunk::open(&outline, &source)?)
+        Ok(FluentChunkReader::open(&outline, &source)?)
     };
     store_pieces(relay, hash, open).await
 }
@@ -116,8 +116,8 @@ pub(super) async fn store(relay: &IngestRelay, message: Bytes) -> Result<StoredC
 async fn store_pieces(
     relay: &IngestRelay,
     hash: u128,
-    open: impl FnOnce() -> Result<FluentChunk, RequestError> + Send + 'static,
-) -> Result<StoredChunk, RequestError> {
+    open: impl FnOnce() -> Result<FluentChunkReader, RequestError> + Send + 'static,
+) -> Result<FluentChunkOutcome, RequestError> {
     let (spool, mut charge) = (&relay.ingest.spool, relay.ingest.admission.empty_reservation());
     let (mut chunk, mut is_complete) = (spool.run(open).await.map_err(|why| relay.record_failure(why))?, true);
     for piece in 0.. {
@@ -129,5 +129,5 @@ async fn store_pieces(
         let resent = if chunk.ack.is_some() { ResendPolicy::Chunk { hash, piece } } else { ResendPolicy::Never };
         is_complete &= relay.store(body, entries, resent).await?.is_complete();
     }
-    Ok(StoredChunk { ack: chunk.ack, is_complete })
+    Ok(FluentChunkOutcome { ack: chunk.ack, is_complete })
 }

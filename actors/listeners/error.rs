@@ -9,7 +9,7 @@ use millpond::limits;
 use millpond::protocol::{ProtocolError, ProtocolErrorStatus as Judgement};
 use millpond::query::QueryError;
 
-use crate::audit::AuditAction;
+use crate::audit::AuditDetail;
 
 /// A failed request, with its HTTP status and message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,7 +124,7 @@ impl IntoResponse for RequestError {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         self.add_headers(headers);
-        response.extensions_mut().insert(AuditAction(self.message.into()));
+        response.extensions_mut().insert(AuditDetail(self.message.into()));
         response
     }
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use millpond::config::{ListenerConfig, ListenerProtocol};
 use millpond::limits;
-use millpond::protocol::{MessageFraming, TimeSettings};
-use millpond::time::SourceTimeZone;
+use millpond::protocol::{ListenerTimestampSettings, MessageFraming};
+use millpond::time::DefaultTimeZone;
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpSocket, UdpSocket};
 
@@ -76,7 +76,7 @@ impl BoundPort {
         ))
     }
 
-    pub(super) fn time_settings(&self) -> TimeSettings {
+    pub(super) fn time_settings(&self) -> ListenerTimestampSettings {
         // Syslog daemons write local time, and most are in the same time zone as their collector.
         let is_syslog = matches!(self.settings.protocol, ListenerProtocol::Syslog | ListenerProtocol::SyslogUdp);
         let named = self
@@ -84,8 +84,8 @@ impl BoundPort {
             .timezone
             .as_ref()
             .map(|name| name.parse().expect("the time zone was validated with the node file"));
-        let zone = named.unwrap_or_else(|| if is_syslog { local_zone() } else { SourceTimeZone::UTC });
-        TimeSettings { zone, arrival_time: self.settings.arrival_time }
+        let zone = named.unwrap_or_else(|| if is_syslog { local_zone() } else { DefaultTimeZone::UTC });
+        ListenerTimestampSettings { zone, arrival_time: self.settings.arrival_time }
     }
 }
 
@@ -95,5 +95,5 @@ pub struct PortSettings {
     /// True if the listener sets `dedup = false`, so that a repeated request body is stored again instead of being treated as a retry.
     pub equal_is_new: bool,
     /// How record timestamps are determined: the listener's `timezone` and `arrival_time` settings.
-    pub times: TimeSettings,
+    pub times: ListenerTimestampSettings,
 }

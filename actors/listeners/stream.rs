@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::{sleep, timeout};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::chunks::{self, SpooledChunk, StoredChunk};
+use super::chunks::{self, FluentChunkOutcome, SpooledChunk};
 use super::error::RequestError;
 use super::relay::{IngestRelay, ResendPolicy};
 use super::stream_buffer::{FlushMode, MessageBatch, StreamBuffer};
@@ -110,7 +110,7 @@ impl<S: AsyncWrite + Unpin> IngestConnection<'_, S> {
             }
             FluentMessageHandling::Acknowledged(ack) => {
                 let resent = ResendPolicy::Chunk { hash: xxh3_128(&body), piece: 0 };
-                StoredChunk {
+                FluentChunkOutcome {
                     ack: Some(ack),
                     is_complete: self.relay.store(body, messages, resent).await?.is_complete(),
                 }
@@ -122,7 +122,10 @@ impl<S: AsyncWrite + Unpin> IngestConnection<'_, S> {
 
     /// Acknowledges a chunk only if it is complete. Otherwise our side of the connection is closed: some senders wait forever for an
     /// acknowledgement, and all of them resend after that. What they have sent meanwhile is still read and stored.
-    async fn acknowledge(&mut self, StoredChunk { ack, is_complete }: StoredChunk) -> Result<(), RequestError> {
+    async fn acknowledge(
+        &mut self,
+        FluentChunkOutcome { ack, is_complete }: FluentChunkOutcome,
+    ) -> Result<(), RequestError> {
         let Some(ack) = ack.filter(|_| self.acknowledges) else { return Ok(()) };
         let is_complete = is_complete || millpond::mutant!(DroppedRecordAcknowledged);
         self.acknowledges = is_complete;

@@ -5,7 +5,7 @@
 use bytes::{Bytes, BytesMut};
 use millpond::limits;
 use millpond::protocol::forward::{self, FluentMessageHandling};
-use millpond::protocol::{MessageFramer, MessageFraming, OpenLines, ProtocolError};
+use millpond::protocol::{MessageFramer, MessageFraming, ProtocolError, UnfinishedDockerLines};
 use tokio::time::{Instant, sleep};
 
 use crate::context::memory::MemoryReservation;
@@ -40,14 +40,14 @@ pub(super) struct StreamBuffer {
     /// The number of complete messages at the start of the buffer. `complete_bytes` is their size.
     messages: usize,
     complete_bytes: usize,
-    open_lines: OpenLines,
+    open_lines: UnfinishedDockerLines,
     /// The memory reserved for the buffer and for the last batch taken.
     charge: MemoryReservation,
 }
 
 impl StreamBuffer {
     pub(super) fn new(framing: MessageFraming, charge: MemoryReservation) -> Self {
-        let (framer, open_lines) = (MessageFramer::new(framing), OpenLines::default());
+        let (framer, open_lines) = (MessageFramer::new(framing), UnfinishedDockerLines::default());
         Self { framing, framer, buffer: BytesMut::new(), messages: 0, complete_bytes: 0, open_lines, charge }
     }
 
@@ -157,7 +157,7 @@ impl StreamBuffer {
     pub(super) fn take(&mut self, bytes: usize) -> Bytes {
         let taken = self.buffer.split_to(bytes).freeze();
         (self.complete_bytes, self.messages, self.framer) = (0, 0, MessageFramer::new(self.framing));
-        self.open_lines = OpenLines::default();
+        self.open_lines = UnfinishedDockerLines::default();
         // Do not let a small remainder keep a large allocation alive.
         if self.buffer.len() <= taken.len() {
             self.buffer = BytesMut::from(&self.buffer[..]);

@@ -64,7 +64,7 @@ impl LiveUpdate {
 
 #[derive(Debug, Serialize)]
 #[serde(tag = "kind", rename = "node")]
-struct NodeUpdate<'l> {
+struct LiveNodeUpdate<'l> {
     node: NodeId,
     whole: bool,
     status: LiveNodeStatus<'l>,
@@ -136,7 +136,7 @@ impl LiveUpdates {
         }
         let mut events = history.after(after.event);
         events.retain(|event| event.number <= sample.cursor.event);
-        let update = NodeUpdate {
+        let update = LiveNodeUpdate {
             node: self.context.env.node,
             whole: after.version == 0,
             status: LiveNodeStatus::of(&self.context),

@@ -11,13 +11,13 @@ use millpond::id::NodeId;
 use millpond::limits;
 use millpond::link::{RpcFault, RpcFaultCode, RpcMethod};
 use millpond_api::moves::TransferReport;
-use millpond_api::tree::TreeReport;
+use millpond_api::tree::ActorTreeReport;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{LiveCursor, LiveRequest, LiveUpdate, LiveUpdates};
 use crate::context::NodeContext;
-use crate::links::{CallError, RpcResponder};
+use crate::links::{PeerRpcError, RpcResponder};
 use crate::supervision::CrashRequestError;
 
 /// The error of a request to another node.
@@ -27,7 +27,7 @@ pub enum PeerRequestError {
     #[error("the node runs an older build; send the request to it directly")]
     OlderBuild,
     #[error(transparent)]
-    Call(CallError),
+    Call(PeerRpcError),
     #[error("cannot decode the node's response: {0}")]
     Decode(#[from] rmp_serde::decode::Error),
 }
@@ -53,7 +53,7 @@ async fn call<T: DeserializeOwned>(
     deadline: Duration,
 ) -> Result<T, PeerRequestError> {
     let answer = context.links.call(node, method, body, deadline).await.map_err(|error| {
-        let is_older = matches!(&error, CallError::Fault { fault, .. } if fault.code == RpcFaultCode::UnknownMethod);
+        let is_older = matches!(&error, PeerRpcError::Fault { fault, .. } if fault.code == RpcFaultCode::UnknownMethod);
         if is_older { PeerRequestError::OlderBuild } else { PeerRequestError::Call(error) }
     })?;
     Ok(rmp_serde::from_slice(&answer)?)
@@ -79,7 +79,7 @@ impl LiveUpdates {
 }
 
 /// Fetches the actor tree of another node.
-pub async fn tree(context: &NodeContext, node: NodeId) -> Result<TreeReport, PeerRequestError> {
+pub async fn tree(context: &NodeContext, node: NodeId) -> Result<ActorTreeReport, PeerRequestError> {
     call(context, node, (RpcMethod::Tree, Bytes::new()), limits::TREE_DEADLINE).await
 }
 

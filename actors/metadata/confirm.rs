@@ -20,9 +20,9 @@ use crate::state::ClusterStateConfirmation;
 /// Checks with the metadata group's leader that this node's cluster state is current, one attempt at a time. Dropping it aborts the
 /// attempt.
 #[derive(Debug, Default)]
-pub(super) struct FreshnessConfirmer(Option<JoinHandle<()>>);
+pub(super) struct ClusterStateFreshnessCheck(Option<JoinHandle<()>>);
 
-impl FreshnessConfirmer {
+impl ClusterStateFreshnessCheck {
     /// Starts checking that the local cluster state is current, if a check is due and none is running.
     pub(super) fn tick(&mut self, context: &NodeContext) {
         if self.0.as_ref().is_some_and(|attempt| !attempt.is_finished()) {
@@ -42,7 +42,7 @@ impl FreshnessConfirmer {
     }
 }
 
-impl Drop for FreshnessConfirmer {
+impl Drop for ClusterStateFreshnessCheck {
     fn drop(&mut self) {
         self.0.iter().for_each(JoinHandle::abort);
     }

@@ -122,7 +122,7 @@ mod tests {
     use millpond::id::{DataDirId, ShardId};
 
     use super::*;
-    use crate::state::TenantUsage;
+    use crate::state::TenantAdmittedBytes;
 
     fn handshake(node: u64, build: BuildVersions) -> HandshakeState {
         let settings = FormationSettings {
@@ -138,7 +138,7 @@ mod tests {
     fn a_compatible_build_decodes_a_hello_and_an_incompatible_one_reports_the_versions() {
         let announced = NodeAnnouncement::new(true, 5, [ShardId(0)]);
         let next = BuildVersions { version: "7.0.0".to_owned(), ..BuildVersions::default() };
-        let usage = vec![TenantUsage { tenant: 7, node: NodeId(2), boot: BootId(1), bytes: 9 }];
+        let usage = vec![TenantAdmittedBytes { tenant: 7, node: NodeId(2), boot: BootId(1), bytes: 9 }];
         let message = handshake(2, next.clone()).encode_hello(&announced, &usage, ClusterVersion::ACCESS);
         let read = |hello: &[u8]| {
             handshake(1, BuildVersions::default()).decode_hello(NodeId(2), hello, ClusterVersion::FIRST).unwrap()

@@ -32,7 +32,7 @@ impl StoredIdentity {
 
 /// The persisted counters with which a node detects that its data directory was restored from an older copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoredGenerations {
+pub struct StoredDataDirGenerations {
     /// A counter that increases while this data directory is in use, and the last known counters of its peers. A lower value reveals an
     /// older copy.
     pub ages: DataDirGenerations,
@@ -40,7 +40,7 @@ pub struct StoredGenerations {
     pub log: u64,
 }
 
-impl StoredGenerations {
+impl StoredDataDirGenerations {
     /// Reads the data directory's generation counters, or returns the default if only older builds have used the directory. Blocks on disk
     /// I/O.
     pub fn read(registry: &mut NodeMetadataFile) -> Result<Self, ActorError> {
@@ -59,8 +59,8 @@ pub(super) fn record_generations(
     registry: &mut NodeMetadataFile,
     generations: DataDirGenerations,
 ) -> Result<DataDirGenerations, String> {
-    let stored = StoredGenerations::read(registry).map_err(|error| error.to_string())?;
-    let stored = StoredGenerations { ages: generations, ..stored };
+    let stored = StoredDataDirGenerations::read(registry).map_err(|error| error.to_string())?;
+    let stored = StoredDataDirGenerations { ages: generations, ..stored };
     stored.write(registry).map_err(|error| error.to_string())?;
     Ok(stored.ages)
 }

@@ -28,7 +28,7 @@ use std::sync::Arc;
 
 use millpond::cluster::{
     ClusterCommand, ClusterFormation, ClusterMember, ClusterState, DataDirGenerations, FormationDecision,
-    FormationRecord, HelloError, HelloMessage, JoinRecord, MembershipEntry, UnregisteredNode,
+    FormationRecord, HelloMessage, JoinRecord, MembershipEntry, PeerHandshakeError, UnregisteredNode,
 };
 use millpond::config::TlsMode;
 use millpond::consensus::RaftRole;
@@ -38,9 +38,9 @@ use millpond::limits;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use self::confirm::FreshnessConfirmer;
+use self::confirm::ClusterStateFreshnessCheck;
 pub use self::handshake::{DecodedHello, FormationWaitReason, HandshakeState};
-pub use self::identity::{StoredGenerations, StoredIdentity};
+pub use self::identity::{StoredDataDirGenerations, StoredIdentity};
 use self::identity::{record_formation, record_generations};
 pub use self::settings::settings;
 use crate::context::NodeContext;
@@ -50,7 +50,7 @@ use crate::messages::ReplicaMessage;
 use crate::messages::append::AppendReply;
 use crate::shards::scrubber::scrubber_spec;
 use crate::shards::transfer::fetcher::fetcher_spec;
-use crate::shards::{RaftGroupConfig, replica_spec, snapshotter_spec};
+use crate::shards::{ReplicaStartConfig, replica_spec, snapshotter_spec};
 use crate::supervision::{Actor, ActorError, SelfRef, SupervisedChildren};
 
 #[derive(Debug)]
@@ -102,7 +102,7 @@ pub struct MetadataState {
     stored: (DataDirGenerations, Instant),
     /// Whether the generation counters are being written to disk.
     storing: bool,
-    confirmer: FreshnessConfirmer,
+    confirmer: ClusterStateFreshnessCheck,
     children: SupervisedChildren,
 }
 
@@ -127,7 +127,7 @@ impl Actor for MetadataSupervisor {
         let (identity, generations) = {
             let mut registry = arguments.registry.lock();
             let stored = StoredIdentity::read(&mut registry)?.ok_or("the registry contains no node identity")?;
-            (stored.identity, StoredGenerations::read(&mut registry)?.ages)
+            (stored.identity, StoredDataDirGenerations::read(&mut registry)?.ages)
         };
         let formation =
             ClusterFormation::new(settings(&arguments.context), identity).with_generations(generations.clone());
@@ -157,7 +157,7 @@ impl Actor for MetadataSupervisor {
             published: BTreeMap::new(),
             stored: (generations, Instant::now()),
             storing: false,
-            confirmer: FreshnessConfirmer::default(),
+            confirmer: ClusterStateFreshnessCheck::default(),
             children: SupervisedChildren::new(myself),
         };
         state.decide();
@@ -271,7 +271,11 @@ impl MetadataState {
         self.arguments.greeting.send_replace(Arc::new(greeting));
     }
 
-    fn missing_peers_reason(&self, missing: &[NodeId], refused: &[(NodeId, HelloError)]) -> FormationWaitReason {
+    fn missing_peers_reason(
+        &self,
+        missing: &[NodeId],
+        refused: &[(NodeId, PeerHandshakeError)],
+    ) -> FormationWaitReason {
         let context = &self.arguments.context;
         let others = context.config.cluster.nodes.iter().filter(|member| member.id != context.env.node).count();
         let alone = missing.len() == others;
@@ -375,7 +379,7 @@ impl MetadataState {
     fn start(&mut self, belonging: &JoinRecord) {
         self.myself.detail("formation", format_args!("cluster {}", belonging.formed.cluster));
         let members = belonging.metadata_group();
-        let group = RaftGroupConfig {
+        let group = ReplicaStartConfig {
             shard: ShardId::METADATA,
             id: members.replicas[&self.arguments.context.env.node],
             initial_members: GroupMembership::new(members.voters, members.learners),

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::context::NodeContext;
-use crate::links::{CallError, RpcResponder};
+use crate::links::{PeerRpcError, RpcResponder};
 use crate::messages::ReplicaMessage;
 use crate::messages::append::{AppendOutcome, AppendReply, MetadataOutcome};
 use crate::state::LEADER_POLL;
@@ -29,7 +29,7 @@ pub enum ProposeError {
     NoLeader,
     /// The leader is unreachable. Nothing was proposed.
     #[error("cannot reach node {node}, the leader of the metadata group: {why}; nothing was changed, try again")]
-    LeaderUnreachable { node: NodeId, why: CallError },
+    LeaderUnreachable { node: NodeId, why: PeerRpcError },
     /// The leader has too many pending entries or a full disk. Nothing was proposed.
     #[error("the leader of the metadata group is overloaded or its disk is full; nothing was changed, try again")]
     Busy,
@@ -117,13 +117,13 @@ fn classify_outcome(outcome: AppendOutcome) -> ProposeAttempt {
     }
 }
 
-fn classify_call_error(node: NodeId, error: CallError) -> ProposeAttempt {
+fn classify_call_error(node: NodeId, error: PeerRpcError) -> ProposeAttempt {
     match error {
-        CallError::Fault { fault: RpcFault { code: RpcFaultCode::Application, detail }, .. } => {
+        PeerRpcError::Fault { fault: RpcFault { code: RpcFaultCode::Application, detail }, .. } => {
             let why = String::from_utf8_lossy(&detail).into_owned();
             ProposeAttempt::Done(Err(ProposeError::Rejected { node, why }))
         }
-        CallError::Fault { fault: RpcFault { code: RpcFaultCode::UnknownMethod, .. }, .. } => {
+        PeerRpcError::Fault { fault: RpcFault { code: RpcFaultCode::UnknownMethod, .. }, .. } => {
             let why = "it runs an older build that does not accept forwarded commands; send the command to it directly"
                 .to_owned();
             ProposeAttempt::Done(Err(ProposeError::Rejected { node, why }))
@@ -131,11 +131,11 @@ fn classify_call_error(node: NodeId, error: CallError) -> ProposeAttempt {
         error if error.is_certainly_unsent() => {
             ProposeAttempt::Retry(ProposeError::LeaderUnreachable { node, why: error })
         }
-        CallError::Unreachable(_)
-        | CallError::Overloaded(_)
-        | CallError::TooLarge(_)
-        | CallError::Timeout(_)
-        | CallError::Fault { .. } => ProposeAttempt::Done(Err(ProposeError::Unknown)),
+        PeerRpcError::Unreachable(_)
+        | PeerRpcError::Overloaded(_)
+        | PeerRpcError::TooLarge(_)
+        | PeerRpcError::Timeout(_)
+        | PeerRpcError::Fault { .. } => ProposeAttempt::Done(Err(ProposeError::Unknown)),
     }
 }
 
@@ -190,23 +190,23 @@ mod tests {
 
     #[test]
     fn a_proposal_is_retried_only_if_it_is_in_no_raft_log() {
-        let fault = |code| CallError::Fault { node: NODE, fault: RpcFault::of(code) };
+        let fault = |code| PeerRpcError::Fault { node: NODE, fault: RpcFault::of(code) };
         let again = |attempt: &ProposeAttempt| matches!(attempt, ProposeAttempt::Retry(_));
         let unknown = ProposeAttempt::Done(Err(ProposeError::Unknown));
         assert!(
             again(&classify_outcome(AppendOutcome::NotLeader(None))) && again(&classify_outcome(AppendOutcome::Busy))
         );
-        assert!(again(&classify_call_error(NODE, CallError::Unreachable(NODE))));
+        assert!(again(&classify_call_error(NODE, PeerRpcError::Unreachable(NODE))));
         assert!(again(&classify_call_error(NODE, fault(RpcFaultCode::Overloaded))));
         assert_eq!(classify_outcome(AppendOutcome::Unknown), unknown);
-        assert_eq!(classify_call_error(NODE, CallError::Timeout(NODE)), unknown);
+        assert_eq!(classify_call_error(NODE, PeerRpcError::Timeout(NODE)), unknown);
         assert_eq!(classify_call_error(NODE, fault(RpcFaultCode::Unanswered)), unknown);
     }
 
     #[test]
     fn the_error_includes_the_leaders_rejection_message() {
         let fault = RpcFault::application(Bytes::from_static(b"a command of version 3"));
-        let attempt = classify_call_error(NODE, CallError::Fault { node: NODE, fault });
+        let attempt = classify_call_error(NODE, PeerRpcError::Fault { node: NODE, fault });
         let ProposeAttempt::Done(Err(error)) = attempt else { panic!("{attempt:?}") };
         assert_eq!(error.class(), ErrorClass::Refuse);
         assert!(error.to_string().ends_with("a command of version 3"), "{error}");

@@ -1,7 +1,7 @@
 //! Converts the configuration into the settings of `cluster::ClusterFormation`.
 
 use millpond::cluster::{FormationSettings, SettingsFingerprint};
-use millpond::config::SettingHash;
+use millpond::config::ClusterSettingHash;
 
 use crate::context::NodeContext;
 
@@ -15,7 +15,7 @@ pub fn settings(context: &NodeContext) -> FormationSettings {
 }
 
 /// Returns the hashes of the settings that nodes compare during the handshake.
-fn fingerprint(prints: &[SettingHash]) -> SettingsFingerprint {
+fn fingerprint(prints: &[ClusterSettingHash]) -> SettingsFingerprint {
     let of = |lasting: bool| {
         let prints = prints.iter().filter(|print| print.lasting == lasting);
         prints.map(|print| (print.key.to_owned(), print.hash)).collect()

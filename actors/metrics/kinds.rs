@@ -92,18 +92,18 @@ impl Drop for GaugeGuard {
 }
 
 /// A gauge or counter without labels that is read at each scrape.
-pub(super) struct SampledValue<T> {
+pub(super) struct ScrapeTimeMetric<T> {
     pub(super) kind: MetricType,
     pub(super) read: Box<dyn Fn() -> Option<T> + Send + Sync>,
 }
 
-impl<T> fmt::Debug for SampledValue<T> {
+impl<T> fmt::Debug for ScrapeTimeMetric<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SampledValue")
+        f.write_str("ScrapeTimeMetric")
     }
 }
 
-impl<T: EncodeGaugeValue + EncodeCounterValue> EncodeMetric for SampledValue<T> {
+impl<T: EncodeGaugeValue + EncodeCounterValue> EncodeMetric for ScrapeTimeMetric<T> {
     fn encode(&self, encoder: MetricEncoder<'_>) -> fmt::Result {
         (self.read)().map_or(Ok(()), |value| encode_sample(encoder, self.kind, value))
     }
@@ -114,18 +114,18 @@ impl<T: EncodeGaugeValue + EncodeCounterValue> EncodeMetric for SampledValue<T> 
 }
 
 /// A gauge or counter with labels that is read at each scrape.
-pub(super) struct SampledFamily<const N: usize> {
+pub(super) struct ScrapeTimeMetricFamily<const N: usize> {
     pub(super) kind: MetricType,
     pub(super) read: Box<dyn Fn() -> Vec<MetricSample<N>> + Send + Sync>,
 }
 
-impl<const N: usize> fmt::Debug for SampledFamily<N> {
+impl<const N: usize> fmt::Debug for ScrapeTimeMetricFamily<N> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SampledFamily")
+        f.write_str("ScrapeTimeMetricFamily")
     }
 }
 
-impl<const N: usize> EncodeMetric for SampledFamily<N> {
+impl<const N: usize> EncodeMetric for ScrapeTimeMetricFamily<N> {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
         for (labels, value) in (self.read)() {
             encode_sample(encoder.encode_family(&labels)?, self.kind, value)?;

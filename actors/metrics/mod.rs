@@ -19,7 +19,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::{Metric, Registry};
 
 pub use self::kinds::{CounterFamily, DurationHistogram, GaugeGuard, MetricSample, OptionalGauge};
-use self::kinds::{SampledFamily, SampledValue};
+use self::kinds::{ScrapeTimeMetric, ScrapeTimeMetricFamily};
 
 /// The content type of [`Metrics::encode`].
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -77,7 +77,7 @@ impl Default for Metrics {
         };
         for (name, help, kind, read) in process::METRICS {
             registered.describe(name.to_owned(), help, kind);
-            registered.process.register(name, help, SampledValue { kind, read: Box::new(read) });
+            registered.process.register(name, help, ScrapeTimeMetric { kind, read: Box::new(read) });
         }
         Self { sets: RwLock::default(), registered: RwLock::new(registered) }
     }
@@ -119,7 +119,7 @@ impl Metrics {
     ///
     /// `read` must not block. It must not own this registry, even through the node's context, or neither would ever be freed.
     pub fn gauge(&self, name: &str, help: &'static str, read: impl Fn() -> Option<u64> + Send + Sync + 'static) {
-        self.insert(name, help, SampledValue { kind: MetricType::Gauge, read: Box::new(read) });
+        self.insert(name, help, ScrapeTimeMetric { kind: MetricType::Gauge, read: Box::new(read) });
     }
 
     /// Like [`Self::gauge`], but for a gauge or counter with labels.
@@ -130,7 +130,7 @@ impl Metrics {
         kind: MetricType,
         read: impl Fn() -> Vec<MetricSample<N>> + Send + Sync + 'static,
     ) {
-        self.insert(name, help, SampledFamily { kind, read: Box::new(read) });
+        self.insert(name, help, ScrapeTimeMetricFamily { kind, read: Box::new(read) });
     }
 
     /// Lists all metric families by name. Unlike a scrape, this includes labelled families that have no sample yet.

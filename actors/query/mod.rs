@@ -26,11 +26,11 @@ use millpond::query::partial::PartialResult;
 use millpond::query::plan::{OffsetQuery, Query, ShardOperation, ShardRequest};
 use millpond::query::responses::LabelEncoding;
 use millpond::query::writer::ResponseWriter;
-use millpond::retention::HiddenRecords;
+use millpond::retention::HiddenRecordsFilter;
 use ractor::concurrency::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-pub use reply::{QueryReply, RemainingReply};
+pub use reply::{QueryReply, UnencodedQueryReply};
 pub use tails::{LiveTail, TailRequest};
 
 use crate::context::NodeContext;
@@ -38,8 +38,8 @@ use crate::links::RpcResponder;
 use crate::supervision::{ActorAddress, ChildSpec, RestartPolicy, SupervisorActor, SupervisorMessage};
 use peer::PeerReadServer;
 use querier::{Querier, QuerierMessage, QueryJob};
-use quota::TenantQuota;
-use reader::{ShardReaderFactory, ShardResult};
+use quota::TenantConcurrencyLimiter;
+use reader::{ShardQueryResult, ShardReaderFactory};
 
 /// The supervisor's name in the supervision tree.
 pub const SUPERVISOR: &str = "query";
@@ -65,7 +65,7 @@ pub struct QueryScope {
     /// The tenant, or several as `a|b`. `None` means all tenants except the audit log.
     pub tenant: Option<Arc<str>>,
     /// The records that the caller may not read.
-    pub restrictions: Vec<HiddenRecords>,
+    pub restrictions: Vec<HiddenRecordsFilter>,
     /// Whether streams get the label `__tenant_id__`.
     pub tenant_label: bool,
 }
@@ -81,8 +81,9 @@ impl QueryScope {
     }
 
     /// Returns filters for the records that every shard must exclude from this query, in a form that older versions also understand.
-    fn hidden(&self) -> impl Iterator<Item = HiddenRecords> {
-        let audit = || HiddenRecords { tenant: Some(AUDIT_TENANT.to_owned()), matchers: Vec::new(), before: i64::MAX };
+    fn hidden(&self) -> impl Iterator<Item = HiddenRecordsFilter> {
+        let audit =
+            || HiddenRecordsFilter { tenant: Some(AUDIT_TENANT.to_owned()), matchers: Vec::new(), before: i64::MAX };
         self.restrictions.iter().cloned().chain(self.tenant.is_none().then(audit))
     }
 
@@ -94,7 +95,7 @@ impl QueryScope {
     }
 
     /// Builds a request to one shard that is limited to this query's tenants.
-    fn request(&self, want: ShardOperation, hidden: Vec<HiddenRecords>) -> ShardRequest {
+    fn request(&self, want: ShardOperation, hidden: Vec<HiddenRecordsFilter>) -> ShardRequest {
         ShardRequest {
             tenant: self.tenant.as_deref().map(str::to_owned),
             want,
@@ -121,13 +122,13 @@ pub struct QueryAdmission {
     tickets: Arc<AtomicU64>,
     peers: PeerReadServer,
     /// The number of open live tails per tenant.
-    tails: TenantQuota,
-    running: TenantQuota,
+    tails: TenantConcurrencyLimiter,
+    running: TenantConcurrencyLimiter,
 }
 
 /// A page of records read from a shard by offset.
 #[derive(Debug)]
-pub struct RecordPage(ShardResult);
+pub struct RecordPage(ShardQueryResult);
 
 impl RecordPage {
     pub fn partial(&self) -> &PartialResult {
@@ -136,7 +137,7 @@ impl RecordPage {
 
     /// Encodes the page with `write` and marks the query as finished.
     pub fn into_reply(self, write: impl FnOnce(PartialResult) -> ResponseWriter) -> QueryReply {
-        let ShardResult { partial, held } = self.0;
+        let ShardQueryResult { partial, held } = self.0;
         held.handle().mark_finished();
         QueryReply::new(write(partial), held)
     }
@@ -151,8 +152,8 @@ impl QueryAdmission {
             queriers: (0..limits::QUERIERS).map(register).collect(),
             tickets: Arc::default(),
             peers: PeerReadServer::default(),
-            tails: TenantQuota::default(),
-            running: TenantQuota::default(),
+            tails: TenantConcurrencyLimiter::default(),
+            running: TenantConcurrencyLimiter::default(),
         }
     }
 

@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, oneshot};
 
-use super::reader::{ShardReadFailure, ShardReader, ShardReaderFactory, ShardResult};
+use super::reader::{ShardQueryResult, ShardReadFailure, ShardReader, ShardReaderFactory};
 use super::time_slices::{QueryHandle, SharedQueryScheduler, WeakQueryHandle, track_buffer};
 use crate::links::{PeerLinks, RpcFault, RpcMethod, RpcResponder};
 
@@ -244,7 +244,7 @@ async fn read(reader: &ShardReader, asked: &PeerReadRequest) -> Result<Bytes, Sh
         }
     };
     let part = tokio::time::timeout(timeout, reading).await.unwrap_or(Err(failed(QueryError::Deadline)))?;
-    let ShardResult { partial, held } = part;
+    let ShardQueryResult { partial, held } = part;
     let bytes = partial.encode().map_err(failed)?;
     drop(held);
     Ok(track_buffer(bytes, reader.cost()))

@@ -20,7 +20,7 @@ use ractor::RpcReplyPort;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::reader::{ShardReader, ShardReaderFactory, ShardResult, micros, run_in_slice};
+use super::reader::{ShardQueryResult, ShardReader, ShardReaderFactory, micros, run_in_slice};
 use super::time_slices::{QueryHandle, QueryMemory};
 use super::{QueryReply, QueryRequest};
 use crate::context::NodeContext;
@@ -40,7 +40,7 @@ pub(super) enum QuerierMessage {
         ticket: u64,
         /// The id of the read within the query.
         read: u64,
-        outcome: Result<Box<ShardResult>, QueryError>,
+        outcome: Result<Box<ShardQueryResult>, QueryError>,
     },
     /// A query reached its deadline.
     Expired { ticket: u64 },
@@ -193,7 +193,7 @@ impl QuerierState {
         }
     }
 
-    fn on_read_completed(&mut self, ticket: u64, read: u64, outcome: Result<Box<ShardResult>, QueryError>) {
+    fn on_read_completed(&mut self, ticket: u64, read: u64, outcome: Result<Box<ShardQueryResult>, QueryError>) {
         let Some(running) = self.queries.get_mut(&ticket) else { return };
         let Some((ShardRead { shard, number, .. }, _)) = running.reads.remove(&read) else { return };
         let found = &mut running.results;
@@ -252,7 +252,7 @@ impl GatheredResults {
     fn add(
         &mut self,
         request: usize,
-        ShardResult { partial, held }: ShardResult,
+        ShardQueryResult { partial, held }: ShardQueryResult,
     ) -> Result<Option<ShardRequest>, QueryError> {
         let began = Instant::now();
         let next = self.gather.add(request, partial);

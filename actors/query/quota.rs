@@ -5,16 +5,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// Limits the concurrent queries or tails of each tenant by counting permits. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(super) struct TenantQuota(Arc<Mutex<BTreeMap<Arc<str>, usize>>>);
+pub(super) struct TenantConcurrencyLimiter(Arc<Mutex<BTreeMap<Arc<str>, usize>>>);
 
 /// A tenant's permit for one running query or tail, released on drop.
 #[derive(Debug)]
 pub(super) struct TenantPermit {
-    quota: TenantQuota,
+    quota: TenantConcurrencyLimiter,
     tenant: Arc<str>,
 }
 
-impl TenantQuota {
+impl TenantConcurrencyLimiter {
     /// Acquires a permit, unless the tenant already holds `tenant_max` or all tenants together hold `total_max`. Requests without a tenant share one
     /// count.
     pub(super) fn try_acquire(
@@ -51,7 +51,7 @@ mod tests {
 
     #[test]
     fn permits_are_limited_per_tenant_and_released_on_drop() {
-        let (quota, tenant) = (TenantQuota::default(), Arc::from("acme"));
+        let (quota, tenant) = (TenantConcurrencyLimiter::default(), Arc::from("acme"));
         let mut open: Vec<TenantPermit> = (0..3).map(|_| quota.try_acquire(Some(&tenant), 3, 9).unwrap()).collect();
         assert!(quota.try_acquire(Some(&tenant), 3, 9).is_none());
         assert!(

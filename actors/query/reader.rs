@@ -16,7 +16,7 @@ use millpond::query::partial::{PartialResult, ShardReadInfo};
 use millpond::query::plan::{Query, ShardRequest};
 use millpond::query::scan::{ScanControl, ShardScan};
 use millpond::query::{QueryError, ShardView};
-use millpond::retention::HiddenRecords;
+use millpond::retention::HiddenRecordsFilter;
 use millpond::retention::RetentionPolicy;
 use ractor::concurrency::oneshot;
 use serde::{Deserialize, Serialize};
@@ -27,7 +27,7 @@ use super::peer::{CancelPeerReadOnDrop, PeerReadConsistency, PeerReadId, PeerRea
 use super::time_slices::{QueryHandle, QueryMemory, SharedQueryScheduler, TimeSlice};
 use crate::context::NodeContext;
 use crate::env::ThreadPoolKind;
-use crate::links::{CallError, RpcFaultCode, RpcMethod};
+use crate::links::{PeerRpcError, RpcFaultCode, RpcMethod};
 use crate::messages::{ReadRefusal, ReplicaMessage};
 use crate::query::metrics::QueryMetrics;
 use crate::shards::scrubber::{ScrubberMessage, SuspectFile, scrubber_address};
@@ -56,7 +56,7 @@ pub(super) struct ShardReader {
 
 /// A shard's partial result and the memory reserved for it.
 #[derive(Debug)]
-pub(super) struct ShardResult {
+pub(super) struct ShardQueryResult {
     pub(super) partial: PartialResult,
     pub(super) held: QueryMemory,
 }
@@ -102,7 +102,7 @@ struct RunningScan {
 /// The result of one time slice of a scan.
 enum ScanSliceOutcome {
     More(Box<RunningScan>),
-    Done(Box<ShardResult>),
+    Done(Box<ShardQueryResult>),
     /// There was not enough free query memory, so the scan's results were discarded.
     OutOfMemory,
 }
@@ -137,14 +137,14 @@ impl ShardReaderFactory {
     ///
     /// Retention uses this node's clock, clamped to the clocks of its peers. Shard time is unsuitable, because it does not advance on an
     /// idle shard and differs between the shards of one query.
-    pub(super) fn hidden(&self, scope: &QueryScope) -> Vec<HiddenRecords> {
+    pub(super) fn hidden(&self, scope: &QueryScope) -> Vec<HiddenRecordsFilter> {
         let now = self.context.state.time().clamped_now(self.context.env.clock.now());
         let cluster = self.context.state.cluster().borrow().clone();
         let request =
             |name: &str| scope.tenant.as_ref().is_none_or(|tenants| tenants.split('|').any(|request| request == name));
         let limited = cluster.access().tenants().iter().filter(|(name, _)| request(name));
         let of_tenants = limited.filter_map(|(name, limits)| {
-            Some(HiddenRecords {
+            Some(HiddenRecordsFilter {
                 tenant: Some(name.clone()),
                 matchers: Vec::new(),
                 before: limits.retention_cutoff(now)?,
@@ -180,7 +180,7 @@ impl ShardReader {
         shard: ShardId,
         request: &Arc<ShardRequest>,
         deadline: Instant,
-    ) -> Result<ShardResult, QueryError> {
+    ) -> Result<ShardQueryResult, QueryError> {
         self.read_past(shard, request, None, deadline).await
     }
 
@@ -191,7 +191,7 @@ impl ShardReader {
         request: &Arc<ShardRequest>,
         past: Option<u64>,
         deadline: Instant,
-    ) -> Result<ShardResult, QueryError> {
+    ) -> Result<ShardQueryResult, QueryError> {
         let mut failing_since: Option<Instant> = None;
         loop {
             let began = Instant::now();
@@ -228,7 +228,7 @@ impl ShardReader {
         request: &Arc<ShardRequest>,
         past: Option<u64>,
         deadline: Instant,
-    ) -> Result<ShardResult, ShardReadFailure> {
+    ) -> Result<ShardQueryResult, ShardReadFailure> {
         if leader == self.context.env.node {
             return self.read_as_leader(shard, request, past).await;
         }
@@ -253,7 +253,7 @@ impl ShardReader {
         shard: ShardId,
         request: &Arc<ShardRequest>,
         past: Option<u64>,
-    ) -> Result<ShardResult, ShardReadFailure> {
+    ) -> Result<ShardQueryResult, ShardReadFailure> {
         if let Some(past) = past {
             self.wait_past(shard, past).await;
         }
@@ -281,7 +281,7 @@ impl ShardReader {
         &self,
         shard: ShardId,
         request: &Arc<ShardRequest>,
-    ) -> Result<ShardResult, QueryError> {
+    ) -> Result<ShardQueryResult, QueryError> {
         if self.context.state.shards().leader(shard) == Some(self.context.env.node) {
             match self.read_as_leader(shard, request, None).await {
                 Err(ShardReadFailure::NotNow(_)) => {}
@@ -296,7 +296,7 @@ impl ShardReader {
         &self,
         shard: ShardId,
         request: &Arc<ShardRequest>,
-    ) -> Result<ShardResult, QueryError> {
+    ) -> Result<ShardQueryResult, QueryError> {
         self.read_applied(shard, request, 0).await.map_err(|refusal| refusal.into_query_error(shard))
     }
 
@@ -306,7 +306,7 @@ impl ShardReader {
         shard: ShardId,
         request: &Arc<ShardRequest>,
         at_least: u64,
-    ) -> Result<ShardResult, ShardReadFailure> {
+    ) -> Result<ShardQueryResult, ShardReadFailure> {
         let began = Instant::now();
         loop {
             let (view, mut stats) = self.view(shard, false).await?;
@@ -349,7 +349,7 @@ impl ShardReader {
         view: ShardView,
         mut stats: ShardReadInfo,
         request: &Arc<ShardRequest>,
-    ) -> Result<Option<ShardResult>, ShardReadFailure> {
+    ) -> Result<Option<ShardQueryResult>, ShardReadFailure> {
         let (shard, end) = (view.shard, view.end.0);
         let stop = StopScanOnDrop(Arc::default());
         let running = Arc::new(self.context.metrics.of::<QueryMetrics>().track_scan());
@@ -375,8 +375,8 @@ impl ShardReader {
                     next = Box::new(|| Ok(*running_scan));
                 }
                 ScanSliceOutcome::Done(part) => {
-                    let ShardResult { partial, held } = *part;
-                    return Ok(Some(ShardResult { partial: PartialResult { made: stats, ..partial }, held }));
+                    let ShardQueryResult { partial, held } = *part;
+                    return Ok(Some(ShardQueryResult { partial: PartialResult { made: stats, ..partial }, held }));
                 }
                 ScanSliceOutcome::OutOfMemory => {
                     self.cost.wait_until_runnable().await.map_err(failed)?;
@@ -421,7 +421,7 @@ impl ShardReader {
         at_least: u64,
         deadline: Instant,
         damage: QueryError,
-    ) -> Result<ShardResult, QueryError> {
+    ) -> Result<ShardQueryResult, QueryError> {
         tracing::error!(name: "corrupt_segment_read", %shard, node = damaged_on.0, error = %damage, "stored records are corrupt, trying other replicas");
         let cluster = self.context.state.cluster().borrow().clone();
         let nodes = cluster.shards().placement(shard).map(|placement| placement.replicas.keys().copied());
@@ -453,14 +453,14 @@ impl ShardReader {
         request: &ShardRequest,
         source: PeerReadConsistency,
         deadline: Instant,
-    ) -> Result<ShardResult, ShardReadFailure> {
+    ) -> Result<ShardQueryResult, ShardReadFailure> {
         let failed = |error| ShardReadFailure::Failed { error, end: 0 };
         loop {
             self.cost.wait_until_runnable().await.map_err(failed)?;
             let partial = self.send_read_request(shard, node, request, source, deadline).await?;
             let mut held = self.cost.reserve(0);
             if held.try_resize(partial.bytes()).map_err(failed)? {
-                return Ok(ShardResult { partial, held });
+                return Ok(ShardQueryResult { partial, held });
             }
         }
     }
@@ -479,12 +479,12 @@ impl ShardReader {
         let body = PeerReadRequest::new(ticket, shard, source, remaining, request).encode();
         let cancel_guard = CancelPeerReadOnDrop::new(&self.context.links, node, ticket);
         let answer = self.context.links.call(node, RpcMethod::Scan, body, remaining).await;
-        if !matches!(answer, Err(CallError::Timeout(_))) {
+        if !matches!(answer, Err(PeerRpcError::Timeout(_))) {
             cancel_guard.disarm();
         }
         match answer {
             Ok(bytes) => PartialResult::decode(&bytes).map_err(|error| ShardReadFailure::Failed { error, end: 0 }),
-            Err(CallError::Fault { fault, .. }) if fault.code == RpcFaultCode::Application => {
+            Err(PeerRpcError::Fault { fault, .. }) if fault.code == RpcFaultCode::Application => {
                 Err(ShardReadFailure::decode(&fault.detail))
             }
             Err(error) => Err(ShardReadFailure::NotNow(error.to_string())),
@@ -529,7 +529,7 @@ fn advance(
             let partial = scan.finish();
             let fits = held.try_resize(partial.bytes())?;
             return Ok(if fits {
-                ScanSliceOutcome::Done(Box::new(ShardResult { partial, held }))
+                ScanSliceOutcome::Done(Box::new(ShardQueryResult { partial, held }))
             } else {
                 ScanSliceOutcome::OutOfMemory
             });

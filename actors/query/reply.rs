@@ -11,12 +11,12 @@ use super::time_slices::{QueryMemory, track_buffer};
 pub struct QueryReply {
     /// The first chunk, or the whole response if `rest` is `None`.
     pub first: Bytes,
-    pub rest: Option<RemainingReply>,
+    pub rest: Option<UnencodedQueryReply>,
 }
 
 /// The part of a response that has not been encoded yet.
 #[derive(Debug)]
-pub struct RemainingReply {
+pub struct UnencodedQueryReply {
     written: ResponseWriter,
     held: QueryMemory,
 }
@@ -24,7 +24,7 @@ pub struct RemainingReply {
 impl QueryReply {
     /// Encodes the first chunk.
     pub(super) fn new(written: ResponseWriter, held: QueryMemory) -> Self {
-        let mut rest = RemainingReply { written, held };
+        let mut rest = UnencodedQueryReply { written, held };
         let first = rest.encode_chunk();
         Self { first, rest: (!rest.written.is_done()).then_some(rest) }
     }
@@ -37,7 +37,7 @@ impl QueryReply {
     }
 }
 
-impl RemainingReply {
+impl UnencodedQueryReply {
     fn encode_chunk(&mut self) -> Bytes {
         let piece = self.written.next_chunk(RESPONSE_CHUNK_BYTES);
         self.held.resize(self.written.bytes());

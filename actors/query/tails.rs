@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::QueryScope;
 use super::quota::TenantPermit;
-use super::reader::{ShardReader, ShardReaderFactory, ShardResult};
+use super::reader::{ShardQueryResult, ShardReader, ShardReaderFactory};
 use super::time_slices::QueryMemory;
 
 /// A request to open a tail.
@@ -219,7 +219,7 @@ impl ShardTailer {
         } else {
             self.reader.read_past(self.shard, &request, Some(self.cursor), deadline).await?
         };
-        let ShardResult { partial, held } = part;
+        let ShardQueryResult { partial, held } = part;
         let found = found(partial)?;
         self.cursor = self.cursor.max(found.next);
         let records = records(self.shard, found);

@@ -26,7 +26,7 @@ use super::*;
 use crate::context::group_dir::GroupDirQueues;
 use crate::context::memory::MemoryPools;
 use crate::context::transfers::TransferCoordinator;
-use crate::env::knobs::Knobs;
+use crate::env::knobs::TuningParameters;
 use crate::env::{Env, InlineBlocking};
 use crate::host::system::{NoOpPeerLink, ProcessExit, SystemClock, SystemRandom};
 use crate::links::PeerLinks;
@@ -97,7 +97,7 @@ impl TestNode {
             peers: Arc::new(NoOpPeerLink),
             blocking: Arc::new(InlineBlocking),
             halt: Arc::new(ProcessExit),
-            knobs: Knobs::default(),
+            knobs: TuningParameters::default(),
         };
         let context = NodeContext {
             build: Arc::default(),

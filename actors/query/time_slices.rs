@@ -39,7 +39,7 @@ struct SchedulerInner {
 #[derive(Debug)]
 struct SchedulerState {
     core: scheduler::QueryScheduler,
-    waiting: BTreeMap<SchedulerTicket, Sender<TimeSliceState>>,
+    waiting: BTreeMap<SchedulerTicket, Sender<TimeSliceRequestState>>,
     active: BTreeMap<SchedulerTicket, Arc<AtomicBool>>,
     /// One guard per running query, each of which adds one to the gauge of running queries.
     running: Vec<GaugeGuard>,
@@ -48,7 +48,7 @@ struct SchedulerState {
 
 /// The state of a request for a time slice.
 #[derive(Debug)]
-enum TimeSliceState {
+enum TimeSliceRequestState {
     Waiting,
     /// The query may continue. It asked only for permission and takes no worker thread.
     Admitted,
@@ -62,14 +62,14 @@ enum TimeSliceState {
 
 impl SchedulerState {
     /// Grants all requests for a time slice that can proceed. Returns each waiter with its new state.
-    fn grant(&mut self) -> Vec<(Sender<TimeSliceState>, TimeSliceState)> {
+    fn grant(&mut self) -> Vec<(Sender<TimeSliceRequestState>, TimeSliceRequestState)> {
         let mut given = Vec::new();
         while let Some((ticket, allowance)) = self.core.grant() {
             let Some(waiting) = self.waiting.remove(&ticket) else { continue };
-            let stage = allowance.map_or(TimeSliceState::Admitted, |micros| {
+            let stage = allowance.map_or(TimeSliceRequestState::Admitted, |micros| {
                 let interrupted = Arc::new(AtomicBool::new(false));
                 self.active.insert(ticket, Arc::clone(&interrupted));
-                TimeSliceState::Running { interrupted, allowance: Duration::from_micros(micros) }
+                TimeSliceRequestState::Running { interrupted, allowance: Duration::from_micros(micros) }
             });
             given.push((waiting, stage));
         }
@@ -222,7 +222,7 @@ impl QueryHandle {
         let mut time_slice = TimeSlice {
             cost: self.clone(),
             ticket,
-            state: TimeSliceState::Waiting,
+            state: TimeSliceRequestState::Waiting,
             requested_at: request,
             began: request,
         };
@@ -284,7 +284,7 @@ impl QueryHandle {
 pub(super) struct TimeSlice {
     cost: QueryHandle,
     ticket: SchedulerTicket,
-    state: TimeSliceState,
+    state: TimeSliceRequestState,
     requested_at: Instant,
     began: Instant,
 }
@@ -310,7 +310,9 @@ impl TimeSlice {
     /// Decides whether the scan should continue or pause. It runs for a minimum time after `since`, and indefinitely if no query is waiting
     /// for a worker thread.
     pub(super) fn scan_control(&self, since: Instant) -> ScanControl {
-        let TimeSliceState::Running { interrupted, allowance } = &self.state else { return ScanControl::Continue };
+        let TimeSliceRequestState::Running { interrupted, allowance } = &self.state else {
+            return ScanControl::Continue;
+        };
         if !self.cost.0.scheduler.0.has_waiters.load(Ordering::Relaxed) {
             return ScanControl::Continue;
         }
@@ -323,9 +325,9 @@ impl TimeSlice {
 impl Drop for TimeSlice {
     fn drop(&mut self) {
         let worked = match self.state {
-            TimeSliceState::Admitted => return,
-            TimeSliceState::Waiting => 0,
-            TimeSliceState::Running { .. } => micros(self.began.elapsed()),
+            TimeSliceRequestState::Admitted => return,
+            TimeSliceRequestState::Waiting => 0,
+            TimeSliceRequestState::Running { .. } => micros(self.began.elapsed()),
         };
         let QueryHandleInner { scheduler, number } = &*self.cost.0;
         scheduler.update(|SchedulerState { core, waiting, active, .. }| {

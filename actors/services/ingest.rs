@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use millpond::config::ShardRouting;
-use millpond::routing::RoutingStrategy;
+use millpond::routing::ShardRoutingStrategy;
 
 use super::NodeService;
 use crate::context::NodeContext;
@@ -38,9 +38,9 @@ pub fn service(context: &NodeContext, admission: &IngestAdmission, handler: &Ing
 
 fn ingester(context: &NodeContext, address: &ActorAddress<IngesterMessage>) -> ChildSpec {
     let strategy = match context.config.cluster.routing {
-        ShardRouting::Hash => RoutingStrategy::Hash,
-        ShardRouting::RoundRobin => RoutingStrategy::RoundRobin,
-        ShardRouting::Random => RoutingStrategy::Random,
+        ShardRouting::Hash => ShardRoutingStrategy::Hash,
+        ShardRouting::RoundRobin => ShardRoutingStrategy::RoundRobin,
+        ShardRouting::Random => ShardRoutingStrategy::Random,
     };
     let context = context.clone();
     ChildSpec::new(address, context.env.knobs.isolated, move || {

@@ -6,7 +6,7 @@ use super::NodeService;
 use super::metadata::MetadataHandle;
 use crate::context::NodeContext;
 use crate::inbound::PeerHandler;
-use crate::links::{InboundHandler, LinksActor, LinksArguments, SUPERVISOR, metrics};
+use crate::links::{LinksActor, LinksArguments, PeerTrafficHandler, SUPERVISOR, metrics};
 use crate::supervision::{ChildSpec, ROOT, RestartPolicy};
 use crate::transport::Transport;
 
@@ -16,7 +16,7 @@ pub fn service(context: &NodeContext, transport: Option<Transport>, metadata: &M
     let (address, context, metadata) =
         (context.tree.register(SUPERVISOR, Some(ROOT)), context.clone(), metadata.clone());
     NodeService::new(SUPERVISOR).child_with_peer_methods(move |methods| {
-        let inbound: Arc<dyn InboundHandler> =
+        let inbound: Arc<dyn PeerTrafficHandler> =
             Arc::new(PeerHandler::new(context.clone(), metadata.address.clone(), metadata.greeting(), methods.clone()));
         ChildSpec::new(&address, RestartPolicy::VITAL, move || {
             let arguments = LinksArguments {

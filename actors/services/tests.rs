@@ -19,7 +19,7 @@ use super::*;
 use crate::boot::{BootHandles, DataDir, assemble};
 use crate::clock::Clock;
 use crate::env::Env;
-use crate::env::knobs::Knobs;
+use crate::env::knobs::TuningParameters;
 use crate::host::system::{NoOpPeerLink, ProcessExit, SystemClock, SystemRandom, SystemThreads};
 use crate::links::tests::detached_responder;
 use crate::listeners::http::auth::ConnectionInfo;
@@ -44,7 +44,7 @@ fn single_node() -> Node {
         peers: Arc::new(NoOpPeerLink),
         blocking: Arc::new(SystemThreads::start().unwrap()),
         halt: Arc::new(ProcessExit),
-        knobs: Knobs::default(),
+        knobs: TuningParameters::default(),
     };
     assemble(config, env, handles, data_dir, None, None)
 }

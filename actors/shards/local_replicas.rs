@@ -18,7 +18,7 @@ use crate::supervision::ActorError;
 
 /// The latest replica of one group on this node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct LocalReplica {
+struct PersistedReplica {
     replica: ReplicaId,
     members: ByteBuf,
     gone: bool,
@@ -27,8 +27,8 @@ struct LocalReplica {
 /// The latest replica of each group on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct LocalReplicas {
-    entries: BTreeMap<ShardId, LocalReplica>,
+pub struct PersistedReplicaList {
+    entries: BTreeMap<ShardId, PersistedReplica>,
 }
 
 /// The state of a replica id on this node, which determines whether it may run.
@@ -42,7 +42,7 @@ pub enum LocalReplicaState {
     Removed,
 }
 
-impl LocalReplicas {
+impl PersistedReplicaList {
     /// Reads the list of local replicas from the node's key-value file. Blocking.
     pub fn read(registry: &mut NodeMetadataFile) -> Result<Self, ActorError> {
         let Some(stored) = registry.local_replicas()? else { return Ok(Self::default()) };
@@ -78,7 +78,7 @@ impl LocalReplicas {
             "{shard} already has a live or newer replica on this node"
         );
         let members = ByteBuf::from(members.encode());
-        self.entries.insert(shard, LocalReplica { replica, members, gone: false });
+        self.entries.insert(shard, PersistedReplica { replica, members, gone: false });
     }
 
     /// Marks a replica as permanently removed. Returns true if this changed the list.
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn a_removed_or_superseded_replica_never_runs_again() {
-        let mut replicas = LocalReplicas::default();
+        let mut replicas = PersistedReplicaList::default();
         let members = GroupMembership::new([ReplicaId(5), ReplicaId(6)], []);
         assert_eq!(replicas.state(SHARD, ReplicaId(5)).unwrap(), LocalReplicaState::New);
         replicas.add(SHARD, ReplicaId(5), &members);
@@ -131,13 +131,13 @@ mod tests {
     #[test]
     fn the_list_round_trips_through_the_registry() {
         let mut registry = NodeMetadataFile::open(&(Arc::new(LossyDisk::new(1)) as Arc<dyn Disk>)).unwrap();
-        assert_eq!(LocalReplicas::read(&mut registry).unwrap(), LocalReplicas::default());
-        let mut replicas = LocalReplicas::default();
+        assert_eq!(PersistedReplicaList::read(&mut registry).unwrap(), PersistedReplicaList::default());
+        let mut replicas = PersistedReplicaList::default();
         replicas.add(SHARD, ReplicaId(5), &GroupMembership::new([ReplicaId(5)], [ReplicaId(6)]));
         replicas.add(ShardId(4), ReplicaId(7), &GroupMembership::default());
         replicas.mark_removed(ShardId(4), ReplicaId(7));
         replicas.write(&mut registry).unwrap();
-        let read = LocalReplicas::read(&mut registry).unwrap();
+        let read = PersistedReplicaList::read(&mut registry).unwrap();
         assert_eq!(read, replicas);
         assert_eq!(read.live().collect::<Vec<_>>(), [(SHARD, ReplicaId(5))]);
         assert_eq!(read.removed().collect::<Vec<_>>(), [(ShardId(4), ReplicaId(7))]);

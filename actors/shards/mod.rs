@@ -1,7 +1,7 @@
 //! The `shards` actor: supervises one `shard-N` subtree for each replica that the cluster assigns to this node.
 //!
 //! Parent: `node`. When the cluster state changes, it reconciles the local replicas with the assignments:
-//! - A new replica is recorded durably in the [`LocalReplicas`] before it starts.
+//! - A new replica is recorded durably in the [`PersistedReplicaList`] before it starts.
 //! - A removed replica gets a tombstone there and is stopped. Then its Raft log and files are deleted.
 //!
 //! It also sends ticks to every replica, and requests seals of the largest heads if the node exceeds its head memory limit. After a restart
@@ -31,7 +31,7 @@ use crate::context::group_dir::GroupDirQueue;
 use crate::context::registry::SharedRegistry;
 use crate::env::ExitReason;
 use crate::messages::ReplicaMessage;
-use crate::shards::local_replicas::{LocalReplicaState, LocalReplicas};
+use crate::shards::local_replicas::{LocalReplicaState, PersistedReplicaList};
 use crate::shards::replica::{ReplicaActor, ReplicaArguments};
 use crate::shards::scrubber::{scrubber_address, scrubber_spec};
 use crate::shards::sealer::{Sealer, SealerArguments};
@@ -51,7 +51,7 @@ pub enum ShardsMessage {
     ClusterChanged,
     Tick,
     /// Writing the list of this node's replicas to disk has succeeded or failed.
-    Saved(Result<LocalReplicas, (ErrorClass, String)>),
+    Saved(Result<PersistedReplicaList, (ErrorClass, String)>),
     /// Retries writing the local replica list.
     RetrySave,
     /// The deletion of a removed replica's files ended. `Ok(false)` means that some remain because a peer is still fetching them.
@@ -79,7 +79,7 @@ pub struct ShardsState {
     write_lock: GroupDirQueue,
     children: SupervisedChildren,
     /// The durable replica list. A replica is started or deleted only after this list records it.
-    local_replicas: LocalReplicas,
+    local_replicas: PersistedReplicaList,
     /// True while a newer list of local replicas is being written to disk.
     saving: bool,
     replicas: BTreeMap<ShardId, RunningReplica>,
@@ -126,7 +126,7 @@ impl Actor for ShardsSupervisor {
         arguments: ShardsArguments,
     ) -> Result<ShardsState, ActorError> {
         let ShardsArguments { context, registry, write_lock } = arguments;
-        let local_replicas = LocalReplicas::read(&mut registry.lock())?;
+        let local_replicas = PersistedReplicaList::read(&mut registry.lock())?;
         drop(myself.cast_every(limits::TICK * limits::TICKS_AT_ONCE, || ShardsMessage::Tick));
         let (watcher, mut cluster) = (myself.clone(), context.state.cluster().subscribe());
         tokio::spawn(async move {
@@ -216,7 +216,7 @@ impl ShardsState {
             };
             let leads_first = preferred.get(&shard) == Some(&self.context.env.node) && !initial_members.is_empty();
             let group =
-                RaftGroupConfig { shard, id: replica, initial_members, locations: BTreeMap::new(), leads_first };
+                ReplicaStartConfig { shard, id: replica, initial_members, locations: BTreeMap::new(), leads_first };
             self.children.add(shard_spec(&self.context, group));
             self.replicas.insert(shard, RunningReplica::new(replica, ReplicaRunPhase::Running));
         }
@@ -229,7 +229,7 @@ impl ShardsState {
         &self,
         cluster: &ClusterState,
         assigned_replicas: &BTreeMap<ShardId, ReplicaId>,
-    ) -> Result<LocalReplicas, ActorError> {
+    ) -> Result<PersistedReplicaList, ActorError> {
         let mut next = self.local_replicas.clone();
         let highest = cluster.replica_ids().highest();
         for (shard, replica) in self.local_replicas.live() {
@@ -252,7 +252,7 @@ impl ShardsState {
         Ok(next)
     }
 
-    fn save(&mut self, next: LocalReplicas) {
+    fn save(&mut self, next: PersistedReplicaList) {
         self.saving = true;
         let registry = self.registry.clone();
         let panicked = ShardsMessage::Saved(Err((ErrorClass::Fatal, "the write panicked".to_owned())));
@@ -265,7 +265,7 @@ impl ShardsState {
 
     /// Handles the result of writing the replica list. A full disk is retried, which is safe because nothing acts on an unwritten list. Any
     /// other failure halts the node, because the stored list is then unknown.
-    fn saved(&mut self, outcome: Result<LocalReplicas, (ErrorClass, String)>) {
+    fn saved(&mut self, outcome: Result<PersistedReplicaList, (ErrorClass, String)>) {
         let next = match outcome {
             Ok(next) => next,
             Err((ErrorClass::Fatal | ErrorClass::Refuse, error)) => {
@@ -399,7 +399,7 @@ fn assigned_replicas(cluster: &ClusterState, context: &NodeContext) -> BTreeMap<
 
 /// Returns the spec of `shard-N`, which supervises one shard's actors. They restart one-for-one, so a replica crash does not restart its
 /// sealer.
-fn shard_spec(context: &NodeContext, group: RaftGroupConfig) -> ChildSpec {
+fn shard_spec(context: &NodeContext, group: ReplicaStartConfig) -> ChildSpec {
     let shard = group.shard;
     let address = context.tree.register::<SupervisorMessage>(&shard.to_string(), Some("shards"));
     let (context, dir) = (context.clone(), context.group_dirs.of(shard));
@@ -446,7 +446,7 @@ pub fn snapshotter_spec(context: &NodeContext, shard: ShardId, dir: &GroupDirQue
 
 /// The configuration that a replica on this node starts with.
 #[derive(Clone, Debug)]
-pub struct RaftGroupConfig {
+pub struct ReplicaStartConfig {
     pub shard: ShardId,
     /// The id of the local replica.
     pub id: ReplicaId,
@@ -459,7 +459,7 @@ pub struct RaftGroupConfig {
 }
 
 /// Returns the specification of the supervised actor that runs a Raft group's local replica.
-pub fn replica_spec(context: &NodeContext, group: RaftGroupConfig, dir: &GroupDirQueue) -> ChildSpec {
+pub fn replica_spec(context: &NodeContext, group: ReplicaStartConfig, dir: &GroupDirQueue) -> ChildSpec {
     let shard = group.shard;
     let address = context.state.shards().replica(shard).expect("every assigned shard has a replica address");
     let (context, dir) = (context.clone(), dir.clone());

@@ -17,7 +17,9 @@ use millpond::entry::SegmentMeta;
 use millpond::id::{NodeId, Offset, RaftIndex, ShardId};
 use millpond::limits;
 use millpond::storage::disk::Disk;
-use millpond::storage::repair::{self, FileDamage, RepairError, RepairOutcome, ScrubStep, ScrubTargets, SegmentHealth};
+use millpond::storage::repair::{
+    self, FileDamage, RepairError, RepairOutcome, ScrubProgress, ScrubTargets, SegmentHealth,
+};
 use millpond::storage::segment::Segment;
 use millpond::storage::snapshot_transfer;
 use millpond::transfer::repair::{DamagedFile, ReplacementFile, diverging_segments, replacements};
@@ -32,7 +34,7 @@ use crate::context::group_dir::GroupDirQueue;
 use crate::links::RpcMethod;
 use crate::messages::ReplicaMessage;
 use crate::shards::metrics::{ScrubMetrics, TransferMetrics};
-use crate::shards::transfer::fetcher::{FetcherMessage, SnapshotFetchReply, fetcher_address};
+use crate::shards::transfer::fetcher::{SnapshotFetchReply, SnapshotFetcherMessage, fetcher_address};
 use crate::state::{LocalReplicaPhase, ReplicaReport};
 use crate::supervision::{Actor, ActorAddress, ActorError, ChildSpec, SelfRef};
 
@@ -301,7 +303,7 @@ impl ScrubWorker {
         }
         // Find the segments that do not open first, because none of their records can be read.
         for meta in files.segments.iter().copied() {
-            if let ScrubStep::Damaged(_) =
+            if let ScrubProgress::Damaged(_) =
                 self.with_dir_lock(move |disk, shard| Ok(repair::start_scrub(disk, shard, &meta)?)).await?
             {
                 self.report_suspect(SuspectFile::Segment(meta.from));
@@ -325,9 +327,9 @@ impl ScrubWorker {
         let mut bytes = 0;
         loop {
             let reading = match read {
-                ScrubStep::More(reading) => reading,
-                ScrubStep::Intact => return Ok(bytes),
-                ScrubStep::Damaged(_) => {
+                ScrubProgress::More(reading) => reading,
+                ScrubProgress::Intact => return Ok(bytes),
+                ScrubProgress::Damaged(_) => {
                     self.report_suspect(SuspectFile::Segment(meta.from));
                     return Ok(bytes);
                 }
@@ -431,7 +433,7 @@ impl ScrubWorker {
         let ScrubberArguments { shard, context, .. } = &self.arguments;
         let (notify, message) = oneshot::channel();
         let reply = SnapshotFetchReply::new(move |outcome| drop(notify.send(outcome)));
-        let ask = FetcherMessage::Fetch { at_least: damaged, sources: self.sources(), reply };
+        let ask = SnapshotFetcherMessage::Fetch { at_least: damaged, sources: self.sources(), reply };
         // If the snapshot fetcher is not running, the request is dropped, which reports the download as failed.
         let _ = fetcher_address(context, *shard).cast(ask);
         message.await.map_err(|_| "the transfer was interrupted".to_owned())?.map(|_| ())

@@ -1,11 +1,11 @@
 //! Disk usage of this node, and whether it allows ingest.
 
-use millpond_api::status::{DiskUsage, Watermark};
+use millpond_api::status::{DiskUsage, DiskWatermark};
 use tokio::sync::watch;
 
 /// Free disk space as last seen by the WAL writer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum DiskSpace {
+pub enum DiskSpaceLevel {
     /// There is enough space for ingest.
     #[default]
     Ample,
@@ -16,12 +16,12 @@ pub enum DiskSpace {
 /// The state of the disk that holds the data directory.
 #[derive(Debug, Default)]
 pub struct DiskState {
-    space: watch::Sender<DiskSpace>,
+    space: watch::Sender<DiskSpaceLevel>,
     usage: watch::Sender<DiskUsage>,
 }
 
 impl DiskState {
-    pub fn set_space(&self, space: DiskSpace) {
+    pub fn set_space(&self, space: DiskSpaceLevel) {
         self.space.send_replace(space);
     }
 
@@ -35,10 +35,10 @@ impl DiskState {
 
     /// Checks that the disk has space for ingest. The error is a message for the client.
     pub fn check_space(&self) -> Result<(), &'static str> {
-        if *self.space.borrow() == DiskSpace::ReserveOnly {
+        if *self.space.borrow() == DiskSpaceLevel::ReserveOnly {
             return Err("the disk of this node is full; free space, or send to another node");
         }
-        if self.usage().mark == Watermark::Refusing {
+        if self.usage().mark == DiskWatermark::Refusing {
             return Err("the disk of this node is nearly full; free space, or send to another node");
         }
         Ok(())

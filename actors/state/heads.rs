@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use millpond::id::ShardId;
 use millpond::limits;
-use millpond::memory::MemoryPlan;
+use millpond::memory::NodeMemoryLimits;
 use millpond::shard::HeadSize;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -82,7 +82,7 @@ pub enum ThrottleDecision {
 
 impl HeadLimits {
     /// Creates the head size limits. `sealing` is capped at `unsealed`. The memory limits come from `plan`.
-    pub fn new(unsealed: u64, sealing: u64, plan: &MemoryPlan) -> Self {
+    pub fn new(unsealed: u64, sealing: u64, plan: &NodeMemoryLimits) -> Self {
         Self { unsealed, sealing: sealing.min(unsealed), memory: plan.heads, keys: plan.keys }
     }
 

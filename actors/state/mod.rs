@@ -7,7 +7,7 @@
 //! | [`PeerTable`] | what each peer last announced | the peer handler |
 //! | [`DiskState`] | free disk space | the log writer; the disk watch |
 //! | [`ClusterTime`] | the clocks of the peers | the peer handler |
-//! | [`TenantRates`] | the ingest rate of each limited tenant | ingesters; the peer handler |
+//! | [`TenantRateLimiters`] | the ingest rate of each limited tenant | ingesters; the peer handler |
 //! | [`ClusterStateLease`] | when the cluster state was last confirmed | the metadata actor |
 //!
 //! Each part keeps only the latest values, and makes the decisions that follow from them: whether the disk accepts ingest, a tenant
@@ -32,12 +32,12 @@ use millpond::id::NodeId;
 
 pub use self::announcement::NodeAnnouncement;
 pub use self::cluster::ClusterView;
-pub use self::disk::{DiskSpace, DiskState};
+pub use self::disk::{DiskSpaceLevel, DiskState};
 pub use self::freshness::{ClusterStateConfirmation, ClusterStateLease};
 pub use self::peers::PeerTable;
 pub use self::replica_report::{FollowerProgress, LocalReplicaPhase, ReplicaReport};
 pub use self::shards::{LEADER_POLL, ShardStatus, ShardTable};
-pub use self::tenants::{TenantRates, TenantUsage, UsageReport};
+pub use self::tenants::{TenantAdmittedBytes, TenantRateLimiters, UsageReport};
 pub use self::time::{ClusterTime, TimeBounds};
 use crate::clock::Clock;
 use crate::metrics::Metrics;
@@ -47,17 +47,17 @@ use crate::supervision::SupervisionTreeHandle;
 #[derive(Clone, Debug)]
 pub struct NodeState {
     pub node: NodeId,
-    parts: Arc<StateParts>,
+    parts: Arc<NodeStateParts>,
 }
 
 #[derive(Debug)]
-struct StateParts {
+struct NodeStateParts {
     cluster: ClusterView,
     shards: ShardTable,
     peers: PeerTable,
     disk: DiskState,
     time: ClusterTime,
-    tenants: TenantRates,
+    tenants: TenantRateLimiters,
     freshness: ClusterStateLease,
     shutting_down: AtomicBool,
 }
@@ -66,12 +66,12 @@ impl NodeState {
     /// Creates the state of a node in a cluster with `shards` shards.
     pub fn new(node: NodeId, shards: u32, tree: &SupervisionTreeHandle) -> Self {
         let cluster = ClusterView::default();
-        let parts = StateParts {
+        let parts = NodeStateParts {
             shards: ShardTable::new(node, shards, tree),
             peers: PeerTable::default(),
             disk: DiskState::default(),
             time: ClusterTime::new(node, cluster.clone()),
-            tenants: TenantRates::new(node, cluster.clone()),
+            tenants: TenantRateLimiters::new(node, cluster.clone()),
             freshness: ClusterStateLease::new(cluster.clone()),
             shutting_down: AtomicBool::new(false),
             cluster,
@@ -99,7 +99,7 @@ impl NodeState {
         &self.parts.time
     }
 
-    pub fn tenants(&self) -> &TenantRates {
+    pub fn tenants(&self) -> &TenantRateLimiters {
         &self.parts.tenants
     }
 

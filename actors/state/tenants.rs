@@ -15,11 +15,11 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::cluster::ClusterView;
 
 /// The bytes that each node has admitted for rate-limited tenants, as known to one node.
-pub type UsageReport = Vec<TenantUsage>;
+pub type UsageReport = Vec<TenantAdmittedBytes>;
 
 /// The bytes that one node has admitted for one tenant since its process started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TenantUsage {
+pub struct TenantAdmittedBytes {
     /// The XXH3 hash of the tenant's name.
     pub tenant: u64,
     pub node: NodeId,
@@ -29,22 +29,22 @@ pub struct TenantUsage {
 
 /// The rate limiter for all tenants on this node.
 #[derive(Debug)]
-pub struct TenantRates {
+pub struct TenantRateLimiters {
     node: NodeId,
     cluster: ClusterView,
     started: Instant,
-    state: Mutex<RateState>,
+    state: Mutex<TenantRateLimitersState>,
 }
 
 #[derive(Debug, Default)]
-struct RateState {
+struct TenantRateLimitersState {
     /// Each tenant's rate limiter and the time of its last write, by the hash of its name.
     allowances: BTreeMap<u64, (TenantRateLimiter, Duration)>,
     /// The last reported boot id of each node, which reveals that it has restarted.
     nodes: BTreeMap<NodeId, BootId>,
 }
 
-impl RateState {
+impl TenantRateLimitersState {
     fn allowance(&mut self, tenant: u64, now: Duration, rate: RateLimit) -> &mut (TenantRateLimiter, Duration) {
         self.allowances.entry(tenant).or_insert_with(|| (TenantRateLimiter::new(now, rate), now))
     }
@@ -56,13 +56,13 @@ fn rates(cluster: &ClusterState) -> BTreeMap<u64, RateLimit> {
     limited.map(|(name, rate)| (xxh3_64(name.as_bytes()), rate)).collect()
 }
 
-impl TenantRates {
+impl TenantRateLimiters {
     pub(super) fn new(node: NodeId, cluster: ClusterView) -> Self {
         Self { node, cluster, started: Instant::now(), state: Mutex::default() }
     }
 
     /// Returns the time since the rate limiter was created, and its locked state.
-    fn lock(&self) -> (Duration, MutexGuard<'_, RateState>) {
+    fn lock(&self) -> (Duration, MutexGuard<'_, TenantRateLimitersState>) {
         (self.started.elapsed(), self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -95,7 +95,7 @@ impl TenantRates {
         let usage = tenants.into_iter().flat_map(|(tenant, (allowance, _))| {
             let own = (self.node, boot, allowance.admitted_bytes());
             let all = [own].into_iter().chain(allowance.peer_usage());
-            all.map(|(node, boot, bytes)| TenantUsage { tenant: *tenant, node, boot, bytes })
+            all.map(|(node, boot, bytes)| TenantAdmittedBytes { tenant: *tenant, node, boot, bytes })
         });
         usage.filter(|used| used.bytes > 0).take(limits::USAGE_ENTRIES_MAX).collect()
     }
@@ -107,7 +107,7 @@ impl TenantRates {
         state.allowances.retain(|tenant, _| rates.contains_key(tenant));
         let before = state.nodes.clone();
         let reported = usage.iter().take(limits::USAGE_ENTRIES_MAX).filter(|used| used.node != self.node);
-        for TenantUsage { tenant, node, boot, bytes } in reported.copied() {
+        for TenantAdmittedBytes { tenant, node, boot, bytes } in reported.copied() {
             let is_new = before.get(&node).is_none_or(|known| *known < boot);
             state.nodes.insert(node, boot);
             if let Some(rate) = rates.get(&tenant).filter(|_| !millpond::mutant!(UsageUnheard)) {
@@ -152,7 +152,7 @@ mod tests {
             (Ok(()), Ok(()))
         );
         let acme = xxh3_64(b"acme");
-        let used = |tenant, node, bytes| TenantUsage { tenant, node: NodeId(node), boot: BootId(1), bytes };
+        let used = |tenant, node, bytes| TenantAdmittedBytes { tenant, node: NodeId(node), boot: BootId(1), bytes };
         assert_eq!(node_state.tenants().usage(BootId(1)), [used(acme, 1, 3_000)]);
         node_state.tenants().merge_usage((NodeId(2), BootId(1)), &Vec::new());
         node_state.tenants().merge_usage((NodeId(3), BootId(1)), &Vec::new());

@@ -31,13 +31,13 @@ impl TimeBounds {
 /// A peer's clock value and the monotonic time at which it arrived. An offset from the local wall clock would be wrong after that
 /// clock jumps.
 #[derive(Clone, Copy, Debug)]
-struct ClockReading {
+struct PeerClockReading {
     value: i64,
     received: Instant,
     is_connected: bool,
 }
 
-impl ClockReading {
+impl PeerClockReading {
     /// Extrapolates the peer's clock to the present.
     fn now(&self) -> i64 {
         self.value.saturating_add(i64::try_from(self.received.elapsed().as_nanos()).unwrap_or(i64::MAX))
@@ -50,7 +50,7 @@ pub struct ClusterTime {
     node: NodeId,
     cluster: ClusterView,
     /// The last reading of each peer, including disconnected ones.
-    readings: watch::Sender<BTreeMap<NodeId, ClockReading>>,
+    readings: watch::Sender<BTreeMap<NodeId, PeerClockReading>>,
 }
 
 impl ClusterTime {
@@ -60,7 +60,7 @@ impl ClusterTime {
 
     pub(super) fn record(&self, peer: NodeId, value: i64) {
         self.readings.send_modify(|readings| {
-            readings.insert(peer, ClockReading { value, received: Instant::now(), is_connected: true });
+            readings.insert(peer, PeerClockReading { value, received: Instant::now(), is_connected: true });
         });
     }
 
@@ -105,7 +105,7 @@ impl ClusterTime {
     }
 
     /// Returns the clocks of this node and of the peers that `include` selects.
-    fn clocks(&self, now: i64, include: impl Fn(&ClockReading) -> bool) -> BTreeMap<NodeId, i64> {
+    fn clocks(&self, now: i64, include: impl Fn(&PeerClockReading) -> bool) -> BTreeMap<NodeId, i64> {
         let readings = self.readings.borrow();
         let peers = readings.iter().filter(|(_, reading)| include(reading));
         peers.map(|(node, reading)| (*node, reading.now())).chain([(self.node, now)]).collect()

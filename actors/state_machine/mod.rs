@@ -18,7 +18,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use millpond::class::ErrorClass;
 use millpond::cluster::{self, ClusterState};
-use millpond::entry::{MembersError, RaftPosition};
+use millpond::entry::{MembershipDecodeError, RaftPosition};
 use millpond::id::{Offset, RaftIndex, ShardId, Term};
 use millpond::query::ShardView;
 use millpond::shard::lifecycle::{ReplicaProgress, SegmentStatus};
@@ -47,7 +47,7 @@ pub enum StateMachineError {
     Cluster(#[from] cluster::ClusterDecodeError),
     /// A snapshot's group membership cannot be decoded.
     #[error(transparent)]
-    Members(#[from] MembersError),
+    Members(#[from] MembershipDecodeError),
 }
 
 impl StateMachineError {

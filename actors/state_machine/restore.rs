@@ -8,7 +8,7 @@ use millpond::entry::{GroupMembership, RaftPosition};
 use millpond::id::{RaftIndex, ShardId};
 use millpond::shard::{Shard, ShardOptions};
 use millpond::storage::disk::Disk;
-use millpond::storage::repair::{self, OpenedSegment};
+use millpond::storage::repair::{self, SegmentOpenOutcome};
 use millpond::storage::{segment, snapshot};
 
 use super::{DroppedSegments, ShardStateMachine, StateMachineError};
@@ -72,8 +72,8 @@ impl ShardStateMachine {
         for meta in &snapshot.segments {
             // A damaged segment fails only the reads that need it, until it is repaired.
             let segment = match repair::open(&**disk, shard, meta)? {
-                OpenedSegment::Readable(segment) => segment,
-                OpenedSegment::Lost(segment, damage) => {
+                SegmentOpenOutcome::Readable(segment) => segment,
+                SegmentOpenOutcome::Lost(segment, damage) => {
                     tracing::warn!(%shard, file = %damage.file, error = %damage, "cannot open a segment; reads of it fail until it is repaired");
                     segment
                 }

@@ -76,7 +76,7 @@ pub enum RestartDecision {
     /// Restart the child after this delay.
     RestartAfter(Duration),
     /// The budget is exhausted: apply [`RestartPolicy::after_budget`].
-    RestartLimitAction,
+    GiveUp,
 }
 
 /// Counts the recent exits of one child actor, to decide whether it may be restarted again. Holds at most `intensity + 1` entries.
@@ -123,7 +123,7 @@ impl RestartBudget {
             self.exits.pop_front();
         }
         if self.exits.len() >= self.policy.intensity as usize {
-            return RestartDecision::RestartLimitAction;
+            return RestartDecision::GiveUp;
         }
         let (first, longest) = self.policy.backoff;
         let doublings = u32::try_from(self.exits.len()).unwrap_or(u32::MAX).min(31);
@@ -150,7 +150,7 @@ mod tests {
         for wait in [100, 200, 250] {
             assert_eq!(budget.on_exit(now), RestartDecision::RestartAfter(Duration::from_millis(wait)));
         }
-        assert_eq!(budget.on_exit(now), RestartDecision::RestartLimitAction);
+        assert_eq!(budget.on_exit(now), RestartDecision::GiveUp);
     }
 
     #[test]
@@ -160,7 +160,7 @@ mod tests {
         for second in [0, 4, 8] {
             budget.on_exit(start + Duration::from_secs(second));
         }
-        assert_eq!(budget.on_exit(start + Duration::from_secs(9)), RestartDecision::RestartLimitAction);
+        assert_eq!(budget.on_exit(start + Duration::from_secs(9)), RestartDecision::GiveUp);
         assert_eq!(
             budget.on_exit(start + Duration::from_secs(10)),
             RestartDecision::RestartAfter(Duration::from_millis(250)),
@@ -170,10 +170,7 @@ mod tests {
 
     #[test]
     fn zero_intensity_means_no_restart() {
-        assert_eq!(
-            RestartBudget::new(RestartPolicy::NEVER).on_exit(Instant::now()),
-            RestartDecision::RestartLimitAction
-        );
+        assert_eq!(RestartBudget::new(RestartPolicy::NEVER).on_exit(Instant::now()), RestartDecision::GiveUp);
     }
 
     #[test]

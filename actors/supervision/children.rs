@@ -90,7 +90,7 @@ pub(super) struct ChildStartResult {
 }
 
 enum ChildPhase {
-    ChildStartFuture(JoinHandle<()>),
+    Starting(JoinHandle<()>),
     Running(ActorCell),
     /// The child was asked to stop. Once it exits, it is removed, or replaced by the given specification.
     Stopping(ActorCell, Option<ChildSpec>),
@@ -123,7 +123,7 @@ impl fmt::Debug for SupervisedChildren {
 impl Drop for SupervisedChildren {
     fn drop(&mut self) {
         for child in self.children.values() {
-            if let ChildPhase::ChildStartFuture(start) = &child.phase {
+            if let ChildPhase::Starting(start) = &child.phase {
                 start.abort();
             }
         }
@@ -169,20 +169,20 @@ impl SupervisedChildren {
         if let Some(child) = self.children.get_mut(spec.record.name()) {
             match &mut child.phase {
                 ChildPhase::Stopping(_, next) => *next = Some(spec),
-                ChildPhase::ChildStartFuture(_) | ChildPhase::Running(_) => {}
+                ChildPhase::Starting(_) | ChildPhase::Running(_) => {}
             }
             return;
         }
         spec.record.set_policy(spec.restart);
         let start = self.spawn_start(&spec, Duration::ZERO);
-        self.insert(spec, ChildPhase::ChildStartFuture(start));
+        self.insert(spec, ChildPhase::Starting(start));
     }
 
     /// Stops a child and removes it once it has exited. Returns whether the child existed.
     pub fn remove(&mut self, name: &str, reason: &str) -> bool {
         let Some(child) = self.children.get_mut(name) else { return false };
         match &mut child.phase {
-            ChildPhase::ChildStartFuture(start) => {
+            ChildPhase::Starting(start) => {
                 start.abort();
                 child.spec.record.record_exit(reason, ActorState::Stopped);
                 self.children.remove(name);
@@ -207,7 +207,7 @@ impl SupervisedChildren {
         children.sort_by_key(|child| std::cmp::Reverse(child.order));
         for child in children {
             match child.phase {
-                ChildPhase::ChildStartFuture(start) => start.abort(),
+                ChildPhase::Starting(start) => start.abort(),
                 ChildPhase::Running(cell) | ChildPhase::Stopping(cell, _) => {
                     let stopped =
                         cell.stop_and_wait(Some("the supervisor is stopping".to_owned()), Some(STOP_TIMEOUT)).await;
@@ -240,7 +240,7 @@ impl SupervisedChildren {
 
     pub(super) fn on_start_result(&mut self, result: ChildStartResult) -> Result<(), ActorError> {
         let awaited = self.children.get_mut(&result.child).filter(|child| child.attempt == result.attempt);
-        let Some(child) = awaited.filter(|child| matches!(child.phase, ChildPhase::ChildStartFuture(_))) else {
+        let Some(child) = awaited.filter(|child| matches!(child.phase, ChildPhase::Starting(_))) else {
             // The child was removed while it was starting, so stop the orphaned incarnation.
             if let Ok(cell) = result.outcome {
                 cell.stop(Some("removed while starting".to_owned()));
@@ -274,7 +274,7 @@ impl SupervisedChildren {
         };
         let ended = self.children.iter().find(|(_, child)| match &child.phase {
             ChildPhase::Running(running) | ChildPhase::Stopping(running, _) => running == cell,
-            ChildPhase::ChildStartFuture(_) => false,
+            ChildPhase::Starting(_) => false,
         });
         let Some((name, child)) = ended.map(|(name, child)| (Arc::clone(name), child)) else {
             if self.early_exits.len() == EARLY_EXITS_MAX {
@@ -295,7 +295,7 @@ impl SupervisedChildren {
         child.spec.record.record_exit(reason, ActorState::Stopped);
         match child.phase {
             ChildPhase::Stopping(_, Some(next)) => self.add(next),
-            ChildPhase::Stopping(_, None) | ChildPhase::ChildStartFuture(_) | ChildPhase::Running(_) => {}
+            ChildPhase::Stopping(_, None) | ChildPhase::Starting(_) | ChildPhase::Running(_) => {}
         }
     }
 
@@ -319,7 +319,7 @@ impl SupervisedChildren {
                 record.record_exit(&reason, ActorState::BackingOff);
                 wait
             }
-            RestartDecision::RestartLimitAction => {
+            RestartDecision::GiveUp => {
                 record.record_exit(&reason, ActorState::Down);
                 match child.spec.restart.after_budget {
                     RestartLimitAction::StopParent => {
@@ -334,7 +334,7 @@ impl SupervisedChildren {
             }
         };
         child.attempt = self.attempts;
-        child.phase = ChildPhase::ChildStartFuture(self.spawn_start(&child.spec, wait));
+        child.phase = ChildPhase::Starting(self.spawn_start(&child.spec, wait));
         self.attempts += 1;
         self.children.insert(Arc::clone(name), child);
         Ok(())

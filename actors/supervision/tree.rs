@@ -10,7 +10,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex};
 
 use millpond::id::{BootId, NodeId};
-use millpond_api::tree::{ActorReport, ActorState, TreeReport};
+use millpond_api::tree::{ActorReport, ActorState, ActorTreeReport};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -193,7 +193,7 @@ impl SupervisionTreeHandle {
     }
 
     /// Returns the current status of all actors, nested by supervisor.
-    pub fn report(&self) -> TreeReport {
+    pub fn report(&self) -> ActorTreeReport {
         let now = self.0.clock.now();
         let mut below: BTreeMap<Option<String>, Vec<ActorReport>> = BTreeMap::new();
         for record in self.records() {
@@ -204,7 +204,7 @@ impl SupervisionTreeHandle {
         actors.iter_mut().for_each(|actor| attach_children(actor, &mut below));
         // An actor whose parent is not registered is shown at the top level, provided that it has been started.
         actors.extend(below.into_values().flatten().filter(|actor| actor.restart.is_some()));
-        TreeReport {
+        ActorTreeReport {
             node: self.0.identity.node,
             name: self.0.identity.name.clone(),
             boot: self.0.identity.boot,
@@ -276,7 +276,7 @@ mod tests {
         let names: Vec<&str> = report.actors[0].children[0].children.iter().map(|actor| actor.name.as_str()).collect();
         assert_eq!(names, ["shard-10", "shard-2"]);
         assert_eq!(report.actors[0].children[0].children[0].kind, "shard");
-        let back: TreeReport = serde_json::from_str(&serde_json::to_string(&report).unwrap()).unwrap();
+        let back: ActorTreeReport = serde_json::from_str(&serde_json::to_string(&report).unwrap()).unwrap();
         assert_eq!(back, report);
     }
 

@@ -18,7 +18,7 @@ const SECOND: i64 = 1_000_000_000;
 /// An ingest protocol and its encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum WireProtocol {
+pub enum IngestWireFormat {
     Loki,
     Otlp,
     OtlpJson,
@@ -156,7 +156,7 @@ fn loki(of_service: &[SampleRecord<'_>]) -> PushStreamEncoder {
     stream
 }
 
-impl WireProtocol {
+impl IngestWireFormat {
     /// Returns all protocols, starting with Loki's.
     pub fn all() -> &'static [Self] {
         clap::ValueEnum::value_variants()

@@ -28,7 +28,7 @@ pub enum ClusterReadError {
 
 /// A replica in the response to `GET /api/v1/shards`.
 #[derive(Clone, Debug, Deserialize)]
-pub struct ReplicaView {
+pub struct ApiReplicaStatus {
     pub node: u64,
     /// The replica's role: `leader`, `follower`, `learner` or `down`.
     #[serde(default)]
@@ -40,7 +40,7 @@ pub struct ReplicaView {
 pub struct ShardView {
     pub shard: u32,
     #[serde(default)]
-    pub replicas: Vec<ReplicaView>,
+    pub replicas: Vec<ApiReplicaStatus>,
     /// The leader's node, if known.
     pub leader: Option<u64>,
     #[serde(default)]
@@ -52,7 +52,7 @@ pub struct ShardView {
 
 /// A record that was read from a shard by offset. It borrows from the response body.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct RecordView<'a> {
+pub struct ApiLogRecord<'a> {
     pub offset: u64,
     /// Nanoseconds since the Unix epoch.
     pub timestamp: i64,
@@ -112,7 +112,7 @@ pub async fn read_shard(
     shard: u32,
     from: u64,
     source: ReadSource,
-    mut visit: impl FnMut(RecordView<'_>),
+    mut visit: impl FnMut(ApiLogRecord<'_>),
 ) -> Result<u64, ClusterReadError> {
     let mut next = from;
     loop {
@@ -121,7 +121,7 @@ pub async fn read_shard(
         let page = get(client, &url).await?;
         let began = next;
         for line in page.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
-            let record: RecordView<'_> =
+            let record: ApiLogRecord<'_> =
                 serde_json::from_slice(line).map_err(|source| ClusterReadError::Decode { url: url.clone(), source })?;
             next = next.max(record.offset + 1);
             visit(record);
@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn a_record_is_decoded_with_and_without_escapes() {
         let text = r#"{"offset":4,"timestamp":7,"labels":{"a":"b"},"line":"say \"x\"","metadata":{"n":"1"}}"#;
-        let record: RecordView<'_> = serde_json::from_str(text).unwrap();
+        let record: ApiLogRecord<'_> = serde_json::from_str(text).unwrap();
         assert_eq!((record.offset, record.timestamp, &*record.line), (4, 7, r#"say "x""#));
         assert_eq!(record.labels.get("a").map(|value| &**value), Some("b"));
         assert_eq!(record.metadata.get("n").map(|value| &**value), Some("1"));

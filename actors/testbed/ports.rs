@@ -14,7 +14,7 @@ use millpond_client::http::Client;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::encoders::WireProtocol;
+use super::encoders::IngestWireFormat;
 use super::local::LocalCluster;
 
 /// The ingest addresses of a local cluster's nodes.
@@ -40,23 +40,29 @@ impl IngestAddresses {
 
     /// Sends a body to a node, numbered from 1, and waits until it is stored. Syslog has no acknowledgement, so this waits for the node to
     /// close the connection.
-    pub async fn send(&self, client: &Client, wire_protocol: WireProtocol, node: usize, body: Bytes) -> io::Result<()> {
+    pub async fn send(
+        &self,
+        client: &Client,
+        wire_protocol: IngestWireFormat,
+        node: usize,
+        body: Bytes,
+    ) -> io::Result<()> {
         let refused = |what: String| Err(io::Error::other(format!("{wire_protocol:?}: {what}")));
         let Some((path, media)) = wire_protocol.route() else {
-            let protocol = if wire_protocol == WireProtocol::Syslog {
+            let protocol = if wire_protocol == IngestWireFormat::Syslog {
                 ListenerProtocol::Syslog
             } else {
                 ListenerProtocol::Forward
             };
             let answer = exchange(&self.address(protocol, node), &body).await?;
-            return if answer.is_empty() && wire_protocol == WireProtocol::Forward {
+            return if answer.is_empty() && wire_protocol == IngestWireFormat::Forward {
                 refused("no ack".to_owned())
             } else {
                 Ok(())
             };
         };
         let url = format!("{}{path}", self.urls[node - 1]);
-        if wire_protocol == WireProtocol::OtlpGrpc {
+        if wire_protocol == IngestWireFormat::OtlpGrpc {
             return grpc_call(
                 Request::post(url).header("content-type", media).body(Full::new(body)).map_err(io::Error::other)?,
             )

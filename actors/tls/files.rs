@@ -15,7 +15,7 @@ use rustls::server::danger::ClientCertVerifier;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::revoked::{RevocationList, RevocationVerifier};
-use super::{CertificateExpiry, TlsError, TrustSummary, provider, x509};
+use super::{CaBundleSummary, CertificateExpiry, TlsError, provider, x509};
 
 /// The maximum size of a PEM file: about four times the size of a system CA bundle.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -83,8 +83,11 @@ impl CaBundle {
         self.expiry.clone()
     }
 
-    pub(super) fn trust_summary(&self) -> TrustSummary {
-        TrustSummary { authorities: self.roots.len(), revoked: self.lists.iter().map(|list| list.serials.len()).sum() }
+    pub(super) fn trust_summary(&self) -> CaBundleSummary {
+        CaBundleSummary {
+            authorities: self.roots.len(),
+            revoked: self.lists.iter().map(|list| list.serials.len()).sum(),
+        }
     }
 
     /// Builds the verifier for incoming connections. Unless `required` is set, a client may omit its certificate.

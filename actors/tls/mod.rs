@@ -66,7 +66,7 @@ struct LoadedTlsConfig {
     client_verifier: Arc<dyn ClientCertVerifier>,
     /// Verifies peers on outgoing connections.
     server_verifier: Arc<dyn ServerCertVerifier>,
-    trusted: TrustSummary,
+    trusted: CaBundleSummary,
     /// A hash of the certificate, key and CA files, used to detect changes.
     hash: u64,
     expiries: Vec<CertificateExpiry>,
@@ -74,7 +74,7 @@ struct LoadedTlsConfig {
 
 /// A summary of the CA file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TrustSummary {
+pub struct CaBundleSummary {
     /// The number of CA certificates.
     pub authorities: usize,
     /// The number of revoked certificates.
@@ -193,7 +193,7 @@ impl NodeTlsContext {
     }
 
     /// Returns a summary of the loaded CA file.
-    pub fn trust_summary(&self) -> TrustSummary {
+    pub fn trust_summary(&self) -> CaBundleSummary {
         self.current().trusted
     }
 

@@ -197,7 +197,7 @@ async fn revocation_closes_an_idle_connection_and_rejects_new_ones() {
         );
         assert!(written.is_err());
         assert_eq!(try_connect(&one, &two).await, (false, false));
-        assert_eq!(verifier.trust_summary(), TrustSummary { authorities: 1, revoked: 2 });
+        assert_eq!(verifier.trust_summary(), CaBundleSummary { authorities: 1, revoked: 2 });
     }
 }
 

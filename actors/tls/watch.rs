@@ -9,7 +9,7 @@ use std::sync::Arc;
 use millpond::limits;
 use tokio::time::Instant;
 
-use super::{CertificateExpiry, NodeTlsContext, TlsError, TrustSummary};
+use super::{CaBundleSummary, CertificateExpiry, NodeTlsContext, TlsError};
 use crate::env::{Env, ThreadPoolKind};
 use crate::supervision::{Actor, ActorError, SelfRef};
 use crate::tls::metrics::TlsMetrics;
@@ -114,7 +114,7 @@ impl CertificatesState {
     /// Publishes the earliest expiry time. Logs a warning once a day for each certificate that expires soon.
     fn report_expiry(&mut self, myself: &SelfRef<CertificatesMessage>) {
         let now = self.arguments.env.clock.now() / 1_000_000_000;
-        let TrustSummary { authorities, revoked } = self.arguments.tls.trust_summary();
+        let CaBundleSummary { authorities, revoked } = self.arguments.tls.trust_summary();
         myself.detail("authorities", authorities);
         myself.detail("revoked", revoked);
         let mut expiries = self.arguments.tls.expiries();

@@ -12,7 +12,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond::cluster::DuplicateNodeDecision;
+use millpond::cluster::DuplicateProcessDecision;
 use millpond::config::TlsMode;
 use millpond::id::NodeId;
 use millpond::limits::{ACCEPT_RETRY, ARRIVAL_POLL, DIAL_DEADLINE, PEER_ARRIVALS_MAX, REDIAL_BACKOFF};
@@ -426,12 +426,12 @@ async fn find_duplicate_process(shared: &TransportShared, node: NodeId) -> Optio
         // Count the existing connection only if its peer link is up. A process whose link was rejected for having the wrong data directory
         // must not lock out the real node.
         let route = shared.route(node).filter(|_| shared.links.is_connected(node));
-        match DuplicateNodeDecision::of(route.is_some(), answered.is_some()) {
-            DuplicateNodeDecision::Accept => return None,
-            DuplicateNodeDecision::Duplicate => {
+        match DuplicateProcessDecision::of(route.is_some(), answered.is_some()) {
+            DuplicateProcessDecision::Accept => return None,
+            DuplicateProcessDecision::Duplicate => {
                 return Some(DuplicateProcess { boot: answered?, address: route?.address });
             }
-            DuplicateNodeDecision::Wait => {}
+            DuplicateProcessDecision::Wait => {}
         }
         tokio::select! {
             biased;

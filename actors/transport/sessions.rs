@@ -35,13 +35,13 @@ struct NodeName {
     #[prost(string, tag = "1")]
     name: String,
     #[prost(message, optional, tag = "2")]
-    flags: Option<NodeFlags>,
+    flags: Option<RactorNodeFlags>,
     #[prost(string, tag = "3")]
     connection_string: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct NodeFlags {
+struct RactorNodeFlags {
     #[prost(uint32, tag = "1")]
     version: u32,
 }
@@ -58,7 +58,7 @@ fn parse_name(name: &str) -> Option<(NodeId, BootId)> {
 
 fn own_name<M: Message + Default>(node: NodeId, boot: BootId) -> M {
     let name = session_name(node, boot);
-    let message = NodeName { connection_string: name.clone(), name, flags: Some(NodeFlags { version: 1 }) };
+    let message = NodeName { connection_string: name.clone(), name, flags: Some(RactorNodeFlags { version: 1 }) };
     M::decode(message.encode_to_vec().as_slice()).expect("the fields match ractor_cluster's message")
 }
 

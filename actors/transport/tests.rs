@@ -17,10 +17,10 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::*;
 use crate::clock::Clock;
-use crate::env::knobs::Knobs;
+use crate::env::knobs::TuningParameters;
 use crate::env::{BlockingExecutor, Env, ProcessHalter};
 use crate::links::tests::{StubEnv, add_node_command, apply_and_publish, single_node_cluster};
-use crate::links::{InboundHandler, LinksActor, LinksArguments, PeerState, RpcFault, RpcMethod, RpcResponder};
+use crate::links::{LinksActor, LinksArguments, PeerState, PeerTrafficHandler, RpcFault, RpcMethod, RpcResponder};
 use crate::supervision::{TreeIdentity, spawn_root};
 use tokio::sync::watch;
 
@@ -48,7 +48,7 @@ fn print_event(line: &str) {
     println!("@ {line}");
 }
 
-impl InboundHandler for PrintingInbound {
+impl PeerTrafficHandler for PrintingInbound {
     fn raft(&self, _: NodeId, batch: Vec<(ShardId, Bytes)>) {
         let bytes: usize = batch.iter().map(|(_, message)| message.len()).sum();
         self.received.fetch_add(bytes as u64, Ordering::Relaxed);
@@ -122,10 +122,10 @@ async fn child(config: &str) {
         peers: transport.peers(),
         blocking: Arc::clone(&nothing) as Arc<dyn BlockingExecutor>,
         halt: nothing as Arc<dyn ProcessHalter>,
-        knobs: Knobs::default(),
+        knobs: TuningParameters::default(),
     };
     let received = Arc::new(AtomicU64::new(0));
-    let inbound: Arc<dyn InboundHandler> = Arc::new(PrintingInbound { received: Arc::clone(&received) });
+    let inbound: Arc<dyn PeerTrafficHandler> = Arc::new(PrintingInbound { received: Arc::clone(&received) });
     let node_state = watch::Sender::new(Arc::new(single_node_cluster(node)));
     let (links_of, cluster, transport) = (links.clone(), node_state.subscribe(), transport.specs());
     let arguments = LinksArguments { links: links_of, env, inbound, cluster, transport };

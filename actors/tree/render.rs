@@ -4,7 +4,7 @@
 
 use std::fmt::Write as _;
 
-use millpond_api::tree::{ActorReport, ActorState, TreeReport};
+use millpond_api::tree::{ActorReport, ActorState, ActorTreeReport};
 
 const HEADERS: [&str; 6] = ["ACTOR", "STATE", "FOR", "RESTARTS", "MAILBOX", "HANDLED"];
 const DIM: &str = "\x1b[2m";
@@ -29,7 +29,7 @@ pub enum TreeDetail {
 }
 
 /// Renders the tree, truncating each line at `width` columns. Emits escape sequences only if `colour` is set.
-pub fn render(report: &TreeReport, detail: TreeDetail, colour: bool, width: usize) -> String {
+pub fn render(report: &ActorTreeReport, detail: TreeDetail, colour: bool, width: usize) -> String {
     let mut rows = Vec::new();
     for actor in &report.actors {
         collect(actor, detail, ["", ""], &mut rows);
@@ -260,7 +260,7 @@ mod tests {
         }
     }
 
-    fn report() -> TreeReport {
+    fn report() -> ActorTreeReport {
         let mut replica = actor("shard-0/replica", ActorState::BackingOff, vec![]);
         replica.restarts = 2;
         replica.last_reason = Some("boom\n\x1b[2J".to_owned());
@@ -268,7 +268,7 @@ mod tests {
         let shard = actor("shard-0", ActorState::Running, vec![replica]);
         let shards = actor("shards", ActorState::Running, vec![shard]);
         let listeners = actor("listeners", ActorState::Down, vec![]);
-        TreeReport {
+        ActorTreeReport {
             node: NodeId(1),
             name: "node-1".to_owned(),
             boot: BootId(3),
@@ -309,7 +309,8 @@ node              running      1m15s         0        0    12345
                 parent: Some("node".to_owned()),
                 ..actor("shards", ActorState::Running, shards.collect())
             };
-            let rendered = TreeReport { actors: vec![actor("node", ActorState::Running, vec![shards])], ..report() };
+            let rendered =
+                ActorTreeReport { actors: vec![actor("node", ActorState::Running, vec![shards])], ..report() };
             render(&rendered, TreeDetail::Folded, false, 200)
         };
         let lines = |text: &str| {

@@ -25,10 +25,10 @@ const PAUSE_MS: u64 = 400;
 
 /// The token and limit changes that the cluster has acknowledged to operators.
 #[derive(Debug, Default)]
-pub struct AccessModel(Mutex<AccessModelState>);
+pub struct TokenAndRateLimitModel(Mutex<TokenAndRateLimitModelState>);
 
 #[derive(Debug, Default)]
-struct AccessModelState {
+struct TokenAndRateLimitModelState {
     /// Each created token, with its revocation state and the time of the last change.
     tokens: BTreeMap<u64, (RevocationState, Instant)>,
     /// When the rate limit was acknowledged.
@@ -53,8 +53,8 @@ fn name(token: u64) -> String {
     format!("token-{token}")
 }
 
-impl AccessModel {
-    fn state(&self) -> MutexGuard<'_, AccessModelState> {
+impl TokenAndRateLimitModel {
+    fn state(&self) -> MutexGuard<'_, TokenAndRateLimitModelState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -145,7 +145,7 @@ fn contradiction(
 pub(crate) async fn run_limited_tenant(
     nodes: Vec<Arc<SimNode>>,
     observed: Arc<SimulationObserver>,
-    access_model: Arc<AccessModel>,
+    access_model: Arc<TokenAndRateLimitModel>,
     mut dice: SimRng,
 ) {
     let (mut admitted, mut incarnations) = (0, BTreeSet::new());

@@ -6,12 +6,12 @@ use millpond::block::rows::ColumnProjection;
 use millpond::limits::FRAME_BYTES_MAX;
 use millpond::link::{FrameHeader, FrameKind};
 use millpond::storage::lossy::SeededRng;
-use millpond::transfer::wire::BlockResponse;
+use millpond::transfer::wire::SegmentBlockResponse;
 use millpond_actors::env::PeerFrame;
 
 /// Corrupts a network frame that carries a segment block, with a probability of `share` in 1,000. Returns `None` if the frame is unchanged.
 pub fn maybe_corrupt(frame: &PeerFrame, share: u64, rng: &mut SeededRng) -> Option<PeerFrame> {
-    let block = BlockResponse::decode(&frame.payload).ok()?;
+    let block = SegmentBlockResponse::decode(&frame.payload).ok()?;
     let header = FrameHeader::decode(&frame.header).ok().filter(|header| header.kind == FrameKind::Answer)?;
     if rng.below(1_000) >= share {
         return None;
@@ -21,7 +21,7 @@ pub fn maybe_corrupt(frame: &PeerFrame, share: u64, rng: &mut SeededRng) -> Opti
         corrupted[rng.below(frame.payload.len() as u64) as usize] ^= 1 << rng.below(8);
         corrupted.into()
     } else {
-        BlockResponse { bytes: forge_block(block.bytes, rng)?, ..block }.encode()
+        SegmentBlockResponse { bytes: forge_block(block.bytes, rng)?, ..block }.encode()
     };
     let length = u32::try_from(payload.len()).ok().filter(|_| payload.len() <= FRAME_BYTES_MAX)?;
     Some(PeerFrame { header: FrameHeader { length, ..header }.encode(), payload })

@@ -3,7 +3,7 @@
 //! A case holds the seed, cluster size, tuning parameters (knobs), faults and operator actions. A failing case can be saved to a file (a
 //! plan), shrunk and replayed. All times are virtual milliseconds since the start of the run.
 
-use millpond_actors::testbed::encoders::WireProtocol;
+use millpond_actors::testbed::encoders::IngestWireFormat;
 use serde::{Deserialize, Serialize};
 
 /// The complete input of one simulation run. The same input always produces a byte-identical event trace.
@@ -318,10 +318,10 @@ pub struct SimulationKnobs {
     pub burden: Option<SlowClientKnobs>,
     /// Ingest protocols of the first writing clients, one each. The remaining clients use Loki JSON and the native format.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub dialects: Vec<WireProtocol>,
+    pub dialects: Vec<IngestWireFormat>,
     /// Settings of the clients that send logs over long-lived connections, such as syslog and Fluent. `None` disables them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub senders: Option<SenderKnobs>,
+    pub senders: Option<StreamingClientKnobs>,
     /// How many of every thousand segment blocks that followers download from a leader are corrupted in transit or given wrong records.
     #[serde(default)]
     pub spoiled_blocks: u64,
@@ -330,7 +330,7 @@ pub struct SimulationKnobs {
 /// Settings of the clients that send logs over long-lived connections, such as syslog and Fluent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct SenderKnobs {
+pub struct StreamingClientKnobs {
     /// Average pause between two batches.
     pub pause_ms: u64,
     /// Whether some records have timestamps that are far in the future or unparsable.

@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use clap::Args;
 
-use crate::outcome::RunOutput;
+use crate::outcome::SimulationRunOutput;
 
 /// How much of the end of a child's stderr to keep.
 const STDERR_BYTES_MAX: usize = 16 << 10;
@@ -115,7 +115,7 @@ impl ChildProcessArgs {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum ChildExit {
     /// The child ran its case and printed a report.
-    Finished(Box<RunOutput>),
+    Finished(Box<SimulationRunOutput>),
     /// The child exited without a report.
     Died {
         status: String,

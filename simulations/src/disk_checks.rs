@@ -10,7 +10,7 @@ use millpond::storage::lossy::LossyDisk;
 use millpond::storage::registry::NodeMetadataFile;
 use millpond::storage::repair::{self, SegmentHealth};
 use millpond::storage::segment;
-use millpond_actors::metadata::StoredGenerations;
+use millpond_actors::metadata::StoredDataDirGenerations;
 
 use crate::membership;
 use crate::node::SimNode;
@@ -48,5 +48,5 @@ pub fn is_outdated(copy: &LossyDisk, node: &SimNode, nodes: &[Arc<SimNode>]) -> 
 /// Returns the data directory generation counters, which detect stale copies, that a node would recover if it crashed now.
 fn durable_generations(disk: &LossyDisk) -> Option<DataDirGenerations> {
     let mut registry = NodeMetadataFile::open(&(Arc::new(disk.crash_image(0, "meta.redb")) as _)).ok()?;
-    StoredGenerations::read(&mut registry).ok().map(|stored| stored.ages)
+    StoredDataDirGenerations::read(&mut registry).ok().map(|stored| stored.ages)
 }

@@ -11,7 +11,7 @@ use millpond_actors::clock::Clock;
 use millpond_actors::env::{BlockingExecutor, ExitReason, ProcessHalter, RandomSource, ThreadPoolKind};
 use tokio::time::{Instant, sleep};
 
-use crate::node::SimIncarnation;
+use crate::node::SimNodeProcess;
 use crate::observe::SimulationObserver;
 
 /// The simulated time at the start of a run, without clock skew: 2026-01-01, in nanoseconds since the Unix epoch.
@@ -61,7 +61,7 @@ impl RandomSource for SimRandom {
 
 /// The latency model for a node's blocking work, including disk I/O. It persists across restarts.
 #[derive(Debug)]
-pub struct WorkLatency {
+pub struct BlockingWorkLatency {
     rng: Mutex<SeededRng>,
     /// Minimum and maximum duration of one job, in microseconds.
     work_us: (u64, u64),
@@ -69,7 +69,7 @@ pub struct WorkLatency {
     factor: AtomicU64,
 }
 
-impl WorkLatency {
+impl BlockingWorkLatency {
     pub fn new(seed: u64, work_us: (u64, u64)) -> Self {
         Self { rng: Mutex::new(SeededRng::new(seed)), work_us, factor: AtomicU64::new(1) }
     }
@@ -89,14 +89,14 @@ impl WorkLatency {
 /// The simulated thread pools of one node process. A job sleeps for a random virtual duration and then runs instantly.
 #[derive(Debug)]
 pub struct SimThreads {
-    pub incarnation: Arc<SimIncarnation>,
-    pub latency: Arc<WorkLatency>,
+    pub incarnation: Arc<SimNodeProcess>,
+    pub latency: Arc<BlockingWorkLatency>,
     /// The node's disk, which may lose power during a job.
     pub disk: LossyDisk,
     /// The number of worker threads that the node is told it has.
     pub workers: usize,
     /// Stops the node if the WAL thread panics.
-    pub halt: Arc<SimHalt>,
+    pub halt: Arc<SimProcessExit>,
 }
 
 impl BlockingExecutor for SimThreads {
@@ -123,20 +123,20 @@ impl BlockingExecutor for SimThreads {
 }
 
 /// Simulates the exit of a node's process, without exiting the simulation.
-pub struct SimHalt {
-    pub incarnation: Arc<SimIncarnation>,
+pub struct SimProcessExit {
+    pub incarnation: Arc<SimNodeProcess>,
     /// The node's disk. If it has lost power, the exit counts as a power loss.
     pub disk: LossyDisk,
     pub observed: Arc<SimulationObserver>,
 }
 
-impl std::fmt::Debug for SimHalt {
+impl std::fmt::Debug for SimProcessExit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("SimHalt")
+        f.write_str("SimProcessExit")
     }
 }
 
-impl ProcessHalter for SimHalt {
+impl ProcessHalter for SimProcessExit {
     fn halt(&self, end: ExitReason, why: &str) {
         if !self.incarnation.is_alive() {
             return;

@@ -28,7 +28,7 @@ pub fn generate_case(seed: u64, nodes: u64) -> SimulationCase {
     knobs.spoiled_blocks = *SimRng::new(seed, "lies").pick(&[0, 50, 500]);
     let (senders, stream_limit) = senders::generate(seed);
     knobs.senders = senders;
-    let shortage = shortage::DiskShortage::generate(seed, &mut knobs);
+    let shortage = shortage::DiskFullFaultGenerator::generate(seed, &mut knobs);
     let generated = faults::generate(seed, nodes, &knobs, shortage);
     let faults::FaultPlan { membership, mut operations, busy_ms, faults } = generated;
     let upgrade = upgrade::generate(seed, nodes + membership.spares, busy_ms);

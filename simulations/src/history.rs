@@ -40,9 +40,9 @@ pub const EXTERNAL_ID_BIT: u64 = 1 << 63;
 
 /// A logical timestamp that orders the starts and responses of all client calls, starting at 1. A call is identified by its start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct HistoryPosition(pub u64);
+pub struct HistoryLogicalTime(pub u64);
 
-impl fmt::Display for HistoryPosition {
+impl fmt::Display for HistoryLogicalTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "event {}", self.0)
     }
@@ -84,25 +84,25 @@ pub struct StoredRecord {
 /// All client calls and responses of a run. An append that never ends counts as [`AppendResult::Maybe`]. Other unfinished calls are ignored.
 #[derive(Clone, Debug, Default)]
 pub struct ClientHistory {
-    now: HistoryPosition,
+    now: HistoryLogicalTime,
     appends: RecordedCalls<AppendRequest, AppendResult>,
     sent: BTreeSet<u64>,
     reads: RecordedCalls<ReadRequest, ReadResponse>,
     searches: RecordedCalls<u64, u64>,
-    queries: RecordedCalls<(), QueryMatches>,
+    queries: RecordedCalls<(), ReturnedAndOmittedRecords>,
     counts: RecordedCalls<u64, u64>,
     local_reads: Vec<LocalRead>,
-    tails: BTreeMap<HistoryPosition, RecordedTail>,
+    tails: BTreeMap<HistoryLogicalTime, RecordedTail>,
     contents: BTreeMap<ShardId, BTreeMap<NodeId, Vec<StoredRecord>>>,
     excluded: BTreeSet<(ShardId, NodeId)>,
 }
 
-type RecordedCalls<Q, A> = BTreeMap<HistoryPosition, RecordedCall<Q, A>>;
+type RecordedCalls<Q, A> = BTreeMap<HistoryLogicalTime, RecordedCall<Q, A>>;
 
 #[derive(Clone, Debug)]
 struct RecordedCall<Q, A> {
     request: Q,
-    response: Option<(HistoryPosition, A)>,
+    response: Option<(HistoryLogicalTime, A)>,
 }
 
 #[derive(Clone, Debug)]
@@ -126,7 +126,7 @@ struct ReadResponse {
 
 /// The ids of the records that match a log query, split into those in its response and those missing from it.
 #[derive(Clone, Debug)]
-struct QueryMatches {
+struct ReturnedAndOmittedRecords {
     found: Vec<u64>,
     missed: Vec<u64>,
 }
@@ -134,7 +134,7 @@ struct QueryMatches {
 #[derive(Clone, Debug)]
 struct LocalRead {
     request: ReadRequest,
-    returned: HistoryPosition,
+    returned: HistoryLogicalTime,
     ids: Vec<u64>,
 }
 
@@ -144,23 +144,23 @@ struct RecordedTail {
     /// If the tail has a LogQL filter, the ids of all sent records that match the filter.
     wanted: Option<BTreeSet<u64>>,
     records: Vec<TailRecord>,
-    closed: Option<(HistoryPosition, BTreeMap<ShardId, Offset>)>,
+    closed: Option<(HistoryLogicalTime, BTreeMap<ShardId, Offset>)>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct TailRecord {
-    at: HistoryPosition,
+    at: HistoryLogicalTime,
     shard: ShardId,
     offset: Offset,
     id: u64,
 }
 
 impl RecordedCall<AppendRequest, AppendResult> {
-    fn stored(&self) -> Option<HistoryPosition> {
+    fn stored(&self) -> Option<HistoryLogicalTime> {
         self.response.as_ref().and_then(|(at, outcome)| (*outcome == AppendResult::Stored).then_some(*at))
     }
 
-    fn refused(&self) -> Option<HistoryPosition> {
+    fn refused(&self) -> Option<HistoryLogicalTime> {
         self.response.as_ref().and_then(|(at, outcome)| (*outcome == AppendResult::Refused).then_some(*at))
     }
 }
@@ -169,7 +169,7 @@ impl ClientHistory {
     /// Records the first attempt of an append. `records` is in request order.
     ///
     /// Panics if an id was already sent, or if final content has been recorded.
-    pub fn begin_append(&mut self, producer: u64, records: Vec<SentRecord>) -> HistoryPosition {
+    pub fn begin_append(&mut self, producer: u64, records: Vec<SentRecord>) -> HistoryLogicalTime {
         assert!(self.contents.is_empty(), "append started after final content was recorded");
         for record in &records {
             assert!(self.sent.insert(record.id), "id {} was already sent", record.id);
@@ -181,13 +181,13 @@ impl ClientHistory {
     /// Records the final outcome of an append. Retries are not recorded, because they reuse the idempotency key.
     ///
     /// Panics if `call` is not an append in progress.
-    pub fn end_append(&mut self, call: HistoryPosition, outcome: AppendResult) {
+    pub fn end_append(&mut self, call: HistoryLogicalTime, outcome: AppendResult) {
         let at = self.next();
         end(&mut self.appends, call, at, outcome);
     }
 
     /// Records the start of a linearizable read by offset.
-    pub fn begin_read(&mut self, node: NodeId, shard: ShardId, from: Offset) -> HistoryPosition {
+    pub fn begin_read(&mut self, node: NodeId, shard: ShardId, from: Offset) -> HistoryLogicalTime {
         let at = self.next();
         begin(&mut self.reads, at, ReadRequest { node, shard, from })
     }
@@ -196,7 +196,7 @@ impl ClientHistory {
     /// fewer records were returned.
     ///
     /// Panics if `call` is not an open read.
-    pub fn end_read(&mut self, call: HistoryPosition, ids: Vec<u64>, end: Offset) {
+    pub fn end_read(&mut self, call: HistoryLogicalTime, ids: Vec<u64>, end: Offset) {
         let at = self.next();
         self::end(&mut self.reads, call, at, ReadResponse { ids, end });
     }
@@ -208,7 +208,7 @@ impl ClientHistory {
     }
 
     /// Records the start of a query for one record across all shards.
-    pub fn begin_search(&mut self, id: u64) -> HistoryPosition {
+    pub fn begin_search(&mut self, id: u64) -> HistoryLogicalTime {
         let at = self.next();
         begin(&mut self.searches, at, id)
     }
@@ -216,13 +216,13 @@ impl ClientHistory {
     /// Records how many times a search found its record. Do not call this if the search failed or was partial.
     ///
     /// Panics if `call` is not a search in progress.
-    pub fn end_search(&mut self, call: HistoryPosition, found: u64) {
+    pub fn end_search(&mut self, call: HistoryLogicalTime, found: u64) {
         let at = self.next();
         end(&mut self.searches, call, at, found);
     }
 
     /// Records the start of a log query across all shards.
-    pub fn begin_query(&mut self) -> HistoryPosition {
+    pub fn begin_query(&mut self) -> HistoryLogicalTime {
         let at = self.next();
         begin(&mut self.queries, at, ())
     }
@@ -231,13 +231,13 @@ impl ClientHistory {
     /// list. Do not call this if the query failed or was partial.
     ///
     /// Panics if `call` is not a query in progress.
-    pub fn end_query(&mut self, call: HistoryPosition, found: Vec<u64>, missed: Vec<u64>) {
+    pub fn end_query(&mut self, call: HistoryLogicalTime, found: Vec<u64>, missed: Vec<u64>) {
         let at = self.next();
-        end(&mut self.queries, call, at, QueryMatches { found, missed });
+        end(&mut self.queries, call, at, ReturnedAndOmittedRecords { found, missed });
     }
 
     /// Records the start of a query that counts one writing client's records across all shards.
-    pub fn begin_count(&mut self, producer: u64) -> HistoryPosition {
+    pub fn begin_count(&mut self, producer: u64) -> HistoryLogicalTime {
         let at = self.next();
         begin(&mut self.counts, at, producer)
     }
@@ -245,13 +245,13 @@ impl ClientHistory {
     /// Records the result of a count query. Do not call this if the query failed or was partial.
     ///
     /// Panics if `call` is not a count query in progress.
-    pub fn end_count(&mut self, call: HistoryPosition, count: u64) {
+    pub fn end_count(&mut self, call: HistoryLogicalTime, count: u64) {
         let at = self.next();
         end(&mut self.counts, call, at, count);
     }
 
     /// Records the start of an unfiltered tail at the given offsets. Shards that are not listed start at 0.
-    pub fn open_tail(&mut self, start: BTreeMap<ShardId, Offset>) -> HistoryPosition {
+    pub fn open_tail(&mut self, start: BTreeMap<ShardId, Offset>) -> HistoryLogicalTime {
         let at = self.next();
         self.tails.insert(at, RecordedTail { start, wanted: None, records: Vec::new(), closed: None });
         at
@@ -260,7 +260,7 @@ impl ClientHistory {
     /// Records the next record of a tail. The caller must sort the tail's initial backlog by offset.
     ///
     /// Panics if `tail` is not an open tail.
-    pub fn record_tail_output(&mut self, tail: HistoryPosition, shard: ShardId, offset: Offset, id: u64) {
+    pub fn record_tail_output(&mut self, tail: HistoryLogicalTime, shard: ShardId, offset: Offset, id: u64) {
         let at = self.next();
         self.open(tail).records.push(TailRecord { at, shard, offset, id });
     }
@@ -269,7 +269,7 @@ impl ClientHistory {
     /// checked for completeness.
     ///
     /// Panics if `tail` is not an open tail.
-    pub fn close_tail(&mut self, tail: HistoryPosition, cursors: BTreeMap<ShardId, Offset>) {
+    pub fn close_tail(&mut self, tail: HistoryLogicalTime, cursors: BTreeMap<ShardId, Offset>) {
         let at = self.next();
         self.open(tail).closed = Some((at, cursors));
     }
@@ -277,7 +277,7 @@ impl ClientHistory {
     /// Marks a tail as filtered. `wanted` holds every record sent in the run that matches the filter.
     ///
     /// Panics if `tail` is not a tail.
-    pub fn set_tail_matches(&mut self, tail: HistoryPosition, wanted: BTreeSet<u64>) {
+    pub fn set_tail_matches(&mut self, tail: HistoryLogicalTime, wanted: BTreeSet<u64>) {
         let known = self.tails.get_mut(&tail).unwrap_or_else(|| panic!("the call at {tail} is not a tail"));
         known.wanted = Some(wanted);
     }
@@ -296,23 +296,23 @@ impl ClientHistory {
         self.excluded.insert((shard, node));
     }
 
-    fn next(&mut self) -> HistoryPosition {
+    fn next(&mut self) -> HistoryLogicalTime {
         self.now.0 += 1;
         self.now
     }
 
-    fn open(&mut self, tail: HistoryPosition) -> &mut RecordedTail {
+    fn open(&mut self, tail: HistoryLogicalTime) -> &mut RecordedTail {
         let open = self.tails.get_mut(&tail).filter(|tail| tail.closed.is_none());
         open.unwrap_or_else(|| panic!("the call at {tail} is not an open tail"))
     }
 }
 
-fn begin<Q, A>(calls: &mut RecordedCalls<Q, A>, at: HistoryPosition, request: Q) -> HistoryPosition {
+fn begin<Q, A>(calls: &mut RecordedCalls<Q, A>, at: HistoryLogicalTime, request: Q) -> HistoryLogicalTime {
     calls.insert(at, RecordedCall { request, response: None });
     at
 }
 
-fn end<Q, A>(calls: &mut RecordedCalls<Q, A>, call: HistoryPosition, at: HistoryPosition, answer: A) {
+fn end<Q, A>(calls: &mut RecordedCalls<Q, A>, call: HistoryLogicalTime, at: HistoryLogicalTime, answer: A) {
     let open = calls.get_mut(&call).filter(|call| call.response.is_none());
     open.unwrap_or_else(|| panic!("the call at {call} is not open")).response = Some((at, answer));
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use millpond::cluster::DuplicateNodeDecision;
+use millpond::cluster::DuplicateProcessDecision;
 use millpond::id::NodeId;
 use millpond::storage::lossy::SeededRng;
 use millpond_actors::env::{PeerFrame, PeerLink};
@@ -13,7 +13,7 @@ use millpond_actors::links::PeerLinks;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::block_corruption;
-use crate::node::{SimIncarnation, StopReason};
+use crate::node::{SimNodeProcess, StopReason};
 use crate::observe::SimulationObserver;
 
 /// Delay before reconnecting after a connection is dropped.
@@ -33,7 +33,7 @@ pub struct NetworkConditions {
 }
 
 /// A node's process and the handle that receives its frames.
-type NetworkEndpoint = (Arc<SimIncarnation>, PeerLinks);
+type NetworkEndpoint = (Arc<SimNodeProcess>, PeerLinks);
 
 struct SimNetworkState {
     rng: SeededRng,
@@ -81,7 +81,7 @@ impl SimNetwork {
     }
 
     /// Connects a process to the network. If its node already has a connected process, the peers decide which one to keep.
-    pub fn attach(&self, incarnation: &Arc<SimIncarnation>, links: &PeerLinks) {
+    pub fn attach(&self, incarnation: &Arc<SimNodeProcess>, links: &PeerLinks) {
         if self.state().endpoints.contains_key(&incarnation.node) {
             tokio::spawn(self.clone().attach_duplicate(Arc::clone(incarnation), links.clone()));
         } else {
@@ -91,7 +91,7 @@ impl SimNetwork {
 
     /// Connects a second process with the same node id. As in the real transport, each peer probes the process that it is already connected
     /// to, and rejects the new one if that responds.
-    async fn attach_duplicate(self, incarnation: Arc<SimIncarnation>, links: PeerLinks) {
+    async fn attach_duplicate(self, incarnation: Arc<SimNodeProcess>, links: PeerLinks) {
         while incarnation.is_alive() {
             let ends = self.state().endpoints.clone();
             let reaches = |peer: &NodeId| {
@@ -102,12 +102,12 @@ impl SimNetwork {
                 let answered = matches!(timeout(RECONNECT_DELAY * 20, others.probe(incarnation.node)).await, Ok(Ok(_)));
                 let connected =
                     self.state().endpoints.contains_key(&incarnation.node) && others.is_connected(incarnation.node);
-                match DuplicateNodeDecision::of(connected, answered) {
-                    DuplicateNodeDecision::Accept => {}
-                    DuplicateNodeDecision::Duplicate => {
+                match DuplicateProcessDecision::of(connected, answered) {
+                    DuplicateProcessDecision::Accept => {}
+                    DuplicateProcessDecision::Duplicate => {
                         return links.report_duplicate_process(format!("a host connected to node {peer}"));
                     }
-                    DuplicateNodeDecision::Wait => waits = true,
+                    DuplicateProcessDecision::Wait => waits = true,
                 }
             }
             if !waits {
@@ -118,7 +118,7 @@ impl SimNetwork {
     }
 
     /// Registers a process and connects it to every other node.
-    fn register(&self, incarnation: &Arc<SimIncarnation>, links: &PeerLinks) {
+    fn register(&self, incarnation: &Arc<SimNodeProcess>, links: &PeerLinks) {
         let others: Vec<NodeId> = self.state().endpoints.keys().copied().collect();
         let before = self.state().endpoints.insert(incarnation.node, (Arc::clone(incarnation), links.clone()));
         if let Some(before) = before.filter(|(before, _)| before.is_alive()) {
@@ -130,7 +130,7 @@ impl SimNetwork {
     }
 
     /// Disconnects a process that has stopped.
-    pub fn detach(&self, incarnation: &Arc<SimIncarnation>) {
+    pub fn detach(&self, incarnation: &Arc<SimNodeProcess>) {
         let displaced = {
             let mut state = self.state();
             if !state.endpoints.get(&incarnation.node).is_some_and(|(attached, _)| Arc::ptr_eq(attached, incarnation)) {
@@ -185,7 +185,7 @@ impl SimNetwork {
     }
 
     /// Returns the link through which a node's process sends frames.
-    pub fn port(&self, incarnation: &Arc<SimIncarnation>) -> Arc<dyn PeerLink> {
+    pub fn port(&self, incarnation: &Arc<SimNodeProcess>) -> Arc<dyn PeerLink> {
         Arc::new(SimPeerLink { incarnation: Arc::clone(incarnation), network: self.clone() })
     }
 
@@ -194,7 +194,7 @@ impl SimNetwork {
     }
 
     /// Returns true if another process of the same node has replaced this one.
-    fn is_displaced(&self, incarnation: &Arc<SimIncarnation>) -> bool {
+    fn is_displaced(&self, incarnation: &Arc<SimNodeProcess>) -> bool {
         self.state().endpoints.get(&incarnation.node).is_some_and(|(attached, _)| !Arc::ptr_eq(attached, incarnation))
     }
 
@@ -250,7 +250,7 @@ impl SimNetwork {
 
 #[derive(Debug)]
 struct SimPeerLink {
-    incarnation: Arc<SimIncarnation>,
+    incarnation: Arc<SimNodeProcess>,
     network: SimNetwork,
 }
 

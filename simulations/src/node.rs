@@ -15,7 +15,7 @@ use millpond::storage::wal::WalOptions;
 use millpond_actors::boot::{BootError, BootHandles, DataDir, start};
 use millpond_actors::clock::Clock;
 use millpond_actors::context::NodeContext;
-use millpond_actors::env::knobs::Knobs;
+use millpond_actors::env::knobs::TuningParameters;
 use millpond_actors::env::{Env, ExitReason, RandomSource};
 use millpond_actors::listeners::http::server::service::HttpService;
 use millpond_actors::node::NodeHandle;
@@ -23,7 +23,7 @@ use millpond_actors::query::QueryAdmission;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
-use crate::environment::{SimClock, SimHalt, SimRandom, SimThreads, WorkLatency};
+use crate::environment::{BlockingWorkLatency, SimClock, SimProcessExit, SimRandom, SimThreads};
 use crate::network::SimNetwork;
 use crate::observe::SimulationObserver;
 
@@ -47,14 +47,14 @@ pub enum StopReason {
 
 /// One run of a simulated node's process, from start to exit. Once it has ended, its remaining tasks can no longer affect the simulation.
 #[derive(Debug)]
-pub struct SimIncarnation {
+pub struct SimNodeProcess {
     pub node: NodeId,
     ending: Mutex<Option<StopReason>>,
     alive: AtomicBool,
     ended: Notify,
 }
 
-impl SimIncarnation {
+impl SimNodeProcess {
     fn new(node: NodeId) -> Self {
         Self { node, ending: Mutex::new(None), alive: AtomicBool::new(true), ended: Notify::new() }
     }
@@ -88,7 +88,7 @@ impl SimIncarnation {
 /// Handles to a running node.
 #[derive(Clone)]
 pub struct RunningNode {
-    pub incarnation: Arc<SimIncarnation>,
+    pub incarnation: Arc<SimNodeProcess>,
     pub context: NodeContext,
     /// The HTTP routes.
     pub http: HttpService,
@@ -164,9 +164,9 @@ impl SimNodeState {
 pub struct SimNode {
     pub id: NodeId,
     pub clock: Arc<SimClock>,
-    pub latency: Arc<WorkLatency>,
+    pub latency: Arc<BlockingWorkLatency>,
     pub config: Config,
-    knobs: Knobs,
+    knobs: TuningParameters,
     wal: WalOptions,
     workers: usize,
     random: Arc<SimRandom>,
@@ -180,12 +180,12 @@ pub struct SimNode {
 /// The arguments of [`SimNode::new`].
 pub struct SimNodeOptions {
     pub config: Config,
-    pub knobs: Knobs,
+    pub knobs: TuningParameters,
     pub wal: WalOptions,
     /// Size of the thread pool.
     pub workers: usize,
     pub clock: Arc<SimClock>,
-    pub latency: Arc<WorkLatency>,
+    pub latency: Arc<BlockingWorkLatency>,
     pub random: Arc<SimRandom>,
     pub disk: LossyDisk,
     /// Whether the node starts at the beginning of the run.
@@ -585,12 +585,12 @@ impl SimNode {
             self.observed.trace.line(format_args!("n{} truncated WAL file {file} at {offset}", self.id));
         }
         let boot = data_dir.identity.boot;
-        let incarnation = Arc::new(SimIncarnation::new(self.id));
+        let incarnation = Arc::new(SimNodeProcess::new(self.id));
         let handles = BootHandles {
             build: self.build(),
             ..BootHandles::new(&config, boot, Arc::clone(&self.clock) as Arc<dyn Clock>)
         };
-        let halt = Arc::new(SimHalt {
+        let halt = Arc::new(SimProcessExit {
             incarnation: incarnation.clone(),
             disk: disk.clone(),
             observed: Arc::clone(&self.observed),

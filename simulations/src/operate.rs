@@ -19,7 +19,7 @@ use millpond_actors::metadata::propose::propose_command;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::access::AccessModel;
+use crate::access::TokenAndRateLimitModel;
 use crate::case::{OperatorAction, SimulationCase};
 use crate::membership::{latest, state};
 use crate::node::{RunningNode, SimNode};
@@ -38,7 +38,7 @@ pub struct SimulatedOperators {
     pub observed: Arc<SimulationObserver>,
     /// Whether an operator has asked to raise the cluster version.
     pub is_finishing_upgrade: AtomicBool,
-    pub access_model: Arc<AccessModel>,
+    pub access_model: Arc<TokenAndRateLimitModel>,
 }
 
 /// The result of one attempt at an operation.
@@ -114,12 +114,12 @@ impl SimulatedOperators {
             }
             OperatorAction::Exchange { node, newer } => return self.switch_build(node, newer),
             OperatorAction::FinishUpgrade => self.finish_upgrade(attempt_number),
-            OperatorAction::CreateToken { token } => Ok(AccessModel::create(token)),
+            OperatorAction::CreateToken { token } => Ok(TokenAndRateLimitModel::create(token)),
             OperatorAction::RevokeToken { token } => self
                 .access_model
                 .revoke(token)
                 .ok_or_else(|| OperatorAttemptResult::Retry("the token has not been created yet".to_owned())),
-            OperatorAction::LimitTenant { rate } => Ok(AccessModel::limit(rate)),
+            OperatorAction::LimitTenant { rate } => Ok(TokenAndRateLimitModel::limit(rate)),
             OperatorAction::LimitStreams { streams } => {
                 let limits = TenantLimits { streams: Some(streams), ..TenantLimits::default() };
                 Ok(ClusterCommand::SetTenant { tenant: STREAM_LIMITED_TENANT.to_owned(), limits: Some(limits) })

@@ -16,7 +16,7 @@ const STACK_BYTES: usize = 64 << 20;
 
 /// A simulation's input and its result, as a child process prints them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct RunOutput {
+pub(crate) struct SimulationRunOutput {
     pub(crate) case: SimulationCase,
     pub(crate) report: RunReport,
     /// Number of `getrandom` calls that bypassed the simulation's seeded random generators.
@@ -31,7 +31,7 @@ pub(crate) struct RunOutput {
 /// # Errors
 /// Fails if the libc clock and random overrides are not active or the trace cannot be written. A panic in the simulation is reported as a
 /// violation instead.
-pub(crate) fn run_case(case: SimulationCase, trace: Option<&Path>) -> Result<RunOutput> {
+pub(crate) fn run_case(case: SimulationCase, trace: Option<&Path>) -> Result<SimulationRunOutput> {
     ensure!(millpond_shim::is_active(), "the shim does not control this process's clocks and randomness");
     let trace = trace.map(TraceFile::create).transpose()?;
     millpond_shim::freeze(case.seed);
@@ -45,5 +45,5 @@ pub(crate) fn run_case(case: SimulationCase, trace: Option<&Path>) -> Result<Run
     });
     let calls = millpond_shim::calls();
     trace.map_or(Ok(()), TraceFile::finish)?;
-    Ok(RunOutput { case, report, random_calls: calls.random, clock_calls: calls.clock })
+    Ok(SimulationRunOutput { case, report, random_calls: calls.random, clock_calls: calls.clock })
 }

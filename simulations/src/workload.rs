@@ -22,7 +22,7 @@ use bytes::Bytes;
 use millpond::access::SINGLE_TENANT;
 use millpond::id::{Offset, ShardId};
 use millpond::storage::lossy::SeededRng;
-use millpond_actors::testbed::encoders::WireProtocol;
+use millpond_actors::testbed::encoders::IngestWireFormat;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -40,7 +40,7 @@ use crate::reference::ReferenceRecord;
 use line::{LineFields, WorkloadLineFormat};
 use query_client::QueryClient;
 pub(crate) use senders::STREAM_LIMITED_TENANT;
-use senders::{ReturnedRecord, SenderKind, SenderLedger, StreamSender, UNREADABLE};
+use senders::{ReturnedRecord, SenderKind, SenderLedger, StreamProtocolClient, UNREADABLE};
 use sent_records::SentRecords;
 use slow_client::SlowClient;
 use tail_client::{FilteredTail, TailClient};
@@ -155,7 +155,8 @@ impl ClientWorkload {
         }
         if let Some(knobs) = self.knobs.senders {
             for kind in SenderKind::ALL {
-                let sender = StreamSender::new(Arc::clone(self), kind, SimRng::new(sender_rng.next_u64(), kind.name()));
+                let sender =
+                    StreamProtocolClient::new(Arc::clone(self), kind, SimRng::new(sender_rng.next_u64(), kind.name()));
                 self.client(format!("sender {}", kind.name()), sender.run(knobs));
             }
         }
@@ -247,7 +248,7 @@ struct WriterClient {
 }
 
 impl WriterClient {
-    fn protocol(&self) -> Option<WireProtocol> {
+    fn protocol(&self) -> Option<IngestWireFormat> {
         self.workload.knobs.dialects.get(usize::try_from(self.client).ok()?).copied()
     }
 
@@ -285,7 +286,7 @@ impl WriterClient {
             }
             attempts += 1;
             // Syslog has no idempotency key, so a retry would store duplicates.
-            if attempts >= attempts_max && !workload.is_ending() || self.protocol() == Some(WireProtocol::Syslog) {
+            if attempts >= attempts_max && !workload.is_ending() || self.protocol() == Some(IngestWireFormat::Syslog) {
                 break AppendResult::Maybe;
             }
             sleep(RETRY_DELAY).await;
@@ -485,7 +486,7 @@ impl ReaderClient {
 
 /// The checked fields of a record in a read-by-offset response.
 #[derive(Deserialize)]
-struct OffsetRecord<'a> {
+struct ReadByOffsetRecord<'a> {
     offset: u64,
     timestamp: i64,
     tenant: &'a str,
@@ -554,7 +555,8 @@ impl ClientWorkload {
         let text = String::from_utf8_lossy(body);
         let mut records = Vec::new();
         for line in text.lines().filter(|line| !line.is_empty()) {
-            let Ok(OffsetRecord { offset, timestamp, tenant, metadata, line }) = serde_json::from_str(line) else {
+            let Ok(ReadByOffsetRecord { offset, timestamp, tenant, metadata, line }) = serde_json::from_str(line)
+            else {
                 self.observed.violation(format_args!("offsets: {line:?} is not a valid record"));
                 break;
             };

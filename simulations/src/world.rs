@@ -16,17 +16,17 @@ use millpond::config::{ByteSize, ClusterConfigFile, Config, ConfigDuration, Node
 use millpond::consensus::RaftRole;
 use millpond::id::{Offset, ShardId};
 use millpond::limits;
-use millpond::memory::MemoryPlan;
+use millpond::memory::NodeMemoryLimits;
 use millpond::storage::lossy::LossyDisk;
 use millpond::storage::wal::WalOptions;
-use millpond_actors::env::knobs::Knobs as NodeKnobs;
+use millpond_actors::env::knobs::TuningParameters as NodeKnobs;
 use millpond_actors::supervision::{RestartLimitAction, RestartPolicy};
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::access;
 use crate::case::{CompactionKnobs, RunReport, SimulationCase};
-use crate::environment::{SimClock, SimRandom, WorkLatency};
+use crate::environment::{BlockingWorkLatency, SimClock, SimRandom};
 use crate::faults::{FaultInjector, inject_all};
 use crate::generator::SimRng;
 use crate::history::{StoredRecord, check};
@@ -378,10 +378,10 @@ fn parts(case: &SimulationCase, id: u64, start: Instant) -> SimNodeOptions {
             group_bytes_max: knobs.group_bytes,
             link_credit_bytes: knobs.link_credit_bytes,
             isolated,
-            memory: knobs.burden.as_ref().map(|burden| MemoryPlan {
+            memory: knobs.burden.as_ref().map(|burden| NodeMemoryLimits {
                 requests: burden.requests_bytes,
                 queries: burden.queries_bytes,
-                ..MemoryPlan::new(limits::MEMORY_BYTES)
+                ..NodeMemoryLimits::new(limits::MEMORY_BYTES)
             }),
             ..compaction_knobs(knobs.merging.as_ref())
         },
@@ -393,7 +393,7 @@ fn parts(case: &SimulationCase, id: u64, start: Instant) -> SimNodeOptions {
         },
         workers: knobs.workers,
         clock: Arc::new(SimClock::new(start, skew * 1_000_000)),
-        latency: Arc::new(WorkLatency::new(seed("pace"), knobs.disk_us)),
+        latency: Arc::new(BlockingWorkLatency::new(seed("pace"), knobs.disk_us)),
         random: Arc::new(SimRandom::new(seed("random"))),
         disk: LossyDisk::new(seed("disk")),
         starts: id <= case.nodes,

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use millpond::id::{NodeId, Offset, ShardId};
 use millpond::storage::lossy::SeededRng;
-use millpond_simulations::history::{AppendResult, ClientHistory, HistoryPosition, SentRecord, StoredRecord, check};
+use millpond_simulations::history::{AppendResult, ClientHistory, HistoryLogicalTime, SentRecord, StoredRecord, check};
 use todc_utils::{Action, Specification, WGLChecker};
 
 const SHARD: ShardId = ShardId(0);
@@ -324,7 +324,7 @@ fn produced(content: &[u64], producer: u64) -> u64 {
 /// Returns the violations found by the history checker.
 fn direct(small: &SmallHistory) -> Vec<String> {
     let mut history = ClientHistory::default();
-    let mut calls: BTreeMap<usize, HistoryPosition> = BTreeMap::new();
+    let mut calls: BTreeMap<usize, HistoryLogicalTime> = BTreeMap::new();
     let at = |offset: &usize| Offset(*offset as u64);
     for (number, edge) in &small.edges {
         match (&small.operations[*number], edge) {

@@ -1,10 +1,10 @@
 //! Compares the query engine with the reference evaluator on a few hundred queries.
 
-use millpond_simulations::reference::check::{self, ComparisonReport};
+use millpond_simulations::reference::check::{self, EvaluatorComparisonReport};
 
 #[test]
 fn the_engine_matches_the_reference_evaluator() {
-    let mut total = ComparisonReport::default();
+    let mut total = EvaluatorComparisonReport::default();
     // Seed 1052 matches `.` against a label with a line break.
     for seed in (0..15).chain([1052]) {
         total += check::run(seed).unwrap_or_else(|error| panic!("seed {seed}: {error:#}"));

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::BackupError;
 use super::manifest::read_body;
-use crate::access::{AccessState, TenantLimits, Token, TokenHash};
+use crate::access::{TenantLimits, Token, TokenHash, TokensAndTenantLimits};
 
 /// The tokens and tenant limits of the cluster that was backed up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,8 +49,8 @@ pub struct TenantLimitsRestorePlan {
     pub other_retention: Vec<String>,
 }
 
-impl From<&AccessState> for BackupAccess {
-    fn from(access: &AccessState) -> Self {
+impl From<&TokensAndTenantLimits> for BackupAccess {
+    fn from(access: &TokensAndTenantLimits) -> Self {
         let entry = |(hash, token): (&TokenHash, &Token)| BackupToken { sha256: *hash, token: token.clone() };
         let mut tokens: Vec<BackupToken> = access.tokens.iter().map(entry).collect();
         tokens.sort_by(|one, other| one.token.name.cmp(&other.token.name));

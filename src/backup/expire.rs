@@ -26,7 +26,7 @@ pub struct BackupCatalogue {
 
 /// The backups to retire and the objects to delete in one cleanup of a backup store. The steps are applied in field order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ExpiryPlan {
+pub struct BackupCleanupPlan {
     /// The ids of the backups whose manifests are moved to `retired/`, to be deleted later.
     pub retire: Vec<String>,
     /// The objects to delete from `segments/`.
@@ -39,7 +39,7 @@ pub struct ExpiryPlan {
 ///
 /// The catalogue must include every manifest. If one is unreadable, its references are unknown and nothing may be deleted.
 #[must_use]
-pub fn expire(catalogue: &BackupCatalogue, cluster: ClusterId, keep: usize) -> ExpiryPlan {
+pub fn expire(catalogue: &BackupCatalogue, cluster: ClusterId, keep: usize) -> BackupCleanupPlan {
     let mut own: Vec<&str> = catalogue.live.iter().filter(|m| m.cluster() == cluster).map(|m| m.id.as_str()).collect();
     own.sort_unstable();
     let retire = own[..own.len().saturating_sub(keep)].iter().map(|id| (*id).to_owned()).collect();
@@ -51,5 +51,5 @@ pub fn expire(catalogue: &BackupCatalogue, cluster: ClusterId, keep: usize) -> E
     let unneeded = |(name, age): &(&String, &Duration)| **age > BACKUP_SAFETY && !referenced.contains(*name);
     let files = catalogue.files.iter().filter(unneeded).map(|(name, _)| name.clone()).collect();
     let forget = forgotten.into_iter().map(|retired_manifest| retired_manifest.manifest.id.clone()).collect();
-    ExpiryPlan { retire, files, forget }
+    BackupCleanupPlan { retire, files, forget }
 }

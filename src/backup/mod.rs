@@ -34,11 +34,11 @@ pub mod wire;
 
 pub use access::{BackupAccess, BackupToken, TenantLimitsRestorePlan};
 pub use error::BackupError;
-pub use expire::{BackupCatalogue, ExpiryPlan, RetiredManifest, expire};
+pub use expire::{BackupCatalogue, BackupCleanupPlan, RetiredManifest, expire};
 pub use image::DownloadedSegment;
 pub use manifest::{
     BackupManifest, BackupRetention, BackupRetentionRule, BackupSegmentEntry, BackupShardEntry, backup_id,
     is_backup_id, manifest_id,
 };
-pub use plan::{BackupStoreContents, ListedObject, SegmentBackupAction, plan, unexpired_segments};
+pub use plan::{BackupStoreContents, ListedSegmentObject, SegmentBackupAction, plan, unexpired_segments};
 pub use progress::RestoreProgress;

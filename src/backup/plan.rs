@@ -10,7 +10,7 @@ use crate::limits::BACKUP_REUSE_AGE;
 
 /// An object in the backup store's `segments/` directory, as reported by listing that directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ListedObject {
+pub struct ListedSegmentObject {
     pub bytes: u64,
     /// The time since the object was written.
     pub age: Duration,
@@ -22,7 +22,7 @@ pub struct BackupStoreContents {
     /// The segments of the cluster's newest backup, by shard, offset range and record digest.
     records: BTreeMap<(ShardId, u64, u64, u128), BackupSegmentEntry>,
     referenced: BTreeSet<String>,
-    files: BTreeMap<String, ListedObject>,
+    files: BTreeMap<String, ListedSegmentObject>,
 }
 
 /// Whether a backup uploads a segment or reuses an object that is already in the store.
@@ -36,7 +36,7 @@ pub enum SegmentBackupAction {
 impl BackupStoreContents {
     /// Combines the cluster's newest manifest with the listing of `segments/`.
     #[must_use]
-    pub fn new(newest: Option<&BackupManifest>, files: BTreeMap<String, ListedObject>) -> Self {
+    pub fn new(newest: Option<&BackupManifest>, files: BTreeMap<String, ListedSegmentObject>) -> Self {
         let segments = || newest.into_iter().flat_map(BackupManifest::segments);
         let key = |shard, segment: &BackupSegmentEntry| (shard, segment.from, segment.to, segment.digest);
         Self {
@@ -48,7 +48,7 @@ impl BackupStoreContents {
 
     fn can_reuse(&self, segment: &BackupSegmentEntry) -> bool {
         let object = segment.object();
-        let safe = |file: &&ListedObject| self.referenced.contains(&object) || file.age < BACKUP_REUSE_AGE;
+        let safe = |file: &&ListedSegmentObject| self.referenced.contains(&object) || file.age < BACKUP_REUSE_AGE;
         self.files.get(&object).filter(safe).is_some_and(|file| file.bytes == segment.bytes)
     }
 }

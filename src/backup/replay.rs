@@ -34,7 +34,7 @@ pub struct RestoreRequest {
 
 /// Generates the requests that restore one segment, in the order in which they must be stored.
 #[derive(Debug)]
-pub struct SegmentReplay {
+pub struct RestoreRequestGenerator {
     rows: Vec<DecodedRows>,
     /// The block and row of each record, in offset order.
     order: Vec<(u32, u32)>,
@@ -44,7 +44,7 @@ pub struct SegmentReplay {
     seed: Vec<u8>,
 }
 
-impl SegmentReplay {
+impl RestoreRequestGenerator {
     /// Prepares the restore requests for a segment, given all of its decoded rows.
     #[must_use]
     pub fn new(backup: &str, shard: ShardId, entry: &BackupSegmentEntry, rows: Vec<DecodedRows>) -> Self {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::replay::{self, SegmentReplay};
+use super::replay::{self, RestoreRequestGenerator};
 use super::wire::{BackupPeerRequest, ScrubRequest, SealRequest, SealResponse};
 use super::*;
 use crate::access::TenantLimits;
@@ -140,9 +140,9 @@ fn expired_segments_are_not_backed_up() {
     assert_eq!(unexpired_segments(segments, Offset(30)), []);
 }
 
-fn listed(files: &[(&SegmentMeta, Duration)]) -> BTreeMap<String, ListedObject> {
+fn listed(files: &[(&SegmentMeta, Duration)]) -> BTreeMap<String, ListedSegmentObject> {
     let file = |(meta, age): &(&SegmentMeta, Duration)| {
-        (BackupSegmentEntry::from(*meta).object(), ListedObject { bytes: meta.bytes, age: *age })
+        (BackupSegmentEntry::from(*meta).object(), ListedSegmentObject { bytes: meta.bytes, age: *age })
     };
     files.iter().map(file).collect()
 }
@@ -181,8 +181,11 @@ fn expiry_ignores_the_backups_of_other_clusters() {
     let other = manifest("0", ClusterId(9), &[segment(0, 1, 1)]);
     let own: Vec<BackupManifest> = ["a", "b", "c"].iter().map(|id| manifest(id, CLUSTER, &[])).collect();
     let catalogue = BackupCatalogue { live: own.into_iter().chain([other]).collect(), ..BackupCatalogue::default() };
-    assert_eq!(expire(&catalogue, CLUSTER, 2), ExpiryPlan { retire: vec!["a".to_owned()], ..ExpiryPlan::default() });
-    assert_eq!(expire(&catalogue, CLUSTER, 3), ExpiryPlan::default());
+    assert_eq!(
+        expire(&catalogue, CLUSTER, 2),
+        BackupCleanupPlan { retire: vec!["a".to_owned()], ..BackupCleanupPlan::default() }
+    );
+    assert_eq!(expire(&catalogue, CLUSTER, 3), BackupCleanupPlan::default());
 }
 
 /// A model of a store with concurrent backups and cleanups. Time may pass between any two of their steps.
@@ -193,7 +196,7 @@ struct StoreModel {
     live: Vec<BackupManifest>,
     retired: Vec<(BackupManifest, Duration)>,
     running: Vec<BackupModel>,
-    removals: Vec<ExpiryPlan>,
+    removals: Vec<BackupCleanupPlan>,
     runs: u64,
 }
 
@@ -206,8 +209,10 @@ struct BackupModel {
 impl StoreModel {
     fn begin(&mut self, segments: &[SegmentMeta]) {
         let age = |written: &Duration| self.now - *written;
-        let files =
-            self.files.iter().map(|(name, written)| (name.clone(), ListedObject { bytes: 100, age: age(written) }));
+        let files = self
+            .files
+            .iter()
+            .map(|(name, written)| (name.clone(), ListedSegmentObject { bytes: 100, age: age(written) }));
         let newest = self.live.iter().max_by_key(|manifest| manifest.id.clone());
         let steps = plan(SHARD, segments, &BackupStoreContents::new(newest, files.collect()));
         self.running.push(BackupModel { began: self.now, steps, at: 0 });
@@ -315,7 +320,7 @@ fn build_segment(records: &[BackupTestRecord], block_rows: usize) -> (BackupSegm
 
 fn requests(entry: &BackupSegmentEntry, bytes: &Bytes) -> Vec<replay::RestoreRequest> {
     let rows = DownloadedSegment::open(SHARD, entry, bytes.clone()).unwrap().rows().unwrap();
-    let mut replay = SegmentReplay::new("backup", SHARD, entry, rows);
+    let mut replay = RestoreRequestGenerator::new("backup", SHARD, entry, rows);
     let mut encoder = BatchEncoder::new();
     let requests: Vec<replay::RestoreRequest> = std::iter::from_fn(|| replay.next(&mut encoder)).collect();
     assert_eq!(replay.remaining(), 0);

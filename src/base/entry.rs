@@ -75,14 +75,14 @@ pub struct GroupMembership {
 /// The error for bytes that are not a valid encoding of [`GroupMembership`].
 #[derive(Debug, thiserror::Error)]
 #[error("invalid group membership ({bytes} bytes): {what}")]
-pub struct MembersError {
+pub struct MembershipDecodeError {
     /// The length of the input.
     pub bytes: usize,
     pub what: &'static str,
     pub source: Option<rmp_serde::decode::Error>,
 }
 
-impl MembersError {
+impl MembershipDecodeError {
     pub fn class(&self) -> ErrorClass {
         ErrorClass::Fatal
     }
@@ -150,8 +150,8 @@ impl GroupMembership {
     ///
     /// # Errors
     /// Fails for any other bytes, and for a configuration that [`GroupMembership::check`] rejects.
-    pub fn decode(input: &[u8]) -> Result<Self, MembersError> {
-        let refuse = |what| MembersError { bytes: input.len(), what, source: None };
+    pub fn decode(input: &[u8]) -> Result<Self, MembershipDecodeError> {
+        let refuse = |what| MembershipDecodeError { bytes: input.len(), what, source: None };
         if input.len() > limits::MEMBERS_BYTES_MAX {
             return Err(refuse("too many bytes"));
         }
@@ -159,7 +159,7 @@ impl GroupMembership {
             VersionedDecodeError::Version { found: None, .. } => refuse("the input is empty"),
             VersionedDecodeError::Version { found: Some(_), .. } => refuse("unknown version"),
             VersionedDecodeError::Undecodable(source) => {
-                MembersError { source: Some(source), ..refuse("the input cannot be decoded") }
+                MembershipDecodeError { source: Some(source), ..refuse("the input cannot be decoded") }
             }
         })?;
         members.check().map_err(refuse)?;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// A label matcher's operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum MatchOp {
+pub enum LabelMatchOp {
     /// `=`
     Equal,
     /// `!=`
@@ -23,11 +23,11 @@ pub enum MatchOp {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Matcher {
     pub name: String,
-    pub op: MatchOp,
+    pub op: LabelMatchOp,
     pub value: String,
 }
 
-impl MatchOp {
+impl LabelMatchOp {
     pub const ALL: [Self; 4] = [Self::Equal, Self::NotEqual, Self::Matches, Self::NotMatches];
 
     /// Returns the opposite operator.

@@ -9,7 +9,7 @@ use crate::limits::{
 /// A node's memory limits, in bytes. Memory not covered by them is for code, connections to peers, segment indexes and blocks that are
 /// being written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MemoryPlan {
+pub struct NodeMemoryLimits {
     /// The memory for ingest requests in their received, decompressed and encoded forms, until a majority has stored them.
     pub requests: u64,
     /// The memory for queries and their outgoing responses.
@@ -20,7 +20,7 @@ pub struct MemoryPlan {
     pub keys: u64,
 }
 
-impl MemoryPlan {
+impl NodeMemoryLimits {
     /// Returns the plan for a node with `memory_bytes` of memory. Requests always get enough for the largest request, even if memory is
     /// scarce.
     pub fn new(memory_bytes: u64) -> Self {
@@ -45,14 +45,14 @@ mod tests {
 
     #[test]
     fn the_default_memory_is_divided_among_its_uses() {
-        let plan = MemoryPlan::new(MEMORY_BYTES);
-        assert_eq!(plan, MemoryPlan { requests: 128 * MIB, queries: 128 * MIB, heads: 96 * MIB, keys: 64 * MIB });
+        let plan = NodeMemoryLimits::new(MEMORY_BYTES);
+        assert_eq!(plan, NodeMemoryLimits { requests: 128 * MIB, queries: 128 * MIB, heads: 96 * MIB, keys: 64 * MIB });
     }
 
     #[test]
     fn every_plan_leaves_memory_for_the_process() {
         for memory in [MEMORY_BYTES_MIN, 200 * MIB, 256 * MIB, MEMORY_BYTES, 64 << 30, u64::MAX] {
-            let plan = MemoryPlan::new(memory);
+            let plan = NodeMemoryLimits::new(memory);
             assert!(plan.total() <= memory - memory / 16, "{memory}: {plan:?}");
             assert!(plan.requests >= REQUEST_MEMORY_BYTES_MIN && plan.keys > 0);
         }

@@ -34,7 +34,7 @@ pub struct RetentionRule {
 
 /// A filter for records that are still stored but hidden from queries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HiddenRecords {
+pub struct HiddenRecordsFilter {
     /// The tenant whose records are hidden, or `None` for all tenants.
     pub tenant: Option<String>,
     pub matchers: Vec<Matcher>,
@@ -42,7 +42,7 @@ pub struct HiddenRecords {
     pub before: i64,
 }
 
-impl HiddenRecords {
+impl HiddenRecordsFilter {
     /// Returns filters that hide every stream except those that match all `matchers`.
     pub fn all_except(matchers: &[Matcher]) -> Vec<Self> {
         let hidden = |matcher: &Matcher| Self {
@@ -95,8 +95,8 @@ impl RetentionPolicy {
     }
 
     /// Returns filters for the records that the retention rules hide from queries at `now`, given in nanoseconds since the Unix epoch.
-    pub fn hidden(&self, now: i64) -> Vec<HiddenRecords> {
-        let hidden = |RetentionRule { tenant, matchers, age }: &RetentionRule| HiddenRecords {
+    pub fn hidden(&self, now: i64) -> Vec<HiddenRecordsFilter> {
+        let hidden = |RetentionRule { tenant, matchers, age }: &RetentionRule| HiddenRecordsFilter {
             tenant: tenant.clone(),
             matchers: matchers.clone(),
             before: before(now, *age),

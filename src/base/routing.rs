@@ -19,7 +19,7 @@ const FIELD_BYTES: usize = 8;
 
 /// The way that records are assigned to shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum RoutingStrategy {
+pub enum ShardRoutingStrategy {
     /// A hash of the tenant and labels selects the shard. A stream stays in one shard and keeps its order across requests.
     #[default]
     Hash,
@@ -31,7 +31,7 @@ pub enum RoutingStrategy {
 
 /// The idempotency key of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RequestKey {
+pub struct RequestIdempotencyKey {
     /// The hashed idempotency key, which shards remember to detect retries.
     pub key: IdempotencyKey,
     /// The xxh3-64 of the decompressed body. A request with a known key but a different body is refused.
@@ -60,7 +60,7 @@ pub struct IdempotencyKeyInputs<'a> {
     pub random: u64,
 }
 
-impl RequestKey {
+impl RequestIdempotencyKey {
     /// Derives the idempotency key of a record that has its own id.
     pub fn for_record(tenant: &str, key: &str) -> IdempotencyKey {
         IdempotencyKey(xxh3_128(&[tenant.as_bytes(), &[0xff, b'r'], key.as_bytes()].concat()))
@@ -120,7 +120,7 @@ pub struct RequestPart {
     pub streams: Vec<StreamRecords>,
 }
 
-/// Returns a stream's shard under [`RoutingStrategy::Hash`]. Each shard owns a contiguous range of hashes, so that it can be split.
+/// Returns a stream's shard under [`ShardRoutingStrategy::Hash`]. Each shard owns a contiguous range of hashes, so that it can be split.
 ///
 /// Panics if `shards` is zero or above `SHARDS_MAX`.
 pub fn shard_of(tenant: &str, labels: &Labels, shards: u32) -> ShardId {
@@ -145,17 +145,17 @@ pub fn split(
     tenant: &str,
     key: IdempotencyKey,
     shards: u32,
-    strategy: RoutingStrategy,
+    strategy: ShardRoutingStrategy,
     bytes_max: usize,
 ) -> Vec<RequestPart> {
     assert!(bytes_max <= BATCH_RAW_BYTES_MAX, "a part must fit in a sub-batch");
     assert!((1..=SHARDS_MAX).contains(&shards), "a cluster has between 1 and {SHARDS_MAX} shards");
     match strategy {
-        RoutingStrategy::Hash => {
+        ShardRoutingStrategy::Hash => {
             let mut builders = BTreeMap::new();
             for stream in streams {
                 let shard = shard_of(tenant, &stream.labels, shards);
-                builders.entry(shard).or_insert_with(|| PartBuilder::new(bytes_max)).push(stream);
+                builders.entry(shard).or_insert_with(|| RequestPartBuilder::new(bytes_max)).push(stream);
             }
             let numbered = builders.into_iter().flat_map(|(shard, builder)| {
                 let parts = builder.finish().into_iter().zip(0..);
@@ -163,8 +163,8 @@ pub fn split(
             });
             numbered.collect()
         }
-        RoutingStrategy::RoundRobin | RoutingStrategy::Random => {
-            let mut builder = PartBuilder::new(bytes_max);
+        ShardRoutingStrategy::RoundRobin | ShardRoutingStrategy::Random => {
+            let mut builder = RequestPartBuilder::new(bytes_max);
             for stream in streams {
                 builder.push(stream);
             }
@@ -190,7 +190,7 @@ fn distribute(
     parts: Vec<Vec<StreamRecords>>,
     key: IdempotencyKey,
     shards: u32,
-    strategy: RoutingStrategy,
+    strategy: ShardRoutingStrategy,
 ) -> Vec<RequestPart> {
     let bytes = key.0.to_le_bytes();
     let start = shard_for_hash(xxh3_64(&bytes), shards).0;
@@ -198,8 +198,10 @@ fn distribute(
     let mut dealt: Vec<RequestPart> = Vec::with_capacity(parts.len());
     for (streams, number) in parts.into_iter().zip(0_u32..) {
         let shard = match strategy {
-            RoutingStrategy::Random => shard_for_hash(xxh3_64_with_seed(&bytes, u64::from(number)), shards),
-            RoutingStrategy::Hash | RoutingStrategy::RoundRobin => ShardId((start + number % shards) % shards),
+            ShardRoutingStrategy::Random => shard_for_hash(xxh3_64_with_seed(&bytes, u64::from(number)), shards),
+            ShardRoutingStrategy::Hash | ShardRoutingStrategy::RoundRobin => {
+                ShardId((start + number % shards) % shards)
+            }
         };
         let part = &mut next[shard.0 as usize];
         dealt.push(RequestPart { shard, part: *part, streams });
@@ -210,7 +212,7 @@ fn distribute(
 }
 
 /// Groups a request's records into batches (parts) of limited size, filling each before starting the next.
-struct PartBuilder {
+struct RequestPartBuilder {
     bytes_max: usize,
     full: Vec<Vec<StreamRecords>>,
     open: Vec<StreamRecords>,
@@ -218,7 +220,7 @@ struct PartBuilder {
     rows: usize,
 }
 
-impl PartBuilder {
+impl RequestPartBuilder {
     fn new(bytes_max: usize) -> Self {
         Self { bytes_max, full: Vec::new(), open: Vec::new(), bytes: 0, rows: 0 }
     }
@@ -278,8 +280,8 @@ mod tests {
 
     use super::*;
 
-    const STRATEGIES: [RoutingStrategy; 3] =
-        [RoutingStrategy::Hash, RoutingStrategy::RoundRobin, RoutingStrategy::Random];
+    const STRATEGIES: [ShardRoutingStrategy; 3] =
+        [ShardRoutingStrategy::Hash, ShardRoutingStrategy::RoundRobin, ShardRoutingStrategy::Random];
 
     fn labels(number: usize) -> Labels {
         Labels::new([("app", number.to_string())])
@@ -308,7 +310,7 @@ mod tests {
     fn a_request_may_be_split_if_longer_levels_would_not_fit_in_one_part() {
         let sent = streams(&[vec![100; 10]]);
         let parts =
-            |bytes_max| split(sent.clone(), "fake", IdempotencyKey(1), 1, RoutingStrategy::Hash, bytes_max).len();
+            |bytes_max| split(sent.clone(), "fake", IdempotencyKey(1), 1, ShardRoutingStrategy::Hash, bytes_max).len();
         let least = (1..).find(|bytes_max| parts(*bytes_max) == 1).unwrap();
         assert!(may_be_split(&sent, least + 39) && !may_be_split(&sent, least + 40));
     }
@@ -316,7 +318,7 @@ mod tests {
     #[test]
     fn a_record_larger_than_the_part_size_gets_its_own_part() {
         let parts =
-            split(streams(&[vec![10, 5_000, 10, 10]]), "fake", IdempotencyKey(1), 1, RoutingStrategy::Hash, 1_000);
+            split(streams(&[vec![10, 5_000, 10, 10]]), "fake", IdempotencyKey(1), 1, ShardRoutingStrategy::Hash, 1_000);
         let lengths = |part: &RequestPart| part.streams.iter().map(|stream| stream.records.len()).sum::<usize>();
         assert_eq!(parts.iter().map(lengths).collect::<Vec<_>>(), [1, 1, 2]);
         assert_eq!(parts.iter().map(|part| part.part).collect::<Vec<_>>(), [0, 1, 2]);
@@ -352,7 +354,7 @@ mod tests {
                     let times: Vec<i64> = here.flat_map(|(_, s)| s.records.iter().map(|r| r.timestamp)).collect();
                     prop_assert!(times.is_sorted());
                 }
-                if STRATEGIES[strategy] == RoutingStrategy::Hash {
+                if STRATEGIES[strategy] == ShardRoutingStrategy::Hash {
                     let home = shard_of("fake", &stream.labels, shards);
                     prop_assert!(of_stream.iter().all(|(part, _)| part.shard == home));
                 }
@@ -373,7 +375,7 @@ mod tests {
             "fake",
             IdempotencyKey(1),
             1,
-            RoutingStrategy::Hash,
+            ShardRoutingStrategy::Hash,
             BATCH_RAW_BYTES_MAX,
         );
         assert!(parts.len() >= 3);
@@ -387,7 +389,7 @@ mod tests {
                 records: vec![Record { timestamp: at, line: "x".into(), metadata: Vec::new() }],
             })
             .collect();
-        for part in split(streams, "fake", IdempotencyKey(1), 1, RoutingStrategy::Hash, BATCH_RAW_BYTES_MAX) {
+        for part in split(streams, "fake", IdempotencyKey(1), 1, ShardRoutingStrategy::Hash, BATCH_RAW_BYTES_MAX) {
             let bytes: usize = part.streams.iter().map(|stream| stream.labels.raw_bytes()).sum();
             assert!(bytes <= BATCH_RAW_BYTES_MAX);
         }
@@ -416,7 +418,7 @@ mod tests {
             "fake",
             IdempotencyKey(7),
             4,
-            RoutingStrategy::RoundRobin,
+            ShardRoutingStrategy::RoundRobin,
             BATCH_RAW_BYTES_MAX,
         );
         let mut counts = [0; 4];
@@ -441,7 +443,7 @@ mod tests {
 
     #[test]
     fn a_key_comes_from_the_client_or_the_body_or_is_random() {
-        let of = |source: IdempotencyKeyInputs<'_>| RequestKey::derive(&source);
+        let of = |source: IdempotencyKeyInputs<'_>| RequestIdempotencyKey::derive(&source);
         assert_eq!(of(source(b"x", None)), of(source(b"x", None)));
         assert_ne!(of(source(b"x", None)).key, of(source(b"y", None)).key);
         assert_ne!(of(source(b"x", None)).key, of(IdempotencyKeyInputs { tenant: "other", ..source(b"x", None) }).key);
@@ -457,7 +459,7 @@ mod tests {
 
     #[test]
     fn different_decoder_decisions_give_a_different_key() {
-        let of = |source: IdempotencyKeyInputs<'_>| RequestKey::derive(&source);
+        let of = |source: IdempotencyKeyInputs<'_>| RequestIdempotencyKey::derive(&source);
         assert_ne!(of(source(b"x", None)).key, of(IdempotencyKeyInputs { decisions: 1, ..source(b"x", None) }).key);
     }
 }

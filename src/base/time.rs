@@ -13,7 +13,7 @@ use jiff::tz::Offset;
 pub use formats::MONTHS;
 pub use formats::{TimestampDefaults, parse_epoch};
 pub use parsed::{DateOrder, ObservedDateOrders, ParsedTime};
-pub use zone::SourceTimeZone;
+pub use zone::DefaultTimeZone;
 
 const NANOS: i64 = 1_000_000_000;
 const DAY: i64 = 86_400;

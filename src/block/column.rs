@@ -92,7 +92,7 @@ impl BlockHeaderBuilder {
 
 /// Builds the columns of a batch. Reused across batches.
 #[derive(Debug, Default)]
-pub(super) struct BatchColumns {
+pub(super) struct BatchColumnsBuilder {
     spans: BlockHeaderBuilder,
     times: Vec<u8>,
     lengths: Vec<u8>,
@@ -104,7 +104,7 @@ pub(super) struct BatchColumns {
     last: i64,
 }
 
-impl BatchColumns {
+impl BatchColumnsBuilder {
     /// Adds a row to the batch. `stream` is an index into the batch's list of streams.
     pub(super) fn push<'a>(
         &mut self,
@@ -171,7 +171,7 @@ impl BatchColumns {
 
 /// Builds the columns of a sealed block. Reused across blocks.
 #[derive(Debug)]
-pub(super) struct SealedColumns {
+pub(super) struct SealedBlockColumnsBuilder {
     spans: BlockHeaderBuilder,
     times: Vec<i64>,
     offsets: Vec<u8>,
@@ -180,7 +180,7 @@ pub(super) struct SealedColumns {
     text: TextEncoder,
 }
 
-impl SealedColumns {
+impl SealedBlockColumnsBuilder {
     pub(super) fn new() -> Self {
         Self {
             spans: BlockHeaderBuilder::default(),
@@ -294,7 +294,7 @@ fn put_times(times: &[i64], runs: &[(u32, u32)]) -> (Vec<u8>, Vec<u8>) {
 pub(super) fn read_times(block: &BlockContainer, runs: &[(u32, Range<u32>)]) -> Result<Vec<i64>, BlockError> {
     let malformed = || BlockError::Malformed { part: "times" };
     let bytes = block.column(Column::Times)?;
-    let mut reader = ColumnReader(&bytes);
+    let mut reader = ColumnByteCursor(&bytes);
     let unit = reader.varint().ok_or_else(malformed)?;
     let layout = reader.byte().zip(reader.byte()).and_then(|(bytes, noise)| BytePlaneLayout::new(bytes, noise));
     let layout = layout.ok_or_else(malformed)?;
@@ -368,7 +368,7 @@ pub(super) fn runs(block: &BlockContainer) -> Result<Vec<(u32, Range<u32>)>, Blo
 }
 
 fn read_runs(bytes: &[u8], header: &BlockHeader) -> Option<Vec<(u32, Range<u32>)>> {
-    let mut reader = ColumnReader(bytes);
+    let mut reader = ColumnByteCursor(bytes);
     let (mut runs, mut end) = (Vec::new(), 0);
     while !reader.0.is_empty() {
         let stream = u32::try_from(reader.varint()?).ok().filter(|stream| *stream < header.streams)?;
@@ -381,7 +381,7 @@ fn read_runs(bytes: &[u8], header: &BlockHeader) -> Option<Vec<(u32, Range<u32>)
 
 /// Decodes a column of signed deltas.
 pub(super) fn read_deltas(bytes: &[u8], rows: usize) -> Option<Vec<i64>> {
-    let mut reader = ColumnReader(bytes);
+    let mut reader = ColumnByteCursor(bytes);
     let mut out = Vec::with_capacity(rows);
     let mut last = 0_i64;
     for _ in 0..rows {
@@ -400,7 +400,7 @@ fn read_ends(bytes: &[u8], rows: usize, text: &str) -> Option<Vec<u32>> {
 
 /// Decodes `count` varint lengths into cumulative end offsets.
 pub(super) fn read_lengths(bytes: &[u8], count: usize) -> Option<Vec<u32>> {
-    let mut reader = ColumnReader(bytes);
+    let mut reader = ColumnByteCursor(bytes);
     let mut end = 0_u32;
     let mut ends = Vec::with_capacity(count);
     for _ in 0..count {
@@ -423,7 +423,7 @@ pub(super) fn read_metadata(block: &BlockContainer) -> Result<RowMetadata, Block
 
 fn read_fields(names: &[u8], fields: &[u8], values: String, rows: usize) -> Option<RowMetadata> {
     let mut out = RowMetadata { names: read_names(names)?, values, ..RowMetadata::default() };
-    let mut reader = ColumnReader(fields);
+    let mut reader = ColumnByteCursor(fields);
     let mut end = 0_u32;
     out.ends.reserve(rows);
     for _ in 0..rows {
@@ -456,9 +456,9 @@ pub(super) fn unzigzag(value: u64) -> i64 {
     (value >> 1).cast_signed() ^ -((value & 1).cast_signed())
 }
 
-pub(super) struct ColumnReader<'a>(pub(super) &'a [u8]);
+pub(super) struct ColumnByteCursor<'a>(pub(super) &'a [u8]);
 
-impl<'a> ColumnReader<'a> {
+impl<'a> ColumnByteCursor<'a> {
     pub(super) fn byte(&mut self) -> Option<u8> {
         let (byte, rest) = self.0.split_first()?;
         self.0 = rest;

@@ -20,9 +20,9 @@ use std::ops::Range;
 use millpond_base::limits::{BLOCK_DECOMPRESSED_BYTES_MAX, BLOCK_FIELDS_MAX};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::column::{ColumnReader, put};
+use super::column::{ColumnByteCursor, put};
 use super::frame::{BlockContainer, Column};
-use super::grouping::{self, RowGrouping};
+use super::grouping::{self, RowToGroupMap};
 use super::intern_table::InternTable;
 use super::rows::RowMetadata;
 use super::selection::RowSelection;
@@ -34,7 +34,7 @@ use super::values::{
 use super::{BlockError, get_or_try_init};
 
 /// The columns that hold field values.
-static VALUES: values::ValueColumns = values::ValueColumns {
+static VALUES: values::ValueColumnIds = values::ValueColumnIds {
     of: [
         Column::FieldEncodings,
         Column::FieldNumbers,
@@ -210,7 +210,7 @@ pub(super) struct FieldsReader {
     names: Vec<Box<str>>,
     pub(super) schemas: Vec<FieldSchema>,
     pub(super) values: ValuesReader,
-    grouping: OnceCell<RowGrouping>,
+    grouping: OnceCell<RowToGroupMap>,
 }
 
 /// The values of one metadata field, either still encoded or fully decoded.
@@ -225,7 +225,7 @@ pub(super) fn malformed() -> BlockError {
 
 /// Decodes a block's table of distinct metadata field names.
 pub(super) fn read_names(bytes: &[u8]) -> Option<Vec<Box<str>>> {
-    let mut reader = ColumnReader(bytes);
+    let mut reader = ColumnByteCursor(bytes);
     let mut names = Vec::new();
     while !reader.0.is_empty() {
         let len = usize::try_from(reader.varint()?).ok()?;
@@ -235,7 +235,7 @@ pub(super) fn read_names(bytes: &[u8]) -> Option<Vec<Box<str>>> {
 }
 
 fn read_schemas(bytes: &[u8], names: usize) -> Option<Vec<FieldSchema>> {
-    let mut reader = ColumnReader(bytes);
+    let mut reader = ColumnByteCursor(bytes);
     let mut forms = Vec::new();
     while !reader.0.is_empty() {
         let rows = u32::try_from(reader.varint()?).ok()? as usize;
@@ -286,10 +286,10 @@ impl FieldsReader {
     }
 
     /// Returns each row's schema (list of field names) and its position among the rows with that schema.
-    pub(super) fn grouping(&self) -> Result<&RowGrouping, BlockError> {
+    pub(super) fn grouping(&self) -> Result<&RowToGroupMap, BlockError> {
         get_or_try_init(&self.grouping, || {
             let counts: Vec<u32> = self.schemas.iter().map(|form| form.rows as u32).collect();
-            RowGrouping::read(self.block.column(Column::SchemaOf)?, self.rows(), &counts)
+            RowToGroupMap::read(self.block.column(Column::SchemaOf)?, self.rows(), &counts)
         })
     }
 

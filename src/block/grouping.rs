@@ -22,13 +22,13 @@ fn planes(kinds: usize) -> usize {
 
 /// Maps each row of a block to its group (line template or field schema) and to its position within that group.
 #[derive(Clone, Debug)]
-pub(super) struct RowGrouping {
+pub(super) struct RowToGroupMap {
     group: Vec<u16>,
     /// Each row's index within its group.
     ranks: Vec<u32>,
 }
 
-impl RowGrouping {
+impl RowToGroupMap {
     /// Decodes each row's group number from `bytes`, and checks the result against `counts`, the expected number of rows in each group.
     pub(super) fn read(bytes: Bytes, rows: usize, counts: &[u32]) -> Result<Self, BlockError> {
         let malformed = BlockError::Malformed { part: "row grouping" };
@@ -86,15 +86,15 @@ mod tests {
             let mut bytes = Vec::new();
             put(&mut bytes, &of, kinds as usize);
             let counts: Vec<u32> = (0..kinds).map(|kind| of.iter().filter(|of| **of == kind).count() as u32).collect();
-            let read = RowGrouping::read(bytes.clone().into(), of.len(), &counts).unwrap();
+            let read = RowToGroupMap::read(bytes.clone().into(), of.len(), &counts).unwrap();
             for (row, kind) in of.iter().enumerate() {
                 let rank = of[..row].iter().filter(|of| *of == kind).count();
                 prop_assert_eq!((read.group(row), read.rank(row)), (*kind as usize, rank));
             }
             let mut wrong = counts;
             wrong[0] += 1;
-            prop_assert!(RowGrouping::read(bytes.clone().into(), of.len(), &wrong).is_err());
-            prop_assert!(RowGrouping::read(bytes.into(), of.len(), &wrong[1..]).is_err());
+            prop_assert!(RowToGroupMap::read(bytes.clone().into(), of.len(), &wrong).is_err());
+            prop_assert!(RowToGroupMap::read(bytes.into(), of.len(), &wrong[1..]).is_err());
         }
     }
 }

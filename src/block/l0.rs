@@ -12,7 +12,7 @@ use millpond_base::limits::BATCH_ROWS_MAX;
 use millpond_base::record::StreamRecords;
 
 use super::BlockError;
-use super::column::{self, BatchColumns};
+use super::column::{self, BatchColumnsBuilder};
 use super::frame::{self, BlockContainer, BlockWriter};
 use super::records::RecordReader;
 use super::rows::{ColumnProjection, DecodedRows, RecordsSummary, Stream};
@@ -23,7 +23,7 @@ const COMPRESSION_LEVEL: i32 = 1;
 
 /// Encodes batches, reusing its buffers and zstd context.
 pub struct BatchEncoder {
-    columns: BatchColumns,
+    columns: BatchColumnsBuilder,
     writer: BlockWriter,
 }
 
@@ -35,7 +35,7 @@ impl Default for BatchEncoder {
 
 impl BatchEncoder {
     pub fn new() -> Self {
-        Self { columns: BatchColumns::default(), writer: BlockWriter::new(COMPRESSION_LEVEL, 0) }
+        Self { columns: BatchColumnsBuilder::default(), writer: BlockWriter::new(COMPRESSION_LEVEL, 0) }
     }
 
     /// Encodes the records in order. The output is deterministic.

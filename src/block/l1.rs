@@ -8,7 +8,7 @@ use bytes::Bytes;
 use millpond_base::limits::{BLOCK_DECOMPRESSED_BYTES_MAX, BLOCK_RAW_BYTES, BLOCK_ROWS_MAX};
 
 use super::BlockError;
-use super::column::{self, SealedColumns};
+use super::column::{self, SealedBlockColumnsBuilder};
 use super::digest::digest;
 use super::frame::{BlockContainer, BlockReadAt, BlockWriter};
 use super::records::RecordReader;
@@ -23,7 +23,7 @@ const MIN_MATCH_LEN: u32 = 6;
 
 /// Encodes sealed blocks row by row, reusing its buffers and zstd context.
 pub struct BlockEncoder {
-    columns: SealedColumns,
+    columns: SealedBlockColumnsBuilder,
     streams: Vec<Stream>,
     /// The total size of the block's stream labels, which can exceed that of its lines if each row has its own stream.
     label_bytes: usize,
@@ -39,7 +39,7 @@ impl Default for BlockEncoder {
 impl BlockEncoder {
     pub fn new() -> Self {
         Self {
-            columns: SealedColumns::new(),
+            columns: SealedBlockColumnsBuilder::new(),
             streams: Vec::new(),
             label_bytes: 0,
             writer: BlockWriter::new(COMPRESSION_LEVEL, MIN_MATCH_LEN),

@@ -12,7 +12,7 @@
 
 use std::ops::Range;
 
-use super::column::{ColumnReader, MIN_ROWS_PER_COUNT_BYTE, put, zigzag};
+use super::column::{ColumnByteCursor, MIN_ROWS_PER_COUNT_BYTE, put, zigzag};
 
 /// One minute in nanoseconds.
 pub const MINUTE: i64 = 60 * 1_000_000_000;
@@ -54,7 +54,7 @@ pub(super) fn write(times: &[i64], runs: &[(u32, u32)]) -> Vec<u8> {
 /// Decodes per-minute row counts, calling `visit` with the stream index, end time and row count of each non-empty minute. Returns `None` if
 /// they do not add up to the streams' row ranges in `runs`.
 pub(super) fn read(bytes: &[u8], runs: &[(u32, Range<u32>)], visit: &mut dyn FnMut(u32, i64, u32)) -> Option<()> {
-    let (mut reader, mut before) = (ColumnReader(bytes), 0_i64);
+    let (mut reader, mut before) = (ColumnByteCursor(bytes), 0_i64);
     for (stream, run) in runs {
         let mut minute = before.checked_add(reader.signed()?)?;
         before = minute;

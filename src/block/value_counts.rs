@@ -12,7 +12,7 @@
 
 use std::ops::Range;
 
-use super::column::{ColumnReader, MIN_ROWS_PER_COUNT_BYTE, put};
+use super::column::{ColumnByteCursor, MIN_ROWS_PER_COUNT_BYTE, put};
 use super::fields::FieldSchema;
 
 /// Row counts per value are stored only for fields whose number of distinct values is in this range.
@@ -101,7 +101,7 @@ impl FieldValueCounts {
         forms: &[FieldSchema],
         selected: &[Option<usize>],
     ) -> Option<Option<Self>> {
-        let (mut reader, mut all) = (ColumnReader(bytes), Vec::with_capacity(forms.len()));
+        let (mut reader, mut all) = (ColumnByteCursor(bytes), Vec::with_capacity(forms.len()));
         let mut rest: Vec<u32> = runs.iter().map(|(_, run)| run.end - run.start).collect();
         for (form, selected) in forms.iter().zip(selected) {
             let rows = if forms.len() == 1 { std::mem::take(&mut rest) } else { read_rows(&mut reader, &mut rest)? };
@@ -124,7 +124,7 @@ impl FieldValueCounts {
 }
 
 /// Reads how many rows of each stream have one schema, and subtracts that from `rest`, each stream's rows not yet accounted for.
-fn read_rows(reader: &mut ColumnReader<'_>, rest: &mut [u32]) -> Option<Vec<u32>> {
+fn read_rows(reader: &mut ColumnByteCursor<'_>, rest: &mut [u32]) -> Option<Vec<u32>> {
     let take = |rest: &mut u32| {
         let rows = u32::try_from(reader.varint()?).ok()?;
         *rest = rest.checked_sub(rows)?;
@@ -135,7 +135,7 @@ fn read_rows(reader: &mut ColumnReader<'_>, rest: &mut [u32]) -> Option<Vec<u32>
 
 impl SchemaValueCounts {
     fn read(
-        reader: &mut ColumnReader<'_>,
+        reader: &mut ColumnByteCursor<'_>,
         rows: &[u32],
         form: &FieldSchema,
         selected: Option<usize>,
@@ -166,7 +166,7 @@ impl SchemaValueCounts {
 
 /// Reads, for each stream, how many rows have each of a field's `dictionary_len` values. `runs` holds each stream's total, from which the
 /// last count is derived.
-fn read_counts(reader: &mut ColumnReader<'_>, runs: &[u32], dictionary_len: usize) -> Option<Vec<u32>> {
+fn read_counts(reader: &mut ColumnByteCursor<'_>, runs: &[u32], dictionary_len: usize) -> Option<Vec<u32>> {
     let mut counts = Vec::with_capacity(runs.len() * dictionary_len);
     for rows in runs {
         let mut rest = *rows;

@@ -22,7 +22,7 @@ mod version;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond_base::access::AccessState;
+use millpond_base::access::TokensAndTenantLimits;
 use millpond_base::class::ErrorClass;
 use millpond_base::id::{ClusterId, ClusterVersion, DataDirId, NodeId, RaftIndex, ReplicaId, ShardId};
 use millpond_placement::{MemberState, MoveId, ReplicaIdAllocator, ReplicaMove, ShardMap, ShardPlacement};
@@ -31,10 +31,10 @@ use serde::{Deserialize, Serialize};
 pub use command::{ClusterCommand, ClusterCommandError, ClusterCommandOutcome};
 pub use desired::{DesiredMembers, ReplicaAssignment};
 pub use formation::{
-    AnnouncedGeneration, BuildVersions, ClusterClaim, ClusterFormation, DataDirGenerations, DuplicateNodeDecision,
-    FormationDecision, FormationError, FormationRecord, FormationSettings, HelloError, HelloMessage, IncompatibleBuild,
-    JoinRecord, Membership, MembershipEntry, MetadataGroupConfig, NodeIdentity, SettingsFingerprint, UnregisteredNode,
-    VersionRange, cluster_id,
+    AnnouncedGeneration, BuildVersions, ClaimedCluster, ClusterFormation, DataDirGenerations, DuplicateProcessDecision,
+    FormationDecision, FormationError, FormationRecord, FormationSettings, HelloMessage, IncompatibleBuild, JoinRecord,
+    Membership, MembershipEntry, MetadataGroupConfig, NodeIdentity, PeerHandshakeError, SettingsFingerprint,
+    UnregisteredNode, VersionRange, cluster_id,
 };
 pub use reconcile::{MembershipStep, RaftGroupView};
 pub use version::UpgradeStatus;
@@ -87,8 +87,8 @@ pub struct ClusterState {
     #[serde(default = "first_cluster_version", skip_serializing_if = "is_first_cluster_version")]
     level: ClusterVersion,
     /// The access tokens and tenant limits. Not serialized if empty, which it always is below [`ClusterVersion::ACCESS`].
-    #[serde(default, skip_serializing_if = "AccessState::is_empty")]
-    access: AccessState,
+    #[serde(default, skip_serializing_if = "TokensAndTenantLimits::is_empty")]
+    access: TokensAndTenantLimits,
 }
 
 fn first_cluster_version() -> ClusterVersion {
@@ -142,7 +142,7 @@ impl Default for ClusterState {
             highest_move: MoveId(0),
             lost: BTreeSet::new(),
             level: ClusterVersion::FIRST,
-            access: AccessState::default(),
+            access: TokensAndTenantLimits::default(),
         }
     }
 }
@@ -186,7 +186,7 @@ impl ClusterState {
     }
 
     /// Returns the access tokens and tenant limits.
-    pub fn access(&self) -> &AccessState {
+    pub fn access(&self) -> &TokensAndTenantLimits {
         &self.access
     }
 

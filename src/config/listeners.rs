@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{ConfigError, check_range};
 use crate::access::{AUDIT_TENANT, check_tenant};
 use crate::limits;
-use crate::time::SourceTimeZone;
+use crate::time::DefaultTimeZone;
 
 /// The protocol of an additional listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,7 +109,7 @@ impl ListenerConfig {
                 "only nodes write to the tenant `audit`: choose another tenant",
             ),
             (
-                self.timezone.as_ref().is_some_and(|name| name.parse::<SourceTimeZone>().is_err()),
+                self.timezone.as_ref().is_some_and(|name| name.parse::<DefaultTimeZone>().is_err()),
                 "`timezone` must be a name such as \"Europe/Berlin\" or \"UTC\", or an offset such as \"+08:00\"",
             ),
             (self.labels.len() > limits::LABELS_MAX, "`labels` lists more labels than a stream may have"),

@@ -175,11 +175,11 @@ fn the_backup_url_and_schedule_are_validated() {
     let schedule = |backup: &str| resolve("id = 1", &with(backup)).unwrap().cluster.backup.unwrap();
     let chosen = schedule("url = \"s3://bucket/a/b/\"\nevery = \"1h\"\nkeep = 3");
     assert_eq!((chosen.every, chosen.keep), (ConfigDuration(Duration::from_secs(3_600)), 3));
-    assert_eq!(chosen.url.location(), StoreLocation::Bucket { name: "bucket", prefix: "a/b" });
+    assert_eq!(chosen.url.location(), BackupStoreLocation::Bucket { name: "bucket", prefix: "a/b" });
     let defaults = schedule("url = \"file:///var/backups/mill pond\"");
     assert_eq!((defaults.every, defaults.keep), (ConfigDuration(limits::BACKUP_EVERY), limits::BACKUP_KEEP));
-    assert_eq!(defaults.url.location(), StoreLocation::Directory("/var/backups/mill pond"));
-    assert_eq!(schedule("url = \"s3://b\"").url.location(), StoreLocation::Bucket { name: "b", prefix: "" });
+    assert_eq!(defaults.url.location(), BackupStoreLocation::Directory("/var/backups/mill pond"));
+    assert_eq!(schedule("url = \"s3://b\"").url.location(), BackupStoreLocation::Bucket { name: "b", prefix: "" });
     for url in
         ["", "bucket", "file://relative", "file:///a/../b", "s3://", "s3:///x", "s3://b/../c", "s3://a b", "gs://b"]
     {

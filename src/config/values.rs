@@ -165,11 +165,11 @@ impl TryFrom<String> for ConfigName {
 /// The location of backups: `file:///ABSOLUTE/DIRECTORY`, `s3://BUCKET` or `s3://BUCKET/PREFIX`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(try_from = "String")]
-pub struct StoreUrl(String);
+pub struct BackupStoreUrl(String);
 
 /// A parsed backup location.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StoreLocation<'a> {
+pub enum BackupStoreLocation<'a> {
     /// The absolute path of a directory.
     Directory(&'a str),
     /// An S3-compatible bucket.
@@ -180,30 +180,30 @@ pub enum StoreLocation<'a> {
     },
 }
 
-impl StoreUrl {
+impl BackupStoreUrl {
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    pub fn location(&self) -> StoreLocation<'_> {
+    pub fn location(&self) -> BackupStoreLocation<'_> {
         match self.0.strip_prefix("file://") {
-            Some(path) => StoreLocation::Directory(path),
+            Some(path) => BackupStoreLocation::Directory(path),
             None => {
                 let rest = self.0.trim_start_matches("s3://");
                 let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-                StoreLocation::Bucket { name, prefix: prefix.trim_matches('/') }
+                BackupStoreLocation::Bucket { name, prefix: prefix.trim_matches('/') }
             }
         }
     }
 }
 
-impl fmt::Display for StoreUrl {
+impl fmt::Display for BackupStoreUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl TryFrom<String> for StoreUrl {
+impl TryFrom<String> for BackupStoreUrl {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
@@ -236,7 +236,7 @@ macro_rules! written_as_displayed {
         }
     )*};
 }
-written_as_displayed!(ByteSize, ConfigDuration, HostPort, ConfigName, StoreUrl, Host, WebOrigin);
+written_as_displayed!(ByteSize, ConfigDuration, HostPort, ConfigName, BackupStoreUrl, Host, WebOrigin);
 
 /// A value that nodes exchange before they communicate. It keeps clusters apart, but is not a security measure.
 #[derive(Clone, PartialEq, Eq, Deserialize)]

@@ -154,7 +154,7 @@ pub enum Effect {
     /// The read failed or timed out.
     ReadFailed { ticket: u64, why: ReadIndexError },
     /// The role, term or known leader changed.
-    RaftRole {
+    RoleChanged {
         role: RaftRole,
         term: Term,
         /// The leader of that term, if known. May be this replica.

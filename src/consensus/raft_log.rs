@@ -24,7 +24,7 @@ struct TermRun {
 }
 
 /// A request from raft-rs for Raft log entries that are only on disk.
-pub(super) struct FetchRequest {
+pub(super) struct LogFetchRequest {
     pub(super) from: RaftIndex,
     pub(super) through: RaftIndex,
     pub(super) bytes_max: u64,
@@ -35,7 +35,7 @@ pub(super) struct FetchRequest {
 /// reference, and are drained after each event.
 #[derive(Default)]
 struct PendingFetches {
-    fetches: Vec<FetchRequest>,
+    fetches: Vec<LogFetchRequest>,
     /// The first index of each disk read in progress.
     in_progress: BTreeSet<u64>,
 }
@@ -154,7 +154,7 @@ impl RaftLogStorage {
         self.snapshot.0
     }
 
-    pub(super) fn take_fetch_requests(&mut self) -> Vec<FetchRequest> {
+    pub(super) fn take_fetch_requests(&mut self) -> Vec<LogFetchRequest> {
         std::mem::take(&mut self.pending.get_mut().fetches)
     }
 
@@ -179,7 +179,7 @@ impl RaftLogStorage {
         let mut pending = self.pending.borrow_mut();
         if pending.in_progress.len() < limits::FETCHES_WAITING_MAX && pending.in_progress.insert(low) {
             let through = RaftIndex(self.evicted.min(high - 1));
-            pending.fetches.push(FetchRequest { from: RaftIndex(low), through, bytes_max, context });
+            pending.fetches.push(LogFetchRequest { from: RaftIndex(low), through, bytes_max, context });
         }
     }
 }

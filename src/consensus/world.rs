@@ -290,7 +290,7 @@ impl TestGroup {
                 | Effect::Abandoned { .. }
                 | Effect::ReadReady { .. }
                 | Effect::ReadFailed { .. }
-                | Effect::RaftRole { .. } => test_replica.notices.push(effect),
+                | Effect::RoleChanged { .. } => test_replica.notices.push(effect),
             }
         }
         for (index, term) in fresh {

@@ -34,7 +34,7 @@ pub use envelope::{
 pub use error::LinkError;
 pub use events::{CallFailure, Effect, Event, LinkCounters, LinkState, LinkStatus};
 use incoming::{LinkReceiveState, split_batch};
-use outgoing::{CallMessage, LinkSendState, OutgoingFrame, RAFT_PREFIX_BYTES};
+use outgoing::{LinkSendState, OutgoingFrame, QueuedRpcMessage, RAFT_PREFIX_BYTES};
 
 use crate::id::{BootId, NodeId};
 use crate::limits::{
@@ -45,7 +45,7 @@ use crate::mutant;
 
 /// The result of validating a node's handshake message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum HelloVerdict {
+enum HandshakeStatus {
     Pending,
     Accepted,
     Refused(String),
@@ -56,9 +56,9 @@ enum HelloVerdict {
 struct PeerSession {
     incarnation: LinkIncarnation,
     hello: Option<Bytes>,
-    verdict: HelloVerdict,
+    verdict: HandshakeStatus,
     /// Whether the peer has accepted this node's handshake.
-    peer_verdict: HelloVerdict,
+    peer_verdict: HandshakeStatus,
     incoming: LinkReceiveState,
     /// The peer's calls that this node has not responded to yet.
     serving: BTreeSet<u64>,
@@ -314,8 +314,8 @@ impl LinkEndpoint {
         self.peer = Some(PeerSession {
             incarnation,
             hello: None,
-            verdict: HelloVerdict::Pending,
-            peer_verdict: HelloVerdict::Pending,
+            verdict: HandshakeStatus::Pending,
+            peer_verdict: HandshakeStatus::Pending,
             incoming: LinkReceiveState::default(),
             serving: BTreeSet::new(),
             echo: None,
@@ -348,9 +348,9 @@ impl LinkEndpoint {
             // Clamp the peer's report of lost frames to what was actually sent. A bogus value would otherwise fail all future calls.
             peer.missed = peer.missed.max(heartbeat.missed.min(self.sequence));
             peer.peer_verdict = match (heartbeat.accepted, heartbeat.refusal.is_empty()) {
-                (true, _) => HelloVerdict::Accepted,
-                (false, true) => HelloVerdict::Pending,
-                (false, false) => HelloVerdict::Refused(heartbeat.refusal),
+                (true, _) => HandshakeStatus::Accepted,
+                (false, true) => HandshakeStatus::Pending,
+                (false, false) => HandshakeStatus::Refused(heartbeat.refusal),
             };
             let round_trip = micros(now).checked_sub(heartbeat.echo.saturating_add(heartbeat.held));
             if let (true, Some(elapsed)) = (heartbeat.echo != 0, round_trip) {
@@ -359,7 +359,7 @@ impl LinkEndpoint {
             }
         }
         if let Some(hello) = heartbeat.hello.map(|hello| Bytes::from(hello.into_vec()))
-            && (peer.verdict != HelloVerdict::Accepted || peer.hello.as_ref() != Some(&hello))
+            && (peer.verdict != HandshakeStatus::Accepted || peer.hello.as_ref() != Some(&hello))
         {
             peer.hello = Some(hello.clone());
             effects.push(Effect::ValidateHello { incarnation: peer.incarnation, hello });
@@ -384,7 +384,7 @@ impl LinkEndpoint {
 
     fn on_message(&mut self, header: &FrameHeader, payload: Bytes, effects: &mut Vec<Effect>) -> Result<(), LinkError> {
         let Some(peer) = &mut self.peer else { return Ok(()) };
-        if peer.verdict != HelloVerdict::Accepted {
+        if peer.verdict != HandshakeStatus::Accepted {
             return Err(LinkError::NotAccepted);
         }
         let body = match peer.incoming.assemble(header, payload) {
@@ -456,7 +456,7 @@ impl LinkEndpoint {
         };
         match outcome {
             Ok(body) => {
-                if !self.outgoing.push_call_message(CallMessage { kind: FrameKind::Answer, code: 0, call, body }) {
+                if !self.outgoing.push_call_message(QueuedRpcMessage { kind: FrameKind::Answer, code: 0, call, body }) {
                     self.queue_fault(call, RpcFault::of(RpcFaultCode::Unanswered));
                 }
             }
@@ -465,7 +465,8 @@ impl LinkEndpoint {
     }
 
     fn queue_fault(&mut self, call: u64, fault: RpcFault) {
-        let call_message = CallMessage { kind: FrameKind::RpcFault, code: fault.code.into(), call, body: fault.detail };
+        let call_message =
+            QueuedRpcMessage { kind: FrameKind::RpcFault, code: fault.code.into(), call, body: fault.detail };
         if !self.outgoing.push_call_message(call_message) {
             self.counters.dropped += 1;
         }
@@ -477,7 +478,7 @@ impl LinkEndpoint {
         } else if body.len() > MESSAGE_BYTES_MAX {
             Some(CallFailure::TooLarge)
         } else if self.calls.len() >= CALLS_WAITING_MAX
-            || !self.outgoing.push_call_message(CallMessage {
+            || !self.outgoing.push_call_message(QueuedRpcMessage {
                 kind: FrameKind::Request,
                 code: method.into(),
                 call,
@@ -515,8 +516,8 @@ impl LinkEndpoint {
         let before = std::mem::replace(
             &mut peer.verdict,
             match verdict {
-                Ok(()) => HelloVerdict::Accepted,
-                Err(reason) => HelloVerdict::Refused(truncate_reason(reason)),
+                Ok(()) => HandshakeStatus::Accepted,
+                Err(reason) => HandshakeStatus::Refused(truncate_reason(reason)),
             },
         );
         let changed = peer.verdict != before;
@@ -533,12 +534,13 @@ impl LinkEndpoint {
         let Some(peer) = &self.peer else { return };
         let refused = |by_us, reason: &String| LinkState::Refused { by_us, reason: reason.clone() };
         let state = match (&peer.verdict, &peer.peer_verdict) {
-            (HelloVerdict::Refused(reason), _) => refused(true, reason),
-            (_, HelloVerdict::Refused(reason)) => refused(false, reason),
-            (HelloVerdict::Accepted, HelloVerdict::Accepted) => LinkState::Connected,
-            (HelloVerdict::Pending | HelloVerdict::Accepted, HelloVerdict::Pending | HelloVerdict::Accepted) => {
-                LinkState::Connecting
-            }
+            (HandshakeStatus::Refused(reason), _) => refused(true, reason),
+            (_, HandshakeStatus::Refused(reason)) => refused(false, reason),
+            (HandshakeStatus::Accepted, HandshakeStatus::Accepted) => LinkState::Connected,
+            (
+                HandshakeStatus::Pending | HandshakeStatus::Accepted,
+                HandshakeStatus::Pending | HandshakeStatus::Accepted,
+            ) => LinkState::Connecting,
         };
         self.set_state(state, effects);
     }
@@ -592,8 +594,8 @@ impl LinkEndpoint {
             echo: echo.map_or(0, |(at, _)| at),
             held: echo.map_or(0, |(_, came)| micros(self.now.saturating_sub(came))),
             missed: self.peer.as_ref().map_or(0, |peer| peer.incoming.missed),
-            accepted: verdict == Some(&HelloVerdict::Accepted),
-            refusal: if let Some(HelloVerdict::Refused(reason)) = verdict { reason.clone() } else { String::new() },
+            accepted: verdict == Some(&HandshakeStatus::Accepted),
+            refusal: if let Some(HandshakeStatus::Refused(reason)) = verdict { reason.clone() } else { String::new() },
             hello: (!skip_hello).then(|| serde_bytes::ByteBuf::from(self.hello.to_vec())),
         };
         self.heartbeats = self.heartbeats.wrapping_add(1);

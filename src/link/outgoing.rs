@@ -34,7 +34,7 @@ pub(super) struct OutgoingFrame {
 
 /// An RPC request, response or error response that is queued for sending.
 #[derive(Debug)]
-pub(super) struct CallMessage {
+pub(super) struct QueuedRpcMessage {
     pub(super) kind: FrameKind,
     pub(super) code: u8,
     pub(super) call: u64,
@@ -57,7 +57,7 @@ pub(super) struct LinkSendState {
     control_bytes: usize,
     push_raft: VecDeque<(ShardId, Bytes)>,
     raft_progress: Option<FragmentProgress>,
-    call_messages: VecDeque<CallMessage>,
+    call_messages: VecDeque<QueuedRpcMessage>,
     call_progress: Option<FragmentProgress>,
     bulk_bytes: usize,
     calls_next: bool,
@@ -93,7 +93,7 @@ impl LinkSendState {
 
     /// Queues an RPC request, response or error response. Returns `false` if the queue is full. Error responses are limited by count
     /// instead of bytes, so one can still be sent when the real response did not fit.
-    pub(super) fn push_call_message(&mut self, character: CallMessage) -> bool {
+    pub(super) fn push_call_message(&mut self, character: QueuedRpcMessage) -> bool {
         let bytes = FRAME_OVERHEAD_BYTES + character.body.len();
         let full = if character.kind == FrameKind::RpcFault {
             self.call_messages.len() >= LINK_CALL_QUEUE_MAX

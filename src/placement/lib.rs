@@ -15,7 +15,7 @@ use millpond_base::limits;
 use serde::{Deserialize, Serialize};
 
 pub use moves::{MemberState, MoveId, MoveReason, ProposedMove, ReplicaLocation, ReplicaMove};
-pub use plan::{NodeView, ObservedClusterState, PlacementGoals, ShardView, plan_moves};
+pub use plan::{NodePlacementState, ObservedClusterState, PlacementGoals, ShardView, plan_moves};
 
 /// The voting replicas of one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

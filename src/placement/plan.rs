@@ -25,7 +25,7 @@ use super::{MemberState, MoveReason, ProposedMove, ReplicaLocation, ReplicaMove,
 
 /// A node as seen by the planner of replica moves.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeView {
+pub struct NodePlacementState {
     pub state: MemberState,
     /// How long the node has been unreachable, in milliseconds, or `None` if it is alive.
     pub unreachable_ms: Option<u64>,
@@ -53,7 +53,7 @@ pub struct ShardView {
 #[derive(Clone, Debug)]
 pub struct ObservedClusterState<'a> {
     /// The state of each node. A node that holds replicas but is missing here counts as removed.
-    pub nodes: BTreeMap<NodeId, NodeView>,
+    pub nodes: BTreeMap<NodeId, NodePlacementState>,
     pub map: &'a ShardMap,
     /// The placement of the metadata group's voters.
     pub metadata: &'a ShardPlacement,
@@ -174,7 +174,9 @@ pub(super) struct MovePlanBuilder<'a> {
 
 impl<'a> MovePlanBuilder<'a> {
     fn new(observed: &'a ObservedClusterState<'a>, desired: &'a PlacementGoals) -> Self {
-        let node = |(node, view): (&NodeId, &NodeView)| (*node, NodeLoad { bytes: view.bytes, ..NodeLoad::default() });
+        let node = |(node, view): (&NodeId, &NodePlacementState)| {
+            (*node, NodeLoad { bytes: view.bytes, ..NodeLoad::default() })
+        };
         let mut plan =
             Self { observed, desired, load: observed.nodes.iter().map(node).collect(), proposed_moves: Vec::new() };
         for placement in &observed.map.shards {

@@ -7,7 +7,7 @@ mod text;
 
 use serde::{Deserialize, Serialize};
 
-pub use millpond_base::matcher::{MatchOp, Matcher};
+pub use millpond_base::matcher::{LabelMatchOp, Matcher};
 pub(super) use text::{DurationLiteral, STAGES, SizeLiteral};
 
 /// A LogQL query.
@@ -57,16 +57,16 @@ pub enum PipelineStage {
     /// `| label_format`: renames labels or sets them from templates.
     LabelFormat(Vec<LabelFormat>),
     /// `| drop`: removes the listed labels.
-    Drop(Vec<LabelSelection>),
+    Drop(Vec<DropKeepSelector>),
     /// `| keep`: removes all but the listed labels.
-    Keep(Vec<LabelSelection>),
+    Keep(Vec<DropKeepSelector>),
     /// `| decolorize`: removes ANSI escape sequences.
     Decolorize,
 }
 
 /// A line filter operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FilterOp {
+pub enum LineFilterOp {
     /// `|=`: keeps lines that contain a string.
     Contains,
     /// `!=`: drops lines that contain a string.
@@ -84,7 +84,7 @@ pub enum FilterOp {
 /// A line filter. A line passes if it matches any alternative or, with a negative operator, none of them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LineFilter {
-    pub op: FilterOp,
+    pub op: LineFilterOp,
     /// The strings or patterns that the line filter searches for, joined by `or` in the query. Never empty.
     pub alternatives: Vec<FilterOperand>,
 }
@@ -166,12 +166,12 @@ pub enum LabelFilter {
 pub struct LabelFormat {
     /// The label to set.
     pub label: String,
-    pub source: LabelSource,
+    pub source: LabelAssignmentValue,
 }
 
 /// The right-hand side of a `label_format` assignment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LabelSource {
+pub enum LabelAssignmentValue {
     /// `dst=src`: renames `src` to `dst`.
     Rename(String),
     /// A template: `dst="{{.src}}"`.
@@ -180,7 +180,7 @@ pub enum LabelSource {
 
 /// An argument of `drop` or `keep`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LabelSelection {
+pub enum DropKeepSelector {
     /// Selects a label by name.
     Name(String),
     /// Selects a label only if its value matches, as in `level="debug"`.
@@ -302,7 +302,7 @@ pub enum MatchCardinality {
 
 /// A range aggregation, which computes one value per series over a sliding window.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct RangeExpr {
+pub struct RangeAggregationExpr {
     pub op: RangeOp,
     /// The quantile. Only for `quantile_over_time`.
     pub parameter: Option<f64>,
@@ -325,7 +325,7 @@ pub enum MetricExpr {
     /// `vector(n)`: one series without labels.
     Vector(f64),
     /// A range aggregation.
-    Range(RangeExpr),
+    Range(RangeAggregationExpr),
     /// A vector aggregation or sort.
     Aggregate {
         op: AggregateOp,
@@ -359,7 +359,7 @@ pub enum MetricExpr {
     },
 }
 
-impl FilterOp {
+impl LineFilterOp {
     pub const ALL: [Self; 6] =
         [Self::Contains, Self::NotContains, Self::Matches, Self::NotMatches, Self::Pattern, Self::NotPattern];
 
@@ -600,7 +600,7 @@ impl MetricExpr {
     }
 }
 
-impl RangeExpr {
+impl RangeAggregationExpr {
     /// Creates a range aggregation without `unwrap`, offset or grouping.
     pub fn new(op: RangeOp, logs: LogExpr, window: i64) -> Self {
         Self { op, parameter: None, logs, unwrap: None, window, offset: 0, grouping: None }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 /// The reason for a parse error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum ParseCause {
+pub enum ParseErrorKind {
     /// An unexpected token.
     #[error("syntax error: expected {expected}, found {found}")]
     Expected { expected: String, found: String },
@@ -134,7 +134,7 @@ pub enum QueryError {
         line: u32,
         /// The 1-based column in the query text, in characters.
         column: u32,
-        cause: ParseCause,
+        cause: ParseErrorKind,
     },
     /// An invalid request parameter.
     #[error("invalid {name}: {value:?}; expected {expected}")]

@@ -13,7 +13,7 @@ use super::responses::QueryTimings;
 
 /// The scan statistics and timings that one shard reported with one partial result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PartialStats {
+pub struct ShardExplainStats {
     pub shard: ShardId,
     /// Which of the query's shard requests this result answers, as an index. A metric query sends one request per range aggregation.
     pub request: usize,
@@ -28,7 +28,7 @@ pub struct QueryExplanation {
     query: String,
     /// For each request sent to the shards, its kind (such as "records") and its selector and pipeline as LogQL.
     requests: Vec<(&'static str, String)>,
-    parts: Vec<PartialStats>,
+    parts: Vec<ShardExplainStats>,
 }
 
 /// Scan statistics and timings, summed over the shards' partial results.
@@ -43,7 +43,7 @@ struct StatsTotals {
 }
 
 impl StatsTotals {
-    fn add(&mut self, part: &PartialStats) {
+    fn add(&mut self, part: &ShardExplainStats) {
         self.parts += 1;
         self.scanned.add(&part.scanned);
         self.pruning.add(&part.pruning);
@@ -107,7 +107,7 @@ fn describe_request(request: &ShardRequest) -> (&'static str, String) {
 }
 
 impl QueryExplanation {
-    pub(super) fn new(query: &Query, requests: &[ShardRequest], parts: Vec<PartialStats>) -> Self {
+    pub(super) fn new(query: &Query, requests: &[ShardRequest], parts: Vec<ShardExplainStats>) -> Self {
         let query = match query {
             Query::Logs(query) => query.logs.to_string(),
             Query::Metric(query) => query.expr.to_string(),

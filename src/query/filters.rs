@@ -14,21 +14,21 @@ use regex_automata::util::syntax;
 use regex_syntax::hir::literal::{Extractor, Literal, Seq};
 use regex_syntax::hir::{Hir, HirKind, Look};
 
-use super::ast::{FilterOp, FilterOperand, LineFilter, MatchOp, Matcher, PipelineStage};
+use super::ast::{FilterOperand, LabelMatchOp, LineFilter, LineFilterOp, Matcher, PipelineStage};
 use super::capture::PatternExpr;
-use super::error::{ParseCause, QueryError};
+use super::error::{ParseErrorKind, QueryError};
 use super::ip::IpRange;
 use super::lexer::TextPosition;
 use super::re2;
 
 fn regex_error(pattern: &str, why: impl ToString) -> QueryError {
-    let cause = ParseCause::Regex { pattern: pattern.to_owned(), why: why.to_string() };
+    let cause = ParseErrorKind::Regex { pattern: pattern.to_owned(), why: why.to_string() };
     TextPosition { line: 1, column: 1 }.error(cause)
 }
 
 /// Returns a parse error for an invalid filter or stage argument.
 pub(super) fn invalid_argument(what: &str, text: &str, why: impl ToString) -> QueryError {
-    let cause = ParseCause::Text { what: what.to_owned(), text: text.to_owned(), why: why.to_string() };
+    let cause = ParseErrorKind::Text { what: what.to_owned(), text: text.to_owned(), why: why.to_string() };
     TextPosition { line: 1, column: 1 }.error(cause)
 }
 
@@ -101,13 +101,13 @@ pub struct CompiledLabelMatcher {
 impl CompiledLabelMatcher {
     /// Compiles a matcher. Returns a parse error if its regular expression is invalid.
     pub fn new(matcher: &Matcher) -> Result<Self, QueryError> {
-        let regex = matches!(matcher.op, MatchOp::Matches | MatchOp::NotMatches);
+        let regex = matches!(matcher.op, LabelMatchOp::Matches | LabelMatchOp::NotMatches);
         let value = match (regex, simple_matcher(&matcher.value)) {
             (false, _) => ValueMatcher::EqualsAny(vec![matcher.value.clone()]),
             (true, Some(value)) => value,
             (true, None) => ValueMatcher::Regex(value_regex(&matcher.value)?),
         };
-        let positive = matches!(matcher.op, MatchOp::Equal | MatchOp::Matches);
+        let positive = matches!(matcher.op, LabelMatchOp::Equal | LabelMatchOp::Matches);
         Ok(Self { name: matcher.name.clone(), value, positive })
     }
 
@@ -218,37 +218,37 @@ impl LineMatcher {
 
 /// One compiled operand of a line filter, such as `"a"` in `|= "a" or "b"`.
 enum CompiledFilterOperand {
-    SubstringFilter(Vec<Vec<u8>>),
+    Substrings(Vec<Vec<u8>>),
     LineMatcher(LineMatcher),
 }
 
 impl CompiledFilterOperand {
-    fn new(op: FilterOp, wanted: &FilterOperand) -> Result<Self, QueryError> {
+    fn new(op: LineFilterOp, wanted: &FilterOperand) -> Result<Self, QueryError> {
         Ok(match (op, wanted) {
-            (FilterOp::Contains | FilterOp::NotContains, FilterOperand::Text(text)) => {
-                Self::SubstringFilter(vec![text.as_bytes().to_vec()])
+            (LineFilterOp::Contains | LineFilterOp::NotContains, FilterOperand::Text(text)) => {
+                Self::Substrings(vec![text.as_bytes().to_vec()])
             }
-            (FilterOp::Matches | FilterOp::NotMatches, FilterOperand::Text(text)) => {
+            (LineFilterOp::Matches | LineFilterOp::NotMatches, FilterOperand::Text(text)) => {
                 // In lines, unlike in label values, `.` does not match a newline.
                 let hir = hir(text, syntax::Config::new())?;
                 // If the regex matches only a few fixed strings, a substring search is faster.
                 match texts(&hir) {
-                    Some(texts) => Self::SubstringFilter(texts),
+                    Some(texts) => Self::Substrings(texts),
                     None => {
                         let (regex, longest) = (compile(text, &hir)?, hir.properties().maximum_len());
                         Self::LineMatcher(LineMatcher::Regex(regex, required_literals(&hir), longest))
                     }
                 }
             }
-            (FilterOp::Pattern | FilterOp::NotPattern, FilterOperand::Text(text)) => {
+            (LineFilterOp::Pattern | LineFilterOp::NotPattern, FilterOperand::Text(text)) => {
                 let pattern = PatternExpr::filter(text).map_err(|why| invalid_argument("pattern", text, why))?;
                 Self::LineMatcher(LineMatcher::Pattern(pattern))
             }
-            (FilterOp::Contains | FilterOp::NotContains, FilterOperand::Ip(text)) => {
+            (LineFilterOp::Contains | LineFilterOp::NotContains, FilterOperand::Ip(text)) => {
                 Self::LineMatcher(LineMatcher::Ip(IpRange::new(text).map_err(|why| invalid_argument("ip", text, why))?))
             }
             (
-                FilterOp::Matches | FilterOp::NotMatches | FilterOp::Pattern | FilterOp::NotPattern,
+                LineFilterOp::Matches | LineFilterOp::NotMatches | LineFilterOp::Pattern | LineFilterOp::NotPattern,
                 FilterOperand::Ip(text),
             ) => {
                 return Err(invalid_argument("ip", text, "ip() line filters support only |= and !="));
@@ -361,7 +361,7 @@ impl LineFilters {
             let (mut texts, mut needles) = (Vec::new(), Vec::new());
             for wanted in alternatives {
                 match CompiledFilterOperand::new(*op, wanted)? {
-                    CompiledFilterOperand::SubstringFilter(more) => texts.extend(more),
+                    CompiledFilterOperand::Substrings(more) => texts.extend(more),
                     CompiledFilterOperand::LineMatcher(needle) => needles.push(needle),
                 }
             }
@@ -495,18 +495,18 @@ mod tests {
 
     use super::*;
 
-    fn matcher(op: MatchOp, value: &str) -> CompiledLabelMatcher {
+    fn matcher(op: LabelMatchOp, value: &str) -> CompiledLabelMatcher {
         CompiledLabelMatcher::new(&Matcher { name: "a".into(), op, value: value.into() }).unwrap()
     }
 
     #[test]
     fn label_regexes_are_anchored_around_all_alternatives() {
-        let pattern = matcher(MatchOp::Matches, "foo|bar");
+        let pattern = matcher(LabelMatchOp::Matches, "foo|bar");
         assert!(pattern.matches("foo") && pattern.matches("bar"));
         assert!(!pattern.matches("foox") && !pattern.matches("xbar"));
-        assert!(matcher(MatchOp::NotMatches, "foo.*").matches("bar"));
+        assert!(matcher(LabelMatchOp::NotMatches, "foo.*").matches("bar"));
         assert!(
-            CompiledLabelMatcher::new(&Matcher { name: "a".into(), op: MatchOp::Matches, value: "a)|(b".into() })
+            CompiledLabelMatcher::new(&Matcher { name: "a".into(), op: LabelMatchOp::Matches, value: "a)|(b".into() })
                 .is_err()
         );
     }
@@ -515,9 +515,9 @@ mod tests {
     fn an_absent_label_has_the_empty_value() {
         let pattern = |op, value: &str| CompiledStreamSelector(vec![matcher(op, value)]);
         let without = Labels::new([("b", "1")]);
-        assert!(pattern(MatchOp::NotEqual, "x").matches(&without));
-        assert!(pattern(MatchOp::Equal, "").matches(&without));
-        assert!(!pattern(MatchOp::Matches, ".+").matches(&without));
+        assert!(pattern(LabelMatchOp::NotEqual, "x").matches(&without));
+        assert!(pattern(LabelMatchOp::Equal, "").matches(&without));
+        assert!(!pattern(LabelMatchOp::Matches, ".+").matches(&without));
     }
 
     #[test]
@@ -525,7 +525,7 @@ mod tests {
         assert!(line_regex(r"(\pL{200}){200}").is_err());
     }
 
-    fn filters(op: FilterOp, alternatives: Vec<FilterOperand>) -> Result<LineFilters, QueryError> {
+    fn filters(op: LineFilterOp, alternatives: Vec<FilterOperand>) -> Result<LineFilters, QueryError> {
         LineFilters::new(&[PipelineStage::Filter(LineFilter { op, alternatives })])
     }
 
@@ -568,11 +568,11 @@ mod tests {
         let lines: Vec<String> = (0..40).map(line).collect();
         let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
         for (op, text) in [
-            (FilterOp::Matches, r" /a/\d"),
-            (FilterOp::Matches, r#""GET /[a-z]"#),
-            (FilterOp::Matches, r#" 7 "G.T"#),
-            (FilterOp::Matches, "from [37]"),
-            (FilterOp::Contains, r#""x" "c"#),
+            (LineFilterOp::Matches, r" /a/\d"),
+            (LineFilterOp::Matches, r#""GET /[a-z]"#),
+            (LineFilterOp::Matches, r#" 7 "G.T"#),
+            (LineFilterOp::Matches, "from [37]"),
+            (LineFilterOp::Contains, r#""x" "c"#),
         ] {
             let filters = filters(op, vec![FilterOperand::Text(text.into())]).unwrap();
             for rows in [0..40, 0..9] {
@@ -606,15 +606,15 @@ mod tests {
         let pattern = |text: &str| FilterOperand::Text(text.into());
         let ip = |text: &str| FilterOperand::Ip(text.into());
         for (op, alternatives, want) in [
-            (FilterOp::Pattern, vec![pattern("POST <_> 200 <_>")], [true, false]),
-            (FilterOp::NotPattern, vec![pattern("POST <_> 200 <_>")], [false, true]),
-            (FilterOp::Pattern, vec![pattern("<_> 404 <_>"), pattern("<_>:80")], [false, true]),
-            (FilterOp::NotPattern, vec![pattern("<_> 404 <_>"), pattern("<_>:80")], [true, false]),
-            (FilterOp::Pattern, vec![pattern("POST")], [false, false]),
-            (FilterOp::Contains, vec![ip("192.168.4.5/16")], [false, true]),
-            (FilterOp::NotContains, vec![ip("192.168.4.5/16")], [true, false]),
-            (FilterOp::Contains, vec![ip("10.0.0.0-10.0.0.9"), ip("192.168.4.7")], [true, true]),
-            (FilterOp::Contains, vec![ip("::1"), pattern("GET")], [false, true]),
+            (LineFilterOp::Pattern, vec![pattern("POST <_> 200 <_>")], [true, false]),
+            (LineFilterOp::NotPattern, vec![pattern("POST <_> 200 <_>")], [false, true]),
+            (LineFilterOp::Pattern, vec![pattern("<_> 404 <_>"), pattern("<_>:80")], [false, true]),
+            (LineFilterOp::NotPattern, vec![pattern("<_> 404 <_>"), pattern("<_>:80")], [true, false]),
+            (LineFilterOp::Pattern, vec![pattern("POST")], [false, false]),
+            (LineFilterOp::Contains, vec![ip("192.168.4.5/16")], [false, true]),
+            (LineFilterOp::NotContains, vec![ip("192.168.4.5/16")], [true, false]),
+            (LineFilterOp::Contains, vec![ip("10.0.0.0-10.0.0.9"), ip("192.168.4.7")], [true, true]),
+            (LineFilterOp::Contains, vec![ip("::1"), pattern("GET")], [false, true]),
         ] {
             let filters = filters(op, alternatives.clone()).unwrap();
             assert_eq!([push, get].map(|line| filters.matches(line.as_bytes())), want, "{op:?} {alternatives:?}");
@@ -626,16 +626,16 @@ mod tests {
     #[test]
     fn invalid_filters_are_rejected_with_a_reason() {
         for (op, wanted, want) in [
-            (FilterOp::Pattern, FilterOperand::Text("<name>".into()), "named captures such as <name>"),
+            (LineFilterOp::Pattern, FilterOperand::Text("<name>".into()), "named captures such as <name>"),
             (
-                FilterOp::NotPattern,
+                LineFilterOp::NotPattern,
                 FilterOperand::Text("<_><_>".into()),
                 "consecutive captures must be separated by literal text",
             ),
-            (FilterOp::Contains, FilterOperand::Ip("10.0.0".into()), "expected an address"),
-            (FilterOp::Matches, FilterOperand::Ip("10.0.0.0/8".into()), "only |= and !="),
-            (FilterOp::Pattern, FilterOperand::Ip("10.0.0.0/8".into()), "only |= and !="),
-            (FilterOp::Matches, FilterOperand::Text("(a".into()), "unclosed group"),
+            (LineFilterOp::Contains, FilterOperand::Ip("10.0.0".into()), "expected an address"),
+            (LineFilterOp::Matches, FilterOperand::Ip("10.0.0.0/8".into()), "only |= and !="),
+            (LineFilterOp::Pattern, FilterOperand::Ip("10.0.0.0/8".into()), "only |= and !="),
+            (LineFilterOp::Matches, FilterOperand::Text("(a".into()), "unclosed group"),
         ] {
             let error = filters(op, vec![wanted]).unwrap_err().to_string();
             assert!(error.contains(want), "{error}");
@@ -644,17 +644,18 @@ mod tests {
 
     #[test]
     fn regexes_use_re2_syntax() {
-        assert!(!matcher(MatchOp::Matches, r"\d\w").matches("٣é"));
-        assert!(matcher(MatchOp::Matches, r"\d\w").matches("3e"));
+        assert!(!matcher(LabelMatchOp::Matches, r"\d\w").matches("٣é"));
+        assert!(matcher(LabelMatchOp::Matches, r"\d\w").matches("3e"));
         assert!(line_regex(r"\bfoo\B").is_ok_and(|regex| regex.is_match("éfoobar") && !regex.is_match("foo é")));
-        let json = filters(FilterOp::Matches, vec![FilterOperand::Text(r#"{"level":"(warn|error)"#.into())]).unwrap();
+        let json =
+            filters(LineFilterOp::Matches, vec![FilterOperand::Text(r#"{"level":"(warn|error)"#.into())]).unwrap();
         assert!(json.matches(br#"{"level":"error"}"#) && !json.matches(br#"{"level":"info"}"#));
     }
 
     #[test]
     fn a_dot_in_a_line_filter_matches_a_newline_only_with_the_s_flag() {
         let matches = |regex: &str, line: &str| {
-            filters(FilterOp::Matches, vec![FilterOperand::Text(regex.into())]).unwrap().matches(line.as_bytes())
+            filters(LineFilterOp::Matches, vec![FilterOperand::Text(regex.into())]).unwrap().matches(line.as_bytes())
         };
         assert!(matches("panic.*main", "panic: main") && !matches("panic.*main", "panic: x\n at main"));
         assert!(matches("(?s)panic.*main", "panic: x\n at main") && !matches("(?s)panic.*main", "panic: x\n at other"));
@@ -677,7 +678,7 @@ mod tests {
         fn a_multi_substring_search_finds_lines_that_contain_any(
             lines in prop::collection::vec(line(), 40..90),
             parts in prop::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>(), 1_usize..7), 1..14),
-            op in prop::sample::select(vec![FilterOp::Contains, FilterOp::NotContains]),
+            op in prop::sample::select(vec![LineFilterOp::Contains, LineFilterOp::NotContains]),
         ) {
             let part = |(line, from, length): &(prop::sample::Index, prop::sample::Index, usize)| {
                 let line = line.get(&lines);
@@ -699,11 +700,11 @@ mod tests {
             chosen in prop::collection::vec(any::<bool>(), 40),
             needle in "[ab]{1,3}",
             other in "[ab]{0,2}",
-            op in prop::sample::select(vec![FilterOp::NotContains, FilterOp::Contains, FilterOp::Matches]),
+            op in prop::sample::select(vec![LineFilterOp::NotContains, LineFilterOp::Contains, LineFilterOp::Matches]),
         ) {
             let text = |text: &str| FilterOperand::Text(text.to_owned());
             let filters = [
-                PipelineStage::Filter(LineFilter { op: FilterOp::Contains, alternatives: vec![text(&needle)] }),
+                PipelineStage::Filter(LineFilter { op: LineFilterOp::Contains, alternatives: vec![text(&needle)] }),
                 PipelineStage::Filter(LineFilter { op, alternatives: vec![text(&other), text("abab")] }),
             ];
             let filters = LineFilters::new(&filters).unwrap();

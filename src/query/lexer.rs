@@ -1,7 +1,7 @@
 //! The LogQL lexer, which splits a query into tokens with positions.
 
 use super::ast::{DurationLiteral, SizeLiteral};
-use super::error::{ParseCause, QueryError};
+use super::error::{ParseErrorKind, QueryError};
 use super::time;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -23,7 +23,7 @@ pub(super) enum LogQlToken {
     /// The end of the text.
     End,
     /// A lexical error. It is always the last token, so the parser reports any earlier error first.
-    Error(ParseCause),
+    Error(ParseErrorKind),
 }
 
 impl LogQlToken {
@@ -51,7 +51,7 @@ pub(super) struct TextPosition {
 
 impl TextPosition {
     /// Returns a parse error at this position.
-    pub(super) fn error(self, cause: ParseCause) -> QueryError {
+    pub(super) fn error(self, cause: ParseErrorKind) -> QueryError {
         QueryError::Parse { line: self.line, column: self.column, cause }
     }
 }
@@ -139,7 +139,7 @@ impl LogQlLexer<'_> {
         }
     }
 
-    fn next(&mut self) -> Result<LogQlToken, ParseCause> {
+    fn next(&mut self) -> Result<LogQlToken, ParseErrorKind> {
         let Some(c) = self.rest.chars().next() else { return Ok(LogQlToken::End) };
         match c {
             '"' => self.quoted(),
@@ -153,7 +153,7 @@ impl LogQlLexer<'_> {
                 {
                     return Ok(LogQlToken::Flag(self.consume(flag)));
                 }
-                let symbol = self.one_of(&SYMBOLS).ok_or(ParseCause::Character(c))?;
+                let symbol = self.one_of(&SYMBOLS).ok_or(ParseErrorKind::Character(c))?;
                 Ok(LogQlToken::Symbol(self.consume(symbol)))
             }
         }
@@ -170,7 +170,7 @@ impl LogQlLexer<'_> {
         word
     }
 
-    fn number(&mut self) -> Result<LogQlToken, ParseCause> {
+    fn number(&mut self) -> Result<LogQlToken, ParseErrorKind> {
         let mut before = ' ';
         let mut mantissa = true;
         let word = self.take_while(|c| {
@@ -180,50 +180,50 @@ impl LogQlLexer<'_> {
             sign || c.is_alphanumeric() || c == '.'
         });
         if let Ok(number) = word.parse::<f64>() {
-            return if number.is_finite() { Ok(LogQlToken::Number(number)) } else { Err(ParseCause::Number(word)) };
+            return if number.is_finite() { Ok(LogQlToken::Number(number)) } else { Err(ParseErrorKind::Number(word)) };
         }
         if let Some(digits) = word.strip_prefix("0x") {
-            let number = u64::from_str_radix(digits, 16).map_err(|_| ParseCause::Number(word.clone()))?;
+            let number = u64::from_str_radix(digits, 16).map_err(|_| ParseErrorKind::Number(word.clone()))?;
             return Ok(LogQlToken::Number(number as f64));
         }
         if word.ends_with(|c: char| c.is_ascii_digit() || c == '.') {
-            return Err(ParseCause::Number(word));
+            return Err(ParseErrorKind::Number(word));
         }
         let unit = word.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.');
         if let Some((_, scale)) = SIZES.iter().find(|(name, _)| *name == unit) {
             let size = size(&word[..word.len() - unit.len()], *scale);
-            return size.map(LogQlToken::Bytes).ok_or(ParseCause::Size(word));
+            return size.map(LogQlToken::Bytes).ok_or(ParseErrorKind::Size(word));
         }
         if unit.ends_with('B') {
-            return Err(ParseCause::Size(word));
+            return Err(ParseErrorKind::Size(word));
         }
-        time::duration(&word).map(LogQlToken::Duration).ok_or(ParseCause::Duration(word))
+        time::duration(&word).map(LogQlToken::Duration).ok_or(ParseErrorKind::Duration(word))
     }
 
-    fn raw(&mut self) -> Result<LogQlToken, ParseCause> {
+    fn raw(&mut self) -> Result<LogQlToken, ParseErrorKind> {
         self.take();
         let text = self.take_while(|c| c != '`');
-        self.take().ok_or(ParseCause::OpenString)?;
+        self.take().ok_or(ParseErrorKind::OpenString)?;
         Ok(LogQlToken::Text(text))
     }
 
-    fn quoted(&mut self) -> Result<LogQlToken, ParseCause> {
+    fn quoted(&mut self) -> Result<LogQlToken, ParseErrorKind> {
         self.take();
         let mut bytes = Vec::new();
         loop {
-            match self.take().ok_or(ParseCause::OpenString)? {
+            match self.take().ok_or(ParseErrorKind::OpenString)? {
                 '"' => break,
-                '\n' => return Err(ParseCause::OpenString),
+                '\n' => return Err(ParseErrorKind::OpenString),
                 '\\' => self.escape(&mut bytes)?,
                 c => bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
             }
         }
         // Lines and labels are UTF-8, so a string that is not valid UTF-8 could never match.
-        String::from_utf8(bytes).map(LogQlToken::Text).map_err(|_| ParseCause::Escape)
+        String::from_utf8(bytes).map(LogQlToken::Text).map_err(|_| ParseErrorKind::Escape)
     }
 
-    fn escape(&mut self, bytes: &mut Vec<u8>) -> Result<(), ParseCause> {
-        let c = self.take().ok_or(ParseCause::OpenString)?;
+    fn escape(&mut self, bytes: &mut Vec<u8>) -> Result<(), ParseErrorKind> {
+        let c = self.take().ok_or(ParseErrorKind::OpenString)?;
         match c {
             'a' => bytes.push(7),
             'b' => bytes.push(8),
@@ -233,27 +233,27 @@ impl LogQlLexer<'_> {
             't' => bytes.push(b'\t'),
             'v' => bytes.push(11),
             '\\' | '"' | '\'' => bytes.push(c as u8),
-            'x' => bytes.push(u8::try_from(self.digits(16, 2)?).map_err(|_| ParseCause::Escape)?),
+            'x' => bytes.push(u8::try_from(self.digits(16, 2)?).map_err(|_| ParseErrorKind::Escape)?),
             'u' | 'U' => {
                 let code = self.digits(16, if c == 'u' { 4 } else { 8 })?;
-                let c = char::from_u32(code).ok_or(ParseCause::Escape)?;
+                let c = char::from_u32(code).ok_or(ParseErrorKind::Escape)?;
                 bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
             }
             '0'..='7' => {
                 let high = c.to_digit(8).expect("matched an octal digit");
                 let code = high * 64 + self.digits(8, 2)?;
-                bytes.push(u8::try_from(code).map_err(|_| ParseCause::Escape)?);
+                bytes.push(u8::try_from(code).map_err(|_| ParseErrorKind::Escape)?);
             }
-            _ => return Err(ParseCause::Escape),
+            _ => return Err(ParseErrorKind::Escape),
         }
         Ok(())
     }
 
-    fn digits(&mut self, radix: u32, count: usize) -> Result<u32, ParseCause> {
+    fn digits(&mut self, radix: u32, count: usize) -> Result<u32, ParseErrorKind> {
         let mut code = 0_u32;
         for _ in 0..count {
-            let digit = self.take().and_then(|c| c.to_digit(radix)).ok_or(ParseCause::Escape)?;
-            code = code.checked_mul(radix).and_then(|code| code.checked_add(digit)).ok_or(ParseCause::Escape)?;
+            let digit = self.take().and_then(|c| c.to_digit(radix)).ok_or(ParseErrorKind::Escape)?;
+            code = code.checked_mul(radix).and_then(|code| code.checked_add(digit)).ok_or(ParseErrorKind::Escape)?;
         }
         Ok(code)
     }
@@ -296,13 +296,13 @@ mod tests {
             ("1.5KiB", LogQlToken::Bytes(1_536)),
             ("20.2MB", LogQlToken::Bytes(20_200_000)),
             ("18446744073709551615B", LogQlToken::Bytes(u64::MAX)),
-            ("5e", LogQlToken::Error(ParseCause::Duration("5e".into()))),
-            ("5EB", LogQlToken::Error(ParseCause::Size("5EB".into()))),
-            ("99999PB", LogQlToken::Error(ParseCause::Size("99999PB".into()))),
-            ("1.2.3KB", LogQlToken::Error(ParseCause::Size("1.2.3KB".into()))),
-            ("1e999", LogQlToken::Error(ParseCause::Number("1e999".into()))),
-            ("1.2.3", LogQlToken::Error(ParseCause::Number("1.2.3".into()))),
-            ("0xfffffffffffffffff", LogQlToken::Error(ParseCause::Number("0xfffffffffffffffff".into()))),
+            ("5e", LogQlToken::Error(ParseErrorKind::Duration("5e".into()))),
+            ("5EB", LogQlToken::Error(ParseErrorKind::Size("5EB".into()))),
+            ("99999PB", LogQlToken::Error(ParseErrorKind::Size("99999PB".into()))),
+            ("1.2.3KB", LogQlToken::Error(ParseErrorKind::Size("1.2.3KB".into()))),
+            ("1e999", LogQlToken::Error(ParseErrorKind::Number("1e999".into()))),
+            ("1.2.3", LogQlToken::Error(ParseErrorKind::Number("1.2.3".into()))),
+            ("0xfffffffffffffffff", LogQlToken::Error(ParseErrorKind::Number("0xfffffffffffffffff".into()))),
         ] {
             assert_eq!(lex(text)[0], token, "{text}");
         }
@@ -314,10 +314,10 @@ mod tests {
         assert_eq!(lex(r#""a\"b\\\n\t\x41é\U0001F600\101""#)[0], text("a\"b\\\n\tA\u{e9}\u{1f600}A"));
         assert_eq!(lex("`a\\n\"\nb`")[0], text("a\\n\"\nb"));
         for open in ["\"a", "\"a\nb\"", "`a", "\"a\\"] {
-            assert_eq!(lex(open), [LogQlToken::Error(ParseCause::OpenString)], "{open}");
+            assert_eq!(lex(open), [LogQlToken::Error(ParseErrorKind::OpenString)], "{open}");
         }
         for wrong in [r#""\w""#, r#""\xZZ""#, r#""\ud800""#, r#""\xff""#, r#""\777""#] {
-            assert_eq!(lex(wrong), [LogQlToken::Error(ParseCause::Escape)], "{wrong}");
+            assert_eq!(lex(wrong), [LogQlToken::Error(ParseErrorKind::Escape)], "{wrong}");
         }
     }
 

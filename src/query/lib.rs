@@ -29,5 +29,5 @@ pub mod tenant_label;
 pub mod time;
 pub mod writer;
 
-pub use error::{ParseCause, QueryError};
+pub use error::{ParseErrorKind, QueryError};
 pub use scan::ShardView;

@@ -9,12 +9,12 @@ use millpond_base::id::ShardId;
 use millpond_base::label::Labels;
 use millpond_base::limits::{QUERY_BYTES_MAX, QUERY_NUMBERS_MAX, SERIES_MAX};
 use millpond_base::mutant;
-use millpond_base::retention::HiddenRecords;
+use millpond_base::retention::HiddenRecordsFilter;
 
-use super::ast::{MatchOp, RangeExpr, RangeOp};
+use super::ast::{LabelMatchOp, RangeAggregationExpr, RangeOp};
 use super::error::QueryError;
 use super::evaluate::{MetricEvaluator, MetricValue, Series};
-use super::explain::{PartialStats, QueryExplanation};
+use super::explain::{QueryExplanation, ShardExplainStats};
 use super::overview::{OverviewMerger, OverviewResult};
 use super::partial::{
     CountSeries, ITEM_BYTES, NameValuePairs, PartialAggregateSeries, PartialData, PartialRecords, PartialResult,
@@ -99,13 +99,13 @@ enum MergeState {
 pub struct ResultMerger {
     query: Query,
     tenant: Option<String>,
-    hidden: Vec<HiddenRecords>,
+    hidden: Vec<HiddenRecordsFilter>,
     tenant_label: bool,
     state: MergeState,
     stats: ScanStats,
     parts: u64,
     missing: Vec<(ShardId, String)>,
-    partial_stats: Option<Vec<PartialStats>>,
+    partial_stats: Option<Vec<ShardExplainStats>>,
     bytes: usize,
     /// The number of samples held individually in memory, for `quantile_over_time` and `rate_counter`.
     buffered_sample_count: usize,
@@ -174,7 +174,7 @@ impl ResultMerger {
     /// Sets the records that retention rules hide from the query. They are determined once per query, so that all shards use the same
     /// cutoff.
     #[must_use]
-    pub fn with_hidden(self, hidden: Vec<HiddenRecords>) -> Self {
+    pub fn with_hidden(self, hidden: Vec<HiddenRecordsFilter>) -> Self {
         Self { hidden, ..self }
     }
 
@@ -203,7 +203,7 @@ impl ResultMerger {
         let PartialResult { shard, seen: scanned, weighed: pruning, made: read_info, found, .. } = partial;
         self.stats.add(&scanned);
         if let Some(parts) = &mut self.partial_stats {
-            parts.push(PartialStats { shard, request, scanned, pruning, read_info });
+            parts.push(ShardExplainStats { shard, request, scanned, pruning, read_info });
         }
         self.parts += 1;
         let mut next = None;
@@ -375,7 +375,12 @@ impl RangeAccumulator {
     }
 
     /// Computes the series of the range aggregation and subtracts their size from the memory allowance `left`.
-    fn series(self, range: &RangeExpr, points: EvalPoints, left: &mut usize) -> Result<Vec<Series>, QueryError> {
+    fn series(
+        self,
+        range: &RangeAggregationExpr,
+        points: EvalPoints,
+        left: &mut usize,
+    ) -> Result<Vec<Series>, QueryError> {
         let windows = RangeEvaluator { op: range.op, parameter: range.parameter, window: range.window, points };
         if range.op == RangeOp::AbsentOverTime {
             let present: BTreeSet<u32> = match self {
@@ -416,10 +421,10 @@ fn add_folds(held: &mut BTreeMap<Labels, SeriesAggregates>, series: PartialAggre
 }
 
 /// Returns the labels of the series that `absent_over_time` produces: those that appear once in the selector, with `=`.
-fn equal_labels(range: &RangeExpr) -> Labels {
+fn equal_labels(range: &RangeAggregationExpr) -> Labels {
     let matchers = &range.logs.matchers;
     let is_unique = |name: &str| matchers.iter().filter(|matcher| matcher.name == name).count() == 1;
-    let equal = matchers.iter().filter(|matcher| matcher.op == MatchOp::Equal && is_unique(&matcher.name));
+    let equal = matchers.iter().filter(|matcher| matcher.op == LabelMatchOp::Equal && is_unique(&matcher.name));
     Labels::new(equal.map(|matcher| (matcher.name.as_str(), matcher.value.as_str())))
 }
 
@@ -455,7 +460,8 @@ mod tests {
 
     fn gather(op: RangeOp) -> ResultMerger {
         let unwrap = UnwrapClause { label: "n".into(), convert: UnwrapConversion::Number, filters: Vec::new() };
-        let range = RangeExpr { unwrap: Some(unwrap), ..RangeExpr::new(op, LogExpr::default(), 10) };
+        let range =
+            RangeAggregationExpr { unwrap: Some(unwrap), ..RangeAggregationExpr::new(op, LogExpr::default(), 10) };
         let points = EvalPoints { start: 0, step: 1, count: 4 };
         let query = MetricQuery { expr: MetricExpr::Range(range), points, instant: false };
         ResultMerger::new(Query::Metric(query), "t")
@@ -507,12 +513,12 @@ mod tests {
     #[test]
     fn absent_over_time_takes_its_labels_from_unique_equality_matchers() {
         let matcher = |name: &str, op, value: &str| Matcher { name: name.into(), op, value: value.into() };
-        let mut range = RangeExpr::new(RangeOp::AbsentOverTime, LogExpr::default(), 10);
+        let mut range = RangeAggregationExpr::new(RangeOp::AbsentOverTime, LogExpr::default(), 10);
         range.logs.matchers = vec![
-            matcher("job", MatchOp::Equal, "x"),
-            matcher("instance", MatchOp::Matches, ".*"),
-            matcher("twice", MatchOp::Equal, "1"),
-            matcher("twice", MatchOp::NotEqual, "2"),
+            matcher("job", LabelMatchOp::Equal, "x"),
+            matcher("instance", LabelMatchOp::Matches, ".*"),
+            matcher("twice", LabelMatchOp::Equal, "1"),
+            matcher("twice", LabelMatchOp::NotEqual, "2"),
         ];
         assert_eq!(equal_labels(&range), Labels::new([("job", "x")]));
     }

@@ -9,13 +9,13 @@
 use std::ops::RangeInclusive;
 
 use millpond_base::limits::{POINTS_MAX, QUERY_RANGES_MAX, RECORDS_PER_RESULT, STEPS_MAX};
-use millpond_base::retention::HiddenRecords;
+use millpond_base::retention::HiddenRecordsFilter;
 use millpond_base::versioned;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::ast::{
-    AggregateOp, LabelGrouping, LogExpr, LogQlExpr, Matcher, MetricExpr, PipelineStage, RangeExpr, RangeOp,
+    AggregateOp, LabelGrouping, LogExpr, LogQlExpr, Matcher, MetricExpr, PipelineStage, RangeAggregationExpr, RangeOp,
     UnwrapClause,
 };
 use super::error::QueryError;
@@ -211,7 +211,7 @@ pub struct ShardRequest {
     pub want: ShardOperation,
     /// Records that retention rules hide, which the shard excludes even if they match.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub hidden: Vec<HiddenRecords>,
+    pub hidden: Vec<HiddenRecordsFilter>,
     /// Whether streams get the label `__tenant_id__`. Nodes that predate the cluster version `TENANT_LABEL` reject a request that sets it.
     #[serde(default, skip_serializing)]
     pub tenant_label: bool,
@@ -299,7 +299,7 @@ pub fn parse(text: &str) -> Result<LogQlExpr, QueryError> {
     match &expr {
         LogQlExpr::Logs(logs) => compile(logs, &mut positions)?,
         LogQlExpr::Metric(metric) => {
-            for RangeLeaf { range, .. } in leaves(metric) {
+            for RangeAggregationRef { range, .. } in leaves(metric) {
                 compile(&range.logs, &mut positions)?;
                 if let Some(unwrap) = &range.unwrap {
                     let position = positions.next().expect("every unwrap has a position");
@@ -374,7 +374,7 @@ impl Query {
                 "fewer range expressions",
             ));
         }
-        for RangeLeaf { range, .. } in ranges {
+        for RangeAggregationRef { range, .. } in ranges {
             if query.points.earlier(range.offset).is_none() {
                 return Err(invalid_parameter(
                     "offset",
@@ -408,8 +408,8 @@ impl Query {
 
 /// A range aggregation within a metric query.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct RangeLeaf<'a> {
-    pub(super) range: &'a RangeExpr,
+pub(super) struct RangeAggregationRef<'a> {
+    pub(super) range: &'a RangeAggregationExpr,
     /// The enclosing vector aggregation, if it is the direct parent.
     parent: Option<(AggregateOp, &'a LabelGrouping)>,
 }
@@ -448,7 +448,7 @@ fn can_push_down(above: AggregateOp, range: RangeOp) -> bool {
     }
 }
 
-impl RangeLeaf<'_> {
+impl RangeAggregationRef<'_> {
     /// Returns the grouping for the shards to apply. The parent aggregation is pushed down if possible, as for a sum of sums. Other
     /// aggregations need whole series, because a stream may span several shards. `absent_over_time` has a single series.
     fn grouping(&self) -> Option<LabelGrouping> {
@@ -461,15 +461,15 @@ impl RangeLeaf<'_> {
 }
 
 /// Returns the range aggregations in an expression, from left to right.
-pub(super) fn leaves(expr: &MetricExpr) -> Vec<RangeLeaf<'_>> {
+pub(super) fn leaves(expr: &MetricExpr) -> Vec<RangeAggregationRef<'_>> {
     fn walk<'a>(
         expr: &'a MetricExpr,
         parent: Option<(AggregateOp, &'a LabelGrouping)>,
-        leaves: &mut Vec<RangeLeaf<'a>>,
+        leaves: &mut Vec<RangeAggregationRef<'a>>,
     ) {
         match expr {
             MetricExpr::Number(_) | MetricExpr::Vector(_) => {}
-            MetricExpr::Range(range) => leaves.push(RangeLeaf { range, parent }),
+            MetricExpr::Range(range) => leaves.push(RangeAggregationRef { range, parent }),
             MetricExpr::LabelReplace { inner, .. } => walk(inner, None, leaves),
             MetricExpr::Aggregate { op, grouping, inner, .. } => walk(inner, Some((*op, grouping)), leaves),
             MetricExpr::Binary { left, right, .. } => {
@@ -485,14 +485,14 @@ pub(super) fn leaves(expr: &MetricExpr) -> Vec<RangeLeaf<'_>> {
 
 impl MetricQuery {
     /// Returns the evaluation times of a range aggregation, shifted by its offset.
-    pub(super) fn points_of(&self, range: &RangeExpr) -> EvalPoints {
+    pub(super) fn points_of(&self, range: &RangeAggregationExpr) -> EvalPoints {
         self.points.earlier(range.offset).unwrap_or(self.points)
     }
 
     /// Builds the shard operation for a range aggregation.
-    fn shard_operation(&self, leaf: &RangeLeaf<'_>) -> ShardOperation {
+    fn shard_operation(&self, leaf: &RangeAggregationRef<'_>) -> ShardOperation {
         let range = leaf.range;
-        let RangeExpr { op, window, .. } = *range;
+        let RangeAggregationExpr { op, window, .. } = *range;
         let (logs, points, grouping) = (range.logs.clone(), self.points_of(range), leaf.grouping());
         match (&range.unwrap, PartialAggregateKind::of(op)) {
             (Some(unwrap), Some(keep)) => {

@@ -368,9 +368,9 @@ impl RangeEvaluator {
         };
         let mut samples: Vec<(PointRange, UnwrappedSample)> = folds.into_iter().flat_map(samples).collect();
         samples.sort_by_key(|(_, sample)| sample.key());
-        let spans = samples.into_iter().map(|(range, sample)| (range, CounterSpan::new(sample))).collect();
+        let spans = samples.into_iter().map(|(range, sample)| (range, CounterRunSummary::new(sample))).collect();
         let mut values = Vec::new();
-        slide(spans, self.points.count, CounterSpan::append, |point, span| {
+        slide(spans, self.points.count, CounterRunSummary::append, |point, span| {
             let at = self.points.at(point);
             values.push((point, span.rate(at, self.window)));
         });
@@ -380,7 +380,7 @@ impl RangeEvaluator {
 
 /// A summary of consecutive samples of a counter.
 #[derive(Clone, Debug)]
-struct CounterSpan {
+struct CounterRunSummary {
     first: UnwrappedSample,
     last: UnwrappedSample,
     count: u64,
@@ -388,7 +388,7 @@ struct CounterSpan {
     resets: ExactSum,
 }
 
-impl CounterSpan {
+impl CounterRunSummary {
     fn new(sample: UnwrappedSample) -> Self {
         Self { first: sample, last: sample, count: 1, resets: ExactSum::default() }
     }

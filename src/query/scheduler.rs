@@ -80,7 +80,7 @@ pub enum WaitReason {
 }
 
 #[derive(Debug)]
-struct QueryState {
+struct ScheduledQueryState {
     kind: QueryOrigin,
     /// Whether the query is admitted. Always true except for client queries.
     is_running: bool,
@@ -92,18 +92,18 @@ struct QueryState {
     /// The size in bytes of the query's last read result, if it was discarded for lack of memory. Reset to zero when the query may read
     /// again.
     bytes_needed: u64,
-    pending: PendingRequests,
+    pending: PendingSchedulerRequests,
 }
 
 /// A query's requests that the scheduler has not granted yet, in one queue per reason for waiting, oldest first.
 #[derive(Debug, Default)]
-struct PendingRequests {
+struct PendingSchedulerRequests {
     admission: VecDeque<SchedulerTicket>,
     resume: VecDeque<SchedulerTicket>,
     start: VecDeque<SchedulerTicket>,
 }
 
-impl PendingRequests {
+impl PendingSchedulerRequests {
     fn queue_for(&mut self, reason: WaitReason) -> &mut VecDeque<SchedulerTicket> {
         match reason {
             WaitReason::Admission => &mut self.admission,
@@ -143,7 +143,7 @@ impl PendingRequests {
     }
 }
 
-impl QueryState {
+impl ScheduledQueryState {
     /// Returns the query's priority class, which grows logarithmically with its CPU time. Lower classes run first. Time slices that are
     /// still running count too, so that one query cannot take all worker threads before any of its slices ends.
     fn class(&self) -> u32 {
@@ -155,7 +155,7 @@ impl QueryState {
 #[derive(Debug)]
 pub struct QueryScheduler {
     limits: SchedulerLimits,
-    queries: BTreeMap<QueryId, QueryState>,
+    queries: BTreeMap<QueryId, ScheduledQueryState>,
     /// The active time slices and their queries.
     active: BTreeMap<SchedulerTicket, QueryId>,
     /// The one large query that may use the memory reserved outside the shared pool.
@@ -187,14 +187,14 @@ impl QueryScheduler {
     pub fn open(&mut self, kind: QueryOrigin) -> QueryId {
         let number = QueryId(self.next_id());
         let is_running = kind != QueryOrigin::Client;
-        let state = QueryState {
+        let state = ScheduledQueryState {
             kind,
             is_running,
             cpu_micros: 0,
             active: 0,
             held: 0,
             bytes_needed: 0,
-            pending: PendingRequests::default(),
+            pending: PendingSchedulerRequests::default(),
         };
         self.queries.insert(number, state);
         number
@@ -312,7 +312,7 @@ impl QueryScheduler {
     }
 
     /// Returns true if the query may take more memory. `share` is the number of bytes that one query may currently hold in the shared pool.
-    fn has_memory(&self, share: u64, query: QueryId, state: &QueryState) -> bool {
+    fn has_memory(&self, share: u64, query: QueryId, state: &ScheduledQueryState) -> bool {
         let is_large = self.reserve_holder == Some(query);
         if state.bytes_needed == 0 {
             return is_large || state.held <= share;
@@ -374,8 +374,9 @@ impl QueryScheduler {
     /// Picks the highest-priority request that can be granted.
     fn choose(&self) -> Option<(SchedulerTicket, WaitReason, QueryId)> {
         let share = self.share();
-        let may =
-            |(number, state): &(&QueryId, &QueryState)| state.is_running && self.has_memory(share, **number, state);
+        let may = |(number, state): &(&QueryId, &ScheduledQueryState)| {
+            state.is_running && self.has_memory(share, **number, state)
+        };
         let all = self.queries.iter().filter(may).flat_map(|(number, state)| {
             state.pending.first().map(move |(ticket, reason)| (state.class(), ticket, reason, *number))
         });
@@ -397,7 +398,7 @@ impl QueryScheduler {
     fn admit_queries(&mut self) {
         loop {
             let share = self.share();
-            let has_memory = |number: &QueryId, state: &QueryState| self.has_memory(share, *number, state);
+            let has_memory = |number: &QueryId, state: &ScheduledQueryState| self.has_memory(share, *number, state);
             let clients = || self.queries.iter().filter(|(_, state)| state.kind == QueryOrigin::Client);
             if clients().all(|(_, state)| state.is_running || state.pending.is_empty()) {
                 return;
@@ -409,7 +410,7 @@ impl QueryScheduler {
             let next = waits.map(|(number, state)| (state.class(), *number)).min();
             let Some((class, next)) = next else { return };
             if full {
-                let can_suspend = |(number, state): &(&QueryId, &QueryState)| {
+                let can_suspend = |(number, state): &(&QueryId, &ScheduledQueryState)| {
                     state.is_running && (!has_memory(number, state) || state.class() >= SUSPEND_CLASS.max(class + 2))
                 };
                 let heaviest = clients().filter(can_suspend).map(|(number, state)| (state.class(), *number)).max();
@@ -442,7 +443,7 @@ impl QueryScheduler {
     /// Returns the lowest priority class (least CPU time used) among the queries that are waiting only for a worker slot.
     pub fn lowest_waiting_class(&self) -> Option<u32> {
         let share = self.share();
-        let may = |(number, state): &(&QueryId, &QueryState)| {
+        let may = |(number, state): &(&QueryId, &ScheduledQueryState)| {
             state.pending.needs_worker_slot() && state.is_running && self.has_memory(share, **number, state)
         };
         self.queries.iter().filter(may).map(|(_, state)| state.class()).min()
@@ -452,7 +453,7 @@ impl QueryScheduler {
     /// if any.
     pub fn slice_to_preempt(&self, class: u32) -> Option<SchedulerTicket> {
         let heavier = self.active.iter().filter_map(|(ticket, number)| {
-            let of = self.queries.get(number).map_or(0, QueryState::class);
+            let of = self.queries.get(number).map_or(0, ScheduledQueryState::class);
             (of >= class + 2).then_some((of, *ticket))
         });
         heavier.max().map(|(_, ticket)| ticket)

@@ -189,12 +189,12 @@ impl ResponseItems {
             }
             Self::Offsets(records) => {
                 let record = records.next()?;
-                write(&OffsetRecordJson(&record), into);
+                write(&RecordWithOffsetJson(&record), into);
                 record_bytes(&record)
             }
             Self::Lines(records) => {
                 let record = records.next()?;
-                write(&OffsetRecordJson(&record), into);
+                write(&RecordWithOffsetJson(&record), into);
                 into.push(b'\n');
                 return Some((record_bytes(&record), ""));
             }
@@ -349,9 +349,9 @@ impl<'a, I: Iterator<Item = (&'a str, &'a str)> + Clone> Serialize for PairsJson
 }
 
 /// The JSON form of a record in a response that reads a shard by offset.
-struct OffsetRecordJson<'a>(&'a ResultRecord);
+struct RecordWithOffsetJson<'a>(&'a ResultRecord);
 
-impl Serialize for OffsetRecordJson<'_> {
+impl Serialize for RecordWithOffsetJson<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let ResultRecord { offset, timestamp, tenant, labels, line, metadata, .. } = self.0;
         let mut fields = serializer.serialize_struct("record", 6)?;

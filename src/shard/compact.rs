@@ -13,7 +13,7 @@ use millpond_block::l1::{BlockEncoder, SealedBlockReader, TokenizedRows};
 use millpond_block::rows::{RecordsSummary, Stream};
 
 use super::ShardError;
-use super::seal::{RecordSetDigest, SealedBlock, VerifiedDigest, check_span, join_summaries, verify_block};
+use super::seal::{RecordSetDigest, SealedBlock, VerifiedSegmentSummary, check_span, join_summaries, verify_block};
 
 /// The sort order within a segment: stream, timestamp, offset.
 type RecordSortKey<'r> = (&'r Stream, i64, u64);
@@ -31,7 +31,7 @@ pub fn compact<E: From<ShardError>>(
     segments: &[(SegmentMeta, usize)],
     mut read: impl FnMut(usize, usize) -> Result<Bytes, E>,
     mut write: impl FnMut(SealedBlock) -> Result<(), E>,
-) -> Result<VerifiedDigest, E> {
+) -> Result<VerifiedSegmentSummary, E> {
     let expected = SegmentMeta::joined(segments.iter().map(|(meta, _)| meta))
         .expect("compaction inputs must be adjacent and in order");
     let mut open = |segment: usize, block: usize| -> Result<TokenizedRows, E> {
@@ -74,7 +74,7 @@ pub fn compact<E: From<ShardError>>(
     match summary {
         Some(summary) if (sealed.sum, sealed.rows) == (expected.digest, rows) => {
             check_span(shard, Some(summary), expected.offsets())?;
-            Ok(VerifiedDigest { digest: sealed.sum, summary })
+            Ok(VerifiedSegmentSummary { digest: sealed.sum, summary })
         }
         Some(_) | None => Err(E::from(ShardError::VerificationFailed {
             shard,

@@ -48,7 +48,7 @@ pub struct SealedBlock {
 
 /// The record hash and summary of a new segment whose blocks decoded to the expected records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct VerifiedDigest {
+pub struct VerifiedSegmentSummary {
     /// The sum of the hashes of all records. It is the same on every replica.
     pub digest: u128,
     /// The combined summary of all blocks.
@@ -119,7 +119,7 @@ impl SealJob {
     pub fn encode<E: From<ShardError>>(
         &self,
         write: impl FnMut(SealedBlock) -> Result<(), E>,
-    ) -> Result<Option<VerifiedDigest>, E> {
+    ) -> Result<Option<VerifiedSegmentSummary>, E> {
         self.encode_in_sets(SEAL_RAW_BYTES_MAX as u64, write)
     }
 
@@ -127,7 +127,7 @@ impl SealJob {
         &self,
         set_bytes: u64,
         mut write: impl FnMut(SealedBlock) -> Result<(), E>,
-    ) -> Result<Option<VerifiedDigest>, E> {
+    ) -> Result<Option<VerifiedSegmentSummary>, E> {
         let batches: Vec<_> = self.batches.iter().collect();
         if batches.is_empty() {
             return Ok(None);
@@ -166,7 +166,7 @@ impl SealJob {
                 found: sealed.sum,
             }));
         }
-        Ok(Some(VerifiedDigest { digest: sealed.sum, summary }))
+        Ok(Some(VerifiedSegmentSummary { digest: sealed.sum, summary }))
     }
 
     /// Returns the order-independent hash of the records to be sealed, which [`SealJob::encode`] verifies its blocks against.

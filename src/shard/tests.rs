@@ -15,8 +15,8 @@ use proptest::prelude::*;
 
 use super::command::{Command, SubBatch};
 use super::{
-    HeadSize, SealJob, SealedBlock, Shard, ShardApplyResult, ShardError, ShardOptions, SubBatchOutcome, VerifiedDigest,
-    compact,
+    HeadSize, SealJob, SealedBlock, Shard, ShardApplyResult, ShardError, ShardOptions, SubBatchOutcome,
+    VerifiedSegmentSummary, compact,
 };
 
 const OPTIONS: ShardOptions = ShardOptions { keys: 6, key_ttl: 1_000, streams_per_tenant: 3, stream_ttl: 500 };
@@ -176,7 +176,7 @@ fn segment(job: &SealJob) -> (SegmentMeta, Vec<SealedBlock>) {
         blocks.push(block);
         Ok::<(), ShardError>(())
     };
-    let VerifiedDigest { digest, summary } = job.encode(write).unwrap().unwrap();
+    let VerifiedSegmentSummary { digest, summary } = job.encode(write).unwrap().unwrap();
     let meta = SegmentMeta {
         from: Offset(summary.first_offset),
         to: Offset(summary.last_offset),
@@ -190,7 +190,7 @@ fn segment(job: &SealJob) -> (SegmentMeta, Vec<SealedBlock>) {
     (meta, blocks)
 }
 
-fn compacted(segments: &[(SegmentMeta, Vec<SealedBlock>)]) -> Result<(VerifiedDigest, Vec<Bytes>), ShardError> {
+fn compacted(segments: &[(SegmentMeta, Vec<SealedBlock>)]) -> Result<(VerifiedSegmentSummary, Vec<Bytes>), ShardError> {
     let mut blocks = Vec::new();
     let numbered: Vec<_> = segments.iter().map(|(meta, blocks)| (*meta, blocks.len())).collect();
     let read = |segment: usize, block: usize| Ok(segments[segment].1[block].bytes.clone());

@@ -47,12 +47,12 @@ impl SeededRng {
 
 /// An unsynced change to a file's content.
 #[derive(Clone, Debug)]
-enum FileChange {
+enum UnsyncedFileChange {
     Write { offset: usize, bytes: Vec<u8> },
     Length(usize),
 }
 
-impl FileChange {
+impl UnsyncedFileChange {
     fn apply(&self, content: &mut Vec<u8>) {
         match self {
             Self::Write { offset, bytes } => {
@@ -98,17 +98,17 @@ impl FileChange {
 struct FileContent {
     durable: Vec<u8>,
     current: Vec<u8>,
-    changes: Vec<FileChange>,
+    changes: Vec<UnsyncedFileChange>,
 }
 
 #[derive(Clone, Debug)]
-enum DirChange {
+enum UnsyncedDirChange {
     Create { path: String, id: u64 },
     Remove { path: String, id: u64 },
     Rename { from: String, to: String, id: u64 },
 }
 
-impl DirChange {
+impl UnsyncedDirChange {
     fn apply(&self, names: &mut BTreeMap<String, u64>) {
         match self {
             Self::Create { path, id } => drop(names.insert(path.clone(), *id)),
@@ -147,7 +147,7 @@ struct LossyDiskState {
     rng: SeededRng,
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
-    dir_changes: Vec<DirChange>,
+    dir_changes: Vec<UnsyncedDirChange>,
     contents: BTreeMap<u64, FileContent>,
     next_id: u64,
     /// Incremented by each crash, which invalidates all open files.
@@ -181,13 +181,13 @@ impl LossyDiskState {
         self.names.get(path).copied().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    fn change(&mut self, id: u64, change: FileChange) -> io::Result<()> {
+    fn change(&mut self, id: u64, change: UnsyncedFileChange) -> io::Result<()> {
         let used = self.used();
         let capacity = self.capacity;
         let content = self.contents.get_mut(&id).expect("an open file's content is kept");
         let length = match &change {
-            FileChange::Write { offset, bytes } => (offset + bytes.len()).max(content.current.len()),
-            FileChange::Length(length) => *length,
+            UnsyncedFileChange::Write { offset, bytes } => (offset + bytes.len()).max(content.current.len()),
+            UnsyncedFileChange::Length(length) => *length,
         };
         let grown = length.saturating_sub(content.current.len()) as u64;
         if grown > 0 && used + grown > capacity {
@@ -198,7 +198,7 @@ impl LossyDiskState {
         Ok(())
     }
 
-    fn change_dir(&mut self, dir_change: DirChange) {
+    fn change_dir(&mut self, dir_change: UnsyncedDirChange) {
         dir_change.apply(&mut self.names);
         self.dir_changes.push(dir_change);
     }
@@ -399,7 +399,7 @@ impl Disk for LossyDisk {
                 let id = state.next_id;
                 state.next_id += 1;
                 state.contents.insert(id, FileContent::default());
-                state.change_dir(DirChange::Create { path: path.to_owned(), id });
+                state.change_dir(UnsyncedDirChange::Create { path: path.to_owned(), id });
                 id
             }
         };
@@ -422,7 +422,7 @@ impl Disk for LossyDisk {
         let mut state = self.state();
         state.count_operation()?;
         let id = state.id(path)?;
-        state.change_dir(DirChange::Remove { path: path.to_owned(), id });
+        state.change_dir(UnsyncedDirChange::Remove { path: path.to_owned(), id });
         Ok(())
     }
 
@@ -430,7 +430,7 @@ impl Disk for LossyDisk {
         let mut state = self.state();
         state.count_operation()?;
         let id = state.id(from)?;
-        state.change_dir(DirChange::Rename { from: from.to_owned(), to: to.to_owned(), id });
+        state.change_dir(UnsyncedDirChange::Rename { from: from.to_owned(), to: to.to_owned(), id });
         Ok(())
     }
 
@@ -494,7 +494,7 @@ impl LossyFile {
         if state.incarnation == self.incarnation { Ok(state) } else { Err(io::Error::other("opened before a crash")) }
     }
 
-    fn change(&self, change: FileChange) -> io::Result<()> {
+    fn change(&self, change: UnsyncedFileChange) -> io::Result<()> {
         if !self.writable {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
@@ -523,7 +523,7 @@ impl DiskFile for LossyFile {
 
     fn write_at(&self, offset: u64, parts: &[&[u8]]) -> io::Result<()> {
         let offset = usize::try_from(offset).map_err(io::Error::other)?;
-        self.change(FileChange::Write { offset, bytes: parts.concat() })
+        self.change(UnsyncedFileChange::Write { offset, bytes: parts.concat() })
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -542,12 +542,12 @@ impl DiskFile for LossyFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.change(FileChange::Length(usize::try_from(len).map_err(io::Error::other)?))
+        self.change(UnsyncedFileChange::Length(usize::try_from(len).map_err(io::Error::other)?))
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
         let longer = usize::try_from(len.max(self.len()?)).map_err(io::Error::other)?;
-        self.change(FileChange::Length(longer))
+        self.change(UnsyncedFileChange::Length(longer))
     }
 
     fn reserve(&self, _: u64) -> io::Result<()> {

@@ -74,7 +74,7 @@ impl fmt::Display for FileDamage {
 
 /// The result of opening a segment at replica startup.
 #[derive(Debug)]
-pub enum OpenedSegment {
+pub enum SegmentOpenOutcome {
     /// The segment matches its manifest, or is a valid, different encoding of the same records.
     Readable(Segment),
     /// The segment is unreadable. Holds its placeholder and the reason.
@@ -82,17 +82,17 @@ pub enum OpenedSegment {
 }
 
 /// Opens a segment that a snapshot references, or returns a placeholder if it is damaged or missing.
-pub fn open(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<OpenedSegment, SegmentError> {
+pub fn open(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<SegmentOpenOutcome, SegmentError> {
     let error = match Segment::open(disk, shard, meta) {
-        Ok(segment) => return Ok(OpenedSegment::Readable(segment)),
+        Ok(segment) => return Ok(SegmentOpenOutcome::Readable(segment)),
         Err(error) if error.is_damage() => error,
         Err(error) => return Err(error),
     };
     Ok(match open_if_equivalent(disk, shard, meta)? {
-        Some(segment) => OpenedSegment::Readable(segment),
+        Some(segment) => SegmentOpenOutcome::Readable(segment),
         None => {
             let damage = FileDamage::from_error(shard, meta, &error);
-            OpenedSegment::Lost(Segment::lost(shard, meta, &damage.why), damage)
+            SegmentOpenOutcome::Lost(Segment::lost(shard, meta, &damage.why), damage)
         }
     })
 }
@@ -139,7 +139,7 @@ impl fmt::Debug for SegmentScrub {
 
 /// The state of a scrub after one step.
 #[derive(Debug)]
-pub enum ScrubStep {
+pub enum ScrubProgress {
     More(SegmentScrub),
     /// The segment file has the expected length and hash.
     Intact,
@@ -147,10 +147,10 @@ pub enum ScrubStep {
 }
 
 /// Starts scrubbing a segment.
-pub fn start_scrub(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<ScrubStep, SegmentError> {
+pub fn start_scrub(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<ScrubProgress, SegmentError> {
     match Segment::open(disk, shard, meta) {
-        Ok(segment) => Ok(ScrubStep::More(SegmentScrub { shard, segment, hash: Box::default(), at: 0 })),
-        Err(error) if error.is_damage() => Ok(ScrubStep::Damaged(FileDamage::from_error(shard, meta, &error))),
+        Ok(segment) => Ok(ScrubProgress::More(SegmentScrub { shard, segment, hash: Box::default(), at: 0 })),
+        Err(error) if error.is_damage() => Ok(ScrubProgress::Damaged(FileDamage::from_error(shard, meta, &error))),
         Err(error) => Err(error),
     }
 }
@@ -162,30 +162,33 @@ impl SegmentScrub {
     }
 
     /// Reads and hashes the next chunk, of at most `chunk_bytes` bytes.
-    pub fn step(mut self, chunk_bytes: usize) -> Result<ScrubStep, SegmentError> {
+    pub fn step(mut self, chunk_bytes: usize) -> Result<ScrubProgress, SegmentError> {
         let meta = *self.segment.meta();
         let mut bytes = vec![0; self.next_chunk_len(chunk_bytes)];
         match self.segment.read_at(self.at, &mut bytes) {
             Ok(()) => {}
             Err(error) if error.is_damage() => {
                 let at = Some(self.at);
-                return Ok(ScrubStep::Damaged(FileDamage { at, ..FileDamage::from_error(self.shard, &meta, &error) }));
+                return Ok(ScrubProgress::Damaged(FileDamage {
+                    at,
+                    ..FileDamage::from_error(self.shard, &meta, &error)
+                }));
             }
             Err(error) => return Err(error),
         }
         self.hash.update(&bytes);
         self.at += bytes.len() as u64;
         if self.at < meta.bytes {
-            return Ok(ScrubStep::More(self));
+            return Ok(ScrubProgress::More(self));
         }
         if self.hash.digest128() == meta.hash {
-            return Ok(ScrubStep::Intact);
+            return Ok(ScrubProgress::Intact);
         }
         match self.segment.verify() {
             // The read error was transient: a second read returned the right bytes.
-            Ok(()) => Ok(ScrubStep::Intact),
+            Ok(()) => Ok(ScrubProgress::Intact),
             Err(error) if error.is_damage() => {
-                Ok(ScrubStep::Damaged(FileDamage::from_error(self.shard, &meta, &error)))
+                Ok(ScrubProgress::Damaged(FileDamage::from_error(self.shard, &meta, &error)))
             }
             Err(error) => Err(error),
         }
@@ -388,7 +391,7 @@ pub fn install_snapshot(
 fn adopt_local_segments(disk: &dyn Disk, snapshot: &mut ShardSnapshot) -> Result<bool, SegmentError> {
     let mut others = false;
     for meta in &mut snapshot.segments {
-        if let OpenedSegment::Readable(segment) = open(disk, snapshot.shard, meta)? {
+        if let SegmentOpenOutcome::Readable(segment) = open(disk, snapshot.shard, meta)? {
             others |= *meta != *segment.meta();
             *meta = *segment.meta();
         }

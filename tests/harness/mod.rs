@@ -21,7 +21,7 @@ use hyper::Method;
 use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec, LocalNode, wait_ready};
 use millpond_actors::testbed::observe::{self, ClusterReadError, ReadSource, ShardView};
 use millpond_api::nodes::{ClusterReport, MemberReport, NodeReport};
-use millpond_api::tree::{ActorReport, TreeReport};
+use millpond_api::tree::{ActorReport, ActorTreeReport};
 use millpond_client::http::{Client, HttpResponse, PushStreamEncoder, RetryingPushClient, encode};
 use millpond_client::input::LineGenerator;
 use tempfile::TempDir;
@@ -250,7 +250,7 @@ impl TestCluster {
     /// Returns a node's supervision tree as a flat list.
     pub async fn actors(&self, id: u64) -> Vec<ActorReport> {
         let answer = self.get(id, "/api/v1/tree").await;
-        let tree: TreeReport = serde_json::from_slice(&answer.body).unwrap();
+        let tree: ActorTreeReport = serde_json::from_slice(&answer.body).unwrap();
         let mut flat = Vec::new();
         let mut waiting = tree.actors;
         while let Some(mut actor) = waiting.pop() {

@@ -1,6 +1,6 @@
 //! Fluentd's UDP heartbeat at the address of a `forward` listener.
 
-use millpond_actors::testbed::encoders::WireProtocol;
+use millpond_actors::testbed::encoders::IngestWireFormat;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
@@ -18,7 +18,10 @@ async fn a_heartbeat_is_answered_with_one_byte_and_other_datagrams_are_not() {
     let (mut world, ports) = prepare_with_listeners(1, "", &[Forward]);
     world.start_all().await;
     // The listener has started once it has stored a record.
-    ports.send(&world.client, WireProtocol::Forward, 1, body(WireProtocol::Forward, &["x".to_owned()])).await.unwrap();
+    ports
+        .send(&world.client, IngestWireFormat::Forward, 1, body(IngestWireFormat::Forward, &["x".to_owned()]))
+        .await
+        .unwrap();
     let (other, fluentd) = (connected(&ports.address(Forward, 1)).await, connected(&ports.address(Forward, 1)).await);
     for datagram in [&b""[..], b"x", b"\0\0", &[0; 1_000]] {
         other.send(datagram).await.unwrap();
@@ -37,12 +40,12 @@ async fn a_udp_listener_at_the_same_address_keeps_its_port_and_the_node_warns() 
     world.cluster.set_settings(&format!("{forward}{}", forward.replace("forward", "syslog-udp"))).unwrap();
     world.start_all().await;
     ports
-        .send(&world.client, WireProtocol::Forward, 1, body(WireProtocol::Forward, &["fluent".to_owned()]))
+        .send(&world.client, IngestWireFormat::Forward, 1, body(IngestWireFormat::Forward, &["fluent".to_owned()]))
         .await
         .unwrap();
     connected(&ports.address(Forward, 1))
         .await
-        .send(&body(WireProtocol::Syslog, &["syslog".to_owned()]))
+        .send(&body(IngestWireFormat::Syslog, &["syslog".to_owned()]))
         .await
         .unwrap();
     wait_until("both records are stored and the warning is logged", WAIT_TIMEOUT, || async {

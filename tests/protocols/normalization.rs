@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::process::Stdio;
 
 use millpond::config::ListenerProtocol::{Forward, Gelf, Http, JsonLines, Syslog};
-use millpond_actors::testbed::encoders::{SampleRecord, WireProtocol};
+use millpond_actors::testbed::encoders::{IngestWireFormat, SampleRecord};
 use millpond_actors::testbed::ports::{IngestAddresses, exchange};
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
@@ -143,15 +143,15 @@ async fn twenty_events_are_the_same_through_every_protocol_and_through_send() {
         (0..).zip(found).for_each(|(at, record)| assert_eq!(record, expected(at), "{protocol_name}"));
     };
     let samples: Vec<_> = (0..EVENTS.len()).map(sample).collect();
-    for wire_protocol in WireProtocol::all() {
+    for wire_protocol in IngestWireFormat::all() {
         let mut samples = samples.clone();
-        if *wire_protocol == WireProtocol::Journald {
+        if *wire_protocol == IngestWireFormat::Journald {
             // Journal field names cannot contain dots.
             let names = samples.iter_mut().flat_map(|sample| &mut sample.fields).map(|(name, _)| name);
             names.for_each(|name| *name = name.replace('.', "_").leak());
         }
         // OTLP has the same body over gRPC and HTTP, so the second request would be deduplicated as a retry.
-        if *wire_protocol == WireProtocol::OtlpGrpc {
+        if *wire_protocol == IngestWireFormat::OtlpGrpc {
             samples.reverse();
         }
         let body = wire_protocol.encode(&samples);

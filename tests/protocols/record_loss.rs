@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use millpond::config::ListenerProtocol::Http;
 use millpond::limits::REQUEST_BYTES_MAX;
-use millpond_actors::testbed::encoders::{SampleRecord, WireProtocol};
+use millpond_actors::testbed::encoders::{IngestWireFormat, SampleRecord};
 use millpond_actors::testbed::ports::exchange;
 use serde_json::{Value, json};
 
@@ -62,7 +62,7 @@ async fn an_identical_body_is_counted_as_a_retry_unless_dedup_is_off() {
     world.cluster.set_settings(&format!("{}dedup = false\n", ports.listener(Http))).unwrap();
     world.start_all().await;
     let (own, other) = (world.url(1), format!("http://{}", ports.address(Http, 1)));
-    let body = WireProtocol::Splunk.encode(&samples(&["equal"], "same"));
+    let body = IngestWireFormat::Splunk.encode(&samples(&["equal"], "same"));
     let cases = [
         (&own, "", &[][..], 1),
         (&own, "", &[], 1),
@@ -78,9 +78,9 @@ async fn an_identical_body_is_counted_as_a_retry_unless_dedup_is_off() {
     }
     assert_eq!(metric(&world, 1, r#"millpond_ingest_equal_bodies_total{protocol="splunk"}"#).await, 2);
 
-    let journal = WireProtocol::Journald.encode(&samples(&["journal"], "same")).repeat(20_000);
+    let journal = IngestWireFormat::Journald.encode(&samples(&["journal"], "same")).repeat(20_000);
     for _ in 0..2 {
-        ports.send(&world.client, WireProtocol::Journald, 1, journal.clone().into()).await.unwrap();
+        ports.send(&world.client, IngestWireFormat::Journald, 1, journal.clone().into()).await.unwrap();
     }
     assert_eq!(count(&world, r#"{service_name="journal"}"#).await, 20_000);
 }
@@ -90,7 +90,7 @@ async fn a_fluent_chunk_over_the_request_limit_is_stored_once_after_an_interrupt
     let (mut world, ports) = prepare_with_listeners(1, "", &[Forward]);
     world.start_all().await;
     let (address, text) = (ports.address(Forward, 1), "x".repeat(10_000));
-    let chunk = WireProtocol::Forward.encode(&samples(&["large"; 2_000], &text));
+    let chunk = IngestWireFormat::Forward.encode(&samples(&["large"; 2_000], &text));
     assert!(chunk.len() > REQUEST_BYTES_MAX);
     assert!(exchange(&address, &chunk[..chunk.len() - 9]).await.unwrap().is_empty());
     for _ in 0..2 {
@@ -117,7 +117,7 @@ async fn a_stream_over_the_limit_blocks_no_other_record_and_a_fluent_retry_adds_
         async |streams| world.run(&["tenant", "set", "fake", "--streams", streams, "--node", &world.url(1)]).await;
     limit("1").await;
     let (address, chunk) =
-        (ports.address(Forward, 1), WireProtocol::Forward.encode(&samples(&["a", "b", "a"], "fluent")));
+        (ports.address(Forward, 1), IngestWireFormat::Forward.encode(&samples(&["a", "b", "a"], "fluent")));
     for _ in 0..3 {
         assert!(exchange(&address, &chunk).await.unwrap().is_empty());
     }
@@ -126,7 +126,7 @@ async fn a_stream_over_the_limit_blocks_no_other_record_and_a_fluent_retry_adds_
     assert!(!exchange(&address, &chunk).await.unwrap().is_empty());
     assert_eq!(count(&world, r#"{tag="logs"}"#).await, 3);
 
-    let bulk = WireProtocol::Elasticsearch.encode(&samples(&["c", "d", "c"], "bulk"));
+    let bulk = IngestWireFormat::Elasticsearch.encode(&samples(&["c", "d", "c"], "bulk"));
     for _ in 0..2 {
         let answer = world.post(1, "/logs/_bulk", "application/x-ndjson", bulk.clone()).await;
         let items = serde_json::from_slice::<Value>(&answer.body).unwrap()["items"].take();

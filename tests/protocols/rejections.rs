@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use hyper::Method;
 use millpond::limits::LINE_BYTES_MAX;
-use millpond_actors::testbed::encoders::{SampleRecord, WireProtocol};
+use millpond_actors::testbed::encoders::{IngestWireFormat, SampleRecord};
 use millpond_actors::testbed::ports::{IngestAddresses, exchange};
 use serde_json::{Value, json};
 use tokio::net::UdpSocket;
@@ -16,7 +16,7 @@ const HOUR: i64 = 3_600_000_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Sender {
-    Http(WireProtocol),
+    Http(IngestWireFormat),
     Records,
     Port(ListenerProtocol),
     Send,
@@ -44,9 +44,11 @@ enum DeliveryOutcome {
 
 fn expected(sender: Sender, reason: LimitViolation) -> DeliveryOutcome {
     match (sender, reason) {
-        (Sender::Http(WireProtocol::Loki) | Sender::Records, _) => DeliveryOutcome::Error,
+        (Sender::Http(IngestWireFormat::Loki) | Sender::Records, _) => DeliveryOutcome::Error,
         // Records that are too old are dropped without an error, because these senders would retry them forever.
-        (Sender::Http(WireProtocol::Journald) | Sender::Port(_), LimitViolation::TooOld) => DeliveryOutcome::Reported,
+        (Sender::Http(IngestWireFormat::Journald) | Sender::Port(_), LimitViolation::TooOld) => {
+            DeliveryOutcome::Reported
+        }
         (Sender::Port(port), LimitViolation::TooManyStreams) if port != Forward => DeliveryOutcome::Reported,
         (_, LimitViolation::TooOld | LimitViolation::TooManyStreams) => DeliveryOutcome::Error,
         _ => DeliveryOutcome::Stored,
@@ -61,7 +63,7 @@ fn as_json(sample: &SampleRecord<'_>) -> String {
 
 /// Sends one record, and returns whether the sender got an error.
 async fn fails(world: &TestCluster, ports: &IngestAddresses, sender: Sender, sample: SampleRecord<'_>) -> bool {
-    let encoded = |wire_protocol: WireProtocol| wire_protocol.encode(std::slice::from_ref(&sample));
+    let encoded = |wire_protocol: IngestWireFormat| wire_protocol.encode(std::slice::from_ref(&sample));
     match sender {
         Sender::Http(wire_protocol) => {
             let (path, media) = wire_protocol.route().unwrap();
@@ -71,7 +73,7 @@ async fn fails(world: &TestCluster, ports: &IngestAddresses, sender: Sender, sam
                 .request(Method::POST, &url, &[("content-type", media)], encoded(wire_protocol))
                 .await
                 .unwrap();
-            if wire_protocol == WireProtocol::Journald {
+            if wire_protocol == IngestWireFormat::Journald {
                 // The journal uploader checks only the status code.
                 return !answer.status.is_success();
             }
@@ -81,11 +83,14 @@ async fn fails(world: &TestCluster, ports: &IngestAddresses, sender: Sender, sam
         }
         Sender::Records => world.post(1, "/api/v1/records", "application/json", as_json(&sample)).await.status != 200,
         Sender::Port(Forward) => {
-            exchange(&ports.address(Forward, 1), &encoded(WireProtocol::Forward)).await.unwrap().is_empty()
+            exchange(&ports.address(Forward, 1), &encoded(IngestWireFormat::Forward)).await.unwrap().is_empty()
         }
         Sender::Port(port) => {
-            let body: Bytes =
-                encoded(if matches!(port, Syslog | SyslogUdp) { WireProtocol::Syslog } else { WireProtocol::Gelf });
+            let body: Bytes = encoded(if matches!(port, Syslog | SyslogUdp) {
+                IngestWireFormat::Syslog
+            } else {
+                IngestWireFormat::Gelf
+            });
             if port.is_udp() {
                 UdpSocket::bind("127.0.0.1:0").await.unwrap().send_to(&body, ports.address(port, 1)).await.unwrap();
             } else {
@@ -133,7 +138,7 @@ fn check_repair(record: &Value, reason: LimitViolation, case: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn on_every_protocol_a_record_over_a_limit_is_stored_or_reported() {
     let ports = [Syslog, SyslogUdp, Gelf, GelfUdp, Forward];
-    let http = WireProtocol::all()
+    let http = IngestWireFormat::all()
         .iter()
         .filter(|wire_protocol| wire_protocol.route().is_some())
         .map(|wire_protocol| Sender::Http(*wire_protocol));
@@ -161,7 +166,7 @@ async fn on_every_protocol_a_record_over_a_limit_is_stored_or_reported() {
                     matches!(sender, Sender::Port(port) if port.is_udp())
                 }
                 // The journal format does not allow such long names.
-                LimitViolation::LongFieldName => sender == Sender::Http(WireProtocol::Journald),
+                LimitViolation::LongFieldName => sender == Sender::Http(IngestWireFormat::Journald),
                 LimitViolation::ClockAhead
                 | LimitViolation::ManyFields
                 | LimitViolation::TooOld

@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use flate2::Compression;
 use flate2::write::{DeflateEncoder, GzEncoder, ZlibEncoder};
-use millpond_actors::testbed::encoders::{SampleRecord, WireProtocol};
+use millpond_actors::testbed::encoders::{IngestWireFormat, SampleRecord};
 use serde_json::json;
 
 use super::prepare_with_listeners;
@@ -14,32 +14,32 @@ const JSON: &str = "application/json";
 
 #[derive(Clone, Copy, Debug)]
 enum BodyFormat {
-    Protocol(WireProtocol),
+    Protocol(IngestWireFormat),
     LokiJson,
     Document,
     Text,
 }
 
 const ROUTES: [(&str, BodyFormat); 19] = [
-    ("/loki/api/v1/push", BodyFormat::Protocol(WireProtocol::Loki)),
+    ("/loki/api/v1/push", BodyFormat::Protocol(IngestWireFormat::Loki)),
     ("/loki/api/v1/push", BodyFormat::LokiJson),
-    ("/api/prom/push", BodyFormat::Protocol(WireProtocol::Loki)),
+    ("/api/prom/push", BodyFormat::Protocol(IngestWireFormat::Loki)),
     ("/api/v1/records", BodyFormat::Document),
     ("/api/v1/records", BodyFormat::Text),
-    ("/v1/logs", BodyFormat::Protocol(WireProtocol::Otlp)),
-    ("/v1/logs", BodyFormat::Protocol(WireProtocol::OtlpJson)),
-    ("/otlp/v1/logs", BodyFormat::Protocol(WireProtocol::Otlp)),
-    ("/opentelemetry.proto.collector.logs.v1.LogsService/Export", BodyFormat::Protocol(WireProtocol::OtlpGrpc)),
-    ("/logs/_bulk", BodyFormat::Protocol(WireProtocol::Elasticsearch)),
+    ("/v1/logs", BodyFormat::Protocol(IngestWireFormat::Otlp)),
+    ("/v1/logs", BodyFormat::Protocol(IngestWireFormat::OtlpJson)),
+    ("/otlp/v1/logs", BodyFormat::Protocol(IngestWireFormat::Otlp)),
+    ("/opentelemetry.proto.collector.logs.v1.LogsService/Export", BodyFormat::Protocol(IngestWireFormat::OtlpGrpc)),
+    ("/logs/_bulk", BodyFormat::Protocol(IngestWireFormat::Elasticsearch)),
     ("/logs/_doc", BodyFormat::Document),
-    ("/services/collector", BodyFormat::Protocol(WireProtocol::Splunk)),
-    ("/services/collector/event", BodyFormat::Protocol(WireProtocol::Splunk)),
+    ("/services/collector", BodyFormat::Protocol(IngestWireFormat::Splunk)),
+    ("/services/collector/event", BodyFormat::Protocol(IngestWireFormat::Splunk)),
     ("/services/collector/raw", BodyFormat::Text),
-    ("/api/v2/logs", BodyFormat::Protocol(WireProtocol::Datadog)),
-    ("/v1/input", BodyFormat::Protocol(WireProtocol::Datadog)),
-    ("/v1/input/key", BodyFormat::Protocol(WireProtocol::Datadog)),
-    ("/upload", BodyFormat::Protocol(WireProtocol::Journald)),
-    ("/gelf", BodyFormat::Protocol(WireProtocol::Gelf)),
+    ("/api/v2/logs", BodyFormat::Protocol(IngestWireFormat::Datadog)),
+    ("/v1/input", BodyFormat::Protocol(IngestWireFormat::Datadog)),
+    ("/v1/input/key", BodyFormat::Protocol(IngestWireFormat::Datadog)),
+    ("/upload", BodyFormat::Protocol(IngestWireFormat::Journald)),
+    ("/gelf", BodyFormat::Protocol(IngestWireFormat::Gelf)),
 ];
 
 type Compress = fn(&[u8]) -> Vec<u8>;
@@ -87,8 +87,8 @@ fn snappy_stream(body: &[u8]) -> Vec<u8> {
 async fn send(world: &TestCluster, path: &str, body: BodyFormat, (encoding, compress): (&str, Compress), text: &str) {
     let samples = [SampleRecord { time: now(), service: "api", text, fields: Vec::new() }];
     let (media, header, sent) = match body {
-        BodyFormat::Protocol(WireProtocol::OtlpGrpc) => {
-            let message = compress(&WireProtocol::Otlp.encode(&samples));
+        BodyFormat::Protocol(IngestWireFormat::OtlpGrpc) => {
+            let message = compress(&IngestWireFormat::Otlp.encode(&samples));
             let length = u32::try_from(message.len()).unwrap().to_be_bytes();
             ("application/grpc", "grpc-encoding", [&[u8::from(encoding != "identity")][..], &length, &message].concat())
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use millpond_actors::testbed::encoders::{SampleRecord, WireProtocol};
+use millpond_actors::testbed::encoders::{IngestWireFormat, SampleRecord};
 
 use crate::harness::{TestCluster, now};
 use crate::release::{Release, this_build};
@@ -11,11 +11,11 @@ use crate::release::{Release, this_build};
 async fn send_all(world: &TestCluster, round: &str, time: i64) -> BTreeSet<String> {
     let (mut sent, large) = (BTreeSet::new(), "x".repeat(70_000));
     for wire_protocol in [
-        WireProtocol::Otlp,
-        WireProtocol::Elasticsearch,
-        WireProtocol::Splunk,
-        WireProtocol::Datadog,
-        WireProtocol::Journald,
+        IngestWireFormat::Otlp,
+        IngestWireFormat::Elasticsearch,
+        IngestWireFormat::Splunk,
+        IngestWireFormat::Datadog,
+        IngestWireFormat::Journald,
     ] {
         let texts = ["plain", "ahead", "large"].map(|kind| format!("{round} {wire_protocol:?} {kind}"));
         let sample = |at: usize, time, fields| SampleRecord { time, service: "api", text: &texts[at], fields };
@@ -37,7 +37,8 @@ async fn send_all(world: &TestCluster, round: &str, time: i64) -> BTreeSet<Strin
 async fn a_retry_across_an_upgrade_or_rollback_loses_no_record() {
     let old = Release::by_commit("08dfb7d").binary();
     let (mut world, time) = (TestCluster::start_with(&old, |plan| (plan.nodes, plan.shards) = (1, 1)).await, now());
-    let push = WireProtocol::Loki.encode(&[SampleRecord { time, service: "api", text: "pushed", fields: Vec::new() }]);
+    let push =
+        IngestWireFormat::Loki.encode(&[SampleRecord { time, service: "api", text: "pushed", fields: Vec::new() }]);
     let push = async |world: &TestCluster| {
         assert_eq!(world.post(1, crate::PUSH, "application/x-protobuf", push.clone()).await.status, 204);
     };

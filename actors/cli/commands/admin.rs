@@ -60,7 +60,7 @@ pub(crate) fn describe_move(MoveReport { id, shard, from, to, why, stage, .. }: 
 
 /// The result of one check while waiting for a cluster change to finish, with a message for the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum PollStatus {
+pub(crate) enum ClusterChangeProgress {
     Done(String),
     Wait(String),
     /// The cluster change that the command is waiting for can no longer finish.
@@ -82,22 +82,22 @@ pub(crate) fn confirm(yes: bool, danger: &str) -> Result<()> {
 /// Polls until done, failed or timed out, showing progress on a terminal. Errors are retried, because nodes may be restarting.
 pub(crate) async fn wait(
     timeout: Option<Duration>,
-    mut poll: impl AsyncFnMut() -> Result<PollStatus>,
+    mut poll: impl AsyncFnMut() -> Result<ClusterChangeProgress>,
 ) -> Result<String> {
     let bar = ProgressBar::new_spinner();
     bar.set_style(ProgressStyle::with_template("{spinner} {elapsed} {msg}").expect("a valid template"));
     let began = Instant::now();
     loop {
         let message = match poll().await {
-            Ok(PollStatus::Done(message)) => {
+            Ok(ClusterChangeProgress::Done(message)) => {
                 bar.finish_and_clear();
                 return Ok(message);
             }
-            Ok(PollStatus::Failed(message)) => {
+            Ok(ClusterChangeProgress::Failed(message)) => {
                 bar.finish_and_clear();
                 bail!("{message}");
             }
-            Ok(PollStatus::Wait(message)) => message,
+            Ok(ClusterChangeProgress::Wait(message)) => message,
             Err(error) => format!("{error:#}"),
         };
         if let Some(timeout) = timeout.filter(|timeout| began.elapsed() >= *timeout) {

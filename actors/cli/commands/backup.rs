@@ -13,7 +13,7 @@ use futures_util::stream::{self, StreamExt};
 use hyper::StatusCode;
 use indicatif::{ProgressBar, ProgressStyle};
 use millpond::backup::{BackupManifest, BackupSegmentEntry, DownloadedSegment};
-use millpond::config::StoreUrl;
+use millpond::config::BackupStoreUrl;
 use millpond::id::ShardId;
 use millpond_actors::backup::store::BackupStore;
 use millpond_actors::timestamp;
@@ -70,7 +70,7 @@ enum Command {
     Run {
         /// Backup store to write to; defaults to the URL of the scheduled backups
         #[arg(value_name = "URL", value_parser = store_argument)]
-        url: Option<StoreUrl>,
+        url: Option<BackupStoreUrl>,
         #[command(flatten)]
         nodes: NodesArgs,
     },
@@ -78,7 +78,7 @@ enum Command {
     List {
         /// URL of the backup store
         #[arg(value_name = "URL", value_parser = store_argument)]
-        url: StoreUrl,
+        url: BackupStoreUrl,
         /// Print one JSON object per backup
         #[arg(long)]
         json: bool,
@@ -87,7 +87,7 @@ enum Command {
     Verify {
         /// URL of the backup store
         #[arg(value_name = "URL", value_parser = store_argument)]
-        url: StoreUrl,
+        url: BackupStoreUrl,
         /// Backup to verify; defaults to the newest
         #[arg(long, value_name = "ID")]
         backup: Option<String>,
@@ -95,8 +95,8 @@ enum Command {
 }
 
 /// Parses a backup store URL argument.
-pub(super) fn store_argument(text: &str) -> Result<StoreUrl, String> {
-    StoreUrl::try_from(text.to_owned())
+pub(super) fn store_argument(text: &str) -> Result<BackupStoreUrl, String> {
+    BackupStoreUrl::try_from(text.to_owned())
 }
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
@@ -107,7 +107,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     }
 }
 
-async fn create_backup(url: Option<StoreUrl>, nodes: &NodesArgs) -> Result<ExitCode> {
+async fn create_backup(url: Option<BackupStoreUrl>, nodes: &NodesArgs) -> Result<ExitCode> {
     let client = nodes.client(REQUEST_TIMEOUT)?;
     let (node, report) = fetch_with_node(nodes, "/api/v1/backup").await?;
     let endpoint = format!("{node}/api/v1/backup");
@@ -178,7 +178,7 @@ fn backup_summary(id: &str, url: &str, counts: &BackupCounts) -> String {
     )
 }
 
-async fn list(url: &StoreUrl, json: bool) -> Result<ExitCode> {
+async fn list(url: &BackupStoreUrl, json: bool) -> Result<ExitCode> {
     let store = BackupStore::open(url)?;
     let ids = store.backups().await?;
     if ids.is_empty() {
@@ -233,7 +233,7 @@ fn manifest_json(manifest: &BackupManifest) -> serde_json::Value {
 /// Returns the manifest of the given backup, or of the newest one.
 pub(super) async fn select_manifest(
     store: &BackupStore,
-    url: &StoreUrl,
+    url: &BackupStoreUrl,
     backup: Option<String>,
 ) -> Result<BackupManifest> {
     let id = match backup {
@@ -243,7 +243,7 @@ pub(super) async fn select_manifest(
     Ok(store.manifest(&id).await?)
 }
 
-async fn verify(url: &StoreUrl, backup: Option<String>) -> Result<ExitCode> {
+async fn verify(url: &BackupStoreUrl, backup: Option<String>) -> Result<ExitCode> {
     let store = BackupStore::open(url)?;
     let manifest = select_manifest(&store, url, backup).await?;
     // Two shards of a healthy cluster never share a segment, but if they do, it is read only once.

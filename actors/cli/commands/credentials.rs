@@ -28,14 +28,14 @@ pub(crate) struct CredentialsArgs {
     /// Private key of the client certificate. Can also be set with MILLPOND_KEY
     #[arg(long, value_name = "FILE", help_heading = HEADING)]
     key: Option<PathBuf>,
-    /// Set by [`RecordsArgs`].
+    /// Set by [`TenantScopedNodesArgs`].
     #[arg(skip)]
     tenant: Option<String>,
 }
 
 /// The nodes and tenant for commands that write or query records.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct RecordsArgs {
+pub(crate) struct TenantScopedNodesArgs {
     #[command(flatten)]
     nodes: NodesArgs,
     /// Tenant to use; `a|b` queries both tenants. Can also be set with MILLPOND_TENANT
@@ -43,7 +43,7 @@ pub(crate) struct RecordsArgs {
     tenant: Option<String>,
 }
 
-impl RecordsArgs {
+impl TenantScopedNodesArgs {
     /// Returns the nodes, with the selected tenant added to the credentials.
     pub(crate) fn nodes_with_tenant(&self) -> NodesArgs {
         let tenant = self.tenant.clone().or_else(|| env_value("MILLPOND_TENANT"));

@@ -23,13 +23,13 @@ use clap::Args as ClapArgs;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use indicatif::{ProgressBar, ProgressStyle};
 use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec, wait_ready};
-use millpond_actors::testbed::observe::{self, ClusterReadError, ReadSource, RecordView, ShardView};
+use millpond_actors::testbed::observe::{self, ApiLogRecord, ClusterReadError, ReadSource, ShardView};
 use millpond_client::http::Client;
 use millpond_client::input::{self, InputLogLine, LineGenerator};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::replication_status::{ReplicationHealth, ReplicationRecovery, wait_until_replicated};
+use super::replication_status::{ReplicationHealth, ReplicationRecoveryTimes, wait_until_replicated};
 use super::traffic::{LoadProfile, ReadBackResult, WriteLoadGenerator};
 use super::{human_bytes, token};
 
@@ -102,7 +102,7 @@ pub(crate) struct Args {
 }
 
 /// The node that the demo killed and what it was doing, for the final summary.
-struct NodeKill {
+struct KilledNodeSummary {
     node: u64,
     shard: u32,
     in_flight: usize,
@@ -214,7 +214,7 @@ async fn run_demo(args: &Args, dir: &Path) -> Result<(bool, LocalCluster)> {
     bar.set_style(ProgressStyle::with_template("sending {bar:40} {msg}").expect("a valid template"));
     send_until(&traffic, &mut writers, &bar, began, began + half).await?;
     let kill = kill_a_leader(&mut cluster, &traffic, &client).await?;
-    let NodeKill { node, shard, in_flight, .. } = kill;
+    let KilledNodeSummary { node, shard, in_flight, .. } = kill;
     bar.suspend(|| {
         output!("killed node {node}, leader of shard {shard}, with {in_flight} requests to that shard in flight")
     });
@@ -257,7 +257,7 @@ async fn wait_for_replication(
     writers: &mut JoinSet<Result<()>>,
     client: &Client,
     bar: &ProgressBar,
-) -> Result<ReplicationRecovery> {
+) -> Result<ReplicationRecoveryTimes> {
     let mut shown = BTreeSet::new();
     let look = |glance: &ReplicationHealth| {
         while let Some(writer) = writers.try_join_next() {
@@ -376,7 +376,11 @@ async fn send_until(
 
 /// Waits until a shard has requests in flight, then kills its leader. The node is frozen first, so that it cannot respond between the check
 /// and the kill.
-async fn kill_a_leader(cluster: &mut LocalCluster, traffic: &WriteLoadGenerator, client: &Client) -> Result<NodeKill> {
+async fn kill_a_leader(
+    cluster: &mut LocalCluster,
+    traffic: &WriteLoadGenerator,
+    client: &Client,
+) -> Result<KilledNodeSummary> {
     let deadline = Instant::now() + IN_FLIGHT_TIMEOUT;
     let views = led_shards(client, &cluster.urls(), &traffic.shards()).await?;
     loop {
@@ -393,7 +397,13 @@ async fn kill_a_leader(cluster: &mut LocalCluster, traffic: &WriteLoadGenerator,
             if in_flight > 0 {
                 cluster.node(node).kill()?;
                 let led = views.iter().filter(|view| view.leader == Some(node)).map(|view| view.shard).collect();
-                return Ok(NodeKill { node, shard: busiest.shard, in_flight, led_shards: led, at: Instant::now() });
+                return Ok(KilledNodeSummary {
+                    node,
+                    shard: busiest.shard,
+                    in_flight,
+                    led_shards: led,
+                    at: Instant::now(),
+                });
             }
             cluster.node(node).thaw()?;
         }
@@ -434,7 +444,7 @@ async fn read_back(
     let bar = ProgressBar::new(traffic.totals().acknowledged);
     bar.set_style(ProgressStyle::with_template("reading {bar:40} {pos}/{len} records").expect("a valid template"));
     let counting = RefCell::new(traffic.verifier());
-    let see = |shard, record: &RecordView<'_>| {
+    let see = |shard, record: &ApiLogRecord<'_>| {
         counting.borrow_mut().check(shard, record);
         bar.inc(1);
     };
@@ -445,7 +455,7 @@ async fn read_back(
 }
 
 /// Reads one shard, failing over between nodes.
-async fn read_shard(client: &Client, urls: &[String], shard: u32, see: &impl Fn(u32, &RecordView<'_>)) -> Result<()> {
+async fn read_shard(client: &Client, urls: &[String], shard: u32, see: &impl Fn(u32, &ApiLogRecord<'_>)) -> Result<()> {
     let deadline = Instant::now() + READ_TIMEOUT;
     let mut next = 0;
     for attempt in 0_usize.. {
@@ -473,7 +483,7 @@ async fn read_shard(client: &Client, urls: &[String], shard: u32, see: &impl Fn(
 fn summarize(
     traffic: &WriteLoadGenerator,
     found: &ReadBackResult,
-    kill: &NodeKill,
+    kill: &KilledNodeSummary,
     took: Duration,
     cluster: &LocalCluster,
     under_replicated: Option<usize>,

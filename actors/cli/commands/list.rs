@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use super::range::RangeArgs;
 use super::screen::OutputTerminal;
-use super::{RecordsArgs, search};
+use super::{TenantScopedNodesArgs, search};
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ListArgs {
@@ -26,7 +26,7 @@ pub(crate) struct ListArgs {
     #[arg(long)]
     fail_empty: bool,
     #[command(flatten)]
-    nodes: RecordsArgs,
+    nodes: TenantScopedNodesArgs,
 }
 
 #[derive(Deserialize)]

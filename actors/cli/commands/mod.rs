@@ -48,7 +48,7 @@ pub(crate) mod tree;
 pub(crate) mod upgrade;
 mod width;
 
-pub(crate) use credentials::{CredentialsArgs, RecordsArgs};
+pub(crate) use credentials::{CredentialsArgs, TenantScopedNodesArgs};
 pub(crate) use search::is_closed_pipe;
 
 use std::fmt::Write as _;

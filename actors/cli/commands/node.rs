@@ -8,7 +8,9 @@ use clap::{Args as ClapArgs, Subcommand};
 use millpond_api::nodes::{ClusterReport, JoinCandidate, MemberReport, MembershipStatus, NodeReport};
 use serde_json::json;
 
-use super::admin::{PollStatus, cluster, describe_move, fit_columns, member, post, print_result, table, wait};
+use super::admin::{
+    ClusterChangeProgress, cluster, describe_move, fit_columns, member, post, print_result, table, wait,
+};
 use super::screen::OutputTerminal;
 use super::{CredentialsArgs, NodesArgs, default_nodes, fetch, fetch_json, node_argument};
 
@@ -281,13 +283,13 @@ async fn finish_join(args: &JoinArgs, applicant: &JoinCandidate, message: &str) 
 }
 
 /// Checks whether the node is connected to the cluster and has caught up with its metadata.
-fn join_status(node: &JoinCandidate, membership: &MembershipStatus, cluster: &ClusterReport) -> PollStatus {
+fn join_status(node: &JoinCandidate, membership: &MembershipStatus, cluster: &ClusterReport) -> ClusterChangeProgress {
     let id = node.node;
     let Ok(member) = member(cluster, id.0) else {
-        return PollStatus::Wait(format!("node {} does not know about node {id} yet", cluster.seen_from));
+        return ClusterChangeProgress::Wait(format!("node {} does not know about node {id} yet", cluster.seen_from));
     };
     if member.store != node.store {
-        return PollStatus::Wait(format!(
+        return ClusterChangeProgress::Wait(format!(
             "node {} still has the old data directory of node {id} on record",
             cluster.seen_from
         ));
@@ -295,16 +297,19 @@ fn join_status(node: &JoinCandidate, membership: &MembershipStatus, cluster: &Cl
     let connected = ["connected", "self"].contains(&member.link.as_str());
     match (membership, connected) {
         (MembershipStatus::None(JoinCandidate { waits: Some(waits), .. }), _) => {
-            PollStatus::Wait(format!("node {id}: {waits}"))
+            ClusterChangeProgress::Wait(format!("node {id}: {waits}"))
         }
         (_, false) => {
             let reason = member.reason.as_deref().map(|reason| format!(": {reason}")).unwrap_or_default();
-            PollStatus::Wait(format!("link from node {} to node {id}: {}{reason}", cluster.seen_from, member.link))
+            ClusterChangeProgress::Wait(format!(
+                "link from node {} to node {id}: {}{reason}",
+                cluster.seen_from, member.link
+            ))
         }
         (MembershipStatus::None(_) | MembershipStatus::Joining, true) => {
-            PollStatus::Wait(format!("node {id} is catching up with the cluster metadata"))
+            ClusterChangeProgress::Wait(format!("node {id} is catching up with the cluster metadata"))
         }
-        (MembershipStatus::Member, true) => PollStatus::Done(format!("node {id} has caught up")),
+        (MembershipStatus::Member, true) => ClusterChangeProgress::Done(format!("node {id} has caught up")),
     }
 }
 
@@ -328,21 +333,23 @@ async fn drain(DrainArgs { one, no_wait }: &DrainArgs) -> Result<()> {
 }
 
 /// Checks whether a node is empty. `most` tracks the highest replica count seen since the drain began.
-fn drain_status(cluster: &ClusterReport, id: u64, most: &mut Option<usize>) -> PollStatus {
+fn drain_status(cluster: &ClusterReport, id: u64, most: &mut Option<usize>) -> ClusterChangeProgress {
     let member = match member(cluster, id) {
         Ok(member) => member,
-        Err(error) => return PollStatus::Failed(error.to_string()),
+        Err(error) => return ClusterChangeProgress::Failed(error.to_string()),
     };
     if member.state == "active" {
         return match most {
-            Some(_) => PollStatus::Failed(format!("the drain of node {id} was cancelled")),
-            None => PollStatus::Wait(format!("node {} does not know about the drain yet", cluster.seen_from)),
+            Some(_) => ClusterChangeProgress::Failed(format!("the drain of node {id} was cancelled")),
+            None => {
+                ClusterChangeProgress::Wait(format!("node {} does not know about the drain yet", cluster.seen_from))
+            }
         };
     }
     let moves = cluster.moves.iter().filter(|under_way| under_way.from == Some(member.node));
     let moves: Vec<_> = moves.map(|under_way| format!("{} ({})", under_way.shard, under_way.stage)).collect();
     if member.is_empty() && moves.is_empty() {
-        return PollStatus::Done(format!("node {id} is empty; remove it with `millpond node remove {id}`"));
+        return ClusterChangeProgress::Done(format!("node {id} is empty; remove it with `millpond node remove {id}`"));
     }
     let left = member.replicas + member.lost + member.joining + usize::from(member.votes);
     let all = *most.insert(left.max(most.unwrap_or(0)));
@@ -351,7 +358,7 @@ fn drain_status(cluster: &ClusterReport, id: u64, most: &mut Option<usize>) -> P
     } else {
         moves.join(", ")
     };
-    PollStatus::Wait(format!("{left} of {all} replicas left on node {id}; {under_way}"))
+    ClusterChangeProgress::Wait(format!("{left} of {all} replicas left on node {id}; {under_way}"))
 }
 
 /// Returns an explanation if too few other nodes are active to take over the node's replicas.
@@ -453,7 +460,7 @@ mod tests {
 
     #[test]
     fn a_node_has_joined_once_it_is_known_connected_and_caught_up() {
-        let waits = |look: PollStatus, word: &str| matches!(&look, PollStatus::Wait(message) if message.contains(word));
+        let waits = |look: ClusterChangeProgress, word: &str| matches!(&look, ClusterChangeProgress::Wait(message) if message.contains(word));
         let join_status = |node: &NodeReport, cluster: &ClusterReport| {
             join_status(&node.clone().join_candidate(), &node.clone().membership(), cluster)
         };
@@ -466,7 +473,7 @@ mod tests {
         assert!(waits(join_status(&NodeReport { state: None, ..node.clone() }, &known), "is catching up"));
         let replaced = MemberReport { store: "1".repeat(32), ..test_member(4, 0) };
         assert!(waits(join_status(&node, &test_cluster(vec![replaced])), "old data directory"));
-        assert_eq!(join_status(&node, &known), PollStatus::Done("node 4 has caught up".to_owned()));
+        assert_eq!(join_status(&node, &known), ClusterChangeProgress::Done("node 4 has caught up".to_owned()));
     }
 
     #[test]
@@ -483,7 +490,7 @@ mod tests {
         let mut most = None;
         let received = drain_status(&test_cluster(vec![test_member(2, 0)]), 2, &mut most);
         assert!(
-            matches!(&received, PollStatus::Wait(message) if message.contains("does not know about the drain")),
+            matches!(&received, ClusterChangeProgress::Wait(message) if message.contains("does not know about the drain")),
             "{received:?}"
         );
         let draining =
@@ -495,17 +502,17 @@ mod tests {
         };
         assert_eq!(
             look(3, true, vec![]),
-            PollStatus::Wait("4 of 4 replicas left on node 2; no moves in progress".to_owned())
+            ClusterChangeProgress::Wait("4 of 4 replicas left on node 2; no moves in progress".to_owned())
         );
-        let PollStatus::Wait(message) = look(1, false, vec![test_move(2)]) else {
+        let ClusterChangeProgress::Wait(message) = look(1, false, vec![test_move(2)]) else {
             panic!("the drain should still be in progress")
         };
         assert_eq!(message, "1 of 4 replicas left on node 2; shard-3 (copying a snapshot)");
-        assert!(matches!(look(0, false, vec![test_move(2)]), PollStatus::Wait(_)));
-        assert!(matches!(look(0, false, vec![test_move(3)]), PollStatus::Done(_)));
+        assert!(matches!(look(0, false, vec![test_move(2)]), ClusterChangeProgress::Wait(_)));
+        assert!(matches!(look(0, false, vec![test_move(3)]), ClusterChangeProgress::Done(_)));
         let ended = test_cluster(vec![test_member(2, 1)]);
         assert!(
-            matches!(drain_status(&ended, 2, &mut most), PollStatus::Failed(message) if message.contains("was cancelled"))
+            matches!(drain_status(&ended, 2, &mut most), ClusterChangeProgress::Failed(message) if message.contains("was cancelled"))
         );
     }
 
@@ -514,7 +521,7 @@ mod tests {
         let look = |others: &[u64], replicas| {
             let draining = MemberReport { state: "draining".to_owned(), ..test_member(2, replicas) };
             let nodes = others.iter().map(|id| test_member(*id, 3)).chain([draining]).collect();
-            let PollStatus::Wait(message) = drain_status(&test_cluster(nodes), 2, &mut None) else {
+            let ClusterChangeProgress::Wait(message) = drain_status(&test_cluster(nodes), 2, &mut None) else {
                 panic!("the drain should still be in progress")
             };
             message

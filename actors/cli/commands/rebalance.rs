@@ -8,7 +8,7 @@ use millpond::id::NodeId;
 use millpond_api::moves::ProposedMoveReport;
 use serde_json::json;
 
-use super::admin::{PollStatus, cluster, post, print_result, table, wait};
+use super::admin::{ClusterChangeProgress, cluster, post, print_result, table, wait};
 use super::{NodesArgs, fetch_json};
 
 /// Balance replicas and bytes across nodes and zones, and replace lost replicas
@@ -49,12 +49,12 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         // The list of planned moves can be briefly empty between two moves, because it is based on slightly stale node reports.
         idle_polls = if proposed.is_empty() && under_way == 0 { idle_polls + 1 } else { 0 };
         if idle_polls > IDLE_POLLS {
-            return Ok(PollStatus::Done("no moves remaining".to_owned()));
+            return Ok(ClusterChangeProgress::Done("no moves remaining".to_owned()));
         }
         if !proposed.is_empty() {
             post(&args.nodes, "/api/v1/rebalance", &json!({})).await?;
         }
-        Ok(PollStatus::Wait(format!("{under_way} moves in progress, {} planned", proposed.len())))
+        Ok(ClusterChangeProgress::Wait(format!("{under_way} moves in progress, {} planned", proposed.len())))
     })
     .await?;
     print_result(args.json, &json!({ "done": true }), &message)?;

@@ -27,7 +27,7 @@ pub(crate) struct ReplicationHealth {
 
 /// The timing of a recovery to full replication.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ReplicationRecovery {
+pub(crate) struct ReplicationRecoveryTimes {
     /// When the first replica move was observed.
     pub(crate) began: Instant,
     /// When the cluster was fully replicated with no moves left.
@@ -94,7 +94,7 @@ pub(crate) async fn wait_until_replicated(
     shards: u32,
     timeout: Duration,
     mut on_poll: impl FnMut(&ReplicationHealth) -> Result<()>,
-) -> Result<ReplicationRecovery> {
+) -> Result<ReplicationRecoveryTimes> {
     let (started, mut began) = (Instant::now(), None);
     let (mut moves, mut last) = (BTreeSet::new(), "no poll completed".to_owned());
     while started.elapsed() < timeout {
@@ -105,7 +105,7 @@ pub(crate) async fn wait_until_replicated(
                 let now = Instant::now();
                 let began = began.or_else(|| (!moves.is_empty()).then_some(now)).inspect(|at| began = Some(*at));
                 if let Some(began) = began.filter(|_| snapshot.is_fully_replicated()) {
-                    return Ok(ReplicationRecovery { began, ended: now, moves: moves.len() });
+                    return Ok(ReplicationRecoveryTimes { began, ended: now, moves: moves.len() });
                 }
                 last = snapshot.summary();
             }

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use clap::Parser;
 use millpond::class::ErrorClass;
 use millpond::cluster::BuildVersions;
-use millpond::config::{Config, LogFormat, NodeConfigFile, TlsMode};
+use millpond::config::{Config, NodeConfigFile, ServerLogFormat, TlsMode};
 use millpond::id::NodeId;
 use millpond_actors::boot::{self, BootError};
 use millpond_actors::env::ExitReason;
@@ -59,17 +59,17 @@ pub(crate) struct Args {
     fault_injection: bool,
     /// Format of the node's own log output
     #[arg(long, value_name = "auto|pretty|json", value_parser = log_format)]
-    log_format: Option<LogFormat>,
+    log_format: Option<ServerLogFormat>,
     /// Exit when the parent process exits
     #[arg(long, hide = true)]
     die_with_parent: bool,
 }
 
-fn log_format(text: &str) -> Result<LogFormat, String> {
+fn log_format(text: &str) -> Result<ServerLogFormat, String> {
     match text {
-        "auto" => Ok(LogFormat::Auto),
-        "pretty" => Ok(LogFormat::Pretty),
-        "json" => Ok(LogFormat::Json),
+        "auto" => Ok(ServerLogFormat::Auto),
+        "pretty" => Ok(ServerLogFormat::Pretty),
+        "json" => Ok(ServerLogFormat::Json),
         other => Err(format!("`{other}` is not a log format; use auto, pretty or json")),
     }
 }

@@ -13,7 +13,7 @@ use millpond_api::replicas::ReplicaStatus;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::admin::{PollStatus, cluster, post, print_result, table, wait};
+use super::admin::{ClusterChangeProgress, cluster, post, print_result, table, wait};
 use super::screen::OutputTerminal;
 use super::split_brain;
 use super::{NodesArgs, fetch_json};
@@ -198,12 +198,12 @@ async fn begin_move(args: &MoveArgs) -> Result<ExitCode> {
         let under_way = cluster.moves.iter().find(|under_way| under_way.shard == shard.to_string());
         seen |= under_way.is_some();
         Ok(match under_way {
-            Some(under_way) => PollStatus::Wait(format!("move {}: {}", under_way.id, under_way.stage)),
-            None if holds => PollStatus::Done(format!("{shard} has moved from node {from} to node {to}")),
+            Some(under_way) => ClusterChangeProgress::Wait(format!("move {}: {}", under_way.id, under_way.stage)),
+            None if holds => ClusterChangeProgress::Done(format!("{shard} has moved from node {from} to node {to}")),
             None if seen || began.elapsed() > APPLY_TIMEOUT => {
-                PollStatus::Failed(format!("the move of {shard} was aborted"))
+                ClusterChangeProgress::Failed(format!("the move of {shard} was aborted"))
             }
-            None => PollStatus::Wait(format!("node {} does not know about the move yet", cluster.seen_from)),
+            None => ClusterChangeProgress::Wait(format!("node {} does not know about the move yet", cluster.seen_from)),
         })
     };
     let message = wait(None, look).await?;
@@ -228,9 +228,9 @@ async fn transfer_leader(args: &TransferLeaderArgs) -> Result<ExitCode> {
         let reports: Vec<ReplicaStatus> = fetch_json(&args.nodes, "/api/v1/replicas").await?;
         let leader = reports.iter().find(|report| report.shard == shard).and_then(|report| report.leader);
         Ok(match leader {
-            Some(leader) if leader.0 == to => PollStatus::Done(format!("node {to} leads {shard}")),
-            Some(leader) => PollStatus::Wait(format!("node {leader} leads {shard}")),
-            None => PollStatus::Wait(format!("{shard} has no leader")),
+            Some(leader) if leader.0 == to => ClusterChangeProgress::Done(format!("node {to} leads {shard}")),
+            Some(leader) => ClusterChangeProgress::Wait(format!("node {leader} leads {shard}")),
+            None => ClusterChangeProgress::Wait(format!("{shard} has no leader")),
         })
     };
     let message = wait(Some(TRANSFER_TIMEOUT), look).await?;
@@ -240,7 +240,7 @@ async fn transfer_leader(args: &TransferLeaderArgs) -> Result<ExitCode> {
 
 #[cfg(test)]
 mod tests {
-    use millpond_actors::testbed::observe::ReplicaView;
+    use millpond_actors::testbed::observe::ApiReplicaStatus;
     use millpond_api::moves::MoveReport;
 
     use super::*;
@@ -259,7 +259,7 @@ mod tests {
     fn leaderless_and_under_replicated_shards_are_highlighted() {
         let view = |shard, leader, nodes: &[u64]| ShardView {
             shard,
-            replicas: nodes.iter().map(|node| ReplicaView { node: *node, role: String::new() }).collect(),
+            replicas: nodes.iter().map(|node| ApiReplicaStatus { node: *node, role: String::new() }).collect(),
             leader,
             leader_url: None,
             next_offset: 0,

@@ -9,7 +9,7 @@ use clap::Args as ClapArgs;
 use millpond_actors::timestamp;
 use millpond_api::backup::BackupReport;
 use millpond_api::nodes::{ClusterReport, MemberReport};
-use millpond_api::status::{DiskUsage, SpaceReport, StatusReport, Watermark};
+use millpond_api::status::{DiskSpaceReport, DiskUsage, DiskWatermark, StatusReport};
 
 use super::admin::{cluster, describe_move};
 use super::{NodesArgs, TextStyle, fetch_json};
@@ -63,11 +63,14 @@ fn lines(status: &StatusReport, cluster: &ClusterReport, paint: TextStyle) -> St
         line("clock", &paint.level("warn", &message));
     }
     if let Some(message) = disk(&status.space.disk) {
-        let level = if status.space.disk.mark == Watermark::Refusing { "error" } else { "warn" };
-        line("disk", &if status.space.disk.mark == Watermark::None { message } else { paint.level(level, &message) });
+        let level = if status.space.disk.mark == DiskWatermark::Refusing { "error" } else { "warn" };
+        line(
+            "disk",
+            &if status.space.disk.mark == DiskWatermark::None { message } else { paint.level(level, &message) },
+        );
     }
     if status.space.dropped_segments > 0 {
-        let SpaceReport { dropped_segments, dropped_bytes, .. } = status.space;
+        let DiskSpaceReport { dropped_segments, dropped_bytes, .. } = status.space;
         line("retention", &format!("removed {dropped_segments} segments of {dropped_bytes} bytes"));
     }
     for refused in &status.refused {
@@ -105,9 +108,9 @@ fn disk(fill: &DiskUsage) -> Option<String> {
     let DiskUsage { free_bytes, total_bytes, mark } = fill;
     let used = fill.used_percent();
     let mark = match mark {
-        Watermark::None => "",
-        Watermark::Warning => ": above the warning watermark; free up space or add a node",
-        Watermark::Refusing => ": writes are rejected; free up space or add a node",
+        DiskWatermark::None => "",
+        DiskWatermark::Warning => ": above the warning watermark; free up space or add a node",
+        DiskWatermark::Refusing => ": writes are rejected; free up space or add a node",
     };
     (*total_bytes > 0).then(|| format!("{used} % used, {} MiB free{mark}", free_bytes >> 20))
 }

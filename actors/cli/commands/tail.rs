@@ -14,7 +14,7 @@ use tokio_tungstenite::tungstenite::{Error as SocketError, Message};
 
 use super::query::Stream;
 use super::search::describe_error_response;
-use super::{RecordsArgs, TextStyle, no_response_error, now, url_query};
+use super::{TenantScopedNodesArgs, TextStyle, no_response_error, now, url_query};
 
 /// Print new records that match a LogQL selector as they arrive
 #[derive(ClapArgs, Debug)]
@@ -37,7 +37,7 @@ pub(crate) struct Args {
     #[arg(long)]
     raw: bool,
     #[command(flatten)]
-    nodes: RecordsArgs,
+    nodes: TenantScopedNodesArgs,
 }
 
 #[derive(Deserialize)]

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond::access::TenantLimits;
 use millpond_actors::timestamp;
-use millpond_api::access::TenantRequest;
+use millpond_api::access::SetTenantLimitsRequest;
 use serde_json::json;
 
 use super::admin::{post, print_result, table};
@@ -129,7 +129,7 @@ async fn set(args: SetLimitsArgs) -> Result<()> {
 }
 
 async fn change(nodes: &NodesArgs, tenant: String, limits: Option<TenantLimits>, as_json: bool) -> Result<()> {
-    let request = TenantRequest { tenant, limits };
+    let request = SetTenantLimitsRequest { tenant, limits };
     post(nodes, PATH, &serde_json::to_value(&request)?).await?;
     let message = match limits {
         Some(_) => format!("set the limits of tenant {}", request.tenant),

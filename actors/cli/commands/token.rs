@@ -9,7 +9,7 @@ use clap::{Args as ClapArgs, Subcommand};
 use millpond::access::Role;
 use millpond_actors::testbed::local::LocalCluster;
 use millpond_actors::timestamp;
-use millpond_api::access::{TokenReport, TokenRequest};
+use millpond_api::access::{CreateTokenRequest, TokenReport};
 use millpond_client::http::Client;
 use serde_json::json;
 
@@ -110,7 +110,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 async fn create(args: CreateTokenArgs) -> Result<()> {
     let CreateTokenArgs { name, roles, tenants, select, expires, nodes, json } = args;
     let (roles, tenants) = (BTreeSet::from_iter(roles), BTreeSet::from_iter(tenants));
-    let request = TokenRequest { name, roles, tenants, select, expires_in: expires.map(|lifetime| lifetime.as_secs()) };
+    let request =
+        CreateTokenRequest { name, roles, tenants, select, expires_in: expires.map(|lifetime| lifetime.as_secs()) };
     let answer = post(&nodes, "/api/v1/tokens", &serde_json::to_value(request)?).await?;
     let report: TokenReport = serde_json::from_slice(&answer).context("unexpected response")?;
     let token = report.token.clone().context("the response contains no token")?;
@@ -145,7 +146,7 @@ pub(crate) async fn client(cluster: &LocalCluster, admin: &Client, deadline: Dur
     let roles = [Role::Write, Role::Read, Role::Operate].into();
     // Give the token its own tenant, so that its queries do not see records from other writers, such as the audit log.
     let (name, tenants) = ("this-machine".to_owned(), ["this-machine".to_owned()].into());
-    let request = TokenRequest { name, roles, tenants, select: None, expires_in: None };
+    let request = CreateTokenRequest { name, roles, tenants, select: None, expires_in: None };
     let url = format!("{}/api/v1/tokens", cluster.nodes.first().context("the cluster has no nodes")?.url);
     let answer = admin.post_json(&url, &serde_json::to_value(request)?).await?;
     ensure!(answer.status.is_success(), "{url}: {}: {}", answer.status, answer.text());

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
-use millpond_actors::testbed::observe::RecordView;
+use millpond_actors::testbed::observe::ApiLogRecord;
 use millpond_client::http::{self, Client, PushAck, PushStreamEncoder, RetryingPushClient};
 use millpond_client::input::InputLogLine;
 use tokio::task::JoinSet;
@@ -420,7 +420,7 @@ pub(crate) struct ReadBackVerifier {
 
 impl ReadBackVerifier {
     /// Checks one record read from `shard`.
-    pub(crate) fn check(&mut self, shard: u32, record: &RecordView<'_>) {
+    pub(crate) fn check(&mut self, shard: u32, record: &ApiLogRecord<'_>) {
         let number = record.line.rfind(TAG).and_then(|at| record.line[at + TAG.len()..].parse::<u64>().ok());
         let Some(number) = number.filter(|number| *number < self.seen.len() as u64) else {
             self.record_altered(format!(
@@ -503,7 +503,7 @@ mod tests {
         let stream = &shared.streams[request.stream];
         let labels = stream.labels.iter().map(|(n, v)| (Cow::from(n.as_str()), Cow::from(v.as_str()))).collect();
         let timestamp = request.timestamp + i64::try_from(row).unwrap();
-        let record = RecordView { offset: 0, timestamp, labels, line: line.into(), metadata: BTreeMap::new() };
+        let record = ApiLogRecord { offset: 0, timestamp, labels, line: line.into(), metadata: BTreeMap::new() };
         verifier.check(0, &record);
     }
 

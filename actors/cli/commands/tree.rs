@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Args as ClapArgs;
 use millpond_actors::tree::{TreeDetail, render};
-use millpond_api::tree::{NodeTree, TreeReport};
+use millpond_api::tree::{ActorTreeReport, NodeActorTree};
 
 use super::screen::OutputTerminal;
 use super::{NodesArgs, fetch_json, format_error_chain};
@@ -86,13 +86,13 @@ fn truncate_to_height(text: &str, height: usize) -> String {
 async fn render_tree(args: &Args, screen: &OutputTerminal) -> Result<(String, bool)> {
     let (paint, width) = (screen.paint, screen.width().unwrap_or(usize::MAX));
     let detail = if args.full { TreeDetail::Full } else { TreeDetail::Folded };
-    let render = |tree: &TreeReport| render(tree, detail, paint.colour(), width);
+    let render = |tree: &ActorTreeReport| render(tree, detail, paint.colour(), width);
     if !args.all_nodes {
-        let tree: TreeReport = fetch_json(&args.nodes, "/api/v1/tree").await?;
+        let tree: ActorTreeReport = fetch_json(&args.nodes, "/api/v1/tree").await?;
         let text = if args.json { json(&tree)? } else { render(&tree) };
         return Ok((text, true));
     }
-    let trees: Vec<NodeTree> = fetch_json(&args.nodes, "/api/v1/tree?all=true").await?;
+    let trees: Vec<NodeActorTree> = fetch_json(&args.nodes, "/api/v1/tree?all=true").await?;
     let complete = trees.iter().all(|node| node.tree.is_some());
     if args.json {
         return Ok((json(&trees)?, complete));

@@ -94,11 +94,11 @@ impl TestIngester {
             streams_max: None,
             batch: vec![0; bytes].into(),
         };
-        let prepared = PreparedRequest {
+        let prepared = EncodedIngestRequest {
             parts: (0..).zip(shards).map(|(number, shard)| (*shard, part(number))).collect(),
             accepted: shards.len(),
             raw_bytes: bytes,
-            items: RequestItems::default(),
+            items: BulkItemOutcomes::default(),
             is_keyed_by_body: false,
             refusals: RecordRejections::default(),
             reservation: MemoryPool::new(1).reserve(1).unwrap(),

@@ -10,8 +10,8 @@ use std::time::Duration;
 use millpond::cluster::{ClusterCommand, ClusterState, RaftGroupView};
 use millpond::id::{NodeId, ShardId, ShardMapEpoch};
 use millpond::placement::{
-    MemberState, MoveId, NodeView, ObservedClusterState, PlacementGoals, ProposedMove, ReplicaLocation, ReplicaMove,
-    ShardView, plan_moves,
+    MemberState, MoveId, NodePlacementState, ObservedClusterState, PlacementGoals, ProposedMove, ReplicaLocation,
+    ReplicaMove, ShardView, plan_moves,
 };
 use millpond_api::moves::MoveStage;
 use serde::{Deserialize, Serialize};
@@ -112,10 +112,10 @@ impl<'a> MovePlanner<'a> {
         known
     }
 
-    fn nodes(&self) -> BTreeMap<NodeId, NodeView> {
+    fn nodes(&self) -> BTreeMap<NodeId, NodePlacementState> {
         let view = |(node, member): (&NodeId, &millpond::cluster::ClusterMember)| {
             let report = self.reports.get(node);
-            let view = NodeView {
+            let view = NodePlacementState {
                 state: member.state,
                 unreachable_ms: self
                     .unreachable_for

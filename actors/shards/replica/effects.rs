@@ -87,7 +87,7 @@ impl ReplicaState {
                     }));
                 }
             }
-            Effect::RaftRole { role, term, leader } => {
+            Effect::RoleChanged { role, term, leader } => {
                 let leader = leader.and_then(|leader| self.node_of(leader));
                 tracing::info!(
                     name: "role_changed", node = self.arguments.env.node.0, shard = %self.arguments.group.shard, role = ?role, term = term.0,

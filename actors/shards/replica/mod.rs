@@ -35,11 +35,11 @@ use crate::env::{Env, ThreadPoolKind};
 use crate::links::PeerLinks;
 use crate::messages::append::{AppendOutcome, AppendReply};
 use crate::messages::{ReadRefusal, ReplicaMessage};
-use crate::shards::RaftGroupConfig;
+use crate::shards::ReplicaStartConfig;
 use crate::shards::metrics::ShardMetrics;
 use crate::shards::sealer::SealerMessage;
 use crate::shards::snapshotter::SnapshotterMessage;
-use crate::shards::transfer::fetcher::FetcherMessage;
+use crate::shards::transfer::fetcher::SnapshotFetcherMessage;
 use crate::state::heads::{HeadLimits, HeadTotals, ThrottleDecision, WriteThrottle};
 use crate::state::{LocalReplicaPhase, NodeState, ReplicaReport};
 use crate::state_machine::{RestoredSnapshot, StateMachine};
@@ -52,7 +52,7 @@ pub struct ReplicaActor;
 pub struct ReplicaArguments {
     /// The group and the local replica. In a new group the preferred leader campaigns immediately, so that leaders are spread over the
     /// nodes from the start.
-    pub group: RaftGroupConfig,
+    pub group: ReplicaStartConfig,
     /// The node's head memory limits.
     pub head_limits: HeadLimits,
     pub dir: GroupDirQueue,
@@ -65,7 +65,7 @@ pub struct ReplicaArguments {
     /// The actor that writes this shard's segments. `None` for the metadata group.
     pub sealer: Option<ActorAddress<SealerMessage>>,
     pub snapshotter: ActorAddress<SnapshotterMessage>,
-    pub fetcher: ActorAddress<FetcherMessage>,
+    pub fetcher: ActorAddress<SnapshotFetcherMessage>,
     pub wal: ActorAddress<WalWriterMessage>,
     pub links: PeerLinks,
     /// The shared node state, where the replica publishes its status.
@@ -121,7 +121,7 @@ pub struct ReplicaState {
     /// oldest first.
     seals: VecDeque<segments::PendingSealData>,
     /// Set while the replica needs a snapshot because the leader has trimmed the entries that it lacks.
-    snapshot_fetch: Option<snapshot_fetch::SnapshotFetch>,
+    snapshot_fetch: Option<snapshot_fetch::PendingSnapshotFetch>,
     /// The node's single compaction permit, held while this leader compacts segments.
     compaction_slot: Option<OwnedSemaphorePermit>,
     started: Instant,
@@ -182,7 +182,7 @@ impl Actor for ReplicaActor {
 impl Drop for ReplicaState {
     /// Publishes that the replica is down, so that it does not appear to be leader after a stop or a crash.
     fn drop(&mut self) {
-        let RaftGroupConfig { shard, id, .. } = self.arguments.group;
+        let ReplicaStartConfig { shard, id, .. } = self.arguments.group;
         self.arguments.node_state.shards().set_status(ReplicaReport {
             phase: LocalReplicaPhase::Down,
             replica: Some(id),
@@ -275,7 +275,7 @@ impl ReplicaState {
     }
 
     fn open_raft_log(&self) -> Result<(), ActorError> {
-        let RaftGroupConfig { shard, id: replica, .. } = self.arguments.group;
+        let ReplicaStartConfig { shard, id: replica, .. } = self.arguments.group;
         let (incarnation, reply) = (self.myself.incarnation(), self.myself.clone());
         self.arguments.wal.cast(WalWriterMessage::Open { shard, replica, incarnation, reply })?;
         Ok(())
@@ -293,7 +293,7 @@ impl ReplicaState {
             // The snapshot was fetched from a peer and is ahead of the Raft log. Reset the log to it, then open the log again.
             return self.persist(0, RaftLogOp::Install { at, hard_state });
         }
-        let RaftGroupConfig { shard, id, initial_members, .. } = &self.arguments.group;
+        let ReplicaStartConfig { shard, id, initial_members, .. } = &self.arguments.group;
         let options = ReplicaOptions {
             shard: *shard,
             id: *id,

@@ -41,7 +41,7 @@ impl PendingSealData {
 }
 
 /// The parts of the replica actor's state on which seal, compaction and retention decisions are based.
-struct ReplicaContext<'a> {
+struct LifecycleReplicaContext<'a> {
     arguments: &'a ReplicaArguments,
     state_machine: Option<&'a StateMachine>,
     core: Option<&'a Core>,
@@ -50,7 +50,7 @@ struct ReplicaContext<'a> {
     needs_transfer: bool,
 }
 
-impl SegmentLifecycleContext for ReplicaContext<'_> {
+impl SegmentLifecycleContext for LifecycleReplicaContext<'_> {
     fn uptime(&self) -> Duration {
         self.started.elapsed()
     }
@@ -104,7 +104,7 @@ impl ReplicaState {
     /// Passes an event to the seal, compaction and retention logic and carries out its effects. An effect may call this again, directly or
     /// through Raft.
     pub(super) fn step_lifecycle(&mut self, event: Event) -> Result<(), ActorError> {
-        let context = ReplicaContext {
+        let context = LifecycleReplicaContext {
             arguments: &self.arguments,
             state_machine: self.state_machine.as_deref(),
             core: self.core.as_ref(),

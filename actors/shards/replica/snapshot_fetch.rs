@@ -11,12 +11,12 @@ use millpond::storage::snapshot_transfer::InstalledSnapshot;
 
 use super::ReplicaState;
 use crate::messages::ReplicaMessage;
-use crate::shards::transfer::fetcher::{FetcherMessage, SnapshotFetchReply};
+use crate::shards::transfer::fetcher::{SnapshotFetchReply, SnapshotFetcherMessage};
 use crate::supervision::ActorError;
 
 /// A snapshot that this replica needs.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct SnapshotFetch {
+pub(super) struct PendingSnapshotFetch {
     /// The leader that offered the snapshot.
     leader: ReplicaId,
     /// The snapshot must cover at least this entry.
@@ -29,7 +29,7 @@ impl ReplicaState {
     /// Handles a leader's snapshot offer. An offer that arrives during a transfer is kept in case that transfer fails.
     pub(super) fn snapshot_offered(&mut self, leader: ReplicaId, position: RaftPosition) {
         let started = self.snapshot_fetch.is_some_and(|copying| copying.started);
-        self.snapshot_fetch = Some(SnapshotFetch { leader, position, started });
+        self.snapshot_fetch = Some(PendingSnapshotFetch { leader, position, started });
         self.start_snapshot_fetch();
     }
 
@@ -40,11 +40,11 @@ impl ReplicaState {
         }
         let Some(copying) = self.snapshot_fetch.as_mut().filter(|copying| !copying.started) else { return };
         copying.started = true;
-        let SnapshotFetch { leader, position, .. } = *copying;
+        let PendingSnapshotFetch { leader, position, .. } = *copying;
         let myself = self.myself.clone();
         // A failed send is harmless: after the replica actor restarts, the leader offers it a snapshot again.
         let reply = SnapshotFetchReply::new(move |outcome| drop(myself.cast(ReplicaMessage::SnapshotFetched(outcome))));
-        let ask = FetcherMessage::Fetch { at_least: position.index, sources: self.sources(leader), reply };
+        let ask = SnapshotFetcherMessage::Fetch { at_least: position.index, sources: self.sources(leader), reply };
         // If the snapshot fetcher is not running, `reply` is dropped, which reports the download as failed.
         let _ = self.arguments.fetcher.cast(ask);
     }

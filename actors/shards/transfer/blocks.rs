@@ -6,13 +6,13 @@
 use bytes::Bytes;
 use millpond::id::{NodeId, Offset, ShardId};
 use millpond::limits;
-use millpond::transfer::wire::{BlockRequest, BlockResponse, TransferRefusal};
+use millpond::transfer::wire::{SegmentBlockRequest, SegmentBlockResponse, TransferRefusal};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::source;
 use crate::context::NodeContext;
-use crate::links::{CallError, RpcFault, RpcMethod, RpcResponder};
+use crate::links::{PeerRpcError, RpcFault, RpcMethod, RpcResponder};
 use crate::messages::ReplicaMessage;
 use crate::supervision::SelfRef;
 
@@ -28,7 +28,7 @@ pub struct FetchedBlocks {
 /// Responds with one block of a segment that the local replica wrote.
 pub fn serve(context: &NodeContext, body: &[u8], answer: RpcResponder) {
     // Dropping `answer` reports the call as unanswered.
-    let Ok(BlockRequest { shard, offsets, block }) = BlockRequest::decode(body) else { return };
+    let Ok(SegmentBlockRequest { shard, offsets, block }) = SegmentBlockRequest::decode(body) else { return };
     let Some(replica) = context.state.shards().replica(shard) else { return };
     let (context, (reply, found)) = (context.clone(), oneshot::channel());
     drop(replica.cast(ReplicaMessage::Segment { offsets, reply: reply.into() }));
@@ -38,7 +38,8 @@ pub fn serve(context: &NodeContext, body: &[u8], answer: RpcResponder) {
             Ok(segment) => source::run(&context, answer, move || {
                 segment.blocks().get(block).ok_or(TransferRefusal::Gone)?;
                 let bytes = segment.read(block).map_err(|error| TransferRefusal::Failed(error.to_string()))?;
-                Ok(BlockResponse { blocks: segment.blocks().len(), file_bytes: segment.meta().bytes, bytes }.encode())
+                Ok(SegmentBlockResponse { blocks: segment.blocks().len(), file_bytes: segment.meta().bytes, bytes }
+                    .encode())
             }),
         }
     });
@@ -52,7 +53,7 @@ pub async fn fetch(
     offsets: (Offset, Offset),
     waiting: &SelfRef<ReplicaMessage>,
 ) -> Option<FetchedBlocks> {
-    let request_block = |block| request_block(context, leader, BlockRequest { shard, offsets, block }, waiting);
+    let request_block = |block| request_block(context, leader, SegmentBlockRequest { shard, offsets, block }, waiting);
     let all = async {
         let first = request_block(0).await?;
         let bytes =
@@ -73,16 +74,18 @@ pub async fn fetch(
 async fn request_block(
     context: &NodeContext,
     leader: NodeId,
-    request: BlockRequest,
+    request: SegmentBlockRequest,
     waiting: &SelfRef<ReplicaMessage>,
-) -> Option<BlockResponse> {
+) -> Option<SegmentBlockResponse> {
     while waiting.is_current() {
         let why = match context.links.call(leader, RpcMethod::Block, request.encode(), limits::FETCHED_WITHIN).await {
-            Ok(answer) => match BlockResponse::decode(&answer) {
+            Ok(answer) => match SegmentBlockResponse::decode(&answer) {
                 Ok(block) => return Some(block),
                 Err(error) => error.to_string(),
             },
-            Err(CallError::Fault { fault, .. }) if TransferRefusal::decode(&fault.detail) == TransferRefusal::Busy => {
+            Err(PeerRpcError::Fault { fault, .. })
+                if TransferRefusal::decode(&fault.detail) == TransferRefusal::Busy =>
+            {
                 sleep(limits::FETCHED_POLL).await;
                 continue;
             }

@@ -12,20 +12,20 @@ use bytes::Bytes;
 use millpond::id::{NodeId, RaftIndex, ShardId};
 use millpond::limits;
 use millpond::storage::snapshot_transfer::{self, InstalledSnapshot};
-use millpond::transfer::wire::{ChunkRequest, ManifestRequest, SnapshotManifest, TransferRefusal};
+use millpond::transfer::wire::{ManifestRequest, SnapshotChunkRequest, SnapshotManifest, TransferRefusal};
 use millpond::transfer::{Effect, Event, FetchFailure, SnapshotTransfer};
 use millpond_api::moves::TransferKind;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::context::NodeContext;
 use crate::context::group_dir::GroupDirQueue;
-use crate::context::progress::TransferProgress;
-use crate::links::{CallError, RpcFaultCode, RpcMethod};
+use crate::context::progress::DownloadProgressHandle;
+use crate::links::{PeerRpcError, RpcFaultCode, RpcMethod};
 use crate::shards::metrics::TransferMetrics;
 use crate::supervision::{Actor, ActorAddress, ActorError, ChildSpec, SelfRef};
 
 #[derive(Debug)]
-pub enum FetcherMessage {
+pub enum SnapshotFetcherMessage {
     /// Downloads a snapshot. If the running download is recent enough, its result goes to this request instead of the earlier one.
     /// Otherwise this request waits, replacing any other waiting request.
     Fetch {
@@ -89,7 +89,7 @@ impl Drop for SnapshotFetchReply {
 pub struct SnapshotFetcher;
 
 #[derive(Clone, Debug)]
-pub struct FetcherArguments {
+pub struct SnapshotFetcherArguments {
     pub shard: ShardId,
     /// The lock on the group's directory, held while files get their final names.
     pub dir: GroupDirQueue,
@@ -99,9 +99,9 @@ pub struct FetcherArguments {
 }
 
 #[derive(Debug)]
-pub struct FetcherState {
-    myself: SelfRef<FetcherMessage>,
-    arguments: FetcherArguments,
+pub struct SnapshotFetcherState {
+    myself: SelfRef<SnapshotFetcherMessage>,
+    arguments: SnapshotFetcherArguments,
     /// The sequence number of the latest transfer since this actor started.
     number: u64,
     running: Option<RunningSnapshotFetch>,
@@ -119,7 +119,7 @@ struct SnapshotFetchRequest {
 struct RunningSnapshotFetch {
     request: SnapshotFetchRequest,
     fetch: SnapshotTransfer,
-    progress_report: TransferProgress,
+    progress_report: DownloadProgressHandle,
     /// The permit under the node's limit on concurrent transfers. The transfer does not start until it has one.
     slot: Option<OwnedSemaphorePermit>,
 }
@@ -127,51 +127,51 @@ struct RunningSnapshotFetch {
 /// Returns the specification of the supervised actor that downloads a Raft group's snapshots.
 pub fn fetcher_spec(context: &NodeContext, shard: ShardId, dir: &GroupDirQueue) -> ChildSpec {
     let arguments =
-        FetcherArguments { shard, dir: dir.clone(), parts: GroupDirQueue::default(), context: context.clone() };
+        SnapshotFetcherArguments { shard, dir: dir.clone(), parts: GroupDirQueue::default(), context: context.clone() };
     ChildSpec::new(&fetcher_address(context, shard), context.env.knobs.isolated, move || {
         (SnapshotFetcher, arguments.clone())
     })
 }
 
 /// Returns the address of the actor that downloads a Raft group's snapshots.
-pub fn fetcher_address(context: &NodeContext, shard: ShardId) -> ActorAddress<FetcherMessage> {
+pub fn fetcher_address(context: &NodeContext, shard: ShardId) -> ActorAddress<SnapshotFetcherMessage> {
     context.tree.register(&format!("{shard}/fetcher"), Some(&shard.to_string()))
 }
 
 impl Actor for SnapshotFetcher {
-    type Message = FetcherMessage;
-    type Arguments = FetcherArguments;
-    type State = FetcherState;
+    type Message = SnapshotFetcherMessage;
+    type Arguments = SnapshotFetcherArguments;
+    type State = SnapshotFetcherState;
 
     async fn pre_start(
         &self,
-        myself: &SelfRef<FetcherMessage>,
-        arguments: FetcherArguments,
-    ) -> Result<FetcherState, ActorError> {
-        Ok(FetcherState { myself: myself.clone(), arguments, number: 0, running: None, waiting: None })
+        myself: &SelfRef<SnapshotFetcherMessage>,
+        arguments: SnapshotFetcherArguments,
+    ) -> Result<SnapshotFetcherState, ActorError> {
+        Ok(SnapshotFetcherState { myself: myself.clone(), arguments, number: 0, running: None, waiting: None })
     }
 
     async fn handle(
         &self,
-        _: &SelfRef<FetcherMessage>,
-        message: FetcherMessage,
-        state: &mut FetcherState,
+        _: &SelfRef<SnapshotFetcherMessage>,
+        message: SnapshotFetcherMessage,
+        state: &mut SnapshotFetcherState,
     ) -> Result<(), ActorError> {
         match message {
-            FetcherMessage::Fetch { at_least, sources, reply } => state.request(at_least, sources, reply),
-            FetcherMessage::SlotAcquired(slot) => {
+            SnapshotFetcherMessage::Fetch { at_least, sources, reply } => state.request(at_least, sources, reply),
+            SnapshotFetcherMessage::SlotAcquired(slot) => {
                 if let Some(running) = &mut state.running {
                     running.slot = Some(slot);
                     state.tick();
                 }
             }
-            FetcherMessage::IoEnded { number, event } => {
+            SnapshotFetcherMessage::IoEnded { number, event } => {
                 if number == state.number {
                     state.advance(event);
                 }
             }
-            FetcherMessage::Panicked(what) => return Err(format!("{what} panicked").into()),
-            FetcherMessage::Tick { number } => {
+            SnapshotFetcherMessage::Panicked(what) => return Err(format!("{what} panicked").into()),
+            SnapshotFetcherMessage::Tick { number } => {
                 if number == state.number {
                     state.tick();
                 }
@@ -181,7 +181,7 @@ impl Actor for SnapshotFetcher {
     }
 }
 
-impl FetcherState {
+impl SnapshotFetcherState {
     fn request(&mut self, at_least: RaftIndex, mut sources: Vec<NodeId>, reply: SnapshotFetchReply) {
         sources.retain(|source| *source != self.arguments.context.env.node);
         sources.truncate(limits::TRANSFER_SOURCES_MAX);
@@ -207,13 +207,13 @@ impl FetcherState {
         tokio::spawn(async move {
             let slot = slots.acquire_owned().await.expect("the semaphore is never closed");
             // If this actor has stopped, dropping the message releases the permit.
-            let _ = myself.cast(FetcherMessage::SlotAcquired(slot));
+            let _ = myself.cast(SnapshotFetcherMessage::SlotAcquired(slot));
         });
     }
 
     fn tick(&mut self) {
         if self.running.as_ref().is_some_and(|running| running.slot.is_some()) {
-            let tick = FetcherMessage::Tick { number: self.number };
+            let tick = SnapshotFetcherMessage::Tick { number: self.number };
             drop(self.myself.cast_after(limits::TRANSFER_TICK, tick));
             self.advance(Event::Tick);
         }
@@ -271,8 +271,8 @@ impl FetcherState {
     }
 
     fn work(&self, dir: &GroupDirQueue, what: &'static str, work: impl FnOnce() -> Event + Send + 'static) {
-        let (number, panicked) = (self.number, FetcherMessage::Panicked(what));
-        let work = move || FetcherMessage::IoEnded { number, event: work() };
+        let (number, panicked) = (self.number, SnapshotFetcherMessage::Panicked(what));
+        let work = move || SnapshotFetcherMessage::IoEnded { number, event: work() };
         dir.run_for(&self.arguments.context.env, &self.myself, panicked, work);
     }
 
@@ -287,11 +287,11 @@ impl FetcherState {
             };
             let outcome = call.await.map_err(failure).and_then(read);
             // A failed send is harmless: the fetcher has stopped and abandoned this download.
-            let _ = myself.cast(FetcherMessage::IoEnded { number, event: Event::Manifest { ticket, outcome } });
+            let _ = myself.cast(SnapshotFetcherMessage::IoEnded { number, event: Event::Manifest { ticket, outcome } });
         });
     }
 
-    fn request_chunk(&self, ticket: u64, source: NodeId, request: ChunkRequest) {
+    fn request_chunk(&self, ticket: u64, source: NodeId, request: SnapshotChunkRequest) {
         let wait = self.arguments.context.transfers.reserve(u64::from(request.length));
         let (links, myself, number) = (self.arguments.context.links.clone(), self.myself.clone(), self.number);
         tokio::spawn(async move {
@@ -299,7 +299,7 @@ impl FetcherState {
             let call = links.call(source, RpcMethod::Chunk, request.encode(), limits::TRANSFER_CHUNK_DEADLINE);
             let outcome = call.await.map_err(failure);
             // A failed send is harmless: the fetcher has stopped and abandoned this download.
-            let _ = myself.cast(FetcherMessage::IoEnded { number, event: Event::Chunk { ticket, outcome } });
+            let _ = myself.cast(SnapshotFetcherMessage::IoEnded { number, event: Event::Chunk { ticket, outcome } });
         });
     }
 
@@ -329,12 +329,12 @@ impl FetcherState {
 }
 
 /// Classifies a failed call to a source node.
-fn failure(error: CallError) -> FetchFailure {
+fn failure(error: PeerRpcError) -> FetchFailure {
     let why = error.to_string();
     match error {
-        CallError::Overloaded(_) | CallError::Timeout(_) => FetchFailure::Busy(why),
-        CallError::Unreachable(_) | CallError::TooLarge(_) => FetchFailure::Unusable(why),
-        CallError::Fault { node, fault } => match fault.code {
+        PeerRpcError::Overloaded(_) | PeerRpcError::Timeout(_) => FetchFailure::Busy(why),
+        PeerRpcError::Unreachable(_) | PeerRpcError::TooLarge(_) => FetchFailure::Unusable(why),
+        PeerRpcError::Fault { node, fault } => match fault.code {
             RpcFaultCode::Overloaded => FetchFailure::Busy(why),
             RpcFaultCode::UnknownMethod | RpcFaultCode::Unanswered | RpcFaultCode::TooLarge => {
                 FetchFailure::Unusable(why)

@@ -9,7 +9,7 @@ use millpond::id::{NodeId, ShardId};
 use millpond::limits;
 use millpond::storage::snapshot::SnapshotError;
 use millpond::storage::snapshot_transfer;
-use millpond::transfer::wire::{ChunkRequest, ManifestRequest, SnapshotManifest, TransferRefusal};
+use millpond::transfer::wire::{ManifestRequest, SnapshotChunkRequest, SnapshotManifest, TransferRefusal};
 use millpond::transfer::{LeasePurpose, TransferError};
 
 use crate::context::NodeContext;
@@ -30,7 +30,7 @@ pub fn manifest(context: &NodeContext, from: NodeId, body: Bytes, answer: RpcRes
 /// Responds to a peer's request for a chunk of a snapshot or segment file that it has leased (protected from deletion). Waits for the
 /// node's transfer rate limit; few requests wait, because each peer has only a few in flight.
 pub fn chunk(context: &NodeContext, from: NodeId, body: Bytes, answer: RpcResponder) {
-    let length = ChunkRequest::decode(&body).ok().flatten().map_or(0, |request| u64::from(request.length));
+    let length = SnapshotChunkRequest::decode(&body).ok().flatten().map_or(0, |request| u64::from(request.length));
     let (here, wait) = (context.clone(), context.transfers.reserve_serving(length));
     let serve = move || {
         let context = here.clone();
@@ -126,14 +126,21 @@ pub fn lease_newest_snapshot(
 
 fn read_chunk(context: &NodeContext, from: NodeId, body: &[u8]) -> Result<Bytes, TransferRefusal> {
     let too_long = || TransferRefusal::Failed("the requested chunk is too large".to_owned());
-    let read_leased_chunk =
-        read_leased_chunk(context, from, ChunkRequest::decode(body).map_err(unreadable)?.ok_or_else(too_long)?)?;
+    let read_leased_chunk = read_leased_chunk(
+        context,
+        from,
+        SnapshotChunkRequest::decode(body).map_err(unreadable)?.ok_or_else(too_long)?,
+    )?;
     context.metrics.of::<TransferMetrics>().transferred("served", read_leased_chunk.len() as u64);
     Ok(read_leased_chunk)
 }
 
 /// Reads a chunk of a snapshot or segment file that the requesting node has leased (protected from deletion). Blocking.
-pub fn read_leased_chunk(context: &NodeContext, from: NodeId, request: ChunkRequest) -> Result<Bytes, TransferRefusal> {
+pub fn read_leased_chunk(
+    context: &NodeContext,
+    from: NodeId,
+    request: SnapshotChunkRequest,
+) -> Result<Bytes, TransferRefusal> {
     let now = context.transfers.now();
     let path = context.transfers.leases().renew(now, from, request.lease, request.shard, request.file);
     let path = path.ok_or(TransferRefusal::Gone)?;

@@ -26,13 +26,13 @@ use crate::context::NodeContext;
 use crate::context::group_dir::{GroupDirQueue, GroupDirQueues};
 use crate::context::memory::MemoryPools;
 use crate::context::transfers::TransferCoordinator;
-use crate::env::knobs::Knobs;
+use crate::env::knobs::TuningParameters;
 use crate::env::{Env, InlineBlocking, PeerFrame, PeerLink};
 use crate::host::system::{ProcessExit, SystemClock, SystemRandom};
-use crate::links::{InboundHandler, PeerLinks, PeerState, RpcResponder};
+use crate::links::{PeerLinks, PeerState, PeerTrafficHandler, RpcResponder};
 use crate::shards::snapshotter::{ObsoleteSegments, SnapshotterMessage};
 use crate::shards::snapshotter_spec;
-use crate::shards::transfer::fetcher::{FetcherMessage, SnapshotFetchReply, fetcher_address, fetcher_spec};
+use crate::shards::transfer::fetcher::{SnapshotFetchReply, SnapshotFetcherMessage, fetcher_address, fetcher_spec};
 use crate::state::NodeState;
 use crate::supervision::{
     ChildSpec, ROOT, RootActorHandle, SupervisionTreeHandle, SupervisorActor, TreeIdentity, spawn_root,
@@ -59,7 +59,7 @@ impl PeerLink for MemoryNetwork {
 #[derive(Default)]
 struct TransferHandler(OnceLock<NodeContext>);
 
-impl InboundHandler for TransferHandler {
+impl PeerTrafficHandler for TransferHandler {
     fn raft(&self, _: NodeId, _: Vec<(ShardId, Bytes)>) {}
 
     fn call(&self, from: NodeId, method: RpcMethod, body: Bytes, answer: RpcResponder) {
@@ -127,7 +127,7 @@ async fn node(
         peers: Arc::clone(wire) as Arc<dyn PeerLink>,
         blocking: Arc::new(InlineBlocking),
         halt: Arc::new(ProcessExit),
-        knobs: Knobs::default(),
+        knobs: TuningParameters::default(),
     };
     let context = NodeContext {
         build: Arc::default(),
@@ -148,7 +148,7 @@ async fn node(
     wire.0.lock().unwrap().insert(node, context.links.clone());
     let handler = Arc::new(TransferHandler::default());
     assert!(handler.0.set(context.clone()).is_ok());
-    let mut specs = context.links.specs(&context.env, &(handler as Arc<dyn InboundHandler>));
+    let mut specs = context.links.specs(&context.env, &(handler as Arc<dyn PeerTrafficHandler>));
     specs.extend(actors(&context));
     let root = spawn_root(&context.tree.register(ROOT, None), SupervisorActor, specs).await.unwrap();
     Node { context, disk, _root: root }
@@ -227,7 +227,7 @@ pub(crate) fn verified_snapshot_index(disk: &LossyDisk) -> Option<RaftIndex> {
 fn fetch(node: &Node, at_least: u64, sources: &[NodeId]) -> oneshot::Receiver<Result<InstalledSnapshot, String>> {
     let (notify, told) = oneshot::channel();
     let reply = SnapshotFetchReply::new(move |outcome| drop(notify.send(outcome)));
-    let message = FetcherMessage::Fetch { at_least: RaftIndex(at_least), sources: sources.to_vec(), reply };
+    let message = SnapshotFetcherMessage::Fetch { at_least: RaftIndex(at_least), sources: sources.to_vec(), reply };
     fetcher_address(&node.context, SHARD).cast(message).unwrap();
     told
 }

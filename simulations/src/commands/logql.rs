@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::Args as ClapArgs;
-use millpond_simulations::reference::check::{self, ComparisonReport};
+use millpond_simulations::reference::check::{self, EvaluatorComparisonReport};
 use millpond_simulations::reference::generate;
 
 /// Compare the query engine with a reference evaluator, on random records and queries
@@ -62,7 +62,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
         return mutants(args);
     }
     let bar = super::progress(args.seeds.end - args.seeds.start, "seeds");
-    let mut total = ComparisonReport::default();
+    let mut total = EvaluatorComparisonReport::default();
     for seed in args.seeds.clone() {
         total += check::run(seed)?;
         bar.inc(1);

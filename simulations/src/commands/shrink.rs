@@ -65,7 +65,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let faults = case.faults.len();
     eprintln!("seed {} with {faults} faults: {}", case.seed, failure::first_violation(&ending));
     let bar = super::progress(u64::from(args.attempts), "attempts");
-    let mut attempts = ChildRunner { args, dir, verdict, bar: bar.clone(), last: ending, batch: 0 };
+    let mut attempts = ShrinkCandidateRunner { args, dir, verdict, bar: bar.clone(), last: ending, batch: 0 };
     let shrunk = shrink(case, args.attempts, &mut attempts)?;
     bar.finish_and_clear();
     let path = match &args.out {
@@ -90,7 +90,7 @@ fn play(args: &Args, dir: &Path, name: &str, case: &SimulationCase) -> Result<Ch
 }
 
 /// Runs smaller variants of a failing case in parallel child processes.
-struct ChildRunner<'a> {
+struct ShrinkCandidateRunner<'a> {
     args: &'a Args,
     dir: TempDir,
     /// How the original case fails.
@@ -101,7 +101,7 @@ struct ChildRunner<'a> {
     batch: u64,
 }
 
-impl CandidateRunner for ChildRunner<'_> {
+impl CandidateRunner for ShrinkCandidateRunner<'_> {
     type Error = anyhow::Error;
 
     fn first_failing(&mut self, candidates: &[SimulationCase]) -> Result<Option<usize>> {

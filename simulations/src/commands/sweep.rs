@@ -52,7 +52,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let count = args.seeds.end - args.seeds.start;
     let bar = super::progress(count, "seeds");
     let (began, cpu) = (Instant::now(), children_cpu_time()?);
-    let (mut totals, mut first_error) = (SweepTotals::default(), None);
+    let (mut totals, mut first_error) = (SeedSweepTotals::default(), None);
     let cases = args.seeds.clone().map(|seed| generator::generate_case(seed, args.cluster.nodes));
     args.children.for_each_parallel(
         cases,
@@ -75,8 +75,11 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     );
     bar.finish_and_clear();
     first_error.map_or(Ok(()), Err)?;
-    let spent =
-        SweepCost { cpu: children_cpu_time()?.saturating_sub(cpu), wall: began.elapsed(), jobs: args.children.jobs() };
+    let spent = SeedSweepCost {
+        cpu: children_cpu_time()?.saturating_sub(cpu),
+        wall: began.elapsed(),
+        jobs: args.children.jobs(),
+    };
     output!("{}", totals.summary(&args.seeds, args.cluster.nodes, &spent));
     for (case, ending) in totals.failures.values().take(args.show) {
         output!("\n{}", failure::describe(case, ending, &failure::run_command(case)));
@@ -92,7 +95,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
 
 /// The CPU time, wall time and parallelism of a run over many seeds.
 #[derive(Debug)]
-struct SweepCost {
+struct SeedSweepCost {
     cpu: Duration,
     wall: Duration,
     jobs: usize,
@@ -100,14 +103,14 @@ struct SweepCost {
 
 /// The aggregated results of all runs.
 #[derive(Debug, Default)]
-struct SweepTotals {
+struct SeedSweepTotals {
     passed: u64,
     virtual_ms: u64,
     seen: BTreeMap<String, u64>,
     failures: BTreeMap<u64, (SimulationCase, ChildExit)>,
 }
 
-impl SweepTotals {
+impl SeedSweepTotals {
     fn add(&mut self, case: SimulationCase, ending: ChildExit) {
         if let ChildExit::Finished(outcome) = &ending {
             self.virtual_ms += outcome.report.virtual_ms;
@@ -131,7 +134,7 @@ impl SweepTotals {
         self.failures.values().filter(|(_, ending)| ending.verdict() == verdict).count()
     }
 
-    fn summary(&self, seeds: &Range<u64>, nodes: u64, spent: &SweepCost) -> String {
+    fn summary(&self, seeds: &Range<u64>, nodes: u64, spent: &SeedSweepCost) -> String {
         let ran = self.passed + self.failures.len() as u64;
         let simulated = self.virtual_ms as f64 / 1e3;
         let cpu = spent.cpu.as_secs_f64();
@@ -170,7 +173,7 @@ mod tests {
     use millpond_simulations::case::RunReport;
 
     use super::*;
-    use crate::outcome::RunOutput;
+    use crate::outcome::SimulationRunOutput;
 
     fn played(seed: u64, violations: &[&str], seen: &[(&str, u64)]) -> (SimulationCase, ChildExit) {
         let case = generator::generate_case(seed, 3);
@@ -180,13 +183,13 @@ mod tests {
             virtual_ms: 30_000,
             ..RunReport::default()
         };
-        let outcome = RunOutput { case: case.clone(), report, random_calls: 0, clock_calls: 0 };
+        let outcome = SimulationRunOutput { case: case.clone(), report, random_calls: 0, clock_calls: 0 };
         (case, ChildExit::Finished(Box::new(outcome)))
     }
 
     #[test]
     fn the_summary_counts_runs_by_outcome_and_lists_unreached_events() {
-        let mut totals = SweepTotals::default();
+        let mut totals = SeedSweepTotals::default();
         let runs = [
             played(1, &[], &[("elections", 3), ("credit stalls", 0)]),
             played(0, &["a record is gone"], &[("elections", 4)]),
@@ -194,7 +197,7 @@ mod tests {
             (generator::generate_case(3, 3), ChildExit::Died { status: "signal: 6".to_owned(), errors: String::new() }),
         ];
         runs.into_iter().for_each(|(case, ending)| totals.add(case, ending));
-        let spent = SweepCost { cpu: Duration::from_secs(2), wall: Duration::from_secs(1), jobs: 2 };
+        let spent = SeedSweepCost { cpu: Duration::from_secs(2), wall: Duration::from_secs(1), jobs: 2 };
         let text = totals.summary(&(0..10), 3, &spent);
         assert_eq!(
             text,

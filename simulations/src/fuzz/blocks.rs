@@ -12,7 +12,7 @@ use millpond::block::rows::{ColumnProjection, DecodedRows};
 use millpond::block::selection::RowSelection;
 use millpond::block::{BlockError, BlockReadAt};
 use millpond::limits::BLOCK_RAW_BYTES;
-use millpond::query::ast::{FilterOp, FilterOperand, LineFilter, PipelineStage};
+use millpond::query::ast::{FilterOperand, LineFilter, LineFilterOp, PipelineStage};
 use millpond::query::filters::LineFilters;
 
 use super::mutator::{Mutator, varint};
@@ -104,7 +104,7 @@ fn run_query_operations(mutator: &mut Mutator, records: &RecordReader, texts: &[
     for text in texts {
         let mut rows = all.clone();
         let _ = records.retain(&Finder::new(text), mutator.one_in(2), &mut rows);
-        let (op, needle) = (FilterOp::Matches, FilterOperand::Text(format!("{}.?[0-9]", regex::escape(text))));
+        let (op, needle) = (LineFilterOp::Matches, FilterOperand::Text(format!("{}.?[0-9]", regex::escape(text))));
         let filter = PipelineStage::Filter(LineFilter { op, alternatives: vec![needle] });
         if let Ok(filters) = LineFilters::new(&[filter]) {
             let _ = filters.filter_rows(records, &mut all.clone());

@@ -25,7 +25,7 @@ use millpond::storage::segment::{Segment, SegmentWriter};
 use millpond::storage::snapshot::{self, StoredMetadataSnapshot};
 use millpond::storage::wal::{RaftLogOp, Wal, WalOptions};
 use millpond_actors::metadata::StoredIdentity;
-use millpond_actors::shards::local_replicas::LocalReplicas;
+use millpond_actors::shards::local_replicas::PersistedReplicaList;
 
 use super::checksums;
 use super::data_set::{self, LENGTH, START, TENANT};
@@ -472,7 +472,7 @@ fn segment(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut C
     if let Ok(image) = DownloadedSegment::open(SHARD, &entry, whole)
         && let Ok(rows) = image.rows()
     {
-        let mut replay = backup::replay::SegmentReplay::new(BACKUP, SHARD, &entry, rows);
+        let mut replay = backup::replay::RestoreRequestGenerator::new(BACKUP, SHARD, &entry, rows);
         let mut encoder = BatchEncoder::new();
         while replay.next(&mut encoder).is_some() {}
     }
@@ -626,7 +626,7 @@ fn backup_files(
 fn registry_values(mutator: &mut Mutator, current_input: &mut CurrentFuzzInput) -> FuzzTargetResult {
     let disk: Arc<dyn Disk> = Arc::new(LossyDisk::new(1));
     let mut registry = NodeMetadataFile::open(&disk).map_err(|error| error.to_string())?;
-    let mut local_replicas = LocalReplicas::default();
+    let mut local_replicas = PersistedReplicaList::default();
     let members = millpond::entry::GroupMembership::new([ReplicaId(4), ReplicaId(5)], [ReplicaId(6)]);
     local_replicas.add(SHARD, ReplicaId(4), &members);
     local_replicas.write(&mut registry).map_err(|error| error.to_string())?;
@@ -640,7 +640,7 @@ fn registry_values(mutator: &mut Mutator, current_input: &mut CurrentFuzzInput) 
     registry.set_local_replicas(&bytes).map_err(|error| error.to_string())?;
     registry.set_identity(&bytes).map_err(|error| error.to_string())?;
     let identity = StoredIdentity::read(&mut registry).is_ok();
-    let Ok(local_replicas) = LocalReplicas::read(&mut registry) else { return Ok(identity) };
+    let Ok(local_replicas) = PersistedReplicaList::read(&mut registry) else { return Ok(identity) };
     let _ = local_replicas.state(SHARD, ReplicaId(4));
     Ok(true)
 }

@@ -34,11 +34,13 @@ use millpond::query::plan::{Query, RangeParameters, ShardRequest};
 use millpond::query::responses::{LabelEncoding, QueryTimings};
 use millpond::query::scan::ShardScan;
 use millpond::shard::{SubBatchOutcome as Stored, SubBatchResult};
-use millpond::transfer::wire::{ChunkRequest, ManifestRequest, SnapshotFile, SnapshotManifest, TransferRefusal};
+use millpond::transfer::wire::{
+    ManifestFileId, ManifestRequest, SnapshotChunkRequest, SnapshotManifest, TransferRefusal,
+};
 use millpond_actors::messages::append::AppendOutcome;
 use millpond_actors::metadata::HandshakeState;
 use millpond_actors::metadata::placer::report::NodeReport;
-use millpond_actors::state::{NodeAnnouncement, TenantUsage};
+use millpond_actors::state::{NodeAnnouncement, TenantAdmittedBytes};
 
 use super::data_set::{FuzzDataSet, LENGTH, SECOND, START, TENANT};
 use super::mutator::Mutator;
@@ -124,8 +126,8 @@ fn manifest(bytes: &[u8], _: &MessageFixtures) -> FuzzTargetResult {
 }
 
 fn chunk(bytes: &[u8], _: &MessageFixtures) -> FuzzTargetResult {
-    match ChunkRequest::decode(bytes) {
-        Ok(Some(read)) => check_round_trip(Some(read), ChunkRequest::decode(&read.encode()).ok()),
+    match SnapshotChunkRequest::decode(bytes) {
+        Ok(Some(read)) => check_round_trip(Some(read), SnapshotChunkRequest::decode(&read.encode()).ok()),
         Ok(None) | Err(_) => Ok(false),
     }
 }
@@ -226,7 +228,7 @@ impl MessageFixtures {
                     self::greeting(2)
                         .encode_hello(
                             &NodeAnnouncement::new(true, START, [ShardId(3), ShardId(9)]),
-                            &vec![TenantUsage { tenant: 7, node: NodeId(2), boot: BootId(1), bytes: 9 }],
+                            &vec![TenantAdmittedBytes { tenant: 7, node: NodeId(2), boot: BootId(1), bytes: 9 }],
                             ClusterVersion::ACCESS,
                         )
                         .to_vec(),
@@ -321,9 +323,9 @@ fn snapshot_manifest() -> SnapshotManifest {
 }
 
 fn chunks() -> Vec<Vec<u8>> {
-    let chunk = |file| ChunkRequest { shard: ShardId(3), lease: 4, file, offset: 1 << 18, length: 1 << 18 };
-    let segment = SnapshotFile::Segment { from: Offset(0), to: Offset(99) };
-    vec![chunk(SnapshotFile::Snapshot).encode().to_vec(), chunk(segment).encode().to_vec()]
+    let chunk = |file| SnapshotChunkRequest { shard: ShardId(3), lease: 4, file, offset: 1 << 18, length: 1 << 18 };
+    let segment = ManifestFileId::Segment { from: Offset(0), to: Offset(99) };
+    vec![chunk(ManifestFileId::Snapshot).encode().to_vec(), chunk(segment).encode().to_vec()]
 }
 
 fn seal_answer() -> Vec<u8> {

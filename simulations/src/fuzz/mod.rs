@@ -28,7 +28,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 use std::time::Duration;
 
-use millpond_actors::testbed::encoders::WireProtocol;
+use millpond_actors::testbed::encoders::IngestWireFormat;
 
 use crate::generator::stream;
 use mutator::Mutator;
@@ -59,7 +59,7 @@ pub enum FuzzTarget {
     /// Fuzzes log files and bodies in common formats. Parsing must not depend on chunk boundaries or lose fields.
     Reader,
     /// Fuzzes a non-Loki ingest protocol. Records must round-trip, and parsing must not depend on chunk boundaries.
-    Protocol(&'static str, WireProtocol),
+    Protocol(&'static str, IngestWireFormat),
 }
 
 impl FuzzTarget {
@@ -73,14 +73,14 @@ impl FuzzTarget {
         Self::Blocks,
         Self::Scan,
         Self::Reader,
-        Self::Protocol("otlp", WireProtocol::Otlp),
-        Self::Protocol("elasticsearch", WireProtocol::Elasticsearch),
-        Self::Protocol("syslog", WireProtocol::Syslog),
-        Self::Protocol("forward", WireProtocol::Forward),
-        Self::Protocol("splunk", WireProtocol::Splunk),
-        Self::Protocol("journald", WireProtocol::Journald),
-        Self::Protocol("datadog", WireProtocol::Datadog),
-        Self::Protocol("gelf", WireProtocol::Gelf),
+        Self::Protocol("otlp", IngestWireFormat::Otlp),
+        Self::Protocol("elasticsearch", IngestWireFormat::Elasticsearch),
+        Self::Protocol("syslog", IngestWireFormat::Syslog),
+        Self::Protocol("forward", IngestWireFormat::Forward),
+        Self::Protocol("splunk", IngestWireFormat::Splunk),
+        Self::Protocol("journald", IngestWireFormat::Journald),
+        Self::Protocol("datadog", IngestWireFormat::Datadog),
+        Self::Protocol("gelf", IngestWireFormat::Gelf),
     ];
 
     /// Returns the target's name on the command line.

@@ -2,7 +2,7 @@
 //! text.
 
 use millpond::limits::QUERY_TEXT_BYTES_MAX;
-use millpond::query::error::{ParseCause, QueryError};
+use millpond::query::error::{ParseErrorKind, QueryError};
 use millpond::query::{parser, plan};
 
 use super::mutator::Mutator;
@@ -28,7 +28,8 @@ pub(super) fn run(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut
         Ok(again) if again == expr => {}
         Ok(again) => return Err(format!("{printed:?} parses as {again:?}, expected {expr:?}")),
         // Not a failure: printing a query can make it longer than the parser's length limit.
-        Err(QueryError::Parse { cause: ParseCause::TooLong { .. }, .. }) if printed.len() > QUERY_TEXT_BYTES_MAX => {}
+        Err(QueryError::Parse { cause: ParseErrorKind::TooLong { .. }, .. })
+            if printed.len() > QUERY_TEXT_BYTES_MAX => {}
         Err(error) => return Err(format!("the query prints as {printed:?}, which does not parse: {error}")),
     }
     match compiled {

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millpond::protocol::{
-    ContentEncoding, DecodeOptions, FluentChunk, FluentMessageScanner, GelfReassembler, MessageFramer, MessageFraming,
-    RequestBodyFormat, TimestampBounds, decode, decompress_body, forward, syslog,
+    ContentEncoding, DecodeOptions, FluentChunkReader, FluentMessageScanner, GelfReassembler, MessageFramer,
+    MessageFraming, RequestBodyFormat, TimestampBounds, decode, decompress_body, forward, syslog,
 };
-use millpond_actors::testbed::encoders::{SampleRecord, WireProtocol};
+use millpond_actors::testbed::encoders::{IngestWireFormat, SampleRecord};
 
 use super::mutator::Mutator;
 use super::push::{self, NOW};
@@ -61,7 +61,7 @@ const TOKENS: &[&[u8]] = &[
     b"{\"arrayValue\":{\"values\":[",
 ];
 
-/// Valid bodies with protocol features that the test encoder (`WireProtocol`) does not produce.
+/// Valid bodies with protocol features that the test encoder (`IngestWireFormat`) does not produce.
 const RICH: &[(RequestBodyFormat, &[u8])] = &[
     (RequestBodyFormat::OtlpProtobuf, b"\x0a\x3b\x12\x39\x0a\x03\x0a\x01s\x12\x32\x10\x0d\x4a\x02\xab\xcd\x45\x01\0\0\0\x2a\x11\x2a\x0f\x0a\x02\x10\x01\x0a\x09\x21\0\0\0\0\0\0\xf8\x3f\x32\x12\x0a\x01k\x12\x0d\x32\x0b\x0a\x09\x0a\x01a\x12\x04\x3a\x02\xff\x00"),
     (RequestBodyFormat::OtlpJson, br#"{"resourceLogs":[{"scopeLogs":[{"scope":{"name":"s"},"logRecords":[{"severityNumber":9,"traceId":"AB","body":{"arrayValue":{"values":[{"intValue":"1"},{}]}},"attributes":[{"key":"k","value":{"kvlistValue":{"values":[{"key":"a","value":{"doubleValue":"NaN"}}]}}}]}]}]}]}"#),
@@ -162,7 +162,7 @@ fn check_fluent_chunk(mutator: &mut Mutator, stream: &Bytes) -> Result<(), Strin
     let source = |range: std::ops::Range<u64>| -> Box<dyn std::io::Read + Send> {
         Box::new(std::io::Cursor::new(stream.slice(range.start as usize..range.end as usize)))
     };
-    let Ok(mut chunk) = FluentChunk::open(&outline, &source) else { return Ok(()) };
+    let Ok(mut chunk) = FluentChunkReader::open(&outline, &source) else { return Ok(()) };
     while let Ok(Some((piece, _))) = chunk.next_piece() {
         push::read(RequestBodyFormat::Forward, &piece, &ACCEPTANCE, &DecodeOptions::default())?;
     }
@@ -190,12 +190,13 @@ fn check_gelf_chunks(mutator: &mut Mutator, body: &[u8]) -> Result<(), String> {
 
 pub(super) fn run(
     mutator: &mut Mutator,
-    dialect: WireProtocol,
+    dialect: IngestWireFormat,
     corpus: &[Vec<u8>],
     current_input: &mut CurrentFuzzInput,
 ) -> FuzzTargetResult {
-    let dialect = if dialect == WireProtocol::Otlp {
-        [dialect, WireProtocol::OtlpJson, WireProtocol::OtlpJson, dialect, WireProtocol::OtlpGrpc][mutator.below(5)]
+    let dialect = if dialect == IngestWireFormat::Otlp {
+        [dialect, IngestWireFormat::OtlpJson, IngestWireFormat::OtlpJson, dialect, IngestWireFormat::OtlpGrpc]
+            [mutator.below(5)]
     } else {
         dialect
     };

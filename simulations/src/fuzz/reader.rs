@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use millpond::limits::{LINE_BYTES_MAX, READ_BYTES_MAX};
 use millpond::normalize::{RecordNormalizer, SourceOptions};
-use millpond::reader::{FileOptions, InputFormat, LogReader, MultilineMode, ReadError, RecordAtLine, SNIFFED_BYTES};
+use millpond::reader::{InputFormat, LogFileOptions, LogReader, MultilineMode, ReadError, RecordAtLine, SNIFFED_BYTES};
 use millpond::time::TimestampDefaults;
 
 use super::mutator::Mutator;
@@ -217,7 +217,7 @@ type ReadEntries = Vec<Result<RecordAtLine, ReadError>>;
 /// Reads the bytes as a file if `options` is set, otherwise as a request body. `cut` chooses each chunk size.
 fn read(
     manner: InputFormat,
-    options: Option<&FileOptions>,
+    options: Option<&LogFileOptions>,
     bytes: &Bytes,
     mut cut: impl FnMut(usize) -> usize,
 ) -> ReadEntries {
@@ -322,7 +322,7 @@ pub(super) fn run(mutator: &mut Mutator, corpus: &[Vec<u8>], current_input: &mut
     let bytes = Bytes::from(bytes);
     let mut accepted = false;
     let multiline = if mutator.one_in(4) { "^2026".parse()? } else { MultilineMode::Traces };
-    let file = FileOptions { multiline, is_table: mutator.one_in(4) };
+    let file = LogFileOptions { multiline, is_table: mutator.one_in(4) };
     let of_files = [(InputFormat::Auto, Some(&file)), (InputFormat::Json, Some(&file))];
     for (manner, options) in MANNERS.map(|manner| (manner, None)).into_iter().chain(of_files) {
         let whole = read(manner, options, &bytes, |left| left);

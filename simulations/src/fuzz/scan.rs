@@ -12,7 +12,7 @@ use millpond::block::rows::{ColumnProjection, Stream};
 use millpond::block::selection::RowSelection;
 use millpond::block::{BlockError, GroupByFields};
 use millpond::label::Labels;
-use millpond::query::ast::{FilterOp, FilterOperand, LineFilter, PipelineStage};
+use millpond::query::ast::{FilterOperand, LineFilter, LineFilterOp, PipelineStage};
 use millpond::query::filters::LineFilters;
 
 use super::blocks::RangeReadBlock;
@@ -27,13 +27,13 @@ pub(super) type GroupKey = (Labels, Vec<(String, String)>);
 const SEARCHES: usize = 4;
 
 /// The same records as a sealed block and as a batch, each with its rows in stored order.
-struct EncodedRecords {
+struct BlockAndBatchFixture {
     sealed: (RecordReader, Vec<PositionedRecord>),
     batch: (RecordReader, Vec<PositionedRecord>),
     block: Bytes,
 }
 
-impl EncodedRecords {
+impl BlockAndBatchFixture {
     fn new(mutator: &mut Mutator) -> Result<Self, BlockError> {
         let sent = lines::sent(mutator);
         let rows = lines::rows(&sent);
@@ -86,14 +86,14 @@ fn expression(mutator: &mut Mutator, text: &str) -> String {
 }
 
 fn filter(mutator: &mut Mutator, rows: &[PositionedRecord]) -> LineFilter {
-    let op = FilterOp::ALL[mutator.below(FilterOp::ALL.len())];
+    let op = LineFilterOp::ALL[mutator.below(LineFilterOp::ALL.len())];
     let alternatives = if mutator.one_in(4) { 2 } else { 1 };
     let needle = |_| {
         let text = lines::random_substring(mutator, rows);
         FilterOperand::Text(match op {
-            FilterOp::Contains | FilterOp::NotContains => text,
-            FilterOp::Matches | FilterOp::NotMatches => expression(mutator, &text),
-            FilterOp::Pattern | FilterOp::NotPattern => format!("<_>{text}<_>"),
+            LineFilterOp::Contains | LineFilterOp::NotContains => text,
+            LineFilterOp::Matches | LineFilterOp::NotMatches => expression(mutator, &text),
+            LineFilterOp::Pattern | LineFilterOp::NotPattern => format!("<_>{text}<_>"),
         })
     };
     LineFilter { op, alternatives: (0..alternatives).map(needle).collect() }
@@ -132,7 +132,7 @@ fn by_text(
 
 fn by_filters(
     mutator: &mut Mutator,
-    stored: &EncodedRecords,
+    stored: &BlockAndBatchFixture,
     sealed: bool,
     current_input: &mut CurrentFuzzInput,
 ) -> FuzzTargetResult {
@@ -242,8 +242,8 @@ fn by_reading(
 }
 
 pub(super) fn run(mutator: &mut Mutator, current_input: &mut CurrentFuzzInput) -> FuzzTargetResult {
-    let stored =
-        EncodedRecords::new(mutator).map_err(|error| format!("the encoded records cannot be decoded: {error}"))?;
+    let stored = BlockAndBatchFixture::new(mutator)
+        .map_err(|error| format!("the encoded records cannot be decoded: {error}"))?;
     let (kind, mut found) = (mutator.below(8), false);
     for _ in 0..SEARCHES {
         let sealed = !mutator.one_in(4);

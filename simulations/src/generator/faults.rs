@@ -14,7 +14,7 @@ use millpond::id::NodeId;
 use millpond::limits;
 use millpond::placement::ShardMap;
 
-use super::shortage::DiskShortage;
+use super::shortage::DiskFullFaultGenerator;
 use super::{SimRng, damage, mistakes, scenario};
 use crate::case::{Fault, MembershipSettings, SimulationKnobs, TimedFault, TimedOperatorAction};
 
@@ -81,7 +81,12 @@ pub(super) struct FaultPlan {
 }
 
 /// Generates the faults and operations for a seed.
-pub(super) fn generate(seed: u64, nodes: u64, knobs: &SimulationKnobs, shortage: Option<DiskShortage>) -> FaultPlan {
+pub(super) fn generate(
+    seed: u64,
+    nodes: u64,
+    knobs: &SimulationKnobs,
+    shortage: Option<DiskFullFaultGenerator>,
+) -> FaultPlan {
     let mut rng = SimRng::new(seed, "faults");
     let busy_ms = rng.between(8_000, 25_000);
     let map = damage::placement(nodes, knobs.shards);

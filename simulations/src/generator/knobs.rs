@@ -7,7 +7,7 @@
 
 use millpond::limits;
 
-use millpond_actors::testbed::encoders::WireProtocol;
+use millpond_actors::testbed::encoders::IngestWireFormat;
 
 use super::SimRng;
 use crate::case::{CompactionKnobs, QueryKnobs, SimulationKnobs, SlowClientKnobs};
@@ -81,8 +81,8 @@ pub(super) fn compaction_knobs(rng: &mut SimRng) -> CompactionKnobs {
 }
 
 /// Chooses other ingest protocols, such as OTLP or syslog, for up to half of the writing clients.
-pub(super) fn protocols(rng: &mut SimRng, clients: u32) -> Vec<WireProtocol> {
-    (0..rng.between(0, u64::from(clients).div_ceil(2))).map(|_| *rng.pick(&WireProtocol::all()[1..])).collect()
+pub(super) fn protocols(rng: &mut SimRng, clients: u32) -> Vec<IngestWireFormat> {
+    (0..rng.between(0, u64::from(clients).div_ceil(2))).map(|_| *rng.pick(&IngestWireFormat::all()[1..])).collect()
 }
 
 /// Generates the slow client settings, with memory limits low enough to be reached.

@@ -17,9 +17,9 @@ const FROM_MS: u64 = 2_500;
 const FULL_MS: (u64, u64) = (3_000, 10_000);
 
 /// Marks a run in which disks fill up, and holds the random generator for those faults.
-pub(super) struct DiskShortage(SimRng);
+pub(super) struct DiskFullFaultGenerator(SimRng);
 
-impl DiskShortage {
+impl DiskFullFaultGenerator {
     /// Decides whether disks fill up in this seed's run. If so, shrinks the WAL files and all sizes that must fit in one.
     pub(super) fn generate(seed: u64, knobs: &mut SimulationKnobs) -> Option<Self> {
         let mut rng = SimRng::new(seed, "shortage");

@@ -8,8 +8,8 @@ use super::replicas::reference_content;
 use super::timeline::{LowerBoundReason, ShardTimeline, UpperBoundReason};
 use super::violations::{ConsistencyRule, ConsistencyViolations};
 use super::{
-    AppendRequest, AppendResult, ClientHistory, EXTERNAL_ID_BIT, HistoryPosition, QueryMatches, ReadRequest,
-    RecordedCall, RecordedTail, SentRecord, StoredRecord, counts,
+    AppendRequest, AppendResult, ClientHistory, EXTERNAL_ID_BIT, HistoryLogicalTime, ReadRequest, RecordedCall,
+    RecordedTail, ReturnedAndOmittedRecords, SentRecord, StoredRecord, counts,
 };
 
 pub(super) fn check(history: &ClientHistory) -> Vec<String> {
@@ -79,7 +79,7 @@ impl<'a> HistoryChecker<'a> {
 
     fn check_record(
         &mut self,
-        sent_at: HistoryPosition,
+        sent_at: HistoryLogicalTime,
         call: &RecordedCall<AppendRequest, AppendResult>,
         record: &SentRecord,
     ) {
@@ -197,7 +197,7 @@ impl<'a> HistoryChecker<'a> {
             self.check_found(ConsistencyRule::Search, id, *found > 0, (*began, *returned), &stored);
         }
         for (began, call) in &self.history.queries {
-            let Some((returned, QueryMatches { found, missed })) = &call.response else { continue };
+            let Some((returned, ReturnedAndOmittedRecords { found, missed })) = &call.response else { continue };
             for (ids, shown) in [(found, true), (missed, false)] {
                 for id in ids {
                     self.check_found(ConsistencyRule::Query, *id, shown, (*began, *returned), &stored);
@@ -212,8 +212,8 @@ impl<'a> HistoryChecker<'a> {
         rule: ConsistencyRule,
         id: u64,
         found: bool,
-        call: (HistoryPosition, HistoryPosition),
-        stored: &BTreeMap<u64, HistoryPosition>,
+        call: (HistoryLogicalTime, HistoryLogicalTime),
+        stored: &BTreeMap<u64, HistoryLogicalTime>,
     ) {
         let (began, returned) = call;
         let message = |what: &str| format!("the {rule} for id {id}, from {began} to {returned}, {what}");
@@ -239,7 +239,7 @@ impl<'a> HistoryChecker<'a> {
         }
     }
 
-    fn check_tail(&mut self, opened: HistoryPosition, tail: &RecordedTail) {
+    fn check_tail(&mut self, opened: HistoryLogicalTime, tail: &RecordedTail) {
         let mut next = tail.start.clone();
         for shown in &tail.records {
             let (at, shard, offset, id) = (shown.at, shown.shard, shown.offset, shown.id);
@@ -291,7 +291,7 @@ impl<'a> HistoryChecker<'a> {
 }
 
 /// Returns when each acknowledged record was acknowledged, by record id.
-fn stored(history: &ClientHistory) -> BTreeMap<u64, HistoryPosition> {
+fn stored(history: &ClientHistory) -> BTreeMap<u64, HistoryLogicalTime> {
     let calls = history.appends.values().filter_map(|call| Some((call, call.stored()?)));
     calls.flat_map(|(call, at)| call.request.records.iter().map(move |record| (record.id, at))).collect()
 }

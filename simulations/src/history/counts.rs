@@ -7,13 +7,13 @@ use millpond::id::ShardId;
 use super::checker::RecordPositions;
 use super::timeline::LinearizationWindow;
 use super::violations::{ConsistencyRule, ConsistencyViolations};
-use super::{ClientHistory, HistoryPosition};
+use super::{ClientHistory, HistoryLogicalTime};
 
 /// For one writing client, the sorted logical times after which each of its records may be stored, and by which it must be.
 #[derive(Debug, Default)]
 struct RecordVisibilityBounds {
-    possible: Vec<HistoryPosition>,
-    certain: Vec<HistoryPosition>,
+    possible: Vec<HistoryLogicalTime>,
+    certain: Vec<HistoryLogicalTime>,
 }
 
 /// Checks each count query's result against the stored records and against earlier counts.
@@ -77,10 +77,10 @@ fn check_monotonic(history: &ClientHistory, findings: &mut ConsistencyViolations
         let (at, count) = call.response.as_ref()?;
         Some((*at, call.request, *count))
     });
-    let mut answered: Vec<(HistoryPosition, u64, u64)> = answered.collect();
+    let mut answered: Vec<(HistoryLogicalTime, u64, u64)> = answered.collect();
     answered.sort_unstable();
     let mut earlier = answered.into_iter().peekable();
-    let mut highest: BTreeMap<u64, (u64, HistoryPosition)> = BTreeMap::new();
+    let mut highest: BTreeMap<u64, (u64, HistoryLogicalTime)> = BTreeMap::new();
     for (began, call) in &history.counts {
         while let Some((at, producer, count)) = earlier.next_if(|(at, _, _)| at < began) {
             let most = highest.entry(producer).or_insert((count, at));
@@ -98,6 +98,6 @@ fn check_monotonic(history: &ClientHistory, findings: &mut ConsistencyViolations
     }
 }
 
-fn below(sorted: &[HistoryPosition], event: HistoryPosition) -> u64 {
+fn below(sorted: &[HistoryLogicalTime], event: HistoryLogicalTime) -> u64 {
     sorted.partition_point(|at| *at < event) as u64
 }

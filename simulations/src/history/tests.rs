@@ -16,7 +16,7 @@ fn held(ids: &[u64]) -> Vec<StoredRecord> {
 }
 
 /// Records a completed append.
-fn append(history: &mut ClientHistory, producer: u64, ids: &[u64], outcome: AppendResult) -> HistoryPosition {
+fn append(history: &mut ClientHistory, producer: u64, ids: &[u64], outcome: AppendResult) -> HistoryLogicalTime {
     let call = history.begin_append(producer, ids.iter().copied().map(sent).collect());
     history.end_append(call, outcome);
     call

@@ -9,7 +9,7 @@
 use millpond::id::{NodeId, ShardId};
 
 use super::violations::{ConsistencyRule, ConsistencyViolations};
-use super::{HistoryPosition, StoredRecord};
+use super::{HistoryLogicalTime, StoredRecord};
 
 /// The evidence that a record was appended after a given point in the history.
 #[derive(Clone, Copy, Debug)]
@@ -26,22 +26,22 @@ pub(super) enum LowerBoundReason {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum UpperBoundReason {
     /// The record's request was acknowledged.
-    Stored { producer: u64, sent: HistoryPosition },
+    Stored { producer: u64, sent: HistoryLogicalTime },
     /// A read reported an end offset after the record.
-    Read { node: NodeId, began: HistoryPosition },
+    Read { node: NodeId, began: HistoryLogicalTime },
     /// A query for this one record found it.
-    Found { began: HistoryPosition },
+    Found { began: HistoryLogicalTime },
     /// A local read returned the record.
     Local { node: NodeId },
     /// A tail returned the record.
-    Tailed { opened: HistoryPosition },
+    Tailed { opened: HistoryLogicalTime },
 }
 
 /// The range of logical times that contains a record's linearization point.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LinearizationWindow {
-    pub(super) after: HistoryPosition,
-    pub(super) by: Option<HistoryPosition>,
+    pub(super) after: HistoryLogicalTime,
+    pub(super) by: Option<HistoryLogicalTime>,
 }
 
 /// The records of one shard, with the bounds on their linearization points.
@@ -49,8 +49,8 @@ pub(super) struct LinearizationWindow {
 pub(super) struct ShardTimeline<'a> {
     shard: ShardId,
     pub(super) records: &'a [StoredRecord],
-    after: Vec<Option<(HistoryPosition, LowerBoundReason)>>,
-    by: Vec<Option<(HistoryPosition, UpperBoundReason)>>,
+    after: Vec<Option<(HistoryLogicalTime, LowerBoundReason)>>,
+    by: Vec<Option<(HistoryLogicalTime, UpperBoundReason)>>,
 }
 
 impl<'a> ShardTimeline<'a> {
@@ -59,7 +59,7 @@ impl<'a> ShardTimeline<'a> {
     }
 
     /// Notes that the record at `position` was appended after `event`. Does nothing if there is no such record.
-    pub(super) fn add_lower_bound(&mut self, position: usize, event: HistoryPosition, why: LowerBoundReason) {
+    pub(super) fn add_lower_bound(&mut self, position: usize, event: HistoryLogicalTime, why: LowerBoundReason) {
         if let Some(bound) = self.after.get_mut(position)
             && bound.is_none_or(|(highest, _)| highest < event)
         {
@@ -68,7 +68,7 @@ impl<'a> ShardTimeline<'a> {
     }
 
     /// Notes that the record at `position` was stored by `event`. Does nothing if there is no such record.
-    pub(super) fn add_upper_bound(&mut self, position: usize, event: HistoryPosition, why: UpperBoundReason) {
+    pub(super) fn add_upper_bound(&mut self, position: usize, event: HistoryLogicalTime, why: UpperBoundReason) {
         if let Some(bound) = self.by.get_mut(position)
             && bound.is_none_or(|(lowest, _)| lowest > event)
         {
@@ -80,7 +80,7 @@ impl<'a> ShardTimeline<'a> {
     /// returns each record's possible range.
     pub(super) fn check(&self, findings: &mut ConsistencyViolations) -> Option<Vec<LinearizationWindow>> {
         let mut windows = Vec::with_capacity(self.records.len());
-        let mut highest: Option<(usize, HistoryPosition, LowerBoundReason)> = None;
+        let mut highest: Option<(usize, HistoryLogicalTime, LowerBoundReason)> = None;
         let (mut reported, mut consistent) = (false, true);
         for (position, (after, by)) in self.after.iter().zip(&self.by).enumerate() {
             if let Some((event, why)) = *after
@@ -89,7 +89,7 @@ impl<'a> ShardTimeline<'a> {
                 (highest, reported) = (Some((position, event, why)), false);
             }
             windows.push(LinearizationWindow {
-                after: highest.map_or(HistoryPosition::default(), |(_, event, _)| event),
+                after: highest.map_or(HistoryLogicalTime::default(), |(_, event, _)| event),
                 by: None,
             });
             let (Some(lower), Some((event, why))) = (highest, *by) else { continue };
@@ -98,7 +98,7 @@ impl<'a> ShardTimeline<'a> {
                 findings.add(ConsistencyRule::Linearizable, || self.contradiction(lower, (position, event, why)));
             }
         }
-        let mut lowest: Option<HistoryPosition> = None;
+        let mut lowest: Option<HistoryLogicalTime> = None;
         for (window, by) in windows.iter_mut().zip(&self.by).rev() {
             lowest = lowest.into_iter().chain(by.map(|(event, _)| event)).min();
             window.by = lowest;
@@ -108,8 +108,8 @@ impl<'a> ShardTimeline<'a> {
 
     fn contradiction(
         &self,
-        lower: (usize, HistoryPosition, LowerBoundReason),
-        upper: (usize, HistoryPosition, UpperBoundReason),
+        lower: (usize, HistoryLogicalTime, LowerBoundReason),
+        upper: (usize, HistoryLogicalTime, UpperBoundReason),
     ) -> String {
         let (at, after, why_after) = lower;
         let (behind, by, why_by) = upper;

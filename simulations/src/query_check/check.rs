@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use millpond::query::ast::{LogExpr, LogQlExpr, MetricExpr};
 
-use super::{ApiQuery, ParsedResponse, ParsedResponseData, QueryKind, RANGE, ResultStreamRows};
+use super::{ApiQuery, ParsedResponse, ParsedResponseData, QueryEndpoint, RANGE, ResultStreamRows};
 use crate::reference::check::{differs, near, points};
 use crate::reference::{
     EvaluationError, LabelMap, QueryTime, ReferenceRecord, ReferenceResult, apply_pipeline, evaluate_query,
@@ -12,7 +12,7 @@ use crate::reference::{
 };
 
 /// The records that a query may return, because clients had sent them by the time of its response.
-pub struct CandidateRecords<'a> {
+pub struct PossiblyStoredRecords<'a> {
     /// The records in the query's time range, each with a flag that is true if it was acknowledged before the query started.
     pub records: Vec<(&'a ReferenceRecord, bool)>,
     /// Whether each record's `position` field holds its real shard and offset, instead of its send order.
@@ -21,7 +21,7 @@ pub struct CandidateRecords<'a> {
 
 /// What a query response returned and omitted, and how it was checked. Only produced for a correct response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CheckedResponse {
+pub struct QueryResponseSummary {
     /// The ids of the records that the query returned.
     pub found: Vec<u64>,
     /// The ids of matching records that are missing from the response, other than those that the query's limit may have cut off.
@@ -35,7 +35,7 @@ pub struct CheckedResponse {
 /// Returns the half-open range of record timestamps that a request reads. Label, series and volume requests cover the whole run.
 pub fn time_range(question: &ApiQuery, epoch: i64) -> (i64, i64) {
     match &question.what {
-        QueryKind::Query { generated, .. } => match (&generated.query, generated.ask) {
+        QueryEndpoint::Query { generated, .. } => match (&generated.query, generated.ask) {
             (LogQlExpr::Logs(_), QueryTime::Range { start, end, .. }) => (start, end),
             (LogQlExpr::Logs(_), QueryTime::Instant(time)) => (time, time),
             (LogQlExpr::Metric(expr), QueryTime::Range { start, end, step, .. }) => {
@@ -44,7 +44,7 @@ pub fn time_range(question: &ApiQuery, epoch: i64) -> (i64, i64) {
             }
             (LogQlExpr::Metric(expr), QueryTime::Instant(time)) => window_range(expr, time, time),
         },
-        QueryKind::Names | QueryKind::Values(_) | QueryKind::Series(_) | QueryKind::Volume(_) => {
+        QueryEndpoint::Names | QueryEndpoint::Values(_) | QueryEndpoint::Series(_) | QueryEndpoint::Volume(_) => {
             (epoch - RANGE, epoch + RANGE)
         }
     }
@@ -67,22 +67,22 @@ fn window_range(expr: &MetricExpr, start: i64, end: i64) -> (i64, i64) {
 pub fn check_response(
     question: &ApiQuery,
     response: Result<&ParsedResponse, &str>,
-    known: &CandidateRecords<'_>,
-) -> Result<CheckedResponse, String> {
+    known: &PossiblyStoredRecords<'_>,
+) -> Result<QueryResponseSummary, String> {
     if response.is_ok_and(|response| response.partial && !question.partial) {
         return Err("the response is partial, but the request did not allow that".to_owned());
     }
     match (&question.what, response) {
         (
-            QueryKind::Query { generated, .. },
+            QueryEndpoint::Query { generated, .. },
             Ok(ParsedResponse { partial, found: ParsedResponseData::Rows(streams) }),
         ) => match (&generated.query, generated.ask) {
             (LogQlExpr::Logs(logs), QueryTime::Range { limit, forward, .. }) => {
-                LogResultChecker { logs, limit, forward, partial: *partial, known }.check_response(streams)
+                LogQueryResultChecker { logs, limit, forward, partial: *partial, known }.check_response(streams)
             }
             (LogQlExpr::Logs(_) | LogQlExpr::Metric(_), _) => Err("got log records for a metric query".to_owned()),
         },
-        (QueryKind::Query { .. }, response) => check_metric_result(question, response, known),
+        (QueryEndpoint::Query { .. }, response) => check_metric_result(question, response, known),
         (_, Err(why)) => Err(format!("the query was rejected: {why}")),
         (what, Ok(response)) => check_metadata_result(what, response, known),
     }
@@ -98,16 +98,16 @@ struct MatchingRecord {
     shown: ResultRow,
 }
 
-struct LogResultChecker<'a> {
+struct LogQueryResultChecker<'a> {
     logs: &'a LogExpr,
     limit: usize,
     forward: bool,
     partial: bool,
-    known: &'a CandidateRecords<'a>,
+    known: &'a PossiblyStoredRecords<'a>,
 }
 
-impl LogResultChecker<'_> {
-    fn check_response(&self, streams: &[ResultStreamRows]) -> Result<CheckedResponse, String> {
+impl LogQueryResultChecker<'_> {
+    fn check_response(&self, streams: &[ResultStreamRows]) -> Result<QueryResponseSummary, String> {
         let count = streams.iter().map(Vec::len).sum::<usize>();
         if count > self.limit {
             return Err(format!("got {count} records, more than {}", self.limit));
@@ -146,7 +146,7 @@ impl LogResultChecker<'_> {
         selected: &[MatchingRecord],
         streams: &[ResultStreamRows],
         count: usize,
-    ) -> Result<CheckedResponse, String> {
+    ) -> Result<QueryResponseSummary, String> {
         let mut expected: BTreeMap<&ResultRow, (u64, Vec<u64>)> = BTreeMap::new();
         for MatchingRecord { position, certain, shown } in selected {
             let (least, ids) = expected.entry(shown).or_default();
@@ -172,7 +172,7 @@ impl LogResultChecker<'_> {
             Some(last) if full => time > last,
             Some(_) | None => true,
         };
-        let mut checked = CheckedResponse { exact: !self.partial, ..CheckedResponse::default() };
+        let mut checked = QueryResponseSummary { exact: !self.partial, ..QueryResponseSummary::default() };
         for (row, (least, ids)) in &expected {
             let (times, due) = (shown.get(row).copied().unwrap_or(0), is_due(row.1));
             if due && times < *least {
@@ -223,21 +223,21 @@ fn check_exact_order(rows: Vec<MatchingRecord>, streams: &[ResultStreamRows]) ->
 fn check_metric_result(
     question: &ApiQuery,
     response: Result<&ParsedResponse, &str>,
-    known: &CandidateRecords<'_>,
-) -> Result<CheckedResponse, String> {
-    let QueryKind::Query { generated, monotonic, .. } = &question.what else {
+    known: &PossiblyStoredRecords<'_>,
+) -> Result<QueryResponseSummary, String> {
+    let QueryEndpoint::Query { generated, monotonic, .. } = &question.what else {
         return Err("the request is not a LogQL query".to_owned());
     };
     let possible = || known.records.iter().map(|(record, _)| *record);
     let certain = || known.records.iter().filter(|(_, certain)| *certain).map(|(record, _)| *record);
     let same = known.records.iter().all(|(_, certain)| *certain);
     if !same && !monotonic {
-        return Ok(CheckedResponse::default());
+        return Ok(QueryResponseSummary::default());
     }
     let most = evaluate_query(possible(), &generated.query, generated.ask);
     let least = if same { most.clone() } else { evaluate_query(certain(), &generated.query, generated.ask) };
     let response = match (response, &least, &most) {
-        (Err(_), _, Err(_)) => return Ok(CheckedResponse { exact: same, ..CheckedResponse::default() }),
+        (Err(_), _, Err(_)) => return Ok(QueryResponseSummary { exact: same, ..QueryResponseSummary::default() }),
         (Err(why), _, Ok(_)) => return Err(format!("the query was rejected: {why}")),
         (Ok(response), Err(failure), _) if !response.partial => {
             return Err(format!("expected the query to fail ({failure:?}), but got {:?}", response.found));
@@ -250,14 +250,14 @@ fn check_metric_result(
     match (least, most) {
         (Ok(_), Ok(most)) if same && !response.partial => {
             let wrong = differs(possible(), generated, &most, found);
-            wrong.map_or(Ok(CheckedResponse { exact: true, ..CheckedResponse::default() }), Err)
+            wrong.map_or(Ok(QueryResponseSummary { exact: true, ..QueryResponseSummary::default() }), Err)
         }
         (least, most) if *monotonic => {
             let nothing = ReferenceResult::Vector(Vec::new());
             let least = if response.partial { nothing } else { least.unwrap_or(nothing) };
             check_metric_bounds(&least, most.as_ref(), found)
         }
-        (Ok(_) | Err(_), Ok(_) | Err(_)) => Ok(CheckedResponse::default()),
+        (Ok(_) | Err(_), Ok(_) | Err(_)) => Ok(QueryResponseSummary::default()),
     }
 }
 
@@ -267,7 +267,7 @@ fn check_metric_bounds(
     least: &ReferenceResult,
     most: Result<&ReferenceResult, &EvaluationError>,
     found: &ReferenceResult,
-) -> Result<CheckedResponse, String> {
+) -> Result<QueryResponseSummary, String> {
     let number = |value: Option<&f64>| value.copied().unwrap_or(0.0);
     let shown = points(found);
     for (position, least) in &points(least) {
@@ -277,7 +277,7 @@ fn check_metric_bounds(
         }
     }
     // Skip the upper bound check if the reference evaluator fails on all sent records, because of one that may not be stored.
-    let Ok(most) = most else { return Ok(CheckedResponse::default()) };
+    let Ok(most) = most else { return Ok(QueryResponseSummary::default()) };
     let most = points(most);
     for (position, found) in &shown {
         let most = number(most.get(position));
@@ -285,38 +285,39 @@ fn check_metric_bounds(
             return Err(format!("{position:?} is {found}, expected at most {most}"));
         }
     }
-    Ok(CheckedResponse::default())
+    Ok(QueryResponseSummary::default())
 }
 
 /// Checks the response to a label, series or volume request.
 fn check_metadata_result(
-    what: &QueryKind,
+    what: &QueryEndpoint,
     response: &ParsedResponse,
-    known: &CandidateRecords<'_>,
-) -> Result<CheckedResponse, String> {
+    known: &PossiblyStoredRecords<'_>,
+) -> Result<QueryResponseSummary, String> {
     let certain = || known.records.iter().filter(|(_, certain)| *certain).map(|(record, _)| *record);
     let possible = || known.records.iter().map(|(record, _)| *record);
     match (what, &response.found) {
-        (QueryKind::Names | QueryKind::Values(_), ParsedResponseData::Texts(found)) => {
+        (QueryEndpoint::Names | QueryEndpoint::Values(_), ParsedResponseData::Texts(found)) => {
             let texts = |streams: BTreeSet<&LabelMap>| -> BTreeSet<String> {
                 let texts = streams.into_iter().flat_map(|labels| match what {
-                    QueryKind::Values(name) => labels.get(name).into_iter().collect::<Vec<_>>(),
-                    QueryKind::Names | QueryKind::Query { .. } | QueryKind::Series(_) | QueryKind::Volume(_) => {
-                        labels.keys().collect()
-                    }
+                    QueryEndpoint::Values(name) => labels.get(name).into_iter().collect::<Vec<_>>(),
+                    QueryEndpoint::Names
+                    | QueryEndpoint::Query { .. }
+                    | QueryEndpoint::Series(_)
+                    | QueryEndpoint::Volume(_) => labels.keys().collect(),
                 });
                 texts.cloned().collect()
             };
             let (least, most) = (streams(certain()), streams(possible()));
             check_set_bounds(&texts(least), found, &texts(most), response.partial)
         }
-        (QueryKind::Series(selector), ParsedResponseData::Series(found)) => {
+        (QueryEndpoint::Series(selector), ParsedResponseData::Series(found)) => {
             let logs = self::selector(selector);
             let least = streams(certain().filter(|record| matches_selector(record, &logs)));
             let most = streams(possible().filter(|record| matches_selector(record, &logs)));
             check_set_bounds(&least, &found.iter().collect(), &most, response.partial)
         }
-        (QueryKind::Volume(selector), ParsedResponseData::Numbers(found)) => {
+        (QueryEndpoint::Volume(selector), ParsedResponseData::Numbers(found)) => {
             let nothing = ReferenceResult::Vector(Vec::new());
             let logs = self::selector(selector);
             let least = if response.partial { nothing } else { volume(certain(), &logs) };
@@ -354,12 +355,12 @@ fn check_set_bounds<T: Ord + std::fmt::Debug>(
     found: &BTreeSet<T>,
     most: &BTreeSet<T>,
     partial: bool,
-) -> Result<CheckedResponse, String> {
+) -> Result<QueryResponseSummary, String> {
     if let Some(missing) = least.difference(found).next().filter(|_| !partial) {
         return Err(format!("the response lacks {missing:?}"));
     }
     match found.difference(most).next() {
         Some(unexpected) => Err(format!("the response contains {unexpected:?}, which was never sent")),
-        None => Ok(CheckedResponse::default()),
+        None => Ok(QueryResponseSummary::default()),
     }
 }

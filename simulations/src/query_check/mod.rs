@@ -16,7 +16,7 @@ use crate::client::escape;
 use crate::reference::QueryTime;
 use crate::reference::generate::GeneratedQuery;
 
-pub use check::{CandidateRecords, CheckedResponse, check_response, time_range};
+pub use check::{PossiblyStoredRecords, QueryResponseSummary, check_response, time_range};
 pub use random_queries::QueryGenerationContext;
 pub(crate) use random_queries::{question, tail};
 pub use response::{ParsedResponse, ParsedResponseData, ResultStreamRows, parse_response};
@@ -27,7 +27,7 @@ pub const RANGE: i64 = 3_600 * 1_000_000_000;
 /// A query API request.
 #[derive(Clone, Debug)]
 pub struct ApiQuery {
-    pub what: QueryKind,
+    pub what: QueryEndpoint,
     /// Whether the response may omit a shard.
     pub partial: bool,
     /// Whether to request structured metadata and parsed labels separately from stream labels.
@@ -36,7 +36,7 @@ pub struct ApiQuery {
 
 /// The endpoint and arguments of a query API request.
 #[derive(Clone, Debug)]
-pub enum QueryKind {
+pub enum QueryEndpoint {
     /// A LogQL query.
     Query {
         text: String,
@@ -60,7 +60,7 @@ impl ApiQuery {
     pub fn uri(&self, epoch: i64) -> String {
         let range = format!("start={}&end={}", epoch - RANGE, epoch + RANGE);
         let mut uri = match &self.what {
-            QueryKind::Query { text, generated, .. } => match generated.ask {
+            QueryEndpoint::Query { text, generated, .. } => match generated.ask {
                 QueryTime::Range { start, end, step, limit, forward } => {
                     let direction = if forward { "forward" } else { "backward" };
                     let step = format!("{}ms", step / 1_000_000);
@@ -72,10 +72,10 @@ impl ApiQuery {
                 }
                 QueryTime::Instant(time) => format!("/loki/api/v1/query?query={}&time={time}", escape(text)),
             },
-            QueryKind::Names => format!("/loki/api/v1/labels?{range}"),
-            QueryKind::Values(name) => format!("/loki/api/v1/label/{name}/values?{range}"),
-            QueryKind::Series(selector) => format!("/loki/api/v1/series?match[]={}&{range}", escape(selector)),
-            QueryKind::Volume(selector) => {
+            QueryEndpoint::Names => format!("/loki/api/v1/labels?{range}"),
+            QueryEndpoint::Values(name) => format!("/loki/api/v1/label/{name}/values?{range}"),
+            QueryEndpoint::Series(selector) => format!("/loki/api/v1/series?match[]={}&{range}", escape(selector)),
+            QueryEndpoint::Volume(selector) => {
                 format!("/loki/api/v1/index/volume?query={}&targetLabels=client&{range}", escape(selector))
             }
         };
@@ -88,7 +88,7 @@ impl ApiQuery {
     pub fn headers(&self) -> Vec<(&'static str, &'static str)> {
         let categorize = self.categorized.then_some(("x-loki-response-encoding-flags", "categorize-labels"));
         // A label names request has no selector, so without a tenant header it would also return the labels of other tenants' clients.
-        let tenant = matches!(self.what, QueryKind::Names).then_some(("x-scope-orgid", SINGLE_TENANT));
+        let tenant = matches!(self.what, QueryEndpoint::Names).then_some(("x-scope-orgid", SINGLE_TENANT));
         categorize.into_iter().chain(tenant).collect()
     }
 }
@@ -96,8 +96,11 @@ impl ApiQuery {
 impl std::fmt::Display for ApiQuery {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.what {
-            QueryKind::Query { text, generated, .. } => write!(f, "{text} ({:?})", generated.ask),
-            other @ (QueryKind::Names | QueryKind::Values(_) | QueryKind::Series(_) | QueryKind::Volume(_)) => {
+            QueryEndpoint::Query { text, generated, .. } => write!(f, "{text} ({:?})", generated.ask),
+            other @ (QueryEndpoint::Names
+            | QueryEndpoint::Values(_)
+            | QueryEndpoint::Series(_)
+            | QueryEndpoint::Volume(_)) => {
                 write!(f, "{other:?}")
             }
         }

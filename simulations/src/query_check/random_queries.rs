@@ -3,7 +3,7 @@
 
 use millpond::query::parser;
 
-use super::{ApiQuery, QueryKind};
+use super::{ApiQuery, QueryEndpoint};
 use crate::case::SimulationKnobs;
 use crate::generator::SimRng;
 use crate::reference::QueryTime;
@@ -31,10 +31,10 @@ pub struct QueryGenerationContext<'a> {
 pub(crate) fn question(rng: &mut SimRng, context: QueryGenerationContext<'_>) -> ApiQuery {
     let mut generator = QueryGenerator { rng, context, monotonic: true };
     let what = match generator.rng.below(20) {
-        0 => QueryKind::Names,
-        1 => QueryKind::Values((*generator.rng.pick(&["client", "format", "tier", "missing"])).to_owned()),
-        2 => QueryKind::Series(generator.selector()),
-        3 => QueryKind::Volume(generator.selector()),
+        0 => QueryEndpoint::Names,
+        1 => QueryEndpoint::Values((*generator.rng.pick(&["client", "format", "tier", "missing"])).to_owned()),
+        2 => QueryEndpoint::Series(generator.selector()),
+        3 => QueryEndpoint::Volume(generator.selector()),
         4..=9 => generator.logs_query(),
         _ => generator.metric_query(),
     };
@@ -72,7 +72,7 @@ impl QueryGenerator<'_> {
         level
     }
 
-    fn logs_query(&mut self) -> QueryKind {
+    fn logs_query(&mut self) -> QueryEndpoint {
         let text = self.logs();
         let (start, end) = self.times();
         let limit = *self.rng.pick(&[1, 10, 100, 100, 1_000, 5_000]);
@@ -80,7 +80,7 @@ impl QueryGenerator<'_> {
         self.query(&text, QueryTime::Range { start, end, step: SECOND, limit, forward })
     }
 
-    fn metric_query(&mut self) -> QueryKind {
+    fn metric_query(&mut self) -> QueryEndpoint {
         let (text, instant) = self.metric();
         let ask = if instant || self.rng.one_in(3) {
             QueryTime::Instant(self.time())
@@ -92,9 +92,9 @@ impl QueryGenerator<'_> {
         self.query(&text, ask)
     }
 
-    fn query(&self, text: &str, ask: QueryTime) -> QueryKind {
+    fn query(&self, text: &str, ask: QueryTime) -> QueryEndpoint {
         let query = parser::parse(text).unwrap_or_else(|error| panic!("{text}: {error}"));
-        QueryKind::Query {
+        QueryEndpoint::Query {
             text: text.to_owned(),
             generated: Box::new(GeneratedQuery { query, ask }),
             monotonic: self.monotonic,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::{ApiQuery, QueryKind};
+use super::{ApiQuery, QueryEndpoint};
 use crate::reference::{LabelMap, QueryTime, ReferenceResult, step_bounds};
 
 /// A parsed query API response.
@@ -37,12 +37,14 @@ pub fn parse_response(question: &ApiQuery, body: &[u8]) -> Option<ParsedResponse
     let partial = whole["partial"].as_bool().unwrap_or(false);
     let data = &whole["data"];
     let found = match &question.what {
-        QueryKind::Names | QueryKind::Values(_) => {
+        QueryEndpoint::Names | QueryEndpoint::Values(_) => {
             ParsedResponseData::Texts(data.as_array()?.iter().map(text).collect::<Option<_>>()?)
         }
-        QueryKind::Series(_) => ParsedResponseData::Series(data.as_array()?.iter().map(set).collect::<Option<_>>()?),
-        QueryKind::Volume(_) => numbers(data, None)?,
-        QueryKind::Query { generated, .. } => match data["resultType"].as_str()? {
+        QueryEndpoint::Series(_) => {
+            ParsedResponseData::Series(data.as_array()?.iter().map(set).collect::<Option<_>>()?)
+        }
+        QueryEndpoint::Volume(_) => numbers(data, None)?,
+        QueryEndpoint::Query { generated, .. } => match data["resultType"].as_str()? {
             "streams" => {
                 ParsedResponseData::Rows(data["result"].as_array()?.iter().map(stream).collect::<Option<_>>()?)
             }

@@ -23,7 +23,7 @@ fn records(count: u64) -> Vec<ReferenceRecord> {
 fn question(text: &str, ask: QueryTime, monotonic: bool) -> ApiQuery {
     let query = millpond::query::parser::parse(text).unwrap();
     let what =
-        QueryKind::Query { text: text.to_owned(), generated: Box::new(GeneratedQuery { query, ask }), monotonic };
+        QueryEndpoint::Query { text: text.to_owned(), generated: Box::new(GeneratedQuery { query, ask }), monotonic };
     ApiQuery { what, partial: false, categorized: true }
 }
 
@@ -49,11 +49,12 @@ fn check_body(
     body: &Value,
     records: &[ReferenceRecord],
     open: usize,
-) -> Result<CheckedResponse, String> {
+) -> Result<QueryResponseSummary, String> {
     let received = parse_response(question, body.to_string().as_bytes()).expect("the response is valid for the query");
     let certain = records.len() - open;
     let records = records.iter().enumerate().map(|(at, record)| (record, at < certain)).collect();
-    let mut checked = check_response(question, Ok(&received), &CandidateRecords { records, offsets_known: false })?;
+    let mut checked =
+        check_response(question, Ok(&received), &PossiblyStoredRecords { records, offsets_known: false })?;
     checked.found.sort_unstable();
     Ok(checked)
 }
@@ -100,7 +101,7 @@ fn records_with_equal_timestamps_must_be_in_offset_order() {
     let checked = |body: Value| {
         let received = parse_response(&question, body.to_string().as_bytes()).unwrap();
         let records = records.iter().map(|record| (record, true)).collect();
-        check_response(&question, Ok(&received), &CandidateRecords { records, offsets_known: true })
+        check_response(&question, Ok(&received), &PossiblyStoredRecords { records, offsets_known: true })
     };
     assert!(checked(shown([0, 1])).unwrap().exact);
     assert!(checked(shown([1, 0])).unwrap_err().starts_with("expected\n"));
@@ -139,7 +140,7 @@ fn a_partial_response_must_be_allowed_and_have_no_extra_records() {
 #[test]
 fn label_values_must_include_all_stored_streams_and_no_unsent_ones() {
     let records = records(1);
-    let question = ApiQuery { what: QueryKind::Values("client".to_owned()), partial: false, categorized: false };
+    let question = ApiQuery { what: QueryEndpoint::Values("client".to_owned()), partial: false, categorized: false };
     let checked = |values: Value, open| check_body(&question, &json!({ "data": values }), &records, open);
     assert!(checked(json!(["0"]), 0).is_ok() && checked(json!([]), 1).is_ok());
     assert!(checked(json!([]), 0).unwrap_err().contains("lacks"));

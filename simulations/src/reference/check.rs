@@ -20,7 +20,7 @@ const ABSOLUTE_TOLERANCE: f64 = 1e-6;
 
 /// Statistics and mismatches from comparing the query engine with the reference evaluator, over one or more seeds.
 #[derive(Clone, Debug, Default)]
-pub struct ComparisonReport {
+pub struct EvaluatorComparisonReport {
     /// Number of queries run.
     pub queries: u64,
     /// Number of queries with a non-empty result.
@@ -44,7 +44,7 @@ pub struct EvaluatorMismatch {
     pub what: String,
 }
 
-impl AddAssign for ComparisonReport {
+impl AddAssign for EvaluatorComparisonReport {
     fn add_assign(&mut self, other: Self) {
         self.queries += other.queries;
         self.non_empty += other.non_empty;
@@ -55,12 +55,12 @@ impl AddAssign for ComparisonReport {
 }
 
 /// Runs the queries of a seed and compares the results.
-pub fn run(seed: u64) -> Result<ComparisonReport> {
+pub fn run(seed: u64) -> Result<EvaluatorComparisonReport> {
     let batches = generate::data::batches(&mut SimRng::new(seed, "logql data"));
     let world = EngineShards::new(&batches).with_context(|| format!("storing the records of seed {seed}"))?;
     let records: Vec<ReferenceRecord> = batches.into_iter().flat_map(|batch| batch.records).collect();
     let mut rng = SimRng::new(seed, "logql queries");
-    let mut report = ComparisonReport::default();
+    let mut report = EvaluatorComparisonReport::default();
     for number in 0..QUERIES {
         let generated = generate::query(&mut rng);
         report.queries += 1;

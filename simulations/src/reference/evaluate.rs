@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use millpond::query::ast::{
-    AggregateOp, BinaryOp, LabelGrouping, MatchCardinality, MetricExpr, RangeExpr, RangeOp, VectorMatching,
+    AggregateOp, BinaryOp, LabelGrouping, MatchCardinality, MetricExpr, RangeAggregationExpr, RangeOp, VectorMatching,
 };
 
 use super::pipeline::comparison_holds;
@@ -37,7 +37,7 @@ impl MetricExprValue {
 pub(super) struct ReferenceMetricEvaluator<'a> {
     records: Vec<&'a ReferenceRecord>,
     /// Caches the samples of each range expression by its address, since they do not depend on the evaluation time.
-    selected: BTreeMap<*const RangeExpr, Vec<ReferenceSample>>,
+    selected: BTreeMap<*const RangeAggregationExpr, Vec<ReferenceSample>>,
 }
 
 impl<'a> ReferenceMetricEvaluator<'a> {
@@ -48,7 +48,7 @@ impl<'a> ReferenceMetricEvaluator<'a> {
     /// Evaluates a range aggregation. `above` is the grouping pushed down from the enclosing aggregation.
     fn ranged(
         &mut self,
-        range: &RangeExpr,
+        range: &RangeAggregationExpr,
         above: Option<&LabelGrouping>,
         time: i64,
     ) -> Result<Vec<(LabelMap, f64)>, EvaluationError> {

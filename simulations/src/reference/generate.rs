@@ -27,7 +27,7 @@ pub struct GeneratedQuery {
 /// Generates a random query.
 pub(crate) fn query(rng: &mut SimRng) -> GeneratedQuery {
     if rng.below(100) < 40 {
-        let kind = stages::LineKind::random(rng);
+        let kind = stages::TargetLineFormat::random(rng);
         let query = LogQlExpr::Logs(stages::logs(rng, kind));
         return GeneratedQuery { query, ask: range(rng) };
     }

@@ -17,7 +17,7 @@ mod texts;
 
 use std::collections::BTreeMap;
 
-use millpond::query::ast::{LogExpr, LogQlExpr, MatchOp, Matcher};
+use millpond::query::ast::{LabelMatchOp, LogExpr, LogQlExpr, Matcher};
 
 pub(crate) use engine::row;
 
@@ -146,9 +146,9 @@ fn matches_label(matcher: &Matcher, value: &str) -> bool {
     // The regular expression must match the whole value, and `.` also matches a newline.
     let matches = || texts::regex(&format!("^(?s:{})$", matcher.value)).is_match(value);
     match matcher.op {
-        MatchOp::Equal => value == matcher.value,
-        MatchOp::NotEqual => value != matcher.value,
-        MatchOp::Matches => matches(),
-        MatchOp::NotMatches => !matches(),
+        LabelMatchOp::Equal => value == matcher.value,
+        LabelMatchOp::NotEqual => value != matcher.value,
+        LabelMatchOp::Matches => matches(),
+        LabelMatchOp::NotMatches => !matches(),
     }
 }

@@ -1,8 +1,8 @@
 //! Runs one record through the stages of a log pipeline.
 
 use millpond::query::ast::{
-    CompareOp, FilterOp, FilterOperand, LabelExtraction, LabelFilter, LabelFormat, LabelSelection, LabelSource,
-    LineFilter, LogExpr, MatchOp, Matcher, PipelineStage, UnwrapClause, UnwrapConversion,
+    CompareOp, DropKeepSelector, FilterOperand, LabelAssignmentValue, LabelExtraction, LabelFilter, LabelFormat,
+    LabelMatchOp, LineFilter, LineFilterOp, LogExpr, Matcher, PipelineStage, UnwrapClause, UnwrapConversion,
 };
 
 use super::parsers::{ParsedJsonValue, logfmt};
@@ -195,12 +195,12 @@ impl<'a> PipelineEntry<'a> {
 
     fn format(&mut self, format: &LabelFormat) {
         match &format.source {
-            LabelSource::Rename(from) => {
+            LabelAssignmentValue::Rename(from) => {
                 if let Some(value) = self.labels.remove(from) {
                     self.write(&format.label, value);
                 }
             }
-            LabelSource::Template(text) => match self.render(text) {
+            LabelAssignmentValue::Template(text) => match self.render(text) {
                 Some(value) => self.write(&format.label, value),
                 None => self.fail("TemplateFormatErr"),
             },
@@ -232,7 +232,7 @@ impl<'a> PipelineEntry<'a> {
     pub(super) fn passes(&mut self, filter: &LabelFilter) -> bool {
         match filter {
             // Undocumented: an empty regular expression matches everything, as in Loki.
-            LabelFilter::Text(Matcher { op: MatchOp::Matches, value, .. }) if value.is_empty() => true,
+            LabelFilter::Text(Matcher { op: LabelMatchOp::Matches, value, .. }) if value.is_empty() => true,
             LabelFilter::Text(matcher) => matches_label(matcher, self.text(&matcher.name)),
             LabelFilter::Number { name, op, value } => self.compare(name, *op, *value, number),
             LabelFilter::Duration { name, op, value } => self.compare(name, *op, *value, duration),
@@ -279,10 +279,10 @@ fn sanitize_label_name(name: &str) -> String {
     first.to_owned() + &name.chars().map(fit).collect::<String>()
 }
 
-fn chosen(choice: &LabelSelection, name: &str, value: &str) -> bool {
+fn chosen(choice: &DropKeepSelector, name: &str, value: &str) -> bool {
     match choice {
-        LabelSelection::Name(chosen) => chosen == name,
-        LabelSelection::Where(matcher) => matcher.name == name && matches_label(matcher, value),
+        DropKeepSelector::Name(chosen) => chosen == name,
+        DropKeepSelector::Where(matcher) => matcher.name == name && matches_label(matcher, value),
     }
 }
 
@@ -301,16 +301,16 @@ pub(super) fn comparison_holds(op: CompareOp, order: Option<std::cmp::Ordering>)
 fn passes(filter: &LineFilter, line: &str) -> bool {
     let found = filter.alternatives.iter().any(|needle| match (needle, filter.op) {
         (FilterOperand::Ip(range), _) => addresses(line).into_iter().any(|address| is_within(range, address)),
-        (FilterOperand::Text(text), FilterOp::Contains | FilterOp::NotContains) => line.contains(text.as_str()),
-        (FilterOperand::Text(text), FilterOp::Matches | FilterOp::NotMatches) => regex(text).is_match(line),
+        (FilterOperand::Text(text), LineFilterOp::Contains | LineFilterOp::NotContains) => line.contains(text.as_str()),
+        (FilterOperand::Text(text), LineFilterOp::Matches | LineFilterOp::NotMatches) => regex(text).is_match(line),
         // Undocumented: `<_>` matches at least one character, and the pattern is anchored at both ends.
-        (FilterOperand::Text(text), FilterOp::Pattern | FilterOp::NotPattern) => {
+        (FilterOperand::Text(text), LineFilterOp::Pattern | LineFilterOp::NotPattern) => {
             let literals: Vec<String> = text.split("<_>").map(::regex::escape).collect();
             regex(&format!("(?s)^{}$", literals.join(".+"))).is_match(line)
         }
     });
     match filter.op {
-        FilterOp::Contains | FilterOp::Matches | FilterOp::Pattern => found,
-        FilterOp::NotContains | FilterOp::NotMatches | FilterOp::NotPattern => !found,
+        LineFilterOp::Contains | LineFilterOp::Matches | LineFilterOp::Pattern => found,
+        LineFilterOp::NotContains | LineFilterOp::NotMatches | LineFilterOp::NotPattern => !found,
     }
 }

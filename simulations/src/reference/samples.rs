@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use millpond::query::ast::{LabelGrouping, MatchOp, RangeExpr, RangeOp};
+use millpond::query::ast::{LabelGrouping, LabelMatchOp, RangeAggregationExpr, RangeOp};
 
 use super::pipeline::PipelineEntry;
 use super::{EvaluationError, LabelMap, ReferenceRecord};
@@ -22,7 +22,7 @@ pub(super) struct ReferenceSample {
 /// value was converted successfully.
 pub(super) fn samples(
     records: &[&ReferenceRecord],
-    range: &RangeExpr,
+    range: &RangeAggregationExpr,
     groups: Option<&LabelGrouping>,
 ) -> Vec<ReferenceSample> {
     let request = match groups {
@@ -67,7 +67,7 @@ pub(super) fn grouped(grouping: &LabelGrouping, labels: &LabelMap) -> LabelMap {
 
 /// Evaluates a range aggregation at one point in time.
 pub(super) fn evaluate_range(
-    range: &RangeExpr,
+    range: &RangeAggregationExpr,
     samples: &[ReferenceSample],
     time: i64,
 ) -> Result<Vec<(LabelMap, f64)>, EvaluationError> {
@@ -88,15 +88,15 @@ pub(super) fn evaluate_range(
 }
 
 /// Returns the labels of an `absent_over_time` result. As in Prometheus, these are the `=` matchers whose name appears only once.
-fn absent(range: &RangeExpr) -> LabelMap {
+fn absent(range: &RangeAggregationExpr) -> LabelMap {
     let matchers = &range.logs.matchers;
     let once = matchers.iter().filter(|one| matchers.iter().filter(|other| other.name == one.name).count() == 1);
-    let equal = once.filter(|matcher| matcher.op == MatchOp::Equal && !matcher.value.is_empty());
+    let equal = once.filter(|matcher| matcher.op == LabelMatchOp::Equal && !matcher.value.is_empty());
     equal.map(|matcher| (matcher.name.clone(), matcher.value.clone())).collect()
 }
 
 /// Aggregates the samples of one series. `inside` must not be empty.
-fn value(range: &RangeExpr, inside: &[&ReferenceSample], window: (i64, i64)) -> Option<f64> {
+fn value(range: &RangeAggregationExpr, inside: &[&ReferenceSample], window: (i64, i64)) -> Option<f64> {
     let seconds = range.window as f64 / 1e9;
     let values: Vec<f64> = inside.iter().map(|sample| sample.value).collect();
     let (count, sum): (f64, f64) = (values.len() as f64, values.iter().sum());

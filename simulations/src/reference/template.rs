@@ -189,13 +189,13 @@ struct GoTemplatePipeline {
 }
 
 enum GoTemplateOperand {
-    GoTemplateValue(GoTemplateValue),
+    Value(GoTemplateValue),
     /// A field path on `.`.
     Dot(Vec<String>),
     /// A field path on a variable.
     Variable(String, Vec<String>),
     Function(String),
-    GoTemplatePipeline(GoTemplatePipeline, Vec<String>),
+    Pipeline(GoTemplatePipeline, Vec<String>),
 }
 
 struct GoTemplateParser<'a> {
@@ -302,8 +302,8 @@ impl GoTemplateParser<'_> {
     fn operand(&mut self) -> Option<GoTemplateOperand> {
         let fields = |word: &str| word.split('.').skip(1).filter(|f| !f.is_empty()).map(str::to_owned).collect();
         Some(match self.next()?.clone() {
-            GoTemplateToken::Text(text) => GoTemplateOperand::GoTemplateValue(GoTemplateValue::Text(text)),
-            GoTemplateToken::Number(number) => GoTemplateOperand::GoTemplateValue(match number.parse() {
+            GoTemplateToken::Text(text) => GoTemplateOperand::Value(GoTemplateValue::Text(text)),
+            GoTemplateToken::Number(number) => GoTemplateOperand::Value(match number.parse() {
                 Ok(int) => GoTemplateValue::Int(int),
                 Err(_) => GoTemplateValue::Float(number.parse().ok()?),
             }),
@@ -317,14 +317,14 @@ impl GoTemplateParser<'_> {
                 if !after.is_empty() {
                     self.next();
                 }
-                GoTemplateOperand::GoTemplatePipeline(pipe, after)
+                GoTemplateOperand::Pipeline(pipe, after)
             }
             GoTemplateToken::Word(word) if word.starts_with('.') => GoTemplateOperand::Dot(fields(&word)),
             GoTemplateToken::Word(word) if word.starts_with('$') => {
                 GoTemplateOperand::Variable(word.split('.').next()?.to_owned(), fields(&word))
             }
             GoTemplateToken::Word(word) if word == "true" || word == "false" => {
-                GoTemplateOperand::GoTemplateValue(GoTemplateValue::Bool(word == "true"))
+                GoTemplateOperand::Value(GoTemplateValue::Bool(word == "true"))
             }
             GoTemplateToken::Word(word) => GoTemplateOperand::Function(word),
             GoTemplateToken::Literal(_) | GoTemplateToken::End => return None,
@@ -436,10 +436,10 @@ impl TemplateExecutor<'_> {
                     arguments.extend(last);
                     self.call(name, &arguments)?
                 }
-                GoTemplateOperand::GoTemplateValue(_)
+                GoTemplateOperand::Value(_)
                 | GoTemplateOperand::Dot(_)
                 | GoTemplateOperand::Variable(..)
-                | GoTemplateOperand::GoTemplatePipeline(..) => {
+                | GoTemplateOperand::Pipeline(..) => {
                     (rest.is_empty() && last.is_none()).then_some(())?;
                     self.operand(first, dot)?
                 }
@@ -450,14 +450,14 @@ impl TemplateExecutor<'_> {
 
     fn operand(&mut self, operand: &GoTemplateOperand, dot: &GoTemplateValue) -> Option<GoTemplateValue> {
         let (mut value, fields) = match operand {
-            GoTemplateOperand::GoTemplateValue(value) => return Some(value.clone()),
+            GoTemplateOperand::Value(value) => return Some(value.clone()),
             GoTemplateOperand::Function(name) => return self.call(name, &[]),
             GoTemplateOperand::Dot(fields) => (dot.clone(), fields),
             GoTemplateOperand::Variable(name, fields) if name == "$" => (GoTemplateValue::Labels, fields),
             GoTemplateOperand::Variable(name, fields) => {
                 (self.variables.iter().rev().find(|(known, _)| known == name)?.1.clone(), fields)
             }
-            GoTemplateOperand::GoTemplatePipeline(pipe, fields) => (self.pipe(pipe, dot)?, fields),
+            GoTemplateOperand::Pipeline(pipe, fields) => (self.pipe(pipe, dot)?, fields),
         };
         for field in fields {
             value = match value {

@@ -9,7 +9,7 @@ use millpond::access::SINGLE_TENANT;
 use millpond::protocol::{DecodeOptions, MessageFraming};
 use millpond_actors::listeners::relay::IngestRelay;
 use millpond_actors::listeners::stream;
-use millpond_actors::testbed::encoders::{SAMPLE_INDEX, SampleRecord, WireProtocol};
+use millpond_actors::testbed::encoders::{IngestWireFormat, SAMPLE_INDEX, SampleRecord};
 use tokio::io::join;
 
 use super::GeneratedRecord;
@@ -20,18 +20,18 @@ use crate::reference::ReferenceRecord;
 const LABELS: [&str; 5] = ["app", "client", "format", "stream", "tier"];
 
 /// Adds the labels and metadata that the protocol implies to an expected record.
-pub(super) fn add_protocol_fields(dialect: WireProtocol, record: &mut ReferenceRecord) {
-    let under = [(WireProtocol::Elasticsearch, "index"), (WireProtocol::Forward, "tag")]
+pub(super) fn add_protocol_fields(dialect: IngestWireFormat, record: &mut ReferenceRecord) {
+    let under = [(IngestWireFormat::Elasticsearch, "index"), (IngestWireFormat::Forward, "tag")]
         .into_iter()
         .find(|(of, _)| *of == dialect);
     record.labels.extend(under.map(|(_, name)| (name.to_owned(), SAMPLE_INDEX.to_owned())));
-    if dialect == WireProtocol::Syslog {
+    if dialect == IngestWireFormat::Syslog {
         let message = [("facility", "user"), ("severity", "info")];
         record.metadata.extend(message.map(|(name, value)| (name.to_owned(), value.to_owned())));
     }
 }
 
-pub(super) fn body(dialect: WireProtocol, made: &[GeneratedRecord]) -> Bytes {
+pub(super) fn body(dialect: IngestWireFormat, made: &[GeneratedRecord]) -> Bytes {
     let samples = made.iter().map(|GeneratedRecord { trace, record, .. }| {
         let labels = LABELS.iter().map(|name| (*name, record.labels[*name].as_str()));
         SampleRecord {
@@ -46,7 +46,7 @@ pub(super) fn body(dialect: WireProtocol, made: &[GeneratedRecord]) -> Bytes {
 
 /// Sends a body to a node once, with the given protocol. A TCP connection counts as acknowledged if the node closed it cleanly and, for
 /// Fluent, sent an ack.
-pub(super) async fn send(dialect: WireProtocol, node: &SimNode, body: Bytes) -> Option<HttpResponse> {
+pub(super) async fn send(dialect: IngestWireFormat, node: &SimNode, body: Bytes) -> Option<HttpResponse> {
     if let Some((path, media)) = dialect.route() {
         let headers = [("content-type", media), ("x-millpond-labels", &LABELS.join(","))];
         let mut answer = call(node, Method::POST, path, &headers, body).await?;
@@ -55,10 +55,10 @@ pub(super) async fn send(dialect: WireProtocol, node: &SimNode, body: Bytes) -> 
             answer.status = StatusCode::BAD_REQUEST;
         }
         // A failed gRPC call has an empty body.
-        return (dialect != WireProtocol::OtlpGrpc || !answer.body.is_empty()).then_some(answer);
+        return (dialect != IngestWireFormat::OtlpGrpc || !answer.body.is_empty()).then_some(answer);
     }
     let up = node.up()?;
-    let framing = if dialect == WireProtocol::Syslog { MessageFraming::Syslog } else { MessageFraming::Forward };
+    let framing = if dialect == IngestWireFormat::Syslog { MessageFraming::Syslog } else { MessageFraming::Forward };
     let preset = DecodeOptions { labels: LABELS.map(str::to_owned).into(), ..DecodeOptions::default() };
     let (relay, mut acks) =
         (IngestRelay::new(up.http.ingest_handler().clone(), framing, SINGLE_TENANT, preset), Vec::new());

@@ -18,7 +18,8 @@ use crate::generator::SimRng;
 use crate::history::StoredRecord;
 use crate::node::{DesiredNodeState, SimNode};
 use crate::query_check::{
-    self, ApiQuery, CandidateRecords, CheckedResponse, ParsedResponse, ParsedResponseData, QueryGenerationContext,
+    self, ApiQuery, ParsedResponse, ParsedResponseData, PossiblyStoredRecords, QueryGenerationContext,
+    QueryResponseSummary,
 };
 use crate::reference::ReferenceRecord;
 
@@ -30,7 +31,7 @@ const ATTEMPTS_MAX: usize = 20;
 const MISMATCH_CHARS_MAX: usize = 2_000;
 
 /// The result of sending a query.
-enum QueryAttempt {
+enum QueryAttemptResult {
     Answered(ParsedResponse),
     /// The query was rejected permanently, with the reason.
     Refused(String),
@@ -68,18 +69,18 @@ impl QueryClient {
         workload.observed.trace.line(format_args!("n{} receives query {question}", node.id));
         let (began, request) = (workload.sent_records().tick(), workload.history().begin_query());
         match send_query(&node, &question).await {
-            QueryAttempt::Failed(rare) => workload.observed.saw(rare),
-            QueryAttempt::Refused(why) => {
+            QueryAttemptResult::Failed(rare) => workload.observed.saw(rare),
+            QueryAttemptResult::Refused(why) => {
                 workload.check_during_faults(&question, Err(&why), began);
             }
-            QueryAttempt::Answered(response) => {
+            QueryAttemptResult::Answered(response) => {
                 let away = |node: &Arc<SimNode>| node.desired_state() != DesiredNodeState::Off && node.up().is_none();
                 let rare = if response.partial { "answer partial" } else { "answer whole with a node away" };
                 if response.partial || workload.nodes.iter().any(away) {
                     workload.observed.saw(rare);
                 }
                 let checked = workload.check_during_faults(&question, Ok(&response), began);
-                if let (ParsedResponseData::Rows(_), false, Some(CheckedResponse { found, missed, .. })) =
+                if let (ParsedResponseData::Rows(_), false, Some(QueryResponseSummary { found, missed, .. })) =
                     (&response.found, response.partial, checked)
                 {
                     workload.history().end_query(request, found, missed);
@@ -89,31 +90,32 @@ impl QueryClient {
     }
 }
 
-async fn send_query(node: &SimNode, question: &ApiQuery) -> QueryAttempt {
+async fn send_query(node: &SimNode, question: &ApiQuery) -> QueryAttemptResult {
     let request = Instant::now();
     let answer = call(node, Method::GET, &question.uri(EPOCH), &question.headers(), Bytes::new()).await;
     match answer {
-        None if request.elapsed() >= REQUEST_TIMEOUT => QueryAttempt::Failed("query out of time"),
-        None => QueryAttempt::Failed("query unanswered"),
+        None if request.elapsed() >= REQUEST_TIMEOUT => QueryAttemptResult::Failed("query out of time"),
+        None => QueryAttemptResult::Failed("query unanswered"),
         Some(answer) if answer.status.is_success() => match query_check::parse_response(question, &answer.body) {
-            Some(response) => QueryAttempt::Answered(response),
-            None => {
-                QueryAttempt::Refused(format!("cannot parse the response: {}", String::from_utf8_lossy(&answer.body)))
-            }
+            Some(response) => QueryAttemptResult::Answered(response),
+            None => QueryAttemptResult::Refused(format!(
+                "cannot parse the response: {}",
+                String::from_utf8_lossy(&answer.body)
+            )),
         },
-        Some(answer) if answer.status == StatusCode::GATEWAY_TIMEOUT => QueryAttempt::Failed("query out of time"),
+        Some(answer) if answer.status == StatusCode::GATEWAY_TIMEOUT => QueryAttemptResult::Failed("query out of time"),
         Some(answer) if answer.status.is_server_error() || answer.status == StatusCode::TOO_MANY_REQUESTS => {
-            QueryAttempt::Failed("query refused")
+            QueryAttemptResult::Failed("query refused")
         }
-        Some(answer) => QueryAttempt::Refused(String::from_utf8_lossy(&answer.body).trim_end().to_owned()),
+        Some(answer) => QueryAttemptResult::Refused(String::from_utf8_lossy(&answer.body).trim_end().to_owned()),
     }
 }
 
 /// Returns the records in a query's time range, and whether each was acknowledged before the query started.
-fn known<'a>(book: &'a SentRecords, question: &ApiQuery, began: LogicalTime) -> CandidateRecords<'a> {
+fn known<'a>(book: &'a SentRecords, question: &ApiQuery, began: LogicalTime) -> PossiblyStoredRecords<'a> {
     let (from, to) = query_check::time_range(question, EPOCH);
     let records = if from < to { book.between(from, to, began).collect() } else { Vec::new() };
-    CandidateRecords { records, offsets_known: false }
+    PossiblyStoredRecords { records, offsets_known: false }
 }
 
 impl ClientWorkload {
@@ -123,7 +125,7 @@ impl ClientWorkload {
         question: &ApiQuery,
         response: Result<&ParsedResponse, &str>,
         began: LogicalTime,
-    ) -> Option<CheckedResponse> {
+    ) -> Option<QueryResponseSummary> {
         let checked = {
             let book = self.sent_records();
             query_check::check_response(question, response, &known(&book, question, began))
@@ -134,9 +136,9 @@ impl ClientWorkload {
     fn report_check(
         &self,
         question: &ApiQuery,
-        checked: Result<CheckedResponse, String>,
+        checked: Result<QueryResponseSummary, String>,
         compared: &'static str,
-    ) -> Option<CheckedResponse> {
+    ) -> Option<QueryResponseSummary> {
         match checked {
             Ok(checked) => {
                 if checked.exact {
@@ -193,19 +195,19 @@ impl ClientWorkload {
         let start = records.partition_point(|record| record.timestamp < from);
         let end = records.partition_point(|record| record.timestamp < to).max(start);
         let looked_at = records[start..end].iter().map(|record| (record, true)).collect();
-        let known = CandidateRecords { records: looked_at, offsets_known: true };
+        let known = PossiblyStoredRecords { records: looked_at, offsets_known: true };
         let mut why = "";
         for _ in 0..ATTEMPTS_MAX {
             let node = rng.pick(nodes);
             self.observed.trace.line(format_args!("n{} receives query after convergence {question}", node.id));
             let checked = match send_query(node, question).await {
-                QueryAttempt::Failed(rare) => {
+                QueryAttemptResult::Failed(rare) => {
                     why = rare;
                     sleep(RETRY_DELAY).await;
                     continue;
                 }
-                QueryAttempt::Refused(why) => query_check::check_response(question, Err(&why), &known),
-                QueryAttempt::Answered(response) => query_check::check_response(question, Ok(&response), &known),
+                QueryAttemptResult::Refused(why) => query_check::check_response(question, Err(&why), &known),
+                QueryAttemptResult::Answered(response) => query_check::check_response(question, Ok(&response), &known),
             };
             self.report_check(question, checked, "answer compared at rest");
             return;

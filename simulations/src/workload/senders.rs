@@ -25,7 +25,7 @@ use tokio::io::{AsyncWriteExt as _, join, simplex};
 use tokio::time::{sleep, timeout};
 
 use super::{ClientWorkload, MILLISECOND, RETRY_DELAY};
-use crate::case::SenderKnobs;
+use crate::case::StreamingClientKnobs;
 use crate::client::call;
 use crate::generator::SimRng;
 use crate::node::SimNode;
@@ -95,7 +95,7 @@ impl SenderKind {
     }
 }
 
-pub(super) struct StreamSender {
+pub(super) struct StreamProtocolClient {
     workload: Arc<ClientWorkload>,
     kind: SenderKind,
     rng: SimRng,
@@ -105,13 +105,13 @@ pub(super) struct StreamSender {
     attempts: u64,
 }
 
-impl StreamSender {
+impl StreamProtocolClient {
     pub(super) fn new(workload: Arc<ClientWorkload>, kind: SenderKind, rng: SimRng) -> Self {
         Self { workload, kind, rng, batches: 0, attempts: 0 }
     }
 
     /// Sends batches until fault injection ends.
-    pub(super) async fn run(mut self, SenderKnobs { pause_ms, unusable_times }: SenderKnobs) {
+    pub(super) async fn run(mut self, StreamingClientKnobs { pause_ms, unusable_times }: StreamingClientKnobs) {
         while !self.workload.is_ending() {
             let messages = self.messages(unusable_times);
             let mut acknowledged = 0;

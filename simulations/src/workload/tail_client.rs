@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::{ClientWorkload, line};
 use crate::environment::EPOCH;
 use crate::generator::SimRng;
-use crate::history::HistoryPosition;
+use crate::history::HistoryLogicalTime;
 use crate::node::SimNode;
 use crate::query_check::{self, QueryGenerationContext, RANGE};
 use crate::reference::{ReferenceLogRow, apply_pipeline, row};
@@ -26,7 +26,7 @@ const TAIL_LIMIT: u32 = 5_000;
 /// A tail with a LogQL filter: its call in the history and its query.
 #[derive(Clone, Debug)]
 pub(super) struct FilteredTail {
-    call: HistoryPosition,
+    call: HistoryLogicalTime,
     logs: LogExpr,
 }
 

@@ -24,7 +24,7 @@ pub struct RateLimit {
 
 /// The total bytes that another node has admitted for a tenant since its process started, and when that was reported.
 #[derive(Clone, Copy, Debug)]
-struct PeerUsage {
+struct PeerIngestUsage {
     boot: BootId,
     spent: u64,
     at: Duration,
@@ -37,7 +37,7 @@ pub struct TenantRateLimiter {
     left: i128,
     at: Duration,
     admitted_bytes: u64,
-    others: BTreeMap<NodeId, PeerUsage>,
+    others: BTreeMap<NodeId, PeerIngestUsage>,
     /// The bytes that this node admitted for the tenant in the current and the previous `ALLOWANCE_WINDOW`. The current one started at
     /// `window_at`.
     windows: [u64; 2],
@@ -122,7 +122,7 @@ impl TenantRateLimiter {
             // Ignore an outdated report.
             return;
         }
-        self.others.insert(node, PeerUsage { boot, spent, at: now });
+        self.others.insert(node, PeerIngestUsage { boot, spent, at: now });
         let known = match before {
             Some(before) if now.saturating_sub(before.at) > USAGE_REPORT_TTL => spent,
             Some(before) if before.boot == boot => before.spent,

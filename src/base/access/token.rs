@@ -32,18 +32,18 @@ pub struct Token {
 
 /// The tokens and tenant limits of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AccessState {
+pub struct TokensAndTenantLimits {
     pub tokens: BTreeMap<TokenHash, Token>,
     pub tenants: BTreeMap<String, TenantLimits>,
 }
 
-impl FromIterator<(TokenHash, Token)> for AccessState {
+impl FromIterator<(TokenHash, Token)> for TokensAndTenantLimits {
     fn from_iter<T: IntoIterator<Item = (TokenHash, Token)>>(tokens: T) -> Self {
         Self { tokens: tokens.into_iter().collect(), ..Self::default() }
     }
 }
 
-impl AccessState {
+impl TokensAndTenantLimits {
     /// Returns whether there are no tokens and no tenant limits.
     pub fn is_empty(&self) -> bool {
         self.tokens.is_empty() && self.tenants.is_empty()

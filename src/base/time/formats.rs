@@ -10,7 +10,7 @@
 //! in the future, the zone must be wrong and the timestamp is invalid.
 
 use super::zone::candidate_offsets;
-use super::{DAY, DateOrder, NANOS, ParsedTime, SourceTimeZone, civil_from_seconds, days_since_epoch, to_nanos};
+use super::{DAY, DateOrder, DefaultTimeZone, NANOS, ParsedTime, civil_from_seconds, days_since_epoch, to_nanos};
 use crate::limits::TIMESTAMP_AHEAD_MAX;
 
 /// The three-letter month abbreviations.
@@ -24,13 +24,13 @@ pub struct TimestampDefaults {
     /// The current time, in nanoseconds since the Unix epoch.
     pub now: i64,
     /// The time zone for timestamps that have none.
-    pub zone: SourceTimeZone,
+    pub zone: DefaultTimeZone,
 }
 
 impl TimestampDefaults {
     /// Creates timestamp defaults with UTC as the time zone.
     pub fn utc(now: i64) -> Self {
-        Self { now, zone: SourceTimeZone::UTC }
+        Self { now, zone: DefaultTimeZone::UTC }
     }
 
     /// Parses text that consists only of a timestamp. A number is taken as seconds, milliseconds, microseconds or nanoseconds, by its
@@ -448,7 +448,7 @@ impl<'a> TimestampParser<'a> {
         (self.0.starts_with(b"/") && AREAS.contains(&area)).then_some(())?;
         let length =
             self.0.iter().take(64).take_while(|byte| byte.is_ascii_alphabetic() || b"/_-".contains(byte)).count();
-        let zone: SourceTimeZone = std::str::from_utf8(&[area, &self.0[..length]].concat()).ok()?.parse().ok()?;
+        let zone: DefaultTimeZone = std::str::from_utf8(&[area, &self.0[..length]].concat()).ok()?.parse().ok()?;
         let offset = zone.offset(time.wall(time.year?)?);
         self.0 = &self.0[length..];
         Some(offset)
@@ -543,7 +543,7 @@ mod tests {
         TimestampDefaults::utc(AT + 3_600 * NANOS)
     }
 
-    fn zone(posix: &str) -> SourceTimeZone {
+    fn zone(posix: &str) -> DefaultTimeZone {
         jiff::tz::TimeZone::posix(posix).unwrap().into()
     }
 

@@ -63,15 +63,15 @@ pub(super) fn candidate_offsets(abbreviation: &[u8]) -> Option<&'static [i64]> {
 
 /// The time zone for timestamps that have none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SourceTimeZone(Option<TimeZone>);
+pub struct DefaultTimeZone(Option<TimeZone>);
 
-impl From<TimeZone> for SourceTimeZone {
+impl From<TimeZone> for DefaultTimeZone {
     fn from(rules: TimeZone) -> Self {
         Self((rules != TimeZone::UTC).then_some(rules))
     }
 }
 
-impl FromStr for SourceTimeZone {
+impl FromStr for DefaultTimeZone {
     type Err = String;
 
     /// Parses an IANA name or an offset. Uses the bundled time zone database, so that all nodes interpret timestamps identically.
@@ -83,7 +83,7 @@ impl FromStr for SourceTimeZone {
     }
 }
 
-impl SourceTimeZone {
+impl DefaultTimeZone {
     pub const UTC: Self = Self(None);
 
     /// Returns the offsets before and after a clock change at this local time. They are equal if there is no change.

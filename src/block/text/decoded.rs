@@ -4,7 +4,7 @@ use millpond_base::limits::BLOCK_DECOMPRESSED_BYTES_MAX;
 use millpond_base::mutant;
 
 use super::super::BlockError;
-use super::super::grouping::RowGrouping;
+use super::super::grouping::RowToGroupMap;
 use super::super::values::{PackedValue, SLACK, overwrite};
 use super::read::{LineTemplate, TemplatedText};
 use super::tokenize::{LineTokenizer, QUOTED};
@@ -93,7 +93,7 @@ impl LineInput<'_> {
 /// All lines of a block, mostly as templates and values.
 #[derive(Debug)]
 pub(in super::super) struct TokenizedLines {
-    kinds: RowGrouping,
+    kinds: RowToGroupMap,
     /// Entry 0 holds the lines stored without a template. Each later entry holds the lines of one template.
     lines: Vec<TemplateLines>,
     pool: Vec<u8>,

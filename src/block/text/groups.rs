@@ -8,7 +8,7 @@ use std::ops::Range;
 use millpond_base::limits::BLOCK_DECOMPRESSED_BYTES_MAX;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::super::grouping::RowGrouping;
+use super::super::grouping::RowToGroupMap;
 use super::super::intern_table::InternTable;
 use super::super::values::VariableValues;
 use super::super::{BlockError, get_or_try_init};
@@ -111,7 +111,7 @@ impl SimilarLines<'_, '_> {
 /// Reads templated lines or quoted strings, keeping each variable's values open because many groups of lines share them.
 struct CachedTextReader<'a> {
     text: &'a TemplatedText,
-    kinds: &'a RowGrouping,
+    kinds: &'a RowToGroupMap,
     values: Vec<OnceCell<VariableValues<'a>>>,
     raw_tokens: OnceCell<TokenizedRawLines>,
 }

@@ -42,33 +42,33 @@ pub(super) use write::TextEncoder;
 /// The block columns that store a list of strings as templates and variables. A block has one set for log lines and one for the strings
 /// within them.
 #[derive(Debug)]
-pub(super) struct TextColumns {
+pub(super) struct TemplateColumnIds {
     templates: Column,
     template_of: Column,
     raw_lengths: Column,
     raw: Column,
-    values: values::ValueColumns,
+    values: values::ValueColumnIds,
 }
 
 /// The columns for the log lines.
-pub(super) static LINES: TextColumns = TextColumns {
+pub(super) static LINES: TemplateColumnIds = TemplateColumnIds {
     templates: Column::Templates,
     template_of: Column::TemplateOf,
     raw_lengths: Column::RawLengths,
     raw: Column::Raw,
-    values: values::ValueColumns {
+    values: values::ValueColumnIds {
         of: [Column::Encodings, Column::Numbers, Column::Incompressible, Column::Indexes, Column::Hex],
         texts: StringStorage::Lines(&TEXTS),
     },
 };
 
 /// The columns for string values extracted from log lines, such as quoted URLs, which are themselves split into templates and variables.
-static TEXTS: TextColumns = TextColumns {
+static TEXTS: TemplateColumnIds = TemplateColumnIds {
     templates: Column::TextTemplates,
     template_of: Column::TextTemplateOf,
     raw_lengths: Column::TextRawLengths,
     raw: Column::TextRaw,
-    values: values::ValueColumns {
+    values: values::ValueColumnIds {
         of: [
             Column::TextEncodings,
             Column::TextNumbers,

@@ -99,7 +99,7 @@ fn atoms(text: &[u8]) -> Vec<&[u8]> {
 /// How to treat a digit-free word at the start or end of a search string. In a line, it may be part of a longer word that has a digit and
 /// is therefore stored as a variable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum BoundaryWordAssumption {
+enum SearchEdgeWordAssumption {
     /// Assume that the word is in the template's constant text.
     Constant,
     /// Assume that the word is part of a variable's value.
@@ -115,20 +115,20 @@ type PatternWithWords<'a> = (Vec<u8>, Vec<(WordMatchMode, &'a [u8])>);
 /// whether its outer words are assumed to be constant or variable.
 fn build_pattern<'a>(
     atoms: &[&'a [u8]],
-    first: BoundaryWordAssumption,
-    last: BoundaryWordAssumption,
+    first: SearchEdgeWordAssumption,
+    last: SearchEdgeWordAssumption,
 ) -> PatternWithWords<'a> {
     let (mut bytes, mut tokens) = (Vec::new(), Vec::new());
     for (at, atom) in atoms.iter().enumerate() {
         let (edge, fit) = match at {
             0 => (first, WordMatchMode::Suffix),
             at if at + 1 == atoms.len() => (last, WordMatchMode::Prefix),
-            _ => (BoundaryWordAssumption::Constant, WordMatchMode::Whole),
+            _ => (SearchEdgeWordAssumption::Constant, WordMatchMode::Whole),
         };
-        if is_word(atom[0]) && (has_digit(atom) || edge == BoundaryWordAssumption::Variable) {
+        if is_word(atom[0]) && (has_digit(atom) || edge == SearchEdgeWordAssumption::Variable) {
             bytes.push(WORD);
             tokens.push((fit, *atom));
-        } else if !is_word(atom[0]) || edge == BoundaryWordAssumption::Constant {
+        } else if !is_word(atom[0]) || edge == SearchEdgeWordAssumption::Constant {
             bytes.extend_from_slice(atom);
         }
     }
@@ -137,7 +137,7 @@ fn build_pattern<'a>(
 
 /// Converts part of a search string into a template pattern, leaving out outer words that could be either constant or variable.
 fn certain_pattern(text: &[u8]) -> Vec<u8> {
-    build_pattern(&atoms(text), BoundaryWordAssumption::Unknown, BoundaryWordAssumption::Unknown).0
+    build_pattern(&atoms(text), SearchEdgeWordAssumption::Unknown, SearchEdgeWordAssumption::Unknown).0
 }
 
 /// Returns the template patterns for occurrences of the search string `text` outside quoted variables. A single word with a digit has none,
@@ -146,15 +146,15 @@ fn unquoted_patterns(text: &[u8]) -> Vec<PatternWithWords<'_>> {
     let atoms = atoms(text);
     let edges = |atom: &[u8]| {
         if !is_word(atom[0]) || has_digit(atom) {
-            &[BoundaryWordAssumption::Constant][..]
+            &[SearchEdgeWordAssumption::Constant][..]
         } else {
-            &[BoundaryWordAssumption::Constant, BoundaryWordAssumption::Variable]
+            &[SearchEdgeWordAssumption::Constant, SearchEdgeWordAssumption::Variable]
         }
     };
     match atoms.as_slice() {
         [] => Vec::new(),
         [word] if has_digit(word) => Vec::new(),
-        [_] => vec![build_pattern(&atoms, BoundaryWordAssumption::Constant, BoundaryWordAssumption::Constant)],
+        [_] => vec![build_pattern(&atoms, SearchEdgeWordAssumption::Constant, SearchEdgeWordAssumption::Constant)],
         [first, .., last] => {
             let both = edges(first).iter().flat_map(|first| edges(last).iter().map(move |last| (*first, *last)));
             both.map(|(first, last)| build_pattern(&atoms, first, last)).collect()

@@ -7,13 +7,13 @@ use millpond_base::limits::{
     BLOCK_DECOMPRESSED_BYTES_MAX, BLOCK_RAW_BYTES, BLOCK_VALUES_MAX, TEMPLATE_VARIABLES_MAX, TEMPLATES_MAX,
 };
 
-use super::super::column::{ColumnReader, read_lengths};
+use super::super::column::{ColumnByteCursor, read_lengths};
 use super::super::frame::BlockContainer;
-use super::super::grouping::RowGrouping;
+use super::super::grouping::RowToGroupMap;
 use super::super::selection::RowSelection;
 use super::super::values::{EncodingIndex, FEW_VALUES, SLACK, ValuesReader, VariableValues};
 use super::super::{BlockError, get_or_try_init};
-use super::TextColumns;
+use super::TemplateColumnIds;
 use super::decoded::DecodedTemplate;
 use super::tokenize::{self, QUOTED, WORD};
 
@@ -33,7 +33,7 @@ pub(super) struct LineTemplate {
 #[derive(Debug)]
 pub(in super::super) struct TemplatedText {
     block: BlockContainer,
-    columns: &'static TextColumns,
+    columns: &'static TemplateColumnIds,
     rows: u32,
     /// The decompressed templates column, which holds the text of every template.
     pub(super) texts: Bytes,
@@ -43,7 +43,7 @@ pub(in super::super) struct TemplatedText {
     pub(super) raw_rows: usize,
     raw: OnceCell<(Vec<u32>, Bytes)>,
     encodings: OnceCell<EncodingIndex>,
-    grouping: OnceCell<RowGrouping>,
+    grouping: OnceCell<RowToGroupMap>,
 }
 
 fn malformed(part: &'static str) -> BlockError {
@@ -52,7 +52,10 @@ fn malformed(part: &'static str) -> BlockError {
 
 impl TemplatedText {
     /// Reads the templates from the given set of columns.
-    pub(in super::super) fn open(block: &BlockContainer, columns: &'static TextColumns) -> Result<Self, BlockError> {
+    pub(in super::super) fn open(
+        block: &BlockContainer,
+        columns: &'static TemplateColumnIds,
+    ) -> Result<Self, BlockError> {
         let texts = block.column(columns.templates)?;
         let (rows, templates) = read_templates(&texts).ok_or(malformed("templates"))?;
         let with: usize = templates.iter().map(|template| template.rows as usize).sum();
@@ -108,12 +111,12 @@ impl TemplatedText {
     }
 
     /// Returns each row's template number, starting at 1. Rows without a template have 0.
-    pub(super) fn grouping(&self) -> Result<&RowGrouping, BlockError> {
+    pub(super) fn grouping(&self) -> Result<&RowToGroupMap, BlockError> {
         get_or_try_init(&self.grouping, || {
             let raw = u32::try_from(self.raw_rows).expect("bounded by BLOCK_ROWS_MAX");
             let counts: Vec<u32> =
                 std::iter::once(raw).chain(self.templates.iter().map(|template| template.rows)).collect();
-            RowGrouping::read(self.block.column(self.columns.template_of)?, self.rows as usize, &counts)
+            RowToGroupMap::read(self.block.column(self.columns.template_of)?, self.rows as usize, &counts)
         })
     }
 
@@ -175,7 +178,7 @@ impl TemplatedText {
 #[derive(Debug)]
 pub(in super::super) struct LineDecoder<'a> {
     text: &'a TemplatedText,
-    kinds: &'a RowGrouping,
+    kinds: &'a RowToGroupMap,
     open: Vec<Option<Box<TemplateDecoder<'a>>>>,
     /// The buffer that holds decoded variable values too long to store inline.
     pool: Vec<u8>,
@@ -242,7 +245,7 @@ fn open_template<'a>(text: &'a TemplatedText, template: &LineTemplate) -> Result
 
 /// Decodes the templates column into the total line count and the templates.
 fn read_templates(bytes: &[u8]) -> Option<(u32, Vec<LineTemplate>)> {
-    let mut reader = ColumnReader(bytes);
+    let mut reader = ColumnByteCursor(bytes);
     let lines = if bytes.is_empty() { 0 } else { u32::try_from(reader.varint()?).ok()? };
     if lines as usize > BLOCK_VALUES_MAX {
         return None;

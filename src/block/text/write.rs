@@ -10,14 +10,14 @@ use super::super::ids::IdBloomKeys;
 use super::super::intern_table::InternTable;
 use super::super::values::{PackedValue, ValueInterner, ValuesEncoder};
 use super::tokenize::{LineTokenizer, QUOTED};
-use super::{LineInput, TextColumns};
+use super::{LineInput, TemplateColumnIds};
 
 /// The pseudo-template for a line that cannot be tokenized: the whole line is one value. Never stored.
 const WHOLE_LINE_TEMPLATE: &[u8] = &[QUOTED];
 
 /// A distinct template and its row count.
 #[derive(Clone, Copy, Debug)]
-struct TemplateEntry {
+struct TemplateWithRowCount {
     /// The start of the template's text in `TemplateInterner::bytes`. It ends at `to`.
     from: usize,
     to: usize,
@@ -36,7 +36,7 @@ struct TokenizedRow {
 #[derive(Debug, Default)]
 struct TemplateInterner {
     bytes: Vec<u8>,
-    seen: Vec<TemplateEntry>,
+    seen: Vec<TemplateWithRowCount>,
     known: InternTable,
 }
 
@@ -47,7 +47,7 @@ impl TemplateInterner {
         let is = |number: u32| bytes[seen[number as usize].from..seen[number as usize].to] == *template;
         let (number, is_new) = known.intern(xxh3_64(template), is);
         if is_new {
-            seen.push(TemplateEntry { from: bytes.len(), to: bytes.len() + template.len(), rows: 0 });
+            seen.push(TemplateWithRowCount { from: bytes.len(), to: bytes.len() + template.len(), rows: 0 });
             bytes.extend_from_slice(template);
         }
         seen[number as usize].rows += 1;
@@ -87,7 +87,7 @@ pub(in super::super) struct TextEncoder {
 /// The output buffers for the encoded columns.
 #[derive(Debug)]
 struct EncodedTextColumns {
-    columns: &'static TextColumns,
+    columns: &'static TemplateColumnIds,
     templates: Vec<u8>,
     row_templates: Vec<u8>,
     raw: Vec<u8>,
@@ -96,7 +96,7 @@ struct EncodedTextColumns {
 }
 
 impl TextEncoder {
-    pub(in super::super) fn new(columns: &'static TextColumns) -> Self {
+    pub(in super::super) fn new(columns: &'static TemplateColumnIds) -> Self {
         let values = ValuesEncoder::new(&columns.values);
         let [templates, row_templates, raw, raw_lengths] = [const { Vec::new() }; 4];
         Self {

@@ -19,7 +19,7 @@ const DELTA_RATIO_MIN: u64 = 16;
 
 /// An encoding that stores each value directly, without a dictionary.
 #[derive(Debug)]
-pub(super) enum DirectEncoding {
+pub(super) enum NonDictionaryEncoding {
     /// Decimal integers: their zero-padded width, or 0 if they are not padded, and their parsed values.
     Numbers(u8, Vec<u64>),
     Deltas(u8, Vec<u64>),
@@ -134,22 +134,22 @@ fn bits(things: u64) -> u64 {
 }
 
 /// Chooses how to store values without a dictionary (as integers, deltas, hex or strings), and estimates the size in bits per value.
-pub(super) fn plain(values: &[PackedValue], pool: &[u8]) -> (DirectEncoding, u64) {
+pub(super) fn plain(values: &[PackedValue], pool: &[u8]) -> (NonDictionaryEncoding, u64) {
     if let Some((digits, numbers)) = numbers(values, pool) {
         let (least, most) = numbers.iter().fold((u64::MAX, 0), |(least, most), v| (least.min(*v), most.max(*v)));
         let steps = numbers.windows(2).map(|pair| u128::from(pair[0].abs_diff(pair[1]))).sum::<u128>();
         let mean = steps / (numbers.len() as u128 - 1).max(1);
         return if mean < u128::from((most - least) / DELTA_RATIO_MIN) {
-            (DirectEncoding::Deltas(digits, numbers), 2 + bits(u64::try_from(mean).unwrap_or(u64::MAX)))
+            (NonDictionaryEncoding::Deltas(digits, numbers), 2 + bits(u64::try_from(mean).unwrap_or(u64::MAX)))
         } else {
-            (DirectEncoding::Numbers(digits, numbers), bits((most - least).saturating_add(1)))
+            (NonDictionaryEncoding::Numbers(digits, numbers), bits((most - least).saturating_add(1)))
         };
     }
     if let Some(digits) = hex(values, pool) {
-        return (DirectEncoding::Hex(digits), 4 * u64::from(digits));
+        return (NonDictionaryEncoding::Hex(digits), 4 * u64::from(digits));
     }
     let bytes: u64 = values.iter().map(|value| value.len() as u64 + 1).sum();
-    (DirectEncoding::Texts, (BITS_PER_BYTE * bytes).div_ceil(values.len() as u64))
+    (NonDictionaryEncoding::Texts, (BITS_PER_BYTE * bytes).div_ceil(values.len() as u64))
 }
 
 /// Parses the values as integers, if that is lossless.

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::super::BlockError;
-use super::super::column::ColumnReader;
+use super::super::column::ColumnByteCursor;
 use super::super::planes::BytePlaneLayout;
 use super::{
     CONSTANT, DELTAS, DICTIONARY, DICTIONARY_LEN_MAX, DIGITS_MAX, HEX, NUMBERS, PARTIAL_DICTIONARY,
@@ -12,7 +12,7 @@ use super::{
 
 /// The positions in a block's value columns at which one variable's data starts.
 #[derive(Clone, Copy, Debug, Default)]
-struct ColumnOffsets {
+struct VariableDataOffsets {
     encodings: u32,
     numbers: u32,
     incompressible: u32,
@@ -26,7 +26,7 @@ struct ColumnOffsets {
 pub(in super::super) struct EncodingIndex {
     bytes: Vec<u8>,
     /// Each variable's column offsets and value count, followed by an entry that marks the end.
-    starts: Vec<(ColumnOffsets, u32)>,
+    starts: Vec<(VariableDataOffsets, u32)>,
 }
 
 impl EncodingIndex {
@@ -75,7 +75,7 @@ impl EncodingIndex {
 #[derive(Clone, Copy, Debug)]
 pub(in super::super) struct EncodingCursor<'a> {
     all: &'a [u8],
-    offsets: ColumnOffsets,
+    offsets: VariableDataOffsets,
 }
 
 /// Advances the offset `at` by `bytes` and returns its previous value.
@@ -86,7 +86,7 @@ fn take(at: &mut u32, bytes: usize) -> Option<u32> {
 
 impl<'a> EncodingCursor<'a> {
     pub(in super::super) fn new(stored: &'a ValuesReader) -> Result<Self, BlockError> {
-        Ok(Self { all: stored.encodings()?, offsets: ColumnOffsets::default() })
+        Ok(Self { all: stored.encodings()?, offsets: VariableDataOffsets::default() })
     }
 
     /// Parses the encoding of the next variable, which has `count` values.
@@ -98,7 +98,7 @@ impl<'a> EncodingCursor<'a> {
     #[inline(always)]
     fn read<const KEEP: bool>(&mut self, count: usize) -> Option<Option<ValueEncoding>> {
         let all = self.all;
-        let mut shapes = ColumnReader(&all[self.offsets.encodings as usize..]);
+        let mut shapes = ColumnByteCursor(&all[self.offsets.encodings as usize..]);
         match shapes.byte()? {
             DICTIONARY => {
                 let distinct = u32::try_from(shapes.varint()?)
@@ -133,7 +133,7 @@ impl<'a> EncodingCursor<'a> {
     #[inline(always)]
     fn plain(&mut self, count: usize) -> Option<ValueEncoding> {
         let all = self.all;
-        let mut shapes = ColumnReader(&all[self.offsets.encodings as usize..]);
+        let mut shapes = ColumnByteCursor(&all[self.offsets.encodings as usize..]);
         let shape = match shapes.byte()? {
             CONSTANT => {
                 let len = usize::try_from(shapes.varint()?).ok()?;

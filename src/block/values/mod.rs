@@ -44,7 +44,7 @@ use std::cell::{Cell, OnceCell, RefCell};
 
 use bytes::Bytes;
 
-use super::column::{ColumnReader, read_lengths};
+use super::column::{ColumnByteCursor, read_lengths};
 use super::frame::{BlockContainer, Column, LazyColumn};
 use super::planes::BytePlaneLayout;
 use super::selection::RowSelection;
@@ -78,7 +78,7 @@ const PARTIAL_DICTIONARY_LEN_MAX: usize = 255;
 
 /// The set of columns that stores the values of a group of variables.
 #[derive(Debug)]
-pub(super) struct ValueColumns {
+pub(super) struct ValueColumnIds {
     /// The columns for encoding descriptors, integer bytes, incompressible integer bytes, dictionary indexes and packed hex digits, in that
     /// order.
     pub(super) of: [Column; 5],
@@ -91,14 +91,14 @@ pub(super) enum StringStorage {
     /// Strings are stored verbatim, in a column of lengths and a column of bytes.
     Whole(Column, Column),
     /// Strings are split into templates and variables like log lines, and stored in these columns.
-    Lines(&'static text::TextColumns),
+    Lines(&'static text::TemplateColumnIds),
 }
 
 /// Reads the value columns of a block, loading each on first use.
 #[derive(Debug)]
 pub(super) struct ValuesReader {
     block: BlockContainer,
-    columns: &'static ValueColumns,
+    columns: &'static ValueColumnIds,
     read: [OnceCell<LazyColumn>; 5],
     lines: OnceCell<Box<TemplatedText>>,
     texts: OnceCell<DecodedStrings>,
@@ -159,7 +159,7 @@ impl LazyStrings<'_> {
 /// `strings_requested`. Decoding all strings at once then starts sooner, which bounds memory if there are many variables and templates.
 const TEMPLATE_SLOTS_PER_STRING: usize = 128;
 
-/// Names one of the five columns that store encoded values. Used as an index into `ValueColumns::of`.
+/// Names one of the five columns that store encoded values. Used as an index into `ValueColumnIds::of`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ValueColumnKind {
     Encodings,
@@ -170,7 +170,7 @@ enum ValueColumnKind {
 }
 
 impl ValuesReader {
-    pub(super) fn new(block: &BlockContainer, columns: &'static ValueColumns) -> Self {
+    pub(super) fn new(block: &BlockContainer, columns: &'static ValueColumnIds) -> Self {
         let read = [const { OnceCell::new() }; 5];
         Self {
             block: block.clone(),
@@ -196,7 +196,7 @@ impl ValuesReader {
         frames.read(0, frames.len())
     }
 
-    fn lines(&self, columns: &'static text::TextColumns) -> Result<&TemplatedText, BlockError> {
+    fn lines(&self, columns: &'static text::TemplateColumnIds) -> Result<&TemplatedText, BlockError> {
         get_or_try_init(&self.lines, || TemplatedText::open(&self.block, columns).map(Box::new)).map(|lines| &**lines)
     }
 
@@ -222,7 +222,7 @@ impl ValuesReader {
         get_or_try_init(&self.texts, || match self.columns.texts {
             StringStorage::Whole(lengths, texts) => {
                 let (lengths, texts) = (self.block.column(lengths)?, self.block.column(texts)?);
-                let ends = read_lengths(&lengths, ColumnReader(&lengths).varints()).ok_or_else(malformed)?;
+                let ends = read_lengths(&lengths, ColumnByteCursor(&lengths).varints()).ok_or_else(malformed)?;
                 if ends.last().map_or(0, |end| *end as usize) != texts.len() {
                     return Err(malformed());
                 }

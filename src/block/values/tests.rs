@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use super::super::frame::{BlockContainer, BlockHeader, BlockWriter, Column};
 use super::*;
 
-static COLUMNS: ValueColumns = ValueColumns {
+static COLUMNS: ValueColumnIds = ValueColumnIds {
     of: [Column::Encodings, Column::Numbers, Column::Incompressible, Column::Indexes, Column::Hex],
     texts: StringStorage::Whole(Column::WordLengths, Column::Words),
 };

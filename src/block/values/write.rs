@@ -4,16 +4,16 @@ use super::super::column::{SHORT_COLUMN_BYTES, put, zigzag};
 use super::super::frame::Column;
 use super::super::planes::BytePlanes;
 use super::super::text::{CharClass, LineInput, TextEncoder};
-use super::choose::{DictionaryChoice, DirectEncoding, DistinctValues, plain};
+use super::choose::{DictionaryChoice, DistinctValues, NonDictionaryEncoding, plain};
 use super::{
     CONSTANT, DELTAS, DICTIONARY, HEX, NUMBERS, PARTIAL_DICTIONARY, PARTIAL_DICTIONARY_LEN_MAX, PackedValue,
-    STRING_TAGS, StringStorage, ValueColumns, char_class_of,
+    STRING_TAGS, StringStorage, ValueColumnIds, char_class_of,
 };
 
 /// Encodes the values of template variables or metadata fields into a block's columns, choosing an encoding for each.
 #[derive(Debug)]
 pub(in super::super) struct ValuesEncoder {
-    columns: &'static ValueColumns,
+    columns: &'static ValueColumnIds,
     encodings: Vec<u8>,
     numbers: BytePlanes,
     indexes: Vec<u8>,
@@ -33,7 +33,7 @@ enum StringsEncoder {
 }
 
 impl ValuesEncoder {
-    pub(in super::super) fn new(columns: &'static ValueColumns) -> Self {
+    pub(in super::super) fn new(columns: &'static ValueColumnIds) -> Self {
         let texts = match columns.texts {
             StringStorage::Whole(..) => StringsEncoder::Whole(Vec::new(), Vec::new()),
             StringStorage::Lines(columns) => StringsEncoder::Lines(Box::new(TextEncoder::new(columns))),
@@ -129,14 +129,14 @@ impl ValuesEncoder {
         self.put_plain(values, pool, plain(values, pool).0);
     }
 
-    fn put_plain(&mut self, values: &[PackedValue], pool: &[u8], plain: DirectEncoding) {
+    fn put_plain(&mut self, values: &[PackedValue], pool: &[u8], plain: NonDictionaryEncoding) {
         match plain {
-            DirectEncoding::Numbers(digits, mut numbers) => {
+            NonDictionaryEncoding::Numbers(digits, mut numbers) => {
                 let least = numbers.iter().copied().min().expect("there is at least one value");
                 numbers.iter_mut().for_each(|number| *number -= least);
                 self.put_numbers(NUMBERS, digits, least, &numbers);
             }
-            DirectEncoding::Deltas(digits, mut numbers) => {
+            NonDictionaryEncoding::Deltas(digits, mut numbers) => {
                 let least = numbers.iter().copied().min().expect("there is at least one value");
                 let mut before = least;
                 for number in &mut numbers {
@@ -145,7 +145,7 @@ impl ValuesEncoder {
                 }
                 self.put_numbers(DELTAS, digits, least, &numbers);
             }
-            DirectEncoding::Hex(digits) => {
+            NonDictionaryEncoding::Hex(digits) => {
                 self.encodings.extend([HEX, digits]);
                 for value in values {
                     let (pairs, odd) = value.text(pool).as_chunks();
@@ -153,7 +153,7 @@ impl ValuesEncoder {
                     self.hex.extend(odd.first().map(|high| nibble(*high) << 4));
                 }
             }
-            DirectEncoding::Texts => {
+            NonDictionaryEncoding::Texts => {
                 let kind = values.iter().map(|value| char_class_of(value.text(pool))).max().unwrap_or(CharClass::Plain);
                 let shape = STRING_TAGS.iter().find(|(_, of)| *of == kind);
                 self.encodings.push(shape.expect("every string class has a tag").0);

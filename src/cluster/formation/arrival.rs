@@ -4,7 +4,7 @@
 use millpond_base::mutant;
 /// What to do with a process that connects with the id of an already connected node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DuplicateNodeDecision {
+pub enum DuplicateProcessDecision {
     /// Accept the new process as that node.
     Accept,
     /// Wait until the connected process responds or times out.
@@ -13,7 +13,7 @@ pub enum DuplicateNodeDecision {
     Duplicate,
 }
 
-impl DuplicateNodeDecision {
+impl DuplicateProcessDecision {
     /// Decides whether to accept a newly connecting process. `connected` means that another process with its node id is connected and
     /// presumed alive. `answered` means that the other process has responded to a heartbeat sent after the new one arrived.
     pub fn of(connected: bool, answered: bool) -> Self {

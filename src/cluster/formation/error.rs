@@ -5,7 +5,7 @@ use millpond_base::id::{ClusterId, DataDirId, NodeId};
 
 /// The reason for rejecting a peer's handshake message. No other messages are exchanged with a rejected peer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum HelloError {
+pub enum PeerHandshakeError {
     #[error("a peer has the same node id as this node ({node}); give each node a unique id")]
     SameNode { node: NodeId },
     /// The peer was never a member, or has been removed.
@@ -36,7 +36,7 @@ pub enum HelloError {
     Inconsistent { node: NodeId, cluster: ClusterId },
 }
 
-impl HelloError {
+impl PeerHandshakeError {
     pub fn class(&self) -> ErrorClass {
         match self {
             Self::SameNode { .. }

@@ -25,12 +25,12 @@ use std::collections::BTreeMap;
 
 use millpond_base::id::{BootId, ClusterId, DataDirId, NodeId};
 
-pub use arrival::DuplicateNodeDecision;
+pub use arrival::DuplicateProcessDecision;
 pub use build::{BuildVersions, IncompatibleBuild, VersionRange};
-pub use error::{FormationError, HelloError};
+pub use error::{FormationError, PeerHandshakeError};
 pub use generation::{AnnouncedGeneration, DataDirGenerations};
 pub use types::{
-    ClusterClaim, FormationRecord, FormationSettings, HelloMessage, JoinRecord, Membership, MembershipEntry,
+    ClaimedCluster, FormationRecord, FormationSettings, HelloMessage, JoinRecord, Membership, MembershipEntry,
     MetadataGroupConfig, NodeIdentity, SettingsFingerprint, cluster_id,
 };
 
@@ -53,7 +53,7 @@ pub enum FormationDecision {
         /// The nodes that are not connected.
         missing: Vec<NodeId>,
         /// The nodes that are connected but were rejected, with the reason.
-        refused: Vec<(NodeId, HelloError)>,
+        refused: Vec<(NodeId, PeerHandshakeError)>,
     },
     /// Wait until the cluster adds this node and its data directory. The node must not vote.
     UnregisteredNode(UnregisteredNode),
@@ -125,8 +125,10 @@ impl ClusterFormation {
             store: self.identity.store,
             boot,
             fingerprint: self.settings.fingerprint.clone(),
-            claim: claim
-                .map(|(belongs, membership)| ClusterClaim { formed: belongs.formed.clone(), roll: membership.clone() }),
+            claim: claim.map(|(belongs, membership)| ClaimedCluster {
+                formed: belongs.formed.clone(),
+                roll: membership.clone(),
+            }),
             ages: Some(self.generations.clone()),
         }
     }
@@ -136,7 +138,7 @@ impl ClusterFormation {
     ///
     /// # Errors
     /// An error means that no other messages may be exchanged with this peer.
-    pub fn on_hello(&mut self, hello: HelloMessage) -> Result<(), HelloError> {
+    pub fn on_hello(&mut self, hello: HelloMessage) -> Result<(), PeerHandshakeError> {
         let verdict = self.validate(&hello);
         let claim = self.valid_claim(&hello).filter(|claim| self.is_ours(claim));
         if let Some(claim) = claim {
@@ -205,53 +207,53 @@ impl ClusterFormation {
     }
 
     /// Returns the cluster that the peer says it belongs to, if that information is within the size limits and consistent.
-    fn valid_claim<'a>(&self, hello: &'a HelloMessage) -> Option<&'a ClusterClaim> {
+    fn valid_claim<'a>(&self, hello: &'a HelloMessage) -> Option<&'a ClaimedCluster> {
         hello.claim.as_ref().filter(|claim| hello.is_within_limits() && claim.is_consistent())
     }
 
-    fn is_ours(&self, claim: &ClusterClaim) -> bool {
+    fn is_ours(&self, claim: &ClaimedCluster) -> bool {
         self.identity.belongs.as_ref().is_some_and(|belongs| belongs.formed.cluster == claim.formed.cluster)
     }
 
     /// Checks whether a peer is accepted. Both sides of a connection run this check.
-    pub fn validate(&self, hello: &HelloMessage) -> Result<(), HelloError> {
+    pub fn validate(&self, hello: &HelloMessage) -> Result<(), PeerHandshakeError> {
         let node = hello.node;
         if node == self.settings.node {
-            return Err(HelloError::SameNode { node });
+            return Err(PeerHandshakeError::SameNode { node });
         }
         if !hello.is_within_limits() {
-            return Err(HelloError::TooLarge { node });
+            return Err(PeerHandshakeError::TooLarge { node });
         }
         let (ours, theirs) = (self.identity.belongs.as_ref(), hello.claim.as_ref());
         let to_form = ours.is_none() && theirs.is_none();
         if to_form && !self.settings.initial.contains(&node) {
-            return Err(HelloError::UnknownNode { node });
+            return Err(PeerHandshakeError::UnknownNode { node });
         }
         if let Some(key) = self.settings.fingerprint.first_difference(&hello.fingerprint, to_form) {
-            return Err(HelloError::SettingMismatch { node, key });
+            return Err(PeerHandshakeError::SettingMismatch { node, key });
         }
         if let Some(claim) = theirs.filter(|claim| !claim.is_consistent()) {
-            return Err(HelloError::Inconsistent { node, cluster: claim.formed.cluster });
+            return Err(PeerHandshakeError::Inconsistent { node, cluster: claim.formed.cluster });
         }
         let (cluster, membership) = match (ours, theirs) {
             (None, None) => return Ok(()),
             (Some(ours), Some(theirs)) if ours.formed.cluster != theirs.formed.cluster => {
                 let (ours, theirs) = (ours.formed.cluster, theirs.formed.cluster);
-                return Err(HelloError::OtherCluster { node, ours, theirs });
+                return Err(PeerHandshakeError::OtherCluster { node, ours, theirs });
             }
             (Some(ours), theirs) => (ours.formed.cluster, self.latest_membership(theirs)),
             (None, Some(theirs)) => (theirs.formed.cluster, self.latest_membership(Some(theirs))),
         };
-        let Some(membership) = membership else { return Err(HelloError::UnknownNode { node }) };
+        let Some(membership) = membership else { return Err(PeerHandshakeError::UnknownNode { node }) };
         if ours.is_none() && !membership.has_member(self.settings.node, self.identity.store) {
-            return Err(HelloError::SelfNotMember { node, cluster });
+            return Err(PeerHandshakeError::SelfNotMember { node, cluster });
         }
         match membership.nodes.get(&node) {
-            None => Err(HelloError::UnknownNode { node }),
-            Some(_) if self.is_peer_stale(hello) => Err(HelloError::StaleDataDir { node }),
+            None => Err(PeerHandshakeError::UnknownNode { node }),
+            Some(_) if self.is_peer_stale(hello) => Err(PeerHandshakeError::StaleDataDir { node }),
             Some(_) if membership.has_member(node, hello.store) => Ok(()),
             Some(enrolled) => {
-                Err(HelloError::WrongDataDir { node, cluster, recorded: enrolled.store, theirs: hello.store })
+                Err(PeerHandshakeError::WrongDataDir { node, cluster, recorded: enrolled.store, theirs: hello.store })
             }
         }
     }
@@ -263,7 +265,7 @@ impl ClusterFormation {
     }
 
     /// Returns the newest membership among this node's, the one in `claim`, and those of peers that claim the same cluster.
-    fn latest_membership<'a>(&'a self, claim: Option<&'a ClusterClaim>) -> Option<&'a Membership> {
+    fn latest_membership<'a>(&'a self, claim: Option<&'a ClaimedCluster>) -> Option<&'a Membership> {
         let peers = self
             .peers
             .values()
@@ -335,7 +337,7 @@ impl ClusterFormation {
     }
 
     /// Decides whether an uninitialized node joins the cluster that it found, or waits to be added.
-    fn decide_join(&self, claim: &ClusterClaim) -> FormationDecision {
+    fn decide_join(&self, claim: &ClaimedCluster) -> FormationDecision {
         let (node, data_dir) = (self.settings.node, self.identity.store);
         let (formed, membership) = (claim.formed.clone(), self.latest_membership(Some(claim)).unwrap_or(&claim.roll));
         let enrolled = membership.nodes.get(&node);
@@ -355,8 +357,8 @@ impl ClusterFormation {
     }
 
     /// Returns the cluster that the peers of this uninitialized node belong to, if any.
-    fn discovered_cluster(&self) -> Result<Option<&ClusterClaim>, FormationError> {
-        let mut met: Option<&ClusterClaim> = None;
+    fn discovered_cluster(&self) -> Result<Option<&ClaimedCluster>, FormationError> {
+        let mut met: Option<&ClaimedCluster> = None;
         for (hello, claim) in self.peers.values().filter_map(|hello| Some((hello, self.valid_claim(hello)?))) {
             let cluster = claim.formed.cluster;
             if let Some(key) = self.settings.fingerprint.first_difference(&hello.fingerprint, false) {

@@ -96,12 +96,12 @@ fn a_wiped_node_does_not_join_even_if_it_meets_only_one_member() {
     let mut wiped = formation(3, 3);
     wiped.identity.store = DataDirId(5);
     let cluster = formed(3).cluster;
-    let refusal = HelloError::SelfNotMember { node: NodeId(1), cluster };
+    let refusal = PeerHandshakeError::SelfNotMember { node: NodeId(1), cluster };
     assert_eq!(wiped.on_hello(hello(&member(1))), Err(refusal));
     let outside = UnregisteredNode { node: NodeId(3), data_dir: DataDirId(5), cluster, recorded: Some(data_dir_id(3)) };
     assert_eq!(wiped.decide(), FormationDecision::UnregisteredNode(outside));
     let other_store =
-        HelloError::WrongDataDir { node: NodeId(3), cluster, recorded: data_dir_id(3), theirs: DataDirId(5) };
+        PeerHandshakeError::WrongDataDir { node: NodeId(3), cluster, recorded: data_dir_id(3), theirs: DataDirId(5) };
     assert_eq!(member(1).validate(&hello(&wiped)), Err(other_store));
 }
 
@@ -136,7 +136,7 @@ fn a_wiped_node_joins_as_a_new_replica_once_its_data_directory_is_registered() {
     lagging.on_hello(hello(&wiped)).unwrap();
     assert_eq!(lagging.membership(), Some(&replaced));
     let old_dir = lagging.validate(&hello(&member(3)));
-    assert!(matches!(old_dir, Err(HelloError::WrongDataDir { theirs, .. }) if theirs == data_dir_id(3)));
+    assert!(matches!(old_dir, Err(PeerHandshakeError::WrongDataDir { theirs, .. }) if theirs == data_dir_id(3)));
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn a_new_node_joins_once_added_even_though_its_config_lists_an_extra_node() {
     let outside =
         UnregisteredNode { node: NodeId(4), data_dir: data_dir_id(4), cluster: formed(3).cluster, recorded: None };
     assert_eq!(fourth.decide(), FormationDecision::UnregisteredNode(outside));
-    assert_eq!(member(1).validate(&hello(&fourth)), Err(HelloError::UnknownNode { node: NodeId(4) }));
+    assert_eq!(member(1).validate(&hello(&fourth)), Err(PeerHandshakeError::UnknownNode { node: NodeId(4) }));
     let added = membership(9, |nodes| {
         nodes.insert(
             NodeId(4),
@@ -178,7 +178,10 @@ fn a_node_outside_the_initial_list_does_not_form_a_cluster() {
 fn a_removed_node_is_rejected_and_learns_of_its_removal() {
     let removed = membership(9, |nodes| nodes.remove(&NodeId(3)));
     let mut third = member(3);
-    assert_eq!(member_with(1, &removed).validate(&hello(&third)), Err(HelloError::UnknownNode { node: NodeId(3) }));
+    assert_eq!(
+        member_with(1, &removed).validate(&hello(&third)),
+        Err(PeerHandshakeError::UnknownNode { node: NodeId(3) })
+    );
     third.on_hello(hello(&member_with(1, &removed))).unwrap();
     assert!(matches!(
         third.decide(),
@@ -206,7 +209,7 @@ fn a_node_rejoins_after_all_other_nodes_were_replaced() {
     let mut third = member(3);
     third.on_hello(hello(&eleventh)).unwrap();
     eleventh.on_hello(hello(&third)).unwrap();
-    assert_eq!(third.validate(&hello(&member(1))), Err(HelloError::UnknownNode { node: NodeId(1) }));
+    assert_eq!(third.validate(&hello(&member(1))), Err(PeerHandshakeError::UnknownNode { node: NodeId(1) }));
     assert!(matches!(third.decide(), FormationDecision::Resume(_)));
 }
 
@@ -218,15 +221,15 @@ fn an_oversized_hello_is_rejected() {
     });
     swollen.claim.as_mut().unwrap().roll = Membership { applied: RaftIndex(9), nodes: nodes.collect() };
     let mut one = member(1);
-    assert_eq!(one.on_hello(swollen), Err(HelloError::TooLarge { node: NodeId(2) }));
+    assert_eq!(one.on_hello(swollen), Err(PeerHandshakeError::TooLarge { node: NodeId(2) }));
     assert_eq!(one.membership().unwrap().applied, RaftIndex(0), "its membership must be ignored");
     let mut far = hello(&member(2));
     let nodes = &mut far.claim.as_mut().unwrap().roll.nodes;
     nodes.get_mut(&NodeId(3)).unwrap().address = "a".repeat(limits::ADDRESS_BYTES_MAX + 1);
-    assert_eq!(one.on_hello(far), Err(HelloError::TooLarge { node: NodeId(2) }));
+    assert_eq!(one.on_hello(far), Err(PeerHandshakeError::TooLarge { node: NodeId(2) }));
     let mut wordy = hello(&member(2));
     wordy.fingerprint.lasting.insert("k".repeat(limits::FINGERPRINT_KEY_BYTES_MAX + 1), 1);
-    assert_eq!(member(1).validate(&wordy), Err(HelloError::TooLarge { node: NodeId(2) }));
+    assert_eq!(member(1).validate(&wordy), Err(PeerHandshakeError::TooLarge { node: NodeId(2) }));
 }
 
 #[test]
@@ -245,7 +248,7 @@ fn two_processes_with_one_id_are_refused() {
     let mut one = formation(1, 3);
     let mut twin = hello(&one);
     twin.store = DataDirId(5);
-    assert_eq!(one.on_hello(twin), Err(HelloError::SameNode { node: NodeId(1) }));
+    assert_eq!(one.on_hello(twin), Err(PeerHandshakeError::SameNode { node: NodeId(1) }));
     assert_eq!(one.decide(), FormationDecision::Refuse(FormationError::SameNode { node: NodeId(1) }));
 }
 
@@ -258,7 +261,7 @@ fn uninitialized_nodes_with_different_settings_wait_and_report_the_key() {
         let mut other = hello(&formation(2, 2));
         other.fingerprint = theirs;
         let why = one.on_hello(other).unwrap_err();
-        assert_eq!(why, HelloError::SettingMismatch { node: NodeId(2), key: key.to_owned() });
+        assert_eq!(why, PeerHandshakeError::SettingMismatch { node: NodeId(2), key: key.to_owned() });
         assert!(why.to_string().contains(&format!("`{key}`")), "{why}");
         assert_eq!(one.decide(), FormationDecision::Waiting { missing: vec![], refused: vec![(NodeId(2), why)] });
     }
@@ -281,7 +284,7 @@ fn the_list_of_nodes_may_differ_once_the_cluster_is_formed() {
     longer.fingerprint = fingerprint(7, 4);
     member(1).validate(&longer).unwrap();
     longer.fingerprint = fingerprint(8, 4);
-    let why = HelloError::SettingMismatch { node: NodeId(2), key: "name".to_owned() };
+    let why = PeerHandshakeError::SettingMismatch { node: NodeId(2), key: "name".to_owned() };
     assert_eq!(member(1).validate(&longer), Err(why));
 }
 
@@ -291,8 +294,8 @@ fn another_cluster_is_refused_on_both_sides() {
     data_dirs.insert(NodeId(1), DataDirId(5));
     let mut stranger = formation(2, 3);
     stranger.on_persisted(founded(FormationRecord::of(data_dirs)));
-    assert!(matches!(member(1).validate(&hello(&stranger)), Err(HelloError::OtherCluster { .. })));
-    assert!(matches!(stranger.validate(&hello(&member(1))), Err(HelloError::OtherCluster { .. })));
+    assert!(matches!(member(1).validate(&hello(&stranger)), Err(PeerHandshakeError::OtherCluster { .. })));
+    assert!(matches!(stranger.validate(&hello(&member(1))), Err(PeerHandshakeError::OtherCluster { .. })));
 }
 
 #[test]
@@ -310,11 +313,11 @@ fn an_uninitialized_node_exits_if_it_finds_two_clusters() {
 #[test]
 fn unknown_nodes_and_inconsistent_claims_are_rejected() {
     let unknown = hello(&formation(9, 9));
-    assert_eq!(member(1).validate(&unknown), Err(HelloError::UnknownNode { node: NodeId(9) }));
-    assert!(matches!(formation(1, 3).validate(&unknown), Err(HelloError::UnknownNode { .. })));
+    assert_eq!(member(1).validate(&unknown), Err(PeerHandshakeError::UnknownNode { node: NodeId(9) }));
+    assert!(matches!(formation(1, 3).validate(&unknown), Err(PeerHandshakeError::UnknownNode { .. })));
     let mut liar = hello(&member(2));
     liar.claim.as_mut().unwrap().formed.cluster = ClusterId(1);
-    assert!(matches!(member(1).validate(&liar), Err(HelloError::Inconsistent { .. })));
+    assert!(matches!(member(1).validate(&liar), Err(PeerHandshakeError::Inconsistent { .. })));
 }
 
 #[test]

@@ -160,13 +160,13 @@ pub struct FormationSettings {
 
 /// The part of a node's handshake that states which cluster it belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClusterClaim {
+pub struct ClaimedCluster {
     pub formed: FormationRecord,
     /// The newest membership that the node knows.
     pub roll: Membership,
 }
 
-impl ClusterClaim {
+impl ClaimedCluster {
     /// Returns whether the cluster id equals the hash of the listed initial nodes and their data directories.
     pub(super) fn is_consistent(&self) -> bool {
         cluster_id(&self.formed.stores) == self.formed.cluster
@@ -183,7 +183,7 @@ pub struct HelloMessage {
     pub boot: BootId,
     pub fingerprint: SettingsFingerprint,
     /// The cluster that the sender belongs to, or `None` if it has not formed or joined one.
-    pub claim: Option<ClusterClaim>,
+    pub claim: Option<ClaimedCluster>,
     /// The data directory generation counters that the sender knows, or `None` for older builds. Encoded separately, after the other
     /// fields.
     #[serde(skip)]
@@ -193,7 +193,7 @@ pub struct HelloMessage {
 impl HelloMessage {
     /// Returns whether this handshake message is within the size limits.
     pub(super) fn is_within_limits(&self) -> bool {
-        let few = |claim: &ClusterClaim| {
+        let few = |claim: &ClaimedCluster| {
             claim.formed.stores.len() <= limits::NODES_MAX
                 && claim.roll.nodes.len() <= limits::NODES_MAX
                 && claim.roll.nodes.values().all(|node| node.address.len() <= limits::ADDRESS_BYTES_MAX)

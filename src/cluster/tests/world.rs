@@ -3,7 +3,9 @@
 //! must converge.
 
 use millpond_base::limits;
-use millpond_placement::{NodeView, ObservedClusterState, PlacementGoals, ProposedMove, ShardView, plan_moves};
+use millpond_placement::{
+    NodePlacementState, ObservedClusterState, PlacementGoals, ProposedMove, ShardView, plan_moves,
+};
 use proptest::sample::Index as Pick;
 
 use super::*;
@@ -121,7 +123,7 @@ impl ClusterModel {
             held.map(|placement| self.bytes[&placement.shard]).sum()
         };
         let view = |(node, member): (&NodeId, &ClusterMember)| {
-            let view = NodeView {
+            let view = NodePlacementState {
                 state: member.state,
                 unreachable_ms: self.gone.get(node).map(|since| self.now - since),
                 zone: member.zone.clone(),

@@ -56,11 +56,11 @@ struct InFlightMessageFilter {
     link: Option<(ReplicaId, ReplicaId)>,
     kind: Option<RaftMessageKind>,
     /// Restricts the selection to the first or last matching message.
-    only: Option<MatchPosition>,
+    only: Option<FirstOrLastMatch>,
 }
 
 #[derive(Clone, Copy)]
-enum MatchPosition {
+enum FirstOrLastMatch {
     First,
     Last,
 }
@@ -70,8 +70,8 @@ impl InFlightMessageFilter {
         let mut filter = Self::default();
         for word in args {
             match *word {
-                "first" => filter.only = Some(MatchPosition::First),
-                "last" => filter.only = Some(MatchPosition::Last),
+                "first" => filter.only = Some(FirstOrLastMatch::First),
+                "last" => filter.only = Some(FirstOrLastMatch::Last),
                 word if word.contains("->") => filter.link = Some(link(word)?),
                 word => filter.kind = Some(kind(word)?),
             }
@@ -87,8 +87,8 @@ impl InFlightMessageFilter {
         };
         let mut indexes: Vec<usize> = (0..wire.len()).filter(|at| fits(&wire[*at])).collect();
         match self.only {
-            Some(MatchPosition::First) => indexes.truncate(1),
-            Some(MatchPosition::Last) => drop(indexes.drain(..indexes.len().saturating_sub(1))),
+            Some(FirstOrLastMatch::First) => indexes.truncate(1),
+            Some(FirstOrLastMatch::Last) => drop(indexes.drain(..indexes.len().saturating_sub(1))),
             None => {}
         }
         // Remove from the back, so that earlier indexes stay valid.

@@ -188,7 +188,7 @@ pub(super) fn effect(at: ReplicaId, effect: &Effect, names: TicketNames<'_>) -> 
             };
             format!("{at} fails {}: {why}", names(*ticket))
         }
-        Effect::RaftRole { role: now, term, leader: known } => {
+        Effect::RoleChanged { role: now, term, leader: known } => {
             let known = known.filter(|known| *known != at).map_or(String::new(), |known| format!(", led by {known}"));
             format!("{at} is {} in term {term}{known}", role(*now))
         }

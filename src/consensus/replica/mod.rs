@@ -434,7 +434,7 @@ impl RaftReplica {
         let lost =
             self.reported_role.0 == RaftRole::Leader && (role != RaftRole::Leader || term != self.reported_role.1);
         self.reported_role = now;
-        effects.push(Effect::RaftRole { role, term, leader });
+        effects.push(Effect::RoleChanged { role, term, leader });
         if lost {
             for proposal in std::mem::take(&mut self.proposals).into_values() {
                 effects.push(Effect::Abandoned { ticket: proposal.ticket });

@@ -49,12 +49,12 @@ fn plain_length(bytes: &[u8]) -> usize {
 }
 
 /// Parses the members of a JSON object from a request body. `rest` is the text not yet consumed.
-struct MemberParser<'b> {
+struct JsonMemberParser<'b> {
     body: &'b Bytes,
     rest: &'b str,
 }
 
-impl<'b> MemberParser<'b> {
+impl<'b> JsonMemberParser<'b> {
     /// Consumes a punctuation character and the whitespace around it.
     #[inline]
     fn eat(&mut self, sign: char) -> Option<()> {
@@ -120,7 +120,7 @@ impl<'b> MemberParser<'b> {
 
 /// Parses the object at the start of `json`, which must be a slice of `body`. Also returns the remaining text, without leading whitespace.
 pub(crate) fn read<'b>(body: &'b Bytes, json: &'b str) -> Option<(JsonObjectMembers, &'b str)> {
-    let (mut cursor, mut document) = (MemberParser { body, rest: json }, JsonObjectMembers(Vec::with_capacity(8)));
+    let (mut cursor, mut document) = (JsonMemberParser { body, rest: json }, JsonObjectMembers(Vec::with_capacity(8)));
     cursor.eat('{')?;
     let mut more = !cursor.rest.starts_with('}');
     while more {

@@ -1,7 +1,7 @@
 //! Reads a compressed or oversized Fluent message in pieces of bounded size.
 //!
 //! The chunk ID and compression option follow the entries, so nothing can be stored until the whole message has arrived. A
-//! [`FluentMessageScanner`] finds the message's end and its parts while the caller buffers the bytes. A [`FluentChunk`] then reads the entries
+//! [`FluentMessageScanner`] finds the message's end and its parts while the caller buffers the bytes. A [`FluentChunkReader`] then reads the entries
 //! back. The pieces depend only on the message, so a resent chunk yields the same pieces.
 
 use std::io::{self, Read};
@@ -88,7 +88,7 @@ impl FluentMessageScanner {
 type RangeReader<'a> = &'a dyn Fn(Range<u64>) -> Box<dyn Read + Send>;
 
 /// Reads the log entries of a large or compressed Fluent forward message, in pieces of bounded size.
-pub struct FluentChunk {
+pub struct FluentChunkReader {
     /// The encoded acknowledgement, if the sender requested one.
     pub ack: Option<Vec<u8>>,
     /// The tag, still MessagePack-encoded.
@@ -99,13 +99,13 @@ pub struct FluentChunk {
     decompressed_bytes: usize,
 }
 
-impl std::fmt::Debug for FluentChunk {
+impl std::fmt::Debug for FluentChunkReader {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Chunk")
     }
 }
 
-impl FluentChunk {
+impl FluentChunkReader {
     /// Opens a fully received Fluent message, reading its tag and options.
     ///
     /// # Errors
@@ -248,7 +248,7 @@ mod tests {
         let source = |range: Range<u64>| -> Box<dyn Read + Send> {
             Box::new(io::Cursor::new(stream.slice(range.start as usize..range.end as usize)))
         };
-        let (mut chunk, mut records) = (FluentChunk::open(&outline, &source)?, Vec::new());
+        let (mut chunk, mut records) = (FluentChunkReader::open(&outline, &source)?, Vec::new());
         assert_eq!(chunk.ack.as_deref(), Some(&b"\x81\xa3ack\xa2id"[..]));
         while let Some((piece, _)) = chunk.next_piece()? {
             assert!(piece.len() < STREAM_BATCH_BYTES + READ_BYTES_MAX + 2 * STRING_BYTES_MAX);

@@ -1,6 +1,6 @@
 //! Rejoins the lines that Docker splits into 16 KiB parts. Its `fluentd` and `journald` log drivers mark each part with extra fields.
 //!
-//! A decoder can only join parts within one body, so listeners use [`OpenLines`] to avoid ending a batch in the middle of a line.
+//! A decoder can only join parts within one body, so listeners use [`UnfinishedDockerLines`] to avoid ending a batch in the middle of a line.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -15,27 +15,27 @@ use crate::normalize::RawRecord;
 
 /// The names of the fields with which a Docker log driver marks a record as one part of a split line.
 #[derive(Debug)]
-pub(super) struct PartialFieldNames {
+pub(super) struct DockerPartialFieldNames {
     id: &'static str,
     is_last: &'static str,
     is_partial: &'static str,
     ordinal: &'static str,
 }
 
-pub(super) const FLUENT: PartialFieldNames = PartialFieldNames {
+pub(super) const FLUENT: DockerPartialFieldNames = DockerPartialFieldNames {
     id: "partial_id",
     is_last: "partial_last",
     is_partial: "partial_message",
     ordinal: "partial_ordinal",
 };
-pub(super) const JOURNAL: PartialFieldNames = PartialFieldNames {
+pub(super) const JOURNAL: DockerPartialFieldNames = DockerPartialFieldNames {
     id: "CONTAINER_PARTIAL_ID",
     is_last: "CONTAINER_PARTIAL_LAST",
     is_partial: "CONTAINER_PARTIAL_MESSAGE",
     ordinal: "CONTAINER_PARTIAL_ORDINAL",
 };
 
-impl PartialFieldNames {
+impl DockerPartialFieldNames {
     /// Returns the ID of the line that a record is part of, and whether it is the last part.
     fn part(&self, record: &RawRecord) -> Option<(SharedText, bool)> {
         let get = |wanted: &str| record.fields.iter().find(|(name, _)| name.as_bytes() == wanted.as_bytes());
@@ -51,13 +51,13 @@ impl PartialFieldNames {
 /// Joins the lines that Docker split into parts within one request body, and passes all records on to a `RecordCollector`.
 #[derive(Debug)]
 pub(super) struct PartialLineJoiner {
-    marks: &'static PartialFieldNames,
+    marks: &'static DockerPartialFieldNames,
     /// The first part and accumulated text of each unfinished line.
     open: BTreeMap<SharedText, (RawRecord, String)>,
 }
 
 impl PartialLineJoiner {
-    pub(super) fn new(marks: &'static PartialFieldNames) -> Self {
+    pub(super) fn new(marks: &'static DockerPartialFieldNames) -> Self {
         Self { marks, open: BTreeMap::new() }
     }
 
@@ -96,13 +96,13 @@ impl PartialLineJoiner {
 
 /// Tracks the split lines on a connection whose last part has not arrived.
 #[derive(Debug, Default)]
-pub struct OpenLines {
+pub struct UnfinishedDockerLines {
     ids: BTreeSet<SharedText>,
     /// The number of unrelated messages received since the last part of a split Docker line.
     others: usize,
 }
 
-impl OpenLines {
+impl UnfinishedDockerLines {
     /// Inspects the next complete message on the connection, to track which split Docker lines are still unfinished.
     pub fn observe(&mut self, framing: MessageFraming, message: &[u8]) {
         /// Every message that carries a non-final part of a split Docker line is longer than this.

@@ -34,15 +34,15 @@ use std::fmt;
 
 use bytes::Bytes;
 
-pub use self::chunk::{FluentChunk, FluentMessageScanner};
+pub use self::chunk::{FluentChunkReader, FluentMessageScanner};
 use self::collector::RecordCollector;
 pub use self::decompress::{ContentEncoding, MemoryReservationCallback, decompress_body};
-pub use self::docker::OpenLines;
+pub use self::docker::UnfinishedDockerLines;
 pub use self::elasticsearch::{BulkAction, BulkItem, BulkOutcome};
 pub use self::framing::{MessageFramer, MessageFraming};
 pub use self::gelf::GelfReassembler;
 pub use self::label_text::{LabelTextError, parse_labels};
-pub use self::options::{DecodeOptions, TimeSettings};
+pub use self::options::{DecodeOptions, ListenerTimestampSettings};
 use self::validate::RecordValidator;
 use crate::normalize::RecordRepair;
 use crate::reader::InputFormat;

@@ -1,14 +1,14 @@
 //! Settings from the request or listener that apply to all records in a body.
 
 use millpond_base::record::SharedText;
-use millpond_base::time::SourceTimeZone;
+use millpond_base::time::DefaultTimeZone;
 use xxhash_rust::xxh3::Xxh3;
 
 /// How a listener treats timestamps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TimeSettings {
+pub struct ListenerTimestampSettings {
     /// The time zone for timestamps that have none.
-    pub zone: SourceTimeZone,
+    pub zone: DefaultTimeZone,
     /// Whether every record gets the arrival time instead of its own timestamp.
     pub arrival_time: bool,
 }
@@ -21,7 +21,7 @@ pub struct DecodeOptions {
     /// Fields that become labels.
     pub labels: Vec<String>,
     /// The listener's timestamp settings.
-    pub times: TimeSettings,
+    pub times: ListenerTimestampSettings,
     /// Whether to store records that would otherwise be rejected, because the sender cannot handle a rejection. This covers unusable
     /// timestamps in a Loki push, and invalid GELF messages.
     pub lenient: bool,

@@ -39,9 +39,9 @@ use bytes::Bytes;
 
 use self::multiline::MultilineJoiner;
 pub use self::multiline::MultilineMode;
-use self::parts::{LinePart, PartialLines};
+use self::parts::{LinePart, PartialContainerLines};
 use self::split::{RecordDelimiting, RecordSlice, RecordSplitter};
-use self::table::{TableOutput, TableReader};
+use self::table::{TableReader, TableRowOrText};
 use crate::encoding;
 pub use crate::encoding::{NotTextError, SNIFFED_BYTES, TextEncoding, sniff};
 use crate::normalize::RawRecord;
@@ -105,7 +105,7 @@ impl fmt::Display for ReadError {
 
 /// Options that apply to files but not to request bodies.
 #[derive(Clone, Debug, Default)]
-pub struct FileOptions {
+pub struct LogFileOptions {
     /// The rule for joining consecutive lines into one record.
     pub multiline: MultilineMode,
     /// Whether the file is known to be a table, such as CSV. Otherwise a table is detected from its header.
@@ -120,7 +120,7 @@ pub struct LogReader {
     is_explicit: bool,
     splitter: RecordSplitter,
     table: Option<TableReader>,
-    parts: PartialLines,
+    parts: PartialContainerLines,
     joiner: MultilineJoiner,
     /// The most recent timestamp of a text line. Lines without a timestamp inherit it.
     last: ParsedTime,
@@ -136,7 +136,7 @@ impl LogReader {
             is_explicit: false,
             splitter: RecordSplitter::new(format),
             table: None,
-            parts: PartialLines::default(),
+            parts: PartialContainerLines::default(),
             joiner: MultilineJoiner::new(MultilineMode::Off),
             last: ParsedTime::Absent,
             ready: VecDeque::new(),
@@ -150,7 +150,7 @@ impl LogReader {
     }
 
     /// Creates a reader for a file. [`InputFormat::Text`] disables multi-line joining and table detection.
-    pub fn of_file(format: InputFormat, time_context: TimestampDefaults, options: FileOptions) -> Self {
+    pub fn of_file(format: InputFormat, time_context: TimestampDefaults, options: LogFileOptions) -> Self {
         let mut reader = Self::new(format, time_context);
         if format != InputFormat::Text {
             reader.splitter.unwraps = true;
@@ -254,13 +254,13 @@ impl LogReader {
         self.joiner.flush(&mut self.ready);
     }
 
-    fn with_table(&mut self, step: impl FnOnce(&mut TableReader, &TimestampDefaults, &mut Vec<TableOutput>)) {
+    fn with_table(&mut self, step: impl FnOnce(&mut TableReader, &TimestampDefaults, &mut Vec<TableRowOrText>)) {
         let (Some(table), mut outputs) = (&mut self.table, Vec::new()) else { return };
         step(table, &self.time_context, &mut outputs);
         for output in outputs {
             match output {
-                TableOutput::Row(entry) => self.emit(Ok(entry)),
-                TableOutput::Other(line, text) => self.read_record(line, text.buffer(), RecordDelimiting::Lines),
+                TableRowOrText::Row(entry) => self.emit(Ok(entry)),
+                TableRowOrText::Other(line, text) => self.read_record(line, text.buffer(), RecordDelimiting::Lines),
             }
         }
     }

@@ -18,9 +18,9 @@ pub(super) struct LinePart {
 
 /// Buffers the long lines that a container runtime split into parts, one each for stdout and stderr, until their last part arrives.
 #[derive(Debug, Default)]
-pub(super) struct PartialLines(BTreeMap<SharedText, (RecordAtLine, String)>);
+pub(super) struct PartialContainerLines(BTreeMap<SharedText, (RecordAtLine, String)>);
 
-impl PartialLines {
+impl PartialContainerLines {
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -22,7 +22,7 @@ const HEADER_WITHIN_LINES: usize = 16;
 type NumberedLine = (usize, SharedText);
 
 #[derive(Debug)]
-pub(super) enum TableOutput {
+pub(super) enum TableRowOrText {
     Row(RecordAtLine),
     /// A line that is not a table row.
     Other(usize, SharedText),
@@ -79,7 +79,7 @@ impl TableReader {
         }
     }
 
-    pub(super) fn push(&mut self, line: NumberedLine, time_context: &TimestampDefaults, out: &mut Vec<TableOutput>) {
+    pub(super) fn push(&mut self, line: NumberedLine, time_context: &TimestampDefaults, out: &mut Vec<TableRowOrText>) {
         // A table's title line does not start with a timestamp, so a line that does indicates an ordinary log.
         let is_log =
             self.columns.is_none() && !self.is_expected && time_context.parse_start(line.1.as_bytes()).is_some();
@@ -89,7 +89,7 @@ impl TableReader {
 
     /// Emits the lines held back as an unfinished row or an unconfirmed table header. Unless the file has ended, a likely header keeps
     /// waiting for its first row.
-    pub(super) fn flush(&mut self, is_end: bool, time_context: &TimestampDefaults, out: &mut Vec<TableOutput>) {
+    pub(super) fn flush(&mut self, is_end: bool, time_context: &TimestampDefaults, out: &mut Vec<TableRowOrText>) {
         while !self.open.is_empty() {
             let mut again = VecDeque::new();
             self.end_row(None, time_context, &mut again, out);
@@ -105,12 +105,12 @@ impl TableReader {
         &mut self,
         mut lines: VecDeque<NumberedLine>,
         time_context: &TimestampDefaults,
-        out: &mut Vec<TableOutput>,
+        out: &mut Vec<TableRowOrText>,
     ) {
         while let Some(line) = lines.pop_front() {
             let Some(line) = self.take_directive(line, out) else { continue };
             let Some(columns) = &self.columns else {
-                out.push(TableOutput::Other(line.0, line.1));
+                out.push(TableRowOrText::Other(line.0, line.1));
                 continue;
             };
             if self.open.is_empty() {
@@ -140,7 +140,7 @@ impl TableReader {
     }
 
     /// Handles a line that defines columns or repeats their definition. Returns any other line.
-    fn take_directive(&mut self, (number, text): NumberedLine, out: &mut Vec<TableOutput>) -> Option<NumberedLine> {
+    fn take_directive(&mut self, (number, text): NumberedLine, out: &mut Vec<TableRowOrText>) -> Option<NumberedLine> {
         let line = text.as_str();
         if !self.open.is_empty() {
             return Some((number, text));
@@ -151,7 +151,7 @@ impl TableReader {
             (self.columns, self.is_confirmed, self.lines_left) = (Some(columns), true, 0);
         }
         if line.starts_with('#') && self.columns.as_ref().is_some_and(|columns| !columns.is_quoted) {
-            out.push(TableOutput::Other(number, text));
+            out.push(TableRowOrText::Other(number, text));
             return None;
         }
         // Concatenated files repeat their header.
@@ -176,8 +176,8 @@ impl TableReader {
     }
 
     /// Emits the presumed header as an ordinary line.
-    fn drop_header(&mut self, out: &mut Vec<TableOutput>) {
-        out.extend(self.header.take().map(|(number, text)| TableOutput::Other(number, text)));
+    fn drop_header(&mut self, out: &mut Vec<TableRowOrText>) {
+        out.extend(self.header.take().map(|(number, text)| TableRowOrText::Other(number, text)));
         (self.columns, self.is_confirmed) = (None, false);
     }
 
@@ -188,7 +188,7 @@ impl TableReader {
         cells: Option<TableRowCells>,
         time_context: &TimestampDefaults,
         again: &mut VecDeque<NumberedLine>,
-        out: &mut Vec<TableOutput>,
+        out: &mut Vec<TableRowOrText>,
     ) {
         let mut lines = std::mem::take(&mut self.open);
         let Some(columns) = &mut self.columns else { return };
@@ -202,12 +202,12 @@ impl TableReader {
             return lines.into_iter().rev().for_each(|line| again.push_front(line));
         }
         if !std::mem::replace(&mut self.is_confirmed, true) && !self.is_expected && !columns.has_known_names() {
-            out.extend(self.header.take().map(|(number, text)| TableOutput::Other(number, text)));
+            out.extend(self.header.take().map(|(number, text)| TableRowOrText::Other(number, text)));
         }
         let (line, text) = (lines[0].0, join(&lines));
         out.push(match columns.record(&text, cells.values, time_context) {
-            Some(record) => TableOutput::Row(RecordAtLine { line, record }),
-            None => TableOutput::Other(line, text),
+            Some(record) => TableRowOrText::Row(RecordAtLine { line, record }),
+            None => TableRowOrText::Other(line, text),
         });
     }
 }

@@ -10,7 +10,7 @@ fn time_context() -> TimestampDefaults {
 }
 
 fn read_in(format: InputFormat, text: &[u8], piece: usize) -> Vec<Result<RecordAtLine, ReadError>> {
-    read_with(LogReader::of_file(format, time_context(), FileOptions::default()), text, piece)
+    read_with(LogReader::of_file(format, time_context(), LogFileOptions::default()), text, piece)
 }
 
 fn read_with(mut reader: LogReader, text: &[u8], piece: usize) -> Vec<Result<RecordAtLine, ReadError>> {
@@ -242,7 +242,7 @@ fn truncated_object_does_not_swallow_later_lines() {
     }
 }
 
-fn texts_with(options: FileOptions, text: &str) -> Vec<String> {
+fn texts_with(options: LogFileOptions, text: &str) -> Vec<String> {
     let found = read_with(LogReader::of_file(InputFormat::Auto, time_context(), options), text.as_bytes(), 7);
     found.into_iter().map(|read| read.unwrap().record.text.as_str().to_owned()).collect()
 }
@@ -250,7 +250,7 @@ fn texts_with(options: FileOptions, text: &str) -> Vec<String> {
 /// Asserts that these records, joined by line breaks, are read back unchanged.
 #[track_caller]
 fn assert_records_round_trip(records: &[&str]) {
-    assert_eq!(texts_with(FileOptions::default(), &records.join("\n")), records);
+    assert_eq!(texts_with(LogFileOptions::default(), &records.join("\n")), records);
 }
 
 #[test]
@@ -308,7 +308,7 @@ fn interleaved_container_stdout_does_not_split_a_stderr_trace() {
         ["stderr F a.Bad: x", "stderr F \tat a.B.c(B.java:1)", "stdout F between", "stderr F \tat d.E.f(E.java:2)"];
     let text: String = lines.iter().map(|line| format!("2026-12-21T20:00:00Z {line}\n")).collect();
     assert_eq!(
-        texts_with(FileOptions::default(), &text),
+        texts_with(LogFileOptions::default(), &text),
         ["a.Bad: x\n\tat a.B.c(B.java:1)\n\tat d.E.f(E.java:2)", "between"]
     );
 }
@@ -316,7 +316,7 @@ fn interleaved_container_stdout_does_not_split_a_stderr_trace() {
 #[test]
 fn a_pattern_or_off_overrides_the_joining_of_traces() {
     let text = "A one\n{\"msg\":\"x\"}\n\tat a.B.c(B.java:1)\nA two\n";
-    let with = |mode: &str| texts_with(FileOptions { multiline: mode.parse().unwrap(), is_table: false }, text);
+    let with = |mode: &str| texts_with(LogFileOptions { multiline: mode.parse().unwrap(), is_table: false }, text);
     assert_eq!(with("^A "), ["A one\n{\"msg\":\"x\"}\n\tat a.B.c(B.java:1)", "A two"]);
     assert_eq!(with("off").len(), 4);
     assert_eq!(read_in(InputFormat::Text, b"a.Bad: x\n\tat a.B.c(B.java:1)", 9).len(), 2);
@@ -325,14 +325,14 @@ fn a_pattern_or_off_overrides_the_joining_of_traces() {
 #[test]
 fn a_trace_that_is_too_long_for_one_record_continues_in_the_next() {
     let text = format!("a.Bad: x{}", "\n\tat a.B.c(B.java:1)".repeat(20_000));
-    let texts = texts_with(FileOptions::default(), &text);
+    let texts = texts_with(LogFileOptions::default(), &text);
     assert!(texts.len() == 2 && texts.iter().all(|text| text.len() <= LINE_BYTES_MAX));
     assert_eq!(texts.join("\n"), text);
 }
 
 #[test]
 fn a_pause_releases_the_held_lines_and_a_later_line_inherits_no_time() {
-    let mut reader = LogReader::of_file(InputFormat::Auto, time_context(), FileOptions::default());
+    let mut reader = LogReader::of_file(InputFormat::Auto, time_context(), LogFileOptions::default());
     reader.feed("2026-12-21 20:00:00 ERROR x\n\tat a.B.c(B.java:1)\n".into());
     assert_eq!((reader.next_entry(), reader.lines_held()), (None, 2));
     reader.pause();
@@ -366,7 +366,10 @@ fn text_with_separators_is_not_a_table_and_a_stray_quote_loses_no_row() {
     assert_records_round_trip(&["alice,login,ok", "bob,login,42"]);
     let rows = ["1,\"open,x", "2,b,y", "3,\"c\",z"];
     assert_eq!(
-        texts_with(FileOptions { is_table: true, ..FileOptions::default() }, &format!("n,a,b\n{}", rows.join("\n"))),
+        texts_with(
+            LogFileOptions { is_table: true, ..LogFileOptions::default() },
+            &format!("n,a,b\n{}", rows.join("\n"))
+        ),
         rows
     );
 }
@@ -384,7 +387,7 @@ fn stray_quotes_and_multi_line_cells_preserve_row_boundaries() {
 #[test]
 fn a_truncated_table_keeps_its_columns_unless_it_has_a_new_header() {
     for (header, name) in [("", "user"), ("time,user\n", "user"), ("time,name\n", "name")] {
-        let new = || LogReader::of_file(InputFormat::Auto, time_context(), FileOptions::default());
+        let new = || LogReader::of_file(InputFormat::Auto, time_context(), LogFileOptions::default());
         let (mut earlier, mut reader) = (new(), new());
         earlier.feed("time,user\n2026-12-21T20:00:00Z,a\n".into());
         reader.resume_after(earlier, true);
@@ -395,7 +398,7 @@ fn a_truncated_table_keeps_its_columns_unless_it_has_a_new_header() {
 
 #[test]
 fn a_reader_that_resumes_within_a_table_knows_its_columns() {
-    let new = || LogReader::of_file(InputFormat::Auto, time_context(), FileOptions::default());
+    let new = || LogReader::of_file(InputFormat::Auto, time_context(), LogFileOptions::default());
     let (mut earlier, mut reader) = (new(), new());
     earlier.feed("time,user\n2026-12-21T20:00:00Z,a\n2026-12".into());
     reader.resume_after(earlier, false);

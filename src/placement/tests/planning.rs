@@ -8,7 +8,7 @@ const GIB: u64 = 1 << 30;
 /// Mutable inputs of the planner.
 #[derive(Clone, Debug)]
 struct PlannerFixture {
-    nodes: BTreeMap<NodeId, NodeView>,
+    nodes: BTreeMap<NodeId, NodePlacementState>,
     map: ShardMap,
     metadata: ShardPlacement,
     lost: BTreeSet<ReplicaId>,
@@ -23,7 +23,7 @@ impl PlannerFixture {
     /// Places the shards on the first `holding` nodes and adds `spare` empty nodes. The metadata group has as many voters as allowed.
     fn new(holding: u64, shards: u32, replication_factor: usize, spare: u64) -> Self {
         let map = plan(holding, shards, replication_factor);
-        let view = NodeView {
+        let view = NodePlacementState {
             state: MemberState::Active,
             unreachable_ms: None,
             zone: String::new(),
@@ -55,7 +55,7 @@ impl PlannerFixture {
         }
     }
 
-    fn node(&mut self, node: u64) -> &mut NodeView {
+    fn node(&mut self, node: u64) -> &mut NodePlacementState {
         self.nodes.get_mut(&NodeId(node)).unwrap()
     }
 

@@ -6,9 +6,9 @@ use std::fmt;
 use millpond_base::matcher::QuotedLogqlString;
 
 use super::{
-    BinaryOp, FilterOperand, LabelExtraction, LabelFilter, LabelFormat, LabelGrouping, LabelSelection, LabelSource,
-    LineFilter, LogExpr, LogQlExpr, MatchCardinality, Matcher, MetricExpr, PipelineStage, RangeExpr, UnwrapClause,
-    UnwrapConversion, VectorMatching,
+    BinaryOp, DropKeepSelector, FilterOperand, LabelAssignmentValue, LabelExtraction, LabelFilter, LabelFormat,
+    LabelGrouping, LineFilter, LogExpr, LogQlExpr, MatchCardinality, Matcher, MetricExpr, PipelineStage,
+    RangeAggregationExpr, UnwrapClause, UnwrapConversion, VectorMatching,
 };
 
 /// Formats a LogQL number literal.
@@ -211,13 +211,13 @@ impl BinaryOp {
 impl fmt::Display for LabelFormat {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.source {
-            LabelSource::Rename(from) => write!(f, "{}={from}", self.label),
-            LabelSource::Template(template) => write!(f, "{}={}", self.label, QuotedLogqlString(template)),
+            LabelAssignmentValue::Rename(from) => write!(f, "{}={from}", self.label),
+            LabelAssignmentValue::Template(template) => write!(f, "{}={}", self.label, QuotedLogqlString(template)),
         }
     }
 }
 
-impl fmt::Display for LabelSelection {
+impl fmt::Display for DropKeepSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Name(name) => f.write_str(name),
@@ -279,7 +279,7 @@ impl fmt::Display for LabelGrouping {
     }
 }
 
-impl fmt::Display for RangeExpr {
+impl fmt::Display for RangeAggregationExpr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}(", self.op.as_str())?;
         if let Some(parameter) = self.parameter {

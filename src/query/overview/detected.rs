@@ -32,7 +32,7 @@ pub struct FieldsQuery {
 
 /// The data type inferred for a detected field from its values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FieldKind {
+pub enum DetectedFieldType {
     /// An integer, such as `12`.
     Int,
     /// A number such as `1.5`.
@@ -51,7 +51,7 @@ pub enum FieldKind {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartialField {
     pub label: String,
-    pub kind: FieldKind,
+    pub kind: DetectedFieldType,
     /// Whether the field was seen in JSON lines.
     pub json: bool,
     /// Whether the field was seen in logfmt lines.
@@ -68,7 +68,7 @@ pub struct PartialField {
 const BYTE_UNITS: [&str; 16] =
     ["b", "kb", "mb", "gb", "tb", "pb", "eb", "kib", "mib", "gib", "tib", "pib", "eib", "k", "ki", "mi"];
 
-impl FieldKind {
+impl DetectedFieldType {
     /// Returns the type name used by Loki's API.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -202,7 +202,7 @@ impl DetectedFieldAccumulator {
         let (json, logfmt) = (source == FieldSource::Json, source == FieldSource::Logfmt);
         let has_path = self.fields.get(label).is_some_and(|field| !field.path.is_empty());
         let path = if json && !has_path { path_of(label, line) } else { Vec::new() };
-        let (label, kind) = (label.to_owned(), FieldKind::of(value));
+        let (label, kind) = (label.to_owned(), DetectedFieldType::of(value));
         let hashes = BTreeSet::from([xxh3_64(value.as_bytes())]);
         let values = if self.field.is_some() { BTreeSet::from([value.to_owned()]) } else { BTreeSet::new() };
         self.merge_field(PartialField { label, kind, json, logfmt, path, hashes, values });
@@ -301,25 +301,25 @@ mod tests {
 
     #[test]
     fn detects_the_narrowest_type_of_a_value() {
-        let kinds: [(&str, FieldKind); 12] = [
-            ("12", FieldKind::Int),
-            ("-3", FieldKind::Int),
-            ("1.5", FieldKind::Float),
-            ("1e3", FieldKind::Float),
-            ("true", FieldKind::Boolean),
-            ("1m30s", FieldKind::Duration),
-            ("-250ms", FieldKind::Duration),
-            ("20KB", FieldKind::Bytes),
-            ("1.5 GiB", FieldKind::Bytes),
-            ("inf", FieldKind::String),
-            ("10.0.0.1", FieldKind::String),
-            ("KB", FieldKind::String),
+        let kinds: [(&str, DetectedFieldType); 12] = [
+            ("12", DetectedFieldType::Int),
+            ("-3", DetectedFieldType::Int),
+            ("1.5", DetectedFieldType::Float),
+            ("1e3", DetectedFieldType::Float),
+            ("true", DetectedFieldType::Boolean),
+            ("1m30s", DetectedFieldType::Duration),
+            ("-250ms", DetectedFieldType::Duration),
+            ("20KB", DetectedFieldType::Bytes),
+            ("1.5 GiB", DetectedFieldType::Bytes),
+            ("inf", DetectedFieldType::String),
+            ("10.0.0.1", DetectedFieldType::String),
+            ("KB", DetectedFieldType::String),
         ];
         for (value, kind) in kinds {
-            assert_eq!(FieldKind::of(value), kind, "{value}");
+            assert_eq!(DetectedFieldType::of(value), kind, "{value}");
         }
-        assert_eq!(FieldKind::Int.widen(FieldKind::Float), FieldKind::Float);
-        assert_eq!(FieldKind::Int.widen(FieldKind::Boolean), FieldKind::String);
+        assert_eq!(DetectedFieldType::Int.widen(DetectedFieldType::Float), DetectedFieldType::Float);
+        assert_eq!(DetectedFieldType::Int.widen(DetectedFieldType::Boolean), DetectedFieldType::String);
     }
 
     #[test]

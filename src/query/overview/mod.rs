@@ -73,7 +73,7 @@ pub enum PartialOverview {
 pub struct DetectedField {
     pub label: String,
     /// The narrowest type that fits all values of the field.
-    pub kind: detected::FieldKind,
+    pub kind: detected::DetectedFieldType,
     /// The number of distinct values seen.
     pub cardinality: usize,
     /// The parsers (`json`, `logfmt`) that extract the field. Empty for structured metadata.

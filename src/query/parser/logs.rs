@@ -1,10 +1,10 @@
 //! Parses stream selectors and pipeline stages.
 
 use super::super::ast::{
-    FilterOp, FilterOperand, LabelExtraction, LabelFormat, LabelSelection, LabelSource, LineFilter, LogExpr, MatchOp,
-    Matcher, PipelineStage, STAGES, UnwrapClause, UnwrapConversion,
+    DropKeepSelector, FilterOperand, LabelAssignmentValue, LabelExtraction, LabelFormat, LabelMatchOp, LineFilter,
+    LineFilterOp, LogExpr, Matcher, PipelineStage, STAGES, UnwrapClause, UnwrapConversion,
 };
-use super::super::error::{ParseCause, QueryError};
+use super::super::error::{ParseErrorKind, QueryError};
 use super::super::filters;
 use super::super::lexer::{LogQlToken, TextPosition};
 use super::{LogQlParser, SELECTOR, with_position};
@@ -19,7 +19,7 @@ impl LogQlParser {
         let mut stages = Vec::new();
         let position = self.position();
         if self.pipeline(&mut stages)?.is_some() {
-            return Err(position.error(ParseCause::UnwrapOutside));
+            return Err(position.error(ParseErrorKind::UnwrapOutside));
         }
         if self.is_symbol("[") {
             return self.expected(
@@ -38,7 +38,7 @@ impl LogQlParser {
                 return Ok(matchers);
             }
         }
-        Err(position.error(ParseCause::EmptySelector))
+        Err(position.error(ParseErrorKind::EmptySelector))
     }
 
     pub(super) fn matchers(&mut self) -> Result<Vec<Matcher>, QueryError> {
@@ -66,14 +66,14 @@ impl LogQlParser {
     /// Parses the operator and value of a label matcher.
     pub(super) fn matcher(&mut self, name: String) -> Result<Matcher, QueryError> {
         let symbol = self.peek_symbol();
-        let Some(op) = MatchOp::ALL.into_iter().find(|op| symbol == Some(op.as_str())) else {
+        let Some(op) = LabelMatchOp::ALL.into_iter().find(|op| symbol == Some(op.as_str())) else {
             return self.expected("one of = != =~ !~");
         };
         self.skip();
         let position = self.position();
         let value = self.string()?;
         let matcher = Matcher { name, op, value };
-        if matches!(op, MatchOp::Matches | MatchOp::NotMatches) {
+        if matches!(op, LabelMatchOp::Matches | LabelMatchOp::NotMatches) {
             self.count_regex(position)?;
             filters::CompiledLabelMatcher::new(&matcher).map_err(|error| with_position(error, position))?;
         }
@@ -101,7 +101,7 @@ impl LogQlParser {
 
     fn line_filter(&mut self) -> Result<Option<LineFilter>, QueryError> {
         let symbol = self.peek_symbol();
-        let Some(op) = FilterOp::ALL.into_iter().find(|op| symbol == Some(op.as_str())) else { return Ok(None) };
+        let Some(op) = LineFilterOp::ALL.into_iter().find(|op| symbol == Some(op.as_str())) else { return Ok(None) };
         self.skip();
         let mut alternatives = vec![self.filter_operand(op)?];
         while self.take_word("or") {
@@ -110,11 +110,11 @@ impl LogQlParser {
         Ok(Some(LineFilter { op, alternatives }))
     }
 
-    fn filter_operand(&mut self, op: FilterOp) -> Result<FilterOperand, QueryError> {
+    fn filter_operand(&mut self, op: LineFilterOp) -> Result<FilterOperand, QueryError> {
         if op.is_regex() {
             return self.regex(false).map(FilterOperand::Text);
         }
-        let ip = matches!(op, FilterOp::Contains | FilterOp::NotContains);
+        let ip = matches!(op, LineFilterOp::Contains | LineFilterOp::NotContains);
         if ip && self.is_call("ip") {
             self.skip();
             return self.string_argument().map(FilterOperand::Ip);
@@ -204,10 +204,10 @@ impl LogQlParser {
         Ok(formats)
     }
 
-    fn label_source(&mut self) -> Result<LabelSource, QueryError> {
+    fn label_source(&mut self) -> Result<LabelAssignmentValue, QueryError> {
         match self.peek() {
-            LogQlToken::Name(_) => self.name("a label").map(LabelSource::Rename),
-            LogQlToken::Text(_) => self.string().map(LabelSource::Template),
+            LogQlToken::Name(_) => self.name("a label").map(LabelAssignmentValue::Rename),
+            LogQlToken::Text(_) => self.string().map(LabelAssignmentValue::Template),
             LogQlToken::Number(_)
             | LogQlToken::Duration(_)
             | LogQlToken::Bytes(_)
@@ -218,13 +218,13 @@ impl LogQlParser {
         }
     }
 
-    fn label_selection(&mut self) -> Result<LabelSelection, QueryError> {
+    fn label_selection(&mut self) -> Result<DropKeepSelector, QueryError> {
         let name = self.name("a label name")?;
         let symbol = self.peek_symbol();
-        if MatchOp::ALL.into_iter().any(|op| symbol == Some(op.as_str())) {
-            return self.matcher(name).map(LabelSelection::Where);
+        if LabelMatchOp::ALL.into_iter().any(|op| symbol == Some(op.as_str())) {
+            return self.matcher(name).map(DropKeepSelector::Where);
         }
-        Ok(LabelSelection::Name(name))
+        Ok(DropKeepSelector::Name(name))
     }
 
     /// Parses the rest of an `unwrap` clause, which only label filters may follow.
@@ -263,16 +263,16 @@ impl LogQlParser {
 fn check_format(
     before: &[LabelFormat],
     label: &str,
-    source: &LabelSource,
+    source: &LabelAssignmentValue,
     position: TextPosition,
 ) -> Result<(), QueryError> {
-    let renames_error = matches!(source, LabelSource::Rename(from) if from == ERROR_LABEL);
+    let renames_error = matches!(source, LabelAssignmentValue::Rename(from) if from == ERROR_LABEL);
     if label == ERROR_LABEL || renames_error {
-        return Err(position.error(ParseCause::ReservedLabel(ERROR_LABEL.to_owned())));
+        return Err(position.error(ParseErrorKind::ReservedLabel(ERROR_LABEL.to_owned())));
     }
     if before.iter().any(|format| format.label == label) {
         let (label, stage) = (label.to_owned(), "label_format".to_owned());
-        return Err(position.error(ParseCause::LabelTwice { label, place: stage }));
+        return Err(position.error(ParseErrorKind::LabelTwice { label, place: stage }));
     }
     Ok(())
 }

@@ -1,16 +1,16 @@
 //! Parses metric queries: binary operators, vector aggregations, functions and range aggregations.
 
 use super::super::ast::{
-    AggregateOp, BinaryOp, LabelGrouping, LogExpr, MatchCardinality, MetricExpr, RangeExpr, RangeOp, UnwrapClause,
-    VectorMatching,
+    AggregateOp, BinaryOp, LabelGrouping, LogExpr, MatchCardinality, MetricExpr, RangeAggregationExpr, RangeOp,
+    UnwrapClause, VectorMatching,
 };
-use super::super::error::{ParseCause, QueryError};
+use super::super::error::{ParseErrorKind, QueryError};
 use super::super::filters;
 use super::super::lexer::{LogQlToken, TextPosition};
 use super::{LogQlParser, with_position};
 
 /// The argument of a range aggregation.
-struct LogRange {
+struct LogRangeArgument {
     logs: LogExpr,
     unwrap: Option<UnwrapClause>,
     /// The window length and the `offset` in nanoseconds, once they have been parsed.
@@ -70,7 +70,7 @@ impl LogQlParser {
         let compares = matches!(op, BinaryOp::Compare(_));
         let refuse = |position: TextPosition, word: &str, allowed: &str| {
             let (word, op, allowed) = (word.to_owned(), op.as_str().to_owned(), allowed.to_owned());
-            Err(position.error(ParseCause::Modifier { word, op, allowed }))
+            Err(position.error(ParseErrorKind::Modifier { word, op, allowed }))
         };
         let position = self.position();
         let bool_modifier = self.take_word("bool");
@@ -98,7 +98,7 @@ impl LogQlParser {
             && let Some(label) = labels.iter().find(|label| on.contains(label))
         {
             let (label, lists) = (label.clone(), "\"on\" and the group modifier".to_owned());
-            return Err(position.error(ParseCause::LabelTwice { label, place: lists }));
+            return Err(position.error(ParseErrorKind::LabelTwice { label, place: lists }));
         }
         let cardinality = if left { MatchCardinality::ManyToOne(labels) } else { MatchCardinality::OneToMany(labels) };
         Ok(BinaryOpModifiers { bool_modifier, matching, cardinality })
@@ -178,7 +178,7 @@ impl LogQlParser {
         self.close()?;
         let grouping = if before.is_some() { before } else { self.grouping()? };
         if grouping.is_some() && !op.takes_grouping() {
-            return Err(start.error(ParseCause::GroupingUnwanted(op.as_str().to_owned())));
+            return Err(start.error(ParseErrorKind::GroupingUnwanted(op.as_str().to_owned())));
         }
         let grouping = grouping.unwrap_or(LabelGrouping::By(Vec::new()));
         Ok(MetricExpr::Aggregate { op, parameter, grouping, inner: Box::new(inner) })
@@ -196,11 +196,11 @@ impl LogQlParser {
         let position = self.position();
         if !op.takes_parameter() {
             let (op, parameter) = (op.as_str().to_owned(), number.to_string());
-            return Err(position.error(ParseCause::ParameterUnwanted { op, parameter }));
+            return Err(position.error(ParseErrorKind::ParameterUnwanted { op, parameter }));
         }
         let whole = number.fract() == 0.0 && (1.0..=f64::from(u32::MAX)).contains(&number);
         if !whole {
-            return Err(position.error(ParseCause::ParameterRange(format!("{}({number}, ..)", op.as_str()))));
+            return Err(position.error(ParseErrorKind::ParameterRange(format!("{}({number}, ..)", op.as_str()))));
         }
         self.skip();
         self.skip();
@@ -214,7 +214,7 @@ impl LogQlParser {
         let inner = self.metric(0)?;
         if inner.is_scalar() {
             let expected = "a vector expression such as count_over_time(..)".to_owned();
-            return Err(position.error(ParseCause::Expected { expected, found: "a number".to_owned() }));
+            return Err(position.error(ParseErrorKind::Expected { expected, found: "a number".to_owned() }));
         }
         Ok(inner)
     }
@@ -248,27 +248,27 @@ impl LogQlParser {
     }
 
     /// Parses the arguments of a range aggregation and its grouping.
-    fn range(&mut self, op: RangeOp, start: TextPosition) -> Result<RangeExpr, QueryError> {
+    fn range(&mut self, op: RangeOp, start: TextPosition) -> Result<RangeAggregationExpr, QueryError> {
         self.symbol("(")?;
         self.open()?;
         let parameter = self.quantile(op)?;
-        let LogRange { logs, unwrap, window } = self.log_range()?;
+        let LogRangeArgument { logs, unwrap, window } = self.log_range()?;
         let Some((window, offset)) = window else {
             return self.expected("a stage or a range such as [5m]");
         };
         self.close()?;
-        let refuse = |cause: fn(String) -> ParseCause| Err(start.error(cause(op.as_str().to_owned())));
+        let refuse = |cause: fn(String) -> ParseErrorKind| Err(start.error(cause(op.as_str().to_owned())));
         if unwrap.is_some() && !op.allows_unwrap() {
-            return refuse(ParseCause::UnwrapUnwanted);
+            return refuse(ParseErrorKind::UnwrapUnwanted);
         }
         if unwrap.is_none() && !op.allows_no_unwrap() {
-            return refuse(ParseCause::UnwrapMissing);
+            return refuse(ParseErrorKind::UnwrapMissing);
         }
         let grouping = self.grouping()?;
         if grouping.is_some() && !op.takes_grouping() {
-            return refuse(ParseCause::GroupingUnwanted);
+            return refuse(ParseErrorKind::GroupingUnwanted);
         }
-        Ok(RangeExpr { op, parameter, logs, unwrap, window, offset, grouping })
+        Ok(RangeAggregationExpr { op, parameter, logs, unwrap, window, offset, grouping })
     }
 
     /// Parses the quantile in `quantile_over_time(0.99, ..)`.
@@ -280,7 +280,7 @@ impl LogQlParser {
         };
         if !wanted {
             let (op, parameter) = (op.as_str().to_owned(), number.to_string());
-            return Err(self.position().error(ParseCause::ParameterUnwanted { op, parameter }));
+            return Err(self.position().error(ParseErrorKind::ParameterUnwanted { op, parameter }));
         }
         self.skip();
         self.symbol(",")?;
@@ -289,7 +289,7 @@ impl LogQlParser {
 
     /// Parses `{..} | stages [5m] offset 1h`. The stages may instead follow the range. The whole expression, or the part before the range,
     /// may be parenthesized.
-    fn log_range(&mut self) -> Result<LogRange, QueryError> {
+    fn log_range(&mut self) -> Result<LogRangeArgument, QueryError> {
         let mut ranged = if self.take_symbol("(") {
             self.open()?;
             let inner = self.log_range()?;
@@ -298,7 +298,7 @@ impl LogQlParser {
         } else {
             let mut logs = LogExpr { matchers: self.selector()?, stages: Vec::new() };
             let unwrap = self.pipeline(&mut logs.stages)?;
-            LogRange { logs, unwrap, window: None }
+            LogRangeArgument { logs, unwrap, window: None }
         };
         if ranged.window.is_some() || !self.take_symbol("[") {
             return Ok(ranged);
@@ -336,12 +336,12 @@ fn check_operands(
     let name = || op.as_str().to_owned();
     for (side, expr) in [("left", left), ("right", right)] {
         if op.is_set() && expr.is_scalar() {
-            return Err(position.error(ParseCause::LiteralInSet { side: side.to_owned(), op: name() }));
+            return Err(position.error(ParseErrorKind::LiteralInSet { side: side.to_owned(), op: name() }));
         }
     }
     if bool_modifier && left.is_scalar() && right.is_scalar() {
         let (word, allowed) = ("bool between two numbers".to_owned(), "a vector on at least one side".to_owned());
-        return Err(position.error(ParseCause::Modifier { word, op: name(), allowed }));
+        return Err(position.error(ParseErrorKind::Modifier { word, op: name(), allowed }));
     }
     Ok(())
 }

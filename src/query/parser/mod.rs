@@ -16,7 +16,7 @@ mod tests;
 use millpond_base::limits::{QUERY_DEPTH_MAX, QUERY_REGEXES_MAX, QUERY_TEXT_BYTES_MAX};
 
 use super::ast::{LogQlExpr, Matcher};
-use super::error::{ParseCause, QueryError};
+use super::error::{ParseErrorKind, QueryError};
 use super::filters;
 use super::lexer::{LogQlToken, TextPosition, tokens};
 
@@ -67,7 +67,7 @@ pub fn format_query(text: &str) -> Result<String, QueryError> {
 impl LogQlParser {
     fn new(text: &str) -> Result<Self, QueryError> {
         if text.len() > QUERY_TEXT_BYTES_MAX {
-            let cause = ParseCause::TooLong { bytes: text.len(), max: QUERY_TEXT_BYTES_MAX };
+            let cause = ParseErrorKind::TooLong { bytes: text.len(), max: QUERY_TEXT_BYTES_MAX };
             return Err(TextPosition { line: 1, column: 1 }.error(cause));
         }
         Ok(Self { tokens: tokens(text), at: 0, nodes: 0, open: 0, regexes: 0, stages: Vec::new() })
@@ -125,7 +125,7 @@ impl LogQlParser {
         if let LogQlToken::Error(cause) = self.peek() {
             return Err(self.position().error(cause.clone()));
         }
-        let cause = ParseCause::Expected { expected: expected.to_owned(), found: self.peek().describe() };
+        let cause = ParseErrorKind::Expected { expected: expected.to_owned(), found: self.peek().describe() };
         Err(self.position().error(cause))
     }
 
@@ -210,14 +210,14 @@ impl LogQlParser {
         if found <= QUERY_DEPTH_MAX {
             return Ok(());
         }
-        Err(self.position().error(ParseCause::TooMany { what: what.to_owned(), max: QUERY_DEPTH_MAX }))
+        Err(self.position().error(ParseErrorKind::TooMany { what: what.to_owned(), max: QUERY_DEPTH_MAX }))
     }
 
     fn count_regex(&mut self, position: TextPosition) -> Result<(), QueryError> {
         self.regexes += 1;
         if self.regexes > QUERY_REGEXES_MAX {
             let what = "regular expressions".to_owned();
-            return Err(position.error(ParseCause::TooMany { what, max: QUERY_REGEXES_MAX }));
+            return Err(position.error(ParseErrorKind::TooMany { what, max: QUERY_REGEXES_MAX }));
         }
         Ok(())
     }
@@ -229,7 +229,7 @@ impl LogQlParser {
         self.count_regex(position)?;
         let regex = filters::line_regex(&text).map_err(|error| with_position(error, position))?;
         if captures && regex.group_info().all_names().all(|(_, _, name)| name.is_none()) {
-            return Err(position.error(ParseCause::NoCapture));
+            return Err(position.error(ParseErrorKind::NoCapture));
         }
         Ok(text)
     }

@@ -285,8 +285,8 @@ fn text() -> impl Strategy<Value = String> {
 }
 
 fn matcher() -> impl Strategy<Value = Matcher> {
-    (name(), prop::sample::select(MatchOp::ALL.to_vec()), text()).prop_map(|(name, op, value)| {
-        let regex = matches!(op, MatchOp::Matches | MatchOp::NotMatches);
+    (name(), prop::sample::select(LabelMatchOp::ALL.to_vec()), text()).prop_map(|(name, op, value)| {
+        let regex = matches!(op, LabelMatchOp::Matches | LabelMatchOp::NotMatches);
         Matcher { name, op, value: if regex { regex_syntax::escape(&value) } else { value } }
     })
 }
@@ -318,11 +318,11 @@ fn label_filter() -> impl Strategy<Value = LabelFilter> {
 
 fn line_filter() -> impl Strategy<Value = LineFilter> {
     let needles = prop::collection::vec((any::<bool>(), text()), 1..3);
-    (prop::sample::select(FilterOp::ALL.to_vec()), needles).prop_map(|(op, needles)| {
+    (prop::sample::select(LineFilterOp::ALL.to_vec()), needles).prop_map(|(op, needles)| {
         let needle = |(ip, text): (bool, String)| match op {
-            FilterOp::Contains | FilterOp::NotContains if ip => FilterOperand::Ip(text),
-            FilterOp::Matches | FilterOp::NotMatches => FilterOperand::Text(regex_syntax::escape(&text)),
-            FilterOp::Contains | FilterOp::NotContains | FilterOp::Pattern | FilterOp::NotPattern => {
+            LineFilterOp::Contains | LineFilterOp::NotContains if ip => FilterOperand::Ip(text),
+            LineFilterOp::Matches | LineFilterOp::NotMatches => FilterOperand::Text(regex_syntax::escape(&text)),
+            LineFilterOp::Contains | LineFilterOp::NotContains | LineFilterOp::Pattern | LineFilterOp::NotPattern => {
                 FilterOperand::Text(text)
             }
         };
@@ -339,14 +339,15 @@ fn extractions() -> impl Strategy<Value = Vec<LabelExtraction>> {
 }
 
 fn label_formats() -> impl Strategy<Value = Vec<LabelFormat>> {
-    let source = prop_oneof![name().prop_map(LabelSource::Rename), text().prop_map(LabelSource::Template)];
+    let source =
+        prop_oneof![name().prop_map(LabelAssignmentValue::Rename), text().prop_map(LabelAssignmentValue::Template)];
     prop::collection::btree_map(name(), source, 1..3)
         .prop_map(|formats| formats.into_iter().map(|(label, source)| LabelFormat { label, source }).collect())
 }
 
 fn stage() -> impl Strategy<Value = PipelineStage> {
     let choices = || {
-        let one = prop_oneof![name().prop_map(LabelSelection::Name), matcher().prop_map(LabelSelection::Where)];
+        let one = prop_oneof![name().prop_map(DropKeepSelector::Name), matcher().prop_map(DropKeepSelector::Where)];
         prop::collection::vec(one, 1..3)
     };
     prop_oneof![
@@ -371,7 +372,7 @@ fn stage() -> impl Strategy<Value = PipelineStage> {
 
 fn logs() -> impl Strategy<Value = LogExpr> {
     (prop::collection::vec(matcher(), 0..3), prop::collection::vec(stage(), 0..3)).prop_map(|(mut matchers, stages)| {
-        matchers.push(Matcher { name: "app".into(), op: MatchOp::Equal, value: "x".into() });
+        matchers.push(Matcher { name: "app".into(), op: LabelMatchOp::Equal, value: "x".into() });
         LogExpr { matchers, stages: expressible(stages) }
     })
 }
@@ -380,8 +381,8 @@ fn logs() -> impl Strategy<Value = LogExpr> {
 fn expressible(stages: Vec<PipelineStage>) -> Vec<PipelineStage> {
     let mut kept: Vec<PipelineStage> = Vec::new();
     for stage in stages {
-        let name = matches!(kept.last(), Some(PipelineStage::Drop(list) | PipelineStage::Keep(list)) if matches!(list.last(), Some(LabelSelection::Name(_))));
-        let negative = |filter: &LineFilter| matches!(filter.op, FilterOp::NotContains | FilterOp::NotMatches);
+        let name = matches!(kept.last(), Some(PipelineStage::Drop(list) | PipelineStage::Keep(list)) if matches!(list.last(), Some(DropKeepSelector::Name(_))));
+        let negative = |filter: &LineFilter| matches!(filter.op, LineFilterOp::NotContains | LineFilterOp::NotMatches);
         if !(name && matches!(&stage, PipelineStage::Filter(filter) if negative(filter))) {
             kept.push(stage);
         }
@@ -394,7 +395,7 @@ fn grouping() -> impl Strategy<Value = LabelGrouping> {
         .prop_map(|(by, names)| if by { LabelGrouping::By(names) } else { LabelGrouping::Without(names) })
 }
 
-fn range() -> impl Strategy<Value = RangeExpr> {
+fn range() -> impl Strategy<Value = RangeAggregationExpr> {
     let convert = [
         UnwrapConversion::Number,
         UnwrapConversion::Duration,
@@ -408,7 +409,7 @@ fn range() -> impl Strategy<Value = RangeExpr> {
     (op, 0.0..2.0_f64, logs(), any::<bool>(), unwrap, window, prop::option::of(grouping())).prop_map(
         |(op, quantile, logs, unwrapped, unwrap, (window, offset), grouping)| {
             let unwrapped = op.allows_unwrap() && (unwrapped || !op.allows_no_unwrap());
-            RangeExpr {
+            RangeAggregationExpr {
                 op,
                 parameter: (op == RangeOp::QuantileOverTime).then_some(quantile),
                 logs,
@@ -593,7 +594,7 @@ proptest! {
             let text = expr.to_string();
             match parse(&text) {
                 Ok(back) => prop_assert_eq!(back, expr, "{}", text),
-                Err(QueryError::Parse { cause: ParseCause::TooMany { .. }, .. }) => {}
+                Err(QueryError::Parse { cause: ParseErrorKind::TooMany { .. }, .. }) => {}
                 Err(error) => prop_assert!(false, "{}: {}", text, error),
             }
         }

@@ -6,7 +6,7 @@ use memchr::{memchr2_iter, memmem};
 
 use super::ProcessedRecord;
 use super::fields::{ERROR, ERROR_DETAILS, LabelOrigin, PipelineErrorKind, RecordLabels};
-use crate::ast::{LabelFormat, LabelSelection, LabelSource};
+use crate::ast::{DropKeepSelector, LabelAssignmentValue, LabelFormat};
 use crate::error::QueryError;
 use crate::filters::{CompiledLabelMatcher, invalid_argument};
 use crate::template::{GoTemplate, TemplateContext};
@@ -48,7 +48,7 @@ impl LineFormatter {
     }
 }
 
-enum CompiledLabelSource {
+enum CompiledLabelAssignmentValue {
     /// Renames the given label.
     Rename(String),
     Template(GoTemplate),
@@ -56,15 +56,15 @@ enum CompiledLabelSource {
 
 /// The `| label_format` stage. Assignments run from left to right and see the results of earlier ones. If a template fails, its label is
 /// unchanged.
-pub(super) struct LabelFormatter(Vec<(String, CompiledLabelSource)>);
+pub(super) struct LabelFormatter(Vec<(String, CompiledLabelAssignmentValue)>);
 
 impl LabelFormatter {
     /// Compiles a `label_format` stage. Returns a parse error if a template is invalid.
     pub(super) fn new(formats: &[LabelFormat]) -> Result<Self, QueryError> {
         let writer = |format: &LabelFormat| {
             let source = match &format.source {
-                LabelSource::Rename(from) => CompiledLabelSource::Rename(from.clone()),
-                LabelSource::Template(text) => CompiledLabelSource::Template(template(text)?),
+                LabelAssignmentValue::Rename(from) => CompiledLabelAssignmentValue::Rename(from.clone()),
+                LabelAssignmentValue::Template(text) => CompiledLabelAssignmentValue::Template(template(text)?),
             };
             Ok((format.label.clone(), source))
         };
@@ -72,9 +72,9 @@ impl LabelFormatter {
     }
 
     pub(super) fn regexes(&self) -> usize {
-        let regexes = |(_, source): &(String, CompiledLabelSource)| match source {
-            CompiledLabelSource::Rename(_) => 0,
-            CompiledLabelSource::Template(template) => template.regex_count(),
+        let regexes = |(_, source): &(String, CompiledLabelAssignmentValue)| match source {
+            CompiledLabelAssignmentValue::Rename(_) => 0,
+            CompiledLabelAssignmentValue::Template(template) => template.regex_count(),
         };
         self.0.iter().map(regexes).sum()
     }
@@ -82,12 +82,12 @@ impl LabelFormatter {
     pub(super) fn write<'a>(&'a self, timestamp: i64, record: &mut ProcessedRecord<'a>) {
         for (label, source) in &self.0 {
             match source {
-                CompiledLabelSource::Rename(from) => {
+                CompiledLabelAssignmentValue::Rename(from) => {
                     if let Some((value, _)) = record.fields.remove(from) {
                         record.fields.set(label, value, LabelOrigin::Parsed);
                     }
                 }
-                CompiledLabelSource::Template(template) => {
+                CompiledLabelAssignmentValue::Template(template) => {
                     let Some(value) = rendered(template, timestamp, record) else { continue };
                     match record.fields.check_limits(label, &value) {
                         Ok(()) => record.fields.set(label, value, LabelOrigin::Parsed),
@@ -107,10 +107,10 @@ pub(super) struct KeepOrDropStage {
 
 impl KeepOrDropStage {
     /// Compiles `| keep` if `is_keep` is true, and `| drop` otherwise. Returns a parse error if a regex is invalid.
-    pub(super) fn new(choices: &[LabelSelection], is_keep: bool) -> Result<Self, QueryError> {
-        let choice = |choice: &LabelSelection| match choice {
-            LabelSelection::Name(name) => Ok((name.clone(), None)),
-            LabelSelection::Where(matcher) => Ok((matcher.name.clone(), Some(CompiledLabelMatcher::new(matcher)?))),
+    pub(super) fn new(choices: &[DropKeepSelector], is_keep: bool) -> Result<Self, QueryError> {
+        let choice = |choice: &DropKeepSelector| match choice {
+            DropKeepSelector::Name(name) => Ok((name.clone(), None)),
+            DropKeepSelector::Where(matcher) => Ok((matcher.name.clone(), Some(CompiledLabelMatcher::new(matcher)?))),
         };
         Ok(Self { choices: choices.iter().map(choice).collect::<Result<_, _>>()?, is_keep })
     }

@@ -4,7 +4,7 @@
 //! whose label is missing or empty does not pass.
 
 use super::fields::{ERROR, ERROR_DETAILS, PipelineErrorKind, RecordLabels};
-use crate::ast::{CompareOp, LabelFilter, MatchOp};
+use crate::ast::{CompareOp, LabelFilter, LabelMatchOp};
 use crate::error::QueryError;
 use crate::filters::{CompiledLabelMatcher, invalid_argument};
 use crate::ip::IpRange;
@@ -49,7 +49,9 @@ impl CompiledLabelFilter {
             Ok::<_, QueryError>((Box::new(Self::new(left)?), Box::new(Self::new(right)?)))
         };
         Ok(match filter {
-            LabelFilter::Text(matcher) if matcher.op == MatchOp::Matches && matcher.value.is_empty() => Self::Anything,
+            LabelFilter::Text(matcher) if matcher.op == LabelMatchOp::Matches && matcher.value.is_empty() => {
+                Self::Anything
+            }
             LabelFilter::Text(matcher) => {
                 Self::Text { name: matcher.name.clone(), pattern: CompiledLabelMatcher::new(matcher)? }
             }

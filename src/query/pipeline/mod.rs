@@ -22,7 +22,7 @@ pub use unwrap::CompiledUnwrap;
 
 use super::ast::PipelineStage;
 use super::capture::PatternExpr;
-use super::error::{ParseCause, QueryError};
+use super::error::{ParseErrorKind, QueryError};
 use super::filters::{LineFilters, invalid_argument};
 use super::lexer::TextPosition;
 use fields::LabelLimitExceeded;
@@ -137,7 +137,7 @@ pub struct LogPipeline {
 
 /// The outcome for one record of the label filters at the start of a pipeline, which see only stream labels and structured metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StoredFilterResult {
+pub enum LeadingLabelFilterOutcome {
     /// The record fails a label filter and is dropped.
     Fails,
     /// The record passes the label filters unchanged.
@@ -161,7 +161,7 @@ impl LogPipeline {
         let steps: Vec<CompiledStage> = rest.map(CompiledStage::new).collect::<Result<_, _>>()?;
         if steps.iter().map(CompiledStage::regexes_of_templates).sum::<usize>() > QUERY_REGEXES_MAX {
             let cause =
-                ParseCause::TooMany { what: "regular expressions in templates".to_owned(), max: QUERY_REGEXES_MAX };
+                ParseErrorKind::TooMany { what: "regular expressions in templates".to_owned(), max: QUERY_REGEXES_MAX };
             return Err(TextPosition { line: 1, column: 1 }.error(cause));
         }
         let mut stored = steps;
@@ -190,17 +190,17 @@ impl LogPipeline {
 
     /// Evaluates the label filters that precede all parsers and formatters. `metadata` must include every field for which
     /// [`LogPipeline::reads_field`] is true.
-    pub fn check_stored_labels(&self, labels: &Labels, metadata: &[(&str, &str)]) -> StoredFilterResult {
+    pub fn check_stored_labels(&self, labels: &Labels, metadata: &[(&str, &str)]) -> LeadingLabelFilterOutcome {
         let is_error = || labels.get(ERROR).is_some() || metadata.iter().any(|(name, _)| *name == ERROR);
         if self.stored_filters.is_empty() && !is_error() {
-            return StoredFilterResult::Passes;
+            return LeadingLabelFilterOutcome::Passes;
         }
         let mut fields = RecordLabels::new(labels, metadata);
         let passes = self.stored_filters.iter().all(|condition| condition.matches(&mut fields));
         match (passes, fields.error()) {
-            (false, _) => StoredFilterResult::Fails,
-            (true, None) => StoredFilterResult::Passes,
-            (true, Some(_)) => StoredFilterResult::PassesWithError,
+            (false, _) => LeadingLabelFilterOutcome::Fails,
+            (true, None) => LeadingLabelFilterOutcome::Passes,
+            (true, Some(_)) => LeadingLabelFilterOutcome::PassesWithError,
         }
     }
 

@@ -8,7 +8,7 @@ use regex_automata::PatternID;
 use regex_automata::meta::Regex;
 
 use super::{LabelSink, LineParseError, LineParser};
-use crate::error::{ParseCause, QueryError};
+use crate::error::{ParseErrorKind, QueryError};
 use crate::filters::{invalid_argument, line_regex};
 use crate::lexer::TextPosition;
 
@@ -25,7 +25,7 @@ impl RegexpParser {
         let groups = regex.group_info().pattern_names(PatternID::ZERO).enumerate();
         let names: Vec<(usize, String)> = groups.filter_map(|(group, name)| Some((group, name?.to_owned()))).collect();
         if names.is_empty() {
-            return Err(TextPosition { line: 1, column: 1 }.error(ParseCause::NoCapture));
+            return Err(TextPosition { line: 1, column: 1 }.error(ParseErrorKind::NoCapture));
         }
         if let Some((_, name)) = names.iter().find(|(_, name)| !is_label_name(name)) {
             return Err(invalid_argument("regexp", text, format_args!("{name:?} is not a valid label name")));

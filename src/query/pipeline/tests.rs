@@ -9,8 +9,8 @@ use serde_json::Value;
 
 use super::*;
 use crate::ast::{
-    CompareOp, FilterOp, FilterOperand, LabelExtraction, LabelFilter, LabelFormat, LabelSelection, LabelSource,
-    LineFilter, MatchOp, Matcher, UnwrapClause, UnwrapConversion,
+    CompareOp, DropKeepSelector, FilterOperand, LabelAssignmentValue, LabelExtraction, LabelFilter, LabelFormat,
+    LabelMatchOp, LineFilter, LineFilterOp, Matcher, UnwrapClause, UnwrapConversion,
 };
 
 /// A processed record: its line and its labels. The names of stream and metadata labels have a suffix that gives their origin.
@@ -72,11 +72,11 @@ fn logfmt(strict: bool, keep_empty: bool, fields: &[(&str, &str)]) -> PipelineSt
     PipelineStage::Logfmt { strict, keep_empty, fields: extractions(fields) }
 }
 
-fn matcher(name: &str, op: MatchOp, value: &str) -> Matcher {
+fn matcher(name: &str, op: LabelMatchOp, value: &str) -> Matcher {
     Matcher { name: name.to_owned(), op, value: value.to_owned() }
 }
 
-fn text(name: &str, op: MatchOp, value: &str) -> LabelFilter {
+fn text(name: &str, op: LabelMatchOp, value: &str) -> LabelFilter {
     LabelFilter::Text(matcher(name, op, value))
 }
 
@@ -86,7 +86,7 @@ fn above(name: &str, value: f64) -> LabelFilter {
 
 fn contains(text: &str) -> PipelineStage {
     PipelineStage::Filter(LineFilter {
-        op: FilterOp::Contains,
+        op: LineFilterOp::Contains,
         alternatives: vec![FilterOperand::Text(text.to_owned())],
     })
 }
@@ -321,9 +321,9 @@ fn extracted_labels_do_not_overwrite_stored_labels() {
         ("level_extracted of the metadata", "debug"),
         ("trace of the metadata", "t"),
     ];
-    let dropped = PipelineStage::Drop(vec![LabelSelection::Name("none".to_owned())]);
+    let dropped = PipelineStage::Drop(vec![DropKeepSelector::Name("none".to_owned())]);
     assert_eq!(run_stages(&[dropped], &stream(), &metadata, line).unwrap().1, pairs(&expected));
-    let drop = PipelineStage::Drop(vec![LabelSelection::Name("app".to_owned())]);
+    let drop = PipelineStage::Drop(vec![DropKeepSelector::Name("app".to_owned())]);
     let dropped = run_stages(&[drop, json()], &stream(), &[], r#"{"app": "a"}"#).unwrap().1;
     assert_eq!(dropped, pairs(&[("app_extracted", "a"), ("level of the stream", "low")]));
 }
@@ -335,10 +335,12 @@ fn the_first_value_of_a_duplicate_label_wins() {
     assert_eq!(found(&[logfmt(false, false, &[])], "a=1 a=2"), pairs(&[("a", "1")]));
     let regexp = PipelineStage::Regexp("(?P<a>.)(?P<b>.)".to_owned());
     assert_eq!(found(&[logfmt(false, false, &[]), regexp], "a=1"), pairs(&[("a", "1"), ("b", "=")]));
-    let drop = PipelineStage::Drop(vec![LabelSelection::Name("a".to_owned())]);
+    let drop = PipelineStage::Drop(vec![DropKeepSelector::Name("a".to_owned())]);
     assert_eq!(found(&[json(), drop, json()], r#"{"a": 1, "b": 2}"#), pairs(&[("b", "2")]));
-    let rename =
-        |label: &str, from: &str| LabelFormat { label: label.to_owned(), source: LabelSource::Rename(from.to_owned()) };
+    let rename = |label: &str, from: &str| LabelFormat {
+        label: label.to_owned(),
+        source: LabelAssignmentValue::Rename(from.to_owned()),
+    };
     let renamed = PipelineStage::LabelFormat(vec![rename("a", "app"), rename("c", "b")]);
     let found = run_stages(&[json(), renamed, json()], &stream(), &[], r#"{"a": 1, "b": 2, "c": 3}"#).unwrap().1;
     assert_eq!(found, pairs(&[("a", "web"), ("c", "2"), ("level of the stream", "low")]));
@@ -360,8 +362,8 @@ fn label_filters_convert_values_to_the_type_of_the_operand() {
     }
     let ip = |negative| LabelFilter::Ip { name: "ip".to_owned(), negative, range: "10.0.0.0/8".to_owned() };
     assert!(passes(ip(false)) && !passes(ip(true)));
-    assert!(passes(text("word", MatchOp::Equal, "abc")) && !passes(text("word", MatchOp::Matches, "ab")));
-    assert!(passes(text("absent", MatchOp::Equal, "")) && passes(text("app", MatchOp::NotMatches, "wet")));
+    assert!(passes(text("word", LabelMatchOp::Equal, "abc")) && !passes(text("word", LabelMatchOp::Matches, "ab")));
+    assert!(passes(text("absent", LabelMatchOp::Equal, "")) && passes(text("app", LabelMatchOp::NotMatches, "wet")));
     assert!(!passes(above("absent", 0.0)), "a missing label fails a numeric filter");
     let absent = LabelFilter::Ip { name: "absent".to_owned(), negative: true, range: "::1".to_owned() };
     assert!(!passes(absent), "a missing label fails an IP filter");
@@ -387,9 +389,9 @@ fn a_conversion_error_sets_the_error_label_and_keeps_the_record() {
     assert!(!passes(&filter(above(ERROR, 0.0)), "x"), "the error label is not compared as a number");
     let ip = || LabelFilter::Ip { name: "absent".to_owned(), negative: false, range: "::1".to_owned() };
     assert!(passes(&filter(ip()), "x") && !passes(&filter(ip()), "{}"), "records with an error pass an IP filter");
-    assert!(passes(&filter(text(ERROR, MatchOp::Equal, "JSONParserErr")), "x"));
-    assert!(!passes(&filter(text(ERROR, MatchOp::Equal, "")), "x"));
-    assert!(passes(&filter(text(ERROR, MatchOp::Equal, "")), "{}"));
+    assert!(passes(&filter(text(ERROR, LabelMatchOp::Equal, "JSONParserErr")), "x"));
+    assert!(!passes(&filter(text(ERROR, LabelMatchOp::Equal, "")), "x"));
+    assert!(passes(&filter(text(ERROR, LabelMatchOp::Equal, "")), "{}"));
 }
 
 #[test]
@@ -406,10 +408,11 @@ fn numbers_parse_as_in_go() {
 #[test]
 fn drop_and_keep_select_labels_by_name_and_value() {
     let line = r#"{"level": "info", "method": "GET", "path": "/", "app": "some-api-service"}"#;
-    let name = |name: &str| LabelSelection::Name(name.to_owned());
-    let with = |name: &str, op, value: &str| LabelSelection::Where(matcher(name, op, value));
-    let choices =
-        || vec![name("level"), with("method", MatchOp::Equal, "GET"), with("app", MatchOp::Matches, "other.*")];
+    let name = |name: &str| DropKeepSelector::Name(name.to_owned());
+    let with = |name: &str, op, value: &str| DropKeepSelector::Where(matcher(name, op, value));
+    let choices = || {
+        vec![name("level"), with("method", LabelMatchOp::Equal, "GET"), with("app", LabelMatchOp::Matches, "other.*")]
+    };
     let drop = [json(), PipelineStage::Drop(choices())];
     assert_eq!(found(&drop, line), pairs(&[("app", "some-api-service"), ("path", "/")]));
     let keep = [json(), PipelineStage::Keep(choices())];
@@ -423,8 +426,10 @@ fn drop_and_keep_select_labels_by_name_and_value() {
 
 #[test]
 fn a_renamed_label_counts_as_parsed_and_renaming_a_missing_label_does_nothing() {
-    let rename =
-        |label: &str, from: &str| LabelFormat { label: label.to_owned(), source: LabelSource::Rename(from.to_owned()) };
+    let rename = |label: &str, from: &str| LabelFormat {
+        label: label.to_owned(),
+        source: LabelAssignmentValue::Rename(from.to_owned()),
+    };
     let stages =
         [PipelineStage::LabelFormat(vec![rename("service", "app"), rename("trace", "k"), rename("level", "absent")])];
     let labels = stream();
@@ -444,7 +449,7 @@ fn templates_rewrite_the_line_and_labels_unless_they_fail() {
     let line_format = |text: &str| PipelineStage::LineFormat(text.to_owned());
     let write = |label: &str, text: &str| LabelFormat {
         label: label.to_owned(),
-        source: LabelSource::Template(text.to_owned()),
+        source: LabelAssignmentValue::Template(text.to_owned()),
     };
     let line = r#"{"status": 200, "app": "x"}"#;
     let stages =
@@ -472,7 +477,7 @@ fn the_size_of_labels_set_by_templates_is_limited() {
     let long = "x".repeat(LINE_BYTES_MAX);
     let write = |label: usize| LabelFormat {
         label: format!("l{label}"),
-        source: LabelSource::Template("{{__line__}}".to_owned()),
+        source: LabelAssignmentValue::Template("{{__line__}}".to_owned()),
     };
     let found = found(&[PipelineStage::LabelFormat((0..5).map(write).collect())], &long);
     assert_eq!(error_of(&found), Some("RecordLimitErr"));
@@ -538,7 +543,7 @@ fn unwrap_converts_the_label_and_removes_it() {
     let bad = unwrapped(&unwrap(UnwrapConversion::Number), r#"{"x": "abc"}"#).unwrap();
     assert_eq!((bad.0, error_of(&bad.1)), (0.0, Some("SampleExtractionErr")));
     let filtered = UnwrapClause {
-        filters: vec![text(ERROR, MatchOp::Equal, ""), above("x", 2.0)],
+        filters: vec![text(ERROR, LabelMatchOp::Equal, ""), above("x", 2.0)],
         ..unwrap(UnwrapConversion::Number)
     };
     assert_eq!(unwrapped(&filtered, r#"{"x": "abc"}"#), None);

@@ -6,11 +6,11 @@ use super::{PartialAggregate, PointRange, SeriesAggregates};
 
 /// A Fenwick tree that tracks which of a series' values are in the sliding window, by rank (position in sorted order). Node n counts the
 /// present ranks below n, down to n with its lowest set bit cleared.
-struct RankTree {
+struct RankFenwickTree {
     nodes: Vec<u32>,
 }
 
-impl RankTree {
+impl RankFenwickTree {
     fn set(&mut self, rank: usize, present: bool) {
         let mut node = rank + 1;
         while node < self.nodes.len() {
@@ -64,7 +64,7 @@ pub(super) fn quantile(q: f64, folds: SeriesAggregates, points: u32) -> Vec<(u32
     sorted.sort_unstable_by(|a, b| order(values[*a as usize], values[*b as usize]).then(a.cmp(b)));
     let mut ranks = vec![0; values.len()];
     (0..count).zip(&sorted).for_each(|(rank, at)| ranks[*at as usize] = rank);
-    let mut present = RankTree { nodes: vec![0; values.len() + 1] };
+    let mut present = RankFenwickTree { nodes: vec![0; values.len() + 1] };
     let (mut entered, mut left) = (0, 0);
     let mut found = Vec::new();
     for point in 0..points {

@@ -46,7 +46,7 @@ fn reference_value(op: RangeOp, q: f64, window: i64, at: i64, samples: &[Unwrapp
             at(rank.floor()) + (at(rank.ceil()) - at(rank.floor())) * rank.fract()
         }
         RangeOp::RateCounter => {
-            let mut spans = samples.iter().map(|sample| CounterSpan::new(*sample));
+            let mut spans = samples.iter().map(|sample| CounterRunSummary::new(*sample));
             let mut whole = spans.next()?;
             spans.for_each(|next| whole.append(&next));
             whole.rate(at, window)

@@ -12,7 +12,7 @@ use millpond_block::{BlockError, GroupByFields};
 
 use super::source::ChunkSource;
 use crate::error::QueryError;
-use crate::pipeline::{LogPipeline, StoredFilterResult};
+use crate::pipeline::{LeadingLabelFilterOutcome, LogPipeline};
 
 pub(super) struct OpenChunk<'a> {
     pub(super) shard: ShardId,
@@ -135,14 +135,15 @@ impl GroupByFields for StoredLabelRowFilter<'_> {
     }
 
     fn may_match(&self, stream: u32, fields: &[(&str, &str)]) -> bool {
-        self.pipeline.check_stored_labels(&self.streams[stream as usize].labels, fields) != StoredFilterResult::Fails
+        self.pipeline.check_stored_labels(&self.streams[stream as usize].labels, fields)
+            != LeadingLabelFilterOutcome::Fails
     }
 
     fn class(&mut self, stream: u32, fields: &[(&str, &str)]) -> Option<u32> {
         match self.pipeline.check_stored_labels(&self.streams[stream as usize].labels, fields) {
-            StoredFilterResult::Fails => None,
-            StoredFilterResult::Passes => Some(0),
-            StoredFilterResult::PassesWithError => Some(WITH_ERROR),
+            LeadingLabelFilterOutcome::Fails => None,
+            LeadingLabelFilterOutcome::Passes => Some(0),
+            LeadingLabelFilterOutcome::PassesWithError => Some(WITH_ERROR),
         }
     }
 }

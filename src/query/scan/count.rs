@@ -17,7 +17,7 @@ use super::{ChunkProgress, ScanControlFn};
 use crate::ast::LabelGrouping;
 use crate::error::QueryError;
 use crate::partial::{CountSeries, pairs};
-use crate::pipeline::{LogPipeline, PipelineInput, StoredFilterResult, matches_any_name, visible_name};
+use crate::pipeline::{LeadingLabelFilterOutcome, LogPipeline, PipelineInput, matches_any_name, visible_name};
 use crate::plan::{CountQuery, EvalPoints};
 use crate::range::{PointRange, points_covering, points_covering_with_span};
 
@@ -45,14 +45,14 @@ pub fn group_labels(grouping: &LabelGrouping, labels: &Labels) -> Labels {
 }
 
 /// A count for each evaluation step, stored as a difference array, so a record takes two updates however many windows contain it.
-enum PointCounts {
+enum StepCounts {
     /// Unsorted pairs of an evaluation step and the change in the count at that step.
     Sparse(Vec<(u32, i64)>),
     /// The change in the count at every evaluation step.
     Dense(Vec<i64>),
 }
 
-impl PointCounts {
+impl StepCounts {
     /// Adds `amount` to the count of each evaluation step in `first..past`.
     fn add(&mut self, points: u32, first: u32, past: u32, amount: i64) {
         if let Self::Sparse(differences) = self
@@ -105,9 +105,9 @@ impl PointCounts {
 /// The record and byte counts of one series at each evaluation step.
 struct SeriesCounts {
     labels: Labels,
-    records: PointCounts,
+    records: StepCounts,
     /// The total line bytes at each evaluation step, if the query counts bytes.
-    bytes: Option<PointCounts>,
+    bytes: Option<StepCounts>,
 }
 
 impl SeriesCounts {
@@ -120,7 +120,7 @@ impl SeriesCounts {
     }
 
     fn held_bytes(&self) -> usize {
-        labels_bytes(&self.labels) + self.records.bytes() + self.bytes.as_ref().map_or(0, PointCounts::bytes)
+        labels_bytes(&self.labels) + self.records.bytes() + self.bytes.as_ref().map_or(0, StepCounts::bytes)
     }
 
     /// Returns the record or byte count at each evaluation step whose window contains a record.
@@ -407,19 +407,20 @@ impl GroupByFields for StoredLabelSeriesAssigner<'_> {
     }
 
     fn may_match(&self, stream: u32, fields: &[(&str, &str)]) -> bool {
-        self.pipeline.check_stored_labels(&self.streams[stream as usize].labels, fields) != StoredFilterResult::Fails
+        self.pipeline.check_stored_labels(&self.streams[stream as usize].labels, fields)
+            != LeadingLabelFilterOutcome::Fails
     }
 
     fn class(&mut self, stream: u32, fields: &[(&str, &str)]) -> Option<u32> {
         let stream = &self.streams[stream as usize];
         match self.pipeline.check_stored_labels(&stream.labels, fields) {
-            StoredFilterResult::Fails => None,
-            StoredFilterResult::Passes => {
+            LeadingLabelFilterOutcome::Fails => None,
+            LeadingLabelFilterOutcome::Passes => {
                 let Self { grouping, series, indexes, by_stream, bytes, .. } = self;
                 let mut find = || index(series, indexes, labels_of(*grouping, stream, fields), *bytes);
                 Some(if fields.is_empty() { by_stream.get_or_insert_with(stream, find) } else { find() })
             }
-            StoredFilterResult::PassesWithError => {
+            LeadingLabelFilterOutcome::PassesWithError => {
                 self.failed = true;
                 None
             }
@@ -478,7 +479,7 @@ fn affects_grouping(grouping: Option<&LabelGrouping>, name: &str) -> bool {
 /// Returns the index of a series, creating the series if needed.
 fn index(series: &mut Vec<SeriesCounts>, indexes: &mut BTreeMap<Labels, u32>, labels: Labels, bytes: bool) -> u32 {
     *indexes.entry(labels).or_insert_with_key(|labels| {
-        let tally = || PointCounts::Sparse(Vec::new());
+        let tally = || StepCounts::Sparse(Vec::new());
         series.push(SeriesCounts { labels: labels.clone(), records: tally(), bytes: bytes.then(tally) });
         u32::try_from(series.len() - 1).expect("bounded by memory")
     })

@@ -42,7 +42,7 @@ use millpond_block::selection::RowSelection;
 use millpond_shard::HeadView;
 use millpond_storage::segment::Segment;
 use overview_scan::OverviewScanner;
-use sample::SampleAggregator;
+use sample::UnwrapAggregator;
 use source::{ChunkSource, SegmentBlockRef};
 use stream_filter::StreamFilter;
 
@@ -71,7 +71,7 @@ struct PendingChunk {
 enum ScanOperator {
     Collect(RecordCollector),
     Count(WindowCounter),
-    Aggregate(SampleAggregator),
+    Aggregate(UnwrapAggregator),
     List(LabelLister),
     Overview(OverviewScanner),
     /// Collects sample records for field detection.
@@ -290,7 +290,7 @@ impl ShardScan {
             ShardOperation::Records(query) => (ScanOperator::Collect(record_collector(query)?), one(&query.logs)?),
             ShardOperation::Counts(query) => (ScanOperator::Count(WindowCounter::new(query)?), one(&query.logs)?),
             ShardOperation::Numbers(query) => {
-                (ScanOperator::Aggregate(SampleAggregator::new(query, view.shard)?), one(&query.logs)?)
+                (ScanOperator::Aggregate(UnwrapAggregator::new(query, view.shard)?), one(&query.logs)?)
             }
             ShardOperation::Offsets(query) => {
                 (ScanOperator::Collect(offset_collector(query)?), query.logs.as_ref().map_or(Ok(vec![]), one)?)

@@ -166,7 +166,7 @@ fn mine_templates(
     let mut each = |run: Range<u32>, level| level_of[run.start as usize..run.end as usize].fill(level);
     records.classify(rows, &mut levels, &mut each)?;
     let times = records.timestamps()?;
-    let mut mining = TemplateMiner { miner, levels: &levels.names, level_of: &level_of, times, stopped };
+    let mut mining = TemplatePatternFeeder { miner, levels: &levels.names, level_of: &level_of, times, stopped };
     records.classify_lines(rows, &mut mining, &mut |_, _| {})
 }
 
@@ -195,7 +195,7 @@ impl GroupByFields for LogLevelClassifier {
 }
 
 /// Feeds a sealed block's lines to the pattern miner in groups that share a template (their constant text).
-struct TemplateMiner<'a> {
+struct TemplatePatternFeeder<'a> {
     miner: &'a mut PatternMiner,
     levels: &'a [String],
     /// The index into `levels` for each row.
@@ -204,7 +204,7 @@ struct TemplateMiner<'a> {
     stopped: IsCancelledFn<'a>,
 }
 
-impl GroupByLine for TemplateMiner<'_> {
+impl GroupByLine for TemplatePatternFeeder<'_> {
     fn relevant_variables(&mut self, _: &str, _: &[TemplateVariableSpan]) -> Option<Vec<usize>> {
         None
     }
@@ -218,7 +218,7 @@ impl GroupByLine for TemplateMiner<'_> {
     }
 }
 
-impl SimilarLinesVisitor for TemplateMiner<'_> {
+impl SimilarLinesVisitor for TemplatePatternFeeder<'_> {
     fn visit(&mut self, alike: &SimilarLines<'_, '_>) -> Result<(), BlockError> {
         if (self.stopped)() {
             return Ok(());
@@ -234,7 +234,7 @@ impl SimilarLinesVisitor for TemplateMiner<'_> {
     }
 }
 
-impl TemplateMiner<'_> {
+impl TemplatePatternFeeder<'_> {
     /// Counts rows that share a line template and a log level under their pattern, per time bucket.
     fn count(&mut self, alike: &SimilarLines<'_, '_>, level: u32, rows: &[u32]) -> Result<(), BlockError> {
         let mut samples: Vec<(u32, u64)> = Vec::new();

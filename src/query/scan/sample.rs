@@ -12,7 +12,7 @@ use millpond_block::selection::RowSelection;
 use super::chunk::OpenChunk;
 use super::count::{keeps, labels_bytes};
 use super::{ChunkProgress, ScanControl, ScanControlFn};
-use crate::ast::{LabelGrouping, LabelSource, PipelineStage};
+use crate::ast::{LabelAssignmentValue, LabelGrouping, PipelineStage};
 use crate::error::QueryError;
 use crate::partial::{PartialAggregateSeries, pairs};
 use crate::pipeline::{CompiledUnwrap, LogPipeline, PipelineErrorKind, PipelineInput, ProcessedRecord, RecordLabels};
@@ -32,7 +32,7 @@ pub(super) fn needs_lines(stages: &[PipelineStage]) -> bool {
         | PipelineStage::Unpack
         | PipelineStage::LineFormat(_) => true,
         PipelineStage::LabelFormat(formats) => {
-            formats.iter().any(|format| matches!(format.source, LabelSource::Template(_)))
+            formats.iter().any(|format| matches!(format.source, LabelAssignmentValue::Template(_)))
         }
         PipelineStage::Labels(_) | PipelineStage::Drop(_) | PipelineStage::Keep(_) | PipelineStage::Decolorize => false,
     })
@@ -99,7 +99,7 @@ pub(super) fn series_of(fields: &RecordLabels<'_>, grouping: Option<&LabelGroupi
 }
 
 /// Aggregates the values that `unwrap` extracts from one shard's records, per series and sliding window.
-pub(super) struct SampleAggregator {
+pub(super) struct UnwrapAggregator {
     shard: ShardId,
     pipeline: LogPipeline,
     unwrap: CompiledUnwrap,
@@ -113,7 +113,7 @@ pub(super) struct SampleAggregator {
     numbers: usize,
 }
 
-impl SampleAggregator {
+impl UnwrapAggregator {
     pub(super) fn new(query: &UnwrapQuery, shard: ShardId) -> Result<Self, QueryError> {
         Ok(Self {
             shard,

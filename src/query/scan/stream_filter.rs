@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use millpond_base::limits::SCAN_STREAMS_CACHED;
-use millpond_base::retention::HiddenRecords;
+use millpond_base::retention::HiddenRecordsFilter;
 use millpond_block::records::RecordReader;
 use millpond_block::rows::{RecordsSummary, Stream};
 
@@ -51,8 +51,8 @@ struct CompiledExclusionRule {
 }
 
 impl CompiledExclusionRule {
-    fn new(hidden: &HiddenRecords) -> Result<Self, QueryError> {
-        let HiddenRecords { tenant, matchers, before } = hidden;
+    fn new(hidden: &HiddenRecordsFilter) -> Result<Self, QueryError> {
+        let HiddenRecordsFilter { tenant, matchers, before } = hidden;
         Ok(Self { tenant: tenant.clone(), streams: CompiledStreamSelector::new(matchers)?, before: *before })
     }
 

@@ -5,10 +5,10 @@ mod reference;
 mod restricted;
 
 use fixtures::*;
-use millpond_base::id::{IdempotencyKey as RequestKey, RaftIndex, Term};
+use millpond_base::id::{IdempotencyKey as RequestIdempotencyKey, RaftIndex, Term};
 use millpond_base::label::Labels;
 use millpond_base::record::{Record, StreamRecords};
-use millpond_base::retention::HiddenRecords;
+use millpond_base::retention::HiddenRecordsFilter;
 use millpond_block::l0;
 use millpond_block::minutes::MINUTE;
 use millpond_shard::{Command, SealJob, Shard, ShardApplyResult, ShardError, ShardOptions, SubBatch};
@@ -19,8 +19,8 @@ use reference::*;
 
 use super::*;
 use crate::ast::{
-    FilterOp, FilterOperand, LabelFilter, LabelFormat, LabelSelection, LabelSource, LineFilter, LogExpr, LogQlExpr,
-    MatchOp, Matcher, MetricExpr, PipelineStage,
+    DropKeepSelector, FilterOperand, LabelAssignmentValue, LabelFilter, LabelFormat, LabelMatchOp, LineFilter,
+    LineFilterOp, LogExpr, LogQlExpr, Matcher, MetricExpr, PipelineStage,
 };
 use crate::merge::{ResultData, ResultMerger, ResultRecord, records};
 use crate::overview::{FieldParameters, OverviewResult, VolumeParameters};
@@ -197,7 +197,7 @@ proptest! {
         let LogQlExpr::Logs(logs) = crate::parser::parse(SELECTORS[selector].0).unwrap() else { panic!("expected a log query") };
         let direction = SortDirection::Backward;
         let want = ShardOperation::Records(LogQuery { logs, start, end: start + length, limit, direction, after: None });
-        let hidden = HiddenRecords { tenant: None, matchers: everything().matchers, before };
+        let hidden = HiddenRecordsFilter { tenant: None, matchers: everything().matchers, before };
         let request = ShardRequest { tenant: Some("t".into()), want, hidden: vec![hidden], tenant_label: false };
         let PartialResult { weighed: PruningStats { segments, blocks, batches }, seen, .. } = run_scan(&request, view);
         let of_segments: usize = view.segments.iter().map(|segment| segment.blocks().len()).sum();
@@ -260,9 +260,9 @@ proptest! {
         rules in prop::collection::vec((0..SELECTORS.len(), 0_i64..40, prop::sample::select(vec![None, Some("t"), Some("u")])), 0..4),
         limit in 1_u64..9,
     ) {
-        let hidden: Vec<HiddenRecords> = rules
+        let hidden: Vec<HiddenRecordsFilter> = rules
             .iter()
-            .map(|(selector, before, tenant)| HiddenRecords {
+            .map(|(selector, before, tenant)| HiddenRecordsFilter {
                 tenant: tenant.map(str::to_owned),
                 matchers: crate::parser::parse_selector(SELECTORS[*selector].0).unwrap(),
                 before: *before,

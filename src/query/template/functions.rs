@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use super::dates::TemplateTime;
 use super::error::TemplateErrorKind;
-use super::value::{TemplateOutput, TemplateValue, WorkAllowance, from_json};
+use super::value::{TemplateOutput, TemplateValue, TemplateWorkBudget, from_json};
 use super::{number, printf, strings};
 use crate::quantity;
 
@@ -13,7 +13,7 @@ use crate::quantity;
 pub(super) struct FunctionCall<'c, 'r> {
     pub(super) name: &'static str,
     pub(super) args: &'c [TemplateValue<'r>],
-    pub(super) work: &'c mut WorkAllowance,
+    pub(super) work: &'c mut TemplateWorkBudget,
 }
 
 impl<'c, 'r> FunctionCall<'c, 'r> {
@@ -320,7 +320,7 @@ fn slice<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, Templ
         return Err(TemplateErrorKind::Index { name: call.name, index: from as i64, length: to });
     }
     if let TemplateValue::List(list) = &call.args[0] {
-        call.work.spend((to - from).saturating_mul(WorkAllowance::STEP))?;
+        call.work.spend((to - from).saturating_mul(TemplateWorkBudget::STEP))?;
         return Ok(TemplateValue::List(list[from..to].to_vec().into()));
     }
     // If the slice splits a UTF-8 character, its bytes become U+FFFD.

@@ -8,7 +8,7 @@ use regex_automata::meta::Regex;
 use super::error::{TemplateError, TemplateErrorKind};
 use super::functions::{self, TemplateFunction};
 use super::lexer::{self, TemplateToken};
-use crate::error::{ParseCause, QueryError};
+use crate::error::{ParseErrorKind, QueryError};
 use crate::filters;
 
 /// A template expression.
@@ -557,7 +557,7 @@ impl TemplateParser {
             return Err(TemplateError { at: first.at, cause });
         }
         let regex = filters::line_regex(&text).map_err(|error| {
-            let why = if let QueryError::Parse { cause: ParseCause::Regex { why, .. }, .. } = &error {
+            let why = if let QueryError::Parse { cause: ParseErrorKind::Regex { why, .. }, .. } = &error {
                 why.clone()
             } else {
                 error.to_string()

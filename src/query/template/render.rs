@@ -12,11 +12,11 @@ use super::functions::{FunctionCall, text as text_of};
 use super::parser::{
     ConditionalArm, TemplateExpr, TemplateExprKind, TemplateNode, TemplateRegexFunction, TemplateTree,
 };
-use super::value::{TemplateOutput, TemplateValue, WorkAllowance};
+use super::value::{TemplateOutput, TemplateValue, TemplateWorkBudget};
 
 /// Tells the enclosing `range` loop whether a template node hit `break` or `continue`.
 #[derive(Clone, Copy, PartialEq)]
-enum LoopFlow {
+enum TemplateLoopControl {
     Next,
     Break,
     Continue,
@@ -27,7 +27,7 @@ struct TemplateRenderer<'r, 'a> {
     variables: Vec<TemplateValue<'r>>,
     dot: TemplateValue<'r>,
     out: TemplateOutput,
-    work: WorkAllowance,
+    work: TemplateWorkBudget,
 }
 
 pub(super) fn render<'r>(tree: &'r TemplateTree, context: &'r TemplateContext<'_>) -> Result<String, TemplateError> {
@@ -38,27 +38,27 @@ pub(super) fn render<'r>(tree: &'r TemplateTree, context: &'r TemplateContext<'_
         variables,
         dot: TemplateValue::Labels,
         out: TemplateOutput::default(),
-        work: WorkAllowance::new(),
+        work: TemplateWorkBudget::new(),
     };
     run.nodes(&tree.nodes)?;
     Ok(run.out.0)
 }
 
 impl<'r, 'a: 'r> TemplateRenderer<'r, 'a> {
-    fn nodes(&mut self, nodes: &'r [TemplateNode]) -> Result<LoopFlow, TemplateError> {
+    fn nodes(&mut self, nodes: &'r [TemplateNode]) -> Result<TemplateLoopControl, TemplateError> {
         for node in nodes {
             let flow = self.node(node)?;
-            if flow != LoopFlow::Next {
+            if flow != TemplateLoopControl::Next {
                 return Ok(flow);
             }
         }
-        Ok(LoopFlow::Next)
+        Ok(TemplateLoopControl::Next)
     }
 
-    fn node(&mut self, node: &'r TemplateNode) -> Result<LoopFlow, TemplateError> {
+    fn node(&mut self, node: &'r TemplateNode) -> Result<TemplateLoopControl, TemplateError> {
         match node {
             TemplateNode::Text { at, text } => {
-                let pushed = self.work.spend(text.len() + WorkAllowance::STEP).and_then(|()| self.out.push(text));
+                let pushed = self.work.spend(text.len() + TemplateWorkBudget::STEP).and_then(|()| self.out.push(text));
                 pushed.map_err(|cause| TemplateError { at: *at, cause })?;
             }
             TemplateNode::Write(expr) => {
@@ -72,10 +72,10 @@ impl<'r, 'a: 'r> TemplateRenderer<'r, 'a> {
             TemplateNode::Range { of, key, value, body, otherwise } => {
                 return self.range(of, (*key, *value), body, otherwise);
             }
-            TemplateNode::Break => return Ok(LoopFlow::Break),
-            TemplateNode::Continue => return Ok(LoopFlow::Continue),
+            TemplateNode::Break => return Ok(TemplateLoopControl::Break),
+            TemplateNode::Continue => return Ok(TemplateLoopControl::Continue),
         }
-        Ok(LoopFlow::Next)
+        Ok(TemplateLoopControl::Next)
     }
 
     fn conditional(
@@ -83,7 +83,7 @@ impl<'r, 'a: 'r> TemplateRenderer<'r, 'a> {
         changes_dot: bool,
         arms: &'r [ConditionalArm],
         otherwise: &'r [TemplateNode],
-    ) -> Result<LoopFlow, TemplateError> {
+    ) -> Result<TemplateLoopControl, TemplateError> {
         for arm in arms {
             let value = self.value(&arm.test)?;
             let holds = value.is_true();
@@ -109,7 +109,7 @@ impl<'r, 'a: 'r> TemplateRenderer<'r, 'a> {
         variables: (Option<usize>, Option<usize>),
         body: &'r [TemplateNode],
         otherwise: &'r [TemplateNode],
-    ) -> Result<LoopFlow, TemplateError> {
+    ) -> Result<TemplateLoopControl, TemplateError> {
         let over = self.value(of)?;
         let count = match &over {
             TemplateValue::List(list) => list.len(),
@@ -140,7 +140,7 @@ impl<'r, 'a: 'r> TemplateRenderer<'r, 'a> {
                 }
                 (_, None) => (index.clone(), index),
             };
-            let spent = self.work.spend(WorkAllowance::STEP + key.size() + value.size());
+            let spent = self.work.spend(TemplateWorkBudget::STEP + key.size() + value.size());
             spent.map_err(|cause| TemplateError { at: of.at, cause })?;
             for (variable, value) in [(variables.0, &key), (variables.1, &value)] {
                 if let Some(variable) = variable {
@@ -148,12 +148,12 @@ impl<'r, 'a: 'r> TemplateRenderer<'r, 'a> {
                 }
             }
             self.dot = value;
-            if self.nodes(body)? == LoopFlow::Break {
+            if self.nodes(body)? == TemplateLoopControl::Break {
                 break;
             }
         }
         self.dot = outer;
-        Ok(LoopFlow::Next)
+        Ok(TemplateLoopControl::Next)
     }
 
     /// Evaluates a template expression and counts its cost against the per-record work limit.
@@ -187,7 +187,7 @@ impl<'r, 'a: 'r> TemplateRenderer<'r, 'a> {
         };
         let fits = TemplateOutput::default()
             .check_capacity(value.size())
-            .and_then(|()| self.work.spend(WorkAllowance::STEP + value.size()));
+            .and_then(|()| self.work.spend(TemplateWorkBudget::STEP + value.size()));
         fits.map_err(error_here)?;
         Ok(value)
     }

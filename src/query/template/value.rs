@@ -171,9 +171,9 @@ impl TemplateOutput {
 
 /// The work that a template may still do while rendering one record. One unit is about one byte processed.
 #[derive(Debug)]
-pub(super) struct WorkAllowance(usize);
+pub(super) struct TemplateWorkBudget(usize);
 
-impl WorkAllowance {
+impl TemplateWorkBudget {
     /// The fixed cost, in work units, of evaluating one template expression or loop iteration.
     pub(super) const STEP: usize = 64;
 

@@ -58,9 +58,9 @@ fn scrub(disk: &LossyDisk, meta: &SegmentMeta, piece: usize) -> Result<(), FileD
     let mut read = start_scrub(disk, SHARD, meta).unwrap();
     loop {
         read = match read {
-            ScrubStep::More(reading) => reading.step(piece).unwrap(),
-            ScrubStep::Intact => return Ok(()),
-            ScrubStep::Damaged(damage) => return Err(damage),
+            ScrubProgress::More(reading) => reading.step(piece).unwrap(),
+            ScrubProgress::Intact => return Ok(()),
+            ScrubProgress::Damaged(damage) => return Err(damage),
         }
     }
 }
@@ -137,7 +137,7 @@ fn a_differently_encoded_segment_is_accepted_and_only_the_snapshot_is_rewritten(
     let ((disk, ours), (_, theirs)) = (replica(1, 1), replica(2, 2));
     let other = seal(&disk, SHARD, 1, &content(1, 2));
     assert_eq!(other, theirs[1]);
-    let OpenedSegment::Readable(segment) = open(&disk, SHARD, &ours[1]).unwrap() else {
+    let SegmentOpenOutcome::Readable(segment) = open(&disk, SHARD, &ours[1]).unwrap() else {
         panic!("the segment is intact")
     };
     assert_eq!(segment.meta(), &theirs[1]);
@@ -160,7 +160,7 @@ fn a_mismatched_replacement_is_not_installed() {
     for meta in [strange, unnamed, longer] {
         fetch_replacement(&peer, &disk, &theirs[1].name()).unwrap();
         assert!(matches!(install_segments(&disk, SHARD, &[meta]).unwrap(), RepairOutcome::Rejected(_)));
-        assert!(matches!(open(&disk, SHARD, &ours[1]).unwrap(), OpenedSegment::Lost(lost, _) if lost.is_lost()));
+        assert!(matches!(open(&disk, SHARD, &ours[1]).unwrap(), SegmentOpenOutcome::Lost(lost, _) if lost.is_lost()));
         remove_replacements(&disk, SHARD).unwrap();
         assert_eq!(disk.paths(PART_SUFFIX), Vec::<String>::new());
     }
@@ -212,7 +212,7 @@ proptest! {
         let assessment = check_segment(&disk, SHARD, (segments[2].from, segments[2].to)).unwrap();
         prop_assert!(matches!(assessment, SegmentHealth::Damaged(meta, _) if meta == segments[2]));
         // A segment that opens returns the right bytes or an error.
-        if let OpenedSegment::Readable(segment) = open(&disk, SHARD, &segments[2]).unwrap() {
+        if let SegmentOpenOutcome::Readable(segment) = open(&disk, SHARD, &segments[2]).unwrap() {
             prop_assert!(segment.read(0).map_or(true, |bytes| bytes == content(2, 1)));
         }
     }
@@ -238,7 +238,7 @@ proptest! {
             let found = check_segment(&disk, SHARD, (ours[1].from, ours[1].to)).unwrap();
             prop_assert!(repaired.is_err() || matches!(found, SegmentHealth::Intact(_)));
             // A replica that starts from this state reads the right records or gets an error.
-            if let OpenedSegment::Readable(segment) = open(&disk, SHARD, &named[1]).unwrap() {
+            if let SegmentOpenOutcome::Readable(segment) = open(&disk, SHARD, &named[1]).unwrap() {
                 let good = [content(1, 1), content(1, flavour)];
                 prop_assert!(segment.read(0).map_or(true, |bytes| good.contains(&bytes.to_vec())));
             }

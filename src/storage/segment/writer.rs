@@ -24,16 +24,16 @@ pub struct SegmentWriter<'a> {
     file: Arc<dyn DiskFile>,
     header: [u8; HEADER_BYTES],
     position: u64,
-    hash: Box<Xxh3Debug>,
+    hash: Box<DebuggableHasher>,
     streams: BTreeMap<Stream, u32>,
     blocks: Vec<BlockIndexEntry>,
 }
 
 /// Wraps the running hash of the file, which does not implement `Debug`.
 #[derive(Default)]
-struct Xxh3Debug(Xxh3);
+struct DebuggableHasher(Xxh3);
 
-impl fmt::Debug for Xxh3Debug {
+impl fmt::Debug for DebuggableHasher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Xxh3")
     }

@@ -26,7 +26,7 @@ use millpond_base::limits::{
 use millpond_base::mutant;
 
 use super::plan::{FetchPlan, FileFetchAction, FileToFetch, LocalFile, LocalFileMatch, PartialFile};
-use super::wire::{ChunkRequest, SnapshotFile, SnapshotManifest};
+use super::wire::{ManifestFileId, SnapshotChunkRequest, SnapshotManifest};
 use crate::snapshot_transfer::{
     FileChecksum, InstalledSnapshot, LocalShardFiles, PART_SUFFIX, ReceivedSnapshot, SnapshotInstallOutcome,
 };
@@ -74,7 +74,7 @@ pub enum Effect {
     /// Request the list of files in a source node's newest snapshot.
     RequestManifest { ticket: u64, source: NodeId },
     /// Request a chunk of a file from a source.
-    RequestChunk { ticket: u64, source: NodeId, request: ChunkRequest },
+    RequestChunk { ticket: u64, source: NodeId, request: SnapshotChunkRequest },
     /// Write a fetched chunk to disk with [`crate::snapshot_transfer::append`].
     Append {
         ticket: u64,
@@ -361,8 +361,8 @@ impl SnapshotTransfer {
             }
             Ok(SnapshotInstallOutcome::Mismatch(why)) => {
                 if let Some(plan) = &self.plan {
-                    self.parts.remove(&plan.name(SnapshotFile::Snapshot));
-                    self.local_files.remove(&plan.name(SnapshotFile::Snapshot));
+                    self.parts.remove(&plan.name(ManifestFileId::Snapshot));
+                    self.local_files.remove(&plan.name(ManifestFileId::Snapshot));
                 }
                 self.fail(FetchFailure::Unusable(why));
             }
@@ -511,7 +511,7 @@ impl SnapshotTransfer {
             self.tickets += 1;
             let (ticket, source) = (self.tickets, plan.source);
             self.calls.insert(ticket, PendingSourceRequest::Chunk { offset, length });
-            let request = ChunkRequest { shard: self.shard, lease, file: target.file, offset, length };
+            let request = SnapshotChunkRequest { shard: self.shard, lease, file: target.file, offset, length };
             effects.push(Effect::RequestChunk { ticket, source, request });
         }
         if self.job.is_none()

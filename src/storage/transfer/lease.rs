@@ -8,7 +8,7 @@ use millpond_base::entry::{SegmentMeta, segment_offsets};
 use millpond_base::id::{NodeId, Offset, RaftIndex, ShardId};
 use millpond_base::limits::{TRANSFER_LEASE, TRANSFER_LEASE_AFTER_REMOVAL, TRANSFER_LEASES_MAX};
 
-use super::wire::SnapshotFile;
+use super::wire::ManifestFileId;
 use crate::segment::shard_dir;
 use crate::snapshot;
 
@@ -82,15 +82,15 @@ impl SnapshotLeases {
         holder: NodeId,
         number: u64,
         shard: ShardId,
-        file: SnapshotFile,
+        file: ManifestFileId,
     ) -> Option<String> {
         let lease = self.leases.get_mut(&number)?;
         if lease.until <= now || (lease.holder, lease.shard) != (holder, shard) {
             return None;
         }
         let leased = match file {
-            SnapshotFile::Snapshot => true,
-            SnapshotFile::Segment { from, to } => lease.segments.contains(&(from, to)),
+            ManifestFileId::Snapshot => true,
+            ManifestFileId::Segment { from, to } => lease.segments.contains(&(from, to)),
         };
         lease.until = now + TRANSFER_LEASE;
         leased.then(|| format!("{}/{}", shard_dir(shard), file.name(lease.index)))
@@ -150,7 +150,7 @@ mod tests {
         let (one, other) = (meta(0, 9), meta(10, 19));
         let mut now = Duration::from_secs(3);
         let lease = leases.grant(now, NODE, LeasePurpose::Replica, SHARD, RaftIndex(5), &[one]).unwrap();
-        let file = SnapshotFile::Segment { from: one.from, to: one.to };
+        let file = ManifestFileId::Segment { from: one.from, to: one.to };
         for _ in 0..5 {
             now += TRANSFER_LEASE / 2;
             assert_eq!(leases.renew(now, NODE, lease, SHARD, file), Some(path_of(&one)));
@@ -172,11 +172,11 @@ mod tests {
         let now = Duration::ZERO;
         let lease = leases.grant(now, NODE, LeasePurpose::Replica, SHARD, RaftIndex(5), &[meta(0, 9)]).unwrap();
         let path = snapshot::path(SHARD, RaftIndex(5));
-        assert_eq!(leases.renew(now, NODE, lease, SHARD, SnapshotFile::Snapshot), Some(path));
-        assert_eq!(leases.renew(now, NodeId(3), lease, SHARD, SnapshotFile::Snapshot), None);
-        assert_eq!(leases.renew(now, NODE, lease, ShardId(5), SnapshotFile::Snapshot), None);
-        assert_eq!(leases.renew(now, NODE, lease + 1, SHARD, SnapshotFile::Snapshot), None);
-        let unnamed = SnapshotFile::Segment { from: Offset(0), to: Offset(8) };
+        assert_eq!(leases.renew(now, NODE, lease, SHARD, ManifestFileId::Snapshot), Some(path));
+        assert_eq!(leases.renew(now, NodeId(3), lease, SHARD, ManifestFileId::Snapshot), None);
+        assert_eq!(leases.renew(now, NODE, lease, ShardId(5), ManifestFileId::Snapshot), None);
+        assert_eq!(leases.renew(now, NODE, lease + 1, SHARD, ManifestFileId::Snapshot), None);
+        let unnamed = ManifestFileId::Segment { from: Offset(0), to: Offset(8) };
         assert_eq!(leases.renew(now, NODE, lease, SHARD, unnamed), None);
     }
 
@@ -191,11 +191,11 @@ mod tests {
         let backup = leases.grant(now, NODE, LeasePurpose::Backup, SHARD, RaftIndex(7), &[]).unwrap();
         let path = snapshot::path(SHARD, RaftIndex(6));
         assert_eq!(
-            leases.renew(now, NODE, second, SHARD, SnapshotFile::Snapshot),
+            leases.renew(now, NODE, second, SHARD, ManifestFileId::Snapshot),
             Some(path),
             "a backup's lease does not replace a replica's"
         );
-        assert!(leases.renew(now, NODE, backup, SHARD, SnapshotFile::Snapshot).is_some());
+        assert!(leases.renew(now, NODE, backup, SHARD, ManifestFileId::Snapshot).is_some());
         for shard in 0..TRANSFER_LEASES_MAX as u32 - 2 {
             leases.grant(now, NodeId(9), LeasePurpose::Replica, ShardId(shard), RaftIndex(1), &[]).unwrap();
         }
@@ -217,10 +217,10 @@ mod tests {
         leases.on_replica_removed(start, SHARD);
         assert_eq!(leases.active(start), 3, "a new lease does not count as idle");
         let now = start + TRANSFER_LEASE_AFTER_REMOVAL;
-        leases.renew(now, NodeId(3), asks, SHARD, SnapshotFile::Snapshot).unwrap();
+        leases.renew(now, NodeId(3), asks, SHARD, ManifestFileId::Snapshot).unwrap();
         leases.on_replica_removed(now, SHARD);
-        assert_eq!(leases.renew(now, NODE, idle, SHARD, SnapshotFile::Snapshot), None);
-        assert!(leases.renew(now, NodeId(3), asks, SHARD, SnapshotFile::Snapshot).is_some());
+        assert_eq!(leases.renew(now, NODE, idle, SHARD, ManifestFileId::Snapshot), None);
+        assert!(leases.renew(now, NodeId(3), asks, SHARD, ManifestFileId::Snapshot).is_some());
         assert!(
             leases.is_leased(now, &snapshot::path(ShardId(9), RaftIndex(1))),
             "another shard's lease is not affected"
@@ -230,7 +230,7 @@ mod tests {
     #[test]
     fn a_segment_file_has_the_same_name_as_in_its_manifest() {
         let meta = meta(12, 345);
-        assert_eq!(SnapshotFile::Segment { from: meta.from, to: meta.to }.name(RaftIndex(1)), meta.name());
+        assert_eq!(ManifestFileId::Segment { from: meta.from, to: meta.to }.name(RaftIndex(1)), meta.name());
         assert_eq!(segment_offsets(&meta.name()), Some((meta.from, meta.to)));
     }
 }

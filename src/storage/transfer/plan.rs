@@ -6,7 +6,7 @@ use bytes::Bytes;
 use millpond_base::entry::SegmentMeta;
 use millpond_base::id::NodeId;
 
-use super::wire::{SnapshotFile, SnapshotManifest};
+use super::wire::{ManifestFileId, SnapshotManifest};
 use crate::snapshot_transfer::{FileChecksum, PART_SUFFIX};
 
 /// A complete file that is already in the shard's directory. `hash` is set once the file has been hashed.
@@ -29,7 +29,7 @@ pub(super) struct PartialFile {
 /// A file that a snapshot transfer must obtain, with its expected length and hash.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FileToFetch {
-    pub(super) file: SnapshotFile,
+    pub(super) file: ManifestFileId,
     pub(super) expected: FileChecksum,
     /// The sum of a segment's record digests. `None` for the snapshot file.
     pub(super) digest: Option<u128>,
@@ -128,18 +128,18 @@ impl FetchPlan {
     /// Returns the file at index `at`. The segments come first, then the snapshot.
     pub(super) fn target(&self, at: usize) -> Option<FileToFetch> {
         if at == self.manifest.segments.len() {
-            return Some(FileToFetch { file: SnapshotFile::Snapshot, expected: self.manifest.file(), digest: None });
+            return Some(FileToFetch { file: ManifestFileId::Snapshot, expected: self.manifest.file(), digest: None });
         }
         let meta = self.manifest.segments.get(at)?;
         let expected = FileChecksum { bytes: meta.bytes, hash: meta.hash };
         Some(FileToFetch {
-            file: SnapshotFile::Segment { from: meta.from, to: meta.to },
+            file: ManifestFileId::Segment { from: meta.from, to: meta.to },
             expected,
             digest: Some(meta.digest),
         })
     }
 
-    pub(super) fn name(&self, file: SnapshotFile) -> String {
+    pub(super) fn name(&self, file: ManifestFileId) -> String {
         file.name(self.manifest.position.index)
     }
 }

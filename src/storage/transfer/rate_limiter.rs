@@ -9,7 +9,7 @@ use millpond_base::limits::TRANSFER_UNTHROTTLED_AFTER;
 
 /// A token bucket of bytes, shared by all transfers of a node.
 #[derive(Clone, Copy, Debug)]
-pub struct RateLimiter {
+pub struct TransferRateLimiter {
     bytes_per_second: u64,
     /// The bucket's capacity, as the time needed to refill it.
     burst: Duration,
@@ -19,7 +19,7 @@ pub struct RateLimiter {
     active_until: Option<Duration>,
 }
 
-impl RateLimiter {
+impl TransferRateLimiter {
     /// Creates a limiter that always applies.
     ///
     /// # Panics
@@ -77,7 +77,7 @@ mod tests {
         fn no_interval_exceeds_the_rate_plus_the_burst(
             asks in prop::collection::vec((0..500_u64, 1..200_u64), 1..60),
         ) {
-            let mut limiter = RateLimiter::new(1_000, 300);
+            let mut limiter = TransferRateLimiter::new(1_000, 300);
             let mut now = Duration::ZERO;
             let mut passed: Vec<(Duration, u64)> = Vec::new();
             for (pause, bytes) in asks {
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn a_steady_transfer_runs_at_exactly_the_rate() {
-        let mut limiter = RateLimiter::new(1_000, 0);
+        let mut limiter = TransferRateLimiter::new(1_000, 0);
         let mut now = Duration::from_secs(5);
         for _ in 0..100 {
             now += limiter.reserve(now, 50);
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn the_limit_applies_only_while_records_are_being_stored() {
-        let (mut limiter, second) = (RateLimiter::during_ingest(1_000, 0), Duration::from_secs(1));
+        let (mut limiter, second) = (TransferRateLimiter::during_ingest(1_000, 0), Duration::from_secs(1));
         assert_eq!([limiter.reserve(second, 90_000), limiter.reserve(second, 90_000)], [Duration::ZERO; 2]);
         limiter.on_ingest(second);
         assert_eq!([limiter.reserve(second, 500), limiter.reserve(second, 500)], [Duration::ZERO, second / 2]);

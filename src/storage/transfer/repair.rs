@@ -4,7 +4,7 @@ use millpond_base::entry::{RaftPosition, SegmentMeta};
 use millpond_base::id::{NodeId, Offset, RaftIndex, ShardId};
 use millpond_base::limits::TRANSFER_CHUNK_BYTES;
 
-use super::wire::{ChunkRequest, SnapshotFile, SnapshotManifest};
+use super::wire::{ManifestFileId, SnapshotChunkRequest, SnapshotManifest};
 use crate::snapshot_transfer::FileChecksum;
 
 /// A damaged local file that needs a replacement.
@@ -26,10 +26,10 @@ pub enum ReplacementFile {
 impl ReplacementFile {
     /// Returns the file's identifier in requests to the source.
     #[must_use]
-    pub const fn file(&self) -> SnapshotFile {
+    pub const fn file(&self) -> ManifestFileId {
         match self {
-            Self::Segment(meta) => SnapshotFile::Segment { from: meta.from, to: meta.to },
-            Self::Snapshot(..) => SnapshotFile::Snapshot,
+            Self::Segment(meta) => ManifestFileId::Segment { from: meta.from, to: meta.to },
+            Self::Snapshot(..) => ManifestFileId::Snapshot,
         }
     }
 
@@ -38,7 +38,7 @@ impl ReplacementFile {
     pub fn name(&self) -> String {
         match self {
             Self::Segment(meta) => meta.name(),
-            Self::Snapshot(position, _) => SnapshotFile::Snapshot.name(position.index),
+            Self::Snapshot(position, _) => ManifestFileId::Snapshot.name(position.index),
         }
     }
 
@@ -51,12 +51,16 @@ impl ReplacementFile {
     }
 
     /// Returns the chunk requests that cover the file, in order.
-    pub fn chunk_requests(&self, shard: ShardId, lease: u64) -> impl Iterator<Item = ChunkRequest> + Send + use<> {
+    pub fn chunk_requests(
+        &self,
+        shard: ShardId,
+        lease: u64,
+    ) -> impl Iterator<Item = SnapshotChunkRequest> + Send + use<> {
         let (file, bytes, chunk) = (self.file(), self.bytes(), TRANSFER_CHUNK_BYTES as u64);
         (0..bytes.div_ceil(chunk)).map(move |at| {
             let offset = at * chunk;
             let length = u32::try_from(chunk.min(bytes - offset)).expect("a chunk's length fits in u32");
-            ChunkRequest { shard, lease, file, offset, length }
+            SnapshotChunkRequest { shard, lease, file, offset, length }
         })
     }
 }
@@ -203,7 +207,7 @@ mod tests {
             let mut end = 0;
             for request in replacement.chunk_requests(ShardId(3), 8) {
                 prop_assert_eq!(request.offset, end);
-                prop_assert_eq!(ChunkRequest::decode(&request.encode()).unwrap(), Some(request));
+                prop_assert_eq!(SnapshotChunkRequest::decode(&request.encode()).unwrap(), Some(request));
                 end += u64::from(request.length);
             }
             prop_assert_eq!(end, bytes);

@@ -8,7 +8,7 @@ use millpond_base::id::{NodeId, RaftIndex, ShardId};
 use millpond_base::limits::{TRANSFER_CHUNK_BYTES, TRANSFER_CHUNKS_IN_FLIGHT, TRANSFER_ROUNDS_MAX, TRANSFER_TICK};
 use proptest::prelude::*;
 
-use super::wire::{ChunkRequest, SnapshotManifest};
+use super::wire::{SnapshotChunkRequest, SnapshotManifest};
 use super::*;
 use crate::disk::Disk;
 use crate::lossy::{LossyDisk, SeededRng};
@@ -78,7 +78,12 @@ impl FakeSource {
         Ok(SnapshotManifest { lease, position: newest.position, bytes, hash, segments: newest.segments })
     }
 
-    fn chunk(&mut self, now: Duration, request: &ChunkRequest, rng: &mut SeededRng) -> Result<Bytes, FetchFailure> {
+    fn chunk(
+        &mut self,
+        now: Duration,
+        request: &SnapshotChunkRequest,
+        rng: &mut SeededRng,
+    ) -> Result<Bytes, FetchFailure> {
         let gone = || FetchFailure::Gone("no such lease or file".to_owned());
         let path = self.leases.renew(now, NODE, request.lease, SHARD, request.file).ok_or_else(gone)?;
         let read = snapshot_transfer::read_chunk(&self.disk, &path, request.offset, request.length as usize).unwrap();

@@ -57,7 +57,7 @@ pub struct SnapshotManifest {
 
 /// Identifies a file in a snapshot transfer: the snapshot file itself or one of its segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum SnapshotFile {
+pub enum ManifestFileId {
     Snapshot,
     Segment {
         /// The offset of the first record.
@@ -67,7 +67,7 @@ pub enum SnapshotFile {
     },
 }
 
-impl SnapshotFile {
+impl ManifestFileId {
     /// Returns the file's name in its group's directory. `index` is the snapshot's index.
     #[must_use]
     pub fn name(self, index: RaftIndex) -> String {
@@ -80,11 +80,11 @@ impl SnapshotFile {
 
 /// Requests a chunk of a file from a source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChunkRequest {
+pub struct SnapshotChunkRequest {
     pub shard: ShardId,
     /// The id of the lease that protects the file from deletion, taken from the snapshot's manifest.
     pub lease: u64,
-    pub file: SnapshotFile,
+    pub file: ManifestFileId,
     pub offset: u64,
     /// The chunk's length in bytes, at most `TRANSFER_CHUNK_BYTES`. The chunk must not extend past the end of the file.
     pub length: u32,
@@ -92,7 +92,7 @@ pub struct ChunkRequest {
 
 /// Requests a block of a segment that the leader is sealing or compacting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BlockRequest {
+pub struct SegmentBlockRequest {
     pub shard: ShardId,
     /// The segment's first and last offset.
     pub offsets: (Offset, Offset),
@@ -100,9 +100,9 @@ pub struct BlockRequest {
     pub block: usize,
 }
 
-/// The response to a [`BlockRequest`].
+/// The response to a [`SegmentBlockRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BlockResponse {
+pub struct SegmentBlockResponse {
     /// The number of blocks in the segment.
     pub blocks: usize,
     /// The length of the segment file.
@@ -175,7 +175,7 @@ impl SnapshotManifest {
     }
 }
 
-impl ChunkRequest {
+impl SnapshotChunkRequest {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         encode(self)
@@ -188,7 +188,7 @@ impl ChunkRequest {
     }
 }
 
-impl BlockRequest {
+impl SegmentBlockRequest {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         encode(self)
@@ -199,7 +199,7 @@ impl BlockRequest {
     }
 }
 
-impl BlockResponse {
+impl SegmentBlockResponse {
     /// Encodes the block with a checksum. This also protects the block's indexes, which decoding its records would not check.
     #[must_use]
     pub fn encode(&self) -> Bytes {
@@ -273,20 +273,20 @@ mod tests {
         )
     }
 
-    fn file() -> impl Strategy<Value = SnapshotFile> {
+    fn file() -> impl Strategy<Value = ManifestFileId> {
         let segment =
-            any::<[u64; 2]>().prop_map(|[from, to]| SnapshotFile::Segment { from: Offset(from), to: Offset(to) });
-        prop_oneof![Just(SnapshotFile::Snapshot), segment]
+            any::<[u64; 2]>().prop_map(|[from, to]| ManifestFileId::Segment { from: Offset(from), to: Offset(to) });
+        prop_oneof![Just(ManifestFileId::Snapshot), segment]
     }
 
     #[test]
     fn no_bit_flip_decodes_to_a_different_block() {
-        let block = BlockResponse { blocks: 2, file_bytes: 900, bytes: Bytes::from_static(b"a sealed block") };
-        assert_eq!(BlockResponse::decode(&block.encode()).unwrap(), block);
+        let block = SegmentBlockResponse { blocks: 2, file_bytes: 900, bytes: Bytes::from_static(b"a sealed block") };
+        assert_eq!(SegmentBlockResponse::decode(&block.encode()).unwrap(), block);
         for bit in 0..8 * block.encode().len() {
             let mut corrupt = block.encode().to_vec();
             corrupt[bit / 8] ^= 1 << (bit % 8);
-            assert!(!BlockResponse::decode(&corrupt).is_ok_and(|read| read.bytes != block.bytes), "bit {bit}");
+            assert!(!SegmentBlockResponse::decode(&corrupt).is_ok_and(|read| read.bytes != block.bytes), "bit {bit}");
         }
     }
 
@@ -301,8 +301,8 @@ mod tests {
         #[test]
         fn requests_round_trip(shard: u32, keep: bool, lease: u64, file in file(), offset: u64,
                                 length in 0..=TRANSFER_CHUNK_BYTES as u32) {
-            let request = ChunkRequest { shard: ShardId(shard), lease, file, offset, length };
-            prop_assert_eq!(ChunkRequest::decode(&request.encode()).unwrap(), Some(request));
+            let request = SnapshotChunkRequest { shard: ShardId(shard), lease, file, offset, length };
+            prop_assert_eq!(SnapshotChunkRequest::decode(&request.encode()).unwrap(), Some(request));
             let request = ManifestRequest { shard: ShardId(shard), keep };
             prop_assert_eq!(ManifestRequest::decode(&request.encode()).unwrap(), request);
         }
@@ -321,7 +321,7 @@ mod tests {
         #[test]
         fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300), version: bool) {
             let bytes = if version { [&[VERSION], bytes.as_slice()].concat() } else { bytes };
-            let _ = (ManifestRequest::decode(&bytes), SnapshotManifest::decode(&bytes), ChunkRequest::decode(&bytes));
+            let _ = (ManifestRequest::decode(&bytes), SnapshotManifest::decode(&bytes), SnapshotChunkRequest::decode(&bytes));
             let _ = TransferRefusal::decode(&bytes);
         }
 
@@ -336,10 +336,11 @@ mod tests {
 
     #[test]
     fn the_encoding_matches_the_documented_format() {
-        let request = ChunkRequest { shard: ShardId(3), lease: 9, file: SnapshotFile::Snapshot, offset: 4, length: 5 };
+        let request =
+            SnapshotChunkRequest { shard: ShardId(3), lease: 9, file: ManifestFileId::Snapshot, offset: 4, length: 5 };
         assert_eq!(request.encode(), &b"\x01\x95\x03\x09\xa8Snapshot\x04\x05"[..]);
-        let segment = SnapshotFile::Segment { from: Offset(1), to: Offset(2) };
-        let request = ChunkRequest { file: segment, ..request };
+        let segment = ManifestFileId::Segment { from: Offset(1), to: Offset(2) };
+        let request = SnapshotChunkRequest { file: segment, ..request };
         assert_eq!(request.encode(), &b"\x01\x95\x03\x09\x81\xa7Segment\x92\x01\x02\x04\x05"[..]);
         let position = RaftPosition { index: RaftIndex(7), term: Term(1) };
         let manifest = SnapshotManifest { lease: 2, position, bytes: 6, hash: 5, segments: Vec::new() };
@@ -352,8 +353,9 @@ mod tests {
         let error = ManifestRequest::decode(&[2, 0]).unwrap_err();
         assert!(matches!(error, TransferError::Version { found: Some(2) }), "{error}");
         let length = u32::try_from(TRANSFER_CHUNK_BYTES).unwrap() + 1;
-        let request = ChunkRequest { shard: ShardId(3), lease: 9, file: SnapshotFile::Snapshot, offset: 4, length };
-        assert_eq!(ChunkRequest::decode(&request.encode()).unwrap(), None);
+        let request =
+            SnapshotChunkRequest { shard: ShardId(3), lease: 9, file: ManifestFileId::Snapshot, offset: 4, length };
+        assert_eq!(SnapshotChunkRequest::decode(&request.encode()).unwrap(), None);
         let meta = |from: u64, to: u64, bytes: u64| SegmentMeta {
             from: Offset(from),
             to: Offset(to),

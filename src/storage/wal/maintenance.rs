@@ -8,7 +8,7 @@ use bytes::Bytes;
 use millpond_base::id::{RaftIndex, ShardId};
 
 use super::format::{RaftLogId, WalRecord};
-use super::{MaintenanceReport, Wal, WalSpace};
+use super::{Wal, WalMaintenanceReport, WalSpaceStatus};
 use crate::error::StorageError;
 
 /// The number of group commits needed before a WAL file can be recycled.
@@ -20,14 +20,14 @@ impl Wal {
     ///
     /// # Errors
     /// After [`StorageError::Io`] or [`StorageError::Damaged`], the process must exit. A full disk is not an error and is reported in
-    /// [`MaintenanceReport::space`].
-    pub fn maintain(&mut self) -> Result<MaintenanceReport, StorageError> {
+    /// [`WalMaintenanceReport::space`].
+    pub fn maintain(&mut self) -> Result<WalMaintenanceReport, StorageError> {
         self.flush()?;
         let report = self.maintain_flushed();
         self.poison_on_error(report)
     }
 
-    fn maintain_flushed(&mut self) -> Result<MaintenanceReport, StorageError> {
+    fn maintain_flushed(&mut self) -> Result<WalMaintenanceReport, StorageError> {
         let mut recycled = 0;
         for _ in 0..GROUPS_TO_RECYCLE {
             recycled += self.release()?;
@@ -36,7 +36,7 @@ impl Wal {
             self.rewrite_live_records()?;
             self.preallocate()?;
             let unfinished = self.group_is_open() || self.first != self.first_durable;
-            if !unfinished || (self.bytes() <= self.options.bytes_max && self.space() == WalSpace::Ample) {
+            if !unfinished || (self.bytes() <= self.options.bytes_max && self.space() == WalSpaceStatus::Ample) {
                 break;
             }
             if !self.group_is_open() {
@@ -49,7 +49,7 @@ impl Wal {
             self.flush()?;
         }
         let (bytes, pinning) = (self.bytes(), self.pinning());
-        Ok(MaintenanceReport {
+        Ok(WalMaintenanceReport {
             pinning,
             bytes,
             over_limit: bytes > self.options.bytes_max,

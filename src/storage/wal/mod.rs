@@ -54,7 +54,7 @@ pub struct WalOptions {
     /// The size of one WAL file. Must be less than 4 GiB.
     pub file_bytes: u64,
     /// The limit on the total size of the WAL files. Above half of it, shards that pin the oldest file are reported. Above the limit,
-    /// [`MaintenanceReport::over_limit`] is set. At 125% of it, [`Wal::can_admit`] returns `false`.
+    /// [`WalMaintenanceReport::over_limit`] is set. At 125% of it, [`Wal::can_admit`] returns `false`.
     pub bytes_max: u64,
     /// The size of each of the two files reserved for a full disk. Must be less than a WAL file. To restart on a full disk, the last group
     /// must fit in one of them.
@@ -137,7 +137,7 @@ pub enum RaftLogOp {
 
 /// Statistics of one flush.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct FlushStats {
+pub struct WalFlushStats {
     /// Bytes written.
     pub bytes: u64,
     /// The number of WAL records written, excluding the marker that starts each group commit.
@@ -148,7 +148,7 @@ pub struct FlushStats {
 
 /// Statistics of WAL recovery.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RecoveryReport {
+pub struct WalRecoveryReport {
     /// The number of WAL files in use.
     pub files: usize,
     /// The number of WAL records read, excluding the marker that starts each group commit.
@@ -161,7 +161,7 @@ pub struct RecoveryReport {
 
 /// Whether the WAL accepts all writes, or only small ones because the disk is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WalSpace {
+pub enum WalSpaceStatus {
     /// All writes are accepted.
     Ample,
     /// Only small consensus records are accepted. The node must refuse ingest and transfer leadership.
@@ -170,7 +170,7 @@ pub enum WalSpace {
 
 /// The result of WAL maintenance.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MaintenanceReport {
+pub struct WalMaintenanceReport {
     /// The shards whose entries keep the oldest WAL file from being recycled while the WAL is above half of its limit, largest first. They
     /// should be sealed and trimmed.
     pub pinning: Vec<ShardId>,
@@ -180,7 +180,7 @@ pub struct MaintenanceReport {
     pub over_limit: bool,
     /// The number of files that were freed.
     pub recycled: usize,
-    pub space: WalSpace,
+    pub space: WalSpaceStatus,
 }
 
 /// A WAL file in use. Its end offset and running checksum (`chain`) include records that are not flushed yet.
@@ -291,7 +291,11 @@ impl Wal {
     /// # Errors
     /// Returns [`StorageError::Damaged`], [`StorageError::Missing`] or [`StorageError::Hole`] if durable data is lost, and
     /// [`StorageError::Full`] if there is no space to rewrite the tail. In these cases nothing is changed and the call can be repeated.
-    pub fn open(disk: Arc<dyn Disk>, options: WalOptions, seed: u64) -> Result<(Self, RecoveryReport), StorageError> {
+    pub fn open(
+        disk: Arc<dyn Disk>,
+        options: WalOptions,
+        seed: u64,
+    ) -> Result<(Self, WalRecoveryReport), StorageError> {
         options.validate()?;
         recover::open(disk, options, seed)
     }
@@ -355,15 +359,15 @@ impl Wal {
     /// # Errors
     /// After [`StorageError::Io`], the state on disk is unknown and the process must exit. All later calls return
     /// [`StorageError::Poisoned`].
-    pub fn flush(&mut self) -> Result<FlushStats, StorageError> {
+    pub fn flush(&mut self) -> Result<WalFlushStats, StorageError> {
         self.check_not_poisoned()?;
         if self.pending.groups.is_empty() {
             assert!(self.pending.changes.is_empty(), "a queued record is not part of any pending write");
-            return Ok(FlushStats::default());
+            return Ok(WalFlushStats::default());
         }
         let pending = std::mem::take(&mut self.pending);
         assert!(pending.first >= self.first_durable, "a mark must not need a WAL file that may already be recycled");
-        let mut flushed = FlushStats { records: pending.changes.len() as u64, ..FlushStats::default() };
+        let mut flushed = WalFlushStats { records: pending.changes.len() as u64, ..WalFlushStats::default() };
         for group in &pending.groups {
             let written = self.write(group);
             flushed.bytes += self.poison_on_error(written)?;
@@ -440,8 +444,8 @@ impl Wal {
     }
 
     /// Returns whether the WAL has space for all writes or only for small ones, as of the last [`Wal::maintain`].
-    pub fn space(&self) -> WalSpace {
-        if self.can_admit(0) { WalSpace::Ample } else { WalSpace::ReserveOnly }
+    pub fn space(&self) -> WalSpaceStatus {
+        if self.can_admit(0) { WalSpaceStatus::Ample } else { WalSpaceStatus::ReserveOnly }
     }
 
     /// Returns whether the WAL can accept `bytes` more bytes of entries. They must fit in existing files with an eighth of a file to spare,

@@ -15,14 +15,18 @@ use super::files::{PreallocatedWalFile, WAL_DIR, WalFilePool};
 use super::format::{RECORDS_AT, VERSIONS, WalFileHeader, WalPosition, WalRecord, WalRecordContext, encode};
 use super::index::{EntryLocation, WalIndex};
 use super::scan::{ScannedWalRecord, WalScanner};
-use super::{PendingFlush, RecoveryReport, Wal, WalFile, WalOptions, locate, salt};
+use super::{PendingFlush, Wal, WalFile, WalOptions, WalRecoveryReport, locate, salt};
 use crate::disk::Disk;
 use crate::error::{StorageError, io_error};
 
 const BROKEN_CHAIN: &str = "the chain of record checksums is broken";
 const BAD_GENERATIONS: &str = "its generation numbers are inconsistent";
 
-pub(super) fn open(disk: Arc<dyn Disk>, options: WalOptions, seed: u64) -> Result<(Wal, RecoveryReport), StorageError> {
+pub(super) fn open(
+    disk: Arc<dyn Disk>,
+    options: WalOptions,
+    seed: u64,
+) -> Result<(Wal, WalRecoveryReport), StorageError> {
     let (mut files, found) = WalFilePool::open(disk, options)?;
     let mut by_generation: BTreeMap<u64, (PreallocatedWalFile, WalFileHeader)> = BTreeMap::new();
     let mut unused = Vec::new();
@@ -135,7 +139,7 @@ impl RecoveredWalTail {
     fn scan(
         file: PreallocatedWalFile,
         header: WalFileHeader,
-        report: &mut RecoveryReport,
+        report: &mut WalRecoveryReport,
     ) -> Result<Self, StorageError> {
         let mut scanner = WalScanner::new(&file, header);
         let (mut durable, mut first, mut first_durable) = (header.durable, header.first, header.first);
@@ -169,7 +173,7 @@ impl RecoveredWalTail {
 #[derive(Debug, Default)]
 struct WalReplay {
     index: WalIndex,
-    report: RecoveryReport,
+    report: WalRecoveryReport,
 }
 
 impl WalReplay {

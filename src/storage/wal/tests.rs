@@ -12,7 +12,7 @@ use super::format::{
     RECORDS_AT, VERSIONS, WalFileHeader, WalPosition, WalRecord, WalRecordContext, decode, decode_unchained_mark,
     encode,
 };
-use super::{RaftLogOp, Wal, WalOptions, WalSpace};
+use super::{RaftLogOp, Wal, WalOptions, WalSpaceStatus};
 use crate::disk::{Disk, OpenMode};
 use crate::error::StorageError;
 use crate::lossy::LossyDisk;
@@ -288,7 +288,7 @@ fn trimming_recycles_files_and_bounds_their_number() {
         written += wal.flush().unwrap().bytes;
         let report = wal.maintain().unwrap();
         recycled += report.recycled;
-        assert!(!report.over_limit && report.pinning.is_empty() && report.space == WalSpace::Ample, "{report:?}");
+        assert!(!report.over_limit && report.pinning.is_empty() && report.space == WalSpaceStatus::Ample, "{report:?}");
         assert!(disk.list("wal").unwrap().len() <= 8, "{:?}", disk.list("wal"));
     }
     assert!(recycled > 20 && written < 400 * 1_250, "{recycled} {written}");
@@ -356,7 +356,7 @@ fn a_full_disk_refuses_ingest_but_still_accepts_votes() {
         wal.flush().unwrap();
         wal.maintain().unwrap();
     }
-    assert!(index > 5 && wal.space() == WalSpace::ReserveOnly);
+    assert!(index > 5 && wal.space() == WalSpaceStatus::ReserveOnly);
     let error = append(&mut wal, &[entry(index + 1, 1, 5_000)]).unwrap_err();
     assert!(matches!(error, StorageError::Full { .. }) && error.class() == ErrorClass::Retry, "{error}");
     for term in 2..20 {
@@ -364,7 +364,7 @@ fn a_full_disk_refuses_ingest_but_still_accepts_votes() {
         let op = RaftLogOp::Append { truncate_from: None, entries: vec![entry(index + 1, term, 0)], hard_state };
         wal.append(SHARD, REPLICA, op).unwrap();
         wal.flush().unwrap();
-        assert_eq!(wal.maintain().unwrap().space, WalSpace::ReserveOnly);
+        assert_eq!(wal.maintain().unwrap().space, WalSpaceStatus::ReserveOnly);
         index += 1;
     }
     for seed in 2..6 {
@@ -376,7 +376,7 @@ fn a_full_disk_refuses_ingest_but_still_accepts_votes() {
     let recovered = load(&mut wal);
     assert_eq!((recovered.hard_state.term, recovered.entries.len() as u64), (Term(19), index));
     disk.set_capacity(u64::MAX);
-    assert_eq!(wal.maintain().unwrap().space, WalSpace::Ample);
+    assert_eq!(wal.maintain().unwrap().space, WalSpaceStatus::Ample);
     append(&mut wal, &[entry(index + 1, 20, 5_000)]).unwrap();
     wal.flush().unwrap();
 }
@@ -392,10 +392,10 @@ fn trimming_a_full_wal_frees_space() {
         wal.flush().unwrap();
         wal.maintain().unwrap();
     }
-    assert_eq!(wal.space(), WalSpace::ReserveOnly);
+    assert_eq!(wal.space(), WalSpaceStatus::ReserveOnly);
     trim(&mut wal, index, 1);
     wal.maintain().unwrap();
-    assert_eq!(wal.maintain().unwrap().space, WalSpace::Ample);
+    assert_eq!(wal.maintain().unwrap().space, WalSpaceStatus::Ample);
     append(&mut wal, &[entry(index + 1, 1, 5_000)]).unwrap();
 }
 
@@ -443,7 +443,7 @@ fn a_wal_with_a_full_reserve_restarts_repeatedly_on_a_full_disk() {
 fn a_trim_restores_the_reserve_on_a_full_disk() {
     let disk = LossyDisk::new(1);
     let (mut wal, index) = filled(&disk, OPTIONS, 10);
-    assert_eq!(wal.maintain().unwrap().space, WalSpace::ReserveOnly);
+    assert_eq!(wal.maintain().unwrap().space, WalSpaceStatus::ReserveOnly);
     let at = RaftPosition { index: RaftIndex(index), term: Term(1) };
     let hard_state = HardState { term: Term(1), vote: None, commit: at.index };
     wal.append(SHARD, REPLICA, RaftLogOp::Install { at, hard_state }).unwrap();
@@ -451,7 +451,7 @@ fn a_trim_restores_the_reserve_on_a_full_disk() {
     for _ in 0..4 {
         spaces.push(wal.maintain().unwrap().space);
     }
-    assert_eq!(spaces.last(), Some(&WalSpace::Ample), "{spaces:?}");
+    assert_eq!(spaces.last(), Some(&WalSpaceStatus::Ample), "{spaces:?}");
 }
 
 #[test]

@@ -48,7 +48,7 @@ pub(super) struct CheckedQuery {
 }
 
 /// The concurrent query and push load that the benchmark runs against a cluster.
-pub(super) struct MixedLoad<'a> {
+pub(super) struct QueryAndPushLoad<'a> {
     pub(super) client: &'a Client,
     pub(super) cluster: &'a LocalCluster,
     pub(super) requests: Arc<[CheckedQuery]>,
@@ -66,7 +66,7 @@ struct QueryClientResults {
     wrong: Vec<String>,
 }
 
-impl MixedLoad<'_> {
+impl QueryAndPushLoad<'_> {
     /// Measures queries only, pushes only, and both together, and adds the results to the report.
     pub(super) async fn measure(&self, report: &mut BenchReport, clock: BenchClock) -> Result<()> {
         clock.phase("running each query once")?;

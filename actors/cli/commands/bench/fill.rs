@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::super::bytes_argument;
 use super::super::traffic::LoadProfile;
-use super::filled::{FillSpec, FilledCluster, RETRY_TIMEOUT};
+use super::filled::{ClusterFillSpec, FilledCluster, RETRY_TIMEOUT};
 use super::settle::NodeDataSize;
 use super::{BenchReport, CommonBenchArgs, READY_TIMEOUT, quantile};
 
@@ -50,7 +50,7 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     let memory = (MEMORY_PER_HEAD_BYTE * head_max).max(limits::MEMORY_BYTES);
     let settings =
         format!("\nmemory_bytes = {memory}\n[limits]\nhead_bytes_max = {head_max}\nwal_bytes_max = {wal_max}\n");
-    let wanted = FillSpec {
+    let wanted = ClusterFillSpec {
         nodes: 1,
         sealed: args.sealed,
         on: NODE,

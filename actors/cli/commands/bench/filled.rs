@@ -31,7 +31,7 @@ const STALLED_AFTER: Duration = Duration::from_secs(120);
 const SEGMENT_EXTENSION: &str = "blocks";
 
 /// The size of a benchmark cluster, and how much data to fill it with.
-pub(super) struct FillSpec<'a> {
+pub(super) struct ClusterFillSpec<'a> {
     pub(super) nodes: u64,
     /// Bytes of segments to create on the node whose id is in `on`.
     pub(super) sealed: u64,
@@ -55,8 +55,8 @@ pub(super) struct FilledCluster {
 }
 
 impl FilledCluster {
-    pub(super) async fn make(wanted: FillSpec<'_>) -> Result<Self> {
-        let FillSpec { nodes, sealed, on, settings, cluster_settings, common } = wanted;
+    pub(super) async fn make(wanted: ClusterFillSpec<'_>) -> Result<Self> {
+        let ClusterFillSpec { nodes, sealed, on, settings, cluster_settings, common } = wanted;
         ensure!(common.input.is_none(), "this benchmark generates its own lines: omit --input");
         let scratch = ScratchDir::make(common)?;
         let client = Client::new(ATTEMPT_TIMEOUT);

@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use clap::Args as ClapArgs;
 use indicatif::{ProgressBar, ProgressStyle};
-use millpond_actors::testbed::encoders::WireProtocol;
+use millpond_actors::testbed::encoders::IngestWireFormat;
 use millpond_actors::testbed::local::LocalCluster;
 use millpond_client::http::{self, Client, PushStreamEncoder, RetryingPushClient};
 use millpond_client::input::InputLogLine;
@@ -52,7 +52,7 @@ pub(super) struct Args {
     secure: bool,
     /// Compare the CPU cost of these protocols with Loki's push API; without a name, compares all protocols
     #[arg(long, value_name = "NAME", num_args = 0.., value_delimiter = ',', conflicts_with = "secure")]
-    protocol: Option<Vec<WireProtocol>>,
+    protocol: Option<Vec<IngestWireFormat>>,
     #[command(flatten)]
     pub(super) common: CommonBenchArgs,
 }

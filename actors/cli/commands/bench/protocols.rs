@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use millpond::config::ListenerProtocol;
-use millpond_actors::testbed::encoders::{SampleRecord, WireProtocol};
+use millpond_actors::testbed::encoders::{IngestWireFormat, SampleRecord};
 use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec};
 use millpond_actors::testbed::ports::IngestAddresses;
 use millpond_api::replicas::ReplicaStatus;
@@ -49,7 +49,7 @@ fn requests(lines: &[InputLogLine], bytes: u64) -> Vec<Vec<SampleRecord<'_>>> {
 }
 
 /// Returns the CPU time that all nodes take to ingest and seal the records.
-async fn cost(args: &Args, dialect: WireProtocol, requests: &[Vec<SampleRecord<'_>>]) -> Result<Duration> {
+async fn cost(args: &Args, dialect: IngestWireFormat, requests: &[Vec<SampleRecord<'_>>]) -> Result<Duration> {
     let bodies: Vec<Bytes> = requests.iter().map(|samples| dialect.encode(samples)).collect();
     let (scratch, client) = (ScratchDir::make(&args.common)?, Client::new(ATTEMPT_TIMEOUT));
     let executable = std::env::current_exe().context("locating the millpond executable")?;
@@ -80,7 +80,7 @@ async fn cost(args: &Args, dialect: WireProtocol, requests: &[Vec<SampleRecord<'
     Ok(cluster.cpu()?.saturating_sub(before))
 }
 
-pub(super) async fn run(args: &Args, chosen: &[WireProtocol]) -> Result<BenchReport> {
+pub(super) async fn run(args: &Args, chosen: &[IngestWireFormat]) -> Result<BenchReport> {
     let (lines, what) = lines(&args.common)?;
     let requests = requests(&lines, args.bytes);
     let (records, gb) = (requests.iter().map(Vec::len).sum::<usize>(), (requests.len() * PUSH_BYTES) as f64 / 1e9);
@@ -88,9 +88,9 @@ pub(super) async fn run(args: &Args, chosen: &[WireProtocol]) -> Result<BenchRep
         format!("Ingest by protocol: {}, {} writers", super::super::pluralize(args.nodes, "nodes"), args.writers);
     let mut report =
         BenchReport::new(title, format!("{what}, repeated to {records} records in {} requests", requests.len()));
-    let chosen = if chosen.is_empty() { &WireProtocol::all()[1..] } else { chosen };
+    let chosen = if chosen.is_empty() { &IngestWireFormat::all()[1..] } else { chosen };
     let mut costs = Vec::new();
-    for dialect in [&[WireProtocol::Loki], chosen, &[WireProtocol::Loki]].concat() {
+    for dialect in [&[IngestWireFormat::Loki], chosen, &[IngestWireFormat::Loki]].concat() {
         costs.push(cost(args, dialect, &requests).await?.as_secs_f64() / gb);
     }
     let (first, last) = (costs[0], costs[costs.len() - 1]);

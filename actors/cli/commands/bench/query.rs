@@ -20,7 +20,7 @@ use tokio::time::timeout_at;
 
 use super::super::{now, selector};
 use super::blocks::{self, CompressedSizes, ZstdSize};
-use super::clients::{CheckedQuery, MixedLoad};
+use super::clients::{CheckedQuery, QueryAndPushLoad};
 use super::clock::BenchClock;
 use super::cost::ZstdBaseline;
 use super::data_set::{self, DataSetRow, QueryBenchDataSet, SPAN};
@@ -253,7 +253,7 @@ impl QueryBench<'_> {
         // Push the same lines again, with timestamps after the queried range.
         let (set, from) = (&self.day.set, now());
         let rows = (from..).zip(set.iter()).map(|(timestamp, row)| DataSetRow { timestamp, ..row });
-        let crowd = MixedLoad {
+        let crowd = QueryAndPushLoad {
             client: &self.client,
             cluster: &self.cluster,
             requests: self.day.queries().map(request).collect(),

@@ -15,9 +15,9 @@ use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::{Instant, sleep};
 
 use super::super::bytes_argument;
-use super::super::replication_status::{ReplicationRecovery, wait_until_replicated};
+use super::super::replication_status::{ReplicationRecoveryTimes, wait_until_replicated};
 use super::super::traffic::LoadProfile;
-use super::filled::{FillSpec, FilledCluster, RETRY_TIMEOUT};
+use super::filled::{ClusterFillSpec, FilledCluster, RETRY_TIMEOUT};
 use super::{BenchReport, CommonBenchArgs, quantile};
 
 /// The node to kill.
@@ -52,12 +52,12 @@ pub(super) struct Args {
 }
 
 /// The timing of a node loss and its recovery.
-struct NodeLoss {
+struct NodeLossTimings {
     killed: Instant,
-    restored: ReplicationRecovery,
+    restored: ReplicationRecoveryTimes,
 }
 
-impl NodeLoss {
+impl NodeLossTimings {
     fn copying(&self) -> Range<Instant> {
         self.restored.began..self.restored.ended
     }
@@ -91,12 +91,13 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
 async fn fill(args: &Args) -> Result<FilledCluster> {
     let cluster_settings = format!("rehome_after = \"{}s\"\n", GRACE.as_secs());
     let common = &args.common;
-    let wanted = FillSpec { nodes: 4, sealed: args.fill, on: LOST, settings: String::new(), cluster_settings, common };
+    let wanted =
+        ClusterFillSpec { nodes: 4, sealed: args.fill, on: LOST, settings: String::new(), cluster_settings, common };
     FilledCluster::make(wanted).await
 }
 
 /// Kills the node and waits until every shard is fully replicated on the others.
-async fn lose(filled: &mut FilledCluster) -> Result<NodeLoss> {
+async fn lose(filled: &mut FilledCluster) -> Result<NodeLossTimings> {
     filled.cluster.node(LOST).kill()?;
     let killed = Instant::now();
     let living = filled.cluster.nodes.iter().filter(|node| node.is_running());
@@ -110,7 +111,7 @@ async fn lose(filled: &mut FilledCluster) -> Result<NodeLoss> {
     });
     let restored = restored.await?;
     bar.finish_and_clear();
-    Ok(NodeLoss { killed, restored })
+    Ok(NodeLossTimings { killed, restored })
 }
 
 /// Measures the rebuilding of a lost node's replicas under a steady write load.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use clap::Args as ClapArgs;
-use millpond::access::{AccessGrant, AccessState, Role, Token};
+use millpond::access::{AccessGrant, Role, Token, TokensAndTenantLimits};
 use millpond_actors::secrets;
 
 use super::BenchReport;
@@ -35,7 +35,7 @@ pub(super) fn run(args: &Args) -> Result<BenchReport> {
         matchers: Vec::new(),
     };
     let token = |at: usize| Token { name: format!("token-{at}"), grant: grant.clone(), created: now(), expires: None };
-    let access: AccessState =
+    let access: TokensAndTenantLimits =
         tokens.iter().enumerate().map(|(at, secret)| (secrets::hash(secret), token(at))).collect();
     let is_known = |secret: &String| access.authenticate(&secrets::hash(secret), now()).is_ok();
     ensure!(tokens.iter().all(is_known), "an issued token was not recognized");

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Result;
-use millpond::config::{ClusterSettings, Host, NodeConfig};
+use millpond::config::{ClusterNodeEntry, ClusterSettings, Host};
 use millpond_actors::tls::{node_name, role_name};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -32,7 +32,7 @@ pub(super) struct CertSubject {
 
 impl CertSubject {
     /// Returns the certificate subject of a node: the DNS name that identifies it to other nodes, and the host names that clients use.
-    pub(super) fn node(cluster: &ClusterSettings, node: &NodeConfig) -> Self {
+    pub(super) fn node(cluster: &ClusterSettings, node: &ClusterNodeEntry) -> Self {
         let own = node_name(cluster.name.as_str(), node.id);
         let known = [node.http.host(), node.peer.host()].into_iter().flatten().map(|host| match host {
             Host::Address(address) => address.to_string(),

@@ -45,8 +45,8 @@ enum Command {
     Client(ClientCertArgs),
     Renew(RenewArgs),
     Revoke(RevokeCertsArgs),
-    Rotate(RotateArgs),
-    Retire(RetireArgs),
+    Rotate(RotateCaArgs),
+    Retire(RetireCaArgs),
     List(CertListArgs),
 }
 
@@ -141,7 +141,7 @@ struct RevokeCertsArgs {
   millpond certs retire      then copy tls/authority.pem again
 
 Both CAs are trusted until the last step."#)]
-struct RotateArgs {
+struct RotateCaArgs {
     #[command(flatten)]
     cluster_file: ClusterFileArgs,
 }
@@ -153,7 +153,7 @@ struct RotateArgs {
 
 Nodes then reject all certificates from the old CA and close the connections that use them. CAs that you added to
 tls/authority.pem yourself are kept."#)]
-struct RetireArgs {
+struct RetireCaArgs {
     #[command(flatten)]
     cluster_file: ClusterFileArgs,
 }
@@ -265,12 +265,12 @@ fn renew(args: &RenewArgs) -> Result<()> {
     print_written(&written)
 }
 
-fn rotate(args: &RotateArgs) -> Result<()> {
+fn rotate(args: &RotateCaArgs) -> Result<()> {
     print_written(&args.cluster_file.open_cert_dir()?.rotate(args.cluster_file.read()?.name.as_str())?)?;
     Ok(say!("\nCopy authority.pem to every node and client, then run `millpond certs renew`.")?)
 }
 
-fn retire(args: &RetireArgs) -> Result<()> {
+fn retire(args: &RetireCaArgs) -> Result<()> {
     let (settings, dir) = (args.cluster_file.read()?, args.cluster_file.open_cert_dir()?);
     print_written(&[dir.retire(&holders(&settings, &dir)?)?])
 }

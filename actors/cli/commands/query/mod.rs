@@ -16,7 +16,7 @@ use millpond_actors::timestamp;
 use super::range::RangeArgs;
 use super::screen::OutputTerminal;
 use super::table::{ColumnAlignment, Table};
-use super::{RecordsArgs, search};
+use super::{TenantScopedNodesArgs, search};
 use chart::ChartRenderer;
 pub(crate) use response::Stream;
 use response::{QueryResponseBody, QueryResponseData, Series};
@@ -81,7 +81,7 @@ pub(crate) struct Args {
     #[arg(long)]
     partial: bool,
     #[command(flatten)]
-    nodes: RecordsArgs,
+    nodes: TenantScopedNodesArgs,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -20,13 +20,13 @@ use clap::Args as ClapArgs;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use hyper::{Method, StatusCode};
 use millpond::access::AUDIT_TENANT;
-use millpond::backup::replay::{RestoreRequest, SegmentReplay};
+use millpond::backup::replay::{RestoreRequest, RestoreRequestGenerator};
 use millpond::backup::{
     BackupManifest, BackupRetention, BackupRetentionRule, BackupSegmentEntry, BackupShardEntry, DownloadedSegment,
     RestoreProgress, TenantLimitsRestorePlan,
 };
 use millpond::block::l0::BatchEncoder;
-use millpond::config::StoreUrl;
+use millpond::config::BackupStoreUrl;
 use millpond::id::{ClusterId, ShardId};
 use millpond::limits;
 use millpond_actors::backup::store::BackupStore;
@@ -74,7 +74,7 @@ Exit codes: 0 all records are stored on a majority of replicas, 1 failure, 2 usa
 pub(crate) struct Args {
     /// URL of the backup store
     #[arg(long, value_name = "URL", value_parser = store_argument)]
-    from: StoreUrl,
+    from: BackupStoreUrl,
     /// Backup to restore; defaults to the newest
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
@@ -378,7 +378,8 @@ impl RestoreJob<'_> {
         let backup = self.target.backup.clone();
         let encoding = tokio::task::spawn_blocking(move || {
             let rows = DownloadedSegment::open(shard, &entry, bytes)?.rows()?;
-            let (mut replay, mut encoder) = (SegmentReplay::new(&backup, shard, &entry, rows), BatchEncoder::new());
+            let (mut replay, mut encoder) =
+                (RestoreRequestGenerator::new(&backup, shard, &entry, rows), BatchEncoder::new());
             while let Some(request) = replay.next(&mut encoder) {
                 if sender.blocking_send(request).is_err() {
                     break;

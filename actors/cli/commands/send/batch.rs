@@ -15,8 +15,8 @@ use tokio::sync::mpsc;
 
 use super::checkpoint::CheckpointFile;
 use super::dates::DateOrderDetector;
-use super::key::{IdempotencyKeys, InputRegistry};
-use super::reading::ParseArgs;
+use super::key::{IdempotencyKeys, SendInputFiles};
+use super::reading::InputParseArgs;
 use crate::commands::{now, selector};
 
 /// Maximum time that a line waits for its batch to fill.
@@ -50,7 +50,7 @@ pub(super) struct PendingCheckpoint {
 
 /// A message from a thread that reads input to the task that uploads batches.
 pub(super) enum ReaderEvent {
-    EncodedSendBatch(EncodedSendBatch),
+    Batch(EncodedSendBatch),
     /// A warning that does not fail the command, such as a temporary read error.
     Warning(String),
     /// Some input was permanently skipped or truncated.
@@ -82,9 +82,9 @@ impl SendBatchBuilder {
 
     pub(super) fn new(
         file: &Path,
-        reading: &ParseArgs,
+        reading: &InputParseArgs,
         labels: &[(String, String)],
-        inputs: InputRegistry,
+        inputs: SendInputFiles,
         events: mpsc::Sender<ReaderEvent>,
     ) -> Self {
         let name = file.file_name().and_then(|name| name.to_str()).unwrap_or("");
@@ -226,7 +226,7 @@ impl SendBatchBuilder {
             read_bytes,
             checkpoint,
         };
-        self.notify(ReaderEvent::EncodedSendBatch(batch))
+        self.notify(ReaderEvent::Batch(batch))
     }
 
     /// Reports how many skipped or truncated records were not listed individually.
@@ -250,9 +250,9 @@ mod tests {
         let labels = [("env".to_owned(), "test".to_owned())];
         let mut batcher = SendBatchBuilder::new(
             Path::new("/var/log/nginx.access.log.gz"),
-            &ParseArgs::default(),
+            &InputParseArgs::default(),
             &labels,
-            InputRegistry::default(),
+            SendInputFiles::default(),
             mpsc::channel(1).0,
         );
         let brought = vec![("env".to_owned(), "no".to_owned()), ("host".to_owned(), "a".to_owned())];

@@ -16,7 +16,7 @@ use millpond::reader::LogReader;
 
 use super::batch::{LINGER, PendingCheckpoint, ReaderEvent, SendBatchBuilder};
 use super::checkpoint::{CheckpointFile, FilePosition, encode};
-use super::reading::ParseArgs;
+use super::reading::InputParseArgs;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A rotated file is closed after being idle for this long.
@@ -43,7 +43,7 @@ struct FollowedFile {
 }
 
 impl FollowedFile {
-    fn new(file: File, reading: &ParseArgs, name: &Path, from: Option<FilePosition>) -> io::Result<Self> {
+    fn new(file: File, reading: &InputParseArgs, name: &Path, from: Option<FilePosition>) -> io::Result<Self> {
         let resume_at = from.map_or_else(|| FilePosition::of(&file, 0), Ok)?;
         let (mut reader, read) = (reading.reader(name), resume_at.offset);
         if read > 0 {
@@ -95,7 +95,7 @@ impl FollowedFile {
 /// Reads new lines from a log file as it grows, across log rotation.
 pub(super) struct FileFollower {
     path: PathBuf,
-    reading: ParseArgs,
+    reading: InputParseArgs,
     checkpoint_file: Arc<CheckpointFile>,
     /// The open files, newest last.
     open: Vec<FollowedFile>,
@@ -110,7 +110,12 @@ pub(super) struct FileFollower {
 }
 
 impl FileFollower {
-    pub(super) fn new(path: &Path, reading: ParseArgs, position: CheckpointFile, batcher: SendBatchBuilder) -> Self {
+    pub(super) fn new(
+        path: &Path,
+        reading: InputParseArgs,
+        position: CheckpointFile,
+        batcher: SendBatchBuilder,
+    ) -> Self {
         let position = Arc::new(position);
         let (open, state) = Default::default();
         Self {

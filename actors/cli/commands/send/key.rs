@@ -12,9 +12,9 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 /// The input files of one `send` command, indexed by the hash of their first batch. Gives different idempotency keys to files that start
 /// identically.
 #[derive(Clone, Debug, Default)]
-pub(super) struct InputRegistry(Arc<Mutex<BTreeMap<u128, Vec<PathBuf>>>>);
+pub(super) struct SendInputFiles(Arc<Mutex<BTreeMap<u128, Vec<PathBuf>>>>);
 
-impl InputRegistry {
+impl SendInputFiles {
     /// Returns how many other files in this run started with the same batch before this one.
     fn rank(&self, path: &Path, first: u128) -> usize {
         let mut inputs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -30,13 +30,13 @@ impl InputRegistry {
 pub(super) struct IdempotencyKeys {
     path: PathBuf,
     /// The command's input files, used to make the first idempotency key unique. `None` after that key.
-    inputs: Option<InputRegistry>,
+    inputs: Option<SendInputFiles>,
     /// A running hash of all input before the next batch.
     position: u128,
 }
 
 impl IdempotencyKeys {
-    pub(super) fn new(path: &Path, inputs: InputRegistry) -> Self {
+    pub(super) fn new(path: &Path, inputs: SendInputFiles) -> Self {
         Self { path: path.canonicalize().unwrap_or_else(|_| path.to_owned()), inputs: Some(inputs), position: 0 }
     }
 
@@ -68,7 +68,7 @@ mod tests {
     #[test]
     fn identical_batches_have_distinct_keys_that_are_stable_across_runs() {
         let run = |names: [&str; 2]| {
-            let inputs = InputRegistry::default();
+            let inputs = SendInputFiles::default();
             let of = |name| {
                 let mut keys = IdempotencyKeys::new(Path::new(name), inputs.clone());
                 [keys.next(b"same"), keys.next(b"same")]

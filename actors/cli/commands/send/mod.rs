@@ -35,9 +35,9 @@ use tokio::time::sleep;
 use self::batch::{EncodedSendBatch, LINGER, ReaderEvent, SendBatchBuilder};
 use self::checkpoint::CheckpointFile;
 use self::follow::FileFollower;
-use self::key::InputRegistry;
-use self::reading::{ParseArgs, regular_file};
-use super::{RecordsArgs, human_bytes, label_argument, pluralize};
+use self::key::SendInputFiles;
+use self::reading::{InputParseArgs, regular_file};
+use super::{TenantScopedNodesArgs, human_bytes, label_argument, pluralize};
 
 /// Number of batches to read ahead of the one in flight.
 const BATCHES_AHEAD_MAX: usize = 2;
@@ -88,7 +88,7 @@ pub(crate) struct Args {
     #[arg(long = "label", short, value_name = "NAME=VALUE", value_parser = label_argument)]
     labels: Vec<(String, String)>,
     #[command(flatten)]
-    reading: ParseArgs,
+    reading: InputParseArgs,
     /// Directory for the checkpoints of --follow [default: systemd's state directory, or ~/.local/state/millpond]
     #[arg(long, value_name = "DIR", requires = "follow")]
     state: Option<PathBuf>,
@@ -99,7 +99,7 @@ pub(crate) struct Args {
     #[arg(long = "patience", value_name = "DURATION", default_value = "60s", value_parser = timestamp::parse_duration)]
     timeout: Duration,
     #[command(flatten)]
-    nodes: RecordsArgs,
+    nodes: TenantScopedNodesArgs,
 }
 
 #[derive(Default)]
@@ -145,7 +145,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         };
         let batch = match event {
             None => break false,
-            Some(ReaderEvent::EncodedSendBatch(batch)) => EncodedSendBatch { key: batch.key + &run, ..batch },
+            Some(ReaderEvent::Batch(batch)) => EncodedSendBatch { key: batch.key + &run, ..batch },
             Some(ReaderEvent::Warning(message)) => {
                 bar.suspend(|| eprintln!("{message}"));
                 continue;
@@ -175,7 +175,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 /// Reads the files in the background: in sequence on one thread, or with `--follow` on one thread each.
 fn read(args: &Args, files: Vec<PathBuf>) -> mpsc::Receiver<ReaderEvent> {
     let (sender, events) = mpsc::channel(BATCHES_AHEAD_MAX);
-    let (reading, labels, inputs) = (args.reading.clone(), args.labels.clone(), InputRegistry::default());
+    let (reading, labels, inputs) = (args.reading.clone(), args.labels.clone(), SendInputFiles::default());
     if !args.follow {
         thread::spawn(move || read_files(&files, &reading, &labels, &sender));
         return events;
@@ -290,8 +290,13 @@ fn progress(args: &Args, files: &[PathBuf]) -> ProgressBar {
 }
 
 /// Reads the files in sequence and queues their batches.
-fn read_files(files: &[PathBuf], reading: &ParseArgs, labels: &[(String, String)], events: &mpsc::Sender<ReaderEvent>) {
-    let inputs = InputRegistry::default();
+fn read_files(
+    files: &[PathBuf],
+    reading: &InputParseArgs,
+    labels: &[(String, String)],
+    events: &mpsc::Sender<ReaderEvent>,
+) {
+    let inputs = SendInputFiles::default();
     for file in files {
         let mut batcher = SendBatchBuilder::new(file, reading, labels, inputs.clone(), events.clone());
         match read_file(file, reading, &mut batcher) {
@@ -306,7 +311,7 @@ fn read_files(files: &[PathBuf], reading: &ParseArgs, labels: &[(String, String)
 /// Reads one file into batches. Returns false if the task that uploads batches has stopped.
 ///
 /// Reads on a separate thread, because a pipe can deliver one line and then block for a long time.
-fn read_file(file: &Path, reading: &ParseArgs, batcher: &mut SendBatchBuilder) -> io::Result<bool> {
+fn read_file(file: &Path, reading: &InputParseArgs, batcher: &mut SendBatchBuilder) -> io::Result<bool> {
     let (sender, pieces) = sync_channel(CHUNKS_AHEAD_MAX);
     let path = file.to_owned();
     thread::spawn(move || {
@@ -390,11 +395,11 @@ mod tests {
         let text: String = (0..40_000).map(|at| format!("line {at} {}\n", "x".repeat(60))).collect();
         std::fs::write(&file, &text).unwrap();
         let (sender, mut events) = mpsc::channel(16);
-        read_files(&[file], &ParseArgs::default(), &[], &sender);
+        read_files(&[file], &InputParseArgs::default(), &[], &sender);
         drop(sender);
         let (mut records, mut bytes, mut read) = (0, 0, 0);
         while let Some(events) = events.blocking_recv() {
-            let ReaderEvent::EncodedSendBatch(batch) = events else {
+            let ReaderEvent::Batch(batch) = events else {
                 panic!("the input is valid, so there should be only batches")
             };
             records += batch.records;

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use clap::Args as ClapArgs;
 use millpond::normalize::{RecordNormalizer, SourceOptions};
-use millpond::reader::{FileOptions, LogReader, MultilineMode};
-use millpond::time::{DateOrder, SourceTimeZone, TimestampDefaults};
+use millpond::reader::{LogFileOptions, LogReader, MultilineMode};
+use millpond::time::{DateOrder, DefaultTimeZone, TimestampDefaults};
 use millpond_client::input::{self, InputFormatArg};
 
 use super::dates::{DateOrderDetector, DateOrderLookahead};
@@ -20,7 +20,7 @@ enum DateOrderArg {
 }
 
 #[derive(ClapArgs, Clone, Debug, Default)]
-pub(super) struct ParseArgs {
+pub(super) struct InputParseArgs {
     /// Input format
     #[arg(long, value_enum, default_value_t)]
     format: InputFormatArg,
@@ -29,7 +29,7 @@ pub(super) struct ParseArgs {
     multiline: Option<MultilineMode>,
     /// Time zone of timestamps that have none, such as Europe/Berlin, UTC or +08:00 [default: the local zone]
     #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
-    timezone: Option<SourceTimeZone>,
+    timezone: Option<DefaultTimeZone>,
     /// Order of day and month in dates such as 01/02/2026 [default: inferred from the other dates in the input]
     #[arg(long, value_enum, value_name = "ORDER")]
     date_order: Option<DateOrderArg>,
@@ -41,7 +41,7 @@ pub(super) fn regular_file(input: &Path) -> Option<&Path> {
     path.metadata().is_ok_and(|metadata| metadata.is_file()).then_some(path)
 }
 
-impl ParseArgs {
+impl InputParseArgs {
     /// Returns an error message if the flags conflict.
     pub(super) fn conflict(&self) -> Option<&'static str> {
         let conflicts = self.format == InputFormatArg::Plain && matches!(self.multiline, Some(MultilineMode::Start(_)));
@@ -59,7 +59,7 @@ impl ParseArgs {
         let name = file.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
         let is_table =
             self.format == InputFormatArg::Csv || name.split('.').skip(1).any(|part| matches!(part, "csv" | "tsv"));
-        let options = FileOptions { multiline: self.multiline.clone().unwrap_or_default(), is_table };
+        let options = LogFileOptions { multiline: self.multiline.clone().unwrap_or_default(), is_table };
         LogReader::of_file(self.format.record_format(), self.timestamp(), options)
     }
 

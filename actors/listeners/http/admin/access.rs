@@ -14,7 +14,7 @@ use millpond::matcher::Matcher;
 use millpond::query::filters::CompiledStreamSelector;
 use millpond::query::parser::parse_selector;
 use millpond::query::tenant_label::TENANT_LABEL;
-use millpond_api::access::{TenantRequest, TokenReport, TokenRequest};
+use millpond_api::access::{CreateTokenRequest, SetTenantLimitsRequest, TokenReport};
 use tokio::time::timeout;
 
 use super::cluster::forward_command;
@@ -54,7 +54,7 @@ fn token_report(Token { name, grant, created, expires }: &Token) -> TokenReport 
     TokenReport { created, expires, ..grant_report(name, grant) }
 }
 
-fn new_token(request: TokenRequest, now: i64) -> Result<Token, RequestError> {
+fn new_token(request: CreateTokenRequest, now: i64) -> Result<Token, RequestError> {
     let matchers = request.select.as_deref().map_or_else(|| Ok(Vec::new()), parse_selector)?;
     CompiledStreamSelector::new(&matchers)?;
     let can_read = request.roles.contains(&Role::Read);
@@ -134,7 +134,7 @@ async fn tenants(context: NodeContext, request: Request) -> Result<Response, Req
 
 async fn set_tenant_limits(context: NodeContext, request: Request) -> Result<Response, RequestError> {
     let principal = caller_identity(&request)?;
-    let TenantRequest { tenant, limits } = read_json(request).await?;
+    let SetTenantLimitsRequest { tenant, limits } = read_json(request).await?;
     propose_as(&context, &principal, ClusterCommand::SetTenant { tenant, limits }).await
 }
 

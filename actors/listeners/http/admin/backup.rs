@@ -6,7 +6,7 @@ use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, FromRequest as _, Request};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use millpond::config::StoreUrl;
+use millpond::config::BackupStoreUrl;
 use millpond::limits;
 use millpond_api::backup::{BackupRequest, BackupStarted};
 
@@ -36,13 +36,13 @@ async fn begin(backups: BackupHandle, mut request: Request) -> Response {
         Ok(request) => request,
         Err(error) => return refused(StatusCode::BAD_REQUEST, format!("expected {{\"url\": \"...\"}}: {error}")),
     };
-    let url = match StoreUrl::try_from(request.url) {
+    let url = match BackupStoreUrl::try_from(request.url) {
         Ok(url) => url,
         Err(why) => return refused(StatusCode::BAD_REQUEST, why),
     };
     match backups.begin(url).await {
         Ok(id) => json(StatusCode::ACCEPTED, &BackupStarted { id }),
-        Err(refusal @ BeginBackupError::RunningBackup(_)) => refused(StatusCode::CONFLICT, refusal.to_string()),
+        Err(refusal @ BeginBackupError::AlreadyRunning(_)) => refused(StatusCode::CONFLICT, refusal.to_string()),
         Err(refusal @ (BeginBackupError::NotFormed | BeginBackupError::Restarted)) => {
             refused(StatusCode::SERVICE_UNAVAILABLE, refusal.to_string())
         }

@@ -23,7 +23,7 @@ use tokio::time::timeout;
 
 use super::nodes::upgrade_report;
 use super::ops::crash_status;
-use crate::audit::AuditAction;
+use crate::audit::AuditDetail;
 use crate::context::NodeContext;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::body::read_json;
@@ -71,7 +71,7 @@ struct EmptyBody {}
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct MoveBody {
+struct MoveReplicaBody {
     from: NodeId,
     to: NodeId,
 }
@@ -84,13 +84,13 @@ struct TransferLeaderBody {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct ReplicationBody {
+struct ReplicationFactorBody {
     copies: u32,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct CrashBody {
+struct CrashActorBody {
     actor: String,
 }
 
@@ -133,7 +133,7 @@ async fn change_node(context: NodeContext, request: Request) -> Result<Response,
 /// Makes an actor on any node panic, for fault injection.
 async fn crash(context: NodeContext, request: Request) -> Result<Response, RequestError> {
     let node = path_param(&request, "node");
-    let (node, CrashBody { actor }) = (parse_node(&node)?, read_json(request).await?);
+    let (node, CrashActorBody { actor }) = (parse_node(&node)?, read_json(request).await?);
     if node != context.env.node && !context.links.is_peer(node) {
         return Err(RequestError::new(StatusCode::NOT_FOUND, format!("there is no node {node}")));
     }
@@ -146,7 +146,7 @@ async fn crash(context: NodeContext, request: Request) -> Result<Response, Reque
     })?;
     result.map_err(|refused| RequestError::new(crash_status(&refused), refused))?;
     let mut response = json(StatusCode::ACCEPTED, &serde_json::json!({ "asked": true }));
-    response.extensions_mut().insert(AuditAction(format!("make {actor} of node {node} panic").into()));
+    response.extensions_mut().insert(AuditDetail(format!("make {actor} of node {node} panic").into()));
     Ok(response)
 }
 
@@ -159,7 +159,7 @@ fn parse_node(text: &str) -> Result<NodeId, RequestError> {
 async fn begin_move(context: NodeContext, request: Request) -> Result<Response, RequestError> {
     let shard = path_param(&request, "shard");
     let shard = parse_group(&context, &shard)?;
-    let MoveBody { from, to } = read_json(request).await?;
+    let MoveReplicaBody { from, to } = read_json(request).await?;
     let (add, remove, why) = (Some(to), Some(from), MoveReason::Requested);
     let mut known = context.state.cluster().subscribe();
     let mut attempts = 0;
@@ -194,7 +194,7 @@ async fn transfer_leader(context: NodeContext, request: Request) -> Result<Respo
 }
 
 async fn replication(context: NodeContext, request: Request) -> Result<Response, RequestError> {
-    let ReplicationBody { copies: replication_factor } = read_json(request).await?;
+    let ReplicationFactorBody { copies: replication_factor } = read_json(request).await?;
     forward_command(&context, ClusterCommand::SetReplication { copies: replication_factor }, &[]).await
 }
 
@@ -248,7 +248,7 @@ pub(super) async fn forward_command(
         RequestError { status, ..refused }
     })?;
     let mut response = json(StatusCode::OK, &serde_json::json!({ "done": true }));
-    response.extensions_mut().insert(AuditAction(description.into()));
+    response.extensions_mut().insert(AuditDetail(description.into()));
     Ok(response)
 }
 

@@ -20,7 +20,7 @@ use millpond_api::nodes::{ClusterReport, MemberReport, NodeReport, UpgradeReport
 use tokio::sync::watch;
 
 use crate::context::NodeContext;
-use crate::links::{PeerReport, PeerState};
+use crate::links::{PeerLinkReport, PeerState};
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::response::json;
 use crate::listeners::http::common::urls::node_url;
@@ -30,13 +30,13 @@ use crate::metadata::placer;
 use crate::metadata::{self, HandshakeState};
 
 #[derive(Clone, Debug)]
-struct NodesState {
+struct NodeRoutesState {
     context: NodeContext,
     greeting: watch::Receiver<Arc<HandshakeState>>,
 }
 
 pub fn routes(context: NodeContext, greeting: watch::Receiver<Arc<HandshakeState>>) -> Routes {
-    Routes::builder(RouteClass::Admin, NodesState { context, greeting })
+    Routes::builder(RouteClass::Admin, NodeRoutesState { context, greeting })
         .get("/livez", RequiredAccess::Public, liveness)
         .get("/api/v1/node", RequiredAccess::OPERATE, node)
         .get("/api/v1/nodes", RequiredAccess::OPERATE, nodes)
@@ -44,7 +44,7 @@ pub fn routes(context: NodeContext, greeting: watch::Receiver<Arc<HandshakeState
         .build()
 }
 
-async fn liveness(state: NodesState, request: Request) -> Response {
+async fn liveness(state: NodeRoutesState, request: Request) -> Response {
     let query = request.uri().query();
     if query.is_some_and(|query| query.split('&').any(|pair| pair == "format=json")) {
         return json(StatusCode::OK, &node_report(&state).membership());
@@ -52,11 +52,11 @@ async fn liveness(state: NodesState, request: Request) -> Response {
     "ok\n".into_response()
 }
 
-async fn node(state: NodesState, _: Request) -> Response {
+async fn node(state: NodeRoutesState, _: Request) -> Response {
     json(StatusCode::OK, &node_report(&state))
 }
 
-fn node_report(NodesState { context, greeting }: &NodesState) -> NodeReport {
+fn node_report(NodeRoutesState { context, greeting }: &NodeRoutesState) -> NodeReport {
     let greeting = greeting.borrow().clone();
     let (id, config) = (context.env.node, &context.config);
     let member = config.cluster.node(id);
@@ -84,7 +84,7 @@ fn node_report(NodesState { context, greeting }: &NodesState) -> NodeReport {
     }
 }
 
-async fn rebalance(NodesState { context, .. }: NodesState, _: Request) -> Response {
+async fn rebalance(NodeRoutesState { context, .. }: NodeRoutesState, _: Request) -> Response {
     let Some(plan) = placer::plan(&context).await else {
         return RequestError::new(StatusCode::SERVICE_UNAVAILABLE, placer::NO_PLAN).into_response();
     };
@@ -97,14 +97,15 @@ async fn rebalance(NodesState { context, .. }: NodesState, _: Request) -> Respon
     json(StatusCode::OK, &plan.wishes.into_iter().map(report).collect::<Vec<_>>())
 }
 
-async fn nodes(NodesState { context, .. }: NodesState, _: Request) -> Response {
+async fn nodes(NodeRoutesState { context, .. }: NodeRoutesState, _: Request) -> Response {
     json(StatusCode::OK, &cluster_report(&context).await)
 }
 
 /// Returns the cluster as this node sees it.
 pub(super) async fn cluster_report(context: &NodeContext) -> ClusterReport {
     let cluster = context.state.cluster().borrow().clone();
-    let links: BTreeMap<NodeId, PeerReport> = context.links.peers().into_iter().map(|peer| (peer.node, peer)).collect();
+    let links: BTreeMap<NodeId, PeerLinkReport> =
+        context.links.peers().into_iter().map(|peer| (peer.node, peer)).collect();
     let leaders: Vec<NodeId> =
         (0..context.state.shards().count()).filter_map(|shard| context.state.shards().leader(ShardId(shard))).collect();
     let ahead = context.state.time().clock_offsets(context.env.clock.now());
@@ -210,7 +211,7 @@ fn member_report(cluster: &ClusterState, node: NodeId, member: &ClusterMember) -
     }
 }
 
-fn link_state(report: &PeerReport) -> (&'static str, Option<String>) {
+fn link_state(report: &PeerLinkReport) -> (&'static str, Option<String>) {
     if let PeerState::Refused(why) = &report.state {
         ("refused", Some(why.clone()))
     } else if report.state == PeerState::Connected {

@@ -14,8 +14,8 @@ use millpond::cluster::BuildVersions;
 use millpond::config::Config;
 use millpond::id::NodeId;
 use millpond_api::backup::BackupReport;
-use millpond_api::status::{SpaceReport, StatusReport};
-use millpond_api::tree::{ActorReport, ActorState, NodeTree, TreeReport};
+use millpond_api::status::{DiskSpaceReport, StatusReport};
+use millpond_api::tree::{ActorReport, ActorState, ActorTreeReport, NodeActorTree};
 use serde::Serialize;
 use tokio::sync::watch;
 
@@ -32,7 +32,7 @@ use crate::state::NodeState;
 use crate::supervision::{CrashRequestError, SupervisionTreeHandle};
 
 /// Fetches the supervision tree of another node.
-type FetchTree = Box<dyn Fn(NodeId) -> BoxFuture<'static, Result<TreeReport, String>> + Send + Sync>;
+type FetchTree = Box<dyn Fn(NodeId) -> BoxFuture<'static, Result<ActorTreeReport, String>> + Send + Sync>;
 
 /// The data sources of the monitoring routes.
 struct MonitoringState {
@@ -43,7 +43,7 @@ struct MonitoringState {
     metrics: Arc<Metrics>,
     config: Arc<Config>,
     build: Arc<BuildVersions>,
-    space: Box<dyn Fn() -> SpaceReport + Send + Sync>,
+    space: Box<dyn Fn() -> DiskSpaceReport + Send + Sync>,
     /// Checks readiness. Returns the reason as an error if the node is not serving its shards.
     ready: Box<dyn Fn() -> Result<(), String> + Send + Sync>,
     backup: Box<dyn Fn() -> BackupReport + Send + Sync>,
@@ -71,9 +71,9 @@ pub fn routes(context: &NodeContext, greeting: watch::Receiver<Arc<HandshakeStat
     })
 }
 
-fn space(node_state: &NodeState) -> SpaceReport {
+fn space(node_state: &NodeState) -> DiskSpaceReport {
     let replicas = node_state.shards().statuses();
-    SpaceReport {
+    DiskSpaceReport {
         disk: node_state.disk().usage(),
         dropped_segments: replicas.iter().map(|replica| replica.dropped_segments).sum(),
         dropped_bytes: replicas.iter().map(|replica| replica.dropped_bytes).sum(),
@@ -104,7 +104,7 @@ async fn tree(state: Arc<MonitoringState>, request: Request) -> Response {
     if all { json(StatusCode::OK, &trees(&state).await) } else { json(StatusCode::OK, &state.tree.report()) }
 }
 
-async fn trees(state: &MonitoringState) -> Vec<NodeTree> {
+async fn trees(state: &MonitoringState) -> Vec<NodeActorTree> {
     let nodes = (state.nodes)().into_iter().map(|(node, url)| async move {
         let is_here = node == state.config.node.id;
         let shown = if is_here { Ok(state.tree.report()) } else { (state.peer_tree)(node).await };
@@ -112,7 +112,7 @@ async fn trees(state: &MonitoringState) -> Vec<NodeTree> {
             Ok(tree) => (Some(tree), None),
             Err(error) => (None, Some(error)),
         };
-        NodeTree { node, url, tree, error }
+        NodeActorTree { node, url, tree, error }
     });
     join_all(nodes).await
 }
@@ -138,7 +138,7 @@ pub(super) fn crash_status(refused: &CrashRequestError) -> StatusCode {
 }
 
 async fn status(state: Arc<MonitoringState>, _: Request) -> Response {
-    let TreeReport { node, name, boot, started, seconds, actors } = state.tree.report();
+    let ActorTreeReport { node, name, boot, started, seconds, actors } = state.tree.report();
     let mut all = Vec::new();
     flatten(actors, &mut all);
     let states =
@@ -280,7 +280,7 @@ mod tests {
             metrics,
             config: Arc::new(Config::single()),
             build: Arc::default(),
-            space: Box::new(|| SpaceReport { dropped_segments: 3, ..SpaceReport::default() }),
+            space: Box::new(|| DiskSpaceReport { dropped_segments: 3, ..DiskSpaceReport::default() }),
             ready: Box::new(move || ready.clone()),
             backup: Box::new(BackupReport::default),
         };
@@ -297,7 +297,8 @@ mod tests {
     #[tokio::test]
     async fn the_tree_is_returned_and_an_actor_can_be_crashed_by_name() {
         let mut node = node(true, Ok(())).await;
-        let shown: TreeReport = serde_json::from_slice(&send(&node, Method::GET, "/api/v1/tree").await.body).unwrap();
+        let shown: ActorTreeReport =
+            serde_json::from_slice(&send(&node, Method::GET, "/api/v1/tree").await.body).unwrap();
         assert_eq!(shown.actors[0].children[0].details["role"], "leader");
         let answer = send(&node, Method::POST, "/api/v1/tree/shard-1%2Freplica/crash").await;
         assert_eq!(answer.status, StatusCode::ACCEPTED, "{}", answer.text());
@@ -340,7 +341,7 @@ mod tests {
         assert!(send(&node, Method::GET, "/config").await.text().contains("cookie = \"(hidden)\""));
         let build = send(&node, Method::GET, "/loki/api/v1/status/buildinfo").await;
         assert!(build.text().contains("\"goVersion\""));
-        let all: Vec<NodeTree> =
+        let all: Vec<NodeActorTree> =
             serde_json::from_slice(&send(&node, Method::GET, "/api/v1/tree?all=true").await.body).unwrap();
         assert!(all.len() == 1 && all[0].tree.is_some());
     }

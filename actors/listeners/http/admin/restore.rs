@@ -19,7 +19,7 @@ use millpond_api::tree::ActorReport;
 use tokio::time::{sleep, timeout};
 
 use super::cluster::forward_command;
-use crate::audit::AuditAction;
+use crate::audit::AuditDetail;
 use crate::context::NodeContext;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::body::read_json_limited;
@@ -49,7 +49,7 @@ async fn step(context: NodeContext, request: Request) -> Result<Response, Reques
         }
     };
     let mut response = json(StatusCode::OK, &report);
-    response.extensions_mut().insert(AuditAction(format!("restore of backup {backup}: {action}").into()));
+    response.extensions_mut().insert(AuditDetail(format!("restore of backup {backup}: {action}").into()));
     Ok(response)
 }
 

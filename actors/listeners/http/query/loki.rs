@@ -7,7 +7,7 @@ use millpond::query::plan::{Query, RangeParameters, SortDirection, StreamsResult
 use millpond::query::time::parse_duration;
 
 use super::request::{
-    INSTANT, LABELS_RANGE_DEFAULT, QueryContext, RANGE, RANGE_DEFAULT, query_text, run_query, selectors, time,
+    INSTANT, LABELS_RANGE_DEFAULT, QueryRequestContext, RANGE, RANGE_DEFAULT, query_text, run_query, selectors, time,
 };
 use crate::listeners::http::common::params::RequestParams;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_param};
@@ -75,7 +75,7 @@ async fn series(admission: QueryAdmission, request: Request) -> Response {
     .await
 }
 
-fn streams(context: &QueryContext, want: StreamsResultKind, names: &[&str]) -> Result<Query, QueryError> {
+fn streams(context: &QueryRequestContext, want: StreamsResultKind, names: &[&str]) -> Result<Query, QueryError> {
     let (start, end) = context.range(LABELS_RANGE_DEFAULT)?;
     Query::streams(want, &selectors(&context.params, names), start, end)
 }

@@ -15,7 +15,7 @@ use millpond::query::plan::Query;
 use millpond::query::time::parse_duration;
 use serde_json::{Value, json};
 
-use super::request::{LABELS_RANGE_DEFAULT, QueryContext, RANGE_DEFAULT, query_text, run_query, selectors};
+use super::request::{LABELS_RANGE_DEFAULT, QueryRequestContext, RANGE_DEFAULT, query_text, run_query, selectors};
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::params::RequestParams;
 use crate::listeners::http::common::response::json as answer_json;
@@ -52,7 +52,7 @@ async fn volume_range(admission: QueryAdmission, request: Request) -> Response {
     run_query(&admission, "volume_range", request, |context| volume_query(context, true)).await
 }
 
-fn volume_query(context: &QueryContext, ranged: bool) -> Result<Query, QueryError> {
+fn volume_query(context: &QueryRequestContext, ranged: bool) -> Result<Query, QueryError> {
     let (start, end) = context.range(RANGE_DEFAULT)?;
     let params = &context.params;
     let by_labels = match params.get("aggregateBy") {
@@ -89,7 +89,7 @@ async fn values(admission: QueryAdmission, request: Request) -> Response {
     run_query(&admission, "detected_values", request, |context| fields_query(context, Some(name))).await
 }
 
-fn fields_query(context: &QueryContext, field: Option<String>) -> Result<Query, QueryError> {
+fn fields_query(context: &QueryRequestContext, field: Option<String>) -> Result<Query, QueryError> {
     let (start, end) = context.range(RANGE_DEFAULT)?;
     let limit = context
         .params

@@ -13,7 +13,7 @@ use millpond::query::plan::Query;
 use millpond::query::responses::LabelEncoding;
 use millpond::query::tenant_label::TENANT_LABEL;
 use millpond::query::time::{parse_duration, parse_time};
-use millpond::retention::HiddenRecords;
+use millpond::retention::HiddenRecordsFilter;
 use tokio::time::Instant;
 
 use super::streaming;
@@ -36,14 +36,14 @@ pub(super) const RANGE_DEFAULT: Duration = Duration::from_secs(3_600);
 pub(super) const LABELS_RANGE_DEFAULT: Duration = Duration::from_secs(6 * 3_600);
 
 /// The tenant scope, parameters and options of a query request.
-pub(super) struct QueryContext {
+pub(super) struct QueryRequestContext {
     scope: QueryScope,
     encoding: LabelEncoding,
     pub(super) params: RequestParams,
     pub(super) now: i64,
 }
 
-impl QueryContext {
+impl QueryRequestContext {
     async fn from_request(admission: &QueryAdmission, request: Request) -> Result<Self, RequestError> {
         let scope = scope(admission, &request)?;
         let encoding = encoding(request.headers());
@@ -69,7 +69,7 @@ pub(super) fn scope(admission: &QueryAdmission, request: &Request) -> Result<Que
     let principal = caller_identity(request)?;
     let tenant = principal.query_tenants(tenant_header(request.headers())?)?;
     let (restrictions, cluster_version) =
-        (HiddenRecords::all_except(&principal.grant.matchers), admission.context().state.cluster().version());
+        (HiddenRecordsFilter::all_except(&principal.grant.matchers), admission.context().state.cluster().version());
     let scope = QueryScope {
         principal: Arc::clone(&principal.name),
         tenant: tenant.map(Into::into),
@@ -140,11 +140,11 @@ pub(super) async fn run_query(
     admission: &QueryAdmission,
     kind: &'static str,
     request: Request,
-    plan: impl FnOnce(&QueryContext) -> Result<Query, QueryError>,
+    plan: impl FnOnce(&QueryRequestContext) -> Result<Query, QueryError>,
 ) -> Response {
     let mut guard = QueryMetricsGuard { admission, kind, began: Instant::now(), status: CLIENT_CLOSED_REQUEST };
     let asked = async {
-        let asked = QueryContext::from_request(admission, request).await?;
+        let asked = QueryRequestContext::from_request(admission, request).await?;
         let query = plan(&asked)?;
         let partial = asked.params.flag("partial")?;
         // Only the responses to range and instant queries have a field for the `explain` output.

@@ -14,31 +14,31 @@ use millpond::limits;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
-use crate::query::{QueryReply, RemainingReply};
+use crate::query::{QueryReply, UnencodedQueryReply};
 
 pub(super) fn body(reply: QueryReply) -> Body {
     let Some(rest) = reply.rest else { return Body::from(reply.first) };
     let last_read = Instant::now();
-    let sending = Arc::new(Mutex::new(PendingResult { first: Some(reply.first), rest: Some(rest), last_read }));
+    let sending = Arc::new(Mutex::new(UnsentQueryResult { first: Some(reply.first), rest: Some(rest), last_read }));
     let watch = tokio::spawn(watch(Arc::clone(&sending)));
-    Body::new(ResultBody { sending, watch })
+    Body::new(QueryResultBody { sending, watch })
 }
 
 /// The unsent part of a result.
-struct PendingResult {
+struct UnsentQueryResult {
     first: Option<Bytes>,
     /// The rest of the query result, or `None` once the client has timed out.
-    rest: Option<RemainingReply>,
+    rest: Option<UnencodedQueryReply>,
     /// The time at which the client last read a chunk.
     last_read: Instant,
 }
 
-fn locked(sending: &Mutex<PendingResult>) -> MutexGuard<'_, PendingResult> {
+fn locked(sending: &Mutex<UnsentQueryResult>) -> MutexGuard<'_, UnsentQueryResult> {
     sending.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Frees a result that its client is not reading. The timeout is shorter if other queries are waiting for memory.
-async fn watch(sending: Arc<Mutex<PendingResult>>) {
+async fn watch(sending: Arc<Mutex<UnsentQueryResult>>) {
     loop {
         let slow_at = {
             let mut sending = locked(&sending);
@@ -61,12 +61,12 @@ async fn watch(sending: Arc<Mutex<PendingResult>>) {
 }
 
 /// A response body that yields the chunks of a result.
-struct ResultBody {
-    sending: Arc<Mutex<PendingResult>>,
+struct QueryResultBody {
+    sending: Arc<Mutex<UnsentQueryResult>>,
     watch: JoinHandle<()>,
 }
 
-impl Drop for ResultBody {
+impl Drop for QueryResultBody {
     fn drop(&mut self) {
         self.watch.abort();
         locked(&self.sending).rest = None;
@@ -78,7 +78,7 @@ impl Drop for ResultBody {
 #[error("the client stopped reading the query result")]
 struct SlowClientError;
 
-impl hyper::body::Body for ResultBody {
+impl hyper::body::Body for QueryResultBody {
     type Data = Bytes;
     type Error = SlowClientError;
 

@@ -1,8 +1,9 @@
 //! Generates `line_format` and `label_format` templates, and names the LogQL constructs in a query for coverage statistics.
 
 use millpond::query::ast::{
-    FilterOp, FilterOperand, LabelFilter, LabelGrouping, LabelSelection, LabelSource, LogExpr, LogQlExpr,
-    MatchCardinality, MatchOp, MetricExpr, PipelineStage, RangeExpr, UnwrapConversion, VectorMatching,
+    DropKeepSelector, FilterOperand, LabelAssignmentValue, LabelFilter, LabelGrouping, LabelMatchOp, LineFilterOp,
+    LogExpr, LogQlExpr, MatchCardinality, MetricExpr, PipelineStage, RangeAggregationExpr, UnwrapConversion,
+    VectorMatching,
 };
 
 use super::super::QueryTime;
@@ -246,8 +247,8 @@ pub fn constructs() -> Vec<String> {
         rate unwrap|aggregate by|aggregate without|aggregate all|bool|on|ignoring|group_left|group_right|group labels|label_replace|\
         vector|number|forward|backward|instant";
     all.extend(listed.split('|').map(str::to_owned));
-    all.extend(FilterOp::ALL.map(|op| format!("filter {}", op.as_str())));
-    all.extend(MatchOp::ALL.map(|op| format!("label text {}", op.as_str())));
+    all.extend(LineFilterOp::ALL.map(|op| format!("filter {}", op.as_str())));
+    all.extend(LabelMatchOp::ALL.map(|op| format!("label text {}", op.as_str())));
     for op in millpond::query::ast::CompareOp::ALL {
         all.extend(["number", "duration", "bytes"].map(|of| format!("label {of} {}", op.as_str())));
     }
@@ -320,8 +321,8 @@ fn of_stage(stage: &PipelineStage, into: &mut Vec<String>) {
         PipelineStage::LabelFormat(formats) => {
             for format in formats {
                 match &format.source {
-                    LabelSource::Rename(_) => into.push("label_format rename".to_owned()),
-                    LabelSource::Template(template) => {
+                    LabelAssignmentValue::Rename(_) => into.push("label_format rename".to_owned()),
+                    LabelAssignmentValue::Template(template) => {
                         into.push("label_format template".to_owned());
                         template_constructs(template, into);
                     }
@@ -338,8 +339,8 @@ fn of_stage(stage: &PipelineStage, into: &mut Vec<String>) {
     }
 }
 
-fn is_name(choice: &LabelSelection) -> bool {
-    matches!(choice, LabelSelection::Name(_))
+fn is_name(choice: &DropKeepSelector) -> bool {
+    matches!(choice, DropKeepSelector::Name(_))
 }
 
 fn of_filter(filter: &LabelFilter, into: &mut Vec<String>) {
@@ -358,7 +359,7 @@ fn of_filter(filter: &LabelFilter, into: &mut Vec<String>) {
     into.push(name);
 }
 
-fn of_range(range: &RangeExpr, into: &mut Vec<String>) {
+fn of_range(range: &RangeAggregationExpr, into: &mut Vec<String>) {
     of_logs(&range.logs, into);
     let mut add = |name: &str| into.push(name.to_owned());
     add(range.op.as_str());

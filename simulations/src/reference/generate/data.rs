@@ -82,7 +82,7 @@ fn record(rng: &mut SimRng, most: Option<&str>, progress: f64, position: (u32, u
 }
 
 /// The field values of a line, independent of its format.
-struct LineValues {
+struct GeneratedLineFields {
     method: &'static str,
     path: &'static str,
     status: &'static str,
@@ -102,9 +102,9 @@ fn id(rng: &mut SimRng) -> String {
     format!("{}{:013x}", pick_str(rng, &["5c9", "0d2"]), rng.next_u64() >> 12)
 }
 
-fn line_values(rng: &mut SimRng, similar: bool) -> LineValues {
+fn line_values(rng: &mut SimRng, similar: bool) -> GeneratedLineFields {
     if similar {
-        return LineValues {
+        return GeneratedLineFields {
             method: pick_str(rng, &["GET", "GET", "POST"]),
             path: pick_str(rng, &["/api/v1/users/7", "/api/v2/users/71"]),
             status: pick_str(rng, &["200", "200", "404", "500"]),
@@ -123,7 +123,7 @@ fn line_values(rng: &mut SimRng, similar: bool) -> LineValues {
     let odd = |rng: &mut SimRng, usual: &[&'static str], odd: &'static str| {
         if rng.one_in(12) { odd } else { *rng.pick(usual) }
     };
-    LineValues {
+    GeneratedLineFields {
         method: pick_str(rng, &["GET", "POST", "PUT"]),
         path: pick_str(rng, &["/api/v1/items", "/api/v1/users/7", "/", "/health"]),
         status: pick_str(rng, &["200", "200", "404", "500"]),
@@ -149,7 +149,7 @@ fn line_values(rng: &mut SimRng, similar: bool) -> LineValues {
 }
 
 fn json(rng: &mut SimRng, similar: bool) -> String {
-    let LineValues { method, path, status, took, size, number, ip, user, message } = line_values(rng, similar);
+    let GeneratedLineFields { method, path, status, took, size, number, ip, user, message } = line_values(rng, similar);
     let number = if number == "x" || rng.one_in(2) { format!("\"{number}\"") } else { number.to_owned() };
     let mut line =
         format!(r#"{{"method":"{method}","status":{status},"took":"{took}","size":"{size}","n":{number},"ip":"{ip}","#);
@@ -180,7 +180,7 @@ fn json(rng: &mut SimRng, similar: bool) -> String {
 }
 
 fn logfmt(rng: &mut SimRng, similar: bool) -> String {
-    let LineValues { method, path, status, took, size, number, ip, user, message } = line_values(rng, similar);
+    let GeneratedLineFields { method, path, status, took, size, number, ip, user, message } = line_values(rng, similar);
     let size = if size.contains(' ') { format!("\"{size}\"") } else { size.to_owned() };
     let mut line = format!("method={method} path={path} status={status} took={took} size={size} n={number} ip={ip}");
     if rng.one_in(if similar { 9 } else { 3 }) {
@@ -203,7 +203,7 @@ fn logfmt(rng: &mut SimRng, similar: bool) -> String {
 }
 
 fn plain(rng: &mut SimRng, similar: bool) -> String {
-    let LineValues { method, path, status, took, number, ip, user, message, .. } = line_values(rng, similar);
+    let GeneratedLineFields { method, path, status, took, number, ip, user, message, .. } = line_values(rng, similar);
     let user = if user.is_empty() { "-" } else { user };
     let (red, end) = if rng.one_in(2) { ("\u{1b}[31m", "\u{1b}[0m") } else { ("", "") };
     let tail = *rng.pick(&["", "", "\nsecond line", " a\u{b}b"]);

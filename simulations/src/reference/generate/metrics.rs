@@ -1,12 +1,12 @@
 //! Generates metric queries. Rankings (`topk`, `bottomk`) and comparisons are only applied to values without floating-point rounding error.
 
 use millpond::query::ast::{
-    AggregateOp, BinaryOp, CompareOp, LabelFilter, LabelGrouping, MatchCardinality, MatchOp, MetricExpr, PipelineStage,
-    RangeExpr, RangeOp, UnwrapClause, UnwrapConversion, VectorMatching,
+    AggregateOp, BinaryOp, CompareOp, LabelFilter, LabelGrouping, LabelMatchOp, MatchCardinality, MetricExpr,
+    PipelineStage, RangeAggregationExpr, RangeOp, UnwrapClause, UnwrapConversion, VectorMatching,
 };
 
 use super::data::SECOND;
-use super::stages::{self, LineKind, filter, matcher};
+use super::stages::{self, TargetLineFormat, filter, matcher};
 use crate::generator::SimRng;
 
 /// Range aggregations over unwrapped values. Those from index `GROUPED` on support grouping.
@@ -61,33 +61,34 @@ fn grouping(rng: &mut SimRng) -> LabelGrouping {
     }
 }
 
-fn range(rng: &mut SimRng) -> RangeExpr {
-    let kind = LineKind::random(rng);
+fn range(rng: &mut SimRng) -> RangeAggregationExpr {
+    let kind = TargetLineFormat::random(rng);
     if rng.one_in(3) { counted(rng, kind) } else { unwrapped(rng, kind) }
 }
 
-fn timed(rng: &mut SimRng, op: RangeOp, logs: millpond::query::ast::LogExpr) -> RangeExpr {
+fn timed(rng: &mut SimRng, op: RangeOp, logs: millpond::query::ast::LogExpr) -> RangeAggregationExpr {
     let window = *rng.pick(&[10, 60, 61, 128, 300, 600]) * SECOND;
     let offset = *rng.pick(&[0, 0, 0, 0, 0, 5, 60, -30]) * SECOND;
-    RangeExpr { offset, ..RangeExpr::new(op, logs, window) }
+    RangeAggregationExpr { offset, ..RangeAggregationExpr::new(op, logs, window) }
 }
 
 fn without_errors(rng: &mut SimRng) -> PipelineStage {
     if rng.one_in(5) {
-        let name = |name: &str| millpond::query::ast::LabelSelection::Name(name.to_owned());
+        let name = |name: &str| millpond::query::ast::DropKeepSelector::Name(name.to_owned());
         return PipelineStage::Drop(vec![name("__error__"), name("__error_details__")]);
     }
-    PipelineStage::Labels(LabelFilter::Text(matcher("__error__", MatchOp::Equal, "")))
+    PipelineStage::Labels(LabelFilter::Text(matcher("__error__", LabelMatchOp::Equal, "")))
 }
 
-fn counted(rng: &mut SimRng, kind: LineKind) -> RangeExpr {
+fn counted(rng: &mut SimRng, kind: TargetLineFormat) -> RangeAggregationExpr {
     let op = *rng.pick(&COUNTED);
     let mut logs = stages::parsed(rng, kind);
     if rng.one_in(3) {
         logs.stages.retain(|stage| matches!(stage, PipelineStage::Filter(_)));
     }
     if op == RangeOp::AbsentOverTime && rng.one_in(2) {
-        logs.matchers = vec![matcher("format", MatchOp::Equal, "none"), matcher("app", MatchOp::Equal, "api")];
+        logs.matchers =
+            vec![matcher("format", LabelMatchOp::Equal, "none"), matcher("app", LabelMatchOp::Equal, "api")];
     }
     if !rng.one_in(12) {
         logs.stages.push(without_errors(rng));
@@ -95,7 +96,7 @@ fn counted(rng: &mut SimRng, kind: LineKind) -> RangeExpr {
     timed(rng, op, logs)
 }
 
-fn unwrapped(rng: &mut SimRng, kind: LineKind) -> RangeExpr {
+fn unwrapped(rng: &mut SimRng, kind: TargetLineFormat) -> RangeAggregationExpr {
     let at = rng.below(UNWRAPPED.len() as u64) as usize;
     let (label, convert) = *rng.pick(&[
         ("n", UnwrapConversion::Number),
@@ -108,12 +109,12 @@ fn unwrapped(rng: &mut SimRng, kind: LineKind) -> RangeExpr {
     let mut logs = stages::parsed(rng, kind);
     // Often add a `keep` stage, because otherwise high-cardinality labels put each record in its own series.
     if rng.one_in(2) {
-        let name = |name: &str| millpond::query::ast::LabelSelection::Name(name.to_owned());
+        let name = |name: &str| millpond::query::ast::DropKeepSelector::Name(name.to_owned());
         logs.stages.push(PipelineStage::Keep([label, "app", "method"].map(name).to_vec()));
     }
     let mut filters = Vec::new();
     if !rng.one_in(12) {
-        filters.push(LabelFilter::Text(matcher("__error__", MatchOp::Equal, "")));
+        filters.push(LabelFilter::Text(matcher("__error__", LabelMatchOp::Equal, "")));
     }
     if rng.one_in(8) {
         filters.push(filter(rng, 1));
@@ -227,11 +228,11 @@ fn vector_binary(rng: &mut SimRng) -> MetricExpr {
     let sets = [BinaryOp::And, BinaryOp::Or, BinaryOp::Unless];
     let op = if rng.below(5) < 2 { *rng.pick(&sets) } else { *rng.pick(&BinaryOp::ALL[..12]) };
     let exact = matches!(op, BinaryOp::Compare(_) | BinaryOp::Modulo);
-    let kind = LineKind::random(rng);
+    let kind = TargetLineFormat::random(rng);
     let side = |rng: &mut SimRng, by: &[&str]| {
         let inner = loop {
             let range = if rng.one_in(2) { counted(rng, kind) } else { unwrapped(rng, kind) };
-            let range = MetricExpr::Range(RangeExpr { grouping: None, ..range });
+            let range = MetricExpr::Range(RangeAggregationExpr { grouping: None, ..range });
             if !exact || is_exact(&range) {
                 break range;
             }

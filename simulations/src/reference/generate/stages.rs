@@ -1,8 +1,8 @@
 //! Generates stream selectors and log pipelines.
 
 use millpond::query::ast::{
-    CompareOp, FilterOp, FilterOperand, LabelExtraction, LabelFilter, LabelFormat, LabelSelection, LabelSource,
-    LineFilter, LogExpr, MatchOp, Matcher, PipelineStage,
+    CompareOp, DropKeepSelector, FilterOperand, LabelAssignmentValue, LabelExtraction, LabelFilter, LabelFormat,
+    LabelMatchOp, LineFilter, LineFilterOp, LogExpr, Matcher, PipelineStage,
 };
 
 use super::constructs;
@@ -30,14 +30,14 @@ const STORED: [(&str, &[&str]); 4] = [
 
 /// The line format that a query is written for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LineKind {
+pub(super) enum TargetLineFormat {
     Json,
     Logfmt,
     Plain,
     Packed,
 }
 
-impl LineKind {
+impl TargetLineFormat {
     pub(super) fn random(rng: &mut SimRng) -> Self {
         *rng.pick(&[Self::Json, Self::Json, Self::Logfmt, Self::Logfmt, Self::Plain, Self::Packed])
     }
@@ -52,12 +52,12 @@ impl LineKind {
     }
 }
 
-pub(super) fn matcher(name: &str, op: MatchOp, value: &str) -> Matcher {
+pub(super) fn matcher(name: &str, op: LabelMatchOp, value: &str) -> Matcher {
     Matcher { name: name.to_owned(), op, value: value.to_owned() }
 }
 
 /// Generates a log query: optional filters, usually a parser, and a few arbitrary stages.
-pub(super) fn logs(rng: &mut SimRng, kind: LineKind) -> LogExpr {
+pub(super) fn logs(rng: &mut SimRng, kind: TargetLineFormat) -> LogExpr {
     let mut stages = leading_filters(rng);
     if !rng.one_in(5) {
         stages.extend(parser(rng, kind));
@@ -72,10 +72,10 @@ pub(super) fn logs(rng: &mut SimRng, kind: LineKind) -> LogExpr {
 fn remove_ambiguous_filters(mut stages: Vec<PipelineStage>) -> Vec<PipelineStage> {
     let mut open = false;
     stages.retain(|stage| {
-        let negative = matches!(stage, PipelineStage::Filter(filter) if [FilterOp::NotContains, FilterOp::NotMatches].contains(&filter.op));
+        let negative = matches!(stage, PipelineStage::Filter(filter) if [LineFilterOp::NotContains, LineFilterOp::NotMatches].contains(&filter.op));
         let stays = !(open && negative);
         if stays {
-            open = matches!(stage, PipelineStage::Drop(choices) | PipelineStage::Keep(choices) if matches!(choices.last(), Some(LabelSelection::Name(_))));
+            open = matches!(stage, PipelineStage::Drop(choices) | PipelineStage::Keep(choices) if matches!(choices.last(), Some(DropKeepSelector::Name(_))));
         }
         stays
     });
@@ -83,7 +83,7 @@ fn remove_ambiguous_filters(mut stages: Vec<PipelineStage>) -> Vec<PipelineStage
 }
 
 /// Generates a log query with a parser, as the input of a metric query. Most of its records have no error.
-pub(super) fn parsed(rng: &mut SimRng, kind: LineKind) -> LogExpr {
+pub(super) fn parsed(rng: &mut SimRng, kind: TargetLineFormat) -> LogExpr {
     let mut stages = leading_filters(rng);
     stages.extend(parser(rng, kind));
     if rng.one_in(3) {
@@ -95,20 +95,20 @@ pub(super) fn parsed(rng: &mut SimRng, kind: LineKind) -> LogExpr {
     LogExpr { matchers: selector(rng, kind), stages: remove_ambiguous_filters(stages) }
 }
 
-fn selector(rng: &mut SimRng, kind: LineKind) -> Vec<Matcher> {
+fn selector(rng: &mut SimRng, kind: TargetLineFormat) -> Vec<Matcher> {
     let name = kind.name();
     let mut matchers = vec![match rng.below(6) {
-        0 => matcher("format", MatchOp::Matches, &format!("{}.*", &name[..2])),
-        1 => matcher("format", MatchOp::Matches, &format!("{name}|none")),
-        _ => matcher("format", MatchOp::Equal, name),
+        0 => matcher("format", LabelMatchOp::Matches, &format!("{}.*", &name[..2])),
+        1 => matcher("format", LabelMatchOp::Matches, &format!("{name}|none")),
+        _ => matcher("format", LabelMatchOp::Equal, name),
     }];
     match rng.below(10) {
-        0 => matchers.push(matcher("app", MatchOp::NotEqual, "web")),
-        1 => matchers.push(matcher("app", MatchOp::NotMatches, "w.b")),
-        2 => matchers.push(matcher("level", MatchOp::NotEqual, "")),
-        3 => matchers.push(matcher("level", MatchOp::NotMatches, r"\d+|err\w+")),
-        4 => matchers.push(matcher("level", MatchOp::Equal, "")),
-        5 => return vec![matcher("format", MatchOp::Matches, ".+")],
+        0 => matchers.push(matcher("app", LabelMatchOp::NotEqual, "web")),
+        1 => matchers.push(matcher("app", LabelMatchOp::NotMatches, "w.b")),
+        2 => matchers.push(matcher("level", LabelMatchOp::NotEqual, "")),
+        3 => matchers.push(matcher("level", LabelMatchOp::NotMatches, r"\d+|err\w+")),
+        4 => matchers.push(matcher("level", LabelMatchOp::Equal, "")),
+        5 => return vec![matcher("format", LabelMatchOp::Matches, ".+")],
         _ => {}
     }
     matchers
@@ -127,16 +127,16 @@ fn leading_filters(rng: &mut SimRng) -> Vec<PipelineStage> {
 fn stored(rng: &mut SimRng) -> LabelFilter {
     let one = |rng: &mut SimRng| {
         let (name, values) = *rng.pick(&STORED);
-        LabelFilter::Text(matcher(name, *rng.pick(&MatchOp::ALL), super::pick_str(rng, values)))
+        LabelFilter::Text(matcher(name, *rng.pick(&LabelMatchOp::ALL), super::pick_str(rng, values)))
     };
     let first = one(rng);
     if rng.one_in(2) { LabelFilter::Or(Box::new(first), Box::new(one(rng))) } else { first }
 }
 
 /// Returns the search strings for a line filter operator.
-fn texts(op: FilterOp) -> &'static [&'static str] {
+fn texts(op: LineFilterOp) -> &'static [&'static str] {
     match op {
-        FilterOp::Contains => &[
+        LineFilterOp::Contains => &[
             "GET",
             "1",
             "method",
@@ -161,7 +161,7 @@ fn texts(op: FilterOp) -> &'static [&'static str] {
             " HTTP/1.1\" ",
             "failed\"",
         ],
-        FilterOp::NotContains => &[
+        LineFilterOp::NotContains => &[
             "PUT",
             "404",
             "twice",
@@ -173,7 +173,7 @@ fn texts(op: FilterOp) -> &'static [&'static str] {
             "2.3\"",
             "c2d41be865ff7",
         ],
-        FilterOp::Matches => &[
+        LineFilterOp::Matches => &[
             r"\d+ms",
             "(?i)get|post",
             r"\bn\b",
@@ -193,23 +193,23 @@ fn texts(op: FilterOp) -> &'static [&'static str] {
             r#"path":"/api/v\d"#,
             r"request [0-9a-f]{16} failed",
         ],
-        FilterOp::NotMatches => {
+        LineFilterOp::NotMatches => {
             &[r"\w+ is open", "P[UO]T", "(?i)TIMEOUT", r"\d \d$", r"a\sb", r"status=[^2]", r#""PO\w+ /api/v2"#]
         }
-        FilterOp::Pattern => &["<_>GET<_>", "<_>method<_>200<_>", "<_>m<_>s<_>", "<_> n=<_> <_>"],
-        FilterOp::NotPattern => &["<_>PUT<_>404<_>", "<_>nowhere<_>", "<_>twice<_>cat<_>"],
+        LineFilterOp::Pattern => &["<_>GET<_>", "<_>method<_>200<_>", "<_>m<_>s<_>", "<_> n=<_> <_>"],
+        LineFilterOp::NotPattern => &["<_>PUT<_>404<_>", "<_>nowhere<_>", "<_>twice<_>cat<_>"],
     }
 }
 
 fn line_filter(rng: &mut SimRng) -> LineFilter {
     let op = match rng.below(10) {
-        0..=3 => FilterOp::Contains,
-        4 | 5 => FilterOp::Matches,
-        _ => *rng.pick(&FilterOp::ALL),
+        0..=3 => LineFilterOp::Contains,
+        4 | 5 => LineFilterOp::Matches,
+        _ => *rng.pick(&LineFilterOp::ALL),
     };
-    let positive = matches!(op, FilterOp::Contains | FilterOp::Matches | FilterOp::Pattern);
+    let positive = matches!(op, LineFilterOp::Contains | LineFilterOp::Matches | LineFilterOp::Pattern);
     let texts = texts(op);
-    if matches!(op, FilterOp::Contains | FilterOp::NotContains) && rng.one_in(5) {
+    if matches!(op, LineFilterOp::Contains | LineFilterOp::NotContains) && rng.one_in(5) {
         let ranges: &[&str] = if positive {
             &["10.0.0.0/8", "192.168.4.0-192.168.4.255", "::/0", "0.0.0.0/0"]
         } else {
@@ -224,7 +224,7 @@ fn line_filter(rng: &mut SimRng) -> LineFilter {
     };
     let mut alternatives: Vec<FilterOperand> =
         (0..count).map(|_| FilterOperand::Text((*rng.pick(texts)).to_owned())).collect();
-    if matches!(op, FilterOp::Matches | FilterOp::NotMatches) {
+    if matches!(op, LineFilterOp::Matches | LineFilterOp::NotMatches) {
         // Use at most two alternatives, because the query engine limits the number of regular expressions per query.
         alternatives.truncate(2);
     }
@@ -243,8 +243,8 @@ fn fields(rng: &mut SimRng, from: &[(&str, &str)]) -> Vec<LabelExtraction> {
 }
 
 /// Generates the parser stages for a line format, or occasionally for a random one.
-fn parser(rng: &mut SimRng, kind: LineKind) -> Vec<PipelineStage> {
-    let kind = if rng.one_in(12) { LineKind::random(rng) } else { kind };
+fn parser(rng: &mut SimRng, kind: TargetLineFormat) -> Vec<PipelineStage> {
+    let kind = if rng.one_in(12) { TargetLineFormat::random(rng) } else { kind };
     let expressions = [
         ("path", "request.path"),
         ("id", r#"request["id"]"#),
@@ -272,13 +272,13 @@ fn parser(rng: &mut SimRng, kind: LineKind) -> Vec<PipelineStage> {
         ("text", "msg"),
     ];
     match kind {
-        LineKind::Json if rng.one_in(4) => vec![PipelineStage::Json(fields(rng, &expressions))],
-        LineKind::Json => vec![PipelineStage::Json(Vec::new())],
-        LineKind::Logfmt => {
+        TargetLineFormat::Json if rng.one_in(4) => vec![PipelineStage::Json(fields(rng, &expressions))],
+        TargetLineFormat::Json => vec![PipelineStage::Json(Vec::new())],
+        TargetLineFormat::Logfmt => {
             let fields = if rng.one_in(4) { fields(rng, &keys) } else { Vec::new() };
             vec![PipelineStage::Logfmt { strict: rng.one_in(4), keep_empty: rng.one_in(4), fields }]
         }
-        LineKind::Plain => vec![match rng.below(8) {
+        TargetLineFormat::Plain => vec![match rng.below(8) {
             0 => PipelineStage::Pattern("<ip> - <user> \"<method> <path> <_>\" <status> <took> n=<n> <msg>".to_owned()),
             1 => PipelineStage::Pattern("<ip> - <_> \"<method> <path> HTTP".to_owned()),
             2 => PipelineStage::Pattern("<_> n=<n> <_>".to_owned()),
@@ -288,15 +288,15 @@ fn parser(rng: &mut SimRng, kind: LineKind) -> Vec<PipelineStage> {
             6 => PipelineStage::Regexp(r"^(?P<ip>[\d.:a-f]+) - (?P<level>\w+)?".to_owned()),
             _ => PipelineStage::Regexp(r"(?P<method>GET|PUT)|(?P<status>\b\d{3}\b)".to_owned()),
         }],
-        LineKind::Packed if rng.one_in(3) => vec![PipelineStage::Unpack],
-        LineKind::Packed => {
+        TargetLineFormat::Packed if rng.one_in(3) => vec![PipelineStage::Unpack],
+        TargetLineFormat::Packed => {
             vec![PipelineStage::Unpack, PipelineStage::Logfmt { strict: false, keep_empty: false, fields: Vec::new() }]
         }
     }
 }
 
 /// Generates a stage that is valid at any position.
-fn random_stage(rng: &mut SimRng, kind: LineKind) -> PipelineStage {
+fn random_stage(rng: &mut SimRng, kind: TargetLineFormat) -> PipelineStage {
     match rng.below(19) {
         0..=4 => PipelineStage::Labels(filter(rng, 2)),
         5..=7 => PipelineStage::LineFormat(constructs::template(rng)),
@@ -311,26 +311,29 @@ fn random_stage(rng: &mut SimRng, kind: LineKind) -> PipelineStage {
 
 fn formats(rng: &mut SimRng) -> Vec<LabelFormat> {
     let format = |label: &str, source| LabelFormat { label: label.to_owned(), source };
-    let rename = |from: &str| LabelSource::Rename(from.to_owned());
+    let rename = |from: &str| LabelAssignmentValue::Rename(from.to_owned());
     match rng.below(6) {
         0 => vec![format("verb", rename("method"))],
         1 => vec![format("service", rename("app")), format("shape", rename("format"))],
         2 => vec![format("level", rename("status"))],
-        3 => vec![format("made", LabelSource::Template(constructs::template(rng))), format("code", rename("status"))],
-        4 => vec![format("app", LabelSource::Template("{{.app}}-{{.method}}".to_owned()))],
-        _ => vec![format("made", LabelSource::Template(constructs::template(rng)))],
+        3 => vec![
+            format("made", LabelAssignmentValue::Template(constructs::template(rng))),
+            format("code", rename("status")),
+        ],
+        4 => vec![format("app", LabelAssignmentValue::Template("{{.app}}-{{.method}}".to_owned()))],
+        _ => vec![format("made", LabelAssignmentValue::Template(constructs::template(rng)))],
     }
 }
 
-fn choices(rng: &mut SimRng) -> Vec<LabelSelection> {
-    let name = |name: &str| LabelSelection::Name(name.to_owned());
+fn choices(rng: &mut SimRng) -> Vec<DropKeepSelector> {
+    let name = |name: &str| DropKeepSelector::Name(name.to_owned());
     let mut choices = Vec::new();
     let names = ["method", "app", "format", "n", "took", "__error__", "msg", "trace", "status", "level"];
     for chosen in rng.shuffled(names.to_vec()).into_iter().take(rng.between(1, 3) as usize) {
         choices.push(match (chosen, rng.below(3)) {
-            ("method", _) => LabelSelection::Where(matcher("method", *rng.pick(&MatchOp::ALL), "GET")),
-            ("level", 0) => LabelSelection::Where(matcher("level", MatchOp::Matches, "info|warn")),
-            ("status", 0) => LabelSelection::Where(matcher("status", MatchOp::NotEqual, "200")),
+            ("method", _) => DropKeepSelector::Where(matcher("method", *rng.pick(&LabelMatchOp::ALL), "GET")),
+            ("level", 0) => DropKeepSelector::Where(matcher("level", LabelMatchOp::Matches, "info|warn")),
+            ("status", 0) => DropKeepSelector::Where(matcher("status", LabelMatchOp::NotEqual, "200")),
             _ => name(chosen),
         });
     }
@@ -349,7 +352,7 @@ pub(super) fn filter(rng: &mut SimRng, depth: u32) -> LabelFilter {
     let op = *rng.pick(&CompareOp::ALL);
     match rng.below(10) {
         0..=2 => {
-            let op = *rng.pick(&MatchOp::ALL);
+            let op = *rng.pick(&LabelMatchOp::ALL);
             let (name, values) = *rng.pick(&TEXTS);
             LabelFilter::Text(matcher(name, op, super::pick_str(rng, values)))
         }

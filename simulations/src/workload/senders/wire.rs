@@ -1,4 +1,4 @@
-//! Encodes syslog, GELF, Fluent and journald messages. The shared test encoder `WireProtocol` is not used, because these senders choose
+//! Encodes syslog, GELF, Fluent and journald messages. The shared test encoder `IngestWireFormat` is not used, because these senders choose
 //! their own chunk ids and cursors, and may send unparsable timestamps.
 
 use millpond::protocol::MessageFraming;

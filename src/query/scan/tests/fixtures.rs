@@ -63,7 +63,7 @@ pub(super) fn shard_fixture_on(disk: &LossyDisk, id: u32, batches: &[Vec<TestRec
         }
         let batch_bytes = encoder.encode("t", &streams);
         let sub = SubBatch {
-            key: RequestKey(u128::from(index)),
+            key: RequestIdempotencyKey(u128::from(index)),
             body: 0,
             part: 0,
             restored: false,
@@ -121,7 +121,7 @@ pub(super) fn run_query_with_hidden(
     query: Query,
     worlds: &[ShardFixture],
     order: &[usize],
-    hidden: Vec<HiddenRecords>,
+    hidden: Vec<HiddenRecordsFilter>,
 ) -> ResultData {
     let mut gather = ResultMerger::new(query, "t").with_hidden(hidden);
     for (number, request) in gather.requests().into_iter().enumerate() {

@@ -46,7 +46,7 @@ pub(super) const PIPELINES: [(StagesBuilder, ExpectedOutputFn); 6] = [
         },
     ),
     (
-        || vec![PipelineStage::Drop(vec![LabelSelection::Name("app".to_owned())])],
+        || vec![PipelineStage::Drop(vec![DropKeepSelector::Name("app".to_owned())])],
         |record| Some(without_label(record, "app")),
     ),
     (
@@ -57,7 +57,7 @@ pub(super) const PIPELINES: [(StagesBuilder, ExpectedOutputFn); 6] = [
         },
     ),
     (
-        || vec![PipelineStage::Keep(vec![LabelSelection::Name("k".to_owned())])],
+        || vec![PipelineStage::Keep(vec![DropKeepSelector::Name("k".to_owned())])],
         |mut record| {
             record.labels = Labels::new::<&str, &str>([]);
             record.metadata.retain(|(name, _)| name == "k");
@@ -66,7 +66,7 @@ pub(super) const PIPELINES: [(StagesBuilder, ExpectedOutputFn); 6] = [
     ),
     (
         || {
-            let source = LabelSource::Rename("app".to_owned());
+            let source = LabelAssignmentValue::Rename("app".to_owned());
             vec![
                 PipelineStage::LabelFormat(vec![LabelFormat { label: "name".to_owned(), source }]),
                 PipelineStage::Unpack,
@@ -92,7 +92,7 @@ pub(super) const PIPELINES: [(StagesBuilder, ExpectedOutputFn); 6] = [
             vec![
                 PipelineStage::Decolorize,
                 PipelineStage::Filter(LineFilter {
-                    op: FilterOp::Contains,
+                    op: LineFilterOp::Contains,
                     alternatives: vec![FilterOperand::Text("ab".to_owned())],
                 }),
             ]
@@ -104,7 +104,7 @@ pub(super) const PIPELINES: [(StagesBuilder, ExpectedOutputFn); 6] = [
 pub(super) fn equal(name: &str, value: &str) -> PipelineStage {
     PipelineStage::Labels(LabelFilter::Text(Matcher {
         name: name.to_owned(),
-        op: MatchOp::Equal,
+        op: LabelMatchOp::Equal,
         value: value.to_owned(),
     }))
 }

@@ -71,7 +71,7 @@ proptest! {
         };
         let (all, visible_only) = (shards(&|_| true), shards(&|sent| pattern.matches(&stream_labels(sent.stream))));
         for query in queries(limit) {
-            let restricted = run_query_with_hidden(query.clone(), &all, &[0, 1], HiddenRecords::all_except(&matchers));
+            let restricted = run_query_with_hidden(query.clone(), &all, &[0, 1], HiddenRecordsFilter::all_except(&matchers));
             let expected = run_query(query.clone(), &visible_only, &[0, 1]);
             prop_assert_eq!(normalized(restricted), normalized(expected), "{:?}", query);
         }
