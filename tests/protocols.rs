@@ -109,7 +109,7 @@ async fn check_golden_files(world: &TestCluster, ports: &IngestAddresses, scenar
     files.sort();
     assert!(files.len() >= 6, "golden files are missing");
     let mut offset = 0;
-    let wait = regex::Regex::new(r"(retry-after: |again in |details-bin: )[\w+/]+").unwrap();
+    let wait = regex::Regex::new(r"(retry-after: |request in |details-bin: )[\w+/]+").unwrap();
     for file in files {
         let text = std::fs::read_to_string(&file).unwrap();
         let (request, expected) = text.split_once("\n---\n").unwrap();
