@@ -570,8 +570,7 @@ impl NodeConfigFile {
         let only = |mode: fn(&TlsSettings) -> TlsMode| tls.as_ref().is_some_and(|tls| mode(tls) == TlsMode::Only);
         let allows_remote = insecure || authentication && only(|tls| tls.clients);
         let http = bind_address(file, "http", self.http, &member.http, allows_remote)?;
-        let secured =
-            listeners::HttpPortSecurity { allows_remote, authentication: authentication, tls: only(|tls| tls.clients) };
+        let secured = listeners::HttpPortSecurity { allows_remote, authentication, tls: only(|tls| tls.clients) };
         listeners::check(file, &self.listeners, secured)?;
         let peer = match cluster.nodes.len() {
             1 => None,

@@ -12,7 +12,7 @@
 //! 4. [`link`], [`entry`] and [`consensus`]: peer connections and Raft.
 //! 5. [`shard`], [`block`] and [`storage`]: the shard state machine and its files. [`compaction`] plans compaction, [`retention`]
 //!    expires segments, and [`transfer`] copies them to a new replica.
-//! 6. [`query`]: LogQL.
+//! 6. [`query`] implements LogQL.
 //! 7. [`backup`] and [`config`].
 
 pub mod backup;

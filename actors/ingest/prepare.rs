@@ -82,8 +82,8 @@ pub fn prepare(
     rules: &ShardSplitOptions,
     nonce: u64,
 ) -> Result<EncodedIngestRequest, ProtocolError> {
-    let IngestSubmission { content, body, mut reservation, ticket: time_slice } = submission;
-    time_slice.start();
+    let IngestSubmission { content, body, mut reservation, ticket } = submission;
+    ticket.start();
     let (tenant, kind, encoding, retries, partial, preset) = match content {
         SubmissionContent::Client { tenant, kind, encoding, retries, partial, preset } => {
             (tenant, kind, encoding, retries, partial, preset)
@@ -115,16 +115,13 @@ pub fn prepare(
     if !reservation.grow(((accepted + items.len()) * RECORD_OVERHEAD_BYTES) as u64) {
         return Err(ProtocolError::OutOfMemory);
     }
+    let decoding_version = if may_be_split(&streams, rules.part_bytes_max) { DECODING_VERSION } else { 0 };
     let request_key = RequestIdempotencyKey::derive(&IdempotencyKeyInputs {
         tenant: &tenant,
         idempotency_key: retries.key.as_deref(),
         body: &body,
         equal_is_retry: every_record_timed && !retries.equal_is_new,
-        decisions: if may_be_split(&streams, rules.part_bytes_max) {
-            decisions_hash ^ DECODING_VERSION
-        } else {
-            decisions_hash
-        },
+        decisions: decisions_hash ^ decoding_version,
         position: retries.position,
         preset: preset.hash(),
         random: retries.nonce.unwrap_or(nonce),

@@ -6,7 +6,7 @@
 //! ```text
 //! pub fn service(context: &NodeContext) -> Service {
 //!     let (address, metrics) = (context.tree.register("alerts", Some(ROOT)), context.metrics.of::<AlertMetrics>());
-//!     let routes = Routes::builder(RouteClass::Admin, context.clone()).get("/api/v1/alerts", RequiredAccess::OPERATE, list);
+//!     let routes = Routes::builder(RouteTrafficKind::Admin, context.clone()).get("/api/v1/alerts", RequiredAccess::OPERATE, list);
 //!     Service::new("alerts")
 //!         .child(ChildSpec::new(&address, context.env.knobs.isolated, move || (Alerts, Arc::clone(&metrics))))
 //!         .routes(routes.build())

@@ -23,7 +23,7 @@ use crate::env::knobs::TuningParameters;
 use crate::host::system::{NoOpPeerLink, ProcessExit, SystemClock, SystemRandom, SystemThreads};
 use crate::links::tests::detached_responder;
 use crate::listeners::http::auth::ConnectionInfo;
-use crate::listeners::http::routes::{RequiredAccess, RouteClass};
+use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind};
 use crate::metrics::tests::assert_scraped;
 use crate::metrics::{MetricSet, Metrics};
 use crate::node::Node;
@@ -108,7 +108,7 @@ fn counting_service(
             spec
         })
         .routes(
-            Routes::builder(RouteClass::Admin, address.clone())
+            Routes::builder(RouteTrafficKind::Admin, address.clone())
                 .get("/api/v1/bell", RequiredAccess::OPERATE, handler)
                 .build(),
         )

@@ -165,7 +165,7 @@ pub struct WriteThrottle {
 }
 
 impl WriteThrottle {
-    /// Decides when to admit an entry of `bytes` bytes. `own` is the size of the shard's own head.
+    /// Decides whether a write of `bytes` bytes proceeds now, waits or is rejected. `own` is the size of this shard's unsealed records.
     pub fn admit(
         &mut self,
         now: Instant,

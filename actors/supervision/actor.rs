@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use ractor::{ActorCell, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
 
 use super::SupervisedChildren;
-use super::address::{ActorSlot, MailboxEnvelope, SelfRef};
+use super::address::{CurrentMailboxHolder, MailboxEnvelope, SelfRef};
 
 /// An error that stops an actor. It is recorded as the exit reason.
 pub type ActorError = ActorProcessingErr;
@@ -62,7 +62,7 @@ pub trait Actor: Sized + Send + Sync + 'static {
 /// Spawns `actor` on ractor, linked to `supervisor`.
 pub(super) fn spawn<A: Actor>(
     actor: A,
-    slot: Arc<ActorSlot<A::Message>>,
+    slot: Arc<CurrentMailboxHolder<A::Message>>,
     arguments: A::Arguments,
     supervisor: ActorCell,
 ) -> BoxFuture<'static, Result<ActorCell, SpawnErr>> {

@@ -85,13 +85,13 @@ impl Mailbox {
 }
 
 /// Holds the current mailbox of an actor, which changes at each restart. Shared by the actor and all its addresses.
-pub(crate) struct ActorSlot<M> {
+pub(crate) struct CurrentMailboxHolder<M> {
     record: Arc<ActorRecord>,
     current: RwLock<Option<Mailbox>>,
     message_type: PhantomData<fn(M)>,
 }
 
-impl<M: Send + 'static> ActorSlot<M> {
+impl<M: Send + 'static> CurrentMailboxHolder<M> {
     pub(crate) fn new(record: Arc<ActorRecord>) -> Self {
         Self { record, current: RwLock::new(None), message_type: PhantomData }
     }
@@ -128,7 +128,7 @@ impl<M: Send + 'static> ActorSlot<M> {
 
 /// An actor's stable address. [`super::SupervisionTreeHandle::register`] creates it before the actor starts, and it stays valid across restarts.
 pub struct ActorAddress<M> {
-    slot: Arc<ActorSlot<M>>,
+    slot: Arc<CurrentMailboxHolder<M>>,
 }
 
 impl<M> Clone for ActorAddress<M> {
@@ -144,7 +144,7 @@ impl<M: Send + 'static> fmt::Debug for ActorAddress<M> {
 }
 
 impl<M: Send + 'static> ActorAddress<M> {
-    pub(crate) fn new(slot: Arc<ActorSlot<M>>) -> Self {
+    pub(crate) fn new(slot: Arc<CurrentMailboxHolder<M>>) -> Self {
         Self { slot }
     }
 
@@ -154,7 +154,7 @@ impl<M: Send + 'static> ActorAddress<M> {
         (Arc::clone(&self.slot) as Arc<dyn Any + Send + Sync>, move || slot.crash())
     }
 
-    pub(super) fn slot(&self) -> &Arc<ActorSlot<M>> {
+    pub(super) fn slot(&self) -> &Arc<CurrentMailboxHolder<M>> {
         &self.slot
     }
 
@@ -186,7 +186,7 @@ impl<M: Send + 'static> ActorAddress<M> {
 
 /// A reference to one incarnation of an actor, which is one run between restarts. Messages sent through it never reach a later one.
 pub struct SelfRef<M> {
-    slot: Arc<ActorSlot<M>>,
+    slot: Arc<CurrentMailboxHolder<M>>,
     mailbox: Mailbox,
 }
 
@@ -292,7 +292,7 @@ impl<M: Send + 'static> SelfRef<M> {
         self.mailbox.counters.handled.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn slot(&self) -> &Arc<ActorSlot<M>> {
+    pub(super) fn slot(&self) -> &Arc<CurrentMailboxHolder<M>> {
         &self.slot
     }
 }

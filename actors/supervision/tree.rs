@@ -14,7 +14,7 @@ use millpond_api::tree::{ActorReport, ActorState, ActorTreeReport};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::address::{ActorAddress, ActorSlot};
+use super::address::{ActorAddress, CurrentMailboxHolder};
 use super::history::NodeEventHistory;
 use super::record::{ActorRecord, ActorRow, lock_unpoisoned, seconds_between};
 use crate::clock::Clock;
@@ -120,7 +120,7 @@ impl SupervisionTreeHandle {
             );
         }
         let record = Arc::new(self.record(name, parent));
-        let address = ActorAddress::new(Arc::new(ActorSlot::<M>::new(Arc::clone(&record))));
+        let address = ActorAddress::new(Arc::new(CurrentMailboxHolder::<M>::new(Arc::clone(&record))));
         let (slot, crash) = address.erased();
         entries.insert(record, Some(slot), Some(Box::new(crash)));
         address

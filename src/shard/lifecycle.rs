@@ -25,9 +25,7 @@ use std::time::Duration;
 use millpond_base::class::ErrorClass;
 use millpond_base::entry::SegmentMeta;
 use millpond_base::id::{Offset, RaftIndex};
-use millpond_base::mutant;
-
-use millpond_base::{compaction, limits, retention};
+use millpond_base::{compaction, limits, mutant, retention};
 
 /// A replica's sealing, compaction and retention settings. They do not change while it runs.
 #[derive(Clone, Debug)]
@@ -283,7 +281,7 @@ impl SegmentLifecycle {
             Event::SnapshotWritten { through } => self.snapshot_written(through, out),
             Event::WriteFailed { through, stage, .. } if !self.awaits(through, stage) => {}
             // The records are still in memory and in the Raft log, so a segment or snapshot write that hit a full disk can be retried.
-            Event::WriteFailed { through, class, error, .. } if class == ErrorClass::Retry => {
+            Event::WriteFailed { through, class: ErrorClass::Retry, error, .. } => {
                 out.push(Effect::RetryLater { through, delay: limits::SEAL_RETRY, error });
             }
             Event::WriteFailed { through, error, .. } => out.push(Effect::Stop { through, error }),

@@ -135,6 +135,21 @@ fn check_repair(record: &Value, reason: LimitViolation, case: &str) {
     assert!(reason == LimitViolation::LongLine || whole.contains("the-end"), "{case}");
 }
 
+/// Returns true if the protocol cannot carry a record that breaks this limit.
+fn is_impossible(sender: Sender, reason: LimitViolation) -> bool {
+    match reason {
+        LimitViolation::LongLine | LimitViolation::LargeField => {
+            matches!(sender, Sender::Port(port) if port.is_udp())
+        }
+        // The journal format does not allow such long names.
+        LimitViolation::LongFieldName => sender == Sender::Http(IngestWireFormat::Journald),
+        LimitViolation::ClockAhead
+        | LimitViolation::ManyFields
+        | LimitViolation::TooOld
+        | LimitViolation::TooManyStreams => false,
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn on_every_protocol_a_record_over_a_limit_is_stored_or_reported() {
     let ports = [Syslog, SyslogUdp, Gelf, GelfUdp, Forward];
@@ -161,18 +176,7 @@ async fn on_every_protocol_a_record_over_a_limit_is_stored_or_reported() {
             world.run(&["tenant", "set", "fake", "--retention", "1d", "--streams", "1", "--node", &url]).await;
         }
         for (number, sender) in senders.iter().copied().enumerate() {
-            let is_impossible = match reason {
-                LimitViolation::LongLine | LimitViolation::LargeField => {
-                    matches!(sender, Sender::Port(port) if port.is_udp())
-                }
-                // The journal format does not allow such long names.
-                LimitViolation::LongFieldName => sender == Sender::Http(IngestWireFormat::Journald),
-                LimitViolation::ClockAhead
-                | LimitViolation::ManyFields
-                | LimitViolation::TooOld
-                | LimitViolation::TooManyStreams => false,
-            };
-            if is_impossible {
+            if is_impossible(sender, reason) {
                 continue;
             }
             let (case, service) = (format!("{sender:?}, {reason:?}"), format!("{reason:?}-{number}-"));

@@ -65,7 +65,7 @@ impl RequiredAccess {
 
 /// The kind of traffic on a route. It selects the CORS policy, the threads and the connection slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RouteClass {
+pub enum RouteTrafficKind {
     /// Routes that store records. They run on the ingest threads, and responses are not compressed.
     Ingest,
     /// Routes that read records. They change nothing, whatever the method.
@@ -87,7 +87,7 @@ pub trait RouteHandler: Send + Sync {
 
 #[derive(Clone)]
 struct Route {
-    class: RouteClass,
+    class: RouteTrafficKind,
     methods: Vec<Method>,
     path: &'static str,
     is_catch_all: bool,
@@ -107,14 +107,14 @@ pub struct Routes(Vec<Route>);
 
 impl Routes {
     /// Starts a table of routes whose handlers are async functions of `state` and the request.
-    pub fn builder<S>(class: RouteClass, state: S) -> RoutesBuilder<S> {
+    pub fn builder<S>(class: RouteTrafficKind, state: S) -> RoutesBuilder<S> {
         RoutesBuilder { class, state, routes: Self::default() }
     }
 
     /// Adds a route. Panics if the table already has one for this pattern and one of these methods.
     pub fn add(
         &mut self,
-        class: RouteClass,
+        class: RouteTrafficKind,
         methods: &[Method],
         path: &'static str,
         access: RequiredAccess,
@@ -187,7 +187,7 @@ pub struct RouteMatch<'r> {
 }
 
 impl<'r> RouteMatch<'r> {
-    pub fn class(self) -> RouteClass {
+    pub fn class(self) -> RouteTrafficKind {
         self.route.class
     }
 
@@ -202,7 +202,7 @@ impl<'r> RouteMatch<'r> {
             return self.route.handler.call(request, principal);
         }
         drain(request.into_body());
-        let allow = if self.route.class == RouteClass::Ingest {
+        let allow = if self.route.class == RouteTrafficKind::Ingest {
             self.route.methods.iter().map(Method::as_str).collect::<Vec<_>>().join(", ")
         } else {
             self.routes.methods_of(self.route.path).map(Method::as_str).collect::<Vec<_>>().join(",")
@@ -219,7 +219,7 @@ impl<'r> RouteMatch<'r> {
 /// Builds routes of one class that share a state. Each handler receives a clone of the state.
 #[derive(Debug)]
 pub struct RoutesBuilder<S> {
-    class: RouteClass,
+    class: RouteTrafficKind,
     state: S,
     routes: Routes,
 }
@@ -339,12 +339,11 @@ mod tests {
 
     fn table() -> Routes {
         let echo = |(), request: Request| ready(path_param(&request, "name"));
-        let reads = Routes::builder(RouteClass::Admin, ()).get("/one/{name}", RequiredAccess::OPERATE, echo).build();
-        let writes = Routes::builder(RouteClass::Admin, ()).post("/one/{name}", RequiredAccess::AnyAdmin, echo).post(
-            "/rest/{+name}",
-            RequiredAccess::OPERATE,
-            echo,
-        );
+        let reads =
+            Routes::builder(RouteTrafficKind::Admin, ()).get("/one/{name}", RequiredAccess::OPERATE, echo).build();
+        let writes = Routes::builder(RouteTrafficKind::Admin, ())
+            .post("/one/{name}", RequiredAccess::AnyAdmin, echo)
+            .post("/rest/{+name}", RequiredAccess::OPERATE, echo);
         reads.merge(writes.build())
     }
 

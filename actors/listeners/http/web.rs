@@ -8,7 +8,7 @@ use axum::response::{IntoResponse as _, Response};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::listeners::http::ingest::elasticsearch;
-use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
+use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes};
 
 /// The content security policy: the page may run only its own script, may connect only to its own node, and cannot turn text into markup.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; \
@@ -22,7 +22,7 @@ const ASSETS: [(&str, &str, &[u8]); 3] = [
 ];
 
 pub fn routes() -> Routes {
-    let mut routes = Routes::builder(RouteClass::Admin, ()).get("/", RequiredAccess::Public, root);
+    let mut routes = Routes::builder(RouteTrafficKind::Admin, ()).get("/", RequiredAccess::Public, root);
     for (path, media, bytes) in ASSETS {
         routes = routes.get(path, RequiredAccess::Public, move |(), request| {
             ready(file_response(request.headers(), media, bytes))

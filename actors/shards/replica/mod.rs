@@ -210,9 +210,7 @@ impl ReplicaState {
             ReplicaMessage::Append { payload, reply } => self.append(payload, reply),
             ReplicaMessage::DelayedAppend { payload, reply } => self.propose(payload, reply),
             ReplicaMessage::Read { linearizable, reply } => self.read(linearizable, reply),
-            ReplicaMessage::Seal { force_trim } => {
-                self.step_lifecycle(LifecycleEvent::SealRequested { force_trim: force_trim })
-            }
+            ReplicaMessage::Seal { force_trim } => self.step_lifecycle(LifecycleEvent::SealRequested { force_trim }),
             ReplicaMessage::WorkerStarted(stage) => self.step_lifecycle(LifecycleEvent::WorkerStarted(stage)),
             ReplicaMessage::RetrySeal => self.step_lifecycle(LifecycleEvent::RetryDue),
             ReplicaMessage::SegmentWritten { through, outcome } => self.segment_written(through, outcome),

@@ -446,13 +446,13 @@ pub enum ProtocolError {
     /// The endpoint does not support this `Content-Type`.
     #[error("Content-Type {name:?} is not supported by this endpoint")]
     UnknownContentType {
-        /// The header value, truncated to 64 characters.
+        /// The rejected value, truncated to 64 characters.
         name: String,
     },
     /// The `Content-Encoding` is not supported.
     #[error("Content-Encoding {name:?} is not one of gzip, deflate, zstd, snappy")]
     UnknownEncoding {
-        /// The header value, truncated to 64 characters.
+        /// The rejected value, truncated to 64 characters.
         name: String,
     },
 }

@@ -236,7 +236,8 @@ impl<'a> RecordValidator<'a> {
         timestamp > self.newest
     }
 
-    /// Replaces the next record's timestamp with the arrival time if it is unusable. Returns a field with the original.
+    /// Replaces the next record's timestamp with the arrival time if it is too far in the future or apparently in the wrong unit.
+    /// Returns a field with the original.
     pub(super) fn replace_unusable_timestamp(&mut self, stamp: &mut SentTimestamp) -> Option<(SharedText, SharedText)> {
         let (original, repair) = match *stamp {
             SentTimestamp::Nanos(time) if likely_unit(time, self.bounds.now).is_some() => {

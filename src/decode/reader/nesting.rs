@@ -5,7 +5,7 @@
 
 /// The result of scanning one more byte of a JSON object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum JsonScanResult {
+pub(super) enum JsonObjectProgress {
     /// The JSON object continues after this byte.
     Inside,
     /// This byte closes the JSON object.
@@ -39,21 +39,21 @@ impl JsonObjectScanner {
 
     /// Processes the next byte. The first must be `{`.
     #[inline]
-    pub(super) fn step(&mut self, byte: u8) -> JsonScanResult {
+    pub(super) fn step(&mut self, byte: u8) -> JsonObjectProgress {
         if self.in_string {
             if byte == b'\n' {
-                return JsonScanResult::Broken;
+                return JsonObjectProgress::Broken;
             }
             self.in_string = self.is_escaped || byte != b'"';
             self.is_escaped = !self.is_escaped && byte == b'\\';
-            return JsonScanResult::Inside;
+            return JsonObjectProgress::Inside;
         }
         if byte.is_ascii_whitespace() {
             self.is_new_line |= byte == b'\n';
-            return JsonScanResult::Inside;
+            return JsonObjectProgress::Inside;
         }
         if std::mem::take(&mut self.is_new_line) && !self.may_follow(byte) {
-            return JsonScanResult::Broken;
+            return JsonObjectProgress::Broken;
         }
         self.last = byte;
         match byte {
@@ -62,7 +62,7 @@ impl JsonObjectScanner {
             b'}' | b']' => (self.depth, self.objects) = (self.depth - 1, self.objects >> 1),
             _ => {}
         }
-        if self.is_open() { JsonScanResult::Inside } else { JsonScanResult::End }
+        if self.is_open() { JsonObjectProgress::Inside } else { JsonObjectProgress::End }
     }
 
     fn may_follow(&self, byte: u8) -> bool {

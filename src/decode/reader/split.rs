@@ -7,7 +7,7 @@ use millpond_base::limits::{LINE_BYTES_MAX, READ_BYTES_MAX};
 use millpond_base::record::SharedText;
 
 use super::InputFormat;
-use super::nesting::{JsonObjectScanner, JsonScanResult};
+use super::nesting::{JsonObjectProgress, JsonObjectScanner};
 use super::wrapper::{self, WrapperDetectionError};
 use crate::encoding::TextDecoder;
 use crate::normalize::TextPairs;
@@ -252,12 +252,12 @@ impl RecordSplitter {
         let mut at = self.at;
         while let Some(&byte) = self.fed.get(at) {
             match self.nesting.step(byte) {
-                JsonScanResult::Inside => at += 1,
-                JsonScanResult::End => {
+                JsonObjectProgress::Inside => at += 1,
+                JsonObjectProgress::End => {
                     let bytes = self.take(at + 1 - self.at);
                     return Some(self.complete(bytes, RecordDelimiting::Objects));
                 }
-                JsonScanResult::Broken => return self.abandon_object(at),
+                JsonObjectProgress::Broken => return self.abandon_object(at),
             }
             self.line += usize::from(byte == b'\n');
             // Give up on an oversized multi-line object, so that it does not swallow all following lines.

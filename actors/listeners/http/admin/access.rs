@@ -23,12 +23,12 @@ use crate::listeners::error::RequestError;
 use crate::listeners::http::auth::caller_identity;
 use crate::listeners::http::common::body::read_json;
 use crate::listeners::http::common::response::json;
-use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_param};
+use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes, path_param};
 use crate::secrets;
 use crate::timestamp;
 
 pub fn routes(context: NodeContext) -> Routes {
-    Routes::builder(RouteClass::Admin, context)
+    Routes::builder(RouteTrafficKind::Admin, context)
         .get("/api/v1/tokens", RequiredAccess::AnyAdmin, tokens)
         .post("/api/v1/tokens", RequiredAccess::AnyAdmin, create)
         .post("/api/v1/tokens/{name}/revoke", RequiredAccess::AnyAdmin, revoke)

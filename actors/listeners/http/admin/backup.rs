@@ -12,10 +12,10 @@ use millpond_api::backup::{BackupRequest, BackupStarted};
 
 use crate::backup::{BackupHandle, BeginBackupError};
 use crate::listeners::http::common::response::json;
-use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
+use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes};
 
 pub fn routes(backups: BackupHandle) -> Routes {
-    Routes::builder(RouteClass::Admin, backups)
+    Routes::builder(RouteTrafficKind::Admin, backups)
         .get("/api/v1/backup", RequiredAccess::OPERATE, report)
         .post("/api/v1/backup", RequiredAccess::OPERATE, begin)
         .build()

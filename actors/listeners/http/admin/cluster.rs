@@ -29,7 +29,7 @@ use crate::listeners::error::RequestError;
 use crate::listeners::http::common::body::read_json;
 use crate::listeners::http::common::params::parse_shard;
 use crate::listeners::http::common::response::json;
-use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_param};
+use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes, path_param};
 use crate::live::peers::{self, PeerRequestError};
 use crate::messages::append::MetadataOutcome;
 use crate::metadata::leadership::transfer_leadership;
@@ -37,7 +37,7 @@ use crate::metadata::placer;
 use crate::metadata::propose::{ProposeError, propose_command};
 
 pub fn routes(context: NodeContext) -> Routes {
-    Routes::builder(RouteClass::Admin, context)
+    Routes::builder(RouteTrafficKind::Admin, context)
         .post("/api/v1/nodes", RequiredAccess::OPERATE, add)
         .post("/api/v1/nodes/{node}/crash", RequiredAccess::OPERATE, crash)
         .post("/api/v1/nodes/{node}/{action}", RequiredAccess::OPERATE, change_node)

@@ -26,7 +26,7 @@ use crate::context::NodeContext;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::params::RequestParams;
 use crate::listeners::http::common::urls::node_urls;
-use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
+use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes};
 use crate::listeners::http::websocket::PendingWebSocket;
 use crate::live::peers::PeerRequestError;
 use crate::live::table::{RowChanges, VersionedTable};
@@ -34,7 +34,7 @@ use crate::live::{LiveRequest, LiveUpdate, LiveUpdates};
 
 pub fn routes(live: LiveUpdates) -> Routes {
     let slots = Arc::new(Semaphore::new(limits::WATCHERS_MAX));
-    Routes::builder(RouteClass::Admin, (live, slots)).get("/api/v1/live", RequiredAccess::OPERATE, watch).build()
+    Routes::builder(RouteTrafficKind::Admin, (live, slots)).get("/api/v1/live", RequiredAccess::OPERATE, watch).build()
 }
 
 async fn watch((live, slots): (LiveUpdates, Arc<Semaphore>), mut request: Request) -> Result<Response, RequestError> {

@@ -14,10 +14,10 @@ use crate::listeners::error::RequestError;
 use crate::listeners::http::auth::TokenRequirement;
 use crate::listeners::http::common::body::read_json_limited;
 use crate::listeners::http::common::response::json;
-use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
+use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes};
 
 pub fn routes(issuers: TrustedJwtIssuers) -> Routes {
-    Routes::builder(RouteClass::Admin, issuers)
+    Routes::builder(RouteTrafficKind::Admin, issuers)
         .get("/api/v1/login", RequiredAccess::Public, login_options)
         .post("/api/v1/login", RequiredAccess::Public, redeem)
         .build()

@@ -24,7 +24,7 @@ use crate::links::{PeerLinkReport, PeerState};
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::response::json;
 use crate::listeners::http::common::urls::node_url;
-use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
+use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes};
 use crate::live::peers;
 use crate::metadata::placer;
 use crate::metadata::{self, HandshakeState};
@@ -36,7 +36,7 @@ struct NodeRoutesState {
 }
 
 pub fn routes(context: NodeContext, greeting: watch::Receiver<Arc<HandshakeState>>) -> Routes {
-    Routes::builder(RouteClass::Admin, NodeRoutesState { context, greeting })
+    Routes::builder(RouteTrafficKind::Admin, NodeRoutesState { context, greeting })
         .get("/livez", RequiredAccess::Public, liveness)
         .get("/api/v1/node", RequiredAccess::OPERATE, node)
         .get("/api/v1/nodes", RequiredAccess::OPERATE, nodes)

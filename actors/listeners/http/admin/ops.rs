@@ -24,7 +24,7 @@ use crate::context::NodeContext;
 use crate::ingest::metrics::IngestMetrics;
 use crate::listeners::http::common::response::json;
 use crate::listeners::http::common::urls::node_urls;
-use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_param};
+use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes, path_param};
 use crate::live::peers;
 use crate::metadata::HandshakeState;
 use crate::metrics::{self, Metrics};
@@ -81,7 +81,7 @@ fn space(node_state: &NodeState) -> DiskSpaceReport {
 }
 
 fn routes_for(state: MonitoringState) -> Routes {
-    Routes::builder(RouteClass::Admin, Arc::new(state))
+    Routes::builder(RouteTrafficKind::Admin, Arc::new(state))
         .get("/api/v1/tree", RequiredAccess::OPERATE, tree)
         // An actor name may contain slashes, encoded or not. The path ends with `/crash`.
         .post("/api/v1/tree/{+actor}", RequiredAccess::OPERATE, crash)

@@ -24,11 +24,11 @@ use crate::context::NodeContext;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::body::read_json_limited;
 use crate::listeners::http::common::response::json;
-use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
+use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes};
 use crate::live::peers;
 
 pub fn routes(context: NodeContext) -> Routes {
-    Routes::builder(RouteClass::Admin, context).post(RESTORE_STEPS_PATH, RequiredAccess::ADMIN, step).build()
+    Routes::builder(RouteTrafficKind::Admin, context).post(RESTORE_STEPS_PATH, RequiredAccess::ADMIN, step).build()
 }
 
 async fn step(context: NodeContext, request: Request) -> Result<Response, RequestError> {

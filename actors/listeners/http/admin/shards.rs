@@ -11,7 +11,7 @@ use serde::Serialize;
 use crate::context::NodeContext;
 use crate::listeners::http::common::response::json;
 use crate::listeners::http::common::urls::node_url;
-use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
+use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes};
 use crate::state::{FollowerProgress, LocalReplicaPhase, ReplicaReport};
 
 /// One item of the response to `GET /api/v1/shards`.
@@ -35,7 +35,7 @@ struct PlacedReplica {
 }
 
 pub fn routes(context: NodeContext) -> Routes {
-    Routes::builder(RouteClass::Admin, context)
+    Routes::builder(RouteTrafficKind::Admin, context)
         .get("/api/v1/shards", RequiredAccess::OPERATE, shards)
         .get("/api/v1/replicas", RequiredAccess::OPERATE, replicas)
         .build()

@@ -21,7 +21,7 @@ use self::elasticsearch as es;
 use self::endpoint::EndpointMode::{self, Probe, Upload, Whole};
 use self::endpoint::{FormatResponse, IngestEndpoint, ParseIngestHeaders};
 use self::request::{content_from_type, restore_content};
-use crate::listeners::http::routes::{RequiredAccess, RouteClass, RouteHandler, Routes};
+use crate::listeners::http::routes::{RequiredAccess, RouteHandler, RouteTrafficKind, Routes};
 use crate::listeners::ingest_handler::IngestHandler;
 
 const PUSH: ParseIngestHeaders = |parts, identity| content_from_type(parts, identity, RequestBodyFormat::of_push, true);
@@ -41,7 +41,7 @@ pub fn routes(ingest: IngestHandler) -> Routes {
         assert!(matches!(mode, Probe(_)) || !is_open, "{paths:?} would store records without authentication");
         let handler: Arc<dyn RouteHandler> = Arc::new(IngestEndpoint { ingest: Arc::clone(&ingest), protocol, mode, format });
         for path in paths {
-            routes.add(RouteClass::Ingest, methods, path, access, Arc::clone(&handler));
+            routes.add(RouteTrafficKind::Ingest, methods, path, access, Arc::clone(&handler));
         }
     };
 

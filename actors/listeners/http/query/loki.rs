@@ -10,11 +10,11 @@ use super::request::{
     INSTANT, LABELS_RANGE_DEFAULT, QueryRequestContext, RANGE, RANGE_DEFAULT, query_text, run_query, selectors, time,
 };
 use crate::listeners::http::common::params::RequestParams;
-use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_param};
+use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes, path_param};
 use crate::query::QueryAdmission;
 
 pub(super) fn routes(admission: QueryAdmission) -> Routes {
-    Routes::builder(RouteClass::Query, admission)
+    Routes::builder(RouteTrafficKind::Query, admission)
         .get_or_post("/loki/api/v1/query_range", RequiredAccess::READ, query_range)
         .get_or_post("/loki/api/v1/query", RequiredAccess::READ, query)
         .get_or_post("/loki/api/v1/labels", RequiredAccess::READ, labels)

@@ -19,11 +19,11 @@ use super::request::{LABELS_RANGE_DEFAULT, QueryRequestContext, RANGE_DEFAULT, q
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::params::RequestParams;
 use crate::listeners::http::common::response::json as answer_json;
-use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_param};
+use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes, path_param};
 use crate::query::QueryAdmission;
 
 pub(super) fn routes(admission: QueryAdmission) -> Routes {
-    Routes::builder(RouteClass::Query, admission)
+    Routes::builder(RouteTrafficKind::Query, admission)
         .get_or_post("/loki/api/v1/index/stats", RequiredAccess::READ, stats)
         .get_or_post("/loki/api/v1/index/volume", RequiredAccess::READ, volume)
         .get_or_post("/loki/api/v1/index/volume_range", RequiredAccess::READ, volume_range)

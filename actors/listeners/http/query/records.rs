@@ -20,14 +20,14 @@ use super::request::scope;
 use super::streaming;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::params::{RequestParams, parse_shard};
-use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_param};
+use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes, path_param};
 use crate::query::metrics::QueryMetrics;
 use crate::query::{QueryAdmission, ReadSource, RecordPage};
 
 const LIMIT_DEFAULT: u64 = 1_000;
 
 pub(super) fn routes(admission: QueryAdmission) -> Routes {
-    Routes::builder(RouteClass::Query, admission)
+    Routes::builder(RouteTrafficKind::Query, admission)
         .get("/api/v1/shards/{shard}/records", RequiredAccess::READ, records)
         .build()
 }

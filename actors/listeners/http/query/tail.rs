@@ -17,7 +17,7 @@ use millpond::query::time::parse_time;
 use super::request::{encoding, query_text, require_tenant_label, scope};
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::params::RequestParams;
-use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
+use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes};
 use crate::listeners::http::websocket::PendingWebSocket;
 use crate::query::metrics::QueryMetrics;
 use crate::query::{QueryAdmission, TailRequest};
@@ -28,7 +28,7 @@ const START_DEFAULT: Duration = Duration::from_secs(3_600);
 const DELAY_MAX: Duration = Duration::from_secs(5);
 
 pub(super) fn routes(admission: QueryAdmission) -> Routes {
-    Routes::builder(RouteClass::Query, admission).get("/loki/api/v1/tail", RequiredAccess::READ, tail).build()
+    Routes::builder(RouteTrafficKind::Query, admission).get("/loki/api/v1/tail", RequiredAccess::READ, tail).build()
 }
 
 async fn tail(admission: QueryAdmission, mut request: Request) -> Result<Response, RequestError> {

@@ -17,7 +17,7 @@ use millpond::limits;
 
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::body::drain;
-use crate::listeners::http::routes::RouteClass;
+use crate::listeners::http::routes::RouteTrafficKind;
 
 /// The content types that a browser sends cross-origin without a preflight.
 const SIMPLE_CONTENT_TYPES: [&str; 4] = ["", FORM, "multipart/form-data", "text/plain"];
@@ -30,7 +30,7 @@ const EXPOSED: HeaderValue = HeaderValue::from_static("retry-after, x-millpond-s
 /// The CORS and CSRF policy for one class of routes: which web origins may use them.
 #[derive(Debug)]
 pub(super) struct OriginPolicy {
-    class: RouteClass,
+    class: RouteTrafficKind,
     allowed: Vec<WebOrigin>,
 }
 
@@ -48,8 +48,8 @@ enum RequestSource {
 }
 
 impl OriginPolicy {
-    pub(super) fn new(class: RouteClass, config: &Config) -> Self {
-        let allowed = if class == RouteClass::Ingest { config.node.allowed_origins.clone() } else { Vec::new() };
+    pub(super) fn new(class: RouteTrafficKind, config: &Config) -> Self {
+        let allowed = if class == RouteTrafficKind::Ingest { config.node.allowed_origins.clone() } else { Vec::new() };
         Self { class, allowed }
     }
 
@@ -110,7 +110,7 @@ impl OriginPolicy {
 
     fn check(&self, sender: RequestSource, method: &Method, headers: &HeaderMap) -> Result<(), RequestError> {
         let opens = headers.contains_key(header::UPGRADE);
-        let changes = self.class != RouteClass::Query && !method.is_safe();
+        let changes = self.class != RouteTrafficKind::Query && !method.is_safe();
         if sender == RequestSource::Foreign && (opens || changes) {
             return Err(RequestError::new(StatusCode::FORBIDDEN, self.rejection_message(headers)));
         }
@@ -120,8 +120,8 @@ impl OriginPolicy {
     fn rejection_message(&self, headers: &HeaderMap) -> String {
         let origin = headers.get(header::ORIGIN).map_or(&b""[..], HeaderValue::as_bytes).escape_ascii();
         let next = match self.class {
-            RouteClass::Ingest => "add it to `allowed_origins` in the node file to let its pages send records",
-            RouteClass::Query | RouteClass::Admin => {
+            RouteTrafficKind::Ingest => "add it to `allowed_origins` in the node file to let its pages send records",
+            RouteTrafficKind::Query | RouteTrafficKind::Admin => {
                 "if the node is behind a proxy, the proxy must forward the `Host` header"
             }
         };
@@ -135,12 +135,12 @@ impl OriginPolicy {
         let media = media.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
         let one_of = |names: &[&str]| names.iter().any(|name| media.eq_ignore_ascii_case(name.as_bytes()));
         let (fits, expected) = match (self.class, sender) {
-            (RouteClass::Query, _) | (RouteClass::Ingest, RequestSource::NonBrowser) => return Ok(()),
-            (RouteClass::Ingest, _) => {
+            (RouteTrafficKind::Query, _) | (RouteTrafficKind::Ingest, RequestSource::NonBrowser) => return Ok(()),
+            (RouteTrafficKind::Ingest, _) => {
                 (!one_of(&SIMPLE_CONTENT_TYPES), "the records' format, such as `application/json`")
             }
-            (RouteClass::Admin, RequestSource::NonBrowser) => (one_of(&["", FORM, JSON]), "`application/json`"),
-            (RouteClass::Admin, _) => (one_of(&[JSON]), "`application/json`"),
+            (RouteTrafficKind::Admin, RequestSource::NonBrowser) => (one_of(&["", FORM, JSON]), "`application/json`"),
+            (RouteTrafficKind::Admin, _) => (one_of(&[JSON]), "`application/json`"),
         };
         let why = || format!("set the `Content-Type` header to {expected}");
         if fits { Ok(()) } else { Err(RequestError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, why())) }

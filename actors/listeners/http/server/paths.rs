@@ -10,7 +10,7 @@ use millpond::limits;
 
 use crate::listeners::http::auth::DATADOG_KEY_HEADER;
 use crate::listeners::http::common::params::decode_segment;
-use crate::listeners::http::routes::{RouteClass, RouteMatch, Routes};
+use crate::listeners::http::routes::{RouteMatch, RouteTrafficKind, Routes};
 
 /// Version 1 of Datadog's intake API, which takes the API key as an extra path segment.
 const DATADOG_INPUT: &str = "/v1/input";
@@ -22,7 +22,8 @@ pub(super) fn canonical<'p>(routes: &Routes, method: &Method, path: &'p str) -> 
     if let Some(key) = key.filter(|key| !key.is_empty() && !key.contains('/')) {
         return (DATADOG_INPUT, Some(key));
     }
-    let allows_slash = |route: RouteMatch<'_>| route.class() != RouteClass::Admin || route.path().starts_with("/loki/");
+    let allows_slash =
+        |route: RouteMatch<'_>| route.class() != RouteTrafficKind::Admin || route.path().starts_with("/loki/");
     let is_alias = trimmed.len() < path.len()
         && routes.resolve(method, path).is_none()
         && routes.resolve(method, trimmed).is_some_and(allows_slash);

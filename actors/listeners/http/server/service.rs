@@ -27,7 +27,7 @@ use crate::listeners::error::RequestError;
 use crate::listeners::http::auth::credentials::Credentials;
 use crate::listeners::http::auth::{Authenticator, ConnectionInfo, adjust_challenge};
 use crate::listeners::http::common::body::drain;
-use crate::listeners::http::routes::{RequiredAccess, RouteClass, RouteMatch, Routes};
+use crate::listeners::http::routes::{RequiredAccess, RouteMatch, RouteTrafficKind, Routes};
 use crate::listeners::http::websocket;
 use crate::listeners::ingest_handler::IngestHandler;
 use crate::listeners::metrics::ListenerMetrics;
@@ -71,9 +71,9 @@ impl HttpService {
         let shared = ServiceState {
             routes,
             hosts: AllowedHosts::new(context),
-            ingest_origins: OriginPolicy::new(RouteClass::Ingest, &context.config),
-            query_origins: OriginPolicy::new(RouteClass::Query, &context.config),
-            admin_origins: OriginPolicy::new(RouteClass::Admin, &context.config),
+            ingest_origins: OriginPolicy::new(RouteTrafficKind::Ingest, &context.config),
+            query_origins: OriginPolicy::new(RouteTrafficKind::Query, &context.config),
+            admin_origins: OriginPolicy::new(RouteTrafficKind::Admin, &context.config),
             authenticator: Arc::new(authenticator),
             audit,
             metrics: context.metrics.of(),
@@ -117,7 +117,7 @@ impl HttpService {
     /// Returns true if an ingest route will serve this request.
     pub(super) fn is_ingest(&self, method: &Method, path: &str) -> bool {
         let route = self.routes().resolve(method, paths::canonical(self.routes(), method, path).0);
-        !self.is_reserved && route.is_some_and(|route| route.class() == RouteClass::Ingest)
+        !self.is_reserved && route.is_some_and(|route| route.class() == RouteTrafficKind::Ingest)
     }
 
     pub async fn serve(&self, request: Request, connection: &ConnectionInfo) -> Response {
@@ -146,8 +146,8 @@ impl HttpService {
         }
         let mut request = Request::from_parts(parts, credentials.limit_request(body));
         let name = Arc::clone(&principal.name);
-        let response = match route.filter(|route| !self.is_reserved || route.class() == RouteClass::Admin) {
-            Some(route) if route.class() == RouteClass::Ingest => self.dispatch(route, request, principal).await,
+        let response = match route.filter(|route| !self.is_reserved || route.class() == RouteTrafficKind::Admin) {
+            Some(route) if route.class() == RouteTrafficKind::Ingest => self.dispatch(route, request, principal).await,
             route => {
                 request.extensions_mut().insert(credentials.clone());
                 request.extensions_mut().insert(authenticator.needs_token(connection));
@@ -172,9 +172,9 @@ impl HttpService {
     /// Applies the origin policy of a route and runs its handler.
     async fn dispatch(&self, route: RouteMatch<'_>, request: Request, principal: Arc<Principal>) -> Response {
         let origins = match route.class() {
-            RouteClass::Ingest => &self.shared.ingest_origins,
-            RouteClass::Query => &self.shared.query_origins,
-            RouteClass::Admin => &self.shared.admin_origins,
+            RouteTrafficKind::Ingest => &self.shared.ingest_origins,
+            RouteTrafficKind::Query => &self.shared.query_origins,
+            RouteTrafficKind::Admin => &self.shared.admin_origins,
         };
         origins.guard(request, |request| route.serve(request, principal)).await
     }

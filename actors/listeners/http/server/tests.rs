@@ -8,7 +8,7 @@ use millpond::config::Config;
 use super::paths::{audited_path, canonical, rewrite};
 use crate::boot::boot;
 use crate::listeners::http::auth::DATADOG_KEY_HEADER;
-use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
+use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes};
 
 async fn node_routes() -> Routes {
     let (dir, mut config) = (tempfile::tempdir().unwrap(), Config::single());
@@ -35,7 +35,7 @@ async fn no_route_is_shadowed_by_another() {
     // The Elasticsearch route `/{index}` matches every path with one segment.
     for path in ["/ready", "/config", "/"] {
         for method in [Method::HEAD, Method::PUT] {
-            assert_eq!(routes.resolve(&method, path).unwrap().class(), RouteClass::Admin);
+            assert_eq!(routes.resolve(&method, path).unwrap().class(), RouteTrafficKind::Admin);
         }
     }
     assert!(routes.resolve(&Method::GET, "/logs").is_none());
