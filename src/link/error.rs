@@ -20,7 +20,7 @@ pub enum LinkError {
     #[error("cannot decode a frame: {0}")]
     Decode(#[from] rmp_serde::decode::Error),
     /// An unknown enum discriminant.
-    #[error("unknown {of} code {found}")]
+    #[error("received a frame with an unknown {of} code {found}")]
     UnknownCode {
         /// The name of the enum.
         of: &'static str,
@@ -30,13 +30,14 @@ pub enum LinkError {
     #[error("received a misaddressed frame from node {from} to node {to}")]
     Misaddressed { from: NodeId, to: NodeId },
     /// The frame was sent before one end of the link restarted.
-    #[error("received a frame for an earlier link incarnation ({incarnation:?})")]
+    #[error("received an outdated frame, sent before this node or its peer restarted the link between them ({incarnation:?})")]
     Stale { incarnation: LinkIncarnation },
     /// The frame is a duplicate, or too old to tell.
     #[error("frame {sequence} is a duplicate or too old")]
     Duplicate { sequence: u64 },
     /// The fragment fields are inconsistent or exceed the limits.
-    #[error("fragment {fragment} of {fragments} with {payload} bytes does not fit a message of {length} bytes")]
+    #[error("received an invalid message fragment: fragment {fragment} of {fragments} with {payload} bytes does not fit a message of \
+     {length} bytes")]
     Fragment { fragment: u32, fragments: u32, length: u32, payload: usize },
     /// An earlier fragment of the message is missing.
     #[error("message {message} lost a fragment and is discarded")]
@@ -47,12 +48,13 @@ pub enum LinkError {
         at: usize,
         length: usize,
     },
-    #[error("a heartbeat is too large: its hello has {hello} bytes and its rejection reason {refusal}")]
+    #[error("received a heartbeat with a field over its size limit: the handshake data is {hello} bytes and the reason for rejecting the \
+     link is {refusal} bytes")]
     HeartbeatTooLarge { hello: usize, refusal: usize },
     #[error("the peer acknowledged {received} bytes, but only {sent} were sent")]
     InvalidCredit { received: u64, sent: u64 },
     /// A frame other than a heartbeat arrived before the peer's handshake was accepted.
-    #[error("received a frame before the peer's hello was accepted")]
+    #[error("received a frame other than a heartbeat before this node accepted the peer's handshake")]
     NotAccepted,
 }
 

@@ -46,7 +46,8 @@ pub enum PlacementError {
     #[error("{shard} has no replica")]
     NoReplicas { shard: ShardId },
     /// A node or replica id is zero, or a replica id is used twice.
-    #[error("{shard} has replica {replica} on node {node}, but an id is zero or the replica id is already used")]
+    #[error("the shard map has an invalid id for replica {replica} of {shard} on node {node}: node and replica ids must not be zero, and \
+     replica ids must not repeat")]
     InvalidId { shard: ShardId, node: NodeId, replica: ReplicaId },
 }
 

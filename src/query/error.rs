@@ -74,7 +74,7 @@ pub enum ParseErrorKind {
         place: String,
     },
     /// An assignment to a reserved label.
-    #[error("{0} cannot be formatted")]
+    #[error("{0} cannot be formatted: the label name is reserved")]
     ReservedLabel(String),
     /// A `regexp` stage without a named capture.
     #[error("at least one named capture must be supplied, such as (?P<name>..)")]

@@ -12,7 +12,7 @@ pub enum IpError {
     #[error("expected an address, a range such as 10.0.0.1-10.0.0.9 or a network such as 10.0.0.0/8")]
     Syntax,
     /// The CIDR prefix length exceeds the number of bits in the address.
-    #[error("the prefix length exceeds {0}")]
+    #[error("the network prefix length exceeds the {0} bits of the address")]
     Prefix(u8),
     /// The ends of a range are reversed or of different address families.
     #[error("the range must be in ascending order and within one address family")]

@@ -34,7 +34,7 @@ pub enum ShardError {
         source: BlockError,
     },
     /// A sealed block cannot be decoded or is inconsistent.
-    #[error("{shard}: cannot decode a sealed block: {source}")]
+    #[error("{shard}: cannot decode a block of stored records: {source}")]
     Unreadable { shard: ShardId, source: BlockError },
     /// A newly written segment does not decode to the records it was built from. The Raft log must not be trimmed.
     #[error(

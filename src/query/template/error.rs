@@ -46,7 +46,7 @@ pub enum TemplateErrorKind {
     #[error("{0} is not supported")]
     Unsupported(&'static str),
     /// `break` or `continue` outside of a loop.
-    #[error("{0} outside of a range")]
+    #[error("{0} outside of a range loop")]
     Loop(&'static str),
     /// A value that is not a function has arguments or follows a `|`.
     #[error("{0} is not a function and takes no arguments")]

@@ -22,7 +22,7 @@ pub enum TransferError {
     #[error("invalid snapshot manifest: {0}")]
     Manifest(&'static str),
     /// A block does not match its checksum.
-    #[error("a block was corrupted in transit")]
+    #[error("a block of data was corrupted while being copied from another replica")]
     DamagedBlock,
 }
 
