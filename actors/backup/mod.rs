@@ -61,7 +61,7 @@ pub enum BeginBackupError {
     AlreadyRunning(String),
     #[error("the cluster has not formed yet")]
     NotFormed,
-    #[error("the node's backup actor restarted; try again")]
+    #[error("the node's backup service restarted before it answered; try again")]
     Restarted,
 }
 

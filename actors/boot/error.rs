@@ -35,7 +35,8 @@ pub enum BootError {
     WalOutdated { node: NodeId },
     /// The data directory was restored from an outdated copy, and moving its contents aside failed.
     #[error(
-        "this data directory is a stale copy, and its contents cannot be quarantined: {0}. Move them away and start again"
+        "this data directory is a stale copy, and its contents cannot be quarantined (moved aside): {0}. Move them away and start \
+         again"
     )]
     Quarantine(io::Error),
     /// The configured number of shards differs from the cluster's, so records would be routed to the wrong shards.

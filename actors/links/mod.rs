@@ -136,7 +136,7 @@ pub enum PeerRpcError {
     #[error("node {0} did not answer in time")]
     Timeout(NodeId),
     /// The node responded with an error.
-    #[error("node {node} answered with fault {code:?}", code = fault.code)]
+    #[error("the request to node {node} failed with error code {code:?}", code = fault.code)]
     Fault { node: NodeId, fault: RpcFault },
 }
 

@@ -52,7 +52,7 @@ pub(super) enum ConnectionRejectReason {
     #[error("the peer does not know this node")]
     UnknownNode = 4,
     /// The node with the higher ID tried to open a session, or the one with the lower ID asked to be dialled.
-    #[error("the peer expects the connection in the opposite direction")]
+    #[error("the peer expects the connection in the opposite direction: the node with the lower ID must open it")]
     WrongDirection = 5,
     /// A plaintext connection to a node that requires TLS.
     #[error("the peer requires TLS: add a `[tls]` table to this node's configuration")]

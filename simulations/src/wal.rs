@@ -295,7 +295,7 @@ impl WalSimulation {
             let read = match self.wal().read(owner.0, first.index, RaftIndex(last_index(&log).0 + 1), usize::MAX) {
                 Ok(read) => read,
                 Err(StorageError::Io { .. }) => return self.crash(true),
-                Err(error) => bail!("reading {owner:?}: {error}"),
+                Err(error) => bail!("cannot read the flushed WAL entries of replica {owner:?}: {error}"),
             };
             ensure!(read == log.entries, "the entries read for {owner:?} differ from those flushed");
         }
@@ -316,7 +316,7 @@ impl WalSimulation {
                 Ok((wal, _)) => self.wal = Some(wal),
                 Err(StorageError::Io { .. }) => self.summary.crashes_in_recovery += 1,
                 Err(StorageError::Full { .. }) => self.disk.set_capacity(u64::MAX),
-                Err(error) => bail!("opening after a crash: {error}"),
+                Err(error) => bail!("cannot reopen the WAL after a simulated crash: {error}"),
             }
             self.stop();
         }

@@ -274,7 +274,8 @@ impl RestoreTarget {
                 PushOutcome::Refused { text, .. } => return received.context(text),
                 PushOutcome::Retry { reason, .. } if began.elapsed() >= self.retry_timeout => {
                     bail!(
-                        "not acknowledged within {:?}; run the same command again to resume. Last error: {reason}",
+                        "a restore request was not acknowledged within {:?}; run the same command again to resume. Last error: \
+                         {reason}",
                         self.retry_timeout
                     );
                 }
