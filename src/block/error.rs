@@ -6,10 +6,10 @@ use millpond_base::class::ErrorClass;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BlockError {
     /// The block is truncated.
-    #[error("block is truncated: {have} of {need} bytes")]
+    #[error("block is truncated: it has {have} bytes, but needs at least {need}")]
     Truncated { have: usize, need: usize },
     /// The data is not a block, or is the wrong kind of block.
-    #[error("not a block of kind {kind}")]
+    #[error("the data is not a block of kind {kind} (0 is a batch, 1 is a sealed block)")]
     NotABlock {
         /// The expected block format: 0 for a batch, 1 for a sealed block.
         kind: u8,

@@ -185,7 +185,8 @@ pub enum ClusterCommandError {
     OtherCluster { ours: ClusterId, theirs: ClusterId },
     /// The initial members are invalid.
     #[error(
-        "cannot form a cluster from these {members} members: their number, ids, data directories, addresses or zones are invalid"
+        "cannot form a cluster from these {members} members: the member count, a node id, an address or a zone name is outside its \
+         limits, a member is not active, or the cluster id does not match their data directories"
     )]
     InvalidMembers { members: usize },
     #[error("the cluster is not formed yet")]
@@ -195,7 +196,7 @@ pub enum ClusterCommandError {
     #[error("the shards are already placed (shard map epoch {epoch})")]
     AlreadyPlaced { epoch: ShardMapEpoch },
     /// The initial shard map's epoch is not the current epoch plus one.
-    #[error("shard map epoch {theirs} does not follow the current epoch {ours}")]
+    #[error("the proposed shard map has epoch {theirs}, which does not directly follow the current epoch {ours}")]
     UnexpectedEpoch { ours: ShardMapEpoch, theirs: ShardMapEpoch },
     #[error("the proposed assignment of shard replicas to nodes is invalid")]
     InvalidMap(#[from] PlacementError),
@@ -222,7 +223,7 @@ pub enum ClusterCommandError {
     #[error("node {node} already has a replica of {shard}")]
     ReplicaExists { shard: ShardId, node: NodeId },
     /// The node is draining or removed.
-    #[error("node {node} is {state}")]
+    #[error("node {node} is {state}, so it cannot be used for this change")]
     NotActive { node: NodeId, state: MemberState },
     #[error("cannot remove the last replica of {shard}, on node {node}")]
     LastReplica { shard: ShardId, node: NodeId },
@@ -231,10 +232,11 @@ pub enum ClusterCommandError {
     #[error("move {id} is not in progress")]
     NoMove { id: MoveId },
     /// The move cannot be cancelled, because its Raft group's voters may already have changed.
-    #[error("move {id} is confirmed and can no longer be cancelled")]
+    #[error("move {id} is past the point where it can be cancelled")]
     AlreadyConfirmed { id: MoveId },
     #[error(
-        "cannot remove a second replica in move {id}: the move is unconfirmed, adds a replica, or already removes two"
+        "move {id} cannot also remove this replica: only a move that removes exactly one other replica, adds none, and can no \
+         longer be cancelled may remove a second one"
     )]
     CannotExtendRemoval { id: MoveId },
     #[error("invalid node id {node}: must be between 1 and {}", u32::MAX)]
@@ -252,7 +254,8 @@ pub enum ClusterCommandError {
     #[error("the zone name is {bytes} bytes long, but the limit is {}", limits::ZONE_BYTES_MAX)]
     InvalidZone { bytes: usize },
     #[error(
-        "too many nodes: the cluster has {nodes}, or {ever} including removed ones; the limits are {} and {}",
+        "cannot add a node: the cluster has {nodes} nodes and has had {ever} in total, but may have at most {} at a time and {} in \
+         total",
         limits::NODES_MAX,
         limits::NODES_EVER_MAX
     )]
@@ -294,7 +297,7 @@ pub enum ClusterCommandError {
     #[error("the cluster can store at most {most} {what}")]
     TooManyAccessEntries { what: &'static str, most: usize },
     /// A replica id, a move id or the shard map epoch would overflow.
-    #[error("replica ids, move ids or shard map epochs are exhausted")]
+    #[error("cannot change the cluster: the counter for replica ids, move ids or shard map epochs has reached its maximum")]
     IdsExhausted,
 }
 

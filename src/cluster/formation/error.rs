@@ -12,7 +12,7 @@ pub enum PeerHandshakeError {
     #[error("node {node} is not a member of the cluster")]
     UnknownNode { node: NodeId },
     /// The peer's handshake message exceeds the size limits.
-    #[error("the hello of node {node} lists more nodes or settings than a cluster can have")]
+    #[error("the handshake message from node {node} lists more nodes or settings than a cluster can have")]
     TooLarge { node: NodeId },
     #[error("node {node} has a different `{key}` in its cluster settings; make cluster.toml the same on all nodes")]
     SettingMismatch {
@@ -22,7 +22,7 @@ pub enum PeerHandshakeError {
     },
     #[error("node {node} belongs to cluster {theirs}, but this node belongs to {ours}")]
     OtherCluster { node: NodeId, ours: ClusterId, theirs: ClusterId },
-    #[error("node {node} has data directory {theirs}, but cluster {cluster} expects {recorded}; it must not vote")]
+    #[error("node {node} has data directory {theirs}, but cluster {cluster} expects {recorded}; it must not vote in Raft")]
     WrongDataDir { node: NodeId, cluster: ClusterId, recorded: DataDirId, theirs: DataDirId },
     #[error(
         "node {node} started from an older copy of its data directory, and lacks records and votes that it has acknowledged"
