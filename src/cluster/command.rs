@@ -297,7 +297,9 @@ pub enum ClusterCommandError {
     #[error("the cluster can store at most {most} {what}")]
     TooManyAccessEntries { what: &'static str, most: usize },
     /// A replica id, a move id or the shard map epoch would overflow.
-    #[error("cannot change the cluster: the counter for replica ids, move ids or shard map epochs has reached its maximum")]
+    #[error(
+        "cannot change the cluster: the counter for replica ids, move ids or shard map epochs has reached its maximum"
+    )]
     IdsExhausted,
 }
 

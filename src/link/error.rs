@@ -30,14 +30,18 @@ pub enum LinkError {
     #[error("received a misaddressed frame from node {from} to node {to}")]
     Misaddressed { from: NodeId, to: NodeId },
     /// The frame was sent before one end of the link restarted.
-    #[error("received an outdated frame, sent before this node or its peer restarted the link between them ({incarnation:?})")]
+    #[error(
+        "received an outdated frame, sent before this node or its peer restarted the link between them ({incarnation:?})"
+    )]
     Stale { incarnation: LinkIncarnation },
     /// The frame is a duplicate, or too old to tell.
     #[error("frame {sequence} is a duplicate or too old")]
     Duplicate { sequence: u64 },
     /// The fragment fields are inconsistent or exceed the limits.
-    #[error("received an invalid message fragment: fragment {fragment} of {fragments} with {payload} bytes does not fit a message of \
-     {length} bytes")]
+    #[error(
+        "received an invalid message fragment: fragment {fragment} of {fragments} with {payload} bytes does not fit a message of \
+     {length} bytes"
+    )]
     Fragment { fragment: u32, fragments: u32, length: u32, payload: usize },
     /// An earlier fragment of the message is missing.
     #[error("message {message} lost a fragment and is discarded")]
@@ -48,8 +52,10 @@ pub enum LinkError {
         at: usize,
         length: usize,
     },
-    #[error("received a heartbeat with a field over its size limit: the handshake data is {hello} bytes and the reason for rejecting the \
-     link is {refusal} bytes")]
+    #[error(
+        "received a heartbeat with a field over its size limit: the handshake data is {hello} bytes and the reason for rejecting the \
+     link is {refusal} bytes"
+    )]
     HeartbeatTooLarge { hello: usize, refusal: usize },
     #[error("the peer acknowledged {received} bytes, but only {sent} were sent")]
     InvalidCredit { received: u64, sent: u64 },

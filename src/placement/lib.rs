@@ -46,8 +46,10 @@ pub enum PlacementError {
     #[error("{shard} has no replica")]
     NoReplicas { shard: ShardId },
     /// A node or replica id is zero, or a replica id is used twice.
-    #[error("the shard map has an invalid id for replica {replica} of {shard} on node {node}: node and replica ids must not be zero, and \
-     replica ids must not repeat")]
+    #[error(
+        "the shard map has an invalid id for replica {replica} of {shard} on node {node}: node and replica ids must not be zero, and \
+     replica ids must not repeat"
+    )]
     InvalidId { shard: ShardId, node: NodeId, replica: ReplicaId },
 }
 

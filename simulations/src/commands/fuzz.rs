@@ -224,10 +224,9 @@ impl FuzzRun {
         let mut least = Duration::MAX;
         for _ in 0..SLOW_INPUT_RERUNS {
             let began = cpu_time()?;
-            let again = self
-                .fuzzer
-                .run(number)
-                .map_err(|finding| anyhow!("fuzz input {number} failed when it was rerun to measure its CPU time: {}", finding.what))?;
+            let again = self.fuzzer.run(number).map_err(|finding| {
+                anyhow!("fuzz input {number} failed when it was rerun to measure its CPU time: {}", finding.what)
+            })?;
             ensure!(again == *tried, "input {number} is not deterministic: got {again:?} after {tried:?}");
             least = least.min(cpu_time()?.saturating_sub(began));
             if least <= most {
@@ -265,5 +264,7 @@ fn cpu_time() -> Result<Duration> {
 fn peak_bytes() -> Result<u64> {
     let text = fs::read_to_string("/proc/self/status").context("reading the memory usage of this process")?;
     let kilobytes = text.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse().ok());
-    kilobytes.map(|kilobytes: u64| kilobytes << 10).ok_or_else(|| anyhow!("cannot read the peak memory usage: /proc/self/status has no VmHWM line"))
+    kilobytes
+        .map(|kilobytes: u64| kilobytes << 10)
+        .ok_or_else(|| anyhow!("cannot read the peak memory usage: /proc/self/status has no VmHWM line"))
 }

@@ -22,7 +22,9 @@ pub enum PeerHandshakeError {
     },
     #[error("node {node} belongs to cluster {theirs}, but this node belongs to {ours}")]
     OtherCluster { node: NodeId, ours: ClusterId, theirs: ClusterId },
-    #[error("node {node} has data directory {theirs}, but cluster {cluster} expects {recorded}; it must not vote in Raft")]
+    #[error(
+        "node {node} has data directory {theirs}, but cluster {cluster} expects {recorded}; it must not vote in Raft"
+    )]
     WrongDataDir { node: NodeId, cluster: ClusterId, recorded: DataDirId, theirs: DataDirId },
     #[error(
         "node {node} started from an older copy of its data directory, and lacks records and votes that it has acknowledged"

@@ -132,7 +132,10 @@ async fn wait_until(
             return Ok(());
         }
         if Instant::now() >= deadline {
-            bail!("node {node} did not finish draining or taking back shards within {DONE_WITHIN:?}: {}", snapshot.summary());
+            bail!(
+                "node {node} did not finish draining or taking back shards within {DONE_WITHIN:?}: {}",
+                snapshot.summary()
+            );
         }
         sleep(POLL_INTERVAL).await;
     }

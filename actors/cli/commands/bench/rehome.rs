@@ -167,7 +167,12 @@ fn baseline_copy(files: &[PathBuf], into: &Path) -> Result<Duration> {
         copy_up_to(&mut file, &mut stream, u64::MAX)?;
     }
     drop(stream);
-    receiver.join().map_err(|_| anyhow!("cannot measure the baseline file copy time: the thread that receives the files panicked"))?.context("receiving")?;
+    receiver
+        .join()
+        .map_err(|_| {
+            anyhow!("cannot measure the baseline file copy time: the thread that receives the files panicked")
+        })?
+        .context("receiving")?;
     let took = began.elapsed();
     std::fs::remove_dir_all(into)?;
     Ok(took)
