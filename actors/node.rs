@@ -3,7 +3,7 @@
 //! Services start in list order and stop in reverse order. The WAL writer is first, because every replica needs it. The listeners are last,
 //! so that no client is accepted before it can be served. If a vital actor exhausts its restart budget, the node exits with code 70.
 
-use millpond::cluster::{DataDirGenerations, NodeIdentity};
+use millpond::cluster::{StaleDataDirDetector, NodeIdentity};
 use millpond::limits;
 use millpond::storage::registry::NodeMetadataFile;
 use millpond::storage::wal::Wal;
@@ -31,7 +31,7 @@ pub struct NodeResources {
     pub wal: Wal,
     pub registry: NodeMetadataFile,
     pub identity: NodeIdentity,
-    pub generations: DataDirGenerations,
+    pub generations: StaleDataDirDetector,
     /// The connections to other nodes. `None` on a single node and in the simulation.
     pub transport: Option<Transport>,
     /// The sockets for clients. If `None`, requests are passed to [`NodeHandle::http`] directly.

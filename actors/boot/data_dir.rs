@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use millpond::cluster::{ClusterCommand, ClusterState, DataDirGenerations, NodeIdentity};
+use millpond::cluster::{ClusterCommand, ClusterState, StaleDataDirDetector, NodeIdentity};
 use millpond::id::{BootId, DataDirId, NodeId, ShardId};
 use millpond::storage::disk::Disk;
 use millpond::storage::quarantine::quarantine;
@@ -28,7 +28,7 @@ pub struct DataDir {
     /// The node's identity, and the boot id of this run.
     pub identity: StoredIdentity,
     /// The counters that detect a data directory restored from an older copy: this directory's, and the last known ones of the peers.
-    pub generations: DataDirGenerations,
+    pub generations: StaleDataDirDetector,
     /// The number of shards that the cluster was formed with, if this node knows it.
     pub shards: Option<u32>,
     pub report: WalRecoveryReport,

@@ -152,7 +152,7 @@ mod tests {
         );
         assert!(received.hello.ages.is_some() && received.usage.is_empty());
         // Older builds omit the data directory generations from their handshake.
-        let generations = rmp_serde::to_vec(&millpond::cluster::DataDirGenerations::default()).unwrap();
+        let generations = rmp_serde::to_vec(&millpond::cluster::StaleDataDirDetector::default()).unwrap();
         let shorter = &hello[..hello.len() - generations.len()];
         let received = read(shorter).hello;
         assert_eq!((received.node, received.ages), (NodeId(2), None));

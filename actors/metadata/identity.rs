@@ -1,7 +1,7 @@
 //! What a node stores about itself in its local key-value file (the registry), as MessagePack: its identity, its cluster, its latest
 //! process start, and the counters that detect a data directory restored from an older copy.
 
-use millpond::cluster::{DataDirGenerations, JoinRecord, NodeIdentity};
+use millpond::cluster::{StaleDataDirDetector, JoinRecord, NodeIdentity};
 use millpond::id::BootId;
 use millpond::storage::registry::NodeMetadataFile;
 use serde::{Deserialize, Serialize};
@@ -35,7 +35,7 @@ impl StoredIdentity {
 pub struct StoredDataDirGenerations {
     /// A counter that increases while this data directory is in use, and the last known counters of its peers. A lower value reveals an
     /// older copy.
-    pub ages: DataDirGenerations,
+    pub ages: StaleDataDirDetector,
     /// The newest WAL generation when this process started. The WAL never falls below it.
     pub log: u64,
 }
@@ -57,8 +57,8 @@ impl StoredDataDirGenerations {
 /// Updates the counters that detect an outdated copy of the data directory, and blocks until they are durable.
 pub(super) fn record_generations(
     registry: &mut NodeMetadataFile,
-    generations: DataDirGenerations,
-) -> Result<DataDirGenerations, String> {
+    generations: StaleDataDirDetector,
+) -> Result<StaleDataDirDetector, String> {
     let stored = StoredDataDirGenerations::read(registry).map_err(|error| error.to_string())?;
     let stored = StoredDataDirGenerations { ages: generations, ..stored };
     stored.write(registry).map_err(|error| error.to_string())?;

@@ -27,7 +27,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use millpond::cluster::{
-    ClusterCommand, ClusterFormation, ClusterMember, ClusterState, DataDirGenerations, FormationDecision,
+    ClusterCommand, ClusterFormation, ClusterMember, ClusterState, StaleDataDirDetector, FormationDecision,
     FormationRecord, HelloMessage, JoinRecord, MembershipEntry, PeerHandshakeError, UnregisteredNode,
 };
 use millpond::config::TlsMode;
@@ -64,7 +64,7 @@ pub enum MetadataMessage {
     /// The result of writing to disk which cluster this node has joined.
     FormationPersisted(Result<JoinRecord, String>),
     /// The result of persisting the generation counters, which detect a data directory restored from an older copy.
-    GenerationsPersisted(Result<DataDirGenerations, String>),
+    GenerationsPersisted(Result<StaleDataDirDetector, String>),
     /// The result of marking the data directory as a stale copy, to be moved aside at the next start. `Ok` holds the reason.
     QuarantinePersisted(Result<String, String>),
     /// Another process with this node's id is running at this address.
@@ -99,7 +99,7 @@ pub struct MetadataState {
     /// The cluster membership that this node last published for its handshakes with peers.
     published: BTreeMap<NodeId, MembershipEntry>,
     /// The data directory generation counters as last persisted, and the time of that write.
-    stored: (DataDirGenerations, Instant),
+    stored: (StaleDataDirDetector, Instant),
     /// Whether the generation counters are being written to disk.
     storing: bool,
     confirmer: ClusterStateFreshnessCheck,
@@ -356,7 +356,7 @@ impl MetadataState {
         });
     }
 
-    fn on_generations_persisted(&mut self, outcome: Result<DataDirGenerations, String>) {
+    fn on_generations_persisted(&mut self, outcome: Result<StaleDataDirDetector, String>) {
         self.storing = false;
         match outcome {
             Ok(generations) => {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use millpond::cluster::{ClusterFormation, DataDirGenerations, NodeIdentity};
+use millpond::cluster::{ClusterFormation, StaleDataDirDetector, NodeIdentity};
 use tokio::sync::watch;
 
 use super::NodeService;
@@ -24,7 +24,7 @@ pub struct MetadataHandle {
 
 impl MetadataHandle {
     /// Creates the handle. `identity` and `generations` are the values stored in the data directory.
-    pub fn new(context: &NodeContext, identity: NodeIdentity, generations: DataDirGenerations) -> Self {
+    pub fn new(context: &NodeContext, identity: NodeIdentity, generations: StaleDataDirDetector) -> Self {
         let formation = ClusterFormation::new(settings(context), identity).with_generations(generations);
         let greeting = HandshakeState::new(formation, context.env.boot, Arc::clone(&context.build));
         Self {

@@ -70,7 +70,7 @@ pub(super) fn spawn<A: Actor>(
         Box::pin(async move {
             let guard = IncarnationGuard(slot.occupy(mailbox));
             let state = actor.pre_start(&guard.0, arguments).await?;
-            Ok(Box::new(StartedActor { guard, state, actor }) as Box<dyn ErasedActor>)
+            Ok(Box::new(ActorWithState { guard, state, actor }) as Box<dyn ErasedActor>)
         })
     });
     ActorWrapper::spawn_erased(start, supervisor)
@@ -86,13 +86,13 @@ impl<M: Send + 'static> Drop for IncarnationGuard<M> {
 }
 
 /// An actor with its state. The guard is dropped first, so that the address rejects messages before the state is gone.
-struct StartedActor<A: Actor> {
+struct ActorWithState<A: Actor> {
     guard: IncarnationGuard<A::Message>,
     state: A::State,
     actor: A,
 }
 
-/// A [`StartedActor`] of any type.
+/// A [`ActorWithState`] of any type.
 trait ErasedActor: Send {
     fn mark_running(&self);
     fn count_handled(&self);
@@ -101,7 +101,7 @@ trait ErasedActor: Send {
     fn children(&mut self) -> Option<&mut SupervisedChildren>;
 }
 
-impl<A: Actor> ErasedActor for StartedActor<A> {
+impl<A: Actor> ErasedActor for ActorWithState<A> {
     fn mark_running(&self) {
         self.guard.0.slot().record().mark_running(self.guard.0.incarnation());
     }

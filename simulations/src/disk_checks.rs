@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use millpond::cluster::DataDirGenerations;
+use millpond::cluster::StaleDataDirDetector;
 use millpond::id::ShardId;
 use millpond::storage::lossy::LossyDisk;
 use millpond::storage::registry::NodeMetadataFile;
@@ -46,7 +46,7 @@ pub fn is_outdated(copy: &LossyDisk, node: &SimNode, nodes: &[Arc<SimNode>]) -> 
 }
 
 /// Returns the data directory generation counters, which detect stale copies, that a node would recover if it crashed now.
-fn durable_generations(disk: &LossyDisk) -> Option<DataDirGenerations> {
+fn durable_generations(disk: &LossyDisk) -> Option<StaleDataDirDetector> {
     let mut registry = NodeMetadataFile::open(&(Arc::new(disk.crash_image(0, "meta.redb")) as _)).ok()?;
     StoredDataDirGenerations::read(&mut registry).ok().map(|stored| stored.ages)
 }

@@ -31,7 +31,7 @@ use serde::{Deserialize, Serialize};
 pub use command::{ClusterCommand, ClusterCommandError, ClusterCommandOutcome};
 pub use desired::{DesiredMembers, ReplicaAssignment};
 pub use formation::{
-    AnnouncedGeneration, BuildVersions, ClaimedCluster, ClusterFormation, DataDirGenerations, DuplicateProcessDecision,
+    AnnouncedGeneration, BuildVersions, ClaimedCluster, ClusterFormation, StaleDataDirDetector, DuplicateProcessDecision,
     FormationDecision, FormationError, FormationRecord, FormationSettings, HelloMessage, IncompatibleBuild, JoinRecord,
     Membership, MembershipEntry, MetadataGroupConfig, NodeIdentity, PeerHandshakeError, SettingsFingerprint,
     UnregisteredNode, VersionRange, cluster_id,

@@ -20,7 +20,7 @@ use millpond::mutant::{BLOCK_MUTANTS, NAMES};
 #[cfg(not(debug_assertions))]
 const NAMES: &[&str] = &[];
 #[cfg(not(debug_assertions))]
-const OF_BLOCKS: &[&str] = &[];
+const BLOCK_MUTANTS: &[&str] = &[];
 
 /// The bugs that `--fast` injects. Each is detected by an early seed, and by a different check.
 const FAST: [&str; 8] = [

@@ -22,7 +22,7 @@ pub struct AnnouncedGeneration {
 /// Counters that detect a data directory restored from an older copy: this node's ever-increasing generation, and the last known
 /// generations of its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DataDirGenerations {
+pub struct StaleDataDirDetector {
     /// Identifies the current run of this node's process.
     boot: BootId,
     /// The data directory's generation counter when this process started.
@@ -33,7 +33,7 @@ pub struct DataDirGenerations {
     heard: BTreeMap<DataDirId, AnnouncedGeneration>,
 }
 
-impl DataDirGenerations {
+impl StaleDataDirDetector {
     /// Records a new start of the node's process and increments the generation counter.
     #[must_use]
     pub fn start_incarnation(self, boot: BootId) -> Self {
@@ -103,14 +103,14 @@ mod tests {
 
     const STORE: DataDirId = DataDirId(7);
 
-    fn restart(before: &DataDirGenerations, boot: u64) -> DataDirGenerations {
+    fn restart(before: &StaleDataDirDetector, boot: u64) -> StaleDataDirDetector {
         before.clone().start_incarnation(BootId(boot))
     }
 
     #[test]
     fn an_incarnation_started_from_a_stale_copy_is_detected() {
-        let mut peer = DataDirGenerations::default();
-        let first = restart(&DataDirGenerations::default(), 1);
+        let mut peer = StaleDataDirDetector::default();
+        let first = restart(&StaleDataDirDetector::default(), 1);
         let copy = first.clone();
         peer.observe(STORE, &first.incremented());
         assert!(!first.incremented().is_stale(peer.last_seen(STORE).unwrap()), "the same incarnation is not stale");
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn a_delayed_announcement_does_not_lower_the_generation() {
-        let (mut peer, first) = (DataDirGenerations::default(), restart(&DataDirGenerations::default(), 1));
+        let (mut peer, first) = (StaleDataDirDetector::default(), restart(&StaleDataDirDetector::default(), 1));
         peer.observe(STORE, &first.incremented());
         peer.observe(STORE, &first);
         assert_eq!(peer.last_seen(STORE), Some(AnnouncedGeneration { boot: BootId(1), age: 2 }));
@@ -134,8 +134,8 @@ mod tests {
 
     #[test]
     fn rolling_back_an_unannounced_incarnation_is_not_reported_as_stale() {
-        let first = restart(&DataDirGenerations::default(), 1);
-        let mut peer = DataDirGenerations::default();
+        let first = restart(&StaleDataDirDetector::default(), 1);
+        let mut peer = StaleDataDirDetector::default();
         peer.observe(STORE, &first);
         let unheard = restart(&first, 2);
         assert_eq!(unheard.now, 2);

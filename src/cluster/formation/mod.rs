@@ -11,7 +11,7 @@
 //!   directory, and voting again could contradict them. The node waits until the cluster adds the new directory to the membership, which
 //!   gives it a new replica id.
 //! - A data directory that was restored from an older copy lacks state that other nodes rely on. Peers that saw a later state of it reject
-//!   it, and the node moves it aside (see [`DataDirGenerations`]).
+//!   it, and the node moves it aside (see [`StaleDataDirDetector`]).
 //! - Once the cluster exists, its membership decides who belongs to it, and configuration files do not. The newest membership that a node
 //!   has seen wins, from any source: it was committed, and a node that was offline may know only an older one.
 
@@ -28,7 +28,7 @@ use millpond_base::id::{BootId, ClusterId, DataDirId, NodeId};
 pub use arrival::DuplicateProcessDecision;
 pub use build::{BuildVersions, IncompatibleBuild, VersionRange};
 pub use error::{FormationError, PeerHandshakeError};
-pub use generation::{AnnouncedGeneration, DataDirGenerations};
+pub use generation::{AnnouncedGeneration, StaleDataDirDetector};
 pub use types::{
     ClaimedCluster, FormationRecord, FormationSettings, HelloMessage, JoinRecord, Membership, MembershipEntry,
     MetadataGroupConfig, NodeIdentity, SettingsFingerprint, cluster_id,
@@ -76,7 +76,7 @@ pub struct ClusterFormation {
     membership: Option<Membership>,
     /// The last handshake message of each connected peer, including rejected ones.
     peers: BTreeMap<NodeId, HelloMessage>,
-    generations: DataDirGenerations,
+    generations: StaleDataDirDetector,
     /// A peer that has seen a later state of this node's data directory, which proves that the directory is an older copy.
     stale_reported_by: Option<NodeId>,
     /// The address of another process with this node's id.
@@ -87,23 +87,23 @@ impl ClusterFormation {
     /// Creates the initial state from the configuration and the persisted identity.
     pub fn new(settings: FormationSettings, identity: NodeIdentity) -> Self {
         let membership = identity.belongs.as_ref().map(JoinRecord::membership);
-        let (peers, generations) = (BTreeMap::new(), DataDirGenerations::default());
+        let (peers, generations) = (BTreeMap::new(), StaleDataDirDetector::default());
         Self { settings, identity, membership, peers, generations, stale_reported_by: None, duplicate_address: None }
     }
 
     /// Sets the generation counters that were read from disk. They detect data directories restored from an older copy.
     #[must_use]
-    pub fn with_generations(self, generations: DataDirGenerations) -> Self {
+    pub fn with_generations(self, generations: StaleDataDirDetector) -> Self {
         Self { generations, ..self }
     }
 
     /// Returns the generation of this data directory and the last known generations of its peers.
-    pub fn generations(&self) -> &DataDirGenerations {
+    pub fn generations(&self) -> &StaleDataDirDetector {
         &self.generations
     }
 
     /// Records that the data directory generation in `stored` is durable. Keeps peer generations that were learned in the meantime.
-    pub fn on_generations_persisted(&mut self, stored: &DataDirGenerations) {
+    pub fn on_generations_persisted(&mut self, stored: &StaleDataDirDetector) {
         self.generations.advance_to(stored);
     }
 
@@ -159,7 +159,7 @@ impl ClusterFormation {
 
     /// Checks whether a peer's handshake shows that this data directory is an older copy. If the peer was accepted, also records its
     /// generation counter.
-    fn compare_generations(&mut self, hello: &HelloMessage, generations: &DataDirGenerations, accepted: bool) {
+    fn compare_generations(&mut self, hello: &HelloMessage, generations: &StaleDataDirDetector, accepted: bool) {
         if generations.last_seen(self.identity.store).is_some_and(|last_seen| self.generations.is_stale(last_seen)) {
             self.stale_reported_by = Some(hello.node);
         }

@@ -7,7 +7,7 @@ use millpond_base::limits;
 use millpond_base::mutant;
 use serde::{Deserialize, Serialize};
 
-use super::generation::DataDirGenerations;
+use super::generation::StaleDataDirDetector;
 
 /// The record of a cluster's formation, stored by every founder and every node that joins later. It never changes, and its hash is the
 /// cluster id.
@@ -187,7 +187,7 @@ pub struct HelloMessage {
     /// The data directory generation counters that the sender knows, or `None` for older builds. Encoded separately, after the other
     /// fields.
     #[serde(skip)]
-    pub ages: Option<DataDirGenerations>,
+    pub ages: Option<StaleDataDirDetector>,
 }
 
 impl HelloMessage {

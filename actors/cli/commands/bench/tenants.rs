@@ -68,7 +68,7 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
 
     let length = Duration::from_secs(*seconds);
     let (mut alone, mut beside, mut greedy) =
-        (TenantPushResults::default(), TenantPushResults::default(), TenantPushResults::default());
+        (CombinedPushResults::default(), CombinedPushResults::default(), CombinedPushResults::default());
     for _ in 0..*rounds {
         alone.add(run_quiet_tenants(&nodes, *tenants, length).await?);
         let sending = tokio::spawn(run_noisy_tenant(nodes.clone(), *rate, length));
@@ -106,13 +106,13 @@ async fn limit(client: &Client, url: &str, rate: u64) -> Result<()> {
 
 /// The combined results of a group of senders.
 #[derive(Default)]
-struct TenantPushResults {
+struct CombinedPushResults {
     /// Latencies of the stored requests.
     took: Vec<Duration>,
     refused: u64,
 }
 
-impl TenantPushResults {
+impl CombinedPushResults {
     fn add(&mut self, other: Self) {
         self.took.extend(other.took);
         self.refused += other.refused;
@@ -120,7 +120,7 @@ impl TenantPushResults {
 }
 
 /// Runs the well-behaved tenants, spread round-robin across the nodes.
-async fn run_quiet_tenants(nodes: &[SocketAddr], tenants: usize, length: Duration) -> Result<TenantPushResults> {
+async fn run_quiet_tenants(nodes: &[SocketAddr], tenants: usize, length: Duration) -> Result<CombinedPushResults> {
     let mut senders = JoinSet::new();
     for tenant in 0..tenants {
         let node = nodes[tenant % nodes.len()];
@@ -130,7 +130,7 @@ async fn run_quiet_tenants(nodes: &[SocketAddr], tenants: usize, length: Duratio
 }
 
 /// Runs the noisy tenant, with one connection to each node.
-async fn run_noisy_tenant(nodes: Vec<SocketAddr>, rate: u64, length: Duration) -> Result<TenantPushResults> {
+async fn run_noisy_tenant(nodes: Vec<SocketAddr>, rate: u64, length: Duration) -> Result<CombinedPushResults> {
     let request = RECORDS.1 as u64 * RECORD_BYTES;
     let a_second = (rate * OVERLOAD_FACTOR) as f64 / request as f64 / nodes.len() as f64;
     let every = Duration::from_secs_f64(1.0 / a_second);
@@ -141,8 +141,8 @@ async fn run_noisy_tenant(nodes: Vec<SocketAddr>, rate: u64, length: Duration) -
     gathered(senders).await
 }
 
-async fn gathered(mut senders: JoinSet<Result<TenantPushResults>>) -> Result<TenantPushResults> {
-    let mut all = TenantPushResults::default();
+async fn gathered(mut senders: JoinSet<Result<CombinedPushResults>>) -> Result<CombinedPushResults> {
+    let mut all = CombinedPushResults::default();
     while let Some(sent) = senders.join_next().await {
         all.add(sent.context("sender task failed")??);
     }
@@ -158,9 +158,9 @@ async fn send_at_interval(
     every: Duration,
     records: usize,
     length: Duration,
-) -> Result<TenantPushResults> {
+) -> Result<CombinedPushResults> {
     let mut wire = RawHttpClient::connect(to).await.context("connecting")?.with_tenant(&tenant);
-    let (began, mut number, mut sent) = (Instant::now(), 0, TenantPushResults::default());
+    let (began, mut number, mut sent) = (Instant::now(), 0, CombinedPushResults::default());
     let mut beats = interval(every);
     beats.set_missed_tick_behavior(MissedTickBehavior::Burst);
     while began.elapsed() < length {

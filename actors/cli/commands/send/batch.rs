@@ -49,7 +49,7 @@ pub(super) struct PendingCheckpoint {
 }
 
 /// A message from a thread that reads input to the task that uploads batches.
-pub(super) enum ReaderEvent {
+pub(super) enum UploaderMessage {
     Batch(EncodedSendBatch),
     /// A warning that does not fail the command, such as a temporary read error.
     Warning(String),
@@ -73,7 +73,7 @@ pub(super) struct SendBatchBuilder {
     refused: usize,
     /// The timestamp warnings already printed.
     warned: Vec<&'static str>,
-    events: mpsc::Sender<ReaderEvent>,
+    events: mpsc::Sender<UploaderMessage>,
 }
 
 impl SendBatchBuilder {
@@ -85,7 +85,7 @@ impl SendBatchBuilder {
         reading: &InputParseArgs,
         labels: &[(String, String)],
         inputs: SendInputFiles,
-        events: mpsc::Sender<ReaderEvent>,
+        events: mpsc::Sender<UploaderMessage>,
     ) -> Self {
         let name = file.file_name().and_then(|name| name.to_str()).unwrap_or("");
         let stem = name.split('.').find(|part| !part.is_empty() && *part != "-").unwrap_or("stdin");
@@ -114,7 +114,7 @@ impl SendBatchBuilder {
 
     /// Queues a message for the task that uploads batches. Returns false if that task has stopped.
     #[must_use]
-    pub(super) fn notify(&self, events: ReaderEvent) -> bool {
+    pub(super) fn notify(&self, events: UploaderMessage) -> bool {
         self.events.blocking_send(events).is_ok()
     }
 
@@ -161,7 +161,7 @@ impl SendBatchBuilder {
             && !self.warned.contains(&warning)
         {
             self.warned.push(warning);
-            if !self.notify(ReaderEvent::Warning(format!("{}: line {number} has {warning}", self.name))) {
+            if !self.notify(UploaderMessage::Warning(format!("{}: line {number} has {warning}", self.name))) {
                 return false;
             }
         }
@@ -176,7 +176,7 @@ impl SendBatchBuilder {
     /// Reports a skipped or truncated record, up to `PROBLEMS_LISTED_MAX` per file. Returns false if the upload task has stopped.
     fn report_problem(&mut self, why: impl std::fmt::Display) -> bool {
         self.refused += 1;
-        self.refused > PROBLEMS_LISTED_MAX || self.notify(ReaderEvent::InputLost(format!("{}: {why}", self.name)))
+        self.refused > PROBLEMS_LISTED_MAX || self.notify(UploaderMessage::InputLost(format!("{}: {why}", self.name)))
     }
 
     fn push(&mut self, line: &InputLogLine) {
@@ -226,14 +226,14 @@ impl SendBatchBuilder {
             read_bytes,
             checkpoint,
         };
-        self.notify(ReaderEvent::Batch(batch))
+        self.notify(UploaderMessage::Batch(batch))
     }
 
     /// Reports how many skipped or truncated records were not listed individually.
     pub(super) fn end(&self) {
         if let Some(more) = self.refused.checked_sub(PROBLEMS_LISTED_MAX).filter(|more| *more > 0) {
             // If the upload task has stopped, it has already reported why.
-            let _ = self.notify(ReaderEvent::InputLost(format!(
+            let _ = self.notify(UploaderMessage::InputLost(format!(
                 "{}: {more} more records were truncated or not sent",
                 self.name
             )));

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use millpond::reader::LogReader;
 
-use super::batch::{LINGER, PendingCheckpoint, ReaderEvent, SendBatchBuilder};
+use super::batch::{LINGER, PendingCheckpoint, UploaderMessage, SendBatchBuilder};
 use super::checkpoint::{CheckpointFile, FilePosition, encode};
 use super::reading::InputParseArgs;
 
@@ -156,7 +156,7 @@ impl FileFollower {
             return true;
         }
         self.last_error = Some(trouble.clone());
-        self.batcher.notify(ReaderEvent::Warning(trouble))
+        self.batcher.notify(UploaderMessage::Warning(trouble))
     }
 
     /// Resumes from the saved checkpoint, including files that have been rotated since.

@@ -32,7 +32,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use self::batch::{EncodedSendBatch, LINGER, ReaderEvent, SendBatchBuilder};
+use self::batch::{EncodedSendBatch, LINGER, UploaderMessage, SendBatchBuilder};
 use self::checkpoint::CheckpointFile;
 use self::follow::FileFollower;
 use self::key::SendInputFiles;
@@ -145,12 +145,12 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         };
         let batch = match event {
             None => break false,
-            Some(ReaderEvent::Batch(batch)) => EncodedSendBatch { key: batch.key + &run, ..batch },
-            Some(ReaderEvent::Warning(message)) => {
+            Some(UploaderMessage::Batch(batch)) => EncodedSendBatch { key: batch.key + &run, ..batch },
+            Some(UploaderMessage::Warning(message)) => {
                 bar.suspend(|| eprintln!("{message}"));
                 continue;
             }
-            Some(ReaderEvent::InputLost(why)) => {
+            Some(UploaderMessage::InputLost(why)) => {
                 bar.suspend(|| eprintln!("{why}"));
                 summary.unsent += 1;
                 continue;
@@ -173,7 +173,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 }
 
 /// Reads the files in the background: in sequence on one thread, or with `--follow` on one thread each.
-fn read(args: &Args, files: Vec<PathBuf>) -> mpsc::Receiver<ReaderEvent> {
+fn read(args: &Args, files: Vec<PathBuf>) -> mpsc::Receiver<UploaderMessage> {
     let (sender, events) = mpsc::channel(BATCHES_AHEAD_MAX);
     let (reading, labels, inputs) = (args.reading.clone(), args.labels.clone(), SendInputFiles::default());
     if !args.follow {
@@ -294,7 +294,7 @@ fn read_files(
     files: &[PathBuf],
     reading: &InputParseArgs,
     labels: &[(String, String)],
-    events: &mpsc::Sender<ReaderEvent>,
+    events: &mpsc::Sender<UploaderMessage>,
 ) {
     let inputs = SendInputFiles::default();
     for file in files {
@@ -302,7 +302,7 @@ fn read_files(
         match read_file(file, reading, &mut batcher) {
             Ok(true) => batcher.end(),
             Ok(false) => return,
-            Err(error) if !batcher.notify(ReaderEvent::InputLost(format!("{}: {error}", file.display()))) => return,
+            Err(error) if !batcher.notify(UploaderMessage::InputLost(format!("{}: {error}", file.display()))) => return,
             Err(_) => {}
         }
     }
@@ -399,7 +399,7 @@ mod tests {
         drop(sender);
         let (mut records, mut bytes, mut read) = (0, 0, 0);
         while let Some(events) = events.blocking_recv() {
-            let ReaderEvent::Batch(batch) = events else {
+            let UploaderMessage::Batch(batch) = events else {
                 panic!("the input is valid, so there should be only batches")
             };
             records += batch.records;

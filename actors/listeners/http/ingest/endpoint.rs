@@ -31,7 +31,7 @@ pub(super) type FormatResponse = fn(&Parts, IngestResultRef<'_>) -> Response;
 
 /// How an ingest endpoint handles the body of a request.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum EndpointMode {
+pub(super) enum RequestBodyHandling {
     /// Reads the whole body and stores it as one request.
     Whole(ParseIngestHeaders),
     /// Stores the body in batches, because it may be unbounded.
@@ -45,7 +45,7 @@ pub(super) struct IngestEndpoint {
     pub(super) ingest: Arc<IngestHandler>,
     /// The protocol label in metrics.
     pub(super) protocol: &'static str,
-    pub(super) mode: EndpointMode,
+    pub(super) mode: RequestBodyHandling,
     pub(super) format: FormatResponse,
 }
 
@@ -63,9 +63,9 @@ impl IngestEndpoint {
     async fn serve(&self, request: Request, principal: Arc<Principal>) -> Response {
         let (parts, body) = request.into_parts();
         let content = match self.mode {
-            EndpointMode::Probe(probe) => return probe(&parts, &read_probe_body(body).await, &self.ingest),
-            EndpointMode::Whole(read) => read(&parts, &principal),
-            EndpointMode::Upload(read) => match read(&parts, &principal) {
+            RequestBodyHandling::Probe(probe) => return probe(&parts, &read_probe_body(body).await, &self.ingest),
+            RequestBodyHandling::Whole(read) => read(&parts, &principal),
+            RequestBodyHandling::Upload(read) => match read(&parts, &principal) {
                 Ok(SubmissionContent::Client {
                     tenant, preset, retries, encoding: ContentEncoding::Identity, ..
                 }) => {

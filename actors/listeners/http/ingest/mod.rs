@@ -18,7 +18,7 @@ use axum::http::Method;
 use millpond::protocol::RequestBodyFormat;
 
 use self::elasticsearch as es;
-use self::endpoint::EndpointMode::{self, Probe, Upload, Whole};
+use self::endpoint::RequestBodyHandling::{self, Probe, Upload, Whole};
 use self::endpoint::{FormatResponse, IngestEndpoint, ParseIngestHeaders};
 use self::request::{content_from_type, restore_content};
 use crate::listeners::http::routes::{RequiredAccess, RouteHandler, RouteTrafficKind, Routes};
@@ -35,7 +35,7 @@ pub fn routes(ingest: IngestHandler) -> Routes {
     const WRITE: RequiredAccess = RequiredAccess::WRITE;
     let (post, post_put) = (&[Method::POST], &[Method::POST, Method::PUT]);
     let (ingest, mut routes) = (Arc::new(ingest), Routes::default());
-    let mut add = |protocol: &'static str, methods: &[Method], paths: &[&'static str], access: RequiredAccess, mode: EndpointMode, format: FormatResponse| {
+    let mut add = |protocol: &'static str, methods: &[Method], paths: &[&'static str], access: RequiredAccess, mode: RequestBodyHandling, format: FormatResponse| {
         // OPTIONS requests and public routes are not authenticated, so they must not store anything.
         let is_open = access == RequiredAccess::Public || methods.contains(&Method::OPTIONS);
         assert!(matches!(mode, Probe(_)) || !is_open, "{paths:?} would store records without authentication");
