@@ -57,7 +57,7 @@ pub enum BootError {
     Listen { address: String, what: &'static str, source: io::Error },
     #[error("cannot start threads: {0}")]
     Threads(io::Error),
-    /// An actor failed to start.
+    /// An actor or a startup task failed, or a value in the registry could not be read or written.
     #[error("the node did not start: {0}")]
     Actors(String),
 }

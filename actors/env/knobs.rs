@@ -1,7 +1,6 @@
 //! Internal tuning parameters of a node. Operators cannot configure them.
 //!
-//! The defaults are the constants of the same names in `limits`. Code must not depend on a particular value, because the simulation
-//! randomizes them.
+//! Most defaults come from constants in `limits`. Code must not depend on a particular value, because the simulation randomizes them.
 
 use std::time::Duration;
 

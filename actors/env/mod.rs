@@ -27,7 +27,7 @@ pub trait RandomSource: Send + Sync + fmt::Debug {
 pub enum ThreadPoolKind {
     /// The node's single WAL thread. Runs WAL writes and syncs in submission order.
     Wal,
-    /// The pool for ingest requests and all other work that a client waits for, except queries.
+    /// The pool for preparing ingest requests and for short jobs such as spooling, disk checks and reading certificates.
     Work,
     /// The pool for queries. The query scheduler has already granted a time slice, so a job starts immediately.
     Query,
@@ -46,7 +46,7 @@ pub enum ThreadPoolKind {
 pub trait BlockingExecutor: Send + Sync + fmt::Debug {
     /// Submits the work and returns immediately.
     fn run(&self, pool: ThreadPoolKind, work: Box<dyn FnOnce() + Send>);
-    /// Returns the number of jobs that a pool runs concurrently, at least one.
+    /// Returns the number of jobs that the `Work` pool runs concurrently, at least one.
     fn workers(&self) -> usize;
 }
 
@@ -79,7 +79,7 @@ pub trait ProcessHalter: Send + Sync + fmt::Debug {
 pub enum ExitReason {
     /// The supervision tree exhausted its restart budget (70, EX_SOFTWARE in sysexits).
     Supervision = 70,
-    /// A WAL write or sync failed, so the state on disk is unknown until recovery (74, EX_IOERR).
+    /// A write or sync of the WAL or of the local replica list failed, so the state on disk is unknown until recovery (74, EX_IOERR).
     Wal = 74,
     /// The data directory was restored from an outdated copy. The node restarts itself and moves the contents aside. If it cannot restart
     /// itself, it must be restarted externally (75, EX_TEMPFAIL).

@@ -195,14 +195,15 @@ impl fmt::Display for StreamLimitRejections {
     }
 }
 
-/// The outcome of an ingest request. The variants are ordered from best to worst.
+/// The outcome of an ingest request.
 #[derive(Debug)]
 pub enum IngestStatus {
     /// All accepted records are durable on a majority of replicas.
     Stored,
-    /// The body could not be decoded or had no valid records. Nothing was stored.
+    /// The request was rejected as a whole: its body is invalid or too large, the tenant is over its rate limit, or there is not enough
+    /// memory to decode it. Nothing was stored.
     Malformed(ProtocolError),
-    /// The idempotency key was already used with a different body. Nothing was stored.
+    /// A shard rejected its records because it has already seen the idempotency key with a different body.
     Conflict,
     /// The tenant has too many streams in a shard.
     TooManyStreams,

@@ -1,7 +1,7 @@
 //! Converts a raw request into per-shard parts: decompresses, decodes, validates, splits and encodes it.
 //!
-//! This runs on a worker thread and keeps no state except the encoder's buffers. The parts depend only on the request, so a retry produces
-//! the same parts.
+//! This runs on a worker thread, or inline for small requests, and keeps no state except the encoder's buffers. Splitting is deterministic,
+//! so a retry with the same idempotency key and records is split into the same parts.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -39,7 +39,7 @@ pub struct EncodedIngestRequest {
     /// Memory reserved for the request's encoded batches.
     pub reservation: MemoryReservation,
     pub items: BulkItemOutcomes,
-    /// Whether the idempotency key is derived only from the body.
+    /// Whether the client sent no idempotency key and one was derived from the body, so that an identical request counts as a retry.
     pub is_keyed_by_body: bool,
 }
 

@@ -47,8 +47,8 @@ pub(super) enum PeerReadConsistency {
 pub(super) struct PeerReadId {
     /// Identifies the current run of the sending node's process. It changes at each restart.
     pub(super) boot: BootId,
-    /// The highest bit is set, the next 31 bits identify the query, and the low 32 bits count its shard reads. Older versions send a plain
-    /// request counter.
+    /// The highest bit is set, the next 31 bits identify the query, and the low 32 bits are the sending node's request counter. Older
+    /// versions send only the counter.
     pub(super) number: u64,
 }
 
@@ -56,7 +56,7 @@ pub(super) struct PeerReadId {
 const HAS_QUERY_ID: u64 = 1 << 63;
 
 impl PeerReadId {
-    /// Creates the id for shard read number `call` of `query`.
+    /// Creates the id for a shard read of `query`. `call` is the value of this node's request counter.
     pub(super) fn new(boot: BootId, query: u64, call: u64) -> Self {
         Self { boot, number: HAS_QUERY_ID | (query << 32 & !HAS_QUERY_ID) | call & u64::from(u32::MAX) }
     }

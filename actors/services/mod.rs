@@ -4,13 +4,13 @@
 //! registers the service's metrics: see [`crate::metrics`]. A new peer method needs a wire number in [`RpcMethod`].
 //!
 //! ```text
-//! pub fn service(context: &NodeContext) -> Service {
+//! pub fn service(context: &NodeContext) -> NodeService {
 //!     let (address, metrics) = (context.tree.register("alerts", Some(ROOT)), context.metrics.of::<AlertMetrics>());
 //!     let routes = Routes::builder(RouteTrafficKind::Admin, context.clone()).get("/api/v1/alerts", RequiredAccess::OPERATE, list);
-//!     Service::new("alerts")
+//!     NodeService::new("alerts")
 //!         .child(ChildSpec::new(&address, context.env.knobs.isolated, move || (Alerts, Arc::clone(&metrics))))
 //!         .routes(routes.build())
-//!         .peer_method(Method::Alerts, context, |context, call| serve(context, &call.body, call.answer))
+//!         .peer_method(RpcMethod::Alerts, context, |context, call| serve(context, &call.body, call.answer))
 //! }
 //! ```
 

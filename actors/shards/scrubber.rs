@@ -1,9 +1,9 @@
 //! The `GROUP/scrubber` actor: finds a replica's damaged files and replaces them with intact ones from other replicas.
 //!
-//! Parent: `shard-N`. Each round checks that every segment opens, reads each one in full, and compares the segment digests with those of
-//! the other replicas. All scrubbers on a node share one rate limit. Damage that a round or a query finds is repaired immediately, one file
-//! at a time. The replacement is downloaded next to the damaged file, and `millpond::storage::repair` installs it. Repair works on files
-//! only, so neither the local nor the remote replica has to be running.
+//! Parent: `shard-N` or `metadata`. Each round checks that every segment opens, reads each one in full, and compares the segment digests
+//! with those of the other replicas. All scrubbers on a node share one rate limit. Damage that a round or a query finds is repaired
+//! immediately, one file at a time. The replacement is downloaded next to the damaged file, and `millpond::storage::repair` installs it.
+//! Repair works on files only, so neither the local nor the remote replica has to be running.
 //!
 //! All file access takes the group's directory lock, for short periods. A restart loses the current round and repairs. The next round finds
 //! the damage again.
@@ -421,8 +421,8 @@ impl ScrubWorker {
         }
     }
 
-    /// Returns true if the local replica is not serving. Only then must a damaged snapshot be fetched, because a serving replica will soon
-    /// write a new one.
+    /// Returns true if the local replica is not serving. Only then must a newer snapshot be fetched in place of a damaged one, because a
+    /// serving replica will soon write its own.
     fn is_stuck(&self) -> bool {
         let ScrubberArguments { shard, context, .. } = &self.arguments;
         context.state.shards().status(*shard).is_some_and(|status| status.phase != LocalReplicaPhase::Serving)

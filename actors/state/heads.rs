@@ -165,7 +165,8 @@ pub struct WriteThrottle {
 }
 
 impl WriteThrottle {
-    /// Decides whether a write of `bytes` bytes proceeds now, waits or is rejected. `own` is the size of this shard's unsealed records.
+    /// Decides whether a write of `bytes` bytes proceeds now, waits or is rejected. `own` is the weighted size of this shard's whole head,
+    /// including records that are being sealed.
     pub fn admit(
         &mut self,
         now: Instant,

@@ -27,7 +27,7 @@ pub struct FollowerProgress {
     pub replica: ReplicaId,
     /// Whether the replica is a non-voting learner.
     pub learner: bool,
-    /// Whether the follower has all entries except those in flight.
+    /// Whether the follower is responsive and lacks at most `limits::CAUGHT_UP_ENTRIES` committed entries.
     pub caught_up: bool,
     pub node: NodeId,
     /// The highest index that the follower is known to have persisted.

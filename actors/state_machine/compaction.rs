@@ -20,7 +20,7 @@ impl StateMachine {
     }
 
     /// Returns the segments that a seal compacts. Returns `None` if it requests no compaction, if its range does not match two or more
-    /// whole segments, or if one of them is unreadable.
+    /// whole segments, or if the file of one of them could not be opened.
     pub fn compaction_inputs(&self, work: &SealInput) -> Option<Vec<Arc<Segment>>> {
         let (Self::Shard(state_machine), SealInput::Shard(job)) = (self, work) else { return None };
         let within = segments_within(&state_machine.segments, job.compaction()?, |segment| segment.meta())?;

@@ -1,7 +1,7 @@
 //! Connects the replica actor to its [`SegmentLifecycle`], which makes all seal, compaction and retention decisions. This module turns
 //! messages into events, carries out the effects, and holds the data of the pending seals.
 //!
-//! [`SegmentLifecycle`]: millpond::shard::lifecycle::Lifecycle
+//! [`SegmentLifecycle`]: millpond::shard::lifecycle::SegmentLifecycle
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

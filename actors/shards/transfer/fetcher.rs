@@ -1,7 +1,7 @@
 //! The `GROUP/fetcher` actor: downloads a group's newest snapshot from other nodes into the group's directory.
 //!
 //! Parent: `shard-N` or `metadata`. It runs one transfer at a time, within the node's rate limit, and reports the result to the requester.
-//! File I/O runs on worker threads. The state machine `millpond::transfer::Fetch` makes the decisions.
+//! File I/O runs on worker threads. The state machine `millpond::transfer::SnapshotTransfer` makes the decisions.
 //!
 //! A restart fails the current transfer. Files already downloaded are kept, and the next transfer resumes from them.
 
