@@ -154,7 +154,7 @@ async fn a_backup_under_load_is_complete_and_incremental_and_restores_once_into_
     assert_eq!(records_of(&target, "odd").await, odd);
     assert!(run_ok(&restore, &[]).await.contains("nothing to do"));
 
-    // Simulate a restore that was killed before it saved any progress. It sends every record again.
+    // Reset the progress file, as if the restore had been killed before it recorded any progress. The next run sends every record again.
     let progress_file = only_file(&backup_dir.path().join("a store/restores"), ".json");
     let mut progress: serde_json::Value = serde_json::from_slice(&fs::read(&progress_file).unwrap()).unwrap();
     (progress["done"], progress["finished"]) = (serde_json::json!({}), serde_json::json!(false));

@@ -8,7 +8,7 @@ use std::process::Command;
 use crate::harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, now, wait_until};
 use hyper::StatusCode;
 
-/// The exit code for a data directory that cannot be trusted.
+/// The exit code for a data directory that cannot be trusted, or whose node is already running on another host.
 const EXIT_DATA_DIR: i32 = 76;
 /// The exit code for an invalid configuration.
 const EXIT_CONFIG: i32 = 78;

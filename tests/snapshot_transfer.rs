@@ -133,7 +133,7 @@ impl TestCluster {
         }
     }
 
-    /// Waits until the replica of a shard on node `on` is a voter.
+    /// Waits until the shard map places a replica of the shard on node `on`, and no move is in progress.
     async fn wait_for_move(&self, via: u64, shard: u32, on: u64) {
         wait_until("the replica has moved", WAIT_TIMEOUT, || async {
             let views = millpond_actors::testbed::observe::shards(&self.client, &self.url(via)).await;

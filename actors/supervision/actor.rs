@@ -92,7 +92,7 @@ struct ActorWithState<A: Actor> {
     actor: A,
 }
 
-/// A [`ActorWithState`] of any type.
+/// An [`ActorWithState`] of any type.
 trait ErasedActor: Send {
     fn mark_running(&self);
     fn count_handled(&self);

@@ -79,7 +79,7 @@ pub enum RestartDecision {
     GiveUp,
 }
 
-/// Counts the recent exits of one child actor, to decide whether it may be restarted again. Holds at most `intensity + 1` entries.
+/// Counts the recent exits of one child actor, to decide whether it may be restarted again. Holds at most `intensity` entries.
 #[derive(Clone, Debug)]
 pub struct RestartBudget {
     policy: RestartPolicy,

@@ -354,7 +354,7 @@ pub enum SupervisorMessage {
     /// Stops and removes a child. See [`SupervisedChildren::remove`].
     Remove {
         name: Arc<str>,
-        /// The reason for the removal, shown in the supervision tree and the server log.
+        /// The reason for the removal, shown in the supervision tree as the child's exit reason.
         reason: String,
     },
 }

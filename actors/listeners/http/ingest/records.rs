@@ -5,8 +5,9 @@
 //! {"accepted": 2, "refused_count": 1, "refused": [{"line": 3, "column": 9, "reason": "malformed", "why": "..."}], "error": "..."}
 //! ```
 //!
-//! The status is 200 if any records were stored. Otherwise it is an error status, and `error` is set. `times_not_understood` counts the
-//! records whose timestamp could not be parsed. They are stored with their arrival time, and keep the original timestamp as a field.
+//! The status is 200 if any records were stored, or if the request had none. Otherwise it is an error status, and `error` is set.
+//! `times_not_understood` counts the records whose timestamp could not be parsed. They are stored with their arrival time, and keep the
+//! original timestamp as a field.
 
 use axum::http::{StatusCode, request};
 use axum::response::Response;
