@@ -57,7 +57,7 @@ pub enum ResultData {
     Texts(Vec<String>),
     /// Label sets, sorted.
     Series(Vec<Labels>),
-    /// The result of a stats, volume, detected fields or patterns query.
+    /// The result of a stats, detected labels, detected fields or patterns query. Volume queries return `Vector` or `Matrix` instead.
     Overview(OverviewResult),
 }
 
@@ -171,8 +171,8 @@ impl ResultMerger {
         Self { partial_stats: explain.then(Vec::new), ..self }
     }
 
-    /// Sets the records that retention rules hide from the query. They are determined once per query, so that all shards use the same
-    /// cutoff.
+    /// Sets the records that retention rules or an access token's stream restrictions hide from the query. They are determined once per
+    /// query, so that all shards use the same cutoff.
     #[must_use]
     pub fn with_hidden(self, hidden: Vec<HiddenRecordsFilter>) -> Self {
         Self { hidden, ..self }

@@ -57,8 +57,8 @@ pub struct PartialRecords {
     pub streams: Vec<PartialStream>,
     /// The records, in the requested order.
     pub records: Vec<PartialRecord>,
-    /// False if the shard truncated its result before reaching the query's record limit. The caller then requests the records after the
-    /// last one.
+    /// False if the shard truncated its result, at the query's record limit or at the message size limit. The caller can then request the
+    /// records after the last one.
     pub complete: bool,
     /// For reads by offset, the offset to continue from. All matching records before it are included.
     pub next: u64,
@@ -102,7 +102,7 @@ pub enum PartialData {
 pub struct ScanStats {
     /// Records that matched the time range and stream selector.
     pub records: u64,
-    /// The uncompressed size of the blocks that contain records matching the time range and stream selector.
+    /// The uncompressed size of the segment blocks and in-memory record batches that were read.
     pub bytes: u64,
     /// The number of segment blocks and in-memory record batches that were read.
     pub chunks: u64,

@@ -153,8 +153,8 @@ pub enum StreamsResultKind {
     Series,
 }
 
-/// A query for the streams that have records in [start, end). The time range is checked against the time bounds of blocks, not of
-/// individual records.
+/// A query for the streams that have records between `start` and `end`, both inclusive. The time range is checked against the time bounds
+/// of blocks, not of individual records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamsQuery {
     pub want: StreamsResultKind,
@@ -209,7 +209,7 @@ pub struct ShardRequest {
     /// The tenant, or several as `a|b` (tenant names cannot contain `|`). `None` means all tenants, for operators and repair.
     pub tenant: Option<String>,
     pub want: ShardOperation,
-    /// Records that retention rules hide, which the shard excludes even if they match.
+    /// Records hidden by retention rules or by an access token's stream restrictions. The shard excludes them even if they match.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hidden: Vec<HiddenRecordsFilter>,
     /// Whether streams get the label `__tenant_id__`. Nodes that predate the cluster version `TENANT_LABEL` reject a request that sets it.

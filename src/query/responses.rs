@@ -119,7 +119,7 @@ impl QueryResult {
         text(&whole)
     }
 
-    /// Returns the response JSON before and after the value of `result`. Keys are sorted, as in all JSON that Millpond writes.
+    /// Returns the response JSON before and after the value of `result`, with the keys in sorted order.
     fn result_envelope(
         &self,
         kind: &str,

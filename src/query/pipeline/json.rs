@@ -1,8 +1,8 @@
 //! The `| json` parser. Extracts all scalars of a JSON object, or the values at given paths, as labels. Numbers keep their original text,
 //! and strings are copied only if they need unescaping.
 //!
-//! The line must start with a JSON object (RFC 8259). Text after the object, or after the value that a path selects, is ignored, so the
-//! line may be truncated there. If a key occurs twice in an object, the first value wins.
+//! The line must start with a JSON object (RFC 8259) or, if paths are given, an object or array. Text after it, or after the value that a
+//! path selects, is ignored, so the line may be truncated there. If a key occurs twice in an object, the first value wins.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -595,8 +595,8 @@ proptest! {
     #[test]
     fn json_agrees_with_the_reference_flattening(document in document(), pretty in any::<bool>()) {
         let mut document = document;
-        // Remove the top-level key `""`, because `| json` and the reference implementation give the fields nested under it different label
-        // names.
+        // Remove the top-level key `""`, because `| json` extracts the fields nested under it, while the reference implementation skips
+        // them.
         document.as_object_mut().unwrap().remove("");
         let text = if pretty { serde_json::to_string_pretty(&document) } else { serde_json::to_string(&document) };
         let mut expected = Vec::new();

@@ -81,7 +81,7 @@ impl CollectedRecord {
 pub(super) struct RecordCollector {
     options: CollectOptions,
     pipeline: Arc<LogPipeline>,
-    /// The records collected so far. They are sorted only when the list is truncated to the limit.
+    /// The records collected so far. They are sorted only when the list may need truncating, and at the end of the scan.
     kept: Vec<CollectedRecord>,
     /// The estimated size in bytes of the collected records and their streams' labels, once encoded for sending to another node.
     bytes: usize,

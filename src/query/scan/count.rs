@@ -264,7 +264,7 @@ impl WindowCounter {
     }
 
     /// Counts rows without decoding them, for queries that need only timestamps, stream labels and metadata. Returns false without counting
-    /// if a label filter produced an error.
+    /// if a record has `__error__` set.
     fn count_by_stored_labels(&mut self, chunk: &OpenChunk<'_>, rows: &RowSelection) -> Result<bool, QueryError> {
         let windows = self.common_point_range(chunk);
         let Self { pipeline, grouping, series, indexes, by_stream, bytes_of_lines: bytes, points, .. } = self;
@@ -397,7 +397,8 @@ struct StoredLabelSeriesAssigner<'a> {
     indexes: &'a mut BTreeMap<Labels, u32>,
     by_stream: &'a mut PerStreamCache<u32>,
     bytes: bool,
-    /// Set if a label filter set `__error__` on a record. The records must then be counted by running the full pipeline instead.
+    /// Set if a record passes the label filters but has `__error__` set. The records must then be counted by running the full pipeline
+    /// instead.
     failed: bool,
 }
 

@@ -42,7 +42,7 @@ pub(super) fn shard_fixture_on(disk: &LossyDisk, id: u32, batches: &[Vec<TestRec
     let (mut index, mut all, mut segments) = (0, Vec::new(), Vec::new());
     let mut encoder = l0::BatchEncoder::new();
     for batch in batches.iter().filter(|batch| !batch.is_empty()) {
-        // Group consecutive records of the same stream, as the ingest path does.
+        // Each record gets its own `StreamRecords`, so that offsets follow the order of the records in `batch`.
         let mut streams: Vec<StreamRecords> = Vec::new();
         for sent in batch {
             let labels = stream_labels(sent.stream);
