@@ -108,12 +108,13 @@ fn security_requirement(key: &str) -> &'static str {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ShardRouting {
-    /// By the hash of the stream's labels. A stream stays in one shard and in order.
+    /// By the hash of the stream's tenant and labels. A stream stays in one shard and in order.
     #[default]
     Hash,
     /// Round-robin over the batches of a request. Balances load, but does not order a stream.
     RoundRobin,
-    /// Pseudo-random, derived from the idempotency key and body. Balances load without a shared counter, but does not order a stream.
+    /// Pseudo-random, derived from the idempotency key and the batch's position in the request. Balances load without a shared counter, but
+    /// does not order a stream.
     Random,
 }
 
@@ -467,8 +468,8 @@ fn check_unique(file: &str, what: &'static str, values: impl Iterator<Item = Str
 }
 
 impl ClusterSettings {
-    /// Returns a hash of each setting that is stable across hosts and versions: XXH3-64 of `key=value`, with the cookie escaped and the
-    /// nodes ordered by id. Nodes with different hashes do not connect.
+    /// Returns a hash of each setting except `issuers` and `certificates`. The hash is stable across hosts and versions: XXH3-64 of
+    /// `key=value`, with the cookie escaped and the nodes ordered by id. Nodes with different hashes do not connect.
     ///
     /// Settings that describe the initial cluster, or that only the leader uses, must match only until the cluster is formed. After that,
     /// the cluster state holds the nodes and the replication factor, and the rest can be changed one node at a time.
@@ -501,7 +502,7 @@ impl ClusterSettings {
         ]
     }
 
-    /// Returns one hash of all settings, for display: XXH3-64 of one `key=hash` line per setting.
+    /// Returns one hash of all setting hashes, for display: XXH3-64 of one `key=hash` line for each.
     pub fn fingerprint(&self) -> u64 {
         let lines = self
             .setting_hashes()

@@ -102,7 +102,7 @@ pub struct PeerLinkReport {
     pub boot: Option<BootId>,
     /// Bytes of bulk data in flight, counted against the flow control credit.
     pub credit_outstanding: u64,
-    /// Bytes queued until flow control credit is available.
+    /// Outgoing bytes that are waiting for flow control credit or for a flush.
     pub queued_bytes: usize,
     /// RPCs awaiting a response from the peer.
     pub calls_waiting: usize,
@@ -112,7 +112,8 @@ pub struct PeerLinkReport {
     pub frames: [u64; 2],
     /// Payload bytes sent and received.
     pub bytes: [u64; 2],
-    /// Raft messages dropped because the queue was full or the peer was unreachable.
+    /// Raft messages and RPC error responses that were dropped before sending, for example because the queue was full or the peer was
+    /// unreachable.
     pub dropped: u64,
     /// Incoming frames that were rejected.
     pub rejected: u64,
@@ -123,7 +124,7 @@ pub struct PeerLinkReport {
 /// An error from an RPC to another node.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum PeerRpcError {
-    /// The peer is not connected, so the request was not sent.
+    /// The request was not sent: the peer is not connected, or the request timed out while it was still queued.
     #[error("node {0} is not reachable")]
     Unreachable(NodeId),
     /// Too many requests to the node are pending. This one was not sent.

@@ -71,7 +71,8 @@ pub enum ClusterCommand {
         /// The new replication factor: 1, 3 or 5.
         copies: u32,
     },
-    /// Records that a move's new replica has caught up. The Raft group may then change its voters, and the move can no longer be cancelled.
+    /// Records that a move's new replica, if any, has caught up and that the resulting voters have a live majority. The Raft group may then
+    /// change its voters, and the move can no longer be cancelled.
     ConfirmMove { id: MoveId },
     /// Extends a move that is already removing a voter to also remove a dead replica, because the remaining voters would otherwise have no
     /// live majority.

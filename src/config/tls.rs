@@ -60,7 +60,7 @@ impl TlsSettings {
 }
 
 impl RawTlsSettings {
-    /// Maps every file path through `map_path`. Paths in a node file are relative to that file.
+    /// Maps every file path through `map_path`. These paths are relative to the node file.
     #[must_use]
     pub fn with_paths(self, map_path: impl Fn(String) -> String) -> Self {
         let Self { certificate, key, authority, nodes, clients, clients_certificate, clients_key } = self;

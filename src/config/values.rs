@@ -238,7 +238,7 @@ macro_rules! written_as_displayed {
 }
 written_as_displayed!(ByteSize, ConfigDuration, HostPort, ConfigName, BackupStoreUrl, Host, WebOrigin);
 
-/// A value that nodes exchange before they communicate. It keeps clusters apart, but is not a security measure.
+/// A value that nodes must share in order to connect. It keeps clusters apart, but is not a security measure.
 #[derive(Clone, PartialEq, Eq, Deserialize)]
 #[serde(transparent)]
 pub struct ClusterCookie(pub(super) String);

@@ -176,8 +176,8 @@ pub struct FrameHeader {
     pub to: NodeId,
     /// Identifies the current run of the sender's end of the link.
     pub life: LinkIncarnation,
-    /// The latest restart of the receiver's end of the link that the sender knows of, or zero if none. It shows whether the sender has
-    /// noticed a restart.
+    /// The run of the receiver's end of the link that the sender last heard from, or zero if it has received nothing yet. It shows whether
+    /// the sender has noticed a restart.
     pub heard: LinkIncarnation,
     /// The frame's sequence number, which starts at 1 whenever the sender's end of the link restarts.
     pub sequence: u64,

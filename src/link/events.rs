@@ -77,7 +77,7 @@ pub enum Effect {
     PeerUnresponsive,
     /// The peer has been silent for too long. Close the connection so that a new one can be opened.
     Reconnect,
-    /// A Raft message was dropped because the queue is full or the peer is not connected.
+    /// A Raft message was dropped because it is too large, the queue is full or the peer is not connected.
     Dropped { shard: ShardId },
     /// A received frame was rejected.
     Rejected(LinkError),

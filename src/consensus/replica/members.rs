@@ -43,8 +43,8 @@ impl RaftReplica {
         Ok(())
     }
 
-    /// Records the applied index. If that completes a joint configuration, raft-rs appends the entry that leaves it. This sends that entry
-    /// immediately; raft-rs would wait for the next heartbeat.
+    /// Records the applied index. If the entry that starts a joint configuration is now applied, raft-rs appends the entry that leaves it.
+    /// This sends that entry immediately; raft-rs would wait for the next heartbeat.
     pub(super) fn applied_through(&mut self, through: RaftIndex) {
         assert!(
             through >= self.applied() && through <= self.emitted,
