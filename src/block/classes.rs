@@ -174,8 +174,8 @@ impl<'a> SchemaRowGrouper<'a> {
         self.with_field_values(request, |at, texts| self.dictionaries[at].0.write(numbers[at], texts), ask)
     }
 
-    /// Returns true if the classifier accepts any combination of this schema's field values in `stream`, or if testing them all is too
-    /// expensive.
+    /// Returns true if the classifier accepts any combination of this schema's field values in `stream`. Also returns true if a relevant
+    /// field is not dictionary-encoded, or if testing all combinations is too expensive.
     fn may_match(&self, stream: u32, classifier: &dyn GroupByFields) -> Result<bool, BlockError> {
         for combination in 0..self.classes.len() {
             let is_costly = self.written[FieldDecodePurpose::MayMatch as usize].get() > BLOCK_DECOMPRESSED_BYTES_MAX;

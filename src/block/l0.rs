@@ -172,7 +172,7 @@ impl EncodedBatch {
         }
     }
 
-    /// Returns the batch's distinct streams, which all belong to one tenant.
+    /// Returns the batch's distinct streams. They all belong to one tenant, unless the batch was made by `join`.
     pub fn streams(&self) -> &[Stream] {
         &self.streams
     }

@@ -312,7 +312,7 @@ impl RecordReader {
         })
     }
 
-    /// Decodes all rows. For a batch, the decoded columns are moved instead of copied.
+    /// Decodes all rows. Moves the columns of an unsealed batch; copies those of a sealed block.
     pub fn into_rows(self, projection: ColumnProjection) -> Result<DecodedRows, BlockError> {
         let declared = self.block.header.raw_bytes;
         let rows = self.take_rows(projection)?;

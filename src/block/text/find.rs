@@ -23,7 +23,7 @@ const FEW_ROWS: usize = 32;
 /// A line filter that can be evaluated on one line or on a whole template.
 pub trait LinePredicate {
     /// If the filter is equivalent to a substring search, returns its search strings. With `true`, a line passes if it contains any of
-    /// them; with `false`, if it contains none. The other methods are then not used for large selections.
+    /// them; with `false`, if it contains none. Searching a sealed block then does not use the other methods.
     fn exact_needles(&self) -> Option<(&SearchStrings, bool)>;
 
     /// Returns a substring that every line passing the filter must contain, if there is one.

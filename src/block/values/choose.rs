@@ -164,7 +164,7 @@ fn numbers(values: &[PackedValue], pool: &[u8]) -> Option<(u8, Vec<u64>)> {
     (!padded || values.iter().all(|value| value.len() == len)).then_some((len as u8, out))
 }
 
-/// Returns the common width if all values are lowercase hex strings of the same length.
+/// Returns the common width if all values are lowercase hex strings of the same length, from 4 to 255 digits.
 fn hex(values: &[PackedValue], pool: &[u8]) -> Option<u8> {
     let digits = u8::try_from(values[0].len()).ok().filter(|digits| *digits >= 4)?;
     // Digits and letters alternate randomly, so branching on them would be slow.

@@ -261,7 +261,7 @@ pub enum FluentMessageHandling {
     Batched,
     /// Store the message separately, then send these bytes as its acknowledgement.
     Acknowledged(Vec<u8>),
-    /// The message is compressed or large, so read it in pieces with a [`FluentChunkReader`](super::FluentChunk).
+    /// The message is compressed or large, so read it in pieces with a [`FluentChunkReader`](super::FluentChunkReader).
     InPieces,
 }
 

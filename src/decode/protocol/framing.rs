@@ -40,7 +40,7 @@ pub struct MessageFramer {
     framing: MessageFraming,
     /// The number of bytes of the current message scanned so far.
     seen: usize,
-    /// The start of the incomplete journal field or syslog line.
+    /// The start of the incomplete journal field, syslog line or GELF line.
     field: usize,
     /// The number of MessagePack values still expected.
     open: u64,

@@ -31,7 +31,7 @@ const CHUNK_OVERHEAD: usize = 512;
 
 fn raw_record(mut message: JsonObjectMembers, collector: &RecordCollector<'_>) -> Result<RawRecord, RejectionReason> {
     let text = ["short_message", "message", "full_message"].into_iter().find(|name| message.get(name).is_some());
-    // If there is no message field, the whole object becomes the line.
+    // In lenient mode, an object without a message field is stored whole as the line. Otherwise it is rejected.
     let text =
         text.or(collector.options.lenient.then_some("message")).ok_or(RejectionReason::Missing("short_message"))?;
     message.take("version");

@@ -187,7 +187,8 @@ pub struct DecodedRequest {
     /// Whether every accepted record had its own timestamp. Only then can an identical body be treated as a retry.
     pub every_record_timed: bool,
     /// A hash of the inputs other than the body that affected the result: the decoding version, and which timestamps were rejected or
-    /// replaced. A retry with a different hash counts as a new request. It is 0 if the first release decodes the body to the same records.
+    /// replaced. A retry with a different hash counts as a new request. It is 0 if no such input affected the result, in which case the
+    /// first release decodes the body to the same records.
     pub decisions_hash: u64,
     /// Records with their own deduplication key. They count as accepted but are not in `streams`.
     pub keyed: Vec<RecordWithDedupKey>,
@@ -326,7 +327,7 @@ pub enum RejectionReason {
     TooManyLabels,
     /// A label or metadata field name is too long.
     NameTooLong,
-    /// A label or metadata field value is too long.
+    /// A label value is too long.
     ValueTooLong,
     /// A metadata field has an empty name.
     EmptyName,

@@ -33,7 +33,8 @@ impl DecodeOptions {
         self.defaults.iter().find(|(known, _)| *known == name).map(|(_, value)| value.clone())
     }
 
-    /// Hashes the options, to distinguish requests with identical bodies. Returns `None` if none are set.
+    /// Hashes the defaults, the label fields and the arrival time setting, to distinguish requests with identical bodies. Returns `None` if
+    /// none of these is set.
     pub fn hash(&self) -> Option<u64> {
         if self.defaults.is_empty() && self.labels.is_empty() && !self.times.arrival_time {
             return None;

@@ -22,7 +22,7 @@ type OtlpJsonResult<T> = Result<T, ProtocolError>;
 /// A value whose parsing is deferred, so that arrays can be processed one item at a time.
 type UnparsedJson<'j> = Option<&'j RawValue>;
 
-/// A JSON array that fails to deserialize if it exceeds a length limit. Used for items that contain no further arrays.
+/// A JSON array that fails to deserialize if it exceeds a length limit. Used only for items whose own nested arrays are left unparsed.
 struct BoundedVec<T>(Vec<T>);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for BoundedVec<T> {
