@@ -136,15 +136,15 @@ pub struct MemberReport {
     pub url: Option<String>,
     /// The id of the node's data directory.
     pub store: String,
-    /// The number of voting shard replicas on this node.
+    /// The number of shard replicas that the shard map assigns to this node, excluding lost ones.
     pub replicas: usize,
     /// The number of replicas that were lost with this node's data directory and have not been rebuilt yet.
     pub lost: usize,
-    /// The number of replicas that are moving to this node.
+    /// The number of shard replicas that are moving to this node.
     pub joining: usize,
     /// The number of shards that this node leads.
     pub leads: usize,
-    /// True if this node is a voter of the metadata Raft group, false if it is a learner.
+    /// True if this node is a voter of the metadata Raft group, or a replica move is making it one.
     pub votes: bool,
     /// The state of the responding node's connection to this node: `self`, `connected`, `connecting`, `suspected`, `refused` or `none`.
     pub link: String,

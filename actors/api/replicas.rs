@@ -113,7 +113,8 @@ pub enum ReplicaRole {
 pub struct FollowerStatus {
     pub replica: ReplicaId,
     pub learner: bool,
-    /// True if the follower has all of the leader's entries except those in flight.
+    /// True if the follower has responded recently and is at most `CAUGHT_UP_ENTRIES` behind the leader's commit index. While the leader is
+    /// still probing it, it must not be behind at all.
     pub caught_up: bool,
     pub node: NodeId,
     /// The highest Raft log index that the follower is known to have persisted.

@@ -48,7 +48,7 @@ pub struct ActorTreeReport {
     pub actors: Vec<ActorReport>,
 }
 
-/// One actor of a [`ActorTreeReport`].
+/// One actor of an [`ActorTreeReport`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ActorReport {
     /// The actor's full name, such as `shard-3/replica`. Unique within the node.

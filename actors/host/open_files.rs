@@ -69,7 +69,7 @@ impl FileDescriptorCache {
         Ok(read)
     }
 
-    /// Registers a newly opened file and closes the least recently read files until the limit is met.
+    /// Registers a newly opened file and closes the oldest open files until the limit is met. A recently read file gets a second chance.
     fn opened(&self, read: &Arc<ReadOnlyFile>) {
         // Dropping the last handle to a file takes the cache's lock, so keep the handles until the lock is released.
         let mut visited = Vec::new();

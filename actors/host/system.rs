@@ -132,7 +132,7 @@ impl PeerLink for NoOpPeerLink {
     fn send(&self, _: NodeId, _: PeerFrame) {}
 }
 
-/// Exits the process.
+/// Exits the process. If the data directory is stale, tries to restart the process instead.
 #[derive(Debug)]
 pub struct ProcessExit;
 

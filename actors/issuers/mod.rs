@@ -43,7 +43,7 @@ struct IssuerEntry {
 #[derive(Clone, Debug)]
 pub struct TrustedJwtIssuers {
     known: Arc<[IssuerEntry]>,
-    /// Incremented to request a reload of the issuers' keys when a token is signed with an unknown key.
+    /// Incremented to request a reload when a token's signing key or an issuer's discovery document is missing.
     missing: Arc<watch::Sender<u64>>,
     /// A cache of verified JWTs. Verifying a signature takes as long as handling ten requests.
     verified_token: Arc<Mutex<BTreeMap<TokenHash, VerifiedToken>>>,
@@ -201,7 +201,7 @@ impl TrustedJwtIssuers {
 pub enum IssuersMessage {
     /// Reloads the signing keys of all issuers.
     Reload,
-    /// A JWT was signed with a key that is not loaded.
+    /// A JWT's signing key or an issuer's discovery document is not loaded.
     KeyMissing,
 }
 

@@ -30,7 +30,7 @@ pub enum ClusterReadError {
 #[derive(Clone, Debug, Deserialize)]
 pub struct ApiReplicaStatus {
     pub node: u64,
-    /// The replica's role: `leader`, `follower`, `learner` or `down`.
+    /// The replica's role, as far as the responding node knows: `leader`, or `follower` for every other replica.
     #[serde(default)]
     pub role: String,
 }

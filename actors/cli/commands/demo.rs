@@ -174,7 +174,8 @@ fn create_demo_dir(args: &Args) -> Result<DemoDir> {
     Ok(DemoDir { path, temporary })
 }
 
-/// Runs the demo. Returns true if no record was lost, duplicated or altered, along with the running cluster.
+/// Runs the demo. Returns the running cluster, and true if no record was lost, duplicated or altered and, with `--lose-node`, no shard is
+/// under-replicated.
 async fn run_demo(args: &Args, dir: &Path) -> Result<(bool, LocalCluster)> {
     let lines = find_input(args)?;
     let executable = std::env::current_exe().context("locating the millpond executable")?;

@@ -61,7 +61,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Rebalancing counts as finished after this many consecutive polls, half a second apart, with no planned or running move.
+/// Rebalancing counts as finished once more than this many consecutive polls, half a second apart, find no planned or running move.
 const IDLE_POLLS: u32 = 6;
 
 fn lines(proposed: &[ProposedMoveReport]) -> Vec<String> {

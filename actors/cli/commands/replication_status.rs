@@ -116,7 +116,7 @@ pub(crate) async fn wait_until_replicated(
     bail!("the cluster was not fully replicated within {timeout:?}: {last}")
 }
 
-/// The replication factor of a cluster with three or more nodes.
+/// The replication factor that a local cluster with three or more nodes is configured with.
 const REPLICATION_FACTOR: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

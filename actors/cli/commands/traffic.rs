@@ -1,8 +1,8 @@
 //! A verifiable write load. Writers keep every shard busy, and a ledger tracks what was sent and acknowledged.
 //!
-//! Each request contains one stream, so it belongs to one shard, which the node names in its response. Every record ends with `
-//! demo_seq=N`. The ledger maps N to the line, labels and timestamp that were sent, so it needs only a few bytes per request and one byte
-//! per record.
+//! Each request contains one stream, so it belongs to one shard, which the node names in its response. Every record ends with a space and
+//! `demo_seq=N`. The line, labels and timestamp that were sent can be derived from N, so verification needs only one small entry per
+//! request and one byte per record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -124,7 +124,7 @@ pub(crate) struct WriteLoadTotals {
     pub(crate) requests: u64,
     /// Number of retries.
     pub(crate) retries: u64,
-    /// Bytes of lines sent.
+    /// Bytes of input lines in the writers' acknowledged requests.
     pub(crate) line_bytes: u64,
 }
 
@@ -137,7 +137,7 @@ pub(crate) struct ReadBackResult {
     pub(crate) missing: u64,
     /// Records found more than once, acknowledged or not.
     pub(crate) duplicated: u64,
-    /// Records that differ from what was sent.
+    /// Records that differ from what was sent, or that this run did not send.
     pub(crate) altered: u64,
     /// Descriptions of the first altered records.
     pub(crate) altered_examples: Vec<String>,

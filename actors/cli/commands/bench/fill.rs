@@ -19,8 +19,8 @@ use super::{BenchReport, CommonBenchArgs, READY_TIMEOUT, quantile};
 const NODE: u64 = 1;
 /// Bytes of lines per 100 bytes of WAL. Random base64 compresses to three quarters of its size.
 const LINES_PER_WAL_PERCENT: u64 = 134;
-/// Added to the limit on a shard's in-memory records, so that data written between two size checks cannot reach the limit and be flushed to
-/// a segment.
+/// Added to the limit on the node's in-memory records, so that data written between two size checks cannot reach the limit and be flushed
+/// to a segment.
 const HEAD_SLACK_BYTES: u64 = 64 << 20;
 /// Node memory as a multiple of the size of the in-memory records. These may use less than a fifth of the memory before they are flushed to
 /// segments early.

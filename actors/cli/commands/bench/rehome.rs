@@ -22,7 +22,7 @@ use super::{BenchReport, CommonBenchArgs, quantile};
 
 /// The node to kill.
 const LOST: u64 = 4;
-/// The minimum time that a node can be down before its replicas are rebuilt elsewhere.
+/// How long a node may be down before its replicas are rebuilt elsewhere. This is the smallest allowed value of `rehome_after`.
 const GRACE: Duration = Duration::from_secs(2);
 /// Timeout for full replication to be restored.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(900);

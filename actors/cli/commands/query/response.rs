@@ -123,7 +123,7 @@ impl Record<'_> {
         timestamp::format(self.value.timestamp())
     }
 
-    /// Returns the stream labels, except the level, which is shown as a colour.
+    /// Returns the stream labels, except `detected_level`, which is shown as a colour.
     pub(super) fn labels(&self) -> String {
         let labels = self.stream.stream.iter().filter(|(name, _)| name.as_str() != "detected_level");
         selector(labels.map(|(name, value)| (name.as_str(), value.as_str())))

@@ -19,7 +19,8 @@ use super::key::{IdempotencyKeys, SendInputFiles};
 use super::reading::InputParseArgs;
 use crate::commands::{now, selector};
 
-/// Maximum time that a line waits for its batch to fill.
+/// Maximum time that a line from a pipe waits for its batch to fill. Also the idle time after which a pending multi-line record counts as
+/// complete.
 pub(super) const LINGER: Duration = Duration::from_millis(500);
 /// The maximum number of skipped or truncated records per file to report individually.
 const PROBLEMS_LISTED_MAX: usize = 5;

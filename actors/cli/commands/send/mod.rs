@@ -109,7 +109,7 @@ struct SendTotals {
     retries: u32,
     /// Number of records that nodes rejected.
     refused: usize,
-    /// Number of files, or parts of files, that could not be read.
+    /// Number of reports of lost input: unreadable files, and skipped or truncated records.
     unsent: usize,
 }
 
