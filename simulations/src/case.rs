@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub struct SimulationCase {
     /// The seed from which all randomness in the run is derived.
     pub seed: u64,
-    /// Number of initial nodes. Each shard has replicas on three of them.
+    /// Number of initial nodes. The initial replication factor is three, or one if there are fewer than three nodes.
     pub nodes: u64,
     #[serde(default)]
     pub membership: MembershipSettings,
@@ -173,9 +173,9 @@ pub enum Fault {
     /// A node restarts with an empty disk and the same id, as soon as every shard can tolerate that. It must not participate or vote until
     /// an operator accepts its new data directory.
     Wipe { node: u64 },
-    /// A node's data directory is copied, the node keeps running, and the stale copy is later restored over it. The restore waits until
-    /// every peer can recognize the copy as stale and every shard can tolerate the loss. The node must quarantine the stale copy, and then
-    /// behaves like a node with an empty disk.
+    /// A node's data directory is copied, the node restarts and continues, and the stale copy is later restored over it. The restore waits
+    /// until every peer can recognize the copy as stale and every shard can tolerate the loss. The node must quarantine the stale copy, and
+    /// then behaves like a node with an empty disk.
     PutBack {
         node: u64,
         /// Minimum time between copying the data directory and restoring the copy.
@@ -193,7 +193,7 @@ pub enum Fault {
         node: u64,
         /// The actor's name in the supervision tree, such as `shard-0/replica`.
         actor: String,
-        /// Number of panics, one second apart. Exceeding the restart budget takes the replica down.
+        /// Number of panics, one second apart. Enough of them exhaust the actor's restart budget.
         times: u32,
     },
     /// Drops all frames in one direction between two nodes.
@@ -229,7 +229,7 @@ pub enum Fault {
     },
     /// A node's disk has no free space.
     FullDisk { node: u64, for_ms: u64 },
-    /// Every disk operation of a node takes `factor` times as long.
+    /// All blocking work of a node, including disk I/O, takes `factor` times as long.
     SlowDisk { node: u64, factor: u32, for_ms: u64 },
     /// Flips a bit in a file on disk.
     FlipBit {
@@ -287,7 +287,7 @@ pub struct SimulationKnobs {
     pub head_age_ms: u64,
     /// Maximum unacknowledged bytes of bulk (low-priority) traffic from one node to another.
     pub link_credit_bytes: usize,
-    /// Restarts of an actor per minute before its supervisor gives up and marks it `down`.
+    /// Restarts per minute of an actor with the isolated restart policy before its supervisor gives up and marks it `down`.
     pub restart_intensity: u32,
     /// How long an actor that crashed too often stays stopped before its supervisor tries again.
     pub down_ms: u64,
@@ -295,7 +295,7 @@ pub struct SimulationKnobs {
     pub workers: usize,
     /// Minimum and maximum network latency.
     pub latency_us: (u64, u64),
-    /// Minimum and maximum duration of a group commit.
+    /// Minimum and maximum duration of one blocking job, such as a group commit.
     pub disk_us: (u64, u64),
     /// Maximum skew of a node's wall clock.
     pub skew_ms: u64,

@@ -20,7 +20,8 @@ pub struct RaftConfiguration {
     pub learners: BTreeSet<u64>,
 }
 
-/// Returns true if a replica move's reported reason is rehoming: rebuilding a dead node's replica on another node.
+/// Returns true if a replica move's reported reason is to replace a failed replica: one whose node or data directory is lost (`rehome`), or
+/// one that crashed too often (`given-up`).
 fn is_rehoming(why: &str) -> bool {
     why == "rehome" || why == "given-up"
 }

@@ -27,7 +27,7 @@ use crate::environment::{BlockingWorkLatency, SimClock, SimProcessExit, SimRando
 use crate::network::SimNetwork;
 use crate::observe::SimulationObserver;
 
-/// Restart delay after a failed start or a self-initiated exit.
+/// Default delay before a node restarts, and the delay once all faults are healed.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
 /// How long a started node that is not ready counts as recovering, for the simulation's coverage counters.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);

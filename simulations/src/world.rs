@@ -199,7 +199,8 @@ impl Simulation {
             let waiting = || self.workload.running_client().map(|client| format!("{client} is still running"));
             let (missing, convergence_timeout) = match self.convergence_problem().or_else(waiting) {
                 Some(missing) => (Some(missing), self.convergence_timeout),
-                // Allow extra time: a removed replica's files are kept for `TRANSFER_LEASE` after a snapshot transfer from it has started.
+                // Allow extra time: a snapshot transfer's lease can keep a removed replica's files after their last use, for less than
+                // `TRANSFER_LEASE`.
                 None => (self.leftover_replica(), self.convergence_timeout + limits::TRANSFER_LEASE),
             };
             let settling = if settled { limits::INGEST_DEADLINE } else { Duration::ZERO };

@@ -19,7 +19,7 @@ use super::mutator::{Mutator, varint};
 use super::scan::FieldGrouper;
 use super::{CurrentFuzzInput, FuzzTargetResult, checksums, lines};
 
-/// Number of column ids to choose from, including one that does not exist.
+/// The highest column id that an added column can get. Ids are chosen from zero, which is not a valid column.
 const COLUMNS: usize = 41;
 /// The ids of the block columns that describe how values are encoded: `FieldEncodings`, `Encodings` and `TextEncodings`.
 const ENCODING_COLUMNS: [u8; 3] = [13, 24, 33];
@@ -123,7 +123,7 @@ fn run_query_operations(mutator: &mut Mutator, records: &RecordReader, texts: &[
 /// Checks that the rows round-trip through the encoder.
 fn check_round_trip(rows: &DecodedRows, cut: Option<&TokenizedRows>) -> Result<(), String> {
     let bytes = |row: usize| rows.line(row).len() + rows.metadata(row).map(|(n, v)| n.len() + v.len()).sum::<usize>();
-    // The encoder never gets more than `BLOCK_RAW_BYTES`, so skip the round trip for larger blocks.
+    // Sealing aims for blocks of `BLOCK_RAW_BYTES`, so skip the round trip for larger ones.
     if (0..rows.len()).map(bytes).sum::<usize>() > BLOCK_RAW_BYTES {
         return Ok(());
     }

@@ -246,7 +246,7 @@ pub(super) fn run(
     }
 }
 
-/// Corrupts or deletes one of the files, and returns its index.
+/// Corrupts one of the files and returns its index, or occasionally deletes one and returns zero.
 fn damage_one(mutator: &mut Mutator, files: &mut FileContentsList) -> usize {
     let at = mutator.below(files.len());
     let others: Vec<Vec<u8>> = files.iter().map(|(_, bytes)| bytes[..bytes.len().min(4_096)].to_vec()).collect();

@@ -115,7 +115,7 @@ pub(super) fn before_moves(
     faults
 }
 
-/// Generates a bit flip. Snapshots are only read at startup, so a snapshot flip is often followed by a restart.
+/// Generates a bit flip. Half of the snapshot flips are followed by a restart, so that the node reads the snapshot.
 fn flip(rng: &mut SimRng, node: u64, busy_ms: u64) -> Vec<TimedFault> {
     let at_ms = rng.between(FORMED_MS, busy_ms - 1);
     let file = *rng.pick(&[FileKind::Segment, FileKind::Segment, FileKind::Snapshot]);

@@ -12,7 +12,7 @@ use crate::case::{Fault, MembershipSettings, OperatorAction, SimulationKnobs, Ti
 /// Range of the length of the phase in which clients write and faults are injected. It is long enough to declare a node dead and rebuild
 /// its replicas elsewhere.
 const BUSY_MS: (u64, u64) = (18_000, 36_000);
-/// Earliest time of an operator action.
+/// Earliest time of a membership change. A spare node may be started earlier.
 const FROM_MS: u64 = 3_000;
 /// Minimum time between the start of a membership change, such as a drain, and the end of client writes, so that the change has an effect.
 const LAST_MS: u64 = 4_000;

@@ -18,7 +18,7 @@ pub(super) enum LowerBoundReason {
     Sent { producer: u64 },
     /// A read that started at this logical time reported the shard's end offset as `end`, so the record was not stored yet.
     MissingFromRead { node: NodeId, end: usize },
-    /// A query for this one record started at this logical time and did not find it.
+    /// A search or log query started at this logical time and omitted the record.
     MissingFromSearch,
 }
 
@@ -29,7 +29,7 @@ pub(super) enum UpperBoundReason {
     Stored { producer: u64, sent: HistoryLogicalTime },
     /// A read reported an end offset after the record.
     Read { node: NodeId, began: HistoryLogicalTime },
-    /// A query for this one record found it.
+    /// A search or log query returned the record.
     Found { began: HistoryLogicalTime },
     /// A local read returned the record.
     Local { node: NodeId },

@@ -36,7 +36,7 @@ pub(super) struct TailClient {
     rng: SeededRng,
     /// The generator for random queries. `None` means unfiltered tails.
     filter_rng: Option<SimRng>,
-    /// Whether the last tail ended before the client closed it.
+    /// Whether the last tail ended because its node stopped.
     was_cut: bool,
 }
 

@@ -9,7 +9,7 @@ use millpond::query::ast::{
 use super::super::QueryTime;
 use crate::generator::SimRng;
 
-/// Template fragments, with at least one for every function that Loki documents and every keyword.
+/// Template fragments that cover the functions and keywords in `TEMPLATE_KEYWORDS`.
 const TEMPLATE_FRAGMENTS: &[&str] = &[
     "{{.method}}",
     "{{ .path }}",

@@ -22,7 +22,7 @@ const SHARD_SHIFT: u32 = 28;
 struct MessageSendCounts {
     message: SenderLogMessage,
     sender: &'static str,
-    /// Number of times the message was sent, excluding retries.
+    /// Maximum number of stored copies: one per send, plus the retries that may not be deduplicated.
     sent: u64,
     acknowledged: u64,
 }
