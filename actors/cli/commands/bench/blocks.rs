@@ -23,7 +23,7 @@ use super::BenchReport;
 use super::clock::BenchClock;
 use super::data_set::{ByteCounter, LineCompressor};
 
-/// Target time to open a block, in microseconds, including verifying checksums and reading its list of streams.
+/// Target time to open a block, in microseconds, including verifying its header checksum and getting its streams from the segment.
 const OPEN_MICROS_MAX: f64 = 20.0;
 /// Target decode speed on one core, in uncompressed MB/s.
 const DECODE_RATE_MIN: f64 = 500.0;
