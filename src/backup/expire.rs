@@ -1,4 +1,4 @@
-//! Decides which old scheduled backups to retire (mark for later deletion), and which objects to delete from the backup store.
+//! Decides which old backups to retire (mark for later deletion), and which objects to delete from the backup store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

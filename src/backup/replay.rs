@@ -18,8 +18,8 @@ use crate::label::Labels;
 use crate::limits::{BATCH_RAW_BYTES_MAX, BATCH_ROWS_MAX, RESTORE_REQUEST_RAW_BYTES};
 use crate::record::{Record, SharedText, StreamRecords};
 
-/// The bytes counted per row, field or label in addition to its text when sizing a restore request. No other module counts more, so a
-/// request's size is never underestimated.
+/// The bytes counted in addition to text: per record when filling a restore request, and per record, field and label when checking a
+/// received record's size. Request splitting counts no more, so an accepted record always fits in a batch.
 const OVERHEAD_BYTES: usize = 16;
 
 /// A request that writes a batch of backed-up records to the cluster being restored.

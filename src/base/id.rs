@@ -99,7 +99,9 @@ wide! {
     ClusterId
 }
 wide! {
-    /// A hashed idempotency key, derived from the tenant and either the client's key or the decompressed body.
+    /// An idempotency key, which shards remember to detect retries. It is a hash of the tenant and the client's key, the body, a record's
+    /// id or random bits, or it is derived from another key. A restore derives its keys from the backup, the segment and the request's
+    /// number.
     IdempotencyKey
 }
 

@@ -44,7 +44,7 @@ pub const READ_BYTES_MAX: usize = 2 * MIB;
 pub const LABELS_MAX: usize = 15;
 /// The maximum size of a label or metadata field name.
 pub const LABEL_NAME_BYTES_MAX: usize = KIB;
-/// The maximum size of a label or metadata field value.
+/// The maximum size of a label value. Metadata values are limited only in total, by `METADATA_BYTES_MAX`.
 pub const LABEL_VALUE_BYTES_MAX: usize = 2 * KIB;
 /// The maximum number of structured metadata fields per record.
 pub const METADATA_FIELDS_MAX: usize = 128;
@@ -121,7 +121,7 @@ pub const INGEST_DEADLINE: Duration = Duration::from_secs(10);
 pub const BACKLOG_MAX: Duration = Duration::from_secs(3);
 /// How long new requests are refused after one exceeded `BACKLOG_MAX`.
 pub const BACKLOG_PAUSE: Duration = Duration::from_millis(50);
-/// A body up to this size is processed inline, because handing it to a worker thread takes longer than the work.
+/// An uncompressed or Snappy body up to this size is processed inline, because handing it to a worker thread takes longer than the work.
 pub const SMALL_REQUEST_BYTES: usize = 4 * KIB;
 /// While a shard has a Raft entry in flight, its next entry is not proposed until this many bytes are queued, so that many small requests
 /// share one entry.
@@ -549,9 +549,9 @@ pub const BACKUP_TICK: Duration = Duration::from_secs(2);
 pub const BACKUP_EVERY: Duration = Duration::from_secs(6 * 3_600);
 /// The minimum and maximum interval between scheduled backups.
 pub const BACKUP_EVERY_BOUNDS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30 * 86_400));
-/// The minimum and maximum number of scheduled backups to keep.
+/// The minimum and maximum number of backups that a schedule keeps.
 pub const BACKUP_KEEP_BOUNDS: (u64, u64) = (1, 10_000);
-/// The default number of scheduled backups to keep: one week at the default interval.
+/// The default number of backups that a schedule keeps: one week at the default interval.
 pub const BACKUP_KEEP: u64 = 28;
 /// The delay after a scheduled backup failed.
 pub const BACKUP_RETRY: Duration = Duration::from_secs(60);

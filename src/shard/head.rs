@@ -142,7 +142,7 @@ pub(super) struct ShardHead {
     unsealed: usize,
     all: HeadSize,
     unsealed_size: HeadSize,
-    /// The last Raft entry whose batch was copied into a merged batch. Payloads up to it are no longer needed in memory.
+    /// The last Raft entry whose batch was copied into a joined batch.
     joined: RaftIndex,
 }
 
@@ -194,8 +194,8 @@ impl ShardHead {
         }
     }
 
-    /// Returns the last entry that the Raft log may evict from memory. Each batch up to it was copied into a merged batch or is too large
-    /// to merge.
+    /// Returns the last entry whose batch was copied into a joined batch. The Raft log may evict entries up to it from memory, because the
+    /// head keeps its own reference to any earlier batch that was not joined.
     pub(super) fn joined(&self) -> RaftIndex {
         self.joined
     }

@@ -136,7 +136,8 @@ fn number(sequence: u64) -> u32 {
     u32::try_from(sequence % SEQUENCE_MODULUS).expect("the value is below 2^31") + 1
 }
 
-/// Hashes a key to choose its first slot. Most keys are already hashes, but those from a backup restore are not.
+/// Hashes a key to choose its first slot. Most keys are already hashes, but a restore request supplies its own key, which may be any
+/// number.
 fn hash(key: IdempotencyKey) -> usize {
     let folded = (key.0 ^ (key.0 >> 64)) as u64;
     (folded.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize

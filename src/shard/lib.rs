@@ -104,7 +104,7 @@ pub enum SubBatchOutcome {
     Conflict,
     /// The shard has no record of the request's preceding batch, so the whole request must be resent.
     Gap,
-    /// The batch would exceed the tenant's stream limit and was refused entirely.
+    /// The batch would exceed the tenant's stream limit or the shard's limit on tenants, and was refused entirely.
     TooManyStreams,
     /// The bytes are not a valid batch.
     Malformed,
@@ -396,7 +396,7 @@ impl Shard {
         self.head.unsealed_size()
     }
 
-    /// Returns the last Raft entry whose payload the shard no longer references. The Raft log may evict entries up to it from memory.
+    /// Returns the last Raft entry whose batch was copied into a joined batch. The Raft log may evict entries up to it from memory.
     pub fn evictable_through(&self) -> RaftIndex {
         self.head.joined()
     }

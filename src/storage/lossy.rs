@@ -6,7 +6,7 @@
 //! sector is independently kept or lost). Each directory change is independently lost or kept. This uses all the freedom that the contract
 //! of [`super::disk`] allows, which is more than any real disk does.
 //!
-//! Unlike the rest of this crate, it needs a lock, because a `Disk` is shared and its calls mutate it.
+//! It needs a lock, because a `Disk` is shared and its calls mutate it.
 
 #![expect(
     clippy::disallowed_types,
@@ -294,7 +294,8 @@ impl LossyDisk {
         state.dir_changes.retain(|dir_change| !dir_change.path().contains(part));
     }
 
-    /// Cuts the power after `operations` more mutating operations. Every later operation fails until [`LossyDisk::crash`].
+    /// Cuts the power after `operations` more mutating operations. Every later operation fails until [`LossyDisk::crash`] or
+    /// [`LossyDisk::kill`].
     pub fn power_off_after(&self, operations: u64) {
         let mut state = self.state();
         state.power_off_at = Some(state.operations + operations + 1);

@@ -369,7 +369,7 @@ impl Segment {
         }
     }
 
-    /// Verifies the whole file against its manifest, for scrubbing and after a transfer. If a block is damaged, the error identifies it.
+    /// Verifies the whole file against its manifest, for scrubbing and repair. If a block is damaged, the error identifies it.
     pub fn verify(&self) -> Result<(), SegmentError> {
         for block in 0..self.blocks.len() {
             self.read(block)?;

@@ -58,7 +58,7 @@ pub enum SnapshotError {
         file: String,
         source: io::Error,
     },
-    /// A redb write operation failed. The outcome of the commit is unknown.
+    /// A redb operation failed. If it was a write, the outcome of the commit is unknown.
     #[error("cannot {action} {file}: {source}")]
     Redb {
         action: &'static str,

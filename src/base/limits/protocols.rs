@@ -45,7 +45,8 @@ pub const STREAM_BUSY_READ_BYTES: usize = 64 * KIB;
 pub const UPLOAD_LINGER: Duration = Duration::from_secs(1);
 /// The delay before a listener retries storing a batch of received messages.
 pub const RELAY_RETRY: Duration = Duration::from_millis(250);
-/// How long a listener retries storing a batch whose sender would resend it. Other batches are retried until they are stored.
+/// How long a listener retries storing a batch whose sender would resend it, or for which there is not enough memory. Other batches are
+/// retried until they are stored.
 pub const RELAY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval at which a listener logs what it refused. The metrics count every refusal.
 pub const REFUSED_LOG_EVERY: Duration = Duration::from_secs(10);

@@ -53,7 +53,7 @@ pub const QUERY_FANOUT_MAX: usize = 8;
 /// How long a shard scan runs before it yields its worker thread to other queries. Long enough to scan a few of the slowest blocks, or a
 /// whole shard for most searches.
 pub const SCAN_TIME_SLICE: Duration = Duration::from_millis(4);
-/// The minimum time that a scan spends in one block before it may yield, because resuming reads the block again.
+/// The minimum time that a scan spends in one block before an interruption makes it yield, because resuming reads the block again.
 pub const SCAN_PAUSE_AFTER: Duration = Duration::from_millis(4);
 /// The maximum number of concurrent shard scans for other nodes. Further ones are refused and retried.
 pub const PEER_SCANS_MAX: usize = 1_024;

@@ -159,7 +159,7 @@ pub struct WalRecoveryReport {
     pub torn_tail: Option<(String, u64)>,
 }
 
-/// Whether the WAL accepts all writes, or only small ones because the disk is full.
+/// Whether the WAL has space for all writes, or only for small ones because the disk is full or the WAL is far above its size limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WalSpaceStatus {
     /// All writes are accepted.
@@ -443,7 +443,8 @@ impl Wal {
         self.wal_files.iter().map(|wal_file| wal_file.file.capacity).sum()
     }
 
-    /// Returns whether the WAL has space for all writes or only for small ones, as of the last [`Wal::maintain`].
+    /// Returns whether the WAL has space for all writes or only for small ones. Space that is free on the disk counts only after
+    /// [`Wal::maintain`] or a write has preallocated it.
     pub fn space(&self) -> WalSpaceStatus {
         if self.can_admit(0) { WalSpaceStatus::Ample } else { WalSpaceStatus::ReserveOnly }
     }
