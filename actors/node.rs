@@ -3,7 +3,7 @@
 //! Services start in list order and stop in reverse order. The WAL writer is first, because every replica needs it. The listeners are last,
 //! so that no client is accepted before it can be served. If a vital actor exhausts its restart budget, the node exits with code 70.
 
-use millpond::cluster::{StaleDataDirDetector, NodeIdentity};
+use millpond::cluster::{NodeIdentity, StaleDataDirDetector};
 use millpond::limits;
 use millpond::storage::registry::NodeMetadataFile;
 use millpond::storage::wal::Wal;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use millpond::cluster::{ClusterCommand, ClusterState, StaleDataDirDetector, NodeIdentity};
+use millpond::cluster::{ClusterCommand, ClusterState, NodeIdentity, StaleDataDirDetector};
 use millpond::id::{BootId, DataDirId, NodeId, ShardId};
 use millpond::storage::disk::Disk;
 use millpond::storage::quarantine::quarantine;

@@ -1,7 +1,7 @@
 //! What a node stores about itself in its local key-value file (the registry), as MessagePack: its identity, its cluster, its latest
 //! process start, and the counters that detect a data directory restored from an older copy.
 
-use millpond::cluster::{StaleDataDirDetector, JoinRecord, NodeIdentity};
+use millpond::cluster::{JoinRecord, NodeIdentity, StaleDataDirDetector};
 use millpond::id::BootId;
 use millpond::storage::registry::NodeMetadataFile;
 use serde::{Deserialize, Serialize};

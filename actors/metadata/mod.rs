@@ -27,8 +27,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use millpond::cluster::{
-    ClusterCommand, ClusterFormation, ClusterMember, ClusterState, StaleDataDirDetector, FormationDecision,
-    FormationRecord, HelloMessage, JoinRecord, MembershipEntry, PeerHandshakeError, UnregisteredNode,
+    ClusterCommand, ClusterFormation, ClusterMember, ClusterState, FormationDecision, FormationRecord, HelloMessage,
+    JoinRecord, MembershipEntry, PeerHandshakeError, StaleDataDirDetector, UnregisteredNode,
 };
 use millpond::config::TlsMode;
 use millpond::consensus::RaftRole;

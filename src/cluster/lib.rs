@@ -31,9 +31,9 @@ use serde::{Deserialize, Serialize};
 pub use command::{ClusterCommand, ClusterCommandError, ClusterCommandOutcome};
 pub use desired::{DesiredMembers, ReplicaAssignment};
 pub use formation::{
-    AnnouncedGeneration, BuildVersions, ClaimedCluster, ClusterFormation, StaleDataDirDetector, DuplicateProcessDecision,
-    FormationDecision, FormationError, FormationRecord, FormationSettings, HelloMessage, IncompatibleBuild, JoinRecord,
-    Membership, MembershipEntry, MetadataGroupConfig, NodeIdentity, PeerHandshakeError, SettingsFingerprint,
+    AnnouncedGeneration, BuildVersions, ClaimedCluster, ClusterFormation, DuplicateProcessDecision, FormationDecision,
+    FormationError, FormationRecord, FormationSettings, HelloMessage, IncompatibleBuild, JoinRecord, Membership,
+    MembershipEntry, MetadataGroupConfig, NodeIdentity, PeerHandshakeError, SettingsFingerprint, StaleDataDirDetector,
     UnregisteredNode, VersionRange, cluster_id,
 };
 pub use reconcile::{MembershipStep, RaftGroupView};

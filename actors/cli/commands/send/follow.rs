@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use millpond::reader::LogReader;
 
-use super::batch::{LINGER, PendingCheckpoint, UploaderMessage, SendBatchBuilder};
+use super::batch::{LINGER, PendingCheckpoint, SendBatchBuilder, UploaderMessage};
 use super::checkpoint::{CheckpointFile, FilePosition, encode};
 use super::reading::InputParseArgs;
 

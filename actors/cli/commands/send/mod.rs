@@ -32,7 +32,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use self::batch::{EncodedSendBatch, LINGER, UploaderMessage, SendBatchBuilder};
+use self::batch::{EncodedSendBatch, LINGER, SendBatchBuilder, UploaderMessage};
 use self::checkpoint::CheckpointFile;
 use self::follow::FileFollower;
 use self::key::SendInputFiles;
