@@ -588,7 +588,7 @@ pub const BACKUP_DAMAGED_ATTEMPTS: u32 = 3;
 pub const BACKUP_RUN_MAX: Duration = Duration::from_secs(3 * 86_400);
 /// The maximum age at which a backup reuses an object that no manifest references.
 pub const BACKUP_REUSE_AGE: Duration = Duration::from_secs(3 * 86_400);
-/// The minimum age at which unreferenced objects and the manifests of expired backups are deleted from a backup store.
+/// The minimum time that a backup store keeps an unreferenced object after its upload, and a manifest after its backup is retired.
 pub const BACKUP_SAFETY: Duration = Duration::from_secs(7 * 86_400);
 /// The maximum size of a backup manifest, enough for a million segments.
 pub const BACKUP_MANIFEST_BYTES_MAX: usize = 256 * MIB;

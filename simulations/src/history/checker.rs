@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use millpond::id::{Offset, ShardId};
 
 use super::replicas::reference_content;
-use super::timeline::{LowerBoundReason, ShardTimeline, UpperBoundReason};
+use super::timeline::{AppendedAfterEvidence, ShardTimeline, StoredByEvidence};
 use super::violations::{ConsistencyRule, ConsistencyViolations};
 use super::{
     AppendRequest, AppendResult, ClientHistory, EXTERNAL_ID_BIT, HistoryLogicalTime, ReadRequest, RecordedCall,
@@ -118,9 +118,9 @@ impl<'a> HistoryChecker<'a> {
                 )
             });
         }
-        line.add_lower_bound(position, sent_at, LowerBoundReason::Sent { producer });
+        line.add_lower_bound(position, sent_at, AppendedAfterEvidence::Sent { producer });
         if let Some(at) = call.stored() {
-            line.add_upper_bound(position, at, UpperBoundReason::Stored { producer, sent: sent_at });
+            line.add_upper_bound(position, at, StoredByEvidence::Stored { producer, sent: sent_at });
         }
     }
 
@@ -165,9 +165,9 @@ impl<'a> HistoryChecker<'a> {
             if let Some(difference) = difference(line.records, from, &view.ids) {
                 self.findings.add(ConsistencyRule::Read, || format!("{message} {difference}"));
             }
-            line.add_lower_bound(end, *began, LowerBoundReason::MissingFromRead { node, end });
+            line.add_lower_bound(end, *began, AppendedAfterEvidence::MissingFromRead { node, end });
             if let Some(last) = end.min(held).checked_sub(1) {
-                line.add_upper_bound(last, *returned, UpperBoundReason::Read { node, began: *began });
+                line.add_upper_bound(last, *returned, StoredByEvidence::Read { node, began: *began });
             }
         }
     }
@@ -181,7 +181,7 @@ impl<'a> HistoryChecker<'a> {
                     format!("the local read of {shard} on node {node} from offset {from}, at {at}, {difference}")
                 });
             } else if let Some(last) = read.ids.len().checked_sub(1) {
-                line.add_upper_bound(position(from).saturating_add(last), at, UpperBoundReason::Local { node });
+                line.add_upper_bound(position(from).saturating_add(last), at, StoredByEvidence::Local { node });
             }
         }
     }
@@ -227,9 +227,9 @@ impl<'a> HistoryChecker<'a> {
         };
         let line = self.timelines.get_mut(shard).expect("every stored record is in a shard with a timeline");
         if found {
-            line.add_upper_bound(*position, returned, UpperBoundReason::Found { began });
+            line.add_upper_bound(*position, returned, StoredByEvidence::Found { began });
         } else {
-            line.add_lower_bound(*position, began, LowerBoundReason::MissingFromSearch);
+            line.add_lower_bound(*position, began, AppendedAfterEvidence::MissingFromSearch);
         }
     }
 
@@ -263,7 +263,7 @@ impl<'a> HistoryChecker<'a> {
                     format!("the tail opened at {opened}, in {shard} at {at}, {difference}")
                 });
             } else {
-                line.add_upper_bound(position(offset), at, UpperBoundReason::Tailed { opened });
+                line.add_upper_bound(position(offset), at, StoredByEvidence::Tailed { opened });
             }
         }
         let Some((at, cursors)) = &tail.closed else { return };

@@ -13,7 +13,7 @@ use super::{HistoryLogicalTime, StoredRecord};
 
 /// The evidence that a record was appended after a given point in the history.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum LowerBoundReason {
+pub(super) enum AppendedAfterEvidence {
     /// The client first sent the record at this logical time, so it cannot have been appended earlier.
     Sent { producer: u64 },
     /// A read that started at this logical time reported the shard's end offset as `end`, so the record was not stored yet.
@@ -24,7 +24,7 @@ pub(super) enum LowerBoundReason {
 
 /// The evidence that a record was already stored by a given point in the history.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum UpperBoundReason {
+pub(super) enum StoredByEvidence {
     /// The record's request was acknowledged.
     Stored { producer: u64, sent: HistoryLogicalTime },
     /// A read reported an end offset after the record.
@@ -49,8 +49,8 @@ pub(super) struct LinearizationWindow {
 pub(super) struct ShardTimeline<'a> {
     shard: ShardId,
     pub(super) records: &'a [StoredRecord],
-    after: Vec<Option<(HistoryLogicalTime, LowerBoundReason)>>,
-    by: Vec<Option<(HistoryLogicalTime, UpperBoundReason)>>,
+    after: Vec<Option<(HistoryLogicalTime, AppendedAfterEvidence)>>,
+    by: Vec<Option<(HistoryLogicalTime, StoredByEvidence)>>,
 }
 
 impl<'a> ShardTimeline<'a> {
@@ -59,7 +59,7 @@ impl<'a> ShardTimeline<'a> {
     }
 
     /// Notes that the record at `position` was appended after `event`. Does nothing if there is no such record.
-    pub(super) fn add_lower_bound(&mut self, position: usize, event: HistoryLogicalTime, why: LowerBoundReason) {
+    pub(super) fn add_lower_bound(&mut self, position: usize, event: HistoryLogicalTime, why: AppendedAfterEvidence) {
         if let Some(bound) = self.after.get_mut(position)
             && bound.is_none_or(|(highest, _)| highest < event)
         {
@@ -68,7 +68,7 @@ impl<'a> ShardTimeline<'a> {
     }
 
     /// Notes that the record at `position` was stored by `event`. Does nothing if there is no such record.
-    pub(super) fn add_upper_bound(&mut self, position: usize, event: HistoryLogicalTime, why: UpperBoundReason) {
+    pub(super) fn add_upper_bound(&mut self, position: usize, event: HistoryLogicalTime, why: StoredByEvidence) {
         if let Some(bound) = self.by.get_mut(position)
             && bound.is_none_or(|(lowest, _)| lowest > event)
         {
@@ -80,7 +80,7 @@ impl<'a> ShardTimeline<'a> {
     /// returns each record's possible range.
     pub(super) fn check(&self, findings: &mut ConsistencyViolations) -> Option<Vec<LinearizationWindow>> {
         let mut windows = Vec::with_capacity(self.records.len());
-        let mut highest: Option<(usize, HistoryLogicalTime, LowerBoundReason)> = None;
+        let mut highest: Option<(usize, HistoryLogicalTime, AppendedAfterEvidence)> = None;
         let (mut reported, mut consistent) = (false, true);
         for (position, (after, by)) in self.after.iter().zip(&self.by).enumerate() {
             if let Some((event, why)) = *after
@@ -108,28 +108,28 @@ impl<'a> ShardTimeline<'a> {
 
     fn contradiction(
         &self,
-        lower: (usize, HistoryLogicalTime, LowerBoundReason),
-        upper: (usize, HistoryLogicalTime, UpperBoundReason),
+        lower: (usize, HistoryLogicalTime, AppendedAfterEvidence),
+        upper: (usize, HistoryLogicalTime, StoredByEvidence),
     ) -> String {
         let (at, after, why_after) = lower;
         let (behind, by, why_by) = upper;
         let late = match why_after {
-            LowerBoundReason::Sent { producer } => format!("producer {producer} sent it then"),
-            LowerBoundReason::MissingFromRead { node, end } => {
+            AppendedAfterEvidence::Sent { producer } => format!("producer {producer} sent it then"),
+            AppendedAfterEvidence::MissingFromRead { node, end } => {
                 format!("a read on node {node} that began then reported end offset {end}")
             }
-            LowerBoundReason::MissingFromSearch => "a search that began then did not find it".to_owned(),
+            AppendedAfterEvidence::MissingFromSearch => "a search that began then did not find it".to_owned(),
         };
         let early = match why_by {
-            UpperBoundReason::Stored { producer, sent } => {
+            StoredByEvidence::Stored { producer, sent } => {
                 format!("the request that producer {producer} sent at {sent} was acknowledged")
             }
-            UpperBoundReason::Read { node, began } => {
+            StoredByEvidence::Read { node, began } => {
                 format!("a read on node {node} that began at {began} included it")
             }
-            UpperBoundReason::Found { began } => format!("a search that began at {began} found it"),
-            UpperBoundReason::Local { node } => format!("node {node} returned it from its local replica"),
-            UpperBoundReason::Tailed { opened } => format!("the tail opened at {opened} returned it"),
+            StoredByEvidence::Found { began } => format!("a search that began at {began} found it"),
+            StoredByEvidence::Local { node } => format!("node {node} returned it from its local replica"),
+            StoredByEvidence::Tailed { opened } => format!("the tail opened at {opened} returned it"),
         };
         let (shard, id) = (self.shard, self.records[at].id);
         let there = match at == behind {

@@ -99,7 +99,8 @@ impl TemplatedText {
         get_or_try_init(&self.encodings, || EncodingIndex::read(&self.values, counts))
     }
 
-    /// Opens the values of a variable, given its block-wide number.
+    /// Opens the values of one variable, which is a placeholder in a line template. Variables are numbered across all templates of the
+    /// block.
     pub(super) fn open_values(&self, variable: u32) -> Result<VariableValues<'_>, BlockError> {
         let (shape, count) = self.encodings()?.get(variable)?;
         shape.open(&self.values, count)

@@ -70,7 +70,7 @@ pub struct BulkItem {
     /// The ID supplied by the client.
     pub id: Option<SharedText>,
     pub outcome: BulkOutcome,
-    /// The labels of the item's stream, if it was accepted and has no deduplication key of its own.
+    /// The labels of the item's stream. `None` if the item was rejected, or is deduplicated individually by its `_id`.
     pub stream: Option<Labels>,
 }
 
