@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs every benchmark and rewrites the generated part of docs/BENCHMARKS.md. Takes about 10 minutes on two cores."""
+"""Runs every benchmark and rewrites the generated part of docs/BENCHMARKS.md. Takes about 12 minutes on two cores."""
 
 import argparse
 import datetime
