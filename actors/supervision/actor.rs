@@ -146,12 +146,10 @@ impl ractor::Actor for ActorWrapper {
     type Arguments = StartActor;
 
     async fn pre_start(&self, myself: ActorRef<Self::Msg>, start: StartActor) -> Result<Self::State, ActorError> {
-        start(myself).await
-    }
-
-    async fn post_start(&self, _: ActorRef<Self::Msg>, actor: &mut Self::State) -> Result<(), ActorError> {
+        let actor = start(myself).await?;
+        // Not in `post_start`, which runs after the spawn has returned: whoever waited for the start must see the actor as running.
         actor.mark_running();
-        Ok(())
+        Ok(actor)
     }
 
     async fn handle(
