@@ -31,7 +31,7 @@ pub fn maybe_corrupt(frame: &PeerFrame, share: u64, rng: &mut SeededRng) -> Opti
 fn forge_block(block: Bytes, rng: &mut SeededRng) -> Option<Bytes> {
     let rows = SealedBlockReader::open(block).ok()?.rows(ColumnProjection::ALL).ok()?;
     let (wrong, is_missing) = (rng.below(rows.len() as u64) as usize, rows.len() > 1 && rng.below(2) == 0);
-    let mut encoder = BlockEncoder::new();
+    let mut encoder = BlockEncoder::new(millpond::block::BlockFormat::NEWEST);
     for row in (0..rows.len()).filter(|row| !is_missing || *row != wrong) {
         let (stream, line) = (
             &rows.streams()[rows.stream_indexes()[row] as usize],

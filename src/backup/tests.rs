@@ -299,7 +299,7 @@ fn build_segment(records: &[BackupTestRecord], block_rows: usize) -> (BackupSegm
     let mut writer = SegmentWriter::create(&disk, SHARD, Offset(100)).unwrap();
     let mut digest = 0_u128;
     for rows in order.chunks(block_rows) {
-        let mut encoder = l1::BlockEncoder::new();
+        let mut encoder = l1::BlockEncoder::new(millpond_block::BlockFormat::NEWEST);
         for at in rows {
             let (of, timestamp, line, metadata) = &records[*at];
             let metadata: Vec<(&[u8], &[u8])> =

@@ -179,8 +179,14 @@ pub enum Mutant {
     /// An extra character is appended to an id, such as a trace id, before it is looked up in a block's Bloom filter, so matching blocks
     /// are skipped. Triggered by a query for part of an id.
     LetterBeyondId,
-    /// A scan reuses the filter results and series that it cached for the previous stream's rows. Triggered by a block with several streams
-    /// and with fields that a filter or a series uses.
+    /// A field value is looked up in a block's value filter without folding its case, so matching blocks are skipped. Triggered by an
+    /// equality filter on a field value with a capital letter, in a sealed block of format 4.
+    ValueLookupKeepsCase,
+    /// A block whose value filter lacks a value is skipped although a stream has the value as a label. Triggered by a label filter, such
+    /// as `| service="a"`, that names a stream label.
+    SkipIgnoresStreamLabels,
+    /// A scan uses the labels of a block's first stream for all its rows. Triggered by a block with several streams, and a query that
+    /// reads both a field and a stream label.
     StreamBeforeRemembered,
     /// When the values of a line template's variable are searched, each infrequent value is attributed to the wrong row. Triggered when a
     /// variable has many values and only some are common.
@@ -250,6 +256,8 @@ const ALL: [Mutant; 57] = [
     BranchTakenForAll,
     QuotesNotEntered,
     LetterBeyondId,
+    ValueLookupKeepsCase,
+    SkipIgnoresStreamLabels,
     StreamBeforeRemembered,
     RareValueOfNextRow,
     VariableTakenForConstant,

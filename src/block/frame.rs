@@ -48,6 +48,20 @@ const MIN_BLOCK_BYTES_TO_COMPRESS: usize = 1 << 10;
 const UNCOMPRESSED: u8 = 0;
 const ZSTD: u8 = 1;
 
+/// The version of the block format. All versions can be read. The cluster version decides which one is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(u8)]
+pub enum BlockFormat {
+    /// The format of all batches, and of sealed blocks up to cluster version 4.
+    V3 = 3,
+    /// Adds a filter of field values, stores decimal fields as numbers, and splits string fields into templates and variables.
+    V4 = 4,
+}
+
+impl BlockFormat {
+    pub const NEWEST: Self = Self::V4;
+}
+
 /// Identifies a column of a block. Each frame (separately compressed and checksummed chunk) belongs to one column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -233,6 +247,13 @@ pub trait BlockReadAt: Send + Sync + fmt::Debug {
     /// # Errors
     /// `BlockError::Truncated` if the range extends past the block, and `BlockError::Storage` if the disk read fails.
     fn read_at(&self, at: usize, into: &mut [u8]) -> Result<(), BlockError>;
+
+    /// Returns the decompressed content of the frame at offset `at` of the block. `load` reads, verifies and decompresses it. An
+    /// implementation may return the result of an earlier call instead.
+    fn frame(&self, at: usize, load: &dyn Fn() -> Result<Bytes, BlockError>) -> Result<Bytes, BlockError> {
+        let _ = at;
+        load()
+    }
 }
 
 /// The bytes of a block: a prefix in memory, and a reader for the rest unless the prefix is the whole block.
@@ -345,6 +366,13 @@ impl BlockContainer {
     }
 
     fn frame(&self, frame: &FrameDirectoryEntry) -> Result<Bytes, BlockError> {
+        match &self.source.rest {
+            Some(reader) if frame.codec == ZSTD => reader.frame(frame.at, &|| self.load_frame(frame)),
+            Some(_) | None => self.load_frame(frame),
+        }
+    }
+
+    fn load_frame(&self, frame: &FrameDirectoryEntry) -> Result<Bytes, BlockError> {
         let part = frame.column.name();
         let stored = self.source.read(frame.at, frame.stored)?;
         if crc32c::crc32c(&stored) != frame.checksum && !mutant!(DamageServed) {

@@ -10,7 +10,7 @@ use millpond_base::limits::{BLOCK_DECOMPRESSED_BYTES_MAX, BLOCK_RAW_BYTES, BLOCK
 use super::BlockError;
 use super::column::{self, SealedBlockColumnsBuilder};
 use super::digest::digest;
-use super::frame::{BlockContainer, BlockReadAt, BlockWriter};
+use super::frame::{BlockContainer, BlockFormat, BlockReadAt, BlockWriter};
 use super::records::RecordReader;
 use super::rows::{ColumnProjection, DecodedRows, RecordsSummary, Stream};
 use super::text::{LineInput, TemplatedText, TokenizedLines};
@@ -30,14 +30,8 @@ pub struct BlockEncoder {
     writer: BlockWriter,
 }
 
-impl Default for BlockEncoder {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 impl BlockEncoder {
-    pub fn new() -> Self {
+    pub fn new(_format: BlockFormat) -> Self {
         Self {
             columns: SealedBlockColumnsBuilder::new(),
             streams: Vec::new(),

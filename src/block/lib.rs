@@ -49,7 +49,7 @@ mod values;
 
 pub use classes::GroupByFields;
 pub use error::BlockError;
-pub use frame::BlockReadAt;
+pub use frame::{BlockFormat, BlockReadAt};
 pub use text::{
     CharClass, GroupByLine, LinePredicate, SearchStrings, SimilarLines, SimilarLinesVisitor, TemplateVariableSpan,
 };

@@ -60,7 +60,7 @@ fn read(rows: &DecodedRows) -> Vec<FlatRecord> {
 
 fn seal(mut records: Vec<FlatRecord>) -> (Vec<FlatRecord>, Bytes) {
     records.sort_by(|a, b| (&a.0, &a.1, a.3.timestamp, a.2).cmp(&(&b.0, &b.1, b.3.timestamp, b.2)));
-    let mut encoder = l1::BlockEncoder::new();
+    let mut encoder = l1::BlockEncoder::new(crate::BlockFormat::NEWEST);
     for (tenant, labels, offset, record) in &records {
         let stream = Stream { tenant: tenant.as_str().into(), labels: labels.clone() };
         let metadata = record.metadata.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
@@ -79,7 +79,8 @@ fn read_l1(bytes: Bytes) -> Result<Vec<FlatRecord>, super::BlockError> {
 
 /// Compacts a single block into a new one.
 fn compacted(bytes: Bytes) -> Result<Bytes, super::BlockError> {
-    let (cut, mut encoder) = (SealedBlockReader::open(bytes)?.tokenized_rows()?, l1::BlockEncoder::new());
+    let (cut, mut encoder) =
+        (SealedBlockReader::open(bytes)?.tokenized_rows()?, l1::BlockEncoder::new(crate::BlockFormat::NEWEST));
     for (row, stream) in cut.rows().stream_indexes().iter().enumerate() {
         encoder.push_tokenized(&cut.rows().streams()[*stream as usize], &cut, row);
     }
@@ -305,7 +306,7 @@ proptest! {
             format!("{kind} {number} {word} \"{kind} {number}\" x.{number}.{word}")
         };
         let lines: Vec<String> = chosen.iter().map(line).collect();
-        let mut encoder = l1::BlockEncoder::new();
+        let mut encoder = l1::BlockEncoder::new(crate::BlockFormat::NEWEST);
         let stream = Stream { tenant: "t".into(), labels: Labels::new([("a", "b")]) };
         for (offset, line) in (0..).zip(&lines) {
             encoder.push(&stream, offset, 7, line.as_bytes(), std::iter::empty());

@@ -531,7 +531,7 @@ mod tests {
 
     /// Encodes `lines` as a sealed block and returns those of `rows` that pass.
     fn passing(filters: &LineFilters, lines: &[&str], rows: &[u32]) -> Vec<u32> {
-        let mut encoder = millpond_block::l1::BlockEncoder::new();
+        let mut encoder = millpond_block::l1::BlockEncoder::new(millpond_block::BlockFormat::NEWEST);
         let stream = millpond_base::record::Stream { tenant: "t".into(), labels: Labels::new([("a", "b")]) };
         for (offset, line) in (0..).zip(lines) {
             encoder.push(&stream, offset, 0, line.as_bytes(), std::iter::empty());

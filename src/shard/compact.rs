@@ -50,7 +50,7 @@ pub fn compact<E: From<ShardError>>(
         summary = Some(summary.map_or(block.summary, |all| join_summaries(all, block.summary)));
         write(block)
     };
-    let (mut encoder, mut last) = (BlockEncoder::new(), None::<Stream>);
+    let (mut encoder, mut last) = (BlockEncoder::new(millpond_block::BlockFormat::V3), None::<Stream>);
     while let Some((at, run)) = next_run(&cursors) {
         let cursor = &mut cursors[at];
         // Reuse one label set for a stream across all inputs, because comparing it with itself is cheap.

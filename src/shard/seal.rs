@@ -135,7 +135,7 @@ impl SealJob {
         let mut sorted = self.sort()?;
         let mut applied = RecordSetDigest::default();
         let mut sealed = RecordSetDigest::default();
-        let mut encoder = BlockEncoder::new();
+        let mut encoder = BlockEncoder::new(millpond_block::BlockFormat::V3);
         let mut summary: Option<RecordsSummary> = None;
         for set in sorted.sets(set_bytes) {
             let kept = self.decompress(&mut sorted, &set, (set.start == 0).then_some(&mut applied))?;

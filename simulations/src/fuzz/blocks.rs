@@ -129,7 +129,7 @@ fn check_round_trip(rows: &DecodedRows, cut: Option<&TokenizedRows>) -> Result<(
     }
     let mut order: Vec<usize> = (0..rows.len()).collect();
     order.sort_by_key(|row| (rows.stream_indexes()[*row], rows.timestamp(*row), rows.offset(*row)));
-    let mut encoder = BlockEncoder::new();
+    let mut encoder = BlockEncoder::new(millpond::block::BlockFormat::NEWEST);
     for row in order {
         let stream = &rows.streams()[rows.stream_indexes()[row] as usize];
         let (line, metadata) = (rows.line(row).as_bytes(), rows.metadata_bytes(row));

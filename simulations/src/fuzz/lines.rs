@@ -158,7 +158,7 @@ pub(super) fn rows(sent: &[StreamRecords]) -> Vec<PositionedRecord> {
 /// Sorts the rows by stream, timestamp and offset, as sealing does, and encodes them as a block.
 pub(super) fn seal(rows: &mut [PositionedRecord]) -> Bytes {
     rows.sort_by(|a, b| (&a.0, a.2.timestamp, a.1).cmp(&(&b.0, b.2.timestamp, b.1)));
-    let mut encoder = l1::BlockEncoder::new();
+    let mut encoder = l1::BlockEncoder::new(millpond::block::BlockFormat::NEWEST);
     for (stream, offset, record) in rows {
         let metadata = record.metadata.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
         encoder.push(stream, *offset, record.timestamp, record.line.as_bytes(), metadata);

@@ -277,7 +277,7 @@ mod tests {
         fn mining_by_template_agrees_with_mining_line_by_line(
             mut records in prop::collection::vec((0_i64..40, line(), 0_usize..3), 1..120),
         ) {
-            let (mut encoder, buckets) = (l1::BlockEncoder::new(), EvalPoints { start: 0, step: 10, count: 4 });
+            let (mut encoder, buckets) = (l1::BlockEncoder::new(millpond_block::BlockFormat::NEWEST), EvalPoints { start: 0, step: 10, count: 4 });
             let stream = Stream { tenant: "t".into(), labels: Labels::new([("a", "b")]) };
             records.sort_by_key(|(time, ..)| *time);
             let mut one_by_one = PatternMiner::new(buckets);

@@ -180,7 +180,7 @@ impl CompressedSizes {
         };
         let mut rows: Vec<(Stream, i64, i64)> = (0..).zip(lines).map(position).collect();
         rows.sort_unstable();
-        let (mut encoder, mut sealed) = (BlockEncoder::new(), 0);
+        let (mut encoder, mut sealed) = (BlockEncoder::new(millpond::block::BlockFormat::NEWEST), 0);
         for (stream, timestamp, at) in &rows {
             let InputLogLine { text, metadata, .. } = &lines[usize::try_from(*at)?];
             let metadata = metadata.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
@@ -215,7 +215,7 @@ mod tests {
         let stream = Stream { tenant: "a".into(), labels: Labels::new([("b", "c")]) };
         let mut totals = BlockTotals::default();
         for block in 0..2 {
-            let mut encoder = BlockEncoder::new();
+            let mut encoder = BlockEncoder::new(millpond::block::BlockFormat::NEWEST);
             for (at, line) in (0_u64..).zip(LineGenerator::new(block).lines(500)) {
                 encoder.push(&stream, at, 1, line.text.as_bytes(), [].into_iter());
             }
