@@ -202,7 +202,7 @@ pub enum Mutant {
 use Mutant::*;
 
 /// All mutants, in the order of [`NAMES`].
-const ALL: [Mutant; 57] = [
+const ALL: [Mutant; 59] = [
     AckBeforeSync,
     HardStateDropped,
     KeysNotInSnapshot,

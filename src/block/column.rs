@@ -26,7 +26,7 @@
 //!            in units (0 for the first row of a run). Incompressible planes have their own column, see super::planes
 //!   offsets  per row: signed varint, wrapping delta from the previous row (from 0 for the first)
 //!   minutes  row counts per minute, see super::minutes; omitted if there are too few rows per minute
-//!   ids      a Bloom filter of the IDs in the lines, see super::ids; always last in the block
+//!   filters  Bloom filters of the field values (from format 4) and of the IDs in the lines, see super::bloom; always last
 //! ```
 
 use std::collections::BTreeMap;
@@ -37,11 +37,12 @@ use millpond_base::record::Stream;
 
 use super::BlockError;
 use super::fields::{FieldsEncoder, read_names};
-use super::frame::{BlockContainer, BlockHeader, BlockWriter, Column};
-use super::minutes;
+use super::frame::{BlockContainer, BlockFormat, BlockHeader, BlockWriter, Column};
 use super::planes::{BytePlaneLayout, BytePlanes};
 use super::rows::RowMetadata;
 use super::text::{self, LineInput, TextEncoder};
+use super::value_keys::ValueFilterBuilder;
+use super::{grouping, minutes};
 
 /// Accumulates a block's header statistics (row count, time and offset range, size) and its runs of consecutive rows from one stream.
 #[derive(Debug, Default)]
@@ -71,7 +72,7 @@ impl BlockHeaderBuilder {
     }
 
     /// Returns the header and the encoded streams and runs columns, and resets the builder.
-    fn finish(&mut self, kind: u8, streams: &[Stream]) -> (BlockHeader, Vec<u8>, Vec<u8>) {
+    fn finish(&mut self, format: BlockFormat, kind: u8, streams: &[Stream]) -> (BlockHeader, Vec<u8>, Vec<u8>) {
         let Self { runs, streams_used, span, rows, raw } = std::mem::take(self);
         assert!(rows as usize <= BLOCK_ROWS_MAX, "a block of {rows} rows exceeds the row limit");
         assert!(streams_used as usize <= streams.len(), "a row refers to a stream that is not in the block");
@@ -84,8 +85,17 @@ impl BlockHeaderBuilder {
         }
         let streams = u32::try_from(streams.len()).expect("no more streams than rows");
         let raw_bytes = raw;
-        let header =
-            BlockHeader { kind, rows, streams, first_offset, last_offset, min_timestamp, max_timestamp, raw_bytes };
+        let header = BlockHeader {
+            format,
+            kind,
+            rows,
+            streams,
+            first_offset,
+            last_offset,
+            min_timestamp,
+            max_timestamp,
+            raw_bytes,
+        };
         (header, stream_bytes, run_bytes)
     }
 }
@@ -147,7 +157,7 @@ impl BatchColumnsBuilder {
     /// # Panics
     /// If there are no rows or more than `BLOCK_ROWS_MAX`, or if a stream index is out of range.
     pub(super) fn finish(&mut self, kind: u8, streams: &[Stream], compressor: &mut BlockWriter) -> Vec<u8> {
-        let (header, stream_bytes, runs) = self.spans.finish(kind, streams);
+        let (header, stream_bytes, runs) = self.spans.finish(BlockFormat::V3, kind, streams);
         let mut columns: Vec<(Column, &[u8])> =
             vec![(Column::Streams, &stream_bytes), (Column::Runs, &runs), (Column::Times, &self.times)];
         if !self.names.is_empty() {
@@ -172,22 +182,26 @@ impl BatchColumnsBuilder {
 /// Builds the columns of a sealed block. Reused across blocks.
 #[derive(Debug)]
 pub(super) struct SealedBlockColumnsBuilder {
+    format: BlockFormat,
     spans: BlockHeaderBuilder,
     times: Vec<i64>,
     offsets: Vec<u8>,
     last_offset: u64,
     fields: FieldsEncoder,
+    value_filter: ValueFilterBuilder,
     text: TextEncoder,
 }
 
 impl SealedBlockColumnsBuilder {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(format: BlockFormat) -> Self {
         Self {
+            format,
             spans: BlockHeaderBuilder::default(),
             times: Vec::new(),
             offsets: Vec::new(),
             last_offset: 0,
-            fields: FieldsEncoder::default(),
+            fields: FieldsEncoder::new(format),
+            value_filter: ValueFilterBuilder::default(),
             text: TextEncoder::new(&text::LINES),
         }
     }
@@ -213,6 +227,11 @@ impl SealedBlockColumnsBuilder {
         self.spans.rows as usize
     }
 
+    /// Returns true if another row could need a schema number that the block cannot store.
+    pub(super) fn has_most_schemas(&self) -> bool {
+        self.fields.schemas() >= grouping::GROUPS_MAX
+    }
+
     /// Returns the uncompressed size of the lines and metadata added so far.
     pub(super) fn raw_bytes(&self) -> u64 {
         self.spans.raw
@@ -225,9 +244,11 @@ impl SealedBlockColumnsBuilder {
     pub(super) fn finish(&mut self, kind: u8, streams: &[Stream], compressor: &mut BlockWriter) -> Vec<u8> {
         let (times, noise) = put_times(&self.times, &self.spans.runs);
         let minutes = minutes::write(&self.times, &self.spans.runs);
-        let ids = self.text.ids();
-        let fields = self.fields.write(&self.spans.runs);
-        let (header, stream_bytes, runs) = self.spans.finish(kind, streams);
+        let mut value_filter = (self.format >= BlockFormat::V4).then_some(&mut self.value_filter);
+        let fields = self.fields.write(&self.spans.runs, value_filter.as_deref_mut());
+        let values = value_filter.map_or_else(Vec::new, |filter| filter.finish(self.text.may_have_escapes()));
+        let ids = self.text.ids().filter(&values);
+        let (header, stream_bytes, runs) = self.spans.finish(self.format, kind, streams);
         let mut columns: Vec<(Column, &[u8])> = vec![(Column::Streams, &stream_bytes), (Column::Runs, &runs)];
         columns.extend(fields);
         columns.extend(self.text.write());
@@ -239,7 +260,7 @@ impl SealedBlockColumnsBuilder {
         ]);
         // Put short columns first, so that a single read fetches most of what every search needs.
         columns.sort_by_key(|(_, bytes)| bytes.len() > SHORT_COLUMN_BYTES);
-        columns.push((Column::Ids, &ids));
+        columns.extend([(Column::ValueFilter, values.as_slice()), (Column::Ids, &ids)]);
         let block = compressor.block(&header, &columns);
         self.times.clear();
         self.offsets.clear();

@@ -12,7 +12,8 @@
 //!   value counts   the number of rows per stream and value, see super::value_counts
 //! ```
 //!
-//! Values are ordered by schema, then field, then row, and encoded as described in [`super::values`].
+//! Values are ordered by schema, then field, then row, and encoded as described in [`super::values`]. In format 4, strings are split into
+//! templates and variables like those in lines, and decimals are stored as numbers.
 
 use std::cell::OnceCell;
 use std::ops::Range;
@@ -21,32 +22,43 @@ use millpond_base::limits::{BLOCK_DECOMPRESSED_BYTES_MAX, BLOCK_FIELDS_MAX};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::column::{ColumnByteCursor, put};
-use super::frame::{BlockContainer, Column};
+use super::frame::{BlockContainer, BlockFormat, Column};
 use super::grouping::{self, RowToGroupMap};
 use super::intern_table::InternTable;
+use super::records::ValueCountSink;
 use super::rows::RowMetadata;
 use super::selection::RowSelection;
+use super::text;
 use super::value_counts::{self, FieldValueCounts};
+use super::value_keys::ValueFilterBuilder;
 use super::values::{
-    self, EncodingCursor, FEW_VALUES, PackedValue, StringStorage, ValueEncoding, ValueInterner, ValuesEncoder,
-    ValuesReader, VariableValues,
+    ColumnMapper, EncodingCursor, FEW_VALUES, PackedValue, StringStorage, ValueColumnIds, ValueEncoding, ValueInterner,
+    ValueMapper, ValuesEncoder, ValuesReader, VariableValues,
 };
 use super::{BlockError, get_or_try_init};
 
-/// The columns that hold field values.
-static VALUES: values::ValueColumnIds = values::ValueColumnIds {
-    of: [
-        Column::FieldEncodings,
-        Column::FieldNumbers,
-        Column::FieldIncompressible,
-        Column::FieldIndexes,
-        Column::FieldHex,
-    ],
+const VALUE_COLUMNS: [Column; 5] =
+    [Column::FieldEncodings, Column::FieldNumbers, Column::FieldIncompressible, Column::FieldIndexes, Column::FieldHex];
+
+static VALUES_V3: ValueColumnIds = ValueColumnIds {
+    of: VALUE_COLUMNS,
     texts: StringStorage::Whole(Column::FieldLengths, Column::FieldTexts),
+    has_decimals: false,
 };
 
+static VALUES_V4: ValueColumnIds =
+    ValueColumnIds { of: VALUE_COLUMNS, texts: StringStorage::Lines(&text::FIELD_TEXTS), has_decimals: true };
+
+/// Returns the columns that hold field values.
+fn value_columns(format: BlockFormat) -> &'static ValueColumnIds {
+    match format {
+        BlockFormat::V3 => &VALUES_V3,
+        BlockFormat::V4 => &VALUES_V4,
+    }
+}
+
 /// Encodes the metadata of a sealed block. Its buffers are reused across blocks.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct FieldsEncoder {
     names: Vec<Box<[u8]>>,
     known_names: InternTable,
@@ -72,20 +84,29 @@ struct EncodedFieldColumns {
     value_counts: value_counts::ValueCountsEncoder,
 }
 
-impl Default for EncodedFieldColumns {
-    fn default() -> Self {
+impl FieldsEncoder {
+    pub(super) fn new(format: BlockFormat) -> Self {
         let [names, schemas, row_schemas] = [const { Vec::new() }; 3];
+        let (values, value_counts) = (ValuesEncoder::new(value_columns(format)), Default::default());
         Self {
-            names,
-            schemas,
-            row_schemas,
-            values: ValuesEncoder::new(&VALUES),
-            value_counts: value_counts::ValueCountsEncoder::default(),
+            names: Vec::new(),
+            known_names: InternTable::default(),
+            schemas: Vec::new(),
+            known_schemas: InternTable::default(),
+            row_schemas: Vec::new(),
+            firsts: Vec::new(),
+            values: Vec::new(),
+            interner: ValueInterner::default(),
+            row: Vec::new(),
+            written: EncodedFieldColumns { names, schemas, row_schemas, values, value_counts },
         }
     }
-}
 
-impl FieldsEncoder {
+    /// Returns the number of distinct schemas so far.
+    pub(super) fn schemas(&self) -> usize {
+        self.schemas.len()
+    }
+
     /// Adds a row's metadata and returns the total size of its names and values.
     pub(super) fn push<'a>(&mut self, metadata: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> usize {
         let mut bytes = 0;
@@ -131,8 +152,12 @@ impl FieldsEncoder {
         number
     }
 
-    /// Encodes the metadata columns. `runs` gives each stream's row count.
-    pub(super) fn write(&mut self, runs: &[(u32, u32)]) -> Vec<(Column, &[u8])> {
+    /// Encodes the metadata columns. `runs` gives each stream's row count. Adds the distinct values to `filter`.
+    pub(super) fn write(
+        &mut self,
+        runs: &[(u32, u32)],
+        mut filter: Option<&mut ValueFilterBuilder>,
+    ) -> Vec<(Column, &[u8])> {
         let Self { names, schemas, row_schemas: of, firsts, values, interner, written, .. } = self;
         if names.is_empty() {
             return Vec::new();
@@ -155,6 +180,9 @@ impl FieldsEncoder {
                 column.extend(rows.iter().map(|row| values[firsts[*row as usize] as usize + field]));
                 if let Some((of, words)) = written.values.put(&column, interner.pool()) {
                     written.value_counts.field(of, words);
+                }
+                if let Some(filter) = &mut filter {
+                    written.values.distinct().for_each(|value| filter.add(value.text(interner.pool())));
                 }
             }
         }
@@ -207,9 +235,9 @@ pub(super) struct FieldSchema {
 #[derive(Debug)]
 pub(super) struct FieldsReader {
     block: BlockContainer,
-    names: Vec<Box<str>>,
-    pub(super) schemas: Vec<FieldSchema>,
-    pub(super) values: ValuesReader,
+    pub(super) names: Vec<Box<str>>,
+    schemas: Vec<FieldSchema>,
+    values: ValuesReader,
     grouping: OnceCell<RowToGroupMap>,
 }
 
@@ -255,7 +283,7 @@ impl FieldsReader {
             return Ok(None);
         }
         let mut schemas = read_schemas(&forms, names.len()).ok_or_else(malformed)?;
-        let values = ValuesReader::new(block, &VALUES);
+        let values = ValuesReader::new(block, value_columns(block.header.format));
         let mut cursor = EncodingCursor::new(&values)?;
         let (mut rows, mut fields) = (0, 0);
         for form in &mut schemas {
@@ -273,12 +301,8 @@ impl FieldsReader {
         Ok(Some(Self { block: block.clone(), names, schemas, values, grouping: OnceCell::new() }))
     }
 
-    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+    fn names(&self) -> impl Iterator<Item = &str> {
         self.names.iter().map(|name| &**name)
-    }
-
-    pub(super) fn name(&self, form: &FieldSchema, field: usize) -> &str {
-        &self.names[form.names[field] as usize]
     }
 
     pub(super) fn rows(&self) -> usize {
@@ -293,19 +317,75 @@ impl FieldsReader {
         })
     }
 
-    /// Returns the precomputed number of rows per stream and field value, or `None` if the block does not store them. `selected_fields`
-    /// holds, for each schema, the field to count by, or `None` to count all its rows.
+    /// Maps the last field for which `is_wanted` is true in each of `rows`, which must ascend. Stores each result at the row's position in
+    /// `out`, and leaves it unchanged for rows without such a field.
+    pub(super) fn map<M: ValueMapper>(
+        &self,
+        rows: &[u32],
+        is_wanted: &dyn Fn(&str) -> bool,
+        mapper: &mut M,
+        out: &mut Vec<M::Output>,
+    ) -> Result<(), BlockError> {
+        let wanted: Vec<bool> = self.names().map(is_wanted).collect();
+        if !wanted.contains(&true) {
+            return Ok(());
+        }
+        let mut columns = ColumnMapper::new(&self.values);
+        let mut map = |schema: usize, ranks: &[u32], results: &mut Vec<M::Output>| {
+            let schema = &self.schemas[schema];
+            let Some(field) = schema.names.iter().rposition(|name| wanted[*name as usize]) else { return Ok(()) };
+            results.clear();
+            columns.map(&schema.encodings[field].open(&self.values, schema.rows)?, ranks, mapper, results)
+        };
+        if self.schemas.len() == 1 {
+            return map(0, rows, out);
+        }
+        self.grouping()?.partition(rows, self.schemas.len()).scatter(out, map)
+    }
+
+    /// Calls `each` with the index of a run, the name and value of the field for which `is_wanted` is true, and the number of the run's rows
+    /// that have them. Returns false without calling it if the block does not store these counts, or a row has several such fields.
     pub(super) fn value_counts(
         &self,
         runs: &[(u32, Range<u32>)],
-        selected_fields: &[Option<usize>],
-    ) -> Result<Option<FieldValueCounts>, BlockError> {
-        let bytes = self.block.column(Column::ValueCounts)?;
-        if bytes.is_empty() {
-            Ok(None)
-        } else {
-            FieldValueCounts::read(&bytes, runs, &self.schemas, selected_fields).ok_or_else(malformed)
+        is_wanted: &dyn Fn(&str) -> bool,
+        each: ValueCountSink<'_>,
+    ) -> Result<bool, BlockError> {
+        let wanted: Vec<bool> = self.names().map(is_wanted).collect();
+        let (mut fields, mut counted) = (Vec::new(), Vec::new());
+        for schema in &self.schemas {
+            let mut found = (0..schema.names.len()).filter(|at| wanted[schema.names[*at] as usize]);
+            let field = found.next();
+            let varying = field.filter(|at| !schema.encodings[*at].is_constant());
+            if found.next().is_some() || varying.is_some_and(|at| !value_counts::is_counted(&schema.encodings[at])) {
+                return Ok(false);
+            }
+            fields.push(field);
+            counted.push(varying);
         }
+        let bytes = self.block.column(Column::ValueCounts)?;
+        // With one schema and a constant field, the counts are the lengths of the runs, which need no column.
+        if bytes.is_empty() && counted != [None] {
+            return Ok(false);
+        }
+        let counts = match counted.as_slice() {
+            [None] => FieldValueCounts::of_runs(runs),
+            _ => FieldValueCounts::read(&bytes, runs, &self.schemas, &counted).ok_or_else(malformed)?,
+        };
+        let mut value = Vec::new();
+        for (number, (schema, field)) in self.schemas.iter().zip(fields).enumerate() {
+            let entries =
+                field.map(|at| schema.encodings[at].dictionary(&self.values, schema.rows)).transpose()?.flatten();
+            let name = field.map(|at| &*self.names[schema.names[at] as usize]);
+            for code in 0..entries.as_ref().map_or(1, |(_, count)| *count) {
+                value.clear();
+                entries.iter().try_for_each(|(entries, _)| entries.write(code, &mut value))?;
+                let field = name.zip(Some(std::str::from_utf8(&value).map_err(|_| malformed())?));
+                let rows = (0..runs.len()).filter_map(|run| Some((run, *counts.of(number, run).get(code)?)));
+                rows.filter(|(_, rows)| *rows > 0).for_each(|(run, rows)| each(run, field, rows));
+            }
+        }
+        Ok(true)
     }
 
     /// Decodes the metadata of the selected rows.
@@ -314,6 +394,9 @@ impl FieldsReader {
         let mut open: Vec<Option<Vec<FieldValues<'_>>>> = self.schemas.iter().map(|_| None).collect();
         let (mut out, mut values) = (RowMetadata { names: self.names.clone(), ..RowMetadata::default() }, Vec::new());
         let (are_many, mut pool) = (rows.len() * FEW_VALUES >= self.rows(), Vec::new());
+        if rows.len() == self.rows() {
+            self.values.read_texts()?;
+        }
         out.ends.reserve(rows.len());
         out.fields.reserve(rows.len() * self.schemas.iter().map(|form| form.names.len()).min().unwrap_or(0));
         for row in rows.iter() {

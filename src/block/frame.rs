@@ -4,7 +4,7 @@
 //! All integers are little-endian. The header has 64 bytes:
 //!
 //! ```text
-//!    0 u32 magic "MPBK"      4 u8  version, 3         5 u8  kind: 0 batch, 1 sealed block
+//!    0 u32 magic "MPBK"      4 u8  version, 3 or 4    5 u8  kind: 0 batch, 1 sealed block
 //!    6 u16 frames            8 u32 rows              12 u32 streams
 //!   16 u64 lowest offset    24 u64 highest offset (batch: 0 and rows - 1, relative)
 //!   32 i64 earliest time    40 i64 latest time       48 u64 uncompressed bytes of lines and metadata
@@ -35,7 +35,6 @@ use zstd::zstd_safe::CParameter;
 use super::{BlockError, get_or_try_init};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"MPBK");
-const VERSION: u8 = 3;
 const HEADER_BYTES: usize = 64;
 const DIRECTORY_ENTRY_BYTES: usize = 16;
 /// The byte offset of the checksum within a block's header.
@@ -108,11 +107,23 @@ pub(super) enum Column {
     Ids = 40,
     Minutes = 41,
     ValueCounts = 42,
+    FieldTextTemplates = 43,
+    FieldTextTemplateOf = 44,
+    FieldTextRawLengths = 45,
+    FieldTextRaw = 46,
+    FieldTextEncodings = 47,
+    FieldTextNumbers = 48,
+    FieldTextIncompressible = 49,
+    FieldTextIndexes = 50,
+    FieldTextHex = 51,
+    FieldWordLengths = 52,
+    FieldWords = 53,
+    ValueFilter = 54,
 }
 
 impl Column {
     /// All columns, ordered by their number in the block format.
-    const ALL: [Self; 42] = [
+    const ALL: [Self; 54] = [
         Self::Streams,
         Self::Runs,
         Self::Times,
@@ -155,6 +166,18 @@ impl Column {
         Self::Ids,
         Self::Minutes,
         Self::ValueCounts,
+        Self::FieldTextTemplates,
+        Self::FieldTextTemplateOf,
+        Self::FieldTextRawLengths,
+        Self::FieldTextRaw,
+        Self::FieldTextEncodings,
+        Self::FieldTextNumbers,
+        Self::FieldTextIncompressible,
+        Self::FieldTextIndexes,
+        Self::FieldTextHex,
+        Self::FieldWordLengths,
+        Self::FieldWords,
+        Self::ValueFilter,
     ];
 
     fn name(self) -> &'static str {
@@ -201,6 +224,18 @@ impl Column {
             Self::Ids => "ids",
             Self::Minutes => "minutes",
             Self::ValueCounts => "value counts",
+            Self::FieldTextTemplates => "field string templates",
+            Self::FieldTextTemplateOf => "template of each field string",
+            Self::FieldTextRawLengths => "raw field string lengths",
+            Self::FieldTextRaw => "raw field strings",
+            Self::FieldTextEncodings => "field string encodings",
+            Self::FieldTextNumbers => "field string numbers",
+            Self::FieldTextIncompressible => "incompressible field string bytes",
+            Self::FieldTextIndexes => "field string indexes",
+            Self::FieldTextHex => "field string hex",
+            Self::FieldWordLengths => "field word lengths",
+            Self::FieldWords => "field words",
+            Self::ValueFilter => "value filter",
         }
     }
 
@@ -212,6 +247,8 @@ impl Column {
                 | Self::FieldIncompressible
                 | Self::Incompressible
                 | Self::TextIncompressible
+                | Self::FieldTextIncompressible
+                | Self::ValueFilter
                 | Self::Ids
         )
     }
@@ -220,6 +257,7 @@ impl Column {
 /// The decoded block header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BlockHeader {
+    pub(super) format: BlockFormat,
     pub(super) kind: u8,
     pub(super) rows: u32,
     pub(super) streams: u32,
@@ -320,9 +358,8 @@ impl BlockContainer {
         {
             return Err(BlockError::Checksum { part: "header" });
         }
-        if fixed[4] != VERSION {
-            return Err(BlockError::Version { found: fixed[4], known: VERSION });
-        }
+        let format = [BlockFormat::V3, BlockFormat::V4].into_iter().find(|format| *format as u8 == fixed[4]);
+        let format = format.ok_or(BlockError::Version { found: fixed[4], known: BlockFormat::NEWEST as u8 })?;
         if fixed[5] != kind {
             return Err(BlockError::NotABlock { kind });
         }
@@ -330,7 +367,7 @@ impl BlockContainer {
         if len > have {
             return Err(cut(len));
         }
-        let header = read_header(&fixed)?;
+        let header = read_header(&fixed, format)?;
         if len != have {
             return Err(BlockError::Malformed { part: "length" });
         }
@@ -441,8 +478,9 @@ impl LazyColumn {
     }
 }
 
-fn read_header(fixed: &[u8; HEADER_BYTES]) -> Result<BlockHeader, BlockError> {
+fn read_header(fixed: &[u8; HEADER_BYTES], format: BlockFormat) -> Result<BlockHeader, BlockError> {
     let header = BlockHeader {
+        format,
         kind: fixed[5],
         rows: u32_at(fixed, 8),
         streams: u32_at(fixed, 12),
@@ -588,7 +626,7 @@ fn append_uncompressed(piece: &[u8], out: &mut Vec<u8>) -> u8 {
 fn write_header(header: &BlockHeader, frames: usize, out: &mut [u8]) {
     let len = size(out.len());
     out[0..4].copy_from_slice(&MAGIC.to_le_bytes());
-    out[4] = VERSION;
+    out[4] = header.format as u8;
     out[5] = header.kind;
     let frames = u16::try_from(frames).expect("a 64 MiB block has far fewer than 65,536 frames");
     out[6..8].copy_from_slice(&frames.to_le_bytes());

@@ -9,6 +9,9 @@ use bytes::Bytes;
 
 use super::BlockError;
 
+/// The most groups that two bytes can number.
+pub(super) const GROUPS_MAX: usize = 1 << 16;
+
 /// Appends the rows' group numbers, which must all be below `kinds`.
 pub(super) fn put(out: &mut Vec<u8>, of: &[u32], kinds: usize) {
     for plane in 0..planes(kinds) {
@@ -47,9 +50,19 @@ impl RowToGroupMap {
         if found == counts { Ok(Self { group, ranks }) } else { Err(malformed) }
     }
 
-    /// Adds the number of `rows` in each group to `counts`.
-    pub(super) fn count(&self, rows: Range<usize>, counts: &mut [u32]) {
-        self.group[rows].iter().for_each(|kind| counts[usize::from(*kind)] += 1);
+    /// Sorts `rows` by their group, of which there are `groups`.
+    pub(super) fn partition(&self, rows: &[u32], groups: usize) -> RowPartition {
+        let mut ends = vec![0; groups];
+        rows.iter().for_each(|row| ends[self.group(*row as usize)] += 1);
+        // Turn the counts into each group's start. Placing the rows then advances it to the group's end.
+        ends.iter_mut().fold(0, |start, count| start + std::mem::replace(count, start));
+        let (mut ranks, mut positions) = (vec![0; rows.len()], vec![0; rows.len()]);
+        for (position, row) in (0..).zip(rows) {
+            let at = &mut ends[self.group(*row as usize)];
+            (ranks[*at as usize], positions[*at as usize]) = (self.ranks[*row as usize], position);
+            *at += 1;
+        }
+        RowPartition { ends, ranks, positions }
     }
 
     /// Returns the number of a row's group, which is its line template or field schema.
@@ -68,6 +81,37 @@ impl RowToGroupMap {
     #[inline]
     pub(super) fn each(&self, rows: Range<usize>) -> impl DoubleEndedIterator<Item = (usize, usize)> {
         self.group[rows.clone()].iter().zip(&self.ranks[rows]).map(|(kind, rank)| (usize::from(*kind), *rank as usize))
+    }
+}
+
+/// A list of rows, sorted by group.
+pub(super) struct RowPartition {
+    /// Each group's end in the other two lists.
+    ends: Vec<u32>,
+    /// Each row's index within its group.
+    ranks: Vec<u32>,
+    /// Each row's position in the original list.
+    positions: Vec<u32>,
+}
+
+impl RowPartition {
+    /// Calls `map` with the number and ranks of each group that has rows. It appends either one result per rank or none, and each result
+    /// is stored at its row's position in `out`.
+    pub(super) fn scatter<T: Copy>(
+        &self,
+        out: &mut [T],
+        mut map: impl FnMut(usize, &[u32], &mut Vec<T>) -> Result<(), BlockError>,
+    ) -> Result<(), BlockError> {
+        let (mut start, mut results) = (0, Vec::new());
+        for (group, end) in self.ends.iter().enumerate() {
+            let rows = std::mem::replace(&mut start, *end as usize)..*end as usize;
+            if !rows.is_empty() {
+                results.clear();
+                map(group, &self.ranks[rows.clone()], &mut results)?;
+                self.positions[rows].iter().zip(&results).for_each(|(at, result)| out[*at as usize] = *result);
+            }
+        }
+        Ok(())
     }
 }
 

@@ -1,20 +1,12 @@
-//! A Bloom filter of the IDs in a block's lines, which lets a search for an ID skip blocks. An ID is a run of at least ten ASCII letters
-//! and digits that contains a digit, such as a trace ID, request ID or file system block ID.
+//! The keys of a block's ID filter, a Bloom filter ([`super::bloom`]) that lets a search for an ID in the lines skip blocks. An ID is a run
+//! of at least ten ASCII letters and digits that contains a digit, such as a trace ID, request ID or file system block ID.
 //!
 //! A search term may be only part of an ID, so the filter stores *minimizers* (Roberts et al., 2004) instead of whole IDs: for each window
 //! of ten characters, the six-character substring with the lowest hash. Any substring of ten or more characters yields a subset of the ID's
 //! minimizers.
-//!
-//! The filter is stored at the end of a sealed block, in 64-byte buckets that are read and verified independently:
-//!
-//! ```text
-//!   per bucket  60 bytes of bits; u32 crc32c of the bits, the bucket number and the bucket count
-//!   at the end  u32 bucket count
-//! ```
-//!
-//! Each minimizer sets three bits in one bucket.
 
 use super::BlockError;
+use super::bloom::{self, BloomFilters, FilterKind, FilterReader};
 use super::frame::BlockReadAt;
 use super::masks::{WINDOW, ascii_letters, mask, ones, within};
 
@@ -22,34 +14,8 @@ use super::masks::{WINDOW, ascii_letters, mask, ones, within};
 const ID_LEN_MIN: usize = 10;
 /// The length of a minimizer, the substring of an ID that is hashed into the Bloom filter.
 const MINIMIZER_LEN: usize = 6;
-const BUCKET: usize = 64;
-const BITS: u64 = 8 * (BUCKET as u64 - 4);
 /// Bloom filter bits per indexed ID substring. The false positive rate is about 1 in 16 per substring, and an ID has several.
 const BITS_PER_MINIMIZER: usize = 6;
-
-/// An in-memory Bloom filter of the IDs, such as trace IDs, that occur in a set of log lines.
-#[derive(Clone, Debug)]
-pub struct IdBloomFilter(Box<[u8]>);
-
-impl IdBloomFilter {
-    /// Returns the size in bytes.
-    pub fn len(&self) -> usize {
-        self.0.len()
-    }
-
-    /// Always false: a filter has at least one bucket.
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-}
-
-impl BlockReadAt for IdBloomFilter {
-    fn read_at(&self, at: usize, into: &mut [u8]) -> Result<(), BlockError> {
-        let cut = BlockError::Truncated { have: self.0.len(), need: at + into.len() };
-        into.copy_from_slice(self.0.get(at..at + into.len()).ok_or(cut)?);
-        Ok(())
-    }
-}
 
 /// The Bloom filter keys for the IDs (such as trace IDs) in some text. Each is the hash of a minimizer, a selected six-character substring
 /// of an ID.
@@ -109,77 +75,31 @@ impl IdBloomKeys {
         self.0.clear();
     }
 
-    /// Encodes the Bloom filter, which has at least one bucket.
-    pub(super) fn filter(&self) -> Vec<u8> {
-        let buckets = (self.estimate_distinct() * BITS_PER_MINIMIZER).div_ceil(BITS as usize).max(1);
-        let mut filter = vec![0; buckets * BUCKET];
-        for id in &self.0 {
-            let bucket = &mut filter[bucket_of(*id, buckets) * BUCKET..][..BUCKET];
-            bits_of(*id).for_each(|bit| bucket[bit / 8] |= 1 << (bit % 8));
-        }
-        for (number, bucket) in filter.chunks_exact_mut(BUCKET).enumerate() {
-            let sum = sum(bucket, number, buckets);
-            bucket[BUCKET - 4..].copy_from_slice(&sum.to_le_bytes());
-        }
-        filter.extend_from_slice(
-            &u32::try_from(buckets).expect("there are fewer buckets than bytes in a block").to_le_bytes(),
-        );
+    /// Encodes the ID filter and the bucket counts that end a block. `values` holds the buckets of the value filter, if there is one.
+    pub(super) fn filter(&self, values: &[u8]) -> Vec<u8> {
+        let mut filter = bloom::buckets(FilterKind::Ids, &self.0, |keys| keys * BITS_PER_MINIMIZER);
+        bloom::append_counts(&mut filter, values);
         filter
     }
 
-    /// Estimates the number of distinct Bloom filter keys, a few percent too low. Counting bits in a bitmap with eight bits per entry is
-    /// much cheaper than sorting.
-    fn estimate_distinct(&self) -> usize {
-        let words = self.0.len().div_ceil(8).next_power_of_two();
-        let mut marks = vec![0_u64; words];
-        for id in &self.0 {
-            marks[(id >> 6) as usize & (words - 1)] |= 1 << (id & 63);
-        }
-        marks.iter().map(|word| word.count_ones() as usize).sum()
-    }
-
     /// Builds an in-memory Bloom filter from these keys.
-    pub(super) fn into_filter(self) -> IdBloomFilter {
-        IdBloomFilter(self.filter().into())
+    pub(super) fn into_filter(self) -> BloomFilters {
+        BloomFilters(self.filter(&[]).into())
     }
 
-    /// Looks up these keys in the Bloom filter that ends at offset `end` of the block read through `position`. Returns false only if one is
-    /// definitely absent.
+    /// Looks up these keys in a block of `end` bytes. Returns false only if one is certainly absent.
     ///
     /// # Errors
-    /// `BlockError::Checksum` if a bucket is corrupt, or any error from reading the block.
-    pub fn may_be_in(&self, position: &dyn BlockReadAt, end: usize) -> Result<bool, BlockError> {
-        let damaged = BlockError::Checksum { part: "ids" };
-        let (mut count, mut bucket) = ([0; 4], [0; BUCKET]);
-        position.read_at(end.checked_sub(4).ok_or(damaged.clone())?, &mut count)?;
-        let buckets = u32::from_le_bytes(count) as usize;
-        let start = buckets.checked_mul(BUCKET).and_then(|bytes| (end - 4).checked_sub(bytes));
-        let start = start.filter(|_| buckets > 0).ok_or(damaged.clone())?;
-        for id in &self.0 {
-            let number = bucket_of(*id, buckets);
-            position.read_at(start + number * BUCKET, &mut bucket)?;
-            if bucket[BUCKET - 4..] != sum(&bucket, number, buckets).to_le_bytes() {
-                return Err(damaged);
-            }
-            if !bits_of(*id).all(|bit| bucket[bit / 8] >> (bit % 8) & 1 == 1) {
+    /// `BlockError::Checksum` if the filter is corrupt, or any error from reading the block.
+    pub fn may_be_in(&self, block: &dyn BlockReadAt, end: usize) -> Result<bool, BlockError> {
+        let Some(filter) = FilterReader::open(block, end, FilterKind::Ids)? else { return Ok(true) };
+        for key in &self.0 {
+            if !filter.may_contain(*key)? {
                 return Ok(false);
             }
         }
         Ok(true)
     }
-}
-
-fn bucket_of(id: u64, buckets: usize) -> usize {
-    (((id >> 32) * buckets as u64) >> 32) as usize
-}
-
-fn bits_of(id: u64) -> impl Iterator<Item = usize> {
-    [0, 10, 20].into_iter().map(move |shift| ((((id >> shift) & 0x3ff) * BITS) >> 10) as usize)
-}
-
-fn sum(bucket: &[u8], number: usize, buckets: usize) -> u32 {
-    let position = [(number as u32).to_le_bytes(), (buckets as u32).to_le_bytes()];
-    crc32c::crc32c_append(crc32c::crc32c(&bucket[..BUCKET - 4]), position.as_flattened())
 }
 
 #[cfg(test)]
@@ -194,7 +114,7 @@ mod tests {
         ids
     }
 
-    fn filter(texts: &[String]) -> IdBloomFilter {
+    fn filter(texts: &[String]) -> BloomFilters {
         let mut all = IdBloomKeys::default();
         texts.iter().for_each(|text| all.add(text.as_bytes()));
         all.into_filter()

@@ -4,7 +4,7 @@
 
 /// Maps items to consecutive IDs.
 #[derive(Debug, Default)]
-pub(super) struct InternTable {
+pub struct InternTable {
     /// Pairs of hash and ID + 1, where 0 marks a free slot. The length is a power of two, and at most half of the slots are used.
     slots: Vec<(u32, u32)>,
     len: u32,
@@ -12,14 +12,15 @@ pub(super) struct InternTable {
 
 impl InternTable {
     /// Clears the table and reserves space for `items` items.
-    pub(super) fn reset(&mut self, items: usize) {
+    pub fn reset(&mut self, items: usize) {
         self.slots.clear();
         self.slots.resize((2 * items).next_power_of_two().max(8), (0, 0));
         self.len = 0;
     }
 
     /// Returns the ID of the item with this hash, and whether the ID is new. `is` tests whether an existing ID belongs to the item.
-    pub(super) fn intern(&mut self, hash: u64, mut is: impl FnMut(u32) -> bool) -> (u32, bool) {
+    #[inline]
+    pub fn intern(&mut self, hash: u64, mut is: impl FnMut(u32) -> bool) -> (u32, bool) {
         if self.slots.len() <= 2 * self.len as usize {
             self.grow();
         }

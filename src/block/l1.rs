@@ -31,9 +31,9 @@ pub struct BlockEncoder {
 }
 
 impl BlockEncoder {
-    pub fn new(_format: BlockFormat) -> Self {
+    pub fn new(format: BlockFormat) -> Self {
         Self {
-            columns: SealedBlockColumnsBuilder::new(),
+            columns: SealedBlockColumnsBuilder::new(format),
             streams: Vec::new(),
             label_bytes: 0,
             writer: BlockWriter::new(COMPRESSION_LEVEL, MIN_MATCH_LEN),
@@ -72,6 +72,7 @@ impl BlockEncoder {
     pub fn is_full(&self) -> bool {
         self.columns.raw_bytes() + self.label_bytes as u64 >= BLOCK_RAW_BYTES as u64
             || self.columns.rows() >= BLOCK_ROWS_MAX
+            || self.columns.has_most_schemas()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -130,6 +131,10 @@ impl SealedBlockReader {
             return Err(BlockError::Malformed { part: "order of streams" });
         }
         Ok(Self { block, streams })
+    }
+
+    pub fn format(&self) -> BlockFormat {
+        self.block.header.format
     }
 
     /// Returns the block's offset range, time range and size.

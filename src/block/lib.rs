@@ -20,13 +20,14 @@
 //! 3. Values stored as strings, such as `GET /cart/42`, are split once more, here into the template `GET /cart/#` and the value `42`.
 //! 4. `fields` stores the metadata in the same way. Rows with the same field names share a schema, and each field of a schema is a column
 //!    of values.
-//! 5. `column` adds the streams, delta-encoded timestamps and offsets, and an ID Bloom filter ([`ids`]). `frame` compresses and checksums
-//!    the columns separately, so a query reads only those it needs.
+//! 5. `column` adds the streams, delta-encoded timestamps and offsets, and [`bloom`] filters of the IDs in the lines and of the field
+//!    values. `frame` compresses and checksums the columns separately, so a query reads only those it needs.
 //!
 //! A search for `status=500 ` first finds the templates that contain `status=# `, then looks for `500` in that one variable. Most lines are
-//! never reconstructed.
+//! never reconstructed. Likewise, a query that filters, groups or sums by a field passes a [`ValueMapper`], which sees each dictionary entry
+//! once and numbers as numbers.
 
-mod classes;
+pub mod bloom;
 mod column;
 mod digest;
 mod error;
@@ -34,7 +35,7 @@ mod fields;
 mod frame;
 mod grouping;
 pub mod ids;
-mod intern_table;
+pub mod intern_table;
 pub mod l0;
 pub mod l1;
 mod masks;
@@ -45,14 +46,16 @@ pub mod rows;
 pub mod selection;
 mod text;
 mod value_counts;
+pub mod value_keys;
 mod values;
 
-pub use classes::GroupByFields;
 pub use error::BlockError;
 pub use frame::{BlockFormat, BlockReadAt};
 pub use text::{
-    CharClass, GroupByLine, LinePredicate, SearchStrings, SimilarLines, SimilarLinesVisitor, TemplateVariableSpan,
+    CharClass, LinePiece, LinePredicate, LineTemplates, QUOTED, SearchStrings, SimilarLines, SimilarLinesVisitor,
+    StoredTemplate, WORD,
 };
+pub use values::{ValueMapper, ValueSet};
 
 use std::cell::OnceCell;
 

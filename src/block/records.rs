@@ -1,25 +1,29 @@
 //! Lazy access to the records of a batch or a sealed block. Each column is decoded on first use, and most searches need only a few.
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
 use memchr::memmem::Finder;
 
-use super::classes::{BlockRowGrouper, GroupByFields, LastStreamGroupCache, RowRangeMerger};
+use super::bloom::BloomFilters;
 use super::column;
 use super::fields::FieldsReader;
 use super::frame::{BlockContainer, Column};
-use super::ids::{IdBloomFilter, IdBloomKeys};
+use super::ids::IdBloomKeys;
 use super::minutes;
 use super::rows::{ColumnProjection, DecodedRows, RowMetadata, Stream};
 use super::selection::RowSelection;
-use super::text::{GroupByLine, LinePredicate, TemplatedText, mark_pieces};
+use super::text::{LinePredicate, LineTemplates, SimilarLinesVisitor, TemplatedText, mark_pieces};
+use super::value_keys::{ValueFilterBuilder, has_escaped_alphanumeric};
+use super::values::ValueMapper;
 use super::{BlockError, get_or_try_init};
 
 /// A batch's lines are searched individually if fewer than one in this many rows is selected.
 const FEW_ROWS: usize = 4;
+
+/// Receives an index into [`RecordReader::runs`], a field's name and value if the rows have it, and a row count.
+pub type ValueCountSink<'a> = &'a mut dyn FnMut(usize, Option<(&str, &str)>, u32);
 
 /// A lazy reader of the records in a batch or sealed block.
 #[derive(Debug)]
@@ -182,11 +186,27 @@ impl RecordReader {
     }
 
     /// Builds a Bloom filter of the IDs, such as trace IDs, in all lines of a batch. A sealed block already stores one.
-    pub fn ids(&self) -> Result<IdBloomFilter, BlockError> {
+    pub fn ids(&self) -> Result<BloomFilters, BlockError> {
         let (mut ids, all) = (IdBloomKeys::default(), RowSelection::all(self.block.header.rows));
         let (ends, lines) = self.read_lines(&all)?;
         (0..ends.len()).for_each(|row| ids.add(line(&ends, &lines, row).as_bytes()));
         Ok(ids.into_filter())
+    }
+
+    /// Builds a Bloom filter of all field values of a batch. A sealed block of format 4 already stores one.
+    pub fn value_filter(&self) -> Result<BloomFilters, BlockError> {
+        let (mut filter, all) = (ValueFilterBuilder::default(), RowSelection::all(self.block.header.rows));
+        let metadata = self.read_metadata(&all)?;
+        let mut previous = metadata.fields(self.len());
+        for fields in all.iter().map(|row| metadata.fields(row)) {
+            // Most values repeat the row before, and comparing is cheaper than hashing.
+            fields
+                .clone()
+                .filter(|field| previous.next() != Some(*field))
+                .for_each(|(_, value)| filter.add(value.as_bytes()));
+            previous = fields;
+        }
+        Ok(filter.into_filter(has_escaped_alphanumeric(self.read_lines(&all)?.1.as_bytes())))
     }
 
     /// Calls `visit` with a stream index, the end of a minute in nanoseconds since the Unix epoch, and the number of rows in that minute. A
@@ -216,84 +236,72 @@ impl RecordReader {
         })
     }
 
-    /// Groups the selected rows by stream and metadata. Calls `each`, in row order, with every range of consecutive rows to which
-    /// `classifier` assigns the same class (group number).
-    pub fn classify(
+    /// Maps the last field for which `is_wanted` is true in each of `rows`, which must ascend. `out` has one item per row, and is left
+    /// unchanged for rows without such a field.
+    pub fn map_field<M: ValueMapper>(
         &self,
-        rows: &RowSelection,
-        classifier: &mut dyn GroupByFields,
-        each: &mut dyn FnMut(Range<u32>, u32),
+        rows: &[u32],
+        is_wanted: &dyn Fn(&str) -> bool,
+        mapper: &mut M,
+        out: &mut Vec<M::Output>,
     ) -> Result<(), BlockError> {
+        assert_eq!(rows.len(), out.len(), "every row has a result");
         match self.metadata()? {
-            MetadataColumns::None => {
-                let mut known = LastStreamGroupCache::default();
-                for (stream, run) in self.by_stream(rows) {
-                    if let Some(class) = known.class(stream, classifier) {
-                        each(run, class);
-                    }
-                }
-            }
-            MetadataColumns::Schemas(fields) => {
-                BlockRowGrouper::new(fields, classifier)?.classify(self.by_stream(rows), classifier, each)?
-            }
-            MetadataColumns::Rows(metadata) => {
-                let is_relevant: Vec<bool> = metadata.names.iter().map(|name| classifier.uses_field(name)).collect();
-                self.by_stream(rows)
-                    .for_each(|(stream, run)| classify_run(metadata, &is_relevant, stream, run, classifier, each));
-            }
+            MetadataColumns::None => {}
+            MetadataColumns::Schemas(fields) => fields.map(rows, is_wanted, mapper, out)?,
+            MetadataColumns::Rows(metadata) => metadata.map(rows, is_wanted, mapper, out),
         }
         Ok(())
     }
 
-    /// Counts the selected rows per class, the group number that `classifier` assigns. Calls `each` with a class and a count, possibly more
-    /// than once per class.
-    pub fn count(
-        &self,
-        rows: &RowSelection,
-        classifier: &mut dyn GroupByFields,
-        each: &mut dyn FnMut(u32, usize),
-    ) -> Result<(), BlockError> {
-        if !self.has_field(&|name| classifier.uses_field(name))? {
-            let mut parts = self.by_stream(rows).peekable();
-            while let Some((stream, first)) = parts.next() {
-                let more = std::iter::from_fn(|| parts.next_if(|(of, _)| *of == stream));
-                let rows = more.fold(first.len(), |rows, (_, run)| rows + run.len());
-                if let Some(class) = classifier.class(stream, &[]) {
-                    each(class, rows);
-                }
-            }
-            return Ok(());
-        }
+    /// Counts the rows of each run by the field for which `is_wanted` is true, from counts that the block stores. Returns false without
+    /// calling `each` if there are no such counts.
+    pub fn value_counts(&self, is_wanted: &dyn Fn(&str) -> bool, each: ValueCountSink<'_>) -> Result<bool, BlockError> {
         match self.metadata()? {
-            MetadataColumns::Schemas(fields) => {
-                BlockRowGrouper::new(fields, classifier)?.count(&self.runs, self.by_stream(rows), classifier, each)
-            }
-            MetadataColumns::None | MetadataColumns::Rows(_) => {
-                self.classify(rows, classifier, &mut |run, class| each(class, run.len()))
-            }
+            MetadataColumns::Schemas(fields) => fields.value_counts(&self.runs, is_wanted, each),
+            MetadataColumns::None | MetadataColumns::Rows(_) => Ok(false),
         }
     }
 
-    /// Returns true if `tells` accepts the name of any metadata field in the block.
-    pub fn has_field(&self, tells: &dyn Fn(&str) -> bool) -> Result<bool, BlockError> {
+    /// Returns the distinct names of the metadata fields.
+    pub fn field_names(&self) -> Result<&[Box<str>], BlockError> {
         Ok(match self.metadata()? {
-            MetadataColumns::None => false,
-            MetadataColumns::Schemas(fields) => fields.names().any(tells),
-            MetadataColumns::Rows(metadata) => metadata.names.iter().any(|name| tells(name)),
+            MetadataColumns::None => &[],
+            MetadataColumns::Schemas(fields) => &fields.names,
+            MetadataColumns::Rows(metadata) => &metadata.names,
         })
     }
 
-    /// Groups the selected rows by their line text. Calls `each` with every range of consecutive rows to which `classifier` assigns the
-    /// same class (group number). Returns false for a batch, which has no line templates; the caller should read its lines instead.
-    pub fn classify_lines(
-        &self,
-        rows: &RowSelection,
-        classifier: &mut dyn GroupByLine,
-        each: &mut dyn FnMut(Range<u32>, u32),
-    ) -> Result<bool, BlockError> {
+    /// Returns true if `is_wanted` accepts the name of any metadata field.
+    pub fn has_field(&self, is_wanted: &dyn Fn(&str) -> bool) -> Result<bool, BlockError> {
+        Ok(self.field_names()?.iter().any(|name| is_wanted(name)))
+    }
+
+    /// Returns the line templates, or `None` for a batch, which has none.
+    pub fn templates(&self) -> Result<Option<LineTemplates<'_>>, BlockError> {
+        Ok(match self.lines()? {
+            LineColumns::Templates(lines) => Some(LineTemplates(lines)),
+            LineColumns::Whole(..) => None,
+        })
+    }
+
+    /// Groups the selected rows whose lines differ only in words that contain a digit, and passes each group to `visitor`. Returns false
+    /// for a batch, which has no line templates; the caller should read its lines instead.
+    pub fn group_lines(&self, rows: &RowSelection, visitor: &mut dyn SimilarLinesVisitor) -> Result<bool, BlockError> {
         let LineColumns::Templates(lines) = self.lines()? else { return Ok(false) };
-        lines.classify(self.by_stream(rows), classifier, each)?;
-        Ok(true)
+        lines.group_lines(rows.runs().iter().cloned(), visitor).map(|()| true)
+    }
+
+    /// Calls `visit` with each selected row and its line.
+    pub fn visit_lines(&self, rows: &RowSelection, visit: &mut dyn FnMut(usize, &str)) -> Result<(), BlockError> {
+        match self.lines()? {
+            LineColumns::Whole(ends, lines) => rows.iter().for_each(|row| visit(row, line(ends, lines, row))),
+            LineColumns::Templates(lines) => {
+                let (ends, lines) = lines.read(rows)?;
+                rows.iter().enumerate().for_each(|(at, row)| visit(row, line(&ends, &lines, at)));
+            }
+        }
+        Ok(())
     }
 
     /// Decodes the selected rows.
@@ -388,29 +396,4 @@ fn select<T: Copy>(of: &[T], rows: &RowSelection) -> Vec<T> {
     let mut out = Vec::with_capacity(rows.len());
     rows.runs().iter().for_each(|run| out.extend_from_slice(&of[run.start as usize..run.end as usize]));
     out
-}
-
-fn classify_run(
-    metadata: &RowMetadata,
-    is_relevant: &[bool],
-    stream: u32,
-    run: Range<u32>,
-    classifier: &mut dyn GroupByFields,
-    each: &mut dyn FnMut(Range<u32>, u32),
-) {
-    let mut neighbours = RowRangeMerger::new(run.start, each);
-    let mut known: BTreeMap<Vec<(&str, &str)>, Option<u32>> = BTreeMap::new();
-    let mut last: Option<Vec<(&str, &str)>> = None;
-    for row in run.clone() {
-        let fields = metadata.fields(row as usize).filter(|(name, _)| is_relevant[*name as usize]);
-        let fields = fields.map(|(name, value)| (&*metadata.names[name as usize], value));
-        if last.as_ref().is_some_and(|last| fields.clone().eq(last.iter().copied())) {
-            continue;
-        }
-        let fields: Vec<(&str, &str)> = fields.collect();
-        let class = *known.entry(fields.clone()).or_insert_with_key(|fields| classifier.class(stream, fields));
-        neighbours.add(row, class);
-        last = Some(fields);
-    }
-    neighbours.end(run.end);
 }

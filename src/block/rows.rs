@@ -1,12 +1,14 @@
 //! Decoded records in columnar form, from either a batch or a sealed block.
 
 use std::convert::Infallible;
+use std::ops::Range;
 use std::sync::Arc;
 
 pub use millpond_base::record::{RecordsSummary, Stream};
 
 use super::BlockError;
 use super::digest::digest;
+use super::values::ValueMapper;
 use millpond_base::label::Labels;
 
 /// The columns to decode in addition to streams, offsets and timestamps.
@@ -47,13 +49,43 @@ pub(super) struct RowMetadata {
 impl RowMetadata {
     /// Returns the name index and value of each field in a row.
     pub(super) fn fields(&self, row: usize) -> impl ExactSizeIterator<Item = (u32, &str)> + Clone {
+        self.range(row).map(move |at| self.field(at))
+    }
+
+    /// Returns the range of `fields` that belongs to a row.
+    #[inline]
+    fn range(&self, row: usize) -> Range<usize> {
         let end = self.ends.get(row).map_or(0, |end| *end as usize);
         let start = if row == 0 { 0 } else { self.ends.get(row - 1).map_or(0, |end| *end as usize) };
-        (start..end).map(move |at| {
-            let (name, end) = self.fields[at];
-            let start = if at == 0 { 0 } else { self.fields[at - 1].1 };
-            (name, &self.values[start as usize..end as usize])
-        })
+        start..end
+    }
+
+    #[inline]
+    fn field(&self, at: usize) -> (u32, &str) {
+        let (name, end) = self.fields[at];
+        let start = if at == 0 { 0 } else { self.fields[at - 1].1 };
+        (name, &self.values[start as usize..end as usize])
+    }
+
+    /// Maps the last field for which `is_wanted` is true in each of `rows`, and stores each result at the row's position in `out`.
+    pub(super) fn map<M: ValueMapper>(
+        &self,
+        rows: &[u32],
+        is_wanted: &dyn Fn(&str) -> bool,
+        mapper: &mut M,
+        out: &mut [M::Output],
+    ) {
+        let wanted: Vec<bool> = self.names.iter().map(|name| is_wanted(name)).collect();
+        if !wanted.contains(&true) {
+            return;
+        }
+        let mut last: Option<(&str, M::Output)> = None;
+        for (row, out) in rows.iter().zip(out) {
+            let Some(at) = self.range(*row as usize).rfind(|at| wanted[self.fields[*at].0 as usize]) else { continue };
+            let value = self.field(at).1;
+            *out = last.filter(|(known, _)| *known == value).map_or_else(|| mapper.text(value), |(_, result)| result);
+            last = Some((value, *out));
+        }
     }
 
     /// Returns the metadata of `rows`, in the given order.

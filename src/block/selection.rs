@@ -55,6 +55,18 @@ impl RowSelection {
         self.runs.iter().flat_map(|run| run.start as usize..run.end as usize)
     }
 
+    /// Returns the row numbers.
+    pub fn to_vec(&self) -> Vec<u32> {
+        let mut rows = Vec::with_capacity(self.len);
+        self.runs.iter().for_each(|run| rows.extend(run.clone()));
+        rows
+    }
+
+    /// Selects the given rows, which must ascend.
+    pub fn of_rows(rows: &[u32]) -> Self {
+        rows.iter().map(|row| *row..row + 1).collect()
+    }
+
     pub fn clear(&mut self) {
         self.runs.clear();
         self.len = 0;

@@ -1,3 +1,5 @@
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use millpond_base::label::Labels;
 use millpond_base::record::{Record, SharedText, StreamRecords, put_text};
@@ -6,8 +8,11 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::l0::{self, EncodedBatch};
 use super::l1::{self, SealedBlockReader};
+use super::records::RecordReader;
 use super::rows::{ColumnProjection, DecodedRows, Stream};
 use super::selection::RowSelection;
+use super::value_keys::ValueKey;
+use super::{BlockFormat, ValueMapper, ValueSet};
 
 fn text() -> impl Strategy<Value = String> {
     prop_oneof![
@@ -58,9 +63,13 @@ fn read(rows: &DecodedRows) -> Vec<FlatRecord> {
         .collect()
 }
 
-fn seal(mut records: Vec<FlatRecord>) -> (Vec<FlatRecord>, Bytes) {
+fn seal(records: Vec<FlatRecord>) -> (Vec<FlatRecord>, Bytes) {
+    seal_as(BlockFormat::NEWEST, records)
+}
+
+fn seal_as(format: BlockFormat, mut records: Vec<FlatRecord>) -> (Vec<FlatRecord>, Bytes) {
     records.sort_by(|a, b| (&a.0, &a.1, a.3.timestamp, a.2).cmp(&(&b.0, &b.1, b.3.timestamp, b.2)));
-    let mut encoder = l1::BlockEncoder::new(crate::BlockFormat::NEWEST);
+    let mut encoder = l1::BlockEncoder::new(format);
     for (tenant, labels, offset, record) in &records {
         let stream = Stream { tenant: tenant.as_str().into(), labels: labels.clone() };
         let metadata = record.metadata.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
@@ -80,7 +89,7 @@ fn read_l1(bytes: Bytes) -> Result<Vec<FlatRecord>, super::BlockError> {
 /// Compacts a single block into a new one.
 fn compacted(bytes: Bytes) -> Result<Bytes, super::BlockError> {
     let (cut, mut encoder) =
-        (SealedBlockReader::open(bytes)?.tokenized_rows()?, l1::BlockEncoder::new(crate::BlockFormat::NEWEST));
+        (SealedBlockReader::open(bytes)?.tokenized_rows()?, l1::BlockEncoder::new(BlockFormat::NEWEST));
     for (row, stream) in cut.rows().stream_indexes().iter().enumerate() {
         encoder.push_tokenized(&cut.rows().streams()[*stream as usize], &cut, row);
     }
@@ -154,8 +163,9 @@ proptest! {
     }
 
     #[test]
-    fn compacting_a_single_block_yields_identical_bytes(streams in streams()) {
+    fn compacting_a_single_block_of_any_format_yields_the_bytes_of_a_new_seal(streams in streams()) {
         let (_, block) = seal(flat(&streams, 3));
+        prop_assert_eq!(&compacted(seal_as(BlockFormat::V3, flat(&streams, 3)).1).unwrap(), &block);
         prop_assert_eq!(compacted(block.clone()).unwrap(), block);
     }
 
@@ -165,7 +175,7 @@ proptest! {
         let (sorted, block) = seal(flat(&streams, 3));
         for bit in bits {
             prop_assert!(read_l0(flipped(&batch, bit)).is_err());
-            // A bit flip in the ID Bloom filter goes unnoticed here, because the filter is only verified when queried.
+            // A bit flip in a Bloom filter goes unnoticed here, because a filter is only verified when queried.
             prop_assert!(read_l1(flipped(&block, bit)).map_or(true, |read| read == sorted));
         }
     }
@@ -202,9 +212,11 @@ proptest! {
                 let mut rows = RowSelection::all(sorted.len() as u32);
                 let _ = records.retain(&memchr::memmem::Finder::new(text), true, &mut rows);
             }
-            let (all, mut sorter) = (RowSelection::all(sorted.len() as u32), GroupByFieldPrefix::new(records.streams(), ""));
-            let _ = records.classify(&all, &mut sorter, &mut |_, _| {});
-            let _ = records.count(&all, &mut sorter, &mut |_, _| {});
+            let all = RowSelection::all(sorted.len() as u32).to_vec();
+            for mut mapper in [ValueRecorder::default(), ValueRecorder::seeking("1")] {
+                let _ = records.map_field(&all, &|_| true, &mut mapper, &mut vec![None; all.len()]);
+            }
+            let _ = records.value_counts(&|name| name == "a", &mut |_, _, _| {});
             let _ = records.minutes(&mut |_, _, _| {});
         }
     }
@@ -232,8 +244,8 @@ fn small_batch() -> Bytes {
 
 #[test]
 fn newer_format_version_is_a_fatal_error() {
-    let error = EncodedBatch::open(super::frame::with_header_bytes(small_batch(), 4, &[4])).unwrap_err();
-    assert_eq!(error, super::BlockError::Version { found: 4, known: 3 });
+    let error = EncodedBatch::open(super::frame::with_header_bytes(small_batch(), 4, &[5])).unwrap_err();
+    assert_eq!(error, super::BlockError::Version { found: 5, known: 4 });
     assert_eq!(error.class(), millpond_base::class::ErrorClass::Fatal);
 }
 
@@ -306,7 +318,7 @@ proptest! {
             format!("{kind} {number} {word} \"{kind} {number}\" x.{number}.{word}")
         };
         let lines: Vec<String> = chosen.iter().map(line).collect();
-        let mut encoder = l1::BlockEncoder::new(crate::BlockFormat::NEWEST);
+        let mut encoder = l1::BlockEncoder::new(BlockFormat::NEWEST);
         let stream = Stream { tenant: "t".into(), labels: Labels::new([("a", "b")]) };
         for (offset, line) in (0..).zip(&lines) {
             encoder.push(&stream, offset, 7, line.as_bytes(), std::iter::empty());
@@ -323,117 +335,138 @@ proptest! {
     }
 }
 
-type StreamAndFields = (Labels, Vec<(String, String)>);
-
-/// Puts each combination of stream and fields whose names start with `prefix` in its own group. Skips rows in which such a field equals
-/// `SKIPPED_VALUE`.
-struct GroupByFieldPrefix<'a> {
-    streams: &'a [Stream],
-    prefix: &'static str,
-    keys: Vec<StreamAndFields>,
+/// Maps each value to its index in a list. A stored number is recorded as its float.
+#[derive(Default)]
+struct ValueRecorder {
+    values: Vec<Result<String, f64>>,
+    reads_numbers: bool,
+    /// If set, all other values map to `None`.
+    sought: Option<(String, ValueSet)>,
 }
 
-impl<'a> GroupByFieldPrefix<'a> {
-    fn new(streams: &'a [Stream], prefix: &'static str) -> Self {
-        Self { streams, prefix, keys: Vec::new() }
-    }
-}
-
-const SKIPPED_VALUE: &str = "0";
-
-impl super::GroupByFields for GroupByFieldPrefix<'_> {
-    fn uses_field(&self, name: &str) -> bool {
-        name.starts_with(self.prefix)
-    }
-
-    fn may_match(&self, _: u32, fields: &[(&str, &str)]) -> bool {
-        fields.iter().all(|(_, value)| *value != SKIPPED_VALUE)
-    }
-
-    fn class(&mut self, stream: u32, fields: &[(&str, &str)]) -> Option<u32> {
-        let owned = fields.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        self.keys.push((self.streams[stream as usize].labels.clone(), owned));
-        self.may_match(stream, fields).then(|| self.keys.len() as u32 - 1)
+impl ValueRecorder {
+    fn seeking(value: &str) -> Self {
+        Self { sought: ValueSet::new(&[value.to_owned()]).map(|set| (value.to_owned(), set)), ..Self::default() }
     }
 }
 
-/// Checks grouping and counting by the fields whose names start with `begin` against a naive scan of the records.
-fn check_classes(records: &super::records::RecordReader, flat: &[FlatRecord], begin: &'static str) {
-    let all = RowSelection::all(flat.len() as u32);
-    let message = |record: &Record| -> Vec<(String, String)> {
-        let telling = record.metadata.iter().filter(|(name, _)| name.as_str().starts_with(begin));
-        telling.map(|(name, value)| (name.as_str().to_owned(), value.as_str().to_owned())).collect()
-    };
-    let mut expected: std::collections::BTreeMap<StreamAndFields, usize> = std::collections::BTreeMap::new();
-    let mut of: Vec<Option<StreamAndFields>> = vec![None; flat.len()];
-    for ((_, labels, _, record), of) in flat.iter().zip(&mut of) {
-        let fields = message(record);
-        if fields.iter().all(|(_, value)| value != SKIPPED_VALUE) {
-            *of = Some((labels.clone(), fields));
-            *expected.entry((labels.clone(), message(record))).or_default() += 1;
+impl ValueMapper for ValueRecorder {
+    type Output = Option<usize>;
+
+    fn text(&mut self, value: &str) -> Option<usize> {
+        self.values.push(Ok(value.to_owned()));
+        self.sought.as_ref().is_none_or(|(sought, _)| sought == value).then_some(self.values.len() - 1)
+    }
+
+    fn number(&mut self, value: f64) -> Option<Option<usize>> {
+        self.values.push(Err(value));
+        self.reads_numbers.then_some(Some(self.values.len() - 1))
+    }
+
+    fn exceptions(&self) -> Option<(&ValueSet, Option<usize>)> {
+        self.sought.as_ref().map(|(_, set)| (set, None))
+    }
+}
+
+fn last_field<'a>(record: &'a Record, name: &str) -> Option<&'a str> {
+    record.metadata.iter().rfind(|(field, _)| field.as_str() == name).map(|(_, value)| value.as_str())
+}
+
+/// Checks mapping the field `a` of every `step`th row against the records.
+fn check_mapping(records: &RecordReader, flat: &[FlatRecord], step: usize) {
+    let rows: Vec<u32> = (0..flat.len() as u32).step_by(step).collect();
+    let sought = flat.iter().rev().find_map(|row| last_field(&row.3, "a")).unwrap_or("");
+    let numbers = ValueRecorder { reads_numbers: true, ..ValueRecorder::default() };
+    for mut mapper in [ValueRecorder::default(), numbers, ValueRecorder::seeking(sought)] {
+        let mut out = vec![None; rows.len()];
+        records.map_field(&rows, &|name| name == "a", &mut mapper, &mut out).unwrap();
+        for (row, found) in rows.iter().zip(out) {
+            let expected =
+                last_field(&flat[*row as usize].3, "a").filter(|value| mapper.sought.is_none() || *value == sought);
+            match found.map(|at| &mapper.values[at]) {
+                Some(Err(number)) => assert_eq!(number.to_bits(), expected.unwrap().parse::<f64>().unwrap().to_bits()),
+                found => assert_eq!(found.map(|text| text.as_deref().unwrap()), expected),
+            }
         }
     }
-    let (mut kinds, mut sorted) = (GroupByFieldPrefix::new(records.streams(), begin), vec![None; flat.len()]);
-    let mut each = |rows: std::ops::Range<u32>, class| rows.for_each(|row| sorted[row as usize] = Some(class));
-    records.classify(&all, &mut kinds, &mut each).unwrap();
-    let sorted: Vec<Option<StreamAndFields>> =
-        sorted.into_iter().map(|class: Option<u32>| class.map(|class| kinds.keys[class as usize].clone())).collect();
-    assert_eq!(sorted, of);
-    assert_eq!(counted(records, begin), expected);
 }
 
-/// Counts the records per stream and values of the fields whose names start with `begin`.
-fn counted(
-    records: &super::records::RecordReader,
-    begin: &'static str,
-) -> std::collections::BTreeMap<StreamAndFields, usize> {
-    let (mut kinds, mut counts) = (GroupByFieldPrefix::new(records.streams(), begin), Vec::new());
-    let all = RowSelection::all(records.len() as u32);
-    records.count(&all, &mut kinds, &mut |class, rows| counts.push((class, rows))).unwrap();
-    let mut counted = std::collections::BTreeMap::new();
-    counts
-        .into_iter()
-        .for_each(|(class, rows)| *counted.entry(kinds.keys[class as usize].clone()).or_default() += rows);
-    counted
+/// Returns the stored row counts per run and value of a field.
+fn value_counts(block: Bytes, name: &str) -> Option<BTreeMap<(usize, Option<String>), u32>> {
+    let (records, mut counts) = (SealedBlockReader::open(block).unwrap().records().unwrap(), BTreeMap::new());
+    let mut add = |run, field: Option<(&str, &str)>, rows| {
+        *counts.entry((run, field.map(|(_, value)| value.to_owned()))).or_default() += rows;
+    };
+    records.value_counts(&|field| field == name, &mut add).unwrap().then_some(counts)
 }
 
 #[test]
 fn low_cardinality_fields_are_counted_without_per_row_columns() {
     let record = |at: i64| {
-        let compression_level = ("level".into(), ["info", "error"][(at * at % 3) as usize].into());
-        Record {
-            timestamp: at,
-            line: "x".into(),
-            metadata: if at % 5 == 0 { Vec::new() } else { vec![compression_level] },
-        }
+        let level = ("level".into(), ["info", "error"][(at * at % 3) as usize].into());
+        Record { timestamp: at, line: "x".into(), metadata: if at % 5 == 0 { Vec::new() } else { vec![level] } }
     };
     let stream = |a| StreamRecords { labels: Labels::new([("a", a)]), records: (0..400).map(record).collect() };
     let (sorted, block) = seal(flat(&["b", "c"].map(stream), 3));
-    let records = |block| SealedBlockReader::open(block).unwrap().records().unwrap();
-    check_classes(&records(block.clone()), &sorted, "level");
+    let mut expected = BTreeMap::new();
+    for (row, (.., record)) in sorted.iter().enumerate() {
+        *expected.entry((row / 400, last_field(record, "level").map(str::to_owned))).or_default() += 1;
+    }
     let unread = super::frame::PER_ROW_FIELD_COLUMNS.into_iter();
-    let unread = unread.fold(block.clone(), |block, column| super::frame::replace_column(block, 1, column, &[]));
-    assert_eq!(counted(&records(unread), "level"), counted(&records(block), "level"));
+    let unread = unread.fold(block, |block, column| super::frame::replace_column(block, 1, column, &[]));
+    assert_eq!(value_counts(unread, "level"), Some(expected));
+}
+
+#[test]
+fn a_block_is_full_before_its_schemas_outnumber_two_bytes() {
+    let (mut encoder, mut rows) = (l1::BlockEncoder::new(BlockFormat::NEWEST), 0);
+    let stream = Stream { tenant: "t".into(), labels: Labels::new([("a", "b")]) };
+    while !encoder.is_full() {
+        encoder.push(&stream, rows, 7, b"", std::iter::once((format!("f{rows}").as_bytes(), &b"1"[..])));
+        rows += 1;
+    }
+    let read = read_l1(encoder.finish()).unwrap();
+    assert!(read.iter().all(|(_, _, offset, record)| last_field(record, &format!("f{offset}")) == Some("1")));
+    assert_eq!(read.len() as u64, rows);
+}
+
+/// Generates the values of one field, so that each encoding occurs.
+fn field_values() -> impl Strategy<Value = Vec<String>> {
+    let patterns = vec![
+        "[1-9][0-9]{0,3}",
+        "[0-9]{19}",
+        "-?[1-9][0-9]?(\\.[0-9]{0,2}[1-9])?",
+        "[0-9]\\.[0-9]{17}",
+        "[0-9a-f]{7}",
+        "[ab]",
+        "user-[0-9]{1,3}",
+        "N/A|[0-9]\\.[0-9]{4}",
+        "/[ab]{1,9}|[0-9]{1,3}\\.[0-9]{1,3}\\.1|\\PC{0,4}",
+    ];
+    prop::sample::select(patterns)
+        .prop_flat_map(|pattern| prop::collection::vec(prop::string::string_regex(pattern).unwrap(), 1..200))
 }
 
 proptest! {
     #[test]
-    fn rows_are_classified_by_stream_and_relevant_fields(streams in streams(), alike in 0_usize..40, few in 1_usize..5) {
-        let mut streams: Vec<StreamRecords> = (0..=alike).flat_map(|_| streams.clone()).collect();
-        // Use few fields and values, so that many rows share them.
-        for (at, record) in streams.iter_mut().flat_map(|stream| &mut stream.records).enumerate() {
-            record.metadata.truncate(1);
-            for (name, value) in &mut record.metadata {
-                *name = name.as_str()[..1].into();
-                *value = (at * at % few).to_string().as_str().into();
-            }
+    fn a_field_is_mapped_and_found_in_any_encoding(values in field_values(), step in 1_usize..4, schemas in 1_usize..5) {
+        let record = |(at, value): (usize, &String)| {
+            let names = [&["a"][..], &["b", "a"], &["b"], &["a", "a"]][at % schemas];
+            let field = |(position, name): (usize, &&str)| ((*name).into(), if position + 1 == names.len() { value } else { "x" }.into());
+            Record { timestamp: 7, line: "x".into(), metadata: names.iter().enumerate().map(field).collect() }
+        };
+        let streams = [StreamRecords { labels: Labels::new([("s", "t")]), records: values.iter().enumerate().map(record).collect() }];
+        let batch = EncodedBatch::open(l0::BatchEncoder::new().encode("acme", &streams)).unwrap().records(3).unwrap();
+        check_mapping(&batch, &flat(&streams, 3), step);
+        let mut filters = vec![batch.value_filter().unwrap()];
+        for format in [BlockFormat::V3, BlockFormat::V4] {
+            let (sorted, block) = seal_as(format, flat(&streams, 3));
+            check_mapping(&SealedBlockReader::open(block.clone()).unwrap().records().unwrap(), &sorted, step);
+            prop_assert_eq!(read_l1(block.clone()).unwrap(), sorted);
+            filters.push(super::bloom::BloomFilters(block.to_vec().into()));
         }
-        let (sorted, block) = seal(flat(&streams, 3));
-        let block = SealedBlockReader::open(block).unwrap();
-        let batch = EncodedBatch::open(l0::BatchEncoder::new().encode("acme", &streams)).unwrap();
-        for begin in ["", "a", "none"] {
-            check_classes(&block.records().unwrap(), &sorted, begin);
-            check_classes(&batch.records(3).unwrap(), &flat(&streams, 3), begin);
+        for (key, filter) in values.iter().filter_map(|value| ValueKey::of(value)).flat_map(|key| filters.iter().map(move |filter| (key, filter))) {
+            prop_assert_eq!(key.may_be_in(filter, filter.end()), Ok(true));
         }
     }
 }

@@ -14,9 +14,15 @@ use std::ops::Range;
 
 use super::column::{ColumnByteCursor, MIN_ROWS_PER_COUNT_BYTE, put};
 use super::fields::FieldSchema;
+use super::values::ValueEncoding;
 
 /// Row counts per value are stored only for fields whose number of distinct values is in this range.
 const COUNTED_DICTIONARY_SIZES: std::ops::RangeInclusive<usize> = 2..=16;
+
+/// Returns true if the column has counts for a field with this encoding.
+pub(super) fn is_counted(encoding: &ValueEncoding) -> bool {
+    encoding.dictionary_len().is_some_and(|len| COUNTED_DICTIONARY_SIZES.contains(&len))
+}
 
 /// Builds a block's column of row counts per stream and field value, while its metadata fields are encoded.
 #[derive(Debug, Default)]
@@ -91,16 +97,22 @@ struct SchemaValueCounts {
 }
 
 impl FieldValueCounts {
+    /// Returns the counts of a block with one schema and no field to count by.
+    pub(super) fn of_runs(runs: &[(u32, Range<u32>)]) -> Self {
+        let counts = runs.iter().map(|(_, run)| run.end - run.start).collect();
+        Self(vec![SchemaValueCounts { ends: (1..=runs.len()).collect(), counts }])
+    }
+
     /// Decodes the row counts per stream and field value. `selected` holds, for each schema in `forms`, the field to count by, or `None` to
     /// count all its rows. There must be at least one schema.
     ///
-    /// Returns `None` if the column does not match `runs` and `forms`, and `Some(None)` if a selected field has no counts.
+    /// Returns `None` if the column does not match `runs` and `forms`, or a selected field has no counts.
     pub(super) fn read(
         bytes: &[u8],
         runs: &[(u32, Range<u32>)],
         forms: &[FieldSchema],
         selected: &[Option<usize>],
-    ) -> Option<Option<Self>> {
+    ) -> Option<Self> {
         let (mut reader, mut all) = (ColumnByteCursor(bytes), Vec::with_capacity(forms.len()));
         let mut rest: Vec<u32> = runs.iter().map(|(_, run)| run.end - run.start).collect();
         for (form, selected) in forms.iter().zip(selected) {
@@ -111,7 +123,7 @@ impl FieldValueCounts {
             all.push(SchemaValueCounts::read(&mut reader, &rows, form, *selected)?);
         }
         let is_whole = reader.0.is_empty() && rest.iter().all(|rest| *rest == 0);
-        is_whole.then(|| all.into_iter().collect::<Option<_>>().map(Self))
+        is_whole.then_some(Self(all))
     }
 
     /// Returns the number of rows per value of the field being counted, for the `form`th schema (list of field names) and the block's
@@ -139,7 +151,7 @@ impl SchemaValueCounts {
         rows: &[u32],
         form: &FieldSchema,
         selected: Option<usize>,
-    ) -> Option<Option<Self>> {
+    ) -> Option<Self> {
         // Skip streams without rows of this schema. Each iteration then consumes a byte, which bounds the decoding time by the input size.
         let used: Vec<u32> = rows.iter().copied().filter(|rows| *rows > 0).collect();
         let mut found = selected.is_none().then(|| (1, used.clone()));
@@ -153,14 +165,14 @@ impl SchemaValueCounts {
                 }
             }
         }
-        Some(found.map(|(dictionary_len, counts)| {
+        found.map(|(dictionary_len, counts)| {
             let mut end = 0;
             let ends = rows.iter().map(|rows| {
                 end += if *rows > 0 { dictionary_len } else { 0 };
                 end
             });
             Self { ends: ends.collect(), counts }
-        }))
+        })
     }
 }
 
@@ -202,7 +214,7 @@ mod tests {
             let first = if several { split.index(end as usize + 1) } else { end as usize };
             let form = |rows| FieldSchema { names: Vec::new(), rows, encodings: Vec::new() };
             let forms: Vec<FieldSchema> = [first, end as usize - first].into_iter().take(1 + usize::from(several)).map(form).collect();
-            if let Some(Some(tallies)) = FieldValueCounts::read(&bytes, &runs, &forms, &vec![None; forms.len()]) {
+            if let Some(tallies) = FieldValueCounts::read(&bytes, &runs, &forms, &vec![None; forms.len()]) {
                 for (run, rows) in rows.iter().enumerate() {
                     let counted: u32 = (0..forms.len()).flat_map(|form| tallies.of(form, run)).sum();
                     prop_assert_eq!(counted, *rows);

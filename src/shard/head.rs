@@ -15,10 +15,12 @@ use millpond_base::limits::{
 };
 use millpond_base::mutant;
 use millpond_block::BlockError;
-use millpond_block::ids::{IdBloomFilter, IdBloomKeys};
+use millpond_block::bloom::BloomFilters;
+use millpond_block::ids::IdBloomKeys;
 use millpond_block::l0::{self, EncodedBatch};
 use millpond_block::records::RecordReader;
 use millpond_block::rows::{ColumnProjection, DecodedRows, RecordsSummary, Stream};
+use millpond_block::value_keys::ValueKey;
 
 /// A batch of records that is held in memory until it is sealed, with its first offset and the index of its Raft entry.
 #[derive(Clone, Debug)]
@@ -28,12 +30,14 @@ pub struct HeadBatch {
     time: u64,
     l0: EncodedBatch,
     /// A Bloom filter of the IDs, such as trace IDs, in the batch's lines. Built on the first search for an ID.
-    ids: OnceLock<IdBloomFilter>,
+    ids: OnceLock<BloomFilters>,
+    /// A Bloom filter of the batch's field values. Built on the first search for a value.
+    values: OnceLock<BloomFilters>,
 }
 
 impl HeadBatch {
     pub(super) fn new(base: Offset, index: RaftIndex, time: u64, l0: EncodedBatch) -> Self {
-        Self { base, index, time, l0, ids: OnceLock::new() }
+        Self { base, index, time, l0, ids: OnceLock::new(), values: OnceLock::new() }
     }
 
     /// Returns the offset of the batch's first record.
@@ -63,14 +67,27 @@ impl HeadBatch {
     /// Returns false if the batch's lines certainly do not contain all of these IDs. The first call scans all lines to build a Bloom
     /// filter.
     pub fn may_contain(&self, ids: &IdBloomKeys) -> Result<bool, BlockError> {
-        let filter = match self.ids.get() {
-            Some(filter) => filter,
-            None => {
-                let filter = self.records()?.ids()?;
-                self.ids.get_or_init(|| filter)
-            }
-        };
-        ids.may_be_in(filter, filter.len())
+        let filter = self.filter(&self.ids, RecordReader::ids)?;
+        ids.may_be_in(filter, filter.end())
+    }
+
+    /// Returns false if no field of the batch has the value. The first call scans all records to build a Bloom filter.
+    pub fn may_contain_value(&self, value: ValueKey) -> Result<bool, BlockError> {
+        let filter = self.filter(&self.values, RecordReader::value_filter)?;
+        value.may_be_in(filter, filter.end())
+    }
+
+    /// Returns the filter in `cell`, building it on first use.
+    fn filter<'a>(
+        &self,
+        cell: &'a OnceLock<BloomFilters>,
+        build: fn(&RecordReader) -> Result<BloomFilters, BlockError>,
+    ) -> Result<&'a BloomFilters, BlockError> {
+        if let Some(filter) = cell.get() {
+            return Ok(filter);
+        }
+        let filter = build(&self.records()?)?;
+        Ok(cell.get_or_init(|| filter))
     }
 
     /// Returns the batch's records, with each column decoded lazily.

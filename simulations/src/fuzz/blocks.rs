@@ -10,19 +10,32 @@ use millpond::block::l1::{BlockEncoder, SealedBlockReader, TokenizedRows};
 use millpond::block::records::RecordReader;
 use millpond::block::rows::{ColumnProjection, DecodedRows};
 use millpond::block::selection::RowSelection;
-use millpond::block::{BlockError, BlockReadAt};
+use millpond::block::value_keys::ValueKey;
+use millpond::block::{BlockError, BlockFormat, BlockReadAt};
 use millpond::limits::BLOCK_RAW_BYTES;
-use millpond::query::ast::{FilterOperand, LineFilter, LineFilterOp, PipelineStage};
+use millpond::query::ast::{FilterOperand, LabelGrouping, LineFilter, LineFilterOp, LogQlExpr, PipelineStage};
 use millpond::query::filters::LineFilters;
+use millpond::query::pipeline::{ColumnarPlan, LogPipeline};
+use millpond::query::plan;
+use millpond::query::series::SeriesIndex;
 
 use super::mutator::{Mutator, varint};
-use super::scan::FieldGrouper;
 use super::{CurrentFuzzInput, FuzzTargetResult, checksums, lines};
 
 /// The highest column id that an added column can get. Ids are chosen from zero, which is not a valid column.
-const COLUMNS: usize = 41;
-/// The ids of the block columns that describe how values are encoded: `FieldEncodings`, `Encodings` and `TextEncodings`.
-const ENCODING_COLUMNS: [u8; 3] = [13, 24, 33];
+const COLUMNS: usize = 54;
+/// The ids of the block columns that describe how values are encoded: `FieldEncodings`, `Encodings`, `TextEncodings` and
+/// `FieldTextEncodings`.
+const ENCODING_COLUMNS: [u8; 4] = [13, 24, 33, 47];
+/// Pipelines that read columns in different ways. `VALUE` is replaced by a field value of the block.
+const PIPELINES: [&str; 6] = [
+    "| trace=VALUE",
+    "| n=VALUE or level!=VALUE",
+    "| n > 5",
+    "| logfmt | a!=VALUE | user > 1",
+    "| json | status >= 500 or msg=VALUE",
+    "| json a=\"msg\" | a!=VALUE",
+];
 
 /// A block that is accessed through ranged reads, like one in a file.
 #[derive(Debug)]
@@ -98,8 +111,20 @@ fn damaged(mutator: &mut Mutator, good: &Bytes) -> (&'static str, Vec<u8>) {
     }
 }
 
+/// Filters and groups the rows on columns, as a metric query does. Returns `None` on any error.
+fn run_on_columns(mutator: &mut Mutator, records: &RecordReader, value: &str) -> Option<Vec<u32>> {
+    let stages = PIPELINES[mutator.below(PIPELINES.len())].replace("VALUE", &serde_json::to_string(value).ok()?);
+    let LogQlExpr::Logs(logs) = plan::parse(&format!("{{a=\"b\"}} {stages}")).ok()? else { return None };
+    let pipeline = LogPipeline::new(&logs.stages).ok()?;
+    let grouping = mutator.one_in(2).then(|| LabelGrouping::By(["trace", "n", "msg"].map(str::to_owned).into()));
+    let mut plan = ColumnarPlan::for_metric(&pipeline, None, grouping.as_ref());
+    let mut columns = plan.run(&pipeline, records, &RowSelection::all(records.len() as u32)).ok()?;
+    columns.defer_errors();
+    columns.series(grouping.as_ref(), None, &mut SeriesIndex::<()>::default()).ok()
+}
+
 /// Runs the operations that queries use, ignoring their results.
-fn run_query_operations(mutator: &mut Mutator, records: &RecordReader, texts: &[String]) {
+fn run_query_operations(mutator: &mut Mutator, records: &RecordReader, texts: &[String], value: &str) {
     let all = RowSelection::all(records.len() as u32);
     for text in texts {
         let mut rows = all.clone();
@@ -111,11 +136,9 @@ fn run_query_operations(mutator: &mut Mutator, records: &RecordReader, texts: &[
         }
         let _ = records.read(&rows, ColumnProjection { lines: mutator.one_in(2), metadata: true });
     }
-    let tells = |name: &str| name.len() != 1;
-    let mut sorter =
-        FieldGrouper { streams: records.streams(), tells: &tells, skipped_value: &texts[0], classes: Vec::new() };
-    let _ = records.classify(&all, &mut sorter, &mut |_, _| {});
-    let _ = records.count(&all, &mut sorter, &mut |_, _| {});
+    let _ = run_on_columns(mutator, records, value);
+    let _ = records.value_counts(&|name| name == "level", &mut |_, _, _| {});
+    let _ = records.value_filter();
     let _ = records.minutes(&mut |_, _, _| {});
     let _ = records.ids();
 }
@@ -129,7 +152,7 @@ fn check_round_trip(rows: &DecodedRows, cut: Option<&TokenizedRows>) -> Result<(
     }
     let mut order: Vec<usize> = (0..rows.len()).collect();
     order.sort_by_key(|row| (rows.stream_indexes()[*row], rows.timestamp(*row), rows.offset(*row)));
-    let mut encoder = BlockEncoder::new(millpond::block::BlockFormat::NEWEST);
+    let mut encoder = BlockEncoder::new(BlockFormat::NEWEST);
     for row in order {
         let stream = &rows.streams()[rows.stream_indexes()[row] as usize];
         let (line, metadata) = (rows.line(row).as_bytes(), rows.metadata_bytes(row));
@@ -165,8 +188,10 @@ pub(super) fn run(mutator: &mut Mutator, current_input: &mut CurrentFuzzInput) -
     let mut ids = IdBloomKeys::default();
     texts.iter().for_each(|text| ids.add(text.as_bytes()));
     let _ = ids.may_be_in(&RangeReadBlock(bytes.clone()), bytes.len());
+    let value = sent[mutator.below(sent.len())].2.metadata.last().map_or("1", |(_, value)| value.as_str());
+    let _ = ValueKey::of(value).map(|key| key.may_be_in(&RangeReadBlock(bytes.clone()), bytes.len()));
     if let Ok(records) = elsewhere.and_then(|block| block.records()) {
-        run_query_operations(mutator, &records, &texts);
+        run_query_operations(mutator, &records, &texts, value);
     }
     let Ok(block) = opened else { return Ok(false) };
     let read = block.rows(ColumnProjection::ALL);

@@ -2,6 +2,7 @@
 //! specially, and some unusual ones.
 
 use bytes::Bytes;
+use millpond::block::BlockFormat;
 use millpond::block::l1;
 use millpond::label::Labels;
 use millpond::record::{Record, SharedText, Stream, StreamRecords};
@@ -48,6 +49,7 @@ enum ValueKind {
     Steps,
     Long,
     Padded,
+    Decimal,
     Hex,
     Id,
     Word,
@@ -58,11 +60,12 @@ enum ValueKind {
     Odd,
 }
 
-const VALUE_KINDS: [ValueKind; 10] = [
+const VALUE_KINDS: [ValueKind; 11] = [
     ValueKind::Small,
     ValueKind::Steps,
     ValueKind::Long,
     ValueKind::Padded,
+    ValueKind::Decimal,
     ValueKind::Hex,
     ValueKind::Id,
     ValueKind::Word,
@@ -84,6 +87,7 @@ fn value(mutator: &mut Mutator, sort: ValueKind, row: usize) -> String {
             random_chars(mutator, b"123456789", digits)
         }
         ValueKind::Padded => format!("{:04}", mutator.below(600)),
+        ValueKind::Decimal => ((mutator.below(90_000) as f64 - 900.0) / 1_000.0).to_string(),
         ValueKind::Hex => random_chars(mutator, b"0123456789abcdef", 15),
         ValueKind::Id => {
             let more = mutator.below(14);
@@ -106,18 +110,24 @@ fn random_template(mutator: &mut Mutator) -> Vec<(&'static str, ValueKind)> {
     let parts = 1 + mutator.below(6);
     // Unusual values make the encoder split one line template into many, so only a quarter of the templates may have them.
     let sorts = if mutator.one_in(4) { VALUE_KINDS.len() } else { VALUE_KINDS.len() - 1 };
-    (0..parts).map(|_| (mutator.pick(CONSTANTS), VALUE_KINDS[mutator.below(sorts)])).collect()
+    let constants: Vec<&str> = match mutator.below(6) {
+        // JSON ignores what follows the object.
+        0 => vec!["{\"status\":", ",\"msg\":\"", "\"} "],
+        1 => vec!["a=", " user=", " msg="],
+        _ => (0..parts).map(|_| mutator.pick(CONSTANTS)).collect(),
+    };
+    constants.into_iter().map(|constant| (constant, VALUE_KINDS[mutator.below(sorts)])).collect()
 }
 
-/// Generates structured metadata with one of a few field schemas.
-fn metadata(mutator: &mut Mutator, form: usize) -> Vec<(SharedText, SharedText)> {
-    let names: &[&str] = [&[][..], &["trace"], &["trace", "level"], &["level", "trace", "trace"], &["n"]][form];
-    let value = |mutator: &mut Mutator, name: &str| match name {
+/// Generates structured metadata with one of a few field schemas. The field `n` has values of type `sort`.
+fn metadata(mutator: &mut Mutator, form: usize, (sort, row): (ValueKind, usize)) -> Vec<(SharedText, SharedText)> {
+    let names: &[&str] = [&[][..], &["trace", "n"], &["trace", "level"], &["level", "trace", "trace"], &["n"]][form];
+    let field = |mutator: &mut Mutator, name: &str| match name {
         "trace" => random_chars(mutator, b"0123456789abcdef", 4),
-        "n" => mutator.below(400).to_string(),
+        "n" => value(mutator, sort, row),
         _ => mutator.pick(&["info", "error", "", "\u{e9}"]).to_owned(),
     };
-    names.iter().map(|name| ((*name).into(), value(mutator, name).as_str().into())).collect()
+    names.iter().map(|name| ((*name).into(), field(mutator, name).as_str().into())).collect()
 }
 
 /// Generates records for a few streams.
@@ -126,7 +136,7 @@ pub(super) fn sent(mutator: &mut Mutator) -> Vec<StreamRecords> {
     let kinds: Vec<_> = (0..kinds).map(|_| random_template(mutator)).collect();
     let most = if mutator.one_in(3) { 40 } else { ROWS_MAX };
     let rows = 1 + mutator.below(most);
-    let streams = 1 + mutator.below(3);
+    let (streams, field_sort) = (1 + mutator.below(3), VALUE_KINDS[mutator.below(VALUE_KINDS.len())]);
     let mut sent: Vec<StreamRecords> = (0..streams)
         .map(|stream| StreamRecords { labels: Labels::new([("app", ["a", "b", "c"][stream])]), records: Vec::new() })
         .collect();
@@ -138,7 +148,8 @@ pub(super) fn sent(mutator: &mut Mutator) -> Vec<StreamRecords> {
         }
         let timestamp = 1_000 * (row as i64 + mutator.below(3) as i64);
         let form = mutator.below(forms);
-        let record = Record { timestamp, line: line.as_str().into(), metadata: metadata(mutator, form) };
+        let record =
+            Record { timestamp, line: line.as_str().into(), metadata: metadata(mutator, form, (field_sort, row)) };
         sent[mutator.below(streams)].records.push(record);
     }
     sent.retain(|stream| !stream.records.is_empty());
@@ -158,7 +169,9 @@ pub(super) fn rows(sent: &[StreamRecords]) -> Vec<PositionedRecord> {
 /// Sorts the rows by stream, timestamp and offset, as sealing does, and encodes them as a block.
 pub(super) fn seal(rows: &mut [PositionedRecord]) -> Bytes {
     rows.sort_by(|a, b| (&a.0, a.2.timestamp, a.1).cmp(&(&b.0, b.2.timestamp, b.1)));
-    let mut encoder = l1::BlockEncoder::new(millpond::block::BlockFormat::NEWEST);
+    // Stored blocks of the older format stay in use, so they get a share of the inputs.
+    let format = if rows.len().is_multiple_of(4) { BlockFormat::V3 } else { BlockFormat::NEWEST };
+    let mut encoder = l1::BlockEncoder::new(format);
     for (stream, offset, record) in rows {
         let metadata = record.metadata.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
         encoder.push(stream, *offset, record.timestamp, record.line.as_bytes(), metadata);

@@ -8,10 +8,10 @@ use millpond::block::ids::IdBloomKeys;
 use millpond::block::l0::{self, EncodedBatch};
 use millpond::block::l1::SealedBlockReader;
 use millpond::block::records::RecordReader;
-use millpond::block::rows::{ColumnProjection, Stream};
+use millpond::block::rows::ColumnProjection;
 use millpond::block::selection::RowSelection;
-use millpond::block::{BlockError, GroupByFields};
-use millpond::label::Labels;
+use millpond::block::value_keys::ValueKey;
+use millpond::block::{BlockError, ValueMapper, ValueSet};
 use millpond::query::ast::{FilterOperand, LineFilter, LineFilterOp, PipelineStage};
 use millpond::query::filters::LineFilters;
 
@@ -19,9 +19,6 @@ use super::blocks::RangeReadBlock;
 use super::lines::{self, PositionedRecord};
 use super::mutator::Mutator;
 use super::{CurrentFuzzInput, FuzzTargetResult};
-
-/// A grouping key: stream labels and metadata fields.
-pub(super) type GroupKey = (Labels, Vec<(String, String)>);
 
 /// Number of searches per generated data set.
 const SEARCHES: usize = 4;
@@ -52,9 +49,18 @@ impl BlockAndBatchFixture {
         let found = if sealed {
             ids.may_be_in(&RangeReadBlock(self.block.clone()), self.block.len())
         } else {
-            self.batch.0.ids().and_then(|filter| ids.may_be_in(&filter, filter.len()))
+            self.batch.0.ids().and_then(|filter| ids.may_be_in(&filter, filter.end()))
         };
         found.map_err(|error| error.to_string())
+    }
+
+    /// Returns whether the value filter of the block or batch may contain `value`.
+    fn may_hold_value(&self, value: ValueKey, sealed: bool) -> Result<bool, BlockError> {
+        if sealed {
+            value.may_be_in(&RangeReadBlock(self.block.clone()), self.block.len())
+        } else {
+            self.batch.0.value_filter().and_then(|filter| value.may_be_in(&filter, filter.end()))
+        }
     }
 }
 
@@ -152,71 +158,69 @@ fn by_filters(
     Ok(found)
 }
 
-/// Groups rows by stream and selected fields, and skips rows in which a selected field has the value `skipped_value`.
-pub(super) struct FieldGrouper<'a> {
-    pub(super) streams: &'a [Stream],
-    pub(super) tells: &'a dyn Fn(&str) -> bool,
-    pub(super) skipped_value: &'a str,
-    pub(super) classes: Vec<GroupKey>,
+/// Maps each value to its index in a list. If it seeks a value, all others map to `None`.
+struct ValueRecorder {
+    values: Vec<String>,
+    sought: Option<(String, ValueSet)>,
 }
 
-impl GroupByFields for FieldGrouper<'_> {
-    fn uses_field(&self, name: &str) -> bool {
-        (self.tells)(name)
+impl ValueMapper for ValueRecorder {
+    type Output = Option<usize>;
+
+    fn text(&mut self, value: &str) -> Option<usize> {
+        self.values.push(value.to_owned());
+        self.sought.as_ref().is_none_or(|(sought, _)| sought == value).then_some(self.values.len() - 1)
     }
 
-    fn may_match(&self, _: u32, fields: &[(&str, &str)]) -> bool {
-        fields.iter().all(|(_, value)| *value != self.skipped_value)
-    }
-
-    fn class(&mut self, stream: u32, fields: &[(&str, &str)]) -> Option<u32> {
-        let owned = fields.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        self.classes.push((self.streams[stream as usize].labels.clone(), owned));
-        self.may_match(stream, fields).then(|| self.classes.len() as u32 - 1)
+    fn exceptions(&self) -> Option<(&ValueSet, Option<usize>)> {
+        self.sought.as_ref().map(|(_, set)| (set, None))
     }
 }
 
-/// Checks that grouping sees the right stream and fields for every row, and that counting gives the same totals.
-fn by_fields(
+/// Checks that mapping a field sees the right value for every row, that the stored counts agree, and that the value filter has the values.
+fn by_field(
     mutator: &mut Mutator,
-    (records, rows): &(RecordReader, Vec<PositionedRecord>),
+    stored: &BlockAndBatchFixture,
+    sealed: bool,
     current_input: &mut CurrentFuzzInput,
 ) -> FuzzTargetResult {
-    let names: &[&str] = [&[][..], &["trace"], &["level"], &["trace", "level"], &["n"], &["none"]][mutator.below(6)];
-    current_input.input("fields", names.join(" ").as_bytes());
-    let (selection, tells) = (random_selection(mutator, rows.len()), |name: &str| names.contains(&name));
-    let skipped_value = rows[mutator.below(rows.len())].2.metadata.first().map_or("", |(_, value)| value.as_str());
-    let sorter = || FieldGrouper { streams: records.streams(), tells: &tells, skipped_value, classes: Vec::new() };
-    let mut expected: Vec<(usize, GroupKey)> = Vec::new();
-    for row in selection.iter() {
-        let (stream, _, record) = &rows[row];
-        let telling = record.metadata.iter().filter(|(name, _)| tells(name.as_str()));
-        let fields: Vec<_> =
-            telling.map(|(name, value)| (name.as_str().to_owned(), value.as_str().to_owned())).collect();
-        if fields.iter().all(|(_, value)| value != skipped_value) {
-            expected.push((row, (stream.labels.clone(), fields)));
+    let ((records, rows), name) = (stored.of(sealed), ["trace", "level", "n", "none"][mutator.below(4)]);
+    current_input.input("field", name.as_bytes());
+    let value = |row: usize| {
+        rows[row].2.metadata.iter().rfind(|(field, _)| field.as_str() == name).map(|(_, value)| value.as_str())
+    };
+    let sought = value(mutator.below(rows.len())).filter(|value| !value.is_empty() && mutator.one_in(2));
+    let fails = |error| format!("{name} = {sought:?} failed: {error}");
+    let set = sought.and_then(|sought| Some((sought.to_owned(), ValueSet::new(&[sought.to_owned()])?)));
+    let (selection, mut mapper) =
+        (random_selection(mutator, rows.len()), ValueRecorder { values: Vec::new(), sought: set });
+    let mut out = vec![None; selection.len()];
+    records.map_field(&selection.to_vec(), &|field| field == name, &mut mapper, &mut out).map_err(fails)?;
+    for (row, found) in selection.iter().zip(&out) {
+        let (found, expected) = (found.map(|at| mapper.values[at].as_str()), value(row));
+        if found != expected.filter(|_| sought.is_none() || sought == expected) {
+            return Err(format!("{name} = {sought:?} gave {found:?} for row {row}, which has {expected:?}"));
         }
     }
-    let fails = |error| format!("{names:?} failed: {error}");
-    let (mut by_row, mut grouped) = (sorter(), Vec::new());
-    let mut each =
-        |run: std::ops::Range<u32>, class: u32| grouped.extend(run.map(|row| (row as usize, class as usize)));
-    records.classify(&selection, &mut by_row, &mut each).map_err(fails)?;
-    let grouped: Vec<_> = grouped.into_iter().map(|(row, class)| (row, by_row.classes[class].clone())).collect();
-    if grouped != expected {
-        return Err(format!("grouping by {names:?} without {skipped_value:?} gave {grouped:?}, expected {expected:?}"));
+    if let Some(key) = sought.and_then(ValueKey::of)
+        && !stored.may_hold_value(key, sealed).map_err(fails)?
+    {
+        return Err(format!("a row has {sought:?}, but the value filter reports that it is absent"));
     }
-    let (mut by_class, mut counts) = (sorter(), Vec::new());
-    records.count(&selection, &mut by_class, &mut |class, rows| counts.push((class as usize, rows))).map_err(fails)?;
-    let counted = counts.iter().flat_map(|(class, rows)| std::iter::repeat_n(&by_class.classes[*class], *rows));
-    let (mut counted, mut expected): (Vec<&GroupKey>, Vec<&GroupKey>) =
-        (counted.collect(), grouped.iter().map(|of| &of.1).collect());
-    counted.sort();
-    expected.sort();
-    if counted != expected {
-        return Err(format!("counting by {names:?} without {skipped_value:?} gave {counted:?}, expected {expected:?}"));
+    let mut counted = Vec::new();
+    let mut add = |run: usize, field: Option<(&str, &str)>, rows: u32| {
+        counted.extend(std::iter::repeat_n((run, field.map(|(_, value)| value.to_owned())), rows as usize));
+    };
+    if records.value_counts(&|field| field == name, &mut add).map_err(fails)? {
+        let of_run =
+            |run: usize| records.runs()[run].1.clone().map(move |row| (run, value(row as usize).map(str::to_owned)));
+        let mut expected: Vec<_> = (0..records.runs().len()).flat_map(of_run).collect();
+        [&mut counted, &mut expected].into_iter().for_each(|all| all.sort());
+        if counted != expected {
+            return Err(format!("counting by {name} gave {counted:?}, expected {expected:?}"));
+        }
     }
-    Ok(!grouped.is_empty())
+    Ok(out.iter().any(Option::is_some))
 }
 
 fn by_reading(
@@ -250,7 +254,7 @@ pub(super) fn run(mutator: &mut Mutator, current_input: &mut CurrentFuzzInput) -
         found |= match kind {
             0..=2 => by_text(mutator, stored.of(sealed), current_input)?,
             3..=5 => by_filters(mutator, &stored, sealed, current_input)?,
-            6 => by_fields(mutator, stored.of(sealed), current_input)?,
+            6 => by_field(mutator, &stored, sealed, current_input)?,
             _ => by_reading(mutator, stored.of(sealed), current_input)?,
         };
     }

@@ -258,7 +258,7 @@ struct LineGrouper<'a> {
 
 impl TemplatedText {
     /// Groups `rows` whose lines differ only in words that contain a digit, and passes each group to `gatherer`.
-    pub(super) fn group_lines(
+    pub(in super::super) fn group_lines(
         &self,
         rows: impl Iterator<Item = Range<u32>>,
         gatherer: &mut dyn SimilarLinesVisitor,

@@ -16,20 +16,19 @@
 //! A template is stored only if at least `TEMPLATE_ROWS_MIN` lines in the block share it and it has at most `TEMPLATE_VARIABLES_MAX`
 //! variables. [`tokenize`] defines which parts of a line are variables.
 
-mod classify;
 mod decoded;
 mod find;
 mod groups;
 mod needles;
 mod patterns;
 mod read;
+mod spans;
 pub(super) mod tokenize;
 mod write;
 
 use super::frame::Column;
 use super::values::{self, StringStorage};
 
-pub use classify::{CharClass, GroupByLine, TemplateVariableSpan};
 pub(super) use decoded::{LineInput, TokenizedLines};
 pub use find::LinePredicate;
 pub(super) use find::mark_pieces;
@@ -37,10 +36,12 @@ pub use groups::{SimilarLines, SimilarLinesVisitor};
 pub(super) use needles::NumericSearchHints;
 pub use needles::SearchStrings;
 pub(super) use read::{LineDecoder, TemplatedText};
+pub use spans::{CharClass, LinePiece, LineTemplates, StoredTemplate};
+pub use tokenize::{QUOTED, WORD};
 pub(super) use write::TextEncoder;
 
-/// The block columns that store a list of strings as templates and variables. A block has one set for log lines and one for the strings
-/// within them.
+/// The block columns that store a list of strings as templates and variables. A block has one set for log lines, one for the strings
+/// within them, and from format 4 on, one for the strings in fields.
 #[derive(Debug)]
 pub(super) struct TemplateColumnIds {
     templates: Column,
@@ -59,6 +60,7 @@ pub(super) static LINES: TemplateColumnIds = TemplateColumnIds {
     values: values::ValueColumnIds {
         of: [Column::Encodings, Column::Numbers, Column::Incompressible, Column::Indexes, Column::Hex],
         texts: StringStorage::Lines(&TEXTS),
+        has_decimals: false,
     },
 };
 
@@ -77,5 +79,25 @@ static TEXTS: TemplateColumnIds = TemplateColumnIds {
             Column::TextHex,
         ],
         texts: StringStorage::Whole(Column::WordLengths, Column::Words),
+        has_decimals: false,
+    },
+};
+
+/// The columns for the string values of fields.
+pub(super) static FIELD_TEXTS: TemplateColumnIds = TemplateColumnIds {
+    templates: Column::FieldTextTemplates,
+    template_of: Column::FieldTextTemplateOf,
+    raw_lengths: Column::FieldTextRawLengths,
+    raw: Column::FieldTextRaw,
+    values: values::ValueColumnIds {
+        of: [
+            Column::FieldTextEncodings,
+            Column::FieldTextNumbers,
+            Column::FieldTextIncompressible,
+            Column::FieldTextIndexes,
+            Column::FieldTextHex,
+        ],
+        texts: StringStorage::Whole(Column::FieldWordLengths, Column::FieldWords),
+        has_decimals: false,
     },
 };

@@ -14,9 +14,9 @@ use super::super::masks::{WINDOW, ascii_letters, is, mask, within};
 use super::super::values::overwrite;
 
 /// The byte that replaces a word containing a digit in a line template.
-pub(super) const WORD: u8 = 0;
+pub const WORD: u8 = 0;
 /// The byte that replaces the contents of a double-quoted string in a line template.
-pub(super) const QUOTED: u8 = 1;
+pub const QUOTED: u8 = 1;
 
 /// Counts the variables in a template.
 pub(super) fn variables(template: &[u8]) -> usize {

@@ -1,5 +1,6 @@
 //! Splits lines into templates and values, and encodes their columns.
 
+use memchr::memmem;
 use millpond_base::limits::{TEMPLATE_ROWS_MIN, TEMPLATES_MAX};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -8,8 +9,9 @@ use super::super::frame::Column;
 use super::super::grouping;
 use super::super::ids::IdBloomKeys;
 use super::super::intern_table::InternTable;
+use super::super::value_keys::has_escaped_alphanumeric;
 use super::super::values::{PackedValue, ValueInterner, ValuesEncoder};
-use super::tokenize::{LineTokenizer, QUOTED};
+use super::tokenize::{LineTokenizer, QUOTED, WORD};
 use super::{LineInput, TemplateColumnIds};
 
 /// The pseudo-template for a line that cannot be tokenized: the whole line is one value. Never stored.
@@ -159,12 +161,18 @@ impl TextEncoder {
         written.columns()
     }
 
-    /// Builds the Bloom filter of the IDs, such as trace IDs, in the lines. Only the interner's buffer of long variable values is scanned:
-    /// an ID has a digit, so it is in a variable, and is too long to be stored inline.
-    pub(in super::super) fn ids(&mut self) -> Vec<u8> {
+    /// Returns the keys of the IDs, such as trace IDs, in the lines. Only the interner's buffer of long variable values is scanned: an ID
+    /// has a digit, so it is in a variable, and is too long to be stored inline.
+    pub(in super::super) fn ids(&mut self) -> &IdBloomKeys {
         self.ids.clear();
         self.ids.add(self.interner.pool());
-        self.ids.filter()
+        &self.ids
+    }
+
+    /// Returns false if no ID in the lines can have a letter or digit that is spelled as a `\u` escape. Such an escape is either in a long
+    /// quoted variable, or its backslash precedes a word variable.
+    pub(in super::super) fn may_have_escapes(&self) -> bool {
+        has_escaped_alphanumeric(self.interner.pool()) || memmem::find(&self.templates.bytes, &[b'\\', WORD]).is_some()
     }
 
     pub(in super::super) fn clear(&mut self) {

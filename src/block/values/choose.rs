@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use super::decimal::DecimalFormat;
 use super::{DICTIONARY_LEN_MAX, PARTIAL_DICTIONARY_LEN_MAX, PackedValue};
 
 /// The estimated compressed size of one byte of text, in bits.
@@ -23,6 +24,8 @@ pub(super) enum NonDictionaryEncoding {
     /// Decimal integers: their zero-padded width, or 0 if they are not padded, and their parsed values.
     Numbers(u8, Vec<u64>),
     Deltas(u8, Vec<u64>),
+    /// Decimals: their format and scaled values.
+    Decimals(DecimalFormat, Vec<i64>),
     Hex(u8),
     Texts,
 }
@@ -133,8 +136,9 @@ fn bits(things: u64) -> u64 {
     u64::from(things.saturating_sub(1).checked_ilog2().map_or(0, |log| log + 1))
 }
 
-/// Chooses how to store values without a dictionary (as integers, deltas, hex or strings), and estimates the size in bits per value.
-pub(super) fn plain(values: &[PackedValue], pool: &[u8]) -> (NonDictionaryEncoding, u64) {
+/// Chooses how to store values without a dictionary (as integers, deltas, hex, decimals or strings), and estimates the size in bits per
+/// value.
+pub(super) fn plain(values: &[PackedValue], pool: &[u8], has_decimals: bool) -> (NonDictionaryEncoding, u64) {
     if let Some((digits, numbers)) = numbers(values, pool) {
         let (least, most) = numbers.iter().fold((u64::MAX, 0), |(least, most), v| (least.min(*v), most.max(*v)));
         let steps = numbers.windows(2).map(|pair| u128::from(pair[0].abs_diff(pair[1]))).sum::<u128>();
@@ -147,6 +151,10 @@ pub(super) fn plain(values: &[PackedValue], pool: &[u8]) -> (NonDictionaryEncodi
     }
     if let Some(digits) = hex(values, pool) {
         return (NonDictionaryEncoding::Hex(digits), 4 * u64::from(digits));
+    }
+    if has_decimals && let Some((format, scaled)) = DecimalFormat::scale_all(values, pool) {
+        let (least, most) = scaled.iter().fold((i64::MAX, i64::MIN), |(least, most), v| (least.min(*v), most.max(*v)));
+        return (NonDictionaryEncoding::Decimals(format, scaled), bits(most.abs_diff(least) + 1));
     }
     let bytes: u64 = values.iter().map(|value| value.len() as u64 + 1).sum();
     (NonDictionaryEncoding::Texts, (BITS_PER_BYTE * bytes).div_ceil(values.len() as u64))

@@ -6,8 +6,8 @@ use super::super::BlockError;
 use super::super::column::ColumnByteCursor;
 use super::super::planes::BytePlaneLayout;
 use super::{
-    CONSTANT, DELTAS, DICTIONARY, DICTIONARY_LEN_MAX, DIGITS_MAX, HEX, NUMBERS, PARTIAL_DICTIONARY,
-    PARTIAL_DICTIONARY_LEN_MAX, STRING_TAGS, ValueEncoding, ValuesReader, malformed,
+    CONSTANT, DECIMALS, DELTAS, DICTIONARY, DICTIONARY_LEN_MAX, DIGITS_MAX, DecimalFormat, HEX, NUMBERS,
+    PARTIAL_DICTIONARY, PARTIAL_DICTIONARY_LEN_MAX, STRING_TAGS, ValueEncoding, ValuesReader, malformed,
 };
 
 /// The positions in a block's value columns at which one variable's data starts.
@@ -51,7 +51,10 @@ impl EncodingIndex {
     /// Returns a variable's encoding and value count.
     pub(in super::super) fn get(&self, variable: u32) -> Result<(ValueEncoding, usize), BlockError> {
         let (offsets, count) = self.starts[variable as usize];
-        Ok((EncodingCursor { all: &self.bytes, offsets }.next_encoding(count as usize)?, count as usize))
+        Ok((
+            EncodingCursor { all: &self.bytes, offsets, has_decimals: false }.next_encoding(count as usize)?,
+            count as usize,
+        ))
     }
 
     /// Returns true if a template variable has the same value in every line.
@@ -76,6 +79,7 @@ impl EncodingIndex {
 pub(in super::super) struct EncodingCursor<'a> {
     all: &'a [u8],
     offsets: VariableDataOffsets,
+    has_decimals: bool,
 }
 
 /// Advances the offset `at` by `bytes` and returns its previous value.
@@ -86,7 +90,11 @@ fn take(at: &mut u32, bytes: usize) -> Option<u32> {
 
 impl<'a> EncodingCursor<'a> {
     pub(in super::super) fn new(stored: &'a ValuesReader) -> Result<Self, BlockError> {
-        Ok(Self { all: stored.encodings()?, offsets: VariableDataOffsets::default() })
+        Ok(Self {
+            all: stored.encodings()?,
+            offsets: VariableDataOffsets::default(),
+            has_decimals: stored.columns.has_decimals,
+        })
     }
 
     /// Parses the encoding of the next variable, which has `count` values.
@@ -149,10 +157,14 @@ impl<'a> EncodingCursor<'a> {
                 if kind == DELTAS && planes.bytes == 0 {
                     return None;
                 }
-                let (packed, random) = planes.counts();
-                let numbers = take(&mut self.offsets.numbers, packed.checked_mul(count)?)?;
-                let incompressible = take(&mut self.offsets.incompressible, random.checked_mul(count)?)?;
+                let (numbers, incompressible) = self.take_planes(planes, count)?;
                 ValueEncoding::Numbers { delta: kind == DELTAS, digits, min, planes, numbers, incompressible }
+            }
+            DECIMALS if self.has_decimals => {
+                let format = DecimalFormat::new(shapes.byte()?, shapes.byte()?)?;
+                let (min, planes) = (shapes.signed()?, BytePlaneLayout::new(shapes.byte()?, shapes.byte()?)?);
+                let (numbers, incompressible) = self.take_planes(planes, count)?;
+                ValueEncoding::Decimals { format, min, planes, numbers, incompressible }
             }
             HEX => {
                 let digits = shapes.byte().filter(|digits| *digits > 0)?;
@@ -166,6 +178,14 @@ impl<'a> EncodingCursor<'a> {
         };
         self.offsets.encodings = (all.len() - shapes.0.len()) as u32;
         Some(shape)
+    }
+
+    /// Skips the byte planes of `count` integers. Returns their offsets in the numbers column and in the incompressible column.
+    #[inline(always)]
+    fn take_planes(&mut self, planes: BytePlaneLayout, count: usize) -> Option<(u32, u32)> {
+        let (packed, random) = planes.counts();
+        let numbers = take(&mut self.offsets.numbers, packed.checked_mul(count)?)?;
+        Some((numbers, take(&mut self.offsets.incompressible, random.checked_mul(count)?)?))
     }
 
     /// Returns true if all encodings have been read. Trailing data in other columns is ignored.

@@ -89,7 +89,11 @@ impl ValueEncoding {
             }
             Self::Numbers { .. } if fits.digits().number.is_none() => {}
             Self::Hex { .. } if !fits.digits().hex => {}
-            Self::Constant { .. } | Self::Numbers { .. } | Self::Hex { .. } | Self::StoredStrings { .. } => {
+            Self::Constant { .. }
+            | Self::Numbers { .. }
+            | Self::Decimals { .. }
+            | Self::Hex { .. }
+            | Self::StoredStrings { .. } => {
                 self.open_with(stored, count, known)?.positions(fits, hit, &mut |at, hit| marked.push((at, hit)))?;
             }
         }
@@ -150,6 +154,7 @@ impl VariableValues<'_> {
                 }
             }
             Self::Deltas(_, numbers) => self.find_by_decoding(numbers.len(), hit, visit)?,
+            Self::Decimals(.., numbers) => self.find_by_decoding(numbers.len(), hit, visit)?,
             Self::Hex(digits, bytes) => self.find_by_decoding(bytes.len() / digits.div_ceil(2), hit, visit)?,
         }
         Ok(())

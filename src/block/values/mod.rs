@@ -13,6 +13,8 @@
 //!   7 plain       like 4, and no string has a control character, quote or backslash
 //!   8 escaped     like 4, and no string has a control character
 //!   9 quoted      like 8, and every quote and backslash is part of a JSON escape other than \u
+//!  10 decimals    only for fields of format 4: u8 scale, u8 least number of fraction digits, signed varint minimum, and the plane
+//!                 layout; the planes hold each value times 10^scale, minus the minimum (see `decimal`)
 //!   5 dictionary  varint entry count, u8 bytes per code; the indexes column holds each value's code, low bytes first;
 //!                 the encoding of the entries follows, and is one of the above
 //!   6 common      a partial dictionary: varint count of common values, varint count of the rest; the indexes column holds one
@@ -27,13 +29,15 @@
 //! column and the incompressible column. These two, the indexes column and the hex column are split into frames at variable boundaries if
 //! they are long, so reading a few variables reads only a few frames.
 //!
-//! The strings of all variables are stored in sequence. Strings from log lines are templated again, because quoted text such as requests,
-//! user agents and paths is repetitive. Strings at that second level, and metadata strings, use a column of varint lengths and a column of
-//! bytes.
+//! The strings of all variables are stored in sequence. Strings from log lines and from fields are templated, because text such as requests,
+//! user agents and paths is repetitive. Strings at that second level, and the field strings of format 3, use a column of varint lengths and
+//! a column of bytes.
 
 mod choose;
+mod decimal;
 mod encodings;
 mod find;
+mod map;
 mod read;
 #[cfg(test)]
 mod tests;
@@ -43,6 +47,7 @@ mod write;
 use std::cell::{Cell, OnceCell, RefCell};
 
 use bytes::Bytes;
+use decimal::DecimalFormat;
 
 use super::column::{ColumnByteCursor, read_lengths};
 use super::frame::{BlockContainer, Column, LazyColumn};
@@ -53,6 +58,8 @@ use super::{BlockError, get_or_try_init};
 
 pub(super) use encodings::{EncodingCursor, EncodingIndex};
 pub(super) use find::{MatchVerdict, MatchedPositions, ValuePredicate, ValueSearchHint};
+pub(super) use map::ColumnMapper;
+pub use map::{ValueMapper, ValueSet};
 pub(super) use read::VariableValues;
 pub(super) use value::{PackedValue, SLACK, ValueInterner, overwrite};
 pub(super) use write::ValuesEncoder;
@@ -63,6 +70,7 @@ const DELTAS: u8 = 2;
 const HEX: u8 = 3;
 const DICTIONARY: u8 = 5;
 const PARTIAL_DICTIONARY: u8 = 6;
+const DECIMALS: u8 = 10;
 /// The tag byte stored in the encodings column for string values, by the characters that they contain.
 const STRING_TAGS: [(u8, CharClass); 4] =
     [(4, CharClass::Text), (7, CharClass::Plain), (8, CharClass::Escaped), (9, CharClass::Quoted)];
@@ -83,6 +91,8 @@ pub(super) struct ValueColumnIds {
     /// order.
     pub(super) of: [Column; 5],
     pub(super) texts: StringStorage,
+    /// Whether decimals may be stored as numbers. Template variables never are decimals, because a point ends a word.
+    pub(super) has_decimals: bool,
 }
 
 /// How string values are stored.
@@ -279,6 +289,14 @@ pub(super) enum ValueEncoding {
         numbers: u32,
         incompressible: u32,
     },
+    /// Decimals, as scaled integers.
+    Decimals {
+        format: DecimalFormat,
+        min: i64,
+        planes: BytePlaneLayout,
+        numbers: u32,
+        incompressible: u32,
+    },
     Hex {
         digits: u8,
         hex: u32,
@@ -313,6 +331,7 @@ impl ValueEncoding {
             Self::Dictionary { count, .. } => Some(*count as usize),
             Self::Constant { .. }
             | Self::Numbers { .. }
+            | Self::Decimals { .. }
             | Self::Hex { .. }
             | Self::StoredStrings { .. }
             | Self::PartialDictionary { .. } => None,
@@ -336,6 +355,7 @@ impl ValueEncoding {
             }
             Self::Numbers { digits: 0, .. } if !quoted => CharClass::Number,
             Self::Numbers { .. } => digits,
+            Self::Decimals { .. } => CharClass::Plain,
             Self::Hex { .. } => word,
             Self::StoredStrings { char_class, .. } if quoted => *char_class,
             Self::StoredStrings { .. } => CharClass::Word,
@@ -359,7 +379,7 @@ impl ValueEncoding {
             Self::Hex { .. } => hex,
             Self::Dictionary { dictionary, .. } => dictionary.has_digits(hex),
             Self::PartialDictionary { both, .. } => both.iter().any(|(_, shape)| shape.has_digits(hex)),
-            Self::Constant { .. } | Self::StoredStrings { .. } => false,
+            Self::Constant { .. } | Self::Decimals { .. } | Self::StoredStrings { .. } => false,
         }
     }
 }

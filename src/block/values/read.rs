@@ -5,7 +5,8 @@ use millpond_base::limits::BLOCK_DECOMPRESSED_BYTES_MAX;
 use super::super::BlockError;
 use super::super::column::unzigzag;
 use super::super::masks::{WINDOW, all_within, ones};
-use super::super::planes::BytePlaneIntegers;
+use super::super::planes::{BytePlaneIntegers, BytePlaneLayout};
+use super::decimal::DecimalFormat;
 use super::value::{PackedValue, write_number};
 use super::{LazyStrings, MatchVerdict, ValueColumnKind, ValueEncoding, ValuesReader, malformed};
 
@@ -18,6 +19,8 @@ pub(in super::super) enum VariableValues<'a> {
     Numbers(usize, u64, BytePlaneIntegers<'a>),
     /// Delta-encoded integers: their zero-padded width (or 0) and their decoded values.
     Deltas(usize, Vec<u64>),
+    /// Decimals: their format, their scaled minimum, and each one's distance from the minimum.
+    Decimals(DecimalFormat, i64, BytePlaneIntegers<'a>),
     Hex(usize, &'a [u8]),
     /// Strings: the index of the first among the block's strings, their count, and a reader for them.
     Texts(usize, usize, LazyStrings<'a>),
@@ -38,13 +41,13 @@ pub(in super::super) struct DictionaryCodes<'a> {
 /// A column of values in which the common ones are dictionary-encoded and the rest are stored directly.
 #[derive(Debug)]
 pub(in super::super) struct PartialDictionary<'a> {
-    entries: VariableValues<'a>,
-    rest: VariableValues<'a>,
+    pub(super) entries: VariableValues<'a>,
+    pub(super) rest: VariableValues<'a>,
     /// The number of dictionary entries.
-    count: usize,
+    pub(super) count: usize,
     /// Each value's dictionary index. An index of `count` or more means that the value is in `rest`.
-    indexes: &'a [u8],
-    rare: RareValueIndex,
+    pub(super) indexes: &'a [u8],
+    pub(super) rare: RareValueIndex,
 }
 
 /// Locates the values of a column that are too rare to be in its dictionary. For every 64 values, it holds a bit mask of the rare ones and
@@ -54,7 +57,8 @@ pub(super) struct RareValueIndex(Vec<(u64, usize)>);
 
 impl RareValueIndex {
     /// Returns how many values before position `at` are not in the dictionary.
-    fn before(&self, at: usize) -> usize {
+    #[inline]
+    pub(super) fn before(&self, at: usize) -> usize {
         let (mask, before) = self.0[at / WINDOW];
         before + (mask & ((1 << (at % WINDOW)) - 1)).count_ones() as usize
     }
@@ -71,11 +75,6 @@ impl DictionaryCodes<'_> {
     #[inline]
     pub(in super::super) fn get(&self, at: usize) -> usize {
         usize::from(self.low[at]) | self.high.map_or(0, |high| usize::from(high[at]) << 8)
-    }
-
-    /// Returns the dictionary indexes as a slice, if they are one byte each.
-    pub(in super::super) fn bytes(&self) -> Option<&[u8]> {
-        self.high.is_none().then_some(self.low)
     }
 
     fn is_below(&self, dictionary: usize) -> bool {
@@ -137,9 +136,11 @@ impl ValueEncoding {
             Self::Dictionary { count, dictionary, .. } => {
                 Some((dictionary.open(stored, *count as usize)?, *count as usize))
             }
-            Self::Numbers { .. } | Self::Hex { .. } | Self::StoredStrings { .. } | Self::PartialDictionary { .. } => {
-                None
-            }
+            Self::Numbers { .. }
+            | Self::Decimals { .. }
+            | Self::Hex { .. }
+            | Self::StoredStrings { .. }
+            | Self::PartialDictionary { .. } => None,
         })
     }
 
@@ -156,15 +157,15 @@ impl ValueEncoding {
                 VariableValues::Constant(stored.part(ValueColumnKind::Encodings, *from, (to - from) as usize)?, count)
             }
             Self::Numbers { delta, digits, min, planes, numbers, incompressible } => {
-                let (packed, random) = planes.counts();
-                let packed = stored.part(ValueColumnKind::Numbers, *numbers, packed * count)?;
-                let random = stored.part(ValueColumnKind::Incompressible, *incompressible, random * count)?;
-                let read = planes.read(packed, random, count).ok_or_else(malformed)?;
+                let read = stored.integers(*planes, *numbers, *incompressible, count)?;
                 if *delta {
                     decode_deltas(*digits, *min, read)
                 } else {
                     VariableValues::Numbers((*digits).into(), *min, read)
                 }
+            }
+            Self::Decimals { format, min, planes, numbers, incompressible } => {
+                VariableValues::Decimals(*format, *min, stored.integers(*planes, *numbers, *incompressible, count)?)
             }
             Self::Hex { digits, hex } => {
                 let bytes = usize::from(*digits).div_ceil(2) * count;
@@ -202,6 +203,22 @@ impl ValueEncoding {
     }
 }
 
+impl ValuesReader {
+    /// Opens `count` integers whose byte planes start at the given offsets of the numbers column and the incompressible column.
+    fn integers(
+        &self,
+        planes: BytePlaneLayout,
+        numbers: u32,
+        incompressible: u32,
+        count: usize,
+    ) -> Result<BytePlaneIntegers<'_>, BlockError> {
+        let (packed, random) = planes.counts();
+        let packed = self.part(ValueColumnKind::Numbers, numbers, packed * count)?;
+        let random = self.part(ValueColumnKind::Incompressible, incompressible, random * count)?;
+        planes.read(packed, random, count).ok_or_else(malformed)
+    }
+}
+
 fn decode_deltas<'a>(digits: u8, least: u64, steps: BytePlaneIntegers<'a>) -> VariableValues<'a> {
     let mut numbers = steps.all();
     let mut before = least;
@@ -213,26 +230,6 @@ fn decode_deltas<'a>(digits: u8, least: u64, steps: BytePlaneIntegers<'a>) -> Va
 }
 
 impl VariableValues<'_> {
-    /// Returns the dictionary size, which is 1 for a constant, or `None` for other encodings.
-    pub(in super::super) fn dictionary_len(&self) -> Option<usize> {
-        match self {
-            Self::Constant(..) => Some(1),
-            Self::Dictionary(_, count, _) => Some(*count),
-            Self::Numbers(..)
-            | Self::Deltas(..)
-            | Self::Hex(..)
-            | Self::Texts(..)
-            | Self::SearchResults(_)
-            | Self::PartialDictionary(_) => None,
-        }
-    }
-
-    /// Returns the dictionary index of the value at position `at`, or 0 if there is no dictionary.
-    #[inline]
-    pub(in super::super) fn code(&self, at: usize) -> usize {
-        if let Self::Dictionary(_, _, index) = self { index.get(at) } else { 0 }
-    }
-
     /// Appends the value at position `at`.
     #[inline]
     pub(in super::super) fn write(&self, at: usize, out: &mut Vec<u8>) -> Result<(), BlockError> {
@@ -240,6 +237,7 @@ impl VariableValues<'_> {
             Self::Constant(value, _) => out.extend_from_slice(value),
             Self::Numbers(digits, least, numbers) => write_number(least.wrapping_add(numbers.get(at)), *digits, out),
             Self::Deltas(digits, numbers) => write_number(numbers[at], *digits, out),
+            Self::Decimals(format, least, numbers) => format.write(least.wrapping_add_unsigned(numbers.get(at)), out),
             Self::Hex(digits, bytes) => write_hex(*digits, bytes, at, out),
             Self::SearchResults(_) => unreachable!("search results cannot be decoded"),
             Self::Texts(first, _, texts) => return texts.write(first + at, out),
@@ -270,6 +268,7 @@ impl VariableValues<'_> {
             Self::Deltas(digits, numbers) => {
                 out.extend(numbers.iter().map(|number| PackedValue::of_number(*number, *digits, pool)))
             }
+            Self::Decimals(.., numbers) => self.decode_each(numbers.len(), pool, out)?,
             Self::Hex(digits, bytes) => self.decode_each(bytes.len() / digits.div_ceil(2), pool, out)?,
             Self::Texts(_, count, _) => self.decode_each(*count, pool, out)?,
             Self::SearchResults(_) => unreachable!("search results cannot be decoded"),
@@ -317,7 +316,12 @@ impl VariableValues<'_> {
                 let (values, at) = common.get(at);
                 values.text(at)
             }
-            Self::Constant(..) | Self::Numbers(..) | Self::Deltas(..) | Self::Hex(..) | Self::SearchResults(_) => None,
+            Self::Constant(..)
+            | Self::Numbers(..)
+            | Self::Deltas(..)
+            | Self::Decimals(..)
+            | Self::Hex(..)
+            | Self::SearchResults(_) => None,
         }
     }
 }

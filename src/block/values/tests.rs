@@ -1,15 +1,17 @@
 use proptest::prelude::*;
 
-use super::super::frame::{BlockContainer, BlockHeader, BlockWriter, Column};
+use super::super::frame::{BlockContainer, BlockFormat, BlockHeader, BlockWriter, Column};
 use super::*;
 
 static COLUMNS: ValueColumnIds = ValueColumnIds {
     of: [Column::Encodings, Column::Numbers, Column::Incompressible, Column::Indexes, Column::Hex],
     texts: StringStorage::Whole(Column::WordLengths, Column::Words),
+    has_decimals: true,
 };
 
 fn block(columns: &[(Column, &[u8])]) -> Vec<u8> {
     let header = BlockHeader {
+        format: BlockFormat::NEWEST,
         kind: 1,
         rows: 1,
         streams: 1,
@@ -84,6 +86,15 @@ fn values_get_the_expected_encoding_and_round_trip() {
         (tag_of(CharClass::Escaped), texts(&["a\\", "\\\\"])),
         (tag_of(CharClass::Text), texts(&["a\n", "b\\c"])),
         (tag_of(CharClass::Plain), texts(&["12345678901234567890", "1"])),
+        (DECIMALS, texts(&["12.5", "-0.125", "3"])),
+        (DECIMALS, texts(&["1.50", "0.00", "10.25"])),
+        (DECIMALS, texts(&["2.0", "2.25", "-999999999999999.001"])),
+        (DECIMALS, texts(&["-1", "7"])),
+        (tag_of(CharClass::Plain), texts(&["1.50", "2.5"])),
+        (tag_of(CharClass::Plain), texts(&["-0.0", "2.5"])),
+        (tag_of(CharClass::Plain), texts(&["1.", "2.5"])),
+        (tag_of(CharClass::Plain), texts(&["01.5", "2.5"])),
+        (tag_of(CharClass::Plain), texts(&["1234567890", "0.123456789"])),
         (HEX, texts(&["00c0ffee0", "1234567ab", "fffffffff"])),
         (
             PARTIAL_DICTIONARY,
@@ -135,6 +146,7 @@ proptest! {
         prop_oneof![
             prop::collection::vec("[0-9]{1,20}", 1..40),
             prop::collection::vec("[0-9]{3}", 1..40),
+            prop::collection::vec("-?[0-2]{1,2}(\\.[0-2]{1,3})?", 1..4),
             prop::collection::vec("[0-9a-f]{5}", 1..40),
             prop::collection::vec("[ab]{1,2}", 1..40),
             prop::collection::vec(prop_oneof!["[ab]{9}", "[0-9]{9}"], 1..200),
@@ -146,7 +158,7 @@ proptest! {
 
     #[test]
     fn arbitrary_columns_never_panic(
-        columns in prop::collection::vec(prop::collection::vec(prop_oneof![0_u8..8, any::<u8>()], 0..40), 7),
+        columns in prop::collection::vec(prop::collection::vec(prop_oneof![0_u8..11, any::<u8>()], 0..40), 7),
         count in 1_usize..20,
     ) {
         let of = COLUMNS.of.into_iter().chain([Column::WordLengths, Column::Words]);

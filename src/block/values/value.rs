@@ -76,7 +76,7 @@ impl PackedValue {
     }
 
     #[inline]
-    pub(super) fn text<'a>(&'a self, pool: &'a [u8]) -> &'a [u8] {
+    pub(in super::super) fn text<'a>(&'a self, pool: &'a [u8]) -> &'a [u8] {
         if self.is_long() { &pool[self.bits() as u32 as usize..][..self.len()] } else { &self.0[..self.len()] }
     }
 

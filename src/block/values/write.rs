@@ -6,7 +6,7 @@ use super::super::planes::BytePlanes;
 use super::super::text::{CharClass, LineInput, TextEncoder};
 use super::choose::{DictionaryChoice, DistinctValues, NonDictionaryEncoding, plain};
 use super::{
-    CONSTANT, DELTAS, DICTIONARY, HEX, NUMBERS, PARTIAL_DICTIONARY, PARTIAL_DICTIONARY_LEN_MAX, PackedValue,
+    CONSTANT, DECIMALS, DELTAS, DICTIONARY, HEX, NUMBERS, PARTIAL_DICTIONARY, PARTIAL_DICTIONARY_LEN_MAX, PackedValue,
     STRING_TAGS, StringStorage, ValueColumnIds, char_class_of,
 };
 
@@ -100,9 +100,10 @@ impl ValuesEncoder {
         }
         if values.iter().all(|value| *value == values[0]) {
             self.put_constant(values[0].text(pool));
+            self.distinct.count(&values[..1]);
             return None;
         }
-        let (plain, each) = plain(values, pool);
+        let (plain, each) = plain(values, pool, self.columns.has_decimals);
         self.distinct.count(values);
         match self.distinct.choose(each) {
             DictionaryChoice::No => self.put_plain(values, pool, plain),
@@ -113,6 +114,11 @@ impl ValuesEncoder {
             DictionaryChoice::Partial(common) => self.put_partial_dictionary(values, pool, &common),
         }
         None
+    }
+
+    /// Returns the distinct values that were passed to the last call of [`ValuesEncoder::put`].
+    pub(in super::super) fn distinct(&self) -> impl Iterator<Item = &PackedValue> {
+        self.distinct.values.iter().map(|(value, _)| value)
     }
 
     fn put_constant(&mut self, value: &[u8]) {
@@ -126,7 +132,7 @@ impl ValuesEncoder {
         if values.iter().all(|value| *value == values[0]) {
             return self.put_constant(values[0].text(pool));
         }
-        self.put_plain(values, pool, plain(values, pool).0);
+        self.put_plain(values, pool, plain(values, pool, self.columns.has_decimals).0);
     }
 
     fn put_plain(&mut self, values: &[PackedValue], pool: &[u8], plain: NonDictionaryEncoding) {
@@ -134,7 +140,7 @@ impl ValuesEncoder {
             NonDictionaryEncoding::Numbers(digits, mut numbers) => {
                 let least = numbers.iter().copied().min().expect("there is at least one value");
                 numbers.iter_mut().for_each(|number| *number -= least);
-                self.put_numbers(NUMBERS, digits, least, &numbers);
+                self.put_numbers(&[NUMBERS, digits], least, &numbers);
             }
             NonDictionaryEncoding::Deltas(digits, mut numbers) => {
                 let least = numbers.iter().copied().min().expect("there is at least one value");
@@ -143,15 +149,17 @@ impl ValuesEncoder {
                     let step = number.wrapping_sub(std::mem::replace(&mut before, *number));
                     *number = zigzag(step.cast_signed());
                 }
-                self.put_numbers(DELTAS, digits, least, &numbers);
+                self.put_numbers(&[DELTAS, digits], least, &numbers);
+            }
+            NonDictionaryEncoding::Decimals(format, scaled) => {
+                let least = scaled.iter().copied().min().expect("there is at least one value");
+                let numbers: Vec<u64> = scaled.iter().map(|scaled| scaled.abs_diff(least)).collect();
+                let [scale, fraction_min] = format.to_bytes();
+                self.put_numbers(&[DECIMALS, scale, fraction_min], zigzag(least), &numbers);
             }
             NonDictionaryEncoding::Hex(digits) => {
                 self.encodings.extend([HEX, digits]);
-                for value in values {
-                    let (pairs, odd) = value.text(pool).as_chunks();
-                    self.hex.extend(pairs.iter().map(|[high, low]| nibble(*high) << 4 | nibble(*low)));
-                    self.hex.extend(odd.first().map(|high| nibble(*high) << 4));
-                }
+                values.iter().for_each(|value| pack_hex(value.text(pool), &mut self.hex));
             }
             NonDictionaryEncoding::Texts => {
                 let kind = values.iter().map(|value| char_class_of(value.text(pool))).max().unwrap_or(CharClass::Plain);
@@ -170,9 +178,10 @@ impl ValuesEncoder {
         }
     }
 
-    fn put_numbers(&mut self, kind: u8, digits: u8, least: u64, numbers: &[u64]) {
+    /// Writes integers as byte planes. `descriptor` holds the tag and the parameters that precede the minimum.
+    fn put_numbers(&mut self, descriptor: &[u8], least: u64, numbers: &[u64]) {
         let layout = self.numbers.put(numbers);
-        self.encodings.extend([kind, digits]);
+        self.encodings.extend_from_slice(descriptor);
         put(&mut self.encodings, least);
         self.encodings.extend([layout.bytes, layout.incompressible_mask]);
     }
@@ -214,6 +223,10 @@ impl ValuesEncoder {
     }
 }
 
-fn nibble(digit: u8) -> u8 {
-    (digit & 15) + 9 * (digit >> 6)
+/// Appends hex digits, two per byte. Other characters give arbitrary bytes.
+pub(super) fn pack_hex(digits: &[u8], out: &mut Vec<u8>) {
+    let nibble = |digit: &u8| (digit & 15) + 9 * (digit >> 6);
+    let (pairs, odd) = digits.as_chunks();
+    out.extend(pairs.iter().map(|[high, low]| nibble(high) << 4 | nibble(low)));
+    out.extend(odd.first().map(|high| nibble(high) << 4));
 }

@@ -1,0 +1,278 @@
+//! Applies a function to the values of a column in their stored form: once per dictionary entry, and to numbers without formatting them.
+
+use millpond_base::limits::BLOCK_DECOMPRESSED_BYTES_MAX;
+
+use super::super::BlockError;
+use super::super::selection::RowSelection;
+use super::super::text::{LineDecoder, SearchStrings};
+use super::read::{PartialDictionary, VariableValues};
+use super::write::pack_hex;
+use super::{FEW_VALUES, StringStorage, ValuesReader, malformed};
+
+/// A column's strings are searched together with all others of the block only if they are at least one in this many.
+const SEARCHED_STRINGS_SHARE: usize = 16;
+
+/// A function of a value. It may be called with values of rows that were not requested, and once for many rows.
+pub trait ValueMapper {
+    type Output: Copy;
+
+    fn text(&mut self, value: &str) -> Self::Output;
+
+    /// Maps a value that is stored as a number. `value` is what parsing its text gives. Returns `None` to get the text instead.
+    #[inline]
+    fn number(&mut self, value: f64) -> Option<Self::Output> {
+        let _ = value;
+        None
+    }
+
+    /// If all but a few values have the same result, returns those few and that result. They are then searched for without decoding the
+    /// others.
+    fn exceptions(&self) -> Option<(&ValueSet, Self::Output)> {
+        None
+    }
+}
+
+/// A few non-empty values to search for.
+#[derive(Clone, Debug)]
+pub struct ValueSet {
+    values: Vec<String>,
+    substrings: SearchStrings,
+}
+
+impl ValueSet {
+    /// Returns `None` if there are no values or one is empty.
+    pub fn new(values: &[String]) -> Option<Self> {
+        let substrings = SearchStrings::new(values.iter().map(|value| value.as_bytes().to_vec()).collect())?;
+        Some(Self { values: values.to_vec(), substrings })
+    }
+}
+
+/// Maps the values of several columns that one [`ValuesReader`] holds.
+pub(in super::super) struct ColumnMapper<'a> {
+    stored: &'a ValuesReader,
+    /// The decoder for templated strings. It decodes only the templates that are requested.
+    strings: Option<LineDecoder<'a>>,
+    text: Vec<u8>,
+    /// The bytes decoded so far. Each row is decoded at most once, so a valid block cannot exceed the block size limit.
+    decoded: usize,
+}
+
+impl<'a> ColumnMapper<'a> {
+    pub(in super::super) fn new(stored: &'a ValuesReader) -> Self {
+        Self { stored, strings: None, text: Vec::new(), decoded: 0 }
+    }
+
+    /// Appends the result for the value at each of `ranks` to `out`.
+    pub(in super::super) fn map<M: ValueMapper>(
+        &mut self,
+        values: &VariableValues<'_>,
+        ranks: &[u32],
+        mapper: &mut M,
+        out: &mut Vec<M::Output>,
+    ) -> Result<(), BlockError> {
+        match values {
+            _ if ranks.is_empty() => {}
+            VariableValues::Constant(..) => {
+                out.extend(std::iter::repeat_n(self.map_text(values, 0, mapper)?, ranks.len()));
+            }
+            VariableValues::Dictionary(entries, count, codes) if *count <= ranks.len() => {
+                let results = self.map_all(entries, *count, mapper)?;
+                out.extend(ranks.iter().map(|rank| results[codes.get(*rank as usize)]));
+            }
+            VariableValues::Dictionary(entries, _, codes) => {
+                let codes: Vec<u32> = ranks.iter().map(|rank| codes.get(*rank as usize) as u32).collect();
+                self.map(entries, &codes, mapper, out)?;
+            }
+            VariableValues::PartialDictionary(both) => self.map_partial(both, ranks, mapper, out)?,
+            _ if self.map_exceptions(values, ranks, mapper, out)? => {}
+            VariableValues::Numbers(_, least, numbers) => {
+                let number = |at| Some(least.wrapping_add(numbers.get(at)) as f64);
+                self.map_numbers(values, ranks, number, mapper, out)?;
+            }
+            VariableValues::Deltas(_, numbers) => {
+                self.map_numbers(values, ranks, |at| Some(numbers[at] as f64), mapper, out)?;
+            }
+            VariableValues::Decimals(format, least, numbers) => {
+                let to_float = format.to_float();
+                self.map_numbers(
+                    values,
+                    ranks,
+                    |at| to_float(least.wrapping_add_unsigned(numbers.get(at))),
+                    mapper,
+                    out,
+                )?;
+            }
+            VariableValues::Hex(..) | VariableValues::Texts(..) | VariableValues::SearchResults(_) => {
+                self.map_numbers(values, ranks, |_| None, mapper, out)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn map_all<M: ValueMapper>(
+        &mut self,
+        values: &VariableValues<'_>,
+        count: usize,
+        mapper: &mut M,
+    ) -> Result<Vec<M::Output>, BlockError> {
+        let (all, mut results): (Vec<u32>, _) = ((0..count as u32).collect(), Vec::with_capacity(count));
+        self.map(values, &all, mapper, &mut results).map(|()| results)
+    }
+
+    fn map_partial<M: ValueMapper>(
+        &mut self,
+        both: &PartialDictionary<'_>,
+        ranks: &[u32],
+        mapper: &mut M,
+        out: &mut Vec<M::Output>,
+    ) -> Result<(), BlockError> {
+        let mut results = self.map_all(&both.entries, both.count, mapper)?;
+        let is_rare = |rank: &&u32| usize::from(both.indexes[**rank as usize]) >= both.count;
+        let rare: Vec<u32> = if ranks.len() == both.indexes.len() {
+            (0..ranks.iter().filter(is_rare).count() as u32).collect()
+        } else {
+            ranks.iter().filter(is_rare).map(|rank| both.rare.before(*rank as usize) as u32).collect()
+        };
+        self.map(&both.rest, &rare, mapper, &mut results)?;
+        let mut next = both.count;
+        out.extend(ranks.iter().map(|rank| {
+            let code = usize::from(both.indexes[*rank as usize]);
+            let result = results[std::hint::select_unpredictable(code >= both.count, next, code)];
+            next += usize::from(code >= both.count);
+            result
+        }));
+        Ok(())
+    }
+
+    /// Maps each value as the number that `number` returns for its position, or else as text.
+    #[inline]
+    fn map_numbers<M: ValueMapper>(
+        &mut self,
+        values: &VariableValues<'_>,
+        ranks: &[u32],
+        number: impl Fn(usize) -> Option<f64>,
+        mapper: &mut M,
+        out: &mut Vec<M::Output>,
+    ) -> Result<(), BlockError> {
+        out.reserve(ranks.len());
+        for rank in ranks {
+            out.push(match number(*rank as usize).and_then(|number| mapper.number(number)) {
+                Some(result) => result,
+                None => self.map_text(values, *rank as usize, mapper)?,
+            });
+        }
+        Ok(())
+    }
+
+    /// Maps the values by searching for the mapper's exceptions. Returns false if it has none, or if searching does not pay.
+    fn map_exceptions<M: ValueMapper>(
+        &mut self,
+        values: &VariableValues<'_>,
+        ranks: &[u32],
+        mapper: &mut M,
+        out: &mut Vec<M::Output>,
+    ) -> Result<bool, BlockError> {
+        let Some((wanted, usual)) = mapper.exceptions() else { return Ok(false) };
+        let Some((count, candidates)) = self.candidates(values, ranks.len(), wanted)? else { return Ok(false) };
+        let mut results = vec![usual; count];
+        for at in candidates {
+            results[at] = self.map_text(values, at, mapper)?;
+        }
+        out.extend(ranks.iter().map(|rank| results[*rank as usize]));
+        Ok(true)
+    }
+
+    /// Returns the number of values and the positions of those that may be in `wanted`.
+    fn candidates(
+        &self,
+        values: &VariableValues<'_>,
+        requested: usize,
+        wanted: &ValueSet,
+    ) -> Result<Option<(usize, Vec<usize>)>, BlockError> {
+        let mut found = Vec::new();
+        let count = match values {
+            VariableValues::Numbers(_, least, numbers) if wanted.values.len() <= FEW_VALUES => {
+                for number in wanted.values.iter().filter_map(|value| value.parse::<u64>().ok()) {
+                    numbers.positions_of(number.wrapping_sub(*least), |at| found.push(at));
+                }
+                numbers.len()
+            }
+            VariableValues::Hex(digits, bytes) if wanted.values.len() <= FEW_VALUES => {
+                let stored = bytes.chunks_exact(digits.div_ceil(2));
+                for value in wanted.values.iter().filter(|value| value.len() == *digits) {
+                    let mut packed = Vec::new();
+                    pack_hex(value.as_bytes(), &mut packed);
+                    let is_equal = |stored: &[u8]| stored.last() == packed.last() && stored == packed;
+                    found.extend(stored.clone().enumerate().filter(|(_, stored)| is_equal(stored)).map(|(at, _)| at));
+                }
+                stored.len()
+            }
+            VariableValues::Texts(first, count, _) => {
+                let strings = self.stored.templated_strings()?;
+                let Some(strings) = strings.filter(|all| requested * SEARCHED_STRINGS_SHARE >= all.rows() as usize)
+                else {
+                    return Ok(None);
+                };
+                let end =
+                    u32::try_from(first + count).ok().filter(|end| *end <= strings.rows()).ok_or_else(malformed)?;
+                let mut rows: RowSelection = std::iter::once(*first as u32..end).collect();
+                strings.retain_any(&wanted.substrings, true, &mut rows)?;
+                found.extend(rows.iter().map(|row| row - first));
+                *count
+            }
+            VariableValues::Constant(..)
+            | VariableValues::Numbers(..)
+            | VariableValues::Deltas(..)
+            | VariableValues::Decimals(..)
+            | VariableValues::Hex(..)
+            | VariableValues::SearchResults(_)
+            | VariableValues::Dictionary(..)
+            | VariableValues::PartialDictionary(_) => return Ok(None),
+        };
+        Ok(Some((count, found)))
+    }
+
+    fn map_text<M: ValueMapper>(
+        &mut self,
+        values: &VariableValues<'_>,
+        at: usize,
+        mapper: &mut M,
+    ) -> Result<M::Output, BlockError> {
+        self.append(values, at)?;
+        self.map_appended(mapper)
+    }
+
+    /// Appends constant text to the value being built.
+    pub(in super::super) fn append_text(&mut self, text: &[u8]) {
+        self.text.extend_from_slice(text);
+    }
+
+    /// Appends the value at position `at` to the value being built.
+    #[inline]
+    pub(in super::super) fn append(&mut self, values: &VariableValues<'_>, at: usize) -> Result<(), BlockError> {
+        match (values.text(at), &self.stored.columns.texts) {
+            (Some(number), StringStorage::Lines(columns)) => {
+                let strings = self.stored.lines(columns)?;
+                if number >= strings.rows() as usize {
+                    return Err(malformed());
+                }
+                let decoder = match &mut self.strings {
+                    Some(decoder) => decoder,
+                    decoder => decoder.insert(strings.lines()?),
+                };
+                decoder.write(number, false, &mut self.text)?;
+            }
+            (Some(_), StringStorage::Whole(..)) | (None, _) => values.write(at, &mut self.text)?,
+        }
+        if self.decoded + self.text.len() > BLOCK_DECOMPRESSED_BYTES_MAX { Err(malformed()) } else { Ok(()) }
+    }
+
+    /// Maps the value that has been built, and starts the next.
+    #[inline]
+    pub(in super::super) fn map_appended<M: ValueMapper>(&mut self, mapper: &mut M) -> Result<M::Output, BlockError> {
+        let result = mapper.text(std::str::from_utf8(&self.text).map_err(|_| malformed())?);
+        self.decoded += self.text.len();
+        self.text.clear();
+        Ok(result)
+    }
+}
