@@ -281,6 +281,16 @@ pub enum LabelGrouping {
     Without(Vec<String>),
 }
 
+impl LabelGrouping {
+    /// Returns true if the grouping keeps the label with this name.
+    pub fn keeps(&self, name: &str) -> bool {
+        match self {
+            Self::By(names) => names.iter().any(|wanted| wanted == name),
+            Self::Without(names) => names.iter().all(|unwanted| unwanted != name),
+        }
+    }
+}
+
 /// The labels on which a binary operator matches series.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VectorMatching {

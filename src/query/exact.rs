@@ -27,6 +27,7 @@ fn two_sum(a: f64, b: f64) -> (f64, f64) {
 }
 
 impl ExactSum {
+    #[inline]
     pub fn add(&mut self, number: f64) {
         if number.is_finite() { self.grow(number * SCALE) } else { self.beyond += number }
     }
@@ -53,6 +54,7 @@ impl ExactSum {
         self.grow(product);
     }
 
+    #[inline]
     fn grow(&mut self, mut number: f64) {
         let mut kept = 0;
         for at in 0..self.parts.len() {

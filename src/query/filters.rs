@@ -111,6 +111,11 @@ impl CompiledLabelMatcher {
         Ok(Self { name: matcher.name.clone(), value, positive })
     }
 
+    /// If the matcher compares with a list of values, returns them. It then gives the same result for all other values.
+    pub fn exact_values(&self) -> Option<&[String]> {
+        if let ValueMatcher::EqualsAny(values) = &self.value { Some(values) } else { None }
+    }
+
     /// Returns true if the value matches. Pass the empty string for a missing label.
     pub fn matches(&self, value: &str) -> bool {
         let found = match &self.value {

@@ -24,6 +24,7 @@ mod re2;
 pub mod responses;
 pub mod scan;
 pub mod scheduler;
+pub mod series;
 pub mod template;
 pub mod tenant_label;
 pub mod time;

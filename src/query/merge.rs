@@ -17,13 +17,14 @@ use super::evaluate::{MetricEvaluator, MetricValue, Series};
 use super::explain::{QueryExplanation, ShardExplainStats};
 use super::overview::{OverviewMerger, OverviewResult};
 use super::partial::{
-    CountSeries, ITEM_BYTES, NameValuePairs, PartialAggregateSeries, PartialData, PartialRecords, PartialResult,
+    CountTable, ITEM_BYTES, NameValuePairs, PartialAggregateSeries, PartialData, PartialRecords, PartialResult,
     ScanStats, pairs_bytes,
 };
 use super::plan::{
     EvalPoints, LogQuery, MetricQuery, Query, ShardOperation, ShardRequest, SortDirection, UnwrapQuery, leaves,
 };
 use super::range::{PartialAggregateKind, RangeEvaluator, SeriesAggregates};
+use super::series::SeriesIndex;
 
 /// A record in a query result.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,7 +75,7 @@ pub struct QueryResult {
     pub explanation: Option<QueryExplanation>,
 }
 
-type CountsBySeries = BTreeMap<Labels, Vec<(u32, u64)>>;
+type CountsBySeries = SeriesIndex<Vec<(u32, u64)>>;
 
 /// The shards' partial results for one range aggregation, merged per series.
 #[derive(Debug)]
@@ -309,30 +310,37 @@ fn add_records(
     Ok((!full || !beyond).then_some(after))
 }
 
-fn add_counts(held: &mut CountsBySeries, series: CountSeries) {
-    let sum = held.entry(labels(series.labels)).or_default();
-    if sum.is_empty() {
-        *sum = series.points;
+/// Adds a shard's counts. Returns the growth in memory, including what the series take once they are evaluated.
+fn add_counts(held: &mut CountsBySeries, found: &CountTable) -> usize {
+    let mut grown = 0;
+    for (key, points) in found.iter() {
+        let series = held.number(key);
+        let sum = held.value_mut(series);
+        let before = sum.len();
+        add_points(sum, points);
+        grown += (sum.len() - before) * size_of::<(u32, u64)>() + if before == 0 { key.len() + ITEM_BYTES } else { 0 };
+    }
+    grown
+}
+
+/// Adds counts to those at the same points. Both lists ascend by point.
+fn add_points(sum: &mut Vec<(u32, u64)>, more: &[(u32, u64)]) {
+    let add =
+        |count: &mut u64, more: u64| *count = count.saturating_add(if mutant!(CountsNotAdded) { 0 } else { more });
+    if sum.iter().map(|(point, _)| point).eq(more.iter().map(|(point, _)| point)) {
+        sum.iter_mut().zip(more).for_each(|((_, count), (_, more))| add(count, *more));
         return;
     }
-    let (old, new) = (std::mem::take(sum), series.points);
-    let (mut old, mut new) = (old.into_iter().peekable(), new.into_iter().peekable());
-    loop {
-        let next = match (old.peek(), new.peek()) {
-            (Some((left, _)), Some((right, _))) if left == right => {
-                let more = new.next().map_or(0, |(_, count)| count);
-                let more = if mutant!(CountsNotAdded) { 0 } else { more };
-                old.next().map(|(point, count)| (point, count.saturating_add(more)))
-            }
-            (Some((left, _)), Some((right, _))) if right < left => new.next(),
-            (Some(_), _) => old.next(),
-            (None, _) => new.next(),
-        };
-        match next {
-            Some(point) => sum.push(point),
-            None => return,
-        }
+    let mut merged = Vec::with_capacity(sum.len() + more.len());
+    let mut more = more.iter().copied().peekable();
+    for (point, mut count) in sum.drain(..) {
+        merged.extend(std::iter::from_fn(|| more.next_if(|(other, _)| *other < point)));
+        more.next_if(|(other, _)| *other == point).into_iter().for_each(|(_, more)| add(&mut count, more));
+        merged.push((point, count));
     }
+    merged.extend(more);
+    merged.shrink_to_fit();
+    *sum = merged;
 }
 
 impl RangeAccumulator {
@@ -343,7 +351,7 @@ impl RangeAccumulator {
             | ShardOperation::Records(_)
             | ShardOperation::Streams(_)
             | ShardOperation::Offsets(_)
-            | ShardOperation::Overview(_) => Self::Counts(CountsBySeries::new()),
+            | ShardOperation::Overview(_) => Self::Counts(CountsBySeries::default()),
         }
     }
 
@@ -352,12 +360,10 @@ impl RangeAccumulator {
     fn add(&mut self, found: PartialData, points: u32) -> Result<(usize, usize), QueryError> {
         match (self, found) {
             (Self::Counts(held), PartialData::Counts(found)) => {
-                let bytes = found.iter().map(|series| series.points.len() * 16 + ITEM_BYTES).sum();
-                if found.iter().flat_map(|series| &series.points).any(|(point, _)| *point >= points) {
+                if found.iter().flat_map(|(_, points)| points).any(|(point, _)| *point >= points) {
                     return Err(mismatch("has points outside the requested range"));
                 }
-                found.into_iter().for_each(|series| add_counts(held, series));
-                Ok((bytes, 0))
+                Ok((add_counts(held, &found), 0))
             }
             (Self::Folds(keep, held), PartialData::Folds(found)) => {
                 let folds = found.iter().flat_map(|series| &series.folds);
@@ -384,7 +390,7 @@ impl RangeAccumulator {
         let windows = RangeEvaluator { op: range.op, parameter: range.parameter, window: range.window, points };
         if range.op == RangeOp::AbsentOverTime {
             let present: BTreeSet<u32> = match self {
-                Self::Counts(counts) => counts.into_values().flatten().map(|(point, _)| point).collect(),
+                Self::Counts(counts) => counts.into_parts().1.into_iter().flatten().map(|(point, _)| point).collect(),
                 Self::Folds(_, folds) => {
                     let values = folds.into_values().flat_map(|folds| windows.evaluate_folds(folds));
                     values.map(|(point, _)| point).collect()
@@ -394,7 +400,10 @@ impl RangeAccumulator {
         }
         let series: Box<dyn Iterator<Item = Series>> = match self {
             Self::Counts(counts) => Box::new(
-                counts.into_iter().map(|(labels, counts)| Series { labels, points: windows.evaluate_counts(counts) }),
+                counts
+                    .into_sorted()
+                    .into_iter()
+                    .map(|(labels, counts)| Series { labels, points: windows.evaluate_counts(counts) }),
             ),
             Self::Folds(_, folds) => Box::new(
                 folds.into_iter().map(|(labels, folds)| Series { labels, points: windows.evaluate_folds(folds) }),
@@ -499,7 +508,7 @@ mod tests {
     #[test]
     fn a_partial_result_that_does_not_match_the_request_is_rejected() {
         for found in [
-            PartialData::Counts(Vec::new()),
+            PartialData::Counts(CountTable::default()),
             folds(vec![((0, 1), PartialAggregate::Presence)]),
             folds(vec![((0, 5), PartialAggregate::Least(1.0))]),
             folds(vec![((2, 2), PartialAggregate::Least(1.0))]),

@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 use millpond_base::id::{NodeId, ShardId};
 use millpond_base::label::Labels;
 use millpond_base::limits::PARTIAL_BYTES_MAX;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::error::QueryError;
 use super::overview::PartialOverview;
 use super::plan::{decode, encode};
 use super::range::{PartialAggregate, PointRange};
+use super::series::{SeriesKeys, key_of, pairs_of};
 
 /// Name-value pairs as sent between nodes. Labels are sorted by name.
 pub type NameValuePairs = Vec<(String, String)>;
@@ -64,13 +65,68 @@ pub struct PartialRecords {
     pub next: u64,
 }
 
-/// One shard's record or byte counts for one series of a metric query.
+/// One shard's record or byte counts for one series of a metric query, as sent between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CountSeries {
     pub labels: NameValuePairs,
     /// Pairs of an evaluation step's index and the count in its window, in ascending order. Steps with no records are omitted, but a byte
     /// count of 0 from empty lines is kept.
     pub points: Vec<(u32, u64)>,
+}
+
+/// One shard's counts for all series of a metric query. It is sent as a list of [`CountSeries`], and held without an allocation per series.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(from = "Vec<CountSeries>")]
+pub struct CountTable {
+    keys: SeriesKeys,
+    /// The points of all series, and where those of each series end.
+    points: Vec<(u32, u64)>,
+    ends: Vec<usize>,
+}
+
+impl CountTable {
+    /// Adds a series, unless `append_points` appends no point.
+    pub fn push(&mut self, key: &[u8], append_points: impl FnOnce(&mut Vec<(u32, u64)>)) {
+        let before = self.points.len();
+        append_points(&mut self.points);
+        if self.points.len() > before {
+            self.keys.push(key);
+            self.ends.push(self.points.len());
+        }
+    }
+
+    /// Returns the key and the points of each series.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&[u8], &[(u32, u64)])> {
+        let start = |series: usize| series.checked_sub(1).map_or(0, |before| self.ends[before]);
+        self.ends
+            .iter()
+            .enumerate()
+            .map(move |(series, end)| (self.keys.get(series), &self.points[start(series)..*end]))
+    }
+
+    fn bytes(&self) -> usize {
+        self.keys.bytes() + size_of_val(self.points.as_slice()) + size_of_val(self.ends.as_slice())
+    }
+}
+
+impl From<Vec<CountSeries>> for CountTable {
+    fn from(all: Vec<CountSeries>) -> Self {
+        let mut table = Self::default();
+        for CountSeries { mut labels, points } in all {
+            if !labels.is_sorted_by(|a, b| a.0 < b.0) {
+                labels = pairs(&Labels::new(labels));
+            }
+            table.push(&key_of(labels.iter().map(|(name, value)| (&**name, &**value))), |out| out.extend(points));
+        }
+        table
+    }
+}
+
+impl Serialize for CountTable {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        // Structs are encoded as arrays, so a tuple has the same bytes as a `CountSeries`.
+        serializer.collect_seq(self.iter().map(|(key, points)| (pairs_of(key).collect::<Vec<_>>(), points)))
+    }
 }
 
 /// One shard's partial aggregates of unwrapped values for one series of a metric query.
@@ -85,8 +141,8 @@ pub struct PartialAggregateSeries {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum PartialData {
     Records(PartialRecords),
-    /// Counts per series, sorted by labels.
-    Counts(Vec<CountSeries>),
+    /// Counts per series, in no particular order.
+    Counts(CountTable),
     /// Partial aggregates per series, sorted by labels.
     Folds(Vec<PartialAggregateSeries>),
     /// Label names or values.
@@ -157,7 +213,7 @@ pub struct SkipCounts {
     pub hidden: u64,
     /// The number skipped because all their records sort past the query's record limit.
     pub beyond_limit: u64,
-    /// The number skipped because they lack an identifier, such as a trace ID, that the line filters search for.
+    /// The number skipped because they lack an identifier, such as a trace ID, or a field value that the query requires.
     pub without_ids: u64,
 }
 
@@ -244,9 +300,7 @@ impl PartialResult {
                     records.map(|record| record.line.len() + set(&record.metadata) + pairs_bytes(&record.parsed));
                 records.sum::<usize>() + found.streams.iter().map(|stream| set(&stream.labels)).sum::<usize>()
             }
-            PartialData::Counts(series) => {
-                series.iter().map(|series| series.points.len() * size_of::<(u32, u64)>() + set(&series.labels)).sum()
-            }
+            PartialData::Counts(table) => table.bytes(),
             PartialData::Folds(series) => {
                 let folds =
                     |series: &PartialAggregateSeries| series.folds.iter().map(|(_, fold)| fold.bytes()).sum::<usize>();

@@ -114,6 +114,16 @@ impl PartialAggregateKind {
             RangeOp::RateCounter => Self::Samples,
         })
     }
+
+    /// Returns true if the aggregate depends on the timestamps and offsets of its samples.
+    pub fn needs_positions(self) -> bool {
+        matches!(self, Self::First | Self::Last | Self::Samples)
+    }
+
+    /// Returns true if the aggregate keeps every sample.
+    pub fn buffers_samples(self) -> bool {
+        matches!(self, Self::Values | Self::Samples)
+    }
 }
 
 /// A partial aggregate, such as a sum or minimum, of the unwrapped values that fall in the same sliding windows of a metric query.
@@ -176,21 +186,33 @@ impl PartialAggregate {
         }
     }
 
-    pub fn add(&mut self, sample: UnwrappedSample) {
+    /// Adds a sample. Returns the growth of [`PartialAggregate::bytes`].
+    #[inline]
+    pub fn add(&mut self, sample: UnwrappedSample) -> usize {
+        fn growth<T>(part: &mut T, size: impl Fn(&T) -> usize, add: impl FnOnce(&mut T)) -> usize {
+            let before = size(part);
+            add(part);
+            size(part) - before
+        }
         match self {
             Self::Presence => {}
             Self::Sum(count, sum) => {
                 *count += 1;
-                sum.add(sample.value);
+                return growth(sum, ExactSum::heap_bytes, |sum| sum.add(sample.value));
             }
-            Self::Moments(moments) => moments.add(sample.value),
+            Self::Moments(moments) => {
+                return growth(moments, ExactMoments::heap_bytes, |moments| moments.add(sample.value));
+            }
             Self::Least(value) => *value = min_ignoring_nan(*value, sample.value),
             Self::Most(value) => *value = max_ignoring_nan(*value, sample.value),
             Self::First(held) => *held = earlier(*held, sample),
             Self::Last(held) => *held = later(*held, sample),
-            Self::Values(held) => held.push(sample.value),
-            Self::Samples(held) => held.push(sample),
+            Self::Values(held) => {
+                return growth(held, Vec::capacity, |held| held.push(sample.value)) * size_of::<f64>();
+            }
+            Self::Samples(held) => return growth(held, Vec::capacity, |held| held.push(sample)) * COUNTER_SPAN_BYTES,
         }
+        0
     }
 
     /// Merges another aggregate into this one. The result does not depend on the order of merging.

@@ -20,6 +20,12 @@ fn unextracted(name: &str) -> Option<&str> {
     name.strip_suffix(EXTRACTED)
 }
 
+/// Returns true if a label with this name can only come from a stream label, field or key of the same name. Others may have been renamed
+/// after a collision, or describe an error.
+pub(super) fn is_plain_name(name: &str) -> bool {
+    unextracted(name).is_none() && name != ERROR && name != ERROR_DETAILS
+}
+
 /// Returns true if the stored field `name` could appear as one of `names`, with or without the `_extracted` suffix.
 pub fn matches_any_name(names: &[String], name: &str) -> bool {
     let name = &*label_name(name);

@@ -360,6 +360,12 @@ impl JsonParser {
             |extraction: &LabelExtraction| Ok((extraction.label.clone(), JsonPath::new(&extraction.expression)?));
         extractions.iter().map(path).collect::<Result<_, _>>().map(Self)
     }
+
+    /// Returns the object keys in the paths.
+    pub(super) fn keys(&self) -> impl Iterator<Item = &str> {
+        let steps = self.0.iter().flat_map(|(_, JsonPath(steps))| steps);
+        steps.filter_map(|step| if let JsonPathStep::Key(key) = step { Some(key.as_str()) } else { None })
+    }
 }
 
 impl LineParser for JsonParser {

@@ -3,6 +3,8 @@
 //! If a value cannot be converted, the record passes and `__error__` is set, unless it is already set. In non-string comparisons, a record
 //! whose label is missing or empty does not pass.
 
+use millpond_block::ValueSet;
+
 use super::fields::{ERROR, ERROR_DETAILS, PipelineErrorKind, RecordLabels};
 use crate::ast::{CompareOp, LabelFilter, LabelMatchOp};
 use crate::error::QueryError;
@@ -14,32 +16,71 @@ use crate::quantity;
 pub(super) enum CompiledLabelFilter {
     /// `=~""`, which matches every record. Dashboards produce it from an empty text box.
     Anything,
-    Text {
+    Test {
         name: String,
-        pattern: CompiledLabelMatcher,
-    },
-    Number {
-        name: String,
-        op: CompareOp,
-        value: f64,
-    },
-    Duration {
-        name: String,
-        op: CompareOp,
-        value: i64,
-    },
-    Bytes {
-        name: String,
-        op: CompareOp,
-        value: u64,
-    },
-    Ip {
-        name: String,
-        negative: bool,
-        range: IpRange,
+        test: LabelTest,
     },
     And(Box<Self>, Box<Self>),
     Or(Box<Self>, Box<Self>),
+}
+
+/// A test of one label's value.
+pub(super) enum LabelTest {
+    /// A string comparison. If it compares with a list of non-empty values, they are also prepared for searching columns.
+    Text(CompiledLabelMatcher, Option<Box<ValueSet>>),
+    Number(CompareOp, f64),
+    Duration(CompareOp, i64),
+    Bytes(CompareOp, u64),
+    Ip {
+        negative: bool,
+        range: IpRange,
+    },
+}
+
+/// The result of a [`LabelTest`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Fails,
+    Passes,
+    /// The value cannot be converted for the comparison. The record passes with an error.
+    Unparsable,
+}
+
+impl From<bool> for Verdict {
+    fn from(passes: bool) -> Self {
+        if passes { Self::Passes } else { Self::Fails }
+    }
+}
+
+impl LabelTest {
+    /// Tests a value. Pass the empty string for a missing label.
+    pub(super) fn verdict(&self, value: &str) -> Verdict {
+        let passes = match self {
+            Self::Text(matcher, _) => Some(matcher.matches(value)),
+            _ if value.is_empty() => Some(false),
+            Self::Number(op, with) => number(value).map(|found| op.evaluate(&found, with)),
+            Self::Duration(op, with) => quantity::nanoseconds(value).map(|found| op.evaluate(&found, with)),
+            Self::Bytes(op, with) => quantity::bytes(value).map(|found| op.evaluate(&found, with)),
+            Self::Ip { negative, range } => Some(range.matches_value(value) != *negative),
+        };
+        passes.map_or(Verdict::Unparsable, Verdict::from)
+    }
+
+    /// Returns true if records with an error pass whatever their value is, as they do an IP filter.
+    pub(super) fn passes_errors(&self) -> bool {
+        matches!(self, Self::Ip { .. })
+    }
+
+    /// Describes the values that the test can convert.
+    fn expected(&self) -> &'static str {
+        match self {
+            Self::Text(..) => "a string",
+            Self::Number(..) => "a number",
+            Self::Duration(..) => "a duration",
+            Self::Bytes(..) => "a number of bytes",
+            Self::Ip { .. } => "an IP address",
+        }
+    }
 }
 
 impl CompiledLabelFilter {
@@ -48,34 +89,33 @@ impl CompiledLabelFilter {
         let both = |left: &LabelFilter, right: &LabelFilter| {
             Ok::<_, QueryError>((Box::new(Self::new(left)?), Box::new(Self::new(right)?)))
         };
-        Ok(match filter {
+        let (name, test) = match filter {
             LabelFilter::Text(matcher) if matcher.op == LabelMatchOp::Matches && matcher.value.is_empty() => {
-                Self::Anything
+                return Ok(Self::Anything);
             }
             LabelFilter::Text(matcher) => {
-                Self::Text { name: matcher.name.clone(), pattern: CompiledLabelMatcher::new(matcher)? }
+                let compiled = CompiledLabelMatcher::new(matcher)?;
+                let values = compiled.exact_values().and_then(ValueSet::new).map(Box::new);
+                (&matcher.name, LabelTest::Text(compiled, values))
             }
-            LabelFilter::Number { name, op, value } => Self::Number { name: name.clone(), op: *op, value: *value },
-            LabelFilter::Duration { name, op, value } => Self::Duration { name: name.clone(), op: *op, value: *value },
-            LabelFilter::Bytes { name, op, value } => Self::Bytes { name: name.clone(), op: *op, value: *value },
+            LabelFilter::Number { name, op, value } => (name, LabelTest::Number(*op, *value)),
+            LabelFilter::Duration { name, op, value } => (name, LabelTest::Duration(*op, *value)),
+            LabelFilter::Bytes { name, op, value } => (name, LabelTest::Bytes(*op, *value)),
             LabelFilter::Ip { name, negative, range } => {
-                let ip = IpRange::new(range).map_err(|why| invalid_argument("ip", range, why))?;
-                Self::Ip { name: name.clone(), negative: *negative, range: ip }
+                let range = IpRange::new(range).map_err(|why| invalid_argument("ip", range, why))?;
+                (name, LabelTest::Ip { negative: *negative, range })
             }
-            LabelFilter::And(left, right) => both(left, right).map(|(left, right)| Self::And(left, right))?,
-            LabelFilter::Or(left, right) => both(left, right).map(|(left, right)| Self::Or(left, right))?,
-        })
+            LabelFilter::And(left, right) => return both(left, right).map(|(left, right)| Self::And(left, right)),
+            LabelFilter::Or(left, right) => return both(left, right).map(|(left, right)| Self::Or(left, right)),
+        };
+        Ok(Self::Test { name: name.clone(), test })
     }
 
     /// Appends the names of the labels that the filter reads.
     pub(super) fn add_names(&self, names: &mut Vec<String>) {
         match self {
             Self::Anything => {}
-            Self::Text { name, .. }
-            | Self::Number { name, .. }
-            | Self::Duration { name, .. }
-            | Self::Bytes { name, .. }
-            | Self::Ip { name, .. } => names.push(name.clone()),
+            Self::Test { name, .. } => names.push(name.clone()),
             Self::And(left, right) | Self::Or(left, right) => {
                 [left, right].into_iter().for_each(|side| side.add_names(names))
             }
@@ -86,44 +126,23 @@ impl CompiledLabelFilter {
     pub(super) fn matches(&self, fields: &mut RecordLabels<'_>) -> bool {
         match self {
             Self::Anything => true,
-            Self::Text { name, pattern } => pattern.matches(fields.get(name).unwrap_or("")),
-            Self::Number { name, op, value } => compare(fields, name, *op, value, "a number", number),
-            Self::Duration { name, op, value } => {
-                compare(fields, name, *op, value, "a duration", quantity::nanoseconds)
-            }
-            Self::Bytes { name, op, value } => compare(fields, name, *op, value, "a number of bytes", quantity::bytes),
-            // Records with an error always pass an IP filter.
-            Self::Ip { name, negative, range } => {
-                fields.error().is_some()
-                    || value(fields, name).is_some_and(|text| range.matches_value(text) != *negative)
+            Self::Test { test, .. } if test.passes_errors() && fields.error().is_some() => true,
+            Self::Test { name, test } => {
+                // The error labels count as missing in non-string comparisons.
+                let is_visible = matches!(test, LabelTest::Text(..)) || name != ERROR && name != ERROR_DETAILS;
+                let verdict = test.verdict(fields.get(name).filter(|_| is_visible).unwrap_or(""));
+                if verdict == Verdict::Unparsable && fields.error().is_none() {
+                    fields.set_error(
+                        PipelineErrorKind::LabelFilter,
+                        format!("the value of {name} is not {}", test.expected()),
+                    );
+                }
+                verdict != Verdict::Fails
             }
             Self::And(left, right) => left.matches(fields) && right.matches(fields),
             Self::Or(left, right) => left.matches(fields) || right.matches(fields),
         }
     }
-}
-
-/// Returns a label's value for a non-string comparison. Empty values and the error labels count as missing.
-fn value<'a>(fields: &'a RecordLabels<'_>, name: &str) -> Option<&'a str> {
-    fields.get(name).filter(|text| !text.is_empty() && name != ERROR && name != ERROR_DETAILS)
-}
-
-fn compare<T: PartialOrd>(
-    fields: &mut RecordLabels<'_>,
-    name: &str,
-    op: CompareOp,
-    with: &T,
-    what: &str,
-    read: impl Fn(&str) -> Option<T>,
-) -> bool {
-    let Some(text) = value(fields, name) else { return false };
-    if let Some(found) = read(text) {
-        return op.evaluate(&found, with);
-    }
-    if fields.error().is_none() {
-        fields.set_error(PipelineErrorKind::LabelFilter, format!("the value of {name} is not {what}"));
-    }
-    true
 }
 
 /// Parses a float as Go does, except for hexadecimal floats.

@@ -25,6 +25,11 @@ impl LogfmtParser {
         let keys = fields.iter().map(|field| (field.label.clone(), field.expression.clone())).collect();
         Self { strict, keep_empty, keys }
     }
+
+    /// Returns the keys that the stage names.
+    pub(super) fn keys(&self) -> impl Iterator<Item = &str> {
+        self.keys.iter().map(|(_, key)| key.as_str())
+    }
 }
 
 impl LineParser for LogfmtParser {

@@ -1,14 +1,19 @@
 //! The log pipeline, which runs on each record of the selected streams: line filters, parsers, label filters and formatters.
 //!
 //! An error never drops a record. The failing stage sets the labels `__error__` and `__error_details__`, and processing continues.
+//!
+//! Scans run what they can of a pipeline on whole columns first (`columnar`), and skip blocks that lack what it requires (`required`).
 
+mod columnar;
 mod fields;
 mod format;
 mod json;
-mod json_variables;
 mod labels;
+mod layout;
 mod logfmt;
+mod projection;
 mod regexp;
+mod required;
 #[cfg(test)]
 mod tests;
 mod unpack;
@@ -16,8 +21,10 @@ mod unwrap;
 
 use std::borrow::Cow;
 
+pub use columnar::{ColumnarPlan, LabelColumns};
 pub use fields::{ERROR, ERROR_DETAILS, LabelOrigin, PipelineErrorKind, RecordLabels, matches_any_name, visible_name};
 pub(super) use json::paths as json_paths;
+pub use required::{ChunkFilters, RequiredContent};
 pub use unwrap::CompiledUnwrap;
 
 use super::ast::PipelineStage;
@@ -32,7 +39,6 @@ use labels::CompiledLabelFilter;
 use logfmt::LogfmtParser;
 use millpond_base::label::Labels;
 use millpond_base::limits::QUERY_REGEXES_MAX;
-use millpond_block::TemplateVariableSpan;
 use regexp::RegexpParser;
 
 /// A stored record, as input to a pipeline.
@@ -113,6 +119,13 @@ enum CompiledStage {
     Decolorize,
 }
 
+/// A parser of lines that consist of keys and values.
+#[derive(Clone, Copy)]
+enum StructuredParser<'a> {
+    Json(&'a JsonParser),
+    Logfmt(&'a LogfmtParser),
+}
+
 /// The `| pattern` parser.
 struct PatternStageParser(PatternExpr);
 
@@ -133,17 +146,6 @@ pub struct LogPipeline {
     stored_filters: Vec<CompiledLabelFilter>,
     names: Vec<String>,
     steps: Vec<CompiledStage>,
-}
-
-/// The outcome for one record of the label filters at the start of a pipeline, which see only stream labels and structured metadata.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LeadingLabelFilterOutcome {
-    /// The record fails a label filter and is dropped.
-    Fails,
-    /// The record passes the label filters unchanged.
-    Passes,
-    /// The record passes the label filters, but has `__error__` set. Use [`LogPipeline::run`] to get the error labels.
-    PassesWithError,
 }
 
 impl LogPipeline {
@@ -173,11 +175,6 @@ impl LogPipeline {
         Ok(Self { leading_line_filters: LineFilters::new(&leading)?, stored_filters, names, steps })
     }
 
-    /// Returns true if the pipeline has label filters before any parser or formatter. These see only stream labels and structured metadata.
-    pub fn has_stored_filters(&self) -> bool {
-        !self.stored_filters.is_empty()
-    }
-
     /// Returns true if the pipeline only filters on the stored line, stream labels and structured metadata, without parsing or formatting.
     pub fn needs_only_stored_data(&self) -> bool {
         self.steps.is_empty()
@@ -186,46 +183,6 @@ impl LogPipeline {
     /// Returns true if a label filter before the first parser or formatter reads the metadata field `name`.
     pub fn reads_field(&self, name: &str) -> bool {
         matches_any_name(&self.names, name)
-    }
-
-    /// Evaluates the label filters that precede all parsers and formatters. `metadata` must include every field for which
-    /// [`LogPipeline::reads_field`] is true.
-    pub fn check_stored_labels(&self, labels: &Labels, metadata: &[(&str, &str)]) -> LeadingLabelFilterOutcome {
-        let is_error = || labels.get(ERROR).is_some() || metadata.iter().any(|(name, _)| *name == ERROR);
-        if self.stored_filters.is_empty() && !is_error() {
-            return LeadingLabelFilterOutcome::Passes;
-        }
-        let mut fields = RecordLabels::new(labels, metadata);
-        let passes = self.stored_filters.iter().all(|condition| condition.matches(&mut fields));
-        match (passes, fields.error()) {
-            (false, _) => LeadingLabelFilterOutcome::Fails,
-            (true, None) => LeadingLabelFilterOutcome::Passes,
-            (true, Some(_)) => LeadingLabelFilterOutcome::PassesWithError,
-        }
-    }
-
-    /// If the pipeline's only stage other than line and label filters is one `| json`, returns the names of the labels that the filters
-    /// read. Pass them to [`LogPipeline::relevant_variables`].
-    pub fn json_filter_labels(&self) -> Option<Vec<String>> {
-        let [CompiledStage::Json(_), conditions @ ..] = self.steps.as_slice() else { return None };
-        let mut names = self.names.clone();
-        for step in conditions {
-            let CompiledStage::Labels(condition) = step else { return None };
-            condition.add_names(&mut names);
-        }
-        Some(names)
-    }
-
-    /// Blocks store each line as a template and its variables. Returns the indexes of the variables from which `| json` extracts the labels
-    /// in `names`. The result holds for every line with the same template as `line`. Returns `None` if that cannot be proven.
-    pub fn relevant_variables(
-        &self,
-        names: &[String],
-        line: &str,
-        varying: &[TemplateVariableSpan],
-    ) -> Option<Vec<usize>> {
-        let Some(CompiledStage::Json(json)) = self.steps.first() else { return None };
-        json_variables::relevant_variables(json, line, varying, &|name| matches_any_name(names, name))
     }
 
     /// Returns the line filters that apply to the stored line. [`LogPipeline::run`] assumes that the caller has applied them.

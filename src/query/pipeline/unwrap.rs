@@ -8,9 +8,18 @@ use crate::quantity;
 
 /// A compiled `unwrap` clause.
 pub struct CompiledUnwrap {
-    label: String,
+    pub(super) label: String,
     convert: UnwrapConversion,
-    filters: Vec<CompiledLabelFilter>,
+    pub(super) filters: Vec<CompiledLabelFilter>,
+}
+
+/// The result of converting a label's value to a sample.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Unwrapped {
+    /// The label is missing or empty.
+    Missing,
+    Unparsable,
+    Value(f64),
 }
 
 impl CompiledUnwrap {
@@ -20,27 +29,49 @@ impl CompiledUnwrap {
         Ok(Self { label: unwrap.label.clone(), convert: unwrap.convert, filters })
     }
 
+    pub fn label(&self) -> &str {
+        &self.label
+    }
+
+    /// Returns true if values are plain numbers, without a unit.
+    pub(super) fn reads_numbers(&self) -> bool {
+        self.convert == UnwrapConversion::Number
+    }
+
+    /// Converts a value. Pass the empty string for a missing label.
+    pub(super) fn convert(&self, text: &str) -> Unwrapped {
+        let value = match self.convert {
+            _ if text.is_empty() => return Unwrapped::Missing,
+            UnwrapConversion::Number => number(text),
+            UnwrapConversion::Duration | UnwrapConversion::DurationSeconds => quantity::nanoseconds(text).map(seconds),
+            UnwrapConversion::Bytes => quantity::bytes(text).map(|bytes| bytes as f64),
+        };
+        value.map_or(Unwrapped::Unparsable, Unwrapped::Value)
+    }
+
     /// Returns the record's sample value and removes its label, unless `grouping` groups by it. A value that cannot be converted is 0 and
     /// sets `__error__`. Returns `None` if the label is missing or empty, or the record fails the clause's filters.
     pub fn read(&self, fields: &mut RecordLabels<'_>, grouping: Option<&LabelGrouping>) -> Option<f64> {
-        let text = fields.get(&self.label).filter(|text| !text.is_empty())?;
-        let (value, what) = match self.convert {
-            UnwrapConversion::Number => (number(text), "a number"),
-            UnwrapConversion::Duration | UnwrapConversion::DurationSeconds => {
-                (quantity::nanoseconds(text).map(seconds), "a duration")
+        let value = match self.convert(fields.get(&self.label)?) {
+            Unwrapped::Missing => return None,
+            Unwrapped::Value(value) => value,
+            Unwrapped::Unparsable => {
+                let what = match self.convert {
+                    UnwrapConversion::Number => "a number",
+                    UnwrapConversion::Duration | UnwrapConversion::DurationSeconds => "a duration",
+                    UnwrapConversion::Bytes => "a number of bytes",
+                };
+                fields.set_error(PipelineErrorKind::Sample, format!("the value of {} is not {what}", self.label));
+                0.0
             }
-            UnwrapConversion::Bytes => (quantity::bytes(text).map(|bytes| bytes as f64), "a number of bytes"),
         };
-        if value.is_none() {
-            fields.set_error(PipelineErrorKind::Sample, format!("the value of {} is not {what}", self.label));
-        }
         if !self.filters.iter().all(|filter| filter.matches(fields)) {
             return None;
         }
         if !matches!(grouping, Some(LabelGrouping::By(names)) if names.contains(&self.label)) {
             fields.remove(&self.label);
         }
-        Some(value.unwrap_or(0.0))
+        Some(value)
     }
 }
 

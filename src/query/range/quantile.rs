@@ -1,8 +1,12 @@
-//! Sliding-window quantiles. All values of a series are ranked once, and a Fenwick tree finds the n-th smallest in each window.
+//! Sliding-window quantiles. If the windows overlap little, each selects among its own values. Otherwise all values of a series are ranked
+//! once, and a Fenwick tree finds the n-th smallest in each window.
 
 use std::cmp::Ordering;
 
 use super::{PartialAggregate, PointRange, SeriesAggregates};
+
+/// Selecting in each window is faster than ranking if a value is in at most this many windows on average.
+const SELECTED_WINDOWS_MAX: usize = 16;
 
 /// A Fenwick tree that tracks which of a series' values are in the sliding window, by rank (position in sorted order). Node n counts the
 /// present ranks below n, down to n with its lowest set bit cleared.
@@ -52,10 +56,42 @@ fn order(a: f64, b: f64) -> Ordering {
 /// Returns the quantile `q` at each point that has values, interpolating linearly between the two nearest ranks. The result is -Inf for `q`
 /// below 0 and +Inf above 1.
 pub(super) fn quantile(q: f64, folds: SeriesAggregates, points: u32) -> Vec<(u32, f64)> {
+    let lists = folds
+        .into_iter()
+        .filter_map(|(run, fold)| if let PartialAggregate::Values(held) = fold { Some((run, held)) } else { None });
+    let lists: Vec<(PointRange, Vec<f64>)> = lists.collect();
+    let in_windows: usize = lists.iter().map(|((first, past), held)| (past - first) as usize * held.len()).sum();
+    if in_windows <= SELECTED_WINDOWS_MAX * lists.iter().map(|(_, held)| held.len()).sum::<usize>() {
+        by_selection(q, &lists, points)
+    } else {
+        by_ranks(q, lists, points)
+    }
+}
+
+/// `lists` holds the values of each range of points. The starts and the ends of the ranges are both non-decreasing.
+fn by_selection(q: f64, mut lists: &[(PointRange, Vec<f64>)], points: u32) -> Vec<(u32, f64)> {
+    let (mut window, mut found) = (Vec::new(), Vec::new());
+    for point in 0..points {
+        lists = &lists[lists.iter().take_while(|((_, past), _)| *past <= point).count()..];
+        window.clear();
+        lists.iter().take_while(|((first, _), _)| *first <= point).for_each(|(_, held)| window.extend_from_slice(held));
+        if let Some(last) = window.len().checked_sub(1) {
+            // The second rank that is requested follows the first, so only the greater values are searched for it.
+            let mut below = 0;
+            let nth = |before: u32| {
+                let skipped = std::mem::replace(&mut below, before as usize);
+                *window[skipped..].select_nth_unstable_by(before as usize - skipped, |a, b| order(*a, *b)).1
+            };
+            found.push((point, interpolate(q, u32::try_from(last).expect("bounded by QUERY_NUMBERS_MAX"), nth)));
+        }
+    }
+    found
+}
+
+fn by_ranks(q: f64, lists: Vec<(PointRange, Vec<f64>)>, points: u32) -> Vec<(u32, f64)> {
     let mut runs: Vec<PointRange> = Vec::new();
     let mut values: Vec<f64> = Vec::new();
-    for (run, fold) in folds {
-        let PartialAggregate::Values(held) = fold else { continue };
+    for (run, held) in lists {
         runs.resize(runs.len() + held.len(), run);
         values.extend(held);
     }
@@ -84,8 +120,8 @@ pub(super) fn quantile(q: f64, folds: SeriesAggregates, points: u32) -> Vec<(u32
     found
 }
 
-/// Interpolates the quantile `q` of sorted values. `nth` returns the value at an index from 0 to `last`.
-fn interpolate(q: f64, last: u32, nth: impl Fn(u32) -> f64) -> f64 {
+/// Interpolates the quantile `q` of sorted values. `nth` returns the value at an index from 0 to `last`, and is called in ascending order.
+fn interpolate(q: f64, last: u32, mut nth: impl FnMut(u32) -> f64) -> f64 {
     if q.is_nan() {
         return f64::NAN;
     }

@@ -15,7 +15,10 @@ fn fold_all(
     let mut folds = SeriesAggregates::new();
     for sample in samples {
         let Some(run) = points_covering(points, window, sample.timestamp) else { continue };
-        folds.entry(run).and_modify(|fold| fold.add(*sample)).or_insert_with(|| PartialAggregate::new(keep, *sample));
+        folds
+            .entry(run)
+            .and_modify(|fold| _ = fold.add(*sample))
+            .or_insert_with(|| PartialAggregate::new(keep, *sample));
     }
     folds
 }

@@ -4,15 +4,44 @@
 use std::ops::RangeInclusive;
 
 use millpond_base::id::ShardId;
+use millpond_base::label::Labels;
+use millpond_block::BlockError;
+use millpond_block::ids::IdBloomKeys;
 use millpond_block::minutes::MINUTE;
 use millpond_block::records::RecordReader;
-use millpond_block::rows::{ColumnProjection, DecodedRows, RecordsSummary, Stream};
+use millpond_block::rows::{ColumnProjection, DecodedRows, RecordsSummary};
 use millpond_block::selection::RowSelection;
-use millpond_block::{BlockError, GroupByFields};
+use millpond_block::value_keys::ValueKey;
 
 use super::source::ChunkSource;
+use super::stream_filter::StreamFilter;
 use crate::error::QueryError;
-use crate::pipeline::{LeadingLabelFilterOutcome, LogPipeline};
+use crate::pipeline::{ChunkFilters, LogPipeline};
+
+/// A chunk whose Bloom filters may yet rule it out. If a filter cannot be read, the chunk is read in full, which reports any damage that
+/// affects the result.
+pub(super) struct UnreadChunk<'a> {
+    pub(super) source: &'a ChunkSource,
+    pub(super) streams: &'a mut StreamFilter,
+}
+
+impl ChunkFilters for UnreadChunk<'_> {
+    fn may_contain_ids(&mut self, ids: &IdBloomKeys) -> bool {
+        self.source.may_hold(ids)
+    }
+
+    fn may_contain_value(&mut self, value: ValueKey) -> bool {
+        let found = match self.source {
+            ChunkSource::Head(batch) => batch.may_contain_value(value),
+            ChunkSource::Sealed(block) => value.may_be_in(block, block.len()),
+        };
+        found.unwrap_or(true)
+    }
+
+    fn any_stream(&mut self, test: &dyn Fn(&Labels) -> bool) -> bool {
+        self.source.streams().any(|stream| test(&self.streams.as_queried(stream).labels))
+    }
+}
 
 pub(super) struct OpenChunk<'a> {
     pub(super) shard: ShardId,
@@ -90,60 +119,11 @@ impl OpenChunk<'_> {
         }
     }
 
-    /// Removes the rows that fail the pipeline's leading filters on stream labels and metadata. Returns true if the remaining rows need no
-    /// more processing: there are no other stages, and no row has an error.
-    pub(super) fn apply_stored_filters(
-        &self,
-        pipeline: &LogPipeline,
-        rows: &mut RowSelection,
-    ) -> Result<bool, QueryError> {
-        if rows.is_empty() || !pipeline.has_stored_filters() {
-            return Ok(pipeline.has_only_line_filters());
-        }
-        let (mut kept, mut clean) = (RowSelection::default(), true);
-        let mut conditions = StoredLabelRowFilter { pipeline, streams: self.records.streams() };
-        let mut keep = |run, class| {
-            kept.push(run);
-            clean &= class != WITH_ERROR;
-        };
-        self.with_location(self.records.classify(rows, &mut conditions, &mut keep))?;
-        *rows = kept;
-        Ok(clean && pipeline.needs_only_stored_data())
-    }
-
     pub(super) fn decode_rows(
         &self,
         rows: &RowSelection,
         projection: ColumnProjection,
     ) -> Result<DecodedRows, QueryError> {
         self.with_location(self.records.read(rows, projection))
-    }
-}
-
-/// Marks a row that passes the pipeline's leading label filters but has `__error__` set, so that it must go through the full pipeline.
-const WITH_ERROR: u32 = 1;
-
-/// Applies a pipeline's leading label filters to the stream labels and metadata of rows, and tags those that pass with an error.
-struct StoredLabelRowFilter<'a> {
-    pipeline: &'a LogPipeline,
-    streams: &'a [Stream],
-}
-
-impl GroupByFields for StoredLabelRowFilter<'_> {
-    fn uses_field(&self, name: &str) -> bool {
-        self.pipeline.reads_field(name)
-    }
-
-    fn may_match(&self, stream: u32, fields: &[(&str, &str)]) -> bool {
-        self.pipeline.check_stored_labels(&self.streams[stream as usize].labels, fields)
-            != LeadingLabelFilterOutcome::Fails
-    }
-
-    fn class(&mut self, stream: u32, fields: &[(&str, &str)]) -> Option<u32> {
-        match self.pipeline.check_stored_labels(&self.streams[stream as usize].labels, fields) {
-            LeadingLabelFilterOutcome::Fails => None,
-            LeadingLabelFilterOutcome::Passes => Some(0),
-            LeadingLabelFilterOutcome::PassesWithError => Some(WITH_ERROR),
-        }
     }
 }

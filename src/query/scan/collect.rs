@@ -13,7 +13,7 @@ use super::chunk::OpenChunk;
 use super::{ChunkProgress, ScanControl, ScanControlFn};
 use crate::error::QueryError;
 use crate::partial::{NameValuePairs, PartialRecord, PartialRecords, PartialStream, pairs};
-use crate::pipeline::{LabelOrigin, LogPipeline, PipelineInput, ProcessedRecord};
+use crate::pipeline::{ColumnarPlan, LabelOrigin, LogPipeline, PipelineInput, ProcessedRecord};
 
 /// A conservative estimate of a record's encoded size, excluding its strings.
 const RECORD_BYTES: usize = 64;
@@ -81,6 +81,7 @@ impl CollectedRecord {
 pub(super) struct RecordCollector {
     options: CollectOptions,
     pipeline: Arc<LogPipeline>,
+    plan: ColumnarPlan,
     /// The records collected so far. They are sorted only when the list may need truncating, and at the end of the scan.
     kept: Vec<CollectedRecord>,
     /// The estimated size in bytes of the collected records and their streams' labels, once encoded for sending to another node.
@@ -93,9 +94,9 @@ pub(super) struct RecordCollector {
 
 impl RecordCollector {
     pub(super) fn new(options: CollectOptions, pipeline: LogPipeline) -> Self {
-        let pipeline = Arc::new(pipeline);
+        let (plan, pipeline) = (ColumnarPlan::for_logs(&pipeline), Arc::new(pipeline));
         let (kept, streams, indexes) = (Vec::new(), Vec::new(), BTreeMap::new());
-        Self { options, pipeline, kept, bytes: 0, cutoff: None, streams, indexes }
+        Self { options, pipeline, plan, kept, bytes: 0, cutoff: None, streams, indexes }
     }
 
     pub(super) fn order(&self) -> RecordOrder {
@@ -133,14 +134,23 @@ impl RecordCollector {
         self.remove_out_of_range(chunk, &mut rows)?;
         let matched = rows.len() as u64;
         chunk.apply_line_filters(&self.pipeline, &mut rows)?;
-        if chunk.apply_stored_filters(&self.pipeline, &mut rows)? {
+        if rows.is_empty() || self.pipeline.has_only_line_filters() {
             self.limit_rows(chunk, &mut rows)?;
+        } else {
+            let mut columns = chunk.with_location(self.plan.run(&self.pipeline, &chunk.records, &rows))?;
+            if columns.deferred().is_empty() {
+                rows = RowSelection::of_rows(columns.rows());
+                self.limit_rows(chunk, &mut rows)?;
+            } else {
+                columns.defer_all();
+                rows = columns.deferred();
+            }
         }
         Ok(ChunkProgress { matched, remaining: self.process_rows(chunk, rows, control)? })
     }
 
-    /// Runs the rest of the pipeline on rows that passed its leading line and label filters, and collects the output. Returns the rows that
-    /// are still unprocessed.
+    /// Runs the pipeline on rows that passed its leading line filters, and collects the output. Returns the rows that are still
+    /// unprocessed.
     pub(super) fn process_rows(
         &mut self,
         chunk: &OpenChunk<'_>,

@@ -3,19 +3,21 @@
 //! A scan advances one chunk (a head batch or a sealed block) per step, so the caller can stop between steps. Within a step, it can pause
 //! before any record that runs through the pipeline, and resume there later.
 //!
-//! Chunks excluded by time range, tenant, selector or retention are never read. From the others, only the required columns are read. Log
-//! queries visit chunks in the requested order and end as soon as no remaining chunk can contribute to the result.
+//! Chunks excluded by time range, tenant, selector, retention or their Bloom filters are never read. From the others, only the required
+//! columns are read. Log queries visit chunks in the requested order and end as soon as no remaining chunk can contribute to the result.
 
+mod aggregate;
 mod chunk;
 mod collect;
 mod count;
 mod list;
 mod overview_scan;
-mod sample;
 mod source;
+mod step_counts;
 mod stream_filter;
 #[cfg(test)]
 mod tests;
+mod windows;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,21 +30,20 @@ use super::filters::CompiledStreamSelector;
 use super::overview::detected::{DetectedFieldAccumulator, DetectionParsers, FieldsQuery, PartialField};
 use super::overview::{OverviewOperation, PartialOverview};
 use super::partial::{PartialData, PartialResult, PruningStats, ScanStats, ShardReadInfo, SkipCounts};
-use super::pipeline::LogPipeline;
+use super::pipeline::{LogPipeline, RequiredContent};
 use super::plan::{LogQuery, OffsetQuery, ShardOperation, ShardRequest, SortDirection};
-use chunk::OpenChunk;
+use aggregate::UnwrapAggregator;
+use chunk::{OpenChunk, UnreadChunk};
 use collect::{CollectOptions, RecordCollector, RecordOrder, SortKey};
 use count::WindowCounter;
 use list::LabelLister;
 use millpond_base::id::{Offset, ShardId};
 use millpond_base::label::Labels;
-use millpond_block::ids::IdBloomKeys;
 use millpond_block::rows::RecordsSummary;
 use millpond_block::selection::RowSelection;
 use millpond_shard::HeadView;
 use millpond_storage::segment::Segment;
 use overview_scan::OverviewScanner;
-use sample::UnwrapAggregator;
 use source::{ChunkSource, SegmentBlockRef};
 use stream_filter::StreamFilter;
 
@@ -84,8 +85,8 @@ pub struct ShardScan {
     end: Offset,
     stream_filter: StreamFilter,
     operator: ScanOperator,
-    /// Fingerprints of the identifiers, such as trace IDs, that the line filters require. Blocks that lack them are skipped.
-    ids: IdBloomKeys,
+    /// The IDs and field values that the pipeline requires. Blocks that lack them are skipped.
+    required: RequiredContent,
     chunks: VecDeque<PendingChunk>,
     /// The batch or block in which the scan paused, and its unprocessed rows.
     paused: Option<(PendingChunk, RowSelection)>,
@@ -179,15 +180,12 @@ impl ScanOperator {
         }
     }
 
-    /// Returns the fingerprints of the identifiers, such as trace IDs, that a line must contain to pass the line filters.
-    fn ids(&self) -> IdBloomKeys {
+    fn required(&self) -> RequiredContent {
         match self {
-            Self::Collect(collector) | Self::DetectFields(collector, _) => {
-                collector.pipeline().leading_line_filters().ids()
-            }
-            Self::Count(counter) => counter.pipeline().leading_line_filters().ids(),
-            Self::Aggregate(sampler) => sampler.pipeline().leading_line_filters().ids(),
-            Self::List(_) | Self::Overview(_) => IdBloomKeys::default(),
+            Self::Collect(collector) | Self::DetectFields(collector, _) => RequiredContent::of(collector.pipeline()),
+            Self::Count(counter) => RequiredContent::of(counter.pipeline()),
+            Self::Aggregate(sampler) => RequiredContent::of(sampler.pipeline()),
+            Self::List(_) | Self::Overview(_) => RequiredContent::nothing(),
         }
     }
 
@@ -305,9 +303,9 @@ impl ShardScan {
             }
         };
         let (shard, end, chunks) = (view.shard, view.end, VecDeque::new());
-        let (stats, pruning, ids) = (ScanStats::default(), PruningStats::default(), operator.ids());
+        let (stats, pruning, required) = (ScanStats::default(), PruningStats::default(), operator.required());
         let stream_filter = StreamFilter::new(request, selectors)?;
-        let mut scan = Self { shard, end, stream_filter, operator, ids, chunks, paused: None, stats, pruning };
+        let mut scan = Self { shard, end, stream_filter, operator, required, chunks, paused: None, stats, pruning };
         scan.find_chunks(view);
         Ok(scan)
     }
@@ -430,7 +428,8 @@ impl ShardScan {
             }
             return Ok(false);
         }
-        if !self.ids.is_empty() && !chunk.source.is_lost() && !chunk.source.may_hold(&self.ids) {
+        let mut filters = UnreadChunk { source: &chunk.source, streams: &mut self.stream_filter };
+        if !chunk.source.is_lost() && !self.required.may_be_in(&mut filters) {
             match chunk.source {
                 ChunkSource::Head(_) => self.pruning.batches.without_ids += 1,
                 ChunkSource::Sealed(_) => self.pruning.blocks.without_ids += 1,

@@ -2,14 +2,13 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 use millpond_base::label::Labels;
 use millpond_base::limits::QUERY_BYTES_MAX;
 use millpond_block::records::RecordReader;
 use millpond_block::rows::{ColumnProjection, DecodedRows, RecordsSummary, Stream};
 use millpond_block::selection::RowSelection;
-use millpond_block::{BlockError, GroupByFields, GroupByLine, SimilarLines, SimilarLinesVisitor, TemplateVariableSpan};
+use millpond_block::{BlockError, SimilarLines, SimilarLinesVisitor, ValueMapper};
 
 use super::IsCancelledFn;
 use super::chunk::OpenChunk;
@@ -145,7 +144,7 @@ fn mine_lines(miner: &mut PatternMiner, rows: &DecodedRows, stopped: IsCancelled
         if stopped() {
             return Err(QueryError::Cancelled);
         }
-        let level = rows.metadata(row).find(|(name, _)| *name == LEVEL).map_or("", |(_, level)| level);
+        let level = rows.metadata(row).filter(|(name, _)| *name == LEVEL).last().map_or("", |(_, level)| level);
         miner.count(level, rows.line(row), rows.timestamp(row));
     }
     Ok(())
@@ -162,35 +161,30 @@ fn mine_templates(
     if rows.is_empty() || !records.is_time_sorted() {
         return Ok(rows.is_empty());
     }
-    let (mut levels, mut level_of) = (LogLevelClassifier { names: Vec::new() }, vec![0; records.len()]);
-    let mut each = |run: Range<u32>, level| level_of[run.start as usize..run.end as usize].fill(level);
-    records.classify(rows, &mut levels, &mut each)?;
+    let (mut levels, mut level_of) = (LogLevelNumbers(vec![String::new()]), vec![0; records.len()]);
+    records.map_field(
+        &RowSelection::all(records.len() as u32).to_vec(),
+        &|name| name == LEVEL,
+        &mut levels,
+        &mut level_of,
+    )?;
     let times = records.timestamps()?;
-    let mut mining = TemplatePatternFeeder { miner, levels: &levels.names, level_of: &level_of, times, stopped };
-    records.classify_lines(rows, &mut mining, &mut |_, _| {})
+    records
+        .group_lines(rows, &mut TemplatePatternFeeder { miner, levels: &levels.0, level_of: &level_of, times, stopped })
 }
 
-/// Classifies records by log level.
-struct LogLevelClassifier {
-    names: Vec<String>,
-}
+/// Numbers the distinct log levels. Number 0 is the empty level.
+struct LogLevelNumbers(Vec<String>);
 
-impl GroupByFields for LogLevelClassifier {
-    fn uses_field(&self, name: &str) -> bool {
-        name == LEVEL
-    }
+impl ValueMapper for LogLevelNumbers {
+    type Output = u32;
 
-    fn may_match(&self, _: u32, _: &[(&str, &str)]) -> bool {
-        true
-    }
-
-    fn class(&mut self, _: u32, fields: &[(&str, &str)]) -> Option<u32> {
-        let level = fields.iter().find(|(name, _)| *name == LEVEL).map_or("", |(_, level)| level);
-        let at = self.names.iter().position(|name| name == level).unwrap_or_else(|| {
-            self.names.push(level.to_owned());
-            self.names.len() - 1
+    fn text(&mut self, level: &str) -> u32 {
+        let at = self.0.iter().position(|known| known == level).unwrap_or_else(|| {
+            self.0.push(level.to_owned());
+            self.0.len() - 1
         });
-        u32::try_from(at).ok()
+        at as u32
     }
 }
 
@@ -202,20 +196,6 @@ struct TemplatePatternFeeder<'a> {
     level_of: &'a [u32],
     times: &'a [i64],
     stopped: IsCancelledFn<'a>,
-}
-
-impl GroupByLine for TemplatePatternFeeder<'_> {
-    fn relevant_variables(&mut self, _: &str, _: &[TemplateVariableSpan]) -> Option<Vec<usize>> {
-        None
-    }
-
-    fn class(&mut self, _: u32, _: &str) -> Option<u32> {
-        None
-    }
-
-    fn group_visitor(&mut self) -> Option<&mut dyn SimilarLinesVisitor> {
-        Some(self)
-    }
 }
 
 impl SimilarLinesVisitor for TemplatePatternFeeder<'_> {

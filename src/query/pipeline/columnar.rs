@@ -1,0 +1,488 @@
+//! Runs the start of a pipeline on a whole batch or block, one label at a time: the label filters before any parser, then one `| json` or
+//! `| logfmt` and the label filters after it, then `unwrap` and the grouping.
+//!
+//! Only the columns that the query names are read, and no record gets a label set. A row that needs more, such as one that passes with
+//! `__error__` set, is handed back to the caller for [`LogPipeline::run`], which stays the definition of what a pipeline does.
+
+use millpond_base::label::label_name;
+use millpond_base::limits::SCAN_GROUP_VALUES_MAX;
+use millpond_base::mutant;
+use millpond_block::records::RecordReader;
+use millpond_block::selection::RowSelection;
+use millpond_block::{BlockError, ValueMapper, ValueSet};
+
+use super::fields::{ERROR, PipelineErrorKind, is_plain_name};
+use super::labels::{CompiledLabelFilter, LabelTest, Verdict};
+use super::layout::LayoutCache;
+use super::projection::{ParsedLabels, Projection, ProjectionOutcome};
+use super::unwrap::{CompiledUnwrap, Unwrapped};
+use super::{CompiledStage, LogPipeline, StructuredParser};
+use crate::ast::LabelGrouping;
+use crate::series::{SeriesIndex, push_label};
+
+/// The series of a combination of values is cached if there are at most this many combinations per row.
+const CACHED_COMBINATIONS_PER_ROW: usize = 4;
+
+/// The part of one query's pipeline that can run on columns.
+#[derive(Debug)]
+pub struct ColumnarPlan {
+    /// Whether the label filters before the first parser can run on columns. If not, nothing can.
+    has_stored_filters: bool,
+    /// If the parser is to run on columns, the number of label filters after it that are too, and the labels that are read from it.
+    parser: Option<(usize, Vec<String>)>,
+    /// Whether that leaves no stage, and `unwrap` and the grouping can run on columns too.
+    is_complete: bool,
+    layouts: LayoutCache,
+}
+
+impl ColumnarPlan {
+    /// Plans a log query, which needs only to know which rows pass.
+    pub fn for_logs(pipeline: &LogPipeline) -> Self {
+        let mut plan = Self::new(pipeline, Some(Vec::new()));
+        // Without filters after it, the parser drops no row.
+        plan.parser = plan.parser.filter(|(filters, _)| *filters > 0);
+        plan
+    }
+
+    /// Plans a metric query.
+    pub fn for_metric(
+        pipeline: &LogPipeline,
+        unwrap: Option<&CompiledUnwrap>,
+        grouping: Option<&LabelGrouping>,
+    ) -> Self {
+        let mut names = match grouping {
+            Some(LabelGrouping::By(names)) => Some(names.clone()),
+            // The series then have all labels that a parser extracts, which are not known in advance.
+            Some(LabelGrouping::Without(_)) | None => pipeline.steps.is_empty().then(Vec::new),
+        };
+        names = names.filter(|names| names.iter().all(|name| is_plain_name(name) || name == ERROR));
+        if let Some(unwrap) = unwrap {
+            names = names.filter(|_| is_plain_name(&unwrap.label) && unwrap.filters.iter().all(is_columnar));
+            if let Some(names) = &mut names {
+                names.push(unwrap.label.clone());
+                unwrap.filters.iter().for_each(|filter| filter.add_names(names));
+            }
+        }
+        let mut plan = Self::new(pipeline, names);
+        plan.parser = plan.parser.filter(|(filters, _)| *filters > 0 || plan.is_complete);
+        plan
+    }
+
+    /// `outputs` holds the labels that the query reads after the last stage, or `None` if they cannot be read from columns.
+    fn new(pipeline: &LogPipeline, outputs: Option<Vec<String>>) -> Self {
+        let has_stored_filters = pipeline.stored_filters.iter().all(is_columnar);
+        let filters: Vec<&CompiledLabelFilter> =
+            pipeline.parsed_filters().take_while(|filter| is_columnar(filter)).collect();
+        let stages = pipeline.structured_parser().map_or(0, |_| 1 + filters.len());
+        let is_complete = has_stored_filters && stages == pipeline.steps.len() && outputs.is_some();
+        let mut names = outputs.filter(|_| is_complete).unwrap_or_default();
+        filters.iter().for_each(|filter| filter.add_names(&mut names));
+        names.retain(|name| name != ERROR);
+        names.sort_unstable();
+        names.dedup();
+        let parser = (stages > 0).then_some((filters.len(), names));
+        Self { has_stored_filters, parser, is_complete, layouts: LayoutCache::default() }
+    }
+
+    /// Runs the planned stages of `pipeline` on the selected rows, which must have passed its leading line filters.
+    pub fn run<'a>(
+        &mut self,
+        pipeline: &LogPipeline,
+        records: &'a RecordReader,
+        selection: &RowSelection,
+    ) -> Result<LabelColumns<'a>, BlockError> {
+        let rows = selection.to_vec();
+        let mut columns = LabelColumns { records, rows, deferred: Vec::new(), errors: Vec::new(), parsed: None };
+        let has_stored_error = records.streams().iter().any(|stream| stream.labels.get(ERROR).is_some())
+            || records.has_field(&|name| label_name(name) == ERROR)?;
+        if !self.has_stored_filters || has_stored_error {
+            columns.defer_all();
+            return Ok(columns);
+        }
+        columns.retain(&pipeline.stored_filters)?;
+        if let Some(((filters, names), parser)) = self.parser.as_ref().zip(pipeline.structured_parser()) {
+            if columns.rows.len() * names.len() > SCAN_GROUP_VALUES_MAX {
+                columns.defer_all();
+            }
+            columns.parse(&Projection { parser, names }, &mut self.layouts)?;
+            columns.retain(pipeline.parsed_filters().take(*filters))?;
+        }
+        if !self.is_complete {
+            columns.defer_all();
+        }
+        Ok(columns)
+    }
+}
+
+/// Returns true if the filter can run on columns.
+fn is_columnar(filter: &CompiledLabelFilter) -> bool {
+    match filter {
+        CompiledLabelFilter::Anything => true,
+        CompiledLabelFilter::Test { name, test } => {
+            is_plain_name(name) || name == ERROR && matches!(test, LabelTest::Text(..))
+        }
+        CompiledLabelFilter::And(left, right) | CompiledLabelFilter::Or(left, right) => {
+            is_columnar(left) && is_columnar(right)
+        }
+    }
+}
+
+impl LogPipeline {
+    /// Returns the first stage after the label filters on stored data, if it is `| json` or `| logfmt`.
+    fn structured_parser(&self) -> Option<StructuredParser<'_>> {
+        if let Some(CompiledStage::Json(parser)) = self.steps.first() {
+            return Some(StructuredParser::Json(parser));
+        }
+        let Some(CompiledStage::Logfmt(parser)) = self.steps.first() else { return None };
+        Some(StructuredParser::Logfmt(parser))
+    }
+
+    /// Returns the label filters that directly follow [`LogPipeline::structured_parser`].
+    pub(super) fn parsed_filters(&self) -> impl Iterator<Item = &CompiledLabelFilter> {
+        let after = self.structured_parser().map_or(&[][..], |_| &self.steps[1..]);
+        after.iter().map_while(|step| if let CompiledStage::Labels(filter) = step { Some(filter) } else { None })
+    }
+}
+
+/// The rows of a batch or block that have passed the stages so far, with access to their labels.
+pub struct LabelColumns<'a> {
+    records: &'a RecordReader,
+    /// The rows that are being processed on columns, in ascending order.
+    rows: Vec<u32>,
+    /// The rows that may pass, but need [`LogPipeline::run`].
+    deferred: Vec<u32>,
+    /// The error of each row of the block. Empty if no row has one.
+    errors: Vec<Option<PipelineErrorKind>>,
+    parsed: Option<ParsedLabels<'a>>,
+}
+
+impl LabelColumns<'_> {
+    /// Returns the rows that have passed all stages, in ascending order.
+    pub fn rows(&self) -> &[u32] {
+        &self.rows
+    }
+
+    /// Returns the rows that may pass, but need [`LogPipeline::run`].
+    pub fn deferred(&mut self) -> RowSelection {
+        self.deferred.sort_unstable();
+        RowSelection::of_rows(&self.deferred)
+    }
+
+    /// Moves all rows to the deferred ones.
+    pub fn defer_all(&mut self) {
+        self.deferred.append(&mut self.rows);
+    }
+
+    fn error(&self, row: u32) -> Option<PipelineErrorKind> {
+        self.errors.get(row as usize).copied().flatten()
+    }
+
+    fn set_error(&mut self, row: u32, error: PipelineErrorKind) {
+        self.errors.resize(self.records.len(), None);
+        self.errors[row as usize] = Some(error);
+    }
+
+    fn parse(&mut self, projection: &Projection<'_>, layouts: &mut LayoutCache) -> Result<(), BlockError> {
+        if self.rows.is_empty() {
+            return Ok(());
+        }
+        let (mut rows, records) = (std::mem::take(&mut self.rows), self.records);
+        let parsed = ParsedLabels::new(projection, records, &rows, layouts, &mut |row, outcome| match outcome {
+            ProjectionOutcome::Parsed(error) => error.into_iter().for_each(|error| self.set_error(row, error)),
+            ProjectionOutcome::NearLimit => self.deferred.push(row),
+        })?;
+        if !self.deferred.is_empty() {
+            self.deferred.sort_unstable();
+            rows.retain(|row| self.deferred.binary_search(row).is_err());
+        }
+        (self.rows, self.parsed) = (rows, Some(parsed));
+        Ok(())
+    }
+
+    /// Calls `each` with a stream index and the positions of that stream's consecutive rows in `rows`, which must ascend.
+    fn by_stream(&self, rows: &[u32], mut each: impl FnMut(usize, std::ops::Range<usize>)) {
+        let mut start = 0;
+        for (stream, run) in self.records.runs() {
+            let end = start + rows[start..].partition_point(|row| *row < run.end);
+            if start < end {
+                each(if mutant!(StreamBeforeRemembered) { 0 } else { *stream as usize }, start..end);
+            }
+            start = end;
+        }
+    }
+
+    /// Maps a label's value in each of `rows`, ignoring stream labels. A field takes precedence over a parsed label.
+    fn map_record_label<M: ValueMapper>(
+        &self,
+        name: &str,
+        rows: &[u32],
+        mapper: &mut M,
+    ) -> Result<Vec<M::Output>, BlockError> {
+        let mut out = vec![mapper.text(""); rows.len()];
+        if name == ERROR {
+            for (row, out) in rows.iter().zip(&mut out).filter(|_| !self.errors.is_empty()) {
+                self.error(*row).into_iter().for_each(|error| *out = mapper.text(error.as_str()));
+            }
+        } else if !rows.is_empty() && self.records.streams().iter().any(|stream| stream.labels.get(name).is_none()) {
+            self.parsed.iter().try_for_each(|parsed| parsed.map(name, rows, mapper, &mut out))?;
+            self.records.map_field(rows, &|field| label_name(field) == name, mapper, &mut out)?;
+        }
+        Ok(out)
+    }
+
+    /// Maps a label's value in each of `rows`. A stream label takes precedence over all others.
+    fn map<M: ValueMapper>(&self, name: &str, rows: &[u32], mapper: &mut M) -> Result<Vec<M::Output>, BlockError> {
+        let mut out = self.map_record_label(name, rows, mapper)?;
+        self.by_stream(rows, |stream, positions| {
+            if let Some(value) = self.records.streams()[stream].labels.get(name) {
+                out[positions].fill(mapper.text(value));
+            }
+        });
+        Ok(out)
+    }
+
+    /// Keeps the rows that pass all filters.
+    fn retain<'f>(&mut self, filters: impl IntoIterator<Item = &'f CompiledLabelFilter>) -> Result<(), BlockError> {
+        for filter in filters {
+            let rows = std::mem::take(&mut self.rows);
+            self.rows = self.passing(filter, rows)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the rows that pass a filter, and sets their errors as [`CompiledLabelFilter::matches`] does.
+    fn passing(&mut self, filter: &CompiledLabelFilter, mut rows: Vec<u32>) -> Result<Vec<u32>, BlockError> {
+        match filter {
+            CompiledLabelFilter::Anything => {}
+            CompiledLabelFilter::Test { name, test } => {
+                let mut verdicts = self.map(name, &rows, &mut TestMapper(test))?;
+                if verdicts.contains(&Verdict::Unparsable) || !self.errors.is_empty() {
+                    for (row, verdict) in rows.iter().zip(&mut verdicts) {
+                        match self.error(*row) {
+                            None if *verdict == Verdict::Unparsable => {
+                                self.set_error(*row, PipelineErrorKind::LabelFilter)
+                            }
+                            Some(_) if test.passes_errors() => *verdict = Verdict::Passes,
+                            Some(_) | None => {}
+                        }
+                    }
+                }
+                // Without a branch, because verdicts are often unpredictable.
+                let mut kept = 0;
+                for (at, verdict) in verdicts.into_iter().enumerate() {
+                    rows[kept] = rows[at];
+                    kept += usize::from(verdict != Verdict::Fails);
+                }
+                rows.truncate(kept);
+            }
+            CompiledLabelFilter::And(left, right) => {
+                let passed = self.passing(left, rows)?;
+                rows = self.passing(right, passed)?;
+            }
+            CompiledLabelFilter::Or(left, right) => {
+                let passed = self.passing(left, rows.clone())?;
+                let mut next = passed.iter().peekable();
+                rows.retain(|row| next.next_if_eq(&row).is_none());
+                rows = self.passing(right, rows)?;
+                rows.extend(passed);
+                rows.sort();
+            }
+        }
+        Ok(rows)
+    }
+
+    /// Defers the rows that have an error, because whether it fails the query depends on all their labels.
+    pub fn defer_errors(&mut self) {
+        let Self { rows, deferred, errors, .. } = self;
+        if !errors.is_empty() {
+            deferred.extend(rows.extract_if(.., |row| errors[*row as usize].is_some()));
+        }
+    }
+
+    /// Applies an `unwrap` clause like [`CompiledUnwrap::read`], and defers the rows with an error. Returns the values of the remaining rows.
+    pub fn unwrap(&mut self, unwrap: &CompiledUnwrap) -> Result<Vec<f64>, BlockError> {
+        let mut rows = std::mem::take(&mut self.rows);
+        let found = self.map(&unwrap.label, &rows, &mut UnwrapMapper(unwrap))?;
+        let (mut values, mut kept) = (vec![0.0; rows.len()], 0);
+        for (at, found) in found.into_iter().enumerate() {
+            match found {
+                Unwrapped::Missing => continue,
+                Unwrapped::Unparsable => self.set_error(rows[at], PipelineErrorKind::Sample),
+                Unwrapped::Value(value) => values[kept] = value,
+            }
+            rows[kept] = rows[at];
+            kept += 1;
+        }
+        rows.truncate(kept);
+        values.truncate(kept);
+        self.rows = rows.clone();
+        self.retain(&unwrap.filters)?;
+        self.defer_errors();
+        if self.rows.len() < rows.len() {
+            let (mut before, mut next) = (rows.iter(), self.rows.iter().peekable());
+            values.retain(|_| before.next().is_some_and(|row| next.next_if_eq(&row).is_some()));
+        }
+        Ok(values)
+    }
+
+    /// Returns the sorted names of the labels that identify a series, or `None` if they cannot be read from columns.
+    fn group_names(
+        &self,
+        grouping: Option<&LabelGrouping>,
+        unwrapped: Option<&str>,
+    ) -> Result<Option<Vec<String>>, BlockError> {
+        let mut names = match grouping {
+            Some(LabelGrouping::By(names)) => names.clone(),
+            Some(LabelGrouping::Without(_)) | None => {
+                let labels = self.records.streams().iter().flat_map(|stream| stream.labels.iter());
+                let labels: std::collections::BTreeSet<&str> = labels.map(|(name, _)| name).collect();
+                let mut names: Vec<String> =
+                    self.records.field_names()?.iter().map(|name| label_name(name).into_owned()).collect();
+                // A field that collides with a stream label is renamed.
+                if names.iter().any(|name| labels.contains(name.as_str())) {
+                    return Ok(None);
+                }
+                names.extend(labels.into_iter().map(str::to_owned));
+                names.retain(|name| {
+                    Some(name.as_str()) != unwrapped && grouping.is_none_or(|grouping| grouping.keeps(name))
+                });
+                names
+            }
+        };
+        names.sort_unstable();
+        names.dedup();
+        Ok((names.len() * self.rows.len() <= SCAN_GROUP_VALUES_MAX).then_some(names))
+    }
+
+    /// Returns each row's series number in `index`. `unwrapped` names the label that `unwrap` consumed. If the series cannot be determined
+    /// from columns, defers all rows. No row may have an error.
+    pub fn series<T: Default>(
+        &mut self,
+        grouping: Option<&LabelGrouping>,
+        unwrapped: Option<&str>,
+        index: &mut SeriesIndex<T>,
+    ) -> Result<Vec<u32>, BlockError> {
+        let Some(names) = self.group_names(grouping, unwrapped)?.filter(|_| !self.rows.is_empty()) else {
+            self.defer_all();
+            return Ok(Vec::new());
+        };
+        let mut columns = Vec::with_capacity(names.len());
+        for name in &names {
+            let mut values = ValueList::default();
+            columns.push((self.map_record_label(name, &self.rows, &mut values)?, values));
+        }
+        let (combinations, count) = combinations(&columns, self.rows.len());
+        // For each combination of values, the stream for which its series is cached, and that series.
+        let (mut cached, mut series, mut key) = (vec![(usize::MAX, 0); count], vec![0; self.rows.len()], Vec::new());
+        self.by_stream(&self.rows, |stream, positions| {
+            let labels = &self.records.streams()[stream].labels;
+            let of_stream: Vec<Option<&str>> = names.iter().map(|name| labels.get(name)).collect();
+            let mut look_up = |at: usize| {
+                key.clear();
+                for ((name, of_stream), (codes, values)) in names.iter().zip(&of_stream).zip(&columns) {
+                    push_label(&mut key, name, of_stream.unwrap_or_else(|| values.get(codes[at])));
+                }
+                index.number(&key)
+            };
+            match count {
+                0 => positions.for_each(|at| series[at] = look_up(at)),
+                1 => series[positions.clone()].fill(look_up(positions.start)),
+                _ => {
+                    for at in positions {
+                        let cached = &mut cached[combinations[at] as usize];
+                        if cached.0 != stream {
+                            *cached = (stream, look_up(at));
+                        }
+                        series[at] = cached.1;
+                    }
+                }
+            }
+        });
+        Ok(series)
+    }
+}
+
+/// Numbers the combinations of the columns' codes. Returns each row's number and how many there are, which is 0 if they are too many to
+/// cache.
+fn combinations(columns: &[(Vec<u32>, ValueList)], rows: usize) -> (Vec<u32>, usize) {
+    let fits = |count: &usize| *count <= CACHED_COMBINATIONS_PER_ROW * rows;
+    let count = columns.iter().try_fold(1_usize, |count, (_, values)| count.checked_mul(values.len()).filter(fits));
+    let Some(count) = count.filter(|count| *count > 1) else { return (Vec::new(), count.unwrap_or(0)) };
+    let mut numbers = vec![0; rows];
+    for (codes, values) in columns.iter().filter(|(_, values)| values.len() > 1) {
+        numbers.iter_mut().zip(codes).for_each(|(number, code)| *number = *number * values.len() as u32 + code);
+    }
+    (numbers, count)
+}
+
+/// Maps a value to its code in a list of values, which may have duplicates. Code 0 is the empty value.
+struct ValueList {
+    text: String,
+    /// Where each value starts, and where the last one ends.
+    bounds: Vec<usize>,
+}
+
+impl Default for ValueList {
+    fn default() -> Self {
+        Self { text: String::new(), bounds: vec![0, 0] }
+    }
+}
+
+impl ValueList {
+    fn len(&self) -> usize {
+        self.bounds.len() - 1
+    }
+
+    #[inline]
+    fn get(&self, code: u32) -> &str {
+        &self.text[self.bounds[code as usize]..self.bounds[code as usize + 1]]
+    }
+}
+
+impl ValueMapper for ValueList {
+    type Output = u32;
+
+    #[inline]
+    fn text(&mut self, value: &str) -> u32 {
+        if value.is_empty() {
+            return 0;
+        }
+        self.text.push_str(value);
+        self.bounds.push(self.text.len());
+        self.len() as u32 - 1
+    }
+}
+
+struct TestMapper<'a>(&'a LabelTest);
+
+impl ValueMapper for TestMapper<'_> {
+    type Output = Verdict;
+
+    fn text(&mut self, value: &str) -> Verdict {
+        self.0.verdict(value)
+    }
+
+    #[inline]
+    fn number(&mut self, value: f64) -> Option<Verdict> {
+        if let LabelTest::Number(op, with) = self.0 { Some(op.evaluate(&value, with).into()) } else { None }
+    }
+
+    fn exceptions(&self) -> Option<(&ValueSet, Verdict)> {
+        if let LabelTest::Text(_, Some(values)) = self.0 { Some((values, self.0.verdict(""))) } else { None }
+    }
+}
+
+struct UnwrapMapper<'a>(&'a CompiledUnwrap);
+
+impl ValueMapper for UnwrapMapper<'_> {
+    type Output = Unwrapped;
+
+    fn text(&mut self, value: &str) -> Unwrapped {
+        self.0.convert(value)
+    }
+
+    #[inline]
+    fn number(&mut self, value: f64) -> Option<Unwrapped> {
+        self.0.reads_numbers().then_some(Unwrapped::Value(value))
+    }
+}

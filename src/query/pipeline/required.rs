@@ -1,0 +1,102 @@
+//! What a batch or block must contain for any of its records to pass a pipeline. Its Bloom filters can then rule it out unread.
+
+use millpond_base::label::Labels;
+use millpond_base::mutant;
+use millpond_block::ids::IdBloomKeys;
+use millpond_block::value_keys::ValueKey;
+
+use super::LogPipeline;
+use super::fields::{ERROR, ERROR_DETAILS};
+use super::labels::{CompiledLabelFilter, LabelTest};
+
+/// The most values of one filter that are looked up. With more, some are false positives in most blocks.
+const VALUES_MAX: usize = 32;
+
+/// What is known about a batch or block without reading it.
+pub trait ChunkFilters {
+    /// Returns false only if no line contains all of the IDs.
+    fn may_contain_ids(&mut self, ids: &IdBloomKeys) -> bool;
+
+    /// Returns false only if no field has the value.
+    fn may_contain_value(&mut self, value: ValueKey) -> bool;
+
+    /// Returns true if `test` accepts the labels of any stream, as the query sees them.
+    fn any_stream(&mut self, test: &dyn Fn(&Labels) -> bool) -> bool;
+}
+
+/// A condition that a batch or block meets if any of its records passes the pipeline.
+#[derive(Debug)]
+pub enum RequiredContent {
+    /// The lines contain these IDs.
+    Ids(IdBloomKeys),
+    /// A stream label or a field has the value. If `ids` is set, a parser may instead extract it from a line, which then has these IDs.
+    Label {
+        name: String,
+        value: String,
+        key: ValueKey,
+        ids: Option<IdBloomKeys>,
+    },
+    All(Vec<Self>),
+    Any(Vec<Self>),
+}
+
+impl RequiredContent {
+    /// Returns the condition that every batch and block meets.
+    pub fn nothing() -> Self {
+        Self::All(Vec::new())
+    }
+
+    pub fn of(pipeline: &LogPipeline) -> Self {
+        let ids = Some(pipeline.leading_line_filters.ids()).filter(|ids| !ids.is_empty()).map(Self::Ids);
+        let stored = pipeline.stored_filters.iter().filter_map(|filter| Self::of_filter(filter, false));
+        let parsed = pipeline.parsed_filters().filter_map(|filter| Self::of_filter(filter, true));
+        Self::All(ids.into_iter().chain(stored).chain(parsed).collect())
+    }
+
+    /// Returns what a label filter requires, if anything. Set `is_parsed` if it follows `| json` or `| logfmt`.
+    fn of_filter(filter: &CompiledLabelFilter, is_parsed: bool) -> Option<Self> {
+        let both = |sides: [&CompiledLabelFilter; 2]| sides.map(|side| Self::of_filter(side, is_parsed));
+        match filter {
+            CompiledLabelFilter::Test { name, test: LabelTest::Text(matcher, _) }
+                if name != ERROR && name != ERROR_DETAILS =>
+            {
+                let values =
+                    matcher.exact_values().filter(|values| values.len() <= VALUES_MAX && !matcher.matches(""))?;
+                values.iter().map(|value| Self::of_value(name, value, is_parsed)).collect::<Option<_>>().map(Self::Any)
+            }
+            CompiledLabelFilter::Anything | CompiledLabelFilter::Test { .. } => None,
+            CompiledLabelFilter::And(left, right) => {
+                Some(Self::All(both([left, right]).into_iter().flatten().collect()))
+            }
+            CompiledLabelFilter::Or(left, right) => {
+                both([left, right]).into_iter().collect::<Option<_>>().map(Self::Any)
+            }
+        }
+    }
+
+    fn of_value(name: &str, value: &str, is_parsed: bool) -> Option<Self> {
+        let mut ids = IdBloomKeys::default();
+        ids.add(value.as_bytes());
+        if is_parsed && ids.is_empty() {
+            return None;
+        }
+        let (key, ids) = (ValueKey::of(value)?, is_parsed.then_some(ids));
+        Some(Self::Label { name: name.to_owned(), value: value.to_owned(), key, ids })
+    }
+
+    /// Returns false only if the batch or block does not meet the condition.
+    pub fn may_be_in(&self, chunk: &mut dyn ChunkFilters) -> bool {
+        match self {
+            Self::Ids(ids) => chunk.may_contain_ids(ids),
+            Self::Label { name, value, key, ids } => {
+                !mutant!(SkipIgnoresStreamLabels) && chunk.any_stream(&|labels| labels.get(name) == Some(value))
+                    || chunk.may_contain_value(*key)
+                    || ids
+                        .as_ref()
+                        .is_some_and(|ids| chunk.may_contain_ids(ids) || chunk.may_contain_value(ValueKey::escapes()))
+            }
+            Self::All(all) => all.iter().all(|required| required.may_be_in(chunk)),
+            Self::Any(any) => any.iter().any(|required| required.may_be_in(chunk)),
+        }
+    }
+}

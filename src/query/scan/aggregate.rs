@@ -1,0 +1,181 @@
+//! Aggregates the values that `unwrap` extracts from one shard's records, per series and sliding window.
+
+use std::collections::btree_map::Entry;
+
+use millpond_base::id::ShardId;
+use millpond_base::limits::{QUERY_BYTES_MAX, QUERY_NUMBERS_MAX};
+use millpond_block::rows::{ColumnProjection, RecordsSummary};
+use millpond_block::selection::RowSelection;
+
+use super::chunk::OpenChunk;
+use super::windows::{SlidingWindows, needs_lines, series_key, skip_rows};
+use super::{ChunkProgress, ScanControlFn};
+use crate::ast::LabelGrouping;
+use crate::error::QueryError;
+use crate::partial::{PartialAggregateSeries, pairs};
+use crate::pipeline::{ColumnarPlan, CompiledUnwrap, LogPipeline, ProcessedRecord};
+use crate::plan::UnwrapQuery;
+use crate::range::{PartialAggregate, PartialAggregateKind, PointRange, SeriesAggregates, UnwrappedSample};
+use crate::series::SeriesIndex;
+
+/// The partial aggregates of one series. Consecutive samples mostly fall in the same windows, so the latest aggregate is kept at hand.
+#[derive(Default)]
+struct SeriesState {
+    latest: Option<(PointRange, PartialAggregate)>,
+    earlier: SeriesAggregates,
+}
+
+impl SeriesState {
+    /// Makes the aggregate of `range` the latest. Returns true if it is new, in which case it starts with `sample`.
+    fn switch_to(&mut self, range: PointRange, kind: PartialAggregateKind, sample: UnwrappedSample) -> bool {
+        self.earlier.extend(self.latest.take());
+        let (aggregate, is_new) = match self.earlier.entry(range) {
+            Entry::Occupied(known) => (known.remove(), false),
+            Entry::Vacant(_) => (PartialAggregate::new(kind, sample), true),
+        };
+        self.latest = Some((range, aggregate));
+        is_new
+    }
+}
+
+/// The partial aggregates of all series.
+struct Aggregates {
+    kind: PartialAggregateKind,
+    index: SeriesIndex<SeriesState>,
+    /// The memory that the aggregates use, in bytes.
+    held: usize,
+    samples: usize,
+}
+
+impl Aggregates {
+    #[inline]
+    fn add(&mut self, series: u32, range: PointRange, sample: UnwrappedSample) {
+        let state = self.index.value_mut(series);
+        let is_latest = state.latest.as_ref().is_some_and(|(latest, _)| *latest == range);
+        let is_new = !is_latest && state.switch_to(range, self.kind, sample);
+        let (_, aggregate) = state.latest.as_mut().expect("the series has an aggregate for the range");
+        self.held += if is_new { aggregate.bytes() } else { aggregate.add(sample) };
+        self.samples += 1;
+    }
+}
+
+pub(super) struct UnwrapAggregator {
+    shard: ShardId,
+    pipeline: LogPipeline,
+    unwrap: CompiledUnwrap,
+    plan: ColumnarPlan,
+    lines: bool,
+    windows: SlidingWindows,
+    grouping: Option<LabelGrouping>,
+    aggregates: Aggregates,
+}
+
+impl UnwrapAggregator {
+    pub(super) fn new(query: &UnwrapQuery, shard: ShardId) -> Result<Self, QueryError> {
+        let (pipeline, unwrap) = (LogPipeline::new(&query.logs.stages)?, CompiledUnwrap::new(&query.unwrap)?);
+        Ok(Self {
+            shard,
+            plan: ColumnarPlan::for_metric(&pipeline, Some(&unwrap), query.grouping.as_ref()),
+            pipeline,
+            unwrap,
+            lines: needs_lines(&query.logs.stages),
+            windows: SlidingWindows { points: query.points, window: query.window },
+            grouping: query.grouping.clone(),
+            aggregates: Aggregates { kind: query.keep, index: SeriesIndex::default(), held: 0, samples: 0 },
+        })
+    }
+
+    pub(super) fn may_hold(&self, chunk: &RecordsSummary) -> bool {
+        chunk.overlaps(&self.windows.covered())
+    }
+
+    pub(super) fn pipeline(&self) -> &LogPipeline {
+        &self.pipeline
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.aggregates.index.bytes() + self.aggregates.held
+    }
+
+    /// Aggregates the matching records of a chunk.
+    pub(super) fn read(
+        &mut self,
+        chunk: &OpenChunk<'_>,
+        control: ScanControlFn<'_>,
+    ) -> Result<ChunkProgress, QueryError> {
+        let mut rows = chunk.select_rows(&self.windows.covered())?;
+        let matched = rows.len() as u64;
+        chunk.apply_line_filters(&self.pipeline, &mut rows)?;
+        if !rows.is_empty() {
+            rows = self.aggregate_on_columns(chunk, &rows)?;
+        }
+        Ok(ChunkProgress { matched, remaining: self.process_rows(chunk, rows, control)? })
+    }
+
+    /// Aggregates the rows that the pipeline can process on columns. Returns those that it must process one by one.
+    fn aggregate_on_columns(&mut self, chunk: &OpenChunk<'_>, rows: &RowSelection) -> Result<RowSelection, QueryError> {
+        let Self { pipeline, unwrap, plan, aggregates, .. } = self;
+        let mut columns = chunk.with_location(plan.run(pipeline, &chunk.records, rows))?;
+        if columns.rows().is_empty() {
+            return Ok(columns.deferred());
+        }
+        let values = chunk.with_location(columns.unwrap(unwrap))?;
+        let series = columns.series(self.grouping.as_ref(), Some(unwrap.label()), &mut aggregates.index);
+        let (series, rows) = (chunk.with_location(series)?, columns.rows());
+        let (times, offsets) = if aggregates.kind.needs_positions() {
+            (chunk.with_location(chunk.records.timestamps())?, chunk.with_location(chunk.records.offsets())?)
+        } else {
+            Default::default()
+        };
+        self.windows.split_rows(chunk, rows, |positions, range| {
+            for at in positions {
+                let (timestamp, offset) =
+                    times.get(rows[at] as usize).map_or((0, 0), |time| (*time, offsets[rows[at] as usize]));
+                aggregates.add(
+                    series[at],
+                    range,
+                    UnwrappedSample { timestamp, shard: self.shard.0, offset, value: values[at] },
+                );
+            }
+        })?;
+        Ok(columns.deferred())
+    }
+
+    /// Runs the pipeline on rows that passed its leading line filters, and aggregates them. Returns the rows that are still unprocessed.
+    pub(super) fn process_rows(
+        &mut self,
+        chunk: &OpenChunk<'_>,
+        rows: RowSelection,
+        control: ScanControlFn<'_>,
+    ) -> Result<RowSelection, QueryError> {
+        let mut done = 0;
+        if !rows.is_empty() {
+            let decoded = chunk.decode_rows(&rows, ColumnProjection { lines: self.lines, metadata: true })?;
+            let Self { pipeline, unwrap, aggregates, grouping, .. } = self;
+            done = self.windows.process(pipeline, &decoded, self.lines, control, |row, range, processed| {
+                let ProcessedRecord { mut fields, .. } = processed;
+                let Some(value) = unwrap.read(&mut fields, grouping.as_ref()) else { return Ok(()) };
+                let series = aggregates.index.number(&series_key(&fields, grouping.as_ref())?);
+                let (timestamp, offset) = (decoded.timestamp(row), decoded.offset(row));
+                aggregates.add(series, range, UnwrappedSample { timestamp, shard: self.shard.0, offset, value });
+                Ok(())
+            })?;
+        }
+        if self.aggregates.kind.buffers_samples() && self.aggregates.samples > QUERY_NUMBERS_MAX {
+            return Err(QueryError::TooManyNumbers { max: QUERY_NUMBERS_MAX });
+        }
+        if self.bytes() > QUERY_BYTES_MAX {
+            return Err(QueryError::Memory { max: QUERY_BYTES_MAX });
+        }
+        Ok(skip_rows(rows, done))
+    }
+
+    pub(super) fn finish(self) -> Vec<PartialAggregateSeries> {
+        let series = self.aggregates.index.into_sorted().into_iter().filter(|(_, state)| state.latest.is_some());
+        let series = series.map(|(labels, SeriesState { latest, mut earlier })| {
+            earlier.extend(latest);
+            PartialAggregateSeries { labels: pairs(&labels), folds: earlier.into_iter().collect() }
+        });
+        series.collect()
+    }
+}

@@ -1,0 +1,161 @@
+//! Compact lists of series labels. A metric query may have hundreds of thousands of series on every shard, and allocating a label set for
+//! each would take longer than scanning their records.
+//!
+//! A series is identified by its *key*: the name and value of each non-empty label, sorted by name, each terminated by the byte 0xff, which
+//! never occurs in UTF-8.
+
+use millpond_base::label::Labels;
+use millpond_block::intern_table::InternTable;
+use xxhash_rust::xxh3::xxh3_64;
+
+const TERMINATOR: u8 = 0xff;
+/// A conservative estimate of the bytes that a [`SeriesIndex`] needs per series, excluding its key.
+const INDEX_BYTES: usize = 48;
+
+/// Appends a label to a series key, unless its value is empty. Labels must be appended in order of their names.
+#[inline]
+pub fn push_label(key: &mut Vec<u8>, name: &str, value: &str) {
+    if !value.is_empty() {
+        for text in [name, value] {
+            key.extend_from_slice(text.as_bytes());
+            key.push(TERMINATOR);
+        }
+    }
+}
+
+/// Returns the key of the series with these labels, which must be sorted by name.
+pub fn key_of<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<u8> {
+    let mut key = Vec::new();
+    labels.for_each(|(name, value)| push_label(&mut key, name, value));
+    key
+}
+
+/// Returns the names and values in a key.
+pub fn pairs_of(key: &[u8]) -> impl Iterator<Item = (&str, &str)> {
+    let text = |text| std::str::from_utf8(text).expect("a key is made of strings");
+    let mut texts = key.split(|byte| *byte == TERMINATOR).map(text);
+    std::iter::from_fn(move || texts.next().zip(texts.next()))
+}
+
+/// A list of series keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SeriesKeys {
+    bytes: Vec<u8>,
+    ends: Vec<usize>,
+}
+
+impl SeriesKeys {
+    pub fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.ends.is_empty()
+    }
+
+    #[inline]
+    pub fn get(&self, series: usize) -> &[u8] {
+        &self.bytes[series.checked_sub(1).map_or(0, |before| self.ends[before])..self.ends[series]]
+    }
+
+    pub fn labels(&self, series: usize) -> Labels {
+        Labels::new(pairs_of(self.get(series)))
+    }
+
+    #[inline]
+    pub fn push(&mut self, key: &[u8]) {
+        self.bytes.extend_from_slice(key);
+        self.ends.push(self.bytes.len());
+    }
+
+    /// Returns the memory used, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.bytes.capacity() + self.ends.capacity() * size_of::<usize>()
+    }
+}
+
+/// A value per series. Series are numbered in order of first appearance.
+#[derive(Debug)]
+pub struct SeriesIndex<T> {
+    keys: SeriesKeys,
+    table: InternTable,
+    values: Vec<T>,
+}
+
+impl<T> Default for SeriesIndex<T> {
+    fn default() -> Self {
+        Self { keys: SeriesKeys::default(), table: InternTable::default(), values: Vec::new() }
+    }
+}
+
+impl<T: Default> SeriesIndex<T> {
+    /// Returns the number of the series with this key, adding it with the default value if it is new.
+    #[inline]
+    pub fn number(&mut self, key: &[u8]) -> u32 {
+        let (number, is_new) = self.table.intern(xxh3_64(key), |number| self.keys.get(number as usize) == key);
+        if is_new {
+            self.keys.push(key);
+            self.values.push(T::default());
+        }
+        number
+    }
+
+    #[inline]
+    pub fn value_mut(&mut self, number: u32) -> &mut T {
+        &mut self.values[number as usize]
+    }
+
+    pub fn len(&self) -> usize {
+        self.values.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.values.is_empty()
+    }
+
+    /// Returns the memory used in bytes, excluding what the values own.
+    pub fn bytes(&self) -> usize {
+        self.keys.bytes() + self.len() * INDEX_BYTES + self.values.capacity() * size_of::<T>()
+    }
+
+    /// Returns the keys and the values, in the same order.
+    pub fn into_parts(self) -> (SeriesKeys, Vec<T>) {
+        (self.keys, self.values)
+    }
+
+    /// Returns the labels and value of each series, sorted by labels.
+    pub fn into_sorted(self) -> Vec<(Labels, T)> {
+        let mut series: Vec<(usize, T)> = self.values.into_iter().enumerate().collect();
+        // In a label set, a text sorts before its continuations. In a key, that takes the terminator to be the lowest byte.
+        let ordered = SeriesKeys {
+            bytes: self.keys.bytes.iter().map(|byte| byte.wrapping_add(1)).collect(),
+            ends: self.keys.ends.clone(),
+        };
+        series.sort_unstable_by_key(|(number, _)| ordered.get(*number));
+        series.into_iter().map(|(number, value)| (self.keys.labels(number), value)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn an_index_agrees_with_a_map_of_label_sets(
+            sets in prop::collection::vec(prop::collection::vec(("[ab]{1,2}", "[\0aé]{0,2}"), 0..3), 0..60),
+        ) {
+            let (mut index, mut expected) = (SeriesIndex::<u32>::default(), BTreeMap::new());
+            for labels in sets.into_iter().map(Labels::new) {
+                let number = index.number(&key_of(labels.iter()));
+                *index.value_mut(number) += 1;
+                *expected.entry(labels).or_insert(0) += 1;
+            }
+            prop_assert_eq!(index.into_sorted(), expected.into_iter().collect::<Vec<_>>());
+        }
+    }
+}
