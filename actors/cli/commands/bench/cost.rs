@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use super::BenchReport;
+use super::report::BenchMeasurement;
 
 /// The maximum amount of input text to compress for the zstd baseline.
 const SAMPLE_BYTES: usize = 32 << 20;
@@ -34,15 +35,19 @@ impl ZstdBaseline {
 
     /// Reports `cost`, the ingest CPU seconds per GB of all nodes, relative to `zstd -3`.
     pub(super) fn report(self, report: &mut BenchReport, nodes: u64, cost: f64) -> Result<()> {
-        let after = seconds_per_gb(&self.text)?;
-        report.figure("baseline: CPU time of zstd -3 on the same lines, before ingest", self.before, "s/GB");
-        report.figure("baseline: CPU time of zstd -3 on the same lines, after ingest", after, "s/GB");
-        let ratio =
-            report.figure("ingest CPU time of all nodes, relative to zstd -3", cost / self.before.midpoint(after), "");
+        let ratio = self.report_without_target(report, cost)?;
         if let Some((_, most)) = COST_RATIO_MAX.iter().find(|(of, _)| *of == nodes) {
             ratio.at_most(*most);
         }
         Ok(())
+    }
+
+    /// Like [`Self::report`], for records that the targets do not apply to. Returns the ratio.
+    pub(super) fn report_without_target(self, report: &mut BenchReport, cost: f64) -> Result<&mut BenchMeasurement> {
+        let after = seconds_per_gb(&self.text)?;
+        report.figure("baseline: CPU time of zstd -3 on the same lines, before ingest", self.before, "s/GB");
+        report.figure("baseline: CPU time of zstd -3 on the same lines, after ingest", after, "s/GB");
+        Ok(report.figure("ingest CPU time of all nodes, relative to zstd -3", cost / self.before.midpoint(after), ""))
     }
 }
 

@@ -75,7 +75,7 @@ pub(super) async fn measure(
     for style in JSON_STYLES {
         let (name, selector) = (style.name, style.selector());
         let query = format!("sum(count_over_time({selector} | json j_status=\"status\" | j_status >= 500 [24h]))");
-        let question = BenchQuery { name, query, instant: true, expected: ExpectedResult::Sum(failed), at_most: None };
+        let question = BenchQuery { name, query, instant: true, expected: ExpectedResult::Sum(failed), target: None };
         let name = format!("latency of the `JSON` query on one stream, {name}");
         match runner.median(&question).await {
             Ok((median, _)) => {

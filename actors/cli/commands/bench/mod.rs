@@ -10,14 +10,18 @@ mod drain;
 mod failover;
 mod fill;
 mod filled;
+mod generated_set;
 mod idle;
 mod ingest;
 mod json_styles;
+mod lines_set;
 mod overload;
 mod protocols;
 mod queries;
 mod query;
+mod query_node;
 mod query_runner;
+mod random;
 mod read;
 mod reference;
 mod rehome;
@@ -25,9 +29,12 @@ mod report;
 mod requests;
 mod settle;
 mod streams;
+mod systems_set;
 mod tenants;
 mod token;
 mod wal;
+mod wide_records;
+mod wide_set;
 mod wire;
 
 use std::fs;
@@ -63,6 +70,7 @@ const MEMORY_MAX_MB: f64 = (400 << 20) as f64 / 1e6;
   millpond bench rehome --fill 2GiB                 lose one of four nodes
   millpond bench fill --sealed 10GiB --wal 256MiB   restart a node that holds 10 GiB
   millpond bench query --rows 200000 --input logs.ndjson.zst   check and time ten queries
+  millpond bench query --set wide                   search and aggregate records with 22 fields
   millpond bench streams                            50,000 streams in 2,000 segments on one node
   millpond bench idle
 
@@ -81,7 +89,7 @@ enum BenchSubcommand {
     Requests(requests::Args),
     /// Overload a node and measure what it stores, how fast it rejects the rest, and query latency
     Overload(overload::Args),
-    /// Measure ten queries over a day of logs (warm, cold, and concurrent with ingest) and block sizes
+    /// Measure queries over a day of logs (warm, cold, and concurrent with ingest) and block sizes
     Query(query::Args),
     /// Measure queries, ingest and memory with many streams in many small segments
     Streams(streams::Args),

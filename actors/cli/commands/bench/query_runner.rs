@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::super::{human_bytes, url_query};
 use super::quantile;
-use super::queries::{BenchQuery, ExpectedResult, LIMIT, check};
+use super::queries::{BenchQuery, LIMIT, check};
 
 /// Number of warm runs per query, after one warm-up. Slow queries run fewer times, but at least `RUNS_MIN`.
 const RUNS: usize = 9;
@@ -32,7 +32,7 @@ impl QueryRunner<'_> {
     pub(super) fn url(&self, question: &BenchQuery) -> String {
         let (end, limit) = (self.end.to_string(), LIMIT.to_string());
         // A metric query has one point at the end of each minute, so that together the points cover the whole time range.
-        let is_metric = matches!(question.expected, ExpectedResult::Sum(_) | ExpectedResult::Top(_));
+        let is_metric = question.expected.is_metric();
         let first = self.end - self.span + if is_metric { MINUTE } else { 1 };
         let last = if is_metric { self.end } else { self.end + 1 };
         let (first, last) = (first.to_string(), last.to_string());

@@ -104,6 +104,15 @@ impl GrepBaselineTool {
         if runs("rg") && runs("zstd") { Self::Commands } else { Self::Crates }
     }
 
+    /// Returns the median time to count the matching lines of an uncompressed file, on one core.
+    pub(super) fn time_search(self, path: &Path, expression: &str) -> Result<Duration> {
+        let regex = ascii(expression)?;
+        median(RUNS.0, || match self {
+            Self::Commands => run(Command::new("rg").args(["-c", expression]).arg(path)),
+            Self::Crates => search(&mut open(path, 0)?, &regex).map(drop),
+        })
+    }
+
     /// Returns the labels that the report uses for searching the uncompressed and the compressed file.
     pub(super) fn names(self) -> (&'static str, &'static str) {
         match self {
@@ -196,10 +205,7 @@ impl PlainTextDataSet {
         let expressions = expressions.map(|(name, expression)| (name, expression.to_owned()));
         let searched = |(name, expression): (&'static str, String)| {
             let regex = ascii(&expression)?;
-            let raw = median(RUNS.0, || match searcher {
-                GrepBaselineTool::Commands => run(Command::new("rg").args(["-c", &expression]).arg(&self.path)),
-                GrepBaselineTool::Crates => search(&mut open(&self.path, 0)?, &regex).map(drop),
-            })?;
+            let raw = searcher.time_search(&self.path, &expression)?;
             let decompressed = median(RUNS.1, || match searcher {
                 GrepBaselineTool::Commands => {
                     let piped = r#"zstd -dc "$1" | rg -c "$2""#;

@@ -103,7 +103,7 @@ impl RecordGenerator {
 
     fn queries(&self) -> Vec<BenchQuery> {
         let (all, stream, number) = (r#"{service=~".+"}"#, self.streams / 2, self.sent / 2);
-        let of = |name, query, instant, expected| BenchQuery { name, query, instant, expected, at_most: None };
+        let of = |name, query, instant, expected| BenchQuery { name, query, instant, expected, target: None };
         let count = |selector: &str| format!("sum(count_over_time({selector}[24h]))");
         let per_minute = format!("sum by (service)(count_over_time({all}[1m]))");
         let stream_count = ExpectedResult::Sum(self.of_stream(stream));
