@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs every benchmark and rewrites the generated part of docs/BENCHMARKS.md. Takes about 12 minutes on two cores."""
+"""Runs every benchmark and rewrites the generated part of docs/BENCHMARKS.md."""
 
 import argparse
 import datetime
@@ -20,6 +20,10 @@ BENCHMARKS = [
     "requests --seconds 8",
     "overload --seconds 4",
     "query --rows 2000000",
+    "query --set wide",
+    "query --set json",
+    "query --set logfmt",
+    "query --set systems",
     "streams --streams 20000 --segments 500 --bytes 32MB",
     "wal --bytes 300MB",
     "failover --rounds 5",
@@ -62,7 +66,7 @@ def section(command, report):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("millpond", metavar="MILLPOND", help="path of a release build")
-    parser.add_argument("--input", metavar="FILE", type=pathlib.Path, help="log lines for `bench query`")
+    parser.add_argument("--input", metavar="FILE", type=pathlib.Path, help="log lines for the `lines` set of `bench query`")
     args = parser.parse_args()
     if args.input and not args.input.is_file():
         sys.exit(f"{args.input} is not a file")
@@ -73,7 +77,7 @@ def main():
     sections = []
     for number, benchmark in enumerate(BENCHMARKS, 1):
         words = shown = ["bench", *benchmark.split(), "--json"]
-        if args.input and words[1] == "query":
+        if args.input and words[1] == "query" and "--set" not in words:
             # The page shows only the file name, because the directory is specific to this host.
             words, shown = [*words, "--input", args.input], [*words, "--input", args.input.name]
         command = shlex.join(["millpond", *shown])

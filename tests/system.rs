@@ -4,6 +4,7 @@
 
 mod backup;
 mod bad_input;
+mod bench;
 mod browser_security;
 mod connection_limits;
 mod crash_actor;
