@@ -5,6 +5,8 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test fails by panicking")]
 
+#[path = "released/block_formats.rs"]
+mod block_formats;
 mod harness;
 #[path = "released/release.rs"]
 mod release;

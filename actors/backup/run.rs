@@ -141,7 +141,9 @@ pub(super) async fn run(
             retention: Some(retention_entry(&context.config.cluster.retention)),
             shards,
         };
-        store.publish(&manifest, &access(context).await?).await?;
+        let access = access(context).await?;
+        // The version is read last, because the upgrade may have been finished before some of the segments were sealed.
+        store.publish(&manifest, &access, context.state.cluster().version()).await?;
         Ok(manifest)
     };
     tokio::time::timeout(limits::BACKUP_RUN_MAX, making).await.unwrap_or(Err(BackupRunError::TimedOut))

@@ -16,7 +16,7 @@ use millpond::backup::{
 };
 use millpond::class::ErrorClass;
 use millpond::config::{BackupStoreLocation, BackupStoreUrl};
-use millpond::id::ClusterId;
+use millpond::id::{ClusterId, ClusterVersion};
 use millpond::limits;
 use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
@@ -246,8 +246,13 @@ impl BackupStore {
     }
 
     /// Writes the manifest, which makes the backup visible.
-    pub async fn publish(&self, manifest: &BackupManifest, access: &BackupAccess) -> Result<(), BackupStoreError> {
-        self.put(BACKUPS, &format!("{}.json", manifest.id), manifest.encode_with(Some(access))).await
+    pub async fn publish(
+        &self,
+        manifest: &BackupManifest,
+        access: &BackupAccess,
+        cluster_version: ClusterVersion,
+    ) -> Result<(), BackupStoreError> {
+        self.put(BACKUPS, &format!("{}.json", manifest.id), manifest.encode_with(Some(access), cluster_version)).await
     }
 
     /// Lists all segment objects. `now` is in nanoseconds since the Unix epoch.

@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 use millpond::class::ErrorClass;
 use millpond::entry::SegmentMeta;
 use millpond::id::{NodeId, Offset, RaftIndex, ShardId};
+use millpond::shard::block_format;
 use millpond::shard::lifecycle::SealStage;
 use millpond::storage::segment::Segment;
 use tokio::time::Instant;
@@ -167,7 +168,8 @@ impl SealerArguments {
                 self.write_leader_segment(job.offsets()?, job.digest().ok()?, fetched).map(WrittenSegments::from_head);
             adopted.or_else(|| millpond::mutant!(RefusedNotSealed).then(WrittenSegments::default))
         });
-        let written = adopted.map_or_else(|| work.write_segment(&self.context.env.disk), Ok)?;
+        let format = block_format(self.context.state.cluster().version());
+        let written = adopted.map_or_else(|| work.write_segment(&self.context.env.disk, format), Ok)?;
         self.context.metrics.of::<ShardMetrics>().sealed(written.raw_bytes(), written.bytes(), started.elapsed());
         if written.bytes() > 0 {
             tracing::info!(name: "segment_sealed", %shard, index, bytes = written.bytes(), "segment written");
@@ -188,7 +190,9 @@ impl SealerArguments {
         let adopted = all
             .zip(fetched)
             .and_then(|(all, fetched)| self.write_leader_segment((all.from, all.to), all.digest, fetched));
-        let merged = adopted.map_or_else(|| state_machine::compact(&self.context.env.disk, shard, segments), Ok)?;
+        let format = block_format(self.context.state.cluster().version());
+        let merged =
+            adopted.map_or_else(|| state_machine::compact(&self.context.env.disk, shard, format, segments), Ok)?;
         let bytes = merged.meta().bytes;
         self.context.metrics.of::<ShardMetrics>().compacted(bytes, started.elapsed());
         tracing::info!(name: "segments_compacted", %shard, index = through.0, segments = segments.len(), bytes, "segments compacted");

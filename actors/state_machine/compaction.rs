@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use millpond::block::BlockFormat;
 use millpond::entry::segments_within;
 use millpond::id::{Offset, ShardId};
 use millpond::shard::{self, SealedBlock};
@@ -36,13 +37,14 @@ impl StateMachine {
 pub fn compact(
     disk: &Arc<dyn Disk>,
     shard: ShardId,
+    format: BlockFormat,
     segments: &[Arc<Segment>],
 ) -> Result<Arc<Segment>, StateMachineError> {
     let of: Vec<_> = segments.iter().map(|segment| (*segment.meta(), segment.blocks().len())).collect();
     let from = of.first().map_or(Offset(0), |(first, _)| first.from);
     let mut writer = SegmentWriter::create(&**disk, shard, from)?;
     let read = |segment: usize, block: usize| segments[segment].read(block).map_err(StateMachineError::from);
-    let merged = shard::compact(shard, &of, read, |SealedBlock { bytes, summary, streams }| {
+    let merged = shard::compact(shard, format, &of, read, |SealedBlock { bytes, summary, streams }| {
         writer.push(&bytes, summary, &streams).map_err(StateMachineError::from)
     });
     let merged = merged.and_then(|proof| {

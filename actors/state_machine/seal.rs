@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use millpond::block::BlockFormat;
 use millpond::cluster::ClusterState;
 use millpond::entry::{GroupMembership, RaftPosition, SegmentMeta};
 use millpond::id::{Offset, RaftIndex, ShardId};
@@ -62,11 +63,15 @@ impl SealInput {
     }
 
     /// Encodes the sealed records, verifies them and writes them as a segment. Blocking.
-    pub fn write_segment(&self, disk: &Arc<dyn Disk>) -> Result<WrittenSegments, StateMachineError> {
+    pub fn write_segment(
+        &self,
+        disk: &Arc<dyn Disk>,
+        format: BlockFormat,
+    ) -> Result<WrittenSegments, StateMachineError> {
         let Self::Shard(job) = self else { return Ok(WrittenSegments::default()) };
         let Some((from, _)) = job.offsets() else { return Ok(WrittenSegments::default()) };
         let mut writer = SegmentWriter::create(&**disk, job.shard(), from)?;
-        let proof = job.encode(|SealedBlock { bytes, summary, streams }| {
+        let proof = job.encode(format, |SealedBlock { bytes, summary, streams }| {
             writer.push(&bytes, summary, &streams).map_err(StateMachineError::from)
         })?;
         let Some(proof) = proof else { return Ok(WrittenSegments::default()) };

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use millpond::block::BlockFormat;
 use millpond::block::l0::BatchEncoder;
 use millpond::compaction;
 use millpond::entry::GroupMembership;
@@ -60,9 +61,9 @@ impl TestShardReplica {
 
     /// Runs the stages of a seal as the actors do. A failed compaction is recorded and does not fail the seal.
     fn carry_out(&mut self, work: &SealInput) -> Result<(), StateMachineError> {
-        let mut written = work.write_segment(&self.disk)?;
+        let mut written = work.write_segment(&self.disk, BlockFormat::NEWEST)?;
         if let Some(segments) = self.state_machine.compaction_inputs(work) {
-            match compact(&self.disk, SHARD, &segments) {
+            match compact(&self.disk, SHARD, BlockFormat::NEWEST, &segments) {
                 Ok(merged) => written.set_compacted(merged),
                 Err(error) => self.damaged_offset = error.damaged_offset(),
             }

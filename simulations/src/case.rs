@@ -3,6 +3,7 @@
 //! A case holds the seed, cluster size, tuning parameters (knobs), faults and operator actions. A failing case can be saved to a file (a
 //! plan), shrunk and replayed. All times are virtual milliseconds since the start of the run.
 
+use millpond::id::ClusterVersion;
 use millpond_actors::testbed::encoders::IngestWireFormat;
 use serde::{Deserialize, Serialize};
 
@@ -24,9 +25,12 @@ pub struct SimulationCase {
     /// Operator actions, sorted by time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub operations: Vec<TimedOperatorAction>,
-    /// Whether all nodes start on a build that only supports the previous cluster version.
+    /// Whether all nodes start on a build that supports no cluster version above `older_version`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub upgrades: bool,
+    /// The newest cluster version that the older build supports. `None` means the first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub older_version: Option<ClusterVersion>,
     /// Name of a deliberate bug (mutant) to inject. Requires a debug build.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mutant: Option<String>,

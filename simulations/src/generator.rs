@@ -33,11 +33,23 @@ pub fn generate_case(seed: u64, nodes: u64) -> SimulationCase {
     let faults::FaultPlan { membership, mut operations, busy_ms, faults } = generated;
     let upgrade = upgrade::generate(seed, nodes + membership.spares, busy_ms);
     let upgrades = !upgrade.is_empty();
+    let older_version = upgrades.then(|| upgrade::older_version(seed));
     operations.extend(upgrade);
     operations.extend(access::generate(seed, busy_ms));
     operations.extend(stream_limit);
     operations.sort_by_key(|planned| planned.at_ms);
-    SimulationCase { seed, nodes, membership, knobs, busy_ms, faults, operations, upgrades, mutant: None }
+    SimulationCase {
+        seed,
+        nodes,
+        membership,
+        knobs,
+        busy_ms,
+        faults,
+        operations,
+        upgrades,
+        older_version,
+        mutant: None,
+    }
 }
 
 /// Returns a random generator derived from a seed and a name. Different names give independent generators.

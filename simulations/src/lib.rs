@@ -29,6 +29,7 @@ pub mod observe;
 pub mod operate;
 pub mod query_check;
 pub mod reference;
+mod segment_formats;
 pub mod shrink;
 pub mod trace;
 pub mod wal;

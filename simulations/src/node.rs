@@ -9,6 +9,7 @@ use millpond::class::ErrorClass;
 use millpond::cluster::{BuildVersions, ClusterState, VersionRange};
 use millpond::config::Config;
 use millpond::id::{ClusterVersion, DataDirId, NodeId};
+use millpond::shard::block_format;
 use millpond::storage::disk::Disk as _;
 use millpond::storage::lossy::LossyDisk;
 use millpond::storage::wal::WalOptions;
@@ -26,6 +27,7 @@ use tokio::time::{Instant, sleep};
 use crate::environment::{BlockingWorkLatency, SimClock, SimProcessExit, SimRandom, SimThreads};
 use crate::network::SimNetwork;
 use crate::observe::SimulationObserver;
+use crate::segment_formats::newer_segment;
 
 /// Default delay before a node restarts, and the delay once all faults are healed.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
@@ -125,7 +127,7 @@ struct SimNodeState {
     panics: bool,
     /// A bit on the disk was flipped, so the node's final data may be incomplete.
     damaged: bool,
-    /// The node runs a build that only supports the previous cluster version.
+    /// The node runs the older build.
     older: bool,
     /// The data directory is a stale copy or lacks its WAL, so the node must not keep running with it.
     has_lost_data: bool,
@@ -166,6 +168,8 @@ pub struct SimNode {
     pub clock: Arc<SimClock>,
     pub latency: Arc<BlockingWorkLatency>,
     pub config: Config,
+    /// The newest cluster version that the older build supports.
+    pub older_version: ClusterVersion,
     knobs: TuningParameters,
     wal: WalOptions,
     workers: usize,
@@ -190,14 +194,17 @@ pub struct SimNodeOptions {
     pub disk: LossyDisk,
     /// Whether the node starts at the beginning of the run.
     pub starts: bool,
-    /// Whether the node starts on a build that only supports the previous cluster version.
+    /// Whether the node starts on the older build.
     pub older: bool,
+    /// The newest cluster version that the older build supports.
+    pub older_version: ClusterVersion,
 }
 
 impl SimNode {
     /// Creates a node without starting it.
     pub fn new(parts: SimNodeOptions, network: SimNetwork, observed: Arc<SimulationObserver>) -> Self {
-        let SimNodeOptions { config, knobs, wal, workers, clock, latency, random, disk, starts, older } = parts;
+        let SimNodeOptions { config, knobs, wal, workers, clock, latency, random, disk, starts, older, older_version } =
+            parts;
         let state =
             SimNodeState::new(disk, if starts { DesiredNodeState::Running } else { DesiredNodeState::Off }, older);
         Self {
@@ -205,6 +212,7 @@ impl SimNode {
             clock,
             latency,
             config,
+            older_version,
             knobs,
             wal,
             workers,
@@ -284,6 +292,9 @@ impl SimNode {
     /// Restarts the node with the current build (`newer`) or the previous one.
     pub fn switch_build(&self, newer: bool) {
         self.check_cluster_version(&self.latest_cluster());
+        if self.is_older() || !newer {
+            self.check_block_formats();
+        }
         self.end(StopReason::Killed, RESTART_DELAY);
         self.state().older = !newer;
     }
@@ -384,6 +395,7 @@ impl SimNode {
             clock: Arc::clone(&self.clock),
             latency: Arc::clone(&self.latency),
             config: self.config.clone(),
+            older_version: self.older_version,
             knobs: self.knobs,
             wal: self.wal,
             workers: self.workers,
@@ -507,7 +519,7 @@ impl SimNode {
 
     /// Checks that a node never applies a cluster version that its build does not support.
     fn check_cluster_version(&self, known: &ClusterState) {
-        if self.is_older() && known.version() > ClusterVersion::FIRST {
+        if self.is_older() && known.version() > self.older_version {
             let (id, cluster_version) = (self.id, known.version());
             self.observed.violation(format_args!(
                 "level: node {id} runs an older build but applied cluster version {cluster_version}"
@@ -515,7 +527,16 @@ impl SimNode {
         }
     }
 
-    /// Returns true if the node's build only supports the previous cluster version.
+    /// Checks that the older build can read every segment on the node's disk.
+    fn check_block_formats(&self) {
+        let disk = self.disk();
+        let damaged = self.state().damaged;
+        if !damaged && let Some(path) = newer_segment(&disk, block_format(self.older_version)) {
+            self.observed.violation(format_args!("level: the older build of node {} cannot read {path}", self.id));
+        }
+    }
+
+    /// Returns true if the node's build supports no cluster version above `older_version`.
     pub fn is_older(&self) -> bool {
         self.state().older
     }
@@ -526,7 +547,7 @@ impl SimNode {
             oldest: ClusterVersion::FIRST.0,
             newest: cluster_version.0,
         };
-        let protocol = known(if self.is_older() { ClusterVersion::FIRST } else { ClusterVersion::NEWEST });
+        let protocol = known(if self.is_older() { self.older_version } else { ClusterVersion::NEWEST });
         BuildVersions { protocol, ..BuildVersions::default() }
     }
 

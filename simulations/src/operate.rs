@@ -11,7 +11,7 @@ use millpond::access::TenantLimits;
 use millpond::class::ErrorClass;
 use millpond::cluster::{ClusterCommand, ClusterState};
 use millpond::consensus::RaftRole;
-use millpond::id::{ClusterVersion, NodeId, ShardId};
+use millpond::id::{NodeId, ShardId};
 use millpond::placement::{MemberState, MoveReason};
 use millpond_actors::messages::ReplicaMessage;
 use millpond_actors::messages::append::MetadataOutcome;
@@ -184,7 +184,7 @@ impl SimulatedOperators {
         let node_state = &up.context.state;
         let cluster_versions = node_state.peers().supported_versions();
         let unheard =
-            |node: &Arc<SimNode>| node.is_older() && cluster_versions.get(&node.id) > Some(&ClusterVersion::FIRST);
+            |node: &Arc<SimNode>| node.is_older() && cluster_versions.get(&node.id) > Some(&node.older_version);
         let upgrade = node_state.cluster().borrow().upgrade_status(&cluster_versions);
         if upgrade.blocking_nodes.is_empty() && !self.nodes.iter().any(unheard) {
             self.is_finishing_upgrade.store(true, Ordering::Relaxed);

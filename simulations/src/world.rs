@@ -14,7 +14,7 @@ use millpond::cluster::ClusterState;
 use millpond::compaction::CompactionThresholds;
 use millpond::config::{ByteSize, ClusterConfigFile, Config, ConfigDuration, NodeConfigFile};
 use millpond::consensus::RaftRole;
-use millpond::id::{Offset, ShardId};
+use millpond::id::{ClusterVersion, Offset, ShardId};
 use millpond::limits;
 use millpond::memory::NodeMemoryLimits;
 use millpond::storage::lossy::LossyDisk;
@@ -399,6 +399,7 @@ fn parts(case: &SimulationCase, id: u64, start: Instant) -> SimNodeOptions {
         disk: LossyDisk::new(seed("disk")),
         starts: id <= case.nodes,
         older: case.upgrades,
+        older_version: case.older_version.unwrap_or(ClusterVersion::FIRST),
     }
 }
 

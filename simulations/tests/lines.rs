@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millpond::block::BlockFormat;
 use millpond::block::l0::BatchEncoder;
 use millpond::block::l1::SealedBlockReader;
 use millpond::block::rows::{ColumnProjection, DecodedRows};
@@ -30,7 +31,7 @@ type ServiceLogLine = (String, String);
 fn sealed(disk: &dyn Disk, job: &SealJob) -> Arc<Segment> {
     let mut writer =
         SegmentWriter::create(disk, SHARD, job.offsets().expect("the job has records").0).expect("in memory");
-    let proof = job.encode(|block| {
+    let proof = job.encode(BlockFormat::NEWEST, |block| {
         writer.push(&block.bytes, block.summary, &block.streams).expect("in memory");
         Ok::<_, ShardError>(())
     });
@@ -113,7 +114,7 @@ fn every_line_round_trips_through_sealing_and_compaction() {
         let disk: Arc<dyn Disk> = Arc::new(LossyDisk::new(1));
         let segments = segments(&*disk, &lines);
         assert_contents(&segments, &lines);
-        let merged = millpond_actors::state_machine::compact(&disk, SHARD, &segments).unwrap();
+        let merged = millpond_actors::state_machine::compact(&disk, SHARD, BlockFormat::NEWEST, &segments).unwrap();
         assert_contents(std::slice::from_ref(&merged), &lines);
         println!("{} lines: {} segments, compacted to {} bytes", lines.len(), segments.len(), merged.meta().bytes);
     }

@@ -1,7 +1,7 @@
 //! The manifest of a backup: `backups/<id>.json`, two lines of JSON.
 //!
 //! ```text
-//! {"millpond_backup": 2, "bytes": LENGTH, "xxh3_128": "SUM"}      length and checksum of the second line, without its newline
+//! {"millpond_backup": 3, "bytes": LENGTH, "xxh3_128": "SUM"}      length and checksum of the second line, without its newline
 //! {
 //!   "id":       the object's name without its extension: UTC time, a hyphen, eight hexadecimal digits
 //!   "cluster":  32 hexadecimal digits          "name": the cluster's human-readable name
@@ -27,6 +27,9 @@
 //!
 //! The manifest lists every shard, including those without segments. Version 1 has no retention; it is read but not written. Builds before
 //! 0.2.0 do not write `access` and ignore it when reading.
+//!
+//! Versions 2 and 3 have the same fields. Version 3 means that segments may contain blocks of format 4. A build that cannot decode them
+//! refuses the manifest; it would otherwise report the backup as corrupt, or restore only a part of it.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -35,10 +38,12 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::{BackupAccess, BackupError};
 use crate::entry::{RaftPosition, SegmentMeta};
-use crate::id::{ClusterId, Offset, RaftIndex, ShardId, Term};
+use crate::id::{ClusterId, ClusterVersion, Offset, RaftIndex, ShardId, Term};
 use crate::limits::{BACKUP_MANIFEST_BYTES_MAX, SHARDS_MAX};
 
-const VERSION: u64 = 2;
+const VERSION: u64 = 3;
+/// The version that is written as long as all blocks have format 3.
+const VERSION_2: u64 = 2;
 /// The first version of the manifest format, which has no retention settings.
 const VERSION_1: u64 = 1;
 
@@ -197,7 +202,7 @@ pub(super) fn read_body<T: DeserializeOwned>(id: &str, bytes: &[u8]) -> Result<T
     let (header, body) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
     let header: ManifestHeader =
         serde_json::from_slice(header).map_err(|_| damaged(id, "its first line is not a valid header"))?;
-    if ![VERSION, VERSION_1].contains(&header.millpond_backup) {
+    if ![VERSION, VERSION_2, VERSION_1].contains(&header.millpond_backup) {
         return Err(BackupError::Version { name: name(id), found: header.millpond_backup, known: VERSION });
     }
     let body = body.strip_suffix(b"\n").ok_or_else(|| damaged(id, "it is truncated"))?;
@@ -216,20 +221,21 @@ fn damaged(id: &str, what: &str) -> BackupError {
 }
 
 impl BackupManifest {
-    /// Encodes the manifest without tokens and limits.
+    /// Encodes the manifest in the newest version, without tokens and limits.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        self.encode_with(None)
+        self.encode_with(None, ClusterVersion::NEWEST)
     }
 
-    /// Encodes the manifest, optionally with the cluster's tokens and limits.
+    /// Encodes the manifest of a cluster at `cluster_version`, optionally with the cluster's tokens and limits.
     ///
     /// # Panics
     /// Never: plain data always serializes.
     #[must_use]
-    pub fn encode_with(&self, access: Option<&BackupAccess>) -> Bytes {
+    pub fn encode_with(&self, access: Option<&BackupAccess>, cluster_version: ClusterVersion) -> Bytes {
+        let version = if cluster_version >= ClusterVersion::FIELD_FILTERS { VERSION } else { VERSION_2 };
         let body = serde_json::to_vec(&ManifestBody { manifest: self, access }).expect("plain data serializes to JSON");
-        let header = ManifestHeader { millpond_backup: VERSION, bytes: body.len() as u64, xxh3_128: xxh3_128(&body) };
+        let header = ManifestHeader { millpond_backup: version, bytes: body.len() as u64, xxh3_128: xxh3_128(&body) };
         let mut bytes = serde_json::to_vec(&header).expect("plain data serializes to JSON");
         bytes.push(b'\n');
         bytes.extend_from_slice(&body);

@@ -13,7 +13,7 @@ use crate::access::TenantLimits;
 use crate::block::l0::BatchEncoder;
 use crate::block::l1;
 use crate::entry::{RaftPosition, SegmentMeta};
-use crate::id::{ClusterId, Offset, RaftIndex, ShardId, Term};
+use crate::id::{ClusterId, ClusterVersion, Offset, RaftIndex, ShardId, Term};
 use crate::label::Labels;
 use crate::limits::{BACKUP_REUSE_AGE, BACKUP_RUN_MAX, BACKUP_SAFETY, KEY_TTL, LINE_BYTES_MAX};
 use crate::record::{Record, Stream, StreamRecords};
@@ -90,8 +90,18 @@ fn a_manifest_with_the_wrong_id_or_order_is_rejected() {
 #[test]
 fn a_manifest_with_a_newer_version_is_a_version_error() {
     let text = String::from_utf8(manifest("a", CLUSTER, &[]).encode().to_vec()).unwrap();
-    let newer = text.replacen("\"millpond_backup\":2", "\"millpond_backup\":3", 1);
-    assert!(matches!(BackupManifest::decode("a", newer.as_bytes()), Err(BackupError::Version { found: 3, .. })));
+    let newer = text.replacen("\"millpond_backup\":3", "\"millpond_backup\":4", 1);
+    assert!(matches!(BackupManifest::decode("a", newer.as_bytes()), Err(BackupError::Version { found: 4, .. })));
+}
+
+#[test]
+fn a_manifest_has_version_three_only_if_its_cluster_may_write_block_format_four() {
+    let manifest = manifest("a", CLUSTER, &[segment(0, 1, 2)]);
+    for (cluster_version, version) in [(1, 2), (4, 2), (5, 3)] {
+        let bytes = manifest.encode_with(None, ClusterVersion(cluster_version));
+        assert!(bytes.starts_with(format!(r#"{{"millpond_backup":{version},"#).as_bytes()), "{bytes:?}");
+        assert_eq!(BackupManifest::decode("a", &bytes).unwrap(), manifest);
+    }
 }
 
 #[test]
@@ -431,7 +441,7 @@ const ACCESS: &str = r#"{"tenants":{"acme":{"rate_bytes":2000000,"burst_bytes":n
 #[test]
 fn tokens_and_limits_are_checksummed_and_do_not_change_the_manifest_version() {
     let (manifest, access) = (manifest("a", CLUSTER, &[segment(0, 1, 2)]), serde_json::from_str(ACCESS).unwrap());
-    let bytes = manifest.encode_with(Some(&access));
+    let bytes = manifest.encode_with(Some(&access), ClusterVersion::TENANT_LABEL);
     let text = std::str::from_utf8(&bytes).unwrap();
     assert!(text.starts_with(r#"{"millpond_backup":2,"#) && text.contains(&ACCESS.replace('\n', "")), "{text}");
     assert_eq!(BackupManifest::decode("a", &bytes).unwrap(), manifest);

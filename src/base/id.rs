@@ -114,8 +114,10 @@ impl ClusterVersion {
     pub const ACCESS: Self = Self(3);
     /// The cluster version that adds the `__tenant_id__` label to shard requests.
     pub const TENANT_LABEL: Self = Self(4);
+    /// The cluster version that adds block format 4, with its filter of field values.
+    pub const FIELD_FILTERS: Self = Self(5);
     /// The newest version that this build supports.
-    pub const NEWEST: Self = Self::TENANT_LABEL;
+    pub const NEWEST: Self = Self::FIELD_FILTERS;
 
     /// Returns the version byte with which cluster metadata and its commands are encoded at this cluster version. Builds that do not
     /// support it refuse to decode them.

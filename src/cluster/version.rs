@@ -10,6 +10,7 @@
 //! | 2 | 0.1.0 | partial batch writes and expiry of idempotency keys: log format 3; cluster state format 4 |
 //! | 3 | 0.1.0 | tokens, tenant limits, multi-tenant queries: cluster state format 5 |
 //! | 4 | 0.2.0 | the `__tenant_id__` label in multi-tenant searches: cluster state format 6 |
+//! | 5 | after 0.2.0 | filters of field values: block format 4; backup manifest format 3; cluster state format 7 |
 
 use std::collections::BTreeMap;
 
@@ -85,11 +86,16 @@ mod tests {
     }
 
     #[test]
-    fn stored_state_of_cluster_version_four_can_be_decoded() {
-        let stored = include_bytes!("../../tests/golden/cluster-state-6.msgpack");
-        let mut cluster = placed_cluster(3, 3);
-        apply(&mut cluster, &ClusterCommand::RaiseLevel { level: ClusterVersion::TENANT_LABEL });
-        assert_eq!((&stored[..2], ClusterState::decode(stored).unwrap()), (&[0x92, 6][..], cluster));
+    fn stored_states_of_cluster_versions_four_and_five_can_be_decoded() {
+        for (level, format, stored) in [
+            (ClusterVersion::TENANT_LABEL, 6, &include_bytes!("../../tests/golden/cluster-state-6.msgpack")[..]),
+            (ClusterVersion::FIELD_FILTERS, 7, &include_bytes!("../../tests/golden/cluster-state-7.msgpack")[..]),
+        ] {
+            let mut cluster = placed_cluster(3, 3);
+            apply(&mut cluster, &ClusterCommand::RaiseLevel { level });
+            assert_eq!((&stored[..2], cluster.encode()[1]), (&[0x92, format][..], format));
+            assert_eq!(ClusterState::decode(stored).unwrap(), cluster);
+        }
     }
 
     #[test]
@@ -97,7 +103,7 @@ mod tests {
         let mut cluster = placed_cluster(3, 3);
         let later = ClusterCommand::RaiseLevel { level: ClusterVersion(ClusterVersion::NEWEST.0 + 1) }.encode();
         let refused = cluster.apply(RaftIndex(cluster.applied().0 + 1), &later).unwrap_err();
-        assert!(matches!(refused, ClusterDecodeError::Version { version: 7, .. }), "{refused}");
+        assert!(matches!(refused, ClusterDecodeError::Version { version: 8, .. }), "{refused}");
     }
 
     #[test]

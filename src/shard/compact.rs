@@ -9,6 +9,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use millpond_base::entry::SegmentMeta;
 use millpond_base::id::ShardId;
+use millpond_block::BlockFormat;
 use millpond_block::l1::{BlockEncoder, SealedBlockReader, TokenizedRows};
 use millpond_block::rows::{RecordsSummary, Stream};
 
@@ -19,7 +20,8 @@ use super::seal::{RecordSetDigest, SealedBlock, VerifiedSegmentSummary, check_sp
 type RecordSortKey<'r> = (&'r Stream, i64, u64);
 
 /// Compacts segments, each given with its number of blocks. `read` returns a block by segment and block index, and `write` receives the
-/// output blocks. The output must not be registered unless this returns `Ok`. Blocking.
+/// output blocks. No block is copied, so all of them have `format`, whatever the formats of the inputs. The output must not be registered
+/// unless this returns `Ok`. Blocking.
 ///
 /// # Errors
 /// Fails if `read` or `write` fails, a block cannot be decoded, or the output does not match the inputs.
@@ -28,6 +30,7 @@ type RecordSortKey<'r> = (&'r Stream, i64, u64);
 /// Panics if the segments are not adjacent and in order.
 pub fn compact<E: From<ShardError>>(
     shard: ShardId,
+    format: BlockFormat,
     segments: &[(SegmentMeta, usize)],
     mut read: impl FnMut(usize, usize) -> Result<Bytes, E>,
     mut write: impl FnMut(SealedBlock) -> Result<(), E>,
@@ -50,7 +53,7 @@ pub fn compact<E: From<ShardError>>(
         summary = Some(summary.map_or(block.summary, |all| join_summaries(all, block.summary)));
         write(block)
     };
-    let (mut encoder, mut last) = (BlockEncoder::new(millpond_block::BlockFormat::V3), None::<Stream>);
+    let (mut encoder, mut last) = (BlockEncoder::new(format), None::<Stream>);
     while let Some((at, run)) = next_run(&cursors) {
         let cursor = &mut cursors[at];
         // Reuse one label set for a stream across all inputs, because comparing it with itself is cheap.

@@ -32,7 +32,7 @@ pub use compact::compact;
 pub use error::ShardError;
 pub use fetched::verify_fetched;
 pub use head::{HeadBatch, HeadSize, HeadView};
-pub use seal::{SealJob, SealedBlock, VerifiedSegmentSummary};
+pub use seal::{SealJob, SealedBlock, VerifiedSegmentSummary, block_format};
 
 /// Limits on a shard's state. They must be equal on all replicas, or the replicas diverge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,15 +11,24 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use millpond_base::entry::{RaftPosition, SegmentMeta, ShardSnapshot};
-use millpond_base::id::{Offset, RaftIndex, ShardId};
+use millpond_base::id::{ClusterVersion, Offset, RaftIndex, ShardId};
 use millpond_base::limits::SEAL_RAW_BYTES_MAX;
 use millpond_base::mutant;
+use millpond_block::BlockFormat;
 use millpond_block::l1::{BlockEncoder, SealedBlockReader};
 use millpond_block::rows::{ColumnProjection, DecodedRows, RecordsSummary, Stream};
 
 use super::keys::IdempotencyKeyList;
 use super::streams::ActiveStreams;
 use super::{HeadView, ShardError};
+
+/// Returns the format in which seals and compactions encode blocks at this cluster version.
+///
+/// Each node passes the version that it has applied, which may lag but is never ahead of the cluster's. Replicas may therefore encode one
+/// segment in different formats. Its record digest is the same in all of them.
+pub fn block_format(version: ClusterVersion) -> BlockFormat {
+    if version >= ClusterVersion::FIELD_FILTERS { BlockFormat::V4 } else { BlockFormat::V3 }
+}
 
 /// The in-memory records that a seal command writes to a segment, and the shard's state at that Raft entry for the snapshot.
 #[derive(Clone, Debug)]
@@ -118,13 +127,15 @@ impl SealJob {
     /// registered unless this returns `Ok`. Blocking.
     pub fn encode<E: From<ShardError>>(
         &self,
+        format: BlockFormat,
         write: impl FnMut(SealedBlock) -> Result<(), E>,
     ) -> Result<Option<VerifiedSegmentSummary>, E> {
-        self.encode_in_sets(SEAL_RAW_BYTES_MAX as u64, write)
+        self.encode_in_sets(format, SEAL_RAW_BYTES_MAX as u64, write)
     }
 
     pub(super) fn encode_in_sets<E: From<ShardError>>(
         &self,
+        format: BlockFormat,
         set_bytes: u64,
         mut write: impl FnMut(SealedBlock) -> Result<(), E>,
     ) -> Result<Option<VerifiedSegmentSummary>, E> {
@@ -135,7 +146,7 @@ impl SealJob {
         let mut sorted = self.sort()?;
         let mut applied = RecordSetDigest::default();
         let mut sealed = RecordSetDigest::default();
-        let mut encoder = BlockEncoder::new(millpond_block::BlockFormat::V3);
+        let mut encoder = BlockEncoder::new(format);
         let mut summary: Option<RecordsSummary> = None;
         for set in sorted.sets(set_bytes) {
             let kept = self.decompress(&mut sorted, &set, (set.start == 0).then_some(&mut applied))?;

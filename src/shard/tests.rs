@@ -5,9 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use millpond_base::class::ErrorClass;
 use millpond_base::entry::SegmentMeta;
-use millpond_base::id::{IdempotencyKey, Offset, RaftIndex, ShardId, Term};
+use millpond_base::id::{ClusterVersion, IdempotencyKey, Offset, RaftIndex, ShardId, Term};
 use millpond_base::label::Labels;
 use millpond_base::record::{Record, StreamRecords};
+use millpond_block::BlockFormat;
 use millpond_block::l0::BatchEncoder;
 use millpond_block::l1::SealedBlockReader;
 use millpond_block::rows::ColumnProjection;
@@ -16,7 +17,7 @@ use proptest::prelude::*;
 use super::command::{Command, SubBatch};
 use super::{
     HeadSize, SealJob, SealedBlock, Shard, ShardApplyResult, ShardError, ShardOptions, SubBatchOutcome,
-    VerifiedSegmentSummary, compact,
+    VerifiedSegmentSummary, block_format, compact,
 };
 
 const OPTIONS: ShardOptions = ShardOptions { keys: 6, key_ttl: 1_000, streams_per_tenant: 3, stream_ttl: 500 };
@@ -78,7 +79,7 @@ fn blocks(job: &SealJob) -> Vec<SealedBlock> {
         blocks.push(block);
         Ok::<(), ShardError>(())
     };
-    job.encode(write).unwrap();
+    job.encode(BlockFormat::NEWEST, write).unwrap();
     blocks
 }
 
@@ -171,12 +172,16 @@ fn shard_time_never_decreases() {
 
 /// Encodes a job and returns the segment's metadata and blocks.
 fn segment(job: &SealJob) -> (SegmentMeta, Vec<SealedBlock>) {
+    segment_in(BlockFormat::NEWEST, job)
+}
+
+fn segment_in(format: BlockFormat, job: &SealJob) -> (SegmentMeta, Vec<SealedBlock>) {
     let mut blocks = Vec::new();
     let write = |block| {
         blocks.push(block);
         Ok::<(), ShardError>(())
     };
-    let VerifiedSegmentSummary { digest, summary } = job.encode(write).unwrap().unwrap();
+    let VerifiedSegmentSummary { digest, summary } = job.encode(format, write).unwrap().unwrap();
     let meta = SegmentMeta {
         from: Offset(summary.first_offset),
         to: Offset(summary.last_offset),
@@ -191,14 +196,57 @@ fn segment(job: &SealJob) -> (SegmentMeta, Vec<SealedBlock>) {
 }
 
 fn compacted(segments: &[(SegmentMeta, Vec<SealedBlock>)]) -> Result<(VerifiedSegmentSummary, Vec<Bytes>), ShardError> {
+    compacted_in(BlockFormat::NEWEST, segments)
+}
+
+fn compacted_in(
+    format: BlockFormat,
+    segments: &[(SegmentMeta, Vec<SealedBlock>)],
+) -> Result<(VerifiedSegmentSummary, Vec<Bytes>), ShardError> {
     let mut blocks = Vec::new();
     let numbered: Vec<_> = segments.iter().map(|(meta, blocks)| (*meta, blocks.len())).collect();
     let read = |segment: usize, block: usize| Ok(segments[segment].1[block].bytes.clone());
-    let proof = compact(ShardId(3), &numbered, read, |block: SealedBlock| {
+    let proof = compact(ShardId(3), format, &numbered, read, |block: SealedBlock| {
         blocks.push(block.bytes);
         Ok::<(), ShardError>(())
     })?;
     Ok((proof, blocks))
+}
+
+/// The offset of the format version in a block's header.
+const FORMAT_AT: usize = 4;
+
+#[test]
+fn a_seal_writes_block_format_four_only_from_cluster_version_five_and_the_digest_is_the_same() {
+    let mut fixture = TestShard::new();
+    fixture.store(&[sub(1, 0, batch("a", &[5, 6]))]);
+    let job = fixture.seal();
+    for (version, format) in [(1, 3), (2, 3), (3, 3), (4, 3), (5, 4)] {
+        let (meta, blocks) = segment_in(block_format(ClusterVersion(version)), &job);
+        assert_eq!((blocks[0].bytes[FORMAT_AT], Ok(meta.digest)), (format, job.digest()), "cluster version {version}");
+        // A follower accepts the leader's blocks whichever format it would have chosen itself.
+        super::verify_fetched(ShardId(3), meta.offsets(), meta.digest, vec![blocks[0].bytes.clone()]).unwrap();
+    }
+    assert_eq!(block_format(ClusterVersion::NEWEST), BlockFormat::NEWEST);
+}
+
+#[test]
+fn a_compaction_writes_the_requested_format_whatever_the_formats_of_its_inputs() {
+    use BlockFormat::{V3, V4};
+    for inputs in [[V3, V3], [V3, V4], [V4, V4]] {
+        let mut fixture = TestShard::new();
+        let mut segments = Vec::new();
+        // The inputs share no stream, so their blocks could be copied without a merge.
+        for (key, (stream, format)) in (0..).zip(["a", "b"].into_iter().zip(inputs)) {
+            fixture.store(&[sub(key, 0, batch(stream, &[5, 6]))]);
+            segments.push(segment_in(format, &fixture.seal()));
+        }
+        for output in [V3, V4] {
+            let (proof, blocks) = compacted_in(output, &segments).unwrap();
+            let formats: Vec<u8> = blocks.iter().map(|block| block[FORMAT_AT]).collect();
+            assert_eq!((proof.summary.rows, formats), (4, vec![output as u8]), "{inputs:?}");
+        }
+    }
 }
 
 #[test]
@@ -432,7 +480,7 @@ fn sealing_in_several_passes_gives_the_same_records_in_the_same_order() {
             records.extend((0..rows.len()).map(record));
             Ok::<(), ShardError>(())
         };
-        let proof = job.encode_in_sets(set_bytes, write).unwrap();
+        let proof = job.encode_in_sets(BlockFormat::NEWEST, set_bytes, write).unwrap();
         (proof, records)
     };
     let whole = seal(u64::MAX);
@@ -468,7 +516,7 @@ fn fetched_blocks_with_other_offsets_are_an_error() {
 fn a_failed_write_aborts_the_seal() {
     let mut fixture = TestShard::new();
     fixture.store(&[sub(1, 0, batch("a", &[1]))]);
-    let failed = fixture.seal().encode(|_| Err(ShardError::Malformed { part: "full disk" }));
+    let failed = fixture.seal().encode(BlockFormat::NEWEST, |_| Err(ShardError::Malformed { part: "full disk" }));
     assert_eq!(failed, Err(ShardError::Malformed { part: "full disk" }));
 }
 
@@ -566,7 +614,7 @@ proptest! {
                 (ShardApplyResult::Seal(a), ShardApplyResult::Seal(b)) => {
                     let snapshot = a.snapshot(Vec::new());
                     prop_assert_eq!(&snapshot, &b.snapshot(Vec::new()));
-                    let proof = a.encode(|_| Ok::<(), ShardError>(())).unwrap();
+                    let proof = a.encode(BlockFormat::NEWEST, |_| Ok::<(), ShardError>(())).unwrap();
                     prop_assert_eq!(proof.map_or(0, |proof| proof.digest), b.digest().unwrap());
                     restored = Shard::restore(&snapshot, wide_options()).unwrap();
                 }
@@ -606,7 +654,7 @@ fn small_batches_are_joined_and_hold_the_same_records_in_the_same_order() {
     assert!(batches < 200 && taken.memory < 9_000 * 60, "{batches} batches take {taken:?}");
     assert!(fixture.shard.evictable_through() > RaftIndex(8_900));
     let job = fixture.seal();
-    let proof = job.encode(|_| Ok::<_, ShardError>(())).unwrap().unwrap();
+    let proof = job.encode(BlockFormat::NEWEST, |_| Ok::<_, ShardError>(())).unwrap().unwrap();
     assert_eq!((proof.summary.rows, fixture.shard.unsealed()), (9_000, HeadSize::default()));
     fixture.shard.release_sealed(job.position().index);
     assert_eq!(fixture.shard.head(), HeadSize::default());

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use millpond::block::BlockFormat;
 use millpond::block::l0;
 use millpond::id::{IdempotencyKey, RaftIndex, ShardId, Term};
 use millpond::label::Labels;
@@ -354,7 +355,7 @@ fn view<'a>(
 pub(super) fn sealed(disk: &LossyDisk, job: &SealJob) -> Segment {
     let (from, _) = job.offsets().expect("the head contains a batch");
     let mut writer = SegmentWriter::create(disk, job.shard(), from).expect("the disk is in memory");
-    let proof = job.encode(|block| {
+    let proof = job.encode(BlockFormat::NEWEST, |block| {
         writer.push(&block.bytes, block.summary, &block.streams).expect("the disk is in memory");
         Ok::<_, ShardError>(())
     });

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millpond::backup::{self, BackupSegmentEntry, BackupShardEntry, DownloadedSegment, RestoreProgress};
+use millpond::block::BlockFormat;
 use millpond::block::l0::{BatchEncoder, EncodedBatch};
 use millpond::block::l1::SealedBlockReader;
 use millpond::block::rows::{ColumnProjection, DecodedRows};
@@ -374,7 +375,7 @@ fn batch(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut Cur
     shard.apply(RaftIndex(1), Term(1), &Command::encode_batch(&subs)).map_err(|error| error.to_string())?;
     run_queries(&view(&shard, Vec::new()));
     if let Ok(ShardApplyResult::Seal(job)) = shard.apply(RaftIndex(2), Term(1), &Command::encode_seal(RaftIndex(0))) {
-        let proof = job.encode(|_| Ok::<_, ShardError>(()));
+        let proof = job.encode(BlockFormat::NEWEST, |_| Ok::<_, ShardError>(()));
         if proof.is_ok() != rows {
             return Err(format!(
                 "the rows are {}readable, but sealing returned {proof:?}",

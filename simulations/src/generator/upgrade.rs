@@ -1,5 +1,7 @@
-//! Generates rolling upgrades. In a quarter of the seeds, all nodes start on the previous build and are upgraded one by one, and some are
+//! Generates rolling upgrades. In a quarter of the seeds, all nodes start on an older build and are upgraded one by one, and some are
 //! temporarily downgraded again. An operator tries to finish the upgrade at a random time, often too early.
+
+use millpond::id::ClusterVersion;
 
 use super::SimRng;
 use crate::case::{OperatorAction, TimedOperatorAction};
@@ -8,6 +10,11 @@ use crate::case::{OperatorAction, TimedOperatorAction};
 const FROM_MS: u64 = 2_000;
 /// Minimum time between the last upgrade step and the end of client writes, so that the step has an effect.
 const LAST_MS: u64 = 3_000;
+
+/// Chooses the newest cluster version of the older build: the first one, or the one before the newest.
+pub(super) fn older_version(seed: u64) -> ClusterVersion {
+    *SimRng::new(seed, "older version").pick(&[ClusterVersion::FIRST, ClusterVersion(ClusterVersion::NEWEST.0 - 1)])
+}
 
 /// Generates the upgrade operations for a seed, or none if it has no upgrade.
 pub(super) fn generate(seed: u64, nodes: u64, busy_ms: u64) -> Vec<TimedOperatorAction> {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use millpond::block::BlockFormat;
 use millpond::block::l0;
 use millpond::id::{IdempotencyKey, RaftIndex, ShardId, Term};
 use millpond::label::Labels;
@@ -135,7 +136,7 @@ fn stream(record: &ReferenceRecord) -> StreamRecords {
 fn sealed(disk: &LossyDisk, job: &SealJob) -> Result<Arc<Segment>> {
     let (from, _) = job.offsets().context("an empty head was sealed")?;
     let mut writer = SegmentWriter::create(disk, job.shard(), from)?;
-    let proof = job.encode(|block| {
+    let proof = job.encode(BlockFormat::NEWEST, |block| {
         writer.push(&block.bytes, block.summary, &block.streams).expect("the disk is in memory");
         Ok::<_, ShardError>(())
     });

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 const PROTOCOL: VersionRange = VersionRange { oldest: ClusterVersion::FIRST.0, newest: ClusterVersion::NEWEST.0 };
 /// The supported formats of the WAL, segments, snapshots and registry. Increment on every change that an older build cannot read. Versions
 /// below 4 are rejected, because their blocks have a different layout.
-const DISK: VersionRange = VersionRange { oldest: 4, newest: 5 };
+const DISK: VersionRange = VersionRange { oldest: 4, newest: 6 };
 
 /// An inclusive range of supported versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

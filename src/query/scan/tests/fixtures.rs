@@ -88,7 +88,7 @@ pub(super) fn shard_fixture_on(disk: &LossyDisk, id: u32, batches: &[Vec<TestRec
 pub(super) fn sealed(disk: &LossyDisk, job: &SealJob) -> Arc<Segment> {
     let (from, _) = job.offsets().unwrap();
     let mut writer = SegmentWriter::create(disk, job.shard(), from).unwrap();
-    let proof = job.encode(|block| {
+    let proof = job.encode(millpond_block::BlockFormat::NEWEST, |block| {
         writer.push(&block.bytes, block.summary, &block.streams).unwrap();
         Ok::<_, ShardError>(())
     });
