@@ -198,6 +198,28 @@ async fn files_damaged_on_a_running_node_are_repaired_when_read() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_query_uses_cached_frames_but_a_read_by_offset_still_finds_damage() {
+    let mut world = TestCluster::start(1, SEAL_EARLY).await;
+    let (shard, lines) = seal_some(&world, 1, 1).await;
+    let query = format!("{LABELS} |= \"record 0 \"");
+    for _ in 0..2 {
+        assert!(world.query(1, &query).await == lines[..2_000]);
+    }
+    for name in ["hits", "misses"] {
+        assert!(metric(&world, 1, &format!("millpond_frame_cache_{name}_total")).await > 0, "{name}");
+    }
+    let used = metric(&world, 1, "millpond_memory_used_bytes{by=\"frame_cache\"}").await;
+    assert!((1..=metric(&world, 1, "millpond_memory_planned_bytes{by=\"frame_cache\"}").await).contains(&used));
+
+    let hits = metric(&world, 1, "millpond_frame_cache_hits_total").await;
+    assert!(world.leader_lines(1, shard).await == lines);
+    assert_eq!(metric(&world, 1, "millpond_frame_cache_hits_total").await, hits);
+    let first = sealed(&world.cluster.node(1).data, shard).remove(0);
+    flip_bit(&first, first.metadata().unwrap().len() / 2);
+    assert!(world.shard_lines(1, shard, ReadSource::Local).await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn files_damaged_on_a_stopped_node_are_repaired_soon_after_it_starts() {
     let mut world = TestCluster::start(3, SEAL_EARLY).await;
     let (shard, lines) = seal_some(&world, 2, 3).await;

@@ -20,17 +20,21 @@ pub struct MemoryPools {
     pub requests: MemoryPool,
     /// The memory for queries, reserved until their responses are sent.
     pub queries: MemoryPool,
+    /// The memory of the cache of decompressed frames. The cache enforces the capacity itself.
+    pub frames: MemoryPool,
 }
 
 impl MemoryPools {
     pub fn new(plan: NodeMemoryLimits) -> Self {
-        Self { plan, requests: MemoryPool::new(plan.requests), queries: MemoryPool::new(plan.queries) }
+        let [requests, queries, frames] = [plan.requests, plan.queries, plan.frames].map(MemoryPool::new);
+        Self { plan, requests, queries, frames }
     }
 
     /// Registers gauges for the capacity and usage of each pool.
     pub fn register_metrics(&self, metrics: &Metrics) {
         let per_pool = |name, help, read: fn(&MemoryPool) -> u64| {
-            let pools = [("requests", self.requests.clone()), ("queries", self.queries.clone())];
+            let pools = [("requests", &self.requests), ("queries", &self.queries), ("frame_cache", &self.frames)];
+            let pools = pools.map(|(by, pool)| (by, pool.clone()));
             metrics.sampled(name, help, MetricType::Gauge, move || {
                 pools.iter().map(|(by, pool)| ([("by", (*by).to_owned())], read(pool))).collect()
             });

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 
@@ -15,6 +16,8 @@ pub struct QueryMetrics {
     queries_running: Gauge,
     scans_running: Gauge,
     tails: Gauge,
+    pub(super) frame_cache_hits: Counter,
+    pub(super) frame_cache_misses: Counter,
 }
 
 impl MetricSet for QueryMetrics {
@@ -25,6 +28,8 @@ impl MetricSet for QueryMetrics {
             queries_running: metrics.add("queries_running", "Running queries of clients connected to this node"),
             scans_running: metrics.add("scans_running", "Shard scans running on this node, for queries of any node"),
             tails: metrics.add("tails", "Open live tails"),
+            frame_cache_hits: metrics.add("frame_cache_hits", "Frames that queries found in the frame cache"),
+            frame_cache_misses: metrics.add("frame_cache_misses", "Frames that queries had to read and decompress"),
         }
     }
 }

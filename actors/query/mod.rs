@@ -2,7 +2,9 @@
 //!
 //! The `query` supervisor runs the queriers, and queries are distributed among them round-robin. `reader` reads one local or remote shard,
 //! `peer` serves reads for other nodes, and `tails` implements live tailing. `time_slices` schedules the CPU time and memory of all of them.
+//! `frame_cache` keeps decompressed frames for later scans.
 
+mod frame_cache;
 pub mod metrics;
 mod peer;
 mod querier;

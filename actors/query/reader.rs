@@ -13,8 +13,9 @@ use millpond::id::{NodeId, ShardId};
 use millpond::limits;
 use millpond::query::merge::ResultMerger;
 use millpond::query::partial::{PartialResult, ShardReadInfo};
-use millpond::query::plan::{Query, ShardRequest};
+use millpond::query::plan::{Query, ShardOperation, ShardRequest};
 use millpond::query::scan::{ScanControl, ShardScan};
+use millpond::query::scheduler::QueryId;
 use millpond::query::{QueryError, ShardView};
 use millpond::retention::HiddenRecordsFilter;
 use millpond::retention::RetentionPolicy;
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::QueryScope;
+use super::frame_cache::SharedFrameCache;
 use super::peer::{CancelPeerReadOnDrop, PeerReadConsistency, PeerReadId, PeerReadRequest};
 use super::time_slices::{QueryHandle, QueryMemory, SharedQueryScheduler, TimeSlice};
 use crate::context::NodeContext;
@@ -42,6 +44,7 @@ pub(super) struct ShardReaderFactory {
     context: NodeContext,
     retention: Arc<RetentionPolicy>,
     scheduler: SharedQueryScheduler,
+    frames: SharedFrameCache,
     /// The number of requests sent to other nodes.
     calls: Arc<AtomicU64>,
 }
@@ -51,6 +54,7 @@ pub(super) struct ShardReaderFactory {
 pub(super) struct ShardReader {
     context: NodeContext,
     calls: Arc<AtomicU64>,
+    frames: SharedFrameCache,
     cost: QueryHandle,
 }
 
@@ -121,12 +125,13 @@ impl ShardReaderFactory {
     pub(super) fn new(context: NodeContext, workers: usize) -> Self {
         let retention = Arc::new(context.config.cluster.retention.policy(context.state.shards().count()));
         let scheduler = SharedQueryScheduler::new(&context, workers);
-        Self { context, retention, scheduler, calls: Arc::default() }
+        let frames = SharedFrameCache::new(&context);
+        Self { context, retention, scheduler, frames, calls: Arc::default() }
     }
 
     /// Returns a reader for one query.
     pub(super) fn reader(&self, cost: QueryHandle) -> ShardReader {
-        ShardReader { context: self.context.clone(), calls: Arc::clone(&self.calls), cost }
+        ShardReader { context: self.context.clone(), calls: Arc::clone(&self.calls), frames: self.frames.clone(), cost }
     }
 
     pub(super) fn scheduler(&self) -> &SharedQueryScheduler {
@@ -358,7 +363,11 @@ impl ShardReader {
             ShardReadFailure::Failed { error, end }
         };
         let (request, held) = (Arc::clone(request), self.cost.reserve(0));
-        let begin = move || Ok(RunningScan { scan: ShardScan::new(&request, &view)?, held, paused: false });
+        // Reads by offset bypass the cache. Consecutive pages share blocks, so one pass over a shard would look like reuse.
+        let by_offset = matches!(request.want, ShardOperation::Offsets(_));
+        let frames = (!by_offset).then(|| self.frames.for_query(QueryId(self.cost.id())));
+        let begin =
+            move || Ok(RunningScan { scan: ShardScan::with_frames(&request, &view, frames)?, held, paused: false });
         let mut next: Box<dyn FnOnce() -> Result<RunningScan, QueryError> + Send> = Box::new(begin);
         let mut paused = false;
         loop {

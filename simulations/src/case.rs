@@ -329,6 +329,9 @@ pub struct SimulationKnobs {
     /// How many of every thousand segment blocks that followers download from a leader are corrupted in transit or given wrong records.
     #[serde(default)]
     pub spoiled_blocks: u64,
+    /// Capacity of each node's cache of decompressed frames.
+    #[serde(default)]
+    pub frame_cache_bytes: u64,
 }
 
 /// Settings of the clients that send logs over long-lived connections, such as syslog and Fluent.

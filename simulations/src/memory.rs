@@ -1,5 +1,5 @@
 //! Checks memory accounting on every node. Request and query memory must stay within their limits at all times, and must be fully released
-//! once all clients have finished.
+//! once all clients have finished. The frame cache must stay within its limit too, but keeps its memory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time for a query's cancellation to reach other nodes. A failed query returns before they learn of it.
 const CANCELLATION_DELAY: Duration = Duration::from_millis(500);
 
-/// Returns a node's memory pools, or none if it is down.
+/// Returns a node's memory pools for requests and queries, or none if it is down.
 fn pools(node: &SimNode) -> Vec<(&'static str, MemoryPool)> {
     let of = |up: crate::node::RunningNode| {
         vec![("requests", up.context.memory.requests), ("queries", up.context.memory.queries)]
@@ -27,7 +27,8 @@ fn pools(node: &SimNode) -> Vec<(&'static str, MemoryPool)> {
 pub(crate) async fn watch(nodes: Vec<Arc<SimNode>>, observed: Arc<SimulationObserver>) {
     loop {
         for node in &nodes {
-            for (what, account) in pools(node) {
+            let frames = node.up().map(|up| ("cached frames", up.context.memory.frames));
+            for (what, account) in pools(node).into_iter().chain(frames) {
                 let (used, planned) = (account.used(), account.planned());
                 if used > planned {
                     let node = node.id;

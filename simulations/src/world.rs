@@ -362,6 +362,7 @@ fn parts(case: &SimulationCase, id: u64, start: Instant) -> SimNodeOptions {
     let skew = i64::try_from(rng.below(2 * knobs.skew_ms + 1)).unwrap_or(0) - i64::try_from(knobs.skew_ms).unwrap_or(0);
     let mut isolated = RestartPolicy { intensity: knobs.restart_intensity, ..RestartPolicy::ISOLATED };
     isolated.after_budget = RestartLimitAction::DownThenRetry(Duration::from_millis(knobs.down_ms));
+    let memory = NodeMemoryLimits::new(limits::MEMORY_BYTES);
     SimNodeOptions {
         config: config(case, id),
         knobs: NodeKnobs {
@@ -379,10 +380,11 @@ fn parts(case: &SimulationCase, id: u64, start: Instant) -> SimNodeOptions {
             group_bytes_max: knobs.group_bytes,
             link_credit_bytes: knobs.link_credit_bytes,
             isolated,
-            memory: knobs.burden.as_ref().map(|burden| NodeMemoryLimits {
-                requests: burden.requests_bytes,
-                queries: burden.queries_bytes,
-                ..NodeMemoryLimits::new(limits::MEMORY_BYTES)
+            memory: Some(NodeMemoryLimits {
+                requests: knobs.burden.as_ref().map_or(memory.requests, |burden| burden.requests_bytes),
+                queries: knobs.burden.as_ref().map_or(memory.queries, |burden| burden.queries_bytes),
+                frames: knobs.frame_cache_bytes,
+                ..memory
             }),
             ..compaction_knobs(knobs.merging.as_ref())
         },

@@ -447,6 +447,10 @@ pub const QUERY_MEMORY_DIVISOR: u64 = 3;
 pub const HEAD_MEMORY_DIVISOR: u64 = 4;
 /// Idempotency keys get 1/N of the memory that is not for ingest requests. At 512 MiB, that covers the last million requests.
 pub const KEY_MEMORY_DIVISOR: u64 = 6;
+/// The cache of decompressed frames gets 1/N of a node's memory, as far as that leaves `PROCESS_MEMORY_BYTES_MIN`.
+pub const FRAME_MEMORY_DIVISOR: u64 = 8;
+/// The memory outside all pools that the cache of decompressed frames must leave: about what an idle node uses.
+pub const PROCESS_MEMORY_BYTES_MIN: u64 = 32 * MIB as u64;
 /// The minimum memory for ingest requests: the largest request, both as sent and decompressed.
 pub const REQUEST_MEMORY_BYTES_MIN: u64 = (REQUEST_BYTES_MAX + REQUEST_DECOMPRESSED_BYTES_MAX) as u64;
 

@@ -3,7 +3,8 @@
 //! This module only plans the limits. It does not track usage.
 
 use crate::limits::{
-    HEAD_MEMORY_DIVISOR, KEY_MEMORY_DIVISOR, QUERY_MEMORY_DIVISOR, REQUEST_MEMORY_BYTES_MIN, REQUEST_MEMORY_DIVISOR,
+    FRAME_MEMORY_DIVISOR, HEAD_MEMORY_DIVISOR, KEY_MEMORY_DIVISOR, PROCESS_MEMORY_BYTES_MIN, QUERY_MEMORY_DIVISOR,
+    REQUEST_MEMORY_BYTES_MIN, REQUEST_MEMORY_DIVISOR,
 };
 
 /// A node's memory limits, in bytes. Memory not covered by them is for code, connections to peers, segment indexes and blocks that are
@@ -18,21 +19,24 @@ pub struct NodeMemoryLimits {
     pub heads: u64,
     /// The memory for idempotency keys.
     pub keys: u64,
+    /// The memory for the cache of decompressed frames that queries share.
+    pub frames: u64,
 }
 
 impl NodeMemoryLimits {
     /// Returns the plan for a node with `memory_bytes` of memory. Requests always get enough for the largest request, even if memory is
-    /// scarce.
+    /// scarce. The frame cache is the only use that a node can do without, so it gets nothing in that case.
     pub fn new(memory_bytes: u64) -> Self {
         let requests = (memory_bytes / REQUEST_MEMORY_DIVISOR).max(REQUEST_MEMORY_BYTES_MIN);
         let rest = memory_bytes.saturating_sub(requests);
         let (queries, heads, keys) =
             (rest / QUERY_MEMORY_DIVISOR, rest / HEAD_MEMORY_DIVISOR, rest / KEY_MEMORY_DIVISOR);
-        Self { requests, queries, heads, keys }
+        let spare = (rest - queries - heads - keys).saturating_sub(PROCESS_MEMORY_BYTES_MIN);
+        Self { requests, queries, heads, keys, frames: spare.min(memory_bytes / FRAME_MEMORY_DIVISOR) }
     }
 
     pub fn total(&self) -> u64 {
-        self.requests + self.queries + self.heads + self.keys
+        self.requests + self.queries + self.heads + self.keys + self.frames
     }
 }
 
@@ -46,7 +50,22 @@ mod tests {
     #[test]
     fn the_default_memory_is_divided_among_its_uses() {
         let plan = NodeMemoryLimits::new(MEMORY_BYTES);
-        assert_eq!(plan, NodeMemoryLimits { requests: 128 * MIB, queries: 128 * MIB, heads: 96 * MIB, keys: 64 * MIB });
+        assert_eq!(
+            plan,
+            NodeMemoryLimits {
+                requests: 128 * MIB,
+                queries: 128 * MIB,
+                heads: 96 * MIB,
+                keys: 64 * MIB,
+                frames: 64 * MIB
+            }
+        );
+    }
+
+    #[test]
+    fn the_frame_cache_gets_an_eighth_unless_memory_is_scarce() {
+        let frames = [128, 256, 512, 4_096].map(|memory| NodeMemoryLimits::new(memory * MIB).frames / MIB);
+        assert_eq!(frames, [0, 12, 64, 512]);
     }
 
     #[test]

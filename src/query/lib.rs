@@ -10,6 +10,7 @@ pub mod evaluate;
 pub mod exact;
 pub mod explain;
 pub mod filters;
+pub mod frame_cache;
 pub mod ip;
 mod lexer;
 pub mod merge;

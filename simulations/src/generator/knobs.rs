@@ -56,12 +56,19 @@ pub(super) fn generate(rng: &mut SimRng) -> SimulationKnobs {
         dialects: Vec::new(),
         senders: None,
         spoiled_blocks: 0,
+        frame_cache_bytes: 0,
     }
 }
 
 /// Generates the settings of the LogQL query client.
 pub(super) fn query_knobs(rng: &mut SimRng) -> QueryKnobs {
     QueryKnobs { pause_ms: rng.edge_biased(300, 4_000, 1_000), at_rest: narrow(rng.between(10, 14)) }
+}
+
+/// Generates the capacity of the frame cache: none, so little that it evicts all the time, or enough for all frames of a run.
+pub(super) fn frame_cache_bytes(rng: &mut SimRng) -> u64 {
+    let small = rng.log_uniform(4 * KIB, 256 * KIB);
+    *rng.pick(&[0, 4 * KIB, small, small, 16 * MIB])
 }
 
 /// Generates compaction settings with small segments, so that compaction runs often.

@@ -12,6 +12,11 @@ pub const QUERIES_QUEUED_MAX: usize = 64;
 pub const QUERY_DEADLINE: Duration = Duration::from_secs(60);
 /// The memory limit of one query. It is lower if the node's total query memory is not much larger.
 pub const QUERY_BYTES_MAX: usize = 64 * MIB;
+/// The cache of decompressed frames has one slot for this many bytes of its capacity. Its tables then take under 6% of it, and only
+/// frames that are cheap to decompress can exhaust the slots.
+pub const FRAME_CACHE_BYTES_PER_SLOT: usize = 2 * KIB;
+/// The maximum number of slots in the cache of decompressed frames. It bounds the tables, which are allocated at startup.
+pub const FRAME_CACHE_SLOTS_MAX: usize = 1 << 20;
 /// How long a query waits for others to release memory before it gets 503. Queries that make progress and whose clients keep reading finish
 /// sooner.
 pub const QUERY_MEMORY_WAIT: Duration = Duration::from_secs(10);

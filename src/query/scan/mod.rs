@@ -25,6 +25,7 @@ pub(super) use list::is_internal_label;
 
 use super::error::QueryError;
 use super::filters::CompiledStreamSelector;
+use super::frame_cache::FrameStore;
 use super::overview::detected::{DetectedFieldAccumulator, DetectionParsers, FieldsQuery, PartialField};
 use super::overview::{OverviewOperation, PartialOverview};
 use super::partial::{PartialData, PartialResult, PruningStats, ScanStats, ShardReadInfo, SkipCounts};
@@ -280,6 +281,15 @@ impl ShardScan {
     /// `QueryError::Parse` if a matcher or filter does not compile. `QueryError::Removed` if retention has removed the requested start
     /// offset.
     pub fn new(request: &ShardRequest, view: &ShardView) -> Result<Self, QueryError> {
+        Self::with_frames(request, view, None)
+    }
+
+    /// Like [`ShardScan::new`], but takes the decompressed frames of sealed blocks from a cache, if one is given.
+    pub fn with_frames(
+        request: &ShardRequest,
+        view: &ShardView,
+        frames: Option<Arc<dyn FrameStore>>,
+    ) -> Result<Self, QueryError> {
         if let ShardOperation::Offsets(OffsetQuery { from: Some(offset), .. }) = request.want
             && offset < view.first.0
         {
@@ -308,16 +318,17 @@ impl ShardScan {
         let (stats, pruning, ids) = (ScanStats::default(), PruningStats::default(), operator.ids());
         let stream_filter = StreamFilter::new(request, selectors)?;
         let mut scan = Self { shard, end, stream_filter, operator, ids, chunks, paused: None, stats, pruning };
-        scan.find_chunks(view);
+        scan.find_chunks(view, frames);
         Ok(scan)
     }
 
-    fn find_chunks(&mut self, view: &ShardView) {
+    fn find_chunks(&mut self, view: &ShardView, frames: Option<Arc<dyn FrameStore>>) {
         let mut chunks: Vec<PendingChunk> = Vec::new();
         for segment in view.segments.iter().filter(|segment| segment.meta().to >= view.first) {
             let mut nearest = Some(SkipReason::Range);
             for at in 0..segment.blocks().len() {
-                let source = ChunkSource::Sealed(SegmentBlockRef { segment: segment.clone(), block: at });
+                let block = SegmentBlockRef { segment: segment.clone(), block: at, frames: frames.clone() };
+                let source = ChunkSource::Sealed(block);
                 let skip = self.skip(&source);
                 self.pruning.blocks.count(skip);
                 nearest = nearest.zip(skip).map(|(nearest, skip)| nearest.max(skip));

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use millpond_base::id::ShardId;
 use millpond_block::ids::IdBloomKeys;
 use millpond_block::l1::SealedBlockReader;
@@ -12,6 +13,7 @@ use millpond_shard::HeadBatch;
 use millpond_storage::segment::{Segment, SegmentError};
 
 use crate::error::QueryError;
+use crate::frame_cache::{FrameKey, FrameStore};
 
 pub(super) enum ChunkSource {
     Head(Arc<HeadBatch>),
@@ -23,6 +25,7 @@ pub(super) enum ChunkSource {
 pub(super) struct SegmentBlockRef {
     pub(super) segment: Arc<Segment>,
     pub(super) block: usize,
+    pub(super) frames: Option<Arc<dyn FrameStore>>,
 }
 
 impl SegmentBlockRef {
@@ -38,6 +41,13 @@ impl BlockReadAt for SegmentBlockRef {
             error if error.is_damage() => BlockError::Truncated { have: self.len(), need: at + into.len() },
             error => BlockError::Storage { what: error.to_string() },
         })
+    }
+
+    /// A cached frame was verified when it was loaded, so a hit returns the right bytes even if the file has been damaged since.
+    fn frame(&self, at: usize, load: &dyn Fn() -> Result<Bytes, BlockError>) -> Result<Bytes, BlockError> {
+        let Some(frames) = &self.frames else { return load() };
+        let key = FrameKey::new(&self.segment, self.block, at);
+        frames.get(&key).map_or_else(|| load().inspect(|frame| frames.offer(&key, frame)), Ok)
     }
 }
 
@@ -86,7 +96,7 @@ impl ChunkSource {
                 let streams = location.segment.shared_streams_of(location.block);
                 SealedBlockReader::open_at(Arc::new(location.clone()), location.len(), streams).and_then(|block| {
                     // A block read from the wrong position has valid checksums too, so compare its summary with the one in the segment's
-                    // index.
+                    // index. No frame may be read before this check, or it would be cached under the key of the right block.
                     let summary_matches = block.summary() == self.summary();
                     if summary_matches { block.records() } else { Err(BlockError::Malformed { part: "summary" }) }
                 })
@@ -104,7 +114,7 @@ impl ChunkSource {
             Self::Head(batch) => {
                 (None, format!("the in-memory batch of Raft entry {} at offset {}", batch.index(), batch.base()))
             }
-            Self::Sealed(SegmentBlockRef { segment, block }) => {
+            Self::Sealed(SegmentBlockRef { segment, block, .. }) => {
                 (Some(segment.range(*block)), format!("{} block {block}", segment.path()))
             }
         };

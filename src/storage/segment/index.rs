@@ -23,6 +23,11 @@ impl BlockIndexEntry {
     pub fn bytes(&self) -> u32 {
         self.len
     }
+
+    /// Returns the xxh3-64 of the block's bytes.
+    pub fn checksum(&self) -> u64 {
+        self.sum
+    }
 }
 
 pub(super) fn index_sum(header: &[u8], index: &[u8], footer: &[u8]) -> u128 {
