@@ -184,8 +184,8 @@ impl QueryNode {
         Ok(())
     }
 
-    /// Reports a query's median latency over a named range. `baseline` is in milliseconds, and zero if there is none. If the query misses its
-    /// target, adds an explain summary. Returns the latency and the CPU time, or `None` for a wrong result.
+    /// Reports a query's median latency over a named range. `baseline` is in milliseconds, and zero if there is none. If the query misses
+    /// its target, adds an explain summary. Returns the latency and the CPU time, or `None` for a wrong result.
     pub(super) async fn measure_warm(
         &self,
         report: &mut BenchReport,
