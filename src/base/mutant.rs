@@ -202,7 +202,7 @@ pub enum Mutant {
 use Mutant::*;
 
 /// All mutants, in the order of [`NAMES`].
-const ALL: [Mutant; 57] = [
+const ALL: [Mutant; 59] = [
     AckBeforeSync,
     HardStateDropped,
     KeysNotInSnapshot,
@@ -319,6 +319,8 @@ pub const NAMES: &[&str] = &[
     "branch-taken-for-all",
     "quotes-not-entered",
     "letter-beyond-id",
+    "value-lookup-keeps-case",
+    "skip-ignores-stream-labels",
     "stream-before-remembered",
     "rare-value-of-next-row",
     "variable-taken-for-constant",
