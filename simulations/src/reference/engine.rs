@@ -21,6 +21,7 @@ use millpond::storage::lossy::LossyDisk;
 use millpond::storage::segment::{Segment, SegmentWriter};
 
 use super::generate::data::ReferenceRecordBatch;
+use super::pipeline::field_label_name;
 use super::{LabelMap, QueryTime, ReferenceLogRow, ReferenceRecord, ReferenceResult};
 
 const TENANT: &str = "t";
@@ -163,13 +164,14 @@ fn answer(outcome: ResultData) -> ReferenceResult {
     }
 }
 
-/// Converts a record to a result row. Metadata becomes labels, with the suffix `_extracted` if a stream label has the same name.
+/// Converts a record to a result row. Metadata becomes labels.
 pub(crate) fn row(record: ResultRecord) -> ReferenceLogRow {
-    let mut labels = set(&record.labels);
+    let stream = set(&record.labels);
+    let mut labels = stream.clone();
     for (name, value) in record.metadata {
-        let name = if record.labels.get(&name).is_some() { format!("{name}_extracted") } else { name };
-        labels.insert(name, value);
+        labels.insert(field_label_name(&stream, &name).into_owned(), value);
     }
+    labels.retain(|_, value| !value.is_empty());
     labels.extend(record.parsed.into_iter().filter(|(_, value)| !value.is_empty()));
     // Drop the error details before comparing with the reference evaluator, because their wording is specific to the engine.
     labels.remove("__error_details__");

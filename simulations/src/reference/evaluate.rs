@@ -8,7 +8,7 @@ use millpond::query::ast::{
 
 use super::pipeline::comparison_holds;
 use super::samples::{ReferenceSample, evaluate_range, grouped, samples};
-use super::{EvaluationError, LabelMap, ReferenceRecord, ReferenceResult, texts};
+use super::{EvaluationError, LabelMap, ReferenceRecord, ReferenceResult, sums, texts};
 
 /// The value of an expression at one point in time.
 pub(super) enum MetricExprValue {
@@ -146,22 +146,23 @@ fn aggregate(
         groups.entry(grouped(grouping, &labels)).or_default().push((labels, value));
     }
     let sorted = |mut group: Vec<(LabelMap, f64)>, descending: bool| {
-        group.sort_by(|a, b| if descending { b.1.total_cmp(&a.1) } else { a.1.total_cmp(&b.1) });
+        let order = |a: f64, b: f64| if descending { b.total_cmp(&a) } else { a.total_cmp(&b) };
+        // Undocumented: NaN sorts last in both directions, as in Prometheus.
+        group.sort_by(|(_, a), (_, b)| a.is_nan().cmp(&b.is_nan()).then(order(*a, *b)));
         group.truncate(parameter.map_or(usize::MAX, |most| most as usize));
         group
     };
     let one = |(labels, group): (LabelMap, Vec<(LabelMap, f64)>)| {
-        let values = || group.iter().map(|(_, value)| *value);
-        let (count, sum): (f64, f64) = (group.len() as f64, values().sum());
-        let variance = || values().map(|value| (value - sum / count).powi(2)).sum::<f64>() / count;
+        let values: Vec<f64> = group.iter().map(|(_, value)| *value).collect();
+        let (count, sum) = (values.len() as f64, sums::sum(values.iter().copied()));
         let value = match op {
             AggregateOp::Sum => sum,
             AggregateOp::Count => count,
-            AggregateOp::Min => values().fold(f64::NAN, f64::min),
-            AggregateOp::Max => values().fold(f64::NAN, f64::max),
+            AggregateOp::Min => sums::min(&values),
+            AggregateOp::Max => sums::max(&values),
             AggregateOp::Avg => sum / count,
-            AggregateOp::Stddev => variance().sqrt(),
-            AggregateOp::Stdvar => variance(),
+            AggregateOp::Stddev => sums::variance(&values).sqrt(),
+            AggregateOp::Stdvar => sums::variance(&values),
             AggregateOp::Topk | AggregateOp::ApproxTopk | AggregateOp::SortDesc => return sorted(group, true),
             AggregateOp::Bottomk | AggregateOp::Sort => return sorted(group, false),
         };

@@ -10,6 +10,7 @@ pub mod generate;
 mod parsers;
 mod pipeline;
 mod samples;
+mod sums;
 mod template;
 #[cfg(test)]
 mod tests;

@@ -120,17 +120,31 @@ fn value<'a>(rest: &mut &'a str) -> Option<ParsedJsonValue<'a>> {
     Some(ParsedJsonValue { raw: &from[..from.len() - rest.len()], kind, is_complete })
 }
 
-/// Parses a leading number, boolean or null.
+/// Parses a leading number, boolean or null. Undocumented: it ends where the grammar allows no more, so `007` is `0` followed by an error.
 fn word<'a>(rest: &mut &'a str) -> Option<ParsedJsonKind<'a>> {
-    let end = rest.find(|character: char| !character.is_ascii_alphanumeric() && !"+-.".contains(character));
-    let (word, after) = rest.split_at(end.unwrap_or(rest.len()));
-    *rest = after;
-    let number = super::texts::regex(r"^-?(0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?$");
-    match word {
-        "null" => Some(ParsedJsonKind::Null),
-        "true" | "false" => Some(ParsedJsonKind::Bare),
-        word => number.is_match(word).then_some(ParsedJsonKind::Bare),
+    if let Some(after) = rest.strip_prefix("null") {
+        *rest = after;
+        return Some(ParsedJsonKind::Null);
     }
+    *rest = rest.strip_prefix("true").or(rest.strip_prefix("false")).or_else(|| after_number(rest))?;
+    Some(ParsedJsonKind::Bare)
+}
+
+/// Returns the text after a leading number.
+fn after_number(text: &str) -> Option<&str> {
+    fn after_digits(text: &str) -> Option<&str> {
+        Some(text.trim_start_matches(|character: char| character.is_ascii_digit()))
+            .filter(|rest| rest.len() < text.len())
+    }
+    let unsigned = text.strip_prefix('-').unwrap_or(text);
+    let mut rest = unsigned.strip_prefix('0').or_else(|| after_digits(unsigned))?;
+    if let Some(fraction) = rest.strip_prefix('.') {
+        rest = after_digits(fraction)?;
+    }
+    if let Some(exponent) = rest.strip_prefix(['e', 'E']) {
+        rest = after_digits(exponent.strip_prefix(['+', '-']).unwrap_or(exponent))?;
+    }
+    Some(rest)
 }
 
 /// Parses comma-separated items up to `close`, and returns whether `close` was found. `item` also returns whether its item is complete.
@@ -157,8 +171,19 @@ fn list<'a, T>(
     (items, after.is_some())
 }
 
-/// Parses a leading double-quoted string.
+/// Parses a leading JSON string.
 fn quoted(rest: &mut &str) -> Option<String> {
+    let mut after = *rest;
+    let text = quoted_with_controls(&mut after)?;
+    if rest[..rest.len() - after.len()].bytes().any(|byte| byte < b' ') {
+        return None;
+    }
+    *rest = after;
+    Some(text)
+}
+
+/// Parses a leading double-quoted string, which may contain unescaped control characters.
+fn quoted_with_controls(rest: &mut &str) -> Option<String> {
     let mut text = String::new();
     let mut characters = rest.strip_prefix('"')?.chars();
     loop {
@@ -174,14 +199,18 @@ fn quoted(rest: &mut &str) -> Option<String> {
                 'b' => text.push('\u{8}'),
                 'f' => text.push('\u{c}'),
                 'u' => {
-                    let code = characters.as_str().get(..4)?;
-                    characters = characters.as_str()[4..].chars();
-                    text.push(char::from_u32(u32::from_str_radix(code, 16).ok()?).unwrap_or('\u{fffd}'));
+                    // Consecutive escapes are decoded together, because two may be a surrogate pair.
+                    let (mut units, mut next) = (Vec::new(), Some(characters.as_str()));
+                    while let Some(escape) = next {
+                        let (code, after) = escape.split_at_checked(4)?;
+                        units.push(u16::from_str_radix(code, 16).ok().filter(|_| !code.starts_with('+'))?);
+                        (characters, next) = (after.chars(), after.strip_prefix("\\u"));
+                    }
+                    text.push_str(&String::from_utf16_lossy(&units));
                 }
                 character if "\"\\/".contains(character) => text.push(character),
                 _ => return None,
             },
-            character if character < ' ' => return None,
             character => text.push(character),
         }
     }
@@ -221,9 +250,9 @@ fn steps(path: &str) -> Vec<JsonPathElement> {
 /// Parses logfmt pairs in order, and returns whether the whole line was parsed. A bare key gets an empty value. A malformed pair is
 /// skipped, or stops parsing in strict mode.
 pub(super) fn logfmt(line: &str, strict: bool) -> (Vec<(String, String)>, bool) {
-    let (mut pairs, mut rest) = (Vec::new(), line.trim_start());
+    let (mut pairs, mut rest) = (Vec::new(), line.trim_start_matches(is_separator));
     while !rest.is_empty() {
-        let word = rest.find(char::is_whitespace).unwrap_or(rest.len());
+        let word = rest.find(is_separator).unwrap_or(rest.len());
         match pair(rest, word) {
             Some((pair, after)) => {
                 pairs.push(pair);
@@ -232,12 +261,17 @@ pub(super) fn logfmt(line: &str, strict: bool) -> (Vec<(String, String)>, bool) 
             None if strict => return (pairs, false),
             None => rest = &rest[word..],
         }
-        rest = rest.trim_start();
+        rest = rest.trim_start_matches(is_separator);
     }
     (pairs, true)
 }
 
-/// Parses the leading pair and returns it with the remaining text. `word` is the offset of the first whitespace.
+/// Undocumented: a space or any control character before it in ASCII separates logfmt pairs, as in go-logfmt.
+fn is_separator(character: char) -> bool {
+    character <= ' '
+}
+
+/// Parses the leading pair and returns it with the remaining text. `word` is the offset of the first separator.
 fn pair(text: &str, word: usize) -> Option<((String, String), &str)> {
     let (key, value) = text[..word].split_once('=').unwrap_or((&text[..word], ""));
     if key.is_empty() || key.contains('"') {
@@ -245,9 +279,8 @@ fn pair(text: &str, word: usize) -> Option<((String, String), &str)> {
     }
     if value.starts_with('"') {
         let mut after = &text[key.len() + 1..];
-        let value = quoted(&mut after)?;
-        return (after.is_empty() || after.starts_with(char::is_whitespace))
-            .then_some(((key.to_owned(), value), after));
+        let value = quoted_with_controls(&mut after)?;
+        return (after.is_empty() || after.starts_with(is_separator)).then_some(((key.to_owned(), value), after));
     }
     (!value.contains(['=', '"'])).then(|| ((key.to_owned(), value.to_owned()), &text[word..]))
 }

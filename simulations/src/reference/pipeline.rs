@@ -1,5 +1,8 @@
 //! Runs one record through the stages of a log pipeline.
 
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
 use millpond::query::ast::{
     CompareOp, DropKeepSelector, FilterOperand, LabelAssignmentValue, LabelExtraction, LabelFilter, LabelFormat,
     LabelMatchOp, LineFilter, LineFilterOp, LogExpr, Matcher, PipelineStage, UnwrapClause, UnwrapConversion,
@@ -9,9 +12,13 @@ use super::parsers::{ParsedJsonValue, logfmt};
 use super::texts::{addresses, bytes, captures, duration, is_within, number, regex};
 use super::{LabelMap, ReferenceRecord, matches_label, matches_selector, template};
 
-const ERROR: &str = "__error__";
+pub(super) const ERROR: &str = "__error__";
+const ERROR_DETAILS: &str = "__error_details__";
 /// The error label value for a failed `unwrap` conversion.
 const UNREADABLE_NUMBER: &str = "SampleExtractionErr";
+
+/// Labels that borrow from a record. Copying those of a wide record would take most of the evaluator's time.
+type BorrowedLabels<'a> = BTreeMap<Cow<'a, str>, Cow<'a, str>>;
 
 /// A record's current line and labels as it passes through a LogQL pipeline.
 pub(super) struct PipelineEntry<'a> {
@@ -19,9 +26,9 @@ pub(super) struct PipelineEntry<'a> {
     /// The record's line, as modified by the pipeline stages so far.
     pub(super) line: String,
     /// Stream labels and structured metadata. An extracted label with one of these names gets the suffix `_extracted`.
-    stored: LabelMap,
+    stored: BorrowedLabels<'a>,
     /// The record's labels after the pipeline stages so far, including empty ones.
-    labels: LabelMap,
+    labels: BorrowedLabels<'a>,
     /// Names of the labels that stages have extracted or set.
     written: Vec<String>,
 }
@@ -32,11 +39,10 @@ impl<'a> PipelineEntry<'a> {
         if !matches_selector(record, logs) {
             return None;
         }
-        let mut labels = record.labels.clone();
+        let mut labels: BorrowedLabels<'a> =
+            record.labels.iter().map(|(name, value)| (name.into(), value.into())).collect();
         for (name, value) in &record.metadata {
-            let name = sanitize_label_name(name);
-            let taken = record.labels.contains_key(&name);
-            labels.insert(if taken { format!("{name}_extracted") } else { name }, value.clone());
+            labels.insert(field_label_name(&record.labels, name), value.into());
         }
         let line = record.line.clone();
         let mut entry = Self { record, line, stored: labels.clone(), labels, written: Vec::new() };
@@ -45,7 +51,13 @@ impl<'a> PipelineEntry<'a> {
 
     /// Returns the non-empty labels.
     pub(super) fn labels(&self) -> LabelMap {
-        self.labels.iter().filter(|(_, value)| !value.is_empty()).map(|(n, v)| (n.clone(), v.clone())).collect()
+        self.labels_where(|_| true)
+    }
+
+    /// Returns the non-empty labels whose names are `wanted`.
+    pub(super) fn labels_where(&self, wanted: impl Fn(&str) -> bool) -> LabelMap {
+        let labels = self.labels.iter().filter(|(name, value)| !value.is_empty() && wanted(name));
+        labels.map(|(name, value)| (name.to_string(), value.to_string())).collect()
     }
 
     /// Returns true if the `__error__` label is set.
@@ -64,7 +76,7 @@ impl<'a> PipelineEntry<'a> {
 
     /// Returns a label's value. Undocumented: an empty label counts as absent, as in Prometheus.
     fn get(&self, name: &str) -> Option<&str> {
-        self.labels.get(name).map(String::as_str).filter(|value| !value.is_empty())
+        self.labels.get(name).map(|value| &**value).filter(|value| !value.is_empty())
     }
 
     fn text(&self, name: &str) -> &str {
@@ -72,22 +84,22 @@ impl<'a> PipelineEntry<'a> {
     }
 
     /// Sets the `__error__` label. Undocumented: if there are several errors, the last one wins.
-    fn fail(&mut self, error: &str) {
-        self.labels.insert(ERROR.to_owned(), error.to_owned());
+    fn fail(&mut self, error: &'static str) {
+        self.labels.insert(ERROR.into(), error.into());
     }
 
     fn write(&mut self, name: &str, value: String) {
         self.written.push(name.to_owned());
-        self.labels.insert(name.to_owned(), value);
+        self.labels.insert(name.to_owned().into(), value.into());
     }
 
-    /// Adds a label found by a parser. The first value for a name wins, and stored labels are never overwritten.
+    /// Adds a label found by a parser. The first value for a name wins, and stored labels and the error labels are never overwritten.
     fn extract(&mut self, name: &str, value: String) {
         let mut name = sanitize_label_name(name);
-        if self.stored.contains_key(&name) {
-            name.push_str("_extracted");
+        if self.stored.contains_key(&*name) || [ERROR, ERROR_DETAILS].contains(&&*name) {
+            name.to_mut().push_str("_extracted");
         }
-        if !name.is_empty() && !self.written.contains(&name) {
+        if !name.is_empty() && !self.written.iter().any(|written| *written == name) {
             self.write(&name, value);
         }
     }
@@ -112,7 +124,7 @@ impl<'a> PipelineEntry<'a> {
                 self.labels.retain(|name, value| !choices.iter().any(|c| chosen(c, name, value)))
             }
             PipelineStage::Keep(choices) => self.labels.retain(|name, value| {
-                [ERROR, "__error_details__"].contains(&name.as_str()) || choices.iter().any(|c| chosen(c, name, value))
+                [ERROR, ERROR_DETAILS].contains(&&**name) || choices.iter().any(|c| chosen(c, name, value))
             }),
             PipelineStage::Decolorize => {
                 self.line = regex("\x1b\\[[0-9;]*[A-Za-z]").replace_all(&self.line, "").into_owned()
@@ -190,14 +202,15 @@ impl<'a> PipelineEntry<'a> {
     }
 
     fn render(&self, text: &str) -> Option<String> {
-        template::render(text, &self.line, self.record.timestamp, &self.labels)
+        let labels = self.labels.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+        template::render(text, &self.line, self.record.timestamp, &labels)
     }
 
     fn format(&mut self, format: &LabelFormat) {
         match &format.source {
             LabelAssignmentValue::Rename(from) => {
-                if let Some(value) = self.labels.remove(from) {
-                    self.write(&format.label, value);
+                if let Some(value) = self.labels.remove(from.as_str()) {
+                    self.write(&format.label, value.into_owned());
                 }
             }
             LabelAssignmentValue::Template(text) => match self.render(text) {
@@ -258,7 +271,7 @@ impl<'a> PipelineEntry<'a> {
         let text = self.get(&unwrap.label)?.to_owned();
         let value = match unwrap.convert {
             UnwrapConversion::Number => number(&text),
-            UnwrapConversion::Duration | UnwrapConversion::DurationSeconds => duration(&text).map(|ns| ns as f64 / 1e9),
+            UnwrapConversion::Duration | UnwrapConversion::DurationSeconds => duration(&text).map(seconds),
             UnwrapConversion::Bytes => bytes(&text).map(|bytes| bytes as f64),
         };
         if value.is_none() {
@@ -266,17 +279,31 @@ impl<'a> PipelineEntry<'a> {
         }
         let passes = unwrap.filters.iter().all(|filter| self.passes(filter));
         if !keep_label {
-            self.labels.remove(&unwrap.label);
+            self.labels.remove(unwrap.label.as_str());
         }
         passes.then_some(value.unwrap_or(0.0))
     }
 }
 
+/// Converts nanoseconds to seconds, rounding like Go's `Duration.Seconds`.
+fn seconds(nanoseconds: i64) -> f64 {
+    (nanoseconds / 1_000_000_000) as f64 + (nanoseconds % 1_000_000_000) as f64 / 1e9
+}
+
+/// Returns the label name of a metadata field. It has the suffix `_extracted` if a stream label has the same name.
+pub(super) fn field_label_name<'a>(stream: &LabelMap, name: &'a str) -> Cow<'a, str> {
+    let name = sanitize_label_name(name);
+    if stream.contains_key(&*name) { format!("{name}_extracted").into() } else { name }
+}
+
 /// Converts a name to a valid label name.
-fn sanitize_label_name(name: &str) -> String {
-    let fit = |character: char| if character.is_ascii_alphanumeric() { character } else { '_' };
+pub(super) fn sanitize_label_name(name: &str) -> Cow<'_, str> {
+    let is_invalid = |character: char| !character.is_ascii_alphanumeric() && character != '_';
     let first = if name.starts_with(|character: char| character.is_ascii_digit()) { "_" } else { "" };
-    first.to_owned() + &name.chars().map(fit).collect::<String>()
+    if first.is_empty() && !name.contains(is_invalid) {
+        return name.into();
+    }
+    format!("{first}{}", name.replace(is_invalid, "_")).into()
 }
 
 fn chosen(choice: &DropKeepSelector, name: &str, value: &str) -> bool {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use millpond::query::ast::{LabelGrouping, LabelMatchOp, RangeAggregationExpr, RangeOp};
 
 use super::pipeline::PipelineEntry;
-use super::{EvaluationError, LabelMap, ReferenceRecord};
+use super::{EvaluationError, LabelMap, ReferenceRecord, sums};
 
 /// One record as input to a range aggregation.
 pub(super) struct ReferenceSample {
@@ -20,6 +20,8 @@ pub(super) struct ReferenceSample {
 
 /// Returns a sample for every matching record, sorted by time. A pipeline error is ignored only if all grouping labels are present and the
 /// value was converted successfully.
+///
+/// `groups` is applied to the samples even if it belongs to the enclosing aggregation, so that a sum of sums is rounded once.
 pub(super) fn samples(
     records: &[&ReferenceRecord],
     range: &RangeAggregationExpr,
@@ -39,7 +41,7 @@ pub(super) fn samples(
             None => 1.0,
         };
         let has_grouping_labels = request.as_ref().is_some_and(|names| names.iter().all(|name| entry.has(name)));
-        let series = range.grouping.as_ref().map_or_else(|| entry.labels(), |by| grouped(by, &entry.labels()));
+        let series = entry.labels_where(|name| groups.is_none_or(|grouping| keeps(grouping, name)));
         let (timestamp, position, bytes) = (record.timestamp, record.position, entry.line.len() as f64);
         Some(ReferenceSample {
             timestamp,
@@ -57,12 +59,14 @@ pub(super) fn samples(
 
 /// Returns the labels that identify a series' group.
 pub(super) fn grouped(grouping: &LabelGrouping, labels: &LabelMap) -> LabelMap {
-    let mut labels = labels.clone();
+    labels.iter().filter(|(name, _)| keeps(grouping, name)).map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+fn keeps(grouping: &LabelGrouping, label: &str) -> bool {
     match grouping {
-        LabelGrouping::By(names) => labels.retain(|name, _| names.contains(name)),
-        LabelGrouping::Without(names) => labels.retain(|name, _| !names.contains(name)),
+        LabelGrouping::By(names) => names.iter().any(|name| name == label),
+        LabelGrouping::Without(names) => names.iter().all(|name| name != label),
     }
-    labels
 }
 
 /// Evaluates a range aggregation at one point in time.
@@ -73,17 +77,18 @@ pub(super) fn evaluate_range(
 ) -> Result<Vec<(LabelMap, f64)>, EvaluationError> {
     let end = time - range.offset;
     let window = (end - range.window, end);
-    let mut series: BTreeMap<LabelMap, Vec<&ReferenceSample>> = BTreeMap::new();
+    let mut series: BTreeMap<&LabelMap, Vec<&ReferenceSample>> = BTreeMap::new();
     for sample in samples.iter().filter(|sample| sample.timestamp > window.0 && sample.timestamp <= window.1) {
         if sample.failed {
             return Err(EvaluationError::Pipeline);
         }
-        series.entry(sample.series.clone()).or_default().push(sample);
+        series.entry(&sample.series).or_default().push(sample);
     }
     if range.op == RangeOp::AbsentOverTime {
         return Ok(if series.is_empty() { vec![(absent(range), 1.0)] } else { Vec::new() });
     }
-    let value = |(labels, inside): (LabelMap, Vec<&ReferenceSample>)| Some((labels, value(range, &inside, window)?));
+    let value =
+        |(labels, inside): (&LabelMap, Vec<&ReferenceSample>)| Some((labels.clone(), value(range, &inside, window)?));
     Ok(series.into_iter().filter_map(value).collect())
 }
 
@@ -99,12 +104,8 @@ fn absent(range: &RangeAggregationExpr) -> LabelMap {
 fn value(range: &RangeAggregationExpr, inside: &[&ReferenceSample], window: (i64, i64)) -> Option<f64> {
     let seconds = range.window as f64 / 1e9;
     let values: Vec<f64> = inside.iter().map(|sample| sample.value).collect();
-    let (count, sum): (f64, f64) = (values.len() as f64, values.iter().sum());
+    let (count, sum) = (values.len() as f64, sums::sum(values.iter().copied()));
     let bytes: f64 = inside.iter().map(|sample| sample.bytes).sum();
-    let variance = || {
-        let mean = sum / count;
-        values.iter().map(|value| (value - mean) * (value - mean)).sum::<f64>() / count
-    };
     Some(match range.op {
         RangeOp::CountOverTime => count,
         // Without `unwrap`, each record has the value 1.
@@ -114,21 +115,21 @@ fn value(range: &RangeAggregationExpr, inside: &[&ReferenceSample], window: (i64
         RangeOp::BytesRate => bytes / seconds,
         RangeOp::SumOverTime => sum,
         RangeOp::AvgOverTime => sum / count,
-        RangeOp::MinOverTime => values.iter().copied().fold(f64::NAN, f64::min),
-        RangeOp::MaxOverTime => values.iter().copied().fold(f64::NAN, f64::max),
+        RangeOp::MinOverTime => sums::min(&values),
+        RangeOp::MaxOverTime => sums::max(&values),
         RangeOp::FirstOverTime => values[0],
         RangeOp::LastOverTime => values[values.len() - 1],
-        RangeOp::StddevOverTime => variance().sqrt(),
-        RangeOp::StdvarOverTime => variance(),
+        RangeOp::StddevOverTime => sums::variance(&values).sqrt(),
+        RangeOp::StdvarOverTime => sums::variance(&values),
         RangeOp::QuantileOverTime => quantile(range.parameter.expect("quantile_over_time has a parameter"), &values),
         RangeOp::AbsentOverTime => return None,
     })
 }
 
-/// Returns a quantile, interpolating linearly between the two nearest ranks.
+/// Returns a quantile, interpolating linearly between the two nearest ranks. Undocumented: NaN sorts first, as in Prometheus.
 fn quantile(share: f64, values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
-    sorted.sort_by(f64::total_cmp);
+    sorted.sort_by(|a, b| b.is_nan().cmp(&a.is_nan()).then(a.total_cmp(b)));
     if !(0.0..=1.0).contains(&share) {
         return if share < 0.0 { f64::NEG_INFINITY } else { f64::INFINITY };
     }
@@ -149,8 +150,8 @@ fn counter(inside: &[&ReferenceSample], (start, end): (i64, i64)) -> f64 {
     if sampled == 0.0 {
         return 0.0;
     }
-    let steps = inside.windows(2).map(|pair| (pair[0].value, pair[1].value));
-    let increase: f64 = steps.map(|(old, new)| if new < old { new } else { new - old }).sum();
+    let before_resets = inside.windows(2).filter(|pair| pair[1].value < pair[0].value).map(|pair| pair[0].value);
+    let increase = sums::sum(before_resets.chain([last.value, -first.value]));
     let between = sampled / (inside.len() - 1) as f64;
     let extrapolated = |distance: f64| if distance >= between * 1.1 { between / 2.0 } else { distance };
     let mut before = extrapolated(seconds(start, first.timestamp));

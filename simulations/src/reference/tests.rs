@@ -73,6 +73,16 @@ fn parsers_match_the_documented_examples() {
 }
 
 #[test]
+fn parsers_handle_escapes_control_characters_and_malformed_numbers() {
+    assert_eq!(labels(r#"{"a":"\ud83d\ude00\u0061\ud83d"}"#, "| json"), ["a=\u{1f600}a\u{fffd}"]);
+    assert_eq!(labels("{\"a\":\"x\ty\"}", "| json"), ["__error__=JSONParserErr"]);
+    assert_eq!(labels("a=\"x\ty\"\u{1}b=1", "| logfmt"), ["a=x\ty", "b=1"]);
+    assert_eq!(labels(r#"{"n":007}"#, "| json"), ["__error__=JSONParserErr"]);
+    assert_eq!(labels(r#"{"n":007}"#, "| json n"), ["n=0"]);
+    assert_eq!(labels("__error__=x", "| logfmt"), ["__error___extracted=x"]);
+}
+
+#[test]
 fn keep_and_drop_match_the_documented_examples() {
     let some = r#"{"app": "some-api-service", "level": "info", "method": "GET", "path": "/", "host": "grafana.net"}"#;
     let other = some.replace("some-api-service", "other-service").replace("GET", "POST");

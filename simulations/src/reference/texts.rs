@@ -3,24 +3,26 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::rc::Rc;
 
 use regex::Regex;
 
 thread_local! {
-    /// Cache of compiled regular expressions, since a query uses the same ones for every record.
-    static COMPILED: RefCell<BTreeMap<String, Regex>> = const { RefCell::new(BTreeMap::new()) };
+    /// Cache of compiled regular expressions, since a query uses the same ones for every record. They are shared, because a
+    /// cloned `Regex` rebuilds its search state.
+    static COMPILED: RefCell<BTreeMap<String, Rc<Regex>>> = const { RefCell::new(BTreeMap::new()) };
 }
 
 /// Maximum number of cached regular expressions.
 const COMPILED_MAX: usize = 500;
 
 /// Compiles a regular expression with RE2 semantics, where Perl classes and word boundaries are ASCII-only.
-pub(super) fn regex(text: &str) -> Regex {
+pub(super) fn regex(text: &str) -> Rc<Regex> {
     COMPILED.with_borrow_mut(|compiled| {
         if compiled.len() >= COMPILED_MAX {
             compiled.clear();
         }
-        compiled.entry(text.to_owned()).or_insert_with(|| compile(text)).clone()
+        Rc::clone(compiled.entry(text.to_owned()).or_insert_with(|| Rc::new(compile(text))))
     })
 }
 
@@ -49,8 +51,8 @@ fn compile(text: &str) -> Regex {
 /// Parses a decimal number like Go's `strconv.ParseFloat`.
 pub(super) fn number(text: &str) -> Option<f64> {
     let value: f64 = text.parse().ok()?;
-    let spelled = text.to_ascii_lowercase().contains("inf");
-    (value.is_finite() || value.is_nan() || spelled).then_some(value)
+    let is_spelled = || text.eq_ignore_ascii_case("nan") || text.to_ascii_lowercase().contains("inf");
+    (value.is_finite() || is_spelled()).then_some(value)
 }
 
 /// Parses a duration to nanoseconds like Go's `time.ParseDuration`.
@@ -81,8 +83,9 @@ pub(super) fn duration(text: &str) -> Option<i64> {
             _ => return None,
         };
         sum += format!("0{whole}").parse::<i128>().ok()?.checked_mul(nanoseconds)?;
-        let part: f64 = format!("0.{fraction}0").parse().ok()?;
-        sum += (part * nanoseconds as f64) as i128;
+        // Later digits are far below a nanosecond.
+        let part: i128 = format!("{fraction:0<18.18}").parse().ok()?;
+        sum += part * nanoseconds / 10_i128.pow(18);
         rest = &rest[digits + unit.len()..];
         if rest.is_empty() {
             return i64::try_from(sign * sum).ok();
@@ -124,10 +127,19 @@ pub(super) fn is_within(range: &str, address: IpAddr) -> bool {
     of == width && base.checked_shr(host) == value.checked_shr(host)
 }
 
-/// Returns the IP addresses in a line: the maximal runs of address characters that parse as an address.
+/// Returns the IP addresses in a line: the maximal runs of IPv4 or IPv6 characters that parse as an address, without surrounding
+/// punctuation.
 pub(super) fn addresses(line: &str) -> Vec<IpAddr> {
-    let runs = line.split(|character: char| !character.is_ascii_hexdigit() && !".:".contains(character));
-    runs.filter_map(|run| run.trim_end_matches(['.', ':']).parse().ok()).collect()
+    let v4 = line.split(|character: char| !character.is_ascii_digit() && character != '.');
+    let v4 = v4.filter_map(|run| run.trim_matches('.').parse().ok().map(IpAddr::V4));
+    let v6 = line.split(|character: char| !character.is_ascii_hexdigit() && !".:".contains(character));
+    let v6 = v6.filter_map(|run| {
+        let run = run.trim_matches('.');
+        let run = run.strip_prefix(':').filter(|rest| !rest.starts_with(':')).unwrap_or(run);
+        let run = run.strip_suffix(':').filter(|rest| !rest.ends_with(':')).unwrap_or(run);
+        run.parse().ok().map(IpAddr::V6)
+    });
+    v4.chain(v6).collect()
 }
 
 /// An element of a `pattern` expression.
