@@ -8,7 +8,7 @@ use crate::case::SimulationKnobs;
 use crate::generator::SimRng;
 use crate::reference::QueryTime;
 use crate::reference::generate::GeneratedQuery;
-use crate::workload::line::{LEVELS, TIERS};
+use crate::workload::line::{LEVELS, TIERS, TRACES};
 
 const SECOND: i64 = 1_000_000_000;
 const MILLISECOND: i64 = 1_000_000;
@@ -164,9 +164,22 @@ impl QueryGenerator<'_> {
         }
     }
 
-    fn line_filters(&mut self) -> String {
+    /// Returns an equality filter on fields or stream labels, for which a scan may skip blocks.
+    fn stored_filter(&mut self) -> String {
+        let (level, trace, tier) = (self.level(), self.word(&TRACES), self.word(&TIERS));
+        match self.rng.below(5) {
+            0 | 1 => format!("| trace=\"{trace}\""),
+            2 => format!("| detected_level=~\"{level}|fatal\""),
+            3 => format!("| tier=\"{tier}\" and detected_level=\"{level}\""),
+            _ => format!("| trace=\"t1\" or tier=\"{tier}\""),
+        }
+    }
+
+    /// Returns the filters that precede a parser.
+    fn leading_filters(&mut self) -> String {
         let count = *self.rng.pick(&[0, 0, 1, 1, 2]);
-        (0..count).map(|_| format!(" {}", self.line_filter())).collect()
+        let filter = |_| format!(" {}", if self.rng.one_in(3) { self.stored_filter() } else { self.line_filter() });
+        (0..count).map(filter).collect()
     }
 
     /// Returns parser stages for the streams that match `selector`. Each parser only extracts labels from lines in its own format.
@@ -197,14 +210,14 @@ impl QueryGenerator<'_> {
             4 => "| size < 2KB or n = 3".to_owned(),
             5 => "| n > 2".to_owned(),
             6 => format!("| detected_level=\"{level}\""),
-            7 => "| trace=~\"t.\"".to_owned(),
+            7 => "| trace=~\"T.\"".to_owned(),
             _ => "| client_extracted!=\"0\"".to_owned(),
         }
     }
 
     fn logs(&mut self) -> String {
         let selector = self.selector();
-        let mut text = selector.clone() + &self.line_filters();
+        let mut text = selector.clone() + &self.leading_filters();
         if self.rng.one_in(4) {
             return text;
         }
@@ -235,7 +248,7 @@ impl QueryGenerator<'_> {
     /// Returns a log query that produces few distinct series.
     fn low_cardinality_logs(&mut self) -> String {
         let selector = self.selector();
-        let mut text = selector.clone() + &self.line_filters();
+        let mut text = selector.clone() + &self.leading_filters();
         if !self.rng.one_in(3) {
             let parser = self.parser(&selector);
             text.push_str(&format!(" {parser}"));
@@ -278,17 +291,33 @@ impl QueryGenerator<'_> {
         let share = if op == "quantile_over_time" { "0.75, " } else { "" };
         let selector = self.selector();
         let (parser, window) = (self.parser(&selector), self.window());
-        let unwrap = self.word(&["n", "duration(took)", "bytes(size)", "status"]);
+        let unwrap = self.word(&["n", "duration(took)", "bytes(size)", "status", "trace", "trace"]);
         let label = unwrap.trim_end_matches(')').rsplit('(').next().unwrap_or_default().to_owned();
-        let keep = format!("| keep {label}, level, tier");
+        let (stages, level) = if label == "trace" {
+            (self.leading_filters(), "detected_level")
+        } else {
+            (format!(" {parser} | keep {label}, level, tier"), "level")
+        };
         let grouped = !["sum_over_time", "rate_counter"].contains(&op.as_str()) && self.rng.one_in(2);
-        let by = if grouped { self.word(&[" by (level)", " without (level, tier)"]) } else { String::new() };
+        let by = if grouped {
+            self.word(&[&format!(" by ({level})"), &format!(" without ({level}, tier)")])
+        } else {
+            String::new()
+        };
         let errors = self.without_errors();
-        format!("{op}({share}{selector} {parser} {keep} | unwrap {unwrap}{errors} {window}){by}")
+        format!("{op}({share}{selector}{stages} | unwrap {unwrap}{errors} {window}){by}")
     }
 
     fn by(&mut self) -> String {
-        self.word(&["", " by (level)", " by (client, tier)", " by (format)", " without (client, level)"])
+        self.word(&[
+            "",
+            " by (level)",
+            " by (client, tier)",
+            " by (format)",
+            " by (tier, trace)",
+            " by (detected_level)",
+            " without (client, level)",
+        ])
     }
 
     /// Returns a metric query, and whether it must be an instant query.

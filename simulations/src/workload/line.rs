@@ -12,6 +12,9 @@ pub const LEVELS: [&str; 4] = ["debug", "info", "warn", "error"];
 /// Values of the `tier` stream label.
 pub const TIERS: [&str; 3] = ["web", "worker", "db"];
 
+/// Values of the `trace` field. One has a capital letter, which a block's value filter folds, and one can be unwrapped.
+pub const TRACES: [&str; 2] = ["T1", "2.5"];
+
 const STATUSES: [&str; 4] = ["200", "201", "404", "500"];
 const TIMES: [&str; 4] = ["125ms", "250ms", "1.5s", "1m"];
 const SIZES: [&str; 4] = ["512B", "2KB", "1.5KiB", "20KB"];
@@ -76,7 +79,7 @@ impl LineFields {
             took: pick(&TIMES, 16),
             size: pick(&SIZES, 24),
             number: pick(&NUMBERS, 32),
-            trace: (bits >> 48).is_multiple_of(4).then(|| pick(&["t1", "t2"], 56)),
+            trace: (bits >> 48).is_multiple_of(4).then(|| pick(&TRACES, 56)),
         }
     }
 
