@@ -350,10 +350,15 @@ fn by_name(name: &str) -> Result<Mutant, UnknownMutant> {
     at.map(|at| ALL[at]).ok_or_else(|| UnknownMutant { name: name.to_owned() })
 }
 
-/// Activates the named mutant for the rest of the process, replacing any other.
+/// Activates the named mutant in the whole process, replacing any other.
 pub fn plant(name: &str) -> Result<(), UnknownMutant> {
     PLANTED.store(by_name(name)? as usize + 1, Ordering::Relaxed);
     Ok(())
+}
+
+/// Deactivates the active mutant, if any.
+pub fn unplant() {
+    PLANTED.store(0, Ordering::Relaxed);
 }
 
 /// Returns whether this mutant is active.

@@ -9,6 +9,7 @@ use anyhow::{Result, bail, ensure};
 use clap::Args as ClapArgs;
 use millpond_simulations::case::SimulationCase;
 use millpond_simulations::generator;
+use millpond_simulations::reference::generate::DataSet;
 
 use super::NodesArgs;
 use crate::children::{ChildProcessArgs, RunStatus};
@@ -22,8 +23,8 @@ const NAMES: &[&str] = &[];
 #[cfg(not(debug_assertions))]
 const BLOCK_MUTANTS: &[&str] = &[];
 
-/// The bugs that `--fast` injects. Each is detected by an early seed, and by a different check.
-const FAST: [&str; 8] = [
+/// The bugs that `--fast` injects. Each is detected by an early seed. Together they exercise several checks.
+const FAST: [&str; 11] = [
     "ack-before-sync",
     "dropped-record-acknowledged",
     "generation-ignored",
@@ -31,7 +32,10 @@ const FAST: [&str; 8] = [
     "late-records-passed-over",
     "missing-shard-left-out",
     "offsets-reused",
+    "skip-ignores-stream-labels",
+    "stream-before-remembered",
     "tail-skips",
+    "value-lookup-keeps-case",
 ];
 pub(crate) const HOW_TO_BUILD: &str = "release builds have no mutants; build without `--release`";
 /// Maximum number of seeds with `--fast`.
@@ -40,13 +44,15 @@ const FAST_SEEDS_MAX: u64 = 40;
 /// Inject each known bug in turn and find the first seed that detects it
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples (debug builds only; release builds have no mutants):
-  mutants                                find the first detecting seed for every bug except the block bugs
+  mutants                                find the first detecting seed for every bug
   mutants --count                        also count how many of 200 seeds detect each bug
   mutants --only read-without-index      test one bug
   run --seed 3 --mutant read-without-index
 
 A seed detects a bug if it violates an invariant with the bug and passes without it. A process that dies or hangs does
 not count, because an assertion in the mutated code says nothing about the simulation's own checks.
+
+Bugs in block scans need large blocks, so they are tested with the seeds of `logql` instead of a cluster.
 
 Exit codes: 0 every bug was detected, 1 one was not or this build has no mutants, 2 usage error."#)]
 pub(crate) struct Args {
@@ -85,13 +91,13 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
             vec![name]
         }
         None if args.fast => FAST.to_vec(),
-        None => NAMES.iter().filter(|name| !BLOCK_MUTANTS.contains(name)).copied().collect(),
+        None => NAMES.to_vec(),
     };
     let seeds_max = if args.fast { args.seeds_max.min(FAST_SEEDS_MAX) } else { args.seeds_max };
     let mut search = MutantSearch { args, seeds_max, passes_without_mutant: BTreeMap::new() };
     let mut rows = Vec::new();
     for name in names {
-        let found = search.find(name)?;
+        let found = if BLOCK_MUTANTS.contains(&name) { search.find_in_blocks(name) } else { search.find(name) }?;
         eprintln!(
             "{name}: {}",
             found.first.as_ref().map_or("not detected".to_owned(), |(seed, _)| format!("seed {seed}"))
@@ -137,6 +143,20 @@ impl MutantSearch<'_> {
                 break;
             }
             from = next;
+        }
+        Ok(found)
+    }
+
+    /// Like `find`, but compares queries with the reference evaluator in this process instead of running clusters.
+    fn find_in_blocks(&self, name: &str) -> Result<MutantDetection> {
+        let mut found = MutantDetection::default();
+        for seed in 0..self.seeds_max {
+            let Some(wrong) = super::logql::detect(name, &DataSet::ALL, seed)? else { continue };
+            found.hits += 1;
+            found.first.get_or_insert((seed, format!("logql: {} data, query {}", wrong.data.name(), wrong.number)));
+            if !self.args.count {
+                break;
+            }
         }
         Ok(found)
     }

@@ -4,17 +4,16 @@ use std::collections::BTreeMap;
 use std::ops::AddAssign;
 
 use anyhow::{Context as _, Result};
+use millpond::limits::SERIES_MAX;
 use millpond::query::ast::{AggregateOp, LogQlExpr, MetricExpr};
 use millpond::query::error::QueryError;
 
 use super::engine::EngineShards;
-use super::generate::{self, GeneratedQuery};
+use super::generate::{self, DataSet, GeneratedQuery};
 use super::{EvaluationError, LabelMap, QueryTime, ReferenceRecord, ReferenceResult, evaluate_query};
 use crate::generator::SimRng;
 
-/// Number of queries per seed. They all run on the same data.
-pub const QUERIES: u64 = 20;
-/// Relative and absolute tolerance for comparing floats, because the summation order affects the last digits.
+/// Relative and absolute tolerance for comparing floats, because equivalent formulas differ in the last digits.
 const RELATIVE_TOLERANCE: f64 = 1e-9;
 const ABSOLUTE_TOLERANCE: f64 = 1e-6;
 
@@ -25,7 +24,7 @@ pub struct EvaluatorComparisonReport {
     pub queries: u64,
     /// Number of queries with a non-empty result.
     pub non_empty: u64,
-    /// Number of queries that failed in the reference evaluator, and so must fail in the engine.
+    /// Number of queries that must fail in the engine: they failed in the reference evaluator, or have too many series.
     pub failed: u64,
     /// How often each LogQL construct was used.
     pub constructs: BTreeMap<String, u64>,
@@ -35,6 +34,7 @@ pub struct EvaluatorComparisonReport {
 /// A query for which the engine and the reference evaluator disagree.
 #[derive(Clone, Debug)]
 pub struct EvaluatorMismatch {
+    pub data: DataSet,
     pub seed: u64,
     /// The index of this query among the queries generated from the seed.
     pub number: u64,
@@ -55,14 +55,13 @@ impl AddAssign for EvaluatorComparisonReport {
 }
 
 /// Runs the queries of a seed and compares the results.
-pub fn run(seed: u64) -> Result<EvaluatorComparisonReport> {
-    let batches = generate::data::batches(&mut SimRng::new(seed, "logql data"));
-    let world = EngineShards::new(&batches).with_context(|| format!("storing the records of seed {seed}"))?;
+pub fn run(data: DataSet, seed: u64) -> Result<EvaluatorComparisonReport> {
+    let (batches, queries) = data.generate(seed);
+    let world = EngineShards::new(&batches, &mut SimRng::new(seed, "logql formats"))
+        .with_context(|| format!("storing the {} data of seed {seed}", data.name()))?;
     let records: Vec<ReferenceRecord> = batches.into_iter().flat_map(|batch| batch.records).collect();
-    let mut rng = SimRng::new(seed, "logql queries");
     let mut report = EvaluatorComparisonReport::default();
-    for number in 0..QUERIES {
-        let generated = generate::query(&mut rng);
+    for (number, generated) in (0_u64..).zip(queries) {
         report.queries += 1;
         let found = world.answer(&generated.query, generated.ask, number as usize % 3);
         for construct in generate::used(&generated.query, generated.ask) {
@@ -70,6 +69,7 @@ pub fn run(seed: u64) -> Result<EvaluatorComparisonReport> {
         }
         let expected = evaluate_query(&records, &generated.query, generated.ask);
         match &expected {
+            Ok(expected) if has_too_many_series(expected) => report.failed += 1,
             Ok(expected) if is_non_empty(expected) => report.non_empty += 1,
             Ok(_) => {}
             Err(_) => report.failed += 1,
@@ -80,7 +80,7 @@ pub fn run(seed: u64) -> Result<EvaluatorComparisonReport> {
         };
         report.differences.extend(what.map(|what| {
             let GeneratedQuery { query, ask } = generated;
-            EvaluatorMismatch { seed, number, query: query.to_string(), ask, what }
+            EvaluatorMismatch { data, seed, number, query: query.to_string(), ask, what }
         }));
     }
     Ok(report)
@@ -95,6 +95,14 @@ fn is_non_empty(answer: &ReferenceResult) -> bool {
     }
 }
 
+fn has_too_many_series(answer: &ReferenceResult) -> bool {
+    match answer {
+        ReferenceResult::Matrix(series) => series.len() > SERIES_MAX,
+        ReferenceResult::Vector(series) => series.len() > SERIES_MAX,
+        ReferenceResult::Rows(_) | ReferenceResult::Scalar(_) => false,
+    }
+}
+
 fn compare(
     records: &[ReferenceRecord],
     generated: &GeneratedQuery,
@@ -104,6 +112,7 @@ fn compare(
     let (expected, found) = match (expected, found) {
         (Err(_), Err(refused @ QueryError::Parse { .. })) => return Some(refused.to_string()),
         (Err(_), Err(_)) => return None,
+        (Ok(expected), Err(QueryError::TooManySeries { .. })) if has_too_many_series(&expected) => return None,
         (Err(expected), Ok(found)) => {
             return Some(format!("expected the query to fail ({expected:?}), but got\n{}", format_result(&found)));
         }
@@ -112,7 +121,28 @@ fn compare(
         }
         (Ok(expected), Ok(found)) => (expected, found),
     };
-    differs(records, generated, &expected, &found)
+    differs(records, generated, &expected, &found).or_else(|| rounding_difference(generated, &expected, &found))
+}
+
+/// Given two results that match within the tolerance, describes a value that is not identical although the query involves no rounding.
+/// The tolerance would hide a stored decimal that converts to a neighbouring float, or that loses the sign of zero.
+fn rounding_difference(
+    generated: &GeneratedQuery,
+    expected: &ReferenceResult,
+    found: &ReferenceResult,
+) -> Option<String> {
+    let LogQlExpr::Metric(expr) = &generated.query else { return None };
+    if !generate::is_exact(expr) || matches!(expr, MetricExpr::Aggregate { op, .. } if is_ranking(*op)) {
+        return None;
+    }
+    let mut pairs = points(expected).into_iter().zip(points(found).into_values());
+    let ((point, expected), found) = pairs.find(|((_, expected), found)| bits(*expected) != bits(*found))?;
+    Some(format!("expected exactly {expected:?} at {point:?}, but got {found:?}"))
+}
+
+/// Returns the bits of a float, which are the same for every NaN.
+fn bits(value: f64) -> u64 {
+    if value.is_nan() { f64::NAN.to_bits() } else { value.to_bits() }
 }
 
 /// Describes the difference between two results, if any. Floats are compared with a tolerance, and ties in rankings may be broken either
@@ -134,7 +164,8 @@ pub(crate) fn differs<'a>(
             ReferenceResult::Vector(in_order),
             ReferenceResult::Vector(found_order),
         ) => {
-            let values = |series: &[(LabelMap, f64)]| -> Vec<f64> { series.iter().map(|(_, value)| *value).collect() };
+            let values =
+                |series: &[(LabelMap, f64)]| -> Vec<u64> { series.iter().map(|(_, value)| bits(*value)).collect() };
             values(in_order) == values(found_order) && points_match(&points(expected), &points(found))
         }
         (_, expected, found) => points_match(&points(expected), &points(found)),
@@ -163,9 +194,10 @@ pub(crate) fn points(answer: &ReferenceResult) -> MetricPointMap {
 
 /// Returns true if two floats are equal within the tolerance, or both NaN.
 pub(crate) fn near(left: f64, right: f64) -> bool {
-    left == right
-        || (left.is_nan() && right.is_nan())
-        || (left - right).abs() <= (left.abs().max(right.abs()) * RELATIVE_TOLERANCE).max(ABSOLUTE_TOLERANCE)
+    if !left.is_finite() || !right.is_finite() {
+        return bits(left) == bits(right);
+    }
+    (left - right).abs() <= (left.abs().max(right.abs()) * RELATIVE_TOLERANCE).max(ABSOLUTE_TOLERANCE)
 }
 
 fn points_match(expected: &MetricPointMap, found: &MetricPointMap) -> bool {
@@ -184,13 +216,14 @@ fn rankings_match<'a>(
 ) -> bool {
     let values = |answer: &ReferenceResult| {
         let mut values: Vec<(u32, u64)> =
-            points(answer).into_iter().map(|((_, point), value)| (point, value.to_bits())).collect();
+            points(answer).into_iter().map(|((_, point), value)| (point, bits(value))).collect();
         values.sort_unstable();
         values
     };
     let Ok(all) = evaluate_query(records, &LogQlExpr::Metric(inner.clone()), ask) else { return false };
     let all = points(&all);
-    values(expected) == values(found) && points(found).iter().all(|(series, value)| all.get(series) == Some(value))
+    values(expected) == values(found)
+        && points(found).iter().all(|(series, value)| all.get(series).is_some_and(|real| bits(*real) == bits(*value)))
 }
 
 fn format_result(answer: &ReferenceResult) -> String {

@@ -1,11 +1,16 @@
 //! Runs the real query engine over the generated records, and converts its results to the reference evaluator's types. The shards have
 //! in-memory records, segments and out-of-order records, and are queried the same way as by a node.
+//!
+//! Each segment gets a random block format, as in a cluster that was upgraded.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use millpond::block::l0;
+use bytes::Bytes;
+use millpond::block::l1::{BlockEncoder, SealedBlockReader};
+use millpond::block::rows::ColumnProjection;
+use millpond::block::{BlockError, BlockFormat, l0};
 use millpond::id::{IdempotencyKey, RaftIndex, ShardId, Term};
 use millpond::label::Labels;
 use millpond::query::ShardView;
@@ -23,6 +28,7 @@ use millpond::storage::segment::{Segment, SegmentWriter};
 use super::generate::data::ReferenceRecordBatch;
 use super::pipeline::field_label_name;
 use super::{LabelMap, QueryTime, ReferenceLogRow, ReferenceRecord, ReferenceResult};
+use crate::generator::SimRng;
 
 const TENANT: &str = "t";
 
@@ -30,12 +36,12 @@ const TENANT: &str = "t";
 pub(super) struct EngineShards(Vec<ShardView>);
 
 impl EngineShards {
-    pub(super) fn new(batches: &[ReferenceRecordBatch]) -> Result<Self> {
+    pub(super) fn new(batches: &[ReferenceRecordBatch], rng: &mut SimRng) -> Result<Self> {
         let disk = LossyDisk::new(1);
         let mut shards: Vec<u32> = batches.iter().map(|batch| batch.shard).collect();
         shards.sort_unstable();
         shards.dedup();
-        let view = |shard: u32| view(&disk, ShardId(shard), batches.iter().filter(|batch| batch.shard == shard));
+        let view = |shard: u32| view(&disk, ShardId(shard), batches.iter().filter(|batch| batch.shard == shard), rng);
         shards.into_iter().map(view).collect::<Result<_>>().map(Self)
     }
 
@@ -94,6 +100,7 @@ fn view<'a>(
     disk: &LossyDisk,
     id: ShardId,
     batches: impl Iterator<Item = &'a ReferenceRecordBatch>,
+    rng: &mut SimRng,
 ) -> Result<ShardView> {
     let mut shard = Shard::new(id, ShardOptions::default());
     let (mut index, mut segments) = (0, Vec::new());
@@ -116,7 +123,8 @@ fn view<'a>(
             let applied =
                 shard.apply(RaftIndex(index), Term(1), &Command::encode_seal(RaftIndex(0))).context("sealing")?;
             let ShardApplyResult::Seal(job) = applied else { bail!("a seal command did not produce a seal job") };
-            segments.push(sealed(disk, &job)?);
+            let format = if rng.one_in(3) { BlockFormat::V3 } else { BlockFormat::V4 };
+            segments.push(sealed(disk, &job, format)?);
             shard.release_sealed(job.position().index);
         }
     }
@@ -133,15 +141,27 @@ fn stream(record: &ReferenceRecord) -> StreamRecords {
     }
 }
 
-fn sealed(disk: &LossyDisk, job: &SealJob) -> Result<Arc<Segment>> {
+fn sealed(disk: &LossyDisk, job: &SealJob, format: BlockFormat) -> Result<Arc<Segment>> {
     let (from, _) = job.offsets().context("an empty head was sealed")?;
     let mut writer = SegmentWriter::create(disk, job.shard(), from)?;
     let proof = job.encode(|block| {
-        writer.push(&block.bytes, block.summary, &block.streams).expect("the disk is in memory");
+        let bytes = in_format(block.bytes, format).expect("the seal job has verified the block");
+        writer.push(&bytes, block.summary, &block.streams).expect("the disk is in memory");
         Ok::<_, ShardError>(())
     });
     let meta = writer.finish(proof?.context("an empty head was sealed")?.digest)?;
     Ok(Arc::new(Segment::open(disk, job.shard(), &meta)?))
+}
+
+/// Encodes the rows of a sealed block again, in the given format.
+fn in_format(block: Bytes, format: BlockFormat) -> Result<Bytes, BlockError> {
+    let rows = SealedBlockReader::open(block)?.rows(ColumnProjection::ALL)?;
+    let mut encoder = BlockEncoder::new(format);
+    for (row, stream) in rows.stream_indexes().iter().enumerate() {
+        let (stream, line) = (&rows.streams()[*stream as usize], rows.line(row).as_bytes());
+        encoder.push(stream, rows.offset(row), rows.timestamp(row), line, rows.metadata_bytes(row));
+    }
+    Ok(encoder.finish())
 }
 
 fn set(labels: &Labels) -> LabelMap {

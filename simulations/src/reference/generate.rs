@@ -1,21 +1,56 @@
-//! Generates data and queries from a seed: streams with four line formats, and queries that usually match some of the records.
+//! Generates data and queries from a seed. Queries usually match some of the records.
 //!
-//! Values are integers or have few significant bits, so sums are exact in any order. Comparisons and rankings are only generated over such
-//! values, because rounding is unspecified. Loki does not document how rankings break ties, so they only appear where ties cannot affect
-//! the comparison.
+//! Comparisons and rankings are only generated over values that do not depend on rounding, which is unspecified. Loki does not document
+//! how rankings break ties, so they only appear where ties cannot affect the comparison.
 
 mod constructs;
 pub mod data;
 mod metrics;
 mod stages;
+mod wide;
 
 use millpond::query::ast::LogQlExpr;
 
 use super::QueryTime;
 use crate::generator::SimRng;
-use data::{END, SECOND, START};
+use data::{END, ReferenceRecordBatch, SECOND, START};
 
 pub use constructs::{constructs, used};
+pub(super) use metrics::is_exact;
+
+/// The kinds of records that are generated, each with its own queries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum DataSet {
+    /// Lines in four formats with few fields, and 20 queries per seed that cover all of LogQL
+    Lines,
+    /// Records with many fields of mixed types, and 50 queries per seed that filter, unwrap and group by them
+    Wide,
+}
+
+impl DataSet {
+    pub const ALL: [Self; 2] = [Self::Lines, Self::Wide];
+
+    /// Returns the command-line name.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Lines => "lines",
+            Self::Wide => "wide",
+        }
+    }
+
+    /// Generates the records of a seed in arrival order, and the queries to run on them.
+    pub(super) fn generate(self, seed: u64) -> (Vec<ReferenceRecordBatch>, Vec<GeneratedQuery>) {
+        let (mut data_rng, mut query_rng) = (SimRng::new(seed, "logql data"), SimRng::new(seed, "logql queries"));
+        match self {
+            Self::Lines => (data::batches(&mut data_rng), (0..20).map(|_| query(&mut query_rng)).collect()),
+            Self::Wide => {
+                let records = wide::records(&mut data_rng);
+                let queries = (0..50).map(|_| wide::query(&mut query_rng, &records)).collect();
+                (records.batches, queries)
+            }
+        }
+    }
+}
 
 /// A generated query and its time parameters.
 #[derive(Clone, Debug)]
@@ -24,7 +59,7 @@ pub struct GeneratedQuery {
     pub ask: QueryTime,
 }
 
-/// Generates a random query.
+/// Generates a random query for [`DataSet::Lines`].
 pub(crate) fn query(rng: &mut SimRng) -> GeneratedQuery {
     if rng.below(100) < 40 {
         let kind = stages::TargetLineFormat::random(rng);

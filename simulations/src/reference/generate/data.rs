@@ -50,12 +50,17 @@ pub(crate) fn batches(rng: &mut SimRng) -> Vec<ReferenceRecordBatch> {
     batches
 }
 
-/// Generates a record. If `most` is set, most lines have that format and similar values.
-fn record(rng: &mut SimRng, most: Option<&str>, progress: f64, position: (u32, u64)) -> ReferenceRecord {
+/// Generates the timestamp of a record that arrives after the fraction `progress` of all records.
+pub(super) fn timestamp(rng: &mut SimRng, progress: f64) -> i64 {
     let due = if rng.one_in(6) { 0.0 } else { progress };
     let steps = (due * 120.0) as i64 + rng.below(12).cast_signed();
     let jitter = if rng.one_in(8) { rng.below(3).cast_signed() - 1 } else { 0 };
-    let timestamp = (START + steps * 5 * SECOND + jitter).min(END);
+    (START + steps * 5 * SECOND + jitter).min(END)
+}
+
+/// Generates a record. If `most` is set, most lines have that format and similar values.
+fn record(rng: &mut SimRng, most: Option<&str>, progress: f64, position: (u32, u64)) -> ReferenceRecord {
+    let timestamp = timestamp(rng, progress);
     let (similar, other) = (most.is_some(), *rng.pick(&KINDS));
     let kind = most.filter(|_| !rng.one_in(3)).unwrap_or(other);
     let mut labels = LabelMap::from([("format".to_owned(), kind.to_owned())]);

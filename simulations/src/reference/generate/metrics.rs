@@ -10,7 +10,7 @@ use super::stages::{self, TargetLineFormat, filter, matcher};
 use crate::generator::SimRng;
 
 /// Range aggregations over unwrapped values. Those from index `GROUPED` on support grouping.
-const UNWRAPPED: [RangeOp; 12] = [
+pub(super) const UNWRAPPED: [RangeOp; 12] = [
     RangeOp::Rate,
     RangeOp::RateCounter,
     RangeOp::SumOverTime,
@@ -24,8 +24,8 @@ const UNWRAPPED: [RangeOp; 12] = [
     RangeOp::StdvarOverTime,
     RangeOp::QuantileOverTime,
 ];
-const GROUPED: usize = 4;
-const COUNTED: [RangeOp; 5] =
+pub(super) const GROUPED: usize = 4;
+pub(super) const COUNTED: [RangeOp; 5] =
     [RangeOp::CountOverTime, RangeOp::Rate, RangeOp::BytesOverTime, RangeOp::BytesRate, RangeOp::AbsentOverTime];
 
 /// Generates a metric expression, and returns whether to run it as an instant query.
@@ -129,7 +129,7 @@ fn unwrapped(rng: &mut SimRng, kind: TargetLineFormat) -> RangeAggregationExpr {
 }
 
 /// Returns true if the expression's values are exact regardless of the order of evaluation.
-fn is_exact(expr: &MetricExpr) -> bool {
+pub(crate) fn is_exact(expr: &MetricExpr) -> bool {
     match expr {
         MetricExpr::Number(_) | MetricExpr::Vector(_) => true,
         MetricExpr::Range(range) => matches!(
@@ -162,7 +162,7 @@ fn exact_range(rng: &mut SimRng) -> MetricExpr {
     }
 }
 
-fn aggregate(op: AggregateOp, grouping: LabelGrouping, inner: MetricExpr) -> MetricExpr {
+pub(super) fn aggregate(op: AggregateOp, grouping: LabelGrouping, inner: MetricExpr) -> MetricExpr {
     MetricExpr::Aggregate { op, parameter: None, grouping, inner: Box::new(inner) }
 }
 
