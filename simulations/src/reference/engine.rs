@@ -1,12 +1,13 @@
 //! Runs the real query engine over the generated records, and converts its results to the reference evaluator's types. The shards have
 //! in-memory records, segments and out-of-order records, and are queried the same way as by a node.
+//!
+//! Each segment gets a random block format, as in a cluster that was upgraded.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use millpond::block::BlockFormat;
-use millpond::block::l0;
+use millpond::block::{BlockFormat, l0};
 use millpond::id::{IdempotencyKey, RaftIndex, ShardId, Term};
 use millpond::label::Labels;
 use millpond::query::ShardView;
@@ -22,7 +23,9 @@ use millpond::storage::lossy::LossyDisk;
 use millpond::storage::segment::{Segment, SegmentWriter};
 
 use super::generate::data::ReferenceRecordBatch;
+use super::pipeline::field_label_name;
 use super::{LabelMap, QueryTime, ReferenceLogRow, ReferenceRecord, ReferenceResult};
+use crate::generator::SimRng;
 
 const TENANT: &str = "t";
 
@@ -30,12 +33,12 @@ const TENANT: &str = "t";
 pub(super) struct EngineShards(Vec<ShardView>);
 
 impl EngineShards {
-    pub(super) fn new(batches: &[ReferenceRecordBatch]) -> Result<Self> {
+    pub(super) fn new(batches: &[ReferenceRecordBatch], rng: &mut SimRng) -> Result<Self> {
         let disk = LossyDisk::new(1);
         let mut shards: Vec<u32> = batches.iter().map(|batch| batch.shard).collect();
         shards.sort_unstable();
         shards.dedup();
-        let view = |shard: u32| view(&disk, ShardId(shard), batches.iter().filter(|batch| batch.shard == shard));
+        let view = |shard: u32| view(&disk, ShardId(shard), batches.iter().filter(|batch| batch.shard == shard), rng);
         shards.into_iter().map(view).collect::<Result<_>>().map(Self)
     }
 
@@ -94,6 +97,7 @@ fn view<'a>(
     disk: &LossyDisk,
     id: ShardId,
     batches: impl Iterator<Item = &'a ReferenceRecordBatch>,
+    rng: &mut SimRng,
 ) -> Result<ShardView> {
     let mut shard = Shard::new(id, ShardOptions::default());
     let (mut index, mut segments) = (0, Vec::new());
@@ -116,7 +120,8 @@ fn view<'a>(
             let applied =
                 shard.apply(RaftIndex(index), Term(1), &Command::encode_seal(RaftIndex(0))).context("sealing")?;
             let ShardApplyResult::Seal(job) = applied else { bail!("a seal command did not produce a seal job") };
-            segments.push(sealed(disk, &job)?);
+            let format = if rng.one_in(3) { BlockFormat::V3 } else { BlockFormat::V4 };
+            segments.push(sealed(disk, &job, format)?);
             shard.release_sealed(job.position().index);
         }
     }
@@ -133,10 +138,10 @@ fn stream(record: &ReferenceRecord) -> StreamRecords {
     }
 }
 
-fn sealed(disk: &LossyDisk, job: &SealJob) -> Result<Arc<Segment>> {
+fn sealed(disk: &LossyDisk, job: &SealJob, format: BlockFormat) -> Result<Arc<Segment>> {
     let (from, _) = job.offsets().context("an empty head was sealed")?;
     let mut writer = SegmentWriter::create(disk, job.shard(), from)?;
-    let proof = job.encode(BlockFormat::NEWEST, |block| {
+    let proof = job.encode(format, |block| {
         writer.push(&block.bytes, block.summary, &block.streams).expect("the disk is in memory");
         Ok::<_, ShardError>(())
     });
@@ -164,13 +169,14 @@ fn answer(outcome: ResultData) -> ReferenceResult {
     }
 }
 
-/// Converts a record to a result row. Metadata becomes labels, with the suffix `_extracted` if a stream label has the same name.
+/// Converts a record to a result row. Metadata becomes labels.
 pub(crate) fn row(record: ResultRecord) -> ReferenceLogRow {
-    let mut labels = set(&record.labels);
+    let stream = set(&record.labels);
+    let mut labels = stream.clone();
     for (name, value) in record.metadata {
-        let name = if record.labels.get(&name).is_some() { format!("{name}_extracted") } else { name };
-        labels.insert(name, value);
+        labels.insert(field_label_name(&stream, &name).into_owned(), value);
     }
+    labels.retain(|_, value| !value.is_empty());
     labels.extend(record.parsed.into_iter().filter(|(_, value)| !value.is_empty()));
     // Drop the error details before comparing with the reference evaluator, because their wording is specific to the engine.
     labels.remove("__error_details__");

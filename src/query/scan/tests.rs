@@ -1,5 +1,6 @@
 //! Tests scans of heads and segments against a naive reference implementation.
 
+mod columns;
 mod fixtures;
 mod reference;
 mod restricted;

@@ -1,5 +1,7 @@
 //! Test fixtures: shards with known records in heads and segments, and helpers to query them.
 
+use millpond_block::BlockFormat;
+
 use super::*;
 
 /// A shard snapshot and all of its records in offset order.
@@ -86,9 +88,13 @@ pub(super) fn shard_fixture_on(disk: &LossyDisk, id: u32, batches: &[Vec<TestRec
 }
 
 pub(super) fn sealed(disk: &LossyDisk, job: &SealJob) -> Arc<Segment> {
+    sealed_as(BlockFormat::NEWEST, disk, job)
+}
+
+pub(super) fn sealed_as(format: BlockFormat, disk: &LossyDisk, job: &SealJob) -> Arc<Segment> {
     let (from, _) = job.offsets().unwrap();
     let mut writer = SegmentWriter::create(disk, job.shard(), from).unwrap();
-    let proof = job.encode(millpond_block::BlockFormat::NEWEST, |block| {
+    let proof = job.encode(format, |block| {
         writer.push(&block.bytes, block.summary, &block.streams).unwrap();
         Ok::<_, ShardError>(())
     });
