@@ -12,6 +12,9 @@ use super::BlockError;
 /// The most groups that two bytes can number.
 pub(super) const GROUPS_MAX: usize = 1 << 16;
 
+/// This many consecutive rows of one group are ranked in one step. The strings of a field mostly share a template.
+const RANKED_AT_ONCE: usize = 64;
+
 /// Appends the rows' group numbers, which must all be below `kinds`.
 pub(super) fn put(out: &mut Vec<u8>, of: &[u32], kinds: usize) {
     for plane in 0..planes(kinds) {
@@ -42,10 +45,21 @@ impl RowToGroupMap {
             (low, []) => low.iter().map(|low| u16::from(*low)).collect(),
             (low, high) => low.iter().zip(high).map(|(low, high)| u16::from_le_bytes([*low, *high])).collect(),
         };
-        let (mut found, mut ranks) = (vec![0; counts.len()], vec![0; rows]);
-        for (kind, rank) in group.iter().zip(&mut ranks) {
-            let Some(next) = found.get_mut(usize::from(*kind)) else { return Err(malformed) };
-            *rank = std::mem::replace(next, *next + 1);
+        let (mut found, mut ranks) = (vec![0; counts.len()], Vec::with_capacity(rows));
+        for chunk in group.chunks(RANKED_AT_ONCE) {
+            // Without an early exit, so that the comparison is vectorized.
+            if chunk.iter().fold(true, |same, kind| same & (*kind == chunk[0])) {
+                let Some(next) = found.get_mut(usize::from(chunk[0])) else { return Err(malformed) };
+                ranks.extend(*next..*next + chunk.len() as u32);
+                *next += chunk.len() as u32;
+                continue;
+            }
+            let mut of_chunk = [0; RANKED_AT_ONCE];
+            for (kind, rank) in chunk.iter().zip(&mut of_chunk) {
+                let Some(next) = found.get_mut(usize::from(*kind)) else { return Err(malformed) };
+                *rank = std::mem::replace(next, *next + 1);
+            }
+            ranks.extend_from_slice(&of_chunk[..chunk.len()]);
         }
         if found == counts { Ok(Self { group, ranks }) } else { Err(malformed) }
     }
@@ -63,6 +77,20 @@ impl RowToGroupMap {
             *at += 1;
         }
         RowPartition { ends, ranks, positions }
+    }
+
+    /// Returns the row in `rows` that has this rank in this group, if any.
+    pub(super) fn row_of(&self, group: usize, rank: usize, rows: Range<usize>) -> Option<usize> {
+        let (mut row, wanted) = (rows.start, u32::try_from(rank).ok()?);
+        while row < rows.end {
+            // The group gains at most one row per row, so the missing ranks can be skipped.
+            row += match self.group(row) == group {
+                true if self.ranks[row] >= wanted => return (self.ranks[row] == wanted).then_some(row),
+                true => (wanted - self.ranks[row]) as usize,
+                false => 1,
+            };
+        }
+        None
     }
 
     /// Returns the number of a row's group, which is its line template or field schema.

@@ -39,6 +39,13 @@ impl InternTable {
         }
     }
 
+    /// Returns the ID in the first slot that a lookup of this hash probes, if any. Reading it ahead of many lookups lets their cache misses
+    /// overlap.
+    #[inline]
+    pub fn first_candidate(&self, hash: u64) -> Option<u32> {
+        self.slots.get((hash >> 32) as usize & self.slots.len().wrapping_sub(1))?.1.checked_sub(1)
+    }
+
     fn grow(&mut self) {
         let slots = vec![(0, 0); (4 * self.slots.len()).max(8)];
         let mask = slots.len() - 1;

@@ -55,7 +55,7 @@ pub use text::{
     CharClass, LinePiece, LinePredicate, LineTemplates, QUOTED, SearchStrings, SimilarLines, SimilarLinesVisitor,
     StoredTemplate, WORD,
 };
-pub use values::{ValueMapper, ValueSet};
+pub use values::ValueMapper;
 
 use std::cell::OnceCell;
 

@@ -126,8 +126,11 @@ impl<'a> BytePlaneIntegers<'a> {
     }
 
     pub(super) fn all(&self) -> Vec<u64> {
-        let mut all = Vec::with_capacity(self.count);
-        self.each(0..self.count, |number| all.push(number));
+        // One plane at a time, so that the loop is vectorized.
+        let mut all = vec![0; self.count];
+        for (shift, plane) in (0..).step_by(8).zip(&self.planes[..usize::from(self.bytes)]) {
+            all.iter_mut().zip(*plane).for_each(|(number, byte)| *number |= u64::from(*byte) << shift);
+        }
         all
     }
 

@@ -12,7 +12,7 @@ use super::records::RecordReader;
 use super::rows::{ColumnProjection, DecodedRows, Stream};
 use super::selection::RowSelection;
 use super::value_keys::ValueKey;
-use super::{BlockFormat, ValueMapper, ValueSet};
+use super::{BlockFormat, ValueMapper};
 
 fn text() -> impl Strategy<Value = String> {
     prop_oneof![
@@ -341,12 +341,12 @@ struct ValueRecorder {
     values: Vec<Result<String, f64>>,
     reads_numbers: bool,
     /// If set, all other values map to `None`.
-    sought: Option<(String, ValueSet)>,
+    sought: Option<[String; 1]>,
 }
 
 impl ValueRecorder {
     fn seeking(value: &str) -> Self {
-        Self { sought: ValueSet::new(&[value.to_owned()]).map(|set| (value.to_owned(), set)), ..Self::default() }
+        Self { sought: Some([value.to_owned()]), ..Self::default() }
     }
 }
 
@@ -355,7 +355,7 @@ impl ValueMapper for ValueRecorder {
 
     fn text(&mut self, value: &str) -> Option<usize> {
         self.values.push(Ok(value.to_owned()));
-        self.sought.as_ref().is_none_or(|(sought, _)| sought == value).then_some(self.values.len() - 1)
+        self.sought.as_ref().is_none_or(|[sought]| sought == value).then_some(self.values.len() - 1)
     }
 
     fn number(&mut self, value: f64) -> Option<Option<usize>> {
@@ -363,8 +363,8 @@ impl ValueMapper for ValueRecorder {
         self.reads_numbers.then_some(Some(self.values.len() - 1))
     }
 
-    fn exceptions(&self) -> Option<(&ValueSet, Option<usize>)> {
-        self.sought.as_ref().map(|(_, set)| (set, None))
+    fn exceptions(&self) -> Option<(&[String], Option<usize>)> {
+        self.sought.as_ref().map(|sought| (&sought[..], None))
     }
 }
 

@@ -10,6 +10,13 @@ use serde::{Deserialize, Serialize};
 /// 2^-64. Inputs are multiplied by this so that intermediate sums cannot overflow.
 const SCALE: f64 = 1.0 / 18_446_744_073_709_551_616.0;
 
+/// The most numbers that [`ExactSum::add_all`] splits at one position. A power of two.
+const SPLIT_CHUNK: usize = 256;
+/// The magnitudes that it splits. Outside them, the split could overflow or lose bits to `SCALE`.
+const SPLIT_RANGE: (f64, f64) = (1e-200, 1e200);
+/// The number of independent sums, which lets the CPU add several numbers at once.
+const LANES: usize = 8;
+
 /// A sum of floats that is kept without rounding error, so it does not depend on the order of additions.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ExactSum {
@@ -30,6 +37,37 @@ impl ExactSum {
     #[inline]
     pub fn add(&mut self, number: f64) {
         if number.is_finite() { self.grow(number * SCALE) } else { self.beyond += number }
+    }
+
+    /// Adds all numbers, with the same result as adding each.
+    ///
+    /// Each pass splits off the bits of all numbers down to a common position, high enough that those parts sum without rounding in any
+    /// order (Rump, Ogita and Oishi, "Accurate Floating-Point Summation", 2008). Integers take one pass and typical decimals two.
+    pub fn add_all(&mut self, numbers: &[f64]) {
+        for chunk in numbers.chunks(SPLIT_CHUNK) {
+            let mut rest = [0.0; SPLIT_CHUNK];
+            rest[..chunk.len()].copy_from_slice(chunk);
+            let rest = &mut rest[..chunk.len().next_multiple_of(LANES)];
+            loop {
+                // The bits of magnitudes sort as the magnitudes do, with NaN last. Their high halves hold the exponent.
+                let highest = rest.iter().fold(0, |highest, number| highest.max((number.abs().to_bits() >> 32) as i32));
+                let power = f64::from_bits(u64::from(highest.cast_unsigned() >> 20) << 52);
+                if !(SPLIT_RANGE.0..SPLIT_RANGE.1).contains(&power) {
+                    break;
+                }
+                let (shift, mut sums) = (power * (4 * SPLIT_CHUNK) as f64, [0.0; LANES]);
+                for lanes in rest.as_chunks_mut::<LANES>().0 {
+                    for (sum, number) in sums.iter_mut().zip(lanes) {
+                        let high = (shift + *number) - shift;
+                        (*sum, *number) = (*sum + high, *number - high);
+                    }
+                }
+                self.add(sums.iter().sum());
+            }
+            if rest.iter().fold(false, |any, number| any | (*number != 0.0)) {
+                rest.iter().for_each(|number| self.add(*number));
+            }
+        }
     }
 
     pub fn merge(&mut self, other: &Self) {
@@ -225,6 +263,24 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn adding_a_slice_equals_adding_each_number(
+            numbers in prop::collection::vec(prop_oneof![
+                20 => (-99_999_i32..99_999).prop_map(|digits| f64::from(digits) / 1e3),
+                20 => any::<i64>().prop_map(|integer| integer as f64),
+                1 => prop::num::f64::ANY,
+            ], 0..600),
+            only_moderate in any::<bool>(),
+        ) {
+            let numbers: Vec<f64> = numbers.into_iter().filter(|number| !only_moderate || number.abs() < 1e100).collect();
+            let (mut each, mut all) = (ExactSum::default(), ExactSum::default());
+            numbers.iter().for_each(|number| each.add(*number));
+            all.add_all(&numbers);
+            prop_assert!(each.value() == all.value() || each.value().is_nan() && all.value().is_nan());
+            each.parts.iter().for_each(|part| all.grow(-part));
+            prop_assert_eq!(all.rounded(), 0.0);
+        }
+
         #[test]
         fn results_do_not_depend_on_order_or_partitioning(
             numbers in prop::collection::vec(number(), 0..20),

@@ -111,9 +111,9 @@ impl CompiledLabelMatcher {
         Ok(Self { name: matcher.name.clone(), value, positive })
     }
 
-    /// If the matcher compares with a list of values, returns them. It then gives the same result for all other values.
-    pub fn exact_values(&self) -> Option<&[String]> {
-        if let ValueMatcher::EqualsAny(values) = &self.value { Some(values) } else { None }
+    /// If the matcher compares with a list of values, returns them, and whether all other values match.
+    pub fn exact_values(&self) -> Option<(&[String], bool)> {
+        if let ValueMatcher::EqualsAny(values) = &self.value { Some((values, !self.positive)) } else { None }
     }
 
     /// Returns true if the value matches. Pass the empty string for a missing label.

@@ -313,8 +313,7 @@ fn add_records(
 /// Adds a shard's counts. Returns the growth in memory, including what the series take once they are evaluated.
 fn add_counts(held: &mut CountsBySeries, found: &CountTable) -> usize {
     let mut grown = 0;
-    for (key, points) in found.iter() {
-        let series = held.number(key);
+    for (series, (key, points)) in held.numbers(found.keys()).into_iter().zip(found.iter()) {
         let sum = held.value_mut(series);
         let before = sum.len();
         add_points(sum, points);

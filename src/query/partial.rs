@@ -95,6 +95,10 @@ impl CountTable {
         }
     }
 
+    pub fn keys(&self) -> &SeriesKeys {
+        &self.keys
+    }
+
     /// Returns the key and the points of each series.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&[u8], &[(u32, u64)])> {
         let start = |series: usize| series.checked_sub(1).map_or(0, |before| self.ends[before]);

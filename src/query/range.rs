@@ -189,11 +189,6 @@ impl PartialAggregate {
     /// Adds a sample. Returns the growth of [`PartialAggregate::bytes`].
     #[inline]
     pub fn add(&mut self, sample: UnwrappedSample) -> usize {
-        fn growth<T>(part: &mut T, size: impl Fn(&T) -> usize, add: impl FnOnce(&mut T)) -> usize {
-            let before = size(part);
-            add(part);
-            size(part) - before
-        }
         match self {
             Self::Presence => {}
             Self::Sum(count, sum) => {
@@ -211,6 +206,30 @@ impl PartialAggregate {
                 return growth(held, Vec::capacity, |held| held.push(sample.value)) * size_of::<f64>();
             }
             Self::Samples(held) => return growth(held, Vec::capacity, |held| held.push(sample)) * COUNTER_SPAN_BYTES,
+        }
+        0
+    }
+
+    /// Adds samples of which only the values are known. Returns the growth of [`PartialAggregate::bytes`].
+    ///
+    /// # Panics
+    /// If the aggregate needs the positions of its samples.
+    pub fn add_values(&mut self, values: &[f64]) -> usize {
+        match self {
+            Self::Presence => {}
+            Self::Sum(count, sum) => {
+                *count += values.len() as u64;
+                return growth(sum, ExactSum::heap_bytes, |sum| sum.add_all(values));
+            }
+            Self::Moments(moments) => {
+                return growth(moments, ExactMoments::heap_bytes, |moments| {
+                    values.iter().for_each(|value| moments.add(*value))
+                });
+            }
+            Self::Least(least) => *least = values.iter().copied().fold(*least, min_ignoring_nan),
+            Self::Most(most) => *most = values.iter().copied().fold(*most, max_ignoring_nan),
+            Self::Values(held) => return growth(held, Vec::capacity, |held| held.extend(values)) * size_of::<f64>(),
+            Self::First(_) | Self::Last(_) | Self::Samples(_) => unreachable!("the samples have no positions"),
         }
         0
     }
@@ -275,6 +294,14 @@ impl PartialAggregate {
             | Self::Last(_) => 0,
         }
     }
+}
+
+/// Changes `part` with `add`, and returns by how much its `size` grew.
+#[inline]
+fn growth<T>(part: &mut T, size: impl Fn(&T) -> usize, add: impl FnOnce(&mut T)) -> usize {
+    let before = size(part);
+    add(part);
+    size(part) - before
 }
 
 fn earlier(a: UnwrappedSample, b: UnwrappedSample) -> UnwrappedSample {

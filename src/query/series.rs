@@ -11,10 +11,11 @@ use xxhash_rust::xxh3::xxh3_64;
 const TERMINATOR: u8 = 0xff;
 /// A conservative estimate of the bytes that a [`SeriesIndex`] needs per series, excluding its key.
 const INDEX_BYTES: usize = 48;
+const KEYS_READ_AHEAD: usize = 32;
 
 /// Appends a label to a series key, unless its value is empty. Labels must be appended in order of their names.
 #[inline]
-pub fn push_label(key: &mut Vec<u8>, name: &str, value: &str) {
+fn push_label(key: &mut Vec<u8>, name: &str, value: &str) {
     if !value.is_empty() {
         for text in [name, value] {
             key.extend_from_slice(text.as_bytes());
@@ -68,6 +69,13 @@ impl SeriesKeys {
         self.ends.push(self.bytes.len());
     }
 
+    /// Appends the key of the series with these labels, which must be sorted by name.
+    #[inline]
+    pub fn push_labels<'a>(&mut self, labels: impl Iterator<Item = (&'a str, &'a str)>) {
+        labels.for_each(|(name, value)| push_label(&mut self.bytes, name, value));
+        self.ends.push(self.bytes.len());
+    }
+
     /// Returns the memory used, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes.capacity() + self.ends.capacity() * size_of::<usize>()
@@ -92,7 +100,28 @@ impl<T: Default> SeriesIndex<T> {
     /// Returns the number of the series with this key, adding it with the default value if it is new.
     #[inline]
     pub fn number(&mut self, key: &[u8]) -> u32 {
-        let (number, is_new) = self.table.intern(xxh3_64(key), |number| self.keys.get(number as usize) == key);
+        self.number_by_hash(key, xxh3_64(key))
+    }
+
+    /// Like [`SeriesIndex::number`], for each of `keys`. With many series, a lookup misses the CPU cache up to three times in a row. Reading
+    /// ahead for several keys, one step at a time, lets those misses overlap.
+    pub fn numbers(&mut self, keys: &SeriesKeys) -> Vec<u32> {
+        let mut numbers = Vec::with_capacity(keys.len());
+        for start in (0..keys.len()).step_by(KEYS_READ_AHEAD) {
+            let batch = start..keys.len().min(start + KEYS_READ_AHEAD);
+            let mut hashes = [0; KEYS_READ_AHEAD];
+            hashes.iter_mut().zip(batch.clone()).for_each(|(hash, at)| *hash = xxh3_64(keys.get(at)));
+            let candidates = hashes.map(|hash| self.table.first_candidate(hash).unwrap_or(0) as usize);
+            let ends = candidates.map(|number| self.keys.ends.get(number).copied().unwrap_or(0));
+            std::hint::black_box(ends.map(|end| self.keys.bytes.get(end.wrapping_sub(1)).copied().unwrap_or(0)));
+            numbers.extend(batch.zip(hashes).map(|(at, hash)| self.number_by_hash(keys.get(at), hash)));
+        }
+        numbers
+    }
+
+    #[inline]
+    fn number_by_hash(&mut self, key: &[u8], hash: u64) -> u32 {
+        let (number, is_new) = self.table.intern(hash, |number| self.keys.get(number as usize) == key);
         if is_new {
             self.keys.push(key);
             self.values.push(T::default());

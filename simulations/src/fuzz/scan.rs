@@ -11,7 +11,7 @@ use millpond::block::records::RecordReader;
 use millpond::block::rows::ColumnProjection;
 use millpond::block::selection::RowSelection;
 use millpond::block::value_keys::ValueKey;
-use millpond::block::{BlockError, ValueMapper, ValueSet};
+use millpond::block::{BlockError, ValueMapper};
 use millpond::query::ast::{FilterOperand, LineFilter, LineFilterOp, PipelineStage};
 use millpond::query::filters::LineFilters;
 
@@ -161,7 +161,7 @@ fn by_filters(
 /// Maps each value to its index in a list. If it seeks a value, all others map to `None`.
 struct ValueRecorder {
     values: Vec<String>,
-    sought: Option<(String, ValueSet)>,
+    sought: Option<[String; 1]>,
 }
 
 impl ValueMapper for ValueRecorder {
@@ -169,11 +169,11 @@ impl ValueMapper for ValueRecorder {
 
     fn text(&mut self, value: &str) -> Option<usize> {
         self.values.push(value.to_owned());
-        self.sought.as_ref().is_none_or(|(sought, _)| sought == value).then_some(self.values.len() - 1)
+        self.sought.as_ref().is_none_or(|[sought]| sought == value).then_some(self.values.len() - 1)
     }
 
-    fn exceptions(&self) -> Option<(&ValueSet, Option<usize>)> {
-        self.sought.as_ref().map(|(_, set)| (set, None))
+    fn exceptions(&self) -> Option<(&[String], Option<usize>)> {
+        self.sought.as_ref().map(|sought| (&sought[..], None))
     }
 }
 
@@ -191,7 +191,7 @@ fn by_field(
     };
     let sought = value(mutator.below(rows.len())).filter(|value| !value.is_empty() && mutator.one_in(2));
     let fails = |error| format!("{name} = {sought:?} failed: {error}");
-    let set = sought.and_then(|sought| Some((sought.to_owned(), ValueSet::new(&[sought.to_owned()])?)));
+    let set = sought.map(|sought| [sought.to_owned()]);
     let (selection, mut mapper) =
         (random_selection(mutator, rows.len()), ValueRecorder { values: Vec::new(), sought: set });
     let mut out = vec![None; selection.len()];

@@ -79,6 +79,8 @@ pub const SCAN_LAYOUT_BYTES_CACHED: usize = MIB;
 /// The maximum number of label values that a scan holds to group or parse the rows of one block on columns: the rows times the labels. Beyond
 /// that, it processes the rows one by one, which needs less memory.
 pub const SCAN_GROUP_VALUES_MAX: usize = MIB;
+/// Like `SCAN_GROUP_VALUES_MAX`, for the label names and stream labels in the series keys of those rows.
+pub const SCAN_GROUP_KEY_BYTES_MAX: usize = 16 * MIB;
 /// The maximum number of regular expressions per query. Each may compile to `REGEX_BYTES_MAX`.
 pub const QUERY_REGEXES_MAX: usize = 16;
 /// The maximum number of `unwrap` samples that a query buffers, as `quantile_over_time` and `rate_counter` must. At 32 bytes each,

@@ -17,6 +17,7 @@
 //! variables. [`tokenize`] defines which parts of a line are variables.
 
 mod decoded;
+mod equal;
 mod find;
 mod groups;
 mod needles;

@@ -4,6 +4,8 @@ use super::value::{PackedValue, write_number};
 
 /// The most digits in a scaled decimal: 10^18 fits in an `i64`.
 const DIGITS_MAX: usize = 18;
+/// Integers up to this magnitude convert to floats exactly.
+pub(super) const EXACT_FLOAT_MAX: u64 = 1 << f64::MANTISSA_DIGITS;
 
 /// How the decimals of one column are scaled and written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,11 +78,16 @@ impl DecimalFormat {
         }
     }
 
+    /// Returns the scaled form of 1, which a float holds exactly.
+    pub(super) fn unit(self) -> f64 {
+        10_u64.pow(self.scale.into()) as f64
+    }
+
     /// Returns a function that converts a scaled integer to the float that parsing its text gives, or to `None` if it has too many digits.
     /// Both operands of the division are exact, so its result is correctly rounded.
     #[inline]
     pub(super) fn to_float(self) -> impl Fn(i64) -> Option<f64> {
-        let unit = 10_u64.pow(self.scale.into()) as f64;
-        move |scaled| (scaled.unsigned_abs() <= 1 << f64::MANTISSA_DIGITS).then(|| scaled as f64 / unit)
+        let unit = self.unit();
+        move |scaled| (scaled.unsigned_abs() <= EXACT_FLOAT_MAX).then(|| scaled as f64 / unit)
     }
 }

@@ -3,12 +3,16 @@
 use millpond_base::limits::BLOCK_DECOMPRESSED_BYTES_MAX;
 
 use super::super::BlockError;
-use super::super::selection::RowSelection;
-use super::super::text::{LineDecoder, SearchStrings};
+use super::super::text::LineDecoder;
+use super::decimal::EXACT_FLOAT_MAX;
 use super::read::{PartialDictionary, VariableValues};
 use super::write::pack_hex;
 use super::{FEW_VALUES, StringStorage, ValuesReader, malformed};
 
+/// The most values that are searched for in a column, one after the other. With more, decoding the column is faster.
+const SEARCHED_VALUES_MAX: usize = 8;
+/// From this many strings of a column on, all strings of their templates are decoded at once.
+const BULK_STRINGS_MIN: usize = 256;
 /// A column's strings are searched together with all others of the block only if they are at least one in this many.
 const SEARCHED_STRINGS_SHARE: usize = 16;
 
@@ -27,23 +31,8 @@ pub trait ValueMapper {
 
     /// If all but a few values have the same result, returns those few and that result. They are then searched for without decoding the
     /// others.
-    fn exceptions(&self) -> Option<(&ValueSet, Self::Output)> {
+    fn exceptions(&self) -> Option<(&[String], Self::Output)> {
         None
-    }
-}
-
-/// A few non-empty values to search for.
-#[derive(Clone, Debug)]
-pub struct ValueSet {
-    values: Vec<String>,
-    substrings: SearchStrings,
-}
-
-impl ValueSet {
-    /// Returns `None` if there are no values or one is empty.
-    pub fn new(values: &[String]) -> Option<Self> {
-        let substrings = SearchStrings::new(values.iter().map(|value| value.as_bytes().to_vec()).collect())?;
-        Some(Self { values: values.to_vec(), substrings })
     }
 }
 
@@ -52,6 +41,8 @@ pub(in super::super) struct ColumnMapper<'a> {
     stored: &'a ValuesReader,
     /// The decoder for templated strings. It decodes only the templates that are requested.
     strings: Option<LineDecoder<'a>>,
+    /// Whether most strings of the current column are requested.
+    are_many: bool,
     text: Vec<u8>,
     /// The bytes decoded so far. Each row is decoded at most once, so a valid block cannot exceed the block size limit.
     decoded: usize,
@@ -59,10 +50,10 @@ pub(in super::super) struct ColumnMapper<'a> {
 
 impl<'a> ColumnMapper<'a> {
     pub(in super::super) fn new(stored: &'a ValuesReader) -> Self {
-        Self { stored, strings: None, text: Vec::new(), decoded: 0 }
+        Self { stored, strings: None, are_many: false, text: Vec::new(), decoded: 0 }
     }
 
-    /// Appends the result for the value at each of `ranks` to `out`.
+    /// Appends the result for the value at each of `ranks` to `out`. If there are as many ranks as values, they must be in order.
     pub(in super::super) fn map<M: ValueMapper>(
         &mut self,
         values: &VariableValues<'_>,
@@ -77,7 +68,10 @@ impl<'a> ColumnMapper<'a> {
             }
             VariableValues::Dictionary(entries, count, codes) if *count <= ranks.len() => {
                 let results = self.map_all(entries, *count, mapper)?;
-                out.extend(ranks.iter().map(|rank| results[codes.get(*rank as usize)]));
+                match codes.bytes().filter(|all| all.len() == ranks.len()) {
+                    Some(all) => out.extend(all.iter().map(|code| results[usize::from(*code)])),
+                    None => out.extend(ranks.iter().map(|rank| results[codes.get(*rank as usize)])),
+                }
             }
             VariableValues::Dictionary(entries, _, codes) => {
                 let codes: Vec<u32> = ranks.iter().map(|rank| codes.get(*rank as usize) as u32).collect();
@@ -85,6 +79,7 @@ impl<'a> ColumnMapper<'a> {
             }
             VariableValues::PartialDictionary(both) => self.map_partial(both, ranks, mapper, out)?,
             _ if self.map_exceptions(values, ranks, mapper, out)? => {}
+            _ if Self::map_all_numbers(values, ranks.len(), mapper, out) => {}
             VariableValues::Numbers(_, least, numbers) => {
                 let number = |at| Some(least.wrapping_add(numbers.get(at)) as f64);
                 self.map_numbers(values, ranks, number, mapper, out)?;
@@ -102,7 +97,12 @@ impl<'a> ColumnMapper<'a> {
                     out,
                 )?;
             }
-            VariableValues::Hex(..) | VariableValues::Texts(..) | VariableValues::SearchResults(_) => {
+            VariableValues::Texts(_, count, _) => {
+                self.are_many = ranks.len() * FEW_VALUES >= *count && *count >= BULK_STRINGS_MIN;
+                self.map_numbers(values, ranks, |_| None, mapper, out)?;
+                self.are_many = false;
+            }
+            VariableValues::Hex(..) | VariableValues::SearchResults(_) => {
                 self.map_numbers(values, ranks, |_| None, mapper, out)?;
             }
         }
@@ -129,7 +129,7 @@ impl<'a> ColumnMapper<'a> {
         let mut results = self.map_all(&both.entries, both.count, mapper)?;
         let is_rare = |rank: &&u32| usize::from(both.indexes[**rank as usize]) >= both.count;
         let rare: Vec<u32> = if ranks.len() == both.indexes.len() {
-            (0..ranks.iter().filter(is_rare).count() as u32).collect()
+            (0..both.rare.total() as u32).collect()
         } else {
             ranks.iter().filter(is_rare).map(|rank| both.rare.before(*rank as usize) as u32).collect()
         };
@@ -142,6 +142,37 @@ impl<'a> ColumnMapper<'a> {
             result
         }));
         Ok(())
+    }
+
+    /// Maps a whole column of numbers in one pass over its byte planes. Returns false, leaving `out` unchanged, if only some are requested
+    /// or any needs its text.
+    fn map_all_numbers<M: ValueMapper>(
+        values: &VariableValues<'_>,
+        requested: usize,
+        mapper: &mut M,
+        out: &mut Vec<M::Output>,
+    ) -> bool {
+        let (least, numbers, unit) = match values {
+            VariableValues::Numbers(_, least, numbers) => (i64::try_from(*least).unwrap_or(i64::MAX), numbers, 1.0),
+            VariableValues::Decimals(format, least, numbers) => (*least, numbers, format.unit()),
+            VariableValues::Constant(..)
+            | VariableValues::Deltas(..)
+            | VariableValues::Hex(..)
+            | VariableValues::Texts(..)
+            | VariableValues::SearchResults(_)
+            | VariableValues::Dictionary(..)
+            | VariableValues::PartialDictionary(_) => return false,
+        };
+        let is_exact = least.unsigned_abs().saturating_add(numbers.upper_bound()) <= EXACT_FLOAT_MAX;
+        let Some(zero) = mapper.number(0.0).filter(|_| is_exact && requested == numbers.len()) else { return false };
+        let (start, mut are_numbers) = (out.len(), true);
+        out.extend(numbers.all().into_iter().map(|number| {
+            let result = mapper.number(least.wrapping_add_unsigned(number) as f64 / unit);
+            are_numbers &= result.is_some();
+            result.unwrap_or(zero)
+        }));
+        out.truncate(if are_numbers { start + requested } else { start });
+        are_numbers
     }
 
     /// Maps each value as the number that `number` returns for its position, or else as text.
@@ -172,13 +203,20 @@ impl<'a> ColumnMapper<'a> {
         mapper: &mut M,
         out: &mut Vec<M::Output>,
     ) -> Result<bool, BlockError> {
-        let Some((wanted, usual)) = mapper.exceptions() else { return Ok(false) };
+        let Some((wanted, usual)) = mapper.exceptions().filter(|(wanted, _)| wanted.len() <= SEARCHED_VALUES_MAX)
+        else {
+            return Ok(false);
+        };
         let Some((count, candidates)) = self.candidates(values, ranks.len(), wanted)? else { return Ok(false) };
         let mut results = vec![usual; count];
         for at in candidates {
             results[at] = self.map_text(values, at, mapper)?;
         }
-        out.extend(ranks.iter().map(|rank| results[*rank as usize]));
+        if ranks.len() == count {
+            out.append(&mut results);
+        } else {
+            out.extend(ranks.iter().map(|rank| results[*rank as usize]));
+        }
         Ok(true)
     }
 
@@ -187,19 +225,19 @@ impl<'a> ColumnMapper<'a> {
         &self,
         values: &VariableValues<'_>,
         requested: usize,
-        wanted: &ValueSet,
+        wanted: &[String],
     ) -> Result<Option<(usize, Vec<usize>)>, BlockError> {
         let mut found = Vec::new();
         let count = match values {
-            VariableValues::Numbers(_, least, numbers) if wanted.values.len() <= FEW_VALUES => {
-                for number in wanted.values.iter().filter_map(|value| value.parse::<u64>().ok()) {
+            VariableValues::Numbers(_, least, numbers) => {
+                for number in wanted.iter().filter_map(|value| value.parse::<u64>().ok()) {
                     numbers.positions_of(number.wrapping_sub(*least), |at| found.push(at));
                 }
                 numbers.len()
             }
-            VariableValues::Hex(digits, bytes) if wanted.values.len() <= FEW_VALUES => {
+            VariableValues::Hex(digits, bytes) => {
                 let stored = bytes.chunks_exact(digits.div_ceil(2));
-                for value in wanted.values.iter().filter(|value| value.len() == *digits) {
+                for value in wanted.iter().filter(|value| value.len() == *digits) {
                     let mut packed = Vec::new();
                     pack_hex(value.as_bytes(), &mut packed);
                     let is_equal = |stored: &[u8]| stored.last() == packed.last() && stored == packed;
@@ -213,11 +251,13 @@ impl<'a> ColumnMapper<'a> {
                 else {
                     return Ok(None);
                 };
-                let end =
-                    u32::try_from(first + count).ok().filter(|end| *end <= strings.rows()).ok_or_else(malformed)?;
-                let mut rows: RowSelection = std::iter::once(*first as u32..end).collect();
-                strings.retain_any(&wanted.substrings, true, &mut rows)?;
-                found.extend(rows.iter().map(|row| row - first));
+                if first + count > strings.rows() as usize {
+                    return Err(malformed());
+                }
+                wanted
+                    .iter()
+                    .try_for_each(|value| strings.find_equal(value.as_bytes(), *first..first + count, &mut found))?;
+                found.iter_mut().for_each(|row| *row -= first);
                 *count
             }
             VariableValues::Constant(..)
@@ -260,7 +300,7 @@ impl<'a> ColumnMapper<'a> {
                     Some(decoder) => decoder,
                     decoder => decoder.insert(strings.lines()?),
                 };
-                decoder.write(number, false, &mut self.text)?;
+                decoder.write(number, self.are_many, &mut self.text)?;
             }
             (Some(_), StringStorage::Whole(..)) | (None, _) => values.write(at, &mut self.text)?,
         }

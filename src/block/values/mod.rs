@@ -59,7 +59,7 @@ use super::{BlockError, get_or_try_init};
 pub(super) use encodings::{EncodingCursor, EncodingIndex};
 pub(super) use find::{MatchVerdict, MatchedPositions, ValuePredicate, ValueSearchHint};
 pub(super) use map::ColumnMapper;
-pub use map::{ValueMapper, ValueSet};
+pub use map::ValueMapper;
 pub(super) use read::VariableValues;
 pub(super) use value::{PackedValue, SLACK, ValueInterner, overwrite};
 pub(super) use write::ValuesEncoder;

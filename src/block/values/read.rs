@@ -63,6 +63,11 @@ impl RareValueIndex {
         before + (mask & ((1 << (at % WINDOW)) - 1)).count_ones() as usize
     }
 
+    /// Returns how many values are not in the dictionary.
+    pub(super) fn total(&self) -> usize {
+        self.0.last().map_or(0, |(mask, before)| before + mask.count_ones() as usize)
+    }
+
     /// Returns the position in the column of the `rank`th value that is not in the dictionary.
     pub(super) fn position(&self, rank: usize) -> usize {
         let window = self.0.partition_point(|(_, before)| *before <= rank) - 1;
@@ -75,6 +80,11 @@ impl DictionaryCodes<'_> {
     #[inline]
     pub(in super::super) fn get(&self, at: usize) -> usize {
         usize::from(self.low[at]) | self.high.map_or(0, |high| usize::from(high[at]) << 8)
+    }
+
+    /// Returns the dictionary indexes as a slice, if they are one byte each.
+    pub(super) fn bytes(&self) -> Option<&[u8]> {
+        self.high.is_none().then_some(self.low)
     }
 
     fn is_below(&self, dictionary: usize) -> bool {

@@ -10,7 +10,11 @@ use crate::ast::{AggregateOp, LabelGrouping};
 use crate::exact::{ExactMoments, ExactSum, max_ignoring_nan, min_ignoring_nan};
 use crate::scan::group_labels;
 
+/// Returns the labels and members of each group, sorted by labels.
 fn groups(grouping: &LabelGrouping, series: Vec<Series>) -> BTreeMap<Labels, Vec<Series>> {
+    if matches!(grouping, LabelGrouping::By(names) if names.is_empty()) && !series.is_empty() {
+        return BTreeMap::from([(super::no_labels(), series)]);
+    }
     let mut groups: BTreeMap<Labels, Vec<Series>> = BTreeMap::new();
     for series in series {
         groups.entry(group_labels(grouping, &series.labels)).or_default().push(series);
@@ -20,16 +24,23 @@ fn groups(grouping: &LabelGrouping, series: Vec<Series>) -> BTreeMap<Labels, Vec
 
 /// Returns all samples of a group of series as (evaluation step, series index, value), sorted by step.
 fn by_points(members: &[Series]) -> Vec<(u32, usize, f64)> {
-    let of = |(member, series): (usize, &Series)| {
-        series.points.iter().map(|(point, value)| (*point, member, *value)).collect::<Vec<_>>()
-    };
-    let mut values: Vec<(u32, usize, f64)> = members.iter().enumerate().flat_map(of).collect();
+    let mut values = Vec::with_capacity(members.len());
+    for (member, series) in members.iter().enumerate() {
+        values.extend(series.points.iter().map(|(point, value)| (*point, member, *value)));
+    }
     values.sort_by_key(|(point, ..)| *point);
     values
 }
 
 /// Aggregates each group into one series.
-pub(super) fn aggregate(op: AggregateOp, grouping: &LabelGrouping, series: Vec<Series>) -> Vec<Series> {
+pub(super) fn aggregate(op: AggregateOp, grouping: &LabelGrouping, mut series: Vec<Series>) -> Vec<Series> {
+    // If the shards have already applied the grouping, each series is a group of its own.
+    if series.iter().all(|series| series.labels.iter().all(|(name, _)| grouping.keeps(name))) {
+        let values = series.iter_mut().flat_map(|series| &mut series.points);
+        values.for_each(|(_, value)| *value = fold(op, std::iter::once(*value)));
+        series.sort_by(|a, b| a.labels.cmp(&b.labels));
+        return series;
+    }
     let group = |(labels, members): (Labels, Vec<Series>)| {
         let values = by_points(&members);
         let chunks = values.chunk_by(|a, b| a.0 == b.0);
@@ -83,7 +94,9 @@ pub(super) fn top_k(count: u32, largest: bool, grouping: &LabelGrouping, series:
         let mut values = by_points(&members);
         members.iter_mut().for_each(|member| member.points.clear());
         for chunk in values.chunk_by_mut(|a, b| a.0 == b.0) {
-            chunk.sort_by(|a, b| order(largest, a.2, b.2));
+            if chunk.len() > count as usize {
+                chunk.select_nth_unstable_by(count as usize, |a, b| order(largest, a.2, b.2).then(a.1.cmp(&b.1)));
+            }
             for (point, member, value) in chunk.iter().take(count as usize) {
                 members[*member].points.push((*point, *value));
             }

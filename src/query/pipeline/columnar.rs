@@ -4,24 +4,26 @@
 //! Only the columns that the query names are read, and no record gets a label set. A row that needs more, such as one that passes with
 //! `__error__` set, is handed back to the caller for [`LogPipeline::run`], which stays the definition of what a pipeline does.
 
-use millpond_base::label::label_name;
-use millpond_base::limits::SCAN_GROUP_VALUES_MAX;
+use millpond_base::label::{Labels, label_name};
+use millpond_base::limits::{SCAN_GROUP_KEY_BYTES_MAX, SCAN_GROUP_VALUES_MAX};
 use millpond_base::mutant;
 use millpond_block::records::RecordReader;
 use millpond_block::selection::RowSelection;
-use millpond_block::{BlockError, ValueMapper, ValueSet};
+use millpond_block::{BlockError, ValueMapper};
 
-use super::fields::{ERROR, PipelineErrorKind, is_plain_name};
+use super::fields::{ERROR, PipelineErrorKind, is_key_of, is_plain_name};
 use super::labels::{CompiledLabelFilter, LabelTest, Verdict};
 use super::layout::LayoutCache;
 use super::projection::{ParsedLabels, Projection, ProjectionOutcome};
 use super::unwrap::{CompiledUnwrap, Unwrapped};
 use super::{CompiledStage, LogPipeline, StructuredParser};
 use crate::ast::LabelGrouping;
-use crate::series::{SeriesIndex, push_label};
+use crate::series::{SeriesIndex, SeriesKeys};
 
 /// The series of a combination of values is cached if there are at most this many combinations per row.
 const CACHED_COMBINATIONS_PER_ROW: usize = 4;
+/// A filter drops this many consecutive rows in one step if all fail.
+const VERDICTS_AT_ONCE: usize = 64;
 
 /// The part of one query's pipeline that can run on columns.
 #[derive(Debug)]
@@ -94,7 +96,7 @@ impl ColumnarPlan {
         let rows = selection.to_vec();
         let mut columns = LabelColumns { records, rows, deferred: Vec::new(), errors: Vec::new(), parsed: None };
         let has_stored_error = records.streams().iter().any(|stream| stream.labels.get(ERROR).is_some())
-            || records.has_field(&|name| label_name(name) == ERROR)?;
+            || records.has_field(&|name| is_key_of(name, ERROR))?;
         if !self.has_stored_filters || has_stored_error {
             columns.defer_all();
             return Ok(columns);
@@ -225,7 +227,7 @@ impl LabelColumns<'_> {
             }
         } else if !rows.is_empty() && self.records.streams().iter().any(|stream| stream.labels.get(name).is_none()) {
             self.parsed.iter().try_for_each(|parsed| parsed.map(name, rows, mapper, &mut out))?;
-            self.records.map_field(rows, &|field| label_name(field) == name, mapper, &mut out)?;
+            self.records.map_field(rows, &|field| is_key_of(field, name), mapper, &mut out)?;
         }
         Ok(out)
     }
@@ -256,7 +258,9 @@ impl LabelColumns<'_> {
             CompiledLabelFilter::Anything => {}
             CompiledLabelFilter::Test { name, test } => {
                 let mut verdicts = self.map(name, &rows, &mut TestMapper(test))?;
-                if verdicts.contains(&Verdict::Unparsable) || !self.errors.is_empty() {
+                let has_unparsable =
+                    verdicts.iter().fold(false, |any, verdict| any | (*verdict == Verdict::Unparsable));
+                if has_unparsable || !self.errors.is_empty() {
                     for (row, verdict) in rows.iter().zip(&mut verdicts) {
                         match self.error(*row) {
                             None if *verdict == Verdict::Unparsable => {
@@ -267,11 +271,15 @@ impl LabelColumns<'_> {
                         }
                     }
                 }
-                // Without a branch, because verdicts are often unpredictable.
                 let mut kept = 0;
-                for (at, verdict) in verdicts.into_iter().enumerate() {
-                    rows[kept] = rows[at];
-                    kept += usize::from(verdict != Verdict::Fails);
+                for (start, verdicts) in (0..).step_by(VERDICTS_AT_ONCE).zip(verdicts.chunks(VERDICTS_AT_ONCE)) {
+                    // Without early exits and branches, so that the check is vectorized and the copying is predictable.
+                    if verdicts.iter().fold(false, |any, verdict| any | (*verdict != Verdict::Fails)) {
+                        for (at, verdict) in (start..).zip(verdicts) {
+                            rows[kept] = rows[at];
+                            kept += usize::from(*verdict != Verdict::Fails);
+                        }
+                    }
                 }
                 rows.truncate(kept);
             }
@@ -302,19 +310,21 @@ impl LabelColumns<'_> {
     /// Applies an `unwrap` clause like [`CompiledUnwrap::read`], and defers the rows with an error. Returns the values of the remaining rows.
     pub fn unwrap(&mut self, unwrap: &CompiledUnwrap) -> Result<Vec<f64>, BlockError> {
         let mut rows = std::mem::take(&mut self.rows);
-        let found = self.map(&unwrap.label, &rows, &mut UnwrapMapper(unwrap))?;
-        let (mut values, mut kept) = (vec![0.0; rows.len()], 0);
-        for (at, found) in found.into_iter().enumerate() {
-            match found {
-                Unwrapped::Missing => continue,
-                Unwrapped::Unparsable => self.set_error(rows[at], PipelineErrorKind::Sample),
-                Unwrapped::Value(value) => values[kept] = value,
+        let mut values = self.map(&unwrap.label, &rows, &mut UnwrapMapper(unwrap))?;
+        if values.iter().fold(false, |any, value| any | value.is_nan()) {
+            let mut kept = 0;
+            for at in 0..rows.len() {
+                match values[at].to_bits() {
+                    MISSING => continue,
+                    UNPARSABLE => self.set_error(rows[at], PipelineErrorKind::Sample),
+                    _ => {}
+                }
+                (rows[kept], values[kept]) = (rows[at], values[at]);
+                kept += 1;
             }
-            rows[kept] = rows[at];
-            kept += 1;
+            rows.truncate(kept);
+            values.truncate(kept);
         }
-        rows.truncate(kept);
-        values.truncate(kept);
         self.rows = rows.clone();
         self.retain(&unwrap.filters)?;
         self.defer_errors();
@@ -371,34 +381,46 @@ impl LabelColumns<'_> {
             let mut values = ValueList::default();
             columns.push((self.map_record_label(name, &self.rows, &mut values)?, values));
         }
+        // Every row may get a key, so long stream labels could multiply.
+        let longest =
+            |labels: &Labels| names.iter().map(|name| name.len() + labels.get(name).map_or(0, str::len)).sum::<usize>();
+        let key_bytes = self.records.streams().iter().map(|stream| longest(&stream.labels)).max().unwrap_or(0);
+        let has_fields = columns.iter().any(|(_, values)| values.len() > 1);
+        if has_fields && key_bytes * self.rows.len() > SCAN_GROUP_KEY_BYTES_MAX {
+            self.defer_all();
+            return Ok(Vec::new());
+        }
         let (combinations, count) = combinations(&columns, self.rows.len());
-        // For each combination of values, the stream for which its series is cached, and that series.
-        let (mut cached, mut series, mut key) = (vec![(usize::MAX, 0); count], vec![0; self.rows.len()], Vec::new());
+        // For each combination of values, the stream for which it has a key, and the key's position.
+        let mut cached = vec![(u32::MAX, 0); count];
+        let (mut keys, mut key_of_row) = (SeriesKeys::default(), vec![0; self.rows.len()]);
         self.by_stream(&self.rows, |stream, positions| {
             let labels = &self.records.streams()[stream].labels;
             let of_stream: Vec<Option<&str>> = names.iter().map(|name| labels.get(name)).collect();
-            let mut look_up = |at: usize| {
-                key.clear();
-                for ((name, of_stream), (codes, values)) in names.iter().zip(&of_stream).zip(&columns) {
-                    push_label(&mut key, name, of_stream.unwrap_or_else(|| values.get(codes[at])));
-                }
-                index.number(&key)
+            let mut add_key = |at: usize| {
+                let labels = names.iter().zip(&of_stream).zip(&columns);
+                keys.push_labels(labels.map(|((name, of_stream), (codes, values))| {
+                    (name.as_str(), of_stream.unwrap_or_else(|| values.get(codes[at])))
+                }));
+                keys.len() as u32 - 1
             };
             match count {
-                0 => positions.for_each(|at| series[at] = look_up(at)),
-                1 => series[positions.clone()].fill(look_up(positions.start)),
+                0 => positions.for_each(|at| key_of_row[at] = add_key(at)),
+                1 => key_of_row[positions.clone()].fill(add_key(positions.start)),
                 _ => {
                     for at in positions {
                         let cached = &mut cached[combinations[at] as usize];
-                        if cached.0 != stream {
-                            *cached = (stream, look_up(at));
+                        if cached.0 != stream as u32 {
+                            *cached = (stream as u32, add_key(at));
                         }
-                        series[at] = cached.1;
+                        key_of_row[at] = cached.1;
                     }
                 }
             }
         });
-        Ok(series)
+        let series = index.numbers(&keys);
+        key_of_row.iter_mut().for_each(|key| *key = series[*key as usize]);
+        Ok(key_of_row)
     }
 }
 
@@ -467,22 +489,31 @@ impl ValueMapper for TestMapper<'_> {
         if let LabelTest::Number(op, with) = self.0 { Some(op.evaluate(&value, with).into()) } else { None }
     }
 
-    fn exceptions(&self) -> Option<(&ValueSet, Verdict)> {
-        if let LabelTest::Text(_, Some(values)) = self.0 { Some((values, self.0.verdict(""))) } else { None }
+    fn exceptions(&self) -> Option<(&[String], Verdict)> {
+        let LabelTest::Text(matcher) = self.0 else { return None };
+        matcher.exact_values().map(|(values, others_match)| (values, others_match.into()))
     }
 }
+
+/// The bits of two NaNs that no text parses to. They mark missing and unparsable values in a column of samples, which stays plain floats.
+const MISSING: u64 = f64::NAN.to_bits() | 1;
+const UNPARSABLE: u64 = f64::NAN.to_bits() | 2;
 
 struct UnwrapMapper<'a>(&'a CompiledUnwrap);
 
 impl ValueMapper for UnwrapMapper<'_> {
-    type Output = Unwrapped;
+    type Output = f64;
 
-    fn text(&mut self, value: &str) -> Unwrapped {
-        self.0.convert(value)
+    fn text(&mut self, value: &str) -> f64 {
+        match self.0.convert(value) {
+            Unwrapped::Missing => f64::from_bits(MISSING),
+            Unwrapped::Unparsable => f64::from_bits(UNPARSABLE),
+            Unwrapped::Value(value) => value,
+        }
     }
 
     #[inline]
-    fn number(&mut self, value: f64) -> Option<Unwrapped> {
-        self.0.reads_numbers().then_some(Unwrapped::Value(value))
+    fn number(&mut self, value: f64) -> Option<f64> {
+        self.0.reads_numbers().then_some(value)
     }
 }

@@ -28,8 +28,16 @@ pub(super) fn is_plain_name(name: &str) -> bool {
 
 /// Returns true if the stored field `name` could appear as one of `names`, with or without the `_extracted` suffix.
 pub fn matches_any_name(names: &[String], name: &str) -> bool {
-    let name = &*label_name(name);
-    names.iter().any(|wanted| wanted == name || unextracted(wanted) == Some(name))
+    names
+        .iter()
+        .any(|wanted| is_key_of(name, wanted) || unextracted(wanted).is_some_and(|wanted| is_key_of(name, wanted)))
+}
+
+/// Returns true if [`label_name`] converts `key` to `name`.
+pub(super) fn is_key_of(key: &str, name: &str) -> bool {
+    // The conversion keeps a final letter, which rules out most keys at once.
+    let last = key.bytes().next_back().filter(u8::is_ascii_alphabetic);
+    last.is_none_or(|last| name.as_bytes().last() == Some(&last)) && label_name(key) == name
 }
 
 /// Where a label comes from.

@@ -3,8 +3,6 @@
 //! If a value cannot be converted, the record passes and `__error__` is set, unless it is already set. In non-string comparisons, a record
 //! whose label is missing or empty does not pass.
 
-use millpond_block::ValueSet;
-
 use super::fields::{ERROR, ERROR_DETAILS, PipelineErrorKind, RecordLabels};
 use crate::ast::{CompareOp, LabelFilter, LabelMatchOp};
 use crate::error::QueryError;
@@ -26,15 +24,11 @@ pub(super) enum CompiledLabelFilter {
 
 /// A test of one label's value.
 pub(super) enum LabelTest {
-    /// A string comparison. If it compares with a list of non-empty values, they are also prepared for searching columns.
-    Text(CompiledLabelMatcher, Option<Box<ValueSet>>),
+    Text(CompiledLabelMatcher),
     Number(CompareOp, f64),
     Duration(CompareOp, i64),
     Bytes(CompareOp, u64),
-    Ip {
-        negative: bool,
-        range: IpRange,
-    },
+    Ip { negative: bool, range: IpRange },
 }
 
 /// The result of a [`LabelTest`].
@@ -56,7 +50,7 @@ impl LabelTest {
     /// Tests a value. Pass the empty string for a missing label.
     pub(super) fn verdict(&self, value: &str) -> Verdict {
         let passes = match self {
-            Self::Text(matcher, _) => Some(matcher.matches(value)),
+            Self::Text(matcher) => Some(matcher.matches(value)),
             _ if value.is_empty() => Some(false),
             Self::Number(op, with) => number(value).map(|found| op.evaluate(&found, with)),
             Self::Duration(op, with) => quantity::nanoseconds(value).map(|found| op.evaluate(&found, with)),
@@ -93,11 +87,7 @@ impl CompiledLabelFilter {
             LabelFilter::Text(matcher) if matcher.op == LabelMatchOp::Matches && matcher.value.is_empty() => {
                 return Ok(Self::Anything);
             }
-            LabelFilter::Text(matcher) => {
-                let compiled = CompiledLabelMatcher::new(matcher)?;
-                let values = compiled.exact_values().and_then(ValueSet::new).map(Box::new);
-                (&matcher.name, LabelTest::Text(compiled, values))
-            }
+            LabelFilter::Text(matcher) => (&matcher.name, LabelTest::Text(CompiledLabelMatcher::new(matcher)?)),
             LabelFilter::Number { name, op, value } => (name, LabelTest::Number(*op, *value)),
             LabelFilter::Duration { name, op, value } => (name, LabelTest::Duration(*op, *value)),
             LabelFilter::Bytes { name, op, value } => (name, LabelTest::Bytes(*op, *value)),

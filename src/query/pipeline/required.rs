@@ -57,11 +57,11 @@ impl RequiredContent {
     fn of_filter(filter: &CompiledLabelFilter, is_parsed: bool) -> Option<Self> {
         let both = |sides: [&CompiledLabelFilter; 2]| sides.map(|side| Self::of_filter(side, is_parsed));
         match filter {
-            CompiledLabelFilter::Test { name, test: LabelTest::Text(matcher, _) }
+            CompiledLabelFilter::Test { name, test: LabelTest::Text(matcher) }
                 if name != ERROR && name != ERROR_DETAILS =>
             {
-                let values =
-                    matcher.exact_values().filter(|values| values.len() <= VALUES_MAX && !matcher.matches(""))?;
+                let (values, _) =
+                    matcher.exact_values().filter(|(values, others)| !others && values.len() <= VALUES_MAX)?;
                 values.iter().map(|value| Self::of_value(name, value, is_parsed)).collect::<Option<_>>().map(Self::Any)
             }
             CompiledLabelFilter::Anything | CompiledLabelFilter::Test { .. } => None,

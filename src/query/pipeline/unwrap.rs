@@ -34,6 +34,7 @@ impl CompiledUnwrap {
     }
 
     /// Returns true if values are plain numbers, without a unit.
+    #[inline]
     pub(super) fn reads_numbers(&self) -> bool {
         self.convert == UnwrapConversion::Number
     }

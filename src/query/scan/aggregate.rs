@@ -18,6 +18,9 @@ use crate::plan::UnwrapQuery;
 use crate::range::{PartialAggregate, PartialAggregateKind, PointRange, SeriesAggregates, UnwrappedSample};
 use crate::series::SeriesIndex;
 
+/// From this many consecutive values of one series on, adding them at once is faster.
+const VALUES_AT_ONCE_MIN: usize = 32;
+
 /// The partial aggregates of one series. Consecutive samples mostly fall in the same windows, so the latest aggregate is kept at hand.
 #[derive(Default)]
 struct SeriesState {
@@ -56,6 +59,19 @@ impl Aggregates {
         let (_, aggregate) = state.latest.as_mut().expect("the series has an aggregate for the range");
         self.held += if is_new { aggregate.bytes() } else { aggregate.add(sample) };
         self.samples += 1;
+    }
+
+    /// Adds values whose positions the aggregates do not need.
+    fn add_values(&mut self, series: u32, range: PointRange, values: &[f64]) {
+        let (one_by_one, at_once) = values.split_at(if values.len() < VALUES_AT_ONCE_MIN { values.len() } else { 1 });
+        for value in one_by_one {
+            self.add(series, range, UnwrappedSample { timestamp: 0, shard: 0, offset: 0, value: *value });
+        }
+        if !at_once.is_empty() {
+            let (_, aggregate) = self.index.value_mut(series).latest.as_mut().expect("a value was just added");
+            self.held += aggregate.add_values(at_once);
+            self.samples += at_once.len();
+        }
     }
 }
 
@@ -122,22 +138,23 @@ impl UnwrapAggregator {
         let values = chunk.with_location(columns.unwrap(unwrap))?;
         let series = columns.series(self.grouping.as_ref(), Some(unwrap.label()), &mut aggregates.index);
         let (series, rows) = (chunk.with_location(series)?, columns.rows());
-        let (times, offsets) = if aggregates.kind.needs_positions() {
-            (chunk.with_location(chunk.records.timestamps())?, chunk.with_location(chunk.records.offsets())?)
+        if aggregates.kind.needs_positions() && !rows.is_empty() {
+            let times = chunk.with_location(chunk.records.timestamps())?;
+            let (offsets, shard) = (chunk.with_location(chunk.records.offsets())?, self.shard.0);
+            self.windows.split_rows(chunk, rows, |positions, range| {
+                for at in positions {
+                    let (timestamp, offset) = (times[rows[at] as usize], offsets[rows[at] as usize]);
+                    aggregates.add(series[at], range, UnwrappedSample { timestamp, shard, offset, value: values[at] });
+                }
+            })?;
         } else {
-            Default::default()
-        };
-        self.windows.split_rows(chunk, rows, |positions, range| {
-            for at in positions {
-                let (timestamp, offset) =
-                    times.get(rows[at] as usize).map_or((0, 0), |time| (*time, offsets[rows[at] as usize]));
-                aggregates.add(
-                    series[at],
-                    range,
-                    UnwrappedSample { timestamp, shard: self.shard.0, offset, value: values[at] },
-                );
-            }
-        })?;
+            self.windows.split_rows(chunk, rows, |positions, range| {
+                let mut rest = &values[positions.clone()];
+                for run in series[positions].chunk_by(|a, b| a == b) {
+                    aggregates.add_values(run[0], range, rest.split_off(..run.len()).expect("every row has a value"));
+                }
+            })?;
+        }
         Ok(columns.deferred())
     }
 

@@ -56,7 +56,8 @@ fn count(view: &ShardView, stages: &str) -> (f64, u64) {
 
 #[test]
 fn equality_on_a_field_skips_the_chunks_without_the_value() {
-    let chunk = |number: usize| vec![("x".to_owned(), vec![("n", number.to_string()), ("user.name", format!("Ünï{number}"))])];
+    let chunk =
+        |number: usize| vec![("x".to_owned(), vec![("n", number.to_string()), ("user.name", format!("Ünï{number}"))])];
     let chunks: Vec<_> = (0..10).map(chunk).collect();
     for view in [None, Some(BlockFormat::V4)].map(|format| shard_of(format, &chunks)) {
         for (stages, expected) in [
