@@ -48,6 +48,9 @@ pub trait BlockingExecutor: Send + Sync + fmt::Debug {
     fn run(&self, pool: ThreadPoolKind, work: Box<dyn FnOnce() + Send>);
     /// Returns the number of jobs that the `Work` pool runs concurrently, at least one.
     fn workers(&self) -> usize;
+    /// Reports that sealing has fallen behind ingest, so that `Seal` and `Compaction` jobs stop giving way to other work for a while. Does
+    /// nothing in an executor that treats all jobs alike.
+    fn expedite_sealing(&self) {}
 }
 
 /// The unreliable transport between nodes. It never retries or blocks, and may drop, duplicate or reorder frames.

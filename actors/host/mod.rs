@@ -1,5 +1,6 @@
 //! The host that a node runs on: its disk, clock, threads, configuration files and server log.
 
+mod background;
 pub mod descriptors;
 pub mod disk;
 pub mod disk_watch;

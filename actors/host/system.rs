@@ -8,9 +8,12 @@ use std::sync::{Arc, Mutex};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use millpond::id::NodeId;
-use tokio::sync::Semaphore;
+use millpond::limits;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
+use super::background::BackgroundScheduler;
 use crate::clock::Clock;
 use crate::env::{BlockingExecutor, ExitReason, PeerFrame, PeerLink, ProcessHalter, RandomSource, ThreadPoolKind};
 
@@ -41,6 +44,7 @@ pub struct SystemThreads {
     wal: Mutex<mpsc::Sender<Box<dyn FnOnce() + Send>>>,
     count: usize,
     pools: WorkerPoolSemaphores,
+    background: Arc<BackgroundScheduler>,
     runtime: tokio::runtime::Handle,
 }
 
@@ -68,7 +72,8 @@ impl SystemThreads {
         let pool = || Arc::new(Semaphore::new(count));
         let compaction = Arc::new(Semaphore::new(1));
         let pools = WorkerPoolSemaphores { work: pool(), seal: pool(), compaction, snapshot: pool(), files: pool() };
-        Ok(Self { wal: Mutex::new(log), count, pools, runtime: tokio::runtime::Handle::current() })
+        let background = Arc::new(BackgroundScheduler::start()?);
+        Ok(Self { wal: Mutex::new(log), count, pools, background, runtime: tokio::runtime::Handle::current() })
     }
 
     fn run_in(&self, pool: &Arc<Semaphore>, work: Box<dyn FnOnce() + Send>) {
@@ -80,6 +85,32 @@ impl SystemThreads {
                 drop(permit);
             });
             log_if_panicked(done).await;
+        });
+    }
+
+    /// Like [`Self::run_in`], but the job gives way to other work. Its time in the queue counts against its time at low priority.
+    fn run_in_background(&self, pool: &Arc<Semaphore>, work: Box<dyn FnOnce() + Send>) {
+        let (pool, background) = (Arc::clone(pool), Arc::clone(&self.background));
+        let deadline = Instant::now() + limits::SEALING_LOW_PRIORITY_MAX;
+        self.runtime.spawn(async move {
+            let _permit = pool.acquire_owned().await.expect("the semaphore is never closed");
+            let (started, thread) = oneshot::channel();
+            let done = tokio::task::spawn_blocking(move || {
+                // The receiver is gone only if the runtime is shutting down.
+                let _ = started.send(rustix::thread::gettid());
+                work();
+            });
+            let restrict = async {
+                if let Ok(thread) = thread.await {
+                    background.restrict(thread, deadline).await;
+                }
+                std::future::pending::<()>().await;
+            };
+            tokio::select! {
+                biased;
+                () = log_if_panicked(done) => {}
+                () = restrict => {}
+            }
         });
     }
 }
@@ -107,6 +138,10 @@ impl BlockingExecutor for SystemThreads {
         self.count
     }
 
+    fn expedite_sealing(&self) {
+        self.background.expedite();
+    }
+
     fn run(&self, kind: ThreadPoolKind, work: Box<dyn FnOnce() + Send>) {
         match kind {
             ThreadPoolKind::Wal => {
@@ -116,8 +151,8 @@ impl BlockingExecutor for SystemThreads {
             }
             ThreadPoolKind::Work => self.run_in(&self.pools.work, work),
             ThreadPoolKind::Query => drop(self.runtime.spawn(log_if_panicked(self.runtime.spawn_blocking(work)))),
-            ThreadPoolKind::Seal => self.run_in(&self.pools.seal, work),
-            ThreadPoolKind::Compaction => self.run_in(&self.pools.compaction, work),
+            ThreadPoolKind::Seal => self.run_in_background(&self.pools.seal, work),
+            ThreadPoolKind::Compaction => self.run_in_background(&self.pools.compaction, work),
             ThreadPoolKind::Snapshot => self.run_in(&self.pools.snapshot, work),
             ThreadPoolKind::Files => self.run_in(&self.pools.files, work),
         }

@@ -348,6 +348,10 @@ impl ShardsState {
                 let _ = replica.cast(ReplicaMessage::Tick);
             }
         }
+        let head_limits = head_limits(&self.context);
+        if head_limits.pressure(node_state.shards().heads(&head_limits)).excess > 0 {
+            self.context.env.blocking.expedite_sealing();
+        }
         if self.ticks.is_multiple_of(CHECK_INTERVAL_TICKS) {
             self.relieve_memory();
             self.delete_removed()?;

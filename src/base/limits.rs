@@ -338,6 +338,12 @@ pub const HEAD_BYTES_MAX: usize = 128 * MIB;
 /// thread, and half of `HEAD_BYTES_MAX`. At this limit, memory pressure starts no further seals. If all in-memory records exceed
 /// `HEAD_BYTES_MAX` plus this, writes are throttled, and once they exceed it by the same amount again, writes are refused.
 pub const SEALING_BYTES_MAX: usize = 64 * MIB;
+/// The maximum time, from its submission, for which a seal or compaction runs at the lowest CPU priority. Most seals finish within it. On a
+/// busy host, it delays a seal by much less than followers wait for the leader's segment.
+pub const SEALING_LOW_PRIORITY_MAX: Duration = Duration::from_secs(2);
+/// How long sealing may use every CPU core after it last fell behind ingest. Longer than a seal takes, so that this lasts through an
+/// overload.
+pub const SEALING_URGENT_FOR: Duration = Duration::from_secs(10);
 /// The lowest rate to which backpressure throttles a node's writes, in uncompressed bytes over all its replicas. It applies just before
 /// writes are refused for lack of memory, and the rate is higher with more free memory. Any host can write segments this fast, so memory
 /// use settles where ingest equals the rate of writing segments.
@@ -673,6 +679,7 @@ const _: () = assert!(BATCH_ROWS_MAX <= BLOCK_ROWS_MAX);
 const _: () = assert!(TEMPLATES_MAX < u16::MAX as usize);
 const _: () = assert!(SEAL_RAW_BYTES_MAX >= 4 * BLOCK_RAW_BYTES);
 const _: () = assert!(SEALING_BYTES_MAX <= HEAD_BYTES_MAX);
+const _: () = assert!(SEALING_LOW_PRIORITY_MAX.as_millis() * 4 <= FETCHED_WITHIN.as_millis());
 const _: () = assert!(JOINED_BATCHES < BATCHES_PER_CHUNK && JOINED_BYTES_MAX[0] < JOINED_BYTES_MAX[1]);
 const _: () = assert!(COMPACTED_BYTES.0 < COMPACTED_BYTES.1 && COMPACTION_SEGMENTS_MIN < SEGMENTS_PER_SHARD);
 const _: () = assert!(COMPACTED_BYTES.0 <= HEAD_IDLE_BYTES_MIN * COMPACTION_SEGMENTS_MAX as u64);
