@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millpond::id::{BootId, NodeId, ShardId};
-use millpond::limits::{FRAME_BYTES_MAX, LINK_HEARTBEAT, LINK_LINGER, LINK_NOTIFY_LINGER};
+use millpond::limits::{FRAME_BYTES_MAX, LINK_FLUSH_BURST, LINK_HEARTBEAT, LINK_LINGER, LINK_NOTIFY_LINGER};
 use millpond::link::{
     CallFailure, Effect, Event, FrameHeader, LinkEndpoint, LinkIncarnation, LinkState, RpcFault, RpcMethod,
 };
@@ -105,7 +105,8 @@ pub struct PeerLinkState {
     starved: bool,
     started: Instant,
     flush: FlushSchedule,
-    flushed: Instant,
+    /// The time, since `started`, from which the next flush need not wait.
+    next_flush: Duration,
     /// Whether a `SendHello` message is scheduled.
     hello_scheduled: bool,
     ticks: u64,
@@ -137,7 +138,7 @@ impl Actor for PeerLinkActor {
             starved: false,
             started: now,
             flush: FlushSchedule::None,
-            flushed: now,
+            next_flush: LINK_LINGER,
             hello_scheduled: false,
             ticks: 0,
             calls: 0,
@@ -163,11 +164,7 @@ impl Actor for PeerLinkActor {
     ) -> Result<(), ActorError> {
         match message {
             PeerLinkMessage::Tick => state.tick(myself),
-            PeerLinkMessage::Flush => {
-                state.flush = FlushSchedule::None;
-                state.flushed = Instant::now();
-                state.advance(myself, Event::Flush);
-            }
+            PeerLinkMessage::Flush => state.flush(myself),
             PeerLinkMessage::Opened => {
                 state.advance(myself, Event::Hello(state.arguments.inbound.local_hello()));
                 state.advance(myself, Event::Opened);
@@ -301,22 +298,32 @@ impl PeerLinkState {
         }
     }
 
-    /// Schedules sending the queued messages, after the actor has handled its current mailbox. To batch messages, flushes are at least
-    /// `LINK_LINGER` apart, unless a full frame is queued.
+    /// Schedules sending the queued messages, after the actor has handled its current mailbox. To batch messages, flushes after the first
+    /// `LINK_FLUSH_BURST` of a burst are at least `LINK_LINGER` apart, unless a full frame is queued.
     fn schedule_flush(&mut self, myself: &SelfRef<PeerLinkMessage>) {
         let queued = self.link.queued();
         if queued == 0 || self.flush == FlushSchedule::Queued || *self.link.state() != LinkState::Connected {
             return;
         }
-        let since_flush = self.flushed.elapsed();
-        if since_flush >= LINK_LINGER || (queued >= FRAME_BYTES_MAX && !self.link.is_starved()) {
+        let wait = self.next_flush.saturating_sub(self.started.elapsed());
+        if wait.is_zero() || (queued >= FRAME_BYTES_MAX && !self.link.is_starved()) {
             self.flush = FlushSchedule::Queued;
             // Sending fails only if this actor is stopping, which discards the queue anyway.
             let _ = myself.cast(PeerLinkMessage::Flush);
         } else if self.flush == FlushSchedule::None {
             self.flush = FlushSchedule::Later;
-            drop(myself.cast_after(LINK_LINGER - since_flush, PeerLinkMessage::Flush));
+            drop(myself.cast_after(wait, PeerLinkMessage::Flush));
         }
+    }
+
+    /// Sends the queued messages, and uses up one of the flushes that the link saved while it was idle.
+    fn flush(&mut self, myself: &SelfRef<PeerLinkMessage>) {
+        let now = self.started.elapsed();
+        // A timer that fires late saves no flushes, because the link was busy.
+        let saved_max = if self.flush == FlushSchedule::Later { 0 } else { LINK_FLUSH_BURST - 1 };
+        self.next_flush = self.next_flush.clamp(now.saturating_sub(LINK_LINGER * saved_max), now) + LINK_LINGER;
+        self.flush = FlushSchedule::None;
+        self.advance(myself, Event::Flush);
     }
 
     fn publish_report(&self, state: Option<PeerState>) {

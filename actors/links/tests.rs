@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError, Weak};
 
 use millpond::cluster::{ClusterCommand, ClusterCommandOutcome, ClusterMember, cluster_id};
 use millpond::id::{DataDirId, RaftIndex, ReplicaId};
-use millpond::limits::LINK_NOTIFY_LINGER;
+use millpond::limits::{LINK_FLUSH_BURST, LINK_LINGER, LINK_NOTIFY_LINGER};
 use millpond::storage::disk::{Disk, DiskFile, OpenMode};
 use millpond_api::tree::ActorState;
 
@@ -287,6 +287,22 @@ async fn a_burst_of_raft_messages_shares_a_frame() {
     tokio::time::sleep(Duration::from_millis(2)).await;
     assert_eq!(two.node.received.lock().unwrap().len(), 64);
     assert!(wire.frames.load(Ordering::Relaxed) - before <= 2, "64 messages should fit in at most two frames");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_busy_link_delays_messages_to_batch_them() {
+    let (_wire, one, _two) = pair().await;
+    tokio::time::sleep(2 * LINK_FLUSH_BURST * LINK_LINGER).await;
+    // The clock is paused, so it advances only if a message waits for a timer.
+    let started = tokio::time::Instant::now();
+    for _ in 0..LINK_FLUSH_BURST / 2 {
+        one.call(2).await.unwrap();
+    }
+    assert_eq!(started.elapsed(), Duration::ZERO);
+    for _ in 0..4 * LINK_FLUSH_BURST {
+        one.call(2).await.unwrap();
+    }
+    assert!(started.elapsed() >= 2 * LINK_FLUSH_BURST * LINK_LINGER);
 }
 
 #[tokio::test(start_paused = true)]

@@ -271,8 +271,11 @@ pub const HELLO_EVERY: u32 = 8;
 pub const LINK_NOTIFY_LINGER: Duration = Duration::from_millis(5);
 /// How long a removed node remains a peer, so that it learns of its removal from the periodic status messages.
 pub const REMOVED_PEER_GRACE: Duration = Duration::from_secs(3);
-/// The minimum interval between two flushes of a peer connection, so that a burst of small messages shares frames.
+/// The minimum average interval between flushes of a peer connection, so that a steady stream of small messages shares frames.
 pub const LINK_LINGER: Duration = Duration::from_millis(1);
+/// The number of flushes that an idle peer connection saves up, and can then make without waiting for `LINK_LINGER`. Enough for the
+/// messages that one write to every shard causes.
+pub const LINK_FLUSH_BURST: u32 = 16;
 /// The timeout for connecting to a peer and being admitted, and separately for the handshake.
 pub const DIAL_DEADLINE: Duration = Duration::from_secs(1);
 /// The timeout for a write to a peer to make progress.
@@ -680,6 +683,7 @@ const _: () = assert!(TEMPLATES_MAX < u16::MAX as usize);
 const _: () = assert!(SEAL_RAW_BYTES_MAX >= 4 * BLOCK_RAW_BYTES);
 const _: () = assert!(SEALING_BYTES_MAX <= HEAD_BYTES_MAX);
 const _: () = assert!(SEALING_LOW_PRIORITY_MAX.as_millis() * 4 <= FETCHED_WITHIN.as_millis());
+const _: () = assert!(LINK_FLUSH_BURST >= 1);
 const _: () = assert!(JOINED_BATCHES < BATCHES_PER_CHUNK && JOINED_BYTES_MAX[0] < JOINED_BYTES_MAX[1]);
 const _: () = assert!(COMPACTED_BYTES.0 < COMPACTED_BYTES.1 && COMPACTION_SEGMENTS_MIN < SEGMENTS_PER_SHARD);
 const _: () = assert!(COMPACTED_BYTES.0 <= HEAD_IDLE_BYTES_MIN * COMPACTION_SEGMENTS_MAX as u64);
