@@ -79,11 +79,22 @@ impl Labels {
 }
 
 /// Returns whether `name` is a valid label name: `[a-zA-Z_][a-zA-Z0-9_]*`.
+#[inline]
 pub fn is_label_name(name: &str) -> bool {
     let bytes = name.as_bytes();
     bytes.first().is_some_and(|first| !first.is_ascii_digit())
-        && bytes.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
+        && bytes.iter().fold(true, |all, byte| all & IS_NAME_BYTE[usize::from(*byte)])
 }
+
+/// Whether a byte may occur in a label name. Parsers check every key of every line, and a table needs no branches.
+static IS_NAME_BYTE: [bool; 256] = {
+    let (mut table, mut byte) = ([false; 256], 0_u8);
+    while byte.is_ascii() {
+        table[byte as usize] = byte.is_ascii_alphanumeric() || byte == b'_';
+        byte += 1;
+    }
+    table
+};
 
 /// Converts a key to a label name. Replaces each character other than ASCII letters, digits and `_` with `_`, and prefixes a leading digit
 /// with `_`.

@@ -202,7 +202,7 @@ impl SealedBlockColumnsBuilder {
             last_offset: 0,
             fields: FieldsEncoder::new(format),
             value_filter: ValueFilterBuilder::default(),
-            text: TextEncoder::new(&text::LINES),
+            text: TextEncoder::new(&text::LINES, format),
         }
     }
 

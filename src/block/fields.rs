@@ -87,7 +87,7 @@ struct EncodedFieldColumns {
 impl FieldsEncoder {
     pub(super) fn new(format: BlockFormat) -> Self {
         let [names, schemas, row_schemas] = [const { Vec::new() }; 3];
-        let (values, value_counts) = (ValuesEncoder::new(value_columns(format)), Default::default());
+        let (values, value_counts) = (ValuesEncoder::new(value_columns(format), format), Default::default());
         Self {
             names: Vec::new(),
             known_names: InternTable::default(),

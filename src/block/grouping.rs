@@ -26,6 +26,22 @@ fn planes(kinds: usize) -> usize {
     if kinds > 256 { 2 } else { 1 }
 }
 
+/// Returns the rows of one group in order, from the column of `rows` rows and `groups` groups. For a small group, this is faster than
+/// decoding a [`RowToGroupMap`].
+pub(super) fn rows_of(
+    column: &[u8],
+    rows: usize,
+    groups: usize,
+    group: usize,
+) -> Result<impl Iterator<Item = usize>, BlockError> {
+    if column.len() != rows * planes(groups) {
+        return Err(BlockError::Malformed { part: "row grouping" });
+    }
+    let (low, high) = column.split_at(rows);
+    Ok(memchr::memchr_iter(group as u8, low)
+        .filter(move |row| high.get(*row).is_none_or(|high| usize::from(*high) == group >> 8)))
+}
+
 /// Maps each row of a block to its group (line template or field schema) and to its position within that group.
 #[derive(Clone, Debug)]
 pub(super) struct RowToGroupMap {

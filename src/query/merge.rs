@@ -75,7 +75,59 @@ pub struct QueryResult {
     pub explanation: Option<QueryExplanation>,
 }
 
-type CountsBySeries = SeriesIndex<Vec<(u32, u64)>>;
+type CountsBySeries = SeriesIndex<SeriesPoints>;
+
+/// The counts of one series by ascending point. The single point of an instant query needs no allocation.
+#[derive(Debug)]
+enum SeriesPoints {
+    One([(u32, u64); 1]),
+    Many(Vec<(u32, u64)>),
+}
+
+impl Default for SeriesPoints {
+    fn default() -> Self {
+        Self::Many(Vec::new())
+    }
+}
+
+impl SeriesPoints {
+    fn as_mut_slice(&mut self) -> &mut [(u32, u64)] {
+        match self {
+            Self::One(point) => point,
+            Self::Many(points) => points,
+        }
+    }
+
+    /// Adds counts to those at the same points. `more` must ascend by point.
+    fn add(&mut self, more: &[(u32, u64)]) {
+        let add =
+            |count: &mut u64, more: u64| *count = count.saturating_add(if mutant!(CountsNotAdded) { 0 } else { more });
+        let sum = self.as_mut_slice();
+        if sum.iter().map(|(point, _)| point).eq(more.iter().map(|(point, _)| point)) {
+            sum.iter_mut().zip(more).for_each(|((_, count), (_, more))| add(count, *more));
+        } else if let ([], [point]) = (&*sum, more) {
+            *self = Self::One([*point]);
+        } else {
+            let mut merged = Vec::with_capacity(sum.len() + more.len());
+            let mut more = more.iter().copied().peekable();
+            for (point, mut count) in sum.iter().copied() {
+                merged.extend(std::iter::from_fn(|| more.next_if(|(other, _)| *other < point)));
+                more.next_if(|(other, _)| *other == point).into_iter().for_each(|(_, more)| add(&mut count, more));
+                merged.push((point, count));
+            }
+            merged.extend(more);
+            merged.shrink_to_fit();
+            *self = Self::Many(merged);
+        }
+    }
+
+    fn into_vec(self) -> Vec<(u32, u64)> {
+        match self {
+            Self::One(point) => point.into(),
+            Self::Many(points) => points,
+        }
+    }
+}
 
 /// The shards' partial results for one range aggregation, merged per series.
 #[derive(Debug)]
@@ -315,31 +367,12 @@ fn add_counts(held: &mut CountsBySeries, found: &CountTable) -> usize {
     let mut grown = 0;
     for (series, (key, points)) in held.numbers(found.keys()).into_iter().zip(found.iter()) {
         let sum = held.value_mut(series);
-        let before = sum.len();
-        add_points(sum, points);
-        grown += (sum.len() - before) * size_of::<(u32, u64)>() + if before == 0 { key.len() + ITEM_BYTES } else { 0 };
+        let before = sum.as_mut_slice().len();
+        sum.add(points);
+        grown += (sum.as_mut_slice().len() - before) * size_of::<(u32, u64)>()
+            + if before == 0 { key.len() + ITEM_BYTES } else { 0 };
     }
     grown
-}
-
-/// Adds counts to those at the same points. Both lists ascend by point.
-fn add_points(sum: &mut Vec<(u32, u64)>, more: &[(u32, u64)]) {
-    let add =
-        |count: &mut u64, more: u64| *count = count.saturating_add(if mutant!(CountsNotAdded) { 0 } else { more });
-    if sum.iter().map(|(point, _)| point).eq(more.iter().map(|(point, _)| point)) {
-        sum.iter_mut().zip(more).for_each(|((_, count), (_, more))| add(count, *more));
-        return;
-    }
-    let mut merged = Vec::with_capacity(sum.len() + more.len());
-    let mut more = more.iter().copied().peekable();
-    for (point, mut count) in sum.drain(..) {
-        merged.extend(std::iter::from_fn(|| more.next_if(|(other, _)| *other < point)));
-        more.next_if(|(other, _)| *other == point).into_iter().for_each(|(_, more)| add(&mut count, more));
-        merged.push((point, count));
-    }
-    merged.extend(more);
-    merged.shrink_to_fit();
-    *sum = merged;
 }
 
 impl RangeAccumulator {
@@ -389,7 +422,9 @@ impl RangeAccumulator {
         let windows = RangeEvaluator { op: range.op, parameter: range.parameter, window: range.window, points };
         if range.op == RangeOp::AbsentOverTime {
             let present: BTreeSet<u32> = match self {
-                Self::Counts(counts) => counts.into_parts().1.into_iter().flatten().map(|(point, _)| point).collect(),
+                Self::Counts(counts) => {
+                    counts.into_parts().1.into_iter().flat_map(SeriesPoints::into_vec).map(|(point, _)| point).collect()
+                }
                 Self::Folds(_, folds) => {
                     let values = folds.into_values().flat_map(|folds| windows.evaluate_folds(folds));
                     values.map(|(point, _)| point).collect()
@@ -402,7 +437,7 @@ impl RangeAccumulator {
                 counts
                     .into_sorted()
                     .into_iter()
-                    .map(|(labels, counts)| Series { labels, points: windows.evaluate_counts(counts) }),
+                    .map(|(labels, counts)| Series { labels, points: windows.evaluate_counts(counts.into_vec()) }),
             ),
             Self::Folds(_, folds) => Box::new(
                 folds.into_iter().map(|(labels, folds)| Series { labels, points: windows.evaluate_folds(folds) }),

@@ -69,10 +69,17 @@ impl SeriesKeys {
         self.ends.push(self.bytes.len());
     }
 
-    /// Appends the key of the series with these labels, which must be sorted by name.
+    /// Appends the key of the series with only this label.
     #[inline]
-    pub fn push_labels<'a>(&mut self, labels: impl Iterator<Item = (&'a str, &'a str)>) {
-        labels.for_each(|(name, value)| push_label(&mut self.bytes, name, value));
+    pub fn push_label(&mut self, name: &str, value: &str) {
+        push_label(&mut self.bytes, name, value);
+        self.ends.push(self.bytes.len());
+    }
+
+    /// Appends the key of the series with the labels of all `keys`, which must be in order of their names.
+    #[inline]
+    pub fn push_joined<'a>(&mut self, keys: impl Iterator<Item = &'a [u8]>) {
+        keys.for_each(|key| self.bytes.extend_from_slice(key));
         self.ends.push(self.bytes.len());
     }
 

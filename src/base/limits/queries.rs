@@ -73,9 +73,9 @@ pub const QUERY_DEPTH_MAX: usize = 128;
 /// The number of streams for which a shard scan caches whether they match the query's selector. It exceeds a tenant's stream limit per
 /// shard.
 pub const SCAN_STREAMS_CACHED: usize = 2 * STREAMS_PER_TENANT_MAX;
-/// The memory in which a shard scan caches how `| json` or `| logfmt` treats line templates. It holds about a thousand templates of wide
+/// The memory in which a shard scan caches how `| json` or `| logfmt` treats line templates. It holds over a thousand templates of wide
 /// records.
-pub const SCAN_LAYOUT_BYTES_CACHED: usize = MIB;
+pub const SCAN_LAYOUT_BYTES_CACHED: usize = 2 * MIB;
 /// The maximum number of label values that a scan holds to group or parse the rows of one block on columns: the rows times the labels. Beyond
 /// that, it processes the rows one by one, which needs less memory.
 pub const SCAN_GROUP_VALUES_MAX: usize = MIB;

@@ -8,10 +8,10 @@ use memchr::memmem::Finder;
 use millpond_base::limits::BLOCK_DECOMPRESSED_BYTES_MAX;
 use millpond_base::mutant;
 
-use super::super::BlockError;
 use super::super::masks::{WINDOW, is, mask, ones};
 use super::super::selection::RowSelection;
 use super::super::values::{FEW_VALUES, MatchVerdict, MatchedPositions, ValuePredicate, ValueSearchHint};
+use super::super::{BlockError, grouping};
 use super::needles::SearchStrings;
 use super::patterns::{WordCondition, WordMatchMode};
 use super::read::{LineTemplate, TemplatedText};
@@ -19,6 +19,9 @@ use super::tokenize::{QUOTED, WORD, variables};
 
 /// For at most this many rows, reconstructing the lines is cheaper than searching the whole block.
 const FEW_ROWS: usize = 32;
+/// The rows of up to this many templates are located by searching for their numbers, if they are at most one in `LOCATED_ROWS_SHARE` rows.
+const FEW_TEMPLATES: usize = 16;
+const LOCATED_ROWS_SHARE: usize = 4;
 
 /// A line filter that can be evaluated on one line or on a whole template.
 pub trait LinePredicate {
@@ -282,6 +285,33 @@ impl TemplatedText {
         (hits, starts)
     }
 
+    /// Returns the matching rows if all matches are certain and in a few small templates. Only those templates' rows are then located.
+    fn few_certain_matches(&self, held: &[TemplateSearchResult]) -> Result<Option<Vec<u32>>, BlockError> {
+        let count =
+            |group: usize| group.checked_sub(1).map_or(self.raw_rows, |number| self.templates[number].rows as usize);
+        let matched: Vec<_> =
+            held.iter().enumerate().filter(|(_, held)| !held.is_none()).take(FEW_TEMPLATES + 1).collect();
+        let is_few = matched.len() <= FEW_TEMPLATES
+            && matched.iter().map(|(group, _)| count(*group)).sum::<usize>() * LOCATED_ROWS_SHARE
+                <= self.rows() as usize;
+        let is_certain = |held: &TemplateSearchResult| {
+            held.coverage != TemplateMatchScope::Unknown && !held.rows.contains(&MatchVerdict::Maybe)
+        };
+        if !is_few || !matched.iter().all(|(_, held)| is_certain(held)) {
+            return Ok(None);
+        }
+        let (Some(column), mut found) = (self.undecoded_grouping()?, Vec::new()) else { return Ok(None) };
+        for (group, result) in matched {
+            let rows = grouping::rows_of(&column, self.rows() as usize, held.len(), group)?.enumerate();
+            let is_match = |rank: usize| {
+                result.coverage == TemplateMatchScope::All || result.rows.get(rank) == Some(&MatchVerdict::Yes)
+            };
+            found.extend(rows.filter(|(rank, _)| is_match(*rank)).map(|(_, row)| row as u32));
+        }
+        found.sort_unstable();
+        Ok(Some(found))
+    }
+
     /// Keeps the matching rows, or the others if `holds` is false. `holds_line` decides possible matches from the reconstructed line.
     fn keep(
         &self,
@@ -294,6 +324,13 @@ impl TemplatedText {
             if holds {
                 rows.clear();
             }
+            return Ok(());
+        }
+        if holds
+            && rows.len() == self.rows() as usize
+            && let Some(found) = self.few_certain_matches(held)?
+        {
+            *rows = RowSelection::of_rows(&found);
             return Ok(());
         }
         let (kinds, mut lines, mut line, mut failed) = (self.grouping()?, self.lines()?, Vec::new(), None);

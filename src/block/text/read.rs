@@ -121,6 +121,11 @@ impl TemplatedText {
         })
     }
 
+    /// Returns the undecoded column of each row's template number, unless [`TemplatedText::grouping`] has decoded it already.
+    pub(super) fn undecoded_grouping(&self) -> Result<Option<Bytes>, BlockError> {
+        self.grouping.get().is_none().then(|| self.block.column(self.columns.template_of)).transpose()
+    }
+
     /// Returns the end offsets and concatenated bytes of the lines without a template.
     pub(super) fn raw(&self) -> Result<&(Vec<u32>, Bytes), BlockError> {
         get_or_try_init(&self.raw, || {

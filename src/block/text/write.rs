@@ -5,7 +5,7 @@ use millpond_base::limits::{TEMPLATE_ROWS_MIN, TEMPLATES_MAX};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::super::column::put;
-use super::super::frame::Column;
+use super::super::frame::{BlockFormat, Column};
 use super::super::grouping;
 use super::super::ids::IdBloomKeys;
 use super::super::intern_table::InternTable;
@@ -98,8 +98,8 @@ struct EncodedTextColumns {
 }
 
 impl TextEncoder {
-    pub(in super::super) fn new(columns: &'static TemplateColumnIds) -> Self {
-        let values = ValuesEncoder::new(&columns.values);
+    pub(in super::super) fn new(columns: &'static TemplateColumnIds, format: BlockFormat) -> Self {
+        let values = ValuesEncoder::new(&columns.values, format);
         let [templates, row_templates, raw, raw_lengths] = [const { Vec::new() }; 4];
         Self {
             tokenizer: LineTokenizer::default(),

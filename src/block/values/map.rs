@@ -261,10 +261,8 @@ impl<'a> ColumnMapper<'a> {
                 *count
             }
             VariableValues::Constant(..)
-            | VariableValues::Numbers(..)
             | VariableValues::Deltas(..)
             | VariableValues::Decimals(..)
-            | VariableValues::Hex(..)
             | VariableValues::SearchResults(_)
             | VariableValues::Dictionary(..)
             | VariableValues::PartialDictionary(_) => return Ok(None),

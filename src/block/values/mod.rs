@@ -13,6 +13,7 @@
 //!   7 plain       like 4, and no string has a control character, quote or backslash
 //!   8 escaped     like 4, and no string has a control character
 //!   9 quoted      like 8, and every quote and backslash is part of a JSON escape other than \u
+//!  11 digits      from format 4: like 4, and every string consists of digits, such as the fractions of decimals in lines
 //!  10 decimals    only for fields of format 4: u8 scale, u8 least number of fraction digits, signed varint minimum, and the plane
 //!                 layout; the planes hold each value times 10^scale, minus the minimum (see `decimal`)
 //!   5 dictionary  varint entry count, u8 bytes per code; the indexes column holds each value's code, low bytes first;
@@ -72,8 +73,13 @@ const DICTIONARY: u8 = 5;
 const PARTIAL_DICTIONARY: u8 = 6;
 const DECIMALS: u8 = 10;
 /// The tag byte stored in the encodings column for string values, by the characters that they contain.
-const STRING_TAGS: [(u8, CharClass); 4] =
-    [(4, CharClass::Text), (7, CharClass::Plain), (8, CharClass::Escaped), (9, CharClass::Quoted)];
+const STRING_TAGS: [(u8, CharClass); 5] = [
+    (4, CharClass::Text),
+    (11, CharClass::Digits),
+    (7, CharClass::Plain),
+    (8, CharClass::Escaped),
+    (9, CharClass::Quoted),
+];
 /// The most digits in an integer value: 10^19 fits in 64 bits.
 const DIGITS_MAX: usize = 19;
 /// A column's values are decoded individually, instead of all at once, if fewer than one in this many is requested.
@@ -357,7 +363,8 @@ impl ValueEncoding {
             Self::Numbers { .. } => digits,
             Self::Decimals { .. } => CharClass::Plain,
             Self::Hex { .. } => word,
-            Self::StoredStrings { char_class, .. } if quoted => *char_class,
+            Self::StoredStrings { char_class, .. } if quoted => CharClass::Plain.max(*char_class),
+            Self::StoredStrings { char_class: CharClass::Digits, .. } => CharClass::Digits,
             Self::StoredStrings { .. } => CharClass::Word,
             Self::Dictionary { dictionary, .. } => dictionary.char_class(stored, quoted)?,
             Self::PartialDictionary { both, .. } => {

@@ -35,7 +35,7 @@ fn put(stores: &mut ValuesEncoder, column: &[String]) {
 }
 
 fn round_trip(columns: &[Vec<String>]) -> (Vec<u8>, Vec<Vec<String>>) {
-    let mut stores = ValuesEncoder::new(&COLUMNS);
+    let mut stores = ValuesEncoder::new(&COLUMNS, BlockFormat::NEWEST);
     let mut kinds = Vec::new();
     for column in columns {
         kinds.push(stores.write()[0].1.len());
@@ -78,14 +78,14 @@ fn values_get_the_expected_encoding_and_round_trip() {
         (NUMBERS, texts(&["007", "118", "000"])),
         (DELTAS, (0..100).map(|at| (5_000_000 + at * 3).to_string()).collect()),
         (DICTIONARY, texts(&["one1", "two2", "one1", "two2", "one1", "two2", "one1", "one1"])),
-        (tag_of(CharClass::Plain), texts(&["07", "8", "9"])),
+        (tag_of(CharClass::Digits), texts(&["07", "8", "9"])),
         (tag_of(CharClass::Plain), texts(&["x1", "", "é3"])),
         (tag_of(CharClass::Quoted), texts(&["a\\n", "b c", "\\\\", "say \\\"x\\\""])),
         (tag_of(CharClass::Escaped), texts(&["a\\n", "\\x41", "b"])),
         (tag_of(CharClass::Escaped), texts(&["\\u00e9", "\\\\"])),
         (tag_of(CharClass::Escaped), texts(&["a\\", "\\\\"])),
         (tag_of(CharClass::Text), texts(&["a\n", "b\\c"])),
-        (tag_of(CharClass::Plain), texts(&["12345678901234567890", "1"])),
+        (tag_of(CharClass::Digits), texts(&["12345678901234567890", "1"])),
         (DECIMALS, texts(&["12.5", "-0.125", "3"])),
         (DECIMALS, texts(&["1.50", "0.00", "10.25"])),
         (DECIMALS, texts(&["2.0", "2.25", "-999999999999999.001"])),
@@ -109,7 +109,7 @@ fn values_get_the_expected_encoding_and_round_trip() {
 #[test]
 fn reading_one_variable_does_not_read_the_frames_of_others() {
     const VALUES: usize = 3_000;
-    let (mut stores, mut columns) = (ValuesEncoder::new(&COLUMNS), Vec::new());
+    let (mut stores, mut columns) = (ValuesEncoder::new(&COLUMNS, BlockFormat::NEWEST), Vec::new());
     for variable in 0..5 {
         let column: Vec<String> = (0..VALUES).map(|at| (variable + at * at % 60_013).to_string()).collect();
         put(&mut stores, &column);
@@ -158,7 +158,7 @@ proptest! {
 
     #[test]
     fn arbitrary_columns_never_panic(
-        columns in prop::collection::vec(prop::collection::vec(prop_oneof![0_u8..11, any::<u8>()], 0..40), 7),
+        columns in prop::collection::vec(prop::collection::vec(prop_oneof![0_u8..12, any::<u8>()], 0..40), 7),
         count in 1_usize..20,
     ) {
         let of = COLUMNS.of.into_iter().chain([Column::WordLengths, Column::Words]);

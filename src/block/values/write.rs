@@ -1,7 +1,7 @@
 //! Encodes the values of variables into their columns.
 
 use super::super::column::{SHORT_COLUMN_BYTES, put, zigzag};
-use super::super::frame::Column;
+use super::super::frame::{BlockFormat, Column};
 use super::super::planes::BytePlanes;
 use super::super::text::{CharClass, LineInput, TextEncoder};
 use super::choose::{DictionaryChoice, DistinctValues, NonDictionaryEncoding, plain};
@@ -14,6 +14,7 @@ use super::{
 #[derive(Debug)]
 pub(in super::super) struct ValuesEncoder {
     columns: &'static ValueColumnIds,
+    format: BlockFormat,
     encodings: Vec<u8>,
     numbers: BytePlanes,
     indexes: Vec<u8>,
@@ -33,15 +34,16 @@ enum StringsEncoder {
 }
 
 impl ValuesEncoder {
-    pub(in super::super) fn new(columns: &'static ValueColumnIds) -> Self {
+    pub(in super::super) fn new(columns: &'static ValueColumnIds, format: BlockFormat) -> Self {
         let texts = match columns.texts {
             StringStorage::Whole(..) => StringsEncoder::Whole(Vec::new(), Vec::new()),
-            StringStorage::Lines(columns) => StringsEncoder::Lines(Box::new(TextEncoder::new(columns))),
+            StringStorage::Lines(columns) => StringsEncoder::Lines(Box::new(TextEncoder::new(columns, format))),
         };
         let (numbers, distinct, split_points) =
             (BytePlanes::default(), DistinctValues::default(), [const { Vec::new() }; 4]);
         Self {
             columns,
+            format,
             encodings: Vec::new(),
             numbers,
             indexes: Vec::new(),
@@ -162,7 +164,13 @@ impl ValuesEncoder {
                 values.iter().for_each(|value| pack_hex(value.text(pool), &mut self.hex));
             }
             NonDictionaryEncoding::Texts => {
-                let kind = values.iter().map(|value| char_class_of(value.text(pool))).max().unwrap_or(CharClass::Plain);
+                let texts = values.iter().map(|value| value.text(pool));
+                let is_digits = |text: &[u8]| !text.is_empty() && text.iter().all(u8::is_ascii_digit);
+                let kind = if self.format >= BlockFormat::V4 && texts.clone().all(is_digits) {
+                    CharClass::Digits
+                } else {
+                    texts.map(char_class_of).max().unwrap_or(CharClass::Plain)
+                };
                 let shape = STRING_TAGS.iter().find(|(_, of)| *of == kind);
                 self.encodings.push(shape.expect("every string class has a tag").0);
                 for value in values.iter().map(|value| value.text(pool)) {

@@ -18,7 +18,7 @@ use super::projection::{ParsedLabels, Projection, ProjectionOutcome};
 use super::unwrap::{CompiledUnwrap, Unwrapped};
 use super::{CompiledStage, LogPipeline, StructuredParser};
 use crate::ast::LabelGrouping;
-use crate::series::{SeriesIndex, SeriesKeys};
+use crate::series::{SeriesIndex, SeriesKeys, key_of};
 
 /// The series of a combination of values is cached if there are at most this many combinations per row.
 const CACHED_COMBINATIONS_PER_ROW: usize = 4;
@@ -84,6 +84,11 @@ impl ColumnarPlan {
         names.dedup();
         let parser = (stages > 0).then_some((filters.len(), names));
         Self { has_stored_filters, parser, is_complete, layouts: LayoutCache::default() }
+    }
+
+    /// Returns the memory used, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.layouts.bytes
     }
 
     /// Runs the planned stages of `pipeline` on the selected rows, which must have passed its leading line filters.
@@ -364,7 +369,7 @@ impl LabelColumns<'_> {
         Ok((names.len() * self.rows.len() <= SCAN_GROUP_VALUES_MAX).then_some(names))
     }
 
-    /// Returns each row's series number in `index`. `unwrapped` names the label that `unwrap` consumed. If the series cannot be determined
+    /// Returns each row's series number in `index`, which may also gain series without rows. `unwrapped` names the label that `unwrap` consumed. If the series cannot be determined
     /// from columns, defers all rows. No row may have an error.
     pub fn series<T: Default>(
         &mut self,
@@ -376,31 +381,44 @@ impl LabelColumns<'_> {
             self.defer_all();
             return Ok(Vec::new());
         };
-        let mut columns = Vec::with_capacity(names.len());
-        for name in &names {
-            let mut values = ValueList::default();
-            columns.push((self.map_record_label(name, &self.rows, &mut values)?, values));
-        }
-        // Every row may get a key, so long stream labels could multiply.
-        let longest =
+        // Every row may get a key, so long names and stream labels could multiply.
+        let key_bytes =
             |labels: &Labels| names.iter().map(|name| name.len() + labels.get(name).map_or(0, str::len)).sum::<usize>();
-        let key_bytes = self.records.streams().iter().map(|stream| longest(&stream.labels)).max().unwrap_or(0);
-        let has_fields = columns.iter().any(|(_, values)| values.len() > 1);
-        if has_fields && key_bytes * self.rows.len() > SCAN_GROUP_KEY_BYTES_MAX {
+        let streams = self.records.streams();
+        if streams.iter().any(|stream| key_bytes(&stream.labels) * self.rows.len() > SCAN_GROUP_KEY_BYTES_MAX) {
             self.defer_all();
             return Ok(Vec::new());
         }
-        let (combinations, count) = combinations(&columns, self.rows.len());
+        let mut columns = Vec::with_capacity(names.len());
+        for name in &names {
+            let mut labels = LabelList::new(name);
+            columns.push((self.map_record_label(name, &self.rows, &mut labels)?, labels));
+        }
+        let (mut key_of_row, keys) = match <[_; 1]>::try_from(columns) {
+            Ok([(codes, labels)]) if streams.iter().all(|stream| stream.labels.get(labels.name).is_none()) => {
+                (codes, labels.keys)
+            }
+            Ok(columns) => self.combined_keys(&columns),
+            Err(columns) => self.combined_keys(&columns),
+        };
+        let series = index.numbers(&keys);
+        key_of_row.iter_mut().for_each(|key| *key = series[*key as usize]);
+        Ok(key_of_row)
+    }
+
+    /// Joins the rows' labels and their streams' into series keys. Returns each row's position in the list of keys, and that list.
+    fn combined_keys(&self, columns: &[(Vec<u32>, LabelList<'_>)]) -> (Vec<u32>, SeriesKeys) {
+        let (combinations, count) = combinations(columns, self.rows.len());
         // For each combination of values, the stream for which it has a key, and the key's position.
         let mut cached = vec![(u32::MAX, 0); count];
         let (mut keys, mut key_of_row) = (SeriesKeys::default(), vec![0; self.rows.len()]);
         self.by_stream(&self.rows, |stream, positions| {
             let labels = &self.records.streams()[stream].labels;
-            let of_stream: Vec<Option<&str>> = names.iter().map(|name| labels.get(name)).collect();
+            let of_stream = |name| labels.get(name).map(|value| key_of(std::iter::once((name, value))));
+            let of_stream: Vec<Option<Vec<u8>>> = columns.iter().map(|(_, list)| of_stream(list.name)).collect();
             let mut add_key = |at: usize| {
-                let labels = names.iter().zip(&of_stream).zip(&columns);
-                keys.push_labels(labels.map(|((name, of_stream), (codes, values))| {
-                    (name.as_str(), of_stream.unwrap_or_else(|| values.get(codes[at])))
+                keys.push_joined(columns.iter().zip(&of_stream).map(|((codes, list), of_stream)| {
+                    of_stream.as_deref().unwrap_or_else(|| list.keys.get(codes[at] as usize))
                 }));
                 keys.len() as u32 - 1
             };
@@ -418,50 +436,40 @@ impl LabelColumns<'_> {
                 }
             }
         });
-        let series = index.numbers(&keys);
-        key_of_row.iter_mut().for_each(|key| *key = series[*key as usize]);
-        Ok(key_of_row)
+        (key_of_row, keys)
     }
 }
 
 /// Numbers the combinations of the columns' codes. Returns each row's number and how many there are, which is 0 if they are too many to
 /// cache.
-fn combinations(columns: &[(Vec<u32>, ValueList)], rows: usize) -> (Vec<u32>, usize) {
+fn combinations(columns: &[(Vec<u32>, LabelList<'_>)], rows: usize) -> (Vec<u32>, usize) {
     let fits = |count: &usize| *count <= CACHED_COMBINATIONS_PER_ROW * rows;
-    let count = columns.iter().try_fold(1_usize, |count, (_, values)| count.checked_mul(values.len()).filter(fits));
+    let count =
+        columns.iter().try_fold(1_usize, |count, (_, values)| count.checked_mul(values.keys.len()).filter(fits));
     let Some(count) = count.filter(|count| *count > 1) else { return (Vec::new(), count.unwrap_or(0)) };
     let mut numbers = vec![0; rows];
-    for (codes, values) in columns.iter().filter(|(_, values)| values.len() > 1) {
-        numbers.iter_mut().zip(codes).for_each(|(number, code)| *number = *number * values.len() as u32 + code);
+    for (codes, values) in columns.iter().filter(|(_, values)| values.keys.len() > 1) {
+        numbers.iter_mut().zip(codes).for_each(|(number, code)| *number = *number * values.keys.len() as u32 + code);
     }
     (numbers, count)
 }
 
-/// Maps a value to its code in a list of values, which may have duplicates. Code 0 is the empty value.
-struct ValueList {
-    text: String,
-    /// Where each value starts, and where the last one ends.
-    bounds: Vec<usize>,
+/// Maps the value of one label to its code: a position in a list of series keys with only that label. The list may have duplicates. Code 0
+/// is the empty value.
+struct LabelList<'a> {
+    name: &'a str,
+    keys: SeriesKeys,
 }
 
-impl Default for ValueList {
-    fn default() -> Self {
-        Self { text: String::new(), bounds: vec![0, 0] }
+impl<'a> LabelList<'a> {
+    fn new(name: &'a str) -> Self {
+        let mut keys = SeriesKeys::default();
+        keys.push(&[]);
+        Self { name, keys }
     }
 }
 
-impl ValueList {
-    fn len(&self) -> usize {
-        self.bounds.len() - 1
-    }
-
-    #[inline]
-    fn get(&self, code: u32) -> &str {
-        &self.text[self.bounds[code as usize]..self.bounds[code as usize + 1]]
-    }
-}
-
-impl ValueMapper for ValueList {
+impl ValueMapper for LabelList<'_> {
     type Output = u32;
 
     #[inline]
@@ -469,9 +477,8 @@ impl ValueMapper for ValueList {
         if value.is_empty() {
             return 0;
         }
-        self.text.push_str(value);
-        self.bounds.push(self.text.len());
-        self.len() as u32 - 1
+        self.keys.push_label(self.name, value);
+        self.keys.len() as u32 - 1
     }
 }
 

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use millpond_base::limits::SCAN_LAYOUT_BYTES_CACHED;
+use millpond_base::limits::{SCAN_LAYOUT_BYTES_CACHED, TEMPLATE_VARIABLES_MAX};
 use millpond_block::{BlockError, CharClass, LinePiece, QUOTED, StoredTemplate, WORD};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -16,6 +16,9 @@ use super::fields::PipelineErrorKind;
 use super::logfmt::LogfmtParser;
 use super::projection::{Projection, ProjectionOutcome};
 use super::{LineParser, StructuredParser};
+
+// A variable's number in a sample line has up to three digits.
+const _: () = assert!(TEMPLATE_VARIABLES_MAX < 1_000);
 
 /// The role of a variable in a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +65,7 @@ pub(super) struct TemplateLayout {
 pub(super) struct LayoutCache {
     /// Templates by hash.
     known: BTreeMap<u64, KnownTemplate>,
-    bytes: usize,
+    pub(super) bytes: usize,
 }
 
 /// A template's text, and its layout if it has one.
@@ -157,7 +160,7 @@ impl TemplateLayout {
 
 /// Returns the placeholder byte of each variable.
 fn variables(template: &[u8]) -> impl Iterator<Item = u8> {
-    template.iter().copied().filter(|byte| matches!(*byte, WORD | QUOTED))
+    memchr::memchr2_iter(WORD, QUOTED, template).map(|at| template[at])
 }
 
 /// Returns the values of the variables in keys that could be a wanted label's, or `None` if one is not constant.
@@ -179,17 +182,16 @@ fn constant_keys<'a>(
 
 /// Returns the template with each variable replaced by its value in `keys`, or else by its position plus one.
 fn sample(template: &[u8], keys: &BTreeMap<usize, &[u8]>) -> Option<String> {
-    let mut line = Vec::with_capacity(template.len() * 2);
-    for (after, text) in template.split(|byte| matches!(*byte, WORD | QUOTED)).enumerate() {
-        match after.checked_sub(1).map(|at| keys.get(&at)) {
-            None => {}
-            Some(Some(key)) => line.extend_from_slice(key),
-            Some(None) => line.extend(
-                [100, 10, 1].into_iter().filter(|unit| after >= *unit).map(|unit| b'0' + (after / unit % 10) as u8),
-            ),
+    let (mut line, mut start) = (Vec::with_capacity(template.len() * 2), 0);
+    for (position, at) in memchr::memchr2_iter(WORD, QUOTED, template).enumerate() {
+        line.extend_from_slice(&template[std::mem::replace(&mut start, at + 1)..at]);
+        let digits = [100, 10, 1].into_iter().filter(|unit| position + 1 >= *unit);
+        match keys.get(&position) {
+            Some(key) => line.extend_from_slice(key),
+            None => line.extend(digits.map(|unit| b'0' + ((position + 1) / unit % 10) as u8)),
         }
-        line.extend_from_slice(text);
     }
+    line.extend_from_slice(&template[start..]);
     String::from_utf8(line).ok()
 }
 
@@ -210,8 +212,11 @@ fn pieces(text: &str) -> Vec<LinePiece> {
 fn roles(parser: StructuredParser<'_>, template: &[u8]) -> Option<Vec<VariableRole>> {
     // The numbers in a sample line must be its only digits, and must not touch each other or continue an escape sequence.
     let is_variable = |byte: u8| matches!(byte, WORD | QUOTED);
-    let touches = |pair: &[u8]| is_variable(pair[1]) && (is_variable(pair[0]) || pair[0] == b'\\');
-    if template.iter().any(u8::is_ascii_digit) || template.windows(2).any(touches) || has_unicode_escape(template) {
+    let touches = |a: u8, b: u8| is_variable(b) & (is_variable(a) | (a == b'\\'));
+    // Without early exits, so that the checks are vectorized.
+    let has_digit = template.iter().fold(false, |any, byte| any | byte.is_ascii_digit());
+    let any_touches = template.iter().zip(template.iter().skip(1)).fold(false, |any, (a, b)| any | touches(*a, *b));
+    if has_digit || any_touches || has_unicode_escape(template) {
         return None;
     }
     match parser {

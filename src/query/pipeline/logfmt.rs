@@ -26,6 +26,11 @@ impl LogfmtParser {
         Self { strict, keep_empty, keys }
     }
 
+    /// Returns true if no line can cause an error, and each pair gives at most one label.
+    pub(super) fn is_plain(&self) -> bool {
+        !self.strict && self.keys.is_empty()
+    }
+
     /// Returns the keys that the stage names.
     pub(super) fn keys(&self) -> impl Iterator<Item = &str> {
         self.keys.iter().map(|(_, key)| key.as_str())
@@ -61,10 +66,12 @@ struct LogfmtScanner<'l> {
 }
 
 impl<'l> LogfmtScanner<'l> {
-    /// Returns the number of bytes before the next whitespace or byte in `ends`.
-    fn until(&self, ends: &[u8]) -> usize {
+    /// Returns the number of bytes before the next whitespace, `=` or `"`.
+    fn word_len(&self) -> usize {
+        // One bit for each of those bytes, which are all below 64.
+        const ENDS: u64 = ((1 << (b' ' + 1)) - 1) | 1 << b'=' | 1 << b'"';
         let rest = &self.line.as_bytes()[self.at..];
-        rest.iter().position(|byte| *byte <= b' ' || ends.contains(byte)).unwrap_or(rest.len())
+        rest.iter().position(|byte| ENDS >> byte.min(&63) & 1 == 1).unwrap_or(rest.len())
     }
 
     fn peek(&self) -> Option<u8> {
@@ -87,15 +94,14 @@ impl<'l> LogfmtScanner<'l> {
         let start = self.at;
         let pair = self.pair();
         if pair.is_err() {
-            self.at = start;
-            self.at += self.until(&[]);
+            self.at = start + self.line.as_bytes()[start..].iter().take_while(|byte| **byte > b' ').count();
         }
         Some(pair)
     }
 
     fn pair(&mut self) -> Result<(&'l str, Cow<'l, str>), LineParseError> {
         let start = self.at;
-        self.at += self.until(b"=\"");
+        self.at += self.word_len();
         let key = &self.line[start..self.at];
         match self.peek() {
             Some(b'"') => return self.unexpected(),
@@ -109,7 +115,7 @@ impl<'l> LogfmtScanner<'l> {
 
     fn plain(&mut self) -> Cow<'l, str> {
         let start = self.at;
-        self.at += self.until(b"=\"");
+        self.at += self.word_len();
         Cow::Borrowed(&self.line[start..self.at])
     }
 

@@ -3,6 +3,7 @@
 //! Lines whose template has a [`TemplateLayout`] are not parsed: their labels are read from the template's variables on demand. The other
 //! lines are parsed one by one.
 
+use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use millpond_block::records::RecordReader;
 use millpond_block::selection::RowSelection;
 use millpond_block::{BlockError, LineTemplates, ValueMapper};
 
-use super::fields::PipelineErrorKind;
+use super::fields::{LabelLimitExceeded, PipelineErrorKind};
 use super::layout::{LayoutCache, LayoutScope, TemplateLayout};
 use super::{LineParser, StructuredParser};
 
@@ -53,20 +54,25 @@ impl Projection<'_> {
 
     /// Calls `each` with the index in `names` and the value of each wanted label that the line has. The first value wins.
     pub(super) fn parse(&self, line: &str, each: &mut dyn FnMut(usize, &str)) -> ProjectionOutcome {
+        // The rest of a line can be ignored if it can cause no error and has too few bytes for too many labels.
+        let may_stop = line.len() < 2 * EXTRACTED_MAX
+            && matches!(self.parser, StructuredParser::Logfmt(parser) if parser.is_plain());
         let (mut labels, mut bytes, mut found) = (0, 0, Vec::new());
-        let mut sink = |name: std::borrow::Cow<'_, str>, value: std::borrow::Cow<'_, str>| {
+        let mut sink = |name: Cow<'_, str>, value: Cow<'_, str>| {
             (labels, bytes) = (labels + 1, bytes + name.len() + value.len());
             if let Some(label) = self.names.iter().position(|wanted| *wanted == name).filter(|at| !found.contains(at)) {
                 found.push(label);
                 each(label, &value);
             }
-            Ok(())
+            // An error is the only way to stop a parser.
+            if may_stop && found.len() == self.names.len() { Err(LabelLimitExceeded::Labels) } else { Ok(()) }
         };
         let parsed = match self.parser {
             StructuredParser::Json(parser) => parser.parse(line, &mut sink),
             StructuredParser::Logfmt(parser) => parser.parse(line, &mut sink),
         };
         match parsed.err().map(|error| error.failure) {
+            _ if may_stop => ProjectionOutcome::Parsed(None),
             _ if labels > EXTRACTED_MAX || bytes > EXTRACTED_BYTES_MAX => ProjectionOutcome::NearLimit,
             Some(PipelineErrorKind::Limit) => ProjectionOutcome::NearLimit,
             error => ProjectionOutcome::Parsed(error),

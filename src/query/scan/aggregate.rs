@@ -110,7 +110,7 @@ impl UnwrapAggregator {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.aggregates.index.bytes() + self.aggregates.held
+        self.aggregates.index.bytes() + self.aggregates.held + self.plan.bytes()
     }
 
     /// Aggregates the matching records of a chunk.

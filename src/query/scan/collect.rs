@@ -2,6 +2,7 @@
 //! record count and by the message size between nodes.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use millpond_base::limits::PARTIAL_BYTES;
@@ -120,7 +121,7 @@ impl RecordCollector {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.plan.bytes()
     }
 
     /// Collects the matching records of a chunk.
@@ -196,6 +197,10 @@ impl RecordCollector {
         }
         let (times, offsets) =
             (chunk.with_location(chunk.records.timestamps())?, chunk.with_location(chunk.records.offsets())?);
+        if chunk.records.is_time_sorted() && order != RecordOrder::Offset {
+            // Each stream's rows are in key order, so only those at one end can be within the limit, or be the first beyond it.
+            *rows = stream_ends(&chunk.records.by_stream(rows).collect::<Vec<_>>(), order, limit as u32 + 1);
+        }
         let mut keys: Vec<SortKey> = rows.iter().map(|row| order.key(times[row], offsets[row])).collect();
         let bound = *keys.select_nth_unstable(limit).1;
         rows.retain(|row| order.key(times[row], offsets[row]) < bound);
@@ -319,6 +324,23 @@ impl RecordCollector {
         }
         found
     }
+}
+
+/// Keeps each stream's first `count` rows in the given order. `runs` holds pairs of stream index and row range, in row order.
+fn stream_ends(runs: &[(u32, Range<u32>)], order: RecordOrder, count: u32) -> RowSelection {
+    let mut kept = RowSelection::default();
+    for runs in runs.chunk_by(|a, b| a.0 == b.0) {
+        let total: u32 = runs.iter().map(|(_, run)| run.end - run.start).sum();
+        let (mut skipped, mut left) =
+            (if order == RecordOrder::Newest { total.saturating_sub(count) } else { 0 }, count);
+        for (_, run) in runs {
+            let start = run.end.min(run.start + skipped);
+            let end = run.end.min(start + left);
+            (skipped, left) = (skipped - (start - run.start), left - (end - start));
+            kept.push(start..end);
+        }
+    }
+    kept
 }
 
 fn owned<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> NameValuePairs {

@@ -96,7 +96,7 @@ impl WindowCounter {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.series.index.bytes() + self.series.held
+        self.series.index.bytes() + self.series.held + self.plan.bytes()
     }
 
     /// Counts the matching records of a chunk.

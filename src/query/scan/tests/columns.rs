@@ -92,7 +92,10 @@ fn an_id_after_a_parser_skips_chunks_unless_a_line_could_spell_it_with_escapes()
 #[test]
 fn fields_and_parsed_labels_are_aggregated_without_running_the_pipeline_on_each_record() {
     let record = |form: &str, at: usize| {
-        let (route, took) = (["/a/b", "/c"][at % 2], if at % 50 == 7 { "N/A".to_owned() } else { format!("{at}.5") });
+        let (route, took) = (
+            ["/a/b", "/c"][at % 2],
+            if at % 50 == 7 { "N/A".to_owned() } else { format!("{at}.{}", ["5", "0625"][at / 2 % 2]) },
+        );
         match form {
             "| json" if at % 50 == 7 => ("not JSON".to_owned(), Vec::new()),
             "| json" => (format!(r#"{{"k8s":{{"route":"{route}"}},"msg":"a \"b\"","took":{took}}}"#), Vec::new()),
@@ -100,7 +103,10 @@ fn fields_and_parsed_labels_are_aggregated_without_running_the_pipeline_on_each_
             _ => ("x".to_owned(), vec![("k8s.route", route.to_owned()), ("took", took)]),
         }
     };
-    let expected: f64 = (10..100).filter(|at| at % 2 == 1 && at % 50 != 7).map(|at| f64::from(at) + 0.5).sum();
+    let expected: f64 = (10..100)
+        .filter(|at| at % 2 == 1 && at % 50 != 7)
+        .map(|at| f64::from(at) + [0.5, 0.0625][at as usize / 2 % 2])
+        .sum();
     for form in ["", "| json", "| logfmt"] {
         let text = format!(
             "sum by (k8s_route) (sum_over_time({{app=`a`}} {form} | k8s_route=`/c` | took > 10 | unwrap took | __error__=`` [10ns]))"
