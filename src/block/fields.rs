@@ -340,7 +340,7 @@ impl FieldsReader {
         if self.schemas.len() == 1 {
             return map(0, rows, out);
         }
-        self.grouping()?.partition(rows, self.schemas.len()).scatter(out, map)
+        self.grouping()?.partition(rows).scatter(out, map)
     }
 
     /// Calls `each` with the index of a run, the name and value of the field for which `is_wanted` is true, and the number of the run's rows

@@ -48,6 +48,8 @@ pub(super) struct RowToGroupMap {
     group: Vec<u16>,
     /// Each row's index within its group.
     ranks: Vec<u32>,
+    /// The number of rows in each group.
+    counts: Vec<u32>,
 }
 
 impl RowToGroupMap {
@@ -77,22 +79,32 @@ impl RowToGroupMap {
             }
             ranks.extend_from_slice(&of_chunk[..chunk.len()]);
         }
-        if found == counts { Ok(Self { group, ranks }) } else { Err(malformed) }
+        if found == counts { Ok(Self { group, ranks, counts: found }) } else { Err(malformed) }
     }
 
-    /// Sorts `rows` by their group, of which there are `groups`.
-    pub(super) fn partition(&self, rows: &[u32], groups: usize) -> RowPartition {
-        let mut ends = vec![0; groups];
-        rows.iter().for_each(|row| ends[self.group(*row as usize)] += 1);
-        // Turn the counts into each group's start. Placing the rows then advances it to the group's end.
-        ends.iter_mut().fold(0, |start, count| start + std::mem::replace(count, start));
+    /// Sorts `rows`, which must ascend, by their group.
+    pub(super) fn partition(&self, rows: &[u32]) -> RowPartition {
+        let are_all = rows.len() == self.group.len();
+        let mut next = if are_all { self.counts.clone() } else { vec![0; self.counts.len()] };
+        rows.iter().filter(|_| !are_all).for_each(|row| next[self.group(*row as usize)] += 1);
+        // Turn the counts into each group's start.
+        next.iter_mut().fold(0, |start, count| start + std::mem::replace(count, start));
         let (mut ranks, mut positions) = (vec![0; rows.len()], vec![0; rows.len()]);
-        for (position, row) in (0..).zip(rows) {
-            let at = &mut ends[self.group(*row as usize)];
-            (ranks[*at as usize], positions[*at as usize]) = (self.ranks[*row as usize], position);
-            *at += 1;
+        if are_all {
+            // Each row's place follows from its rank, so no row waits for the one before it.
+            for (position, (group, rank)) in (0..).zip(self.group.iter().zip(&self.ranks)) {
+                let at = (next[usize::from(*group)] + rank) as usize;
+                (ranks[at], positions[at]) = (*rank, position);
+            }
+            next.iter_mut().zip(&self.counts).for_each(|(next, count)| *next += count);
+        } else {
+            for (position, row) in (0..).zip(rows) {
+                let at = &mut next[self.group(*row as usize)];
+                (ranks[*at as usize], positions[*at as usize]) = (self.ranks[*row as usize], position);
+                *at += 1;
+            }
         }
-        RowPartition { ends, ranks, positions }
+        RowPartition { ends: next, ranks, positions }
     }
 
     /// Returns the row in `rows` that has this rank in this group, if any.

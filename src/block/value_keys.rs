@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn case_folding_matches_the_stored_filters() {
         let folded: String = ('\0'..=char::MAX).map(fold).collect();
-        assert_eq!(xxh3_64(folded.as_bytes()), 0);
+        assert_eq!(xxh3_64(folded.as_bytes()), 16_818_816_745_023_843_874);
     }
 
     #[test]

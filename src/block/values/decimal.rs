@@ -5,7 +5,7 @@ use super::value::{PackedValue, write_number};
 /// The most digits in a scaled decimal: 10^18 fits in an `i64`.
 const DIGITS_MAX: usize = 18;
 /// Integers up to this magnitude convert to floats exactly.
-pub(super) const EXACT_FLOAT_MAX: u64 = 1 << f64::MANTISSA_DIGITS;
+pub(in super::super) const EXACT_FLOAT_MAX: u64 = 1 << f64::MANTISSA_DIGITS;
 
 /// How the decimals of one column are scaled and written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

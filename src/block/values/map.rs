@@ -308,8 +308,9 @@ impl<'a> ColumnMapper<'a> {
     /// Maps the value that has been built, and starts the next.
     #[inline]
     pub(in super::super) fn map_appended<M: ValueMapper>(&mut self, mapper: &mut M) -> Result<M::Output, BlockError> {
-        let result = mapper.text(std::str::from_utf8(&self.text).map_err(|_| malformed())?);
         self.decoded += self.text.len();
+        let text = std::str::from_utf8(&self.text).ok().filter(|_| self.decoded <= BLOCK_DECOMPRESSED_BYTES_MAX);
+        let result = mapper.text(text.ok_or_else(malformed)?);
         self.text.clear();
         Ok(result)
     }

@@ -57,6 +57,7 @@ use super::selection::RowSelection;
 use super::text::{self, CharClass, LineDecoder, TemplatedText};
 use super::{BlockError, get_or_try_init};
 
+pub(super) use decimal::EXACT_FLOAT_MAX;
 pub(super) use encodings::{EncodingCursor, EncodingIndex};
 pub(super) use find::{MatchVerdict, MatchedPositions, ValuePredicate, ValueSearchHint};
 pub(super) use map::ColumnMapper;

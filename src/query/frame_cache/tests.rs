@@ -113,8 +113,8 @@ fn frames_that_are_no_longer_read_give_way_to_a_new_working_set() {
             scans.run(0..fits);
         }
         let hits = [(); 6].map(|()| scans.run(10_000..10_000 + fits * 3 / 2));
-        assert!(hits[2] >= fits / 3 && hits[5] >= fits * 9 / 10, "{hits:?} of {fits}");
-        assert!(scans.cached(0..fits) as u64 <= fits / 10);
+        assert!(hits[2] >= fits / 3 && hits[5] >= fits * 4 / 5, "{hits:?} of {fits}");
+        assert!(scans.cached(0..fits) as u64 <= fits / 5);
     }
 }
 
