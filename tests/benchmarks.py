@@ -19,7 +19,7 @@ BENCHMARKS = [
     "ingest --bytes 50MB --protocol",
     "requests --seconds 8",
     "overload --seconds 4",
-    "query --rows 2000000",
+    "query",
     "query --set wide",
     "query --set json",
     "query --set logfmt",

@@ -8,6 +8,11 @@
 //!
 //! A bucket has 64 bytes and is read and verified on its own: 60 bytes of bits, and a u32 crc32c of the bits, the bucket number and the
 //! bucket count. In the checksum of a value bucket, the count has its highest bit set. Each key sets three bits in one bucket.
+//!
+//! A block may hold several tenants, and a query's statistics show whether it was skipped. From format 4 on, each key is therefore mixed
+//! with its record's tenant ([`TenantSalt`]), so that a tenant cannot probe for the values of another.
+
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::BlockError;
 use super::frame::BlockReadAt;
@@ -22,6 +27,22 @@ const HAS_VALUES: u32 = 1 << 31;
 pub(super) enum FilterKind {
     Ids,
     Values,
+}
+
+/// Makes the Bloom filter keys of one tenant unrelated to those of another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TenantSalt(u64);
+
+impl TenantSalt {
+    pub fn of(tenant: &str) -> Self {
+        Self(xxh3_64(tenant.as_bytes()))
+    }
+
+    /// Multiplies the salted key by a constant, and combines both halves of the product.
+    pub(super) fn mix(self, key: u64) -> u64 {
+        let product = u128::from(key ^ self.0) * 0x9e37_79b9_7f4a_7c15;
+        (product >> 64) as u64 ^ product as u64
+    }
 }
 
 /// Bloom filters in memory, laid out like the end of a sealed block.
@@ -86,6 +107,8 @@ pub(super) struct FilterReader<'a> {
     kind: FilterKind,
     start: usize,
     buckets: usize,
+    /// Whether the keys are mixed with their tenant.
+    pub(super) is_salted: bool,
 }
 
 impl<'a> FilterReader<'a> {
@@ -103,7 +126,7 @@ impl<'a> FilterReader<'a> {
         let end = end - if has_values { 8 } else { 4 };
         let bytes = buckets.checked_add(following).and_then(|buckets| buckets.checked_mul(BUCKET));
         let start = bytes.and_then(|bytes| end.checked_sub(bytes)).filter(|_| buckets > 0).ok_or_else(corrupt)?;
-        Ok(Some(Self { block, kind, start, buckets }))
+        Ok(Some(Self { block, kind, start, buckets, is_salted: has_values }))
     }
 
     /// Returns false only if the key is certainly absent.

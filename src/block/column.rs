@@ -36,8 +36,10 @@ use millpond_base::limits::{BLOCK_ROWS_MAX, METADATA_FIELDS_MAX};
 use millpond_base::record::Stream;
 
 use super::BlockError;
+use super::bloom::TenantSalt;
 use super::fields::{FieldsEncoder, read_names};
 use super::frame::{BlockContainer, BlockFormat, BlockHeader, BlockWriter, Column};
+use super::ids::IdBloomKeys;
 use super::planes::{BytePlaneLayout, BytePlanes};
 use super::rows::RowMetadata;
 use super::text::{self, LineInput, TextEncoder};
@@ -189,6 +191,7 @@ pub(super) struct SealedBlockColumnsBuilder {
     last_offset: u64,
     fields: FieldsEncoder,
     value_filter: ValueFilterBuilder,
+    ids: IdBloomKeys,
     text: TextEncoder,
 }
 
@@ -202,6 +205,7 @@ impl SealedBlockColumnsBuilder {
             last_offset: 0,
             fields: FieldsEncoder::new(format),
             value_filter: ValueFilterBuilder::default(),
+            ids: IdBloomKeys::default(),
             text: TextEncoder::new(&text::LINES, format),
         }
     }
@@ -244,10 +248,27 @@ impl SealedBlockColumnsBuilder {
     pub(super) fn finish(&mut self, kind: u8, streams: &[Stream], compressor: &mut BlockWriter) -> Vec<u8> {
         let (times, noise) = put_times(&self.times, &self.spans.runs);
         let minutes = minutes::write(&self.times, &self.spans.runs);
-        let mut value_filter = (self.format >= BlockFormat::V4).then_some(&mut self.value_filter);
-        let fields = self.fields.write(&self.spans.runs, value_filter.as_deref_mut());
-        let values = value_filter.map_or_else(Vec::new, |filter| filter.finish(self.text.may_have_escapes()));
-        let ids = self.text.ids().filter(&values);
+        let tenants = tenant_rows(&self.spans.runs, streams);
+        let is_filtered = self.format >= BlockFormat::V4;
+        self.ids.clear();
+        for (salt, rows) in &tenants {
+            for text in self.text.long_values(rows.clone()) {
+                if is_filtered { self.ids.add_salted(text, *salt) } else { self.ids.add(text) }
+            }
+            if is_filtered && self.text.may_have_escapes(rows.clone()) {
+                self.value_filter.add_escapes(*salt);
+            }
+            if is_filtered && tenants.len() > 1 {
+                self.fields.values_of(rows.clone()).for_each(|value| self.value_filter.add(value, *salt));
+            }
+        }
+        // With one tenant, only the distinct values of each field need keys.
+        let only_salt = tenants.first().filter(|_| is_filtered && tenants.len() == 1).map(|(salt, _)| *salt);
+        let fields = self.fields.write(&self.spans.runs, &mut |value| {
+            only_salt.into_iter().for_each(|salt| self.value_filter.add(value, salt));
+        });
+        let values = if is_filtered { self.value_filter.finish() } else { Vec::new() };
+        let ids = self.ids.filter(&values);
         let (header, stream_bytes, runs) = self.spans.finish(self.format, kind, streams);
         let mut columns: Vec<(Column, &[u8])> = vec![(Column::Streams, &stream_bytes), (Column::Runs, &runs)];
         columns.extend(fields);
@@ -269,6 +290,17 @@ impl SealedBlockColumnsBuilder {
         self.text.clear();
         block
     }
+}
+
+/// Returns the salt and the rows of each tenant. `runs` holds pairs of stream index and row count.
+fn tenant_rows(runs: &[(u32, u32)], streams: &[Stream]) -> Vec<(TenantSalt, Range<usize>)> {
+    let (tenant, mut end) = (|run: &(u32, u32)| &*streams[run.0 as usize].tenant, 0);
+    let of_tenant = |runs: &[(u32, u32)]| {
+        let start = end;
+        end += runs.iter().map(|(_, rows)| *rows as usize).sum::<usize>();
+        (TenantSalt::of(tenant(&runs[0])), start..end)
+    };
+    runs.chunk_by(|a, b| tenant(a) == tenant(b)).map(of_tenant).collect()
 }
 
 /// A column of precomputed counts is omitted if it would take more than one byte per this many rows.

@@ -30,7 +30,6 @@ use super::rows::RowMetadata;
 use super::selection::RowSelection;
 use super::text;
 use super::value_counts::{self, FieldValueCounts};
-use super::value_keys::ValueFilterBuilder;
 use super::values::{
     ColumnMapper, EncodingCursor, FEW_VALUES, PackedValue, StringStorage, ValueColumnIds, ValueEncoding, ValueInterner,
     ValueMapper, ValuesEncoder, ValuesReader, VariableValues,
@@ -102,6 +101,16 @@ impl FieldsEncoder {
         }
     }
 
+    /// Returns the field values of `rows`, without most of those that repeat the row before.
+    pub(super) fn values_of(&self, rows: Range<usize>) -> impl Iterator<Item = &[u8]> {
+        let first = |row: usize| self.firsts.get(row).map_or(self.values.len(), |first| *first as usize);
+        let (values, width) =
+            (&self.values[first(rows.start)..first(rows.end)], first(rows.start + 1) - first(rows.start));
+        let is_new =
+            move |at: &usize| width == 0 || at.checked_sub(width).is_none_or(|before| values[before] != values[*at]);
+        (0..values.len()).filter(is_new).map(|at| values[at].text(self.interner.pool()))
+    }
+
     /// Returns the number of distinct schemas so far.
     pub(super) fn schemas(&self) -> usize {
         self.schemas.len()
@@ -152,12 +161,8 @@ impl FieldsEncoder {
         number
     }
 
-    /// Encodes the metadata columns. `runs` gives each stream's row count. Adds the distinct values to `filter`.
-    pub(super) fn write(
-        &mut self,
-        runs: &[(u32, u32)],
-        mut filter: Option<&mut ValueFilterBuilder>,
-    ) -> Vec<(Column, &[u8])> {
+    /// Encodes the metadata columns. `runs` gives each stream's row count. Calls `distinct` with each column's distinct values.
+    pub(super) fn write(&mut self, runs: &[(u32, u32)], distinct: &mut dyn FnMut(&[u8])) -> Vec<(Column, &[u8])> {
         let Self { names, schemas, row_schemas: of, firsts, values, interner, written, .. } = self;
         if names.is_empty() {
             return Vec::new();
@@ -181,9 +186,7 @@ impl FieldsEncoder {
                 if let Some((of, words)) = written.values.put(&column, interner.pool()) {
                     written.value_counts.field(of, words);
                 }
-                if let Some(filter) = &mut filter {
-                    written.values.distinct().for_each(|value| filter.add(value.text(interner.pool())));
-                }
+                written.values.distinct().for_each(|value| distinct(value.text(interner.pool())));
             }
         }
         let EncodedFieldColumns { names, schemas, row_schemas, values, value_counts } = written;

@@ -6,7 +6,7 @@
 //! minimizers.
 
 use super::BlockError;
-use super::bloom::{self, BloomFilters, FilterKind, FilterReader};
+use super::bloom::{self, BloomFilters, FilterKind, FilterReader, TenantSalt};
 use super::frame::BlockReadAt;
 use super::masks::{WINDOW, ascii_letters, mask, ones, within};
 
@@ -46,6 +46,13 @@ impl IdBloomKeys {
         }
     }
 
+    /// Like [`IdBloomKeys::add`], for a filter of format 4.
+    pub(super) fn add_salted(&mut self, text: &[u8], salt: TenantSalt) {
+        let start = self.0.len();
+        self.add(text);
+        self.0[start..].iter_mut().for_each(|key| *key = salt.mix(*key));
+    }
+
     fn add_id(&mut self, id: &[u8]) {
         let mut hashes = id.windows(MINIMIZER_LEN).map(|characters| {
             let mut word = [0; 8];
@@ -82,19 +89,20 @@ impl IdBloomKeys {
         filter
     }
 
-    /// Builds an in-memory Bloom filter from these keys.
+    /// Builds an in-memory Bloom filter from salted keys. It has the layout of format 4, with an empty value filter.
     pub(super) fn into_filter(self) -> BloomFilters {
-        BloomFilters(self.filter(&[]).into())
+        let values = bloom::buckets(FilterKind::Values, &[], |_| 0);
+        BloomFilters([self.filter(&values), values].into_iter().rev().flatten().collect())
     }
 
-    /// Looks up these keys in a block of `end` bytes. Returns false only if one is certainly absent.
+    /// Looks up these keys for a tenant in a block of `end` bytes. Returns false only if one is certainly absent.
     ///
     /// # Errors
     /// `BlockError::Checksum` if the filter is corrupt, or any error from reading the block.
-    pub fn may_be_in(&self, block: &dyn BlockReadAt, end: usize) -> Result<bool, BlockError> {
+    pub fn may_be_in(&self, block: &dyn BlockReadAt, end: usize, salt: TenantSalt) -> Result<bool, BlockError> {
         let Some(filter) = FilterReader::open(block, end, FilterKind::Ids)? else { return Ok(true) };
         for key in &self.0 {
-            if !filter.may_contain(*key)? {
+            if !filter.may_contain(if filter.is_salted { salt.mix(*key) } else { *key })? {
                 return Ok(false);
             }
         }
@@ -116,7 +124,7 @@ mod tests {
 
     fn filter(texts: &[String]) -> BloomFilters {
         let mut all = IdBloomKeys::default();
-        texts.iter().for_each(|text| all.add(text.as_bytes()));
+        texts.iter().for_each(|text| all.add_salted(text.as_bytes(), TenantSalt::of("t")));
         all.into_filter()
     }
 
@@ -139,8 +147,9 @@ mod tests {
         let id = |at: u64| format!("{:016x}", xxhash_rust::xxh3::xxh3_64(&at.to_le_bytes()) | 1 << 60);
         let filter = filter(&(0..10_000).map(id).collect::<Vec<_>>());
         assert!(filter.0.len() < 10_000 * 4);
-        let false_positives =
-            (10_000..20_000).filter(|at| ids(&id(*at)).may_be_in(&filter, filter.0.len()).unwrap()).count();
+        let false_positives = (10_000..20_000)
+            .filter(|at| ids(&id(*at)).may_be_in(&filter, filter.0.len(), TenantSalt::of("t")).unwrap())
+            .count();
         assert!(false_positives < 100, "{false_positives} of 10,000");
     }
 
@@ -167,7 +176,7 @@ mod tests {
             let text = which.get(&texts);
             let (from, to) = (from.index(text.len() + 1), to.index(text.len() + 1));
             let filter = filter(&texts);
-            prop_assert!(ids(&text[from.min(to)..from.max(to)]).may_be_in(&filter, filter.0.len()).unwrap());
+            prop_assert!(ids(&text[from.min(to)..from.max(to)]).may_be_in(&filter, filter.0.len(), TenantSalt::of("t")).unwrap());
         }
 
         #[test]
@@ -175,7 +184,7 @@ mod tests {
             let mut filter = filter(&[id.clone() + "0123456789"]);
             let bit = bit.index(filter.0.len() * 8);
             filter.0[bit / 8] ^= 1 << (bit % 8);
-            prop_assert!(ids(&id).may_be_in(&filter, filter.0.len()) != Ok(false));
+            prop_assert!(ids(&id).may_be_in(&filter, filter.0.len(), TenantSalt::of("t")) != Ok(false));
         }
     }
 }

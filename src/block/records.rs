@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use memchr::memmem::Finder;
 
-use super::bloom::BloomFilters;
+use super::bloom::{BloomFilters, TenantSalt};
 use super::column;
 use super::fields::FieldsReader;
 use super::frame::{BlockContainer, Column};
@@ -189,24 +189,36 @@ impl RecordReader {
     pub fn ids(&self) -> Result<BloomFilters, BlockError> {
         let (mut ids, all) = (IdBloomKeys::default(), RowSelection::all(self.block.header.rows));
         let (ends, lines) = self.read_lines(&all)?;
-        (0..ends.len()).for_each(|row| ids.add(line(&ends, &lines, row).as_bytes()));
+        for (salt, rows) in self.salted_runs() {
+            rows.for_each(|row| ids.add_salted(line(&ends, &lines, row).as_bytes(), salt));
+        }
         Ok(ids.into_filter())
     }
 
     /// Builds a Bloom filter of all field values of a batch. A sealed block of format 4 already stores one.
     pub fn value_filter(&self) -> Result<BloomFilters, BlockError> {
         let (mut filter, all) = (ValueFilterBuilder::default(), RowSelection::all(self.block.header.rows));
-        let metadata = self.read_metadata(&all)?;
-        let mut previous = metadata.fields(self.len());
-        for fields in all.iter().map(|row| metadata.fields(row)) {
-            // Most values repeat the row before, and comparing is cheaper than hashing.
-            fields
-                .clone()
-                .filter(|field| previous.next() != Some(*field))
-                .for_each(|(_, value)| filter.add(value.as_bytes()));
-            previous = fields;
+        let (metadata, (ends, lines)) = (self.read_metadata(&all)?, self.read_lines(&all)?);
+        let has_escapes = has_escaped_alphanumeric(lines.as_bytes());
+        for (salt, rows) in self.salted_runs() {
+            if has_escapes && rows.clone().any(|row| has_escaped_alphanumeric(line(&ends, &lines, row).as_bytes())) {
+                filter.add_escapes(salt);
+            }
+            let mut previous = metadata.fields(self.len());
+            for fields in rows.map(|row| metadata.fields(row)) {
+                // Most values repeat the row before, and comparing is cheaper than hashing.
+                let changed = fields.clone().filter(|field| previous.next() != Some(*field));
+                changed.for_each(|(_, value)| filter.add(value.as_bytes(), salt));
+                previous = fields;
+            }
         }
-        Ok(filter.into_filter(has_escaped_alphanumeric(self.read_lines(&all)?.1.as_bytes())))
+        Ok(filter.into_filter())
+    }
+
+    /// Returns the rows of each run, with the salt of their tenant.
+    fn salted_runs(&self) -> impl Iterator<Item = (TenantSalt, Range<usize>)> {
+        let salt = |stream: u32| TenantSalt::of(&self.streams[stream as usize].tenant);
+        self.runs.iter().map(move |(stream, run)| (salt(*stream), run.start as usize..run.end as usize))
     }
 
     /// Calls `visit` with a stream index, the end of a minute in nanoseconds since the Unix epoch, and the number of rows in that minute. A

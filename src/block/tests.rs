@@ -6,6 +6,7 @@ use millpond_base::record::{Record, SharedText, StreamRecords, put_text};
 use proptest::prelude::*;
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::bloom::{BloomFilters, TenantSalt};
 use super::l0::{self, EncodedBatch};
 use super::l1::{self, SealedBlockReader};
 use super::records::RecordReader;
@@ -430,6 +431,29 @@ fn a_block_is_full_before_its_schemas_outnumber_two_bytes() {
     assert_eq!(read.len() as u64, rows);
 }
 
+#[test]
+fn the_filters_of_a_shared_block_show_each_tenant_only_its_own_values_and_ids() {
+    let tenants = [("a", "ann@a.example", "4bf92f3577b34da6"), ("b", "bob@b.example", "00f067aa0ba902b7")];
+    let (mut rows, mut batches) = (Vec::new(), Vec::new());
+    for (tenant, value, id) in tenants {
+        let record =
+            Record { timestamp: 1, line: format!("id={id}").into(), metadata: vec![("user".into(), value.into())] };
+        let streams = [StreamRecords { labels: Labels::new([("a", "b")]), records: vec![record; 5] }];
+        rows.extend(flat(&streams, rows.len() as u64).into_iter().map(|row| (tenant.to_owned(), row.1, row.2, row.3)));
+        batches.push(EncodedBatch::open(l0::BatchEncoder::new().encode(tenant, &streams)).unwrap());
+    }
+    let block = BloomFilters(seal(rows).1.to_vec().into());
+    let joined = l0::join(&[&batches[0], &batches[1]], false).unwrap().records(0).unwrap();
+    for (values, ids) in [(block.clone(), block), (joined.value_filter().unwrap(), joined.ids().unwrap())] {
+        for ((owner, value, id), asker) in tenants.into_iter().flat_map(|tenant| [(tenant, "a"), (tenant, "b")]) {
+            let (salt, mut keys) = (TenantSalt::of(asker), super::ids::IdBloomKeys::default());
+            keys.add(id.as_bytes());
+            assert_eq!(ValueKey::of(value).unwrap().may_be_in(&values, values.end(), salt), Ok(owner == asker));
+            assert_eq!(keys.may_be_in(&ids, ids.end(), salt), Ok(owner == asker));
+        }
+    }
+}
+
 /// Generates the values of one field, so that each encoding occurs.
 fn field_values() -> impl Strategy<Value = Vec<String>> {
     let patterns = vec![
@@ -463,10 +487,10 @@ proptest! {
             let (sorted, block) = seal_as(format, flat(&streams, 3));
             check_mapping(&SealedBlockReader::open(block.clone()).unwrap().records().unwrap(), &sorted, step);
             prop_assert_eq!(read_l1(block.clone()).unwrap(), sorted);
-            filters.push(super::bloom::BloomFilters(block.to_vec().into()));
+            filters.push(BloomFilters(block.to_vec().into()));
         }
         for (key, filter) in values.iter().filter_map(|value| ValueKey::of(value)).flat_map(|key| filters.iter().map(move |filter| (key, filter))) {
-            prop_assert_eq!(key.may_be_in(filter, filter.end()), Ok(true));
+            prop_assert_eq!(key.may_be_in(filter, filter.end(), TenantSalt::of("acme")), Ok(true));
         }
     }
 }

@@ -14,7 +14,7 @@ use millpond_base::mutant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::BlockError;
-use super::bloom::{self, BloomFilters, FilterKind, FilterReader};
+use super::bloom::{self, BloomFilters, FilterKind, FilterReader, TenantSalt};
 use super::frame::BlockReadAt;
 
 /// Filter bits per distinct value, for a false positive rate of about 3%. A false positive costs only a search of one column.
@@ -51,10 +51,13 @@ fn key(value: &[u8], folded: &mut Vec<u8>) -> u64 {
 
 /// Returns true if `text` has a JSON escape of an ASCII letter or digit, such as `\u0061`.
 pub(super) fn has_escaped_alphanumeric(text: &[u8]) -> bool {
-    memmem::find_iter(text, b"\\u00").any(|at| {
-        let digits = text.get(at + 4..at + 6).and_then(|digits| std::str::from_utf8(digits).ok());
-        digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()).is_some_and(|byte| byte.is_ascii_alphanumeric())
-    })
+    memmem::find_iter(text, b"\\u00").any(|at| escapes_alphanumeric(&text[at + 1..]))
+}
+
+/// Returns true if `text` would start such an escape after a backslash.
+pub(super) fn escapes_alphanumeric(text: &[u8]) -> bool {
+    let digits = text.strip_prefix(b"u00").and_then(|rest| std::str::from_utf8(rest.get(..2)?).ok());
+    digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()).is_some_and(|byte| byte.is_ascii_alphanumeric())
 }
 
 /// Collects the keys of a value filter.
@@ -65,15 +68,19 @@ pub(super) struct ValueFilterBuilder {
 }
 
 impl ValueFilterBuilder {
-    pub(super) fn add(&mut self, value: &[u8]) {
+    pub(super) fn add(&mut self, value: &[u8], salt: TenantSalt) {
         if !value.is_empty() {
-            self.keys.push(key(value, &mut self.folded));
+            self.keys.push(salt.mix(key(value, &mut self.folded)));
         }
     }
 
-    /// Encodes the filter's buckets and resets the builder. Set `has_escapes` if a line may spell a letter or digit as an escape.
-    pub(super) fn finish(&mut self, has_escapes: bool) -> Vec<u8> {
-        self.keys.extend(has_escapes.then(|| xxh3_64(ESCAPES_MARKER)));
+    /// Records that a line of the tenant may spell a letter or digit as an escape.
+    pub(super) fn add_escapes(&mut self, salt: TenantSalt) {
+        self.keys.push(salt.mix(ValueKey::escapes().0));
+    }
+
+    /// Encodes the filter's buckets and resets the builder.
+    pub(super) fn finish(&mut self) -> Vec<u8> {
         let bits = |values: usize| (values * BITS_PER_VALUE).max((4 * values * BITS_PER_VALUE).min(SMALL_FILTER_BITS));
         let buckets = bloom::buckets(FilterKind::Values, &self.keys, bits);
         self.keys.clear();
@@ -81,8 +88,8 @@ impl ValueFilterBuilder {
     }
 
     /// Builds an in-memory value filter, without an ID filter.
-    pub(super) fn into_filter(mut self, has_escapes: bool) -> BloomFilters {
-        let (mut filter, mut counts) = (self.finish(has_escapes), Vec::new());
+    pub(super) fn into_filter(mut self) -> BloomFilters {
+        let (mut filter, mut counts) = (self.finish(), Vec::new());
         bloom::append_counts(&mut counts, &filter);
         filter.append(&mut counts);
         BloomFilters(filter.into())
@@ -105,12 +112,13 @@ impl ValueKey {
         Self(xxh3_64(ESCAPES_MARKER))
     }
 
-    /// Looks up the key in a block of `end` bytes. Returns false only if it is certainly absent, so always true for format 3.
+    /// Looks up the key for a tenant in a block of `end` bytes. Returns false only if it is certainly absent, so always true for format 3.
     ///
     /// # Errors
     /// `BlockError::Checksum` if the filter is corrupt, or any error from reading the block.
-    pub fn may_be_in(self, block: &dyn BlockReadAt, end: usize) -> Result<bool, BlockError> {
-        FilterReader::open(block, end, FilterKind::Values)?.map_or(Ok(true), |filter| filter.may_contain(self.0))
+    pub fn may_be_in(self, block: &dyn BlockReadAt, end: usize, salt: TenantSalt) -> Result<bool, BlockError> {
+        FilterReader::open(block, end, FilterKind::Values)?
+            .map_or(Ok(true), |filter| filter.may_contain(salt.mix(self.0)))
     }
 }
 
@@ -122,12 +130,12 @@ mod tests {
 
     fn filter(values: impl IntoIterator<Item = String>) -> BloomFilters {
         let mut builder = ValueFilterBuilder::default();
-        values.into_iter().for_each(|value| builder.add(value.as_bytes()));
-        builder.into_filter(false)
+        values.into_iter().for_each(|value| builder.add(value.as_bytes(), TenantSalt::of("t")));
+        builder.into_filter()
     }
 
     fn may_contain(filter: &BloomFilters, value: &str) -> Result<bool, BlockError> {
-        ValueKey::of(value).unwrap().may_be_in(filter, filter.end())
+        ValueKey::of(value).unwrap().may_be_in(filter, filter.end(), TenantSalt::of("t"))
     }
 
     #[test]

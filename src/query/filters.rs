@@ -80,6 +80,8 @@ enum ValueMatcher {
 /// Avoids compiling simple expressions such as `a|b` and `.+`, for which a direct comparison is cheaper.
 fn simple_matcher(pattern: &str) -> Option<ValueMatcher> {
     let is_text = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_- /:,".contains(&byte));
+    // Grafana puts the values of a multi-value variable in parentheses.
+    let pattern = pattern.strip_prefix('(').and_then(|rest| rest.strip_suffix(')')).unwrap_or(pattern);
     match pattern {
         ".+" => Some(ValueMatcher::NonEmpty),
         _ => pattern

@@ -15,7 +15,7 @@ use millpond_base::limits::{
 };
 use millpond_base::mutant;
 use millpond_block::BlockError;
-use millpond_block::bloom::BloomFilters;
+use millpond_block::bloom::{BloomFilters, TenantSalt};
 use millpond_block::ids::IdBloomKeys;
 use millpond_block::l0::{self, EncodedBatch};
 use millpond_block::records::RecordReader;
@@ -64,17 +64,17 @@ impl HeadBatch {
         self.l0.streams()
     }
 
-    /// Returns false if the batch's lines certainly do not contain all of these IDs. The first call scans all lines to build a Bloom
+    /// Returns false if the tenant's lines certainly do not contain all of these IDs. The first call scans all lines to build a Bloom
     /// filter.
-    pub fn may_contain(&self, ids: &IdBloomKeys) -> Result<bool, BlockError> {
+    pub fn may_contain(&self, ids: &IdBloomKeys, tenant: TenantSalt) -> Result<bool, BlockError> {
         let filter = self.filter(&self.ids, RecordReader::ids)?;
-        ids.may_be_in(filter, filter.end())
+        ids.may_be_in(filter, filter.end(), tenant)
     }
 
-    /// Returns false if no field of the batch has the value. The first call scans all records to build a Bloom filter.
-    pub fn may_contain_value(&self, value: ValueKey) -> Result<bool, BlockError> {
+    /// Returns false if no field of the tenant has the value. The first call scans all records to build a Bloom filter.
+    pub fn may_contain_value(&self, value: ValueKey, tenant: TenantSalt) -> Result<bool, BlockError> {
         let filter = self.filter(&self.values, RecordReader::value_filter)?;
-        value.may_be_in(filter, filter.end())
+        value.may_be_in(filter, filter.end(), tenant)
     }
 
     /// Returns the filter in `cell`, building it on first use.

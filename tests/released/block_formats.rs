@@ -118,7 +118,7 @@ impl TestCluster {
 async fn field_queries_give_the_same_answers_before_and_after_the_upgrade_and_after_a_restore() {
     for release in &RELEASES {
         let (mut released, mut added) = (release.expected(), Vec::new());
-        released.retain(|record| record["tenant"] == "fake" && record["labels"]["host"].is_string());
+        released.retain(|record| record["labels"]["host"].is_string());
         let (store, second_store) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
 
         let mut world = release.prepare_node();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use memchr::memmem::Finder;
+use millpond::block::bloom::TenantSalt;
 use millpond::block::ids::IdBloomKeys;
 use millpond::block::l1::{BlockEncoder, SealedBlockReader, TokenizedRows};
 use millpond::block::records::RecordReader;
@@ -187,9 +188,10 @@ pub(super) fn run(mutator: &mut Mutator, current_input: &mut CurrentFuzzInput) -
     let texts: Vec<String> = (0..3).map(|_| lines::random_substring(mutator, &sent)).collect();
     let mut ids = IdBloomKeys::default();
     texts.iter().for_each(|text| ids.add(text.as_bytes()));
-    let _ = ids.may_be_in(&RangeReadBlock(bytes.clone()), bytes.len());
+    let _ = ids.may_be_in(&RangeReadBlock(bytes.clone()), bytes.len(), TenantSalt::of(lines::TENANT));
     let value = sent[mutator.below(sent.len())].2.metadata.last().map_or("1", |(_, value)| value.as_str());
-    let _ = ValueKey::of(value).map(|key| key.may_be_in(&RangeReadBlock(bytes.clone()), bytes.len()));
+    let _ = ValueKey::of(value)
+        .map(|key| key.may_be_in(&RangeReadBlock(bytes.clone()), bytes.len(), TenantSalt::of(lines::TENANT)));
     if let Ok(records) = elsewhere.and_then(|block| block.records()) {
         run_query_operations(mutator, &records, &texts, value);
     }

@@ -4,6 +4,7 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 use memchr::memmem::Finder;
+use millpond::block::bloom::TenantSalt;
 use millpond::block::ids::IdBloomKeys;
 use millpond::block::l0::{self, EncodedBatch};
 use millpond::block::l1::SealedBlockReader;
@@ -47,9 +48,9 @@ impl BlockAndBatchFixture {
     /// Returns whether the index of id-like tokens (such as trace ids) in the block or batch may contain `ids`.
     fn may_hold(&self, ids: &IdBloomKeys, sealed: bool) -> Result<bool, String> {
         let found = if sealed {
-            ids.may_be_in(&RangeReadBlock(self.block.clone()), self.block.len())
+            ids.may_be_in(&RangeReadBlock(self.block.clone()), self.block.len(), TenantSalt::of(lines::TENANT))
         } else {
-            self.batch.0.ids().and_then(|filter| ids.may_be_in(&filter, filter.end()))
+            self.batch.0.ids().and_then(|filter| ids.may_be_in(&filter, filter.end(), TenantSalt::of(lines::TENANT)))
         };
         found.map_err(|error| error.to_string())
     }
@@ -57,9 +58,12 @@ impl BlockAndBatchFixture {
     /// Returns whether the value filter of the block or batch may contain `value`.
     fn may_hold_value(&self, value: ValueKey, sealed: bool) -> Result<bool, BlockError> {
         if sealed {
-            value.may_be_in(&RangeReadBlock(self.block.clone()), self.block.len())
+            value.may_be_in(&RangeReadBlock(self.block.clone()), self.block.len(), TenantSalt::of(lines::TENANT))
         } else {
-            self.batch.0.value_filter().and_then(|filter| value.may_be_in(&filter, filter.end()))
+            self.batch
+                .0
+                .value_filter()
+                .and_then(|filter| value.may_be_in(&filter, filter.end(), TenantSalt::of(lines::TENANT)))
         }
     }
 }

@@ -90,14 +90,15 @@ impl<'a> StoredTemplate<'a> {
         for piece in pieces {
             let text = match piece {
                 LinePiece::Text(text) => text,
-                LinePiece::Variable(position) => match self.lines.open_values(self.variable(*position))? {
-                    VariableValues::Constant(value, _) => std::str::from_utf8(value).map_err(|_| malformed())?,
-                    values => {
+                LinePiece::Variable(position) => {
+                    let values = self.lines.open_values(self.variable(*position))?;
+                    let VariableValues::Constant(value, _) = values else {
                         variables.push(values);
                         texts.push(String::new());
                         continue;
-                    }
-                },
+                    };
+                    std::str::from_utf8(value).map_err(|_| malformed())?
+                }
             };
             texts[variables.len()].push_str(text);
         }

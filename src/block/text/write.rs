@@ -1,17 +1,17 @@
 //! Splits lines into templates and values, and encodes their columns.
 
-use memchr::memmem;
+use std::ops::Range;
+
 use millpond_base::limits::{TEMPLATE_ROWS_MIN, TEMPLATES_MAX};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::super::column::put;
 use super::super::frame::{BlockFormat, Column};
 use super::super::grouping;
-use super::super::ids::IdBloomKeys;
 use super::super::intern_table::InternTable;
-use super::super::value_keys::has_escaped_alphanumeric;
+use super::super::value_keys::{escapes_alphanumeric, has_escaped_alphanumeric};
 use super::super::values::{PackedValue, ValueInterner, ValuesEncoder};
-use super::tokenize::{LineTokenizer, QUOTED, WORD};
+use super::tokenize::{LineTokenizer, QUOTED};
 use super::{LineInput, TemplateColumnIds};
 
 /// The pseudo-template for a line that cannot be tokenized: the whole line is one value. Never stored.
@@ -40,17 +40,19 @@ struct TemplateInterner {
     bytes: Vec<u8>,
     seen: Vec<TemplateWithRowCount>,
     known: InternTable,
+    has_backslash: bool,
 }
 
 impl TemplateInterner {
     /// Counts one line for `template` and returns the template's number.
     fn add(&mut self, template: &[u8]) -> u32 {
-        let Self { bytes, seen, known } = self;
+        let Self { bytes, seen, known, has_backslash } = self;
         let is = |number: u32| bytes[seen[number as usize].from..seen[number as usize].to] == *template;
         let (number, is_new) = known.intern(xxh3_64(template), is);
         if is_new {
             seen.push(TemplateWithRowCount { from: bytes.len(), to: bytes.len() + template.len(), rows: 0 });
             bytes.extend_from_slice(template);
+            *has_backslash |= template.contains(&b'\\');
         }
         seen[number as usize].rows += 1;
         number
@@ -70,6 +72,7 @@ impl TemplateInterner {
         self.known.reset(self.seen.len());
         self.bytes.clear();
         self.seen.clear();
+        self.has_backslash = false;
     }
 }
 
@@ -82,7 +85,6 @@ pub(in super::super) struct TextEncoder {
     values: Vec<PackedValue>,
     interner: ValueInterner,
     templates: TemplateInterner,
-    ids: IdBloomKeys,
     written: EncodedTextColumns,
 }
 
@@ -107,7 +109,6 @@ impl TextEncoder {
             values: Vec::new(),
             interner: ValueInterner::default(),
             templates: TemplateInterner::default(),
-            ids: IdBloomKeys::default(),
             written: EncodedTextColumns { columns, templates, row_templates, raw, raw_lengths, values },
         }
     }
@@ -161,18 +162,27 @@ impl TextEncoder {
         written.columns()
     }
 
-    /// Returns the keys of the IDs, such as trace IDs, in the lines. Only the interner's buffer of long variable values is scanned: an ID
-    /// has a digit, so it is in a variable, and is too long to be stored inline.
-    pub(in super::super) fn ids(&mut self) -> &IdBloomKeys {
-        self.ids.clear();
-        self.ids.add(self.interner.pool());
-        &self.ids
+    /// Returns texts that hold all IDs in the lines of `rows`. An ID has a digit, so it is in a variable, and is too long
+    /// to be stored inline.
+    pub(in super::super) fn long_values(&self, rows: Range<usize>) -> Vec<&[u8]> {
+        let pool = self.interner.pool();
+        if rows.len() == self.rows.len() {
+            return vec![pool];
+        }
+        self.values_of(rows).iter().filter(|value| value.is_long()).map(|value| value.text(pool)).collect()
     }
 
-    /// Returns false if no ID in the lines can have a letter or digit that is spelled as a `\u` escape. Such an escape is either in a long
-    /// quoted variable, or its backslash precedes a word variable.
-    pub(in super::super) fn may_have_escapes(&self) -> bool {
-        has_escaped_alphanumeric(self.interner.pool()) || memmem::find(&self.templates.bytes, &[b'\\', WORD]).is_some()
+    fn values_of(&self, rows: Range<usize>) -> &[PackedValue] {
+        let first = |row: usize| self.rows.get(row).map_or(self.values.len(), |row| row.values as usize);
+        &self.values[first(rows.start)..first(rows.end)]
+    }
+
+    /// Returns false if no ID in the lines of `rows` can have a letter or digit that is spelled as a `\u` escape. Such an escape is either in
+    /// a long quoted variable, or its backslash precedes a word variable.
+    pub(in super::super) fn may_have_escapes(&self, rows: Range<usize>) -> bool {
+        let starts_escape = |value: &PackedValue| escapes_alphanumeric(value.text(self.interner.pool()));
+        self.long_values(rows.clone()).into_iter().any(has_escaped_alphanumeric)
+            || self.templates.has_backslash && self.values_of(rows).iter().any(starts_escape)
     }
 
     pub(in super::super) fn clear(&mut self) {

@@ -66,7 +66,7 @@ impl PackedValue {
     }
 
     #[inline]
-    fn is_long(self) -> bool {
+    pub(in super::super) fn is_long(self) -> bool {
         self.bits() & LONG != 0
     }
 

@@ -1,11 +1,12 @@
 //! Runs the start of a pipeline on a whole batch or block, one label at a time: the label filters before any parser, then one `| json` or
-//! `| logfmt` and the label filters after it, then `unwrap` and the grouping.
+//! `| logfmt` and the label filters after it, then `unwrap`. [`super::grouping`] then assigns the rows to series.
 //!
 //! Only the columns that the query names are read, and no record gets a label set. A row that needs more, such as one that passes with
 //! `__error__` set, is handed back to the caller for [`LogPipeline::run`], which stays the definition of what a pipeline does.
 
-use millpond_base::label::{Labels, label_name};
-use millpond_base::limits::{SCAN_GROUP_KEY_BYTES_MAX, SCAN_GROUP_VALUES_MAX};
+use std::ops::Range;
+
+use millpond_base::limits::SCAN_GROUP_VALUES_MAX;
 use millpond_base::mutant;
 use millpond_block::records::RecordReader;
 use millpond_block::selection::RowSelection;
@@ -18,10 +19,7 @@ use super::projection::{ParsedLabels, Projection, ProjectionOutcome};
 use super::unwrap::{CompiledUnwrap, Unwrapped};
 use super::{CompiledStage, LogPipeline, StructuredParser};
 use crate::ast::LabelGrouping;
-use crate::series::{SeriesIndex, SeriesKeys, key_of};
 
-/// The series of a combination of values is cached if there are at most this many combinations per row.
-const CACHED_COMBINATIONS_PER_ROW: usize = 4;
 /// A filter drops this many consecutive rows in one step if all fail.
 const VERDICTS_AT_ONCE: usize = 64;
 
@@ -153,9 +151,9 @@ impl LogPipeline {
 
 /// The rows of a batch or block that have passed the stages so far, with access to their labels.
 pub struct LabelColumns<'a> {
-    records: &'a RecordReader,
+    pub(super) records: &'a RecordReader,
     /// The rows that are being processed on columns, in ascending order.
-    rows: Vec<u32>,
+    pub(super) rows: Vec<u32>,
     /// The rows that may pass, but need [`LogPipeline::run`].
     deferred: Vec<u32>,
     /// The error of each row of the block. Empty if no row has one.
@@ -207,7 +205,7 @@ impl LabelColumns<'_> {
     }
 
     /// Calls `each` with a stream index and the positions of that stream's consecutive rows in `rows`, which must ascend.
-    fn by_stream(&self, rows: &[u32], mut each: impl FnMut(usize, std::ops::Range<usize>)) {
+    pub(super) fn by_stream(&self, rows: &[u32], mut each: impl FnMut(usize, Range<usize>)) {
         let mut start = 0;
         for (stream, run) in self.records.runs() {
             let end = start + rows[start..].partition_point(|row| *row < run.end);
@@ -219,7 +217,7 @@ impl LabelColumns<'_> {
     }
 
     /// Maps a label's value in each of `rows`, ignoring stream labels. A field takes precedence over a parsed label.
-    fn map_record_label<M: ValueMapper>(
+    pub(super) fn map_record_label<M: ValueMapper>(
         &self,
         name: &str,
         rows: &[u32],
@@ -338,147 +336,6 @@ impl LabelColumns<'_> {
             values.retain(|_| before.next().is_some_and(|row| next.next_if_eq(&row).is_some()));
         }
         Ok(values)
-    }
-
-    /// Returns the sorted names of the labels that identify a series, or `None` if they cannot be read from columns.
-    fn group_names(
-        &self,
-        grouping: Option<&LabelGrouping>,
-        unwrapped: Option<&str>,
-    ) -> Result<Option<Vec<String>>, BlockError> {
-        let mut names = match grouping {
-            Some(LabelGrouping::By(names)) => names.clone(),
-            Some(LabelGrouping::Without(_)) | None => {
-                let labels = self.records.streams().iter().flat_map(|stream| stream.labels.iter());
-                let labels: std::collections::BTreeSet<&str> = labels.map(|(name, _)| name).collect();
-                let mut names: Vec<String> =
-                    self.records.field_names()?.iter().map(|name| label_name(name).into_owned()).collect();
-                // A field that collides with a stream label is renamed.
-                if names.iter().any(|name| labels.contains(name.as_str())) {
-                    return Ok(None);
-                }
-                names.extend(labels.into_iter().map(str::to_owned));
-                names.retain(|name| {
-                    Some(name.as_str()) != unwrapped && grouping.is_none_or(|grouping| grouping.keeps(name))
-                });
-                names
-            }
-        };
-        names.sort_unstable();
-        names.dedup();
-        Ok((names.len() * self.rows.len() <= SCAN_GROUP_VALUES_MAX).then_some(names))
-    }
-
-    /// Returns each row's series number in `index`, which may also gain series without rows. `unwrapped` names the label that `unwrap` consumed. If the series cannot be determined
-    /// from columns, defers all rows. No row may have an error.
-    pub fn series<T: Default>(
-        &mut self,
-        grouping: Option<&LabelGrouping>,
-        unwrapped: Option<&str>,
-        index: &mut SeriesIndex<T>,
-    ) -> Result<Vec<u32>, BlockError> {
-        let Some(names) = self.group_names(grouping, unwrapped)?.filter(|_| !self.rows.is_empty()) else {
-            self.defer_all();
-            return Ok(Vec::new());
-        };
-        // Every row may get a key, so long names and stream labels could multiply.
-        let key_bytes =
-            |labels: &Labels| names.iter().map(|name| name.len() + labels.get(name).map_or(0, str::len)).sum::<usize>();
-        let streams = self.records.streams();
-        if streams.iter().any(|stream| key_bytes(&stream.labels) * self.rows.len() > SCAN_GROUP_KEY_BYTES_MAX) {
-            self.defer_all();
-            return Ok(Vec::new());
-        }
-        let mut columns = Vec::with_capacity(names.len());
-        for name in &names {
-            let mut labels = LabelList::new(name);
-            columns.push((self.map_record_label(name, &self.rows, &mut labels)?, labels));
-        }
-        let (mut key_of_row, keys) = match <[_; 1]>::try_from(columns) {
-            Ok([(codes, labels)]) if streams.iter().all(|stream| stream.labels.get(labels.name).is_none()) => {
-                (codes, labels.keys)
-            }
-            Ok(columns) => self.combined_keys(&columns),
-            Err(columns) => self.combined_keys(&columns),
-        };
-        let series = index.numbers(&keys);
-        key_of_row.iter_mut().for_each(|key| *key = series[*key as usize]);
-        Ok(key_of_row)
-    }
-
-    /// Joins the rows' labels and their streams' into series keys. Returns each row's position in the list of keys, and that list.
-    fn combined_keys(&self, columns: &[(Vec<u32>, LabelList<'_>)]) -> (Vec<u32>, SeriesKeys) {
-        let (combinations, count) = combinations(columns, self.rows.len());
-        // For each combination of values, the stream for which it has a key, and the key's position.
-        let mut cached = vec![(u32::MAX, 0); count];
-        let (mut keys, mut key_of_row) = (SeriesKeys::default(), vec![0; self.rows.len()]);
-        self.by_stream(&self.rows, |stream, positions| {
-            let labels = &self.records.streams()[stream].labels;
-            let of_stream = |name| labels.get(name).map(|value| key_of(std::iter::once((name, value))));
-            let of_stream: Vec<Option<Vec<u8>>> = columns.iter().map(|(_, list)| of_stream(list.name)).collect();
-            let mut add_key = |at: usize| {
-                keys.push_joined(columns.iter().zip(&of_stream).map(|((codes, list), of_stream)| {
-                    of_stream.as_deref().unwrap_or_else(|| list.keys.get(codes[at] as usize))
-                }));
-                keys.len() as u32 - 1
-            };
-            match count {
-                0 => positions.for_each(|at| key_of_row[at] = add_key(at)),
-                1 => key_of_row[positions.clone()].fill(add_key(positions.start)),
-                _ => {
-                    for at in positions {
-                        let cached = &mut cached[combinations[at] as usize];
-                        if cached.0 != stream as u32 {
-                            *cached = (stream as u32, add_key(at));
-                        }
-                        key_of_row[at] = cached.1;
-                    }
-                }
-            }
-        });
-        (key_of_row, keys)
-    }
-}
-
-/// Numbers the combinations of the columns' codes. Returns each row's number and how many there are, which is 0 if they are too many to
-/// cache.
-fn combinations(columns: &[(Vec<u32>, LabelList<'_>)], rows: usize) -> (Vec<u32>, usize) {
-    let fits = |count: &usize| *count <= CACHED_COMBINATIONS_PER_ROW * rows;
-    let count =
-        columns.iter().try_fold(1_usize, |count, (_, values)| count.checked_mul(values.keys.len()).filter(fits));
-    let Some(count) = count.filter(|count| *count > 1) else { return (Vec::new(), count.unwrap_or(0)) };
-    let mut numbers = vec![0; rows];
-    for (codes, values) in columns.iter().filter(|(_, values)| values.keys.len() > 1) {
-        numbers.iter_mut().zip(codes).for_each(|(number, code)| *number = *number * values.keys.len() as u32 + code);
-    }
-    (numbers, count)
-}
-
-/// Maps the value of one label to its code: a position in a list of series keys with only that label. The list may have duplicates. Code 0
-/// is the empty value.
-struct LabelList<'a> {
-    name: &'a str,
-    keys: SeriesKeys,
-}
-
-impl<'a> LabelList<'a> {
-    fn new(name: &'a str) -> Self {
-        let mut keys = SeriesKeys::default();
-        keys.push(&[]);
-        Self { name, keys }
-    }
-}
-
-impl ValueMapper for LabelList<'_> {
-    type Output = u32;
-
-    #[inline]
-    fn text(&mut self, value: &str) -> u32 {
-        if value.is_empty() {
-            return 0;
-        }
-        self.keys.push_label(self.name, value);
-        self.keys.len() as u32 - 1
     }
 }
 

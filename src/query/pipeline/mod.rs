@@ -7,6 +7,7 @@
 mod columnar;
 mod fields;
 mod format;
+mod grouping;
 mod json;
 mod labels;
 mod layout;

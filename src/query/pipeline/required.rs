@@ -20,7 +20,7 @@ pub trait ChunkFilters {
     /// Returns false only if no field has the value.
     fn may_contain_value(&mut self, value: ValueKey) -> bool;
 
-    /// Returns true if `test` accepts the labels of any stream, as the query sees them.
+    /// Returns true if `test` accepts the labels of any stream that the query reads.
     fn any_stream(&mut self, test: &dyn Fn(&Labels) -> bool) -> bool;
 }
 

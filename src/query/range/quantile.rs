@@ -145,6 +145,17 @@ mod tests {
 
     proptest! {
         #[test]
+        fn selecting_and_ranking_give_the_same_quantiles(
+            lists in prop::collection::vec(prop::collection::vec(prop::num::f64::ANY, 0..6), 0..8),
+            width in 1_u32..5,
+            q in 0.0..=1.0,
+        ) {
+            let lists: Vec<(PointRange, Vec<f64>)> = (0..).zip(lists).map(|(at, held)| ((at, at + width), held)).collect();
+            let text = |found: Vec<(u32, f64)>| format!("{found:?}");
+            prop_assert_eq!(text(by_selection(q, &lists, 12)), text(by_ranks(q, lists, 12)));
+        }
+
+        #[test]
         fn quantiles_agree_with_sorting_each_window(
             steps in prop::collection::vec((0_u32..3, 0_u32..3, prop::collection::vec(-9..9_i32, 1..4)), 0..20),
             q in -0.1..1.1_f64,

@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use millpond_base::id::ShardId;
 use millpond_base::label::Labels;
 use millpond_block::BlockError;
+use millpond_block::bloom::TenantSalt;
 use millpond_block::ids::IdBloomKeys;
 use millpond_block::minutes::MINUTE;
 use millpond_block::records::RecordReader;
@@ -18,6 +19,9 @@ use super::stream_filter::StreamFilter;
 use crate::error::QueryError;
 use crate::pipeline::{ChunkFilters, LogPipeline};
 
+/// If a query reads more tenants of one chunk, looking up each costs about as much as reading it.
+const TENANTS_LOOKED_UP_MAX: usize = 32;
+
 /// A chunk whose Bloom filters may yet rule it out. If a filter cannot be read, the chunk is read in full, which reports any damage that
 /// affects the result.
 pub(super) struct UnreadChunk<'a> {
@@ -25,21 +29,44 @@ pub(super) struct UnreadChunk<'a> {
     pub(super) streams: &'a mut StreamFilter,
 }
 
+impl UnreadChunk<'_> {
+    /// Returns true if `look_up` finds something for any tenant whose streams the query reads.
+    fn any_tenant(&mut self, look_up: impl Fn(TenantSalt) -> Result<bool, BlockError>) -> bool {
+        let mut tenants: Vec<&str> = Vec::new();
+        for stream in self.source.streams() {
+            if !tenants.contains(&&*stream.tenant) && self.streams.visible_from(stream).is_some() {
+                tenants.push(&stream.tenant);
+                if tenants.len() > TENANTS_LOOKED_UP_MAX || look_up(TenantSalt::of(&stream.tenant)).unwrap_or(true) {
+                    return true;
+                }
+            }
+        }
+        false
+    }
+}
+
 impl ChunkFilters for UnreadChunk<'_> {
     fn may_contain_ids(&mut self, ids: &IdBloomKeys) -> bool {
-        self.source.may_hold(ids)
+        let source = self.source;
+        self.any_tenant(|tenant| match source {
+            ChunkSource::Head(batch) => batch.may_contain(ids, tenant),
+            ChunkSource::Sealed(block) => ids.may_be_in(block, block.len(), tenant),
+        })
     }
 
     fn may_contain_value(&mut self, value: ValueKey) -> bool {
-        let found = match self.source {
-            ChunkSource::Head(batch) => batch.may_contain_value(value),
-            ChunkSource::Sealed(block) => value.may_be_in(block, block.len()),
-        };
-        found.unwrap_or(true)
+        let source = self.source;
+        self.any_tenant(|tenant| match source {
+            ChunkSource::Head(batch) => batch.may_contain_value(value, tenant),
+            ChunkSource::Sealed(block) => value.may_be_in(block, block.len(), tenant),
+        })
     }
 
     fn any_stream(&mut self, test: &dyn Fn(&Labels) -> bool) -> bool {
-        self.source.streams().any(|stream| test(&self.streams.as_queried(stream).labels))
+        let Self { source, streams } = self;
+        source
+            .streams()
+            .any(|stream| test(&streams.as_queried(stream).labels) && streams.visible_from(stream).is_some())
     }
 }
 

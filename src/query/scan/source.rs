@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millpond_base::id::ShardId;
-use millpond_block::ids::IdBloomKeys;
 use millpond_block::l1::SealedBlockReader;
 use millpond_block::records::RecordReader;
 use millpond_block::rows::{RecordsSummary, Stream};
@@ -72,16 +71,6 @@ impl ChunkSource {
             Self::Head(batch) => Box::new(batch.streams().iter()),
             Self::Sealed(location) => Box::new(location.segment.streams_of(location.block)),
         }
-    }
-
-    /// Returns false if no line in this batch or block contains the identifiers, such as trace IDs, that `ids` describes. Returns true on a
-    /// read error, which the next read then reports.
-    pub(super) fn may_hold(&self, ids: &IdBloomKeys) -> bool {
-        let found = match self {
-            Self::Head(batch) => batch.may_contain(ids),
-            Self::Sealed(location) => ids.may_be_in(location, location.len()),
-        };
-        found.unwrap_or(true)
     }
 
     /// Opens the chunk's records.

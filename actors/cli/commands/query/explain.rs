@@ -83,10 +83,11 @@ struct QueryPhaseTimings {
 }
 
 /// The reasons why a query skips segments, blocks or batches: each is a JSON key suffix and its description.
-const REASONS: [(&str, &str); 4] = [
+const REASONS: [(&str, &str); 5] = [
     ("OutOfRange", "out of the time range"),
     ("OfOtherStreams", "of other streams"),
     ("HiddenByRetention", "hidden by retention"),
+    ("WithoutIds", "without the searched ID or field value"),
     ("BeyondLimit", "beyond the limit"),
 ];
 

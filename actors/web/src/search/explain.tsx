@@ -23,7 +23,7 @@ export interface QueryExplanation {
 const SKIPPED = {
   OutOfRange: "out of the time range",
   OfOtherStreams: "in other streams",
-  WithoutIds: "without the searched ID",
+  WithoutIds: "without the searched ID or field value",
   BeyondLimit: "beyond the limit",
   HiddenByRetention: "hidden by retention",
 };

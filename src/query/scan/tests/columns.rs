@@ -66,6 +66,7 @@ fn equality_on_a_field_skips_the_chunks_without_the_value() {
             ("| user_name=`Ünï3`", (1.0, 1)),
             ("| user_name=`üNÏ3`", (0.0, 1)),
             ("| n=~`3|4`", (2.0, 2)),
+            ("| n=~`(3|4)`", (2.0, 2)),
             ("| n=`3` or user_name=`Ünï5`", (2.0, 2)),
             ("| n=`3` and user_name=`Ünï5`", (0.0, 0)),
             ("| n=`3` or n > 8", (2.0, 10)),
@@ -81,7 +82,7 @@ fn equality_on_a_field_skips_the_chunks_without_the_value() {
 
 #[test]
 fn an_id_after_a_parser_skips_chunks_unless_a_line_could_spell_it_with_escapes() {
-    let ids = ["a123456789bc", "d987654321ef", r"\u0061123456789bc", r"x/ \u0026", "7777777777"];
+    let ids = ["a123456789bc", "d987654321ef", r"\u0061123456789bc", r"x/ \u0026", r"Jos\u00e9", "7777777777"];
     let mut chunks: Vec<_> = ids.iter().map(|id| vec![(format!(r#"{{"id":"{id}"}}"#), Vec::new())]).collect();
     chunks.push(vec![("{}".to_owned(), vec![("id", ids[0].to_owned())])]);
     for view in [None, Some(BlockFormat::V4)].map(|format| shard_of(format, &chunks)) {
