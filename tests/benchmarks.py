@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
-"""Runs every benchmark and rewrites the generated part of docs/BENCHMARKS.md."""
+"""Runs the benchmarks and rewrites the generated part of docs/BENCHMARKS.md."""
 
 import argparse
 import datetime
 import json
 import pathlib
+import re
 import shlex
 import subprocess
 import sys
@@ -55,8 +56,9 @@ def row(figure):
     return "| " + " | ".join(cell.replace("|", "\\|") for cell in [figure["name"], shown, ratio, target]) + " |"
 
 
-def section(command, report):
-    lines = ["", f"### {report['bench']}", "", f"`{command}`", "", f"Data: {report['data']}.", ""]
+def section(command, commit, report):
+    lines = ["", f"### {report['bench']}", "", f"`{command}`", ""]
+    lines += [f"Run on {datetime.date.today()} at commit `{commit}`, on {report['machine']}. Data: {report['data']}.", ""]
     lines += ["| Measurement | Value | Relative to baseline | Target |", "|---|--:|--:|--:|"]
     lines += [row(figure) for figure in report["figures"]]
     notes = [f"- {note}" for note in report.get("notes", [])]
@@ -67,27 +69,32 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("millpond", metavar="MILLPOND", help="path of a release build")
     parser.add_argument("--input", metavar="FILE", type=pathlib.Path, help="log lines for the `lines` set of `bench query`")
+    parser.add_argument("--only", metavar="REGEX", default="", help="run only the matching benchmarks, and keep the other results")
     args = parser.parse_args()
     if args.input and not args.input.is_file():
         sys.exit(f"{args.input} is not a file")
-    introduction, marker, _ = PAGE.read_text(encoding="utf-8").partition(f"\n{MARKER}\n")
+    introduction, marker, results = PAGE.read_text(encoding="utf-8").partition(f"\n{MARKER}\n")
     if not marker:
         sys.exit(f"{PAGE} lacks the line {MARKER}")
     commit = subprocess.check_output(["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, text=True).strip()
-    sections = []
+    previous, sections = re.split(r"\n(?=\n### )", results.rstrip("\n")), []
     for number, benchmark in enumerate(BENCHMARKS, 1):
         words = shown = ["bench", *benchmark.split(), "--json"]
         if args.input and words[1] == "query" and "--set" not in words:
             # The page shows only the file name, because the directory is specific to this host.
             words, shown = [*words, "--input", args.input], [*words, "--input", args.input.name]
         command = shlex.join(["millpond", *shown])
+        kept = [text for text in previous if f"`{command}`" in text]
+        if kept and not re.search(args.only, benchmark):
+            sections += kept
+            continue
         print(f"[{number}/{len(BENCHMARKS)}] {command}", file=sys.stderr, flush=True)
         result = subprocess.run([args.millpond, *words], stdout=subprocess.PIPE, encoding="utf-8")
         if result.returncode != 0:
             sys.exit(f"{result.stdout}`{command}` failed with status {result.returncode}; {PAGE.name} is unchanged")
         report = json.loads(result.stdout)
-        sections += section(command, report)
-    header = ["", "## Results", "", f"- Date: {datetime.date.today()}", f"- Commit: `{commit}`", f"- Machine: {report['machine']}"]
+        sections += section(command, commit, report)
+    header = ["", "## Results"]
     PAGE.write_text(introduction + marker + "\n".join(header + sections) + "\n", encoding="utf-8")
 
 
