@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep};
 const SEAL_EARLY: &str = "fault_injection = true\n[limits]\nhead_age_max = \"2s\"\n";
 /// The segment bytes per shard that make a transfer last long enough to interrupt it.
 const SEGMENT_BYTES_MIN: u64 = 20 << 20;
-/// Longer than the delays before a head is sealed and a compaction starts.
-const QUIET_PERIOD: Duration = Duration::from_secs(4);
+/// Longer than the delays before a head is sealed and a compaction starts. On a busy host, each may also wait for a core.
+const QUIET_PERIOD: Duration = Duration::from_secs(4 + 2 * millpond::limits::SEALING_LOW_PRIORITY_MAX.as_secs());
 /// The timeout for storing the test data on a busy host.
 const FILL_TIMEOUT: Duration = Duration::from_secs(180);
 
@@ -59,8 +59,8 @@ impl TestCluster {
         .await;
     }
 
-    /// Waits until the replicas of each shard have had the same segments for [`QUIET_PERIOD`]. Segments that are compacted during a transfer
-    /// would be fetched again.
+    /// Waits until the replicas of each shard have sealed their heads and had the same segments for [`QUIET_PERIOD`]. Segments that are
+    /// compacted during a transfer would be fetched again.
     async fn wait_for_stable_segments(&self) {
         let seen = std::cell::RefCell::new((Instant::now(), Vec::new()));
         wait_until("sealing and compaction have stopped", FILL_TIMEOUT, || async {
@@ -68,6 +68,9 @@ impl TestCluster {
             for node in 1..=4 {
                 let body = self.get(node, "/api/v1/replicas").await.body;
                 let statuses: Vec<ReplicaStatus> = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
+                if let Some(status) = statuses.iter().find(|status| status.shard.0 < 2 && status.head_bytes > 0) {
+                    return Err(format!("node {node} has not sealed the head of {}", status.shard));
+                }
                 let of_shards = statuses.iter().filter(|status| status.shard.0 < 2 && status.segments > 0);
                 held.extend(of_shards.map(|status| (status.shard, status.segments, status.segment_bytes)));
             }
