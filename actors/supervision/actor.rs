@@ -147,7 +147,7 @@ impl ractor::Actor for ActorWrapper {
 
     async fn pre_start(&self, myself: ActorRef<Self::Msg>, start: StartActor) -> Result<Self::State, ActorError> {
         let actor = start(myself).await?;
-        // Not in `post_start`, which runs after the spawn has returned: whoever waited for the start must see the actor as running.
+        // Not in `post_start`, which runs after the spawn has returned: the caller of the spawn must see the actor as running.
         actor.mark_running();
         Ok(actor)
     }

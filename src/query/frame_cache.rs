@@ -223,7 +223,8 @@ impl FrameCache {
         let Slot { key, frame, next, .. } = std::mem::replace(self.slot_mut(at), freed);
         self.free = at;
         self.frame_bytes -= cost(&frame);
-        let mut link = &mut self.buckets[index_of(key.hash(), self.buckets.len())];
+        let bucket = self.bucket_of(&key);
+        let mut link = &mut self.buckets[bucket];
         while *link != at {
             let before = *link as usize;
             link = &mut self.slots[before].next;

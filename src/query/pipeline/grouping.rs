@@ -43,8 +43,8 @@ impl LabelColumns<'_> {
         Ok((names.len() * self.rows.len() <= SCAN_GROUP_VALUES_MAX).then_some(names))
     }
 
-    /// Returns each row's series number in `index`, which may also gain series without rows. `unwrapped` names the label that `unwrap` consumed. If the series cannot be determined
-    /// from columns, defers all rows. No row may have an error.
+    /// Returns each row's series number in `index`, which may also gain series without rows. `unwrapped` names the label that `unwrap`
+    /// consumed. If the series cannot be determined from columns, defers all rows. No row may have an error.
     pub fn series<T: Default>(
         &mut self,
         grouping: Option<&LabelGrouping>,
