@@ -3,12 +3,11 @@
 //! This module only plans the limits. It does not track usage.
 
 use crate::limits::{
-    FRAME_MEMORY_DIVISOR, HEAD_MEMORY_DIVISOR, KEY_MEMORY_DIVISOR, PROCESS_MEMORY_BYTES_MIN, QUERY_MEMORY_DIVISOR,
-    REQUEST_MEMORY_BYTES_MIN, REQUEST_MEMORY_DIVISOR,
+    FRAME_MEMORY_DIVISOR, HEAD_MEMORY_DIVISOR, INDEX_MEMORY_DIVISOR, KEY_MEMORY_DIVISOR, PROCESS_MEMORY_BYTES_MIN,
+    QUERY_MEMORY_DIVISOR, REQUEST_MEMORY_BYTES_MIN, REQUEST_MEMORY_DIVISOR, RESULT_MEMORY_DIVISOR,
 };
 
-/// A node's memory limits, in bytes. Memory not covered by them is for code, connections to peers, segment indexes and blocks that are
-/// being written.
+/// A node's memory limits, in bytes. Memory not covered by them is for code, connections to peers and blocks that are being written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeMemoryLimits {
     /// The memory for ingest requests in their received, decompressed and encoded forms, until a majority has stored them.
@@ -21,22 +20,29 @@ pub struct NodeMemoryLimits {
     pub keys: u64,
     /// The memory for the cache of decompressed frames that queries share.
     pub frames: u64,
+    /// The memory for the cache of segment indexes, including their streams' labels.
+    pub indexes: u64,
+    /// The memory for the cache of per-segment query results.
+    pub results: u64,
 }
 
 impl NodeMemoryLimits {
     /// Returns the plan for a node with `memory_bytes` of memory. Requests always get enough for the largest request, even if memory is
-    /// scarce. The frame cache is the only use that a node can do without, so it gets nothing in that case.
+    /// scarce. A node can do without the caches of results and frames, so they get nothing in that case.
     pub fn new(memory_bytes: u64) -> Self {
         let requests = (memory_bytes / REQUEST_MEMORY_DIVISOR).max(REQUEST_MEMORY_BYTES_MIN);
         let rest = memory_bytes.saturating_sub(requests);
         let (queries, heads, keys) =
             (rest / QUERY_MEMORY_DIVISOR, rest / HEAD_MEMORY_DIVISOR, rest / KEY_MEMORY_DIVISOR);
-        let spare = (rest - queries - heads - keys).saturating_sub(PROCESS_MEMORY_BYTES_MIN);
-        Self { requests, queries, heads, keys, frames: spare.min(memory_bytes / FRAME_MEMORY_DIVISOR) }
+        let indexes = memory_bytes / INDEX_MEMORY_DIVISOR;
+        let spare = (rest - queries - heads - keys).saturating_sub(indexes + PROCESS_MEMORY_BYTES_MIN);
+        let results = spare.min(memory_bytes / RESULT_MEMORY_DIVISOR);
+        let frames = (spare - results).min(memory_bytes / FRAME_MEMORY_DIVISOR);
+        Self { requests, queries, heads, keys, frames, indexes, results }
     }
 
     pub fn total(&self) -> u64 {
-        self.requests + self.queries + self.heads + self.keys + self.frames
+        self.requests + self.queries + self.heads + self.keys + self.frames + self.indexes + self.results
     }
 }
 
@@ -57,7 +63,9 @@ mod tests {
                 queries: 128 * MIB,
                 heads: 96 * MIB,
                 keys: 64 * MIB,
-                frames: 64 * MIB
+                frames: 40 * MIB,
+                indexes: 16 * MIB,
+                results: 8 * MIB
             }
         );
     }
@@ -65,7 +73,7 @@ mod tests {
     #[test]
     fn the_frame_cache_gets_an_eighth_unless_memory_is_scarce() {
         let frames = [128, 256, 512, 4_096].map(|memory| NodeMemoryLimits::new(memory * MIB).frames / MIB);
-        assert_eq!(frames, [0, 12, 64, 512]);
+        assert_eq!(frames, [0, 0, 40, 512]);
     }
 
     #[test]

@@ -11,6 +11,7 @@
 //! | 3 | 0.1.0 | tokens, tenant limits, multi-tenant queries: cluster state format 5 |
 //! | 4 | 0.2.0 | the `__tenant_id__` label in multi-tenant searches: cluster state format 6 |
 //! | 5 | after 0.2.0 | filters of field values: block format 4; backup manifest format 3; cluster state format 7 |
+//! | 6 | after 0.2.0 | segment groups, split reads, added shards: snapshot format 3; backup manifest format 4; cluster state format 8 |
 
 use std::collections::BTreeMap;
 
@@ -103,7 +104,7 @@ mod tests {
         let mut cluster = placed_cluster(3, 3);
         let later = ClusterCommand::RaiseLevel { level: ClusterVersion(ClusterVersion::NEWEST.0 + 1) }.encode();
         let refused = cluster.apply(RaftIndex(cluster.applied().0 + 1), &later).unwrap_err();
-        assert!(matches!(refused, ClusterDecodeError::Version { version: 8, .. }), "{refused}");
+        assert!(matches!(refused, ClusterDecodeError::Version { version: 9, .. }), "{refused}");
     }
 
     #[test]
