@@ -21,9 +21,10 @@ use millpond::class::ErrorClass;
 use millpond::entry::RaftPosition;
 use millpond::id::{ClusterId, NodeId, Offset, ShardId};
 use millpond::limits;
-use millpond::transfer::LeasePurpose;
 use millpond::transfer::repair::{DamagedFile, ReplacementFile, find};
-use millpond::transfer::wire::{ManifestRequest, SnapshotChunkRequest, SnapshotManifest, TransferRefusal};
+use millpond::transfer::wire::{
+    ManifestRequest, ManifestScope, SnapshotChunkRequest, SnapshotManifest, TransferRefusal,
+};
 use millpond_api::backup::{BackupCounts, BackupReport};
 use ractor::concurrency::oneshot;
 use tokio::sync::watch;
@@ -35,6 +36,7 @@ use crate::backup::metrics::BackupMetrics;
 use crate::context::NodeContext;
 use crate::env::ThreadPoolKind;
 use crate::links::{PeerRpcError, RpcFaultCode, RpcMethod};
+use crate::shards::transfer::manifest::{self, ManifestError};
 use crate::shards::transfer::source;
 
 /// The reason that a backup failed.
@@ -338,12 +340,17 @@ impl BackupSourceNode<'_> {
         let read = |bytes: &serde_bytes::ByteBuf| SnapshotManifest::decode(bytes);
         let manifest = sealed.manifest.as_ref().map(read).transpose();
         let manifest = manifest.map_err(|error| ShardBackupError::Retry(error.to_string()))?;
-        match (&manifest, sealed.end) {
-            (None, end) if end > Offset(0) => {
+        let Some(first) = manifest else {
+            let is_empty = sealed.end == Offset(0);
+            return if is_empty {
+                Ok(None)
+            } else {
                 Err(ShardBackupError::Retry("the leader returned no snapshot".to_owned()))
-            }
-            _ => Ok(manifest),
-        }
+            };
+        };
+        let request = ManifestRequest { shard: self.shard, keep: true, scope: ManifestScope::for_backup() };
+        let whole = manifest::fetch_rest(self.context, self.node, request, first).await;
+        whole.map(Some).map_err(|error| ShardBackupError::Retry(error.to_string()))
     }
 
     /// Uploads a segment from the leader's node. Falls back to other replicas if the leader's file does not match its manifest.
@@ -401,23 +408,14 @@ impl BackupSourceNode<'_> {
         entry: BackupSegmentEntry,
         store: &BackupStore,
     ) -> Result<BackupSegmentEntry, ShardBackupError> {
-        let manifest = if self.is_local() {
-            let (reply, manifest) = oneshot();
-            let (context, node, shard) = (self.context.clone(), self.node, self.shard);
-            // If this job panics, `reply` is dropped, and awaiting `manifest` below returns an error.
-            let work =
-                move || drop(reply.send(source::lease_newest_snapshot(&context, node, LeasePurpose::Backup, shard)));
-            self.context.env.blocking.run(ThreadPoolKind::Files, Box::new(work));
-            let manifest =
-                manifest.await.map_err(|_| ShardBackupError::Retry("reading a snapshot panicked".to_owned()))?;
-            manifest.map_err(attempt_error)?
-        } else {
-            let body = ManifestRequest { shard: self.shard, keep: true }.encode();
-            let call =
-                self.context.links.call(self.node, RpcMethod::Manifest, body, limits::TRANSFER_MANIFEST_DEADLINE);
-            let answer = call.await.map_err(from_call_error)?;
-            SnapshotManifest::decode(&answer).map_err(|error| ShardBackupError::Retry(error.to_string()))?
-        };
+        // An older build rejects a request for a backup's lease, so another node is asked for a replica's.
+        let scope = ManifestScope { for_backup: self.is_local(), ..ManifestScope::default() };
+        let request = ManifestRequest { shard: self.shard, keep: true, scope };
+        let manifest = manifest::fetch(self.context, self.node, request).await.map_err(|error| match error {
+            ManifestError::Call(error) => from_call_error(error),
+            ManifestError::Refused(refusal) => attempt_error(refusal),
+            ManifestError::Invalid(error) => ShardBackupError::Retry(error.to_string()),
+        })?;
         let ReplacementFile::Segment(theirs) =
             find(self.node, &manifest, &DamagedFile::Segment(entry.meta())).map_err(ShardBackupError::Damaged)?
         else {

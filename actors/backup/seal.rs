@@ -8,13 +8,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::backup::unexpired_segments;
 use millpond::backup::wire::{BackupPeerRequest, ScrubRequest, SealRequest, SealResponse};
 use millpond::id::{NodeId, Offset, ShardId};
 use millpond::limits;
 use millpond::query::ShardView;
-use millpond::transfer::LeasePurpose;
-use millpond::transfer::wire::{SnapshotManifest, TransferRefusal};
+use millpond::transfer::wire::{ManifestRequest, ManifestScope, TransferRefusal};
 use ractor::concurrency::oneshot;
 use serde_bytes::ByteBuf;
 use tokio::time::{Instant, timeout};
@@ -60,7 +58,7 @@ pub fn scrub_segment(context: &NodeContext, shard: ShardId, offset: Offset) {
     let _ = scrubber_address(context, shard).cast(ScrubberMessage::Check(SuspectFile::Segment(offset)));
 }
 
-/// Writes the in-memory records of a shard that this node leads to a segment. Returns the newest snapshot, whose files are kept while node
+/// Writes the in-memory records of a shard that this node leads to a segment. Returns the first page of the newest snapshot, whose files are kept while node
 /// `from` reads them.
 ///
 /// # Errors
@@ -84,12 +82,14 @@ pub async fn seal_and_lease(
     }
     let (reply, manifest) = oneshot();
     let here = context.clone();
+    // The files of segments that end before `first` remain until the next snapshot, and a restore would bring their records back.
+    let request =
+        ManifestRequest { shard, keep: true, scope: ManifestScope { from: first, ..ManifestScope::for_backup() } };
     // If this job panics, `reply` is dropped, and awaiting `manifest` below returns an error.
-    let work = move || drop(reply.send(source::lease_newest_snapshot(&here, from, LeasePurpose::Backup, shard)));
+    let work = move || drop(reply.send(source::manifest_page(&here, from, &request)));
     context.env.blocking.run(ThreadPoolKind::Files, Box::new(work));
     let manifest =
         manifest.await.map_err(|_| TransferRefusal::Failed("reading the newest snapshot panicked".to_owned()))??;
-    let manifest = SnapshotManifest { segments: unexpired_segments(manifest.segments, first), ..manifest };
     Ok(SealResponse { end, manifest: Some(ByteBuf::from(manifest.encode().to_vec())) })
 }
 

@@ -159,6 +159,7 @@ pub(crate) fn assemble(
         metrics: Arc::default(),
         transfers,
         compaction_permit: Arc::new(Semaphore::new(1)),
+        bundling_permit: Arc::new(Semaphore::new(1)),
     };
     Node::new(&context, NodeResources { wal, registry, identity: identity.identity, generations, transport, listening })
 }

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use millpond::limits;
 use millpond::memory::NodeMemoryLimits;
+use millpond::storage::index_cache::IndexCache;
 use prometheus_client::metrics::MetricType;
 
 use crate::metrics::Metrics;
@@ -22,25 +23,32 @@ pub struct MemoryPools {
     pub queries: MemoryPool,
     /// The memory of the cache of decompressed frames. The cache enforces the capacity itself.
     pub frames: MemoryPool,
+    /// The cache of segment and bundle indexes, which counts its own memory.
+    pub indexes: IndexCache,
 }
 
 impl MemoryPools {
     pub fn new(plan: NodeMemoryLimits) -> Self {
         let [requests, queries, frames] = [plan.requests, plan.queries, plan.frames].map(MemoryPool::new);
-        Self { plan, requests, queries, frames }
+        Self { plan, requests, queries, frames, indexes: IndexCache::new(plan.indexes) }
     }
 
     /// Registers gauges for the capacity and usage of each pool.
     pub fn register_metrics(&self, metrics: &Metrics) {
-        let per_pool = |name, help, read: fn(&MemoryPool) -> u64| {
+        let per_pool = |name, help, read: fn(&MemoryPool) -> u64, read_cache: fn(&IndexCache) -> u64| {
             let pools = [("requests", &self.requests), ("queries", &self.queries), ("frame_cache", &self.frames)];
-            let pools = pools.map(|(by, pool)| (by, pool.clone()));
+            let (pools, indexes) = (pools.map(|(by, pool)| (by, pool.clone())), self.indexes.clone());
             metrics.sampled(name, help, MetricType::Gauge, move || {
-                pools.iter().map(|(by, pool)| ([("by", (*by).to_owned())], read(pool))).collect()
+                let all =
+                    pools.iter().map(|(by, pool)| (*by, read(pool))).chain([("index_cache", read_cache(&indexes))]);
+                all.map(|(by, bytes)| ([("by", by.to_owned())], bytes)).collect()
             });
         };
-        per_pool("memory_planned_bytes", "Capacity of a memory pool", MemoryPool::planned);
-        per_pool("memory_used_bytes", "Bytes reserved in a memory pool", MemoryPool::used);
+        per_pool("memory_planned_bytes", "Capacity of a memory pool", MemoryPool::planned, IndexCache::capacity);
+        per_pool("memory_used_bytes", "Bytes reserved in a memory pool", MemoryPool::used, IndexCache::used);
+        let indexes = self.indexes.clone();
+        let help = "Segment and bundle indexes read from disk because they were not cached";
+        metrics.sampled("index_cache_loads", help, MetricType::Counter, move || vec![([], indexes.loads())]);
     }
 }
 

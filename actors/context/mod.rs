@@ -50,4 +50,6 @@ pub struct NodeContext {
     pub transfers: TransferCoordinator,
     /// A single permit: only one shard led by this node is compacted at a time.
     pub compaction_permit: Arc<Semaphore>,
+    /// A single permit: the node writes one bundle at a time, which bounds the memory for their keys.
+    pub bundling_permit: Arc<Semaphore>,
 }

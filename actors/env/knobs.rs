@@ -27,6 +27,8 @@ pub struct TuningParameters {
     pub head_idle: (Duration, u64),
     /// The segment sizes for compaction.
     pub compaction: compaction::CompactionThresholds,
+    /// The maximum number of segments in one page of a snapshot's manifest. Older builds cannot fetch a snapshot with several pages.
+    pub manifest_page_segments: usize,
     /// How the node's memory is divided among its uses. If `None`, the limits are derived from the configured total.
     pub memory: Option<NodeMemoryLimits>,
     /// The restart policy of actors whose failure must not affect their siblings.
@@ -44,6 +46,7 @@ impl Default for TuningParameters {
             link_credit_bytes: limits::LINK_CREDIT_BYTES,
             head_idle: (limits::HEAD_IDLE, limits::HEAD_IDLE_BYTES_MIN),
             compaction: compaction::CompactionThresholds::default(),
+            manifest_page_segments: limits::TRANSFER_SEGMENTS_MAX,
             memory: None,
             isolated: RestartPolicy::ISOLATED,
         }

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::entry::{RaftEntry, RaftPosition, RecoveredRaftLog};
+use millpond::entry::{BundleMeta, RaftEntry, RaftPosition, RecoveredRaftLog, SegmentMeta};
 use millpond::id::{Incarnation, NodeId, Offset, RaftIndex, ReplicaId};
 use millpond::query::ShardView;
 use millpond::shard::lifecycle::SealStage;
 use millpond::storage::segment::Segment;
+use millpond::storage::segment_list::SegmentHandle;
 use millpond::storage::snapshot_transfer::InstalledSnapshot;
 use millpond::transfer::wire::TransferRefusal;
 use ractor::RpcReplyPort;
@@ -106,10 +107,12 @@ pub enum ReplicaMessage {
         /// The segment's first and last offset.
         offsets: (Offset, Offset),
         /// Receives the segment, or `Busy` while it is being written.
-        reply: RpcReplyPort<Result<Arc<Segment>, TransferRefusal>>,
+        reply: RpcReplyPort<Result<Arc<SegmentHandle>, TransferRefusal>>,
     },
     /// The scrubber, which checks files for corruption, verified or replaced the files of these segments.
-    Repaired(Vec<Arc<Segment>>),
+    Repaired(Vec<SegmentMeta>),
+    /// The bundler wrote a bundle of these segments. The reply is true if the replica now lists it instead of them.
+    Bundled { bundle: BundleMeta, segments: Vec<Arc<SegmentHandle>>, reply: RpcReplyPort<bool> },
     /// The scrubber replaced a corrupt snapshot, or fetched a newer one.
     SnapshotRepaired,
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use millpond::id::{NodeId, ShardId};
+use millpond::id::{NodeId, Offset, ShardId};
 use millpond::limits;
 use millpond::query::merge::ResultMerger;
 use millpond::query::partial::{PartialResult, ShardReadInfo};
@@ -19,6 +19,7 @@ use millpond::query::scheduler::QueryId;
 use millpond::query::{QueryError, ShardView};
 use millpond::retention::HiddenRecordsFilter;
 use millpond::retention::RetentionPolicy;
+use millpond::storage::segment_list::SegmentList;
 use ractor::concurrency::oneshot;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -347,15 +348,15 @@ impl ShardReader {
         }
     }
 
-    /// Scans a point-in-time view of a shard. If query memory runs out, waits until the query may continue and returns `None`. The caller
-    /// then retries with a newer view.
+    /// Scans a point-in-time view of a shard. Returns `None` if the caller must retry with a newer view: query memory ran out and
+    /// the query may now continue, or a file that the scan needed was deleted or replaced.
     async fn scan(
         &self,
         view: ShardView,
         mut stats: ShardReadInfo,
         request: &Arc<ShardRequest>,
     ) -> Result<Option<ShardQueryResult>, ShardReadFailure> {
-        let (shard, end) = (view.shard, view.end.0);
+        let (shard, end, segments) = (view.shard, view.end.0, view.segments.clone());
         let stop = StopScanOnDrop(Arc::default());
         let running = Arc::new(self.context.metrics.of::<QueryMetrics>().track_scan());
         let failed = |error| {
@@ -378,7 +379,13 @@ impl ShardReader {
                 let _running = running;
                 advance(next()?, slice, began, &stop)
             };
-            match self.work(shard, slice, &mut stats, work).await.map_err(failed)? {
+            let outcome = self.work(shard, slice, &mut stats, work).await;
+            if let Err(QueryError::Damaged { range: Some(range), .. }) = &outcome
+                && self.is_outdated(shard, &segments, range.first).await?
+            {
+                return Ok(None);
+            }
+            match outcome.map_err(failed)? {
                 ScanSliceOutcome::More(running_scan) => {
                     paused = running_scan.paused;
                     next = Box::new(|| Ok(*running_scan));
@@ -393,6 +400,21 @@ impl ShardReader {
                 }
             }
         }
+    }
+
+    /// Returns true if the replica no longer reads `offset` from the file that `segments` has for it. Files are opened on demand, so such a
+    /// file may be missing without any damage.
+    async fn is_outdated(
+        &self,
+        shard: ShardId,
+        segments: &SegmentList,
+        offset: Offset,
+    ) -> Result<bool, ShardReadFailure> {
+        let (now, _) = self.view(shard, false).await?;
+        let is_same =
+            now.segments.entry_at(offset).zip(segments.entry_at(offset)).is_some_and(|(now, then)| now.is(then));
+        let is_dropped = segments.entry_at(offset).is_some_and(|then| then.meta().to < now.first);
+        Ok(!is_same || is_dropped)
     }
 
     /// Asks the scrubber to verify and repair a segment in which a local read found corruption.

@@ -69,7 +69,7 @@ impl Actor for FakeReplica {
         let ReplicaMessage::Read { linearizable, reply } = message else { return Ok(()) };
         let shard = held.lock().unwrap_or_else(PoisonError::into_inner);
         let (first, end) = (shard.first_offset(), shard.next_offset());
-        let view = ShardView { shard: *id, first, end, head: shard.view(), segments: Vec::new() };
+        let view = ShardView { shard: *id, first, end, head: shard.view(), segments: Default::default() };
         let leads = context.state.shards().leader(*id) == Some(NODE);
         let _ = reply.send(if leads || !linearizable { Ok(view) } else { Err(ReadRefusal::NotLeader(None)) });
         Ok(())
@@ -112,6 +112,7 @@ impl TestNode {
             metrics: Arc::default(),
             transfers: TransferCoordinator::new(BootId(1)),
             compaction_permit: Arc::new(Semaphore::new(1)),
+            bundling_permit: Arc::new(Semaphore::new(1)),
             tree,
         };
         let admission = QueryAdmission::new(&context, 2);

@@ -18,6 +18,8 @@ pub struct ShardMetrics {
     written_bytes: CounterFamily<1>,
     compaction: DurationHistogram,
     adopted_bytes: Counter,
+    bundled_segments: Counter,
+    bundle_failures: Counter,
     dropped_segments: Counter,
     dropped_bytes: Counter,
 }
@@ -31,6 +33,8 @@ impl MetricSet for ShardMetrics {
             written_bytes: metrics.add("segment_written_bytes", "Segment bytes written, by seal or merge (compaction); the total divided by the seal bytes is the write amplification"),
             compaction: metrics.add("merge_seconds", "Duration of one compaction of segments"),
             adopted_bytes: metrics.add("adopted_bytes", "Segment bytes fetched from the leader instead of being encoded on this node"),
+            bundled_segments: metrics.add("bundled_segments", "Segments that were indexed and combined into bundles"),
+            bundle_failures: metrics.add("bundle_failures", "Bundles that could not be written or saved"),
             dropped_segments: metrics.add("retention_dropped_segments", "Segments deleted by retention"),
             dropped_bytes: metrics.add("retention_dropped_bytes", "Bytes of the segment files deleted by retention"),
         }
@@ -59,6 +63,15 @@ impl ShardMetrics {
     /// Counts bytes of segment files that this replica downloaded from the leader instead of encoding them itself.
     pub fn adopted(&self, bytes: u64) {
         self.adopted_bytes.inc_by(bytes);
+    }
+
+    /// Counts the segments of a new bundle.
+    pub fn bundled(&self, segments: u32) {
+        self.bundled_segments.inc_by(segments.into());
+    }
+
+    pub fn bundle_failed(&self) {
+        self.bundle_failures.inc();
     }
 
     /// Counts segments that retention deleted.

@@ -7,6 +7,7 @@
 //! It also sends ticks to every replica, and requests seals of the largest heads if the node exceeds its head memory limit. After a restart
 //! it starts its shards again and resumes pending deletions. No data is lost.
 
+pub mod bundler;
 pub mod local_replicas;
 pub mod metrics;
 pub mod replica;
@@ -392,6 +393,12 @@ pub fn head_limits(context: &NodeContext) -> HeadLimits {
     HeadLimits::new(limits.head_bytes_max.0, limits.sealing_bytes_max.0, &context.memory.plan)
 }
 
+/// Returns the policy by which a shard's segments are compacted and bundled.
+fn compaction_policy(context: &NodeContext) -> compaction::CompactionPolicy {
+    let retention = context.config.cluster.retention.policy(context.state.shards().count());
+    compaction::CompactionPolicy::new(context.env.knobs.compaction, retention.age, retention.shard_bytes)
+}
+
 /// Returns the shard replicas that the cluster assigns to this node.
 fn assigned_replicas(cluster: &ClusterState, context: &NodeContext) -> BTreeMap<ShardId, ReplicaId> {
     let assigned_replicas = cluster.assignments(context.env.node, context.data_dir_id).into_iter();
@@ -415,6 +422,7 @@ fn shard_spec(context: &NodeContext, group: ReplicaStartConfig) -> ChildSpec {
             snapshotter_spec(&context, shard, dir),
             fetcher_spec(&context, shard, dir),
             scrubber_spec(&context, shard, dir),
+            bundler::bundler_spec(&context, shard, dir),
         ];
         (SupervisorActor, specs)
     })
@@ -477,14 +485,12 @@ pub fn replica_spec(context: &NodeContext, group: ReplicaStartConfig, dir: &Grou
             head_limits: head_limits(&context),
             dir: dir.clone(),
             head_age_max: context.config.node.limits.head_age_max.0,
-            compaction: compaction::CompactionPolicy::new(
-                context.env.knobs.compaction,
-                retention.age,
-                retention.shard_bytes,
-            ),
+            compaction: compaction_policy(&context),
             retention: Arc::new(retention),
             compaction_slots: Arc::clone(&context.compaction_permit),
             sealer,
+            bundler: (shard != ShardId::METADATA).then(|| bundler::bundler_address(&context, shard)),
+            indexes: context.memory.indexes.clone(),
             snapshotter: context.tree.register(&format!("{shard}/snapshotter"), Some(&parent)),
             fetcher: context.tree.register(&format!("{shard}/fetcher"), Some(&parent)),
             wal: context.log_writer.clone(),

@@ -1,32 +1,32 @@
 //! The `GROUP/scrubber` actor: finds a replica's damaged files and replaces them with intact ones from other replicas.
 //!
-//! Parent: `shard-N` or `metadata`. Each round checks that every segment opens, reads each one in full, and compares the segment digests
-//! with those of the other replicas. All scrubbers on a node share one rate limit. Damage that a round or a query finds is repaired
+//! Parent: `shard-N` or `metadata`. Each round ([`round`]) reads every file in full, and compares the segment digests with those of the
+//! other replicas. All scrubbers on a node share one rate limit. Damage that a round or a query finds is repaired
 //! immediately, one file at a time. The replacement is downloaded next to the damaged file, and `millpond::storage::repair` installs it.
 //! Repair works on files only, so neither the local nor the remote replica has to be running.
 //!
-//! All file access takes the group's directory lock, for short periods. A restart loses the current round and repairs. The next round finds
-//! the damage again.
+//! All file access takes the group's directory lock, for short periods. A restart loses the pending repairs, and the round continues near
+//! where it was. A query or a later round finds the damage again.
+
+mod round;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use millpond::consensus::RaftRole;
 use millpond::entry::SegmentMeta;
 use millpond::id::{NodeId, Offset, RaftIndex, ShardId};
 use millpond::limits;
 use millpond::storage::disk::Disk;
-use millpond::storage::repair::{
-    self, FileDamage, RepairError, RepairOutcome, ScrubProgress, ScrubTargets, SegmentHealth,
-};
-use millpond::storage::segment::Segment;
+use millpond::storage::error::FileError;
+use millpond::storage::repair::{self, RepairOutcome, SegmentHealth};
+use millpond::storage::scrub::{FileDamage, scrub_targets};
+use millpond::storage::segment::shard_dir;
 use millpond::storage::snapshot_transfer;
-use millpond::transfer::repair::{DamagedFile, ReplacementFile, diverging_segments, replacements};
-use millpond::transfer::wire::{ManifestRequest, SnapshotManifest};
+use millpond::transfer::repair::{DamagedFile, ReplacementFile, replacements};
+use millpond::transfer::wire::{ManifestRequest, ManifestScope, SnapshotManifest};
 use millpond_api::moves::TransferKind;
 use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::context::NodeContext;
@@ -35,14 +35,15 @@ use crate::links::RpcMethod;
 use crate::messages::ReplicaMessage;
 use crate::shards::metrics::{ScrubMetrics, TransferMetrics};
 use crate::shards::transfer::fetcher::{SnapshotFetchReply, SnapshotFetcherMessage, fetcher_address};
+use crate::shards::transfer::manifest;
 use crate::state::{LocalReplicaPhase, ReplicaReport};
-use crate::supervision::{Actor, ActorAddress, ActorError, ChildSpec, SelfRef};
+use crate::supervision::{AbortOnDrop, Actor, ActorAddress, ActorError, ChildSpec, SelfRef};
 
 /// A file that may be damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SuspectFile {
     Snapshot,
-    /// The segment that contains this offset.
+    /// The segment that contains this offset, and its bundle.
     Segment(Offset),
 }
 
@@ -68,9 +69,9 @@ pub enum FileCheckResult {
     /// There is nothing to repair.
     NothingToRepair,
     /// The segment is intact. The replica should switch to it, in case it has an older file open.
-    Intact(Segment),
+    Intact(SegmentMeta),
     /// The named file was repaired. If it was a segment, the list has the segments that now hold its records.
-    Repaired(String, Vec<Segment>),
+    Repaired(String, Vec<SegmentMeta>),
     /// No intact snapshot could be fetched, so the local leader was asked to write a new one.
     NewSnapshotRequested,
 }
@@ -97,16 +98,6 @@ pub struct ScrubberState {
     damaged: BTreeSet<String>,
     /// The segments, by node and first offset, already reported as having different records on another replica.
     diverging: BTreeSet<(NodeId, Offset)>,
-}
-
-/// A background task that is aborted on drop.
-#[derive(Debug)]
-struct AbortOnDrop(JoinHandle<()>);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
 }
 
 /// Returns the specification of the supervised actor that finds and repairs a Raft group's damaged files.
@@ -272,86 +263,12 @@ impl ScrubWorker {
     /// Runs `work` while holding the group's directory lock.
     async fn with_dir_lock<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&dyn Disk, ShardId) -> Result<T, RepairError> + Send + 'static,
+        work: impl FnOnce(&dyn Disk, ShardId) -> Result<T, FileError> + Send + 'static,
     ) -> Result<T, String> {
         let ScrubberArguments { shard, dir, context } = &self.arguments;
         let (disk, shard) = (Arc::clone(&context.env.disk), *shard);
         let outcome = dir.run_and_wait(&context.env, &self.myself, move || work(&*disk, shard)).await;
         outcome.ok_or_else(|| "a file operation panicked".to_owned())?.map_err(|error| error.to_string())
-    }
-
-    /// Queues a damaged file for repair.
-    fn report_suspect(&self, suspect: SuspectFile) {
-        // A failed send is harmless: a restarted scrubber finds the damaged file again.
-        let _ = self.myself.cast(ScrubberMessage::Check(suspect));
-    }
-
-    /// Checks every file of the replica for corruption and returns the number of bytes read. If `clear` is set, no repair is running, and
-    /// unfinished downloads are deleted first.
-    async fn scrub_all_files(&self, clear: bool) -> Result<u64, String> {
-        let check = move |disk: &dyn Disk, shard: ShardId| {
-            if clear {
-                repair::remove_replacements(disk, shard)?;
-            }
-            Ok(repair::scrub_targets(disk, shard)?)
-        };
-        let files = self.with_dir_lock(check).await?;
-        let metrics = self.arguments.context.metrics.of::<ScrubMetrics>();
-        metrics.scrubbed(files.bytes);
-        if files.damaged.is_some() {
-            self.report_suspect(SuspectFile::Snapshot);
-        }
-        // Find the segments that do not open first, because none of their records can be read.
-        for meta in files.segments.iter().copied() {
-            if let ScrubProgress::Damaged(_) =
-                self.with_dir_lock(move |disk, shard| Ok(repair::start_scrub(disk, shard, &meta)?)).await?
-            {
-                self.report_suspect(SuspectFile::Segment(meta.from));
-            }
-        }
-        let (mut bytes, mut failed) = (files.bytes, None);
-        for meta in files.segments.iter().copied() {
-            self.myself.detail("round", format_args!("reading {}", meta.name()));
-            match self.verify_segment(meta).await {
-                Ok(read) => bytes += read,
-                Err(why) => drop(failed.get_or_insert(why)),
-            }
-        }
-        self.compare(&files).await;
-        failed.map_or(Ok(bytes), Err)
-    }
-
-    async fn verify_segment(&self, meta: SegmentMeta) -> Result<u64, String> {
-        let transfers = &self.arguments.context.transfers;
-        let mut read = self.with_dir_lock(move |disk, shard| Ok(repair::start_scrub(disk, shard, &meta)?)).await?;
-        let mut bytes = 0;
-        loop {
-            let reading = match read {
-                ScrubProgress::More(reading) => reading,
-                ScrubProgress::Intact => return Ok(bytes),
-                ScrubProgress::Damaged(_) => {
-                    self.report_suspect(SuspectFile::Segment(meta.from));
-                    return Ok(bytes);
-                }
-            };
-            let piece = reading.next_chunk_len(limits::SCRUB_CHUNK_BYTES) as u64;
-            sleep(transfers.reserve_scrub(piece)).await;
-            self.arguments.context.metrics.of::<ScrubMetrics>().scrubbed(piece);
-            bytes += piece;
-            read = self.with_dir_lock(move |_, _| Ok(reading.step(limits::SCRUB_CHUNK_BYTES)?)).await?;
-        }
-    }
-
-    /// Compares the local segment digests with those of the other replicas. An unresponsive node is skipped until the next round.
-    async fn compare(&self, files: &ScrubTargets) {
-        for node in self.sources() {
-            if let Ok(manifest) = self.manifest(node, false).await {
-                for offsets in diverging_segments(&files.segments, &manifest.segments) {
-                    // A failed send is harmless: a restarted scrubber finds the difference between the replicas again.
-                    let _ = self.myself.cast(ScrubberMessage::Diverges(node, offsets));
-                }
-            }
-        }
     }
 
     /// Returns the other nodes that have a replica of the group.
@@ -362,12 +279,9 @@ impl ScrubWorker {
         homes.into_iter().filter(|node| *node != context.env.node).take(limits::TRANSFER_SOURCES_MAX).collect()
     }
 
-    async fn manifest(&self, node: NodeId, keep: bool) -> Result<SnapshotManifest, String> {
-        let body = ManifestRequest { shard: self.arguments.shard, keep }.encode();
-        let links = &self.arguments.context.links;
-        let answer = links.call(node, RpcMethod::Manifest, body, limits::TRANSFER_MANIFEST_DEADLINE).await;
-        let bytes: Bytes = answer.map_err(|error| error.to_string())?;
-        SnapshotManifest::decode(&bytes).map_err(|error| format!("node {node}: {error}"))
+    async fn manifest(&self, node: NodeId, keep: bool, scope: ManifestScope) -> Result<SnapshotManifest, String> {
+        let request = ManifestRequest { shard: self.arguments.shard, keep, scope };
+        manifest::fetch(&self.arguments.context, node, request).await.map_err(|error| format!("node {node}: {error}"))
     }
 
     async fn check(&self, suspect: SuspectFile) -> Result<FileCheckResult, String> {
@@ -383,20 +297,19 @@ impl ScrubWorker {
     }
 
     async fn check_segment(&self, offset: Offset) -> Result<FileCheckResult, String> {
-        let assess = move |disk: &dyn Disk, shard: ShardId| {
-            let named = repair::scrub_targets(disk, shard)?.segments;
-            let holds = named.iter().find(|meta| meta.from <= offset && offset <= meta.to);
-            holds.map_or(Ok(SegmentHealth::Unreferenced), |meta| {
-                repair::check_segment(disk, shard, (meta.from, meta.to))
-            })
-        };
-        match self.with_dir_lock(assess).await? {
+        match self.with_dir_lock(move |disk, shard| repair::check_segment(disk, shard, offset)).await? {
             SegmentHealth::Unreferenced => Ok(FileCheckResult::NothingToRepair),
-            SegmentHealth::Intact(segment) => Ok(FileCheckResult::Intact(segment)),
-            SegmentHealth::Reencoded(segment) => {
-                let meta = *segment.meta();
-                self.with_dir_lock(move |disk, shard| repair::update_snapshot_entry(disk, shard, &meta)).await?;
-                Ok(FileCheckResult::Repaired(segment.path().to_owned(), vec![segment]))
+            SegmentHealth::Intact(meta) => Ok(FileCheckResult::Intact(meta)),
+            SegmentHealth::Reencoded(meta) => {
+                let segments =
+                    self.with_dir_lock(move |disk, shard| repair::update_snapshot_entry(disk, shard, &meta)).await?;
+                Ok(FileCheckResult::Repaired(format!("{}/{}", shard_dir(self.arguments.shard), meta.name()), segments))
+            }
+            SegmentHealth::BundleDamaged(segments, damage) => {
+                self.damaged(&damage);
+                let segments =
+                    self.with_dir_lock(move |disk, shard| repair::dissolve_bundle(disk, shard, segments)).await?;
+                Ok(FileCheckResult::Repaired(damage.file, segments))
             }
             SegmentHealth::Damaged(meta, damage) => {
                 self.damaged(&damage);
@@ -407,7 +320,7 @@ impl ScrubWorker {
     }
 
     async fn check_snapshot(&self) -> Result<FileCheckResult, String> {
-        let files = self.with_dir_lock(|disk, shard| Ok(repair::scrub_targets(disk, shard)?)).await?;
+        let files = self.with_dir_lock(|disk, shard| Ok(scrub_targets(disk, shard)?)).await?;
         let Some((index, damage)) = files.damaged else { return Ok(FileCheckResult::NothingToRepair) };
         self.damaged(&damage);
         match self.fetch_replacement(DamagedFile::Snapshot(index)).await {
@@ -449,7 +362,7 @@ impl ScrubWorker {
     }
 
     /// Replaces a damaged file with an intact one from any node that has it.
-    async fn fetch_replacement(&self, wanted: DamagedFile) -> Result<Vec<Segment>, String> {
+    async fn fetch_replacement(&self, wanted: DamagedFile) -> Result<Vec<SegmentMeta>, String> {
         let mut failed = "there is no other node to copy from".to_owned();
         for round in 0..limits::TRANSFER_ROUNDS_MAX {
             if round > 0 {
@@ -465,8 +378,8 @@ impl ScrubWorker {
         Err(failed)
     }
 
-    async fn fetch_replacement_from(&self, node: NodeId, wanted: &DamagedFile) -> Result<Vec<Segment>, String> {
-        let manifest = self.manifest(node, true).await?;
+    async fn fetch_replacement_from(&self, node: NodeId, wanted: &DamagedFile) -> Result<Vec<SegmentMeta>, String> {
+        let manifest = self.manifest(node, true, ManifestScope::default()).await?;
         let offers = replacements(node, &manifest, wanted)?;
         let _slot =
             self.arguments.context.transfers.slots().acquire_owned().await.expect("the semaphore is never closed");
@@ -514,8 +427,8 @@ impl ScrubWorker {
     }
 
     /// Switches the local replica to these segment files.
-    fn serve_from(&self, segments: Vec<Segment>) {
-        self.notify_replica(ReplicaMessage::Repaired(segments.into_iter().map(Arc::new).collect()));
+    fn serve_from(&self, segments: Vec<SegmentMeta>) {
+        self.notify_replica(ReplicaMessage::Repaired(segments));
     }
 
     fn notify_replica(&self, message: ReplicaMessage) {

@@ -16,6 +16,7 @@ use millpond::id::{NodeId, Offset, RaftIndex, ShardId};
 use millpond::shard::block_format;
 use millpond::shard::lifecycle::SealStage;
 use millpond::storage::segment::Segment;
+use millpond::storage::segment_list::SegmentHandle;
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
@@ -33,7 +34,7 @@ pub enum SealerMessage {
     /// Writes a shard's in-memory records, up to a seal entry in the Raft log, to a segment file.
     Seal(SealerJob),
     /// Compacts these segments into one, as the seal's Raft entry requests.
-    Compact(SealerJob, Vec<Arc<Segment>>),
+    Compact(SealerJob, Vec<Arc<SegmentHandle>>),
 }
 
 /// A request to write or compact the segments for one seal entry of the Raft log.
@@ -122,7 +123,7 @@ impl SealerArguments {
         });
     }
 
-    fn compact(&self, order: SealerJob, segments: Vec<Arc<Segment>>) {
+    fn compact(&self, order: SealerJob, segments: Vec<Arc<SegmentHandle>>) {
         let (offsets, through, this) = (order.work.compaction(), order.work.through(), self.clone());
         let (fetching, SealerJob { done, reply, .. }) = (self.fetch(&order, offsets), order);
         self.dir.run_after(
@@ -182,10 +183,12 @@ impl SealerArguments {
     fn write_compacted(
         &self,
         through: RaftIndex,
-        segments: &[Arc<Segment>],
+        segments: &[Arc<SegmentHandle>],
         fetched: Option<FetchedBlocks>,
     ) -> Result<Arc<Segment>, StateMachineError> {
         let (started, shard) = (Instant::now(), self.shard);
+        // The inputs are deleted soon, while queries may still have to read them.
+        let segments = &segments.iter().map(|segment| segment.pin()).collect::<Result<Vec<_>, _>>()?;
         let all = SegmentMeta::joined(segments.iter().map(|segment| segment.meta()));
         let adopted = all
             .zip(fetched)

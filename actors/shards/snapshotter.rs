@@ -10,18 +10,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use millpond::entry::{GroupMembership, SegmentMeta};
+use millpond::entry::GroupMembership;
 use millpond::id::{Offset, ShardId};
 use millpond::limits;
 use millpond::shard::lifecycle::SealStage;
+use millpond::storage::cleanup;
 use millpond::storage::disk::Disk;
-use millpond::storage::{segment, snapshot};
 use tokio::task::JoinHandle;
 
 use crate::context::group_dir::GroupDirQueue;
 use crate::env::{Env, ThreadPoolKind};
 use crate::messages::ReplicaMessage;
-use crate::state_machine::{SealInput, StateMachineError};
+use crate::state_machine::{SealInput, SegmentManifest, StateMachineError};
 use crate::supervision::{Actor, ActorAddress, ActorError, SelfRef};
 
 #[derive(Debug)]
@@ -29,8 +29,8 @@ pub enum SnapshotterMessage {
     /// Writes a Raft group's snapshot file. For a shard, this is the last step of a seal, after the segment is written.
     Write {
         work: Arc<SealInput>,
-        /// All segments of the shard, including the one just sealed. Empty for the metadata group.
-        manifest: Vec<SegmentMeta>,
+        /// All segments of the shard, including the one just sealed.
+        manifest: SegmentManifest,
         /// Offset ranges of old segments that compaction or repair has replaced with others.
         replaced: BTreeSet<(Offset, Offset)>,
         /// The Raft group's members at the snapshot's index.
@@ -66,9 +66,9 @@ impl ObsoleteSegments {
     }
 
     fn remove(&self, disk: &dyn Disk, shard: ShardId) -> Result<usize, StateMachineError> {
-        let ended = if self.first > Offset(0) { segment::remove_below(disk, shard, self.first)? } else { 0 };
+        let ended = if self.first > Offset(0) { cleanup::remove_below(disk, shard, self.first)? } else { 0 };
         let replaced =
-            if self.replaced.is_empty() { 0 } else { snapshot::remove_replaced(disk, shard, &self.replaced)? };
+            if self.replaced.is_empty() { 0 } else { cleanup::remove_replaced(disk, shard, &self.replaced)? };
         Ok(ended + replaced)
     }
 
@@ -123,8 +123,8 @@ impl Actor for Snapshotter {
                 let myself = myself.clone();
                 let write = move || {
                     let through = work.through();
+                    let obsolete = ObsoleteSegments::new(manifest.first_needed(work.first_offset()), replaced);
                     let outcome = work.write_snapshot(&disk, manifest, &members);
-                    let obsolete = ObsoleteSegments::new(work.first_offset(), replaced);
                     if outcome.is_ok() && obsolete != ObsoleteSegments::default() {
                         // A failed send is harmless: the replica deletes obsolete segment files at its next start.
                         let _ = myself.cast(SnapshotterMessage::Remove { shard: work.shard(), obsolete });

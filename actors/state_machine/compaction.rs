@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use millpond::block::BlockFormat;
-use millpond::entry::segments_within;
 use millpond::id::{Offset, ShardId};
 use millpond::shard::{self, SealedBlock};
 use millpond::storage::disk::Disk;
 use millpond::storage::segment::{self, Segment, SegmentWriter};
+use millpond::storage::segment_list::SegmentHandle;
 
 use super::seal::SealInput;
 use super::{StateMachine, StateMachineError};
@@ -16,17 +16,15 @@ impl StateMachine {
     /// Excludes the segment that contains `offset` from compaction until it is repaired.
     pub fn mark_unreadable(&mut self, offset: Offset) {
         let Self::Shard(state_machine) = self else { return };
-        let holds = |segment: &&Arc<Segment>| segment.meta().from <= offset && offset <= segment.meta().to;
-        state_machine.unreadable.extend(state_machine.segments.iter().find(holds).map(|segment| segment.meta().from));
+        state_machine.unreadable.extend(state_machine.segments.entry_at(offset).map(|entry| entry.meta().from));
     }
 
-    /// Returns the segments that a seal compacts. Returns `None` if it requests no compaction, if its range does not match two or more
-    /// whole segments, or if the file of one of them could not be opened.
-    pub fn compaction_inputs(&self, work: &SealInput) -> Option<Vec<Arc<Segment>>> {
+    /// Returns the segments that a seal compacts. Returns `None` if it requests no compaction, or if its range does not match two or more
+    /// whole segments outside of bundles.
+    pub fn compaction_inputs(&self, work: &SealInput) -> Option<Vec<Arc<SegmentHandle>>> {
         let (Self::Shard(state_machine), SealInput::Shard(job)) = (self, work) else { return None };
-        let within = segments_within(&state_machine.segments, job.compaction()?, |segment| segment.meta())?;
-        let segments = &state_machine.segments[within];
-        (segments.len() > 1 && segments.iter().all(|segment| !segment.is_lost())).then(|| segments.to_vec())
+        let within = state_machine.segments.covering(job.compaction()?).filter(|within| within.len() > 1)?;
+        state_machine.segments[within].iter().map(|entry| entry.as_segment().cloned()).collect()
     }
 }
 

@@ -7,17 +7,16 @@ use millpond::id::{Offset, ShardId};
 use millpond::shard::{SealedBlock, verify_fetched};
 use millpond::storage::disk::Disk;
 use millpond::storage::segment::{Segment, SegmentWriter};
+use millpond::storage::segment_list::SegmentHandle;
 
 use super::{StateMachine, StateMachineError};
 
 impl StateMachine {
-    /// Returns the shard's durable segment with this first and last offset.
-    pub fn segment(&self, (from, to): (Offset, Offset)) -> Option<Arc<Segment>> {
+    /// Returns the shard's durable segment with this first and last offset, unless it is in a bundle.
+    pub fn segment(&self, offsets: (Offset, Offset)) -> Option<Arc<SegmentHandle>> {
         let Self::Shard(state_machine) = self else { return None };
-        let at = state_machine
-            .segments
-            .binary_search_by_key(&(from, to), |segment| (segment.meta().from, segment.meta().to));
-        at.ok().map(|at| Arc::clone(&state_machine.segments[at]))
+        let entry = state_machine.segments.entry_at(offsets.0)?;
+        entry.as_segment().filter(|segment| segment.meta().offsets() == offsets).cloned()
     }
 }
 

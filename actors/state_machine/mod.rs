@@ -2,6 +2,7 @@
 //!
 //! It is restored from its snapshot and segments, then applies committed entries one at a time. It has no knowledge of Raft.
 
+mod bundle;
 mod compaction;
 mod leader_segment;
 mod metadata;
@@ -23,16 +24,18 @@ use millpond::id::{Offset, RaftIndex, ShardId, Term};
 use millpond::query::ShardView;
 use millpond::shard::lifecycle::{ReplicaProgress, SegmentStatus};
 use millpond::shard::{self, Command, HeadSize, SealJob, Shard, ShardError, SubBatchResult};
-use millpond::storage::disk::Disk;
-use millpond::storage::segment::{Segment, SegmentError};
+use millpond::storage::error::FileError;
+use millpond::storage::segment::SegmentError;
+use millpond::storage::segment_list::{ListEntry, SegmentList, SegmentOpener};
 use millpond::storage::snapshot::SnapshotError;
 
+pub use self::bundle::{IndexedBlocks, index_blocks, next_bundle};
 pub use self::compaction::compact;
 pub use self::leader_segment::write_leader_segment;
 pub use self::metadata::MetadataStateMachine;
 pub use self::restore::RestoredSnapshot;
 pub use self::retention::DroppedSegments;
-pub use self::seal::{SealInput, WrittenSegments};
+pub use self::seal::{SealInput, SegmentManifest, WrittenSegments};
 
 /// An error while restoring, applying or persisting the state machine.
 #[derive(Debug, thiserror::Error)]
@@ -48,6 +51,15 @@ pub enum StateMachineError {
     /// A snapshot's group membership cannot be decoded.
     #[error(transparent)]
     Members(#[from] MembershipDecodeError),
+}
+
+impl From<FileError> for StateMachineError {
+    fn from(error: FileError) -> Self {
+        match error {
+            FileError::Snapshot(error) => error.into(),
+            FileError::Segment(error) => error.into(),
+        }
+    }
 }
 
 impl StateMachineError {
@@ -101,8 +113,9 @@ pub enum StateMachine {
 #[derive(Debug)]
 pub struct ShardStateMachine {
     shard: Shard,
-    /// The shard's segments in offset order. Includes expired segments that the newest snapshot still lists.
-    segments: Vec<Arc<Segment>>,
+    /// The shard's segments and bundles. Includes expired ones that the newest snapshot still lists.
+    segments: SegmentList,
+    opener: SegmentOpener,
     sealed: RaftIndex,
     dropped: DroppedSegments,
     /// Offset ranges of segments that a repair replaced. Their files are deleted once a snapshot lists the replacement.
@@ -114,19 +127,16 @@ pub struct ShardStateMachine {
 }
 
 impl StateMachine {
-    /// Reads the newest snapshot and opens its segments, or starts empty if there is no snapshot. Blocking.
+    /// Reads the newest snapshot, or starts empty if there is no snapshot. Blocking.
     ///
     /// # Errors
     /// Fails if required data is corrupt or missing. The replica serves nothing until a retry succeeds.
-    pub fn restore(
-        disk: &Arc<dyn Disk>,
-        shard: ShardId,
-    ) -> Result<(Self, Option<RestoredSnapshot>), StateMachineError> {
-        if shard == ShardId::METADATA {
-            let (state_machine, origin) = MetadataStateMachine::restore(disk)?;
+    pub fn restore(opener: SegmentOpener) -> Result<(Self, Option<RestoredSnapshot>), StateMachineError> {
+        if opener.shard == ShardId::METADATA {
+            let (state_machine, origin) = MetadataStateMachine::restore(&opener.disk)?;
             return Ok((Self::Metadata(state_machine), origin));
         }
-        let (state_machine, origin) = ShardStateMachine::restore(disk, shard)?;
+        let (state_machine, origin) = ShardStateMachine::restore(opener)?;
         Ok((Self::Shard(state_machine), origin))
     }
 
@@ -154,12 +164,15 @@ impl StateMachine {
         }
     }
 
-    /// Returns the shard's durable segments in offset order.
+    /// Returns the shard's durable segments and bundles in offset order.
     pub fn segment_statuses(&self) -> Vec<SegmentStatus> {
         let Self::Shard(state_machine) = self else { return Vec::new() };
-        let status = |segment: &Arc<Segment>| {
-            let meta = *segment.meta();
-            SegmentStatus { meta, readable: !segment.is_lost() && !state_machine.unreadable.contains(&meta.from) }
+        let status = |entry: &ListEntry| {
+            let meta = *entry.meta();
+            SegmentStatus {
+                meta,
+                may_compact: entry.as_segment().is_some() && !state_machine.unreadable.contains(&meta.from),
+            }
         };
         state_machine.segments.iter().map(status).collect()
     }
@@ -224,7 +237,7 @@ impl StateMachine {
     /// Returns the number of the shard's durable segments.
     pub fn segment_count(&self) -> usize {
         match self {
-            Self::Shard(state_machine) => state_machine.segments.len(),
+            Self::Shard(state_machine) => state_machine.segments.iter().map(ListEntry::segment_count).sum(),
             Self::Metadata(_) => 0,
         }
     }
@@ -246,7 +259,7 @@ impl StateMachine {
             first,
             end: state_machine.shard.next_offset(),
             head: state_machine.shard.view(),
-            segments: state_machine.live_segments().cloned().collect(),
+            segments: state_machine.segments.clone(),
         })
     }
 
@@ -285,18 +298,5 @@ impl StateMachine {
             }),
             Self::Metadata(state_machine) => state_machine.apply(RaftPosition { index, term }, payload),
         }
-    }
-}
-
-impl ShardStateMachine {
-    /// Returns the segment with its label sets shared with the shard. This saves memory, as thousands of segments have the same streams.
-    fn share_labels(&self, segment: &Segment) -> Arc<Segment> {
-        Arc::new(segment.share_streams(self.shard.share_labels(segment.streams())))
-    }
-
-    /// Returns the segments that retention has not dropped.
-    fn live_segments(&self) -> impl Iterator<Item = &Arc<Segment>> + Clone {
-        let first = self.shard.first_offset();
-        self.segments[self.segments.partition_point(|segment| segment.meta().to < first)..].iter()
     }
 }

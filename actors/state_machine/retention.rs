@@ -33,9 +33,11 @@ impl StateMachine {
 impl ShardStateMachine {
     pub(super) fn unregister_below(&mut self, first: Offset) -> DroppedSegments {
         let gone = self.segments.partition_point(|segment| segment.meta().to < first);
-        let bytes = self.segments.drain(..gone).map(|segment| segment.meta().bytes).sum();
-        self.dropped.segments += gone as u64;
+        let gone = self.segments.splice(0..gone, []);
+        let segments = gone.iter().map(|entry| entry.segment_count() as u64).sum();
+        let bytes = gone.iter().map(|entry| entry.meta().bytes).sum();
+        self.dropped.segments += segments;
         self.dropped.bytes += bytes;
-        DroppedSegments { segments: gone as u64, bytes }
+        DroppedSegments { segments, bytes }
     }
 }

@@ -5,15 +5,16 @@ use std::sync::Arc;
 
 use millpond::block::BlockFormat;
 use millpond::cluster::ClusterState;
-use millpond::entry::{GroupMembership, RaftPosition, SegmentMeta};
+use millpond::entry::{BundleMeta, GroupMembership, RaftPosition, SegmentMeta, ShardSnapshot};
 use millpond::id::{Offset, RaftIndex, ShardId};
 use millpond::shard::{SealJob, SealedBlock};
 use millpond::storage::disk::Disk;
 use millpond::storage::segment::{Segment, SegmentWriter};
+use millpond::storage::segment_list::{ListEntry, SegmentList};
 use millpond::storage::snapshot::{self, StoredMetadataSnapshot};
 
 use super::replace::splice_segments;
-use super::{DroppedSegments, StateMachine, StateMachineError};
+use super::{DroppedSegments, ShardStateMachine, StateMachine, StateMachineError};
 
 /// The state captured for a seal, from which its segment and snapshot are written in the background.
 #[derive(Debug)]
@@ -84,13 +85,15 @@ impl SealInput {
     pub fn write_snapshot(
         &self,
         disk: &Arc<dyn Disk>,
-        manifest: Vec<SegmentMeta>,
+        manifest: SegmentManifest,
         members: &GroupMembership,
     ) -> Result<(), StateMachineError> {
         let conf = members.encode();
         let shard = match self {
             Self::Shard(job) => {
-                snapshot::write(&**disk, &job.snapshot(manifest), &conf)?;
+                let SegmentManifest { segments, mut bundles } = manifest;
+                bundles.retain(|bundle| bundle.span.to >= job.first_offset());
+                snapshot::write(&**disk, &ShardSnapshot { bundles, ..job.snapshot(segments) }, &conf)?;
                 job.shard()
             }
             Self::Metadata { position, cluster } => {
@@ -100,6 +103,21 @@ impl SealInput {
             }
         };
         Ok(snapshot::remove_older(&**disk, shard, self.through())?)
+    }
+}
+
+/// The segments and bundles of a shard, for its next snapshot. Empty for the metadata group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SegmentManifest {
+    segments: Vec<SegmentMeta>,
+    bundles: Vec<BundleMeta>,
+}
+
+impl SegmentManifest {
+    /// Returns the offset below which files may be deleted if retention keeps the records from `first` on. A leader may have bundled
+    /// differently, so `first` can lie within a bundle, which keeps all its segments.
+    pub fn first_needed(&self, first: Offset) -> Offset {
+        self.bundles.iter().find(|bundle| bundle.span.overlaps((first, first))).map_or(first, |bundle| bundle.span.from)
     }
 }
 
@@ -161,15 +179,13 @@ impl StateMachine {
 
     /// Returns the segment list for the next snapshot, including the newly written segments. Also returns the ranges of replaced segments,
     /// whose files may be deleted once that snapshot is durable.
-    pub fn manifest(&mut self, written: Option<&WrittenSegments>) -> (Vec<SegmentMeta>, BTreeSet<(Offset, Offset)>) {
-        let Self::Shard(state_machine) = self else { return (Vec::new(), BTreeSet::new()) };
-        let (mut segments, mut replaced) =
-            (state_machine.segments.clone(), std::mem::take(&mut state_machine.replaced));
-        if let Some(WrittenSegments { segment, compacted }) = written {
-            replaced.extend(splice_segments(&mut segments, compacted.as_slice()));
-            segments.extend(segment.clone());
-        }
-        (segments.iter().map(|segment| *segment.meta()).collect(), replaced)
+    pub fn manifest(&mut self, written: Option<&WrittenSegments>) -> (SegmentManifest, BTreeSet<(Offset, Offset)>) {
+        let Self::Shard(state_machine) = self else { return Default::default() };
+        let (list, mut replaced) = state_machine.segments_with(written.unwrap_or(&WrittenSegments::default()));
+        replaced.append(&mut state_machine.replaced);
+        let segments = list.iter().filter_map(ListEntry::as_segment).map(|segment| *segment.meta()).collect();
+        let bundles = list.iter().filter_map(ListEntry::as_bundle).map(|bundle| *bundle.meta()).collect();
+        (SegmentManifest { segments, bundles }, replaced)
     }
 
     /// Completes a seal whose snapshot is durable: queries now read its records from the new segments instead of memory. Also removes the
@@ -187,11 +203,7 @@ impl StateMachine {
                 let written = written.unwrap_or_default();
                 written.assert_covers(work);
                 state_machine.shard.release_sealed(work.through());
-                let WrittenSegments { segment, compacted } = written;
-                let [merged, segment] =
-                    [compacted, segment].map(|written| written.map(|written| state_machine.share_labels(&written)));
-                splice_segments(&mut state_machine.segments, merged.as_slice());
-                state_machine.segments.extend(segment);
+                (state_machine.segments, _) = state_machine.segments_with(&written);
                 state_machine.sealed = work.through();
                 state_machine.unregister_below(work.first_offset())
             }
@@ -200,5 +212,18 @@ impl StateMachine {
                 DroppedSegments::default()
             }
         }
+    }
+}
+
+impl ShardStateMachine {
+    /// Returns the segment list as it is after a seal, and the ranges of the segments that its compaction replaces.
+    fn segments_with(&self, written: &WrittenSegments) -> (SegmentList, BTreeSet<(Offset, Offset)>) {
+        let mut list = self.segments.clone();
+        let compacted = written.compacted.as_ref().map(|segment| *segment.meta());
+        let replaced = splice_segments(&mut list, &self.opener, compacted.as_slice());
+        if let Some(segment) = &written.segment {
+            list.push(ListEntry::Segment(self.opener.segment(*segment.meta())));
+        }
+        (list, replaced)
     }
 }

@@ -1,5 +1,7 @@
 //! Tests of sealing, compaction and retention in the state machine, on a simulated disk.
 
+mod bundles;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -15,8 +17,10 @@ use millpond::query::scan::ShardScan;
 use millpond::record::{Record, StreamRecords};
 use millpond::retention::RetentionPolicy;
 use millpond::shard::SubBatch;
+use millpond::storage::disk::Disk;
+use millpond::storage::index_cache::IndexCache;
 use millpond::storage::lossy::LossyDisk;
-use millpond::storage::{segment, snapshot};
+use millpond::storage::{cleanup, segment};
 
 use super::*;
 
@@ -26,6 +30,7 @@ const SECOND: i64 = 1_000_000_000;
 /// A replica and its pending seals.
 struct TestShardReplica {
     disk: Arc<dyn Disk>,
+    opener: SegmentOpener,
     state_machine: StateMachine,
     seals: VecDeque<Arc<SealInput>>,
     /// An offset in the damaged segment that made a compaction fail.
@@ -39,8 +44,9 @@ impl TestShardReplica {
 
     fn on(disk: &LossyDisk) -> Self {
         let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-        let (state_machine, _) = StateMachine::restore(&disk, SHARD).unwrap();
-        Self { disk, state_machine, seals: VecDeque::new(), damaged_offset: None }
+        let opener = SegmentOpener { disk: Arc::clone(&disk), shard: SHARD, cache: IndexCache::new(1 << 20) };
+        let (state_machine, _) = StateMachine::restore(opener.clone()).unwrap();
+        Self { disk, opener, state_machine, seals: VecDeque::new(), damaged_offset: None }
     }
 
     /// Applies the entries that are not yet applied.
@@ -63,21 +69,23 @@ impl TestShardReplica {
     fn carry_out(&mut self, work: &SealInput) -> Result<(), StateMachineError> {
         let mut written = work.write_segment(&self.disk, BlockFormat::NEWEST)?;
         if let Some(segments) = self.state_machine.compaction_inputs(work) {
+            let segments = segments.iter().map(|segment| segment.pin()).collect::<Result<Vec<_>, _>>()?;
             match compact(&self.disk, SHARD, BlockFormat::NEWEST, &segments) {
                 Ok(merged) => written.set_compacted(merged),
                 Err(error) => self.damaged_offset = error.damaged_offset(),
             }
         }
         let (manifest, replaced) = self.state_machine.manifest(Some(&written));
+        let first = manifest.first_needed(work.first_offset());
         work.write_snapshot(&self.disk, manifest, &GroupMembership::new([ReplicaId(1)], []))?;
         self.state_machine.register(work, Some(written));
-        assert_eq!(segment::remove_below(&*self.disk, SHARD, work.first_offset())?, 0);
-        assert_eq!(snapshot::remove_replaced(&*self.disk, SHARD, &replaced)?, 0);
+        assert_eq!(cleanup::remove_below(&*self.disk, SHARD, first)?, 0);
+        assert_eq!(cleanup::remove_replaced(&*self.disk, SHARD, &replaced)?, 0);
         Ok(())
     }
 
     fn restart(&mut self, log: &[Bytes]) {
-        self.state_machine = StateMachine::restore(&self.disk, SHARD).unwrap().0;
+        self.state_machine = StateMachine::restore(self.opener.clone()).unwrap().0;
         self.seals.clear();
         self.catch_up(log);
     }
@@ -114,8 +122,12 @@ impl TestShardReplica {
 
 fn batch(key: u128, seconds: i64) -> Bytes {
     let record = Record { timestamp: seconds * SECOND, line: "line".into(), metadata: Vec::new() };
-    let stream = StreamRecords { labels: Labels::new([("app", "a")]), records: vec![record] };
-    let batch = BatchEncoder::new().encode("acme", &[stream]);
+    batch_of(key, "acme", Labels::new([("app", "a")]), record)
+}
+
+fn batch_of(key: u128, tenant: &str, labels: Labels, record: Record) -> Bytes {
+    let seconds = record.timestamp / SECOND;
+    let batch = BatchEncoder::new().encode(tenant, &[StreamRecords { labels, records: vec![record] }]);
     let batch = Command::encode_batch(&[SubBatch {
         key: IdempotencyKey(key),
         body: 1,
@@ -225,7 +237,9 @@ fn segments_of_one_stream_share_its_labels() {
     let mut replica = TestShardReplica::new(1);
     let held = |replica: &TestShardReplica| {
         let segments = replica.state_machine.view().unwrap().segments;
-        let labels = |segment: &Arc<Segment>| segment.streams()[0].labels.get("app").map(std::ptr::from_ref).unwrap();
+        let labels = |entry: &ListEntry| {
+            entry.as_segment().unwrap().open().unwrap().streams()[0].labels.get("app").map(std::ptr::from_ref).unwrap()
+        };
         segments.iter().map(labels).collect::<Vec<*const str>>()
     };
     for restarts in [false, true] {
@@ -286,7 +300,7 @@ fn a_damaged_segment_skips_compaction_but_not_the_seal() {
     assert_eq!((replica.damaged_offset, replica.state_machine.head()), (Some(Offset(1)), HeadSize::default()));
     assert_eq!(replica.segments(), [name(0, 0), name(1, 1), name(2, 2), name(3, 3)]);
 
-    let sizes = compaction::CompactionThresholds { first: 4, full: 8, segments: 99 };
+    let sizes = compaction::CompactionThresholds { first: 4, full: 8, segments: 99, bundled: 4 };
     let policy = compaction::CompactionPolicy::new(sizes, None, None);
     let next = |state_machine: &StateMachine| {
         state_machine.progress(true, Term(1)).next_compaction(&policy, &state_machine.segment_statuses(), false)
@@ -295,7 +309,7 @@ fn a_damaged_segment_skips_compaction_but_not_the_seal() {
     replica.state_machine.mark_unreadable(Offset(1));
     assert_eq!(next(&replica.state_machine), Some((Offset(2), Offset(3))), "the other segments are still compacted");
     let StateMachine::Shard(state_machine) = &replica.state_machine else { panic!("expected a shard") };
-    let repaired = Arc::clone(&state_machine.segments[1]);
+    let repaired = *state_machine.segments[1].meta();
     replica.state_machine.replace(&[repaired]);
     assert_eq!(next(&replica.state_machine), Some((Offset(0), Offset(1))));
 }
@@ -309,12 +323,16 @@ fn a_repair_replaces_the_segments_that_cover_the_same_offsets() {
     fine.carry_out_seals();
     let segments = |replica: &TestShardReplica| {
         let StateMachine::Shard(state_machine) = &replica.state_machine else { panic!("expected a shard") };
-        state_machine.segments.clone()
+        state_machine.segments.iter().map(|entry| *entry.meta()).collect::<Vec<_>>()
     };
     let (three, merged) = (segments(&fine), segments(&coarse)[..1].to_vec());
+    let path = format!("{}/{}", segment::shard_dir(SHARD), merged[0].name());
+    let bytes = millpond::storage::snapshot_transfer::read_chunk(&*coarse.disk, &path, 0, merged[0].bytes as usize);
+    let copy = fine.disk.open(&path, millpond::storage::disk::OpenMode::CreateNew).unwrap();
+    copy.write_at(0, &[&bytes.unwrap().unwrap()]).unwrap();
     fine.state_machine.replace(&merged);
     assert_eq!((fine.query_offsets(), segments(&fine).len()), (vec![0, 1, 2, 3], 1));
-    assert_eq!(fine.state_machine.manifest(None).1, three.iter().map(|old| old.meta().offsets()).collect());
+    assert_eq!(fine.state_machine.manifest(None).1, three.iter().map(|old| old.offsets()).collect());
     fine.state_machine.replace(&three[..2]);
     assert_eq!(segments(&fine).len(), 1, "part of a compacted segment cannot be replaced");
     fine.state_machine.replace(&three);

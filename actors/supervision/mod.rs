@@ -21,6 +21,7 @@ mod history;
 pub mod metrics;
 mod record;
 mod root;
+mod task;
 #[cfg(test)]
 pub(crate) mod tests;
 mod tree;
@@ -32,4 +33,5 @@ pub use children::{ChildSpec, SupervisedChildren, SupervisorActor, SupervisorMes
 pub use history::{NodeEventHistory, NodeEventKind, NodeHistoryEvent};
 pub use record::{ActorRecord, ActorRow};
 pub use root::{RootActorHandle, RootExit, spawn_root};
+pub use task::AbortOnDrop;
 pub use tree::{CrashRequestError, ROOT, SupervisionTreeHandle, TreeIdentity};

@@ -332,6 +332,21 @@ pub struct SimulationKnobs {
     /// Capacity of each node's cache of decompressed frames.
     #[serde(default)]
     pub frame_cache_bytes: u64,
+    /// Settings of bundles and segment indexes. `None` means the defaults.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bundling: Option<BundleKnobs>,
+}
+
+/// Settings of bundles and segment indexes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BundleKnobs {
+    /// Maximum number of segments in a bundle.
+    pub segments: usize,
+    /// Maximum number of segments in one page of a snapshot's manifest.
+    pub page_segments: usize,
+    /// Capacity of each node's cache of segment indexes.
+    pub index_cache_bytes: u64,
 }
 
 /// Settings of the clients that send logs over long-lived connections, such as syslog and Fluent.

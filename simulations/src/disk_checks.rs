@@ -9,7 +9,7 @@ use millpond::id::ShardId;
 use millpond::storage::lossy::LossyDisk;
 use millpond::storage::registry::NodeMetadataFile;
 use millpond::storage::repair::{self, SegmentHealth};
-use millpond::storage::segment;
+use millpond::storage::{bundle, scrub, segment};
 use millpond_actors::metadata::StoredDataDirGenerations;
 
 use crate::membership;
@@ -19,16 +19,24 @@ use crate::node::SimNode;
 pub fn verify_snapshot_files(disk: &LossyDisk, shard: &str) -> Option<String> {
     let shard = shard.strip_prefix("shard-").and_then(|number| number.parse().ok()).map_or(ShardId::METADATA, ShardId);
     let disk = disk.copy_dir(&segment::shard_dir(shard));
-    let files = match repair::scrub_targets(&disk, shard) {
+    let mut files = match scrub::scrub_targets(&disk, shard) {
         Ok(files) => files,
         Err(error) => return Some(format!("cannot read snapshots: {error}")),
     };
-    files.segments.iter().find_map(|meta| match repair::check_segment(&disk, shard, (meta.from, meta.to)) {
+    for listed in &files.bundles {
+        match bundle::segments_of(&disk, shard, listed) {
+            Ok(segments) => files.segments.extend(segments),
+            Err(error) => return Some(error.to_string()),
+        }
+    }
+    files.segments.iter().find_map(|meta| match repair::check_segment(&disk, shard, meta.from) {
         Ok(SegmentHealth::Intact(_)) => None,
         Ok(SegmentHealth::Unreferenced | SegmentHealth::Reencoded(_)) => {
             Some(format!("{} does not match the snapshot", meta.name()))
         }
-        Ok(SegmentHealth::Damaged(_, damage)) => Some(format!("{}: {}", damage.file, damage.why)),
+        Ok(SegmentHealth::Damaged(_, damage) | SegmentHealth::BundleDamaged(_, damage)) => {
+            Some(format!("{}: {}", damage.file, damage.why))
+        }
         Err(error) => Some(format!("cannot read {}: {error}", meta.name())),
     })
 }

@@ -264,10 +264,10 @@ impl FaultInjector {
                 return;
             }
             let disk = node.disk();
-            let paths = disk.paths(match file {
-                FileKind::Segment => ".blocks",
-                FileKind::Snapshot => "snapshot-",
-            });
+            let paths = match file {
+                FileKind::Segment => [disk.paths(".blocks"), disk.paths(".bundle")].concat(),
+                FileKind::Snapshot => disk.paths("snapshot-"),
+            };
             let Some(path) = paths.get(position as usize % paths.len().max(1)) else {
                 self.observed.trace.line("skipped a bit flip: no matching file");
                 return;

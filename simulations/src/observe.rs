@@ -74,6 +74,7 @@ pub const COVERAGE_COUNTERS: &[&str] = &[
     "segment of the leader taken",
     "segment of the leader unavailable",
     "segment sealed",
+    "segments bundled",
     "segments merged",
     "segments not merged",
     "snapshot installed",
@@ -238,6 +239,7 @@ impl SimulationObserver {
             "leader_segment_adopted" => self.saw("segment of the leader taken"),
             "leader_segment_rejected" => self.saw("segment of the leader refused"),
             "leader_segment_unavailable" => self.saw("segment of the leader unavailable"),
+            "segments_bundled" => self.saw("segments bundled"),
             "segments_compacted" => self.saw("segments merged"),
             "compaction_failed" => self.saw("segments not merged"),
             "compaction_mismatch" => {

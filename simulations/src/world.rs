@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::access;
-use crate::case::{CompactionKnobs, RunReport, SimulationCase};
+use crate::case::{BundleKnobs, CompactionKnobs, RunReport, SimulationCase};
 use crate::environment::{BlockingWorkLatency, SimClock, SimRandom};
 use crate::faults::{FaultInjector, inject_all};
 use crate::generator::SimRng;
@@ -384,9 +384,10 @@ fn parts(case: &SimulationCase, id: u64, start: Instant) -> SimNodeOptions {
                 requests: knobs.burden.as_ref().map_or(memory.requests, |burden| burden.requests_bytes),
                 queries: knobs.burden.as_ref().map_or(memory.queries, |burden| burden.queries_bytes),
                 frames: knobs.frame_cache_bytes,
+                indexes: knobs.bundling.map_or(memory.indexes, |bundling| bundling.index_cache_bytes),
                 ..memory
             }),
-            ..compaction_knobs(knobs.merging.as_ref())
+            ..compaction_knobs(knobs.merging.as_ref(), knobs.bundling)
         },
         wal: WalOptions {
             file_bytes: knobs.wal_segment_bytes,
@@ -405,8 +406,8 @@ fn parts(case: &SimulationCase, id: u64, start: Instant) -> SimNodeOptions {
     }
 }
 
-/// Returns the default node tuning parameters, with the given settings for idle sealing and compaction.
-fn compaction_knobs(generated: Option<&CompactionKnobs>) -> NodeKnobs {
+/// Returns the default node tuning parameters, with the given settings for idle sealing, compaction and bundles.
+fn compaction_knobs(generated: Option<&CompactionKnobs>, bundling: Option<BundleKnobs>) -> NodeKnobs {
     let usual = NodeKnobs::default();
     generated.map_or(usual, |generated| NodeKnobs {
         head_idle: (Duration::from_millis(generated.rest_ms), generated.rest_bytes),
@@ -414,7 +415,9 @@ fn compaction_knobs(generated: Option<&CompactionKnobs>) -> NodeKnobs {
             first: generated.first_bytes,
             full: generated.full_bytes,
             segments: generated.segments,
+            bundled: bundling.map_or(usual.compaction.bundled, |bundling| bundling.segments),
         },
+        manifest_page_segments: bundling.map_or(usual.manifest_page_segments, |bundling| bundling.page_segments),
         ..usual
     })
 }

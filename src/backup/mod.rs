@@ -40,5 +40,5 @@ pub use manifest::{
     BackupManifest, BackupRetention, BackupRetentionRule, BackupSegmentEntry, BackupShardEntry, backup_id,
     is_backup_id, manifest_id,
 };
-pub use plan::{BackupStoreContents, ListedSegmentObject, SegmentBackupAction, plan, unexpired_segments};
+pub use plan::{BackupStoreContents, ListedSegmentObject, SegmentBackupAction, plan};
 pub use progress::RestoreProgress;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{BackupManifest, BackupSegmentEntry};
 use crate::entry::SegmentMeta;
-use crate::id::{Offset, ShardId};
+use crate::id::ShardId;
 use crate::limits::BACKUP_REUSE_AGE;
 
 /// An object in the backup store's `segments/` directory, as reported by listing that directory.
@@ -51,14 +51,6 @@ impl BackupStoreContents {
         let safe = |file: &&ListedSegmentObject| self.referenced.contains(&object) || file.age < BACKUP_REUSE_AGE;
         self.files.get(&object).filter(safe).is_some_and(|file| file.bytes == segment.bytes)
     }
-}
-
-/// Drops the segments that end before offset `first`, which retention has expired. Their files remain until the next snapshot, and backing
-/// them up would bring their records back on restore.
-#[must_use]
-pub fn unexpired_segments(mut segments: Vec<SegmentMeta>, first: Offset) -> Vec<SegmentMeta> {
-    segments.retain(|segment| segment.to >= first);
-    segments
 }
 
 /// Decides for each segment of a shard's snapshot, in order, whether to upload it or reuse a stored object. A new leader may have encoded

@@ -141,15 +141,6 @@ fn restore_progress_belongs_to_one_restore_and_expires() {
     assert!(progress.is_fresh(6) && !progress.is_fresh(i64::try_from(KEY_TTL.as_nanos()).unwrap()));
 }
 
-#[test]
-fn expired_segments_are_not_backed_up() {
-    let segments = vec![segment(0, 1, 1), segment(10, 2, 2), segment(20, 3, 3)];
-    assert_eq!(unexpired_segments(segments.clone(), Offset(0)), segments);
-    assert_eq!(unexpired_segments(segments.clone(), Offset(10)), segments[1..]);
-    assert_eq!(unexpired_segments(segments.clone(), Offset(19)), segments[1..], "a partly expired segment is kept");
-    assert_eq!(unexpired_segments(segments, Offset(30)), []);
-}
-
 fn listed(files: &[(&SegmentMeta, Duration)]) -> BTreeMap<String, ListedSegmentObject> {
     let file = |(meta, age): &(&SegmentMeta, Duration)| {
         (BackupSegmentEntry::from(*meta).object(), ListedSegmentObject { bytes: meta.bytes, age: *age })

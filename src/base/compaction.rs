@@ -10,7 +10,11 @@
 //! or less if the retention age is short. Likewise, the target sizes shrink if the retention size is small. Windows are aligned to fixed
 //! times, because one that started at its oldest segment would move with every compaction. Late records do not matter, since only the
 //! newest timestamp counts. Windows and targets are ignored only if a shard has far too many segments.
+//!
+//! Segments that need no more compaction are bundled. Retention drops whole bundles too, so the same windows and size limit apply. Each
+//! replica decides this for itself, and replicas with the same segments form the same bundles.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use crate::entry::SegmentMeta;
@@ -26,11 +30,14 @@ pub struct CompactionThresholds {
     pub full: u64,
     /// A shard with more segments than this is compacted even if the node is busy.
     pub segments: usize,
+    /// The maximum number of segments in a bundle, at most `BUNDLE_SEGMENTS_MAX`.
+    pub bundled: usize,
 }
 
 impl Default for CompactionThresholds {
     fn default() -> Self {
-        Self { first: limits::COMPACTED_BYTES.0, full: limits::COMPACTED_BYTES.1, segments: limits::SEGMENTS_PER_SHARD }
+        let (first, full) = limits::COMPACTED_BYTES;
+        Self { first, full, segments: limits::SEGMENTS_PER_SHARD, bundled: limits::BUNDLE_SEGMENTS_MAX }
     }
 }
 
@@ -40,6 +47,8 @@ pub struct CompactionPolicy {
     sizes: CompactionThresholds,
     /// The length of a time window, in nanoseconds. Segments are compacted together only if their newest records are in the same window.
     window: i64,
+    /// The maximum total file size of a bundle of several segments.
+    bundle_bytes: u64,
 }
 
 impl CompactionPolicy {
@@ -50,7 +59,7 @@ impl CompactionPolicy {
         let window = part.min(limits::COMPACTION_WINDOW).as_nanos().max(1);
         let most = shard_bytes.map_or(u64::MAX, |bytes| bytes / u64::from(limits::RETAINED_SEGMENTS_MIN));
         let sizes = CompactionThresholds { first: sizes.first.min(most), full: sizes.full.min(most), ..sizes };
-        Self { sizes, window: i64::try_from(window).expect("a window is at most a day") }
+        Self { sizes, window: i64::try_from(window).expect("a window is at most a day"), bundle_bytes: most }
     }
 
     /// Returns the first and last offset of the segments to compact next. `segments` must be in offset order. If the node is `busy`,
@@ -69,6 +78,47 @@ impl CompactionPolicy {
         Some((run.first()?.from, run.last()?.to))
     }
 
+    /// Returns the oldest run of `segments` that is ready to be bundled. They must be adjacent, and `later` segments of the shard follow
+    /// them.
+    ///
+    /// A run is ready once it cannot grow and no compaction will change it. A replica that missed a compaction never gets another one, so
+    /// it stops waiting when far too many segments follow. Small runs are left for compaction to combine across windows.
+    #[must_use]
+    pub fn next_bundle(&self, segments: &[SegmentMeta], later: usize) -> Option<Range<usize>> {
+        let mut start = 0;
+        while start < segments.len() {
+            let end = start + self.bundle_len(&segments[start..]);
+            let following = segments.len() - end + later;
+            let compacts = |pair: &[SegmentMeta]| self.are_combined(&pair[0], &pair[1], self.sizes.full);
+            let is_final = !segments[start..segments.len().min(end + 1)].windows(2).any(compacts);
+            let raw_bytes: u64 = segments[start..end].iter().map(|segment| segment.raw_bytes).sum();
+            if following > 0 && (is_final || following > self.sizes.segments) && raw_bytes >= self.sizes.first {
+                return Some(start..end);
+            }
+            start = end;
+        }
+        None
+    }
+
+    /// Returns how many of the leading segments fit in one bundle, at least one.
+    fn bundle_len(&self, segments: &[SegmentMeta]) -> usize {
+        let mut bytes = 0;
+        let fits = |segment: &&SegmentMeta| {
+            bytes += segment.bytes;
+            bytes <= self.bundle_bytes && self.window_of(segment) == self.window_of(&segments[0])
+        };
+        segments.iter().take(self.sizes.bundled).take_while(fits).count().max(1)
+    }
+
+    fn window_of(&self, segment: &SegmentMeta) -> i64 {
+        segment.max_timestamp.div_euclid(self.window)
+    }
+
+    /// Returns whether two adjacent segments belong in one compaction of segments smaller than `below`.
+    fn are_combined(&self, a: &SegmentMeta, b: &SegmentMeta, below: u64) -> bool {
+        a.raw_bytes < below && b.raw_bytes < below && self.window_of(a) == self.window_of(b)
+    }
+
     /// Returns the oldest run of adjacent segments that are each smaller than `below` and together reach `size` bytes or the maximum number
     /// of segments per compaction. With `ends`, a run that can no longer grow also qualifies.
     fn find_run<'s>(
@@ -78,11 +128,8 @@ impl CompactionPolicy {
         size: u64,
         ends: bool,
     ) -> Option<&'s [SegmentMeta]> {
-        let window = |segment: &SegmentMeta| segment.max_timestamp.div_euclid(self.window);
-        let neighbours =
-            |a: &SegmentMeta, b: &SegmentMeta| a.raw_bytes < below && b.raw_bytes < below && window(a) == window(b);
         let newest = segments.last()?.to;
-        segments.chunk_by(neighbours).find_map(|run| {
+        segments.chunk_by(|a, b| self.are_combined(a, b, below)).find_map(|run| {
             let mut bytes = 0;
             let reaches = run.iter().take(limits::COMPACTION_SEGMENTS_MAX).position(|segment| {
                 bytes += segment.raw_bytes;
@@ -115,7 +162,7 @@ mod tests {
     use super::*;
 
     const HOUR: i64 = 3_600_000_000_000;
-    const SIZES: CompactionThresholds = CompactionThresholds { first: 32, full: 128, segments: 100 };
+    const SIZES: CompactionThresholds = CompactionThresholds { first: 32, full: 128, segments: 100, bundled: 4 };
 
     fn policy() -> CompactionPolicy {
         CompactionPolicy::new(SIZES, None, None)
@@ -139,6 +186,24 @@ mod tests {
     /// Returns the indexes of the first and last segment to compact.
     fn next(policy: &CompactionPolicy, of: &[(u64, i64)], busy: bool) -> Option<(u64, u64)> {
         policy.next(&segments(of), busy).map(|(from, to)| (from.0 / 10, to.0 / 10))
+    }
+
+    #[test]
+    fn a_window_is_bundled_once_it_has_ended_and_is_compacted() {
+        let next = |of: &[(u64, i64)], later| policy().next_bundle(&segments(of), later);
+        assert_eq!(next(&[(128, 1), (128, 2)], 0), None, "the window can still grow");
+        assert_eq!(next(&[(128, 1), (40, 2), (1, 25)], 0), Some(0..2));
+        assert_eq!(next(&[(128, 1), (128, 2)], 1), Some(0..2));
+        assert_eq!(next(&[(40, 1), (40, 2), (128, 25), (1, 49)], 0), Some(2..3), "the first window awaits compaction");
+        assert_eq!(next(&[(40, 1), (40, 2)], 101), Some(0..2), "its compaction was missed");
+        assert_eq!(next(&[(31, 1), (1, 25)], 101), None, "small segments are left for compaction");
+    }
+
+    #[test]
+    fn a_bundle_is_limited_by_its_segment_count_and_the_retention_size() {
+        assert_eq!(policy().next_bundle(&segments(&[(128, 1); 5]), 0), Some(0..4));
+        let retained = CompactionPolicy::new(SIZES, None, Some(8 * 300));
+        assert_eq!(retained.next_bundle(&segments(&[(128, 1); 5]), 0), Some(0..2));
     }
 
     #[test]

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::class::ErrorClass;
 use crate::id::{Offset, RaftIndex, ReplicaId, ShardId, Term};
 use crate::limits;
+use crate::record::RecordsSummary;
 use crate::versioned::{self, VersionedDecodeError};
 
 const MEMBERS_VERSION: u8 = 1;
@@ -227,6 +228,53 @@ impl SegmentMeta {
     pub fn offsets(&self) -> (Offset, Offset) {
         (self.from, self.to)
     }
+
+    /// Returns whether any of the offsets `from..=to` is in the segment.
+    pub fn overlaps(&self, (from, to): (Offset, Offset)) -> bool {
+        self.from <= to && from <= self.to
+    }
+
+    pub fn summary(&self) -> RecordsSummary {
+        RecordsSummary {
+            first_offset: self.from.0,
+            last_offset: self.to.0,
+            rows: self.to.0.saturating_sub(self.from.0).saturating_add(1),
+            min_timestamp: self.min_timestamp,
+            max_timestamp: self.max_timestamp,
+            raw_bytes: self.raw_bytes,
+        }
+    }
+
+    /// Returns the run of `segments`, which must be in offset order, that holds exactly this segment's records.
+    pub fn find_in(&self, segments: &[Self]) -> Option<Range<usize>> {
+        let within = segments_within(segments, self.offsets(), |meta| meta)?;
+        (Self::joined(&segments[within.clone()])?.digest == self.digest).then_some(within)
+    }
+}
+
+/// A snapshot's description of a bundle: a run of finished segments that it lists as one entry. The bundle's file lists and indexes them.
+/// Each replica forms its own bundles.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BundleMeta {
+    /// The records of all the segments. `bytes` is the total size of their files, and `hash` is that of the bundle's file.
+    pub span: SegmentMeta,
+    /// The number of segments.
+    pub segments: u32,
+    /// The size of the bundle's file, in bytes.
+    pub file_bytes: u64,
+}
+
+impl BundleMeta {
+    /// Returns the file name within the shard's directory. It has part of the hash, so that no name is reused for other content.
+    pub fn name(&self) -> String {
+        format!("{:020}-{:020}-{:016x}.bundle", self.span.from.0, self.span.to.0, self.span.hash >> 64)
+    }
+}
+
+/// Parses the first and last offset from a bundle's file name.
+pub fn bundle_offsets(name: &str) -> Option<(Offset, Offset)> {
+    let mut parts = name.strip_suffix(".bundle")?.split('-').map(|part| part.parse().ok().map(Offset));
+    Some((parts.next()??, parts.next()??))
 }
 
 /// Returns the range of `segments`, which must be in offset order, that covers exactly the offsets `from..=to`. Returns `None` if those are
@@ -265,12 +313,22 @@ pub struct ShardSnapshot {
     pub next_offset: Offset,
     /// The shard's replicated clock, taken from the leader's timestamps on Raft entries, in milliseconds since the Unix epoch.
     pub time: u64,
-    /// All sealed segments, in offset order.
+    /// The segments that are not in a bundle, in offset order.
     pub segments: Vec<SegmentMeta>,
+    /// The bundles, in offset order. They may lie between the segments.
+    pub bundles: Vec<BundleMeta>,
     /// The idempotency keys, oldest first, in chunks that only the shard decodes.
     pub keys: Vec<Bytes>,
     /// The recently written streams, which count towards their tenants' stream limits, in chunks that only the shard decodes.
     pub streams: Vec<Bytes>,
+}
+
+/// Returns the segments and the spans of the bundles together, in offset order.
+pub fn spans(segments: &[SegmentMeta], bundles: &[BundleMeta]) -> Vec<SegmentMeta> {
+    let mut spans: Vec<SegmentMeta> =
+        bundles.iter().map(|bundle| bundle.span).chain(segments.iter().copied()).collect();
+    spans.sort_by_key(|span| span.from);
+    spans
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //!
 //! Constant assertions check the limits against each other, so an inconsistent change does not compile.
 
+mod bundles;
 mod http;
 mod live;
 mod protocols;
@@ -10,6 +11,7 @@ mod search;
 
 use std::time::Duration;
 
+pub use bundles::*;
 pub use http::*;
 pub use live::*;
 pub use protocols::*;
@@ -519,7 +521,7 @@ pub const TRANSFER_LEASE: Duration = Duration::from_secs(120);
 pub const TRANSFER_LEASE_AFTER_REMOVAL: Duration = Duration::from_secs(20);
 /// The maximum number of leases that a node grants to protect snapshot files during transfers. A fetching node has one per shard.
 pub const TRANSFER_LEASES_MAX: usize = 64;
-/// The maximum number of segments in a snapshot that can be transferred, because its manifest is one message.
+/// The maximum number of segments in one page of a snapshot's manifest, which is one message. Older builds read only one page.
 pub const TRANSFER_SEGMENTS_MAX: usize = 65_536;
 /// The maximum number of source nodes for one transfer.
 pub const TRANSFER_SOURCES_MAX: usize = 8;
@@ -551,6 +553,8 @@ pub const SCRUB_CHUNK_BYTES: usize = MIB;
 pub const SCRUB_FIRST_AFTER: Duration = Duration::from_secs(3);
 /// The pause between two passes that check a replica's files for corruption.
 pub const SCRUB_PAUSE: Duration = Duration::from_secs(600);
+/// The interval at which a scrub round saves its position. A restart repeats at most this much work.
+pub const SCRUB_SAVE_INTERVAL: Duration = Duration::from_secs(30);
 /// The delay before retrying a failed repair of a corrupt file.
 pub const REPAIR_RETRY: Duration = Duration::from_secs(15);
 /// The minimum interval between two checks of a file that reads report as damaged.

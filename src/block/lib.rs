@@ -38,6 +38,7 @@ pub mod ids;
 pub mod intern_table;
 pub mod l0;
 pub mod l1;
+pub mod long_ids;
 mod masks;
 pub mod minutes;
 mod planes;

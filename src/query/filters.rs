@@ -6,13 +6,14 @@ use millpond_base::label::Labels;
 use millpond_base::limits::{REGEX_BYTES_MAX, REGEX_LITERAL_BYTES_MAX, REGEX_LITERALS_MAX, REGEX_NEST_MAX};
 use millpond_base::mutant;
 use millpond_block::ids::IdBloomKeys;
+use millpond_block::long_ids::{self, LongIdKeys};
 use millpond_block::records::RecordReader;
 use millpond_block::selection::RowSelection;
 use millpond_block::{BlockError, LinePredicate, SearchStrings};
 use regex_automata::meta::Regex;
 use regex_automata::util::syntax;
 use regex_syntax::hir::literal::{Extractor, Literal, Seq};
-use regex_syntax::hir::{Hir, HirKind, Look};
+use regex_syntax::hir::{Class, Hir, HirKind, Look};
 
 use super::ast::{FilterOperand, LabelMatchOp, LineFilter, LineFilterOp, Matcher, PipelineStage};
 use super::capture::PatternExpr;
@@ -98,6 +99,8 @@ pub struct CompiledLabelMatcher {
     value: ValueMatcher,
     /// False if the label matcher is negated (`!=` and `!~`).
     positive: bool,
+    /// The long IDs that every value contains if it matches a positive regular expression.
+    long_ids: LongIdKeys,
 }
 
 impl CompiledLabelMatcher {
@@ -110,7 +113,14 @@ impl CompiledLabelMatcher {
             (true, None) => ValueMatcher::Regex(value_regex(&matcher.value)?),
         };
         let positive = matches!(matcher.op, LabelMatchOp::Equal | LabelMatchOp::Matches);
-        Ok(Self { name: matcher.name.clone(), value, positive })
+        let is_searched = positive && matches!(value, ValueMatcher::Regex(_));
+        let long_ids = if is_searched { long_ids_of_regex(&matcher.value) } else { LongIdKeys::default() };
+        Ok(Self { name: matcher.name.clone(), value, positive, long_ids })
+    }
+
+    /// Returns the long IDs that a value must contain to match the regular expression, if the matcher has one.
+    pub fn long_ids(&self) -> &LongIdKeys {
+        &self.long_ids
     }
 
     /// If the matcher compares with a list of values, returns them, and whether all other values match.
@@ -354,6 +364,8 @@ pub struct LineFilters {
     /// Substrings that a line must contain to pass the regex and pattern filters. They are searched for first, because that is cheaper.
     required: Vec<memmem::Finder<'static>>,
     others: Vec<ComplexLineFilter>,
+    /// For each filter whose alternatives all have long IDs, those of each alternative.
+    long_ids: Vec<Vec<LongIdKeys>>,
 }
 
 impl LineFilters {
@@ -371,6 +383,10 @@ impl LineFilters {
                     CompiledFilterOperand::Substrings(more) => texts.extend(more),
                     CompiledFilterOperand::LineMatcher(needle) => needles.push(needle),
                 }
+            }
+            let long_ids: Vec<_> = alternatives.iter().map(|wanted| long_ids_of_operand(*op, wanted)).collect();
+            if !long_ids.iter().any(LongIdKeys::is_empty) {
+                compiled.long_ids.push(long_ids);
             }
             match (needles.is_empty(), op.is_positive()) {
                 (true, true) => compiled.texts.push(SubstringFilter::new(texts, true)),
@@ -428,6 +444,11 @@ impl LineFilters {
         ids
     }
 
+    /// Returns lists of long IDs. A line that passes contains, in any case, those of one item of every list.
+    pub fn long_ids(&self) -> &[Vec<LongIdKeys>] {
+        &self.long_ids
+    }
+
     /// Removes from `rows` the records whose line fails a line filter.
     pub fn filter_rows(&self, records: &RecordReader, rows: &mut RowSelection) -> Result<(), BlockError> {
         for texts in &self.texts {
@@ -469,31 +490,86 @@ fn texts(hir: &Hir) -> Option<Vec<Vec<u8>>> {
 
 /// Returns the literals that every match of a regex contains.
 fn required_literals(hir: &Hir) -> Vec<Vec<u8>> {
-    let mut found = Vec::new();
-    let mut run = Vec::new();
-    collect(hir, &mut run, &mut found);
-    found.push(run);
-    found.retain(|literal| literal.len() >= PREFILTER_LITERAL_BYTES_MIN);
-    found
+    let mut literals = RequiredLiterals::default();
+    literals.collect(hir);
+    literals.end_run();
+    literals.found.retain(|literal| literal.len() >= PREFILTER_LITERAL_BYTES_MIN);
+    literals.found
 }
 
-/// Collects the required literals of a subexpression that is part of every match. `run` is the literal that immediately precedes it.
-fn collect(hir: &Hir, run: &mut Vec<u8>, found: &mut Vec<Vec<u8>>) {
-    match hir.kind() {
-        HirKind::Literal(literal) => run.extend_from_slice(&literal.0),
-        HirKind::Concat(parts) => parts.iter().for_each(|part| collect(part, run, found)),
-        HirKind::Capture(capture) => collect(&capture.sub, run, found),
-        HirKind::Empty | HirKind::Look(_) => {}
-        HirKind::Repetition(repeated) => {
-            found.push(std::mem::take(run));
-            if repeated.min > 0 {
-                collect(&repeated.sub, run, found);
-                found.push(std::mem::take(run));
-            }
+/// Returns the long IDs that every line contains, in any case, if it passes a filter with this operand.
+fn long_ids_of_operand(op: LineFilterOp, operand: &FilterOperand) -> LongIdKeys {
+    let FilterOperand::Text(text) = operand else { return LongIdKeys::default() };
+    match op {
+        LineFilterOp::Contains => LongIdKeys::of(text.as_bytes()),
+        LineFilterOp::Matches => long_ids_of_regex(text),
+        LineFilterOp::Pattern => {
+            PatternExpr::filter(text).map(|pattern| LongIdKeys::of(pattern.longest_literal())).unwrap_or_default()
         }
-        HirKind::Alternation(branches) if mutant!(BranchTakenForAll) => collect(&branches[0], run, found),
-        HirKind::Class(_) | HirKind::Alternation(_) => found.push(std::mem::take(run)),
+        LineFilterOp::NotContains | LineFilterOp::NotMatches | LineFilterOp::NotPattern => LongIdKeys::default(),
     }
+}
+
+/// Returns the long IDs that every match of a regex contains, in any case.
+fn long_ids_of_regex(pattern: &str) -> LongIdKeys {
+    let (mut literals, mut keys) = (RequiredLiterals { folds_case: true, ..Default::default() }, LongIdKeys::default());
+    // Most patterns are too short to be worth parsing again.
+    if pattern.len() >= long_ids::ID_LEN_MIN
+        && let Ok(hir) = hir(pattern, syntax::Config::new())
+    {
+        literals.collect(&hir);
+        literals.end_run();
+        literals.found.iter().for_each(|literal| keys.add(literal));
+    }
+    keys
+}
+
+/// Collects the literals that every match of a regex contains.
+#[derive(Default)]
+struct RequiredLiterals {
+    /// Whether a class of an ASCII letter's two cases counts as that letter.
+    folds_case: bool,
+    /// The literal that immediately precedes the next subexpression.
+    run: Vec<u8>,
+    found: Vec<Vec<u8>>,
+}
+
+impl RequiredLiterals {
+    fn end_run(&mut self) {
+        self.found.push(std::mem::take(&mut self.run));
+    }
+
+    /// Collects the required literals of a subexpression that is part of every match.
+    fn collect(&mut self, hir: &Hir) {
+        match hir.kind() {
+            HirKind::Literal(literal) => self.run.extend_from_slice(&literal.0),
+            HirKind::Concat(parts) => parts.iter().for_each(|part| self.collect(part)),
+            HirKind::Capture(capture) => self.collect(&capture.sub),
+            HirKind::Empty | HirKind::Look(_) => {}
+            HirKind::Repetition(repeated) => {
+                self.end_run();
+                if repeated.min > 0 {
+                    self.collect(&repeated.sub);
+                    self.end_run();
+                }
+            }
+            HirKind::Alternation(branches) if mutant!(BranchTakenForAll) => self.collect(&branches[0]),
+            HirKind::Class(class) => match folded_letter(class).filter(|_| self.folds_case) {
+                Some(letter) => self.run.push(letter),
+                None => self.end_run(),
+            },
+            HirKind::Alternation(_) => self.end_run(),
+        }
+    }
+}
+
+/// Returns the ASCII letter whose two cases are all that the class matches.
+fn folded_letter(class: &Class) -> Option<u8> {
+    let Class::Unicode(class) = class else { return None };
+    let [upper, lower] = class.ranges() else { return None };
+    let letter = u8::try_from(lower.start()).ok().filter(u8::is_ascii_lowercase)?;
+    let is_pair = upper.len() == 1 && lower.len() == 1 && upper.start() == char::from(letter.to_ascii_uppercase());
+    is_pair.then_some(letter)
 }
 
 #[cfg(test)]

@@ -236,6 +236,7 @@ impl SkipCounts {
 
 /// Counts of the segments, blocks and batches that a scan skipped without reading them, by reason. A segment counts as skipped if all of
 /// its blocks are. Its reason is `hidden` if that applies to any block, and otherwise `of_other_streams` if that applies to any block.
+/// Blocks are counted only in the segments whose index the scan read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PruningStats {
     pub segments: SkipCounts,

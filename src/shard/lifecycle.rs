@@ -88,12 +88,12 @@ pub struct ReplicaProgress {
     pub unsealed_since: Option<u64>,
 }
 
-/// One of a replica's segments, and whether its file is readable.
+/// One of a replica's segments, or the span of one of its bundles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentStatus {
     pub meta: SegmentMeta,
-    /// False if the file is missing or damaged. Compaction skips the segment until it is repaired.
-    pub readable: bool,
+    /// False for a bundle, and for a damaged segment until it is repaired.
+    pub may_compact: bool,
 }
 
 /// The next step in carrying out a seal command, which writes in-memory records to a segment and then takes a snapshot.
@@ -484,14 +484,14 @@ impl ReplicaProgress {
         segments.first().is_some_and(|oldest| oldest.meta.to < self.first_offset) && self.unsealed_since.is_none()
     }
 
-    /// Returns the first and last offset of the segments to compact next. The range has no dropped or unreadable segment.
+    /// Returns the first and last offset of the segments to compact next. The range has no dropped, bundled or unreadable segment.
     pub fn next_compaction(
         &self,
         policy: &compaction::CompactionPolicy,
         segments: &[SegmentStatus],
         busy: bool,
     ) -> Option<(Offset, Offset)> {
-        segments.split(|segment| !segment.readable || segment.meta.from < self.first_offset).find_map(|run| {
+        segments.split(|segment| !segment.may_compact || segment.meta.from < self.first_offset).find_map(|run| {
             let run: Vec<SegmentMeta> = run.iter().map(|segment| segment.meta).collect();
             policy.next(&run, busy)
         })

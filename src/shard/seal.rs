@@ -118,6 +118,7 @@ impl SealJob {
             next_offset: self.next_offset,
             time: self.time,
             segments,
+            bundles: Vec::new(),
             keys: if mutant!(KeysNotInSnapshot) { Vec::new() } else { self.keys.encode() },
             streams: self.streams.encode(),
         }

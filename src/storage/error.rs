@@ -6,6 +6,27 @@ use millpond_base::class::ErrorClass;
 use millpond_base::id::{RaftIndex, ReplicaId, ShardId};
 use thiserror::Error;
 
+use super::segment::SegmentError;
+use super::snapshot::SnapshotError;
+
+/// A failure to read or change the files of a shard.
+#[derive(Debug, Error)]
+pub enum FileError {
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotError),
+    #[error(transparent)]
+    Segment(#[from] SegmentError),
+}
+
+impl FileError {
+    pub fn class(&self) -> ErrorClass {
+        match self {
+            Self::Snapshot(error) => error.class(),
+            Self::Segment(error) => error.class(),
+        }
+    }
+}
+
 #[derive(Debug, Error)]
 pub enum StorageError {
     /// A disk operation failed.

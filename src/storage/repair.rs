@@ -1,8 +1,8 @@
 //! Detects a group's files that do not match their manifest, and installs intact replacements. This module does not know where replacements
 //! come from or when to scrub.
 //!
-//! A segment is scrubbed in chunks, so that other work in the directory is never blocked for long. A replacement is written next to the
-//! damaged file under [`replacement_name`], using `super::snapshot_transfer::append` and `checksum_file`, and then renamed over it.
+//! A replacement is written next to the damaged file under [`replacement_name`], using `super::snapshot_transfer::append` and
+//! `checksum_file`, and then renamed over it. A damaged bundle is not replaced but dissolved: the snapshot lists its segments again.
 //!
 //! Two replicas may encode the same records differently, and a replacement has the same name as the damaged segment. If its bytes differ
 //! from those that the newest local snapshot describes, the snapshot is rewritten after the rename. A crash between the two steps leaves a
@@ -10,69 +10,24 @@
 //! [`open`] and [`check_segment`] accept a segment if all its checksums are valid and its record digest matches the snapshot.
 //! [`SegmentHealth::Reencoded`] then reports that only the snapshot needs rewriting. A file is never trusted by its name only.
 
-use std::fmt;
-use std::io;
+use std::cmp::Reverse;
 
-use millpond_base::class::ErrorClass;
-use millpond_base::entry::{RaftPosition, SegmentMeta, ShardSnapshot, segments_within};
-use millpond_base::id::{Offset, RaftIndex, ShardId};
-use xxhash_rust::xxh3::Xxh3;
+use millpond_base::entry::{BundleMeta, RaftPosition, SegmentMeta, ShardSnapshot, segment_offsets};
+use millpond_base::id::{Offset, ShardId};
+use millpond_base::limits::SCRUB_CHUNK_BYTES;
 
-use super::disk::{Disk, OpenMode, remove_if_exists};
+use super::bundle;
+use super::disk::{Disk, remove_if_exists};
+use super::error::FileError;
+use super::scrub::{FileDamage, ScrubProgress, scrub_targets, start_bundle_scrub};
 use super::segment::{Segment, SegmentError, shard_dir};
 use super::snapshot::{self, SnapshotError, failed};
+use super::snapshot_edit::SegmentReplacement;
 use super::snapshot_transfer::{self, FileChecksum, PART_SUFFIX};
 
 pub(super) const REPAIR_SUFFIX: &str = ".mend";
 
-/// A failure to check or replace files. Finding damage is a normal result, not an error.
-#[derive(Debug, thiserror::Error)]
-pub enum RepairError {
-    #[error(transparent)]
-    Snapshot(#[from] SnapshotError),
-    #[error(transparent)]
-    Segment(#[from] SegmentError),
-}
-
-impl RepairError {
-    pub fn class(&self) -> ErrorClass {
-        match self {
-            Self::Snapshot(error) => error.class(),
-            Self::Segment(error) => error.class(),
-        }
-    }
-}
-
-/// A description of a damaged file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FileDamage {
-    /// The path, relative to the data directory.
-    pub file: String,
-    /// The offset at which the damage starts, if known.
-    pub at: Option<u64>,
-    pub why: String,
-}
-
-impl FileDamage {
-    fn from_error(shard: ShardId, meta: &SegmentMeta, error: &SegmentError) -> Self {
-        let at = match error {
-            SegmentError::DamagedBlock { position, .. } => Some(*position),
-            SegmentError::Io { .. }
-            | SegmentError::Lost { .. }
-            | SegmentError::Damaged { .. }
-            | SegmentError::Version { .. } => None,
-        };
-        Self { file: format!("{}/{}", shard_dir(shard), meta.name()), at, why: error.to_string() }
-    }
-}
-
-impl fmt::Display for FileDamage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.why)
-    }
-}
-
-/// The result of opening a segment at replica startup.
+/// The result of opening a segment.
 #[derive(Debug)]
 pub enum SegmentOpenOutcome {
     /// The segment matches its manifest, or is a valid, different encoding of the same records.
@@ -83,116 +38,24 @@ pub enum SegmentOpenOutcome {
 
 /// Opens a segment that a snapshot references, or returns a placeholder if it is damaged or missing.
 pub fn open(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<SegmentOpenOutcome, SegmentError> {
-    let error = match Segment::open(disk, shard, meta) {
+    let damage = match Segment::open(disk, shard, meta) {
         Ok(segment) => return Ok(SegmentOpenOutcome::Readable(segment)),
-        Err(error) if error.is_damage() => error,
-        Err(error) => return Err(error),
+        Err(error) => FileDamage::from_error(error)?,
     };
     Ok(match open_if_equivalent(disk, shard, meta)? {
         Some(segment) => SegmentOpenOutcome::Readable(segment),
-        None => {
-            let damage = FileDamage::from_error(shard, meta, &error);
-            SegmentOpenOutcome::Lost(Segment::lost(shard, meta, &damage.why), damage)
-        }
+        None => SegmentOpenOutcome::Lost(Segment::lost(shard, meta, &damage.why), damage),
     })
 }
 
 /// Opens the segment if it is a valid encoding of the records in `meta`, even if its length and hash differ.
 fn open_if_equivalent(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<Option<Segment>, SegmentError> {
-    let path = format!("{}/{}", shard_dir(shard), meta.name());
-    let io = |action: &'static str| {
-        let file = path.clone();
-        move |source| SegmentError::Io { action, file, source }
-    };
-    let bytes = match disk.open(&path, OpenMode::Read) {
-        Ok(file) => file.len().map_err(io("get the size of"))?,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(io("open")(error)),
-    };
-    let verified = Segment::open(disk, shard, &SegmentMeta { bytes, ..*meta }).and_then(|mut segment| {
-        for block in 0..segment.blocks().len() {
-            segment.read(block)?;
-        }
-        segment.rehash()?;
-        Ok(segment)
-    });
-    match verified {
-        Ok(segment) => Ok(segment.offsets_match_name().then_some(segment)),
-        Err(error) if error.is_damage() => Ok(None),
-        Err(error) => Err(error),
-    }
+    Ok(unless_damaged(Segment::describe(disk, shard, meta.offsets()))?
+        .filter(|found| found.meta().digest == meta.digest))
 }
 
-/// An incremental check of one segment file against its expected hash.
-pub struct SegmentScrub {
-    shard: ShardId,
-    segment: Segment,
-    hash: Box<Xxh3>,
-    at: u64,
-}
-
-impl fmt::Debug for SegmentScrub {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Reading").field("segment", &self.segment.path()).field("at", &self.at).finish()
-    }
-}
-
-/// The state of a scrub after one step.
-#[derive(Debug)]
-pub enum ScrubProgress {
-    More(SegmentScrub),
-    /// The segment file has the expected length and hash.
-    Intact,
-    Damaged(FileDamage),
-}
-
-/// Starts scrubbing a segment.
-pub fn start_scrub(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<ScrubProgress, SegmentError> {
-    match Segment::open(disk, shard, meta) {
-        Ok(segment) => Ok(ScrubProgress::More(SegmentScrub { shard, segment, hash: Box::default(), at: 0 })),
-        Err(error) if error.is_damage() => Ok(ScrubProgress::Damaged(FileDamage::from_error(shard, meta, &error))),
-        Err(error) => Err(error),
-    }
-}
-
-impl SegmentScrub {
-    /// Returns the size of the next chunk, at most `chunk_bytes`.
-    pub fn next_chunk_len(&self, chunk_bytes: usize) -> usize {
-        chunk_bytes.min(usize::try_from(self.segment.meta().bytes - self.at).unwrap_or(chunk_bytes))
-    }
-
-    /// Reads and hashes the next chunk, of at most `chunk_bytes` bytes.
-    pub fn step(mut self, chunk_bytes: usize) -> Result<ScrubProgress, SegmentError> {
-        let meta = *self.segment.meta();
-        let mut bytes = vec![0; self.next_chunk_len(chunk_bytes)];
-        match self.segment.read_at(self.at, &mut bytes) {
-            Ok(()) => {}
-            Err(error) if error.is_damage() => {
-                let at = Some(self.at);
-                return Ok(ScrubProgress::Damaged(FileDamage {
-                    at,
-                    ..FileDamage::from_error(self.shard, &meta, &error)
-                }));
-            }
-            Err(error) => return Err(error),
-        }
-        self.hash.update(&bytes);
-        self.at += bytes.len() as u64;
-        if self.at < meta.bytes {
-            return Ok(ScrubProgress::More(self));
-        }
-        if self.hash.digest128() == meta.hash {
-            return Ok(ScrubProgress::Intact);
-        }
-        match self.segment.verify() {
-            // The read error was transient: a second read returned the right bytes.
-            Ok(()) => Ok(ScrubProgress::Intact),
-            Err(error) if error.is_damage() => {
-                Ok(ScrubProgress::Damaged(FileDamage::from_error(self.shard, &meta, &error)))
-            }
-            Err(error) => Err(error),
-        }
-    }
+fn unless_damaged<T>(outcome: Result<T, SegmentError>) -> Result<Option<T>, SegmentError> {
+    outcome.map(Some).or_else(|error| FileDamage::from_error(error).map(|_| None))
 }
 
 /// The result of checking a segment, which determines the repair.
@@ -201,38 +64,80 @@ pub enum SegmentHealth {
     /// The newest local snapshot does not reference the segment. No repair is needed.
     Unreferenced,
     /// The segment matches the newest snapshot. No repair is needed.
-    Intact(Segment),
+    Intact(SegmentMeta),
     /// The segment is intact and has the right records, but in a different encoding. [`update_snapshot_entry`] must rewrite the snapshot.
-    Reencoded(Segment),
-    /// The segment is damaged or missing and must be fetched from another replica.
+    Reencoded(SegmentMeta),
+    /// The segment's bundle is damaged. [`dissolve_bundle`] must rewrite the snapshot to list these segments instead.
+    BundleDamaged(Vec<SegmentMeta>, FileDamage),
+    /// The segment is damaged or missing and must be fetched from another replica. So must a damaged bundle's whole span, if the files that
+    /// are left do not show which segments it had.
     Damaged(SegmentMeta, FileDamage),
 }
 
-/// Fully checks the segment with these offsets. Reads the whole file.
-pub fn check_segment(disk: &dyn Disk, shard: ShardId, offsets: (Offset, Offset)) -> Result<SegmentHealth, RepairError> {
-    let Some((_, meta)) = find_in_newest_snapshot(disk, shard, offsets)? else {
+/// Fully checks the segment that contains `offset`, and its bundle. Reads the whole files.
+pub fn check_segment(disk: &dyn Disk, shard: ShardId, offset: Offset) -> Result<SegmentHealth, FileError> {
+    let listed = scrub_targets(disk, shard)?;
+    let segments = match listed.bundles.iter().find(|bundle| bundle.span.overlaps((offset, offset))) {
+        None => listed.segments,
+        Some(bundle) => match bundle_damage(disk, shard, bundle)? {
+            None => bundle::segments_of(disk, shard, bundle)?,
+            Some(damage) => {
+                return Ok(match recover_segments(disk, shard, bundle)? {
+                    Some(segments) => SegmentHealth::BundleDamaged(segments, damage),
+                    None => SegmentHealth::Damaged(bundle.span, damage),
+                });
+            }
+        },
+    };
+    let Some(meta) = segments.into_iter().find(|meta| meta.overlaps((offset, offset))) else {
         return Ok(SegmentHealth::Unreferenced);
     };
-    let error = match Segment::open(disk, shard, &meta).and_then(|segment| segment.verify().map(|()| segment)) {
-        Ok(segment) => return Ok(SegmentHealth::Intact(segment)),
-        Err(error) if error.is_damage() => error,
-        Err(error) => return Err(error.into()),
+    let damage = match Segment::open(disk, shard, &meta).and_then(|segment| segment.verify()) {
+        Ok(()) => return Ok(SegmentHealth::Intact(meta)),
+        Err(error) => FileDamage::from_error(error)?,
     };
     Ok(match open_if_equivalent(disk, shard, &meta)? {
-        Some(segment) => SegmentHealth::Reencoded(segment),
-        None => SegmentHealth::Damaged(meta, FileDamage::from_error(shard, &meta, &error)),
+        Some(segment) => SegmentHealth::Reencoded(*segment.meta()),
+        None => SegmentHealth::Damaged(meta, damage),
     })
 }
 
-/// Returns the newest intact snapshot and its entry for the segment with these offsets.
-fn find_in_newest_snapshot(
+fn bundle_damage(disk: &dyn Disk, shard: ShardId, bundle: &BundleMeta) -> Result<Option<FileDamage>, SegmentError> {
+    let mut progress = start_bundle_scrub(disk, shard, bundle)?;
+    loop {
+        progress = match progress {
+            ScrubProgress::More(scrub) => scrub.step(SCRUB_CHUNK_BYTES)?,
+            ScrubProgress::Intact => return Ok(None),
+            ScrubProgress::Damaged(damage) => return Ok(Some(damage)),
+        };
+    }
+}
+
+/// Returns the segments of a damaged bundle: from its list if that part is intact, and otherwise from the files in its range.
+fn recover_segments(
     disk: &dyn Disk,
     shard: ShardId,
-    offsets: (Offset, Offset),
-) -> Result<Option<(snapshot::StoredShardSnapshot, SegmentMeta)>, SnapshotError> {
-    let Some(stored) = snapshot::latest(disk, shard)?.newest else { return Ok(None) };
-    let meta = stored.snapshot.segments.iter().find(|meta| (meta.from, meta.to) == offsets).copied();
-    Ok(meta.map(|meta| (stored, meta)))
+    bundle: &BundleMeta,
+) -> Result<Option<Vec<SegmentMeta>>, FileError> {
+    if let Some(segments) = unless_damaged(bundle::segments_of(disk, shard, bundle))? {
+        return Ok(Some(segments));
+    }
+    let dir = shard_dir(shard);
+    let names = disk.list(&dir).map_err(failed("list", &dir))?;
+    let mut found: Vec<_> = names.iter().filter_map(|name| segment_offsets(name)).collect();
+    // Inputs of a compaction may not have been deleted yet, so prefer the widest segment.
+    found.sort_by_key(|(from, to)| (*from, Reverse(*to)));
+    let (mut segments, mut next) = (Vec::new(), bundle.span.from);
+    for (from, to) in found {
+        if from == next
+            && to <= bundle.span.to
+            && let Some(segment) = unless_damaged(Segment::describe(disk, shard, (from, to)))?
+        {
+            segments.push(*segment.meta());
+            next = Offset(to.0.saturating_add(1));
+        }
+    }
+    Ok(bundle.span.find_in(&segments).map(|_| segments))
 }
 
 /// Returns the name of the replacement for file `name`, without the `.part` suffix.
@@ -263,28 +168,23 @@ pub enum RepairOutcome<T> {
 /// expected lengths and hashes.
 ///
 /// If the two replicas compacted differently, the snapshot is rewritten to reference the new segments. The old files are left for the
-/// cleanup of unreferenced segments.
+/// cleanup of unreferenced segments. Returns the segments that the replica must now list for the affected offsets.
 pub fn install_segments(
     disk: &dyn Disk,
     shard: ShardId,
     replacements: &[SegmentMeta],
-) -> Result<RepairOutcome<Vec<Segment>>, RepairError> {
+) -> Result<RepairOutcome<Vec<SegmentMeta>>, FileError> {
     let part = |copy: &SegmentMeta| format!("{}{PART_SUFFIX}", replacement_name(&copy.name()));
     let reject = |why: &str| {
         replacements.iter().try_for_each(|copy| remove_part(disk, shard, &part(copy)))?;
         let names: Vec<String> = replacements.iter().map(SegmentMeta::name).collect();
         Ok(RepairOutcome::Rejected(format!("{}: {why}", names.join(", "))))
     };
-    let latest = snapshot::latest(disk, shard)?.newest;
-    let (Some(mut stored), Some(all)) = (latest, SegmentMeta::joined(replacements)) else {
-        return reject("there is no local segment to replace");
-    };
-    let listed = &mut stored.snapshot.segments;
-    let Some(within) = segments_within(listed, all.offsets(), |meta| meta) else {
+    let Some(all) = SegmentMeta::joined(replacements) else { return reject("there is no local segment to replace") };
+    let Some(replacement) = SegmentReplacement::begin(disk, shard, all.offsets())? else {
         return reject("the newest local snapshot no longer references it");
     };
-    let own = &listed[within.clone()];
-    if SegmentMeta::joined(own).is_none_or(|own| own.digest != all.digest) {
+    if all.find_in(replacement.current()).is_none() {
         return reject("the replacement has different records");
     }
     for copy in replacements {
@@ -294,70 +194,53 @@ pub fn install_segments(
             return reject("the replacement does not match its manifest");
         }
     }
-    let metas = match (own, replacements) {
+    let metas = match (replacement.current(), replacements) {
         // The replacement holds the same records, so only its length and hash can differ from the local segment's metadata.
         ([own], [copy]) => vec![SegmentMeta { bytes: copy.bytes, hash: copy.hash, ..*own }],
         _ => replacements.to_vec(),
     };
-    let replaced = SegmentMeta::joined(&metas).map(|meta| meta.offsets());
-    assert_eq!(replaced, Some(all.offsets()), "the replacements must cover exactly the offsets that they replace");
     for copy in replacements {
         rename_part(disk, shard, &part(copy), &copy.name())?;
     }
-    let open = |meta| Segment::open(disk, shard, meta);
-    let segments = metas.iter().map(open).collect::<Result<_, _>>()?;
-    if listed[within.clone()] != metas[..] {
-        listed.splice(within, metas);
-        snapshot::write(disk, &stored.snapshot, &stored.conf)?;
-    }
-    Ok(RepairOutcome::Done(segments))
+    metas.iter().try_for_each(|meta| Segment::open(disk, shard, meta).map(drop))?;
+    Ok(RepairOutcome::Done(replacement.commit(disk, metas)?))
 }
 
-/// Rewrites the newest snapshot to describe the segment as `meta`, unless it already does.
-pub fn update_snapshot_entry(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<(), RepairError> {
-    let Some((mut stored, own)) = find_in_newest_snapshot(disk, shard, (meta.from, meta.to))? else { return Ok(()) };
-    if own != *meta {
-        for listed in stored.snapshot.segments.iter_mut().filter(|listed| listed.name() == meta.name()) {
-            *listed = *meta;
-        }
-        snapshot::write(disk, &stored.snapshot, &stored.conf)?;
-    }
-    Ok(())
+/// Rewrites the newest snapshot to describe the segment as `meta`, unless it already does. Returns the segments that the replica must now
+/// list for the affected offsets.
+pub fn update_snapshot_entry(
+    disk: &dyn Disk,
+    shard: ShardId,
+    meta: &SegmentMeta,
+) -> Result<Vec<SegmentMeta>, FileError> {
+    let replacement = SegmentReplacement::begin(disk, shard, meta.offsets())?;
+    let replacement =
+        replacement.filter(|replacement| matches!(replacement.current(), [own] if own.digest == meta.digest));
+    replacement.map_or(Ok(Vec::new()), |replacement| replacement.commit(disk, vec![*meta]))
 }
 
-/// The files that one background corruption check of a replica reads.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ScrubTargets {
-    /// A damaged snapshot that is newer than every intact one, if any.
-    pub damaged: Option<(RaftIndex, FileDamage)>,
-    /// The size of the newest intact snapshot, which has already been read.
-    pub bytes: u64,
-    /// The segments that the newest intact snapshot references, in offset order.
-    pub segments: Vec<SegmentMeta>,
-}
-
-/// Reads a group's snapshots and lists the files to scrub. The metadata group has no segments.
-pub fn scrub_targets(disk: &dyn Disk, shard: ShardId) -> Result<ScrubTargets, SnapshotError> {
-    let latest = snapshot::latest(disk, shard)?;
-    let damaged = latest.damaged.into_iter().next().map(|(index, error)| {
-        let file = snapshot::path(shard, index);
-        (index, FileDamage { file, at: None, why: error.to_string() })
-    });
-    let Some(stored) = latest.newest else { return Ok(ScrubTargets { damaged, ..ScrubTargets::default() }) };
-    let path = snapshot::path(shard, stored.snapshot.position.index);
-    let bytes =
-        disk.open(&path, OpenMode::Read).and_then(|file| file.len()).map_err(failed("get the size of", &path))?;
-    Ok(ScrubTargets { damaged, bytes, segments: stored.snapshot.segments })
+/// Rewrites the newest snapshot to list the segments of a damaged bundle instead of the bundle. Returns them, unless retention has dropped
+/// them meanwhile.
+pub fn dissolve_bundle(
+    disk: &dyn Disk,
+    shard: ShardId,
+    segments: Vec<SegmentMeta>,
+) -> Result<Vec<SegmentMeta>, FileError> {
+    let Some(all) = SegmentMeta::joined(&segments) else { return Ok(Vec::new()) };
+    let replacement = SegmentReplacement::begin(disk, shard, all.offsets())?;
+    let replacement = replacement.filter(|replacement| all.find_in(replacement.current()).is_some());
+    replacement.map_or(Ok(Vec::new()), |replacement| replacement.dissolving().commit(disk, segments))
 }
 
 /// Replaces a damaged snapshot with a fully fetched one at the same position. `fits` gives its expected length and hash. Local segments
-/// with a different encoding are kept, and the snapshot is rewritten to reference them.
+/// with a different encoding are kept, and the snapshot is rewritten to reference them. A bundle that only the other replica has is then
+/// missing, and is repaired like a damaged one.
 pub fn install_snapshot(
     disk: &dyn Disk,
     shard: ShardId,
     position: RaftPosition,
     fits: FileChecksum,
-) -> Result<RepairOutcome<()>, RepairError> {
+) -> Result<RepairOutcome<()>, FileError> {
     let name = snapshot::name(position.index);
     let part = format!("{}{PART_SUFFIX}", replacement_name(&name));
     let reject = |why: String| {

@@ -20,6 +20,7 @@
 //! opened is represented by a placeholder, [`Segment::lost`], so that only reads of its records fail, and with an explicit error.
 
 mod index;
+pub(crate) mod meta;
 mod writer;
 
 use std::fmt;
@@ -31,11 +32,12 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 pub use self::index::BlockIndexEntry;
-use self::index::{decode_index, field, index_sum};
+pub(crate) use self::index::field;
+use self::index::{decode_index, index_sum};
 pub use self::writer::SegmentWriter;
-use super::disk::{Disk, DiskFile, OpenMode, is_full, remove_if_exists, remove_unless_leased};
+use super::disk::{Disk, DiskFile, OpenMode, is_full, remove_if_exists};
 use millpond_base::class::ErrorClass;
-use millpond_base::entry::{SegmentMeta, segment_offsets};
+use millpond_base::entry::{SegmentMeta, segment_name};
 use millpond_base::id::{Offset, ShardId};
 use millpond_base::limits::SEGMENT_INDEX_BYTES_MAX;
 use millpond_base::mutant;
@@ -70,7 +72,7 @@ pub enum SegmentError {
         position: u64,
         range: DamagedRecordRange,
     },
-    /// The segment could not be opened when its replica started.
+    /// The segment could not be opened.
     #[error("{file} could not be opened ({why}): {range} must be read from another replica")]
     Lost {
         /// The path, relative to the data directory.
@@ -126,7 +128,7 @@ pub struct DamagedRecordRange {
 }
 
 impl DamagedRecordRange {
-    fn from_summary(summary: &RecordsSummary) -> Self {
+    pub fn from_summary(summary: &RecordsSummary) -> Self {
         Self {
             first: Offset(summary.first_offset),
             last: Offset(summary.last_offset),
@@ -148,23 +150,8 @@ pub fn shard_dir(shard: ShardId) -> String {
     if shard == ShardId::METADATA { "metadata".to_owned() } else { format!("shards/{}", shard.0) }
 }
 
-fn failed<'a>(action: &'static str, file: &'a str) -> impl FnOnce(io::Error) -> SegmentError + 'a {
+pub(crate) fn failed<'a>(action: &'static str, file: &'a str) -> impl FnOnce(io::Error) -> SegmentError + 'a {
     move |source| SegmentError::Io { action, file: file.to_owned(), source }
-}
-
-/// Deletes unfinished segments and those not in `segments`, such as the output of a seal that was never registered. Leased files are left
-/// for a later call.
-pub fn remove_unregistered(disk: &dyn Disk, shard: ShardId, segments: &[SegmentMeta]) -> Result<(), SegmentError> {
-    let shard_dir = shard_dir(shard);
-    let known: std::collections::BTreeSet<String> = segments.iter().map(SegmentMeta::name).collect();
-    for name in disk.list(&shard_dir).map_err(failed("list", &shard_dir))? {
-        let segment = name.ends_with(".blocks") || name.ends_with(".blocks.tmp");
-        if segment && !known.contains(&name) {
-            let path = format!("{shard_dir}/{name}");
-            remove_unless_leased(disk, &path).map_err(failed("remove", &path))?;
-        }
-    }
-    Ok(())
 }
 
 /// Deletes the unfinished segment that starts at offset `from`.
@@ -175,23 +162,6 @@ pub fn remove_unfinished(disk: &dyn Disk, shard: ShardId, from: Offset) -> Resul
 
 fn unfinished(shard: ShardId, from: Offset) -> String {
     format!("{}/{:020}.blocks.tmp", shard_dir(shard), from.0)
-}
-
-/// Deletes the segments that end before offset `first`. Retention must have expired them, and the newest snapshot must not reference them.
-/// Returns the number of leased files, which are left for a later call.
-pub fn remove_below(disk: &dyn Disk, shard: ShardId, first: Offset) -> Result<usize, SegmentError> {
-    let shard_dir = shard_dir(shard);
-    let mut leased = 0;
-    for name in disk.list(&shard_dir).map_err(failed("list", &shard_dir))? {
-        if segment_offsets(&name).is_some_and(|(_, to)| to < first) {
-            let path = format!("{shard_dir}/{name}");
-            match remove_if_exists(disk, &path) {
-                Err(error) if error.kind() == io::ErrorKind::ResourceBusy => leased += 1,
-                outcome => outcome.map_err(failed("remove", &path))?,
-            }
-        }
-    }
-    Ok(leased)
 }
 
 #[derive(Clone, Debug)]
@@ -251,18 +221,37 @@ impl Segment {
         Ok(Self { path: path.into(), body, meta: *meta, streams: streams.into(), blocks: blocks.into() })
     }
 
+    /// Opens the segment with these offsets without a manifest, verifies all its checksums, and derives its metadata from the file.
+    pub(crate) fn describe(
+        disk: &dyn Disk,
+        shard: ShardId,
+        (from, to): (Offset, Offset),
+    ) -> Result<Self, SegmentError> {
+        let path = format!("{}/{}", shard_dir(shard), segment_name(from, to));
+        let file = disk.open(&path, OpenMode::Read).map_err(failed("open", &path))?;
+        let (bytes, mut footer) = (file.len().map_err(failed("get the size of", &path))?, [0; FOOTER_BYTES]);
+        file.read_at(bytes.saturating_sub(FOOTER_BYTES as u64), &mut footer).map_err(failed("read", &path))?;
+        let digest = u128::from_le_bytes(field(&footer, 16));
+        let (min_timestamp, max_timestamp) = (i64::MAX, i64::MIN);
+        let meta = SegmentMeta { from, to, bytes, hash: 0, digest, min_timestamp, max_timestamp, raw_bytes: 0 };
+        let mut segment = Self::open(disk, shard, &meta)?;
+        if !segment.offsets_match_name() {
+            return Err(SegmentError::Damaged { file: path, part: "its offsets do not match its name" });
+        }
+        for (block, BlockIndexEntry { summary, .. }) in Arc::clone(&segment.blocks).iter().enumerate() {
+            segment.read(block)?;
+            segment.meta.min_timestamp = segment.meta.min_timestamp.min(summary.min_timestamp);
+            segment.meta.max_timestamp = segment.meta.max_timestamp.max(summary.max_timestamp);
+            segment.meta.raw_bytes = segment.meta.raw_bytes.saturating_add(summary.raw_bytes);
+        }
+        segment.meta.hash = segment.hash_file()?;
+        Ok(segment)
+    }
+
     /// Creates a placeholder for a segment that cannot be opened. It has one block that covers the manifest's whole range and has no known
     /// streams. Every read fails.
     pub fn lost(shard: ShardId, meta: &SegmentMeta, why: &str) -> Self {
-        let summary = RecordsSummary {
-            first_offset: meta.from.0,
-            last_offset: meta.to.0,
-            rows: (meta.to.0 - meta.from.0).saturating_add(1),
-            min_timestamp: meta.min_timestamp,
-            max_timestamp: meta.max_timestamp,
-            raw_bytes: meta.raw_bytes,
-        };
-        let block = BlockIndexEntry { summary, position: 0, len: 0, sum: 0, streams: [].into() };
+        let block = BlockIndexEntry { summary: meta.summary(), position: 0, len: 0, sum: 0, streams: [].into() };
         let path = format!("{}/{}", shard_dir(shard), meta.name()).into();
         Self { path, body: SegmentBody::Lost(why.into()), meta: *meta, streams: [].into(), blocks: [block].into() }
     }
@@ -359,7 +348,7 @@ impl Segment {
     }
 
     /// Reads bytes of the file without verifying them.
-    pub(super) fn read_at(&self, at: u64, into: &mut [u8]) -> Result<(), SegmentError> {
+    pub(crate) fn read_at(&self, at: u64, into: &mut [u8]) -> Result<(), SegmentError> {
         match &self.body {
             SegmentBody::Open(file) => file.read_at(at, into).map_err(failed("read", &self.path)),
             SegmentBody::Lost(why) => {
@@ -383,14 +372,15 @@ impl Segment {
 }
 
 impl Segment {
-    /// Replaces the hash in the segment's metadata with that of the file. Call this only after verifying all checksums.
-    pub(super) fn rehash(&mut self) -> Result<(), SegmentError> {
-        self.meta.hash = self.hash_file()?;
-        Ok(())
+    /// Returns the memory that the index takes, without the labels of its streams.
+    pub(crate) fn index_bytes(&self) -> usize {
+        let blocks: usize =
+            self.blocks.iter().map(|block| size_of_val(block) + size_of_val(&*block.streams) + 16).sum();
+        blocks + size_of_val(&*self.streams) + self.path.len()
     }
 
     /// Returns whether the blocks cover exactly the offset range in the file's name.
-    pub(super) fn offsets_match_name(&self) -> bool {
+    fn offsets_match_name(&self) -> bool {
         let summaries = || self.blocks.iter().map(|block| &block.summary);
         summaries().map(|summary| summary.first_offset).min() == Some(self.meta.from.0)
             && summaries().map(|summary| summary.last_offset).max() == Some(self.meta.to.0)
@@ -512,9 +502,9 @@ mod tests {
         let mut unfinished = SegmentWriter::create(&disk, SHARD, Offset(20)).unwrap();
         unfinished.push(b"x", summary(20, 20), &[]).unwrap();
         drop(unfinished);
-        remove_unregistered(&disk, SHARD, &[meta]).unwrap();
+        crate::cleanup::remove_unregistered(&disk, SHARD, &[meta], &[]).unwrap();
         assert_eq!(disk.list(&shard_dir(SHARD)).unwrap(), [meta.name()]);
-        remove_unregistered(&disk, SHARD, &[]).unwrap();
+        crate::cleanup::remove_unregistered(&disk, SHARD, &[], &[]).unwrap();
         assert!(disk.list(&shard_dir(SHARD)).unwrap().is_empty());
     }
 

@@ -6,29 +6,28 @@
 //! not verify reads. All numbers are little-endian. The sections are:
 //!
 //! ```text
-//! 0 header    number 0: u8 version 2, u32 shard, u64 index, u64 term, u64 next offset, u64 shard time, then the
+//! 0 header    number 0: u8 version, u32 shard, u64 index, u64 term, u64 next offset, u64 shard time, then the
 //!             number of values in sections 1 to 5, u32 each, then u64 first offset
 //! 1 conf      the group's configuration as the caller encoded it, in chunks
-//! 2 segments  80 bytes per segment: u64 from, u64 to, u64 length, u128 hash, u128 digest, i64 earliest time,
-//!             i64 latest time, u64 raw bytes
+//! 2 segments  80 bytes per segment that is not in a bundle, as `segment::meta` encodes them
 //! 3 keys      the idempotency keys, as the shard encoded them
 //! 4 streams   the active streams, as the shard encoded them
-//! 5 state     the metadata group's state, in chunks
+//! 5 state     the metadata group's state, in chunks; or in version 3, a shard's bundles, with 92 bytes each:
+//!             the span, encoded like a segment, u32 number of segments, u64 length of the bundle's file
 //! ```
 //!
-//! Version 1 is read but not written. It has no first offset, which is read as 0 because that version never dropped records.
+//! A snapshot has version 3 only if it lists a bundle, and otherwise version 2. Version 1 is read but not written. It has no first offset, which is read as 0 because that version never dropped records.
 //!
 //! A file is written under a temporary name, synced and renamed, and then its directory is synced, so a file with the final name is
 //! complete. It is read through an overlay, so opening it never changes it. This module does not interpret keys, streams, conf or state.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use millpond_base::class::ErrorClass;
-use millpond_base::entry::{RaftPosition, SegmentMeta, ShardSnapshot, segment_name};
+use millpond_base::entry::{BundleMeta, RaftPosition, ShardSnapshot};
 use millpond_base::id::{Offset, RaftIndex, ShardId, Term};
 use millpond_base::limits::{REDB_CACHE_BYTES, SNAPSHOT_VALUE_BYTES_MAX};
 use redb::{Database, ReadableDatabase, TableDefinition};
@@ -36,15 +35,17 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::disk::{self, Disk, DiskFile, OpenMode, remove_if_exists, remove_unless_leased};
 use super::redb_backend::{CopyOnWriteBackend, RedbFileBackend};
-use super::segment::shard_dir;
+use super::segment::{field, meta, shard_dir};
 
 const VALUES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("values");
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
+/// The format of snapshots without bundles, which every release reads.
+const VERSION_2: u8 = 2;
 /// The older snapshot format, whose header lacks the first retained offset.
 const VERSION_1: u8 = 1;
 const HEADER_BYTES_V1: usize = 57;
 const HEADER_BYTES: usize = HEADER_BYTES_V1 + 8;
-const SEGMENT_BYTES: usize = 80;
+const BUNDLE_BYTES: usize = meta::BYTES + 12;
 const SUM_BYTES: usize = 8;
 
 /// An error from a redb file: a snapshot or the node's `meta.redb`.
@@ -131,6 +132,7 @@ pub struct LatestSnapshot<T> {
 /// Durably writes a shard's snapshot, replacing any with the same index.
 pub fn write(disk: &dyn Disk, snapshot: &ShardSnapshot, conf: &[u8]) -> Result<(), SnapshotError> {
     let image = SnapshotFileContents {
+        version: if snapshot.bundles.is_empty() { VERSION_2 } else { VERSION },
         shard: snapshot.shard,
         position: snapshot.position,
         first_offset: snapshot.first_offset,
@@ -138,10 +140,10 @@ pub fn write(disk: &dyn Disk, snapshot: &ShardSnapshot, conf: &[u8]) -> Result<(
         time: snapshot.time,
         sections: [
             chunks(conf),
-            encode_segments(&snapshot.segments),
+            encode_list(&snapshot.segments, meta::BYTES, meta::encode),
             snapshot.keys.clone(),
             snapshot.streams.clone(),
-            Vec::new(),
+            encode_list(&snapshot.bundles, BUNDLE_BYTES, encode_bundle),
         ],
     };
     image.write(disk)
@@ -150,6 +152,7 @@ pub fn write(disk: &dyn Disk, snapshot: &ShardSnapshot, conf: &[u8]) -> Result<(
 /// Durably writes a snapshot of the metadata group, replacing any with the same index.
 pub fn write_metadata(disk: &dyn Disk, snapshot: &StoredMetadataSnapshot) -> Result<(), SnapshotError> {
     let image = SnapshotFileContents {
+        version: VERSION_2,
         shard: ShardId::METADATA,
         position: snapshot.position,
         first_offset: Offset(0),
@@ -173,9 +176,11 @@ pub(super) fn read_from(
     index: RaftIndex,
 ) -> Result<StoredShardSnapshot, SnapshotError> {
     let image = SnapshotFileContents::read(disk, path.clone(), shard, index)?;
-    let [conf, segments, keys, streams, _] = image.sections;
-    let segments =
-        decode_segments(&segments).ok_or_else(|| SnapshotError::Damaged { file: path, part: "segments".to_owned() })?;
+    let [conf, segments, keys, streams, rest] = image.sections;
+    let damaged = |part: &str| SnapshotError::Damaged { file: path.clone(), part: part.to_owned() };
+    let segments = decode_list(&segments, meta::decode).ok_or_else(|| damaged("segments"))?;
+    let bundles = if image.version == VERSION { rest } else { Vec::new() };
+    let bundles = decode_list(&bundles, decode_bundle).ok_or_else(|| damaged("bundles"))?;
     let snapshot = ShardSnapshot {
         shard,
         position: image.position,
@@ -183,6 +188,7 @@ pub(super) fn read_from(
         next_offset: image.next_offset,
         time: image.time,
         segments,
+        bundles,
         keys,
         streams,
     };
@@ -218,28 +224,6 @@ pub fn remove_older(disk: &dyn Disk, shard: ShardId, registered: RaftIndex) -> R
         }
     }
     Ok(())
-}
-
-/// Deletes the segments with these offset ranges, whose records the newest snapshot references in other segments.
-///
-/// Returns the number left for a later call: the leased ones, or all of them if a snapshot is damaged, since it may reference them.
-pub fn remove_replaced(
-    disk: &dyn Disk,
-    shard: ShardId,
-    replaced: &BTreeSet<(Offset, Offset)>,
-) -> Result<usize, SnapshotError> {
-    let LatestSnapshot { newest, damaged } = latest(disk, shard)?;
-    let Some(stored) = newest.filter(|_| damaged.is_empty()) else { return Ok(replaced.len()) };
-    let referenced: BTreeSet<(Offset, Offset)> = stored.snapshot.segments.iter().map(SegmentMeta::offsets).collect();
-    let mut left = 0;
-    for (from, to) in replaced.difference(&referenced) {
-        let path = format!("{}/{}", shard_dir(shard), segment_name(*from, *to));
-        match remove_if_exists(disk, &path) {
-            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => left += 1,
-            outcome => outcome.map_err(failed("remove", &path))?,
-        }
-    }
-    Ok(left)
 }
 
 /// Returns a snapshot's path, relative to the data directory.
@@ -278,6 +262,7 @@ fn find_latest<T>(
 
 /// The stored form of a snapshot: its header fields and sections 1 to 5.
 struct SnapshotFileContents {
+    version: u8,
     shard: ShardId,
     position: RaftPosition,
     first_offset: Offset,
@@ -313,7 +298,7 @@ impl SnapshotFileContents {
 
     fn header(&self) -> Vec<u8> {
         let mut header = Vec::with_capacity(HEADER_BYTES);
-        header.push(VERSION);
+        header.push(self.version);
         header.extend_from_slice(&self.shard.0.to_le_bytes());
         for number in [self.position.index.0, self.position.term.0, self.next_offset.0, self.time] {
             header.extend_from_slice(&number.to_le_bytes());
@@ -368,7 +353,7 @@ impl SnapshotFileContents {
         };
         let Some((mut image, counts)) = Self::from_header(&header) else {
             let found = header.first().copied().unwrap_or_default();
-            let known = [VERSION_1, VERSION].contains(&found);
+            let known = (VERSION_1..=VERSION).contains(&found);
             return Ok(Err(if known { SnapshotDecodeError::Value(0) } else { SnapshotDecodeError::Version(found) }));
         };
         if (image.shard, image.position.index) != (shard, index) {
@@ -387,13 +372,14 @@ impl SnapshotFileContents {
 
     fn from_header(header: &[u8]) -> Option<(Self, [u32; 5])> {
         let first_offset = match (header.first(), header.len()) {
-            (Some(&VERSION), HEADER_BYTES) => Offset(u64::from_le_bytes(field(header, HEADER_BYTES_V1))),
+            (Some(&(VERSION_2 | VERSION)), HEADER_BYTES) => Offset(u64::from_le_bytes(field(header, HEADER_BYTES_V1))),
             (Some(&VERSION_1), HEADER_BYTES_V1) => Offset(0),
             _ => return None,
         };
         let number = |at: usize| u64::from_le_bytes(field(header, 5 + at * 8));
         let counts = std::array::from_fn(|section| u32::from_le_bytes(field(header, 37 + section * 4)));
         let image = Self {
+            version: header[0],
             shard: ShardId(u32::from_le_bytes(field(header, 1))),
             position: RaftPosition { index: RaftIndex(number(0)), term: Term(number(1)) },
             first_offset,
@@ -464,48 +450,37 @@ fn chunks(bytes: &[u8]) -> Vec<Bytes> {
     bytes.chunks(SNAPSHOT_VALUE_BYTES_MAX).map(Bytes::copy_from_slice).collect()
 }
 
-fn encode_segments(segments: &[SegmentMeta]) -> Vec<Bytes> {
-    let encode = |chunk: &[SegmentMeta]| {
-        let mut out = Vec::with_capacity(chunk.len() * SEGMENT_BYTES);
-        for meta in chunk {
-            for number in [meta.from.0, meta.to.0, meta.bytes] {
-                out.extend_from_slice(&number.to_le_bytes());
-            }
-            out.extend_from_slice(&meta.hash.to_le_bytes());
-            out.extend_from_slice(&meta.digest.to_le_bytes());
-            out.extend_from_slice(&meta.min_timestamp.to_le_bytes());
-            out.extend_from_slice(&meta.max_timestamp.to_le_bytes());
-            out.extend_from_slice(&meta.raw_bytes.to_le_bytes());
-        }
-        assert_eq!(out.len(), chunk.len() * SEGMENT_BYTES, "a segment entry of another size could not be read back");
+/// Encodes items of `item_bytes` each as values that hold whole items.
+fn encode_list<T>(items: &[T], item_bytes: usize, encode: impl Fn(&T, &mut Vec<u8>)) -> Vec<Bytes> {
+    let value = |chunk: &[T]| {
+        let mut out = Vec::with_capacity(chunk.len() * item_bytes);
+        chunk.iter().for_each(|item| encode(item, &mut out));
         out.into()
     };
-    segments.chunks(SNAPSHOT_VALUE_BYTES_MAX / SEGMENT_BYTES).map(encode).collect()
+    items.chunks(SNAPSHOT_VALUE_BYTES_MAX / item_bytes).map(value).collect()
 }
 
-fn decode_segments(chunks: &[Bytes]) -> Option<Vec<SegmentMeta>> {
-    let mut segments = Vec::new();
-    for chunk in chunks {
-        let stored = chunk.chunks_exact(SEGMENT_BYTES);
-        if !stored.remainder().is_empty() {
-            return None;
-        }
-        segments.extend(stored.map(|stored| SegmentMeta {
-            from: Offset(u64::from_le_bytes(field(stored, 0))),
-            to: Offset(u64::from_le_bytes(field(stored, 8))),
-            bytes: u64::from_le_bytes(field(stored, 16)),
-            hash: u128::from_le_bytes(field(stored, 24)),
-            digest: u128::from_le_bytes(field(stored, 40)),
-            min_timestamp: i64::from_le_bytes(field(stored, 56)),
-            max_timestamp: i64::from_le_bytes(field(stored, 64)),
-            raw_bytes: u64::from_le_bytes(field(stored, 72)),
-        }));
+fn decode_list<T, const N: usize>(values: &[Bytes], decode: impl Fn(&[u8; N]) -> T) -> Option<Vec<T>> {
+    let mut items = Vec::new();
+    for value in values {
+        let (stored, []) = value.as_chunks() else { return None };
+        items.extend(stored.iter().map(&decode));
     }
-    Some(segments)
+    Some(items)
 }
 
-fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
-    bytes[at..at + N].try_into().expect("the field is within the fixed-size part")
+fn encode_bundle(bundle: &BundleMeta, out: &mut Vec<u8>) {
+    meta::encode(&bundle.span, out);
+    out.extend_from_slice(&bundle.segments.to_le_bytes());
+    out.extend_from_slice(&bundle.file_bytes.to_le_bytes());
+}
+
+fn decode_bundle(stored: &[u8; BUNDLE_BYTES]) -> BundleMeta {
+    BundleMeta {
+        span: meta::decode(&field(stored, 0)),
+        segments: u32::from_le_bytes(field(stored, meta::BYTES)),
+        file_bytes: u64::from_le_bytes(field(stored, meta::BYTES + 4)),
+    }
 }
 
 #[cfg(test)]
@@ -517,6 +492,7 @@ mod tests {
 
     use super::*;
     use crate::lossy::LossyDisk;
+    use millpond_base::entry::SegmentMeta;
 
     const SHARD: ShardId = ShardId(2);
 
@@ -538,6 +514,7 @@ mod tests {
             next_offset: Offset(8_000),
             time: 99,
             segments: (0..800).map(meta).collect(),
+            bundles: Vec::new(),
             keys: vec![Bytes::from(vec![7; SNAPSHOT_VALUE_BYTES_MAX]); chunks],
             streams: vec![Bytes::from_static(b"streams")],
         }

@@ -9,6 +9,9 @@
 //! - An intact segment that the local snapshot references is never replaced with different bytes. Two replicas may encode the same records
 //!   differently. If the local segment is intact, it is kept and the new snapshot is rewritten to reference it.
 //!
+//! Bundles are not transferred. The receiver keeps those of its own whose records the source has too, and lists the other segments singly
+//! until it has bundled them itself.
+//!
 //! Segments that the new state does not reference are deleted when a replica starts from it. Older snapshots are deleted with the next
 //! snapshot.
 
@@ -16,13 +19,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use bytes::Bytes;
-use millpond_base::entry::{RaftPosition, SegmentMeta};
-use millpond_base::id::{RaftIndex, ShardId};
+use millpond_base::entry::{BundleMeta, RaftPosition, SegmentMeta, ShardSnapshot, segment_offsets, spans};
+use millpond_base::id::{Offset, ShardId};
 use xxhash_rust::xxh3::Xxh3;
 
+use super::bundle;
 use super::disk::{Disk, DiskFile, OpenMode, is_sync_due, remove_if_exists, remove_unless_leased};
 use super::repair::REPAIR_SUFFIX;
-use super::segment::shard_dir;
+use super::segment::{SegmentError, shard_dir};
 use super::snapshot::{self, SnapshotError, failed};
 
 /// The suffix of a partially transferred file.
@@ -37,8 +41,46 @@ pub struct SnapshotDescription {
     pub position: RaftPosition,
     /// The length and hash of the snapshot file.
     pub file: FileChecksum,
-    /// The segments that the snapshot references, in offset order.
+    /// The segments that the snapshot lists, in offset order.
     pub segments: Vec<SegmentMeta>,
+    pub bundles: Vec<BundleMeta>,
+}
+
+impl SnapshotDescription {
+    /// Lists up to `limit` segments from offset `from`, including those in bundles. A bundle that `is_held` accepts is not read, and its
+    /// span stands for its segments. Also returns the offset at which the rest starts.
+    ///
+    /// # Errors
+    /// Fails with the first offset of a bundle that cannot be read.
+    pub fn page(
+        &self,
+        disk: &dyn Disk,
+        shard: ShardId,
+        from: Offset,
+        limit: usize,
+        is_held: impl Fn(&SegmentMeta) -> bool,
+    ) -> Result<(Vec<SegmentMeta>, Option<Offset>), (Offset, SegmentError)> {
+        let mut page = Vec::new();
+        for span in spans(&self.segments, &self.bundles).into_iter().filter(|span| span.to >= from) {
+            match find_bundle(&self.bundles, span.offsets()) {
+                Some(bundle) if !is_held(&span) => {
+                    let segments = bundle::segments_of(disk, shard, bundle).map_err(|error| (span.from, error))?;
+                    page.extend(segments.into_iter().filter(|meta| meta.to >= from));
+                }
+                Some(_) | None => page.push(span),
+            }
+            if let Some(next) = page.get(limit).map(|next| next.from) {
+                page.truncate(limit);
+                return Ok((page, Some(next)));
+            }
+        }
+        Ok((page, None))
+    }
+}
+
+/// Returns the bundle, among some in offset order, whose range contains these offsets.
+pub(crate) fn find_bundle(bundles: &[BundleMeta], (from, to): (Offset, Offset)) -> Option<&BundleMeta> {
+    bundles.get(bundles.partition_point(|bundle| bundle.span.to < to)).filter(|bundle| bundle.span.from <= from)
 }
 
 /// A file's length and xxh3-128.
@@ -51,10 +93,12 @@ pub struct FileChecksum {
 /// The contents of a shard's directory before a transfer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LocalShardFiles {
-    /// The length of each file, by name.
+    /// The length of each file, by name, except for bundles and their segments.
     pub files: BTreeMap<String, u64>,
-    /// The segments that the newest intact local snapshot references.
+    /// The segments that the newest intact local snapshot lists.
     pub segments: Vec<SegmentMeta>,
+    /// The bundles that it lists and whose files exist.
+    pub bundles: Vec<BundleMeta>,
 }
 
 /// A fully received snapshot that is not installed yet.
@@ -63,12 +107,14 @@ pub struct ReceivedSnapshot {
     pub shard: ShardId,
     /// The last Raft entry in the snapshot.
     pub position: RaftPosition,
-    /// The segments that the received snapshot references.
+    /// The segments in the source's manifest, except those in `kept_bundles`.
     pub segments: Vec<SegmentMeta>,
     /// The received files that still have the temporary `.part` suffix. The others already have their final names.
     pub part_files: BTreeSet<String>,
     /// Local segments that are kept instead of the source's segments with the same names.
     pub kept_segments: Vec<SegmentMeta>,
+    /// Local bundles that are kept instead of the source's segments with the same records.
+    pub kept_bundles: Vec<BundleMeta>,
 }
 
 /// A snapshot that has been installed.
@@ -94,20 +140,16 @@ pub enum SnapshotInstallOutcome {
 /// Describes a group's newest intact snapshot, if any. Reads the whole snapshot file.
 pub fn describe_newest(disk: &dyn Disk, shard: ShardId) -> Result<Option<SnapshotDescription>, SnapshotError> {
     let Some(stored) = snapshot::latest(disk, shard)?.newest else { return Ok(None) };
-    let (position, segments) = (stored.snapshot.position, stored.snapshot.segments);
+    let ShardSnapshot { position, segments, bundles, .. } = stored.snapshot;
     let file = checksum_file(disk, shard, &snapshot::name(position.index))?;
-    Ok(file.map(|file| SnapshotDescription { position, file, segments }))
+    Ok(file.map(|file| SnapshotDescription { position, file, segments, bundles }))
 }
 
-/// Returns whether a snapshot file and all the given segments exist.
-pub fn all_files_exist(
-    disk: &dyn Disk,
-    shard: ShardId,
-    index: RaftIndex,
-    segments: &[SegmentMeta],
-) -> Result<bool, SnapshotError> {
+/// Returns whether a snapshot's file and the files that it lists exist.
+pub fn all_files_exist(disk: &dyn Disk, shard: ShardId, snapshot: &SnapshotDescription) -> Result<bool, SnapshotError> {
     let names = names(disk, shard)?;
-    Ok(names.contains(&snapshot::name(index)) && segments.iter().all(|meta| names.contains(&meta.name())))
+    let listed = snapshot.segments.iter().map(SegmentMeta::name).chain(snapshot.bundles.iter().map(BundleMeta::name));
+    Ok(listed.chain([snapshot::name(snapshot.position.index)]).all(|name| names.contains(&name)))
 }
 
 /// Reads a chunk of a file. Returns `None` if the file does not exist or is too short.
@@ -127,15 +169,22 @@ pub fn read_chunk(disk: &dyn Disk, path: &str, offset: u64, len: usize) -> Resul
 
 /// Lists a group's files and the segments of its newest snapshot.
 pub fn list_local(disk: &dyn Disk, shard: ShardId) -> Result<LocalShardFiles, SnapshotError> {
-    let dir = shard_dir(shard);
+    let (dir, names) = (shard_dir(shard), names(disk, shard)?);
+    let newest =
+        snapshot::latest(disk, shard)?.newest.map(|stored| (stored.snapshot.segments, stored.snapshot.bundles));
+    let (segments, mut bundles) = newest.unwrap_or_default();
+    bundles.retain(|bundle| names.contains(&bundle.name()));
+    let is_bundled = |name: &String| {
+        name.ends_with(".bundle")
+            || segment_offsets(name).is_some_and(|offsets| find_bundle(&bundles, offsets).is_some())
+    };
     let mut files = BTreeMap::new();
-    for name in names(disk, shard)? {
+    for name in names.into_iter().filter(|name| !is_bundled(name)) {
         let path = format!("{dir}/{name}");
         let file = disk.open(&path, OpenMode::Read).map_err(failed("open", &path))?;
         files.insert(name, file.len().map_err(failed("get the size of", &path))?);
     }
-    let segments = snapshot::latest(disk, shard)?.newest.map_or_else(Vec::new, |stored| stored.snapshot.segments);
-    Ok(LocalShardFiles { files, segments })
+    Ok(LocalShardFiles { files, segments, bundles })
 }
 
 /// Writes a chunk of a `.part` file at `offset`, first truncating any data beyond `offset`. At offset 0 the file is recreated, with space
@@ -219,6 +268,7 @@ pub fn install(disk: &dyn Disk, incoming: &ReceivedSnapshot) -> Result<SnapshotI
     };
     let names = names(disk, shard)?;
     let needed = incoming.segments.iter().map(SegmentMeta::name).chain([snapshot_name.clone()]);
+    let needed = needed.chain(incoming.kept_bundles.iter().map(BundleMeta::name));
     if let Some(lacking) = needed.map(|name| current_name(&name)).find(|name| !names.contains(name)) {
         return Ok(SnapshotInstallOutcome::MissingFile(lacking));
     }
@@ -228,7 +278,7 @@ pub fn install(disk: &dyn Disk, incoming: &ReceivedSnapshot) -> Result<SnapshotI
         Err(error @ SnapshotError::Damaged { .. }) => return Ok(SnapshotInstallOutcome::Mismatch(error.to_string())),
         Err(error) => return Err(error),
     };
-    if stored.snapshot.position != incoming.position || stored.snapshot.segments != incoming.segments {
+    if stored.snapshot.position != incoming.position || !has_same_records(&stored.snapshot, incoming) {
         let why = format!("the received snapshot through index {index} does not match its manifest");
         return Ok(SnapshotInstallOutcome::Mismatch(why));
     }
@@ -240,14 +290,10 @@ pub fn install(disk: &dyn Disk, incoming: &ReceivedSnapshot) -> Result<SnapshotI
         rename_part(name)?;
     }
     disk.sync_dir(&dir).map_err(failed("sync", &dir))?;
-    if !incoming.kept_segments.is_empty() {
-        let own: BTreeMap<String, &SegmentMeta> =
-            incoming.kept_segments.iter().map(|meta| (meta.name(), meta)).collect();
-        for meta in &mut stored.snapshot.segments {
-            if let Some(own) = own.get(&meta.name()) {
-                *meta = **own;
-            }
-        }
+    let own: BTreeMap<_, _> = incoming.kept_segments.iter().map(|meta| (meta.offsets(), *meta)).collect();
+    let segments: Vec<_> = incoming.segments.iter().map(|meta| *own.get(&meta.offsets()).unwrap_or(meta)).collect();
+    if (&stored.snapshot.segments, &stored.snapshot.bundles) != (&segments, &incoming.kept_bundles) {
+        (stored.snapshot.segments, stored.snapshot.bundles) = (segments, incoming.kept_bundles.clone());
         snapshot::write(disk, &stored.snapshot, &stored.conf)?;
     } else if incoming.part_files.contains(&snapshot_name) {
         rename_part(&snapshot_name)?;
@@ -255,6 +301,15 @@ pub fn install(disk: &dyn Disk, incoming: &ReceivedSnapshot) -> Result<SnapshotI
     }
     remove_part_files(disk, shard)?;
     Ok(SnapshotInstallOutcome::Done(InstalledSnapshot { position: incoming.position, conf: stored.conf }))
+}
+
+/// Returns whether the files to be installed hold exactly the records that the received snapshot lists, however the two are bundled.
+fn has_same_records(snapshot: &ShardSnapshot, incoming: &ReceivedSnapshot) -> bool {
+    let ranges = |spans: Vec<SegmentMeta>| -> Vec<_> {
+        let runs = spans.chunk_by(|a, b| a.to.0.checked_add(1) == Some(b.from.0));
+        runs.filter_map(SegmentMeta::joined).map(|run| (run.offsets(), run.digest)).collect()
+    };
+    ranges(spans(&snapshot.segments, &snapshot.bundles)) == ranges(spans(&incoming.segments, &incoming.kept_bundles))
 }
 
 /// Deletes all files of a group whose replica was removed. Returns `false` if leased files remain for a later call.

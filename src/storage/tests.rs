@@ -6,8 +6,9 @@ use millpond_base::id::{Offset, RaftIndex, ShardId, Term};
 use millpond_base::record::RecordsSummary;
 use proptest::prelude::*;
 
+use super::cleanup::remove_unregistered;
 use super::lossy::LossyDisk;
-use super::segment::{Segment, SegmentError, SegmentWriter, remove_unregistered};
+use super::segment::{Segment, SegmentError, SegmentWriter};
 use super::snapshot::{self, SnapshotError};
 
 const SHARD: ShardId = ShardId(3);
@@ -74,7 +75,7 @@ fn restore(disk: &LossyDisk) -> Result<ShardSnapshot, SealError> {
     let latest = snapshot::latest(disk, SHARD)?;
     assert!(latest.damaged.is_empty(), "{:?}", latest.damaged);
     let snapshot = latest.newest.map_or_else(empty_snapshot, |stored| stored.snapshot);
-    remove_unregistered(disk, SHARD, &snapshot.segments)?;
+    remove_unregistered(disk, SHARD, &snapshot.segments, &snapshot.bundles)?;
     for meta in &snapshot.segments {
         Segment::open(disk, SHARD, meta)?.verify()?;
     }
@@ -89,6 +90,7 @@ fn empty_snapshot() -> ShardSnapshot {
         next_offset: Offset(0),
         time: 0,
         segments: Vec::new(),
+        bundles: Vec::new(),
         keys: Vec::new(),
         streams: Vec::new(),
     }

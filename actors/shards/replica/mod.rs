@@ -24,6 +24,8 @@ use millpond::query::ShardView;
 use millpond::retention::RetentionPolicy;
 use millpond::shard::Command;
 use millpond::shard::lifecycle::{Event as LifecycleEvent, SegmentLifecycle, SegmentLifecycleOptions};
+use millpond::storage::index_cache::IndexCache;
+use millpond::storage::segment_list::SegmentOpener;
 use millpond::storage::wal::RaftLogOp;
 use ractor::RpcReplyPort;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -36,6 +38,7 @@ use crate::links::PeerLinks;
 use crate::messages::append::{AppendOutcome, AppendReply};
 use crate::messages::{ReadRefusal, ReplicaMessage};
 use crate::shards::ReplicaStartConfig;
+use crate::shards::bundler::BundlerMessage;
 use crate::shards::metrics::ShardMetrics;
 use crate::shards::sealer::SealerMessage;
 use crate::shards::snapshotter::SnapshotterMessage;
@@ -64,6 +67,9 @@ pub struct ReplicaArguments {
     pub compaction_slots: Arc<Semaphore>,
     /// The actor that writes this shard's segments. `None` for the metadata group.
     pub sealer: Option<ActorAddress<SealerMessage>>,
+    /// The actor that bundles this shard's finished segments. `None` for the metadata group.
+    pub bundler: Option<ActorAddress<BundlerMessage>>,
+    pub indexes: IndexCache,
     pub snapshotter: ActorAddress<SnapshotterMessage>,
     pub fetcher: ActorAddress<SnapshotFetcherMessage>,
     pub wal: ActorAddress<WalWriterMessage>,
@@ -199,6 +205,7 @@ impl ReplicaState {
             ReplicaMessage::Opened { incarnation, recovered } => self.opened(incarnation, recovered),
             ReplicaMessage::ClusterChanged => {
                 self.refresh_locations();
+                self.notify_bundler();
                 Ok(())
             }
             ReplicaMessage::Receive { from, message } => self.received(from, &message),
@@ -232,6 +239,11 @@ impl ReplicaState {
                 if let Some(state_machine) = &mut self.state_machine {
                     state_machine.replace(&segments);
                 }
+                self.notify_bundler();
+                Ok(())
+            }
+            ReplicaMessage::Bundled { bundle, segments, reply } => {
+                let _ = reply.send(self.add_bundle(bundle, &segments));
                 Ok(())
             }
             ReplicaMessage::SnapshotRepaired => {
@@ -251,11 +263,11 @@ impl ReplicaState {
 
     /// Reads the snapshot on a worker thread.
     fn restore(&self) {
-        let ReplicaArguments { env, group, dir, .. } = &self.arguments;
-        let (disk, shard) = (Arc::clone(&env.disk), group.shard);
+        let ReplicaArguments { env, group, dir, indexes, .. } = &self.arguments;
+        let opener = SegmentOpener { disk: Arc::clone(&env.disk), shard: group.shard, cache: indexes.clone() };
         dir.run(env, ThreadPoolKind::Files, &self.myself, "reading the snapshot", move || {
             let restored =
-                StateMachine::restore(&disk, shard).map(|(state_machine, origin)| (Box::new(state_machine), origin));
+                StateMachine::restore(opener).map(|(state_machine, origin)| (Box::new(state_machine), origin));
             ReplicaMessage::Restored(restored.map_err(|error| error.to_string()))
         });
     }
@@ -319,6 +331,7 @@ impl ReplicaState {
             Err(error) => return Err(error.into()),
         }
         self.publish();
+        self.notify_bundler();
         if self.core.as_ref().is_some_and(|core| is_sole_voter(core.members(), core.id())) {
             return self.advance(Event::Campaign);
         }

@@ -9,18 +9,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millpond::consensus::{Event as RaftEvent, RaftReplica as Core, RaftRole};
+use millpond::entry::BundleMeta;
 use millpond::id::{ClusterVersion, NodeId, Offset, RaftIndex, ReplicaId};
 use millpond::shard::lifecycle::{
     CompactionOutcome, Effect, Event, ReplicaProgress, SealStage, SegmentLifecycleContext, SegmentStatus,
 };
 use millpond::shard::{Command, SealJob};
 use millpond::storage::segment::Segment;
+use millpond::storage::segment_list::SegmentHandle;
 use millpond::transfer::wire::TransferRefusal;
 use tokio::time::Instant;
 
 use super::{ReplicaArguments, ReplicaState};
 use crate::messages::ReplicaMessage;
 use crate::messages::append::AppendReply;
+use crate::shards::bundler::BundlerMessage;
 use crate::shards::sealer::{SealResultCache, SealerJob, SealerMessage};
 use crate::shards::snapshotter::SnapshotterMessage;
 use crate::state_machine::{SealInput, StateMachine, StateMachineError, WrittenSegments};
@@ -30,7 +33,7 @@ use crate::supervision::ActorError;
 pub(super) struct PendingSealData {
     work: Arc<SealInput>,
     written: Option<WrittenSegments>,
-    compaction_inputs: Option<Vec<Arc<Segment>>>,
+    compaction_inputs: Option<Vec<Arc<SegmentHandle>>>,
     done: Arc<SealResultCache>,
 }
 
@@ -159,6 +162,7 @@ impl ReplicaState {
                 assert_eq!(seal.work.through(), through, "the durable snapshot belongs to a different seal");
                 let dropped = self.loaded_state_machine().register(&seal.work, seal.written);
                 self.arguments.metrics.dropped(dropped.segments, dropped.bytes);
+                self.notify_bundler();
             }
             Effect::ReportSnapshot { through } => self.advance(RaftEvent::SnapshotWritten { through })?,
             Effect::Evict { through } => self.advance(RaftEvent::Evict { through })?,
@@ -282,14 +286,33 @@ impl ReplicaState {
         self.step_lifecycle(Event::WriteFailed { through, stage, class: error.class(), error: error.to_string() })
     }
 
+    /// Tells the bundler that segments may have become ready to be bundled.
+    pub(super) fn notify_bundler(&self) {
+        if let Some(bundler) = &self.arguments.bundler {
+            // A bundler that is not running checks when it starts.
+            let _ = bundler.cast(BundlerMessage::Check);
+        }
+    }
+
+    /// Lists a bundle instead of its segments, unless a pending seal compacts any of them. Returns true on success.
+    pub(super) fn add_bundle(&mut self, bundle: BundleMeta, segments: &[Arc<SegmentHandle>]) -> bool {
+        let mut compactions = self.seals.iter().filter_map(|seal| seal.work.compaction());
+        !compactions.any(|offsets| bundle.span.overlaps(offsets))
+            && self.state_machine.as_mut().is_some_and(|state_machine| state_machine.add_bundle(bundle, segments))
+    }
+
     /// Returns the segment with these offsets, for another replica to download. If it is still being written, a leader responds `Busy` and
     /// a follower `Gone`, so that two replicas never wait for each other.
-    pub(super) fn segment(&self, offsets: (Offset, Offset)) -> Result<Arc<Segment>, TransferRefusal> {
+    pub(super) fn segment(&self, offsets: (Offset, Offset)) -> Result<Arc<SegmentHandle>, TransferRefusal> {
         let leads = self.core.as_ref().is_some_and(|core| core.role() == RaftRole::Leader);
         let of_seal = |seal: &PendingSealData| {
             let names = [seal.work.head(), seal.work.compaction()].contains(&Some(offsets));
             names.then(|| {
-                seal.done.segment(offsets).ok_or(if leads { TransferRefusal::Busy } else { TransferRefusal::Gone })
+                seal.done.segment(offsets).map(SegmentHandle::pinned).ok_or(if leads {
+                    TransferRefusal::Busy
+                } else {
+                    TransferRefusal::Gone
+                })
             })
         };
         let registered = self.state_machine.as_ref().and_then(|state_machine| state_machine.segment(offsets));

@@ -6,7 +6,7 @@ use millpond::cluster::{ClusterCommand, ClusterMember, ClusterState, cluster_id}
 use millpond::id::{DataDirId, ReplicaId};
 use millpond::placement::plan_initial;
 use millpond::storage::disk::OpenMode;
-use millpond::storage::segment::{self, SegmentWriter};
+use millpond::storage::segment::{Segment, SegmentWriter};
 use millpond::storage::snapshot;
 use tokio::time::timeout;
 
@@ -36,7 +36,7 @@ impl Actor for StubReplica {
         _: &mut NodeContext,
     ) -> Result<(), ActorError> {
         if let ReplicaMessage::Repaired(segments) = &message {
-            myself.detail("serves", segments.iter().map(|segment| segment.meta().bytes).sum::<u64>());
+            myself.detail("serves", segments.iter().map(|segment| segment.bytes).sum::<u64>());
         } else if let ReplicaMessage::Seal { .. } = &message {
             myself.detail("serves", "sealed");
         } else if let ReplicaMessage::SnapshotRepaired = &message {
@@ -74,7 +74,7 @@ async fn pair() -> (Node, Node) {
 }
 
 fn path_of(meta: &SegmentMeta) -> String {
-    format!("{}/{}", segment::shard_dir(SHARD), meta.name())
+    format!("{}/{}", shard_dir(SHARD), meta.name())
 }
 
 fn metric(node: &Node, name: &str) -> u64 {

@@ -36,6 +36,7 @@ pub fn serve(context: &NodeContext, body: &[u8], answer: RpcResponder) {
         match found.await.unwrap_or(Err(TransferRefusal::Gone)) {
             Err(refusal) => answer.send(Err(RpcFault::application(refusal.encode()))),
             Ok(segment) => source::run(&context, answer, move || {
+                let segment = segment.open().map_err(|error| TransferRefusal::Failed(error.to_string()))?;
                 segment.blocks().get(block).ok_or(TransferRefusal::Gone)?;
                 let bytes = segment.read(block).map_err(|error| TransferRefusal::Failed(error.to_string()))?;
                 Ok(SegmentBlockResponse { blocks: segment.blocks().len(), file_bytes: segment.meta().bytes, bytes }

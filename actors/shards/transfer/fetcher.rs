@@ -8,15 +8,15 @@
 use std::fmt;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use millpond::id::{NodeId, RaftIndex, ShardId};
 use millpond::limits;
 use millpond::storage::snapshot_transfer::{self, InstalledSnapshot};
-use millpond::transfer::wire::{ManifestRequest, SnapshotChunkRequest, SnapshotManifest, TransferRefusal};
+use millpond::transfer::wire::{ManifestRequest, ManifestScope, SnapshotChunkRequest, TransferRefusal};
 use millpond::transfer::{Effect, Event, FetchFailure, SnapshotTransfer};
 use millpond_api::moves::TransferKind;
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::manifest::{self, ManifestError};
 use crate::context::NodeContext;
 use crate::context::group_dir::GroupDirQueue;
 use crate::context::progress::DownloadProgressHandle;
@@ -243,7 +243,7 @@ impl SnapshotFetcherState {
                     Event::Listed { ticket, outcome }
                 });
             }
-            Effect::RequestManifest { ticket, source } => self.request_manifest(ticket, source),
+            Effect::RequestManifest { ticket, source, scope } => self.request_manifest(ticket, source, scope),
             Effect::RequestChunk { ticket, source, request } => self.request_chunk(ticket, source, request),
             Effect::Append { ticket, name, bytes, offset, chunk_data } => {
                 self.arguments.context.metrics.of::<TransferMetrics>().transferred("fetched", chunk_data.len() as u64);
@@ -276,16 +276,14 @@ impl SnapshotFetcherState {
         dir.run_for(&self.arguments.context.env, &self.myself, panicked, work);
     }
 
-    fn request_manifest(&self, ticket: u64, source: NodeId) {
-        let body = ManifestRequest { shard: self.arguments.shard, keep: true }.encode();
-        let call =
-            self.arguments.context.links.call(source, RpcMethod::Manifest, body, limits::TRANSFER_MANIFEST_DEADLINE);
-        let (myself, number) = (self.myself.clone(), self.number);
+    fn request_manifest(&self, ticket: u64, source: NodeId, scope: ManifestScope) {
+        let request = ManifestRequest { shard: self.arguments.shard, keep: true, scope };
+        let (context, myself, number) = (self.arguments.context.clone(), self.myself.clone(), self.number);
         tokio::spawn(async move {
-            let read = |bytes: Bytes| {
-                SnapshotManifest::decode(&bytes).map_err(|error| FetchFailure::Unusable(error.to_string()))
-            };
-            let outcome = call.await.map_err(failure).and_then(read);
+            let outcome = manifest::fetch(&context, source, request).await.map_err(|error| match error {
+                ManifestError::Call(error) => failure(error),
+                ManifestError::Refused(_) | ManifestError::Invalid(_) => FetchFailure::Unusable(error.to_string()),
+            });
             // A failed send is harmless: the fetcher has stopped and abandoned this download.
             let _ = myself.cast(SnapshotFetcherMessage::IoEnded { number, event: Event::Manifest { ticket, outcome } });
         });

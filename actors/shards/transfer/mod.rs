@@ -3,6 +3,7 @@
 
 pub mod blocks;
 pub mod fetcher;
+pub mod manifest;
 pub mod source;
 #[cfg(test)]
 pub(crate) mod tests;

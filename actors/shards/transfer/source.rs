@@ -5,10 +5,9 @@
 //! needed, so its replica does not have to be running.
 
 use bytes::Bytes;
+use millpond::entry::SegmentMeta;
 use millpond::id::{NodeId, ShardId};
-use millpond::limits;
-use millpond::storage::snapshot::SnapshotError;
-use millpond::storage::snapshot_transfer;
+use millpond::storage::snapshot_transfer::{self, FileChecksum, SnapshotDescription};
 use millpond::transfer::wire::{ManifestRequest, SnapshotChunkRequest, SnapshotManifest, TransferRefusal};
 use millpond::transfer::{LeasePurpose, TransferError};
 
@@ -16,6 +15,7 @@ use crate::context::NodeContext;
 use crate::env::ThreadPoolKind;
 use crate::links::{RpcFault, RpcFaultCode, RpcResponder};
 use crate::shards::metrics::TransferMetrics;
+use crate::shards::scrubber::{ScrubberMessage, SuspectFile, scrubber_address};
 
 /// The number of attempts to protect the newest snapshot's files from deletion with a lease. A newer snapshot may replace it at any time.
 const LEASE_ATTEMPTS_MAX: u32 = 3;
@@ -64,61 +64,48 @@ pub(super) fn run(
 }
 
 fn read_manifest(context: &NodeContext, from: NodeId, body: &[u8]) -> Result<Bytes, TransferRefusal> {
-    let ManifestRequest { shard, keep } = ManifestRequest::decode(body).map_err(unreadable)?;
-    let manifest = if keep {
-        lease_newest_snapshot(context, from, LeasePurpose::Replica, shard)?
-    } else {
-        unleased_manifest(context, shard)?
-    };
-    Ok(manifest.encode())
+    Ok(manifest_page(context, from, &ManifestRequest::decode(body).map_err(unreadable)?)?.encode())
 }
 
-/// Returns the manifest of a group's newest snapshot without a lease, so its files may be deleted at any time. Blocking.
-fn unleased_manifest(context: &NodeContext, shard: ShardId) -> Result<SnapshotManifest, TransferRefusal> {
-    let lease_newest_snapshot = snapshot_transfer::describe_newest(&*context.env.disk, shard)
-        .map_err(failed)?
-        .ok_or(TransferRefusal::NoSnapshot)?;
-    let (bytes, hash) = (lease_newest_snapshot.file.bytes, lease_newest_snapshot.file.hash);
-    Ok(SnapshotManifest {
-        lease: 0,
-        position: lease_newest_snapshot.position,
-        bytes,
-        hash,
-        segments: lease_newest_snapshot.segments,
-    })
+/// Returns a page of the manifest of a group's newest snapshot, with a lease for node `from` if it asks for one. Blocking.
+pub fn manifest_page(
+    context: &NodeContext,
+    from: NodeId,
+    ManifestRequest { shard, keep, scope }: &ManifestRequest,
+) -> Result<SnapshotManifest, TransferRefusal> {
+    let purpose = if scope.for_backup { LeasePurpose::Backup } else { LeasePurpose::Replica };
+    let (lease, newest) =
+        if *keep { lease_newest(context, from, purpose, *shard)? } else { (0, describe_newest(context, *shard)?) };
+    let is_held = |span: &SegmentMeta| scope.held.contains(&(span.from, span.to, span.digest));
+    let page = newest.page(&*context.env.disk, *shard, scope.from, context.env.knobs.manifest_page_segments, is_held);
+    let (segments, next) = page.map_err(|(offset, error)| {
+        // If the scrubber is not running, it finds the damaged bundle after it starts.
+        let _ = scrubber_address(context, *shard).cast(ScrubberMessage::Check(SuspectFile::Segment(offset)));
+        failed(error)
+    })?;
+    let FileChecksum { bytes, hash } = newest.file;
+    Ok(SnapshotManifest { lease, position: newest.position, bytes, hash, segments, next })
 }
 
-/// Returns the manifest of a group's newest snapshot, and grants a node a lease that keeps its files from being deleted. Blocking.
-pub fn lease_newest_snapshot(
+fn describe_newest(context: &NodeContext, shard: ShardId) -> Result<SnapshotDescription, TransferRefusal> {
+    snapshot_transfer::describe_newest(&*context.env.disk, shard).map_err(failed)?.ok_or(TransferRefusal::NoSnapshot)
+}
+
+/// Grants a node a lease that keeps the files of a group's newest snapshot from being deleted. Returns the lease and the snapshot.
+fn lease_newest(
     context: &NodeContext,
     from: NodeId,
     purpose: LeasePurpose,
     shard: ShardId,
-) -> Result<SnapshotManifest, TransferRefusal> {
-    let (disk, transfers) = (&*context.env.disk, &context.transfers);
+) -> Result<(u64, SnapshotDescription), TransferRefusal> {
     for _ in 0..LEASE_ATTEMPTS_MAX {
-        let lease_newest_snapshot =
-            snapshot_transfer::describe_newest(disk, shard).map_err(failed)?.ok_or(TransferRefusal::NoSnapshot)?;
-        let (position, segments) = (lease_newest_snapshot.position, lease_newest_snapshot.segments);
-        if segments.len() > limits::TRANSFER_SEGMENTS_MAX {
-            return Err(TransferRefusal::Failed(format!(
-                "the snapshot has too many segments to transfer ({})",
-                segments.len()
-            )));
-        }
-        let now = transfers.now();
-        let lease = transfers.leases().grant(now, from, purpose, shard, position.index, &segments);
-        let lease = lease.ok_or(TransferRefusal::Busy)?;
+        let (newest, now) = (describe_newest(context, shard)?, context.transfers.now());
+        let lease =
+            context.transfers.leases().grant(now, from, purpose, shard, &newest).ok_or(TransferRefusal::Busy)?;
         // Check that the snapshot's files still exist: one may have been deleted just before the lease began to protect it.
-        if snapshot_transfer::all_files_exist(disk, shard, position.index, &segments).map_err(failed)? {
-            tracing::info!(%shard, node = from.0, index = position.index.0, "serving a snapshot to another node");
-            return Ok(SnapshotManifest {
-                lease,
-                position,
-                bytes: lease_newest_snapshot.file.bytes,
-                hash: lease_newest_snapshot.file.hash,
-                segments,
-            });
+        if snapshot_transfer::all_files_exist(&*context.env.disk, shard, &newest).map_err(failed)? {
+            tracing::info!(%shard, node = from.0, index = newest.position.index.0, "serving a snapshot to another node");
+            return Ok((lease, newest));
         }
     }
     Err(TransferRefusal::Failed("files of the newest snapshot are missing".to_owned()))
@@ -149,7 +136,7 @@ pub fn read_leased_chunk(
     read_leased_chunk.map_err(failed)?.ok_or(TransferRefusal::Gone)
 }
 
-fn failed(error: SnapshotError) -> TransferRefusal {
+fn failed(error: impl std::fmt::Display) -> TransferRefusal {
     tracing::warn!(%error, "cannot read a snapshot that another node requested");
     TransferRefusal::Failed(error.to_string())
 }

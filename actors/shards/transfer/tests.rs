@@ -16,7 +16,7 @@ use millpond::record::{RecordsSummary, Stream};
 use millpond::storage::lossy::LossyDisk;
 use millpond::storage::segment::{self, Segment, SegmentWriter};
 use millpond::storage::snapshot;
-use millpond::storage::snapshot_transfer::{self, InstalledSnapshot};
+use millpond::storage::snapshot_transfer::InstalledSnapshot;
 use millpond::transfer::wire::{ManifestRequest, SnapshotManifest};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
@@ -140,6 +140,7 @@ async fn node(
         memory: MemoryPools::default(),
         metrics: Arc::default(),
         compaction_permit: Arc::new(Semaphore::new(1)),
+        bundling_permit: Arc::new(Semaphore::new(1)),
         env,
         tree,
         transfers,
@@ -209,6 +210,7 @@ pub(crate) fn write_snapshot_with_digest(
         next_offset: Offset(segments.len() as u64),
         time: 1,
         segments: segments.clone(),
+        bundles: Vec::new(),
         keys: Vec::new(),
         streams: Vec::new(),
     };
@@ -327,17 +329,23 @@ async fn a_request_for_a_newer_snapshot_runs_after_the_current_transfer() {
     assert_eq!(verified_snapshot_index(&target.disk), Some(RaftIndex(50)));
 }
 
+/// Returns whether the snapshot at entry 40 and these segments exist.
+fn is_snapshot_40_whole(disk: &dyn millpond::storage::disk::Disk, segments: &[SegmentMeta]) -> bool {
+    let names = disk.list(&segment::shard_dir(SHARD)).unwrap();
+    segments.iter().map(SegmentMeta::name).chain([snapshot::name(RaftIndex(40))]).all(|name| names.contains(&name))
+}
+
 #[tokio::test(start_paused = true)]
 async fn leased_files_are_kept_until_the_lease_ends() {
     let (source, target) = pair().await;
     let old = write_snapshot(&source.disk, 40, &[1_000, 2_000]);
-    let body = ManifestRequest { shard: SHARD, keep: true }.encode();
+    let body = ManifestRequest { shard: SHARD, keep: true, scope: Default::default() }.encode();
     let call = target.context.links.call(SOURCE, RpcMethod::Manifest, body, Duration::from_secs(1));
     let manifest = SnapshotManifest::decode(&call.await.unwrap()).unwrap();
     assert_eq!(manifest.segments, old);
     let new = write_snapshot(&source.disk, 50, &[]);
     let disk = &*source.context.env.disk;
-    let body = ManifestRequest { shard: SHARD, keep: false }.encode();
+    let body = ManifestRequest { shard: SHARD, keep: false, scope: Default::default() }.encode();
     let call = target.context.links.call(SOURCE, RpcMethod::Manifest, body, Duration::from_secs(1));
     let compared = SnapshotManifest::decode(&call.await.unwrap()).unwrap();
     assert_eq!(
@@ -347,10 +355,10 @@ async fn leased_files_are_kept_until_the_lease_ends() {
     );
     let clean = || {
         snapshot::remove_older(disk, SHARD, RaftIndex(50)).unwrap();
-        segment::remove_unregistered(disk, SHARD, &new).unwrap();
+        millpond::storage::cleanup::remove_unregistered(disk, SHARD, &new, &[]).unwrap();
     };
     clean();
-    assert!(snapshot_transfer::all_files_exist(disk, SHARD, RaftIndex(40), &old).unwrap());
+    assert!(is_snapshot_40_whole(disk, &old));
     let held = disk.remove(&snapshot::path(SHARD, RaftIndex(40))).unwrap_err();
     assert_eq!(held.kind(), io::ErrorKind::ResourceBusy);
     tokio::time::sleep(limits::TRANSFER_LEASE).await;
@@ -362,7 +370,7 @@ async fn leased_files_are_kept_until_the_lease_ends() {
 async fn an_obsolete_segment_is_deleted_once_its_lease_ends() {
     let (source, target) = pair().await;
     let segments = write_snapshot(&source.disk, 40, &[1_000, 2_000, 3_000]);
-    let body = ManifestRequest { shard: SHARD, keep: true }.encode();
+    let body = ManifestRequest { shard: SHARD, keep: true, scope: Default::default() }.encode();
     target.context.links.call(SOURCE, RpcMethod::Manifest, body, Duration::from_secs(1)).await.unwrap();
     let mut stored = snapshot::latest(&source.disk, SHARD).unwrap().newest.unwrap();
     stored.snapshot.segments.pop();
@@ -373,9 +381,9 @@ async fn an_obsolete_segment_is_deleted_once_its_lease_ends() {
     remove(ObsoleteSegments::new(Offset(0), segments[1..].iter().map(SegmentMeta::offsets).collect()));
     tokio::time::sleep(limits::TRANSFER_LEASE / 2).await;
     let disk = &*source.context.env.disk;
-    assert!(snapshot_transfer::all_files_exist(disk, SHARD, RaftIndex(40), &segments).unwrap());
+    assert!(is_snapshot_40_whole(disk, &segments));
     tokio::time::sleep(limits::TRANSFER_LEASE).await;
-    let there = |at: usize| snapshot_transfer::all_files_exist(disk, SHARD, RaftIndex(40), &segments[at..=at]).unwrap();
+    let there = |at: usize| is_snapshot_40_whole(disk, &segments[at..=at]);
     assert_eq!([0, 1, 2].map(there), [false, true, false], "a segment that the snapshot lists is kept");
 }
 

@@ -348,7 +348,13 @@ fn view<'a>(
             shard.release_sealed(job.position().index);
         }
     }
-    ShardView { shard: id, first: shard.first_offset(), end: shard.next_offset(), head: shard.view(), segments }
+    ShardView {
+        shard: id,
+        first: shard.first_offset(),
+        end: shard.next_offset(),
+        head: shard.view(),
+        segments: segments.into_iter().collect(),
+    }
 }
 
 /// Writes a shard's in-memory records to a segment file and opens it.

@@ -387,7 +387,13 @@ fn batch(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut Cur
 }
 
 fn view(shard: &Shard, segments: Vec<Arc<Segment>>) -> ShardView {
-    ShardView { shard: SHARD, first: Offset(0), end: shard.next_offset(), head: shard.view(), segments }
+    ShardView {
+        shard: SHARD,
+        first: Offset(0),
+        end: shard.next_offset(),
+        head: shard.view(),
+        segments: segments.into_iter().collect(),
+    }
 }
 
 /// Runs a few queries, ignoring their results.
@@ -525,6 +531,7 @@ fn snapshot_tables(
         next_offset: Offset(meta.to.0 + 1),
         time: 0,
         segments: vec![meta],
+        bundles: Vec::new(),
         keys,
         streams,
     };

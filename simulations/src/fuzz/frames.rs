@@ -35,7 +35,7 @@ use millpond::query::responses::{LabelEncoding, QueryTimings};
 use millpond::query::scan::ShardScan;
 use millpond::shard::{SubBatchOutcome as Stored, SubBatchResult};
 use millpond::transfer::wire::{
-    ManifestFileId, ManifestRequest, SnapshotChunkRequest, SnapshotManifest, TransferRefusal,
+    ManifestFileId, ManifestRequest, ManifestScope, SnapshotChunkRequest, SnapshotManifest, TransferRefusal,
 };
 use millpond_actors::messages::append::AppendOutcome;
 use millpond_actors::metadata::HandshakeState;
@@ -117,7 +117,7 @@ fn raft(bytes: &[u8], _: &MessageFixtures) -> FuzzTargetResult {
 
 fn manifest_request(bytes: &[u8], _: &MessageFixtures) -> FuzzTargetResult {
     ManifestRequest::decode(bytes)
-        .map_or(Ok(false), |read| check_round_trip(read, ManifestRequest::decode(&read.encode()).ok()))
+        .map_or(Ok(false), |read| check_round_trip(read.clone(), ManifestRequest::decode(&read.encode()).ok()))
 }
 
 fn manifest(bytes: &[u8], _: &MessageFixtures) -> FuzzTargetResult {
@@ -203,7 +203,12 @@ impl MessageFixtures {
             (
                 "manifest request",
                 manifest_request,
-                vec![ManifestRequest { shard: ShardId(3), keep: true }.encode().to_vec()],
+                [
+                    ManifestScope::default(),
+                    ManifestScope { held: [(Offset(0), Offset(9), 7)].into(), ..ManifestScope::for_backup() },
+                ]
+                .map(|scope| ManifestRequest { shard: ShardId(3), keep: true, scope }.encode().to_vec())
+                .into(),
             ),
             ("manifest", manifest, vec![snapshot_manifest().encode().to_vec()]),
             ("chunk request", chunk, chunks()),
@@ -319,6 +324,7 @@ fn snapshot_manifest() -> SnapshotManifest {
         bytes: 1 << 20,
         hash: 5,
         segments: vec![segment(0, 99), segment(100, 4_000)],
+        next: Some(Offset(4_001)),
     }
 }
 

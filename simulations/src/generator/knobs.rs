@@ -10,7 +10,7 @@ use millpond::limits;
 use millpond_actors::testbed::encoders::IngestWireFormat;
 
 use super::SimRng;
-use crate::case::{CompactionKnobs, QueryKnobs, SimulationKnobs, SlowClientKnobs};
+use crate::case::{BundleKnobs, CompactionKnobs, QueryKnobs, SimulationKnobs, SlowClientKnobs};
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -57,6 +57,7 @@ pub(super) fn generate(rng: &mut SimRng) -> SimulationKnobs {
         senders: None,
         spoiled_blocks: 0,
         frame_cache_bytes: 0,
+        bundling: None,
     }
 }
 
@@ -69,6 +70,15 @@ pub(super) fn query_knobs(rng: &mut SimRng) -> QueryKnobs {
 pub(super) fn frame_cache_bytes(rng: &mut SimRng) -> u64 {
     let small = rng.log_uniform(4 * KIB, 256 * KIB);
     *rng.pick(&[0, 4 * KIB, small, small, 16 * MIB])
+}
+
+/// Generates settings under which a run of a minute forms bundles, pages manifests and evicts indexes.
+pub(super) fn bundle_knobs(rng: &mut SimRng) -> BundleKnobs {
+    BundleKnobs {
+        segments: *rng.pick(&[1, 2, 2, 3, 5, limits::BUNDLE_SEGMENTS_MAX]),
+        page_segments: *rng.pick(&[3, limits::TRANSFER_SEGMENTS_MAX]),
+        index_cache_bytes: *rng.pick(&[0, 16 * KIB, 16 * MIB]),
+    }
 }
 
 /// Generates compaction settings with small segments, so that compaction runs often.

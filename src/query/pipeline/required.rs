@@ -1,9 +1,12 @@
-//! What a batch or block must contain for any of its records to pass a pipeline. Its Bloom filters can then rule it out unread.
+//! What a batch or block must contain for any of its records to pass a pipeline. Its Bloom filters can then rule it out unread, and
+//! a bundle's ID index can rule out whole segments.
 
 use millpond_base::label::Labels;
 use millpond_base::mutant;
 use millpond_block::ids::IdBloomKeys;
+use millpond_block::long_ids::LongIdKeys;
 use millpond_block::value_keys::ValueKey;
+use millpond_storage::bundle::SegmentSet;
 
 use super::LogPipeline;
 use super::fields::{ERROR, ERROR_DETAILS};
@@ -29,6 +32,8 @@ pub trait ChunkFilters {
 pub enum RequiredContent {
     /// The lines contain these IDs.
     Ids(IdBloomKeys),
+    /// A line, field or label contains these long IDs, in any case. Only a bundle's index can tell.
+    LongIds(LongIdKeys),
     /// A stream label or a field has the value. If `ids` is set, a parser may instead extract it from a line, which then has these IDs.
     Label {
         name: String,
@@ -50,7 +55,9 @@ impl RequiredContent {
         let ids = Some(pipeline.leading_line_filters.ids()).filter(|ids| !ids.is_empty()).map(Self::Ids);
         let stored = pipeline.stored_filters.iter().filter_map(|filter| Self::of_filter(filter, false));
         let parsed = pipeline.parsed_filters().filter_map(|filter| Self::of_filter(filter, true));
-        Self::All(ids.into_iter().chain(stored).chain(parsed).collect())
+        let long_ids = pipeline.leading_line_filters.long_ids().iter();
+        let long_ids = long_ids.map(|any| Self::Any(any.iter().cloned().map(Self::LongIds).collect()));
+        Self::All(ids.into_iter().chain(long_ids).chain(stored).chain(parsed).collect())
     }
 
     /// Returns what a label filter requires, if anything. Set `is_parsed` if it follows `| json` or `| logfmt`.
@@ -60,6 +67,9 @@ impl RequiredContent {
             CompiledLabelFilter::Test { name, test: LabelTest::Text(matcher) }
                 if name != ERROR && name != ERROR_DETAILS =>
             {
+                if !matcher.long_ids().is_empty() {
+                    return Some(Self::of_long_ids(matcher.long_ids().clone(), is_parsed));
+                }
                 let (values, _) =
                     matcher.exact_values().filter(|(values, others)| !others && values.len() <= VALUES_MAX)?;
                 values.iter().map(|value| Self::of_value(name, value, is_parsed)).collect::<Option<_>>().map(Self::Any)
@@ -81,13 +91,33 @@ impl RequiredContent {
             return None;
         }
         let (key, ids) = (ValueKey::of(value)?, is_parsed.then_some(ids));
-        Some(Self::Label { name: name.to_owned(), value: value.to_owned(), key, ids })
+        let label = Self::Label { name: name.to_owned(), value: value.to_owned(), key, ids };
+        let long_ids = LongIdKeys::of(value.as_bytes());
+        Some(if long_ids.is_empty() { label } else { Self::All(vec![label, Self::of_long_ids(long_ids, is_parsed)]) })
+    }
+
+    fn of_long_ids(ids: LongIdKeys, is_parsed: bool) -> Self {
+        let escapes = is_parsed.then(LongIdKeys::escapes);
+        Self::Any([ids].into_iter().chain(escapes).map(Self::LongIds).collect())
+    }
+
+    /// Returns the segments of a bundle that may meet the condition. `look_up` returns those that may contain some long IDs.
+    pub fn segments(&self, look_up: &mut dyn FnMut(&LongIdKeys) -> SegmentSet) -> SegmentSet {
+        match self {
+            Self::Ids(_) | Self::Label { .. } => SegmentSet::MAX,
+            Self::LongIds(ids) => look_up(ids),
+            Self::All(all) => all
+                .iter()
+                .fold(SegmentSet::MAX, |set, required| if set == 0 { 0 } else { set & required.segments(look_up) }),
+            Self::Any(any) => any.iter().fold(0, |set, required| set | required.segments(look_up)),
+        }
     }
 
     /// Returns false only if the batch or block does not meet the condition.
     pub fn may_be_in(&self, chunk: &mut dyn ChunkFilters) -> bool {
         match self {
             Self::Ids(ids) => chunk.may_contain_ids(ids),
+            Self::LongIds(_) => true,
             Self::Label { name, value, key, ids } => {
                 !mutant!(SkipIgnoresStreamLabels) && chunk.any_stream(&|labels| labels.get(name) == Some(value))
                     || chunk.may_contain_value(*key)

@@ -40,6 +40,11 @@ impl LabelLister {
         span.overlaps(&(self.time.0..=self.time.1))
     }
 
+    /// Returns true if all of these records are within the query's time range.
+    pub(super) fn covers(&self, span: &RecordsSummary) -> bool {
+        self.time.0 <= span.min_timestamp && span.max_timestamp <= self.time.1
+    }
+
     pub(super) fn add(&mut self, labels: &Labels) -> Result<(), QueryError> {
         let is_listed = |name: &str| !is_internal_label(name, self.tenant_label);
         match &self.want {

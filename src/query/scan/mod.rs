@@ -1,7 +1,7 @@
 //! Executes a request against a snapshot of one shard: its head and its sealed segments.
 //!
-//! A scan advances one chunk (a head batch or a sealed block) per step, so the caller can stop between steps. Within a step, it can pause
-//! before any record that runs through the pipeline, and resume there later.
+//! A step reads one chunk (a head batch or a sealed block) or one index, so the caller can stop between steps. Within a step, the scan can
+//! pause before any record that runs through the pipeline, and resume there later.
 //!
 //! Chunks excluded by time range, tenant, selector, retention or their Bloom filters are never read. From the others, only the required
 //! columns are read. Log queries visit chunks in the requested order and end as soon as no remaining chunk can contribute to the result.
@@ -12,6 +12,7 @@ mod collect;
 mod count;
 mod list;
 mod overview_scan;
+mod pending;
 mod source;
 mod step_counts;
 mod stream_filter;
@@ -19,7 +20,6 @@ mod stream_filter;
 mod tests;
 mod windows;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 pub use count::{group_labels, merged_labels};
@@ -30,7 +30,7 @@ use super::filters::CompiledStreamSelector;
 use super::frame_cache::FrameStore;
 use super::overview::detected::{DetectedFieldAccumulator, DetectionParsers, FieldsQuery, PartialField};
 use super::overview::{OverviewOperation, PartialOverview};
-use super::partial::{PartialData, PartialResult, PruningStats, ScanStats, ShardReadInfo, SkipCounts};
+use super::partial::{PartialData, PartialResult, PruningStats, ScanStats, ShardReadInfo};
 use super::pipeline::{LogPipeline, RequiredContent};
 use super::plan::{LogQuery, OffsetQuery, ShardOperation, ShardRequest, SortDirection};
 use aggregate::UnwrapAggregator;
@@ -43,9 +43,10 @@ use millpond_base::label::Labels;
 use millpond_block::rows::RecordsSummary;
 use millpond_block::selection::RowSelection;
 use millpond_shard::HeadView;
-use millpond_storage::segment::Segment;
+use millpond_storage::segment_list::SegmentList;
 use overview_scan::OverviewScanner;
-use source::{ChunkSource, SegmentBlockRef};
+use pending::{PendingQueue, PendingSource};
+use source::ChunkSource;
 use stream_filter::StreamFilter;
 
 /// A read-only view of a shard's head and segments at one point in time, which a query scans.
@@ -58,15 +59,13 @@ pub struct ShardView {
     pub end: Offset,
     /// The in-memory records that the replica has applied from the Raft log and that are not in any of `segments`.
     pub head: HeadView,
-    /// The segments in offset order.
-    pub segments: Vec<Arc<Segment>>,
+    /// The segments and bundles. The first ones may end before `first`.
+    pub segments: SegmentList,
 }
 
-/// A batch or block that may contain matching records.
-struct PendingChunk {
+/// The batch or block that a scan is reading.
+struct CurrentChunk {
     span: RecordsSummary,
-    /// The smallest sort key that a record in this batch or block can have in the requested order.
-    first: SortKey,
     source: ChunkSource,
 }
 
@@ -83,36 +82,18 @@ enum ScanOperator {
 /// The execution state of one request on one shard.
 pub struct ShardScan {
     shard: ShardId,
+    first: Offset,
     end: Offset,
     stream_filter: StreamFilter,
     operator: ScanOperator,
     /// The IDs and field values that the pipeline requires. Blocks that lack them are skipped.
     required: RequiredContent,
-    chunks: VecDeque<PendingChunk>,
+    frames: Option<Arc<dyn FrameStore>>,
+    pending: PendingQueue,
     /// The batch or block in which the scan paused, and its unprocessed rows.
-    paused: Option<(PendingChunk, RowSelection)>,
+    paused: Option<(CurrentChunk, RowSelection)>,
     stats: ScanStats,
     pruning: PruningStats,
-}
-
-/// The reason for skipping a batch or block, in the order in which the checks run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum SkipReason {
-    Range,
-    Streams,
-    Hidden,
-}
-
-impl SkipCounts {
-    fn count(&mut self, skip: Option<SkipReason>) {
-        self.all += 1;
-        match skip {
-            None => {}
-            Some(SkipReason::Range) => self.out_of_range += 1,
-            Some(SkipReason::Streams) => self.of_other_streams += 1,
-            Some(SkipReason::Hidden) => self.hidden += 1,
-        }
-    }
 }
 
 /// Tells a scan whether to continue, pause or stop. It is checked before each record that runs through the pipeline, because one batch or
@@ -273,7 +254,7 @@ fn detect_fields(collector: RecordCollector, mut fields: DetectedFieldAccumulato
 }
 
 impl ShardScan {
-    /// Prepares a scan by selecting the head batches and segment blocks to read, without reading them.
+    /// Prepares a scan without reading any file.
     ///
     /// # Errors
     /// `QueryError::Parse` if a matcher or filter does not compile. `QueryError::Removed` if retention has removed the requested start
@@ -312,73 +293,16 @@ impl ShardScan {
                 )
             }
         };
-        let (shard, end, chunks) = (view.shard, view.end, VecDeque::new());
+        let (&ShardView { shard, first, end, .. }, pending, paused) = (view, PendingQueue::new(), None);
         let (stats, pruning, required) = (ScanStats::default(), PruningStats::default(), operator.required());
         let stream_filter = StreamFilter::new(request, selectors)?;
-        let mut scan = Self { shard, end, stream_filter, operator, required, chunks, paused: None, stats, pruning };
-        scan.find_chunks(view, frames);
+        let mut scan =
+            Self { shard, first, end, stream_filter, operator, required, frames, pending, paused, stats, pruning };
+        scan.enqueue_view(view);
         Ok(scan)
     }
 
-    fn find_chunks(&mut self, view: &ShardView, frames: Option<Arc<dyn FrameStore>>) {
-        let mut chunks: Vec<PendingChunk> = Vec::new();
-        for segment in view.segments.iter().filter(|segment| segment.meta().to >= view.first) {
-            let mut nearest = Some(SkipReason::Range);
-            for at in 0..segment.blocks().len() {
-                let block = SegmentBlockRef { segment: segment.clone(), block: at, frames: frames.clone() };
-                let source = ChunkSource::Sealed(block);
-                let skip = self.skip(&source);
-                self.pruning.blocks.count(skip);
-                nearest = nearest.zip(skip).map(|(nearest, skip)| nearest.max(skip));
-                if skip.is_none() {
-                    self.stats.blocks_matched += 1;
-                    chunks.push(self.chunk(source));
-                }
-            }
-            self.pruning.segments.count(nearest);
-        }
-        // A batch stays in memory until after the segment that contains it is published, so it may briefly be in both. Skip such batches to
-        // avoid duplicates.
-        let unsealed = view.segments.last().map_or(0, |last| last.meta().to.0 + 1).max(view.first.0);
-        for batch in view.head.iter().filter(|batch| batch.base().0 >= unsealed) {
-            let source = ChunkSource::Head(batch.clone());
-            let skip = self.skip(&source);
-            self.pruning.batches.count(skip);
-            if skip.is_none() {
-                self.stats.batches_matched += 1;
-                chunks.push(self.chunk(source));
-            }
-        }
-        chunks.sort_by_key(|chunk| chunk.first);
-        self.chunks = chunks.into();
-    }
-
-    fn chunk(&self, source: ChunkSource) -> PendingChunk {
-        let span = source.summary();
-        PendingChunk { first: self.operator.first(&span), span, source }
-    }
-
-    /// Returns the reason to skip a batch or block, or `None` if it must be read. A block of a lost segment cannot be skipped by stream,
-    /// because its streams are unknown.
-    fn skip(&mut self, source: &ChunkSource) -> Option<SkipReason> {
-        let span = source.summary();
-        if !self.operator.may_hold(&span) {
-            return Some(SkipReason::Range);
-        }
-        if source.is_lost() {
-            return None;
-        }
-        let mut skip = SkipReason::Streams;
-        for from in source.streams().filter_map(|stream| self.stream_filter.visible_from(stream)) {
-            if span.max_timestamp >= from {
-                return None;
-            }
-            skip = SkipReason::Hidden;
-        }
-        Some(skip)
-    }
-
-    /// Processes one batch or block. Returns true if there is more to do.
+    /// Processes one batch, block or index. Returns true if there is more to do.
     ///
     /// # Errors
     /// `QueryError::Damaged` for corrupt data, `QueryError::Storage` for a failed read, and `QueryError::Memory` if the per-query memory
@@ -402,7 +326,17 @@ impl ShardScan {
                 self.operator.resume(&Self::open(self.shard, &mut self.stream_filter, &chunk)?, left, control)?;
             return Ok(self.finish_step(chunk, left));
         }
-        let Some(chunk) = self.chunks.pop_front() else { return Ok(false) };
+        let Some(next) = self.pending.pop() else { return Ok(false) };
+        if let ScanOperator::Collect(collector) | ScanOperator::DetectFields(collector, _) = &self.operator
+            && collector.is_past_cutoff(next.first)
+        {
+            self.skip_rest(next);
+            return Ok(false);
+        }
+        let chunk = match next.source {
+            PendingSource::Chunk(source) => CurrentChunk { span: next.span, source },
+            PendingSource::Entry(entry) => return self.expand(&entry).map(|()| !self.pending.is_empty()),
+        };
         if let ScanOperator::List(lister) = &mut self.operator {
             if chunk.source.is_lost() {
                 // This block's segment is lost, so its streams cannot be listed. Opening the block fails the query with the data loss
@@ -414,7 +348,7 @@ impl ShardScan {
                     lister.add(&self.stream_filter.as_queried(stream).labels)?;
                 }
             }
-            return Ok(!self.chunks.is_empty());
+            return Ok(!self.pending.is_empty());
         }
         if let ScanOperator::Overview(scanner) = &mut self.operator
             && !chunk.source.is_lost()
@@ -424,20 +358,8 @@ impl ShardScan {
                 .streams()
                 .map(|stream| (self.stream_filter.as_queried(stream), self.stream_filter.visible_from(stream)));
             if scanner.add_from_summary(&chunk.span, streams) {
-                return Ok(!self.chunks.is_empty());
+                return Ok(!self.pending.is_empty());
             }
-        }
-        if let ScanOperator::Collect(collector) | ScanOperator::DetectFields(collector, _) = &self.operator
-            && collector.is_past_cutoff(chunk.first)
-        {
-            // Batches and blocks are visited in result order, so none of the remaining ones can have a record within the query's limit.
-            for beyond in std::iter::once(chunk).chain(self.chunks.drain(..)) {
-                match beyond.source {
-                    ChunkSource::Head(_) => self.pruning.batches.beyond_limit += 1,
-                    ChunkSource::Sealed(..) => self.pruning.blocks.beyond_limit += 1,
-                }
-            }
-            return Ok(false);
         }
         let mut filters = UnreadChunk { source: &chunk.source, streams: &mut self.stream_filter };
         if !chunk.source.is_lost() && !self.required.may_be_in(&mut filters) {
@@ -445,7 +367,7 @@ impl ShardScan {
                 ChunkSource::Head(_) => self.pruning.batches.without_ids += 1,
                 ChunkSource::Sealed(_) => self.pruning.blocks.without_ids += 1,
             }
-            return Ok(!self.chunks.is_empty());
+            return Ok(!self.pending.is_empty());
         }
         let taken = self.operator.read(&Self::open(self.shard, &mut self.stream_filter, &chunk)?, control)?;
         self.record_stats(&chunk, taken.matched);
@@ -455,7 +377,7 @@ impl ShardScan {
     fn open<'a>(
         shard: ShardId,
         wants: &mut StreamFilter,
-        chunk: &'a PendingChunk,
+        chunk: &'a CurrentChunk,
     ) -> Result<OpenChunk<'a>, QueryError> {
         let (source, records) = (&chunk.source, chunk.source.open(shard)?);
         let visible_from = records.streams().iter().map(|stream| wants.visible_from(stream)).collect();
@@ -463,12 +385,12 @@ impl ShardScan {
     }
 
     /// Saves the chunk's unprocessed rows, if any. Returns true if there is more to do.
-    fn finish_step(&mut self, chunk: PendingChunk, left: RowSelection) -> bool {
+    fn finish_step(&mut self, chunk: CurrentChunk, left: RowSelection) -> bool {
         self.paused = (!left.is_empty()).then_some((chunk, left));
-        self.paused.is_some() || !self.chunks.is_empty()
+        self.paused.is_some() || !self.pending.is_empty()
     }
 
-    fn record_stats(&mut self, chunk: &PendingChunk, records: u64) {
+    fn record_stats(&mut self, chunk: &CurrentChunk, records: u64) {
         let bytes = chunk.span.raw_bytes;
         let chunks = match &chunk.source {
             ChunkSource::Head(_) => {

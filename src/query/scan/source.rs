@@ -9,7 +9,7 @@ use millpond_block::records::RecordReader;
 use millpond_block::rows::{RecordsSummary, Stream};
 use millpond_block::{BlockError, BlockReadAt};
 use millpond_shard::HeadBatch;
-use millpond_storage::segment::{Segment, SegmentError};
+use millpond_storage::segment::{DamagedRecordRange, Segment, SegmentError};
 
 use crate::error::QueryError;
 use crate::frame_cache::{FrameKey, FrameStore};
@@ -79,7 +79,7 @@ impl ChunkSource {
             Self::Head(batch) => batch.records(),
             Self::Sealed(SegmentBlockRef { segment, .. }) if segment.is_lost() => {
                 let error = segment.read(0).expect_err("reading a lost segment always fails");
-                return Err(unreadable(shard, &error));
+                return Err(unreadable(shard, &self.summary(), &error));
             }
             Self::Sealed(location) => {
                 let streams = location.segment.shared_streams_of(location.block);
@@ -111,13 +111,11 @@ impl ChunkSource {
     }
 }
 
-fn unreadable(shard: ShardId, error: &SegmentError) -> QueryError {
+/// Converts the error of a segment or bundle with the records in `span` into a query error.
+pub(super) fn unreadable(shard: ShardId, span: &RecordsSummary, error: &SegmentError) -> QueryError {
     let what = error.to_string();
-    match error {
-        SegmentError::DamagedBlock { range, .. } | SegmentError::Lost { range, .. } => {
-            QueryError::Damaged { shard, range: Some(*range), what }
-        }
-        SegmentError::Damaged { .. } => QueryError::Damaged { shard, range: None, what },
-        SegmentError::Io { .. } | SegmentError::Version { .. } => QueryError::Storage { shard, what },
+    if error.is_damage() {
+        return QueryError::Damaged { shard, range: Some(DamagedRecordRange::from_summary(span)), what };
     }
+    QueryError::Storage { shard, what }
 }

@@ -1,6 +1,6 @@
 //! Decides which streams a scan reads, and the timestamp before which retention rules hide the records of each.
 //!
-//! Thousands of blocks share the same few streams, so the result is cached per stream. A shard interns stream labels, so the cache is keyed
+//! Thousands of blocks share the same few streams, so the result is cached per stream. The index cache interns stream labels, so the cache is keyed
 //! by their address. Addresses affect only the hit rate, never the result.
 
 use std::borrow::Cow;
@@ -90,6 +90,11 @@ impl StreamFilter {
         let hidden = request.hidden.iter().map(CompiledExclusionRule::new).collect::<Result<_, _>>()?;
         let labeler = TenantLabeler(request.tenant_label.then(PerStreamCache::default));
         Ok(Self { tenant: request.tenant.clone(), selectors, hidden, cache: PerStreamCache::default(), labeler })
+    }
+
+    /// Returns the tenants that the query reads, or `None` if it reads all.
+    pub(super) fn tenants(&self) -> Option<impl Iterator<Item = &str>> {
+        self.tenant.as_ref().map(|tenants| tenants.split('|'))
     }
 
     /// Returns a stored stream as the query sees it, with the tenant label if requested.

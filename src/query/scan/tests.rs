@@ -5,6 +5,7 @@ mod fixtures;
 mod reference;
 mod restricted;
 
+use crate::partial::SkipCounts;
 use fixtures::*;
 use millpond_base::id::{IdempotencyKey as RequestIdempotencyKey, RaftIndex, Term};
 use millpond_base::label::Labels;
@@ -14,7 +15,9 @@ use millpond_block::l0;
 use millpond_block::minutes::MINUTE;
 use millpond_shard::{Command, SealJob, Shard, ShardApplyResult, ShardError, ShardOptions, SubBatch};
 use millpond_storage::lossy::LossyDisk;
+use millpond_storage::segment::Segment;
 use millpond_storage::segment::SegmentWriter;
+use millpond_storage::segment_list::ListEntry;
 use proptest::prelude::*;
 use reference::*;
 
@@ -31,6 +34,10 @@ use crate::plan::{Query, RangeParameters, StreamsQuery, StreamsResultKind};
 fn skipped(considered: SkipCounts) -> u64 {
     let SkipCounts { out_of_range, of_other_streams, hidden, beyond_limit, .. } = considered;
     out_of_range + of_other_streams + hidden + beyond_limit
+}
+
+fn open(entry: &ListEntry) -> Arc<Segment> {
+    entry.as_segment().unwrap().open().unwrap()
 }
 
 proptest! {
@@ -201,17 +208,19 @@ proptest! {
         let hidden = HiddenRecordsFilter { tenant: None, matchers: everything().matchers, before };
         let request = ShardRequest { tenant: Some("t".into()), want, hidden: vec![hidden], tenant_label: false };
         let PartialResult { weighed: PruningStats { segments, blocks, batches }, seen, .. } = run_scan(&request, view);
-        let of_segments: usize = view.segments.iter().map(|segment| segment.blocks().len()).sum();
         prop_assert_eq!(segments.all, view.segments.len() as u64);
-        prop_assert_eq!(blocks.all, of_segments as u64);
         prop_assert_eq!(batches.all, view.head.iter().count() as u64);
         prop_assert_eq!(blocks.all, skipped(blocks) + seen.chunks - seen.head_chunks);
         prop_assert_eq!(batches.all, skipped(batches) + seen.head_chunks);
         let outside = |span: RecordsSummary| span.max_timestamp < start || span.min_timestamp >= start + length;
-        let spans = view.segments.iter().flat_map(|segment| segment.blocks()).map(|block| block.summary);
-        prop_assert_eq!(blocks.out_of_range, spans.filter(|span| outside(*span)).count() as u64);
+        let inside = || view.segments.iter().filter(|entry| !outside(entry.meta().summary()));
+        let spans = inside().flat_map(|entry| open(entry).blocks().to_vec()).map(|block| block.summary);
+        if segments.beyond_limit == 0 {
+            prop_assert_eq!(blocks.all, spans.clone().count() as u64);
+            prop_assert_eq!(blocks.out_of_range, spans.filter(|span| outside(*span)).count() as u64);
+        }
         prop_assert_eq!(batches.out_of_range, view.head.iter().filter(|batch| outside(batch.summary())).count() as u64);
-        prop_assert!(skipped(segments) <= segments.all && segments.beyond_limit == 0);
+        prop_assert!(skipped(segments) <= segments.all);
     }
 
     #[test]
@@ -306,7 +315,7 @@ proptest! {
         let Some(last) = view.segments.get(cut).map(|segment| segment.meta().to.0) else { return Ok(()) };
         view.first = Offset(last + 1);
         if registered {
-            view.segments.drain(..=cut);
+            view.segments.splice(0..cut + 1, []);
         }
         let left: Vec<ResultRecord> = world.all.iter().filter(|record| record.offset > last).cloned().collect();
         let found = |from| {
@@ -505,8 +514,9 @@ fn a_corrupt_block_fails_the_scan() {
     let sent = TestRecord { shard: 0, stream: 0, timestamp: 1, line: "x".into(), level: None, seal: true };
     let disk = LossyDisk::new(1);
     let ShardFixture { view, .. } = shard_fixture_on(&disk, 0, &[vec![sent]]);
-    assert!(disk.flip_bit(view.segments[0].path(), 60, 3));
+    assert!(disk.flip_bit(open(&view.segments[0]).path(), 60, 3));
     let mut scan = ShardScan::new(&offsets(OffsetQuery { logs: None, from: None, limit: 10 }), &view).unwrap();
+    assert_eq!(scan.step(), Ok(true), "the index is intact");
     let error = scan.step().unwrap_err();
     assert!(
         matches!(&error, QueryError::Damaged { shard: ShardId(0), range: Some(range), .. } if range.last.0 == 0),
@@ -519,8 +529,7 @@ fn a_corrupt_block_fails_the_scan() {
 fn a_lost_segment_fails_only_the_queries_that_need_it() {
     let sent = |timestamp, seal| TestRecord { shard: 0, stream: 0, timestamp, line: "x".into(), level: None, seal };
     let ShardFixture { mut view, .. } = world(0, &[vec![sent(10, true)], vec![sent(20, false)]]);
-    let segment = &view.segments[0];
-    view.segments[0] = Arc::new(Segment::lost(ShardId(0), segment.meta(), "gone"));
+    view.segments = [Arc::new(Segment::lost(ShardId(0), view.segments[0].meta(), "gone"))].into_iter().collect();
     let first = |start, end| {
         let parameters = RangeParameters { start, end, ..Default::default() };
         let query = Query::range("{app=`a`}", parameters).unwrap();

@@ -77,7 +77,7 @@ impl Fixture {
                 ..Default::default()
             }),
             compaction: compaction::CompactionPolicy::new(
-                compaction::CompactionThresholds { first: 32, full: 128, segments: 100 },
+                compaction::CompactionThresholds { first: 32, full: 128, segments: 100, bundled: 4 },
                 None,
                 None,
             ),
@@ -119,7 +119,7 @@ impl Fixture {
                 max_timestamp: 0,
                 raw_bytes: 70,
             };
-            SegmentStatus { meta, readable: true }
+            SegmentStatus { meta, may_compact: true }
         };
         let mut fixture = Self::leader();
         fixture.context.segments = vec![segment(0), segment(10)];
@@ -270,7 +270,7 @@ fn a_seal_goes_ahead_without_compaction_if_anything_prevents_it() {
         |context| context.progress.applied_current_term = false,
         |context| context.disk_space = false,
         |context| context.memory_pressure = true,
-        |context| context.segments[1].readable = false,
+        |context| context.segments[1].may_compact = false,
         |context| context.progress.first_offset = Offset(10),
     ];
     for obstacle in obstacles {

@@ -1,9 +1,13 @@
 //! Tests of scrubbing and repairing segments and snapshots, including crashes.
 
+use millpond_base::id::RaftIndex;
 use proptest::prelude::*;
 
 use super::*;
+use crate::bundle::tests::bundle_all;
+use crate::disk::OpenMode;
 use crate::lossy::LossyDisk;
+use crate::scrub::{save_position, saved_position, start_scrub};
 use crate::segment::SegmentWriter;
 use crate::snapshot_transfer::tests::{seal, write_snapshot};
 
@@ -38,15 +42,16 @@ fn fetch_replacement(from: &LossyDisk, to: &LossyDisk, name: &str) -> Result<Fil
 }
 
 /// Repairs one segment from a peer whose files are intact.
-fn repair_segment(disk: &LossyDisk, peer: &LossyDisk, theirs: &SegmentMeta) -> Result<(), RepairError> {
-    match check_segment(disk, SHARD, (theirs.from, theirs.to))? {
+fn repair_segment(disk: &LossyDisk, peer: &LossyDisk, theirs: &SegmentMeta) -> Result<(), FileError> {
+    match check_segment(disk, SHARD, theirs.from)? {
         SegmentHealth::Unreferenced => panic!("the snapshot references the segment"),
         SegmentHealth::Intact(_) => Ok(()),
-        SegmentHealth::Reencoded(segment) => update_snapshot_entry(disk, SHARD, segment.meta()),
+        SegmentHealth::Reencoded(meta) => update_snapshot_entry(disk, SHARD, &meta).map(drop),
+        SegmentHealth::BundleDamaged(segments, _) => dissolve_bundle(disk, SHARD, segments).map(drop),
         SegmentHealth::Damaged(..) => {
             fetch_replacement(peer, disk, &theirs.name())?;
             match install_segments(disk, SHARD, std::slice::from_ref(theirs))? {
-                RepairOutcome::Done(segments) => Ok(segments[0].verify()?),
+                RepairOutcome::Done(segments) => Ok(Segment::open(disk, SHARD, &segments[0])?.verify()?),
                 RepairOutcome::Rejected(why) => panic!("{why}"),
             }
         }
@@ -116,11 +121,11 @@ fn intact_files_are_not_modified() {
     let before = disk.operations();
     for meta in &segments {
         assert_eq!(scrub(&disk, meta, 100), Ok(()));
-        assert!(matches!(check_segment(&disk, SHARD, (meta.from, meta.to)).unwrap(), SegmentHealth::Intact(_)));
+        assert!(matches!(check_segment(&disk, SHARD, meta.from).unwrap(), SegmentHealth::Intact(_)));
         update_snapshot_entry(&disk, SHARD, meta).unwrap();
     }
     assert_eq!(scrub_targets(&disk, SHARD).unwrap().damaged, None);
-    assert!(matches!(check_segment(&disk, SHARD, (Offset(1), Offset(2))).unwrap(), SegmentHealth::Unreferenced));
+    assert!(matches!(check_segment(&disk, SHARD, Offset(30)).unwrap(), SegmentHealth::Unreferenced));
     assert_eq!(disk.operations(), before);
 }
 
@@ -141,10 +146,10 @@ fn a_differently_encoded_segment_is_accepted_and_only_the_snapshot_is_rewritten(
         panic!("the segment is intact")
     };
     assert_eq!(segment.meta(), &theirs[1]);
-    let SegmentHealth::Reencoded(segment) = check_segment(&disk, SHARD, (ours[1].from, ours[1].to)).unwrap() else {
+    let SegmentHealth::Reencoded(segment) = check_segment(&disk, SHARD, ours[1].from).unwrap() else {
         panic!("the segment is only encoded differently")
     };
-    update_snapshot_entry(&disk, SHARD, segment.meta()).unwrap();
+    update_snapshot_entry(&disk, SHARD, &segment).unwrap();
     disk.crash();
     assert_eq!(contents(&disk), [content(0, 1), content(1, 2), content(2, 1)]);
 }
@@ -192,13 +197,78 @@ fn segments_that_a_peer_compacted_differently_are_replaced_by_its_files() {
         let RepairOutcome::Done(found) = install_segments(disk, SHARD, &theirs).unwrap() else {
             panic!("the replacement matches")
         };
-        assert!(found.iter().map(|segment| *segment.meta()).eq(theirs.iter().copied()));
+        assert_eq!(found, theirs);
         disk.crash();
         assert_eq!(scrub_targets(disk, SHARD).unwrap().segments, theirs);
         theirs.iter().for_each(|meta| assert_eq!(scrub(disk, meta, 700), Ok(())));
         write_snapshot(disk, SHARD, INDEX, &own);
         corrupt(disk, &path_of(own.last().unwrap()), &Corruption::Flip(50, 1));
     }
+}
+
+#[test]
+fn a_repair_dissolves_a_bundle_only_if_the_segment_has_other_bytes() {
+    for (flavour, bundles_left) in [(1, 1), (2, 0)] {
+        let ((disk, ours), (peer, theirs)) = (replica(1, 1), replica(2, flavour));
+        bundle_all(&disk, SHARD, &ours[..2]);
+        assert!(disk.flip_bit(&path_of(&ours[1]), 400, 3));
+        repair_segment(&disk, &peer, &theirs[1]).unwrap();
+        assert_eq!(scrub_targets(&disk, SHARD).unwrap().bundles.len(), bundles_left);
+        let health = check_segment(&disk, SHARD, ours[1].from).unwrap();
+        assert!(matches!(health, SegmentHealth::Intact(meta) if meta == theirs[1]), "{health:?}");
+    }
+}
+
+#[test]
+fn a_bundle_with_damage_anywhere_is_dissolved_without_a_peer() {
+    for at in (0..).step_by(7) {
+        let (disk, ours) = replica(1, 1);
+        let bundle = bundle_all(&disk, SHARD, &ours[..2]);
+        let path = format!("{}/{}", shard_dir(SHARD), bundle.name());
+        let is_missing = at >= bundle.file_bytes;
+        if is_missing {
+            disk.remove(&path).unwrap()
+        } else {
+            assert!(disk.flip_bit(&path, at, 3))
+        }
+        repair_segment(&disk, &LossyDisk::new(2), &ours[1]).unwrap();
+        let listed = scrub_targets(&disk, SHARD).unwrap();
+        assert_eq!((listed.segments, listed.bundles), (ours, Vec::new()), "byte {at}");
+        if is_missing {
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_bundle_that_lost_its_file_and_a_segment_is_replaced_from_a_peer() {
+    let ((disk, ours), (peer, theirs)) = (replica(1, 1), replica(2, 2));
+    let bundle = bundle_all(&disk, SHARD, &ours[..2]);
+    disk.remove(&format!("{}/{}", shard_dir(SHARD), bundle.name())).unwrap();
+    disk.remove(&path_of(&ours[1])).unwrap();
+    assert!(
+        matches!(check_segment(&disk, SHARD, Offset(0)).unwrap(), SegmentHealth::Damaged(span, _) if span == bundle.span)
+    );
+    for meta in &theirs[..2] {
+        fetch_replacement(&peer, &disk, &meta.name()).unwrap();
+    }
+    assert!(matches!(install_segments(&disk, SHARD, &theirs[..2]).unwrap(), RepairOutcome::Done(_)));
+    assert_eq!(scrub_targets(&disk, SHARD).unwrap().segments, [theirs[0], theirs[1], ours[2]]);
+}
+
+#[test]
+fn a_scrub_position_survives_a_restart_until_the_round_ends() {
+    let (disk, _) = replica(1, 1);
+    assert_eq!(saved_position(&disk, SHARD), Offset(0));
+    for next in [10, 20] {
+        save_position(&disk, SHARD, Some(Offset(next))).unwrap();
+        disk.kill();
+        assert_eq!(saved_position(&disk, SHARD), Offset(next));
+    }
+    assert!(disk.flip_bit(&format!("{}/scrub-position", shard_dir(SHARD)), 1, 1));
+    assert_eq!(saved_position(&disk, SHARD), Offset(0));
+    save_position(&disk, SHARD, None).unwrap();
+    assert!(disk.paths("scrub-position").is_empty());
 }
 
 proptest! {
@@ -209,7 +279,7 @@ proptest! {
         let (disk, segments) = replica(1, 1);
         corrupt(&disk, &path_of(&segments[2]), &corruption);
         prop_assert!(scrub(&disk, &segments[2], piece).is_err());
-        let assessment = check_segment(&disk, SHARD, (segments[2].from, segments[2].to)).unwrap();
+        let assessment = check_segment(&disk, SHARD, segments[2].from).unwrap();
         prop_assert!(matches!(assessment, SegmentHealth::Damaged(meta, _) if meta == segments[2]));
         // A segment that opens returns the right bytes or an error.
         if let SegmentOpenOutcome::Readable(segment) = open(&disk, SHARD, &segments[2]).unwrap() {
@@ -235,7 +305,7 @@ proptest! {
             prop_assert!(latest.damaged.is_empty());
             let named = latest.newest.unwrap().snapshot.segments;
             prop_assert!(named[1] == ours[1] || named[1] == theirs[1]);
-            let found = check_segment(&disk, SHARD, (ours[1].from, ours[1].to)).unwrap();
+            let found = check_segment(&disk, SHARD, ours[1].from).unwrap();
             prop_assert!(repaired.is_err() || matches!(found, SegmentHealth::Intact(_)));
             // A replica that starts from this state reads the right records or gets an error.
             if let SegmentOpenOutcome::Readable(segment) = open(&disk, SHARD, &named[1]).unwrap() {
@@ -264,7 +334,7 @@ proptest! {
         file.write_at(0, &[&[0; 8_192]]).unwrap();
         file.sync().unwrap();
         let position = snapshot::read(&peer, SHARD, RaftIndex(INDEX)).unwrap().snapshot.position;
-        let replace = || -> Result<RepairOutcome<()>, RepairError> {
+        let replace = || -> Result<RepairOutcome<()>, FileError> {
             let fits = fetch_replacement(&peer, &disk, &snapshot::name(RaftIndex(INDEX)))?;
             install_snapshot(&disk, SHARD, position, fits)
         };

@@ -113,8 +113,8 @@ fn take_u64(rest: &mut &[u8]) -> Option<u64> {
     Some(u64::from_le_bytes(*header))
 }
 
-pub(super) fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
-    bytes[at..at + N].try_into().expect("the field is within the footer")
+pub(crate) fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
+    bytes[at..at + N].try_into().expect("the field is within the fixed-size part")
 }
 
 fn count(len: usize) -> [u8; 4] {

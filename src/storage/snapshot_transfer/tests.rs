@@ -1,14 +1,14 @@
 //! Tests of receiving and installing a snapshot, including crashes.
 
-use millpond_base::entry::ShardSnapshot;
-use millpond_base::id::{Offset, Term};
+use millpond_base::id::{RaftIndex, Term};
 use millpond_base::label::Labels;
 use millpond_base::record::{RecordsSummary, Stream};
 use proptest::prelude::*;
 
 use super::*;
+use crate::cleanup::remove_unregistered;
 use crate::lossy::LossyDisk;
-use crate::segment::{Segment, SegmentWriter, remove_unregistered};
+use crate::segment::{Segment, SegmentWriter};
 
 const SHARD: ShardId = ShardId(3);
 
@@ -37,6 +37,7 @@ pub(crate) fn write_snapshot(disk: &LossyDisk, shard: ShardId, index: u64, segme
         next_offset: Offset(segments.len() as u64 * 10),
         time: 9,
         segments: segments.to_vec(),
+        bundles: Vec::new(),
         keys: vec![Bytes::from(vec![5; 3_000])],
         streams: Vec::new(),
     };
@@ -79,7 +80,14 @@ fn transfer(
         assert_eq!(measured, checksum_file(from, SHARD, name).unwrap());
     }
     let (position, segments) = (newest.position, newest.segments);
-    Ok(ReceivedSnapshot { shard: SHARD, position, segments, part_files, kept_segments: own.to_vec() })
+    Ok(ReceivedSnapshot {
+        shard: SHARD,
+        position,
+        segments,
+        part_files,
+        kept_segments: own.to_vec(),
+        kept_bundles: Vec::new(),
+    })
 }
 
 /// Verifies the newest snapshot and all its segments, and returns its index.
@@ -148,7 +156,7 @@ fn a_local_segment_with_a_different_encoding_is_kept_and_referenced() {
 /// Performs the cleanup of a replica that starts from the installed state and then writes a snapshot.
 fn clean(disk: &dyn Disk, segments: &[SegmentMeta]) -> Result<(), Box<dyn std::error::Error>> {
     snapshot::remove_older(disk, SHARD, RaftIndex(40))?;
-    Ok(remove_unregistered(disk, SHARD, segments)?)
+    Ok(remove_unregistered(disk, SHARD, segments, &[])?)
 }
 
 #[test]
@@ -199,10 +207,13 @@ fn a_part_file_is_deleted_if_its_sync_fails() {
 fn a_source_detects_missing_files() {
     let disk = state(1, 40, 3, 1);
     let newest = describe_newest(&disk, SHARD).unwrap().unwrap();
-    assert!(all_files_exist(&disk, SHARD, RaftIndex(40), &newest.segments).unwrap());
-    assert!(!all_files_exist(&disk, SHARD, RaftIndex(41), &newest.segments).unwrap());
+    assert!(all_files_exist(&disk, SHARD, &newest).unwrap());
+    assert!(
+        !all_files_exist(&disk, SHARD, &SnapshotDescription { position: RaftPosition::default(), ..newest.clone() })
+            .unwrap()
+    );
     disk.remove(&format!("{}/{}", shard_dir(SHARD), newest.segments[1].name())).unwrap();
-    assert!(!all_files_exist(&disk, SHARD, RaftIndex(40), &newest.segments).unwrap());
+    assert!(!all_files_exist(&disk, SHARD, &newest).unwrap());
 }
 
 proptest! {

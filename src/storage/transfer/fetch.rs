@@ -1,7 +1,8 @@
 //! The receiver's state machine for transferring one group's newest snapshot. It consumes events and emits effects.
 //!
 //! It lists the local files, requests a manifest from a source, and then processes the manifest's files: the segments first and the
-//! snapshot last. A local file is hashed and compared. A missing file is fetched in chunks, written under a temporary name, synced, read
+//! snapshot last. Files and bundles that the local snapshot lists are trusted, as they are at startup, so a transfer costs only what the replica
+//! missed. Any other local file is hashed and compared. A missing file is fetched in chunks, written under a temporary name, synced, read
 //! back and verified. Once all files match, they are installed in one step.
 //!
 //! - A partial file is resumed at its end, even after a restart. The final hash check shows whether it was valid.
@@ -18,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond_base::entry::SegmentMeta;
+use millpond_base::entry::{BundleMeta, SegmentMeta};
 use millpond_base::id::{NodeId, RaftIndex, ShardId};
 use millpond_base::limits::{
     TRANSFER_CHUNK_BYTES, TRANSFER_CHUNKS_IN_FLIGHT, TRANSFER_RETRY, TRANSFER_ROUNDS_MAX, TRANSFER_SOURCES_MAX,
@@ -26,7 +27,7 @@ use millpond_base::limits::{
 use millpond_base::mutant;
 
 use super::plan::{FetchPlan, FileFetchAction, FileToFetch, LocalFile, LocalFileMatch, PartialFile};
-use super::wire::{ManifestFileId, SnapshotChunkRequest, SnapshotManifest};
+use super::wire::{ManifestFileId, ManifestScope, SnapshotChunkRequest, SnapshotManifest};
 use crate::snapshot_transfer::{
     FileChecksum, InstalledSnapshot, LocalShardFiles, PART_SUFFIX, ReceivedSnapshot, SnapshotInstallOutcome,
 };
@@ -71,8 +72,8 @@ pub enum FetchFailure {
 pub enum Effect {
     /// List the shard's local files with [`crate::snapshot_transfer::list_local`].
     ListLocal { ticket: u64 },
-    /// Request the list of files in a source node's newest snapshot.
-    RequestManifest { ticket: u64, source: NodeId },
+    /// Request the list of files in a source node's newest snapshot, with all its pages.
+    RequestManifest { ticket: u64, source: NodeId, scope: ManifestScope },
     /// Request a chunk of a file from a source.
     RequestChunk { ticket: u64, source: NodeId, request: SnapshotChunkRequest },
     /// Write a fetched chunk to disk with [`crate::snapshot_transfer::append`].
@@ -147,6 +148,7 @@ pub struct SnapshotTransfer {
     local_files: BTreeMap<String, LocalFile>,
     parts: BTreeMap<String, PartialFile>,
     local_segments: BTreeMap<String, SegmentMeta>,
+    local_bundles: Vec<BundleMeta>,
     plan: Option<FetchPlan>,
     job: Option<(u64, TransferDiskJob)>,
     calls: BTreeMap<u64, PendingSourceRequest>,
@@ -177,6 +179,7 @@ impl SnapshotTransfer {
             local_files: BTreeMap::new(),
             parts: BTreeMap::new(),
             local_segments: BTreeMap::new(),
+            local_bundles: Vec::new(),
             plan: None,
             job: None,
             calls: BTreeMap::new(),
@@ -269,13 +272,16 @@ impl SnapshotTransfer {
     fn listed(&mut self, local: LocalShardFiles) {
         self.listed = true;
         self.local_segments = local.segments.into_iter().map(|meta| (meta.name(), meta)).collect();
-        (self.local_files, self.parts) = (BTreeMap::new(), BTreeMap::new());
+        (self.local_files, self.parts, self.local_bundles) = (BTreeMap::new(), BTreeMap::new(), local.bundles);
         for (name, bytes) in local.files {
             match name.strip_suffix(PART_SUFFIX) {
                 Some(name) => {
                     self.parts.insert(name.to_owned(), PartialFile { bytes, source_hash: None, hash: None });
                 }
-                None => drop(self.local_files.insert(name, LocalFile { bytes, hash: None })),
+                None => {
+                    let hash = self.local_segments.get(&name).filter(|own| own.bytes == bytes).map(|own| own.hash);
+                    self.local_files.insert(name, LocalFile { bytes, hash });
+                }
             }
         }
     }
@@ -291,7 +297,7 @@ impl SnapshotTransfer {
             }
             Err(failure) => return self.fail(failure),
         };
-        self.plan = Some(FetchPlan::new(source, manifest));
+        self.plan = Some(FetchPlan::new(source, manifest, &self.local_bundles));
     }
 
     fn on_chunk(&mut self, offset: u64, length: u32, outcome: Result<Bytes, FetchFailure>) {
@@ -356,7 +362,7 @@ impl SnapshotTransfer {
                 effects.push(Effect::Completed(arrived));
             }
             Ok(SnapshotInstallOutcome::MissingFile(name)) => {
-                self.listed = false;
+                (self.listed, self.plan) = (false, None);
                 self.fail(FetchFailure::Gone(format!("{name} disappeared before it was installed")));
             }
             Ok(SnapshotInstallOutcome::Mismatch(why)) => {
@@ -436,7 +442,8 @@ impl SnapshotTransfer {
             if self.calls.is_empty() {
                 let ticket = self.ticket();
                 self.calls.insert(ticket, PendingSourceRequest::Manifest);
-                effects.push(Effect::RequestManifest { ticket, source: self.source() });
+                let scope = ManifestScope::holding(&self.local_bundles);
+                effects.push(Effect::RequestManifest { ticket, source: self.source(), scope });
             }
         } else {
             self.process_files(effects);
@@ -539,6 +546,7 @@ impl SnapshotTransfer {
             }
         }
         let (position, segments) = (plan.manifest.position, plan.manifest.segments.clone());
-        ReceivedSnapshot { shard: self.shard, position, segments, part_files, kept_segments }
+        let kept_bundles = plan.kept_bundles.clone();
+        ReceivedSnapshot { shard: self.shard, position, segments, part_files, kept_segments, kept_bundles }
     }
 }

@@ -4,13 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use millpond_base::entry::{SegmentMeta, segment_offsets};
+use millpond_base::entry::{BundleMeta, SegmentMeta, bundle_offsets, segment_offsets};
 use millpond_base::id::{NodeId, Offset, RaftIndex, ShardId};
 use millpond_base::limits::{TRANSFER_LEASE, TRANSFER_LEASE_AFTER_REMOVAL, TRANSFER_LEASES_MAX};
 
 use super::wire::ManifestFileId;
 use crate::segment::shard_dir;
 use crate::snapshot;
+use crate::snapshot_transfer::{SnapshotDescription, find_bundle};
 
 /// The purpose of a transfer. A node may fetch the same shard for both purposes at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +29,15 @@ struct SnapshotLease {
     shard: ShardId,
     index: RaftIndex,
     segments: BTreeSet<(Offset, Offset)>,
+    bundles: Vec<BundleMeta>,
     until: Duration,
+}
+
+impl SnapshotLease {
+    /// Returns whether the lease covers the segment or bundle with these offsets.
+    fn covers(&self, offsets: (Offset, Offset)) -> bool {
+        self.segments.contains(&offsets) || find_bundle(&self.bundles, offsets).is_some()
+    }
 }
 
 /// The leases that a node has granted, each of which keeps a snapshot's files from being deleted while another node fetches them. They are
@@ -57,8 +66,7 @@ impl SnapshotLeases {
         holder: NodeId,
         purpose: LeasePurpose,
         shard: ShardId,
-        index: RaftIndex,
-        segments: &[SegmentMeta],
+        snapshot: &SnapshotDescription,
     ) -> Option<u64> {
         let replaced = |lease: &SnapshotLease| (lease.holder, lease.purpose, lease.shard) == (holder, purpose, shard);
         self.leases.retain(|_, lease| lease.until > now && !replaced(lease));
@@ -66,10 +74,11 @@ impl SnapshotLeases {
             return None;
         }
         self.last_number = self.last_number.wrapping_add(1);
-        let segments = segments.iter().map(|meta| (meta.from, meta.to)).collect();
+        let (index, bundles) = (snapshot.position.index, snapshot.bundles.clone());
+        let segments = snapshot.segments.iter().map(SegmentMeta::offsets).collect();
         self.leases.insert(
             self.last_number,
-            SnapshotLease { holder, purpose, shard, index, segments, until: now + TRANSFER_LEASE },
+            SnapshotLease { holder, purpose, shard, index, segments, bundles, until: now + TRANSFER_LEASE },
         );
         Some(self.last_number)
     }
@@ -90,7 +99,7 @@ impl SnapshotLeases {
         }
         let leased = match file {
             ManifestFileId::Snapshot => true,
-            ManifestFileId::Segment { from, to } => lease.segments.contains(&(from, to)),
+            ManifestFileId::Segment { from, to } => lease.covers((from, to)),
         };
         lease.until = now + TRANSFER_LEASE;
         leased.then(|| format!("{}/{}", shard_dir(shard), file.name(lease.index)))
@@ -107,10 +116,14 @@ impl SnapshotLeases {
     pub fn is_leased(&self, now: Duration, path: &str) -> bool {
         let Some((within, name)) = path.rsplit_once('/') else { return false };
         let mut active = self.leases.values().filter(|lease| lease.until > now && shard_dir(lease.shard) == within);
-        let segment = segment_offsets(name);
-        active.any(|lease| {
-            segment.is_some_and(|segment| lease.segments.contains(&segment)) || snapshot::name(lease.index) == name
-        })
+        let offsets = segment_offsets(name).or_else(|| bundle_offsets(name));
+        active.any(|lease| offsets.is_some_and(|offsets| lease.covers(offsets)) || snapshot::name(lease.index) == name)
+    }
+
+    /// Returns whether another node is fetching any snapshot of the shard.
+    #[must_use]
+    pub fn has_lease_on(&self, now: Duration, shard: ShardId) -> bool {
+        self.leases.values().any(|lease| lease.until > now && lease.shard == shard)
     }
 
     /// Returns the number of unexpired leases.
@@ -122,7 +135,10 @@ impl SnapshotLeases {
 
 #[cfg(test)]
 mod tests {
+    use millpond_base::entry::RaftPosition;
+
     use super::*;
+    use crate::snapshot_transfer::FileChecksum;
 
     const SHARD: ShardId = ShardId(4);
     const NODE: NodeId = NodeId(2);
@@ -140,6 +156,23 @@ mod tests {
         }
     }
 
+    fn described(index: RaftIndex, segments: &[SegmentMeta]) -> SnapshotDescription {
+        let (position, file) = (RaftPosition { index, ..RaftPosition::default() }, FileChecksum { bytes: 1, hash: 1 });
+        SnapshotDescription { position, file, segments: segments.to_vec(), bundles: Vec::new() }
+    }
+
+    #[test]
+    fn a_lease_protects_a_bundle_and_its_segments() {
+        let bundle = BundleMeta { span: meta(10, 29), segments: 2, file_bytes: 1 };
+        let snapshot = SnapshotDescription { bundles: vec![bundle], ..described(RaftIndex(5), &[]) };
+        let (mut leases, now) = (SnapshotLeases::new(7), Duration::ZERO);
+        leases.grant(now, NODE, LeasePurpose::Replica, SHARD, &snapshot).unwrap();
+        let leased =
+            [meta(0, 9), meta(10, 19), meta(20, 29), meta(30, 39)].map(|meta| leases.is_leased(now, &path_of(&meta)));
+        assert_eq!(leased, [false, true, true, false]);
+        assert!(leases.is_leased(now, &format!("{}/{}", shard_dir(SHARD), bundle.name())));
+    }
+
     fn path_of(meta: &SegmentMeta) -> String {
         format!("{}/{}", shard_dir(SHARD), meta.name())
     }
@@ -149,7 +182,7 @@ mod tests {
         let mut leases = SnapshotLeases::new(7);
         let (one, other) = (meta(0, 9), meta(10, 19));
         let mut now = Duration::from_secs(3);
-        let lease = leases.grant(now, NODE, LeasePurpose::Replica, SHARD, RaftIndex(5), &[one]).unwrap();
+        let lease = leases.grant(now, NODE, LeasePurpose::Replica, SHARD, &described(RaftIndex(5), &[one])).unwrap();
         let file = ManifestFileId::Segment { from: one.from, to: one.to };
         for _ in 0..5 {
             now += TRANSFER_LEASE / 2;
@@ -170,7 +203,8 @@ mod tests {
     fn a_lease_is_valid_only_for_its_holder_shard_and_files() {
         let mut leases = SnapshotLeases::new(0);
         let now = Duration::ZERO;
-        let lease = leases.grant(now, NODE, LeasePurpose::Replica, SHARD, RaftIndex(5), &[meta(0, 9)]).unwrap();
+        let lease =
+            leases.grant(now, NODE, LeasePurpose::Replica, SHARD, &described(RaftIndex(5), &[meta(0, 9)])).unwrap();
         let path = snapshot::path(SHARD, RaftIndex(5));
         assert_eq!(leases.renew(now, NODE, lease, SHARD, ManifestFileId::Snapshot), Some(path));
         assert_eq!(leases.renew(now, NodeId(3), lease, SHARD, ManifestFileId::Snapshot), None);
@@ -184,11 +218,11 @@ mod tests {
     fn a_new_lease_replaces_the_old_one_and_the_number_of_leases_is_bounded() {
         let mut leases = SnapshotLeases::new(0);
         let now = Duration::ZERO;
-        let first = leases.grant(now, NODE, LeasePurpose::Replica, SHARD, RaftIndex(5), &[]).unwrap();
-        let second = leases.grant(now, NODE, LeasePurpose::Replica, SHARD, RaftIndex(6), &[]).unwrap();
+        let first = leases.grant(now, NODE, LeasePurpose::Replica, SHARD, &described(RaftIndex(5), &[])).unwrap();
+        let second = leases.grant(now, NODE, LeasePurpose::Replica, SHARD, &described(RaftIndex(6), &[])).unwrap();
         assert!(first != second && leases.active(now) == 1);
         assert!(!leases.is_leased(now, &snapshot::path(SHARD, RaftIndex(5))));
-        let backup = leases.grant(now, NODE, LeasePurpose::Backup, SHARD, RaftIndex(7), &[]).unwrap();
+        let backup = leases.grant(now, NODE, LeasePurpose::Backup, SHARD, &described(RaftIndex(7), &[])).unwrap();
         let path = snapshot::path(SHARD, RaftIndex(6));
         assert_eq!(
             leases.renew(now, NODE, second, SHARD, ManifestFileId::Snapshot),
@@ -197,11 +231,13 @@ mod tests {
         );
         assert!(leases.renew(now, NODE, backup, SHARD, ManifestFileId::Snapshot).is_some());
         for shard in 0..TRANSFER_LEASES_MAX as u32 - 2 {
-            leases.grant(now, NodeId(9), LeasePurpose::Replica, ShardId(shard), RaftIndex(1), &[]).unwrap();
+            leases.grant(now, NodeId(9), LeasePurpose::Replica, ShardId(shard), &described(RaftIndex(1), &[])).unwrap();
         }
-        assert_eq!(leases.grant(now, NodeId(10), LeasePurpose::Replica, SHARD, RaftIndex(1), &[]), None);
+        assert_eq!(leases.grant(now, NodeId(10), LeasePurpose::Replica, SHARD, &described(RaftIndex(1), &[])), None);
         assert!(
-            leases.grant(now + TRANSFER_LEASE, NodeId(10), LeasePurpose::Replica, SHARD, RaftIndex(1), &[]).is_some(),
+            leases
+                .grant(now + TRANSFER_LEASE, NodeId(10), LeasePurpose::Replica, SHARD, &described(RaftIndex(1), &[]))
+                .is_some(),
             "the old leases have expired"
         );
         assert_eq!(leases.active(now + TRANSFER_LEASE), 1);
@@ -211,9 +247,9 @@ mod tests {
     fn only_active_leases_survive_the_removal_of_a_replica() {
         let mut leases = SnapshotLeases::new(0);
         let start = Duration::from_secs(1);
-        let idle = leases.grant(start, NODE, LeasePurpose::Replica, SHARD, RaftIndex(5), &[]).unwrap();
-        let asks = leases.grant(start, NodeId(3), LeasePurpose::Replica, SHARD, RaftIndex(5), &[]).unwrap();
-        leases.grant(start, NODE, LeasePurpose::Replica, ShardId(9), RaftIndex(1), &[]).unwrap();
+        let idle = leases.grant(start, NODE, LeasePurpose::Replica, SHARD, &described(RaftIndex(5), &[])).unwrap();
+        let asks = leases.grant(start, NodeId(3), LeasePurpose::Replica, SHARD, &described(RaftIndex(5), &[])).unwrap();
+        leases.grant(start, NODE, LeasePurpose::Replica, ShardId(9), &described(RaftIndex(1), &[])).unwrap();
         leases.on_replica_removed(start, SHARD);
         assert_eq!(leases.active(start), 3, "a new lease does not count as idle");
         let now = start + TRANSFER_LEASE_AFTER_REMOVAL;

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use millpond_base::entry::SegmentMeta;
+use millpond_base::entry::{BundleMeta, SegmentMeta};
 use millpond_base::id::NodeId;
 
 use super::wire::{ManifestFileId, SnapshotManifest};
-use crate::snapshot_transfer::{FileChecksum, PART_SUFFIX};
+use crate::snapshot_transfer::{FileChecksum, PART_SUFFIX, find_bundle};
 
-/// A complete file that is already in the shard's directory. `hash` is set once the file has been hashed.
+/// A complete file that is already in the shard's directory. `hash` is set if the local snapshot has it, or once the file has been hashed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LocalFile {
     pub(super) bytes: u64,
@@ -47,7 +47,10 @@ pub(super) enum FileFetchAction {
 #[derive(Debug)]
 pub(super) struct FetchPlan {
     pub(super) source: NodeId,
+    /// The source's manifest, without the segments in `kept_bundles`.
     pub(super) manifest: SnapshotManifest,
+    /// The local bundles whose records the source has too.
+    pub(super) kept_bundles: Vec<BundleMeta>,
     /// The index of the current file. All earlier files are complete.
     pub(super) at: usize,
     /// The total size of the completed files, and of all files in the transfer.
@@ -116,9 +119,12 @@ impl FileToFetch {
 }
 
 impl FetchPlan {
-    pub(super) fn new(source: NodeId, manifest: SnapshotManifest) -> Self {
+    pub(super) fn new(source: NodeId, mut manifest: SnapshotManifest, local_bundles: &[BundleMeta]) -> Self {
+        let is_shared = |bundle: &&BundleMeta| bundle.span.find_in(&manifest.segments).is_some();
+        let kept_bundles: Vec<BundleMeta> = local_bundles.iter().filter(is_shared).copied().collect();
+        manifest.segments.retain(|meta| find_bundle(&kept_bundles, meta.offsets()).is_none());
         let bytes = manifest.segments.iter().map(|meta| meta.bytes).fold(manifest.bytes, u64::saturating_add);
-        Self { source, manifest, at: 0, bytes: (0, bytes), requested: 0, received: BTreeMap::new() }
+        Self { source, manifest, kept_bundles, at: 0, bytes: (0, bytes), requested: 0, received: BTreeMap::new() }
     }
 
     pub(super) fn files(&self) -> usize {

@@ -1,6 +1,6 @@
 //! Selects the files to fetch from a peer to replace a damaged one, and compares the segments of two replicas. This module does no I/O.
 
-use millpond_base::entry::{RaftPosition, SegmentMeta};
+use millpond_base::entry::{RaftPosition, SegmentMeta, segments_within};
 use millpond_base::id::{NodeId, Offset, RaftIndex, ShardId};
 use millpond_base::limits::TRANSFER_CHUNK_BYTES;
 
@@ -113,20 +113,14 @@ pub fn replacements(
     if holds_more { Ok(theirs().copied().map(ReplacementFile::Segment).collect()) } else { Err(why.clone()) }
 }
 
-/// Returns the offset ranges of segments that both replicas have but whose records differ. In that case one replica has diverged from what
-/// the group committed.
+/// Returns the offset ranges of the local segments and bundle spans whose records differ on the other replica. In that case one replica has
+/// diverged from what the group committed. A range is compared only if it ends at segment boundaries there too.
 #[must_use]
 pub fn diverging_segments(own: &[SegmentMeta], theirs: &[SegmentMeta]) -> Vec<(Offset, Offset)> {
-    let mut theirs = theirs.iter().peekable();
-    let mut found = Vec::new();
-    for own in own {
-        while theirs.next_if(|their| (their.from, their.to) < (own.from, own.to)).is_some() {}
-        let same = theirs.peek().filter(|their| (their.from, their.to) == (own.from, own.to));
-        if same.is_some_and(|their| their.digest != own.digest) {
-            found.push((own.from, own.to));
-        }
-    }
-    found
+    let diverges = |own: &&SegmentMeta| {
+        segments_within(theirs, own.offsets(), |meta| meta).is_some() && own.find_in(theirs).is_none()
+    };
+    own.iter().filter(diverges).map(SegmentMeta::offsets).collect()
 }
 
 #[cfg(test)]
@@ -155,6 +149,7 @@ mod tests {
 
     fn manifest(segments: Vec<SegmentMeta>) -> SnapshotManifest {
         SnapshotManifest {
+            next: None,
             lease: 1,
             position: RaftPosition { index: RaftIndex(40), term: Term(2) },
             bytes: 5,

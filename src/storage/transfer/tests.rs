@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millpond_base::entry::{RaftPosition, SegmentMeta};
-use millpond_base::id::{NodeId, RaftIndex, ShardId};
+use millpond_base::id::{NodeId, Offset, RaftIndex, ShardId};
 use millpond_base::limits::{TRANSFER_CHUNK_BYTES, TRANSFER_CHUNKS_IN_FLIGHT, TRANSFER_ROUNDS_MAX, TRANSFER_TICK};
 use proptest::prelude::*;
 
-use super::wire::{SnapshotChunkRequest, SnapshotManifest};
+use super::wire::{ManifestScope, SnapshotChunkRequest, SnapshotManifest};
 use super::*;
+use crate::bundle::tests::bundle_all;
 use crate::disk::Disk;
 use crate::lossy::{LossyDisk, SeededRng};
 use crate::segment::{Segment, shard_dir};
@@ -66,16 +67,24 @@ impl FakeSource {
         Self { disk, leases: SnapshotLeases::new(0), corrupt_percent: 0 }
     }
 
-    fn manifest(&mut self, now: Duration) -> Result<SnapshotManifest, FetchFailure> {
+    /// Returns the manifest, put together from pages of two segments.
+    fn manifest(&mut self, now: Duration, scope: &ManifestScope) -> Result<SnapshotManifest, FetchFailure> {
         let Some(newest) = snapshot_transfer::describe_newest(&self.disk, SHARD).unwrap() else {
             return Err(FetchFailure::Unusable("nothing here".to_owned()));
         };
-        let lease = self
-            .leases
-            .grant(now, NODE, LeasePurpose::Replica, SHARD, newest.position.index, &newest.segments)
-            .unwrap();
-        let (bytes, hash) = (newest.file.bytes, newest.file.hash);
-        Ok(SnapshotManifest { lease, position: newest.position, bytes, hash, segments: newest.segments })
+        let lease = self.leases.grant(now, NODE, LeasePurpose::Replica, SHARD, &newest).unwrap();
+        let page = |from| {
+            let is_held = |span: &SegmentMeta| scope.held.contains(&(span.from, span.to, span.digest));
+            let (segments, next) = newest.page(&self.disk, SHARD, from, 2, is_held).unwrap();
+            let (bytes, hash) = (newest.file.bytes, newest.file.hash);
+            let page = SnapshotManifest { lease, position: newest.position, bytes, hash, segments, next };
+            SnapshotManifest::decode(&page.encode()).unwrap()
+        };
+        let mut manifest = page(scope.from);
+        while let Some(next) = manifest.next {
+            manifest.append(page(next)).unwrap();
+        }
+        Ok(manifest)
     }
 
     fn chunk(
@@ -170,8 +179,8 @@ impl TransferFixture {
             _ => FetchFailure::Unusable("lost".to_owned()),
         };
         let event = match effect {
-            Effect::RequestManifest { ticket, source } => {
-                let outcome = self.sources[source.0 as usize].manifest(self.now);
+            Effect::RequestManifest { ticket, source, scope } => {
+                let outcome = self.sources[source.0 as usize].manifest(self.now, &scope);
                 Event::Manifest { ticket, outcome: if lost { Err(failure) } else { outcome } }
             }
             Effect::RequestChunk { ticket, source, request } => {
@@ -255,13 +264,56 @@ fn local_segments_with_a_different_encoding_are_kept() {
 }
 
 #[test]
-fn a_damaged_local_segment_is_fetched_again() {
+fn a_local_segment_is_trusted_unread_only_if_the_local_snapshot_lists_it_with_its_length() {
     let target = state(2, 30, 3, 0);
-    let damaged = snapshot_transfer::list_local(&target, SHARD).unwrap().segments[1];
-    assert!(target.flip_bit(&format!("{}/{}", shard_dir(SHARD), damaged.name()), 400, 3));
+    let path = |meta: &SegmentMeta| format!("{}/{}", shard_dir(SHARD), meta.name());
+    let own = snapshot_transfer::list_local(&target, SHARD).unwrap().segments;
+    write_snapshot(&target, SHARD, 31, &own[..2]);
+    assert!(target.flip_bit(&path(&own[0]), 400, 3) && target.flip_bit(&path(&own[2]), 400, 3));
+    target.open(&path(&own[1]), crate::disk::OpenMode::ReadWrite).unwrap().set_len(9).unwrap();
     let mut fixture = TransferFixture::new(1, target, vec![FakeSource::new(state(1, 45, 5, 0))]);
     fixture.run().unwrap();
-    assert!(verified_state(&fixture.disk).is_some());
+    let is_intact = |meta| Segment::open(&fixture.disk, SHARD, meta).and_then(|segment| segment.verify()).is_ok();
+    assert_eq!(own.iter().map(is_intact).collect::<Vec<_>>(), [false, true, true], "the first is left to the scrubber");
+}
+
+#[test]
+fn a_transfer_keeps_the_local_bundles_however_the_source_has_bundled() {
+    for bundled_on_source in [0..2, 0..3, 1..4, 3..5] {
+        let (source, target) = (state(1, 45, 5, 0), state(2, 30, 3, 1));
+        let [theirs, ours] =
+            [&source, &target].map(|disk| snapshot_transfer::list_local(disk, SHARD).unwrap().segments);
+        bundle_all(&source, SHARD, &theirs[bundled_on_source]);
+        let bundle = bundle_all(&target, SHARD, &ours[..2]);
+        let missing = bytes_of(&source, "snapshot-") + theirs[3].bytes + theirs[4].bytes;
+        let mut fixture = TransferFixture::new(1, target, vec![FakeSource::new(source)]);
+        fixture.run().unwrap();
+        fixture.disk.crash();
+        let now = snapshot_transfer::list_local(&fixture.disk, SHARD).unwrap();
+        assert_eq!((now.bundles, now.segments), (vec![bundle], vec![ours[2], theirs[3], theirs[4]]));
+        assert_eq!(fixture.copied, missing);
+    }
+}
+
+#[test]
+fn an_empty_replica_gets_the_segments_of_the_sources_bundles() {
+    let source = state(1, 45, 5, 0);
+    let all = verified_state(&source);
+    bundle_all(&source, SHARD, &snapshot_transfer::list_local(&source, SHARD).unwrap().segments[1..4]);
+    let mut fixture = TransferFixture::new(1, LossyDisk::new(2), vec![FakeSource::new(source)]);
+    fixture.run().unwrap();
+    assert_eq!(verified_state(&fixture.disk), all);
+}
+
+#[test]
+fn a_manifest_is_paged_beyond_the_size_of_one_message_and_from_any_offset() {
+    let (disk, limit) = (state(1, 45, 1, 0), millpond_base::limits::TRANSFER_SEGMENTS_MAX);
+    let mut newest = snapshot_transfer::describe_newest(&disk, SHARD).unwrap().unwrap();
+    let at = |at: u64| SegmentMeta { from: Offset(at * 10), to: Offset(at * 10 + 9), ..newest.segments[0] };
+    newest.segments = (0..limit as u64 + 2).map(at).collect();
+    let page = |from| newest.page(&disk, SHARD, Offset(from), limit, |_| false).unwrap();
+    assert_eq!(page(0), (newest.segments[..limit].to_vec(), Some(newest.segments[limit].from)));
+    assert_eq!(page(29), (newest.segments[2..].to_vec(), None), "a segment that ends at the offset is listed");
 }
 
 #[test]

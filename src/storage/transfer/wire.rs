@@ -4,9 +4,11 @@
 //! arrays, and `hash` and `digest` as 16 big-endian bytes of binary.
 //!
 //! ```text
-//! manifest request   [shard u32, keep bool]
+//! manifest request   [shard u32, keep bool], or with a third field [from u64, held, for backup bool]
+//!                    held: an array of [from, to, digest]
 //! manifest response  [lease u64, [index u64, term u64], bytes u64, hash, segments]: bytes and hash of the snapshot file
 //!                    segments: an array of [from, to, bytes, hash, digest, earliest, latest, raw bytes]
+//!                    If there are further pages, a sixth field has the offset at which the next one starts.
 //! chunk request      [shard u32, lease u64, file, offset u64, length u32]
 //!                    file: the string "Snapshot", or {"Segment": [from, to]}
 //! chunk response     the raw bytes of the file, without framing
@@ -14,9 +16,14 @@
 //! block response     [blocks u32, file bytes u64, xxh3-64 of the block, block]: the first two describe the whole segment
 //! refusal            the detail of an application fault: "NoSnapshot", "Gone", "Busy", or {"Failed": text}
 //! ```
+//!
+//! Builds before cluster version 6 reject the optional fields. They are sent only by a node that has bundles, or about a snapshot with more
+//! segments than those builds can transfer.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use millpond_base::entry::{RaftPosition, SegmentMeta, segment_name};
+use millpond_base::entry::{BundleMeta, RaftPosition, SegmentMeta, segment_name};
 use millpond_base::id::{Offset, RaftIndex, ShardId};
 use millpond_base::limits::{FAULT_BYTES_MAX, TRANSFER_CHUNK_BYTES, TRANSFER_SEGMENTS_MAX};
 use millpond_base::versioned;
@@ -32,12 +39,46 @@ use crate::snapshot_transfer::FileChecksum;
 pub const VERSION: u8 = 1;
 
 /// Requests the manifest of a source's newest snapshot of a group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ManifestRequest {
     pub shard: ShardId,
     /// Whether the source must keep the files from deletion while the requester fetches them. `false` if the requester only compares
     /// manifests.
     pub keep: bool,
+    #[serde(default, skip_serializing_if = "ManifestScope::is_default")]
+    pub scope: ManifestScope,
+}
+
+/// The part of a snapshot's segments that a manifest lists.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ManifestScope {
+    /// The page starts with the segment that contains this offset, or the next one.
+    pub from: Offset,
+    /// The first offset, last offset and digest of the requester's bundles. If the source has such a bundle too, the manifest lists its span
+    /// instead of its segments.
+    pub held: BTreeSet<(Offset, Offset, u128)>,
+    /// Whether the lease is for a backup. A node may hold one for a replica at the same time.
+    pub for_backup: bool,
+}
+
+impl ManifestScope {
+    /// Returns the scope of the first page, for a requester with these bundles.
+    #[must_use]
+    pub fn holding(bundles: &[BundleMeta]) -> Self {
+        let held =
+            bundles.iter().take(TRANSFER_SEGMENTS_MAX).map(|BundleMeta { span, .. }| (span.from, span.to, span.digest));
+        Self { held: held.collect(), ..Self::default() }
+    }
+
+    /// Returns the scope of a backup, which needs every segment.
+    #[must_use]
+    pub fn for_backup() -> Self {
+        Self { for_backup: true, ..Self::default() }
+    }
+
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// The list of files in a node's newest snapshot, sent to a node that wants to fetch it.
@@ -51,8 +92,11 @@ pub struct SnapshotManifest {
     pub bytes: u64,
     /// The xxh3-128 of the snapshot file.
     pub hash: u128,
-    /// The segments that the snapshot references, in offset order.
+    /// The segments that the snapshot references, including those in bundles, in offset order.
     pub segments: Vec<SegmentMeta>,
+    /// The offset at which the next page starts, if `segments` is incomplete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<Offset>,
 }
 
 /// Identifies a file in a snapshot transfer: the snapshot file itself or one of its segments.
@@ -165,7 +209,24 @@ impl SnapshotManifest {
         if !apart || manifest.segments.iter().any(|meta| meta.from > meta.to) {
             return wrong("its segments are not in order");
         }
+        if manifest.next.is_some_and(|next| manifest.segments.last().is_none_or(|last| next <= last.to)) {
+            return wrong("its next page does not follow its segments");
+        }
         Ok(manifest)
+    }
+
+    /// Appends the next page, whose lease replaces this one's.
+    ///
+    /// # Errors
+    /// Fails if the source has written another snapshot since the first page.
+    pub fn append(&mut self, page: Self) -> Result<(), TransferError> {
+        let follows = page.segments.first().map(|first| first.from) == self.next;
+        if !follows || (page.position, page.file()) != (self.position, self.file()) {
+            return Err(TransferError::Manifest("the snapshot changed between two of its pages"));
+        }
+        self.segments.extend(page.segments);
+        (self.lease, self.next) = (page.lease, page.next);
+        Ok(())
     }
 
     /// Returns the expected length and hash of the snapshot file.
@@ -268,6 +329,7 @@ mod tests {
                     bytes,
                     hash,
                     segments,
+                    next: None,
                 }
             },
         )
@@ -303,7 +365,7 @@ mod tests {
                                 length in 0..=TRANSFER_CHUNK_BYTES as u32) {
             let request = SnapshotChunkRequest { shard: ShardId(shard), lease, file, offset, length };
             prop_assert_eq!(SnapshotChunkRequest::decode(&request.encode()).unwrap(), Some(request));
-            let request = ManifestRequest { shard: ShardId(shard), keep };
+            let request = ManifestRequest { shard: ShardId(shard), keep, scope: ManifestScope::default() };
             prop_assert_eq!(ManifestRequest::decode(&request.encode()).unwrap(), request);
         }
 
@@ -343,7 +405,7 @@ mod tests {
         let request = SnapshotChunkRequest { file: segment, ..request };
         assert_eq!(request.encode(), &b"\x01\x95\x03\x09\x81\xa7Segment\x92\x01\x02\x04\x05"[..]);
         let position = RaftPosition { index: RaftIndex(7), term: Term(1) };
-        let manifest = SnapshotManifest { lease: 2, position, bytes: 6, hash: 5, segments: Vec::new() };
+        let manifest = SnapshotManifest { lease: 2, position, bytes: 6, hash: 5, segments: Vec::new(), next: None };
         let hash = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 5];
         assert_eq!(manifest.encode(), [&b"\x01\x95\x02\x92\x07\x01\x06\xc4\x10"[..], &hash, b"\x90"].concat());
     }
@@ -368,8 +430,14 @@ mod tests {
         };
         let disorders = [vec![meta(0, 5, 1), meta(5, 6, 1)], vec![meta(3, 2, 1)], vec![meta(0, 1, 0)]];
         for segments in disorders {
-            let manifest =
-                SnapshotManifest { lease: 1, position: RaftPosition::default(), bytes: 1, hash: 1, segments };
+            let manifest = SnapshotManifest {
+                lease: 1,
+                position: RaftPosition::default(),
+                bytes: 1,
+                hash: 1,
+                segments,
+                next: None,
+            };
             assert!(matches!(SnapshotManifest::decode(&manifest.encode()), Err(TransferError::Manifest(_))));
         }
     }
@@ -387,8 +455,14 @@ mod tests {
             raw_bytes: u64::MAX,
         };
         let segments = (0..TRANSFER_SEGMENTS_MAX as u64).map(meta).collect();
-        let manifest =
-            SnapshotManifest { lease: u64::MAX, position: RaftPosition::default(), bytes: 1, hash: 1, segments };
+        let manifest = SnapshotManifest {
+            lease: u64::MAX,
+            position: RaftPosition::default(),
+            bytes: 1,
+            hash: 1,
+            segments,
+            next: None,
+        };
         let bytes = manifest.encode();
         assert!(bytes.len() < millpond_base::limits::MESSAGE_BYTES_MAX, "{}", bytes.len());
         assert_eq!(SnapshotManifest::decode(&bytes).unwrap(), manifest);

@@ -137,7 +137,11 @@ pub(super) fn report(
     let mut totals = BlockTotals::default();
     for shard in (0..shards).map(ShardId) {
         let Some(newest) = snapshot::latest(&disk, shard)?.newest else { continue };
-        for meta in &newest.snapshot.segments {
+        let mut segments = newest.snapshot.segments;
+        for bundle in &newest.snapshot.bundles {
+            segments.extend(millpond::storage::bundle::segments_of(&disk, shard, bundle)?);
+        }
+        for meta in &segments {
             clock.check()?;
             totals.segment(&Arc::new(Segment::open(&disk, shard, meta)?))?;
         }

@@ -31,7 +31,13 @@ fn shard_of(format: Option<BlockFormat>, chunks: &[Vec<LineWithFields>]) -> Shar
             shard.release_sealed(job.position().index);
         }
     }
-    ShardView { shard: ShardId(0), first: shard.first_offset(), end: shard.next_offset(), head: shard.view(), segments }
+    ShardView {
+        shard: ShardId(0),
+        first: shard.first_offset(),
+        end: shard.next_offset(),
+        head: shard.view(),
+        segments: segments.into_iter().collect(),
+    }
 }
 
 /// Runs an instant query. Returns the sum of its values, the number of chunks read, and the number of records processed one by one.

@@ -1,0 +1,64 @@
+//! The client side of manifests: requests all pages of the list of files in a node's newest snapshot.
+
+use millpond::id::NodeId;
+use millpond::limits;
+use millpond::transfer::TransferError;
+use millpond::transfer::wire::{ManifestRequest, SnapshotManifest, TransferRefusal};
+use tokio::sync::oneshot;
+
+use super::source;
+use crate::context::NodeContext;
+use crate::env::ThreadPoolKind;
+use crate::links::{PeerRpcError, RpcMethod};
+
+#[derive(Debug, thiserror::Error)]
+pub enum ManifestError {
+    #[error(transparent)]
+    Call(#[from] PeerRpcError),
+    /// This node refused its own request.
+    #[error("this node cannot list its snapshot: {0:?}")]
+    Refused(TransferRefusal),
+    #[error(transparent)]
+    Invalid(#[from] TransferError),
+}
+
+/// Returns the whole manifest of a node's newest snapshot. The node may be this one.
+pub async fn fetch(
+    context: &NodeContext,
+    node: NodeId,
+    request: ManifestRequest,
+) -> Result<SnapshotManifest, ManifestError> {
+    let first = page(context, node, &request).await?;
+    fetch_rest(context, node, request, first).await
+}
+
+/// Completes a manifest, given its first page. Each page has a segment, so this ends.
+pub async fn fetch_rest(
+    context: &NodeContext,
+    node: NodeId,
+    mut request: ManifestRequest,
+    mut manifest: SnapshotManifest,
+) -> Result<SnapshotManifest, ManifestError> {
+    while let Some(next) = manifest.next {
+        request.scope.from = next;
+        manifest.append(page(context, node, &request).await?)?;
+    }
+    Ok(manifest)
+}
+
+/// Returns one page of the manifest.
+async fn page(
+    context: &NodeContext,
+    node: NodeId,
+    request: &ManifestRequest,
+) -> Result<SnapshotManifest, ManifestError> {
+    if node != context.env.node {
+        let call = context.links.call(node, RpcMethod::Manifest, request.encode(), limits::TRANSFER_MANIFEST_DEADLINE);
+        return Ok(SnapshotManifest::decode(&call.await?)?);
+    }
+    let ((reply, page), here, request) = (oneshot::channel(), context.clone(), request.clone());
+    let work = move || drop(reply.send(source::manifest_page(&here, node, &request)));
+    context.env.blocking.run(ThreadPoolKind::Files, Box::new(work));
+    let panicked = || TransferRefusal::Failed("reading the newest snapshot panicked".to_owned());
+    page.await.unwrap_or_else(|_| Err(panicked())).map_err(ManifestError::Refused)
+}

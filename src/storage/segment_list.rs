@@ -1,0 +1,201 @@
+//! A replica's list of segments and bundles, with handles that open their files on demand.
+//!
+//! A handle does not keep its file from being deleted. A reader that finds a file missing must check whether the replica still lists it.
+
+use std::ops::{Deref, Range};
+use std::sync::{Arc, OnceLock};
+
+use millpond_base::entry::{BundleMeta, SegmentMeta, segments_within};
+use millpond_base::id::{Offset, ShardId};
+use millpond_base::record::Stream;
+
+use super::bundle::{Bundle, SegmentSet};
+use super::disk::Disk;
+use super::index_cache::{CacheCharge, CacheSlot, IndexCache};
+use super::repair::{self, SegmentOpenOutcome};
+use super::segment::{Segment, SegmentError};
+
+/// Creates the handles of one shard's files. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct SegmentOpener {
+    pub disk: Arc<dyn Disk>,
+    pub shard: ShardId,
+    pub cache: IndexCache,
+}
+
+impl SegmentOpener {
+    pub fn segment(&self, meta: SegmentMeta) -> Arc<SegmentHandle> {
+        Arc::new(SegmentHandle { meta, pinned: OnceLock::new(), cached: Some((self.clone(), Arc::default())) })
+    }
+
+    pub fn bundle(&self, meta: BundleMeta) -> Arc<BundleHandle> {
+        Arc::new(BundleHandle { meta, opener: self.clone(), index: Arc::default() })
+    }
+
+    /// Returns the list of these segments and bundles. It reads no file.
+    pub fn list(&self, segments: &[SegmentMeta], bundles: &[BundleMeta]) -> SegmentList {
+        let segments = segments.iter().map(|meta| ListEntry::Segment(self.segment(*meta)));
+        let mut entries: Vec<_> =
+            bundles.iter().map(|meta| ListEntry::Bundle(self.bundle(*meta))).chain(segments).collect();
+        entries.sort_by_key(|entry| entry.meta().from);
+        SegmentList(Arc::new(entries))
+    }
+}
+
+/// A segment whose index may not be in memory.
+#[derive(Debug)]
+pub struct SegmentHandle {
+    meta: SegmentMeta,
+    pinned: OnceLock<Arc<Segment>>,
+    /// `None` if the segment was pinned from the start.
+    cached: Option<(SegmentOpener, Arc<CacheSlot<Segment>>)>,
+}
+
+impl SegmentHandle {
+    /// Returns a handle that keeps an open segment in memory.
+    pub fn pinned(segment: Arc<Segment>) -> Arc<Self> {
+        Arc::new(Self { meta: *segment.meta(), pinned: segment.into(), cached: None })
+    }
+
+    pub fn meta(&self) -> &SegmentMeta {
+        &self.meta
+    }
+
+    /// Returns the open segment, or its placeholder if the file is damaged or missing. Blocking.
+    pub fn open(&self) -> Result<Arc<Segment>, SegmentError> {
+        if let Some(segment) = self.pinned.get() {
+            return Ok(Arc::clone(segment));
+        }
+        let (SegmentOpener { disk, shard, cache }, slot) = self.cached.as_ref().expect("a handle is pinned or cached");
+        cache.get_or_load(slot, |charge| {
+            let (SegmentOpenOutcome::Readable(segment) | SegmentOpenOutcome::Lost(segment, _)) =
+                repair::open(&**disk, *shard, &self.meta)?;
+            let mut streams = segment.streams().to_vec();
+            charge.share(streams.iter_mut());
+            charge.add(segment.index_bytes());
+            Ok(segment.share_streams(streams))
+        })
+    }
+
+    /// Opens the segment and keeps it open as long as the handle lives, so that its holders can read it after it is deleted. Blocking.
+    pub fn pin(&self) -> Result<Arc<Segment>, SegmentError> {
+        let segment = self.open()?;
+        Ok(Arc::clone(self.pinned.get_or_init(|| segment)))
+    }
+}
+
+/// A bundle whose list of segments may not be in memory.
+#[derive(Debug)]
+pub struct BundleHandle {
+    meta: BundleMeta,
+    opener: SegmentOpener,
+    index: Arc<CacheSlot<BundleIndex>>,
+}
+
+/// The segments and streams of a bundle.
+#[derive(Debug)]
+pub struct BundleIndex {
+    /// The segments, in offset order.
+    pub segments: Vec<Arc<SegmentHandle>>,
+    /// The distinct streams, each with the segments that have it.
+    pub streams: Vec<(Stream, SegmentSet)>,
+}
+
+impl BundleHandle {
+    pub fn meta(&self) -> &BundleMeta {
+        &self.meta
+    }
+
+    /// Opens the bundle's file, to look up IDs. Blocking.
+    pub fn open(&self) -> Result<Bundle, SegmentError> {
+        Bundle::open(&*self.opener.disk, self.opener.shard, &self.meta)
+    }
+
+    /// Returns the bundle's segments and streams. Blocking.
+    pub fn index(&self) -> Result<Arc<BundleIndex>, SegmentError> {
+        self.opener.cache.get_or_load(&self.index, |charge: &mut CacheCharge| {
+            let bundle = self.open()?;
+            let segments: Vec<_> = bundle.segments()?.into_iter().map(|meta| self.opener.segment(meta)).collect();
+            let mut streams = bundle.streams()?;
+            streams.shrink_to_fit();
+            charge.share(streams.iter_mut().map(|(stream, _)| stream));
+            let handle_bytes = size_of::<SegmentHandle>() + size_of::<CacheSlot<Segment>>() + 5 * size_of::<usize>();
+            charge.add(segments.len() * handle_bytes + size_of_val(streams.as_slice()));
+            Ok(BundleIndex { segments, streams })
+        })
+    }
+}
+
+/// One segment, or a bundle of them.
+#[derive(Clone, Debug)]
+pub enum ListEntry {
+    Segment(Arc<SegmentHandle>),
+    Bundle(Arc<BundleHandle>),
+}
+
+impl ListEntry {
+    /// Returns the segment's metadata, or the bundle's span.
+    pub fn meta(&self) -> &SegmentMeta {
+        match self {
+            Self::Segment(segment) => &segment.meta,
+            Self::Bundle(bundle) => &bundle.meta.span,
+        }
+    }
+
+    pub fn segment_count(&self) -> usize {
+        self.as_bundle().map_or(1, |bundle| bundle.meta.segments as usize)
+    }
+
+    pub fn as_segment(&self) -> Option<&Arc<SegmentHandle>> {
+        if let Self::Segment(segment) = self { Some(segment) } else { None }
+    }
+
+    pub fn as_bundle(&self) -> Option<&Arc<BundleHandle>> {
+        if let Self::Bundle(bundle) = self { Some(bundle) } else { None }
+    }
+
+    /// Returns whether both are the same handle. A file gets a new handle when it is repaired or its replica restarts.
+    pub fn is(&self, other: &Self) -> bool {
+        std::ptr::eq(self.meta(), other.meta())
+    }
+}
+
+/// Segments and bundles in offset order. Cloning takes constant time, and a clone does not see later changes.
+#[derive(Clone, Debug, Default)]
+pub struct SegmentList(Arc<Vec<ListEntry>>);
+
+impl SegmentList {
+    /// Returns the entry that contains `offset`.
+    pub fn entry_at(&self, offset: Offset) -> Option<&ListEntry> {
+        self.get(self.partition_point(|entry| entry.meta().to < offset)).filter(|entry| entry.meta().from <= offset)
+    }
+
+    /// Returns the positions of the entries that cover exactly these offsets.
+    pub fn covering(&self, offsets: (Offset, Offset)) -> Option<Range<usize>> {
+        segments_within(self, offsets, ListEntry::meta)
+    }
+
+    /// Replaces the entries at these positions, and returns them.
+    pub fn splice(&mut self, at: Range<usize>, by: impl IntoIterator<Item = ListEntry>) -> Vec<ListEntry> {
+        Arc::make_mut(&mut self.0).splice(at, by).collect()
+    }
+
+    pub fn push(&mut self, entry: ListEntry) {
+        Arc::make_mut(&mut self.0).push(entry);
+    }
+}
+
+impl Deref for SegmentList {
+    type Target = [ListEntry];
+
+    fn deref(&self) -> &[ListEntry] {
+        &self.0
+    }
+}
+
+/// Collects open segments, which stay in memory.
+impl FromIterator<Arc<Segment>> for SegmentList {
+    fn from_iter<I: IntoIterator<Item = Arc<Segment>>>(segments: I) -> Self {
+        Self(Arc::new(segments.into_iter().map(|segment| ListEntry::Segment(SegmentHandle::pinned(segment))).collect()))
+    }
+}
