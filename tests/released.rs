@@ -7,6 +7,8 @@
 
 #[path = "released/block_formats.rs"]
 mod block_formats;
+#[path = "released/bundles.rs"]
+mod bundles;
 mod harness;
 #[path = "released/release.rs"]
 mod release;

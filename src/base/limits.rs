@@ -458,12 +458,12 @@ pub const QUERY_MEMORY_DIVISOR: u64 = 3;
 pub const HEAD_MEMORY_DIVISOR: u64 = 4;
 /// Idempotency keys get 1/N of the memory that is not for ingest requests. At 512 MiB, that covers the last million requests.
 pub const KEY_MEMORY_DIVISOR: u64 = 6;
-/// The cache of decompressed frames gets 1/N of a node's memory, as far as that leaves `PROCESS_MEMORY_BYTES_MIN`.
-pub const FRAME_MEMORY_DIVISOR: u64 = 8;
 /// The cache of segment indexes gets 1/N of a node's memory. At 512 MiB, that holds the indexes of about a day of 100 GB.
 pub const INDEX_MEMORY_DIVISOR: u64 = 32;
-/// The cache of per-segment query results gets 1/N of a node's memory, as far as that leaves `PROCESS_MEMORY_BYTES_MIN`.
+/// The cache of per-segment query results gets 1/N of a node's memory, as far as that leaves the process its share.
 pub const RESULT_MEMORY_DIVISOR: u64 = 64;
+/// The process keeps 1/N of a node's memory outside all pools. The cache of decompressed frames gets whatever is left.
+pub const PROCESS_MEMORY_DIVISOR: u64 = 16;
 /// The memory outside all pools that the caches of frames and results must leave: about what an idle node uses.
 pub const PROCESS_MEMORY_BYTES_MIN: u64 = 32 * MIB as u64;
 /// The minimum memory for ingest requests: the largest request, both as sent and decompressed.

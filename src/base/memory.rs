@@ -3,7 +3,7 @@
 //! This module only plans the limits. It does not track usage.
 
 use crate::limits::{
-    FRAME_MEMORY_DIVISOR, HEAD_MEMORY_DIVISOR, INDEX_MEMORY_DIVISOR, KEY_MEMORY_DIVISOR, PROCESS_MEMORY_BYTES_MIN,
+    HEAD_MEMORY_DIVISOR, INDEX_MEMORY_DIVISOR, KEY_MEMORY_DIVISOR, PROCESS_MEMORY_BYTES_MIN, PROCESS_MEMORY_DIVISOR,
     QUERY_MEMORY_DIVISOR, REQUEST_MEMORY_BYTES_MIN, REQUEST_MEMORY_DIVISOR, RESULT_MEMORY_DIVISOR,
 };
 
@@ -35,9 +35,10 @@ impl NodeMemoryLimits {
         let (queries, heads, keys) =
             (rest / QUERY_MEMORY_DIVISOR, rest / HEAD_MEMORY_DIVISOR, rest / KEY_MEMORY_DIVISOR);
         let indexes = memory_bytes / INDEX_MEMORY_DIVISOR;
-        let spare = (rest - queries - heads - keys).saturating_sub(indexes + PROCESS_MEMORY_BYTES_MIN);
+        let process = (memory_bytes / PROCESS_MEMORY_DIVISOR).max(PROCESS_MEMORY_BYTES_MIN);
+        let spare = (rest - queries - heads - keys).saturating_sub(indexes + process);
         let results = spare.min(memory_bytes / RESULT_MEMORY_DIVISOR);
-        let frames = (spare - results).min(memory_bytes / FRAME_MEMORY_DIVISOR);
+        let frames = spare - results;
         Self { requests, queries, heads, keys, frames, indexes, results }
     }
 
@@ -71,9 +72,9 @@ mod tests {
     }
 
     #[test]
-    fn the_frame_cache_gets_an_eighth_unless_memory_is_scarce() {
+    fn the_frame_cache_gets_what_is_left() {
         let frames = [128, 256, 512, 4_096].map(|memory| NodeMemoryLimits::new(memory * MIB).frames / MIB);
-        assert_eq!(frames, [0, 0, 40, 512]);
+        assert_eq!(frames, [0, 0, 40, 320]);
     }
 
     #[test]

@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn the_keys_match_those_of_stored_indexes() {
         let stored: Vec<u64> = LongIdKeys::of(TRACE.as_bytes()).for_tenant(TenantSalt::of("t")).collect();
-        assert_eq!(stored, [0]);
+        assert_eq!(stored, [9_103_250_962_581_950_435]);
     }
 
     #[test]

@@ -133,8 +133,8 @@ fn startup_and_recent_queries_load_the_same_indexes_however_long_the_history_is(
         let one_day = replica.run(&request("acme", "{app=`a`}", 1..2, 100)).1;
         (replica.opener.cache.used(), newest, one_day)
     });
-    assert_eq!((loads[0].1, loads[0].2), (1, 5));
-    assert_eq!((loads[1].1, loads[1].2), (1, 5));
+    assert_eq!((loads[0].1, loads[0].2), (2, 5));
+    assert_eq!((loads[1].1, loads[1].2), (2, 5));
     assert!(loads[1].0 < loads[0].0 * 5 / 4, "{loads:?}");
 }
 

@@ -44,7 +44,7 @@ test("the tree supports keyboard navigation, and has no crash button without fau
   await page.getByRole("treegrid").focus();
   for (const key of ["End", "ArrowRight", "ArrowDown", "ArrowRight", "ArrowDown", "ArrowRight", "ArrowRight", "Enter"])
     await page.keyboard.press(key);
-  await expect(region(page, "Actor")).toContainText("shard-0/fetcher on node-2");
+  await expect(region(page, "Actor")).toContainText("shard-0/bundler on node-2");
   await expect(button(page, "Crash…")).toHaveCount(0);
   const refused = await request.post(`${nodes.url()}/api/v1/nodes/2/crash`, { data: { actor: "placer" } });
   expect([refused.status(), await refused.text()]).toEqual([403, expect.stringContaining("--fault-injection")]);

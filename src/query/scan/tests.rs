@@ -549,7 +549,7 @@ fn a_lost_segment_fails_only_the_queries_that_need_it() {
     let mut scan =
         ShardScan::new(&ShardRequest { tenant: None, want: listed, hidden: Vec::new(), tenant_label: false }, &view)
             .unwrap();
-    assert!(matches!(scan.step(), Err(QueryError::Damaged { .. })));
+    assert!(matches!(scan.step().and_then(|_| scan.step()), Err(QueryError::Damaged { .. })));
 }
 
 #[test]
@@ -571,6 +571,7 @@ fn a_cancelled_scan_stops_at_the_next_record() {
     ] {
         let query = Query::range(text, parameters).unwrap();
         let mut scan = ShardScan::new(&query.requests("t")[0], &view).unwrap();
+        assert_eq!(scan.step(), Ok(true), "the first step reads the index");
         let request = std::cell::Cell::new(0);
         let control = || {
             request.set(request.get() + 1);
