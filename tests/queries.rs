@@ -69,11 +69,12 @@ impl TestCluster {
         (gauge("millpond_memory_used_bytes"), gauge("millpond_memory_planned_bytes"))
     }
 
-    /// Sends a request without reading the response.
+    /// Sends a request without reading the response. It bypasses the result cache, so that a slow query stays slow.
     async fn request_without_reading(&self, id: u64, path: &str) -> TcpStream {
         let address = self.url(id).replace("http://", "");
         let mut socket = TcpStream::connect(&address).await.unwrap();
-        socket.write_all(format!("GET {path} HTTP/1.1\r\nhost: {address}\r\n\r\n").as_bytes()).await.unwrap();
+        let request = format!("GET {path} HTTP/1.1\r\nhost: {address}\r\ncache-control: no-cache\r\n\r\n");
+        socket.write_all(request.as_bytes()).await.unwrap();
         socket
     }
 

@@ -23,6 +23,7 @@ mod retention;
 mod secure;
 mod smoke;
 mod snapshot_transfer;
+mod split_reads;
 mod stopped_node;
 mod terminal;
 mod upgrade;

@@ -25,18 +25,32 @@ pub struct MemoryPools {
     pub frames: MemoryPool,
     /// The cache of segment and bundle indexes, which counts its own memory.
     pub indexes: IndexCache,
+    /// The memory of the cache of per-segment query results. The cache enforces the capacity itself.
+    pub results: MemoryPool,
 }
 
 impl MemoryPools {
     pub fn new(plan: NodeMemoryLimits) -> Self {
         let [requests, queries, frames] = [plan.requests, plan.queries, plan.frames].map(MemoryPool::new);
-        Self { plan, requests, queries, frames, indexes: IndexCache::new(plan.indexes) }
+        Self {
+            plan,
+            requests,
+            queries,
+            frames,
+            indexes: IndexCache::new(plan.indexes),
+            results: MemoryPool::new(plan.results),
+        }
     }
 
     /// Registers gauges for the capacity and usage of each pool.
     pub fn register_metrics(&self, metrics: &Metrics) {
         let per_pool = |name, help, read: fn(&MemoryPool) -> u64, read_cache: fn(&IndexCache) -> u64| {
-            let pools = [("requests", &self.requests), ("queries", &self.queries), ("frame_cache", &self.frames)];
+            let pools = [
+                ("requests", &self.requests),
+                ("queries", &self.queries),
+                ("frame_cache", &self.frames),
+                ("result_cache", &self.results),
+            ];
             let (pools, indexes) = (pools.map(|(by, pool)| (by, pool.clone())), self.indexes.clone());
             metrics.sampled(name, help, MetricType::Gauge, move || {
                 let all =

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use millpond::memory::NodeMemoryLimits;
+use millpond::query::split::SplitThresholds;
 use millpond::{compaction, consensus, limits};
 
 use crate::supervision::RestartPolicy;
@@ -29,6 +30,8 @@ pub struct TuningParameters {
     pub compaction: compaction::CompactionThresholds,
     /// The maximum number of segments in one page of a snapshot's manifest. Older builds cannot fetch a snapshot with several pages.
     pub manifest_page_segments: usize,
+    /// When a shard read is split into ranges, and when a range counts as slow.
+    pub split: SplitThresholds,
     /// How the node's memory is divided among its uses. If `None`, the limits are derived from the configured total.
     pub memory: Option<NodeMemoryLimits>,
     /// The restart policy of actors whose failure must not affect their siblings.
@@ -47,6 +50,7 @@ impl Default for TuningParameters {
             head_idle: (limits::HEAD_IDLE, limits::HEAD_IDLE_BYTES_MIN),
             compaction: compaction::CompactionThresholds::default(),
             manifest_page_segments: limits::TRANSFER_SEGMENTS_MAX,
+            split: SplitThresholds::default(),
             memory: None,
             isolated: RestartPolicy::ISOLATED,
         }

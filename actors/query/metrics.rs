@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use millpond::query::partial::ResultCacheCounts;
+use millpond::query::split::RetryReason;
+use millpond::retention::HiddenRecordsFilter;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -18,6 +21,10 @@ pub struct QueryMetrics {
     tails: Gauge,
     pub(super) frame_cache_hits: Counter,
     pub(super) frame_cache_misses: Counter,
+    result_cache_hits: Counter,
+    result_cache_misses: Counter,
+    ranges: Counter,
+    range_retries: CounterFamily<1>,
 }
 
 impl MetricSet for QueryMetrics {
@@ -30,6 +37,10 @@ impl MetricSet for QueryMetrics {
             tails: metrics.add("tails", "Open live tails"),
             frame_cache_hits: metrics.add("frame_cache_hits", "Frames that queries found in the frame cache"),
             frame_cache_misses: metrics.add("frame_cache_misses", "Frames that queries had to read and decompress"),
+            result_cache_hits: metrics.add("result_cache_hits", "Segments whose results were in the result cache"),
+            result_cache_misses: metrics.add("result_cache_misses", "Segments whose results were not in the cache"),
+            ranges: metrics.add("query_ranges", "Ranges of split queries that this node has scanned"),
+            range_retries: metrics.add("query_range_retries", "Ranges that were sent to another replica, by reason"),
         }
     }
 }
@@ -39,6 +50,27 @@ impl QueryMetrics {
     pub fn queried(&self, kind: &'static str, status: u16, took: Duration) {
         self.duration.get_or_create(&[("kind", kind)]).observe(took);
         self.queries.get_or_create(&[("kind", kind.into()), ("status", status.to_string().into())]).inc();
+    }
+
+    /// Records a completed scan of a whole shard or of a range, which excluded the `hidden` records.
+    ///
+    /// The scans of a caller that is restricted to some streams are left out. It can read the metrics, and the counts would reveal
+    /// which segments the other streams fill.
+    pub(super) fn scanned(&self, hidden: &[HiddenRecordsFilter], is_range: bool, cache: ResultCacheCounts) {
+        if hidden.iter().any(|filter| filter.before == i64::MAX && !filter.matchers.is_empty()) {
+            return;
+        }
+        self.ranges.inc_by(u64::from(is_range));
+        self.result_cache_hits.inc_by(cache.hits);
+        self.result_cache_misses.inc_by(cache.misses);
+    }
+
+    pub(super) fn range_retried(&self, reason: RetryReason) {
+        let reason = match reason {
+            RetryReason::Failed => "failed",
+            RetryReason::Slow => "slow",
+        };
+        self.range_retries.get_or_create(&[("reason", reason.into())]).inc();
     }
 
     /// Counts a running query until the guard is dropped.
@@ -61,6 +93,23 @@ impl QueryMetrics {
 mod tests {
     use super::*;
     use crate::metrics::tests::assert_scraped;
+
+    #[test]
+    fn the_scans_of_a_restricted_caller_are_not_counted() {
+        let (registry, cache) = (Metrics::default(), ResultCacheCounts { hits: 3, misses: 2 });
+        let own = millpond::query::parser::parse_selector("{app=\"own\"}").unwrap();
+        for hidden in [Vec::new(), HiddenRecordsFilter::all_except(&own)] {
+            registry.of::<QueryMetrics>().scanned(&hidden, true, cache);
+        }
+        assert_scraped(
+            &registry,
+            &[
+                "millpond_query_ranges_total 1",
+                "millpond_result_cache_hits_total 3",
+                "millpond_result_cache_misses_total 2",
+            ],
+        );
+    }
 
     #[test]
     fn completed_queries_are_exported() {

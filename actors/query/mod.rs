@@ -2,15 +2,17 @@
 //!
 //! The `query` supervisor runs the queriers, and queries are distributed among them round-robin. `reader` reads one local or remote shard,
 //! `peer` serves reads for other nodes, and `tails` implements live tailing. `time_slices` schedules the CPU time and memory of all of them.
-//! `frame_cache` keeps decompressed frames for later scans.
+//! `frame_cache` keeps decompressed frames for later scans, and `result_cache` the results of single segments.
 
 mod frame_cache;
 pub mod metrics;
 mod peer;
 mod querier;
 mod quota;
+mod read_planner;
 mod reader;
 mod reply;
+mod result_cache;
 mod tails;
 #[cfg(test)]
 mod tests;
@@ -57,6 +59,8 @@ pub struct QueryRequest {
     pub encoding: LabelEncoding,
     /// Whether the response includes execution details.
     pub explain: bool,
+    /// Whether replicas may use and fill their result caches.
+    pub cache: bool,
 }
 
 /// The tenants that a query reads, and the access restrictions that apply.

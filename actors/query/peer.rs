@@ -3,6 +3,8 @@
 //! A request is a version byte (2) followed by a `PeerReadRequest` in MessagePack, with structs encoded as arrays. The response is a partial
 //! result as encoded by `millpond::query`, or a fault whose detail is a `ShardReadFailure` in MessagePack. A cancellation is the same version byte
 //! followed by the request's `PeerReadId` in MessagePack, and its response is empty.
+//!
+//! The request's last field, `options`, is omitted if it is the default, which it always is before the cluster version `SCALING`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,6 +16,7 @@ use millpond::limits;
 use millpond::query::QueryError;
 use millpond::query::plan::ShardRequest;
 use millpond::query::scheduler::QueryOrigin;
+use millpond::query::split::ReadOptions;
 use millpond::versioned;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -77,6 +80,8 @@ pub(super) struct PeerReadRequest {
     patience: u64,
     #[serde(with = "serde_bytes")]
     request: Vec<u8>,
+    #[serde(default, skip_serializing_if = "ReadOptions::is_default")]
+    options: ReadOptions,
 }
 
 fn encoded(value: &impl Serialize) -> Bytes {
@@ -94,9 +99,10 @@ impl PeerReadRequest {
         source: PeerReadConsistency,
         timeout: Duration,
         request: &ShardRequest,
+        options: ReadOptions,
     ) -> Self {
         let timeout = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-        Self { ticket, shard, source, patience: timeout, request: request.encode() }
+        Self { ticket, shard, source, patience: timeout, request: request.encode(), options }
     }
 
     pub(super) fn encode(&self) -> Bytes {
@@ -193,7 +199,8 @@ impl PeerReadServer {
         let read = (from, request.ticket);
         let (leave, cancelled) = oneshot::channel();
         self.reads().insert(read, leave);
-        let reader = readers.reader(self.query_handle(readers.scheduler(), from, request.ticket));
+        let cost = self.query_handle(readers.scheduler(), from, request.ticket);
+        let reader = readers.reader(cost).with_options(request.options.clone());
         let peers = self.clone();
         tokio::spawn(async move {
             let outcome = tokio::select! {
@@ -253,6 +260,7 @@ async fn read(reader: &ShardReader, asked: &PeerReadRequest) -> Result<Bytes, Sh
 #[cfg(test)]
 mod tests {
     use millpond::query::plan::{OffsetQuery, ShardOperation};
+    use millpond::query::split::{OffsetRange, ReadExtent};
     use proptest::prelude::*;
 
     use super::*;
@@ -263,10 +271,14 @@ mod tests {
         let request = ShardRequest { tenant: None, want, hidden: Vec::new(), tenant_label: false };
         for source in [PeerReadConsistency::Leader { past: Some(9) }, PeerReadConsistency::Applied { at_least: 4 }] {
             let ticket = PeerReadId { boot: BootId(7), number: 1 };
-            let sent = PeerReadRequest::new(ticket, ShardId(3), source, Duration::from_secs(2), &request);
-            let came = PeerReadRequest::decode(&sent.encode()).unwrap();
-            assert_eq!(came, sent);
-            assert_eq!(ShardRequest::decode(&came.request).unwrap(), request);
+            let range = ReadOptions { extent: ReadExtent::Range(OffsetRange { start: 2, end: 4 }), cache: true };
+            // Older versions accept only an array of five fields.
+            for (options, array) in [(ReadOptions::default(), 0x95), (range, 0x96)] {
+                let sent = PeerReadRequest::new(ticket, ShardId(3), source, Duration::from_secs(2), &request, options);
+                let came = PeerReadRequest::decode(&sent.encode()).unwrap();
+                assert_eq!((&came, sent.encode()[1]), (&sent, array));
+                assert_eq!(ShardRequest::decode(&came.request).unwrap(), request);
+            }
         }
         assert!(PeerReadRequest::decode(&[1, 0]).unwrap_err().to_string().contains("version"));
     }

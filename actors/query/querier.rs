@@ -1,25 +1,28 @@
 //! The `querier-K` actor, which scatters a query over the shards and gathers their partial results.
 //!
-//! Its supervisor is `query`. It receives queries from listeners and spawns one task per shard read. If a partial result was truncated, it
-//! requests the rest from the same shard. If a shard is unavailable, the query fails with an error naming the shard, or continues without
-//! it if the caller allows partial results. The listener encodes the final response on a worker thread. A restart drops running queries,
-//! and their clients get a 503.
+//! Its supervisor is `query`. It receives queries from listeners, and spawns one task for each read of a shard or range that the query's
+//! [`ReadSchedule`] starts. If a partial result was truncated, it requests the rest. If a shard is unavailable, the query fails with an
+//! error naming the shard, or continues without it if the caller allows partial results. The listener encodes the final response on a
+//! worker thread. A restart drops running queries, and their clients get a 503.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use millpond::id::ShardId;
-use millpond::limits;
+use millpond::id::{NodeId, ShardId};
 use millpond::query::QueryError;
 use millpond::query::merge::ResultMerger;
 use millpond::query::partial::ScanStats;
 use millpond::query::plan::ShardRequest;
 use millpond::query::responses::QueryTimings;
+use millpond::query::split::{
+    FailureOutcome, ReadId, ReadSchedule, RetryReason, ScheduleLimits, ShardRead, StartedRead,
+};
 use ractor::RpcReplyPort;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use super::metrics::QueryMetrics;
+use super::read_planner::ReadPlanner;
 use super::reader::{ShardQueryResult, ShardReader, ShardReaderFactory, micros, run_in_slice};
 use super::time_slices::{QueryHandle, QueryMemory};
 use super::{QueryReply, QueryRequest};
@@ -36,12 +39,9 @@ pub(super) enum QuerierMessage {
     /// Cancels a query.
     Cancel { ticket: u64 },
     /// A shard read completed.
-    ShardReadCompleted {
-        ticket: u64,
-        /// The id of the read within the query.
-        read: u64,
-        outcome: Result<Box<ShardQueryResult>, QueryError>,
-    },
+    ShardReadCompleted { ticket: u64, read: ReadId, outcome: Result<Box<ShardQueryResult>, QueryError> },
+    /// It is time to look for slow ranges of a split query.
+    Tick { ticket: u64 },
     /// A query reached its deadline.
     Expired { ticket: u64 },
 }
@@ -83,19 +83,12 @@ struct RunningQuery {
     results: GatheredResults,
     deadline: Instant,
     timer: AbortOnDropTask,
-    waiting: VecDeque<ShardRead>,
-    reads: BTreeMap<u64, (ShardRead, AbortOnDropTask)>,
-    last_read_id: u64,
+    planner: ReadPlanner,
+    schedule: ReadSchedule,
+    reads: BTreeMap<ReadId, AbortOnDropTask>,
+    /// The timer for the next `Tick`.
+    tick: Option<AbortOnDropTask>,
     reply: RpcReplyPort<Result<GatheredResults, QueryError>>,
-}
-
-/// One request to one shard.
-#[derive(Clone)]
-struct ShardRead {
-    shard: ShardId,
-    /// The index of the request among the query's shard requests.
-    number: usize,
-    request: Arc<ShardRequest>,
 }
 
 /// A task that is aborted on drop.
@@ -132,6 +125,7 @@ impl Actor for Querier {
             QuerierMessage::ShardReadCompleted { ticket, read, outcome } => {
                 state.on_read_completed(ticket, read, outcome)
             }
+            QuerierMessage::Tick { ticket } => state.on_tick(ticket),
             QuerierMessage::Expired { ticket } => state.fail(ticket, QueryError::Deadline),
         }
         Ok(())
@@ -142,13 +136,14 @@ impl QuerierState {
     fn start(&mut self, ticket: u64, ask: QueryJob) {
         let QueryJob { request: question, deadline, queued, cost, reply } = ask;
         let gather = self.readers.gather(question.query.clone(), &question.scope).with_explain(question.explain);
-        let requests: Vec<Arc<ShardRequest>> = gather.requests().into_iter().map(Arc::new).collect();
-        let mut waiting = VecDeque::new();
-        for shard in (0..self.readers.context().state.shards().count()).map(ShardId) {
-            let read =
-                |(number, request): (usize, &Arc<ShardRequest>)| ShardRead { shard, number, request: request.clone() };
-            waiting.extend(requests.iter().enumerate().map(read));
-        }
+        let context = self.readers.context();
+        let limits = ScheduleLimits {
+            ranges_per_node: self.readers.workers(),
+            bytes: cost.memory_limit(),
+            slow_after: context.env.knobs.split.slow_after,
+        };
+        let schedule = ReadSchedule::new(context.state.shards().count(), gather.requests(), limits);
+        let planner = ReadPlanner::new(context, self.readers.workers(), question.cache);
         let since = Instant::now();
         let expired = self.myself.cast_after(deadline - since, QuerierMessage::Expired { ticket });
         let timer = AbortOnDropTask(expired);
@@ -160,54 +155,66 @@ impl QuerierState {
             since,
             gather_time: Duration::ZERO,
         };
-        let reader = self.readers.reader(cost);
-        let running =
-            RunningQuery { reader, results, deadline, timer, waiting, reads: BTreeMap::new(), last_read_id: 0, reply };
+        let (reader, reads) = (self.readers.reader(cost), BTreeMap::new());
+        let running = RunningQuery { reader, results, deadline, timer, planner, schedule, reads, tick: None, reply };
         self.queries.insert(ticket, running);
-        self.start_reads(ticket);
+        self.advance(ticket);
     }
 
-    /// Starts shard reads up to the fan-out limit, and replies once the last one has completed.
-    fn start_reads(&mut self, ticket: u64) {
+    /// Starts and cancels reads as the schedule decides, and replies once the last one has completed.
+    fn advance(&mut self, ticket: u64) {
         let Some(running) = self.queries.get_mut(&ticket) else { return };
-        while running.reads.len() < running.fan_out()
-            && let Some(errand) = running.waiting.pop_front()
-        {
-            running.last_read_id += 1;
-            let (number, deadline) = (running.last_read_id, running.deadline);
-            let (myself, reader, sent) = (self.myself.clone(), running.reader.clone(), errand.clone());
-            let task = tokio::spawn(async move {
-                let request = Instant::now();
-                let read = reader.read(sent.shard, &sent.request, deadline).await;
-                let outcome = read.map(|mut part| {
-                    part.partial.made.asked = micros(request.elapsed());
-                    Box::new(part)
-                });
-                // If the querier has stopped, its queries have already failed.
-                let _ = myself.cast(QuerierMessage::ShardReadCompleted { ticket, read: number, outcome });
-            });
-            running.reads.insert(number, (errand, AbortOnDropTask(task)));
-        }
-        if running.reads.is_empty() {
-            self.finish(ticket);
-        }
-    }
-
-    fn on_read_completed(&mut self, ticket: u64, read: u64, outcome: Result<Box<ShardQueryResult>, QueryError>) {
-        let Some(running) = self.queries.get_mut(&ticket) else { return };
-        let Some((ShardRead { shard, number, .. }, _)) = running.reads.remove(&read) else { return };
-        let found = &mut running.results;
-        let may_miss = found.request.partial || millpond::mutant!(MissingShardLeftOut);
-        let next = outcome.and_then(|part| found.add(number, *part));
-        match next {
-            Ok(None) => {}
-            Ok(Some(request)) => running.waiting.push_front(ShardRead { shard, number, request: Arc::new(request) }),
-            Err(error) if may_miss && is_shard_failure(&error) => {
-                found.gather.add_missing_shard(shard, error.to_string())
+        let started = running.schedule.advance(running.results.since.elapsed(), &running.results.gather);
+        running.reads.retain(|id, _| running.schedule.is_running(*id));
+        let context = self.readers.context();
+        for StartedRead { id, read, replica, retry } in started {
+            if let Some(reason) = retry {
+                context.metrics.of::<QueryMetrics>().range_retried(reason);
+                if reason == RetryReason::Slow {
+                    tracing::debug!(name: "range_slow", shard = %read.shard, "repeating a slow range on another replica");
+                }
             }
-            Err(error) => return self.fail(ticket, error),
+            let reader = running.reader.clone().with_options(running.planner.options(&read));
+            let (myself, deadline) = (self.myself.clone(), running.deadline);
+            let task = tokio::spawn(async move {
+                let outcome = run_read(&reader, &read, replica, deadline).await;
+                // If the querier has stopped, its queries have already failed.
+                let _ = myself.cast(QuerierMessage::ShardReadCompleted { ticket, read: id, outcome });
+            });
+            running.reads.insert(id, AbortOnDropTask(task));
         }
-        self.start_reads(ticket);
+        if running.schedule.is_done() {
+            self.finish(ticket);
+        } else if running.schedule.has_ranges() && running.tick.is_none() {
+            let tick = self.myself.cast_after(context.env.knobs.split.slow_after / 2, QuerierMessage::Tick { ticket });
+            running.tick = Some(AbortOnDropTask(tick));
+        }
+    }
+
+    fn on_tick(&mut self, ticket: u64) {
+        if let Some(running) = self.queries.get_mut(&ticket) {
+            running.tick = None;
+            self.advance(ticket);
+        }
+    }
+
+    fn on_read_completed(&mut self, ticket: u64, read: ReadId, outcome: Result<Box<ShardQueryResult>, QueryError>) {
+        let Some(running) = self.queries.get_mut(&ticket) else { return };
+        let handled = match outcome {
+            Ok(part) => running.add_result(read, *part),
+            Err(error) => match running.schedule.failed(read, &error) {
+                FailureOutcome::Retried => {
+                    tracing::debug!(name: "range_failed", %error, "an attempt at a split read failed");
+                    Ok(())
+                }
+                FailureOutcome::ShardMissing(shard) => running.results.omit(shard, error),
+                FailureOutcome::QueryFailed => Err(error),
+            },
+        };
+        match handled {
+            Ok(()) => self.advance(ticket),
+            Err(error) => self.fail(ticket, error),
+        }
     }
 
     fn cancel(&mut self, ticket: u64) {
@@ -234,16 +241,51 @@ impl QuerierState {
     }
 }
 
+/// Reads a range from `replica`, or else a shard or range from its leader.
+async fn run_read(
+    reader: &ShardReader,
+    read: &ShardRead,
+    replica: Option<NodeId>,
+    deadline: Instant,
+) -> Result<Box<ShardQueryResult>, QueryError> {
+    let began = Instant::now();
+    let mut part = match replica {
+        Some(node) => reader.read_range(read.shard, node, &read.request, deadline).await?,
+        None => reader.read(read.shard, &read.request, deadline).await?,
+    };
+    part.partial.made.asked = micros(began.elapsed());
+    part.partial.made.offsets = read.range.map(|range| range.offsets);
+    Ok(Box::new(part))
+}
+
 impl RunningQuery {
-    /// Returns how many shards to read concurrently. The fan-out shrinks as the result grows, so that in-flight partial results do not use
-    /// up the query's memory limit.
-    fn fan_out(&self) -> usize {
-        let (held, most) = (self.results.gather.bytes(), self.reader.cost().memory_limit());
-        if held < most / 4 {
-            return limits::QUERY_FANOUT_MAX;
+    /// Merges the result of a read, and schedules the reads that it calls for.
+    fn add_result(&mut self, id: ReadId, mut part: ShardQueryResult) -> Result<(), QueryError> {
+        let now = self.results.since.elapsed();
+        let Some(read) = self.schedule.succeeded(id, now, part.held.bytes()) else { return Ok(()) };
+        let ranges = std::mem::take(&mut part.partial.outcome.ranges);
+        let (shard, hits) = (read.shard, part.partial.outcome.cache.hits);
+        if !ranges.is_empty() {
+            tracing::debug!(name: "read_split", %shard, ranges = ranges.len(), "the leader split a read");
+        } else if hits > 0 {
+            tracing::debug!(name: "result_cache_hit", %shard, hits, "a read used cached results");
         }
-        // A partial result takes up to twice its encoded size in memory.
-        (most.saturating_sub(held) / (2 * limits::PARTIAL_BYTES)).clamp(1, limits::QUERY_FANOUT_MAX)
+        let follow_up = match self.results.add(read.number, part) {
+            Ok(follow_up) => follow_up,
+            Err(error @ QueryError::Codec { .. }) => return self.results.omit(read.shard, error),
+            Err(error) => return Err(error),
+        };
+        if ranges.is_empty() && follow_up.is_none() {
+            return Ok(());
+        }
+        let (replicas, context) = (self.planner.replicas(read.shard), self.reader.context());
+        let is_absent = |node: &&NodeId| **node != context.env.node && !context.links.is_connected(**node);
+        replicas.iter().filter(is_absent).for_each(|node| self.schedule.avoid(*node));
+        self.schedule.add_ranges(&read, &ranges, &replicas);
+        if let Some(request) = follow_up {
+            self.schedule.add_follow_up(&read, request, &replicas);
+        }
+        Ok(())
     }
 }
 
@@ -262,6 +304,15 @@ impl GatheredResults {
         next
     }
 
+    /// Continues without a shard if the caller allows partial results, and otherwise returns `error`.
+    fn omit(&mut self, shard: ShardId, error: QueryError) -> Result<(), QueryError> {
+        if !(self.request.partial || millpond::mutant!(MissingShardLeftOut)) {
+            return Err(error);
+        }
+        self.gather.add_missing_shard(shard, error.to_string());
+        Ok(())
+    }
+
     /// Merges and encodes the response on a worker thread.
     ///
     /// # Errors
@@ -273,8 +324,8 @@ impl GatheredResults {
         let finish = move |_: &_, began: Instant| {
             let mut answer = gather.finish()?;
             if request.scope.is_restricted() {
-                // Scan statistics would leak information about streams that the caller may not read.
-                answer.stats = ScanStats::default();
+                // Scan statistics and the number of ranges would leak information about streams that the caller may not read.
+                (answer.stats, answer.parts) = (ScanStats::default(), 0);
             }
             let took = QueryTimings { queued, execution: since.elapsed(), gather: gather_time, merge: began.elapsed() };
             let written = answer.into_writer(request.encoding, took);
@@ -286,15 +337,4 @@ impl GatheredResults {
         cost.mark_finished();
         reply
     }
-}
-
-/// Returns true if the error means that a shard could not be read, as opposed to a problem with the query.
-fn is_shard_failure(error: &QueryError) -> bool {
-    matches!(
-        error,
-        QueryError::Unavailable { .. }
-            | QueryError::Damaged { .. }
-            | QueryError::Storage { .. }
-            | QueryError::Codec { .. }
-    )
 }

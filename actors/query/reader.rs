@@ -1,5 +1,5 @@
 //! Reads one shard, local or remote. Reads go to the leader, so they see all acknowledged writes. If the leader's data is corrupt, they
-//! fall back to a replica that has applied at least as much.
+//! fall back to a replica that has applied at least as much. A range of a split read goes to any replica that has applied its offsets.
 //!
 //! Scans run on worker threads in time slices granted by `time_slices`. Dropping a read future stops its scan at the next block, or at the next
 //! record that runs through pipeline stages.
@@ -14,8 +14,10 @@ use millpond::limits;
 use millpond::query::merge::ResultMerger;
 use millpond::query::partial::{PartialResult, ShardReadInfo};
 use millpond::query::plan::{Query, ShardOperation, ShardRequest};
-use millpond::query::scan::{ScanControl, ShardScan};
+use millpond::query::result_cache::ResultStore;
+use millpond::query::scan::{ScanControl, ScanOptions, ShardScan};
 use millpond::query::scheduler::QueryId;
+use millpond::query::split::ReadOptions;
 use millpond::query::{QueryError, ShardView};
 use millpond::retention::HiddenRecordsFilter;
 use millpond::retention::RetentionPolicy;
@@ -27,6 +29,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::QueryScope;
 use super::frame_cache::SharedFrameCache;
 use super::peer::{CancelPeerReadOnDrop, PeerReadConsistency, PeerReadId, PeerReadRequest};
+use super::result_cache::SharedResultCache;
 use super::time_slices::{QueryHandle, QueryMemory, SharedQueryScheduler, TimeSlice};
 use crate::context::NodeContext;
 use crate::env::ThreadPoolKind;
@@ -46,6 +49,8 @@ pub(super) struct ShardReaderFactory {
     retention: Arc<RetentionPolicy>,
     scheduler: SharedQueryScheduler,
     frames: SharedFrameCache,
+    results: Option<Arc<dyn ResultStore>>,
+    workers: usize,
     /// The number of requests sent to other nodes.
     calls: Arc<AtomicU64>,
 }
@@ -56,7 +61,9 @@ pub(super) struct ShardReader {
     context: NodeContext,
     calls: Arc<AtomicU64>,
     frames: SharedFrameCache,
+    results: Option<Arc<dyn ResultStore>>,
     cost: QueryHandle,
+    options: ReadOptions,
 }
 
 /// A shard's partial result and the memory reserved for it.
@@ -127,12 +134,20 @@ impl ShardReaderFactory {
         let retention = Arc::new(context.config.cluster.retention.policy(context.state.shards().count()));
         let scheduler = SharedQueryScheduler::new(&context, workers);
         let frames = SharedFrameCache::new(&context);
-        Self { context, retention, scheduler, frames, calls: Arc::default() }
+        let results = SharedResultCache::create(&context.memory.results);
+        Self { context, retention, scheduler, frames, results, workers, calls: Arc::default() }
     }
 
     /// Returns a reader for one query.
     pub(super) fn reader(&self, cost: QueryHandle) -> ShardReader {
-        ShardReader { context: self.context.clone(), calls: Arc::clone(&self.calls), frames: self.frames.clone(), cost }
+        let (context, calls) = (self.context.clone(), Arc::clone(&self.calls));
+        let (frames, results) = (self.frames.clone(), self.results.clone());
+        ShardReader { context, calls, frames, results, cost, options: ReadOptions::default() }
+    }
+
+    /// Returns the number of worker threads for scans.
+    pub(super) fn workers(&self) -> usize {
+        self.workers
     }
 
     pub(super) fn scheduler(&self) -> &SharedQueryScheduler {
@@ -178,6 +193,40 @@ impl ShardReader {
 
     pub(super) fn cost(&self) -> &QueryHandle {
         &self.cost
+    }
+
+    /// Returns a reader whose reads, local and remote, use `options`.
+    pub(super) fn with_options(self, options: ReadOptions) -> Self {
+        Self { options, ..self }
+    }
+
+    /// Reads the range in this reader's options from one replica, once that has applied all of it.
+    pub(super) async fn read_range(
+        &self,
+        shard: ShardId,
+        node: NodeId,
+        request: &Arc<ShardRequest>,
+        deadline: Instant,
+    ) -> Result<ShardQueryResult, QueryError> {
+        let end = self.options.range().filter(|_| !millpond::mutant!(RangeServedWhileLagging)).map(|range| range.end);
+        let read = self.read_replica(shard, node, request, end.unwrap_or(0), deadline).await;
+        read.map_err(|refusal| refusal.into_query_error(shard))
+    }
+
+    /// Reads the replica on `node` once it has applied all records before offset `at_least`.
+    async fn read_replica(
+        &self,
+        shard: ShardId,
+        node: NodeId,
+        request: &Arc<ShardRequest>,
+        at_least: u64,
+        deadline: Instant,
+    ) -> Result<ShardQueryResult, ShardReadFailure> {
+        if node == self.context.env.node {
+            self.read_applied(shard, request, at_least).await
+        } else {
+            self.read_remote(shard, node, request, PeerReadConsistency::Applied { at_least }, deadline).await
+        }
     }
 
     /// Performs a linearizable read of a shard. Follows leader changes, and fails if there is no leader for `UNAVAILABLE_AFTER`.
@@ -314,6 +363,8 @@ impl ShardReader {
         at_least: u64,
     ) -> Result<ShardQueryResult, ShardReadFailure> {
         let began = Instant::now();
+        // A range can move to another replica, so it waits only briefly.
+        let patience = if self.options.range().is_some() { limits::SPLIT_LAG_WAIT } else { limits::UNAVAILABLE_AFTER };
         loop {
             let (view, mut stats) = self.view(shard, false).await?;
             if view.end.0 >= at_least {
@@ -323,7 +374,7 @@ impl ShardReader {
                     None => continue,
                 }
             }
-            if began.elapsed() >= limits::UNAVAILABLE_AFTER {
+            if began.elapsed() >= patience {
                 return Err(ShardReadFailure::NotNow("its replica is lagging".to_owned()));
             }
             sleep(LEADER_POLL).await;
@@ -363,12 +414,15 @@ impl ShardReader {
             self.report_corruption(shard, &error);
             ShardReadFailure::Failed { error, end }
         };
+        let hidden = &request.hidden;
         let (request, held) = (Arc::clone(request), self.cost.reserve(0));
         // Reads by offset bypass the cache. Consecutive pages share blocks, so one pass over a shard would look like reuse.
         let by_offset = matches!(request.want, ShardOperation::Offsets(_));
         let frames = (!by_offset).then(|| self.frames.for_query(QueryId(self.cost.id())));
+        let results = self.results.clone().filter(|_| self.options.cache);
+        let options = ScanOptions { frames, results, extent: self.options.extent.clone(), node: stats.node };
         let begin =
-            move || Ok(RunningScan { scan: ShardScan::with_frames(&request, &view, frames)?, held, paused: false });
+            move || Ok(RunningScan { scan: ShardScan::with_options(&request, &view, options)?, held, paused: false });
         let mut next: Box<dyn FnOnce() -> Result<RunningScan, QueryError> + Send> = Box::new(begin);
         let mut paused = false;
         loop {
@@ -392,6 +446,8 @@ impl ShardReader {
                 }
                 ScanSliceOutcome::Done(part) => {
                     let ShardQueryResult { partial, held } = *part;
+                    let is_range = self.options.range().is_some();
+                    self.context.metrics.of::<QueryMetrics>().scanned(hidden, is_range, partial.outcome.cache);
                     return Ok(Some(ShardQueryResult { partial: PartialResult { made: stats, ..partial }, held }));
                 }
                 ScanSliceOutcome::OutOfMemory => {
@@ -458,12 +514,7 @@ impl ShardReader {
         let nodes = cluster.shards().placement(shard).map(|placement| placement.replicas.keys().copied());
         let mut unreached = None;
         for node in nodes.into_iter().flatten().filter(|node| *node != damaged_on) {
-            let outcome = if node == self.context.env.node {
-                self.read_applied(shard, request, at_least).await
-            } else {
-                self.read_remote(shard, node, request, PeerReadConsistency::Applied { at_least }, deadline).await
-            };
-            match outcome {
+            match self.read_replica(shard, node, request, at_least, deadline).await {
                 Ok(part) => return Ok(part),
                 Err(ShardReadFailure::Failed { error: QueryError::Damaged { .. }, .. }) => {}
                 Err(ShardReadFailure::Failed { error, .. }) => return Err(error),
@@ -507,7 +558,7 @@ impl ShardReader {
         let remaining = deadline.saturating_duration_since(Instant::now());
         let call = self.calls.fetch_add(1, Ordering::Relaxed);
         let ticket = PeerReadId::new(self.context.env.boot, self.cost.id(), call);
-        let body = PeerReadRequest::new(ticket, shard, source, remaining, request).encode();
+        let body = PeerReadRequest::new(ticket, shard, source, remaining, request, self.options.clone()).encode();
         let cancel_guard = CancelPeerReadOnDrop::new(&self.context.links, node, ticket);
         let answer = self.context.links.call(node, RpcMethod::Scan, body, remaining).await;
         if !matches!(answer, Err(PeerRpcError::Timeout(_))) {

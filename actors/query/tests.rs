@@ -172,6 +172,7 @@ impl TestNode {
             partial,
             encoding: LabelEncoding::Folded,
             explain: false,
+            cache: true,
         };
         Ok(serde_json::from_slice(&self.admission.query(question).await?.whole()).unwrap())
     }

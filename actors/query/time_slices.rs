@@ -385,6 +385,10 @@ impl QueryMemory {
         Ok(fits)
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(super) fn handle(&self) -> &QueryHandle {
         &self.handle
     }

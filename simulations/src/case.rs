@@ -335,6 +335,10 @@ pub struct SimulationKnobs {
     /// Settings of bundles and segment indexes. `None` means the defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bundling: Option<BundleKnobs>,
+    /// Settings for split reads, the result cache and the client that refreshes a query. `None` uses the production defaults, without
+    /// that client.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dashboard: Option<DashboardKnobs>,
 }
 
 /// Settings of bundles and segment indexes.
@@ -347,6 +351,20 @@ pub struct BundleKnobs {
     pub page_segments: usize,
     /// Capacity of each node's cache of segment indexes.
     pub index_cache_bytes: u64,
+}
+
+/// Settings for split reads, the result cache and the client that refreshes a query.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DashboardKnobs {
+    /// Uncompressed size from which a shard read is split into ranges.
+    pub split_bytes: u64,
+    /// Minimum time after which a range also starts on another replica.
+    pub slow_ms: u64,
+    /// Capacity of each node's cache of per-segment results.
+    pub result_cache_bytes: u64,
+    /// Average pause between two refreshes.
+    pub pause_ms: u64,
 }
 
 /// Settings of the clients that send logs over long-lived connections, such as syslog and Fluent.

@@ -28,6 +28,7 @@ pub fn generate_case(seed: u64, nodes: u64) -> SimulationCase {
     knobs.spoiled_blocks = *SimRng::new(seed, "lies").pick(&[0, 50, 500]);
     knobs.frame_cache_bytes = knobs::frame_cache_bytes(&mut SimRng::new(seed, "frame cache"));
     knobs.bundling = Some(knobs::bundle_knobs(&mut SimRng::new(seed, "bundling")));
+    knobs.dashboard = Some(knobs::dashboard_knobs(&mut SimRng::new(seed, "dashboard")));
     let (senders, stream_limit) = senders::generate(seed);
     knobs.senders = senders;
     let shortage = shortage::DiskFullFaultGenerator::generate(seed, &mut knobs);

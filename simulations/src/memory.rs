@@ -1,5 +1,5 @@
 //! Checks memory accounting on every node. Request and query memory must stay within their limits at all times, and must be fully released
-//! once all clients have finished. The frame cache must stay within its limit too, but keeps its memory.
+//! once all clients have finished. The frame and result caches must stay within their limits too, but keep their memory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +28,8 @@ pub(crate) async fn watch(nodes: Vec<Arc<SimNode>>, observed: Arc<SimulationObse
     loop {
         for node in &nodes {
             let frames = node.up().map(|up| ("cached frames", up.context.memory.frames));
-            for (what, account) in pools(node).into_iter().chain(frames) {
+            let results = node.up().map(|up| ("cached results", up.context.memory.results));
+            for (what, account) in pools(node).into_iter().chain(frames).chain(results) {
                 let (used, planned) = (account.used(), account.planned());
                 if used > planned {
                     let node = node.id;

@@ -124,6 +124,9 @@ impl<T: CandidateRunner> CaseShrinker<'_, T> {
         if self.case.knobs.asking.is_some() {
             candidates.push(with(&|case| case.knobs.asking = None));
         }
+        if self.case.knobs.dashboard.is_some() {
+            candidates.push(with(&|case| case.knobs.dashboard = None));
+        }
         if self.case.knobs.merging.is_some() {
             candidates.push(with(&|case| case.knobs.merging = None));
         }

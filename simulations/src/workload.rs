@@ -172,6 +172,13 @@ impl ClientWorkload {
         }
     }
 
+    /// Starts the client that refreshes a query, if the case has one.
+    pub(crate) fn start_dashboard(self: &Arc<Self>, rng: SimRng) {
+        if let Some(knobs) = self.knobs.dashboard {
+            self.client("dashboard".to_owned(), query_client::refresh_dashboard(Arc::clone(self), knobs, rng));
+        }
+    }
+
     fn client(self: &Arc<Self>, name: String, client: impl Future<Output = ()> + Send + 'static) {
         let workload = Arc::clone(self);
         workload.clients().insert(name.clone());

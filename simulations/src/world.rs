@@ -17,6 +17,7 @@ use millpond::consensus::RaftRole;
 use millpond::id::{ClusterVersion, Offset, ShardId};
 use millpond::limits;
 use millpond::memory::NodeMemoryLimits;
+use millpond::query::split::SplitThresholds;
 use millpond::storage::lossy::LossyDisk;
 use millpond::storage::wal::WalOptions;
 use millpond_actors::env::knobs::TuningParameters as NodeKnobs;
@@ -148,6 +149,7 @@ impl Simulation {
         }
         let dice = |name| SimRng::new(case.seed, name);
         self.workload.start(stream(case.seed, "workload"), dice("askers"), dice("bearers"), dice("stream senders"));
+        self.workload.start_dashboard(dice("refreshes"));
         let watching = tokio::spawn(memory::watch(self.nodes.clone(), Arc::clone(&self.observer)));
         let access_model = Arc::clone(&self.operators.access_model);
         let limited_tenant = access::run_limited_tenant(
@@ -385,7 +387,12 @@ fn parts(case: &SimulationCase, id: u64, start: Instant) -> SimNodeOptions {
                 queries: knobs.burden.as_ref().map_or(memory.queries, |burden| burden.queries_bytes),
                 frames: knobs.frame_cache_bytes,
                 indexes: knobs.bundling.map_or(memory.indexes, |bundling| bundling.index_cache_bytes),
+                results: knobs.dashboard.map_or(memory.results, |dashboard| dashboard.result_cache_bytes),
                 ..memory
+            }),
+            split: knobs.dashboard.map_or_else(SplitThresholds::default, |dashboard| SplitThresholds {
+                bytes_min: dashboard.split_bytes,
+                slow_after: Duration::from_millis(dashboard.slow_ms),
             }),
             ..compaction_knobs(knobs.merging.as_ref(), knobs.bundling)
         },

@@ -153,6 +153,12 @@ pub enum Mutant {
     /// A Fluent chunk is acknowledged although some of its records were refused. The sender discards it, and those records are lost.
     /// Triggered by a chunk that exceeds its tenant's stream limit.
     DroppedRecordAcknowledged,
+    /// A replica serves a range of a split query without having applied all of its offsets. The query misses acknowledged records.
+    /// Triggered when a follower lags while a query reads recent records.
+    RangeServedWhileLagging,
+    /// A segment's cached result is used although it lacks evaluation times at which the segment has records. A metric query misses the
+    /// records that lay outside an earlier query's time range, such as late ones. Triggered by repeating a query over another time range.
+    CachedResultTakenForComplete,
     /// A label extracted by a parser overwrites a stored label of the same name. Triggered when a line contains a field named like one of
     /// its stream's labels.
     ExtractedOverStored,
@@ -202,7 +208,7 @@ pub enum Mutant {
 use Mutant::*;
 
 /// All mutants, in the order of [`NAMES`].
-const ALL: [Mutant; 59] = [
+const ALL: [Mutant; 61] = [
     AckBeforeSync,
     HardStateDropped,
     KeysNotInSnapshot,
@@ -246,6 +252,8 @@ const ALL: [Mutant; 59] = [
     TwinTakesOver,
     OwnClockTrusted,
     DroppedRecordAcknowledged,
+    RangeServedWhileLagging,
+    CachedResultTakenForComplete,
     ExtractedOverStored,
     FirstAlternativeAlone,
     CountsNotAdded,
@@ -309,6 +317,8 @@ pub const NAMES: &[&str] = &[
     "twin-takes-over",
     "own-clock-trusted",
     "dropped-record-acknowledged",
+    "range-served-while-lagging",
+    "cached-result-taken-for-complete",
     "extracted-over-stored",
     "first-alternative-alone",
     "counts-not-added",

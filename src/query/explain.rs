@@ -7,9 +7,10 @@ use std::time::Duration;
 use millpond_base::id::{NodeId, ShardId};
 use serde_json::{Map, Value, json};
 
-use super::partial::{PruningStats, ScanStats, ShardReadInfo, SkipCounts};
+use super::partial::{PruningStats, ResultCacheCounts, ScanStats, ShardReadInfo, SkipCounts};
 use super::plan::{Query, ShardOperation, ShardRequest};
 use super::responses::QueryTimings;
+use super::split::OffsetRange;
 
 /// The scan statistics and timings that one shard reported with one partial result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +21,7 @@ pub struct ShardExplainStats {
     pub scanned: ScanStats,
     pub pruning: PruningStats,
     pub read_info: ShardReadInfo,
+    pub cache: ResultCacheCounts,
 }
 
 /// The execution details of a query.
@@ -40,6 +42,9 @@ struct StatsTotals {
     scanned: ScanStats,
     pruning: PruningStats,
     times: ShardReadInfo,
+    cache: ResultCacheCounts,
+    /// The results that cover a range of offsets.
+    ranges: Vec<ShardExplainStats>,
 }
 
 impl StatsTotals {
@@ -48,6 +53,8 @@ impl StatsTotals {
         self.scanned.add(&part.scanned);
         self.pruning.add(&part.pruning);
         self.times.add_times(&part.read_info);
+        self.cache.add(&part.cache);
+        self.ranges.extend(part.read_info.offsets.map(|_| *part));
         self.replicas.insert((part.read_info.node, part.read_info.leads));
     }
 
@@ -78,9 +85,31 @@ impl StatsTotals {
             "bytes": bytes,
             "compressedBytes": compressed,
         });
-        let fields =
-            [("parts", self.parts.into()), ("considered", considered), ("skipped", skipped.into()), ("read", read)];
+        let fields = [
+            ("parts", self.parts.into()),
+            ("considered", considered),
+            ("skipped", skipped.into()),
+            ("cache", json!({ "hits": self.cache.hits, "misses": self.cache.misses })),
+            ("read", read),
+        ];
         fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+    }
+
+    /// Describes the ranges of a split read, in offset order.
+    fn ranges(&self) -> Value {
+        let mut ranges: Vec<_> = self.ranges.iter().filter_map(|part| Some((part.read_info.offsets?, part))).collect();
+        ranges.sort_by_key(|(offsets, _)| offsets.start);
+        let describe = |(offsets, part): (OffsetRange, &ShardExplainStats)| {
+            json!({
+                "start": offsets.start,
+                "end": offsets.end,
+                "node": part.read_info.node.map(|node| node.0),
+                "blocks": part.scanned.chunks.saturating_sub(part.scanned.head_chunks),
+                "cacheHits": part.cache.hits,
+                "askedSeconds": micros_as_seconds(part.read_info.asked),
+            })
+        };
+        ranges.into_iter().map(describe).collect()
     }
 }
 
@@ -131,6 +160,7 @@ impl QueryExplanation {
             fields.insert("shard".to_owned(), shard.to_string().into());
             fields.insert("request".to_owned(), (*request).into());
             fields.insert("replicas".to_owned(), sum.replicas.iter().map(role).collect());
+            fields.insert("ranges".to_owned(), sum.ranges());
             let time = json!({
                 "askedSeconds": micros_as_seconds(asked),
                 "viewSeconds": micros_as_seconds(view),

@@ -3,7 +3,10 @@
 //! Records are ordered by timestamp, shard and offset. Counts and samples are merged per series before any expression is evaluated, so
 //! sums, averages and extremes cover whole series. If a partial result was truncated, [`ResultMerger::add`] returns the follow-up request.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use millpond_base::id::ShardId;
 use millpond_base::label::Labels;
@@ -33,7 +36,7 @@ pub struct ResultRecord {
     pub offset: u64,
     /// Nanoseconds since the Unix epoch.
     pub timestamp: i64,
-    pub tenant: std::sync::Arc<str>,
+    pub tenant: Arc<str>,
     /// The stream labels after the pipeline has run.
     pub labels: Labels,
     pub line: String,
@@ -170,7 +173,7 @@ fn labels(pairs: NameValuePairs) -> Labels {
 
 /// Converts a shard's records into result records.
 pub fn records(shard: ShardId, found: PartialRecords) -> Vec<ResultRecord> {
-    let streams: Vec<(std::sync::Arc<str>, Labels)> =
+    let streams: Vec<(Arc<str>, Labels)> =
         found.streams.into_iter().map(|stream| (stream.tenant.into(), labels(stream.labels))).collect();
     let answer = |record: super::partial::PartialRecord| {
         let (tenant, labels) = streams[record.stream as usize].clone();
@@ -253,10 +256,10 @@ impl ResultMerger {
     /// `QueryError::Memory` or `QueryError::TooManyNumbers` if a per-query limit is exceeded. `QueryError::Codec` if the partial result
     /// does not match the request.
     pub fn add(&mut self, request: usize, partial: PartialResult) -> Result<Option<ShardRequest>, QueryError> {
-        let PartialResult { shard, seen: scanned, weighed: pruning, made: read_info, found, .. } = partial;
+        let PartialResult { shard, seen: scanned, weighed: pruning, made: read_info, found, outcome, .. } = partial;
         self.stats.add(&scanned);
         if let Some(parts) = &mut self.partial_stats {
-            parts.push(ShardExplainStats { shard, request, scanned, pruning, read_info });
+            parts.push(ShardExplainStats { shard, request, scanned, pruning, read_info, cache: outcome.cache });
         }
         self.parts += 1;
         let mut next = None;
@@ -296,6 +299,25 @@ impl ResultMerger {
             return Err(QueryError::Memory { max: QUERY_BYTES_MAX });
         }
         Ok(next.map(|query| self.request(ShardOperation::Records(query))))
+    }
+
+    /// Once a log query has as many records as its limit, returns the timestamps at which another could still displace one.
+    pub fn times_within_limit(&self) -> Option<RangeInclusive<i64>> {
+        let (MergeState::Records(held), Query::Logs(query)) = (&self.state, &self.query) else { return None };
+        let last = held.last().filter(|_| held.len() == query.limit as usize)?.timestamp;
+        Some(match query.direction {
+            SortDirection::Forward => i64::MIN..=last,
+            SortDirection::Backward => last..=i64::MAX,
+        })
+    }
+
+    /// Returns `request` with its time range reduced to [`ResultMerger::times_within_limit`].
+    pub fn narrowed(&self, request: &Arc<ShardRequest>) -> Arc<ShardRequest> {
+        let (Some(times), ShardOperation::Records(query)) = (self.times_within_limit(), &request.want) else {
+            return Arc::clone(request);
+        };
+        let (start, end) = (query.start.max(*times.start()), query.end.min(times.end().saturating_add(1)));
+        Arc::new(self.request(ShardOperation::Records(LogQuery { start, end, ..query.clone() })))
     }
 
     /// Returns the memory used by the merged results, in bytes.
@@ -402,11 +424,8 @@ impl RangeAccumulator {
                 if folds.clone().any(|((first, past), fold)| first >= past || *past > points || fold.kind() != *keep) {
                     return Err(mismatch("has points or an aggregation that were not requested"));
                 }
-                let folds = folds.map(|(_, fold)| fold);
-                let bytes = folds.clone().map(|fold| fold.bytes()).sum::<usize>() + found.len() * ITEM_BYTES;
-                let numbers = folds.map(|fold| fold.buffered_samples()).sum();
-                found.into_iter().for_each(|series| add_folds(held, series));
-                Ok((bytes, numbers))
+                let numbers = folds.map(|(_, fold)| fold.buffered_samples()).sum();
+                Ok((found.into_iter().map(|series| add_folds(held, series)).sum(), numbers))
             }
             (Self::Counts(_) | Self::Folds(..), _) => Err(mismatch("has the wrong result type")),
         }
@@ -453,14 +472,17 @@ impl RangeAccumulator {
     }
 }
 
-fn add_folds(held: &mut BTreeMap<Labels, SeriesAggregates>, series: PartialAggregateSeries) {
+/// Adds the partial aggregates of one series. Returns the growth in memory.
+fn add_folds(held: &mut BTreeMap<Labels, SeriesAggregates>, series: PartialAggregateSeries) -> usize {
     let held = held.entry(labels(series.labels)).or_default();
+    let mut grown = if held.is_empty() { ITEM_BYTES } else { 0 };
     for (run, fold) in series.folds {
-        match held.get_mut(&run) {
-            Some(known) => known.merge(&fold),
-            None => drop(held.insert(run, fold)),
-        }
+        grown += match held.entry(run) {
+            Entry::Occupied(mut known) => known.get_mut().merge_measured(&fold),
+            Entry::Vacant(place) => place.insert(fold).bytes(),
+        };
     }
+    grown
 }
 
 /// Returns the labels of the series that `absent_over_time` produces: those that appear once in the selector, with `=`.
@@ -496,7 +518,6 @@ fn metric(query: &MetricQuery, ranges: Vec<RangeAccumulator>) -> Result<ResultDa
 #[cfg(test)]
 mod tests {
     use super::super::ast::UnwrapClause;
-    use super::super::partial::{PruningStats, ShardReadInfo};
     use super::super::range::{PartialAggregate, UnwrappedSample};
     use super::*;
     use crate::ast::{LogExpr, Matcher, MetricExpr, UnwrapConversion};
@@ -511,14 +532,7 @@ mod tests {
     }
 
     fn part(shard: u32, found: PartialData) -> PartialResult {
-        PartialResult {
-            shard: ShardId(shard),
-            end: 0,
-            seen: ScanStats::default(),
-            weighed: PruningStats::default(),
-            made: ShardReadInfo::default(),
-            found,
-        }
+        PartialResult::new(ShardId(shard), 0, found)
     }
 
     fn folds(folds: Vec<((u32, u32), PartialAggregate)>) -> PartialData {

@@ -12,6 +12,7 @@ use super::overview::PartialOverview;
 use super::plan::{decode, encode};
 use super::range::{PartialAggregate, PointRange};
 use super::series::{SeriesKeys, key_of, pairs_of};
+use super::split::{OffsetRange, PlannedRange};
 
 /// Name-value pairs as sent between nodes. Labels are sorted by name.
 pub type NameValuePairs = Vec<(String, String)>;
@@ -253,6 +254,33 @@ impl PruningStats {
     }
 }
 
+/// Counts the segments whose results a scan took from the result cache, and those that it had to read although it used the cache.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResultCacheCounts {
+    pub hits: u64,
+    pub misses: u64,
+}
+
+impl ResultCacheCounts {
+    pub fn add(&mut self, more: &Self) {
+        saturating_add_all([(&mut self.hits, more.hits), (&mut self.misses, more.misses)]);
+    }
+}
+
+/// The part of a result that only reads with [`ReadOptions`](super::split::ReadOptions) have.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadOutcome {
+    pub cache: ResultCacheCounts,
+    /// If the read was split, the ranges to read instead, in offset order. The result then has no data.
+    pub ranges: Vec<PlannedRange>,
+}
+
+impl ReadOutcome {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
 /// The replica that produced a partial result, and its timings in microseconds. The scan has no clock, so its caller fills this in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardReadInfo {
@@ -268,6 +296,9 @@ pub struct ShardReadInfo {
     pub waited: u64,
     /// The microseconds spent scanning the shard.
     pub scanned: u64,
+    /// The range that was read, if not the whole shard. The node that merges the query knows it, so it is not sent.
+    #[serde(skip)]
+    pub offsets: Option<OffsetRange>,
 }
 
 impl ShardReadInfo {
@@ -292,9 +323,18 @@ pub struct PartialResult {
     pub weighed: PruningStats,
     pub made: ShardReadInfo,
     pub found: PartialData,
+    /// Omitted if empty, so that older versions can decode the result.
+    #[serde(default, skip_serializing_if = "ReadOutcome::is_default")]
+    pub outcome: ReadOutcome,
 }
 
 impl PartialResult {
+    /// Creates a result without statistics.
+    pub fn new(shard: ShardId, end: u64, found: PartialData) -> Self {
+        let (seen, weighed, made, outcome) = Default::default();
+        Self { shard, end, seen, weighed, made, found, outcome }
+    }
+
     /// Estimates the memory used by the result.
     pub fn bytes(&self) -> usize {
         let set = |pairs: &NameValuePairs| pairs_bytes(pairs) + ITEM_BYTES;
@@ -332,11 +372,19 @@ impl PartialResult {
     /// Decodes a result from another node. Fails with `QueryError::Codec` if it is invalid or has another version.
     pub fn decode(bytes: &[u8]) -> Result<Self, QueryError> {
         let partial: Self = decode("partial result", bytes)?;
+        let invalid = |why: &str| {
+            let (what, version) = ("partial result".to_owned(), bytes.first().copied());
+            Err(QueryError::Codec { what, version, why: why.to_owned() })
+        };
         if let PartialData::Records(found) = &partial.found
             && found.records.iter().any(|record| record.stream as usize >= found.streams.len())
         {
-            let why = "a record has an invalid stream index".to_owned();
-            return Err(QueryError::Codec { what: "partial result".to_owned(), version: bytes.first().copied(), why });
+            return invalid("a record has an invalid stream index");
+        }
+        let offsets = || partial.outcome.ranges.iter().map(|range| range.offsets);
+        let next_starts = offsets().skip(1).map(|next| next.start).chain([partial.end]);
+        if offsets().zip(next_starts).any(|(range, next)| range.start >= range.end || range.end != next) {
+            return invalid("its ranges overlap or leave a gap");
         }
         Ok(partial)
     }
@@ -345,6 +393,22 @@ impl PartialResult {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_result_has_a_seventh_field_only_if_it_was_split_or_cached() {
+        let mut partial = PartialResult::new(ShardId(0), 9, PartialData::Counts(CountTable::default()));
+        assert_eq!(partial.encode().unwrap()[1], 0x96);
+        let range = |(start, end)| {
+            let offsets = OffsetRange { start, end };
+            PlannedRange { offsets, replica: NodeId(1), min_timestamp: 0, max_timestamp: 0 }
+        };
+        partial.outcome.ranges = [(0, 4), (4, 9)].map(range).into();
+        assert_eq!(PartialResult::decode(&partial.encode().unwrap()).unwrap(), partial);
+        for invalid in [[(0, 5), (4, 9)], [(0, 3), (4, 9)], [(0, 4), (4, 8)], [(5, 4), (4, 9)]] {
+            partial.outcome.ranges = invalid.map(range).into();
+            assert!(PartialResult::decode(&partial.encode().unwrap()).is_err(), "{invalid:?}");
+        }
+    }
 
     #[test]
     fn adding_statistics_saturates() {

@@ -267,6 +267,13 @@ impl PartialAggregate {
         }
     }
 
+    /// Like [`PartialAggregate::merge`], but returns the growth in memory. Buffered samples count as much as they did in `other`.
+    pub fn merge_measured(&mut self, other: &Self) -> usize {
+        let before = self.bytes();
+        self.merge(other);
+        if self.kind().buffers_samples() { other.bytes() } else { self.bytes().saturating_sub(before) }
+    }
+
     /// Estimates the memory used, including the map key.
     pub fn bytes(&self) -> usize {
         // Double the entry size, because the nodes of the `BTreeMap` that stores it may be only half full.

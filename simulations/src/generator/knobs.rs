@@ -10,7 +10,7 @@ use millpond::limits;
 use millpond_actors::testbed::encoders::IngestWireFormat;
 
 use super::SimRng;
-use crate::case::{BundleKnobs, CompactionKnobs, QueryKnobs, SimulationKnobs, SlowClientKnobs};
+use crate::case::{BundleKnobs, CompactionKnobs, DashboardKnobs, QueryKnobs, SimulationKnobs, SlowClientKnobs};
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -58,6 +58,7 @@ pub(super) fn generate(rng: &mut SimRng) -> SimulationKnobs {
         spoiled_blocks: 0,
         frame_cache_bytes: 0,
         bundling: None,
+        dashboard: None,
     }
 }
 
@@ -78,6 +79,17 @@ pub(super) fn bundle_knobs(rng: &mut SimRng) -> BundleKnobs {
         segments: *rng.pick(&[1, 2, 2, 3, 5, limits::BUNDLE_SEGMENTS_MAX]),
         page_segments: *rng.pick(&[3, limits::TRANSFER_SEGMENTS_MAX]),
         index_cache_bytes: *rng.pick(&[0, 16 * KIB, 16 * MIB]),
+    }
+}
+
+/// Generates settings with which most runs split their reads. The result cache is absent, often full, or ample.
+pub(super) fn dashboard_knobs(rng: &mut SimRng) -> DashboardKnobs {
+    let (small_split, small_cache) = (rng.log_uniform(KIB, 64 * KIB), rng.log_uniform(2 * KIB, 64 * KIB));
+    DashboardKnobs {
+        split_bytes: *rng.pick(&[1, 1, small_split, small_split, limits::SPLIT_BYTES_MIN]),
+        slow_ms: rng.edge_biased(10, 1_000, limits::SPLIT_SLOW_AFTER.as_millis() as u64),
+        result_cache_bytes: *rng.pick(&[0, small_cache, 8 * MIB, 8 * MIB, 8 * MIB]),
+        pause_ms: rng.edge_biased(200, 1_000, 500),
     }
 }
 

@@ -18,7 +18,7 @@ use crate::reference::generate::GeneratedQuery;
 
 pub use check::{PossiblyStoredRecords, QueryResponseSummary, check_response, time_range};
 pub use random_queries::QueryGenerationContext;
-pub(crate) use random_queries::{question, tail};
+pub(crate) use random_queries::{DashboardPanel, question, tail};
 pub use response::{ParsedResponse, ParsedResponseData, ResultStreamRows, parse_response};
 
 /// All record timestamps are within this many nanoseconds of the start of the run.

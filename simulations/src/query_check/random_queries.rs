@@ -54,6 +54,41 @@ pub(crate) fn tail(rng: &mut SimRng, context: QueryGenerationContext<'_>) -> Str
     if rng.one_in(3) { text + " | line_format \"{{ __line__ }} {{.level}}\"" } else { text }
 }
 
+/// A monotonic metric query that is sent repeatedly, so that every response can be checked while records arrive.
+pub(crate) struct DashboardPanel {
+    text: String,
+    step: i64,
+}
+
+impl DashboardPanel {
+    pub(crate) fn generate(rng: &mut SimRng, context: QueryGenerationContext<'_>) -> Self {
+        let step = *rng.pick(&[1, 2]) * SECOND;
+        loop {
+            let mut generator = QueryGenerator { rng, context, monotonic: true };
+            let text = if generator.rng.one_in(2) {
+                format!("sum{} (count_over_time({{app=\"sim\"}} {}))", generator.by(), generator.window())
+            } else {
+                generator.metric().0
+            };
+            if generator.monotonic {
+                return Self { text, step };
+            }
+        }
+    }
+
+    /// Returns the query over the last few seconds. Their number varies, as when a user zooms.
+    pub(crate) fn refresh(&self, rng: &mut SimRng, now: i64) -> ApiQuery {
+        let start = now - *rng.pick(&[1, 3, 3, 6]) * SECOND;
+        let ask = QueryTime::Range { start, end: now, step: self.step, limit: 1, forward: true };
+        ApiQuery { what: parsed_query(&self.text, ask, true), partial: false, categorized: false }
+    }
+}
+
+fn parsed_query(text: &str, ask: QueryTime, monotonic: bool) -> QueryEndpoint {
+    let query = parser::parse(text).unwrap_or_else(|error| panic!("{text}: {error}"));
+    QueryEndpoint::Query { text: text.to_owned(), generated: Box::new(GeneratedQuery { query, ask }), monotonic }
+}
+
 struct QueryGenerator<'a> {
     rng: &'a mut SimRng,
     context: QueryGenerationContext<'a>,
@@ -93,12 +128,7 @@ impl QueryGenerator<'_> {
     }
 
     fn query(&self, text: &str, ask: QueryTime) -> QueryEndpoint {
-        let query = parser::parse(text).unwrap_or_else(|error| panic!("{text}: {error}"));
-        QueryEndpoint::Query {
-            text: text.to_owned(),
-            generated: Box::new(GeneratedQuery { query, ask }),
-            monotonic: self.monotonic,
-        }
+        parsed_query(text, ask, self.monotonic)
     }
 
     /// Returns a time range that usually contains records, and often starts or ends exactly at a record's timestamp.

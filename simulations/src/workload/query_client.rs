@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::ClientWorkload;
 use super::sent_records::{LogicalTime, SentRecords};
-use crate::case::QueryKnobs;
+use crate::case::{DashboardKnobs, QueryKnobs};
 use crate::client::{REQUEST_TIMEOUT, call};
 use crate::environment::EPOCH;
 use crate::generator::SimRng;
@@ -26,6 +26,9 @@ use crate::reference::ReferenceRecord;
 /// Retry delay and maximum attempts for a query after convergence.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const ATTEMPTS_MAX: usize = 20;
+
+/// The number of times that the dashboard client sends a query before it picks another.
+const REFRESHES: usize = 12;
 
 /// Maximum length of a mismatch description.
 const MISMATCH_CHARS_MAX: usize = 2_000;
@@ -65,13 +68,18 @@ impl QueryClient {
         let context =
             QueryGenerationContext { knobs: &workload.knobs, from: EPOCH, to: now, anchor, offsets_known: false };
         let question = query_check::question(rng, context);
+        Self::ask(workload, &question, rng).await;
+    }
+
+    /// Sends a query to a random node and checks the response.
+    async fn ask(workload: &ClientWorkload, question: &ApiQuery, rng: &mut SimRng) {
         let node = rng.pick(&workload.nodes_on()).clone();
         workload.observed.trace.line(format_args!("n{} receives query {question}", node.id));
         let (began, request) = (workload.sent_records().tick(), workload.history().begin_query());
-        match send_query(&node, &question).await {
+        match send_query(&node, question).await {
             QueryAttemptResult::Failed(rare) => workload.observed.saw(rare),
             QueryAttemptResult::Refused(why) => {
-                workload.check_during_faults(&question, Err(&why), began);
+                workload.check_during_faults(question, Err(&why), began);
             }
             QueryAttemptResult::Answered(response) => {
                 let away = |node: &Arc<SimNode>| node.desired_state() != DesiredNodeState::Off && node.up().is_none();
@@ -79,13 +87,30 @@ impl QueryClient {
                 if response.partial || workload.nodes.iter().any(away) {
                     workload.observed.saw(rare);
                 }
-                let checked = workload.check_during_faults(&question, Ok(&response), began);
+                let checked = workload.check_during_faults(question, Ok(&response), began);
                 if let (ParsedResponseData::Rows(_), false, Some(QueryResponseSummary { found, missed, .. })) =
                     (&response.found, response.partial, checked)
                 {
                     workload.history().end_query(request, found, missed);
                 }
             }
+        }
+    }
+}
+
+/// Repeats metric queries over a time range that ends now, so that late records arrive in time ranges whose segments are already cached.
+pub(super) async fn refresh_dashboard(workload: Arc<ClientWorkload>, knobs: DashboardKnobs, mut rng: SimRng) {
+    loop {
+        let now = workload.now();
+        let context =
+            QueryGenerationContext { knobs: &workload.knobs, from: EPOCH, to: now, anchor: now, offsets_known: false };
+        let panel = query_check::DashboardPanel::generate(&mut rng, context);
+        for _ in 0..REFRESHES {
+            if workload.is_ending() {
+                return;
+            }
+            QueryClient::ask(&workload, &panel.refresh(&mut rng, workload.now()), &mut rng).await;
+            sleep(Duration::from_millis(rng.below(2 * knobs.pause_ms) + 1)).await;
         }
     }
 }

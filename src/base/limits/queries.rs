@@ -53,8 +53,41 @@ pub const TAIL_SLOW_AFTER: Duration = Duration::from_secs(10);
 pub const TAIL_PING: Duration = Duration::from_secs(15);
 /// The number of querier actors per node. A querier sends a query to all shards and gathers their results.
 pub const QUERIERS: usize = 2;
-/// The number of shards that a query reads concurrently, which bounds the partial results in memory.
+/// The number of whole shards that a query reads concurrently, which bounds the partial results in memory.
 pub const QUERY_FANOUT_MAX: usize = 8;
+/// A shard read is split into ranges if its time range holds this many uncompressed bytes besides its largest segment. Scanning fewer
+/// takes little longer than a second round of requests. A log query or a search for a long ID first reads this much on the leader.
+pub const SPLIT_BYTES_MIN: u64 = 64 * MIB as u64;
+/// Those are split only if their time range holds this many times `SPLIT_BYTES_MIN`, because the leader's first attempt is discarded.
+pub const SPLIT_PROBE_FACTOR: u64 = 4;
+/// The number of ranges per worker thread of the cluster that a split query aims for, so that threads finish at about the same time.
+pub const SPLIT_RANGES_PER_CORE: usize = 4;
+/// The maximum number of ranges that the split of one shard aims for. Scattered late records can double it.
+pub const SPLIT_RANGES_MAX: usize = 64;
+/// A bundle is divided among ranges only if it holds more than one part in this many of a read's bytes. This bounds both the
+/// bundles that the leader loads for a plan and the imbalance that whole bundles cause.
+pub const SPLIT_BUNDLES_OPENED_MAX: u64 = 64;
+/// The bytes that a replica may be assigned, in percent of an equal share. The slack lets most segments stay with the replica that has
+/// cached them, and keeps each of three replicas under 37%.
+pub const SPLIT_SHARE_PERCENT: u64 = 110;
+/// The maximum number of concurrent reads of a split query.
+pub const SPLIT_FANOUT_MAX: usize = 128;
+/// The size that a range's result is assumed to have until a larger one arrives. With it, `SPLIT_FANOUT_MAX` results fit in a query.
+pub const SPLIT_RESULT_BYTES_MIN: usize = QUERY_BYTES_MAX / (2 * SPLIT_FANOUT_MAX);
+/// The number of waiting ranges that are searched for one whose replica has a free worker thread, each time a read completes.
+pub const SPLIT_LOOKAHEAD: usize = 4 * SPLIT_FANOUT_MAX;
+/// How long a replica waits to apply a range's offsets before it refuses the range. A healthy follower lags by milliseconds.
+pub const SPLIT_LAG_WAIT: Duration = Duration::from_millis(200);
+/// A range also starts on a second replica once it has run this long, and `SPLIT_SLOW_FACTOR` times as long as any completed range.
+pub const SPLIT_SLOW_AFTER: Duration = Duration::from_secs(1);
+/// See `SPLIT_SLOW_AFTER`. Ranges differ in size by less than this.
+pub const SPLIT_SLOW_FACTOR: u32 = 4;
+/// The maximum size of one segment's cached result, which is enough for about a thousand series.
+pub const RESULT_CACHE_ENTRY_BYTES_MAX: usize = 64 * KIB;
+/// How long after its last use a cached result cannot be evicted. Most dashboards refresh more often.
+pub const RESULT_CACHE_PROTECTED: Duration = Duration::from_secs(120);
+/// A scan stops keeping results per segment once the cache has refused this many in a row, because that costs time.
+pub const RESULT_CACHE_REFUSALS_MAX: u32 = 4;
 /// How long a shard scan runs before it yields its worker thread to other queries. Long enough to scan a few of the slowest blocks, or a
 /// whole shard for most searches.
 pub const SCAN_TIME_SLICE: Duration = Duration::from_millis(4);

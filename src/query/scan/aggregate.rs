@@ -1,6 +1,7 @@
 //! Aggregates the values that `unwrap` extracts from one shard's records, per series and sliding window.
 
 use std::collections::btree_map::Entry;
+use std::mem::replace;
 
 use millpond_base::id::ShardId;
 use millpond_base::limits::{QUERY_BYTES_MAX, QUERY_NUMBERS_MAX};
@@ -8,15 +9,16 @@ use millpond_block::rows::{ColumnProjection, RecordsSummary};
 use millpond_block::selection::RowSelection;
 
 use super::chunk::OpenChunk;
-use super::windows::{SlidingWindows, needs_lines, series_key, skip_rows};
+use super::segment_results::{SegmentOperator, decode_result};
+use super::windows::{PointShift, SlidingWindows, needs_lines, series_key, skip_rows};
 use super::{ChunkProgress, ScanControlFn};
 use crate::ast::LabelGrouping;
 use crate::error::QueryError;
 use crate::partial::{PartialAggregateSeries, pairs};
 use crate::pipeline::{ColumnarPlan, CompiledUnwrap, LogPipeline, ProcessedRecord};
-use crate::plan::UnwrapQuery;
+use crate::plan::{EvalPoints, UnwrapQuery, encode};
 use crate::range::{PartialAggregate, PartialAggregateKind, PointRange, SeriesAggregates, UnwrappedSample};
-use crate::series::SeriesIndex;
+use crate::series::{SeriesIndex, key_of};
 
 /// From this many consecutive values of one series on, adding them at once is faster.
 const VALUES_AT_ONCE_MIN: usize = 32;
@@ -51,6 +53,34 @@ struct Aggregates {
 }
 
 impl Aggregates {
+    fn new(kind: PartialAggregateKind) -> Self {
+        Self { kind, index: SeriesIndex::default(), held: 0, samples: 0 }
+    }
+
+    fn bytes(&self) -> usize {
+        self.index.bytes() + self.held
+    }
+
+    /// Merges a partial aggregate into those of a series.
+    fn merge(&mut self, series: u32, range: PointRange, aggregate: PartialAggregate) {
+        let state = self.index.value_mut(series);
+        state.earlier.extend(state.latest.take());
+        self.held += match state.earlier.entry(range) {
+            Entry::Occupied(mut known) => known.get_mut().merge_measured(&aggregate),
+            Entry::Vacant(place) => place.insert(aggregate).bytes(),
+        };
+    }
+
+    fn finish(self) -> Vec<PartialAggregateSeries> {
+        let series =
+            self.index.into_sorted().into_iter().filter_map(|(labels, SeriesState { latest, mut earlier })| {
+                earlier.extend(latest);
+                let folds: Vec<_> = earlier.into_iter().collect();
+                (!folds.is_empty()).then(|| PartialAggregateSeries { labels: pairs(&labels), folds })
+            });
+        series.collect()
+    }
+
     #[inline]
     fn add(&mut self, series: u32, range: PointRange, sample: UnwrappedSample) {
         let state = self.index.value_mut(series);
@@ -84,6 +114,8 @@ pub(super) struct UnwrapAggregator {
     windows: SlidingWindows,
     grouping: Option<LabelGrouping>,
     aggregates: Aggregates,
+    /// While one segment is aggregated separately, the query's own evaluation times and aggregates.
+    set_aside: Option<(EvalPoints, Aggregates)>,
 }
 
 impl UnwrapAggregator {
@@ -97,7 +129,8 @@ impl UnwrapAggregator {
             lines: needs_lines(&query.logs.stages),
             windows: SlidingWindows { points: query.points, window: query.window },
             grouping: query.grouping.clone(),
-            aggregates: Aggregates { kind: query.keep, index: SeriesIndex::default(), held: 0, samples: 0 },
+            aggregates: Aggregates::new(query.keep),
+            set_aside: None,
         })
     }
 
@@ -110,7 +143,11 @@ impl UnwrapAggregator {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.aggregates.index.bytes() + self.aggregates.held + self.plan.bytes()
+        self.aggregates.bytes() + self.set_aside.as_ref().map_or(0, |(_, all)| all.bytes()) + self.plan.bytes()
+    }
+
+    fn check_memory(&self) -> Result<(), QueryError> {
+        if self.bytes() > QUERY_BYTES_MAX { Err(QueryError::Memory { max: QUERY_BYTES_MAX }) } else { Ok(()) }
     }
 
     /// Aggregates the matching records of a chunk.
@@ -181,18 +218,35 @@ impl UnwrapAggregator {
         if self.aggregates.kind.buffers_samples() && self.aggregates.samples > QUERY_NUMBERS_MAX {
             return Err(QueryError::TooManyNumbers { max: QUERY_NUMBERS_MAX });
         }
-        if self.bytes() > QUERY_BYTES_MAX {
-            return Err(QueryError::Memory { max: QUERY_BYTES_MAX });
-        }
-        Ok(skip_rows(rows, done))
+        self.check_memory().map(|()| skip_rows(rows, done))
     }
 
     pub(super) fn finish(self) -> Vec<PartialAggregateSeries> {
-        let series = self.aggregates.index.into_sorted().into_iter().filter(|(_, state)| state.latest.is_some());
-        let series = series.map(|(labels, SeriesState { latest, mut earlier })| {
-            earlier.extend(latest);
-            PartialAggregateSeries { labels: pairs(&labels), folds: earlier.into_iter().collect() }
-        });
-        series.collect()
+        self.aggregates.finish()
+    }
+}
+
+impl SegmentOperator for UnwrapAggregator {
+    fn begin_segment(&mut self, points: EvalPoints) {
+        let empty = Aggregates::new(self.aggregates.kind);
+        self.set_aside = Some((replace(&mut self.windows.points, points), replace(&mut self.aggregates, empty)));
+    }
+
+    fn end_segment(&mut self) -> Vec<u8> {
+        let (points, aggregates) = self.set_aside.take().expect("a segment was begun");
+        self.windows.points = points;
+        encode(&replace(&mut self.aggregates, aggregates).finish())
+    }
+
+    fn add_segment(&mut self, encoded: &[u8], shift: PointShift) -> Result<(), QueryError> {
+        for PartialAggregateSeries { labels, folds } in decode_result::<Vec<_>>(encoded)? {
+            let series = self.aggregates.index.number(&key_of(labels.iter().map(|(name, value)| (&**name, &**value))));
+            for (range, aggregate) in folds {
+                if let Some(range) = shift.apply(range) {
+                    self.aggregates.merge(series, range, aggregate);
+                }
+            }
+        }
+        self.check_memory()
     }
 }

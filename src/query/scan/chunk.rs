@@ -18,6 +18,7 @@ use super::source::ChunkSource;
 use super::stream_filter::StreamFilter;
 use crate::error::QueryError;
 use crate::pipeline::{ChunkFilters, LogPipeline};
+use crate::split::OffsetRange;
 
 /// If a query reads more tenants of one chunk, looking up each costs about as much as reading it.
 const TENANTS_LOOKED_UP_MAX: usize = 32;
@@ -77,6 +78,8 @@ pub(super) struct OpenChunk<'a> {
     pub(super) records: RecordReader,
     /// For each stream, the timestamp before which retention rules hide its records, or `None` if the query excludes the stream.
     pub(super) visible_from: Vec<Option<i64>>,
+    /// The offsets that the scan reads, if the chunk also has others.
+    pub(super) cut: Option<OffsetRange>,
 }
 
 impl OpenChunk<'_> {
@@ -85,8 +88,17 @@ impl OpenChunk<'_> {
         outcome.map_err(|error| self.source.query_error(self.shard, &error))
     }
 
-    /// Selects the rows within a time range that belong to the queried streams and are not hidden by retention.
+    /// Selects the rows within a time range and the scan's offsets that belong to the queried streams and are not hidden by retention.
     pub(super) fn select_rows(&self, time: &RangeInclusive<i64>) -> Result<RowSelection, QueryError> {
+        let mut rows = self.select_rows_by_time(time)?;
+        if let Some(cut) = self.cut {
+            let offsets = self.with_location(self.records.offsets())?;
+            rows.retain(|row| cut.contains(offsets[row]));
+        }
+        Ok(rows)
+    }
+
+    fn select_rows_by_time(&self, time: &RangeInclusive<i64>) -> Result<RowSelection, QueryError> {
         if let Some(picked) = self.select_rows_by_minute(time)? {
             return Ok(picked);
         }
@@ -113,7 +125,7 @@ impl OpenChunk<'_> {
         Ok(picked)
     }
 
-    /// Like `select_rows`, but uses the block's per-minute row counts instead of decoding timestamps. Returns `None` if the range is not
+    /// Like `select_rows_by_time`, but uses the block's per-minute row counts instead of decoding timestamps. Returns `None` if the range is not
     /// aligned to minutes or the counts cannot be used.
     fn select_rows_by_minute(&self, time: &RangeInclusive<i64>) -> Result<Option<RowSelection>, QueryError> {
         let (after, through) = (time.start().saturating_sub(1), *time.end());

@@ -104,6 +104,11 @@ impl RecordCollector {
         self.options.order
     }
 
+    /// Returns true if more records have been found than the result can hold.
+    pub(super) fn is_full(&self) -> bool {
+        self.cutoff.is_some()
+    }
+
     /// Returns true if a batch or block whose smallest sort key is `first` lies entirely past the point where the result was truncated.
     pub(super) fn is_past_cutoff(&self, first: SortKey) -> bool {
         self.cutoff.is_some_and(|bound| first >= bound || mutant!(LateRecordsPassedOver))

@@ -10,17 +10,18 @@ use millpond_block::rows::{ColumnProjection, RecordsSummary, Stream};
 use millpond_block::selection::RowSelection;
 
 use super::chunk::OpenChunk;
+use super::segment_results::{SegmentOperator, decode_result};
 use super::step_counts::StepCounts;
 use super::stream_filter::PerStreamCache;
-use super::windows::{SlidingWindows, needs_lines, series_key, skip_rows};
+use super::windows::{PointShift, SlidingWindows, needs_lines, series_key, skip_rows};
 use super::{ChunkProgress, ScanControlFn};
 use crate::ast::LabelGrouping;
 use crate::error::QueryError;
-use crate::partial::CountTable;
+use crate::partial::{CountTable, NameValuePairs};
 use crate::pipeline::{ColumnarPlan, ERROR, LogPipeline, PipelineInput, matches_any_name, visible_name};
-use crate::plan::{CountQuery, EvalPoints};
+use crate::plan::{CountQuery, EvalPoints, encode};
 use crate::range::PointRange;
-use crate::series::{SeriesIndex, key_of};
+use crate::series::{SeriesIndex, key_of, pairs_of};
 
 /// Merges a record's stream labels and metadata into one label set. A field that collides with a label gets the suffix `_extracted`.
 pub fn merged_labels<'a>(labels: &'a Labels, metadata: impl Iterator<Item = (&'a str, &'a str)>) -> Labels {
@@ -43,6 +44,10 @@ struct SeriesCounts {
 }
 
 impl SeriesCounts {
+    fn bytes(&self) -> usize {
+        self.index.bytes() + self.held
+    }
+
     /// Adds a number of records and their line bytes to a series.
     #[inline]
     fn add(&mut self, points: EvalPoints, series: u32, range: PointRange, amounts: (usize, usize)) {
@@ -70,6 +75,8 @@ pub(super) struct WindowCounter {
     series: SeriesCounts,
     /// Caches the outcome for each stream's records that have no field that the query reads.
     by_stream: PerStreamCache<RecordOutcome>,
+    /// While one segment is counted separately, the query's own evaluation times and counts.
+    set_aside: Option<(EvalPoints, SeriesCounts)>,
 }
 
 impl WindowCounter {
@@ -84,6 +91,7 @@ impl WindowCounter {
             grouping: query.grouping.clone(),
             series: SeriesCounts::default(),
             by_stream: PerStreamCache::default(),
+            set_aside: None,
         })
     }
 
@@ -96,7 +104,7 @@ impl WindowCounter {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.series.index.bytes() + self.series.held + self.plan.bytes()
+        self.series.bytes() + self.set_aside.as_ref().map_or(0, |(_, series)| series.bytes()) + self.plan.bytes()
     }
 
     /// Counts the matching records of a chunk.
@@ -193,7 +201,7 @@ impl WindowCounter {
         let SlidingWindows { points: points @ EvalPoints { start, step, count }, window } = self.windows;
         let are_minutes = [start, window, if count > 1 { step } else { 0 }].iter().all(|time| time % MINUTE == 0);
         let is_unfiltered = self.pipeline.leading_line_filters().is_empty() && chunk.has_no_partly_hidden_stream();
-        if !are_minutes || !is_unfiltered || self.windows.common_range(&chunk.span).is_some() {
+        if !are_minutes || !is_unfiltered || chunk.cut.is_some() || self.windows.common_range(&chunk.span).is_some() {
             return Ok(None);
         }
         let Some(series) = self.series_by_stream(chunk)? else { return Ok(None) };
@@ -277,5 +285,46 @@ impl WindowCounter {
             table.push(keys.get(series), |out| counts.append_to(self.windows.points.count, self.bytes_of_lines, out));
         }
         table
+    }
+}
+
+/// A segment's result lists the labels and the runs of each series. A run is three numbers: its distance from the previous run, its length
+/// and its count. Most of them take one byte.
+impl SegmentOperator for WindowCounter {
+    fn begin_segment(&mut self, points: EvalPoints) {
+        self.set_aside = Some((std::mem::replace(&mut self.windows.points, points), std::mem::take(&mut self.series)));
+        self.by_stream = PerStreamCache::default();
+    }
+
+    fn end_segment(&mut self) -> Vec<u8> {
+        let (points, series) = self.set_aside.take().expect("a segment was begun");
+        let count = std::mem::replace(&mut self.windows.points, points).count;
+        let (keys, counts) = std::mem::replace(&mut self.series, series).index.into_parts();
+        self.by_stream = PerStreamCache::default();
+        let series = counts.into_iter().enumerate().filter_map(|(series, counts)| {
+            let (mut numbers, mut end) = (Vec::new(), 0);
+            for ((first, past), amount) in counts.into_runs(count, self.bytes_of_lines) {
+                numbers.extend([u64::from(first - end), u64::from(past - first), amount]);
+                end = past;
+            }
+            (!numbers.is_empty()).then(|| (pairs_of(keys.get(series)).collect::<Vec<_>>(), numbers))
+        });
+        encode(&series.collect::<Vec<_>>())
+    }
+
+    fn add_segment(&mut self, encoded: &[u8], shift: PointShift) -> Result<(), QueryError> {
+        for (labels, numbers) in decode_result::<Vec<(NameValuePairs, Vec<u64>)>>(encoded)? {
+            let series = self.series.index.number(&key_of(labels.iter().map(|(name, value)| (&**name, &**value))));
+            let mut end = 0;
+            for [gap, length, amount] in numbers.as_chunks().0 {
+                let first = end + *gap as u32;
+                end = first + *length as u32;
+                let amounts = if self.bytes_of_lines { (1, *amount as usize) } else { (*amount as usize, 0) };
+                if let Some(range) = shift.apply((first, end)) {
+                    self.series.add(self.windows.points, series, range, amounts);
+                }
+            }
+        }
+        self.check_memory()
     }
 }

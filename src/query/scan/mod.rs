@@ -13,7 +13,9 @@ mod count;
 mod list;
 mod overview_scan;
 mod pending;
+mod segment_results;
 mod source;
+mod splitter;
 mod step_counts;
 mod stream_filter;
 #[cfg(test)]
@@ -30,23 +32,28 @@ use super::filters::CompiledStreamSelector;
 use super::frame_cache::FrameStore;
 use super::overview::detected::{DetectedFieldAccumulator, DetectionParsers, FieldsQuery, PartialField};
 use super::overview::{OverviewOperation, PartialOverview};
-use super::partial::{PartialData, PartialResult, PruningStats, ScanStats, ShardReadInfo};
+use super::partial::{CountTable, PartialData, PartialRecords, PartialResult, PruningStats, ReadOutcome, ScanStats};
 use super::pipeline::{LogPipeline, RequiredContent};
 use super::plan::{LogQuery, OffsetQuery, ShardOperation, ShardRequest, SortDirection};
+use super::result_cache::ResultStore;
+use super::split::{OffsetRange, PlannedRange, ReadExtent};
 use aggregate::UnwrapAggregator;
 use chunk::{OpenChunk, UnreadChunk};
 use collect::{CollectOptions, RecordCollector, RecordOrder, SortKey};
 use count::WindowCounter;
 use list::LabelLister;
-use millpond_base::id::{Offset, ShardId};
+use millpond_base::entry::SegmentMeta;
+use millpond_base::id::{NodeId, Offset, ShardId};
 use millpond_base::label::Labels;
 use millpond_block::rows::RecordsSummary;
 use millpond_block::selection::RowSelection;
-use millpond_shard::HeadView;
+use millpond_shard::{HeadBatch, HeadView};
 use millpond_storage::segment_list::SegmentList;
 use overview_scan::OverviewScanner;
 use pending::{PendingQueue, PendingSource};
+use segment_results::{SegmentOperator, SegmentResults};
 use source::ChunkSource;
+use splitter::Splitter;
 use stream_filter::StreamFilter;
 
 /// A read-only view of a shard's head and segments at one point in time, which a query scans.
@@ -61,6 +68,27 @@ pub struct ShardView {
     pub head: HeadView,
     /// The segments and bundles. The first ones may end before `first`.
     pub segments: SegmentList,
+}
+
+impl ShardView {
+    /// Returns the batches whose records are in no segment. A batch stays in memory until after the segment that contains it is published,
+    /// so it may briefly be in both.
+    fn unsealed_batches(&self) -> impl Iterator<Item = &Arc<HeadBatch>> {
+        let unsealed = self.segments.last().map_or(0, |last| last.meta().to.0 + 1).max(self.first.0);
+        self.head.iter().filter(move |batch| batch.base().0 >= unsealed)
+    }
+}
+
+/// The caches that a scan uses, and the part of the shard that it reads.
+#[derive(Clone, Debug, Default)]
+pub struct ScanOptions {
+    /// The cache for the decompressed frames of sealed blocks.
+    pub frames: Option<Arc<dyn FrameStore>>,
+    /// The cache for the results of single segments.
+    pub results: Option<Arc<dyn ResultStore>>,
+    pub extent: ReadExtent,
+    /// The node that runs the scan. If the scan is split, what it has read counts towards this node's share.
+    pub node: Option<NodeId>,
 }
 
 /// The batch or block that a scan is reading.
@@ -84,6 +112,8 @@ pub struct ShardScan {
     shard: ShardId,
     first: Offset,
     end: Offset,
+    /// The offsets to read.
+    offsets: OffsetRange,
     stream_filter: StreamFilter,
     operator: ScanOperator,
     /// The IDs and field values that the pipeline requires. Blocks that lack them are skipped.
@@ -94,6 +124,11 @@ pub struct ShardScan {
     paused: Option<(CurrentChunk, RowSelection)>,
     stats: ScanStats,
     pruning: PruningStats,
+    results: Option<SegmentResults>,
+    /// Present while the scan may yet be split.
+    splitter: Option<Splitter>,
+    /// The ranges into which the scan was split, if it was.
+    ranges: Vec<PlannedRange>,
 }
 
 /// Tells a scan whether to continue, pause or stop. It is checked before each record that runs through the pipeline, because one batch or
@@ -159,6 +194,14 @@ impl ScanOperator {
             Self::Overview(OverviewScanner::Volume { volume, .. }) => volume.bytes(),
             Self::Overview(OverviewScanner::Patterns(_, miner)) => miner.bytes(),
             Self::Collect(collector) | Self::DetectFields(collector, _) => collector.bytes(),
+        }
+    }
+
+    fn per_segment(&mut self) -> Option<&mut dyn SegmentOperator> {
+        match self {
+            Self::Count(counter) => Some(counter),
+            Self::Aggregate(sampler) => Some(sampler),
+            Self::Collect(_) | Self::DetectFields(..) | Self::List(_) | Self::Overview(_) => None,
         }
     }
 
@@ -260,15 +303,12 @@ impl ShardScan {
     /// `QueryError::Parse` if a matcher or filter does not compile. `QueryError::Removed` if retention has removed the requested start
     /// offset.
     pub fn new(request: &ShardRequest, view: &ShardView) -> Result<Self, QueryError> {
-        Self::with_frames(request, view, None)
+        Self::with_options(request, view, ScanOptions::default())
     }
 
-    /// Like [`ShardScan::new`], but takes the decompressed frames of sealed blocks from a cache, if one is given.
-    pub fn with_frames(
-        request: &ShardRequest,
-        view: &ShardView,
-        frames: Option<Arc<dyn FrameStore>>,
-    ) -> Result<Self, QueryError> {
+    /// Like [`ShardScan::new`], but with caches, or for a part of the shard.
+    pub fn with_options(request: &ShardRequest, view: &ShardView, options: ScanOptions) -> Result<Self, QueryError> {
+        let ScanOptions { frames, results, extent, node } = options;
         if let ShardOperation::Offsets(OffsetQuery { from: Some(offset), .. }) = request.want
             && offset < view.first.0
         {
@@ -296,8 +336,31 @@ impl ShardScan {
         let (&ShardView { shard, first, end, .. }, pending, paused) = (view, PendingQueue::new(), None);
         let (stats, pruning, required) = (ScanStats::default(), PruningStats::default(), operator.required());
         let stream_filter = StreamFilter::new(request, selectors)?;
-        let mut scan =
-            Self { shard, first, end, stream_filter, operator, required, frames, pending, paused, stats, pruning };
+        let (offsets, splitter) = match extent {
+            ReadExtent::Whole => (OffsetRange::ALL, None),
+            ReadExtent::WholeOrSplit(policy) => {
+                (OffsetRange::ALL, Splitter::new(policy, view, node, &operator, &required))
+            }
+            ReadExtent::Range(offsets) => (offsets, None),
+        };
+        let (results, ranges) = (results.and_then(|store| SegmentResults::new(request, shard, store)), Vec::new());
+        let mut scan = Self {
+            shard,
+            first,
+            end,
+            offsets,
+            stream_filter,
+            operator,
+            required,
+            frames,
+            pending,
+            paused,
+            stats,
+            pruning,
+            results,
+            splitter,
+            ranges,
+        };
         scan.enqueue_view(view);
         Ok(scan)
     }
@@ -321,9 +384,40 @@ impl ShardScan {
     /// # Errors
     /// Same as [`ShardScan::step`], or `QueryError::Cancelled` if `control` stops the scan.
     pub fn step_with(&mut self, control: ScanControlFn<'_>) -> Result<bool, QueryError> {
+        if let Some(splitter) = self.splitter.take_if(|splitter| splitter.is_due(&self.operator, self.stats.bytes)) {
+            self.ranges = splitter.plan(&self.operator, self.stats.bytes);
+        }
+        if !self.ranges.is_empty() {
+            return Ok(false);
+        }
+        let more = self.read_next(control)?;
+        if !more {
+            self.complete_segment_before(u64::MAX)?;
+        }
+        Ok(more)
+    }
+
+    /// Caches the results of the segment that was being read, if it ends before offset `next`. Metric scans proceed in offset order.
+    fn complete_segment_before(&mut self, next: u64) -> Result<(), QueryError> {
+        let caching = self.results.as_mut().zip(self.operator.per_segment());
+        caching.map_or(Ok(()), |(results, operator)| results.advance_to(next, operator))
+    }
+
+    /// Returns true if a segment's results came from the cache. A segment that the scan's offsets cut is never cached.
+    fn take_from_cache(&mut self, segment: &SegmentMeta) -> Result<bool, QueryError> {
+        let results = self.results.as_mut().filter(|_| self.offsets.covers(&segment.summary()));
+        results
+            .zip(self.operator.per_segment())
+            .map_or(Ok(false), |(results, operator)| results.enter(segment, operator))
+    }
+
+    fn read_next(&mut self, control: ScanControlFn<'_>) -> Result<bool, QueryError> {
         if let Some((chunk, left)) = self.paused.take() {
-            let left =
-                self.operator.resume(&Self::open(self.shard, &mut self.stream_filter, &chunk)?, left, control)?;
+            let left = self.operator.resume(
+                &Self::open(self.shard, self.offsets, &mut self.stream_filter, &chunk)?,
+                left,
+                control,
+            )?;
             return Ok(self.finish_step(chunk, left));
         }
         let Some(next) = self.pending.pop() else { return Ok(false) };
@@ -333,6 +427,7 @@ impl ShardScan {
             self.skip_rest(next);
             return Ok(false);
         }
+        self.complete_segment_before(next.span.first_offset)?;
         let chunk = match next.source {
             PendingSource::Chunk(source) => CurrentChunk { span: next.span, source },
             PendingSource::Entry(entry) => return self.expand(&entry).map(|()| !self.pending.is_empty()),
@@ -352,6 +447,7 @@ impl ShardScan {
         }
         if let ScanOperator::Overview(scanner) = &mut self.operator
             && !chunk.source.is_lost()
+            && self.offsets.covers(&chunk.span)
         {
             let streams = chunk
                 .source
@@ -369,19 +465,22 @@ impl ShardScan {
             }
             return Ok(!self.pending.is_empty());
         }
-        let taken = self.operator.read(&Self::open(self.shard, &mut self.stream_filter, &chunk)?, control)?;
+        let taken =
+            self.operator.read(&Self::open(self.shard, self.offsets, &mut self.stream_filter, &chunk)?, control)?;
         self.record_stats(&chunk, taken.matched);
         Ok(self.finish_step(chunk, taken.remaining))
     }
 
     fn open<'a>(
         shard: ShardId,
+        offsets: OffsetRange,
         wants: &mut StreamFilter,
         chunk: &'a CurrentChunk,
     ) -> Result<OpenChunk<'a>, QueryError> {
         let (source, records) = (&chunk.source, chunk.source.open(shard)?);
         let visible_from = records.streams().iter().map(|stream| wants.visible_from(stream)).collect();
-        Ok(OpenChunk { shard, source, span: chunk.span, records: wants.records_as_queried(records), visible_from })
+        let (span, cut) = (chunk.span, (!offsets.covers(&chunk.span)).then_some(offsets));
+        Ok(OpenChunk { shard, source, span, records: wants.records_as_queried(records), visible_from, cut })
     }
 
     /// Saves the chunk's unprocessed rows, if any. Returns true if there is more to do.
@@ -403,7 +502,14 @@ impl ShardScan {
 
     /// Returns the results so far. They are complete once [`ShardScan::step`] has returned false.
     pub fn finish(self) -> PartialResult {
+        let is_split = !self.ranges.is_empty();
         let found = match self.operator {
+            // The ranges also cover what the scan found before it was split.
+            ScanOperator::Collect(_) if is_split => {
+                PartialData::Records(PartialRecords { complete: true, ..PartialRecords::default() })
+            }
+            ScanOperator::Count(_) if is_split => PartialData::Counts(CountTable::default()),
+            ScanOperator::Aggregate(_) if is_split => PartialData::Folds(Vec::new()),
             ScanOperator::Collect(collector) => PartialData::Records(collector.finish(self.end.0)),
             ScanOperator::Count(counter) => PartialData::Counts(counter.finish()),
             ScanOperator::Aggregate(sampler) => PartialData::Folds(sampler.finish()),
@@ -413,7 +519,12 @@ impl ShardScan {
                 PartialData::Overview(PartialOverview::Fields(detect_fields(collector, fields)))
             }
         };
-        let Self { shard, stats, pruning, .. } = self;
-        PartialResult { shard, end: self.end.0, seen: stats, weighed: pruning, made: ShardReadInfo::default(), found }
+        let Self { shard, end, mut stats, mut pruning, results, ranges, .. } = self;
+        if is_split {
+            // The ranges will consider everything again.
+            (stats.blocks_matched, stats.batches_matched, pruning) = Default::default();
+        }
+        let outcome = ReadOutcome { cache: results.map(|results| results.counts()).unwrap_or_default(), ranges };
+        PartialResult { seen: stats, weighed: pruning, outcome, ..PartialResult::new(shard, end.0, found) }
     }
 }

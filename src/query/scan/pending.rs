@@ -84,10 +84,8 @@ impl ShardScan {
     /// Fills the queue from a view, without reading any file.
     pub(super) fn enqueue_view(&mut self, view: &ShardView) {
         view.segments.iter().for_each(|entry| self.enqueue_entry(entry));
-        // A batch stays in memory until after the segment that contains it is published, so it may briefly be in both. Skip such batches to
-        // avoid duplicates.
-        let unsealed = view.segments.last().map_or(0, |last| last.meta().to.0 + 1).max(view.first.0);
-        for batch in view.head.iter().filter(|batch| batch.base().0 >= unsealed) {
+        let offsets = self.offsets;
+        for batch in view.unsealed_batches().filter(|batch| offsets.overlaps(&batch.summary())) {
             let skip = self.enqueue_chunk(ChunkSource::Head(batch.clone()));
             self.pruning.batches.count(1, skip);
             self.stats.batches_matched += u64::from(skip.is_none());
@@ -96,7 +94,7 @@ impl ShardScan {
 
     fn enqueue_entry(&mut self, entry: &ListEntry) {
         let span = entry.meta().summary();
-        if entry.meta().to < self.first {
+        if entry.meta().to < self.first || !self.offsets.overlaps(&span) {
             return;
         }
         if self.operator.may_hold(&span) {
@@ -114,7 +112,7 @@ impl ShardScan {
     /// streams are unknown.
     fn enqueue_chunk(&mut self, source: ChunkSource) -> Option<SkipReason> {
         let span = source.summary();
-        if !self.operator.may_hold(&span) {
+        if !self.offsets.overlaps(&span) || !self.operator.may_hold(&span) {
             return Some(SkipReason::Range);
         }
         let skip = if source.is_lost() { None } else { self.skip_by_streams(&span, source.streams()) };
@@ -152,6 +150,10 @@ impl ShardScan {
     }
 
     fn expand_segment(&mut self, handle: &SegmentHandle) -> Result<(), QueryError> {
+        if self.take_from_cache(handle.meta())? {
+            self.pruning.segments.count(1, None);
+            return Ok(());
+        }
         let segment = handle.open().map_err(|error| unreadable(self.shard, &handle.meta().summary(), &error))?;
         let mut nearest = Some(SkipReason::Range);
         for block in 0..segment.blocks().len() {
@@ -178,7 +180,9 @@ impl ShardScan {
         }
         let is_read = |(stream, _): &&(Stream, SegmentSet)| self.stream_filter.visible_from(stream).is_some();
         let with_streams = index.streams.iter().filter(is_read).fold(0, |all, (_, segments)| all | segments);
-        for (at, segment) in index.segments.iter().enumerate() {
+        let offsets = self.offsets;
+        let segments = index.segments.iter().enumerate();
+        for (at, segment) in segments.filter(|(_, segment)| offsets.overlaps(&segment.meta().summary())) {
             match [with_streams, with_ids].map(|set: SegmentSet| set >> at & 1 == 1) {
                 [true, true] => self.enqueue_entry(&ListEntry::Segment(Arc::clone(segment))),
                 [false, _] => self.pruning.segments.count(1, Some(SkipReason::Streams)),

@@ -37,6 +37,15 @@ impl Differences {
         }
     }
 
+    /// Returns the changes as pairs of an evaluation step and an amount, in no particular order.
+    fn into_changes(self) -> Vec<(u32, i64)> {
+        match self {
+            Self::Empty => Vec::new(),
+            Self::Sparse(sparse) => sparse,
+            Self::Dense(dense) => (0..).zip(dense).filter(|(_, change)| *change != 0).collect(),
+        }
+    }
+
     /// Returns the count at each evaluation step.
     fn counts(self, points: u32) -> impl Iterator<Item = u64> {
         let mut dense = vec![0; points as usize];
@@ -93,6 +102,25 @@ impl StepCounts {
             }
         }
         size(earlier).saturating_sub(before)
+    }
+
+    /// Like [`StepCounts::append_to`], but returns ascending ranges of evaluation steps with the same count. Its cost does not depend on
+    /// their length.
+    pub(super) fn into_runs(mut self, points: u32, of_bytes: bool) -> Vec<(PointRange, u64)> {
+        self.flush(points);
+        let [records, bytes] = self.earlier.unwrap_or_default().map(Differences::into_changes);
+        let records = records.into_iter().map(|(point, change)| (point, change, 0));
+        let mut changes: Vec<_> = records.chain(bytes.into_iter().map(|(point, change)| (point, 0, change))).collect();
+        changes.sort_unstable();
+        let (mut runs, mut records, mut bytes) = (Vec::new(), 0, 0);
+        for (at, (point, more_records, more_bytes)) in changes.iter().enumerate() {
+            (records, bytes) = (records + more_records, bytes + more_bytes);
+            let next = changes.get(at + 1).map_or(points, |(next, ..)| *next);
+            if next > *point && records > 0 {
+                runs.push(((*point, next), if of_bytes { bytes } else { records }.cast_unsigned()));
+            }
+        }
+        runs
     }
 
     /// Appends the record count, or the byte count, at each evaluation step whose window contains a record.

@@ -14,6 +14,21 @@ use crate::plan::EvalPoints;
 use crate::range::{PointRange, points_covering, points_covering_with_span};
 use crate::series::key_of;
 
+/// Maps the evaluation steps of a cached result to those of a query with `count` steps.
+#[derive(Clone, Copy)]
+pub(super) struct PointShift {
+    pub(super) by: i64,
+    pub(super) count: u32,
+}
+
+impl PointShift {
+    /// Returns the part of `range` that the query has, if any.
+    pub(super) fn apply(self, (first, past): PointRange) -> Option<PointRange> {
+        let shifted = |point: u32| self.by.saturating_add(i64::from(point)).clamp(0, i64::from(self.count)) as u32;
+        Some((shifted(first), shifted(past))).filter(|(first, past)| first < past)
+    }
+}
+
 /// The sliding windows of a metric query.
 #[derive(Clone, Copy)]
 pub(super) struct SlidingWindows {

@@ -46,7 +46,8 @@ impl QueryRunner<'_> {
     }
 
     pub(super) async fn get(&self, url: &str) -> Result<Bytes> {
-        let answer = self.client.request(Method::GET, url, &[], Bytes::new()).await?;
+        // Every query runs several times, and the result cache would answer all runs but the first.
+        let answer = self.client.request(Method::GET, url, &[("cache-control", "no-cache")], Bytes::new()).await?;
         ensure!(answer.status.is_success(), "{}: {}", answer.status, answer.text());
         Ok(answer.body)
     }

@@ -28,7 +28,16 @@ struct ScanTotals {
     parts: u64,
     considered: ConsideredDataCounts,
     skipped: BTreeMap<String, u64>,
+    /// Older nodes have no result cache.
+    #[serde(default)]
+    cache: CachedSegmentCounts,
     read: ScannedDataCounts,
+}
+
+#[derive(Default, Deserialize)]
+struct CachedSegmentCounts {
+    hits: u64,
+    misses: u64,
 }
 
 #[derive(Deserialize)]
@@ -53,9 +62,22 @@ struct ExplainedShardScan {
     shard: String,
     request: usize,
     replicas: Vec<ExplainedReplica>,
+    #[serde(default)]
+    ranges: Vec<ExplainedRange>,
     #[serde(flatten)]
     sum: ScanTotals,
     time: ShardScanTimings,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ExplainedRange {
+    start: u64,
+    end: u64,
+    node: u64,
+    blocks: u64,
+    cache_hits: u64,
+    asked_seconds: f64,
 }
 
 #[derive(Deserialize)]
@@ -107,6 +129,10 @@ impl ScanTotals {
                     writeln!(out, "{indent}  skipped {} {why}", pluralize(*count, kind))?;
                 }
             }
+        }
+        let CachedSegmentCounts { hits, misses } = self.cache;
+        if hits > 0 || misses > 0 {
+            writeln!(out, "{indent}found {hits} of {} in the result cache", pluralize(hits + misses, "segments"))?;
         }
         let ScannedDataCounts { blocks, batches, records, bytes, compressed_bytes } = self.read;
         let (blocks, batches) = (pluralize(blocks, "blocks"), pluralize(batches, "batches"));
@@ -165,7 +191,13 @@ impl ExplainedShardScan {
         let parts = if self.sum.parts > 1 { format!(", {} parts", self.sum.parts) } else { String::new() };
         writeln!(out, "  {}, {}{parts}", self.shard, replicas.join(", "))?;
         writeln!(out, "    answered in {request}: view {view}, wait {wait}, scan {scan}")?;
-        self.sum.write(out, "    ")
+        self.sum.write(out, "    ")?;
+        for ExplainedRange { start, end, node, blocks, cache_hits, asked_seconds } in &self.ranges {
+            let (last, took) = (end.saturating_sub(1), milliseconds(*asked_seconds));
+            let (blocks, cached) = (pluralize(*blocks, "blocks"), pluralize(*cache_hits, "segments"));
+            writeln!(out, "    offsets {start} to {last} on node {node}: {blocks} read, {cached} cached, {took}")?;
+        }
+        Ok(())
     }
 }
 
@@ -183,6 +215,19 @@ mod tests {
             "read": { "blocks": 1, "batches": 0, "records": 70, "bytes": 2_000_000, "compressedBytes": 1_000 },
             "time": { "askedSeconds": 0.004, "viewSeconds": 0.001, "waitSeconds": 0.0, "scanSeconds": 0.0021 },
         })
+    }
+
+    #[test]
+    fn a_split_shard_lists_its_ranges_and_cache_hits() {
+        let mut split = shard("shard-3", 2, &json!({}));
+        split["cache"] = json!({ "hits": 7, "misses": 1 });
+        split["ranges"] =
+            json!([{ "start": 0, "end": 50, "node": 3, "blocks": 1, "cacheHits": 7, "askedSeconds": 0.002 }]);
+        let mut out = Vec::new();
+        serde_json::from_value::<ExplainedShardScan>(split).unwrap().write(&mut out).unwrap();
+        let text = String::from_utf8(out).unwrap();
+        assert!(text.contains("    found 7 of 8 segments in the result cache\n"), "{text}");
+        assert!(text.ends_with("    offsets 0 to 49 on node 3: 1 block read, 7 segments cached, 2.0 ms\n"), "{text}");
     }
 
     #[test]

@@ -39,6 +39,7 @@ pub(super) const LABELS_RANGE_DEFAULT: Duration = Duration::from_secs(6 * 3_600)
 pub(super) struct QueryRequestContext {
     scope: QueryScope,
     encoding: LabelEncoding,
+    cache: bool,
     pub(super) params: RequestParams,
     pub(super) now: i64,
 }
@@ -46,13 +47,13 @@ pub(super) struct QueryRequestContext {
 impl QueryRequestContext {
     async fn from_request(admission: &QueryAdmission, request: Request) -> Result<Self, RequestError> {
         let scope = scope(admission, &request)?;
-        let encoding = encoding(request.headers());
+        let (encoding, cache) = (encoding(request.headers()), allows_cache(request.headers()));
         let in_path = decode_segment(request.uri().path()).is_ok_and(|path| path.contains(TENANT_LABEL));
         let params = RequestParams::from_request(request).await?;
         if in_path || params.any_value_contains(TENANT_LABEL) {
             require_tenant_label(&scope)?;
         }
-        Ok(Self { scope, encoding, params, now: admission.context().env.clock.now() })
+        Ok(Self { scope, encoding, cache, params, now: admission.context().env.clock.now() })
     }
 
     /// Returns the start and end time. `end` defaults to now, and `start` to `since` or `default` before the end.
@@ -107,6 +108,12 @@ pub(super) fn encoding(headers: &HeaderMap) -> LabelEncoding {
     if categorize { LabelEncoding::Categorized } else { LabelEncoding::Folded }
 }
 
+/// Returns false if the client sent `Cache-Control: no-cache`.
+fn allows_cache(headers: &HeaderMap) -> bool {
+    let values = headers.get_all(header::CACHE_CONTROL).iter().filter_map(|value| value.to_str().ok());
+    !values.flat_map(|value| value.split(',')).any(|directive| directive.trim().eq_ignore_ascii_case("no-cache"))
+}
+
 /// Returns the `query` parameter. A missing one is returned as empty, which the parser rejects.
 pub(super) fn query_text(params: &RequestParams) -> &str {
     params.get("query").unwrap_or("")
@@ -152,7 +159,8 @@ pub(super) async fn run_query(
         if explain && asked.scope.is_restricted() {
             return Err(AccessError::LimitedToSomeStreams { name: asked.scope.principal.to_string() }.into());
         }
-        let question = QueryRequest { query, scope: asked.scope, partial, encoding: asked.encoding, explain };
+        let QueryRequestContext { scope, encoding, cache, .. } = asked;
+        let question = QueryRequest { query, scope, partial, encoding, explain, cache };
         admission.query(question).await.map_err(RequestError::from)
     };
     let response = match asked.await {
@@ -180,6 +188,14 @@ mod tests {
         };
         assert_eq!(chosen("match[]=%7Ba%3D%22b%22%7D"), [r#"{a="b"}"#]);
         assert_eq!(chosen("match[]=%7Ba%3D%22b%22%7D&match[]=%7B+%7D"), Vec::<String>::new());
+    }
+
+    #[test]
+    fn only_the_no_cache_directive_bypasses_the_cache() {
+        let allows =
+            |value| allows_cache(&HeaderMap::from_iter([(header::CACHE_CONTROL, HeaderValue::from_static(value))]));
+        assert!(allows_cache(&HeaderMap::new()) && allows("max-age=0"));
+        assert!(!allows("no-cache") && !allows("max-age=0, No-Cache"));
     }
 
     #[test]

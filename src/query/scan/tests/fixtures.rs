@@ -105,15 +105,23 @@ pub(super) fn sealed_as(format: BlockFormat, disk: &LossyDisk, job: &SealJob) ->
 
 /// Runs a scan that pauses before every third record, and round-trips its request and result.
 pub(super) fn run_scan(request: &ShardRequest, view: &ShardView) -> PartialResult {
+    try_scan(request, view, ScanOptions::default()).unwrap()
+}
+
+pub(super) fn try_scan(
+    request: &ShardRequest,
+    view: &ShardView,
+    options: ScanOptions,
+) -> Result<PartialResult, QueryError> {
     let request = ShardRequest::decode(&request.encode()).unwrap();
-    let mut scan = ShardScan::new(&request, view).unwrap();
+    let mut scan = ShardScan::with_options(&request, view, options)?;
     let asked = std::cell::Cell::new(0);
     let control = || {
         asked.set(asked.get() + 1);
         if asked.get() % 3 == 0 { ScanControl::Pause } else { ScanControl::Continue }
     };
-    while scan.step_with(&control).unwrap() {}
-    PartialResult::decode(&scan.finish().encode().unwrap()).unwrap()
+    while scan.step_with(&control)? {}
+    PartialResult::decode(&scan.finish().encode().unwrap())
 }
 
 pub(super) fn offsets(query: OffsetQuery) -> ShardRequest {
