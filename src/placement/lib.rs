@@ -63,6 +63,9 @@ impl PlacementError {
     }
 }
 
+/// The shards that each node would lead. Every node balances leaders each second, so a step of that search must not scan all shards.
+type LedShards<'a> = BTreeMap<NodeId, BTreeMap<ShardId, &'a ShardPlacement>>;
+
 impl ShardMap {
     pub fn placement(&self, shard: ShardId) -> Option<&ShardPlacement> {
         self.shards.get(usize::try_from(shard.0).ok()?).filter(|placement| placement.shard == shard)
@@ -79,38 +82,31 @@ impl ShardMap {
     /// leaderships along chains of transfers (augmenting paths).
     pub fn preferred_leaders(&self, without: &BTreeSet<NodeId>) -> BTreeMap<ShardId, NodeId> {
         let nodes = self.shards.iter().flat_map(|placement| leader_candidates(placement, without));
-        let mut leads: BTreeMap<NodeId, usize> = nodes.map(|node| (*node, 0)).collect();
-        let mut preferred = BTreeMap::new();
+        let mut leads: LedShards<'_> = nodes.map(|node| (*node, BTreeMap::new())).collect();
         for placement in &self.shards {
-            if let Some(node) = leader_candidates(placement, without).min_by_key(|node| leads[node]) {
-                *leads.entry(*node).or_default() += 1;
-                preferred.insert(placement.shard, *node);
+            if let Some(node) = leader_candidates(placement, without).min_by_key(|node| leads[node].len()) {
+                leads.entry(*node).or_default().insert(placement.shard, placement);
             }
         }
         // Each iteration makes the nodes' leader counts more even, so the number of shards bounds the iterations.
         for _ in 0..self.shards.len() {
-            let uneven = leads.keys().find_map(|from| self.transfer_chain(*from, &leads, &preferred));
-            let Some(chain) = uneven else { break };
+            let fewest = leads.values().map(BTreeMap::len).min().unwrap_or_default();
+            let mut overloaded = leads.iter().filter(|(_, led)| led.len() >= fewest + 2);
+            let Some(chain) = overloaded.find_map(|(from, _)| Self::transfer_chain(*from, &leads)) else { break };
             for LeaderTransfer { shard, from, to } in chain {
-                preferred.insert(shard, to);
-                *leads.entry(from).or_default() -= 1;
-                *leads.entry(to).or_default() += 1;
+                let moved = leads.entry(from).or_default().remove_entry(&shard);
+                leads.entry(to).or_default().extend(moved);
             }
         }
-        preferred
+        leads.into_iter().flat_map(|(node, led)| led.into_keys().map(move |shard| (shard, node))).collect()
     }
 
     /// Finds the shortest chain of leadership transfers from `from` to a node that leads at least two fewer shards.
-    fn transfer_chain(
-        &self,
-        from: NodeId,
-        leads: &BTreeMap<NodeId, usize>,
-        preferred: &BTreeMap<ShardId, NodeId>,
-    ) -> Option<Vec<LeaderTransfer>> {
+    fn transfer_chain(from: NodeId, leads: &LedShards<'_>) -> Option<Vec<LeaderTransfer>> {
         let mut reached: BTreeMap<NodeId, Option<LeaderTransfer>> = BTreeMap::from([(from, None)]);
         let mut queue = VecDeque::from([from]);
         while let Some(node) = queue.pop_front() {
-            if leads[&node] + 2 <= leads[&from] {
+            if leads[&node].len() + 2 <= leads[&from].len() {
                 let mut chain: Vec<LeaderTransfer> = Vec::new();
                 let mut at = node;
                 while let Some(step) = reached[&at] {
@@ -119,7 +115,7 @@ impl ShardMap {
                 }
                 return Some(chain);
             }
-            let led = self.shards.iter().filter(|placement| preferred.get(&placement.shard) == Some(&node));
+            let led = leads[&node].values();
             let passes = led.flat_map(|placement| placement.replicas.keys().map(|to| (placement.shard, *to)));
             for (shard, to) in passes.filter(|(_, to)| leads.contains_key(to)) {
                 if let Entry::Vacant(vacant) = reached.entry(to) {
