@@ -112,6 +112,7 @@ POST operate /api/v1/nodes
 POST operate /api/v1/nodes/99/drain
 GET operate /api/v1/replicas
 POST operate /api/v1/replication
+POST admin /api/v1/shards
 GET operate /api/v1/rebalance
 GET operate /api/v1/shards
 POST operate /api/v1/shards/999/move

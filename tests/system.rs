@@ -21,6 +21,7 @@ mod rehome;
 mod replication;
 mod retention;
 mod secure;
+mod shard_add;
 mod smoke;
 mod snapshot_transfer;
 mod split_reads;

@@ -127,6 +127,9 @@ pub(super) async fn run(
     progress: &BackupProgress,
 ) -> Result<BackupManifest, BackupRunError> {
     let making = async {
+        if !context.knows_all_shards().await {
+            return Err(BackupRunError::Behind);
+        }
         let newest = store.newest(job.cluster).await?;
         let known = BackupStoreContents::new(newest.as_ref(), store.segments(context.env.clock.now()).await?);
         let shards = stream::iter((0..context.state.shards().count()).map(ShardId));

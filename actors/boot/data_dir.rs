@@ -31,6 +31,8 @@ pub struct DataDir {
     pub generations: StaleDataDirDetector,
     /// The number of shards that the cluster was formed with, if this node knows it.
     pub shards: Option<u32>,
+    /// The number of shards in the registry, or 0 if this node knows of no added shards.
+    pub stored_shard_count: u32,
     pub report: WalRecoveryReport,
 }
 
@@ -76,16 +78,16 @@ impl DataDir {
                 wal.forget(shard, replica)?;
             }
         }
-        let shards = stored_shard_count(&**disk, &mut wal);
+        let (shards, stored_shard_count) = (initial_shard_count(&**disk, &mut wal), local_replicas.shard_count());
         let aged = StoredDataDirGenerations {
             ages: aged.ages.start_incarnation(identity.boot),
             log: wal.newest_file_generation(),
         };
         aged.write(&mut registry).map_err(actors)?;
-        Ok(Self { wal, registry, identity, generations: aged.ages, shards, report })
+        Ok(Self { wal, registry, identity, generations: aged.ages, shards, stored_shard_count, report })
     }
 
-    /// Fails if the cluster was formed with a different number of shards. The number can never change.
+    /// Fails if the cluster was formed with a different number of shards. Routing depends on that number, even after shards were added.
     pub fn check_shards(&self, configured: u32) -> Result<(), BootError> {
         match self.shards.filter(|formed| *formed != configured && !millpond::mutant!(OtherShardsAccepted)) {
             Some(formed) => Err(BootError::ShardCount { formed, configured }),
@@ -108,12 +110,12 @@ fn open_registry(disk: &Arc<dyn Disk>) -> Result<NodeMetadataFile, BootError> {
     Ok(NodeMetadataFile::open(disk)?)
 }
 
-/// Returns the number of shards according to the metadata group's snapshot or Raft log. Uncommitted entries count too, because a
+/// Returns the initial number of shards according to the metadata group's snapshot or Raft log. Uncommitted entries count too, because a
 /// restarted node does not know yet which are committed. Returns `None` if either is unreadable: the replica reports and repairs that.
-fn stored_shard_count(disk: &dyn Disk, wal: &mut Wal) -> Option<u32> {
+fn initial_shard_count(disk: &dyn Disk, wal: &mut Wal) -> Option<u32> {
     let stored = snapshot::latest_metadata(disk).ok()?.newest;
     let known = stored.and_then(|stored| ClusterState::decode(&stored.state).ok());
-    let mut shards = known.map_or(0, |cluster| cluster.shards().shards.len());
+    let mut shards = known.map_or(0, |cluster| cluster.initial_shards() as usize);
     if shards > 0 {
         return u32::try_from(shards).ok();
     }

@@ -42,7 +42,7 @@ pub enum BootError {
     /// The configured number of shards differs from the cluster's, so records would be routed to the wrong shards.
     #[error(
         "the cluster was formed with {formed} shards, and `shards` is {configured} in the cluster settings of this node. \
-         The number cannot change: set `shards = {formed}` on every node"
+         The setting cannot change: set `shards = {formed}` on every node, and use `millpond shard add` for more shards"
     )]
     ShardCount { formed: u32, configured: u32 },
     /// The registry (the node's local key-value file) cannot be read.

@@ -141,7 +141,8 @@ pub(crate) fn assemble(
     listening: Option<ListenerSockets>,
 ) -> Node {
     let BootHandles { tree, state: node_state, links, build } = handles;
-    let DataDir { wal, registry, identity, generations, .. } = data_dir;
+    let DataDir { wal, registry, identity, generations, stored_shard_count, .. } = data_dir;
+    node_state.shards().set_stored_count(stored_shard_count);
     node_state.peers().set_supported_version(config.node.id, ClusterVersion(build.protocol.newest));
     let plan = env.knobs.memory.unwrap_or_else(|| NodeMemoryLimits::new(config.node.memory_bytes.0));
     let transfers = TransferCoordinator::new(env.boot);

@@ -11,7 +11,9 @@ use std::sync::Arc;
 use millpond::cluster::BuildVersions;
 use millpond::config::Config;
 use millpond::id::DataDirId;
+use millpond::limits;
 use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
 use crate::context::group_dir::GroupDirQueues;
 use crate::context::memory::MemoryPools;
@@ -52,4 +54,16 @@ pub struct NodeContext {
     pub compaction_permit: Arc<Semaphore>,
     /// A single permit: the node writes one bundle at a time, which bounds the memory for their keys.
     pub bundling_permit: Arc<Semaphore>,
+}
+
+impl NodeContext {
+    /// Waits until the shard table has every shard that holds a record. Returns false if that takes `UNAVAILABLE_AFTER`.
+    ///
+    /// Added shards take records only once every member has stored their number, so only a node that does not know yet that it is a member
+    /// can lack one.
+    pub async fn knows_all_shards(&self) -> bool {
+        let mut cluster = self.state.cluster().subscribe();
+        let listed = cluster.wait_for(|cluster| cluster.lists(self.env.node, self.data_dir_id));
+        timeout(limits::UNAVAILABLE_AFTER, listed).await.is_ok_and(|listed| listed.is_ok())
+    }
 }

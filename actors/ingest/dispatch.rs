@@ -5,6 +5,8 @@
 //!
 //! Parts that failed, or may have failed, are retried in their original order on the current leader. The shard deduplicates parts by key
 //! when it applies them, so nothing is stored twice.
+//!
+//! After shards were added, a request first sends its claims in the same way, and is encoded once all are answered.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +20,7 @@ use millpond::routing::RequestIdempotencyKey;
 use millpond::shard::{self, SubBatch, SubBatchOutcome};
 use tokio::time::Instant;
 
-use super::prepare::{BulkItemOutcomes, EncodedIngestRequest};
+use super::prepare::{BulkItemOutcomes, EncodedIngestRequest, FamilySizes};
 use super::shard_queue::{QueuedShardBatch, RetryReason, ShardSendQueue};
 use super::{IngestResult, IngestStatus, StreamLimitRejections};
 use crate::context::memory::MemoryReservation;
@@ -27,6 +29,8 @@ use crate::messages::append::AppendOutcome;
 /// An input to the ingester's logic for batching and retrying writes.
 #[derive(Debug)]
 pub enum Event {
+    /// A request was decoded, and its initial shards must answer these claims before it can be encoded.
+    ClaimsNeeded { request: u64, claims: Vec<(ShardId, SubBatch)> },
     /// A request was decoded, routed and encoded, or was rejected.
     Prepared { request: u64, outcome: Result<EncodedIngestRequest, ProtocolError> },
     /// A Raft entry that was sent to a shard's leader has an outcome.
@@ -50,6 +54,8 @@ pub(super) enum Effect {
         to: NodeId,
         payload: Bytes,
     },
+    /// Encode a request whose claims are all answered, and report it as [`Event::Prepared`].
+    Encode { request: u64, sizes: FamilySizes },
     /// Respond to the listener that is waiting for a request.
     Respond { request: u64, result: IngestResult },
     /// Count in the metrics that a shard skipped a batch it had already stored.
@@ -58,6 +64,12 @@ pub(super) enum Effect {
 
 /// The error message for writes that arrive before the cluster has formed.
 pub const NOT_FORMED: &str = "the cluster has not formed yet; run `millpond status` to see which nodes are missing, then retry the whole request";
+
+/// The error message for a retry on a node that has not learned of the shards that an earlier attempt used.
+const SHARDS_ADDED: &str = "shards were added, and this node has not caught up with that yet; retry the whole request";
+
+/// The error message for an entry that a shard could not decode.
+const CORRUPTED: &str = "an entry was corrupted in transit; retry the whole request";
 
 /// This node's view of the cluster at the time of an event.
 pub(super) trait DispatchClusterView {
@@ -96,6 +108,8 @@ struct PendingIngestRequest {
     since: Instant,
     /// The number of the request's per-shard parts that have no outcome yet.
     waiting: usize,
+    /// The answers to the request's claims so far.
+    family_sizes: FamilySizes,
     accepted: usize,
     raw_bytes: usize,
     refusals: RecordRejections,
@@ -143,6 +157,7 @@ impl IngestDispatcher {
         let open = PendingIngestRequest {
             since: now,
             waiting: 0,
+            family_sizes: FamilySizes::new(),
             accepted: 0,
             raw_bytes: 0,
             refusals: RecordRejections::default(),
@@ -175,6 +190,7 @@ impl IngestDispatcher {
     pub(super) fn handle(&mut self, now: Instant, cluster: &dyn DispatchClusterView, event: Event) -> Vec<Effect> {
         let context = IngestEventContext { now, cluster };
         match event {
+            Event::ClaimsNeeded { request, claims } => self.enqueue(context, request, claims, true),
             Event::Prepared { request, outcome } => self.on_prepared(context, request, outcome),
             Event::AppendCompleted { entry_id, outcome } => self.on_append_completed(context, entry_id, outcome),
             Event::Tick => self.tick(context),
@@ -202,16 +218,28 @@ impl IngestDispatcher {
                 return;
             }
         };
-        open.waiting = prepared.parts.len();
         open.reservation = Some(prepared.reservation);
         open.accepted = prepared.accepted;
         open.raw_bytes = prepared.raw_bytes;
         open.refusals = prepared.refusals;
         open.items = prepared.items;
         open.is_keyed_by_body = prepared.is_keyed_by_body;
-        open.shards = prepared.parts.iter().map(|(shard, _)| *shard).collect();
+        self.enqueue(context, request, prepared.parts, false);
+    }
+
+    /// Queues and sends a request's parts or its claims.
+    fn enqueue(
+        &mut self,
+        context: IngestEventContext<'_>,
+        request: u64,
+        parts: Vec<(ShardId, SubBatch)>,
+        is_claim: bool,
+    ) {
+        let Some(open) = self.requests.get_mut(&request) else { return };
+        open.waiting = parts.len();
+        open.shards = parts.iter().map(|(shard, _)| *shard).collect();
         let shards = open.shards.clone();
-        for (shard, part) in prepared.parts {
+        for (shard, part) in parts {
             let sequence = self.next_id();
             // If the tenant has its own stream limit, use the Raft command that can reject individual streams, because only it carries that
             // limit. Every cluster version with tenant limits supports that command.
@@ -222,6 +250,7 @@ impl IngestDispatcher {
                 part,
                 allow_partial,
                 is_resent: false,
+                is_claim,
             });
         }
         if shards.is_empty() {
@@ -275,12 +304,36 @@ impl IngestDispatcher {
         queue.backoff = None;
         let mut again = Vec::new();
         for (carried, verdict) in parts.into_iter().zip(verdicts) {
-            again.extend(self.on_part_outcome(context, shard, carried, verdict.outcome));
+            if carried.is_claim {
+                self.on_claim_outcome(shard, &carried, verdict.outcome);
+            } else {
+                again.extend(self.on_part_outcome(context, shard, carried, verdict.outcome));
+            }
         }
         if !again.is_empty() {
             self.requeue(context, shard, again, RetryReason::NoLeader);
         }
         self.send_ready(context, shard);
+    }
+
+    /// Records the family size that an initial shard has decided on, and has the request encoded if that was the last one.
+    fn on_claim_outcome(&mut self, shard: ShardId, claim: &QueuedShardBatch, outcome: SubBatchOutcome) {
+        let request = claim.request;
+        let Some(open) = self.requests.get_mut(&request) else { return };
+        let size = if let SubBatchOutcome::Claimed { size: size @ 2..=limits::SHARDS_MAX } = outcome {
+            size
+        } else if let SubBatchOutcome::Known { .. } = outcome {
+            // An earlier attempt has stored records in the initial shard alone.
+            1
+        } else {
+            open.failure = Some(IngestStatus::Unavailable(CORRUPTED));
+            return self.respond(request);
+        };
+        open.family_sizes.insert((shard, claim.part.key), size);
+        open.waiting -= 1;
+        if open.waiting == 0 {
+            self.effects.push(Effect::Encode { request, sizes: std::mem::take(&mut open.family_sizes) });
+        }
     }
 
     /// Handles a shard's result for one part (a batch of a request's records). Returns the part if it must be sent again.
@@ -359,10 +412,8 @@ impl IngestDispatcher {
                 open.failure_if_incomplete()
             }
             SubBatchOutcome::Conflict => Some(IngestStatus::Conflict),
-            SubBatchOutcome::Malformed => {
-                let why = "an entry was corrupted in transit; retry the whole request";
-                Some(IngestStatus::Unavailable(why))
-            }
+            SubBatchOutcome::Claimed { .. } => Some(IngestStatus::Unavailable(SHARDS_ADDED)),
+            SubBatchOutcome::Malformed => Some(IngestStatus::Unavailable(CORRUPTED)),
         };
         self.complete_part(request, failure);
         None

@@ -19,7 +19,7 @@ use super::dispatch::{DispatchClusterView, Effect, Event, IngestDispatcher};
 use super::{IngestResult, IngestSubmission, SubmissionContent};
 use crate::env::{Env, ThreadPoolKind};
 use crate::ingest::metrics::IngestMetrics;
-use crate::ingest::prepare::{ShardSplitOptions, prepare};
+use crate::ingest::prepare::{FamilySizes, ShardSplitOptions, SplitIngestRequest, prepare};
 use crate::links::{PeerLinks, RpcMethod};
 use crate::messages::ReplicaMessage;
 use crate::messages::append::{AppendOutcome, AppendReply};
@@ -29,8 +29,16 @@ use crate::supervision::{Actor, ActorError, SelfRef};
 pub enum IngesterMessage {
     /// Asks the ingester to store a request's records and reply with the result.
     Submit { submission: IngestSubmission, reply: RpcReplyPort<IngestResult> },
+    /// A request was decoded, and must wait for the answers to its claims.
+    Unclaimed { request: u64, unclaimed: Box<UnclaimedRequest> },
     /// Passes an event to the ingester's batching and retry logic.
     Event(Event),
+}
+
+/// A request that cannot be encoded until its claims are answered.
+pub struct UnclaimedRequest {
+    split: SplitIngestRequest,
+    is_small: bool,
 }
 
 /// The actor that sends the records of ingest requests to their shard leaders.
@@ -54,6 +62,7 @@ pub struct IngesterState {
     dispatch: IngestDispatcher,
     /// Reply ports by request id.
     replies: BTreeMap<u64, RpcReplyPort<IngestResult>>,
+    unclaimed: BTreeMap<u64, Box<UnclaimedRequest>>,
     ticking: bool,
 }
 
@@ -87,7 +96,8 @@ impl Actor for Ingester {
     ) -> Result<IngesterState, ActorError> {
         let knobs = &arguments.env.knobs;
         let dispatch = IngestDispatcher::new(knobs.entry_bytes_max, knobs.entries_in_flight_max);
-        Ok(IngesterState { myself: myself.clone(), arguments, dispatch, replies: BTreeMap::new(), ticking: false })
+        let (replies, unclaimed) = Default::default();
+        Ok(IngesterState { myself: myself.clone(), arguments, dispatch, replies, unclaimed, ticking: false })
     }
 
     async fn handle(
@@ -96,24 +106,31 @@ impl Actor for Ingester {
         message: IngesterMessage,
         state: &mut IngesterState,
     ) -> Result<(), ActorError> {
-        match message {
-            IngesterMessage::Submit { submission, reply } => state.submit(submission, reply),
-            IngesterMessage::Event(event @ Event::Prepared { .. }) => state.advance(event),
-            IngesterMessage::Event(Event::AppendCompleted { entry_id, outcome }) => {
-                state.on_append_completed(entry_id, outcome)
-            }
-            IngesterMessage::Event(Event::Tick) => state.tick(),
-        }
+        state.receive(message);
         Ok(())
     }
 }
 
 impl IngesterState {
+    fn receive(&mut self, message: IngesterMessage) {
+        match message {
+            IngesterMessage::Submit { submission, reply } => self.submit(submission, reply),
+            IngesterMessage::Unclaimed { request, unclaimed } => self.claim(request, unclaimed),
+            IngesterMessage::Event(event @ (Event::ClaimsNeeded { .. } | Event::Prepared { .. })) => {
+                self.advance(event)
+            }
+            IngesterMessage::Event(Event::AppendCompleted { entry_id, outcome }) => {
+                self.on_append_completed(entry_id, outcome)
+            }
+            IngesterMessage::Event(Event::Tick) => self.tick(),
+        }
+    }
+
     fn submit(&mut self, submission: IngestSubmission, reply: RpcReplyPort<IngestResult>) {
         let request = self.dispatch.open(Instant::now(), submission.allows_partial());
         self.replies.insert(request, reply);
-        let (env, address) = (self.arguments.env.clone(), self.myself.clone());
-        let (strategy, shards) = (self.arguments.strategy, self.arguments.node_state.shards().count());
+        let (env, node_state) = (self.arguments.env.clone(), self.arguments.node_state.clone());
+        let (shards, writable_shards) = (node_state.shards().initial_count(), node_state.writable_shards());
         let tenant = match &submission.content {
             SubmissionContent::Client { tenant, .. } => Some(Arc::clone(tenant)),
             SubmissionContent::Restored { .. } => None,
@@ -121,7 +138,8 @@ impl IngesterState {
         let bounds =
             tenant.as_ref().map(|tenant| self.arguments.node_state.tenants().limits(tenant)).unwrap_or_default();
         let streams_max = bounds.streams.map(|most| u32::try_from(most).unwrap_or(u32::MAX));
-        let rules = ShardSplitOptions { shards, strategy, part_bytes_max: env.knobs.part_bytes_max, streams_max };
+        let (strategy, part_bytes_max) = (self.arguments.strategy, env.knobs.part_bytes_max);
+        let rules = ShardSplitOptions { shards, writable_shards, strategy, part_bytes_max, streams_max };
         let (now, nonce) = (env.clock.now(), env.random.next_u64());
         // Use this node's clock only within the bounds of its peers' clocks, so that a wrong local clock cannot reject records or give them
         // wrong timestamps.
@@ -134,35 +152,61 @@ impl IngesterState {
         let acceptance = TimestampBounds { now: now.clamp(earliest, latest), latest, oldest };
         self.keep_ticking();
         let is_small = submission.is_small();
-        let node_state = self.arguments.node_state.clone();
         let prepare = move || {
             let prepared = prepare(submission, &acceptance, &rules, nonce)?;
             // A request that stores nothing does not count against the tenant's rate limit.
-            let bytes = if prepared.parts.is_empty() { 0 } else { prepared.raw_bytes as u64 };
+            let bytes = prepared.raw_bytes();
             match tenant.map_or(Ok(()), |tenant| node_state.tenants().admit(&tenant, bytes)) {
                 Ok(()) => Ok(prepared),
                 Err(wait) => Err(ProtocolError::RateLimited { seconds: wait.as_secs() + 1 }),
             }
         };
+        self.run(is_small, move || match prepare() {
+            Ok(split) if !split.claims().is_empty() => {
+                IngesterMessage::Unclaimed { request, unclaimed: Box::new(UnclaimedRequest { split, is_small }) }
+            }
+            outcome => {
+                let outcome = outcome.map(|split| split.encode(&FamilySizes::new()));
+                IngesterMessage::Event(Event::Prepared { request, outcome })
+            }
+        });
+    }
+
+    /// Runs `work` on a worker thread, or inline for a small request, and handles its result.
+    fn run(&mut self, is_small: bool, work: impl FnOnce() -> IngesterMessage + Send + 'static) {
         if is_small {
-            let outcome = prepare();
-            self.advance(Event::Prepared { request, outcome });
-            return;
+            return self.receive(work());
         }
-        let work = move || {
-            let outcome = prepare();
-            // If the ingester has stopped, its pending requests have already failed.
-            let _ = address.cast(IngesterMessage::Event(Event::Prepared { request, outcome }));
-        };
-        env.blocking.run(ThreadPoolKind::Work, Box::new(work));
+        let address = self.myself.clone();
+        // If the ingester has stopped, its pending requests have already failed.
+        self.arguments.env.blocking.run(ThreadPoolKind::Work, Box::new(move || drop(address.cast(work()))));
+    }
+
+    fn claim(&mut self, request: u64, unclaimed: Box<UnclaimedRequest>) {
+        // The request may have timed out while it was decoded.
+        if self.replies.contains_key(&request) {
+            let claims = unclaimed.split.claims();
+            self.unclaimed.insert(request, unclaimed);
+            self.advance(Event::ClaimsNeeded { request, claims });
+        }
+    }
+
+    fn encode(&mut self, request: u64, sizes: FamilySizes) {
+        let Some(unclaimed) = self.unclaimed.remove(&request) else { return };
+        self.run(unclaimed.is_small, move || {
+            IngesterMessage::Event(Event::Prepared { request, outcome: Ok(unclaimed.split.encode(&sizes)) })
+        });
     }
 
     /// Passes an event to the dispatcher and executes the resulting effects.
     fn advance(&mut self, event: Event) {
+        let mut claimed = Vec::new();
         for effect in self.dispatch.handle(Instant::now(), &self.arguments.node_state, event) {
             match effect {
                 Effect::Send { entry_id, shard, to, payload } => self.send(entry_id, shard, to, payload),
+                Effect::Encode { request, sizes } => claimed.push((request, sizes)),
                 Effect::Respond { request, result } => {
+                    self.unclaimed.remove(&request);
                     if let Some(reply) = self.replies.remove(&request) {
                         // The client may have disconnected.
                         let _ = reply.send(result);
@@ -173,6 +217,10 @@ impl IngesterState {
                     self.arguments.metrics.duplicate();
                 }
             }
+        }
+        // Encoding inline causes further effects, which must not overtake those above.
+        for (request, sizes) in claimed {
+            self.encode(request, sizes);
         }
     }
 

@@ -1,11 +1,13 @@
 //! Converts a raw request into per-shard parts: decompresses, decodes, validates, splits and encodes it.
 //!
 //! This runs on a worker thread, or inline for small requests, and keeps no state except the encoder's buffers. Splitting is deterministic,
-//! so a retry with the same idempotency key and records is split into the same parts.
+//! so a retry with the same idempotency key and records is split into the same parts. Encoding is a separate step, because after shards were
+//! added it must wait for the initial shards to decide how their records are divided (see [`ShardFamily`]).
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use millpond::backup::{BackupError, replay};
@@ -17,7 +19,9 @@ use millpond::protocol::{
     TimestampBounds, decode, decompress_body,
 };
 use millpond::record::{Record, StreamRecords};
-use millpond::routing::{IdempotencyKeyInputs, RequestIdempotencyKey, ShardRoutingStrategy, may_be_split, split};
+use millpond::routing::{
+    IdempotencyKeyInputs, RequestIdempotencyKey, RequestPart, ShardFamily, ShardRoutingStrategy, may_be_split, split,
+};
 use millpond::shard::{Command, SubBatch};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -43,6 +47,59 @@ pub struct EncodedIngestRequest {
     pub is_keyed_by_body: bool,
 }
 
+/// The family size that each initial shard has decided on for an idempotency key.
+pub type FamilySizes = BTreeMap<(ShardId, IdempotencyKey), u32>;
+
+/// An ingest request that has been decoded, validated and split among the initial shards.
+#[derive(Debug)]
+pub struct SplitIngestRequest {
+    /// The result so far, which has no parts yet.
+    request: EncodedIngestRequest,
+    tenant: Arc<str>,
+    rules: ShardSplitOptions,
+    groups: Vec<FamilyParts>,
+}
+
+/// The parts that one idempotency key has for one initial shard.
+#[derive(Debug)]
+struct FamilyParts {
+    origin: BatchDedupInfo,
+    /// The shard's family, as far as this node knows it.
+    family: ShardFamily,
+    parts: Vec<RequestPart>,
+}
+
+impl SplitIngestRequest {
+    /// Returns the size of the records to store.
+    pub fn raw_bytes(&self) -> u64 {
+        if self.groups.is_empty() { 0 } else { self.request.raw_bytes as u64 }
+    }
+
+    /// Returns the claims that initial shards must answer before the request is encoded.
+    pub fn claims(&self) -> Vec<(ShardId, SubBatch)> {
+        let needs_claim = |group: &&FamilyParts| {
+            group.family.size > 1 && group.origin.may_recur && !millpond::mutant!(AddedShardsUnclaimed)
+        };
+        let claim = |group: &FamilyParts| (group.family.first, SubBatch::claim(group.origin.key, group.family.size));
+        self.groups.iter().filter(needs_claim).map(claim).collect()
+    }
+
+    /// Divides the records among the shard families and encodes them. `sizes` has the answers to [`Self::claims`].
+    pub fn encode(self, sizes: &FamilySizes) -> EncodedIngestRequest {
+        let Self { mut request, tenant, rules, groups } = self;
+        for FamilyParts { origin: BatchDedupInfo { key, body, restored, .. }, family, parts } in groups {
+            let family =
+                ShardFamily { size: sizes.get(&(family.first, key)).copied().unwrap_or(family.size), ..family };
+            let (key, parts) = family.divide(parts, &tenant, key, rules.strategy, rules.part_bytes_max);
+            request.parts.extend(parts.into_iter().map(|part| {
+                let batch = ENCODER.with_borrow_mut(|encoder| encoder.encode(&tenant, &part.streams));
+                (part.shard, SubBatch { key, body, part: part.part, restored, streams_max: rules.streams_max, batch })
+            }));
+        }
+        request.shrink_reservation()
+    }
+}
+
 /// The per-item outcomes of a request, for protocols such as Elasticsearch bulk that respond per item.
 #[derive(Debug, Default)]
 pub struct BulkItemOutcomes {
@@ -61,8 +118,10 @@ thread_local! {
 /// Settings for splitting a request's records into per-shard batches (parts).
 #[derive(Clone, Copy, Debug)]
 pub struct ShardSplitOptions {
-    /// The number of shards.
+    /// The number of shards that the cluster was formed with.
     pub shards: u32,
+    /// The number of shards that take records, including added ones.
+    pub writable_shards: u32,
     /// How streams are routed to shards.
     pub strategy: ShardRoutingStrategy,
     /// The uncompressed size at which a shard's records are split into another batch (part).
@@ -71,7 +130,7 @@ pub struct ShardSplitOptions {
     pub streams_max: Option<u32>,
 }
 
-/// Decodes and validates a request, and splits it into encoded per-shard batches. `acceptance` supplies the current time. `nonce` is a
+/// Decodes and validates a request, and splits it among the initial shards. `acceptance` supplies the current time. `nonce` is a
 /// random value, used for the idempotency key if retries of the request cannot be detected.
 ///
 /// # Errors
@@ -81,7 +140,7 @@ pub fn prepare(
     acceptance: &TimestampBounds,
     rules: &ShardSplitOptions,
     nonce: u64,
-) -> Result<EncodedIngestRequest, ProtocolError> {
+) -> Result<SplitIngestRequest, ProtocolError> {
     let IngestSubmission { content, body, mut reservation, ticket } = submission;
     ticket.start();
     let (tenant, kind, encoding, retries, partial, preset) = match content {
@@ -102,7 +161,7 @@ pub fn prepare(
         items,
     } = decode(kind, &body, acceptance, &preset)?;
     if !partial && !refusals.is_empty() {
-        return Ok(EncodedIngestRequest {
+        let request = EncodedIngestRequest {
             parts: Vec::new(),
             accepted: 0,
             raw_bytes: 0,
@@ -110,7 +169,8 @@ pub fn prepare(
             reservation,
             items: BulkItemOutcomes::default(),
             is_keyed_by_body: false,
-        });
+        };
+        return Ok(SplitIngestRequest { request, tenant, rules: *rules, groups: Vec::new() });
     }
     if !reservation.grow(((accepted + items.len()) * RECORD_OVERHEAD_BYTES) as u64) {
         return Err(ProtocolError::OutOfMemory);
@@ -126,8 +186,9 @@ pub fn prepare(
         preset: preset.hash(),
         random: retries.nonce.unwrap_or(nonce),
     });
-    let origin = BatchDedupInfo { key: request_key.key, body: request_key.body_hash, restored: false };
-    let mut parts = if has_a_key_per_stream(kind, preset.lenient) {
+    let may_recur = retries.key.is_some() || retries.nonce.is_some() || request_key.is_from_body;
+    let origin = BatchDedupInfo { key: request_key.key, body: request_key.body_hash, restored: false, may_recur };
+    let mut groups = if has_a_key_per_stream(kind, preset.lenient) {
         let parts = |stream: StreamRecords| {
             BatchDedupInfo { key: request_key.for_stream(&stream.labels), ..origin }.parts(vec![stream], &tenant, rules)
         };
@@ -143,21 +204,15 @@ pub fn prepare(
             key: RequestIdempotencyKey::for_record(&tenant, &key),
             body: nonce.wrapping_add(item as u64),
             restored: false,
+            may_recur: true,
         };
         items.keyed.insert(origin.body, item);
-        parts.extend(origin.parts(vec![stream], &tenant, rules));
+        groups.extend(origin.parts(vec![stream], &tenant, rules));
     }
     let is_keyed_by_body = request_key.is_from_body;
-    Ok(EncodedIngestRequest {
-        parts,
-        accepted,
-        raw_bytes: bytes_accepted,
-        refusals,
-        reservation,
-        items,
-        is_keyed_by_body,
-    }
-    .shrink_reservation())
+    let (parts, raw_bytes) = (Vec::new(), bytes_accepted);
+    let request = EncodedIngestRequest { parts, accepted, raw_bytes, refusals, reservation, items, is_keyed_by_body };
+    Ok(SplitIngestRequest { request, tenant, rules: *rules, groups })
 }
 
 /// Returns true if each stream of the request gets its own idempotency key.
@@ -201,7 +256,7 @@ fn prepare_restored(
     key: IdempotencyKey,
     rules: &ShardSplitOptions,
     mut reservation: MemoryReservation,
-) -> Result<EncodedIngestRequest, ProtocolError> {
+) -> Result<SplitIngestRequest, ProtocolError> {
     let damaged = |error: BackupError| ProtocolError::Corrupt { encoding: "batch", what: error.to_string() };
     let (tenant, streams) = replay::decode(body).map_err(damaged)?;
     let records = || streams.iter().flat_map(|stream| &stream.records);
@@ -209,31 +264,37 @@ fn prepare_restored(
     if !reservation.grow((raw_bytes + accepted * RECORD_OVERHEAD_BYTES) as u64) {
         return Err(ProtocolError::OutOfMemory);
     }
-    let origin = BatchDedupInfo { key, body: xxh3_64(&key.0.to_le_bytes()), restored: true };
-    let parts = origin.parts(streams, &tenant, rules);
-    let (refusals, items) = Default::default();
-    Ok(EncodedIngestRequest { parts, accepted, raw_bytes, refusals, reservation, items, is_keyed_by_body: false }
-        .shrink_reservation())
+    let origin = BatchDedupInfo { key, body: xxh3_64(&key.0.to_le_bytes()), restored: true, may_recur: true };
+    let groups = origin.parts(streams, &tenant, rules);
+    let (parts, refusals, items, is_keyed_by_body) = Default::default();
+    let request = EncodedIngestRequest { parts, accepted, raw_bytes, refusals, reservation, items, is_keyed_by_body };
+    Ok(SplitIngestRequest { request, tenant: Arc::from(&*tenant), rules: *rules, groups })
 }
 
 /// The idempotency key, body hash and restore flag that all per-shard batches of a request share.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 struct BatchDedupInfo {
     key: IdempotencyKey,
     body: u64,
     restored: bool,
+    /// False if the key was drawn for this submission, so that no other attempt can have it.
+    may_recur: bool,
 }
 
 impl BatchDedupInfo {
-    /// Splits `streams` into per-shard batches and encodes them.
-    fn parts(&self, streams: Vec<StreamRecords>, tenant: &str, rules: &ShardSplitOptions) -> Vec<(ShardId, SubBatch)> {
-        let Self { key, body, restored } = *self;
-        let parts = split(streams, tenant, key, rules.shards, rules.strategy, rules.part_bytes_max);
-        let encoded = parts.into_iter().map(|part| {
-            let batch = ENCODER.with_borrow_mut(|encoder| encoder.encode(tenant, &part.streams));
-            (part.shard, SubBatch { key, body, part: part.part, restored, streams_max: rules.streams_max, batch })
-        });
-        encoded.collect()
+    /// Splits `streams` among the initial shards.
+    fn parts(&self, streams: Vec<StreamRecords>, tenant: &str, rules: &ShardSplitOptions) -> Vec<FamilyParts> {
+        let mut groups: Vec<FamilyParts> = Vec::new();
+        for part in split(streams, tenant, self.key, rules.shards, rules.strategy, rules.part_bytes_max) {
+            match groups.last_mut() {
+                Some(group) if group.family.first == part.shard => group.parts.push(part),
+                Some(_) | None => {
+                    let family = ShardFamily::of(part.shard, rules.shards, rules.writable_shards);
+                    groups.push(FamilyParts { origin: *self, family, parts: vec![part] });
+                }
+            }
+        }
+        groups
     }
 }
 
@@ -250,10 +311,20 @@ mod tests {
 
     const RULES: ShardSplitOptions = ShardSplitOptions {
         shards: 4,
+        writable_shards: 4,
         strategy: ShardRoutingStrategy::Hash,
         part_bytes_max: millpond::limits::BATCH_RAW_BYTES_MAX,
         streams_max: None,
     };
+
+    fn prepare(
+        submission: IngestSubmission,
+        acceptance: &TimestampBounds,
+        rules: &ShardSplitOptions,
+        nonce: u64,
+    ) -> Result<EncodedIngestRequest, ProtocolError> {
+        super::prepare(submission, acceptance, rules, nonce).map(|split| split.encode(&FamilySizes::new()))
+    }
 
     fn charge() -> MemoryReservation {
         MemoryPool::new(1 << 30).reserve(0).unwrap()
@@ -303,6 +374,29 @@ mod tests {
         let keyed = prepared(&lines(100), false, Some("k"), 1);
         assert_ne!(keyed.parts[0].1.key, first.parts[0].1.key);
         assert_eq!(keyed.parts[0].1.body, first.parts[0].1.body);
+    }
+
+    fn split_among(writable_shards: u32, body: &str) -> SplitIngestRequest {
+        let (rules, time) =
+            (ShardSplitOptions { writable_shards, ..RULES }, TimestampBounds { now: NOW, latest: NOW, oldest: None });
+        super::prepare(submission(body.to_owned(), false, None), &time, &rules, 1).unwrap()
+    }
+
+    #[test]
+    fn the_parts_depend_on_the_decided_family_sizes_and_not_on_the_shards_that_a_node_knows() {
+        for (size, first_attempt) in [(1, 4), (2, 8)] {
+            let retry = split_among(12, &lines(100));
+            let sizes = retry.claims().iter().map(|(shard, claim)| ((*shard, claim.key), size)).collect();
+            let first = split_among(first_attempt, &lines(100)).encode(&FamilySizes::new());
+            assert_eq!(retry.encode(&sizes).parts, first.parts);
+        }
+    }
+
+    #[test]
+    fn only_a_request_that_may_recur_claims_and_only_in_families_that_grew() {
+        let claims = |writable, body: &str| split_among(writable, body).claims().len();
+        assert_eq!([4, 6, 8].map(|writable| claims(writable, &lines(100))), [0, 2, 4]);
+        assert_eq!(claims(8, "{\"msg\":\"no timestamp\"}"), 0);
     }
 
     #[test]

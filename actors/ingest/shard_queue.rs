@@ -22,6 +22,8 @@ pub(super) struct QueuedShardBatch {
     pub(super) allow_partial: bool,
     /// Whether an earlier send of this batch, within the same request, may already have stored it.
     pub(super) is_resent: bool,
+    /// Whether `part` is a claim instead of records.
+    pub(super) is_claim: bool,
 }
 
 impl QueuedShardBatch {
@@ -120,7 +122,7 @@ impl ShardSendQueue {
     }
 
     /// Removes the oldest parts that fit in `bytes_max` (at least one) and returns them with the encoded entry. Parts that may be stored
-    /// partially never share an entry with parts that may not.
+    /// partially never share an entry with parts that may not, and claims share one only with claims.
     ///
     /// # Panics
     /// If the queue is empty.
@@ -129,7 +131,8 @@ impl ShardSendQueue {
         while let Some(next) = self.waiting.first_entry() {
             let size = next.get().bytes();
             let full = bytes + size > bytes_max || carried.len() == limits::SUB_BATCHES_MAX;
-            let differs = carried.first().is_some_and(|first| first.allow_partial != next.get().allow_partial);
+            let kind = |batch: &QueuedShardBatch| (batch.is_claim, batch.allow_partial);
+            let differs = carried.first().is_some_and(|first| kind(first) != kind(next.get()));
             if (full || differs) && !carried.is_empty() {
                 break;
             }
@@ -138,7 +141,11 @@ impl ShardSendQueue {
             carried.push(next.remove());
         }
         let parts: Vec<SubBatch> = carried.iter().map(|carried| carried.part.clone()).collect();
-        let encode = if carried[0].allow_partial { Command::encode_partial_batch } else { Command::encode_batch };
+        let encode = match &carried[0] {
+            QueuedShardBatch { is_claim: true, .. } => Command::encode_claims,
+            QueuedShardBatch { allow_partial: true, .. } => Command::encode_partial_batch,
+            QueuedShardBatch { .. } => Command::encode_batch,
+        };
         (carried, encode(&parts))
     }
 }
@@ -158,7 +165,7 @@ mod tests {
             streams_max: None,
             batch: vec![0; bytes].into(),
         };
-        QueuedShardBatch { sequence, request: sequence, part, allow_partial, is_resent: false }
+        QueuedShardBatch { sequence, request: sequence, part, allow_partial, is_resent: false, is_claim: false }
     }
 
     #[test]

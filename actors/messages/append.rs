@@ -66,6 +66,8 @@ impl From<ClusterCommandOutcome> for MetadataOutcome {
             | ClusterCommandOutcome::DataDirReplaced { .. }
             | ClusterCommandOutcome::ReplicationSet { .. }
             | ClusterCommandOutcome::VersionRaised { .. }
+            | ClusterCommandOutcome::ShardsAdded { .. }
+            | ClusterCommandOutcome::ShardsOpened { .. }
             | ClusterCommandOutcome::AccessChanged => Self::Done,
         }
     }

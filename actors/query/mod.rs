@@ -192,6 +192,7 @@ impl QueryAdmission {
         let _permit = permit.ok_or(QueryError::TooManyQueries { max })?;
         let cost = self.readers.scheduler().open_client()?;
         let answered = async {
+            self.check_shards_known().await?;
             cost.wait_until_runnable().await?;
             let queued = received_at.elapsed();
             let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
@@ -241,8 +242,19 @@ impl QueryAdmission {
         let max = request.scope.tenant_limit(self.context(), |limits| limits.tails).map_or(most, |own| own.min(most));
         let permit = self.tails.try_acquire(tenant, max, limits::TAILS_MAX).ok_or(QueryError::TooManyTails { max })?;
         let deadline = Instant::now() + limits::QUERY_DEADLINE;
+        self.check_shards_known().await?;
         let opening = LiveTail::open(&self.readers, request, permit, deadline);
         timeout_at(deadline, opening).await.unwrap_or(Err(QueryError::Deadline))
+    }
+
+    /// Fails if this node might not know of a shard that holds records.
+    async fn check_shards_known(&self) -> Result<(), QueryError> {
+        if self.context().knows_all_shards().await {
+            return Ok(());
+        }
+        let why =
+            "this node has not joined the cluster or not caught up with it; retry, or use another node".to_owned();
+        Err(QueryError::Unavailable { shard: ShardId::METADATA, why })
     }
 
     /// Serves a shard read for another node.

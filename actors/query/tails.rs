@@ -2,7 +2,8 @@
 //!
 //! A tail keeps one cursor per shard: the next offset to read. Offsets are never reused and all replicas apply the same records, so leader
 //! changes cause neither gaps nor duplicates. A shard with a local replica is followed locally. Other shards are long-polled on their
-//! leader. A slow client stops the cursors from advancing, so its backlog stays on disk.
+//! leader. A slow client stops the cursors from advancing, so its backlog stays on disk. A shard that is added while the tail is open is
+//! followed from its first offset.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -71,18 +72,20 @@ impl LiveTail {
         let (history, cursors) = history(readers, &question, deadline).await?;
         let reader = readers.reader(readers.scheduler().open(QueryOrigin::Tail));
         let (send, frames) = mpsc::channel(limits::TAIL_FRAMES_WAITING_MAX);
+        let (readers, TailRequest { scope, logs, .. }) = (readers.clone(), question);
+        let mut count = readers.context().state.shards().count_changes();
         let mut followers = JoinSet::new();
-        for (shard, cursor) in cursors {
-            let follower = ShardTailer {
-                reader: reader.clone(),
-                readers: readers.clone(),
-                shard,
-                scope: question.scope.clone(),
-                logs: question.logs.clone(),
-                cursor,
-            };
-            followers.spawn(follower.run(send.clone()));
-        }
+        followers.spawn(async move {
+            let (mut tailers, mut followed) = (JoinSet::new(), 0);
+            while let Ok(total) = count.wait_for(|count| *count > followed).await.map(|count| *count) {
+                for shard in (followed..total).map(ShardId) {
+                    let (reader, readers, scope, logs) = (reader.clone(), readers.clone(), scope.clone(), logs.clone());
+                    let cursor = cursors.get(&shard).copied().unwrap_or(0);
+                    tailers.spawn(ShardTailer { reader, readers, shard, scope, logs, cursor }.run(send.clone()));
+                }
+                followed = total;
+            }
+        });
         let history = (!history.records.is_empty()).then_some(history);
         Ok(Self { history, frames, current_frame_memory: None, _tailers: followers, _permit: permit })
     }

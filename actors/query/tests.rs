@@ -115,6 +115,7 @@ impl TestNode {
             bundling_permit: Arc::new(Semaphore::new(1)),
             tree,
         };
+        context.state.publish_cluster(Arc::new(crate::links::tests::single_node_cluster(NODE)));
         let admission = QueryAdmission::new(&context, 2);
         let held: Vec<SharedShard> =
             (0..shards).map(|id| Arc::new(Mutex::new(Shard::new(ShardId(id), ShardOptions::default())))).collect();

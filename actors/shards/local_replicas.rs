@@ -3,7 +3,7 @@
 //! The list outlives the replicas' own files. It prevents a replica from restarting on an empty Raft log, having forgotten its votes.
 //!
 //! The registry stores it as MessagePack: a map from the group's id to `[replica, members, gone]`, with the members encoded by
-//! `GroupMembership::encode`.
+//! `GroupMembership::encode`. Once shards were added to the cluster, their total number follows as a second value.
 
 use std::collections::BTreeMap;
 
@@ -29,6 +29,9 @@ struct PersistedReplica {
 #[serde(transparent)]
 pub struct PersistedReplicaList {
     entries: BTreeMap<ShardId, PersistedReplica>,
+    /// The number of shards in the cluster, or 0 if none were added. A restarted node needs it before its cluster state has caught up.
+    #[serde(skip)]
+    shard_count: u32,
 }
 
 /// The state of a replica id on this node, which determines whether it may run.
@@ -46,12 +49,29 @@ impl PersistedReplicaList {
     /// Reads the list of local replicas from the node's key-value file. Blocking.
     pub fn read(registry: &mut NodeMetadataFile) -> Result<Self, ActorError> {
         let Some(stored) = registry.local_replicas()? else { return Ok(Self::default()) };
-        Ok(rmp_serde::from_slice(&stored)?)
+        let mut rest = &stored[..];
+        let list = rmp_serde::from_read(&mut rest)?;
+        let shard_count = if rest.is_empty() { 0 } else { rmp_serde::from_slice(rest)? };
+        Ok(Self { shard_count, ..list })
     }
 
     /// Writes the list of local replicas durably. Blocking.
     pub fn write(&self, registry: &mut NodeMetadataFile) -> Result<(), SnapshotError> {
-        registry.set_local_replicas(&rmp_serde::to_vec(self).expect("serializing plain data cannot fail"))
+        let mut bytes = rmp_serde::to_vec(self).expect("serializing plain data cannot fail");
+        if self.shard_count > 0 {
+            rmp_serde::encode::write(&mut bytes, &self.shard_count).expect("serializing plain data cannot fail");
+        }
+        registry.set_local_replicas(&bytes)
+    }
+
+    /// Returns the number of shards in the cluster, or 0 if none were added.
+    pub fn shard_count(&self) -> u32 {
+        self.shard_count
+    }
+
+    /// Records added shards. A lower count is ignored, because a restarted node replays older cluster states.
+    pub fn raise_shard_count(&mut self, count: u32) {
+        self.shard_count = self.shard_count.max(count);
     }
 
     /// Returns the state of a replica. Ids increase, so an id below the group's latest counts as removed.
@@ -141,5 +161,8 @@ mod tests {
         assert_eq!(read, replicas);
         assert_eq!(read.live().collect::<Vec<_>>(), [(SHARD, ReplicaId(5))]);
         assert_eq!(read.removed().collect::<Vec<_>>(), [(ShardId(4), ReplicaId(7))]);
+        [8, 6].into_iter().for_each(|count| replicas.raise_shard_count(count));
+        replicas.write(&mut registry).unwrap();
+        assert_eq!((PersistedReplicaList::read(&mut registry).unwrap(), replicas.shard_count()), (replicas, 8));
     }
 }

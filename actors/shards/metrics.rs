@@ -180,6 +180,10 @@ pub fn register(metrics: &Metrics, state: &NodeState) {
         follower_lag,
     );
 
+    let (for_total, for_writable) = (state.clone(), state.clone());
+    metrics.gauge("shards", "Shards in the cluster", move || Some(for_total.shards().count().into()));
+    metrics.gauge("writable_shards", "Shards that take records", move || Some(for_writable.writable_shards().into()));
+
     let count_shards = |name, help, matches: fn(&ReplicaReport) -> bool| {
         let state = state.clone();
         metrics.gauge(name, help, move || Some(state.shards().statuses().into_iter().filter(matches).count() as u64));

@@ -128,6 +128,8 @@ impl Actor for ShardsSupervisor {
     ) -> Result<ShardsState, ActorError> {
         let ShardsArguments { context, registry, write_lock } = arguments;
         let local_replicas = PersistedReplicaList::read(&mut registry.lock())?;
+        // The previous incarnation may have stopped before it learned that its last write succeeded.
+        context.state.shards().set_stored_count(local_replicas.shard_count());
         drop(myself.cast_every(limits::TICK * limits::TICKS_AT_ONCE, || ShardsMessage::Tick));
         let (watcher, mut cluster) = (myself.clone(), context.state.cluster().subscribe());
         tokio::spawn(async move {
@@ -232,6 +234,9 @@ impl ShardsState {
         assigned_replicas: &BTreeMap<ShardId, ReplicaId>,
     ) -> Result<PersistedReplicaList, ActorError> {
         let mut next = self.local_replicas.clone();
+        if cluster.total_shards() > cluster.initial_shards() {
+            next.raise_shard_count(cluster.total_shards());
+        }
         let highest = cluster.replica_ids().highest();
         for (shard, replica) in self.local_replicas.live() {
             if replica <= highest && assigned_replicas.get(&shard) != Some(&replica) {
@@ -286,6 +291,7 @@ impl ShardsState {
             // A removed replica may have files even if it has not run since this actor started.
             self.replicas.entry(shard).or_insert_with(|| RunningReplica::new(replica, ReplicaRunPhase::Stopping));
         }
+        self.context.state.shards().set_stored_count(next.shard_count());
         (self.local_replicas, self.saving) = (next, false);
     }
 
@@ -479,7 +485,7 @@ pub fn replica_spec(context: &NodeContext, group: ReplicaStartConfig, dir: &Grou
         let parent = shard.to_string();
         let sealer =
             (shard != ShardId::METADATA).then(|| context.tree.register(&format!("{shard}/sealer"), Some(&parent)));
-        let retention = context.config.cluster.retention.policy(context.state.shards().count());
+        let retention = context.config.cluster.retention.policy(context.state.shards().initial_count());
         let arguments = ReplicaArguments {
             group: group.clone(),
             head_limits: head_limits(&context),

@@ -28,6 +28,7 @@ mod time;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use millpond::cluster::ClusterState;
 use millpond::id::NodeId;
 
 pub use self::announcement::NodeAnnouncement;
@@ -63,7 +64,7 @@ struct NodeStateParts {
 }
 
 impl NodeState {
-    /// Creates the state of a node in a cluster with `shards` shards.
+    /// Creates the state of a node in a cluster that was formed with `shards` shards.
     pub fn new(node: NodeId, shards: u32, tree: &SupervisionTreeHandle) -> Self {
         let cluster = ClusterView::default();
         let parts = NodeStateParts {
@@ -107,6 +108,17 @@ impl NodeState {
         &self.parts.freshness
     }
 
+    /// Publishes a state of the metadata group. Added shards enter the shard table first, so that every shard in the state can be looked up.
+    pub fn publish_cluster(&self, cluster: Arc<ClusterState>) {
+        self.shards().grow(cluster.total_shards());
+        self.cluster().publish(cluster);
+    }
+
+    /// Returns the number of shards that take records, as far as this node knows.
+    pub fn writable_shards(&self) -> u32 {
+        self.cluster().borrow().writable_shards().max(self.shards().initial_count())
+    }
+
     /// Returns whether this node may lead shards: it has free disk space and is not shutting down.
     pub fn may_lead(&self) -> bool {
         !self.parts.shutting_down.load(Ordering::Relaxed) && self.disk().check_space().is_ok()
@@ -136,7 +148,7 @@ impl NodeState {
         self.shards().set_led_by(peer, |_| false);
     }
 
-    /// Checks that this node can store and query records: every shard has a known leader, the local replicas have recovered, tokens
+    /// Checks that this node can store and query records: every writable shard has a known leader, the local replicas have recovered, tokens
     /// can be checked, and the disk has free space. The error describes the first unmet condition.
     pub fn ready(&self) -> Result<(), String> {
         if self.cluster().borrow().id().is_none() {
@@ -146,6 +158,7 @@ impl NodeState {
             .shards()
             .statuses()
             .into_iter()
+            .take(self.writable_shards() as usize)
             .filter(|status| status.leader.is_none() || status.phase == LocalReplicaPhase::Recovering)
             .map(|status| status.shard.to_string())
             .collect();

@@ -1,9 +1,14 @@
 //! The status of each shard on this node: the address and state of the local replica, and the current leader.
 
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use millpond::consensus::RaftRole;
 use millpond::id::{NodeId, ShardId};
+use millpond::routing::ShardFamily;
+use millpond::{limits, retention};
 use tokio::sync::watch;
 
 use super::heads::{HeadLimits, HeadTotals};
@@ -27,6 +32,11 @@ pub struct ShardStatus {
 }
 
 impl ShardStatus {
+    fn unknown(shard: ShardId, tree: &SupervisionTreeHandle) -> Self {
+        let replica = tree.register(&format!("{shard}/replica"), Some(&shard.to_string()));
+        Self { replica, report: ReplicaReport::unknown(shard), raft_leader: None, leader_hint: None }
+    }
+
     /// Sets the reported leader: the one that the local replica knows, or else the one that peers have named.
     fn resolve_leader(&mut self) {
         self.report.leader = self.raft_leader.or(self.leader_hint);
@@ -37,29 +47,89 @@ impl ShardStatus {
 #[derive(Debug)]
 pub struct ShardTable {
     node: NodeId,
-    shards: Box<[watch::Sender<ShardStatus>]>,
+    tree: SupervisionTreeHandle,
+    /// One slot for each possible shard, so that lookups need no lock. Those below `count` are set.
+    shards: Box<[OnceLock<watch::Sender<ShardStatus>>]>,
+    initial_count: u32,
+    count: watch::Sender<u32>,
+    /// The number of shards in the node's registry, or 0 if none were added.
+    stored_count: AtomicU32,
+    /// The sealed bytes of shards according to their leaders.
+    reported_bytes: watch::Sender<BTreeMap<ShardId, u64>>,
     metadata: watch::Sender<ShardStatus>,
     leadership_changes: watch::Sender<u64>,
 }
 
 impl ShardTable {
-    pub(super) fn new(node: NodeId, count: u32, tree: &SupervisionTreeHandle) -> Self {
-        let cell = |shard: ShardId| {
-            let replica = tree.register(&format!("{shard}/replica"), Some(&shard.to_string()));
-            let status = ReplicaReport::unknown(shard);
-            watch::Sender::new(ShardStatus { replica, report: status, raft_leader: None, leader_hint: None })
-        };
-        Self {
+    pub(super) fn new(node: NodeId, initial_count: u32, tree: &SupervisionTreeHandle) -> Self {
+        let table = Self {
             node,
-            shards: (0..count).map(|shard| cell(ShardId(shard))).collect(),
-            metadata: cell(ShardId::METADATA),
+            tree: tree.clone(),
+            shards: (0..limits::SHARDS_MAX).map(|_| OnceLock::new()).collect(),
+            initial_count,
+            count: watch::Sender::default(),
+            stored_count: AtomicU32::new(0),
+            reported_bytes: watch::Sender::default(),
+            metadata: watch::Sender::new(ShardStatus::unknown(ShardId::METADATA, tree)),
             leadership_changes: watch::Sender::default(),
-        }
+        };
+        table.grow(initial_count);
+        table
     }
 
-    /// Returns the number of shards, not counting the metadata group.
+    /// Adds shards until there are `count`.
+    pub(super) fn grow(&self, count: u32) {
+        let count = count.min(limits::SHARDS_MAX);
+        for shard in self.count()..count {
+            let status = || watch::Sender::new(ShardStatus::unknown(ShardId(shard), &self.tree));
+            self.shards[shard as usize].get_or_init(status);
+        }
+        self.count.send_if_modified(|known| std::mem::replace(known, count.max(*known)) < count);
+    }
+
+    /// Returns the number of shards, not counting the metadata group. It includes added shards that are not writable yet.
     pub fn count(&self) -> u32 {
-        u32::try_from(self.shards.len()).expect("the table was created from a u32 count")
+        *self.count.borrow()
+    }
+
+    /// Subscribes to [`Self::count`].
+    pub fn count_changes(&self) -> watch::Receiver<u32> {
+        self.count.subscribe()
+    }
+
+    /// Returns the number of shards that the cluster was formed with.
+    pub fn initial_count(&self) -> u32 {
+        self.initial_count
+    }
+
+    /// Returns the number of shards in the node's registry, or `None` if it knows of no added shards.
+    pub fn stored_count(&self) -> Option<u32> {
+        Some(self.stored_count.load(Ordering::Acquire)).filter(|count| *count > 0)
+    }
+
+    /// Records the number of shards that is durable in the node's registry.
+    pub fn set_stored_count(&self, count: u32) {
+        self.grow(count);
+        self.stored_count.fetch_max(count, Ordering::AcqRel);
+    }
+
+    pub fn family(&self, shard: ShardId) -> ShardFamily {
+        ShardFamily::of(shard, self.initial_count, self.count())
+    }
+
+    pub fn set_reported_bytes(&self, bytes: BTreeMap<ShardId, u64>) {
+        self.reported_bytes.send_replace(bytes);
+    }
+
+    /// Returns the size limit of a shard whose family may hold `budget` bytes.
+    pub fn byte_limit(&self, shard: ShardId, budget: u64) -> u64 {
+        let others = self.family(shard).members().filter(|member| *member != shard);
+        let reported = self.reported_bytes.borrow();
+        retention::share_of(budget, others.map(|other| reported.get(&other).copied().unwrap_or(0)).collect())
+    }
+
+    fn cells(&self) -> impl Iterator<Item = &watch::Sender<ShardStatus>> {
+        self.shards.iter().map_while(OnceLock::get)
     }
 
     /// Returns the ids of all Raft groups: the shards, then the metadata group.
@@ -69,7 +139,7 @@ impl ShardTable {
 
     /// Returns the channel that holds a shard's status, for callers that wait for changes.
     pub fn watch(&self, shard: ShardId) -> Option<&watch::Sender<ShardStatus>> {
-        if shard == ShardId::METADATA { Some(&self.metadata) } else { self.shards.get(shard.0 as usize) }
+        if shard == ShardId::METADATA { Some(&self.metadata) } else { self.shards.get(shard.0 as usize)?.get() }
     }
 
     /// Returns the address of the shard's local replica, which may not be running.
@@ -83,7 +153,7 @@ impl ShardTable {
 
     /// Returns the status of every shard in id order, without the metadata group.
     pub fn statuses(&self) -> Vec<ReplicaReport> {
-        self.shards.iter().map(|cell| cell.borrow().report.clone()).collect()
+        self.cells().map(|cell| cell.borrow().report.clone()).collect()
     }
 
     /// Returns the shard's leader, if this node knows it.
@@ -134,7 +204,7 @@ impl ShardTable {
 
     /// Returns the total size of the heads of all local replicas, weighted by [`HeadLimits::weighted_size`].
     pub fn heads(&self, limits: &HeadLimits) -> HeadTotals {
-        self.shards.iter().fold(HeadTotals::default(), |heads, cell| {
+        self.cells().fold(HeadTotals::default(), |heads, cell| {
             let status = &cell.borrow().report;
             let replicas = heads.replicas + u64::from(status.replica.is_some());
             let (all, unsealed) = (limits.weighted_size(status.head()), limits.weighted_size(status.unsealed()));
@@ -144,7 +214,7 @@ impl ShardTable {
 
     /// Returns the shards that this node leads.
     pub(super) fn led_here(&self) -> impl Iterator<Item = ShardId> {
-        self.shards.iter().filter_map(|cell| {
+        self.cells().filter_map(|cell| {
             let status = &cell.borrow().report;
             (status.role == RaftRole::Leader).then_some(status.shard)
         })
@@ -152,7 +222,7 @@ impl ShardTable {
 
     /// Records which shards a peer claims to lead.
     pub(super) fn set_led_by(&self, peer: NodeId, leads: impl Fn(ShardId) -> bool) {
-        for cell in &self.shards {
+        for cell in self.cells() {
             cell.send_if_modified(|shard| {
                 let leads = leads(shard.report.shard);
                 let changed = leads != (shard.leader_hint == Some(peer));

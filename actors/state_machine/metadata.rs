@@ -90,6 +90,10 @@ impl MetadataStateMachine {
                 tracing::info!(%level, "cluster version raised")
             }
             cluster::ClusterCommandOutcome::AccessChanged => tracing::info!("tokens or tenant limits changed"),
+            cluster::ClusterCommandOutcome::ShardsAdded { total } => tracing::info!(total, "shards added"),
+            cluster::ClusterCommandOutcome::ShardsOpened { total } => {
+                tracing::info!(total, "added shards are writable")
+            }
             cluster::ClusterCommandOutcome::Nothing => {}
         }
         Ok(ApplyResult::Cluster { cluster: Arc::clone(&self.cluster), outcome })

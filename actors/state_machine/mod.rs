@@ -217,6 +217,11 @@ impl StateMachine {
         }
     }
 
+    /// See [`Shard::has_too_many_claims`].
+    pub fn has_too_many_claims(&self) -> bool {
+        matches!(self, Self::Shard(state_machine) if state_machine.shard.has_too_many_claims())
+    }
+
     /// Returns the number of idempotency keys and their memory use in bytes.
     pub fn keys(&self) -> (u64, u64) {
         match self {

@@ -8,6 +8,7 @@ mod live;
 mod protocols;
 mod queries;
 mod search;
+mod shards;
 
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ pub use live::*;
 pub use protocols::*;
 pub use queries::*;
 pub use search::*;
+pub use shards::*;
 
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;

@@ -127,6 +127,9 @@ pub enum Mutant {
     /// The memory of a tail's last frame is not released when the tail ends. Triggered by ending a tail that has sent records, and detected
     /// by checking query memory once no queries run.
     LastFrameHeld,
+    /// After shards are added, a request is routed by the current shard count without a claim on its initial shards. A retry is stored
+    /// twice. Triggered by repeating a request that was stored before the addition.
+    AddedShardsUnclaimed,
     /// An upgrade is finalized although some nodes are not upgraded. A node with the older build receives a cluster version that it does
     /// not support. Triggered by finalizing an upgrade early.
     UpgradeUnawaited,
@@ -208,7 +211,7 @@ pub enum Mutant {
 use Mutant::*;
 
 /// All mutants, in the order of [`NAMES`].
-const ALL: [Mutant; 61] = [
+const ALL: [Mutant; 62] = [
     AckBeforeSync,
     HardStateDropped,
     KeysNotInSnapshot,
@@ -243,6 +246,7 @@ const ALL: [Mutant; 61] = [
     MergeRepeatsValues,
     LeftQueryHeld,
     LastFrameHeld,
+    AddedShardsUnclaimed,
     UpgradeUnawaited,
     TokenNotRevoked,
     UsageUnheard,
@@ -308,6 +312,7 @@ pub const NAMES: &[&str] = &[
     "merge-repeats-values",
     "left-query-held",
     "last-frame-held",
+    "added-shards-unclaimed",
     "upgrade-unawaited",
     "token-not-revoked",
     "usage-unheard",

@@ -105,6 +105,22 @@ impl RetentionPolicy {
     }
 }
 
+/// Returns the size limit of a shard that shares `budget` bytes with other shards, which hold `others` bytes each.
+///
+/// The budget is divided equally, but a shard may use what the others leave unused. Adding an empty shard therefore deletes nothing, and
+/// the older shards shrink only as fast as it grows.
+pub fn share_of(budget: u64, mut others: Vec<u64>) -> u64 {
+    others.sort_unstable();
+    let (mut left, mut sharing) = (budget, others.len() as u64 + 1);
+    for held in others {
+        if held >= left / sharing {
+            break;
+        }
+        (left, sharing) = (left - held, sharing - 1);
+    }
+    left / sharing
+}
+
 fn before(now: i64, age: Duration) -> i64 {
     now.saturating_sub(i64::try_from(age.as_nanos()).unwrap_or(i64::MAX))
 }
@@ -152,6 +168,15 @@ mod tests {
             "expired segments count towards the size reduction"
         );
         assert_eq!(first(RetentionPolicy::default(), u64::MAX), None);
+    }
+
+    #[test]
+    fn a_shard_may_use_the_bytes_that_the_others_leave_unused() {
+        assert_eq!(share_of(900, vec![]), 900);
+        assert_eq!(share_of(900, vec![0, 0]), 900, "empty shards take nothing");
+        assert_eq!(share_of(900, vec![100, 50]), 750);
+        assert_eq!(share_of(900, vec![800, 100]), 400);
+        assert_eq!(share_of(900, vec![900, u64::MAX]), 300, "no shard gets less than an equal share");
     }
 
     #[test]

@@ -3,6 +3,8 @@
 //! The result depends only on the request's key and body. A retry therefore produces the same shards and parts, and a shard can skip a part
 //! that it has already stored. This module does not know which node holds a shard or how a part is encoded.
 
+mod family;
+
 use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_64_with_seed, xxh3_128};
@@ -11,6 +13,8 @@ use crate::id::{IdempotencyKey, ShardId};
 use crate::label::Labels;
 use crate::limits::{BATCH_RAW_BYTES_MAX, BATCH_ROWS_MAX, SHARDS_MAX};
 use crate::record::{Record, StreamRecords};
+
+pub use family::ShardFamily;
 
 /// The bytes counted per record in addition to its text when a request is split into parts: timestamp, stream and length.
 const ROW_BYTES: usize = 16;
@@ -120,12 +124,16 @@ pub struct RequestPart {
     pub streams: Vec<StreamRecords>,
 }
 
-/// Returns a stream's shard under [`ShardRoutingStrategy::Hash`]. Each shard owns a contiguous range of hashes, so that it can be split.
+/// Returns a stream's initial shard under [`ShardRoutingStrategy::Hash`]. Each shard owns a contiguous range of hashes.
 ///
 /// Panics if `shards` is zero or above `SHARDS_MAX`.
 pub fn shard_of(tenant: &str, labels: &Labels, shards: u32) -> ShardId {
     assert!((1..=SHARDS_MAX).contains(&shards), "a cluster has between 1 and {SHARDS_MAX} shards");
-    shard_for_hash(xxh3_64_with_seed(tenant.as_bytes(), labels.hash()), shards)
+    shard_for_hash(stream_hash(tenant, labels), shards)
+}
+
+fn stream_hash(tenant: &str, labels: &Labels) -> u64 {
+    xxh3_64_with_seed(tenant.as_bytes(), labels.hash())
 }
 
 /// Maps a hash to one of `shards` equal ranges.
@@ -151,18 +159,7 @@ pub fn split(
     assert!(bytes_max <= BATCH_RAW_BYTES_MAX, "a part must fit in a sub-batch");
     assert!((1..=SHARDS_MAX).contains(&shards), "a cluster has between 1 and {SHARDS_MAX} shards");
     match strategy {
-        ShardRoutingStrategy::Hash => {
-            let mut builders = BTreeMap::new();
-            for stream in streams {
-                let shard = shard_of(tenant, &stream.labels, shards);
-                builders.entry(shard).or_insert_with(|| RequestPartBuilder::new(bytes_max)).push(stream);
-            }
-            let numbered = builders.into_iter().flat_map(|(shard, builder)| {
-                let parts = builder.finish().into_iter().zip(0..);
-                parts.map(move |(streams, part)| RequestPart { shard, part, streams })
-            });
-            numbered.collect()
-        }
+        ShardRoutingStrategy::Hash => split_by_stream(streams, bytes_max, |labels| shard_of(tenant, labels, shards)),
         ShardRoutingStrategy::RoundRobin | ShardRoutingStrategy::Random => {
             let mut builder = RequestPartBuilder::new(bytes_max);
             for stream in streams {
@@ -171,6 +168,23 @@ pub fn split(
             distribute(builder.finish(), key, shards, strategy)
         }
     }
+}
+
+/// Like [`split`], with each stream in the shard that `shard_of` selects.
+fn split_by_stream(
+    streams: Vec<StreamRecords>,
+    bytes_max: usize,
+    shard_of: impl Fn(&Labels) -> ShardId,
+) -> Vec<RequestPart> {
+    let mut builders = BTreeMap::new();
+    for stream in streams {
+        builders.entry(shard_of(&stream.labels)).or_insert_with(|| RequestPartBuilder::new(bytes_max)).push(stream);
+    }
+    let numbered = builders.into_iter().flat_map(|(shard, builder)| {
+        let parts = builder.finish().into_iter().zip(0..);
+        parts.map(move |(streams, part)| RequestPart { shard, part, streams })
+    });
+    numbered.collect()
 }
 
 /// Returns whether this or an earlier release might split a request into several parts for one shard. If so, releases may split it at

@@ -15,10 +15,10 @@ use super::{
     cluster_id,
 };
 
-type CommandResult = Result<ClusterCommandOutcome, ClusterCommandError>;
+pub(super) type CommandResult = Result<ClusterCommandOutcome, ClusterCommandError>;
 
 /// Returns `number + 1`, or an error on overflow.
-fn checked_increment(number: u64) -> Result<u64, ClusterCommandError> {
+pub(super) fn checked_increment(number: u64) -> Result<u64, ClusterCommandError> {
     number.checked_add(1).ok_or(ClusterCommandError::IdsExhausted)
 }
 
@@ -67,6 +67,8 @@ impl ClusterState {
             ClusterCommand::CreateToken { hash, token } => self.create_token(hash, token),
             ClusterCommand::RevokeToken { name } => self.revoke_token(&name),
             ClusterCommand::SetTenant { tenant, limits } => self.set_tenant_limits(tenant, limits),
+            ClusterCommand::AddShards { total, nodes } => self.add_shards(total, nodes),
+            ClusterCommand::OpenShards { total } => self.open_shards(total),
         }
     }
 
@@ -407,7 +409,7 @@ impl ClusterState {
         self.identity.map(|_| ()).ok_or(ClusterCommandError::NotFormed)
     }
 
-    fn require_placed(&self) -> Result<(), ClusterCommandError> {
+    pub(super) fn require_placed(&self) -> Result<(), ClusterCommandError> {
         self.require_formed()?;
         if self.shards.shards.is_empty() { Err(ClusterCommandError::NotPlaced) } else { Ok(()) }
     }
@@ -423,7 +425,7 @@ impl ClusterState {
     }
 
     /// Checks that a node can be given replicas.
-    fn require_active(&self, node: NodeId) -> Result<(), ClusterCommandError> {
+    pub(super) fn require_active(&self, node: NodeId) -> Result<(), ClusterCommandError> {
         let state = self.members.get(&node).ok_or(ClusterCommandError::NotMember { node })?.state;
         if state == MemberState::Active { Ok(()) } else { Err(ClusterCommandError::NotActive { node, state }) }
     }

@@ -1,6 +1,6 @@
 //! The commands of the metadata group, their results and the reasons for rejecting them. `apply` implements their effects.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use millpond_base::access::{TenantLimits, Token, TokenHash};
 use millpond_base::class::ErrorClass;
@@ -97,6 +97,15 @@ pub enum ClusterCommand {
         /// The tenant's new limits. `None` restores the defaults.
         limits: Option<TenantLimits>,
     },
+    /// Adds empty shards, which take no records yet.
+    AddShards {
+        /// The number of shards afterwards.
+        total: u32,
+        /// The nodes of each new shard, in shard order.
+        nodes: Vec<BTreeSet<NodeId>>,
+    },
+    /// Lets the first `total` shards take records, once every member has stored that they exist.
+    OpenShards { total: u32 },
 }
 
 impl ClusterCommand {
@@ -110,6 +119,7 @@ impl ClusterCommand {
         match self {
             Self::RaiseLevel { level: cluster_version } => *cluster_version,
             Self::CreateToken { .. } | Self::RevokeToken { .. } | Self::SetTenant { .. } => ClusterVersion::ACCESS,
+            Self::AddShards { .. } | Self::OpenShards { .. } => ClusterVersion::SCALING,
             Self::Form { .. }
             | Self::PlaceShards { .. }
             | Self::BeginMove { .. }
@@ -128,7 +138,7 @@ impl ClusterCommand {
 
     /// Decodes a Raft proposal.
     pub fn decode(bytes: &[u8]) -> Result<Self, ClusterDecodeError> {
-        decode("a command of the metadata group", bytes)
+        decode("a command of the metadata group", bytes, |value| rmp_serde::from_slice(value))
     }
 }
 
@@ -175,6 +185,10 @@ pub enum ClusterCommandOutcome {
     VersionRaised { cluster_version: ClusterVersion },
     /// A token or a tenant's limits changed.
     AccessChanged,
+    /// Shards were added, so that there are `total`.
+    ShardsAdded { total: u32 },
+    /// The first `total` shards became writable.
+    ShardsOpened { total: u32 },
     /// The command was rejected and the state is unchanged.
     Refused { why: ClusterCommandError },
 }
@@ -297,6 +311,21 @@ pub enum ClusterCommandError {
     InvalidTenant { tenant: String },
     #[error("the cluster can store at most {most} {what}")]
     TooManyAccessEntries { what: &'static str, most: usize },
+    #[error(
+        "the cluster version does not support adding shards yet: run `millpond upgrade finish` once every node runs this build"
+    )]
+    ShardsFixed,
+    #[error(
+        "the cluster has {shards} shards and cannot have {total}: shards cannot be removed, and the limit is {}",
+        limits::SHARDS_MAX
+    )]
+    InvalidShardCount { shards: u32, total: u32 },
+    #[error("the number of shards has just changed to {shards}; try again")]
+    ShardCountChanged { shards: u32 },
+    #[error(
+        "every node must be connected to add shards, but node {node} is not: start it or remove it, then try again"
+    )]
+    NodeDisconnected { node: NodeId },
     /// A replica id, a move id or the shard map epoch would overflow.
     #[error(
         "cannot change the cluster: the counter for replica ids, move ids or shard map epochs has reached its maximum"
@@ -316,6 +345,7 @@ impl ClusterCommandError {
             | Self::TooManyMoves { .. }
             | Self::NodeBusy { .. }
             | Self::NotEmpty { .. }
+            | Self::ShardCountChanged { .. }
             | Self::InMove { .. } => ErrorClass::Retry,
             Self::OtherCluster { .. }
             | Self::InvalidMembers { .. }
@@ -348,6 +378,9 @@ impl ClusterCommandError {
             | Self::InvalidToken
             | Self::InvalidTenant { .. }
             | Self::TooManyAccessEntries { .. }
+            | Self::ShardsFixed
+            | Self::InvalidShardCount { .. }
+            | Self::NodeDisconnected { .. }
             | Self::IdsExhausted => ErrorClass::Refuse,
         }
     }

@@ -30,6 +30,8 @@ impl fmt::Display for ClusterCommand {
             Self::RevokeToken { name } => write!(f, "revoke token {name}"),
             Self::SetTenant { tenant, limits: None } => write!(f, "reset tenant {tenant} to the default limits"),
             Self::SetTenant { tenant, limits: Some(limits) } => describe_limits(f, tenant, *limits),
+            Self::AddShards { total, .. } => write!(f, "raise the number of shards to {total}"),
+            Self::OpenShards { total } => write!(f, "open {total} shards for writes"),
         }
     }
 }

@@ -9,13 +9,15 @@
 //! directory was lost gets a new observer replica, which coexists with the lost voter until that is removed.
 //!
 //! A command is encoded as MessagePack `[version, command]`, and a snapshot as `[version, state]`. Every release reads version 3; higher
-//! versions require a higher cluster version. The enclosing format checksums both.
+//! versions require a higher cluster version. Once shards were added, `[initial, writable]` with the shard counts follows the
+//! snapshot. The enclosing format checksums all of them.
 
 mod apply;
 mod command;
 mod describe;
 mod desired;
 mod formation;
+mod growth;
 mod reconcile;
 mod tokens;
 mod version;
@@ -36,6 +38,7 @@ pub use formation::{
     MembershipEntry, MetadataGroupConfig, NodeIdentity, PeerHandshakeError, SettingsFingerprint, StaleDataDirDetector,
     UnregisteredNode, VersionRange, cluster_id,
 };
+pub use growth::StoredShardCount;
 pub use reconcile::{MembershipStep, RaftGroupView};
 pub use version::UpgradeStatus;
 
@@ -89,6 +92,9 @@ pub struct ClusterState {
     /// The access tokens and tenant limits. Not serialized if empty, which it always is below [`ClusterVersion::ACCESS`].
     #[serde(default, skip_serializing_if = "TokensAndTenantLimits::is_empty")]
     access: TokensAndTenantLimits,
+    /// Set once shards were added. It is encoded after the state, because fields are positional and `access` may be omitted.
+    #[serde(skip)]
+    growth: Option<growth::ShardGrowth>,
 }
 
 fn first_cluster_version() -> ClusterVersion {
@@ -143,6 +149,7 @@ impl Default for ClusterState {
             lost: BTreeSet::new(),
             level: ClusterVersion::FIRST,
             access: TokensAndTenantLimits::default(),
+            growth: None,
         }
     }
 }
@@ -222,12 +229,20 @@ impl ClusterState {
 
     /// Encodes the whole state as a snapshot.
     pub fn encode(&self) -> Vec<u8> {
-        encode(self.level, self)
+        let mut bytes = encode(self.level, self);
+        if let Some(growth) = &self.growth {
+            rmp_serde::encode::write(&mut bytes, growth).expect("serializing plain data cannot fail");
+        }
+        bytes
     }
 
     /// Decodes a snapshot.
     pub fn decode(bytes: &[u8]) -> Result<Self, ClusterDecodeError> {
-        decode("a snapshot of the metadata group", bytes)
+        decode("a snapshot of the metadata group", bytes, |mut value| {
+            let state = rmp_serde::from_read(&mut value)?;
+            let growth = if value.is_empty() { None } else { Some(rmp_serde::from_slice(value)?) };
+            Ok(Self { growth, ..state })
+        })
     }
 }
 
@@ -235,11 +250,18 @@ fn encode(cluster_version: ClusterVersion, value: &impl Serialize) -> Vec<u8> {
     rmp_serde::to_vec(&(cluster_version.encoding(), value)).expect("serializing plain data cannot fail")
 }
 
-fn decode<T: for<'a> Deserialize<'a>>(what: &'static str, bytes: &[u8]) -> Result<T, ClusterDecodeError> {
+fn decode<T>(
+    what: &'static str,
+    bytes: &[u8],
+    read: impl FnOnce(&[u8]) -> Result<T, rmp_serde::decode::Error>,
+) -> Result<T, ClusterDecodeError> {
     // `[version, value]`: 0x92 starts a two-element array, and a small integer takes one byte.
     match bytes {
-        [0x92, OLDEST..=NEWEST, value @ ..] => rmp_serde::from_slice(value)
-            .map_err(|source| ClusterDecodeError::Undecodable { what, bytes: bytes.len(), source: Some(source) }),
+        [0x92, OLDEST..=NEWEST, value @ ..] => read(value).map_err(|source| ClusterDecodeError::Undecodable {
+            what,
+            bytes: bytes.len(),
+            source: Some(source),
+        }),
         [0x92, version @ 0..=0x7f, ..] => Err(ClusterDecodeError::Version { what, version: *version }),
         [..] => Err(ClusterDecodeError::Undecodable { what, bytes: bytes.len(), source: None }),
     }

@@ -33,7 +33,7 @@ pub(super) fn apply(cluster: &mut ClusterState, command: &ClusterCommand) -> Clu
     cluster.apply(RaftIndex(cluster.applied().0 + 1), &command.encode()).unwrap()
 }
 
-fn expect_rejected(cluster: &mut ClusterState, command: &ClusterCommand) -> ClusterCommandError {
+pub(super) fn expect_rejected(cluster: &mut ClusterState, command: &ClusterCommand) -> ClusterCommandError {
     let before = cluster.clone();
     let ClusterCommandOutcome::Refused { why } = apply(cluster, command) else {
         panic!("the command was not rejected")
@@ -125,7 +125,7 @@ fn shards_are_placed_once() {
 #[test]
 fn an_unsupported_encoding_version_is_reported() {
     let error = ClusterState::default().apply(RaftIndex(1), &[0x92, NEWEST + 1, 0xc0]).unwrap_err();
-    assert!(matches!(error, ClusterDecodeError::Version { version: 8, .. }));
+    assert!(matches!(error, ClusterDecodeError::Version { version: 9, .. }));
     assert!(error.to_string().contains("upgrade this node"), "{error}");
     assert_eq!(error.class(), ErrorClass::Fatal);
     let error = ClusterState::decode(&[0x92, 1, 0xc0]).unwrap_err();

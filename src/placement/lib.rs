@@ -2,6 +2,7 @@
 //!
 //! This module contains only pure functions over maps. It does not execute plans or replicate the shard map.
 
+mod added;
 mod moves;
 mod plan;
 mod rebalance;
@@ -14,6 +15,7 @@ use millpond_base::id::{NodeId, ReplicaId, ShardId, ShardMapEpoch};
 use millpond_base::limits;
 use serde::{Deserialize, Serialize};
 
+pub use added::plan_added;
 pub use moves::{MemberState, MoveId, MoveReason, ProposedMove, ReplicaLocation, ReplicaMove};
 pub use plan::{NodePlacementState, ObservedClusterState, PlacementGoals, ShardView, plan_moves};
 

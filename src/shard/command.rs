@@ -4,7 +4,7 @@
 //!
 //! ```text
 //!   0 u8  magic and version, 0xB1
-//!   1 u8  tag (kind): 1 batch, 2 seal, 3 drop, 4 forget, 5 batch that may be stored partially, 6 like 5 with stream limits
+//!   1 u8  tag (kind): 1 batch, 2 seal, 3 drop, 4 forget, 5 batch that may be stored partially, 6 like 5 with stream limits, 7 claims
 //!   2 u16 zero
 //!   4 u32 crc32c of bytes 0..4 and 16.., which is everything except the stamp
 //!   8 u64 stamp: shard time in milliseconds since the Unix epoch; 0 until the leader sets it
@@ -18,6 +18,8 @@
 //!
 //! The highest bit of the part is set if the records come from a backup. With tag 6, a u32 follows the length: the tenant's stream limit in
 //! this shard plus 1, or 0 to use the shard's default limit.
+//!
+//! Claims are laid out like a batch with tag 1. Each has a u32 family size in place of the records, and zero as its body hash and part.
 //!
 //! A seal continues with a u32 version of the sealed encoding (1) and the u64 `hold` index. It cuts the head at its own index. If it also
 //! compacts older segments, their first and last offset follow as two u64s.
@@ -33,7 +35,7 @@
 
 use bytes::Bytes;
 use millpond_base::id::{IdempotencyKey, Offset, RaftIndex};
-use millpond_base::limits::SUB_BATCHES_MAX;
+use millpond_base::limits::{SHARDS_MAX, SUB_BATCHES_MAX};
 use millpond_block::l0;
 
 use super::ShardError;
@@ -45,7 +47,8 @@ const DROP: u8 = 3;
 const EVICT_KEYS: u8 = 4;
 const BATCH_PARTIAL: u8 = 5;
 const BATCH_WITH_LIMITS: u8 = 6;
-const KINDS: [u8; 6] = [BATCH, SEAL, DROP, EVICT_KEYS, BATCH_PARTIAL, BATCH_WITH_LIMITS];
+const CLAIM: u8 = 7;
+const KINDS: [u8; 7] = [BATCH, SEAL, DROP, EVICT_KEYS, BATCH_PARTIAL, BATCH_WITH_LIMITS, CLAIM];
 const HEADER_BYTES: usize = 16;
 const SUB_HEADER_BYTES: usize = 32;
 const STREAM_LIMIT_BYTES: usize = 4;
@@ -71,6 +74,19 @@ pub struct SubBatch {
     /// The tenant's stream limit in this shard, if it has its own.
     pub streams_max: Option<u32>,
     pub batch: Bytes,
+}
+
+impl SubBatch {
+    /// Creates an element of [`Command::Claim`], which asks to divide the key's records among `size` shards.
+    pub fn claim(key: IdempotencyKey, size: u32) -> Self {
+        let batch = Bytes::copy_from_slice(&size.to_le_bytes());
+        Self { key, body: 0, part: 0, restored: false, streams_max: None, batch }
+    }
+
+    /// Returns the family size of a claim, or `None` if it is invalid.
+    pub(super) fn claimed_size(&self) -> Option<u32> {
+        Some(u32::from_le_bytes(self.batch[..].try_into().ok()?)).filter(|size| (2..=SHARDS_MAX).contains(size))
+    }
 }
 
 /// A decoded shard command.
@@ -108,6 +124,13 @@ pub enum Command {
         /// The number of newest idempotency keys to keep.
         keep: u64,
     },
+    /// Decides for each idempotency key among how many shards of this shard's family its records are divided, unless that is already
+    /// decided. Needs `ClusterVersion::SCALING`.
+    Claim {
+        /// The leader's clock when it proposed the command, in milliseconds since the Unix epoch.
+        stamp: u64,
+        claims: Vec<SubBatch>,
+    },
 }
 
 impl Command {
@@ -128,6 +151,11 @@ impl Command {
     pub fn encode_partial_batch(subs: &[SubBatch]) -> Bytes {
         let is_bounded = subs.iter().any(|sub| sub.streams_max.is_some());
         Self::encode_subs(if is_bounded { BATCH_WITH_LIMITS } else { BATCH_PARTIAL }, subs)
+    }
+
+    /// Like [`Command::encode_batch`], for the results of [`SubBatch::claim`].
+    pub fn encode_claims(claims: &[SubBatch]) -> Bytes {
+        Self::encode_subs(CLAIM, claims)
     }
 
     fn encode_subs(kind: u8, subs: &[SubBatch]) -> Bytes {
@@ -242,6 +270,9 @@ impl Command {
             (kind @ (BATCH | BATCH_PARTIAL | BATCH_WITH_LIMITS), [0, 0]) => {
                 let subs = decode_subs(kind, payload).ok_or(malformed("sub-batches"))?;
                 Ok(Self::Batch { stamp, subs, allow_partial: kind != BATCH })
+            }
+            (CLAIM, [0, 0]) => {
+                Ok(Self::Claim { stamp, claims: decode_subs(CLAIM, payload).ok_or(malformed("claims"))? })
             }
             (SEAL, [0, 0]) => {
                 let (hold, compaction) = decode_seal(&payload[HEADER_BYTES..]).ok_or(malformed("seal"))?;

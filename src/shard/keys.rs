@@ -191,7 +191,11 @@ impl IdempotencyKeys {
 
     /// Returns the hash of the request body that an idempotency key was used with, or `None` if the key is unknown.
     pub(super) fn body(&self, key: IdempotencyKey) -> Option<u64> {
-        self.find(|known| known.key == key, key).map(|(_, known)| known.body)
+        self.any_part(key).map(|known| known.body)
+    }
+
+    pub(super) fn any_part(&self, key: IdempotencyKey) -> Option<IdempotencyKeyEntry> {
+        self.find(|known| known.key == key, key).map(|(_, known)| known)
     }
 
     pub(super) fn get(&self, key: IdempotencyKey, part: u32) -> Option<IdempotencyKeyEntry> {

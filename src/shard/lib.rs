@@ -4,6 +4,7 @@
 //! The state is a pure function of the entries: two replicas at the same applied index produce byte-identical snapshots. The only clock is
 //! shard time, which the leader stamps into each entry and which never decreases. This module has no knowledge of Raft or disks.
 
+mod claims;
 mod command;
 mod compact;
 mod error;
@@ -17,6 +18,7 @@ mod streams;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use claims::CLAIM_FLAG;
 use keys::{IdempotencyKeyEntry, IdempotencyKeys};
 use millpond_base::entry::{RaftPosition, ShardSnapshot};
 use millpond_base::id::{IdempotencyKey, Offset, RaftIndex, ShardId, Term};
@@ -120,6 +122,8 @@ pub enum SubBatchOutcome {
         /// The offset at which the batch's first record was originally stored.
         first: Offset,
     },
+    /// The key's records are divided among this many shards of the family. For a batch, this means that it was not stored.
+    Claimed { size: u32 },
 }
 
 /// The streams and records of a batch that were refused because of the tenant's stream limit.
@@ -170,6 +174,8 @@ pub struct Shard {
     keys: IdempotencyKeys,
     streams: ActiveStreams,
     head: head::ShardHead,
+    /// The number of claims applied since the last seal.
+    unsealed_claims: u64,
 }
 
 impl Shard {
@@ -186,13 +192,14 @@ impl Shard {
             keys: IdempotencyKeys::default(),
             streams: ActiveStreams::default(),
             head: head::ShardHead::default(),
+            unsealed_claims: 0,
         }
     }
 
     /// Restores a shard from a snapshot, with an empty head.
     pub fn restore(snapshot: &ShardSnapshot, options: ShardOptions) -> Result<Self, ShardError> {
         let ordered = snapshot.first_offset <= snapshot.next_offset || mutant!(OffsetsReused);
-        if !ordered || snapshot.next_offset.0 >= PARTIAL_FLAG / 2 {
+        if !ordered || snapshot.next_offset.0 >= CLAIM_FLAG / 2 {
             return Err(ShardError::Snapshot { part: "offsets" });
         }
         Ok(Self {
@@ -209,6 +216,7 @@ impl Shard {
             keys: IdempotencyKeys::decode(&snapshot.keys)?,
             streams: ActiveStreams::decode(&snapshot.streams)?,
             head: head::ShardHead::default(),
+            unsealed_claims: 0,
         })
     }
 
@@ -241,6 +249,10 @@ impl Shard {
                 ShardApplyResult::Batch(
                     subs.iter().map(|sub| self.apply_sub_batch(index, sub, allow_partial)).collect(),
                 )
+            }
+            Command::Claim { stamp, claims } => {
+                self.advance_time(stamp);
+                ShardApplyResult::Batch(claims.iter().map(|claim| self.apply_claim(claim)).collect())
             }
             Command::EvictKeys { stamp, keep } => {
                 self.advance_time(stamp);
@@ -278,6 +290,9 @@ impl Shard {
     }
 
     fn check_and_store(&mut self, index: RaftIndex, sub: &SubBatch, in_part: bool) -> SubBatchOutcome {
+        if let Some(size) = self.claimed_size(sub.key) {
+            return SubBatchOutcome::Claimed { size };
+        }
         if self.keys.body(sub.key).is_some_and(|body| body != sub.body) {
             return SubBatchOutcome::Conflict;
         }
@@ -314,7 +329,7 @@ impl Shard {
     fn store(&mut self, index: RaftIndex, sub: &SubBatch, l0: EncodedBatch, mark: u64) -> (Offset, u32) {
         let (first, rows) = (self.next_offset, l0.len());
         self.next_offset = Offset(first.0 + u64::from(rows));
-        assert!(self.next_offset.0 < PARTIAL_FLAG, "{}: offset {first} would overlap the partial-store flag", self.id);
+        assert!(self.next_offset.0 < CLAIM_FLAG, "{}: offset {first} would overlap the flags of a key", self.id);
         let SubBatch { key, body, part, .. } = *sub;
         let remembered = IdempotencyKeyEntry { key, body, part, first: first.0 | mark, time: self.time };
         self.keys.insert(&remembered, self.options.keys);
@@ -338,6 +353,7 @@ impl Shard {
         );
         assert_eq!(end, self.next_offset, "{}: a seal does not reach the end of the head", self.id);
         self.cut_offset = self.next_offset;
+        self.unsealed_claims = 0;
         SealJob {
             hold,
             compaction,

@@ -27,7 +27,7 @@ use millpond_base::entry::SegmentMeta;
 use millpond_base::id::{Offset, RaftIndex};
 use millpond_base::{compaction, limits, mutant, retention};
 
-/// A replica's sealing, compaction and retention settings. They do not change while it runs.
+/// A replica's sealing, compaction and retention settings. Only the size limit changes while it runs.
 #[derive(Clone, Debug)]
 pub struct SegmentLifecycleOptions {
     /// False for the metadata group, which has snapshots but no segments.
@@ -232,6 +232,11 @@ impl SegmentLifecycle {
             last_growth: (Offset(0), Duration::ZERO),
             force_trim: false,
         }
+    }
+
+    /// Replaces the shard's size limit, which follows the sizes of the other shards in its family.
+    pub fn set_shard_bytes(&mut self, bytes: u64) {
+        Arc::make_mut(&mut self.options.retention).shard_bytes = Some(bytes);
     }
 
     /// Returns true if a worker is writing to the replica's directory.

@@ -62,6 +62,12 @@ impl TestShard {
         verdicts.into_iter().map(|verdict| verdict.outcome).collect()
     }
 
+    fn claim(&mut self, key: u128, size: u32) -> SubBatchOutcome {
+        let applied = self.apply(Command::encode_claims(&[SubBatch::claim(IdempotencyKey(key), size)]));
+        let ShardApplyResult::Batch(verdicts) = applied else { panic!("{applied:?}") };
+        verdicts[0].outcome
+    }
+
     fn seal(&mut self) -> Arc<SealJob> {
         let applied = self.apply(Command::encode_seal(RaftIndex(0)));
         let ShardApplyResult::Seal(job) = applied else { panic!("{applied:?}") };
@@ -71,6 +77,44 @@ impl TestShard {
 
 fn stored(first: u64, rows: u32) -> SubBatchOutcome {
     SubBatchOutcome::Stored { first: Offset(first), rows }
+}
+
+#[test]
+fn a_claim_for_a_key_with_stored_records_leaves_the_request_in_the_shard() {
+    let mut fixture = TestShard::new();
+    assert_eq!(fixture.store(&[sub(1, 0, batch("a", &[5]))]), [stored(0, 1)]);
+    assert_eq!(fixture.claim(1, 2), SubBatchOutcome::Known { first: Offset(0) });
+    assert_eq!(fixture.store(&[sub(1, 1, batch("a", &[6]))]), [stored(1, 1)]);
+}
+
+#[test]
+fn the_first_claim_fixes_the_family_size_and_keeps_undivided_batches_out() {
+    let (mut fixture, claimed) = (TestShard::new(), SubBatchOutcome::Claimed { size: 2 });
+    assert_eq!([fixture.claim(1, 2), fixture.claim(1, 3)], [claimed; 2]);
+    assert_eq!(fixture.store(&[sub(1, 0, batch("a", &[5])), sub(1, 1, batch("a", &[6]))]), [claimed; 2]);
+    assert_eq!(fixture.shard.next_offset(), Offset(0));
+    fixture.now += OPTIONS.key_ttl + 1;
+    assert_eq!(fixture.claim(1, 3), SubBatchOutcome::Claimed { size: 3 }, "a claim expires like any key");
+}
+
+#[test]
+fn a_claim_with_an_impossible_size_is_malformed() {
+    let mut fixture = TestShard::new();
+    assert_eq!([0, 1, u32::MAX].map(|size| fixture.claim(1, size)), [SubBatchOutcome::Malformed; 3]);
+    assert_eq!(fixture.shard.keys(), 0);
+}
+
+#[test]
+fn a_shard_that_gets_only_claims_is_due_for_a_seal() {
+    let mut fixture = TestShard::new();
+    let claims = Command::encode_claims(&vec![SubBatch::claim(IdempotencyKey(1), 2); 1_024]);
+    for _ in 0..millpond_base::limits::CLAIMS_PER_SEAL_MAX / 1_024 {
+        assert!(!fixture.shard.has_too_many_claims());
+        fixture.apply(claims.clone());
+    }
+    assert!(fixture.shard.has_too_many_claims());
+    fixture.seal();
+    assert!(!fixture.shard.has_too_many_claims());
 }
 
 fn blocks(job: &SealJob) -> Vec<SealedBlock> {
@@ -321,7 +365,7 @@ fn tagged(tag: u8) -> Bytes {
 fn an_unknown_command_tag_is_fatal_and_changes_nothing() {
     let mut fixture = TestShard::new();
     fixture.store(&[sub(1, 0, batch("a", &[5]))]);
-    for tag in [0, 7, 255] {
+    for tag in [0, 8, 255] {
         let payload = Command::stamp(tagged(tag), 99_999);
         let error = fixture.shard.apply(RaftIndex(2), Term(2), &payload).unwrap_err();
         assert_eq!((&error, error.class()), (&ShardError::UnknownCommand { tag }, ErrorClass::Fatal));

@@ -1,4 +1,4 @@
-//! `millpond shard`: lists shards, moves replicas and transfers leadership.
+//! `millpond shard`: lists and adds shards, moves replicas and transfers leadership.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -7,26 +7,30 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::{Args as ClapArgs, Subcommand};
 use millpond::id::{NodeId, ShardId};
+use millpond::limits;
 use millpond_actors::testbed::observe::ShardView;
 use millpond_api::nodes::ClusterReport;
 use millpond_api::replicas::ReplicaStatus;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::admin::{ClusterChangeProgress, cluster, post, print_result, table, wait};
+use super::admin::{ClusterChangeProgress, cluster, confirm, post, print_result, table, wait};
 use super::screen::OutputTerminal;
 use super::split_brain;
 use super::{NodesArgs, fetch_json};
 
 /// Timeout for a leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long added shards may take to become writable.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the queried node may take to apply a committed move.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// List shards, move replicas and transfer leadership
+/// List and add shards, move replicas and transfer leadership
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
   millpond shard list
+  millpond shard add --total 32
   millpond shard move 3 --from 1 --to 4
   millpond shard transfer-leader 3 --to 2
   millpond shard split-brain-check
@@ -47,6 +51,7 @@ enum Command {
         after_help = "Example:\n  millpond shard list --json | jq '.[] | select(.leader == null)'"
     )]
     List(ShardListArgs),
+    Add(AddArgs),
     Move(MoveArgs),
     TransferLeader(TransferLeaderArgs),
     /// Check that all nodes agree on the leader of each shard
@@ -62,6 +67,33 @@ respond."#)]
 struct ShardListArgs {
     #[command(flatten)]
     nodes: NodesArgs,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Add shards to the running cluster, without moving records
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Example:
+  millpond shard add --total 32     double the default 16 shards
+
+The new shards start empty, on the nodes with the fewest replicas, and take a share of new records. Choose a multiple of
+`shards` in the cluster file for an even load, and leave that setting unchanged.
+
+Shards cannot be removed, and afterwards most writes take two commits instead of one. On a terminal, the command asks for
+confirmation. It needs the admin role, and every node must be connected. It waits until the new shards take records, and is
+safe to repeat.
+
+Exit codes: 0 the shards take records, 1 they do not."#)]
+struct AddArgs {
+    /// Number of shards that the cluster has afterwards
+    #[arg(long, value_name = "SHARDS", value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::SHARDS_MAX)))]
+    total: u32,
+    #[command(flatten)]
+    nodes: NodesArgs,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
@@ -130,6 +162,7 @@ fn path(shard: ShardId) -> String {
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     match args.command {
         Command::List(args) => list(&args).await,
+        Command::Add(args) => add(&args).await,
         Command::Move(args) => begin_move(&args).await,
         Command::TransferLeader(args) => transfer_leader(&args).await,
         Command::SplitBrainCheck(ShardListArgs { nodes, json }) => split_brain::run(&nodes, json).await,
@@ -181,6 +214,27 @@ fn lines(shards: &[ShardView], cluster: &ClusterReport) -> Vec<(String, Option<&
         });
     }
     table(&rows).into_iter().zip(levels).collect()
+}
+
+async fn add(args: &AddArgs) -> Result<ExitCode> {
+    let total = args.total;
+    confirm(args.yes, "Shards cannot be removed, and most writes will take two commits instead of one.")?;
+    post(&args.nodes, "/api/v1/shards", &json!({ "total": total })).await?;
+    let look = async || {
+        let shards: Vec<serde_json::Value> = fetch_json(&args.nodes, "/api/v1/shards").await?;
+        let writable = shards.iter().filter(|shard| shard["writable"] == true).count();
+        Ok(if writable >= total as usize {
+            ClusterChangeProgress::Done(format!("the cluster has {writable} shards"))
+        } else {
+            ClusterChangeProgress::Wait(format!(
+                "{writable} of {total} shards take records; the rest will once they have leaders and every node is up \
+                 (see `millpond status`)"
+            ))
+        })
+    };
+    let message = wait(Some(OPEN_TIMEOUT), look).await?;
+    print_result(args.json, &json!({ "total": total }), &message)?;
+    Ok(ExitCode::SUCCESS)
 }
 
 async fn begin_move(args: &MoveArgs) -> Result<ExitCode> {

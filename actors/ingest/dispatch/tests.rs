@@ -56,6 +56,7 @@ struct TestIngester {
     sent: Vec<SentEntry>,
     answers: Vec<(u64, IngestResult)>,
     duplicates: usize,
+    encoded: Vec<(u64, FamilySizes)>,
 }
 
 impl TestIngester {
@@ -64,20 +65,23 @@ impl TestIngester {
         let cluster =
             FakeClusterView { leaders: [(SHARD, ONE), (OTHER, ONE)].into(), in_part: true, has_majority: false };
         let (dispatch, now) = (IngestDispatcher::new(1 << 20, 1), Instant::now());
-        Self { dispatch, cluster, now, sent: Vec::new(), answers: Vec::new(), duplicates: 0 }
+        Self { dispatch, cluster, now, sent: Vec::new(), answers: Vec::new(), duplicates: 0, encoded: Vec::new() }
     }
 
     fn handle(&mut self, event: Event) {
         for effect in self.dispatch.handle(self.now, &self.cluster, event) {
             match effect {
                 Effect::Send { entry_id, shard, to, payload } => {
-                    let Ok(Command::Batch { subs, allow_partial, .. }) = Command::decode(&payload) else {
-                        panic!("expected a batch command")
+                    let (subs, allow_partial) = match Command::decode(&payload) {
+                        Ok(Command::Batch { subs, allow_partial, .. }) => (subs, allow_partial),
+                        Ok(Command::Claim { claims, .. }) => (claims, false),
+                        other => panic!("expected batches or claims: {other:?}"),
                     };
                     let keys = subs.iter().map(|sub| sub.key.0).collect();
                     self.sent.push(SentEntry { entry_id, shard, to, keys, in_part: allow_partial });
                 }
                 Effect::Respond { request, result } => self.answers.push((request, result)),
+                Effect::Encode { request, sizes } => self.encoded.push((request, sizes)),
                 Effect::Duplicate => self.duplicates += 1,
             }
         }
@@ -137,6 +141,33 @@ impl TestIngester {
 }
 
 const STORED: SubBatchOutcome = SubBatchOutcome::Stored { first: Offset(0), rows: 1 };
+
+#[test]
+fn a_request_is_encoded_once_all_its_claims_are_answered_even_across_a_failover() {
+    let (mut ingester, key) = (TestIngester::new(), IdempotencyKey(9));
+    let request = ingester.dispatch.open(ingester.now, false);
+    let claims = [SHARD, OTHER].map(|shard| (shard, SubBatch::claim(key, 3))).into();
+    ingester.handle(Event::ClaimsNeeded { request, claims });
+    let sent = ingester.sent();
+    ingester.applied(&sent[0], SubBatchOutcome::Known { first: Offset(0) });
+    ingester.complete(sent[1].entry_id, AppendOutcome::Unknown);
+    ingester.cluster.leaders.insert(OTHER, TWO);
+    ingester.advance_time(LEADER_POLL);
+    let again = ingester.entry();
+    assert!(again.to == TWO && ingester.encoded.is_empty());
+    ingester.applied(&again, SubBatchOutcome::Claimed { size: 2 });
+    assert_eq!(ingester.encoded, [(request, [((SHARD, key), 1), ((OTHER, key), 2)].into())]);
+    assert!(ingester.answers.is_empty() && ingester.duplicates == 0);
+}
+
+#[test]
+fn a_part_whose_key_was_claimed_is_not_acknowledged() {
+    let mut ingester = TestIngester::new();
+    ingester.request(&[SHARD], 10, false);
+    let entry = ingester.entry();
+    ingester.applied(&entry, SubBatchOutcome::Claimed { size: 2 });
+    assert!(matches!(ingester.answers[0].1.status, IngestStatus::Unavailable(SHARDS_ADDED)));
+}
 
 #[test]
 fn small_requests_are_batched_while_an_entry_is_in_flight() {

@@ -1,19 +1,20 @@
 //! The `placer` actor: decides where replicas and leaders should be.
 //!
-//! On the leader of the metadata group, it places the shards of a new cluster, plans replica moves and drives them to completion. On every
+//! On the leader of the metadata group, it places the shards of a new cluster, opens added shards, and plans and drives replica moves. On every
 //! node, it transfers leadership until leaders are balanced. A node that has a full disk or is shutting down transfers all its leaderships.
 //!
 //! Parent: `node`. It receives its own ticks, reports requested from other nodes, and requests for the plan. It reads the shared node
 //! state, proposes commands to the local metadata replica, and asks local replicas to transfer leadership. The decision logic is in
 //! `placement` and `cluster`. After a restart or a leader change, it starts without reports and resets the timers of unreachable nodes.
 
+mod family_bytes;
 pub mod plan;
 pub mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use millpond::cluster::{ClusterCommand, ClusterState};
+use millpond::cluster::{ClusterCommand, ClusterCommandError, ClusterState};
 use millpond::consensus::RaftRole;
 use millpond::id::{NodeId, ShardId, ShardMapEpoch};
 use millpond::limits;
@@ -42,6 +43,9 @@ pub enum PlacerMessage {
 
 /// While no replica move is in progress, the placer actor acts only once per this many ticks.
 const IDLE_TICK_INTERVAL: u32 = (limits::PLACER_TICK.as_millis() / limits::PLACER_TICK_MOVING.as_millis()) as u32;
+
+/// The number of ticks between two requests for the sizes of shard families.
+const FAMILY_BYTES_TICKS: u32 = (limits::FAMILY_BYTES_POLL.as_millis() / limits::PLACER_TICK_MOVING.as_millis()) as u32;
 
 /// The reply channel of a request for the replica move plan. Dropping it signals that there is no plan.
 #[derive(Debug)]
@@ -137,6 +141,9 @@ impl Actor for ReplicaPlacer {
 impl PlacerState {
     fn tick(&mut self) {
         self.ticks = self.ticks.wrapping_add(1);
+        if self.ticks.is_multiple_of(FAMILY_BYTES_TICKS) {
+            family_bytes::refresh(&self.context);
+        }
         let cluster = self.context.state.cluster().borrow().clone();
         if self.ticks.is_multiple_of(IDLE_TICK_INTERVAL) {
             balance_leaders(&self.context);
@@ -159,6 +166,7 @@ impl PlacerState {
         self.propose_all(
             self.with_planner(&cluster, |facts| [facts.advance_commands(), facts.begin_commands(rebalance)].concat()),
         );
+        self.open_added_shards(&cluster);
         self.publish_moves(&cluster);
         self.request_reports();
     }
@@ -169,6 +177,15 @@ impl PlacerState {
         if self.is_planner(&cluster) {
             self.reports.insert(node, (Instant::now(), report));
             self.propose_all(self.with_planner(&cluster, |facts| facts.advance_commands()));
+        }
+    }
+
+    fn open_added_shards(&self, cluster: &ClusterState) {
+        let stored =
+            self.reports.iter().filter_map(|(node, (_, report))| Some((*node, report.stored_shards?))).collect();
+        let led = self.reports.values().flat_map(|(_, report)| &report.led).map(|led| led.shard).collect();
+        if let Some(command) = cluster.open_shards_command(&stored, &led) {
+            self.propose(&command);
         }
     }
 
@@ -255,6 +272,14 @@ impl PlacerState {
             let _ = replica.cast(ReplicaMessage::Append { payload, reply });
         }
     }
+}
+
+/// Returns the command that grows the cluster to `total` shards, or why that is not possible now.
+pub fn add_shards_command(context: &NodeContext, total: u32) -> Result<ClusterCommand, ClusterCommandError> {
+    let connected = context.links.peers().into_iter().filter(|peer| peer.state == PeerState::Connected);
+    let connected = connected.map(|peer| peer.node).chain([context.env.node]).collect();
+    let cluster = context.state.cluster().borrow().clone();
+    cluster.add_shards_command(total, &connected)
 }
 
 /// Returns the command that places the shards of a new cluster. It is rejected if a shard map already exists.

@@ -1,12 +1,14 @@
 //! A node's report to the move planner: disk space, stored bytes, failed replicas and the groups that it leads.
 //!
 //! The request is `RpcMethod::Report` with an empty body, and the response is MessagePack. `plan.rs` interprets the reports. A second
-//! MessagePack value, the [`ClusterStateFreshness`], may follow the report. Older builds ignore it.
+//! MessagePack value, the [`ClusterStateFreshness`], may follow the report, and a third, the [`StoredShardCount`], once shards were added.
+//! Older builds ignore them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use millpond::cluster::StoredShardCount;
 use millpond::consensus::RaftRole;
 use millpond::entry::GroupMembership;
 use millpond::id::{NodeId, RaftIndex, ReplicaId, ShardId};
@@ -29,6 +31,9 @@ pub struct NodeReport {
     /// How current the node's copy of the cluster state is, if that has ever been confirmed.
     #[serde(skip)]
     pub state: Option<ClusterStateFreshness>,
+    /// The number of shards in the node's registry, if shards were added.
+    #[serde(skip)]
+    pub stored_shards: Option<StoredShardCount>,
 }
 
 /// How current a node's copy of the cluster state is.
@@ -86,8 +91,10 @@ impl NodeReport {
             applied: context.state.cluster().borrow().applied(),
             age: last.as_of.elapsed(),
         });
+        let stored = |shards| StoredShardCount { data_dir: context.data_dir_id, shards };
         Self {
             state,
+            stored_shards: context.state.shards().stored_count().map(stored),
             has_room: context.state.disk().check_space().is_ok(),
             bytes: statuses.iter().map(|status| status.segment_bytes).sum(),
             given_up: statuses.iter().filter_map(given_up).collect(),
@@ -105,14 +112,16 @@ impl NodeReport {
 
     pub fn encode(&self) -> Bytes {
         let parts = [rmp_serde::to_vec(self), rmp_serde::to_vec(&self.state)];
-        parts.map(|part| part.expect("serializing plain data cannot fail")).concat().into()
+        let parts = parts.into_iter().chain(self.stored_shards.as_ref().map(rmp_serde::to_vec));
+        parts.flat_map(|part| part.expect("serializing plain data cannot fail")).collect()
     }
 
     /// Decodes the output of [`Self::encode`]. Returns `None` for invalid input.
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         let report = rmp_serde::from_read(&mut bytes).ok()?;
-        let state = if bytes.is_empty() { None } else { rmp_serde::from_slice(bytes).ok()? };
-        Some(Self { state, ..report })
+        let state = if bytes.is_empty() { None } else { rmp_serde::from_read(&mut bytes).ok()? };
+        let stored_shards = if bytes.is_empty() { None } else { rmp_serde::from_slice(bytes).ok()? };
+        Some(Self { state, stored_shards, ..report })
     }
 }
 
@@ -173,10 +182,11 @@ mod tests {
         };
         let given_up = BTreeMap::from([(ShardId(1), ReplicaId(9))]);
         let state = Some(ClusterStateFreshness { applied: RaftIndex(9), age: Duration::from_millis(1_200) });
-        let report = NodeReport { has_room: true, bytes: 12, given_up, led: vec![led.clone()], state };
+        let stored_shards = Some(StoredShardCount { data_dir: millpond::id::DataDirId(5), shards: 8 });
+        let report = NodeReport { has_room: true, bytes: 12, given_up, led: vec![led.clone()], state, stored_shards };
         assert_eq!(NodeReport::decode(&report.encode()).as_ref(), Some(&report));
         // Older builds write the report without the trailing freshness value, and decode with `from_slice`.
-        let older = NodeReport { state: None, ..report.clone() };
+        let older = NodeReport { state: None, stored_shards: None, ..report.clone() };
         assert_eq!(NodeReport::decode(&rmp_serde::to_vec(&older).unwrap()).as_ref(), Some(&older));
         assert_eq!(rmp_serde::from_slice::<NodeReport>(&report.encode()).unwrap(), older);
         assert_eq!((led.live().len(), led.caught_up()), (2, BTreeSet::from([ReplicaId(7)])));

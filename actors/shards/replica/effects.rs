@@ -170,7 +170,7 @@ impl ReplicaState {
             }
             ApplyResult::Seal(job) => self.seal_applied(job)?,
             ApplyResult::Cluster { cluster, outcome } => {
-                self.arguments.node_state.cluster().publish(cluster);
+                self.arguments.node_state.publish_cluster(cluster);
                 if let Some((reply, _)) = waiting {
                     reply.send(AppendOutcome::Governed(outcome.into()));
                 }

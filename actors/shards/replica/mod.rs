@@ -61,6 +61,7 @@ pub struct ReplicaArguments {
     pub dir: GroupDirQueue,
     /// A head older than this is sealed regardless of its size.
     pub head_age_max: Duration,
+    /// The retention policy. Its size limit applies to the shard's whole family.
     pub retention: Arc<RetentionPolicy>,
     pub compaction: compaction::CompactionPolicy,
     /// The node's single permit to run a compaction, shared by the shards that it leads.
@@ -278,7 +279,7 @@ impl ReplicaState {
     ) -> Result<(), ActorError> {
         let (state_machine, origin) = outcome.map_err(|error| format!("cannot read the snapshot: {error}"))?;
         if let StateMachine::Metadata(metadata) = &*state_machine {
-            self.arguments.node_state.cluster().publish(Arc::clone(metadata.cluster()));
+            self.arguments.node_state.publish_cluster(Arc::clone(metadata.cluster()));
         }
         (self.state_machine, self.restored_from) = (Some(state_machine), origin);
         self.open_raft_log()
@@ -390,6 +391,13 @@ impl ReplicaState {
     fn tick(&mut self) -> Result<(), ActorError> {
         let tick = self.ticks;
         self.step_lifecycle(LifecycleEvent::SealCheck { tick })?;
+        if self.state_machine.as_ref().is_some_and(|state_machine| state_machine.has_too_many_claims()) {
+            self.step_lifecycle(LifecycleEvent::SealRequested { force_trim: false })?;
+        }
+        if let Some(budget) = self.arguments.retention.shard_bytes.filter(|_| self.ingests()) {
+            let ReplicaArguments { node_state, group, .. } = &self.arguments;
+            self.lifecycle.set_shard_bytes(node_state.shards().byte_limit(group.shard, budget));
+        }
         self.step_lifecycle(LifecycleEvent::RetentionCheck { tick })?;
         self.step_lifecycle(LifecycleEvent::KeyCheck { tick })?;
         if self.arguments.group.leads_first && self.core.as_ref().is_some_and(never_had_leader) {

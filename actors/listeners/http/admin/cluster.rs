@@ -1,4 +1,4 @@
-//! Routes that change the cluster: they add, drain, remove and replace nodes, and move replicas and leaders.
+//! Routes that change the cluster: they add, drain, remove and replace nodes, add shards, and move replicas and leaders.
 //!
 //! All are POST requests with an optional JSON body, and any node accepts them. The response is JSON once the change is committed; the
 //! cluster carries it out afterwards. Errors are plain text:
@@ -41,6 +41,7 @@ pub fn routes(context: NodeContext) -> Routes {
         .post("/api/v1/nodes", RequiredAccess::OPERATE, add)
         .post("/api/v1/nodes/{node}/crash", RequiredAccess::OPERATE, crash)
         .post("/api/v1/nodes/{node}/{action}", RequiredAccess::OPERATE, change_node)
+        .post("/api/v1/shards", RequiredAccess::ADMIN, add_shards)
         .post("/api/v1/shards/{shard}/move", RequiredAccess::OPERATE, begin_move)
         .post("/api/v1/shards/{shard}/transfer-leader", RequiredAccess::OPERATE, transfer_leader)
         .post("/api/v1/replication", RequiredAccess::OPERATE, replication)
@@ -68,6 +69,12 @@ struct ReplaceNodeBody {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct EmptyBody {}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct AddShardsBody {
+    total: u32,
+}
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -152,6 +159,13 @@ async fn crash(context: NodeContext, request: Request) -> Result<Response, Reque
 
 fn parse_node(text: &str) -> Result<NodeId, RequestError> {
     text.parse().map(NodeId).map_err(|_| RequestError::bad_request(format!("`{text}` is not a node id")))
+}
+
+async fn add_shards(context: NodeContext, request: Request) -> Result<Response, RequestError> {
+    let AddShardsBody { total } = read_json(request).await?;
+    let command = placer::add_shards_command(&context, total);
+    let command = command.map_err(|error| RequestError::new(status_for_class(error.class()), error))?;
+    forward_command(&context, command, &[]).await
 }
 
 /// Starts a replica move against this node's version of the shard map. If that version was stale, waits for the newer one and retries,

@@ -20,6 +20,8 @@ struct ShardReport {
     /// The shard's replicas, ordered by node id.
     replicas: Vec<PlacedReplica>,
     leader_url: Option<String>,
+    /// False for an added shard until every node has stored that it exists.
+    writable: bool,
     /// The state of the replica on this node.
     #[serde(flatten)]
     status: ReplicaStatus,
@@ -58,6 +60,7 @@ fn report(context: &NodeContext, replica_report: ReplicaReport) -> ShardReport {
     ShardReport {
         replicas,
         leader_url: replica_report.leader.and_then(|leader| node_url(context, leader)),
+        writable: replica_report.shard.0 < context.state.writable_shards(),
         status: replica_status(replica_report),
     }
 }

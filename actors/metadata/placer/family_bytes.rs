@@ -1,0 +1,34 @@
+//! Collects the sizes by which the leaders on this node divide `retention.bytes` within their shard families.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use millpond::id::{NodeId, ShardId};
+use millpond::limits;
+
+use super::report::NodeReport;
+use crate::context::NodeContext;
+use crate::links::RpcMethod;
+
+/// Asks the leaders of the families in which this node leads a shard for their sizes, and publishes the answers.
+///
+/// They replace all earlier answers. A shard without one counts as empty, which can only postpone a deletion.
+pub(super) fn refresh(context: &NodeContext) {
+    let (shards, node) = (context.state.shards(), context.env.node);
+    if context.config.cluster.retention.bytes.is_none() || shards.count() == shards.initial_count() {
+        return;
+    }
+    let led = (0..shards.count()).map(ShardId).filter(|shard| shards.leader(*shard) == Some(node));
+    let members = led.flat_map(|shard| shards.family(shard).members());
+    let peers: BTreeSet<NodeId> =
+        members.filter_map(|shard| shards.leader(shard)).filter(|peer| *peer != node).collect();
+    let call = |peer| context.links.call(peer, RpcMethod::Report, Bytes::new(), limits::PLACER_TICK);
+    let (calls, context) = (join_all(peers.into_iter().map(call)), context.clone());
+    tokio::spawn(async move {
+        let reports = calls.await.into_iter().filter_map(|answer| NodeReport::decode(&answer.ok()?));
+        let led = reports.chain([NodeReport::of(&context)]).flat_map(|report| report.led);
+        let bytes: BTreeMap<ShardId, u64> = led.map(|led| (led.shard, led.bytes)).collect();
+        context.state.shards().set_reported_bytes(bytes);
+    });
+}
