@@ -134,6 +134,10 @@ pub enum OperatorAction {
     LimitStreams {
         streams: u64,
     },
+    /// Grows the cluster to this many shards.
+    AddShards {
+        total: u32,
+    },
 }
 
 /// A fault and its start time.
@@ -329,6 +333,9 @@ pub struct SimulationKnobs {
     /// How many of every thousand segment blocks that followers download from a leader are corrupted in transit or given wrong records.
     #[serde(default)]
     pub spoiled_blocks: u64,
+    /// How long after a request the writers send it again, as if its response was lost. `None` disables this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resend_after_ms: Option<u64>,
     /// Capacity of each node's cache of decompressed frames.
     #[serde(default)]
     pub frame_cache_bytes: u64,

@@ -6,6 +6,7 @@
 mod access;
 mod damage;
 mod faults;
+mod growth;
 mod knobs;
 mod mistakes;
 mod scenario;
@@ -40,6 +41,7 @@ pub fn generate_case(seed: u64, nodes: u64) -> SimulationCase {
     operations.extend(upgrade);
     operations.extend(access::generate(seed, busy_ms));
     operations.extend(stream_limit);
+    operations.extend(growth::generate(seed, &mut knobs, busy_ms));
     operations.sort_by_key(|planned| planned.at_ms);
     SimulationCase {
         seed,

@@ -15,6 +15,7 @@ use millpond::id::{NodeId, ShardId};
 use millpond::placement::{MemberState, MoveReason};
 use millpond_actors::messages::ReplicaMessage;
 use millpond_actors::messages::append::MetadataOutcome;
+use millpond_actors::metadata::placer::add_shards_command;
 use millpond_actors::metadata::propose::propose_command;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -114,6 +115,7 @@ impl SimulatedOperators {
             }
             OperatorAction::Exchange { node, newer } => return self.switch_build(node, newer),
             OperatorAction::FinishUpgrade => self.finish_upgrade(attempt_number),
+            OperatorAction::AddShards { total } => self.add_shards(&cluster, total, attempt_number),
             OperatorAction::CreateToken { token } => Ok(TokenAndRateLimitModel::create(token)),
             OperatorAction::RevokeToken { token } => self
                 .access_model
@@ -192,6 +194,24 @@ impl SimulatedOperators {
         } else {
             Err(again("some nodes are unreachable or run the older build"))
         }
+    }
+
+    /// Adds shards only while no member has lost data. A new shard could otherwise start with most of its replicas on such nodes.
+    fn add_shards(
+        &self,
+        cluster: &ClusterState,
+        total: u32,
+        attempt_number: usize,
+    ) -> Result<ClusterCommand, OperatorAttemptResult> {
+        let again = |why: &str| OperatorAttemptResult::Retry(why.to_owned());
+        let is_listed =
+            |node: &SimNode| cluster.members().get(&node.id).is_some_and(|it| it.state != MemberState::Removed);
+        if self.nodes.iter().any(|node| is_listed(node) && (node.is_damaged() || state(cluster, node).is_none())) {
+            return Err(again("a member has lost data"));
+        }
+        let ups: Vec<RunningNode> = self.nodes.iter().filter_map(|node| node.up()).filter(is_member).collect();
+        let up = ups.get(attempt_number % ups.len().max(1)).ok_or_else(|| again("no cluster member is up"))?;
+        add_shards_command(&up.context, total).map_err(|why| again(&why.to_string()))
     }
 
     /// Lowers the replication factor only while all members are up. Otherwise a node that is down could hold one of two remaining replicas,

@@ -12,7 +12,7 @@ mod slow_client;
 mod tail_client;
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -25,7 +25,7 @@ use millpond::storage::lossy::SeededRng;
 use millpond_actors::testbed::encoders::IngestWireFormat;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::case::SimulationKnobs;
@@ -110,9 +110,9 @@ impl ClientWorkload {
     }
 
     /// Checks the acknowledgements that syslog, Fluent and similar connections received against the final shard contents.
-    pub fn check_senders(&self, content: &BTreeMap<ShardId, Vec<StoredRecord>>) {
+    pub fn check_senders(&self, content: &BTreeMap<ShardId, Vec<StoredRecord>>, shards: u32) {
         // Skip the check if a shard could not be read. The history check reports that.
-        if content.len() == self.knobs.shards as usize {
+        if content.len() == shards as usize {
             let violations = self.ledger().check(content.values().flatten().map(|held| held.id));
             violations.iter().for_each(|violation| self.observed.violation(violation));
         }
@@ -135,7 +135,8 @@ impl ClientWorkload {
         let mut seeds = SeededRng::new(seed);
         for client in 0..u64::from(self.knobs.clients) {
             let (workload, rng) = (Arc::clone(self), SeededRng::new(seeds.next_u64()));
-            self.client(format!("writer {client}"), async move { WriterClient { workload, rng, client }.run().await });
+            let writer = WriterClient { workload, rng, client, to_resend: VecDeque::new() };
+            self.client(format!("writer {client}"), writer.run());
         }
         let (workload, rng) = (Arc::clone(self), SeededRng::new(seeds.next_u64()));
         let reader = ReaderClient { workload, rng, reads: 0, ends: BTreeMap::new() };
@@ -252,6 +253,8 @@ struct WriterClient {
     workload: Arc<ClientWorkload>,
     rng: SeededRng,
     client: u64,
+    /// Acknowledged requests, each with the time at which it is sent again.
+    to_resend: VecDeque<(Instant, SimPushRequest)>,
 }
 
 impl WriterClient {
@@ -262,6 +265,7 @@ impl WriterClient {
     async fn run(mut self) {
         while !self.workload.is_ending() {
             self.push().await;
+            self.resend().await;
             sleep(self.workload.pause(&mut self.rng)).await;
         }
         // Send one last push request, which must succeed because all faults have been healed.
@@ -303,6 +307,20 @@ impl WriterClient {
             push.sent.iter().for_each(|sent| workload.sent_records().stored(sent.id));
         }
         workload.observed.trace.line(format_args!("client {} {call} {outcome:?}", self.client));
+        let may_resend = outcome == AppendResult::Stored && self.protocol() != Some(IngestWireFormat::Syslog);
+        if let Some(delay_ms) = workload.knobs.resend_after_ms.filter(|_| may_resend) {
+            self.to_resend.push_back((Instant::now() + Duration::from_millis(delay_ms), push));
+        }
+    }
+
+    /// Sends the oldest acknowledged request again if it is due. Whatever the response, that must store nothing.
+    async fn resend(&mut self) {
+        if self.to_resend.front().is_some_and(|(due, _)| *due <= Instant::now())
+            && let Some((_, push)) = self.to_resend.pop_front()
+            && self.attempt(&push).await.is_some_and(|response| response.status.is_success())
+        {
+            self.workload.observed.saw("request sent again");
+        }
     }
 
     async fn attempt(&mut self, push: &SimPushRequest) -> Option<HttpResponse> {

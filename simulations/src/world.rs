@@ -17,6 +17,7 @@ use millpond::consensus::RaftRole;
 use millpond::id::{ClusterVersion, Offset, ShardId};
 use millpond::limits;
 use millpond::memory::NodeMemoryLimits;
+use millpond::placement::MemberState;
 use millpond::query::split::SplitThresholds;
 use millpond::storage::lossy::LossyDisk;
 use millpond::storage::wal::WalOptions;
@@ -100,7 +101,7 @@ struct Simulation {
     operators: Arc<SimulatedOperators>,
     workload: Arc<ClientWorkload>,
     observer: Arc<SimulationObserver>,
-    shards: u32,
+    initial_shards: u32,
     /// Time allowed for convergence after the last fault.
     convergence_timeout: Duration,
     actors_before: usize,
@@ -135,8 +136,8 @@ impl Simulation {
         let moving = CONVERGENCE_TIMEOUT_WITH_MOVES + Duration::from_millis(membership.rehome_after_ms);
         let convergence_timeout = if moves { moving } else { CONVERGENCE_TIMEOUT };
         let actors_before = ractor::registry::get_all_pids().len();
-        let (injector, shards) = (Arc::new(injector), knobs.shards);
-        Self { nodes, injector, operators, workload, observer, shards, convergence_timeout, actors_before }
+        let (injector, initial_shards) = (Arc::new(injector), knobs.shards);
+        Self { nodes, injector, operators, workload, observer, initial_shards, convergence_timeout, actors_before }
     }
 
     async fn run(&self, case: &SimulationCase) {
@@ -171,7 +172,10 @@ impl Simulation {
         for violation in check(&self.workload.history()) {
             self.observer.violation(violation);
         }
-        self.workload.check_senders(&content);
+        self.workload.check_senders(&content, self.shards());
+        if content.range(ShardId(self.initial_shards)..).any(|(_, records)| !records.is_empty()) {
+            self.observer.saw("added shard has records");
+        }
         self.check_queries(case, &content).await;
         if let Some(left) = memory::find_leak(&self.nodes).await {
             self.observer.violation(format_args!("memory: {left}"));
@@ -224,6 +228,11 @@ impl Simulation {
         }
     }
 
+    /// Returns the number of shards, including added ones.
+    fn shards(&self) -> u32 {
+        membership::latest(&self.nodes).total_shards().max(self.initial_shards)
+    }
+
     /// Returns the members with uncorrupted disks, which must have complete data at the end.
     fn intact_members<'a>(&'a self, cluster: &'a ClusterState) -> impl Iterator<Item = &'a Arc<SimNode>> {
         self.nodes.iter().filter(|node| membership::state(cluster, node).is_some() && !node.is_damaged())
@@ -248,8 +257,14 @@ impl Simulation {
                 ));
             }
         }
+        let is_present = |id: &_| self.intact_members(&cluster).any(|node| node.id == *id);
+        let all_present =
+            cluster.members().iter().all(|(id, member)| member.state == MemberState::Removed || is_present(id));
+        if all_present && cluster.writable_shards() < cluster.total_shards() {
+            return Some("the added shards are not writable".to_owned());
+        }
         let misplaced = membership::placement_problem(&cluster, &self.nodes);
-        misplaced.or_else(|| (0..self.shards).find_map(|shard| self.replica_divergence(&cluster, ShardId(shard))))
+        misplaced.or_else(|| (0..self.shards()).find_map(|shard| self.replica_divergence(&cluster, ShardId(shard))))
     }
 
     /// Returns a reason why the replicas of a shard are not in sync, if any.
@@ -279,7 +294,7 @@ impl Simulation {
         let cluster = membership::latest(&self.nodes);
         self.intact_members(&cluster).find_map(|node| {
             let up = node.up()?;
-            let unplaced = (0..self.shards).map(ShardId).find(|shard| {
+            let unplaced = (0..self.shards()).map(ShardId).find(|shard| {
                 let dir = format!("shards/{}/", shard.0);
                 let runs = up.context.state.shards().status(*shard).is_some_and(|status| status.replica.is_some());
                 !membership::has_replica(&cluster, node, *shard)
@@ -294,7 +309,7 @@ impl Simulation {
         let cluster = membership::latest(&self.nodes);
         let mut content: BTreeMap<ShardId, Vec<StoredRecord>> = BTreeMap::new();
         for node in &self.nodes {
-            for shard in (0..self.shards).map(ShardId) {
+            for shard in (0..self.shards()).map(ShardId) {
                 if membership::has_replica(&cluster, node, shard)
                     && let Some(records) = self.read(node, shard).await
                     && content.get(&shard).is_none_or(|longest| longest.len() < records.len())
@@ -310,7 +325,7 @@ impl Simulation {
     async fn check_queries(&self, case: &SimulationCase, content: &BTreeMap<ShardId, Vec<StoredRecord>>) {
         let cluster = membership::latest(&self.nodes);
         let nodes: Vec<Arc<SimNode>> = self.intact_members(&cluster).cloned().collect();
-        if self.observer.has_no_violations() && !nodes.is_empty() && content.len() == self.shards as usize {
+        if self.observer.has_no_violations() && !nodes.is_empty() && content.len() == self.shards() as usize {
             self.workload
                 .check_queries_after_convergence(&nodes, content, &mut SimRng::new(case.seed, "asking at rest"))
                 .await;

@@ -56,6 +56,7 @@ pub(super) fn generate(rng: &mut SimRng) -> SimulationKnobs {
         dialects: Vec::new(),
         senders: None,
         spoiled_blocks: 0,
+        resend_after_ms: None,
         frame_cache_bytes: 0,
         bundling: None,
         dashboard: None,

@@ -136,11 +136,11 @@ fn most_seeds_change_membership_and_every_operation_occurs() {
         let single = |planned: &TimedOperatorAction| planned.operation == OperatorAction::SetReplication { copies: 1 };
         assert!(!(flips && case.operations.iter().any(single)), "seed {seed}: a bit flip may corrupt the only replica");
     }
-    assert_eq!(seen.len(), 15, "{seen:?}");
+    assert_eq!(seen.len(), 16, "{seen:?}");
     assert!(seen.values().all(|times| *times > 100), "{seen:?}");
     assert!(with_spares > SEEDS && losses > 1_000, "{with_spares} seeds with {losses} losses");
     let keeps_members = |planned: &TimedOperatorAction| {
-        ["replace-store", "create-token", "revoke-token", "limit-tenant", "limit-streams"]
+        ["replace-store", "create-token", "revoke-token", "limit-tenant", "limit-streams", "add-shards"]
             .contains(&kind(&planned.operation).as_str())
     };
     assert!(fixed_membership_cases().all(|case| case.operations.iter().all(keeps_members) || case.upgrades));
