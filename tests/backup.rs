@@ -8,6 +8,7 @@ use std::process::Output;
 
 use hyper_util::rt::TokioIo;
 use millpond::backup::BackupManifest;
+use millpond::id::ClusterVersion;
 use millpond_actors::testbed::observe::{self, ReadSource};
 use millpond_client::http::{PushOutcome, PushStreamEncoder, encode};
 use s3s::auth::SimpleAuth;
@@ -197,6 +198,12 @@ async fn corrupt_and_missing_backup_files_are_reported_and_not_restored() {
     let missing = run_failing(&["backup", "verify", &url], &[]).await;
     assert!(missing.contains("segments/") && missing.contains(" does not exist in "), "{missing}");
     fs::write(&segment, &whole).unwrap();
+    let list = only_file(&backup_dir.path().join("lists"), "");
+    flip_a_bit(&list);
+    let damaged = run_failing(&["backup", "verify", &url], &[]).await;
+    assert!(damaged.contains("offsets 0 to 499") && damaged.contains("lists/"), "{damaged}");
+    assert!(run_failing(&["restore", "--from", &url, "--to", &to], &[]).await.contains("is damaged"));
+    flip_a_bit(&list);
     assert!(run_ok(&["backup", "verify", &url], &[]).await.contains("500 records"));
     run_ok(&["restore", "--from", &url, "--to", &to], &[]).await;
     assert_eq!(records_of(&target, "one").await, records_of(&world, "one").await);
@@ -530,7 +537,7 @@ async fn a_secured_cluster_is_restored_with_its_limits_and_with_its_tokens_only_
     let file = only_file(&old.dir.path().join("backups/backups"), ".json");
     let manifest =
         BackupManifest::decode(file.file_stem().unwrap().to_str().unwrap(), &fs::read(&file).unwrap()).unwrap();
-    fs::write(&file, manifest.encode()).unwrap();
+    fs::write(&file, manifest.encode(None, ClusterVersion::NEWEST).unwrap()).unwrap();
     let output_text = as_admin(&new, &restore(&["--tokens"])).await;
     assert!(output_text.contains("did not save tokens or tenant limits"), "{output_text}");
     let (succeeded, output_text) = run_secured(&old, "", &["restore", "--from", &url, "--to", &old.url(1)]).await;

@@ -5,12 +5,17 @@
 //! object store. It runs one backup at a time. A restart loses the running backup, which never becomes visible: a backup exists only once
 //! its manifest is written, and that is the last step.
 //!
-//! `run` performs one backup, `seal` serves the requests of other nodes' backups, and `store` wraps the object store.
+//! `run` performs one backup, `previous` finds what it can reuse, and `cleanup` expires old ones. `seal` serves the requests of other nodes'
+//! backups, and `store` wraps the object store.
 
+mod cleanup;
 pub mod metrics;
+mod previous;
 mod run;
 pub mod seal;
 pub mod store;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -353,7 +358,9 @@ async fn run_and_expire(
     let cluster = order.cluster;
     let manifest = run::run(&context, &store, order, &tally).await?;
     if let Some(keep) = keep
-        && let Err(error) = run::expire_old_backups(&context, &store, cluster, keep).await
+        && let Err(error) =
+            cleanup::expire_old_backups(&store, cluster, keep, context.env.clock.now(), limits::BACKUP_OBJECTS_PER_PASS)
+                .await
     {
         tracing::warn!(%error, "cannot remove old backups; the next backup will retry");
     }

@@ -13,10 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use millpond::backup::wire::{ScrubRequest, SealRequest, SealResponse};
-use millpond::backup::{
-    BackupAccess, BackupManifest, BackupSegmentEntry, BackupShardEntry, BackupStoreContents, SegmentBackupAction,
-    expire, plan,
-};
+use millpond::backup::{BackupAccess, BackupManifest, BackupSegmentEntry, BackupShardEntry, SegmentBackupAction};
 use millpond::class::ErrorClass;
 use millpond::entry::RaftPosition;
 use millpond::id::{ClusterId, NodeId, Offset, ShardId};
@@ -30,6 +27,7 @@ use ractor::concurrency::oneshot;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use super::previous::{PreviousBackup, PreviousShard};
 use super::store::{BackupStore, BackupStoreError};
 use super::{retention_entry, seal};
 use crate::backup::metrics::BackupMetrics;
@@ -130,10 +128,16 @@ pub(super) async fn run(
         if !context.knows_all_shards().await {
             return Err(BackupRunError::Behind);
         }
-        let newest = store.newest(job.cluster).await?;
-        let known = BackupStoreContents::new(newest.as_ref(), store.segments(context.env.clock.now()).await?);
+        let has_lists = BackupManifest::has_lists_at(context.state.cluster().version());
+        let now = context.env.clock.now();
+        let previous = PreviousBackup::load(store, job.cluster, now, limits::BACKUP_OBJECTS_PER_PASS).await?;
+        let previous = &previous;
         let shards = stream::iter((0..context.state.shards().count()).map(ShardId));
-        let shards = shards.map(|shard| back_up(context, store, shard, &known, progress));
+        let shards = shards.map(|shard| async move {
+            let previous = previous.shard(store, shard).await?;
+            let entry = back_up(context, store, shard, &previous, progress).await?;
+            Ok::<_, BackupRunError>(if has_lists { previous.write_lists(store, entry).await? } else { entry })
+        });
         let shards: Vec<BackupShardEntry> = shards.buffered(limits::BACKUP_SHARDS_AT_ONCE).try_collect().await?;
         let manifest = BackupManifest {
             id: job.id,
@@ -171,28 +175,6 @@ async fn access(context: &NodeContext) -> Result<BackupAccess, BackupRunError> {
     Ok(BackupAccess::from(context.state.cluster().borrow().access()))
 }
 
-/// Retires all but the newest `keep` backups of a cluster and deletes objects that are no longer needed.
-pub(super) async fn expire_old_backups(
-    context: &NodeContext,
-    store: &BackupStore,
-    cluster: ClusterId,
-    keep: u64,
-) -> Result<(), BackupStoreError> {
-    let catalogue = store.catalogue(context.env.clock.now()).await?;
-    let expiry = expire(&catalogue, cluster, usize::try_from(keep).unwrap_or(usize::MAX));
-    for id in &expiry.retire {
-        tracing::info!(%id, "retiring an old backup");
-        store.retire(id).await?;
-    }
-    for object in &expiry.files {
-        store.delete_segment(object).await?;
-    }
-    for id in &expiry.forget {
-        store.delete_retired(id).await?;
-    }
-    Ok(())
-}
-
 /// The reason that an attempt to back up a shard failed.
 enum ShardBackupError {
     /// A retry may succeed.
@@ -223,14 +205,14 @@ async fn back_up(
     context: &NodeContext,
     store: &BackupStore,
     shard: ShardId,
-    known: &BackupStoreContents,
+    previous: &PreviousShard<'_>,
     progress: &BackupProgress,
 ) -> Result<BackupShardEntry, BackupRunError> {
     let mut uploaded = BTreeMap::new();
     let (mut why, mut damaged) = (String::new(), 0);
     for _ in 0..limits::BACKUP_SHARD_ATTEMPTS {
         progress.update(shard, |counts| *counts = BackupCounts::default());
-        match attempt(context, store, shard, known, progress, &mut uploaded).await {
+        match attempt(context, store, shard, previous, progress, &mut uploaded).await {
             Ok(entry) => return Ok(entry),
             Err(ShardBackupError::Fatal(error)) => return Err(error),
             Err(ShardBackupError::Retry(reason)) => why = reason,
@@ -251,7 +233,7 @@ async fn attempt(
     context: &NodeContext,
     store: &BackupStore,
     shard: ShardId,
-    known: &BackupStoreContents,
+    previous: &PreviousShard<'_>,
     progress: &BackupProgress,
     uploaded: &mut BTreeMap<String, UploadedSegment>,
 ) -> Result<BackupShardEntry, ShardBackupError> {
@@ -260,7 +242,7 @@ async fn attempt(
     let source = BackupSourceNode { context, shard, node: leader };
     let (position, steps) = match source.seal().await? {
         Some(snapshot) => {
-            let steps = plan(shard, &snapshot.segments, known);
+            let steps = previous.plan(&snapshot.segments);
             (snapshot.position, steps.into_iter().map(|step| (step, snapshot.lease)).collect())
         }
         None => (RaftPosition::default(), Vec::new()),
@@ -273,6 +255,11 @@ async fn attempt(
     for (step, lease) in &steps {
         let (entry, fresh, elsewhere) = match step {
             SegmentBackupAction::Reuse(entry) => (*entry, false, false),
+            SegmentBackupAction::Upload(entry)
+                if !uploaded.contains_key(&entry.object()) && is_already_stored(context, store, entry).await? =>
+            {
+                (*entry, false, false)
+            }
             SegmentBackupAction::Upload(entry) => {
                 let object = entry.object();
                 let copied = match uploaded.get(&object) {
@@ -298,6 +285,16 @@ async fn attempt(
     }
     progress.update(shard, |counts| counts.shards_done = 1);
     Ok(BackupShardEntry::new(shard, position, segments))
+}
+
+/// Returns true if another backup, which may have been interrupted, uploaded this segment recently.
+async fn is_already_stored(
+    context: &NodeContext,
+    store: &BackupStore,
+    entry: &BackupSegmentEntry,
+) -> Result<bool, BackupStoreError> {
+    let object = store.segment_object(entry, context.env.clock.now()).await?;
+    Ok(object.is_some_and(|object| object.is_reusable_as(entry)))
 }
 
 fn entry_of(step: &SegmentBackupAction) -> &BackupSegmentEntry {

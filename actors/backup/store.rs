@@ -9,10 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::TryStreamExt;
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt, TryStreamExt};
 use millpond::backup::{
-    BackupAccess, BackupCatalogue, BackupError, BackupManifest, BackupSegmentEntry, ListedSegmentObject,
-    RestoreProgress, RetiredManifest, manifest_id,
+    BackupAccess, BackupError, BackupListEntry, BackupManifest, BackupSegmentEntry, RestoreProgress, SegmentPage,
+    StoredObject, manifest_id,
 };
 use millpond::class::ErrorClass;
 use millpond::config::{BackupStoreLocation, BackupStoreUrl};
@@ -21,13 +22,14 @@ use millpond::limits;
 use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, RetryConfig, WriteMultipart};
+use object_store::{MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig, WriteMultipart};
 use tokio::runtime::Handle;
 use xxhash_rust::xxh3::Xxh3;
 
 const BACKUPS: &str = "backups";
 const RETIRED: &str = "retired";
 const SEGMENTS: &str = "segments";
+const LISTS: &str = "lists";
 const RESTORES: &str = "restores";
 
 /// Advice appended to S3 errors if the environment has no credentials. The client then tries the host's instance role, which fails with an
@@ -107,12 +109,24 @@ pub struct BackupStore {
     objects: Arc<dyn ObjectStore>,
 }
 
-/// An object's size and modification time, in nanoseconds since the Unix epoch.
+/// The kinds of content-addressed objects, which backups share.
 #[derive(Clone, Copy, Debug)]
-struct ObjectInfo {
-    bytes: u64,
-    written: i64,
+pub(super) enum ObjectKind {
+    Segment,
+    List,
 }
+
+impl ObjectKind {
+    fn dir(self) -> &'static str {
+        match self {
+            Self::Segment => SEGMENTS,
+            Self::List => LISTS,
+        }
+    }
+}
+
+/// The names of the objects in a directory, with their sizes and ages, in no particular order.
+type ObjectListing<'a> = BoxStream<'a, Result<(String, StoredObject), BackupStoreError>>;
 
 impl BackupStore {
     /// Opens the store at `url` for reading. Blocks briefly.
@@ -193,26 +207,34 @@ impl BackupStore {
         }
     }
 
-    async fn list(&self, dir: &str) -> Result<BTreeMap<String, ObjectInfo>, BackupStoreError> {
+    fn list(&self, dir: &'static str, now: i64) -> ObjectListing<'_> {
+        let named =
+            move |meta: ObjectMeta| (meta.location.filename().unwrap_or_default().to_owned(), stored(&meta, now));
         let listing = self.objects.list(Some(&self.prefix.clone().join(dir)));
-        let found = listing.try_fold(BTreeMap::new(), |mut found, meta| async move {
-            if let Some(name) = meta.location.filename() {
-                let written = meta.last_modified.timestamp_nanos_opt().unwrap_or(0);
-                found.insert(name.to_owned(), ObjectInfo { bytes: meta.size, written });
-            }
-            Ok(found)
-        });
-        found.await.map_err(self.request_error("list", dir))
+        listing.map(move |found| found.map(named).map_err(self.request_error("list", dir))).boxed()
     }
 
-    async fn ids(&self, dir: &str) -> Result<BTreeMap<String, ObjectInfo>, BackupStoreError> {
-        let found = self.list(dir).await?.into_iter();
-        Ok(found.filter_map(|(name, found)| Some((manifest_id(&name)?.to_owned(), found))).collect())
+    /// Returns the ids and ages of the manifests in a directory.
+    async fn ids(&self, dir: &'static str, now: i64) -> Result<BTreeMap<String, Duration>, BackupStoreError> {
+        let (mut listing, mut ids) = (self.list(dir, now), BTreeMap::new());
+        while let Some((name, object)) = listing.try_next().await? {
+            ids.extend(manifest_id(&name).map(|id| (id.to_owned(), object.age)));
+        }
+        Ok(ids)
     }
 
     /// Returns the ids of all backups, oldest first.
     pub async fn backups(&self) -> Result<Vec<String>, BackupStoreError> {
-        Ok(self.ids(BACKUPS).await?.into_keys().collect())
+        Ok(self.ids(BACKUPS, 0).await?.into_keys().collect())
+    }
+
+    /// Returns the ids of the retired backups, and how long ago each was retired.
+    pub(super) async fn retired(&self, now: i64) -> Result<BTreeMap<String, Duration>, BackupStoreError> {
+        self.ids(RETIRED, now).await
+    }
+
+    pub(super) async fn retired_manifest(&self, id: &str) -> Result<BackupManifest, BackupStoreError> {
+        self.manifest_in(RETIRED, id).await
     }
 
     pub async fn manifest(&self, id: &str) -> Result<BackupManifest, BackupStoreError> {
@@ -252,15 +274,41 @@ impl BackupStore {
         access: &BackupAccess,
         cluster_version: ClusterVersion,
     ) -> Result<(), BackupStoreError> {
-        self.put(BACKUPS, &format!("{}.json", manifest.id), manifest.encode_with(Some(access), cluster_version)).await
+        let bytes = manifest.encode(Some(access), cluster_version).map_err(|error| self.content_error(error))?;
+        self.put(BACKUPS, &format!("{}.json", manifest.id), bytes).await
     }
 
-    /// Lists all segment objects. `now` is in nanoseconds since the Unix epoch.
-    pub async fn segments(&self, now: i64) -> Result<BTreeMap<String, ListedSegmentObject>, BackupStoreError> {
-        let found = self.list(SEGMENTS).await?.into_iter();
-        Ok(found
-            .map(|(name, found)| (name, ListedSegmentObject { bytes: found.bytes, age: age(now, found.written) }))
-            .collect())
+    /// Returns the segments of one page of a shard. A list is downloaded and verified.
+    pub async fn page(&self, page: SegmentPage<'_>) -> Result<Vec<BackupSegmentEntry>, BackupStoreError> {
+        match page {
+            SegmentPage::Inline(segments) => Ok(segments.to_vec()),
+            SegmentPage::List(list) => {
+                list.decode(&self.get(LISTS, &list.object()).await?).map_err(|error| self.content_error(error))
+            }
+        }
+    }
+
+    pub(super) async fn put_list(&self, list: &BackupListEntry, bytes: Bytes) -> Result<(), BackupStoreError> {
+        self.put(LISTS, &list.object(), bytes).await
+    }
+
+    /// Lists all objects of a kind. `now` is in nanoseconds since the Unix epoch.
+    pub(super) fn objects(&self, kind: ObjectKind, now: i64) -> ObjectListing<'_> {
+        self.list(kind.dir(), now)
+    }
+
+    /// Returns the size and age of a segment's object, or `None` if the store lacks it.
+    pub(super) async fn segment_object(
+        &self,
+        entry: &BackupSegmentEntry,
+        now: i64,
+    ) -> Result<Option<StoredObject>, BackupStoreError> {
+        match self.objects.head(&self.path(SEGMENTS, &entry.object())).await {
+            Ok(meta) => Ok(Some(stored(&meta, now))),
+            // S3 denies the request for a missing object if the credentials may list only a prefix. The upload reports a real denial.
+            Err(object_store::Error::NotFound { .. } | object_store::Error::PermissionDenied { .. }) => Ok(None),
+            Err(error) => Err(self.request_error("check", &format!("{SEGMENTS}/{}", entry.object()))(error)),
+        }
     }
 
     /// Downloads a segment without verifying it.
@@ -290,28 +338,6 @@ impl BackupStore {
         })
     }
 
-    /// Lists the live backups, retired backups and segments, to decide what can be deleted. The read order matters: a manifest that moves
-    /// from `backups/` to `retired/` is seen in at least one of them, and a segment that is written concurrently appears as recent.
-    pub async fn catalogue(&self, now: i64) -> Result<BackupCatalogue, BackupStoreError> {
-        let (mut live, mut retired) = (Vec::new(), Vec::new());
-        for id in self.backups().await? {
-            match self.manifest(&id).await {
-                Ok(manifest) => live.push(manifest),
-                Err(BackupStoreError::Missing { .. }) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        for (id, found) in self.ids(RETIRED).await? {
-            match self.manifest_in(RETIRED, &id).await {
-                Ok(manifest) => retired.push(RetiredManifest { manifest, age: age(now, found.written) }),
-                Err(BackupStoreError::Missing { .. }) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        let files = self.segments(now).await?.into_iter().map(|(name, listed)| (name, listed.age)).collect();
-        Ok(BackupCatalogue { live, retired, files })
-    }
-
     /// Marks a backup for deletion by moving its manifest to `retired/`. Its segments are kept for a grace period.
     pub async fn retire(&self, id: &str) -> Result<(), BackupStoreError> {
         let name = format!("{id}.json");
@@ -325,9 +351,9 @@ impl BackupStore {
         self.remove(RETIRED, &format!("{id}.json")).await
     }
 
-    /// Deletes a segment that no manifest references.
-    pub async fn delete_segment(&self, object: &str) -> Result<(), BackupStoreError> {
-        self.remove(SEGMENTS, object).await
+    /// Deletes an object that no manifest references.
+    pub(super) async fn delete(&self, kind: ObjectKind, object: &str) -> Result<(), BackupStoreError> {
+        self.remove(kind.dir(), object).await
     }
 
     /// Returns the progress of restoring a backup into a cluster, or `None` if that restore never started.
@@ -358,8 +384,12 @@ fn retry_config() -> RetryConfig {
     RetryConfig { max_retries, retry_timeout, ..RetryConfig::default() }
 }
 
-fn age(now: i64, written: i64) -> Duration {
-    Duration::from_nanos(u64::try_from(now.saturating_sub(written)).unwrap_or(0))
+fn stored(meta: &ObjectMeta, now: i64) -> StoredObject {
+    let written = meta.last_modified.timestamp_nanos_opt().unwrap_or(0);
+    StoredObject {
+        bytes: meta.size,
+        age: Duration::from_nanos(u64::try_from(now.saturating_sub(written)).unwrap_or(0)),
+    }
 }
 
 /// A multipart upload that is aborted on drop, because the object store would otherwise keep, and bill for, the uploaded parts.

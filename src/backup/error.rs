@@ -19,6 +19,11 @@ pub enum BackupError {
     /// An object in the backup store was written in a newer format.
     #[error("{name} has format version {found}, but this build reads version {known}: use a newer millpond")]
     Version { name: String, found: u64, known: u64 },
+    /// A manifest would exceed the size that builds can read.
+    #[error(
+        "the manifest would have {bytes} bytes, which is too large: run `millpond upgrade finish` to back up this many segments"
+    )]
+    ManifestTooLarge { bytes: usize },
     /// A segment cannot be opened, or one of its blocks fails its checksum.
     #[error("cannot read backup segment {name}: {source}")]
     Segment { name: String, source: SegmentError },
@@ -49,6 +54,7 @@ impl BackupError {
         match self {
             Self::Damaged { .. }
             | Self::Version { .. }
+            | Self::ManifestTooLarge { .. }
             | Self::Segment { .. }
             | Self::Block { .. }
             | Self::InvalidRequest(_)

@@ -1,7 +1,7 @@
 //! The manifest of a backup: `backups/<id>.json`, two lines of JSON.
 //!
 //! ```text
-//! {"millpond_backup": 3, "bytes": LENGTH, "xxh3_128": "SUM"}      length and checksum of the second line, without its newline
+//! {"millpond_backup": 4, "bytes": LENGTH, "xxh3_128": "SUM"}      length and checksum of the second line, without its newline
 //! {
 //!   "id":       the object's name without its extension: UTC time, a hyphen, eight hexadecimal digits
 //!   "cluster":  32 hexadecimal digits          "name": the cluster's human-readable name
@@ -20,6 +20,11 @@
 //!       "earliest", "latest": timestamps in nanoseconds since the Unix epoch
 //!       "raw_bytes":          uncompressed size of lines and metadata
 //!     }, ... in offset order]
+//!     "lists": [{            instead of "segments", which is then empty; see `list.rs`
+//!       "from", "to":         offsets of the first and the last record
+//!       "bytes", "hash":      the list's length and its xxh3-128
+//!       "segments", "segment_bytes", "records": totals of the list
+//!     }, ... in offset order]
 //!   }, ... in shard order]
 //!   "access": tokens and tenant limits, see `access.rs`
 //! }
@@ -30,18 +35,23 @@
 //!
 //! Versions 2 and 3 have the same fields. Version 3 means that segments may contain blocks of format 4. A build that cannot decode them
 //! refuses the manifest; it would otherwise report the backup as corrupt, or restore only a part of it.
+//!
+//! Version 4 adds `lists`. An older build would take such a backup for empty and delete its segments, so it must refuse the manifest. A
+//! backup that began before the upgrade was finished has version 4 without lists.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{BackupAccess, BackupError};
+use super::{BackupAccess, BackupError, BackupListEntry};
 use crate::entry::{RaftPosition, SegmentMeta};
 use crate::id::{ClusterId, ClusterVersion, Offset, RaftIndex, ShardId, Term};
 use crate::limits::{BACKUP_MANIFEST_BYTES_MAX, SHARDS_MAX};
 
-const VERSION: u64 = 3;
+const VERSION: u64 = 4;
+/// The version that is written at cluster version 5.
+const VERSION_3: u64 = 3;
 /// The version that is written as long as all blocks have format 3.
 const VERSION_2: u64 = 2;
 /// The first version of the manifest format, which has no retention settings.
@@ -102,8 +112,20 @@ pub struct BackupShardEntry {
     pub index: u64,
     /// The term of the last Raft entry in the shard's snapshot.
     pub term: u64,
-    /// The shard's segments, in offset order.
+    /// The shard's segments in offset order, unless they are in `lists`. Read both through [`BackupShardEntry::pages`].
     pub segments: Vec<BackupSegmentEntry>,
+    /// The lists of the shard's segments, in offset order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lists: Vec<BackupListEntry>,
+}
+
+/// Consecutive segments of a shard, which are read together.
+#[derive(Clone, Copy, Debug)]
+pub enum SegmentPage<'a> {
+    /// The segments are in the manifest.
+    Inline(&'a [BackupSegmentEntry]),
+    /// The segments are in a separate object.
+    List(&'a BackupListEntry),
 }
 
 /// One segment of a backup.
@@ -151,6 +173,12 @@ impl BackupSegmentEntry {
         format!("{:032x}-{}", self.hash, self.bytes)
     }
 
+    /// Returns the number of records.
+    #[must_use]
+    pub const fn records(&self) -> u64 {
+        self.to.saturating_sub(self.from).saturating_add(1)
+    }
+
     /// Converts this manifest entry to the segment metadata that shard snapshots use.
     #[must_use]
     pub const fn meta(&self) -> SegmentMeta {
@@ -172,8 +200,29 @@ impl BackupShardEntry {
     #[must_use]
     pub const fn new(shard: ShardId, position: RaftPosition, segments: Vec<BackupSegmentEntry>) -> Self {
         let (RaftIndex(index), Term(term)) = (position.index, position.term);
-        Self { shard: shard.0, index, term, segments }
+        Self { shard: shard.0, index, term, segments, lists: Vec::new() }
     }
+
+    /// Returns the pages that hold the shard's segments, in offset order.
+    #[must_use]
+    pub fn pages(&self) -> Vec<SegmentPage<'_>> {
+        if self.lists.is_empty() {
+            return vec![SegmentPage::Inline(&self.segments)];
+        }
+        self.lists.iter().map(SegmentPage::List).collect()
+    }
+
+    fn is_in_order(&self) -> bool {
+        let apart = self.lists.windows(2).all(|pair| pair[0].to < pair[1].from);
+        let lists = apart && self.lists.iter().all(|list| list.from <= list.to);
+        lists && are_in_order(&self.segments) && (self.lists.is_empty() || self.segments.is_empty())
+    }
+}
+
+/// Returns true if no segment is empty, and each follows the one before it.
+pub(super) fn are_in_order(segments: &[BackupSegmentEntry]) -> bool {
+    let apart = segments.windows(2).all(|pair| pair[0].to < pair[1].from);
+    apart && segments.iter().all(|segment| segment.from <= segment.to && segment.bytes > 0)
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -202,7 +251,7 @@ pub(super) fn read_body<T: DeserializeOwned>(id: &str, bytes: &[u8]) -> Result<T
     let (header, body) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
     let header: ManifestHeader =
         serde_json::from_slice(header).map_err(|_| damaged(id, "its first line is not a valid header"))?;
-    if ![VERSION, VERSION_2, VERSION_1].contains(&header.millpond_backup) {
+    if !(VERSION_1..=VERSION).contains(&header.millpond_backup) {
         return Err(BackupError::Version { name: name(id), found: header.millpond_backup, known: VERSION });
     }
     let body = body.strip_suffix(b"\n").ok_or_else(|| damaged(id, "it is truncated"))?;
@@ -221,26 +270,42 @@ fn damaged(id: &str, what: &str) -> BackupError {
 }
 
 impl BackupManifest {
-    /// Encodes the manifest in the newest version, without tokens and limits.
-    #[must_use]
-    pub fn encode(&self) -> Bytes {
-        self.encode_with(None, ClusterVersion::NEWEST)
-    }
-
     /// Encodes the manifest of a cluster at `cluster_version`, optionally with the cluster's tokens and limits.
     ///
+    /// # Errors
+    /// Fails if the manifest would be too large to read back.
+    ///
     /// # Panics
-    /// Never: plain data always serializes.
-    #[must_use]
-    pub fn encode_with(&self, access: Option<&BackupAccess>, cluster_version: ClusterVersion) -> Bytes {
-        let version = if cluster_version >= ClusterVersion::FIELD_FILTERS { VERSION } else { VERSION_2 };
+    /// Panics if a shard has lists although the cluster version does not allow them.
+    pub fn encode(&self, access: Option<&BackupAccess>, cluster_version: ClusterVersion) -> Result<Bytes, BackupError> {
+        let version = if Self::has_lists_at(cluster_version) {
+            VERSION
+        } else if cluster_version >= ClusterVersion::FIELD_FILTERS {
+            VERSION_3
+        } else {
+            VERSION_2
+        };
+        let has_lists = self.shards.iter().any(|shard| !shard.lists.is_empty());
+        assert!(
+            version == VERSION || !has_lists,
+            "older builds would delete the segments of a version {version} manifest with lists"
+        );
         let body = serde_json::to_vec(&ManifestBody { manifest: self, access }).expect("plain data serializes to JSON");
         let header = ManifestHeader { millpond_backup: version, bytes: body.len() as u64, xxh3_128: xxh3_128(&body) };
         let mut bytes = serde_json::to_vec(&header).expect("plain data serializes to JSON");
         bytes.push(b'\n');
         bytes.extend_from_slice(&body);
         bytes.push(b'\n');
-        bytes.into()
+        if bytes.len() > BACKUP_MANIFEST_BYTES_MAX {
+            return Err(BackupError::ManifestTooLarge { bytes: bytes.len() });
+        }
+        Ok(bytes.into())
+    }
+
+    /// Returns true if a backup at this cluster version keeps its segments in lists.
+    #[must_use]
+    pub fn has_lists_at(cluster_version: ClusterVersion) -> bool {
+        cluster_version >= ClusterVersion::SCALING
     }
 
     /// Decodes and validates a manifest.
@@ -260,8 +325,7 @@ impl BackupManifest {
                 return Err("its shards are not in order");
             }
             before = Some(shard.shard);
-            let apart = shard.segments.windows(2).all(|pair| pair[0].to < pair[1].from);
-            if !apart || shard.segments.iter().any(|segment| segment.from > segment.to || segment.bytes == 0) {
+            if !shard.is_in_order() {
                 return Err("its segments are not in order");
             }
         }
@@ -273,21 +337,29 @@ impl BackupManifest {
         ClusterId(self.cluster)
     }
 
-    /// Returns every segment with its shard.
-    pub fn segments(&self) -> impl Iterator<Item = (ShardId, &BackupSegmentEntry)> {
-        self.shards.iter().flat_map(|shard| shard.segments.iter().map(|segment| (ShardId(shard.shard), segment)))
+    /// Returns the number of segments.
+    #[must_use]
+    pub fn segments(&self) -> u64 {
+        self.total(|_| 1, |list| list.segments)
     }
 
-    /// Returns the total size of all referenced objects.
+    /// Returns the total size of all segments.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.segments().map(|(_, segment)| segment.bytes).sum()
+        self.total(|segment| segment.bytes, |list| list.segment_bytes)
     }
 
     /// Returns the total number of records.
     #[must_use]
     pub fn records(&self) -> u64 {
-        self.segments().map(|(_, segment)| (segment.to - segment.from).saturating_add(1)).sum()
+        self.total(BackupSegmentEntry::records, |list| list.records)
+    }
+
+    fn total(&self, of_segment: fn(&BackupSegmentEntry) -> u64, of_list: fn(&BackupListEntry) -> u64) -> u64 {
+        let shards = self.shards.iter();
+        let parts =
+            shards.flat_map(|shard| shard.segments.iter().map(of_segment).chain(shard.lists.iter().map(of_list)));
+        parts.fold(0, u64::saturating_add)
     }
 }
 

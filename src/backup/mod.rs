@@ -5,12 +5,13 @@
 //!
 //! ```text
 //! segments/<xxh3-128, 32 hexadecimal digits>-<length in bytes>   a sealed segment, identical to a replica's file
+//! lists/<xxh3-128, 32 hexadecimal digits>-<length in bytes>      a list of consecutive segments of one shard
 //! backups/<id>.json                                              a manifest; a backup exists once its manifest does
 //! retired/<id>.json                                              the manifest of a retired backup
 //! restores/<id>-<cluster, 32 hexadecimal digits>.json            the progress of a restore into that cluster
 //! ```
 //!
-//! Segments are content-addressed and written once, so backups share common segments. The manifest is written last.
+//! Segments and lists are content-addressed, so backups share those that they have in common. The manifest is written last.
 //!
 //! Backups and cleanup may run concurrently on several nodes without a lock, because their time limits are far apart:
 //! - A backup is abandoned if it takes longer than `BACKUP_RUN_MAX`.
@@ -18,13 +19,15 @@
 //! - An object is deleted only if no live or retired manifest references it and it is older than `BACKUP_SAFETY`. A retired manifest is
 //!   also kept for `BACKUP_SAFETY`.
 //!
-//! [`plan()`] implements the reuse rule and [`expire()`] the deletion rule.
+//! [`plan()`] and [`StoredObject::is_reusable_as`] implement the reuse rule, and [`is_garbage`] the deletion rule.
 
 mod access;
 mod error;
 mod expire;
 mod image;
+mod list;
 mod manifest;
+mod pass;
 mod plan;
 mod progress;
 pub mod replay;
@@ -34,11 +37,13 @@ pub mod wire;
 
 pub use access::{BackupAccess, BackupToken, TenantLimitsRestorePlan};
 pub use error::BackupError;
-pub use expire::{BackupCatalogue, BackupCleanupPlan, RetiredManifest, expire};
+pub use expire::{backups_to_retire, is_garbage, is_retired_manifest_held};
 pub use image::DownloadedSegment;
+pub use list::BackupListEntry;
 pub use manifest::{
-    BackupManifest, BackupRetention, BackupRetentionRule, BackupSegmentEntry, BackupShardEntry, backup_id,
+    BackupManifest, BackupRetention, BackupRetentionRule, BackupSegmentEntry, BackupShardEntry, SegmentPage, backup_id,
     is_backup_id, manifest_id,
 };
-pub use plan::{BackupStoreContents, ListedSegmentObject, SegmentBackupAction, plan};
+pub use pass::ReferencePass;
+pub use plan::{LostSegments, SegmentBackupAction, StoredObject, plan};
 pub use progress::RestoreProgress;

@@ -6,6 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 
+mod lists;
+
 use super::replay::{self, RestoreRequestGenerator};
 use super::wire::{BackupPeerRequest, ScrubRequest, SealRequest, SealResponse};
 use super::*;
@@ -62,6 +64,10 @@ fn manifest(id: &str, cluster: ClusterId, segments: &[SegmentMeta]) -> BackupMan
     }
 }
 
+fn encode(manifest: &BackupManifest) -> Bytes {
+    manifest.encode(None, ClusterVersion::NEWEST).unwrap()
+}
+
 #[test]
 fn backup_ids_sort_by_time_and_other_names_are_rejected() {
     let first = backup_id("2026-11-21T20:05:09.123Z", 0xffff_ffff);
@@ -77,28 +83,28 @@ fn backup_ids_sort_by_time_and_other_names_are_rejected() {
 #[test]
 fn a_manifest_with_the_wrong_id_or_order_is_rejected() {
     let good = manifest("a", CLUSTER, &[segment(0, 1, 1), segment(10, 2, 2)]);
-    assert_eq!(BackupManifest::decode("a", &good.encode()).unwrap(), good);
+    assert_eq!(BackupManifest::decode("a", &encode(&good)).unwrap(), good);
     assert_eq!((good.bytes(), good.records()), (200, 20));
-    assert!(BackupManifest::decode("b", &good.encode()).is_err());
+    assert!(BackupManifest::decode("b", &encode(&good)).is_err());
     let overlapping = manifest("a", CLUSTER, &[segment(0, 1, 1), segment(9, 2, 2)]);
-    assert!(BackupManifest::decode("a", &overlapping.encode()).is_err());
+    assert!(BackupManifest::decode("a", &encode(&overlapping)).is_err());
     let mut twice = good;
     twice.shards[0].shard = SHARD.0;
-    assert!(BackupManifest::decode("a", &twice.encode()).is_err());
+    assert!(BackupManifest::decode("a", &encode(&twice)).is_err());
 }
 
 #[test]
 fn a_manifest_with_a_newer_version_is_a_version_error() {
-    let text = String::from_utf8(manifest("a", CLUSTER, &[]).encode().to_vec()).unwrap();
-    let newer = text.replacen("\"millpond_backup\":3", "\"millpond_backup\":4", 1);
-    assert!(matches!(BackupManifest::decode("a", newer.as_bytes()), Err(BackupError::Version { found: 4, .. })));
+    let text = String::from_utf8(encode(&manifest("a", CLUSTER, &[])).to_vec()).unwrap();
+    let newer = text.replacen("\"millpond_backup\":4", "\"millpond_backup\":5", 1);
+    assert!(matches!(BackupManifest::decode("a", newer.as_bytes()), Err(BackupError::Version { found: 5, .. })));
 }
 
 #[test]
-fn a_manifest_has_version_three_only_if_its_cluster_may_write_block_format_four() {
+fn a_manifest_has_the_version_that_its_cluster_version_allows() {
     let manifest = manifest("a", CLUSTER, &[segment(0, 1, 2)]);
-    for (cluster_version, version) in [(1, 2), (4, 2), (5, 3)] {
-        let bytes = manifest.encode_with(None, ClusterVersion(cluster_version));
+    for (cluster_version, version) in [(1, 2), (4, 2), (5, 3), (6, 4)] {
+        let bytes = manifest.encode(None, ClusterVersion(cluster_version)).unwrap();
         assert!(bytes.starts_with(format!(r#"{{"millpond_backup":{version},"#).as_bytes()), "{bytes:?}");
         assert_eq!(BackupManifest::decode("a", &bytes).unwrap(), manifest);
     }
@@ -141,20 +147,36 @@ fn restore_progress_belongs_to_one_restore_and_expires() {
     assert!(progress.is_fresh(6) && !progress.is_fresh(i64::try_from(KEY_TTL.as_nanos()).unwrap()));
 }
 
-fn listed(files: &[(&SegmentMeta, Duration)]) -> BTreeMap<String, ListedSegmentObject> {
-    let file = |(meta, age): &(&SegmentMeta, Duration)| {
-        (BackupSegmentEntry::from(*meta).object(), ListedSegmentObject { bytes: meta.bytes, age: *age })
-    };
-    files.iter().map(file).collect()
+fn entries(segments: &[SegmentMeta]) -> Vec<BackupSegmentEntry> {
+    segments.iter().map(BackupSegmentEntry::from).collect()
+}
+
+/// Runs all passes over these references. `judge` gets each pass once it has them.
+fn each_pass(capacity: usize, references: &[String], mut judge: impl FnMut(&mut ReferencePass)) {
+    let mut next = Some(ReferencePass::first(capacity));
+    while let Some(mut pass) = next {
+        references.iter().for_each(|object| pass.reference(object));
+        assert!(pass.remaining().len() <= capacity);
+        judge(&mut pass);
+        next = pass.following();
+    }
+}
+
+/// Returns the segments of `previous` that a store with these objects and sizes has lost.
+fn lost(previous: &[BackupSegmentEntry], listing: &[(String, u64)], capacity: usize) -> LostSegments {
+    let mut lost = LostSegments::default();
+    each_pass(capacity, &previous.iter().map(BackupSegmentEntry::object).collect::<Vec<_>>(), |pass| {
+        listing.iter().for_each(|(object, bytes)| LostSegments::note_listed(pass, object, *bytes));
+        lost.add(pass);
+    });
+    lost
 }
 
 #[test]
 fn records_in_the_last_backup_are_reused_even_if_a_new_leader_encoded_them_differently() {
     let (same, otherwise, new) = (segment(0, 1, 1), segment(10, 2, 2), segment(20, 3, 3));
-    let last = manifest("a", CLUSTER, &[same, otherwise]);
-    let files = listed(&[(&same, BACKUP_SAFETY * 9), (&otherwise, BACKUP_SAFETY * 9)]);
     let of_new_leader = SegmentMeta { hash: 22, bytes: 101, ..otherwise };
-    let steps = plan(SHARD, &[same, of_new_leader, new], &BackupStoreContents::new(Some(&last), files));
+    let steps = plan(&[same, of_new_leader, new], &entries(&[same, otherwise]), &LostSegments::default());
     let entry = |meta: &SegmentMeta| BackupSegmentEntry::from(meta);
     assert_eq!(
         steps,
@@ -164,30 +186,55 @@ fn records_in_the_last_backup_are_reused_even_if_a_new_leader_encoded_them_diffe
             SegmentBackupAction::Upload(entry(&new))
         ]
     );
+    let other_records = SegmentMeta { digest: 9, ..same };
+    let steps = plan(&[other_records], &entries(&[same]), &LostSegments::default());
+    assert_eq!(steps, [SegmentBackupAction::Upload(entry(&other_records))]);
 }
 
 #[test]
-fn a_missing_truncated_or_old_object_is_uploaded_again() {
-    let (lost, old, young, cut) = (segment(0, 1, 1), segment(10, 2, 2), segment(20, 3, 3), segment(30, 4, 4));
-    let last = manifest("a", CLUSTER, &[lost]);
-    let mut files = listed(&[(&old, BACKUP_REUSE_AGE), (&young, BACKUP_REUSE_AGE - HOUR), (&cut, HOUR)]);
-    files.get_mut(&BackupSegmentEntry::from(&cut).object()).unwrap().bytes -= 1;
-    let steps = plan(SHARD, &[lost, old, young, cut], &BackupStoreContents::new(Some(&last), files));
-    let kinds: Vec<bool> = steps.iter().map(|step| matches!(step, SegmentBackupAction::Upload(_))).collect();
-    assert_eq!(kinds, [true, true, false, true]);
+fn a_missing_or_truncated_object_is_uploaded_again() {
+    let snapshot = [segment(0, 1, 1), segment(10, 2, 2), segment(20, 3, 3)];
+    let previous = entries(&snapshot);
+    let listing = [(previous[1].object(), 100), (previous[2].object(), 99)];
+    let uploads = |capacity| -> Vec<bool> {
+        let steps = plan(&snapshot, &previous, &lost(&previous, &listing, capacity));
+        steps.iter().map(|step| matches!(step, SegmentBackupAction::Upload(_))).collect()
+    };
+    assert_eq!(uploads(2), [true, false, true]);
+    assert_eq!(uploads(1), [true; 3], "if too many are lost to remember, none is trusted");
+}
+
+#[test]
+fn an_unreferenced_object_is_reused_only_if_it_is_recent_and_complete() {
+    let reusable =
+        |bytes, age| StoredObject { bytes, age }.is_reusable_as(&BackupSegmentEntry::from(&segment(0, 1, 1)));
+    assert!(reusable(100, BACKUP_REUSE_AGE - HOUR) && !reusable(100, BACKUP_REUSE_AGE) && !reusable(99, HOUR));
 }
 
 #[test]
 fn expiry_ignores_the_backups_of_other_clusters() {
-    let other = manifest("0", ClusterId(9), &[segment(0, 1, 1)]);
-    let own: Vec<BackupManifest> = ["a", "b", "c"].iter().map(|id| manifest(id, CLUSTER, &[])).collect();
-    let catalogue = BackupCatalogue { live: own.into_iter().chain([other]).collect(), ..BackupCatalogue::default() };
-    assert_eq!(
-        expire(&catalogue, CLUSTER, 2),
-        BackupCleanupPlan { retire: vec!["a".to_owned()], ..BackupCleanupPlan::default() }
-    );
-    assert_eq!(expire(&catalogue, CLUSTER, 3), BackupCleanupPlan::default());
+    let live =
+        [("c", CLUSTER), ("a", CLUSTER), ("b", CLUSTER), ("0", ClusterId(9))].map(|(id, of)| (id.to_owned(), of));
+    assert_eq!(backups_to_retire(&live, CLUSTER, 2), ["a"]);
+    assert!(backups_to_retire(&live, CLUSTER, 3).is_empty());
 }
+
+#[test]
+fn every_unreferenced_object_is_garbage_in_exactly_one_pass() {
+    let objects: Vec<String> = (0..100).map(|number| format!("object-{number}")).collect();
+    for capacity in [1, 7, 60, 1_000] {
+        let mut garbage = Vec::new();
+        each_pass(capacity, &objects[..60], |pass| {
+            assert!(!objects.iter().any(|object| is_garbage(pass, object, BACKUP_SAFETY)));
+            garbage.extend(objects.iter().filter(|object| is_garbage(pass, object, BACKUP_SAFETY + HOUR)).cloned());
+        });
+        garbage.sort();
+        assert_eq!(garbage, objects[60..]);
+    }
+}
+
+/// The number of references per pass in the model of a store. It is small, so that most cleanups take several passes.
+const MODEL_PASS: usize = 4;
 
 /// A model of a store with concurrent backups and cleanups. Time may pass between any two of their steps.
 #[derive(Default)]
@@ -197,7 +244,6 @@ struct StoreModel {
     live: Vec<BackupManifest>,
     retired: Vec<(BackupManifest, Duration)>,
     running: Vec<BackupModel>,
-    removals: Vec<BackupCleanupPlan>,
     runs: u64,
 }
 
@@ -209,13 +255,10 @@ struct BackupModel {
 
 impl StoreModel {
     fn begin(&mut self, segments: &[SegmentMeta]) {
-        let age = |written: &Duration| self.now - *written;
-        let files = self
-            .files
-            .iter()
-            .map(|(name, written)| (name.clone(), ListedSegmentObject { bytes: 100, age: age(written) }));
         let newest = self.live.iter().max_by_key(|manifest| manifest.id.clone());
-        let steps = plan(SHARD, segments, &BackupStoreContents::new(newest, files.collect()));
+        let previous = newest.map_or(&[][..], |manifest| &manifest.shards[0].segments);
+        let listing: Vec<(String, u64)> = self.files.keys().map(|name| (name.clone(), 100)).collect();
+        let steps = plan(segments, previous, &lost(previous, &listing, MODEL_PASS));
         self.running.push(BackupModel { began: self.now, steps, at: 0 });
     }
 
@@ -229,7 +272,13 @@ impl StoreModel {
         if let Some(step) = run.steps.get(run.at) {
             run.at += 1;
             if let SegmentBackupAction::Upload(entry) = step {
-                self.files.insert(entry.object(), self.now);
+                let stored = self
+                    .files
+                    .get(&entry.object())
+                    .map(|written| StoredObject { bytes: 100, age: self.now - *written });
+                if !stored.is_some_and(|stored| stored.is_reusable_as(entry)) {
+                    self.files.insert(entry.object(), self.now);
+                }
             }
             return;
         }
@@ -243,34 +292,25 @@ impl StoreModel {
         self.live.push(whole);
     }
 
-    /// Plans a cleanup from the current catalogue, to be applied later.
-    fn plan_cleanup(&mut self, keep: usize) {
-        let dated = |(manifest, retired): &(BackupManifest, Duration)| RetiredManifest {
-            manifest: manifest.clone(),
-            age: self.now - *retired,
-        };
-        let catalogue = BackupCatalogue {
-            live: self.live.clone(),
-            retired: self.retired.iter().map(dated).collect(),
-            files: self.files.iter().map(|(name, written)| (name.clone(), self.now - *written)).collect(),
-        };
-        self.removals.push(expire(&catalogue, CLUSTER, keep));
-    }
-
-    fn remove(&mut self) {
-        let Some(expiry) = self.removals.pop() else { return };
-        for id in expiry.retire {
-            if let Some(at) = self.live.iter().position(|manifest| manifest.id == id) {
-                self.retired.push((self.live.remove(at), self.now));
-            }
+    fn clean_up(&mut self, keep: usize) {
+        let live: Vec<_> = self.live.iter().map(|manifest| (manifest.id.clone(), manifest.cluster())).collect();
+        for id in backups_to_retire(&live, CLUSTER, keep) {
+            let at = self.live.iter().position(|manifest| manifest.id == id).unwrap();
+            self.retired.push((self.live.remove(at), self.now));
         }
-        self.files.retain(|name, _| !expiry.files.contains(name));
-        self.retired.retain(|(manifest, _)| !expiry.forget.contains(&manifest.id));
+        let now = self.now;
+        self.retired.retain(|(_, retired)| is_retired_manifest_held(now - *retired));
+        let manifests = self.live.iter().chain(self.retired.iter().map(|(manifest, _)| manifest));
+        let references: Vec<String> =
+            manifests.flat_map(|manifest| &manifest.shards[0].segments).map(BackupSegmentEntry::object).collect();
+        each_pass(MODEL_PASS, &references, |pass| {
+            self.files.retain(|name, written| !is_garbage(pass, name, now - *written))
+        });
     }
 
     fn check(&self) -> Result<(), TestCaseError> {
         for manifest in &self.live {
-            for (_, segment) in manifest.segments() {
+            for segment in &manifest.shards[0].segments {
                 prop_assert!(self.files.contains_key(&segment.object()), "{} lacks {}", manifest.id, segment.from);
             }
         }
@@ -337,7 +377,7 @@ proptest! {
     ) {
         let segments: Vec<SegmentMeta> = (0..).zip(segments).map(|(at, (hash, digest))| segment(at * 10, digest, hash)).collect();
         let manifest = manifest("20261121T200509Z-00000001", CLUSTER, &segments);
-        let mut bytes = manifest.encode().to_vec();
+        let mut bytes = encode(&manifest).to_vec();
         prop_assert_eq!(&BackupManifest::decode(&manifest.id, &bytes).unwrap(), &manifest);
         let at = at.index(bytes.len());
         if cut { bytes.truncate(at) } else { bytes[at] ^= 1 << bit }
@@ -358,8 +398,8 @@ proptest! {
             match what {
                 0 => store.begin(&segments),
                 1 | 2 => store.advance(which),
-                3 => store.plan_cleanup(keep),
-                // Advance time by some hours. No planned cleanup is pending, because a real cleanup finishes in far less time.
+                3 => store.clean_up(keep),
+                // A cleanup is one step, because a real one finishes in far less time than these hours.
                 4 => store.now += HOUR * u32::try_from(hours).unwrap(),
                 5 => {
                     let from = segments.last().map_or(0, |last| last.to.0 + 1);
@@ -368,7 +408,6 @@ proptest! {
                 // A new leader encodes the same records differently.
                 _ => segments.iter_mut().for_each(|meta| meta.hash = (which as u128) << 64 | u128::from(meta.from.0)),
             }
-            store.remove();
             store.check()?;
         }
     }
@@ -432,13 +471,13 @@ const ACCESS: &str = r#"{"tenants":{"acme":{"rate_bytes":2000000,"burst_bytes":n
 #[test]
 fn tokens_and_limits_are_checksummed_and_do_not_change_the_manifest_version() {
     let (manifest, access) = (manifest("a", CLUSTER, &[segment(0, 1, 2)]), serde_json::from_str(ACCESS).unwrap());
-    let bytes = manifest.encode_with(Some(&access), ClusterVersion::TENANT_LABEL);
+    let bytes = manifest.encode(Some(&access), ClusterVersion::TENANT_LABEL).unwrap();
     let text = std::str::from_utf8(&bytes).unwrap();
     assert!(text.starts_with(r#"{"millpond_backup":2,"#) && text.contains(&ACCESS.replace('\n', "")), "{text}");
     assert_eq!(BackupManifest::decode("a", &bytes).unwrap(), manifest);
     assert_eq!(BackupAccess::decode("a", &bytes).unwrap(), Some(access));
     assert!(BackupAccess::decode("a", text.replace("3600", "3601").as_bytes()).is_err());
-    assert_eq!(BackupAccess::decode("a", &manifest.encode()).unwrap(), None);
+    assert_eq!(BackupAccess::decode("a", &encode(&manifest)).unwrap(), None);
     for wrong in ["", "0", "+0ff", "\u{e4}ff", "0000ff"] {
         assert!(serde_json::from_str::<BackupAccess>(&ACCESS.replace("00ff", wrong)).is_err(), "{wrong}");
     }

@@ -69,8 +69,11 @@ pub const LEVEL_SCAN_BYTES: usize = 512;
 pub const JSON_DEPTH_MAX: usize = 32;
 /// The maximum size of a tenant name.
 pub const TENANT_BYTES_MAX: usize = 64;
-/// The maximum number of streams per tenant in one shard.
+/// The maximum number of streams per tenant in one shard, unless a Raft entry carries another limit. Replicas of all builds apply it, so it
+/// must never change.
 pub const STREAMS_PER_TENANT_MAX: usize = 5_000;
+/// The highest value to which the stream limit can be raised. Active streams are kept in memory, and every snapshot rewrites them.
+pub const STREAMS_PER_TENANT_RAISED_MAX: u32 = 1_000_000;
 /// The maximum number of tenants that one query reads.
 pub const TENANTS_PER_QUERY_MAX: usize = 64;
 /// The maximum number of tokens in a cluster. Every node keeps all of them.
@@ -501,12 +504,26 @@ pub const TRANSFER_CHUNK_BYTES: usize = FRAME_BYTES_MAX;
 pub const FILE_SYNC_BYTES: u64 = MIB as u64;
 /// The maximum number of chunks per transfer that are requested but not yet written.
 pub const TRANSFER_CHUNKS_IN_FLIGHT: usize = 2;
-/// A node's transfer rate limit while it is storing records: a fifth of a gigabit link. It covers all shards and applies separately to
+/// The default transfer rate of a node that is storing records: a fifth of a gigabit link. It covers all shards and applies separately to
 /// fetching and serving. Without ingest, transfers delay nothing and are not limited.
 ///
 /// Transfers compete with the WAL for the disk. The value was chosen with `millpond bench rehome`, as a rate that keeps the p99 write
 /// latency well below twice its normal value. A lower rate slows re-replication and barely improves latency.
 pub const TRANSFER_BYTES_PER_SECOND: u64 = 24 * MIB as u64;
+/// The lowest configurable transfer rate. At this rate, a node serves the chunks that 20 peers have in flight before they time out.
+pub const TRANSFER_BYTES_PER_SECOND_MIN: u64 = 4 * MIB as u64;
+/// By default, transfers may speed up to this multiple of their rate while the WAL stays fast: four fifths of a gigabit link. The WAL's
+/// latency does not reveal a saturated network.
+pub const TRANSFER_SPEEDUP_MAX: u64 = 4;
+/// The interval at which the transfer rate is adjusted. Under load it has enough WAL syncs for the slowest to approximate the p99.
+pub const TRANSFER_ADJUST_INTERVAL: Duration = Duration::from_millis(500);
+/// Transfers slow down if the slowest WAL sync of an interval exceeds its normal value by half, and by at least this much. Smaller
+/// differences are scheduling noise.
+pub const TRANSFER_SYNC_SLACK: Duration = Duration::from_millis(1);
+/// Transfers slow down if a WAL sync takes longer than this, even if that is normal: such a disk has no bandwidth to spare.
+pub const TRANSFER_SYNC_LATENCY_MAX: Duration = Duration::from_millis(50);
+/// The weight of one interval in the moving average of normal WAL latency is 1/N.
+pub const TRANSFER_NORMAL_INTERVALS: u32 = 8;
 /// How long after its last stored record a node counts as idle, which lifts the transfer rate limit.
 pub const TRANSFER_UNTHROTTLED_AFTER: Duration = Duration::from_secs(1);
 /// The burst size of the transfer rate limit.
@@ -547,8 +564,10 @@ pub const TRANSFER_TICK: Duration = Duration::from_millis(250);
 
 // Scrubbing: reading files in the background to find corruption before a query does.
 
-/// A node's scrub rate over all shards. It is small compared with disk throughput, so foreground reads are not delayed.
+/// A node's default scrub rate over all shards. It is small compared with disk throughput, so foreground reads are not delayed.
 pub const SCRUB_BYTES_PER_SECOND: u64 = 16 * MIB as u64;
+/// The lowest configurable scrub rate: one read per second.
+pub const SCRUB_BYTES_PER_SECOND_MIN: u64 = SCRUB_CHUNK_BYTES as u64;
 /// The size of one scrub read, which bounds how long the shard's directory is locked.
 pub const SCRUB_CHUNK_BYTES: usize = MIB;
 /// The delay before a replica first checks its files for corruption, because a starting node has more urgent reads.
@@ -613,8 +632,15 @@ pub const BACKUP_RUN_MAX: Duration = Duration::from_secs(3 * 86_400);
 pub const BACKUP_REUSE_AGE: Duration = Duration::from_secs(3 * 86_400);
 /// The minimum time that a backup store keeps an unreferenced object after its upload, and a manifest after its backup is retired.
 pub const BACKUP_SAFETY: Duration = Duration::from_secs(7 * 86_400);
-/// The maximum size of a backup manifest, enough for a million segments.
+/// The maximum size of a backup manifest: a million segment lists, or before cluster version 6 a million segments.
 pub const BACKUP_MANIFEST_BYTES_MAX: usize = 256 * MIB;
+/// The average number of segments in one segment list of a backup, which makes it about 250 kB.
+pub const BACKUP_LIST_SEGMENTS: u64 = 1_024;
+/// The maximum number of segments in one segment list of a backup.
+pub const BACKUP_LIST_SEGMENTS_MAX: usize = 4_096;
+/// The number of objects that a backup or cleanup compares with one listing of the store, at about 20 bytes of memory each. A store with
+/// more is listed several times.
+pub const BACKUP_OBJECTS_PER_PASS: usize = MIB;
 /// The uncompressed size at which a restore stops adding records to a request and starts the next one.
 pub const RESTORE_REQUEST_RAW_BYTES: usize = 2 * MIB;
 /// The number of shards that a restore reads concurrently. Each keeps one decompressed segment in memory, of up to twice the larger of
@@ -717,6 +743,10 @@ const _: () = assert!(TRANSFER_LEASE_AFTER_REMOVAL.as_millis() < TRANSFER_LEASE.
 const _: () = assert!(TRANSFER_LEASE_AFTER_REMOVAL.as_millis() > TRANSFER_CHUNK_DEADLINE.as_millis());
 const _: () = assert!(MEMORY_BYTES >= MEMORY_BYTES_MIN && SHARDS <= SHARDS_MAX);
 const _: () = assert!(TRANSFER_CHUNK_BYTES <= FRAME_BYTES_MAX);
+const _: () = assert!(
+    (20 * TRANSFERS_RUNNING_MAX * TRANSFER_CHUNKS_IN_FLIGHT * TRANSFER_CHUNK_BYTES) as u64
+        <= TRANSFER_BYTES_PER_SECOND_MIN * TRANSFER_CHUNK_DEADLINE.as_secs()
+);
 const _: () = assert!(FILE_SYNC_BYTES.is_multiple_of(TRANSFER_CHUNK_BYTES as u64));
 const _: () = assert!(TRANSFER_CHUNKS_IN_FLIGHT * (TRANSFER_CHUNK_BYTES + FRAME_OVERHEAD_BYTES) < LINK_CREDIT_BYTES);
 const _: () = assert!(

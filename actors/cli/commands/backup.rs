@@ -2,7 +2,6 @@
 //!
 //! `run` asks a node to create the backup. `list` and `verify` access the backup store directly.
 
-use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -12,7 +11,7 @@ use clap::{Args as ClapArgs, Subcommand};
 use futures_util::stream::{self, StreamExt};
 use hyper::StatusCode;
 use indicatif::{ProgressBar, ProgressStyle};
-use millpond::backup::{BackupManifest, BackupSegmentEntry, DownloadedSegment};
+use millpond::backup::{BackupManifest, BackupSegmentEntry, DownloadedSegment, SegmentPage};
 use millpond::config::BackupStoreUrl;
 use millpond::id::ShardId;
 use millpond_actors::backup::store::BackupStore;
@@ -210,7 +209,7 @@ fn row(manifest: &BackupManifest) -> Vec<String> {
         format!("{:.1} s", took.as_secs_f64()),
         format!("{} ({:08x})", manifest.name, manifest.cluster >> 96),
         manifest.shards.len().to_string(),
-        manifest.segments().count().to_string(),
+        manifest.segments().to_string(),
         manifest.records().to_string(),
         human_bytes(manifest.bytes()),
     ]
@@ -224,7 +223,7 @@ fn manifest_json(manifest: &BackupManifest) -> serde_json::Value {
         "cluster": manifest.cluster().to_string(),
         "name": manifest.name,
         "shards": manifest.shards.len(),
-        "segments": manifest.segments().count(),
+        "segments": manifest.segments(),
         "records": manifest.records(),
         "bytes": manifest.bytes(),
     })
@@ -246,43 +245,69 @@ pub(super) async fn select_manifest(
 async fn verify(url: &BackupStoreUrl, backup: Option<String>) -> Result<ExitCode> {
     let store = BackupStore::open(url)?;
     let manifest = select_manifest(&store, url, backup).await?;
-    // Two shards of a healthy cluster never share a segment, but if they do, it is read only once.
-    let segments: BTreeMap<String, (ShardId, BackupSegmentEntry)> =
-        manifest.segments().map(|(shard, entry)| (entry.object(), (shard, *entry))).collect();
-    let mut progress = ProgressReporter::new(&format!("verify {}", manifest.id));
-    let (mut bytes, mut records) = (0, 0);
-    let mut wrong = Vec::new();
-    let checks = segments.values().map(|(shard, entry)| check(&store, *shard, *entry));
-    let mut checks = stream::iter(checks).buffer_unordered(VERIFY_CONCURRENCY);
-    while let Some((shard, entry, outcome)) = checks.next().await {
-        bytes += entry.bytes;
-        match outcome {
-            Ok(found) => records += found,
-            Err(error) => {
-                let what = format!("{shard}, offsets {} to {}: {error:#}", entry.from, entry.to);
-                progress.println(&what);
-                wrong.push(what);
-            }
+    let progress = ProgressReporter::new(&format!("verify {}", manifest.id));
+    let mut job = VerifyJob { store: &store, progress, all: manifest.bytes(), bytes: 0, records: 0, wrong: 0 };
+    for shard in &manifest.shards {
+        for page in shard.pages() {
+            job.page(ShardId(shard.shard), page).await;
         }
-        progress.show(bytes, manifest.bytes(), &format!("{records} records"));
     }
-    progress.end();
-    let (id, count) = (&manifest.id, segments.len());
-    if wrong.is_empty() {
-        let (count, records) = (pluralize(count as u64, "segments"), pluralize(records, "records"));
-        say!("backup {id} is intact: {count}, {records}, {}", human_bytes(bytes))?;
+    job.progress.end();
+    let (id, count) = (&manifest.id, manifest.segments());
+    if job.wrong == 0 {
+        let (count, records) = (pluralize(count, "segments"), pluralize(job.records, "records"));
+        say!("backup {id} is intact: {count}, {records}, {}", human_bytes(job.bytes))?;
         return Ok(ExitCode::SUCCESS);
     }
-    say!("backup {id} is damaged: {} of {count} segments are missing or corrupt", wrong.len())?;
+    say!("backup {id} is damaged: {} of {count} segments are missing or corrupt", job.wrong)?;
     Ok(ExitCode::FAILURE)
 }
 
+/// The verification of one backup, with the totals so far.
+struct VerifyJob<'a> {
+    store: &'a BackupStore,
+    progress: ProgressReporter,
+    /// The total size of the backup's segments.
+    all: u64,
+    bytes: u64,
+    records: u64,
+    /// The number of segments that cannot be restored.
+    wrong: u64,
+}
+
+impl VerifyJob<'_> {
+    async fn page(&mut self, shard: ShardId, page: SegmentPage<'_>) {
+        let store = self.store;
+        let segments = match page {
+            SegmentPage::Inline(segments) => segments.to_vec(),
+            SegmentPage::List(list) => match store.page(page).await {
+                Ok(segments) => segments,
+                Err(error) => {
+                    self.progress.println(&format!("{shard}, offsets {} to {}: {error}", list.from, list.to));
+                    self.bytes = self.bytes.saturating_add(list.segment_bytes);
+                    self.wrong = self.wrong.saturating_add(list.segments.max(1));
+                    return;
+                }
+            },
+        };
+        let checks = segments.into_iter().map(|entry| check(store, shard, entry));
+        let mut checks = stream::iter(checks).buffer_unordered(VERIFY_CONCURRENCY);
+        while let Some((entry, outcome)) = checks.next().await {
+            self.bytes = self.bytes.saturating_add(entry.bytes);
+            match outcome {
+                Ok(found) => self.records += found,
+                Err(error) => {
+                    self.progress.println(&format!("{shard}, offsets {} to {}: {error:#}", entry.from, entry.to));
+                    self.wrong = self.wrong.saturating_add(1);
+                }
+            }
+            self.progress.show(self.bytes, self.all, &format!("{} records", self.records));
+        }
+    }
+}
+
 /// Downloads and decodes a segment, and returns its record count.
-async fn check(
-    store: &BackupStore,
-    shard: ShardId,
-    entry: BackupSegmentEntry,
-) -> (ShardId, BackupSegmentEntry, Result<u64>) {
+async fn check(store: &BackupStore, shard: ShardId, entry: BackupSegmentEntry) -> (BackupSegmentEntry, Result<u64>) {
     let outcome = async {
         let bytes = store.segment(&entry).await?;
         let decoded = tokio::task::spawn_blocking(move || {
@@ -291,7 +316,7 @@ async fn check(
         });
         decoded.await?
     };
-    (shard, entry, outcome.await)
+    (entry, outcome.await)
 }
 
 /// Reports progress on standard error: as a bar on a terminal, otherwise as periodic lines.

@@ -14,7 +14,7 @@ use millpond::config::{ClusterConfigFile, NodeConfigFile};
 use millpond::entry::{
     HardState, RaftEntry, RaftEntryKind, RaftPosition, RecoveredRaftLog, SegmentMeta, segment_offsets,
 };
-use millpond::id::{ClusterId, IdempotencyKey, Offset, RaftIndex, ReplicaId, ShardId, Term};
+use millpond::id::{ClusterId, ClusterVersion, IdempotencyKey, Offset, RaftIndex, ReplicaId, ShardId, Term};
 use millpond::query::ShardView;
 use millpond::query::plan::Query;
 use millpond::query::scan::ShardScan;
@@ -204,8 +204,9 @@ impl DiskFixtures {
 }
 
 fn manifest(meta: SegmentMeta) -> Vec<u8> {
+    let lists = backup::BackupListEntry::encode_all(&[BackupSegmentEntry::from(&meta)]).map(|(list, _)| list).collect();
     let shards = vec![
-        BackupShardEntry::new(ShardId(0), RaftPosition::default(), Vec::new()),
+        BackupShardEntry { lists, ..BackupShardEntry::new(ShardId(0), RaftPosition::default(), Vec::new()) },
         BackupShardEntry::new(
             SHARD,
             RaftPosition { index: RaftIndex(7), term: Term(1) },
@@ -224,7 +225,7 @@ fn manifest(meta: SegmentMeta) -> Vec<u8> {
         retention: None,
         shards,
     };
-    manifest.encode().to_vec()
+    manifest.encode(None, ClusterVersion::NEWEST).expect("the manifest is small").to_vec()
 }
 
 pub(super) fn run(
@@ -608,11 +609,12 @@ fn backup_files(
         checksums::manifest(&mut bytes);
         current_input.input("backup manifest", &bytes);
         let Ok(read) = backup::BackupManifest::decode(BACKUP, &bytes) else { return Ok(false) };
-        let _ = (read.cluster(), read.bytes(), read.records(), read.segments().count());
-        for (shard, entry) in read.segments() {
-            let _ = (shard, entry.object(), segment_offsets(&entry.meta().name()));
+        let _ = (read.cluster(), read.bytes(), read.records(), read.segments());
+        for entry in read.shards.iter().flat_map(|shard| &shard.segments) {
+            let _ = (entry.object(), segment_offsets(&entry.meta().name()));
         }
-        let again = backup::BackupManifest::decode(BACKUP, &read.encode());
+        let again =
+            read.encode(None, ClusterVersion::NEWEST).and_then(|bytes| backup::BackupManifest::decode(BACKUP, &bytes));
         return if again.as_ref().ok() == Some(&read) {
             Ok(true)
         } else {

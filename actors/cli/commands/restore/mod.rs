@@ -349,8 +349,19 @@ impl RestoreJob<'_> {
     }
 
     async fn shard(&self, shard: &BackupShardEntry) -> Result<()> {
+        let mut first = 0;
+        for page in shard.pages() {
+            let segments = self.store.page(page).await.with_context(|| format!("shard {}", shard.shard))?;
+            self.page(shard, first, &segments).await?;
+            first += segments.len();
+        }
+        Ok(())
+    }
+
+    /// Restores consecutive segments of a shard. `first` is the number of segments before them.
+    async fn page(&self, shard: &BackupShardEntry, first: usize, segments: &[BackupSegmentEntry]) -> Result<()> {
         let done = self.change(|state| state.progress.done.get(&shard.shard).copied().unwrap_or(0));
-        for (number, entry) in shard.segments.iter().enumerate() {
+        for (number, entry) in (first..).zip(segments) {
             if number >= done {
                 let location = || format!("shard {}, offsets {} to {}", shard.shard, entry.from, entry.to);
                 self.segment(ShardId(shard.shard), *entry).await.with_context(location)?;

@@ -1,0 +1,111 @@
+//! Finds what a backup can reuse from the cluster's newest one. Segments are loaded for one shard at a time.
+
+use std::collections::BTreeSet;
+
+use futures_util::TryStreamExt;
+use millpond::backup::{
+    BackupListEntry, BackupManifest, BackupSegmentEntry, BackupShardEntry, LostSegments, ReferencePass,
+    SegmentBackupAction, SegmentPage, plan,
+};
+use millpond::entry::SegmentMeta;
+use millpond::id::{ClusterId, ShardId};
+
+use super::store::{BackupStore, BackupStoreError, ObjectKind};
+
+/// The cluster's newest backup, if it has one, and the segments of it that the store has lost.
+pub(super) struct PreviousBackup {
+    manifest: Option<BackupManifest>,
+    lost: LostSegments,
+}
+
+/// One shard of the previous backup, without the lists that are missing or damaged.
+pub(super) struct PreviousShard<'a> {
+    segments: Vec<BackupSegmentEntry>,
+    /// The hashes of the intact lists.
+    lists: BTreeSet<u128>,
+    lost: &'a LostSegments,
+}
+
+impl PreviousBackup {
+    /// Reads the newest manifest, and checks its segments against a listing of the store.
+    pub(super) async fn load(
+        store: &BackupStore,
+        cluster: ClusterId,
+        now: i64,
+        objects_per_pass: usize,
+    ) -> Result<Self, BackupStoreError> {
+        let mut lost = LostSegments::default();
+        let Some(manifest) = store.newest(cluster).await? else { return Ok(Self { manifest: None, lost }) };
+        let mut next = Some(ReferencePass::first(objects_per_pass));
+        while let Some(mut pass) = next {
+            for shard in &manifest.shards {
+                for page in shard.pages() {
+                    for segment in intact_page(store, page).await?.unwrap_or_default() {
+                        pass.reference(&segment.object());
+                    }
+                }
+            }
+            let mut objects = store.objects(ObjectKind::Segment, now);
+            while let Some((name, object)) = objects.try_next().await? {
+                LostSegments::note_listed(&mut pass, &name, object.bytes);
+            }
+            lost.add(&pass);
+            next = pass.following();
+        }
+        Ok(Self { manifest: Some(manifest), lost })
+    }
+
+    pub(super) async fn shard(
+        &self,
+        store: &BackupStore,
+        shard: ShardId,
+    ) -> Result<PreviousShard<'_>, BackupStoreError> {
+        let entry =
+            self.manifest.as_ref().and_then(|manifest| manifest.shards.iter().find(|entry| entry.shard == shard.0));
+        let mut previous = PreviousShard { segments: Vec::new(), lists: BTreeSet::new(), lost: &self.lost };
+        for page in entry.map(BackupShardEntry::pages).unwrap_or_default() {
+            let Some(segments) = intact_page(store, page).await? else { continue };
+            previous.segments.extend(segments);
+            if let SegmentPage::List(list) = page {
+                previous.lists.insert(list.hash);
+            }
+        }
+        Ok(previous)
+    }
+}
+
+impl PreviousShard<'_> {
+    pub(super) fn plan(&self, snapshot: &[SegmentMeta]) -> Vec<SegmentBackupAction> {
+        plan(snapshot, &self.segments, self.lost)
+    }
+
+    /// Moves a shard's segments into lists, and writes those that the previous backup lacks.
+    pub(super) async fn write_lists(
+        &self,
+        store: &BackupStore,
+        mut shard: BackupShardEntry,
+    ) -> Result<BackupShardEntry, BackupStoreError> {
+        let segments = std::mem::take(&mut shard.segments);
+        for (list, bytes) in BackupListEntry::encode_all(&segments) {
+            if !self.lists.contains(&list.hash) {
+                store.put_list(&list, bytes).await?;
+            }
+            shard.lists.push(list);
+        }
+        Ok(shard)
+    }
+}
+
+/// Returns `None` for a list that is missing or damaged. Its segments are then backed up as if they were new.
+async fn intact_page(
+    store: &BackupStore,
+    page: SegmentPage<'_>,
+) -> Result<Option<Vec<BackupSegmentEntry>>, BackupStoreError> {
+    match store.page(page).await {
+        Err(error @ (BackupStoreError::Missing { .. } | BackupStoreError::Content { .. })) => {
+            tracing::warn!(%error, "skipping an unreadable segment list of the previous backup");
+            Ok(None)
+        }
+        read => read.map(Some),
+    }
+}
