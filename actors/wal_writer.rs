@@ -105,6 +105,8 @@ pub struct WalWriterArguments {
     pub env: Env,
     /// Used to publish the disk space status.
     pub node_state: NodeState,
+    /// Called with the latency of each group commit that wrote something.
+    pub on_sync: Box<dyn Fn(Duration) + Send + Sync>,
     pub metrics: Arc<WalMetrics>,
 }
 
@@ -121,6 +123,7 @@ pub struct WalWriterState {
     newest: BTreeMap<ShardId, Incarnation>,
     env: Env,
     node_state: NodeState,
+    on_sync: Box<dyn Fn(Duration) + Send + Sync>,
     metrics: Arc<WalMetrics>,
 }
 
@@ -134,7 +137,7 @@ impl Actor for WalWriter {
         _: &SelfRef<WalWriterMessage>,
         arguments: WalWriterArguments,
     ) -> Result<WalWriterState, ActorError> {
-        let WalWriterArguments { wal, env, node_state, metrics } = arguments;
+        let WalWriterArguments { wal, env, node_state, on_sync, metrics } = arguments;
         let (waiting, deferred, newest) = (VecDeque::new(), VecDeque::new(), BTreeMap::new());
         let (retry_scheduled, needs_space_check) = (false, false);
         let wal = Some(wal);
@@ -147,6 +150,7 @@ impl Actor for WalWriter {
             newest,
             env,
             node_state,
+            on_sync,
             metrics,
         })
     }
@@ -249,6 +253,9 @@ impl WalWriterState {
         };
         self.wal = Some(committed.wal);
         self.metrics.wal_committed(group.bytes, committed.elapsed, group.wal_bytes);
+        if group.bytes > 0 {
+            (self.on_sync)(committed.elapsed);
+        }
         for (replica, shard, incarnation, wal_reply) in group.replies {
             if self.newest.get(&shard).is_some_and(|newest| incarnation < *newest) {
                 continue;

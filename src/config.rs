@@ -31,6 +31,9 @@ pub use retention::{ConfigStreamSelector, RawRetentionSettings, RetentionRuleCon
 pub use tls::{RawTlsSettings, TlsMode, TlsSettings};
 pub use values::{BackupStoreLocation, BackupStoreUrl, ByteSize, ClusterCookie, ConfigDuration, ConfigName, HostPort};
 
+/// The default and lowest value of `streams_per_tenant`. An admin of one tenant may set this limit, so a lower default would let them raise it.
+const STREAMS_PER_TENANT: u32 = limits::STREAMS_PER_TENANT_MAX as u32;
+
 /// An invalid configuration. Every message names the file and the problem.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
@@ -152,6 +155,7 @@ pub struct ClusterConfigFile {
     cookie: Option<ClusterCookie>,
     rehome_after: Option<ConfigDuration>,
     rebalance: Option<bool>,
+    streams_per_tenant: Option<u32>,
     #[serde(default)]
     retention: RawRetentionSettings,
     nodes: Vec<ClusterNodeEntry>,
@@ -242,6 +246,9 @@ pub struct RawNodeLimits {
     pub disk_refuse_percent: Option<u64>,
     pub disk_warn_free: Option<ByteSize>,
     pub disk_refuse_free: Option<ByteSize>,
+    pub transfer_bytes_per_second: Option<ByteSize>,
+    pub transfer_bytes_per_second_max: Option<ByteSize>,
+    pub scrub_bytes_per_second: Option<ByteSize>,
 }
 
 /// The resolved settings that all nodes of a cluster share.
@@ -259,6 +266,8 @@ pub struct ClusterSettings {
     pub rehome_after: ConfigDuration,
     /// Whether replicas are moved to balance the nodes.
     pub rebalance: bool,
+    /// The maximum number of active streams per shard, for tenants without their own limit.
+    pub streams_per_tenant: u32,
     pub retention: RetentionSettings,
     /// The initial nodes, ordered by id. For a node that joins later, this lists itself and the nodes it can contact.
     pub nodes: Vec<ClusterNodeEntry>,
@@ -352,6 +361,12 @@ pub struct NodeLimits {
     pub disk_warn_free: ByteSize,
     /// The node accepts writes while more than this much disk space is free, whatever the percentage.
     pub disk_refuse_free: ByteSize,
+    /// The rate that transfers may always use in each direction. They are limited only while the node stores records.
+    pub transfer_bytes_per_second: ByteSize,
+    /// The rate up to which transfers speed up while the WAL's latency stays normal.
+    pub transfer_bytes_per_second_max: ByteSize,
+    /// The rate at which the node reads its files to find corruption.
+    pub scrub_bytes_per_second: ByteSize,
 }
 
 /// The complete, validated configuration of a node.
@@ -428,6 +443,9 @@ impl ClusterConfigFile {
         let rehome_after = self.rehome_after.map_or(limits::REHOME_AFTER, |span| span.0);
         let (least, most) = limits::REHOME_AFTER_BOUNDS;
         check_range(file, "rehome_after (ms)", millis(rehome_after), millis(least), millis(most))?;
+        let streams_per_tenant = self.streams_per_tenant.unwrap_or(STREAMS_PER_TENANT);
+        let most = limits::STREAMS_PER_TENANT_RAISED_MAX;
+        check_range(file, "streams_per_tenant", streams_per_tenant.into(), STREAMS_PER_TENANT.into(), most.into())?;
         access::check(file, &self.issuers, &self.certificates)?;
         Ok(ClusterSettings {
             name: self.name,
@@ -437,6 +455,7 @@ impl ClusterConfigFile {
             cookie: self.cookie.unwrap_or_else(|| ClusterCookie("millpond".to_owned())),
             rehome_after: ConfigDuration(rehome_after),
             rebalance: self.rebalance.unwrap_or(true),
+            streams_per_tenant,
             retention: self.retention.resolve(file)?,
             nodes,
             backup: self.backup.map(|backup| backup.resolve(file)).transpose()?,
@@ -468,8 +487,8 @@ fn check_unique(file: &str, what: &'static str, values: impl Iterator<Item = Str
 }
 
 impl ClusterSettings {
-    /// Returns a hash of each setting except `issuers` and `certificates`. The hash is stable across hosts and versions: XXH3-64 of
-    /// `key=value`, with the cookie escaped and the nodes ordered by id. Nodes with different hashes do not connect.
+    /// Returns a hash of each setting except `issuers`, `certificates` and `streams_per_tenant`. The hash is stable across hosts and
+    /// versions: XXH3-64 of `key=value`, with the cookie escaped and the nodes ordered by id. Nodes with different hashes do not connect.
     ///
     /// Settings that describe the initial cluster, or that only the leader uses, must match only until the cluster is formed. After that,
     /// the cluster state holds the nodes and the replication factor, and the rest can be changed one node at a time.
@@ -529,6 +548,7 @@ impl ClusterSettings {
             cookie: ClusterCookie("millpond".to_owned()),
             rehome_after: ConfigDuration(limits::REHOME_AFTER),
             rebalance: true,
+            streams_per_tenant: STREAMS_PER_TENANT,
             retention: RetentionSettings::default(),
             nodes: vec![ClusterNodeEntry {
                 id: NodeId(1),
@@ -635,6 +655,19 @@ impl RawNodeLimits {
         let refuse =
             check_range(file, "limits.disk_refuse_percent", self.disk_refuse_percent.unwrap_or(refuse), 1, 100)?;
         let warn = self.disk_warn_percent.unwrap_or(warn.min(refuse));
+        let transfer = self.transfer_bytes_per_second.map_or(limits::TRANSFER_BYTES_PER_SECOND, |size| size.0);
+        check_range(
+            file,
+            "limits.transfer_bytes_per_second",
+            transfer,
+            limits::TRANSFER_BYTES_PER_SECOND_MIN,
+            u64::MAX,
+        )?;
+        let fastest = transfer.saturating_mul(limits::TRANSFER_SPEEDUP_MAX);
+        let fastest = self.transfer_bytes_per_second_max.map_or(fastest, |size| size.0);
+        check_range(file, "limits.transfer_bytes_per_second_max", fastest, transfer, u64::MAX)?;
+        let scrub = self.scrub_bytes_per_second.map_or(limits::SCRUB_BYTES_PER_SECOND, |size| size.0);
+        check_range(file, "limits.scrub_bytes_per_second", scrub, limits::SCRUB_BYTES_PER_SECOND_MIN, u64::MAX)?;
         Ok(NodeLimits {
             wal_segment_bytes: ByteSize(segment),
             wal_bytes_max: ByteSize(wal),
@@ -647,6 +680,9 @@ impl RawNodeLimits {
             disk_refuse_percent: refuse,
             disk_warn_free: self.disk_warn_free.unwrap_or(ByteSize(limits::DISK_FREE.0)),
             disk_refuse_free: self.disk_refuse_free.unwrap_or(ByteSize(limits::DISK_FREE.1)),
+            transfer_bytes_per_second: ByteSize(transfer),
+            transfer_bytes_per_second_max: ByteSize(fastest),
+            scrub_bytes_per_second: ByteSize(scrub),
         })
     }
 }

@@ -145,7 +145,7 @@ pub(crate) fn assemble(
     node_state.shards().set_stored_count(stored_shard_count);
     node_state.peers().set_supported_version(config.node.id, ClusterVersion(build.protocol.newest));
     let plan = env.knobs.memory.unwrap_or_else(|| NodeMemoryLimits::new(config.node.memory_bytes.0));
-    let transfers = TransferCoordinator::new(env.boot);
+    let transfers = TransferCoordinator::new(env.boot, &config.node.limits);
     let context = NodeContext {
         config: Arc::new(config),
         build: Arc::new(build),

@@ -8,10 +8,11 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use millpond::config::NodeLimits;
 use millpond::id::{BootId, ShardId};
 use millpond::limits;
 use millpond::storage::disk::{Disk, DiskFile, OpenMode};
-use millpond::transfer::{SnapshotLeases, TransferRateLimiter};
+use millpond::transfer::{SnapshotLeases, TransferBandwidth, TransferDirection, TransferRateLimiter};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -29,8 +30,7 @@ struct TransferState {
     began: Instant,
     progress: TransferTracker,
     leases: Mutex<SnapshotLeases>,
-    fetching: Mutex<TransferRateLimiter>,
-    serving: Mutex<TransferRateLimiter>,
+    bandwidth: Mutex<TransferBandwidth>,
     scrubbing: Mutex<TransferRateLimiter>,
     reads: Arc<Semaphore>,
     slots: Arc<Semaphore>,
@@ -41,16 +41,15 @@ struct TransferState {
 impl TransferCoordinator {
     /// Creates the coordinator for one run of the node, with no files leased to peers.
     #[must_use]
-    pub fn new(boot: BootId) -> Self {
-        let limiter =
-            TransferRateLimiter::during_ingest(limits::TRANSFER_BYTES_PER_SECOND, limits::TRANSFER_BURST_BYTES);
-        let scrubbing = TransferRateLimiter::new(limits::SCRUB_BYTES_PER_SECOND, limits::SCRUB_CHUNK_BYTES as u64);
+    pub fn new(boot: BootId, settings: &NodeLimits) -> Self {
+        let bandwidth =
+            TransferBandwidth::new(settings.transfer_bytes_per_second.0, settings.transfer_bytes_per_second_max.0);
+        let scrubbing = TransferRateLimiter::new(settings.scrub_bytes_per_second.0, limits::SCRUB_CHUNK_BYTES as u64);
         let shared = TransferState {
             began: Instant::now(),
             progress: TransferTracker::default(),
             leases: Mutex::new(SnapshotLeases::new(boot.0)),
-            fetching: Mutex::new(limiter),
-            serving: Mutex::new(limiter),
+            bandwidth: Mutex::new(bandwidth),
             scrubbing: Mutex::new(scrubbing),
             reads: Arc::new(Semaphore::new(limits::TRANSFER_READS_MAX)),
             slots: Arc::new(Semaphore::new(limits::TRANSFERS_RUNNING_MAX)),
@@ -88,20 +87,27 @@ impl TransferCoordinator {
 
     /// Records that this node is ingesting, which turns on the bandwidth limits for transfers.
     pub fn record_ingest(&self) {
-        let now = self.now();
-        for limiter in [&self.shared.fetching, &self.shared.serving] {
-            lock(limiter).on_ingest(now);
-        }
+        lock(&self.shared.bandwidth).on_ingest(self.now());
+    }
+
+    /// Records the latency of a WAL sync, which decides how much bandwidth transfers may use.
+    pub(crate) fn record_wal_sync(&self, latency: Duration) {
+        lock(&self.shared.bandwidth).on_sync(self.now(), latency);
+    }
+
+    /// Returns the bytes per second to which transfers are limited while the node is ingesting.
+    pub(crate) fn rate(&self) -> u64 {
+        lock(&self.shared.bandwidth).rate()
     }
 
     /// Returns how long to wait before requesting `bytes` from a peer.
     pub(crate) fn reserve(&self, bytes: u64) -> Duration {
-        lock(&self.shared.fetching).reserve(self.now(), bytes)
+        lock(&self.shared.bandwidth).reserve(TransferDirection::Fetch, self.now(), bytes)
     }
 
     /// Returns how long to wait before reading `bytes` for a peer.
     pub(crate) fn reserve_serving(&self, bytes: u64) -> Duration {
-        lock(&self.shared.serving).reserve(self.now(), bytes)
+        lock(&self.shared.bandwidth).reserve(TransferDirection::Serve, self.now(), bytes)
     }
 
     /// Returns how long to wait before scrubbing `bytes`.
@@ -130,7 +136,7 @@ impl TransferCoordinator {
     }
 }
 
-fn lock(limiter: &Mutex<TransferRateLimiter>) -> MutexGuard<'_, TransferRateLimiter> {
+fn lock<T>(limiter: &Mutex<T>) -> MutexGuard<'_, T> {
     limiter.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

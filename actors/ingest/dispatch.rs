@@ -241,7 +241,7 @@ impl IngestDispatcher {
         let shards = open.shards.clone();
         for (shard, part) in parts {
             let sequence = self.next_id();
-            // If the tenant has its own stream limit, use the Raft command that can reject individual streams, because only it carries that
+            // If the batch has a stream limit, use the Raft command that can reject individual streams, because only it carries that
             // limit. Every cluster version with tenant limits supports that command.
             let allow_partial = part.streams_max.is_some();
             self.queues.entry(shard).or_default().put(QueuedShardBatch {

@@ -50,6 +50,8 @@ pub struct IngesterArguments {
     pub retention: Arc<RetentionPolicy>,
     /// How streams are routed to shards.
     pub strategy: millpond::routing::ShardRoutingStrategy,
+    /// The stream limit of tenants without their own.
+    pub streams_per_tenant: u32,
     pub node_state: NodeState,
     pub links: PeerLinks,
     pub env: Env,
@@ -137,7 +139,8 @@ impl IngesterState {
         };
         let bounds =
             tenant.as_ref().map(|tenant| self.arguments.node_state.tenants().limits(tenant)).unwrap_or_default();
-        let streams_max = bounds.streams.map(|most| u32::try_from(most).unwrap_or(u32::MAX));
+        let streams_max =
+            bounds.stream_limit(self.arguments.streams_per_tenant, self.arguments.node_state.cluster().version());
         let (strategy, part_bytes_max) = (self.arguments.strategy, env.knobs.part_bytes_max);
         let rules = ShardSplitOptions { shards, writable_shards, strategy, part_bytes_max, streams_max };
         let (now, nonce) = (env.clock.now(), env.random.next_u64());

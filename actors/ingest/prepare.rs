@@ -126,7 +126,7 @@ pub struct ShardSplitOptions {
     pub strategy: ShardRoutingStrategy,
     /// The uncompressed size at which a shard's records are split into another batch (part).
     pub part_bytes_max: usize,
-    /// The tenant's own limit of streams per shard, if it has one.
+    /// The tenant's limit of streams per shard, unless the built-in one applies.
     pub streams_max: Option<u32>,
 }
 

@@ -110,7 +110,7 @@ impl TestNode {
             links: PeerLinks::new(NODE, &tree, &[], 0),
             memory: MemoryPools::default(),
             metrics: Arc::default(),
-            transfers: TransferCoordinator::new(BootId(1)),
+            transfers: TransferCoordinator::new(BootId(1), &Config::single().node.limits),
             compaction_permit: Arc::new(Semaphore::new(1)),
             bundling_permit: Arc::new(Semaphore::new(1)),
             tree,

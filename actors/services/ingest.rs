@@ -47,6 +47,7 @@ fn ingester(context: &NodeContext, address: &ActorAddress<IngesterMessage>) -> C
         let arguments = IngesterArguments {
             retention: Arc::new(context.config.cluster.retention.policy(context.state.shards().count())),
             strategy,
+            streams_per_tenant: context.config.cluster.streams_per_tenant,
             node_state: context.state.clone(),
             links: context.links.clone(),
             env: context.env.clone(),

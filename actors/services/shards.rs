@@ -18,6 +18,9 @@ use crate::supervision::{ChildSpec, ROOT, RestartPolicy};
 
 pub fn service(context: &NodeContext, registry: SharedRegistry) -> NodeService {
     metrics::register(&context.metrics, &context.state);
+    let transfers = context.transfers.clone();
+    let help = "Current rate limit of transfers in each direction, which applies while the node stores records";
+    context.metrics.gauge("transfer_limit_bytes_per_second", help, move || Some(transfers.rate()));
     let arguments = ShardsArguments { context: context.clone(), registry, write_lock: GroupDirQueue::default() };
     let address = context.tree.register("shards", Some(ROOT));
     NodeService::new("shards")

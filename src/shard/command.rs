@@ -4,7 +4,8 @@
 //!
 //! ```text
 //!   0 u8  magic and version, 0xB1
-//!   1 u8  tag (kind): 1 batch, 2 seal, 3 drop, 4 forget, 5 batch that may be stored partially, 6 like 5 with stream limits, 7 claims
+//!   1 u8  tag (kind): 1 batch, 2 seal, 3 drop, 4 forget, 5 batch that may be stored partially, 6 like 5 with stream limits,
+//!         7 claims, 8 like 6 with raised stream limits
 //!   2 u16 zero
 //!   4 u32 crc32c of bytes 0..4 and 16.., which is everything except the stamp
 //!   8 u64 stamp: shard time in milliseconds since the Unix epoch; 0 until the leader sets it
@@ -16,8 +17,8 @@
 //!   0 u128 key   16 u64 hash of the request body   24 u32 part   28 u32 length   32 the batch (block kind 0)
 //! ```
 //!
-//! The highest bit of the part is set if the records come from a backup. With tag 6, a u32 follows the length: the tenant's stream limit in
-//! this shard plus 1, or 0 to use the shard's default limit.
+//! The highest bit of the part is set if the records come from a backup. With tags 6 and 8, a u32 follows the length: the tenant's stream limit
+//! in this shard plus 1, or 0 to use the shard's default limit. With tag 6 it is capped at `STREAMS_PER_TENANT_MAX`, as in older builds.
 //!
 //! Claims are laid out like a batch with tag 1. Each has a u32 family size in place of the records, and zero as its body hash and part.
 //!
@@ -35,7 +36,7 @@
 
 use bytes::Bytes;
 use millpond_base::id::{IdempotencyKey, Offset, RaftIndex};
-use millpond_base::limits::{SHARDS_MAX, SUB_BATCHES_MAX};
+use millpond_base::limits::{SHARDS_MAX, STREAMS_PER_TENANT_MAX, SUB_BATCHES_MAX};
 use millpond_block::l0;
 
 use super::ShardError;
@@ -48,7 +49,9 @@ const EVICT_KEYS: u8 = 4;
 const BATCH_PARTIAL: u8 = 5;
 const BATCH_WITH_LIMITS: u8 = 6;
 const CLAIM: u8 = 7;
-const KINDS: [u8; 7] = [BATCH, SEAL, DROP, EVICT_KEYS, BATCH_PARTIAL, BATCH_WITH_LIMITS, CLAIM];
+const BATCH_WITH_RAISED_LIMITS: u8 = 8;
+const KINDS: [u8; 8] =
+    [BATCH, SEAL, DROP, EVICT_KEYS, BATCH_PARTIAL, BATCH_WITH_LIMITS, CLAIM, BATCH_WITH_RAISED_LIMITS];
 const HEADER_BYTES: usize = 16;
 const SUB_HEADER_BYTES: usize = 32;
 const STREAM_LIMIT_BYTES: usize = 4;
@@ -56,8 +59,12 @@ const ENCODING: u32 = 1;
 const PLAIN_SEAL_BYTES: usize = 12;
 const COMPACTING_SEAL_BYTES: usize = PLAIN_SEAL_BYTES + 16;
 const RESTORED: u32 = 1 << 31;
+/// The highest stream limit that tag 6 can carry.
+const UNRAISED_STREAMS_MAX: u32 = STREAMS_PER_TENANT_MAX as u32;
+/// The WAL format version that tags 4 to 6 need.
+const PARTIAL_BATCHES_WAL_VERSION: u32 = 3;
 /// The WAL format version that supports every kind of shard command.
-const ALL_TAGS_WAL_VERSION: u32 = 3;
+const ALL_TAGS_WAL_VERSION: u32 = 4;
 
 /// A batch of one ingest request's records for one shard. A Raft entry can hold several.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,7 +78,7 @@ pub struct SubBatch {
     /// True if the records are being restored from a backup. Their streams already passed the stream limit when first ingested, so they
     /// bypass it now and do not count as active.
     pub restored: bool,
-    /// The tenant's stream limit in this shard, if it has its own.
+    /// The tenant's stream limit in this shard, instead of the default. A limit above `STREAMS_PER_TENANT_MAX` needs cluster version 6.
     pub streams_max: Option<u32>,
     pub batch: Bytes,
 }
@@ -149,8 +156,12 @@ impl Command {
 
     /// Like [`Command::encode_batch`], but lets a sub-batch be stored without the streams that exceed the tenant's limit.
     pub fn encode_partial_batch(subs: &[SubBatch]) -> Bytes {
-        let is_bounded = subs.iter().any(|sub| sub.streams_max.is_some());
-        Self::encode_subs(if is_bounded { BATCH_WITH_LIMITS } else { BATCH_PARTIAL }, subs)
+        let kind = match subs.iter().filter_map(|sub| sub.streams_max).max() {
+            None => BATCH_PARTIAL,
+            Some(..=UNRAISED_STREAMS_MAX) => BATCH_WITH_LIMITS,
+            Some(_) => BATCH_WITH_RAISED_LIMITS,
+        };
+        Self::encode_subs(kind, subs)
     }
 
     /// Like [`Command::encode_batch`], for the results of [`SubBatch::claim`].
@@ -173,7 +184,7 @@ impl Command {
             let restored = if sub.restored { RESTORED } else { 0 };
             out.extend_from_slice(&(sub.part | restored).to_le_bytes());
             out.extend_from_slice(&size(sub.batch.len()));
-            if kind == BATCH_WITH_LIMITS {
+            if has_limits(kind) {
                 out.extend_from_slice(&sub.streams_max.map_or(0, |most| most.saturating_add(1)).to_le_bytes());
             }
             out.extend_from_slice(&sub.batch);
@@ -216,8 +227,11 @@ impl Command {
     /// Returns the WAL format version needed to store this command, which keeps older builds that would skip the command from opening the
     /// WAL.
     pub fn wal_version(payload: &[u8]) -> u32 {
-        let is_later = payload.get(1).is_some_and(|kind| *kind >= EVICT_KEYS);
-        if payload.first() == Some(&MAGIC) && is_later { ALL_TAGS_WAL_VERSION } else { 0 }
+        match payload {
+            [MAGIC, EVICT_KEYS..=BATCH_WITH_LIMITS, ..] => PARTIAL_BATCHES_WAL_VERSION,
+            [MAGIC, CLAIM..=u8::MAX, ..] => ALL_TAGS_WAL_VERSION,
+            _ => 0,
+        }
     }
 
     /// Writes the leader's clock, in milliseconds since the Unix epoch, into an encoded command. Does not copy the bytes unless they are
@@ -234,7 +248,10 @@ impl Command {
     /// Returns the uncompressed size of the lines and metadata in an encoded command, according to its unverified headers.
     pub fn raw_bytes(payload: &[u8]) -> u64 {
         let (mut at, mut all) = (HEADER_BYTES + 4, 0_u64);
-        let Some(kind @ &(BATCH | BATCH_PARTIAL | BATCH_WITH_LIMITS)) = payload.get(1) else { return 0 };
+        let Some(kind @ &(BATCH | BATCH_PARTIAL | BATCH_WITH_LIMITS | BATCH_WITH_RAISED_LIMITS)) = payload.get(1)
+        else {
+            return 0;
+        };
         while let Some(header) = payload.get(at..).and_then(|rest| rest.first_chunk::<SUB_HEADER_BYTES>()) {
             let start = at + sub_header_bytes(*kind);
             let Some(batch) = payload.get(start..start + u32::from_le_bytes(field(header, 28)) as usize) else { break };
@@ -267,7 +284,7 @@ impl Command {
         }
         let stamp = u64::from_le_bytes(field(header, 8));
         match (header[1], &header[2..4]) {
-            (kind @ (BATCH | BATCH_PARTIAL | BATCH_WITH_LIMITS), [0, 0]) => {
+            (kind @ (BATCH | BATCH_PARTIAL | BATCH_WITH_LIMITS | BATCH_WITH_RAISED_LIMITS), [0, 0]) => {
                 let subs = decode_subs(kind, payload).ok_or(malformed("sub-batches"))?;
                 Ok(Self::Batch { stamp, subs, allow_partial: kind != BATCH })
             }
@@ -317,9 +334,13 @@ fn decode_seal(body: &[u8]) -> Option<(RaftIndex, Option<(Offset, Offset)>)> {
     known.then(|| (RaftIndex(number(4)), compaction))
 }
 
+const fn has_limits(kind: u8) -> bool {
+    matches!(kind, BATCH_WITH_LIMITS | BATCH_WITH_RAISED_LIMITS)
+}
+
 /// Returns the size of a sub-batch header.
 const fn sub_header_bytes(kind: u8) -> usize {
-    if kind == BATCH_WITH_LIMITS { SUB_HEADER_BYTES + STREAM_LIMIT_BYTES } else { SUB_HEADER_BYTES }
+    if has_limits(kind) { SUB_HEADER_BYTES + STREAM_LIMIT_BYTES } else { SUB_HEADER_BYTES }
 }
 
 fn decode_subs(kind: u8, payload: &Bytes) -> Option<Vec<SubBatch>> {
@@ -327,12 +348,13 @@ fn decode_subs(kind: u8, payload: &Bytes) -> Option<Vec<SubBatch>> {
     if !(1..=SUB_BATCHES_MAX).contains(&count) {
         return None;
     }
+    let highest = if kind == BATCH_WITH_LIMITS { UNRAISED_STREAMS_MAX } else { u32::MAX };
     let mut subs = Vec::with_capacity(count);
     let mut at = HEADER_BYTES + 4;
     for _ in 0..count {
         let header: &[u8; SUB_HEADER_BYTES] = payload.get(at..)?.first_chunk()?;
         let start = at + sub_header_bytes(kind);
-        let bound = if kind == BATCH_WITH_LIMITS {
+        let bound = if has_limits(kind) {
             u32::from_le_bytes(*payload.get(at + SUB_HEADER_BYTES..)?.first_chunk()?)
         } else {
             0
@@ -347,7 +369,7 @@ fn decode_subs(kind: u8, payload: &Bytes) -> Option<Vec<SubBatch>> {
             body: u64::from_le_bytes(field(header, 16)),
             part: part & !RESTORED,
             restored: part & RESTORED != 0,
-            streams_max: bound.checked_sub(1),
+            streams_max: bound.checked_sub(1).map(|most| most.min(highest)),
             batch: payload.slice(start..end),
         });
         at = end;

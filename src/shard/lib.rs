@@ -44,7 +44,7 @@ pub struct ShardOptions {
     pub keys: usize,
     /// How long an idempotency key is kept, in milliseconds, measured by the leader's timestamps on Raft entries.
     pub key_ttl: u64,
-    /// The maximum number of active streams per tenant.
+    /// The maximum number of active streams per tenant, unless a batch has its own.
     pub streams_per_tenant: usize,
     /// A stream that is idle for this many milliseconds is evicted if its tenant reaches the stream limit.
     pub stream_ttl: u64,
@@ -309,8 +309,8 @@ impl Shard {
             return SubBatchOutcome::Gap;
         }
         let Ok(l0) = EncodedBatch::open(sub.batch.clone()) else { return SubBatchOutcome::Malformed };
-        let own = sub.streams_max.map_or(usize::MAX, |most| most as usize);
-        let options = ShardOptions { streams_per_tenant: self.options.streams_per_tenant.min(own), ..self.options };
+        let streams_per_tenant = sub.streams_max.map_or(self.options.streams_per_tenant, |most| most as usize);
+        let options = ShardOptions { streams_per_tenant, ..self.options };
         if sub.restored || self.streams.admit(l0.streams(), self.time, &options) {
             let (first, rows) = self.store(index, sub, l0, 0);
             return SubBatchOutcome::Stored { first, rows };

@@ -365,7 +365,7 @@ fn tagged(tag: u8) -> Bytes {
 fn an_unknown_command_tag_is_fatal_and_changes_nothing() {
     let mut fixture = TestShard::new();
     fixture.store(&[sub(1, 0, batch("a", &[5]))]);
-    for tag in [0, 8, 255] {
+    for tag in [0, 100, 255] {
         let payload = Command::stamp(tagged(tag), 99_999);
         let error = fixture.shard.apply(RaftIndex(2), Term(2), &payload).unwrap_err();
         assert_eq!((&error, error.class()), (&ShardError::UnknownCommand { tag }, ErrorClass::Fatal));
@@ -380,14 +380,14 @@ fn an_unknown_command_tag_is_fatal_and_changes_nothing() {
 
 #[test]
 fn a_malformed_known_command_or_a_bad_checksum_is_refused_without_stopping() {
-    let mut corrupt = tagged(7).to_vec();
+    let mut corrupt = tagged(100).to_vec();
     corrupt[4] ^= 1;
     let mut fixture = TestShard::new();
-    for payload in (1..=6).map(tagged).chain([corrupt.into()]) {
+    for payload in (1..=7).map(tagged).chain([corrupt.into()]) {
         assert_eq!(Command::check_tag(&payload), Ok(()));
         assert!(matches!(fixture.apply(payload), ShardApplyResult::Malformed));
     }
-    assert_eq!(fixture.shard.applied(), RaftIndex(7));
+    assert_eq!(fixture.shard.applied(), RaftIndex(8));
 }
 
 #[test]
@@ -782,4 +782,39 @@ fn only_commands_unknown_to_older_builds_need_a_newer_wal_version() {
     let new = [Command::encode_partial_batch(&parts), Command::encode_evict_keys(1)];
     assert!(old.iter().all(|payload| Command::wal_version(payload) == 0));
     assert!(new.iter().all(|payload| Command::wal_version(payload) == 3));
+}
+
+/// Returns a batch with one record in each of `count` streams.
+fn many_streams(count: usize) -> Bytes {
+    let stream = |number: usize| StreamRecords {
+        labels: Labels::new([("pod", number.to_string())]),
+        records: vec![Record { timestamp: 1, line: "a".into(), metadata: Vec::new() }],
+    };
+    BatchEncoder::new().encode("acme", &(0..count).map(stream).collect::<Vec<_>>())
+}
+
+/// Applies a command to a shard that has the default options and one stream, and returns the number of its records that were stored.
+fn stored_by_default_shard(payload: &Bytes) -> u64 {
+    let mut shard = Shard::new(ShardId(3), ShardOptions::default());
+    shard.apply(RaftIndex(1), Term(1), &Command::encode_batch(&[sub(9, 0, many_streams(1))])).unwrap();
+    shard.apply(RaftIndex(2), Term(1), payload).unwrap();
+    shard.next_offset().0 - 1
+}
+
+#[test]
+fn a_batch_can_raise_the_stream_limit() {
+    let raised = SubBatch { streams_max: Some(5_200), ..sub(1, 0, many_streams(5_300)) };
+    let payload = Command::encode_partial_batch(&[raised]);
+    assert_eq!(stored_by_default_shard(&payload), 5_200);
+    assert_eq!(Command::wal_version(&payload), 4, "builds that would cap the limit must not open the WAL");
+}
+
+#[test]
+fn a_high_stream_limit_in_an_entry_of_an_older_build_stays_capped() {
+    let high = SubBatch { streams_max: Some(5_200), ..sub(1, 0, many_streams(5_300)) };
+    let mut payload = Command::encode_partial_batch(&[high]).to_vec();
+    payload[1] = 6;
+    let sum = crc32c::crc32c_append(crc32c::crc32c(&payload[..4]), &payload[16..]);
+    payload[4..8].copy_from_slice(&sum.to_le_bytes());
+    assert_eq!(stored_by_default_shard(&payload.into()), 5_000);
 }

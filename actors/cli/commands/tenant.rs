@@ -52,7 +52,7 @@ struct SetLimitsArgs {
     /// Burst size; the default and minimum is ten seconds' worth of --rate
     #[arg(long, value_name = "BYTES", value_parser = bytes_argument, requires = "rate")]
     burst: Option<u64>,
-    /// Maximum number of streams per shard
+    /// Maximum number of streams per shard, instead of the cluster's `streams_per_tenant`; more than 1000000 counts as 1000000
     #[arg(long, value_name = "N")]
     streams: Option<u64>,
     /// Maximum number of concurrent queries per node

@@ -117,7 +117,8 @@ async fn node(
 ) -> Node {
     let identity = TreeIdentity { node, name: format!("node-{node}"), boot: BootId(1) };
     let tree = SupervisionTreeHandle::new(identity, Arc::new(SystemClock), true);
-    let (disk, transfers) = (LossyDisk::new(node.0), TransferCoordinator::new(BootId(1)));
+    let (disk, transfers) =
+        (LossyDisk::new(node.0), TransferCoordinator::new(BootId(1), &Config::single().node.limits));
     let env = Env {
         node,
         boot: BootId(1),

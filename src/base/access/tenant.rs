@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{AccessError, RateLimit};
+use crate::id::ClusterVersion;
 use crate::limits;
 
 /// The tenant used when a request names none.
@@ -25,7 +26,7 @@ pub struct TenantLimits {
     pub rate_bytes: Option<u64>,
     /// The maximum burst in bytes.
     pub burst_bytes: Option<u64>,
-    /// The maximum streams per shard.
+    /// The maximum streams per shard. It replaces the cluster's default.
     pub streams: Option<u64>,
     /// The maximum concurrent queries per node.
     pub queries: Option<u64>,
@@ -42,8 +43,25 @@ impl TenantLimits {
         Some(RateLimit { bytes, burst: self.burst_bytes.unwrap_or(0).max(bytes.saturating_mul(limits::BURST_SECONDS)) })
     }
 
+    /// Returns the stream limit to send with the tenant's batches, or `None` if the limit built into every replica applies.
+    /// `cluster_default` is the limit of tenants without their own.
+    ///
+    /// Replicas take the limit from the Raft entry, so they agree even while nodes have different settings. Older builds cannot apply a
+    /// raised limit, so it waits for the cluster version.
+    pub fn stream_limit(&self, cluster_default: u32, version: ClusterVersion) -> Option<u32> {
+        let built_in = limits::STREAMS_PER_TENANT_MAX as u64;
+        let highest =
+            if version >= ClusterVersion::SCALING { limits::STREAMS_PER_TENANT_RAISED_MAX.into() } else { built_in };
+        let limit = self.streams.unwrap_or(cluster_default.into()).min(highest);
+        u32::try_from(limit).ok().filter(|_| self.streams.is_some() || limit != built_in)
+    }
+
     /// Returns whether these limits are at least as strict as `other`.
     pub(super) fn is_within(&self, other: &Self) -> bool {
+        // Without its own stream limit, a tenant has the cluster's default, which is only known to be at least the built-in one.
+        if other.streams.is_none() && self.streams.is_some_and(|own| own > limits::STREAMS_PER_TENANT_MAX as u64) {
+            return false;
+        }
         let bounds = |limits: &Self| {
             let Self { rate_bytes: _, burst_bytes: _, streams, queries, tails, retention_seconds } = *limits;
             let (rate, burst) = limits.rate().map(|rate| (rate.bytes, rate.burst)).unzip();
@@ -57,5 +75,32 @@ impl TenantLimits {
     pub fn retention_cutoff(&self, now: i64) -> Option<i64> {
         let kept = i128::from(self.retention_seconds?) * 1_000_000_000;
         Some(now.saturating_sub(i64::try_from(kept).unwrap_or(i64::MAX)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn streams(streams: Option<u64>) -> TenantLimits {
+        TenantLimits { streams, ..TenantLimits::default() }
+    }
+
+    #[test]
+    fn the_stream_limit_is_raised_only_at_cluster_version_six() {
+        let limit = |own, default, version| streams(own).stream_limit(default, ClusterVersion(version));
+        assert_eq!([limit(Some(9_000), 5_000, 5), limit(Some(9_000), 5_000, 6)], [Some(5_000), Some(9_000)]);
+        assert_eq!([limit(None, 8_000, 5), limit(None, 8_000, 6)], [None, Some(8_000)]);
+        assert_eq!([limit(Some(7), 8_000, 5), limit(Some(7), 8_000, 6)], [Some(7), Some(7)]);
+        assert_eq!(limit(None, 5_000, 6), None);
+        assert_eq!(limit(Some(u64::MAX), 5_000, 6), Some(limits::STREAMS_PER_TENANT_RAISED_MAX));
+    }
+
+    #[test]
+    fn a_stream_limit_above_the_built_in_one_is_not_within_an_unset_one() {
+        assert!(!streams(Some(5_001)).is_within(&streams(None)));
+        assert!(streams(Some(5_000)).is_within(&streams(None)) && streams(None).is_within(&streams(None)));
+        assert!(streams(Some(8_000)).is_within(&streams(Some(9_000))));
+        assert!(!streams(None).is_within(&streams(Some(9_000))));
     }
 }

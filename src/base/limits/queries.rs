@@ -103,8 +103,8 @@ pub const ADMIN_BODY_BYTES_MAX: usize = 4 * KIB;
 pub const QUERY_TEXT_BYTES_MAX: usize = 16 * KIB;
 /// The maximum number of operators, calls and parentheses in a query, which bounds the depth of its syntax tree.
 pub const QUERY_DEPTH_MAX: usize = 128;
-/// The number of streams for which a shard scan caches whether they match the query's selector. It exceeds a tenant's stream limit per
-/// shard.
+/// The number of streams for which a shard scan caches whether they match the query's selector. It exceeds a tenant's default stream limit
+/// per shard.
 pub const SCAN_STREAMS_CACHED: usize = 2 * STREAMS_PER_TENANT_MAX;
 /// The memory in which a shard scan caches how `| json` or `| logfmt` treats line templates. It holds over a thousand templates of wide
 /// records.

@@ -19,4 +19,4 @@ pub mod wire;
 pub use error::TransferError;
 pub use fetch::{Effect, Event, FetchFailure, FetchProgress, SnapshotTransfer};
 pub use lease::{LeasePurpose, SnapshotLeases};
-pub use rate_limiter::TransferRateLimiter;
+pub use rate_limiter::{TransferBandwidth, TransferDirection, TransferRateLimiter};
