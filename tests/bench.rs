@@ -1,4 +1,4 @@
-//! Runs the query benchmark on small data sets. It checks every query result, so these tests fail on a wrong one, but not on a slow one.
+//! Runs the query and history benchmarks on small data sets. They check every query result, so these tests fail on a wrong one, but not on a slow one.
 
 use std::fs;
 use std::process::Output;
@@ -39,4 +39,13 @@ async fn a_kept_directory_has_the_data_the_configuration_and_the_queries() {
 
     let again = bench_query("systems", &arguments).await;
     assert!(!again.status.success() && String::from_utf8_lossy(&again.stderr).contains("is not empty"));
+}
+
+#[tokio::test]
+async fn every_measurement_on_a_short_history_succeeds_with_correct_answers() {
+    let mut command = tokio::process::Command::new(MILLPOND);
+    let output = command.args(["bench", "year", "--days", "10", "--json"]).kill_on_drop(true).output().await.unwrap();
+    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success() && !stdout.contains("FAILED"), "{stdout}\n{stderr}");
+    assert_eq!(stdout.matches(", growth").count(), 7, "{stdout}");
 }

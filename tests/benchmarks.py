@@ -26,6 +26,7 @@ BENCHMARKS = [
     "query --set logfmt",
     "query --set systems",
     "streams --streams 20000 --segments 500 --bytes 32MB",
+    "year",
     "wal --bytes 300MB",
     "failover --rounds 5",
     "failover --rounds 5 --silent",

@@ -306,6 +306,13 @@ impl LocalNode {
         Ok((field("VmRSS:"), field("VmHWM:")))
     }
 
+    /// Returns the bytes that the running process has read and written through system calls, whether or not they reached a disk.
+    pub fn io_bytes(&self) -> Result<(u64, u64), LocalClusterError> {
+        let io = self.proc("io")?;
+        let field = |name: &str| io.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).unwrap_or(0);
+        Ok((field("rchar:"), field("wchar:")))
+    }
+
     fn proc(&self, name: &str) -> Result<String, LocalClusterError> {
         let child = self.child.as_ref().ok_or(LocalClusterError::NotRunning { node: self.id })?;
         let path = format!("/proc/{}/{name}", child.id());

@@ -36,6 +36,7 @@ mod wal;
 mod wide_records;
 mod wide_set;
 mod wire;
+mod year;
 
 use std::fs;
 use std::path::PathBuf;
@@ -72,6 +73,7 @@ const MEMORY_MAX_MB: f64 = (400 << 20) as f64 / 1e6;
   millpond bench query --rows 200000 --input logs.ndjson.zst   check and time ten queries
   millpond bench query --set wide                   search and aggregate records with 22 fields
   millpond bench streams                            50,000 streams in 2,000 segments on one node
+  millpond bench year                               three nodes with the segment counts of a year
   millpond bench idle
 
 The nodes run as child processes on free ports of 127.0.0.1. Use a release build. The load generator shares the host with the
@@ -93,6 +95,8 @@ enum BenchSubcommand {
     Query(query::Args),
     /// Measure queries, ingest and memory with many streams in many small segments
     Streams(streams::Args),
+    /// Measure how memory, start, seals, queries and catching up depend on the length of the history
+    Year(year::Args),
     /// Compare the write-ahead log with plain file appends
     Wal(wal::Args),
     /// Measure the time until writes resume after a leader is killed
@@ -135,6 +139,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         BenchSubcommand::Overload(args) => (overload::run(&args).await?, args.common.json),
         BenchSubcommand::Query(args) => (query::run(&args).await?, args.common.json),
         BenchSubcommand::Streams(args) => (streams::run(&args).await?, args.common.json),
+        BenchSubcommand::Year(args) => (year::run(&args).await?, args.common.json),
         BenchSubcommand::Wal(args) => (wal::run(&args)?, args.common.json),
         BenchSubcommand::Failover(args) => (failover::run(&args).await?, args.common.json),
         BenchSubcommand::Idle(args) => (idle::run(&args).await?, args.common.json),

@@ -19,6 +19,9 @@ pub(super) struct BenchReport {
     /// Descriptions of incorrect query results.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     wrong: Vec<String>,
+    /// The number of measurements that could not be taken. Each counts as a missed target.
+    #[serde(skip)]
+    failures: usize,
 }
 
 /// One named value in a benchmark report, with its unit and any targets.
@@ -80,7 +83,15 @@ impl BenchMeasurement {
 
 impl BenchReport {
     pub(super) fn new(bench: impl Into<String>, data: impl Into<String>) -> Self {
-        Self { bench: bench.into(), machine: host(), data: data.into(), figures: vec![], notes: vec![], wrong: vec![] }
+        Self {
+            bench: bench.into(),
+            machine: host(),
+            data: data.into(),
+            figures: vec![],
+            notes: vec![],
+            wrong: vec![],
+            failures: 0,
+        }
     }
 
     pub(super) fn figure(&mut self, name: &str, value: f64, unit: &str) -> &mut BenchMeasurement {
@@ -101,6 +112,12 @@ impl BenchReport {
         self.notes.push(note);
     }
 
+    /// Records why a measurement could not be taken.
+    pub(super) fn failed(&mut self, why: &str) {
+        self.failures += 1;
+        self.note(format!("FAILED: {why}"));
+    }
+
     /// Records an incorrect result, which fails the benchmark.
     pub(super) fn wrong(&mut self, what: String) {
         self.wrong.push(what);
@@ -113,7 +130,7 @@ impl BenchReport {
 
     /// Returns the number of missed targets.
     pub(super) fn misses(&self) -> usize {
-        self.figures.iter().filter(|figure| figure.misses()).count()
+        self.figures.iter().filter(|figure| figure.misses()).count() + self.failures
     }
 
     pub(super) fn json(&self) -> String {
@@ -121,7 +138,7 @@ impl BenchReport {
     }
 
     pub(super) fn text(&self) -> String {
-        let Self { bench, machine: host, data, figures, notes, wrong } = self;
+        let Self { bench, machine: host, data, figures, notes, wrong, failures } = self;
         let mut text = format!("bench    {bench}\nmachine  {host}\ndata     {data}\n\n");
         let width = figures.iter().map(|figure| figure.name.chars().count()).max().unwrap_or(0);
         for figure in figures {
@@ -129,7 +146,7 @@ impl BenchReport {
             let ratio = ratio.map_or_else(String::new, |ratio| format!("   {ratio:.2} x baseline"));
             let _ = writeln!(text, "{name:width$}  {value:>12.2} {unit}{ratio}{}", figure.verdict());
         }
-        let with_target = figures.iter().filter(|figure| figure.has_target()).count();
+        let with_target = figures.iter().filter(|figure| figure.has_target()).count() + failures;
         if with_target > 0 {
             let _ = writeln!(text, "\n{} of {with_target} targets met", with_target - self.misses());
         }
