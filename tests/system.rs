@@ -26,6 +26,7 @@ mod smoke;
 mod snapshot_transfer;
 mod split_reads;
 mod stopped_node;
+mod stream_limit;
 mod terminal;
 mod upgrade;
 mod wrong_data_dir;
