@@ -6,10 +6,11 @@
 //! ```text
 //! segments   80 bytes each, as `segment::meta` encodes them
 //! streams    each distinct stream, as millpond_base::record::Stream encodes it, followed by the u128 set of the segments that have it
+//! tenants    the distinct tenants, each followed by a line feed
 //! buckets    the ID index, in 2^bits buckets; see `ids`
 //! directory  the u64 position of each bucket, and of the directory itself
-//! footer     40 bytes: u64 position of the buckets, u64 checksum of the segments, u64 checksum of the streams, u8 bits, u8 version 1,
-//!            two zero bytes, u32 magic "MPBU", u64 checksum of the footer up to here
+//! footer     56 bytes: u64 positions of the tenants and of the buckets, u64 checksums of the segments, streams and tenants, u8 bits,
+//!            u8 version 1, two zero bytes, u32 magic "MPBU", u64 checksum of the footer up to here
 //! ```
 //!
 //! Each part is read and verified separately. Checksums are xxh3-64, seeded with the shard and the records' offsets and digest, so that
@@ -33,8 +34,8 @@ pub use self::writer::BundleWriter;
 use super::disk::{Disk, DiskFile, OpenMode};
 use super::segment::{SegmentError, failed, field, meta, shard_dir};
 
-const FOOTER_BYTES: usize = 40;
-const FOOTER_CHECKSUM_AT: usize = 32;
+const FOOTER_BYTES: usize = 56;
+const FOOTER_CHECKSUM_AT: usize = 48;
 const MAGIC: &[u8; 4] = b"MPBU";
 const VERSION: u8 = 1;
 
@@ -51,15 +52,18 @@ fn seed(shard: ShardId, span: &SegmentMeta) -> u64 {
 /// The fields of the footer.
 #[derive(Clone, Copy, Debug)]
 struct Footer {
+    tenants_at: u64,
     buckets_at: u64,
     segments_sum: u64,
     streams_sum: u64,
+    tenants_sum: u64,
     bucket_bits: u8,
 }
 
 impl Footer {
     fn encode(&self, seed: u64) -> Vec<u8> {
-        let mut footer = [self.buckets_at, self.segments_sum, self.streams_sum].map(u64::to_le_bytes).concat();
+        let numbers = [self.tenants_at, self.buckets_at, self.segments_sum, self.streams_sum, self.tenants_sum];
+        let mut footer = numbers.map(u64::to_le_bytes).concat();
         footer.extend_from_slice(&[self.bucket_bits, VERSION, 0, 0]);
         footer.extend_from_slice(MAGIC);
         footer.extend_from_slice(&xxh3_64_with_seed(&footer, seed).to_le_bytes());
@@ -69,10 +73,10 @@ impl Footer {
 
     fn decode(stored: &[u8; FOOTER_BYTES], seed: u64) -> Option<Self> {
         let number = |at| u64::from_le_bytes(field(stored, at));
-        let footer =
-            Self { buckets_at: number(0), segments_sum: number(8), streams_sum: number(16), bucket_bits: stored[24] };
+        let [tenants_at, buckets_at, segments_sum, streams_sum, tenants_sum] = [0, 8, 16, 24, 32].map(number);
+        let footer = Self { tenants_at, buckets_at, segments_sum, streams_sum, tenants_sum, bucket_bits: stored[40] };
         let is_intact = number(FOOTER_CHECKSUM_AT) == xxh3_64_with_seed(&stored[..FOOTER_CHECKSUM_AT], seed);
-        let is_known = stored[25] == VERSION && &stored[28..32] == MAGIC && footer.bucket_bits <= ids::BUCKET_BITS_MAX;
+        let is_known = stored[41] == VERSION && &stored[44..48] == MAGIC && footer.bucket_bits <= ids::BUCKET_BITS_MAX;
         (is_intact && is_known).then_some(footer)
     }
 }
@@ -113,7 +117,7 @@ impl Bundle {
 
     /// Reads the distinct streams, each with the segments that have it.
     pub fn streams(&self) -> Result<Vec<(Stream, SegmentSet)>, SegmentError> {
-        let stored = self.read_part(self.streams_at(), self.footer.buckets_at, self.footer.streams_sum, "streams")?;
+        let stored = self.read_part(self.streams_at(), self.footer.tenants_at, self.footer.streams_sum, "streams")?;
         let (mut rest, mut streams) = (stored.as_slice(), Vec::new());
         while !rest.is_empty() {
             let stream = Stream::decode_from(&mut rest).ok_or_else(|| self.damaged("streams"))?;
@@ -122,6 +126,14 @@ impl Bundle {
             rest = after;
         }
         Ok(streams)
+    }
+
+    /// Reads the distinct tenants. ID keys depend on the tenant, so a search of all tenants needs them.
+    pub fn tenants(&self) -> Result<Vec<String>, SegmentError> {
+        let stored =
+            self.read_part(self.footer.tenants_at, self.footer.buckets_at, self.footer.tenants_sum, "tenants")?;
+        let names = String::from_utf8(stored).map_err(|_| self.damaged("tenants"))?;
+        Ok(names.split_terminator('\n').map(str::to_owned).collect())
     }
 
     /// Returns the segments that may have an ID key, with two reads. It includes all that do.

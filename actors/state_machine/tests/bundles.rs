@@ -121,6 +121,9 @@ fn an_id_is_found_by_opening_only_the_segments_that_may_have_it() {
         assert_eq!(found.found, loose.run(&request).0.found, "{pipeline}");
         assert_eq!((record_count(&found), found.weighed.blocks.all), (records, segments), "{pipeline}");
     }
+    let of_all = ShardRequest { tenant: None, ..request("acme", &format!("{{app=`a`}} |= `{upper}`"), 0..5, 100) };
+    let (found, _) = bundled.run(&of_all);
+    assert_eq!((record_count(&found), found.weighed.blocks.all), (1, 1), "a search of all tenants uses the index too");
     let probe = request("other", &format!("{{app=`a`}} |= `{upper}`"), 0..5, 100);
     assert_eq!(bundled.run(&probe).0.weighed.segments.without_ids, 20, "another tenant learns nothing from the index");
 }

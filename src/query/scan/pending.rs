@@ -195,18 +195,21 @@ impl ShardScan {
     /// Returns the segments of a bundle that may have the long IDs that the query requires. If the index cannot be read, that is all of
     /// them, and the scrubber finds the damage.
     fn segments_with_ids(&self, bundle: &BundleHandle) -> SegmentSet {
-        let mut file = None;
+        let open = || {
+            let file = bundle.open().ok()?;
+            let salts: Vec<TenantSalt> = match self.stream_filter.tenants() {
+                Some(tenants) => tenants.map(TenantSalt::of).collect(),
+                None => file.tenants().ok()?.iter().map(|tenant| TenantSalt::of(tenant)).collect(),
+            };
+            Some((file, salts))
+        };
+        let mut opened = None;
         self.required.segments(&mut |ids: &LongIdKeys| {
-            let (Some(tenants), Ok(file)) = (self.stream_filter.tenants(), file.get_or_insert_with(|| bundle.open()))
-            else {
-                return SegmentSet::MAX;
-            };
-            let of_tenant = |tenant| {
-                let narrow =
-                    |set, key| if set == 0 { 0 } else { set & file.segments_with(key).unwrap_or(SegmentSet::MAX) };
-                ids.for_tenant(TenantSalt::of(tenant)).take(BUNDLE_LOOKUPS_PER_TEXT).fold(SegmentSet::MAX, narrow)
-            };
-            tenants.map(of_tenant).fold(0, |all, set| all | set)
+            let Some((file, salts)) = opened.get_or_insert_with(open) else { return SegmentSet::MAX };
+            let narrow = |set, key| if set == 0 { 0 } else { set & file.segments_with(key).unwrap_or(SegmentSet::MAX) };
+            let of_tenant =
+                |salt: &TenantSalt| ids.for_tenant(*salt).take(BUNDLE_LOOKUPS_PER_TEXT).fold(SegmentSet::MAX, narrow);
+            salts.iter().map(of_tenant).fold(0, |all, set| all | set)
         })
     }
 

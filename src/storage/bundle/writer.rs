@@ -1,7 +1,7 @@
 //! Writes a bundle's file. The ID keys of a day may not fit in memory, so they are sorted in runs in a temporary file and then merged.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -119,11 +119,18 @@ impl BundleWriter {
             stream.encode_to(&mut out.pending);
             out.pending.extend_from_slice(&segments.to_le_bytes());
         }
-        let (segments, streams) = out.pending.split_at(streams_at);
-        let [segments_sum, streams_sum] = [segments, streams].map(|part| xxh3_64_with_seed(part, seed));
-        let buckets_at = out.position();
+        let tenants_at = out.pending.len();
+        for tenant in self.streams.keys().map(|stream| &*stream.tenant).collect::<BTreeSet<_>>() {
+            out.pending.extend(tenant.bytes().chain([b'\n']));
+        }
+        let [segments_sum, streams_sum, tenants_sum] =
+            [0..streams_at, streams_at..tenants_at, tenants_at..out.pending.len()]
+                .map(|part| xxh3_64_with_seed(&out.pending[part], seed));
+        let (tenants_at, buckets_at) = (tenants_at as u64, out.position());
         let bucket_bits = self.write_index(&mut out, seed)?;
-        out.pending.extend(Footer { buckets_at, segments_sum, streams_sum, bucket_bits }.encode(seed));
+        out.pending.extend(
+            Footer { tenants_at, buckets_at, segments_sum, streams_sum, tenants_sum, bucket_bits }.encode(seed),
+        );
         out.flush()?;
 
         let bytes = self.segments.iter().map(|segment| segment.bytes).sum();
