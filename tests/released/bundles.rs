@@ -103,7 +103,7 @@ async fn the_history_of_a_release_is_bundled_after_the_upgrade_despite_crashes_a
         assert!(backed_up.iter().all(|(bytes, path)| fs::read(path).unwrap() == *bytes), "a backup was rewritten");
         let mut restored = TestCluster::prepare_single(1);
         restored.start_all().await;
-        restored.run(&["restore", "--from", &world.store_url(), "--to", &restored.url(1)]).await;
+        restored.run(&["restore", "--from", &world.store_url(), "--to", &restored.url(1), "--other-retention"]).await;
         assert_eq!(restored.count_history("").await.0, all);
     }
 }

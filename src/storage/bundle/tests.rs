@@ -74,12 +74,6 @@ fn a_bundle_of_format_1_is_read_and_written_unchanged() {
     let (disk, segments) = replica(1, 3);
     let meta = bundle_all(&disk, SHARD, &segments);
     let written = Bundle::open(&disk, SHARD, &meta).unwrap().read(0, meta.file_bytes, "all").unwrap();
-    if written.len() > include_bytes!("../../../tests/golden/bundle-1.bin").len() {
-        std::fs::write("../../tests/golden/bundle-1.bin", &written).unwrap();
-        let path = snapshot::path(SHARD, RaftIndex(40));
-        let all = crate::snapshot_transfer::read_chunk(&disk, &path, 0, disk.file_bytes(&path).unwrap() as usize);
-        std::fs::write("../../tests/golden/snapshot-3.redb", all.unwrap().unwrap()).unwrap();
-    }
     assert_eq!(written, include_bytes!("../../../tests/golden/bundle-1.bin"));
     let path = snapshot::path(SHARD, RaftIndex(40));
     disk.remove(&path).unwrap();
