@@ -588,3 +588,12 @@ fn entries_that_need_a_newer_version_go_into_a_file_with_that_version() {
     append(&mut wal, 3);
     assert_eq!(wal.load(ShardId(1), ReplicaId(1)).unwrap().entries, [1, 2, 3].map(entry));
 }
+
+#[test]
+fn a_stored_file_of_version_four_is_read() {
+    let (disk, stored) = (LossyDisk::new(1), include_bytes!("../../../tests/golden/wal-4.seg"));
+    disk.create_dir("wal").unwrap();
+    disk.open("wal/00000001.seg", OpenMode::CreateNew).unwrap().write_at(0, &[stored]).unwrap();
+    let mut wal = open(&disk, 2);
+    assert_eq!((wal.version, load(&mut wal).entries), (4, vec![entry(1, 1, 30)]));
+}
