@@ -133,6 +133,7 @@ async fn an_old_shard_gives_up_only_the_bytes_that_added_shards_use() {
         if held.iter().sum::<u64>() <= BUDGET { Ok(held) } else { Err(format!("{held:?}")) }
     })
     .await;
-    assert!(per_shard(&world, "dropped_segments").await[0] > 0, "{held:?}");
+    let dropped = per_shard(&world, "dropped_segments").await;
+    assert!(dropped[0] > 0 && dropped[1..].iter().all(|newer| *newer == 0), "{dropped:?}");
     assert!(held.iter().sum::<u64>() > BUDGET * 2 / 3 && held[0] > BUDGET / 4, "{held:?}");
 }

@@ -182,7 +182,8 @@ impl fmt::Display for StreamLimitRejections {
         if self.on_earlier_attempt {
             writeln!(
                 f,
-                "this request was already stored, except for the records of streams over the tenant's stream limit"
+                "this request was already stored, except for the records of streams over the tenant's stream limit. The count \
+                 includes those, and a retry does not store them: send them in a new request"
             )?;
         }
         if self.records == 0 {

@@ -18,7 +18,6 @@ use millpond::query::split::{
     FailureOutcome, ReadId, ReadSchedule, RetryReason, ScheduleLimits, ShardRead, StartedRead,
 };
 use ractor::RpcReplyPort;
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::metrics::QueryMetrics;
@@ -27,7 +26,7 @@ use super::reader::{ShardQueryResult, ShardReader, ShardReaderFactory, micros, r
 use super::time_slices::{QueryHandle, QueryMemory};
 use super::{QueryReply, QueryRequest};
 use crate::context::NodeContext;
-use crate::supervision::{Actor, ActorError, SelfRef};
+use crate::supervision::{AbortOnDrop, Actor, ActorError, SelfRef};
 
 pub(super) enum QuerierMessage {
     /// Runs a query.
@@ -82,22 +81,13 @@ struct RunningQuery {
     reader: ShardReader,
     results: GatheredResults,
     deadline: Instant,
-    timer: AbortOnDropTask,
+    timer: AbortOnDrop,
     planner: ReadPlanner,
     schedule: ReadSchedule,
-    reads: BTreeMap<ReadId, AbortOnDropTask>,
+    reads: BTreeMap<ReadId, AbortOnDrop>,
     /// The timer for the next `Tick`.
-    tick: Option<AbortOnDropTask>,
+    tick: Option<AbortOnDrop>,
     reply: RpcReplyPort<Result<GatheredResults, QueryError>>,
-}
-
-/// A task that is aborted on drop.
-struct AbortOnDropTask(JoinHandle<()>);
-
-impl Drop for AbortOnDropTask {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
 }
 
 impl Actor for Querier {
@@ -146,7 +136,7 @@ impl QuerierState {
         let planner = ReadPlanner::new(context, self.readers.workers(), question.cache);
         let since = Instant::now();
         let expired = self.myself.cast_after(deadline - since, QuerierMessage::Expired { ticket });
-        let timer = AbortOnDropTask(expired);
+        let timer = AbortOnDrop(expired);
         let results = GatheredResults {
             request: question,
             gather,
@@ -181,13 +171,13 @@ impl QuerierState {
                 // If the querier has stopped, its queries have already failed.
                 let _ = myself.cast(QuerierMessage::ShardReadCompleted { ticket, read: id, outcome });
             });
-            running.reads.insert(id, AbortOnDropTask(task));
+            running.reads.insert(id, AbortOnDrop(task));
         }
         if running.schedule.is_done() {
             self.finish(ticket);
         } else if running.schedule.has_ranges() && running.tick.is_none() {
             let tick = self.myself.cast_after(context.env.knobs.split.slow_after / 2, QuerierMessage::Tick { ticket });
-            running.tick = Some(AbortOnDropTask(tick));
+            running.tick = Some(AbortOnDrop(tick));
         }
     }
 

@@ -81,6 +81,9 @@ pub struct ReplicaReport {
     pub members: GroupMembership,
     /// The number of segments that retention has deleted since the replica started.
     pub dropped_segments: u64,
+    /// The segments that retention has not dropped, which may be fewer than are on disk.
+    #[serde(skip)]
+    pub retained: millpond::retention::RetainedData,
     /// The total size of the deleted segment files.
     pub dropped_bytes: u64,
     /// The other replicas, if this one is the leader.
@@ -123,6 +126,7 @@ impl ReplicaReport {
             segment_bytes: 0,
             members: GroupMembership::default(),
             dropped_segments: 0,
+            retained: Default::default(),
             dropped_bytes: 0,
             followers: Vec::new(),
         }

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use millpond::consensus::RaftRole;
 use millpond::id::{NodeId, ShardId};
+use millpond::limits;
+use millpond::retention::RetainedData;
 use millpond::routing::ShardFamily;
-use millpond::{limits, retention};
 use tokio::sync::watch;
 
 use super::heads::{HeadLimits, HeadTotals};
@@ -54,8 +55,8 @@ pub struct ShardTable {
     count: watch::Sender<u32>,
     /// The number of shards in the node's registry, or 0 if none were added.
     stored_count: AtomicU32,
-    /// The sealed bytes of shards according to their leaders.
-    reported_bytes: watch::Sender<BTreeMap<ShardId, u64>>,
+    /// What shards retain, according to their leaders.
+    retained: watch::Sender<BTreeMap<ShardId, RetainedData>>,
     metadata: watch::Sender<ShardStatus>,
     leadership_changes: watch::Sender<u64>,
 }
@@ -69,7 +70,7 @@ impl ShardTable {
             initial_count,
             count: watch::Sender::default(),
             stored_count: AtomicU32::new(0),
-            reported_bytes: watch::Sender::default(),
+            retained: watch::Sender::default(),
             metadata: watch::Sender::new(ShardStatus::unknown(ShardId::METADATA, tree)),
             leadership_changes: watch::Sender::default(),
         };
@@ -117,15 +118,15 @@ impl ShardTable {
         ShardFamily::of(shard, self.initial_count, self.count())
     }
 
-    pub fn set_reported_bytes(&self, bytes: BTreeMap<ShardId, u64>) {
-        self.reported_bytes.send_replace(bytes);
+    pub fn set_retained(&self, retained: BTreeMap<ShardId, RetainedData>) {
+        self.retained.send_replace(retained);
     }
 
-    /// Returns the size limit of a shard whose family may hold `budget` bytes.
-    pub fn byte_limit(&self, shard: ShardId, budget: u64) -> u64 {
-        let others = self.family(shard).members().filter(|member| *member != shard);
-        let reported = self.reported_bytes.borrow();
-        retention::share_of(budget, others.map(|other| reported.get(&other).copied().unwrap_or(0)).collect())
+    /// Returns what the other shards of a shard's family retain, as far as their leaders have reported it.
+    pub fn retained_by_family(&self, shard: ShardId) -> Vec<RetainedData> {
+        let (others, reported) =
+            (self.family(shard).members().filter(|member| *member != shard), self.retained.borrow());
+        others.filter_map(|other| reported.get(&other).copied()).collect()
     }
 
     fn cells(&self) -> impl Iterator<Item = &watch::Sender<ShardStatus>> {

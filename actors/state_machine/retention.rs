@@ -1,6 +1,8 @@
 //! Removes the segments that retention expired from a shard's segment list, and counts them.
 
+use millpond::entry::SegmentMeta;
 use millpond::id::Offset;
+use millpond::storage::segment_list::ListEntry;
 
 use super::{ShardStateMachine, StateMachine};
 
@@ -19,6 +21,13 @@ impl StateMachine {
             Self::Shard(state_machine) => state_machine.shard.first_offset(),
             Self::Metadata(_) => Offset(0),
         }
+    }
+
+    /// Returns the segments and the spans of the bundles that retention has not dropped, in offset order.
+    pub fn retained_segments(&self) -> impl Iterator<Item = &SegmentMeta> + Clone {
+        let entries: &[ListEntry] = if let Self::Shard(state_machine) = self { &state_machine.segments } else { &[] };
+        let first = self.first_offset();
+        entries.iter().map(ListEntry::meta).skip_while(move |meta| meta.to < first)
     }
 
     /// Returns the number and size of the segments that retention has removed since the state machine was restored.

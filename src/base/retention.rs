@@ -105,20 +105,31 @@ impl RetentionPolicy {
     }
 }
 
-/// Returns the size limit of a shard that shares `budget` bytes with other shards, which hold `others` bytes each.
-///
-/// The budget is divided equally, but a shard may use what the others leave unused. Adding an empty shard therefore deletes nothing, and
-/// the older shards shrink only as fast as it grows.
-pub fn share_of(budget: u64, mut others: Vec<u64>) -> u64 {
-    others.sort_unstable();
-    let (mut left, mut sharing) = (budget, others.len() as u64 + 1);
-    for held in others {
-        if held >= left / sharing {
-            break;
-        }
-        (left, sharing) = (left - held, sharing - 1);
+/// What a shard retains, as far as the shards that share a size limit with it need to know.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RetainedData {
+    pub bytes: u64,
+    /// The newest timestamp of the segment that the size limit would drop next, or `None` if it would drop none.
+    pub oldest: Option<i64>,
+}
+
+impl RetainedData {
+    /// Summarizes a shard's remaining segments, which must be in offset order.
+    pub fn of<'s>(segments: impl Iterator<Item = &'s SegmentMeta> + Clone) -> Self {
+        let oldest = segments.clone().next().filter(|_| segments.clone().nth(1).is_some());
+        Self { bytes: segments.map(|segment| segment.bytes).sum(), oldest: oldest.map(|oldest| oldest.max_timestamp) }
     }
-    left / sharing
+}
+
+/// Returns the size limit of a shard with these remaining segments, which shares `budget` bytes with `others`.
+///
+/// The shards together drop their oldest segments first, so a stream that moved from one to another loses its oldest records and not those
+/// in between. Adding an empty shard deletes nothing.
+pub fn shared_limit<'s>(budget: u64, segments: impl Iterator<Item = &'s SegmentMeta>, others: &[RetainedData]) -> u64 {
+    let unused = others.iter().fold(budget, |left, other| left.saturating_sub(other.bytes));
+    let Some(oldest) = others.iter().filter_map(|other| other.oldest).min() else { return unused };
+    let newer = segments.skip_while(|segment| segment.max_timestamp <= oldest);
+    unused.max(newer.map(|segment| segment.bytes).sum())
 }
 
 fn before(now: i64, age: Duration) -> i64 {
@@ -171,12 +182,36 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_may_use_the_bytes_that_the_others_leave_unused() {
-        assert_eq!(share_of(900, vec![]), 900);
-        assert_eq!(share_of(900, vec![0, 0]), 900, "empty shards take nothing");
-        assert_eq!(share_of(900, vec![100, 50]), 750);
-        assert_eq!(share_of(900, vec![800, 100]), 400);
-        assert_eq!(share_of(900, vec![900, u64::MAX]), 300, "no shard gets less than an equal share");
+    fn shards_that_share_a_limit_drop_the_oldest_segments_of_all() {
+        let day = |day: u64| SegmentMeta {
+            from: Offset(day),
+            to: Offset(day),
+            bytes: 10,
+            hash: 0,
+            digest: 0,
+            min_timestamp: day.cast_signed(),
+            max_timestamp: day.cast_signed(),
+            raw_bytes: 10,
+        };
+        for (days, budget, kept) in [
+            ([vec![1, 2, 3, 4], vec![]], 40, vec![1, 2, 3, 4]),
+            ([vec![1, 2, 3, 4], vec![5, 6, 7]], 50, vec![3, 4, 5, 6, 7]),
+            ([vec![1, 3, 5, 7], vec![2, 4, 6, 8]], 30, vec![6, 7, 8]),
+            ([vec![1, 2], vec![3, 4, 5, 6]], 30, vec![2, 5, 6]),
+        ] {
+            let mut shards: [Vec<SegmentMeta>; 2] = days.map(|days| days.into_iter().map(day).collect());
+            for _ in 0..8 {
+                let reported = shards.each_ref().map(|segments| RetainedData::of(segments.iter()));
+                for (at, segments) in shards.iter_mut().enumerate() {
+                    let shard_bytes = Some(shared_limit(budget, segments.iter(), &[reported[1 - at]]));
+                    let first = RetentionPolicy { shard_bytes, ..Default::default() }.first_to_keep(segments.iter(), 0);
+                    segments.retain(|segment| first.is_none_or(|first| segment.from >= first));
+                }
+            }
+            let mut left: Vec<u64> = shards.concat().iter().map(|segment| segment.from.0).collect();
+            left.sort_unstable();
+            assert_eq!(left, kept);
+        }
     }
 
     #[test]

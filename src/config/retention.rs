@@ -32,8 +32,8 @@ pub struct RetentionSettings {
     /// limit.
     pub age: Option<ConfigDuration>,
     /// The limit on the sealed bytes of all shards, before replication: with replication factor 3, the cluster stores three times as much.
-    /// Each initial shard gets an equal share, above which its oldest segments are deleted, except for the newest. Added shards take theirs
-    /// from the share of their family. `None` means no limit.
+    /// Each initial shard gets an equal share, above which its oldest segments are deleted, except for the newest. Added shards use the
+    /// share of their family, whose oldest segments go first. `None` means no limit.
     pub bytes: Option<ByteSize>,
     /// Shorter visibility periods for some streams. If several rules match, the shortest applies.
     pub rules: Vec<RetentionRuleConfig>,

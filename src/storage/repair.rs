@@ -20,7 +20,7 @@ use super::bundle;
 use super::disk::{Disk, remove_if_exists};
 use super::error::FileError;
 use super::scrub::{FileDamage, ScrubProgress, scrub_targets, start_bundle_scrub};
-use super::segment::{Segment, SegmentError, shard_dir};
+use super::segment::{self, Segment, SegmentError, shard_dir};
 use super::snapshot::{self, SnapshotError, failed};
 use super::snapshot_edit::SegmentReplacement;
 use super::snapshot_transfer::{self, FileChecksum, PART_SUFFIX};
@@ -82,7 +82,7 @@ pub fn check_segment(disk: &dyn Disk, shard: ShardId, offset: Offset) -> Result<
         Some(bundle) => match bundle_damage(disk, shard, bundle)? {
             None => bundle::segments_of(disk, shard, bundle)?,
             Some(damage) => {
-                return Ok(match recover_segments(disk, shard, bundle)? {
+                return Ok(match recover_segments(disk, shard, bundle, Segment::describe)? {
                     Some(segments) => SegmentHealth::BundleDamaged(segments, damage),
                     None => SegmentHealth::Damaged(bundle.span, damage),
                 });
@@ -113,17 +113,21 @@ fn bundle_damage(disk: &dyn Disk, shard: ShardId, bundle: &BundleMeta) -> Result
     }
 }
 
+/// A way to open a segment without its metadata.
+type DescribeFn = fn(&dyn Disk, ShardId, (Offset, Offset)) -> Result<Segment, SegmentError>;
+
 /// Returns the segments of a damaged bundle: from its list if that part is intact, and otherwise from the files in its range.
-fn recover_segments(
+pub(crate) fn recover_segments(
     disk: &dyn Disk,
     shard: ShardId,
     bundle: &BundleMeta,
-) -> Result<Option<Vec<SegmentMeta>>, FileError> {
+    describe: DescribeFn,
+) -> Result<Option<Vec<SegmentMeta>>, SegmentError> {
     if let Some(segments) = unless_damaged(bundle::segments_of(disk, shard, bundle))? {
         return Ok(Some(segments));
     }
     let dir = shard_dir(shard);
-    let names = disk.list(&dir).map_err(failed("list", &dir))?;
+    let names = disk.list(&dir).map_err(segment::failed("list", &dir))?;
     let mut found: Vec<_> = names.iter().filter_map(|name| segment_offsets(name)).collect();
     // Inputs of a compaction may not have been deleted yet, so prefer the widest segment.
     found.sort_by_key(|(from, to)| (*from, Reverse(*to)));
@@ -131,7 +135,7 @@ fn recover_segments(
     for (from, to) in found {
         if from == next
             && to <= bundle.span.to
-            && let Some(segment) = unless_damaged(Segment::describe(disk, shard, (from, to)))?
+            && let Some(segment) = unless_damaged(describe(disk, shard, (from, to)))?
         {
             segments.push(*segment.meta());
             next = Offset(to.0.saturating_add(1));

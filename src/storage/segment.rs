@@ -222,7 +222,15 @@ impl Segment {
     }
 
     /// Opens the segment with these offsets without a manifest, verifies all its checksums, and derives its metadata from the file.
-    pub(crate) fn describe(
+    pub(crate) fn describe(disk: &dyn Disk, shard: ShardId, offsets: (Offset, Offset)) -> Result<Self, SegmentError> {
+        let mut segment = Self::describe_index(disk, shard, offsets)?;
+        (0..segment.blocks.len()).try_for_each(|block| segment.read(block).map(drop))?;
+        segment.meta.hash = segment.hash_file()?;
+        Ok(segment)
+    }
+
+    /// Like [`Segment::describe`], but reads only the index. The digest stands in for the file's hash, so do not store the metadata.
+    pub(crate) fn describe_index(
         disk: &dyn Disk,
         shard: ShardId,
         (from, to): (Offset, Offset),
@@ -233,18 +241,16 @@ impl Segment {
         file.read_at(bytes.saturating_sub(FOOTER_BYTES as u64), &mut footer).map_err(failed("read", &path))?;
         let digest = u128::from_le_bytes(field(&footer, 16));
         let (min_timestamp, max_timestamp) = (i64::MAX, i64::MIN);
-        let meta = SegmentMeta { from, to, bytes, hash: 0, digest, min_timestamp, max_timestamp, raw_bytes: 0 };
+        let meta = SegmentMeta { from, to, bytes, hash: digest, digest, min_timestamp, max_timestamp, raw_bytes: 0 };
         let mut segment = Self::open(disk, shard, &meta)?;
         if !segment.offsets_match_name() {
             return Err(SegmentError::Damaged { file: path, part: "its offsets do not match its name" });
         }
-        for (block, BlockIndexEntry { summary, .. }) in Arc::clone(&segment.blocks).iter().enumerate() {
-            segment.read(block)?;
+        for BlockIndexEntry { summary, .. } in &*segment.blocks {
             segment.meta.min_timestamp = segment.meta.min_timestamp.min(summary.min_timestamp);
             segment.meta.max_timestamp = segment.meta.max_timestamp.max(summary.max_timestamp);
             segment.meta.raw_bytes = segment.meta.raw_bytes.saturating_add(summary.raw_bytes);
         }
-        segment.meta.hash = segment.hash_file()?;
         Ok(segment)
     }
 

@@ -97,8 +97,8 @@ pub struct BundleHandle {
 pub struct BundleIndex {
     /// The segments, in offset order.
     pub segments: Vec<Arc<SegmentHandle>>,
-    /// The distinct streams, each with the segments that have it.
-    pub streams: Vec<(Stream, SegmentSet)>,
+    /// The distinct streams, each with the segments that have it. `None` if the bundle's file is damaged.
+    pub streams: Option<Vec<(Stream, SegmentSet)>>,
 }
 
 impl BundleHandle {
@@ -111,16 +111,31 @@ impl BundleHandle {
         Bundle::open(&*self.opener.disk, self.opener.shard, &self.meta)
     }
 
-    /// Returns the bundle's segments and streams. Blocking.
+    /// Returns the bundle's segments and streams. If its file is damaged, finds the segments without it, so that reads work until the
+    /// scrubber dissolves the bundle. Blocking.
     pub fn index(&self) -> Result<Arc<BundleIndex>, SegmentError> {
         self.opener.cache.get_or_load(&self.index, |charge: &mut CacheCharge| {
-            let bundle = self.open()?;
-            let segments: Vec<_> = bundle.segments()?.into_iter().map(|meta| self.opener.segment(meta)).collect();
-            let mut streams = bundle.streams()?;
-            streams.shrink_to_fit();
-            charge.share(streams.iter_mut().map(|(stream, _)| stream));
+            let (segments, mut streams) =
+                match self.open().and_then(|bundle| Ok((bundle.segments()?, bundle.streams()?))) {
+                    Ok((segments, streams)) => (segments, Some(streams)),
+                    Err(error) if error.is_damage() => {
+                        let SegmentOpener { disk, shard, .. } = &self.opener;
+                        (
+                            repair::recover_segments(&**disk, *shard, &self.meta, Segment::describe_index)?
+                                .ok_or(error)?,
+                            None,
+                        )
+                    }
+                    Err(error) => return Err(error),
+                };
+            if let Some(streams) = &mut streams {
+                streams.shrink_to_fit();
+                charge.share(streams.iter_mut().map(|(stream, _)| stream));
+                charge.add(size_of_val(streams.as_slice()));
+            }
+            let segments: Vec<_> = segments.into_iter().map(|meta| self.opener.segment(meta)).collect();
             let handle_bytes = size_of::<SegmentHandle>() + size_of::<CacheSlot<Segment>>() + 5 * size_of::<usize>();
-            charge.add(segments.len() * handle_bytes + size_of_val(streams.as_slice()));
+            charge.add(segments.len() * handle_bytes);
             Ok(BundleIndex { segments, streams })
         })
     }

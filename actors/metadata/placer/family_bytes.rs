@@ -1,6 +1,6 @@
-//! Collects the sizes by which the leaders on this node divide `retention.bytes` within their shard families.
+//! Collects the sizes and ages by which the leaders on this node apply `retention.bytes` to their shard families.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -27,8 +27,7 @@ pub(super) fn refresh(context: &NodeContext) {
     let (calls, context) = (join_all(peers.into_iter().map(call)), context.clone());
     tokio::spawn(async move {
         let reports = calls.await.into_iter().filter_map(|answer| NodeReport::decode(&answer.ok()?));
-        let led = reports.chain([NodeReport::of(&context)]).flat_map(|report| report.led);
-        let bytes: BTreeMap<ShardId, u64> = led.map(|led| (led.shard, led.bytes)).collect();
-        context.state.shards().set_reported_bytes(bytes);
+        let retained = reports.chain([NodeReport::of(&context)]).flat_map(|report| report.retained);
+        context.state.shards().set_retained(retained.collect());
     });
 }

@@ -1,8 +1,8 @@
 //! A node's report to the move planner: disk space, stored bytes, failed replicas and the groups that it leads.
 //!
 //! The request is `RpcMethod::Report` with an empty body, and the response is MessagePack. `plan.rs` interprets the reports. A second
-//! MessagePack value, the [`ClusterStateFreshness`], may follow the report, and a third, the [`StoredShardCount`], once shards were added.
-//! Older builds ignore them.
+//! MessagePack value, the [`ClusterStateFreshness`], may follow the report, and once shards were added, a third with the
+//! [`StoredShardCount`] and the [`RetainedData`] of the shards that it leads. Older builds ignore them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,6 +12,7 @@ use millpond::cluster::StoredShardCount;
 use millpond::consensus::RaftRole;
 use millpond::entry::GroupMembership;
 use millpond::id::{NodeId, RaftIndex, ReplicaId, ShardId};
+use millpond::retention::RetainedData;
 use millpond_api::tree::ActorState;
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +35,9 @@ pub struct NodeReport {
     /// The number of shards in the node's registry, if shards were added.
     #[serde(skip)]
     pub stored_shards: Option<StoredShardCount>,
+    /// What the shards that the node leads retain. Sent only with `stored_shards`.
+    #[serde(skip)]
+    pub retained: BTreeMap<ShardId, RetainedData>,
 }
 
 /// How current a node's copy of the cluster state is.
@@ -91,10 +95,12 @@ impl NodeReport {
             applied: context.state.cluster().borrow().applied(),
             age: last.as_of.elapsed(),
         });
+        let leading = statuses.iter().filter(|status| status.role == RaftRole::Leader);
         let stored = |shards| StoredShardCount { data_dir: context.data_dir_id, shards };
         Self {
             state,
             stored_shards: context.state.shards().stored_count().map(stored),
+            retained: leading.map(|status| (status.shard, status.retained)).collect(),
             has_room: context.state.disk().check_space().is_ok(),
             bytes: statuses.iter().map(|status| status.segment_bytes).sum(),
             given_up: statuses.iter().filter_map(given_up).collect(),
@@ -112,7 +118,8 @@ impl NodeReport {
 
     pub fn encode(&self) -> Bytes {
         let parts = [rmp_serde::to_vec(self), rmp_serde::to_vec(&self.state)];
-        let parts = parts.into_iter().chain(self.stored_shards.as_ref().map(rmp_serde::to_vec));
+        let parts =
+            parts.into_iter().chain(self.stored_shards.map(|stored| rmp_serde::to_vec(&(stored, &self.retained))));
         parts.flat_map(|part| part.expect("serializing plain data cannot fail")).collect()
     }
 
@@ -120,8 +127,9 @@ impl NodeReport {
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         let report = rmp_serde::from_read(&mut bytes).ok()?;
         let state = if bytes.is_empty() { None } else { rmp_serde::from_read(&mut bytes).ok()? };
-        let stored_shards = if bytes.is_empty() { None } else { rmp_serde::from_slice(bytes).ok()? };
-        Some(Self { state, stored_shards, ..report })
+        let (stored_shards, retained) =
+            if bytes.is_empty() { Default::default() } else { rmp_serde::from_slice(bytes).ok()? };
+        Some(Self { state, stored_shards, retained, ..report })
     }
 }
 
@@ -183,10 +191,12 @@ mod tests {
         let given_up = BTreeMap::from([(ShardId(1), ReplicaId(9))]);
         let state = Some(ClusterStateFreshness { applied: RaftIndex(9), age: Duration::from_millis(1_200) });
         let stored_shards = Some(StoredShardCount { data_dir: millpond::id::DataDirId(5), shards: 8 });
-        let report = NodeReport { has_room: true, bytes: 12, given_up, led: vec![led.clone()], state, stored_shards };
+        let retained = BTreeMap::from([(ShardId(1), RetainedData { bytes: 3, oldest: Some(-4) })]);
+        let report =
+            NodeReport { has_room: true, bytes: 12, given_up, led: vec![led.clone()], state, stored_shards, retained };
         assert_eq!(NodeReport::decode(&report.encode()).as_ref(), Some(&report));
         // Older builds write the report without the trailing freshness value, and decode with `from_slice`.
-        let older = NodeReport { state: None, stored_shards: None, ..report.clone() };
+        let older = NodeReport { state: None, stored_shards: None, retained: BTreeMap::new(), ..report.clone() };
         assert_eq!(NodeReport::decode(&rmp_serde::to_vec(&older).unwrap()).as_ref(), Some(&older));
         assert_eq!(rmp_serde::from_slice::<NodeReport>(&report.encode()).unwrap(), older);
         assert_eq!((led.live().len(), led.caught_up()), (2, BTreeSet::from([ReplicaId(7)])));

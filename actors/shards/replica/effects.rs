@@ -240,6 +240,7 @@ impl ReplicaState {
             status.sealed = state_machine.sealed();
             status.segments = state_machine.segment_count();
             status.segment_bytes = state_machine.segment_bytes();
+            status.retained = millpond::retention::RetainedData::of(state_machine.retained_segments());
             status.first_offset = state_machine.first_offset();
             status.dropped_segments = state_machine.dropped().segments;
             status.dropped_bytes = state_machine.dropped().bytes;

@@ -21,7 +21,7 @@ use millpond::entry::{GroupMembership, RecoveredRaftLog};
 use millpond::id::{Incarnation, NodeId, RaftIndex, ReplicaId, ShardId};
 use millpond::limits;
 use millpond::query::ShardView;
-use millpond::retention::RetentionPolicy;
+use millpond::retention::{RetentionPolicy, shared_limit};
 use millpond::shard::Command;
 use millpond::shard::lifecycle::{Event as LifecycleEvent, SegmentLifecycle, SegmentLifecycleOptions};
 use millpond::storage::index_cache::IndexCache;
@@ -394,9 +394,11 @@ impl ReplicaState {
         if self.state_machine.as_ref().is_some_and(|state_machine| state_machine.has_too_many_claims()) {
             self.step_lifecycle(LifecycleEvent::SealRequested { force_trim: false })?;
         }
-        if let Some(budget) = self.arguments.retention.shard_bytes.filter(|_| self.ingests()) {
-            let ReplicaArguments { node_state, group, .. } = &self.arguments;
-            self.lifecycle.set_shard_bytes(node_state.shards().byte_limit(group.shard, budget));
+        if let Some(budget) = self.arguments.retention.shard_bytes.filter(|_| self.ingests())
+            && let Some(state_machine) = &self.state_machine
+        {
+            let others = self.arguments.node_state.shards().retained_by_family(self.arguments.group.shard);
+            self.lifecycle.set_shard_bytes(shared_limit(budget, state_machine.retained_segments(), &others));
         }
         self.step_lifecycle(LifecycleEvent::RetentionCheck { tick })?;
         self.step_lifecycle(LifecycleEvent::KeyCheck { tick })?;

@@ -193,3 +193,21 @@ fn a_view_can_still_read_segments_that_were_compacted_and_deleted() {
     replica.carry_out_seals();
     assert!(view.segments.iter().all(|entry| entry.as_segment().unwrap().open().unwrap().read(0).is_ok()));
 }
+
+#[test]
+fn a_damaged_or_missing_bundle_file_fails_no_query() {
+    let log = history(3);
+    let mut replica = TestShardReplica::bundled(&log);
+    let dir = segment::shard_dir(SHARD);
+    let names = replica.disk.list(&dir).unwrap().into_iter().filter(|name| name.ends_with(".bundle"));
+    let paths: Vec<String> = names.map(|name| format!("{dir}/{name}")).collect();
+    replica.disk.remove(&paths[0]).unwrap();
+    let file = replica.disk.open(&paths[1], millpond::storage::disk::OpenMode::ReadWrite).unwrap();
+    file.write_at(330, &[b"in the streams"]).unwrap();
+    replica.restart(&log);
+    assert_eq!(replica.query_offsets(), (0..12).collect::<Vec<_>>());
+    for at in [1, 5] {
+        let by_id = request("acme", &format!("{{app=`a`}} | trace=`{}`", id(at)), 0..3, 100);
+        assert_eq!(record_count(&replica.run(&by_id).0), 1);
+    }
+}

@@ -179,7 +179,9 @@ impl ShardScan {
             return Ok(());
         }
         let is_read = |(stream, _): &&(Stream, SegmentSet)| self.stream_filter.visible_from(stream).is_some();
-        let with_streams = index.streams.iter().filter(is_read).fold(0, |all, (_, segments)| all | segments);
+        let with_streams = index.streams.as_ref().map_or(SegmentSet::MAX, |streams| {
+            streams.iter().filter(is_read).fold(0, |all, (_, segments)| all | segments)
+        });
         let offsets = self.offsets;
         let segments = index.segments.iter().enumerate();
         for (at, segment) in segments.filter(|(_, segment)| offsets.overlaps(&segment.meta().summary())) {
@@ -217,7 +219,8 @@ impl ShardScan {
     /// range, and no stream may be partly hidden.
     fn list_streams_of(&mut self, span: &RecordsSummary, index: &BundleIndex) -> Result<bool, QueryError> {
         let Self { operator: ScanOperator::List(lister), stream_filter, first, .. } = self else { return Ok(false) };
-        let mut streams = index.streams.iter().map(|(stream, _)| stream);
+        let Some(streams) = &index.streams else { return Ok(false) };
+        let mut streams = streams.iter().map(|(stream, _)| stream);
         let is_whole = |stream| stream_filter.visible_from(stream).is_none_or(|from| from <= span.min_timestamp);
         if !lister.covers(span) || span.first_offset < first.0 || !streams.clone().all(is_whole) {
             return Ok(false);
