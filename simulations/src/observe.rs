@@ -97,6 +97,7 @@ pub const COVERAGE_COUNTERS: &[&str] = &[
     "tenant held back",
     "time far ahead replaced",
     "torn tail cut",
+    "revoked token refused by a stale node",
 ];
 
 #[derive(Default)]
