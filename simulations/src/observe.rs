@@ -76,6 +76,7 @@ pub const COVERAGE_COUNTERS: &[&str] = &[
     "removed node ended itself",
     "request sent again",
     "result cache hit",
+    "revoked token refused by a stale node",
     "segment of the leader refused",
     "segment of the leader taken",
     "segment of the leader unavailable",
@@ -97,7 +98,6 @@ pub const COVERAGE_COUNTERS: &[&str] = &[
     "tenant held back",
     "time far ahead replaced",
     "torn tail cut",
-    "revoked token refused by a stale node",
 ];
 
 #[derive(Default)]
@@ -150,7 +150,9 @@ impl SimulationObserver {
 
     /// Increments a coverage counter, which records that the run reached a rare event.
     pub fn saw(&self, counter: &'static str) {
-        *self.state().seen.get_mut(counter).expect("every coverage counter is listed in the table of counters") += 1;
+        // The panic hook locks the state too, so release it before asserting.
+        let is_listed = self.state().seen.get_mut(counter).map(|count| *count += 1).is_some();
+        assert!(is_listed, "the coverage counter {counter:?} is not in COVERAGE_COUNTERS");
     }
 
     /// Tolerates panics in redb, which can panic on a corrupted file. Millpond catches those panics.

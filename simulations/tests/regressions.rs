@@ -122,3 +122,12 @@ fn a_leader_that_loses_its_peers_does_not_trust_its_wrong_clock() {
 fn the_memory_check_waits_until_a_failed_query_is_cancelled_everywhere() {
     assert_plan_passes("part-of-a-failed-query.json");
 }
+
+/// Bug in the simulation (seed 459): the run hung when a stale node refused a revoked token. The coverage counter for that was not listed,
+/// and the resulting panic deadlocked the observer.
+///
+/// Fix: the counter is listed, and the observer is unlocked before it panics.
+#[test]
+fn a_stale_node_that_refuses_a_revoked_token_does_not_hang_the_simulation() {
+    assert_plan_passes("revoked-token-on-a-stale-node.json");
+}
