@@ -18,7 +18,6 @@ use serde_bytes::ByteBuf;
 use tokio::time::{Instant, timeout};
 
 use crate::context::NodeContext;
-use crate::env::ThreadPoolKind;
 use crate::links::{RpcFault, RpcFaultCode, RpcResponder};
 use crate::messages::{ReadRefusal, ReplicaMessage};
 use crate::shards::scrubber::{ScrubberMessage, SuspectFile, scrubber_address};
@@ -58,8 +57,8 @@ pub fn scrub_segment(context: &NodeContext, shard: ShardId, offset: Offset) {
     let _ = scrubber_address(context, shard).cast(ScrubberMessage::Check(SuspectFile::Segment(offset)));
 }
 
-/// Writes the in-memory records of a shard that this node leads to a segment. Returns the first page of the newest snapshot, whose files are kept while node
-/// `from` reads them.
+/// Writes the in-memory records of a shard that this node leads to a segment. Returns the first page of the newest snapshot, whose
+/// files are kept while node `from` reads them.
 ///
 /// # Errors
 ///
@@ -80,16 +79,10 @@ pub async fn seal_and_lease(
     if end == Offset(0) {
         return Ok(SealResponse { end, manifest: None });
     }
-    let (reply, manifest) = oneshot();
-    let here = context.clone();
     // The files of segments that end before `first` remain until the next snapshot, and a restore would bring their records back.
     let request =
         ManifestRequest { shard, keep: true, scope: ManifestScope { from: first, ..ManifestScope::for_backup() } };
-    // If this job panics, `reply` is dropped, and awaiting `manifest` below returns an error.
-    let work = move || drop(reply.send(source::manifest_page(&here, from, &request)));
-    context.env.blocking.run(ThreadPoolKind::Files, Box::new(work));
-    let manifest =
-        manifest.await.map_err(|_| TransferRefusal::Failed("reading the newest snapshot panicked".to_owned()))??;
+    let manifest = source::load_manifest_page(context, from, request).await?;
     Ok(SealResponse { end, manifest: Some(ByteBuf::from(manifest.encode().to_vec())) })
 }
 

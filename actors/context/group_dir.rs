@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use millpond::id::ShardId;
+use millpond::storage::disk::Disk;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 
 use crate::env::{Env, ThreadPoolKind, on_panic};
@@ -77,23 +78,23 @@ impl GroupDirQueue {
         self.enqueue(env, ThreadPoolKind::Files, move || run_and_reply(&waiting, panicked, work));
     }
 
-    /// Runs `work` on a worker thread and returns its result, or `None` if it panicked or the waiting actor stopped or restarted before it
-    /// began.
-    pub async fn run_and_wait<M: Send + 'static, T: Send + 'static>(
+    /// Runs `work` on a worker thread and returns its result, with an error as text. Also fails if it panicked, or if the waiting actor
+    /// stopped or restarted before it began.
+    pub async fn run_and_wait<M: Send + 'static, T: Send + 'static, E: ToString + Send + 'static>(
         &self,
         env: &Env,
         waiting: &SelfRef<M>,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Option<T> {
-        let waiting = waiting.clone();
+        work: impl FnOnce(&dyn Disk) -> Result<T, E> + Send + 'static,
+    ) -> Result<T, String> {
+        let (waiting, disk) = (waiting.clone(), Arc::clone(&env.disk));
         let (done, outcome) = oneshot::channel();
         self.enqueue(env, ThreadPoolKind::Files, move || {
             if waiting.is_current() {
                 // The caller may have stopped waiting.
-                let _ = done.send(work());
+                let _ = done.send(work(&*disk));
             }
         });
-        outcome.await.ok()
+        outcome.await.map_err(|_| "a file operation panicked".to_owned())?.map_err(|error| error.to_string())
     }
 
     /// Queues a job for the Raft group's directory. Jobs reach the thread pool one at a time, in arrival order.

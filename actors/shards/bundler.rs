@@ -250,8 +250,6 @@ impl BundlingPass {
         work: impl FnOnce(&dyn Disk) -> Result<T, StateMachineError> + Send + 'static,
     ) -> Result<T, String> {
         let BundlerArguments { dir, context, .. } = &self.arguments;
-        let disk = Arc::clone(&context.env.disk);
-        let outcome = dir.run_and_wait(&context.env, &self.myself, move || work(&*disk)).await;
-        outcome.ok_or_else(|| "a file operation panicked".to_owned())?.map_err(|error| error.to_string())
+        dir.run_and_wait(&context.env, &self.myself, work).await
     }
 }

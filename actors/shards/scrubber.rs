@@ -11,7 +11,6 @@
 mod round;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use millpond::consensus::RaftRole;
 use millpond::entry::SegmentMeta;
@@ -265,10 +264,8 @@ impl ScrubWorker {
         &self,
         work: impl FnOnce(&dyn Disk, ShardId) -> Result<T, FileError> + Send + 'static,
     ) -> Result<T, String> {
-        let ScrubberArguments { shard, dir, context } = &self.arguments;
-        let (disk, shard) = (Arc::clone(&context.env.disk), *shard);
-        let outcome = dir.run_and_wait(&context.env, &self.myself, move || work(&*disk, shard)).await;
-        outcome.ok_or_else(|| "a file operation panicked".to_owned())?.map_err(|error| error.to_string())
+        let ScrubberArguments { shard, ref dir, ref context } = self.arguments;
+        dir.run_and_wait(&context.env, &self.myself, move |disk| work(disk, shard)).await
     }
 
     /// Returns the other nodes that have a replica of the group.

@@ -3,7 +3,7 @@
 
 use memchr::memmem;
 use millpond_base::label::Labels;
-use millpond_base::limits::{REGEX_BYTES_MAX, REGEX_LITERAL_BYTES_MAX, REGEX_LITERALS_MAX, REGEX_NEST_MAX};
+use millpond_base::limits::{REGEX_BYTES_MAX, REGEX_NEST_MAX};
 use millpond_base::mutant;
 use millpond_block::ids::IdBloomKeys;
 use millpond_block::long_ids::{self, LongIdKeys};
@@ -12,8 +12,7 @@ use millpond_block::selection::RowSelection;
 use millpond_block::{BlockError, LinePredicate, SearchStrings};
 use regex_automata::meta::Regex;
 use regex_automata::util::syntax;
-use regex_syntax::hir::literal::{Extractor, Literal, Seq};
-use regex_syntax::hir::{Class, Hir, HirKind, Look};
+use regex_syntax::hir::{Hir, Look};
 
 use super::ast::{FilterOperand, LabelMatchOp, LineFilter, LineFilterOp, Matcher, PipelineStage};
 use super::capture::PatternExpr;
@@ -21,6 +20,7 @@ use super::error::{ParseErrorKind, QueryError};
 use super::ip::IpRange;
 use super::lexer::TextPosition;
 use super::re2;
+use super::regex_literals::{required_literals, required_literals_in_any_case, texts};
 
 fn regex_error(pattern: &str, why: impl ToString) -> QueryError {
     let cause = ParseErrorKind::Regex { pattern: pattern.to_owned(), why: why.to_string() };
@@ -153,9 +153,6 @@ impl CompiledStreamSelector {
         self.0.iter().all(|pattern| pattern.matches(labels.get(&pattern.name).unwrap_or("")))
     }
 }
-
-/// The minimum length in bytes for a regex literal to be used as a prefilter.
-const PREFILTER_LITERAL_BYTES_MIN: usize = 3;
 
 /// A line filter that searches for any of several substrings.
 #[derive(Clone, Debug)]
@@ -473,30 +470,6 @@ impl LineFilters {
     }
 }
 
-/// Returns the strings that a regex matches, if it has no assertions and matches only a few, like `a|b` or `[ab]c`.
-fn texts(hir: &Hir) -> Option<Vec<Vec<u8>>> {
-    if let HirKind::Literal(literal) = hir.kind() {
-        return Some(vec![literal.0.to_vec()]);
-    }
-    if !hir.properties().look_set().is_empty() {
-        return None;
-    }
-    let mut extractor = Extractor::new();
-    extractor.limit_total(REGEX_LITERALS_MAX).limit_literal_len(REGEX_LITERAL_BYTES_MAX);
-    let texts: Seq = extractor.extract(hir);
-    let texts = texts.literals().filter(|_| texts.is_exact() && !texts.is_empty())?;
-    Some(texts.iter().map(Literal::as_bytes).map(<[u8]>::to_vec).collect())
-}
-
-/// Returns the literals that every match of a regex contains.
-fn required_literals(hir: &Hir) -> Vec<Vec<u8>> {
-    let mut literals = RequiredLiterals::default();
-    literals.collect(hir);
-    literals.end_run();
-    literals.found.retain(|literal| literal.len() >= PREFILTER_LITERAL_BYTES_MIN);
-    literals.found
-}
-
 /// Returns the long IDs that every line contains, in any case, if it passes a filter with this operand.
 fn long_ids_of_operand(op: LineFilterOp, operand: &FilterOperand) -> LongIdKeys {
     let FilterOperand::Text(text) = operand else { return LongIdKeys::default() };
@@ -512,68 +485,19 @@ fn long_ids_of_operand(op: LineFilterOp, operand: &FilterOperand) -> LongIdKeys 
 
 /// Returns the long IDs that every match of a regex contains, in any case.
 fn long_ids_of_regex(pattern: &str) -> LongIdKeys {
-    let (mut literals, mut keys) = (RequiredLiterals { folds_case: true, ..Default::default() }, LongIdKeys::default());
+    let mut keys = LongIdKeys::default();
     // Most patterns are too short to be worth parsing again.
     if pattern.len() >= long_ids::ID_LEN_MIN
         && let Ok(hir) = hir(pattern, syntax::Config::new())
     {
-        literals.collect(&hir);
-        literals.end_run();
-        literals.found.iter().for_each(|literal| keys.add(literal));
+        required_literals_in_any_case(&hir).iter().for_each(|literal| keys.add(literal));
     }
     keys
 }
 
-/// Collects the literals that every match of a regex contains.
-#[derive(Default)]
-struct RequiredLiterals {
-    /// Whether a class of an ASCII letter's two cases counts as that letter.
-    folds_case: bool,
-    /// The literal that immediately precedes the next subexpression.
-    run: Vec<u8>,
-    found: Vec<Vec<u8>>,
-}
-
-impl RequiredLiterals {
-    fn end_run(&mut self) {
-        self.found.push(std::mem::take(&mut self.run));
-    }
-
-    /// Collects the required literals of a subexpression that is part of every match.
-    fn collect(&mut self, hir: &Hir) {
-        match hir.kind() {
-            HirKind::Literal(literal) => self.run.extend_from_slice(&literal.0),
-            HirKind::Concat(parts) => parts.iter().for_each(|part| self.collect(part)),
-            HirKind::Capture(capture) => self.collect(&capture.sub),
-            HirKind::Empty | HirKind::Look(_) => {}
-            HirKind::Repetition(repeated) => {
-                self.end_run();
-                if repeated.min > 0 {
-                    self.collect(&repeated.sub);
-                    self.end_run();
-                }
-            }
-            HirKind::Alternation(branches) if mutant!(BranchTakenForAll) => self.collect(&branches[0]),
-            HirKind::Class(class) => match folded_letter(class).filter(|_| self.folds_case) {
-                Some(letter) => self.run.push(letter),
-                None => self.end_run(),
-            },
-            HirKind::Alternation(_) => self.end_run(),
-        }
-    }
-}
-
-/// Returns the ASCII letter whose two cases are all that the class matches.
-fn folded_letter(class: &Class) -> Option<u8> {
-    let Class::Unicode(class) = class else { return None };
-    let [upper, lower] = class.ranges() else { return None };
-    let letter = u8::try_from(lower.start()).ok().filter(u8::is_ascii_lowercase)?;
-    let is_pair = upper.len() == 1 && lower.len() == 1 && upper.start() == char::from(letter.to_ascii_uppercase());
-    is_pair.then_some(letter)
-}
-
 #[cfg(test)]
 mod tests {
+    use millpond_base::limits::REGEX_LITERALS_MAX;
     use proptest::prelude::*;
 
     use super::*;

@@ -22,6 +22,7 @@ pub mod plan;
 pub mod quantity;
 pub mod range;
 mod re2;
+mod regex_literals;
 pub mod responses;
 pub mod result_cache;
 pub mod scan;

@@ -84,7 +84,7 @@ impl ResultCache {
         Some(Arc::clone(&entry.value))
     }
 
-    /// Stores a value in place of any other for the key. Returns false if it is too large or there is no room.
+    /// Stores a value in place of any other for the key. Returns false if it is too large or the cache cannot free enough memory.
     pub fn offer(&mut self, mut key: ResultKey, value: &[u8], now: Duration) -> bool {
         let (entry_bytes, query_bytes) = (ENTRY_BYTES + value.len(), QUERY_BYTES + key.query.len());
         if value.len() > RESULT_CACHE_ENTRY_BYTES_MAX || entry_bytes + query_bytes > self.capacity {

@@ -25,7 +25,6 @@ use millpond_base::id::{IdempotencyKey, Offset, RaftIndex, ShardId, Term};
 use millpond_base::limits;
 use millpond_base::mutant;
 use millpond_block::l0::EncodedBatch;
-use millpond_block::rows::Stream;
 use serde::{Deserialize, Serialize};
 use streams::ActiveStreams;
 
@@ -366,11 +365,6 @@ impl Shard {
             streams: self.streams.clone(),
             batches,
         }
-    }
-
-    /// Returns copies of `streams` that point to the shard's own label sets where possible, so that each set is in memory only once.
-    pub fn share_labels(&self, streams: &[Stream]) -> Vec<Stream> {
-        self.streams.share_labels(streams)
     }
 
     pub fn id(&self) -> ShardId {

@@ -27,25 +27,13 @@ use super::snapshot_transfer::{self, FileChecksum, PART_SUFFIX};
 
 pub(super) const REPAIR_SUFFIX: &str = ".mend";
 
-/// The result of opening a segment.
-#[derive(Debug)]
-pub enum SegmentOpenOutcome {
-    /// The segment matches its manifest, or is a valid, different encoding of the same records.
-    Readable(Segment),
-    /// The segment is unreadable. Holds its placeholder and the reason.
-    Lost(Segment, FileDamage),
-}
-
-/// Opens a segment that a snapshot references, or returns a placeholder if it is damaged or missing.
-pub fn open(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<SegmentOpenOutcome, SegmentError> {
+/// Opens a segment that a snapshot references, in any valid encoding of its records. Returns a placeholder if it is damaged or missing.
+pub fn open(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<Segment, SegmentError> {
     let damage = match Segment::open(disk, shard, meta) {
-        Ok(segment) => return Ok(SegmentOpenOutcome::Readable(segment)),
+        Ok(segment) => return Ok(segment),
         Err(error) => FileDamage::from_error(error)?,
     };
-    Ok(match open_if_equivalent(disk, shard, meta)? {
-        Some(segment) => SegmentOpenOutcome::Readable(segment),
-        None => SegmentOpenOutcome::Lost(Segment::lost(shard, meta, &damage.why), damage),
-    })
+    Ok(open_if_equivalent(disk, shard, meta)?.unwrap_or_else(|| Segment::lost(shard, meta, &damage.why)))
 }
 
 /// Opens the segment if it is a valid encoding of the records in `meta`, even if its length and hash differ.
@@ -278,7 +266,8 @@ pub fn install_snapshot(
 fn adopt_local_segments(disk: &dyn Disk, snapshot: &mut ShardSnapshot) -> Result<bool, SegmentError> {
     let mut others = false;
     for meta in &mut snapshot.segments {
-        if let SegmentOpenOutcome::Readable(segment) = open(disk, snapshot.shard, meta)? {
+        let segment = open(disk, snapshot.shard, meta)?;
+        if !segment.is_lost() {
             others |= *meta != *segment.meta();
             *meta = *segment.meta();
         }

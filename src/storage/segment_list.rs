@@ -12,7 +12,7 @@ use millpond_base::record::Stream;
 use super::bundle::{Bundle, SegmentSet};
 use super::disk::Disk;
 use super::index_cache::{CacheCharge, CacheSlot, IndexCache};
-use super::repair::{self, SegmentOpenOutcome};
+use super::repair;
 use super::segment::{Segment, SegmentError};
 
 /// Creates the handles of one shard's files. Cheap to clone.
@@ -68,8 +68,7 @@ impl SegmentHandle {
         }
         let (SegmentOpener { disk, shard, cache }, slot) = self.cached.as_ref().expect("a handle is pinned or cached");
         cache.get_or_load(slot, |charge| {
-            let (SegmentOpenOutcome::Readable(segment) | SegmentOpenOutcome::Lost(segment, _)) =
-                repair::open(&**disk, *shard, &self.meta)?;
+            let segment = repair::open(&**disk, *shard, &self.meta)?;
             let mut streams = segment.streams().to_vec();
             charge.share(streams.iter_mut());
             charge.add(segment.index_bytes());

@@ -16,7 +16,8 @@
 //!             the span, encoded like a segment, u32 number of segments, u64 length of the bundle's file
 //! ```
 //!
-//! A snapshot has version 3 only if it lists a bundle, and otherwise version 2. Version 1 is read but not written. It has no first offset, which is read as 0 because that version never dropped records.
+//! A snapshot has version 3 only if it lists a bundle, and otherwise version 2. Version 1 is read but not written. It has no first
+//! offset, which is read as 0 because that version never dropped records.
 //!
 //! A file is written under a temporary name, synced and renamed, and then its directory is synced, so a file with the final name is
 //! complete. It is read through an overlay, so opening it never changes it. This module does not interpret keys, streams, conf or state.

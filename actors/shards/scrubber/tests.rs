@@ -1,5 +1,6 @@
 //! Tests of the scrubbers of two nodes in one process, with an in-memory network and paused time.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use millpond::cluster::{ClusterCommand, ClusterMember, ClusterState, cluster_id};

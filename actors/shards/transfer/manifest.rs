@@ -4,11 +4,9 @@ use millpond::id::NodeId;
 use millpond::limits;
 use millpond::transfer::TransferError;
 use millpond::transfer::wire::{ManifestRequest, SnapshotManifest, TransferRefusal};
-use tokio::sync::oneshot;
 
 use super::source;
 use crate::context::NodeContext;
-use crate::env::ThreadPoolKind;
 use crate::links::{PeerRpcError, RpcMethod};
 
 #[derive(Debug, thiserror::Error)]
@@ -56,9 +54,5 @@ async fn page(
         let call = context.links.call(node, RpcMethod::Manifest, request.encode(), limits::TRANSFER_MANIFEST_DEADLINE);
         return Ok(SnapshotManifest::decode(&call.await?)?);
     }
-    let ((reply, page), here, request) = (oneshot::channel(), context.clone(), request.clone());
-    let work = move || drop(reply.send(source::manifest_page(&here, node, &request)));
-    context.env.blocking.run(ThreadPoolKind::Files, Box::new(work));
-    let panicked = || TransferRefusal::Failed("reading the newest snapshot panicked".to_owned());
-    page.await.unwrap_or_else(|_| Err(panicked())).map_err(ManifestError::Refused)
+    source::load_manifest_page(context, node, request.clone()).await.map_err(ManifestError::Refused)
 }

@@ -10,6 +10,7 @@ use millpond::id::{NodeId, ShardId};
 use millpond::storage::snapshot_transfer::{self, FileChecksum, SnapshotDescription};
 use millpond::transfer::wire::{ManifestRequest, SnapshotChunkRequest, SnapshotManifest, TransferRefusal};
 use millpond::transfer::{LeasePurpose, TransferError};
+use tokio::sync::oneshot;
 
 use crate::context::NodeContext;
 use crate::env::ThreadPoolKind;
@@ -67,8 +68,21 @@ fn read_manifest(context: &NodeContext, from: NodeId, body: &[u8]) -> Result<Byt
     Ok(manifest_page(context, from, &ManifestRequest::decode(body).map_err(unreadable)?)?.encode())
 }
 
+/// Runs [`manifest_page`] on a worker thread.
+pub async fn load_manifest_page(
+    context: &NodeContext,
+    from: NodeId,
+    request: ManifestRequest,
+) -> Result<SnapshotManifest, TransferRefusal> {
+    let ((reply, page), here) = (oneshot::channel(), context.clone());
+    // If this job panics, `reply` is dropped, and awaiting `page` returns an error.
+    let work = move || drop(reply.send(manifest_page(&here, from, &request)));
+    context.env.blocking.run(ThreadPoolKind::Files, Box::new(work));
+    page.await.map_err(|_| TransferRefusal::Failed("reading the newest snapshot panicked".to_owned()))?
+}
+
 /// Returns a page of the manifest of a group's newest snapshot, with a lease for node `from` if it asks for one. Blocking.
-pub fn manifest_page(
+fn manifest_page(
     context: &NodeContext,
     from: NodeId,
     ManifestRequest { shard, keep, scope }: &ManifestRequest,

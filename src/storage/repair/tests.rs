@@ -142,9 +142,8 @@ fn a_differently_encoded_segment_is_accepted_and_only_the_snapshot_is_rewritten(
     let ((disk, ours), (_, theirs)) = (replica(1, 1), replica(2, 2));
     let other = seal(&disk, SHARD, 1, &content(1, 2));
     assert_eq!(other, theirs[1]);
-    let SegmentOpenOutcome::Readable(segment) = open(&disk, SHARD, &ours[1]).unwrap() else {
-        panic!("the segment is intact")
-    };
+    let segment = open(&disk, SHARD, &ours[1]).unwrap();
+    assert!(!segment.is_lost(), "the segment is intact");
     assert_eq!(segment.meta(), &theirs[1]);
     let SegmentHealth::Reencoded(segment) = check_segment(&disk, SHARD, ours[1].from).unwrap() else {
         panic!("the segment is only encoded differently")
@@ -165,7 +164,7 @@ fn a_mismatched_replacement_is_not_installed() {
     for meta in [strange, unnamed, longer] {
         fetch_replacement(&peer, &disk, &theirs[1].name()).unwrap();
         assert!(matches!(install_segments(&disk, SHARD, &[meta]).unwrap(), RepairOutcome::Rejected(_)));
-        assert!(matches!(open(&disk, SHARD, &ours[1]).unwrap(), SegmentOpenOutcome::Lost(lost, _) if lost.is_lost()));
+        assert!(open(&disk, SHARD, &ours[1]).unwrap().is_lost());
         remove_replacements(&disk, SHARD).unwrap();
         assert_eq!(disk.paths(PART_SUFFIX), Vec::<String>::new());
     }
@@ -282,7 +281,8 @@ proptest! {
         let assessment = check_segment(&disk, SHARD, segments[2].from).unwrap();
         prop_assert!(matches!(assessment, SegmentHealth::Damaged(meta, _) if meta == segments[2]));
         // A segment that opens returns the right bytes or an error.
-        if let SegmentOpenOutcome::Readable(segment) = open(&disk, SHARD, &segments[2]).unwrap() {
+        let segment = open(&disk, SHARD, &segments[2]).unwrap();
+        if !segment.is_lost() {
             prop_assert!(segment.read(0).map_or(true, |bytes| bytes == content(2, 1)));
         }
     }
@@ -308,7 +308,8 @@ proptest! {
             let found = check_segment(&disk, SHARD, ours[1].from).unwrap();
             prop_assert!(repaired.is_err() || matches!(found, SegmentHealth::Intact(_)));
             // A replica that starts from this state reads the right records or gets an error.
-            if let SegmentOpenOutcome::Readable(segment) = open(&disk, SHARD, &named[1]).unwrap() {
+            let segment = open(&disk, SHARD, &named[1]).unwrap();
+            if !segment.is_lost() {
                 let good = [content(1, 1), content(1, flavour)];
                 prop_assert!(segment.read(0).map_or(true, |bytes| good.contains(&bytes.to_vec())));
             }
