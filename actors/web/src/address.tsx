@@ -4,7 +4,23 @@ import type { ComponentChildren } from "preact";
 import { Store } from "./store";
 
 type Key =
-  "view" | "filter" | "only" | "node" | "actor" | "q" | "range" | "order" | "columns" | "line" | "tail" | "tenant";
+  | "view"
+  | "filter"
+  | "only"
+  | "node"
+  | "actor"
+  | "q"
+  | "range"
+  | "order"
+  | "columns"
+  | "line"
+  | "tail"
+  | "tenant"
+  | "show"
+  | "by"
+  | "fn"
+  | "of"
+  | "selection";
 /** The URL's query parameters. An empty value removes its key. */
 export type Address = Partial<Record<Key, string>>;
 

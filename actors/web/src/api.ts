@@ -1,6 +1,7 @@
 // HTTP and WebSocket requests to the node that served the page. All paths are relative to the page.
 
 import { address } from "./address";
+import type { SearchRequest } from "./search/records";
 
 /** An error response from the node. Status 0 means that there was no response. */
 export class ApiError extends Error {
@@ -17,8 +18,7 @@ export const messageOf = (error: unknown): string => (error instanceof Error ? e
 /** Set by the session module. `renew` is called if the token is rejected, and returns true if it got a new one. */
 export const credentials = { token: "", renew: async (_why: string): Promise<boolean> => false };
 
-function headers(): Record<string, string> {
-  const { tenant } = address.value;
+function headers(tenant = address.value.tenant): Record<string, string> {
   return {
     "x-loki-response-encoding-flags": "categorize-labels",
     ...(credentials.token && { authorization: `Bearer ${credentials.token}` }),
@@ -27,29 +27,59 @@ function headers(): Record<string, string> {
   };
 }
 
-async function request<T>(path: string, init: RequestInit, mayRenew = true): Promise<T> {
-  const response = await fetch(path, { ...init, headers: { ...headers(), ...init.headers } }).catch(() => {
+async function send(path: string, init: RequestInit & { tenant?: string }, mayRenew = true): Promise<Response> {
+  const response = await fetch(path, { ...init, headers: { ...headers(init.tenant), ...init.headers } }).catch(() => {
     throw new ApiError(0, "The node is not responding. You can open this page on any other node.");
   });
-  if (response.ok) return response.json();
+  if (response.ok) return response;
   const why = (await response.text()).trim() || `The node responded with status ${response.status}.`;
-  if (response.status === 401 && mayRenew && (await credentials.renew(why))) return request(path, init, false);
+  if (response.status === 401 && mayRenew && (await credentials.renew(why))) return send(path, init, false);
   throw new ApiError(response.status, why);
 }
+
+const request = async <T>(path: string, init: RequestInit): Promise<T> => (await send(path, init)).json();
 
 export const get = <T>(path: string): Promise<T> => request(path, {});
 
 export const post = <T>(path: string, body: object = {}): Promise<T> =>
   request(path, { method: "POST", body: JSON.stringify(body), headers: { "content-type": "application/json" } });
 
-export type Parameters = Record<string, string | number | bigint>;
+/** Undefined parameters are omitted. */
+export type Parameters = Record<string, string | number | bigint | undefined>;
 
 const form = (parameters: Parameters) =>
-  new URLSearchParams(Object.entries(parameters).map(([name, value]) => [name, String(value)]));
+  new URLSearchParams(
+    Object.entries(parameters).flatMap(([name, value]) => (value === undefined ? [] : [[name, String(value)]])),
+  );
 
 /** Calls a route of the Loki API. */
 export const lokiRequest = <T>(route: string, parameters: Parameters, signal: AbortSignal): Promise<T> =>
   request(`loki/api/v1/${route}`, { method: "POST", body: form(parameters), signal });
+
+/** The empty search is sent as LogQL, which also works during an upgrade from a version without plain search. */
+export const queryParameter = ({ text, plain, query }: SearchRequest): Parameters =>
+  plain && text.trim() ? { q: text } : { query };
+
+/** Calls `/api/v1/search`, or the route `path` below it, such as `patterns`. */
+export const searchResponse = (
+  path: string,
+  search: SearchRequest,
+  parameters: Parameters,
+  signal: AbortSignal,
+): Promise<Response> =>
+  send(`api/v1/search${path && `/${path}`}`, {
+    method: "POST",
+    body: form({ ...queryParameter(search), ...search.range, ...parameters }),
+    tenant: search.tenant,
+    signal,
+  });
+
+export const searchRequest = async <T>(
+  path: string,
+  search: SearchRequest,
+  parameters: Parameters,
+  signal: AbortSignal,
+): Promise<T> => (await searchResponse(path, search, parameters, signal)).json();
 
 export const base64url = (bytes: string): string =>
   btoa(bytes).replace(/=/g, "").replace(/\+/g, "-").replace(/\//g, "_");
@@ -59,4 +89,21 @@ export function connect(path: string, parameters: Parameters): WebSocket {
   const url = new URL(`${path}?${form(parameters)}`, location.href.replace(/^http/, "ws"));
   const protocols = Object.entries(headers()).map(([name, value]) => `${name}.${base64url(value)}`);
   return Object.assign(new WebSocket(url, ["millpond", ...protocols]), { binaryType: "arraybuffer" });
+}
+
+/**
+ * Finds out why a WebSocket did not open, which browsers do not reveal, by repeating its request over HTTP.
+ * Throws the node's error if there is one. This also renews an expired token.
+ */
+export async function explainSocketFailure(path: string, parameters: Parameters): Promise<string> {
+  try {
+    // A browser sends no Origin header with a GET to its own origin.
+    const response = await send(`${path}?${form(parameters)}`, {
+      headers: { "x-millpond-websocket-origin": location.origin },
+    });
+    void response.body?.cancel();
+  } catch (error) {
+    if (!messageOf(error).includes("requires a WebSocket")) throw error;
+  }
+  return "The node accepts this request, but the WebSocket did not open. A proxy in between must forward the Upgrade and Connection headers.";
 }

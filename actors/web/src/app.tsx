@@ -1,10 +1,11 @@
 // The application shell: view selection and global keyboard shortcuts.
 
-import { useEffect } from "preact/hooks";
-import { address, go, Link } from "./address";
+import { useEffect, useLayoutEffect } from "preact/hooks";
+import { address, go, href, Link, replace } from "./address";
 import { credentials } from "./api";
 import { Cluster } from "./cluster/cluster";
 import { LiveView } from "./live/view";
+import { ExportProgress } from "./search/export";
 import { Search } from "./search/search";
 import { hasRole, session, signOut } from "./session";
 import { theme, zone } from "./settings";
@@ -50,7 +51,10 @@ const to = (view: string) => ({ view, filter: "", only: "" });
 
 export function App() {
   const { principal } = useStore(session);
-  const { view } = useStore(address);
+  const { view: named, filter, only, node, actor } = useStore(address);
+  // Links from the time when Trees was the default view do not name it.
+  const view = named ?? (filter || only || node || actor ? "trees" : "search");
+  useLayoutEffect(() => void (!named && view === "trees" && replace(href({ view }))), [named, view]);
   const [utc, dark] = [useStore(zone) === "utc", useStore(theme) === "dark"];
   const views = VIEWS.filter(({ role }) => hasRole(role));
   const shown = views.find((one) => one.view === view) ?? views[0];
@@ -84,6 +88,7 @@ export function App() {
           (shown?.render() ?? (
             <p class="empty">{principal.name} can only send records. This page requires the read or operate role.</p>
           ))}
+        {principal && <ExportProgress />}
         <Notices />
       </main>
       <Dialogs />

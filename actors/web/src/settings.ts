@@ -10,6 +10,7 @@ function remembered<T extends string>(name: string, fallback: T, other: T): Stor
 
 export const zone = remembered("zone", "local", "utc");
 export const order = remembered("order", "newest", "oldest");
+export const wrap = remembered("wrap", "on", "off");
 export const theme = matchMedia("(prefers-color-scheme: dark)").matches
   ? remembered("theme", "dark", "light")
   : remembered("theme", "light", "dark");

@@ -1,6 +1,6 @@
 // The WebSocket to /api/v1/live. It is open while the tab is visible and reconnects if it fails.
 
-import { connect, get, messageOf } from "../api";
+import { connect, explainSocketFailure, get, messageOf } from "../api";
 import type { Store } from "../store";
 import type { Model } from "./model";
 import type { Update } from "./wire";
@@ -11,6 +11,9 @@ const URGENT_RENDER_MS = 30;
 const RETRY_MS = 1000;
 /** Timeout for a dead connection. A node sends twice a second, and TCP can take minutes to notice a failure. */
 const IDLE_TIMEOUT_MS = 5000;
+/** Explaining a failure fetches the whole state, so it is not done for every attempt. */
+const EXPLAIN_MS = 5000;
+const PATH = "api/v1/live";
 
 async function decode(data: string | ArrayBuffer): Promise<Update> {
   if (typeof data === "string") return JSON.parse(data);
@@ -20,6 +23,7 @@ async function decode(data: string | ArrayBuffer): Promise<Update> {
 export class Feed {
   private socket?: WebSocket;
   private lastMessageAt = 0;
+  private explainedAt = 0;
   private renderTimer = 0;
   private readonly ticks = setInterval(() => this.tick(), RENDER_MS);
   private readonly tick = (): void => {
@@ -42,7 +46,7 @@ export class Feed {
   }
 
   private open(): void {
-    const socket = connect("api/v1/live", { gzip: "true" });
+    const socket = connect(PATH, { gzip: "true" });
     [this.socket, this.lastMessageAt] = [socket, Date.now()];
     // Decompression is asynchronous, so queue the updates to preserve their order.
     let queue = Promise.resolve();
@@ -55,7 +59,12 @@ export class Feed {
         })
         .catch((error) => this.disconnected(`Cannot decode an update: ${messageOf(error)}`));
     };
-    socket.onclose = ({ reason }) => socket === this.socket && this.disconnected(reason);
+    socket.onclose = () => socket === this.socket && this.rejected();
+    socket.onopen = () => {
+      this.explainedAt = 0;
+      socket.onclose = ({ reason }) =>
+        socket === this.socket && this.disconnected(reason || "The connection was lost.");
+    };
   }
 
   private close(): void {
@@ -63,14 +72,21 @@ export class Feed {
     this.socket = undefined;
   }
 
-  /** Browsers do not expose why a WebSocket was rejected. An HTTP request finds the reason and renews the token. */
   private disconnected(reason: string): void {
-    const model = this.store.value;
-    const isFirstFailure = !model.errorText;
     this.close();
-    model.errorText ??=
-      reason || "The WebSocket to the node was closed. If you use a proxy, it must forward WebSockets.";
-    get(isFirstFailure ? "api/v1/live" : "api/v1/whoami").catch((cause) => (model.errorText &&= messageOf(cause)));
+    this.store.value.errorText ??= reason;
+    // If the token has expired, this renews it or ends the session.
+    get("api/v1/whoami").catch((cause) => (this.store.value.errorText &&= messageOf(cause)));
+  }
+
+  private rejected(): void {
+    this.close();
+    this.store.value.errorText ??= "The WebSocket did not open.";
+    if (Date.now() - this.explainedAt < EXPLAIN_MS) return;
+    this.explainedAt = Date.now();
+    void explainSocketFailure(PATH, {})
+      .catch(messageOf)
+      .then((why) => (this.store.value.errorText &&= why));
   }
 
   private renderSoon(): void {

@@ -1,10 +1,15 @@
-// Query completion at the caret: label names, label values, pipeline stages and functions.
+// Completion at the caret: names and values, and in LogQL also pipeline stages and functions.
 
 import { lokiRequest } from "../api";
-import { quote, significant, STAGES, type Token } from "./logql";
+import { escapeRegex, isLogql, quote, significant, STAGES, type Token } from "./logql";
 import type { Range } from "./range";
+import { fetchPage, searchOf, valueOf } from "./records";
+import { phrase } from "./refine";
+import { LEVELS } from "./row";
 
 const SHOWN_MAX = 50;
+/** Fields and keys are not indexed, so they are suggested from this many of the newest records. */
+const SAMPLE_LINES = 300;
 const OVER_TIME = "count bytes sum avg min max quantile first last stddev stdvar absent"
   .split(" ")
   .map((name) => `${name}_over_time`);
@@ -16,8 +21,10 @@ export interface Completion {
   from: number;
   to: number;
   typed: string;
-  /** The candidates, or the API route that lists them. */
-  source: string[] | { route: string; query: string };
+  /** The candidates, the Loki route that lists them, or the name in a plain search (empty for the names themselves). */
+  source: string[] | { route: string; query: string } | { name: string };
+  /** Any word of a plain search might be the start of a name, so only close matches are worth an interruption. */
+  prefixOnly?: boolean;
   write: (word: string) => string;
 }
 
@@ -34,7 +41,25 @@ function precedingMatchers(inside: Token[]): string {
   return hasPositiveMatcher ? `{${complete.map(({ text }) => text).join("")}}` : "";
 }
 
-export function completionAt(query: string, caret: number): Completion | undefined {
+function plainCompletion(text: string, caret: number): Completion | undefined {
+  const before = text.slice(0, caret);
+  const [, name, typed = ""] = /(?:^|[\s(])-?(?:([A-Za-z_][\w.]*):)?([^\s"():=<>*]*)$/.exec(before) ?? [];
+  const isQuoted = before.replace(/\\./g, "").split('"').length % 2 === 0;
+  if (isQuoted || /^[^\s)]/.test(text.slice(caret)) || (!name && typed.length < 2)) return undefined;
+  const span = { from: caret - typed.length, to: caret, typed };
+  if (!name) return { ...span, source: { name: "" }, prefixOnly: true, write: (word) => `${word}:` };
+  const write = (word: string) => (/^[\w./][\w./@-]*$/.test(word) ? word : phrase(word));
+  return { ...span, source: name === "level" ? LEVELS : { name }, write };
+}
+
+/** A metric query is recognized as LogQL only once it has a selector, so this also looks for its function. */
+export const completionAt = (text: string, caret: number): Completion | undefined =>
+  (isLogql(text) || FUNCTIONS.includes(/^(\w+)(\(| by\b)/.exec(text)?.[1] ?? "") ? logqlCompletion : plainCompletion)(
+    text,
+    caret,
+  );
+
+function logqlCompletion(query: string, caret: number): Completion | undefined {
   const before = significant(query.slice(0, caret));
   const last = before.at(-1);
   const inString = last?.kind === "string" && /^"(?:[^"\\]|\\.)*$/.test(last.text);
@@ -47,8 +72,7 @@ export function completionAt(query: string, caret: number): Completion | undefin
     const selector = precedingMatchers(before.slice(brace + 1));
     const name = before.at(-2);
     if (MATCHES.includes(previous) && name?.kind === "word" && !/^["`]/.test(after)) {
-      const write = (word: string) =>
-        quote(previous.endsWith("~") ? word.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&") : word);
+      const write = (word: string) => quote(previous.endsWith("~") ? escapeRegex(word) : word);
       return { ...span, source: { route: `label/${name.text}/values`, query: selector }, write };
     }
     if (inString || (previous !== "{" && previous !== ",")) return undefined;
@@ -64,20 +88,41 @@ export function completionAt(query: string, caret: number): Completion | undefin
   return previous === "(" && span.typed ? { ...span, source: functions, write: (word) => `${word}(` } : undefined;
 }
 
+const fetchList = async (route: string, query: string, range: Range, signal: AbortSignal) =>
+  (await lokiRequest<{ data?: string[] }>(route, { query, ...range }, signal)).data ?? [];
+
+const fetchSample = async (text: string, range: Range, signal: AbortSignal) =>
+  (await fetchPage(searchOf(text, range), { limit: SAMPLE_LINES }, signal)).lines;
+
+async function fetchNames(range: Range, signal: AbortSignal): Promise<string[]> {
+  const [labels, lines] = await Promise.all([fetchList("labels", "", range, signal), fetchSample("", range, signal)]);
+  const others = lines.flatMap(({ fields, keys }) => Object.keys({ ...fields, ...keys }));
+  return [...new Set(["service", "level", ...labels, ...others.sort()])];
+}
+
+async function fetchValues(typedName: string, range: Range, signal: AbortSignal): Promise<string[]> {
+  const name = typedName === "service" ? "service_name" : typedName.replaceAll(".", "_");
+  const values = await fetchList(`label/${name}/values`, "", range, signal);
+  if (values.length) return values;
+  const lines = await fetchSample(`${name}:*`, range, signal);
+  return [...new Set(lines.map((line) => valueOf(line, name)))].filter((value) => value && value.length <= 200).sort();
+}
+
 export async function fetchCandidates(
   completion: Completion | undefined,
   range: Range | undefined,
   signal: AbortSignal,
 ): Promise<string[]> {
-  if (!completion) return [];
-  if (Array.isArray(completion.source)) return completion.source;
-  return (
-    await lokiRequest<{ data: string[] }>(completion.source.route, { query: completion.source.query, ...range }, signal)
-  ).data;
+  const source = completion?.source ?? [];
+  if (Array.isArray(source)) return source;
+  if (!range) return [];
+  if ("route" in source) return fetchList(source.route, source.query, range, signal);
+  return source.name ? fetchValues(source.name, range, signal) : fetchNames(range, signal);
 }
 
 /** Filters the candidates: prefix matches first, then substring matches. */
-export function matching(words: string[], typed: string): string[] {
+export function matching(words: string[], { typed, prefixOnly }: Completion): string[] {
   const at = (word: string) => word.toLowerCase().indexOf(typed.toLowerCase());
-  return [...words.filter((word) => at(word) === 0), ...words.filter((word) => at(word) > 0)].slice(0, SHOWN_MAX);
+  const inner = prefixOnly ? [] : words.filter((word) => at(word) > 0);
+  return [...words.filter((word) => at(word) === 0), ...inner].slice(0, SHOWN_MAX);
 }

@@ -1,18 +1,16 @@
-// The search form: query, time range, order and tenant. Edits take effect when the search is run.
+// The search form: search box, time range and tenant. Edits take effect when the search is run.
 
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
-import { address, type Address, go, href } from "../address";
+import { address, type Address, go } from "../address";
 import { session } from "../session";
-import { order, zone } from "../settings";
-import { nanos } from "../time";
+import { zone } from "../settings";
+import { popover } from "../ui/dialog";
 import { useKeys } from "../ui/keys";
-import { copy } from "../ui/notice";
 import { Editor } from "./editor";
-import { asLogql, errorAt } from "./logql";
-import { command } from "./details";
-import { parseRange, parseSpan, type Range, shifted, formatRange } from "./range";
-
-export const DEFAULT_RANGE = "1h";
+import { errorAt } from "./logql";
+import { Picker } from "./picker";
+import { DEFAULT_RANGE, formatRange, isRelative, parseRange, present, type Range, shifted, shortRange } from "./range";
+import { isTraceId } from "./trace";
 
 /** Editable text that follows the URL until it is edited. `undo` reverts the last change that came from the URL. */
 function useDraft(given: string) {
@@ -30,33 +28,36 @@ function useDraft(given: string) {
   return { text, edit, undo };
 }
 
-/** Keeps a duration as typed and makes other ranges absolute, because "14:00" depends on the day and time zone. */
-function normalizeRange(typed: string, inZone = zone.value): string {
-  const range = parseSpan(typed.trim()) === undefined && parseRange(typed, nanos(Date.now()), zone.value);
-  return range ? formatRange(range, inZone) : typed.trim();
+/** Keeps a relative range as typed and formats any other, because "14:00" depends on the day and time zone. */
+function normalizeRange(typed: string, format: (range: Range) => string): string {
+  const range = !isRelative(typed) && parseRange(typed, present(), zone.value);
+  return range ? format(range) : typed.trim();
 }
 
 interface ControlsProps {
   range?: Range;
-  oldestFirst: boolean;
   errorText?: string;
   again: () => void;
 }
 
-export function Controls({ range, oldestFirst, errorText = "", again }: ControlsProps) {
-  const { q = "", tail, ...given } = address.value;
+export function Controls({ range, errorText = "", again }: ControlsProps) {
+  const { q = "", ...given } = address.value;
   const [query, span, tenant] = [
     useDraft(q),
-    useDraft(normalizeRange(given.range ?? DEFAULT_RANGE)),
+    useDraft(normalizeRange(given.range ?? DEFAULT_RANGE, (range) => shortRange(range, zone.value))),
     useDraft(given.tenant ?? ""),
   ];
   const run = (change: Address = {}) => {
+    // A pasted trace ID opens its timeline from any tab, and the next search leaves it.
+    const resetsTab = query.text !== q && (isTraceId(query.text) || given.show === "timeline");
     go({
       view: "search",
       q: query.text,
-      range: normalizeRange(span.text, "utc"),
+      range: normalizeRange(span.text, formatRange),
       tenant: tenant.text.trim(),
       line: "",
+      selection: "",
+      ...(resetsTab && { show: "" }),
       ...change,
     });
     again();
@@ -66,55 +67,50 @@ export function Controls({ range, oldestFirst, errorText = "", again }: Controls
     run();
   };
   const shift = (spans: bigint) => () => range && run({ range: formatRange(shifted(range, spans)), tail: "" });
-  const toggleOrder = () => {
-    order.set(oldestFirst ? "newest" : "oldest");
-    run({ order: order.value });
+  const pick = (typed: string) => {
+    span.edit(normalizeRange(typed, (range) => shortRange(range, zone.value)));
+    run({ range: normalizeRange(typed, formatRange) });
   };
-  const link = (range: Range) =>
-    href({ view: "search", range: formatRange(range), order: oldestFirst ? "oldest" : "newest" });
+  const showPicker = (event: Event) =>
+    popover(event, "Choose a time range", () => <Picker typed={span.text} range={range} pick={pick} />);
   useKeys({ "[": shift(-1n), "]": shift(1n) });
   return (
-    <form class="bar controls" onSubmit={submit}>
-      <Editor
-        {...query}
-        errorIndex={query.text === asLogql(q) ? errorAt(q, errorText) : undefined}
-        range={range}
-        run={run}
-      />
-      <button class="primary">Run</button>
-      <div class="buttons">
-        <button type="button" aria-label="Earlier" onClick={shift(-1n)}>
+    <form class="controls" onSubmit={submit}>
+      <Editor {...query} errorIndex={query.text === q ? errorAt(q, errorText) : undefined} range={range} run={run} />
+      <div class="segments time-range">
+        <button type="button" aria-label="Earlier" title="Earlier" onClick={shift(-1n)}>
           ‹
         </button>
         <input
-          class="range"
           aria-label="Time range"
+          size={Math.max(span.text.length, 8)}
           value={span.text}
           onInput={(event) => span.edit(event.currentTarget.value)}
         />
-        <button type="button" aria-label="Later" onClick={shift(1n)}>
+        <button
+          type="button"
+          aria-label="Pick a range"
+          title="Pick a range"
+          aria-haspopup="dialog"
+          onClick={showPicker}
+        >
+          <svg viewBox="0 0 16 16" aria-hidden>
+            <circle cx="8" cy="8" r="6.5" />
+            <path d="M8 4v4.3l2.7 1.6" />
+          </svg>
+        </button>
+        <button type="button" aria-label="Later" title="Later" onClick={shift(1n)}>
           ›
         </button>
-        <button type="button" onClick={toggleOrder}>
-          {oldestFirst ? "Oldest first" : "Newest first"}
-        </button>
-        <button type="button" aria-pressed={Boolean(tail)} onClick={() => run({ tail: tail ? "" : "1" })}>
-          Live tail
-        </button>
-        <input
-          aria-label="Tenant"
-          size={12}
-          placeholder={session.value.principal?.tenants.join("|") || "all tenants"}
-          value={tenant.text}
-          onInput={(event) => tenant.edit(event.currentTarget.value)}
-        />
-        <button type="button" onClick={() => range && copy(link(range))}>
-          Copy link
-        </button>
-        <button type="button" onClick={() => range && copy(command(asLogql(q), range))}>
-          Copy command
-        </button>
       </div>
+      <input
+        class="tenant"
+        aria-label="Tenant"
+        placeholder={session.value.principal?.tenants.join("|") || "all tenants"}
+        value={tenant.text}
+        onInput={(event) => tenant.edit(event.currentTarget.value)}
+      />
+      <button class="primary">Search</button>
     </form>
   );
 }

@@ -1,90 +1,42 @@
-// The details of an expanded line: its fields, copy options, and the surrounding lines of its stream.
+// The details of an open line: its fields, its context, its trace, and ways to copy it.
 
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
-import { address } from "../address";
+import { address, Link } from "../address";
 import { zone } from "../settings";
-import { formatRfc3339, millis, SECOND, formatTime } from "../time";
-import { useRequest } from "../ui/request";
+import { formatRfc3339, millis, formatTime } from "../time";
 import { menu } from "../ui/dialog";
 import { copy, ErrorMessage } from "../ui/notice";
-import { asLogql, type Field, quote, selector } from "./logql";
+import { useRequest } from "../ui/request";
+import { columnsOf } from "./columns";
+import { command } from "./command";
+import { Context } from "./context";
+import { selector } from "./logql";
 import type { Range } from "./range";
-import { fetchLines, type Labels, type Line, PAGE_MAX } from "./records";
-import { columnsOf, row, valueOf } from "./row";
-import { truncate } from "./text";
+import { fetchPage, type Line, PAGE_MAX, searchOf, valueOf } from "./records";
+import { levelOf } from "./row";
+import { brief } from "./text";
+import { traceSearch } from "./trace";
 import { Value } from "./value";
 
-const CONTEXT_LINES = 50;
-const CONTEXT_SPAN = 86_400n * SECOND;
+/** The tenant of records that were sent without one. */
+const DEFAULT_TENANT = "fake";
 
 const instant = ({ at }: Line): Range => ({ start: at, end: at + 1n });
 
-const from = (source: Field["source"], labels: Labels) =>
-  Object.entries(labels).map(([name, value]) => ({ field: { name, source }, value }));
-
-/** Has the node parse the line, so that the field names are the ones that filters use. */
-async function parsedFields(line: Line, signal: AbortSignal) {
-  const parser = /^\s*\{/.test(line.text) ? "json" : /\w=/.test(line.text) ? "logfmt" : undefined;
-  if (!parser) return [];
-  const query = `${selector(line.stream)} |= ${quote(truncate(line.text, 1000))} | ${parser}`;
-  const { lines } = await fetchLines({ query, range: instant(line), oldestFirst: true }, 100, signal);
-  const found = from(parser, lines.find(({ text }) => text === line.text)?.fields ?? {});
-  return found.filter(({ field: { name } }) => !Object.hasOwn(line.fields, name) && !name.startsWith("__error"));
-}
-
-async function fetchContext(line: Line, count: number, signal: AbortSignal) {
-  const own = selector(line.stream);
-  // A selector also matches streams that have additional labels.
-  const fetch = async (range: Range, oldestFirst: boolean, limit: number) =>
-    (await fetchLines({ query: own, range, oldestFirst }, limit, signal)).lines.filter(
-      ({ stream }) => selector(stream) === own,
-    );
-  const [before, same, after] = await Promise.all([
-    fetch({ start: line.at - CONTEXT_SPAN, end: line.at }, false, count),
-    fetch(instant(line), true, PAGE_MAX),
-    fetch({ start: line.at + 1n, end: line.at + CONTEXT_SPAN }, true, count),
-  ]);
-  const all = [...before.reverse(), ...same, ...after];
-  const at =
-    before.length +
-    Math.max(
-      same.findIndex(({ text }) => text === line.text),
-      0,
-    );
-  return { lines: all.slice(Math.max(at - count, 0), at + count + 1), target: all[at] };
-}
-
-function Context({ line, count }: { line: Line; count: number }) {
-  const { value, errorText } = useRequest((signal) => fetchContext(line, count, signal), [line, count]);
-  const box = useRef<HTMLElement>(null);
-  useLayoutEffect(() => {
-    const target = box.current?.querySelector<HTMLElement>(".open");
-    if (box.current && target) box.current.scrollTop = target.offsetTop - box.current.clientHeight / 2;
-  }, [value]);
-  return (
-    <section class="context" aria-label="Context, oldest first" tabIndex={0} ref={box}>
-      <ErrorMessage why={errorText} />
-      {value?.lines.map((one, at) => row(one, at, [], zone.value, one === value.target))}
-    </section>
-  );
-}
-
-const shell = (text: string) => `'${text.replace(/'/g, "'\\''")}'`;
-
-/** Returns the equivalent `millpond query` command. */
-export function command(query: string, { start, end }: Range): string {
-  const { tenant } = address.value;
-  const node = shell(new URL(".", location.href).href.slice(0, -1));
-  return `millpond query ${shell(query)} --from ${formatRfc3339(start, "utc")} --to ${formatRfc3339(end, "utc")} --node ${node}${tenant ? ` --tenant ${shell(tenant)}` : ""}`;
+/** Finds the stored record of a line from a live tail. Its text differs if the query formats lines. */
+async function fetchStored(line: Line, signal: AbortSignal): Promise<Line | undefined> {
+  if (!line.live) return line;
+  const { lines } = await fetchPage(searchOf(selector(line.labels), instant(line)), { limit: PAGE_MAX }, signal);
+  return lines.find(({ text }) => text === line.text) ?? lines[0];
 }
 
 function showCopyMenu(event: Event, line: Line): void {
   const { q = "", columns } = address.value;
-  const cells = ["detected_level", ...columnsOf(columns)].map((name) => valueOf(line, name));
+  const cells = [levelOf(line), ...columnsOf(columns).map((name) => valueOf(line, name))];
   const forms = {
-    JSON: JSON.stringify({ timestamp: String(line.at), labels: line.stream, metadata: line.fields, line: line.text }),
+    JSON: JSON.stringify({ timestamp: String(line.at), labels: line.labels, metadata: line.fields, line: line.text }),
     "Displayed text": [formatTime(millis(line.at), zone.value), ...cells, line.text].join(" "),
-    "millpond query command": command(asLogql(q), instant(line)),
+    "millpond command": command(searchOf(q, instant(line))),
   };
   menu(
     event,
@@ -93,37 +45,55 @@ function showCopyMenu(event: Event, line: Line): void {
   );
 }
 
-export function LineDetails({ line }: { line: Line }) {
-  const { value: parsed = [], errorText } = useRequest((signal) => parsedFields(line, signal), [line]);
-  const [context, setContext] = useState({ line, count: 0 });
-  const count = context.line === line ? context.count : 0;
+export function LineDetails({ line: listed, highlight }: { line: Line; highlight?: RegExp }) {
+  const { value: stored, errorText } = useRequest((signal) => fetchStored(listed, signal), [listed]);
+  const line = stored ?? listed;
+  const [contextOf, setContextOf] = useState<Line>();
+  const hasContext = contextOf === listed;
   const box = useRef<HTMLDivElement>(null);
-  // A linked line may be far down the list.
-  useLayoutEffect(() => void box.current?.previousElementSibling?.scrollIntoView({ block: "nearest" }), [line]);
+  // A linked line may be far down the list, and the details of the last line on the screen start below it.
+  useLayoutEffect(() => {
+    box.current?.scrollIntoView({ block: "nearest" });
+    box.current?.previousElementSibling?.scrollIntoView({ block: "nearest" });
+  }, [listed]);
   const pressed = (event: KeyboardEvent) => {
     if (event.key !== "Escape") return;
-    if (!count) return (box.current?.previousElementSibling as HTMLElement | null)?.focus();
+    if (!hasContext) return (box.current?.previousElementSibling as HTMLElement | null)?.focus();
     event.preventDefault();
-    setContext({ line, count: 0 });
+    setContextOf(undefined);
   };
+  const trace = traceSearch(line);
+  const names = Object.keys({ ...line.labels, ...line.fields, ...line.keys });
   return (
     <div class="opened" ref={box} onKeyDown={pressed}>
       <div class="buttons">
-        <button onClick={() => setContext({ line, count: Math.min(2 * count || CONTEXT_LINES, PAGE_MAX) })}>
-          {count ? "More context" : "Context"}
+        <button
+          aria-pressed={hasContext}
+          disabled={line.live}
+          onClick={() => setContextOf(hasContext ? undefined : listed)}
+        >
+          Context
         </button>
-        <button onClick={() => copy(line.text)}>Copy</button>
-        <button aria-haspopup="dialog" onClick={(event) => showCopyMenu(event, line)}>
+        {trace && trace !== address.value.q && (
+          <Link class="chip" to={{ q: trace, show: "timeline", tail: "", line: "" }}>
+            All lines of this trace
+          </Link>
+        )}
+        <button onClick={() => copy(listed.text)}>Copy</button>
+        <button aria-haspopup="dialog" onClick={(event) => showCopyMenu(event, listed)}>
           Copy as…
         </button>
-        <span class="faint">{formatRfc3339(line.at, zone.value)}</span>
+        <span class="faint">
+          {formatRfc3339(line.at, zone.value)}
+          {line.tenant && line.tenant !== DEFAULT_TENANT && [", tenant ", brief(line.tenant)]}
+        </span>
       </div>
-      {count > 0 && <Context line={line} count={count} />}
+      {hasContext && <Context line={line} highlight={highlight} />}
       <dl class="facts">
-        {[...from("stream", line.stream), ...from("record", line.fields), ...parsed].map(({ field, value }) => [
-          <dt>{field.name}</dt>,
+        {names.map((name) => [
+          <dt>{name}</dt>,
           <dd>
-            <Value field={field} value={value} />
+            <Value name={name} value={valueOf(line, name)} lines={[line]} highlight={highlight} />
           </dd>,
         ])}
       </dl>

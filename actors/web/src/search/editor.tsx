@@ -3,7 +3,8 @@
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { useRequest } from "../ui/request";
 import { matching, completionAt, fetchCandidates } from "./complete";
-import { tokens } from "./logql";
+import { showSyntax } from "./help";
+import { isLogql, tokens } from "./logql";
 import type { Range } from "./range";
 
 interface EditorProps {
@@ -17,10 +18,21 @@ interface EditorProps {
   run: () => void;
 }
 
+/** Splits a plain search into words, for colours and the error mark only. The node parses it. */
+const plainTokens = (text: string) =>
+  [...text.matchAll(/(?<word>[@\w.]+:(?!\/\/))|(?<string>"(?:[^"\\]|\\.)*"?)|[\w.]+|[^]/gu)].map(
+    ({ 0: text, index: from, groups }) => ({
+      kind: groups?.word ? "word" : groups?.string ? "string" : "text",
+      text,
+      from,
+      to: from + text.length,
+    }),
+  );
+
 function Highlighted({ text, errorIndex = -1 }: Pick<EditorProps, "text" | "errorIndex">) {
   return (
     <pre aria-hidden>
-      {tokens(`${text} `).map(({ kind, text, from, to }) =>
+      {(isLogql(text) ? tokens : plainTokens)(`${text} `).map(({ kind, text, from, to }) =>
         from <= errorIndex && errorIndex < to ? <mark>{text}</mark> : <span class={`token-${kind}`}>{text}</span>,
       )}
     </pre>
@@ -36,7 +48,7 @@ export function Editor({ text, errorIndex, range, edit, undo, run }: EditorProps
     (signal) => fetchCandidates(completion, range, signal),
     [JSON.stringify(completion?.source)],
   );
-  const words = completion ? matching(value, completion.typed) : [];
+  const words = completion ? matching(value, completion) : [];
   const close = () => suggest({ chosen: 0 });
   const open = () => suggest({ caret: area.current?.selectionStart, chosen: 0 });
   useLayoutEffect(
@@ -48,7 +60,7 @@ export function Editor({ text, errorIndex, range, edit, undo, run }: EditorProps
     area.current?.setSelectionRange(completion.from, completion.to);
     // Unlike setting the value, this preserves the browser's undo history.
     document.execCommand("insertText", false, completion.write(word));
-    if (!completion.write(word).endsWith("=")) close();
+    if (!/[=:]$/.test(completion.write(word))) close();
   };
   const pressed = (event: KeyboardEvent) => {
     const { key, shiftKey, ctrlKey, metaKey, isComposing } = event;
@@ -83,7 +95,7 @@ export function Editor({ text, errorIndex, range, edit, undo, run }: EditorProps
         aria-autocomplete="list"
         aria-invalid={errorIndex !== undefined}
         {...listed}
-        placeholder="Search text, or LogQL starting with {"
+        placeholder="Search for words, an ID or name:value"
         spellcheck={false}
         autocapitalize="off"
         onInput={typed}
@@ -91,6 +103,9 @@ export function Editor({ text, errorIndex, range, edit, undo, run }: EditorProps
         onBlur={close}
         onClick={close}
       />
+      <button type="button" aria-haspopup="dialog" onClick={showSyntax}>
+        Syntax
+      </button>
       {listed && <Suggestions words={words} chosen={chosen} accept={accept} />}
     </div>
   );

@@ -3,6 +3,7 @@
 import type { ComponentChildren } from "preact";
 import { bytes, pluralize, number, sum } from "../format";
 import { show } from "../ui/dialog";
+import { NothingFound } from "./empty";
 import type { QueryStats } from "./records";
 
 interface ScanStats {
@@ -101,8 +102,7 @@ function ExplainView({ explained: { query, total, shards } }: { explained: Query
 }
 
 function emptyResultReason(total: ScanStats): string {
-  if (total.read.records > 0)
-    return `${pluralize(total.read.records, "record")} from these streams were read, but none matched the filters.`;
+  if (total.read.records > 0) return `${pluralize(total.read.records, "record")} were read, but none matched.`;
   return blocksOf(total)
     ? `Blocks: ${describeParts(parts(total))}.`
     : "The cluster has no records yet. Try millpond send FILE.";
@@ -145,7 +145,7 @@ export function QueryStatsView({
         {children}
         {explain && <button onClick={() => show("Explain", () => <ExplainView explained={explain} />)}>Explain</button>}
       </div>
-      {empty && <p class="empty">Nothing was found. {explain && emptyResultReason(explain.total)}</p>}
+      {empty && <NothingFound why={explain && emptyResultReason(explain.total)} />}
     </>
   );
 }

@@ -2,18 +2,22 @@
 //
 // The browser skips rendering for off-screen blocks of lines, and for whole groups of blocks. A full block never changes.
 
-import { address, go } from "../address";
-import { zone } from "../settings";
-import type { Zone } from "../time";
+import { useMemo } from "preact/hooks";
+import { address, go, Link } from "../address";
+import { wrap, zone } from "../settings";
+import { useStore } from "../store";
 import { endsTextSelection } from "../ui/keys";
 import { copy } from "../ui/notice";
 import { pure, sameFields } from "../ui/pure";
+import { columnsOf, toggledColumns } from "./columns";
 import { LineDetails } from "./details";
-import { idOf, type Line } from "./records";
-import { columnsOf, row } from "./row";
+import type { Line } from "./records";
+import { type Column, column, row, type RowStyle } from "./row";
 
 const BLOCK_LINES = 50;
 const GROUP_BLOCKS = 40;
+/** The number of blocks whose values decide the widths of the columns. */
+const SAMPLE_BLOCKS = 10;
 
 export interface Block {
   number: number;
@@ -37,34 +41,26 @@ export const countOf = (blocks: Block[]): number =>
 
 export const timeOf = (id = ""): bigint => BigInt(/^\d+/.exec(id)?.[0] ?? -1);
 
-/** The most recently opened line. The URL cannot distinguish identical lines. */
-let clicked: Line | undefined;
-
 function find(blocks: Block[], id?: string): Line | undefined {
   if (!id) return undefined;
   const at = timeOf(id);
-  const equal = blocks.flatMap(({ lines }) => lines.filter((line) => line.at === at && idOf(line) === id));
-  return equal.find((line) => line === clicked) ?? equal[0];
+  const sameTime = blocks.flatMap(({ lines }) => lines.filter((line) => line.at === at));
+  // Links from before records had IDs hold a timestamp and a hash.
+  return id.split("-").length === 2 ? sameTime[0] : sameTime.find((line) => line.id === id);
 }
 
 interface BlockProps {
   lines: Line[];
   open?: Line;
-  columns?: string;
-  zone: Zone;
+  style: RowStyle;
 }
 
-const BlockView = pure(({ lines, open, columns, zone }: BlockProps) => {
-  const names = columnsOf(columns);
+const BlockView = pure(({ lines, open, style }: BlockProps) => {
   const lineAt = ({ target, currentTarget }: Event) => {
     const rows = [...(currentTarget as Element).querySelectorAll(":scope > .line")];
     return lines[rows.indexOf((target as Element).closest("a, button, .line") as Element)];
   };
-  const toggle = (line?: Line) => {
-    if (!line) return;
-    clicked = line;
-    go({ line: line === open ? "" : idOf(line) });
-  };
+  const toggle = (line?: Line) => line && go({ line: line === open ? "" : line.id });
   const pressed = (event: KeyboardEvent) => {
     const line = lineAt(event);
     if (event.key === "Enter") toggle(line);
@@ -77,9 +73,9 @@ const BlockView = pure(({ lines, open, columns, zone }: BlockProps) => {
       onClick={(event) => endsTextSelection(event) || toggle(lineAt(event))}
       onKeyDown={pressed}
     >
-      {lines.flatMap((line, at) => [
-        row(line, at, names, zone, line === open),
-        line === open && <LineDetails key="opened" line={line} />,
+      {lines.flatMap((line) => [
+        row(line, style, line === open),
+        line === open && <LineDetails key="opened" line={line} highlight={style.highlight} />,
       ])}
     </div>
   );
@@ -98,12 +94,67 @@ function moveInLines(event: KeyboardEvent): void {
   next.focus();
 }
 
-export function Lines({ blocks }: { blocks: Block[] }) {
-  const { line, columns } = address.value;
-  const open = find(blocks, line);
+function hasSeveralTenants(blocks: Block[]): boolean {
+  const first = blocks[0]?.lines[0]?.tenant;
+  return blocks.some(({ lines }) => lines.some(({ tenant }) => tenant !== first));
+}
+
+const Heading = ({ columns }: { columns: Column[] }) => (
+  <div class="heading">
+    <span class="time">time</span>
+    <span class="level">level</span>
+    {columns.map(({ name, width, chosen }) => (
+      <span style={{ width: `${width}ch` }}>
+        <span>{name}</span>
+        {chosen && (
+          <Link to={{ columns: toggledColumns(address.value.columns, name) }} label={`Hide the column ${name}`}>
+            ×
+          </Link>
+        )}
+      </span>
+    ))}
+    <span>line</span>
+  </div>
+);
+
+export function WrapSwitch() {
+  const isOn = useStore(wrap) === "on";
+  return (
+    <button aria-pressed={isOn} onClick={() => wrap.set(isOn ? "off" : "on")}>
+      Wrap
+    </button>
+  );
+}
+
+interface LinesProps {
+  blocks: Block[];
+  highlight?: RegExp;
+  /** A column to show before the chosen ones. */
+  lead?: Column;
+}
+
+export function Lines({ blocks, highlight, lead }: LinesProps) {
+  const open = find(blocks, address.value.line);
+  const sample = blocks.slice(0, SAMPLE_BLOCKS).flatMap(({ lines }) => lines);
+  const columns = [
+    ...(lead ? [lead] : []),
+    ...(hasSeveralTenants(blocks) ? [column("tenant", sample, ({ tenant }) => tenant)] : []),
+    ...columnsOf(address.value.columns).map((name) => ({ ...column(name, sample), chosen: true })),
+  ];
+  // A new style renders every block again.
+  const style = useMemo(
+    () => ({ columns, zone: zone.value, highlight }),
+    [JSON.stringify(columns), zone.value, highlight],
+  );
   const groups = [...Map.groupBy(blocks, ({ number }) => Math.floor(number / GROUP_BLOCKS))];
   return (
-    <section class="lines" aria-label="Lines" tabIndex={0} onKeyDown={moveInLines}>
+    <section
+      class={useStore(wrap) === "on" ? "lines" : "lines unwrapped"}
+      aria-label="Lines"
+      tabIndex={0}
+      onKeyDown={moveInLines}
+    >
+      {blocks.length > 0 && <Heading columns={columns} />}
       {groups.map(([key, group]) => (
         <div key={key} class="block-group" style={{ "--lines": countOf(group) }}>
           {group.map(({ number, lines }) => (
@@ -111,8 +162,7 @@ export function Lines({ blocks }: { blocks: Block[] }) {
               key={number}
               lines={lines}
               open={open && lines.includes(open) ? open : undefined}
-              columns={columns}
-              zone={zone.value}
+              style={style}
             />
           ))}
         </div>

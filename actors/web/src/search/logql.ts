@@ -25,16 +25,29 @@ export const significant = (text: string): Token[] =>
 export const quote = (text: string): string => JSON.stringify(text);
 
 /** Matches all streams, because every stream has this label. */
-const EVERYTHING = '{service_name=~".+"}';
+export const EVERYTHING = '{service_name=~".+"}';
 
-/** Returns LogQL unchanged, and turns any other text into a search for that text. */
-export function asLogql(text: string): string {
+/** Tells LogQL from a plain search by its stream selector. Pasted JSON is a plain search. */
+export function isLogql(text: string): boolean {
   const shape = significant(text)
-    .map((token) => token.text)
+    .map((token) => (token.kind === "string" ? '"' : token.text))
     .join("");
-  if (/^\{(?!")|\(\{(?!")|^vector\(/.test(shape)) return text;
-  return text.trim() ? `${EVERYTHING} |= ${quote(text.trim())}` : EVERYTHING;
+  return /^\{(?!")|\(\{(?!")|^vector\(/.test(shape);
 }
+
+/** Returns LogQL unchanged, and wraps a plain search in the stage that runs it. */
+export function asLogql(text: string): string {
+  if (isLogql(text)) return text;
+  return text.trim() ? `${EVERYTHING} | search ${quote(text.trim())}` : EVERYTHING;
+}
+
+export const escapeRegex = (text: string): string => text.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&");
+
+/** Returns the texts of a query's `|=` filters. */
+export const filteredTexts = (query: string): string[] =>
+  significant(query)
+    .filter(({ kind }, at, all) => kind === "string" && all[at - 1]?.text === "|=")
+    .map(({ text }) => (text.startsWith("`") ? text.slice(1, -1) : text.slice(1, -1).replace(/\\(["\\])/g, "$1")));
 
 export const isMetric = (query: string): boolean => significant(query).find(({ text }) => text !== "(")?.text !== "{";
 
@@ -46,7 +59,7 @@ export const selector = (labels: Record<string, string>): string =>
 export interface Field {
   name: string;
   /** A stream label, a field that the query already returns, or a field that a parser would extract from the line. */
-  source: "stream" | "record" | "json" | "logfmt";
+  source: "stream" | "record" | "json" | "logfmt" | "extract()";
 }
 
 /** Appends a pipeline stage, before any trailing comment. */
@@ -58,16 +71,16 @@ export function withStage(query: string, stage: string): string {
 }
 
 /** Adds the parser that extracts the field, unless the query already has it. */
-export function withField(query: string, { source }: Field): string {
+function withField(query: string, { source }: Field): string {
   const parses = significant(query).some(
-    ({ text }, at, all) => text === source && all[at - 1]?.text === "|" && all[at + 1]?.kind !== "word",
+    ({ text }, at, all) =>
+      text === source.replace("()", "") && all[at - 1]?.text === "|" && all[at + 1]?.kind !== "word",
   );
   return source === "stream" || source === "record" || parses ? query : withStage(query, `| ${source}`);
 }
 
-export const STAGES = "json logfmt pattern regexp unpack line_format label_format drop keep decolorize unwrap".split(
-  " ",
-);
+export const STAGES =
+  "json logfmt pattern regexp unpack line_format label_format drop keep decolorize unwrap search extract".split(" ");
 
 /** Adds a filter on a field's value, keeping all other filters. */
 export function withFilter(query: string, field: Field, operator: "=" | "!=", value: string): string {

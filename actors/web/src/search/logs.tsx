@@ -1,35 +1,56 @@
 // The result of a log query: histogram, lines and fields. Fetches more lines as the list is scrolled.
 
-import { useEffect, useMemo, useState } from "preact/hooks";
-import { address } from "../address";
+import { useEffect, useState } from "preact/hooks";
+import { address, go } from "../address";
 import { messageOf } from "../api";
 import { pluralize, number } from "../format";
+import { order } from "../settings";
 import { ErrorMessage } from "../ui/notice";
 import { QueryStatsView } from "./explain";
 import { Fields } from "./fields";
 import { Histogram } from "./histogram";
-import { appended, type Block, countOf, Lines, timeOf } from "./lines";
-import { type Line, PAGE_MAX, Pager, type SearchRequest } from "./records";
+import { appended, type Block, countOf, Lines, timeOf, WrapSwitch } from "./lines";
+import { fetchPage, type Page, PAGE_MAX, type ResultProps, type SearchRequest } from "./records";
 
 const FIRST_PAGE = 500;
 const LINES_MAX = 100_000;
 
-export function Logs({ search, fail }: { search: SearchRequest; fail: (why: string) => void }) {
-  const pager = useMemo(() => new Pager(search), []);
-  const [{ blocks, first }, setFetched] = useState<{ blocks: Block[]; first?: Line[] }>({ blocks: [] });
+interface Fetched {
+  blocks: Block[];
+  first?: Page;
+  next?: string;
+}
+
+/** Whether the line with this ID, which came in a link, may be on a later page. */
+function isAhead({ range, oldestFirst }: SearchRequest, blocks: Block[], id?: string): boolean {
+  const [at, reached = at] = [timeOf(id), blocks.at(-1)?.lines.at(-1)?.at];
+  const isLater = oldestFirst ? reached <= at && at < range.end : range.start <= at && at <= reached;
+  return isLater && !blocks.some(({ lines }) => lines.some((line) => line.id === id));
+}
+
+function OrderSwitch({ oldestFirst }: SearchRequest) {
+  const toggle = () => {
+    order.set(oldestFirst ? "newest" : "oldest");
+    go({ order: order.value, line: "" });
+  };
+  return <button onClick={toggle}>{oldestFirst ? "Oldest first" : "Newest first"}</button>;
+}
+
+export function Logs({ search, fail }: ResultProps) {
+  const [{ blocks, first, next }, setFetched] = useState<Fetched>({ blocks: [] });
   const [{ wanted, errorText }, setWanted] = useState<{ wanted: number; errorText?: string }>({ wanted: 1 });
-  const [linkedTime] = useState(timeOf(address.value.line));
-  const [count, { rest, queryStats, skipped }] = [countOf(blocks), pager];
-  const hasMore = rest !== undefined && count < LINES_MAX;
-  const isFetching = hasMore && !errorText && (count < wanted || (rest.start <= linkedTime && linkedTime < rest.end));
+  const [linked] = useState(address.value.line);
+  const count = countOf(blocks);
+  const hasMore = (!first || next !== undefined) && count < LINES_MAX;
+  const isFetching = hasMore && !errorText && (count < wanted || isAhead(search, blocks, linked));
   useEffect(() => {
     if (!isFetching) return undefined;
     const request = new AbortController();
-    pager.next(first ? PAGE_MAX : FIRST_PAGE, request.signal).then(
-      (lines) => setFetched({ blocks: appended(blocks, lines), first: first ?? lines }),
+    const limit = first ? Math.min(PAGE_MAX, LINES_MAX - count) : FIRST_PAGE;
+    fetchPage(search, { limit, cursor: next }, request.signal).then(
+      (page) => setFetched({ blocks: appended(blocks, page.lines), first: first ?? page, next: page.next }),
       (error) =>
-        request.signal.aborted ||
-        (first ? setWanted({ wanted: 0, errorText: messageOf(error) }) : fail(messageOf(error))),
+        request.signal.aborted || (first ? setWanted({ wanted: 0, errorText: messageOf(error) }) : fail(error)),
     );
     return () => request.abort();
   }, [isFetching, blocks]);
@@ -38,41 +59,31 @@ export function Logs({ search, fail }: { search: SearchRequest; fail: (why: stri
     if (hasMore && !isFetching && !errorText && scrollHeight - scrollTop < 3 * clientHeight)
       setWanted({ wanted: count + 1 });
   };
-  const end = !rest
-    ? "End of results."
-    : hasMore
-      ? "Fetching more…"
-      : "Display limit reached. Narrow the time range or the query.";
+  const end = !next ? "End of results." : hasMore ? "Fetching more…" : "Display limit reached. Export has all records.";
   return (
     <>
-      <Histogram search={search} />
-      {first && queryStats ? (
-        <QueryStatsView found={`${pluralize(count, "line")} shown`} queryStats={queryStats} empty={count === 0}>
+      {(!first || count > 0) && <Histogram search={search} />}
+      {first ? (
+        <QueryStatsView found={`${pluralize(count, "line")} shown`} queryStats={first.queryStats} empty={count === 0}>
           {hasMore && (
             <button disabled={isFetching} onClick={() => setWanted({ wanted: LINES_MAX })}>
               Fetch up to {number(LINES_MAX)}
             </button>
           )}
+          {count > 0 && [<OrderSwitch {...search} />, <WrapSwitch />]}
         </QueryStatsView>
       ) : (
         <p class="empty">Searching…</p>
       )}
-      <ErrorMessage
-        why={
-          errorText ??
-          (skipped
-            ? `${number(PAGE_MAX)} lines have the same timestamp. Any further lines with that timestamp are omitted: narrow the query.`
-            : "")
-        }
-      />
+      <ErrorMessage why={errorText} />
       {first && count > 0 && (
         <div class="split">
           <div class="scroll" onScroll={scrolled}>
-            <Lines blocks={blocks} />
+            <Lines blocks={blocks} highlight={first.highlight} />
             <p class="empty">{!errorText && end}</p>
           </div>
           <div class="side">
-            <Fields search={search} lines={first} />
+            <Fields search={search} lines={first.lines} />
           </div>
         </div>
       )}

@@ -1,70 +1,65 @@
 // Parsing and formatting of the time ranges that users type or paste.
 
-import { formatRfc3339, millis, MS, nanos, SECOND, formatTime, type Zone } from "../time";
+import { formatRfc3339, formatTime, millis, MS, nanos, SECOND, type Zone } from "../time";
+import { CLOCK, dateOf, parseAgo, parseTime } from "./time-input";
 
 /** In nanoseconds. The start is inclusive and the end exclusive. */
 export type Range = { start: bigint; end: bigint };
 
+export const DEFAULT_RANGE = "1h";
 export const RANGE_FORMS =
-  "Enter 15m, 2h30m, 14:00-14:20, one timestamp, or two separated by “to”. A timestamp is RFC 3339, or Unix time in s, ms, µs or ns.";
+  "Enter 15m, yesterday, 2026-12-24, 14:00-14:20, one time, or two separated by “to”. A time is now-1h, 21:30, yesterday 21:30, RFC 3339, or Unix time in s, ms, µs or ns.";
 
-const UNITS: Record<string, number> = { ms: 1, s: 1e3, m: 6e4, h: 36e5, d: 864e5, w: 6048e5, y: 31_536e6 };
-const DAY = 86_400n * SECOND;
-/** A single timestamp expands to this much time on each side. */
+/** A single time expands to this much on each side. */
 const AROUND = 300n * SECOND;
-const LATEST = 2n ** 63n - 1n;
-const CLOCK = /^\d?\d:\d\d(:\d\d)?$/;
-const TIMESTAMP = /^(\d{4}-\d\d-\d\d)?[T ]?(?:(\d?\d:\d\d)(:\d\d)?(?:[.,](\d{1,9}))?)? ?(Z|UTC|[+-]\d\d:?\d\d)?$/i;
 
-export function parseSpan(text: string): bigint | undefined {
-  if (!/^(\d{1,9}(\.\d+)?(ms|[smhdwy]) ?)+$/.test(text)) return undefined;
-  return [...text.matchAll(/([\d.]+)([a-z]+)/g)].reduce(
-    (all, [, count, unit = ""]) => all + nanos(Number(count) * (UNITS[unit] ?? 0)),
-    0n,
-  );
-}
+/** The next full second, so that a range that ends now includes a record written just now. */
+export const present = (): bigint => nanos(Math.floor(Date.now() / 1000 + 1) * 1000);
 
-function parseTimestamp(text: string, now: bigint, zone: Zone): bigint | undefined {
-  if (text === "now") return now;
-  const [, whole, decimals = ""] = /^(\d{9,19})(?:\.(\d{1,9}))?$/.exec(text) ?? [];
-  if (whole) {
-    const digits = whole.length <= 11 ? 9 : whole.length <= 14 ? 6 : whole.length <= 17 ? 3 : 0;
-    return BigInt(whole + decimals.padEnd(digits, "0").slice(0, digits));
-  }
-  const [, date, clock, seconds = ":00", fraction = "", zoneName] = TIMESTAMP.exec(text) ?? [];
-  if (!date && !clock) return undefined;
-  const day = date ?? formatTime(millis(now), zone).slice(0, 10);
-  const suffix = zoneName?.replace(/^(z|utc)$/i, "Z").replace(/(\d\d)(\d\d)/, "$1:$2") ?? (zone === "utc" ? "Z" : "");
-  const ms = Date.parse(`${day}T${(clock ?? "00:00").padStart(5, "0")}${seconds}${suffix}`);
-  // Date.parse accepts 30 February as a day in March.
-  if (Number.isNaN(ms) || !formatTime(Date.parse(day), "utc").startsWith(day)) return undefined;
-  return nanos(ms) + BigInt(fraction.padEnd(9, "0"));
+/** A time of day as the end of a range is the first such time after its start. */
+function parseEnd(text: string, start: bigint, now: bigint, zone: Zone): bigint | undefined {
+  if (!CLOCK.test(text)) return parseTime(text, now, zone)?.end;
+  return [0, 1]
+    .map((days) => parseTime(`${dateOf(start, zone, days)} ${text}`, now, zone)?.end)
+    .find((end) => end !== undefined && end >= start);
 }
 
 function parseEnds(text: string, now: bigint, zone: Zone): Range | undefined {
   const clocks = text.split(/\s*(?:[-–]|to)\s*/);
-  const areClocks = clocks.every((part) => CLOCK.test(part));
-  const [first = "", second, third] = areClocks ? clocks : text.split(/\s+(?:to|[-–])\s+|\s*\.\.\s*/);
-  let start = parseTimestamp(first, now, zone);
-  // A time of day in the future refers to yesterday.
-  if (areClocks && start !== undefined && start > now) start = parseTimestamp(first, now - DAY, zone);
-  if (start === undefined || third !== undefined) return undefined;
-  if (second === undefined) return { start: start - AROUND, end: start + AROUND };
-  let end = parseTimestamp(second, CLOCK.test(second) ? start : now, zone);
-  if (CLOCK.test(second) && end !== undefined && end < start) end = parseTimestamp(second, start + DAY, zone);
+  const parts = clocks.every((part) => CLOCK.test(part)) ? clocks : text.split(/\s+(?:to|[-–])\s+|\s*\.\.\s*/);
+  const [first = "", second, third] = parseAgo(text) === undefined ? parts : [text, "now"];
+  const period = parseTime(first, now, zone);
+  if (!period || third !== undefined) return undefined;
+  const { start } = period;
+  if (second === undefined) return start < period.end ? period : { start: start - AROUND, end: start + AROUND };
+  const end = parseEnd(second, start, now, zone);
   return end === undefined ? undefined : { start, end };
 }
 
 export function parseRange(typed: string, now: bigint, zone: Zone): Range | undefined {
-  const span = parseSpan(typed.trim());
-  const range =
-    span === undefined ? parseEnds(typed.trim(), now, zone) : { start: now > span ? now - span : 0n, end: now };
-  return range && 0n <= range.start && range.start < range.end && range.end <= LATEST ? range : undefined;
+  const range = parseEnds(typed.trim(), now, zone);
+  return range && 0n <= range.start && range.start < range.end && range.end < 2n ** 63n ? range : undefined;
 }
+
+/** Whether a range has no date or time of day, like `15m`, `today` or `now-2h to now-1h`. */
+export const isRelative = (typed: string): boolean => !/:|\d{4}-|\d{9}/.test(typed);
 
 /** Formats a range as absolute times. */
 export const formatRange = ({ start, end }: Range, zone: Zone = "utc"): string =>
   `${formatRfc3339(start, zone)} to ${formatRfc3339(end, zone)}`;
+
+/** Formats a range in the shortest form that means the same in this zone. */
+export function shortRange(range: Range, zone: Zone): string {
+  const [from = "", to = ""] = [range.start, range.end].map((at) =>
+    formatTime(millis(at), zone).replace(/(:00)?\.000$/, ""),
+  );
+  const forms = [from.slice(0, 10), `${from} to ${to.slice(11)}`, `${from} to ${to}`];
+  const isExact = (form: string) => {
+    const parsed = parseRange(form, range.end, zone);
+    return parsed?.start === range.start && parsed.end === range.end;
+  };
+  return forms.find(isExact) ?? formatRange(range, zone);
+}
 
 export const shifted = ({ start, end }: Range, spans: bigint): Range => ({
   start: start + spans * (end - start),

@@ -1,7 +1,8 @@
-// The types of query responses, and pagination of long results.
+// Searches, their records, and the types of query responses.
 
-import { lokiRequest } from "../api";
+import { type Parameters, searchRequest } from "../api";
 import type { QueryExplanation } from "./explain";
+import { asLogql, escapeRegex, filteredTexts, isLogql } from "./logql";
 import type { Range } from "./range";
 
 /** The maximum number of records in one response. */
@@ -10,16 +11,18 @@ export const PAGE_MAX = 5000;
 export type Labels = Record<string, string>;
 
 export interface Line {
+  /** Unique in the cluster, and usable as a cursor unless the line is `live`. */
+  id: string;
+  /** A live tail sends no record ID, tenant or keys. */
+  live?: boolean;
   at: bigint;
+  tenant: string;
   text: string;
-  stream: Labels;
+  labels: Labels;
   /** The structured metadata and the fields extracted by the query. */
   fields: Labels;
-}
-
-export interface Stream {
-  stream: Labels;
-  values: [string, string, { structuredMetadata?: Labels; parsed?: Labels }?][];
+  /** The other JSON or logfmt keys in the text. */
+  keys: Labels;
 }
 
 export interface Series {
@@ -36,84 +39,75 @@ export interface Result<T> {
   data: QueryStats & { result: T[] };
 }
 
-/** The parameters of a search. */
 export interface SearchRequest {
+  /** The text of the search box. */
+  text: string;
+  /** Whether `text` is a plain search rather than LogQL. */
+  plain: boolean;
+  /** The search as LogQL. */
   query: string;
   range: Range;
   oldestFirst: boolean;
   explain?: boolean;
+  /** Overrides the tenant in the URL. */
+  tenant?: string;
 }
 
-export const linesOf = (streams: Stream[]): Line[] =>
-  streams.flatMap(({ stream, values }) =>
-    values.map(([at, text, more]) => ({
-      at: BigInt(at),
-      text,
-      stream,
-      fields: { ...more?.structuredMetadata, ...more?.parsed },
-    })),
-  );
-
-const content = ({ text, stream, fields }: Line) => JSON.stringify([stream, fields, text]);
-
-/** Identifies a line in a URL by its timestamp and a hash of its stream and text. */
-export function idOf({ at, stream, text }: Line): string {
-  let hash = 0;
-  for (const character of JSON.stringify(stream) + text)
-    hash = (Math.imul(hash, 31) + (character.codePointAt(0) ?? 0)) >>> 0;
-  return `${at}-${hash.toString(36)}`;
+export interface ResultProps {
+  search: SearchRequest;
+  /** Replaces the result with an error. */
+  fail: (error: unknown) => void;
 }
 
-/** Removes the `known` lines. Each known line cancels only one identical line. */
-export function without(lines: Line[], known: Line[]): Line[] {
-  const [left, times] = [Map.groupBy(known, (line) => line.at + content(line)), new Set(known.map(({ at }) => at))];
-  return lines.filter((line) => !(times.has(line.at) && left.get(line.at + content(line))?.pop()));
+export const searchOf = (text: string, range: Range, oldestFirst = false): SearchRequest => ({
+  text,
+  plain: !isLogql(text),
+  query: asLogql(text),
+  range,
+  oldestFirst,
+});
+
+/** Looks a name up in the same order as a plain search. */
+export const valueOf = ({ labels, fields, keys }: Line, name: string): string =>
+  [labels, fields, keys].find((values) => Object.hasOwn(values, name))?.[name] ?? "";
+
+export const directionOf = ({ oldestFirst }: SearchRequest): string => (oldestFirst ? "forward" : "backward");
+
+interface WirePage extends QueryStats {
+  records: (Omit<Line, "at" | "text"> & { timestamp: string; line: string })[];
+  next: string | null;
+  highlight?: string[];
 }
 
-export async function fetchLines(
-  { query, range, oldestFirst, explain }: SearchRequest,
-  limit: number,
+export interface Page {
+  lines: Line[];
+  /** The cursor of the next page, if there is one. */
+  next?: string;
+  /** Matches the texts that the search looked for. */
+  highlight?: RegExp;
+  queryStats: QueryStats;
+}
+
+function anyOf(texts: string[]): RegExp | undefined {
+  const longestFirst = texts.filter(Boolean).sort((one, other) => other.length - one.length);
+  return longestFirst.length ? new RegExp(longestFirst.map(escapeRegex).join("|"), "giu") : undefined;
+}
+
+export async function fetchPage(
+  search: SearchRequest,
+  parameters: Parameters & { limit: number; cursor?: string },
   signal: AbortSignal,
-): Promise<{ lines: Line[]; queryStats: QueryStats }> {
-  const parameters = {
-    query,
-    ...range,
-    limit,
-    direction: oldestFirst ? "forward" : "backward",
-    explain: String(Boolean(explain)),
-  };
-  const { result, ...queryStats } = (await lokiRequest<Result<Stream>>("query_range", parameters, signal)).data;
+): Promise<Page> {
+  const { records, next, highlight, stats, explain } = await searchRequest<WirePage>(
+    "",
+    search,
+    { direction: directionOf(search), explain: search.explain ? "true" : undefined, ...parameters },
+    signal,
+  );
   return {
-    lines: linesOf(result).sort((one, other) => Number(oldestFirst ? one.at - other.at : other.at - one.at)),
-    queryStats,
+    lines: records.map(({ timestamp, line, ...rest }) => ({ ...rest, at: BigInt(timestamp), text: line })),
+    next: next ?? undefined,
+    highlight: anyOf(search.plain ? (highlight ?? []) : filteredTexts(search.query)),
+    queryStats: { stats, explain },
   };
-}
-
-/** A page can end between lines with the same timestamp. So the next page starts at that timestamp and drops the duplicates. */
-export class Pager {
-  /** The range that remains to be fetched, or undefined at the end. */
-  rest?: Range;
-  /** The statistics of the first page. */
-  queryStats?: QueryStats;
-  /** Whether lines may be missing because a whole page had the same timestamp. */
-  skipped = false;
-  private boundary: Line[] = [];
-
-  constructor(private readonly search: SearchRequest) {
-    this.rest = search.range;
-  }
-
-  async next(limit: number, signal: AbortSignal): Promise<Line[]> {
-    const range = this.rest;
-    if (!range) return [];
-    const { lines, queryStats } = await fetchLines({ ...this.search, range }, limit, signal);
-    const [fresh, last] = [without(lines, this.boundary), lines.at(-1)?.at ?? 0n];
-    this.queryStats ??= queryStats;
-    this.boundary = lines.filter(({ at }) => at === last);
-    const past = this.boundary.length === PAGE_MAX ? 1n : 0n;
-    this.skipped ||= past > 0n;
-    const rest = this.search.oldestFirst ? { ...range, start: last + past } : { ...range, end: last + 1n - past };
-    this.rest = lines.length < limit || rest.start >= rest.end ? undefined : rest;
-    return fresh;
-  }
 }

@@ -4,7 +4,7 @@ import type { VNode } from "preact";
 import { useState } from "preact/hooks";
 import { bytes } from "../format";
 import { millis, formatTime, type Zone } from "../time";
-import type { Line } from "./records";
+import { type Line, valueOf } from "./records";
 import { truncate, brief, visible } from "./text";
 
 const SHOWN_MAX = 2048;
@@ -16,35 +16,59 @@ export const LEVELS = ["fatal", "critical", "error", "warn", "info", "debug", "t
 export const knownLevel = (level = ""): string =>
   LEVELS.includes(level.toLowerCase()) ? level.toLowerCase() : "unknown";
 
-export const valueOf = ({ fields, stream }: Line, name: string): string =>
-  [fields, stream].find((labels) => Object.hasOwn(labels, name))?.[name] ?? "";
+export const levelOf = ({ fields, labels }: Line): string => knownLevel(fields.detected_level ?? labels.detected_level);
 
-/** Parses the `columns` URL parameter. A single comma means no columns. */
-export const columnsOf = (parameter = "service_name"): string[] => parameter.split(",").filter(Boolean);
+export interface Column {
+  name: string;
+  /** In characters. */
+  width: number;
+  of: (line: Line) => string;
+  /** Whether the user chose the column, and so can hide it. */
+  chosen?: boolean;
+}
 
-function LongText({ text }: { text: string }) {
+const WIDTH_MAX = 32;
+
+/** Sizes a column for its name and its values in the sample. */
+export const column = (name: string, sample: Line[], of = (line: Line) => valueOf(line, name)): Column => ({
+  name,
+  of,
+  width: Math.min(Math.max(name.length + 2, ...sample.map((line) => of(line).length)), WIDTH_MAX),
+});
+
+export interface RowStyle {
+  columns: Column[];
+  zone: Zone;
+  highlight?: RegExp;
+}
+
+function LongText({ text, highlight }: { text: string; highlight?: RegExp }) {
   const [expanded, setExpanded] = useState(false);
-  if (expanded) return <>{visible(text, true)}</>;
+  if (expanded) return <>{visible(text, true, highlight)}</>;
   // Do not render links, because a truncated URL would point elsewhere.
   return (
     <>
-      {visible(truncate(text, SHOWN_MAX))}
+      {visible(truncate(text, SHOWN_MAX), false, highlight)}
       <button onClick={() => setExpanded(true)}>show all {bytes(new TextEncoder().encode(text).length)}</button>
     </>
   );
 }
 
 /** A plain function rather than a component, because there can be 100,000 rows. */
-export function row(line: Line, key: number, columns: string[], zone: Zone, marked: boolean): VNode {
-  const level = knownLevel(valueOf(line, "detected_level"));
+export function row(line: Line, { columns, zone, highlight }: RowStyle, marked: boolean): VNode {
+  const [level, { text }] = [levelOf(line), line];
   return (
-    <div key={key} class={marked ? "line open" : "line"} tabIndex={-1}>
+    <div key={line.id} class={marked ? "line open" : "line"} tabIndex={-1}>
       <time>{formatTime(millis(line.at), zone)}</time>
       <b class={`level-${level}`}>{level === "unknown" ? "" : level}</b>
-      {columns.map((name) => (
-        <i title={name}>{brief(valueOf(line, name))}</i>
+      {columns.map(({ name, width, of }) => (
+        <i title={name} style={{ width: `${width}ch` }}>
+          {brief(of(line), highlight)}
+        </i>
       ))}
-      <samp>{line.text.length > SHOWN_MAX ? <LongText text={line.text} /> : visible(line.text, true)}</samp>
+      <samp>
+        {text.length > SHOWN_MAX ? <LongText text={text} highlight={highlight} /> : visible(text, true, highlight)}
+      </samp>
     </div>
   );
 }

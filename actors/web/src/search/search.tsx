@@ -1,58 +1,82 @@
-// The search view. Builds a request from the URL and shows lines, a chart or a live tail.
+// The search view. Builds a request from the URL and shows its result in the chosen tab.
 
+import type { FunctionComponent } from "preact";
 import { useLayoutEffect, useMemo, useState } from "preact/hooks";
-import { address, go, href, replace } from "../address";
+import { address, go, href, Link, replace } from "../address";
+import { ApiError, messageOf } from "../api";
 import { session } from "../session";
 import { order, zone } from "../settings";
-import { nanos } from "../time";
 import { useKeys } from "../ui/keys";
 import { ErrorMessage } from "../ui/notice";
 import { Chart } from "./chart";
-import { Controls, DEFAULT_RANGE } from "./controls";
-import { asLogql, isMetric } from "./logql";
+import { Controls } from "./controls";
+import { GroupChart } from "./group";
+import { Histogram } from "./histogram";
+import { EVERYTHING, isMetric, quote } from "./logql";
 import { Logs } from "./logs";
-import { parseRange, RANGE_FORMS } from "./range";
+import { Overview } from "./overview";
+import { Patterns } from "./patterns";
+import { DEFAULT_RANGE, parseRange, present, RANGE_FORMS } from "./range";
+import { type ResultProps, searchOf } from "./records";
 import { Tail } from "./tail";
+import { Timeline } from "./timeline";
+import { type Tab, tabOf, Toolbar } from "./toolbar";
+
+const VIEWS: Record<Tab, FunctionComponent<ResultProps>> = {
+  overview: Overview,
+  lines: Logs,
+  patterns: ({ search }) => (
+    <>
+      <Histogram search={search} />
+      <Patterns search={search} />
+    </>
+  ),
+  chart: GroupChart,
+  timeline: Timeline,
+  tail: Tail,
+};
 
 export function Search() {
   const { q = "", range: typed = DEFAULT_RANGE, order: end = order.value, tenant, tail } = address.value;
   const [runs, setRuns] = useState(0);
-  const [query, oldestFirst] = [asLogql(q), end === "oldest"];
-  const key = JSON.stringify([query, typed, oldestFirst, tenant, tail, runs]);
+  const tab = tabOf(address.value);
+  // Only the meaning of "today" and "yesterday" changes with the time zone.
+  const key = JSON.stringify([q, typed, /day/i.test(typed) && zone.value, end, tenant, tail, runs]);
   const select = session.value.principal?.select;
   const search = useMemo(() => {
-    // End at the next full second, so that a record written just now is included.
-    const range = parseRange(typed, nanos(Math.floor(Date.now() / 1000 + 1) * 1000), zone.value);
-    return range && { query, range, oldestFirst, explain: !select };
+    const range = parseRange(typed, present(), zone.value);
+    return range && { ...searchOf(q, range, end === "oldest"), explain: !select };
   }, [key]);
-  const [failed, setFailed] = useState<{ search?: object; why?: string }>({});
+  const [failed, setFailed] = useState<{ search?: object; tab?: Tab; error?: unknown }>({});
   // Put the remembered order in the URL, so that Back can undo a change to it.
   useLayoutEffect(() => void (address.value.order || replace(href({ order: end }))));
+  // Links from before there were tabs open a line of the empty search. Closing it must not switch to the overview.
+  useLayoutEffect(() => void (tab === "lines" && !q.trim() && !address.value.show && replace(href({ show: tab }))));
   useKeys({ Escape: () => go({ line: "" }) });
-  const errorText = search
-    ? failed.search === search
-      ? failed.why
-      : undefined
-    : `“${typed}” is not a valid time range. ${RANGE_FORMS}`;
-  const ResultView = isMetric(query) ? Chart : tail ? Tail : Logs;
+  const error = !search
+    ? `“${typed}” is not a valid time range. ${RANGE_FORMS}`
+    : failed.search === search && failed.tab === tab && failed.error;
+  const errorText = error ? messageOf(error) : undefined;
+  const metric = search && isMetric(search.query);
+  const ResultView = metric ? Chart : VIEWS[tab];
   return (
     <>
-      <Controls range={search?.range} oldestFirst={oldestFirst} errorText={errorText} again={() => setRuns(runs + 1)} />
-      {q.trim() && query !== q && (
-        <p class="bar faint">
-          Searched as text: <code>{query}</code>
-        </p>
-      )}
+      <Controls range={search?.range} errorText={errorText} again={() => setRuns(runs + 1)} />
+      {search && <Toolbar search={search} />}
       {select && (
         <p class="bar faint">
           Your access is limited to streams that match <code>{select}</code>
         </p>
       )}
-      {tail && ResultView === Chart && (
-        <p class="bar warn">Live tail works only with log queries. This metric query was run once.</p>
-      )}
+      {tail && metric && <p class="bar warn">Live tail works only with log queries. This metric query was run once.</p>}
       <ErrorMessage why={errorText} />
-      {search && !errorText && <ResultView key={key} search={search} fail={(why) => setFailed({ search, why })} />}
+      {search?.plain && error instanceof ApiError && error.status === 409 && (
+        <p class="bar">
+          LogQL works during an upgrade.
+          <Link to={{ q: `${EVERYTHING} |= ${quote(q.trim())}` }}>Search the lines for this exact text</Link>
+        </p>
+      )}
+      {search && !error && <ResultView key={key} search={search} fail={(error) => setFailed({ search, tab, error })} />}
     </>
   );
 }

@@ -6,8 +6,8 @@ import { pluralize, number } from "../format";
 import { Store, useStore } from "../store";
 import { useKeys } from "../ui/keys";
 import { follow } from "./follow";
-import { appended, type Block, Lines, newest } from "./lines";
-import type { Line, SearchRequest } from "./records";
+import { appended, type Block, Lines, newest, WrapSwitch } from "./lines";
+import type { Line, ResultProps } from "./records";
 
 /** The maximum number of lines shown, and of lines buffered while paused. */
 const KEPT_MAX = 5000;
@@ -59,17 +59,16 @@ function Announcer({ backlog }: { backlog: Backlog }) {
   );
 }
 
-export function Tail({ search, fail }: { search: SearchRequest; fail: (why: string) => void }) {
+export function Tail({ search, fail }: ResultProps) {
   const [backlog] = useState(() => new Backlog([]));
   const blocks = useStore(backlog);
-  const [{ why, wasInterrupted }, setState] = useState({ why: "Connecting…", wasInterrupted: false });
+  const [why, state] = useState("Connecting…");
+  const [highlight, setHighlight] = useState<RegExp>();
   const box = useRef<HTMLDivElement>(null);
   const { paused, waiting, dropped } = backlog;
   useEffect(() => {
     const request = new AbortController();
-    const state = (why: string) =>
-      setState((before) => ({ why, wasInterrupted: before.wasInterrupted || !before.why }));
-    void follow(search, { lines: (lines) => backlog.add(lines), state, fail }, request.signal);
+    void follow(search, { lines: (lines) => backlog.add(lines), highlight: setHighlight, state, fail }, request.signal);
     return () => request.abort();
   }, []);
   // The list is in reverse order, so scrollTop 0 is the bottom.
@@ -88,12 +87,8 @@ export function Tail({ search, fail }: { search: SearchRequest; fail: (why: stri
             ? `Paused, ${pluralize(waiting.length + dropped, "new line")}${dropped ? `, ${number(dropped)} dropped` : ""}, resume (End)`
             : "Pause (Space)"}
         </button>
-        <span class={why ? "warn" : ""}>{why || (paused ? "" : "Following")}</span>
-        {wasInterrupted && !why && (
-          <span class="warn">
-            The connection was interrupted, so some lines may be missing here. Run a search to see them.
-          </span>
-        )}
+        <span class={why ? "warn grow" : "grow"}>{why || (paused ? "" : "Following")}</span>
+        <WrapSwitch />
         <Announcer backlog={backlog} />
       </div>
       <div
@@ -103,7 +98,7 @@ export function Tail({ search, fail }: { search: SearchRequest; fail: (why: stri
         onPointerDown={pause}
         onFocusIn={pause}
       >
-        <Lines blocks={blocks} />
+        <Lines blocks={blocks} highlight={highlight} />
       </div>
     </>
   );

@@ -27,12 +27,26 @@ function controlCharacter(character: string): ComponentChild {
   );
 }
 
+/** Wraps the matches of `highlight` in marks. */
+function marked(text: string, highlight?: RegExp): ComponentChild {
+  if (!highlight) return text;
+  const parts: ComponentChild[] = [];
+  let done = 0;
+  for (const { 0: found, index } of text.matchAll(highlight)) {
+    parts.push(text.slice(done, index), <mark>{found}</mark>);
+    done = index + found.length;
+  }
+  return [...parts, text.slice(done)];
+}
+
 /** Renders text. `links` must be false inside a button or link. */
-export function visible(text: string, links = false): ComponentChild[] {
+export function visible(text: string, links = false, highlight?: RegExp): ComponentChild[] {
   const parts: ComponentChild[] = [];
   let [done, colour] = [0, 0];
-  const plain = (piece: string) =>
-    piece && parts.push(colour ? <span class={`colour-${colour}`}>{piece}</span> : piece);
+  const plain = (piece: string) => {
+    const content = marked(piece, highlight);
+    if (piece) parts.push(colour ? <span class={`colour-${colour}`}>{content}</span> : content);
+  };
   for (const { 0: found, 1: sequence, 2: url, index } of text.matchAll(SPECIAL)) {
     plain(text.slice(done, index));
     done = index + found.length;
@@ -41,7 +55,7 @@ export function visible(text: string, links = false): ComponentChild[] {
     else if (links)
       parts.push(
         <a href={url} target="_blank" rel="noopener noreferrer">
-          {url}
+          {marked(url, highlight)}
         </a>,
       );
     else plain(url);
@@ -55,4 +69,5 @@ export const truncate = (text: string, max: number): string =>
   text.length > max ? text.slice(0, max).replace(/[\ud800-\udbff]$/, "") : text;
 
 /** Renders a value, truncated for display on one line. */
-export const brief = (text: string): ComponentChild[] => visible(text.length > 200 ? `${truncate(text, 200)}…` : text);
+export const brief = (text: string, highlight?: RegExp): ComponentChild[] =>
+  visible(text.length > 200 ? `${truncate(text, 200)}…` : text, false, highlight);

@@ -5,37 +5,47 @@ import { useStore } from "../store";
 import { menu } from "../ui/dialog";
 import { endsTextSelection } from "../ui/keys";
 import { copy } from "../ui/notice";
-import { asLogql, type Field, withField, withFilter } from "./logql";
-import { columnsOf } from "./row";
+import { columnsOf, toggledColumns } from "./columns";
+import { isLogql } from "./logql";
+import type { Line } from "./records";
+import { withValue } from "./refine";
 import { truncate, brief } from "./text";
 
-export function Value({ field, value }: { field: Field; value: string }) {
+interface ValueProps {
+  name: string;
+  value: string;
+  /** Samples that have the name. */
+  lines: Line[];
+  highlight?: RegExp;
+}
+
+export function Value({ name, value, lines, highlight }: ValueProps) {
   const { q = "", columns } = useStore(address);
-  const [query, names] = [asLogql(q), columnsOf(columns)];
-  const filtered = (operator: "=" | "!="): Address => ({ q: withFilter(query, field, operator, value), line: "" });
-  const isColumn = names.includes(field.name);
-  const toggled = isColumn ? names.filter((name) => name !== field.name) : [...names, field.name];
-  const label = `${field.name} ${truncate(value, 80)}`;
+  const filtered = (include: boolean): Address => ({
+    q: withValue({ text: q, plain: !isLogql(q) }, name, value, include, lines),
+    line: "",
+  });
+  const label = `${name} ${truncate(value, 80)}`;
   const showMenu = (event: MouseEvent) =>
     endsTextSelection(event) ||
     menu(event, label, [
-      <Link to={filtered("=")}>Filter for this value</Link>,
-      <Link to={filtered("!=")}>Filter out this value</Link>,
+      <Link to={filtered(true)}>Filter for this value</Link>,
+      <Link to={filtered(false)}>Filter out this value</Link>,
       <button onClick={() => copy(value)}>Copy</button>,
-      <Link to={{ q: withField(query, field), columns: toggled.join(",") || "," }}>
-        {isColumn ? "Hide column" : "Show as column"}
+      <Link to={{ columns: toggledColumns(columns, name) }}>
+        {columnsOf(columns).includes(name) ? "Hide column" : "Show as column"}
       </Link>,
     ]);
   return (
     <span class="value">
-      <Link to={filtered("=")} label={`Filter for ${label}`}>
+      <Link to={filtered(true)} label={`Filter for ${label}`}>
         =
       </Link>
-      <Link to={filtered("!=")} label={`Filter out ${label}`}>
+      <Link to={filtered(false)} label={`Filter out ${label}`}>
         ≠
       </Link>
       <button aria-haspopup="dialog" onClick={showMenu}>
-        {value.trim() ? brief(value) : <span class="faint">empty</span>}
+        {value.trim() ? brief(value, highlight) : <span class="faint">empty</span>}
       </button>
     </span>
   );

@@ -9,19 +9,26 @@ import { notify, ErrorMessage } from "./notice";
 interface DialogState {
   title: string;
   Body: FunctionComponent;
-  /** For a menu, the element to open below. */
+  /** For a menu or popover, the element to open below. */
   anchor?: DOMRect;
+  isMenu?: boolean;
 }
 
 const current = new Store<DialogState | null>(null);
-const close = () => current.set(null);
+export const close = () => current.set(null);
 
 export const show = (title: string, Body: FunctionComponent): void => current.set({ title, Body });
 
+const anchorOf = (event: Event) => (event.currentTarget as Element).getBoundingClientRect();
+
 /** Opens a menu of links and buttons below the event's element. */
 export function menu(event: Event, title: string, items: ComponentChildren): void {
-  current.set({ title, Body: () => <>{items}</>, anchor: (event.currentTarget as Element).getBoundingClientRect() });
+  current.set({ title, Body: () => <>{items}</>, anchor: anchorOf(event), isMenu: true });
 }
+
+/** Opens a dialog below the event's element. Unlike a menu, it stays open when it is clicked. */
+export const popover = (event: Event, title: string, Body: FunctionComponent): void =>
+  current.set({ title, Body, anchor: anchorOf(event) });
 
 function moveInMenu({ key, target }: KeyboardEvent): void {
   const { nextElementSibling, previousElementSibling } = target as Element;
@@ -40,15 +47,15 @@ export function Dialogs() {
     dialog.style.top = open.anchor ? within(open.anchor.bottom, innerHeight - dialog.offsetHeight) : "";
     return () => dialog.close();
   }, [open]);
-  const clicked = (event: Event) => (open?.anchor || event.target === element.current) && close();
+  const clicked = (event: Event) => (open?.isMenu || event.target === element.current) && close();
   return (
     <dialog
       ref={element}
-      class={open?.anchor && "menu"}
+      class={open?.anchor && (open.isMenu ? "menu" : "popover")}
       aria-label={open?.title}
       onCancel={close}
       onClick={clicked}
-      onKeyDown={open?.anchor && moveInMenu}
+      onKeyDown={open?.isMenu ? moveInMenu : undefined}
     >
       {open && (
         <div>

@@ -5,6 +5,7 @@ import { messageOf } from "../api";
 
 export interface RequestState<T> {
   value?: T;
+  error?: unknown;
   errorText?: string;
 }
 
@@ -16,7 +17,7 @@ export function useRequest<T>(send: (signal: AbortSignal) => Promise<T>, inputs:
     const settle = (outcome: RequestState<T>) => request.signal.aborted || setState({ ...outcome, request });
     send(request.signal).then(
       (value) => settle({ value }),
-      (error) => settle({ errorText: messageOf(error) }),
+      (error) => settle({ error, errorText: messageOf(error) }),
     );
     return () => request.abort();
   }, [request]);

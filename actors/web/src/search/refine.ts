@@ -1,0 +1,44 @@
+// Narrows a search. Each function returns the new text of the search box, in the syntax that the box already uses.
+
+import { type Field, quote, withFilter, withStage } from "./logql";
+import type { Line, SearchRequest } from "./records";
+
+type Typed = Pick<SearchRequest, "text" | "plain">;
+
+/** Quotes text for a plain search, which has only two escapes. */
+export const phrase = (text: string): string => `"${text.replace(/["\\]/g, "\\$&")}"`;
+
+/** A space binds weakest, so an appended term narrows the whole search. */
+function withTerm(text: string, term: string, include = true): string {
+  const signed = include ? term : `-${term}`;
+  return ` ${text} `.includes(` ${signed} `) ? text : `${text.trim()} ${signed}`.trim();
+}
+
+/** Finds out from sample lines where the values of a name are, which LogQL needs to know. */
+function fieldOf(name: string, lines: Line[]): Field {
+  const having = (part: "labels" | "fields" | "keys") => lines.find((line) => Object.hasOwn(line[part], name));
+  if (having("labels")) return { name, source: "stream" };
+  if (having("fields")) return { name, source: "record" };
+  const line = having("keys");
+  return { name, source: !line ? "extract()" : /^\s*\{/.test(line.text) ? "json" : "logfmt" };
+}
+
+/** Keeps or removes the records with this value. With sample `lines`, LogQL gets a parser only if it needs one. */
+export const withValue = (
+  { text, plain }: Typed,
+  name: string,
+  value: string,
+  include: boolean,
+  lines: Line[] = [],
+): string =>
+  plain
+    ? withTerm(text, `${name}:=${phrase(value)}`, include)
+    : withFilter(text, fieldOf(name, lines), include ? "=" : "!=", value);
+
+export const withPattern = ({ text, plain }: Typed, pattern: string, include: boolean): string =>
+  plain
+    ? withTerm(text, `@pattern:${phrase(pattern)}`, include)
+    : withStage(text, `${include ? "|>" : "!>"} ${quote(pattern)}`);
+
+export const withLevel = ({ text, plain }: Typed, level: string): string =>
+  plain ? withTerm(text, `level:${level}`) : withFilter(text, { name: "detected_level", source: "record" }, "=", level);
