@@ -17,6 +17,7 @@ const BASE: &[Rule] = &[
     ("class", ""),
     ("id", ""),
     ("label", ""),
+    ("level", ""),
     ("limits", ""),
     ("matcher", ""),
     ("mutant", ""),

@@ -29,6 +29,7 @@ use millpond::query::QueryError;
 use millpond::query::partial::PartialResult;
 use millpond::query::plan::{OffsetQuery, Query, ShardOperation, ShardRequest};
 use millpond::query::responses::LabelEncoding;
+use millpond::query::search::page::PageRequest;
 use millpond::query::writer::ResponseWriter;
 use millpond::retention::HiddenRecordsFilter;
 use ractor::concurrency::oneshot;
@@ -61,6 +62,8 @@ pub struct QueryRequest {
     pub explain: bool,
     /// Whether replicas may use and fill their result caches.
     pub cache: bool,
+    /// Makes the response to a log query a page, instead of Loki's response.
+    pub page: Option<PageRequest>,
 }
 
 /// The tenants that a query reads, and the access restrictions that apply.

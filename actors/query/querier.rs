@@ -12,7 +12,7 @@ use millpond::id::{NodeId, ShardId};
 use millpond::query::QueryError;
 use millpond::query::merge::ResultMerger;
 use millpond::query::partial::ScanStats;
-use millpond::query::plan::ShardRequest;
+use millpond::query::plan::{Query, ShardRequest};
 use millpond::query::responses::QueryTimings;
 use millpond::query::split::{
     FailureOutcome, ReadId, ReadSchedule, RetryReason, ScheduleLimits, ShardRead, StartedRead,
@@ -125,7 +125,10 @@ impl Actor for Querier {
 impl QuerierState {
     fn start(&mut self, ticket: u64, ask: QueryJob) {
         let QueryJob { request: question, deadline, queued, cost, reply } = ask;
-        let gather = self.readers.gather(question.query.clone(), &question.scope).with_explain(question.explain);
+        let mut gather = self.readers.gather(question.query.clone(), &question.scope).with_explain(question.explain);
+        if let Some(page) = &question.page {
+            gather = gather.paged(page.after);
+        }
         let context = self.readers.context();
         let limits = ScheduleLimits {
             ranges_per_node: self.readers.workers(),
@@ -318,10 +321,15 @@ impl GatheredResults {
                 (answer.stats, answer.parts) = (ScanStats::default(), 0);
             }
             let took = QueryTimings { queued, execution: since.elapsed(), gather: gather_time, merge: began.elapsed() };
-            let written = answer.into_writer(request.encoding, took);
+            let (written, page) = if let (Some(page), Query::Logs(query)) = (request.page, &request.query) {
+                let (written, summary) = answer.into_page_writer(&query.logs, page, took);
+                (written, Some(summary))
+            } else {
+                (answer.into_writer(request.encoding, took), None)
+            };
             held.resize(written.bytes());
             held.handle().check_memory_limit()?;
-            Ok(QueryReply::new(written, held))
+            Ok(QueryReply { page, ..QueryReply::new(written, held) })
         };
         let (reply, ..) = run_in_slice(context, slice, finish).await.ok_or(QueryError::Cancelled)?;
         cost.mark_finished();

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use millpond::limits::RESPONSE_CHUNK_BYTES;
+use millpond::query::search::page::PageSummary;
 use millpond::query::writer::ResponseWriter;
 
 use super::time_slices::{QueryMemory, track_buffer};
@@ -12,6 +13,8 @@ pub struct QueryReply {
     /// The first chunk, or the whole response if `rest` is `None`.
     pub first: Bytes,
     pub rest: Option<UnencodedQueryReply>,
+    /// Present if the response is a page of records.
+    pub page: Option<PageSummary>,
 }
 
 /// The part of a response that has not been encoded yet.
@@ -26,7 +29,7 @@ impl QueryReply {
     pub(super) fn new(written: ResponseWriter, held: QueryMemory) -> Self {
         let mut rest = UnencodedQueryReply { written, held };
         let first = rest.encode_chunk();
-        Self { first, rest: (!rest.written.is_done()).then_some(rest) }
+        Self { first, rest: (!rest.written.is_done()).then_some(rest), page: None }
     }
 
     /// Returns the whole response.

@@ -34,6 +34,8 @@ pub struct TailRequest {
     pub start: i64,
     /// The maximum number of existing records to return. The newest are kept.
     pub limit: u32,
+    /// The [`LiveTail::position`] of an earlier tail. If set, this one continues from there and returns no other existing records.
+    pub after: Option<Vec<u64>>,
 }
 
 /// A batch of records for the client, with its memory reservation.
@@ -43,11 +45,22 @@ struct TailFrame {
     held: QueryMemory,
 }
 
+/// The result of one read of a shard, which may have found no matching record.
+#[derive(Debug)]
+struct ShardProgress {
+    shard: ShardId,
+    /// The offset after the records that were read.
+    next: u64,
+    frame: TailFrame,
+}
+
 /// An open tail. Dropping it closes the tail.
 #[derive(Debug)]
 pub struct LiveTail {
     history: Option<TailFrame>,
-    frames: mpsc::Receiver<Result<TailFrame, QueryError>>,
+    is_history_truncated: bool,
+    position: Vec<u64>,
+    frames: mpsc::Receiver<Result<ShardProgress, QueryError>>,
     /// The memory reservation of the frame that was returned last.
     current_frame_memory: Option<QueryMemory>,
     _tailers: JoinSet<()>,
@@ -69,7 +82,14 @@ impl LiveTail {
         permit: TenantPermit,
         deadline: Instant,
     ) -> Result<Self, QueryError> {
-        let (history, cursors) = history(readers, &question, deadline).await?;
+        let (history, is_history_truncated, position) = match question.after.clone() {
+            Some(position) => (None, false, position),
+            None => {
+                let (frame, is_truncated, ends) = history(readers, &question, deadline).await?;
+                ((!frame.records.is_empty()).then_some(frame), is_truncated, ends)
+            }
+        };
+        let cursors = position.clone();
         let reader = readers.reader(readers.scheduler().open(QueryOrigin::Tail));
         let (send, frames) = mpsc::channel(limits::TAIL_FRAMES_WAITING_MAX);
         let (readers, TailRequest { scope, logs, .. }) = (readers.clone(), question);
@@ -80,45 +100,80 @@ impl LiveTail {
             while let Ok(total) = count.wait_for(|count| *count > followed).await.map(|count| *count) {
                 for shard in (followed..total).map(ShardId) {
                     let (reader, readers, scope, logs) = (reader.clone(), readers.clone(), scope.clone(), logs.clone());
-                    let cursor = cursors.get(&shard).copied().unwrap_or(0);
+                    let cursor = cursors.get(shard.0 as usize).copied().unwrap_or(0);
                     tailers.spawn(ShardTailer { reader, readers, shard, scope, logs, cursor }.run(send.clone()));
                 }
                 followed = total;
             }
         });
-        let history = (!history.records.is_empty()).then_some(history);
-        Ok(Self { history, frames, current_frame_memory: None, _tailers: followers, _permit: permit })
+        Ok(Self {
+            history,
+            is_history_truncated,
+            position,
+            frames,
+            current_frame_memory: None,
+            _tailers: followers,
+            _permit: permit,
+        })
+    }
+
+    /// Returns true if the next batch holds existing records.
+    pub fn has_history(&self) -> bool {
+        self.history.is_some()
+    }
+
+    /// Returns true if there were more existing records than the limit.
+    pub fn is_history_truncated(&self) -> bool {
+        self.is_history_truncated
+    }
+
+    /// Returns each shard's offset before which no more new records will be returned. A shard that is not listed is at 0.
+    pub fn position(&self) -> &[u64] {
+        &self.position
     }
 
     /// Returns the next non-empty batch of records. Existing records come first, in timestamp order. New records follow in offset order
-    /// within each shard.
+    /// within each shard. Dropping the future loses no record.
     pub async fn next(&mut self) -> Result<Vec<ResultRecord>, QueryError> {
         // The caller has sent the previous frame, so release its memory.
         self.current_frame_memory = None;
         let frame = match self.history.take() {
             Some(history) => history,
-            // The per-shard tail tasks stop only on an error or at shutdown.
-            None => self.frames.recv().await.unwrap_or(Err(QueryError::Cancelled))?,
+            None => self.next_new().await?,
         };
         self.current_frame_memory = Some(frame.held);
         Ok(frame.records)
     }
+
+    async fn next_new(&mut self) -> Result<TailFrame, QueryError> {
+        loop {
+            // The per-shard tail tasks stop only on an error or at shutdown.
+            let ShardProgress { shard, next, frame } =
+                self.frames.recv().await.unwrap_or(Err(QueryError::Cancelled))?;
+            self.position.resize(self.position.len().max(shard.0 as usize + 1), 0);
+            self.position[shard.0 as usize] = next;
+            if !frame.records.is_empty() {
+                return Ok(frame);
+            }
+        }
+    }
 }
 
-/// Returns the existing records since the start time, and each shard's end offset at the time it was read.
+/// Returns the existing records since the start time, whether there were more than the limit, and each shard's end offset at the time it was read.
 async fn history(
     readers: &ShardReaderFactory,
     question: &TailRequest,
     deadline: Instant,
-) -> Result<(TailFrame, BTreeMap<ShardId, u64>), QueryError> {
+) -> Result<(TailFrame, bool, Vec<u64>), QueryError> {
     let reader = readers.reader(readers.scheduler().open_client()?);
     reader.cost().wait_until_runnable().await?;
-    let TailRequest { scope, logs, start, limit } = question;
+    let TailRequest { scope, logs, start, limit, .. } = question;
     let query = LogQuery {
         logs: logs.clone(),
         start: *start,
         end: i64::MAX,
-        limit: *limit,
+        // One more record shows whether there are too many.
+        limit: limit + 1,
         direction: SortDirection::Backward,
         after: None,
     };
@@ -152,12 +207,14 @@ async fn history(
         }
     }
     let ResultData::Records(mut records) = gather.finish()?.data else { return Err(QueryError::Cancelled) };
+    let is_truncated = records.len() > *limit as usize;
+    records.truncate(*limit as usize);
     // A shard that was read more than once may have returned records past the offset at which live tailing starts. Drop them, so that they
     // are not sent twice.
     records.retain(|record| record.offset < cursors[&record.shard]);
     records.reverse();
     reader.cost().mark_finished();
-    Ok((TailFrame { records, held }, cursors))
+    Ok((TailFrame { records, held }, is_truncated, cursors.into_values().collect()))
 }
 
 /// Follows the new records of one shard for a live tail.
@@ -171,7 +228,7 @@ struct ShardTailer {
 }
 
 impl ShardTailer {
-    async fn run(mut self, frames: mpsc::Sender<Result<TailFrame, QueryError>>) {
+    async fn run(mut self, frames: mpsc::Sender<Result<ShardProgress, QueryError>>) {
         loop {
             let frame = match self.read().await {
                 Ok(None) => continue,
@@ -195,8 +252,8 @@ impl ShardTailer {
         }
     }
 
-    /// Waits for new records and reads them. Returns `None` if no matching record arrives in time.
-    async fn read(&mut self) -> Result<Option<TailFrame>, QueryError> {
+    /// Waits for new records and reads them. Returns `None` if none arrives in time.
+    async fn read(&mut self) -> Result<Option<ShardProgress>, QueryError> {
         let limit = limits::TAIL_RECORDS_PER_FRAME;
         let want =
             ShardOperation::Offsets(OffsetQuery { logs: Some(self.logs.clone()), from: Some(self.cursor), limit });
@@ -225,8 +282,8 @@ impl ShardTailer {
         let ShardQueryResult { partial, held } = part;
         let found = found(partial)?;
         self.cursor = self.cursor.max(found.next);
-        let records = records(self.shard, found);
-        Ok((!records.is_empty()).then_some(TailFrame { records, held }))
+        let frame = TailFrame { records: records(self.shard, found), held };
+        Ok(Some(ShardProgress { shard: self.shard, next: self.cursor, frame }))
     }
 
     /// Waits up to `TAIL_WAIT` for the local replica to apply past the cursor. Returns false on timeout.

@@ -174,6 +174,7 @@ impl TestNode {
             encoding: LabelEncoding::Folded,
             explain: false,
             cache: true,
+            page: None,
         };
         Ok(serde_json::from_slice(&self.admission.query(question).await?.whole()).unwrap())
     }
@@ -198,7 +199,7 @@ impl TestNode {
 
     async fn tail(&self, text: &str) -> Result<LiveTail, QueryError> {
         let LogQlExpr::Logs(logs) = parser::parse(text)? else { panic!("expected a log query") };
-        self.admission.tail(TailRequest { scope: QueryScope::default(), logs, start: 0, limit: 3 }).await
+        self.admission.tail(TailRequest { scope: QueryScope::default(), logs, start: 0, limit: 3, after: None }).await
     }
 }
 

@@ -116,7 +116,7 @@ impl ClusterVersion {
     pub const TENANT_LABEL: Self = Self(4);
     /// The cluster version that adds block format 4, with its filter of field values.
     pub const FIELD_FILTERS: Self = Self(5);
-    /// The cluster version that adds bundles, split reads and the addition of shards.
+    /// The cluster version that adds bundles, split reads, the addition of shards and plain search.
     pub const SCALING: Self = Self(6);
     /// The newest version that this build supports.
     pub const NEWEST: Self = Self::SCALING;

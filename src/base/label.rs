@@ -8,6 +8,9 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
+/// The label that ingest gives every stream.
+pub const SERVICE_LABEL: &str = "service_name";
+
 /// A stream's labels, sorted by name, with unique names. Cheap to clone and compared by content.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Labels(Arc<[(Box<str>, Box<str>)]>);

@@ -24,6 +24,7 @@ pub mod compaction;
 pub mod entry;
 pub mod id;
 pub mod label;
+pub mod level;
 pub mod limits;
 pub mod matcher;
 pub mod memory;

@@ -191,6 +191,14 @@ pub enum Mutant {
     /// A field value is looked up in a block's value filter without folding its case, so matching blocks are skipped. Triggered by an
     /// equality filter on a field value with a capital letter, in a sealed block of format 4.
     ValueLookupKeepsCase,
+    /// A plain search compares a word with the lines in lower case only, so records are missed. Triggered by a word that a line has with a
+    /// capital letter.
+    SearchKeepsCase,
+    /// A plain search does not look for words in the fields. Triggered by a word that a record has only in a field.
+    SearchSkipsFields,
+    /// A plain search looks an ID up in a block's filter in lower case only, so matching lines are skipped. Triggered by an ID that a line
+    /// has with a capital letter.
+    SearchIdInOneCase,
     /// A block whose value filter lacks a value is skipped although a stream has the value as a label. Triggered by a label filter, such
     /// as `| service="a"`, that names a stream label.
     SkipIgnoresStreamLabels,
@@ -211,7 +219,7 @@ pub enum Mutant {
 use Mutant::*;
 
 /// All mutants, in the order of [`NAMES`].
-const ALL: [Mutant; 62] = [
+const ALL: [Mutant; 65] = [
     AckBeforeSync,
     HardStateDropped,
     KeysNotInSnapshot,
@@ -269,6 +277,9 @@ const ALL: [Mutant; 62] = [
     QuotesNotEntered,
     LetterBeyondId,
     ValueLookupKeepsCase,
+    SearchKeepsCase,
+    SearchSkipsFields,
+    SearchIdInOneCase,
     SkipIgnoresStreamLabels,
     StreamBeforeRemembered,
     RareValueOfNextRow,

@@ -25,14 +25,14 @@ use super::column::{ColumnByteCursor, put};
 use super::frame::{BlockContainer, BlockFormat, Column};
 use super::grouping::{self, RowToGroupMap};
 use super::intern_table::InternTable;
-use super::records::ValueCountSink;
+use super::records::{FieldSearch, ValueCountSink};
 use super::rows::RowMetadata;
 use super::selection::RowSelection;
 use super::text;
 use super::value_counts::{self, FieldValueCounts};
 use super::values::{
     ColumnMapper, EncodingCursor, FEW_VALUES, PackedValue, StringStorage, ValueColumnIds, ValueEncoding, ValueInterner,
-    ValueMapper, ValuesEncoder, ValuesReader, VariableValues,
+    ValueMapper, ValueSearchHint, ValuesEncoder, ValuesReader, VariableValues,
 };
 use super::{BlockError, get_or_try_init};
 
@@ -344,6 +344,38 @@ impl FieldsReader {
             return map(0, rows, out);
         }
         self.grouping()?.partition(rows).scatter(out, map)
+    }
+
+    /// Keeps the rows with a field that matches the search.
+    pub(super) fn retain(&self, search: &FieldSearch<'_>, rows: &mut RowSelection) -> Result<(), BlockError> {
+        let FieldSearch { needles, may_be_whole, ignored: (ignored_name, ignored_value) } = *search;
+        let texts = self.values.texts_with(needles)?;
+        // A search string that is no whole value can only be in a longer one.
+        let hex = needles.digits.hex.map(|len| len + usize::from(!may_be_whole));
+        let hint = ValueSearchHint::Contains(text::NumericSearchHints { hex, ..needles.digits });
+        let could_match_ignored = needles.is_match(ignored_value.as_bytes());
+        let mut hits: Vec<Vec<bool>> = vec![Vec::new(); self.schemas.len()];
+        for (schema, hits) in self.schemas.iter().zip(&mut hits) {
+            for (name, encoding) in schema.names.iter().zip(&schema.encodings) {
+                let has_ignored = could_match_ignored && *self.names[*name as usize] == *ignored_name;
+                let is_hit =
+                    |value: &[u8]| needles.is_match(value) && !(has_ignored && value == ignored_value.as_bytes());
+                let known = (!has_ignored).then_some(texts.as_slice());
+                for (rank, _) in
+                    encoding.find_hits(&self.values, schema.rows, known, hint, &|value| is_hit(value).into())?
+                {
+                    hits.resize(schema.rows, false);
+                    *hits.get_mut(rank).ok_or_else(malformed)? = true;
+                }
+            }
+        }
+        if hits.iter().all(Vec::is_empty) {
+            rows.clear();
+            return Ok(());
+        }
+        let schemas = self.grouping()?;
+        rows.retain(|row| hits[schemas.group(row)].get(schemas.rank(row)) == Some(&true));
+        Ok(())
     }
 
     /// Calls `each` with the index of a run, the name and value of the field for which `is_wanted` is true, and the number of the run's rows

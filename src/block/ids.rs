@@ -5,6 +5,8 @@
 //! of ten characters, the six-character substring with the lowest hash. Any substring of ten or more characters yields a subset of the ID's
 //! minimizers.
 
+use millpond_base::mutant;
+
 use super::BlockError;
 use super::bloom::{self, BloomFilters, FilterKind, FilterReader, TenantSalt};
 use super::frame::BlockReadAt;
@@ -17,10 +19,19 @@ const MINIMIZER_LEN: usize = 6;
 /// Bloom filter bits per indexed ID substring. The false positive rate is about 1 in 16 per substring, and an ID has several.
 const BITS_PER_MINIMIZER: usize = 6;
 
+/// A lookup in any case uses only windows with up to this many letters, each of which doubles the spellings to look up.
+const ANY_CASE_LETTERS_MAX: usize = 5;
+/// The most windows that a lookup in any case considers, and the most that it uses.
+const ANY_CASE_WINDOWS: (usize, usize) = (64, 8);
+
 /// The Bloom filter keys for the IDs (such as trace IDs) in some text. Each is the hash of a minimizer, a selected six-character substring
 /// of an ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct IdBloomKeys(Vec<u64>);
+pub struct IdBloomKeys {
+    keys: Vec<u64>,
+    /// For a lookup in any case: lists of keys, of each of which one must be present.
+    alternatives: Vec<Vec<u64>>,
+}
 
 /// Hashes a six-character substring of an ID, given as a little-endian integer.
 fn hash(characters: u64) -> u64 {
@@ -46,11 +57,36 @@ impl IdBloomKeys {
         }
     }
 
+    /// Returns keys to look up that every text has if it contains `text` in any ASCII case. The filter keeps case, so these are the
+    /// minimizers of all spellings of the windows with the fewest.
+    pub fn in_any_case(text: &[u8]) -> Self {
+        let ids = text.split(|byte| !byte.is_ascii_alphanumeric()).filter(|word| word.iter().any(u8::is_ascii_digit));
+        let minimizers = |window: &[u8]| {
+            let letters: Vec<usize> = (0..window.len()).filter(|at| window[*at].is_ascii_alphabetic()).collect();
+            let spellings = if mutant!(SearchIdInOneCase) { 1 } else { 1_u32 << letters.len() };
+            let mut all = Self::default();
+            for upper in (0..spellings).take_while(|_| letters.len() <= ANY_CASE_LETTERS_MAX) {
+                let mut spelling = window.to_ascii_lowercase();
+                ones(upper.into()).for_each(|letter| spelling[letters[letter]].make_ascii_uppercase());
+                all.add_id(&spelling);
+            }
+            all.keys.sort_unstable();
+            all.keys.dedup();
+            (!all.keys.is_empty()).then_some(all.keys)
+        };
+        let windows = ids.flat_map(|id| id.windows(ID_LEN_MIN)).take(ANY_CASE_WINDOWS.0);
+        let mut alternatives: Vec<Vec<u64>> = windows.filter_map(minimizers).collect();
+        alternatives.sort_unstable_by(|a, b| (a.len(), a).cmp(&(b.len(), b)));
+        alternatives.dedup();
+        alternatives.truncate(ANY_CASE_WINDOWS.1);
+        Self { keys: Vec::new(), alternatives }
+    }
+
     /// Like [`IdBloomKeys::add`], for a filter of format 4.
     pub(super) fn add_salted(&mut self, text: &[u8], salt: TenantSalt) {
-        let start = self.0.len();
+        let start = self.keys.len();
         self.add(text);
-        self.0[start..].iter_mut().for_each(|key| *key = salt.mix(*key));
+        self.keys[start..].iter_mut().for_each(|key| *key = salt.mix(*key));
     }
 
     fn add_id(&mut self, id: &[u8]) {
@@ -61,30 +97,30 @@ impl IdBloomKeys {
         });
         let mut before =
             [(); ID_LEN_MIN - MINIMIZER_LEN].map(|()| hashes.next().expect("an ID has at least ten characters"));
-        let (mut end, mut last) = (self.0.len(), None);
-        self.0.resize(end + hashes.len(), 0);
+        let (mut end, mut last) = (self.keys.len(), None);
+        self.keys.resize(end + hashes.len(), 0);
         for next in hashes {
             let least = before.into_iter().fold(next, u64::min);
             before = [before[1], before[2], before[3], next];
             // The minimum of several hashes is biased low, so mix it again to fill the buckets evenly.
-            self.0[end] = (least ^ (least >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+            self.keys[end] = (least ^ (least >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
             end += usize::from(last.replace(least) != Some(least));
         }
-        self.0.truncate(end);
+        self.keys.truncate(end);
     }
 
     /// Returns true if the text contained no ID, in which case the Bloom filter cannot be used to skip blocks.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.keys.is_empty() && self.alternatives.is_empty()
     }
 
     pub(super) fn clear(&mut self) {
-        self.0.clear();
+        self.keys.clear();
     }
 
     /// Encodes the ID filter and the bucket counts that end a block. `values` holds the buckets of the value filter, if there is one.
     pub(super) fn filter(&self, values: &[u8]) -> Vec<u8> {
-        let mut filter = bloom::buckets(FilterKind::Ids, &self.0, |keys| keys * BITS_PER_MINIMIZER);
+        let mut filter = bloom::buckets(FilterKind::Ids, &self.keys, |keys| keys * BITS_PER_MINIMIZER);
         bloom::append_counts(&mut filter, values);
         filter
     }
@@ -101,10 +137,13 @@ impl IdBloomKeys {
     /// `BlockError::Checksum` if the filter is corrupt, or any error from reading the block.
     pub fn may_be_in(&self, block: &dyn BlockReadAt, end: usize, salt: TenantSalt) -> Result<bool, BlockError> {
         let Some(filter) = FilterReader::open(block, end, FilterKind::Ids)? else { return Ok(true) };
-        for key in &self.0 {
-            if !filter.may_contain(if filter.is_salted { salt.mix(*key) } else { *key })? {
-                return Ok(false);
+        'lists: for keys in self.keys.chunks(1).chain(self.alternatives.iter().map(Vec::as_slice)) {
+            for key in keys {
+                if filter.may_contain(if filter.is_salted { salt.mix(*key) } else { *key })? {
+                    continue 'lists;
+                }
             }
+            return Ok(false);
         }
         Ok(true)
     }
@@ -151,6 +190,10 @@ mod tests {
             .filter(|at| ids(&id(*at)).may_be_in(&filter, filter.0.len(), TenantSalt::of("t")).unwrap())
             .count();
         assert!(false_positives < 100, "{false_positives} of 10,000");
+        let in_any_case = |at: &u64| IdBloomKeys::in_any_case((id(*at) + &id(at + 1)).as_bytes());
+        let is_found = |at: &u64| in_any_case(at).may_be_in(&filter, filter.0.len(), TenantSalt::of("t")).unwrap();
+        let false_positives = (10_000..11_000).filter(is_found).count();
+        assert!(false_positives < 50, "{false_positives} of 1,000 in any case");
     }
 
     proptest! {
@@ -165,7 +208,7 @@ mod tests {
                 least
             });
             let mixed = least.map(|least| (least ^ (least >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9));
-            prop_assert_eq!(ids(&text).0, mixed.collect::<Vec<_>>());
+            prop_assert_eq!(ids(&text).keys, mixed.collect::<Vec<_>>());
         }
 
         #[test]
@@ -177,6 +220,12 @@ mod tests {
             let (from, to) = (from.index(text.len() + 1), to.index(text.len() + 1));
             let filter = filter(&texts);
             prop_assert!(ids(&text[from.min(to)..from.max(to)]).may_be_in(&filter, filter.0.len(), TenantSalt::of("t")).unwrap());
+        }
+
+        #[test]
+        fn an_added_text_is_found_in_any_case(text in "[abAB0-9]{8,40}", start in 0..8_usize) {
+            let (filter, part) = (filter(std::slice::from_ref(&text)), text[start..].to_uppercase());
+            prop_assert!(IdBloomKeys::in_any_case(part.as_bytes()).may_be_in(&filter, filter.0.len(), TenantSalt::of("t")).unwrap());
         }
 
         #[test]

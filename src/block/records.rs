@@ -14,7 +14,9 @@ use super::ids::IdBloomKeys;
 use super::minutes;
 use super::rows::{ColumnProjection, DecodedRows, RowMetadata, Stream};
 use super::selection::RowSelection;
-use super::text::{LinePredicate, LineTemplates, SimilarLinesVisitor, TemplatedText, mark_pieces};
+use super::text::{
+    LinePredicate, LineTemplates, SearchStrings, SimilarLinesVisitor, SubstringSearch, TemplatedText, mark_pieces,
+};
 use super::value_keys::{ValueFilterBuilder, has_escaped_alphanumeric};
 use super::values::ValueMapper;
 use super::{BlockError, get_or_try_init};
@@ -24,6 +26,22 @@ const FEW_ROWS: usize = 4;
 
 /// Receives an index into [`RecordReader::runs`], a field's name and value if the rows have it, and a row count.
 pub type ValueCountSink<'a> = &'a mut dyn FnMut(usize, Option<(&str, &str)>, u32);
+
+/// A substring search in the values of all fields.
+#[derive(Clone, Copy, Debug)]
+pub struct FieldSearch<'a> {
+    pub needles: &'a SearchStrings,
+    /// False if it is known that no value equals a search string. Columns of IDs of that length are then not read.
+    pub may_be_whole: bool,
+    /// The name and value of a field that never matches.
+    pub ignored: (&'a str, &'a str),
+}
+
+impl FieldSearch<'_> {
+    fn matches(&self, name: &str, value: &str) -> bool {
+        self.needles.is_match(value.as_bytes()) && (name, value) != self.ignored
+    }
+}
 
 /// A lazy reader of the records in a batch or sealed block.
 #[derive(Debug)]
@@ -159,14 +177,30 @@ impl RecordReader {
         }
         match self.lines()? {
             LineColumns::Templates(lines) => lines.retain(text, holds, rows)?,
-            LineColumns::Whole(ends, lines) if rows.len() * FEW_ROWS < ends.len() => {
-                rows.retain(|row| text.find(line(ends, lines, row).as_bytes()).is_some() == holds);
+            LineColumns::Whole(ends, lines) => retain_lines((ends, lines), text, holds, rows),
+        }
+        Ok(())
+    }
+
+    /// Keeps the rows whose line contains any of `needles`.
+    pub fn retain_any(&self, needles: &SearchStrings, rows: &mut RowSelection) -> Result<(), BlockError> {
+        match self.lines()? {
+            LineColumns::Templates(lines) => lines.retain_any(needles, true, rows)?,
+            LineColumns::Whole(ends, lines) => retain_lines((ends, lines), needles, true, rows),
+        }
+        Ok(())
+    }
+
+    /// Keeps the rows with a field that matches the search.
+    pub fn retain_by_fields(&self, search: &FieldSearch<'_>, rows: &mut RowSelection) -> Result<(), BlockError> {
+        match self.metadata()? {
+            MetadataColumns::Schemas(fields) => fields.retain(search, rows)?,
+            MetadataColumns::Rows(all) if search.needles.is_match(all.values.as_bytes()) => {
+                rows.retain(|row| {
+                    all.fields(row).any(|(name, value)| search.matches(&all.names[name as usize], value))
+                });
             }
-            LineColumns::Whole(ends, lines) => {
-                let mut held = vec![false; ends.len()];
-                mark_pieces(text, lines.as_bytes(), ends, |row| held[row] = true);
-                rows.retain(|row| held[row] == holds);
-            }
+            MetadataColumns::Rows(_) | MetadataColumns::None => rows.clear(),
         }
         Ok(())
     }
@@ -397,6 +431,16 @@ impl RecordReader {
             MetadataColumns::Rows(metadata) => Ok(metadata.pick(rows.iter())),
         }
     }
+}
+
+/// Keeps the rows of a batch whose line contains a search string, or, if `holds` is false, those whose line contains none.
+fn retain_lines((ends, lines): (&[u32], &str), needles: &impl SubstringSearch, holds: bool, rows: &mut RowSelection) {
+    if rows.len() * FEW_ROWS < ends.len() {
+        return rows.retain(|row| needles.first(line(ends, lines, row).as_bytes()).is_some() == holds);
+    }
+    let mut held = vec![false; ends.len()];
+    mark_pieces(needles, lines.as_bytes(), ends, |row| held[row] = true);
+    rows.retain(|row| held[row] == holds);
 }
 
 fn line<'a>(ends: &[u32], lines: &'a str, row: usize) -> &'a str {

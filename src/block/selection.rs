@@ -67,6 +67,25 @@ impl RowSelection {
         rows.iter().map(|row| *row..row + 1).collect()
     }
 
+    /// Returns the rows that are not in `other`.
+    #[must_use]
+    pub fn without(&self, other: &Self) -> Self {
+        let (mut left, mut others) = (Self::default(), other.runs.iter().peekable());
+        for run in &self.runs {
+            let mut start = run.start;
+            while let Some(gap) = others.peek().filter(|gap| gap.start < run.end) {
+                left.push(start..gap.start);
+                start = start.max(gap.end);
+                if gap.end > run.end {
+                    break;
+                }
+                others.next();
+            }
+            left.push(start..run.end);
+        }
+        left
+    }
+
     pub fn clear(&mut self) {
         self.runs.clear();
         self.len = 0;
@@ -112,6 +131,8 @@ mod tests {
             };
             let mut picked: RowSelection = rows(|chosen| chosen.0).into_iter().map(|row| row as u32..row as u32 + 1).collect();
             prop_assert_eq!(picked.iter().collect::<Vec<_>>(), rows(|chosen| chosen.0));
+            let others = RowSelection::of_rows(&rows(|chosen| chosen.1).into_iter().map(|row| row as u32).collect::<Vec<_>>());
+            prop_assert_eq!(picked.without(&others).iter().collect::<Vec<_>>(), rows(|chosen| chosen.0 && !chosen.1));
             picked.retain(|row| chosen[row].1);
             let both = rows(|chosen| chosen.0 && chosen.1);
             prop_assert_eq!((picked.len(), picked.is_empty()), (both.len(), both.is_empty()));

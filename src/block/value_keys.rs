@@ -37,6 +37,18 @@ fn fold(character: char) -> char {
     single(upper.to_lowercase()).unwrap_or(character)
 }
 
+/// Maps the letters of a text that differ only in case to one character. No other letter becomes an ASCII one, so ASCII text can be
+/// searched for byte by byte. Texts with equal results have the same [`ValueKey`].
+pub fn fold_case(text: &str) -> String {
+    let other = |character: char| Some(fold(character)).filter(|folded| !folded.is_ascii()).unwrap_or(character);
+    if text.is_ascii() {
+        return text.to_ascii_lowercase();
+    }
+    text.chars()
+        .map(|character| if character.is_ascii() { character.to_ascii_lowercase() } else { other(character) })
+        .collect()
+}
+
 fn key(value: &[u8], folded: &mut Vec<u8>) -> u64 {
     folded.clear();
     if value.is_ascii() {

@@ -62,6 +62,25 @@ pub enum PipelineStage {
     Keep(Vec<DropKeepSelector>),
     /// `| decolorize`: removes ANSI escape sequences.
     Decolorize,
+    /// `| search "text"`: keeps the records that match a [plain search](crate::search). Only filters may precede it.
+    Search(String),
+    /// `| extract()`: acts as `| json` on a line that starts with `{` after any JSON whitespace, and as `| logfmt` on any other, but never
+    /// sets an error.
+    Extract,
+}
+
+impl PipelineStage {
+    /// Returns true if the stage only decides whether a record is kept.
+    pub fn is_filter(&self) -> bool {
+        matches!(self, Self::Filter(_) | Self::Labels(_) | Self::Search(_))
+    }
+}
+
+impl LogExpr {
+    /// Returns true if a stage is unknown to nodes that predate the cluster version `SCALING`.
+    pub fn has_search_stage(&self) -> bool {
+        self.stages.iter().any(|stage| matches!(stage, PipelineStage::Search(_) | PipelineStage::Extract))
+    }
 }
 
 /// A line filter operator.

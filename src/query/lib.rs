@@ -27,6 +27,7 @@ pub mod responses;
 pub mod result_cache;
 pub mod scan;
 pub mod scheduler;
+pub mod search;
 pub mod series;
 pub mod split;
 pub mod template;

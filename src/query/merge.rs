@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use millpond_base::id::ShardId;
 use millpond_base::label::Labels;
-use millpond_base::limits::{QUERY_BYTES_MAX, QUERY_NUMBERS_MAX, SERIES_MAX};
+use millpond_base::limits::{PAGE_BYTES_MAX, QUERY_BYTES_MAX, QUERY_NUMBERS_MAX, SERIES_MAX};
 use millpond_base::mutant;
 use millpond_base::retention::HiddenRecordsFilter;
 
@@ -27,6 +27,7 @@ use super::plan::{
     EvalPoints, LogQuery, MetricQuery, Query, ShardOperation, ShardRequest, SortDirection, UnwrapQuery, leaves,
 };
 use super::range::{PartialAggregateKind, RangeEvaluator, SeriesAggregates};
+use super::search::page::RecordId;
 use super::series::SeriesIndex;
 
 /// A record in a query result.
@@ -76,6 +77,8 @@ pub struct QueryResult {
     pub missing: Vec<(ShardId, String)>,
     /// Execution details, if requested.
     pub explanation: Option<QueryExplanation>,
+    /// The last record of a page, if more follow it.
+    pub next: Option<RecordId>,
 }
 
 type CountsBySeries = SeriesIndex<SeriesPoints>;
@@ -165,6 +168,10 @@ pub struct ResultMerger {
     bytes: usize,
     /// The number of samples held individually in memory, for `quantile_over_time` and `rate_counter`.
     buffered_sample_count: usize,
+    /// Whether the result is a page. The query's limit is then one more than the page's, which shows whether more records follow.
+    is_paged: bool,
+    /// The record after which the page starts.
+    cursor: Option<RecordId>,
 }
 
 fn labels(pairs: NameValuePairs) -> Labels {
@@ -218,6 +225,28 @@ impl ResultMerger {
             partial_stats: None,
             bytes: 0,
             buffered_sample_count: 0,
+            is_paged: false,
+            cursor: None,
+        }
+    }
+
+    /// Makes the result of a log query a page that starts after `cursor`. A page ends early rather than grow too large.
+    #[must_use]
+    pub fn paged(mut self, cursor: Option<RecordId>) -> Self {
+        if let Query::Logs(query) = &mut self.query {
+            (query.limit, self.is_paged, self.cursor) = (query.limit + 1, true, cursor);
+        }
+        self
+    }
+
+    /// Returns `request` as it must be sent to a shard, which depends on the shard if the result starts after a cursor.
+    pub fn for_shard(&self, shard: ShardId, request: &Arc<ShardRequest>) -> Arc<ShardRequest> {
+        match (self.cursor, &request.want) {
+            // A follow-up request is past the cursor already.
+            (Some(cursor), ShardOperation::Records(query)) if query.after.is_none() => {
+                Arc::new(self.request(ShardOperation::Records(cursor.continue_query(shard, query))))
+            }
+            _ => Arc::clone(request),
         }
     }
 
@@ -265,8 +294,8 @@ impl ResultMerger {
         let mut next = None;
         match (&mut self.state, found) {
             (MergeState::Records(held), PartialData::Records(found)) => {
-                let Query::Logs(query) = &self.query else { unreachable!("records are gathered for log queries") };
-                let after = add_records(held, shard, found, query)?;
+                let Query::Logs(query) = &mut self.query else { unreachable!("records are gathered for log queries") };
+                let after = add_records(held, shard, found, query, self.is_paged)?;
                 self.bytes = held.iter().map(record_bytes).sum();
                 next = after.map(|after| LogQuery { after: Some(after), ..query.clone() });
             }
@@ -337,7 +366,15 @@ impl ResultMerger {
     pub fn finish(mut self) -> Result<QueryResult, QueryError> {
         let parts = self.partial_stats.take();
         let explanation = parts.map(|parts| QueryExplanation::new(&self.query, &self.requests(), parts));
+        let mut next = None;
         let data = match (self.state, &self.query) {
+            (MergeState::Records(mut records), Query::Logs(query))
+                if self.is_paged && records.len() == query.limit as usize =>
+            {
+                records.pop();
+                next = records.last().map(RecordId::of);
+                ResultData::Records(records)
+            }
             (MergeState::Records(records), _) => ResultData::Records(records),
             (MergeState::Ranges(ranges), Query::Metric(query)) => metric(query, ranges)?,
             (MergeState::Ranges(_), Query::Logs(_) | Query::Streams(_) | Query::Overview(_)) => {
@@ -349,7 +386,7 @@ impl ResultMerger {
         };
         let mut missing = self.missing;
         missing.sort();
-        Ok(QueryResult { data, stats: self.stats, parts: self.parts, missing, explanation })
+        Ok(QueryResult { data, stats: self.stats, parts: self.parts, missing, explanation, next })
     }
 }
 
@@ -362,18 +399,27 @@ pub(super) fn record_bytes(record: &ResultRecord) -> usize {
 }
 
 /// Merges a shard's records into `held`. If the shard's result was truncated and its remaining records could be within the query's limit,
-/// returns the timestamp and offset to continue after.
+/// returns the timestamp and offset to continue after. The limit of a page is lowered if its records are large.
 fn add_records(
     held: &mut Vec<ResultRecord>,
     shard: ShardId,
     found: PartialRecords,
-    query: &LogQuery,
+    query: &mut LogQuery,
+    is_paged: bool,
 ) -> Result<Option<(i64, u64)>, QueryError> {
     let complete = found.complete;
     let found = records(shard, found);
     let last = found.last().map(|last| (key(query.direction, last), (last.timestamp, last.offset)));
     held.extend(found);
     held.sort_by_key(|record| key(query.direction, record));
+    let mut bytes = 0;
+    let exceeds = |record: &ResultRecord| {
+        bytes += record_bytes(record);
+        is_paged && bytes > PAGE_BYTES_MAX
+    };
+    if let Some(beyond) = held.iter().position(exceeds) {
+        query.limit = query.limit.min(beyond.max(1) as u32 + 1);
+    }
     held.truncate(query.limit as usize);
     if complete {
         return Ok(None);

@@ -20,6 +20,7 @@ use super::ast::{
 };
 use super::error::QueryError;
 use super::lexer::TextPosition;
+use super::overview::detected::FieldsQuery;
 use super::overview::{OverviewOperation, OverviewQuery};
 use super::parser;
 use super::pipeline::{CompiledUnwrap, LogPipeline};
@@ -201,6 +202,21 @@ pub enum ShardOperation {
     Offsets(OffsetQuery),
     /// Volume, detected fields or patterns.
     Overview(OverviewOperation),
+}
+
+impl ShardOperation {
+    /// Returns true if nodes that predate the cluster version `SCALING` cannot decode the operation.
+    pub fn needs_search_support(&self) -> bool {
+        match self {
+            Self::Records(LogQuery { logs, .. })
+            | Self::Counts(CountQuery { logs, .. })
+            | Self::Numbers(UnwrapQuery { logs, .. })
+            | Self::Overview(OverviewOperation::Fields(FieldsQuery { logs, .. })) => logs.has_search_stage(),
+            Self::Offsets(query) => query.logs.as_ref().is_some_and(LogExpr::has_search_stage),
+            Self::Overview(OverviewOperation::Trends(_) | OverviewOperation::FieldCounts(_)) => true,
+            Self::Streams(_) | Self::Overview(OverviewOperation::Volume(_) | OverviewOperation::Patterns(_)) => false,
+        }
+    }
 }
 
 /// A request to one shard.

@@ -5,8 +5,11 @@ use std::time::Duration;
 use millpond_base::id::ShardId;
 use serde_json::{Value, json};
 
+use super::ast::LogExpr;
 use super::merge::{QueryResult, ResultData, ResultRecord};
 use super::overview::OverviewResult;
+use super::search::highlights;
+use super::search::page::{PageRequest, PageSummary, RecordFormat};
 use super::writer::{ResponseItems, ResponseWriter, SampleJson, runs, text};
 
 /// Where metadata and parsed labels appear in a response. Clients choose with the header `X-Loki-Response-Encoding-Flags:
@@ -101,6 +104,32 @@ impl QueryResult {
         }
     }
 
+    /// Returns an incremental writer for a page of the records that `logs` found.
+    pub fn into_page_writer(
+        mut self,
+        logs: &LogExpr,
+        PageRequest { after, format }: PageRequest,
+        timings: QueryTimings,
+    ) -> (ResponseWriter, PageSummary) {
+        let found = std::mem::replace(&mut self.data, ResultData::Texts(Vec::new()));
+        let records = if let ResultData::Records(records) = found { records } else { Vec::new() };
+        let summary = PageSummary { records: records.len(), next: self.next };
+        let (prefix, end) = if format == RecordFormat::Json {
+            let mut rest = json!({
+                "next": self.next.map(|next| next.to_string()),
+                "logql": logs.to_string(),
+                "highlight": highlights(logs),
+                "stats": stats(&self, records.len(), timings),
+            });
+            self.explanation.iter().for_each(|explanation| rest["explain"] = explanation.json(timings));
+            self.add_warnings(&mut rest);
+            ("{\"records\":[".to_owned(), text(&rest).replacen('{', "],", 1))
+        } else {
+            (if after.is_none() { format.header() } else { String::new() }, String::new())
+        };
+        (ResponseWriter::new(prefix, ResponseItems::Page(format, records.into_iter()), end), summary)
+    }
+
     /// Encodes the whole response at once.
     pub fn to_json(&self, encoding: LabelEncoding, timings: QueryTimings) -> Vec<u8> {
         self.clone().into_writer(encoding, timings).finish()
@@ -110,12 +139,16 @@ impl QueryResult {
         self.missing.iter().map(|(shard, why)| format!("partial result: {shard} is missing: {why}")).collect()
     }
 
+    fn add_warnings(&self, body: &mut Value) {
+        if !self.missing.is_empty() {
+            body["partial"] = true.into();
+            body["warnings"] = self.warnings().into();
+        }
+    }
+
     fn overview(&self, overviewed: &OverviewResult) -> String {
         let mut whole = overviewed.json();
-        if !self.missing.is_empty() {
-            whole["partial"] = true.into();
-            whole["warnings"] = self.warnings().into();
-        }
+        self.add_warnings(&mut whole);
         text(&whole)
     }
 
@@ -150,6 +183,19 @@ impl QueryResult {
 pub fn tail_frame(records: &[ResultRecord], encoding: LabelEncoding) -> String {
     let flags = if encoding == LabelEncoding::Categorized { "\"encodingFlags\":[\"categorize-labels\"]," } else { "" };
     format!("{{\"dropped_entries\":[],{flags}\"streams\":[{}]}}", runs(records, encoding))
+}
+
+/// Like [`tail_frame`], for a tail that can be resumed. `position` has each shard's next offset. Set `truncated` if existing records were
+/// left out.
+pub fn resumable_tail_frame(
+    records: &[ResultRecord],
+    encoding: LabelEncoding,
+    position: &[u64],
+    truncated: bool,
+) -> String {
+    let position = position.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
+    let truncated = if truncated { "\"truncated\":true," } else { "" };
+    tail_frame(records, encoding).replacen('{', &format!("{{\"position\":\"{position}\",{truncated}"), 1)
 }
 
 /// Encodes records read by offset as newline-delimited JSON.
@@ -223,7 +269,7 @@ mod tests {
         let mut all =
             ScanStats { records: 3, bytes: 80, chunks: 1, blocks_matched: 5, compressed: 9, ..ScanStats::default() };
         all.add(&seen);
-        QueryResult { data, stats: all, parts: 2, missing: Vec::new(), explanation: None }
+        QueryResult { data, stats: all, parts: 2, missing: Vec::new(), explanation: None, next: None }
     }
 
     #[test]

@@ -17,6 +17,7 @@ use super::partial::ITEM_BYTES;
 use super::pipeline::visible_name;
 use super::plan::EvalPoints;
 use super::responses::LabelEncoding;
+use super::search::page::RecordFormat;
 
 /// Encodes a response chunk by chunk.
 #[derive(Debug)]
@@ -44,6 +45,8 @@ pub(super) enum ResponseItems {
     Offsets(IntoIter<ResultRecord>),
     /// Records read by offset, as newline-delimited JSON.
     Lines(IntoIter<ResultRecord>),
+    /// The records of a page.
+    Page(RecordFormat, IntoIter<ResultRecord>),
 }
 
 /// Encodes a value as a JSON string.
@@ -51,7 +54,7 @@ pub(super) fn text(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("encoding JSON to memory cannot fail")
 }
 
-fn write(value: &impl Serialize, into: &mut Vec<u8>) {
+pub(super) fn write(value: &impl Serialize, into: &mut Vec<u8>) {
     serde_json::to_writer(into, value).expect("encoding JSON to memory cannot fail");
 }
 
@@ -134,7 +137,9 @@ impl ResponseItems {
             Self::Vector(_, values) => values.as_slice().iter().map(|(labels, _)| set_bytes(labels)).sum(),
             Self::Texts(texts) => texts.as_slice().iter().map(|text| text.len() + ITEM_BYTES).sum(),
             Self::Sets(sets) => sets.as_slice().iter().map(set_bytes).sum(),
-            Self::Offsets(records) | Self::Lines(records) => records.as_slice().iter().map(record_bytes).sum(),
+            Self::Offsets(records) | Self::Lines(records) | Self::Page(_, records) => {
+                records.as_slice().iter().map(record_bytes).sum()
+            }
         }
     }
 
@@ -146,7 +151,7 @@ impl ResponseItems {
             Self::Vector(_, values) => values.len() == 0,
             Self::Texts(texts) => texts.len() == 0,
             Self::Sets(sets) => sets.len() == 0,
-            Self::Offsets(records) | Self::Lines(records) => records.len() == 0,
+            Self::Offsets(records) | Self::Lines(records) | Self::Page(_, records) => records.len() == 0,
         }
     }
 
@@ -198,13 +203,17 @@ impl ResponseItems {
                 into.push(b'\n');
                 return Some((record_bytes(&record), ""));
             }
+            Self::Page(format, records) => {
+                let record = records.next()?;
+                return Some((record_bytes(&record), format.write(&record, into)));
+            }
         };
         Some((bytes, ","))
     }
 }
 
 /// Label names and values as they appear in a response.
-type ResponseLabels<'a> = BTreeMap<Cow<'a, str>, &'a str>;
+pub(super) type ResponseLabels<'a> = BTreeMap<Cow<'a, str>, &'a str>;
 
 /// Returns a record's metadata. A field that collides with a stream label gets the suffix `_extracted`. Empty values are omitted, as for
 /// labels.
@@ -221,12 +230,18 @@ fn parsed(record: &ResultRecord) -> impl Iterator<Item = (Cow<'_, str>, &str)> {
     record.parsed.iter().map(|(name, value)| (Cow::from(name), value.as_str()))
 }
 
+/// Returns a record's metadata together with the labels that the pipeline extracted.
+pub(super) fn fields_of(record: &ResultRecord) -> ResponseLabels<'_> {
+    let mut fields = metadata(record);
+    fields.extend(parsed(record));
+    fields
+}
+
 /// Returns the labels of the response stream that a record belongs to.
 fn stream(record: &ResultRecord, encoding: LabelEncoding) -> ResponseLabels<'_> {
     let mut stream: ResponseLabels<'_> = record.labels.iter().map(|(name, value)| (Cow::from(name), value)).collect();
     if encoding == LabelEncoding::Folded {
-        stream.extend(metadata(record));
-        stream.extend(parsed(record));
+        stream.extend(fields_of(record));
     }
     stream
 }
@@ -379,7 +394,7 @@ mod tests {
 
     fn answer(data: ResultData, missing: bool) -> QueryResult {
         let missing = if missing { vec![(ShardId(1), "away".to_owned())] } else { Vec::new() };
-        QueryResult { data, stats: ScanStats::default(), parts: 1, missing, explanation: None }
+        QueryResult { data, stats: ScanStats::default(), parts: 1, missing, explanation: None, next: None }
     }
 
     fn arb_pairs() -> impl Strategy<Value = NameValuePairs> {

@@ -82,6 +82,7 @@ impl TailClient {
             logs: logs.clone(),
             start: EPOCH - RANGE,
             limit: TAIL_LIMIT,
+            after: None,
         };
         let open_for = Duration::from_millis(500 + self.rng.below(15_000));
         let deadline = Instant::now() + open_for;

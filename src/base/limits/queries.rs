@@ -164,3 +164,23 @@ pub const PATTERNS_PER_RESULT: usize = 300;
 pub const PATTERN_WORDS_MAX: usize = 256;
 /// The maximum number of bytes of a line that pattern detection splits into words. The rest becomes one placeholder.
 pub const PATTERN_LINE_BYTES_MAX: usize = 2 * KIB;
+/// The most terms in a plain search. A pasted log line has far fewer words.
+pub const SEARCH_TERMS_MAX: usize = 256;
+/// The size from which a page of search results ends early, so that long records cannot exceed `QUERY_BYTES_MAX`.
+pub const PAGE_BYTES_MAX: usize = 8 * MIB;
+/// The most columns that a CSV export may add, and the most keys whose values one request counts.
+pub const SEARCH_NAMES_MAX: usize = 64;
+/// How long an export retries a page that fails for a transient reason. A failover takes a few seconds.
+pub const EXPORT_RETRY_FOR: Duration = Duration::from_secs(20);
+/// The delay between those retries.
+pub const EXPORT_RETRY_DELAY: Duration = Duration::from_millis(250);
+/// The default and the maximum number of values per name in a response with field counts.
+pub const COUNTED_VALUES_PER_RESULT: (usize, usize) = (10, 500);
+/// The most names whose values one query counts.
+pub const COUNTED_NAMES_MAX: usize = 200;
+/// When twice this many values of a name have been counted, the rarer half is dropped.
+pub const COUNTED_VALUES_KEPT: usize = 1_000;
+/// Longer values, such as stack traces, are not counted individually.
+pub const COUNTED_VALUE_BYTES_MAX: usize = 512;
+/// How often an idle tail reports its position, which also tells the client that the node is alive.
+pub const TAIL_HEARTBEAT: Duration = Duration::from_secs(5);

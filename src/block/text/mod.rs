@@ -16,6 +16,7 @@
 //! A template is stored only if at least `TEMPLATE_ROWS_MIN` lines in the block share it and it has at most `TEMPLATE_VARIABLES_MAX`
 //! variables. [`tokenize`] defines which parts of a line are variables.
 
+mod any_case;
 mod decoded;
 mod equal;
 mod find;
@@ -32,7 +33,7 @@ use super::values::{self, StringStorage};
 
 pub(super) use decoded::{LineInput, TokenizedLines};
 pub use find::LinePredicate;
-pub(super) use find::mark_pieces;
+pub(super) use find::{SubstringSearch, mark_pieces};
 pub use groups::{SimilarLines, SimilarLinesVisitor};
 pub(super) use needles::NumericSearchHints;
 pub use needles::SearchStrings;

@@ -6,6 +6,7 @@ use std::ops::Range;
 use aho_corasick::AhoCorasick;
 use memchr::memmem::Finder;
 
+use super::any_case::AnyCaseFinder;
 use super::patterns::TemplatePatterns;
 use super::tokenize::is_word;
 
@@ -26,6 +27,7 @@ pub struct SearchStrings {
 enum MultiStringSearcher {
     One(Box<Finder<'static>>),
     Any(AhoCorasick),
+    AnyCase(AnyCaseFinder),
 }
 
 /// Describes which search strings can occur in integer- or hex-encoded values.
@@ -33,17 +35,20 @@ enum MultiStringSearcher {
 pub(in super::super) struct NumericSearchHints {
     /// The length of the shortest search string that consists only of decimal digits.
     pub(in super::super) number: Option<usize>,
-    /// Whether any search string consists only of lowercase hex digits.
-    pub(in super::super) hex: bool,
+    /// The length of the shortest search string that consists only of lowercase hex digits.
+    pub(in super::super) hex: Option<usize>,
+    /// Whether any search string consists only of digits, points and minus signs.
+    pub(in super::super) decimal: bool,
 }
 
 impl NumericSearchHints {
     pub(in super::super) fn of<'a>(texts: impl Iterator<Item = &'a [u8]>) -> Self {
         texts.fold(Self::default(), |known, text| {
-            let length = text.iter().all(u8::is_ascii_digit).then_some(text.len());
+            let shortest = |known: Option<usize>, fits: bool| known.into_iter().chain(fits.then_some(text.len())).min();
             Self {
-                number: known.number.into_iter().chain(length).min(),
-                hex: known.hex || text.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')),
+                number: shortest(known.number, text.iter().all(u8::is_ascii_digit)),
+                hex: shortest(known.hex, text.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))),
+                decimal: known.decimal || text.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'.' | b'-')),
             }
         })
     }
@@ -66,9 +71,20 @@ impl SearchStrings {
                 MultiStringSearcher::Any(build_automaton(&texts))
             }
         };
+        Some(Self::with_finder(finder, &texts))
+    }
+
+    /// Prepares a search for one string that ignores ASCII case. Returns `None` if it is empty. Its cost can grow with the string's length.
+    pub fn in_any_case(text: &[u8]) -> Option<Self> {
+        let finder = (!text.is_empty()).then(|| MultiStringSearcher::AnyCase(AnyCaseFinder::new(text)))?;
+        Some(Self::with_finder(finder, &[text.to_ascii_lowercase()]))
+    }
+
+    fn with_finder(finder: MultiStringSearcher, texts: &[Vec<u8>]) -> Self {
         let digits = NumericSearchHints::of(texts.iter().map(Vec::as_slice));
         let fits_a_word = texts.iter().any(|text| text.iter().all(|byte| is_word(*byte)));
-        Some(Self { finder, fits_a_word, template_patterns: TemplatePatterns::new(&texts), digits })
+        let template_patterns = TemplatePatterns::new(texts, matches!(finder, MultiStringSearcher::AnyCase(_)));
+        Self { finder, fits_a_word, template_patterns, digits }
     }
 
     /// Returns the range of the search string occurrence in `text` that ends first. Ties are broken arbitrarily.
@@ -77,6 +93,7 @@ impl SearchStrings {
         match &self.finder {
             MultiStringSearcher::One(finder) => finder.find(text).map(|at| at..at + finder.needle().len()),
             MultiStringSearcher::Any(all) => all.find(text).map(|found| found.range()),
+            MultiStringSearcher::AnyCase(finder) => finder.find(text).map(|at| at..at + finder.len()),
         }
     }
 
@@ -91,6 +108,7 @@ impl SearchStrings {
         match &self.finder {
             MultiStringSearcher::One(finder) => finder.find(text).is_some(),
             MultiStringSearcher::Any(all) => all.is_match(text),
+            MultiStringSearcher::AnyCase(finder) => finder.find(text).is_some(),
         }
     }
 }

@@ -12,6 +12,7 @@ use aho_corasick::AhoCorasick;
 use memchr::memmem::Finder;
 use millpond_base::mutant;
 
+use super::any_case::AnyCaseFinder;
 use super::needles::{NumericSearchHints, build_automaton};
 use super::tokenize::{QUOTED, WORD, is_word};
 
@@ -30,18 +31,25 @@ pub(super) struct WordCondition {
     /// The accepted words, sorted and deduplicated.
     pub(super) tokens: Vec<Vec<u8>>,
     pub(super) digits: NumericSearchHints,
+    /// Whether ASCII case is ignored. There is then only one token.
+    any_case: bool,
 }
 
 impl WordCondition {
-    fn new(match_mode: WordMatchMode, tokens: BTreeSet<&[u8]>) -> Self {
+    fn new(match_mode: WordMatchMode, tokens: BTreeSet<&[u8]>, any_case: bool) -> Self {
         let digits = NumericSearchHints::of(tokens.iter().copied());
-        Self { match_mode, tokens: tokens.into_iter().map(<[u8]>::to_vec).collect(), digits }
+        Self { match_mode, tokens: tokens.into_iter().map(<[u8]>::to_vec).collect(), digits, any_case }
     }
 
     /// Returns true if the value satisfies the condition.
     pub(super) fn match_mode(&self, value: &[u8]) -> bool {
         let is_known = |part: &[u8]| self.tokens.binary_search_by(|word| word.as_slice().cmp(part)).is_ok();
         match (self.match_mode, self.tokens.as_slice()) {
+            (mode, [word]) if self.any_case => value.len().checked_sub(word.len()).is_some_and(|spare| match mode {
+                WordMatchMode::Whole => value.eq_ignore_ascii_case(word),
+                WordMatchMode::Prefix => value[..word.len()].eq_ignore_ascii_case(word),
+                WordMatchMode::Suffix => value[spare..].eq_ignore_ascii_case(word),
+            }),
             (WordMatchMode::Prefix, [word]) => value.starts_with(word),
             (WordMatchMode::Suffix, [word]) => value.ends_with(word),
             (WordMatchMode::Whole, _) => is_known(value),
@@ -76,6 +84,7 @@ pub(super) struct TemplatePatterns {
 enum PatternSearcher {
     OneByOne(Vec<Finder<'static>>),
     Together(AhoCorasick),
+    AnyCase(Vec<AnyCaseFinder>),
 }
 
 /// Up to this many patterns, separate searches are faster than an automaton.
@@ -192,7 +201,8 @@ fn quoted_patterns(text: &[u8]) -> Vec<Vec<u8>> {
 }
 
 impl TemplatePatterns {
-    pub(super) fn new(texts: &[Vec<u8>]) -> Self {
+    /// With `any_case`, there must be one text, in lower case.
+    pub(super) fn new(texts: &[Vec<u8>], any_case: bool) -> Self {
         let (mut uncertain, mut known) = (BTreeSet::new(), BTreeMap::<_, Vec<(WordMatchMode, BTreeSet<&[u8]>)>>::new());
         for text in texts {
             // If the search string contains a byte that templates use as a placeholder, a templated line can only match inside a quoted
@@ -211,7 +221,7 @@ impl TemplatePatterns {
         }
         let known = known.into_iter().map(|(bytes, tokens)| {
             let tokens: Vec<WordCondition> =
-                tokens.into_iter().map(|(fit, tokens)| WordCondition::new(fit, tokens)).collect();
+                tokens.into_iter().map(|(fit, tokens)| WordCondition::new(fit, tokens, any_case)).collect();
             let is_certain = tokens.len() <= 1 || tokens.iter().all(|tokens| tokens.tokens.len() == 1);
             TemplateSearchPattern { bytes, tokens, is_certain }
         });
@@ -219,7 +229,9 @@ impl TemplatePatterns {
             uncertain.into_iter().map(|bytes| TemplateSearchPattern { bytes, tokens: Vec::new(), is_certain: false });
         let patterns: Vec<TemplateSearchPattern> = known.chain(uncertain).collect();
         let bytes = patterns.iter().map(|pattern_match| &pattern_match.bytes);
-        let finder = if patterns.len() <= FEW_PATTERNS {
+        let finder = if any_case {
+            PatternSearcher::AnyCase(bytes.map(|bytes| AnyCaseFinder::new(bytes)).collect())
+        } else if patterns.len() <= FEW_PATTERNS {
             PatternSearcher::OneByOne(bytes.map(|bytes| Finder::new(bytes).into_owned()).collect())
         } else {
             PatternSearcher::Together(build_automaton(&bytes.cloned().collect::<Vec<_>>()))
@@ -231,17 +243,28 @@ impl TemplatePatterns {
     pub(super) fn each(&self, templates: &[u8], visit: &mut dyn FnMut(&TemplateSearchPattern, usize)) {
         match &self.finder {
             PatternSearcher::OneByOne(finders) => {
-                for (pattern_match, finder) in self.patterns.iter().zip(finders) {
-                    let mut at = 0;
-                    while let Some(hit) = finder.find(&templates[at..]) {
-                        visit(pattern_match, at + hit);
-                        at += hit + 1;
-                    }
-                }
+                self.each_in_turn(templates, |at, text| finders[at].find(text), visit)
             }
+            PatternSearcher::AnyCase(finders) => self.each_in_turn(templates, |at, text| finders[at].find(text), visit),
             PatternSearcher::Together(all) => {
                 let found = all.find_overlapping_iter(templates);
                 found.for_each(|found| visit(&self.patterns[found.pattern().as_usize()], found.start()));
+            }
+        }
+    }
+
+    /// Like [`TemplatePatterns::each`]. `find` searches a text for the pattern with the given index.
+    fn each_in_turn(
+        &self,
+        templates: &[u8],
+        find: impl Fn(usize, &[u8]) -> Option<usize>,
+        visit: &mut dyn FnMut(&TemplateSearchPattern, usize),
+    ) {
+        for (index, pattern) in self.patterns.iter().enumerate() {
+            let mut at = 0;
+            while let Some(hit) = find(index, &templates[at..]) {
+                visit(pattern, at + hit);
+                at += hit + 1;
             }
         }
     }
@@ -265,7 +288,7 @@ mod tests {
         let pattern_match = |pattern_match: &TemplateSearchPattern| {
             (shown(&pattern_match.bytes), pattern_match.tokens.iter().map(tokens).collect(), pattern_match.is_certain)
         };
-        TemplatePatterns::new(&texts).patterns.iter().map(pattern_match).collect()
+        TemplatePatterns::new(&texts, false).patterns.iter().map(pattern_match).collect()
     }
 
     #[test]

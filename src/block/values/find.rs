@@ -88,7 +88,8 @@ impl ValueEncoding {
                 }
             }
             Self::Numbers { .. } if fits.digits().number.is_none() => {}
-            Self::Hex { .. } if !fits.digits().hex => {}
+            Self::Decimals { .. } if !fits.digits().decimal => {}
+            Self::Hex { digits, .. } if fits.digits().hex.is_none_or(|len| len > usize::from(*digits)) => {}
             Self::Constant { .. }
             | Self::Numbers { .. }
             | Self::Decimals { .. }
@@ -232,7 +233,7 @@ fn number(word: &[u8]) -> Option<u64> {
 
 impl ValuesReader {
     /// Returns, for each string value, whether it contains a search string.
-    fn texts_with(&self, needles: &SearchStrings) -> Result<Vec<MatchVerdict>, BlockError> {
+    pub(in super::super) fn texts_with(&self, needles: &SearchStrings) -> Result<Vec<MatchVerdict>, BlockError> {
         match self.columns.texts {
             StringStorage::Whole(..) => {
                 let DecodedStrings { ends, bytes } = self.texts()?;
@@ -262,7 +263,7 @@ impl ValuesReader {
         variables: impl Iterator<Item = u32>,
         mut visit: impl FnMut(u32, MatchedPositions),
     ) -> Result<(), BlockError> {
-        let NumericSearchHints { number, hex: is_hex } = needles.digits;
+        let (number, is_hex) = (needles.digits.number, needles.digits.hex.is_some());
         let mut texts = self.texts_with(needles)?;
         let in_texts = texts.contains(&MatchVerdict::Yes);
         // Also search the encodings column, because that is where constant values are stored.

@@ -7,7 +7,7 @@ use super::kubernetes::{self, PodMetadata};
 use super::{RawRecord, RecordNormalizer, is_valid_label_value};
 
 /// The label that names a record's service.
-pub(crate) const SERVICE_NAME: &str = "service_name";
+pub(crate) const SERVICE_NAME: &str = millpond_base::label::SERVICE_LABEL;
 const HOST: &str = "host";
 
 /// The labels that `service_name` is derived from, in order of preference. This is Loki's list.

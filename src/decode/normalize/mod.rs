@@ -29,8 +29,8 @@ pub(crate) use self::kubernetes::stable_tag;
 pub use self::labels::SERVICE_LABELS;
 pub(crate) use self::labels::{SERVICE_NAME, service_of_labels};
 pub(crate) use self::level::{
-    DETECTED_LEVEL, LogSeverity, SEVERITIES, of_fields as level_of_fields, of_line as level_of_line, split_priority,
-    without_colors_at_start,
+    DETECTED_LEVEL, LogSeverity, SEVERITIES, level_of_priority, of_fields as level_of_fields, of_line as level_of_line,
+    split_priority, without_colors_at_start,
 };
 pub use self::repair::{ORIGINAL_TIMESTAMP, RecordRepair, TRUNCATED, fit};
 pub(crate) use self::time::{in_likely_unit, time_of_value};
@@ -138,7 +138,7 @@ impl RawRecord {
     /// Returns the `detected_level` field if the level is already determined. Otherwise [`finish`] derives it from the stored record.
     pub fn level_field(&self) -> Option<(SharedText, SharedText)> {
         let level = self.level.filter(|_| self.fields.iter().all(|(name, _)| *name != DETECTED_LEVEL))?;
-        Some((DETECTED_LEVEL, level.text()))
+        Some((DETECTED_LEVEL, SharedText::from_static(level.name())))
     }
 }
 

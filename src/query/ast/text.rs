@@ -246,6 +246,8 @@ impl fmt::Display for PipelineStage {
             Self::Drop(choices) => write!(f, "| drop {}", CommaSeparated(choices)),
             Self::Keep(choices) => write!(f, "| keep {}", CommaSeparated(choices)),
             Self::Decolorize => f.write_str("| decolorize"),
+            Self::Search(text) => write!(f, "| search {}", QuotedLogqlString(text)),
+            Self::Extract => f.write_str("| extract()"),
         }
     }
 }

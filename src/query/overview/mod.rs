@@ -1,20 +1,26 @@
 //! Overview queries, which summarize logs instead of returning them: index stats, volume, detected labels and fields, and patterns.
 //!
 //! Shards receive an [`OverviewOperation`] and return a [`PartialOverview`]. [`OverviewMerger`] merges these in any order. Responses follow
-//! Loki's HTTP API (<https://grafana.com/docs/loki/latest/reference/loki-http-api/>).
+//! Loki's HTTP API (<https://grafana.com/docs/loki/latest/reference/loki-http-api/>), except for `trends` and `field_counts`, which
+//! docs/SEARCH.md describes.
 
 pub mod detected;
+pub mod distribution;
+pub mod field_counts;
 pub mod patterns;
+pub mod trends;
 pub mod volume;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use detected::{DetectedFieldAccumulator, FieldsQuery, PartialField};
+use field_counts::{FieldCounts, FieldCountsQuery};
 use millpond_base::label::Labels;
 use millpond_base::limits;
 use patterns::{PartialPattern, PatternMiner, PatternsQuery};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use trends::{PartialTrends, TrendsQuery};
 use volume::{PartialVolume, VolumeAccumulator, VolumeGrouping, VolumeQuery};
 
 use super::ast::LogQlExpr;
@@ -45,9 +51,13 @@ pub enum OverviewQuery {
     Values(FieldsQuery),
     /// Common line patterns.
     Patterns(PatternsQuery),
+    /// The patterns of a log query's result.
+    Trends(TrendsQuery),
+    /// The value counts of a log query's result, with the maximum number of values per name.
+    FieldCounts(FieldCountsQuery, u32),
 }
 
-/// The work that a shard does for a stats, volume, detected fields or patterns query.
+/// The work that a shard does for an overview query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum OverviewOperation {
     /// Counts bytes and records per series.
@@ -56,16 +66,22 @@ pub enum OverviewOperation {
     Fields(FieldsQuery),
     /// Finds common line patterns.
     Patterns(PatternsQuery),
+    /// Finds the patterns of the records that pass a pipeline.
+    Trends(TrendsQuery),
+    /// Counts the values of the records that pass a pipeline.
+    FieldCounts(FieldCountsQuery),
 }
 
-/// One shard's partial result for a stats, volume, detected fields or patterns query.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// One shard's partial result for an overview query.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum PartialOverview {
     /// Byte and record counts per series.
     Volume(PartialVolume),
     /// Detected fields, sorted by name.
     Fields(Vec<PartialField>),
     Patterns(Vec<PartialPattern>),
+    Trends(PartialTrends),
+    FieldCounts(FieldCounts),
 }
 
 /// A detected field in a response.
@@ -103,6 +119,8 @@ pub enum OverviewResult {
     Values(Vec<String>, u32),
     /// Patterns, the most frequent first.
     Patterns(EvalPoints, Vec<patterns::LogPattern>),
+    /// The response body of a query for trends or field counts.
+    Body(Value),
 }
 
 /// The parameters of a volume query.
@@ -223,6 +241,8 @@ impl OverviewQuery {
             Self::Labels(query) => return vec![ShardOperation::Streams(query.clone())],
             Self::Fields(query) | Self::Values(query) => OverviewOperation::Fields(query.clone()),
             Self::Patterns(query) => OverviewOperation::Patterns(query.clone()),
+            Self::Trends(query) => OverviewOperation::Trends(query.clone()),
+            Self::FieldCounts(query, _) => OverviewOperation::FieldCounts(query.clone()),
         };
         vec![ShardOperation::Overview(want)]
     }
@@ -233,8 +253,10 @@ impl OverviewOperation {
     pub(super) fn is_valid(&self) -> bool {
         match self {
             Self::Volume(query) => query.buckets.is_valid(),
-            Self::Fields(_) => true,
-            Self::Patterns(query) => query.buckets.is_valid(),
+            Self::Fields(_) | Self::FieldCounts(_) => true,
+            Self::Patterns(PatternsQuery { buckets, .. }) | Self::Trends(TrendsQuery { buckets, .. }) => {
+                buckets.is_valid()
+            }
         }
     }
 }
@@ -245,6 +267,9 @@ enum OverviewState {
     Labels(BTreeMap<String, BTreeSet<String>>),
     Fields(DetectedFieldAccumulator),
     Patterns(PatternMiner),
+    /// The patterns, and the number of records in the requested period.
+    Trends(PatternMiner, u64),
+    FieldCounts(FieldCounts),
 }
 
 /// Merges the shards' partial results for a stats, volume, detected labels, detected fields or patterns query.
@@ -266,6 +291,8 @@ impl OverviewMerger {
                 OverviewState::Fields(DetectedFieldAccumulator::new(query))
             }
             OverviewQuery::Patterns(query) => OverviewState::Patterns(PatternMiner::new(query.buckets)),
+            OverviewQuery::Trends(query) => OverviewState::Trends(PatternMiner::new(query.buckets), 0),
+            OverviewQuery::FieldCounts(query, _) => OverviewState::FieldCounts(FieldCounts::new(query)),
         };
         Self { overview: overview.clone(), parts, bytes: 0 }
     }
@@ -278,6 +305,13 @@ impl OverviewMerger {
             (OverviewState::Patterns(held), PartialData::Overview(PartialOverview::Patterns(found))) => {
                 found.into_iter().for_each(|pattern| held.merge(pattern));
             }
+            (OverviewState::Trends(held, records), PartialData::Overview(PartialOverview::Trends(found))) => {
+                found.patterns.into_iter().for_each(|pattern| held.merge(pattern));
+                *records = records.saturating_add(found.records);
+            }
+            (OverviewState::FieldCounts(held), PartialData::Overview(PartialOverview::FieldCounts(found))) => {
+                held.merge(found)
+            }
             (OverviewState::Labels(held), PartialData::Series(found)) => {
                 for (name, value) in found.into_iter().flatten() {
                     self.bytes += name.len() + value.len() + ITEM_BYTES;
@@ -288,7 +322,9 @@ impl OverviewMerger {
                 OverviewState::Volume(_)
                 | OverviewState::Labels(_)
                 | OverviewState::Fields(_)
-                | OverviewState::Patterns(_),
+                | OverviewState::Patterns(_)
+                | OverviewState::Trends(..)
+                | OverviewState::FieldCounts(_),
                 _,
             ) => {
                 return None;
@@ -298,7 +334,8 @@ impl OverviewMerger {
             OverviewState::Volume(held) => held.bytes(),
             OverviewState::Labels(_) => self.bytes,
             OverviewState::Fields(held) => held.bytes(),
-            OverviewState::Patterns(held) => held.bytes(),
+            OverviewState::Patterns(held) | OverviewState::Trends(held, _) => held.bytes(),
+            OverviewState::FieldCounts(held) => held.bytes(),
         })
     }
 
@@ -327,7 +364,15 @@ impl OverviewMerger {
                 let buckets = miner.buckets();
                 OverviewResult::Patterns(buckets, miner.patterns())
             }
-            (OverviewState::Volume(_), _) => unreachable!("volume is merged only for stats and volume queries"),
+            (OverviewState::Trends(miner, records), OverviewQuery::Trends(query)) => {
+                OverviewResult::Body(query.response(miner, records))
+            }
+            (OverviewState::FieldCounts(counts), OverviewQuery::FieldCounts(query, limit)) => {
+                OverviewResult::Body(counts.response(&query, limit as usize))
+            }
+            (OverviewState::Volume(_) | OverviewState::Trends(..) | OverviewState::FieldCounts(_), _) => {
+                unreachable!("the state was created for the query")
+            }
         };
         ResultData::Overview(result)
     }
@@ -364,6 +409,7 @@ impl OverviewResult {
             Self::Fields(fields, limit) => {
                 json!({ "fields": fields.iter().map(DetectedField::json).collect::<Value>(), "limit": limit })
             }
+            Self::Body(body) => body.clone(),
             Self::Values(values, limit) => json!({ "values": values, "limit": limit }),
             Self::Patterns(buckets, patterns) => {
                 let samples = |pattern: &patterns::LogPattern| {

@@ -489,13 +489,18 @@ impl PatternMiner {
     }
 
     /// Returns the most frequent patterns.
-    pub fn patterns(mut self) -> Vec<LogPattern> {
+    pub fn patterns(self) -> Vec<LogPattern> {
+        self.all_patterns().take(PATTERNS_PER_RESULT).collect()
+    }
+
+    /// Returns all patterns that are held, the most frequent first.
+    pub(super) fn all_patterns(mut self) -> impl Iterator<Item = LogPattern> {
         let shown = |cluster: PatternCluster| LogPattern {
             text: cluster.text(),
             level: cluster.level,
             samples: cluster.samples.into_iter().collect(),
         };
-        self.take_merged().into_iter().take(PATTERNS_PER_RESULT).map(shown).collect()
+        self.take_merged().into_iter().map(shown)
     }
 }
 

@@ -92,7 +92,12 @@ impl LogQlParser {
                 if self.take_word("unwrap") {
                     return self.unwrap().map(Some);
                 }
-                stages.push(self.stage()?);
+                let stage = self.stage()?;
+                if matches!(stage, PipelineStage::Search(_)) && !stages.iter().all(PipelineStage::is_filter) {
+                    let expected = "search before any parser or formatter".to_owned();
+                    return Err(position.error(ParseErrorKind::Expected { expected, found: "it after one".to_owned() }));
+                }
+                stages.push(stage);
             } else {
                 return Ok(None);
             }
@@ -157,6 +162,9 @@ impl LogQlParser {
             "drop" => self.comma_separated(Self::label_selection).map(PipelineStage::Drop),
             "keep" => self.comma_separated(Self::label_selection).map(PipelineStage::Keep),
             "decolorize" => Ok(PipelineStage::Decolorize),
+            // Loki has neither stage, so a label filter with one of these names keeps its meaning.
+            "search" if matches!(self.peek(), LogQlToken::Text(_)) => self.string().map(PipelineStage::Search),
+            "extract" if self.take_symbol("(") => self.symbol(")").map(|()| PipelineStage::Extract),
             _ => {
                 self.at = at;
                 self.label_filter().map(PipelineStage::Labels)

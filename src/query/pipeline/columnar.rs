@@ -17,7 +17,7 @@ use super::labels::{CompiledLabelFilter, LabelTest, Verdict};
 use super::layout::LayoutCache;
 use super::projection::{ParsedLabels, Projection, ProjectionOutcome};
 use super::unwrap::{CompiledUnwrap, Unwrapped};
-use super::{CompiledStage, LogPipeline, StructuredParser};
+use super::{ChunkFilters, CompiledStage, LogPipeline, StructuredParser};
 use crate::ast::LabelGrouping;
 
 /// A filter drops this many consecutive rows in one step if all fail.
@@ -33,6 +33,8 @@ pub struct ColumnarPlan {
     /// Whether that leaves no stage, and `unwrap` and the grouping can run on columns too.
     is_complete: bool,
     layouts: LayoutCache,
+    /// The layouts for the names in the pipeline's searches.
+    search_layouts: LayoutCache,
 }
 
 impl ColumnarPlan {
@@ -41,6 +43,14 @@ impl ColumnarPlan {
         let mut plan = Self::new(pipeline, Some(Vec::new()));
         // Without filters after it, the parser drops no row.
         plan.parser = plan.parser.filter(|(filters, _)| *filters > 0);
+        plan
+    }
+
+    /// Plans a query that reads the stream labels and fields of the rows that pass, and of their extracted labels only `extracted`.
+    pub fn for_labels(pipeline: &LogPipeline, extracted: &[String]) -> Self {
+        let mut plan =
+            Self::new(pipeline, extracted.iter().all(|name| is_plain_name(name)).then(|| extracted.to_vec()));
+        plan.parser = plan.parser.filter(|(filters, names)| *filters > 0 || !names.is_empty());
         plan
     }
 
@@ -81,15 +91,32 @@ impl ColumnarPlan {
         names.sort_unstable();
         names.dedup();
         let parser = (stages > 0).then_some((filters.len(), names));
-        Self { has_stored_filters, parser, is_complete, layouts: LayoutCache::default() }
+        Self {
+            has_stored_filters,
+            parser,
+            is_complete,
+            layouts: LayoutCache::default(),
+            search_layouts: LayoutCache::default(),
+        }
     }
 
     /// Returns the memory used, in bytes.
     pub fn bytes(&self) -> usize {
-        self.layouts.bytes
+        self.layouts.bytes + self.search_layouts.bytes
     }
 
-    /// Runs the planned stages of `pipeline` on the selected rows, which must have passed its leading line filters.
+    /// Removes the rows that fail the pipeline's searches, or its line filters on the stored line.
+    pub fn apply_leading_filters(
+        &mut self,
+        pipeline: &LogPipeline,
+        (records, filters): (&RecordReader, &mut dyn ChunkFilters),
+        rows: &mut RowSelection,
+    ) -> Result<(), BlockError> {
+        pipeline.leading_line_filters.filter_rows(records, rows)?;
+        pipeline.search.iter().try_for_each(|search| search.retain(records, filters, &mut self.search_layouts, rows))
+    }
+
+    /// Runs the planned stages of `pipeline` on the selected rows, which must have passed its leading filters.
     pub fn run<'a>(
         &mut self,
         pipeline: &LogPipeline,
@@ -133,8 +160,11 @@ fn is_columnar(filter: &CompiledLabelFilter) -> bool {
 }
 
 impl LogPipeline {
-    /// Returns the first stage after the label filters on stored data, if it is `| json` or `| logfmt`.
+    /// Returns the first stage after the label filters on stored data, if it is `| json`, `| logfmt` or `| extract()`.
     fn structured_parser(&self) -> Option<StructuredParser<'_>> {
+        if let Some(CompiledStage::Extract) = self.steps.first() {
+            return Some(StructuredParser::Keys);
+        }
         if let Some(CompiledStage::Json(parser)) = self.steps.first() {
             return Some(StructuredParser::Json(parser));
         }
@@ -235,8 +265,8 @@ impl LabelColumns<'_> {
         Ok(out)
     }
 
-    /// Maps a label's value in each of `rows`. A stream label takes precedence over all others.
-    fn map<M: ValueMapper>(&self, name: &str, rows: &[u32], mapper: &mut M) -> Result<Vec<M::Output>, BlockError> {
+    /// Maps a label's value in each of `rows`, an ascending subset of [`LabelColumns::rows`]. A stream label takes precedence over all others.
+    pub fn map<M: ValueMapper>(&self, name: &str, rows: &[u32], mapper: &mut M) -> Result<Vec<M::Output>, BlockError> {
         let mut out = self.map_record_label(name, rows, mapper)?;
         self.by_stream(rows, |stream, positions| {
             if let Some(value) = self.records.streams()[stream].labels.get(name) {

@@ -22,7 +22,7 @@ fn unextracted(name: &str) -> Option<&str> {
 
 /// Returns true if a label with this name can only come from a stream label, field or key of the same name. Others may have been renamed
 /// after a collision, or describe an error.
-pub(super) fn is_plain_name(name: &str) -> bool {
+pub(crate) fn is_plain_name(name: &str) -> bool {
     unextracted(name).is_none() && name != ERROR && name != ERROR_DETAILS
 }
 

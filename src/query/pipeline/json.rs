@@ -400,7 +400,7 @@ struct FlattenedObject<'l> {
 }
 
 /// Extracts the scalars of an object, joining nested keys with `_`. Skips arrays and `null`.
-fn flatten<'l>(line: &'l str, found: LabelSink<'_, 'l>) -> Result<(), LineParseError> {
+pub(super) fn flatten<'l>(line: &'l str, found: LabelSink<'_, 'l>) -> Result<(), LineParseError> {
     let mut flat = FlattenedObject::default();
     let mut reader = JsonReader::new(line);
     reader.object(&mut |reader, key| match reader.peek() {

@@ -12,6 +12,7 @@ use millpond_base::limits::{SCAN_LAYOUT_BYTES_CACHED, TEMPLATE_VARIABLES_MAX};
 use millpond_block::{BlockError, CharClass, LinePiece, QUOTED, StoredTemplate, WORD};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::extract::is_json;
 use super::fields::PipelineErrorKind;
 use super::logfmt::LogfmtParser;
 use super::projection::{Projection, ProjectionOutcome};
@@ -221,7 +222,8 @@ fn roles(parser: StructuredParser<'_>, template: &[u8]) -> Option<Vec<VariableRo
     }
     match parser {
         StructuredParser::Json(_) => json_roles(template),
-        StructuredParser::Logfmt(_) => logfmt_roles(template),
+        StructuredParser::Keys if is_json(template) => json_roles(template),
+        StructuredParser::Logfmt(_) | StructuredParser::Keys => logfmt_roles(template),
     }
 }
 

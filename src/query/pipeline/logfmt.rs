@@ -21,6 +21,9 @@ pub(super) struct LogfmtParser {
 }
 
 impl LogfmtParser {
+    /// The stage without flags or arguments.
+    pub(super) const PLAIN: Self = Self { strict: false, keep_empty: false, keys: Vec::new() };
+
     pub(super) fn new(strict: bool, keep_empty: bool, fields: &[LabelExtraction]) -> Self {
         let keys = fields.iter().map(|field| (field.label.clone(), field.expression.clone())).collect();
         Self { strict, keep_empty, keys }

@@ -5,6 +5,7 @@
 //! Scans run what they can of a pipeline on whole columns first (`columnar`), and skip blocks that lack what it requires (`required`).
 
 mod columnar;
+mod extract;
 mod fields;
 mod format;
 mod grouping;
@@ -15,14 +16,18 @@ mod logfmt;
 mod projection;
 mod regexp;
 mod required;
+mod search;
 #[cfg(test)]
 mod tests;
 mod unpack;
 mod unwrap;
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 pub use columnar::{ColumnarPlan, LabelColumns};
+pub use extract::line_keys;
+pub(super) use fields::is_plain_name;
 pub use fields::{ERROR, ERROR_DETAILS, LabelOrigin, PipelineErrorKind, RecordLabels, matches_any_name, visible_name};
 pub(super) use json::paths as json_paths;
 pub use required::{ChunkFilters, RequiredContent};
@@ -33,6 +38,7 @@ use super::capture::PatternExpr;
 use super::error::{ParseErrorKind, QueryError};
 use super::filters::{LineFilters, invalid_argument};
 use super::lexer::TextPosition;
+use extract::KeyParser;
 use fields::LabelLimitExceeded;
 use format::{KeepOrDropStage, LabelFormatter, LineFormatter};
 use json::JsonParser;
@@ -41,6 +47,7 @@ use logfmt::LogfmtParser;
 use millpond_base::label::Labels;
 use millpond_base::limits::QUERY_REGEXES_MAX;
 use regexp::RegexpParser;
+use search::CompiledSearch;
 
 /// A stored record, as input to a pipeline.
 #[derive(Clone, Copy, Debug)]
@@ -91,16 +98,19 @@ impl<'a> ProcessedRecord<'a> {
     }
 
     fn parse(&mut self, parser: &'a impl LineParser) {
+        if let Err(LineParseError { failure, details }) = self.try_parse(parser) {
+            self.fields.set_error(failure, details);
+        }
+    }
+
+    fn try_parse(&mut self, parser: &'a impl LineParser) -> Result<(), LineParseError> {
         let Self { line, fields } = self;
-        let parsed = match line {
+        match line {
             Cow::Borrowed(line) => parser.parse(line, &mut |name, value| fields.extract(name, value)),
             // An earlier stage rewrote the line and a later one may replace it again, so the extracted labels must be copied instead of
             // borrowing from it.
             Cow::Owned(line) => parser
                 .parse(line, &mut |name, value| fields.extract(name.into_owned().into(), value.into_owned().into())),
-        };
-        if let Err(LineParseError { failure, details }) = parsed {
-            fields.set_error(failure, details);
         }
     }
 }
@@ -118,6 +128,7 @@ enum CompiledStage {
     LabelFormat(LabelFormatter),
     Keep(KeepOrDropStage),
     Decolorize,
+    Extract,
 }
 
 /// A parser of lines that consist of keys and values.
@@ -125,6 +136,8 @@ enum CompiledStage {
 enum StructuredParser<'a> {
     Json(&'a JsonParser),
     Logfmt(&'a LogfmtParser),
+    /// `| extract()`
+    Keys,
 }
 
 /// The `| pattern` parser.
@@ -142,6 +155,8 @@ impl LineParser for PatternStageParser {
 /// A compiled pipeline.
 pub struct LogPipeline {
     leading_line_filters: LineFilters,
+    /// All `| search` stages together.
+    search: Option<Arc<CompiledSearch>>,
     /// The label filters that precede all parsers and formatters, and so see only stream labels and structured metadata. `names` lists the
     /// labels they read.
     stored_filters: Vec<CompiledLabelFilter>,
@@ -161,6 +176,7 @@ impl LogPipeline {
         let (before, after) = stages.split_at(written);
         let leading: Vec<PipelineStage> = before.iter().filter(is_filter).cloned().collect();
         let rest = before.iter().filter(|stage| !is_filter(stage)).chain(after);
+        let rest = rest.filter(|stage| !matches!(stage, PipelineStage::Search(_)));
         let steps: Vec<CompiledStage> = rest.map(CompiledStage::new).collect::<Result<_, _>>()?;
         if steps.iter().map(CompiledStage::regexes_of_templates).sum::<usize>() > QUERY_REGEXES_MAX {
             let cause =
@@ -173,7 +189,8 @@ impl LogPipeline {
         let stored_filters: Vec<CompiledLabelFilter> = stored.into_iter().filter_map(condition).collect();
         let mut names = Vec::new();
         stored_filters.iter().for_each(|condition| condition.add_names(&mut names));
-        Ok(Self { leading_line_filters: LineFilters::new(&leading)?, stored_filters, names, steps })
+        let search = CompiledSearch::new(stages)?.map(Arc::new);
+        Ok(Self { leading_line_filters: LineFilters::new(&leading)?, search, stored_filters, names, steps })
     }
 
     /// Returns true if the pipeline only filters on the stored line, stream labels and structured metadata, without parsing or formatting.
@@ -186,17 +203,22 @@ impl LogPipeline {
         matches_any_name(&self.names, name)
     }
 
-    /// Returns the line filters that apply to the stored line. [`LogPipeline::run`] assumes that the caller has applied them.
+    /// Returns the line filters that apply to the stored line.
     pub fn leading_line_filters(&self) -> &LineFilters {
         &self.leading_line_filters
     }
 
-    /// Returns true if the pipeline has no stages other than line filters.
-    pub fn has_only_line_filters(&self) -> bool {
+    /// Returns true if the pipeline has *leading filters*: searches, or line filters that apply to the stored line.
+    pub fn has_leading_filters(&self) -> bool {
+        !self.leading_line_filters.is_empty() || self.search.is_some()
+    }
+
+    /// Returns true if the pipeline has no stages other than leading filters.
+    pub fn has_only_leading_filters(&self) -> bool {
         self.stored_filters.is_empty() && self.steps.is_empty()
     }
 
-    /// Runs the pipeline on a record that has passed [`LogPipeline::leading_line_filters`]. Returns `None` if a stage drops it.
+    /// Runs the pipeline on a record that has passed [`ColumnarPlan::apply_leading_filters`]. Returns `None` if a stage drops it.
     pub fn run<'a>(&'a self, record: &PipelineInput<'a>) -> Option<ProcessedRecord<'a>> {
         let mut processed = ProcessedRecord::new(record);
         let passes = self.stored_filters.iter().all(|condition| condition.matches(&mut processed.fields))
@@ -217,7 +239,9 @@ fn writes_line(stage: &PipelineStage) -> bool {
         | PipelineStage::Labels(_)
         | PipelineStage::LabelFormat(_)
         | PipelineStage::Drop(_)
-        | PipelineStage::Keep(_) => false,
+        | PipelineStage::Keep(_)
+        | PipelineStage::Search(_)
+        | PipelineStage::Extract => false,
     }
 }
 
@@ -240,6 +264,8 @@ impl CompiledStage {
             PipelineStage::Drop(choices) => Self::Keep(KeepOrDropStage::new(choices, false)?),
             PipelineStage::Keep(choices) => Self::Keep(KeepOrDropStage::new(choices, true)?),
             PipelineStage::Decolorize => Self::Decolorize,
+            PipelineStage::Extract => Self::Extract,
+            PipelineStage::Search(_) => unreachable!("searches are compiled as leading filters"),
         })
     }
 
@@ -255,7 +281,8 @@ impl CompiledStage {
             | Self::Unpack
             | Self::Labels(_)
             | Self::Keep(_)
-            | Self::Decolorize => 0,
+            | Self::Decolorize
+            | Self::Extract => 0,
         }
     }
 
@@ -273,6 +300,8 @@ impl CompiledStage {
             Self::LabelFormat(writer) => writer.write(timestamp, record),
             Self::Keep(keep) => keep.apply(&mut record.fields),
             Self::Decolorize => format::decolorize(&mut record.line),
+            // The record keeps the labels that fit within its limits.
+            Self::Extract => drop(record.try_parse(&KeyParser)),
         }
         true
     }

@@ -15,6 +15,7 @@ use millpond_block::records::RecordReader;
 use millpond_block::selection::RowSelection;
 use millpond_block::{BlockError, LineTemplates, ValueMapper};
 
+use super::extract::{KeyParser, is_json};
 use super::fields::{LabelLimitExceeded, PipelineErrorKind};
 use super::layout::{LayoutCache, LayoutScope, TemplateLayout};
 use super::{LineParser, StructuredParser};
@@ -48,6 +49,7 @@ impl Projection<'_> {
         let named = match self.parser {
             StructuredParser::Json(parser) => parser.keys().any(has_digit),
             StructuredParser::Logfmt(parser) => parser.keys().any(has_digit),
+            StructuredParser::Keys => false,
         };
         named || self.names.iter().any(|name| has_digit(name))
     }
@@ -56,7 +58,11 @@ impl Projection<'_> {
     pub(super) fn parse(&self, line: &str, each: &mut dyn FnMut(usize, &str)) -> ProjectionOutcome {
         // The rest of a line can be ignored if it can cause no error and has too few bytes for too many labels.
         let may_stop = line.len() < 2 * EXTRACTED_MAX
-            && matches!(self.parser, StructuredParser::Logfmt(parser) if parser.is_plain());
+            && match self.parser {
+                StructuredParser::Json(_) => false,
+                StructuredParser::Logfmt(parser) => parser.is_plain(),
+                StructuredParser::Keys => !is_json(line.as_bytes()),
+            };
         let (mut labels, mut bytes, mut found) = (0, 0, Vec::new());
         let mut sink = |name: Cow<'_, str>, value: Cow<'_, str>| {
             (labels, bytes) = (labels + 1, bytes + name.len() + value.len());
@@ -70,6 +76,7 @@ impl Projection<'_> {
         let parsed = match self.parser {
             StructuredParser::Json(parser) => parser.parse(line, &mut sink),
             StructuredParser::Logfmt(parser) => parser.parse(line, &mut sink),
+            StructuredParser::Keys => KeyParser.parse(line, &mut sink),
         };
         match parsed.err().map(|error| error.failure) {
             _ if may_stop => ProjectionOutcome::Parsed(None),
@@ -167,7 +174,7 @@ impl<'a> ParsedLabels<'a> {
     }
 
     /// Maps a label's value in each of `rows`, an ascending subset of the parsed rows. `out` has one item per row, which must be the result
-    /// for the empty value.
+    /// for the empty value. It stays unchanged if the label is not one of the projection's.
     pub(super) fn map<M: ValueMapper>(
         &self,
         name: &str,
@@ -175,8 +182,7 @@ impl<'a> ParsedLabels<'a> {
         mapper: &mut M,
         out: &mut [M::Output],
     ) -> Result<(), BlockError> {
-        let label =
-            self.names.iter().position(|known| known == name).expect("the projection has every label that is read");
+        let Some(label) = self.names.iter().position(|known| known == name) else { return Ok(()) };
         if let Some((templates, layouts)) = &self.layouts {
             templates.map(rows, &|number| layouts[number].as_ref()?.labels[label].as_deref(), mapper, out)?;
         }

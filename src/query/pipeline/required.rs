@@ -1,6 +1,8 @@
 //! What a batch or block must contain for any of its records to pass a pipeline. Its Bloom filters can then rule it out unread, and
 //! a bundle's ID index can rule out whole segments.
 
+use std::sync::Arc;
+
 use millpond_base::label::Labels;
 use millpond_base::mutant;
 use millpond_block::ids::IdBloomKeys;
@@ -11,6 +13,7 @@ use millpond_storage::bundle::SegmentSet;
 use super::LogPipeline;
 use super::fields::{ERROR, ERROR_DETAILS};
 use super::labels::{CompiledLabelFilter, LabelTest};
+use super::search::CompiledSearch;
 
 /// The most values of one filter that are looked up. With more, some are false positives in most blocks.
 const VALUES_MAX: usize = 32;
@@ -28,7 +31,6 @@ pub trait ChunkFilters {
 }
 
 /// A condition that a batch or block meets if any of its records passes the pipeline.
-#[derive(Debug)]
 pub enum RequiredContent {
     /// The lines contain these IDs.
     Ids(IdBloomKeys),
@@ -41,6 +43,8 @@ pub enum RequiredContent {
         key: ValueKey,
         ids: Option<IdBloomKeys>,
     },
+    /// A record matches a plain search.
+    Search(Arc<CompiledSearch>),
     All(Vec<Self>),
     Any(Vec<Self>),
 }
@@ -57,7 +61,8 @@ impl RequiredContent {
         let parsed = pipeline.parsed_filters().filter_map(|filter| Self::of_filter(filter, true));
         let long_ids = pipeline.leading_line_filters.long_ids().iter();
         let long_ids = long_ids.map(|any| Self::Any(any.iter().cloned().map(Self::LongIds).collect()));
-        Self::All(ids.into_iter().chain(long_ids).chain(stored).chain(parsed).collect())
+        let search = pipeline.search.clone().map(Self::Search);
+        Self::All(ids.into_iter().chain(long_ids).chain(stored).chain(parsed).chain(search).collect())
     }
 
     /// Returns what a label filter requires, if anything. Set `is_parsed` if it follows `| json` or `| logfmt`.
@@ -106,6 +111,7 @@ impl RequiredContent {
         match self {
             Self::Ids(_) | Self::Label { .. } => SegmentSet::MAX,
             Self::LongIds(ids) => look_up(ids),
+            Self::Search(search) => search.segments(look_up),
             Self::All(all) => all
                 .iter()
                 .fold(SegmentSet::MAX, |set, required| if set == 0 { 0 } else { set & required.segments(look_up) }),
@@ -118,6 +124,7 @@ impl RequiredContent {
         match self {
             Self::Ids(ids) => chunk.may_contain_ids(ids),
             Self::LongIds(_) => true,
+            Self::Search(search) => search.may_be_in(chunk),
             Self::Label { name, value, key, ids } => {
                 !mutant!(SkipIgnoresStreamLabels) && chunk.any_stream(&|labels| labels.get(name) == Some(value))
                     || chunk.may_contain_value(*key)

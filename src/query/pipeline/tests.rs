@@ -507,9 +507,9 @@ fn line_filters_run_first_unless_an_earlier_stage_rewrites_the_line() {
     assert!(
         early.leading_line_filters().matches(b"ab")
             && !early.leading_line_filters().matches(b"a")
-            && !early.has_only_line_filters()
+            && !early.has_only_leading_filters()
     );
-    assert!(stages(&[contains("a")]).has_only_line_filters());
+    assert!(stages(&[contains("a")]).has_only_leading_filters());
     let unpacked = [PipelineStage::Unpack, contains("original")];
     assert!(stages(&unpacked).leading_line_filters().is_empty());
     assert!(run_stages(&unpacked, &none(), &[], r#"{"_entry": "original"}"#).is_some());

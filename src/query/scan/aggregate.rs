@@ -158,7 +158,7 @@ impl UnwrapAggregator {
     ) -> Result<ChunkProgress, QueryError> {
         let mut rows = chunk.select_rows(&self.windows.covered())?;
         let matched = rows.len() as u64;
-        chunk.apply_line_filters(&self.pipeline, &mut rows)?;
+        chunk.apply_leading_filters(&self.pipeline, &mut self.plan, &mut rows)?;
         if !rows.is_empty() {
             rows = self.aggregate_on_columns(chunk, &rows)?;
         }
@@ -195,7 +195,7 @@ impl UnwrapAggregator {
         Ok(columns.deferred())
     }
 
-    /// Runs the pipeline on rows that passed its leading line filters, and aggregates them. Returns the rows that are still unprocessed.
+    /// Runs the pipeline on rows that passed its leading filters, and aggregates them. Returns the rows that are still unprocessed.
     pub(super) fn process_rows(
         &mut self,
         chunk: &OpenChunk<'_>,

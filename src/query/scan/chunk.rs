@@ -10,14 +10,14 @@ use millpond_block::bloom::TenantSalt;
 use millpond_block::ids::IdBloomKeys;
 use millpond_block::minutes::MINUTE;
 use millpond_block::records::RecordReader;
-use millpond_block::rows::{ColumnProjection, DecodedRows, RecordsSummary};
+use millpond_block::rows::{ColumnProjection, DecodedRows, RecordsSummary, Stream};
 use millpond_block::selection::RowSelection;
 use millpond_block::value_keys::ValueKey;
 
 use super::source::ChunkSource;
 use super::stream_filter::StreamFilter;
 use crate::error::QueryError;
-use crate::pipeline::{ChunkFilters, LogPipeline};
+use crate::pipeline::{ChunkFilters, ColumnarPlan, LogPipeline};
 use crate::split::OffsetRange;
 
 /// If a query reads more tenants of one chunk, looking up each costs about as much as reading it.
@@ -30,14 +30,37 @@ pub(super) struct UnreadChunk<'a> {
     pub(super) streams: &'a mut StreamFilter,
 }
 
-impl UnreadChunk<'_> {
-    /// Returns true if `look_up` finds something for any tenant whose streams the query reads.
-    fn any_tenant(&mut self, look_up: impl Fn(TenantSalt) -> Result<bool, BlockError>) -> bool {
+/// A lookup in one of a chunk's Bloom filters.
+#[derive(Clone, Copy)]
+enum FilterLookup<'a> {
+    Ids(&'a IdBloomKeys),
+    Value(ValueKey),
+}
+
+impl FilterLookup<'_> {
+    fn may_be_in(self, source: &ChunkSource, tenant: TenantSalt) -> Result<bool, BlockError> {
+        match (self, source) {
+            (Self::Ids(ids), ChunkSource::Head(batch)) => batch.may_contain(ids, tenant),
+            (Self::Ids(ids), ChunkSource::Sealed(block)) => ids.may_be_in(block, block.len(), tenant),
+            (Self::Value(value), ChunkSource::Head(batch)) => batch.may_contain_value(value, tenant),
+            (Self::Value(value), ChunkSource::Sealed(block)) => value.may_be_in(block, block.len(), tenant),
+        }
+    }
+
+    /// Returns true if the lookup finds something for the tenant of any stream that `is_read` accepts.
+    fn for_any_tenant<'s>(
+        self,
+        source: &ChunkSource,
+        streams: impl Iterator<Item = &'s Stream>,
+        mut is_read: impl FnMut(&Stream) -> bool,
+    ) -> bool {
         let mut tenants: Vec<&str> = Vec::new();
-        for stream in self.source.streams() {
-            if !tenants.contains(&&*stream.tenant) && self.streams.visible_from(stream).is_some() {
+        for stream in streams {
+            if !tenants.contains(&&*stream.tenant) && is_read(stream) {
                 tenants.push(&stream.tenant);
-                if tenants.len() > TENANTS_LOOKED_UP_MAX || look_up(TenantSalt::of(&stream.tenant)).unwrap_or(true) {
+                if tenants.len() > TENANTS_LOOKED_UP_MAX
+                    || self.may_be_in(source, TenantSalt::of(&stream.tenant)).unwrap_or(true)
+                {
                     return true;
                 }
             }
@@ -46,21 +69,19 @@ impl UnreadChunk<'_> {
     }
 }
 
+impl UnreadChunk<'_> {
+    fn may_contain(&mut self, lookup: FilterLookup<'_>) -> bool {
+        lookup.for_any_tenant(self.source, self.source.streams(), |stream| self.streams.visible_from(stream).is_some())
+    }
+}
+
 impl ChunkFilters for UnreadChunk<'_> {
     fn may_contain_ids(&mut self, ids: &IdBloomKeys) -> bool {
-        let source = self.source;
-        self.any_tenant(|tenant| match source {
-            ChunkSource::Head(batch) => batch.may_contain(ids, tenant),
-            ChunkSource::Sealed(block) => ids.may_be_in(block, block.len(), tenant),
-        })
+        self.may_contain(FilterLookup::Ids(ids))
     }
 
     fn may_contain_value(&mut self, value: ValueKey) -> bool {
-        let source = self.source;
-        self.any_tenant(|tenant| match source {
-            ChunkSource::Head(batch) => batch.may_contain_value(value, tenant),
-            ChunkSource::Sealed(block) => value.may_be_in(block, block.len(), tenant),
-        })
+        self.may_contain(FilterLookup::Value(value))
     }
 
     fn any_stream(&mut self, test: &dyn Fn(&Labels) -> bool) -> bool {
@@ -82,7 +103,30 @@ pub(super) struct OpenChunk<'a> {
     pub(super) cut: Option<OffsetRange>,
 }
 
+impl ChunkFilters for &OpenChunk<'_> {
+    fn may_contain_ids(&mut self, ids: &IdBloomKeys) -> bool {
+        FilterLookup::Ids(ids).for_any_tenant(self.source, self.visible_streams(), |_| true)
+    }
+
+    fn may_contain_value(&mut self, value: ValueKey) -> bool {
+        FilterLookup::Value(value).for_any_tenant(self.source, self.visible_streams(), |_| true)
+    }
+
+    fn any_stream(&mut self, test: &dyn Fn(&Labels) -> bool) -> bool {
+        self.visible_streams().any(|stream| test(&stream.labels))
+    }
+}
+
 impl OpenChunk<'_> {
+    pub(super) fn visible_streams(&self) -> impl Iterator<Item = &Stream> {
+        self.records
+            .streams()
+            .iter()
+            .zip(&self.visible_from)
+            .filter(|(_, from)| from.is_some())
+            .map(|(stream, _)| stream)
+    }
+
     /// Adds the chunk's location to a block error.
     pub(super) fn with_location<T>(&self, outcome: Result<T, BlockError>) -> Result<T, QueryError> {
         outcome.map_err(|error| self.source.query_error(self.shard, &error))
@@ -148,14 +192,14 @@ impl OpenChunk<'_> {
         self.visible_from.iter().flatten().all(|from| *from <= self.span.min_timestamp)
     }
 
-    /// Removes the rows that fail the pipeline's leading line filters.
-    pub(super) fn apply_line_filters(&self, pipeline: &LogPipeline, rows: &mut RowSelection) -> Result<(), QueryError> {
-        let filters = pipeline.leading_line_filters();
-        if rows.is_empty() || filters.is_empty() {
-            Ok(())
-        } else {
-            self.with_location(filters.filter_rows(&self.records, rows))
-        }
+    /// Removes the rows that fail the pipeline's leading filters.
+    pub(super) fn apply_leading_filters(
+        &self,
+        pipeline: &LogPipeline,
+        plan: &mut ColumnarPlan,
+        rows: &mut RowSelection,
+    ) -> Result<(), QueryError> {
+        self.with_location(plan.apply_leading_filters(pipeline, (&self.records, &mut &*self), rows))
     }
 
     pub(super) fn decode_rows(

@@ -139,8 +139,8 @@ impl RecordCollector {
         let mut rows = chunk.select_rows(&(start..=end.map_or(i64::MAX, |end| end - 1)))?;
         self.remove_out_of_range(chunk, &mut rows)?;
         let matched = rows.len() as u64;
-        chunk.apply_line_filters(&self.pipeline, &mut rows)?;
-        if rows.is_empty() || self.pipeline.has_only_line_filters() {
+        chunk.apply_leading_filters(&self.pipeline, &mut self.plan, &mut rows)?;
+        if rows.is_empty() || self.pipeline.has_only_leading_filters() {
             self.limit_rows(chunk, &mut rows)?;
         } else {
             let mut columns = chunk.with_location(self.plan.run(&self.pipeline, &chunk.records, &rows))?;
@@ -155,7 +155,7 @@ impl RecordCollector {
         Ok(ChunkProgress { matched, remaining: self.process_rows(chunk, rows, control)? })
     }
 
-    /// Runs the pipeline on rows that passed its leading line filters, and collects the output. Returns the rows that are still
+    /// Runs the pipeline on rows that passed its leading filters, and collects the output. Returns the rows that are still
     /// unprocessed.
     pub(super) fn process_rows(
         &mut self,
@@ -235,7 +235,7 @@ impl RecordCollector {
             }
             let at = rows.stream_indexes()[row] as usize;
             let metadata = rows.metadata(row);
-            let kept = if pipeline.has_only_line_filters() {
+            let kept = if pipeline.has_only_leading_filters() {
                 let stream = *indexes[at].get_or_insert_with(|| self.index(&rows.streams()[at]));
                 let (line, metadata) = (rows.line(row).to_owned(), owned(metadata));
                 CollectedRecord { key, offset, timestamp, stream, line, metadata, parsed: Vec::new() }

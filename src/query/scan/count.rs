@@ -119,7 +119,7 @@ impl WindowCounter {
         }
         let mut rows = chunk.select_rows(&self.windows.covered())?;
         let matched = rows.len() as u64;
-        chunk.apply_line_filters(&self.pipeline, &mut rows)?;
+        chunk.apply_leading_filters(&self.pipeline, &mut self.plan, &mut rows)?;
         if rows.is_empty() || self.count_by_stream(chunk, &rows)? || self.count_by_value(chunk, &rows)? {
             return self.check_memory().map(|()| ChunkProgress { matched, remaining });
         }
@@ -131,7 +131,7 @@ impl WindowCounter {
         if self.bytes() > QUERY_BYTES_MAX { Err(QueryError::Memory { max: QUERY_BYTES_MAX }) } else { Ok(()) }
     }
 
-    /// Runs the pipeline on rows that passed its leading line filters, and counts them. Returns the rows that are still unprocessed.
+    /// Runs the pipeline on rows that passed its leading filters, and counts them. Returns the rows that are still unprocessed.
     pub(super) fn process_rows(
         &mut self,
         chunk: &OpenChunk<'_>,
@@ -200,7 +200,7 @@ impl WindowCounter {
     fn count_by_minute(&mut self, chunk: &OpenChunk<'_>) -> Result<Option<u64>, QueryError> {
         let SlidingWindows { points: points @ EvalPoints { start, step, count }, window } = self.windows;
         let are_minutes = [start, window, if count > 1 { step } else { 0 }].iter().all(|time| time % MINUTE == 0);
-        let is_unfiltered = self.pipeline.leading_line_filters().is_empty() && chunk.has_no_partly_hidden_stream();
+        let is_unfiltered = !self.pipeline.has_leading_filters() && chunk.has_no_partly_hidden_stream();
         if !are_minutes || !is_unfiltered || chunk.cut.is_some() || self.windows.common_range(&chunk.span).is_some() {
             return Ok(None);
         }

@@ -10,8 +10,11 @@ mod aggregate;
 mod chunk;
 mod collect;
 mod count;
+mod distinct_values;
+mod field_scan;
 mod list;
 mod overview_scan;
+mod pattern_scan;
 mod pending;
 mod segment_results;
 mod source;
@@ -41,6 +44,7 @@ use aggregate::UnwrapAggregator;
 use chunk::{OpenChunk, UnreadChunk};
 use collect::{CollectOptions, RecordCollector, RecordOrder, SortKey};
 use count::WindowCounter;
+use field_scan::FieldScanner;
 use list::LabelLister;
 use millpond_base::entry::SegmentMeta;
 use millpond_base::id::{NodeId, Offset, ShardId};
@@ -50,6 +54,7 @@ use millpond_block::selection::RowSelection;
 use millpond_shard::{HeadBatch, HeadView};
 use millpond_storage::segment_list::SegmentList;
 use overview_scan::OverviewScanner;
+use pattern_scan::PatternScanner;
 use pending::{PendingQueue, PendingSource};
 use segment_results::{SegmentOperator, SegmentResults};
 use source::ChunkSource;
@@ -191,8 +196,7 @@ impl ScanOperator {
             Self::List(lister) => lister.bytes(),
             Self::Count(counter) => counter.bytes(),
             Self::Aggregate(sampler) => sampler.bytes(),
-            Self::Overview(OverviewScanner::Volume { volume, .. }) => volume.bytes(),
-            Self::Overview(OverviewScanner::Patterns(_, miner)) => miner.bytes(),
+            Self::Overview(scanner) => scanner.bytes(),
             Self::Collect(collector) | Self::DetectFields(collector, _) => collector.bytes(),
         }
     }
@@ -210,7 +214,8 @@ impl ScanOperator {
             Self::Collect(collector) | Self::DetectFields(collector, _) => RequiredContent::of(collector.pipeline()),
             Self::Count(counter) => RequiredContent::of(counter.pipeline()),
             Self::Aggregate(sampler) => RequiredContent::of(sampler.pipeline()),
-            Self::List(_) | Self::Overview(_) => RequiredContent::nothing(),
+            Self::Overview(scanner) => scanner.pipeline().map_or_else(RequiredContent::nothing, RequiredContent::of),
+            Self::List(_) => RequiredContent::nothing(),
         }
     }
 
@@ -258,7 +263,7 @@ fn offset_collector(query: &OffsetQuery) -> Result<RecordCollector, QueryError> 
     Ok(RecordCollector::new(wanted, LogPipeline::new(query.logs.as_ref().map_or(&[], |logs| &logs.stages))?))
 }
 
-/// Returns the scan operator and stream selectors for a volume, patterns or detected fields request.
+/// Returns the scan operator and stream selectors for an overview request.
 fn overview_operator(
     want: &OverviewOperation,
     tenant_label: bool,
@@ -268,7 +273,16 @@ fn overview_operator(
             (ScanOperator::Overview(OverviewScanner::for_volume(query, tenant_label)), &query.matchers)
         }
         OverviewOperation::Patterns(query) => {
-            (ScanOperator::Overview(OverviewScanner::for_patterns(query)), &query.matchers)
+            let scanner = Box::new(PatternScanner::new(query.into())?);
+            (ScanOperator::Overview(OverviewScanner::Patterns(scanner)), &query.matchers)
+        }
+        OverviewOperation::Trends(query) => {
+            let scanner = Box::new(PatternScanner::new(query.clone())?);
+            (ScanOperator::Overview(OverviewScanner::Trends(scanner)), &query.logs.matchers)
+        }
+        OverviewOperation::FieldCounts(query) => {
+            let scanner = Box::new(FieldScanner::new(query.clone())?);
+            (ScanOperator::Overview(OverviewScanner::Fields(scanner)), &query.logs.matchers)
         }
         OverviewOperation::Fields(query) => {
             let FieldsQuery { logs, start, end, line_limit: limit, .. } = query;

@@ -35,6 +35,8 @@ impl Splitter {
         let probes = match operator {
             ScanOperator::Collect(_) => true,
             ScanOperator::Count(_) | ScanOperator::Aggregate(_) => required.segments(&mut |_| 0) == 0,
+            // An overview cannot discard what it has found. If the index narrows it, it stays whole.
+            ScanOperator::Overview(_) if required.segments(&mut |_| 0) == 0 => return None,
             ScanOperator::Overview(_) => false,
             // These read only indexes, or a small sample.
             ScanOperator::List(_) | ScanOperator::DetectFields(..) => return None,

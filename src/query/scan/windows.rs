@@ -132,11 +132,16 @@ pub(super) fn needs_lines(stages: &[PipelineStage]) -> bool {
         | PipelineStage::Pattern(_)
         | PipelineStage::Regexp(_)
         | PipelineStage::Unpack
+        | PipelineStage::Extract
         | PipelineStage::LineFormat(_) => true,
         PipelineStage::LabelFormat(formats) => {
             formats.iter().any(|format| matches!(format.source, LabelAssignmentValue::Template(_)))
         }
-        PipelineStage::Labels(_) | PipelineStage::Drop(_) | PipelineStage::Keep(_) | PipelineStage::Decolorize => false,
+        PipelineStage::Labels(_)
+        | PipelineStage::Drop(_)
+        | PipelineStage::Keep(_)
+        | PipelineStage::Decolorize
+        | PipelineStage::Search(_) => false,
     })
 }
 

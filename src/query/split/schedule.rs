@@ -251,6 +251,7 @@ impl ReadSchedule {
             && self.running.values().filter(|attempt| attempt.range.is_none()).count() < shards_max
             && let Some(read) = self.shards.pop_front()
         {
+            let read = ShardRead { request: merger.for_shard(read.shard, &read.request), ..read };
             started.push(self.start(now, read, None, None, None));
         }
         // A slow read must not block its own replacement, so it does not count towards the limit.

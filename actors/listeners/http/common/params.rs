@@ -49,6 +49,11 @@ impl RequestParams {
         self.0.iter().find(|(given, value)| given == name && !value.is_empty()).map(|(_, value)| value.as_str())
     }
 
+    /// Returns true if a parameter is given, even with an empty value.
+    pub fn has(&self, name: &str) -> bool {
+        self.0.iter().any(|(given, _)| given == name)
+    }
+
     /// Returns the non-empty values of all parameters with one of these names.
     pub fn all<'a>(&'a self, names: &[&str]) -> impl Iterator<Item = &'a str> {
         let wanted = |(name, value): &&(String, String)| names.contains(&name.as_str()) && !value.is_empty();

@@ -3,13 +3,13 @@
 use axum::extract::Request;
 use axum::response::Response;
 use millpond::query::QueryError;
-use millpond::query::plan::{Query, RangeParameters, SortDirection, StreamsResultKind};
+use millpond::query::plan::{Query, RangeParameters, StreamsResultKind};
 use millpond::query::time::parse_duration;
 
 use super::request::{
-    INSTANT, LABELS_RANGE_DEFAULT, QueryRequestContext, RANGE, RANGE_DEFAULT, query_text, run_query, selectors, time,
+    INSTANT, LABELS_RANGE_DEFAULT, QueryRequestContext, RANGE, RANGE_DEFAULT, direction, query_text, run_query,
+    selectors, time,
 };
-use crate::listeners::http::common::params::RequestParams;
 use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes, path_param};
 use crate::query::QueryAdmission;
 
@@ -22,19 +22,6 @@ pub(super) fn routes(admission: QueryAdmission) -> Routes {
         .get_or_post("/loki/api/v1/label/{name}/values", RequiredAccess::READ, values)
         .get_or_post("/loki/api/v1/series", RequiredAccess::READ, series)
         .build()
-}
-
-/// Parses `direction`, which defaults to backward.
-fn direction(params: &RequestParams) -> Result<SortDirection, QueryError> {
-    match params.get("direction").map(str::to_ascii_lowercase).as_deref() {
-        None | Some("backward") => Ok(SortDirection::Backward),
-        Some("forward") => Ok(SortDirection::Forward),
-        Some(value) => Err(QueryError::Parameter {
-            name: "direction".to_owned(),
-            value: value.to_owned(),
-            expected: "forward or backward".to_owned(),
-        }),
-    }
 }
 
 async fn query_range(admission: QueryAdmission, request: Request) -> Response {

@@ -1,9 +1,11 @@
-//! The query endpoints: Loki's read API, tails, and reads by offset.
+//! The query endpoints: Loki's read API, plain search, tails, and reads by offset.
 
+mod export;
 mod loki;
 mod overview;
 mod records;
 mod request;
+mod search;
 mod streaming;
 mod tail;
 
@@ -13,6 +15,8 @@ use crate::query::QueryAdmission;
 pub fn routes(admission: QueryAdmission) -> Routes {
     loki::routes(admission.clone())
         .merge(overview::routes(admission.clone()))
+        .merge(search::routes(admission.clone()))
+        .merge(export::routes(admission.clone()))
         .merge(tail::routes(admission.clone()))
         .merge(records::routes(admission))
 }

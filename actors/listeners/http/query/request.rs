@@ -9,7 +9,7 @@ use axum::response::{IntoResponse as _, Response};
 use millpond::access::AccessError;
 use millpond::id::ClusterVersion;
 use millpond::query::QueryError;
-use millpond::query::plan::Query;
+use millpond::query::plan::{Query, SortDirection};
 use millpond::query::responses::LabelEncoding;
 use millpond::query::tenant_label::TENANT_LABEL;
 use millpond::query::time::{parse_duration, parse_time};
@@ -58,10 +58,46 @@ impl QueryRequestContext {
 
     /// Returns the start and end time. `end` defaults to now, and `start` to `since` or `default` before the end.
     pub(super) fn range(&self, default: Duration) -> Result<(i64, i64), QueryError> {
-        let end = time(&self.params, "end", self.now)?;
+        self.range_with(default, parse_time)
+    }
+
+    /// Like [`QueryRequestContext::range`], with another syntax for times than Loki's.
+    pub(super) fn range_with(
+        &self,
+        default: Duration,
+        parse: fn(&str, &str) -> Result<i64, QueryError>,
+    ) -> Result<(i64, i64), QueryError> {
+        let time = |name, default| self.params.get(name).map_or(Ok(default), |text| parse(name, text));
+        let end = time("end", self.now)?;
         let default = i64::try_from(default.as_nanos()).unwrap_or(i64::MAX);
         let since = self.params.get("since").map_or(Ok(default), |query_text| parse_duration("since", query_text))?;
-        Ok((time(&self.params, "start", end.saturating_sub(since))?, end))
+        Ok((time("start", end.saturating_sub(since))?, end))
+    }
+
+    /// Returns the request that runs `query` for the caller. Set `may_explain` if the response has a field for the `explain` output.
+    pub(super) fn request(
+        &self,
+        admission: &QueryAdmission,
+        query: Query,
+        may_explain: bool,
+    ) -> Result<QueryRequest, RequestError> {
+        let Self { scope, encoding, cache, params, .. } = self;
+        require_search_support(admission, || {
+            query.requests(None).iter().any(|request| request.want.needs_search_support())
+        })?;
+        let (partial, explain) = (params.flag("partial")?, may_explain && params.flag("explain")?);
+        if explain && scope.is_restricted() {
+            return Err(AccessError::LimitedToSomeStreams { name: scope.principal.to_string() }.into());
+        }
+        Ok(QueryRequest {
+            query,
+            scope: scope.clone(),
+            partial,
+            encoding: *encoding,
+            explain,
+            cache: *cache,
+            page: None,
+        })
     }
 }
 
@@ -95,6 +131,31 @@ pub(super) fn require_tenant_label(scope: &QueryScope) -> Result<(), RequestErro
         return Err(RequestError::new(StatusCode::CONFLICT, why));
     }
     Ok(())
+}
+
+/// Fails during an upgrade if the query needs something that older nodes cannot run.
+pub(super) fn require_search_support(
+    admission: &QueryAdmission,
+    is_needed: impl FnOnce() -> bool,
+) -> Result<(), RequestError> {
+    if admission.context().state.cluster().version() < ClusterVersion::SCALING && is_needed() {
+        let why = "plain search, patterns and field counts are available after `millpond upgrade finish`; until then, use LogQL";
+        return Err(RequestError::new(StatusCode::CONFLICT, why));
+    }
+    Ok(())
+}
+
+/// Parses `direction`, which defaults to backward.
+pub(super) fn direction(params: &RequestParams) -> Result<SortDirection, QueryError> {
+    match params.get("direction").map(str::to_ascii_lowercase).as_deref() {
+        None | Some("backward") => Ok(SortDirection::Backward),
+        Some("forward") => Ok(SortDirection::Forward),
+        Some(value) => Err(QueryError::Parameter {
+            name: "direction".to_owned(),
+            value: value.to_owned(),
+            expected: "forward or backward".to_owned(),
+        }),
+    }
 }
 
 pub(super) fn time(params: &RequestParams, name: &str, default: i64) -> Result<i64, QueryError> {
@@ -149,29 +210,26 @@ pub(super) async fn run_query(
     request: Request,
     plan: impl FnOnce(&QueryRequestContext) -> Result<Query, QueryError>,
 ) -> Response {
+    respond(admission, kind, request, |context| async move {
+        let request = context.request(admission, plan(&context)?, matches!(kind, RANGE | INSTANT))?;
+        let mut response = Response::new(streaming::body(admission.query(request).await?));
+        let json = HeaderValue::from_static("application/json; charset=utf-8");
+        response.headers_mut().insert(header::CONTENT_TYPE, json);
+        Ok(response)
+    })
+    .await
+}
+
+/// Reads a request's scope and parameters, lets `run` respond, and records the metrics.
+pub(super) async fn respond<F: Future<Output = Result<Response, RequestError>>>(
+    admission: &QueryAdmission,
+    kind: &'static str,
+    request: Request,
+    run: impl FnOnce(QueryRequestContext) -> F,
+) -> Response {
     let mut guard = QueryMetricsGuard { admission, kind, began: Instant::now(), status: CLIENT_CLOSED_REQUEST };
-    let asked = async {
-        let asked = QueryRequestContext::from_request(admission, request).await?;
-        let query = plan(&asked)?;
-        let partial = asked.params.flag("partial")?;
-        // Only the responses to range and instant queries have a field for the `explain` output.
-        let explain = matches!(kind, RANGE | INSTANT) && asked.params.flag("explain")?;
-        if explain && asked.scope.is_restricted() {
-            return Err(AccessError::LimitedToSomeStreams { name: asked.scope.principal.to_string() }.into());
-        }
-        let QueryRequestContext { scope, encoding, cache, .. } = asked;
-        let question = QueryRequest { query, scope, partial, encoding, explain, cache };
-        admission.query(question).await.map_err(RequestError::from)
-    };
-    let response = match asked.await {
-        Ok(reply) => {
-            let mut response = Response::new(streaming::body(reply));
-            let json = HeaderValue::from_static("application/json; charset=utf-8");
-            response.headers_mut().insert(header::CONTENT_TYPE, json);
-            response
-        }
-        Err(refused) => refused.into_response(),
-    };
+    let response =
+        async { run(QueryRequestContext::from_request(admission, request).await?).await }.await.into_response();
     guard.status = response.status().as_u16();
     response
 }

@@ -1,4 +1,6 @@
 //! `GET /loki/api/v1/tail`: follows a log query over a WebSocket, with one JSON frame per batch. No records are dropped.
+//!
+//! With `positions` or `after`, each frame says how far the tail has come, so that a client can continue on another node.
 
 use std::time::Duration;
 
@@ -6,21 +8,25 @@ use axum::extract::Request;
 use axum::extract::ws::Message;
 use axum::http::StatusCode;
 use axum::response::Response;
-use futures_util::{StreamExt as _, stream};
+use futures_util::StreamExt as _;
+use futures_util::stream::{self, BoxStream};
+use millpond::limits;
 use millpond::query::QueryError;
 use millpond::query::ast::LogQlExpr;
 use millpond::query::plan;
-use millpond::query::responses::tail_frame;
+use millpond::query::responses::{LabelEncoding, resumable_tail_frame, tail_frame};
 use millpond::query::tenant_label::TENANT_LABEL;
 use millpond::query::time::parse_time;
+use tokio::time::timeout;
 
-use super::request::{encoding, query_text, require_tenant_label, scope};
+use super::request::{encoding, query_text, require_search_support, require_tenant_label, scope};
+use super::search;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::params::RequestParams;
 use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes};
 use crate::listeners::http::websocket::PendingWebSocket;
 use crate::query::metrics::QueryMetrics;
-use crate::query::{QueryAdmission, TailRequest};
+use crate::query::{LiveTail, QueryAdmission, TailRequest};
 
 /// The default start of a tail, as a duration before now.
 const START_DEFAULT: Duration = Duration::from_secs(3_600);
@@ -32,21 +38,67 @@ pub(super) fn routes(admission: QueryAdmission) -> Routes {
 }
 
 async fn tail(admission: QueryAdmission, mut request: Request) -> Result<Response, RequestError> {
-    let tail_request = tail_request(&admission, &request)?;
-    let encoding = encoding(request.headers());
+    let params = RequestParams::from_query(request.uri().query())?;
+    let tail_request = tail_request(&admission, &request, &params)?;
+    let (encoding, is_resumable) =
+        (encoding(request.headers()), params.flag("positions")? || tail_request.after.is_some());
     let websocket = PendingWebSocket::from_request(&mut request, "a tail").await?;
-    let frames = stream::unfold(admission.tail(tail_request).await?, move |mut tail| async move {
-        let frame = tail.next().await.map(|records| Message::Text(tail_frame(&records, encoding).into()));
-        Some((frame.map_err(|error| error.to_string()), tail))
-    });
-    Ok(websocket.send(frames.boxed(), admission.context().metrics.of::<QueryMetrics>().track_tail()))
+    let tail = admission.tail(tail_request).await?;
+    let frames = if is_resumable { resumable_frames(&admission, tail, encoding) } else { frames(tail, encoding) };
+    Ok(websocket.send(frames, admission.context().metrics.of::<QueryMetrics>().track_tail()))
 }
 
-fn tail_request(admission: &QueryAdmission, request: &Request) -> Result<TailRequest, RequestError> {
-    let params = RequestParams::from_query(request.uri().query())?;
-    let LogQlExpr::Logs(logs) = plan::parse(query_text(&params))? else {
+type Frames = BoxStream<'static, Result<Message, String>>;
+
+fn frames(tail: LiveTail, encoding: LabelEncoding) -> Frames {
+    let next = move |mut tail: LiveTail| async move {
+        let frame = tail.next().await.map(|records| Message::Text(tail_frame(&records, encoding).into()));
+        Some((frame.map_err(|error| error.to_string()), tail))
+    };
+    stream::unfold(tail, next).boxed()
+}
+
+/// Like [`frames`], with positions. The first frame is sent at once, and an idle tail sends empty ones.
+fn resumable_frames(admission: &QueryAdmission, tail: LiveTail, encoding: LabelEncoding) -> Frames {
+    let next = move |(mut tail, admission, is_first): (LiveTail, QueryAdmission, bool)| async move {
+        let records = if is_first && !tail.has_history() {
+            Ok(Vec::new())
+        } else if let Ok(records) = timeout(limits::TAIL_HEARTBEAT, tail.next()).await {
+            records.map_err(|error| error.to_string())
+        } else {
+            // A node that is cut off from the others would otherwise look idle.
+            admission
+                .context()
+                .state
+                .ready()
+                .map(|()| Vec::new())
+                .map_err(|why| format!("the node is not ready: {why}"))
+        };
+        let truncated = is_first && tail.is_history_truncated();
+        let frame = records.map(|records| resumable_tail_frame(&records, encoding, tail.position(), truncated));
+        Some((frame.map(|frame| Message::Text(frame.into())), (tail, admission, false)))
+    };
+    stream::unfold((tail, admission.clone(), true), next).boxed()
+}
+
+fn tail_request(
+    admission: &QueryAdmission,
+    request: &Request,
+    params: &RequestParams,
+) -> Result<TailRequest, RequestError> {
+    let logs = if params.has("q") {
+        search::logs(params)?
+    } else if let LogQlExpr::Logs(logs) = plan::parse(query_text(params))? {
+        logs
+    } else {
         return Err(RequestError::new(StatusCode::BAD_REQUEST, "a tail needs a log query, not a metric query"));
     };
+    require_search_support(admission, || logs.has_search_stage())?;
+    let position = |text: &str| {
+        let offsets = text.split(',').map(str::parse).collect::<Result<Vec<u64>, _>>();
+        offsets.map_err(|_| search::invalid("after", text, "the position of a frame"))
+    };
+    let after = params.get("after").map(position).transpose()?;
     let now = admission.context().env.clock.now();
     let back = i64::try_from(START_DEFAULT.as_nanos()).unwrap_or(i64::MAX);
     let start = params.get("start").map_or(Ok(now.saturating_sub(back)), |start| parse_time("start", start))?;
@@ -62,5 +114,5 @@ fn tail_request(admission: &QueryAdmission, request: &Request) -> Result<TailReq
     if params.any_value_contains(TENANT_LABEL) {
         require_tenant_label(&scope)?;
     }
-    Ok(TailRequest { scope, logs, start, limit })
+    Ok(TailRequest { scope, logs, start, limit, after })
 }

@@ -80,7 +80,7 @@ fn search<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone, line: 
             Some(of_line(line)).filter(|level| *level != LogSeverity::Unknown).or(LogSeverity::of_number(number))
         }
         NumericLevelScale::Common => LogSeverity::of_number(number),
-        NumericLevelScale::Priority => Some(LogSeverity::of_priority(number.try_into().ok()?, &[], line)),
+        NumericLevelScale::Priority => Some(super::level_of_priority(number.try_into().ok()?, &[], line)),
         NumericLevelScale::Python => {
             let levels = [
                 (10, LogSeverity::Debug),

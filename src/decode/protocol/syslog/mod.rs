@@ -25,7 +25,7 @@ use super::collector::RecordCollector;
 use super::{MessageFramer, MessageFraming, ProtocolError};
 use crate::encoding;
 use crate::json::text_in_body;
-use crate::normalize::{LogSeverity, RawRecord, SEVERITIES, TextPairs};
+use crate::normalize::{RawRecord, SEVERITIES, TextPairs, level_of_priority};
 
 const FACILITIES: [&str; 24] = [
     "kern", "user", "mail", "daemon", "auth", "syslog", "lpr", "news", "uucp", "cron", "authpriv", "ftp", "ntp",
@@ -318,7 +318,7 @@ fn raw_record(whole: &SharedText, tomorrow: &TimestampDefaults, collector: &mut 
     message.raw_record.label("host", message.part(message.host));
     // Skip the record's first two fields, the syslog facility and severity, when looking for a log level in the others.
     let data = message.raw_record.fields.get(2..).unwrap_or_default();
-    let level = message.severity.map(|severity| LogSeverity::of_priority(severity, data, text.as_bytes()));
+    let level = message.severity.map(|severity| level_of_priority(severity, data, text.as_bytes()));
     RawRecord { level, text: text_in_body(whole.buffer(), text), ..message.raw_record }
 }
 

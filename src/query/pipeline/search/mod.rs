@@ -1,0 +1,193 @@
+//! Runs a plain search on the columns of a batch or block. Each term sees only the rows that earlier terms have left undecided.
+
+mod text;
+mod value;
+
+use millpond_base::label::Labels;
+use millpond_block::BlockError;
+use millpond_block::long_ids::LongIdKeys;
+use millpond_block::records::RecordReader;
+use millpond_block::selection::RowSelection;
+use millpond_storage::bundle::SegmentSet;
+
+use super::ChunkFilters;
+use super::layout::LayoutCache;
+use crate::ast::{FilterOperand, LineFilter, LineFilterOp, PipelineStage};
+use crate::error::QueryError;
+use crate::filters::LineFilters;
+use crate::search::{SearchExpr, parse};
+use text::TextTerm;
+use value::ValueTerm;
+
+/// The compiled `| search` stages of a pipeline.
+pub struct CompiledSearch {
+    root: Term,
+    /// The names whose values the terms read.
+    names: Vec<String>,
+}
+
+enum Term {
+    All(Vec<Self>),
+    Any(Vec<Self>),
+    Not(Box<Self>),
+    Text(Box<TextTerm>),
+    Pattern(LineFilters),
+    Value(Box<ValueTerm>),
+}
+
+/// The batch or block that a search is reading.
+struct SearchedChunk<'a> {
+    records: &'a RecordReader,
+    filters: &'a mut dyn ChunkFilters,
+    names: &'a [String],
+    layouts: &'a mut LayoutCache,
+}
+
+impl CompiledSearch {
+    /// Compiles the searches among `stages`, if there are any.
+    pub(super) fn new(stages: &[PipelineStage]) -> Result<Option<Self>, QueryError> {
+        let texts =
+            stages.iter().filter_map(|stage| if let PipelineStage::Search(text) = stage { Some(text) } else { None });
+        let searches: Vec<SearchExpr> = texts.map(|text| parse(text)).collect::<Result<_, _>>()?;
+        if searches.is_empty() {
+            return Ok(None);
+        }
+        let mut names = Vec::new();
+        let root = Term::new(SearchExpr::All(searches), &mut names)?;
+        names.sort_unstable();
+        names.dedup();
+        Ok(Some(Self { root, names }))
+    }
+
+    /// Keeps the rows that match. All calls must pass the same `layouts`.
+    pub(super) fn retain(
+        &self,
+        records: &RecordReader,
+        filters: &mut dyn ChunkFilters,
+        layouts: &mut LayoutCache,
+        rows: &mut RowSelection,
+    ) -> Result<(), BlockError> {
+        self.root.retain(&mut SearchedChunk { records, filters, names: &self.names, layouts }, rows)
+    }
+
+    /// Returns false only if no record of the batch or block matches.
+    pub(super) fn may_be_in(&self, chunk: &mut dyn ChunkFilters) -> bool {
+        chunk.any_stream(&|labels| self.root.verdict(labels) != Some(false)) && self.root.may_be_in(chunk)
+    }
+
+    /// Returns the segments of a bundle that may have a matching record.
+    pub(super) fn segments(&self, look_up: &mut dyn FnMut(&LongIdKeys) -> SegmentSet) -> SegmentSet {
+        self.root.segments(look_up)
+    }
+}
+
+impl Term {
+    fn new(expr: SearchExpr, names: &mut Vec<String>) -> Result<Self, QueryError> {
+        let mut cheapest_first = |items: Vec<SearchExpr>| {
+            let mut terms = items.into_iter().map(|item| Self::new(item, names)).collect::<Result<Vec<_>, _>>()?;
+            terms.sort_by_key(Self::cost);
+            Ok::<_, QueryError>(terms)
+        };
+        Ok(match expr {
+            SearchExpr::All(items) => Self::All(cheapest_first(items)?),
+            SearchExpr::Any(items) => Self::Any(cheapest_first(items)?),
+            SearchExpr::Not(inner) => Self::Not(Box::new(Self::new(*inner, names)?)),
+            SearchExpr::Text(parts) => Self::Text(Box::new(TextTerm::new(&parts))),
+            SearchExpr::Pattern(text) => {
+                let filter = LineFilter { op: LineFilterOp::Pattern, alternatives: vec![FilterOperand::Text(text)] };
+                Self::Pattern(LineFilters::new(&[PipelineStage::Filter(filter)])?)
+            }
+            SearchExpr::Value { name, test, or_text } => {
+                names.push(name.clone());
+                Self::Value(Box::new(ValueTerm::new(name, test, or_text)))
+            }
+        })
+    }
+
+    /// Ranks a term by its usual cost. Most names are labels or fields, which need no line.
+    fn cost(&self) -> u8 {
+        match self {
+            Self::All(terms) | Self::Any(terms) => terms.iter().map(Self::cost).max().unwrap_or(0),
+            Self::Not(term) => term.cost(),
+            Self::Value(_) => 0,
+            Self::Text(text) if text.is_exact() => 1,
+            Self::Pattern(_) => 2,
+            Self::Text(_) => 3,
+        }
+    }
+
+    fn retain(&self, chunk: &mut SearchedChunk<'_>, rows: &mut RowSelection) -> Result<(), BlockError> {
+        if rows.is_empty() {
+            return Ok(());
+        }
+        match self {
+            Self::All(terms) => terms.iter().try_for_each(|term| term.retain(chunk, rows))?,
+            Self::Any(terms) => {
+                let mut others = rows.clone();
+                terms.iter().try_for_each(|term| remove(&mut others, |hits| term.retain(chunk, hits)))?;
+                *rows = rows.without(&others);
+            }
+            Self::Not(term) => remove(rows, |hits| term.retain(chunk, hits))?,
+            Self::Text(text) => text.retain(chunk, rows)?,
+            Self::Pattern(filters) => filters.filter_rows(chunk.records, rows)?,
+            Self::Value(value) => value.retain(chunk, rows)?,
+        }
+        Ok(())
+    }
+
+    /// Returns whether the records of a stream match, if its labels decide that.
+    fn verdict(&self, labels: &Labels) -> Option<bool> {
+        let combined = |terms: &[Self], decisive: bool| {
+            let mut all = Some(!decisive);
+            for verdict in terms.iter().map(|term| term.verdict(labels)) {
+                if verdict == Some(decisive) {
+                    return verdict;
+                }
+                all = all.and(verdict);
+            }
+            all
+        };
+        match self {
+            Self::All(terms) => combined(terms, false),
+            Self::Any(terms) => combined(terms, true),
+            Self::Not(term) => term.verdict(labels).map(|matches| !matches),
+            Self::Text(_) | Self::Pattern(_) => None,
+            Self::Value(value) => value.verdict(labels),
+        }
+    }
+
+    fn may_be_in(&self, chunk: &mut dyn ChunkFilters) -> bool {
+        match self {
+            Self::All(terms) => terms.iter().all(|term| term.may_be_in(chunk)),
+            Self::Any(terms) => terms.iter().any(|term| term.may_be_in(chunk)),
+            Self::Value(value) => value.may_be_in(chunk),
+            // No filter rules out part of a field value. A text uses them to skip columns instead.
+            Self::Not(_) | Self::Text(_) | Self::Pattern(_) => true,
+        }
+    }
+
+    fn segments(&self, look_up: &mut dyn FnMut(&LongIdKeys) -> SegmentSet) -> SegmentSet {
+        match self {
+            Self::All(terms) => terms.iter().fold(SegmentSet::MAX, |set, term| set & term.segments(look_up)),
+            Self::Any(terms) => terms.iter().fold(0, |set, term| set | term.segments(look_up)),
+            Self::Text(text) if !text.long_ids.is_empty() => look_up(&text.long_ids),
+            Self::Value(value) if !value.long_ids.is_empty() => {
+                look_up(&value.long_ids) | look_up(&LongIdKeys::escapes())
+            }
+            Self::Not(_) | Self::Text(_) | Self::Pattern(_) | Self::Value(_) => SegmentSet::MAX,
+        }
+    }
+}
+
+/// Removes from `rows` those that `retain` keeps.
+fn remove(
+    rows: &mut RowSelection,
+    retain: impl FnOnce(&mut RowSelection) -> Result<(), BlockError>,
+) -> Result<(), BlockError> {
+    if !rows.is_empty() {
+        let mut hits = rows.clone();
+        retain(&mut hits)?;
+        *rows = rows.without(&hits);
+    }
+    Ok(())
+}

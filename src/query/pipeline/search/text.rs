@@ -1,0 +1,125 @@
+//! Words and phrases, which are searched for in the line, the fields and the labels.
+//!
+//! Columns can be searched for one string in any ASCII case. If a text is more than that, the longest such string in it preselects the
+//! rows, and those are decoded and checked.
+
+use millpond_base::label::Labels;
+use millpond_base::level::{LEVEL_FIELD, LogSeverity};
+use millpond_base::mutant;
+use millpond_block::ids::IdBloomKeys;
+use millpond_block::long_ids::LongIdKeys;
+use millpond_block::records::FieldSearch;
+use millpond_block::rows::ColumnProjection;
+use millpond_block::selection::RowSelection;
+use millpond_block::value_keys::{ValueKey, fold_case};
+use millpond_block::{BlockError, SearchStrings};
+
+use super::{SearchedChunk, remove};
+use crate::tenant_label::TENANT_LABEL;
+
+/// The longest string that columns are searched for. This bounds the time per byte, whatever the data is.
+const NEEDLE_BYTES_MAX: usize = 64;
+/// Ingest adds this field to records that state no level, so the word `unknown` must not find it.
+const IGNORED_FIELD: (&str, &str) = (LEVEL_FIELD, LogSeverity::Unknown.name());
+
+pub(super) struct TextTerm {
+    /// The parts that a text must contain in order, with their case folded.
+    parts: Vec<String>,
+    /// A string that every matching text contains, and its key as a whole field value.
+    needle: Option<(SearchStrings, ValueKey)>,
+    is_exact: bool,
+    ids: IdBloomKeys,
+    pub(super) long_ids: LongIdKeys,
+}
+
+/// Returns true if a character has another case, but is not ASCII.
+fn is_cased_beyond_ascii(character: char) -> bool {
+    !character.is_ascii() && (character.to_lowercase().ne([character]) || character.to_uppercase().ne([character]))
+}
+
+/// Returns true if `text` contains the parts in order, without overlap.
+pub(super) fn contains_in_order(text: &str, parts: &[String]) -> bool {
+    parts.iter().try_fold(text, |rest, part| Some(rest.split_once(part.as_str())?.1)).is_some()
+}
+
+impl TextTerm {
+    pub(super) fn new(parts: &[String]) -> Self {
+        let parts: Vec<String> = parts.iter().map(|part| fold_case(part)).collect();
+        let longest = parts.iter().flat_map(|part| part.split(is_cased_beyond_ascii)).max_by_key(|run| run.len());
+        let longest = longest.map_or("", |run| &run[..run.floor_char_boundary(NEEDLE_BYTES_MAX)]);
+        let strings = if mutant!(SearchKeepsCase) {
+            SearchStrings::new(vec![longest.into()])
+        } else {
+            SearchStrings::in_any_case(longest.as_bytes())
+        };
+        let (needle, all) = (strings.zip(ValueKey::of(longest)), parts.join(" "));
+        let (ids, long_ids) = (IdBloomKeys::in_any_case(all.as_bytes()), LongIdKeys::of(all.as_bytes()));
+        Self { is_exact: longest == all, parts, needle, ids, long_ids }
+    }
+
+    /// Returns true if no row needs to be decoded.
+    pub(super) fn is_exact(&self) -> bool {
+        self.is_exact
+    }
+
+    fn is_in(&self, text: &str) -> bool {
+        let has_needle = self.needle.as_ref().is_none_or(|(needle, _)| needle.is_match(text.as_bytes()));
+        has_needle && (self.is_exact || contains_in_order(&fold_case(text), &self.parts))
+    }
+
+    fn is_in_labels(&self, labels: &Labels) -> bool {
+        labels.iter().any(|(name, value)| name != TENANT_LABEL && self.is_in(value))
+    }
+
+    pub(super) fn retain(&self, chunk: &mut SearchedChunk<'_>, rows: &mut RowSelection) -> Result<(), BlockError> {
+        let by_label: Vec<bool> =
+            chunk.records.streams().iter().map(|stream| self.is_in_labels(&stream.labels)).collect();
+        let mut others: RowSelection = chunk
+            .records
+            .by_stream(rows)
+            .filter(|(stream, _)| !by_label[*stream as usize])
+            .map(|(_, run)| run)
+            .collect();
+        remove(&mut others, |hits| self.retain_by_line(chunk, hits))?;
+        if !mutant!(SearchSkipsFields) {
+            remove(&mut others, |hits| self.retain_by_fields(chunk, hits))?;
+        }
+        *rows = rows.without(&others);
+        Ok(())
+    }
+
+    /// Keeps the rows whose line contains the text.
+    pub(super) fn retain_by_line(
+        &self,
+        chunk: &mut SearchedChunk<'_>,
+        rows: &mut RowSelection,
+    ) -> Result<(), BlockError> {
+        if !self.ids.is_empty() && !chunk.filters.may_contain_ids(&self.ids) {
+            rows.clear();
+            return Ok(());
+        }
+        self.needle.iter().try_for_each(|(needle, _)| chunk.records.retain_any(needle, rows))?;
+        if !self.is_exact && !rows.is_empty() {
+            let mut hits = RowSelection::default();
+            chunk
+                .records
+                .visit_lines(rows, &mut |row, line| hits.push(row as u32..row as u32 + u32::from(self.is_in(line))))?;
+            *rows = hits;
+        }
+        Ok(())
+    }
+
+    fn retain_by_fields(&self, chunk: &mut SearchedChunk<'_>, rows: &mut RowSelection) -> Result<(), BlockError> {
+        if let Some((needles, key)) = &self.needle {
+            let may_be_whole = self.ids.is_empty() || chunk.filters.may_contain_value(*key);
+            chunk.records.retain_by_fields(&FieldSearch { needles, may_be_whole, ignored: IGNORED_FIELD }, rows)?;
+        }
+        if !self.is_exact && !rows.is_empty() {
+            let decoded = chunk.records.read(rows, ColumnProjection { lines: false, metadata: true })?;
+            let has_text = |at| decoded.metadata(at).any(|field| field != IGNORED_FIELD && self.is_in(field.1));
+            let mut verdicts = (0..decoded.len()).map(has_text);
+            rows.retain(|_| verdicts.next() == Some(true));
+        }
+        Ok(())
+    }
+}

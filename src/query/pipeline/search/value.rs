@@ -1,0 +1,193 @@
+//! Terms that test the value of a name, which is a stream label, a field or a key in the line. Lines are read only for rows that have
+//! neither label nor field, and parsed only if they mention the name.
+
+use millpond_base::label::Labels;
+use millpond_block::ids::IdBloomKeys;
+use millpond_block::long_ids::LongIdKeys;
+use millpond_block::selection::RowSelection;
+use millpond_block::value_keys::{ValueKey, fold_case};
+use millpond_block::{BlockError, SearchStrings, ValueMapper};
+
+use super::text::{TextTerm, contains_in_order};
+use super::{SearchedChunk, remove};
+use crate::pipeline::fields::is_key_of;
+use crate::pipeline::labels::{LabelTest, Verdict};
+use crate::pipeline::projection::{ParsedLabels, Projection};
+use crate::pipeline::{ChunkFilters, StructuredParser};
+use crate::search::ast::{Quantity, ValueTest};
+
+enum CompiledTest {
+    /// The parts between the wildcards, with their case folded.
+    Fits(Vec<String>),
+    OneOf(Vec<String>),
+    Compare(LabelTest),
+}
+
+pub(super) struct ValueTerm {
+    name: String,
+    test: CompiledTest,
+    or_text: Option<TextTerm>,
+    /// A line that has the name as a key contains one of these.
+    mentions: Option<SearchStrings>,
+    /// The keys of all values that pass, if they are known.
+    values: Option<Vec<ValueKey>>,
+    /// The IDs that every passing value contains.
+    ids: IdBloomKeys,
+    pub(super) long_ids: LongIdKeys,
+}
+
+impl CompiledTest {
+    fn passes(&self, value: &str) -> bool {
+        match self {
+            Self::Fits(parts) => match &parts[..] {
+                [whole] if value.is_ascii() => value.eq_ignore_ascii_case(whole),
+                [first, inner @ .., last] => (fold_case(value).strip_prefix(first.as_str()))
+                    .and_then(|rest| rest.strip_suffix(last.as_str()))
+                    .is_some_and(|rest| contains_in_order(rest, inner)),
+                parts => parts == [fold_case(value)],
+            },
+            Self::OneOf(values) => values.iter().any(|wanted| wanted == value),
+            Self::Compare(test) => test.verdict(value) == Verdict::Passes,
+        }
+    }
+}
+
+impl ValueTerm {
+    pub(super) fn new(name: String, test: ValueTest, or_text: Option<String>) -> Self {
+        let keys =
+            |values: &[String]| -> Option<Vec<ValueKey>> { values.iter().map(|value| ValueKey::of(value)).collect() };
+        let (values, contained) = match &test {
+            ValueTest::Fits(parts) => (keys(parts).filter(|_| parts.len() == 1), parts.join(" ")),
+            ValueTest::OneOf(values) => {
+                (keys(values), if let [value] = &values[..] { value.clone() } else { String::new() })
+            }
+            ValueTest::Compare(..) => (None, String::new()),
+        };
+        let test = match test {
+            ValueTest::Fits(parts) => CompiledTest::Fits(parts.iter().map(|part| fold_case(part)).collect()),
+            ValueTest::OneOf(values) => CompiledTest::OneOf(values),
+            ValueTest::Compare(op, Quantity::Number(with)) => CompiledTest::Compare(LabelTest::Number(op, with)),
+            ValueTest::Compare(op, Quantity::Duration(with)) => CompiledTest::Compare(LabelTest::Duration(op, with)),
+            ValueTest::Compare(op, Quantity::Bytes(with)) => CompiledTest::Compare(LabelTest::Bytes(op, with)),
+        };
+        // An underscore may stand for any character or join nested keys, and JSON may spell the rest with escapes.
+        let spelled = name.split('_').max_by_key(|run| run.len()).unwrap_or_default();
+        Self {
+            mentions: SearchStrings::new(vec![spelled.into(), b"\\u".into()]),
+            or_text: or_text.map(|text| TextTerm::new(&[text])),
+            ids: IdBloomKeys::in_any_case(contained.as_bytes()),
+            long_ids: LongIdKeys::of(contained.as_bytes()),
+            name,
+            test,
+            values,
+        }
+    }
+
+    /// Returns whether the records of a stream match, if it has the name as a label.
+    pub(super) fn verdict(&self, labels: &Labels) -> Option<bool> {
+        labels.get(&self.name).filter(|value| !value.is_empty()).map(|value| self.test.passes(value))
+    }
+
+    pub(super) fn may_be_in(&self, chunk: &mut dyn ChunkFilters) -> bool {
+        self.ids.is_empty()
+            || chunk.any_stream(&|labels| self.verdict(labels) == Some(true))
+            || self.may_be_in_fields(chunk)
+            || self.may_be_in_lines(chunk)
+    }
+
+    fn may_be_in_fields(&self, chunk: &mut dyn ChunkFilters) -> bool {
+        self.values.as_ref().is_none_or(|values| values.iter().any(|value| chunk.may_contain_value(*value)))
+    }
+
+    fn may_be_in_lines(&self, chunk: &mut dyn ChunkFilters) -> bool {
+        self.ids.is_empty() || chunk.may_contain_ids(&self.ids) || chunk.may_contain_value(ValueKey::escapes())
+    }
+
+    pub(super) fn retain(&self, chunk: &mut SearchedChunk<'_>, rows: &mut RowSelection) -> Result<(), BlockError> {
+        let by_label: Vec<_> = chunk.records.streams().iter().map(|stream| self.verdict(&stream.labels)).collect();
+        let with = |verdict: Option<bool>| {
+            let runs = chunk.records.by_stream(rows).filter(|(stream, _)| by_label[*stream as usize] == verdict);
+            runs.map(|(_, run)| run).collect::<RowSelection>()
+        };
+        let (failing, mut missing) = (with(Some(false)), with(None));
+        *rows = rows.without(&failing);
+        let (records, is_wanted) = (chunk.records, |field: &str| is_key_of(field, &self.name));
+        if !missing.is_empty() && records.has_field(&is_wanted)? {
+            // If no field has a passing value, it only matters which rows lack the field.
+            let exceptions = (!self.may_be_in_fields(chunk.filters)).then(|| [String::new()]);
+            let mut mapper = TestMapper { test: &self.test, exceptions };
+            decide(rows, &mut missing, |list, verdicts| records.map_field(list, &is_wanted, &mut mapper, verdicts))?;
+        }
+        if !missing.is_empty() && self.may_be_in_lines(chunk.filters) {
+            self.decide_by_keys(chunk, rows, &mut missing)?;
+            self.or_text.iter().try_for_each(|text| remove(&mut missing, |hits| text.retain_by_line(chunk, hits)))?;
+        }
+        *rows = rows.without(&missing);
+        Ok(())
+    }
+
+    /// Like [`decide`], by the keys in the lines.
+    fn decide_by_keys(
+        &self,
+        chunk: &mut SearchedChunk<'_>,
+        rows: &mut RowSelection,
+        missing: &mut RowSelection,
+    ) -> Result<(), BlockError> {
+        let mut mentioning = missing.clone();
+        self.mentions.iter().try_for_each(|mentions| chunk.records.retain_any(mentions, &mut mentioning))?;
+        if mentioning.is_empty() {
+            return Ok(());
+        }
+        let mut undecided = mentioning.clone();
+        decide(rows, &mut undecided, |list, verdicts| {
+            let projection = Projection { parser: StructuredParser::Keys, names: chunk.names };
+            // The limits on a record's labels do not apply, because a search sets none.
+            let keys = ParsedLabels::new(&projection, chunk.records, list, chunk.layouts, &mut |_, _| {})?;
+            keys.map(&self.name, list, &mut TestMapper { test: &self.test, exceptions: None }, verdicts)
+        })?;
+        *missing = missing.without(&mentioning.without(&undecided));
+        Ok(())
+    }
+}
+
+/// Tests the `missing` rows with `map`. Those that have a value leave `missing`, and also `rows` if they fail.
+fn decide(
+    rows: &mut RowSelection,
+    missing: &mut RowSelection,
+    map: impl FnOnce(&[u32], &mut Vec<Option<bool>>) -> Result<(), BlockError>,
+) -> Result<(), BlockError> {
+    let (list, mut verdicts) = (missing.to_vec(), vec![None; missing.len()]);
+    map(&list, &mut verdicts)?;
+    let with = |wanted: Option<bool>| {
+        let (mut selected, mut verdicts) = (missing.clone(), verdicts.iter());
+        selected.retain(|_| verdicts.next() == Some(&wanted));
+        selected
+    };
+    (*rows, *missing) = (rows.without(&with(Some(false))), with(None));
+    Ok(())
+}
+
+/// Maps a value to whether it passes, or to `None` if it is empty.
+struct TestMapper<'a> {
+    test: &'a CompiledTest,
+    /// The empty value, if all others are known to fail.
+    exceptions: Option<[String; 1]>,
+}
+
+impl ValueMapper for TestMapper<'_> {
+    type Output = Option<bool>;
+
+    fn text(&mut self, value: &str) -> Option<bool> {
+        (!value.is_empty()).then(|| self.test.passes(value))
+    }
+
+    #[inline]
+    fn number(&mut self, value: f64) -> Option<Option<bool>> {
+        let CompiledTest::Compare(LabelTest::Number(op, with)) = self.test else { return None };
+        Some(Some(op.evaluate(&value, with)))
+    }
+
+    fn exceptions(&self) -> Option<(&[String], Option<bool>)> {
+        self.exceptions.as_ref().map(|empty| (&empty[..], Some(false)))
+    }
+}

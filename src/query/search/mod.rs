@@ -1,0 +1,62 @@
+//! Plain search: words, phrases and `name:value` terms, for people who do not know LogQL.
+//!
+//! A search is the pipeline stage `| search "text"`, so it also works in metric queries and tails. `parser` turns the text into a
+//! [`SearchExpr`], and [`crate::pipeline`] runs that on the columns of a block. `page` has the cursor and the formats of paged results.
+
+pub mod ast;
+pub mod page;
+mod parser;
+#[cfg(test)]
+mod tests;
+
+pub use ast::SearchExpr;
+pub use millpond_block::value_keys::fold_case;
+pub use parser::parse;
+
+use millpond_base::label::SERVICE_LABEL;
+
+use super::ast::{FilterOperand, LabelMatchOp, LineFilter, LineFilterOp, LogExpr, Matcher, PipelineStage};
+use super::error::QueryError;
+use ast::ValueTest;
+
+/// Returns the log query for a plain search of all streams.
+///
+/// # Errors
+/// `QueryError::Parse`, with a position in `text`.
+pub fn log_query(text: &str) -> Result<LogExpr, QueryError> {
+    let is_empty = parse(text)? == SearchExpr::All(Vec::new());
+    let all = Matcher { name: SERVICE_LABEL.to_owned(), op: LabelMatchOp::Matches, value: ".+".to_owned() };
+    let stage = (!is_empty).then(|| PipelineStage::Search(text.trim().to_owned()));
+    Ok(LogExpr { matchers: vec![all], stages: stage.into_iter().collect() })
+}
+
+/// Returns the texts that a query looks for, in lower case, for a client to highlight.
+pub fn highlights(logs: &LogExpr) -> Vec<String> {
+    let mut texts = Vec::new();
+    for stage in &logs.stages {
+        if let PipelineStage::Search(text) = stage {
+            parse(text).iter().for_each(|expr| add_highlights(expr, &mut texts));
+        } else if let PipelineStage::Filter(LineFilter { op: LineFilterOp::Contains, alternatives }) = stage {
+            let text = |operand: &FilterOperand| match operand {
+                FilterOperand::Text(text) => Some(text.to_lowercase()),
+                FilterOperand::Ip(_) => None,
+            };
+            texts.extend(alternatives.iter().filter_map(text));
+        }
+    }
+    texts.retain(|text| !text.is_empty());
+    texts.sort_unstable();
+    texts.dedup();
+    texts
+}
+
+fn add_highlights(expr: &SearchExpr, texts: &mut Vec<String>) {
+    match expr {
+        SearchExpr::All(items) | SearchExpr::Any(items) => items.iter().for_each(|item| add_highlights(item, texts)),
+        SearchExpr::Text(parts) => texts.extend(parts.iter().map(|part| part.to_lowercase())),
+        SearchExpr::Value { test: ValueTest::Fits(_), or_text, .. } => {
+            texts.extend(or_text.iter().map(|text| text.to_lowercase()));
+        }
+        SearchExpr::Not(_) | SearchExpr::Pattern(_) | SearchExpr::Value { .. } => {}
+    }
+}

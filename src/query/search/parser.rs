@@ -1,0 +1,278 @@
+//! Parses a plain search. docs/SEARCH.md describes the syntax.
+//!
+//! People paste log lines into a search box, so whatever is not clearly syntax is text, and few inputs are errors.
+
+use millpond_base::label::{SERVICE_LABEL, label_name};
+use millpond_base::level::{LEVEL_FIELD, LogSeverity};
+use millpond_base::limits::{QUERY_DEPTH_MAX, QUERY_TEXT_BYTES_MAX, SEARCH_TERMS_MAX};
+
+use super::ast::{Quantity, SearchExpr, ValueTest};
+use crate::ast::CompareOp;
+use crate::capture::PatternExpr;
+use crate::error::{ParseErrorKind, QueryError};
+use crate::lexer::TextPosition;
+use crate::quantity;
+
+/// What follows the name in a term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Operator {
+    Fits,
+    FitsNot,
+    Exactly,
+    Compare(CompareOp),
+}
+
+/// No operator is a prefix of a later one.
+const OPERATORS: [(&str, Operator); 12] = [
+    (":>=", Operator::Compare(CompareOp::GreaterEqual)),
+    (":<=", Operator::Compare(CompareOp::LessEqual)),
+    (":>", Operator::Compare(CompareOp::Greater)),
+    (":<", Operator::Compare(CompareOp::Less)),
+    (":=", Operator::Exactly),
+    (":", Operator::Fits),
+    (">=", Operator::Compare(CompareOp::GreaterEqual)),
+    ("<=", Operator::Compare(CompareOp::LessEqual)),
+    (">", Operator::Compare(CompareOp::Greater)),
+    ("<", Operator::Compare(CompareOp::Less)),
+    ("!=", Operator::FitsNot),
+    ("=", Operator::Fits),
+];
+
+/// The starts of values that mark a term as text: a URL, a Windows path, or `::`, `==` and `=>` in source code.
+const NOT_VALUES: [&str; 5] = ["//", "\\", ":", "=", ">"];
+
+/// Parses a plain search.
+///
+/// # Errors
+/// `QueryError::Parse`, with a position in `text`.
+pub fn parse(text: &str) -> Result<SearchExpr, QueryError> {
+    let mut parser = SearchParser { text, at: 0, open: 0, terms: 0 };
+    if text.len() > QUERY_TEXT_BYTES_MAX {
+        return Err(parser.error(ParseErrorKind::TooLong { bytes: text.len(), max: QUERY_TEXT_BYTES_MAX }));
+    }
+    parser.sequence()
+}
+
+struct SearchParser<'a> {
+    text: &'a str,
+    at: usize,
+    /// The number of open groups.
+    open: usize,
+    terms: usize,
+}
+
+/// Wraps a list, unless it has a single item.
+fn joined(mut items: Vec<SearchExpr>, wrap: fn(Vec<SearchExpr>) -> SearchExpr) -> SearchExpr {
+    if items.len() == 1 { items.remove(0) } else { wrap(items) }
+}
+
+fn not(expr: SearchExpr) -> SearchExpr {
+    SearchExpr::Not(Box::new(expr))
+}
+
+fn text_term<'a>(parts: impl IntoIterator<Item = &'a str>) -> SearchExpr {
+    let parts: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).map(str::to_owned).collect();
+    if parts.is_empty() { SearchExpr::All(Vec::new()) } else { SearchExpr::Text(parts) }
+}
+
+impl<'a> SearchParser<'a> {
+    fn rest(&self) -> &'a str {
+        &self.text[self.at..]
+    }
+
+    fn error(&self, cause: ParseErrorKind) -> QueryError {
+        let before = &self.text[..self.at];
+        let column = before.rsplit('\n').next().unwrap_or(before).chars().count();
+        TextPosition { line: before.matches('\n').count() as u32 + 1, column: column as u32 + 1 }.error(cause)
+    }
+
+    /// Returns true if no term starts at the beginning of `rest`.
+    fn ends_term(&self, rest: &str) -> bool {
+        rest.chars().next().is_none_or(|next| next.is_whitespace() || next == ')' && self.open > 0)
+    }
+
+    /// Skips whitespace. Returns true if a term follows.
+    fn has_term(&mut self) -> bool {
+        self.at = self.text.len() - self.rest().trim_start().len();
+        !self.ends_term(self.rest())
+    }
+
+    /// Consumes a keyword if it stands between two terms. Otherwise it is a word.
+    fn take_keyword(&mut self, keyword: &str) -> bool {
+        let after = self.has_term().then(|| self.rest().strip_prefix(keyword)).flatten();
+        let is_there =
+            after.is_some_and(|after| after.starts_with(char::is_whitespace) && !self.ends_term(after.trim_start()));
+        if is_there {
+            self.at += keyword.len();
+        }
+        is_there && self.has_term()
+    }
+
+    fn sequence(&mut self) -> Result<SearchExpr, QueryError> {
+        let mut all = Vec::new();
+        while self.has_term() {
+            let mut any = vec![self.negation()?];
+            while self.take_keyword("OR") {
+                any.push(self.negation()?);
+            }
+            all.push(joined(any, SearchExpr::Any));
+            self.take_keyword("AND");
+        }
+        Ok(joined(all, SearchExpr::All))
+    }
+
+    fn negation(&mut self) -> Result<SearchExpr, QueryError> {
+        // `--force` and `->` are text.
+        if self.rest().strip_prefix('-').is_some_and(|rest| !self.ends_term(rest) && !rest.starts_with(['-', '>'])) {
+            self.at += 1;
+            return self.term().map(not);
+        }
+        self.term()
+    }
+
+    fn term(&mut self) -> Result<SearchExpr, QueryError> {
+        self.terms += 1;
+        if self.terms > SEARCH_TERMS_MAX {
+            let what = "search terms (put long text in quotes)".to_owned();
+            return Err(self.error(ParseErrorKind::TooMany { what, max: SEARCH_TERMS_MAX }));
+        }
+        if self.rest().starts_with('(') {
+            return self.group();
+        }
+        let start = self.at;
+        if let Some(phrase) = self.quoted()? {
+            return Ok(text_term([phrase.as_str()]));
+        }
+        if let Some(term) = self.named()? {
+            return Ok(term);
+        }
+        self.at = start;
+        Ok(text_term(self.word().split('*')))
+    }
+
+    /// Parses a group. The end of the text closes it too.
+    fn group(&mut self) -> Result<SearchExpr, QueryError> {
+        if self.open == QUERY_DEPTH_MAX {
+            let what = "nested parentheses".to_owned();
+            return Err(self.error(ParseErrorKind::TooMany { what, max: QUERY_DEPTH_MAX }));
+        }
+        (self.at, self.open) = (self.at + 1, self.open + 1);
+        let inner = self.sequence()?;
+        (self.at, self.open) = (self.text.len().min(self.at + 1), self.open - 1);
+        Ok(inner)
+    }
+
+    /// Consumes text up to the next whitespace, except for the parentheses at its end that close groups.
+    fn word(&mut self) -> &'a str {
+        let word = self.rest().split(char::is_whitespace).next().unwrap_or_default();
+        let unpaired = word.matches(')').count().saturating_sub(word.matches('(').count());
+        let closing = (word.len() - word.trim_end_matches(')').len()).min(unpaired).min(self.open);
+        self.at += word.len() - closing;
+        &word[..word.len() - closing]
+    }
+
+    /// Consumes a quoted text. Consumes nothing if the term goes on after the closing quote, as `"status":500` does.
+    fn quoted(&mut self) -> Result<Option<String>, QueryError> {
+        let Some(inside) = self.rest().strip_prefix('"') else { return Ok(None) };
+        let (mut text, mut characters) = (String::new(), inside.chars());
+        loop {
+            match characters.next().ok_or_else(|| self.error(ParseErrorKind::OpenString))? {
+                '"' => break,
+                '\\' if characters.as_str().starts_with(['"', '\\']) => text.extend(characters.next()),
+                character => text.push(character),
+            }
+        }
+        if !self.ends_term(characters.as_str()) {
+            return Ok(None);
+        }
+        self.at = self.text.len() - characters.as_str().len();
+        Ok(Some(text))
+    }
+
+    /// Parses a term with a name and an operator. Returns `None`, at any position, if the term is text.
+    fn named(&mut self) -> Result<Option<SearchExpr>, QueryError> {
+        let (start, rest) = (self.at, self.rest());
+        let after = rest.trim_start_matches(|next: char| next.is_alphanumeric() || "_.@-".contains(next));
+        let name = &rest[..rest.len() - after.len()];
+        let is_name = name.starts_with(|first: char| first.is_alphabetic() || "_@".contains(first));
+        let found = OPERATORS.into_iter().find(|(symbol, _)| is_name && after.starts_with(symbol));
+        let Some((symbol, operator)) = found else { return Ok(None) };
+        self.at += name.len() + symbol.len();
+        let value_start = self.at;
+        let parts: Vec<String> = match self.quoted()? {
+            Some(value) => vec![value],
+            None => match self.word() {
+                "" => return Ok(None),
+                word if operator == Operator::Exactly => vec![word.to_owned()],
+                word if NOT_VALUES.iter().any(|start| word.starts_with(start)) => return Ok(None),
+                word => word.split('*').map(str::to_owned).collect(),
+            },
+        };
+        let invalid = |cause| Self { at: value_start, ..*self }.error(cause);
+        let (value, written) = (parts.join("*"), &self.text[start..self.at]);
+        Ok(Some(match operator {
+            Operator::Fits if name == "@pattern" => match PatternExpr::filter(&value) {
+                Ok(_) => SearchExpr::Pattern(value),
+                Err(why) => {
+                    let what = "pattern".to_owned();
+                    return Err(invalid(ParseErrorKind::Text { what, text: value, why: why.to_string() }));
+                }
+            },
+            Operator::Fits | Operator::Exactly if value.is_empty() => not(has_value(name)),
+            Operator::FitsNot if value.is_empty() => has_value(name),
+            Operator::Fits => fits(name, parts, Some(written)),
+            Operator::FitsNot => not(fits(name, parts, None)),
+            Operator::Exactly => value_term(name, ValueTest::OneOf(vec![value]), None),
+            Operator::Compare(op) => match comparison(name, op, &value) {
+                Some(term) => term,
+                // `List<String>` and `to:<ann@a.example>` are text.
+                None if !symbol.starts_with(':') || value.contains('>') => return Ok(None),
+                None => {
+                    let expected =
+                        "a number, a duration such as 1.5s, a size such as 20KB, or for `level` a level".to_owned();
+                    return Err(invalid(ParseErrorKind::Expected { expected, found: format!("{value:?}") }));
+                }
+            },
+        }))
+    }
+}
+
+fn value_term(name: &str, test: ValueTest, or_text: Option<&str>) -> SearchExpr {
+    SearchExpr::Value { name: label_name(name).into_owned(), test, or_text: or_text.map(str::to_owned) }
+}
+
+fn has_value(name: &str) -> SearchExpr {
+    value_term(name, ValueTest::Fits(vec![String::new(); 2]), None)
+}
+
+/// Builds the term `name:value`. `written` is its text, which a record without the name may have in its line instead.
+fn fits(name: &str, parts: Vec<String>, written: Option<&str>) -> SearchExpr {
+    if let [value] = &parts[..]
+        && let Some(term) = levels(name, CompareOp::Equal, value)
+    {
+        return term;
+    }
+    let written = written.filter(|_| parts.len() == 1);
+    let test = ValueTest::Fits(parts);
+    if name == "service" {
+        return SearchExpr::Any(vec![value_term(SERVICE_LABEL, test.clone(), None), value_term(name, test, written)]);
+    }
+    value_term(name, test, written)
+}
+
+/// Builds a comparison with the detected level, if the name is `level` and the value is one.
+fn levels(name: &str, op: CompareOp, value: &str) -> Option<SearchExpr> {
+    let is_unknown = op == CompareOp::Equal && value.eq_ignore_ascii_case(LogSeverity::Unknown.name());
+    let with = LogSeverity::of_word(value.as_bytes()).or(is_unknown.then_some(LogSeverity::Unknown));
+    let with = with.filter(|_| name == "level")?;
+    let passes = |level: &LogSeverity| op.evaluate(level, &with) && (*level != LogSeverity::Unknown || is_unknown);
+    let names = LogSeverity::ALL.into_iter().filter(passes).map(|level| level.name().to_owned());
+    Some(value_term(LEVEL_FIELD, ValueTest::OneOf(names.collect()), None))
+}
+
+fn comparison(name: &str, op: CompareOp, value: &str) -> Option<SearchExpr> {
+    let number = value.parse().ok().filter(|number: &f64| number.is_finite()).map(Quantity::Number);
+    let with = number.or_else(|| quantity::nanoseconds(value).map(Quantity::Duration));
+    let with = with.or_else(|| quantity::bytes(value).map(Quantity::Bytes));
+    with.map(|with| value_term(name, ValueTest::Compare(op, with), None)).or_else(|| levels(name, op, value))
+}

@@ -1,0 +1,1 @@
+//! Plain search and its routes, on real nodes.
