@@ -1,93 +1,152 @@
-// The fields of the first page of lines, most frequent first. Values are counted when a field is expanded.
+// The fields of the whole result, the most frequent first, with their values or their distribution.
 
 import { useMemo, useState } from "preact/hooks";
-import { pluralize, number } from "../format";
-import { useRequest } from "../ui/request";
+import { address, Link } from "../address";
+import { number, pluralize } from "../format";
+import { useStore } from "../store";
 import { ErrorMessage } from "../ui/notice";
-import { type Field, withField } from "./logql";
-import { fetchLines, type Line, type SearchRequest } from "./records";
+import { useRequest } from "../ui/request";
+import { columnsOf, toggledColumns } from "./columns";
+import { Distribution } from "./distribution";
+import { countFields, type FieldCount, keysOf } from "./field-counts";
+import { percent } from "./quantity";
+import type { Line, SearchRequest } from "./records";
+import { brief } from "./text";
 import { Value } from "./value";
 
 const FIELDS_SHOWN = 20;
-const VALUES_SHOWN = 10;
+/** The number of values that a field shows at first, and after each click on "More values". */
+const VALUE_LIMITS = [10, 100, 500];
 
-type Sampled = Field & { values: string[] };
-type Sample = [Field["source"], Line[]];
-
-/** Fetches the same lines again through each parser that might apply to them. */
-function parsedSamples(search: SearchRequest, lines: Line[], signal: AbortSignal): Promise<Sample[]> {
-  const parsers = [
-    ["json", /^\s*\{/],
-    ["logfmt", /^(?!\s*\{).*?\w=/],
-  ] as const;
-  const requests = parsers
-    .filter(([, pattern]) => lines.some(({ text }) => pattern.test(text)))
-    .map(async ([source, pattern]): Promise<Sample> => {
-      const query = withField(search.query, { name: "", source });
-      if (query === search.query) return [source, []];
-      const parsed = await fetchLines({ ...search, query, explain: false }, lines.length, signal);
-      return [source, parsed.lines.filter(({ text }) => pattern.test(text))];
-    });
-  return Promise.all(requests);
+interface FieldsProps {
+  search: SearchRequest;
+  /** The first page of the result. It names the keys to count. */
+  lines: Line[];
 }
 
-function fieldsOf(samples: Sample[]): Sampled[] {
-  const fields = new Map<string, Sampled>();
-  for (const [source, lines] of samples) {
-    for (const [name, value] of lines.flatMap((line) =>
-      Object.entries(source === "stream" ? line.stream : line.fields),
-    )) {
-      const field = fields.get(name) ?? { name, source, values: [] };
-      if (field.source === source) field.values.push(value);
-      if (!name.startsWith("__error")) fields.set(name, field);
-    }
-  }
-  return [...fields.values()].sort((one, other) => other.values.length - one.values.length);
-}
-
-function FieldView({ field }: { field: Sampled }) {
-  const [open, setOpen] = useState(false);
-  const values = open
-    ? [...Map.groupBy(field.values, (value) => value)].sort(([, one], [, other]) => other.length - one.length)
-    : [];
+function Values({ search, lines, field }: FieldsProps & { field: FieldCount }) {
+  const [clicks, setClicks] = useState(0);
+  const [limit, nextLimit] = VALUE_LIMITS.slice(clicks);
+  const { value: longer, errorText } = useRequest(
+    async (signal) => (clicks ? (await countFields(search, { names: field.name, limit }, signal)).fields[0] : field),
+    [field, clicks],
+  );
+  const { name, values, records, distinct, exact } = longer ?? field;
+  const atLeast = exact ? "" : "≥ ";
   return (
-    <details onToggle={(event) => setOpen(event.currentTarget.open)}>
-      <summary>
-        {field.name} <span class="faint">{number(field.values.length)}</span>
-      </summary>
-      {values.slice(0, VALUES_SHOWN).map(([value, all]) => (
-        <div class="title">
-          <Value field={field} value={value} />
-          <span class="faint">{number(all.length)}</span>
+    <>
+      {values.map(({ value, count }) => (
+        <div class="field-value" style={{ "--share": count / records }}>
+          <Value name={name} value={value} lines={lines} />
+          <span class="faint" title={`${percent(count, records)} of the lines with this field`}>
+            {atLeast}
+            {number(count)}
+          </span>
         </div>
       ))}
-      {values.length > VALUES_SHOWN && (
-        <p class="faint">and {pluralize(values.length - VALUES_SHOWN, "other value")}</p>
+      {distinct > values.length && (
+        <p class="field-rest">
+          <span class="faint">
+            {atLeast}
+            {pluralize(distinct - values.length, "other value")}
+          </span>
+          {nextLimit && (
+            <button disabled={!longer} onClick={() => setClicks(clicks + 1)}>
+              More values
+            </button>
+          )}
+        </p>
       )}
+      {!exact && <p class="faint">There are too many different values to count them exactly.</p>}
+      <ErrorMessage why={errorText} />
+    </>
+  );
+}
+
+function FieldDetails({ search, lines, field }: FieldsProps & { field: FieldCount }) {
+  const { columns } = useStore(address);
+  const { name, numbers } = field;
+  // A number with few values, such as a status code, is a category.
+  const measure = field.distinct > field.values.length ? numbers : undefined;
+  const [listed, setListed] = useState(false);
+  return (
+    <div class="field-details">
+      <div class="buttons">
+        <Link class="chip" to={{ show: "chart", line: "", fn: "", ...(measure ? { of: name } : { by: name }) }}>
+          {measure ? "Chart" : "Group by"}
+        </Link>
+        <Link class="chip" to={{ columns: toggledColumns(columns, name) }}>
+          {columnsOf(columns).includes(name) ? "Remove column" : "Add column"}
+        </Link>
+        {measure && (
+          <button aria-pressed={listed} onClick={() => setListed(!listed)}>
+            Values
+          </button>
+        )}
+      </div>
+      {measure && !listed ? (
+        <Distribution search={search} name={name} numbers={measure} />
+      ) : (
+        <Values search={search} lines={lines} field={field} />
+      )}
+    </div>
+  );
+}
+
+/** The names of the open fields. A filter starts a new search, and the field that it came from should stay open. */
+const opened = new Set<string>();
+
+function FieldView({ total, ...props }: FieldsProps & { field: FieldCount; total: number }) {
+  const { name, records, distinct, exact, numbers } = props.field;
+  const [open, setOpen] = useState(opened.has(name));
+  const toggled = (isOpen: boolean) => {
+    opened[isOpen ? "add" : "delete"](name);
+    setOpen(isOpen);
+  };
+  return (
+    <details class="field" open={open} onToggle={(event) => toggled(event.currentTarget.open)}>
+      <summary>
+        <span class="field-name">{brief(name)}</span>
+        <span class="faint">
+          {numbers && distinct > props.field.values.length
+            ? numbers.unit
+            : `${exact ? "" : "≥ "}${pluralize(distinct, "value")}`}
+        </span>
+        <span class="faint field-share" title={`In ${pluralize(records, "line")}`}>
+          {percent(records, total)}
+        </span>
+      </summary>
+      {open && <FieldDetails {...props} />}
     </details>
   );
 }
 
-export function Fields({ search, lines }: { search: SearchRequest; lines: Line[] }) {
-  const [nameFilter, setNameFilter] = useState("");
-  const { value: parsed, errorText } = useRequest((signal) => parsedSamples(search, lines, signal), [lines]);
-  const all = useMemo(() => fieldsOf([["stream", lines], ["record", lines], ...(parsed ?? [])]), [lines, parsed]);
-  const matching = all.filter(({ name }) => name.toLowerCase().includes(nameFilter.toLowerCase()));
+export function Fields({ search, lines }: FieldsProps) {
+  const [filter, setFilter] = useState("");
+  const [showAll, setShowAll] = useState(false);
+  const keys = useMemo(() => keysOf(search, lines), [lines]);
+  const { value: counts, errorText } = useRequest((signal) => countFields(search, { keys }, signal), [search, keys]);
+  const matching = counts?.fields.filter(({ name }) => name.toLowerCase().includes(filter.trim().toLowerCase())) ?? [];
+  const shown = showAll ? matching : matching.slice(0, FIELDS_SHOWN);
   return (
-    <section aria-label="Fields">
-      <h2>
-        Fields <span class="faint">in {pluralize(lines.length, "line")}</span>
-      </h2>
+    <section class="fields" aria-label="Fields">
+      <h2>Fields {counts && <span class="faint">in {pluralize(counts.records, "line")}</span>}</h2>
       <input
         aria-label="Find a field"
-        placeholder={`Search ${pluralize(all.length, "field")}`}
-        value={nameFilter}
-        onInput={(event) => setNameFilter(event.currentTarget.value)}
+        placeholder="Find a field"
+        value={filter}
+        onInput={(event) => setFilter(event.currentTarget.value)}
       />
-      {matching.slice(0, FIELDS_SHOWN).map((field) => (
-        <FieldView key={field.name} field={field} />
+      <ErrorMessage why={errorText && `Cannot count the fields: ${errorText}`} />
+      {!counts && !errorText && <p class="faint">Counting…</p>}
+      {shown.map((field) => (
+        <FieldView key={field.name} search={search} lines={lines} field={field} total={counts?.records ?? 0} />
       ))}
-      <ErrorMessage why={errorText} />
+      {counts && matching.length === 0 && <p class="faint">No field has this name.</p>}
+      {matching.length > shown.length && (
+        <button onClick={() => setShowAll(true)}>Show all {pluralize(matching.length, "field")}</button>
+      )}
+      {counts?.truncated && <p class="faint">Some fields were not counted. Narrow the search to see them.</p>}
     </section>
   );
 }

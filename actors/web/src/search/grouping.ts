@@ -1,0 +1,98 @@
+// Turns a search, a field to group by and a measure into a metric query, and runs it.
+
+import { sum } from "../format";
+import { countFields, type FieldCount, keysOf, sampleLines } from "./field-counts";
+import { withStage } from "./logql";
+import { anyOf, withCondition, withKeys } from "./metric";
+import type { Unit } from "./quantity";
+import { stepOf } from "./range";
+import { type Line, searchOf, type SearchRequest } from "./records";
+import { COLOURS, type NamedSeries } from "./series";
+import { evaluateOnce, evaluateSlots, type Metric, slotsOf } from "./slots";
+
+const SLOTS_MAX = 100;
+
+export const FUNCTIONS = ["p50", "p95", "p99", "avg", "min", "max", "sum"] as const;
+export type Fn = (typeof FUNCTIONS)[number];
+
+export interface Grouping {
+  /** The field to group by, or empty for a single series. */
+  by: string;
+  /** The numeric field to apply `fn` to, or empty to count lines. */
+  of: string;
+  fn: Fn;
+}
+
+/** The fields of a result, and sample lines that show where their values are. */
+export interface Catalog {
+  fields: FieldCount[];
+  records: number;
+  lines: Line[];
+}
+
+export async function fetchCatalog(search: SearchRequest, signal: AbortSignal): Promise<Catalog> {
+  // One busy service can fill a page, so sample both ends of the range.
+  const samples = [false, true].map((oldestFirst) => sampleLines({ ...search, oldestFirst }, signal));
+  const lines = (await Promise.all(samples)).flat();
+  return { ...(await countFields(search, { keys: keysOf(search, lines), limit: COLOURS }, signal)), lines };
+}
+
+/** Parsing is slow, so it is left out if the name is known only as a label or a field. */
+const isKey = ({ fields, lines }: Catalog, name: string) =>
+  lines.some(({ keys }) => Object.hasOwn(keys, name)) || !fields.some((field) => field.name === name);
+
+function metricOf(query: string, { by, of, fn }: Grouping, unit: Unit): Metric {
+  const summed = (inner: string) => (by ? `sum by (${by}) (${inner})` : `sum(${inner})`);
+  if (!of) return (window) => summed(`count_over_time(${query}${window})`);
+  const values = withStage(query, `| unwrap ${unit === "number" ? of : `${unit}(${of})`} | __error__=""`);
+  if (fn === "sum") return (window) => summed(`sum_over_time(${values}${window})`);
+  const call = fn.startsWith("p") ? `quantile_over_time(${Number(fn.slice(1)) / 100}, ` : `${fn}_over_time(`;
+  return (window) => `${call}${values}${window}) by (${by})`;
+}
+
+export async function evaluateGrouping(
+  search: SearchRequest,
+  catalog: Catalog,
+  grouping: Grouping,
+  signal: AbortSignal,
+) {
+  const { by, of } = grouping;
+  const { range } = search;
+  const known = (name: string) => catalog.fields.find((field) => field.name === name);
+  const count = async (query: string, name: string) =>
+    (await countFields(searchOf(query, range), { names: name, limit: COLOURS }, signal)).fields[0];
+
+  let query = [by, of].some((name) => name && isKey(catalog, name)) ? withKeys(search.query) : search.query;
+  const unit = (of && (known(of) ?? (await count(search.query, of)))?.numbers?.unit) || "number";
+  let group = known(by);
+  // The most frequent values must be chosen among the lines that have the measure.
+  if (by && (!group || (of && group.distinct > COLOURS)))
+    group = await count(of ? withCondition(query, of, `${of}!=""`) : search.query, by);
+  const isCut = group !== undefined && group.distinct > COLOURS;
+  if (group && isCut)
+    query = withCondition(
+      query,
+      by,
+      anyOf(
+        by,
+        group.values.map(({ value }) => value),
+      ),
+    );
+  else if (by && group?.records !== catalog.records) query = withCondition(query, by, `${by}!=""`);
+
+  const [metric, step] = [metricOf(query, grouping, unit), stepOf(range, SLOTS_MAX)];
+  const [found, overall] = await Promise.all([
+    evaluateSlots(metric, range, step, signal),
+    of ? evaluateOnce(metric, range, signal) : undefined,
+  ]);
+  const series = found.map(({ labels, points }): NamedSeries => ({
+    labels,
+    points,
+    name: labels[by] ?? "all lines",
+    summary: overall
+      ? overall.find((one) => one.labels[by] === labels[by])?.value
+      : sum(points.map((value) => value ?? 0)),
+  }));
+  series.sort((one, other) => (other.summary ?? 0) - (one.summary ?? 0) || one.name.localeCompare(other.name));
+  return { slots: slotsOf(range, step), step, series, unit, metric, cut: isCut ? group : undefined };
+}

@@ -1,0 +1,66 @@
+// Builds parts of metric queries, and finds the lines behind a series.
+
+import { quote, significant, STAGES, withStage } from "./logql";
+import {} from "./range";
+import { parseSpan } from "./time-input";
+import type { Labels } from "./records";
+
+/** Returns a matcher for any of the values. */
+export const anyOf = (name: string, values: string[]): string =>
+  `${name}=~${quote(values.map((value) => value.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&")).join("|"))}`;
+
+/** Appends a label filter. It needs parentheses if the label is named like a stage. */
+export const withCondition = (query: string, name: string, condition: string): string =>
+  withStage(query, [...STAGES, "search", "extract"].includes(name) ? `| (${condition})` : `| ${condition}`);
+
+/** Makes the JSON or logfmt keys of the lines available as labels. */
+export const withKeys = (query: string): string =>
+  significant(query).some(({ text }, at, all) => text === "extract" && all[at + 1]?.text === "(")
+    ? query
+    : withStage(query, "| extract()");
+
+export interface Source {
+  /** A log query. */
+  query: string;
+  /** A point counts the lines in the `window` that ends `offset` before it, in nanoseconds. */
+  window: bigint;
+  offset: bigint;
+}
+
+/** Returns the first range expression of a metric query without its `unwrap`, or undefined if it has none. */
+export function sourceOf(metric: string): Source | undefined {
+  const all = significant(metric);
+  const first = all.findIndex(({ text }) => text === "{");
+  if (first < 0) return undefined;
+  const spanAt = (at: number) => parseSpan(all[at]?.text ?? "") ?? 0n;
+  const source = { query: "", window: 0n, offset: 0n };
+  let [depth, unwrapped] = [0, false];
+  for (let at = first; at < all.length; at++) {
+    const { text = "", from = 0 } = all[at] ?? {};
+    const next = all[at + 1]?.text;
+    if (text === "[") {
+      source.window = spanAt(at + 1);
+      at += 2;
+    } else if (text === "offset" && all[at - 1]?.text === "]") {
+      source.offset = next === "-" ? -spanAt(at + 2) : spanAt(at + 1);
+      at += next === "-" ? 2 : 1;
+    } else if (text === ")" && depth === 0) {
+      // The log query may have parentheses of its own, with the range after them.
+      if (next !== "[") break;
+    } else {
+      depth += Number(text === "(") - Number(text === ")");
+      unwrapped ||= text === "|" && next === "unwrap";
+      const spaced = at > first && from > (all[at - 1]?.to ?? 0);
+      if (!unwrapped) source.query += spaced ? ` ${text}` : text;
+    }
+  }
+  return source;
+}
+
+/** Narrows the source of a metric query to one series. Labels made by `label_replace` are not in any line. */
+export function withLabels(metric: string, { query }: Source, labels: Labels): string {
+  const isMade = (name: string) => metric.includes("label_replace") && metric.includes(quote(name));
+  return Object.entries(labels)
+    .filter(([name]) => !isMade(name))
+    .reduce((all, [name, value]) => withCondition(all, name, `${name}=${quote(value)}`), query);
+}
