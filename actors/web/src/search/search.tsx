@@ -25,10 +25,10 @@ import { type Tab, tabOf, Toolbar } from "./toolbar";
 const VIEWS: Record<Tab, FunctionComponent<ResultProps>> = {
   overview: Overview,
   lines: Logs,
-  patterns: ({ search }) => (
+  patterns: ({ search, fail }) => (
     <>
       <Histogram search={search} />
-      <Patterns search={search} />
+      <Patterns search={search} fail={fail} />
     </>
   ),
   chart: GroupChart,
