@@ -95,7 +95,7 @@ export function Editor({ text, errorIndex, range, edit, undo, run }: EditorProps
         aria-autocomplete="list"
         aria-invalid={errorIndex !== undefined}
         {...listed}
-        placeholder="Search for words, an ID or name:value"
+        placeholder="Words, an ID or name:value"
         spellcheck={false}
         autocapitalize="off"
         onInput={typed}

@@ -138,7 +138,7 @@ export function QueryStatsView({
     <>
       <div class="bar">
         <b role="status">{found}</b>
-        <span class="faint grow">
+        <span class="faint grow cost">
           read {pluralize(summary.totalLinesProcessed, "record")} ({bytes(summary.totalBytesProcessed)}){skipped} in{" "}
           {ms(summary.execTime)}
         </span>

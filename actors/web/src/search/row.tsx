@@ -62,7 +62,7 @@ export function row(line: Line, { columns, zone, highlight }: RowStyle, marked: 
       <time>{formatTime(millis(line.at), zone)}</time>
       <b class={`level-${level}`}>{level === "unknown" ? "" : level}</b>
       {columns.map(({ name, width, of }) => (
-        <i title={name} style={{ width: `${width}ch` }}>
+        <i title={name} style={{ "--width": `${width}ch` }}>
           {brief(of(line), highlight)}
         </i>
       ))}

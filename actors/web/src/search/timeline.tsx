@@ -7,6 +7,7 @@ import { SECOND } from "../time";
 import { useRequest } from "../ui/request";
 import { QueryStatsView } from "./explain";
 import { appended, Lines, WrapSwitch } from "./lines";
+import { stepOf } from "./range";
 import { fetchPage, type Line, type ResultProps, type SearchRequest, valueOf } from "./records";
 import { column, levelOf } from "./row";
 import { brief } from "./text";
@@ -14,7 +15,7 @@ import { brief } from "./text";
 const LINES_MAX = 2000;
 /** A trace can begin before the time range or end after it. */
 const MARGIN = 3600n * SECOND;
-const TICKS = [0, 0.25, 0.5, 0.75, 1];
+const STEPS_MAX = 6;
 const PRECISE = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
 
 function duration(nanos: number): string {
@@ -30,12 +31,14 @@ function fetchTrace(search: SearchRequest, signal: AbortSignal) {
 }
 
 function Lanes({ services, start, length }: { services: Map<string, Line[]>; start: bigint; length: number }) {
-  const share = (line?: Line) => (length ? (100 * Number((line?.at ?? start) - start)) / length : 0);
+  const step = Number(stepOf({ start: 0n, end: BigInt(length) }, STEPS_MAX + 1));
+  const steps = Math.ceil(length / step) || 1;
+  const share = (line?: Line) => (100 * Number((line?.at ?? start) - start)) / (steps * step);
   return (
     <div class="lanes" role="img" aria-label={`Timeline of ${[...services.keys()].join(", ")}`}>
       {[...services].map(([service, lines]) => [
         <span>{brief(service)}</span>,
-        <div class="lane">
+        <div class="lane" style={{ "--step": `${100 / steps}%` }}>
           <hr style={{ left: `${share(lines[0])}%`, right: `${100 - share(lines.at(-1))}%` }} />
           {lines.map((line) => (
             <i
@@ -47,8 +50,8 @@ function Lanes({ services, start, length }: { services: Map<string, Line[]>; sta
         </div>,
       ])}
       <div class="ticks">
-        {(length ? TICKS : [0]).map((tick) => (
-          <span style={{ left: `${100 * tick}%` }}>{duration(tick * length)}</span>
+        {Array.from({ length: steps + 1 }, (_, tick) => (
+          <span style={{ left: `${(100 * tick) / steps}%` }}>{duration(tick * step)}</span>
         ))}
       </div>
     </div>
