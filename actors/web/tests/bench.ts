@@ -150,7 +150,7 @@ test("scrolling 100,000 lines", async ({ page, nodes }) => {
     { service_name: "api" },
     Array.from({ length: 100_000 }, (_, at) => line(at)),
   );
-  await page.goto(search(nodes, {}));
+  await page.goto(search(nodes, { show: "lines" }));
   await expect(page.getByText("500 lines shown")).toBeVisible();
   console.log(`ms per frame with 500 lines: ${await scroll(page, 0)}`);
   const took = await delay(page.locator("b[role=status]"), "100,000", () =>

@@ -32,6 +32,8 @@ export interface ClusterOptions {
   cluster?: string;
   node?: string;
   secure?: boolean;
+  /** The port of a syslog listener on node 1. */
+  syslogPort?: number;
 }
 
 export type Entry = [at: bigint, line: string, metadata?: Record<string, string>];
@@ -43,7 +45,14 @@ export class Nodes {
   readonly processes = new Map<number, ChildProcess>();
   private readonly urls: string[] = [];
 
-  async form({ nodes = 3, shards = 4, cluster = "", node = "", secure = false }: ClusterOptions = {}): Promise<void> {
+  async form({
+    nodes = 3,
+    shards = 4,
+    cluster = "",
+    node = "",
+    secure = false,
+    syslogPort,
+  }: ClusterOptions = {}): Promise<void> {
     const ids = Array.from({ length: nodes }, (_, at) => at + 1);
     let text = `name = "web"\nshards = ${shards}\n${cluster}\n`;
     for (const id of ids) {
@@ -51,9 +60,11 @@ export class Nodes {
       this.urls.push(`${secure ? "https" : "http"}://${http}`);
       text += `[[nodes]]\nid = ${id}\nname = "node-${id}"\npeer = "127.0.0.1:${await freePort()}"\nhttp = "${http}"\n`;
       const tls = `authentication = true\ntls = { certificate = "tls/node-${id}.pem", key = "tls/node-${id}.key", authority = "tls/authority.pem" }`;
+      const syslog =
+        id === 1 && syslogPort ? `[[listeners]]\nprotocol = "syslog"\naddress = "127.0.0.1:${syslogPort}"` : "";
       writeFileSync(
         `${this.dir}/node-${id}.toml`,
-        `cluster = "cluster.toml"\nid = ${id}\ndata = "data-${id}"\n${secure ? tls : ""}\n${node}\n`,
+        `cluster = "cluster.toml"\nid = ${id}\ndata = "data-${id}"\n${secure ? tls : ""}\n${node}\n${syslog}\n`,
       );
     }
     writeFileSync(`${this.dir}/cluster.toml`, text);
@@ -93,7 +104,7 @@ export class Nodes {
     return (await promisify(execFile)(MILLPOND, args, { cwd: this.dir, env })).stdout.trim();
   }
 
-  async push(stream: Record<string, string>, entries: Entry[], id = 1): Promise<void> {
+  async push(stream: Record<string, string>, entries: Entry[], id = 1, tenant?: string): Promise<void> {
     const body = JSON.stringify({
       streams: [{ stream, values: entries.map(([at, ...rest]) => [String(at), ...rest]) }],
     });
@@ -101,7 +112,7 @@ export class Nodes {
       const response = await fetch(`${this.url(id)}/loki/api/v1/push`, {
         method: "POST",
         body,
-        headers: { "content-type": "application/json" },
+        headers: { "content-type": "application/json", ...(tenant && { "x-scope-orgid": tenant }) },
       });
       expect([response.status, await response.text()]).toEqual([204, ""]);
     }).toPass({ timeout: 60_000 });

@@ -30,7 +30,7 @@ test("a search can be completed, zoomed in the histogram, filtered by a click an
   page,
   browser,
 }) => {
-  await page.goto(search(nodes, { range }));
+  await page.goto(search(nodes, { range, show: "lines" }));
   await expect(lines(page)).toHaveCount(41);
   await page.keyboard.type("/{ser");
   await expect(page.getByRole("option")).toHaveText(["service_name"]);
@@ -47,6 +47,7 @@ test("a search can be completed, zoomed in the histogram, filtered by a click an
   const plot = page.getByRole("group", { name: "Histogram" });
   const width = (await plot.boundingBox())?.width ?? 0;
   await plot.dragTo(plot, { sourcePosition: { x: width * 0.255, y: 40 }, targetPosition: { x: width * 0.495, y: 40 } });
+  await link(page, "Zoom in").click();
   await expect(lines(page)).toHaveCount(10);
   await expect(page.locator("figcaption")).toContainText("10 lines");
   await lines(page).first().click();
@@ -57,6 +58,7 @@ test("a search can be completed, zoomed in the histogram, filtered by a click an
   await lines(page).nth(1).click();
   await button(page.locator(".opened"), "order 17").click();
   await link(page, "Show as column").click();
+  await button(page, "Share").click();
   await button(page, "Copy link").click();
 
   const elsewhere = await browser.newPage({ timezoneId: "America/Denver" });
@@ -69,24 +71,98 @@ test("a search can be completed, zoomed in the histogram, filtered by a click an
   await expect(page.locator(".context samp")).toHaveCount(40);
   await expectAccessible(page);
   await page.keyboard.press("Escape");
-  await expect(button(page, "Context")).toBeVisible();
+  await expect(button(page, "Context")).toHaveAttribute("aria-pressed", "false");
   for (let step = 0; step < 3; step++) await page.goBack();
   await expect(lines(page)).toHaveCount(10);
 });
 
+test("a plain search suggests names and values, and highlights its matches as text", async ({ page }) => {
+  await page.goto(search(nodes, { range }));
+  await query(page).pressSequentially("ORDER user_f");
+  await expect(page.getByRole("option")).toHaveText(["user_first_name"]);
+  await page.keyboard.press("Tab");
+  await expect(page.getByRole("option")).toHaveText(['A"nn', "Bo"]);
+  await page.keyboard.press("Tab");
+  await page.keyboard.press("Enter");
+  await expect(query(page)).toHaveValue('ORDER user_first_name:"A\\"nn"');
+  await expect(lines(page)).toHaveCount(20);
+  await expect(lines(page).first().locator("mark").first()).toHaveText("order");
+  await button(page, "Syntax").click();
+  await expect(page.getByRole("dialog")).toContainText("level:error");
+  await expectAccessible(page);
+});
+
+test("the picker sets a preset or two times in the displayed zone", async ({ page }) => {
+  await page.goto(search(nodes, { q: "order" }));
+  await button(page, "Pick a range").click();
+  await expectAccessible(page);
+  await page.getByLabel("From", { exact: true }).fill("2026-01-02T10:00");
+  await page.getByLabel("To", { exact: true }).fill("2026-01-02T09:00");
+  await button(page, "Apply").click();
+  await expect(page.getByRole("alert")).toContainText("before the end");
+  await page.getByLabel("To", { exact: true }).fill("2026-01-02T11:30");
+  await button(page, "Apply").click();
+  await expect(page.getByLabel("Time range")).toHaveValue("2026-01-02 10:00 to 11:30");
+  expect(new URL(page.url()).searchParams.get("range")).toBe("2026-01-02T04:30:00Z to 2026-01-02T06:00:00Z");
+  await button(page, "Pick a range").click();
+  await button(page, "Last 6 hours").click();
+  await expect(lines(page)).toHaveCount(40);
+});
+
+test("lines show their tenant if there are several, and context stays in the tenant and the stream", async ({
+  page,
+}) => {
+  const at = now();
+  for (const tenant of ["acme", "globex"]) {
+    await nodes.push({ service_name: "shared", severity: "info" }, [[at, `before in ${tenant}`]], 1, tenant);
+    await nodes.push({ service_name: "shared", severity: "error" }, [[at + 2n, `broke in ${tenant}`]], 1, tenant);
+    await nodes.push({ service_name: "shared", pod: "other" }, [[at + 1n, "another stream"]], 1, tenant);
+  }
+  await page.goto(search(nodes, { q: "broke" }));
+  await expect(page.locator(".heading")).toContainText("tenant");
+  await page.locator(".line i").getByText("globex").click();
+  await button(page, "Context").click();
+  await expect(page.locator(".context samp")).toHaveText(["before in globex", "broke in globex"]);
+});
+
+test("links from earlier versions still open their view and their line", async ({ page }) => {
+  await page.goto(search(nodes, { range, line: `${start + MINUTE}-1x2y3z` }));
+  await expect(page.locator(".line.open")).toContainText('"order 1"');
+  await page.keyboard.press("Escape");
+  await expect(page.locator(".line.open")).toHaveCount(0);
+  await expect(lines(page)).toHaveCount(41);
+  await page.goto(`${nodes.url()}/?filter=placer`);
+  await expect(page).toHaveTitle("Trees · Millpond");
+});
+
+test("during an upgrade, the empty search shows lines and a plain search offers LogQL", async ({ page }) => {
+  await page.route("**/api/v1/search{,/*}", (route) =>
+    new URLSearchParams(route.request().postData() ?? "").has("q") || !route.request().url().endsWith("search")
+      ? route.fulfill({ status: 409, body: "the upgrade is not finished" })
+      : route.fallback(),
+  );
+  await page.goto(search(nodes, { range }));
+  await link(page, "Lines").click();
+  await expect(lines(page)).toHaveCount(41);
+  await query(page).fill("order 17");
+  await page.keyboard.press("Enter");
+  await link(page, "Search the lines for this exact text").click();
+  await expect(lines(page).locator("mark")).toHaveText(["order 17"]);
+});
+
 test("search works with only the keyboard", async ({ page }) => {
   await page.goto(search(nodes, { range, q: "order", order: "oldest" }));
-  await expect(page.getByText("Searched as text")).toContainText('{service_name=~".+"} |= "order"');
   await page.getByRole("group", { name: "Histogram" }).focus();
   for (const key of ["ArrowRight", "Shift+ArrowRight", "Shift+ArrowRight", "Shift+ArrowRight", "Enter"])
     await page.keyboard.press(key);
+  await link(page, "Zoom in").press("Enter");
   await expect(lines(page)).toHaveText([/order 0/, /order 1/]);
   await page.keyboard.press("]");
   await expect(lines(page)).toHaveText([/order 2/, /order 3/]);
   await region(page, "Lines").focus();
   for (const key of ["ArrowDown", "ArrowDown", "Enter", "Tab", "Tab", "Tab", "Tab", "Enter"])
     await page.keyboard.press(key);
-  await expect(query(page)).toHaveValue('{service_name=~".+", service_name="checkout"} |= "order"');
+  await expect(query(page)).toHaveValue('order service_name:="checkout"');
   for (const key of ["/", "Control+z"]) await page.keyboard.press(key);
   await expect(query(page)).toHaveValue("order");
 });
@@ -94,11 +170,15 @@ test("search works with only the keyboard", async ({ page }) => {
 test("a syntax error is marked at its position, and an empty result is explained", async ({ page }) => {
   await page.goto(search(nodes, { q: '{a="b"}\n|= "😀😀😀" oops "x"' }));
   await expect(page.getByRole("alert")).toContainText("line 2");
-  await expect(page.locator("mark")).toHaveText("oops");
+  await expect(page.locator(".editor mark")).toHaveText("oops");
+  await query(page).fill("😀 took:>soon");
+  await page.keyboard.press("Enter");
+  await expect(page.getByRole("alert")).toContainText("line 1");
+  await expect(page.locator(".editor mark")).toHaveCount(1);
   await query(page).fill('{service_name="checkout"} |= "refund"');
   await page.keyboard.press("Enter");
-  await expect(page.getByText("Nothing was found")).toContainText("none matched the filters");
-  await page.getByLabel("Time range").fill("yesterday");
+  await expect(page.locator(".nothing")).toContainText("none matched");
+  await page.getByLabel("Time range").fill("soon");
   await page.keyboard.press("Enter");
   await expect(page.getByRole("alert")).toContainText("is not a valid time range");
 });
@@ -107,7 +187,7 @@ test("a metric query is shown as a chart, and explain lists each shard", async (
   await page.goto(
     search(nodes, { range, q: 'sum by (detected_level) (count_over_time({service_name="checkout"}[8m]))' }),
   );
-  await expect(page.locator(".plot path")).toHaveCount(2);
+  await expect(page.locator(".plot path:not(.gridlines)")).toHaveCount(2);
   await expect(page.getByRole("row", { name: "info" }).getByRole("cell").last()).toHaveText("6");
   await expectAccessible(page);
   await button(page, "Explain").click();
@@ -139,6 +219,11 @@ test("HTML, scripts and control characters in a line are shown as text", async (
   expect(await clipboard(page)).toBe(text);
   await expect(lines(page).locator(".colour-1")).toHaveText("red");
   await expect(lines(page).getByRole("link")).toHaveText([`${nodes.url()}/ready`]);
+  const height = async () => (await lines(page).last().boundingBox())?.height;
+  expect(await height()).toBeGreaterThan(100);
+  await button(page, "Wrap").click();
+  await expect.poll(height).toBeLessThan(30);
+  await button(page, "Wrap").click();
   await button(page, "show all 195 KiB").click();
   expect(await lines(page).last().textContent()).toHaveLength(200_000);
 });
@@ -146,7 +231,7 @@ test("HTML, scripts and control characters in a line are shown as text", async (
 test("paging through lines with equal timestamps neither loses nor duplicates any", async ({ page }) => {
   const at = now();
   const entries = Array.from({ length: 6000 }, (_, line): Entry => [
-    at + BigInt(Math.floor(line / 700)),
+    at + BigInt(Math.floor(line / 5700)),
     `line ${Math.floor(line / 3)}`,
   ]);
   await nodes.push({ service_name: "burst" }, entries);
@@ -171,7 +256,7 @@ test("a tail shows a record within 500 ms of its acknowledgement, can be paused,
         2,
       )
       .then(Date.now);
-  await page.goto(search(nodes, { q: '{service_name="tailed"}', tail: "1" }));
+  await page.goto(search(nodes, { q: "service:tailed -skipped", tail: "1" }));
   await expect(page.getByText("Following")).toBeVisible();
   const took = [];
   for (let record = 0; record < 5; record++)
@@ -186,11 +271,14 @@ test("a tail shows a record within 500 ms of its acknowledgement, can be paused,
   await page.keyboard.press("End");
   await expect(page.getByText("later 199")).toBeInViewport();
   await nodes.kill(1);
-  await send("while away");
+  await send("while away", "skipped");
   nodes.start(1);
   await expect(page.getByText("while away")).toBeInViewport();
   await expect(lines(page)).toHaveCount(206);
   await page.mouse.move(600, 500);
   await page.mouse.wheel(0, -300);
   await expect(page.getByText("Paused, 0 new lines")).toBeVisible();
+  await page.getByText("while away").click();
+  await button(page, "Context").click();
+  await expect(page.locator(".context samp").last()).toHaveText("skipped");
 });

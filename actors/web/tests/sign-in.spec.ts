@@ -3,7 +3,7 @@ import { writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import Provider from "oidc-provider";
 import { freePort } from "./nodes";
-import { button, cell, expectAccessible, lines, search, test } from "./page";
+import { button, cell, expectAccessible, lines, link, search, test } from "./page";
 
 async function signIn(page: Page, token: string): Promise<void> {
   await page.getByLabel("Token").fill(token);
@@ -28,14 +28,14 @@ test("a token gives access to the views of its role, in every tab, until it is r
     writeFileSync(`${nodes.dir}/${name}.log`, `${name} of ${tenant}\n`);
     await nodes.run("send", `${name}.log`, "--tenant", tenant);
   }
-  await page.goto(search(nodes, { tenant: "acme" }));
+  await page.goto(search(nodes, { tenant: "acme", show: "lines" }));
   await signIn(page, "mpt_wrong");
   await expect(page.getByRole("alert")).toContainText("unknown token");
   await expectAccessible(page);
   await signIn(page, reader);
   await expect(views(page)).toHaveText(["Search"]);
   await expect(lines(page)).toHaveText(["ours of acme"]);
-  await button(page, "Live tail").click();
+  await link(page, "Live tail").click();
   await expect(page.getByText("Following")).toBeVisible();
   await expect(lines(page)).toHaveText(["ours of acme"]);
   await nodes.run("token", "revoke", "reader");

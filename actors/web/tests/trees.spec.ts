@@ -10,7 +10,7 @@ test("the crash button restarts an actor, and its row shows the restart and reas
   nodes,
 }) => {
   await nodes.form({ node: "fault_injection = true" });
-  await page.goto(nodes.url());
+  await page.goto(`${nodes.url()}/?view=trees`);
   await page.getByLabel("Filter actors").fill("sealer");
   const took = [];
   for (const node of [1, 2, 3]) took.push(await crash(page, "shard-1/sealer", node));
@@ -18,7 +18,7 @@ test("the crash button restarts an actor, and its row shows the restart and reas
   await expectAccessible(page);
 
   // The restart is also visible to someone who opens the page later, on any node.
-  await page.goto(nodes.url(3));
+  await page.goto(`${nodes.url(3)}/?view=trees`);
   await expect(cell(page, "shard-1/sealer", 2)).toContainText("1 restart · crashed on purpose");
   await expect(row(page, "shard-2")).toHaveCount(0);
   await expect(region(page, "History").getByText(/back after \d+ ms/)).toHaveCount(3);
@@ -39,7 +39,7 @@ test("the tree supports keyboard navigation, and has no crash button without fau
   request,
 }) => {
   await nodes.form();
-  await page.goto(nodes.url());
+  await page.goto(`${nodes.url()}/?view=trees`);
   await expect(cell(page, "shards", 2)).toContainText("running");
   await page.getByRole("treegrid").focus();
   for (const key of ["End", "ArrowRight", "ArrowDown", "ArrowRight", "ArrowDown", "ArrowRight", "ArrowRight", "Enter"])
@@ -55,7 +55,7 @@ test("the tree supports keyboard navigation, and has no crash button without fau
 
 test("an unresponsive node stays visible, and the page reports losing its own node", async ({ page, nodes }) => {
   await nodes.form();
-  await page.goto(nodes.url());
+  await page.goto(`${nodes.url()}/?view=trees`);
   await expect(cell(page, "placer", 3)).toHaveText(/^running/);
   nodes.processes.get(3)?.kill("SIGSTOP");
   await expect(page.getByRole("columnheader").last()).toContainText(/last seen \d+ s ago/);
@@ -76,7 +76,7 @@ test("the first screen is small, is served entirely by the binary, and fits a ph
 }) => {
   await nodes.form({ shards: 16 });
   await page.setViewportSize({ width: 375, height: 700 });
-  const policy = (await page.goto(nodes.url()))?.headers()["content-security-policy"];
+  const policy = (await page.goto(`${nodes.url()}/?view=trees`))?.headers()["content-security-policy"];
   expect(policy).toMatch(/^default-src 'none'(?!.*unsafe).*require-trusted-types-for/);
   await expect(cell(page, "placer", 3)).toContainText("running");
   const fetched = await page.evaluate(() =>
@@ -109,10 +109,7 @@ test("the first screen is small, is served entirely by the binary, and fits a ph
   }
 });
 
-test("the demo prints a URL that opens the trees view, with the killed node in the history", async ({
-  page,
-  nodes,
-}) => {
+test("the demo prints the URL of the page, whose history has the killed node", async ({ page, nodes }) => {
   writeFileSync(
     `${nodes.dir}/app.log`,
     Array.from({ length: 2000 }, (_, at) => `request ${at} ${"was answered ".repeat(30)}\n`).join(""),
@@ -126,6 +123,7 @@ test("the demo prints a URL that opens the trees view, with the killed node in t
   try {
     await expect.poll(() => output, { timeout: 240_000 }).toContain("press Ctrl-C to stop it");
     await page.goto(/view the supervision trees .* at (\S+)/.exec(output)?.[1] ?? "");
+    await link(page, "Trees").click();
     await expect(region(page, "History")).toContainText(
       `node ${/killed node (\d)/.exec(output)?.[1]} is no longer connected`,
     );
