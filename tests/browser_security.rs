@@ -207,3 +207,49 @@ async fn a_node_serves_only_its_own_host_names() {
     assert_eq!(send_request(&world, labels, &["host: localhost", "host: x"], "").await.status(), 400);
     assert_eq!(world.query(1, r#"{service_name="rebound"}"#).await, Vec::<String>::new());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_forwarded_port_completes_a_host_header_without_one_and_nothing_else() {
+    let world = TestCluster::start(1, "").await;
+    for (host, forwarded, origin, status) in [
+        ("localhost", "x-forwarded-port: 8080", "http://localhost:8080", 101),
+        ("localhost", "x-forwarded-port: 8080, 81", "http://localhost:8080", 101),
+        ("localhost", "x-forwarded-host: localhost:8443", "https://localhost:8443", 101),
+        // A load balancer terminates TLS in front of the proxy.
+        ("localhost", "x-forwarded-port: 80", "https://localhost", 101),
+        ("localhost", "x-forwarded-port: none", "http://localhost", 101),
+        ("localhost", "accept: */*", "http://localhost:8080", 403),
+        ("localhost", "x-forwarded-port: 8080", "http://localhost:9090", 403),
+        ("localhost", "x-forwarded-port: 8080", "http://localhost", 403),
+        ("localhost", "x-forwarded-port: 8080", "http://evil.example:8080", 403),
+        ("localhost", "x-forwarded-host: evil.example:8080", "http://evil.example:8080", 403),
+        ("localhost", "x-forwarded-host: evil.example:8080", "http://localhost:8080", 403),
+        ("localhost:3100", "x-forwarded-port: 8080", "http://localhost:8080", 403),
+    ] {
+        let (host, origin) = (format!("host: {host}"), format!("origin: {origin}"));
+        let response = send_request(&world, TAIL, &[&[&host, &origin, forwarded], &HANDSHAKE[..]].concat(), "").await;
+        assert_eq!(response.status(), status, "{host}, {forwarded}, {origin}: {}", response.0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_page_can_fetch_the_reason_why_its_websocket_is_rejected() {
+    let world = TestCluster::start(1, "").await;
+    let page = "x-millpond-websocket-origin: http://localhost:8080";
+    for (headers, cause) in [
+        (["host: localhost", "accept: */*"], "`localhost` has no port. if the page"),
+        (["host: localhost", "x-forwarded-port: 81"], "the proxy reports port 81"),
+        (["host: 127.0.0.1:3100", "accept: */*"], "header is `127.0.0.1:3100`"),
+    ] {
+        for line in [TAIL, "GET /api/v1/live"] {
+            let response = send_request(&world, line, &[&headers[..], &[page]].concat(), "").await;
+            assert!(response.status() == 403 && response.contains(cause), "{line}: {}", response.0);
+        }
+    }
+    let host = "host: localhost:8080";
+    assert_eq!(send_request(&world, "GET /api/v1/live", &[host, page], "").await.status(), 200);
+    let foreign = send_request(&world, PUSH, &[host, page, FOREIGN[1], JSON], &push("page")).await;
+    assert_eq!(foreign.status(), 403, "the header must not override `Origin`");
+    let stripped = send_request(&world, TAIL, &[&[host], &HANDSHAKE[2..]].concat(), "").await;
+    assert!(stripped.status() == 400 && stripped.contains("a proxy must forward the `upgrade`"), "{}", stripped.0);
+}

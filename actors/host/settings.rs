@@ -66,7 +66,7 @@ mod tests {
 
     fn example_node_files() -> Vec<PathBuf> {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../cluster-config");
-        let dirs = fs::read_dir(root).unwrap().map(|entry| entry.unwrap().path());
+        let dirs = fs::read_dir(root).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_dir());
         let mut files: Vec<PathBuf> =
             dirs.flat_map(|dir| fs::read_dir(dir).unwrap()).map(|entry| entry.unwrap().path()).collect();
         files.retain(|file| file.file_name().is_some_and(|name| name != "cluster.toml"));

@@ -51,8 +51,13 @@ impl PendingWebSocket {
     pub(super) async fn from_request(request: &mut Request, what: &str) -> Result<Self, RequestError> {
         let credentials = request.extensions_mut().remove::<Credentials>().ok_or(AccessError::MissingCredentials)?;
         let upgrade = request.extract_parts::<WebSocketUpgrade>().await;
-        let upgrade = upgrade
-            .map_err(|error| RequestError::new(error.status(), format!("{what} requires a WebSocket: {error}")))?;
+        // A proxy that does not forward WebSockets removes `Upgrade`, but keeps the other headers of the handshake.
+        let headers = request.headers();
+        let is_stripped = headers.contains_key(header::SEC_WEBSOCKET_KEY) && !headers.contains_key(header::UPGRADE);
+        let advice = if is_stripped { ". A proxy must forward the `Upgrade` and `Connection` headers" } else { "" };
+        let upgrade = upgrade.map_err(|error| {
+            RequestError::new(error.status(), format!("{what} requires a WebSocket: {error}{advice}"))
+        })?;
         let most = limits::SOCKET_MESSAGE_BYTES_MAX;
         let upgrade = upgrade.protocols([PROTOCOL]).read_buffer_size(most).max_frame_size(most).max_message_size(most);
         Ok(Self { upgrade, credentials })

@@ -1,6 +1,7 @@
 //! The HTTP server: accepts connections, applies the checks common to all requests, and dispatches to a route table.
 
 mod connection;
+mod forwarded;
 mod header_limits;
 mod hosts;
 pub mod listener;

@@ -6,15 +6,19 @@
 //!
 //! A request without an `Origin` header is not from a page, and is allowed. A page must also use a content type that requires a CORS
 //! preflight.
+//!
+//! Browsers hide the response to a failed WebSocket handshake, and send no `Origin` header with a same-origin GET. To learn the cause, a
+//! page repeats the request with `fetch` and puts its origin in [`WEBSOCKET_ORIGIN`]. That header can only cause a rejection.
 
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::header::{self, HeaderName};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
-use millpond::config::{Config, HostHeader, WebOrigin};
+use millpond::config::{Config, WebOrigin};
 use millpond::limits;
 
+use super::forwarded;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::body::drain;
 use crate::listeners::http::routes::RouteTrafficKind;
@@ -26,6 +30,8 @@ const FORM: &str = "application/x-www-form-urlencoded";
 const JSON: &str = "application/json";
 /// The response headers that a cross-origin page may read.
 const EXPOSED: HeaderValue = HeaderValue::from_static("retry-after, x-millpond-shards");
+/// Asks for the rejection that a WebSocket handshake from this origin would get.
+const WEBSOCKET_ORIGIN: &str = "x-millpond-websocket-origin";
 
 /// The CORS and CSRF policy for one class of routes: which web origins may use them.
 #[derive(Debug)]
@@ -60,7 +66,7 @@ impl OriginPolicy {
         request: Request,
         serve: impl FnOnce(Request) -> F,
     ) -> Response {
-        let sender = self.source(request.headers());
+        let sender = self.source(request.headers().get(header::ORIGIN), request.headers());
         if sender != RequestSource::Allowed {
             return self.check_and_serve(sender, request, serve).await;
         }
@@ -95,11 +101,10 @@ impl OriginPolicy {
         }
     }
 
-    fn source(&self, headers: &HeaderMap) -> RequestSource {
-        let Some(origin) = headers.get(header::ORIGIN) else { return RequestSource::NonBrowser };
+    fn source(&self, origin: Option<&HeaderValue>, headers: &HeaderMap) -> RequestSource {
+        let Some(origin) = origin else { return RequestSource::NonBrowser };
         let Some(origin) = origin.to_str().ok().and_then(WebOrigin::parse) else { return RequestSource::Foreign };
-        let request = headers.get(header::HOST).and_then(|host| HostHeader::parse(host.to_str().ok()?));
-        if request.is_some_and(|request| origin.is_same_origin(&request)) {
+        if forwarded::public_address(headers).is_some_and(|address| origin.is_same_origin(&address)) {
             RequestSource::SameOrigin
         } else if self.allowed.contains(&origin) {
             RequestSource::Allowed
@@ -111,21 +116,27 @@ impl OriginPolicy {
     fn check(&self, sender: RequestSource, method: &Method, headers: &HeaderMap) -> Result<(), RequestError> {
         let opens = headers.contains_key(header::UPGRADE);
         let changes = self.class != RouteTrafficKind::Query && !method.is_safe();
-        if sender == RequestSource::Foreign && (opens || changes) {
-            return Err(RequestError::new(StatusCode::FORBIDDEN, self.rejection_message(headers)));
+        let checked = [headers.get(header::ORIGIN).filter(|_| opens || changes), headers.get(WEBSOCKET_ORIGIN)];
+        let is_foreign = |origin: &&HeaderValue| self.source(Some(origin), headers) == RequestSource::Foreign;
+        if let Some(origin) = checked.into_iter().flatten().find(is_foreign) {
+            return Err(RequestError::new(StatusCode::FORBIDDEN, self.rejection_message(origin, headers)));
         }
         if changes { self.check_content_type(sender, headers) } else { Ok(()) }
     }
 
-    fn rejection_message(&self, headers: &HeaderMap) -> String {
-        let origin = headers.get(header::ORIGIN).map_or(&b""[..], HeaderValue::as_bytes).escape_ascii();
-        let next = match self.class {
-            RouteTrafficKind::Ingest => "add it to `allowed_origins` in the node file to let its pages send records",
-            RouteTrafficKind::Query | RouteTrafficKind::Admin => {
-                "if the node is behind a proxy, the proxy must forward the `Host` header"
-            }
+    fn rejection_message(&self, origin: &HeaderValue, headers: &HeaderMap) -> String {
+        let cause = match origin.to_str().ok().and_then(WebOrigin::parse) {
+            Some(origin) => forwarded::explain_mismatch(&origin, headers),
+            None => "it is not the address of a site".to_owned(),
         };
-        format!("the origin `{origin}` is not allowed to make this request: {next}")
+        let other_sites = match self.class {
+            RouteTrafficKind::Ingest => {
+                ". To let another site's pages send records, add its origin to `allowed_origins` in the node file"
+            }
+            RouteTrafficKind::Query | RouteTrafficKind::Admin => "",
+        };
+        let origin = origin.as_bytes().escape_ascii();
+        format!("the origin `{origin}` is not allowed to make this request: {cause}{other_sites}")
     }
 
     /// Checks the content type of a request that changes state. Clients other than browsers get a lenient check, and the handler validates
