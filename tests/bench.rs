@@ -25,14 +25,14 @@ fn compared_queries(output: &Output) -> usize {
 #[tokio::test]
 async fn queries_on_wide_records_are_correct_in_all_three_forms() {
     let outputs = tokio::join!(bench_query("wide", &[]), bench_query("json", &[]), bench_query("logfmt", &[]));
-    assert_eq!(<[Output; 3]>::from(outputs).each_ref().map(compared_queries), [10; 3]);
+    assert_eq!(<[Output; 3]>::from(outputs).each_ref().map(compared_queries), [14; 3]);
 }
 
 #[tokio::test]
 async fn a_kept_directory_has_the_data_the_configuration_and_the_queries() {
     let dir = tempfile::tempdir().unwrap();
     let arguments = ["--keep", dir.path().to_str().unwrap(), "--binary", MILLPOND];
-    assert_eq!(compared_queries(&bench_query("systems", &arguments).await), 2);
+    assert_eq!(compared_queries(&bench_query("systems", &arguments).await), 5);
     assert!(dir.path().join("node-1.toml").is_file() && dir.path().join("data-1").is_dir());
     let queries = fs::read_to_string(dir.path().join("queries.tsv")).unwrap();
     assert!(queries.starts_with("substring\t24h\thttp://127.0.0.1:") && queries.lines().count() == 2, "{queries}");

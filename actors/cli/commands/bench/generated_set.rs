@@ -19,7 +19,8 @@ use super::queries::BenchQuery;
 use super::query_node::{QueryNode, QueryNodeSpec, ROWS_PER_DEADLINE_CHECK, last_whole_minute};
 use super::random::Random;
 use super::reference::GrepBaselineTool;
-use super::{BenchReport, ScratchDir, amplification};
+use super::search_terms::{ExpectedSearches, SearchTerm};
+use super::{BenchReport, ScratchDir, amplification, search};
 
 /// A deterministic source of records. A clone generates the same records as the original.
 pub(super) trait GeneratedSet: Clone {
@@ -34,6 +35,9 @@ pub(super) trait GeneratedSet: Clone {
 
     /// Returns the queries, with the results that are expected from the records generated so far.
     fn queries(&self) -> Vec<ScanComparedQuery>;
+
+    /// Returns the terms for plain search, chosen from the records generated so far.
+    fn search_terms(&self) -> Result<Vec<SearchTerm>>;
 }
 
 pub(super) struct GeneratedRecord<'a> {
@@ -64,6 +68,7 @@ pub(super) async fn run(
     let mut written = set.clone();
     let (bytes, zstd_bytes) = write_text(&mut written, timestamps(rows, end), &path, clock)?;
     let (queries, size) = (written.queries(), ZstdSize { rows, zstd_bytes });
+    let searches = count_matches(set.clone(), written.search_terms()?, timestamps(rows, end), clock)?;
     drop(written);
     let data = format!(
         "{rows} records in {} streams, each {}; {bytes} bytes, zstd -3 compression ratio {:.2}",
@@ -91,6 +96,7 @@ pub(super) async fn run(
     }
     report.figure("peak memory of the node after the warm queries", node.peak_mb()?, "MB");
     amplification::report(&mut report, &node.cluster, &node.client).await?;
+    search::measure(&mut report, &node, &searches, clock).await?;
     for query in &queries {
         node.measure_cold(&mut report, &query.question, None).await?;
     }
@@ -126,6 +132,26 @@ fn write_text(
     }
     file.flush()?;
     Ok((bytes, compressor.finish()?.0))
+}
+
+/// Generates the records again, now that the terms are known, and counts their matches.
+fn count_matches(
+    mut set: impl GeneratedSet,
+    terms: Vec<SearchTerm>,
+    timestamps: impl Iterator<Item = i64>,
+    clock: BenchClock,
+) -> Result<ExpectedSearches> {
+    let (selectors, mut expected, mut values) = (set.selectors(), ExpectedSearches::new(terms), String::new());
+    for timestamp in timestamps {
+        if expected.rows.is_multiple_of(ROWS_PER_DEADLINE_CHECK) {
+            clock.check()?;
+        }
+        let GeneratedRecord { stream, line, fields, .. } = set.generate(timestamp);
+        values.clone_from(&selectors[stream]);
+        fields.iter().for_each(|(_, value)| values.extend([" ", value]));
+        expected.add(timestamp, line, &values);
+    }
+    Ok(expected)
 }
 
 /// Encodes the records as pushes that each correspond to about 1 MiB of plain text.

@@ -22,8 +22,9 @@ use super::ingest::{EncodedPush, PUSH_BYTES};
 use super::queries::{BenchQuery, LatencyTarget, bench_queries, full_scan_query};
 use super::query_node::{QueryNode, QueryNodeSpec, ROWS_PER_DEADLINE_CHECK, last_whole_minute};
 use super::query_runner::MINUTE;
-use super::reference::{GrepBaselineTimes, GrepBaselineTool, PlainTextDataSet};
-use super::{BenchReport, CommonBenchArgs, ScratchDir, amplification, json_styles, lines};
+use super::reference::{COMMON_WORD, GrepBaselineTimes, GrepBaselineTool, PlainTextDataSet, SUBSTRING};
+use super::search_terms::{ExpectedSearches, SearchKind, SearchTerm};
+use super::{BenchReport, CommonBenchArgs, ScratchDir, amplification, json_styles, lines, search};
 
 /// Maximum number of input lines to use as templates.
 const TEMPLATES_MAX: usize = 24_000;
@@ -49,6 +50,7 @@ struct DayOfLogs {
     end: i64,
     searcher: GrepBaselineTool,
     searches: Vec<GrepBaselineTimes>,
+    plain_searches: ExpectedSearches,
 }
 
 impl DayOfLogs {
@@ -60,10 +62,11 @@ impl DayOfLogs {
         drop(input);
         let plain = write_reference(&set, end, dir, clock)?;
         data_set::check_ratio(plain.ratio())?;
+        let plain_searches = count_matches(&set, &plain.needle, clock)?;
         clock.phase("running the baseline searches")?;
         let searcher = GrepBaselineTool::find();
         let searches = plain.searches(searcher)?;
-        Ok(Self { set, plain, end, searcher, searches })
+        Ok(Self { set, plain, end, searcher, searches, plain_searches })
     }
 
     /// Returns every query with the name and length of its range.
@@ -114,6 +117,7 @@ pub(super) async fn run(
     bench.search_without_a_literal(&mut report).await?;
     report.figure("peak memory of the node after the warm queries", bench.node.peak_mb()?, "MB");
     amplification::report(&mut report, &bench.node.cluster, &bench.node.client).await?;
+    search::measure(&mut report, &bench.node, &day.plain_searches, clock).await?;
     bench.measure_cold(&mut report, warm).await?;
     bench.node.stop_and_inspect_blocks(&mut report, day.size()).await?;
     // The remaining measurements add records, which a kept directory must not hold.
@@ -222,6 +226,21 @@ fn write_reference(set: &QueryBenchDataSet, end: i64, dir: &Path, clock: BenchCl
     clock.phase("computing the reference counts")?;
     plain.count_lines()?;
     Ok(plain)
+}
+
+/// Counts the matches of the plain searches. `id` occurs in one line.
+fn count_matches(set: &QueryBenchDataSet, id: &str, clock: BenchClock) -> Result<ExpectedSearches> {
+    let mut terms = SearchTerm::words(SUBSTRING, COMMON_WORD)?;
+    terms.push(SearchTerm::new("ID", id, SearchKind::Newest)?);
+    let mut expected = ExpectedSearches::new(terms);
+    for row in set.iter() {
+        if expected.rows.is_multiple_of(ROWS_PER_DEADLINE_CHECK) {
+            clock.check()?;
+        }
+        // The host's name includes the service's, and no term can match a level or a status.
+        expected.add(row.timestamp, &row.text, &row.host);
+    }
+    Ok(expected)
 }
 
 fn report_searches(report: &mut BenchReport, day: &DayOfLogs) {

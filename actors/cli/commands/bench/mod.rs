@@ -27,6 +27,8 @@ mod reference;
 mod rehome;
 mod report;
 mod requests;
+mod search;
+mod search_terms;
 mod settle;
 mod streams;
 mod systems_set;

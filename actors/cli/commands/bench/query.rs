@@ -24,7 +24,8 @@ Every result is checked against one computed from the same records, and a mismat
 The benchmark measures, in order:
   loading the data, including sealing and compaction
   the set's queries over 24 hours
-  the same queries after a restart, with cold caches
+  plain searches beside their LogQL filters, the web UI's first screen, and field counts
+  the set's queries after a restart, with cold caches
   the column sizes of the node's blocks, and the time to open and decode them
 
 With the lines set, it also measures:

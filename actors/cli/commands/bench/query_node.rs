@@ -96,6 +96,10 @@ impl QueryNode {
         Ok(Self { client, cluster, spec, clock, end })
     }
 
+    pub(super) fn is_other_build(&self) -> bool {
+        self.spec.is_other_build
+    }
+
     pub(super) fn runner(&self, span: i64) -> QueryRunner<'_> {
         QueryRunner { client: &self.client, node: &self.cluster.nodes[0], end: self.end, span }
     }

@@ -64,10 +64,18 @@ impl QueryRunner<'_> {
 
     /// Returns the median latency and the node's mean CPU time per query.
     pub(super) async fn median(&self, question: &BenchQuery) -> Result<(Duration, Duration)> {
-        self.once(question).await?;
+        self.median_of(|| self.once(question)).await
+    }
+
+    /// Like [`Self::median`], for any requests. `run` sends and checks them, and returns their latency.
+    pub(super) async fn median_of<F: Future<Output = Result<Duration>>>(
+        &self,
+        run: impl Fn() -> F,
+    ) -> Result<(Duration, Duration)> {
+        run().await?;
         let (mut times, began, before) = (Vec::new(), Instant::now(), self.node.cpu()?);
         while times.len() < RUNS && (times.len() < RUNS_MIN || began.elapsed() < RUNS_TIME_LIMIT) {
-            times.push(self.once(question).await?);
+            times.push(run().await?);
         }
         let cpu =
             self.node.cpu()?.saturating_sub(before) / u32::try_from(times.len()).expect("the run count fits in u32");

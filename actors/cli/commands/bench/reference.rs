@@ -16,6 +16,7 @@ use super::quantile;
 
 /// The patterns that the benchmark queries search for.
 pub(super) const SUBSTRING: &str = "12.34.5";
+pub(super) const COMMON_WORD: &str = "failed";
 pub(super) const PASSWORD: &str = r"(Failed|Accepted) password for .* from 1[0-9]{2}\.[0-9]+\.";
 pub(super) const WORD: &str = r"\berror\b";
 /// A regex for a `name=number` pair. It has no letter literals, so a query cannot use it to skip data.

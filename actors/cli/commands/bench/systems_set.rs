@@ -9,7 +9,8 @@ use super::super::selector;
 use super::generated_set::{GeneratedRecord, GeneratedSet, ScanComparedQuery};
 use super::queries::{BenchQuery, ExpectedResult, LAST_RATIO_MAX, LIMIT, LatencyTarget, SUBSTRING_RATIO_MAX};
 use super::random::{Random, USER_AGENTS};
-use super::reference::SUBSTRING;
+use super::reference::{COMMON_WORD, SUBSTRING};
+use super::search_terms::SearchTerm;
 
 const TEMPLATES: &str = include_str!("systems.txt");
 const HOSTS_PER_SYSTEM: usize = 8;
@@ -213,6 +214,10 @@ impl GeneratedSet for SystemsSet {
         let compared =
             |(question, scanned): (BenchQuery, &str)| ScanComparedQuery { question, scanned: scanned.to_owned() };
         [(substring, SUBSTRING), (last, word)].map(compared).into()
+    }
+
+    fn search_terms(&self) -> Result<Vec<SearchTerm>> {
+        SearchTerm::words(SUBSTRING, COMMON_WORD)
     }
 }
 

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::Result;
 use millpond::limits::QUERY_NUMBERS_MAX;
 
 use super::generated_set::{GeneratedRecord, GeneratedSet, ScanComparedQuery};
 use super::queries::{BenchQuery, ExpectedGroups, ExpectedResult, LatencyTarget, TOP};
+use super::search_terms::{SearchKind, SearchTerm};
 use super::wide_records::{self, RECORDS_PER_TRACE_MAX, ROUTES, USERS, WideRecordGenerator, route_name, user_id};
 
 /// The time to scan the default data set on the machine for which the latency targets were set, in milliseconds.
@@ -165,6 +167,19 @@ impl GeneratedSet for WideSet {
         let (user, records) = self.user_with(ACTIVE_USER_RECORDS);
         add("last", format!(r#"{all} | user_id="{user}""#), records, None);
         queries
+    }
+
+    fn search_terms(&self) -> Result<Vec<SearchTerm>> {
+        let mut terms = SearchTerm::words(&self.user_with(TYPICAL_USER_RECORDS).0, "completed")?;
+        let trace = match self.placement {
+            FieldPlacement::Metadata => {
+                terms[0].kind = SearchKind::NewestInField("user_id");
+                SearchKind::NewestInField("trace_id")
+            }
+            FieldPlacement::JsonLine | FieldPlacement::LogfmtLine => SearchKind::Newest,
+        };
+        terms.push(SearchTerm::new("trace ID", &self.trace_id, trace)?);
+        Ok(terms)
     }
 }
 
