@@ -4,7 +4,7 @@ import { formatRange } from "../src/search/range";
 import { SECOND } from "../src/time";
 import { type Entry, Nodes, now } from "./nodes";
 import { button, expectAccessible, lines, link, query, region, search, test } from "./page";
-import { FAILURE, openShop } from "./shop";
+import { CAUSE, FAILURE, openShop } from "./shop";
 
 const MINUTE = 60n * SECOND;
 const MARKUP = '<img src=x onerror="alert(1)">';
@@ -107,9 +107,9 @@ test.describe("in a shop with an incident", () => {
     await expectAccessible(page);
     await link(page, "Exclude charging card for order <_>").click();
     await expect(rows(page).first()).toContainText("charged <_> EUR");
-    await button(page, "New or growing (1)").click();
-    await expect(rows(page)).toHaveText([new RegExp(FAILURE)]);
-    await page.getByRole("link", { name: "Include" }).click();
+    await button(page, "New or growing (2)").click();
+    await expect(rows(page)).toContainText([FAILURE, CAUSE]);
+    await page.getByRole("link", { name: "Include" }).first().click();
     await expect(lines(page).first()).toContainText(FAILURE);
   });
 
@@ -157,9 +157,10 @@ test.describe("in a shop with an incident", () => {
 
     test("the time axis follows the zone, and a bar opens its lines by touch and by keyboard", async ({ page }) => {
       await page.goto(search(nodes, { q: "service:api", range }));
-      await expect(page.locator(".axis-zone")).toHaveText("+05:45");
+      await expect(page.locator(".axis-zone")).toHaveText("UTC+05:45");
       // The range starts at a full hour of UTC, so the next full hour in this zone is a quarter of the way along.
-      await expect(page.locator(".time-axis span").first()).toHaveAttribute("style", "left: 25%;");
+      // At midnight, its label is a date.
+      await expect(page.locator(".time-axis span", { hasText: /:00$|^[A-Z]/ })).toHaveAttribute("style", "left: 25%;");
       const plot = page.getByRole("group", { name: "Histogram" });
       await plot.tap({ position: await within(plot, 45.5 / 60) });
       await expect(lines(page)).toHaveText(Array(6).fill(/level=error/));
@@ -207,7 +208,8 @@ test("markup in names, values and patterns is shown as text, and its links find 
   ];
   await nodes.push({ service_name: MARKUP }, [entry(1), entry(2)]);
   const expectText = async (element: Locator) => {
-    await expect(element).toContainText(MARKUP);
+    // A pattern cannot hold `<img`, which would be read as the start of a capture.
+    await expect(element).toContainText(MARKUP.replace("<img", ""));
     await expect(page.locator("main img")).toHaveCount(0);
   };
   for (const [name, show] of [

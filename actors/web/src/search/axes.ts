@@ -1,7 +1,7 @@
 // The positions and labels of the ticks on a chart's axes.
 
 import { formatTime, millis, nanos, type Zone } from "../time";
-import { scaleOf, type Unit } from "./quantity";
+import type { Unit } from "./quantity";
 import { type Range, stepOf } from "./range";
 
 const DAY_MS = 86_400_000;
@@ -56,10 +56,9 @@ export function valueAxis(
   const finite = values.filter((value): value is number => Number.isFinite(value));
   const min = finite.reduce((one, other) => Math.min(one, other), 0);
   const max = finite.reduce((one, other) => Math.max(one, other), 0) || (min ? 0 : 1);
-  const [size] = scaleOf(max - min, unit);
-  const least = Math.max((max - min) / size / intervals, integers ? 1 : 0);
+  const least = Math.max((max - min) / intervals, integers ? 1 : 0);
   const power = 10 ** Math.floor(Math.log10(least));
-  const step = size * power * ([1, 2, 5].find((factor) => factor * power >= least) ?? 10);
+  const step = power * ([1, 2, 5].find((factor) => factor * power >= least) ?? 10);
   const [first, last] = [Math.floor(min / step), Math.ceil(max / step)];
   return {
     ticks: Array.from({ length: last - first + 1 }, (_, at) => (first + at) * step),

@@ -26,8 +26,8 @@ function formatStep(step: bigint): string {
   return `${step / MS / size}${unit}`;
 }
 
-/** Names come from the URL and go into a query, so they get the same spelling as in a plain search. */
-const asName = (text: string) => text.replace(/\W/g, "_");
+/** Names come from the URL and go into a query, so they must be valid label names. */
+const asName = (text: string) => text.replace(/[^\w:]/g, "_");
 
 interface ChoiceProps {
   label: string;

@@ -32,7 +32,7 @@ export function LevelPlot({ search, slots, series, select, selection, children }
       level,
       counts: added(slots, byLevel.get(level) ?? []),
     }));
-    const axis = valueAxis(added(slots, series), { intervals: 3, integers: true });
+    const axis = valueAxis(added(slots, series), { intervals: 4, integers: true });
     const paths = barPaths(
       slots,
       levels.map(({ counts }) => counts),

@@ -45,13 +45,12 @@ export function linePath(slots: Range[], points: Points, axis: ValueAxis): strin
 
 interface SparklineProps {
   values: number[];
-  /** The value of a full bar. The default is the largest value. */
-  max?: number;
-  class?: string;
+  class: string;
 }
 
 /** Small bars without axes, for a table cell. The numbers beside it carry the meaning for screen readers. */
-export function Sparkline({ values, max = Math.max(...values), class: kind = "" }: SparklineProps) {
+export function Sparkline({ values, class: kind }: SparklineProps) {
+  const max = Math.max(...values);
   const bar = (value: number, at: number) =>
     value ? `M${at + 0.1} 100h.8v${-Math.max((100 * value) / max, 8)}h-.8z` : "";
   return (

@@ -11,7 +11,7 @@ import type { Range } from "./range";
 import "./charts.css";
 
 /** The room that each label of the time axis gets, in pixels. */
-const TICK_WIDTH = 72;
+const TICK_WIDTH = 76;
 /** A pointer that moves less than this many pixels while pressed is a click, even if it enters another slot. */
 const DRAG_MIN = 6;
 
@@ -101,13 +101,15 @@ export function Plot({ label, slots, axis, marks, legend, open, select, selectio
       height={100}
     />
   );
-  const ticks = timeTicks(range, Math.max(Math.floor(width / TICK_WIDTH), 3), shownZone);
+  const ticks = timeTicks(range, Math.max(Math.floor(width / TICK_WIDTH), 2) + 1, shownZone);
   const grid = [
     ...axis.ticks.map((value) => `M0 ${axis.y(value)}H100`),
     ...ticks.map(({ position }) => `M${position} 0V100`),
   ];
-  // Labels are centred on their ticks, so those near the ends would be cut off or cover the zone.
-  const labelled = ticks.filter(({ position }) => Math.min(position, 100 - position) * width > 100 * 20);
+  // Labels are centred on their ticks, so those near the ends would cover the zone or be cut off.
+  const labelled = ticks.filter(
+    ({ position }) => (position * width) / 100 > 44 && ((100 - position) * width) / 100 > 16,
+  );
   return (
     <figure class="figure">
       <div class="value-axis" aria-hidden>
@@ -136,7 +138,7 @@ export function Plot({ label, slots, axis, marks, legend, open, select, selectio
           {marks(cursor)}
         </svg>
       </div>
-      <span class="axis-zone">{shownZone === "utc" ? "UTC" : offset(millis(range.end))}</span>
+      <span class="axis-zone">{shownZone === "utc" ? "UTC" : `UTC${offset(millis(range.end))}`}</span>
       <div class="time-axis">
         {labelled.map(({ position, label }) => (
           <span style={{ left: `${position}%` }}>{label}</span>

@@ -19,10 +19,11 @@ const DURATIONS: Scale[] = [
   [1e-6, "µs"],
   [1e-9, "ns"],
 ];
-const SIZES = ["B", "KiB", "MiB", "GiB", "TiB"].map((suffix, power): Scale => [1024 ** power, suffix]).reverse();
+/** Decimal units, because the edges of bins are round decimal numbers. */
+const SIZES = ["B", "KB", "MB", "GB", "TB"].map((suffix, power): Scale => [1000 ** power, suffix]).reverse();
 
 /** Returns the largest multiple of the unit that is not more than the value. */
-export function scaleOf(value: number, unit: Unit): Scale {
+function scaleOf(value: number, unit: Unit): Scale {
   const scales = { number: [], duration: DURATIONS, bytes: SIZES }[unit];
   return scales.find(([size]) => size <= Math.abs(value)) ?? scales.find(([size]) => size === 1) ?? [1, ""];
 }

@@ -8,6 +8,7 @@ import { barPaths, linePath, stacked } from "./marks";
 import { type Cursor, Plot } from "./plot";
 import { formatQuantity, type Unit } from "./quantity";
 import type { Range } from "./range";
+import { knownLevel } from "./row";
 import type { SlotSeries } from "./slots";
 import { brief } from "./text";
 
@@ -32,9 +33,11 @@ interface SeriesChartProps {
   linesOf: (series?: NamedSeries, slot?: Range) => Address;
 }
 
-const colour = (at: number) => `series-${at % COLOURS}`;
-
 export function SeriesChart({ slots, series, unit, bars, titles, linesOf }: SeriesChartProps) {
+  // Levels keep the colours that they have in the histogram.
+  const areLevels = series.every(({ labels }) => Object.keys(labels).join() === "detected_level");
+  const colour = (at: number) =>
+    areLevels ? `tone-${knownLevel(series[at]?.labels.detected_level)}` : `series-${at % COLOURS}`;
   const [hovered, setHovered] = useState<number>();
   const { axis, heights, paths, extremes } = useMemo(() => {
     const layers = series.map(({ points }) => points);
@@ -42,8 +45,9 @@ export function SeriesChart({ slots, series, unit, bars, titles, linesOf }: Seri
     const axis = valueAxis(heights.flat(), { intervals: 6, unit, integers: bars });
     const paths = bars ? barPaths(slots, layers, axis) : layers.map((points) => linePath(slots, points, axis));
     const extremes = layers.map((points) => {
-      const values = points.map((value) => value ?? (bars ? 0 : NaN)).filter(Number.isFinite);
-      return values.length ? [Math.min(...values), Math.max(...values)] : [undefined, undefined];
+      const values = points.map((value) => value ?? NaN).filter(Number.isFinite);
+      // The lowest count would only reflect the partial slots at the ends.
+      return (bars ? [Math.max] : [Math.min, Math.max]).map((pick) => (values.length ? pick(...values) : undefined));
     });
     return { axis, heights, paths, extremes };
   }, [series]);
@@ -74,7 +78,7 @@ export function SeriesChart({ slots, series, unit, bars, titles, linesOf }: Seri
           <tr>
             <th class="wide">{brief(titles[0])}</th>
             <th>{cursor ? "At cursor" : titles[1]}</th>
-            <th>Lowest</th>
+            {!bars && <th>Lowest</th>}
             <th>Highest</th>
           </tr>
         </thead>
