@@ -1,9 +1,9 @@
-// The page behind a misconfigured reverse proxy.
+// The page names the real cause when a WebSocket fails.
 
 import { expect } from "@playwright/test";
 import { createServer, type IncomingHttpHeaders, request } from "node:http";
 import { freePort } from "./nodes";
-import { test } from "./page";
+import { link, test } from "./page";
 
 test("a failed WebSocket is blamed on the header that the proxy does not forward", async ({ page, nodes }) => {
   await nodes.form({ nodes: 1 });
@@ -36,4 +36,22 @@ test("a failed WebSocket is blamed on the header that the proxy does not forward
   } finally {
     proxy.close().closeAllConnections();
   }
+});
+
+test("a tail beyond the node's limit shows the node's error and does not blame a proxy", async ({ page, nodes }) => {
+  await nodes.form({ nodes: 1 });
+  await page.goto(nodes.url());
+  const tails = await page.evaluateHandle(() => {
+    const url = `ws://${location.host}/loki/api/v1/tail?query=${encodeURIComponent('{a="b"}')}`;
+    const open = () =>
+      new Promise<WebSocket>((settled) => {
+        const socket = new WebSocket(url);
+        socket.onopen = socket.onclose = () => settled(socket);
+      });
+    return Promise.all(Array.from({ length: 32 }, open));
+  });
+  await link(page, "Live tail").click();
+  await expect(page.locator(".bar .warn")).toContainText("tails");
+  await tails.evaluate((sockets) => sockets.forEach((socket) => socket.close()));
+  await expect(page.getByText("Following")).toBeVisible();
 });
