@@ -420,6 +420,9 @@ pub struct QueryKnobs {
     pub pause_ms: u64,
     /// Number of queries to send after the cluster has converged.
     pub at_rest: u32,
+    /// Whether queries and tails may use `| search` and `| extract()`, which need the cluster version `SCALING`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub searches: bool,
 }
 
 /// The result of a simulation run.

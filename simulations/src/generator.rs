@@ -37,6 +37,10 @@ pub fn generate_case(seed: u64, nodes: u64) -> SimulationCase {
     let faults::FaultPlan { membership, mut operations, busy_ms, faults } = generated;
     let upgrade = upgrade::generate(seed, nodes + membership.spares, busy_ms);
     let upgrades = !upgrade.is_empty();
+    if let Some(asking) = &mut knobs.asking {
+        // A cluster rejects searches until its upgrade is finished.
+        asking.searches &= !upgrades;
+    }
     let older_version = upgrades.then(|| upgrade::older_version(seed));
     operations.extend(upgrade);
     operations.extend(access::generate(seed, busy_ms));

@@ -46,6 +46,11 @@ fn queries_round_trip_and_error_positions_are_valid() {
 }
 
 #[test]
+fn searches_round_trip_through_logql_and_run() {
+    assert_target_passes(FuzzTarget::Search, 400, 50, 4);
+}
+
+#[test]
 fn query_results_do_not_depend_on_storage_layout() {
     assert_target_passes(FuzzTarget::Evaluator, 300, 30, 6);
 }

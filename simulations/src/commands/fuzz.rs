@@ -41,6 +41,7 @@ const STUCK_AFTER: Duration = Duration::from_secs(120);
 
 Targets:
   parser      LogQL text: queries round-trip through printing, and error positions are within the text
+  search      plain searches: those that parse round-trip through LogQL, compile and run
   evaluator   queries over unusual records: results do not depend on sealing or shard order
   push        push bodies and encodings: accepted records respect the limits and are stored unchanged
   params      query parameters: accepted queries can be sent to a shard and produce valid JSON

@@ -11,8 +11,8 @@ use millpond_simulations::reference::generate::{self, DataSet};
 /// Compare the query engine with a reference evaluator, on random records and queries
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
-  millpond-simulations logql --data lines --seeds 0..5000    run 100,000 queries of all kinds
-  millpond-simulations logql --data wide --seeds 0..1000     run 50,000 queries on records with many fields
+  millpond-simulations logql --data lines --seeds 0..5000    run 175,000 queries of all kinds
+  millpond-simulations logql --data wide --seeds 0..1000     run 70,000 queries on records with many fields
   millpond-simulations logql --seeds 7 --show 100            print all differences for one seed
 
 Exit codes: 0 all results match, 1 some differ, 2 usage error."#)]

@@ -15,7 +15,7 @@ use millpond::query::plan::{Query, RangeParameters, ShardRequest, SortDirection,
 use millpond::query::responses::{LabelEncoding, QueryTimings};
 use millpond::query::scan::ShardScan;
 
-use super::data_set::{self, CachedDataSet, LENGTH, SECOND, START, TENANT};
+use super::data_set::{self, CachedDataSet, FuzzDataSet, LENGTH, SECOND, START, TENANT};
 use super::mutator::Mutator;
 use super::{CurrentFuzzInput, FuzzTargetResult, queries};
 
@@ -36,11 +36,21 @@ pub(super) fn run(
     current_input.input(kind, text.as_bytes());
     let Ok(query) = query else { return Ok(false) };
     current_input.input(kind, format!("{text}\n{query:?}").as_bytes());
+    compare_layouts(&query, world, independent_of_sealing).map(|_| true)
+}
+
+/// Runs a query on both layouts of the records and compares the outcomes. Returns the error with which both runs fail, if they do, unless
+/// it is a memory limit.
+pub(super) fn compare_layouts(
+    query: &Query,
+    world: &FuzzDataSet,
+    independent_of_sealing: bool,
+) -> Result<Option<QueryError>, String> {
     let forward: Vec<&ShardView> = world.sealed.iter().collect();
     let other = if independent_of_sealing { &world.unsealed } else { &world.sealed };
     let backward: Vec<&ShardView> = other.iter().rev().collect();
-    let first = run_query(&query, &forward)?;
-    let second = run_query(&query, &backward)?;
+    let first = run_query(query, &forward)?;
+    let second = run_query(query, &backward)?;
     match (first, second) {
         (Ok(first), Ok(second)) => {
             // Also compare the debug output, because NaN is not equal to itself.
@@ -55,11 +65,11 @@ pub(super) fn run(
                 serde_json::from_slice::<serde_json::Value>(&json)
                     .map_err(|error| format!("the response is not valid JSON: {error}"))?;
             }
-            Ok(true)
+            Ok(None)
         }
-        (Err(first), Err(second)) if discriminant(&first) == discriminant(&second) => Ok(true),
         // Only one of the two runs may hit a memory limit, because memory use depends on whether the records are in memory or in segments.
-        (Err(error), _) | (_, Err(error)) if is_memory_error(&error) => Ok(true),
+        (Err(error), _) | (_, Err(error)) if is_memory_error(&error) => Ok(None),
+        (Err(first), Err(second)) if discriminant(&first) == discriminant(&second) => Ok(Some(first)),
         (first, second) => Err(format!("the outcome depends on sealing or shard order:\n{first:#?}\n{second:#?}")),
     }
 }

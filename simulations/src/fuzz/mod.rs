@@ -22,6 +22,7 @@ mod push;
 mod queries;
 mod reader;
 mod scan;
+mod search;
 
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -41,6 +42,8 @@ const SHOWN_BYTES_MAX: usize = 4_096;
 pub enum FuzzTarget {
     /// Fuzzes LogQL text. Parsed queries must round-trip through printing, and error positions must be within the text.
     Parser,
+    /// Fuzzes plain searches. Parsed searches must round-trip through LogQL, compile and run.
+    Search,
     /// Fuzzes queries over unusual records. The result must not depend on whether records are in memory or in segments, or on the order of
     /// shards.
     Evaluator,
@@ -63,8 +66,9 @@ pub enum FuzzTarget {
 }
 
 impl FuzzTarget {
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::Parser,
+        Self::Search,
         Self::Evaluator,
         Self::Push,
         Self::Params,
@@ -87,6 +91,7 @@ impl FuzzTarget {
     pub fn name(self) -> &'static str {
         match self {
             Self::Parser => "parser",
+            Self::Search => "search",
             Self::Evaluator => "evaluator",
             Self::Push => "push",
             Self::Params => "params",
@@ -118,7 +123,7 @@ impl FuzzTarget {
             | Self::Scan
             | Self::Reader
             | Self::Protocol(..) => Duration::from_millis(500) + Duration::from_millis(100) * pages,
-            Self::Evaluator => Duration::from_secs(5),
+            Self::Evaluator | Self::Search => Duration::from_secs(5),
         }
     }
 }
@@ -237,6 +242,7 @@ impl Fuzzer {
     ) -> FuzzTargetResult {
         match self.target {
             FuzzTarget::Parser => parser::run(mutator, &self.corpus, current_input),
+            FuzzTarget::Search => search::run(number, mutator, &mut self.worlds, &self.corpus, current_input),
             FuzzTarget::Evaluator => evaluator::run(number, mutator, &mut self.worlds, current_input),
             FuzzTarget::Push => push::run(mutator, &self.corpus, current_input),
             FuzzTarget::Params => params::run(mutator, &self.corpus, current_input),

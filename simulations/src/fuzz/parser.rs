@@ -55,7 +55,7 @@ fn selector(text: &str) -> Result<(), String> {
 }
 
 /// Checks that the error points to a character of the text, or just past the end of a line.
-fn check_error_position(text: &str, error: &QueryError) -> Result<(), String> {
+pub(super) fn check_error_position(text: &str, error: &QueryError) -> Result<(), String> {
     let QueryError::Parse { line, column, .. } = error else {
         return Err(format!("expected a parse error, got {error:?}"));
     };

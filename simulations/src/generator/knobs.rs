@@ -65,7 +65,11 @@ pub(super) fn generate(rng: &mut SimRng) -> SimulationKnobs {
 
 /// Generates the settings of the LogQL query client.
 pub(super) fn query_knobs(rng: &mut SimRng) -> QueryKnobs {
-    QueryKnobs { pause_ms: rng.edge_biased(300, 4_000, 1_000), at_rest: narrow(rng.between(10, 14)) }
+    QueryKnobs {
+        pause_ms: rng.edge_biased(300, 4_000, 1_000),
+        at_rest: narrow(rng.between(10, 14)),
+        searches: rng.one_in(2),
+    }
 }
 
 /// Generates the capacity of the frame cache: none, so little that it evicts all the time, or enough for all frames of a run.

@@ -205,15 +205,38 @@ impl QueryGenerator<'_> {
         }
     }
 
+    /// Decides whether to use `| search` or `| extract()`. Draws nothing in a run without them, so that saved plans keep their queries.
+    fn uses_search_stage(&mut self, one_in: u64) -> bool {
+        self.context.knobs.asking.as_ref().is_some_and(|asking| asking.searches) && self.rng.one_in(one_in)
+    }
+
+    fn search(&mut self) -> String {
+        let (level, trace, tier) = (self.level(), self.word(&TRACES), self.word(&TIERS));
+        let text = match self.rng.below(8) {
+            0 => level.to_uppercase(),
+            1 => format!("level:>={level} -tier:{tier}"),
+            2 => format!("{} OR {tier}", trace.to_lowercase()),
+            3 => format!("trace:{trace} OR (status:>=404 took:<1s)"),
+            4 => "-(get timeout) size:*kb".to_owned(),
+            5 => format!("{level}*1.5S OR n:=\"4.25\""),
+            _ => self.word(&["Timeout", "get", "\"nobody wrote this\"", "status:500"]),
+        };
+        format!(" | search `{text}`")
+    }
+
     /// Returns the filters that precede a parser.
     fn leading_filters(&mut self) -> String {
+        let search = if self.uses_search_stage(3) { self.search() } else { String::new() };
         let count = *self.rng.pick(&[0, 0, 1, 1, 2]);
         let filter = |_| format!(" {}", if self.rng.one_in(3) { self.stored_filter() } else { self.line_filter() });
-        (0..count).map(filter).collect()
+        (0..count).map(filter).chain([search]).collect()
     }
 
     /// Returns parser stages for the streams that match `selector`. Each parser only extracts labels from lines in its own format.
     fn parser(&mut self, selector: &str) -> String {
+        if self.uses_search_stage(6) {
+            return "| extract()".to_owned();
+        }
         let (json, logfmt) = (selector.contains("format=\"json\""), selector.contains("log.+"));
         let json_parser = self.word(&["| json", "| json", "| json level, status, took=\"took\", n=\"n\", size"]);
         let logfmt_parser = self.word(&["| logfmt", "| logfmt", "| logfmt level, code=\"status\", took, n, size"]);
@@ -418,8 +441,9 @@ mod tests {
 
     #[test]
     fn every_generated_query_parses() {
-        let knobs = crate::generator::generate_case(1, 3).knobs;
+        let mut knobs = crate::generator::generate_case(1, 3).knobs;
         for seed in 0..60 {
+            knobs.asking.as_mut().unwrap().searches = seed % 3 == 0;
             let context = QueryGenerationContext {
                 knobs: &knobs,
                 from: 0,

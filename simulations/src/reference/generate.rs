@@ -3,15 +3,18 @@
 //! Comparisons and rankings are only generated over values that do not depend on rounding, which is unspecified. Loki does not document
 //! how rankings break ties, so they only appear where ties cannot affect the comparison.
 
+mod case_variants;
 mod constructs;
 pub mod data;
 mod metrics;
+mod search;
+mod search_queries;
 mod stages;
 mod wide;
 
 use millpond::query::ast::LogQlExpr;
 
-use super::QueryTime;
+use super::{QueryTime, ReferenceRecord};
 use crate::generator::SimRng;
 use data::{END, ReferenceRecordBatch, SECOND, START};
 
@@ -21,9 +24,9 @@ pub(super) use metrics::is_exact;
 /// The kinds of records that are generated, each with its own queries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum DataSet {
-    /// Lines in four formats with few fields, and 20 queries per seed that cover all of LogQL
+    /// Lines in four formats with few fields, and per seed 20 queries that cover all of LogQL and 15 searches
     Lines,
-    /// Records with many fields of mixed types, and 50 queries per seed that filter, unwrap and group by them
+    /// Records with many fields of mixed types, and per seed 50 queries that filter, unwrap and group by them and 20 searches
     Wide,
 }
 
@@ -41,15 +44,37 @@ impl DataSet {
     /// Generates the records of a seed in arrival order, and the queries to run on them.
     pub(super) fn generate(self, seed: u64) -> (Vec<ReferenceRecordBatch>, Vec<GeneratedQuery>) {
         let (mut data_rng, mut query_rng) = (SimRng::new(seed, "logql data"), SimRng::new(seed, "logql queries"));
+        let mut search_rng = SimRng::new(seed, "logql searches");
         match self {
-            Self::Lines => (data::batches(&mut data_rng), (0..20).map(|_| query(&mut query_rng)).collect()),
+            Self::Lines => {
+                let mut batches = data::batches(&mut data_rng);
+                case_variants::add(&mut search_rng, &mut batches);
+                let mut queries: Vec<_> = (0..20).map(|_| query(&mut query_rng)).collect();
+                let records = all_records(&batches);
+                queries.extend((0..15).map(|_| search_queries::query(&mut search_rng, &records, query)));
+                (batches, queries)
+            }
             Self::Wide => {
-                let records = wide::records(&mut data_rng);
-                let queries = (0..50).map(|_| wide::query(&mut query_rng, &records)).collect();
-                (records.batches, queries)
+                let mut data = wide::records(&mut data_rng);
+                case_variants::add(&mut search_rng, &mut data.batches);
+                let ordinary = |rng: &mut SimRng| wide::query(rng, &data);
+                let mut queries: Vec<_> = (0..50).map(|_| ordinary(&mut query_rng)).collect();
+                let records = all_records(&data.batches);
+                queries.extend((0..20).map(|_| search_queries::query(&mut search_rng, &records, ordinary)));
+                (data.batches, queries)
             }
         }
     }
+}
+
+fn all_records(batches: &[ReferenceRecordBatch]) -> Vec<&ReferenceRecord> {
+    batches.iter().flat_map(|batch| &batch.records).collect()
+}
+
+/// Generates a plain search for records like those of [`DataSet::Lines`].
+pub(crate) fn any_search(rng: &mut SimRng) -> String {
+    let [target, other] = [(); 2].map(|()| data::record(rng, None, 0.0, (0, 0)));
+    search::search(rng, &target, &other)
 }
 
 /// A generated query and its time parameters.

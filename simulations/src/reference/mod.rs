@@ -1,5 +1,5 @@
 //! A simple reference evaluator for LogQL, written from Loki's documentation, against which the query engine is tested. It works on plain
-//! records and shares only the query AST with the engine.
+//! records and shares only the syntax trees of queries and searches with the engine.
 //!
 //! Comments that start with "Undocumented:" give the behaviour chosen where Loki's documentation does not specify one.
 
@@ -10,6 +10,7 @@ pub mod generate;
 mod parsers;
 mod pipeline;
 mod samples;
+mod search;
 mod sums;
 mod template;
 #[cfg(test)]

@@ -95,6 +95,14 @@ impl<'a> ParsedJsonValue<'a> {
     }
 }
 
+/// Returns the keys and values that `| extract()` finds in a line, in order.
+pub(super) fn line_keys(line: &str) -> Vec<(String, String)> {
+    if line.trim_start_matches(SPACE).starts_with('{') {
+        return ParsedJsonValue::first(line).map(|json| json.properties()).unwrap_or_default();
+    }
+    logfmt(line, false).0.into_iter().filter(|(_, value)| !value.is_empty()).collect()
+}
+
 const SPACE: [char; 4] = [' ', '\t', '\r', '\n'];
 
 fn value<'a>(rest: &mut &'a str) -> Option<ParsedJsonValue<'a>> {

@@ -8,9 +8,9 @@ use millpond::query::ast::{
     LabelMatchOp, LineFilter, LineFilterOp, LogExpr, Matcher, PipelineStage, UnwrapClause, UnwrapConversion,
 };
 
-use super::parsers::{ParsedJsonValue, logfmt};
+use super::parsers::{ParsedJsonValue, line_keys, logfmt};
 use super::texts::{addresses, bytes, captures, duration, is_within, number, regex};
-use super::{LabelMap, ReferenceRecord, matches_label, matches_selector, template};
+use super::{LabelMap, ReferenceRecord, matches_label, matches_selector, search, template};
 
 pub(super) const ERROR: &str = "__error__";
 const ERROR_DETAILS: &str = "__error_details__";
@@ -108,6 +108,13 @@ impl<'a> PipelineEntry<'a> {
         match stage {
             PipelineStage::Filter(filter) => return passes(filter, &self.line),
             PipelineStage::Labels(filter) => return self.passes(filter),
+            PipelineStage::Search(text) => {
+                let parsed = millpond::query::search::parse(text).expect("generated searches are valid");
+                return search::matches(&parsed, self.record);
+            }
+            PipelineStage::Extract => {
+                line_keys(&self.line).into_iter().for_each(|(name, value)| self.extract(&name, value));
+            }
             PipelineStage::Json(fields) => self.json(fields),
             PipelineStage::Logfmt { strict, keep_empty, fields } => self.logfmt(*strict, *keep_empty, fields),
             PipelineStage::Pattern(pattern) => {
@@ -325,7 +332,7 @@ pub(super) fn comparison_holds(op: CompareOp, order: Option<std::cmp::Ordering>)
     }
 }
 
-fn passes(filter: &LineFilter, line: &str) -> bool {
+pub(super) fn passes(filter: &LineFilter, line: &str) -> bool {
     let found = filter.alternatives.iter().any(|needle| match (needle, filter.op) {
         (FilterOperand::Ip(range), _) => addresses(line).into_iter().any(|address| is_within(range, address)),
         (FilterOperand::Text(text), LineFilterOp::Contains | LineFilterOp::NotContains) => line.contains(text.as_str()),

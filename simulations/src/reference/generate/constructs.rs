@@ -5,6 +5,8 @@ use millpond::query::ast::{
     LogExpr, LogQlExpr, MatchCardinality, MetricExpr, PipelineStage, RangeAggregationExpr, UnwrapConversion,
     VectorMatching,
 };
+use millpond::query::search::ast::{Quantity, ValueTest};
+use millpond::query::search::{self, SearchExpr};
 
 use super::super::QueryTime;
 use crate::generator::SimRng;
@@ -245,7 +247,9 @@ pub fn constructs() -> Vec<String> {
         label_format template|drop|drop where|keep|keep where|label ip =|label ip !=|label and|label or|\
         unwrap|unwrap duration|unwrap duration_seconds|unwrap bytes|unwrap filter|range by|range without|offset|offset ahead|\
         rate unwrap|aggregate by|aggregate without|aggregate all|bool|on|ignoring|group_left|group_right|group labels|label_replace|\
-        vector|number|forward|backward|instant";
+        vector|number|forward|backward|instant|extract|search and|search or|search not|search text|search text wildcard|\
+        search text non-ASCII|search pattern|search value|search value wildcard|search value exactly|search number|search duration|\
+        search bytes";
     all.extend(listed.split('|').map(str::to_owned));
     all.extend(LineFilterOp::ALL.map(|op| format!("filter {}", op.as_str())));
     all.extend(LabelMatchOp::ALL.map(|op| format!("label text {}", op.as_str())));
@@ -336,7 +340,31 @@ fn of_stage(stage: &PipelineStage, into: &mut Vec<String>) {
             choices.iter().for_each(|choice| add(if is_name(choice) { "keep" } else { "keep where" }))
         }
         PipelineStage::Decolorize => add("decolorize"),
+        PipelineStage::Extract => add("extract"),
+        PipelineStage::Search(text) => search::parse(text).iter().for_each(|parsed| of_search(parsed, into)),
     }
+}
+
+fn of_search(expr: &SearchExpr, into: &mut Vec<String>) {
+    let (name, items): (&str, &[SearchExpr]) = match expr {
+        SearchExpr::All(items) => ("and", items),
+        SearchExpr::Any(items) => ("or", items),
+        SearchExpr::Not(item) => ("not", std::slice::from_ref(item)),
+        SearchExpr::Text(parts) if parts.len() > 1 => ("text wildcard", &[]),
+        SearchExpr::Text(parts) if !parts[0].is_ascii() => ("text non-ASCII", &[]),
+        SearchExpr::Text(_) => ("text", &[]),
+        SearchExpr::Pattern(_) => ("pattern", &[]),
+        SearchExpr::Value { test, .. } => match test {
+            ValueTest::Fits(parts) if parts.len() > 1 => ("value wildcard", &[]),
+            ValueTest::Fits(_) => ("value", &[]),
+            ValueTest::OneOf(_) => ("value exactly", &[]),
+            ValueTest::Compare(_, Quantity::Number(_)) => ("number", &[]),
+            ValueTest::Compare(_, Quantity::Duration(_)) => ("duration", &[]),
+            ValueTest::Compare(_, Quantity::Bytes(_)) => ("bytes", &[]),
+        },
+    };
+    into.push(format!("search {name}"));
+    items.iter().for_each(|item| of_search(item, into));
 }
 
 fn is_name(choice: &DropKeepSelector) -> bool {

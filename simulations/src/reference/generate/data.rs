@@ -59,7 +59,7 @@ pub(super) fn timestamp(rng: &mut SimRng, progress: f64) -> i64 {
 }
 
 /// Generates a record. If `most` is set, most lines have that format and similar values.
-fn record(rng: &mut SimRng, most: Option<&str>, progress: f64, position: (u32, u64)) -> ReferenceRecord {
+pub(super) fn record(rng: &mut SimRng, most: Option<&str>, progress: f64, position: (u32, u64)) -> ReferenceRecord {
     let timestamp = timestamp(rng, progress);
     let (similar, other) = (most.is_some(), *rng.pick(&KINDS));
     let kind = most.filter(|_| !rng.one_in(3)).unwrap_or(other);

@@ -1,0 +1,150 @@
+//! Evaluates a plain search on one record, as docs/SEARCH.md describes it.
+
+use millpond::query::ast::{FilterOperand, LineFilter, LineFilterOp};
+use millpond::query::search::ast::{Quantity, SearchExpr, ValueTest};
+
+use super::ReferenceRecord;
+use super::parsers::line_keys;
+use super::pipeline::{comparison_holds, passes, sanitize_label_name};
+use super::texts::{bytes, duration, number};
+
+pub(super) fn matches(search: &SearchExpr, record: &ReferenceRecord) -> bool {
+    match search {
+        SearchExpr::All(items) => items.iter().all(|item| matches(item, record)),
+        SearchExpr::Any(items) => items.iter().any(|item| matches(item, record)),
+        SearchExpr::Not(item) => !matches(item, record),
+        SearchExpr::Text(parts) => searched_texts(record).any(|text| contains_in_order(&fold(text), parts)),
+        SearchExpr::Pattern(pattern) => {
+            let alternatives = vec![FilterOperand::Text(pattern.clone())];
+            passes(&LineFilter { op: LineFilterOp::Pattern, alternatives }, &record.line)
+        }
+        SearchExpr::Value { name, test, or_text } => match value(record, name) {
+            Some(value) => satisfies(&value, test),
+            None => or_text.as_ref().is_some_and(|text| fold(&record.line).contains(&fold(text))),
+        },
+    }
+}
+
+/// Returns the texts in which a word is looked for.
+pub(super) fn searched_texts(record: &ReferenceRecord) -> impl Iterator<Item = &str> {
+    let labels = record.labels.iter().filter(|(name, _)| *name != "__tenant_id__").map(|(_, value)| value.as_str());
+    let fields = record.metadata.iter().filter(|(name, value)| name != "detected_level" || value != "unknown");
+    labels.chain(fields.map(|(_, value)| value.as_str())).chain([record.line.as_str()])
+}
+
+/// Returns the value of a name: that of a stream label, a field or a key in the line. Unlike in LogQL, no name gets the suffix
+/// `_extracted`.
+pub(super) fn value(record: &ReferenceRecord, name: &str) -> Option<String> {
+    let is_set = |value: &String| !value.is_empty();
+    let field = || {
+        let last = record.metadata.iter().rfind(|(field, _)| sanitize_label_name(field) == name);
+        last.map(|(_, value)| value.clone()).filter(is_set)
+    };
+    let key = || {
+        let first = line_keys(&record.line).into_iter().find(|(key, _)| sanitize_label_name(key) == name);
+        first.map(|(_, value)| value).filter(is_set)
+    };
+    record.labels.get(name).cloned().filter(is_set).or_else(field).or_else(key)
+}
+
+fn satisfies(value: &str, test: &ValueTest) -> bool {
+    match test {
+        ValueTest::Fits(parts) => fits(&fold(value), parts),
+        ValueTest::OneOf(values) => values.iter().any(|one| one == value),
+        ValueTest::Compare(op, quantity) => {
+            let order = match quantity {
+                Quantity::Number(with) => number(value).map(|value| value.partial_cmp(with)),
+                Quantity::Duration(with) => duration(value).map(|value| value.partial_cmp(with)),
+                Quantity::Bytes(with) => bytes(value).map(|value| value.partial_cmp(with)),
+            };
+            order.is_some_and(|order| comparison_holds(*op, order))
+        }
+    }
+}
+
+/// Returns true if a folded text starts with the first part, ends with the last, and has the others in between.
+fn fits(text: &str, parts: &[String]) -> bool {
+    match parts {
+        [] => false,
+        [whole] => text == fold(whole),
+        [first, inner @ .., last] => {
+            let between = text.strip_prefix(&fold(first)).and_then(|rest| rest.strip_suffix(&fold(last)));
+            between.is_some_and(|between| contains_in_order(between, inner))
+        }
+    }
+}
+
+fn contains_in_order(folded: &str, parts: &[String]) -> bool {
+    parts.iter().try_fold(folded, |rest, part| Some(rest.split_once(&fold(part))?.1)).is_some()
+}
+
+/// Removes differences of case. The generated data has no cased scripts other than Latin, Greek and Cyrillic.
+///
+/// Undocumented: one letter never equals two, so `ß` is not `ss`, and no other letter equals an ASCII one, so the Kelvin sign is not `k`.
+fn fold(text: &str) -> String {
+    let fold_letter = |letter: char| {
+        let mut folded = letter.to_uppercase().flat_map(char::to_lowercase);
+        match (folded.next(), folded.next()) {
+            (Some(one), None) if one.is_ascii() == letter.is_ascii() => one,
+            (Some(_) | None, Some(_) | None) => letter,
+        }
+    };
+    if text.is_ascii() { text.to_ascii_lowercase() } else { text.chars().map(fold_letter).collect() }
+}
+
+#[cfg(test)]
+mod tests {
+    use millpond::query::search::parse;
+
+    use super::*;
+
+    /// Asserts which searches match a record of the service `api` with this line.
+    #[track_caller]
+    fn assert_matches(line: &str, matching: &[&str], others: &[&str]) {
+        let fields = [("trace.id", "4BF92F35"), ("detected_level", "warn"), ("host", "inner"), ("empty", "")];
+        let record = ReferenceRecord {
+            timestamp: 0,
+            position: (0, 0),
+            labels: [("service_name", "api"), ("host", "web-eu")].map(|(a, b)| (a.to_owned(), b.to_owned())).into(),
+            metadata: fields.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
+            line: line.to_owned(),
+        };
+        for (searches, expected) in [(matching, true), (others, false)] {
+            for search in searches {
+                assert_eq!(matches(&parse(search).unwrap(), &record), expected, "{search}");
+            }
+        }
+    }
+
+    #[test]
+    fn words_match_the_line_the_fields_and_the_labels_in_any_case() {
+        assert_matches(
+            "Connection REFUSED by ΟΔΟΣ, 504",
+            &["", "refused 4bf9 WEB-", "conn*refused", "οδος", "\"n refused\"", "api 502 OR 504", "-(api debug)"],
+            &["refused*conn", "refused*4bf9", "host", "x 502 OR 504", "NOT api", "\"conn*refused\"", "504*504"],
+        );
+    }
+
+    #[test]
+    fn a_name_is_a_label_or_else_a_field_or_else_a_key() {
+        let matching =
+            ["host:*-EU", "trace_id:4bf92f35", "empty:x", "http.route:=/Cart", "service:api", "level:>=info"];
+        let others = ["host:inner", "host:line", "trace.id:4bf9", "http_route:=/cart", "user:*", "level:error"];
+        assert_matches(r#" {"host":"line","empty":"x","http":{"route":"/Cart"}}"#, &matching, &others);
+        assert_matches("host=line empty=x http.route=/Cart user=", &matching, &others);
+    }
+
+    #[test]
+    fn a_comparison_needs_a_value_of_its_type() {
+        assert_matches(
+            "status=503 took=2s size=1KiB",
+            &["status:>=500", "took:>1.5s", "size>1KB", "status!=500", "@pattern:\"status=<_> took<_>\""],
+            &["status:<500", "took:>1", "missing:<1", "size:<1KB"],
+        );
+    }
+
+    #[test]
+    fn a_term_is_text_only_if_the_record_lacks_its_name() {
+        assert_matches("dial Redis:6379 from host:a", &["redis:6379"], &["host:a", "redis:=6379"]);
+    }
+}
