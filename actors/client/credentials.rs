@@ -7,10 +7,13 @@ use rustls::crypto::aws_lc_rs;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
+use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{Error, handshake::client::Response};
 use tokio_tungstenite::{Connector, MaybeTlsStream, WebSocketStream, connect_async_tls_with_config};
 
 const TENANT_HEADER: HeaderName = HeaderName::from_static("x-scope-orgid");
+/// The maximum size of a received WebSocket message. A tail frame can be as large as a query result, plus JSON escapes.
+const SOCKET_MESSAGE_BYTES_MAX: usize = 4 * millpond_base::limits::QUERY_BYTES_MAX;
 
 /// A TLS configuration, and the headers for a token and tenants. The default has no credentials and trusts no CA.
 #[derive(Clone, Debug)]
@@ -62,6 +65,8 @@ impl Credentials {
     ) -> Result<(WebSocketStream<MaybeTlsStream<TcpStream>>, Response), Error> {
         let mut request = url.into_client_request()?;
         request.headers_mut().extend(self.headers.iter().cloned());
-        connect_async_tls_with_config(request, None, true, Some(Connector::Rustls(Arc::clone(&self.tls)))).await
+        let most = Some(SOCKET_MESSAGE_BYTES_MAX);
+        let config = WebSocketConfig::default().max_frame_size(most).max_message_size(most);
+        connect_async_tls_with_config(request, Some(config), true, Some(Connector::Rustls(Arc::clone(&self.tls)))).await
     }
 }
