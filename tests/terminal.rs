@@ -186,20 +186,33 @@ async fn log_text_is_escaped_and_columns_align_with_wide_characters() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn search_highlights_its_matches_and_escapes_every_format() {
+    let world = with_odd_records().await;
+    let url = world.url(1);
+    let search = |output| terminal_output(200, &[], &["search", "RED", "--output", output, "--node", &url]);
+    assert!(search("lines").contains("\x1b[1;7mred\x1b[0m"));
+    for output in ["lines", "csv", "text"] {
+        let text = search(output);
+        assert!(strip_colors(&text).contains("\\u{1b}[31mred\\u{1b}[2J") && !text.contains("\x1b[2J"), "{text:?}");
+    }
+    let mut tail = TerminalSession::start((80, 24), &[], &["tail", "RED", "--since", "1h", "--node", &url]);
+    tail.wait_for("\x1b[1;7mred\x1b[0m");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_output_uses_the_pager_and_ctrl_c_is_left_to_the_pager() {
     let world = with_odd_records().await;
     let url = world.url(1);
     let query = ["query", r#"{service_name="odd"}"#, "--raw", "--limit", "30", "--node", &url];
     let (status, paged) = TerminalSession::start((80, 24), &[("PAGER", "echo paged; cat > /dev/null")], &query).end();
-    assert!(status.success() && paged == "paged\n", "{paged}");
+    let note = "note: showing the newest 30 records, but more match; raise --limit, or use --limit all\n";
+    assert!(status.success() && paged == format!("paged\n{note}"), "the note must follow the pager: {paged}");
     let (_, whole) = TerminalSession::start((80, 200), &[("PAGER", "echo paged")], &query).end();
-    assert_eq!(whole.lines().count(), 30, "output that fits must not be paged: {whole}");
+    assert_eq!(whole.lines().count(), 30 + 1, "output that fits must not be paged: {whole}");
     let without = [&query[..], &["--no-pager"]].concat();
     assert_eq!(TerminalSession::start((80, 24), &[("PAGER", "echo paged")], &without).end().1, whole);
-    assert_eq!(
-        TerminalSession::start((80, 24), &[("PAGER", "/nowhere/pager")], &query).end().1.lines().last(),
-        whole.lines().last()
-    );
+    let (_, unpaged) = TerminalSession::start((80, 24), &[("PAGER", "/nowhere/pager")], &query).end();
+    assert!(unpaged.ends_with(&whole), "{unpaged}");
 
     let gate = world.dir.path().join("gate");
     rustix::fs::mknodat(rustix::fs::CWD, &gate, rustix::fs::FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
@@ -209,7 +222,7 @@ async fn long_output_uses_the_pager_and_ctrl_c_is_left_to_the_pager() {
     session.interrupt();
     drop(File::options().write(true).open(&gate).unwrap());
     let (status, text) = session.end();
-    assert!(status.success() && text == "reading\nread\n", "{status}: {text}");
+    assert!(status.success() && text == format!("reading\nread\n{note}"), "{status}: {text}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -239,6 +252,7 @@ async fn a_closed_stdout_is_not_an_error() {
     let url = world.url(1);
     for arguments in [
         &["query", r#"{service_name="odd"}"#, "--node", &url][..],
+        &["search", "--output", "csv", "--node", &url],
         &["shard", "list", "--node", &url],
         &["node", "list", "--node", &url],
         &["status", "--node", &url],
@@ -264,6 +278,7 @@ fn errors_suggest_the_next_step() {
     for arguments in [
         &["status"][..],
         &["query", selector],
+        &["search", "timeout"],
         &["labels"],
         &["series", selector],
         &["tail", selector],
@@ -275,7 +290,7 @@ fn errors_suggest_the_next_step() {
         assert_eq!(error_output(arguments), (1, unanswered.clone()), "{arguments:?}");
     }
     assert_eq!(error_output(&["query", selector, "--fail-empty"]), (2, unanswered));
-    for wrong in ["not a url", "ftp://127.0.0.1:3100", "http://127.0.0.1:3100/path"] {
+    for wrong in ["not a url", "ftp://127.0.0.1:3100", "http://127.0.0.1:3100/?a=b"] {
         let (code, text) = error_output(&["status", "--node", wrong]);
         assert!(code == 2 && text.contains("use for example http://127.0.0.1:3100"), "{code}: {text}");
     }

@@ -10,8 +10,8 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use commands::{
     backup, bench, certs, completions, config_check, crash, demo, fmt, format_error_chain, help, is_closed_pipe,
-    labels, node, query, rebalance, replication, restore, send, series, serve, shard, status, tail, tenant, token,
-    tree, upgrade,
+    labels, node, query, rebalance, replication, restore, search, send, series, serve, shard, status, tail, tenant,
+    token, tree, upgrade, words,
 };
 
 /// A highly available log store: three equal nodes, one binary
@@ -21,8 +21,9 @@ use commands::{
   millpond demo                                        run three nodes and kill one under load
   millpond serve                                       run one node, with data in ./millpond-data
   millpond send /var/log/syslog                        store a file
-  millpond query '{service_name="syslog"} |= "error"'  search it
-  millpond tail '{service_name="syslog"}'              follow it
+  millpond search error                                search it
+  millpond query '{service_name="syslog"} |= "error"'  search it with LogQL
+  millpond tail service:syslog                         follow it
 
 Exit codes: 0 success, 1 failure, 2 usage error. `serve` has additional codes, and queries with --fail-empty use grep's.
 See each command's --help."#)]
@@ -36,6 +37,7 @@ enum Command {
     Serve(serve::Args),
     Demo(demo::Args),
     Send(send::Args),
+    Search(search::Args),
     Query(query::Args),
     Tail(tail::Args),
     Labels(labels::Args),
@@ -60,7 +62,9 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let matches = help::reflow_for_terminal(CommandLine::command()).get_matches();
+    let cli = help::reflow_for_terminal(CommandLine::command());
+    let arguments = words::protect_exclusions(&cli, std::env::args_os().collect()).unwrap_or_else(|error| error.exit());
+    let matches = cli.get_matches_from(arguments);
     let command = CommandLine::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command;
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -87,6 +91,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Serve(args) => serve::run(args).await,
         Command::Demo(args) => demo::run(args).await,
         Command::Send(args) => send::run(args).await,
+        Command::Search(args) => search::run(args).await,
         Command::Query(args) => query::run(args).await,
         Command::Tail(args) => tail::run(args).await,
         Command::Labels(args) => labels::run(args).await,

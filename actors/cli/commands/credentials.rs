@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
+use hyper::header::HeaderValue;
 use millpond_actors::tls;
 use millpond_client::credentials::Credentials;
 
@@ -46,8 +47,19 @@ pub(crate) struct TenantScopedNodesArgs {
 impl TenantScopedNodesArgs {
     /// Returns the nodes, with the selected tenant added to the credentials.
     pub(crate) fn nodes_with_tenant(&self) -> NodesArgs {
-        let tenant = self.tenant.clone().or_else(|| env_value("MILLPOND_TENANT"));
-        self.nodes.map_credentials(|credentials| CredentialsArgs { tenant, ..credentials })
+        self.nodes.map_credentials(|credentials| CredentialsArgs { tenant: self.tenant(), ..credentials })
+    }
+
+    /// Returns the nodes and the selected tenant separately, for a client that also reads other tenants.
+    pub(crate) fn nodes_and_tenant(&self) -> Result<(&NodesArgs, Option<String>)> {
+        match self.tenant() {
+            Some(tenant) if HeaderValue::from_str(&tenant).is_err() => bail!("`{tenant}` is not a valid tenant name"),
+            tenant => Ok((&self.nodes, tenant)),
+        }
+    }
+
+    fn tenant(&self) -> Option<String> {
+        self.tenant.clone().or_else(|| env_value("MILLPOND_TENANT"))
     }
 }
 

@@ -8,7 +8,7 @@ use clap::Args as ClapArgs;
 use millpond::query::parser::format_query;
 use serde_json::json;
 
-use super::search::mark_error_position;
+use super::request::mark_error_position;
 
 /// Format LogQL and check its syntax
 #[derive(ClapArgs, Debug)]

@@ -5,12 +5,14 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
 use clap::Args;
+use millpond::time::to_rfc3339;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use super::TenantScopedNodesArgs;
 use super::range::RangeArgs;
+use super::request::{self, FailoverClient};
 use super::screen::OutputTerminal;
-use super::{TenantScopedNodesArgs, search};
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ListArgs {
@@ -44,7 +46,7 @@ impl ListArgs {
         params: &[(&str, &str)],
         line: impl Fn(&T) -> String,
     ) -> Result<ExitCode> {
-        search::exit_code(self.fetch_and_print(path, params, line).await, self.fail_empty)
+        request::exit_code(self.fetch_and_print(path, params, line).await, self.fail_empty)
     }
 
     async fn fetch_and_print<T: DeserializeOwned>(
@@ -54,11 +56,11 @@ impl ListArgs {
         line: impl Fn(&T) -> String,
     ) -> Result<bool> {
         let (from, to) = self.range.bounds().unwrap_or_else(|error| error.exit());
-        let (from, to) = (from.to_string(), to.to_string());
+        let [from, to] = [from, to].map(|time| to_rfc3339(time).to_string());
         let pairs = [&[("start", from.as_str()), ("end", to.as_str())], params].concat();
         // A parse error from the node does not say which selector is wrong, so the error position is marked only if one selector was sent.
         let only = if let [(_, selector)] = params { Some(*selector) } else { None };
-        let body = search::query_api(&self.nodes.nodes_with_tenant(), path, &pairs, only).await?;
+        let body = FailoverClient::new(&self.nodes)?.get_loki(path, &pairs, only).await?;
         let answer: Result<ListResponseBody<T>, _> = serde_json::from_slice(&body);
         let ListResponseBody { data } = answer.context("unexpected response from the node")?;
         let screen = OutputTerminal::stdout();

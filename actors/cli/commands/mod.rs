@@ -20,19 +20,23 @@ pub(crate) mod config_check;
 pub(crate) mod crash;
 mod credentials;
 pub(crate) mod demo;
+mod explain;
 pub(crate) mod fmt;
 pub(crate) mod help;
 pub(crate) mod labels;
 mod list;
 pub(crate) mod node;
+mod pager;
 pub(crate) mod query;
 mod range;
 pub(crate) mod rebalance;
+mod records;
 pub(crate) mod replication;
 mod replication_status;
+mod request;
 pub(crate) mod restore;
 mod screen;
-mod search;
+pub(crate) mod search;
 pub(crate) mod send;
 pub(crate) mod series;
 pub(crate) mod serve;
@@ -42,14 +46,16 @@ pub(crate) mod status;
 mod table;
 pub(crate) mod tail;
 pub(crate) mod tenant;
+mod time_input;
 pub(crate) mod token;
 mod traffic;
 pub(crate) mod tree;
 pub(crate) mod upgrade;
 mod width;
+pub(crate) mod words;
 
 pub(crate) use credentials::{CredentialsArgs, TenantScopedNodesArgs};
-pub(crate) use search::is_closed_pipe;
+pub(crate) use request::is_closed_pipe;
 
 use std::fmt::Write as _;
 use std::io::IsTerminal as _;
@@ -70,7 +76,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The nodes to connect to.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct NodesArgs {
-    /// URL of a node; repeat it to fail over to the next node. Can also be set with MILLPOND_URL (comma-separated)
+    /// URL of a node, with any path prefix of a proxy; repeat it to fail over to the next node. Can also be set with MILLPOND_URL (comma-separated)
     #[arg(long = "node", value_name = "URL", default_values_t = default_nodes(), value_parser = node_argument)]
     nodes: Vec<String>,
     #[command(flatten)]
@@ -113,15 +119,14 @@ impl NodesArgs {
     }
 }
 
-/// Parses a node URL argument. Adds a missing scheme and removes trailing slashes.
+/// Parses a node URL argument. Adds a missing scheme and removes trailing slashes, so that a route can be appended to any path prefix.
 pub(crate) fn node_argument(text: &str) -> Result<String, String> {
     let text = text.trim();
     let url = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
     let url = url.trim_end_matches('/').to_owned();
-    let valid =
-        |uri: &Uri| uri.host().is_some_and(|host| !host.is_empty()) && uri.path() == "/" && uri.query().is_none();
+    let valid = |uri: &Uri| uri.host().is_some_and(|host| !host.is_empty()) && !url.contains(['?', '#']);
     match (url.split_once("://"), url.parse::<Uri>()) {
-        (Some(("http" | "https", _)), Ok(uri)) if valid(&uri) => Ok(url),
+        (Some(("http" | "https", _)), Ok(uri)) if valid(&uri) => Ok(url.clone()),
         (_, _) => Err(format!("`{text}` is not a node URL; use for example http://127.0.0.1:3100")),
     }
 }
@@ -301,6 +306,11 @@ impl TextStyle {
         self.paint("36", text)
     }
 
+    /// Marks text that a search found.
+    pub(crate) fn matched(self, text: &str) -> String {
+        self.paint("1;7", text)
+    }
+
     /// Colours text by log level.
     pub(crate) fn level(self, level: &str, text: &str) -> String {
         let code = match level {
@@ -376,10 +386,11 @@ mod tests {
     fn a_node_url_is_normalized_or_rejected() {
         assert_eq!(node_argument("10.0.0.1:3100/"), Ok("http://10.0.0.1:3100".to_owned()));
         assert_eq!(node_argument("http://[::1]:3100"), Ok("http://[::1]:3100".to_owned()));
-        for wrong in ["", "not a url", "ht!tp://x", "ftp://x", "http://x/path", "http://x?y=z", "http://"] {
+        for wrong in ["", "not a url", "ht!tp://x", "ftp://x", "http://x/logs#top", "http://x?y=z", "http://"] {
             assert!(node_argument(wrong).unwrap_err().contains("is not a node URL"), "{wrong}");
         }
         assert_eq!(node_argument("https://logs.example/"), Ok("https://logs.example".to_owned()));
+        assert_eq!(node_argument("https://example/team/logs/"), Ok("https://example/team/logs".to_owned()));
     }
 
     #[test]

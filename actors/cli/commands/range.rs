@@ -7,19 +7,25 @@ use clap::error::ErrorKind;
 use millpond_actors::timestamp;
 
 use super::now;
+use super::time_input::TimeInput;
+
+const SINCE_DEFAULT: Since = Since::Length(Duration::from_secs(3_600));
+/// A shorter number after `--since` is a duration that lacks its unit, not a Unix time before 1973.
+const EPOCH_DIGITS_MIN: usize = 9;
 
 /// A time range.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RangeArgs {
-    /// Length of the time range, counted back from --to: 90s, 15m, 1h30m, 2d
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = timestamp::parse_duration)]
-    since: Duration,
-    /// Start of the range, instead of --since: RFC 3339, Unix time in s, ms, us or ns, `now`, or a duration ago such as 15m
-    #[arg(long, value_name = "TIME", value_parser = time_argument, conflicts_with = "since")]
-    from: Option<i64>,
-    /// End of the range, in the same formats as --from; defaults to now
-    #[arg(long, value_name = "TIME", value_parser = time_argument)]
-    to: Option<i64>,
+    /// Length of the time range, counted back from --to: 90s, 15m, 1h30m, 2d. Or its start, as for --from [default: 1h]
+    #[arg(long, value_name = "DURATION", value_parser = Since::from_argument)]
+    since: Option<Since>,
+    /// Start of the range, instead of --since: now-1h, 15m (ago), today, yesterday, 21:30, 'yesterday 21:30', 2026-11-21,
+    /// '2026-11-21 21:30', RFC 3339, or Unix time in s, ms, us or ns. Local times are in TZ. A day without --to is that whole day
+    #[arg(long, value_name = "TIME", value_parser = TimeInput::from_argument, conflicts_with = "since")]
+    from: Option<TimeInput>,
+    /// End of the range, in the same formats as --from. A day is included. Defaults to now
+    #[arg(long, value_name = "TIME", value_parser = TimeInput::from_argument)]
+    to: Option<TimeInput>,
 }
 
 impl RangeArgs {
@@ -27,9 +33,12 @@ impl RangeArgs {
     ///
     /// Fails if the range ends before it starts.
     pub(crate) fn bounds(&self) -> Result<(i64, i64), clap::Error> {
-        let to = self.to.unwrap_or_else(|| now() + 1);
-        let since = i64::try_from(self.since.as_nanos()).unwrap_or(i64::MAX);
-        let from = self.from.unwrap_or_else(|| to.saturating_sub(since));
+        let to = match (self.to, self.from) {
+            (Some(to), _) => to.end(),
+            (None, Some(TimeInput::Day { end, .. })) => end,
+            (None, Some(TimeInput::Instant(_)) | None) => now() + 1,
+        };
+        let from = self.explicit_start(to).unwrap_or_else(|| SINCE_DEFAULT.start(to));
         if from <= to {
             return Ok((from, to));
         }
@@ -37,24 +46,37 @@ impl RangeArgs {
         let what = format!("the range ends at {to}, before it starts at {from}\n");
         Err(clap::Error::raw(ErrorKind::ValueValidation, what))
     }
+
+    /// Returns the start of a range that ends at `end`, if `--from` or `--since` was given.
+    pub(super) fn explicit_start(&self, end: i64) -> Option<i64> {
+        self.from.map(TimeInput::start).or_else(|| self.since.map(|since| since.start(end)))
+    }
 }
 
-/// Parses an absolute or relative time argument.
-fn time_argument(text: &str) -> Result<i64, String> {
-    parse_time(text, now()).ok_or_else(|| {
-        format!(
-            "`{text}` is not a valid time; use RFC 3339 such as 2026-11-21T08:00:00Z, Unix time in s, ms, us or ns, now, or \
-             15m for fifteen minutes ago"
-        )
-    })
+/// The value of `--since`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Since {
+    Length(Duration),
+    Start(i64),
 }
 
-fn parse_time(text: &str, now: i64) -> Option<i64> {
-    let ago = |text| Some(now.saturating_sub(i64::try_from(timestamp::parse_duration(text).ok()?.as_nanos()).ok()?));
-    match text.strip_prefix("now") {
-        Some("") => Some(now),
-        Some(rest) => ago(rest.strip_prefix('-')?),
-        None => timestamp::parse(text).or_else(|| ago(text)),
+impl Since {
+    pub(super) fn from_argument(text: &str) -> Result<Self, String> {
+        if millpond::units::parse_duration(text).is_some() {
+            return timestamp::parse_duration(text).map(Self::Length);
+        }
+        if text.parse::<f64>().is_ok_and(f64::is_finite) && text.len() < EPOCH_DIGITS_MIN {
+            return Err(format!("`{text}` has no unit; use for example {text}s, {text}m or {text}h"));
+        }
+        TimeInput::from_argument(text).map(|time| Self::Start(time.start()))
+    }
+
+    /// Returns the start of a range that ends at `end`.
+    pub(super) fn start(self, end: i64) -> i64 {
+        match self {
+            Self::Length(length) => end.saturating_sub(i64::try_from(length.as_nanos()).unwrap_or(i64::MAX)),
+            Self::Start(start) => start,
+        }
     }
 }
 
@@ -63,37 +85,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_a_date_a_number_now_or_a_duration_ago() {
-        let now = 1_700_000_000_000_000_000;
-        let second = 1_000_000_000;
-        for (text, expected) in [
-            ("now", Some(now)),
-            ("15m", Some(now - 900 * second)),
-            ("2d", Some(now - 172_800 * second)),
-            ("now-1h30m", Some(now - 5_400 * second)),
-            ("2023-11-14T22:13:20Z", Some(now)),
-            ("1700000000", Some(now)),
-            ("1700000000000", Some(now)),
-            ("1700000000000000", Some(now)),
-            ("1w", Some(now - 604_800 * second)),
-            ("nowhere", None),
-            ("now-", None),
-            ("now+1h", None),
-            ("-15m", None),
-            ("yesterday", None),
-        ] {
-            assert_eq!(parse_time(text, now), expected, "{text}");
-        }
-        assert!(time_argument("soon").unwrap_err().contains("`soon` is not a valid time"));
-    }
-
-    #[test]
     fn since_counts_back_from_the_end_of_the_range() {
-        let range = |from, to| RangeArgs { since: Duration::from_secs(60), from, to };
+        let range = |from: Option<i64>, to: Option<i64>| RangeArgs {
+            since: Some(Since::Length(Duration::from_secs(60))),
+            from: from.map(TimeInput::Instant),
+            to: to.map(TimeInput::Instant),
+        };
         assert_eq!(range(None, Some(100_000_000_000)).bounds().unwrap(), (40_000_000_000, 100_000_000_000));
         assert_eq!(range(Some(7), Some(9)).bounds().unwrap(), (7, 9));
         assert!(range(Some(9), Some(7)).bounds().unwrap_err().to_string().contains("before it starts"));
         let (from, to) = range(None, None).bounds().unwrap();
         assert_eq!(to - from, 60_000_000_000);
+    }
+
+    #[test]
+    fn a_day_is_included_at_either_end_and_alone_is_the_whole_range() {
+        let day = Some(TimeInput::Day { start: 10, end: 20 });
+        let bounds = |from, to| RangeArgs { since: None, from, to }.bounds().unwrap();
+        assert_eq!(bounds(day, None), (10, 20));
+        assert_eq!(bounds(day, Some(TimeInput::Instant(30))), (10, 30));
+        assert_eq!(bounds(Some(TimeInput::Instant(5)), day), (5, 20));
+    }
+
+    #[test]
+    fn since_takes_a_time_but_not_a_duration_without_a_unit() {
+        assert_eq!(Since::from_argument("1700000000"), Ok(Since::Start(1_700_000_000_000_000_000)));
+        assert!(Since::from_argument("30").unwrap_err().contains("30m"));
+        assert!(Since::from_argument("0s").is_err());
     }
 }

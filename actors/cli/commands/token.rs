@@ -14,7 +14,7 @@ use millpond_client::http::Client;
 use serde_json::json;
 
 use super::admin::{post, print_result, table};
-use super::search::encode_path_segment;
+use super::request::encode_path_segment;
 use super::{NodesArgs, fetch_json};
 
 /// Create, list and revoke access tokens

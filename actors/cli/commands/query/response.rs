@@ -1,15 +1,14 @@
-//! Decodes query responses and formats their records as lines.
+//! Decodes the responses of Loki's query routes.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
 
 use anyhow::{Context as _, Result};
 use millpond_actors::timestamp;
 use serde::Deserialize;
 
-use super::Direction;
-use super::explain::QueryExplanation;
-use crate::commands::{TextStyle, selector};
+use crate::commands::explain::QueryExplanation;
+use crate::commands::records::{Direction, Record, RecordId};
+use crate::commands::selector;
 
 #[derive(Deserialize)]
 pub(super) struct QueryResponseBody {
@@ -36,6 +35,13 @@ impl QueryResponseData {
             Self::Scalar(_) => false,
         }
     }
+
+    pub(super) fn record_count(&self) -> u64 {
+        match self {
+            Self::Streams(streams) => streams.iter().map(|stream| stream.values.len() as u64).sum(),
+            Self::Matrix(_) | Self::Vector(_) | Self::Scalar(_) => 0,
+        }
+    }
 }
 
 /// Decodes the `explain` section of a response. Fails if it is missing, as with older nodes.
@@ -52,9 +58,9 @@ pub(super) fn decode_explain(body: &[u8]) -> Result<QueryExplanation> {
     envelope.data.explain.context("the node does not support --explain; upgrade it")
 }
 
-/// The records of one stream in a query response or tail frame.
+/// The records of one stream.
 #[derive(Debug, Deserialize)]
-pub(crate) struct Stream {
+pub(super) struct Stream {
     stream: BTreeMap<String, String>,
     values: Vec<ResponseLogEntry>,
 }
@@ -63,7 +69,14 @@ pub(crate) struct Stream {
 #[serde(untagged)]
 enum ResponseLogEntry {
     Plain(String, String),
-    Rich(String, String, serde_json::Value),
+    Rich(String, String, CategorizedLabels),
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct CategorizedLabels {
+    structured_metadata: BTreeMap<String, String>,
+    parsed: BTreeMap<String, String>,
 }
 
 /// A timestamp in seconds since the Unix epoch, and a value.
@@ -100,80 +113,25 @@ pub(super) fn time(seconds: f64) -> String {
     timestamp::format((seconds * 1e3) as i64 * 1_000_000)
 }
 
-/// A record in a response.
-#[derive(Clone, Copy)]
-pub(super) struct Record<'a> {
-    stream: &'a Stream,
-    value: &'a ResponseLogEntry,
-}
-
 /// Merges the records of several streams by timestamp.
-pub(super) fn records(streams: &[Stream], direction: Direction) -> Vec<Record<'_>> {
-    let mut records: Vec<Record<'_>> =
-        streams.iter().flat_map(|stream| stream.values.iter().map(move |value| Record { stream, value })).collect();
+pub(super) fn records(streams: Vec<Stream>, direction: Direction) -> Vec<Record> {
+    let mut records = Vec::new();
+    for Stream { stream, values } in streams {
+        for value in values {
+            let (timestamp, line, CategorizedLabels { structured_metadata: mut fields, parsed }) = match value {
+                ResponseLogEntry::Plain(timestamp, line) => (timestamp, line, CategorizedLabels::default()),
+                ResponseLogEntry::Rich(timestamp, line, labels) => (timestamp, line, labels),
+            };
+            fields.extend(parsed);
+            let id = RecordId { timestamp: timestamp.parse().unwrap_or(0), ..RecordId::default() };
+            records.push(Record { id, line, labels: stream.clone(), fields, ..Record::default() });
+        }
+    }
     match direction {
-        Direction::Forward => records.sort_by_key(|record| record.value.timestamp()),
-        Direction::Backward => records.sort_by_key(|record| std::cmp::Reverse(record.value.timestamp())),
+        Direction::Forward => records.sort_by_key(|record| record.id),
+        Direction::Backward => records.sort_by_key(|record| std::cmp::Reverse(record.id)),
     }
     records
-}
-
-impl Record<'_> {
-    pub(super) fn time(&self) -> String {
-        timestamp::format(self.value.timestamp())
-    }
-
-    /// Returns the stream labels, except `detected_level`, which is shown as a colour.
-    pub(super) fn labels(&self) -> String {
-        let labels = self.stream.stream.iter().filter(|(name, _)| name.as_str() != "detected_level");
-        selector(labels.map(|(name, value)| (name.as_str(), value.as_str())))
-    }
-
-    /// Returns the log level, or an empty string if there is none.
-    pub(super) fn level(&self) -> &str {
-        let of_stream = || self.stream.stream.get("detected_level").map(String::as_str);
-        self.value.metadata("detected_level").or_else(of_stream).unwrap_or("")
-    }
-
-    pub(super) fn line(&self) -> &str {
-        self.value.line()
-    }
-
-    /// Writes the record as one line. With `raw`, omits the timestamp and labels.
-    pub(super) fn write(&self, out: &mut impl Write, paint: TextStyle, raw: bool) -> io::Result<()> {
-        let line = self.line();
-        if raw {
-            return writeln!(out, "{}", paint.sanitize(line));
-        }
-        let line = paint.level(self.level(), line);
-        writeln!(out, "{} {} {line}", paint.dim(&self.time()), paint.dim(&self.labels()))
-    }
-}
-
-impl Stream {
-    /// Writes the records in the order received.
-    pub(crate) fn write(&self, out: &mut impl Write, paint: TextStyle, raw: bool) -> io::Result<()> {
-        self.values.iter().try_for_each(|value| Record { stream: self, value }.write(out, paint, raw))
-    }
-}
-
-impl ResponseLogEntry {
-    fn timestamp(&self) -> i64 {
-        let (Self::Plain(timestamp, _) | Self::Rich(timestamp, _, _)) = self;
-        timestamp.parse().unwrap_or(0)
-    }
-
-    fn line(&self) -> &str {
-        let (Self::Plain(_, line) | Self::Rich(_, line, _)) = self;
-        line
-    }
-
-    fn metadata(&self, name: &str) -> Option<&str> {
-        match self {
-            Self::Plain(..) => None,
-            Self::Rich(_, _, extra) => extra.get("structuredMetadata")?.get(name)?.as_str(),
-        }
-    }
 }
 
 #[cfg(test)]
@@ -183,11 +141,7 @@ mod tests {
     fn shown(body: &str, direction: Direction) -> String {
         let envelope: QueryResponseBody = serde_json::from_str(body).unwrap();
         let QueryResponseData::Streams(streams) = envelope.data else { panic!("streams") };
-        let mut out = Vec::new();
-        for record in records(&streams, direction) {
-            record.write(&mut out, TextStyle::plain(), true).unwrap();
-        }
-        String::from_utf8(out).unwrap()
+        records(streams, direction).into_iter().map(|record| record.line + "\n").collect()
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 
 use serde::Deserialize;
 
-use crate::commands::{TextStyle, human_bytes, pluralize};
+use super::{TextStyle, human_bytes, pluralize};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
