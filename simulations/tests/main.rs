@@ -8,4 +8,5 @@ mod history;
 mod lines;
 mod logql;
 mod regressions;
+mod search;
 mod wal;

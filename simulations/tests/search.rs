@@ -1,0 +1,54 @@
+//! Tests the search parser and the reference evaluator against the rules in docs/SEARCH.md. The differential test shares the parser.
+
+use millpond::query::search::log_query;
+use millpond_simulations::reference::{ReferenceRecord, apply_pipeline};
+
+/// Asserts which searches match a record of the service `api` with this line.
+#[track_caller]
+fn assert_matches(line: &str, matching: &[&str], others: &[&str]) {
+    let fields = [("trace.id", "4BF92F35"), ("detected_level", "warn"), ("host", "inner"), ("empty", "")];
+    let record = ReferenceRecord {
+        timestamp: 0,
+        position: (0, 0),
+        labels: [("service_name", "api"), ("host", "web-eu")].map(|(a, b)| (a.to_owned(), b.to_owned())).into(),
+        metadata: fields.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
+        line: line.to_owned(),
+    };
+    for (searches, expected) in [(matching, true), (others, false)] {
+        for search in searches {
+            let logs = log_query(search).expect("the search parses");
+            assert_eq!(apply_pipeline(&record, &logs).is_some(), expected, "{search}");
+        }
+    }
+}
+
+#[test]
+fn words_match_the_line_the_fields_and_the_labels_in_any_case() {
+    assert_matches(
+        "Connection REFUSED by ΟΔΟΣ, 504",
+        &["", "refused 4bf9 WEB-", "conn*refused", "οδος", "\"n refused\"", "api 502 OR 504", "-(api debug)"],
+        &["refused*conn", "refused*4bf9", "host", "x 502 OR 504", "NOT api", "\"conn*refused\"", "504*504"],
+    );
+}
+
+#[test]
+fn a_name_is_a_label_or_else_a_field_or_else_a_key() {
+    let matching = ["host:*-EU", "trace_id:4bf92f35", "empty:x", "http.route:=/Cart", "service:api", "level:>=info"];
+    let others = ["host:inner", "host:line", "trace.id:4bf9", "http_route:=/cart", "user:*", "level:error"];
+    assert_matches(r#" {"host":"line","empty":"x","http":{"route":"/Cart"}}"#, &matching, &others);
+    assert_matches("host=line empty=x http.route=/Cart user=", &matching, &others);
+}
+
+#[test]
+fn a_comparison_needs_a_value_of_its_type() {
+    assert_matches(
+        "status=503 took=2s size=1KiB",
+        &["status:>=500", "took:>1.5s", "size>1KB", "status!=500", "@pattern:\"status=<_> took<_>\""],
+        &["status:<500", "took:>1", "missing:<1", "size:<1KB"],
+    );
+}
+
+#[test]
+fn a_term_is_text_only_if_the_record_lacks_its_name() {
+    assert_matches("dial Redis:6379 from host:a", &["redis:6379"], &["host:a", "redis:=6379"]);
+}
