@@ -99,7 +99,7 @@ test("the first screen is small, is served entirely by the binary, and fits a ph
   ]);
   for (const [key, text] of [
     ["2", "17 healthy"],
-    ["3", "has no records"],
+    ["3", "If the cluster is new"],
     ["1", "History"],
   ] as const) {
     await page.keyboard.press(key);
