@@ -14,6 +14,8 @@ mod harness;
 mod release;
 #[path = "released/retries.rs"]
 mod retries;
+#[path = "released/search.rs"]
+mod search;
 #[path = "released/tenant_label.rs"]
 mod tenant_label;
 

@@ -5,6 +5,7 @@ mod audit;
 mod datadog;
 mod escalation;
 mod revocation;
+mod search;
 mod tenant_label;
 
 use std::fs;
@@ -96,6 +97,10 @@ GET read /loki/api/v1/detected_fields?query={app=\"x\"}
 GET read /loki/api/v1/detected_field/level/values?query={app=\"x\"}
 GET read /loki/api/v1/patterns?query={app=\"x\"}
 GET read /api/v1/shards/0/records
+GET read /api/v1/search
+GET read /api/v1/search/export
+GET read /api/v1/search/patterns
+GET read /api/v1/search/fields
 GET * /loki/api/v1/format_query?query={app=\"x\"}
 GET * /loki/api/v1/drilldown-limits
 GET * /loki/api/v1/status/buildinfo

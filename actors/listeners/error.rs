@@ -100,6 +100,7 @@ impl From<QueryError> for RequestError {
             | QueryError::SameLabels { .. }
             | QueryError::Memory { .. }
             | QueryError::AnswerTooLarge { .. } => StatusCode::BAD_REQUEST,
+            QueryError::UpgradeUnfinished => StatusCode::CONFLICT,
             QueryError::Removed { .. } => StatusCode::GONE,
             QueryError::TooManyTails { .. } | QueryError::TooManyQueries { .. } | QueryError::Busy { .. } => {
                 StatusCode::TOO_MANY_REQUESTS

@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use millpond::access::{AUDIT_TENANT, TenantLimits};
-use millpond::id::{NodeId, ShardId};
+use millpond::id::{ClusterVersion, NodeId, ShardId};
 use millpond::limits;
 use millpond::query::QueryError;
 use millpond::query::partial::PartialResult;
@@ -43,7 +43,7 @@ use crate::links::RpcResponder;
 use crate::supervision::{ActorAddress, ChildSpec, RestartPolicy, SupervisorActor, SupervisorMessage};
 use peer::PeerReadServer;
 use querier::{Querier, QuerierMessage, QueryJob};
-use quota::TenantConcurrencyLimiter;
+use quota::{TenantConcurrencyLimiter, TenantPermit};
 use reader::{ShardQueryResult, ShardReaderFactory};
 
 /// The supervisor's name in the supervision tree.
@@ -196,6 +196,9 @@ impl QueryAdmission {
         let cost = self.readers.scheduler().open_client()?;
         let answered = async {
             self.check_shards_known().await?;
+            self.check_version(|| {
+                request.query.requests(None).iter().any(|request| request.want.needs_search_support())
+            })?;
             cost.wait_until_runnable().await?;
             let queued = received_at.elapsed();
             let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
@@ -241,13 +244,33 @@ impl QueryAdmission {
     /// # Errors
     /// Fails with `QueryError::TooManyTails` if the tenant has reached its limit.
     pub async fn tail(&self, request: TailRequest) -> Result<LiveTail, QueryError> {
-        let (tenant, most) = (request.scope.tenant.as_ref(), limits::TAILS_PER_TENANT_MAX);
-        let max = request.scope.tenant_limit(self.context(), |limits| limits.tails).map_or(most, |own| own.min(most));
-        let permit = self.tails.try_acquire(tenant, max, limits::TAILS_MAX).ok_or(QueryError::TooManyTails { max })?;
         let deadline = Instant::now() + limits::QUERY_DEADLINE;
-        self.check_shards_known().await?;
+        let permit = self.admit_tail(&request).await?;
         let opening = LiveTail::open(&self.readers, request, permit, deadline);
         timeout_at(deadline, opening).await.unwrap_or(Err(QueryError::Deadline))
+    }
+
+    /// Fails if the tail could not be opened now.
+    pub async fn check_tail(&self, request: &TailRequest) -> Result<(), QueryError> {
+        self.admit_tail(request).await.map(drop)
+    }
+
+    async fn admit_tail(&self, TailRequest { scope, logs, .. }: &TailRequest) -> Result<TenantPermit, QueryError> {
+        let most = limits::TAILS_PER_TENANT_MAX;
+        let max = scope.tenant_limit(self.context(), |limits| limits.tails).map_or(most, |own| own.min(most));
+        let permit = self
+            .tails
+            .try_acquire(scope.tenant.as_ref(), max, limits::TAILS_MAX)
+            .ok_or(QueryError::TooManyTails { max })?;
+        self.check_shards_known().await?;
+        self.check_version(|| logs.has_search_stage()).map(|()| permit)
+    }
+
+    /// Fails during an upgrade if a query needs what older nodes cannot run. A node knows the version only once it has joined the cluster.
+    fn check_version(&self, needs_search_support: impl FnOnce() -> bool) -> Result<(), QueryError> {
+        let is_unsupported =
+            self.context().state.cluster().version() < ClusterVersion::SCALING && needs_search_support();
+        if is_unsupported { Err(QueryError::UpgradeUnfinished) } else { Ok(()) }
     }
 
     /// Fails if this node might not know of a shard that holds records.

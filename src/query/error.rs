@@ -252,6 +252,11 @@ pub enum QueryError {
         /// The bytes reserved by this query.
         held: u64,
     },
+    /// The query needs a cluster version that the cluster does not have yet. Never sent to another node.
+    #[error(
+        "plain search, patterns and field counts are available after `millpond upgrade finish`; until then, use LogQL"
+    )]
+    UpgradeUnfinished,
     /// The tenant has reached its limit of concurrent queries.
     #[error("too many concurrent queries for this tenant: the limit is {max}")]
     TooManyQueries { max: usize },
@@ -295,6 +300,7 @@ impl QueryError {
             | Self::TooManyNumbers { .. }
             | Self::Memory { .. }
             | Self::AnswerTooLarge { .. }
+            | Self::UpgradeUnfinished
             | Self::Removed { .. } => ErrorClass::Refuse,
             Self::Storage { .. }
             | Self::Unavailable { .. }

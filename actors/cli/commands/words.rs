@@ -17,7 +17,7 @@ pub(crate) fn protect_exclusions(cli: &Command, mut arguments: Vec<OsString>) ->
     for argument in arguments.iter_mut().skip(2).take_while(|argument| **argument != "--") {
         let Some(word) = argument.to_str().and_then(|text| text.strip_prefix('-')) else { continue };
         if word == "help" || command.get_arguments().filter_map(Arg::get_long).any(|long| long == word) {
-            let what = format!("write --{word} for the option, or `NOT {word}` to exclude the word\n");
+            let what = format!("write --{word} for the option, or put `-- -{word}` last to exclude the word\n");
             return Err(clap::Error::raw(ErrorKind::UnknownArgument, what));
         }
         if !is_option(word, command) {
@@ -55,10 +55,9 @@ pub(super) fn join(arguments: &[String]) -> Result<String, clap::Error> {
 
 fn term(argument: &str) -> Result<String, clap::Error> {
     let Some((first, rest)) = argument.split_once(char::is_whitespace) else { return Ok(argument.to_owned()) };
-    let is_syntax = |word: &str| {
-        matches!(word, "OR" | "AND" | "NOT") || word.starts_with('-') || word.contains([':', '=', '<', '>'])
-    };
-    if argument.contains(['"', '(', ')']) || first == "NOT" || rest.split_whitespace().any(is_syntax) {
+    let is_syntax =
+        |word: &str| matches!(word, "OR" | "AND") || word.starts_with('-') || word.contains([':', '=', '<', '>']);
+    if argument.contains(['"', '(', ')']) || rest.split_whitespace().any(is_syntax) {
         return Ok(argument.to_owned());
     }
     if let Some(at) = first.find([':', '=']).filter(|at| at + 1 < first.len()) {

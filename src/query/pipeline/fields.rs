@@ -16,7 +16,7 @@ pub const ERROR_DETAILS: &str = "__error_details__";
 const EXTRACTED: &str = "_extracted";
 
 /// Strips the `_extracted` suffix. Returns `None` if there is none.
-fn unextracted(name: &str) -> Option<&str> {
+pub(super) fn unextracted(name: &str) -> Option<&str> {
     name.strip_suffix(EXTRACTED)
 }
 

@@ -4,6 +4,7 @@ mod columns;
 mod fixtures;
 mod reference;
 mod restricted;
+mod search;
 mod split;
 
 use crate::partial::SkipCounts;

@@ -21,6 +21,8 @@ pub enum SearchExpr {
     ///
     /// The value is the first that is not empty of: the stream label, the last field whose label name is `name`, and the first such key
     /// that `| extract()` finds in the line. Without a value, the term matches only if the line contains `or_text` in any case.
+    ///
+    /// If `name` is `x_extracted` and the stream has the label `x`, the field and the key `x` come before those of `name`.
     Value {
         name: String,
         test: ValueTest,

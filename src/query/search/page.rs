@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use crate::error::QueryError;
 use crate::merge::ResultRecord;
-use crate::pipeline::line_keys;
+use crate::pipeline::{line_keys, visible_name};
 use crate::plan::{LogQuery, SortDirection};
 use crate::writer::{ResponseLabels, fields_of, text, write};
 
@@ -148,8 +148,8 @@ impl RecordFormat {
         let stored = |name: &str| labels.get(name).or_else(|| fields.get(name)).copied();
         match self {
             Self::Json => {
-                let mut keys = line_keys(&record.line);
-                keys.retain(|name, value| !value.is_empty() && stored(name).is_none());
+                let mut keys = keys_of(record);
+                keys.retain(|name, _| stored(name).is_none());
                 write(&json(None, Some(keys)), into);
                 return ",";
             }
@@ -160,7 +160,7 @@ impl RecordFormat {
                 let mut cells =
                     vec![time().into(), (*record.tenant).into(), service.into(), level.into(), (*record.line).into()];
                 let mut keys = None;
-                let mut key = |name: &str| keys.get_or_insert_with(|| line_keys(&record.line)).get(name).cloned();
+                let mut key = |name: &str| keys.get_or_insert_with(|| keys_of(record)).get(name).cloned();
                 cells.extend(
                     columns.iter().map(|name| stored(name).map(Cow::from).or_else(|| key(name)).unwrap_or_default()),
                 );
@@ -174,6 +174,13 @@ impl RecordFormat {
         into.push(b'\n');
         ""
     }
+}
+
+/// Returns the keys of a record's line. One that a stream label would hide gets the suffix `_extracted`, unless it repeats the label.
+fn keys_of(record: &ResultRecord) -> BTreeMap<Cow<'_, str>, Cow<'_, str>> {
+    let keys = line_keys(&record.line).into_iter();
+    let keys = keys.filter(|(name, value)| !value.is_empty() && record.labels.get(name) != Some(value));
+    keys.map(|(name, value)| (visible_name(&record.labels, &name).into_owned().into(), value)).collect()
 }
 
 fn csv_row<'a>(cells: impl Iterator<Item = Cow<'a, str>>) -> String {

@@ -1,1 +1,121 @@
+//! Tests the parser of plain searches, and their place in LogQL.
 
+use millpond_base::limits::SEARCH_TERMS_MAX;
+use proptest::prelude::*;
+
+use super::*;
+use crate::pipeline::LogPipeline;
+use crate::plan;
+
+/// Formats a tree compactly. A text is in angle brackets.
+fn shown(expr: &SearchExpr) -> String {
+    let list =
+        |items: &[SearchExpr], between| format!("({})", items.iter().map(shown).collect::<Vec<_>>().join(between));
+    match expr {
+        SearchExpr::All(items) => list(items, " "),
+        SearchExpr::Any(items) => list(items, " or "),
+        SearchExpr::Not(inner) => format!("not {}", shown(inner)),
+        SearchExpr::Text(parts) => format!("<{}>", parts.join("…")),
+        SearchExpr::Pattern(pattern) => format!("pattern {pattern}"),
+        SearchExpr::Value { name, test: ValueTest::Fits(parts), or_text } => {
+            format!("{name}~{}{}", parts.join("…"), or_text.as_ref().map_or(String::new(), |text| format!("|<{text}>")))
+        }
+        SearchExpr::Value { name, test: ValueTest::OneOf(values), .. } => format!("{name}={}", values.join(",")),
+        SearchExpr::Value { name, test: ValueTest::Compare(op, with), .. } => format!("{name}{}{with:?}", op.as_str()),
+    }
+}
+
+fn assert_parses(cases: &[(&str, &str)]) {
+    for (text, expected) in cases {
+        assert_eq!(shown(&parse(text).unwrap()), *expected, "{text}");
+    }
+}
+
+#[test]
+fn terms_are_combined_with_or_binding_tighter_than_a_space() {
+    assert_parses(&[
+        ("", "()"),
+        (r#"a "b \"c\" \\ \d""#, r#"(<a> <b "c" \ \d>)"#),
+        ("api 502 OR 504 AND -x", "(<api> (<502> or <504>) not <x>)"),
+        ("-(a b) OR (c)", "(not (<a> <b>) or <c>)"),
+        ("((a OR f(x)) b", "((<a> or <f(x)>) <b>)"),
+        ("conn*refused time*", "(<conn…refused> <time>)"),
+    ]);
+}
+
+#[test]
+fn a_name_is_compared_as_its_operator_says() {
+    assert_parses(&[
+        ("http.method:GET", "http_method~GET|<http.method:GET>"),
+        (r#"(user="a *")"#, r#"user~a *|<user="a *">"#),
+        ("route:/api/* user:*", "(route~/api/… user~…)"),
+        (r#"a:="x*" a!=b a:"""#, "(a=x* not a~b not a~…)"),
+        ("s:>=500 t>1.5s n:<2KB", "(s>=Number(500.0) t>Duration(1500000000) n<Bytes(2000))"),
+        ("level:WARNING level:>=error", "(detected_level=warn detected_level=error,critical,fatal)"),
+        ("level:<info level:30", "(detected_level=trace,debug level~30|<level:30>)"),
+        ("service:a*", "(service_name~a… or service~a…)"),
+        (r#"-@pattern:"took <_> ms""#, "not pattern took <_> ms"),
+    ]);
+}
+
+#[test]
+fn pasted_text_that_only_resembles_syntax_is_text() {
+    for text in [
+        "https://a.example/x?y=1",
+        r"C:\temp",
+        "std::io::Error",
+        "12:30:01",
+        "error:",
+        "List<String>",
+        "to:<ann@a.example>",
+        "a==b",
+        "--force",
+        "->",
+        "-",
+        r#""status":500"#,
+        r#"{"a":1}"#,
+        "f(x))",
+        "OR",
+        "NOT",
+    ] {
+        assert_eq!(parse(text), Ok(SearchExpr::Text(vec![text.to_owned()])));
+    }
+}
+
+#[test]
+fn an_error_names_its_position() {
+    for (text, expected) in [
+        ("é \"open", "line 1, col 3: syntax error: the string that starts here is not closed"),
+        ("a\nstatus:>many", "line 2, col 9: syntax error: expected a number"),
+        ("@pattern:<name>", "line 1, col 10: invalid pattern"),
+        (&"a ".repeat(SEARCH_TERMS_MAX + 1), "too many search terms"),
+        (&"(".repeat(200), "too many nested parentheses"),
+    ] {
+        let error = parse(text).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn the_new_stages_leave_label_filters_with_their_names_alone() {
+    let formatted = |text: &str| plan::parse(text).map(|expr| expr.to_string()).map_err(|error| error.to_string());
+    for text in [r#"{a="b"} | search="x" | extract!="y""#, r#"{a="b"} |= "c" | search "d" | extract() != "e""#] {
+        assert_eq!(formatted(text).as_deref(), Ok(text));
+    }
+    assert!(formatted(r#"{a="b"} | json | search "d""#).unwrap_err().contains("search before any parser"));
+    assert!(formatted(r#"{a="b"} | search "\"d""#).unwrap_err().contains("col 11"));
+}
+
+#[test]
+fn only_wanted_texts_are_highlighted() {
+    assert_eq!(highlights(&log_query("Time* -debug (A OR b) level:error").unwrap()), ["a", "b", "time"]);
+}
+
+proptest! {
+    #[test]
+    fn any_search_that_parses_also_compiles(text in r#"([a1é*"\\():=<>!@ -]|OR |level|@pattern){0,24}"#) {
+        if let Ok(logs) = log_query(&text) {
+            prop_assert!(LogPipeline::new(&logs.stages).is_ok());
+        }
+    }
+}

@@ -38,7 +38,7 @@ async fn export(admission: QueryAdmission, request: Request) -> Response {
         if context.params.get("format") == Some("json") {
             return Err(invalid("format", "json", "ndjson, csv or text").into());
         }
-        let (request, content_type) = page_request(admission, &context, page_limit(left), RecordFormat::Ndjson)?;
+        let (request, content_type) = page_request(&context, page_limit(left), RecordFormat::Ndjson)?;
         // The first page comes before the headers, so that its error has a status code.
         let (first, rest) = Export { admission: admission.clone(), request, left }.page().await?;
         let rest = stream::try_unfold(rest, |export| async {

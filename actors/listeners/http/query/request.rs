@@ -75,16 +75,8 @@ impl QueryRequestContext {
     }
 
     /// Returns the request that runs `query` for the caller. Set `may_explain` if the response has a field for the `explain` output.
-    pub(super) fn request(
-        &self,
-        admission: &QueryAdmission,
-        query: Query,
-        may_explain: bool,
-    ) -> Result<QueryRequest, RequestError> {
+    pub(super) fn request(&self, query: Query, may_explain: bool) -> Result<QueryRequest, RequestError> {
         let Self { scope, encoding, cache, params, .. } = self;
-        require_search_support(admission, || {
-            query.requests(None).iter().any(|request| request.want.needs_search_support())
-        })?;
         let (partial, explain) = (params.flag("partial")?, may_explain && params.flag("explain")?);
         if explain && scope.is_restricted() {
             return Err(AccessError::LimitedToSomeStreams { name: scope.principal.to_string() }.into());
@@ -128,18 +120,6 @@ pub(super) fn scope(admission: &QueryAdmission, request: &Request) -> Result<Que
 pub(super) fn require_tenant_label(scope: &QueryScope) -> Result<(), RequestError> {
     if scope.has_several_tenants() && !scope.tenant_label {
         let why = format!("the label `{TENANT_LABEL}` is available after `millpond upgrade finish`");
-        return Err(RequestError::new(StatusCode::CONFLICT, why));
-    }
-    Ok(())
-}
-
-/// Fails during an upgrade if the query needs something that older nodes cannot run.
-pub(super) fn require_search_support(
-    admission: &QueryAdmission,
-    is_needed: impl FnOnce() -> bool,
-) -> Result<(), RequestError> {
-    if admission.context().state.cluster().version() < ClusterVersion::SCALING && is_needed() {
-        let why = "plain search, patterns and field counts are available after `millpond upgrade finish`; until then, use LogQL";
         return Err(RequestError::new(StatusCode::CONFLICT, why));
     }
     Ok(())
@@ -211,7 +191,7 @@ pub(super) async fn run_query(
     plan: impl FnOnce(&QueryRequestContext) -> Result<Query, QueryError>,
 ) -> Response {
     respond(admission, kind, request, |context| async move {
-        let request = context.request(admission, plan(&context)?, matches!(kind, RANGE | INSTANT))?;
+        let request = context.request(plan(&context)?, matches!(kind, RANGE | INSTANT))?;
         let mut response = Response::new(streaming::body(admission.query(request).await?));
         let json = HeaderValue::from_static("application/json; charset=utf-8");
         response.headers_mut().insert(header::CONTENT_TYPE, json);

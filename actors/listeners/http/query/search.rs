@@ -66,7 +66,6 @@ fn format(params: &RequestParams, default: RecordFormat) -> Result<RecordFormat,
 
 /// Returns the request for a page of at most `limit` records, and its content type.
 pub(super) fn page_request(
-    admission: &QueryAdmission,
     context: &QueryRequestContext,
     limit: u32,
     default_format: RecordFormat,
@@ -77,7 +76,7 @@ pub(super) fn page_request(
         after: params.get("cursor").map(str::parse).transpose()?,
         format: format(params, default_format)?,
     };
-    let request = context.request(admission, Query::Logs(query), true)?;
+    let request = context.request(Query::Logs(query), true)?;
     if page.format != RecordFormat::Json && (request.partial || request.explain) {
         return Err(RequestError::bad_request(
             "partial and explain need format=json, because other formats hold only records",
@@ -99,7 +98,7 @@ async fn records(admission: QueryAdmission, request: Request) -> Response {
     let admission = &admission;
     respond(admission, "search", request, |context| async move {
         let limit = plan::limit(context.params.number("limit")?)?;
-        let (request, content_type) = page_request(admission, &context, limit, RecordFormat::Json)?;
+        let (request, content_type) = page_request(&context, limit, RecordFormat::Json)?;
         let reply = admission.query(request).await?;
         let page = reply.page.expect("a page was requested");
         let mut response = records_response(streaming::body(reply), content_type);

@@ -19,7 +19,7 @@ use millpond::query::tenant_label::TENANT_LABEL;
 use millpond::query::time::parse_time;
 use tokio::time::timeout;
 
-use super::request::{encoding, query_text, require_search_support, require_tenant_label, scope};
+use super::request::{encoding, query_text, require_tenant_label, scope};
 use super::search;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::params::RequestParams;
@@ -42,6 +42,8 @@ async fn tail(admission: QueryAdmission, mut request: Request) -> Result<Respons
     let tail_request = tail_request(&admission, &request, &params)?;
     let (encoding, is_resumable) =
         (encoding(request.headers()), params.flag("positions")? || tail_request.after.is_some());
+    // A browser hides why a handshake failed, so the web UI repeats the request without a WebSocket to learn the cause.
+    admission.check_tail(&tail_request).await?;
     let websocket = PendingWebSocket::from_request(&mut request, "a tail").await?;
     let tail = admission.tail(tail_request).await?;
     let frames = if is_resumable { resumable_frames(&admission, tail, encoding) } else { frames(tail, encoding) };
@@ -93,7 +95,6 @@ fn tail_request(
     } else {
         return Err(RequestError::new(StatusCode::BAD_REQUEST, "a tail needs a log query, not a metric query"));
     };
-    require_search_support(admission, || logs.has_search_stage())?;
     let position = |text: &str| {
         let offsets = text.split(',').map(str::parse).collect::<Result<Vec<u64>, _>>();
         offsets.map_err(|_| search::invalid("after", text, "the position of a frame"))

@@ -11,6 +11,7 @@ use millpond_block::selection::RowSelection;
 use millpond_storage::bundle::SegmentSet;
 
 use super::ChunkFilters;
+use super::fields::unextracted;
 use super::layout::LayoutCache;
 use crate::ast::{FilterOperand, LineFilter, LineFilterOp, PipelineStage};
 use crate::error::QueryError;
@@ -98,7 +99,7 @@ impl Term {
                 Self::Pattern(LineFilters::new(&[PipelineStage::Filter(filter)])?)
             }
             SearchExpr::Value { name, test, or_text } => {
-                names.push(name.clone());
+                names.extend([name.as_str()].into_iter().chain(unextracted(&name)).map(str::to_owned));
                 Self::Value(Box::new(ValueTerm::new(name, test, or_text)))
             }
         })

@@ -10,7 +10,7 @@ use millpond_block::{BlockError, SearchStrings, ValueMapper};
 
 use super::text::{TextTerm, contains_in_order};
 use super::{SearchedChunk, remove};
-use crate::pipeline::fields::is_key_of;
+use crate::pipeline::fields::{is_key_of, unextracted};
 use crate::pipeline::labels::{LabelTest, Verdict};
 use crate::pipeline::projection::{ParsedLabels, Projection};
 use crate::pipeline::{ChunkFilters, StructuredParser};
@@ -71,7 +71,7 @@ impl ValueTerm {
             ValueTest::Compare(op, Quantity::Bytes(with)) => CompiledTest::Compare(LabelTest::Bytes(op, with)),
         };
         // An underscore may stand for any character or join nested keys, and JSON may spell the rest with escapes.
-        let spelled = name.split('_').max_by_key(|run| run.len()).unwrap_or_default();
+        let spelled = unextracted(&name).unwrap_or(&name).split('_').max_by_key(|run| run.len()).unwrap_or_default();
         Self {
             mentions: SearchStrings::new(vec![spelled.into(), b"\\u".into()]),
             or_text: or_text.map(|text| TextTerm::new(&[text])),
@@ -111,28 +111,42 @@ impl ValueTerm {
         };
         let (failing, mut missing) = (with(Some(false)), with(None));
         *rows = rows.without(&failing);
-        let (records, is_wanted) = (chunk.records, |field: &str| is_key_of(field, &self.name));
-        if !missing.is_empty() && records.has_field(&is_wanted)? {
-            // If no field has a passing value, it only matters which rows lack the field.
-            let exceptions = (!self.may_be_in_fields(chunk.filters)).then(|| [String::new()]);
-            let mut mapper = TestMapper { test: &self.test, exceptions };
-            decide(rows, &mut missing, |list, verdicts| records.map_field(list, &is_wanted, &mut mapper, verdicts))?;
+        let records = chunk.records;
+        if let Some(hidden) = unextracted(&self.name) {
+            let has_label = |(stream, _): &(u32, _)| records.streams()[*stream as usize].labels.get(hidden).is_some();
+            let labelled: RowSelection = records.by_stream(&missing).filter(has_label).map(|(_, run)| run).collect();
+            let mut undecided = labelled.clone();
+            self.decide_by_name(hidden, chunk, rows, &mut undecided)?;
+            missing = missing.without(&labelled.without(&undecided));
         }
-        if !missing.is_empty() && self.may_be_in_lines(chunk.filters) {
-            self.decide_by_keys(chunk, rows, &mut missing)?;
-            self.or_text.iter().try_for_each(|text| remove(&mut missing, |hits| text.retain_by_line(chunk, hits)))?;
-        }
+        self.decide_by_name(&self.name, chunk, rows, &mut missing)?;
+        self.or_text.iter().try_for_each(|text| remove(&mut missing, |hits| text.retain_by_line(chunk, hits)))?;
         *rows = rows.without(&missing);
         Ok(())
     }
 
-    /// Like [`decide`], by the keys in the lines.
-    fn decide_by_keys(
+    /// Like [`decide`], by the field of this name, or else by the key in the line.
+    fn decide_by_name(
         &self,
+        name: &str,
         chunk: &mut SearchedChunk<'_>,
         rows: &mut RowSelection,
         missing: &mut RowSelection,
     ) -> Result<(), BlockError> {
+        let (records, is_wanted) = (chunk.records, |field: &str| is_key_of(field, name));
+        if !missing.is_empty() && records.has_field(&is_wanted)? {
+            // If no field has a passing value, it only matters which rows lack the field.
+            let exceptions = (!self.may_be_in_fields(chunk.filters)).then(|| [String::new()]);
+            let mut mapper = TestMapper { test: &self.test, exceptions };
+            decide(rows, missing, |list, verdicts| records.map_field(list, &is_wanted, &mut mapper, verdicts))?;
+        }
+        if missing.is_empty() {
+            return Ok(());
+        }
+        if !self.may_be_in_lines(chunk.filters) && name == self.name {
+            *rows = rows.without(&std::mem::take(missing));
+            return Ok(());
+        }
         let mut mentioning = missing.clone();
         self.mentions.iter().try_for_each(|mentions| chunk.records.retain_any(mentions, &mut mentioning))?;
         if mentioning.is_empty() {
@@ -143,7 +157,7 @@ impl ValueTerm {
             let projection = Projection { parser: StructuredParser::Keys, names: chunk.names };
             // The limits on a record's labels do not apply, because a search sets none.
             let keys = ParsedLabels::new(&projection, chunk.records, list, chunk.layouts, &mut |_, _| {})?;
-            keys.map(&self.name, list, &mut TestMapper { test: &self.test, exceptions: None }, verdicts)
+            keys.map(name, list, &mut TestMapper { test: &self.test, exceptions: None }, verdicts)
         })?;
         *missing = missing.without(&mentioning.without(&undecided));
         Ok(())

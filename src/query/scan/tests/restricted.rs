@@ -1,6 +1,8 @@
 //! Tests that a caller restricted to some streams gets the same results as from a cluster that has only those streams.
 
 use super::*;
+use crate::overview::field_counts::FieldCountsQuery;
+use crate::overview::trends::TrendParameters;
 
 /// Token selectors that restrict the visible streams.
 const TOKEN_SELECTORS: [&str; 5] =
@@ -30,6 +32,8 @@ fn queries(limit: u64) -> Vec<Query> {
     };
     let fields = FieldParameters { start: 0, end: 100, ..Default::default() };
     let streams = |want, selectors: &[&str]| Query::streams(want, selectors, 0, 100).unwrap();
+    let (logs, keys) = (LogExpr::default(), Vec::new());
+    let counts = FieldCountsQuery { logs, start: 0, end: 100, keys, only_keys: false, selection: Some((0, 9)) };
     vec![
         range("{app=~`.+`}"),
         range("{app=~`.+`} |= `a` | level=~`l.*`"),
@@ -48,6 +52,10 @@ fn queries(limit: u64) -> Vec<Query> {
         Query::detected_fields("{app=~`.+`}", None, fields).unwrap(),
         Query::detected_fields("{app=~`.+`}", Some("k".to_owned()), fields).unwrap(),
         Query::patterns("{app=~`.+`}", 0, 100, Some(10)).unwrap(),
+        range("{app=~`.+`} | search `B -level:x`"),
+        Query::trends(LogExpr::default(), TrendParameters { start: 20, end: 40, compare: true, ..Default::default() })
+            .unwrap(),
+        Query::field_counts(counts, None).unwrap(),
     ]
 }
 

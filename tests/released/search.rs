@@ -1,0 +1,55 @@
+//! The search routes during an upgrade from a release that cannot run a plain search.
+
+use crate::harness::{TestCluster, WAIT_TIMEOUT, wait_until};
+use crate::release::{Release, this_build};
+use crate::{JSON, PUSH, streams};
+
+const NEW_QUERIES: [&str; 4] = [
+    "/api/v1/search?q=app-7",
+    "/api/v1/search/patterns",
+    "/api/v1/search/fields",
+    "/loki/api/v1/query_range?query=%7Bapp%3D~%22.%2B%22%7D%7Cextract()",
+];
+
+/// Retries until every shard has a leader. Returns the status, the body, and the cursor of the next page.
+async fn get(world: &TestCluster, path: &str) -> (u16, String, Option<String>) {
+    wait_until("the query gets a status other than 503", WAIT_TIMEOUT, || async {
+        let answer = world.get(1, path).await;
+        let next = answer.headers.get("x-millpond-next").map(|next| next.to_str().unwrap().to_owned());
+        if answer.status == 503 { Err(answer.text()) } else { Ok((answer.status.as_u16(), answer.text(), next)) }
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
+async fn pages_work_during_an_upgrade_and_plain_search_once_it_is_finished() {
+    let mut world = TestCluster::start_with(&Release::by_commit("08dfb7d").binary(), |plan| plan.shards = 4).await;
+    assert_eq!(world.post_with(1, PUSH, &[JSON], streams((0..20).map(|at| format!("app-{at}")))).await.status, 204);
+    world.switch_to(1, this_build()).await;
+    let (mut apps, mut cursor) = (Vec::new(), Some(String::new()));
+    while let Some(after) = cursor {
+        let (_, page, next) = get(&world, &format!("/api/v1/search?limit=3&format=ndjson&cursor={after}")).await;
+        apps.extend(
+            page.lines()
+                .map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap()["labels"]["app"].to_string()),
+        );
+        cursor = next;
+    }
+    assert_eq!((apps.len(), apps.iter().collect::<std::collections::BTreeSet<_>>().len()), (20, 20));
+    for path in NEW_QUERIES {
+        let (status, text, _) = get(&world, path).await;
+        assert!(status == 409 && text.contains("upgrade finish"), "{path}: {status} {text}");
+    }
+    for node in 2..=3 {
+        world.switch_to(node, this_build()).await;
+    }
+    wait_until("plain search is available", WAIT_TIMEOUT, || async {
+        let finished = world.post_with(1, "/api/v1/upgrade/finish", &[JSON], "{}").await;
+        let (_, text, _) = get(&world, "/api/v1/search?q=APP-7&format=ndjson").await;
+        (text.lines().count() == 1 && text.contains("app-7"))
+            .then_some(())
+            .ok_or(format!("{}; {text}", finished.text()))
+    })
+    .await;
+}
