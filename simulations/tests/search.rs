@@ -33,7 +33,15 @@ fn words_match_the_line_the_fields_and_the_labels_in_any_case() {
 
 #[test]
 fn a_name_is_a_label_or_else_a_field_or_else_a_key() {
-    let matching = ["host:*-EU", "trace_id:4bf92f35", "empty:x", "http.route:=/Cart", "service:api", "level:>=info"];
+    let matching = [
+        "host:*-EU",
+        "host_extracted:inner",
+        "trace_id:4bf92f35",
+        "empty:x",
+        "http.route:=/Cart",
+        "service:api",
+        "level:>=info",
+    ];
     let others = ["host:inner", "host:line", "trace.id:4bf9", "http_route:=/cart", "user:*", "level:error"];
     assert_matches(r#" {"host":"line","empty":"x","http":{"route":"/Cart"}}"#, &matching, &others);
     assert_matches("host=line empty=x http.route=/Cart user=", &matching, &others);

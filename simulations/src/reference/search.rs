@@ -32,19 +32,18 @@ pub(super) fn searched_texts(record: &ReferenceRecord) -> impl Iterator<Item = &
     labels.chain(fields.map(|(_, value)| value.as_str())).chain([record.line.as_str()])
 }
 
-/// Returns the value of a name: that of a stream label, a field or a key in the line. Unlike in LogQL, no name gets the suffix
-/// `_extracted`.
+/// Returns the value of a name: that of a stream label, a field or a key in the line. `x_extracted` first means what a label `x` hides.
 pub(super) fn value(record: &ReferenceRecord, name: &str) -> Option<String> {
-    let is_set = |value: &String| !value.is_empty();
-    let field = || {
-        let last = record.metadata.iter().rfind(|(field, _)| sanitize_label_name(field) == name);
-        last.map(|(_, value)| value.clone()).filter(is_set)
-    };
-    let key = || {
-        let first = line_keys(&record.line).into_iter().find(|(key, _)| sanitize_label_name(key) == name);
-        first.map(|(_, value)| value).filter(is_set)
-    };
-    record.labels.get(name).cloned().filter(is_set).or_else(field).or_else(key)
+    let label = record.labels.get(name).filter(|value| !value.is_empty()).cloned();
+    let hidden = name.strip_suffix("_extracted").filter(|hidden| record.labels.contains_key(*hidden));
+    label.or_else(|| hidden.into_iter().chain([name]).find_map(|name| field_or_key(record, name)))
+}
+
+fn field_or_key(record: &ReferenceRecord, name: &str) -> Option<String> {
+    let has_name = |(own, _): &&(String, String)| sanitize_label_name(own) == name;
+    let non_empty = |(_, value): &(String, String)| Some(value.clone()).filter(|value| !value.is_empty());
+    let field = record.metadata.iter().rfind(has_name).and_then(non_empty);
+    field.or_else(|| line_keys(&record.line).iter().find(has_name).and_then(non_empty))
 }
 
 fn satisfies(value: &str, test: &ValueTest) -> bool {

@@ -612,7 +612,8 @@ fn call_string_function(name: &str, arguments: &[GoTemplateValue]) -> Option<GoT
             let start = if name == "nindent" { "\n" } else { "" };
             format!("{start}{pad}{}", text.replace('\n', &format!("\n{pad}")))
         }
-        ("lower", [text]) => text.to_lowercase(),
+        // Go maps each letter by itself, so a final sigma gets no special form.
+        ("lower", [text]) => text.chars().flat_map(char::to_lowercase).collect(),
         ("regexReplaceAll", [pattern, text, with]) => regex(pattern).replace_all(text, *with).into_owned(),
         ("regexReplaceAllLiteral", [pattern, text, with]) => {
             regex(pattern).replace_all(text, regex::NoExpand(with)).into_owned()

@@ -167,6 +167,7 @@ impl<'a> SearchGenerator<'a> {
         let name = match self.rng.below(12) {
             0 => format!("{label}_extracted"),
             1 => label.to_uppercase(),
+            2..=5 if record.labels.contains_key(&label) => format!("{label}_extracted"),
             2..=5 => name,
             _ => label,
         };
