@@ -51,7 +51,7 @@ fn a_name_is_a_label_or_else_a_field_or_else_a_key() {
 fn a_comparison_needs_a_value_of_its_type() {
     assert_matches(
         "status=503 took=2s size=1KiB",
-        &["status:>=500", "took:>1.5s", "size>1KB", "status!=500", "@pattern:\"status=<_> took<_>\""],
+        &["status:>=500", "took:>1.5s", "size>1KB", "status!=500", "@pattern:\"status=<#> took=<_> <*>\""],
         &["status:<500", "took:>1", "missing:<1", "size:<1KB"],
     );
 }

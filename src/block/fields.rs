@@ -347,11 +347,13 @@ impl FieldsReader {
     }
 
     /// Keeps the rows with a field that matches the search.
-    pub(super) fn retain(&self, search: &FieldSearch<'_>, rows: &mut RowSelection) -> Result<(), BlockError> {
-        let FieldSearch { needles, may_be_whole, ignored: (ignored_name, ignored_value) } = *search;
+    pub(super) fn retain(&self, search: FieldSearch<'_>, rows: &mut RowSelection) -> Result<(), BlockError> {
+        let FieldSearch { needles, may_be_whole, ignored: (ignored_name, ignored_value) } = search;
         let texts = self.values.texts_with(needles)?;
+        let has_hex =
+            || self.schemas.iter().flat_map(|schema| &schema.encodings).any(|encoding| encoding.has_digits(true));
         // A search string that is no whole value can only be in a longer one.
-        let hex = needles.digits.hex.map(|len| len + usize::from(!may_be_whole));
+        let hex = needles.digits.hex.map(|len| len + usize::from(has_hex() && !may_be_whole()));
         let hint = ValueSearchHint::Contains(text::NumericSearchHints { hex, ..needles.digits });
         let could_match_ignored = needles.is_match(ignored_value.as_bytes());
         let mut hits: Vec<Vec<bool>> = vec![Vec::new(); self.schemas.len()];

@@ -28,11 +28,10 @@ const FEW_ROWS: usize = 4;
 pub type ValueCountSink<'a> = &'a mut dyn FnMut(usize, Option<(&str, &str)>, u32);
 
 /// A substring search in the values of all fields.
-#[derive(Clone, Copy, Debug)]
 pub struct FieldSearch<'a> {
     pub needles: &'a SearchStrings,
-    /// False if it is known that no value equals a search string. Columns of IDs of that length are then not read.
-    pub may_be_whole: bool,
+    /// Returns false if it is known that no value equals a search string. Columns of IDs of that length are then not read.
+    pub may_be_whole: &'a mut dyn FnMut() -> bool,
     /// The name and value of a field that never matches.
     pub ignored: (&'a str, &'a str),
 }
@@ -192,7 +191,7 @@ impl RecordReader {
     }
 
     /// Keeps the rows with a field that matches the search.
-    pub fn retain_by_fields(&self, search: &FieldSearch<'_>, rows: &mut RowSelection) -> Result<(), BlockError> {
+    pub fn retain_by_fields(&self, search: FieldSearch<'_>, rows: &mut RowSelection) -> Result<(), BlockError> {
         match self.metadata()? {
             MetadataColumns::Schemas(fields) => fields.retain(search, rows)?,
             MetadataColumns::Rows(all) if search.needles.is_match(all.values.as_bytes()) => {

@@ -150,7 +150,7 @@ enum MergeState {
     Ranges(Vec<RangeAccumulator>),
     Texts(BTreeSet<String>),
     Series(BTreeSet<Labels>),
-    Overview(OverviewMerger),
+    Overview(Box<OverviewMerger>),
 }
 
 /// Merges the partial results of one query.
@@ -209,7 +209,7 @@ impl ResultMerger {
                 MergeState::Series(BTreeSet::new())
             }
             Query::Streams(_) => MergeState::Texts(BTreeSet::new()),
-            Query::Overview(overview) => MergeState::Overview(OverviewMerger::new(overview)),
+            Query::Overview(overview) => MergeState::Overview(Box::new(OverviewMerger::new(overview))),
         };
         let (tenant, hidden) = (tenant.map(str::to_owned), Vec::new());
         let (stats, missing) = (ScanStats::default(), Vec::new());

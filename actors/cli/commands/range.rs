@@ -34,9 +34,9 @@ impl RangeArgs {
     /// Fails if the range ends before it starts.
     pub(crate) fn bounds(&self) -> Result<(i64, i64), clap::Error> {
         let to = match (self.to, self.from) {
-            (Some(to), _) => to.end(),
+            (Some(to), _) => to.end(self.from.map(TimeInput::start).or(self.since.and_then(Since::fixed_start))),
             (None, Some(TimeInput::Day { end, .. })) => end,
-            (None, Some(TimeInput::Instant(_)) | None) => now() + 1,
+            (None, Some(TimeInput::Instant(_) | TimeInput::TimeOfDay(..)) | None) => now() + 1,
         };
         let from = self.explicit_start(to).unwrap_or_else(|| SINCE_DEFAULT.start(to));
         if from <= to {
@@ -69,6 +69,10 @@ impl Since {
             return Err(format!("`{text}` has no unit; use for example {text}s, {text}m or {text}h"));
         }
         TimeInput::from_argument(text).map(|time| Self::Start(time.start()))
+    }
+
+    fn fixed_start(self) -> Option<i64> {
+        if let Self::Start(start) = self { Some(start) } else { None }
     }
 
     /// Returns the start of a range that ends at `end`.

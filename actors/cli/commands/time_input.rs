@@ -13,6 +13,8 @@ use super::now;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TimeInput {
     Instant(i64),
+    /// A time without a day, and its most recent occurrence.
+    TimeOfDay(Time, i64),
     /// A calendar day, which is not 24 hours long if the clocks change. The end is exclusive.
     Day {
         start: i64,
@@ -35,17 +37,32 @@ impl TimeInput {
         })
     }
 
+    /// Turns a time of day into its most recent occurrence.
+    fn fixed(self) -> Self {
+        if let Self::TimeOfDay(_, latest) = self { Self::Instant(latest) } else { self }
+    }
+
     pub(super) fn start(self) -> i64 {
         match self {
-            Self::Instant(start) | Self::Day { start, .. } => start,
+            Self::Instant(start) | Self::TimeOfDay(_, start) | Self::Day { start, .. } => start,
         }
     }
 
-    pub(super) fn end(self) -> i64 {
+    /// Returns the end of a range. A time of day is its first occurrence after the range's start, if that is known.
+    pub(super) fn end(self, start: Option<i64>) -> i64 {
         match self {
             Self::Instant(end) | Self::Day { end, .. } => end,
+            Self::TimeOfDay(time, latest) => {
+                start.and_then(|start| first_after(time, start, &local_zone().ok()?)).unwrap_or(latest)
+            }
         }
     }
+}
+
+fn first_after(time: Time, start: i64, zone: &TimeZone) -> Option<i64> {
+    let day = zone.to_datetime(Timestamp::from_nanosecond(start.into()).ok()?).date();
+    let on = |date: Date| nanoseconds(zone.to_timestamp(date.to_datetime(time)).ok()?);
+    [day, day.tomorrow().ok()?].into_iter().filter_map(on).find(|moment| *moment >= start)
 }
 
 /// Returns the user's time zone. An invalid `TZ` is an error, because falling back to UTC would silently search the wrong hours.
@@ -69,9 +86,12 @@ fn parse_without_zone(text: &str, now: i64) -> Option<i64> {
 /// Parses a day, a time of day, or both.
 fn parse_local(text: &str, now: i64, zone: &TimeZone) -> Option<TimeInput> {
     let text = text.to_ascii_lowercase();
+    if let Some(in_utc) = text.strip_suffix(" utc") {
+        return parse_local(in_utc, now, &TimeZone::UTC).map(TimeInput::fixed);
+    }
     let today = zone.to_datetime(Timestamp::from_nanosecond(now.into()).ok()?).date();
     if let Some(time) = parse_clock(&text) {
-        return most_recent(time, today, now, zone).map(TimeInput::Instant);
+        return most_recent(time, today, now, zone).map(|latest| TimeInput::TimeOfDay(time, latest));
     }
     let at = |date: Date, time| nanoseconds(zone.to_timestamp(date.to_datetime(time)).ok()?);
     if let Some(date) = parse_day(&text, today) {
@@ -111,7 +131,7 @@ fn parse_clock(text: &str) -> Option<Time> {
         [hour, minute, second] => (hour, minute, second),
         _ => return None,
     };
-    let (second, fraction) = second.split_once('.').unwrap_or((second, "0"));
+    let (second, fraction) = second.split_once(['.', ',']).unwrap_or((second, "0"));
     let hour = digits(hour, 2).or_else(|| digits(hour, 1))?;
     Time::new(hour, digits(minute, 2)?, digits(second, 2)?, digits(&format!("{fraction:0<9}"), 9)?).ok()
 }
@@ -155,8 +175,19 @@ mod tests {
             let parsed =
                 parse_without_zone(text, now).map(TimeInput::Instant).or_else(|| parse_local(text, now, &zone));
             let day = case.day.as_ref().map(|(start, end)| TimeInput::Day { start: at(start), end: at(end) });
-            assert_eq!(parsed, case.instant.as_deref().map(at).map(TimeInput::Instant).or(day), "{case:?}");
+            assert_eq!(
+                parsed.map(TimeInput::fixed),
+                case.instant.as_deref().map(at).map(TimeInput::Instant).or(day),
+                "{case:?}"
+            );
         }
+    }
+
+    #[test]
+    fn a_time_of_day_ends_a_range_at_its_first_occurrence_after_the_start() {
+        let at = |text| parse_rfc3339(text).unwrap();
+        let end = |hour| first_after(Time::constant(hour, 0, 0, 0), at("2026-12-20T14:00:00Z"), &TimeZone::UTC);
+        assert_eq!((end(15), end(2)), (Some(at("2026-12-20T15:00:00Z")), Some(at("2026-12-21T02:00:00Z"))));
     }
 
     #[test]

@@ -103,10 +103,10 @@ test.describe("in a shop with an incident", () => {
 
   test("patterns are excluded and included with a click", async ({ page }) => {
     await page.goto(search(nodes, { q: "service:payments", range: "1h", show: "patterns" }));
-    await expect(rows(page).first()).toContainText("charging card for order <_>");
+    await expect(rows(page).first()).toContainText("charging card for order <#>");
     await expectAccessible(page);
-    await link(page, "Exclude charging card for order <_>").click();
-    await expect(rows(page).first()).toContainText("charged <_> EUR");
+    await link(page, "Exclude charging card for order <#>").click();
+    await expect(rows(page).first()).toContainText("charged <#> EUR");
     await button(page, "New or growing (2)").click();
     await expect(rows(page)).toContainText([FAILURE, CAUSE]);
     await page.getByRole("link", { name: "Include" }).first().click();

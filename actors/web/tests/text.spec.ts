@@ -101,7 +101,7 @@ test("a click narrows a search in the syntax that it already uses", () => {
   expect(refined(plain)).toEqual(['a OR b -k:="x\\"\\\\\n"', 'a OR b -@pattern:"took <_>"', "a OR b level:warn"]);
   expect(refined(logql)).toEqual([
     '{a="b"} | extract() | k!="x\\"\\\\\\n"',
-    '{a="b"} !> "took <_>"',
+    '{a="b"} | search "-@pattern:\\"took <_>\\""',
     '{a="b"} | detected_level="warn"',
   ]);
   expect(withLevel({ text: "level:warn x", plain: true }, "warn")).toBe("level:warn x");

@@ -49,7 +49,7 @@ const TERMS: &[&str] = &[
 ];
 const SEPARATORS: &[&str] = &[" ", " ", " ", " OR ", " AND ", " -", " NOT ", " (", ") ", " -(", ") OR ", "\n"];
 /// Tokens that mutations insert.
-const TOKENS: &str = "( ) \" \\ \\\" * ** - -- : := :> :<= = != > < @ @pattern: <_> <a> OR AND NOT level: service: // ` # . _ 0 1e999 \
+const TOKENS: &str = "( ) \" \\ \\\" * ** - -- : := :> :<= = != > < @ @pattern: <_> <#> <*> [ ] TO “ ” OR AND level: service: // ` # . _ 0 1e999 \
                       NaN inf 9223372036854775808ns 16EiB \t \n \0 \u{a0} \u{2028} \u{130} \u{212a} \u{df} \u{3c2} \u{10ffff}";
 
 pub(super) fn run(

@@ -1,11 +1,10 @@
 //! Evaluates a plain search on one record, as docs/SEARCH.md describes it.
 
-use millpond::query::ast::{FilterOperand, LineFilter, LineFilterOp};
 use millpond::query::search::ast::{Quantity, SearchExpr, ValueTest};
 
 use super::ReferenceRecord;
 use super::parsers::line_keys;
-use super::pipeline::{comparison_holds, passes, sanitize_label_name};
+use super::pipeline::{comparison_holds, sanitize_label_name};
 use super::texts::{bytes, duration, number};
 
 pub(super) fn matches(search: &SearchExpr, record: &ReferenceRecord) -> bool {
@@ -13,16 +12,63 @@ pub(super) fn matches(search: &SearchExpr, record: &ReferenceRecord) -> bool {
         SearchExpr::All(items) => items.iter().all(|item| matches(item, record)),
         SearchExpr::Any(items) => items.iter().any(|item| matches(item, record)),
         SearchExpr::Not(item) => !matches(item, record),
-        SearchExpr::Text(parts) => searched_texts(record).any(|text| contains_in_order(&fold(text), parts)),
-        SearchExpr::Pattern(pattern) => {
-            let alternatives = vec![FilterOperand::Text(pattern.clone())];
-            passes(&LineFilter { op: LineFilterOp::Pattern, alternatives }, &record.line)
-        }
+        SearchExpr::Text(parts) => has_text(record, parts),
+        SearchExpr::Pattern(pattern) => fits_pattern(&record.line, pattern),
         SearchExpr::Value { name, test, or_text } => match value(record, name) {
             Some(value) => satisfies(&value, test),
-            None => or_text.as_ref().is_some_and(|text| fold(&record.line).contains(&fold(text))),
+            None => or_text.as_ref().is_some_and(|text| has_text(record, std::slice::from_ref(text))),
         },
     }
+}
+
+fn has_text(record: &ReferenceRecord, parts: &[String]) -> bool {
+    let decoded = without_escapes(&record.line);
+    searched_texts(record).chain([decoded.as_str()]).any(|text| contains_in_order(&fold(text), parts))
+}
+
+/// Decodes the JSON escapes of non-ASCII characters, `<`, `>` and `&`.
+fn without_escapes(line: &str) -> String {
+    let (mut text, mut rest) = (String::new(), line);
+    while let Some(first) = rest.chars().next() {
+        let escape = |len: usize| {
+            let source = rest.get(..len).filter(|source| source.starts_with("\\u"))?;
+            let decoded: char = serde_json::from_str(&format!("\"{source}\"")).ok()?;
+            (!decoded.is_ascii() || "<>&".contains(decoded)).then_some((decoded, len))
+        };
+        let (character, len) = escape(6).or_else(|| escape(12)).unwrap_or((first, first.len_utf8()));
+        text.push(character);
+        rest = &rest[len..];
+    }
+    text
+}
+
+/// Returns the word that starts at `at`. A colon belongs to it, unless it is next to a separator.
+pub(super) fn word_at(line: &str, at: usize) -> &str {
+    let separates =
+        |at: usize| line.as_bytes().get(at).is_some_and(|byte| b" \t\n\r\x0c=,;|\"'`()[]{}\\".contains(byte));
+    let ends = |at: &usize| {
+        separates(*at) || line.as_bytes()[*at] == b':' && (separates(at.wrapping_sub(1)) || separates(at + 1))
+    };
+    &line[at..(at..line.len()).find(ends).unwrap_or(line.len())]
+}
+
+fn fits_pattern(line: &str, mut pattern: &str) -> bool {
+    let mut at = 0;
+    while let Some(first) = pattern.chars().next() {
+        let varies = |word: &&str| word.len() > 64 || word.contains(|one: char| one.is_ascii_digit() || one == '<');
+        let (taken, used) = match pattern.get(..3) {
+            Some("<_>") => (word_at(line, at), 3),
+            Some("<#>") => (Some(word_at(line, at)).filter(varies).unwrap_or(""), 3),
+            Some("<*>") => (&line[at..], 3),
+            _ if line[at..].starts_with(first) => (&pattern[..first.len_utf8()], first.len_utf8()),
+            _ => return false,
+        };
+        if taken.is_empty() {
+            return false;
+        }
+        (at, pattern) = (at + taken.len(), &pattern[used..]);
+    }
+    at == line.len()
 }
 
 /// Returns the texts in which a word is looked for.

@@ -330,7 +330,7 @@ mod tests {
 
     #[test]
     fn values_match_by_whole_word_prefix_or_suffix() {
-        let tokens = |fit| WordCondition::new(fit, [&b"12"[..], b"3"].into());
+        let tokens = |fit| WordCondition::new(fit, [&b"12"[..], b"3"].into(), false);
         for (fit, values) in [
             (WordMatchMode::Whole, [true, true, false, false, false]),
             (WordMatchMode::Prefix, [true, true, true, false, false]),

@@ -381,7 +381,7 @@ impl ValueEncoding {
     }
 
     /// Returns true if any values are hex-encoded (if `hex` is set) or integer-encoded (if not).
-    fn has_digits(&self, hex: bool) -> bool {
+    pub(super) fn has_digits(&self, hex: bool) -> bool {
         match self {
             Self::Numbers { .. } => !hex,
             Self::Hex { .. } => hex,

@@ -10,6 +10,7 @@ pub mod field_counts;
 pub mod patterns;
 pub mod trends;
 pub mod volume;
+pub mod word_pattern;
 
 use std::collections::{BTreeMap, BTreeSet};
 

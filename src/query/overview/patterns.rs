@@ -15,24 +15,22 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ops::Range;
 
-use millpond_base::limits::{PATTERN_LINE_BYTES_MAX, PATTERN_WORDS_MAX, PATTERNS_HELD_MAX, PATTERNS_PER_RESULT};
+use millpond_base::limits::{PATTERNS_HELD_MAX, PATTERNS_PER_RESULT};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::word_pattern::{ANY, REST, VARYING, WordKind, WordSpan, kind, split_words};
 use crate::ast::Matcher;
 use crate::plan::EvalPoints;
 
-/// The placeholder for a word that varies between the lines of a pattern.
-const ANY: &str = "<_>";
-/// A word with at least this many digits is treated as a timestamp or id, and its value is never shown.
-const ID_DIGITS: usize = 8;
-/// Words with more bytes than this are always shown as `<_>` in a pattern.
-const SHOWN_WORD_BYTES_MAX: usize = 64;
 /// Two log patterns are merged if at least this many out of every ten words are the same.
 const SIMILAR_WORDS_IN_TEN: usize = 7;
 /// The maximum number of frequent log patterns that are searched for one similar enough to merge with. This keeps merging fast for any
 /// input.
 const COMPARED_MAX: usize = 64;
+/// The keys whose values tell one kind of event from another.
+const MESSAGE_KEYS: [&str; 11] =
+    ["msg", "message", "event", "action", "error", "err", "exception", "reason", "result", "state", "status"];
 /// Conservative estimates of the memory used by a pattern, excluding its strings, and by its count for one time bucket.
 const PATTERN_BYTES: usize = 256;
 const SAMPLE_BYTES: usize = 48;
@@ -54,8 +52,12 @@ pub enum PatternWord {
     Fixed(String),
     /// A word with a digit, which may vary but has had only this value so far.
     Held(String),
-    /// A word that varies between lines, shown as `<_>`.
+    /// A word that varies between lines.
     Any,
+    /// A word that varies, but has a digit in all lines. Loki's route and older nodes know it as `Any`.
+    Varying,
+    /// The rest of a long line. Loki's route and older nodes know it as `Any`.
+    Rest,
 }
 
 /// A pattern found by one shard.
@@ -74,91 +76,12 @@ pub struct PartialPattern {
 /// A pattern in a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogPattern {
-    /// The pattern in the syntax of the `|>` filter.
+    /// The pattern in the syntax of the `|>` filter, or of a [`WordPattern`](super::word_pattern::WordPattern).
     pub text: String,
     /// The `detected_level` of the records that match the pattern.
     pub level: String,
     /// Pairs of a time bucket's index and the number of matching records in it, in ascending order.
     pub samples: Vec<(u32, u64)>,
-}
-
-/// The byte range and kind of a word in a line.
-#[derive(Clone, Copy, Debug)]
-struct WordSpan {
-    start: usize,
-    end: usize,
-    kind: WordKind,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum WordKind {
-    Fixed,
-    /// A word with a few digits. It is treated as a variable, but its value is shown if it is the same in all lines.
-    Short,
-    Any,
-}
-
-/// A lookup table of the bytes that separate words.
-static SEPARATORS: [bool; 256] = {
-    let (mut table, bytes, mut at) = ([false; 256], b" \t\n\r\x0c=,;|\"'`()[]{}\\", 0);
-    while at < bytes.len() {
-        table[bytes[at] as usize] = true;
-        at += 1;
-    }
-    table
-};
-
-fn is_separator_byte(byte: u8) -> bool {
-    SEPARATORS[usize::from(byte)]
-}
-
-/// Returns true if the byte at `at` is a separator.
-fn is_separator_at(line: &[u8], at: usize) -> bool {
-    let beside = |at: Option<usize>| at.and_then(|at| line.get(at)).is_some_and(|byte| is_separator_byte(*byte));
-    is_separator_byte(line[at]) || (line[at] == b':' && (beside(at.checked_sub(1)) || beside(at.checked_add(1))))
-}
-
-fn kind(word: &[u8]) -> WordKind {
-    let digits = word.iter().filter(|byte| byte.is_ascii_digit()).count();
-    // `<name>` is pattern syntax, so a word that contains `<` cannot be a literal.
-    if digits >= ID_DIGITS || word.contains(&b'<') || word.len() > SHOWN_WORD_BYTES_MAX {
-        WordKind::Any
-    } else if digits > 0 {
-        WordKind::Short
-    } else {
-        WordKind::Fixed
-    }
-}
-
-/// Returns the length of the word that starts at `from`.
-fn length(line: &[u8], from: usize) -> usize {
-    let mut at = from;
-    loop {
-        at += line[at..].iter().take_while(|byte| !is_separator_byte(**byte) && **byte != b':').count();
-        if at == line.len() || is_separator_at(line, at) {
-            return at - from;
-        }
-        at += 1;
-    }
-}
-
-/// Splits a line into words. Text beyond `PATTERN_WORDS_MAX` words or `PATTERN_LINE_BYTES_MAX` bytes becomes one final `<_>` wildcard.
-fn split_words(line: &str, words: &mut Vec<WordSpan>) {
-    words.clear();
-    let bytes = line.as_bytes();
-    let mut at = 0;
-    while at < bytes.len() {
-        if is_separator_at(bytes, at) {
-            at += 1;
-            continue;
-        }
-        let length = length(bytes, at);
-        if words.len() + 1 >= PATTERN_WORDS_MAX || at + length > PATTERN_LINE_BYTES_MAX {
-            return words.push(WordSpan { start: at, end: bytes.len(), kind: WordKind::Any });
-        }
-        words.push(WordSpan { start: at, end: at + length, kind: kind(&bytes[at..at + length]) });
-        at += length;
-    }
 }
 
 /// Bytes that mark a variable word and the end of a field in the text that is hashed to identify a pattern. They never occur in UTF-8.
@@ -205,14 +128,40 @@ impl PatternWord {
     fn fixed(&self) -> Option<&str> {
         match self {
             Self::Fixed(text) => Some(text),
-            Self::Held(_) | Self::Any => None,
+            Self::Held(_) | Self::Any | Self::Varying | Self::Rest => None,
         }
     }
 
     fn bytes(&self) -> usize {
         match self {
             Self::Fixed(text) | Self::Held(text) => text.len() + 32,
-            Self::Any => 32,
+            Self::Any | Self::Varying | Self::Rest => 32,
+        }
+    }
+
+    /// Returns the narrowest word that stands for both.
+    fn union(&self, other: &Self) -> Self {
+        match (self, other) {
+            _ if self == other => self.clone(),
+            (Self::Rest, _) | (_, Self::Rest) => Self::Rest,
+            (Self::Held(_) | Self::Varying, Self::Held(_) | Self::Varying) => Self::Varying,
+            _ => Self::Any,
+        }
+    }
+
+    /// Returns the placeholder for the words of a kind.
+    fn placeholder(kind: WordKind) -> Self {
+        match kind {
+            WordKind::Fixed => Self::Any,
+            WordKind::Short | WordKind::Hidden => Self::Varying,
+            WordKind::Rest => Self::Rest,
+        }
+    }
+
+    /// Replaces a placeholder with the only one that `|>` has.
+    pub fn use_logql_syntax(&mut self) {
+        if matches!(self, Self::Varying | Self::Rest) {
+            *self = Self::Any;
         }
     }
 }
@@ -240,7 +189,7 @@ impl PatternCluster {
     fn merge(&mut self, other: Self) {
         for (word, other) in self.words.iter_mut().zip(&other.words) {
             if word != other {
-                *word = PatternWord::Any;
+                *word = word.union(other);
             }
         }
         self.count = self.count.saturating_add(other.count);
@@ -264,10 +213,10 @@ impl PatternCluster {
                 PatternWord::Held(held) => {
                     span.kind == WordKind::Short && same(range)?.is_some_and(|value| value == *held)
                 }
-                PatternWord::Any => continue,
+                PatternWord::Any | PatternWord::Varying | PatternWord::Rest => false,
             };
             if !stays {
-                *word = PatternWord::Any;
+                *word = word.union(&PatternWord::placeholder(span.kind));
             }
         }
         Ok(())
@@ -286,6 +235,27 @@ impl PatternCluster {
         is_shared
     }
 
+    /// Returns true if every line of `other`, which has the same separators, fits this pattern.
+    fn covers(&self, other: &Self) -> bool {
+        self.words.iter().zip(&other.words).all(|(word, other)| word == other || word.union(other) == *word)
+    }
+
+    /// Returns true if `other`, which has the same separators, differs only in the values of JSON or logfmt keys that are not messages.
+    fn differs_only_in_values(&self, other: &Self) -> bool {
+        let is_value = |at: usize| {
+            let (before, key) = (&self.gaps[at], at.checked_sub(1).and_then(|key| self.words[key].fixed()));
+            let is_whole = !before.ends_with('"') || self.gaps[at + 1].starts_with('"');
+            (before.starts_with('=') || before.starts_with("\":"))
+                && is_whole
+                && key.is_some_and(|key| !MESSAGE_KEYS.contains(&key))
+        };
+        (0..self.words.len()).all(|at| self.words[at].fixed() == other.words[at].fixed() || is_value(at))
+    }
+
+    fn into_pattern(self) -> LogPattern {
+        LogPattern { text: self.text(), level: self.level, samples: self.samples.into_iter().collect() }
+    }
+
     fn text(&self) -> String {
         let mut text = String::new();
         for (at, gap) in self.gaps.iter().enumerate() {
@@ -293,6 +263,8 @@ impl PatternCluster {
             match self.words.get(at) {
                 Some(PatternWord::Fixed(word) | PatternWord::Held(word)) => text.push_str(word),
                 Some(PatternWord::Any) => text.push_str(ANY),
+                Some(PatternWord::Varying) => text.push_str(VARYING),
+                Some(PatternWord::Rest) => text.push_str(REST),
                 None => {}
             }
         }
@@ -398,9 +370,9 @@ impl PatternMiner {
                 WordKind::Fixed => PatternWord::Fixed(line[span.start..span.end].to_owned()),
                 WordKind::Short => match same(span.start..span.end)? {
                     Some(value) if kind(value.as_bytes()) == WordKind::Short => PatternWord::Held(value.into_owned()),
-                    Some(_) | None => PatternWord::Any,
+                    Some(_) | None => PatternWord::Varying,
                 },
-                WordKind::Any => PatternWord::Any,
+                WordKind::Hidden | WordKind::Rest => PatternWord::placeholder(span.kind),
             })
         };
         let words = spans.iter().map(word).collect::<Result<_, E>>()?;
@@ -488,19 +460,26 @@ impl PatternMiner {
         self.take_merged().into_iter().map(found).collect()
     }
 
-    /// Returns the most frequent patterns.
-    pub fn patterns(self) -> Vec<LogPattern> {
-        self.all_patterns().take(PATTERNS_PER_RESULT).collect()
+    /// Returns the most frequent patterns, in the syntax of `|>`.
+    pub fn patterns(mut self) -> Vec<LogPattern> {
+        self.clusters.values_mut().flat_map(|cluster| &mut cluster.words).for_each(PatternWord::use_logql_syntax);
+        self.take_merged().into_iter().take(PATTERNS_PER_RESULT).map(PatternCluster::into_pattern).collect()
     }
 
-    /// Returns all patterns that are held, the most frequent first.
-    pub(super) fn all_patterns(mut self) -> impl Iterator<Item = LogPattern> {
-        let shown = |cluster: PatternCluster| LogPattern {
-            text: cluster.text(),
-            level: cluster.level,
-            samples: cluster.samples.into_iter().collect(),
-        };
-        self.take_merged().into_iter().map(shown)
+    /// Returns all patterns that are held, as word patterns. None of them covers another, so a line rarely fits two.
+    pub(super) fn word_patterns(mut self) -> impl Iterator<Item = LogPattern> {
+        let mut alike: BTreeMap<(String, Vec<String>), Vec<PatternCluster>> = BTreeMap::new();
+        for mut cluster in self.take_merged() {
+            let kept = alike.entry((cluster.level.clone(), cluster.gaps.clone())).or_default();
+            // Each merge makes the pattern more general, so it may then cover more.
+            while let Some(at) = kept.iter().position(|other| {
+                cluster.differs_only_in_values(other) || cluster.covers(other) || other.covers(&cluster)
+            }) {
+                cluster.merge(kept.swap_remove(at));
+            }
+            kept.push(cluster);
+        }
+        alike.into_values().flatten().map(PatternCluster::into_pattern)
     }
 }
 
@@ -509,6 +488,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::overview::word_pattern::{WordPattern, is_separator_at};
 
     const STEPS: EvalPoints = EvalPoints { start: 0, step: 10, count: 4 };
 
@@ -520,6 +500,28 @@ mod tests {
 
     fn texts(miner: PatternMiner) -> Vec<String> {
         miner.patterns().into_iter().map(|pattern| pattern.text).collect()
+    }
+
+    #[test]
+    fn each_word_pattern_selects_exactly_the_lines_that_it_counts() {
+        let lines = [
+            "42",
+            "ready",
+            "job 7 done",
+            "job 7 of 9 done",
+            "job seven done",
+            "user=ann route=/a msg=ok",
+            "user=bob route=/b msg=ok",
+            "user=bob route=/b msg=denied",
+            "job 8 done",
+            "77",
+        ];
+        let patterns: Vec<LogPattern> = mined(&lines).word_patterns().collect();
+        for LogPattern { text, samples, .. } in &patterns {
+            let pattern = WordPattern::new(text);
+            assert_eq!(lines.iter().filter(|line| pattern.fits(line)).count() as u64, samples[0].1, "{text}");
+        }
+        assert!(patterns.iter().any(|pattern| pattern.text.starts_with("user=<_> route=<_>")), "{patterns:?}");
     }
 
     /// Returns true if the pattern matches. A variable ends at the first occurrence of the text after it.

@@ -143,7 +143,7 @@ impl TrendsQuery {
 
     /// Returns the response body. `records` is the number of records in the requested period.
     pub(super) fn response(&self, miner: PatternMiner, records: u64) -> Value {
-        let all = miner.all_patterns().map(|pattern| self.trend(pattern));
+        let all = miner.word_patterns().map(|pattern| self.trend(pattern));
         let mut patterns: Vec<PatternTrend> = all.filter(|pattern| pattern.count > 0).collect();
         patterns.sort_by_key(|PatternTrend { count, previous, trend, .. }| {
             let rise =

@@ -12,6 +12,7 @@ use super::field_scan::FieldScanner;
 use super::pattern_scan::PatternScanner;
 use crate::error::QueryError;
 use crate::overview::PartialOverview;
+use crate::overview::patterns::PatternWord;
 use crate::overview::volume::{VolumeAccumulator, VolumeAmount, VolumeGrouping, VolumeQuery};
 use crate::pipeline::LogPipeline;
 
@@ -116,7 +117,11 @@ impl OverviewScanner {
     pub(super) fn finish(self) -> PartialOverview {
         match self {
             Self::Volume { volume, .. } => PartialOverview::Volume(volume.into_partial()),
-            Self::Patterns(scanner) => PartialOverview::Patterns(scanner.finish().patterns),
+            Self::Patterns(scanner) => {
+                let mut patterns = scanner.finish().patterns;
+                patterns.iter_mut().flat_map(|pattern| &mut pattern.words).for_each(PatternWord::use_logql_syntax);
+                PartialOverview::Patterns(patterns)
+            }
             Self::Trends(scanner) => PartialOverview::Trends(scanner.finish()),
             Self::Fields(scanner) => PartialOverview::FieldCounts(scanner.finish()),
         }

@@ -14,13 +14,15 @@ pub enum SearchExpr {
     Not(Box<Self>),
     /// The line, one field value or one stream label value contains these parts in order, without overlap, in any case. There is at least
     /// one part, and none is empty. The label `__tenant_id__` and a field `detected_level` with the value `unknown` are not searched.
+    ///
+    /// A line also matches if it does once its `\uXXXX` escapes of `<`, `>`, `&` and non-ASCII characters are decoded.
     Text(Vec<String>),
-    /// The line matches a pattern, as with `|>`.
+    /// The whole line fits a [`WordPattern`](crate::overview::word_pattern::WordPattern).
     Pattern(String),
     /// The record has a value for `name` that passes `test`.
     ///
     /// The value is the first that is not empty of: the stream label, the last field whose label name is `name`, and the first such key
-    /// that `| extract()` finds in the line. Without a value, the term matches only if the line contains `or_text` in any case.
+    /// that `| extract()` finds in the line. Without a value, the term matches only if `or_text` does as a `Text`.
     ///
     /// If `name` is `x_extracted` and the stream has the label `x`, the field and the key `x` come before those of `name`.
     Value {

@@ -52,6 +52,8 @@ pub fn highlights(logs: &LogExpr) -> Vec<String> {
 
 fn add_highlights(expr: &SearchExpr, texts: &mut Vec<String>) {
     match expr {
+        // This is `-word`, with the text that it may have been pasted from.
+        SearchExpr::Any(items) if matches!(items[..], [SearchExpr::Not(_), SearchExpr::Text(_)]) => {}
         SearchExpr::All(items) | SearchExpr::Any(items) => items.iter().for_each(|item| add_highlights(item, texts)),
         SearchExpr::Text(parts) => texts.extend(parts.iter().map(|part| part.to_lowercase())),
         SearchExpr::Value { test: ValueTest::Fits(_), or_text, .. } => {

@@ -8,7 +8,6 @@ use millpond_base::limits::{QUERY_DEPTH_MAX, QUERY_TEXT_BYTES_MAX, SEARCH_TERMS_
 
 use super::ast::{Quantity, SearchExpr, ValueTest};
 use crate::ast::CompareOp;
-use crate::capture::PatternExpr;
 use crate::error::{ParseErrorKind, QueryError};
 use crate::lexer::TextPosition;
 use crate::quantity;
@@ -122,20 +121,33 @@ impl<'a> SearchParser<'a> {
     }
 
     fn negation(&mut self) -> Result<SearchExpr, QueryError> {
-        // `--force` and `->` are text.
-        if self.rest().strip_prefix('-').is_some_and(|rest| !self.ends_term(rest) && !rest.starts_with(['-', '>'])) {
-            self.at += 1;
-            return self.term().map(not);
+        let (start, rest) = (self.at, self.rest());
+        // `--force` and `-]` are text.
+        let starts_term = |next: char| next.is_alphanumeric() || "\"“(@_/.*".contains(next);
+        if !rest.strip_prefix('-').is_some_and(|after| after.starts_with(starts_term)) {
+            return self.term();
         }
-        self.term()
+        self.at += 1;
+        let (excluded, written) = (not(self.term()?), &self.text[start..self.at]);
+        let is_named = written.contains(':') && !written[1..].starts_with(char::is_uppercase);
+        if is_named || written[1..].starts_with(['"', '“', '(']) {
+            return Ok(excluded);
+        }
+        // In a pasted line, `-107` and `-Xmx2g` are text, so that line must still match.
+        Ok(SearchExpr::Any(vec![excluded, text_term([format!(" {written}").as_str()])]))
     }
 
-    fn term(&mut self) -> Result<SearchExpr, QueryError> {
+    fn count_term(&mut self) -> Result<(), QueryError> {
         self.terms += 1;
         if self.terms > SEARCH_TERMS_MAX {
             let what = "search terms (put long text in quotes)".to_owned();
             return Err(self.error(ParseErrorKind::TooMany { what, max: SEARCH_TERMS_MAX }));
         }
+        Ok(())
+    }
+
+    fn term(&mut self) -> Result<SearchExpr, QueryError> {
+        self.count_term()?;
         if self.rest().starts_with('(') {
             return self.group();
         }
@@ -173,11 +185,13 @@ impl<'a> SearchParser<'a> {
 
     /// Consumes a quoted text. Consumes nothing if the term goes on after the closing quote, as `"status":500` does.
     fn quoted(&mut self) -> Result<Option<String>, QueryError> {
-        let Some(inside) = self.rest().strip_prefix('"') else { return Ok(None) };
+        // Documents and chat programs replace quotes with typographic ones.
+        let Some(inside) = self.rest().strip_prefix(['"', '“']) else { return Ok(None) };
+        let closing = if self.rest().starts_with('"') { '"' } else { '”' };
         let (mut text, mut characters) = (String::new(), inside.chars());
         loop {
             match characters.next().ok_or_else(|| self.error(ParseErrorKind::OpenString))? {
-                '"' => break,
+                character if character == closing => break,
                 '\\' if characters.as_str().starts_with(['"', '\\']) => text.extend(characters.next()),
                 character => text.push(character),
             }
@@ -194,33 +208,25 @@ impl<'a> SearchParser<'a> {
         let (start, rest) = (self.at, self.rest());
         let after = rest.trim_start_matches(|next: char| next.is_alphanumeric() || "_.@-".contains(next));
         let name = &rest[..rest.len() - after.len()];
-        let is_name = name.starts_with(|first: char| first.is_alphabetic() || "_@".contains(first));
+        let is_name =
+            !name.starts_with(['.', '-']) && name.contains(|letter: char| letter.is_alphabetic() || letter == '_');
         let found = OPERATORS.into_iter().find(|(symbol, _)| is_name && after.starts_with(symbol));
         let Some((symbol, operator)) = found else { return Ok(None) };
         self.at += name.len() + symbol.len();
         let value_start = self.at;
-        let parts: Vec<String> = match self.quoted()? {
-            Some(value) => vec![value],
-            None => match self.word() {
-                "" => return Ok(None),
-                word if operator == Operator::Exactly => vec![word.to_owned()],
-                word if NOT_VALUES.iter().any(|start| word.starts_with(start)) => return Ok(None),
-                word => word.split('*').map(str::to_owned).collect(),
-            },
-        };
-        let invalid = |cause| Self { at: value_start, ..*self }.error(cause);
+        if symbol == ":"
+            && let Some(term) = self.several_values(name)?
+        {
+            return Ok(Some(term));
+        }
+        self.at = value_start;
+        let Some(parts) = self.value(operator)? else { return Ok(None) };
         let (value, written) = (parts.join("*"), &self.text[start..self.at]);
-        Ok(Some(match operator {
-            Operator::Fits if name == "@pattern" => match PatternExpr::filter(&value) {
-                Ok(_) => SearchExpr::Pattern(value),
-                Err(why) => {
-                    let what = "pattern".to_owned();
-                    return Err(invalid(ParseErrorKind::Text { what, text: value, why: why.to_string() }));
-                }
-            },
+        let term = match operator {
+            Operator::Fits if name == "@pattern" => SearchExpr::Pattern(value),
             Operator::Fits | Operator::Exactly if value.is_empty() => not(has_value(name)),
             Operator::FitsNot if value.is_empty() => has_value(name),
-            Operator::Fits => fits(name, parts, Some(written)),
+            Operator::Fits => fits(name, parts, (symbol == ":").then_some(written)),
             Operator::FitsNot => not(fits(name, parts, None)),
             Operator::Exactly => value_term(name, ValueTest::OneOf(vec![value]), None),
             Operator::Compare(op) => match comparison(name, op, &value) {
@@ -230,10 +236,55 @@ impl<'a> SearchParser<'a> {
                 None => {
                     let expected =
                         "a number, a duration such as 1.5s, a size such as 20KB, or for `level` a level".to_owned();
-                    return Err(invalid(ParseErrorKind::Expected { expected, found: format!("{value:?}") }));
+                    self.at = value_start;
+                    return Err(self.error(ParseErrorKind::Expected { expected, found: format!("{value:?}") }));
                 }
             },
-        }))
+        };
+        // Without the colon, the term may as well have been copied from a line.
+        let is_also_text = !symbol.starts_with(':') && operator != Operator::FitsNot;
+        Ok(Some(if is_also_text { SearchExpr::Any(vec![term, text_term(written.split('*'))]) } else { term }))
+    }
+
+    /// Consumes a value, and returns its parts between wildcards. Returns `None` if the term is text.
+    fn value(&mut self, operator: Operator) -> Result<Option<Vec<String>>, QueryError> {
+        if let Some(value) = self.quoted()? {
+            return Ok(Some(vec![value]));
+        }
+        Ok(match self.word() {
+            "" => None,
+            word if operator == Operator::Exactly => Some(vec![word.to_owned()]),
+            word if NOT_VALUES.iter().any(|start| word.starts_with(start)) => None,
+            word => Some(word.split('*').map(str::to_owned).collect()),
+        })
+    }
+
+    /// Parses `(a OR b)` or `[1 TO 9]` after `name:`. Returns `None`, at any position, if neither follows.
+    fn several_values(&mut self, name: &str) -> Result<Option<SearchExpr>, QueryError> {
+        if let Some((inside, after)) = self.rest().strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+            let bounds = inside.split_once(" TO ").filter(|_| self.ends_term(after)).and_then(|(least, most)| {
+                Some(vec![
+                    comparison(name, CompareOp::GreaterEqual, least)?,
+                    comparison(name, CompareOp::LessEqual, most)?,
+                ])
+            });
+            self.at = self.text.len() - after.len();
+            return Ok(bounds.map(SearchExpr::All));
+        }
+        if !self.rest().starts_with('(') {
+            return Ok(None);
+        }
+        (self.at, self.open) = (self.at + 1, self.open + 1);
+        let mut values = Vec::new();
+        while self.has_term() && (values.is_empty() || self.take_keyword("OR")) {
+            self.count_term()?;
+            let Some(parts) = self.value(Operator::Fits)? else { break };
+            values.push(fits(name, parts, None));
+        }
+        self.open -= 1;
+        let is_list = values.len() > 1 && self.rest().strip_prefix(')').is_some_and(|after| self.ends_term(after));
+        self.at += usize::from(is_list);
+        Ok(is_list.then_some(SearchExpr::Any(values)))
     }
 }
 
@@ -245,7 +296,7 @@ fn has_value(name: &str) -> SearchExpr {
     value_term(name, ValueTest::Fits(vec![String::new(); 2]), None)
 }
 
-/// Builds the term `name:value`. `written` is its text, which a record without the name may have in its line instead.
+/// Builds the term `name:value`. `written` is its text, which a record without the name may contain instead.
 fn fits(name: &str, parts: Vec<String>, written: Option<&str>) -> SearchExpr {
     if let [value] = &parts[..]
         && let Some(term) = levels(name, CompareOp::Equal, value)
@@ -255,7 +306,7 @@ fn fits(name: &str, parts: Vec<String>, written: Option<&str>) -> SearchExpr {
     let written = written.filter(|_| parts.len() == 1);
     let test = ValueTest::Fits(parts);
     if name == "service" {
-        return SearchExpr::Any(vec![value_term(SERVICE_LABEL, test.clone(), None), value_term(name, test, written)]);
+        return SearchExpr::Any(vec![value_term(SERVICE_LABEL, test.clone(), None), value_term(name, test, None)]);
     }
     value_term(name, test, written)
 }

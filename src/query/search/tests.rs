@@ -36,7 +36,7 @@ fn terms_are_combined_with_or_binding_tighter_than_a_space() {
     assert_parses(&[
         ("", "()"),
         (r#"a "b \"c\" \\ \d""#, r#"(<a> <b "c" \ \d>)"#),
-        ("api 502 OR 504 AND -x", "(<api> (<502> or <504>) not <x>)"),
+        ("api 502 OR 504 AND -x", "(<api> (<502> or <504>) (not <x> or < -x>))"),
         ("-(a b) OR (c)", "(not (<a> <b>) or <c>)"),
         ("((a OR f(x)) b", "((<a> or <f(x)>) <b>)"),
         ("conn*refused time*", "(<conn…refused> <time>)"),
@@ -47,10 +47,14 @@ fn terms_are_combined_with_or_binding_tighter_than_a_space() {
 fn a_name_is_compared_as_its_operator_says() {
     assert_parses(&[
         ("http.method:GET", "http_method~GET|<http.method:GET>"),
-        (r#"(user="a *")"#, r#"user~a *|<user="a *">"#),
+        ("(user=“a b”)", "(user~a b or <user=“a b”>)"),
+        ("-3ds:y", "not _3ds~y|<3ds:y>"),
+        (r#"(a:(x* OR "y z"))"#, "(a~x… or a~y z)"),
+        ("s:[500 TO 599]", "(s>=Number(500.0) s<=Number(599.0))"),
+        ("a:(x y)", "(a~(x|<a:(x> <y)>)"),
         ("route:/api/* user:*", "(route~/api/… user~…)"),
         (r#"a:="x*" a!=b a:"""#, "(a=x* not a~b not a~…)"),
-        ("s:>=500 t>1.5s n:<2KB", "(s>=Number(500.0) t>Duration(1500000000) n<Bytes(2000))"),
+        ("s:>=500 t:>1.5s n:<2KB", "(s>=Number(500.0) t>Duration(1500000000) n<Bytes(2000))"),
         ("level:WARNING level:>=error", "(detected_level=warn detected_level=error,critical,fatal)"),
         ("level:<info level:30", "(detected_level=trace,debug level~30|<level:30>)"),
         ("service:a*", "(service_name~a… or service~a…)"),
@@ -71,6 +75,7 @@ fn pasted_text_that_only_resembles_syntax_is_text() {
         "a==b",
         "--force",
         "->",
+        "-]",
         "-",
         r#""status":500"#,
         r#"{"a":1}"#,
@@ -87,7 +92,6 @@ fn an_error_names_its_position() {
     for (text, expected) in [
         ("é \"open", "line 1, col 3: syntax error: the string that starts here is not closed"),
         ("a\nstatus:>many", "line 2, col 9: syntax error: expected a number"),
-        ("@pattern:<name>", "line 1, col 10: invalid pattern"),
         (&"a ".repeat(SEARCH_TERMS_MAX + 1), "too many search terms"),
         (&"(".repeat(200), "too many nested parentheses"),
     ] {
@@ -113,7 +117,7 @@ fn only_wanted_texts_are_highlighted() {
 
 proptest! {
     #[test]
-    fn any_search_that_parses_also_compiles(text in r#"([a1é*"\\():=<>!@ -]|OR |level|@pattern){0,24}"#) {
+    fn any_search_that_parses_also_compiles(text in r#"([a1é*"\\():=<>!@ \[\]“-]|OR | TO |level|@pattern){0,24}"#) {
         if let Ok(logs) = log_query(&text) {
             prop_assert!(LogPipeline::new(&logs.stages).is_ok());
         }

@@ -60,9 +60,9 @@ impl Record {
 
     /// Looks up a name as a search does: in the labels, the fields, and then the line. `http.method` finds `http_method`.
     pub(super) fn value(&self, name: &str) -> Option<&str> {
-        let normalized = name.replace(|character: char| !character.is_ascii_alphanumeric(), "_");
+        let normalized = millpond::label::label_name(name);
         let sources = [&self.labels, &self.fields, &self.keys];
-        sources.into_iter().find_map(|source| source.get(name).or_else(|| source.get(&normalized))).map(String::as_str)
+        sources.into_iter().find_map(|source| source.get(name).or_else(|| source.get(&*normalized))).map(String::as_str)
     }
 }
 

@@ -38,10 +38,10 @@ function linesOfPattern({ text, plain }: SearchRequest, { pattern, level, servic
 }
 
 function Template({ pattern }: { pattern: string }) {
-  const parts = truncate(pattern, PATTERN_SHOWN).split("<_>");
+  const parts = truncate(pattern, PATTERN_SHOWN).split(/(<[_#*]>)/);
   return (
     <code>
-      {parts.map((part, at) => [at > 0 && <span class="variable">{"<_>"}</span>, visible(part)])}
+      {parts.map((part, at) => (at % 2 ? <span class="variable">{part}</span> : visible(part)))}
       {pattern.length > PATTERN_SHOWN && "…"}
       {!pattern.trim() && <span class="faint">empty line</span>}
     </code>

@@ -1,9 +1,11 @@
 // Narrows a search. Each function returns the new text of the search box, in the syntax that the box already uses.
 
-import { type Field, quote, withFilter, withStage } from "./logql";
+import { type Field, quote, significant, withFilter, withStage } from "./logql";
 import type { Line, SearchRequest } from "./records";
 
 type Typed = Pick<SearchRequest, "text" | "plain">;
+
+const REWRITES_LINE = ["line_format", "decolorize", "unpack"];
 
 /** Quotes text for a plain search, which has only two escapes. */
 export const phrase = (text: string): string => `"${text.replace(/["\\]/g, "\\$&")}"`;
@@ -35,10 +37,16 @@ export const withValue = (
     ? withTerm(text, `${name}:=${phrase(value)}`, include)
     : withFilter(text, fieldOf(name, lines), include ? "=" : "!=", value);
 
-export const withPattern = ({ text, plain }: Typed, pattern: string, include: boolean): string =>
-  plain
-    ? withTerm(text, `@pattern:${phrase(pattern)}`, include)
-    : withStage(text, `${include ? "|>" : "!>"} ${quote(pattern)}`);
+export function withPattern({ text, plain }: Typed, pattern: string, include: boolean): string {
+  const term = `@pattern:${phrase(pattern)}`;
+  if (plain) return withTerm(text, term, include);
+  const all = significant(text);
+  const selector = all.find((token) => token.text === "}");
+  // Only `|>` sees a rewritten line. Its placeholder spans words, so it can match more lines than the pattern counts.
+  if (!selector || all.some((token) => REWRITES_LINE.includes(token.text)))
+    return withStage(text, `${include ? "|>" : "!>"} ${quote(pattern.replace(/<[#*]>/g, "<_>"))}`);
+  return `${text.slice(0, selector.to)} | search ${quote(withTerm("", term, include))}${text.slice(selector.to)}`;
+}
 
 export const withLevel = ({ text, plain }: Typed, level: string): string =>
   plain ? withTerm(text, `level:${level}`) : withFilter(text, { name: "detected_level", source: "record" }, "=", level);

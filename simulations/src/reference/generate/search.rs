@@ -4,7 +4,7 @@
 use millpond::query::search;
 
 use super::super::parsers::line_keys;
-use super::super::search::{matches, searched_texts, value};
+use super::super::search::{matches, searched_texts, value, word_at};
 use super::super::texts::number;
 use super::super::{ReferenceRecord, pipeline};
 use super::case_variants::{ids, recased};
@@ -145,9 +145,24 @@ impl<'a> SearchGenerator<'a> {
         if is_plain && !self.rng.one_in(4) { text.to_owned() } else { quoted(text) }
     }
 
+    /// Generates a pattern from a line, with placeholders for most words that have a digit and for some others.
     fn pattern(&mut self, line: &str) -> String {
-        let start = &line[..line.floor_char_boundary(self.rng.below(6) as usize)];
-        format!("@pattern:{}", quoted(&format!("{start}<_>{}<_>", self.part(line, 12))))
+        let (mut pattern, mut at) = (String::new(), 0);
+        while let Some(first) = line[at..].chars().next() {
+            if at > 200 || self.rng.one_in(30) {
+                pattern.push_str("<*>");
+                break;
+            }
+            let word = Some(word_at(line, at)).filter(|word| !word.is_empty());
+            let text = word.unwrap_or(&line[at..at + first.len_utf8()]);
+            pattern.push_str(match word {
+                Some(word) if word.contains(|digit: char| digit.is_ascii_digit()) || self.rng.one_in(20) => "<#>",
+                Some(_) if self.rng.one_in(3) => "<_>",
+                Some(_) | None => text,
+            });
+            at += text.len();
+        }
+        format!("@pattern:{}", quoted(&pattern))
     }
 
     /// Generates a term on a label, a field or a key of the record.

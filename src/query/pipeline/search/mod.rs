@@ -3,6 +3,7 @@
 mod text;
 mod value;
 
+use memchr::memmem::Finder;
 use millpond_base::label::Labels;
 use millpond_block::BlockError;
 use millpond_block::long_ids::LongIdKeys;
@@ -13,9 +14,9 @@ use millpond_storage::bundle::SegmentSet;
 use super::ChunkFilters;
 use super::fields::unextracted;
 use super::layout::LayoutCache;
-use crate::ast::{FilterOperand, LineFilter, LineFilterOp, PipelineStage};
+use crate::ast::PipelineStage;
 use crate::error::QueryError;
-use crate::filters::LineFilters;
+use crate::overview::word_pattern::WordPattern;
 use crate::search::{SearchExpr, parse};
 use text::TextTerm;
 use value::ValueTerm;
@@ -32,7 +33,7 @@ enum Term {
     Any(Vec<Self>),
     Not(Box<Self>),
     Text(Box<TextTerm>),
-    Pattern(LineFilters),
+    Pattern(Box<WordPattern>),
     Value(Box<ValueTerm>),
 }
 
@@ -54,7 +55,7 @@ impl CompiledSearch {
             return Ok(None);
         }
         let mut names = Vec::new();
-        let root = Term::new(SearchExpr::All(searches), &mut names)?;
+        let root = Term::new(SearchExpr::All(searches), &mut names);
         names.sort_unstable();
         names.dedup();
         Ok(Some(Self { root, names }))
@@ -83,26 +84,23 @@ impl CompiledSearch {
 }
 
 impl Term {
-    fn new(expr: SearchExpr, names: &mut Vec<String>) -> Result<Self, QueryError> {
+    fn new(expr: SearchExpr, names: &mut Vec<String>) -> Self {
         let mut cheapest_first = |items: Vec<SearchExpr>| {
-            let mut terms = items.into_iter().map(|item| Self::new(item, names)).collect::<Result<Vec<_>, _>>()?;
+            let mut terms: Vec<Self> = items.into_iter().map(|item| Self::new(item, names)).collect();
             terms.sort_by_key(Self::cost);
-            Ok::<_, QueryError>(terms)
+            terms
         };
-        Ok(match expr {
-            SearchExpr::All(items) => Self::All(cheapest_first(items)?),
-            SearchExpr::Any(items) => Self::Any(cheapest_first(items)?),
-            SearchExpr::Not(inner) => Self::Not(Box::new(Self::new(*inner, names)?)),
+        match expr {
+            SearchExpr::All(items) => Self::All(cheapest_first(items)),
+            SearchExpr::Any(items) => Self::Any(cheapest_first(items)),
+            SearchExpr::Not(inner) => Self::Not(Box::new(Self::new(*inner, names))),
             SearchExpr::Text(parts) => Self::Text(Box::new(TextTerm::new(&parts))),
-            SearchExpr::Pattern(text) => {
-                let filter = LineFilter { op: LineFilterOp::Pattern, alternatives: vec![FilterOperand::Text(text)] };
-                Self::Pattern(LineFilters::new(&[PipelineStage::Filter(filter)])?)
-            }
+            SearchExpr::Pattern(text) => Self::Pattern(Box::new(WordPattern::new(&text))),
             SearchExpr::Value { name, test, or_text } => {
                 names.extend([name.as_str()].into_iter().chain(unextracted(&name)).map(str::to_owned));
                 Self::Value(Box::new(ValueTerm::new(name, test, or_text)))
             }
-        })
+        }
     }
 
     /// Ranks a term by its usual cost. Most names are labels or fields, which need no line.
@@ -130,7 +128,10 @@ impl Term {
             }
             Self::Not(term) => remove(rows, |hits| term.retain(chunk, hits))?,
             Self::Text(text) => text.retain(chunk, rows)?,
-            Self::Pattern(filters) => filters.filter_rows(chunk.records, rows)?,
+            Self::Pattern(pattern) => {
+                chunk.records.retain(&Finder::new(pattern.longest_literal()), true, rows)?;
+                retain_lines(chunk.records, rows, |line| pattern.fits(line))?;
+            }
             Self::Value(value) => value.retain(chunk, rows)?,
         }
         Ok(())
@@ -189,6 +190,20 @@ fn remove(
         let mut hits = rows.clone();
         retain(&mut hits)?;
         *rows = rows.without(&hits);
+    }
+    Ok(())
+}
+
+/// Keeps the rows whose decoded line passes `test`.
+fn retain_lines(
+    records: &RecordReader,
+    rows: &mut RowSelection,
+    test: impl Fn(&str) -> bool,
+) -> Result<(), BlockError> {
+    if !rows.is_empty() {
+        let mut hits = RowSelection::default();
+        records.visit_lines(rows, &mut |row, line| hits.push(row as u32..row as u32 + u32::from(test(line))))?;
+        *rows = hits;
     }
     Ok(())
 }

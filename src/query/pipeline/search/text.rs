@@ -3,6 +3,7 @@
 //! Columns can be searched for one string in any ASCII case. If a text is more than that, the longest such string in it preselects the
 //! rows, and those are decoded and checked.
 
+use memchr::memmem::Finder;
 use millpond_base::label::Labels;
 use millpond_base::level::{LEVEL_FIELD, LogSeverity};
 use millpond_base::mutant;
@@ -14,7 +15,7 @@ use millpond_block::selection::RowSelection;
 use millpond_block::value_keys::{ValueKey, fold_case};
 use millpond_block::{BlockError, SearchStrings};
 
-use super::{SearchedChunk, remove};
+use super::{SearchedChunk, remove, retain_lines};
 use crate::tenant_label::TENANT_LABEL;
 
 /// The longest string that columns are searched for. This bounds the time per byte, whatever the data is.
@@ -28,6 +29,8 @@ pub(super) struct TextTerm {
     /// A string that every matching text contains, and its key as a whole field value.
     needle: Option<(SearchStrings, ValueKey)>,
     is_exact: bool,
+    /// Whether a JSON line could have a character of the text as an escape.
+    may_be_escaped: bool,
     ids: IdBloomKeys,
     pub(super) long_ids: LongIdKeys,
 }
@@ -35,6 +38,30 @@ pub(super) struct TextTerm {
 /// Returns true if a character has another case, but is not ASCII.
 fn is_cased_beyond_ascii(character: char) -> bool {
     !character.is_ascii() && (character.to_lowercase().ne([character]) || character.to_uppercase().ne([character]))
+}
+
+/// Returns true if common JSON encoders, such as Python's and Go's, write the character as `\uXXXX`.
+fn is_escaped_in_json(character: char) -> bool {
+    !character.is_ascii() || matches!(character, '<' | '>' | '&')
+}
+
+/// Decodes the escapes of those characters.
+fn unescaped(line: &str) -> String {
+    let unit = |text: &str| {
+        let digits =
+            text.strip_prefix("\\u")?.get(..4).filter(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()));
+        u16::from_str_radix(digits?, 16).ok()
+    };
+    let (mut text, mut rest) = (String::with_capacity(line.len()), line);
+    while let Some(at) = rest.find("\\u") {
+        text.push_str(&rest[..at]);
+        let units = [at, at + 6].into_iter().map_while(|at| unit(rest.get(at..)?));
+        let decoded =
+            char::decode_utf16(units).next().and_then(Result::ok).filter(|character| is_escaped_in_json(*character));
+        text.push(decoded.unwrap_or('\\'));
+        rest = &rest[at + decoded.map_or(1, |character| 6 * character.len_utf16())..];
+    }
+    text + rest
 }
 
 /// Returns true if `text` contains the parts in order, without overlap.
@@ -54,7 +81,14 @@ impl TextTerm {
         };
         let (needle, all) = (strings.zip(ValueKey::of(longest)), parts.join(" "));
         let (ids, long_ids) = (IdBloomKeys::in_any_case(all.as_bytes()), LongIdKeys::of(all.as_bytes()));
-        Self { is_exact: longest == all, parts, needle, ids, long_ids }
+        Self {
+            is_exact: longest == all,
+            may_be_escaped: all.contains(is_escaped_in_json),
+            parts,
+            needle,
+            ids,
+            long_ids,
+        }
     }
 
     /// Returns true if no row needs to be decoded.
@@ -81,6 +115,12 @@ impl TextTerm {
             .map(|(_, run)| run)
             .collect();
         remove(&mut others, |hits| self.retain_by_line(chunk, hits))?;
+        if self.may_be_escaped {
+            remove(&mut others, |hits| {
+                chunk.records.retain(&Finder::new(b"\\u"), true, hits)?;
+                retain_lines(chunk.records, hits, |line| self.is_in(&unescaped(line)))
+            })?;
+        }
         if !mutant!(SearchSkipsFields) {
             remove(&mut others, |hits| self.retain_by_fields(chunk, hits))?;
         }
@@ -88,31 +128,19 @@ impl TextTerm {
         Ok(())
     }
 
-    /// Keeps the rows whose line contains the text.
-    pub(super) fn retain_by_line(
-        &self,
-        chunk: &mut SearchedChunk<'_>,
-        rows: &mut RowSelection,
-    ) -> Result<(), BlockError> {
+    fn retain_by_line(&self, chunk: &mut SearchedChunk<'_>, rows: &mut RowSelection) -> Result<(), BlockError> {
         if !self.ids.is_empty() && !chunk.filters.may_contain_ids(&self.ids) {
             rows.clear();
             return Ok(());
         }
         self.needle.iter().try_for_each(|(needle, _)| chunk.records.retain_any(needle, rows))?;
-        if !self.is_exact && !rows.is_empty() {
-            let mut hits = RowSelection::default();
-            chunk
-                .records
-                .visit_lines(rows, &mut |row, line| hits.push(row as u32..row as u32 + u32::from(self.is_in(line))))?;
-            *rows = hits;
-        }
-        Ok(())
+        if self.is_exact { Ok(()) } else { retain_lines(chunk.records, rows, |line| self.is_in(line)) }
     }
 
     fn retain_by_fields(&self, chunk: &mut SearchedChunk<'_>, rows: &mut RowSelection) -> Result<(), BlockError> {
         if let Some((needles, key)) = &self.needle {
-            let may_be_whole = self.ids.is_empty() || chunk.filters.may_contain_value(*key);
-            chunk.records.retain_by_fields(&FieldSearch { needles, may_be_whole, ignored: IGNORED_FIELD }, rows)?;
+            let may_be_whole = &mut || self.ids.is_empty() || chunk.filters.may_contain_value(*key);
+            chunk.records.retain_by_fields(FieldSearch { needles, may_be_whole, ignored: IGNORED_FIELD }, rows)?;
         }
         if !self.is_exact && !rows.is_empty() {
             let decoded = chunk.records.read(rows, ColumnProjection { lines: false, metadata: true })?;

@@ -89,7 +89,9 @@ impl ValueTerm {
     }
 
     pub(super) fn may_be_in(&self, chunk: &mut dyn ChunkFilters) -> bool {
+        // No filter rules out text in part of a field.
         self.ids.is_empty()
+            || self.or_text.is_some()
             || chunk.any_stream(&|labels| self.verdict(labels) == Some(true))
             || self.may_be_in_fields(chunk)
             || self.may_be_in_lines(chunk)
@@ -120,7 +122,7 @@ impl ValueTerm {
             missing = missing.without(&labelled.without(&undecided));
         }
         self.decide_by_name(&self.name, chunk, rows, &mut missing)?;
-        self.or_text.iter().try_for_each(|text| remove(&mut missing, |hits| text.retain_by_line(chunk, hits)))?;
+        self.or_text.iter().try_for_each(|text| remove(&mut missing, |hits| text.retain(chunk, hits)))?;
         *rows = rows.without(&missing);
         Ok(())
     }
@@ -140,11 +142,13 @@ impl ValueTerm {
             let mut mapper = TestMapper { test: &self.test, exceptions };
             decide(rows, missing, |list, verdicts| records.map_field(list, &is_wanted, &mut mapper, verdicts))?;
         }
-        if missing.is_empty() {
-            return Ok(());
+        if !missing.is_empty() && name == self.name && !self.may_be_in_lines(chunk.filters) {
+            // No key passes, so keys matter only for the rows that have the text instead.
+            let mut failing = missing.clone();
+            self.or_text.iter().try_for_each(|text| remove(&mut failing, |hits| text.retain(chunk, hits)))?;
+            (*rows, *missing) = (rows.without(&failing), missing.without(&failing));
         }
-        if !self.may_be_in_lines(chunk.filters) && name == self.name {
-            *rows = rows.without(&std::mem::take(missing));
+        if missing.is_empty() {
             return Ok(());
         }
         let mut mentioning = missing.clone();
