@@ -54,13 +54,14 @@ async fn a_pasted_line_finds_its_record() {
         "INFO nova.compute [req-3ea4052c - - - - -] VM Paused",
         "Times: total = 41, boot = -107, init = 148",
         "java -Xmx2g -XX:+UseG1GC -Dmode=fast; ls -la /tmp failed (code 2)",
-        r#"level=info host=db-1 retry=1 retry=2 from=a, msg="said \"hi\"\nbye""#,
+        r#"level=info host=db-1 retry=1 retry=2 from=a, url=/x?a=b msg="said \"hi\"\nbye""#,
         "404 NOT FOUND for https://a.example/x?y=1 at 2026-12-24T21:30:00Z via redis:6379",
         r#"{"msg": "\u041e\u0448\u0438\u0431\u043a\u0430 \ud83d\ude00 \u003cb\u003e", "n": 1}"#,
     ];
     world.store(1, r#"{host="web-1"}"#, &lines.map(str::to_owned)).await;
     let pasted = lines.iter().map(|line| (*line, *line));
-    for (text, line) in pasted.chain([("from=a", lines[3]), ("ошибка 😀 <b>", lines[5])]) {
+    for (text, line) in pasted.chain([("from=a", lines[3]), ("url:/x*b", lines[3]), ("ошибка 😀 <b>", lines[5])])
+    {
         let encoded: String = form_urlencoded::byte_serialize(text.as_bytes()).collect();
         assert_eq!(world.get(1, &format!("/api/v1/search?format=text&q={encoded}")).await.text(), line);
     }

@@ -65,7 +65,7 @@ pub enum PipelineStage {
     /// `| search "text"`: keeps the records that match a [plain search](crate::search). Only filters may precede it.
     Search(String),
     /// `| extract()`: acts as `| json` on a line that starts with `{` after any JSON whitespace, and as `| logfmt` on any other, but never
-    /// sets an error.
+    /// sets an error. An unquoted logfmt value may contain `=`.
     Extract,
 }
 

@@ -8,7 +8,7 @@ use anyhow::{Error, Result};
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use millpond_client::http::{Client, HttpResponse};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::width::display_width;
 use super::{TenantScopedNodesArgs, describe_no_response, format_error_chain, no_response_error, url_query};
@@ -17,6 +17,8 @@ use super::{TenantScopedNodesArgs, describe_no_response, format_error_chain, no_
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(65);
 /// How long a request in the middle of a result is retried. Long enough for an election or a restart.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+/// A node that has answered before is left for the next one if it takes this long, and ten times as long as it ever has.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after all nodes have failed, before they are tried again.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The exit codes for `--fail-empty`, which match grep's.
@@ -43,12 +45,21 @@ pub(crate) struct FailoverClient {
     current: usize,
     tenant: Option<String>,
     retry_timeout: Option<Duration>,
+    /// The longest time that a successful request has taken.
+    slowest: Option<Duration>,
 }
 
 impl FailoverClient {
     pub(super) fn new(args: &TenantScopedNodesArgs) -> Result<Self> {
         let (nodes, tenant) = args.nodes_and_tenant()?;
-        Ok(Self { client: nodes.client(QUERY_TIMEOUT)?, nodes: nodes.urls(), current: 0, tenant, retry_timeout: None })
+        Ok(Self {
+            client: nodes.client(QUERY_TIMEOUT)?,
+            nodes: nodes.urls(),
+            current: 0,
+            tenant,
+            retry_timeout: None,
+            slowest: None,
+        })
     }
 
     /// Returns the URL of the node that is tried first.
@@ -91,13 +102,25 @@ impl FailoverClient {
 
     async fn try_each_node(&mut self, request: &QueryRequest<'_>) -> Result<HttpResponse> {
         let (mut unreachable, mut refused) = (Vec::new(), None);
-        for _ in 0..self.nodes.len() {
-            let node = self.node();
+        for attempt in 0..self.nodes.len() {
+            let (node, began) = (self.node(), Instant::now());
             let url = format!("{node}{}{}", request.path, url_query(request.pairs));
             let mut headers = vec![("x-loki-response-encoding-flags", "categorize-labels")];
             headers.extend(request.tenant.or(self.tenant.as_deref()).map(|tenant| ("x-scope-orgid", tenant)));
-            match self.client.request(Method::GET, &url, &headers, Bytes::new()).await {
-                Ok(response) if response.status.is_success() => return Ok(response),
+            // A page can be slow for good reasons, so the other nodes get the full time.
+            let slowest = self.slowest.filter(|_| attempt == 0 && self.nodes.len() > 1);
+            let patience = slowest.map_or(2 * QUERY_TIMEOUT, |slowest| STALL_TIMEOUT.max(10 * slowest));
+            let Ok(response) = timeout(patience, self.client.request(Method::GET, &url, &headers, Bytes::new())).await
+            else {
+                eprintln!("{node} has not responded for {} s; trying the next node", patience.as_secs());
+                self.next_node();
+                continue;
+            };
+            match response {
+                Ok(response) if response.status.is_success() => {
+                    self.slowest = self.slowest.max(Some(began.elapsed()));
+                    return Ok(response);
+                }
                 Ok(response) => {
                     let refusal = Refusal::new(node, response.status, &response.text(), request.text);
                     if !is_transient(refusal.status) {

@@ -128,7 +128,7 @@ test("an export retries a failed page, saves nothing while incomplete, and can b
   const saved: string[] = [];
   page.on("download", (download) => saved.push(download.suggestedFilename()));
   // What happens to each request for a page after the first. Requests beyond this list succeed.
-  let plan: ("drop" | "deny" | "hang" | number)[] = ["drop", 503, "deny"];
+  let plan: ("drop" | "deny" | "hang" | number)[] = ["hang", "drop", 503, "deny"];
   await page.route("**/api/v1/search", (route) => {
     const step =
       /format=/.test(route.request().postData() ?? "") && /cursor=/.test(route.request().postData() ?? "")
@@ -145,7 +145,7 @@ test("an export retries a failed page, saves nothing while incomplete, and can b
   };
   await start();
   const progress = region(page, "Export");
-  await expect(progress).toContainText("no file was saved");
+  await expect(progress).toContainText("no file was saved", { timeout: 40_000 });
   await expect(progress).toContainText("not now");
   expect([plan, saved]).toEqual([[], []]);
   const finished = page.waitForEvent("download");

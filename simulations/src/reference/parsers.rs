@@ -100,7 +100,7 @@ pub(super) fn line_keys(line: &str) -> Vec<(String, String)> {
     if line.trim_start_matches(SPACE).starts_with('{') {
         return ParsedJsonValue::first(line).map(|json| json.properties()).unwrap_or_default();
     }
-    logfmt(line, false).0.into_iter().filter(|(_, value)| !value.is_empty()).collect()
+    logfmt_pairs(line, false, &['"']).0.into_iter().filter(|(_, value)| !value.is_empty()).collect()
 }
 
 const SPACE: [char; 4] = [' ', '\t', '\r', '\n'];
@@ -258,10 +258,15 @@ fn steps(path: &str) -> Vec<JsonPathElement> {
 /// Parses logfmt pairs in order, and returns whether the whole line was parsed. A bare key gets an empty value. A malformed pair is
 /// skipped, or stops parsing in strict mode.
 pub(super) fn logfmt(line: &str, strict: bool) -> (Vec<(String, String)>, bool) {
+    logfmt_pairs(line, strict, &['=', '"'])
+}
+
+/// `forbidden` lists the characters that an unquoted value cannot have.
+fn logfmt_pairs(line: &str, strict: bool, forbidden: &[char]) -> (Vec<(String, String)>, bool) {
     let (mut pairs, mut rest) = (Vec::new(), line.trim_start_matches(is_separator));
     while !rest.is_empty() {
         let word = rest.find(is_separator).unwrap_or(rest.len());
-        match pair(rest, word) {
+        match pair(rest, word, forbidden) {
             Some((pair, after)) => {
                 pairs.push(pair);
                 rest = after;
@@ -280,7 +285,7 @@ fn is_separator(character: char) -> bool {
 }
 
 /// Parses the leading pair and returns it with the remaining text. `word` is the offset of the first separator.
-fn pair(text: &str, word: usize) -> Option<((String, String), &str)> {
+fn pair<'a>(text: &'a str, word: usize, forbidden: &[char]) -> Option<((String, String), &'a str)> {
     let (key, value) = text[..word].split_once('=').unwrap_or((&text[..word], ""));
     if key.is_empty() || key.contains('"') {
         return None;
@@ -290,5 +295,5 @@ fn pair(text: &str, word: usize) -> Option<((String, String), &str)> {
         let value = quoted_with_controls(&mut after)?;
         return (after.is_empty() || after.starts_with(is_separator)).then_some(((key.to_owned(), value), after));
     }
-    (!value.contains(['=', '"'])).then(|| ((key.to_owned(), value.to_owned()), &text[word..]))
+    (!value.contains(forbidden)).then(|| ((key.to_owned(), value.to_owned()), &text[word..]))
 }

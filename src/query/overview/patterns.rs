@@ -512,7 +512,7 @@ mod tests {
             "job seven done",
             "user=ann route=/a msg=ok",
             "user=bob route=/b msg=ok",
-            "user=bob route=/b msg=denied",
+            "user=bob route=/b msg=\"not ok\"",
             "job 8 done",
             "77",
         ];

@@ -10,7 +10,7 @@ use super::{LabelSink, LineParseError, LineParser, PipelineErrorKind};
 /// Fails only if a line exceeds a per-record limit.
 pub(super) struct KeyParser;
 
-static LOGFMT: LogfmtParser = LogfmtParser::PLAIN;
+static LOGFMT: LogfmtParser = LogfmtParser::LENIENT;
 
 /// Returns true if a line, or every line of a template, is read as JSON.
 pub(super) fn is_json(line: &[u8]) -> bool {

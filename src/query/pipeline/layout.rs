@@ -223,7 +223,8 @@ fn roles(parser: StructuredParser<'_>, template: &[u8]) -> Option<Vec<VariableRo
     match parser {
         StructuredParser::Json(_) => json_roles(template),
         StructuredParser::Keys if is_json(template) => json_roles(template),
-        StructuredParser::Logfmt(_) | StructuredParser::Keys => logfmt_roles(template),
+        StructuredParser::Keys => logfmt_roles(template, true),
+        StructuredParser::Logfmt(_) => logfmt_roles(template, false),
     }
 }
 
@@ -259,11 +260,11 @@ fn json_roles(template: &[u8]) -> Option<Vec<VariableRole>> {
     Some(roles)
 }
 
-fn logfmt_roles(template: &[u8]) -> Option<Vec<VariableRole>> {
+fn logfmt_roles(template: &[u8], allows_equals: bool) -> Option<Vec<VariableRole>> {
     // After a malformed pair the parser skips to the next whitespace, which may be inside a quoted variable. So with those, the line must
     // be well-formed. A word has no character that is special in logfmt.
     let has_quoted = template.contains(&QUOTED);
-    let (line, parser) = (sample(template, &BTreeMap::new())?, LogfmtParser::new(has_quoted, true, &[]));
+    let (line, parser) = (sample(template, &BTreeMap::new())?, LogfmtParser::for_all_pairs(has_quoted, allows_equals));
     let mut roles = vec![VariableRole::Text; variables(template).count()];
     let parsed = parser.parse(&line, &mut |key, _| {
         if key.bytes().any(|byte| byte.is_ascii_digit()) {

@@ -16,17 +16,24 @@ use crate::ast::LabelExtraction;
 pub(super) struct LogfmtParser {
     strict: bool,
     keep_empty: bool,
+    /// Whether an unquoted value may contain `=`, as URLs and Base64 do.
+    allows_equals: bool,
     /// The (label, key) pairs to extract. Empty means all keys.
     keys: Vec<(String, String)>,
 }
 
 impl LogfmtParser {
-    /// The stage without flags or arguments.
-    pub(super) const PLAIN: Self = Self { strict: false, keep_empty: false, keys: Vec::new() };
+    /// The parser of `| extract()`.
+    pub(super) const LENIENT: Self = Self { strict: false, keep_empty: false, allows_equals: true, keys: Vec::new() };
+
+    /// Returns a parser that reports every pair, including those without a value.
+    pub(super) fn for_all_pairs(strict: bool, allows_equals: bool) -> Self {
+        Self { strict, keep_empty: true, allows_equals, keys: Vec::new() }
+    }
 
     pub(super) fn new(strict: bool, keep_empty: bool, fields: &[LabelExtraction]) -> Self {
         let keys = fields.iter().map(|field| (field.label.clone(), field.expression.clone())).collect();
-        Self { strict, keep_empty, keys }
+        Self { strict, keep_empty, allows_equals: false, keys }
     }
 
     /// Returns true if no line can cause an error, and each pair gives at most one label.
@@ -42,7 +49,7 @@ impl LogfmtParser {
 
 impl LineParser for LogfmtParser {
     fn parse<'l>(&'l self, line: &'l str, found: LabelSink<'_, 'l>) -> Result<(), LineParseError> {
-        let mut scanner = LogfmtScanner { line, at: 0 };
+        let mut scanner = LogfmtScanner { line, at: 0, allows_equals: self.allows_equals };
         while let Some(pair) = scanner.next() {
             let (key, value) = match pair {
                 Ok(pair) => pair,
@@ -66,6 +73,7 @@ impl LineParser for LogfmtParser {
 struct LogfmtScanner<'l> {
     line: &'l str,
     at: usize,
+    allows_equals: bool,
 }
 
 impl<'l> LogfmtScanner<'l> {
@@ -119,6 +127,10 @@ impl<'l> LogfmtScanner<'l> {
     fn plain(&mut self) -> Cow<'l, str> {
         let start = self.at;
         self.at += self.word_len();
+        while self.allows_equals && self.peek() == Some(b'=') {
+            self.at += 1;
+            self.at += self.word_len();
+        }
         Cow::Borrowed(&self.line[start..self.at])
     }
 

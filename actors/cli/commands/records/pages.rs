@@ -24,10 +24,12 @@ pub(crate) enum RecordFilter {
 }
 
 impl RecordFilter {
-    /// Takes text that starts with `{`, after any comments, as LogQL, and any other as a plain search.
+    /// Takes text that starts with `{`, after any comments, as LogQL. Any other is a plain search, and so is pasted JSON.
     pub(crate) fn detect(text: String) -> Self {
         let mut lines = text.lines().map(str::trim_start).filter(|line| !line.is_empty() && !line.starts_with('#'));
-        if lines.next().is_some_and(|line| line.starts_with('{')) { Self::LogQl(text) } else { Self::Search(text) }
+        let selector = lines.next().and_then(|line| line.strip_prefix('{'));
+        let is_logql = selector.is_some_and(|inside| !inside.trim_start().starts_with(['"', '\'']));
+        if is_logql { Self::LogQl(text) } else { Self::Search(text) }
     }
 
     /// Returns the name and value of the request parameter.

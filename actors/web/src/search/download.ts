@@ -14,6 +14,10 @@ export type Format = keyof typeof FORMATS;
 
 /** The waits between the attempts at one page. Together they outlast an election or a node's restart. */
 const RETRY_MS = [250, 1000, 2000, 4000, 8000];
+/** A proxy can wait for a frozen node for minutes. A page's first attempt ends after this long, or ten times the slowest page. */
+const STALL_MS = 10_000;
+/** The limit for other attempts, which is longer than the node's own. */
+const TIMEOUT_MS = 70_000;
 /** The time that the browser gets to start saving the file. */
 const SAVE_MS = 60_000;
 
@@ -36,6 +40,7 @@ export class Download extends Store<Progress> {
   /** Blobs, which the browser can move to disk. */
   private readonly pages: Blob[] = [];
   private cursor?: string;
+  private slowestMs?: number;
 
   constructor(
     private readonly search: SearchRequest,
@@ -85,23 +90,26 @@ export class Download extends Store<Progress> {
   }
 
   private async fetchWithRetries(): Promise<void> {
+    let timeoutMs = this.slowestMs === undefined ? TIMEOUT_MS : Math.max(STALL_MS, 10 * this.slowestMs);
     for (const wait of RETRY_MS) {
       try {
-        return await this.fetchPage();
+        return await this.fetchPage(timeoutMs);
       } catch (error) {
         if (this.request.signal.aborted || !isTransient(error)) throw error;
         this.update({ status: "retrying", errorText: messageOf(error) });
       }
       await new Promise((resolve) => setTimeout(resolve, wait));
+      timeoutMs = TIMEOUT_MS;
     }
-    return this.fetchPage();
+    return this.fetchPage(timeoutMs);
   }
 
-  private async fetchPage(): Promise<void> {
+  private async fetchPage(timeoutMs: number): Promise<void> {
+    const [began, signal] = [Date.now(), AbortSignal.any([this.request.signal, AbortSignal.timeout(timeoutMs)])];
     const { search, format, cursor } = this;
     const columns = (format === "csv" && this.columns.join(",")) || undefined;
     const parameters = { format, columns, cursor, limit: PAGE_MAX, direction: directionOf(search) };
-    const response = await searchResponse("", search, parameters, this.request.signal);
+    const response = await searchResponse("", search, parameters, signal);
     const records = response.headers.get("x-millpond-records");
     // Without the headers, the first page would look like the last.
     if (records === null)
@@ -111,6 +119,7 @@ export class Download extends Store<Progress> {
       );
     const page = await response.blob();
     this.pages.push(page);
+    this.slowestMs = Math.max(this.slowestMs ?? 0, Date.now() - began);
     this.cursor = response.headers.get("x-millpond-next") ?? undefined;
     this.update({
       status: "running",

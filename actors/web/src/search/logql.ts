@@ -32,7 +32,7 @@ export function isLogql(text: string): boolean {
   const shape = significant(text)
     .map((token) => (token.kind === "string" ? '"' : token.text))
     .join("");
-  return /^\{(?!")|\(\{(?!")|^vector\(/.test(shape);
+  return /^\{(?!["'])|\(\{(?!["'])|^vector\(/.test(shape);
 }
 
 /** Returns LogQL unchanged, and wraps a plain search in the stage that runs it. */
