@@ -214,6 +214,27 @@ async fn an_export_retries_a_page_on_any_node_and_reports_a_final_failure() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_export_leaves_a_node_that_freezes() {
+    let mut world = TestCluster::start(3, "").await;
+    let all = push_simultaneous(&world, 11_000).await;
+    // The first page does not fit in the pipe, so the second is not requested before the node is frozen.
+    let mut export = Tail::start(&world.running_urls().join(","), "search -o ndjson");
+    let mut found = export.read(1).await;
+    world.cluster.node(1).freeze().unwrap();
+    found.extend(export.read(all.len() - 1).await);
+    let line = |record: &String| serde_json::from_str::<Value>(record).unwrap()["line"].as_str().unwrap().to_owned();
+    assert_each_once(&found.iter().map(line).collect::<Vec<_>>(), &all);
+    assert!(export.errors().await.contains("trying the next node"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pasted_json_is_a_plain_search() {
+    let (world, line) = (single_node().await, r#"{"level": "warn", "msg": "user logged in"}"#);
+    push(&world, "fake", [(r#"{app="a"}"#.to_owned(), now() - SECOND, line.to_owned())]).await;
+    assert_eq!(run_with(&world.url(1), &[], &["search", "--raw", line]).await.out.trim_end(), line);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn context_keeps_to_the_tenant_and_stream_at_any_level_and_is_not_repeated() {
     let world = single_node().await;
     let (url, base) = (world.url(1), now() - 60 * SECOND);

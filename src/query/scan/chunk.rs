@@ -14,10 +14,11 @@ use millpond_block::rows::{ColumnProjection, DecodedRows, RecordsSummary, Stream
 use millpond_block::selection::RowSelection;
 use millpond_block::value_keys::ValueKey;
 
+use super::IsCancelledFn;
 use super::source::ChunkSource;
 use super::stream_filter::StreamFilter;
 use crate::error::QueryError;
-use crate::pipeline::{ChunkFilters, ColumnarPlan, LogPipeline};
+use crate::pipeline::{ChunkFilters, ColumnarPlan, LogPipeline, PipelineInput};
 use crate::split::OffsetRange;
 
 /// If a query reads more tenants of one chunk, looking up each costs about as much as reading it.
@@ -200,6 +201,27 @@ impl OpenChunk<'_> {
         rows: &mut RowSelection,
     ) -> Result<(), QueryError> {
         self.with_location(plan.apply_leading_filters(pipeline, (&self.records, &mut &*self), rows))
+    }
+
+    /// Decodes the rows, and passes each to `visit`. Fails with `QueryError::Cancelled` once `stopped` returns true.
+    pub(super) fn visit_records(
+        &self,
+        rows: &RowSelection,
+        stopped: IsCancelledFn<'_>,
+        mut visit: impl FnMut(&PipelineInput<'_>),
+    ) -> Result<(), QueryError> {
+        if rows.is_empty() {
+            return Ok(());
+        }
+        let rows = self.decode_rows(rows, ColumnProjection::ALL)?;
+        for row in 0..rows.len() {
+            if stopped() {
+                return Err(QueryError::Cancelled);
+            }
+            let (metadata, labels): (Vec<_>, _) = (rows.metadata(row).collect(), rows.stream(row));
+            visit(&PipelineInput { timestamp: rows.timestamp(row), line: rows.line(row), labels, metadata: &metadata });
+        }
+        Ok(())
     }
 
     pub(super) fn decode_rows(

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use millpond_base::label::label_name;
 use millpond_block::BlockError;
-use millpond_block::rows::ColumnProjection;
 use millpond_block::selection::RowSelection;
 
 use super::IsCancelledFn;
@@ -50,7 +49,7 @@ impl FieldScanner {
         if !columns.rows().is_empty() {
             chunk.with_location(self.count_columns(chunk, &columns))?;
         }
-        self.count_records(chunk, &columns.deferred(), stopped)
+        chunk.visit_records(&columns.deferred(), stopped, |record| self.count_record(record))
     }
 
     fn count_columns(&mut self, chunk: &OpenChunk<'_>, columns: &LabelColumns<'_>) -> Result<(), BlockError> {
@@ -77,34 +76,16 @@ impl FieldScanner {
         Ok(())
     }
 
-    fn count_records(
-        &mut self,
-        chunk: &OpenChunk<'_>,
-        rows: &RowSelection,
-        stopped: IsCancelledFn<'_>,
-    ) -> Result<(), QueryError> {
-        if rows.is_empty() {
-            return Ok(());
-        }
-        let rows = chunk.decode_rows(rows, ColumnProjection::ALL)?;
-        for row in 0..rows.len() {
-            if stopped() {
-                return Err(QueryError::Cancelled);
-            }
-            let (metadata, labels): (Vec<_>, _) = (rows.metadata(row).collect(), rows.stream(row));
-            let record =
-                PipelineInput { timestamp: rows.timestamp(row), line: rows.line(row), labels, metadata: &metadata };
-            let Some(processed) = self.pipeline.run(&record) else { continue };
-            let tally = self.query.tally_at(record.timestamp);
-            self.counts.add_records(tally);
-            for (name, value, origin) in processed.fields.iter() {
-                let is_stored = origin != LabelOrigin::Parsed && !self.query.only_keys && is_plain_name(name);
-                if is_stored || self.query.keys.iter().any(|key| key == name) {
-                    self.counts.add_values(name, std::iter::once((value, tally)));
-                }
+    fn count_record(&mut self, record: &PipelineInput<'_>) {
+        let Some(processed) = self.pipeline.run(record) else { return };
+        let tally = self.query.tally_at(record.timestamp);
+        self.counts.add_records(tally);
+        for (name, value, origin) in processed.fields.iter() {
+            let is_stored = origin != LabelOrigin::Parsed && !self.query.only_keys && is_plain_name(name);
+            if is_stored || self.query.keys.iter().any(|key| key == name) {
+                self.counts.add_values(name, std::iter::once((value, tally)));
             }
         }
-        Ok(())
     }
 
     pub(super) fn finish(self) -> FieldCounts {

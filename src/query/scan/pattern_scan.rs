@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use millpond_base::label::{Labels, SERVICE_LABEL};
 use millpond_base::level::LEVEL_FIELD;
 use millpond_block::records::RecordReader;
-use millpond_block::rows::ColumnProjection;
 use millpond_block::selection::RowSelection;
 use millpond_block::{BlockError, SimilarLines, SimilarLinesVisitor};
 
@@ -48,7 +47,7 @@ impl PatternScanner {
         if !rows.is_empty() && !self.pipeline.has_only_leading_filters() {
             let mut columns = chunk.with_location(self.plan.run(&self.pipeline, &chunk.records, &rows))?;
             rows = RowSelection::of_rows(columns.rows());
-            self.mine_lines(chunk, &columns.deferred(), stopped)?;
+            chunk.visit_records(&columns.deferred(), stopped, |record| self.mine_line(record))?;
         }
         if rows.is_empty() {
             return Ok(());
@@ -60,7 +59,7 @@ impl PatternScanner {
             self.query.by_service,
             stopped,
         ))? {
-            return self.mine_lines(chunk, &rows, stopped);
+            return chunk.visit_records(&rows, stopped, |record| self.mine_line(record));
         }
         let times = chunk.with_location(chunk.records.timestamps())?;
         self.records += rows.iter().filter(|row| times[*row] >= self.query.current).count() as u64;
@@ -68,35 +67,17 @@ impl PatternScanner {
         if stopped() { Err(QueryError::Cancelled) } else { Ok(()) }
     }
 
-    /// Runs the pipeline on each row, and mines the lines that come out.
-    fn mine_lines(
-        &mut self,
-        chunk: &OpenChunk<'_>,
-        rows: &RowSelection,
-        stopped: IsCancelledFn<'_>,
-    ) -> Result<(), QueryError> {
-        if rows.is_empty() {
-            return Ok(());
-        }
-        let rows = chunk.decode_rows(rows, ColumnProjection::ALL)?;
-        for row in 0..rows.len() {
-            if stopped() {
-                return Err(QueryError::Cancelled);
-            }
-            let (metadata, labels): (Vec<_>, _) = (rows.metadata(row).collect(), rows.stream(row));
-            let record =
-                PipelineInput { timestamp: rows.timestamp(row), line: rows.line(row), labels, metadata: &metadata };
-            let line = if self.pipeline.has_only_leading_filters() {
-                Some(record.line.into())
-            } else {
-                self.pipeline.run(&record).map(|processed| processed.line)
-            };
-            let Some(line) = line else { continue };
-            let level = metadata.iter().rfind(|(name, _)| *name == LEVEL_FIELD).map_or("", |(_, level)| level);
-            self.miner.count(&group_name(level, service(labels, self.query.by_service)), &line, record.timestamp);
-            self.records += u64::from(record.timestamp >= self.query.current);
-        }
-        Ok(())
+    /// Runs the pipeline on a record, and mines the line that comes out.
+    fn mine_line(&mut self, record: &PipelineInput<'_>) {
+        let line = if self.pipeline.has_only_leading_filters() {
+            Some(record.line.into())
+        } else {
+            self.pipeline.run(record).map(|processed| processed.line)
+        };
+        let Some(line) = line else { return };
+        let level = record.metadata.iter().rfind(|(name, _)| *name == LEVEL_FIELD).map_or("", |(_, level)| level);
+        self.miner.count(&group_name(level, service(record.labels, self.query.by_service)), &line, record.timestamp);
+        self.records += u64::from(record.timestamp >= self.query.current);
     }
 
     pub(super) fn finish(self) -> PartialTrends {
