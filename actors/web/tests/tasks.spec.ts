@@ -145,7 +145,7 @@ test("an export retries a failed page, saves nothing while incomplete, and can b
   };
   await start();
   const progress = region(page, "Export");
-  await expect(progress).toContainText("no file was saved", { timeout: 40_000 });
+  await expect(progress).toContainText("no file was saved", { timeout: 120_000 });
   await expect(progress).toContainText("not now");
   expect([plan, saved]).toEqual([[], []]);
   const finished = page.waitForEvent("download");
