@@ -131,3 +131,12 @@ fn the_memory_check_waits_until_a_failed_query_is_cancelled_everywhere() {
 fn a_stale_node_that_refuses_a_revoked_token_does_not_hang_the_simulation() {
     assert_plan_passes("revoked-token-on-a-stale-node.json");
 }
+
+/// Bug in the simulation (seed 28): it expected every cluster without an upgrade to run a plain search, but a node that knows only the first
+/// cluster version must refuse one.
+///
+/// Fix: that refusal is accepted from such a node, and from no other.
+#[test]
+fn a_node_at_the_first_cluster_version_may_refuse_a_search() {
+    assert_plan_passes("search-before-the-version-is-raised.json");
+}

@@ -113,6 +113,10 @@ fn an_id_is_found_by_opening_only_the_segments_that_may_have_it() {
         (format!("| trace=`{in_field}` or trace=`{in_label}`"), 2, 2),
         (format!("| json | trace=`{upper}`"), 1, 2),
         (format!("| json | trace=`{escaped}`"), 1, 1),
+        (format!("| search `{in_line} OR {in_field} OR {in_label}`"), 3, 3),
+        (format!("| search `trace:{escaped}`"), 1, 1),
+        (format!("| search `plain {absent}`"), 0, 0),
+        (format!("| search `-{in_line}`"), 19, 20),
         (format!("| line_format `{absent}` |= `{absent}`"), 20, 20),
         (format!("| label_format trace=`{absent}` | trace=`{absent}`"), 20, 20),
     ] {

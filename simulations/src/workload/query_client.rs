@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::http::{Method, StatusCode};
 use bytes::Bytes;
-use millpond::id::ShardId;
+use millpond::id::{ClusterVersion, ShardId};
 use tokio::time::{Instant, sleep};
 
 use super::ClientWorkload;
@@ -40,6 +40,8 @@ enum QueryAttemptResult {
     Refused(String),
     /// The query failed temporarily. Holds the name of the coverage counter for this kind of failure.
     Failed(&'static str),
+    /// The node rightly asked for `upgrade finish`. A new cluster starts at the first version if a founder is down while it forms.
+    Unsupported,
 }
 
 /// The client that sends queries during faults.
@@ -78,6 +80,7 @@ impl QueryClient {
         let (began, request) = (workload.sent_records().tick(), workload.history().begin_query());
         match send_query(&node, question).await {
             QueryAttemptResult::Failed(rare) => workload.observed.saw(rare),
+            QueryAttemptResult::Unsupported => {}
             QueryAttemptResult::Refused(why) => {
                 workload.check_during_faults(question, Err(&why), began);
             }
@@ -117,6 +120,7 @@ pub(super) async fn refresh_dashboard(workload: Arc<ClientWorkload>, knobs: Dash
 
 async fn send_query(node: &SimNode, question: &ApiQuery) -> QueryAttemptResult {
     let request = Instant::now();
+    let is_old = node.up().is_some_and(|up| up.context.state.cluster().version() < ClusterVersion::SCALING);
     let answer = call(node, Method::GET, &question.uri(EPOCH), &question.headers(), Bytes::new()).await;
     match answer {
         None if request.elapsed() >= REQUEST_TIMEOUT => QueryAttemptResult::Failed("query out of time"),
@@ -128,6 +132,7 @@ async fn send_query(node: &SimNode, question: &ApiQuery) -> QueryAttemptResult {
                 String::from_utf8_lossy(&answer.body)
             )),
         },
+        Some(answer) if answer.status == StatusCode::CONFLICT && is_old => QueryAttemptResult::Unsupported,
         Some(answer) if answer.status == StatusCode::GATEWAY_TIMEOUT => QueryAttemptResult::Failed("query out of time"),
         Some(answer) if answer.status.is_server_error() || answer.status == StatusCode::TOO_MANY_REQUESTS => {
             QueryAttemptResult::Failed("query refused")
@@ -231,6 +236,7 @@ impl ClientWorkload {
                     sleep(RETRY_DELAY).await;
                     continue;
                 }
+                QueryAttemptResult::Unsupported => return,
                 QueryAttemptResult::Refused(why) => query_check::check_response(question, Err(&why), &known),
                 QueryAttemptResult::Answered(response) => query_check::check_response(question, Ok(&response), &known),
             };
