@@ -33,7 +33,7 @@ use millpond::query::search::page::PageRequest;
 use millpond::query::writer::ResponseWriter;
 use millpond::retention::HiddenRecordsFilter;
 use ractor::concurrency::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 pub use reply::{QueryReply, UnencodedQueryReply};
 pub use tails::{LiveTail, TailRequest};
@@ -198,7 +198,8 @@ impl QueryAdmission {
             self.check_shards_known().await?;
             self.check_version(|| {
                 request.query.requests(None).iter().any(|request| request.want.needs_search_support())
-            })?;
+            })
+            .await?;
             cost.wait_until_runnable().await?;
             let queued = received_at.elapsed();
             let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
@@ -263,14 +264,20 @@ impl QueryAdmission {
             .try_acquire(scope.tenant.as_ref(), max, limits::TAILS_MAX)
             .ok_or(QueryError::TooManyTails { max })?;
         self.check_shards_known().await?;
-        self.check_version(|| logs.has_search_stage()).map(|()| permit)
+        self.check_version(|| logs.has_search_stage()).await.map(|()| permit)
     }
 
     /// Fails during an upgrade if a query needs what older nodes cannot run. A node knows the version only once it has joined the cluster.
-    fn check_version(&self, needs_search_support: impl FnOnce() -> bool) -> Result<(), QueryError> {
-        let is_unsupported =
-            self.context().state.cluster().version() < ClusterVersion::SCALING && needs_search_support();
-        if is_unsupported { Err(QueryError::UpgradeUnfinished) } else { Ok(()) }
+    async fn check_version(&self, needs_search_support: impl FnOnce() -> bool) -> Result<(), QueryError> {
+        let cluster = self.context().state.cluster();
+        if cluster.version() >= ClusterVersion::SCALING || !needs_search_support() {
+            return Ok(());
+        }
+        // A new cluster sets its version in the entry after the one that forms it, so a query can arrive between the two.
+        let mut changes = cluster.subscribe();
+        let raised = changes.wait_for(|cluster| cluster.version() >= ClusterVersion::SCALING);
+        let is_raised = timeout(limits::UNAVAILABLE_AFTER, raised).await.is_ok_and(|raised| raised.is_ok());
+        if is_raised { Ok(()) } else { Err(QueryError::UpgradeUnfinished) }
     }
 
     /// Fails if this node might not know of a shard that holds records.

@@ -272,7 +272,7 @@ async fn excess_queries_are_queued_and_rejected_when_the_queue_is_full() {
 async fn a_cancelled_query_releases_its_resources() {
     let node = TestNode::start(1).await;
     node.set_leader(0, None);
-    let left = tokio::time::timeout(Duration::from_millis(100), node.query("{app=\"x\"}", false)).await;
+    let left = timeout(Duration::from_millis(100), node.query("{app=\"x\"}", false)).await;
     assert!(left.is_err());
     tokio::time::sleep(Duration::from_millis(1)).await;
     assert!(node.is_idle());
@@ -289,7 +289,7 @@ async fn errors_are_returned_as_text_and_every_status_is_counted() {
     node.set_leader(0, None);
     let (status, text) = http_response(&node.admission, labels).await;
     assert_eq!((status, text.as_str()), (503, "shard-0 is unavailable: no leader is known\n"));
-    assert!(tokio::time::timeout(Duration::from_millis(100), http_response(&node.admission, labels)).await.is_err());
+    assert!(timeout(Duration::from_millis(100), http_response(&node.admission, labels)).await.is_err());
     let scheduler = node.admission.readers.scheduler();
     let mut all = Vec::new();
     for _ in 0..limits::QUERIES_RUNNING_MAX {

@@ -132,11 +132,11 @@ fn a_stale_node_that_refuses_a_revoked_token_does_not_hang_the_simulation() {
     assert_plan_passes("revoked-token-on-a-stale-node.json");
 }
 
-/// Bug in the simulation (seed 28): it expected every cluster without an upgrade to run a plain search, but a node that knows only the first
-/// cluster version must refuse one.
+/// Bug (seed 28): a search that waited for a new cluster to form was told to finish an upgrade. The cluster's version is set by the entry
+/// after the one that forms it.
 ///
-/// Fix: that refusal is accepted from such a node, and from no other.
+/// Fix: a node waits briefly for the version before it refuses a search.
 #[test]
-fn a_node_at_the_first_cluster_version_may_refuse_a_search() {
+fn a_search_waits_for_the_version_of_a_new_cluster() {
     assert_plan_passes("search-before-the-version-is-raised.json");
 }

@@ -120,8 +120,8 @@ pub(super) async fn refresh_dashboard(workload: Arc<ClientWorkload>, knobs: Dash
 
 async fn send_query(node: &SimNode, question: &ApiQuery) -> QueryAttemptResult {
     let request = Instant::now();
-    let is_old = node.up().is_some_and(|up| up.context.state.cluster().version() < ClusterVersion::SCALING);
     let answer = call(node, Method::GET, &question.uri(EPOCH), &question.headers(), Bytes::new()).await;
+    let is_old = node.up().is_none_or(|up| up.context.state.cluster().version() < ClusterVersion::SCALING);
     match answer {
         None if request.elapsed() >= REQUEST_TIMEOUT => QueryAttemptResult::Failed("query out of time"),
         None => QueryAttemptResult::Failed("query unanswered"),
