@@ -8,6 +8,7 @@ use std::io::Write;
 
 use anyhow::Result;
 use clap::ValueEnum;
+use millpond::label::SERVICE_LABEL;
 use millpond::query::tenant_label::TENANT_LABEL;
 
 use super::format::RecordFormatter;
@@ -39,7 +40,6 @@ const LEVEL_LABELS: [&str; 12] = [
 ];
 /// The labels or fields that name a record's host, in order of preference.
 const HOST_NAMES: [&str; 4] = ["host", "hostname", "host_name", "node_name"];
-const SERVICE_LABEL: &str = "service_name";
 /// Every stream has a service.
 const ALL_STREAMS: &str = r#"{service_name=~".+"}"#;
 

@@ -3,11 +3,12 @@
 use std::cmp::Reverse;
 use std::io::{self, Write};
 
+use millpond::level::LEVEL_FIELD;
 use millpond::query::tenant_label::TENANT_LABEL;
 use millpond_actors::timestamp;
 use regex::{Regex, RegexBuilder};
 
-use super::record::{LEVEL_FIELD, Record};
+use super::record::Record;
 use crate::commands::table::{ColumnAlignment, Table};
 use crate::commands::{TextStyle, pluralize, selector};
 

@@ -3,10 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use millpond::level::LEVEL_FIELD;
 use serde::Deserialize;
-
-/// The field that holds a record's level.
-pub(super) const LEVEL_FIELD: &str = "detected_level";
 
 /// A record's place in the order of all records. Its text is a cursor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::Error;
 use futures_util::{SinkExt as _, StreamExt as _};
+use millpond::limits::TAIL_HEARTBEAT;
 use millpond_client::credentials::Credentials;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -14,8 +15,6 @@ use super::frame::Frame;
 use crate::commands::request::{Refusal, is_transient};
 use crate::commands::url_query;
 
-/// The interval at which an idle node sends an empty frame.
-pub(super) const HEARTBEAT: Duration = Duration::from_secs(5);
 /// A node is taken to be frozen after this many intervals of silence.
 const MISSED_HEARTBEATS_MAX: u32 = 3;
 
@@ -63,7 +62,7 @@ impl Connection {
 
     /// Waits for the next frame, which may be a heartbeat.
     pub(super) async fn next(&mut self) -> Result<Frame, TailError> {
-        let (mut missed, mut deadline) = (0, Instant::now() + HEARTBEAT);
+        let (mut missed, mut deadline) = (0, Instant::now() + TAIL_HEARTBEAT);
         let why = loop {
             match timeout_at(deadline, self.socket.next()).await {
                 Ok(Some(Ok(Message::Text(text)))) => return self.decode(&text),
@@ -80,9 +79,9 @@ impl Connection {
                 Err(_) => {
                     missed += 1;
                     if missed == MISSED_HEARTBEATS_MAX {
-                        break format!("no heartbeat for {} s", (HEARTBEAT * missed).as_secs());
+                        break format!("no heartbeat for {} s", (TAIL_HEARTBEAT * missed).as_secs());
                     }
-                    deadline = Instant::now() + HEARTBEAT;
+                    deadline = Instant::now() + TAIL_HEARTBEAT;
                     if !self.has_heartbeats {
                         // If the ping cannot be sent, the next read fails or times out.
                         let _ = timeout_at(deadline, self.socket.send(Message::Ping(bytes::Bytes::new()))).await;

@@ -7,12 +7,12 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{Error, Result, anyhow};
-use millpond::limits::TAIL_RECORDS_PER_FRAME;
+use millpond::limits::{TAIL_HEARTBEAT, TAIL_RECORDS_PER_FRAME};
 use millpond::time::to_rfc3339;
 use millpond_client::credentials::Credentials;
 use tokio::time::{Instant, sleep};
 
-use super::connection::{Connection, HEARTBEAT, TailError};
+use super::connection::{Connection, TailError};
 use super::frame::{Frame, FramePrinter, Position, Stream, TailOutput};
 use crate::commands::records::{Direction, PageRequest, Pages, RecordFilter, SearchUnsupported};
 use crate::commands::request::{FailoverClient, QUERY_TIMEOUT, RETRY_PAUSE};
@@ -31,7 +31,7 @@ pub(super) struct Follower {
     printer: FramePrinter,
     reconnect_timeout: Duration,
     open_timeout: Duration,
-    /// The time from which existing records are wanted, if there is no position.
+    /// The start time for reading existing records, if there is no position.
     start: i64,
     position: Option<Position>,
 }
@@ -78,7 +78,7 @@ impl Follower {
                 Err(TailError::Final(error)) => return Err(error),
             };
             // A node that accepts the tail only to close it at its first heartbeat does not end an outage.
-            if self.position != before || opened.elapsed() > 2 * HEARTBEAT {
+            if self.position != before || opened.elapsed() > 2 * TAIL_HEARTBEAT {
                 outage_began = None;
             }
             if let Some(why) = &lost {
