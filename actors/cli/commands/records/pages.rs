@@ -122,6 +122,9 @@ pub(crate) struct Page {
     /// The texts that a plain search looked for.
     #[serde(default)]
     pub(crate) highlight: Vec<String>,
+    /// Whether a shard was unavailable.
+    #[serde(default)]
+    partial: bool,
 }
 
 /// The progress through a result.
@@ -139,19 +142,10 @@ impl Pages {
 
     /// Returns the next page, or `None` at the end of the result or at the limit.
     pub(crate) async fn next(&mut self, client: &mut FailoverClient) -> Result<Option<Page>> {
-        #[derive(Deserialize)]
-        struct Response {
-            records: Vec<Record>,
-            #[serde(default)]
-            highlight: Vec<String>,
-            #[serde(default)]
-            partial: bool,
-        }
-        let Some(page) = self.next_raw(client, &[]).await? else { return Ok(None) };
-        let Response { records, highlight, partial } =
-            serde_json::from_slice(&page.body).context("unexpected response from the node")?;
-        self.is_partial |= partial;
-        Ok(Some(Page { records, highlight }))
+        let Some(raw) = self.next_raw(client, &[]).await? else { return Ok(None) };
+        let page: Page = serde_json::from_slice(&raw.body).context("unexpected response from the node")?;
+        self.is_partial |= page.partial;
+        Ok(Some(page))
     }
 
     /// Like [`Self::next`], but with `extra` parameters and without decoding.
