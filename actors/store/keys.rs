@@ -1,0 +1,180 @@
+//! What an open store knows about its [key ring](crate::ring), and when it looks again.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tokio::time::Instant;
+
+use crate::backend::{Backend, blocking};
+use crate::error::{StoreError, StoreErrorKind};
+use crate::key::{KeyId, SecretKey};
+use crate::key_file::KeyFile;
+use crate::limits;
+use crate::ring::{Ring, Rotation};
+
+#[derive(Debug)]
+pub(crate) struct Keys {
+    file: Option<PathBuf>,
+    known: Mutex<KnownKeys>,
+    /// Held while the ring is read, so that concurrent requests share the result.
+    loading: tokio::sync::Mutex<()>,
+}
+
+#[derive(Debug, Default)]
+struct KnownKeys {
+    unwrapped: BTreeMap<KeyId, SecretKey>,
+    /// When the ring was last found usable, and its current data key if it had one.
+    checked: Option<(Instant, Option<SecretKey>)>,
+    /// The number of loads that found the store unavailable, and the last such error.
+    outages: (u64, Option<StoreError>),
+}
+
+impl KnownKeys {
+    fn recent(&self) -> Option<Option<SecretKey>> {
+        self.checked.clone().filter(|(at, _)| at.elapsed() < limits::KEY_RING_MAX_AGE).map(|(_, key)| key)
+    }
+}
+
+impl Keys {
+    pub(crate) fn new(file: Option<PathBuf>) -> Self {
+        Self { file, known: Mutex::default(), loading: tokio::sync::Mutex::default() }
+    }
+
+    pub(crate) fn has_file(&self) -> bool {
+        self.file.is_some()
+    }
+
+    /// Fails if there is no key file and the store is encrypted. Success is remembered, because reads recognize later ciphertext.
+    pub(crate) async fn allow_read(&self, backend: &Backend) -> Result<(), StoreError> {
+        if self.has_file() {
+            return Ok(());
+        }
+        let known = |keys: &KnownKeys| keys.checked.as_ref().map(|_| ());
+        self.known_or_load(known, async { self.load_current(backend, false).await.map(drop) }).await
+    }
+
+    /// Fails unless the store is not encrypted or its current data key can be unwrapped.
+    pub(crate) async fn allow_delete(&self, backend: &Backend) -> Result<(), StoreError> {
+        self.known_or_load(KnownKeys::recent, self.load_current(backend, false)).await.map(drop)
+    }
+
+    /// Returns the key for a new object, or `None` if it is to be plaintext. Creates the ring if there is a key file.
+    pub(crate) async fn for_write(&self, backend: &Backend) -> Result<Option<SecretKey>, StoreError> {
+        let known = |keys: &KnownKeys| keys.recent().filter(|key| key.is_some() == self.has_file());
+        self.known_or_load(known, self.load_current(backend, self.has_file())).await
+    }
+
+    /// Returns the data key that an object's header names.
+    pub(crate) async fn by_id(&self, backend: &Backend, id: KeyId) -> Result<SecretKey, StoreError> {
+        let known = |keys: &KnownKeys| keys.unwrapped.get(&id).cloned();
+        let load = with_relisting(|| async { self.unwrap(backend, &Ring::list(backend).await?, id).await });
+        self.known_or_load(known, load).await
+    }
+
+    pub(crate) async fn rotate(&self, backend: &Backend) -> Result<Rotation, StoreError> {
+        let file = self.read_file(backend).await?;
+        let rotation = with_relisting(|| async { Ring::list(backend).await?.rotate(backend, &file).await }).await;
+        self.known().checked = None;
+        rotation
+    }
+
+    /// Records that the store has turned out to be encrypted, and returns the error for a process without a key file.
+    pub(crate) fn no_key_file(&self, backend: &Backend) -> StoreError {
+        self.known().checked = None;
+        StoreError::key(format!(
+            "{} is encrypted and no key file is set: set `key_file` in the node's [encryption] section, or pass --key-file",
+            backend.url
+        ))
+    }
+
+    async fn known_or_load<T>(
+        &self,
+        known: impl Fn(&KnownKeys) -> Option<T>,
+        load: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        let outages_before = {
+            let keys = self.known();
+            if let Some(value) = known(&keys) {
+                return Ok(value);
+            }
+            keys.outages.0
+        };
+        let _loading = self.loading.lock().await;
+        {
+            let keys = self.known();
+            if let Some(value) = known(&keys) {
+                return Ok(value);
+            }
+            // Otherwise each waiting request would add its own timeout to the wait of those behind it.
+            if let (outages, Some(error)) = &keys.outages
+                && *outages != outages_before
+            {
+                return Err(error.clone());
+            }
+        }
+        // Boxed, because this rare path would otherwise enlarge the future of every request.
+        Box::pin(load).await.inspect_err(|error| {
+            if error.kind() == StoreErrorKind::Unavailable {
+                let mut keys = self.known();
+                keys.outages = (keys.outages.0 + 1, Some(error.clone()));
+            }
+        })
+    }
+
+    async fn load_current(&self, backend: &Backend, create: bool) -> Result<Option<SecretKey>, StoreError> {
+        let key = with_relisting(|| async {
+            let mut ring = Ring::list(backend).await?;
+            if create && ring.current().is_none() {
+                Ring::create(backend, &self.read_file(backend).await?).await?;
+                ring = Ring::list(backend).await?;
+            }
+            match ring.current() {
+                Some(id) => self.unwrap(backend, &ring, id).await.map(Some),
+                None if create => Err(backend.unavailable("list", "the key ring", &"the new key does not appear")),
+                None => Ok(None),
+            }
+        });
+        let key = key.await?;
+        self.known().checked = Some((Instant::now(), key.clone()));
+        Ok(key)
+    }
+
+    async fn unwrap(&self, backend: &Backend, ring: &Ring, id: KeyId) -> Result<SecretKey, StoreError> {
+        if let Some(key) = self.known().unwrapped.get(&id) {
+            return Ok(key.clone());
+        }
+        let key = ring.unwrap(backend, &self.read_file(backend).await?, id).await?;
+        let mut keys = self.known();
+        if keys.unwrapped.len() >= limits::DATA_KEYS_MAX {
+            keys.unwrapped.pop_first();
+        }
+        keys.unwrapped.insert(id, key.clone());
+        Ok(key)
+    }
+
+    async fn read_file(&self, backend: &Backend) -> Result<KeyFile, StoreError> {
+        let path = self.file.clone().ok_or_else(|| self.no_key_file(backend))?;
+        blocking(move || KeyFile::read(&path)).await
+    }
+
+    fn known(&self) -> MutexGuard<'_, KnownKeys> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Repeats an operation that lists the ring while a wrapped key is missing, because a concurrent rotation may have replaced it. A key that
+/// stays missing is a key error: the caller's object is not lost.
+async fn with_relisting<T, F>(attempt: impl Fn() -> F) -> Result<T, StoreError>
+where
+    F: Future<Output = Result<T, StoreError>>,
+{
+    let mut why = String::new();
+    for _ in 0..limits::CONSISTENT_READ_ATTEMPTS {
+        match attempt().await {
+            Err(error) if error.kind() == StoreErrorKind::Missing => why = error.to_string(),
+            result => return result,
+        }
+    }
+    Err(StoreError::key(why))
+}

@@ -1,0 +1,91 @@
+//! Turns a store's URL into a client. `object_store` reads a bucket's endpoint and credentials from the environment variables that start
+//! with `AWS_`, `GOOGLE_` or `AZURE_`.
+
+use std::error::Error;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use object_store::ObjectStore;
+use object_store::aws::AmazonS3Builder;
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+
+use crate::http::{CountingConnector, retry_config};
+use crate::options::{Profile, StoreOptions};
+
+const EXPECTED: &str = "expected file:///DIRECTORY, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX";
+
+/// Without credentials, the client tries the host's instance role, which fails with an obscure error.
+const NO_S3_CREDENTIALS: &str =
+    "; the node has no credentials for S3: start it with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+
+#[derive(Debug)]
+pub(crate) struct Location {
+    pub(crate) objects: Arc<dyn ObjectStore>,
+    pub(crate) prefix: Path,
+    /// The root of a `file://` store.
+    pub(crate) directory: Option<PathBuf>,
+    /// Appended to the errors of requests. May be empty.
+    pub(crate) advice: &'static str,
+}
+
+impl Location {
+    pub(crate) fn open(url: &str, options: &StoreOptions, requests: Arc<AtomicU64>) -> Result<Self, Box<dyn Error>> {
+        let (scheme, rest) = url.split_once("://").ok_or(EXPECTED)?;
+        if scheme == "file" {
+            return Self::directory(rest.into(), options);
+        }
+        let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        if bucket.is_empty() {
+            return Err(EXPECTED.into());
+        }
+        // The crypto provider is process-wide and may already be installed.
+        drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
+        let (retry, http) = (retry_config(options.profile), CountingConnector { profile: options.profile, requests });
+        let objects: Arc<dyn ObjectStore> = match scheme {
+            "s3" => {
+                let builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
+                Arc::new(builder.with_retry(retry).with_http_connector(http).build()?)
+            }
+            "gs" => {
+                let builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket);
+                Arc::new(builder.with_retry(retry).with_http_connector(http).build()?)
+            }
+            "az" => {
+                let builder = MicrosoftAzureBuilder::from_env().with_container_name(bucket);
+                Arc::new(builder.with_retry(retry).with_http_connector(http).build()?)
+            }
+            _ => return Err(EXPECTED.into()),
+        };
+        let advice = if scheme == "s3" && !has_s3_credentials() { NO_S3_CREDENTIALS } else { "" };
+        Ok(Self { objects, prefix: Path::parse(prefix)?, directory: None, advice })
+    }
+
+    fn directory(root: PathBuf, options: &StoreOptions) -> Result<Self, Box<dyn Error>> {
+        if !root.is_absolute() {
+            return Err(EXPECTED.into());
+        }
+        if options.create_dir {
+            std::fs::create_dir_all(&root)?;
+        }
+        if options.profile == Profile::Backup && !root.is_dir() {
+            return Err("no such directory".into());
+        }
+        // `LocalFileSystem::new_with_prefix` would need the directory to exist now.
+        let objects = Arc::new(LocalFileSystem::new().with_fsync(true));
+        Ok(Self { objects, prefix: Path::from_absolute_path(&root)?, directory: Some(root), advice: "" })
+    }
+}
+
+fn has_s3_credentials() -> bool {
+    let sources = [
+        "AWS_ACCESS_KEY_ID",
+        "AWS_WEB_IDENTITY_TOKEN_FILE",
+        "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+        "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+    ];
+    sources.into_iter().any(|name| std::env::var_os(name).is_some())
+}

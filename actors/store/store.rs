@@ -1,0 +1,156 @@
+//! The handle of an open store, with the operations that write, delete and list. Reads are in [`crate::read`].
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::future::ready;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryStreamExt};
+
+use crate::backend::{Backend, ListedObject, blocking};
+use crate::cipher::{MAGIC, encrypt, stored_size};
+use crate::error::{StoreError, StoreErrorKind};
+use crate::header_cache::HeaderCache;
+use crate::key::SecretKey;
+use crate::key_file::MasterKeyName;
+use crate::keys::Keys;
+use crate::limits;
+use crate::options::StoreOptions;
+use crate::ring::{RING_DIR, Ring, Rotation};
+
+/// An open store. Clones share its connections, keys, header cache and request count.
+///
+/// Object names are relative to the store's URL, and may contain `/`. Names below `keyring/` are reserved.
+#[derive(Clone)]
+pub struct Store(Arc<SharedState>);
+
+struct SharedState {
+    backend: Backend,
+    keys: Keys,
+    headers: Mutex<HeaderCache>,
+}
+
+impl Store {
+    /// Opens `file:///DIRECTORY`, `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. Sends no request and does not read
+    /// the key file, but blocks briefly to access the directory or load the system's certificates.
+    pub fn open(url: &str, options: StoreOptions) -> Result<Self, StoreError> {
+        let backend = Backend::open(url, &options)?;
+        Ok(Self(Arc::new(SharedState { backend, keys: Keys::new(options.key_file), headers: Mutex::default() })))
+    }
+
+    pub fn url(&self) -> &str {
+        &self.backend().url
+    }
+
+    /// Returns the number of requests sent so far, including retries and those for headers, keys and credentials.
+    pub fn requests(&self) -> u64 {
+        self.backend().requests()
+    }
+
+    /// Returns true if a complete object with that much plaintext, encrypted or not, has this size in the store.
+    pub fn is_stored_size_of(stored_bytes: u64, plaintext_bytes: u64) -> bool {
+        stored_bytes == plaintext_bytes || stored_bytes == stored_size(plaintext_bytes)
+    }
+
+    /// Creates or replaces an object atomically, with one PUT.
+    pub async fn put(&self, name: &str, bytes: Bytes) -> Result<(), StoreError> {
+        match self.key_for_write(name).await? {
+            Some(key) => {
+                let context = name.to_owned();
+                let stored = run_cipher(bytes.len(), move || encrypt(&key, &context, &bytes)).await;
+                self.backend().write(name, stored, true).await
+            }
+            None if bytes.starts_with(MAGIC) => Err(self.refusal(name, "it would be mistaken for an encrypted object")),
+            None => self.backend().write(name, bytes, false).await,
+        }
+    }
+
+    /// Deletes an object. Succeeds if it does not exist. In an encrypted store this needs the key, like a write.
+    pub async fn delete(&self, name: &str) -> Result<(), StoreError> {
+        self.before_change(name)?;
+        self.keys().allow_delete(self.backend()).await?;
+        self.backend().delete(name).await
+    }
+
+    /// Returns the size and time of one object.
+    pub async fn head(&self, name: &str) -> Result<ListedObject, StoreError> {
+        self.keys().allow_read(self.backend()).await?;
+        self.backend().head(name).await
+    }
+
+    /// Lists the objects below a directory at any depth, sorted by name. The key ring is left out.
+    pub async fn list(&self, dir: &str) -> Result<Vec<ListedObject>, StoreError> {
+        let mut objects: Vec<ListedObject> = self.list_stream(dir).try_collect().await?;
+        objects.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        Ok(objects)
+    }
+
+    /// Like [`Store::list`], but in no particular order and with bounded memory.
+    pub fn list_stream<'a>(&'a self, dir: &'a str) -> BoxStream<'a, Result<ListedObject, StoreError>> {
+        let listing = async move {
+            self.keys().allow_read(self.backend()).await?;
+            let is_visible = move |object: &ListedObject| ready(!is_reserved(&format!("{dir}/{}", object.name)));
+            Ok(self.backend().list(dir).try_filter(is_visible))
+        };
+        stream::once(listing).try_flatten().boxed()
+    }
+
+    /// Returns the master keys that the store uses, each with the number of data keys that it wraps. This needs no key file. The result is
+    /// empty if the store is not encrypted.
+    pub async fn master_keys(&self) -> Result<BTreeMap<MasterKeyName, usize>, StoreError> {
+        Ok(Ring::list(self.backend()).await?.master_keys())
+    }
+
+    /// Wraps all data keys with the newest master key, and adds a data key for new objects. No data is rewritten. It is safe to repeat
+    /// this after a failure, and to run it while nodes use the store.
+    pub async fn rotate(&self) -> Result<Rotation, StoreError> {
+        self.keys().rotate(self.backend()).await
+    }
+
+    pub(crate) async fn key_for_write(&self, name: &str) -> Result<Option<SecretKey>, StoreError> {
+        self.before_change(name)?;
+        self.keys().for_write(self.backend()).await
+    }
+
+    fn before_change(&self, name: &str) -> Result<(), StoreError> {
+        if is_reserved(name) {
+            return Err(self.refusal(name, "the name is reserved"));
+        }
+        self.headers().remove(name);
+        Ok(())
+    }
+
+    fn refusal(&self, name: &str, why: &str) -> StoreError {
+        StoreError::new(StoreErrorKind::Denied, format!("cannot change {name} in {}: {why}", self.url()))
+    }
+
+    pub(crate) fn backend(&self) -> &Backend {
+        &self.0.backend
+    }
+
+    pub(crate) fn keys(&self) -> &Keys {
+        &self.0.keys
+    }
+
+    pub(crate) fn headers(&self) -> MutexGuard<'_, HeaderCache> {
+        self.0.headers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Shows only the URL, because a client's own output can include credentials.
+impl fmt::Debug for Store {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Store").field(&self.url()).finish()
+    }
+}
+
+fn is_reserved(name: &str) -> bool {
+    name.split('/').find(|part| !part.is_empty()).is_none_or(|first| first == RING_DIR)
+}
+
+/// Encrypts or decrypts, on a blocking thread if that many bytes would delay other tasks.
+pub(crate) async fn run_cipher<T: Send + 'static>(bytes: usize, work: impl FnOnce() -> T + Send + 'static) -> T {
+    if bytes as u64 <= limits::INLINE_CIPHER_BYTES_MAX { work() } else { blocking(work).await }
+}
