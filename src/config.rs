@@ -29,7 +29,7 @@ pub use listeners::{ListenerConfig, ListenerProtocol};
 pub use origin::{Host, HostHeader, WebOrigin};
 pub use retention::{ConfigStreamSelector, RawRetentionSettings, RetentionRuleConfig, RetentionSettings};
 pub use tls::{RawTlsSettings, TlsMode, TlsSettings};
-pub use values::{BackupStoreLocation, BackupStoreUrl, ByteSize, ClusterCookie, ConfigDuration, ConfigName, HostPort};
+pub use values::{BackupStoreUrl, ByteSize, ClusterCookie, ConfigDuration, ConfigName, HostPort};
 
 /// The default and lowest value of `streams_per_tenant`. An admin of one tenant may set this limit, so a lower default would let them raise it.
 const STREAMS_PER_TENANT: u32 = limits::STREAMS_PER_TENANT_MAX as u32;
@@ -215,6 +215,8 @@ pub struct NodeConfigFile {
     pub allowed_origins: Vec<WebOrigin>,
     /// The `[tls]` table. Without it, TLS is disabled.
     pub tls: Option<RawTlsSettings>,
+    #[serde(default)]
+    pub encryption: EncryptionSettings,
     /// Whether clients must authenticate.
     pub authentication: Option<bool>,
     /// Whether `/metrics` is served without authentication.
@@ -229,6 +231,14 @@ pub struct NodeConfigFile {
     /// Listeners for receiving records, in addition to the main HTTP listener.
     #[serde(default)]
     pub listeners: Vec<ListenerConfig>,
+}
+
+/// The `[encryption]` table of a node file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct EncryptionSettings {
+    /// The path of the file with the master keys. With it, everything that the node writes to an object store is encrypted.
+    pub key_file: Option<String>,
 }
 
 /// The `[limits]` table of a node file, before defaults are applied. [`NodeLimits`] describes each field.
@@ -329,6 +339,7 @@ pub struct NodeSettings {
     pub limits: NodeLimits,
     /// `None` disables TLS.
     pub tls: Option<TlsSettings>,
+    pub encryption: EncryptionSettings,
     /// Listeners for receiving records, in addition to the main HTTP listener.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub listeners: Vec<ListenerConfig>,
@@ -615,6 +626,7 @@ impl NodeConfigFile {
             log_format: self.log_format.unwrap_or_default(),
             limits: self.limits.resolve(file)?,
             tls,
+            encryption: self.encryption,
             listeners: self.listeners,
         };
         Ok(Config { cluster, node })

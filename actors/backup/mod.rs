@@ -287,9 +287,9 @@ impl BackupActorState {
 
     fn load_newest(&mut self, url: &BackupStoreUrl, cluster: ClusterId) {
         self.newest = NewestBackupTime::Loading;
-        let (myself, url) = (self.myself.clone(), url.clone());
+        let (myself, url, context) = (self.myself.clone(), url.clone(), self.backups.context.clone());
         tokio::spawn(async move {
-            let look = async { Ok(open(url).await?.newest(cluster).await?.map(|manifest| manifest.began)) };
+            let look = async { Ok(open(&context, url).await?.newest(cluster).await?.map(|manifest| manifest.began)) };
             // Ignore the error: it only means that the backup actor has stopped or restarted.
             let _ = myself.cast(BackupMessage::NewestLoaded(look.await));
         });
@@ -354,7 +354,7 @@ async fn run_and_expire(
     tally: BackupProgress,
     keep: Option<u64>,
 ) -> Result<BackupManifest, BackupRunError> {
-    let store = open(url).await?;
+    let store = open(&context, url).await?;
     let cluster = order.cluster;
     let manifest = run::run(&context, &store, order, &tally).await?;
     if let Some(keep) = keep
@@ -368,7 +368,8 @@ async fn run_and_expire(
 }
 
 /// Opens the store on a blocking thread, because that accesses the disk or loads the system's certificates.
-async fn open(url: BackupStoreUrl) -> Result<BackupStore, BackupStoreError> {
+async fn open(context: &NodeContext, url: BackupStoreUrl) -> Result<BackupStore, BackupStoreError> {
     let failed = BackupStoreError::Open { url: url.to_string(), why: "opening it panicked".to_owned() };
-    tokio::task::spawn_blocking(move || BackupStore::create(&url)).await.unwrap_or(Err(failed))
+    let key_file = context.config.node.encryption.key_file.as_ref().map(Into::into);
+    tokio::task::spawn_blocking(move || BackupStore::create(&url, key_file)).await.unwrap_or(Err(failed))
 }

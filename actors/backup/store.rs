@@ -1,12 +1,12 @@
-//! The object store for backups: a local directory or an S3-compatible bucket, selected by URL. The `object_store` crate reads the S3
-//! endpoint, region and credentials from the environment (`AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_ENDPOINT`, `AWS_REGION`,
-//! `AWS_ALLOW_HTTP`, ...).
+//! The objects of backups in a [`Store`], which encrypts them if there is a key file.
 //!
 //! This module handles object names and bytes. `millpond::backup` defines their meaning.
 
 use std::collections::BTreeMap;
+use std::future::ready;
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
@@ -16,14 +16,10 @@ use millpond::backup::{
     StoredObject, manifest_id,
 };
 use millpond::class::ErrorClass;
-use millpond::config::{BackupStoreLocation, BackupStoreUrl};
+use millpond::config::BackupStoreUrl;
 use millpond::id::{ClusterId, ClusterVersion};
-use millpond::limits;
-use object_store::aws::AmazonS3Builder;
-use object_store::local::LocalFileSystem;
-use object_store::path::Path;
-use object_store::{MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig, WriteMultipart};
-use tokio::runtime::Handle;
+use millpond_store::{ListedObject, Profile, Store, StoreError, StoreErrorKind, StoreOptions, Upload};
+use tokio::sync::OnceCell;
 use xxhash_rust::xxh3::Xxh3;
 
 const BACKUPS: &str = "backups";
@@ -32,35 +28,23 @@ const SEGMENTS: &str = "segments";
 const LISTS: &str = "lists";
 const RESTORES: &str = "restores";
 
-/// Advice appended to S3 errors if the environment has no credentials. The client then tries the host's instance role, which fails with an
-/// obscure error.
-const NO_CREDENTIALS: &str =
-    "; the node has no credentials for S3: start it with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
-
-fn has_credentials() -> bool {
-    let sources = [
-        "AWS_ACCESS_KEY_ID",
-        "AWS_WEB_IDENTITY_TOKEN_FILE",
-        "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
-        "AWS_CONTAINER_CREDENTIALS_FULL_URI",
-    ];
-    sources.into_iter().any(|name| std::env::var_os(name).is_some())
-}
+/// The id and text of a plaintext manifest that precedes the first encrypted object. Builds without encryption delete nothing from a store
+/// with a manifest of an unknown version. The id sorts last, so they take it for the newest backup and ask for an upgrade, instead of
+/// reporting ciphertext as damage. No real manifest will ever have this version.
+const NOTICE_ID: &str = "encrypted";
+const NOTICE: &str = r#"{"millpond_backup":1000,"bytes":0,"xxh3_128":"00000000000000000000000000000000"}
+This store is encrypted. Reading it needs the key file, and a release of Millpond later than 0.2.0.
+"#;
 
 /// An error from a backup store.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupStoreError {
-    /// The store rejected a request or is unreachable.
-    #[error("cannot {action} {name} in {url}: {source}{advice}")]
-    Request {
-        action: &'static str,
-        /// The path of the object or directory, relative to the backup store's URL.
-        name: String,
-        url: String,
-        source: Box<object_store::Error>,
-        /// Advice for cases in which `source` is unhelpful. May be empty.
-        advice: &'static str,
-    },
+    /// The store cannot be opened, rejected a request or is unreachable.
+    #[error(transparent)]
+    Request(StoreError),
+    /// The key is wrong or missing. The backups may well be intact.
+    #[error(transparent)]
+    Key(StoreError),
     #[error("cannot open {url}: {why}")]
     Open { url: String, why: String },
     /// An object in the backup store cannot be decoded or is invalid.
@@ -94,8 +78,8 @@ pub enum BackupStoreError {
 impl BackupStoreError {
     pub fn class(&self) -> ErrorClass {
         match self {
-            Self::Request { .. } | Self::IncompleteUpload { .. } | Self::HashMismatch { .. } => ErrorClass::Retry,
-            Self::Open { .. } | Self::Missing { .. } => ErrorClass::Refuse,
+            Self::Request(_) | Self::IncompleteUpload { .. } | Self::HashMismatch { .. } => ErrorClass::Retry,
+            Self::Key(_) | Self::Open { .. } | Self::Missing { .. } => ErrorClass::Refuse,
             Self::Content { source, .. } => source.class(),
         }
     }
@@ -104,9 +88,9 @@ impl BackupStoreError {
 /// An open backup store. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct BackupStore {
-    url: Arc<str>,
-    prefix: Path,
-    objects: Arc<dyn ObjectStore>,
+    objects: Store,
+    /// Set once the store has the [`NOTICE`], or needs none.
+    notice: Arc<OnceCell<()>>,
 }
 
 /// The kinds of content-addressed objects, which backups share.
@@ -129,96 +113,76 @@ impl ObjectKind {
 type ObjectListing<'a> = BoxStream<'a, Result<(String, StoredObject), BackupStoreError>>;
 
 impl BackupStore {
-    /// Opens the store at `url` for reading. Blocks briefly.
+    /// Opens an existing store. Blocks briefly.
     ///
     /// # Errors
     /// Fails if the directory does not exist or the environment lacks the settings for the bucket.
-    pub fn open(url: &BackupStoreUrl) -> Result<Self, BackupStoreError> {
-        let failed = |why: String| BackupStoreError::Open { url: url.to_string(), why };
-        let refused = |error: object_store::Error| failed(error.to_string());
-        let (objects, prefix): (Arc<dyn ObjectStore>, Path) = match url.location() {
-            BackupStoreLocation::Directory(path) => {
-                if !std::path::Path::new(path).is_dir() {
-                    return Err(failed("no such directory".to_owned()));
-                }
-                let dir = LocalFileSystem::new_with_prefix(path).map_err(refused)?;
-                (Arc::new(dir.with_fsync(true)), Path::default())
-            }
-            BackupStoreLocation::Bucket { name, prefix } => {
-                // The crypto provider is process-wide and may already be installed.
-                drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
-                let bucket = AmazonS3Builder::from_env().with_bucket_name(name).with_retry(retry_config());
-                let bucket = bucket.build().map_err(refused)?;
-                (Arc::new(bucket), Path::parse(prefix).map_err(|error| failed(error.to_string()))?)
-            }
-        };
-        Ok(Self { url: url.as_str().into(), prefix, objects })
+    pub fn open(url: &BackupStoreUrl, key_file: Option<PathBuf>) -> Result<Self, BackupStoreError> {
+        Self::with_options(url, StoreOptions { key_file, create_dir: false, profile: Profile::Backup })
     }
 
-    /// Like [`BackupStore::open`], but for writing: creates the directory if it does not exist.
-    pub fn create(url: &BackupStoreUrl) -> Result<Self, BackupStoreError> {
-        if let BackupStoreLocation::Directory(path) = url.location() {
-            let made = std::fs::create_dir_all(path);
-            made.map_err(|error| BackupStoreError::Open { url: url.to_string(), why: error.to_string() })?;
-        }
-        Self::open(url)
+    /// Like [`BackupStore::open`], but creates the directory if it does not exist.
+    pub fn create(url: &BackupStoreUrl, key_file: Option<PathBuf>) -> Result<Self, BackupStoreError> {
+        Self::with_options(url, StoreOptions { key_file, create_dir: true, profile: Profile::Backup })
     }
 
-    fn path(&self, dir: &str, name: &str) -> Path {
-        self.prefix.clone().join(dir).join(name)
+    fn with_options(url: &BackupStoreUrl, options: StoreOptions) -> Result<Self, BackupStoreError> {
+        let objects = Store::open(url.as_str(), options).map_err(BackupStoreError::Request)?;
+        Ok(Self { objects, notice: Arc::default() })
     }
 
-    fn request_error<'a>(
-        &'a self,
-        action: &'static str,
-        name: &'a str,
-    ) -> impl FnOnce(object_store::Error) -> BackupStoreError + 'a {
-        move |source| {
-            let (url, name) = (self.url.to_string(), name.to_owned());
-            if matches!(source, object_store::Error::NotFound { .. }) {
-                return BackupStoreError::Missing { url, name };
-            }
-            let advice = if url.starts_with("s3://") && !has_credentials() { NO_CREDENTIALS } else { "" };
-            BackupStoreError::Request { action, name, url, source: Box::new(source), advice }
+    fn store_error(&self, name: &str, error: StoreError) -> BackupStoreError {
+        let name = name.to_owned();
+        match error.kind() {
+            StoreErrorKind::Missing => BackupStoreError::Missing { url: self.objects.url().to_owned(), name },
+            StoreErrorKind::Corrupt => self.content_error(BackupError::Damaged {
+                name,
+                what: "it is truncated or fails authentication".to_owned(),
+            }),
+            StoreErrorKind::Key => BackupStoreError::Key(error),
+            StoreErrorKind::Denied | StoreErrorKind::Unavailable => BackupStoreError::Request(error),
         }
     }
 
     fn content_error(&self, source: BackupError) -> BackupStoreError {
-        BackupStoreError::Content { url: self.url.to_string(), source: Box::new(source) }
+        BackupStoreError::Content { url: self.objects.url().to_owned(), source: Box::new(source) }
     }
 
     async fn get(&self, dir: &str, name: &str) -> Result<Bytes, BackupStoreError> {
-        let shown = format!("{dir}/{name}");
-        let found = self.objects.get(&self.path(dir, name)).await.map_err(self.request_error("read", &shown))?;
-        found.bytes().await.map_err(self.request_error("read", &shown))
+        let name = format!("{dir}/{name}");
+        self.objects.get(&name).await.map_err(|error| self.store_error(&name, error))
     }
 
     async fn put(&self, dir: &str, name: &str, bytes: Bytes) -> Result<(), BackupStoreError> {
-        let shown = format!("{dir}/{name}");
-        let put = self.objects.put(&self.path(dir, name), bytes.into()).await;
-        put.map(drop).map_err(self.request_error("write", &shown))
+        self.ensure_notice().await?;
+        let name = format!("{dir}/{name}");
+        self.objects.put(&name, bytes).await.map_err(|error| self.store_error(&name, error))
+    }
+
+    async fn ensure_notice(&self) -> Result<(), BackupStoreError> {
+        let name = format!("{BACKUPS}/{NOTICE_ID}.json");
+        let written = self.notice.get_or_try_init(|| self.objects.put_encryption_notice(&name, NOTICE)).await;
+        written.copied().map_err(|error| self.store_error(&name, error))
     }
 
     /// Deletes an object. Succeeds if it does not exist.
     async fn remove(&self, dir: &str, name: &str) -> Result<(), BackupStoreError> {
-        match self.objects.delete(&self.path(dir, name)).await {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.request_error("remove", &format!("{dir}/{name}"))(error)),
-        }
+        let name = format!("{dir}/{name}");
+        self.objects.delete(&name).await.map_err(|error| self.store_error(&name, error))
     }
 
+    /// Leaves out subdirectories, which no backup creates.
     fn list(&self, dir: &'static str, now: i64) -> ObjectListing<'_> {
-        let named =
-            move |meta: ObjectMeta| (meta.location.filename().unwrap_or_default().to_owned(), stored(&meta, now));
-        let listing = self.objects.list(Some(&self.prefix.clone().join(dir)));
-        listing.map(move |found| found.map(named).map_err(self.request_error("list", dir))).boxed()
+        let listing = self.objects.list_stream(dir).try_filter(|object| ready(!object.name.contains('/')));
+        let named = listing.map_ok(move |object| (object.name.clone(), stored(&object, now)));
+        named.map_err(move |error| self.store_error(dir, error)).boxed()
     }
 
     /// Returns the ids and ages of the manifests in a directory.
     async fn ids(&self, dir: &'static str, now: i64) -> Result<BTreeMap<String, Duration>, BackupStoreError> {
         let (mut listing, mut ids) = (self.list(dir, now), BTreeMap::new());
         while let Some((name, object)) = listing.try_next().await? {
-            ids.extend(manifest_id(&name).map(|id| (id.to_owned(), object.age)));
+            ids.extend(manifest_id(&name).filter(|id| *id != NOTICE_ID).map(|id| (id.to_owned(), object.age)));
         }
         Ok(ids)
     }
@@ -303,11 +267,12 @@ impl BackupStore {
         entry: &BackupSegmentEntry,
         now: i64,
     ) -> Result<Option<StoredObject>, BackupStoreError> {
-        match self.objects.head(&self.path(SEGMENTS, &entry.object())).await {
-            Ok(meta) => Ok(Some(stored(&meta, now))),
+        let name = format!("{SEGMENTS}/{}", entry.object());
+        match self.objects.head(&name).await {
+            Ok(object) => Ok(Some(stored(&object, now))),
             // S3 denies the request for a missing object if the credentials may list only a prefix. The upload reports a real denial.
-            Err(object_store::Error::NotFound { .. } | object_store::Error::PermissionDenied { .. }) => Ok(None),
-            Err(error) => Err(self.request_error("check", &format!("{SEGMENTS}/{}", entry.object()))(error)),
+            Err(error) if matches!(error.kind(), StoreErrorKind::Missing | StoreErrorKind::Denied) => Ok(None),
+            Err(error) => Err(self.store_error(&name, error)),
         }
     }
 
@@ -318,21 +283,14 @@ impl BackupStore {
 
     /// Starts uploading a segment.
     pub async fn upload(&self, entry: BackupSegmentEntry) -> Result<SegmentUpload, BackupStoreError> {
-        let path = self.path(SEGMENTS, &entry.object());
-        let large = entry.bytes > limits::BACKUP_PART_BYTES as u64;
+        self.ensure_notice().await?;
         let name = format!("{SEGMENTS}/{}", entry.object());
-        let parts = if large {
-            let upload = self.objects.put_multipart(&path).await.map_err(self.request_error("write", &name))?;
-            Some(AbortOnDropUpload::new(upload))
-        } else {
-            None
-        };
+        let upload = self.objects.upload(&name, entry.bytes).await.map_err(|error| self.store_error(&name, error))?;
         Ok(SegmentUpload {
             store: self.clone(),
             entry,
             name,
-            parts,
-            small: Vec::new(),
+            upload: Box::new(upload),
             hash: Box::new(Xxh3::new()),
             bytes: 0,
         })
@@ -371,56 +329,22 @@ impl BackupStore {
         }
     }
 
-    /// Saves the progress of a restore.
+    /// Saves the progress of a restore. A restore never makes a store encrypted, which would lock out nodes without a key.
     pub async fn save_progress(&self, progress: &RestoreProgress) -> Result<(), BackupStoreError> {
-        let name = RestoreProgress::object(&progress.backup, ClusterId(progress.cluster));
-        self.put(RESTORES, &name, progress.encode()).await
+        let name = format!("{RESTORES}/{}", RestoreProgress::object(&progress.backup, ClusterId(progress.cluster)));
+        let saved = self.objects.put_without_enabling_encryption(&name, progress.encode()).await;
+        saved.map_err(|error| self.store_error(&name, error))
     }
 }
 
-/// Returns the retry limits for store requests. They are low so that an unreachable store is reported quickly.
-fn retry_config() -> RetryConfig {
-    let (max_retries, retry_timeout) = (limits::BACKUP_STORE_RETRIES, limits::BACKUP_STORE_RETRY_TIMEOUT);
-    RetryConfig { max_retries, retry_timeout, ..RetryConfig::default() }
-}
-
-fn stored(meta: &ObjectMeta, now: i64) -> StoredObject {
-    let written = meta.last_modified.timestamp_nanos_opt().unwrap_or(0);
+/// A content-addressed object's name ends with the size of its plaintext, which a complete object reports even if it is encrypted.
+fn stored(object: &ListedObject, now: i64) -> StoredObject {
+    let named = object.name.rsplit_once('-').and_then(|(_, length)| length.parse().ok());
+    let bytes = named.filter(|bytes| Store::is_stored_size_of(object.stored_bytes, *bytes));
+    let now = UNIX_EPOCH + Duration::from_nanos(u64::try_from(now).unwrap_or(0));
     StoredObject {
-        bytes: meta.size,
-        age: Duration::from_nanos(u64::try_from(now.saturating_sub(written)).unwrap_or(0)),
-    }
-}
-
-/// A multipart upload that is aborted on drop, because the object store would otherwise keep, and bill for, the uploaded parts.
-struct AbortOnDropUpload(Option<WriteMultipart>);
-
-impl AbortOnDropUpload {
-    fn new(upload: Box<dyn MultipartUpload>) -> Self {
-        Self(Some(WriteMultipart::new_with_chunk_size(upload, limits::BACKUP_PART_BYTES)))
-    }
-
-    async fn push(&mut self, chunk: &[u8]) -> object_store::Result<()> {
-        let Some(parts) = &mut self.0 else { return Ok(()) };
-        parts.wait_for_capacity(limits::BACKUP_PARTS_IN_FLIGHT).await?;
-        parts.write(chunk);
-        Ok(())
-    }
-
-    async fn finish(mut self) -> object_store::Result<()> {
-        let Some(parts) = self.0.take() else { return Ok(()) };
-        parts.finish().await.map(drop)
-    }
-}
-
-impl Drop for AbortOnDropUpload {
-    /// Aborts an unfinished upload. If the abort fails, cleanup is left to the store's own lifecycle rules.
-    fn drop(&mut self) {
-        if let Some(parts) = self.0.take()
-            && let Ok(runtime) = Handle::try_current()
-        {
-            runtime.spawn(async move { drop(parts.abort().await) });
-        }
+        bytes: bytes.unwrap_or(object.stored_bytes),
+        age: now.duration_since(object.modified).unwrap_or_default(),
     }
 }
 
@@ -429,8 +353,7 @@ pub struct SegmentUpload {
     store: BackupStore,
     entry: BackupSegmentEntry,
     name: String,
-    parts: Option<AbortOnDropUpload>,
-    small: Vec<u8>,
+    upload: Box<Upload>,
     hash: Box<Xxh3>,
     bytes: u64,
 }
@@ -440,76 +363,20 @@ impl SegmentUpload {
     pub async fn push(&mut self, chunk: &[u8]) -> Result<(), BackupStoreError> {
         self.hash.update(chunk);
         self.bytes += chunk.len() as u64;
-        match &mut self.parts {
-            Some(parts) => parts.push(chunk).await.map_err(self.store.request_error("write", &self.name))?,
-            None => self.small.extend_from_slice(chunk),
-        }
-        Ok(())
+        self.upload.push(chunk).await.map_err(|error| self.store.store_error(&self.name, error))
     }
 
     /// Verifies the data's length and hash, completes the upload, and checks the size of the stored object.
     pub async fn finish(self) -> Result<(), BackupStoreError> {
-        let Self { store, entry, name, parts, small, hash, bytes } = self;
+        let Self { store, entry, name, upload, hash, bytes } = self;
         if (bytes, hash.digest128()) != (entry.bytes, entry.hash) {
             return Err(BackupStoreError::HashMismatch { name });
         }
-        match parts {
-            Some(parts) => parts.finish().await.map_err(store.request_error("write", &name))?,
-            None => store.put(SEGMENTS, &entry.object(), small.into()).await?,
+        upload.finish().await.map_err(|error| store.store_error(&name, error))?;
+        let found = store.objects.head(&name).await.map_err(|error| store.store_error(&name, error))?.stored_bytes;
+        if Store::is_stored_size_of(found, bytes) {
+            return Ok(());
         }
-        let path = store.path(SEGMENTS, &entry.object());
-        let there = store.objects.head(&path).await.map_err(store.request_error("check", &name))?;
-        let (url, found, bytes) = (store.url.to_string(), there.size, entry.bytes);
-        if found == bytes { Ok(()) } else { Err(BackupStoreError::IncompleteUpload { url, name, found, bytes }) }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::pin::Pin;
-
-    use object_store::{PutPayload, PutResult, Result, UploadPart};
-    use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
-
-    use super::*;
-
-    /// A fake upload that signals when it is aborted.
-    #[derive(Debug)]
-    struct FakeUpload(UnboundedSender<()>);
-
-    type BoxedResult<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
-
-    impl MultipartUpload for FakeUpload {
-        fn put_part(&mut self, _data: PutPayload) -> UploadPart {
-            Box::pin(async { Ok(()) })
-        }
-
-        fn complete<'s: 'a, 'a>(&'s mut self) -> BoxedResult<'a, PutResult>
-        where
-            Self: 'a,
-        {
-            Box::pin(async { Ok(PutResult { e_tag: None, version: None, extensions: Default::default() }) })
-        }
-
-        fn abort<'s: 'a, 'a>(&'s mut self) -> BoxedResult<'a, ()>
-        where
-            Self: 'a,
-        {
-            self.0.send(()).expect("the test holds the receiver");
-            Box::pin(async { Ok(()) })
-        }
-    }
-
-    #[tokio::test]
-    async fn dropping_an_unfinished_upload_aborts_it() {
-        let (sender, mut aborted) = unbounded_channel();
-        let mut parts = AbortOnDropUpload::new(Box::new(FakeUpload(sender.clone())));
-        parts.push(b"some").await.unwrap();
-        parts.finish().await.unwrap();
-        let mut parts = AbortOnDropUpload::new(Box::new(FakeUpload(sender)));
-        parts.push(b"some").await.unwrap();
-        drop(parts);
-        assert_eq!(aborted.recv().await, Some(()));
-        assert_eq!(aborted.recv().await, None, "the finished upload must not be aborted");
+        Err(BackupStoreError::IncompleteUpload { url: store.objects.url().to_owned(), name, found, bytes })
     }
 }

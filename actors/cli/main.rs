@@ -9,7 +9,7 @@ use millpond_allocator as _;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use commands::{
-    backup, bench, certs, completions, config_check, crash, demo, fmt, format_error_chain, help, is_closed_pipe,
+    backup, bench, certs, completions, config_check, crash, demo, fmt, format_error_chain, help, is_closed_pipe, key,
     labels, node, query, rebalance, replication, restore, search, send, series, serve, shard, status, tail, tenant,
     token, tree, upgrade, words,
 };
@@ -53,6 +53,7 @@ enum Command {
     Crash(crash::Args),
     Config(config_check::Args),
     Certs(certs::Args),
+    Key(key::Args),
     Token(token::Args),
     Tenant(tenant::Args),
     Backup(backup::Args),
@@ -107,6 +108,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Crash(args) => crash::run(args).await,
         Command::Config(args) => config_check::run(args),
         Command::Certs(args) => certs::run(args),
+        Command::Key(args) => key::run(args).await,
         Command::Token(args) => token::run(args).await,
         Command::Tenant(args) => tenant::run(args).await,
         Command::Backup(args) => backup::run(args).await,

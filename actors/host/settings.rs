@@ -36,6 +36,7 @@ pub fn load(path: Option<&Path>, change: impl FnOnce(&mut NodeConfigFile)) -> Re
     let mut node = NodeConfigFile::parse(&read(path)?, &file)?;
     let dir = path.parent().unwrap_or(Path::new(""));
     node.tls = node.tls.map(|tls| tls.with_paths(|named| dir.join(named).display().to_string()));
+    node.encryption.key_file = node.encryption.key_file.map(|file| dir.join(file).display().to_string());
     for file in node.listeners.iter_mut().filter_map(|listener| listener.shared_key_file.as_mut()) {
         *file = dir.join(&*file).display().to_string();
     }

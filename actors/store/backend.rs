@@ -64,9 +64,9 @@ pub(crate) struct Backend {
 }
 
 impl Backend {
-    pub(crate) fn open(url: &str, options: &StoreOptions) -> Result<Self, StoreError> {
+    pub(crate) fn open(url: &str, options: &StoreOptions, variables: &[(String, String)]) -> Result<Self, StoreError> {
         let requests = Arc::<AtomicU64>::default();
-        let location = Location::open(url, options, requests.clone()).map_err(|error| {
+        let location = Location::open(url, options, variables, requests.clone()).map_err(|error| {
             StoreError::new(StoreErrorKind::Unavailable, format!("cannot open {url}: {}", failure::describe(&*error)))
         })?;
         Ok(Self { url: url.to_owned(), location, profile: options.profile, requests })

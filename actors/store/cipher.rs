@@ -242,3 +242,35 @@ pub(crate) fn encrypt(key: &SecretKey, name: &str, plaintext: &[u8]) -> Bytes {
     encryptor.push(plaintext);
     encryptor.finish()
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+
+    use super::*;
+    use crate::key::{from_hex, to_hex};
+
+    /// Case 3 of Project Wycheproof's `c2sp_chunked_encryption_aes_256_gcm_test.json` (Apache-2.0): two chunks, compressed with zlib.
+    const VECTOR: &str = "78daecc0312b05010000e0ab33889449c9a0cb22b9ba89943f70a5fc02db1918582c6e757465a0db6eb11ad5a52e1383b2dca26c66a4647b75f5\
+                          5ebdf733def27d4f7ff71fd7e9db7137b778b1558707cdd27cf270d4177b2f7751f738d80e376f9ed7aaaf7c793dfa0d47ef2797b3e57ed6bf36\
+                          0100000000000000000000000000000030750bc9613ffc6cafd232cb57ebd3b320de5d29cedbf876a7da18ff7fffcc4c020000ffffea552abb";
+
+    #[test]
+    fn a_published_test_vector_decrypts_behind_a_fixed_prefix() {
+        let key = SecretKey::new(*b"YELLOW SUBMARINE YELLOW SUBMARIN");
+        let mut object = from_hex::<PREFIX_BYTES>("894d50454e430a01cc1e7035e5dab8c7cf6864d6a9b721e9").unwrap().to_vec();
+        let compressed = from_hex::<{ VECTOR.len() / 2 }>(VECTOR).unwrap();
+        flate2::read::ZlibDecoder::new(&compressed[..]).read_to_end(&mut object).unwrap();
+        let Ok(Encoding::Encrypted(header)) = Encoding::of(&object) else { panic!("the header is invalid") };
+        assert_eq!(header.key, key.id());
+        let plaintext = ObjectCipher::for_header(&key, &header, "").unwrap().decrypt_all(Bytes::from(object).into());
+        let hash = to_hex(digest::digest(&digest::SHA512, &plaintext.unwrap()).as_ref());
+        assert!(hash.starts_with("db9e441f318209d02c8eaedfa94be7a0"), "{hash}");
+    }
+
+    #[test]
+    fn a_newer_format_version_is_not_damage() {
+        let header = [prefix(2, KeyId([7; 8])), vec![0; HEADER_BYTES]].concat();
+        assert_eq!(Encoding::of(&header), Ok(Encoding::Newer(2)));
+    }
+}

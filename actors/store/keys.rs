@@ -54,9 +54,9 @@ impl Keys {
         self.known_or_load(known, async { self.load_current(backend, false).await.map(drop) }).await
     }
 
-    /// Fails unless the store is not encrypted or its current data key can be unwrapped.
-    pub(crate) async fn allow_delete(&self, backend: &Backend) -> Result<(), StoreError> {
-        self.known_or_load(KnownKeys::recent, self.load_current(backend, false)).await.map(drop)
+    /// Returns the current data key, or `None` if the store is not encrypted.
+    pub(crate) async fn current(&self, backend: &Backend) -> Result<Option<SecretKey>, StoreError> {
+        self.known_or_load(KnownKeys::recent, self.load_current(backend, false)).await
     }
 
     /// Returns the key for a new object, or `None` if it is to be plaintext. Creates the ring if there is a key file.

@@ -3,6 +3,7 @@
 
 use std::error::Error;
 use std::path::PathBuf;
+use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -33,7 +34,12 @@ pub(crate) struct Location {
 }
 
 impl Location {
-    pub(crate) fn open(url: &str, options: &StoreOptions, requests: Arc<AtomicU64>) -> Result<Self, Box<dyn Error>> {
+    pub(crate) fn open(
+        url: &str,
+        options: &StoreOptions,
+        variables: &[(String, String)],
+        requests: Arc<AtomicU64>,
+    ) -> Result<Self, Box<dyn Error>> {
         let (scheme, rest) = url.split_once("://").ok_or(EXPECTED)?;
         if scheme == "file" {
             return Self::directory(rest.into(), options);
@@ -47,20 +53,25 @@ impl Location {
         let (retry, http) = (retry_config(options.profile), CountingConnector { profile: options.profile, requests });
         let objects: Arc<dyn ObjectStore> = match scheme {
             "s3" => {
-                let builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
-                Arc::new(builder.with_retry(retry).with_http_connector(http).build()?)
+                let builder = settings(variables, "AWS_")
+                    .fold(AmazonS3Builder::from_env(), |builder, (key, value)| builder.with_config(key, value));
+                Arc::new(builder.with_bucket_name(bucket).with_retry(retry).with_http_connector(http).build()?)
             }
             "gs" => {
-                let builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket);
-                Arc::new(builder.with_retry(retry).with_http_connector(http).build()?)
+                let builder = settings(variables, "GOOGLE_")
+                    .fold(GoogleCloudStorageBuilder::from_env(), |builder, (key, value)| {
+                        builder.with_config(key, value)
+                    });
+                Arc::new(builder.with_bucket_name(bucket).with_retry(retry).with_http_connector(http).build()?)
             }
             "az" => {
-                let builder = MicrosoftAzureBuilder::from_env().with_container_name(bucket);
-                Arc::new(builder.with_retry(retry).with_http_connector(http).build()?)
+                let builder = settings(variables, "AZURE_")
+                    .fold(MicrosoftAzureBuilder::from_env(), |builder, (key, value)| builder.with_config(key, value));
+                Arc::new(builder.with_container_name(bucket).with_retry(retry).with_http_connector(http).build()?)
             }
             _ => return Err(EXPECTED.into()),
         };
-        let advice = if scheme == "s3" && !has_s3_credentials() { NO_S3_CREDENTIALS } else { "" };
+        let advice = if scheme == "s3" && !has_s3_credentials(variables) { NO_S3_CREDENTIALS } else { "" };
         Ok(Self { objects, prefix: Path::parse(prefix)?, directory: None, advice })
     }
 
@@ -80,12 +91,18 @@ impl Location {
     }
 }
 
-fn has_s3_credentials() -> bool {
+/// Returns the variables that are settings of a provider.
+fn settings<K: FromStr>(variables: &[(String, String)], prefix: &str) -> impl Iterator<Item = (K, String)> {
+    let own = variables.iter().filter(move |(name, _)| name.starts_with(prefix));
+    own.filter_map(|(name, value)| Some((name.to_ascii_lowercase().parse().ok()?, value.clone())))
+}
+
+fn has_s3_credentials(variables: &[(String, String)]) -> bool {
     let sources = [
         "AWS_ACCESS_KEY_ID",
         "AWS_WEB_IDENTITY_TOKEN_FILE",
         "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
         "AWS_CONTAINER_CREDENTIALS_FULL_URI",
     ];
-    sources.into_iter().any(|name| std::env::var_os(name).is_some())
+    sources.into_iter().any(|name| std::env::var_os(name).is_some() || variables.iter().any(|(set, _)| set == name))
 }

@@ -36,7 +36,16 @@ impl Store {
     /// Opens `file:///DIRECTORY`, `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. Sends no request and does not read
     /// the key file, but blocks briefly to access the directory or load the system's certificates.
     pub fn open(url: &str, options: StoreOptions) -> Result<Self, StoreError> {
-        let backend = Backend::open(url, &options)?;
+        Self::open_with_variables(url, options, &[])
+    }
+
+    /// Like [`Store::open`], with variables such as `AWS_ENDPOINT` that override those in the environment.
+    pub fn open_with_variables(
+        url: &str,
+        options: StoreOptions,
+        variables: &[(String, String)],
+    ) -> Result<Self, StoreError> {
+        let backend = Backend::open(url, &options, variables)?;
         Ok(Self(Arc::new(SharedState { backend, keys: Keys::new(options.key_file), headers: Mutex::default() })))
     }
 
@@ -56,7 +65,22 @@ impl Store {
 
     /// Creates or replaces an object atomically, with one PUT.
     pub async fn put(&self, name: &str, bytes: Bytes) -> Result<(), StoreError> {
-        match self.key_for_write(name).await? {
+        self.put_with(self.key_for_write(name).await?, name, bytes).await
+    }
+
+    /// Like [`Store::put`], but a store that is not encrypted stays so, even if there is a key file.
+    pub async fn put_without_enabling_encryption(&self, name: &str, bytes: Bytes) -> Result<(), StoreError> {
+        self.before_change(name)?;
+        self.put_with(self.keys().current(self.backend()).await?, name, bytes).await
+    }
+
+    /// If new objects are encrypted, writes a fixed text in plaintext, for readers that know nothing of encryption.
+    pub async fn put_encryption_notice(&self, name: &str, text: &'static str) -> Result<(), StoreError> {
+        if self.key_for_write(name).await?.is_some() { self.put_with(None, name, text.into()).await } else { Ok(()) }
+    }
+
+    async fn put_with(&self, key: Option<SecretKey>, name: &str, bytes: Bytes) -> Result<(), StoreError> {
+        match key {
             Some(key) => {
                 let context = name.to_owned();
                 let stored = run_cipher(bytes.len(), move || encrypt(&key, &context, &bytes)).await;
@@ -70,7 +94,7 @@ impl Store {
     /// Deletes an object. Succeeds if it does not exist. In an encrypted store this needs the key, like a write.
     pub async fn delete(&self, name: &str) -> Result<(), StoreError> {
         self.before_change(name)?;
-        self.keys().allow_delete(self.backend()).await?;
+        self.keys().current(self.backend()).await?;
         self.backend().delete(name).await
     }
 

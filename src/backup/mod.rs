@@ -7,6 +7,8 @@
 //! segments/<xxh3-128, 32 hexadecimal digits>-<length in bytes>   a sealed segment, identical to a replica's file
 //! lists/<xxh3-128, 32 hexadecimal digits>-<length in bytes>      a list of consecutive segments of one shard
 //! backups/<id>.json                                              a manifest; a backup exists once its manifest does
+//! backups/encrypted.json                                         in an encrypted store, a notice that stops older builds
+//! keyring/                                                       in an encrypted store, its wrapped data keys
 //! retired/<id>.json                                              the manifest of a retired backup
 //! restores/<id>-<cluster, 32 hexadecimal digits>.json            the progress of a restore into that cluster
 //! ```

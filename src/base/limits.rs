@@ -599,16 +599,8 @@ pub const BACKUP_KEEP: u64 = 28;
 pub const BACKUP_RETRY: Duration = Duration::from_secs(60);
 /// The maximum size of a backup store's URL.
 pub const BACKUP_URL_BYTES_MAX: usize = 4 * KIB;
-/// The maximum number of retries of a request to a bucket.
-pub const BACKUP_STORE_RETRIES: usize = 8;
-/// The maximum total time for retrying a request to a backup bucket.
-pub const BACKUP_STORE_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of shards that a backup reads concurrently. Each has one upload in progress, with a part of it in memory.
 pub const BACKUP_SHARDS_AT_ONCE: usize = 2;
-/// The size of a multipart upload part. Object stores require at least 5 MiB.
-pub const BACKUP_PART_BYTES: usize = 8 * MIB;
-/// The maximum number of parts of one file that are in flight to the store.
-pub const BACKUP_PARTS_IN_FLIGHT: usize = 2;
 /// How long a leader tries to seal a shard and write its snapshot before it responds that it is busy.
 pub const BACKUP_SEAL_WAIT: Duration = Duration::from_secs(45);
 /// The interval at which a leader repeats its request to write a shard's in-memory records to a segment, while a backup waits for that
@@ -660,7 +652,7 @@ pub const RESTORE_PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 const _: () = assert!(BACKUP_REUSE_AGE.as_secs() + BACKUP_RUN_MAX.as_secs() < BACKUP_SAFETY.as_secs());
 const _: () =
     assert!(BACKUP_SEAL_WAIT.as_secs() + TRANSFER_MANIFEST_DEADLINE.as_secs() < BACKUP_SEAL_DEADLINE.as_secs());
-const _: () = assert!(BACKUP_PART_BYTES >= 5 * MIB && BACKUP_KEEP >= BACKUP_KEEP_BOUNDS.0);
+const _: () = assert!(BACKUP_KEEP >= BACKUP_KEEP_BOUNDS.0);
 const _: () = assert!(RESTORE_REQUEST_RAW_BYTES + BATCH_RAW_BYTES_MAX < REQUEST_BYTES_MAX);
 const _: () = assert!(BATCH_RAW_BYTES_MAX < ENTRY_BYTES_MAX);
 const _: () = assert!(LINE_BYTES_MAX < BATCH_RAW_BYTES_MAX);

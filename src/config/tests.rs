@@ -175,13 +175,13 @@ fn the_backup_url_and_schedule_are_validated() {
     let schedule = |backup: &str| resolve("id = 1", &with(backup)).unwrap().cluster.backup.unwrap();
     let chosen = schedule("url = \"s3://bucket/a/b/\"\nevery = \"1h\"\nkeep = 3");
     assert_eq!((chosen.every, chosen.keep), (ConfigDuration(Duration::from_secs(3_600)), 3));
-    assert_eq!(chosen.url.location(), BackupStoreLocation::Bucket { name: "bucket", prefix: "a/b" });
     let defaults = schedule("url = \"file:///var/backups/mill pond\"");
     assert_eq!((defaults.every, defaults.keep), (ConfigDuration(limits::BACKUP_EVERY), limits::BACKUP_KEEP));
-    assert_eq!(defaults.url.location(), BackupStoreLocation::Directory("/var/backups/mill pond"));
-    assert_eq!(schedule("url = \"s3://b\"").url.location(), BackupStoreLocation::Bucket { name: "b", prefix: "" });
+    for url in ["s3://b", "gs://b/prefix", "az://c/prefix"] {
+        assert_eq!(schedule(&format!("url = \"{url}\"")).url.as_str(), url);
+    }
     for url in
-        ["", "bucket", "file://relative", "file:///a/../b", "s3://", "s3:///x", "s3://b/../c", "s3://a b", "gs://b"]
+        ["", "bucket", "file://relative", "file:///a/../b", "s3://", "s3:///x", "s3://b/../c", "s3://a b", "ftp://b"]
     {
         let message = error_message("id = 1", &with(&format!("url = \"{url}\"")));
         assert!(message.contains("is not a valid backup URL"), "{url}: {message}");

@@ -162,38 +162,14 @@ impl TryFrom<String> for ConfigName {
     }
 }
 
-/// The location of backups: `file:///ABSOLUTE/DIRECTORY`, `s3://BUCKET` or `s3://BUCKET/PREFIX`.
+/// The location of backups: `file:///ABSOLUTE/DIRECTORY`, or `s3://BUCKET`, `gs://BUCKET` or `az://CONTAINER` with an optional `/PREFIX`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(try_from = "String")]
 pub struct BackupStoreUrl(String);
 
-/// A parsed backup location.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BackupStoreLocation<'a> {
-    /// The absolute path of a directory.
-    Directory(&'a str),
-    /// An S3-compatible bucket.
-    Bucket {
-        name: &'a str,
-        /// The prefix of all object keys. May be empty.
-        prefix: &'a str,
-    },
-}
-
 impl BackupStoreUrl {
     pub fn as_str(&self) -> &str {
         &self.0
-    }
-
-    pub fn location(&self) -> BackupStoreLocation<'_> {
-        match self.0.strip_prefix("file://") {
-            Some(path) => BackupStoreLocation::Directory(path),
-            None => {
-                let rest = self.0.trim_start_matches("s3://");
-                let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-                BackupStoreLocation::Bucket { name, prefix: prefix.trim_matches('/') }
-            }
-        }
     }
 }
 
@@ -215,13 +191,17 @@ impl TryFrom<String> for BackupStoreUrl {
             let name = rest.split('/').next().unwrap_or_default();
             !name.is_empty() && rest.bytes().all(plain) && !rest.contains("//") && !has_parent_component(rest)
         };
-        let known =
-            text.strip_prefix("file://").is_some_and(is_directory) || text.strip_prefix("s3://").is_some_and(bucket);
+        let known = match text.split_once("://") {
+            Some(("file", path)) => is_directory(path),
+            Some(("s3" | "gs" | "az", rest)) => bucket(rest),
+            _ => false,
+        };
         if known && text.len() <= BACKUP_URL_BYTES_MAX {
             return Ok(Self(text));
         }
         Err(format!(
-            "`{}` is not a valid backup URL, expected `file:///DIRECTORY` or `s3://BUCKET/PREFIX`",
+            "`{}` is not a valid backup URL, expected `file:///DIRECTORY`, `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or \
+             `az://CONTAINER/PREFIX`",
             text.escape_debug()
         ))
     }

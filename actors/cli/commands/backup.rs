@@ -3,6 +3,7 @@
 //! `run` asks a node to create the backup. `list` and `verify` access the backup store directly.
 
 use std::io::IsTerminal as _;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -14,7 +15,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use millpond::backup::{BackupManifest, BackupSegmentEntry, DownloadedSegment, SegmentPage};
 use millpond::config::BackupStoreUrl;
 use millpond::id::ShardId;
-use millpond_actors::backup::store::BackupStore;
+use millpond_actors::backup::store::{BackupStore, BackupStoreError};
 use millpond_actors::timestamp;
 use millpond_api::backup::{BackupCounts, BackupReport, BackupRequest, BackupStarted};
 use millpond_client::http::Client;
@@ -36,7 +37,7 @@ const OPTIONAL_COLUMNS: [&str; 6] = ["BEGAN", "SHARDS", "TOOK", "SEGMENTS", "CLU
 /// Interval between progress lines if standard error is not a terminal.
 const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Back up the cluster to a directory or an S3 bucket
+/// Back up the cluster to a directory or a bucket
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
   millpond backup run file:///var/backups/millpond   write to a directory on the node
@@ -48,7 +49,10 @@ A backup contains every record acknowledged before it started, the tenant limits
 incremental: segments that an earlier backup uploaded are reused.
 
 S3 access uses the standard variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION. For other S3-compatible
-stores, also set AWS_ENDPOINT, and AWS_ALLOW_HTTP=true if the endpoint has no TLS.
+stores, also set AWS_ENDPOINT, and AWS_ALLOW_HTTP=true if the endpoint has no TLS. gs://BUCKET/PREFIX uses the variables
+GOOGLE_*, and az://CONTAINER/PREFIX uses AZURE_*; both are untested.
+
+A node with `key_file` in its [encryption] section encrypts its backups. Pass the same file to `list` and `verify` with --key-file.
 
 To schedule backups, add this to the cluster file:
 
@@ -81,6 +85,8 @@ enum Command {
         /// Print one JSON object per backup
         #[arg(long)]
         json: bool,
+        #[command(flatten)]
+        key: KeyFileArgs,
     },
     /// Read every record of a backup and report missing or damaged segments
     Verify {
@@ -90,7 +96,23 @@ enum Command {
         /// Backup to verify; defaults to the newest
         #[arg(long, value_name = "ID")]
         backup: Option<String>,
+        #[command(flatten)]
+        key: KeyFileArgs,
     },
+}
+
+/// The key for reading a backup store.
+#[derive(ClapArgs, Debug)]
+pub(super) struct KeyFileArgs {
+    /// File with the master keys, if the backups are encrypted
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+}
+
+impl KeyFileArgs {
+    pub(super) fn open(self, url: &BackupStoreUrl) -> Result<BackupStore> {
+        Ok(BackupStore::open(url, self.key_file)?)
+    }
 }
 
 /// Parses a backup store URL argument.
@@ -101,8 +123,8 @@ pub(super) fn store_argument(text: &str) -> Result<BackupStoreUrl, String> {
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     match args.command {
         Command::Run { url, nodes } => create_backup(url, &nodes).await,
-        Command::List { url, json } => list(&url, json).await,
-        Command::Verify { url, backup } => verify(&url, backup).await,
+        Command::List { url, json, key } => list(&key.open(&url)?, &url, json).await,
+        Command::Verify { url, backup, key } => verify(&key.open(&url)?, &url, backup).await,
     }
 }
 
@@ -177,8 +199,7 @@ fn backup_summary(id: &str, url: &str, counts: &BackupCounts) -> String {
     )
 }
 
-async fn list(url: &BackupStoreUrl, json: bool) -> Result<ExitCode> {
-    let store = BackupStore::open(url)?;
+async fn list(store: &BackupStore, url: &BackupStoreUrl, json: bool) -> Result<ExitCode> {
     let ids = store.backups().await?;
     if ids.is_empty() {
         eprintln!("no backups found in {url}");
@@ -188,6 +209,7 @@ async fn list(url: &BackupStoreUrl, json: bool) -> Result<ExitCode> {
         match store.manifest(&id).await {
             Ok(manifest) if json => say!("{}", manifest_json(&manifest))?,
             Ok(manifest) => rows.push(row(&manifest)),
+            Err(error @ BackupStoreError::Key(_)) => return Err(error.into()),
             Err(error) => {
                 wrong = true;
                 eprintln!("{id}: {error}");
@@ -242,14 +264,13 @@ pub(super) async fn select_manifest(
     Ok(store.manifest(&id).await?)
 }
 
-async fn verify(url: &BackupStoreUrl, backup: Option<String>) -> Result<ExitCode> {
-    let store = BackupStore::open(url)?;
-    let manifest = select_manifest(&store, url, backup).await?;
+async fn verify(store: &BackupStore, url: &BackupStoreUrl, backup: Option<String>) -> Result<ExitCode> {
+    let manifest = select_manifest(store, url, backup).await?;
     let progress = ProgressReporter::new(&format!("verify {}", manifest.id));
-    let mut job = VerifyJob { store: &store, progress, all: manifest.bytes(), bytes: 0, records: 0, wrong: 0 };
+    let mut job = VerifyJob { store, progress, all: manifest.bytes(), bytes: 0, records: 0, wrong: 0 };
     for shard in &manifest.shards {
         for page in shard.pages() {
-            job.page(ShardId(shard.shard), page).await;
+            job.page(ShardId(shard.shard), page).await.inspect_err(|_| job.progress.end())?;
         }
     }
     job.progress.end();
@@ -276,17 +297,19 @@ struct VerifyJob<'a> {
 }
 
 impl VerifyJob<'_> {
-    async fn page(&mut self, shard: ShardId, page: SegmentPage<'_>) {
+    /// Fails on a key error, which must not be counted as damage.
+    async fn page(&mut self, shard: ShardId, page: SegmentPage<'_>) -> Result<()> {
         let store = self.store;
         let segments = match page {
             SegmentPage::Inline(segments) => segments.to_vec(),
             SegmentPage::List(list) => match store.page(page).await {
                 Ok(segments) => segments,
+                Err(error @ BackupStoreError::Key(_)) => return Err(error.into()),
                 Err(error) => {
                     self.progress.println(&format!("{shard}, offsets {} to {}: {error}", list.from, list.to));
                     self.bytes = self.bytes.saturating_add(list.segment_bytes);
                     self.wrong = self.wrong.saturating_add(list.segments.max(1));
-                    return;
+                    return Ok(());
                 }
             },
         };
@@ -296,6 +319,7 @@ impl VerifyJob<'_> {
             self.bytes = self.bytes.saturating_add(entry.bytes);
             match outcome {
                 Ok(found) => self.records += found,
+                Err(error) if matches!(error.downcast_ref(), Some(BackupStoreError::Key(_))) => return Err(error),
                 Err(error) => {
                     self.progress.println(&format!("{shard}, offsets {} to {}: {error:#}", entry.from, entry.to));
                     self.wrong = self.wrong.saturating_add(1);
@@ -303,6 +327,7 @@ impl VerifyJob<'_> {
             }
             self.progress.show(self.bytes, self.all, &format!("{} records", self.records));
         }
+        Ok(())
     }
 }
 

@@ -23,6 +23,7 @@ pub(crate) mod demo;
 mod explain;
 pub(crate) mod fmt;
 pub(crate) mod help;
+pub(crate) mod key;
 pub(crate) mod labels;
 mod list;
 pub(crate) mod node;

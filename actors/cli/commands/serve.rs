@@ -171,7 +171,7 @@ fn report_boot_error(error: &BootError) -> ExitCode {
     eprintln!("error: {error}");
     tracing::error!(%error, "the node failed to start");
     match (error, error.class()) {
-        (BootError::ShardCount { .. } | BootError::Tls(_), _) => ExitCode::from(EX_CONFIG),
+        (BootError::ShardCount { .. } | BootError::Tls(_) | BootError::KeyFile(_), _) => ExitCode::from(EX_CONFIG),
         (BootError::DataDir(_) | BootError::Listen { .. }, _) | (_, ErrorClass::Retry) => ExitCode::from(EX_TEMPFAIL),
         (_, ErrorClass::Refuse | ErrorClass::Fatal) => ExitCode::from(ExitReason::BadDataDir as u8),
     }

@@ -37,7 +37,7 @@ use millpond_api::restore::{RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, 
 use millpond_client::http::{Client, HttpResponse, PushOutcome};
 use serde::Deserialize;
 
-use super::backup::{ProgressReporter, select_manifest, store_argument};
+use super::backup::{KeyFileArgs, ProgressReporter, select_manifest, store_argument};
 use super::{CredentialsArgs, NodesArgs, fetch_json, human_bytes, node_argument, now, pluralize};
 
 /// Timeout for one HTTP request. Longer than a node's own timeout, so that the node's 504 arrives first.
@@ -79,6 +79,8 @@ pub(crate) struct Args {
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
     #[command(flatten)]
+    key: KeyFileArgs,
+    #[command(flatten)]
     nodes: RestoreTargetArgs,
     /// Restore even if this cluster's retention settings differ from those in the backup
     #[arg(long)]
@@ -102,7 +104,7 @@ struct RestoreTargetArgs {
 }
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    let store = BackupStore::open(&args.from)?;
+    let store = args.key.open(&args.from)?;
     let manifest = select_manifest(&store, &args.from, args.backup).await?;
     let nodes = NodesArgs::new(args.nodes.nodes, args.nodes.credentials);
     let client = nodes.client(ATTEMPT_TIMEOUT)?;
