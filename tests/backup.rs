@@ -6,20 +6,16 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use hyper_util::rt::TokioIo;
 use millpond::backup::BackupManifest;
 use millpond::id::ClusterVersion;
 use millpond_actors::testbed::observe::{self, ReadSource};
 use millpond_client::http::{PushOutcome, PushStreamEncoder, encode};
-use s3s::auth::SimpleAuth;
-use s3s::service::S3ServiceBuilder;
-use tokio::net::TcpListener;
 
+use crate::harness::s3::TestBucket;
 use crate::harness::{Load, MILLPOND, Producers, TestCluster, WAIT_TIMEOUT, files, wait_until};
 
 /// The longest line that ingest accepts.
 const LINE_BYTES: usize = 256 << 10;
-const BUCKET: &str = "mill-pond";
 
 /// Runs the binary with these environment variables. Also returns stdout and stderr as one string.
 async fn millpond(arguments: &[&str], variables: &[(String, String)]) -> (Output, String) {
@@ -31,23 +27,23 @@ async fn millpond(arguments: &[&str], variables: &[(String, String)]) -> (Output
 }
 
 /// Runs a command that must succeed, and returns its output.
-async fn run_ok(arguments: &[&str], variables: &[(String, String)]) -> String {
+pub async fn run_ok(arguments: &[&str], variables: &[(String, String)]) -> String {
     let (output, text) = millpond(arguments, variables).await;
     assert!(output.status.success(), "{arguments:?}: {text}");
     text
 }
 
-async fn run_failing(arguments: &[&str], variables: &[(String, String)]) -> String {
+pub async fn run_failing(arguments: &[&str], variables: &[(String, String)]) -> String {
     let (output, text) = millpond(arguments, variables).await;
     assert_eq!(output.status.code(), Some(1), "{arguments:?}: {text}");
     text
 }
 
 /// A stored record: timestamp, labels, metadata and line.
-type ComparableRecord = (i64, BTreeMap<String, String>, BTreeMap<String, String>, String);
+pub type ComparableRecord = (i64, BTreeMap<String, String>, BTreeMap<String, String>, String);
 
 /// Returns the records of one service, in offset order within each shard.
-async fn records_of(world: &TestCluster, service: &str) -> Vec<ComparableRecord> {
+pub async fn records_of(world: &TestCluster, service: &str) -> Vec<ComparableRecord> {
     let mut found = Vec::new();
     let url = world.running_urls().remove(0);
     for shard in world.wait_for_leaders().await {
@@ -86,7 +82,7 @@ async fn store_odd_records(world: &TestCluster) {
     assert!(matches!(outcome, PushOutcome::Stored { .. }), "{outcome:?}");
 }
 
-fn flip_a_bit(path: &Path) {
+pub fn flip_a_bit(path: &Path) {
     let mut bytes = fs::read(path).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 4;
@@ -94,7 +90,7 @@ fn flip_a_bit(path: &Path) {
 }
 
 /// Parses the numbers of uploaded and reused segments from the last line of `backup run`.
-fn uploaded_and_reused(text: &str) -> (u64, u64) {
+pub fn uploaded_and_reused(text: &str) -> (u64, u64) {
     let number = |after: &str| {
         let rest = text.split(after).nth(1).unwrap_or_else(|| panic!("{text}"));
         rest.split(',').next().unwrap().trim().parse().unwrap_or_else(|error| panic!("{text}: {error}"))
@@ -347,33 +343,8 @@ async fn a_damaged_segment_without_another_replica_fails_the_backup_with_its_off
     assert!(output_text.contains("no other node has a replica"), "{output_text}");
 }
 
-/// Serves a directory over S3 until the test ends. Returns the environment variables that point to the server.
-async fn s3_server(dir: &Path) -> Vec<(String, String)> {
-    fs::create_dir(dir.join(BUCKET)).unwrap();
-    let mut service = S3ServiceBuilder::new(s3s_fs::FileSystem::new(dir).unwrap());
-    service.set_auth(SimpleAuth::from_single("a-key", "a-secret"));
-    let service = service.build();
-    let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let endpoint = format!("http://{}", socket.local_addr().unwrap());
-    tokio::spawn(async move {
-        while let Ok((stream, _)) = socket.accept().await {
-            let connection =
-                hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service.clone());
-            tokio::spawn(connection);
-        }
-    });
-    let variables = [
-        ("AWS_ENDPOINT", endpoint.as_str()),
-        ("AWS_ALLOW_HTTP", "true"),
-        ("AWS_REGION", "us-east-1"),
-        ("AWS_ACCESS_KEY_ID", "a-key"),
-        ("AWS_SECRET_ACCESS_KEY", "a-secret"),
-    ];
-    variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into()
-}
-
 /// Returns pseudo-random lines that barely compress.
-fn incompressible_lines(lines: usize, bytes: usize) -> Vec<String> {
+pub fn incompressible_lines(lines: usize, bytes: usize) -> Vec<String> {
     let mut state = 7_u64;
     let mut character = || {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -384,14 +355,13 @@ fn incompressible_lines(lines: usize, bytes: usize) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_multipart_backup_to_s3_restores_into_three_nodes() {
-    let backup_dir = tempfile::tempdir().unwrap();
-    let variables = s3_server(backup_dir.path()).await;
+    let bucket = TestBucket::start().await;
+    let variables = bucket.variables();
     let mut world = TestCluster::prepare(3, "");
     // Only the node that runs the backup has the credentials.
-    let environment = variables.iter().map(|(name, value)| format!("{name}={value}").into());
-    world.cluster.node(1).wrapper = std::iter::once("env".into()).chain(environment).collect();
+    bucket.give_to(world.cluster.node(1));
     world.start_all().await;
-    let url = format!("s3://{BUCKET}/some/prefix");
+    let url = bucket.url();
     let node = world.url(1);
     // Store more than fits in one part of a multipart upload.
     for lines in incompressible_lines(72, 200 << 10).chunks(24) {

@@ -9,6 +9,8 @@
 mod block_formats;
 #[path = "released/bundles.rs"]
 mod bundles;
+#[path = "released/encryption.rs"]
+mod encryption;
 mod harness;
 #[path = "released/release.rs"]
 mod release;

@@ -5,6 +5,8 @@
 
 #![allow(dead_code, reason = "each test binary uses only part of the harness")]
 
+pub mod outage;
+pub mod s3;
 mod slots;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,0 +1,79 @@
+//! A loopback TCP proxy with which a test takes a server down.
+
+use std::net::SocketAddr;
+
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::oneshot;
+use tokio::task::{JoinHandle, JoinSet};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProxyMode {
+    Forward,
+    /// Nothing listens, so connections are refused.
+    Refuse,
+    /// Connections are accepted, and never get a response.
+    Hang,
+}
+
+pub struct OutageProxy {
+    /// Bound but not listening. It keeps the port while connections are refused.
+    reserved: TcpSocket,
+    upstream: String,
+    /// Dropping the sender stops the task.
+    serving: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
+}
+
+impl OutageProxy {
+    /// Starts forwarding to `HOST:PORT`.
+    pub async fn start(upstream: &str) -> Self {
+        let reserved = shared_socket(([127, 0, 0, 1], 0).into());
+        let mut proxy = Self { reserved, upstream: upstream.to_owned(), serving: None };
+        proxy.set(ProxyMode::Forward).await;
+        proxy
+    }
+
+    pub fn address(&self) -> SocketAddr {
+        self.reserved.local_addr().unwrap()
+    }
+
+    /// Closes all connections. The mode is in effect when this returns.
+    pub async fn set(&mut self, mode: ProxyMode) {
+        if let Some((stop, task)) = self.serving.take() {
+            drop(stop);
+            task.await.unwrap();
+        }
+        if mode != ProxyMode::Refuse {
+            let listener = shared_socket(self.address()).listen(1_024).unwrap();
+            let upstream = (mode == ProxyMode::Forward).then(|| self.upstream.clone());
+            let (stop, stopped) = oneshot::channel();
+            self.serving = Some((stop, tokio::spawn(serve(listener, upstream, stopped))));
+        }
+    }
+}
+
+/// The option is set after a bind to port 0, which could otherwise pick the port of another proxy.
+fn shared_socket(address: SocketAddr) -> TcpSocket {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_reuseport(address.port() != 0).unwrap();
+    socket.bind(address).unwrap();
+    socket.set_reuseport(true).unwrap();
+    socket
+}
+
+async fn serve(listener: TcpListener, upstream: Option<String>, mut stopped: oneshot::Receiver<()>) {
+    let mut connections = JoinSet::new();
+    loop {
+        tokio::select! {
+            _ = &mut stopped => return connections.shutdown().await,
+            Ok((client, _)) = listener.accept() => drop(connections.spawn(relay(client, upstream.clone()))),
+        }
+    }
+}
+
+async fn relay(mut client: TcpStream, upstream: Option<String>) -> std::io::Result<()> {
+    let Some(upstream) = upstream else { return tokio::io::copy(&mut client, &mut tokio::io::sink()).await.map(drop) };
+    let mut server = TcpStream::connect(upstream).await?;
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
+    tokio::io::copy_bidirectional(&mut client, &mut server).await.map(drop)
+}
