@@ -9,6 +9,7 @@ mod access;
 mod listeners;
 mod origin;
 mod retention;
+mod storage;
 mod tls;
 mod values;
 
@@ -28,6 +29,7 @@ pub use access::{CertificateGrant, ClaimGrant, ClaimValue, JwtAlgorithm, JwtIssu
 pub use listeners::{ListenerConfig, ListenerProtocol};
 pub use origin::{Host, HostHeader, WebOrigin};
 pub use retention::{ConfigStreamSelector, RawRetentionSettings, RetentionRuleConfig, RetentionSettings};
+pub use storage::{DeleteSettings, TierSettings};
 pub use tls::{RawTlsSettings, TlsMode, TlsSettings};
 pub use values::{BackupStoreUrl, ByteSize, ClusterCookie, ConfigDuration, ConfigName, HostPort};
 
@@ -160,6 +162,9 @@ pub struct ClusterConfigFile {
     retention: RawRetentionSettings,
     nodes: Vec<ClusterNodeEntry>,
     backup: Option<RawBackupSettings>,
+    tier: Option<TierSettings>,
+    #[serde(default)]
+    deletes: DeleteSettings,
     #[serde(default)]
     issuers: Vec<JwtIssuer>,
     #[serde(default)]
@@ -283,6 +288,9 @@ pub struct ClusterSettings {
     pub nodes: Vec<ClusterNodeEntry>,
     /// The backup schedule. If `None`, backups run only on request.
     pub backup: Option<BackupSettings>,
+    /// The object store for old segments. If `None`, no more segments move there.
+    pub tier: Option<TierSettings>,
+    pub deletes: DeleteSettings,
     /// The accepted JWT issuers and the permissions that their tokens grant.
     pub issuers: Vec<JwtIssuer>,
     /// The permissions granted to TLS client certificates.
@@ -470,6 +478,8 @@ impl ClusterConfigFile {
             retention: self.retention.resolve(file)?,
             nodes,
             backup: self.backup.map(|backup| backup.resolve(file)).transpose()?,
+            tier: self.tier.map(|tier| tier.checked(file)).transpose()?,
+            deletes: self.deletes.checked(file)?,
             issuers: self.issuers,
             certificates: self.certificates,
         })
@@ -498,8 +508,8 @@ fn check_unique(file: &str, what: &'static str, values: impl Iterator<Item = Str
 }
 
 impl ClusterSettings {
-    /// Returns a hash of each setting except `issuers`, `certificates` and `streams_per_tenant`. The hash is stable across hosts and
-    /// versions: XXH3-64 of `key=value`, with the cookie escaped and the nodes ordered by id. Nodes with different hashes do not connect.
+    /// Returns a hash of each setting except `issuers`, `certificates`, `streams_per_tenant`, `tier` and `deletes`. The hash is stable
+    /// across hosts and versions: XXH3-64 of `key=value`, with the cookie escaped and the nodes ordered by id. Nodes with different hashes do not connect.
     ///
     /// Settings that describe the initial cluster, or that only the leader uses, must match only until the cluster is formed. After that,
     /// the cluster state holds the nodes and the replication factor, and the rest can be changed one node at a time.
@@ -569,6 +579,8 @@ impl ClusterSettings {
                 zone: None,
             }],
             backup: None,
+            tier: None,
+            deletes: DeleteSettings::default(),
             issuers: Vec::new(),
             certificates: Vec::new(),
         }

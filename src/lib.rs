@@ -21,8 +21,8 @@ pub mod consensus;
 pub mod link;
 
 pub use millpond_base::{
-    access, class, compaction, entry, id, label, level, limits, matcher, memory, mutant, record, retention, routing,
-    time, units, versioned,
+    access, class, compaction, deletion, entry, id, label, level, limits, matcher, memory, mutant, record, retention,
+    routing, time, units, versioned,
 };
 pub use millpond_block as block;
 pub use millpond_cluster as cluster;

@@ -24,6 +24,7 @@ const BASE: &[Rule] = &[
     ("units", ""),
     ("versioned", ""),
     ("access", "class id limits matcher"),
+    ("deletion", "id matcher"),
     ("record", "label"),
     ("entry", "class id limits record versioned"),
     ("lib", "mutant"),
@@ -64,14 +65,16 @@ const ACTORS: &[Rule] = &[
     ("state", "clock messages metrics supervision"),
     ("host", "clock env metrics state supervision"),
     ("wal_writer", "env messages metrics state supervision"),
-    ("context", "env links messages metrics state supervision wal_writer"),
+    ("tier", "env metrics state"),
+    ("context", "env links messages metrics state supervision tier wal_writer"),
     ("ingest", "context env links messages metrics state supervision"),
     ("live", "context links state supervision"),
     ("shards", "context env links messages metrics state state_machine supervision wal_writer"),
     ("audit", "env ingest supervision"),
     ("backup", "context env links messages metrics shards supervision timestamp"),
     ("metadata", "context env links messages shards state supervision"),
-    ("query", "context env links messages metrics shards state supervision"),
+    ("query", "context env links messages metrics shards state supervision tier"),
+    ("storage", "context env links messages metadata metrics shards state state_machine supervision tier wal_writer"),
     ("inbound", "context links messages metadata shards supervision"),
     (
         "listeners",
@@ -80,11 +83,14 @@ const ACTORS: &[Rule] = &[
     ),
     (
         "services",
-        "audit backup context host inbound ingest issuers links listeners live messages metadata query shards supervision tls \
+        "audit backup context host inbound ingest issuers links listeners live messages metadata query shards storage supervision tls \
          transport wal_writer",
     ),
-    ("node", "audit backup context issuers listeners metadata query services supervision transport"),
-    ("boot", "clock context env host links listeners metadata node secrets shards state supervision tls transport"),
+    ("node", "audit backup context issuers listeners metadata query services storage supervision transport"),
+    (
+        "boot",
+        "clock context env host links listeners metadata node secrets shards state supervision tier tls transport",
+    ),
 ];
 
 /// The modules of `actors/listeners/http/`.

@@ -101,7 +101,7 @@ impl CompactionPolicy {
     }
 
     /// Returns how many of the leading segments fit in one bundle, at least one.
-    fn bundle_len(&self, segments: &[SegmentMeta]) -> usize {
+    pub fn bundle_len(&self, segments: &[SegmentMeta]) -> usize {
         let mut bytes = 0;
         let fits = |segment: &&SegmentMeta| {
             bytes += segment.bytes;

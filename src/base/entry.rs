@@ -190,7 +190,7 @@ pub struct SegmentMeta {
     pub bytes: u64,
     /// The xxh3-128 hash of the segment file.
     pub hash: u128,
-    /// The sum of the records' digests. It is the same on every replica, even if the files differ.
+    /// The sum of the records' digests. It is the same on every replica, even if the files differ, and erasing records does not change it.
     pub digest: u128,
     /// The earliest timestamp, in nanoseconds since the Unix epoch.
     pub min_timestamp: i64,
@@ -254,7 +254,7 @@ impl SegmentMeta {
 
 /// A snapshot's description of a bundle: a run of finished segments that it lists as one entry. The bundle's file lists and indexes them.
 /// Each replica forms its own bundles.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BundleMeta {
     /// The records of all the segments. `bytes` is the total size of their files, and `hash` is that of the bundle's file.
     pub span: SegmentMeta,
@@ -268,6 +268,29 @@ impl BundleMeta {
     /// Returns the file name within the shard's directory. It has part of the hash, so that no name is reused for other content.
     pub fn name(&self) -> String {
         format!("{:020}-{:020}-{:016x}.bundle", self.span.from.0, self.span.to.0, self.span.hash >> 64)
+    }
+}
+
+/// A bundle that is stored in the tier. Unlike local bundles, these are the same on all replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TierEntry {
+    pub bundle: BundleMeta,
+    /// The term of the leader that uploaded it. No other term can add it to the shard.
+    pub term: Term,
+    /// A random number, so that no two uploads use the same names.
+    pub nonce: u64,
+}
+
+impl TierEntry {
+    /// Returns the directory of its objects, within that of the shard.
+    pub fn dir(&self) -> String {
+        format!("{:020}-{:020}-{}-{:016x}", self.bundle.span.from.0, self.bundle.span.to.0, self.term.0, self.nonce)
+    }
+
+    /// Parses the term from the result of [`TierEntry::dir`].
+    pub fn term_of(dir: &str) -> Option<Term> {
+        let [_, _, term, _] = dir.split('-').collect::<Vec<_>>()[..] else { return None };
+        term.parse().ok().map(Term)
     }
 }
 
@@ -317,6 +340,10 @@ pub struct ShardSnapshot {
     pub segments: Vec<SegmentMeta>,
     /// The bundles, in offset order. They may lie between the segments.
     pub bundles: Vec<BundleMeta>,
+    /// The bundles in the tier, in offset order. They precede the local ones.
+    pub tier: Vec<TierEntry>,
+    /// The entry of the metadata group that a node must have applied to read the shard.
+    pub fence: RaftIndex,
     /// The idempotency keys, oldest first, in chunks that only the shard decodes.
     pub keys: Vec<Bytes>,
     /// The recently written streams, which count towards their tenants' stream limits, in chunks that only the shard decodes.

@@ -118,8 +118,10 @@ impl ClusterVersion {
     pub const FIELD_FILTERS: Self = Self(5);
     /// The cluster version that adds bundles, split reads, the addition of shards and plain search.
     pub const SCALING: Self = Self(6);
+    /// The cluster version that adds the catalogue, tiering, deletes and erased records.
+    pub const TIERING: Self = Self(7);
     /// The newest version that this build supports.
-    pub const NEWEST: Self = Self::SCALING;
+    pub const NEWEST: Self = Self::TIERING;
 
     /// Returns the version byte with which cluster metadata and its commands are encoded at this cluster version. Builds that do not
     /// support it refuse to decode them.

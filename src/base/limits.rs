@@ -3,22 +3,26 @@
 //! Constant assertions check the limits against each other, so an inconsistent change does not compile.
 
 mod bundles;
+mod deletes;
 mod http;
 mod live;
 mod protocols;
 mod queries;
 mod search;
 mod shards;
+mod tier;
 
 use std::time::Duration;
 
 pub use bundles::*;
+pub use deletes::*;
 pub use http::*;
 pub use live::*;
 pub use protocols::*;
 pub use queries::*;
 pub use search::*;
 pub use shards::*;
+pub use tier::*;
 
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;

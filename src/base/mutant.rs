@@ -162,6 +162,15 @@ pub enum Mutant {
     /// A segment's cached result is used although it lacks evaluation times at which the segment has records. A metric query misses the
     /// records that lay outside an earlier query's time range, such as late ones. Triggered by repeating a query over another time range.
     CachedResultTakenForComplete,
+    /// A leader adds a bundle to the tier although an upload failed, and the replicas remove their files. Acknowledged records are lost.
+    /// Triggered when the object store fails a write.
+    FilesRemovedBeforeStored,
+    /// A leader removes every object of an earlier term as an orphan, even if the shard lists it. Acknowledged records are lost. Triggered
+    /// by a leader change after tiering.
+    LiveObjectSwept,
+    /// A replica still counts as erased after it has copied files from a peer. Deleted records return. Triggered by a repair or a snapshot
+    /// transfer from a replica that has not erased them yet.
+    ErasedRestoredByRepair,
     /// A label extracted by a parser overwrites a stored label of the same name. Triggered when a line contains a field named like one of
     /// its stream's labels.
     ExtractedOverStored,
@@ -219,7 +228,7 @@ pub enum Mutant {
 use Mutant::*;
 
 /// All mutants, in the order of [`NAMES`].
-const ALL: [Mutant; 65] = [
+const ALL: [Mutant; 68] = [
     AckBeforeSync,
     HardStateDropped,
     KeysNotInSnapshot,
@@ -266,6 +275,9 @@ const ALL: [Mutant; 65] = [
     DroppedRecordAcknowledged,
     RangeServedWhileLagging,
     CachedResultTakenForComplete,
+    FilesRemovedBeforeStored,
+    LiveObjectSwept,
+    ErasedRestoredByRepair,
     ExtractedOverStored,
     FirstAlternativeAlone,
     CountsNotAdded,
@@ -335,6 +347,9 @@ pub const NAMES: &[&str] = &[
     "dropped-record-acknowledged",
     "range-served-while-lagging",
     "cached-result-taken-for-complete",
+    "files-removed-before-stored",
+    "live-object-swept",
+    "erased-restored-by-repair",
     "extracted-over-stored",
     "first-alternative-alone",
     "counts-not-added",

@@ -112,7 +112,19 @@ pub struct Stream {
     pub labels: Labels,
 }
 
+/// The tenant of tombstones. It is not a valid tenant name, and sorts after all valid ones.
+const ERASED_TENANT: &str = "\u{7f}erased";
+
 impl Stream {
+    /// Returns the stream of tombstones: the rows that keep the offsets of erased records in a segment. Queries never return them.
+    pub fn erased() -> Self {
+        Self { tenant: ERASED_TENANT.into(), labels: Labels::new::<&str, &str>([]) }
+    }
+
+    pub fn is_erased(&self) -> bool {
+        &*self.tenant == ERASED_TENANT
+    }
+
     /// Returns the memory addresses of the tenant and labels. Streams with the same addresses are equal, and streams with different
     /// addresses may be too.
     pub fn address(&self) -> (usize, usize) {

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::entry::SegmentMeta;
 use crate::id::Offset;
@@ -23,13 +24,25 @@ pub struct RetentionPolicy {
 }
 
 /// A retention age for the streams that match a selector.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RetentionRule {
     /// The tenant that the rule applies to, or `None` for all tenants.
     pub tenant: Option<String>,
     pub matchers: Vec<Matcher>,
     /// Matching records older than this are hidden from queries.
     pub age: Duration,
+}
+
+impl RetentionRule {
+    /// Returns a hash that changes with any part of the rule.
+    pub fn fingerprint(&self) -> u64 {
+        xxh3_64(&rmp_serde::to_vec(self).expect("serializing plain data cannot fail"))
+    }
+
+    /// Returns the timestamp before which matching records have expired at `now`.
+    pub fn cutoff(&self, now: i64) -> i64 {
+        before(now, self.age)
+    }
 }
 
 /// A filter for records that are still stored but hidden from queries.

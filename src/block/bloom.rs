@@ -12,6 +12,7 @@
 //! A block may hold several tenants, and a query's statistics show whether it was skipped. From format 4 on, each key is therefore mixed
 //! with its record's tenant ([`TenantSalt`]), so that a tenant cannot probe for the values of another.
 
+use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::BlockError;
@@ -137,6 +138,21 @@ impl<'a> FilterReader<'a> {
             return Err(corrupt());
         }
         Ok(bits_of(key).all(|bit| bucket[bit / 8] >> (bit % 8) & 1 == 1))
+    }
+}
+
+/// Returns the end of a sealed block that holds its filters, which is empty if it has none.
+pub fn filters_of(block: &Bytes) -> Bytes {
+    let start = |kind| Some(FilterReader::open(&InMemory(block), block.len(), kind).ok()??.start);
+    block.slice(start(FilterKind::Values).or_else(|| start(FilterKind::Ids)).unwrap_or(block.len())..)
+}
+
+#[derive(Debug)]
+struct InMemory<'a>(&'a [u8]);
+
+impl BlockReadAt for InMemory<'_> {
+    fn read_at(&self, at: usize, into: &mut [u8]) -> Result<(), BlockError> {
+        self.0.get(at..at + into.len()).map(|bytes| into.copy_from_slice(bytes)).ok_or_else(corrupt)
     }
 }
 

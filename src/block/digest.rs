@@ -7,8 +7,11 @@
 //!   u32 length and bytes of the line
 //!   per metadata field: u32 length and bytes of the name, then of the value
 //! ```
+//!
+//! A tombstone is not hashed. It adds the hexadecimal number in its line, or nothing if that is empty. The tombstones of a segment add up
+//! to the digest of the records that they replace, so erasing leaves the segment's digest unchanged.
 
-use millpond_base::record::put_text;
+use millpond_base::record::{Stream, put_text};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::rows::DecodedRows;
@@ -31,6 +34,7 @@ pub(super) fn digest<E>(
         xxh3_128(&bytes)
     });
     let streams: Vec<u128> = streams.collect();
+    let tombstones = rows.streams.iter().position(Stream::is_erased);
     let names: Vec<(Vec<u8>, usize)> = metadata.names.iter().map(|name| padded(name)).collect();
     let (mut sum, mut ends, mut field, mut value) = (0_u128, Vec::new(), 0, 0);
     for first in (0..rows.len()).step_by(HASH_BATCH_ROWS) {
@@ -43,6 +47,13 @@ pub(super) fn digest<E>(
             bytes.extend_from_slice(&fixed);
             let start = bytes.len();
             line(row, &mut bytes)?;
+            if Some(rows.stream[row] as usize) == tombstones {
+                let carried =
+                    std::str::from_utf8(&bytes[start..]).ok().and_then(|hex| u128::from_str_radix(hex, 16).ok());
+                sum = sum.wrapping_add(carried.unwrap_or(0));
+                bytes.truncate(start - fixed.len());
+                continue;
+            }
             let len = (bytes.len() - start) as u32;
             bytes[start - 4..start].copy_from_slice(&len.to_le_bytes());
             let last = metadata.ends.get(row).map_or(0, |end| *end as usize);

@@ -69,6 +69,7 @@ impl ClusterState {
             ClusterCommand::SetTenant { tenant, limits } => self.set_tenant_limits(tenant, limits),
             ClusterCommand::AddShards { total, nodes } => self.add_shards(total, nodes),
             ClusterCommand::OpenShards { total } => self.open_shards(total),
+            ClusterCommand::PutObject { kind, name, expects, value } => self.put_object(kind, name, expects, value),
         }
     }
 

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond_base::access::{TenantLimits, Token, TokenHash};
+use millpond_base::access::{Role, TenantLimits, Token, TokenHash};
 use millpond_base::class::ErrorClass;
-use millpond_base::id::{ClusterId, ClusterVersion, DataDirId, NodeId, ReplicaId, ShardId, ShardMapEpoch};
+use millpond_base::id::{ClusterId, ClusterVersion, DataDirId, NodeId, RaftIndex, ReplicaId, ShardId, ShardMapEpoch};
 use millpond_base::limits;
 use millpond_placement::{MemberState, MoveId, MoveReason, PlacementError, ReplicaMove, ShardMap};
 use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
 
 use super::{ClusterDecodeError, ClusterMember, decode, encode};
 
@@ -106,6 +107,15 @@ pub enum ClusterCommand {
     },
     /// Lets the first `total` shards take records, once every member has stored that they exist.
     OpenShards { total: u32 },
+    /// Adds, replaces or removes an object of the catalogue.
+    PutObject {
+        kind: String,
+        name: String,
+        /// The object's current version, or 0 if it must not exist.
+        expects: RaftIndex,
+        /// `None` removes the object.
+        value: Option<ByteBuf>,
+    },
 }
 
 impl ClusterCommand {
@@ -118,6 +128,8 @@ impl ClusterCommand {
     pub fn min_cluster_version(&self) -> ClusterVersion {
         match self {
             Self::RaiseLevel { level: cluster_version } => *cluster_version,
+            Self::PutObject { .. } => ClusterVersion::TIERING,
+            Self::CreateToken { token, .. } if token.grant.roles.contains(&Role::Delete) => ClusterVersion::TIERING,
             Self::CreateToken { .. } | Self::RevokeToken { .. } | Self::SetTenant { .. } => ClusterVersion::ACCESS,
             Self::AddShards { .. } | Self::OpenShards { .. } => ClusterVersion::SCALING,
             Self::Form { .. }
@@ -189,6 +201,8 @@ pub enum ClusterCommandOutcome {
     ShardsAdded { total: u32 },
     /// The first `total` shards became writable.
     ShardsOpened { total: u32 },
+    /// An object of the catalogue was added, replaced or removed.
+    CatalogueChanged,
     /// The command was rejected and the state is unchanged.
     Refused { why: ClusterCommandError },
 }
@@ -326,6 +340,24 @@ pub enum ClusterCommandError {
         "every node must be connected to add shards, but node {node} is not: start it or remove it, then try again"
     )]
     NodeDisconnected { node: NodeId },
+    #[error(
+        "the cluster version does not support deletes or tiering yet: run `millpond upgrade finish` once every node runs this build"
+    )]
+    NoCatalogue,
+    #[error("the {kind} `{name}` has just changed; try again")]
+    ObjectChanged { kind: String, name: String },
+    #[error(
+        "the object has {bytes} bytes, but the limit is {}, and {} for its name",
+        limits::CATALOGUE_OBJECT_BYTES_MAX,
+        limits::CATALOGUE_NAME_BYTES_MAX
+    )]
+    ObjectTooLarge { bytes: usize },
+    #[error(
+        "the cluster can store at most {} objects of the kind `{kind}`, with {} bytes in total",
+        limits::CATALOGUE_OBJECTS_PER_KIND_MAX,
+        limits::CATALOGUE_BYTES_PER_KIND_MAX
+    )]
+    CatalogueFull { kind: String },
     /// A replica id, a move id or the shard map epoch would overflow.
     #[error(
         "cannot change the cluster: the counter for replica ids, move ids or shard map epochs has reached its maximum"
@@ -346,6 +378,7 @@ impl ClusterCommandError {
             | Self::NodeBusy { .. }
             | Self::NotEmpty { .. }
             | Self::ShardCountChanged { .. }
+            | Self::ObjectChanged { .. }
             | Self::InMove { .. } => ErrorClass::Retry,
             Self::OtherCluster { .. }
             | Self::InvalidMembers { .. }
@@ -381,6 +414,9 @@ impl ClusterCommandError {
             | Self::ShardsFixed
             | Self::InvalidShardCount { .. }
             | Self::NodeDisconnected { .. }
+            | Self::NoCatalogue
+            | Self::ObjectTooLarge { .. }
+            | Self::CatalogueFull { .. }
             | Self::IdsExhausted => ErrorClass::Refuse,
         }
     }

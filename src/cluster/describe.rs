@@ -32,6 +32,8 @@ impl fmt::Display for ClusterCommand {
             Self::SetTenant { tenant, limits: Some(limits) } => describe_limits(f, tenant, *limits),
             Self::AddShards { total, .. } => write!(f, "raise the number of shards to {total}"),
             Self::OpenShards { total } => write!(f, "open {total} shards for writes"),
+            Self::PutObject { kind, name, value: Some(_), .. } => write!(f, "store the {kind} `{name}`"),
+            Self::PutObject { kind, name, value: None, .. } => write!(f, "remove the {kind} `{name}`"),
         }
     }
 }

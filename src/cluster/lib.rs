@@ -10,12 +10,14 @@
 //!
 //! A command is encoded as MessagePack `[version, command]`, and a snapshot as `[version, state]`. Every release reads version 3; higher
 //! versions require a higher cluster version. Once shards were added, `[initial, writable]` with the shard counts follows the
-//! snapshot. The enclosing format checksums all of them.
+//! snapshot. Once the catalogue is used, it follows those counts, or nil in their place. The enclosing format checksums all of them.
 
 mod apply;
+mod catalogue;
 mod command;
 mod describe;
 mod desired;
+mod erasure;
 mod formation;
 mod growth;
 mod reconcile;
@@ -30,8 +32,10 @@ use millpond_base::id::{ClusterId, ClusterVersion, DataDirId, NodeId, RaftIndex,
 use millpond_placement::{MemberState, MoveId, ReplicaIdAllocator, ReplicaMove, ShardMap, ShardPlacement};
 use serde::{Deserialize, Serialize};
 
+pub use catalogue::{Catalogue, CatalogueValue, UndecodableObject, Versioned};
 pub use command::{ClusterCommand, ClusterCommandError, ClusterCommandOutcome};
 pub use desired::{DesiredMembers, ReplicaAssignment};
+pub use erasure::{ErasureProgress, ReplicaErasure, StorageReport, StorageReports};
 pub use formation::{
     AnnouncedGeneration, BuildVersions, ClaimedCluster, ClusterFormation, DuplicateProcessDecision, FormationDecision,
     FormationError, FormationRecord, FormationSettings, HelloMessage, IncompatibleBuild, JoinRecord, Membership,
@@ -95,6 +99,9 @@ pub struct ClusterState {
     /// Set once shards were added. It is encoded after the state, because fields are positional and `access` may be omitted.
     #[serde(skip)]
     growth: Option<growth::ShardGrowth>,
+    /// Encoded after `growth`.
+    #[serde(skip)]
+    catalogue: Catalogue,
 }
 
 fn first_cluster_version() -> ClusterVersion {
@@ -150,6 +157,7 @@ impl Default for ClusterState {
             level: ClusterVersion::FIRST,
             access: TokensAndTenantLimits::default(),
             growth: None,
+            catalogue: Catalogue::default(),
         }
     }
 }
@@ -230,8 +238,11 @@ impl ClusterState {
     /// Encodes the whole state as a snapshot.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = encode(self.level, self);
-        if let Some(growth) = &self.growth {
-            rmp_serde::encode::write(&mut bytes, growth).expect("serializing plain data cannot fail");
+        if self.growth.is_some() || !self.catalogue.is_empty() {
+            rmp_serde::encode::write(&mut bytes, &self.growth).expect("serializing plain data cannot fail");
+        }
+        if !self.catalogue.is_empty() {
+            rmp_serde::encode::write(&mut bytes, &self.catalogue).expect("serializing plain data cannot fail");
         }
         bytes
     }
@@ -240,8 +251,9 @@ impl ClusterState {
     pub fn decode(bytes: &[u8]) -> Result<Self, ClusterDecodeError> {
         decode("a snapshot of the metadata group", bytes, |mut value| {
             let state = rmp_serde::from_read(&mut value)?;
-            let growth = if value.is_empty() { None } else { Some(rmp_serde::from_slice(value)?) };
-            Ok(Self { growth, ..state })
+            let growth = if value.is_empty() { None } else { rmp_serde::from_read(&mut value)? };
+            let catalogue = if value.is_empty() { Catalogue::default() } else { rmp_serde::from_slice(value)? };
+            Ok(Self { growth, catalogue, ..state })
         })
     }
 }

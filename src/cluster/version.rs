@@ -12,6 +12,7 @@
 //! | 4 | 0.2.0 | the `__tenant_id__` label in multi-tenant searches: cluster state format 6 |
 //! | 5 | after 0.2.0 | filters of field values: block format 4; backup manifest format 3; cluster state format 7 |
 //! | 6 | after 0.2.0 | bundles, split reads, added shards, raised stream limits, plain search: log format 4; snapshot format 3; backup manifest format 4; cluster state format 8 |
+//! | 7 | after 0.2.0 | the catalogue, tiering, deletes, tombstones: log format 5; snapshot format 4; backup manifest format 5; cluster state format 9 |
 
 use std::collections::BTreeMap;
 

@@ -22,6 +22,9 @@ pub struct RawRetentionSettings {
     age: Option<ConfigDuration>,
     bytes: Option<ByteSize>,
     #[serde(default)]
+    free: bool,
+    free_after: Option<ConfigDuration>,
+    #[serde(default)]
     rules: Vec<RetentionRuleConfig>,
 }
 
@@ -35,6 +38,10 @@ pub struct RetentionSettings {
     /// Each initial shard gets an equal share, above which its oldest segments are deleted, except for the newest. Added shards use the
     /// share of their family, whose oldest segments go first. `None` means no limit.
     pub bytes: Option<ByteSize>,
+    /// Whether the records that rules and tenant limits hide are also erased.
+    pub free: bool,
+    /// The time for which a new or changed rule only hides records. `None` means the default.
+    pub free_after: Option<ConfigDuration>,
     /// Shorter visibility periods for some streams. If several rules match, the shortest applies.
     pub rules: Vec<RetentionRuleConfig>,
 }
@@ -92,7 +99,10 @@ impl Serialize for ConfigStreamSelector {
 
 impl RawRetentionSettings {
     pub(super) fn resolve(self, file: &str) -> Result<RetentionSettings, ConfigError> {
-        let Self { age, bytes, rules } = self;
+        let Self { age, bytes, free, free_after, rules } = self;
+        if let Some(delay) = free_after {
+            check_range(file, "retention.free_after (ms)", millis(delay.0), 0, millis(limits::DELETE_DELAY_MAX))?;
+        }
         let (least, most) = limits::RETENTION_AGE_BOUNDS;
         for (key, age) in age
             .iter()
@@ -105,7 +115,7 @@ impl RawRetentionSettings {
             check_range(file, "retention.bytes", bytes.0, limits::RETENTION_BYTES_MIN, u64::MAX)?;
         }
         check_range(file, "retention.rules", rules.len() as u64, 0, limits::RETENTION_RULES_MAX as u64)?;
-        Ok(RetentionSettings { age, bytes, rules })
+        Ok(RetentionSettings { age, bytes, free, free_after, rules })
     }
 }
 

@@ -128,6 +128,8 @@ wire! {
         Copies = 15,
         /// Reads a block of a segment that the leader has sealed or compacted.
         Block = 16,
+        /// Reports the progress of deletes and the state of the disk, or checks that the node can read an object in the tier.
+        Storage = 17,
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use millpond_base::id::{NodeId, ShardId};
 use serde_json::{Map, Value, json};
 
-use super::partial::{PruningStats, ResultCacheCounts, ScanStats, ShardReadInfo, SkipCounts};
+use super::partial::{PruningStats, ResultCacheCounts, ScanStats, ShardReadInfo, SkipCounts, TierReadCounts};
 use super::plan::{Query, ShardOperation, ShardRequest};
 use super::responses::QueryTimings;
 use super::split::OffsetRange;
@@ -22,6 +22,7 @@ pub struct ShardExplainStats {
     pub pruning: PruningStats,
     pub read_info: ShardReadInfo,
     pub cache: ResultCacheCounts,
+    pub tier: TierReadCounts,
 }
 
 /// The execution details of a query.
@@ -43,6 +44,7 @@ struct StatsTotals {
     pruning: PruningStats,
     times: ShardReadInfo,
     cache: ResultCacheCounts,
+    tier: TierReadCounts,
     /// The results that cover a range of offsets.
     ranges: Vec<ShardExplainStats>,
 }
@@ -54,6 +56,7 @@ impl StatsTotals {
         self.pruning.add(&part.pruning);
         self.times.add_times(&part.read_info);
         self.cache.add(&part.cache);
+        self.tier.add(&part.tier);
         self.ranges.extend(part.read_info.offsets.map(|_| *part));
         self.replicas.insert((part.read_info.node, part.read_info.leads));
     }
@@ -91,6 +94,10 @@ impl StatsTotals {
             ("skipped", skipped.into()),
             ("cache", json!({ "hits": self.cache.hits, "misses": self.cache.misses })),
             ("read", read),
+            (
+                "tier",
+                json!({ "requests": self.tier.requests, "bytes": self.tier.bytes, "cachedBytes": self.tier.cached_bytes }),
+            ),
         ];
         fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
     }

@@ -5,6 +5,7 @@
 
 pub mod ast;
 pub mod capture;
+pub mod deletion;
 pub mod error;
 pub mod evaluate;
 pub mod exact;

@@ -288,7 +288,15 @@ impl ResultMerger {
         let PartialResult { shard, seen: scanned, weighed: pruning, made: read_info, found, outcome, .. } = partial;
         self.stats.add(&scanned);
         if let Some(parts) = &mut self.partial_stats {
-            parts.push(ShardExplainStats { shard, request, scanned, pruning, read_info, cache: outcome.cache });
+            parts.push(ShardExplainStats {
+                shard,
+                request,
+                scanned,
+                pruning,
+                read_info,
+                cache: outcome.cache,
+                tier: outcome.storage.tier,
+            });
         }
         self.parts += 1;
         let mut next = None;

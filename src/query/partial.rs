@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use millpond_base::id::{NodeId, ShardId};
+use millpond_base::id::{NodeId, RaftIndex, ShardId};
 use millpond_base::label::Labels;
 use millpond_base::limits::PARTIAL_BYTES_MAX;
 use serde::{Deserialize, Serialize, Serializer};
@@ -273,6 +273,42 @@ pub struct ReadOutcome {
     pub cache: ResultCacheCounts,
     /// If the read was split, the ranges to read instead, in offset order. The result then has no data.
     pub ranges: Vec<PlannedRange>,
+    /// Omitted if empty, which it always is before the cluster version `TIERING`.
+    #[serde(default, skip_serializing_if = "StorageOutcome::is_default")]
+    pub storage: StorageOutcome,
+}
+
+/// What a read found out about deletes and the tier.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StorageOutcome {
+    /// The shard's fence. Other replicas that read for the same query must have applied it too.
+    pub fence: RaftIndex,
+    pub tier: TierReadCounts,
+}
+
+impl StorageOutcome {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// A scan's reads from the tier.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TierReadCounts {
+    /// The ranged reads sent to the object store.
+    pub requests: u64,
+    /// The bytes that they returned.
+    pub bytes: u64,
+    /// The bytes that came from the node's cache instead.
+    pub cached_bytes: u64,
+}
+
+impl TierReadCounts {
+    pub fn add(&mut self, other: &Self) {
+        self.requests = self.requests.saturating_add(other.requests);
+        self.bytes = self.bytes.saturating_add(other.bytes);
+        self.cached_bytes = self.cached_bytes.saturating_add(other.cached_bytes);
+    }
 }
 
 impl ReadOutcome {

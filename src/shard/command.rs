@@ -5,7 +5,7 @@
 //! ```text
 //!   0 u8  magic and version, 0xB1
 //!   1 u8  tag (kind): 1 batch, 2 seal, 3 drop, 4 forget, 5 batch that may be stored partially, 6 like 5 with stream limits,
-//!         7 claims, 8 like 6 with raised stream limits
+//!         7 claims, 8 like 6 with raised stream limits, 9 fence, 10 tier
 //!   2 u16 zero
 //!   4 u32 crc32c of bytes 0..4 and 16.., which is everything except the stamp
 //!   8 u64 stamp: shard time in milliseconds since the Unix epoch; 0 until the leader sets it
@@ -29,14 +29,20 @@
 //!
 //! A forget continues with a u64: the number of newest idempotency keys to keep.
 //!
+//! A fence continues with the u64 index of an entry of the metadata group, then the name of a tenant, which may be empty.
+//!
+//! A tier command continues with a version byte (1) and a `TierEntry` in MessagePack.
+//!
 //! Older builds skip tags from 4 on as malformed. [`Command::wal_version`] returns the WAL version that keeps those builds from reading
 //! such an entry, and a leader proposes one only if the cluster version allows it. This build stops on a tag that it does not know.
 //!
 //! An empty payload is a new leader's first entry, not a command.
 
 use bytes::Bytes;
+use millpond_base::entry::TierEntry;
 use millpond_base::id::{IdempotencyKey, Offset, RaftIndex};
 use millpond_base::limits::{SHARDS_MAX, STREAMS_PER_TENANT_MAX, SUB_BATCHES_MAX};
+use millpond_base::versioned;
 use millpond_block::l0;
 
 use super::ShardError;
@@ -50,8 +56,11 @@ const BATCH_PARTIAL: u8 = 5;
 const BATCH_WITH_LIMITS: u8 = 6;
 const CLAIM: u8 = 7;
 const BATCH_WITH_RAISED_LIMITS: u8 = 8;
-const KINDS: [u8; 8] =
-    [BATCH, SEAL, DROP, EVICT_KEYS, BATCH_PARTIAL, BATCH_WITH_LIMITS, CLAIM, BATCH_WITH_RAISED_LIMITS];
+const FENCE: u8 = 9;
+const TIER: u8 = 10;
+const KINDS: [u8; 10] =
+    [BATCH, SEAL, DROP, EVICT_KEYS, BATCH_PARTIAL, BATCH_WITH_LIMITS, CLAIM, BATCH_WITH_RAISED_LIMITS, FENCE, TIER];
+const TIER_ENCODING: u8 = 1;
 const HEADER_BYTES: usize = 16;
 const SUB_HEADER_BYTES: usize = 32;
 const STREAM_LIMIT_BYTES: usize = 4;
@@ -63,8 +72,10 @@ const RESTORED: u32 = 1 << 31;
 const UNRAISED_STREAMS_MAX: u32 = STREAMS_PER_TENANT_MAX as u32;
 /// The WAL format version that tags 4 to 6 need.
 const PARTIAL_BATCHES_WAL_VERSION: u32 = 3;
+/// The WAL format version that tags 7 and 8 need.
+const CLAIMS_WAL_VERSION: u32 = 4;
 /// The WAL format version that supports every kind of shard command.
-const ALL_TAGS_WAL_VERSION: u32 = 4;
+const ALL_TAGS_WAL_VERSION: u32 = 5;
 
 /// A batch of one ingest request's records for one shard. A Raft entry can hold several.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -137,6 +148,21 @@ pub enum Command {
         /// The leader's clock when it proposed the command, in milliseconds since the Unix epoch.
         stamp: u64,
         claims: Vec<SubBatch>,
+    },
+    /// Makes later reads wait until their node has applied an entry of the metadata group. With index 0, it only reports its place in the
+    /// Raft log. Needs `ClusterVersion::TIERING`.
+    Fence {
+        /// The leader's clock when it proposed the command, in milliseconds since the Unix epoch.
+        stamp: u64,
+        index: RaftIndex,
+        /// The tenant whose active streams are forgotten, or empty.
+        forget_streams_of: String,
+    },
+    /// Adds an uploaded bundle to the tier, or replaces one. Needs `ClusterVersion::TIERING`.
+    Tier {
+        /// The leader's clock when it proposed the command, in milliseconds since the Unix epoch.
+        stamp: u64,
+        entry: TierEntry,
     },
 }
 
@@ -224,12 +250,34 @@ impl Command {
         finish(out)
     }
 
+    /// Encodes a [`Command::Fence`]. The leader fills in its timestamp later.
+    pub fn encode_fence(index: RaftIndex, forget_streams_of: &str) -> Bytes {
+        let mut out = begin(FENCE, 8 + forget_streams_of.len());
+        out.extend_from_slice(&index.0.to_le_bytes());
+        out.extend_from_slice(forget_streams_of.as_bytes());
+        finish(out)
+    }
+
+    /// Encodes a [`Command::Tier`]. The leader fills in its timestamp later.
+    pub fn encode_tier(entry: &TierEntry) -> Bytes {
+        let body = versioned::encode(TIER_ENCODING, entry);
+        let mut out = begin(TIER, body.len());
+        out.extend_from_slice(&body);
+        finish(out)
+    }
+
+    /// Returns true for a fence or a tier command. They are small and lead to less stored data, so backpressure does not apply to them.
+    pub fn is_control(payload: &[u8]) -> bool {
+        matches!(payload, [MAGIC, FENCE | TIER, ..])
+    }
+
     /// Returns the WAL format version needed to store this command, which keeps older builds that would skip the command from opening the
     /// WAL.
     pub fn wal_version(payload: &[u8]) -> u32 {
         match payload {
             [MAGIC, EVICT_KEYS..=BATCH_WITH_LIMITS, ..] => PARTIAL_BATCHES_WAL_VERSION,
-            [MAGIC, CLAIM..=u8::MAX, ..] => ALL_TAGS_WAL_VERSION,
+            [MAGIC, CLAIM | BATCH_WITH_RAISED_LIMITS, ..] => CLAIMS_WAL_VERSION,
+            [MAGIC, FENCE..=u8::MAX, ..] => ALL_TAGS_WAL_VERSION,
             _ => 0,
         }
     }
@@ -300,6 +348,16 @@ impl Command {
             }
             (EVICT_KEYS, [0, 0]) if payload.len() == HEADER_BYTES + 8 => {
                 Ok(Self::EvictKeys { stamp, keep: u64::from_le_bytes(field(payload, HEADER_BYTES)) })
+            }
+            (FENCE, [0, 0]) => {
+                let (index, tenant) = payload[HEADER_BYTES..].split_first_chunk().ok_or(malformed("fence"))?;
+                let forget_streams_of = String::from_utf8(tenant.to_vec()).map_err(|_| malformed("fence"))?;
+                Ok(Self::Fence { stamp, index: RaftIndex(u64::from_le_bytes(*index)), forget_streams_of })
+            }
+            (TIER, [0, 0]) => {
+                let entry =
+                    versioned::decode(TIER_ENCODING, &payload[HEADER_BYTES..]).map_err(|_| malformed("tier"))?;
+                Ok(Self::Tier { stamp, entry })
             }
             _ => Err(malformed("kind")),
         }

@@ -7,6 +7,7 @@
 mod claims;
 mod command;
 mod compact;
+mod erase;
 mod error;
 mod fetched;
 mod head;
@@ -14,13 +15,14 @@ mod keys;
 pub mod lifecycle;
 mod seal;
 mod streams;
+mod tier;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use claims::CLAIM_FLAG;
 use keys::{IdempotencyKeyEntry, IdempotencyKeys};
-use millpond_base::entry::{RaftPosition, ShardSnapshot};
+use millpond_base::entry::{RaftPosition, ShardSnapshot, TierEntry};
 use millpond_base::id::{IdempotencyKey, Offset, RaftIndex, ShardId, Term};
 use millpond_base::limits;
 use millpond_base::mutant;
@@ -30,10 +32,12 @@ use streams::ActiveStreams;
 
 pub use command::{Command, SubBatch};
 pub use compact::compact;
+pub use erase::erase;
 pub use error::ShardError;
 pub use fetched::verify_fetched;
 pub use head::{HeadBatch, HeadSize, HeadView};
 pub use seal::{SealJob, SealedBlock, VerifiedSegmentSummary, block_format};
+pub use tier::TierPolicy;
 
 /// Limits on a shard's state. They must be equal on all replicas, or the replicas diverge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,10 +75,23 @@ pub enum ShardApplyResult {
     Seal(Arc<SealJob>),
     /// A retention command was applied, whether or not it dropped any records.
     Dropped,
+    /// A fence or a tier command was applied.
+    Controlled(ControlOutcome),
     /// A leader's empty first entry, or an eviction of idempotency keys.
     Nothing,
     /// The payload is not a valid command. Every replica skips it in the same way.
     Malformed,
+}
+
+/// The result of a fence or a tier command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ControlOutcome {
+    /// The command's Raft entry.
+    pub position: RaftPosition,
+    /// The offset of the next record at that entry.
+    pub next_offset: Offset,
+    /// False if the command had no effect, because the shard changed after it was planned.
+    pub is_accepted: bool,
 }
 
 /// The result of applying one batch of an ingest request, with the idempotency key and batch number that identify it.
@@ -175,6 +192,10 @@ pub struct Shard {
     head: head::ShardHead,
     /// The number of claims applied since the last seal.
     unsealed_claims: u64,
+    tier: Arc<Vec<TierEntry>>,
+    fence: RaftIndex,
+    /// The last entry since the shard was restored that set the fence or changed the tier.
+    controlled: RaftIndex,
 }
 
 impl Shard {
@@ -192,6 +213,9 @@ impl Shard {
             streams: ActiveStreams::default(),
             head: head::ShardHead::default(),
             unsealed_claims: 0,
+            tier: Arc::default(),
+            fence: RaftIndex(0),
+            controlled: RaftIndex(0),
         }
     }
 
@@ -216,6 +240,9 @@ impl Shard {
             streams: ActiveStreams::decode(&snapshot.streams)?,
             head: head::ShardHead::default(),
             unsealed_claims: 0,
+            tier: Arc::new(snapshot.tier.clone()),
+            fence: snapshot.fence,
+            controlled: RaftIndex(0),
         })
     }
 
@@ -265,9 +292,32 @@ impl Shard {
             Command::Drop { stamp, below } => {
                 self.advance_time(stamp);
                 self.drop_below(below);
+                self.drop_expired_tier();
                 ShardApplyResult::Dropped
             }
+            Command::Fence { stamp, index, forget_streams_of } => {
+                self.advance_time(stamp);
+                self.fence = self.fence.max(index);
+                self.streams.forget(&forget_streams_of);
+                self.control_outcome(true, index > RaftIndex(0))
+            }
+            Command::Tier { stamp, entry } => {
+                self.advance_time(stamp);
+                let is_accepted = self.apply_tier(self.applied.term, entry);
+                self.control_outcome(is_accepted, is_accepted)
+            }
         }
+    }
+
+    fn control_outcome(&mut self, is_accepted: bool, is_change: bool) -> ShardApplyResult {
+        if is_change {
+            self.controlled = self.applied.index;
+        }
+        ShardApplyResult::Controlled(ControlOutcome {
+            position: self.applied,
+            next_offset: self.next_offset,
+            is_accepted,
+        })
     }
 
     /// Drops the records below an offset, if they are all covered by applied seal commands. This does not depend on whether their segment
@@ -338,9 +388,9 @@ impl Shard {
     }
 
     /// Applies a seal command: returns a job that writes the unsealed records to a segment. The requested compaction is skipped if
-    /// retention has dropped part of its range since it was proposed, because its output would bring those records back.
+    /// part of its range was dropped or tiered since it was proposed, because its output would bring those records back.
     fn cut(&mut self, hold: RaftIndex, merge: Option<(Offset, Offset)>) -> SealJob {
-        let compaction = merge.filter(|(from, to)| *from >= self.first_offset && *to < self.cut_offset);
+        let compaction = merge.filter(|(from, to)| *from >= self.first_local() && *to < self.cut_offset);
         let batches = self.head.cut();
         let start = batches.iter().next().map_or(self.next_offset, |batch| batch.base());
         let end = batches.iter().last().map_or(self.next_offset, |batch| batch.end());
@@ -363,6 +413,8 @@ impl Shard {
             time: self.time,
             keys: self.keys.capture(),
             streams: self.streams.clone(),
+            tier: Arc::clone(&self.tier),
+            fence: self.fence,
             batches,
         }
     }
@@ -384,6 +436,16 @@ impl Shard {
     /// Returns the lowest offset that retention has not dropped.
     pub fn first_offset(&self) -> Offset {
         self.first_offset
+    }
+
+    /// Returns the entry of the metadata group that a node must have applied to read the shard, because it hides or restores records.
+    pub fn fence(&self) -> RaftIndex {
+        self.fence
+    }
+
+    /// Returns true if an entry after `sealed` set the fence or changed the tier.
+    pub fn has_control_after(&self, sealed: RaftIndex) -> bool {
+        self.controlled > sealed
     }
 
     /// Returns the offset of the next record to be stored.

@@ -54,7 +54,8 @@ pub trait SegmentLifecycleContext {
     fn progress(&self) -> Option<ReplicaProgress>;
     /// Returns the lowest match index of the responsive followers, if there are any.
     fn slowest_follower(&self) -> Option<RaftIndex>;
-    /// Returns the replica's segments in offset order, including expired ones that the newest snapshot still lists.
+    /// Returns the shard's tiered bundles and the replica's other segments in offset order, including expired ones that the newest snapshot
+    /// still lists.
     fn segments(&self) -> Vec<SegmentStatus>;
     /// Returns true if every node with a replica of the shard has disk space for a compaction, and no such peer is stopping.
     fn has_disk_space(&self) -> bool;
@@ -80,6 +81,8 @@ pub struct ReplicaProgress {
     /// The lowest offset that retention has not dropped.
     pub first_offset: Offset,
     pub next_offset: Offset,
+    /// True if the fence was set or the tier has changed since the newest snapshot. Tiered files are deleted only after the next one.
+    pub has_unsaved_control: bool,
     /// The latest leader timestamp in the applied commands, in milliseconds since the Unix epoch.
     pub shard_time: u64,
     /// The uncompressed size of the in-memory records that are not yet being written to a segment.
@@ -128,6 +131,8 @@ pub enum Event {
     KeyCheck { tick: u64 },
     /// The node requests a seal. With `force_trim` the WAL is full, so the next trim does not wait for slow followers.
     SealRequested { force_trim: bool },
+    /// The entries through this one hold deleted data. They must be sealed and trimmed, even if a follower still needs them.
+    TrimRequired { through: RaftIndex },
     /// Whether the replica got the node's permit to compact the offsets in `range`. The response to [`Effect::AcquireCompactionSlot`].
     CompactionSlot { range: (Offset, Offset), acquired: bool },
     /// The seal command is being proposed to Raft, and `ticket` identifies the proposal. The response to [`Effect::ProposeSeal`].
@@ -262,6 +267,7 @@ impl SegmentLifecycle {
                 self.force_trim |= force_trim;
                 self.request_seal(context, out);
             }
+            Event::TrimRequired { through } => self.require_trim(through, context, out),
             Event::CompactionSlot { range, acquired } => self.propose_seal(acquired.then_some(range), context, out),
             Event::SealProposed { ticket } => self.proposed = Some(ticket),
             Event::ProposalFailed { ticket } => self.proposed = self.proposed.filter(|proposed| *proposed != ticket),
@@ -270,7 +276,7 @@ impl SegmentLifecycle {
                 self.enqueue(PendingSeal { through, hold, compacts, stage: SealStage::Segment, dispatched: false });
                 self.dispatch(context, out);
             }
-            Event::MetadataApplied => self.check_metadata_snapshot(context, out),
+            Event::MetadataApplied => self.snapshot_metadata(limits::METADATA_ENTRIES_PER_SNAPSHOT, context, out),
             Event::Resumed => self.dispatch(context, out),
             Event::DispatchFailed => self.recall(None),
             Event::WorkerStarted(stage) => {
@@ -331,7 +337,7 @@ impl SegmentLifecycle {
         let segments = context.segments();
         if let Some(below) = progress.expired_below(&self.options.retention, &segments, context.wall_clock()) {
             out.push(Effect::ProposeDrop { below });
-        } else if progress.needs_seal_to_delete(&segments) {
+        } else if progress.has_unsaved_control || progress.needs_seal_to_delete(&segments) {
             self.request_seal(context, out);
         }
     }
@@ -381,10 +387,20 @@ impl SegmentLifecycle {
         }
     }
 
-    /// Starts a snapshot of the metadata group if one is due and none is in progress.
-    fn check_metadata_snapshot(&mut self, context: &dyn SegmentLifecycleContext, out: &mut Vec<Effect>) {
+    fn require_trim(&mut self, through: RaftIndex, context: &dyn SegmentLifecycleContext, out: &mut Vec<Effect>) {
+        let Some(ReplicaProgress { applied, sealed, .. }) = context.progress() else { return };
+        match (sealed >= through, applied >= through) {
+            (true, _) => out.extend([Effect::Evict { through }, Effect::Trim { through }, Effect::Publish]),
+            (false, true) if self.options.has_records => self.request_seal(context, out),
+            (false, true) => self.snapshot_metadata(1, context, out),
+            (false, false) => {}
+        }
+    }
+
+    /// Starts a snapshot of the metadata group if it would cover this many new entries and none is in progress.
+    fn snapshot_metadata(&mut self, entries: u64, context: &dyn SegmentLifecycleContext, out: &mut Vec<Effect>) {
         let Some(ReplicaProgress { applied: through, sealed, .. }) = context.progress() else { return };
-        if self.seals.is_empty() && through.0.saturating_sub(sealed.0) >= limits::METADATA_ENTRIES_PER_SNAPSHOT {
+        if self.seals.is_empty() && through.0.saturating_sub(sealed.0) >= entries {
             let hold = RaftIndex(through.0.saturating_sub(limits::METADATA_ENTRIES_KEPT));
             self.enqueue(PendingSeal { through, hold, compacts: false, stage: SealStage::Snapshot, dispatched: false });
             out.push(Effect::CaptureMetadata);

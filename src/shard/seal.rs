@@ -8,9 +8,10 @@
 //! passes.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond_base::entry::{RaftPosition, SegmentMeta, ShardSnapshot};
+use millpond_base::entry::{RaftPosition, SegmentMeta, ShardSnapshot, TierEntry};
 use millpond_base::id::{ClusterVersion, Offset, RaftIndex, ShardId};
 use millpond_base::limits::SEAL_RAW_BYTES_MAX;
 use millpond_base::mutant;
@@ -42,6 +43,8 @@ pub struct SealJob {
     pub(super) time: u64,
     pub(super) keys: IdempotencyKeyList,
     pub(super) streams: ActiveStreams,
+    pub(super) tier: Arc<Vec<TierEntry>>,
+    pub(super) fence: RaftIndex,
     pub(super) batches: HeadView,
 }
 
@@ -87,6 +90,11 @@ impl SealJob {
         self.first_offset
     }
 
+    /// Returns the lowest offset that was neither dropped nor in the tier at the seal.
+    pub fn first_local(&self) -> Offset {
+        super::tier::first_local(&self.tier, self.first_offset)
+    }
+
     /// Returns the last entry that all responsive replicas had when the seal was proposed.
     pub fn hold(&self) -> RaftIndex {
         self.hold
@@ -108,9 +116,9 @@ impl SealJob {
     }
 
     /// Returns the shard's snapshot as of the seal command's Raft entry. `segments` must list all earlier segments and the one that this
-    /// job wrote. Segments that retention had dropped by that entry are left out.
+    /// job wrote. Segments that were dropped or tiered by that entry are left out.
     pub fn snapshot(&self, mut segments: Vec<SegmentMeta>) -> ShardSnapshot {
-        segments.retain(|segment| segment.to >= self.first_offset);
+        segments.retain(|segment| segment.to >= self.first_local());
         ShardSnapshot {
             shard: self.shard,
             position: self.position,
@@ -119,6 +127,8 @@ impl SealJob {
             time: self.time,
             segments,
             bundles: Vec::new(),
+            tier: self.tier.to_vec(),
+            fence: self.fence,
             keys: if mutant!(KeysNotInSnapshot) { Vec::new() } else { self.keys.encode() },
             streams: self.streams.encode(),
         }

@@ -84,6 +84,11 @@ impl ActiveStreams {
         streams.iter().map(|stream| known(stream).unwrap_or_else(|| stream.clone())).collect()
     }
 
+    /// Forgets the streams of a tenant, whose labels may be part of deleted records. They become active again with their next record.
+    pub(super) fn forget(&mut self, tenant: &str) {
+        self.tenants.remove(tenant);
+    }
+
     pub(super) fn encode(&self) -> Vec<Bytes> {
         let mut pieces = Vec::new();
         let (mut piece, mut entry) = (Vec::new(), Vec::new());

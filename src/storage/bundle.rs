@@ -96,6 +96,15 @@ impl Bundle {
     pub fn open(disk: &dyn Disk, shard: ShardId, meta: &BundleMeta) -> Result<Self, SegmentError> {
         let path = format!("{}/{}", shard_dir(shard), meta.name());
         let file = disk.open(&path, OpenMode::Read).map_err(failed("open", &path))?;
+        Self::open_file(file, path, shard, meta)
+    }
+
+    pub(crate) fn open_file(
+        file: Arc<dyn DiskFile>,
+        path: String,
+        shard: ShardId,
+        meta: &BundleMeta,
+    ) -> Result<Self, SegmentError> {
         let (seed, mut stored) = (seed(shard, &meta.span), [0; FOOTER_BYTES]);
         file.read_at(meta.file_bytes.saturating_sub(FOOTER_BYTES as u64), &mut stored)
             .map_err(failed("read", &path))?;
@@ -156,7 +165,7 @@ impl Bundle {
     }
 
     /// Reads bytes of the file without verifying them.
-    pub(crate) fn read(&self, from: u64, to: u64, part: &'static str) -> Result<Vec<u8>, SegmentError> {
+    pub fn read(&self, from: u64, to: u64, part: &'static str) -> Result<Vec<u8>, SegmentError> {
         let len = to.checked_sub(from).filter(|_| to <= self.meta.file_bytes).and_then(|len| usize::try_from(len).ok());
         let mut bytes = vec![0; len.ok_or_else(|| self.damaged(part))?];
         self.file.read_at(from, &mut bytes).map_err(failed("read", &self.path))?;

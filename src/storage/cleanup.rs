@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use millpond_base::entry::{BundleMeta, SegmentMeta, bundle_offsets, segment_name, segment_offsets};
+use millpond_base::entry::{
+    BundleMeta, SegmentMeta, ShardSnapshot, bundle_offsets, segment_name, segment_offsets, spans,
+};
 use millpond_base::id::{Offset, ShardId};
 
 use super::bundle;
@@ -11,6 +13,7 @@ use super::disk::{Disk, remove_if_exists};
 use super::error::FileError;
 use super::segment::{SegmentError, failed, shard_dir};
 use super::snapshot::{self, LatestSnapshot};
+use super::snapshot_transfer::PART_SUFFIX;
 
 type Offsets = (Offset, Offset);
 
@@ -46,7 +49,7 @@ pub fn remove_unregistered(
     remove_all(disk, shard, unlisted).map(drop)
 }
 
-/// Deletes the segments and bundles that end before offset `first`. Retention must have expired them, and the newest snapshot must not
+/// Deletes the segments and bundles that end before offset `first`. They must be expired or tiered, and the newest snapshot must not
 /// reference them. Returns the number of leased files.
 pub fn remove_below(disk: &dyn Disk, shard: ShardId, first: Offset) -> Result<usize, SegmentError> {
     let has_ended =
@@ -63,6 +66,54 @@ pub fn remove_replaced(disk: &dyn Disk, shard: ShardId, replaced: &BTreeSet<Offs
     let (segments, bundles) = (&stored.snapshot.segments, &stored.snapshot.bundles);
     let unneeded = unreferenced(disk, shard, replaced.iter().copied(), segments, bundles)?;
     Ok(remove_all(disk, shard, unneeded.into_iter().map(|(from, to)| segment_name(from, to)))?)
+}
+
+/// Deletes a bundle's file that no snapshot lists.
+pub fn remove_bundle(disk: &dyn Disk, shard: ShardId, bundle: &BundleMeta) -> Result<(), SegmentError> {
+    remove_all(disk, shard, [bundle.name()]).map(drop)
+}
+
+/// The state of a group's directory after [`purge`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PurgeOutcome {
+    /// It has only the newest snapshot and the files that it lists.
+    Purged,
+    /// The newest snapshot is damaged, or lists other files than the replica reads. Nothing was deleted.
+    SnapshotDiffers,
+    /// Files remain because a backup or another node is reading them.
+    Leased,
+    /// This segment is not listed, but may be the output of a compaction that has just begun. Nothing was deleted.
+    Unlisted(String),
+}
+
+/// Durably deletes everything that the replica does not read: older snapshots, replaced segments and bundles, and unfinished files.
+/// `listed` has its local segments and the spans of its bundles. No bundle may be in progress. A transfer in progress may fail.
+pub fn purge(disk: &dyn Disk, shard: ShardId, listed: &[SegmentMeta]) -> Result<PurgeOutcome, FileError> {
+    let LatestSnapshot { newest, damaged } = snapshot::latest(disk, shard)?;
+    let Some(stored) = newest.filter(|_| damaged.is_empty()) else { return Ok(PurgeOutcome::SnapshotDiffers) };
+    let ShardSnapshot { position, next_offset, segments, bundles, .. } = &stored.snapshot;
+    if spans(segments, bundles) != listed {
+        return Ok(PurgeOutcome::SnapshotDiffers);
+    }
+    let names = list(disk, shard)?;
+    let sealed = names.iter().filter_map(|name| segment_offsets(name)).filter(|(from, _)| from < next_offset);
+    let unneeded = unreferenced(disk, shard, sealed, segments, bundles)?;
+    let spans_several = |offsets: &&Offsets| listed.iter().filter(|span| span.overlaps(**offsets)).nth(1).is_some();
+    if let Some((from, to)) = unneeded.iter().find(spans_several) {
+        return Ok(PurgeOutcome::Unlisted(segment_name(*from, *to)));
+    }
+    let listed_bundles: BTreeSet<String> = bundles.iter().map(BundleMeta::name).collect();
+    let is_obsolete = |name: &String| match segment_offsets(name) {
+        Some(offsets) => unneeded.contains(&offsets),
+        None if name.ends_with(".bundle") => !listed_bundles.contains(name),
+        None => {
+            let is_unfinished = name.ends_with(".tmp") || name.ends_with(PART_SUFFIX);
+            is_unfinished || snapshot::index_of(name).is_some_and(|index| index < position.index)
+        }
+    };
+    let (leased, dir) = (remove_all(disk, shard, names.into_iter().filter(is_obsolete))?, shard_dir(shard));
+    disk.sync_dir(&dir).map_err(failed("sync", &dir))?;
+    Ok(if leased == 0 { PurgeOutcome::Purged } else { PurgeOutcome::Leased })
 }
 
 /// Returns the candidates that are neither in `segments` nor in a bundle. Any segment within a damaged bundle may be in it.

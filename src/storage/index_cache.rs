@@ -142,6 +142,12 @@ impl fmt::Debug for IndexCache {
     }
 }
 
+impl<T> CacheSlot<T> {
+    pub(crate) fn is_loaded(&self) -> bool {
+        locked(&self.held).is_some()
+    }
+}
+
 impl<T> Default for CacheSlot<T> {
     fn default() -> Self {
         Self { held: Mutex::new(None), is_used: AtomicBool::new(false) }

@@ -17,7 +17,9 @@ pub mod segment_list;
 pub mod snapshot;
 pub mod snapshot_edit;
 pub mod snapshot_transfer;
+mod sparse;
 #[cfg(test)]
 mod tests;
+pub mod tier;
 pub mod transfer;
 pub mod wal;

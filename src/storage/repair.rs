@@ -186,16 +186,11 @@ pub fn install_segments(
             return reject("the replacement does not match its manifest");
         }
     }
-    let metas = match (replacement.current(), replacements) {
-        // The replacement holds the same records, so only its length and hash can differ from the local segment's metadata.
-        ([own], [copy]) => vec![SegmentMeta { bytes: copy.bytes, hash: copy.hash, ..*own }],
-        _ => replacements.to_vec(),
-    };
     for copy in replacements {
         rename_part(disk, shard, &part(copy), &copy.name())?;
     }
-    metas.iter().try_for_each(|meta| Segment::open(disk, shard, meta).map(drop))?;
-    Ok(RepairOutcome::Done(replacement.commit(disk, metas)?))
+    replacements.iter().try_for_each(|meta| Segment::open(disk, shard, meta).map(drop))?;
+    Ok(RepairOutcome::Done(replacement.commit(disk, replacements.to_vec())?))
 }
 
 /// Rewrites the newest snapshot to describe the segment as `meta`, unless it already does. Returns the segments that the replica must now

@@ -19,6 +19,7 @@
 //! complete. Blocks are verified on every read, the index on open, and the whole file by [`Segment::verify`]. A segment that cannot be
 //! opened is represented by a placeholder, [`Segment::lost`], so that only reads of its records fail, and with an explicit error.
 
+mod encoder;
 mod index;
 pub(crate) mod meta;
 mod writer;
@@ -29,13 +30,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::{Xxh3, xxh3_64};
+use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_128};
 
+pub use self::encoder::{SegmentEncoder, header};
 pub use self::index::BlockIndexEntry;
 pub(crate) use self::index::field;
 use self::index::{decode_index, index_sum};
 pub use self::writer::SegmentWriter;
 use super::disk::{Disk, DiskFile, OpenMode, is_full, remove_if_exists};
+use super::sparse::SparseFile;
 use millpond_base::class::ErrorClass;
 use millpond_base::entry::{SegmentMeta, segment_name};
 use millpond_base::id::{Offset, ShardId};
@@ -167,6 +170,8 @@ fn unfinished(shard: ShardId, from: Offset) -> String {
 #[derive(Clone, Debug)]
 enum SegmentBody {
     Open(Arc<dyn DiskFile>),
+    /// The name of the object in the tier. A reader must download the blocks.
+    Tiered(Arc<str>),
     /// The reason that the file could not be opened.
     Lost(Arc<str>),
 }
@@ -185,8 +190,39 @@ impl Segment {
     /// Opens the segment that `meta` describes and verifies its index.
     pub fn open(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<Self, SegmentError> {
         let path = format!("{}/{}", shard_dir(shard), meta.name());
-        let damaged = |part| SegmentError::Damaged { file: path.clone(), part };
         let file = disk.open(&path, OpenMode::Read).map_err(failed("open", &path))?;
+        Self::open_file(file, path, shard, meta)
+    }
+
+    /// Opens a segment that is in memory, and verifies its hash and index.
+    pub fn from_bytes(shard: ShardId, meta: &SegmentMeta, bytes: Bytes) -> Result<Self, SegmentError> {
+        let path = format!("{}/{}", shard_dir(shard), meta.name());
+        if xxh3_128(&bytes) != meta.hash {
+            return Err(SegmentError::Damaged { file: path, part: "its hash does not match the manifest" });
+        }
+        Self::open_file(Arc::new(SparseFile::new(bytes.len() as u64, vec![(0, bytes)])), path, shard, meta)
+    }
+
+    /// Opens a segment in the tier from its index and footer.
+    pub(crate) fn tiered(
+        shard: ShardId,
+        meta: &SegmentMeta,
+        object: &Arc<str>,
+        tail: Bytes,
+    ) -> Result<Self, SegmentError> {
+        let pieces = vec![(0, Bytes::copy_from_slice(&header(shard))), (meta.bytes - tail.len() as u64, tail)];
+        let path = format!("the tier's object {object}");
+        let segment = Self::open_file(Arc::new(SparseFile::new(meta.bytes, pieces)), path, shard, meta)?;
+        Ok(Self { body: SegmentBody::Tiered(Arc::clone(object)), ..segment })
+    }
+
+    fn open_file(
+        file: Arc<dyn DiskFile>,
+        path: String,
+        shard: ShardId,
+        meta: &SegmentMeta,
+    ) -> Result<Self, SegmentError> {
+        let damaged = |part| SegmentError::Damaged { file: path.clone(), part };
         let len = file.len().map_err(failed("get the size of", &path))?;
         if len != meta.bytes || len < (HEADER_BYTES + FOOTER_BYTES) as u64 {
             return Err(damaged("its length does not match the manifest"));
@@ -265,6 +301,21 @@ impl Segment {
     /// Returns whether this is a placeholder for an unreadable segment.
     pub fn is_lost(&self) -> bool {
         matches!(self.body, SegmentBody::Lost(_))
+    }
+
+    /// Returns the name of the segment's object, if it is in the tier.
+    pub fn object(&self) -> Option<&Arc<str>> {
+        if let SegmentBody::Tiered(object) = &self.body { Some(object) } else { None }
+    }
+
+    /// Reads the whole file and verifies that it has this hash.
+    pub fn read_all(&self, hash: u128) -> Result<Vec<u8>, SegmentError> {
+        let mut bytes = vec![0; self.meta.bytes as usize];
+        self.read_at(0, &mut bytes)?;
+        if xxh3_128(&bytes) == hash {
+            return Ok(bytes);
+        }
+        Err(SegmentError::Damaged { file: self.path.to_string(), part: "its hash does not match the manifest" })
     }
 
     pub fn meta(&self) -> &SegmentMeta {
@@ -357,6 +408,7 @@ impl Segment {
     pub(crate) fn read_at(&self, at: u64, into: &mut [u8]) -> Result<(), SegmentError> {
         match &self.body {
             SegmentBody::Open(file) => file.read_at(at, into).map_err(failed("read", &self.path)),
+            SegmentBody::Tiered(_) => Err(failed("read", &self.path)(io::ErrorKind::WouldBlock.into())),
             SegmentBody::Lost(why) => {
                 let range = DamagedRecordRange::from_summary(&self.blocks[0].summary);
                 Err(SegmentError::Lost { file: self.path.to_string(), why: Arc::clone(why), range })

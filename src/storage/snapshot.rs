@@ -13,10 +13,12 @@
 //! 3 keys      the idempotency keys, as the shard encoded them
 //! 4 streams   the active streams, as the shard encoded them
 //! 5 state     the metadata group's state, in chunks; or in version 3, a shard's bundles, with 92 bytes each:
-//!             the span, encoded like a segment, u32 number of segments, u64 length of the bundle's file
+//!             the span, encoded like a segment, u32 number of segments, u64 length of the bundle's file;
+//!             or in version 4, chunks of the MessagePack array [bundles, tier, fence]
 //! ```
 //!
-//! A snapshot has version 3 only if it lists a bundle, and otherwise version 2. Version 1 is read but not written. It has no first
+//! A snapshot has version 4 only if it has a tier or a fence, version 3 if it lists a bundle, and otherwise version 2.
+//! Version 1 is read but not written. It has no first
 //! offset, which is read as 0 because that version never dropped records.
 //!
 //! A file is written under a temporary name, synced and renamed, and then its directory is synced, so a file with the final name is
@@ -39,7 +41,9 @@ use super::redb_backend::{CopyOnWriteBackend, RedbFileBackend};
 use super::segment::{field, meta, shard_dir};
 
 const VALUES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("values");
-const VERSION: u8 = 3;
+const VERSION: u8 = 4;
+/// The format of snapshots with bundles, but without a tier or a fence.
+const VERSION_3: u8 = 3;
 /// The format of snapshots without bundles, which every release reads.
 const VERSION_2: u8 = 2;
 /// The older snapshot format, whose header lacks the first retained offset.
@@ -132,8 +136,14 @@ pub struct LatestSnapshot<T> {
 
 /// Durably writes a shard's snapshot, replacing any with the same index.
 pub fn write(disk: &dyn Disk, snapshot: &ShardSnapshot, conf: &[u8]) -> Result<(), SnapshotError> {
+    let ShardSnapshot { bundles, tier, fence, .. } = snapshot;
+    let (version, rest) = if tier.is_empty() && *fence == RaftIndex(0) {
+        (if bundles.is_empty() { VERSION_2 } else { VERSION_3 }, encode_list(bundles, BUNDLE_BYTES, encode_bundle))
+    } else {
+        (VERSION, chunks(&rmp_serde::to_vec(&(bundles, tier, fence)).expect("serializing plain data cannot fail")))
+    };
     let image = SnapshotFileContents {
-        version: if snapshot.bundles.is_empty() { VERSION_2 } else { VERSION },
+        version,
         shard: snapshot.shard,
         position: snapshot.position,
         first_offset: snapshot.first_offset,
@@ -144,7 +154,7 @@ pub fn write(disk: &dyn Disk, snapshot: &ShardSnapshot, conf: &[u8]) -> Result<(
             encode_list(&snapshot.segments, meta::BYTES, meta::encode),
             snapshot.keys.clone(),
             snapshot.streams.clone(),
-            encode_list(&snapshot.bundles, BUNDLE_BYTES, encode_bundle),
+            rest,
         ],
     };
     image.write(disk)
@@ -180,8 +190,12 @@ pub(super) fn read_from(
     let [conf, segments, keys, streams, rest] = image.sections;
     let damaged = |part: &str| SnapshotError::Damaged { file: path.clone(), part: part.to_owned() };
     let segments = decode_list(&segments, meta::decode).ok_or_else(|| damaged("segments"))?;
-    let bundles = if image.version == VERSION { rest } else { Vec::new() };
-    let bundles = decode_list(&bundles, decode_bundle).ok_or_else(|| damaged("bundles"))?;
+    let rest = match image.version {
+        VERSION => rmp_serde::from_slice(&rest.concat()).ok(),
+        VERSION_3 => decode_list(&rest, decode_bundle).map(|bundles| (bundles, Vec::new(), RaftIndex(0))),
+        _ => Some(Default::default()),
+    };
+    let (bundles, tier, fence) = rest.ok_or_else(|| damaged("bundles"))?;
     let snapshot = ShardSnapshot {
         shard,
         position: image.position,
@@ -190,6 +204,8 @@ pub(super) fn read_from(
         time: image.time,
         segments,
         bundles,
+        tier,
+        fence,
         keys,
         streams,
     };
@@ -237,7 +253,7 @@ pub fn name(index: RaftIndex) -> String {
     format!("snapshot-{:020}.redb", index.0)
 }
 
-fn index_of(name: &str) -> Option<RaftIndex> {
+pub(super) fn index_of(name: &str) -> Option<RaftIndex> {
     name.strip_prefix("snapshot-")?.strip_suffix(".redb")?.parse().ok().map(RaftIndex)
 }
 
@@ -373,7 +389,7 @@ impl SnapshotFileContents {
 
     fn from_header(header: &[u8]) -> Option<(Self, [u32; 5])> {
         let first_offset = match (header.first(), header.len()) {
-            (Some(&(VERSION_2 | VERSION)), HEADER_BYTES) => Offset(u64::from_le_bytes(field(header, HEADER_BYTES_V1))),
+            (Some(&(VERSION_2..=VERSION)), HEADER_BYTES) => Offset(u64::from_le_bytes(field(header, HEADER_BYTES_V1))),
             (Some(&VERSION_1), HEADER_BYTES_V1) => Offset(0),
             _ => return None,
         };
@@ -509,6 +525,8 @@ mod tests {
             raw_bytes: at,
         };
         ShardSnapshot {
+            tier: Vec::new(),
+            fence: RaftIndex(0),
             shard: SHARD,
             position: RaftPosition { index: RaftIndex(index), term: Term(3) },
             first_offset: Offset(0),

@@ -84,6 +84,8 @@ fn restore(disk: &LossyDisk) -> Result<ShardSnapshot, SealError> {
 
 fn empty_snapshot() -> ShardSnapshot {
     ShardSnapshot {
+        tier: Vec::new(),
+        fence: Default::default(),
         shard: SHARD,
         position: RaftPosition::default(),
         first_offset: Offset(0),

@@ -36,18 +36,21 @@ pub enum Role {
     Read,
     /// May view and change the nodes and the cluster.
     Operate,
+    /// May delete records, and list and cancel delete requests.
+    Delete,
     /// Includes all other roles, and may manage access.
     Admin,
 }
 
 impl Role {
-    pub const ALL: [Self; 4] = [Self::Write, Self::Read, Self::Operate, Self::Admin];
+    pub const ALL: [Self; 5] = [Self::Write, Self::Read, Self::Operate, Self::Delete, Self::Admin];
 
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Write => "write",
             Self::Read => "read",
             Self::Operate => "operate",
+            Self::Delete => "delete",
             Self::Admin => "admin",
         }
     }
@@ -64,7 +67,9 @@ impl FromStr for Role {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let known = Self::ALL.into_iter().find(|role| role.as_str() == text);
-        known.ok_or_else(|| format!("`{}` is not a role, expected write, read, operate or admin", text.escape_debug()))
+        known.ok_or_else(|| {
+            format!("`{}` is not a role, expected write, read, operate, delete or admin", text.escape_debug())
+        })
     }
 }
 

@@ -102,6 +102,8 @@ pub(super) struct OpenChunk<'a> {
     pub(super) visible_from: Vec<Option<i64>>,
     /// The offsets that the scan reads, if the chunk also has others.
     pub(super) cut: Option<OffsetRange>,
+    /// The rows that delete requests hide.
+    pub(super) deleted: RowSelection,
 }
 
 impl ChunkFilters for &OpenChunk<'_> {
@@ -133,9 +135,12 @@ impl OpenChunk<'_> {
         outcome.map_err(|error| self.source.query_error(self.shard, &error))
     }
 
-    /// Selects the rows within a time range and the scan's offsets that belong to the queried streams and are not hidden by retention.
+    /// Selects the rows within a time range and the scan's offsets that belong to the queried streams and are neither expired nor deleted.
     pub(super) fn select_rows(&self, time: &RangeInclusive<i64>) -> Result<RowSelection, QueryError> {
         let mut rows = self.select_rows_by_time(time)?;
+        if !self.deleted.is_empty() {
+            rows = rows.without(&self.deleted);
+        }
         if let Some(cut) = self.cut {
             let offsets = self.with_location(self.records.offsets())?;
             rows.retain(|row| cut.contains(offsets[row]));
@@ -190,7 +195,7 @@ impl OpenChunk<'_> {
 
     /// Returns true if, for every stream in this batch or block, the query sees either all of its records or none.
     pub(super) fn has_no_partly_hidden_stream(&self) -> bool {
-        self.visible_from.iter().flatten().all(|from| *from <= self.span.min_timestamp)
+        self.deleted.is_empty() && self.visible_from.iter().flatten().all(|from| *from <= self.span.min_timestamp)
     }
 
     /// Removes the rows that fail the pipeline's leading filters.

@@ -6,6 +6,7 @@ use millpond_base::label::Labels;
 use millpond_base::limits::QUERY_BYTES_MAX;
 use millpond_block::rows::RecordsSummary;
 
+use super::chunk::OpenChunk;
 use crate::error::QueryError;
 use crate::partial::{NameValuePairs, PartialData, pairs};
 use crate::plan::{StreamsQuery, StreamsResultKind};
@@ -43,6 +44,13 @@ impl LabelLister {
     /// Returns true if all of these records are within the query's time range.
     pub(super) fn covers(&self, span: &RecordsSummary) -> bool {
         self.time.0 <= span.min_timestamp && span.max_timestamp <= self.time.1
+    }
+
+    /// Adds the streams that have a record left in a chunk from which records were deleted.
+    pub(super) fn read(&mut self, chunk: &OpenChunk<'_>) -> Result<(), QueryError> {
+        let rows = chunk.select_rows(&(i64::MIN..=i64::MAX))?;
+        let streams: BTreeSet<u32> = chunk.records.by_stream(&rows).map(|(stream, _)| stream).collect();
+        streams.into_iter().try_for_each(|stream| self.add(&chunk.records.streams()[stream as usize].labels))
     }
 
     pub(super) fn add(&mut self, labels: &Labels) -> Result<(), QueryError> {

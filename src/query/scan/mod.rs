@@ -23,6 +23,7 @@ mod step_counts;
 mod stream_filter;
 #[cfg(test)]
 mod tests;
+mod tier;
 mod windows;
 
 use std::sync::Arc;
@@ -30,6 +31,7 @@ use std::sync::Arc;
 pub use count::{group_labels, merged_labels};
 pub(super) use list::is_internal_label;
 
+use super::deletion::DeletionSet;
 use super::error::QueryError;
 use super::filters::CompiledStreamSelector;
 use super::frame_cache::FrameStore;
@@ -47,7 +49,7 @@ use count::WindowCounter;
 use field_scan::FieldScanner;
 use list::LabelLister;
 use millpond_base::entry::SegmentMeta;
-use millpond_base::id::{NodeId, Offset, ShardId};
+use millpond_base::id::{NodeId, Offset, RaftIndex, ShardId};
 use millpond_base::label::Labels;
 use millpond_block::rows::RecordsSummary;
 use millpond_block::selection::RowSelection;
@@ -55,11 +57,12 @@ use millpond_shard::{HeadBatch, HeadView};
 use millpond_storage::segment_list::SegmentList;
 use overview_scan::OverviewScanner;
 use pattern_scan::PatternScanner;
-use pending::{PendingQueue, PendingSource};
+use pending::{Pending, PendingQueue, PendingSource};
 use segment_results::{SegmentOperator, SegmentResults};
 use source::ChunkSource;
 use splitter::Splitter;
 use stream_filter::StreamFilter;
+use tier::TierReads;
 
 /// A read-only view of a shard's head and segments at one point in time, which a query scans.
 #[derive(Clone, Debug)]
@@ -71,8 +74,10 @@ pub struct ShardView {
     pub end: Offset,
     /// The in-memory records that the replica has applied from the Raft log and that are not in any of `segments`.
     pub head: HeadView,
-    /// The segments and bundles. The first ones may end before `first`.
+    /// The bundles in the tier, then the local segments and bundles. The first ones may end before `first`.
     pub segments: SegmentList,
+    /// The entry of the metadata group that the reader must have applied, so that it knows which records are deleted.
+    pub fence: RaftIndex,
 }
 
 impl ShardView {
@@ -92,6 +97,8 @@ pub struct ScanOptions {
     /// The cache for the results of single segments.
     pub results: Option<Arc<dyn ResultStore>>,
     pub extent: ReadExtent,
+    /// The delete requests whose records the scan leaves out.
+    pub deleted: Arc<DeletionSet>,
     /// The node that runs the scan. If the scan is split, what it has read counts towards this node's share.
     pub node: Option<NodeId>,
 }
@@ -99,6 +106,8 @@ pub struct ScanOptions {
 /// The batch or block that a scan is reading.
 struct CurrentChunk {
     span: RecordsSummary,
+    /// The offsets to read from it.
+    offsets: OffsetRange,
     source: ChunkSource,
 }
 
@@ -134,6 +143,9 @@ pub struct ShardScan {
     splitter: Option<Splitter>,
     /// The ranges into which the scan was split, if it was.
     ranges: Vec<PlannedRange>,
+    tier: TierReads,
+    /// The last offset of the segment that was last looked up in the result cache.
+    entered: Option<Offset>,
 }
 
 /// Tells a scan whether to continue, pause or stop. It is checked before each record that runs through the pipeline, because one batch or
@@ -167,7 +179,7 @@ impl ScanOperator {
     fn read(&mut self, chunk: &OpenChunk<'_>, control: ScanControlFn<'_>) -> Result<ChunkProgress, QueryError> {
         let whole = |matched| ChunkProgress { matched, remaining: RowSelection::default() };
         match self {
-            Self::List(_) => Ok(whole(0)),
+            Self::List(lister) => lister.read(chunk).map(|()| whole(0)),
             Self::Count(counter) => counter.read(chunk, control),
             Self::Aggregate(sampler) => sampler.read(chunk, control),
             Self::Overview(scanner) => scanner.read(chunk, &|| control() == ScanControl::Stop).map(whole),
@@ -322,7 +334,7 @@ impl ShardScan {
 
     /// Like [`ShardScan::new`], but with caches, or for a part of the shard.
     pub fn with_options(request: &ShardRequest, view: &ShardView, options: ScanOptions) -> Result<Self, QueryError> {
-        let ScanOptions { frames, results, extent, node } = options;
+        let ScanOptions { frames, results, extent, deleted, node } = options;
         if let ShardOperation::Offsets(OffsetQuery { from: Some(offset), .. }) = request.want
             && offset < view.first.0
         {
@@ -349,7 +361,9 @@ impl ShardScan {
         };
         let (&ShardView { shard, first, end, .. }, pending, paused) = (view, PendingQueue::new(), None);
         let (stats, pruning, required) = (ScanStats::default(), PruningStats::default(), operator.required());
-        let stream_filter = StreamFilter::new(request, selectors)?;
+        let stream_filter = StreamFilter::new(request, selectors, shard, &deleted)?;
+        let tier =
+            TierReads::new(&required, matches!(operator, ScanOperator::Collect(_) | ScanOperator::DetectFields(..)));
         let (offsets, splitter) = match extent {
             ReadExtent::Whole => (OffsetRange::ALL, None),
             ReadExtent::WholeOrSplit(policy) => {
@@ -357,7 +371,8 @@ impl ShardScan {
             }
             ReadExtent::Range(offsets) => (offsets, None),
         };
-        let (results, ranges) = (results.and_then(|store| SegmentResults::new(request, shard, store)), Vec::new());
+        let (results, ranges) =
+            (results.and_then(|store| SegmentResults::new(request, shard, deleted.version, store)), Vec::new());
         let mut scan = Self {
             shard,
             first,
@@ -374,12 +389,15 @@ impl ShardScan {
             results,
             splitter,
             ranges,
+            tier,
+            entered: None,
         };
         scan.enqueue_view(view);
         Ok(scan)
     }
 
-    /// Processes one batch, block or index. Returns true if there is more to do.
+    /// Processes one batch, block or index. Returns true if there is more to do. If the view has tiered data, check
+    /// [`ShardScan::needs_reads`] before the next step.
     ///
     /// # Errors
     /// `QueryError::Damaged` for corrupt data, `QueryError::Storage` for a failed read, and `QueryError::Memory` if the per-query memory
@@ -388,9 +406,9 @@ impl ShardScan {
         self.step_with(&|| ScanControl::Continue)
     }
 
-    /// Returns the memory used by the results so far, in bytes.
+    /// Returns the memory used by the results so far and by unused downloads, in bytes.
     pub fn bytes(&self) -> usize {
-        self.operator.bytes()
+        self.operator.bytes() + self.tier.fetched.bytes() as usize
     }
 
     /// Like [`ShardScan::step`], but lets `control` pause or cancel the step.
@@ -418,8 +436,8 @@ impl ShardScan {
     }
 
     /// Returns true if a segment's results came from the cache. A segment that the scan's offsets cut is never cached.
-    fn take_from_cache(&mut self, segment: &SegmentMeta) -> Result<bool, QueryError> {
-        let results = self.results.as_mut().filter(|_| self.offsets.covers(&segment.summary()));
+    fn take_from_cache(&mut self, segment: &SegmentMeta, offsets: OffsetRange) -> Result<bool, QueryError> {
+        let results = self.results.as_mut().filter(|_| offsets.covers(&segment.summary()));
         results
             .zip(self.operator.per_segment())
             .map_or(Ok(false), |(results, operator)| results.enter(segment, operator))
@@ -427,11 +445,8 @@ impl ShardScan {
 
     fn read_next(&mut self, control: ScanControlFn<'_>) -> Result<bool, QueryError> {
         if let Some((chunk, left)) = self.paused.take() {
-            let left = self.operator.resume(
-                &Self::open(self.shard, self.offsets, &mut self.stream_filter, &chunk)?,
-                left,
-                control,
-            )?;
+            let left =
+                self.operator.resume(&Self::open(self.shard, &mut self.stream_filter, &chunk)?, left, control)?;
             return Ok(self.finish_step(chunk, left));
         }
         let Some(next) = self.pending.pop() else { return Ok(false) };
@@ -441,34 +456,28 @@ impl ShardScan {
             self.skip_rest(next);
             return Ok(false);
         }
-        self.complete_segment_before(next.span.first_offset)?;
-        let chunk = match next.source {
-            PendingSource::Chunk(source) => CurrentChunk { span: next.span, source },
-            PendingSource::Entry(entry) => return self.expand(&entry).map(|()| !self.pending.is_empty()),
-        };
-        if let ScanOperator::List(lister) = &mut self.operator {
-            if chunk.source.is_lost() {
-                // This block's segment is lost, so its streams cannot be listed. Opening the block fails the query with the data loss
-                // error.
-                chunk.source.open(self.shard)?;
-            }
-            for stream in chunk.source.streams() {
-                if self.stream_filter.may_be_visible(stream, &chunk.span) {
-                    lister.add(&self.stream_filter.as_queried(stream).labels)?;
+        self.complete_segment_before(next.span.first_offset.max(next.offsets.start))?;
+        let Pending { span, offsets, first, source } = next;
+        let mut chunk = match source {
+            PendingSource::Chunk(source) => CurrentChunk { span, offsets, source },
+            PendingSource::Entry(entry) => {
+                let reads = self.expand(&entry, offsets)?;
+                if !reads.is_empty() {
+                    self.wait_for(Pending { span, offsets, first, source: PendingSource::Entry(entry) }, reads);
                 }
+                return Ok(!self.pending.is_empty());
             }
+        };
+        let tier_read = if let ChunkSource::Sealed(block) = &chunk.source { block.tier_read() } else { None };
+        let fetched = tier_read.as_ref().and_then(|read| self.tier.fetched.take(read));
+        if self.read_summary(&chunk)? {
             return Ok(!self.pending.is_empty());
         }
-        if let ScanOperator::Overview(scanner) = &mut self.operator
-            && !chunk.source.is_lost()
-            && self.offsets.covers(&chunk.span)
-        {
-            let streams = chunk
-                .source
-                .streams()
-                .map(|stream| (self.stream_filter.as_queried(stream), self.stream_filter.visible_from(stream)));
-            if scanner.add_from_summary(&chunk.span, streams) {
-                return Ok(!self.pending.is_empty());
+        if let (Some(read), ChunkSource::Sealed(block)) = (tier_read, &mut chunk.source) {
+            block.fetched = fetched;
+            if block.fetched.is_none() {
+                self.wait_for(Pending { span, offsets, first, source: PendingSource::Chunk(chunk.source) }, vec![read]);
+                return Ok(true);
             }
         }
         let mut filters = UnreadChunk { source: &chunk.source, streams: &mut self.stream_filter };
@@ -479,22 +488,49 @@ impl ShardScan {
             }
             return Ok(!self.pending.is_empty());
         }
-        let taken =
-            self.operator.read(&Self::open(self.shard, self.offsets, &mut self.stream_filter, &chunk)?, control)?;
+        let taken = self.operator.read(&Self::open(self.shard, &mut self.stream_filter, &chunk)?, control)?;
         self.record_stats(&chunk, taken.matched);
         Ok(self.finish_step(chunk, taken.remaining))
     }
 
+    /// Returns true if the operator could process a chunk from its index entry alone.
+    fn read_summary(&mut self, chunk: &CurrentChunk) -> Result<bool, QueryError> {
+        let Self { operator, stream_filter: filter, .. } = self;
+        let CurrentChunk { span, offsets, source } = chunk;
+        // A lost segment has no known streams. Opening its block fails the query with the data loss error.
+        let mut is_described = || !source.is_lost() && !filter.may_have_deleted(span, source.streams());
+        match operator {
+            ScanOperator::List(lister) if is_described() => {
+                for stream in source.streams() {
+                    if filter.may_be_visible(stream, span) {
+                        lister.add(&filter.as_queried(stream).labels)?;
+                    }
+                }
+                Ok(true)
+            }
+            ScanOperator::Overview(scanner) if offsets.covers(span) && is_described() => {
+                let streams = source.streams().map(|stream| (filter.as_queried(stream), filter.visible_from(stream)));
+                Ok(scanner.add_from_summary(span, streams))
+            }
+            ScanOperator::List(_)
+            | ScanOperator::Overview(_)
+            | ScanOperator::Collect(_)
+            | ScanOperator::Count(_)
+            | ScanOperator::Aggregate(_)
+            | ScanOperator::DetectFields(..) => Ok(false),
+        }
+    }
+
     fn open<'a>(
         shard: ShardId,
-        offsets: OffsetRange,
         wants: &mut StreamFilter,
         chunk: &'a CurrentChunk,
     ) -> Result<OpenChunk<'a>, QueryError> {
-        let (source, records) = (&chunk.source, chunk.source.open(shard)?);
+        let (&CurrentChunk { span, offsets, ref source }, records) = (chunk, chunk.source.open(shard)?);
         let visible_from = records.streams().iter().map(|stream| wants.visible_from(stream)).collect();
-        let (span, cut) = (chunk.span, (!offsets.covers(&chunk.span)).then_some(offsets));
-        Ok(OpenChunk { shard, source, span, records: wants.records_as_queried(records), visible_from, cut })
+        let deleted = wants.deleted_rows(&span, &records).map_err(|error| source.query_error(shard, &error))?;
+        let cut = (!offsets.covers(&span)).then_some(offsets);
+        Ok(OpenChunk { shard, source, span, records: wants.records_as_queried(records), visible_from, cut, deleted })
     }
 
     /// Saves the chunk's unprocessed rows, if any. Returns true if there is more to do.
@@ -538,7 +574,11 @@ impl ShardScan {
             // The ranges will consider everything again.
             (stats.blocks_matched, stats.batches_matched, pruning) = Default::default();
         }
-        let outcome = ReadOutcome { cache: results.map(|results| results.counts()).unwrap_or_default(), ranges };
+        let outcome = ReadOutcome {
+            cache: results.map(|results| results.counts()).unwrap_or_default(),
+            ranges,
+            ..ReadOutcome::default()
+        };
         PartialResult { seen: stats, weighed: pruning, outcome, ..PartialResult::new(shard, end.0, found) }
     }
 }

@@ -5,13 +5,13 @@
 //! which the segment affects no others. An instant query has no grid. It shares the totals of segments that lie wholly in its window.
 //!
 //! Retention cutoffs move with the clock, so the key omits them too. It says which filters hide their streams in the whole segment. A
-//! segment that a cutoff falls into is not cached.
+//! segment that a cutoff falls into is not cached. The key has the version of the delete requests, because erasing changes no digest.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
 
 use millpond_base::entry::SegmentMeta;
-use millpond_base::id::ShardId;
+use millpond_base::id::{RaftIndex, ShardId};
 use millpond_base::limits::RESULT_CACHE_REFUSALS_MAX;
 use millpond_base::mutant;
 use millpond_base::retention::HiddenRecordsFilter;
@@ -59,7 +59,12 @@ pub(super) struct SegmentResults {
 
 impl SegmentResults {
     /// Returns `None` if the results of `request` are not cached. Those that keep every sample are too large.
-    pub(super) fn new(request: &ShardRequest, shard: ShardId, store: Arc<dyn ResultStore>) -> Option<Self> {
+    pub(super) fn new(
+        request: &ShardRequest,
+        shard: ShardId,
+        deleted: RaftIndex,
+        store: Arc<dyn ResultStore>,
+    ) -> Option<Self> {
         let mut want = request.want.clone();
         let (points, window) = match &mut want {
             ShardOperation::Numbers(UnwrapQuery { keep, .. }) if keep.buffers_samples() => return None,
@@ -80,7 +85,7 @@ impl SegmentResults {
         let filters: Vec<_> = hidden.iter().map(|filter| (&filter.tenant, &filter.matchers)).collect();
         Some(Self {
             store,
-            query: encode(&(shard, &request.tenant, request.tenant_label, filters, want)).into(),
+            query: encode(&(shard, &request.tenant, request.tenant_label, filters, deleted, want)).into(),
             windows,
             cutoffs: hidden.iter().map(|filter| filter.before).collect(),
             recording: None,

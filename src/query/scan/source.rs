@@ -10,6 +10,7 @@ use millpond_block::rows::{RecordsSummary, Stream};
 use millpond_block::{BlockError, BlockReadAt};
 use millpond_shard::HeadBatch;
 use millpond_storage::segment::{DamagedRecordRange, Segment, SegmentError};
+use millpond_storage::tier::TierRead;
 
 use crate::error::QueryError;
 use crate::frame_cache::{FrameKey, FrameStore};
@@ -25,6 +26,8 @@ pub(super) struct SegmentBlockRef {
     pub(super) segment: Arc<Segment>,
     pub(super) block: usize,
     pub(super) frames: Option<Arc<dyn FrameStore>>,
+    /// For a block in the tier, its downloaded end: the whole block, or only its Bloom filters.
+    pub(super) fetched: Option<Bytes>,
 }
 
 impl SegmentBlockRef {
@@ -32,10 +35,22 @@ impl SegmentBlockRef {
     pub(super) fn len(&self) -> usize {
         self.segment.blocks()[self.block].bytes() as usize
     }
+
+    /// Returns the read that downloads the block, if it is in the tier.
+    pub(super) fn tier_read(&self) -> Option<TierRead> {
+        let (object, range) = (Arc::clone(self.segment.object()?), self.segment.blocks()[self.block].range());
+        Some(TierRead { object, range, is_index: false })
+    }
 }
 
 impl BlockReadAt for SegmentBlockRef {
     fn read_at(&self, at: usize, into: &mut [u8]) -> Result<(), BlockError> {
+        if let Some(fetched) = &self.fetched {
+            let start = (at + fetched.len()).checked_sub(self.len());
+            let bytes = start.and_then(|start| fetched.get(start..start + into.len()));
+            let truncated = BlockError::Truncated { have: self.len(), need: at + into.len() };
+            return bytes.map(|bytes| into.copy_from_slice(bytes)).ok_or(truncated);
+        }
         self.segment.read_part(self.block, at, into).map_err(|error| match error {
             error if error.is_damage() => BlockError::Truncated { have: self.len(), need: at + into.len() },
             error => BlockError::Storage { what: error.to_string() },

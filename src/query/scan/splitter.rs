@@ -7,6 +7,7 @@
 use millpond_base::id::NodeId;
 use millpond_base::limits::{SPLIT_BUNDLES_OPENED_MAX, SPLIT_PROBE_FACTOR};
 use millpond_block::rows::RecordsSummary;
+use millpond_storage::tier::Fetched;
 
 use super::{ScanOperator, ShardView};
 use crate::pipeline::RequiredContent;
@@ -57,13 +58,17 @@ impl Splitter {
     pub(super) fn plan(self, operator: &ScanOperator, read: u64) -> Vec<PlannedRange> {
         let Self { policy, view, node, bytes, .. } = self;
         let mut pieces = Vec::new();
-        for entry in view.segments.iter().filter(|entry| operator.may_hold(&entry.meta().summary())) {
+        for (entry, first) in
+            view.segments.with_first_offsets().filter(|(entry, _)| operator.may_hold(&entry.meta().summary()))
+        {
             let large = entry.as_bundle().filter(|_| entry.meta().raw_bytes > bytes / SPLIT_BUNDLES_OPENED_MAX);
-            // An unreadable bundle stays whole. The replica that scans it reports its own error, if any.
-            match large.and_then(|bundle| bundle.index().ok()) {
-                Some(index) => pieces.extend(index.segments.iter().map(|segment| segment.meta().summary())),
-                None => pieces.push(entry.meta().summary()),
-            }
+            // A bundle stays whole if it is unreadable or would have to be downloaded. The replica that scans it reports any error.
+            let spans = match large.and_then(|bundle| bundle.index(&Fetched::default()).ok()) {
+                Some(index) => index.segments.iter().map(|segment| segment.meta().summary()).collect(),
+                None => vec![entry.meta().summary()],
+            };
+            let spans = spans.into_iter().filter(|span| span.last_offset >= first.0);
+            pieces.extend(spans.map(|span| RecordsSummary { first_offset: span.first_offset.max(first.0), ..span }));
         }
         pieces.extend(batches(&view));
         let whole = OffsetRange { start: view.first.0, end: view.end.0 };

@@ -1,16 +1,21 @@
-//! Decides which streams a scan reads, and the timestamp before which retention rules hide the records of each.
+//! Decides which streams a scan reads, the timestamp before which retention rules hide the records of each, and which rows are deleted.
 //!
 //! Thousands of blocks share the same few streams, so the result is cached per stream. The index cache interns stream labels, so the cache is keyed
 //! by their address. Addresses affect only the hit rate, never the result.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use millpond_base::id::ShardId;
 use millpond_base::limits::SCAN_STREAMS_CACHED;
 use millpond_base::retention::HiddenRecordsFilter;
+use millpond_block::BlockError;
 use millpond_block::records::RecordReader;
 use millpond_block::rows::{RecordsSummary, Stream};
+use millpond_block::selection::RowSelection;
 
+use crate::deletion::{Deletion, DeletionSet, deleted_rows};
 use crate::error::QueryError;
 use crate::filters::CompiledStreamSelector;
 use crate::plan::ShardRequest;
@@ -70,6 +75,9 @@ pub(super) struct StreamFilter {
     hidden: Vec<CompiledExclusionRule>,
     cache: PerStreamCache<Option<i64>>,
     labeler: TenantLabeler,
+    shard: ShardId,
+    /// The delete requests of the queried tenants.
+    deletions: Vec<Arc<Deletion>>,
 }
 
 /// Adds the tenant label to streams, if the request asks for it.
@@ -86,10 +94,47 @@ impl TenantLabeler {
 }
 
 impl StreamFilter {
-    pub(super) fn new(request: &ShardRequest, selectors: Vec<CompiledStreamSelector>) -> Result<Self, QueryError> {
+    pub(super) fn new(
+        request: &ShardRequest,
+        selectors: Vec<CompiledStreamSelector>,
+        shard: ShardId,
+        deleted: &DeletionSet,
+    ) -> Result<Self, QueryError> {
         let hidden = request.hidden.iter().map(CompiledExclusionRule::new).collect::<Result<_, _>>()?;
         let labeler = TenantLabeler(request.tenant_label.then(PerStreamCache::default));
-        Ok(Self { tenant: request.tenant.clone(), selectors, hidden, cache: PerStreamCache::default(), labeler })
+        let is_queried = |deletion: &&Arc<Deletion>| {
+            request
+                .tenant
+                .as_ref()
+                .is_none_or(|tenants| tenants.split('|').any(|tenant| deletion.affects_tenant(tenant)))
+        };
+        let (tenant, deletions) =
+            (request.tenant.clone(), deleted.deletions.iter().filter(is_queried).cloned().collect());
+        Ok(Self { tenant, selectors, hidden, cache: PerStreamCache::default(), labeler, shard, deletions })
+    }
+
+    /// Returns true if a delete request may cover some of the records in `span` that the query reads.
+    pub(super) fn may_have_deleted<'s>(
+        &mut self,
+        span: &RecordsSummary,
+        mut streams: impl Iterator<Item = &'s Stream>,
+    ) -> bool {
+        let overlapping: Vec<_> =
+            self.deletions.iter().filter(|deletion| deletion.overlaps(self.shard, span)).cloned().collect();
+        let is_affected = |stream: &Stream| overlapping.iter().any(|deletion| deletion.affects(stream));
+        !overlapping.is_empty() && streams.any(|stream| self.visible_from(stream).is_some() && is_affected(stream))
+    }
+
+    /// Returns the rows of a batch or block that delete requests hide from the query.
+    pub(super) fn deleted_rows(
+        &mut self,
+        span: &RecordsSummary,
+        records: &RecordReader,
+    ) -> Result<RowSelection, BlockError> {
+        if !self.may_have_deleted(span, records.streams().iter()) {
+            return Ok(RowSelection::default());
+        }
+        deleted_rows(&self.deletions, self.shard, span, records)
     }
 
     /// Returns the tenants that the query reads, or `None` if it reads all.
@@ -112,12 +157,13 @@ impl StreamFilter {
 
     /// Returns the earliest timestamp of a stream's records that the query may see, or `None` if it may see none.
     pub(super) fn visible_from(&mut self, stream: &Stream) -> Option<i64> {
-        let Self { tenant, selectors, hidden, cache, labeler } = self;
+        let Self { tenant, selectors, hidden, cache, labeler, .. } = self;
         cache.get_or_insert_with(stream, || {
             let is_of = |tenants: &String| tenants.split('|').any(|tenant| *tenant == *stream.tenant);
             let is_selected = |queried: &Stream| selectors.iter().any(|selector| selector.matches(&queried.labels));
-            let wanted =
-                tenant.as_ref().is_none_or(is_of) && (selectors.is_empty() || is_selected(&labeler.label(stream)));
+            let wanted = !stream.is_erased()
+                && tenant.as_ref().is_none_or(is_of)
+                && (selectors.is_empty() || is_selected(&labeler.label(stream)));
             // Match the rules against the stored labels, without `__tenant_id__`, so that an access token sees the same streams however
             // many tenants it queries.
             let hiding = || hidden.iter().filter(|hidden| hidden.matches(stream)).map(|hidden| hidden.before);

@@ -13,7 +13,7 @@ mod schedule;
 
 use std::time::Duration;
 
-use millpond_base::id::NodeId;
+use millpond_base::id::{NodeId, RaftIndex};
 use millpond_base::limits::{SPLIT_BYTES_MIN, SPLIT_RANGES_MAX, SPLIT_RANGES_PER_CORE, SPLIT_SLOW_AFTER};
 use millpond_block::rows::RecordsSummary;
 use serde::{Deserialize, Serialize};
@@ -112,6 +112,13 @@ pub struct ReadOptions {
     pub extent: ReadExtent,
     /// Whether to use and fill the result cache.
     pub cache: bool,
+    /// The entry of the metadata group that the replica's node must have applied. Omitted if 0, so that older builds can decode the rest.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub fence: RaftIndex,
+}
+
+fn is_zero(index: &RaftIndex) -> bool {
+    index.0 == 0
 }
 
 impl ReadOptions {

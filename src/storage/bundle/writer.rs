@@ -99,6 +99,16 @@ impl BundleWriter {
         file.append(&run)
     }
 
+    /// Lists another encoding of segment number `segment` instead, such as one from which records were erased.
+    pub fn replace_segment(&mut self, segment: usize, meta: SegmentMeta) {
+        let old = std::mem::replace(&mut self.segments[segment], meta);
+        assert_eq!(
+            (old.offsets(), old.digest),
+            (meta.offsets(), meta.digest),
+            "a replacement must have the same records"
+        );
+    }
+
     fn take_sorted(&mut self) -> Vec<u64> {
         let mut entries = std::mem::take(&mut self.entries);
         entries.sort_unstable();

@@ -1,6 +1,7 @@
 //! The index of a segment: its streams, and the position and summary of each block.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use millpond_base::limits::{BLOCK_DECOMPRESSED_BYTES_MAX, SEGMENT_INDEX_BYTES_MAX};
 use millpond_base::record::{RecordsSummary, Stream};
@@ -22,6 +23,11 @@ impl BlockIndexEntry {
     /// Returns the block's size on disk.
     pub fn bytes(&self) -> u32 {
         self.len
+    }
+
+    /// Returns the block's place in the file.
+    pub fn range(&self) -> Range<u64> {
+        self.position..self.position + u64::from(self.len)
     }
 
     /// Returns the xxh3-64 of the block's bytes.

@@ -31,6 +31,8 @@ pub(crate) fn seal(disk: &LossyDisk, shard: ShardId, at: u64, bytes: &[u8]) -> S
 /// Writes a snapshot through `index` that references `segments`.
 pub(crate) fn write_snapshot(disk: &LossyDisk, shard: ShardId, index: u64, segments: &[SegmentMeta]) {
     let snapshot = ShardSnapshot {
+        tier: Vec::new(),
+        fence: Default::default(),
         shard,
         position: RaftPosition { index: RaftIndex(index), term: Term(2) },
         first_offset: Offset(0),

@@ -161,8 +161,27 @@ impl WalFilePool {
             self.reserves.push(PreallocatedWalFile { name: name.to_owned(), reserved: true, ..file });
             return Ok(());
         }
+        self.remove(&file)
+    }
+
+    pub(super) fn remove(&self, file: &PreallocatedWalFile) -> Result<(), StorageError> {
         self.disk.remove(&file.name).map_err(io_error("remove", &file.name))?;
         self.sync_dir()
+    }
+
+    /// Deletes the spares, and replaces the reserve files one at a time, so that recovery always finds one.
+    pub(super) fn replace_unused(&mut self) -> Result<(), StorageError> {
+        while let Some(spare) = self.spares.pop_front() {
+            self.remove(&spare)?;
+        }
+        for name in RESERVES {
+            if let Some(at) = self.reserves.iter().position(|reserve| reserve.name == name) {
+                let reserve = self.reserves.remove(at);
+                self.remove(&reserve)?;
+            }
+            self.restore_reserve()?;
+        }
+        Ok(())
     }
 
     pub(super) fn sync_dir(&self) -> Result<(), StorageError> {

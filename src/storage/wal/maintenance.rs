@@ -27,7 +27,41 @@ impl Wal {
         self.poison_on_error(report)
     }
 
+    /// Begins to remove everything from the disk that was trimmed before this call. Recycled files keep their old bytes, so the spares are
+    /// replaced now, and the files in use are deleted once [`Wal::maintain`] has freed them. Does nothing if
+    /// the last call had the same `round`.
+    ///
+    /// # Errors
+    /// The same as for [`Wal::maintain`].
+    pub fn begin_purge(&mut self, round: u64) -> Result<(), StorageError> {
+        if self.purge_round.replace(round) == Some(round) {
+            return Ok(());
+        }
+        self.flush()?;
+        self.purge_through = self.newest_file_generation;
+        let replaced = self.files.replace_unused();
+        self.poison_on_error(replaced)
+    }
+
+    /// Returns true until all files that existed at [`Wal::begin_purge`] are deleted.
+    pub fn is_purging(&self) -> bool {
+        self.wal_files.front().is_some_and(|oldest| oldest.header.generation <= self.purge_through)
+    }
+
+    /// Starts a new file if the current one must be purged.
+    fn leave_purged_tail(&mut self) -> Result<(), StorageError> {
+        if self.end().generation <= self.purge_through
+            && (self.files.capacities().next().is_some() || self.files.add_spare()?)
+            && let Some(file) = self.files.take()
+        {
+            self.rotate(file);
+            self.flush()?;
+        }
+        Ok(())
+    }
+
     fn maintain_flushed(&mut self) -> Result<WalMaintenanceReport, StorageError> {
+        self.leave_purged_tail()?;
         let mut recycled = 0;
         for _ in 0..GROUPS_TO_RECYCLE {
             recycled += self.release()?;
@@ -36,7 +70,8 @@ impl Wal {
             self.rewrite_live_records()?;
             self.preallocate()?;
             let unfinished = self.group_is_open() || self.first != self.first_durable;
-            if !unfinished || (self.bytes() <= self.options.bytes_max && self.space() == WalSpaceStatus::Ample) {
+            let has_space = self.bytes() <= self.options.bytes_max && self.space() == WalSpaceStatus::Ample;
+            if !unfinished || has_space && !self.is_purging() {
                 break;
             }
             if !self.group_is_open() {
@@ -67,7 +102,11 @@ impl Wal {
             let generation = oldest.header.generation;
             assert!(!self.wal_files.is_empty(), "the tail of the WAL must not be recycled");
             assert!(!self.index.needs(generation), "WAL generation {generation} still has live records");
-            self.files.recycle(oldest.file)?;
+            if generation <= self.purge_through {
+                self.files.remove(&oldest.file)?;
+            } else {
+                self.files.recycle(oldest.file)?;
+            }
             recycled += 1;
         }
         Ok(recycled)
@@ -132,7 +171,8 @@ impl Wal {
 
     /// Returns the shards that must be trimmed so that the oldest file can be recycled, largest first.
     fn pinning(&self) -> Vec<ShardId> {
-        if self.bytes() <= self.options.bytes_max / 2 || self.first == self.end().generation {
+        let is_small = self.bytes() <= self.options.bytes_max / 2;
+        if is_small && self.first > self.purge_through || self.first == self.end().generation {
             return Vec::new();
         }
         let mut holders: Vec<(u64, ShardId)> =

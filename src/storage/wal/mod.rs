@@ -278,6 +278,9 @@ pub struct Wal {
     first: u64,
     /// The oldest needed WAL file generation that is durably recorded on disk. Only older files may be recycled.
     first_durable: u64,
+    /// Files up to this generation may hold deleted data, so they are deleted instead of recycled.
+    purge_through: u64,
+    purge_round: Option<u64>,
     poisoned: bool,
 }
 

@@ -81,6 +81,8 @@ pub(super) fn open(
         pending,
         first,
         first_durable,
+        purge_through: 0,
+        purge_round: None,
         poisoned,
     };
     wal.preallocate()?;

@@ -32,6 +32,7 @@ fn shard_of(format: Option<BlockFormat>, chunks: &[Vec<LineWithFields>]) -> Shar
         }
     }
     ShardView {
+        fence: Default::default(),
         shard: ShardId(0),
         first: shard.first_offset(),
         end: shard.next_offset(),

@@ -83,8 +83,14 @@ pub(super) fn shard_fixture_on(disk: &LossyDisk, id: u32, batches: &[Vec<TestRec
         }
     }
     let (first, end) = (shard.first_offset(), shard.next_offset());
-    let view =
-        ShardView { shard: ShardId(id), first, end, head: shard.view(), segments: segments.into_iter().collect() };
+    let view = ShardView {
+        fence: Default::default(),
+        shard: ShardId(id),
+        first,
+        end,
+        head: shard.view(),
+        segments: segments.into_iter().collect(),
+    };
     ShardFixture { view, all }
 }
 

@@ -1,0 +1,84 @@
+//! A request to delete records, as the metadata group stores it.
+//!
+//! ```text
+//! Hidden ──grace period──► Erasing ──no replica has the records──► Purging ──no log, cache or object has them──► Done
+//! ```
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::RaftIndex;
+use crate::matcher::Matcher;
+
+/// The records that a request deletes. It often quotes the secret to be deleted, so it is not kept longer than they are.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeleteSelection {
+    /// A LogQL log query.
+    pub query: String,
+    /// The stream selector of the requester's grant, which also applies.
+    pub restriction: Vec<Matcher>,
+    /// Each shard's next offset at the time of the request. Records that arrive later are not deleted.
+    pub ends: Vec<u64>,
+}
+
+/// The progress of a delete request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DeleteStage {
+    /// The records are hidden. Cancelling the request restores them.
+    Hidden(DeleteSelection),
+    /// The records are hidden, and are being erased from segments and from the tier.
+    Erasing {
+        selection: DeleteSelection,
+        /// For each shard, a Raft index that follows all of the records. Every replica must trim its Raft log through it.
+        through: Vec<RaftIndex>,
+    },
+    /// No segment has the records. They and the query are being removed from the WAL, the caches and replaced objects.
+    Purging { through: Vec<RaftIndex> },
+    /// The records are gone since this time.
+    Done { at: i64 },
+}
+
+impl DeleteStage {
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Hidden(_) => "hidden",
+            Self::Erasing { .. } => "erasing",
+            Self::Purging { .. } => "purging",
+            Self::Done { .. } => "done",
+        }
+    }
+}
+
+/// A delete request. Times are in nanoseconds since the Unix epoch.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeleteRequest {
+    pub tenant: String,
+    /// The name of the principal that made the request.
+    pub requested_by: String,
+    /// The timestamps of the oldest and newest records to delete, both inclusive.
+    pub start: i64,
+    pub end: i64,
+    pub created: i64,
+    /// The end of the grace period.
+    pub erase_at: i64,
+    /// The time by which the records must be gone.
+    pub deadline: i64,
+    pub stage: DeleteStage,
+}
+
+impl DeleteRequest {
+    /// Returns the records that queries must hide, or `None` once no segment has them.
+    pub fn selection(&self) -> Option<&DeleteSelection> {
+        match &self.stage {
+            DeleteStage::Hidden(selection) | DeleteStage::Erasing { selection, .. } => Some(selection),
+            DeleteStage::Purging { .. } | DeleteStage::Done { .. } => None,
+        }
+    }
+
+    pub fn is_done(&self) -> bool {
+        matches!(self.stage, DeleteStage::Done { .. })
+    }
+
+    pub fn is_overdue(&self, now: i64) -> bool {
+        !self.is_done() && now > self.deadline
+    }
+}

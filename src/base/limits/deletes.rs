@@ -1,0 +1,47 @@
+//! Limits of the catalogue, of delete requests and of erasure.
+
+use std::time::Duration;
+
+use super::{KIB, MIB};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+/// The maximum size of one object in the catalogue. A command that stores it fits in a Raft entry.
+pub const CATALOGUE_OBJECT_BYTES_MAX: usize = 64 * KIB;
+/// The maximum length of an object's name.
+pub const CATALOGUE_NAME_BYTES_MAX: usize = 255;
+/// The maximum number of objects of one kind. There is one for each tenant with its own retention.
+pub const CATALOGUE_OBJECTS_PER_KIND_MAX: usize = 16_384;
+/// The maximum total size of the objects of one kind. Every node keeps them in memory, and writes them with each metadata snapshot.
+pub const CATALOGUE_BYTES_PER_KIND_MAX: usize = 8 * MIB;
+
+/// The maximum number of delete requests that hide records. A query tests each block against those of its tenant.
+pub const DELETES_OPEN_MAX: usize = 256;
+/// The maximum number of those that belong to one tenant, so that it cannot keep others from deleting.
+pub const DELETES_OPEN_PER_TENANT_MAX: usize = 64;
+/// The number of finished delete requests that stay listed. Older ones remain in the audit log.
+pub const DELETES_FINISHED_KEPT: usize = 1_000;
+/// The maximum length of a delete request's query. All open requests fit in the catalogue.
+pub const DELETE_QUERY_BYTES_MAX: usize = 16 * KIB;
+/// The default time during which a delete can be cancelled, as in Loki.
+pub const DELETE_GRACE: Duration = HOUR.saturating_mul(24);
+/// The default time from a delete request until its records must be gone.
+pub const DELETE_DEADLINE: Duration = HOUR.saturating_mul(7 * 24);
+/// The longest grace period, deadline, or delay before a retention rule frees records.
+pub const DELETE_DELAY_MAX: Duration = HOUR.saturating_mul(90 * 24);
+/// The default time for which a new or changed retention rule only hides records.
+pub const RETENTION_FREE_AFTER: Duration = HOUR.saturating_mul(24);
+/// The longest interval at which a replica looks for records that retention rules free.
+pub const RETENTION_FREE_INTERVAL: Duration = Duration::from_secs(10);
+/// The interval at which a node looks for records to erase and segments to tier, and at which the progress of deletes is polled.
+pub const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest pause after repeated failures to erase or tier. It doubles from `MAINTENANCE_INTERVAL`.
+pub const MAINTENANCE_RETRY_MAX: Duration = Duration::from_secs(60);
+/// The timeout for a node's report on its storage.
+pub const STORAGE_REPORT_DEADLINE: Duration = Duration::from_secs(2);
+/// The time for which a command to a shard is retried while its leader changes.
+pub const SHARD_COMMAND_DEADLINE: Duration = Duration::from_secs(10);
+/// The number of scan steps in one job of a search for records to erase. Compactions share the thread.
+pub const ERASE_STEPS_PER_JOB: usize = 16;
+
+const _: () = assert!(DELETES_OPEN_MAX * DELETE_QUERY_BYTES_MAX <= CATALOGUE_BYTES_PER_KIND_MAX / 2);

@@ -1,0 +1,151 @@
+//! The catalogue: small named objects that features keep in the metadata group, such as delete requests.
+//!
+//! An object's version is the index of the entry that last wrote it. Every change names the version that it expects, so a writer with an
+//! outdated state changes nothing. The state machine does not interpret values, and only bounds their number and size. Clones of the
+//! cluster state share the objects.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use millpond_base::deletion::DeleteRequest;
+use millpond_base::id::{ClusterVersion, RaftIndex};
+use millpond_base::limits;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use super::{ClusterCommand, ClusterCommandError, ClusterCommandOutcome, ClusterState};
+
+/// A type whose values are stored in the catalogue. They are encoded with field names, so optional fields can be added later.
+pub trait CatalogueValue: Serialize + DeserializeOwned {
+    /// The stored name of the type. Each kind has its own names and limits.
+    const KIND: &'static str;
+}
+
+impl CatalogueValue for DeleteRequest {
+    const KIND: &'static str = "delete";
+}
+
+/// An object of the catalogue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Versioned<T> {
+    pub name: String,
+    pub version: RaftIndex,
+    pub value: T,
+}
+
+impl<T: CatalogueValue> Versioned<T> {
+    /// Returns the command that replaces this version of the object.
+    pub fn replace(&self, value: &T) -> ClusterCommand {
+        put(&self.name, self.version, Some(value))
+    }
+
+    /// Returns the command that removes this version of the object.
+    pub fn remove(&self) -> ClusterCommand {
+        put::<T>(&self.name, self.version, None)
+    }
+}
+
+impl ClusterCommand {
+    /// Returns the command that adds an object to the catalogue, unless the name is taken.
+    pub fn create_object<T: CatalogueValue>(name: &str, value: &T) -> Self {
+        put(name, RaftIndex(0), Some(value))
+    }
+}
+
+fn put<T: CatalogueValue>(name: &str, expects: RaftIndex, value: Option<&T>) -> ClusterCommand {
+    let encode = |value| ByteBuf::from(rmp_serde::to_vec_named(value).expect("serializing plain data cannot fail"));
+    ClusterCommand::PutObject { kind: T::KIND.to_owned(), name: name.to_owned(), expects, value: value.map(encode) }
+}
+
+/// An object that this build cannot decode.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("cannot decode the {kind} `{name}` in the cluster state ({why}); upgrade this node")]
+pub struct UndecodableObject {
+    kind: &'static str,
+    name: String,
+    why: String,
+}
+
+/// The objects of one kind.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Objects {
+    /// The index of the entry that last added, changed or removed one.
+    version: RaftIndex,
+    by_name: BTreeMap<String, Arc<(RaftIndex, ByteBuf)>>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Catalogue(Arc<BTreeMap<String, Arc<Objects>>>);
+
+impl Catalogue {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the index of the last change to any object of a kind, or 0 if there never was one.
+    pub fn version<T: CatalogueValue>(&self) -> RaftIndex {
+        self.0.get(T::KIND).map_or(RaftIndex(0), |objects| objects.version)
+    }
+
+    pub fn get<T: CatalogueValue>(&self, name: &str) -> Result<Option<Versioned<T>>, UndecodableObject> {
+        self.0.get(T::KIND).and_then(|objects| objects.by_name.get(name)).map(|stored| decode(name, stored)).transpose()
+    }
+
+    /// Returns all objects of a kind, ordered by name.
+    pub fn all<T: CatalogueValue>(&self) -> Result<Vec<Versioned<T>>, UndecodableObject> {
+        let objects = self.0.get(T::KIND).into_iter().flat_map(|objects| &objects.by_name);
+        objects.map(|(name, stored)| decode(name, stored)).collect()
+    }
+}
+
+fn decode<T: CatalogueValue>(
+    name: &str,
+    (version, value): &(RaftIndex, ByteBuf),
+) -> Result<Versioned<T>, UndecodableObject> {
+    match rmp_serde::from_slice(value) {
+        Ok(value) => Ok(Versioned { name: name.to_owned(), version: *version, value }),
+        Err(error) => Err(UndecodableObject { kind: T::KIND, name: name.to_owned(), why: error.to_string() }),
+    }
+}
+
+impl ClusterState {
+    pub fn catalogue(&self) -> &Catalogue {
+        &self.catalogue
+    }
+
+    pub(super) fn put_object(
+        &mut self,
+        kind: String,
+        name: String,
+        expects: RaftIndex,
+        value: Option<ByteBuf>,
+    ) -> Result<ClusterCommandOutcome, ClusterCommandError> {
+        if self.level < ClusterVersion::TIERING {
+            return Err(ClusterCommandError::NoCatalogue);
+        }
+        let mut objects = self.catalogue.0.get(&kind).map_or_else(Objects::default, |objects| Objects::clone(objects));
+        let old = objects.by_name.remove(&name);
+        if old.as_ref().map_or(RaftIndex(0), |old| old.0) != expects {
+            return Err(ClusterCommandError::ObjectChanged { kind, name });
+        }
+        if let Some(value) = value {
+            if value.len() > limits::CATALOGUE_OBJECT_BYTES_MAX
+                || kind.len().max(name.len()) > limits::CATALOGUE_NAME_BYTES_MAX
+            {
+                return Err(ClusterCommandError::ObjectTooLarge { bytes: value.len() });
+            }
+            let bytes: usize = objects.by_name.iter().map(|(name, stored)| name.len() + stored.1.len()).sum();
+            let is_full = objects.by_name.len() >= limits::CATALOGUE_OBJECTS_PER_KIND_MAX
+                || bytes + name.len() + value.len() > limits::CATALOGUE_BYTES_PER_KIND_MAX;
+            // An existing object may still change, so that a full catalogue cannot keep it from finishing.
+            if is_full && old.is_none() {
+                return Err(ClusterCommandError::CatalogueFull { kind });
+            }
+            objects.by_name.insert(name, Arc::new((self.applied, value)));
+        }
+        objects.version = self.applied;
+        Arc::make_mut(&mut self.catalogue.0).insert(kind, Arc::new(objects));
+        Ok(ClusterCommandOutcome::CatalogueChanged)
+    }
+}

@@ -1,0 +1,188 @@
+//! Decides which records a delete request or an expired retention rule covers. Queries hide these records, erasure removes them, and a
+//! restore leaves them out, all with this code.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use millpond_base::deletion::{DeleteRequest, DeleteSelection};
+use millpond_base::id::{RaftIndex, ShardId};
+use millpond_base::label::Labels;
+use millpond_base::retention::RetentionRule;
+use millpond_block::BlockError;
+use millpond_block::ids::IdBloomKeys;
+use millpond_block::records::RecordReader;
+use millpond_block::rows::{ColumnProjection, RecordsSummary, Stream};
+use millpond_block::selection::RowSelection;
+use millpond_block::value_keys::ValueKey;
+
+use crate::ast::{LogExpr, LogQlExpr};
+use crate::error::QueryError;
+use crate::filters::CompiledStreamSelector;
+use crate::parser::parse;
+use crate::pipeline::{ChunkFilters, ColumnarPlan, LogPipeline, PipelineInput};
+use crate::plan::{LogQuery, ShardOperation, ShardRequest, SortDirection};
+use crate::split::OffsetRange;
+
+/// The records that one request or rule deletes: those that its log query returns.
+pub struct Deletion {
+    /// `None` means all tenants.
+    tenant: Option<String>,
+    logs: LogExpr,
+    selector: CompiledStreamSelector,
+    pipeline: LogPipeline,
+    time: RangeInclusive<i64>,
+    /// Each shard's first offset that is not affected. `None` means that all offsets are.
+    ends: Option<Vec<u64>>,
+}
+
+/// Omits the query, which may quote a secret.
+impl std::fmt::Debug for Deletion {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Deletion").field("tenant", &self.tenant).field("time", &self.time).finish_non_exhaustive()
+    }
+}
+
+/// The delete requests that hide records, as of one entry of the metadata group.
+#[derive(Clone, Debug, Default)]
+pub struct DeletionSet {
+    /// The entry that last changed a request. Cached results are valid for one version only.
+    pub version: RaftIndex,
+    pub deletions: Vec<Arc<Deletion>>,
+}
+
+impl Deletion {
+    /// Compiles a delete request.
+    ///
+    /// # Errors
+    /// Fails if its query is not a valid log query.
+    pub fn of_request(request: &DeleteRequest, selection: &DeleteSelection) -> Result<Self, QueryError> {
+        let LogQlExpr::Logs(mut logs) = parse(&selection.query)? else {
+            let expected = "a log query, such as {app=\"api\"} |= \"secret\"".to_owned();
+            return Err(QueryError::Parameter {
+                name: "query".to_owned(),
+                value: "a metric query".to_owned(),
+                expected,
+            });
+        };
+        logs.matchers.extend(selection.restriction.iter().cloned());
+        Self::new(Some(request.tenant.clone()), logs, request.start..=request.end, Some(selection.ends.clone()))
+    }
+
+    /// Returns the records of a rule's streams, whatever their age. The caller applies it only to segments that have wholly expired.
+    pub fn of_rule(rule: &RetentionRule) -> Result<Self, QueryError> {
+        let logs = LogExpr { matchers: rule.matchers.clone(), stages: Vec::new() };
+        Self::new(rule.tenant.clone(), logs, i64::MIN..=i64::MAX, None)
+    }
+
+    fn new(
+        tenant: Option<String>,
+        logs: LogExpr,
+        time: RangeInclusive<i64>,
+        ends: Option<Vec<u64>>,
+    ) -> Result<Self, QueryError> {
+        let (selector, pipeline) = (CompiledStreamSelector::new(&logs.matchers)?, LogPipeline::new(&logs.stages)?);
+        Ok(Self { tenant, logs, selector, pipeline, time, ends })
+    }
+
+    /// Returns the offsets of a shard that may be affected. A shard that was added after the request has none.
+    pub fn offsets(&self, shard: ShardId) -> OffsetRange {
+        let end = self.ends.as_ref().map_or(u64::MAX, |ends| ends.get(shard.0 as usize).copied().unwrap_or(0));
+        OffsetRange { start: 0, end }
+    }
+
+    /// Returns true if some of these records may be deleted, judging by their offsets and times.
+    pub fn overlaps(&self, shard: ShardId, span: &RecordsSummary) -> bool {
+        self.offsets(shard).overlaps(span) && span.overlaps(&self.time)
+    }
+
+    /// Returns true if records of this tenant may be deleted.
+    pub fn affects_tenant(&self, tenant: &str) -> bool {
+        self.tenant.as_deref().is_none_or(|own| own == tenant)
+    }
+
+    /// Returns true if records of this stream may be deleted.
+    pub fn affects(&self, stream: &Stream) -> bool {
+        self.affects_tenant(&stream.tenant) && !stream.is_erased() && self.selector.matches(&stream.labels)
+    }
+
+    /// Returns the request that finds one deleted record among [`Deletion::offsets`], if there is any.
+    pub fn search(&self) -> ShardRequest {
+        let (start, end) = (*self.time.start(), self.time.end().saturating_add(1));
+        let query =
+            LogQuery { logs: self.logs.clone(), start, end, limit: 1, direction: SortDirection::Forward, after: None };
+        ShardRequest {
+            tenant: self.tenant.clone(),
+            want: ShardOperation::Records(query),
+            hidden: Vec::new(),
+            tenant_label: false,
+        }
+    }
+
+    /// Returns the deleted ones among `candidates`.
+    fn select(
+        &self,
+        shard: ShardId,
+        records: &RecordReader,
+        candidates: &RowSelection,
+    ) -> Result<RowSelection, BlockError> {
+        let affected: Vec<bool> = records.streams().iter().map(|stream| self.affects(stream)).collect();
+        let runs = records.by_stream(candidates).filter(|(stream, _)| affected[*stream as usize]);
+        let mut rows: RowSelection = runs.map(|(_, run)| run).collect();
+        if !rows.is_empty() {
+            let mut plan = ColumnarPlan::for_logs(&self.pipeline);
+            plan.apply_leading_filters(&self.pipeline, (records, &mut NoFilters(records)), &mut rows)?;
+        }
+        if !rows.is_empty() {
+            let (times, offsets, range) = (records.timestamps()?, records.offsets()?, self.offsets(shard));
+            rows.retain(|row| self.time.contains(&times[row]) && range.contains(offsets[row]));
+        }
+        if rows.is_empty() || self.pipeline.has_only_leading_filters() {
+            return Ok(rows);
+        }
+        let decoded = records.read(&rows, ColumnProjection::ALL)?;
+        let mut passes = (0..decoded.len()).map(|row| {
+            let (metadata, labels): (Vec<_>, _) = (decoded.metadata(row).collect(), decoded.stream(row));
+            let record = PipelineInput {
+                timestamp: decoded.timestamp(row),
+                line: decoded.line(row),
+                labels,
+                metadata: &metadata,
+            };
+            self.pipeline.run(&record).is_some()
+        });
+        rows.retain(|_| passes.next().unwrap_or(false));
+        Ok(rows)
+    }
+}
+
+/// Returns the rows of a batch or block that any of the deletions covers.
+pub fn deleted_rows(
+    deletions: &[Arc<Deletion>],
+    shard: ShardId,
+    span: &RecordsSummary,
+    records: &RecordReader,
+) -> Result<RowSelection, BlockError> {
+    let all = RowSelection::all(records.len() as u32);
+    let mut kept = all.clone();
+    for deletion in deletions.iter().filter(|deletion| deletion.overlaps(shard, span)) {
+        kept = kept.without(&deletion.select(shard, records, &kept)?);
+    }
+    Ok(all.without(&kept))
+}
+
+/// Answers a plain search's questions about a block without using its Bloom filters.
+struct NoFilters<'a>(&'a RecordReader);
+
+impl ChunkFilters for NoFilters<'_> {
+    fn may_contain_ids(&mut self, _: &IdBloomKeys) -> bool {
+        true
+    }
+
+    fn may_contain_value(&mut self, _: ValueKey) -> bool {
+        true
+    }
+
+    fn any_stream(&mut self, test: &dyn Fn(&Labels) -> bool) -> bool {
+        self.0.streams().iter().any(|stream| test(&stream.labels))
+    }
+}
