@@ -22,6 +22,7 @@ use crate::metadata::placer::transfer_all_leaderships;
 use crate::query::QueryAdmission;
 use crate::services::metadata::MetadataHandle;
 use crate::services::{self, NodeService, ServiceTable};
+use crate::storage::StorageHandle;
 use crate::supervision::{ActorError, ROOT, RootActorHandle, RootExit, SupervisorActor, spawn_root};
 use crate::transport::Transport;
 
@@ -46,6 +47,7 @@ pub struct Node {
     listening: Option<ListenerSockets>,
     ingest: IngestHandler,
     queries: QueryAdmission,
+    storage: StorageHandle,
     issuers: TrustedJwtIssuers,
     audit: AuditHandle,
 }
@@ -61,6 +63,7 @@ impl Node {
         let queries = QueryAdmission::new(context, context.env.blocking.workers());
         let issuers = TrustedJwtIssuers::new(&context.config.cluster.issuers);
         let backups = BackupHandle::new(context);
+        let storage = StorageHandle::new(context);
         let audit = services::audit::handle(context);
         let tls = listening.as_ref().and_then(|listening| listening.tls.clone());
 
@@ -77,15 +80,16 @@ impl Node {
             services::placer::service(context),
             services::audit::service(context, &audit, &admission),
             services::backup::service(context, &backups),
+            services::storage::service(&storage),
             services::live::service(context),
             services::status::service(context, &metadata, &backups),
         ];
-        Self { context: context.clone(), services, listening, ingest, queries, issuers, audit }
+        Self { context: context.clone(), services, listening, ingest, queries, storage, issuers, audit }
     }
 
     /// Starts the services, followed by the listeners, which serve the routes of all of them.
     pub async fn start(self) -> Result<NodeHandle, ActorError> {
-        let Self { context, services, listening, ingest, queries, issuers, audit } = self;
+        let Self { context, services, listening, ingest, queries, storage, issuers, audit } = self;
         let mut table = ServiceTable::default();
         for service in services {
             table.add(service)?;
@@ -96,7 +100,7 @@ impl Node {
         let closing = watch::Sender::new(false);
         table.add(services::listeners::service(&context, listening, http.clone(), closing.subscribe()))?;
         let root = spawn_root(&context.tree.register(ROOT, None), SupervisorActor, table.into_children()).await?;
-        Ok(NodeHandle { root, context, queries, http, closing })
+        Ok(NodeHandle { root, context, queries, storage, http, closing })
     }
 }
 
@@ -106,6 +110,7 @@ pub struct NodeHandle {
     root: RootActorHandle,
     context: NodeContext,
     queries: QueryAdmission,
+    storage: StorageHandle,
     http: HttpService,
     closing: watch::Sender<bool>,
 }
@@ -117,6 +122,10 @@ impl NodeHandle {
 
     pub fn queries(&self) -> &QueryAdmission {
         &self.queries
+    }
+
+    pub fn storage(&self) -> &StorageHandle {
+        &self.storage
     }
 
     pub fn http(&self) -> &HttpService {

@@ -18,6 +18,7 @@ use millpond::shard::Command;
 use millpond::storage::error::StorageError;
 use millpond::storage::wal::{RaftLogOp, Wal, WalSpaceStatus};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::env::{Env, ExitReason, ThreadPoolKind};
@@ -63,6 +64,9 @@ pub enum WalWriterMessage {
         number: u64,
         reply: SelfRef<ReplicaMessage>,
     },
+    /// Removes everything from the disk that was trimmed before the first message with this `round`. The reply says whether that is done.
+    /// Repeat the message until it is.
+    Purge { round: RaftIndex, reply: oneshot::Sender<bool> },
     /// The WAL thread finished a group commit and returns the WAL.
     Committed(Box<FinishedGroupCommit>),
     /// Retries the writes that were deferred because the disk was full.
@@ -180,7 +184,10 @@ impl WalWriterState {
                 self.newest.insert(shard, incarnation);
                 self.waiting.push_back(message);
             }
+            // A deferred trim would be overtaken. Dropping the reply tells the sender to try again.
+            WalWriterMessage::Purge { .. } if !self.deferred.is_empty() => {}
             WalWriterMessage::Persist { .. }
+            | WalWriterMessage::Purge { .. }
             | WalWriterMessage::Trim { .. }
             | WalWriterMessage::Forget { .. }
             | WalWriterMessage::Read { .. } => self.waiting.push_back(message),
@@ -238,6 +245,7 @@ impl WalWriterState {
             WalWriterMessage::Trim { .. }
             | WalWriterMessage::Forget { .. }
             | WalWriterMessage::Read { .. }
+            | WalWriterMessage::Purge { .. }
             | WalWriterMessage::Committed(_)
             | WalWriterMessage::Retry => false,
         }
@@ -293,7 +301,10 @@ fn shard_of(message: &WalWriterMessage) -> Option<ShardId> {
         | WalWriterMessage::Open { shard, .. }
         | WalWriterMessage::Forget { shard, .. }
         | WalWriterMessage::Trim { shard, .. } => Some(*shard),
-        WalWriterMessage::Read { .. } | WalWriterMessage::Committed(_) | WalWriterMessage::Retry => None,
+        WalWriterMessage::Read { .. }
+        | WalWriterMessage::Purge { .. }
+        | WalWriterMessage::Committed(_)
+        | WalWriterMessage::Retry => None,
     }
 }
 
@@ -315,7 +326,7 @@ fn required_version(shard: ShardId, op: &RaftLogOp) -> u32 {
 /// Performs one group commit. Runs on the WAL thread.
 fn commit(wal: &mut Wal, messages: Vec<WalWriterMessage>) -> Result<GroupCommit, StorageError> {
     let mut group = GroupCommit::default();
-    let mut persisted = Vec::new();
+    let (mut persisted, mut purges) = (Vec::new(), Vec::new());
     for message in messages {
         if shard_of(&message).is_some_and(|shard| group.deferred.iter().any(|held| shard_of(held) == Some(shard))) {
             group.deferred.push(message);
@@ -361,6 +372,11 @@ fn commit(wal: &mut Wal, messages: Vec<WalWriterMessage>) -> Result<GroupCommit,
                 };
                 group.replies.push((reply, shard, Incarnation(u64::MAX), WalReply::Fetched(number, entries)));
             }
+            WalWriterMessage::Purge { .. } if !group.deferred.is_empty() => {}
+            WalWriterMessage::Purge { round, reply } => {
+                wal.begin_purge(round.0)?;
+                purges.push(reply);
+            }
             WalWriterMessage::Committed(_) | WalWriterMessage::Retry => {
                 unreachable!("handled before grouping")
             }
@@ -369,6 +385,8 @@ fn commit(wal: &mut Wal, messages: Vec<WalWriterMessage>) -> Result<GroupCommit,
     group.bytes += wal.flush()?.bytes;
     group.replies.append(&mut persisted);
     let maintenance = wal.maintain()?;
+    // The sender may have stopped waiting.
+    purges.into_iter().for_each(|reply| reply.send(!wal.is_purging()).unwrap_or(()));
     group.pinning = maintenance.pinning;
     group.over_limit = maintenance.over_limit;
     group.wal_bytes = wal.bytes();

@@ -26,6 +26,7 @@ use crate::context::transfers::TransferCoordinator;
 use crate::env::knobs::TuningParameters;
 use crate::env::{Env, PeerLink, RandomSource};
 use crate::host::disk::DataDirDisk;
+use crate::host::stores::SystemStores;
 use crate::host::system::{NoOpPeerLink, ProcessExit, SystemClock, SystemRandom, SystemThreads};
 use crate::links::PeerLinks;
 use crate::listeners::http::server::listener::ListenerSockets;
@@ -35,6 +36,7 @@ use crate::node::{Node, NodeHandle, NodeResources};
 use crate::secrets;
 use crate::state::NodeState;
 use crate::supervision::{ActorError, ROOT, SupervisionTreeHandle, TreeIdentity};
+use crate::tier::Tier;
 use crate::tls::NodeTlsContext;
 use crate::transport::{Transport, TransportConfig};
 
@@ -87,7 +89,8 @@ pub async fn boot_at(config: Config, build: BuildVersions, clock: Arc<dyn Clock>
     let peers: Arc<dyn PeerLink> = transport.as_ref().map_or_else(|| Arc::new(NoOpPeerLink) as _, Transport::peers);
     let blocking = Arc::new(SystemThreads::start().map_err(BootError::Threads)?);
     let (halt, knobs) = (Arc::new(ProcessExit), TuningParameters::default());
-    let env = Env { node, boot, clock, random, disk, peers, blocking, halt, knobs };
+    let stores = Arc::new(SystemStores::new(config.node.encryption.key_file.as_ref().map(Into::into)));
+    let env = Env { node, boot, clock, random, disk, stores, peers, blocking, halt, knobs };
     let listening = Some(ListenerSockets { admin_key, ..listening });
     start(config, env, handles, data_dir, transport, listening)
         .await
@@ -150,7 +153,9 @@ pub(crate) fn assemble(
     node_state.peers().set_supported_version(config.node.id, ClusterVersion(build.protocol.newest));
     let plan = env.knobs.memory.unwrap_or_else(|| NodeMemoryLimits::new(config.node.memory_bytes.0));
     let transfers = TransferCoordinator::new(env.boot, &config.node.limits);
+    let metrics = Arc::default();
     let context = NodeContext {
+        tier: Tier::new(config.cluster.tier.as_ref(), &env, &node_state, &metrics),
         config: Arc::new(config),
         build: Arc::new(build),
         data_dir_id: identity.identity.store,
@@ -161,7 +166,7 @@ pub(crate) fn assemble(
         state: node_state,
         links,
         memory: MemoryPools::new(plan),
-        metrics: Arc::default(),
+        metrics,
         transfers,
         compaction_permit: Arc::new(Semaphore::new(1)),
         bundling_permit: Arc::new(Semaphore::new(1)),

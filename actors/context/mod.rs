@@ -23,6 +23,7 @@ use crate::links::PeerLinks;
 use crate::metrics::Metrics;
 use crate::state::NodeState;
 use crate::supervision::{ActorAddress, SupervisionTreeHandle};
+use crate::tier::Tier;
 use crate::wal_writer::WalWriterMessage;
 
 /// The handles that a node passes to its services and actors.
@@ -52,8 +53,11 @@ pub struct NodeContext {
     pub transfers: TransferCoordinator,
     /// A single permit: only one shard led by this node is compacted at a time.
     pub compaction_permit: Arc<Semaphore>,
-    /// A single permit: the node writes one bundle at a time, which bounds the memory for their keys.
+    /// A single permit for bundling, erasing, uploading and removing objects. It bounds their memory, and keeps each from seeing the
+    /// unfinished files and objects of another.
     pub bundling_permit: Arc<Semaphore>,
+    /// The object store for old segments, and its cache.
+    pub tier: Tier,
 }
 
 impl NodeContext {

@@ -4,6 +4,7 @@
 //! and transfers is limited, and so is their bandwidth while the node is ingesting. Scrubbers have their own rate limit. The lease lock is
 //! held while a file is deleted, so a file cannot be leased and deleted at the same time.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -36,6 +37,18 @@ struct TransferState {
     slots: Arc<Semaphore>,
     seals: Arc<Semaphore>,
     fetched: Arc<Semaphore>,
+    /// For each shard, the number of imports that have begun, and of those that are running.
+    imports: Mutex<BTreeMap<ShardId, (u64, usize)>>,
+}
+
+/// Marks that a repair or a snapshot transfer may install another node's files, which may hold records that this node has erased.
+#[derive(Debug)]
+pub struct ImportGuard(TransferCoordinator, ShardId);
+
+impl Drop for ImportGuard {
+    fn drop(&mut self) {
+        self.0.imports().entry(self.1).or_default().1 -= 1;
+    }
 }
 
 impl TransferCoordinator {
@@ -55,6 +68,7 @@ impl TransferCoordinator {
             slots: Arc::new(Semaphore::new(limits::TRANSFERS_RUNNING_MAX)),
             seals: Arc::new(Semaphore::new(limits::BACKUP_SEALS_MAX)),
             fetched: Arc::new(Semaphore::new(limits::FETCHED_BYTES_MAX)),
+            imports: Mutex::default(),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -69,6 +83,24 @@ impl TransferCoordinator {
     pub fn replica_removed(&self, shard: ShardId) {
         let now = self.now();
         self.leases().on_replica_removed(now, shard);
+    }
+
+    fn imports(&self) -> MutexGuard<'_, BTreeMap<ShardId, (u64, usize)>> {
+        lock(&self.shared.imports)
+    }
+
+    /// Begins to copy files of a shard from another node. Keep the result until they are installed or discarded.
+    pub fn begin_import(&self, shard: ShardId) -> ImportGuard {
+        let mut imports = self.imports();
+        let (begun, running) = imports.entry(shard).or_default();
+        (*begun, *running) = (*begun + 1, *running + 1);
+        ImportGuard(self.clone(), shard)
+    }
+
+    /// Returns the number of imports of a shard since the node started, or `None` while one is running.
+    pub fn finished_imports(&self, shard: ShardId) -> Option<u64> {
+        let (begun, running) = self.imports().get(&shard).copied().unwrap_or_default();
+        (running == 0).then_some(begun)
     }
 
     /// Returns the progress of the transfers to this node.

@@ -1,10 +1,11 @@
-//! The environment of an actor: its only access to the clock, randomness, disk, peers and threads. It is passed to each actor at startup,
-//! together with the tuning knobs.
+//! The environment of an actor: its only access to the clock, randomness, disk, object stores, peers and threads. It is passed to each
+//! actor at startup, together with the tuning knobs.
 //!
 //! Production uses the system implementations and the simulation uses seeded ones. For timers, actors use `tokio::time`, which the
 //! simulation pauses.
 
 pub mod knobs;
+pub mod store;
 
 use std::fmt;
 use std::sync::Arc;
@@ -117,6 +118,7 @@ pub struct Env {
     pub random: Arc<dyn RandomSource>,
     /// The data directory.
     pub disk: Arc<dyn Disk>,
+    pub stores: Arc<dyn store::ObjectStores>,
     pub peers: Arc<dyn PeerLink>,
     pub blocking: Arc<dyn BlockingExecutor>,
     pub halt: Arc<dyn ProcessHalter>,

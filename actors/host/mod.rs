@@ -7,5 +7,6 @@ pub mod disk_watch;
 pub mod metrics;
 mod open_files;
 pub mod settings;
+pub mod stores;
 pub mod system;
 pub mod telemetry;

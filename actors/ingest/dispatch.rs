@@ -290,7 +290,10 @@ impl IngestDispatcher {
                 self.on_not_leader(context, shard, to, parts);
                 return;
             }
-            AppendOutcome::Applied(_) | AppendOutcome::Governed(_) | AppendOutcome::Unknown => {
+            AppendOutcome::Applied(_)
+            | AppendOutcome::Governed(_)
+            | AppendOutcome::Controlled(_)
+            | AppendOutcome::Unknown => {
                 let carried =
                     parts.into_iter().map(|carried| QueuedShardBatch { is_resent: true, ..carried }).collect();
                 self.requeue(context, shard, carried, RetryReason::NoLeader);

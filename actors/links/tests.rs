@@ -233,6 +233,7 @@ async fn start_node(node: u64, peers: &[u64], wire: &Arc<MemoryNetwork>) -> Test
     let links = PeerLinks::new(NodeId(node), &tree, &peers, 0);
     let nothing = Arc::new(StubEnv);
     let env = Env {
+        stores: Arc::new(crate::host::stores::SystemStores::default()),
         node: NodeId(node),
         boot: BootId(5),
         clock: Arc::clone(&nothing) as Arc<dyn Clock>,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use millpond::class::ErrorClass;
 use millpond::cluster::ClusterCommandOutcome;
 use millpond::id::NodeId;
-use millpond::shard::SubBatchResult;
+use millpond::shard::{ControlOutcome, SubBatchResult};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
@@ -23,6 +23,8 @@ pub enum AppendOutcome {
     Busy,
     /// The leader changed or the replica crashed. The entry may or may not be in the Raft log.
     Unknown,
+    /// A fence or a tier command is durable on a majority and applied on the leader.
+    Controlled(ControlOutcome),
 }
 
 impl AppendOutcome {
@@ -68,6 +70,7 @@ impl From<ClusterCommandOutcome> for MetadataOutcome {
             | ClusterCommandOutcome::VersionRaised { .. }
             | ClusterCommandOutcome::ShardsAdded { .. }
             | ClusterCommandOutcome::ShardsOpened { .. }
+            | ClusterCommandOutcome::CatalogueChanged
             | ClusterCommandOutcome::AccessChanged => Self::Done,
         }
     }

@@ -4,4 +4,4 @@
 pub mod append;
 mod replica;
 
-pub use self::replica::{ReadRefusal, ReplicaMessage};
+pub use self::replica::{PurgeDelay, ReadRefusal, ReplicaMessage};

@@ -115,6 +115,32 @@ pub enum ReplicaMessage {
     Bundled { bundle: BundleMeta, segments: Vec<Arc<SegmentHandle>>, reply: RpcReplyPort<bool> },
     /// The scrubber replaced a corrupt snapshot, or fetched a newer one.
     SnapshotRepaired,
+    /// Trims the Raft log through this entry, and deletes all files that the replica does not read. The reply is its view at that moment,
+    /// or `None` for the metadata group. The sender must hold the bundling permit, and repeat the request until it succeeds.
+    Purge { through: RaftIndex, reply: RpcReplyPort<Result<Option<ShardView>, PurgeDelay>> },
+    /// The files of a purge were deleted, or could not be.
+    Purged {
+        outcome: Result<Option<ShardView>, PurgeDelay>,
+        reply: RpcReplyPort<Result<Option<ShardView>, PurgeDelay>>,
+    },
+}
+
+/// The reason why a replica may still have files or Raft entries that it does not need.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PurgeDelay {
+    #[error("its replica is not running, or is catching up")]
+    NotServing,
+    #[error("waiting for a seal")]
+    Sealing,
+    /// The newest snapshot is outdated, and no seal may be coming.
+    #[error("waiting for a new snapshot")]
+    NeedsSnapshot,
+    #[error("a backup or another node is reading its files")]
+    Leased,
+    #[error("{0} is not in its snapshot; if this lasts, restart the node")]
+    Unlisted(String),
+    #[error("{0}")]
+    Failed(String),
 }
 
 /// The reason why a read was not served.

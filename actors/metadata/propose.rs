@@ -113,7 +113,9 @@ fn classify_outcome(outcome: AppendOutcome) -> ProposeAttempt {
         AppendOutcome::Governed(result) => ProposeAttempt::Done(Ok(result)),
         AppendOutcome::NotLeader(_) => ProposeAttempt::Retry(ProposeError::NoLeader),
         AppendOutcome::Busy => ProposeAttempt::Retry(ProposeError::Busy),
-        AppendOutcome::Unknown | AppendOutcome::Applied(_) => ProposeAttempt::Done(Err(ProposeError::Unknown)),
+        AppendOutcome::Unknown | AppendOutcome::Applied(_) | AppendOutcome::Controlled(_) => {
+            ProposeAttempt::Done(Err(ProposeError::Unknown))
+        }
     }
 }
 

@@ -271,7 +271,11 @@ mod tests {
         let request = ShardRequest { tenant: None, want, hidden: Vec::new(), tenant_label: false };
         for source in [PeerReadConsistency::Leader { past: Some(9) }, PeerReadConsistency::Applied { at_least: 4 }] {
             let ticket = PeerReadId { boot: BootId(7), number: 1 };
-            let range = ReadOptions { extent: ReadExtent::Range(OffsetRange { start: 2, end: 4 }), cache: true };
+            let range = ReadOptions {
+                extent: ReadExtent::Range(OffsetRange { start: 2, end: 4 }),
+                cache: true,
+                fence: millpond::id::RaftIndex(7),
+            };
             // Older versions accept only an array of five fields.
             for (options, array) in [(ReadOptions::default(), 0x95), (range, 0x96)] {
                 let sent = PeerReadRequest::new(ticket, ShardId(3), source, Duration::from_secs(2), &request, options);

@@ -40,6 +40,6 @@ impl ReadPlanner {
             None => SplitPolicy::new(self.replicas(read.shard), self.shards, self.cores, self.bytes_min)
                 .map_or(ReadExtent::Whole, ReadExtent::WholeOrSplit),
         };
-        ReadOptions { extent, cache: self.cache }
+        ReadOptions { extent, cache: self.cache, ..ReadOptions::default() }
     }
 }

@@ -9,10 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use millpond::id::{NodeId, Offset, ShardId};
+use millpond::deletion::DeleteRequest;
+use millpond::id::{NodeId, Offset, RaftIndex, ShardId};
 use millpond::limits;
+use millpond::query::deletion::DeletionSet;
 use millpond::query::merge::ResultMerger;
-use millpond::query::partial::{PartialResult, ShardReadInfo};
+use millpond::query::partial::{PartialResult, ShardReadInfo, StorageOutcome};
 use millpond::query::plan::{Query, ShardOperation, ShardRequest};
 use millpond::query::result_cache::ResultStore;
 use millpond::query::scan::{ScanControl, ScanOptions, ShardScan};
@@ -38,6 +40,7 @@ use crate::messages::{ReadRefusal, ReplicaMessage};
 use crate::query::metrics::QueryMetrics;
 use crate::shards::scrubber::{ScrubberMessage, SuspectFile, scrubber_address};
 use crate::state::{LEADER_POLL, LocalReplicaPhase};
+use crate::tier::TierReader;
 
 /// The timeout for getting a read view from a replica. An election takes longer and is covered by retries.
 const READ_VIEW_TIMEOUT: Duration = Duration::from_millis(950);
@@ -64,6 +67,8 @@ pub(super) struct ShardReader {
     results: Option<Arc<dyn ResultStore>>,
     cost: QueryHandle,
     options: ReadOptions,
+    /// The highest fence that any read of the query has met. A follower may not have applied its shard's yet, so later reads require it.
+    fence: Arc<AtomicU64>,
 }
 
 /// A shard's partial result and the memory reserved for it.
@@ -142,7 +147,8 @@ impl ShardReaderFactory {
     pub(super) fn reader(&self, cost: QueryHandle) -> ShardReader {
         let (context, calls) = (self.context.clone(), Arc::clone(&self.calls));
         let (frames, results) = (self.frames.clone(), self.results.clone());
-        ShardReader { context, calls, frames, results, cost, options: ReadOptions::default() }
+        let fence = Arc::new(AtomicU64::new(context.state.cluster().borrow().catalogue().version::<DeleteRequest>().0));
+        ShardReader { context, calls, frames, results, cost, options: ReadOptions::default(), fence }
     }
 
     /// Returns the number of worker threads for scans.
@@ -408,6 +414,9 @@ impl ShardReader {
         request: &Arc<ShardRequest>,
     ) -> Result<Option<ShardQueryResult>, ShardReadFailure> {
         let (shard, end, segments) = (view.shard, view.end.0, view.segments.clone());
+        let fence = self.raise_fence(view.fence);
+        let Some(deleted) = self.deletions(fence).await? else { return Ok(None) };
+        let mut tier = TierReader::new(&self.context.tier, shard);
         let stop = StopScanOnDrop(Arc::default());
         let running = Arc::new(self.context.metrics.of::<QueryMetrics>().track_scan());
         let failed = |error| {
@@ -420,7 +429,7 @@ impl ShardReader {
         let by_offset = matches!(request.want, ShardOperation::Offsets(_));
         let frames = (!by_offset).then(|| self.frames.for_query(QueryId(self.cost.id())));
         let results = self.results.clone().filter(|_| self.options.cache);
-        let options = ScanOptions { frames, results, extent: self.options.extent.clone(), node: stats.node };
+        let options = ScanOptions { frames, results, extent: self.options.extent.clone(), deleted, node: stats.node };
         let begin =
             move || Ok(RunningScan { scan: ShardScan::with_options(&request, &view, options)?, held, paused: false });
         let mut next: Box<dyn FnOnce() -> Result<RunningScan, QueryError> + Send> = Box::new(begin);
@@ -433,11 +442,17 @@ impl ShardReader {
                 let _running = running;
                 advance(next()?, slice, began, &stop)
             };
-            let outcome = self.work(shard, slice, &mut stats, work).await;
-            if let Err(QueryError::Damaged { range: Some(range), .. }) = &outcome
-                && self.is_outdated(shard, &segments, range.first).await?
+            let mut outcome = self.work(shard, slice, &mut stats, work).await;
+            if let Ok(ScanSliceOutcome::More(running_scan)) = &mut outcome
+                && let Err(error) = tier.supply(&mut running_scan.scan).await
             {
-                return Ok(None);
+                outcome = Err(error);
+            }
+            if let Err(QueryError::Damaged { range: Some(range), .. }) = &outcome {
+                tier.forget_cached();
+                if self.is_outdated(shard, &segments, (range.first, range.last)).await? {
+                    return Ok(None);
+                }
             }
             match outcome.map_err(failed)? {
                 ScanSliceOutcome::More(running_scan) => {
@@ -445,7 +460,8 @@ impl ShardReader {
                     next = Box::new(|| Ok(*running_scan));
                 }
                 ScanSliceOutcome::Done(part) => {
-                    let ShardQueryResult { partial, held } = *part;
+                    let ShardQueryResult { mut partial, held } = *part;
+                    partial.outcome.storage = StorageOutcome { fence, tier: tier.counts };
                     let is_range = self.options.range().is_some();
                     self.context.metrics.of::<QueryMetrics>().scanned(hidden, is_range, partial.outcome.cache);
                     return Ok(Some(ShardQueryResult { partial: PartialResult { made: stats, ..partial }, held }));
@@ -458,19 +474,40 @@ impl ShardReader {
         }
     }
 
-    /// Returns true if the replica no longer reads `offset` from the file that `segments` has for it. Files are opened on demand, so such a
-    /// file may be missing without any damage.
+    /// Records a fence that a read has met, and returns the highest one of the query.
+    fn raise_fence(&self, fence: RaftIndex) -> RaftIndex {
+        let fence = fence.max(self.options.fence);
+        fence.max(RaftIndex(self.fence.fetch_max(fence.0, Ordering::Relaxed)))
+    }
+
+    /// Returns the delete requests to apply. If the node must first catch up with `fence`, waits for that and returns `None`: the
+    /// requests must not be much newer than the view, or one may have finished with files that the view still has.
+    async fn deletions(&self, fence: RaftIndex) -> Result<Option<Arc<DeletionSet>>, ShardReadFailure> {
+        let mut cluster = self.context.state.cluster().subscribe();
+        if cluster.borrow().applied() >= fence {
+            let active = self.context.state.deletes().active().map_err(ShardReadFailure::NotNow)?;
+            return Ok(Some(Arc::clone(&active.hidden)));
+        }
+        let caught_up =
+            timeout(READ_VIEW_TIMEOUT, cluster.wait_for(|cluster| cluster.applied() >= fence)).await.is_ok();
+        let behind =
+            || ShardReadFailure::NotNow("its node has not caught up with the latest delete request".to_owned());
+        caught_up.then_some(None).ok_or_else(behind)
+    }
+
+    /// Returns true if the replica no longer reads these offsets from the files or objects that `segments` has for them. They are opened
+    /// on demand, so one may be missing without any damage.
     async fn is_outdated(
         &self,
         shard: ShardId,
         segments: &SegmentList,
-        offset: Offset,
+        offsets: (Offset, Offset),
     ) -> Result<bool, ShardReadFailure> {
         let (now, _) = self.view(shard, false).await?;
-        let is_same =
-            now.segments.entry_at(offset).zip(segments.entry_at(offset)).is_some_and(|(now, then)| now.is(then));
-        let is_dropped = segments.entry_at(offset).is_some_and(|then| then.meta().to < now.first);
-        Ok(!is_same || is_dropped)
+        let mut then = segments.iter().filter(|then| then.meta().overlaps(offsets));
+        Ok(then.any(|then| {
+            then.meta().to < now.first || now.segments.entry_at(then.meta().to).is_none_or(|now| !now.is(then))
+        }))
     }
 
     /// Asks the scrubber to verify and repair a segment in which a local read found corruption.
@@ -540,6 +577,7 @@ impl ShardReader {
         loop {
             self.cost.wait_until_runnable().await.map_err(failed)?;
             let partial = self.send_read_request(shard, node, request, source, deadline).await?;
+            self.raise_fence(partial.outcome.storage.fence);
             let mut held = self.cost.reserve(0);
             if held.try_resize(partial.bytes()).map_err(failed)? {
                 return Ok(ShardQueryResult { partial, held });
@@ -558,7 +596,8 @@ impl ShardReader {
         let remaining = deadline.saturating_duration_since(Instant::now());
         let call = self.calls.fetch_add(1, Ordering::Relaxed);
         let ticket = PeerReadId::new(self.context.env.boot, self.cost.id(), call);
-        let body = PeerReadRequest::new(ticket, shard, source, remaining, request, self.options.clone()).encode();
+        let options = ReadOptions { fence: self.raise_fence(RaftIndex(0)), ..self.options.clone() };
+        let body = PeerReadRequest::new(ticket, shard, source, remaining, request, options).encode();
         let cancel_guard = CancelPeerReadOnDrop::new(&self.context.links, node, ticket);
         let answer = self.context.links.call(node, RpcMethod::Scan, body, remaining).await;
         if !matches!(answer, Err(PeerRpcError::Timeout(_))) {
@@ -580,7 +619,7 @@ impl ShardReader {
     }
 }
 
-/// Advances the scan until it finishes or its time slice ends.
+/// Advances the scan until it finishes, its time slice ends, or it needs data from the tier.
 fn advance(
     mut running_scan: RunningScan,
     slice: &TimeSlice,
@@ -617,7 +656,7 @@ fn advance(
             });
         }
         running_scan.paused = paused.get();
-        let must_end = running_scan.paused || stopped();
+        let must_end = running_scan.paused || stopped() || running_scan.scan.needs_reads();
         if must_end || looked.elapsed() >= limits::SCAN_TIME_SLICE {
             if !running_scan.held.try_resize(running_scan.scan.bytes())? {
                 return Ok(ScanSliceOutcome::OutOfMemory);

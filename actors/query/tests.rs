@@ -69,7 +69,14 @@ impl Actor for FakeReplica {
         let ReplicaMessage::Read { linearizable, reply } = message else { return Ok(()) };
         let shard = held.lock().unwrap_or_else(PoisonError::into_inner);
         let (first, end) = (shard.first_offset(), shard.next_offset());
-        let view = ShardView { shard: *id, first, end, head: shard.view(), segments: Default::default() };
+        let view = ShardView {
+            fence: Default::default(),
+            shard: *id,
+            first,
+            end,
+            head: shard.view(),
+            segments: Default::default(),
+        };
         let leads = context.state.shards().leader(*id) == Some(NODE);
         let _ = reply.send(if leads || !linearizable { Ok(view) } else { Err(ReadRefusal::NotLeader(None)) });
         Ok(())
@@ -89,6 +96,7 @@ impl TestNode {
         let principal = TreeIdentity { node: NODE, name: "node-1".to_owned(), boot: BootId(1) };
         let tree = SupervisionTreeHandle::new(principal, Arc::new(SystemClock), true);
         let env = Env {
+            stores: Arc::new(crate::host::stores::SystemStores::default()),
             node: NODE,
             boot: BootId(1),
             clock: Arc::new(SystemClock),
@@ -99,13 +107,15 @@ impl TestNode {
             halt: Arc::new(ProcessExit),
             knobs: TuningParameters::default(),
         };
+        let state = NodeState::new(NODE, shards, &tree);
         let context = NodeContext {
+            tier: crate::tier::Tier::new(None, &env, &state, &Arc::default()),
             build: Arc::default(),
             config: Arc::new(Config::single()),
             data_dir_id: DataDirId(1),
             group_dirs: GroupDirQueues::default(),
             env,
-            state: NodeState::new(NODE, shards, &tree),
+            state,
             log_writer: tree.register("log-writer", Some(crate::supervision::ROOT)),
             links: PeerLinks::new(NODE, &tree, &[], 0),
             memory: MemoryPools::default(),

@@ -29,6 +29,7 @@ pub mod placer;
 pub mod query;
 pub mod shards;
 pub mod status;
+pub mod storage;
 #[cfg(test)]
 mod tests;
 

@@ -36,6 +36,7 @@ fn single_node() -> Node {
     let boot = data_dir.identity.boot;
     let handles = BootHandles::new(&config, boot, Arc::clone(&clock));
     let env = Env {
+        stores: Arc::new(crate::host::stores::SystemStores::default()),
         node,
         boot,
         clock,

@@ -400,7 +400,7 @@ pub fn head_limits(context: &NodeContext) -> HeadLimits {
 }
 
 /// Returns the policy by which a shard's segments are compacted and bundled.
-fn compaction_policy(context: &NodeContext) -> compaction::CompactionPolicy {
+pub(crate) fn compaction_policy(context: &NodeContext) -> compaction::CompactionPolicy {
     let retention = context.config.cluster.retention.policy(context.state.shards().count());
     compaction::CompactionPolicy::new(context.env.knobs.compaction, retention.age, retention.shard_bytes)
 }

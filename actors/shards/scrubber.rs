@@ -310,7 +310,10 @@ impl ScrubWorker {
             }
             SegmentHealth::Damaged(meta, damage) => {
                 self.damaged(&damage);
+                let _import = self.arguments.context.transfers.begin_import(self.arguments.shard);
                 let segments = self.fetch_replacement(DamagedFile::Segment(meta)).await?;
+                // The replica must stop reading the old file before the import counts as finished.
+                self.serve_from(segments.clone());
                 Ok(FileCheckResult::Repaired(damage.file, segments))
             }
         }
@@ -320,6 +323,7 @@ impl ScrubWorker {
         let files = self.with_dir_lock(|disk, shard| Ok(scrub_targets(disk, shard)?)).await?;
         let Some((index, damage)) = files.damaged else { return Ok(FileCheckResult::NothingToRepair) };
         self.damaged(&damage);
+        let _import = self.arguments.context.transfers.begin_import(self.arguments.shard);
         match self.fetch_replacement(DamagedFile::Snapshot(index)).await {
             Ok(_) => Ok(FileCheckResult::Repaired(damage.file, Vec::new())),
             Err(_) if self.request_new_snapshot(index) => Ok(FileCheckResult::NewSnapshotRequested),

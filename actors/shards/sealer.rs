@@ -125,7 +125,9 @@ impl SealerArguments {
 
     fn compact(&self, order: SealerJob, segments: Vec<Arc<SegmentHandle>>) {
         let (offsets, through, this) = (order.work.compaction(), order.work.through(), self.clone());
-        let (fetching, SealerJob { done, reply, .. }) = (self.fetch(&order, offsets), order);
+        // The leader's output may have records that this replica has already erased.
+        let is_erasing = !self.context.state.deletes().active().is_ok_and(|deletes| deletes.erasing.is_empty());
+        let (fetching, SealerJob { done, reply, .. }) = (self.fetch(&order, offsets.filter(|_| !is_erasing)), order);
         self.dir.run_after(
             &self.context.env,
             ThreadPoolKind::Compaction,

@@ -1,8 +1,8 @@
 //! The `GROUP/snapshotter` actor: writes a group's snapshot files.
 //!
 //! Parent: `shard-N` or `metadata`. The replica sends it one snapshot at a time, and is notified when the file is durable under its final
-//! name. The snapshotter then deletes the segments that the snapshot no longer lists because they expired or were compacted. Segments that
-//! are leased to a transfer are deleted later.
+//! name. The snapshotter then deletes the segments that the snapshot no longer lists because they expired or were compacted or tiered.
+//! Segments that are leased to a transfer are deleted later.
 //!
 //! A restart loses the current job. The replica sends it again when the snapshotter has restarted. Pending deletions wait for the next
 //! snapshot or the replica's next start.
@@ -54,7 +54,7 @@ pub enum SnapshotterMessage {
 /// Segments that no snapshot lists any more.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ObsoleteSegments {
-    /// Retention dropped all segments below this offset.
+    /// All segments below this offset were dropped or tiered.
     first: Offset,
     /// Offset ranges of segments whose records are in another segment.
     replaced: BTreeSet<(Offset, Offset)>,
@@ -123,7 +123,7 @@ impl Actor for Snapshotter {
                 let myself = myself.clone();
                 let write = move || {
                     let through = work.through();
-                    let obsolete = ObsoleteSegments::new(manifest.first_needed(work.first_offset()), replaced);
+                    let obsolete = ObsoleteSegments::new(manifest.first_needed(work.first_local()), replaced);
                     let outcome = work.write_snapshot(&disk, manifest, &members);
                     if outcome.is_ok() && obsolete != ObsoleteSegments::default() {
                         // A failed send is harmless: the replica deletes obsolete segment files at its next start.

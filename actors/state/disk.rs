@@ -33,6 +33,11 @@ impl DiskState {
         self.usage.send_replace(usage);
     }
 
+    /// Returns true if disk usage is above the warning watermark.
+    pub fn is_filling(&self) -> bool {
+        self.usage().mark != DiskWatermark::None || self.check_space().is_err()
+    }
+
     /// Checks that the disk has space for ingest. The error is a message for the client.
     pub fn check_space(&self) -> Result<(), &'static str> {
         if *self.space.borrow() == DiskSpaceLevel::ReserveOnly {

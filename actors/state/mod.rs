@@ -16,6 +16,7 @@
 
 mod announcement;
 mod cluster;
+mod deletes;
 mod disk;
 mod freshness;
 pub mod heads;
@@ -33,6 +34,7 @@ use millpond::id::NodeId;
 
 pub use self::announcement::NodeAnnouncement;
 pub use self::cluster::ClusterView;
+pub use self::deletes::{ActiveDeletes, DeleteTable, StageTarget};
 pub use self::disk::{DiskSpaceLevel, DiskState};
 pub use self::freshness::{ClusterStateConfirmation, ClusterStateLease};
 pub use self::peers::PeerTable;
@@ -57,6 +59,7 @@ struct NodeStateParts {
     shards: ShardTable,
     peers: PeerTable,
     disk: DiskState,
+    deletes: DeleteTable,
     time: ClusterTime,
     tenants: TenantRateLimiters,
     freshness: ClusterStateLease,
@@ -71,6 +74,7 @@ impl NodeState {
             shards: ShardTable::new(node, shards, tree),
             peers: PeerTable::default(),
             disk: DiskState::default(),
+            deletes: DeleteTable::new(cluster.clone()),
             time: ClusterTime::new(node, cluster.clone()),
             tenants: TenantRateLimiters::new(node, cluster.clone()),
             freshness: ClusterStateLease::new(cluster.clone()),
@@ -94,6 +98,10 @@ impl NodeState {
 
     pub fn disk(&self) -> &DiskState {
         &self.parts.disk
+    }
+
+    pub fn deletes(&self) -> &DeleteTable {
+        &self.parts.deletes
     }
 
     pub fn time(&self) -> &ClusterTime {

@@ -77,6 +77,12 @@ pub struct ReplicaReport {
     pub segments: usize,
     /// The total size of the segment files.
     pub segment_bytes: u64,
+    /// The number of the shard's segments in the tier.
+    #[serde(default)]
+    pub tiered_segments: usize,
+    /// Their total size.
+    #[serde(default)]
+    pub tiered_bytes: u64,
     /// The members of the Raft group, as of the last applied entry.
     pub members: GroupMembership,
     /// The number of segments that retention has deleted since the replica started.
@@ -124,6 +130,8 @@ impl ReplicaReport {
             unsealed_memory: 0,
             segments: 0,
             segment_bytes: 0,
+            tiered_segments: 0,
+            tiered_bytes: 0,
             members: GroupMembership::default(),
             dropped_segments: 0,
             retained: Default::default(),

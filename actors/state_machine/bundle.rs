@@ -7,7 +7,7 @@ use millpond::block::l1::SealedBlockReader;
 use millpond::block::long_ids;
 use millpond::compaction::CompactionPolicy;
 use millpond::entry::{BundleMeta, SegmentMeta};
-use millpond::id::ShardId;
+use millpond::id::{Offset, ShardId};
 use millpond::query::ShardView;
 use millpond::record::Stream;
 use millpond::shard::ShardError;
@@ -22,8 +22,10 @@ pub fn next_bundle(
     policy: &CompactionPolicy,
     is_allowed: impl Fn(&SegmentMeta) -> bool,
 ) -> Option<Vec<Arc<SegmentHandle>>> {
+    let tiered = view.segments.iter().take_while(|entry| entry.tiered().is_some()).last();
+    let first = tiered.map_or(view.first, |last| Offset(last.meta().to.0 + 1));
     let is_candidate =
-        |entry: &ListEntry| entry.as_segment().is_some() && entry.meta().from >= view.first && is_allowed(entry.meta());
+        |entry: &ListEntry| entry.as_segment().is_some() && entry.meta().from >= first && is_allowed(entry.meta());
     let mut later: usize = view.segments.iter().map(ListEntry::segment_count).sum();
     view.segments.chunk_by(|a, b| is_candidate(a) && is_candidate(b)).find_map(|run| {
         later -= run.iter().map(ListEntry::segment_count).sum::<usize>();
@@ -61,13 +63,13 @@ pub fn index_blocks(
 
 impl StateMachine {
     /// Lists a bundle instead of its segments, and returns true on success. The list must still have these very handles: otherwise a
-    /// compaction or repair has changed the files, or a restart has deleted the bundle's. Retention must not have dropped any of
-    /// the segments, because a running seal may be deleting them.
+    /// compaction or repair has changed the files, or a restart has deleted the bundle's. None of the segments may be dropped or
+    /// tiered, because a running seal may be deleting them.
     pub fn add_bundle(&mut self, bundle: BundleMeta, segments: &[Arc<SegmentHandle>]) -> bool {
         let Self::Shard(state_machine) = self else { return false };
         let Some(within) = state_machine.segments.covering(bundle.span.offsets()) else { return false };
         let listed = state_machine.segments[within.clone()].iter().map(|entry| entry.as_segment().map(Arc::as_ptr));
-        if bundle.span.from < state_machine.shard.first_offset()
+        if bundle.span.from < state_machine.shard.first_local()
             || !listed.eq(segments.iter().map(|segment| Some(Arc::as_ptr(segment))))
         {
             return false;

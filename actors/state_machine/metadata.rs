@@ -94,7 +94,7 @@ impl MetadataStateMachine {
             cluster::ClusterCommandOutcome::ShardsOpened { total } => {
                 tracing::info!(total, "added shards are writable")
             }
-            cluster::ClusterCommandOutcome::Nothing => {}
+            cluster::ClusterCommandOutcome::CatalogueChanged | cluster::ClusterCommandOutcome::Nothing => {}
         }
         Ok(ApplyResult::Cluster { cluster: Arc::clone(&self.cluster), outcome })
     }

@@ -12,6 +12,7 @@ mod retention;
 mod seal;
 #[cfg(test)]
 mod tests;
+mod tier;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use millpond::entry::{MembershipDecodeError, RaftPosition};
 use millpond::id::{Offset, RaftIndex, ShardId, Term};
 use millpond::query::ShardView;
 use millpond::shard::lifecycle::{ReplicaProgress, SegmentStatus};
-use millpond::shard::{self, Command, HeadSize, SealJob, Shard, ShardError, SubBatchResult};
+use millpond::shard::{self, Command, ControlOutcome, HeadSize, SealJob, Shard, ShardError, SubBatchResult};
 use millpond::storage::error::FileError;
 use millpond::storage::segment::SegmentError;
 use millpond::storage::segment_list::{ListEntry, SegmentList, SegmentOpener};
@@ -91,6 +92,8 @@ pub enum ApplyResult {
     Batch(Vec<SubBatchResult>),
     /// A seal entry was applied: the head's records up to it must be written as a segment, followed by a snapshot.
     Seal(Arc<SealJob>),
+    /// A fence or a tier command was applied.
+    Controlled(ControlOutcome),
     /// An entry of the metadata group was applied.
     Cluster {
         /// The state after the entry.
@@ -113,8 +116,10 @@ pub enum StateMachine {
 #[derive(Debug)]
 pub struct ShardStateMachine {
     shard: Shard,
-    /// The shard's segments and bundles. Includes expired ones that the newest snapshot still lists.
+    /// The local segments and bundles. Includes expired and tiered ones that the newest snapshot still lists.
     segments: SegmentList,
+    /// The handles of the shard's bundles in the tier.
+    tier: SegmentList,
     opener: SegmentOpener,
     sealed: RaftIndex,
     dropped: DroppedSegments,
@@ -157,6 +162,7 @@ impl StateMachine {
             applied_current_term: shard.applied_term() == term,
             first_offset: shard.first_offset(),
             next_offset: shard.next_offset(),
+            has_unsaved_control: self.has_unsaved_control(),
             shard_time: shard.shard_time(),
             unsealed_bytes: shard.unsealed().raw,
             unsealed_since: shard.unsealed_since(),
@@ -164,17 +170,15 @@ impl StateMachine {
         }
     }
 
-    /// Returns the shard's durable segments and bundles in offset order.
+    /// Returns the shard's tiered bundles and its other durable segments and bundles, in offset order.
     pub fn segment_statuses(&self) -> Vec<SegmentStatus> {
         let Self::Shard(state_machine) = self else { return Vec::new() };
         let status = |entry: &ListEntry| {
             let meta = *entry.meta();
-            SegmentStatus {
-                meta,
-                may_compact: entry.as_segment().is_some() && !state_machine.unreadable.contains(&meta.from),
-            }
+            let is_local = entry.as_segment().is_some() && meta.from >= state_machine.shard.first_local();
+            SegmentStatus { meta, may_compact: is_local && !state_machine.unreadable.contains(&meta.from) }
         };
-        state_machine.segments.iter().map(status).collect()
+        state_machine.entries().map(status).collect()
     }
 
     /// Returns the index of the last entry covered by a durable snapshot and its segments.
@@ -264,7 +268,8 @@ impl StateMachine {
             first,
             end: state_machine.shard.next_offset(),
             head: state_machine.shard.view(),
-            segments: state_machine.segments.clone(),
+            segments: state_machine.segments.after_tier(&state_machine.tier),
+            fence: state_machine.shard.fence(),
         })
     }
 
@@ -298,7 +303,15 @@ impl StateMachine {
             Self::Shard(state_machine) => Ok(match state_machine.shard.apply(index, term, payload)? {
                 shard::ShardApplyResult::Batch(verdicts) => ApplyResult::Batch(verdicts),
                 shard::ShardApplyResult::Seal(job) => ApplyResult::Seal(job),
-                shard::ShardApplyResult::Dropped | shard::ShardApplyResult::Nothing => ApplyResult::Nothing,
+                shard::ShardApplyResult::Controlled(outcome) => {
+                    state_machine.update_tier();
+                    ApplyResult::Controlled(outcome)
+                }
+                shard::ShardApplyResult::Dropped => {
+                    state_machine.update_tier();
+                    ApplyResult::Nothing
+                }
+                shard::ShardApplyResult::Nothing => ApplyResult::Nothing,
                 shard::ShardApplyResult::Malformed => ApplyResult::Batch(Vec::new()),
             }),
             Self::Metadata(state_machine) => state_machine.apply(RaftPosition { index, term }, payload),

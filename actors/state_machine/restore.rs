@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use millpond::entry::{GroupMembership, RaftPosition};
 use millpond::shard::{Shard, ShardOptions};
-use millpond::storage::segment_list::SegmentOpener;
+use millpond::storage::segment_list::{SegmentList, SegmentOpener};
 use millpond::storage::{cleanup, snapshot};
 
 use super::{DroppedSegments, ShardStateMachine, StateMachineError};
@@ -45,16 +45,18 @@ impl ShardStateMachine {
         if !newer_snapshot_corrupt {
             cleanup::remove_unregistered(disk, id, &segments, &bundles)?;
         }
-        let state_machine = Self {
+        let mut state_machine = Self {
             sealed: shard.applied(),
             shard,
             segments: opener.list(&segments, &bundles),
+            tier: SegmentList::default(),
             opener,
             dropped: DroppedSegments::default(),
             replaced: BTreeSet::new(),
             unreadable: BTreeSet::new(),
             newer_snapshot_corrupt,
         };
+        state_machine.update_tier();
         Ok((state_machine, origin))
     }
 }

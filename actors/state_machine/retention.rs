@@ -23,11 +23,11 @@ impl StateMachine {
         }
     }
 
-    /// Returns the segments and the spans of the bundles that retention has not dropped, in offset order.
+    /// Returns the segments and the spans of the bundles that retention has not dropped, tiered or local, in offset order.
     pub fn retained_segments(&self) -> impl Iterator<Item = &SegmentMeta> + Clone {
-        let entries: &[ListEntry] = if let Self::Shard(state_machine) = self { &state_machine.segments } else { &[] };
+        let entries = if let Self::Shard(state_machine) = self { Some(state_machine.entries()) } else { None };
         let first = self.first_offset();
-        entries.iter().map(ListEntry::meta).skip_while(move |meta| meta.to < first)
+        entries.into_iter().flatten().map(ListEntry::meta).skip_while(move |meta| meta.to < first)
     }
 
     /// Returns the number and size of the segments that retention has removed since the state machine was restored.
@@ -40,9 +40,11 @@ impl StateMachine {
 }
 
 impl ShardStateMachine {
-    pub(super) fn unregister_below(&mut self, first: Offset) -> DroppedSegments {
-        let gone = self.segments.partition_point(|segment| segment.meta().to < first);
-        let gone = self.segments.splice(0..gone, []);
+    /// Removes the local files that end before `first_local`. Those that end before `first` have expired, and are counted.
+    pub(super) fn unregister_below(&mut self, first: Offset, first_local: Offset) -> DroppedSegments {
+        let gone = self.segments.partition_point(|segment| segment.meta().to < first_local);
+        let mut gone = self.segments.splice(0..gone, []);
+        gone.retain(|entry| entry.meta().to < first);
         let segments = gone.iter().map(|entry| entry.segment_count() as u64).sum();
         let bytes = gone.iter().map(|entry| entry.meta().bytes).sum();
         self.dropped.segments += segments;

@@ -63,6 +63,11 @@ impl SealInput {
         }
     }
 
+    /// Returns the lowest offset that was neither dropped nor in the tier at the seal.
+    pub fn first_local(&self) -> Offset {
+        if let Self::Shard(job) = self { job.first_local() } else { Offset(0) }
+    }
+
     /// Encodes the sealed records, verifies them and writes them as a segment. Blocking.
     pub fn write_segment(
         &self,
@@ -92,7 +97,7 @@ impl SealInput {
         let shard = match self {
             Self::Shard(job) => {
                 let SegmentManifest { segments, mut bundles } = manifest;
-                bundles.retain(|bundle| bundle.span.to >= job.first_offset());
+                bundles.retain(|bundle| bundle.span.to >= job.first_local());
                 snapshot::write(&**disk, &ShardSnapshot { bundles, ..job.snapshot(segments) }, &conf)?;
                 job.shard()
             }
@@ -114,7 +119,7 @@ pub struct SegmentManifest {
 }
 
 impl SegmentManifest {
-    /// Returns the offset below which files may be deleted if retention keeps the records from `first` on. A leader may have bundled
+    /// Returns the offset below which files may be deleted if the replica needs the records from `first` on. A leader may have bundled
     /// differently, so `first` can lie within a bundle, which keeps all its segments.
     pub fn first_needed(&self, first: Offset) -> Offset {
         self.bundles.iter().find(|bundle| bundle.span.overlaps((first, first))).map_or(first, |bundle| bundle.span.from)
@@ -205,7 +210,7 @@ impl StateMachine {
                 state_machine.shard.release_sealed(work.through());
                 (state_machine.segments, _) = state_machine.segments_with(&written);
                 state_machine.sealed = work.through();
-                state_machine.unregister_below(work.first_offset())
+                state_machine.unregister_below(work.first_offset(), work.first_local())
             }
             Self::Metadata(state_machine) => {
                 state_machine.sealed = work.through();

@@ -114,6 +114,7 @@ async fn child(config: &str) {
     };
     let transport = Transport::new(config, &tree, &links);
     let env = Env {
+        stores: Arc::new(crate::host::stores::SystemStores::default()),
         node,
         boot,
         clock,

@@ -617,6 +617,7 @@ impl SimNode {
             observed: Arc::clone(&self.observed),
         });
         let env = Env {
+            stores: Arc::new(millpond_actors::host::stores::SystemStores::default()),
             node: self.id,
             boot,
             clock: Arc::clone(&self.clock) as Arc<dyn Clock>,

@@ -50,7 +50,7 @@ impl RequiredAccess {
     pub(super) fn operation(self, method: &Method) -> Option<AccessOperation<'static>> {
         match self {
             Self::Public | Self::Metrics | Self::Authenticated => None,
-            Self::Role(role @ (Role::Write | Role::Read)) => Some(AccessOperation::Use(role)),
+            Self::Role(role @ (Role::Write | Role::Read | Role::Delete)) => Some(AccessOperation::Use(role)),
             Self::Role(Role::Operate) if method.is_safe() => Some(AccessOperation::Use(Role::Operate)),
             Self::Role(role @ (Role::Operate | Role::Admin)) => Some(AccessOperation::ClusterWide(role)),
             Self::AnyAdmin => Some(AccessOperation::Use(Role::Admin)),

@@ -168,6 +168,11 @@ impl ReplicaState {
                     reply.send(AppendOutcome::Applied(verdicts));
                 }
             }
+            ApplyResult::Controlled(outcome) => {
+                if let Some((reply, _)) = waiting {
+                    reply.send(AppendOutcome::Controlled(outcome));
+                }
+            }
             ApplyResult::Seal(job) => self.seal_applied(job)?,
             ApplyResult::Cluster { cluster, outcome } => {
                 self.arguments.node_state.publish_cluster(cluster);
@@ -240,6 +245,7 @@ impl ReplicaState {
             status.sealed = state_machine.sealed();
             status.segments = state_machine.segment_count();
             status.segment_bytes = state_machine.segment_bytes();
+            (status.tiered_segments, status.tiered_bytes) = state_machine.tiered();
             status.retained = millpond::retention::RetainedData::of(state_machine.retained_segments());
             status.first_offset = state_machine.first_offset();
             status.dropped_segments = state_machine.dropped().segments;

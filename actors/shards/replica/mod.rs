@@ -6,6 +6,7 @@
 
 mod effects;
 mod membership;
+mod purge;
 mod segments;
 mod snapshot_fetch;
 
@@ -258,6 +259,11 @@ impl ReplicaState {
                 }
                 Ok(())
             }
+            ReplicaMessage::Purge { through, reply } => self.purge(through, reply),
+            ReplicaMessage::Purged { outcome, reply } => {
+                let _ = reply.send(outcome);
+                Ok(())
+            }
             ReplicaMessage::WorkPanicked(what) => Err(format!("{what} panicked on a worker thread").into()),
         }
     }
@@ -426,7 +432,7 @@ impl ReplicaState {
     /// take resources from sealing.
     fn append(&mut self, payload: Bytes, reply: AppendReply) -> Result<(), ActorError> {
         let leads = self.core.as_ref().is_some_and(|core| core.role() == RaftRole::Leader);
-        let Some(state_machine) = self.state_machine.as_ref().filter(|_| leads && self.ingests()) else {
+        let Some(state_machine) = self.state_machine.as_ref().filter(|_| leads && self.has_records(&payload)) else {
             return self.propose(payload, reply);
         };
         let ReplicaArguments { node_state, head_limits, .. } = &self.arguments;
@@ -453,6 +459,11 @@ impl ReplicaState {
         self.arguments.group.shard != ShardId::METADATA
     }
 
+    /// Returns true if backpressure applies to a proposal.
+    fn has_records(&self, payload: &[u8]) -> bool {
+        self.ingests() && !Command::is_control(payload)
+    }
+
     fn propose(&mut self, payload: Bytes, reply: AppendReply) -> Result<(), ActorError> {
         let (Some(core), Some(state_machine)) = (&self.core, &self.state_machine) else {
             reply.send(AppendOutcome::NotLeader(None));
@@ -469,12 +480,12 @@ impl ReplicaState {
             reply.send(AppendOutcome::Busy);
             return Ok(());
         }
-        let full = self.ingests() && self.arguments.node_state.disk().check_space().is_err();
+        let full = self.has_records(&payload) && self.arguments.node_state.disk().check_space().is_err();
         if full || self.proposals.len() >= limits::PROPOSALS_WAITING_MAX {
             reply.send(AppendOutcome::Busy);
             return Ok(());
         }
-        if self.ingests() {
+        if self.has_records(&payload) {
             self.arguments.transfers.record_ingest();
         }
         let payload = state_machine.stamp(payload, self.arguments.now());

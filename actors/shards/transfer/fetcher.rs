@@ -20,6 +20,7 @@ use super::manifest::{self, ManifestError};
 use crate::context::NodeContext;
 use crate::context::group_dir::GroupDirQueue;
 use crate::context::progress::DownloadProgressHandle;
+use crate::context::transfers::ImportGuard;
 use crate::links::{PeerRpcError, RpcFaultCode, RpcMethod};
 use crate::shards::metrics::TransferMetrics;
 use crate::supervision::{Actor, ActorAddress, ActorError, ChildSpec, SelfRef};
@@ -120,6 +121,7 @@ struct RunningSnapshotFetch {
     request: SnapshotFetchRequest,
     fetch: SnapshotTransfer,
     progress_report: DownloadProgressHandle,
+    _import: ImportGuard,
     /// The permit under the node's limit on concurrent transfers. The transfer does not start until it has one.
     slot: Option<OwnedSemaphorePermit>,
 }
@@ -201,7 +203,13 @@ impl SnapshotFetcherState {
         let fetch = SnapshotTransfer::new(self.arguments.shard, request.at_least, request.sources.clone());
         let progress_report =
             self.arguments.context.transfers.progress().begin(self.arguments.shard, TransferKind::Snapshot);
-        self.running = Some(RunningSnapshotFetch { request, fetch, progress_report, slot: None });
+        self.running = Some(RunningSnapshotFetch {
+            request,
+            fetch,
+            progress_report,
+            slot: None,
+            _import: self.arguments.context.transfers.begin_import(self.arguments.shard),
+        });
         self.myself.detail("copy", "waiting for a transfer slot");
         let (slots, myself) = (self.arguments.context.transfers.slots(), self.myself.clone());
         tokio::spawn(async move {

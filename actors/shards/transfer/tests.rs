@@ -79,6 +79,7 @@ impl PeerTrafficHandler for TransferHandler {
             | RpcMethod::Tree
             | RpcMethod::Live
             | RpcMethod::Crash
+            | RpcMethod::Storage
             | RpcMethod::Block
             | RpcMethod::Copies => drop(answer),
         }
@@ -120,6 +121,7 @@ async fn node(
     let (disk, transfers) =
         (LossyDisk::new(node.0), TransferCoordinator::new(BootId(1), &Config::single().node.limits));
     let env = Env {
+        stores: Arc::new(crate::host::stores::SystemStores::default()),
         node,
         boot: BootId(1),
         clock: Arc::new(SystemClock),
@@ -130,12 +132,14 @@ async fn node(
         halt: Arc::new(ProcessExit),
         knobs: TuningParameters::default(),
     };
+    let state = NodeState::new(node, 4, &tree);
     let context = NodeContext {
+        tier: crate::tier::Tier::new(None, &env, &state, &Arc::default()),
         build: Arc::default(),
         config: Arc::new(Config::single()),
         data_dir_id: DataDirId(u128::from(node.0)),
         group_dirs: GroupDirQueues::default(),
-        state: NodeState::new(node, 4, &tree),
+        state,
         log_writer: tree.register("log-writer", Some(ROOT)),
         links: PeerLinks::new(node, &tree, &[(peer, "nowhere:1".to_owned())], 0),
         memory: MemoryPools::default(),
@@ -205,6 +209,8 @@ pub(crate) fn write_snapshot_with_digest(
     };
     let segments: Vec<SegmentMeta> = (0..).zip(segments).map(seal).collect();
     let snapshot = ShardSnapshot {
+        tier: Vec::new(),
+        fence: Default::default(),
         shard: SHARD,
         position: RaftPosition { index: RaftIndex(index), term: Term(1) },
         first_offset: Offset(0),

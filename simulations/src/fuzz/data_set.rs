@@ -349,6 +349,7 @@ fn view<'a>(
         }
     }
     ShardView {
+        fence: Default::default(),
         shard: id,
         first: shard.first_offset(),
         end: shard.next_offset(),

@@ -389,6 +389,7 @@ fn batch(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut Cur
 
 fn view(shard: &Shard, segments: Vec<Arc<Segment>>) -> ShardView {
     ShardView {
+        fence: Default::default(),
         shard: SHARD,
         first: Offset(0),
         end: shard.next_offset(),
@@ -526,6 +527,8 @@ fn snapshot_tables(
     }
     let meta = fixtures.segment.0;
     let snapshot = millpond::entry::ShardSnapshot {
+        tier: Vec::new(),
+        fence: Default::default(),
         shard: SHARD,
         position: RaftPosition { index: RaftIndex(7), term: Term(1) },
         first_offset: Offset(0),

@@ -126,7 +126,14 @@ fn view<'a>(
         }
     }
     let (first, end) = (shard.first_offset(), shard.next_offset());
-    Ok(ShardView { shard: id, first, end, head: shard.view(), segments: segments.into_iter().collect() })
+    Ok(ShardView {
+        fence: Default::default(),
+        shard: id,
+        first,
+        end,
+        head: shard.view(),
+        segments: segments.into_iter().collect(),
+    })
 }
 
 fn stream(record: &ReferenceRecord) -> StreamRecords {

@@ -1,0 +1,15 @@
+//! The service that tiers old segments and carries out delete requests.
+
+use super::NodeService;
+use crate::links::RpcMethod;
+use crate::storage::{SUPERVISOR, StorageHandle, metrics};
+
+pub fn service(storage: &StorageHandle) -> NodeService {
+    metrics::register(storage);
+    let jobs = storage.clone();
+    NodeService::new(SUPERVISOR).supervisor(&storage.context, move || jobs.children()).peer_method(
+        RpcMethod::Storage,
+        storage,
+        |storage, call| storage.serve(call.body, call.answer),
+    )
+}

@@ -1,0 +1,85 @@
+//! Proposes fences and tier commands to shards, and changes to the catalogue.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use millpond::cluster::ClusterCommand;
+use millpond::id::{RaftIndex, ShardId};
+use millpond::limits;
+use millpond::shard::{Command, ControlOutcome};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::context::NodeContext;
+use crate::links::RpcMethod;
+use crate::messages::ReplicaMessage;
+use crate::messages::append::{AppendOutcome, AppendReply, MetadataOutcome};
+use crate::metadata::propose::propose_command;
+use crate::state::LEADER_POLL;
+
+/// Proposes a command to the local replica, once. Returns `None` if that is not the leader or the outcome is unknown.
+pub(super) async fn propose_locally(context: &NodeContext, shard: ShardId, payload: Bytes) -> Option<ControlOutcome> {
+    let (reply, outcome) = oneshot::channel();
+    let message = ReplicaMessage::Append { payload, reply: AppendReply::caller(reply) };
+    context.state.shards().replica(shard)?.cast(message).ok()?;
+    controlled(timeout(limits::UNAVAILABLE_AFTER, outcome).await.ok()?.ok()?)
+}
+
+fn controlled(outcome: AppendOutcome) -> Option<ControlOutcome> {
+    if let AppendOutcome::Controlled(outcome) = outcome { Some(outcome) } else { None }
+}
+
+/// Sets a shard's fence through whichever node leads it. A fence is idempotent, so it is retried whatever happened.
+pub(super) async fn fence(
+    context: &NodeContext,
+    shard: ShardId,
+    index: RaftIndex,
+    forget_streams_of: &str,
+) -> Result<ControlOutcome, String> {
+    let (payload, began) = (Command::encode_fence(index, forget_streams_of), Instant::now());
+    loop {
+        let outcome = match context.state.shards().leader(shard) {
+            Some(leader) if leader == context.env.node => propose_locally(context, shard, payload.clone()).await,
+            Some(leader) => {
+                let mut body = BytesMut::new();
+                body.put_u32_le(shard.0);
+                body.put_slice(&payload);
+                let response =
+                    context.links.call(leader, RpcMethod::Append, body.freeze(), limits::UNAVAILABLE_AFTER).await;
+                response.ok().and_then(|response| controlled(AppendOutcome::decode(&response)))
+            }
+            None => None,
+        };
+        match outcome {
+            Some(outcome) => return Ok(outcome),
+            None if began.elapsed() >= limits::SHARD_COMMAND_DEADLINE => {
+                return Err(format!("{shard} has no leader that responds"));
+            }
+            None => sleep(LEADER_POLL).await,
+        }
+    }
+}
+
+/// Sets the fence of every shard, and returns the outcomes in shard order.
+pub(super) async fn fence_all(
+    context: &NodeContext,
+    index: RaftIndex,
+    forget_streams_of: &str,
+) -> Result<Vec<ControlOutcome>, String> {
+    if !context.knows_all_shards().await {
+        return Err("this node has not caught up with the cluster".to_owned());
+    }
+    let shards = stream::iter(0..context.state.shards().count());
+    shards
+        .map(|shard| fence(context, ShardId(shard), index, forget_streams_of))
+        .buffered(limits::SHARDS as usize)
+        .try_collect()
+        .await
+}
+
+/// Proposes a change to the catalogue. After an error it may still have been applied.
+pub(super) async fn change_catalogue(context: &NodeContext, command: ClusterCommand) -> Result<(), String> {
+    match propose_command(context, command).await.map_err(|error| error.to_string())? {
+        MetadataOutcome::Done => Ok(()),
+        MetadataOutcome::Refused { why, .. } => Err(why),
+    }
+}

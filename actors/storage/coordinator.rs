@@ -1,0 +1,114 @@
+//! `storage/deletes`: on the leader of the metadata group, advances the delete requests and records the retention rules.
+//!
+//! Every change names the version that it replaces, so a deposed leader or a concurrent cancellation cannot be overwritten.
+
+use millpond::cluster::{ClusterState, StorageReports, Versioned};
+use millpond::deletion::{DeleteRequest, DeleteStage};
+use millpond::id::{ClusterVersion, RaftIndex, ShardId};
+use millpond::limits;
+
+use super::control::{change_catalogue, fence_all};
+use super::job::{Job, Worker};
+use super::rules;
+
+#[derive(Debug, Default)]
+pub(super) struct Coordinator {
+    /// The reports of the previous round.
+    earlier: StorageReports,
+    /// The entry of the metadata group as of which the rules are recorded.
+    rules_checked: RaftIndex,
+}
+
+impl Job for Coordinator {
+    async fn run(&mut self, worker: &Worker) -> bool {
+        let cluster = worker.context().state.cluster().borrow().clone();
+        let is_active = worker.leads(ShardId::METADATA) && cluster.version() >= ClusterVersion::TIERING;
+        let error = if is_active {
+            self.advance_all(worker, &cluster).await.and(self.record_rules(worker, &cluster).await).err()
+        } else {
+            None
+        };
+        let earlier = std::mem::replace(&mut worker.storage.progress.lock().coordinator_error, error.clone());
+        if let Some(error) = error.filter(|error| Some(error) != earlier.as_ref()) {
+            tracing::warn!(%error, "cannot advance delete requests or retention rules; will retry");
+        }
+        false
+    }
+}
+
+impl Coordinator {
+    async fn record_rules(&mut self, worker: &Worker, cluster: &ClusterState) -> Result<(), String> {
+        if self.rules_checked != cluster.applied() {
+            for command in rules::changes(&worker.context().config, cluster, worker.storage.now())? {
+                change_catalogue(worker.context(), command).await?;
+            }
+            self.rules_checked = cluster.applied();
+        }
+        Ok(())
+    }
+
+    async fn advance_all(&mut self, worker: &Worker, cluster: &ClusterState) -> Result<(), String> {
+        let active = worker.context().state.deletes().active()?;
+        if active.open == 0 {
+            return Ok(());
+        }
+        let is_waiting = active.erasing.is_empty() && active.purging.is_empty();
+        let later = if is_waiting { StorageReports::new() } else { worker.storage.reports().await };
+        let earlier = std::mem::replace(&mut self.earlier, later);
+        let (mut done, open): (Vec<_>, Vec<_>) = cluster
+            .catalogue()
+            .all::<DeleteRequest>()
+            .map_err(|error| error.to_string())?
+            .into_iter()
+            .partition(|request| request.value.is_done());
+        let mut outcome = Ok(());
+        for request in open {
+            match self.next_stage(worker, cluster, &earlier, &request).await {
+                Ok(Some(stage)) => advance(worker, &request, stage).await?,
+                Ok(None) => {}
+                // The other requests may not need what this one waits for.
+                Err(why) => outcome = Err(why),
+            }
+        }
+        done.sort_by_key(|request| request.version);
+        for oldest in &done[..done.len().saturating_sub(limits::DELETES_FINISHED_KEPT)] {
+            change_catalogue(worker.context(), oldest.remove()).await?;
+        }
+        outcome
+    }
+
+    /// Returns the stage that a request may enter now, after doing what that needs.
+    async fn next_stage(
+        &self,
+        worker: &Worker,
+        cluster: &ClusterState,
+        earlier: &StorageReports,
+        Versioned { version, value: request, .. }: &Versioned<DeleteRequest>,
+    ) -> Result<Option<DeleteStage>, String> {
+        let now = worker.storage.now();
+        Ok(match &request.stage {
+            DeleteStage::Hidden(selection) if now >= request.erase_at => {
+                let fences = fence_all(worker.context(), *version, &request.tenant).await?;
+                let through = fences.iter().map(|fence| fence.position.index).collect();
+                Some(DeleteStage::Erasing { selection: selection.clone(), through })
+            }
+            DeleteStage::Erasing { through, .. } if cluster.is_erased(*version, earlier, &self.earlier) => {
+                Some(DeleteStage::Purging { through: through.clone() })
+            }
+            DeleteStage::Purging { .. } if cluster.purging_progress(*version, &self.earlier).is_complete() => {
+                Some(DeleteStage::Done { at: now })
+            }
+            DeleteStage::Hidden(_)
+            | DeleteStage::Erasing { .. }
+            | DeleteStage::Purging { .. }
+            | DeleteStage::Done { .. } => None,
+        })
+    }
+}
+
+async fn advance(worker: &Worker, request: &Versioned<DeleteRequest>, stage: DeleteStage) -> Result<(), String> {
+    let name = stage.name();
+    change_catalogue(worker.context(), request.replace(&DeleteRequest { stage, ..request.value.clone() })).await?;
+    tracing::info!(name: "delete_advanced", id = request.name, tenant = request.value.tenant, stage = name, "delete request advanced");
+    Ok(())
+}

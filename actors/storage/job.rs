@@ -1,0 +1,200 @@
+//! The actor that runs a periodic job, and what the jobs share: their failures, backoff, and access to a local replica.
+
+use std::marker::PhantomData;
+use std::time::Duration;
+
+use millpond::consensus::RaftRole;
+use millpond::id::{Offset, RaftIndex, ShardId};
+use millpond::limits;
+use millpond::query::ShardView;
+use millpond::storage::disk::Disk;
+use ractor::concurrency::oneshot;
+use tokio::sync::SemaphorePermit;
+use tokio::time::{Instant, sleep};
+
+use super::{SUPERVISOR, StorageHandle};
+use crate::context::NodeContext;
+use crate::env::store::{StoreError, StoreErrorKind};
+use crate::env::{ThreadPoolKind, on_panic};
+use crate::messages::{PurgeDelay, ReplicaMessage};
+use crate::shards::scrubber::{ScrubberMessage, SuspectFile, scrubber_address};
+use crate::state::LocalReplicaPhase;
+use crate::state_machine::StateMachineError;
+use crate::supervision::{AbortOnDrop, Actor, ActorError, ChildSpec, SelfRef};
+
+/// Work that runs once per `MAINTENANCE_INTERVAL`.
+pub(super) trait Job: Default + Send + Sync + 'static {
+    /// Does what is due. Returns true if more is due at once.
+    fn run(&mut self, worker: &Worker) -> impl Future<Output = bool> + Send;
+}
+
+/// The only message of a job's actor.
+#[derive(Debug)]
+pub(super) struct JobPanicked;
+
+struct JobActor<J>(PhantomData<J>);
+
+pub(super) fn spec<J: Job>(storage: &StorageHandle, name: &str) -> ChildSpec {
+    let (address, storage) =
+        (storage.context.tree.register(&format!("{SUPERVISOR}/{name}"), Some(SUPERVISOR)), storage.clone());
+    ChildSpec::new(&address, storage.context.env.knobs.isolated, move || (JobActor::<J>(PhantomData), storage.clone()))
+}
+
+impl<J: Job> Actor for JobActor<J> {
+    type Message = JobPanicked;
+    type Arguments = StorageHandle;
+    type State = AbortOnDrop;
+
+    async fn pre_start(
+        &self,
+        myself: &SelfRef<JobPanicked>,
+        storage: StorageHandle,
+    ) -> Result<AbortOnDrop, ActorError> {
+        let worker = Worker { storage, myself: myself.clone() };
+        Ok(AbortOnDrop(tokio::spawn(async move {
+            let _guard = on_panic(|| drop(worker.myself.cast(JobPanicked)));
+            let mut job = J::default();
+            loop {
+                sleep(limits::MAINTENANCE_INTERVAL).await;
+                while job.run(&worker).await {}
+            }
+        })))
+    }
+
+    async fn handle(&self, _: &SelfRef<JobPanicked>, _: JobPanicked, _: &mut AbortOnDrop) -> Result<(), ActorError> {
+        Err("the job panicked".into())
+    }
+}
+
+/// The reason why a job did not finish.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum Setback {
+    /// Something else must happen first, and normally does.
+    #[error("{0}")]
+    Waiting(String),
+    #[error("{0}")]
+    Failed(String),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+impl Setback {
+    pub(super) fn waiting(why: impl ToString) -> Self {
+        Self::Waiting(why.to_string())
+    }
+
+    pub(super) fn failed(why: impl ToString) -> Self {
+        Self::Failed(why.to_string())
+    }
+}
+
+/// Delays a job after failures, so that it does not flood a store that is down or refuses it.
+#[derive(Debug, Default)]
+pub(super) struct Backoff(Option<(Instant, Duration)>);
+
+impl Backoff {
+    pub(super) fn is_due(&self) -> bool {
+        self.0.is_none_or(|(failed, pause)| failed.elapsed() >= pause)
+    }
+
+    /// Records an outcome, and logs a failure.
+    pub(super) fn record<T>(&mut self, what: &str, shard: ShardId, outcome: &Result<T, Setback>) {
+        let (error, pause) = match outcome {
+            Ok(_) | Err(Setback::Waiting(_)) => return self.0 = None,
+            Err(Setback::Store(error)) if matches!(error.kind(), StoreErrorKind::Denied | StoreErrorKind::Key) => {
+                (error.to_string(), limits::TIER_DENIED_RETRY)
+            }
+            Err(error) => {
+                let pause = self
+                    .0
+                    .map_or(limits::MAINTENANCE_INTERVAL, |(_, pause)| limits::MAINTENANCE_RETRY_MAX.min(2 * pause));
+                (error.to_string(), pause)
+            }
+        };
+        tracing::warn!(name: "maintenance_failed", %shard, %error, retry_seconds = pause.as_secs(), "cannot {what}; will retry");
+        self.0 = Some((Instant::now(), pause));
+    }
+}
+
+/// What a job works with.
+#[derive(Debug)]
+pub(super) struct Worker {
+    pub(super) storage: StorageHandle,
+    pub(super) myself: SelfRef<JobPanicked>,
+}
+
+impl Worker {
+    pub(super) fn context(&self) -> &NodeContext {
+        &self.storage.context
+    }
+
+    /// Returns the shards whose local replica is serving.
+    pub(super) fn serving_shards(&self) -> Vec<ShardId> {
+        let statuses = self.context().state.shards().statuses().into_iter();
+        statuses
+            .filter(|status| status.phase == LocalReplicaPhase::Serving && status.shard != ShardId::METADATA)
+            .map(|status| status.shard)
+            .collect()
+    }
+
+    pub(super) fn leads(&self, shard: ShardId) -> bool {
+        self.context().state.shards().status(shard).is_some_and(|status| status.role == RaftRole::Leader)
+    }
+
+    /// Waits for the node's permit to bundle, erase, upload or remove objects.
+    pub(super) async fn permit(&self) -> SemaphorePermit<'_> {
+        self.context().bundling_permit.acquire().await.expect("the semaphore is never closed")
+    }
+
+    /// Sends a message to the local replica. If that is not running, the message and its reply are dropped.
+    pub(super) fn tell_replica(&self, shard: ShardId, message: ReplicaMessage) {
+        if let Some(replica) = self.context().state.shards().replica(shard) {
+            let _ = replica.cast(message);
+        }
+    }
+
+    /// Returns what the local replica has applied.
+    pub(super) async fn view(&self, shard: ShardId) -> Result<ShardView, Setback> {
+        let (reply, view) = oneshot();
+        self.tell_replica(shard, ReplicaMessage::Read { linearizable: false, reply: reply.into() });
+        view.await.ok().and_then(Result::ok).ok_or_else(|| Setback::waiting(PurgeDelay::NotServing))
+    }
+
+    /// See [`ReplicaMessage::Purge`].
+    pub(super) async fn purge(&self, shard: ShardId, through: RaftIndex) -> Result<Option<ShardView>, PurgeDelay> {
+        let (_permit, (reply, purged)) = (self.permit().await, oneshot());
+        self.tell_replica(shard, ReplicaMessage::Purge { through, reply: reply.into() });
+        purged.await.unwrap_or(Err(PurgeDelay::NotServing))
+    }
+
+    /// Runs work on the compaction thread, which gives way to writes and queries.
+    pub(super) async fn compute<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Setback> {
+        let (done, outcome) = oneshot();
+        self.context().env.blocking.run(ThreadPoolKind::Compaction, Box::new(move || drop(done.send(work()))));
+        outcome.await.map_err(|_| Setback::failed("work on a segment panicked"))
+    }
+
+    /// Runs work while holding the lock of a shard's directory.
+    pub(super) async fn with_dir_lock<T: Send + 'static>(
+        &self,
+        shard: ShardId,
+        work: impl FnOnce(&dyn Disk) -> Result<T, StateMachineError> + Send + 'static,
+    ) -> Result<T, Setback> {
+        self.context()
+            .group_dirs
+            .of(shard)
+            .run_and_wait(&self.context().env, &self.myself, work)
+            .await
+            .map_err(Setback::Failed)
+    }
+
+    /// Asks the scrubber to check the local segment with this offset, which could not be read. It may also have been compacted meanwhile.
+    pub(super) fn unreadable(&self, shard: ShardId, offset: Offset, error: impl ToString) -> Setback {
+        // If the scrubber is not running, it checks every file soon after it starts.
+        let _ = scrubber_address(self.context(), shard).cast(ScrubberMessage::Check(SuspectFile::Segment(offset)));
+        Setback::failed(error)
+    }
+}

@@ -1,0 +1,54 @@
+//! What the storage jobs of this node have achieved, for reports, the status and metrics. None of it survives a restart.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use millpond::cluster::ReplicaErasure;
+use millpond::id::{RaftIndex, ReplicaId, ShardId};
+
+/// The state of the tier of a shard that this node leads.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TierStatus {
+    /// The reason why the last upload or listing failed.
+    pub error: Option<String>,
+    /// The newest timestamp of the oldest local segment that is due, in nanoseconds since the Unix epoch.
+    pub oldest_due: Option<i64>,
+    /// The number of objects that the last listing lacked.
+    pub missing_objects: u64,
+}
+
+/// The replica that finished erasing, and the number of imports that it had by then. The result holds only while both stay the same.
+pub(super) type ErasedFiles = (ReplicaId, u64);
+
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    pub(super) replicas: BTreeMap<ShardId, (Option<ErasedFiles>, ReplicaErasure)>,
+    /// Counts the times that a replica finished erasing.
+    pub(super) erasures: u64,
+    /// The version through which the WAL, the cache and the metadata group's files are purged.
+    pub(super) purged: RaftIndex,
+    pub(super) purge_waiting: Option<String>,
+    pub(super) tiers: BTreeMap<ShardId, TierStatus>,
+    /// The reason why this node, as the metadata leader, cannot advance delete requests.
+    pub(super) coordinator_error: Option<String>,
+}
+
+impl Progress {
+    pub(super) fn replica(&mut self, shard: ShardId) -> &mut ReplicaErasure {
+        &mut self.replicas.entry(shard).or_default().1
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct StorageProgress(Mutex<Progress>);
+
+impl StorageProgress {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Progress> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the state of the tier for each shard that this node leads.
+    pub fn tiers(&self) -> BTreeMap<ShardId, TierStatus> {
+        self.lock().tiers.clone()
+    }
+}

@@ -1,0 +1,76 @@
+//! Decides which retention rules erase records, instead of only hiding them.
+//!
+//! The metadata leader records when it first saw each rule. A node erases by a rule only if that is long enough ago and its own settings
+//! still have the rule, so a mistake that is corrected in time on either destroys nothing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use millpond::cluster::{CatalogueValue, ClusterCommand, ClusterState};
+use millpond::config::Config;
+use millpond::limits;
+use millpond::query::deletion::Deletion;
+use millpond::retention::RetentionRule;
+use serde::{Deserialize, Serialize};
+
+use super::nanoseconds;
+
+/// The record of a rule, whose name is the rule's fingerprint.
+#[derive(Debug, Serialize, Deserialize)]
+struct RuleRecord {
+    /// When the rule was first seen, in nanoseconds since the Unix epoch.
+    since: i64,
+}
+
+impl CatalogueValue for RuleRecord {
+    const KIND: &'static str = "retention rule";
+}
+
+/// Returns the rules and tenant limits whose records this node's settings want freed, by the names of their records.
+fn wanted(config: &Config, cluster: &ClusterState) -> BTreeMap<String, RetentionRule> {
+    let settings = &config.cluster.retention;
+    if !settings.free {
+        return BTreeMap::new();
+    }
+    let of_tenants = cluster.access().tenants().iter().filter_map(|(tenant, limits)| {
+        let age = Duration::from_secs(limits.retention_seconds?);
+        Some(RetentionRule { tenant: Some(tenant.clone()), matchers: Vec::new(), age })
+    });
+    let rules = settings.policy(config.cluster.shards).rules.into_iter().chain(of_tenants);
+    rules.map(|rule| (format!("{:016x}", rule.fingerprint()), rule)).collect()
+}
+
+/// Returns the commands that record the new rules and forget those that are gone.
+pub(super) fn changes(config: &Config, cluster: &ClusterState, now: i64) -> Result<Vec<ClusterCommand>, String> {
+    let mut new = wanted(config, cluster);
+    let recorded = cluster.catalogue().all::<RuleRecord>().map_err(|error| error.to_string())?;
+    let mut commands: Vec<_> =
+        recorded.iter().filter(|record| new.remove(&record.name).is_none()).map(|record| record.remove()).collect();
+    commands.extend(new.keys().map(|name| ClusterCommand::create_object(name, &RuleRecord { since: now })));
+    Ok(commands)
+}
+
+/// A rule that erases records from some time on.
+#[derive(Debug)]
+pub(super) struct FreeingRule {
+    pub(super) rule: RetentionRule,
+    pub(super) fingerprint: u64,
+    pub(super) from: i64,
+    pub(super) deletion: Arc<Deletion>,
+}
+
+/// Returns the rules that are both wanted and recorded.
+pub(super) fn freeing(config: &Config, cluster: &ClusterState) -> Vec<FreeingRule> {
+    let delay = nanoseconds(config.cluster.retention.free_after.map_or(limits::RETENTION_FREE_AFTER, |delay| delay.0));
+    let compile = |(name, rule): (String, RetentionRule)| {
+        let from = cluster.catalogue().get::<RuleRecord>(&name).ok()??.value.since.saturating_add(delay);
+        Some(FreeingRule {
+            deletion: Arc::new(Deletion::of_rule(&rule).ok()?),
+            fingerprint: rule.fingerprint(),
+            from,
+            rule,
+        })
+    };
+    wanted(config, cluster).into_iter().filter_map(compile).collect()
+}
