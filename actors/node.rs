@@ -81,8 +81,8 @@ impl Node {
             services::audit::service(context, &audit, &admission),
             services::backup::service(context, &backups),
             services::storage::service(&storage),
-            services::live::service(context),
-            services::status::service(context, &metadata, &backups),
+            services::live::service(&storage),
+            services::status::service(&storage, &metadata, &backups),
         ];
         Self { context: context.clone(), services, listening, ingest, queries, storage, issuers, audit }
     }

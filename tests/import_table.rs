@@ -68,18 +68,18 @@ const ACTORS: &[Rule] = &[
     ("tier", "env metrics state"),
     ("context", "env links messages metrics state supervision tier wal_writer"),
     ("ingest", "context env links messages metrics state supervision"),
-    ("live", "context links state supervision"),
     ("shards", "context env links messages metrics state state_machine supervision wal_writer"),
     ("audit", "env ingest supervision"),
     ("backup", "context env links messages metrics shards supervision timestamp"),
     ("metadata", "context env links messages shards state supervision"),
     ("query", "context env links messages metrics shards state supervision tier"),
-    ("storage", "context env links messages metadata metrics shards state state_machine supervision tier wal_writer"),
+    ("storage", "context env links messages metadata metrics shards state state_machine supervision tier timestamp wal_writer"),
+    ("live", "context links state storage supervision"),
     ("inbound", "context links messages metadata shards supervision"),
     (
         "listeners",
-        "audit backup clock context env ingest issuers links live messages metadata metrics query secrets state supervision \
-         timestamp tls",
+        "audit backup clock context env ingest issuers links live messages metadata metrics query secrets state storage \
+         supervision timestamp tls",
     ),
     (
         "services",

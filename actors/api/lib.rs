@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod backup;
+pub mod deletes;
 pub mod moves;
 pub mod nodes;
 pub mod replicas;

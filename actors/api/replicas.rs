@@ -42,6 +42,11 @@ pub struct ReplicaStatus {
     /// The number of segments in the shard.
     pub segments: usize,
     pub segment_bytes: u64,
+    /// The number of the shard's segments in the tier. `segments` counts only local ones.
+    #[serde(default)]
+    pub tiered_segments: usize,
+    #[serde(default)]
+    pub tiered_bytes: u64,
     /// The Raft membership as of the applied index.
     pub members: GroupMembership,
     /// Segments that retention has removed since the replica started.
@@ -75,6 +80,8 @@ impl ReplicaStatus {
             unsealed_memory: 0,
             segments: 0,
             segment_bytes: 0,
+            tiered_segments: 0,
+            tiered_bytes: 0,
             members: GroupMembership::default(),
             dropped_segments: 0,
             dropped_bytes: 0,

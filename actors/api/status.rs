@@ -32,6 +32,9 @@ pub struct StatusReport {
     pub restarts: u64,
     #[serde(default)]
     pub space: DiskSpaceReport,
+    /// `None` if the node runs a build without tiering.
+    #[serde(default)]
+    pub storage: Option<StorageSummary>,
     #[serde(default)]
     pub backup: BackupReport,
     /// The records that the node has rejected since it started.
@@ -48,6 +51,43 @@ pub struct DiskSpaceReport {
     /// Segments that retention has removed since their replicas started.
     pub dropped_segments: u64,
     pub dropped_bytes: u64,
+}
+
+/// Where the segments of a node's shards are stored, and the cluster's unfinished delete requests.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StorageSummary {
+    /// The size of the segments on the node's disk.
+    pub local_bytes: u64,
+    /// The size of the tiered segments of the node's shards. The replicas of a shard share them, so do not add up the nodes.
+    pub tiered_bytes: u64,
+    pub tiered_segments: u64,
+    /// `None` if the cluster has no tier.
+    pub tier: Option<TierReport>,
+    pub deletes: PendingDeletesReport,
+}
+
+/// The state of the tier. Errors, missing objects and due segments are those of the shards that the node leads.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TierReport {
+    pub url: String,
+    /// The URL in the node's cluster file, if it differs from the one that the cluster has recorded and uses.
+    pub ignored_url: Option<String>,
+    /// The reason why the last upload or listing failed.
+    pub error: Option<String>,
+    /// The number of objects that the last listing lacked.
+    pub missing_objects: u64,
+    /// The newest timestamp in the oldest segment that is due for the tier but still local, in RFC 3339 format.
+    pub oldest_due: Option<String>,
+}
+
+/// The delete requests that are not done.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingDeletesReport {
+    pub pending: usize,
+    /// The number of those whose deadline has passed.
+    pub overdue: usize,
+    /// The reason why the node cannot read the requests.
+    pub error: Option<String>,
 }
 
 /// The highest disk usage threshold that has been reached.

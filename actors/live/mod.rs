@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use self::rows::{LiveNodeStatus, ReplicaRow};
 use self::table::{RowChanges, VersionedTable};
 use crate::context::NodeContext;
+use crate::storage::StorageHandle;
 use crate::supervision::NodeHistoryEvent;
 
 /// A client's position in the live status updates of one node. The default means that it has received nothing.
@@ -105,12 +106,13 @@ impl NodeSample {
 #[derive(Clone, Debug)]
 pub struct LiveUpdates {
     context: NodeContext,
+    storage: StorageHandle,
     sample: Arc<Mutex<NodeSample>>,
 }
 
 impl LiveUpdates {
-    pub fn new(context: NodeContext) -> Self {
-        Self { context, sample: Arc::default() }
+    pub fn new(storage: StorageHandle) -> Self {
+        Self { context: storage.context.clone(), storage, sample: Arc::default() }
     }
 
     pub fn context(&self) -> &NodeContext {
@@ -139,7 +141,7 @@ impl LiveUpdates {
         let update = LiveNodeUpdate {
             node: self.context.env.node,
             whole: after.version == 0,
-            status: LiveNodeStatus::of(&self.context),
+            status: LiveNodeStatus::of(&self.storage),
             actors: sample.actors.changes_since(after.version),
             replicas: sample.replicas.changes_since(after.version),
             events,

@@ -3,11 +3,11 @@
 use millpond::consensus::RaftRole;
 use millpond::id::NodeId;
 use millpond_api::moves::TransferReport;
-use millpond_api::status::DiskUsage;
+use millpond_api::status::{DiskUsage, StorageSummary};
 use serde::Serialize;
 
-use crate::context::NodeContext;
 use crate::state::{FollowerProgress, LocalReplicaPhase, ReplicaReport};
+use crate::storage::StorageHandle;
 
 /// Node-wide status, sent in full with every update.
 #[derive(Debug, Serialize)]
@@ -17,17 +17,20 @@ pub(super) struct LiveNodeStatus<'s> {
     now_ms: i64,
     fault_injection: bool,
     disk: DiskUsage,
+    storage: StorageSummary,
     copies: Vec<TransferReport>,
 }
 
 impl<'s> LiveNodeStatus<'s> {
-    pub(super) fn of(context: &'s NodeContext) -> Self {
+    pub(super) fn of(storage: &'s StorageHandle) -> Self {
+        let context = &storage.context;
         Self {
             name: context.config.node.name.as_str(),
             version: &context.build.version,
             now_ms: context.env.clock.now() / 1_000_000,
             fault_injection: context.config.node.fault_injection,
             disk: context.state.disk().usage(),
+            storage: storage.summary(),
             copies: context.transfers.progress().reports(),
         }
     }
@@ -39,6 +42,7 @@ pub(super) struct ReplicaRow {
     leads: bool,
     term: u64,
     segment_bytes: u64,
+    tiered_bytes: u64,
     head_bytes: u64,
     followers: Vec<FollowerRow>,
 }
@@ -67,6 +71,7 @@ impl ReplicaRow {
             leads: status.role == RaftRole::Leader,
             term: status.term.0,
             segment_bytes: status.segment_bytes,
+            tiered_bytes: status.tiered_bytes,
             head_bytes: status.head_bytes,
             followers: status.followers.iter().map(follower).collect(),
         })

@@ -1,13 +1,13 @@
 //! The service that lets operators watch actors, replicas and transfers on any node. It has no actor, so it works while actors fail.
 
 use super::NodeService;
-use crate::context::NodeContext;
 use crate::links::RpcMethod;
 use crate::listeners::http::admin;
 use crate::live::{LiveUpdates, peers};
+use crate::storage::StorageHandle;
 
-pub fn service(context: &NodeContext) -> NodeService {
-    let live = LiveUpdates::new(context.clone());
+pub fn service(storage: &StorageHandle) -> NodeService {
+    let (context, live) = (&storage.context, LiveUpdates::new(storage.clone()));
     NodeService::new("live")
         .routes(admin::live::routes(live.clone()))
         .peer_method(RpcMethod::Live, &live, |live, call| live.serve(&call.body, call.answer))

@@ -7,12 +7,13 @@ use prometheus_client::metrics::info::Info;
 use super::NodeService;
 use super::metadata::MetadataHandle;
 use crate::backup::BackupHandle;
-use crate::context::NodeContext;
 use crate::listeners::http::admin::ops;
 use crate::listeners::http::web;
+use crate::storage::StorageHandle;
 use crate::supervision;
 
-pub fn service(context: &NodeContext, metadata: &MetadataHandle, backups: &BackupHandle) -> NodeService {
+pub fn service(storage: &StorageHandle, metadata: &MetadataHandle, backups: &BackupHandle) -> NodeService {
+    let context = &storage.context;
     context.metrics.insert(
         "build",
         "The version of this node",
@@ -21,5 +22,7 @@ pub fn service(context: &NodeContext, metadata: &MetadataHandle, backups: &Backu
     context.state.register_metrics(&context.metrics, Arc::clone(&context.env.clock));
     context.memory.register_metrics(&context.metrics);
     supervision::metrics::register(&context.metrics, &context.tree);
-    NodeService::new("status").routes(ops::routes(context, metadata.greeting(), backups.clone())).routes(web::routes())
+    NodeService::new("status")
+        .routes(ops::routes(storage.clone(), metadata.greeting(), backups.clone()))
+        .routes(web::routes())
 }

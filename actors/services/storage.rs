@@ -2,14 +2,14 @@
 
 use super::NodeService;
 use crate::links::RpcMethod;
+use crate::listeners::http::admin;
 use crate::storage::{SUPERVISOR, StorageHandle, metrics};
 
 pub fn service(storage: &StorageHandle) -> NodeService {
     metrics::register(storage);
     let jobs = storage.clone();
-    NodeService::new(SUPERVISOR).supervisor(&storage.context, move || jobs.children()).peer_method(
-        RpcMethod::Storage,
-        storage,
-        |storage, call| storage.serve(call.body, call.answer),
-    )
+    NodeService::new(SUPERVISOR)
+        .supervisor(&storage.context, move || jobs.children())
+        .routes(admin::deletes::routes(storage.clone()))
+        .peer_method(RpcMethod::Storage, storage, |storage, call| storage.serve(call.body, call.answer))
 }

@@ -21,6 +21,7 @@ mod purger;
 pub mod report;
 mod rewrite;
 mod rules;
+mod status;
 mod tierer;
 pub mod upload;
 

@@ -39,6 +39,7 @@ impl RequiredAccess {
     pub const WRITE: Self = Self::Role(Role::Write);
     pub const READ: Self = Self::Role(Role::Read);
     pub const OPERATE: Self = Self::Role(Role::Operate);
+    pub const DELETE: Self = Self::Role(Role::Delete);
     pub const ADMIN: Self = Self::Role(Role::Admin);
 
     /// Returns the access that a request needs. A path without a route is denied to all but unrestricted admins.
@@ -57,9 +58,9 @@ impl RequiredAccess {
         }
     }
 
-    /// Returns true if a request with this method changes the cluster, its tokens or its limits.
+    /// Returns true if a request with this method changes the cluster, its tokens, its limits or its delete requests.
     pub(super) fn changes(self, method: &Method) -> bool {
-        !method.is_safe() && matches!(self, Self::OPERATE | Self::ADMIN | Self::AnyAdmin)
+        !method.is_safe() && matches!(self, Self::OPERATE | Self::DELETE | Self::ADMIN | Self::AnyAdmin)
     }
 }
 
@@ -266,7 +267,9 @@ impl<S: Clone + Send + Sync + 'static> RoutesBuilder<S> {
         self.route(&[Method::GET, Method::HEAD, Method::POST], path, access, handler)
     }
 
-    fn route<F>(
+    /// Adds a route for these methods.
+    #[must_use]
+    pub fn route<F>(
         mut self,
         methods: &[Method],
         path: &'static str,

@@ -15,7 +15,7 @@ use axum::response::Response;
 use millpond::class::ErrorClass;
 use millpond::cluster::{ClusterCommand, ClusterCommandError};
 use millpond::config::{ConfigName, HostPort};
-use millpond::id::{DataDirId, NodeId, ShardId};
+use millpond::id::{ClusterVersion, DataDirId, NodeId, ShardId};
 use millpond::limits;
 use millpond::placement::{MoveReason, ProposedMove};
 use serde::Deserialize;
@@ -268,12 +268,16 @@ pub(super) async fn forward_command(
 
 /// Rejects a command that needs a newer cluster version, because a node that cannot decode a command stops.
 fn check_cluster_version(context: &NodeContext, command: &ClusterCommand) -> Result<(), RequestError> {
-    if context.state.cluster().version() >= command.min_cluster_version()
-        || matches!(command, ClusterCommand::RaiseLevel { .. })
-    {
+    let needed = command.min_cluster_version();
+    if context.state.cluster().version() >= needed || matches!(command, ClusterCommand::RaiseLevel { .. }) {
         return Ok(());
     }
-    Err(RequestError::new(StatusCode::CONFLICT, ClusterCommandError::ClusterVersionTooLow))
+    let why = if needed == ClusterVersion::TIERING {
+        ClusterCommandError::NoCatalogue
+    } else {
+        ClusterCommandError::ClusterVersionTooLow
+    };
+    Err(RequestError::new(StatusCode::CONFLICT, why))
 }
 
 fn check_proposal(outcome: Result<MetadataOutcome, ProposeError>) -> Result<(), RequestError> {

@@ -1,8 +1,9 @@
-//! The admin endpoints: status, cluster changes, tokens and tenants, backups, and sign-in.
+//! The admin endpoints: status, cluster changes, tokens and tenants, backups, deletes, and sign-in.
 
 pub mod access;
 pub mod backup;
 pub mod cluster;
+pub mod deletes;
 pub mod live;
 pub mod login;
 pub mod nodes;

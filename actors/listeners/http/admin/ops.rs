@@ -14,13 +14,12 @@ use millpond::cluster::BuildVersions;
 use millpond::config::Config;
 use millpond::id::NodeId;
 use millpond_api::backup::BackupReport;
-use millpond_api::status::{DiskSpaceReport, StatusReport};
+use millpond_api::status::{DiskSpaceReport, StatusReport, StorageSummary};
 use millpond_api::tree::{ActorReport, ActorState, ActorTreeReport, NodeActorTree};
 use serde::Serialize;
 use tokio::sync::watch;
 
 use crate::backup::BackupHandle;
-use crate::context::NodeContext;
 use crate::ingest::metrics::IngestMetrics;
 use crate::listeners::http::common::response::json;
 use crate::listeners::http::common::urls::node_urls;
@@ -29,6 +28,7 @@ use crate::live::peers;
 use crate::metadata::HandshakeState;
 use crate::metrics::{self, Metrics};
 use crate::state::NodeState;
+use crate::storage::StorageHandle;
 use crate::supervision::{CrashRequestError, SupervisionTreeHandle};
 
 /// Fetches the supervision tree of another node.
@@ -44,12 +44,14 @@ struct MonitoringState {
     config: Arc<Config>,
     build: Arc<BuildVersions>,
     space: Box<dyn Fn() -> DiskSpaceReport + Send + Sync>,
+    storage: Box<dyn Fn() -> StorageSummary + Send + Sync>,
     /// Checks readiness. Returns the reason as an error if the node is not serving its shards.
     ready: Box<dyn Fn() -> Result<(), String> + Send + Sync>,
     backup: Box<dyn Fn() -> BackupReport + Send + Sync>,
 }
 
-pub fn routes(context: &NodeContext, greeting: watch::Receiver<Arc<HandshakeState>>, backups: BackupHandle) -> Routes {
+pub fn routes(storage: StorageHandle, greeting: watch::Receiver<Arc<HandshakeState>>, backups: BackupHandle) -> Routes {
+    let context = storage.context.clone();
     let (for_urls, for_trees, for_space, node_state) =
         (context.clone(), context.clone(), context.state.clone(), context.state.clone());
     routes_for(MonitoringState {
@@ -63,6 +65,7 @@ pub fn routes(context: &NodeContext, greeting: watch::Receiver<Arc<HandshakeStat
         config: Arc::clone(&context.config),
         build: Arc::clone(&context.build),
         space: Box::new(move || space(&for_space)),
+        storage: Box::new(move || storage.summary()),
         ready: Box::new(move || match greeting.borrow().wait_reason() {
             Some(waits) => Err(waits.why.clone()),
             None => node_state.ready(),
@@ -163,6 +166,7 @@ async fn status(state: Arc<MonitoringState>, _: Request) -> Response {
             actors: counted.into_iter().filter(|(_, count)| *count > 0).collect(),
             restarts,
             space: (state.space)(),
+            storage: Some((state.storage)()),
             backup: (state.backup)(),
             refused: state.metrics.of::<IngestMetrics>().refusals(),
             parts: all
@@ -281,6 +285,7 @@ mod tests {
             config: Arc::new(Config::single()),
             build: Arc::default(),
             space: Box::new(|| DiskSpaceReport { dropped_segments: 3, ..DiskSpaceReport::default() }),
+            storage: Box::new(StorageSummary::default),
             ready: Box::new(move || ready.clone()),
             backup: Box::new(BackupReport::default),
         };

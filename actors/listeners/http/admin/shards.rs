@@ -104,6 +104,8 @@ fn replica_status(report: ReplicaReport) -> ReplicaStatus {
         unsealed_memory: report.unsealed_memory,
         segments: report.segments,
         segment_bytes: report.segment_bytes,
+        tiered_segments: report.tiered_segments,
+        tiered_bytes: report.tiered_bytes,
         members: report.members,
         dropped_segments: report.dropped_segments,
         dropped_bytes: report.dropped_bytes,

@@ -2,7 +2,7 @@
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, Method, StatusCode, header};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use millpond::id::ShardId;
@@ -24,11 +24,11 @@ impl RequestParams {
         Ok(params)
     }
 
-    /// Parses the URL query string and, for a POST, the form body.
+    /// Parses the URL query string and, for a POST or PUT, the form body.
     pub async fn from_request(request: Request) -> Result<Self, RequestError> {
         let (parts, body) = request.into_parts();
         let mut params = Self::from_query(parts.uri.query())?;
-        if parts.method == axum::http::Method::POST {
+        if matches!(parts.method, Method::POST | Method::PUT) {
             let body = read_form(&parts.headers, body).await?;
             let form = std::str::from_utf8(&body).map_err(|_| RequestError::bad_request("the form is not UTF-8"))?;
             params.add(form)?;
