@@ -1,5 +1,6 @@
 //! Tests of the cluster state machine, and helpers shared by its test modules.
 
+mod catalogue;
 mod escalation;
 mod membership;
 mod world;

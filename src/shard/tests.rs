@@ -1,5 +1,7 @@
 //! Tests of the shard state machine, its commands, sealing and compaction.
 
+mod tier;
+
 use std::sync::Arc;
 
 use bytes::Bytes;

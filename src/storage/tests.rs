@@ -1,15 +1,17 @@
 //! Tests a shard's files across seals and crashes, against a model of the registered segments.
 
 use bytes::Bytes;
-use millpond_base::entry::{RaftPosition, SegmentMeta, ShardSnapshot};
+use millpond_base::entry::{BundleMeta, RaftPosition, SegmentMeta, ShardSnapshot, TierEntry, segment_name};
 use millpond_base::id::{Offset, RaftIndex, ShardId, Term};
 use millpond_base::record::RecordsSummary;
 use proptest::prelude::*;
 
-use super::cleanup::remove_unregistered;
+use super::cleanup::{PurgeOutcome, purge, remove_unregistered};
+use super::disk::{Disk, OpenMode};
 use super::lossy::LossyDisk;
 use super::segment::{Segment, SegmentError, SegmentWriter};
 use super::snapshot::{self, SnapshotError};
+use super::tier::audit;
 
 const SHARD: ShardId = ShardId(3);
 
@@ -128,4 +130,55 @@ proptest! {
             registered = found;
         }
     }
+}
+
+fn tier_entry(span: SegmentMeta, term: u64, nonce: u64) -> TierEntry {
+    TierEntry { bundle: BundleMeta { span, segments: 1, file_bytes: 100 }, term: Term(term), nonce }
+}
+
+#[test]
+fn a_snapshot_with_a_tier_and_a_fence_round_trips() {
+    let disk = LossyDisk::new(1);
+    let before = seal(&disk, &empty_snapshot(), 10).unwrap();
+    let (tier, fence) = (vec![tier_entry(before.segments[0], 1, 9); 1_000], RaftIndex(5));
+    let written = ShardSnapshot { bundles: vec![tier[0].bundle], tier, fence, ..before };
+    snapshot::write(&disk, &written, b"conf").unwrap();
+    assert_eq!(snapshot::latest(&disk, SHARD).unwrap().newest.unwrap().snapshot, written);
+}
+
+#[test]
+fn a_purge_deletes_leftovers_but_never_the_output_of_a_seal_or_compaction_in_progress() {
+    let disk = LossyDisk::new(1);
+    let state = seal(&disk, &seal(&disk, &empty_snapshot(), 10).unwrap(), 10).unwrap();
+    let (dir, segment) = (super::segment::shard_dir(SHARD), |from, to| segment_name(Offset(from), Offset(to)));
+    let create = |name: &str| drop(disk.open(&format!("{dir}/{name}"), OpenMode::CreateNew).unwrap());
+    create(&segment(20, 29));
+    let needed = disk.list(&dir).unwrap();
+    for name in
+        [&segment(0, 4), "x.blocks.mend.part", "keys.bundle.tmp", "0-9-ab.bundle", &snapshot::name(RaftIndex(1))]
+    {
+        create(name);
+    }
+    assert_eq!(purge(&disk, SHARD, &state.segments[1..]).unwrap(), PurgeOutcome::SnapshotDiffers);
+    assert_eq!(purge(&disk, SHARD, &state.segments).unwrap(), PurgeOutcome::Purged);
+    assert_eq!(disk.list(&dir).unwrap(), needed);
+    create(&segment(0, 19));
+    assert_eq!(purge(&disk, SHARD, &state.segments).unwrap(), PurgeOutcome::Unlisted(segment(0, 19)));
+}
+
+#[test]
+fn only_unlisted_objects_of_this_or_an_earlier_term_are_orphans() {
+    let span = seal(&LossyDisk::new(1), &empty_snapshot(), 10).unwrap().segments[0];
+    let [listed, incomplete, earlier, own, later] =
+        [(1, 1), (3, 2), (2, 3), (3, 4), (4, 5)].map(|(term, nonce)| tier_entry(span, term, nonce));
+    let index = |entry: &TierEntry| format!("{}/index-0", entry.dir());
+    let others =
+        [format!("{}/{}", listed.dir(), span.name()), "notes.txt".to_owned(), format!("{}/notes.txt", own.dir())];
+    let found = audit(
+        &[listed, incomplete],
+        Term(3),
+        [listed, incomplete, earlier, own, later].iter().map(index).chain(others),
+    );
+    assert_eq!(found.orphans, [index(&earlier), index(&own)]);
+    assert_eq!(found.incomplete, [(incomplete, 1)]);
 }

@@ -51,7 +51,8 @@ impl TierRead {
 #[derive(Debug, Default)]
 pub struct Fetched {
     pieces: BTreeMap<(Arc<str>, u64), Bytes>,
-    bytes: u64,
+    /// The total size of the blocks, and of the indexes.
+    bytes: [u64; 2],
 }
 
 impl Fetched {
@@ -62,7 +63,7 @@ impl Fetched {
     pub fn insert(&mut self, read: &TierRead, bytes: Bytes) {
         assert_eq!(bytes.len() as u64, read.bytes(), "a read of {} returned another length", read.object);
         self.take(read);
-        self.bytes += read.bytes();
+        self.bytes[usize::from(read.is_index)] += read.bytes();
         self.pieces.insert(read.key(), bytes);
     }
 
@@ -71,10 +72,11 @@ impl Fetched {
     }
 
     pub fn take(&mut self, read: &TierRead) -> Option<Bytes> {
-        self.pieces.remove(&read.key()).inspect(|piece| self.bytes -= piece.len() as u64)
+        self.pieces.remove(&read.key()).inspect(|piece| self.bytes[usize::from(read.is_index)] -= piece.len() as u64)
     }
 
-    pub fn bytes(&self) -> u64 {
+    /// Returns the total size of the blocks, and of the indexes.
+    pub fn bytes(&self) -> [u64; 2] {
         self.bytes
     }
 }

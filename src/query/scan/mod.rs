@@ -408,7 +408,7 @@ impl ShardScan {
 
     /// Returns the memory used by the results so far and by unused downloads, in bytes.
     pub fn bytes(&self) -> usize {
-        self.operator.bytes() + self.tier.fetched.bytes() as usize
+        self.operator.bytes() + self.tier.fetched.bytes().iter().sum::<u64>() as usize
     }
 
     /// Like [`ShardScan::step`], but lets `control` pause or cancel the step.

@@ -1,11 +1,13 @@
 //! Tests scans of heads and segments against a naive reference implementation.
 
 mod columns;
+mod deleted;
 mod fixtures;
 mod reference;
 mod restricted;
 mod search;
 mod split;
+mod tier;
 
 use crate::partial::SkipCounts;
 use fixtures::*;

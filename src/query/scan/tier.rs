@@ -122,7 +122,13 @@ impl ShardScan {
     pub(super) fn wait_for(&mut self, step: Pending, mut reads: Vec<TierRead>) {
         assert!(!reads.is_empty(), "a scan that waits for no read would never continue");
         let needs_blocks = matches!(step.source, PendingSource::Chunk(_));
-        let mut bytes = self.tier.fetched.bytes() + reads.iter().map(TierRead::bytes).sum::<u64>();
+        // Blocks and indexes have a budget each, so that the indexes of later days do not starve the blocks of this one.
+        let mut bytes = self.tier.fetched.bytes();
+        let mut fits = |read: &TierRead| {
+            bytes[usize::from(read.is_index)] += read.bytes();
+            bytes[usize::from(read.is_index)] <= TIER_READ_AHEAD_BYTES
+        };
+        reads.iter().for_each(|read| _ = fits(read));
         let mut following: Vec<&Pending> = self.pending.iter().filter(|pending| pending.source.is_tiered()).collect();
         following.sort_unstable_by_key(|pending| pending.first);
         let mut indexes = 0;
@@ -134,8 +140,7 @@ impl ShardScan {
                 PendingSource::Entry(_) => indexes += 1,
             }
             let missing = self.tier.missing(&next.source);
-            bytes += missing.iter().map(TierRead::bytes).sum::<u64>();
-            if bytes > TIER_READ_AHEAD_BYTES || indexes > TIER_READ_AHEAD_INDEXES {
+            if !missing.iter().all(&mut fits) || indexes > TIER_READ_AHEAD_INDEXES {
                 break;
             }
             reads.extend(missing);

@@ -597,3 +597,33 @@ fn a_stored_file_of_version_four_is_read() {
     let mut wal = open(&disk, 2);
     assert_eq!((wal.version, load(&mut wal).entries), (4, vec![entry(1, 1, 30)]));
 }
+
+#[test]
+fn a_purge_removes_trimmed_entries_from_every_file_and_keeps_the_others() {
+    let disk = LossyDisk::new(1);
+    let has_secret = || {
+        disk.paths("wal/").iter().any(|path| {
+            let mut bytes = vec![0; disk.file_bytes(path).unwrap() as usize];
+            disk.open(path, OpenMode::Read).unwrap().read_at(0, &mut bytes).unwrap();
+            bytes.windows(6).any(|window| window == b"secret")
+        })
+    };
+    let mut wal = open(&disk, 1);
+    for index in 1..=60 {
+        append(&mut wal, &[RaftEntry { payload: b"secret".repeat(200).into(), ..entry(index, 1, 0) }]).unwrap();
+        wal.flush().unwrap();
+        trim(&mut wal, index, 1);
+        wal.maintain().unwrap();
+    }
+    append(&mut wal, &[entry(61, 1, 100)]).unwrap();
+    assert!(has_secret());
+    wal.begin_purge(1).unwrap();
+    assert!(wal.is_purging());
+    for _ in 0..3 {
+        wal.maintain().unwrap();
+    }
+    assert!(!wal.is_purging());
+    disk.crash();
+    assert!(!has_secret());
+    assert_eq!(load(&mut open(&disk, 2)).entries, [entry(61, 1, 100)]);
+}

@@ -156,6 +156,18 @@ pub(super) fn run_query_with_hidden(
     gather.finish().unwrap().data
 }
 
+/// Runs a query on one shard, whose requests `scan` executes.
+pub(super) fn run_query_with(query: Query, mut scan: impl FnMut(&ShardRequest) -> PartialResult) -> ResultData {
+    let mut gather = ResultMerger::new(query, "t");
+    for (number, request) in gather.requests().into_iter().enumerate() {
+        let mut next = Some(request);
+        while let Some(request) = next {
+            next = gather.add(number, scan(&request)).unwrap();
+        }
+    }
+    gather.finish().unwrap().data
+}
+
 pub(super) fn sent(line: &'static str) -> impl Strategy<Value = TestRecord> {
     (0_usize..2, 0_usize..6, 0_i64..40, line, prop::option::of(0_u8..3), 0_u8..12).prop_map(
         |(shard, stream, timestamp, line, level, seal)| TestRecord {

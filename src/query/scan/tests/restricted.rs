@@ -9,7 +9,7 @@ const TOKEN_SELECTORS: [&str; 5] =
     [r#"{app="a"}"#, r#"{app!="a"}"#, r#"{app=~"a|ab", level="x"}"#, r#"{level=""}"#, r#"{app!~"a.*"}"#];
 
 /// Clears the fields that may differ between two clusters with the same records: offsets and chunk counts.
-fn normalized(mut outcome: ResultData) -> ResultData {
+pub(super) fn normalized(mut outcome: ResultData) -> ResultData {
     if let ResultData::Records(records) = &mut outcome {
         records.iter_mut().for_each(|record| record.offset = 0);
     } else if let ResultData::Overview(OverviewResult::Stats { chunks, .. }) = &mut outcome {
@@ -19,7 +19,7 @@ fn normalized(mut outcome: ResultData) -> ResultData {
 }
 
 /// Returns queries of every kind.
-fn queries(limit: u64) -> Vec<Query> {
+pub(super) fn queries(limit: u64) -> Vec<Query> {
     let range = |text: &str| {
         let parameters =
             RangeParameters { start: 0, end: 100, limit: Some(limit), step: Some(7), ..Default::default() };
