@@ -43,7 +43,6 @@ fn tier_of(view: &ShardView) -> Vec<TierEntry> {
 impl Job for Tierer {
     async fn run(&mut self, worker: &Worker) -> bool {
         let context = worker.context();
-        context.tier.trim_cache();
         let purging = context.state.deletes().active().map_or(RaftIndex(0), |deletes| deletes.purging.version);
         let has_tier = context.tier.url().is_some() && context.state.cluster().version() >= ClusterVersion::TIERING;
         if !has_tier && purging == RaftIndex(0) {
@@ -56,6 +55,7 @@ impl Job for Tierer {
             led.into_iter().for_each(|shard| worker.storage.progress.lock().replica(shard).swept = purging);
             return false;
         }
+        context.tier.trim_cache();
         self.poll_disks(worker).await;
         let mut has_more = false;
         for shard in led {
@@ -154,7 +154,10 @@ impl LedShard {
         let (shard, tier) = (view.shard, tier_of(view));
         let has_orphans =
             !tier.starts_with(&self.swept) || worker.storage.progress.lock().replica(shard).swept < purging;
-        if has_orphans || Instant::now() >= self.sweep_at {
+        let is_known_lost =
+            worker.storage.progress.lock().tiers.get(&shard).is_some_and(|status| status.missing_objects > 0);
+        if has_orphans || Instant::now() >= self.sweep_at || worker.context().tier.take_suspect(shard) && !is_known_lost
+        {
             self.sweep(worker, shard).await?;
             let mut progress = worker.storage.progress.lock();
             progress.replica(shard).swept = purging;

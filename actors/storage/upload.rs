@@ -39,6 +39,8 @@ struct Upload<'w> {
     /// Builds the bundle's file, unless the replica already has it.
     writer: Option<BundleWriter>,
     lengths: Vec<TailLengths>,
+    /// The tier's URL at the start.
+    url: Option<String>,
 }
 
 impl Worker {
@@ -133,7 +135,13 @@ impl<'w> Upload<'w> {
         let span = SegmentMeta::joined(&segments).expect("the segments of a bundle are adjacent");
         let (bundle, nonce) = (BundleMeta { span, segments: 0, file_bytes: 0 }, worker.context().env.random.next_u64());
         let target = TieredBundle { shard, entry: TierEntry { bundle, term, nonce } };
-        Self { worker, target, writer: needs_index.then(|| BundleWriter::new(shard, segments)), lengths: Vec::new() }
+        Self {
+            worker,
+            target,
+            writer: needs_index.then(|| BundleWriter::new(shard, segments)),
+            lengths: Vec::new(),
+            url: worker.context().tier.url(),
+        }
     }
 
     /// Indexes and uploads the next segment.
@@ -180,9 +188,13 @@ impl<'w> Upload<'w> {
         let probe = self.upload_index(worker.with_dir_lock(shard, open).await?).await?;
         self.check_replicas(probe).await?;
         let (context, entry) = (worker.context(), self.target.entry);
-        if let Some(url) = context.tier.url().filter(|_| context.tier.recorded_url().is_none()) {
-            let record = ClusterCommand::create_object(TierLocation::NAME, &TierLocation { url });
-            change_catalogue(context, record).await.map_err(Setback::Waiting)?;
+        match (context.tier.recorded_url(), self.url) {
+            (Some(recorded), Some(used)) if recorded == used => {}
+            (None, Some(url)) => {
+                let record = ClusterCommand::create_object(TierLocation::NAME, &TierLocation { url });
+                change_catalogue(context, record).await.map_err(Setback::Waiting)?;
+            }
+            _ => return Err(Setback::failed("another node has recorded another URL for the tier")),
         }
         match propose_locally(context, shard, Command::encode_tier(&entry)).await {
             Some(outcome) if outcome.is_accepted => Ok(entry),

@@ -226,6 +226,12 @@ impl TierCache {
         if !evicted.is_empty() {
             self.spawn(|this| this.delete(evicted));
         }
+        if self.0.is_prepared.try_lock().is_ok_and(|is_prepared| !*is_prepared) {
+            self.spawn(|this| {
+                let mut is_prepared = locked(&this.0.is_prepared);
+                *is_prepared = *is_prepared || remove_all(&*this.0.env.disk).is_ok();
+            });
+        }
     }
 
     /// Removes everything of one shard.

@@ -7,6 +7,7 @@ mod cache;
 pub mod metrics;
 mod reads;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -58,6 +59,8 @@ struct Shared {
     cache: TierCache,
     reads: Semaphore,
     health: Mutex<ReadHealth>,
+    /// The shards in which a read has met a lost object.
+    suspects: Mutex<BTreeSet<ShardId>>,
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -81,6 +84,7 @@ impl Tier {
             store: Mutex::default(),
             reads: Semaphore::new(limits::TIER_READS_MAX),
             health: Mutex::default(),
+            suspects: Mutex::default(),
         }))
     }
 
@@ -100,7 +104,12 @@ impl Tier {
         self.0.cache.clear().await
     }
 
-    /// Shrinks the cache if the disk is filling.
+    /// Returns true if a read has met a lost object of this shard since the last call.
+    pub fn take_suspect(&self, shard: ShardId) -> bool {
+        locked(&self.0.suspects).remove(&shard)
+    }
+
+    /// Deletes the cache of an earlier run, and shrinks the cache if the disk is filling.
     pub fn trim_cache(&self) {
         self.0.cache.trim();
     }

@@ -83,6 +83,7 @@ impl TierReader {
     fn query_error(&self, scan: &ShardScan, error: &StoreError) -> QueryError {
         let (shard, range) = (self.shard, scan.pending_tier_range());
         if is_of_object(error) {
+            locked(&self.tier.0.suspects).insert(shard);
             return QueryError::Damaged {
                 shard,
                 range,
