@@ -3,9 +3,13 @@
 //! A case holds the seed, cluster size, tuning parameters (knobs), faults and operator actions. A failing case can be saved to a file (a
 //! plan), shrunk and replayed. All times are virtual milliseconds since the start of the run.
 
+mod storage;
+
 use millpond::id::ClusterVersion;
 use millpond_actors::testbed::encoders::IngestWireFormat;
 use serde::{Deserialize, Serialize};
+
+pub use storage::{ErasureKnobs, PlannedDelete, RuleKnobs, StorageKnobs, TierKnobs};
 
 /// The complete input of one simulation run. The same input always produces a byte-identical event trace.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -237,6 +241,18 @@ pub enum Fault {
     },
     /// A node's disk has no free space.
     FullDisk { node: u64, for_ms: u64 },
+    /// A node's disk is above its warning watermark, but has room.
+    FillingDisk { node: u64, for_ms: u64 },
+    /// No request to the object store succeeds.
+    StoreOutage {
+        /// The only node that is affected, if not all are.
+        node: Option<u64>,
+        /// Whether requests hang before they fail.
+        hangs: bool,
+        for_ms: u64,
+    },
+    /// Some requests to the object store, per thousand, fail at once, hang, or take effect without a response.
+    StoreErrors { fail: u64, hang: u64, unanswered: u64, for_ms: u64 },
     /// All blocking work of a node, including disk I/O, takes `factor` times as long.
     SlowDisk { node: u64, factor: u32, for_ms: u64 },
     /// Flips a bit in a file on disk.
@@ -346,6 +362,9 @@ pub struct SimulationKnobs {
     /// that client.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dashboard: Option<DashboardKnobs>,
+    /// Settings of the tier, delete requests and retention rules. `None` disables them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage: Option<StorageKnobs>,
 }
 
 /// Settings of bundles and segment indexes.

@@ -20,6 +20,8 @@ pub struct HttpResponse {
     pub status: StatusCode,
     /// The shard's end offset, from the `x-millpond-end-offset` header.
     pub end: Option<u64>,
+    /// The offset for the next read, from the `x-millpond-next-offset` header.
+    pub next: Option<u64>,
     pub body: Bytes,
 }
 
@@ -40,10 +42,10 @@ pub async fn call(
     let answer = async {
         let response = up.http.serve(request, &ConnectionInfo::default()).await;
         let status = response.status();
-        let end = response.headers().get("x-millpond-end-offset");
-        let end = end.and_then(|end| end.to_str().ok()).and_then(|end| end.parse().ok());
+        let [end, next] = ["x-millpond-end-offset", "x-millpond-next-offset"]
+            .map(|name| response.headers().get(name)?.to_str().ok()?.parse().ok());
         let body = response.into_body().collect().await.ok()?.to_bytes();
-        Some(HttpResponse { status, end, body })
+        Some(HttpResponse { status, end, next, body })
     };
     tokio::select! {
         biased;

@@ -23,23 +23,37 @@ pub struct SimClock {
     start: Instant,
     /// This clock's skew: nanoseconds ahead of the simulation's true time.
     ahead: AtomicI64,
+    /// The lowest and highest skew so far.
+    least_ahead: AtomicI64,
+    most_ahead: AtomicI64,
 }
 
 impl SimClock {
     /// Creates a clock that is `ahead` nanoseconds ahead of the true time.
     pub fn new(start: Instant, ahead: i64) -> Self {
-        Self { start, ahead: AtomicI64::new(ahead) }
+        Self { start, ahead: ahead.into(), least_ahead: ahead.into(), most_ahead: ahead.into() }
     }
 
     pub fn jump(&self, by_ns: i64) {
-        self.ahead.fetch_add(by_ns, Ordering::Relaxed);
+        let ahead = self.ahead.fetch_add(by_ns, Ordering::Relaxed) + by_ns;
+        self.least_ahead.fetch_min(ahead, Ordering::Relaxed);
+        self.most_ahead.fetch_max(ahead, Ordering::Relaxed);
+    }
+
+    /// Returns what the clock would show with the lowest and with the highest skew that it has had.
+    pub fn bounds(&self) -> (i64, i64) {
+        (self.now_with(&self.least_ahead), self.now_with(&self.most_ahead))
+    }
+
+    fn now_with(&self, ahead: &AtomicI64) -> i64 {
+        let since = i64::try_from(self.start.elapsed().as_nanos()).unwrap_or(i64::MAX);
+        EPOCH + since + ahead.load(Ordering::Relaxed)
     }
 }
 
 impl Clock for SimClock {
     fn now(&self) -> i64 {
-        let since = i64::try_from(self.start.elapsed().as_nanos()).unwrap_or(i64::MAX);
-        EPOCH + since + self.ahead.load(Ordering::Relaxed)
+        self.now_with(&self.ahead)
     }
 }
 

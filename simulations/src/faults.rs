@@ -12,6 +12,7 @@ use crate::disk_checks;
 use crate::membership;
 use crate::network::{NetworkConditions, SimNetwork};
 use crate::node::{DesiredNodeState, SimNode, StopReason};
+use crate::object_store::{SimObjectStore, StoreFault};
 use crate::observe::SimulationObserver;
 
 /// Actors whose panics may stop the node: the WAL writer immediately, the others when their restart budget is exhausted.
@@ -21,12 +22,16 @@ const PANIC_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a destructive fault waits until the cluster can tolerate it, and the polling interval.
 const LOSS_TIMEOUT: Duration = Duration::from_secs(8);
 const LOSS_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The usage of a filling disk, between the watermarks for a warning and for refusing writes, and the interval at which it is restored.
+const FILLING_PERCENT: u64 = 88;
+const FILLING_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Injects faults into the nodes and the network.
 pub struct FaultInjector {
     /// All nodes, starting with node 1.
     pub nodes: Vec<Arc<SimNode>>,
     pub network: SimNetwork,
+    pub store: Arc<SimObjectStore>,
     /// Network conditions when no fault is active.
     pub baseline_conditions: NetworkConditions,
     pub observed: Arc<SimulationObserver>,
@@ -63,6 +68,9 @@ fn duration_ms(fault: &Fault) -> u64 {
         | Fault::Bridge { for_ms, .. }
         | Fault::Weather { for_ms, .. }
         | Fault::FullDisk { for_ms, .. }
+        | Fault::FillingDisk { for_ms, .. }
+        | Fault::StoreOutage { for_ms, .. }
+        | Fault::StoreErrors { for_ms, .. }
         | Fault::SlowDisk { for_ms, .. } => *for_ms,
         Fault::Panic { times, .. } => 1_000 * u64::from(times.saturating_sub(1)),
         Fault::Lose { .. }
@@ -131,6 +139,15 @@ impl FaultInjector {
                     disk.set_capacity(disk.used_bytes());
                     run_after(for_ms, move || disk.set_capacity(u64::MAX));
                 });
+            }
+            Fault::FillingDisk { node, for_ms } => {
+                self.with_live_node(node, |node| drop(tokio::spawn(keep_filling(node.disk(), millis(for_ms)))));
+            }
+            Fault::StoreOutage { node, hangs, for_ms } => {
+                self.store.inject(StoreFault::outage(node.map(NodeId), hangs), millis(for_ms));
+            }
+            Fault::StoreErrors { fail, hang, unanswered, for_ms } => {
+                self.store.inject(StoreFault { node: None, fail, hang, unanswered }, millis(for_ms));
             }
             Fault::SlowDisk { node, factor, for_ms } => {
                 self.with_live_node(node, |node| {
@@ -280,6 +297,15 @@ impl FaultInjector {
             self.observed.trace.line(format_args!("n{} flipped a bit of byte {offset} in {path}: {flipped}", node.id));
         });
     }
+}
+
+async fn keep_filling(disk: LossyDisk, lasts: Duration) {
+    let until = Instant::now() + lasts;
+    while Instant::now() < until {
+        disk.set_capacity(disk.used_bytes() * 100 / FILLING_PERCENT);
+        sleep_until(until.min(Instant::now() + FILLING_INTERVAL)).await;
+    }
+    disk.set_capacity(u64::MAX);
 }
 
 fn run_after(ms: u64, what: impl FnOnce() + Send + 'static) {

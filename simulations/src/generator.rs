@@ -12,6 +12,7 @@ mod mistakes;
 mod scenario;
 mod senders;
 mod shortage;
+mod storage;
 mod upgrade;
 
 use millpond::storage::lossy::SeededRng;
@@ -47,7 +48,7 @@ pub fn generate_case(seed: u64, nodes: u64) -> SimulationCase {
     operations.extend(stream_limit);
     operations.extend(growth::generate(seed, &mut knobs, busy_ms));
     operations.sort_by_key(|planned| planned.at_ms);
-    SimulationCase {
+    let mut case = SimulationCase {
         seed,
         nodes,
         membership,
@@ -58,7 +59,9 @@ pub fn generate_case(seed: u64, nodes: u64) -> SimulationCase {
         upgrades,
         older_version,
         mutant: None,
-    }
+    };
+    storage::add_to(&mut case);
+    case
 }
 
 /// Returns a random generator derived from a seed and a name. Different names give independent generators.

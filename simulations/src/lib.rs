@@ -2,6 +2,7 @@
 //!
 //! - [`world`] runs a whole cluster for one [`case`]. [`generator`] generates a case from a seed, and [`shrink`] minimizes a failing one.
 //! - [`node`] is a simulated node, [`environment`] its simulated host, and [`network`] the network between nodes.
+//! - [`object_store`] is the store of the tier. `erasure` has the clients whose records are deleted, and their checks.
 //! - [`faults`] injects faults, [`operate`] performs operator actions, and [`membership`] inspects the cluster's membership state.
 //! - [`workload`] contains the clients. [`history`] records their calls and checks linearizability.
 //! - [`observe`], [`groups`] and [`trace`] record and check the events that nodes emit.
@@ -15,6 +16,7 @@ pub mod case;
 pub mod client;
 pub mod disk_checks;
 pub mod environment;
+mod erasure;
 pub mod faults;
 pub mod fuzz;
 pub mod generator;
@@ -25,6 +27,7 @@ mod memory;
 pub mod model;
 pub mod network;
 pub mod node;
+pub mod object_store;
 pub mod observe;
 pub mod operate;
 pub mod query_check;

@@ -21,11 +21,13 @@ use millpond_actors::env::{Env, ExitReason, RandomSource};
 use millpond_actors::listeners::http::server::service::HttpService;
 use millpond_actors::node::NodeHandle;
 use millpond_actors::query::QueryAdmission;
+use millpond_actors::storage::StorageHandle;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::environment::{BlockingWorkLatency, SimClock, SimProcessExit, SimRandom, SimThreads};
 use crate::network::SimNetwork;
+use crate::object_store::SimObjectStore;
 use crate::observe::SimulationObserver;
 use crate::segment_formats::newer_segment;
 
@@ -95,6 +97,7 @@ pub struct RunningNode {
     /// The HTTP routes.
     pub http: HttpService,
     pub queries: QueryAdmission,
+    pub storage: StorageHandle,
 }
 
 /// Whether a simulated node is supposed to be running, according to the faults and operator actions so far.
@@ -175,6 +178,7 @@ pub struct SimNode {
     workers: usize,
     random: Arc<SimRandom>,
     network: SimNetwork,
+    store: Arc<SimObjectStore>,
     observed: Arc<SimulationObserver>,
     state: Mutex<SimNodeState>,
     /// True once fault injection has ended.
@@ -202,7 +206,12 @@ pub struct SimNodeOptions {
 
 impl SimNode {
     /// Creates a node without starting it.
-    pub fn new(parts: SimNodeOptions, network: SimNetwork, observed: Arc<SimulationObserver>) -> Self {
+    pub fn new(
+        parts: SimNodeOptions,
+        network: SimNetwork,
+        store: Arc<SimObjectStore>,
+        observed: Arc<SimulationObserver>,
+    ) -> Self {
         let SimNodeOptions { config, knobs, wal, workers, clock, latency, random, disk, starts, older, older_version } =
             parts;
         let state =
@@ -218,6 +227,7 @@ impl SimNode {
             workers,
             random,
             network,
+            store,
             observed,
             state: Mutex::new(state),
             heal: watch::Sender::new(false),
@@ -401,6 +411,7 @@ impl SimNode {
             workers: self.workers,
             random: Arc::clone(&self.random),
             network: self.network.clone(),
+            store: Arc::clone(&self.store),
             observed: Arc::clone(&self.observed),
             state: Mutex::new(state),
             heal: watch::Sender::new(true),
@@ -617,7 +628,7 @@ impl SimNode {
             observed: Arc::clone(&self.observed),
         });
         let env = Env {
-            stores: Arc::new(millpond_actors::host::stores::SystemStores::default()),
+            stores: self.store.port(&incarnation),
             node: self.id,
             boot,
             clock: Arc::clone(&self.clock) as Arc<dyn Clock>,
@@ -641,6 +652,7 @@ impl SimNode {
             context: running.context().clone(),
             http: running.http().clone(),
             queries: running.queries().clone(),
+            storage: running.storage().clone(),
         };
         self.watch_recovery(up.clone());
         Ok((up, running))

@@ -67,7 +67,7 @@ pub async fn run_operations(operators: Arc<SimulatedOperators>, case: &Simulatio
 }
 
 impl SimulatedOperators {
-    async fn perform(&self, operation: OperatorAction) {
+    pub(crate) async fn perform(&self, operation: OperatorAction) {
         let deadline = Instant::now() + OPERATION_TIMEOUT;
         for attempt_number in 0.. {
             let (rare, message) = match self.attempt(operation, attempt_number).await {

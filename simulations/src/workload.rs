@@ -31,12 +31,14 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::case::SimulationKnobs;
 use crate::client::{HttpResponse, call, escape, get};
 use crate::environment::EPOCH;
+use crate::erasure;
 use crate::generator::SimRng;
 use crate::history::{AppendResult, ClientHistory, SentRecord, StoredRecord};
 use crate::node::{DesiredNodeState, SimNode};
 use crate::observe::SimulationObserver;
 use crate::query_check::RANGE;
 use crate::reference::ReferenceRecord;
+use crate::world::OUTAGE_TENANT;
 use line::{LineFields, WorkloadLineFormat};
 use query_client::QueryClient;
 pub(crate) use senders::STREAM_LIMITED_TENANT;
@@ -57,7 +59,7 @@ const FULL_READ_EVERY: u64 = 8;
 /// How many records before the last known end offset a partial read starts.
 const READ_OVERLAP: u64 = 100;
 /// Record timestamps are whole milliseconds, so that some of them collide.
-const MILLISECOND: i64 = 1_000_000;
+pub(crate) const MILLISECOND: i64 = 1_000_000;
 
 /// State shared by all clients.
 pub struct ClientWorkload {
@@ -119,7 +121,7 @@ impl ClientWorkload {
     }
 
     /// Returns the simulated time without any node's clock skew, in nanoseconds since the Unix epoch.
-    fn now(&self) -> i64 {
+    pub(crate) fn now(&self) -> i64 {
         EPOCH + i64::try_from(self.observed.trace.elapsed().as_nanos()).unwrap_or(0)
     }
 
@@ -180,7 +182,7 @@ impl ClientWorkload {
         }
     }
 
-    fn client(self: &Arc<Self>, name: String, client: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn client(self: &Arc<Self>, name: String, client: impl Future<Output = ()> + Send + 'static) {
         let workload = Arc::clone(self);
         workload.clients().insert(name.clone());
         tokio::spawn(async move {
@@ -198,7 +200,7 @@ impl ClientWorkload {
         self.ending.store(true, Ordering::Relaxed);
     }
 
-    fn is_ending(&self) -> bool {
+    pub(crate) fn is_ending(&self) -> bool {
         self.ending.load(Ordering::Relaxed)
     }
 
@@ -529,12 +531,17 @@ struct OriginalTimestamps {
     timestamp: Option<String>,
 }
 
+/// Returns the offset, id and digest that stand for a record with its own checks, whether it is still there or not.
+fn placeholder(shard: ShardId, offset: u64) -> (u64, u64, u64) {
+    (offset, SenderLedger::id_of_other(shard, Offset(offset)), 0)
+}
+
 fn range() -> String {
     format!("start={}&end={}", EPOCH - RANGE, EPOCH + RANGE)
 }
 
 /// Returns the lines of a `streams` response, or `None` if the body is not one.
-fn streams_of(body: &[u8]) -> Option<Vec<String>> {
+pub(crate) fn streams_of(body: &[u8]) -> Option<Vec<String>> {
     let answer: Value = serde_json::from_slice(body).ok()?;
     let streams = answer.pointer("/data/result")?.as_array()?;
     let values = streams.iter().filter_map(|stream| stream.get("values")?.as_array()).flatten();
@@ -553,6 +560,8 @@ fn number_of(body: &[u8]) -> Option<u64> {
 impl ClientWorkload {
     /// Reads a shard from an offset to its end. Returns the offset, id and digest of each record, and the end offset that the first page
     /// reported. Returns `None` if a request fails, and reports a violation for a gap in the offsets.
+    ///
+    /// If the run erases records, a gap counts as one of those. The history check then finds any other record that is missing there.
     pub async fn records(
         &self,
         node: &SimNode,
@@ -564,7 +573,8 @@ impl ClientWorkload {
         loop {
             let uri = format!("/api/v1/shards/{}/records?from={next}&limit=1000&source={source}", shard.0);
             let answer = get(node, &uri).await.filter(|answer| answer.status.is_success())?;
-            let page = self.page(shard, &answer.body, next);
+            let mut page = self.page(shard, &answer.body, next);
+            self.fill_gap(&mut page, shard, next, answer.next?);
             let end = *end.get_or_insert(answer.end?);
             next += page.len() as u64;
             let ended = page.is_empty() || next >= end;
@@ -573,6 +583,13 @@ impl ClientWorkload {
                 records.retain(|(offset, _, _)| *offset < end);
                 return Some((records, end));
             }
+        }
+    }
+
+    /// Adds placeholders to a page that starts at `from`, for the erased or hidden records before `offset`.
+    fn fill_gap(&self, page: &mut Vec<(u64, u64, u64)>, shard: ShardId, from: u64, offset: u64) {
+        if self.knobs.storage.as_ref().is_some_and(|storage| storage.erasure.is_some()) {
+            page.extend((from + page.len() as u64..offset).map(|offset| placeholder(shard, offset)));
         }
     }
 
@@ -585,12 +602,17 @@ impl ClientWorkload {
                 self.observed.violation(format_args!("offsets: {line:?} is not a valid record"));
                 break;
             };
+            self.fill_gap(&mut records, shard, from, offset);
             let expected = from + records.len() as u64;
             if offset != expected {
                 self.observed.violation(format_args!("offsets: got offset {offset}, expected {expected}"));
             }
             if tenant == SINGLE_TENANT {
                 records.extend(self.check_line(&line).map(|(id, digest)| (offset, id, digest)));
+                continue;
+            }
+            if [erasure::TENANT, OUTAGE_TENANT].contains(&tenant) {
+                records.push(placeholder(shard, offset));
                 continue;
             }
             let has_original = metadata.original_timestamp.is_some() || metadata.timestamp.is_some();

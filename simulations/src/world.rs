@@ -4,6 +4,8 @@
 //! Everything runs on one thread, and virtual time only advances when all tasks are idle. Each source of randomness has its own generator,
 //! so removing a fault does not change the other random choices.
 
+mod storage;
+
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::atomic::AtomicBool;
@@ -27,8 +29,9 @@ use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::access;
-use crate::case::{BundleKnobs, CompactionKnobs, RunReport, SimulationCase};
+use crate::case::{BundleKnobs, CompactionKnobs, RunReport, SimulationCase, StorageKnobs};
 use crate::environment::{BlockingWorkLatency, SimClock, SimRandom};
+use crate::erasure::{self, Erasure};
 use crate::faults::{FaultInjector, inject_all};
 use crate::generator::SimRng;
 use crate::history::{StoredRecord, check};
@@ -36,15 +39,19 @@ use crate::membership;
 use crate::memory;
 use crate::network::{NetworkConditions, SimNetwork};
 use crate::node::{DesiredNodeState, SimNode, SimNodeOptions};
+use crate::object_store::{SimObjectStore, StoreFault};
 use crate::observe::{EventSubscriber, SimulationObserver};
 use crate::operate::{self, SimulatedOperators};
 use crate::trace::SimulationTrace;
 use crate::workload::ClientWorkload;
+pub(crate) use storage::OUTAGE_TENANT;
 
 /// Virtual time after the last fault within which replicas must converge and writes must resume.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time allowed for convergence in runs where replicas may have to move first. The cluster's `rehome_after` delay is added to it.
 const CONVERGENCE_TIMEOUT_WITH_MOVES: Duration = Duration::from_secs(60);
+/// Longer than any run.
+const UNTIL_HEALED: Duration = Duration::from_secs(3_600);
 /// Interval between convergence checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Virtual time within which all actors of a killed node must have stopped.
@@ -113,14 +120,24 @@ impl Simulation {
         let conditions = NetworkConditions { drop: 0, repeat: 0, delay_us: knobs.latency_us, reorders: false };
         let network =
             SimNetwork::new(stream(case.seed, "network"), conditions, knobs.spoiled_blocks, Arc::clone(&observer));
+        let tier = knobs.storage.as_ref().and_then(|storage| storage.tier);
+        let store = SimObjectStore::new(case.seed, tier.map_or(1, |tier| tier.latency_ms), Arc::clone(&observer));
         let start = Instant::now();
         let membership = &case.membership;
         let nodes: Vec<Arc<SimNode>> = (1..=case.nodes + membership.spares)
-            .map(|id| Arc::new(SimNode::new(parts(case, id, start), network.clone(), Arc::clone(&observer))))
+            .map(|id| {
+                Arc::new(SimNode::new(
+                    parts(case, id, start),
+                    network.clone(),
+                    Arc::clone(&store),
+                    Arc::clone(&observer),
+                ))
+            })
             .collect();
         let injector = FaultInjector {
             nodes: nodes.clone(),
             network,
+            store,
             baseline_conditions: conditions,
             observed: Arc::clone(&observer),
             duplicates: Mutex::default(),
@@ -132,7 +149,7 @@ impl Simulation {
             is_finishing_upgrade: AtomicBool::new(false),
             access_model: Arc::default(),
         });
-        let moves = membership.spares > 0 || !case.operations.is_empty();
+        let moves = membership.spares > 0 || !case.operations.is_empty() || knobs.storage.is_some();
         let moving = CONVERGENCE_TIMEOUT_WITH_MOVES + Duration::from_millis(membership.rehome_after_ms);
         let convergence_timeout = if moves { moving } else { CONVERGENCE_TIMEOUT };
         let actors_before = ractor::registry::get_all_pids().len();
@@ -151,6 +168,10 @@ impl Simulation {
         let dice = |name| SimRng::new(case.seed, name);
         self.workload.start(stream(case.seed, "workload"), dice("askers"), dice("bearers"), dice("stream senders"));
         self.workload.start_dashboard(dice("refreshes"));
+        let StorageKnobs { tier, erasure, .. } = case.knobs.storage.clone().unwrap_or_default();
+        let erasure = erasure.map(|knobs| {
+            Erasure::start(case.seed, &knobs, &self.nodes, &self.injector.store, &self.workload, &self.observer)
+        });
         let watching = tokio::spawn(memory::watch(self.nodes.clone(), Arc::clone(&self.observer)));
         let access_model = Arc::clone(&self.operators.access_model);
         let limited_tenant = access::run_limited_tenant(
@@ -166,7 +187,12 @@ impl Simulation {
         // Run faults and operator actions for the whole write phase. Faults are generated to end within it, and the timeout cancels
         // unfinished actions, so neither disturbs the recovery that follows.
         let _ = tokio::time::timeout(busy, async { tokio::join!(faults, operations, sleep(busy)) }).await;
-        self.heal_and_converge().await;
+        self.heal();
+        if tier.is_some_and(|tier| tier.is_down_after_faults) {
+            self.injector.store.inject(StoreFault::outage(None, dice("last outage").one_in(2)), UNTIL_HEALED);
+        }
+        self.converge().await;
+        self.finish_storage(tier, erasure.as_deref()).await;
         let content = self.read_final_content().await;
         self.workload.resolve_tail_filters();
         for violation in check(&self.workload.history()) {
@@ -188,17 +214,21 @@ impl Simulation {
         self.stop().await;
     }
 
-    /// Heals all faults, then waits until the clients have finished and the replicas are correctly placed and in sync. Reports a violation
-    /// on timeout.
-    async fn heal_and_converge(&self) {
+    /// Heals all faults, and tells the clients to finish.
+    fn heal(&self) {
         self.observer.trace.line("healing all faults");
         self.injector.network.heal_all();
+        self.injector.store.heal();
         self.injector.network.set_conditions(self.injector.baseline_conditions);
         for node in &self.nodes {
             node.heal();
             node.latency.set_slowdown(1);
         }
         self.workload.finish();
+    }
+
+    /// Waits until the clients have finished and the replicas are correctly placed and in sync. Reports a violation on timeout.
+    async fn converge(&self) {
         let calm = Instant::now();
         let mut settled = false;
         loop {
@@ -452,6 +482,8 @@ fn config(case: &SimulationCase, id: u64) -> Config {
          rehome_after = \"{}ms\"\nrebalance = {}\n",
         case.knobs.shards, membership.rehome_after_ms, membership.rebalance
     );
+    let storage = case.knobs.storage.clone().unwrap_or_default();
+    text.push_str(&storage_tables(&storage));
     // A spare node's cluster file lists the initial nodes and itself.
     let others = (1..=case.nodes).filter(|node| *node != id);
     for node in others.chain([id]) {
@@ -474,6 +506,28 @@ fn config(case: &SimulationCase, id: u64) -> Config {
     config.node.limits.head_bytes_max = ByteSize(case.knobs.head_bytes_max);
     // Even-numbered nodes reject writes at 95 % disk usage, the others only when the WAL runs out of space.
     config.node.limits.disk_refuse_percent = if id.is_multiple_of(2) { 95 } else { 100 };
-    config.node.limits.head_age_max = ConfigDuration(Duration::from_millis(case.knobs.head_age_ms));
+    let head_age_ms = case.knobs.head_age_ms.min(storage.head_age_ms.unwrap_or(u64::MAX));
+    config.node.limits.head_age_max = ConfigDuration(Duration::from_millis(head_age_ms));
     config
+}
+
+/// Returns the tables of a cluster file for the tier, delete requests and retention.
+fn storage_tables(storage: &StorageKnobs) -> String {
+    let mut text = String::new();
+    if let Some(tier) = storage.tier {
+        let (after, cache) = (tier.after_ms, tier.cache_bytes);
+        text.push_str(&format!(
+            "[tier]\nurl = \"s3://simulation\"\nafter = \"{after}ms\"\ncache_bytes = \"{cache}B\"\n"
+        ));
+    }
+    let Some(knobs) = &storage.erasure else { return text };
+    text.push_str(&format!("[deletes]\ngrace = \"{}ms\"\n", knobs.grace_ms));
+    if let Some(rule) = knobs.rule {
+        let (delay, age, vault) = (rule.free_after_ms, rule.age_ms, erasure::EXPIRING_VAULT);
+        text.push_str(&format!(
+            "[retention]\nfree = true\nfree_after = \"{delay}ms\"\n\
+             [[retention.rules]]\nselector = '{{vault=\"{vault}\"}}'\nage = \"{age}ms\"\n"
+        ));
+    }
+    text
 }

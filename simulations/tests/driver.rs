@@ -38,7 +38,15 @@ fn failing_case() -> SimulationCase {
     case.operations.clear();
     case.membership = MembershipSettings::default();
     // A light load keeps the run short.
-    case.knobs = SimulationKnobs { shards: 1, clients: 1, streams: 1, request_bytes: 100, pause_ms: 200, ..case.knobs };
+    case.knobs = SimulationKnobs {
+        shards: 1,
+        clients: 1,
+        streams: 1,
+        request_bytes: 100,
+        pause_ms: 200,
+        storage: None,
+        ..case.knobs
+    };
     case
 }
 

@@ -339,6 +339,9 @@ fn end_within(fault: &mut Fault, left_ms: u64) {
         | Fault::Bridge { for_ms: takes_ms, .. }
         | Fault::Weather { for_ms: takes_ms, .. }
         | Fault::FullDisk { for_ms: takes_ms, .. }
+        | Fault::FillingDisk { for_ms: takes_ms, .. }
+        | Fault::StoreOutage { for_ms: takes_ms, .. }
+        | Fault::StoreErrors { for_ms: takes_ms, .. }
         | Fault::SlowDisk { for_ms: takes_ms, .. } => *takes_ms = left_ms.min(*takes_ms),
         Fault::CrashInRecovery { down_ms, .. } => *down_ms = (left_ms / 2).min(*down_ms),
         Fault::Panic { times, .. } => *times = small((left_ms.div_ceil(1_000)).min(u64::from(*times))),
@@ -395,9 +398,15 @@ pub(super) fn node_of(fault: &Fault) -> Option<u64> {
         | Fault::Panic { node, .. }
         | Fault::SyncFails { node, .. }
         | Fault::FullDisk { node, .. }
+        | Fault::FillingDisk { node, .. }
         | Fault::SlowDisk { node, .. }
         | Fault::FlipBit { node, .. }
         | Fault::ClockJump { node, .. } => Some(*node),
-        Fault::Cut { .. } | Fault::Partition { .. } | Fault::Bridge { .. } | Fault::Weather { .. } => None,
+        Fault::StoreOutage { node, .. } => *node,
+        Fault::Cut { .. }
+        | Fault::Partition { .. }
+        | Fault::Bridge { .. }
+        | Fault::Weather { .. }
+        | Fault::StoreErrors { .. } => None,
     }
 }

@@ -60,6 +60,7 @@ pub(super) fn generate(rng: &mut SimRng) -> SimulationKnobs {
         frame_cache_bytes: 0,
         bundling: None,
         dashboard: None,
+        storage: None,
     }
 }
 

@@ -76,6 +76,7 @@ pub(super) async fn send(dialect: IngestWireFormat, node: &SimNode, body: Bytes)
     (framing == MessageFraming::Syslog || !acks.is_empty()).then(|| HttpResponse {
         status: StatusCode::OK,
         end: None,
+        next: None,
         body: acks.into(),
     })
 }

@@ -95,6 +95,11 @@ impl SenderLedger {
         Ok(EXTERNAL_ID_BIT | message.number << NUMBER_SHIFT | u64::from(shard.0) << SHARD_SHIFT | offset.0)
     }
 
+    /// Returns a unique id for a record that is neither a message nor in the history. It has a number that no message has.
+    pub(in crate::workload) fn id_of_other(shard: ShardId, offset: Offset) -> u64 {
+        u64::MAX << NUMBER_SHIFT | u64::from(shard.0) << SHARD_SHIFT | offset.0
+    }
+
     /// Checks how often each message is stored, given the ids of all stored records. Returns violations for the first lost and the first
     /// duplicated message.
     pub(in crate::workload) fn check(&self, held: impl Iterator<Item = u64>) -> Vec<String> {
