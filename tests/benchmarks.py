@@ -4,6 +4,7 @@
 import argparse
 import datetime
 import json
+import os
 import pathlib
 import re
 import shlex
@@ -27,6 +28,9 @@ BENCHMARKS = [
     "query --set systems",
     "streams --streams 20000 --segments 500 --bytes 32MB",
     "year",
+    "tier",
+    "tier --encrypt",
+    "tier --bandwidth 125MB",
     "wal --bytes 300MB",
     "failover --rounds 5",
     "failover --rounds 5 --silent",
@@ -86,9 +90,13 @@ def main():
             words, shown = [*words, "--input", args.input], [*words, "--input", args.input.name]
         command = shlex.join(["millpond", *shown])
         kept = [text for text in previous if f"`{command}`" in text]
-        if kept and not re.search(args.only, benchmark):
+        lacks_server = words[1] == "tier" and "MILLPOND_S3_ENDPOINT" not in os.environ
+        if lacks_server or kept and not re.search(args.only, benchmark):
             sections += kept
             continue
+        if words[1] == "tier":
+            # The page omits the server, whose port changes with every start.
+            words = [*words, "--endpoint", os.environ["MILLPOND_S3_ENDPOINT"], "--bucket", os.environ["MILLPOND_S3_BUCKET"]]
         print(f"[{number}/{len(BENCHMARKS)}] {command}", file=sys.stderr, flush=True)
         result = subprocess.run([args.millpond, *words], stdout=subprocess.PIPE, encoding="utf-8")
         if result.returncode != 0:

@@ -190,6 +190,7 @@ pub struct LocalNode {
     pub wrapper: Vec<OsString>,
     pub executable: PathBuf,
     arguments: Vec<OsString>,
+    variables: Vec<(String, String)>,
     /// The file that receives the node's stdout and stderr.
     pub log_file: PathBuf,
     child: Option<Child>,
@@ -204,9 +205,15 @@ impl LocalNode {
             wrapper: Vec::new(),
             executable: spec.executable.clone(),
             arguments: serve_arguments(&spec.dir, id),
+            variables: Vec::new(),
             log_file: spec.dir.join(format!("node-{id}.log")),
             child: None,
         }
+    }
+
+    /// Adds variables to the environment of the process, from its next start on.
+    pub fn set_variables(&mut self, variables: Vec<(String, String)>) {
+        self.variables.extend(variables);
     }
 
     /// Starts the process, unless it is already running.
@@ -219,6 +226,7 @@ impl LocalNode {
         let errors = log.try_clone().map_err(io_error("duplicating the log file descriptor"))?;
         let mut arguments_prefix = self.wrapper.iter().cloned().chain([self.executable.clone().into_os_string()]);
         let mut command = Command::new(arguments_prefix.next().expect("the command includes the executable"));
+        command.envs(self.variables.iter().cloned());
         command.args(arguments_prefix).args(&self.arguments).stdin(Stdio::null()).stdout(log).stderr(errors);
         self.child = Some(command.spawn().map_err(io_error(format!("starting {}", self.executable.display())))?);
         Ok(())
@@ -403,6 +411,13 @@ impl LocalCluster {
         settings.clone_into(&mut self.spec.settings);
         (1..=self.spec.nodes)
             .try_for_each(|id| write(&node_file(&self.spec.dir, id), &node_text(&self.spec, id, "cluster.toml")))
+    }
+
+    /// Rewrites the cluster file of the initial nodes. The new settings take effect when a node restarts.
+    pub fn set_cluster_settings(&mut self, settings: &str) -> Result<(), LocalClusterError> {
+        settings.clone_into(&mut self.spec.cluster_settings);
+        let initial = usize::try_from(self.spec.nodes).expect("the node count fits in a usize");
+        write(&self.spec.dir.join("cluster.toml"), &cluster_text(&self.spec, &self.ports[..initial]))
     }
 
     /// Returns the admin certificate and the cluster's CA, or empty credentials if the cluster has no certificates.

@@ -33,6 +33,7 @@ mod settle;
 mod streams;
 mod systems_set;
 mod tenants;
+mod tier;
 mod token;
 mod wal;
 mod wide_records;
@@ -76,6 +77,7 @@ const MEMORY_MAX_MB: f64 = (400 << 20) as f64 / 1e6;
   millpond bench query --set wide                   search and aggregate records with 22 fields
   millpond bench streams                            50,000 streams in 2,000 segments on one node
   millpond bench year                               three nodes with the segment counts of a year
+  millpond bench tier --endpoint http://127.0.0.1:8333 --bucket logs   tier a month to an S3 server
   millpond bench idle
 
 The nodes run as child processes on free ports of 127.0.0.1. Use a release build. The load generator shares the host with the
@@ -99,6 +101,8 @@ enum BenchSubcommand {
     Streams(streams::Args),
     /// Measure how memory, start, seals, queries and catching up depend on the length of the history
     Year(year::Args),
+    /// Measure reads from an S3 tier, and the latency of writes while tiering and erasing
+    Tier(tier::Args),
     /// Compare the write-ahead log with plain file appends
     Wal(wal::Args),
     /// Measure the time until writes resume after a leader is killed
@@ -142,6 +146,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         BenchSubcommand::Query(args) => (query::run(&args).await?, args.common.json),
         BenchSubcommand::Streams(args) => (streams::run(&args).await?, args.common.json),
         BenchSubcommand::Year(args) => (year::run(&args).await?, args.common.json),
+        BenchSubcommand::Tier(args) => (tier::run(&args).await?, args.common.json),
         BenchSubcommand::Wal(args) => (wal::run(&args)?, args.common.json),
         BenchSubcommand::Failover(args) => (failover::run(&args).await?, args.common.json),
         BenchSubcommand::Idle(args) => (idle::run(&args).await?, args.common.json),
