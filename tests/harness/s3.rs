@@ -75,7 +75,8 @@ impl TestBucket {
             Some(server) => server,
             None => S3Server::embedded(dir.path()).await,
         };
-        let prefix = format!("tests/{}{}", super::now(), dir.path().file_name().unwrap().display());
+        // The embedded server encodes an object's whole name in one file name, which leaves little room beside the tier's long names.
+        let prefix = dir.path().file_name().unwrap().to_str().unwrap().trim_start_matches(".tmp").to_owned();
         let address = server.endpoint.strip_prefix("http://").expect("an endpoint without TLS").trim_end_matches('/');
         let proxy = OutageProxy::start(address).await;
         drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
@@ -107,8 +108,7 @@ impl TestBucket {
 
     /// Gives a node the environment, from its next start on.
     pub fn give_to(&self, node: &mut LocalNode) {
-        let variables = self.variables().into_iter().map(|(name, value)| format!("{name}={value}").into());
-        node.wrapper.splice(0..0, std::iter::once("env".into()).chain(variables));
+        node.set_variables(self.variables());
     }
 
     /// Starts or ends an outage.

@@ -1,0 +1,167 @@
+//! Tiering in real processes: what moves to the bucket, what queries return, and what happens when the bucket or its key is unusable.
+
+mod fixture;
+
+use std::fs;
+
+use fixture::{MARKER, OLD, OLD_RECORDS, RECENT, SEAL_SOON, SHARDS, TierWorld, records_in, tier_settings};
+use millpond_actors::testbed::local::disk_bytes;
+use serde_json::Value;
+
+use crate::backup::{incompressible_lines, run_ok};
+use crate::harness::outage::ProxyMode;
+use crate::harness::{WAIT_TIMEOUT, files, metric, wait_until};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_segments_move_to_the_bucket_once_and_every_node_gives_the_same_answers() {
+    let mut tiered = TierWorld::start(3, String::new).await;
+    let (before, segments) = (tiered.answers(1).await, tiered.old_files.len() / 3);
+    tiered.tier("").await;
+    assert_eq!(tiered.segment_files().len(), 3 * SHARDS as usize, "today's segments must stay local");
+    for node in 1..=3 {
+        assert_eq!(tiered.answers(node).await, before, "node {node}");
+    }
+    assert!(!tiered.bucket.objects_containing(MARKER).await.is_empty(), "the search for plaintext must work");
+
+    // Imitate an interrupted upload, whose directory differs in its nonce, and an object of another program.
+    let live = tiered.bucket.list().await.into_keys().find(|name| name.ends_with(".blocks")).unwrap();
+    let (dir, file) = live.rsplit_once('/').unwrap();
+    let orphan = format!("{}{}/{file}", &dir[..dir.len() - 1], u8::from(dir.ends_with('0')));
+    let foreign = format!("{}/notes.txt", dir.rsplit_once('/').unwrap().0);
+    for name in [&orphan, &foreign] {
+        tiered.bucket.write(name, "bytes".into()).await;
+    }
+    tiered.restart_with(&tier_settings(&format!("{}/edited", tiered.bucket.url()))).await;
+    let objects = tiered.wait_for_segment_objects(segments).await;
+    assert!(!objects.contains(&orphan) && objects.contains(&foreign), "{objects:?}");
+    assert_eq!(tiered.answers(2).await, before, "after a restart with another URL");
+
+    let node = tiered.world.cluster.node(3);
+    node.kill().unwrap();
+    fs::remove_dir_all(&node.data).unwrap();
+    node.start().unwrap();
+    let (wiped, to) = (tiered.world.url(3), tiered.world.url(1));
+    wait_until("the wiped node is readmitted", WAIT_TIMEOUT, async || {
+        let output = tiered.world.command(&["node", "replace", &wiped, "--to", &to]).await;
+        if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+    })
+    .await;
+    tiered.world.wait_for_placement(1, 3, &[1, 2, 3].into()).await;
+    tiered.world.start_node(3).await;
+    assert_eq!(tiered.answers(3).await, before, "on the rebuilt node");
+    assert_eq!(tiered.segment_files().len(), 3 * SHARDS as usize, "only today's segments must be copied");
+    assert!(tiered.bucket.list().await.keys().all(|name| !name.starts_with("edited/")));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reads_are_explained_and_cached_within_the_limit_and_expired_bundles_are_removed() {
+    const CACHE_BYTES: u64 = 1 << 20;
+    let mut lines = incompressible_lines(OLD_RECORDS, 3_000);
+    let mut tiered = TierWorld::start(1, || lines.pop().unwrap()).await;
+    tiered.tier(&format!("cache_bytes = {CACHE_BYTES}\n")).await;
+    let by_trace = format!(r#"{OLD} | trace_id="{}""#, fixture::trace_id(2, 1, 1));
+    let (records, cold) = tiered.explain(1, &by_trace).await;
+    assert!(records == 1 && cold["requests"].as_u64() > Some(0) && cold["bytes"].as_u64() > Some(0), "{cold}");
+    wait_until("a repeated query needs only the cache", WAIT_TIMEOUT, async || {
+        let (records, warm) = tiered.explain(1, &by_trace).await;
+        let is_cached = records == 1 && warm["requests"] == 0 && warm["cachedBytes"].as_u64() > Some(0);
+        if is_cached { Ok(()) } else { Err(warm.to_string()) }
+    })
+    .await;
+
+    let (records, all) = tiered.explain(1, OLD).await;
+    assert!(records == OLD_RECORDS && all["bytes"].as_u64() > Some(CACHE_BYTES), "{records}: {all}");
+    let cache = tiered.world.cluster.node(1).data.join("cache");
+    wait_until("the cache is within its limit", WAIT_TIMEOUT, async || {
+        let sizes = files(&cache, "").into_iter().filter_map(|file| Some(file.metadata().ok()?.len()));
+        let (on_disk, reported) = (sizes.sum::<u64>(), metric(&tiered.world, 1, "millpond_tier_cache_bytes").await);
+        let is_within = (1..=CACHE_BYTES).contains(&on_disk) && (1..=CACHE_BYTES).contains(&reported);
+        if is_within { Ok(()) } else { Err(format!("{on_disk} bytes on disk, {reported} reported")) }
+    })
+    .await;
+
+    tiered.restart_with(&format!("{}[retention]\nage = \"3d\"\n", tier_settings(&tiered.bucket.url()))).await;
+    tiered.wait_for_segment_objects(tiered.old_files.len() / 2).await;
+    assert_eq!(tiered.explain(1, OLD).await.0, OLD_RECORDS / 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_outage_fails_only_the_queries_that_need_the_tier_and_names_the_cause() {
+    let mut tiered = TierWorld::start(1, String::new).await;
+    tiered.tier("").await;
+    for (mode, causes) in [(ProxyMode::Refuse, ["refused"; 2]), (ProxyMode::Hang, ["timed out", "did not respond"])] {
+        tiered.bucket.set_mode(mode).await;
+        tiered.restart().await;
+        let line = format!("{mode:?}");
+        tiered.world.store(1, RECENT, std::slice::from_ref(&line)).await;
+        assert_eq!(tiered.world.query(1, RECENT).await.last(), Some(&line));
+
+        let (failed, partial) = tokio::join!(tiered.query(1, OLD, &[]), tiered.query(1, OLD, &[("partial", "true")]));
+        let error = failed.text();
+        assert_eq!(failed.status, 503, "{error}");
+        assert!(error.contains(&tiered.bucket.url()) && causes.iter().any(|cause| error.contains(cause)), "{error}");
+        let partial: Value = serde_json::from_slice(&partial.body).unwrap();
+        let warning = partial["warnings"][0].as_str().unwrap_or_default();
+        assert!(records_in(&partial) == 0 && warning.contains("its records from 2"), "{partial}");
+    }
+    tiered.bucket.set_mode(ProxyMode::Forward).await;
+    assert_eq!(tiered.explain(1, OLD).await.0, OLD_RECORDS);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_filling_disk_tiers_segments_that_are_not_old_enough() {
+    let mut tiered = TierWorld::start(1, String::new).await;
+    let (before, all_files) = (tiered.answers(1).await, tiered.segment_files());
+    let filling = format!("{SEAL_SOON}disk_warn_percent = 1\ndisk_warn_free = \"1048576 GiB\"\n");
+    tiered.world.cluster.set_settings(&filling).unwrap();
+    tiered.restart_with(&format!("[tier]\nurl = {:?}\nafter = \"30d\"\n", tiered.bucket.url())).await;
+    tiered.wait_until_deleted(&all_files).await;
+    assert_eq!(tiered.answers(1).await, before);
+    assert_eq!(disk_bytes(&tiered.world.cluster.node(1).data.join("cache")), 0, "a filling disk must not cache");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_directory_that_the_nodes_do_not_share_tiers_nothing_and_says_why() {
+    let mut tiered = TierWorld::start(3, String::new).await;
+    // The same URL names another directory on each node, as on separate hosts without the mount.
+    for node in &mut tiered.world.cluster.nodes {
+        let host = tiered.world.dir.path().join(format!("host-{}", node.id));
+        fs::create_dir(&host).unwrap();
+        node.wrapper = vec!["env".into(), "--chdir".into(), host.into()];
+    }
+    tiered.restart_with(&tier_settings("file:///proc/self/cwd/tier")).await;
+    wait_until("a node reports the cause", WAIT_TIMEOUT, async || {
+        let logs: String = tiered.world.cluster.nodes.iter().map(|node| node.log_tail()).collect();
+        let is_reported = logs.contains("cannot read what node") && logs.contains("every node needs the same tier");
+        if is_reported { Ok(()) } else { Err(logs) }
+    })
+    .await;
+    assert!(tiered.old_files.iter().all(|file| file.exists()));
+    let (records, read) = tiered.explain(1, OLD).await;
+    assert!(records == OLD_RECORDS && read["requests"] == 0, "{records}: {read}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_encrypted_tier_reveals_nothing_and_a_wrong_key_is_not_reported_as_data_loss() {
+    let mut tiered = TierWorld::start(1, String::new).await;
+    let before = tiered.answers(1).await;
+    let settings = |key: &str| format!("{SEAL_SOON}[encryption]\nkey_file = {key:?}\n");
+    for key in ["right.key", "wrong.key"] {
+        run_ok(&["key", "generate", tiered.world.dir.path().join(key).to_str().unwrap()], &[]).await;
+    }
+    tiered.world.cluster.set_settings(&settings("right.key")).unwrap();
+    tiered.tier("").await;
+    assert_eq!(tiered.bucket.objects_containing(MARKER).await, [""; 0]);
+    let objects = tiered.bucket.list().await;
+
+    tiered.world.cluster.set_settings(&settings("wrong.key")).unwrap();
+    tiered.restart().await;
+    let failed = tiered.query(1, OLD, &[]).await;
+    let error = format!("{:?} {}", failed.headers, failed.text());
+    assert!(failed.status == 503 && error.contains("wrong.key lacks master key 1"), "{error}");
+    assert!(!error.contains("data_loss") && !error.contains("damaged"), "{error}");
+
+    fs::copy(tiered.world.dir.path().join("right.key"), tiered.world.dir.path().join("wrong.key")).unwrap();
+    assert_eq!(tiered.answers(1).await, before, "the right key must work without a restart");
+    assert_eq!(tiered.bucket.list().await, objects);
+}
