@@ -9,9 +9,9 @@ use millpond_allocator as _;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use commands::{
-    backup, bench, certs, completions, config_check, crash, demo, fmt, format_error_chain, help, is_closed_pipe, key,
-    labels, node, query, rebalance, replication, restore, search, send, series, serve, shard, status, tail, tenant,
-    token, tree, upgrade, words,
+    backup, bench, certs, completions, config_check, crash, delete, demo, fmt, format_error_chain, help,
+    is_closed_pipe, key, labels, node, query, rebalance, replication, restore, search, send, series, serve, shard,
+    status, tail, tenant, token, tree, upgrade, words,
 };
 
 /// A highly available log store: three equal nodes, one binary
@@ -43,6 +43,7 @@ enum Command {
     Labels(labels::Args),
     Series(series::Args),
     Fmt(fmt::Args),
+    Delete(delete::Args),
     Status(status::Args),
     Tree(tree::Args),
     Node(node::Args),
@@ -98,6 +99,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Labels(args) => labels::run(args).await,
         Command::Series(args) => series::run(args).await,
         Command::Fmt(args) => fmt::run(args),
+        Command::Delete(args) => delete::run(args).await,
         Command::Status(args) => status::run(args).await,
         Command::Tree(args) => tree::run(args).await,
         Command::Node(args) => node::run(args).await,

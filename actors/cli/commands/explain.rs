@@ -32,6 +32,17 @@ struct ScanTotals {
     #[serde(default)]
     cache: CachedSegmentCounts,
     read: ScannedDataCounts,
+    /// Older nodes have no tier.
+    #[serde(default)]
+    tier: TierReadCounts,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct TierReadCounts {
+    requests: u64,
+    bytes: u64,
+    cached_bytes: u64,
 }
 
 #[derive(Default, Deserialize)]
@@ -134,6 +145,11 @@ impl ScanTotals {
         if hits > 0 || misses > 0 {
             writeln!(out, "{indent}found {hits} of {} in the result cache", pluralize(hits + misses, "segments"))?;
         }
+        let TierReadCounts { requests, bytes, cached_bytes } = self.tier;
+        if requests > 0 || cached_bytes > 0 {
+            let (requests, [bytes, cached]) = (pluralize(requests, "requests"), [bytes, cached_bytes].map(human_bytes));
+            writeln!(out, "{indent}downloaded {bytes} from the tier in {requests}, and found {cached} in its cache")?;
+        }
         let ScannedDataCounts { blocks, batches, records, bytes, compressed_bytes } = self.read;
         let (blocks, batches) = (pluralize(blocks, "blocks"), pluralize(batches, "batches"));
         let (bytes, stored) = (human_bytes(bytes), human_bytes(compressed_bytes));
@@ -218,15 +234,20 @@ mod tests {
     }
 
     #[test]
-    fn a_split_shard_lists_its_ranges_and_cache_hits() {
+    fn a_split_shard_lists_its_ranges_cache_hits_and_tier_reads() {
         let mut split = shard("shard-3", 2, &json!({}));
         split["cache"] = json!({ "hits": 7, "misses": 1 });
+        split["tier"] = json!({ "requests": 3, "bytes": 2_000, "cachedBytes": 10 });
         split["ranges"] =
             json!([{ "start": 0, "end": 50, "node": 3, "blocks": 1, "cacheHits": 7, "askedSeconds": 0.002 }]);
         let mut out = Vec::new();
         serde_json::from_value::<ExplainedShardScan>(split).unwrap().write(&mut out).unwrap();
         let text = String::from_utf8(out).unwrap();
         assert!(text.contains("    found 7 of 8 segments in the result cache\n"), "{text}");
+        assert!(
+            text.contains("    downloaded 2.00 kB from the tier in 3 requests, and found 10 B in its cache\n"),
+            "{text}"
+        );
         assert!(text.ends_with("    offsets 0 to 49 on node 3: 1 block read, 7 segments cached, 2.0 ms\n"), "{text}");
     }
 

@@ -19,6 +19,7 @@ pub(crate) mod completions;
 pub(crate) mod config_check;
 pub(crate) mod crash;
 mod credentials;
+pub(crate) mod delete;
 pub(crate) mod demo;
 mod explain;
 pub(crate) mod fmt;

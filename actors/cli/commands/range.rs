@@ -47,6 +47,17 @@ impl RangeArgs {
         Err(clap::Error::raw(ErrorKind::ValueValidation, what))
     }
 
+    /// Like [`Self::bounds`], but the end is inclusive and no later than now. A `--to` that names an instant is part of the range.
+    pub(super) fn inclusive_past(&self) -> Result<(i64, i64), clap::Error> {
+        let (from, to) = self.bounds()?;
+        let is_instant = matches!(self.to, Some(TimeInput::Instant(_) | TimeInput::TimeOfDay(..)));
+        let last = if is_instant { to } else { to - 1 }.min(now());
+        if from <= last {
+            return Ok((from, last));
+        }
+        Err(clap::Error::raw(ErrorKind::ValueValidation, "the range is empty or starts in the future\n"))
+    }
+
     /// Returns the start of a range that ends at `end`, if `--from` or `--since` was given.
     pub(super) fn explicit_start(&self, end: i64) -> Option<i64> {
         self.from.map(TimeInput::start).or_else(|| self.since.map(|since| since.start(end)))
@@ -109,6 +120,14 @@ mod tests {
         assert_eq!(bounds(day, None), (10, 20));
         assert_eq!(bounds(day, Some(TimeInput::Instant(30))), (10, 30));
         assert_eq!(bounds(Some(TimeInput::Instant(5)), day), (5, 20));
+    }
+
+    #[test]
+    fn an_inclusive_range_has_its_last_instant_but_not_the_next_day_or_the_future() {
+        let range = |to| RangeArgs { since: None, from: Some(TimeInput::Instant(5)), to: Some(to) }.inclusive_past();
+        assert_eq!(range(TimeInput::Instant(9)).unwrap(), (5, 9));
+        assert_eq!(range(TimeInput::Day { start: 10, end: 20 }).unwrap(), (5, 19));
+        assert!(range(TimeInput::Instant(i64::MAX)).unwrap().1 <= now());
     }
 
     #[test]

@@ -9,12 +9,14 @@ use clap::Args as ClapArgs;
 use millpond_actors::timestamp;
 use millpond_api::backup::BackupReport;
 use millpond_api::nodes::{ClusterReport, MemberReport};
-use millpond_api::status::{DiskSpaceReport, DiskUsage, DiskWatermark, StatusReport};
+use millpond_api::status::{
+    DiskSpaceReport, DiskUsage, DiskWatermark, PendingDeletesReport, StatusReport, StorageSummary, TierReport,
+};
 
 use super::admin::{cluster, describe_move};
-use super::{NodesArgs, TextStyle, fetch_json};
+use super::{NodesArgs, TextStyle, fetch_json, human_bytes, pluralize};
 
-/// Show a node's readiness, replicas, moves in progress and problems
+/// Show a node's readiness, storage, replicas, moves in progress and problems
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
   millpond status
@@ -69,12 +71,15 @@ fn lines(status: &StatusReport, cluster: &ClusterReport, paint: TextStyle) -> St
             &if status.space.disk.mark == DiskWatermark::None { message } else { paint.level(level, &message) },
         );
     }
+    for (name, level, message) in status.storage.iter().flat_map(storage) {
+        line(name, &paint.level(level, &message));
+    }
     if status.space.dropped_segments > 0 {
         let DiskSpaceReport { dropped_segments, dropped_bytes, .. } = status.space;
         line("retention", &format!("removed {dropped_segments} segments of {dropped_bytes} bytes"));
     }
     for refused in &status.refused {
-        let (records, ago) = (super::pluralize(refused.records, "records"), refused.seconds_ago);
+        let (records, ago) = (pluralize(refused.records, "records"), refused.seconds_ago);
         let message = format!(
             "{records} sent via {} not stored, most recently {ago} s ago: {}",
             refused.protocol, refused.reason
@@ -113,6 +118,35 @@ fn disk(fill: &DiskUsage) -> Option<String> {
         DiskWatermark::Refusing => ": writes are rejected; free up space or add a node",
     };
     (*total_bytes > 0).then(|| format!("{used} % used, {} MiB free{mark}", free_bytes >> 20))
+}
+
+/// Describes the segments, the tier and the delete requests. Returns the name, level and text of each line.
+fn storage(summary: &StorageSummary) -> Vec<(&'static str, &'static str, String)> {
+    let StorageSummary { local_bytes, tiered_bytes, tier, deletes, .. } = summary;
+    let tiered = tier.as_ref().map(|_| format!(", {} tiered", human_bytes(*tiered_bytes))).unwrap_or_default();
+    let mut lines = vec![("segments", "info", format!("{} local{tiered}", human_bytes(*local_bytes)))];
+    if let Some(TierReport { url, ignored_url, error, missing_objects, oldest_due }) = tier {
+        let ignored = |ignored| format!("the cluster file names {ignored}, which is ignored; set `tier.url` to {url}");
+        let missing =
+            || format!("{} missing; see `millpond tier repair --help`", pluralize(*missing_objects, "objects"));
+        let due = |oldest| format!("segments are waiting for upload, the oldest from {oldest}");
+        let messages = [
+            ("info", Some(url.clone())),
+            ("warn", ignored_url.as_ref().map(ignored)),
+            ("error", error.clone()),
+            ("error", (*missing_objects > 0).then(missing)),
+            ("info", oldest_due.as_ref().map(due)),
+        ];
+        lines.extend(messages.into_iter().filter_map(|(level, message)| Some(("tier", level, message?))));
+    }
+    let PendingDeletesReport { pending, overdue, error } = deletes;
+    if *overdue > 0 {
+        lines.push(("deletes", "error", format!("{pending} pending, {overdue} overdue; run `millpond delete list`")));
+    } else if *pending > 0 {
+        lines.push(("deletes", "info", format!("{pending} pending")));
+    }
+    lines.extend(error.clone().map(|error| ("deletes", "error", error)));
+    lines
 }
 
 /// Describes the backup status. Returns `None` if no backup was scheduled or run.

@@ -23,6 +23,7 @@ use super::{NodesArgs, fetch_json};
   write     send records
   read      query records
   operate   inspect and change nodes and the cluster
+  delete    delete records, and list and cancel delete requests
   admin     all of the above, and manage tokens
 
 An admin cannot grant more access than it has. An admin that is restricted to certain tenants can create, list and revoke only
@@ -55,13 +56,13 @@ enum Command {
 struct CreateTokenArgs {
     /// Token name, used to revoke the token and in the audit log
     name: String,
-    /// Roles to grant: write, read, operate, admin
+    /// Roles to grant: write, read, operate, delete, admin
     #[arg(long = "role", value_name = "ROLE", required = true, value_delimiter = ',')]
     roles: Vec<Role>,
     /// Restrict the token to these tenants; defaults to all tenants
     #[arg(long = "tenant", value_name = "NAME", value_delimiter = ',')]
     tenants: Vec<String>,
-    /// Restrict the token to reading streams that match this selector; defaults to all streams
+    /// Restrict the token to reading and deleting streams that match this selector; defaults to all streams
     #[arg(long, value_name = "SELECTOR")]
     select: Option<String>,
     /// Expire the token after this long; by default it is valid until revoked

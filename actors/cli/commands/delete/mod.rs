@@ -1,0 +1,50 @@
+//! `millpond delete`: deletes the records that a log query returns, and lists and cancels delete requests.
+
+mod client;
+mod create;
+mod requests;
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::{Args as ClapArgs, Subcommand};
+
+/// Delete records for good, and list or cancel delete requests
+#[derive(ClapArgs, Debug)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+#[command(after_help = r#"Examples:
+  millpond delete '{app="api"} |= "hunter2"' --since 30d --dry-run  count the records and show a few
+  millpond delete '{app="api"} |= "hunter2"' --since 30d            count them, ask, and delete them
+  millpond delete '{app="old"}' --from 1970-01-01 --tenant acme --yes
+  millpond delete status 3f9c2a7be0d14c55 --wait
+
+A request deletes the stored records of one tenant that the query returns, including those with a pipeline error such as
+JSONParserErr. They are hidden at once. Until the grace period ends, `millpond delete cancel` restores them. After that they are
+erased from all disks and from the tier. Records that arrive later are not deleted.
+
+Deleting needs the role `delete`. Counting also needs `read`.
+
+Exit codes: 0 success, 1 failure or not confirmed, 2 usage error."#)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Option<Command>,
+    #[command(flatten)]
+    create: create::CreateArgs,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command {
+    List(requests::ListArgs),
+    Status(requests::StatusArgs),
+    Cancel(requests::CancelArgs),
+}
+
+pub(crate) async fn run(args: Args) -> Result<ExitCode> {
+    match args.command {
+        None => create::run(&args.create).await?,
+        Some(Command::List(args)) => requests::list(&args).await?,
+        Some(Command::Status(args)) => requests::status(&args).await?,
+        Some(Command::Cancel(args)) => requests::cancel(&args).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
