@@ -86,7 +86,7 @@ export function App() {
         {principal === null && <SignIn />}
         {principal &&
           (shown?.render() ?? (
-            <p class="empty">{principal.name} can only send records. This page requires the read or operate role.</p>
+            <p class="empty">This page requires the read or operate role, and {principal.name} has neither.</p>
           ))}
         {principal && <ExportProgress />}
         <Notices />

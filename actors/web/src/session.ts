@@ -6,7 +6,7 @@ import { credentials, get, messageOf } from "./api";
 import { completeSignIn, type Login, type Provider, refresh } from "./oidc";
 import { Store } from "./store";
 
-export type Role = "write" | "read" | "operate" | "admin";
+export type Role = "write" | "read" | "operate" | "delete" | "admin";
 
 export interface Principal {
   name: string;

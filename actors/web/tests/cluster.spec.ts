@@ -1,6 +1,7 @@
 import { expect, type Page } from "@playwright/test";
 import { randomBytes } from "node:crypto";
-import { rmSync } from "node:fs";
+import { mkdirSync, rmSync } from "node:fs";
+import { bytes } from "../src/format";
 import type { ClusterReport } from "../src/live/wire";
 import { type Entry, now } from "./nodes";
 import { button, cell, expectAccessible, link, region, row, test } from "./page";
@@ -107,4 +108,24 @@ test("a move shows its stage, size and rate", async ({ page, nodes }) => {
     step: "copying",
     to: 4,
   });
+});
+
+test("the view shows tiered bytes once per shard, and pending and overdue deletes", async ({ page, nodes }) => {
+  const url = `file://${nodes.dir}/tier`;
+  mkdirSync(`${nodes.dir}/tier`);
+  const cluster = `tier = { url = "${url}", after = "1s" }\ndeletes = { grace = "1s", deadline = "2s" }`;
+  await nodes.form({ shards: 1, cluster, node: 'limits = { head_age_max = "1s" }' });
+  await nodes.push({ app: "api" }, [[now(), randomBytes(20_000).toString("hex")]]);
+  await page.goto(`${nodes.url()}/?view=cluster`);
+  const storage = region(page, "Storage");
+  await expect(storage).toContainText(/^0 B local in all replicas · \d+ KiB tiered/);
+  const { tiered_bytes } = JSON.parse(await nodes.run("status", "--json")).storage;
+  await expect(storage).toContainText(`${bytes(tiered_bytes)} tiered in ${url}`);
+  await nodes.kill(3);
+  await expect(page.getByRole("gridcell", { name: /^leader/ })).toHaveCount(2);
+  await nodes.run("delete", '{app="api"} |= "secret"', "--since", "1h", "--yes");
+  await expect(storage).toContainText("1 pending delete, 1 overdue");
+  await expectAccessible(page);
+  nodes.start(3);
+  await expect(storage).not.toContainText("pending");
 });

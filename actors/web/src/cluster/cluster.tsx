@@ -11,6 +11,7 @@ import { confirmMove, confirmRebalance } from "./actions";
 import { Moves } from "./moves";
 import { Nodes } from "./nodes";
 import { type Cell, cell, HEALTH, type Health, shards } from "./shards";
+import { Storage } from "./storage";
 
 /** With more shards than this, the healthy ones are collapsed into a count. */
 const HEALTHY_SHOWN_MAX = 33;
@@ -90,6 +91,7 @@ export function Cluster({ model }: { model: Model }) {
         <button onClick={() => confirmRebalance(model)}>Rebalance…</button>
       </div>
       <Nodes model={model} shards={all} />
+      <Storage model={model} />
       <p class="bar faint">
         {ADVICE[worst].next ?? "Select a replica to move it."}
         {collapsed && <button onClick={() => setExpanded(true)}>Show {withHealth("healthy").length} healthy</button>}

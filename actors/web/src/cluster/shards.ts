@@ -90,6 +90,7 @@ export function cell(shard: Shard, node: Node): Cell {
   const parts = [
     shard.move?.from === node.id && "leaving",
     replica && shard.name !== "metadata" && bytes(size(replica)),
+    current === "leader" && replica?.tiered_bytes && `${bytes(replica.tiered_bytes)} tiered`,
     // A new leader does not know a follower's lag until the follower has responded.
     (current === "follower" || current === "lagging") && lag && `${pluralize(lag, "entry", "entries")} behind`,
   ];

@@ -16,6 +16,8 @@ export interface Replica {
   leads: boolean;
   term: number;
   segment_bytes: number;
+  /** Older nodes omit it. */
+  tiered_bytes?: number;
   head_bytes: number;
   followers: { node: number; active: boolean; caught_up: boolean; lag: number }[];
 }
@@ -30,12 +32,25 @@ export interface Copy {
   idle_seconds: number;
 }
 
+export interface StorageSummary {
+  tier: {
+    url: string;
+    ignored_url: string | null;
+    error: string | null;
+    missing_objects: number;
+    oldest_due: string | null;
+  } | null;
+  deletes: { pending: number; overdue: number; error: string | null };
+}
+
 export interface Status {
   name: string;
   version: string;
   now_ms: number;
   fault_injection: boolean;
   disk: { free_bytes: number; total_bytes: number; mark: "none" | "warning" | "refusing" };
+  /** Older nodes omit it. */
+  storage?: StorageSummary;
   copies: Copy[];
 }
 
