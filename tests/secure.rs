@@ -3,6 +3,7 @@
 
 mod audit;
 mod datadog;
+mod deletes;
 mod escalation;
 mod revocation;
 mod search;
@@ -106,6 +107,11 @@ GET * /loki/api/v1/drilldown-limits
 GET * /loki/api/v1/status/buildinfo
 GET * /api/v1/status/buildinfo
 GET * /api/v1/whoami
+GET delete /loki/api/v1/delete
+POST delete /loki/api/v1/delete
+PUT delete /loki/api/v1/delete
+DELETE delete /loki/api/v1/delete
+GET delete /api/v1/deletes
 GET operate /api/v1/status
 GET operate /api/v1/tree
 POST operate /api/v1/tree/nobody/crash
@@ -143,7 +149,7 @@ async fn every_route_serves_only_clients_with_its_role() {
     let admin = || world.cluster.credentials().unwrap();
     assert_eq!(send_request(&world, admin(), Method::POST, "/api/v1/tokens/revoked/revoke", "").await.0, 200);
     let mut tokens = vec![("", String::new()), ("", "mpt_wrong".to_owned()), ("", expired), ("", revoked)];
-    for role in ["write", "read", "operate", "admin"] {
+    for role in ["write", "read", "operate", "delete", "admin"] {
         tokens.push((role, token(&world, json!({"name": role, "roles": [role], "tenants": ["acme"]})).await));
     }
     let mut requests = Vec::new();

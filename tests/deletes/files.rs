@@ -1,0 +1,42 @@
+//! Searches files for a text, in their raw bytes and in every batch and block that they contain.
+
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use memchr::memmem;
+use millpond::block::l0::EncodedBatch;
+use millpond::block::l1::SealedBlockReader;
+use millpond::block::rows::{ColumnProjection, DecodedRows};
+
+use crate::harness::files;
+
+const BLOCK_MAGIC: &[u8] = b"MPBK";
+/// The position of a batch's or block's length in its header.
+const LENGTH_AT: usize = 56;
+
+/// Returns the files under `dir` that contain `text`. Blocks are found by their magic number, so this also covers recycled WAL files,
+/// unfinished copies and cached ranges.
+pub(super) fn containing(dir: &Path, text: &str) -> Vec<PathBuf> {
+    let contains = |path: &PathBuf| {
+        // A running node may have removed the file since it was listed.
+        let bytes = Bytes::from(std::fs::read(path).unwrap_or_default());
+        let mut blocks = memmem::find_iter(&bytes, BLOCK_MAGIC).filter_map(|at| decode(&bytes.slice(at..)));
+        memmem::find(&bytes, text.as_bytes()).is_some() || blocks.any(|rows| has_text(&rows, text))
+    };
+    files(dir, "").into_iter().filter(contains).collect()
+}
+
+fn decode(rest: &Bytes) -> Option<DecodedRows> {
+    let length = u32::from_le_bytes(rest.get(LENGTH_AT..LENGTH_AT + 4)?.try_into().unwrap());
+    let block = rest.slice_ref(rest.get(..length as usize)?);
+    match SealedBlockReader::open(block.clone()) {
+        Ok(sealed) => sealed.rows(ColumnProjection::ALL).ok(),
+        Err(_) => EncodedBatch::open(block).ok()?.rows(0, ColumnProjection::ALL).ok(),
+    }
+}
+
+fn has_text(rows: &DecodedRows, text: &str) -> bool {
+    format!("{:?}", rows.streams()).contains(text)
+        || (0..rows.len())
+            .any(|row| rows.line(row).contains(text) || rows.metadata(row).any(|(_, value)| value.contains(text)))
+}
