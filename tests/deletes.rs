@@ -1,6 +1,6 @@
 //! Delete requests and retention that frees disk, in three real processes: what clients see, and what is left in the files.
 
-mod files;
+pub mod files;
 
 use std::path::PathBuf;
 

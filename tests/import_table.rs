@@ -70,10 +70,13 @@ const ACTORS: &[Rule] = &[
     ("ingest", "context env links messages metrics state supervision"),
     ("shards", "context env links messages metrics state state_machine supervision wal_writer"),
     ("audit", "env ingest supervision"),
-    ("backup", "context env links messages metrics shards supervision timestamp"),
     ("metadata", "context env links messages shards state supervision"),
+    ("backup", "context env links messages metadata metrics shards supervision timestamp"),
     ("query", "context env links messages metrics shards state supervision tier"),
-    ("storage", "context env links messages metadata metrics shards state state_machine supervision tier timestamp wal_writer"),
+    (
+        "storage",
+        "backup context env links messages metadata metrics shards state state_machine supervision tier timestamp wal_writer",
+    ),
     ("live", "context links state storage supervision"),
     ("inbound", "context links messages metadata shards supervision"),
     (

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test fails by panicking")]
 
 mod backup;
+mod backup_tier;
 mod bad_input;
 mod bench;
 mod browser_security;

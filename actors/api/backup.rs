@@ -1,8 +1,9 @@
 //! Request and response types of `/api/v1/backup`.
 
+use millpond_base::entry::TierEntry;
 use serde::{Deserialize, Serialize};
 
-/// The body of `POST /api/v1/backup`, which starts a backup of the cluster.
+/// The body of `POST /api/v1/backup`, which starts a backup of the cluster, and of `POST /api/v1/backup/forget`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BackupRequest {
@@ -94,4 +95,17 @@ pub struct RetentionRuleReport {
     pub age: String,
     /// The tenant that this retention rule applies to, or `None` for all tenants.
     pub tenant: Option<String>,
+}
+
+/// The response to `GET /api/v1/shards/{shard}/tier`: what `millpond tier repair` compares the tier with.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardTierReport {
+    /// The cluster id in hexadecimal.
+    pub cluster: String,
+    /// The tier's URL, if the cluster has one.
+    pub url: Option<String>,
+    /// The number of shards in the cluster.
+    pub shards: u32,
+    /// The shard's bundles in the tier, in offset order.
+    pub bundles: Vec<TierEntry>,
 }

@@ -5,17 +5,22 @@
 //! object store. It runs one backup at a time. A restart loses the running backup, which never becomes visible: a backup exists only once
 //! its manifest is written, and that is the last step.
 //!
-//! `run` performs one backup, `previous` finds what it can reuse, and `cleanup` expires old ones. `seal` serves the requests of other nodes'
-//! backups, and `store` wraps the object store.
+//! `run` performs one backup, `previous` finds what it can reuse, and `cleanup` expires old ones. `tiered` reads the tier for a backup.
+//! `seal` and `peer` serve the requests of other nodes, and `store` wraps the object store. `deletes` saves delete requests in the stores
+//! that `locations` lists.
 
 mod cleanup;
+pub mod deletes;
+pub mod locations;
 pub mod metrics;
+pub mod peer;
 mod previous;
 mod run;
 pub mod seal;
 pub mod store;
 #[cfg(test)]
 mod tests;
+mod tiered;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +44,7 @@ use crate::context::NodeContext;
 use crate::supervision::{Actor, ActorAddress, ActorError, ChildSpec, ROOT, SelfRef};
 use crate::timestamp;
 use run::{BackupJob, BackupProgress, BackupRunError};
-use store::{BackupStore, BackupStoreError};
+use store::BackupStoreError;
 
 const SECOND: i64 = 1_000_000_000;
 
@@ -55,7 +60,7 @@ pub enum BackupMessage {
     Tick,
     /// Reports the start time of the newest backup in the object store for scheduled backups, in nanoseconds since the Unix epoch.
     NewestLoaded(Result<Option<i64>, BackupStoreError>),
-    Ended(Result<BackupManifest, BackupRunError>),
+    Ended(Box<Result<BackupManifest, BackupRunError>>),
 }
 
 /// The reason that a backup could not start.
@@ -129,7 +134,6 @@ pub struct BackupActorState {
 #[derive(Debug)]
 struct RunningBackup {
     job: BackupJob,
-    url: BackupStoreUrl,
     progress: BackupProgress,
     task: JoinHandle<()>,
 }
@@ -184,7 +188,7 @@ impl Actor for BackupActor {
             }
             BackupMessage::Tick => state.tick(),
             BackupMessage::NewestLoaded(outcome) => state.on_newest_loaded(outcome),
-            BackupMessage::Ended(outcome) => state.on_ended(outcome),
+            BackupMessage::Ended(outcome) => state.on_ended(*outcome),
         }
         Ok(())
     }
@@ -203,28 +207,28 @@ impl BackupActorState {
         let cluster = context.state.cluster().borrow().id().ok_or(BeginBackupError::NotFormed)?;
         let began = context.env.clock.now();
         let random = u32::try_from(context.env.random.next_u64() >> 32).expect("the upper half of a u64 fits in a u32");
-        let job = BackupJob { id: backup_id(&timestamp::format(began), random), cluster, began };
+        let job = BackupJob { id: backup_id(&timestamp::format(began), random), cluster, url: url.clone(), began };
         let progress = BackupProgress::new(Arc::clone(&self.backups.report), context.state.shards().count());
         let (id, counts) = (job.id.clone(), progress.total());
         tracing::info!(%id, %url, "backup started");
         let shown = RunningBackupReport { id: id.clone(), url: url.to_string(), counts };
         self.backups.report.send_modify(|report| report.running = Some(shown));
         self.myself.detail("backup", format_args!("{id} to {url}"));
-        let (myself, to, of, done) = (self.myself.clone(), url.clone(), job.clone(), progress.clone());
+        let (myself, of, done) = (self.myself.clone(), job.clone(), progress.clone());
         let task = tokio::spawn(async move {
-            let work = tokio::spawn(run_and_expire(context, to, of, done, keep));
+            let work = tokio::spawn(run_and_expire(context, of, done, keep));
             let _abort = AbortOnDrop(work.abort_handle());
             let outcome = work.await.unwrap_or_else(|error| Err(BackupRunError::Interrupted(error.to_string())));
             // Ignore the error: it only means that the backup actor has stopped or restarted, which abandons the backup.
-            let _ = myself.cast(BackupMessage::Ended(outcome));
+            let _ = myself.cast(BackupMessage::Ended(Box::new(outcome)));
         });
-        self.running = Some(RunningBackup { job, url, progress, task });
+        self.running = Some(RunningBackup { job, progress, task });
         Ok(id)
     }
 
     fn on_ended(&mut self, outcome: Result<BackupManifest, BackupRunError>) {
-        let Some(RunningBackup { job, url, progress, .. }) = self.running.take() else { return };
-        let (counts, id) = (progress.total(), job.id.as_str());
+        let Some(RunningBackup { job, progress, .. }) = self.running.take() else { return };
+        let (counts, id, url) = (progress.total(), job.id.as_str(), &job.url);
         let metrics = self.context().metrics.of::<BackupMetrics>();
         match &outcome {
             Ok(manifest) => {
@@ -250,7 +254,7 @@ impl BackupActorState {
                 report.last_success = report.last_success.max(Some(job.began / SECOND));
             }
         });
-        let scheduled = self.context().config.cluster.backup.as_ref().is_some_and(|schedule| schedule.url == url);
+        let scheduled = self.context().config.cluster.backup.as_ref().is_some_and(|schedule| schedule.url == *url);
         match outcome {
             Ok(_) if scheduled => self.newest = NewestBackupTime::Known(Some(job.began)),
             Ok(_) => {}
@@ -289,7 +293,13 @@ impl BackupActorState {
         self.newest = NewestBackupTime::Loading;
         let (myself, url, context) = (self.myself.clone(), url.clone(), self.backups.context.clone());
         tokio::spawn(async move {
-            let look = async { Ok(open(&context, url).await?.newest(cluster).await?.map(|manifest| manifest.began)) };
+            let look = async {
+                Ok(locations::open_store(&context, url, true)
+                    .await?
+                    .newest(cluster)
+                    .await?
+                    .map(|manifest| manifest.began))
+            };
             // Ignore the error: it only means that the backup actor has stopped or restarted.
             let _ = myself.cast(BackupMessage::NewestLoaded(look.await));
         });
@@ -349,27 +359,21 @@ impl Drop for AbortOnDrop {
 
 async fn run_and_expire(
     context: NodeContext,
-    url: BackupStoreUrl,
     order: BackupJob,
     tally: BackupProgress,
     keep: Option<u64>,
 ) -> Result<BackupManifest, BackupRunError> {
-    let store = open(&context, url).await?;
+    let store = locations::open_store(&context, order.url.clone(), true).await?;
     let cluster = order.cluster;
     let manifest = run::run(&context, &store, order, &tally).await?;
-    if let Some(keep) = keep
-        && let Err(error) =
-            cleanup::expire_old_backups(&store, cluster, keep, context.env.clock.now(), limits::BACKUP_OBJECTS_PER_PASS)
-                .await
-    {
+    let Some(keep) = keep else { return Ok(manifest) };
+    let now = context.env.clock.now();
+    if let Err(error) = cleanup::expire_old_backups(&store, cluster, keep, now, limits::BACKUP_OBJECTS_PER_PASS).await {
         tracing::warn!(%error, "cannot remove old backups; the next backup will retry");
+    } else if manifest.deletes.is_some()
+        && let Err(error) = deletes::save_in(&context, &store).await
+    {
+        tracing::warn!(%error, "cannot remove the delete requests of expired backups; the next backup will retry");
     }
     Ok(manifest)
-}
-
-/// Opens the store on a blocking thread, because that accesses the disk or loads the system's certificates.
-async fn open(context: &NodeContext, url: BackupStoreUrl) -> Result<BackupStore, BackupStoreError> {
-    let failed = BackupStoreError::Open { url: url.to_string(), why: "opening it panicked".to_owned() };
-    let key_file = context.config.node.encryption.key_file.as_ref().map(Into::into);
-    tokio::task::spawn_blocking(move || BackupStore::create(&url, key_file)).await.unwrap_or(Err(failed))
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use futures_util::TryStreamExt;
 use millpond::backup::{
-    BackupListEntry, BackupManifest, BackupSegmentEntry, BackupShardEntry, LostSegments, ReferencePass,
-    SegmentBackupAction, SegmentPage, plan,
+    BackupListEntry, BackupManifest, BackupSegmentEntry, BackupShardEntry, DeletesAtBackup, LostSegments,
+    ReferencePass, ReuseRule, SegmentBackupAction, SegmentPage, plan,
 };
-use millpond::entry::SegmentMeta;
+use millpond::entry::BundleMeta;
 use millpond::id::{ClusterId, ShardId};
 
 use super::store::{BackupStore, BackupStoreError, ObjectKind};
@@ -24,6 +24,7 @@ pub(super) struct PreviousShard<'a> {
     /// The hashes of the intact lists.
     lists: BTreeSet<u128>,
     lost: &'a LostSegments,
+    rule: ReuseRule,
 }
 
 impl PreviousBackup {
@@ -55,14 +56,20 @@ impl PreviousBackup {
         Ok(Self { manifest: Some(manifest), lost })
     }
 
+    /// Loads one shard, for a backup that began with these `deletes`.
     pub(super) async fn shard(
         &self,
         store: &BackupStore,
         shard: ShardId,
+        deletes: Option<&DeletesAtBackup>,
     ) -> Result<PreviousShard<'_>, BackupStoreError> {
         let entry =
             self.manifest.as_ref().and_then(|manifest| manifest.shards.iter().find(|entry| entry.shard == shard.0));
-        let mut previous = PreviousShard { segments: Vec::new(), lists: BTreeSet::new(), lost: &self.lost };
+        // If no request has changed, the previous backup holds only such deleted records as this one may hold too.
+        let version = |deletes: Option<&DeletesAtBackup>| deletes.map(|deletes| deletes.version).unwrap_or_default();
+        let earlier = self.manifest.as_ref().and_then(|manifest| manifest.deletes.as_ref());
+        let rule = if version(earlier) == version(deletes) { ReuseRule::SameRecords } else { ReuseRule::SameFile };
+        let mut previous = PreviousShard { segments: Vec::new(), lists: BTreeSet::new(), lost: &self.lost, rule };
         for page in entry.map(BackupShardEntry::pages).unwrap_or_default() {
             let Some(segments) = intact_page(store, page).await? else { continue };
             previous.segments.extend(segments);
@@ -75,8 +82,16 @@ impl PreviousBackup {
 }
 
 impl PreviousShard<'_> {
-    pub(super) fn plan(&self, snapshot: &[SegmentMeta]) -> Vec<SegmentBackupAction> {
-        plan(snapshot, &self.segments, self.lost)
+    pub(super) fn plan(&self, segments: &[BackupSegmentEntry]) -> Vec<SegmentBackupAction> {
+        plan(segments, &self.segments, self.lost, self.rule)
+    }
+
+    /// Returns the segments of a tiered bundle, if the previous backup lists all of them.
+    pub(super) fn bundle(&self, bundle: &BundleMeta) -> Option<Vec<BackupSegmentEntry>> {
+        let from = self.segments.partition_point(|entry| entry.own_offsets().end <= bundle.span.from.0);
+        let rest = self.segments[from..].iter().skip_while(|entry| entry.bundle != bundle.span.hash);
+        let segments: Vec<_> = rest.take_while(|entry| entry.bundle == bundle.span.hash).copied().collect();
+        (segments.len() == bundle.segments as usize).then_some(segments)
     }
 
     /// Moves a shard's segments into lists, and writes those that the previous backup lacks.

@@ -1,5 +1,6 @@
 //! Runs one backup, up to writing its manifest. Each shard's leader seals the shard. The snapshot's segments that are missing from the
-//! store are then read from the leader's node and uploaded. Only the node that runs the backup accesses the store.
+//! store are then read from the leader's node and uploaded. Only the node that runs the backup accesses the store. That node also copies
+//! the snapshot's tiered segments from the tier.
 //!
 //! If a segment on the leader's node does not match the snapshot, it is read from another replica, and the leader's node is asked to scrub
 //! it.
@@ -12,11 +13,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use millpond::backup::wire::{ScrubRequest, SealRequest, SealResponse};
-use millpond::backup::{BackupAccess, BackupManifest, BackupSegmentEntry, BackupShardEntry, SegmentBackupAction};
+use millpond::backup::wire::{ExtendedRequest, ScrubRequest, SealRequest, SealResponse, ShardTier};
+use millpond::backup::{
+    BackupAccess, BackupManifest, BackupSegmentEntry, BackupShardEntry, DeletesAtBackup, SegmentBackupAction, chain,
+};
 use millpond::class::ErrorClass;
+use millpond::config::BackupStoreUrl;
 use millpond::entry::RaftPosition;
-use millpond::id::{ClusterId, NodeId, Offset, ShardId};
+use millpond::id::{ClusterId, ClusterVersion, NodeId, Offset, ShardId};
 use millpond::limits;
 use millpond::transfer::repair::{DamagedFile, ReplacementFile, find};
 use millpond::transfer::wire::{
@@ -29,7 +33,8 @@ use tokio::time::{Instant, sleep};
 
 use super::previous::{PreviousBackup, PreviousShard};
 use super::store::{BackupStore, BackupStoreError};
-use super::{retention_entry, seal};
+use super::tiered::TierSource;
+use super::{deletes, locations, peer, retention_entry, seal};
 use crate::backup::metrics::BackupMetrics;
 use crate::context::NodeContext;
 use crate::env::ThreadPoolKind;
@@ -57,13 +62,22 @@ pub enum BackupRunError {
     TimedOut,
     #[error("the backup was interrupted: {0}")]
     Interrupted(String),
+    #[error("cannot prepare the store for delete requests: {0}")]
+    Deletes(String),
+}
+
+/// A backup that began at an earlier cluster version has not announced itself, so delete requests could miss it.
+fn upgraded_meanwhile() -> BackupRunError {
+    BackupRunError::Interrupted("the upgrade of the cluster was finished meanwhile; run it again".to_owned())
 }
 
 impl BackupRunError {
     pub fn class(&self) -> ErrorClass {
         match self {
             Self::Store(error) => error.class(),
-            Self::Shard { .. } | Self::Behind | Self::TimedOut | Self::Interrupted(_) => ErrorClass::Retry,
+            Self::Shard { .. } | Self::Behind | Self::TimedOut | Self::Interrupted(_) | Self::Deletes(_) => {
+                ErrorClass::Retry
+            }
         }
     }
 }
@@ -73,6 +87,7 @@ impl BackupRunError {
 pub(super) struct BackupJob {
     pub(super) id: String,
     pub(super) cluster: ClusterId,
+    pub(super) url: BackupStoreUrl,
     /// The backup's start time, in nanoseconds since the Unix epoch.
     pub(super) began: i64,
 }
@@ -124,43 +139,92 @@ pub(super) async fn run(
     job: BackupJob,
     progress: &BackupProgress,
 ) -> Result<BackupManifest, BackupRunError> {
+    let mut is_announced = false;
     let making = async {
         if !context.knows_all_shards().await {
             return Err(BackupRunError::Behind);
         }
-        let has_lists = BackupManifest::has_lists_at(context.state.cluster().version());
-        let now = context.env.clock.now();
-        let previous = PreviousBackup::load(store, job.cluster, now, limits::BACKUP_OBJECTS_PER_PASS).await?;
-        let previous = &previous;
-        let shards = stream::iter((0..context.state.shards().count()).map(ShardId));
-        let shards = shards.map(|shard| async move {
-            let previous = previous.shard(store, shard).await?;
-            let entry = back_up(context, store, shard, &previous, progress).await?;
-            Ok::<_, BackupRunError>(if has_lists { previous.write_lists(store, entry).await? } else { entry })
-        });
-        let shards: Vec<BackupShardEntry> = shards.buffered(limits::BACKUP_SHARDS_AT_ONCE).try_collect().await?;
-        let manifest = BackupManifest {
-            id: job.id,
+        follow_metadata(context).await?;
+        let mut manifest = BackupManifest {
+            id: job.id.clone(),
             cluster: job.cluster.0,
             name: context.config.cluster.name.as_str().to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             node: context.env.node.0,
             began: job.began,
-            ended: context.env.clock.now(),
+            ended: job.began,
             retention: Some(retention_entry(&context.config.cluster.retention)),
-            shards,
+            deletes: None,
+            shards: Vec::new(),
         };
-        let access = access(context).await?;
+        if context.state.cluster().version() >= ClusterVersion::TIERING {
+            let cluster = locations::current_cluster(context).await.map_err(|_| BackupRunError::Behind)?;
+            let (version, requests) = deletes::requests_of(&cluster).map_err(BackupRunError::Deletes)?;
+            manifest.deletes = Some(DeletesAtBackup::of(version, &requests));
+            // The announcement comes first, so that a mistyped URL is not recorded and cannot delay delete requests.
+            store.announce(&manifest).await?;
+            is_announced = true;
+            locations::record(context, &job.url).await.map_err(BackupRunError::Deletes)?;
+        }
+        manifest.shards = back_up_shards(context, store, &manifest, progress).await?;
+        manifest.ended = context.env.clock.now();
+        follow_metadata(context).await?;
+        let access = BackupAccess::from(context.state.cluster().borrow().access());
         // The version is read last, because the upgrade may have been finished before some of the segments were sealed.
-        store.publish(&manifest, &access, context.state.cluster().version()).await?;
+        let version = context.state.cluster().version();
+        if is_announced {
+            deletes::save_in(context, store).await.map_err(BackupRunError::Deletes)?;
+        } else if version >= ClusterVersion::TIERING {
+            return Err(upgraded_meanwhile());
+        }
+        store.publish(&manifest, &access, version).await?;
         Ok(manifest)
     };
-    tokio::time::timeout(limits::BACKUP_RUN_MAX, making).await.unwrap_or(Err(BackupRunError::TimedOut))
+    let outcome = tokio::time::timeout(limits::BACKUP_RUN_MAX, making).await.unwrap_or(Err(BackupRunError::TimedOut));
+    if is_announced
+        && let Ok(Err(error)) =
+            tokio::time::timeout(limits::BACKUP_HOLDERS_DEADLINE, withdraw(context, store, &job)).await
+    {
+        tracing::warn!(%error, "cannot remove the announcement of a backup; the next backup will retry");
+    }
+    outcome
 }
 
-/// Returns the cluster's tokens and limits. Waits for the metadata replica to catch up, because a node that has just started or is
-/// partitioned would return stale ones.
-async fn access(context: &NodeContext) -> Result<BackupAccess, BackupRunError> {
+/// Removes this backup's announcement, and those that interrupted backups have left. A node runs one backup at a time.
+async fn withdraw(context: &NodeContext, store: &BackupStore, job: &BackupJob) -> Result<(), BackupStoreError> {
+    store.delete_announcement(&job.id).await?;
+    let is_own = |other: BackupManifest| (other.cluster(), other.node) == (job.cluster, context.env.node.0);
+    for (id, age) in store.announced(context.env.clock.now()).await? {
+        if age > limits::BACKUP_SAFETY || store.announcement(&id).await.is_ok_and(is_own) {
+            store.delete_announcement(&id).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn back_up_shards(
+    context: &NodeContext,
+    store: &BackupStore,
+    manifest: &BackupManifest,
+    progress: &BackupProgress,
+) -> Result<Vec<BackupShardEntry>, BackupRunError> {
+    let (has_lists, deletes) =
+        (BackupManifest::has_lists_at(context.state.cluster().version()), manifest.deletes.as_ref());
+    let now = context.env.clock.now();
+    let previous = &PreviousBackup::load(store, manifest.cluster(), now, limits::BACKUP_OBJECTS_PER_PASS).await?;
+    let shards = stream::iter((0..context.state.shards().count()).map(ShardId));
+    let shards = shards.map(|shard| async move {
+        let previous = previous.shard(store, shard, deletes).await?;
+        let backup =
+            ShardBackup { context, store, shard, previous: &previous, progress, allows_tier: deletes.is_some() };
+        let entry = backup.run().await?;
+        Ok::<_, BackupRunError>(if has_lists { previous.write_lists(store, entry).await? } else { entry })
+    });
+    shards.buffered(limits::BACKUP_SHARDS_AT_ONCE).try_collect().await
+}
+
+/// Waits for the metadata replica to catch up. A node that has just started or is partitioned has a stale version, tokens and limits.
+async fn follow_metadata(context: &NodeContext) -> Result<(), BackupRunError> {
     let follows = || {
         let report = context.state.shards().status(ShardId::METADATA);
         report.is_some_and(|report| report.leader.is_some() && report.applied >= report.committed)
@@ -172,14 +236,15 @@ async fn access(context: &NodeContext) -> Result<BackupAccess, BackupRunError> {
         }
         sleep(limits::ACCESS_APPLIED_POLL).await;
     }
-    Ok(BackupAccess::from(context.state.cluster().borrow().access()))
+    Ok(())
 }
 
 /// The reason that an attempt to back up a shard failed.
-enum ShardBackupError {
+pub(super) enum ShardBackupError {
     /// A retry may succeed.
     Retry(String),
-    /// A segment file on the source node is missing or does not match the snapshot's manifest.
+    /// A segment file on the source node is missing or does not match the snapshot's manifest, or the tier is unavailable. It is retried
+    /// only a few times.
     Damaged(String),
     /// A retry would not help.
     Fatal(BackupRunError),
@@ -201,77 +266,133 @@ impl From<BackupStoreError> for ShardBackupError {
     }
 }
 
-async fn back_up(
-    context: &NodeContext,
-    store: &BackupStore,
+/// The backup of one shard.
+struct ShardBackup<'a> {
+    context: &'a NodeContext,
+    store: &'a BackupStore,
     shard: ShardId,
-    previous: &PreviousShard<'_>,
-    progress: &BackupProgress,
-) -> Result<BackupShardEntry, BackupRunError> {
-    let mut uploaded = BTreeMap::new();
-    let (mut why, mut damaged) = (String::new(), 0);
-    for _ in 0..limits::BACKUP_SHARD_ATTEMPTS {
-        progress.update(shard, |counts| *counts = BackupCounts::default());
-        match attempt(context, store, shard, previous, progress, &mut uploaded).await {
-            Ok(entry) => return Ok(entry),
-            Err(ShardBackupError::Fatal(error)) => return Err(error),
-            Err(ShardBackupError::Retry(reason)) => why = reason,
-            Err(ShardBackupError::Damaged(reason)) => {
-                (why, damaged) = (reason, damaged + 1);
-                if damaged == limits::BACKUP_DAMAGED_ATTEMPTS {
-                    break;
-                }
-            }
-        }
-        tracing::info!(%shard, reason = %why, "retrying the backup of a shard");
-        sleep(limits::BACKUP_SHARD_RETRY).await;
-    }
-    Err(BackupRunError::Shard { shard, why })
+    previous: &'a PreviousShard<'a>,
+    progress: &'a BackupProgress,
+    /// Whether the backup began at cluster version 7.
+    allows_tier: bool,
 }
 
-async fn attempt(
-    context: &NodeContext,
-    store: &BackupStore,
-    shard: ShardId,
-    previous: &PreviousShard<'_>,
-    progress: &BackupProgress,
-    uploaded: &mut BTreeMap<String, UploadedSegment>,
-) -> Result<BackupShardEntry, ShardBackupError> {
-    let leader =
-        context.state.shards().leader(shard).ok_or_else(|| ShardBackupError::Retry("no leader is known".to_owned()))?;
-    let source = BackupSourceNode { context, shard, node: leader };
-    let (position, steps) = match source.seal().await? {
-        Some(snapshot) => {
-            let steps = previous.plan(&snapshot.segments);
-            (snapshot.position, steps.into_iter().map(|step| (step, snapshot.lease)).collect())
-        }
-        None => (RaftPosition::default(), Vec::new()),
-    };
-    progress.update(shard, |counts| {
-        let entries = || steps.iter().map(|(step, _)| entry_of(step));
-        (counts.segments, counts.bytes) = (steps.len() as u64, entries().map(|entry| entry.bytes).sum());
-    });
-    let mut segments = Vec::with_capacity(steps.len());
-    for (step, lease) in &steps {
-        let (entry, fresh, elsewhere) = match step {
-            SegmentBackupAction::Reuse(entry) => (*entry, false, false),
-            SegmentBackupAction::Upload(entry)
-                if !uploaded.contains_key(&entry.object()) && is_already_stored(context, store, entry).await? =>
-            {
-                (*entry, false, false)
+/// The segments that earlier attempts uploaded, by the names of the objects that they wanted.
+type Uploads = BTreeMap<String, UploadedSegment>;
+
+impl ShardBackup<'_> {
+    async fn run(&self) -> Result<BackupShardEntry, BackupRunError> {
+        let (shard, mut uploaded) = (self.shard, Uploads::new());
+        let (mut why, mut damaged) = (String::new(), 0);
+        for _ in 0..limits::BACKUP_SHARD_ATTEMPTS {
+            self.progress.update(shard, |counts| *counts = BackupCounts::default());
+            match self.attempt(&mut uploaded).await {
+                Ok(entry) => return Ok(entry),
+                Err(ShardBackupError::Fatal(error)) => return Err(error),
+                Err(ShardBackupError::Retry(reason)) => why = reason,
+                Err(ShardBackupError::Damaged(reason)) => {
+                    (why, damaged) = (reason, damaged + 1);
+                    if damaged == limits::BACKUP_DAMAGED_ATTEMPTS {
+                        break;
+                    }
+                }
             }
+            tracing::info!(%shard, reason = %why, "retrying the backup of a shard");
+            sleep(limits::BACKUP_SHARD_RETRY).await;
+        }
+        Err(BackupRunError::Shard { shard, why })
+    }
+
+    async fn attempt(&self, uploaded: &mut Uploads) -> Result<BackupShardEntry, ShardBackupError> {
+        let (context, shard) = (self.context, self.shard);
+        let leader = context
+            .state
+            .shards()
+            .leader(shard)
+            .ok_or_else(|| ShardBackupError::Retry("no leader is known".to_owned()))?;
+        let source = BackupSourceNode { context, shard, node: leader };
+        // Local segments come first, so that the lease neither expires nor delays erasure while the tier is read.
+        let local = self.copy_local(source, uploaded).await;
+        source.release().await;
+        let LocalCopy { position, tier, tiered, local } = local?;
+        let mut segments = Vec::with_capacity(tiered.len() + local.len());
+        for step in tiered {
+            let upload = |entry| {
+                let tier = &tier;
+                async move {
+                    tier.upload(entry, self.store).await.map(|()| UploadedSegment { entry, from_other_replica: false })
+                }
+            };
+            segments.push(self.copy(step, uploaded, upload).await?);
+        }
+        segments.extend(local);
+        self.progress.update(shard, |counts| counts.shards_done = 1);
+        Ok(BackupShardEntry::new(shard, position, segments))
+    }
+
+    /// Seals the shard, plans its backup, and copies the segments that are not in the tier.
+    async fn copy_local(
+        &self,
+        source: BackupSourceNode<'_>,
+        uploaded: &mut Uploads,
+    ) -> Result<LocalCopy<'_>, ShardBackupError> {
+        let sealed = source.seal().await?;
+        let bundles = sealed.as_ref().and_then(|sealed| sealed.tier.as_ref()).map_or(&[][..], |tier| &tier.bundles);
+        let tier = TierSource::new(self.context, self.shard, bundles);
+        let mut copy = LocalCopy { position: RaftPosition::default(), tier, tiered: Vec::new(), local: Vec::new() };
+        let Some(SealedShard { snapshot, tier, end }) = sealed else { return Ok(copy) };
+        copy.position = snapshot.position;
+        let mut segments = copy.tier.segments(self.previous).await?;
+        segments.extend(snapshot.segments.iter().map(BackupSegmentEntry::from));
+        if let Some(ShardTier { first, .. }) = tier {
+            if !self.allows_tier {
+                return Err(ShardBackupError::Fatal(upgraded_meanwhile()));
+            }
+            segments = chain(segments, first, end).map_err(|gap| {
+                ShardBackupError::Retry(format!("the leader's snapshot has no segment with offset {gap}"))
+            })?;
+        }
+        let steps = self.previous.plan(&segments);
+        self.progress.update(self.shard, |counts| {
+            (counts.segments, counts.bytes) = (steps.len() as u64, steps.iter().map(|step| entry_of(step).bytes).sum());
+        });
+        for step in steps {
+            if entry_of(&step).bundle == 0 {
+                let upload = |entry| source.upload_with_fallback(snapshot.lease, entry, self.store);
+                copy.local.push(self.copy(step, uploaded, upload).await?);
+            } else {
+                copy.tiered.push(step);
+            }
+        }
+        Ok(copy)
+    }
+
+    /// Makes sure that the store has a segment, and returns its entry.
+    async fn copy<F: Future<Output = Result<UploadedSegment, ShardBackupError>>>(
+        &self,
+        step: SegmentBackupAction,
+        uploaded: &mut Uploads,
+        upload: impl FnOnce(BackupSegmentEntry) -> F,
+    ) -> Result<BackupSegmentEntry, ShardBackupError> {
+        let (entry, fresh, elsewhere) = match step {
+            SegmentBackupAction::Reuse(entry) => (entry, false, false),
             SegmentBackupAction::Upload(entry) => {
-                let object = entry.object();
-                let copied = match uploaded.get(&object) {
-                    Some(copied) => *copied,
-                    None => source.upload_with_fallback(*lease, *entry, store).await?,
+                // A segment that was tiered since the last attempt needs its exact file.
+                let earlier =
+                    uploaded.get(&entry.object()).filter(|copied| entry.bundle == 0 || !copied.from_other_replica);
+                let copied = match earlier.copied() {
+                    None if is_already_stored(self.context, self.store, &entry).await? => None,
+                    None => Some(upload(entry).await?),
+                    earlier => earlier,
                 };
-                uploaded.insert(object, copied);
-                (copied.entry, true, copied.from_other_replica)
+                uploaded.extend(copied.map(|copied| (entry.object(), copied)));
+                copied.map_or((entry, false, false), |copied| {
+                    (entry.stored_as(&copied.entry), true, copied.from_other_replica)
+                })
             }
         };
-        context.metrics.of::<BackupMetrics>().backed_up(if fresh { "uploaded" } else { "reused" }, entry.bytes);
-        progress.update(shard, |counts| {
+        self.context.metrics.of::<BackupMetrics>().backed_up(if fresh { "uploaded" } else { "reused" }, entry.bytes);
+        self.progress.update(self.shard, |counts| {
             counts.segments_elsewhere += u64::from(elsewhere);
             let (segments, bytes) = if fresh {
                 (&mut counts.segments_uploaded, &mut counts.bytes_uploaded)
@@ -281,10 +402,24 @@ async fn attempt(
             *segments += 1;
             *bytes += entry.bytes;
         });
-        segments.push(entry);
+        Ok(entry)
     }
-    progress.update(shard, |counts| counts.shards_done = 1);
-    Ok(BackupShardEntry::new(shard, position, segments))
+}
+
+/// A shard whose local segments are in the store.
+struct LocalCopy<'a> {
+    position: RaftPosition,
+    tier: TierSource<'a>,
+    /// What remains to be done.
+    tiered: Vec<SegmentBackupAction>,
+    local: Vec<BackupSegmentEntry>,
+}
+
+/// A leader's snapshot with every record below `end`.
+struct SealedShard {
+    snapshot: SnapshotManifest,
+    tier: Option<ShardTier>,
+    end: Offset,
 }
 
 /// Returns true if another backup, which may have been interrupted, uploaded this segment recently.
@@ -326,7 +461,7 @@ impl BackupSourceNode<'_> {
 
     /// Asks the leader to snapshot all acknowledged records and to protect the files from deletion with a lease. Returns `None` if the
     /// shard is empty.
-    async fn seal(&self) -> Result<Option<SnapshotManifest>, ShardBackupError> {
+    async fn seal(&self) -> Result<Option<SealedShard>, ShardBackupError> {
         let sealed = if self.is_local() {
             seal::seal_and_lease(self.context, self.node, self.shard)
                 .await
@@ -350,7 +485,15 @@ impl BackupSourceNode<'_> {
         };
         let request = ManifestRequest { shard: self.shard, keep: true, scope: ManifestScope::for_backup() };
         let whole = manifest::fetch_rest(self.context, self.node, request, first).await;
-        whole.map(Some).map_err(|error| ShardBackupError::Retry(error.to_string()))
+        let snapshot = whole.map_err(|error| ShardBackupError::Retry(error.to_string()))?;
+        Ok(Some(SealedShard { snapshot, tier: sealed.tier, end: sealed.end }))
+    }
+
+    /// Ends this backup's lease, during which the node erases nothing.
+    async fn release(&self) {
+        let request = ExtendedRequest::Release(self.shard);
+        // If the node is unreachable or does not support the request, the lease expires.
+        drop(peer::call::<()>(self.context, self.node, &request, limits::STORAGE_REPORT_DEADLINE).await);
     }
 
     /// Uploads a segment from the leader's node. Falls back to other replicas if the leader's file does not match its manifest.
@@ -373,7 +516,10 @@ impl BackupSourceNode<'_> {
         let others: Vec<NodeId> = replica_nodes.into_iter().filter(|home| *home != node).collect();
         let mut reasons = vec![format!("offsets {from} to {to} on node {node}: {why}")];
         for node in &others {
-            match (Self { node: *node, ..*self }).upload_equivalent(entry, store).await {
+            let other = Self { node: *node, ..*self };
+            let uploaded = other.upload_equivalent(entry, store).await;
+            other.release().await;
+            match uploaded {
                 Ok(entry) => {
                     tracing::info!(%shard, node = node.0, from, to, "read the segment from another replica");
                     return Ok(UploadedSegment { entry, from_other_replica: true });
@@ -402,14 +548,15 @@ impl BackupSourceNode<'_> {
     }
 
     /// Uploads the source node's segment that has the same records as the leader's `entry`. Its bytes may differ. Returns the uploaded
-    /// segment.
+    /// segment. It has no records that this backup must lack, because a request stays pending until every replica has erased them.
     async fn upload_equivalent(
         &self,
         entry: BackupSegmentEntry,
         store: &BackupStore,
     ) -> Result<BackupSegmentEntry, ShardBackupError> {
         // An older build rejects a request for a backup's lease, so another node is asked for a replica's.
-        let scope = ManifestScope { for_backup: self.is_local(), ..ManifestScope::default() };
+        let for_backup = self.is_local() || self.context.state.cluster().version() >= ClusterVersion::TIERING;
+        let scope = ManifestScope { for_backup, ..ManifestScope::default() };
         let request = ManifestRequest { shard: self.shard, keep: true, scope };
         let manifest = manifest::fetch(self.context, self.node, request).await.map_err(|error| match error {
             ManifestError::Call(error) => from_call_error(error),

@@ -8,16 +8,20 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::backup::wire::{BackupPeerRequest, ScrubRequest, SealRequest, SealResponse};
-use millpond::id::{NodeId, Offset, ShardId};
+use millpond::backup::wire::{BackupPeerRequest, ScrubRequest, SealRequest, SealResponse, ShardTier};
+use millpond::entry::RaftPosition;
+use millpond::id::{ClusterVersion, NodeId, Offset, ShardId};
 use millpond::limits;
 use millpond::query::ShardView;
+use millpond::storage::snapshot;
 use millpond::transfer::wire::{ManifestRequest, ManifestScope, TransferRefusal};
 use ractor::concurrency::oneshot;
 use serde_bytes::ByteBuf;
 use tokio::time::{Instant, timeout};
 
+use super::peer;
 use crate::context::NodeContext;
+use crate::env::ThreadPoolKind;
 use crate::links::{RpcFault, RpcFaultCode, RpcResponder};
 use crate::messages::{ReadRefusal, ReplicaMessage};
 use crate::shards::scrubber::{ScrubberMessage, SuspectFile, scrubber_address};
@@ -44,6 +48,7 @@ pub fn serve(context: &NodeContext, from: NodeId, body: &[u8], answer: RpcRespon
                 scrub_segment(&context, shard, offset);
                 Ok(Bytes::new())
             }
+            Ok(BackupPeerRequest::Extended(request)) => peer::respond(&context, from, request).await,
             Err(error) => Err(TransferRefusal::Failed(error.to_string())),
         };
         answer.send(outcome.map_err(|refusal| RpcFault::application(refusal.encode())));
@@ -77,13 +82,28 @@ pub async fn seal_and_lease(
         seal(context, shard).await?;
     }
     if end == Offset(0) {
-        return Ok(SealResponse { end, manifest: None });
+        return Ok(SealResponse { end, manifest: None, tier: None });
     }
     // The files of segments that end before `first` remain until the next snapshot, and a restore would bring their records back.
     let request =
         ManifestRequest { shard, keep: true, scope: ManifestScope { from: first, ..ManifestScope::for_backup() } };
     let manifest = source::load_manifest_page(context, from, request).await?;
-    Ok(SealResponse { end, manifest: Some(ByteBuf::from(manifest.encode().to_vec())) })
+    let tier = tier_at(context, shard, manifest.position).await?;
+    // A shard has tiered bundles only at cluster version 7, even if this node has not learned of that yet.
+    let is_understood = context.state.cluster().version() >= ClusterVersion::TIERING || !tier.bundles.is_empty();
+    let tier = is_understood.then(|| ShardTier { first: first.max(tier.first), ..tier });
+    Ok(SealResponse { end, manifest: Some(ByteBuf::from(manifest.encode().to_vec())), tier })
+}
+
+/// Reads the tier of the snapshot at `position`. That of another one would leave a gap before the local segments.
+async fn tier_at(context: &NodeContext, shard: ShardId, position: RaftPosition) -> Result<ShardTier, TransferRefusal> {
+    let ((reply, read), here) = (oneshot(), context.clone());
+    let work = move || drop(reply.send(snapshot::latest(&*here.env.disk, shard).map(|latest| latest.newest)));
+    context.env.blocking.run(ThreadPoolKind::Files, Box::new(work));
+    let newest = read.await.map_err(|_| TransferRefusal::Failed("reading the newest snapshot panicked".to_owned()))?;
+    let newest = newest.map_err(|error| TransferRefusal::Failed(error.to_string()))?.map(|stored| stored.snapshot);
+    let snapshot = newest.filter(|snapshot| snapshot.position == position).ok_or(TransferRefusal::Busy)?;
+    Ok(ShardTier { first: snapshot.first_offset, bundles: snapshot.tier })
 }
 
 fn is_in_head(view: &ShardView, end: Offset) -> bool {
@@ -108,7 +128,11 @@ async fn seal(context: &NodeContext, shard: ShardId) -> Result<(), TransferRefus
     Ok(())
 }
 
-async fn view(context: &NodeContext, shard: ShardId, linearizable: bool) -> Result<ShardView, TransferRefusal> {
+pub(super) async fn view(
+    context: &NodeContext,
+    shard: ShardId,
+    linearizable: bool,
+) -> Result<ShardView, TransferRefusal> {
     let replica = context.state.shards().replica(shard).ok_or_else(|| no_replica(shard))?;
     let (reply, view) = oneshot();
     let read = ReplicaMessage::Read { linearizable, reply: reply.into() };

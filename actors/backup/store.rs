@@ -12,8 +12,8 @@ use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
 use millpond::backup::{
-    BackupAccess, BackupError, BackupListEntry, BackupManifest, BackupSegmentEntry, RestoreProgress, SegmentPage,
-    StoredObject, manifest_id,
+    BackupAccess, BackupError, BackupListEntry, BackupManifest, BackupSegmentEntry, RestoreProgress, SavedDelete,
+    SegmentPage, StoredObject, manifest_id,
 };
 use millpond::class::ErrorClass;
 use millpond::config::BackupStoreUrl;
@@ -27,6 +27,8 @@ const RETIRED: &str = "retired";
 const SEGMENTS: &str = "segments";
 const LISTS: &str = "lists";
 const RESTORES: &str = "restores";
+const RUNNING: &str = "running";
+const DELETES: &str = "deletes";
 
 /// The id and text of a plaintext manifest that precedes the first encrypted object. Builds without encryption delete nothing from a store
 /// with a manifest of an unknown version. The id sorts last, so they take it for the newest backup and ask for an upgrade, instead of
@@ -240,6 +242,54 @@ impl BackupStore {
     ) -> Result<(), BackupStoreError> {
         let bytes = manifest.encode(Some(access), cluster_version).map_err(|error| self.content_error(error))?;
         self.put(BACKUPS, &format!("{}.json", manifest.id), bytes).await
+    }
+
+    /// Announces a running backup with its manifest, which has no shards yet.
+    pub(super) async fn announce(&self, manifest: &BackupManifest) -> Result<(), BackupStoreError> {
+        let bytes = manifest.encode(None, ClusterVersion::TIERING).map_err(|error| self.content_error(error))?;
+        self.put(RUNNING, &format!("{}.json", manifest.id), bytes).await
+    }
+
+    /// Returns the ids of the announced backups, and how long ago each began.
+    pub(super) async fn announced(&self, now: i64) -> Result<BTreeMap<String, Duration>, BackupStoreError> {
+        self.ids(RUNNING, now).await
+    }
+
+    pub(super) async fn announcement(&self, id: &str) -> Result<BackupManifest, BackupStoreError> {
+        self.manifest_in(RUNNING, id).await
+    }
+
+    pub(super) async fn delete_announcement(&self, id: &str) -> Result<(), BackupStoreError> {
+        self.remove(RUNNING, &format!("{id}.json")).await
+    }
+
+    /// Returns the saved delete requests of a cluster, with an error in place of each that is damaged or has a newer format.
+    pub async fn saved_deletes(
+        &self,
+        cluster: ClusterId,
+    ) -> Result<Vec<Result<SavedDelete, BackupStoreError>>, BackupStoreError> {
+        let names: Vec<String> = self.list(DELETES, 0).map_ok(|(name, _)| name).try_collect().await?;
+        let mut saved = Vec::new();
+        for name in names {
+            let Some(id) = SavedDelete::id_of(cluster, &name) else { continue };
+            match self.get(DELETES, &name).await {
+                Ok(bytes) => {
+                    saved.push(SavedDelete::decode(cluster, id, &bytes).map_err(|error| self.content_error(error)))
+                }
+                Err(BackupStoreError::Missing { .. }) => {}
+                Err(error @ BackupStoreError::Content { .. }) => saved.push(Err(error)),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(saved)
+    }
+
+    pub(super) async fn save_delete(&self, saved: &SavedDelete) -> Result<(), BackupStoreError> {
+        self.put(DELETES, &SavedDelete::object(ClusterId(saved.cluster), &saved.id), saved.encode()).await
+    }
+
+    pub(super) async fn remove_saved_delete(&self, cluster: ClusterId, id: &str) -> Result<(), BackupStoreError> {
+        self.remove(DELETES, &SavedDelete::object(cluster, id)).await
     }
 
     /// Returns the segments of one page of a shard. A list is downloaded and verified.

@@ -51,15 +51,15 @@ impl TestStore {
     /// Backs up one shard, and returns the first offsets of the segments that were uploaded.
     async fn back_up(&self, id: &str, snapshot: &[SegmentMeta], version: ClusterVersion) -> Vec<u64> {
         let previous = PreviousBackup::load(&self.store, CLUSTER, 0, PER_PASS).await.unwrap();
-        let previous = previous.shard(&self.store, ShardId(0)).await.unwrap();
+        let previous = previous.shard(&self.store, ShardId(0), None).await.unwrap();
         let mut uploaded = Vec::new();
-        for step in previous.plan(snapshot) {
+        let entries: Vec<_> = snapshot.iter().map(BackupSegmentEntry::from).collect();
+        for step in previous.plan(&entries) {
             if let SegmentBackupAction::Upload(entry) = step {
                 fs::write(self.segment_file(entry.from), "data").unwrap();
                 uploaded.push(entry.from);
             }
         }
-        let entries = snapshot.iter().map(BackupSegmentEntry::from).collect();
         let mut shard = BackupShardEntry::new(ShardId(0), RaftPosition::default(), entries);
         if version >= ClusterVersion::SCALING {
             shard = previous.write_lists(&self.store, shard).await.unwrap();
@@ -73,6 +73,7 @@ impl TestStore {
             began: 0,
             ended: 0,
             retention: None,
+            deletes: None,
             shards: vec![shard],
         };
         self.store.publish(&manifest, &BackupAccess::default(), version).await.unwrap();

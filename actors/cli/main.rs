@@ -11,7 +11,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use commands::{
     backup, bench, certs, completions, config_check, crash, delete, demo, fmt, format_error_chain, help,
     is_closed_pipe, key, labels, node, query, rebalance, replication, restore, search, send, series, serve, shard,
-    status, tail, tenant, token, tree, upgrade, words,
+    status, tail, tenant, tier, token, tree, upgrade, words,
 };
 
 /// A highly available log store: three equal nodes, one binary
@@ -59,6 +59,7 @@ enum Command {
     Tenant(tenant::Args),
     Backup(backup::Args),
     Restore(restore::Args),
+    Tier(tier::Args),
     Bench(bench::Args),
     Completions(completions::Args),
 }
@@ -115,6 +116,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Tenant(args) => tenant::run(args).await,
         Command::Backup(args) => backup::run(args).await,
         Command::Restore(args) => restore::run(args).await,
+        Command::Tier(args) => tier::run(args).await,
         Command::Bench(args) => bench::run(args).await,
         Command::Completions(args) => completions::run(&args, CommandLine::command()),
     }

@@ -10,6 +10,7 @@ use millpond::limits;
 use super::control::{change_catalogue, fence_all};
 use super::job::{Job, Worker};
 use super::rules;
+use crate::backup::deletes::DeleteSaver;
 
 #[derive(Debug, Default)]
 pub(super) struct Coordinator {
@@ -17,6 +18,7 @@ pub(super) struct Coordinator {
     earlier: StorageReports,
     /// The entry of the metadata group as of which the rules are recorded.
     rules_checked: RaftIndex,
+    saver: DeleteSaver,
 }
 
 impl Job for Coordinator {
@@ -24,7 +26,8 @@ impl Job for Coordinator {
         let cluster = worker.context().state.cluster().borrow().clone();
         let is_active = worker.leads(ShardId::METADATA) && cluster.version() >= ClusterVersion::TIERING;
         let error = if is_active {
-            self.advance_all(worker, &cluster).await.and(self.record_rules(worker, &cluster).await).err()
+            let advanced = self.advance_all(worker, &cluster).await.and(self.record_rules(worker, &cluster).await);
+            advanced.and(self.saver.save_if_due(worker.context()).await).err()
         } else {
             None
         };
@@ -79,7 +82,7 @@ impl Coordinator {
 
     /// Returns the stage that a request may enter now, after doing what that needs.
     async fn next_stage(
-        &self,
+        &mut self,
         worker: &Worker,
         cluster: &ClusterState,
         earlier: &StorageReports,
@@ -93,6 +96,8 @@ impl Coordinator {
                 Some(DeleteStage::Erasing { selection: selection.clone(), through })
             }
             DeleteStage::Erasing { through, .. } if cluster.is_erased(*version, earlier, &self.earlier) => {
+                // The next stage drops the query, without which a restore would bring the records back.
+                self.saver.save(worker.context()).await?;
                 Some(DeleteStage::Purging { through: through.clone() })
             }
             DeleteStage::Purging { .. } if cluster.purging_progress(*version, &self.earlier).is_complete() => {

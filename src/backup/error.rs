@@ -19,6 +19,10 @@ pub enum BackupError {
     /// An object in the backup store was written in a newer format.
     #[error("{name} has format version {found}, but this build reads version {known}: use a newer millpond")]
     Version { name: String, found: u64, known: u64 },
+    #[error(
+        "{name} is a restore that an older millpond began: resume it with that build, or restore into a new cluster"
+    )]
+    OlderRestore { name: String },
     /// A manifest would exceed the size that builds can read.
     #[error(
         "the manifest would have {bytes} bytes, which is too large: run `millpond upgrade finish` to back up this many segments"
@@ -54,6 +58,7 @@ impl BackupError {
         match self {
             Self::Damaged { .. }
             | Self::Version { .. }
+            | Self::OlderRestore { .. }
             | Self::ManifestTooLarge { .. }
             | Self::Segment { .. }
             | Self::Block { .. }

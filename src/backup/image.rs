@@ -1,5 +1,6 @@
 //! Verifies and decodes a segment that was downloaded from an object store into memory.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
@@ -9,7 +10,9 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::{BackupError, BackupSegmentEntry};
 use crate::block::l1::SealedBlockReader;
 use crate::block::rows::{ColumnProjection, DecodedRows};
-use crate::id::ShardId;
+use crate::entry::SegmentMeta;
+use crate::id::{Offset, ShardId};
+use crate::query::deletion::{Deletion, deleted_rows};
 use crate::storage::disk::{Disk, DiskFile, OpenMode};
 use crate::storage::segment::Segment;
 
@@ -61,6 +64,40 @@ impl DownloadedSegment {
         let what = "its records do not match the digest in the manifest".to_owned();
         Err(BackupError::Damaged { name: self.name.clone(), what })
     }
+
+    /// Returns the offsets of the records that any of the deletions covers.
+    ///
+    /// # Errors
+    /// Fails if a block cannot be decoded.
+    pub fn deleted_offsets(&self, shard: ShardId, deletions: &[Arc<Deletion>]) -> Result<BTreeSet<u64>, BackupError> {
+        let mut deleted = BTreeSet::new();
+        for (block, entry) in self.segment.blocks().iter().enumerate() {
+            if !deletions.iter().any(|deletion| deletion.overlaps(shard, &entry.summary)) {
+                continue;
+            }
+            let bytes = self.segment.read(block);
+            let bytes = bytes.map_err(|source| BackupError::Segment { name: self.name.clone(), source })?;
+            let searched = SealedBlockReader::open(bytes).and_then(|reader| {
+                let records = reader.records()?;
+                let (rows, offsets) =
+                    (deleted_rows(deletions, shard, &reader.summary(), &records)?, records.offsets()?);
+                deleted.extend(rows.iter().map(|row| offsets[row]));
+                Ok(())
+            });
+            searched.map_err(|source| BackupError::Block { name: self.name.clone(), block, source })?;
+        }
+        Ok(deleted)
+    }
+}
+
+/// Derives the metadata of the segment file with which an object of the tier begins, or returns `None` if that is damaged. The file's
+/// length is otherwise known only from the bundle's index.
+#[must_use]
+pub fn describe_tier_object(shard: ShardId, offsets: (Offset, Offset), object: &Bytes) -> Option<SegmentMeta> {
+    const FOOTER_END: &[u8] = b"\0\0\0\0MPSF";
+    let footers = object.windows(FOOTER_END.len()).enumerate().rev().filter(|(_, bytes)| *bytes == FOOTER_END);
+    let mut files = footers.map(|(at, _)| SingleFileDisk(object.slice(..at + FOOTER_END.len())));
+    files.find_map(|file| Segment::describe(&file, shard, offsets).ok()).map(|segment| *segment.meta())
 }
 
 /// A read-only disk that returns the same file for every path.

@@ -50,8 +50,8 @@ impl BackupListEntry {
     /// Returns the entry for a list with these segments and this encoding, or `None` if it is empty.
     fn describe(segments: &[BackupSegmentEntry], bytes: &[u8]) -> Option<Self> {
         Some(Self {
-            from: segments.first()?.from,
-            to: segments.last()?.to,
+            from: segments.first()?.own_offsets().start,
+            to: segments.last()?.own_offsets().end - 1,
             bytes: bytes.len() as u64,
             hash: xxh3_128(bytes),
             segments: segments.len() as u64,

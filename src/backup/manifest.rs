@@ -1,7 +1,7 @@
 //! The manifest of a backup: `backups/<id>.json`, two lines of JSON.
 //!
 //! ```text
-//! {"millpond_backup": 4, "bytes": LENGTH, "xxh3_128": "SUM"}      length and checksum of the second line, without its newline
+//! {"millpond_backup": 5, "bytes": LENGTH, "xxh3_128": "SUM"}      length and checksum of the second line, without its newline
 //! {
 //!   "id":       the object's name without its extension: UTC time, a hyphen, eight hexadecimal digits
 //!   "cluster":  32 hexadecimal digits          "name": the cluster's human-readable name
@@ -11,6 +11,9 @@
 //!     "age", "bytes":     in the syntax of the cluster file, or null
 //!     "rules": [{ "selector", "age", "tenant" (or null) }, ...]
 //!   }
+//!   "deletes": {          the delete requests when the backup began; see `deletes.rs`
+//!     "version", "pending": [id, ...], "purging": [id, ...]
+//!   }
 //!   "shards": [{
 //!     "shard": the shard number   "index", "term": the last Raft entry in the snapshot
 //!     "segments": [{
@@ -19,6 +22,8 @@
 //!       "digest":             sum of the records' digests, 32 hexadecimal digits
 //!       "earliest", "latest": timestamps in nanoseconds since the Unix epoch
 //!       "raw_bytes":          uncompressed size of lines and metadata
+//!       "skip":               if not 0, the offsets below from + skip have expired or are in earlier segments
+//!       "bundle":             if it was in the tier, the hash of its bundle, 32 hexadecimal digits
 //!     }, ... in offset order]
 //!     "lists": [{            instead of "segments", which is then empty; see `list.rs`
 //!       "from", "to":         offsets of the first and the last record
@@ -38,18 +43,23 @@
 //!
 //! Version 4 adds `lists`. An older build would take such a backup for empty and delete its segments, so it must refuse the manifest. A
 //! backup that began before the upgrade was finished has version 4 without lists.
+//!
+//! Version 5 adds `deletes`, `skip` and `bundle`, and its segments may have tombstones. An older build would restore tombstones, deleted
+//! records and duplicates.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{BackupAccess, BackupError, BackupListEntry};
+use super::{BackupAccess, BackupError, BackupListEntry, DeletesAtBackup};
 use crate::entry::{RaftPosition, SegmentMeta};
 use crate::id::{ClusterId, ClusterVersion, Offset, RaftIndex, ShardId, Term};
 use crate::limits::{BACKUP_MANIFEST_BYTES_MAX, SHARDS_MAX};
 
-const VERSION: u64 = 4;
+const VERSION: u64 = 5;
+/// The version that is written at cluster version 6.
+const VERSION_4: u64 = 4;
 /// The version that is written at cluster version 5.
 const VERSION_3: u64 = 3;
 /// The version that is written as long as all blocks have format 3.
@@ -77,6 +87,9 @@ pub struct BackupManifest {
     /// The cluster's retention settings. `None` in version 1 manifests.
     #[serde(default)]
     pub retention: Option<BackupRetention>,
+    /// The delete requests when the backup began. `None` below cluster version 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deletes: Option<DeletesAtBackup>,
     /// All shards, in shard order.
     pub shards: Vec<BackupShardEntry>,
 }
@@ -149,6 +162,17 @@ pub struct BackupSegmentEntry {
     pub latest: i64,
     /// The uncompressed size of lines and metadata.
     pub raw_bytes: u64,
+    /// The offsets below `from + skip` have expired or are in earlier segments. After tiering, a segment may begin or even end within its
+    /// predecessor.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub skip: u64,
+    /// The hash of the tiered bundle that lists the segment, or 0 for a local segment.
+    #[serde(default, skip_serializing_if = "is_zero", with = "hex")]
+    pub bundle: u128,
+}
+
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
 }
 
 impl From<&SegmentMeta> for BackupSegmentEntry {
@@ -162,6 +186,8 @@ impl From<&SegmentMeta> for BackupSegmentEntry {
             earliest: meta.min_timestamp,
             latest: meta.max_timestamp,
             raw_bytes: meta.raw_bytes,
+            skip: 0,
+            bundle: 0,
         }
     }
 }
@@ -173,10 +199,24 @@ impl BackupSegmentEntry {
         format!("{:032x}-{}", self.hash, self.bytes)
     }
 
-    /// Returns the number of records.
+    /// Returns the offsets that a restore takes from this segment.
     #[must_use]
-    pub const fn records(&self) -> u64 {
-        self.to.saturating_sub(self.from).saturating_add(1)
+    pub fn own_offsets(&self) -> std::ops::Range<u64> {
+        let first = self.from.saturating_add(self.skip);
+        first..first.max(self.to.saturating_add(1))
+    }
+
+    /// Returns the number of records, including erased ones, that no earlier segment holds.
+    #[must_use]
+    pub fn records(&self) -> u64 {
+        let own = self.own_offsets();
+        own.end - own.start
+    }
+
+    /// Returns this entry with the file of `other`, which is another encoding of the same records.
+    #[must_use]
+    pub const fn stored_as(&self, other: &Self) -> Self {
+        Self { skip: self.skip, bundle: self.bundle, ..*other }
     }
 
     /// Converts this manifest entry to the segment metadata that shard snapshots use.
@@ -214,14 +254,14 @@ impl BackupShardEntry {
 
     fn is_in_order(&self) -> bool {
         let apart = self.lists.windows(2).all(|pair| pair[0].to < pair[1].from);
-        let lists = apart && self.lists.iter().all(|list| list.from <= list.to);
+        let lists = apart && self.lists.iter().all(|list| list.from <= list.to.saturating_add(1));
         lists && are_in_order(&self.segments) && (self.lists.is_empty() || self.segments.is_empty())
     }
 }
 
 /// Returns true if no segment is empty, and each follows the one before it.
 pub(super) fn are_in_order(segments: &[BackupSegmentEntry]) -> bool {
-    let apart = segments.windows(2).all(|pair| pair[0].to < pair[1].from);
+    let apart = segments.windows(2).all(|pair| pair[0].own_offsets().end <= pair[1].own_offsets().start);
     apart && segments.iter().all(|segment| segment.from <= segment.to && segment.bytes > 0)
 }
 
@@ -278,8 +318,10 @@ impl BackupManifest {
     /// # Panics
     /// Panics if a shard has lists although the cluster version does not allow them.
     pub fn encode(&self, access: Option<&BackupAccess>, cluster_version: ClusterVersion) -> Result<Bytes, BackupError> {
-        let version = if Self::has_lists_at(cluster_version) {
+        let version = if cluster_version >= ClusterVersion::TIERING {
             VERSION
+        } else if Self::has_lists_at(cluster_version) {
+            VERSION_4
         } else if cluster_version >= ClusterVersion::FIELD_FILTERS {
             VERSION_3
         } else {
@@ -287,7 +329,7 @@ impl BackupManifest {
         };
         let has_lists = self.shards.iter().any(|shard| !shard.lists.is_empty());
         assert!(
-            version == VERSION || !has_lists,
+            version >= VERSION_4 || !has_lists,
             "older builds would delete the segments of a version {version} manifest with lists"
         );
         let body = serde_json::to_vec(&ManifestBody { manifest: self, access }).expect("plain data serializes to JSON");
@@ -335,6 +377,12 @@ impl BackupManifest {
     #[must_use]
     pub const fn cluster(&self) -> ClusterId {
         ClusterId(self.cluster)
+    }
+
+    /// Returns true if the backup may hold records of its cluster's delete request, as of any `version` of that request.
+    #[must_use]
+    pub fn may_hold(&self, request: &str, version: RaftIndex) -> bool {
+        self.deletes.as_ref().is_none_or(|deletes| deletes.may_hold(request, version))
     }
 
     /// Returns the number of segments.

@@ -8,8 +8,10 @@
 //! lists/<xxh3-128, 32 hexadecimal digits>-<length in bytes>      a list of consecutive segments of one shard
 //! backups/<id>.json                                              a manifest; a backup exists once its manifest does
 //! backups/encrypted.json                                         in an encrypted store, a notice that stops older builds
+//! deletes/<cluster, 32 hexadecimal digits>-<request>.json        a delete request whose records a backup may hold
 //! keyring/                                                       in an encrypted store, its wrapped data keys
 //! retired/<id>.json                                              the manifest of a retired backup
+//! running/<id>.json                                              a manifest without shards, while its backup runs
 //! restores/<id>-<cluster, 32 hexadecimal digits>.json            the progress of a restore into that cluster
 //! ```
 //!
@@ -24,6 +26,7 @@
 //! [`plan()`] and [`StoredObject::is_reusable_as`] implement the reuse rule, and [`is_garbage`] the deletion rule.
 
 mod access;
+mod deletes;
 mod error;
 mod expire;
 mod image;
@@ -38,14 +41,15 @@ mod tests;
 pub mod wire;
 
 pub use access::{BackupAccess, BackupToken, TenantLimitsRestorePlan};
+pub use deletes::{DeletesAtBackup, SavedDelete, SavedDeleteChange, reconcile};
 pub use error::BackupError;
 pub use expire::{backups_to_retire, is_garbage, is_retired_manifest_held};
-pub use image::DownloadedSegment;
+pub use image::{DownloadedSegment, describe_tier_object};
 pub use list::BackupListEntry;
 pub use manifest::{
     BackupManifest, BackupRetention, BackupRetentionRule, BackupSegmentEntry, BackupShardEntry, SegmentPage, backup_id,
     is_backup_id, manifest_id,
 };
 pub use pass::ReferencePass;
-pub use plan::{LostSegments, SegmentBackupAction, StoredObject, plan};
+pub use plan::{LostSegments, ReuseRule, SegmentBackupAction, StoredObject, chain, plan};
 pub use progress::RestoreProgress;

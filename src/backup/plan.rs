@@ -1,11 +1,11 @@
 //! Decides which segments a backup uploads and which it reuses from the store.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::pass::key;
 use super::{BackupSegmentEntry, ReferencePass};
-use crate::entry::SegmentMeta;
+use crate::id::Offset;
 use crate::limits::BACKUP_REUSE_AGE;
 
 /// The size and age of an object in the backup store.
@@ -62,21 +62,52 @@ pub enum SegmentBackupAction {
     Upload(BackupSegmentEntry),
 }
 
-/// Decides for each segment of a shard's snapshot, in order, whether to upload it or reuse a stored object. `previous` has the shard's
-/// segments in the cluster's newest backup, in offset order. A new leader may have encoded the same records differently, so segments are
-/// matched by their records and not by their bytes.
+/// What an object of the previous backup must have in common with a segment to stand for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReuseRule {
+    /// A new leader may have encoded the same records differently, so a local segment is matched by its records.
+    SameRecords,
+    /// Erasing keeps a segment's offsets and digest, so only the file's hash shows that the object has no deleted records.
+    SameFile,
+}
+
+/// Decides for each segment of a shard, in order, whether to upload it or reuse a stored object. `previous` has the shard's segments in
+/// the cluster's newest backup. A tiered segment is always matched by its file, from which a lost object of the tier is rebuilt.
 #[must_use]
 pub fn plan(
-    snapshot: &[SegmentMeta],
+    segments: &[BackupSegmentEntry],
     previous: &[BackupSegmentEntry],
     lost: &LostSegments,
+    rule: ReuseRule,
 ) -> Vec<SegmentBackupAction> {
-    let step = |meta: &SegmentMeta| {
-        let own = BackupSegmentEntry::from(meta);
-        let earlier = previous.binary_search_by_key(&own.from, |segment| segment.from).ok().map(|at| previous[at]);
-        let reused =
-            earlier.filter(|earlier| (earlier.to, earlier.digest) == (own.to, own.digest) && !lost.contains(earlier));
-        reused.map_or(SegmentBackupAction::Upload(own), SegmentBackupAction::Reuse)
+    // The size differs if a retention rule has freed records.
+    let records = |entry: &BackupSegmentEntry| (entry.from, entry.to, entry.digest, entry.raw_bytes);
+    let stored: BTreeMap<_, _> =
+        previous.iter().filter(|earlier| !lost.contains(earlier)).map(|earlier| (records(earlier), earlier)).collect();
+    let step = |own: &BackupSegmentEntry| {
+        let may_differ = rule == ReuseRule::SameRecords && own.bundle == 0;
+        let reused = stored
+            .get(&records(own))
+            .filter(|earlier| may_differ || (earlier.hash, earlier.bytes) == (own.hash, own.bytes));
+        reused.map_or(SegmentBackupAction::Upload(*own), |earlier| SegmentBackupAction::Reuse(own.stored_as(earlier)))
     };
-    snapshot.iter().map(step).collect()
+    segments.iter().map(step).collect()
+}
+
+/// Drops the segments that end before `first`, and marks the offsets of each that its predecessors hold or retention has dropped.
+///
+/// # Errors
+/// Returns the first offset in `first..end` that no segment has.
+pub fn chain(
+    mut segments: Vec<BackupSegmentEntry>,
+    first: Offset,
+    end: Offset,
+) -> Result<Vec<BackupSegmentEntry>, Offset> {
+    segments.retain(|segment| segment.to >= first.0);
+    let mut next = first.0;
+    for segment in &mut segments {
+        segment.skip = next.checked_sub(segment.from).ok_or(Offset(next))?;
+        next = segment.own_offsets().end;
+    }
+    if next >= end.0 { Ok(segments) } else { Err(Offset(next)) }
 }

@@ -4,7 +4,7 @@
 //! It distinguishes resuming a restore from restoring into a cluster that is already in use, and lets a resumed restore skip completed
 //! segments. Records sent after the last update are sent again with the same idempotency keys.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,9 @@ use super::manifest::hex;
 use crate::id::ClusterId;
 use crate::limits::KEY_TTL;
 
-const VERSION: u64 = 1;
+const VERSION: u64 = 2;
+/// Builds that write this version divide a segment into other requests, so neither can resume the other's restore.
+const VERSION_1: u64 = 1;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreProgress {
@@ -37,6 +39,12 @@ pub struct RestoreProgress {
     /// Whether the tokens were restored. They are restored once, so a repeated restore does not undo a revocation.
     #[serde(default)]
     pub tokens: bool,
+    /// The ids of the delete requests that every attempt has applied.
+    #[serde(default)]
+    pub deletes: BTreeSet<String>,
+    /// The number of deleted and erased records in the segments that are done.
+    #[serde(default)]
+    pub left_out: u64,
 }
 
 impl RestoreProgress {
@@ -52,6 +60,8 @@ impl RestoreProgress {
             finished: false,
             limits: false,
             tokens: false,
+            deletes: BTreeSet::new(),
+            left_out: 0,
         }
     }
 
@@ -78,7 +88,10 @@ impl RestoreProgress {
         let name = format!("restores/{}", Self::object(backup, cluster));
         let progress: Self = serde_json::from_slice(bytes)
             .map_err(|error| BackupError::Damaged { name: name.clone(), what: error.to_string() })?;
-        if progress.millpond_restore != VERSION {
+        if progress.millpond_restore == VERSION_1 && !progress.finished {
+            return Err(BackupError::OlderRestore { name });
+        }
+        if !(VERSION_1..=VERSION).contains(&progress.millpond_restore) {
             return Err(BackupError::Version { name, found: progress.millpond_restore, known: VERSION });
         }
         if progress.backup != backup || progress.cluster != cluster.0 {

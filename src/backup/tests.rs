@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 
+mod deletes;
 mod lists;
 
 use super::replay::{self, RestoreRequestGenerator};
@@ -57,6 +58,7 @@ fn manifest(id: &str, cluster: ClusterId, segments: &[SegmentMeta]) -> BackupMan
         began: 1,
         ended: 2,
         retention: Some(retention()),
+        deletes: None,
         shards: vec![
             BackupShardEntry::new(ShardId(0), RaftPosition::default(), Vec::new()),
             BackupShardEntry::new(SHARD, position, entries),
@@ -96,14 +98,14 @@ fn a_manifest_with_the_wrong_id_or_order_is_rejected() {
 #[test]
 fn a_manifest_with_a_newer_version_is_a_version_error() {
     let text = String::from_utf8(encode(&manifest("a", CLUSTER, &[])).to_vec()).unwrap();
-    let newer = text.replacen("\"millpond_backup\":4", "\"millpond_backup\":5", 1);
-    assert!(matches!(BackupManifest::decode("a", newer.as_bytes()), Err(BackupError::Version { found: 5, .. })));
+    let newer = text.replacen("\"millpond_backup\":5", "\"millpond_backup\":6", 1);
+    assert!(matches!(BackupManifest::decode("a", newer.as_bytes()), Err(BackupError::Version { found: 6, .. })));
 }
 
 #[test]
 fn a_manifest_has_the_version_that_its_cluster_version_allows() {
     let manifest = manifest("a", CLUSTER, &[segment(0, 1, 2)]);
-    for (cluster_version, version) in [(1, 2), (4, 2), (5, 3), (6, 4)] {
+    for (cluster_version, version) in [(1, 2), (4, 2), (5, 3), (6, 4), (7, 5)] {
         let bytes = manifest.encode(None, ClusterVersion(cluster_version)).unwrap();
         assert!(bytes.starts_with(format!(r#"{{"millpond_backup":{version},"#).as_bytes()), "{bytes:?}");
         assert_eq!(BackupManifest::decode("a", &bytes).unwrap(), manifest);
@@ -124,14 +126,15 @@ fn backup_messages_round_trip() {
     let request = SealRequest { shard: SHARD };
     assert_eq!(SealRequest::decode(&request.encode()).unwrap(), request);
     for manifest in [None, Some(serde_bytes::ByteBuf::from(vec![1, 2, 3]))] {
-        let response = SealResponse { end: Offset(9), manifest };
+        let response = SealResponse { end: Offset(9), manifest, tier: None };
+        assert_eq!(response.encode()[1], 0x92, "older builds read exactly two fields");
         assert_eq!(SealResponse::decode(&response.encode()).unwrap(), response);
     }
     assert_eq!(BackupPeerRequest::decode(&request.encode()).unwrap(), BackupPeerRequest::Seal(request));
     let look = ScrubRequest { shard: SHARD, offset: Offset(7) };
     assert_eq!(look.encode(), &b"\x02\x92\x03\x07"[..]);
     assert_eq!(BackupPeerRequest::decode(&look.encode()).unwrap(), BackupPeerRequest::Scrub(look));
-    assert!(matches!(BackupPeerRequest::decode(&[3, 0]), Err(BackupError::MessageVersion { found: Some(3) })));
+    assert!(matches!(BackupPeerRequest::decode(&[4, 0]), Err(BackupError::MessageVersion { found: Some(4) })));
     assert!(matches!(SealResponse::decode(&[2, 0]), Err(BackupError::MessageVersion { found: Some(2) })));
     assert!(matches!(SealResponse::decode(&[]), Err(BackupError::MessageVersion { found: None })));
 }
@@ -149,6 +152,11 @@ fn restore_progress_belongs_to_one_restore_and_expires() {
 
 fn entries(segments: &[SegmentMeta]) -> Vec<BackupSegmentEntry> {
     segments.iter().map(BackupSegmentEntry::from).collect()
+}
+
+/// Plans a backup of local segments when no delete request has changed.
+fn plan(snapshot: &[SegmentMeta], previous: &[BackupSegmentEntry], lost: &LostSegments) -> Vec<SegmentBackupAction> {
+    super::plan(&entries(snapshot), previous, lost, ReuseRule::SameRecords)
 }
 
 /// Runs all passes over these references. `judge` gets each pass once it has them.

@@ -4,8 +4,9 @@
 //!
 //! ```text
 //! seal request    1, [shard u32]
-//! seal response   1, [end u64, manifest binary or nil]
+//! seal response   1, [end u64, manifest binary or nil], from cluster version 7 with a third field [first u64, tiered bundles]
 //! scrub request   2, [shard u32, offset u64]
+//! other request   3, an `ExtendedRequest`; the response has version 3 too
 //! ```
 //!
 //! A seal request must go to the shard's leader. The leader responds once its snapshot contains every record below `end`, which includes
@@ -14,18 +15,21 @@
 //!
 //! A scrub request uses the same method as a seal request. It reports that the segment containing `offset` did not match the manifest. The
 //! node checks the segment and repairs it if it is damaged. The response is empty and immediate. An older node rejects the request and
-//! finds the damage by itself later.
+//! finds the damage by itself later. An older node also rejects version 3, and its lease then expires by itself.
 
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::BackupError;
-use crate::id::{Offset, ShardId};
+use crate::entry::TierEntry;
+use crate::id::{Offset, RaftIndex, ShardId};
 use crate::versioned;
 
 const VERSION: u8 = 1;
 const SCRUB_VERSION: u8 = 2;
+const EXTENDED_VERSION: u8 = 3;
 
 /// Asks a shard's leader to write its in-memory records to a segment, so that a backup can copy them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,11 +45,49 @@ pub struct ScrubRequest {
     pub offset: Offset,
 }
 
+/// The requests that cluster version 7 adds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ExtendedRequest {
+    /// Ends the lease of the sender's backup. The response is `()`.
+    Release(ShardId),
+    /// Asks a shard's leader for its current [`ShardTier`].
+    Tier(ShardId),
+    /// Asks a node to update the delete requests in a directory to which it has backed up. The response is `()`.
+    SaveDeletes { url: String },
+    /// Asks which backups in such a directory may hold the records of these requests. The response has a list of ids for each.
+    Holders { url: String, requests: Vec<(String, RaftIndex)> },
+}
+
+impl ExtendedRequest {
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        Self::encode_response(self)
+    }
+
+    pub fn encode_response(response: &impl Serialize) -> Bytes {
+        versioned::encode(EXTENDED_VERSION, response).into()
+    }
+
+    pub fn decode_response<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, BackupError> {
+        Ok(versioned::decode(EXTENDED_VERSION, bytes)?)
+    }
+}
+
+/// The part of a shard that precedes its local segments.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardTier {
+    /// The lowest retained offset.
+    pub first: Offset,
+    /// The bundles in the tier, in offset order.
+    pub bundles: Vec<TierEntry>,
+}
+
 /// A request that a node receives during another node's backup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BackupPeerRequest {
     Seal(SealRequest),
     Scrub(ScrubRequest),
+    Extended(ExtendedRequest),
 }
 
 /// The response to a [`SealRequest`].
@@ -55,6 +97,9 @@ pub struct SealResponse {
     pub end: Offset,
     /// The encoded manifest of the shard's newest snapshot.
     pub manifest: Option<ByteBuf>,
+    /// The tier of that same snapshot. Older builds reject the field, so it is sent only from cluster version 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tier: Option<ShardTier>,
 }
 
 impl SealRequest {
@@ -76,10 +121,11 @@ impl ScrubRequest {
 }
 
 impl BackupPeerRequest {
-    /// Decodes either kind of request, selected by the version byte.
+    /// Decodes any kind of request, selected by the version byte.
     pub fn decode(bytes: &[u8]) -> Result<Self, BackupError> {
         match bytes.split_first() {
             Some((&SCRUB_VERSION, _)) => Ok(Self::Scrub(versioned::decode(SCRUB_VERSION, bytes)?)),
+            Some((&EXTENDED_VERSION, _)) => Ok(Self::Extended(versioned::decode(EXTENDED_VERSION, bytes)?)),
             Some(_) | None => SealRequest::decode(bytes).map(Self::Seal),
         }
     }

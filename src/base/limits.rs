@@ -637,8 +637,19 @@ pub const BACKUP_LIST_SEGMENTS_MAX: usize = 4_096;
 /// The number of objects that a backup or cleanup compares with one listing of the store, at about 20 bytes of memory each. A store with
 /// more is listed several times.
 pub const BACKUP_OBJECTS_PER_PASS: usize = MIB;
-/// The uncompressed size at which a restore stops adding records to a request and starts the next one.
-pub const RESTORE_REQUEST_RAW_BYTES: usize = 2 * MIB;
+/// The maximum uncompressed size of a restore request. No shard's share of it is split, so leaving out a deleted record moves no other
+/// record to another part, whose idempotency key may already be stored.
+pub const RESTORE_REQUEST_RAW_BYTES: usize = BATCH_RAW_BYTES_MAX;
+/// The number of manifests that are read at once to find the backups that hold deleted records.
+pub const BACKUP_MANIFESTS_AT_ONCE: usize = 8;
+/// The timeout for bringing the delete requests in one backup store up to date.
+pub const BACKUP_DELETES_DEADLINE: Duration = Duration::from_secs(60);
+/// The pause after a failure to do so.
+pub const BACKUP_DELETES_RETRY: Duration = Duration::from_secs(5);
+/// The interval at which saved requests are checked although none has changed, because an operator may have removed backups.
+pub const BACKUP_DELETES_INTERVAL: Duration = Duration::from_secs(3_600);
+/// The timeout for finding the backups that hold deleted records, for which a client waits.
+pub const BACKUP_HOLDERS_DEADLINE: Duration = Duration::from_secs(3);
 /// The number of shards that a restore reads concurrently. Each keeps one decompressed segment in memory, of up to twice the larger of
 /// `COMPACTED_BYTES`.
 pub const RESTORE_SHARDS_AT_ONCE: usize = 2;

@@ -258,7 +258,7 @@ impl Segment {
     }
 
     /// Opens the segment with these offsets without a manifest, verifies all its checksums, and derives its metadata from the file.
-    pub(crate) fn describe(disk: &dyn Disk, shard: ShardId, offsets: (Offset, Offset)) -> Result<Self, SegmentError> {
+    pub fn describe(disk: &dyn Disk, shard: ShardId, offsets: (Offset, Offset)) -> Result<Self, SegmentError> {
         let mut segment = Self::describe_index(disk, shard, offsets)?;
         (0..segment.blocks.len()).try_for_each(|block| segment.read(block).map(drop))?;
         segment.meta.hash = segment.hash_file()?;

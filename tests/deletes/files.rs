@@ -16,7 +16,7 @@ const LENGTH_AT: usize = 56;
 
 /// Returns the files under `dir` that contain `text`. Blocks are found by their magic number, so this also covers recycled WAL files,
 /// unfinished copies and cached ranges.
-pub(super) fn containing(dir: &Path, text: &str) -> Vec<PathBuf> {
+pub fn containing(dir: &Path, text: &str) -> Vec<PathBuf> {
     let contains = |path: &PathBuf| {
         // A running node may have removed the file since it was listed.
         let bytes = Bytes::from(std::fs::read(path).unwrap_or_default());

@@ -134,7 +134,7 @@ async fn field_queries_give_the_same_answers_before_and_after_the_upgrade_and_af
         })
         .await;
         world.add_records(&mut added).await;
-        assert_eq!(world.back_up(store.path()).await, ([3, 4].into(), 4), "{}", release.commit);
+        assert_eq!(world.back_up(store.path()).await, ([3, 4].into(), 5), "{}", release.commit);
         world.check_field_queries(&released, &added).await;
         drop(world);
 

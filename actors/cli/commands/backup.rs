@@ -2,6 +2,8 @@
 //!
 //! `run` asks a node to create the backup. `list` and `verify` access the backup store directly.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -12,9 +14,10 @@ use clap::{Args as ClapArgs, Subcommand};
 use futures_util::stream::{self, StreamExt};
 use hyper::StatusCode;
 use indicatif::{ProgressBar, ProgressStyle};
-use millpond::backup::{BackupManifest, BackupSegmentEntry, DownloadedSegment, SegmentPage};
+use millpond::backup::replay::RestoreRequestGenerator;
+use millpond::backup::{BackupManifest, BackupSegmentEntry, DownloadedSegment, SavedDelete, SegmentPage};
 use millpond::config::BackupStoreUrl;
-use millpond::id::ShardId;
+use millpond::id::{ClusterId, ShardId};
 use millpond_actors::backup::store::{BackupStore, BackupStoreError};
 use millpond_actors::timestamp;
 use millpond_api::backup::{BackupCounts, BackupReport, BackupRequest, BackupStarted};
@@ -31,9 +34,9 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(30);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of segments verified concurrently. Each is held in memory in full.
 const VERIFY_CONCURRENCY: usize = 2;
-const HEADER: [&str; 8] = ["BACKUP", "BEGAN", "TOOK", "CLUSTER", "SHARDS", "SEGMENTS", "RECORDS", "BYTES"];
+const HEADER: [&str; 9] = ["BACKUP", "BEGAN", "TOOK", "CLUSTER", "SHARDS", "SEGMENTS", "RECORDS", "BYTES", "DELETES"];
 /// Columns to drop on a narrow terminal, in order.
-const OPTIONAL_COLUMNS: [&str; 6] = ["BEGAN", "SHARDS", "TOOK", "SEGMENTS", "CLUSTER", "BYTES"];
+const OPTIONAL_COLUMNS: [&str; 7] = ["BEGAN", "SHARDS", "TOOK", "SEGMENTS", "CLUSTER", "DELETES", "BYTES"];
 /// Interval between progress lines if standard error is not a terminal.
 const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -46,7 +49,10 @@ const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(5);
   millpond backup verify s3://bucket/millpond --backup 20261121T200509Z-1a2b3c4d
 
 A backup contains every record acknowledged before it started, the tenant limits, and the token hashes. Backups are
-incremental: segments that an earlier backup uploaded are reused.
+incremental: segments that an earlier backup uploaded are reused. Tiered segments are copied too.
+
+Backups are never rewritten. DELETES in `list` counts the delete requests whose records a backup may still hold. The cluster
+saves these requests in the store, and a restore leaves their records out.
 
 S3 access uses the standard variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION. For other S3-compatible
 stores, also set AWS_ENDPOINT, and AWS_ALLOW_HTTP=true if the endpoint has no TLS. gs://BUCKET/PREFIX uses the variables
@@ -99,6 +105,17 @@ enum Command {
         #[command(flatten)]
         key: KeyFileArgs,
     },
+    /// Stop saving delete requests in a backup store that is gone for good
+    ///
+    /// Delete requests wait for every store that the cluster has backed up to. If a forgotten store still exists, a restore from it
+    /// brings back the records of later requests.
+    Forget {
+        /// URL of the backup store, as it was passed to `backup run`
+        #[arg(value_name = "URL", value_parser = store_argument)]
+        url: BackupStoreUrl,
+        #[command(flatten)]
+        nodes: NodesArgs,
+    },
 }
 
 /// The key for reading a backup store.
@@ -125,7 +142,28 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Command::Run { url, nodes } => create_backup(url, &nodes).await,
         Command::List { url, json, key } => list(&key.open(&url)?, &url, json).await,
         Command::Verify { url, backup, key } => verify(&key.open(&url)?, &url, backup).await,
+        Command::Forget { url, nodes } => forget(&url, &nodes).await,
     }
+}
+
+async fn forget(url: &BackupStoreUrl, nodes: &NodesArgs) -> Result<ExitCode> {
+    let (node, _) = fetch_with_node(nodes, "/api/v1/backup").await?;
+    let (endpoint, body) = (format!("{node}/api/v1/backup/forget"), BackupRequest { url: url.to_string() });
+    let answer = nodes.client(UNREACHABLE_TIMEOUT)?.post_json(&endpoint, &serde_json::to_value(body)?).await;
+    let answer = answer.map_err(|error| no_response_error(&[describe_no_response(&node, &error)]))?;
+    if !answer.status.is_success() {
+        bail!("{endpoint}: {}: {}", answer.status, answer.text());
+    }
+    say!(
+        "delete requests are no longer saved in {url}, unless it is the store of the schedule or gets another backup"
+    )?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns a cluster's saved delete requests. Fails if any is unusable, because a restore would bring its records back.
+pub(super) async fn saved_deletes(store: &BackupStore, cluster: ClusterId) -> Result<Vec<SavedDelete>> {
+    let advice = "cannot read a delete request; to restore its records as well, remove that object";
+    store.saved_deletes(cluster).await?.into_iter().collect::<Result<_, _>>().context(advice)
 }
 
 async fn create_backup(url: Option<BackupStoreUrl>, nodes: &NodesArgs) -> Result<ExitCode> {
@@ -205,10 +243,27 @@ async fn list(store: &BackupStore, url: &BackupStoreUrl, json: bool) -> Result<E
         eprintln!("no backups found in {url}");
     }
     let (mut wrong, mut rows) = (false, vec![HEADER.map(str::to_owned).to_vec()]);
+    let mut deletes = BTreeMap::new();
     for id in ids {
         match store.manifest(&id).await {
-            Ok(manifest) if json => say!("{}", manifest_json(&manifest))?,
-            Ok(manifest) => rows.push(row(&manifest)),
+            Ok(manifest) => {
+                if let Entry::Vacant(entry) = deletes.entry(manifest.cluster) {
+                    let saved = store.saved_deletes(manifest.cluster()).await?;
+                    for error in saved.iter().filter_map(|saved| saved.as_ref().err()) {
+                        wrong = true;
+                        eprintln!("{error}");
+                    }
+                    entry.insert(saved.into_iter().flatten().collect::<Vec<_>>());
+                }
+                let held =
+                    deletes[&manifest.cluster].iter().filter(|saved| manifest.may_hold(&saved.id, saved.version));
+                let held: Vec<&str> = held.map(|saved| saved.id.as_str()).collect();
+                if json {
+                    say!("{}", manifest_json(&manifest, &held))?;
+                } else {
+                    rows.push(row(&manifest, &held));
+                }
+            }
             Err(error @ BackupStoreError::Key(_)) => return Err(error.into()),
             Err(error) => {
                 wrong = true;
@@ -223,7 +278,7 @@ async fn list(store: &BackupStore, url: &BackupStoreUrl, json: bool) -> Result<E
     Ok(if wrong { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-fn row(manifest: &BackupManifest) -> Vec<String> {
+fn row(manifest: &BackupManifest, deletes: &[&str]) -> Vec<String> {
     let took = Duration::from_nanos(u64::try_from(manifest.ended - manifest.began).unwrap_or(0));
     vec![
         manifest.id.clone(),
@@ -234,10 +289,11 @@ fn row(manifest: &BackupManifest) -> Vec<String> {
         manifest.segments().to_string(),
         manifest.records().to_string(),
         human_bytes(manifest.bytes()),
+        deletes.len().to_string(),
     ]
 }
 
-fn manifest_json(manifest: &BackupManifest) -> serde_json::Value {
+fn manifest_json(manifest: &BackupManifest, deletes: &[&str]) -> serde_json::Value {
     serde_json::json!({
         "id": manifest.id,
         "began": timestamp::format(manifest.began),
@@ -248,6 +304,7 @@ fn manifest_json(manifest: &BackupManifest) -> serde_json::Value {
         "segments": manifest.segments(),
         "records": manifest.records(),
         "bytes": manifest.bytes(),
+        "deletes": deletes,
     })
 }
 
@@ -266,6 +323,7 @@ pub(super) async fn select_manifest(
 
 async fn verify(store: &BackupStore, url: &BackupStoreUrl, backup: Option<String>) -> Result<ExitCode> {
     let manifest = select_manifest(store, url, backup).await?;
+    saved_deletes(store, manifest.cluster()).await?;
     let progress = ProgressReporter::new(&format!("verify {}", manifest.id));
     let mut job = VerifyJob { store, progress, all: manifest.bytes(), bytes: 0, records: 0, wrong: 0 };
     for shard in &manifest.shards {
@@ -277,7 +335,11 @@ async fn verify(store: &BackupStore, url: &BackupStoreUrl, backup: Option<String
     let (id, count) = (&manifest.id, manifest.segments());
     if job.wrong == 0 {
         let (count, records) = (pluralize(count, "segments"), pluralize(job.records, "records"));
-        say!("backup {id} is intact: {count}, {records}, {}", human_bytes(job.bytes))?;
+        let erased = match manifest.records().saturating_sub(job.records) {
+            0 => String::new(),
+            erased => format!(" and {erased} erased"),
+        };
+        say!("backup {id} is intact: {count}, {records}{erased}, {}", human_bytes(job.bytes))?;
         return Ok(ExitCode::SUCCESS);
     }
     say!("backup {id} is damaged: {} of {count} segments are missing or corrupt", job.wrong)?;
@@ -331,13 +393,13 @@ impl VerifyJob<'_> {
     }
 }
 
-/// Downloads and decodes a segment, and returns its record count.
+/// Downloads and decodes a segment, and returns the number of records that a restore takes from it before delete requests apply.
 async fn check(store: &BackupStore, shard: ShardId, entry: BackupSegmentEntry) -> (BackupSegmentEntry, Result<u64>) {
     let outcome = async {
         let bytes = store.segment(&entry).await?;
         let decoded = tokio::task::spawn_blocking(move || {
             let rows = DownloadedSegment::open(shard, &entry, bytes)?.rows()?;
-            Ok::<_, anyhow::Error>(rows.iter().map(|rows| rows.len() as u64).sum())
+            Ok::<_, anyhow::Error>(RestoreRequestGenerator::new("", shard, &entry, rows).remaining() as u64)
         });
         decoded.await?
     };

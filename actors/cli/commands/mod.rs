@@ -48,6 +48,7 @@ pub(crate) mod status;
 mod table;
 pub(crate) mod tail;
 pub(crate) mod tenant;
+pub(crate) mod tier;
 mod time_input;
 pub(crate) mod token;
 mod traffic;

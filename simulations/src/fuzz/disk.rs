@@ -223,6 +223,7 @@ fn manifest(meta: SegmentMeta) -> Vec<u8> {
         began: START,
         ended: START + LENGTH,
         retention: None,
+        deletes: None,
         shards,
     };
     manifest.encode(None, ClusterVersion::NEWEST).expect("the manifest is small").to_vec()

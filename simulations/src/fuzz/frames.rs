@@ -336,7 +336,9 @@ fn chunks() -> Vec<Vec<u8>> {
 
 fn seal_answer() -> Vec<u8> {
     let manifest = snapshot_manifest().encode().to_vec();
-    SealResponse { end: Offset(4_001), manifest: Some(serde_bytes::ByteBuf::from(manifest)) }.encode().to_vec()
+    SealResponse { end: Offset(4_001), manifest: Some(serde_bytes::ByteBuf::from(manifest)), tier: None }
+        .encode()
+        .to_vec()
 }
 
 fn outcomes() -> Vec<Vec<u8>> {

@@ -14,6 +14,8 @@ fn history(numbers: std::ops::Range<u64>) -> Vec<BackupSegmentEntry> {
         earliest: 1_800_000_000_000_000_000,
         latest: 1_800_000_001_000_000_000,
         raw_bytes: 134_217_728,
+        skip: 0,
+        bundle: 0,
     };
     numbers.map(entry).collect()
 }

@@ -105,6 +105,12 @@ impl SnapshotLeases {
         leased.then(|| format!("{}/{}", shard_dir(shard), file.name(lease.index)))
     }
 
+    /// Ends the lease of a holder's backup of a shard.
+    pub fn release_backup(&mut self, holder: NodeId, shard: ShardId) {
+        self.leases
+            .retain(|_, lease| (lease.holder, lease.purpose, lease.shard) != (holder, LeasePurpose::Backup, shard));
+    }
+
     /// Drops a shard's idle leases after its replica has left this node. Leases in active use are kept.
     pub fn on_replica_removed(&mut self, now: Duration, shard: ShardId) {
         let idle = TRANSFER_LEASE - TRANSFER_LEASE_AFTER_REMOVAL;

@@ -8,10 +8,11 @@
 //! record.
 
 mod access;
+mod deletes;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
@@ -29,6 +30,7 @@ use millpond::block::l0::BatchEncoder;
 use millpond::config::BackupStoreUrl;
 use millpond::id::{ClusterId, ShardId};
 use millpond::limits;
+use millpond::query::deletion::Deletion;
 use millpond_actors::backup::store::BackupStore;
 use millpond_actors::testbed::observe::{self, ShardView};
 use millpond_actors::timestamp;
@@ -67,6 +69,8 @@ anything and prints the settings to use, because it could otherwise expose hidde
 
 Tenant limits are restored before any records. Tokens are restored only with --tokens, because a token that was revoked after the
 backup would become valid again. You can add --tokens in a second run.
+
+Records of the original cluster's delete requests are left out, even if the backup is older than the request.
 
 Deduplication state is not restored: if a client resends a request from before the backup, its records are stored again.
 
@@ -126,7 +130,10 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Some(_) => eprintln!("resuming an earlier restore"),
         None => check_cluster_empty(&client, &nodes.urls()).await?,
     }
-    let mut progress = saved_progress.unwrap_or_else(|| RestoreProgress::new(&manifest.id, cluster, now()));
+    let (ids, deletions) = deletes::load(&store, &manifest).await?;
+    let new = || RestoreProgress { deletes: ids.clone(), ..RestoreProgress::new(&manifest.id, cluster, now()) };
+    let mut progress = saved_progress.unwrap_or_else(new);
+    deletes::warn_of_cancelled(&mut progress, &ids);
     let target =
         RestoreTarget { client, nodes: nodes.urls(), retry_timeout: args.timeout, backup: manifest.id.clone() };
     let limits = match &saved {
@@ -148,7 +155,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         let rest = if has_tokens_left { "only its tokens remain" } else { "there is nothing to do" };
         say!("backup {} was already restored into this cluster; {rest}", manifest.id)?;
     } else {
-        progress = restore_records(&store, &target, &manifest, progress).await?;
+        progress = restore_records(&store, &target, &manifest, progress, deletions.into()).await?;
+        deletes::check_none_missed(&store, &manifest, &progress).await?;
     }
     let Some(saved) = saved.filter(|saved| !saved.tokens.is_empty()) else { return Ok(ExitCode::SUCCESS) };
     if progress.tokens {
@@ -168,17 +176,21 @@ async fn restore_records(
     target: &RestoreTarget,
     manifest: &BackupManifest,
     progress: RestoreProgress,
+    deletions: Arc<[Arc<Deletion>]>,
 ) -> Result<RestoreProgress> {
     let (all, began) = (manifest.bytes(), Instant::now());
     let bar = ProgressReporter::new(&format!("restore {}", manifest.id));
     let state = Mutex::new(RestoreJobState { progress, last_saved: began, bar, bytes: 0, records: 0 });
-    let restore = RestoreJob { store, target, state, all };
+    let restore = RestoreJob { store, target, deletions, state, all };
     let outcome = restore.restore_all_shards(manifest).await;
     let state = restore.state.into_inner().unwrap_or_else(PoisonError::into_inner);
     state.bar.end();
     outcome?;
     let (records, took) = (pluralize(state.records, "records"), began.elapsed().as_secs_f64());
     say!("restored backup {}: {records} ({}) sent in {took:.1} s", manifest.id, human_bytes(all))?;
+    if state.progress.left_out > 0 {
+        say!("left out {} that were deleted", pluralize(state.progress.left_out, "records"))?;
+    }
     Ok(state.progress)
 }
 
@@ -320,6 +332,7 @@ impl RestoreTarget {
 struct RestoreJob<'a> {
     store: &'a BackupStore,
     target: &'a RestoreTarget,
+    deletions: Arc<[Arc<Deletion>]>,
     state: Mutex<RestoreJobState>,
     /// The total size of the backup's segments.
     all: u64,
@@ -338,7 +351,8 @@ impl RestoreJob<'_> {
         let shards = stream::iter(&manifest.shards).map(|shard| self.shard(shard));
         let shards: Vec<()> = shards.buffer_unordered(limits::RESTORE_SHARDS_AT_ONCE).try_collect().await?;
         drop(shards);
-        self.target.audit(RestoreStep::End { records: manifest.records() }).await?;
+        let records = manifest.records().saturating_sub(self.change(|state| state.progress.left_out));
+        self.target.audit(RestoreStep::End { records }).await?;
         let progress = self.change(|state| {
             (state.progress.finished, state.progress.updated) = (true, now());
             state.progress.clone()
@@ -364,12 +378,15 @@ impl RestoreJob<'_> {
     async fn page(&self, shard: &BackupShardEntry, first: usize, segments: &[BackupSegmentEntry]) -> Result<()> {
         let done = self.change(|state| state.progress.done.get(&shard.shard).copied().unwrap_or(0));
         for (number, entry) in (first..).zip(segments) {
+            let mut left_out = 0;
             if number >= done {
                 let location = || format!("shard {}, offsets {} to {}", shard.shard, entry.from, entry.to);
-                self.segment(ShardId(shard.shard), *entry).await.with_context(location)?;
+                let sent = self.segment(ShardId(shard.shard), *entry).await.with_context(location)?;
+                left_out = entry.records().saturating_sub(sent);
             }
             let note = self.change(|state| {
                 state.bytes += entry.bytes;
+                state.progress.left_out += left_out;
                 let held = state.progress.done.entry(shard.shard).or_default();
                 *held = (*held).max(number + 1);
                 state.bar.show(state.bytes, self.all, &format!("{} records", state.records));
@@ -386,14 +403,17 @@ impl RestoreJob<'_> {
         Ok(())
     }
 
-    async fn segment(&self, shard: ShardId, entry: BackupSegmentEntry) -> Result<()> {
+    /// Restores a segment, and returns the number of records that it sent.
+    async fn segment(&self, shard: ShardId, entry: BackupSegmentEntry) -> Result<u64> {
         let bytes = self.store.segment(&entry).await?;
         let (sender, mut requests) = tokio::sync::mpsc::channel(REQUESTS_AHEAD_MAX);
-        let backup = self.target.backup.clone();
+        let (backup, deletions) = (self.target.backup.clone(), Arc::clone(&self.deletions));
         let encoding = tokio::task::spawn_blocking(move || {
-            let rows = DownloadedSegment::open(shard, &entry, bytes)?.rows()?;
-            let (mut replay, mut encoder) =
-                (RestoreRequestGenerator::new(&backup, shard, &entry, rows), BatchEncoder::new());
+            let segment = DownloadedSegment::open(shard, &entry, bytes)?;
+            let (rows, deleted) = (segment.rows()?, segment.deleted_offsets(shard, &deletions)?);
+            drop(segment);
+            let mut replay = RestoreRequestGenerator::new(&backup, shard, &entry, rows).without(deleted);
+            let mut encoder = BatchEncoder::new();
             while let Some(request) = replay.next(&mut encoder) {
                 if sender.blocking_send(request).is_err() {
                     break;
@@ -401,12 +421,15 @@ impl RestoreJob<'_> {
             }
             Ok::<_, millpond::backup::BackupError>(())
         });
+        let mut sent = 0;
         while let Some(request) = requests.recv().await {
             let records = request.records as u64;
             self.target.store(request).await?;
             self.change(|state| state.records += records);
+            sent += records;
         }
-        Ok(encoding.await??)
+        encoding.await??;
+        Ok(sent)
     }
 }
 

@@ -1,6 +1,8 @@
 //! `GET /api/v1/backup` returns this node's backup status, including the result of the last backup.
 //!
 //! `POST /api/v1/backup` starts a backup. It responds with 202 and the backup's id, or with 409 if one is already running on this node.
+//!
+//! `POST /api/v1/backup/forget` stops saving delete requests in a store. `GET /api/v1/shards/{shard}/tier` lists a shard's tiered bundles.
 
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, FromRequest as _, Request};
@@ -8,16 +10,22 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use millpond::config::BackupStoreUrl;
 use millpond::limits;
-use millpond_api::backup::{BackupRequest, BackupStarted};
+use millpond_api::backup::{BackupRequest, BackupStarted, ShardTierReport};
 
-use crate::backup::{BackupHandle, BeginBackupError};
+use crate::audit::AuditDetail;
+use crate::backup::{BackupHandle, BeginBackupError, locations, peer};
+use crate::listeners::error::RequestError;
+use crate::listeners::http::common::body::read_json_limited;
+use crate::listeners::http::common::params::parse_shard;
 use crate::listeners::http::common::response::json;
-use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes};
+use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes, path_param};
 
 pub fn routes(backups: BackupHandle) -> Routes {
     Routes::builder(RouteTrafficKind::Admin, backups)
         .get("/api/v1/backup", RequiredAccess::OPERATE, report)
         .post("/api/v1/backup", RequiredAccess::OPERATE, begin)
+        .post("/api/v1/backup/forget", RequiredAccess::ADMIN, forget)
+        .get("/api/v1/shards/{shard}/tier", RequiredAccess::OPERATE, tier)
         .build()
 }
 
@@ -47,4 +55,31 @@ async fn begin(backups: BackupHandle, mut request: Request) -> Response {
             refused(StatusCode::SERVICE_UNAVAILABLE, refusal.to_string())
         }
     }
+}
+
+fn unavailable(why: impl std::fmt::Display) -> RequestError {
+    RequestError::new(StatusCode::SERVICE_UNAVAILABLE, why.to_string())
+}
+
+/// A restore from a forgotten store may bring deleted records back, so this needs more than the role for backups.
+async fn forget(backups: BackupHandle, request: Request) -> Result<Response, RequestError> {
+    let BackupRequest { url } = read_json_limited(request, 2 * limits::BACKUP_URL_BYTES_MAX).await?;
+    let url = BackupStoreUrl::try_from(url).map_err(RequestError::bad_request)?;
+    if !locations::forget(backups.context(), &url).await.map_err(unavailable)? {
+        let why =
+            format!("no backup to {url} is recorded; check its spelling, or remove [backup] from the cluster file");
+        return Err(RequestError::new(StatusCode::NOT_FOUND, why));
+    }
+    let mut response = json(StatusCode::OK, &serde_json::json!({ "done": true }));
+    response.extensions_mut().insert(AuditDetail(format!("forgot the backup store {url}").into()));
+    Ok(response)
+}
+
+async fn tier(backups: BackupHandle, request: Request) -> Result<Response, RequestError> {
+    let (context, shard) = (backups.context(), path_param(&request, "shard"));
+    let cluster = backups.report().cluster.ok_or_else(|| unavailable(BeginBackupError::NotFormed))?;
+    let shards = context.state.shards().count();
+    let shard = parse_shard(&shard, shards).map_err(|why| RequestError::new(StatusCode::NOT_FOUND, why))?;
+    let bundles = peer::shard_tier(context, shard).await.map_err(unavailable)?.bundles;
+    Ok(json(StatusCode::OK, &ShardTierReport { cluster, url: context.tier.url(), shards, bundles }))
 }

@@ -13,6 +13,7 @@ use millpond_api::deletes::{DeleteReport, DeleteStageReport, DeletesReport};
 use serde::Serialize;
 
 use super::SECOND;
+use crate::backup::deletes::backups_holding;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::auth::caller_identity;
 use crate::listeners::http::common::headers::tenant_header;
@@ -127,7 +128,14 @@ pub(super) async fn native(storage: StorageHandle, request: Request) -> Result<R
     let (visibility, params) = (Visibility::of(&request)?, RequestParams::from_query(request.uri().query())?);
     let listing = Listing::load(&storage, &visibility, params.get("id")).await?;
     let requests = listing.requests.iter().map(|request| listing.report(request)).collect();
-    let report = DeletesReport { requests, backups_error: None };
+    let mut report = DeletesReport { requests, backups_error: None };
+    if params.get("backups") != Some("false") {
+        let ids: Vec<String> = report.requests.iter().map(|request| request.id.clone()).collect();
+        match backups_holding(&storage.context, &ids).await {
+            Ok(mut found) => report.requests.iter_mut().for_each(|request| request.backups = found.remove(&request.id)),
+            Err(why) => report.backups_error = Some(why),
+        }
+    }
     Ok(json(StatusCode::OK, &report))
 }
 

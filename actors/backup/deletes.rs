@@ -1,0 +1,230 @@
+//! Keeps the delete requests in the backup stores up to date, and finds the backups that hold deleted records.
+//!
+//! A request must be saved beside every backup that may hold its records before the cluster drops its query. A backup records its store and
+//! announces itself there before it seals a shard. The coordinator looks at the stores after the records are erased. So either it sees the
+//! backup, or the backup cannot have the records.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::{join_all, try_join_all};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use millpond::backup::wire::ExtendedRequest;
+use millpond::backup::{BackupManifest, DeletesAtBackup, SavedDeleteChange, reconcile};
+use millpond::cluster::{ClusterState, Versioned};
+use millpond::config::BackupStoreUrl;
+use millpond::deletion::DeleteRequest;
+use millpond::id::{ClusterId, NodeId, RaftIndex};
+use millpond::limits;
+use tokio::time::{Instant, timeout};
+
+use super::locations::{self, BackupLocation};
+use super::peer;
+use super::store::{BackupStore, BackupStoreError};
+use crate::context::NodeContext;
+
+/// Saves the requests whenever they change. It runs on the leader of the metadata group.
+#[derive(Debug, Default)]
+pub struct DeleteSaver {
+    last: Option<Attempt>,
+}
+
+#[derive(Debug)]
+struct Attempt {
+    /// The catalogue's versions of the requests and of the stores.
+    versions: [RaftIndex; 2],
+    ended: Instant,
+    outcome: Result<(), String>,
+}
+
+impl DeleteSaver {
+    /// Updates every store, unless that was done recently and nothing has changed since.
+    pub async fn save_if_due(&mut self, context: &NodeContext) -> Result<(), String> {
+        let is_recent = |last: &Attempt| last.ended.elapsed() < limits::BACKUP_DELETES_INTERVAL;
+        match &self.last {
+            Some(last) if last.outcome.is_ok() && last.versions == versions(context) && is_recent(last) => Ok(()),
+            Some(_) | None => self.save(context).await,
+        }
+    }
+
+    /// Updates every store. Soon after a failure, it only repeats the error.
+    pub async fn save(&mut self, context: &NodeContext) -> Result<(), String> {
+        let versions = versions(context);
+        if let Some(last) = self.last.as_ref().filter(|last| last.outcome.is_err() && last.versions == versions)
+            && last.ended.elapsed() < limits::BACKUP_DELETES_RETRY
+        {
+            return last.outcome.clone();
+        }
+        let stores = if versions[0] == RaftIndex(0) { Vec::new() } else { locations::all(context)? };
+        let outcome: Result<(), String> =
+            join_all(stores.iter().map(|location| save_at(context, location))).await.into_iter().collect();
+        self.last = Some(Attempt { versions, ended: Instant::now(), outcome: outcome.clone() });
+        outcome
+    }
+}
+
+fn versions(context: &NodeContext) -> [RaftIndex; 2] {
+    let cluster = context.state.cluster().borrow();
+    [cluster.catalogue().version::<DeleteRequest>(), cluster.catalogue().version::<BackupLocation>()]
+}
+
+/// Returns the other node that must access a store. The directory of a removed node is looked for on this one.
+fn owner(context: &NodeContext, location: &BackupLocation) -> Option<NodeId> {
+    let cluster = context.state.cluster().borrow();
+    location.node.filter(|node| *node != context.env.node && cluster.current_nodes().any(|current| current == *node))
+}
+
+async fn save_at(context: &NodeContext, location: &BackupLocation) -> Result<(), String> {
+    let url = &location.url;
+    let saved = match owner(context, location) {
+        None => save_here(context, url).await,
+        Some(node) => {
+            let request = ExtendedRequest::SaveDeletes { url: url.to_string() };
+            let saved = peer::call(context, node, &request, limits::BACKUP_DELETES_DEADLINE).await;
+            if saved.is_err() {
+                // This succeeds for a shared directory. It proves nothing about another one, so the error stands.
+                drop(save_here(context, url).await);
+            }
+            saved
+        }
+    };
+    saved.map_err(|why| {
+        format!(
+            "cannot save the delete requests in the backup store {url}: {why}; none can finish until it is reachable, or, if it is \
+             gone for good, until you run `millpond backup forget {url}`"
+        )
+    })
+}
+
+/// Updates a store from this node.
+pub(super) async fn save_here(context: &NodeContext, url: &BackupStoreUrl) -> Result<(), String> {
+    let save = async { save_in(context, &locations::open(context, url).await?).await };
+    timeout(limits::BACKUP_DELETES_DEADLINE, save).await.unwrap_or_else(|_| Err("it did not respond".to_owned()))
+}
+
+/// Saves the requests whose records a store's backups may hold, and removes the others.
+pub(super) async fn save_in(context: &NodeContext, store: &BackupStore) -> Result<(), String> {
+    let cluster = locations::current_cluster(context).await?;
+    let (version, requests) = requests_of(&cluster)?;
+    let Some(id) = cluster.id().filter(|_| version != RaftIndex(0)) else { return Ok(()) };
+    update(store, id, (version, &requests), context.env.clock.now()).await.map_err(|error| error.to_string())
+}
+
+pub(super) fn requests_of(cluster: &ClusterState) -> Result<(RaftIndex, Vec<Versioned<DeleteRequest>>), String> {
+    let requests = cluster.catalogue().all().map_err(|error| error.to_string())?;
+    Ok((cluster.catalogue().version::<DeleteRequest>(), requests))
+}
+
+pub(super) async fn update(
+    store: &BackupStore,
+    cluster: ClusterId,
+    catalogue: (RaftIndex, &[Versioned<DeleteRequest>]),
+    now: i64,
+) -> Result<(), BackupStoreError> {
+    // An unreadable request is saved again if the catalogue still has its query. Otherwise it stays, so that a restore reports it.
+    let saved: Vec<_> = store.saved_deletes(cluster).await?.into_iter().flatten().collect();
+    if saved.is_empty() && catalogue.1.iter().all(|request| request.value.selection().is_none()) {
+        return Ok(());
+    }
+    // The order matters: a backup that moves from one directory to the next is seen in at least one of them.
+    let mut running = store.announced(now).await?;
+    running.retain(|_, age| *age <= limits::BACKUP_SAFETY);
+    let mut backups = read_all(cluster, running.into_keys(), |id| async move { store.announcement(&id).await }).await?;
+    backups.extend(finished_backups(store, cluster).await?);
+    let is_held = |id: &str, version| backups.values().any(|backup| backup.may_hold(id, version));
+    for change in reconcile(cluster, catalogue, &saved, is_held) {
+        match change {
+            SavedDeleteChange::Save(saved) => store.save_delete(&saved).await?,
+            SavedDeleteChange::Remove(id) => store.remove_saved_delete(cluster, &id).await?,
+        }
+    }
+    Ok(())
+}
+
+/// Returns what each live and retired backup of a cluster knew of delete requests.
+async fn finished_backups(
+    store: &BackupStore,
+    cluster: ClusterId,
+) -> Result<BTreeMap<String, DeletesAtBackup>, BackupStoreError> {
+    let mut backups = read_all(cluster, store.backups().await?, |id| async move { store.manifest(&id).await }).await?;
+    let retired = store.retired(0).await?.into_keys();
+    backups.extend(read_all(cluster, retired, |id| async move { store.retired_manifest(&id).await }).await?);
+    Ok(backups)
+}
+
+/// Reads manifests, and skips those of other clusters. An unreadable one may hold any record.
+async fn read_all<F: Future<Output = Result<BackupManifest, BackupStoreError>>>(
+    cluster: ClusterId,
+    ids: impl IntoIterator<Item = String>,
+    read: impl Fn(String) -> F,
+) -> Result<BTreeMap<String, DeletesAtBackup>, BackupStoreError> {
+    let reads = stream::iter(ids).map(|id| {
+        let manifest = read(id.clone());
+        async move {
+            match manifest.await {
+                Ok(manifest) if manifest.cluster() == cluster => Ok(Some((id, manifest.deletes.unwrap_or_default()))),
+                Ok(_) | Err(BackupStoreError::Missing { .. }) => Ok(None),
+                Err(BackupStoreError::Content { .. }) => Ok(Some((id, DeletesAtBackup::default()))),
+                Err(error) => Err(error),
+            }
+        }
+    });
+    let found: Vec<_> = reads.buffered(limits::BACKUP_MANIFESTS_AT_ONCE).try_collect().await?;
+    Ok(found.into_iter().flatten().collect())
+}
+
+/// Returns, for each of these requests that the catalogue has, the live and retired backups that may hold its records, as `URL/ID`.
+///
+/// # Errors
+/// Fails if a store cannot be read within `BACKUP_HOLDERS_DEADLINE`.
+pub async fn backups_holding(context: &NodeContext, ids: &[String]) -> Result<BTreeMap<String, Vec<String>>, String> {
+    let (_, requests) = requests_of(&context.state.cluster().borrow())?;
+    let wanted = requests.into_iter().filter(|request| ids.contains(&request.name));
+    let requests: Vec<_> = wanted.map(|request| (request.name, request.version)).collect();
+    let stores = if requests.is_empty() { Vec::new() } else { locations::all(context)? };
+    let found = try_join_all(stores.iter().map(|location| holders_at(context, location, &requests))).await?;
+    let of_request = |(at, (id, _)): (usize, &(String, RaftIndex))| {
+        let mut backups = Vec::new();
+        for (location, holders) in stores.iter().zip(&found) {
+            let url = location.url.as_str().trim_end_matches('/');
+            backups.extend(holders.get(at).into_iter().flatten().map(|backup| format!("{url}/{backup}")));
+        }
+        // Several nodes may share a directory.
+        backups.sort_unstable();
+        backups.dedup();
+        (id.clone(), backups)
+    };
+    Ok(requests.iter().enumerate().map(of_request).collect())
+}
+
+async fn holders_at(
+    context: &NodeContext,
+    location: &BackupLocation,
+    requests: &[(String, RaftIndex)],
+) -> Result<Vec<Vec<String>>, String> {
+    let url = &location.url;
+    let holders = match owner(context, location) {
+        None => holders_here(context, url, requests).await,
+        Some(node) => {
+            let request = ExtendedRequest::Holders { url: url.to_string(), requests: requests.to_vec() };
+            peer::call(context, node, &request, limits::BACKUP_HOLDERS_DEADLINE).await
+        }
+    };
+    holders.map_err(|why| format!("cannot read the backup store {url}: {why}"))
+}
+
+/// Returns the ids of a store's backups that may hold the records of each request.
+pub(super) async fn holders_here(
+    context: &NodeContext,
+    url: &BackupStoreUrl,
+    requests: &[(String, RaftIndex)],
+) -> Result<Vec<Vec<String>>, String> {
+    let cluster = context.state.cluster().borrow().id().ok_or("the cluster has not formed yet")?;
+    let read = async {
+        finished_backups(&locations::open(context, url).await?, cluster).await.map_err(|error| error.to_string())
+    };
+    let backups = timeout(limits::BACKUP_HOLDERS_DEADLINE, read).await.map_err(|_| "it did not respond in time")??;
+    let holders = |(id, version): &(String, RaftIndex)| {
+        backups.iter().filter(|(_, backup)| backup.may_hold(id, *version)).map(|(id, _)| id.clone()).collect()
+    };
+    Ok(requests.iter().map(holders).collect())
+}

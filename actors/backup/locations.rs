@@ -1,0 +1,101 @@
+//! The stores that this cluster has backed up to. They are in the catalogue, so that delete requests reach every one of them.
+
+use millpond::cluster::{CatalogueValue, ClusterCommand, ClusterState, Versioned};
+use millpond::config::BackupStoreUrl;
+use millpond::id::NodeId;
+use millpond::limits;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::store::{BackupStore, BackupStoreError};
+use crate::context::NodeContext;
+use crate::messages::append::MetadataOutcome;
+use crate::metadata::propose::propose_command;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct BackupLocation {
+    pub(super) url: BackupStoreUrl,
+    /// For a directory, the node that wrote to it. The same path may be another directory on other nodes.
+    pub(super) node: Option<NodeId>,
+}
+
+impl CatalogueValue for BackupLocation {
+    const KIND: &'static str = "backup-store";
+}
+
+fn recorded(cluster: &ClusterState) -> Result<Vec<Versioned<BackupLocation>>, String> {
+    cluster.catalogue().all().map_err(|error| error.to_string())
+}
+
+/// Returns the recorded stores and that of the schedule, which may have backups from before cluster version 7.
+pub(super) fn all(context: &NodeContext) -> Result<Vec<BackupLocation>, String> {
+    let recorded = recorded(&context.state.cluster().borrow())?;
+    let mut all: Vec<BackupLocation> = recorded.into_iter().map(|location| location.value).collect();
+    if let Some(schedule) = &context.config.cluster.backup
+        && all.iter().all(|location| location.url != schedule.url)
+    {
+        all.push(BackupLocation { url: schedule.url.clone(), node: None });
+    }
+    Ok(all)
+}
+
+/// Opens one of [`all`] stores. The directory of a recorded one must exist: an empty replacement would hide its backups.
+pub(super) async fn open(context: &NodeContext, url: &BackupStoreUrl) -> Result<BackupStore, String> {
+    let is_recorded = recorded(&context.state.cluster().borrow())?.iter().any(|location| location.value.url == *url);
+    let is_scheduled = context.config.cluster.backup.as_ref().is_some_and(|schedule| schedule.url == *url);
+    open_store(context, url.clone(), is_scheduled && !is_recorded).await.map_err(|error| error.to_string())
+}
+
+/// Opens a store on a blocking thread, because that accesses the disk or loads the system's certificates.
+pub(super) async fn open_store(
+    context: &NodeContext,
+    url: BackupStoreUrl,
+    may_create: bool,
+) -> Result<BackupStore, BackupStoreError> {
+    let failed = BackupStoreError::Open { url: url.to_string(), why: "opening it panicked".to_owned() };
+    let key_file = context.config.node.encryption.key_file.as_ref().map(Into::into);
+    let open = if may_create { BackupStore::create } else { BackupStore::open };
+    tokio::task::spawn_blocking(move || open(&url, key_file)).await.unwrap_or(Err(failed))
+}
+
+/// Returns the cluster state, including every change that was made before the call.
+pub(super) async fn current_cluster(context: &NodeContext) -> Result<std::sync::Arc<ClusterState>, String> {
+    let caught_up = timeout(limits::SHARD_COMMAND_DEADLINE, context.state.freshness().catch_up()).await;
+    caught_up.map_err(|_| "this node cannot reach the leader of the metadata group".to_owned())?;
+    Ok(context.state.cluster().borrow().clone())
+}
+
+/// Records that this node backs up to `url`.
+pub(super) async fn record(context: &NodeContext, url: &BackupStoreUrl) -> Result<(), String> {
+    let node = url.as_str().starts_with("file:").then_some(context.env.node);
+    let location = BackupLocation { url: url.clone(), node };
+    let is_in =
+        |cluster: &ClusterState| Ok::<_, String>(recorded(cluster)?.iter().any(|other| other.value == location));
+    if is_in(&context.state.cluster().borrow())? {
+        return Ok(());
+    }
+    let name = format!("{:032x}-{}", xxh3_128(url.as_str().as_bytes()), node.map_or(0, |node| node.0));
+    match change(context, ClusterCommand::create_object(&name, &location)).await {
+        // Another node's backup may have recorded it first.
+        Err(why) if !is_in(&*current_cluster(context).await?)? => Err(why),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+/// Stops saving delete requests in a store, until the next backup to it. Returns false if it is not recorded.
+pub async fn forget(context: &NodeContext, url: &BackupStoreUrl) -> Result<bool, String> {
+    let mut locations = recorded(&*current_cluster(context).await?)?;
+    locations.retain(|location| location.value.url == *url);
+    for location in &locations {
+        change(context, location.remove()).await?;
+    }
+    Ok(!locations.is_empty())
+}
+
+async fn change(context: &NodeContext, command: ClusterCommand) -> Result<(), String> {
+    match propose_command(context, command).await.map_err(|error| error.to_string())? {
+        MetadataOutcome::Done => Ok(()),
+        MetadataOutcome::Refused { why, .. } => Err(why),
+    }
+}

@@ -1,0 +1,65 @@
+//! The delete requests that a restore applies. The original cluster may add and cancel them while the restore runs or is interrupted.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use anyhow::{Result, bail};
+use millpond::backup::{BackupManifest, RestoreProgress, SavedDelete};
+use millpond::query::deletion::Deletion;
+use millpond::time::to_rfc3339;
+use millpond_actors::backup::store::BackupStore;
+
+use crate::commands::backup::saved_deletes;
+
+/// Returns the ids of the requests that the backup's cluster has saved, and the records that they delete.
+pub(super) async fn load(
+    store: &BackupStore,
+    manifest: &BackupManifest,
+) -> Result<(BTreeSet<String>, Vec<Arc<Deletion>>)> {
+    let saved = saved_deletes(store, manifest.cluster()).await?;
+    let deletions = saved.iter().map(|saved| saved.deletion().map(Arc::new)).collect::<Result<_, _>>()?;
+    Ok((saved.into_iter().map(|saved| saved.id).collect(), deletions))
+}
+
+/// Reports the requests that an earlier attempt applied and that are no longer among `ids`.
+pub(super) fn warn_of_cancelled(progress: &mut RestoreProgress, ids: &BTreeSet<String>) {
+    for id in progress.deletes.difference(ids).filter(|_| !progress.finished) {
+        eprintln!(
+            "warning: delete request {id} was cancelled after this restore began; the records that were already left out stay \
+             missing, unless you restore into a new cluster"
+        );
+    }
+    progress.deletes.retain(|id| ids.contains(id));
+}
+
+/// Fails if a request was saved after the first attempt began, because some of its records may have been stored by then.
+pub(super) async fn check_none_missed(
+    store: &BackupStore,
+    manifest: &BackupManifest,
+    progress: &RestoreProgress,
+) -> Result<()> {
+    let mut missed = saved_deletes(store, manifest.cluster()).await?;
+    missed.retain(|saved| !progress.deletes.contains(&saved.id) && manifest.may_hold(&saved.id, saved.version));
+    if missed.is_empty() {
+        return Ok(());
+    }
+    bail!(
+        "the records are restored, but these delete requests were made after the restore began, so some of their records may be among \
+         them. Repeat each in this cluster with `millpond delete`, then run this command again:\n{}",
+        missed.iter().map(describe).collect::<Vec<_>>().join("\n")
+    )
+}
+
+fn describe(SavedDelete { id, request, .. }: &SavedDelete) -> String {
+    let query = request.selection().map_or_else(String::new, |selection| {
+        let only =
+            if selection.restriction.is_empty() { "" } else { " (only in the streams of its requester's token)" };
+        format!("{}{only}", selection.query)
+    });
+    format!(
+        "  {id}: tenant {}, from {} to {}: {query}",
+        request.tenant,
+        to_rfc3339(request.start),
+        to_rfc3339(request.end)
+    )
+}

@@ -1,0 +1,184 @@
+//! Delete requests in a backup store. Backups are never rewritten, so a request is saved beside them and a restore applies it.
+//!
+//! `deletes/<cluster>-<request>.json` has two lines of JSON:
+//!
+//! ```text
+//! {"millpond_delete": 1, "xxh3_128": "SUM"}      checksum of the second line, without its newline
+//! {"cluster", "id", "version", "is_final", "request": the request as the catalogue has it, with its query}
+//! ```
+//!
+//! The query often quotes the secret, so the object exists only while a backup may hold the records.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::BackupError;
+use super::manifest::hex;
+use crate::cluster::Versioned;
+use crate::deletion::{DeleteRequest, DeleteStage};
+use crate::id::{ClusterId, RaftIndex};
+use crate::query::deletion::Deletion;
+
+const VERSION: u64 = 1;
+
+/// A cluster's delete requests before a backup sealed its first shard. The default stands for a cluster that never had one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeletesAtBackup {
+    /// The entry of the metadata group that had last changed a request.
+    pub version: RaftIndex,
+    /// The requests whose records were still in segments.
+    pub pending: BTreeSet<String>,
+    /// The requests that were erased but not done. Their later versions do not mean that they are newer than the backup.
+    pub purging: BTreeSet<String>,
+}
+
+impl DeletesAtBackup {
+    #[must_use]
+    pub fn of(version: RaftIndex, requests: &[Versioned<DeleteRequest>]) -> Self {
+        let mut deletes = Self { version, ..Self::default() };
+        for Versioned { name, value, .. } in requests.iter().filter(|request| !request.value.is_done()) {
+            let ids = if value.selection().is_some() { &mut deletes.pending } else { &mut deletes.purging };
+            ids.insert(name.clone());
+        }
+        deletes
+    }
+
+    /// Returns true if the backup may hold records of a request, as of any `version` of that request.
+    #[must_use]
+    pub fn may_hold(&self, request: &str, version: RaftIndex) -> bool {
+        self.pending.contains(request) || self.version < version && !self.purging.contains(request)
+    }
+}
+
+/// The copy of a delete request in a backup store.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedDelete {
+    #[serde(with = "hex")]
+    pub cluster: u128,
+    pub id: String,
+    /// The version of `request` in the catalogue.
+    pub version: RaftIndex,
+    /// True once it cannot be cancelled. The catalogue forgets both cancelled and old requests, and this tells them apart.
+    pub is_final: bool,
+    pub request: DeleteRequest,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Header {
+    millpond_delete: u64,
+    #[serde(with = "hex")]
+    xxh3_128: u128,
+}
+
+impl SavedDelete {
+    /// Returns the name of a request's object within the backup store's `deletes/` directory.
+    #[must_use]
+    pub fn object(cluster: ClusterId, id: &str) -> String {
+        format!("{cluster}-{id}.json")
+    }
+
+    /// Returns the request's id, if `object` is one of this cluster's.
+    #[must_use]
+    pub fn id_of(cluster: ClusterId, object: &str) -> Option<&str> {
+        object.strip_prefix(&format!("{cluster}-"))?.strip_suffix(".json")
+    }
+
+    /// # Panics
+    /// Never: plain data always serializes.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let body = serde_json::to_string(self).expect("plain data serializes to JSON");
+        let header = Header { millpond_delete: VERSION, xxh3_128: xxh3_128(body.as_bytes()) };
+        format!("{}\n{body}\n", serde_json::to_string(&header).expect("plain data serializes to JSON")).into()
+    }
+
+    /// # Errors
+    /// Fails if the object is damaged, has an unsupported version or belongs to another request. The error never quotes it.
+    pub fn decode(cluster: ClusterId, id: &str, bytes: &[u8]) -> Result<Self, BackupError> {
+        let mut lines = bytes.split(|byte| *byte == b'\n');
+        let (header, body) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
+        let header: Header =
+            serde_json::from_slice(header).map_err(|_| damaged(cluster, id, "its first line is not a valid header"))?;
+        if header.millpond_delete != VERSION {
+            return Err(BackupError::Version {
+                name: name(cluster, id),
+                found: header.millpond_delete,
+                known: VERSION,
+            });
+        }
+        let saved = serde_json::from_slice(body).ok().filter(|_| header.xxh3_128 == xxh3_128(body));
+        saved
+            .filter(|saved: &Self| saved.cluster == cluster.0 && saved.id == id)
+            .ok_or_else(|| damaged(cluster, id, "it does not match its checksum or its name"))
+    }
+
+    /// Compiles the request.
+    ///
+    /// # Errors
+    /// Fails if this build cannot run its query.
+    pub fn deletion(&self) -> Result<Deletion, BackupError> {
+        let deletion =
+            self.request.selection().and_then(|selection| Deletion::of_request(&self.request, selection).ok());
+        deletion.ok_or_else(|| damaged(ClusterId(self.cluster), &self.id, "this build cannot run its query"))
+    }
+}
+
+fn name(cluster: ClusterId, id: &str) -> String {
+    format!("deletes/{}", SavedDelete::object(cluster, id))
+}
+
+fn damaged(cluster: ClusterId, id: &str, what: &str) -> BackupError {
+    BackupError::Damaged { name: name(cluster, id), what: what.to_owned() }
+}
+
+/// A change to a store's `deletes/` directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SavedDeleteChange {
+    Save(Box<SavedDelete>),
+    /// Removes the request with this id.
+    Remove(String),
+}
+
+/// Returns the changes that bring the `saved` requests up to date with the `requests` in a catalogue of this `version`.
+///
+/// `is_held` says whether a live, retired or running backup may hold a request's records. The backups must have been listed after the
+/// catalogue was read: a request that was erased by then cannot get another holder.
+pub fn reconcile(
+    cluster: ClusterId,
+    (version, requests): (RaftIndex, &[Versioned<DeleteRequest>]),
+    saved: &[SavedDelete],
+    is_held: impl Fn(&str, RaftIndex) -> bool,
+) -> Vec<SavedDeleteChange> {
+    let mut changes = Vec::new();
+    for Versioned { name, version, value } in requests.iter().filter(|request| request.value.selection().is_some()) {
+        let is_saved = saved.iter().any(|saved| saved.id == *name && saved.version >= *version);
+        if !is_saved && is_held(name, *version) {
+            let is_final = !matches!(value.stage, DeleteStage::Hidden(_));
+            let (id, version, request) = (name.clone(), *version, value.clone());
+            changes.push(SavedDeleteChange::Save(Box::new(SavedDelete {
+                cluster: cluster.0,
+                id,
+                version,
+                is_final,
+                request,
+            })));
+        }
+    }
+    // A later version was saved by a node that knows more.
+    for saved in saved.iter().filter(|saved| saved.version <= version) {
+        let listed = requests.iter().find(|request| request.name == saved.id);
+        if listed.is_some_and(|request| request.value.selection().is_some()) {
+            continue;
+        }
+        let is_cancelled = listed.is_none() && !saved.is_final;
+        if is_cancelled || !is_held(&saved.id, saved.version) {
+            changes.push(SavedDeleteChange::Remove(saved.id.clone()));
+        } else if !saved.is_final {
+            changes.push(SavedDeleteChange::Save(Box::new(SavedDelete { is_final: true, ..saved.clone() })));
+        }
+    }
+    changes
+}
