@@ -20,6 +20,9 @@ use crate::env::Env;
 use crate::ingest::{IngestAdmission, IngestStatus, RetryDetection, SubmissionContent};
 use crate::supervision::{Actor, ActorAddress, ActorError, SelfRef};
 
+/// The status of a request whose client disconnected before the response, as in nginx and Loki.
+pub const CLIENT_CLOSED_REQUEST: u16 = 499;
+
 /// Text for the audit log that a handler attaches to its HTTP response: what the request did, or why it did nothing.
 #[derive(Clone, Debug)]
 pub struct AuditDetail(pub Arc<str>);
@@ -93,6 +96,11 @@ impl AuditHandle {
         self.record(AuditEvent { request, status: response.status().as_u16(), detail });
     }
 
+    /// Returns a guard that records the request if it is dropped before [`UnansweredChange::answered`].
+    pub fn begin_change(&self, request: AuditRequest) -> UnansweredChange<'_> {
+        UnansweredChange { audit: self, request: Some(request) }
+    }
+
     fn record(&self, outcome: AuditEvent) {
         if self.waiting.fetch_add(1, Ordering::Relaxed) >= limits::AUDIT_WAITING_MAX {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
@@ -100,6 +108,28 @@ impl AuditHandle {
         }
         // If the audit actor is restarting, this event is lost, along with any events that it had not stored yet.
         let _ = self.writer.cast(AuditMessage::Event(self.env.clock.now(), outcome));
+    }
+}
+
+/// A request that may change the cluster. A client that disconnects cancels its handler, and must not avoid the audit log that way.
+#[derive(Debug)]
+pub struct UnansweredChange<'a> {
+    audit: &'a AuditHandle,
+    request: Option<AuditRequest>,
+}
+
+impl UnansweredChange<'_> {
+    pub fn answered(mut self) {
+        self.request = None;
+    }
+}
+
+impl Drop for UnansweredChange<'_> {
+    fn drop(&mut self) {
+        if let Some(request) = self.request.take() {
+            let detail = "the client disconnected, and the change may have been made".to_owned();
+            self.audit.record(AuditEvent { request, status: CLIENT_CLOSED_REQUEST, detail });
+        }
     }
 }
 
@@ -212,7 +242,11 @@ impl AuditWriterState {
         let from = from.map_or_else(|| "unknown".to_owned(), |from| from.to_string());
         let known = if who.is_empty() { "somebody" } else { who };
         let refused = *status >= 400;
-        let outcome = if refused { "was refused" } else { "was done" };
+        let outcome = match *status {
+            CLIENT_CLOSED_REQUEST => "was abandoned",
+            _ if refused => "was refused",
+            _ => "was done",
+        };
         let detail = if detail.is_empty() { String::new() } else { format!(": {detail}") };
         let record = json!({
             "ts": at.to_string(),

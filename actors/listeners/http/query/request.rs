@@ -17,6 +17,7 @@ use millpond::retention::HiddenRecordsFilter;
 use tokio::time::Instant;
 
 use super::streaming;
+use crate::audit::CLIENT_CLOSED_REQUEST;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::auth::caller_identity;
 use crate::listeners::http::common::headers::tenant_header;
@@ -174,8 +175,6 @@ struct QueryMetricsGuard<'a> {
     began: Instant,
     status: u16,
 }
-
-const CLIENT_CLOSED_REQUEST: u16 = 499;
 
 impl Drop for QueryMetricsGuard<'_> {
     fn drop(&mut self) {

@@ -146,6 +146,8 @@ impl HttpService {
         }
         let mut request = Request::from_parts(parts, credentials.limit_request(body));
         let name = Arc::clone(&principal.name);
+        let audited = saved_head.as_ref().filter(|_| changes);
+        let change = audited.map(|parts| audit.begin_change(self.audit_request(parts, connection, &name)));
         let response = match route.filter(|route| !self.is_reserved || route.class() == RouteTrafficKind::Admin) {
             Some(route) if route.class() == RouteTrafficKind::Ingest => self.dispatch(route, request, principal).await,
             route => {
@@ -157,6 +159,9 @@ impl HttpService {
                 if changes { response.await } else { while_valid(&credentials, response).await }
             }
         };
+        if let Some(change) = change {
+            change.answered();
+        }
         let Some(parts) = saved_head else { return response };
         if let Some(error) = credentials.failure() {
             return self.deny(route, &parts, connection, &name, error);

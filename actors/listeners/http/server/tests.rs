@@ -1,21 +1,32 @@
-//! Tests of routing against the route table of a real node.
+//! Tests of routing and auditing against a real node.
 
+use std::time::Duration;
+
+use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::Request;
 use axum::http::Method;
+use futures_util::{FutureExt as _, stream};
 use millpond::cluster::BuildVersions;
 use millpond::config::Config;
+use tempfile::TempDir;
+use tokio::time::{interval, timeout};
 
 use super::paths::{audited_path, canonical, rewrite};
 use crate::boot::boot;
-use crate::listeners::http::auth::DATADOG_KEY_HEADER;
+use crate::listeners::http::auth::{ConnectionInfo, DATADOG_KEY_HEADER};
 use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes};
 
-async fn node_routes() -> Routes {
-    let (dir, mut config) = (tempfile::tempdir().unwrap(), Config::single());
+fn config_in(dir: &TempDir) -> Config {
+    let mut config = Config::single();
     config.node.data = dir.path().to_str().unwrap().to_owned();
     config.node.http = "127.0.0.1:0".parse().unwrap();
     config.node.peer = None;
-    let node = boot(config, BuildVersions::default()).await.unwrap();
+    config
+}
+
+async fn node_routes() -> Routes {
+    let dir = tempfile::tempdir().unwrap();
+    let node = boot(config_in(&dir), BuildVersions::default()).await.unwrap();
     let routes = node.http().routes().clone();
     node.stop("the test has the route table").await;
     routes
@@ -97,4 +108,31 @@ async fn a_key_moves_from_the_path_to_the_header_and_the_query_stays() {
         assert_eq!(parts.uri, rewritten);
         assert_eq!(parts.headers[DATADOG_KEY_HEADER], key);
     }
+}
+
+#[tokio::test]
+async fn a_change_is_audited_even_if_its_client_disconnects() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = config_in(&dir);
+    config.node.authentication = true;
+    config.cluster.certificates = vec![toml::from_str("name = 'ops'\nroles = ['read', 'delete', 'operate']").unwrap()];
+    let node = boot(config, BuildVersions::default()).await.unwrap();
+    let connection = ConnectionInfo { address: None, names: vec!["ops".to_owned()] };
+    let endless = Body::from_stream(stream::pending::<std::io::Result<Bytes>>());
+    let delete = Request::post("/loki/api/v1/delete").header("content-type", "application/x-www-form-urlencoded");
+    assert!(node.http().serve(delete.body(endless).unwrap(), &connection).now_or_never().is_none());
+    let audited = async {
+        let mut poll = interval(Duration::from_millis(100));
+        loop {
+            let search = Request::get("/api/v1/search?format=text").header("x-scope-orgid", "audit");
+            let response = node.http().serve(search.body(Body::empty()).unwrap(), &connection).await;
+            let text = to_bytes(response.into_body(), usize::MAX).await.unwrap();
+            if String::from_utf8_lossy(&text).contains("POST /loki/api/v1/delete was abandoned") {
+                break;
+            }
+            poll.tick().await;
+        }
+    };
+    timeout(Duration::from_secs(60), audited).await.unwrap();
+    node.stop("the test is over").await;
 }
