@@ -48,7 +48,13 @@ impl RangeArgs {
     }
 
     /// Like [`Self::bounds`], but the end is inclusive and no later than now. A `--to` that names an instant is part of the range.
+    ///
+    /// A day needs `--to`, because guessing would delete either too much or too little.
     pub(super) fn inclusive_past(&self) -> Result<(i64, i64), clap::Error> {
+        if self.to.is_none() && matches!(self.from, Some(TimeInput::Day { .. })) {
+            let what = "--from names a day: add `--to now` for everything since, or `--to` with the same day for only that day\n";
+            return Err(clap::Error::raw(ErrorKind::MissingRequiredArgument, what));
+        }
         let (from, to) = self.bounds()?;
         let is_instant = matches!(self.to, Some(TimeInput::Instant(_) | TimeInput::TimeOfDay(..)));
         let last = if is_instant { to } else { to - 1 }.min(now());
@@ -128,6 +134,8 @@ mod tests {
         assert_eq!(range(TimeInput::Instant(9)).unwrap(), (5, 9));
         assert_eq!(range(TimeInput::Day { start: 10, end: 20 }).unwrap(), (5, 19));
         assert!(range(TimeInput::Instant(i64::MAX)).unwrap().1 <= now());
+        let day = RangeArgs { since: None, from: Some(TimeInput::Day { start: 10, end: 20 }), to: None };
+        assert!(day.inclusive_past().unwrap_err().to_string().contains("--to now"));
     }
 
     #[test]

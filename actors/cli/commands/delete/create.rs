@@ -28,6 +28,10 @@ const EXAMPLES: &str = "5";
 #[command(mut_arg("since", |since| since.required_unless_present("from").help(
     "Length of the time range, counted back from --to: 90s, 15m, 1h30m, 2d. Or its start, as for --from. One of the two is required"
 )))]
+#[command(mut_arg("from", |from| from.help(
+    "Start of the range, instead of --since: now-1h, yesterday, '2026-11-21 21:30', RFC 3339, or Unix time. Local times are in TZ. \
+     A day needs --to"
+)))]
 #[command(mut_arg("to", |to| to.help("End of the range, which is included, in the same formats as --from. Defaults to now")))]
 #[command(mut_arg("tenant", |tenant| tenant.help("Tenant to delete from. Can also be set with MILLPOND_TENANT")))]
 pub(super) struct CreateArgs {

@@ -194,15 +194,13 @@ async fn print_response(client: &mut FailoverClient, args: &Args, range: (i64, i
         text.extend_from_slice(&body);
         writeln!(text)?;
     } else {
-        let QueryResponseBody { data, partial } = envelope.context("unexpected response from the node")?;
+        let QueryResponseBody { data, warnings } = envelope.context("unexpected response from the node")?;
         if args.explain {
             response::decode_explain(&body)?.write(&mut text, screen.paint)?;
         } else {
             write(&mut text, args, &screen, range, data)?;
         }
-        if partial {
-            records::report_partial();
-        }
+        records::report_partial(&warnings);
     }
     if !found && !args.explain {
         screen.report_empty_result();

@@ -14,7 +14,7 @@ use crate::commands::selector;
 pub(super) struct QueryResponseBody {
     pub(super) data: QueryResponseData,
     #[serde(default)]
-    pub(super) partial: bool,
+    pub(super) warnings: Vec<String>,
 }
 
 #[derive(Deserialize)]

@@ -67,9 +67,7 @@ pub(super) async fn print(
     if let Some(note) = formatter.tenant_note() {
         eprintln!("note: {note}");
     }
-    if pages.is_partial() {
-        report_partial();
-    }
+    report_partial(pages.warnings());
     if pages.is_cut() {
         report_cut(printed, args.direction, "more match");
     } else if printed == 0 {
@@ -122,6 +120,9 @@ pub(super) fn report_cut(printed: u64, direction: Direction, rest: &str) {
     );
 }
 
-pub(super) fn report_partial() {
-    eprintln!("partial result: a shard did not respond");
+/// Prints the warnings of a response, each of which names a missing shard and the cause.
+pub(super) fn report_partial<'w>(warnings: impl IntoIterator<Item = &'w String>) {
+    for warning in warnings {
+        eprintln!("{warning}");
+    }
 }

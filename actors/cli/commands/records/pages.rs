@@ -1,5 +1,6 @@
 //! Reads a result from `/api/v1/search` page by page. A cursor is valid on every node, so each page can come from any of them.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use anyhow::{Context as _, Error, Result, anyhow};
@@ -122,9 +123,9 @@ pub(crate) struct Page {
     /// The texts that a plain search looked for.
     #[serde(default)]
     pub(crate) highlight: Vec<String>,
-    /// Whether a shard was unavailable.
+    /// The shards that were unavailable, with the causes.
     #[serde(default)]
-    partial: bool,
+    warnings: Vec<String>,
 }
 
 /// The progress through a result.
@@ -132,19 +133,19 @@ pub(crate) struct Pages {
     request: PageRequest,
     read: u64,
     has_more: bool,
-    is_partial: bool,
+    warnings: BTreeSet<String>,
 }
 
 impl Pages {
     pub(crate) fn new(request: PageRequest) -> Self {
-        Self { request, read: 0, has_more: true, is_partial: false }
+        Self { request, read: 0, has_more: true, warnings: BTreeSet::new() }
     }
 
     /// Returns the next page, or `None` at the end of the result or at the limit.
     pub(crate) async fn next(&mut self, client: &mut FailoverClient) -> Result<Option<Page>> {
         let Some(raw) = self.next_raw(client, &[]).await? else { return Ok(None) };
         let page: Page = serde_json::from_slice(&raw.body).context("unexpected response from the node")?;
-        self.is_partial |= page.partial;
+        self.warnings.extend(page.warnings.iter().cloned());
         Ok(Some(page))
     }
 
@@ -193,9 +194,9 @@ impl Pages {
         self.has_more && self.read >= self.request.limit
     }
 
-    /// Returns true if a page lacked a shard.
-    pub(super) fn is_partial(&self) -> bool {
-        self.is_partial
+    /// Returns the shards that a page lacked, with the causes.
+    pub(super) fn warnings(&self) -> &BTreeSet<String> {
+        &self.warnings
     }
 }
 
