@@ -20,6 +20,8 @@ mod retries;
 mod search;
 #[path = "released/tenant_label.rs"]
 mod tenant_label;
+#[path = "released/tier.rs"]
+mod tier;
 
 use std::path::Path;
 use std::sync::Arc;

@@ -79,28 +79,36 @@ impl Release {
 
     /// Extracts one of the release's archives into a directory.
     pub fn extract(&self, archive: &str, into: &Path) {
-        let mut tar = Command::new("tar").args(["xf", "-", "-C"]).arg(into).stdin(Stdio::piped()).spawn().unwrap();
-        let mut archive = decompress(&fixtures().join(self.commit).join(archive));
-        io::copy(&mut archive, tar.stdin.as_mut().unwrap()).unwrap();
-        assert!(tar.wait().unwrap().success());
+        extract(&fixtures().join(self.commit).join(archive), into);
     }
 
-    /// Prepares node 1 with a copy of the release's data directory and configuration, on free ports. [`TestCluster::switch_to`] starts it with
-    /// any build.
+    /// Prepares node 1 with a copy of the release's data directory.
     pub fn prepare_node(&self) -> TestCluster {
-        let mut world = TestCluster::prepare_single(2);
-        let directory = world.dir.path().to_owned();
-        let free = settings::load(Some(&directory.join("node-1.toml")), |_| {}).unwrap().cluster.nodes.remove(0);
-        self.extract("folder.tar.zst", &directory);
-        let read = |name: &str| fs::read_to_string(directory.join(name)).unwrap();
-        let cluster = read("cluster.toml").replace("127.0.0.1:3999", &free.http.to_string());
-        fs::write(directory.join("cluster.toml"), cluster.replace("127.0.0.1:3998", &free.peer.to_string())).unwrap();
-        let data = &world.cluster.node(1).data;
-        fs::rename(directory.join("data"), data).unwrap();
-        let node = read("node.toml").replace("\"data\"", &format!("\"{}\"", data.display()));
-        fs::write(directory.join("node-1.toml"), node).unwrap();
-        world
+        prepare_node(&fixtures().join(self.commit).join("folder.tar.zst"))
     }
+}
+
+fn extract(archive: &Path, into: &Path) {
+    let mut tar = Command::new("tar").args(["xf", "-", "-C"]).arg(into).stdin(Stdio::piped()).spawn().unwrap();
+    io::copy(&mut decompress(archive), tar.stdin.as_mut().unwrap()).unwrap();
+    assert!(tar.wait().unwrap().success());
+}
+
+/// Prepares node 1 with the data directory and configuration in `archive`, on free ports. [`TestCluster::switch_to`] starts it with any
+/// build.
+pub fn prepare_node(archive: &Path) -> TestCluster {
+    let mut world = TestCluster::prepare_single(2);
+    let directory = world.dir.path().to_owned();
+    let free = settings::load(Some(&directory.join("node-1.toml")), |_| {}).unwrap().cluster.nodes.remove(0);
+    extract(archive, &directory);
+    let read = |name: &str| fs::read_to_string(directory.join(name)).unwrap();
+    let cluster = read("cluster.toml").replace("127.0.0.1:3999", &free.http.to_string());
+    fs::write(directory.join("cluster.toml"), cluster.replace("127.0.0.1:3998", &free.peer.to_string())).unwrap();
+    let data = &world.cluster.node(1).data;
+    fs::rename(directory.join("data"), data).unwrap();
+    let node = read("node.toml").replace("\"data\"", &format!("\"{}\"", data.display()));
+    fs::write(directory.join("node-1.toml"), node).unwrap();
+    world
 }
 
 /// Unpacks the binaries into the build directory, and returns their directory.
