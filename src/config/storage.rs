@@ -56,9 +56,15 @@ impl Default for DeleteSettings {
 
 impl DeleteSettings {
     pub(super) fn checked(self, file: &str) -> Result<Self, ConfigError> {
-        let (grace, most) = (millis(self.grace.0), millis(limits::DELETE_DELAY_MAX));
-        check_range(file, "deletes.grace (ms)", grace, 0, most - 1)?;
-        check_range(file, "deletes.deadline (ms)", millis(self.deadline.0), grace + 1, most)?;
+        let (deadline, least) = (millis(self.deadline.0), millis(limits::MAINTENANCE_INTERVAL));
+        check_range(file, "deletes.deadline (ms)", deadline, least, millis(limits::DELETE_DELAY_MAX))?;
+        check_range(
+            file,
+            "deletes.grace (ms), which must be below deletes.deadline,",
+            millis(self.grace.0),
+            0,
+            deadline - 1,
+        )?;
         Ok(self)
     }
 }

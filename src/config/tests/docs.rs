@@ -20,6 +20,7 @@ nodes = [
 ]
 retention = { rules = [{ selector = '{a="b"}', age = "1d" }] }
 backup = { url = "s3://b" }
+tier = { url = "s3://t" }
 issuers = [{ issuer = "https://a", audience = "b", grants = [{ roles = ["read"] }] }]
 certificates = [{ name = "a", roles = ["read"] }]
 "#;
