@@ -135,7 +135,7 @@ pub enum PurgeDelay {
     /// The newest snapshot is outdated, and no seal may be coming.
     #[error("waiting for a new snapshot")]
     NeedsSnapshot,
-    #[error("a backup or another node is reading its files")]
+    #[error("a backup or another node is reading its files, or did in the last two minutes")]
     Leased,
     #[error("{0} is not in its snapshot; if this lasts, restart the node")]
     Unlisted(String),

@@ -34,6 +34,8 @@ struct LedShard {
     sweep_at: Instant,
     /// The tier as of the last sweep, with the bundles that were added since. If one of them is gone, its objects are orphans.
     swept: Vec<TierEntry>,
+    /// Whether the last sweep found none of the listed objects, as in an empty mount point.
+    is_store_empty: bool,
 }
 
 fn tier_of(view: &ShardView) -> Vec<TierEntry> {
@@ -83,7 +85,13 @@ impl Tierer {
     /// Sweeps the shard and tiers its next bundle, if they are due. Returns true if it tiered one.
     async fn maintain(&mut self, worker: &Worker, shard: ShardId, purging: RaftIndex) -> bool {
         let (now, context) = (Instant::now(), worker.context());
-        let new = || LedShard { backoff: Backoff::default(), newest: (None, now), sweep_at: now, swept: Vec::new() };
+        let new = || LedShard {
+            backoff: Backoff::default(),
+            newest: (None, now),
+            sweep_at: now,
+            swept: Vec::new(),
+            is_store_empty: false,
+        };
         let led = self.shards.entry(shard).or_insert_with(new);
         let Ok(view) = worker.view(shard).await else { return false };
         let newest = view.segments.last().map(|entry| entry.meta().to);
@@ -167,6 +175,11 @@ impl LedShard {
         let Some(policy) = policy.filter(|policy| !next_entries(worker, view, policy).is_empty()) else {
             return Ok(false);
         };
+        if self.is_store_empty && !policy.is_disk_filling {
+            return Err(Setback::failed(
+                "the store has none of the shard's objects, so it may be the wrong one; mount the right one, or run `millpond tier repair`",
+            ));
+        }
         let _permit = worker.permit().await;
         let (term, view) = worker.leader_view(shard).await?;
         let (entries, began) = (next_entries(worker, &view, &policy), Instant::now());
@@ -192,7 +205,9 @@ impl LedShard {
         let permit = worker.permit().await;
         let (term, view) = worker.leader_view(shard).await?;
         let tier = tier_of(&view);
-        let audit = tier::audit(&tier, term, store.list(shard).await?);
+        let objects = store.list(shard).await?;
+        let is_empty = objects.is_empty();
+        let audit = tier::audit(&tier, term, objects);
         drop(permit);
         for orphan in &audit.orphans {
             store.delete(shard, orphan).await?;
@@ -208,6 +223,7 @@ impl LedShard {
             tracing::error!(name: "tier_objects_missing", %shard, bundle = entry.dir(), objects, "the tier lacks objects; restore them with `millpond tier repair`");
         }
         worker.storage.progress.lock().tiers.entry(shard).or_default().missing_objects = missing;
+        self.is_store_empty = is_empty && missing > 0;
         let interval = if missing == 0 { limits::TIER_SWEEP_INTERVAL } else { limits::TIER_SWEEP_INTERVAL_DAMAGED };
         (self.swept, self.sweep_at) = (tier, Instant::now() + interval);
         Ok(())

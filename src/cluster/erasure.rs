@@ -103,7 +103,10 @@ impl ClusterState {
             let checked = replicas.iter().find(|(_, replica)| replica.tier_erased >= version);
             let is_known = |tier| replicas.iter().all(|(_, replica)| replica.tier == tier);
             progress.step(checked.is_some_and(|(_, checked)| is_known(checked.tier)), || {
-                format!("{shard}: {}", reason(&replicas, "its leader has yet to finish"))
+                // The reason of a replica that has not finished is listed above.
+                let erased: Vec<_> =
+                    replicas.iter().copied().filter(|(_, replica)| replica.erased >= version).collect();
+                format!("{shard}: {}", reason(&erased, "its leader has yet to finish"))
             });
         }
         progress
