@@ -231,7 +231,11 @@ async fn a_dry_run_counts_exactly_what_the_command_deletes() {
     };
     let dry_run = world.run(&arguments(&["--dry-run"])).await;
     assert!(dry_run.starts_with("would delete 3 records of tenant") && dry_run.contains(lines[4]), "{dry_run}");
-    assert!(world.run_failing(&arguments(&[])).await.contains("pass --yes"));
+    let refused = world.run_failing(&arguments(&[])).await;
+    assert!(
+        refused.contains("pass --yes") && refused.contains("leaves 1 matching record of other tenants"),
+        "{refused}"
+    );
     assert_eq!(world.query(1, API).await.len(), 8);
 
     let created: Value = serde_json::from_str(&world.run(&arguments(&["--yes", "--json"])).await).unwrap();

@@ -7,7 +7,13 @@
 use serde::{Deserialize, Serialize};
 
 use crate::id::RaftIndex;
+use crate::limits::TIMESTAMP_AHEAD_MAX;
 use crate::matcher::Matcher;
+
+/// Returns the newest timestamp that a stored record can have. A request without an end covers it, because senders' clocks may be ahead.
+pub fn newest_timestamp(now: i64) -> i64 {
+    now.saturating_add(i64::try_from(TIMESTAMP_AHEAD_MAX.as_nanos()).unwrap_or(i64::MAX))
+}
 
 /// The records that a request deletes. It often quotes the secret to be deleted, so it is not kept longer than they are.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::error::ErrorKind;
+use millpond::deletion::newest_timestamp;
 use millpond_actors::timestamp;
 
 use super::now;
@@ -47,17 +48,22 @@ impl RangeArgs {
         Err(clap::Error::raw(ErrorKind::ValueValidation, what))
     }
 
-    /// Like [`Self::bounds`], but the end is inclusive and no later than now. A `--to` that names an instant is part of the range.
+    /// Like [`Self::bounds`], but the end is inclusive, and at most and by default the newest timestamp that a record can have. A `--to`
+    /// that names an instant is part of the range.
     ///
     /// A day needs `--to`, because guessing would delete either too much or too little.
-    pub(super) fn inclusive_past(&self) -> Result<(i64, i64), clap::Error> {
+    pub(super) fn inclusive_stored(&self) -> Result<(i64, i64), clap::Error> {
         if self.to.is_none() && matches!(self.from, Some(TimeInput::Day { .. })) {
-            let what = "--from names a day: add `--to now` for everything since, or `--to` with the same day for only that day\n";
+            let what = "--from names a day: use --since instead for everything since then, or add --to with the same day for only that day\n";
             return Err(clap::Error::raw(ErrorKind::MissingRequiredArgument, what));
         }
         let (from, to) = self.bounds()?;
-        let is_instant = matches!(self.to, Some(TimeInput::Instant(_) | TimeInput::TimeOfDay(..)));
-        let last = if is_instant { to } else { to - 1 }.min(now());
+        let newest = newest_timestamp(now());
+        let last = match self.to {
+            Some(TimeInput::Instant(_) | TimeInput::TimeOfDay(..)) => to.min(newest),
+            Some(TimeInput::Day { .. }) => (to - 1).min(newest),
+            None => newest,
+        };
         if from <= last {
             return Ok((from, last));
         }
@@ -130,12 +136,12 @@ mod tests {
 
     #[test]
     fn an_inclusive_range_has_its_last_instant_but_not_the_next_day_or_the_future() {
-        let range = |to| RangeArgs { since: None, from: Some(TimeInput::Instant(5)), to: Some(to) }.inclusive_past();
+        let range = |to| RangeArgs { since: None, from: Some(TimeInput::Instant(5)), to: Some(to) }.inclusive_stored();
         assert_eq!(range(TimeInput::Instant(9)).unwrap(), (5, 9));
         assert_eq!(range(TimeInput::Day { start: 10, end: 20 }).unwrap(), (5, 19));
-        assert!(range(TimeInput::Instant(i64::MAX)).unwrap().1 <= now());
+        assert!(range(TimeInput::Instant(i64::MAX)).unwrap().1 <= newest_timestamp(now()));
         let day = RangeArgs { since: None, from: Some(TimeInput::Day { start: 10, end: 20 }), to: None };
-        assert!(day.inclusive_past().unwrap_err().to_string().contains("--to now"));
+        assert!(day.inclusive_stored().unwrap_err().to_string().contains("--since"));
     }
 
     #[test]

@@ -32,7 +32,10 @@ const EXAMPLES: &str = "5";
     "Start of the range, instead of --since: now-1h, yesterday, '2026-11-21 21:30', RFC 3339, or Unix time. Local times are in TZ. \
      A day needs --to"
 )))]
-#[command(mut_arg("to", |to| to.help("End of the range, which is included, in the same formats as --from. Defaults to now")))]
+#[command(mut_arg("to", |to| to.help(
+    "End of the range, which is included, in the same formats as --from. Defaults to ten minutes from now, to cover senders whose \
+     clocks are ahead"
+)))]
 #[command(mut_arg("tenant", |tenant| tenant.help("Tenant to delete from. Can also be set with MILLPOND_TENANT")))]
 pub(super) struct CreateArgs {
     /// LogQL log query that returns the records to delete
@@ -61,7 +64,7 @@ struct Selection<'a> {
 }
 
 pub(super) async fn run(args: &CreateArgs) -> Result<()> {
-    let (start, end) = args.range.inclusive_past().unwrap_or_else(|error| error.exit());
+    let (start, end) = args.range.inclusive_stored().unwrap_or_else(|error| error.exit());
     let selection = Selection { query: args.query.as_deref().unwrap_or_default(), start, end };
     selection.check()?;
     let mut client = DeleteClient::new(&args.nodes)?;
@@ -69,13 +72,15 @@ pub(super) async fn run(args: &CreateArgs) -> Result<()> {
     // A query without a tenant reads all tenants, but a request deletes from one, so the count must name that one.
     let tenant = caller.write_tenant(client.tenant.as_deref())?.to_owned();
     let scope = format!("of tenant {tenant} from {} to {}", to_rfc3339(start), to_rfc3339(end));
+    let reads_all = client.tenant.is_none() && caller.grant.tenants.is_empty();
+    let in_all = if reads_all { selection.count(&client).await.ok() } else { None };
     client.tenant = Some(tenant);
+    let count = selection.count(&client).await.inspect(|count| note_other_tenants(in_all, *count));
     if args.dry_run {
-        return dry_run(&client, &selection, &scope, args.json).await;
+        return dry_run(&client, &selection, count.context("cannot count the records")?, &scope, args.json).await;
     }
     caller.authorize(AccessOperation::Use(Role::Delete))?;
     // Deleting does not depend on reading, and may be urgent while the tier is down.
-    let count = selection.count(&client).await;
     let count = count.inspect_err(|why| eprintln!("note: nothing was counted: {}", format_error_chain(why))).ok();
     let records = count.map_or_else(|| "all matching records".to_owned(), |count| pluralize(count, "records"));
     ensure!(
@@ -102,8 +107,15 @@ async fn caller(client: &DeleteClient) -> Result<Principal> {
     Ok(Principal { name: name.into(), grant: AccessGrant { roles, tenants, matchers: Vec::new() }, expires: None })
 }
 
-async fn dry_run(client: &DeleteClient, selection: &Selection<'_>, scope: &str, json: bool) -> Result<()> {
-    let count = selection.count(client).await.context("cannot count the records")?;
+/// Says how many matching records a query would show but the request leaves. `in_all` is the count over all tenants, if none was named.
+fn note_other_tenants(in_all: Option<u64>, count: u64) {
+    if let Some(all) = in_all.filter(|all| *all > count) {
+        let records = pluralize(all - count, "matching records");
+        eprintln!("note: this leaves {records} of other tenants; repeat it with --tenant for each of them");
+    }
+}
+
+async fn dry_run(client: &DeleteClient, selection: &Selection<'_>, count: u64, scope: &str, json: bool) -> Result<()> {
     let examples = selection.examples(client).await?;
     if json {
         return Ok(say!("{}", json!({ "records": count, "tenant": client.tenant, "examples": examples }))?);

@@ -9,6 +9,7 @@ use axum::body::HttpBody as _;
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
+use millpond::deletion::newest_timestamp;
 use millpond::limits;
 use millpond::time::{parse_rfc3339, to_rfc3339};
 use millpond_api::deletes::DELETE_ID_HEADER;
@@ -115,9 +116,10 @@ fn time_range(params: &RequestParams, now: i64) -> Result<(i64, i64), RequestErr
         params.get(name).map(|text| parse_time(text).ok_or_else(|| RequestError::bad_request(invalid()))).transpose()
     };
     let start = time("start")?.ok_or_else(|| RequestError::bad_request("`start` is required"))?;
-    let end = time("end")?.unwrap_or(now);
-    // A client that sends its own current time may be slightly ahead.
-    if i128::from(end) - i128::from(now) > limits::CLOCK_SKEW_WARNING.as_nanos().cast_signed() {
+    let newest = newest_timestamp(now);
+    let end = time("end")?.unwrap_or(newest);
+    // The client's clock may be slightly ahead.
+    if i128::from(end) - i128::from(newest) > limits::CLOCK_SKEW_WARNING.as_nanos().cast_signed() {
         return Err(RequestError::bad_request("`end` is in the future, but only stored records can be deleted"));
     }
     if start > end {
@@ -145,8 +147,8 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_in_seconds_or_rfc_3339_and_ends_now_by_default() {
-        assert_eq!(range("start=0000000000"), Ok((0, NOW)));
+    fn a_range_is_in_seconds_or_rfc_3339_and_ends_with_the_newest_possible_record_by_default() {
+        assert_eq!(range("start=0000000000"), Ok((0, NOW + 600 * SECOND)));
         assert_eq!(range("start=1970-01-01T00:00:00.000000007Z&end=1700000000"), Ok((7, 1_700_000_000 * SECOND)));
     }
 
