@@ -230,3 +230,53 @@ async fn erased_records_are_in_no_new_backup_and_return_through_neither_a_restor
     let (restored, text) = source.restore(&new).await;
     assert!(restored == kept && text.contains("left out 40 records"), "{text}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_delete_in_a_restored_cluster_reaches_the_backup_that_it_was_restored_from() {
+    let mut source = Source::start(1, "1h").await;
+    let (original, (old, _)) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
+    let backups = url(&source.path("backups"));
+    source.world = TestCluster::prepare_single(3);
+    source.world.start_all().await;
+    run_ok(&["restore", "--from", &backups, "--to", &source.world.url(1)], &[]).await;
+    source.back_up(1, "backups").await;
+    let id = source.delete_marked().await;
+    source.wait_for_saved_requests(1).await;
+    let request = source.wait_for_request("the backups are checked", |request| request.backups.is_some()).await;
+    assert!(request.backups.unwrap().contains(&format!("{backups}/{old}")));
+
+    for (choice, expected) in [("apply", unmarked(&original)), ("ignore", original)] {
+        let mut target = TestCluster::prepare_single(2);
+        target.start_all().await;
+        let restore =
+            ["restore", "--from", &backups, "--backup", &old, "--to", &target.url(1), "--later-deletes", choice];
+        let refused = run_failing(&restore[..7], &[]).await;
+        assert!(refused.contains("--later-deletes") && refused.contains(&id), "{refused}");
+        run_ok(&restore, &[]).await;
+        assert_eq!(records_of(&target, "api").await, expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_is_uploaded_to_an_emptied_tier_and_backups_go_on_once_its_bundles_have_expired() {
+    let mut source = Source::start(1, "1h").await;
+    let (file, tier) = (source.world.dir.path().join("cluster.toml"), source.path("tier"));
+    let settings = fs::read_to_string(&file).unwrap();
+    source.world.cluster.node(1).terminate(WAIT_TIMEOUT).await.unwrap();
+    fs::remove_dir_all(&tier).unwrap();
+    fs::create_dir(&tier).unwrap();
+    fs::write(&file, settings.replace("after = \"1d\"", "after = \"1s\"")).unwrap();
+    source.world.start_node(1).await;
+    wait_until("the status names the cause", WAIT_TIMEOUT, async || {
+        let status = source.world.run(&["status", "--node", &source.world.url(1)]).await;
+        if status.contains("may be the wrong one") { Ok(()) } else { Err(status) }
+    })
+    .await;
+    assert_eq!(files(&tier, ""), [""; 0].map(PathBuf::from));
+
+    source.world.cluster.node(1).terminate(WAIT_TIMEOUT).await.unwrap();
+    fs::write(&file, settings + "\n[retention]\nage = \"2d\"\n").unwrap();
+    source.world.start_node(1).await;
+    source.back_up(1, "backups").await;
+    assert!(run_ok(&["backup", "verify", &url(&source.path("backups"))], &[]).await.contains("40 records"));
+}

@@ -4,7 +4,7 @@
 //! announces itself there before it seals a shard. The coordinator looks at the stores after the records are erased. So either it sees the
 //! backup, or the backup cannot have the records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
@@ -128,7 +128,8 @@ pub(super) async fn update(
     // The order matters: a backup that moves from one directory to the next is seen in at least one of them.
     let mut running = store.announced(now).await?;
     running.retain(|_, age| *age <= limits::BACKUP_SAFETY);
-    let mut backups = read_all(cluster, running.into_keys(), |id| async move { store.announcement(&id).await }).await?;
+    let announcement = |id: String| async move { store.announcement(&id).await };
+    let mut backups = read_all((cluster, &BTreeSet::new()), running.into_keys(), announcement).await?;
     backups.extend(finished_backups(store, cluster).await?);
     let is_held = |id: &str, version| backups.values().any(|backup| backup.may_hold(id, version));
     for change in reconcile(cluster, catalogue, &saved, is_held) {
@@ -140,20 +141,21 @@ pub(super) async fn update(
     Ok(())
 }
 
-/// Returns what each live and retired backup of a cluster knew of delete requests.
+/// Returns what each live and retired backup of a cluster, or of one that it was restored from, knew of its delete requests.
 async fn finished_backups(
     store: &BackupStore,
     cluster: ClusterId,
 ) -> Result<BTreeMap<String, DeletesAtBackup>, BackupStoreError> {
-    let mut backups = read_all(cluster, store.backups().await?, |id| async move { store.manifest(&id).await }).await?;
+    let clusters = (cluster, &store.lineage().await?.ancestors(cluster));
+    let mut backups = read_all(clusters, store.backups().await?, |id| async move { store.manifest(&id).await }).await?;
     let retired = store.retired(0).await?.into_keys();
-    backups.extend(read_all(cluster, retired, |id| async move { store.retired_manifest(&id).await }).await?);
+    backups.extend(read_all(clusters, retired, |id| async move { store.retired_manifest(&id).await }).await?);
     Ok(backups)
 }
 
-/// Reads manifests, and skips those of other clusters. An unreadable one may hold any record.
+/// Reads manifests, and skips those of unrelated clusters. An ancestor's backup or an unreadable one may hold any record.
 async fn read_all<F: Future<Output = Result<BackupManifest, BackupStoreError>>>(
-    cluster: ClusterId,
+    (cluster, ancestors): (ClusterId, &BTreeSet<ClusterId>),
     ids: impl IntoIterator<Item = String>,
     read: impl Fn(String) -> F,
 ) -> Result<BTreeMap<String, DeletesAtBackup>, BackupStoreError> {
@@ -162,6 +164,7 @@ async fn read_all<F: Future<Output = Result<BackupManifest, BackupStoreError>>>(
         async move {
             match manifest.await {
                 Ok(manifest) if manifest.cluster() == cluster => Ok(Some((id, manifest.deletes.unwrap_or_default()))),
+                Ok(manifest) if ancestors.contains(&manifest.cluster()) => Ok(Some((id, DeletesAtBackup::default()))),
                 Ok(_) | Err(BackupStoreError::Missing { .. }) => Ok(None),
                 Err(BackupStoreError::Content { .. }) => Ok(Some((id, DeletesAtBackup::default()))),
                 Err(error) => Err(error),

@@ -88,7 +88,9 @@ pub async fn seal_and_lease(
     let request =
         ManifestRequest { shard, keep: true, scope: ManifestScope { from: first, ..ManifestScope::for_backup() } };
     let manifest = source::load_manifest_page(context, from, request).await?;
-    let tier = tier_at(context, shard, manifest.position).await?;
+    let mut tier = tier_at(context, shard, manifest.position).await?;
+    // The snapshot may also list bundles that have expired since, and whose objects are gone.
+    tier.bundles.retain(|entry| entry.bundle.span.to >= first);
     // A shard has tiered bundles only at cluster version 7, even if this node has not learned of that yet.
     let is_understood = context.state.cluster().version() >= ClusterVersion::TIERING || !tier.bundles.is_empty();
     let tier = is_understood.then(|| ShardTier { first: first.max(tier.first), ..tier });

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
 use millpond::backup::{
-    BackupAccess, BackupError, BackupListEntry, BackupManifest, BackupSegmentEntry, RestoreProgress, SavedDelete,
-    SegmentPage, StoredObject, manifest_id,
+    BackupAccess, BackupError, BackupListEntry, BackupManifest, BackupSegmentEntry, Lineage, RestoreProgress,
+    SavedDelete, SegmentPage, StoredObject, manifest_id,
 };
 use millpond::class::ErrorClass;
 use millpond::config::BackupStoreUrl;
@@ -282,6 +282,20 @@ impl BackupStore {
             }
         }
         Ok(saved)
+    }
+
+    /// Returns which clusters were restored from which, as far as the restored backups can still be read.
+    pub async fn lineage(&self) -> Result<Lineage, BackupStoreError> {
+        let names: Vec<String> = self.list(RESTORES, 0).map_ok(|(name, _)| name).try_collect().await?;
+        let mut lineage = Lineage::default();
+        for (backup, target) in names.iter().filter_map(|name| RestoreProgress::parse_object(name)) {
+            match self.manifest(backup).await {
+                Ok(manifest) => lineage.0.push((manifest.cluster(), target)),
+                Err(BackupStoreError::Missing { .. } | BackupStoreError::Content { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(lineage)
     }
 
     pub(super) async fn save_delete(&self, saved: &SavedDelete) -> Result<(), BackupStoreError> {

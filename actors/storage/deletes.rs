@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join;
 use millpond::cluster::{ClusterCommand, ClusterCommandError, ClusterState};
 use millpond::deletion::{DeleteRequest, DeleteSelection, DeleteStage};
 use millpond::id::{ClusterVersion, RaftIndex};
@@ -16,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::control::{change_catalogue, fence_all};
 use super::{StorageHandle, nanoseconds};
+use crate::backup::deletes::DeleteSaver;
 use crate::state::LEADER_POLL;
 
 /// What a client asks to delete. The caller has authorized it.
@@ -160,7 +162,9 @@ impl StorageHandle {
                 sleep(LEADER_POLL).await;
             }
         };
-        drop(timeout(limits::STORAGE_REPORT_DEADLINE, everywhere).await);
+        // The backup stores should have the change even if the cluster is lost next. If one is slow or down, the coordinator saves it later.
+        let saved = async { drop(DeleteSaver::default().save(&self.context).await) };
+        drop(timeout(limits::STORAGE_REPORT_DEADLINE, join(everywhere, saved)).await);
         Ok(())
     }
 }

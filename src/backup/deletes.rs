@@ -20,6 +20,7 @@ use super::manifest::hex;
 use crate::cluster::Versioned;
 use crate::deletion::{DeleteRequest, DeleteStage};
 use crate::id::{ClusterId, RaftIndex};
+use crate::limits::SHARDS_MAX;
 use crate::query::deletion::Deletion;
 
 const VERSION: u64 = 1;
@@ -115,6 +116,15 @@ impl SavedDelete {
             .ok_or_else(|| damaged(cluster, id, "it does not match its checksum or its name"))
     }
 
+    /// Returns the request as it applies to the backups of another cluster, where the same records have other offsets.
+    #[must_use]
+    pub fn at_any_offset(mut self) -> Self {
+        if let DeleteStage::Hidden(selection) | DeleteStage::Erasing { selection, .. } = &mut self.request.stage {
+            selection.ends = vec![u64::MAX; SHARDS_MAX as usize];
+        }
+        self
+    }
+
     /// Compiles the request.
     ///
     /// # Errors
@@ -124,6 +134,33 @@ impl SavedDelete {
             self.request.selection().and_then(|selection| Deletion::of_request(&self.request, selection).ok());
         deletion.ok_or_else(|| damaged(ClusterId(self.cluster), &self.id, "this build cannot run its query"))
     }
+}
+
+/// The clusters that were restored from the backups in a store, as pairs of the source and the target.
+#[derive(Clone, Debug, Default)]
+pub struct Lineage(pub Vec<(ClusterId, ClusterId)>);
+
+impl Lineage {
+    /// Returns the clusters whose backups may have records of `cluster`.
+    #[must_use]
+    pub fn ancestors(&self, cluster: ClusterId) -> BTreeSet<ClusterId> {
+        reachable(cluster, &self.0.iter().map(|(source, target)| (*target, *source)).collect::<Vec<_>>())
+    }
+
+    /// Returns the clusters that got records from the backups of `cluster`.
+    #[must_use]
+    pub fn descendants(&self, cluster: ClusterId) -> BTreeSet<ClusterId> {
+        reachable(cluster, &self.0)
+    }
+}
+
+fn reachable(start: ClusterId, edges: &[(ClusterId, ClusterId)]) -> BTreeSet<ClusterId> {
+    let (mut found, mut pending) = (BTreeSet::new(), vec![start]);
+    while let Some(next) = pending.pop() {
+        let targets = edges.iter().filter(|(from, to)| *from == next && *to != start).map(|(_, to)| *to);
+        pending.extend(targets.filter(|to| found.insert(*to)));
+    }
+    found
 }
 
 fn name(cluster: ClusterId, id: &str) -> String {

@@ -41,7 +41,7 @@ mod tests;
 pub mod wire;
 
 pub use access::{BackupAccess, BackupToken, TenantLimitsRestorePlan};
-pub use deletes::{DeletesAtBackup, SavedDelete, SavedDeleteChange, reconcile};
+pub use deletes::{DeletesAtBackup, Lineage, SavedDelete, SavedDeleteChange, reconcile};
 pub use error::BackupError;
 pub use expire::{backups_to_retire, is_garbage, is_retired_manifest_held};
 pub use image::{DownloadedSegment, describe_tier_object};

@@ -71,6 +71,13 @@ impl RestoreProgress {
         format!("{backup}-{cluster}.json")
     }
 
+    /// The inverse of [`Self::object`].
+    #[must_use]
+    pub fn parse_object(name: &str) -> Option<(&str, ClusterId)> {
+        let (backup, cluster) = name.strip_suffix(".json")?.rsplit_once('-')?;
+        Some((backup, ClusterId(u128::from_str_radix(cluster, 16).ok()?)))
+    }
+
     /// Encodes the progress as JSON.
     ///
     /// # Panics

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
+use clap::ValueEnum;
 use millpond::backup::{BackupManifest, RestoreProgress, SavedDelete};
 use millpond::query::deletion::Deletion;
 use millpond::time::to_rfc3339;
@@ -11,12 +12,35 @@ use millpond_actors::backup::store::BackupStore;
 
 use crate::commands::backup::saved_deletes;
 
-/// Returns the ids of the requests that the backup's cluster has saved, and the records that they delete.
+/// What to do with the requests of clusters that were restored from the backup's cluster. Only the operator knows whether such a cluster
+/// replaced the original or was a copy for a test.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum LaterDeletes {
+    /// Leave their records out
+    Apply,
+    /// Restore their records
+    Ignore,
+}
+
+/// Returns the ids of the saved requests that apply to the backup, and the records that they delete.
 pub(super) async fn load(
     store: &BackupStore,
     manifest: &BackupManifest,
+    choice: Option<LaterDeletes>,
 ) -> Result<(BTreeSet<String>, Vec<Arc<Deletion>>)> {
-    let saved = saved_deletes(store, manifest.cluster()).await?;
+    let (mut saved, mut later) = (saved_deletes(store, manifest.cluster()).await?, Vec::new());
+    if choice != Some(LaterDeletes::Ignore) {
+        for cluster in store.lineage().await?.descendants(manifest.cluster()) {
+            later.extend(saved_deletes(store, cluster).await?.into_iter().map(SavedDelete::at_any_offset));
+        }
+    }
+    ensure!(
+        later.is_empty() || choice.is_some(),
+        "records were deleted in a cluster that was restored from this one's backups. If that cluster replaced the original, pass \
+         `--later-deletes apply` to leave them out. If it was only a copy, pass `--later-deletes ignore`:\n{}",
+        later.iter().map(describe).collect::<Vec<_>>().join("\n")
+    );
+    saved.extend(later);
     let deletions = saved.iter().map(|saved| saved.deletion().map(Arc::new)).collect::<Result<_, _>>()?;
     Ok((saved.into_iter().map(|saved| saved.id).collect(), deletions))
 }

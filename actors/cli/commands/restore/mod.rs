@@ -89,6 +89,9 @@ pub(crate) struct Args {
     /// Restore even if this cluster's retention settings differ from those in the backup
     #[arg(long)]
     other_retention: bool,
+    /// Whether to apply the delete requests of clusters that were restored from this backup's cluster. Required if there are any
+    #[arg(long, value_name = "CHOICE")]
+    later_deletes: Option<deletes::LaterDeletes>,
     /// Also restore the tokens, including any that were revoked after the backup
     #[arg(long)]
     tokens: bool,
@@ -130,7 +133,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Some(_) => eprintln!("resuming an earlier restore"),
         None => check_cluster_empty(&client, &nodes.urls()).await?,
     }
-    let (ids, deletions) = deletes::load(&store, &manifest).await?;
+    let (ids, deletions) = deletes::load(&store, &manifest, args.later_deletes).await?;
     let new = || RestoreProgress { deletes: ids.clone(), ..RestoreProgress::new(&manifest.id, cluster, now()) };
     let mut progress = saved_progress.unwrap_or_else(new);
     deletes::warn_of_cancelled(&mut progress, &ids);
