@@ -24,7 +24,7 @@ const BASE: &[Rule] = &[
     ("units", ""),
     ("versioned", ""),
     ("access", "class id limits matcher"),
-    ("deletion", "id matcher"),
+    ("deletion", "id limits matcher"),
     ("record", "label"),
     ("entry", "class id limits record versioned"),
     ("lib", "mutant"),
