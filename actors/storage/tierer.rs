@@ -32,6 +32,8 @@ struct LedShard {
     /// The last offset in a segment, and when it changed.
     newest: (Option<Offset>, Instant),
     sweep_at: Instant,
+    /// The time until which a request of a former leader or of a failed upload may still store an object.
+    unsettled_until: Instant,
     /// The tier as of the last sweep, with the bundles that were added since. If one of them is gone, its objects are orphans.
     swept: Vec<TierEntry>,
     /// Whether the last sweep found none of the listed objects, as in an empty mount point.
@@ -89,6 +91,7 @@ impl Tierer {
             backoff: Backoff::default(),
             newest: (None, now),
             sweep_at: now,
+            unsettled_until: now + limits::TIER_REQUEST_DEADLINE,
             swept: Vec::new(),
             is_store_empty: false,
         };
@@ -187,7 +190,9 @@ impl LedShard {
             return Ok(false);
         }
         let uploaded = worker.tier_local(shard, term, entries).await;
-        let entry = uploaded.inspect_err(|_| self.sweep_at = Instant::now())?;
+        let entry = uploaded.inspect_err(|_| {
+            (self.sweep_at, self.unsettled_until) = (Instant::now(), Instant::now() + limits::TIER_REQUEST_DEADLINE);
+        })?;
         self.swept.push(entry);
         self.backoff = Backoff::default();
         let (segments, bytes, seconds) =
@@ -205,6 +210,7 @@ impl LedShard {
         let permit = worker.permit().await;
         let (term, view) = worker.leader_view(shard).await?;
         let tier = tier_of(&view);
+        let is_settled = Instant::now() >= self.unsettled_until;
         let objects = store.list(shard).await?;
         let is_empty = objects.is_empty();
         let audit = tier::audit(&tier, term, objects);
@@ -226,6 +232,9 @@ impl LedShard {
         self.is_store_empty = is_empty && missing > 0;
         let interval = if missing == 0 { limits::TIER_SWEEP_INTERVAL } else { limits::TIER_SWEEP_INTERVAL_DAMAGED };
         (self.swept, self.sweep_at) = (tier, Instant::now() + interval);
+        if !is_settled {
+            self.sweep_at = self.sweep_at.min(self.unsettled_until);
+        }
         Ok(())
     }
 }

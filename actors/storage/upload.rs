@@ -144,6 +144,13 @@ impl<'w> Upload<'w> {
         }
     }
 
+    /// Fails once this node has lost the leadership. Its upload can then never be committed, and the new leader's sweeps would miss the
+    /// objects that follow them.
+    fn check_leader(&self) -> Result<(), Setback> {
+        let leads = self.worker.leads(self.target.shard);
+        if leads { Ok(()) } else { Err(Setback::waiting("its leader changed during an upload")) }
+    }
+
     /// Indexes and uploads the next segment.
     async fn add(&mut self, SegmentFile { meta, bytes }: SegmentFile) -> Result<(), Setback> {
         let (worker, shard, number) = (self.worker, self.target.shard, self.lengths.len());
@@ -165,6 +172,7 @@ impl<'w> Upload<'w> {
         }
         let (object, lengths) = worker.compute(move || segment_object(&segment, &bytes)).await?;
         self.lengths.push(lengths);
+        self.check_leader()?;
         let stored = worker.context().tier.put_verified(&self.target.segment_object(&meta), object).await;
         if mutant!(FilesRemovedBeforeStored) { Ok(()) } else { Ok(stored?) }
     }
@@ -220,6 +228,7 @@ impl<'w> Upload<'w> {
                 range: (tail as u64, part.len() as u64),
                 checksum: xxh3_64(&part[tail..]),
             });
+            self.check_leader()?;
             self.worker.context().tier.put_verified(&object, part.into()).await?;
         }
         let damaged =

@@ -140,3 +140,11 @@ fn a_stale_node_that_refuses_a_revoked_token_does_not_hang_the_simulation() {
 fn a_search_waits_for_the_version_of_a_new_cluster() {
     assert_plan_passes("search-before-the-version-is-raised.json");
 }
+
+/// Bug (seed 400): objects stayed in the tier for a day. A former leader went on with its upload after the new leader had swept the shard.
+///
+/// Fix: an upload stops when its node loses the leadership, and a new leader sweeps again once the last request must have ended.
+#[test]
+fn the_upload_of_a_former_leader_leaves_no_orphans() {
+    assert_plan_passes("upload-of-a-former-leader.json");
+}
