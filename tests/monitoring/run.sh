@@ -1,0 +1,26 @@
+#!/usr/bin/env bash
+# Checks cluster-config/monitoring: tests the alert rules with promtool, then runs every dashboard query on a real Prometheus that scrapes
+# `millpond demo --keep`. It needs Debian and Python 3. Prometheus is unpacked into the build directory, so that no service is installed.
+#
+#   tests/monitoring/run.sh target/debug/millpond
+set -euo pipefail
+if [ $# -ne 1 ]; then
+    echo "usage: $0 MILLPOND" >&2
+    exit 2
+fi
+millpond=$(realpath "$1")
+cd "$(dirname "$0")/../.."
+installed=$(realpath -m "${CARGO_TARGET_DIR:-target}/prometheus")
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+
+if [ ! -x "$installed/usr/bin/promtool" ]; then
+    (cd "$work" && apt-get download -qq -o APT::Sandbox::User="$(id -un)" prometheus)
+    mkdir -p "$installed"
+    dpkg-deb --extract "$work"/prometheus_*.deb "$installed"
+fi
+export PATH=$installed/usr/bin:$PATH
+
+promtool check rules cluster-config/monitoring/alerts.yml
+promtool test rules cluster-config/monitoring/alerts.test.yml
+python3 tests/monitoring/check.py "$millpond" "$work"
