@@ -22,7 +22,11 @@ fn assert_documented(file: &str, documented: &BTreeSet<String>, actual: &BTreeSe
 fn access_name(access: RequiredAccess) -> String {
     match access {
         RequiredAccess::Role(role) => format!("{role:?}"),
-        RequiredAccess::Public | RequiredAccess::Metrics | RequiredAccess::Authenticated | RequiredAccess::AnyAdmin => {
+        RequiredAccess::Public
+        | RequiredAccess::Metrics
+        | RequiredAccess::Authenticated
+        | RequiredAccess::AnyAdmin
+        | RequiredAccess::AnyOperator => {
             format!("{access:?}")
         }
     }

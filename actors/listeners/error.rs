@@ -10,6 +10,7 @@ use millpond::protocol::{ProtocolError, ProtocolErrorStatus as Judgement};
 use millpond::query::QueryError;
 
 use crate::audit::AuditDetail;
+use crate::query::running::CancelledByOperator;
 
 /// A failed request, with its HTTP status and message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,6 +114,13 @@ impl From<QueryError> for RequestError {
             QueryError::Deadline => StatusCode::GATEWAY_TIMEOUT,
         };
         Self::new(status, error)
+    }
+}
+
+/// Clients retry none of the queries that get 422. They take 409 for an unfinished upgrade, and 410 for expired offsets.
+impl From<CancelledByOperator> for RequestError {
+    fn from(error: CancelledByOperator) -> Self {
+        Self::new(StatusCode::UNPROCESSABLE_ENTITY, error)
     }
 }
 

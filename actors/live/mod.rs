@@ -6,6 +6,7 @@
 //! fail.
 
 pub mod peers;
+pub mod queries;
 mod rows;
 pub mod table;
 

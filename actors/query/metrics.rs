@@ -16,6 +16,8 @@ use crate::metrics::{CounterFamily, DurationHistogram, GaugeGuard, MetricSet, Me
 pub struct QueryMetrics {
     duration: Family<[(&'static str, &'static str); 1], DurationHistogram>,
     queries: CounterFamily<2>,
+    pub(super) slow: Counter,
+    pub(super) cancelled: Counter,
     queries_running: Gauge,
     scans_running: Gauge,
     tails: Gauge,
@@ -32,6 +34,8 @@ impl MetricSet for QueryMetrics {
         Self {
             duration: metrics.add("query_seconds", "Duration of a query, by kind"),
             queries: metrics.add("queries", "Completed queries, by kind and response status"),
+            slow: metrics.add("slow_queries", "Queries that took at least as long as the setting slow_query"),
+            cancelled: metrics.add("cancelled_queries", "Queries and tails of this node that an operator cancelled"),
             queries_running: metrics.add("queries_running", "Running queries of clients connected to this node"),
             scans_running: metrics.add("scans_running", "Shard scans running on this node, for queries of any node"),
             tails: metrics.add("tails", "Open live tails"),

@@ -3,6 +3,7 @@
 //! The `query` supervisor runs the queriers, and queries are distributed among them round-robin. `reader` reads one local or remote shard,
 //! `peer` serves reads for other nodes, and `tails` implements live tailing. `time_slices` schedules the CPU time and memory of all of them.
 //! `frame_cache` keeps decompressed frames for later scans, and `result_cache` the results of single segments.
+//! `running` lists and cancels the queries of this node's clients, and logs the slow ones.
 
 mod frame_cache;
 pub mod metrics;
@@ -13,6 +14,7 @@ mod read_planner;
 mod reader;
 mod reply;
 mod result_cache;
+pub mod running;
 mod tails;
 #[cfg(test)]
 mod tests;
@@ -32,6 +34,7 @@ use millpond::query::responses::LabelEncoding;
 use millpond::query::search::page::PageRequest;
 use millpond::query::writer::ResponseWriter;
 use millpond::retention::HiddenRecordsFilter;
+use millpond_api::queries::QueryState;
 use ractor::concurrency::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -45,6 +48,7 @@ use peer::PeerReadServer;
 use querier::{Querier, QuerierMessage, QueryJob};
 use quota::{TenantConcurrencyLimiter, TenantPermit};
 use reader::{ShardQueryResult, ShardReaderFactory};
+use running::{QueryProgress, RunningQueries};
 
 /// The supervisor's name in the supervision tree.
 pub const SUPERVISOR: &str = "query";
@@ -64,6 +68,7 @@ pub struct QueryRequest {
     pub cache: bool,
     /// Makes the response to a log query a page, instead of Loki's response.
     pub page: Option<PageRequest>,
+    pub progress: QueryProgress,
 }
 
 /// The tenants that a query reads, and the access restrictions that apply.
@@ -132,7 +137,9 @@ pub struct QueryAdmission {
     peers: PeerReadServer,
     /// The number of open live tails per tenant.
     tails: TenantConcurrencyLimiter,
-    running: TenantConcurrencyLimiter,
+    /// The number of running queries per tenant.
+    quota: TenantConcurrencyLimiter,
+    running: RunningQueries,
 }
 
 /// A page of records read from a shard by offset.
@@ -162,7 +169,8 @@ impl QueryAdmission {
             tickets: Arc::default(),
             peers: PeerReadServer::default(),
             tails: TenantConcurrencyLimiter::default(),
-            running: TenantConcurrencyLimiter::default(),
+            quota: TenantConcurrencyLimiter::default(),
+            running: RunningQueries::new(context.clone()),
         }
     }
 
@@ -183,6 +191,10 @@ impl QueryAdmission {
         self.readers.context()
     }
 
+    pub fn running(&self) -> &RunningQueries {
+        &self.running
+    }
+
     /// Runs a query and returns the encoded response. Dropping the future cancels the query.
     ///
     /// # Errors
@@ -191,9 +203,11 @@ impl QueryAdmission {
         let received_at = Instant::now();
         let deadline = received_at + limits::QUERY_DEADLINE;
         let max = request.scope.tenant_limit(self.context(), |limits| limits.queries).unwrap_or(usize::MAX);
-        let permit = self.running.try_acquire(request.scope.tenant.as_ref(), max, usize::MAX);
+        let permit = self.quota.try_acquire(request.scope.tenant.as_ref(), max, usize::MAX);
         let _permit = permit.ok_or(QueryError::TooManyQueries { max })?;
         let cost = self.readers.scheduler().open_client()?;
+        request.progress.set_range(request.query.time_range());
+        request.progress.set_state(QueryState::Queued);
         let answered = async {
             self.check_shards_known().await?;
             self.check_version(|| {
@@ -201,6 +215,7 @@ impl QueryAdmission {
             })
             .await?;
             cost.wait_until_runnable().await?;
+            request.progress.set_state(QueryState::Running);
             let queued = received_at.elapsed();
             let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
             let querier_index = usize::try_from(ticket).unwrap_or(0) % self.queriers.len();
@@ -224,6 +239,7 @@ impl QueryAdmission {
         query: OffsetQuery,
         source: ReadSource,
         scope: QueryScope,
+        progress: QueryProgress,
     ) -> Result<RecordPage, QueryError> {
         let deadline = Instant::now() + limits::QUERY_DEADLINE;
         let reader = self.readers.reader(self.readers.scheduler().open_client()?);
@@ -232,12 +248,15 @@ impl QueryAdmission {
         let request = Arc::new(scope.request(ShardOperation::Offsets(query), scope.hidden().collect()));
         let read = async {
             reader.cost().wait_until_runnable().await?;
+            progress.set_state(QueryState::Running);
             match source {
                 ReadSource::Leader => reader.read(shard, &request, deadline).await,
                 ReadSource::Local => reader.read_local(shard, &request).await,
             }
         };
-        timeout_at(deadline, read).await.unwrap_or(Err(QueryError::Deadline)).map(RecordPage)
+        let result = timeout_at(deadline, read).await.unwrap_or(Err(QueryError::Deadline))?;
+        progress.add_scanned_bytes(result.partial.seen.bytes);
+        Ok(RecordPage(result))
     }
 
     /// Opens a tail, which returns the existing records since its start time and then new records as they are applied.

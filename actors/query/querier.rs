@@ -289,6 +289,7 @@ impl GatheredResults {
         request: usize,
         ShardQueryResult { partial, held }: ShardQueryResult,
     ) -> Result<Option<ShardRequest>, QueryError> {
+        self.request.progress.add_scanned_bytes(partial.seen.bytes);
         let began = Instant::now();
         let next = self.gather.add(request, partial);
         self.gather_time += began.elapsed();

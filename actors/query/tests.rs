@@ -111,7 +111,7 @@ impl TestNode {
         let context = NodeContext {
             tier: crate::tier::Tier::new(None, &env, &state, &Arc::default()),
             build: Arc::default(),
-            config: Arc::new(Config::single()),
+            config: tokio::sync::watch::Sender::new(Arc::new(Config::single())),
             data_dir_id: DataDirId(1),
             group_dirs: GroupDirQueues::default(),
             env,
@@ -185,6 +185,7 @@ impl TestNode {
             explain: false,
             cache: true,
             page: None,
+            progress: QueryProgress::default(),
         };
         Ok(serde_json::from_slice(&self.admission.query(question).await?.whole()).unwrap())
     }
@@ -347,6 +348,7 @@ async fn records_can_be_read_by_offset_from_the_leader_or_the_local_replica() {
             OffsetQuery { logs: None, from: Some(1), limit: 9 },
             source,
             QueryScope::default(),
+            QueryProgress::default(),
         )
     };
     for source in [ReadSource::Leader, ReadSource::Local] {

@@ -5,6 +5,7 @@ use crate::context::NodeContext;
 use crate::inbound::PeerCall;
 use crate::links::RpcMethod;
 use crate::listeners::http;
+use crate::live;
 use crate::query::metrics::QueryMetrics;
 use crate::query::{QueryAdmission, SUPERVISOR};
 
@@ -14,6 +15,10 @@ pub fn service(context: &NodeContext, queries: &QueryAdmission) -> NodeService {
     NodeService::new(SUPERVISOR)
         .child(queries.supervisor(context))
         .routes(http::query::routes(queries.clone()))
+        .routes(http::admin::queries::routes(queries.running().clone()))
+        .peer_method(RpcMethod::Queries, queries.running(), |running, call| {
+            live::queries::serve(running, &call.body, call.answer)
+        })
         .peer_method(RpcMethod::Scan, queries, read)
         .peer_method(RpcMethod::Records, queries, read)
         .peer_method(RpcMethod::Leave, queries, |queries, call| {

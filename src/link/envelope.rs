@@ -130,6 +130,8 @@ wire! {
         Block = 16,
         /// Reports the progress of deletes and the state of the disk, or checks that the node can read an object in the tier.
         Storage = 17,
+        /// Lists the running queries of the node's clients, or cancels one.
+        Queries = 18,
     }
 }
 

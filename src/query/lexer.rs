@@ -101,6 +101,31 @@ pub(super) fn tokens(text: &str) -> Vec<(LogQlToken, TextPosition)> {
     }
 }
 
+/// Returns a query without its comments, and with `?` for each string and number. Text that cannot be tokenized becomes `…`.
+pub fn without_values(text: &str) -> String {
+    let mut lexer = LogQlLexer { rest: text.trim_start(), position: TextPosition { line: 1, column: 1 } };
+    let mut shown = String::new();
+    loop {
+        let before_gap = lexer.rest.len();
+        lexer.skip_whitespace();
+        let from = lexer.rest;
+        let token = match lexer.next() {
+            Ok(LogQlToken::End) => return shown,
+            Ok(LogQlToken::Error(_)) | Err(_) => return shown + "…",
+            Ok(LogQlToken::Text(_)) => "\"?\"",
+            Ok(LogQlToken::Number(_)) => "?",
+            Ok(
+                LogQlToken::Name(_)
+                | LogQlToken::Duration(_)
+                | LogQlToken::Bytes(_)
+                | LogQlToken::Flag(_)
+                | LogQlToken::Symbol(_),
+            ) => &from[..from.len() - lexer.rest.len()],
+        };
+        shown.extend([if from.len() < before_gap { " " } else { "" }, token]);
+    }
+}
+
 fn is_name(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_' || c == ':'
 }
@@ -278,6 +303,13 @@ mod tests {
 
     fn lex(text: &str) -> Vec<LogQlToken> {
         tokens(text).into_iter().map(|(token, _)| token).collect()
+    }
+
+    #[test]
+    fn values_and_comments_can_be_removed_from_a_query() {
+        let query = "rate({user=\"a\\\"b\"} |= `c` # d\n | card = 4111 [5m])";
+        assert_eq!(without_values(query), r#"rate({user="?"} |= "?" | card = ? [5m])"#);
+        assert_eq!(without_values(r#"{a="b"} |= "unclosed"#), r#"{a="?"} |=…"#);
     }
 
     #[test]

@@ -37,4 +37,5 @@ pub mod time;
 pub mod writer;
 
 pub use error::{ParseErrorKind, QueryError};
+pub use lexer::without_values;
 pub use scan::ShardView;

@@ -339,6 +339,22 @@ fn compile(logs: &LogExpr, positions: &mut impl Iterator<Item = TextPosition>) -
 }
 
 impl Query {
+    /// Returns the start and end of the query. Those of a metric query are its first and last evaluation time.
+    pub fn time_range(&self) -> (i64, i64) {
+        match self {
+            Self::Logs(query) => (query.start, query.end),
+            Self::Metric(query) => (query.points.start, query.points.end()),
+            Self::Streams(query) | Self::Overview(OverviewQuery::Labels(query)) => (query.start, query.end),
+            Self::Overview(
+                OverviewQuery::Stats(query) | OverviewQuery::Volume(query, _) | OverviewQuery::VolumeRange(query, _),
+            ) => (query.start, query.end),
+            Self::Overview(OverviewQuery::Fields(query) | OverviewQuery::Values(query)) => (query.start, query.end),
+            Self::Overview(OverviewQuery::Patterns(query)) => (query.start, query.end),
+            Self::Overview(OverviewQuery::Trends(query)) => (query.start, query.end),
+            Self::Overview(OverviewQuery::FieldCounts(query, _)) => (query.start, query.end),
+        }
+    }
+
     /// Plans a range query (`/query_range`).
     pub fn range(text: &str, parameters: RangeParameters) -> Result<Self, QueryError> {
         let RangeParameters { start, end, step, direction, .. } = parameters;

@@ -33,6 +33,8 @@ pub enum RequiredAccess {
     Role(Role),
     /// The client must be an admin, possibly one restricted to some tenants. The handler authorizes each token or tenant that it touches.
     AnyAdmin,
+    /// The client needs the role `operate`, and may be restricted. The handler authorizes each query that it touches.
+    AnyOperator,
 }
 
 impl RequiredAccess {
@@ -55,12 +57,14 @@ impl RequiredAccess {
             Self::Role(Role::Operate) if method.is_safe() => Some(AccessOperation::Use(Role::Operate)),
             Self::Role(role @ (Role::Operate | Role::Admin)) => Some(AccessOperation::ClusterWide(role)),
             Self::AnyAdmin => Some(AccessOperation::Use(Role::Admin)),
+            Self::AnyOperator => Some(AccessOperation::Use(Role::Operate)),
         }
     }
 
-    /// Returns true if a request with this method changes the cluster, its tokens, its limits or its delete requests.
+    /// Returns true if a request with this method changes the cluster, its tokens, its limits or its delete requests, or cancels a query.
     pub(super) fn changes(self, method: &Method) -> bool {
-        !method.is_safe() && matches!(self, Self::OPERATE | Self::DELETE | Self::ADMIN | Self::AnyAdmin)
+        !method.is_safe()
+            && matches!(self, Self::OPERATE | Self::DELETE | Self::ADMIN | Self::AnyAdmin | Self::AnyOperator)
     }
 }
 

@@ -80,6 +80,7 @@ impl PeerTrafficHandler for TransferHandler {
             | RpcMethod::Live
             | RpcMethod::Crash
             | RpcMethod::Storage
+            | RpcMethod::Queries
             | RpcMethod::Block
             | RpcMethod::Copies => drop(answer),
         }
@@ -136,7 +137,7 @@ async fn node(
     let context = NodeContext {
         tier: crate::tier::Tier::new(None, &env, &state, &Arc::default()),
         build: Arc::default(),
-        config: Arc::new(Config::single()),
+        config: tokio::sync::watch::Sender::new(Arc::new(Config::single())),
         data_dir_id: DataDirId(u128::from(node.0)),
         group_dirs: GroupDirQueues::default(),
         state,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::Error;
 use futures_util::{SinkExt as _, StreamExt as _};
 use millpond::limits::TAIL_HEARTBEAT;
+use millpond_api::queries::QUERY_CANCELLED;
 use millpond_client::credentials::Credentials;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -66,6 +67,9 @@ impl Connection {
         let why = loop {
             match timeout_at(deadline, self.socket.next()).await {
                 Ok(Some(Ok(Message::Text(text)))) => return self.decode(&text),
+                Ok(Some(Ok(Message::Close(Some(close))))) if close.reason == QUERY_CANCELLED => {
+                    return Err(TailError::Final(Error::msg(QUERY_CANCELLED)));
+                }
                 Ok(Some(Ok(Message::Close(Some(close))))) => {
                     break format!("the node closed the connection: {} {}", close.code, close.reason);
                 }

@@ -1,5 +1,6 @@
 //! The query endpoints: Loki's read API, plain search, tails, and reads by offset.
 
+mod cancellable;
 mod export;
 mod loki;
 mod overview;

@@ -14,14 +14,12 @@ use millpond::query::merge::{ResultRecord, records as answer_records};
 use millpond::query::partial::{PartialData, PartialRecords, PartialResult};
 use millpond::query::plan::OffsetQuery;
 use millpond::query::responses::{offsets_json, offsets_ndjson};
-use tokio::time::Instant;
 
-use super::request::scope;
+use super::request::respond;
 use super::streaming;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::params::{RequestParams, parse_shard};
 use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes, path_param};
-use crate::query::metrics::QueryMetrics;
 use crate::query::{QueryAdmission, ReadSource, RecordPage};
 
 const LIMIT_DEFAULT: u64 = 1_000;
@@ -33,23 +31,15 @@ pub(super) fn routes(admission: QueryAdmission) -> Routes {
 }
 
 async fn records(admission: QueryAdmission, request: Request) -> Response {
-    let shard = path_param(&request, "shard");
-    let began = Instant::now();
-    let whole = wants_one_object(request.headers());
-    let read = async {
-        let scope = scope(&admission, &request)?;
-        let params = RequestParams::from_request(request).await?;
+    let (shard, whole) = (path_param(&request, "shard"), wants_one_object(request.headers()));
+    let admission = &admission;
+    respond(admission, "records", request, |context| async move {
         let shards = admission.context().state.shards().count();
         let shard = parse_shard(&shard, shards).map_err(|why| RequestError::new(StatusCode::NOT_FOUND, why))?;
-        let (query, source) = plan(&params)?;
-        admission.records(shard, query, source, scope).await.map_err(RequestError::from)
-    };
-    let response = match read.await {
-        Ok(page) => page_response(page, whole),
-        Err(refused) => refused.into_response(),
-    };
-    admission.context().metrics.of::<QueryMetrics>().queried("records", response.status().as_u16(), began.elapsed());
-    response
+        let (query, source) = plan(&context.params)?;
+        Ok(page_response(admission.records(shard, query, source, context.scope, context.progress).await?, whole))
+    })
+    .await
 }
 
 fn wants_one_object(headers: &HeaderMap) -> bool {

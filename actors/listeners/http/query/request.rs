@@ -1,12 +1,13 @@
-//! The request flow that the query routes share: reads the tenant scope and common parameters, runs the query and records its metrics.
+//! The request flow that the query routes share: reads the tenant scope and common parameters, registers and runs the query, and records its metrics.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::HttpBody as _;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use millpond::access::AccessError;
+use millpond::access::{AccessError, Principal};
 use millpond::id::ClusterVersion;
 use millpond::query::QueryError;
 use millpond::query::plan::{Query, SortDirection};
@@ -16,13 +17,16 @@ use millpond::query::time::{parse_duration, parse_time};
 use millpond::retention::HiddenRecordsFilter;
 use tokio::time::Instant;
 
-use super::streaming;
+use super::{cancellable, streaming};
 use crate::audit::CLIENT_CLOSED_REQUEST;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::auth::caller_identity;
 use crate::listeners::http::common::headers::tenant_header;
 use crate::listeners::http::common::params::{RequestParams, decode_segment};
 use crate::query::metrics::QueryMetrics;
+use crate::query::running::{
+    CancelledByOperator, QueryDescription, QueryOutcome, QueryProgress, QueryRegistration, QueryText,
+};
 use crate::query::{QueryAdmission, QueryRequest, QueryScope};
 
 /// The request header that selects how structured metadata is encoded in the response.
@@ -38,7 +42,8 @@ pub(super) const LABELS_RANGE_DEFAULT: Duration = Duration::from_secs(6 * 3_600)
 
 /// The tenant scope, parameters and options of a query request.
 pub(super) struct QueryRequestContext {
-    scope: QueryScope,
+    pub(super) scope: QueryScope,
+    pub(super) progress: QueryProgress,
     encoding: LabelEncoding,
     cache: bool,
     pub(super) params: RequestParams,
@@ -46,15 +51,22 @@ pub(super) struct QueryRequestContext {
 }
 
 impl QueryRequestContext {
-    async fn from_request(admission: &QueryAdmission, request: Request) -> Result<Self, RequestError> {
-        let scope = scope(admission, &request)?;
+    /// Reads a request, and registers it as a running query.
+    async fn from_request(
+        admission: &QueryAdmission,
+        kind: &'static str,
+        request: Request,
+    ) -> Result<(Self, QueryRegistration), RequestError> {
+        let (principal, scope) = (caller_identity(&request)?, scope(admission, &request)?);
         let (encoding, cache) = (encoding(request.headers()), allows_cache(request.headers()));
         let in_path = decode_segment(request.uri().path()).is_ok_and(|path| path.contains(TENANT_LABEL));
         let params = RequestParams::from_request(request).await?;
         if in_path || params.any_value_contains(TENANT_LABEL) {
             require_tenant_label(&scope)?;
         }
-        Ok(Self { scope, encoding, cache, params, now: admission.context().env.clock.now() })
+        let registration = register(admission, kind, principal, &scope, &params);
+        let (progress, now) = (registration.progress().clone(), admission.context().env.clock.now());
+        Ok((Self { scope, progress, encoding, cache, params, now }, registration))
     }
 
     /// Returns the start and end time. `end` defaults to now, and `start` to `since` or `default` before the end.
@@ -90,8 +102,25 @@ impl QueryRequestContext {
             explain,
             cache: *cache,
             page: None,
+            progress: self.progress.clone(),
         })
     }
+}
+
+/// Adds a request to the running queries.
+pub(super) fn register(
+    admission: &QueryAdmission,
+    kind: &'static str,
+    principal: Arc<Principal>,
+    scope: &QueryScope,
+    params: &RequestParams,
+) -> QueryRegistration {
+    let logql = params.all(&["query", "match[]", "match"]).collect::<Vec<_>>().join(", ");
+    let text = match params.get("q") {
+        Some(search) if logql.is_empty() => QueryText::Search(search.to_owned()),
+        Some(_) | None => QueryText::LogQl(logql),
+    };
+    admission.running().register(QueryDescription { kind, principal, tenant: scope.tenant.clone(), text })
 }
 
 /// Returns the tenants and streams that a request may read.
@@ -199,7 +228,7 @@ pub(super) async fn run_query(
     .await
 }
 
-/// Reads a request's scope and parameters, lets `run` respond, and records the metrics.
+/// Reads a request's scope and parameters, lets `run` respond unless an operator cancels the query, and records the metrics.
 pub(super) async fn respond<F: Future<Output = Result<Response, RequestError>>>(
     admission: &QueryAdmission,
     kind: &'static str,
@@ -207,9 +236,31 @@ pub(super) async fn respond<F: Future<Output = Result<Response, RequestError>>>(
     run: impl FnOnce(QueryRequestContext) -> F,
 ) -> Response {
     let mut guard = QueryMetricsGuard { admission, kind, began: Instant::now(), status: CLIENT_CLOSED_REQUEST };
-    let response =
-        async { run(QueryRequestContext::from_request(admission, request).await?).await }.await.into_response();
+    let response = match QueryRequestContext::from_request(admission, kind, request).await {
+        Ok((context, registration)) => {
+            let response = registration.progress().unless_cancelled(run(context)).await;
+            finish(response.unwrap_or_else(|cancelled| Err(cancelled.into())).into_response(), registration)
+        }
+        Err(error) => error.into_response(),
+    };
     guard.status = response.status().as_u16();
+    response
+}
+
+/// Records a query's outcome, or leaves that to the body if the response is streamed.
+fn finish(response: Response, registration: QueryRegistration) -> Response {
+    if response.body().size_hint().exact().is_none() {
+        return response.map(|body| cancellable::body(body, registration));
+    }
+    let outcome = match response.status() {
+        status if status.is_success() => QueryOutcome::Succeeded,
+        StatusCode::GATEWAY_TIMEOUT => QueryOutcome::TimedOut,
+        _ => QueryOutcome::Failed,
+    };
+    // The operator may have cancelled the query just as it finished, and has been told so.
+    if registration.progress().end(outcome) == QueryOutcome::Cancelled {
+        return RequestError::from(CancelledByOperator).into_response();
+    }
     response
 }
 

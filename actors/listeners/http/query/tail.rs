@@ -17,15 +17,18 @@ use millpond::query::plan;
 use millpond::query::responses::{LabelEncoding, resumable_tail_frame, tail_frame};
 use millpond::query::tenant_label::TENANT_LABEL;
 use millpond::query::time::parse_time;
+use millpond_api::queries::QueryState;
 use tokio::time::timeout;
 
-use super::request::{encoding, query_text, require_tenant_label, scope};
+use super::request::{encoding, query_text, register, require_tenant_label, scope};
 use super::search;
 use crate::listeners::error::RequestError;
+use crate::listeners::http::auth::caller_identity;
 use crate::listeners::http::common::params::RequestParams;
 use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes};
 use crate::listeners::http::websocket::PendingWebSocket;
 use crate::query::metrics::QueryMetrics;
+use crate::query::running::{QueryRegistration, TAIL_KIND};
 use crate::query::{LiveTail, QueryAdmission, TailRequest};
 
 /// The default start of a tail, as a duration before now.
@@ -45,12 +48,24 @@ async fn tail(admission: QueryAdmission, mut request: Request) -> Result<Respons
     // A browser hides why a handshake failed, so the web UI repeats the request without a WebSocket to learn the cause.
     admission.check_tail(&tail_request).await?;
     let websocket = PendingWebSocket::from_request(&mut request, "a tail").await?;
-    let tail = admission.tail(tail_request).await?;
+    let registration = register(&admission, TAIL_KIND, caller_identity(&request)?, &tail_request.scope, &params);
+    registration.progress().set_state(QueryState::Running);
+    let tail = registration.progress().unless_cancelled(admission.tail(tail_request)).await??;
     let frames = if is_resumable { resumable_frames(&admission, tail, encoding) } else { frames(tail, encoding) };
-    Ok(websocket.send(frames, admission.context().metrics.of::<QueryMetrics>().track_tail()))
+    Ok(websocket
+        .send(until_cancelled(frames, registration), admission.context().metrics.of::<QueryMetrics>().track_tail()))
 }
 
 type Frames = BoxStream<'static, Result<Message, String>>;
+
+/// Keeps a tail registered, and closes it with an error if an operator cancels it.
+fn until_cancelled(frames: Frames, registration: QueryRegistration) -> Frames {
+    let next = |(mut frames, registration): (Frames, QueryRegistration)| async move {
+        let frame = registration.progress().unless_cancelled(frames.next()).await;
+        Some((frame.unwrap_or_else(|cancelled| Some(Err(cancelled.to_string())))?, (frames, registration)))
+    };
+    stream::unfold((frames, registration), next).boxed()
+}
 
 fn frames(tail: LiveTail, encoding: LabelEncoding) -> Frames {
     let next = move |mut tail: LiveTail| async move {
