@@ -1,0 +1,183 @@
+//! The checks that need only one node's reports.
+
+use std::time::Duration;
+
+use millpond::limits;
+use millpond_api::status::{DiskWatermark, StorageSummary, TierReport};
+use millpond_api::tree::{ActorReport, ActorState};
+
+use super::finding::{Check, Finding};
+use super::observe::NodeObservations;
+use crate::commands::{human_bytes, pluralize};
+
+const DAY_SECONDS: i64 = 86_400;
+/// The days before a certificate's expiry from which it is a warning, and from which it is an error.
+const CERTIFICATE_DAYS: (i64, i64) = (30, 7);
+/// Restarts and rejected records are reported for this long, so that a problem that was fixed goes away.
+const RECENT: Duration = Duration::from_secs(3_600);
+/// The lowest open file limit that leaves room for the default number of connections.
+const OPEN_FILES_MIN: usize = 2 * limits::CONNECTIONS_MAX;
+
+/// Checks a node. `now` is in seconds since the Unix epoch.
+pub(super) fn check(node: &NodeObservations, now: i64) -> Vec<Finding> {
+    let single =
+        [readiness(node), disk(node), certificates(node, now), security(node), restarts(node), open_files(node)];
+    let storage = node.status.storage.iter().flat_map(|storage| [tier(node, storage), deletes(storage)]).flatten();
+    single.into_iter().flatten().chain(integrity(node)).chain(storage).chain(ingest(node)).collect()
+}
+
+fn readiness(node: &NodeObservations) -> Option<Finding> {
+    let reason = node.status.reason.as_ref()?;
+    if let Some(shards) = node.count("millpond_leaderless_shards").filter(|_| node.view.cluster.is_some()) {
+        return Some(Check::Leaders.error(format!("no leader is known for {}", pluralize(shards, "shards"))).fix(
+            "Start the nodes that are down. If all of them run, use `millpond shard split-brain-check`.",
+            "OPERATIONS.md#shard-without-a-leader",
+        ));
+    }
+    Some(Check::Readiness.error(format!("not ready: {reason}")).fix(
+        "Wait if the node has just started. Otherwise look up the reason in the table of symptoms.",
+        "OPERATIONS.md#operations",
+    ))
+}
+
+fn disk(node: &NodeObservations) -> Option<Finding> {
+    let disk = node.status.space.disk;
+    let usage = format!("the disk is {} % full, with {} free", disk.used_percent(), human_bytes(disk.free_bytes));
+    let problem = match disk.mark {
+        DiskWatermark::None => return None,
+        DiskWatermark::Warning => Check::Disk.warning(usage),
+        DiskWatermark::Refusing => Check::Disk.error(format!("{usage}, and writes are rejected")),
+    };
+    Some(
+        problem
+            .fix("Enlarge the disk, shorten the retention, enable the tier or add a node.", "OPERATIONS.md#full-disk"),
+    )
+}
+
+fn certificates(node: &NodeObservations, now: i64) -> Option<Finding> {
+    let left = (node.metric("millpond_certificate_expires_seconds")? as i64).saturating_sub(now);
+    let (days, (warning, error)) = (left / DAY_SECONDS, CERTIFICATE_DAYS);
+    let expires = format!("a certificate expires within {}", pluralize(days.unsigned_abs() + 1, "days"));
+    let problem = match days {
+        _ if left <= 0 => Check::Certificates.error("a certificate has expired"),
+        _ if days < error => Check::Certificates.error(expires),
+        _ if days < warning => Check::Certificates.warning(expires),
+        _ => return None,
+    };
+    Some(problem.fix("Run `millpond certs renew`, and copy the files to the nodes.", "SECURITY.md#renew-certificates"))
+}
+
+fn security(node: &NodeObservations) -> Option<Finding> {
+    node.count("millpond_insecure").map(|_| {
+        Check::Security
+            .warning("`insecure = true` allows connections from other hosts without TLS or credentials")
+            .fix("Turn on TLS and authentication, and remove the setting.", "SECURITY.md#secure-a-running-cluster")
+    })
+}
+
+fn integrity(node: &NodeObservations) -> Vec<Finding> {
+    const SECTION: &str = "OPERATIONS.md#corrupt-file";
+    let diverged = node.count("millpond_divergence_total").map(|segments| {
+        Check::Integrity
+            .error(format!("another replica has different records in {}", pluralize(segments, "segments")))
+            .fix(
+                "Keep the data directories, and look for `replicas have different records` in the server log.",
+                SECTION,
+            )
+    });
+    let damaged = node.count("millpond_scrub_damaged_total").map(|files| {
+        let failed = node.count(r#"millpond_repairs_total{outcome="failed"}"#).unwrap_or(0);
+        let (files, repairs) = (pluralize(files, "damaged files"), pluralize(failed, "repairs"));
+        let problem = format!("{files} found since the node started, and {repairs} failed");
+        let problem = if failed > 0 { Check::Integrity.error(problem) } else { Check::Integrity.warning(problem) };
+        problem.fix(
+            "Check the disk, and look for `data_loss` in the server log. Replace the node if damage recurs.",
+            SECTION,
+        )
+    });
+    [diverged, damaged].into_iter().flatten().collect()
+}
+
+fn tier(node: &NodeObservations, storage: &StorageSummary) -> Vec<Finding> {
+    const OUTAGE: &str = "OPERATIONS.md#tier-outage";
+    let Some(TierReport { url, ignored_url, error, missing_objects, oldest_due }) = &storage.tier else {
+        return Vec::new();
+    };
+    let failing = error.as_ref().map(|error| {
+        Check::Tier
+            .error(format!("{url} is failing: {error}"))
+            .fix("Repair the store, or the node's access to it.", OUTAGE)
+    });
+    let missing = (*missing_objects > 0).then(|| {
+        Check::Tier
+            .error(format!("{url} lacks {}", pluralize(*missing_objects, "objects")))
+            .fix("Stop whatever deletes them, then run `millpond tier repair`.", "OPERATIONS.md#a-lost-object")
+    });
+    let ignored = ignored_url.as_ref().map(|ignored| {
+        Check::Tier
+            .warning(format!("the cluster file names {ignored}, which is ignored"))
+            .fix(format!("Set `tier.url` to {url}."), "OPERATIONS.md#enable-the-tier")
+    });
+    // A segment may wait for the rest of its day, for at most another `after`.
+    let allowed = node.duration_setting("tier", "after").map(|after| 2.0 * after.as_secs_f64() + DAY_SECONDS as f64);
+    let is_late =
+        node.metric("millpond_tier_oldest_due_seconds").zip(allowed).is_some_and(|(age, allowed)| age > allowed);
+    let late = oldest_due.as_ref().filter(|_| is_late).map(|oldest| {
+        Check::Tier.warning(format!("segments from {oldest} are still waiting for upload")).fix(
+            "Wait if the tier is new or old records are being imported. Otherwise check the store's speed.",
+            OUTAGE,
+        )
+    });
+    [failing, missing, ignored, late].into_iter().flatten().collect()
+}
+
+fn deletes(StorageSummary { deletes, .. }: &StorageSummary) -> Vec<Finding> {
+    let overdue =
+        (deletes.overdue > 0).then(|| format!("{} overdue", pluralize(deletes.overdue as u64, "delete requests")));
+    let action = "Run `millpond delete list`, and `millpond delete status ID` to see what a request waits for.";
+    let problems = [overdue, deletes.error.clone()].into_iter().flatten();
+    problems.map(|problem| Check::Deletes.error(problem).fix(action, "OPERATIONS.md#erase-records")).collect()
+}
+
+fn ingest(node: &NodeObservations) -> impl Iterator<Item = Finding> {
+    node.status.refused.iter().filter(|refused| refused.seconds_ago < RECENT.as_secs()).map(|refused| {
+        let (protocol, reason) = (&refused.protocol, &refused.reason);
+        Check::Ingest.warning(format!("records sent via {protocol} were rejected in the last hour: {reason}")).fix(
+            "Fix the sender, or raise the limit. `millpond status` counts the records.",
+            "OPERATIONS.md#rejected-records",
+        )
+    })
+}
+
+fn restarts(node: &NodeObservations) -> Option<Finding> {
+    let is_down = |actor: &&ActorReport| actor.state == ActorState::Down;
+    let is_recent = |actor: &&ActorReport| {
+        actor.restarts > 0 && actor.state != ActorState::Stopped && actor.seconds < RECENT.as_secs_f64()
+    };
+    let describe = |what: &str, mut actors: Vec<&ActorReport>| {
+        actors.sort_by_key(|actor| actor.restarts);
+        let worst = actors.last()?;
+        let (count, restarts) = (pluralize(actors.len() as u64, "actors"), pluralize(worst.restarts, "restarts"));
+        let reason = worst.last_reason.as_deref().unwrap_or("no reason is known");
+        Some(format!("{count} {what}; {} has had {restarts}: {reason}", worst.name))
+    };
+    let problem = match describe("down", node.actors.iter().filter(is_down).collect()) {
+        Some(down) => Check::Restarts.error(down),
+        None => Check::Restarts
+            .warning(describe("restarted in the last hour", node.actors.iter().filter(is_recent).collect())?),
+    };
+    Some(problem.fix("Find the cause in `millpond tree` and in the server log.", "OPERATIONS.md#restarting-actors"))
+}
+
+fn open_files(node: &NodeObservations) -> Option<Finding> {
+    let (open, limit) = (node.count("process_open_fds")?, node.count("process_max_fds")?);
+    let problem = if open > limit / 10 * 8 {
+        format!("{open} files are open, of at most {limit}")
+    } else if limit < OPEN_FILES_MIN as u64 {
+        format!("the open file limit of {limit} leaves room for few connections")
+    } else {
+        return None;
+    };
+    let action = "Raise the hard limit (`LimitNOFILE` or `ulimit -Hn`), and restart the node.";
+    Some(Check::OpenFiles.warning(problem).fix(action, "OPERATIONS.md#open-file-limit"))
+}
