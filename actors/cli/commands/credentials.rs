@@ -86,6 +86,11 @@ impl CredentialsArgs {
         Ok(credentials)
     }
 
+    /// Returns these credentials with another token, which nodes prefer to a client certificate.
+    pub(super) fn with_token_file(self, path: &Path) -> Self {
+        Self { token_file: Some(path.to_owned()), ..self }
+    }
+
     fn token(&self) -> Result<Option<String>> {
         let read = |path: PathBuf| fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()));
         match &self.token_file {

@@ -1,12 +1,15 @@
 //! `millpond token`: manages access tokens.
 
 use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond::access::Role;
+use millpond::matcher::Matcher;
+use millpond::query::parser::parse_selector;
 use millpond_actors::testbed::local::LocalCluster;
 use millpond_actors::timestamp;
 use millpond_api::access::{CreateTokenRequest, TokenReport};
@@ -15,6 +18,7 @@ use serde_json::json;
 
 use super::admin::{post, print_result, table};
 use super::request::encode_path_segment;
+use super::token_file::{self, PendingTokenFile};
 use super::{NodesArgs, fetch_json};
 
 /// Create, list and revoke access tokens
@@ -52,7 +56,11 @@ enum Command {
 #[command(after_help = r#"Examples:
   millpond token create shipper --role write --tenant acme
   millpond token create grafana --role read --select '{team="a"}' --expires 90d
-  millpond token create ci --role write,read > ci.token"#)]
+  millpond token create ci --role write,read > ci.token
+  millpond token create ci --role write,read --out ci.token
+
+With --out, the command can be repeated. If the file holds this token with these permissions, nothing changes, not even its
+expiry. If the file holds a token that the cluster rejects, such as a revoked one, a new token replaces it."#)]
 struct CreateTokenArgs {
     /// Token name, used to revoke the token and in the audit log
     name: String,
@@ -68,6 +76,9 @@ struct CreateTokenArgs {
     /// Expire the token after this long; by default it is valid until revoked
     #[arg(long, value_name = "DURATION", value_parser = timestamp::parse_duration)]
     expires: Option<Duration>,
+    /// Write the token to this file, readable only by its owner, instead of printing it
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
     #[command(flatten)]
     nodes: NodesArgs,
     /// Print the result as JSON
@@ -109,14 +120,54 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 }
 
 async fn create(args: CreateTokenArgs) -> Result<()> {
-    let CreateTokenArgs { name, roles, tenants, select, expires, nodes, json } = args;
+    let CreateTokenArgs { name, roles, tenants, select, expires, out, nodes, json } = args;
     let (roles, tenants) = (BTreeSet::from_iter(roles), BTreeSet::from_iter(tenants));
     let request =
         CreateTokenRequest { name, roles, tenants, select, expires_in: expires.map(|lifetime| lifetime.as_secs()) };
-    let answer = post(&nodes, "/api/v1/tokens", &serde_json::to_value(request)?).await?;
+    let (report, message) = match out {
+        Some(path) => create_in_file(&nodes, &request, &path).await?,
+        None => issue(&nodes, &request).await?,
+    };
+    print_result(json, &serde_json::to_value(report)?, &message)
+}
+
+/// Creates a token, and returns it with its secret.
+async fn issue(nodes: &NodesArgs, request: &CreateTokenRequest) -> Result<(TokenReport, String)> {
+    let answer = post(nodes, "/api/v1/tokens", &serde_json::to_value(request)?).await?;
     let report: TokenReport = serde_json::from_slice(&answer).context("unexpected response")?;
     let token = report.token.clone().context("the response contains no token")?;
-    print_result(json, &serde_json::to_value(report)?, &token)
+    Ok((report, token))
+}
+
+/// Makes sure that a file holds the requested token. Returns the token without its secret, and a message for the user.
+async fn create_in_file(nodes: &NodesArgs, request: &CreateTokenRequest, path: &Path) -> Result<(TokenReport, String)> {
+    let (name, file) = (&request.name, path.display());
+    if let Some(held) = token_file::identify(nodes, path).await? {
+        ensure!(
+            held.name == *name,
+            "the cluster identifies the token in {file} as `{}`, not `{name}`: choose another file, and check that \
+             authentication is enabled",
+            held.name
+        );
+        ensure!(
+            (&held.roles, &held.tenants) == (&request.roles, &request.tenants)
+                && (held.expires.is_some() || request.expires_in.is_none())
+                && matchers(held.select.as_deref())? == matchers(request.select.as_deref())?,
+            "token {name} in {file} has other permissions or no expiry: run `millpond token revoke {name}`, then try again"
+        );
+        return Ok((held, format!("token {name} is already in {file}")));
+    }
+    let pending = PendingTokenFile::open(path)?;
+    let (report, token) = issue(nodes, request).await?;
+    pending.commit(&token).with_context(|| {
+        format!("cannot write the new token to {file}; run `millpond token revoke {name}`, then try again")
+    })?;
+    Ok((TokenReport { token: None, ..report }, format!("wrote token {name} to {file}")))
+}
+
+/// Returns the matchers of a selector in a form that does not depend on their order or spacing.
+fn matchers(select: Option<&str>) -> Result<BTreeSet<String>> {
+    Ok(select.map(parse_selector).transpose()?.iter().flatten().map(Matcher::to_string).collect())
 }
 
 async fn list(args: &TokenListArgs) -> Result<()> {
