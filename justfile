@@ -30,6 +30,10 @@ demo *ARGS:
 bench *ARGS:
     cargo run --release -- bench {{ARGS}}
 
+# Build the tarball, the Debian package and the image in target/packages; `just dist BINARY` packages an existing binary
+dist *ARGS:
+    cluster-config/dist.sh {{ARGS}}
+
 # Check the licences, advisories and sources of dependencies (needs cargo-deny)
 deny:
     cargo deny check
