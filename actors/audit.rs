@@ -223,6 +223,7 @@ impl AuditWriterState {
                 retries: RetryDetection::by_key(key),
                 partial: true,
                 preset: DecodeOptions::default(),
+                is_import: false,
             };
             let result = admission.submit(content, body, charge).await;
             let again = matches!(

@@ -18,6 +18,7 @@ pub mod metadata;
 pub mod metrics;
 pub mod node;
 pub mod query;
+pub mod reload;
 pub mod secrets;
 pub mod services;
 pub mod shards;

@@ -20,6 +20,7 @@ use crate::listeners::http::server::service::HttpService;
 use crate::listeners::ingest_handler::IngestHandler;
 use crate::metadata::placer::transfer_all_leaderships;
 use crate::query::QueryAdmission;
+use crate::reload::ConfigReloader;
 use crate::services::metadata::MetadataHandle;
 use crate::services::{self, NodeService, ServiceTable};
 use crate::storage::StorageHandle;
@@ -49,6 +50,7 @@ pub struct Node {
     queries: QueryAdmission,
     storage: StorageHandle,
     issuers: TrustedJwtIssuers,
+    reloader: ConfigReloader,
     audit: AuditHandle,
 }
 
@@ -61,7 +63,8 @@ impl Node {
         let admission = services::ingest::admission(context);
         let ingest = IngestHandler::new(admission.clone(), context);
         let queries = QueryAdmission::new(context, context.env.blocking.workers());
-        let issuers = TrustedJwtIssuers::new(&context.config.cluster.issuers);
+        let issuers = TrustedJwtIssuers::new(&context.config().cluster.issuers);
+        let reloader = ConfigReloader::new(context, &issuers);
         let backups = BackupHandle::new(context);
         let storage = StorageHandle::new(context);
         let audit = services::audit::handle(context);
@@ -71,7 +74,7 @@ impl Node {
             services::log_writer::service(context, wal),
             services::disk_watch::service(context),
             services::certificates::service(context, tls),
-            services::issuers::service(context, &issuers),
+            services::issuers::service(context, &issuers, listening.is_some()),
             services::links::service(context, transport, &metadata),
             services::metadata::service(context, &metadata, registry.clone()),
             services::shards::service(context, registry),
@@ -82,14 +85,15 @@ impl Node {
             services::backup::service(context, &backups),
             services::storage::service(&storage),
             services::live::service(&storage),
+            services::reload::service(context, &reloader),
             services::status::service(&storage, &metadata, &backups),
         ];
-        Self { context: context.clone(), services, listening, ingest, queries, storage, issuers, audit }
+        Self { context: context.clone(), services, listening, ingest, queries, storage, issuers, reloader, audit }
     }
 
     /// Starts the services, followed by the listeners, which serve the routes of all of them.
     pub async fn start(self) -> Result<NodeHandle, ActorError> {
-        let Self { context, services, listening, ingest, queries, storage, issuers, audit } = self;
+        let Self { context, services, listening, ingest, queries, storage, issuers, reloader, audit } = self;
         let mut table = ServiceTable::default();
         for service in services {
             table.add(service)?;
@@ -100,7 +104,7 @@ impl Node {
         let closing = watch::Sender::new(false);
         table.add(services::listeners::service(&context, listening, http.clone(), closing.subscribe()))?;
         let root = spawn_root(&context.tree.register(ROOT, None), SupervisorActor, table.into_children()).await?;
-        Ok(NodeHandle { root, context, queries, storage, http, closing })
+        Ok(NodeHandle { root, context, queries, storage, http, reloader, closing })
     }
 }
 
@@ -112,6 +116,7 @@ pub struct NodeHandle {
     queries: QueryAdmission,
     storage: StorageHandle,
     http: HttpService,
+    reloader: ConfigReloader,
     closing: watch::Sender<bool>,
 }
 
@@ -130,6 +135,10 @@ impl NodeHandle {
 
     pub fn http(&self) -> &HttpService {
         &self.http
+    }
+
+    pub fn reloader(&self) -> &ConfigReloader {
+        &self.reloader
     }
 
     /// Shuts down gracefully: transfers leadership, completes the requests in progress, and stops every actor.

@@ -1,14 +1,18 @@
 //! Configuration: cluster settings, which are fingerprinted and the same on every node, and per-node settings.
 //!
 //! The raw and resolved forms are separate types. [`ClusterConfigFile`] and [`NodeConfigFile`] mirror the TOML files, with optional fields. [`Config`]
-//! is what a node runs with, after defaults and validation. Command-line flags override the raw form before it is resolved.
+//! is what a node runs with, after defaults and validation. Environment variables and command-line flags override the raw form before it is
+//! resolved.
 //!
 //! This module does no I/O. The caller passes in the text of each file and its name.
 
 mod access;
+mod environment;
 mod listeners;
 mod origin;
+mod reload;
 mod retention;
+mod stateful_set;
 mod storage;
 mod tls;
 mod values;
@@ -26,15 +30,21 @@ use crate::id::NodeId;
 use crate::limits;
 
 pub use access::{CertificateGrant, ClaimGrant, ClaimValue, JwtAlgorithm, JwtIssuer};
+pub use environment::{CLUSTER_VARIABLE_PREFIX, NODE_VARIABLE_PREFIX, SettingVariable};
 pub use listeners::{ListenerConfig, ListenerProtocol};
 pub use origin::{Host, HostHeader, WebOrigin};
+pub use reload::ConfigChanges;
 pub use retention::{ConfigStreamSelector, RawRetentionSettings, RetentionRuleConfig, RetentionSettings};
+pub use stateful_set::StatefulSet;
 pub use storage::{DeleteSettings, TierSettings};
 pub use tls::{RawTlsSettings, TlsMode, TlsSettings};
 pub use values::{BackupStoreUrl, ByteSize, ClusterCookie, ConfigDuration, ConfigName, HostPort};
 
 /// The default and lowest value of `streams_per_tenant`. An admin of one tenant may set this limit, so a lower default would let them raise it.
 const STREAMS_PER_TENANT: u32 = limits::STREAMS_PER_TENANT_MAX as u32;
+
+/// The default of `slow_query`: about when a person stops waiting for a dashboard.
+const SLOW_QUERY: Duration = Duration::from_secs(10);
 
 /// An invalid configuration. Every message names the file and the problem.
 #[derive(Debug, thiserror::Error)]
@@ -51,6 +61,9 @@ pub enum ConfigError {
         /// The text of the offending line.
         excerpt: String,
     },
+    /// An environment variable names an unknown setting, or has a malformed value.
+    #[error("{name}: {message}")]
+    Variable { name: String, message: String },
     #[error("{file}: `{key}` is {}, but must be {}", format_value(key, *value), format_range(key, *least, *most))]
     OutOfRange { file: String, key: &'static str, value: u64, least: u64, most: u64 },
     #[error("{file}: `replication` is {value}, but must be 1, 3 or 5 and at most the number of nodes ({nodes})")]
@@ -80,7 +93,7 @@ pub enum ConfigError {
         "{file}: this node's address in the cluster file, `{address}`, is a host name: set `{key}` to the address to bind"
     )]
     BindMissing { file: String, key: &'static str, address: String },
-    /// An invalid JWT issuer, permission grant or listener.
+    /// An invalid JWT issuer, permission grant, listener or StatefulSet.
     #[error("{file}: {why}")]
     Access { file: String, why: String },
     #[error("{file}: set both `tls.clients_certificate` and `tls.clients_key`, or neither")]
@@ -146,6 +159,18 @@ pub enum ServerLogFormat {
     Json,
 }
 
+/// The least severe events that the server log includes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ServerLogLevel {
+    Error,
+    Warn,
+    #[default]
+    Info,
+    Debug,
+    Trace,
+}
+
 /// The raw contents of a cluster file.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -160,7 +185,9 @@ pub struct ClusterConfigFile {
     streams_per_tenant: Option<u32>,
     #[serde(default)]
     retention: RawRetentionSettings,
+    #[serde(default)]
     nodes: Vec<ClusterNodeEntry>,
+    stateful_set: Option<StatefulSet>,
     backup: Option<RawBackupSettings>,
     tier: Option<TierSettings>,
     #[serde(default)]
@@ -204,6 +231,8 @@ pub struct NodeConfigFile {
     pub cluster: Option<String>,
     /// This node's id in the cluster file.
     pub id: Option<NodeId>,
+    /// The name of this node's pod in a StatefulSet.
+    pub host_name: Option<String>,
     /// The data directory, relative to the working directory.
     pub data: Option<String>,
     /// The address that the HTTP listener binds.
@@ -231,6 +260,8 @@ pub struct NodeConfigFile {
     /// Allows operators to make the node's internal tasks (actors) panic, for fault testing.
     pub fault_injection: Option<bool>,
     pub log_format: Option<ServerLogFormat>,
+    pub log_level: Option<ServerLogLevel>,
+    pub slow_query: Option<ConfigDuration>,
     #[serde(default)]
     pub limits: RawNodeLimits,
     /// Listeners for receiving records, in addition to the main HTTP listener.
@@ -286,6 +317,8 @@ pub struct ClusterSettings {
     pub retention: RetentionSettings,
     /// The initial nodes, ordered by id. For a node that joins later, this lists itself and the nodes it can contact.
     pub nodes: Vec<ClusterNodeEntry>,
+    /// The StatefulSet that `nodes` is derived from, if there is one.
+    pub stateful_set: Option<StatefulSet>,
     /// The backup schedule. If `None`, backups run only on request.
     pub backup: Option<BackupSettings>,
     /// The object store for old segments. If `None`, no more segments move there.
@@ -344,6 +377,9 @@ pub struct NodeSettings {
     /// Whether operators may make the node's internal tasks (actors) panic, for fault testing.
     pub fault_injection: bool,
     pub log_format: ServerLogFormat,
+    pub log_level: ServerLogLevel,
+    /// Queries that take at least this long are written to the server log.
+    pub slow_query: ConfigDuration,
     pub limits: NodeLimits,
     /// `None` disables TLS.
     pub tls: Option<TlsSettings>,
@@ -443,7 +479,10 @@ impl ClusterConfigFile {
 
     /// Applies the defaults and validates the settings. `file` is the file's name, for error messages.
     pub fn resolve(self, file: &str) -> Result<ClusterSettings, ConfigError> {
-        let mut nodes = self.nodes;
+        let mut nodes = match &self.stateful_set {
+            Some(set) => set.initial_nodes(file, &self.nodes, self.replication)?,
+            None => self.nodes,
+        };
         let count = check_range(file, "nodes", nodes.len() as u64, 1, limits::NODES_MAX as u64)?;
         nodes.sort_by_key(|member| member.id);
         for member in &nodes {
@@ -477,6 +516,7 @@ impl ClusterConfigFile {
             streams_per_tenant,
             retention: self.retention.resolve(file)?,
             nodes,
+            stateful_set: self.stateful_set,
             backup: self.backup.map(|backup| backup.resolve(file)).transpose()?,
             tier: self.tier.map(|tier| tier.checked(file)).transpose()?,
             deletes: self.deletes.checked(file)?,
@@ -544,15 +584,23 @@ impl ClusterSettings {
 
     /// Returns one hash of all setting hashes, for display: XXH3-64 of one `key=hash` line for each.
     pub fn fingerprint(&self) -> u64 {
+        // The pods of a StatefulSet share their settings, although a later pod also lists itself.
         let lines = self
             .setting_hashes()
             .into_iter()
+            .filter(|setting| self.stateful_set.is_none() || setting.key != "nodes")
             .map(|ClusterSettingHash { key, hash, .. }| format!("{key}={hash:016x}\n"));
         xxh3_64(lines.collect::<String>().as_bytes())
     }
 
     pub fn node(&self, id: NodeId) -> Option<&ClusterNodeEntry> {
         self.nodes.iter().find(|member| member.id == id)
+    }
+
+    /// Returns the name of a node that is listed or belongs to the StatefulSet.
+    pub fn node_name(&self, id: NodeId) -> Option<String> {
+        let listed = self.node(id).map(|member| member.name.to_string());
+        listed.or_else(|| Some(self.stateful_set.as_ref()?.pod_name(id)))
     }
 
     fn ids(&self) -> String {
@@ -578,6 +626,7 @@ impl ClusterSettings {
                 http: local(limits::HTTP_PORT),
                 zone: None,
             }],
+            stateful_set: None,
             backup: None,
             tier: None,
             deletes: DeleteSettings::default(),
@@ -595,11 +644,14 @@ impl NodeConfigFile {
 
     /// Applies the defaults and validates the settings. `cluster` is the cluster file and its name, if the node file refers to one. `file`
     /// is the node file's name, for error messages.
-    pub fn resolve(self, file: &str, cluster: Option<(ClusterConfigFile, &str)>) -> Result<Config, ConfigError> {
-        let cluster = match cluster {
+    pub fn resolve(mut self, file: &str, cluster: Option<(ClusterConfigFile, &str)>) -> Result<Config, ConfigError> {
+        let mut cluster = match cluster {
             Some((cluster, cluster_file)) => cluster.resolve(cluster_file)?,
             None => ClusterSettings::single(),
         };
+        if let Some(set) = &cluster.stateful_set {
+            set.place(file, &mut self, &mut cluster.nodes)?;
+        }
         let id = match (self.id, cluster.nodes.as_slice()) {
             (Some(id), _) => id,
             (None, [only]) => only.id,
@@ -617,7 +669,7 @@ impl NodeConfigFile {
         let secured = listeners::HttpPortSecurity { allows_remote, authentication, tls: only(|tls| tls.clients) };
         listeners::check(file, &self.listeners, secured)?;
         let peer = match cluster.nodes.len() {
-            1 => None,
+            1 if cluster.stateful_set.is_none() => None,
             _ => Some(bind_address(file, "peer", self.peer, &member.peer, insecure || only(|tls| tls.nodes))?),
         };
         let memory_bytes = self.memory_bytes.unwrap_or(ByteSize(limits::MEMORY_BYTES));
@@ -636,6 +688,8 @@ impl NodeConfigFile {
             insecure,
             fault_injection: self.fault_injection.unwrap_or(false),
             log_format: self.log_format.unwrap_or_default(),
+            log_level: self.log_level.unwrap_or_default(),
+            slow_query: self.slow_query.unwrap_or(ConfigDuration(SLOW_QUERY)),
             limits: self.limits.resolve(file)?,
             tls,
             encryption: self.encryption,
@@ -722,10 +776,10 @@ impl Config {
     }
 
     /// Returns all configured hosts: those in `hosts`, plus the addresses and name of every node in the cluster.
-    pub fn hosts(&self) -> BTreeSet<Host> {
+    pub fn hosts(&self) -> impl Iterator<Item = Host> {
         let nodes = self.cluster.nodes.iter();
         let named = nodes.flat_map(|node| [node.http.host(), node.peer.host(), Host::parse(node.name.as_str())]);
-        self.node.hosts.iter().cloned().chain(named.flatten()).collect()
+        self.node.hosts.iter().cloned().chain(named.flatten())
     }
 
     /// Returns the configuration as TOML, with the cookie redacted.

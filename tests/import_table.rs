@@ -67,6 +67,7 @@ const ACTORS: &[Rule] = &[
     ("wal_writer", "env messages metrics state supervision"),
     ("tier", "env metrics state"),
     ("context", "env links messages metrics state supervision tier wal_writer"),
+    ("reload", "context host issuers metrics"),
     ("ingest", "context env links messages metrics state supervision"),
     ("shards", "context env links messages metrics state state_machine supervision wal_writer"),
     ("audit", "env ingest supervision"),
@@ -77,19 +78,19 @@ const ACTORS: &[Rule] = &[
         "storage",
         "backup context env links messages metadata metrics shards state state_machine supervision tier timestamp wal_writer",
     ),
-    ("live", "context links state storage supervision"),
+    ("live", "context links query state storage supervision"),
     ("inbound", "context links messages metadata shards supervision"),
     (
         "listeners",
-        "audit backup clock context env ingest issuers links live messages metadata metrics query secrets state storage \
+        "audit backup clock context env ingest issuers links live messages metadata metrics query reload secrets state storage \
          supervision timestamp tls",
     ),
     (
         "services",
-        "audit backup context host inbound ingest issuers links listeners live messages metadata query shards storage supervision tls \
+        "audit backup context host inbound ingest issuers links listeners live messages metadata query reload shards storage supervision tls \
          transport wal_writer",
     ),
-    ("node", "audit backup context issuers listeners metadata query services storage supervision transport"),
+    ("node", "audit backup context issuers listeners metadata query reload services storage supervision transport"),
     (
         "boot",
         "clock context env host links listeners metadata node secrets shards state supervision tier tls transport",

@@ -6,6 +6,7 @@ mod datadog;
 mod deletes;
 mod escalation;
 mod revocation;
+mod running_queries;
 mod search;
 mod tenant_label;
 
@@ -83,6 +84,7 @@ POST write /upload
 POST write /gelf
 GET - /services/collector/health
 POST admin /api/v1/restore
+POST admin /api/v1/import
 GET read /loki/api/v1/query_range?query={app=~\".%2B\"}
 GET read /loki/api/v1/query?query=vector(1)
 GET read /loki/api/v1/labels
@@ -113,6 +115,8 @@ PUT delete /loki/api/v1/delete
 DELETE delete /loki/api/v1/delete
 GET delete /api/v1/deletes
 GET operate /api/v1/status
+GET operate /api/v1/queries
+DELETE operate /api/v1/queries/1-0-0
 GET operate /api/v1/tree
 POST operate /api/v1/tree/nobody/crash
 GET operate /api/v1/live
@@ -132,6 +136,7 @@ POST operate /api/v1/upgrade/finish
 GET operate /api/v1/backup
 POST operate /api/v1/backup
 GET operate /config
+POST operate /api/v1/config/reload
 GET operate /api/v1/tenants
 POST admin /api/v1/tenants
 GET admin /api/v1/tokens
@@ -181,7 +186,7 @@ async fn every_route_serves_only_clients_with_its_role() {
                 (_, "") => "nobody",
                 // The test's tokens are bound to one tenant, so cluster-wide operations are refused even with the right role.
                 ("operate", "operate" | "admin") if *method == Method::POST => "cluster",
-                ("admin", "admin") if !path.starts_with("/api/v1/t") => "cluster",
+                ("admin", "admin") if !path.starts_with("/api/v1/t") && path != "/api/v1/import" => "cluster",
                 ("*", _) | (_, "admin") => "",
                 (needs, role) => {
                     if needs == role {

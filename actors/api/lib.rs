@@ -2,9 +2,11 @@
 
 pub mod access;
 pub mod backup;
+pub mod config;
 pub mod deletes;
 pub mod moves;
 pub mod nodes;
+pub mod queries;
 pub mod replicas;
 pub mod restore;
 pub mod status;

@@ -32,7 +32,7 @@ fn recorded(cluster: &ClusterState) -> Result<Vec<Versioned<BackupLocation>>, St
 pub(super) fn all(context: &NodeContext) -> Result<Vec<BackupLocation>, String> {
     let recorded = recorded(&context.state.cluster().borrow())?;
     let mut all: Vec<BackupLocation> = recorded.into_iter().map(|location| location.value).collect();
-    if let Some(schedule) = &context.config.cluster.backup
+    if let Some(schedule) = &context.config().cluster.backup
         && all.iter().all(|location| location.url != schedule.url)
     {
         all.push(BackupLocation { url: schedule.url.clone(), node: None });
@@ -43,7 +43,7 @@ pub(super) fn all(context: &NodeContext) -> Result<Vec<BackupLocation>, String> 
 /// Opens one of [`all`] stores. The directory of a recorded one must exist: an empty replacement would hide its backups.
 pub(super) async fn open(context: &NodeContext, url: &BackupStoreUrl) -> Result<BackupStore, String> {
     let is_recorded = recorded(&context.state.cluster().borrow())?.iter().any(|location| location.value.url == *url);
-    let is_scheduled = context.config.cluster.backup.as_ref().is_some_and(|schedule| schedule.url == *url);
+    let is_scheduled = context.config().cluster.backup.as_ref().is_some_and(|schedule| schedule.url == *url);
     open_store(context, url.clone(), is_scheduled && !is_recorded).await.map_err(|error| error.to_string())
 }
 
@@ -54,7 +54,7 @@ pub(super) async fn open_store(
     may_create: bool,
 ) -> Result<BackupStore, BackupStoreError> {
     let failed = BackupStoreError::Open { url: url.to_string(), why: "opening it panicked".to_owned() };
-    let key_file = context.config.node.encryption.key_file.as_ref().map(Into::into);
+    let key_file = context.config().node.encryption.key_file.as_ref().map(Into::into);
     let open = if may_create { BackupStore::create } else { BackupStore::open };
     tokio::task::spawn_blocking(move || open(&url, key_file)).await.unwrap_or(Err(failed))
 }

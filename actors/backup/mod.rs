@@ -86,9 +86,8 @@ pub struct BackupHandle {
 impl BackupHandle {
     pub fn new(context: &NodeContext) -> Self {
         let address = context.tree.register("backup", Some(ROOT));
-        let schedule = context.config.cluster.backup.as_ref().map(|schedule| schedule.url.to_string());
-        let retention = Some(retention_report(retention_entry(&context.config.cluster.retention)));
-        let report = watch::Sender::new(BackupReport { schedule, retention, ..BackupReport::default() });
+        let schedule = context.config().cluster.backup.as_ref().map(|schedule| schedule.url.to_string());
+        let report = watch::Sender::new(BackupReport { schedule, ..BackupReport::default() });
         Self { address, report: Arc::new(report), context: context.clone() }
     }
 
@@ -105,7 +104,8 @@ impl BackupHandle {
     /// Returns this node's backup status.
     pub fn report(&self) -> BackupReport {
         let cluster = self.context.state.cluster().borrow().id();
-        BackupReport { cluster: cluster.map(|cluster| cluster.to_string()), ..self.report.borrow().clone() }
+        let retention = Some(retention_report(retention_entry(&self.context.config().cluster.retention)));
+        BackupReport { cluster: cluster.map(|cluster| cluster.to_string()), retention, ..self.report.borrow().clone() }
     }
 
     /// Starts a backup and returns its id.
@@ -168,7 +168,7 @@ impl Actor for BackupActor {
         myself: &SelfRef<BackupMessage>,
         backups: BackupHandle,
     ) -> Result<BackupActorState, ActorError> {
-        if backups.context.config.cluster.backup.is_some() {
+        if backups.context.config().cluster.backup.is_some() {
             drop(myself.cast_every(limits::BACKUP_TICK, || BackupMessage::Tick));
         }
         let (newest, not_before) = (NewestBackupTime::Unknown, Instant::now());
@@ -254,7 +254,7 @@ impl BackupActorState {
                 report.last_success = report.last_success.max(Some(job.began / SECOND));
             }
         });
-        let scheduled = self.context().config.cluster.backup.as_ref().is_some_and(|schedule| schedule.url == *url);
+        let scheduled = self.context().config().cluster.backup.as_ref().is_some_and(|schedule| schedule.url == *url);
         match outcome {
             Ok(_) if scheduled => self.newest = NewestBackupTime::Known(Some(job.began)),
             Ok(_) => {}
@@ -268,7 +268,7 @@ impl BackupActorState {
         let metadata = context.state.shards().status(ShardId::METADATA);
         let leads = metadata.is_some_and(|report| report.role == RaftRole::Leader);
         let cluster = context.state.cluster().borrow().id();
-        let (Some(schedule), Some(cluster), true) = (&context.config.cluster.backup, cluster, leads) else {
+        let (Some(schedule), Some(cluster), true) = (&context.config().cluster.backup, cluster, leads) else {
             self.newest = NewestBackupTime::Unknown;
             return;
         };

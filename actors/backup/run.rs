@@ -148,12 +148,12 @@ pub(super) async fn run(
         let mut manifest = BackupManifest {
             id: job.id.clone(),
             cluster: job.cluster.0,
-            name: context.config.cluster.name.as_str().to_owned(),
+            name: context.config().cluster.name.as_str().to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             node: context.env.node.0,
             began: job.began,
             ended: job.began,
-            retention: Some(retention_entry(&context.config.cluster.retention)),
+            retention: Some(retention_entry(&context.config().cluster.retention)),
             deletes: None,
             shards: Vec::new(),
         };

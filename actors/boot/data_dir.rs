@@ -1,6 +1,8 @@
 //! Opens and recovers a node's data directory.
 
+use std::path::Path;
 use std::sync::Arc;
+use std::{fs, io};
 
 use millpond::cluster::{ClusterCommand, ClusterState, NodeIdentity, StaleDataDirDetector};
 use millpond::id::{BootId, DataDirId, NodeId, ShardId};
@@ -11,6 +13,7 @@ use millpond::storage::snapshot;
 use millpond::storage::wal::{Wal, WalOptions, WalRecoveryReport};
 
 use super::BootError;
+use crate::host::disk::DataDirDisk;
 use crate::metadata::{StoredDataDirGenerations, StoredIdentity};
 use crate::shards::local_replicas::{LocalReplicaState, PersistedReplicaList};
 use crate::supervision::ActorError;
@@ -18,6 +21,8 @@ use crate::supervision::ActorError;
 /// A boot id identifies one run of the process. It is the current time in nanoseconds, but at least the previous id plus a random step.
 /// This right shift limits the step to about a millisecond.
 const BOOT_SPREAD_SHIFT: u32 = 44;
+/// The subdirectory that holds a removed node's data while it is being deleted.
+const DISCARDED: &str = "discarded";
 
 /// The recovered contents of a data directory.
 #[derive(Debug)]
@@ -93,6 +98,28 @@ impl DataDir {
             Some(formed) => Err(BootError::ShardCount { formed, configured }),
             None => Ok(()),
         }
+    }
+}
+
+/// Returns the identity in the data directory at `dir`, or `None` if it is new. Blocks.
+pub fn stored_identity(dir: &Path) -> Result<Option<NodeIdentity>, BootError> {
+    let disk: Arc<dyn Disk> = Arc::new(DataDirDisk::open(dir)?);
+    // The last run may have stopped in `discard`.
+    remove_discarded(dir)?;
+    let stored = StoredIdentity::read(&mut NodeMetadataFile::open(&disk)?);
+    Ok(stored.map_err(|error| BootError::Actors(error.to_string()))?.map(|stored| stored.identity))
+}
+
+/// Deletes the data of a node that its cluster has removed, so that a new node can use the directory. Blocks.
+pub fn discard(dir: &Path) -> Result<(), BootError> {
+    quarantine(&DataDirDisk::open(dir)?, DISCARDED).map_err(BootError::Quarantine)?;
+    remove_discarded(dir)
+}
+
+fn remove_discarded(dir: &Path) -> Result<(), BootError> {
+    match fs::remove_dir_all(dir.join(DISCARDED)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(BootError::Quarantine(error)),
+        Ok(()) | Err(_) => Ok(()),
     }
 }
 

@@ -14,9 +14,9 @@ use millpond::id::{BootId, ClusterVersion, NodeId};
 use millpond::memory::NodeMemoryLimits;
 use millpond::storage::disk::Disk;
 use millpond::storage::wal::{WalOptions, WalRecoveryReport};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
-pub use self::data_dir::DataDir;
+pub use self::data_dir::{DataDir, discard, stored_identity};
 pub use self::error::BootError;
 use crate::clock::Clock;
 use crate::context::NodeContext;
@@ -156,7 +156,7 @@ pub(crate) fn assemble(
     let metrics = Arc::default();
     let context = NodeContext {
         tier: Tier::new(config.cluster.tier.as_ref(), &env, &node_state, &metrics),
-        config: Arc::new(config),
+        config: watch::Sender::new(Arc::new(config)),
         build: Arc::new(build),
         data_dir_id: identity.identity.store,
         group_dirs: GroupDirQueues::default(),

@@ -9,9 +9,9 @@ use millpond_allocator as _;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use commands::{
-    backup, bench, certs, completions, config_check, crash, delete, demo, fmt, format_error_chain, help,
-    is_closed_pipe, key, labels, node, query, rebalance, replication, restore, search, send, series, serve, shard,
-    status, tail, tenant, tier, token, tree, upgrade, words,
+    backup, bench, certs, completions, config, crash, delete, demo, doctor, fmt, format_error_chain, health, help,
+    import, is_closed_pipe, key, labels, man, node, queries, query, rebalance, replication, restore, search, send,
+    series, serve, shard, status, tail, tenant, tier, token, tree, upgrade, words,
 };
 
 /// A highly available log store: three equal nodes, one binary
@@ -37,6 +37,7 @@ enum Command {
     Serve(serve::Args),
     Demo(demo::Args),
     Send(send::Args),
+    Import(import::Args),
     Search(search::Args),
     Query(query::Args),
     Tail(tail::Args),
@@ -45,6 +46,9 @@ enum Command {
     Fmt(fmt::Args),
     Delete(delete::Args),
     Status(status::Args),
+    Doctor(doctor::Args),
+    Queries(queries::Args),
+    Health(health::Args),
     Tree(tree::Args),
     Node(node::Args),
     Shard(shard::Args),
@@ -52,7 +56,7 @@ enum Command {
     Upgrade(upgrade::Args),
     Rebalance(rebalance::Args),
     Crash(crash::Args),
-    Config(config_check::Args),
+    Config(config::Args),
     Certs(certs::Args),
     Key(key::Args),
     Token(token::Args),
@@ -62,6 +66,7 @@ enum Command {
     Tier(tier::Args),
     Bench(bench::Args),
     Completions(completions::Args),
+    Man(man::Args),
 }
 
 fn main() -> ExitCode {
@@ -94,6 +99,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Serve(args) => serve::run(args).await,
         Command::Demo(args) => demo::run(args).await,
         Command::Send(args) => send::run(args).await,
+        Command::Import(args) => import::run(args).await,
         Command::Search(args) => search::run(args).await,
         Command::Query(args) => query::run(args).await,
         Command::Tail(args) => tail::run(args).await,
@@ -102,6 +108,9 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Fmt(args) => fmt::run(args),
         Command::Delete(args) => delete::run(args).await,
         Command::Status(args) => status::run(args).await,
+        Command::Doctor(args) => doctor::run(args).await,
+        Command::Queries(args) => queries::run(args).await,
+        Command::Health(args) => health::run(args).await,
         Command::Tree(args) => tree::run(args).await,
         Command::Node(args) => node::run(args).await,
         Command::Shard(args) => shard::run(args).await,
@@ -109,8 +118,8 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Upgrade(args) => upgrade::run(args).await,
         Command::Rebalance(args) => rebalance::run(args).await,
         Command::Crash(args) => crash::run(args).await,
-        Command::Config(args) => config_check::run(args),
-        Command::Certs(args) => certs::run(args),
+        Command::Config(args) => config::run(args).await,
+        Command::Certs(args) => certs::run(args).await,
         Command::Key(args) => key::run(args).await,
         Command::Token(args) => token::run(args).await,
         Command::Tenant(args) => tenant::run(args).await,
@@ -119,6 +128,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Tier(args) => tier::run(args).await,
         Command::Bench(args) => bench::run(args).await,
         Command::Completions(args) => completions::run(&args, CommandLine::command()),
+        Command::Man(args) => man::run(&args, CommandLine::command()),
     }
 }
 

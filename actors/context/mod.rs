@@ -12,7 +12,7 @@ use millpond::cluster::BuildVersions;
 use millpond::config::Config;
 use millpond::id::DataDirId;
 use millpond::limits;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
 use crate::context::group_dir::GroupDirQueues;
@@ -29,7 +29,8 @@ use crate::wal_writer::WalWriterMessage;
 /// The handles that a node passes to its services and actors.
 #[derive(Clone, Debug)]
 pub struct NodeContext {
-    pub config: Arc<Config>,
+    /// The configuration, which a reload replaces. Read it with [`Self::config`] each time that it is needed.
+    pub config: watch::Sender<Arc<Config>>,
     /// The version and supported protocols of the running binary.
     pub build: Arc<BuildVersions>,
     /// The id of this node's data directory.
@@ -61,6 +62,11 @@ pub struct NodeContext {
 }
 
 impl NodeContext {
+    /// Returns the current configuration.
+    pub fn config(&self) -> Arc<Config> {
+        Arc::clone(&self.config.borrow())
+    }
+
     /// Waits until the shard table has every shard that holds a record. Returns false if that takes `UNAVAILABLE_AFTER`.
     ///
     /// Added shards take records only once every member has stored their number, so only a node that does not know yet that it is a member

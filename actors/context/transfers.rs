@@ -51,13 +51,19 @@ impl Drop for ImportGuard {
     }
 }
 
+/// Returns the limiters for transfers and for scrubbing.
+fn rate_limiters(settings: &NodeLimits) -> (TransferBandwidth, TransferRateLimiter) {
+    (
+        TransferBandwidth::new(settings.transfer_bytes_per_second.0, settings.transfer_bytes_per_second_max.0),
+        TransferRateLimiter::new(settings.scrub_bytes_per_second.0, limits::SCRUB_CHUNK_BYTES as u64),
+    )
+}
+
 impl TransferCoordinator {
     /// Creates the coordinator for one run of the node, with no files leased to peers.
     #[must_use]
     pub fn new(boot: BootId, settings: &NodeLimits) -> Self {
-        let bandwidth =
-            TransferBandwidth::new(settings.transfer_bytes_per_second.0, settings.transfer_bytes_per_second_max.0);
-        let scrubbing = TransferRateLimiter::new(settings.scrub_bytes_per_second.0, limits::SCRUB_CHUNK_BYTES as u64);
+        let (bandwidth, scrubbing) = rate_limiters(settings);
         let shared = TransferState {
             began: Instant::now(),
             progress: TransferTracker::default(),
@@ -71,6 +77,13 @@ impl TransferCoordinator {
             imports: Mutex::default(),
         };
         Self { shared: Arc::new(shared) }
+    }
+
+    /// Replaces the rates of transfers and scrubbing.
+    pub fn set_rates(&self, settings: &NodeLimits) {
+        let (bandwidth, scrubbing) = rate_limiters(settings);
+        *lock(&self.shared.bandwidth) = bandwidth;
+        *lock(&self.shared.scrubbing) = scrubbing;
     }
 
     /// Wraps `disk` so that files cannot be deleted while a peer holds a lease to fetch them.

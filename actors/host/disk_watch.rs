@@ -7,9 +7,10 @@
 use std::io;
 use std::sync::Arc;
 
-use millpond::config::NodeLimits;
+use millpond::config::{Config, NodeLimits};
 use millpond::limits;
 use millpond_api::status::{DiskUsage, DiskWatermark};
+use tokio::sync::watch;
 
 use crate::env::{Env, ThreadPoolKind};
 use crate::state::NodeState;
@@ -29,8 +30,8 @@ pub struct DiskWatch;
 
 #[derive(Debug)]
 pub struct DiskWatchArguments {
-    /// The node's limits, which include the disk usage thresholds.
-    pub limits: NodeLimits,
+    /// The node's configuration, which includes the disk usage thresholds.
+    pub config: watch::Receiver<Arc<Config>>,
     pub node_state: NodeState,
     pub env: Env,
 }
@@ -88,10 +89,10 @@ impl Actor for DiskWatch {
 
 impl DiskWatchState {
     fn on_checked(&self, myself: &SelfRef<DiskWatchMessage>, free_bytes: u64, total_bytes: u64) {
-        let DiskWatchArguments { limits, node_state, .. } = &self.arguments;
+        let DiskWatchArguments { config, node_state, .. } = &self.arguments;
         let before = node_state.disk().usage().mark;
         let mut usage = DiskUsage { free_bytes, total_bytes, mark: before };
-        usage.mark = current_watermark(&usage, limits);
+        usage.mark = current_watermark(&usage, &config.borrow().node.limits);
         myself.detail("used", format_args!("{} %", usage.used_percent()));
         if usage.mark != before {
             log_watermark_change(before, &usage);

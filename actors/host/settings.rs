@@ -1,62 +1,114 @@
-//! Loads the files of [`millpond::config`]: a node file and the cluster file that it refers to.
+//! Loads the files of [`millpond::config`]: a node file, the cluster file that it refers to, and the environment variables that
+//! override them.
 
-use std::fs;
-use std::io;
+use std::fs::{self, File};
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use millpond::config::{ClusterConfigFile, Config, ConfigError, NodeConfigFile};
+use millpond::config::{
+    ByteSize, CLUSTER_VARIABLE_PREFIX, ClusterConfigFile, Config, ConfigError, NODE_VARIABLE_PREFIX, NodeConfigFile,
+    SettingVariable,
+};
+use millpond::limits;
+
+use super::cgroup;
 
 /// The maximum size of a configuration file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+/// A variable with this suffix names a file that contains the value.
+const FILE_SUFFIX: &str = "__FILE";
+/// The default `memory_bytes` is the cgroup's limit divided by this. The limit also covers active streams and the page cache.
+const CGROUP_LIMIT_DIVISOR: u64 = 2;
 
 /// The reason that the configuration could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
     #[error("cannot read {}: {source}", path.display())]
     Read { path: PathBuf, source: io::Error },
-    #[error("{}: the file has {bytes} bytes, but a configuration file may have at most {FILE_BYTES_MAX}", path.display())]
-    TooLarge { path: PathBuf, bytes: u64 },
+    #[error("{}: a configuration file may have at most {FILE_BYTES_MAX} bytes", path.display())]
+    TooLarge { path: PathBuf },
     /// The file's content is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
 }
 
-/// Loads a node file and its cluster file, or the defaults if `path` is `None`. `change` applies command-line overrides to the node file
-/// before validation.
+/// Loads a node file and its cluster file, or the defaults if `path` is `None`, and applies the environment. `change` applies command-line
+/// overrides to the node file before validation.
 ///
 /// # Errors
 /// Returns the first read or validation error.
 pub fn load(path: Option<&Path>, change: impl FnOnce(&mut NodeConfigFile)) -> Result<Config, SettingsError> {
-    let Some(path) = path else {
-        let mut node = NodeConfigFile::default();
-        change(&mut node);
-        return Ok(node.resolve("the command line", None)?);
-    };
-    let file = path.display().to_string();
-    let mut node = NodeConfigFile::parse(&read(path)?, &file)?;
-    let dir = path.parent().unwrap_or(Path::new(""));
+    let (node_variables, cluster_variables) = (variables(NODE_VARIABLE_PREFIX)?, variables(CLUSTER_VARIABLE_PREFIX)?);
+    let mut file = path.map_or_else(|| "the command line".to_owned(), |path| path.display().to_string());
+    let text = path.map(read).transpose()?.unwrap_or_default();
+    let mut node = NodeConfigFile::parse_overridden(&text, &file, &node_variables)?;
+    if !node_variables.is_empty() {
+        file.push_str(" and the environment");
+    }
+    let dir = path.and_then(Path::parent).unwrap_or(Path::new(""));
     node.tls = node.tls.map(|tls| tls.with_paths(|named| dir.join(named).display().to_string()));
     node.encryption.key_file = node.encryption.key_file.map(|file| dir.join(file).display().to_string());
     for file in node.listeners.iter_mut().filter_map(|listener| listener.shared_key_file.as_mut()) {
         *file = dir.join(&*file).display().to_string();
     }
     change(&mut node);
-    let Some(cluster) = node.cluster.clone() else { return Ok(node.resolve(&file, None)?) };
-    let cluster = dir.join(cluster);
-    let cluster_file = cluster.display().to_string();
-    let cluster_dir = cluster.parent().unwrap_or(Path::new("")).to_owned();
-    let cluster = ClusterConfigFile::parse(&read(&cluster)?, &cluster_file)?;
-    let cluster = cluster.with_paths(|named| cluster_dir.join(named).display().to_string());
+    node.host_name = node.host_name.or_else(host_name);
+    node.memory_bytes = node.memory_bytes.or_else(|| cgroup::memory_limit().map(memory_budget));
+
+    let path = node.cluster.as_ref().map(|cluster| dir.join(cluster));
+    if path.is_none() && cluster_variables.is_empty() {
+        return Ok(node.resolve(&file, None)?);
+    }
+    let mut cluster_file =
+        path.as_ref().map_or_else(|| "the environment".to_owned(), |path| path.display().to_string());
+    let text = path.as_deref().map(read).transpose()?;
+    let cluster = ClusterConfigFile::parse_overridden(text.as_deref(), &cluster_file, &cluster_variables)?;
+    if path.is_some() && !cluster_variables.is_empty() {
+        cluster_file.push_str(" and the environment");
+    }
+    let dir = path.as_deref().and_then(Path::parent).unwrap_or(dir);
+    let cluster = cluster.with_paths(|named| dir.join(named).display().to_string());
     Ok(node.resolve(&file, Some((cluster, &cluster_file)))?)
 }
 
-fn read(path: &Path) -> Result<String, SettingsError> {
-    let read = |source| SettingsError::Read { path: path.to_owned(), source };
-    let bytes = fs::metadata(path).map_err(read)?.len();
-    if bytes > FILE_BYTES_MAX {
-        return Err(SettingsError::TooLarge { path: path.to_owned(), bytes });
+/// Returns the environment variables with a prefix. An empty one counts as unset, as Compose passes on undefined variables that way.
+fn variables(prefix: &str) -> Result<Vec<SettingVariable>, ConfigError> {
+    let mut variables: Vec<SettingVariable> = Vec::new();
+    for (name, value) in std::env::vars_os().filter(|(_, value)| !value.is_empty()) {
+        let name = name.to_string_lossy().into_owned();
+        let Some(path) = name.strip_prefix(prefix) else { continue };
+        let invalid = |message: String| ConfigError::Variable { name: name.clone(), message };
+        let (path, value) = match path.strip_suffix(FILE_SUFFIX) {
+            Some(path) => {
+                let text = read(Path::new(&value)).map_err(|error| invalid(error.to_string()))?;
+                (path, text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
+            }
+            None => (path, value.into_string().map_err(|_| invalid("the value is not UTF-8".to_owned()))?),
+        };
+        if let Some(other) = variables.iter().find(|other| other.path.eq_ignore_ascii_case(path)) {
+            return Err(invalid(format!("{} is set too; set only one of them", other.name)));
+        }
+        variables.push(SettingVariable { path: path.to_owned(), name, value });
     }
-    fs::read_to_string(path).map_err(read)
+    Ok(variables)
+}
+
+fn host_name() -> Option<String> {
+    Some(fs::read_to_string("/proc/sys/kernel/hostname").ok()?.trim().to_owned())
+}
+
+/// Returns the default `memory_bytes` for a cgroup's limit, in whole mebibytes.
+fn memory_budget(limit: u64) -> ByteSize {
+    ByteSize(((limit / CGROUP_LIMIT_DIVISOR) >> 20 << 20).max(limits::MEMORY_BYTES_MIN))
+}
+
+fn read(path: &Path) -> Result<String, SettingsError> {
+    let mut text = String::new();
+    let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text));
+    match read.map_err(|source| SettingsError::Read { path: path.to_owned(), source })? as u64 {
+        ..=FILE_BYTES_MAX => Ok(text),
+        _ => Err(SettingsError::TooLarge { path: path.to_owned() }),
+    }
 }
 
 #[cfg(test)]
@@ -67,7 +119,7 @@ mod tests {
 
     fn example_node_files() -> Vec<PathBuf> {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../cluster-config");
-        let dirs = fs::read_dir(root).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_dir());
+        let dirs = ["single", "three", "five"].map(|name| root.join(name)).into_iter();
         let mut files: Vec<PathBuf> =
             dirs.flat_map(|dir| fs::read_dir(dir).unwrap()).map(|entry| entry.unwrap().path()).collect();
         files.retain(|file| file.file_name().is_some_and(|name| name != "cluster.toml"));

@@ -3,20 +3,24 @@
 //! Fields have fixed names so that they are searchable: `node`, `shard`, `replica`, `term`, `index`, `actor`, `peer`, `error`. An event's
 //! message is one short sentence with no interpolated values.
 //!
-//! `MILLPOND_LOG` sets the filter, in the form `level,target=level`. The default is `info`, with `ractor` and `ractor_cluster` at `warn`
-//! because the transport logs the same events in this node's own terms.
+//! The setting `log_level` is the base of the filter, with `ractor` and `ractor_cluster` at `warn` because the transport logs the same events
+//! in this node's own terms. `MILLPOND_LOG` adds directives in the form `level,target=level`, which take precedence.
 
 use std::io::IsTerminal;
 use std::panic::PanicHookInfo;
+use std::sync::OnceLock;
 
-use millpond::config::ServerLogFormat;
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt::format::FmtSpan;
+use millpond::config::{NodeSettings, ServerLogFormat, ServerLogLevel};
+use tracing::Level;
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{EnvFilter, Layer as _, Registry, reload};
 
 /// The environment variable that sets the log filter.
 pub const FILTER_VARIABLE: &str = "MILLPOND_LOG";
 
-const FILTER: &str = "info,ractor=warn,ractor_cluster=warn";
+/// Replaces the filter of the global subscriber.
+static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 
 /// The reason that logging could not be initialized.
 #[derive(Debug, thiserror::Error)]
@@ -30,31 +34,55 @@ pub enum TelemetryError {
 }
 
 /// Installs the global subscriber, which writes to standard error, and a hook that logs panics.
-pub fn start(format: ServerLogFormat) -> Result<(), TelemetryError> {
-    let filter = filter(std::env::var(FILTER_VARIABLE).ok().as_deref())?;
-    let events =
-        tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_span_events(FmtSpan::NONE);
-    let pretty = match format {
+pub fn start(settings: &NodeSettings) -> Result<(), TelemetryError> {
+    let (filter, handle) = reload::Layer::new(filter(settings.log_level, directives().as_deref())?);
+    let events = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    let pretty = match settings.log_format {
         ServerLogFormat::Auto => std::io::stderr().is_terminal(),
         ServerLogFormat::Pretty => true,
         ServerLogFormat::Json => false,
     };
-    let started = if pretty {
-        events.with_target(false).with_ansi(std::io::stderr().is_terminal()).try_init()
+    let events = if pretty {
+        events.with_target(false).with_ansi(std::io::stderr().is_terminal()).boxed()
     } else {
-        events.json().flatten_event(true).with_current_span(false).with_span_list(false).try_init()
+        events.json().flatten_event(true).with_current_span(false).with_span_list(false).boxed()
     };
-    started.map_err(|_| TelemetryError::Started)?;
+    Registry::default().with(filter).with(events).try_init().map_err(|_| TelemetryError::Started)?;
+    FILTER.set(handle).map_err(|_| TelemetryError::Started)?;
     std::panic::set_hook(Box::new(report_panic));
     Ok(())
 }
 
+/// Changes the level of the server log, if it was started.
+pub fn set_level(level: ServerLogLevel) -> Result<(), TelemetryError> {
+    let filter = filter(level, directives().as_deref())?;
+    // This fails only if the subscriber is gone, and the global one never is.
+    let _ = FILTER.get().map(|handle| handle.reload(filter));
+    Ok(())
+}
+
+fn directives() -> Option<String> {
+    std::env::var(FILTER_VARIABLE).ok()
+}
+
 /// Builds the log filter. The user's directives are appended to the default, so they only need to list what differs.
-fn filter(chosen: Option<&str>) -> Result<EnvFilter, TelemetryError> {
-    let text = match chosen.map(str::trim).filter(|text| !text.is_empty()) {
-        Some(chosen) => format!("{FILTER},{chosen}"),
-        None => FILTER.to_owned(),
+fn filter(level: ServerLogLevel, chosen: Option<&str>) -> Result<EnvFilter, TelemetryError> {
+    let level = match level {
+        ServerLogLevel::Error => Level::ERROR,
+        ServerLogLevel::Warn => Level::WARN,
+        ServerLogLevel::Info => Level::INFO,
+        ServerLogLevel::Debug => Level::DEBUG,
+        ServerLogLevel::Trace => Level::TRACE,
     };
+    // Libraries stay at `info`: below it, they log every frame of every connection.
+    let (libraries, actors) = (level.min(Level::INFO), level.min(Level::WARN));
+    let mut text = format!("{libraries},ractor={actors},ractor_cluster={actors}");
+    if level > libraries {
+        text = format!("{text},millpond={level}");
+    }
+    if let Some(chosen) = chosen.map(str::trim).filter(|text| !text.is_empty()) {
+        text = format!("{text},{chosen}");
+    }
     EnvFilter::try_new(&text).map_err(|source| TelemetryError::Filter { text, source })
 }
 
@@ -72,14 +100,14 @@ mod tests {
 
     #[test]
     fn ractor_stays_at_warn_unless_named_in_the_filter() {
-        let shown = filter(Some("debug")).unwrap().to_string();
+        let shown = filter(ServerLogLevel::Info, Some("debug")).unwrap().to_string();
         assert!(shown.contains("debug") && shown.contains("ractor=warn") && shown.contains("ractor_cluster=warn"));
-        assert!(filter(Some("ractor=trace")).unwrap().to_string().contains("ractor=trace"));
+        assert!(filter(ServerLogLevel::Info, Some("ractor=trace")).unwrap().to_string().contains("ractor=trace"));
     }
 
     #[test]
     fn a_malformed_filter_is_rejected_with_an_example() {
-        let refused = filter(Some("a=b=c")).unwrap_err().to_string();
+        let refused = filter(ServerLogLevel::Info, Some("a=b=c")).unwrap_err().to_string();
         assert!(refused.contains("MILLPOND_LOG") && refused.contains("for example"), "{refused}");
     }
 }

@@ -8,11 +8,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use millpond::config::Config;
 use millpond::id::{ClusterVersion, NodeId, ShardId};
 use millpond::limits;
 use millpond::protocol::{ProtocolError, TimestampBounds};
-use millpond::retention::RetentionPolicy;
 use ractor::RpcReplyPort;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::dispatch::{DispatchClusterView, Effect, Event, IngestDispatcher};
@@ -46,12 +47,10 @@ pub struct UnclaimedRequest {
 pub struct Ingester;
 
 pub struct IngesterArguments {
-    /// The retention policy. Records that are already past retention are rejected.
-    pub retention: Arc<RetentionPolicy>,
+    /// The node's configuration, for the retention age and the stream limit of tenants without their own.
+    pub config: watch::Receiver<Arc<Config>>,
     /// How streams are routed to shards.
     pub strategy: millpond::routing::ShardRoutingStrategy,
-    /// The stream limit of tenants without their own.
-    pub streams_per_tenant: u32,
     pub node_state: NodeState,
     pub links: PeerLinks,
     pub env: Env,
@@ -139,8 +138,9 @@ impl IngesterState {
         };
         let bounds =
             tenant.as_ref().map(|tenant| self.arguments.node_state.tenants().limits(tenant)).unwrap_or_default();
+        let config = Arc::clone(&self.arguments.config.borrow());
         let streams_max =
-            bounds.stream_limit(self.arguments.streams_per_tenant, self.arguments.node_state.cluster().version());
+            bounds.stream_limit(config.cluster.streams_per_tenant, self.arguments.node_state.cluster().version());
         let (strategy, part_bytes_max) = (self.arguments.strategy, env.knobs.part_bytes_max);
         let rules = ShardSplitOptions { shards, writable_shards, strategy, part_bytes_max, streams_max };
         let (now, nonce) = (env.clock.now(), env.random.next_u64());
@@ -151,7 +151,7 @@ impl IngesterState {
             time = TimeBounds { earliest: now, latest: now };
         }
         let TimeBounds { earliest, latest } = time;
-        let oldest = self.arguments.retention.oldest(earliest).max(bounds.retention_cutoff(earliest));
+        let oldest = config.cluster.retention.oldest(earliest).max(bounds.retention_cutoff(earliest));
         let acceptance = TimestampBounds { now: now.clamp(earliest, latest), latest, oldest };
         self.keep_ticking();
         let is_small = submission.is_small();

@@ -1,7 +1,8 @@
 //! `issuers`: caches the keys of trusted JWT issuers and validates signed tokens.
 //!
 //! Parent: `node`. It loads keys from files and from the issuers' URLs every few minutes, and whenever a token has an unknown key. Request
-//! authentication reads the cached keys. While an issuer is unreachable, its last keys stay valid. A restart reloads them.
+//! authentication reads the cached keys. While an issuer is unreachable, its last keys stay valid. A restart reloads them, and so
+//! does a change of the configured issuers.
 
 mod sign_in;
 
@@ -10,6 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use std::{fs, slice};
 
+use futures_util::FutureExt as _;
 use jsonwebtoken::dangerous::insecure_decode_claims;
 use jsonwebtoken::jwk::{Jwk, JwkSet};
 use jsonwebtoken::{Algorithm, DecodingKey, Validation, decode, decode_header};
@@ -39,14 +41,20 @@ struct IssuerEntry {
     endpoints: watch::Sender<Option<(OidcEndpoints, reqwest::Client)>>,
 }
 
+/// One version of the `[[issuers]]` entries.
+#[derive(Debug, Default)]
+struct IssuerSet {
+    known: Vec<IssuerEntry>,
+    /// A cache of verified JWTs. Verifying a signature takes as long as handling ten requests.
+    verified_token: Mutex<BTreeMap<TokenHash, VerifiedToken>>,
+}
+
 /// The trusted JWT issuers and their signing keys. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct TrustedJwtIssuers {
-    known: Arc<[IssuerEntry]>,
+    current: watch::Sender<Arc<IssuerSet>>,
     /// Incremented to request a reload when a token's signing key or an issuer's discovery document is missing.
     missing: Arc<watch::Sender<u64>>,
-    /// A cache of verified JWTs. Verifying a signature takes as long as handling ten requests.
-    verified_token: Arc<Mutex<BTreeMap<TokenHash, VerifiedToken>>>,
     /// Limits the number of sign-ins that wait for an issuer.
     sign_ins: Arc<Semaphore>,
 }
@@ -100,22 +108,34 @@ impl IssuerEntry {
 impl TrustedJwtIssuers {
     /// Creates the set of trusted JWT issuers from the cluster file, with no keys loaded yet.
     pub fn new(issuers: &[JwtIssuer]) -> Self {
-        let known = |issuer: &JwtIssuer| IssuerEntry {
-            issuer: issuer.clone(),
-            keys: watch::Sender::default(),
-            endpoints: watch::Sender::default(),
-        };
         let sign_ins = Arc::new(Semaphore::new(limits::SIGN_INS_MAX));
-        Self {
-            known: issuers.iter().map(known).collect(),
-            missing: Arc::default(),
-            verified_token: Arc::default(),
-            sign_ins,
-        }
+        let trusted = Self { current: watch::Sender::default(), missing: Arc::default(), sign_ins };
+        trusted.replace(issuers);
+        trusted
+    }
+
+    /// Replaces the trusted issuers. An issuer that stays keeps its keys, because it may be unreachable now.
+    pub fn replace(&self, issuers: &[JwtIssuer]) {
+        let old = self.current();
+        let entry = |issuer: &JwtIssuer| {
+            let is_same = |old: &&IssuerEntry| old.issuer.issuer == issuer.issuer && old.issuer.keys == issuer.keys;
+            let old = old.known.iter().find(is_same);
+            IssuerEntry {
+                issuer: issuer.clone(),
+                keys: watch::Sender::new(old.and_then(|old| old.keys.borrow().clone())),
+                endpoints: watch::Sender::new(old.and_then(|old| old.endpoints.borrow().clone())),
+            }
+        };
+        let known = issuers.iter().map(entry).collect();
+        self.current.send_replace(Arc::new(IssuerSet { known, verified_token: Mutex::default() }));
+    }
+
+    fn current(&self) -> Arc<IssuerSet> {
+        Arc::clone(&self.current.borrow())
     }
 
     pub fn is_empty(&self) -> bool {
-        self.known.is_empty()
+        self.current.borrow().known.is_empty()
     }
 
     /// Returns whether issuers are configured and `token` looks like a JWT rather than a token that this cluster issued.
@@ -129,12 +149,13 @@ impl TrustedJwtIssuers {
     /// Returns `KeysNotFetched` or `UnknownSigningKey` if the signing key may become available shortly, and `InvalidJwt` if the token is
     /// invalid.
     pub fn identify(&self, token: &str, hash: TokenHash, now: i64) -> Result<Principal, AccessError> {
-        let verified_token = self.verified_token.lock().unwrap_or_else(PoisonError::into_inner).get(&hash).cloned();
+        let set = self.current();
+        let verified_token = set.verified_token.lock().unwrap_or_else(PoisonError::into_inner).get(&hash).cloned();
         let verified_token = match verified_token {
             Some(verified_token) => verified_token,
             None => {
-                let verified_token = self.verify(token)?;
-                let mut all = self.verified_token.lock().unwrap_or_else(PoisonError::into_inner);
+                let verified_token = self.verify(&set, token)?;
+                let mut all = set.verified_token.lock().unwrap_or_else(PoisonError::into_inner);
                 if all.len() >= limits::SIGNED_TOKENS_CACHED {
                     all.pop_first();
                 }
@@ -143,18 +164,18 @@ impl TrustedJwtIssuers {
             }
         };
         let (claims, entries) = &*verified_token;
-        let identities = entries.iter().map(|at| self.known[*at].issuer.principal(claims, now / 1_000_000_000));
+        let identities = entries.iter().map(|at| set.known[*at].issuer.principal(claims, now / 1_000_000_000));
         identities.reduce(Result::or).unwrap_or_else(|| Err(refused("its issuer is not known")))
     }
 
-    fn verify(&self, token: &str) -> Result<VerifiedToken, AccessError> {
+    fn verify(&self, set: &IssuerSet, token: &str) -> Result<VerifiedToken, AccessError> {
         // The claims are not verified yet, so they are used only to choose which issuer entries to verify the token with.
         let claims: Claims = insecure_decode_claims(token).map_err(refused)?;
         let issuer = claims.get("iss").and_then(Value::as_str).unwrap_or_default();
         let audiences =
             claims.get("aud").map_or(&[][..], |aud| aud.as_array().map_or(slice::from_ref(aud), Vec::as_slice));
         let mut error = refused(format!("its issuer `{}` is not in the cluster file", issuer.escape_debug()));
-        let of_issuer = || self.known.iter().enumerate().filter(|(_, known)| known.issuer.issuer == issuer);
+        let of_issuer = || set.known.iter().enumerate().filter(|(_, known)| known.issuer.issuer == issuer);
         if of_issuer().next().is_some() {
             error = refused("its audience is not in the cluster file");
         }
@@ -175,6 +196,20 @@ impl TrustedJwtIssuers {
         if entries.is_empty() { Err(error) } else { Ok(Arc::new((claims, entries))) }
     }
 
+    /// Waits until the issuers or the keys of any of them change.
+    pub async fn changed(&self) {
+        let mut current = self.current.subscribe();
+        let set = Arc::clone(&current.borrow_and_update());
+        let keys = set.known.iter().map(|known| {
+            let mut keys = known.keys.subscribe();
+            async move { drop(keys.changed().await) }.boxed()
+        });
+        let replaced = async move { drop(current.changed().await) }.boxed();
+        drop(futures_util::future::select_all(keys.chain([replaced])).await);
+    }
+}
+
+impl IssuerSet {
     /// Stores an issuer's current keys. If they changed, clears the cache so that tokens are verified again.
     fn set_keys(&self, at: usize, keys: JwkSet) {
         let changed = self.known[at].keys.send_if_modified(|before| {
@@ -185,15 +220,6 @@ impl TrustedJwtIssuers {
         if changed {
             self.verified_token.lock().unwrap_or_else(PoisonError::into_inner).clear();
         }
-    }
-
-    /// Waits until the keys of any issuer change.
-    pub async fn changed(&self) {
-        let waits = self.known.iter().map(|known| {
-            let mut keys = known.keys.subscribe();
-            Box::pin(async move { drop(keys.changed().await) })
-        });
-        drop(futures_util::future::select_all(waits).await);
     }
 }
 
@@ -212,7 +238,8 @@ pub struct IssuersActor;
 #[derive(Debug)]
 pub struct IssuersState {
     issuers: TrustedJwtIssuers,
-    client: reqwest::Client,
+    /// Created on first use, because that reads the host's CA certificates.
+    client: Option<reqwest::Client>,
     last_load: Option<Instant>,
 }
 
@@ -226,16 +253,17 @@ impl Actor for IssuersActor {
         myself: &SelfRef<IssuersMessage>,
         issuers: TrustedJwtIssuers,
     ) -> Result<IssuersState, ActorError> {
-        // `reqwest` is built without a crypto provider. If one is already installed, it is this same one.
-        drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
-        let client = reqwest::Client::builder().timeout(limits::ISSUER_DEADLINE).build()?;
+        let (watcher, mut current) = (myself.clone(), issuers.current.subscribe());
+        tokio::spawn(async move {
+            while current.changed().await.is_ok() && watcher.cast(IssuersMessage::Reload).is_ok() {}
+        });
         let (watcher, mut missing) = (myself.clone(), issuers.missing.subscribe());
         tokio::spawn(async move {
             while missing.changed().await.is_ok() && watcher.cast(IssuersMessage::KeyMissing).is_ok() {}
         });
         drop(myself.cast_every(limits::ISSUER_RELOAD_EVERY, || IssuersMessage::Reload));
         drop(myself.cast_after(Duration::ZERO, IssuersMessage::Reload));
-        Ok(IssuersState { issuers, client, last_load: None })
+        Ok(IssuersState { issuers, client: None, last_load: None })
     }
 
     async fn handle(
@@ -249,15 +277,27 @@ impl Actor for IssuersActor {
             return Ok(());
         }
         state.last_load = Some(Instant::now());
-        for at in 0..state.issuers.known.len() {
-            let (issuers, client) = (state.issuers.clone(), state.client.clone());
+        let set = state.issuers.current();
+        for at in 0..set.known.len() {
+            let (issuers, client) = (Arc::clone(&set), state.client()?);
             tokio::spawn(async move { read(&issuers, at, &client).await });
         }
         Ok(())
     }
 }
 
-async fn read(issuers: &TrustedJwtIssuers, at: usize, client: &reqwest::Client) {
+impl IssuersState {
+    fn client(&mut self) -> reqwest::Result<reqwest::Client> {
+        if let Some(client) = &self.client {
+            return Ok(client.clone());
+        }
+        // `reqwest` is built without a crypto provider. If one is already installed, it is this same one.
+        drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
+        Ok(self.client.insert(reqwest::Client::builder().timeout(limits::ISSUER_DEADLINE).build()?).clone())
+    }
+}
+
+async fn read(issuers: &IssuerSet, at: usize, client: &reqwest::Client) {
     let issuer = &issuers.known[at].issuer;
     let keys = match &issuer.keys {
         Some(file) => fs::read(file).map_err(|error| format!("{file}: {error}")),
@@ -349,7 +389,7 @@ mod tests {
             matches!(identify(&issuers, &token), Err(AccessError::KeysNotFetched { .. })),
             "the keys are not loaded yet"
         );
-        issuers.set_keys(0, JwkSet { keys: vec![jwk] });
+        issuers.current().set_keys(0, JwkSet { keys: vec![jwk] });
         for _ in 0..2 {
             let ann = identify(&issuers, &token).unwrap();
             assert!(&*ann.name == "ann" && ann.has_role(Role::Read) && !ann.has_role(Role::Write));
@@ -366,11 +406,27 @@ mod tests {
         assert!(refused(&ours, "one", ("exp", json!(NOW - 3_600))).contains("expired"));
         let unsigned = token.rsplit_once('.').unwrap().0.to_owned() + ".";
         assert!(matches!(identify(&issuers, &unsigned), Err(AccessError::InvalidJwt { .. })));
-        issuers.set_keys(0, JwkSet { keys: Vec::new() });
+        issuers.current().set_keys(0, JwkSet { keys: Vec::new() });
         assert!(
             matches!(identify(&issuers, &token), Err(AccessError::UnknownSigningKey { .. })),
             "the key was revoked"
         );
+    }
+
+    #[test]
+    fn replaced_issuers_keep_their_keys_and_apply_to_cached_tokens() {
+        let entry = |audience: &str, role: &str| {
+            let grants = format!("[{{ roles = ['{role}'] }}]");
+            toml::from_str(&format!("issuer = 'https://a'\naudience = '{audience}'\ngrants = {grants}")).unwrap()
+        };
+        let (issuers, (ours, jwk)) = (TrustedJwtIssuers::new(&[entry("page", "read")]), key("one"));
+        issuers.current().set_keys(0, JwkSet { keys: vec![jwk] });
+        let token = signed(&ours, "one", &json!({"iss": "https://a", "aud": "page", "exp": NOW + 60}));
+        assert!(identify(&issuers, &token).unwrap().has_role(Role::Read));
+        issuers.replace(&[entry("ci", "read"), entry("page", "write")]);
+        assert_eq!(Vec::from_iter(identify(&issuers, &token).unwrap().grant.roles), [Role::Write]);
+        issuers.replace(&[entry("ci", "read")]);
+        assert!(identify(&issuers, &token).unwrap_err().to_string().contains("its audience"));
     }
 
     #[test]
@@ -389,7 +445,7 @@ mod tests {
             let claims = json!({"iss": "https://login.example", "aud": audience, "exp": NOW + 60, "groups": groups});
             identify(&issuers, &signed(&ours, "one", &claims)).map(|principal| Vec::from_iter(principal.grant.roles))
         };
-        let learn = |at| issuers.set_keys(at, JwkSet { keys: vec![jwk.clone()] });
+        let learn = |at| issuers.current().set_keys(at, JwkSet { keys: vec![jwk.clone()] });
         learn(2);
         assert!(
             matches!(roles(json!("page"), "ops"), Err(AccessError::KeysNotFetched { .. })),

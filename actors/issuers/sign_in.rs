@@ -8,7 +8,7 @@ use std::fs;
 use millpond::class::ErrorClass;
 use serde::{Deserialize, Serialize};
 
-use super::{IssuerEntry, TrustedJwtIssuers, read_body};
+use super::{IssuerEntry, IssuerSet, TrustedJwtIssuers, read_body};
 
 /// The sign-in endpoints from an issuer's discovery document.
 #[derive(Clone, Debug, Deserialize)]
@@ -96,14 +96,16 @@ impl OAuthGrantType {
     }
 }
 
-impl TrustedJwtIssuers {
+impl IssuerSet {
     /// Returns the `[[issuers]]` entries that allow sign-in, at most one per issuer, because the web UI identifies an entry only by its
     /// issuer.
     fn sign_in_entries(&self) -> impl Iterator<Item = &IssuerEntry> {
         let mut seen = BTreeSet::new();
         self.known.iter().filter(move |known| known.issuer.sign_in && seen.insert(&known.issuer.issuer))
     }
+}
 
+impl TrustedJwtIssuers {
     /// Returns the sign-in providers. Triggers a reload if an issuer's discovery document is missing.
     pub fn providers(&self) -> Vec<SignInProvider> {
         let provider = |IssuerEntry { issuer, endpoints, .. }: &IssuerEntry| {
@@ -118,12 +120,13 @@ impl TrustedJwtIssuers {
                 authorization_endpoint: endpoint,
             }
         };
-        self.sign_in_entries().map(provider).collect()
+        self.current().sign_in_entries().map(provider).collect()
     }
 
     /// Exchanges an authorization code or refresh token for an ID token at the issuer.
     pub async fn redeem(&self, SignInGrant { issuer, proof }: SignInGrant) -> Result<SignInTokens, SignInError> {
-        let known = self.sign_in_entries().find(|known| known.issuer.issuer == issuer).ok_or(SignInError::Unknown)?;
+        let set = self.current();
+        let known = set.sign_in_entries().find(|known| known.issuer.issuer == issuer).ok_or(SignInError::Unknown)?;
         let _permit = self.sign_ins.try_acquire().map_err(|_| SignInError::Busy)?;
         let found = known.endpoints.borrow().clone();
         let (endpoints, client) = found

@@ -12,7 +12,7 @@ use crate::storage::StorageHandle;
 /// Node-wide status, sent in full with every update.
 #[derive(Debug, Serialize)]
 pub(super) struct LiveNodeStatus<'s> {
-    name: &'s str,
+    name: String,
     version: &'s str,
     now_ms: i64,
     fault_injection: bool,
@@ -25,10 +25,10 @@ impl<'s> LiveNodeStatus<'s> {
     pub(super) fn of(storage: &'s StorageHandle) -> Self {
         let context = &storage.context;
         Self {
-            name: context.config.node.name.as_str(),
+            name: context.config().node.name.to_string(),
             version: &context.build.version,
             now_ms: context.env.clock.now() / 1_000_000,
-            fault_injection: context.config.node.fault_injection,
+            fault_injection: context.config().node.fault_injection,
             disk: context.state.disk().usage(),
             storage: storage.summary(),
             copies: context.transfers.progress().reports(),

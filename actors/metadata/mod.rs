@@ -277,7 +277,7 @@ impl MetadataState {
         refused: &[(NodeId, PeerHandshakeError)],
     ) -> FormationWaitReason {
         let context = &self.arguments.context;
-        let others = context.config.cluster.nodes.iter().filter(|member| member.id != context.env.node).count();
+        let others = context.config().cluster.nodes.iter().filter(|member| member.id != context.env.node).count();
         let alone = missing.len() == others;
         // Why a node is not connected, for example a DNS failure, a refused connection or a cookie mismatch.
         let unconnected = |node: NodeId| context.links.watch(node)?.borrow().connection.clone();
@@ -431,10 +431,10 @@ impl MetadataState {
     fn form_command(&self, formed: &FormationRecord) -> ClusterCommand {
         let context = &self.arguments.context;
         let address = |node: NodeId| {
-            context.config.cluster.node(node).map_or_else(String::new, |member| member.peer.as_str().to_owned())
+            context.config().cluster.node(node).map_or_else(String::new, |member| member.peer.as_str().to_owned())
         };
         let zone = |node: NodeId| {
-            let zone = context.config.cluster.node(node).and_then(|member| member.zone.as_ref());
+            let zone = context.config().cluster.node(node).and_then(|member| member.zone.clone());
             zone.map_or_else(String::new, |zone| zone.as_str().to_owned())
         };
         let member = |(node, data_dir): (&NodeId, &DataDirId)| {
@@ -448,12 +448,12 @@ impl MetadataState {
 
 /// Returns this node's HTTP address as `host:port`.
 pub fn http_address(context: &NodeContext) -> String {
-    context.config.cluster.node(context.env.node).map_or_else(String::new, |member| member.http.as_str().to_owned())
+    context.config().cluster.node(context.env.node).map_or_else(String::new, |member| member.http.as_str().to_owned())
 }
 
 /// Returns the scheme of the nodes' URLs. It is plain HTTP until TLS is mandatory, because other nodes may not support TLS yet.
 pub fn url_scheme(context: &NodeContext) -> &'static str {
-    let requires_tls = context.config.node.tls.as_ref().is_some_and(|tls| tls.clients == TlsMode::Only);
+    let requires_tls = context.config().node.tls.as_ref().is_some_and(|tls| tls.clients == TlsMode::Only);
     if requires_tls { "https" } else { "http" }
 }
 

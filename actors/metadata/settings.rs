@@ -6,7 +6,7 @@ use millpond::config::ClusterSettingHash;
 use crate::context::NodeContext;
 
 pub fn settings(context: &NodeContext) -> FormationSettings {
-    let cluster = &context.config.cluster;
+    let cluster = &context.config().cluster;
     FormationSettings {
         node: context.env.node,
         initial: cluster.nodes.iter().map(|member| member.id).collect(),

@@ -136,7 +136,7 @@ impl Drop for StopScanOnDrop {
 impl ShardReaderFactory {
     /// Creates a factory whose shard scans run on at most `workers` threads at once.
     pub(super) fn new(context: NodeContext, workers: usize) -> Self {
-        let retention = Arc::new(context.config.cluster.retention.policy(context.state.shards().count()));
+        let retention = Arc::new(context.config().cluster.retention.policy(context.state.shards().count()));
         let scheduler = SharedQueryScheduler::new(&context, workers);
         let frames = SharedFrameCache::new(&context);
         let results = SharedResultCache::create(&context.memory.results);

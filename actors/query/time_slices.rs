@@ -82,11 +82,15 @@ impl SchedulerState {
     }
 }
 
+fn running_max(context: &NodeContext) -> usize {
+    usize::try_from(context.config.borrow().node.limits.queries_running_max).unwrap_or(usize::MAX)
+}
+
 impl SharedQueryScheduler {
     /// Creates a scheduler that runs at most `worker_slots` queries on worker threads at once.
     pub(super) fn new(context: &NodeContext, worker_slots: usize) -> Self {
         let account = &context.memory.queries;
-        let running = usize::try_from(context.config.node.limits.queries_running_max).unwrap_or(usize::MAX);
+        let running = running_max(context);
         let core = scheduler::QueryScheduler::new(SchedulerLimits { worker_slots, running, bytes: account.planned() });
         let reservation = account.reserve(0).expect("an empty reservation always succeeds");
         let (waiting, active) = (BTreeMap::new(), BTreeMap::new());
@@ -101,6 +105,7 @@ impl SharedQueryScheduler {
     /// Updates the state, then wakes the queries that can proceed.
     fn update<T>(&self, change: impl FnOnce(&mut SchedulerState) -> T) -> T {
         let mut state = self.state();
+        state.core.set_running_max(running_max(&self.0.context));
         let changed = change(&mut state);
         let given = state.grant();
         let least = if state.core.has_waiters() { state.core.lowest_waiting_class() } else { None };

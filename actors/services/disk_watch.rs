@@ -8,10 +8,12 @@ use crate::supervision::{ChildSpec, ROOT};
 
 pub fn service(context: &NodeContext) -> NodeService {
     metrics::register(&context.metrics, &context.env.disk, &context.state);
-    let (limits, node_state, env) = (context.config.node.limits, context.state.clone(), context.env.clone());
+    let (config, node_state, env) = (context.config.subscribe(), context.state.clone(), context.env.clone());
     NodeService::new("disk").child(ChildSpec::new(
         &context.tree.register("disk", Some(ROOT)),
         context.env.knobs.isolated,
-        move || (DiskWatch, DiskWatchArguments { limits, node_state: node_state.clone(), env: env.clone() }),
+        move || {
+            (DiskWatch, DiskWatchArguments { config: config.clone(), node_state: node_state.clone(), env: env.clone() })
+        },
     ))
 }

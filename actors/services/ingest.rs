@@ -1,7 +1,5 @@
 //! The service that accepts records: the ingesters and the HTTP endpoints of all ingest protocols.
 
-use std::sync::Arc;
-
 use millpond::config::ShardRouting;
 use millpond::routing::ShardRoutingStrategy;
 
@@ -37,7 +35,7 @@ pub fn service(context: &NodeContext, admission: &IngestAdmission, handler: &Ing
 }
 
 fn ingester(context: &NodeContext, address: &ActorAddress<IngesterMessage>) -> ChildSpec {
-    let strategy = match context.config.cluster.routing {
+    let strategy = match context.config().cluster.routing {
         ShardRouting::Hash => ShardRoutingStrategy::Hash,
         ShardRouting::RoundRobin => ShardRoutingStrategy::RoundRobin,
         ShardRouting::Random => ShardRoutingStrategy::Random,
@@ -45,9 +43,8 @@ fn ingester(context: &NodeContext, address: &ActorAddress<IngesterMessage>) -> C
     let context = context.clone();
     ChildSpec::new(address, context.env.knobs.isolated, move || {
         let arguments = IngesterArguments {
-            retention: Arc::new(context.config.cluster.retention.policy(context.state.shards().count())),
+            config: context.config.subscribe(),
             strategy,
-            streams_per_tenant: context.config.cluster.streams_per_tenant,
             node_state: context.state.clone(),
             links: context.links.clone(),
             env: context.env.clone(),

@@ -6,10 +6,10 @@ use crate::issuers::{IssuersActor, TrustedJwtIssuers};
 use crate::listeners::http::admin::login;
 use crate::supervision::{ChildSpec, ROOT};
 
-/// Creates the service for external token issuers. If none is configured, it has routes but no actor.
-pub fn service(context: &NodeContext, issuers: &TrustedJwtIssuers) -> NodeService {
+/// Creates the service for external token issuers. It has no actor if there are none and a reload cannot add one.
+pub fn service(context: &NodeContext, issuers: &TrustedJwtIssuers, is_reloadable: bool) -> NodeService {
     let service = NodeService::new("issuers").routes(login::routes(issuers.clone()));
-    if issuers.is_empty() {
+    if issuers.is_empty() && !(is_reloadable && context.config().node.authentication) {
         return service;
     }
     let (address, issuers) = (context.tree.register("issuers", Some(ROOT)), issuers.clone());

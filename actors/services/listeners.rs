@@ -23,10 +23,10 @@ pub fn service(
     closing: watch::Receiver<bool>,
 ) -> NodeService {
     context.metrics.register::<ListenerMetrics>();
-    let insecure = context.config.node.insecure.into();
+    let insecure = context.config().node.insecure.into();
     context.metrics.gauge("insecure", "1 if a listener accepts remote connections without TLS", move || Some(insecure));
     let arguments = listening.map(|listening| {
-        let slots = connection_slots(context.config.node.limits.connections_max);
+        let slots = connection_slots(context.config().node.limits.connections_max);
         HttpArguments { listening, service: http, slots, closing }
     });
     let for_child = context.clone();

@@ -27,6 +27,7 @@ pub mod log_writer;
 pub mod metadata;
 pub mod placer;
 pub mod query;
+pub mod reload;
 pub mod shards;
 pub mod status;
 pub mod storage;

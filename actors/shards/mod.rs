@@ -13,6 +13,7 @@ pub mod metrics;
 pub mod replica;
 pub mod scrubber;
 pub mod sealer;
+mod settings;
 pub mod snapshotter;
 pub mod transfer;
 use std::cell::LazyCell;
@@ -27,6 +28,7 @@ use millpond::id::{NodeId, ReplicaId, ShardId};
 use millpond::limits;
 use millpond::storage::snapshot_transfer;
 
+use self::settings::ReplicaSettings;
 use crate::context::NodeContext;
 use crate::context::group_dir::GroupDirQueue;
 use crate::context::registry::SharedRegistry;
@@ -395,13 +397,13 @@ impl ShardsState {
 
 /// Returns this node's memory limits for records that are not yet flushed to segments (the shards' heads).
 pub fn head_limits(context: &NodeContext) -> HeadLimits {
-    let limits = &context.config.node.limits;
+    let limits = &context.config().node.limits;
     HeadLimits::new(limits.head_bytes_max.0, limits.sealing_bytes_max.0, &context.memory.plan)
 }
 
 /// Returns the policy by which a shard's segments are compacted and bundled.
 pub(crate) fn compaction_policy(context: &NodeContext) -> compaction::CompactionPolicy {
-    let retention = context.config.cluster.retention.policy(context.state.shards().count());
+    let retention = context.config().cluster.retention.policy(context.state.shards().count());
     compaction::CompactionPolicy::new(context.env.knobs.compaction, retention.age, retention.shard_bytes)
 }
 
@@ -485,14 +487,10 @@ pub fn replica_spec(context: &NodeContext, group: ReplicaStartConfig, dir: &Grou
         let parent = shard.to_string();
         let sealer =
             (shard != ShardId::METADATA).then(|| context.tree.register(&format!("{shard}/sealer"), Some(&parent)));
-        let retention = context.config.cluster.retention.policy(context.state.shards().initial_count());
         let arguments = ReplicaArguments {
             group: group.clone(),
-            head_limits: head_limits(&context),
+            settings: ReplicaSettings::new(&context),
             dir: dir.clone(),
-            head_age_max: context.config.node.limits.head_age_max.0,
-            compaction: compaction_policy(&context),
-            retention: Arc::new(retention),
             compaction_slots: Arc::clone(&context.compaction_permit),
             sealer,
             bundler: (shard != ShardId::METADATA).then(|| bundler::bundler_address(&context, shard)),

@@ -42,7 +42,7 @@ impl Job for Coordinator {
 impl Coordinator {
     async fn record_rules(&mut self, worker: &Worker, cluster: &ClusterState) -> Result<(), String> {
         if self.rules_checked != cluster.applied() {
-            for command in rules::changes(&worker.context().config, cluster, worker.storage.now())? {
+            for command in rules::changes(&worker.context().config(), cluster, worker.storage.now())? {
                 change_catalogue(worker.context(), command).await?;
             }
             self.rules_checked = cluster.applied();

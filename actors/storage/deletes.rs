@@ -69,7 +69,7 @@ impl StorageHandle {
         if query.len() > limits::DELETE_QUERY_BYTES_MAX {
             return Err(DeleteError::TooLong { bytes: query.len() });
         }
-        let (created, settings) = (self.now(), self.context.config.cluster.deletes);
+        let (created, settings) = (self.now(), self.context.config().cluster.deletes);
         let [erase_at, deadline] =
             [settings.grace, settings.deadline].map(|delay| created.saturating_add(nanoseconds(delay.0)));
         let mut selection = DeleteSelection { query, restriction, ends: Vec::new() };

@@ -107,7 +107,7 @@ impl Job for Eraser {
         let context = worker.context();
         let cluster = context.state.cluster().borrow().clone();
         if self.rules.0 != cluster.applied() {
-            self.rules = (cluster.applied(), rules::freeing(&context.config, &cluster));
+            self.rules = (cluster.applied(), rules::freeing(&context.config(), &cluster));
         }
         let Ok(deletes) = context.state.deletes().active() else { return false };
         if deletes.erasing.is_empty() && self.rules.1.is_empty() {

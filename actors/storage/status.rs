@@ -22,7 +22,7 @@ impl StorageHandle {
 
     fn tier_report(&self) -> Option<TierReport> {
         let (url, shards) = (self.context.tier.url()?, self.progress.tiers());
-        let configured = self.context.config.cluster.tier.as_ref().map(|tier| tier.url.to_string());
+        let configured = self.context.config().cluster.tier.as_ref().map(|tier| tier.url.to_string());
         Some(TierReport {
             ignored_url: configured.filter(|configured| *configured != url),
             url,

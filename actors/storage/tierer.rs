@@ -102,7 +102,7 @@ impl Tierer {
             led.newest = (newest, now);
         }
         let nodes = context.state.cluster().borrow().replica_locations(shard);
-        let policy = context.config.cluster.tier.as_ref().map(|settings| TierPolicy {
+        let policy = context.config().cluster.tier.as_ref().map(|settings| TierPolicy {
             after: settings.after.0,
             now: worker.storage.now(),
             unchanged_for: led.newest.1.elapsed(),

@@ -23,6 +23,16 @@ const EXPECTED: &str = "expected file:///DIRECTORY, s3://BUCKET/PREFIX, gs://BUC
 const NO_S3_CREDENTIALS: &str =
     "; the node has no credentials for S3: start it with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
 
+/// The credentials that can also be read from files. Google's always are.
+const SECRET_VARIABLES: [&str; 6] = [
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_SESSION_TOKEN",
+    "AZURE_STORAGE_ACCOUNT_KEY",
+    "AZURE_STORAGE_SAS_KEY",
+    "AZURE_CLIENT_SECRET",
+];
+
 #[derive(Debug)]
 pub(crate) struct Location {
     pub(crate) objects: Arc<dyn ObjectStore>,
@@ -48,6 +58,7 @@ impl Location {
         if bucket.is_empty() {
             return Err(EXPECTED.into());
         }
+        let variables = &[secrets_from_files()?.as_slice(), variables].concat();
         // The crypto provider is process-wide and may already be installed.
         drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
         let (retry, http) = (retry_config(options.profile), CountingConnector { profile: options.profile, requests });
@@ -89,6 +100,18 @@ impl Location {
         let objects = Arc::new(LocalFileSystem::new().with_fsync(true));
         Ok(Self { objects, prefix: Path::from_absolute_path(&root)?, directory: Some(root), advice: "" })
     }
+}
+
+/// Reads the secrets whose variable, with the suffix `_FILE`, names a file.
+fn secrets_from_files() -> Result<Vec<(String, String)>, String> {
+    let read = |name: &&str| {
+        let path = PathBuf::from(std::env::var_os(format!("{name}_FILE")).filter(|path| !path.is_empty())?);
+        Some(match std::fs::read_to_string(&path) {
+            Ok(text) => Ok(((*name).to_owned(), text.trim_start_matches('\u{feff}').trim().to_owned())),
+            Err(error) => Err(format!("{name}_FILE: cannot read {}: {error}", path.display())),
+        })
+    };
+    SECRET_VARIABLES.iter().filter_map(read).collect()
 }
 
 /// Returns the variables that are settings of a provider.

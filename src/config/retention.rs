@@ -120,6 +120,11 @@ impl RawRetentionSettings {
 }
 
 impl RetentionSettings {
+    /// Returns the oldest timestamp that is retained at `now`, or `None` without an age limit.
+    pub fn oldest(&self, now: i64) -> Option<i64> {
+        RetentionPolicy { age: self.age.map(|age| age.0), shard_bytes: None, rules: Vec::new() }.oldest(now)
+    }
+
     /// Returns the retention policy for a cluster with this many shards.
     pub fn policy(&self, shards: u32) -> RetentionPolicy {
         let rule = |RetentionRuleConfig { selector, age, tenant }: &RetentionRuleConfig| RetentionRule {

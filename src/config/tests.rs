@@ -205,7 +205,7 @@ fn hosts_include_every_host_in_the_configuration() {
     let cluster = CLUSTER.replace("127.0.0.1:3102", "Logs-2.example:3102");
     let node = "id = 1\nhosts = [\"logs.example.com\"]\nallowed_origins = [\"https://Shop.example.com:443/\"]";
     let config = resolve(node, &cluster).unwrap();
-    let hosts: Vec<String> = config.hosts().iter().map(ToString::to_string).collect();
+    let hosts: Vec<String> = config.hosts().collect::<BTreeSet<_>>().iter().map(ToString::to_string).collect();
     assert_eq!(hosts, ["127.0.0.1", "logs-2.example", "logs.example.com", "node-1", "node-2", "node-3"]);
     let shown = config.to_toml();
     assert!(shown.contains("allowed_origins = [\"https://shop.example.com\"]"), "{shown}");

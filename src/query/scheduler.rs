@@ -174,6 +174,11 @@ impl QueryScheduler {
         Self { limits, queries, active, reserve_holder: None, held: 0, pending: 0, last_id: 0, slices_granted: 0 }
     }
 
+    /// Changes the number of client queries that may run. Running queries are not interrupted.
+    pub fn set_running_max(&mut self, running: usize) {
+        self.limits.running = running;
+    }
+
     pub fn limits(&self) -> SchedulerLimits {
         self.limits
     }

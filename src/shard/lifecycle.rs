@@ -27,7 +27,7 @@ use millpond_base::entry::SegmentMeta;
 use millpond_base::id::{Offset, RaftIndex};
 use millpond_base::{compaction, limits, mutant, retention};
 
-/// A replica's sealing, compaction and retention settings. Only the size limit changes while it runs.
+/// A replica's sealing, compaction and retention settings.
 #[derive(Clone, Debug)]
 pub struct SegmentLifecycleOptions {
     /// False for the metadata group, which has snapshots but no segments.
@@ -237,6 +237,11 @@ impl SegmentLifecycle {
             last_growth: (Offset(0), Duration::ZERO),
             force_trim: false,
         }
+    }
+
+    /// Replaces the settings, after the node has reloaded its configuration.
+    pub fn set_options(&mut self, options: SegmentLifecycleOptions) {
+        self.options = options;
     }
 
     /// Replaces the shard's size limit, which follows the sizes of the other shards in its family.

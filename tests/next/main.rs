@@ -34,7 +34,7 @@ async fn main() -> anyhow::Result<ExitCode> {
     );
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
     let config = settings::load(Some(Path::new(&arguments[2])), |_| {})?;
-    telemetry::start(config.node.log_format).context("cannot start logging")?;
+    telemetry::start(&config.node).context("cannot start logging")?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut running = boot::boot(config, build()).await?;
     let outcome = tokio::select! {

@@ -16,19 +16,25 @@ pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod certs;
 pub(crate) mod completions;
-pub(crate) mod config_check;
+pub(crate) mod config;
 pub(crate) mod crash;
 mod credentials;
 pub(crate) mod delete;
 pub(crate) mod demo;
+pub(crate) mod doctor;
 mod explain;
 pub(crate) mod fmt;
+pub(crate) mod health;
 pub(crate) mod help;
+pub(crate) mod import;
 pub(crate) mod key;
 pub(crate) mod labels;
 mod list;
+pub(crate) mod man;
 pub(crate) mod node;
+mod node_check;
 mod pager;
+pub(crate) mod queries;
 pub(crate) mod query;
 mod range;
 pub(crate) mod rebalance;
@@ -37,12 +43,14 @@ pub(crate) mod replication;
 mod replication_status;
 mod request;
 pub(crate) mod restore;
+mod retry;
 mod screen;
 pub(crate) mod search;
 pub(crate) mod send;
 pub(crate) mod series;
 pub(crate) mod serve;
 pub(crate) mod shard;
+mod shrink;
 mod split_brain;
 pub(crate) mod status;
 mod table;
@@ -51,6 +59,7 @@ pub(crate) mod tenant;
 pub(crate) mod tier;
 mod time_input;
 pub(crate) mod token;
+mod token_file;
 mod traffic;
 pub(crate) mod tree;
 pub(crate) mod upgrade;
@@ -62,6 +71,7 @@ pub(crate) use request::is_closed_pipe;
 
 use std::fmt::Write as _;
 use std::io::IsTerminal as _;
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
@@ -84,6 +94,21 @@ pub(crate) struct NodesArgs {
     nodes: Vec<String>,
     #[command(flatten)]
     credentials: CredentialsArgs,
+}
+
+/// The node file of a node on this host.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct NodeFileArgs {
+    /// Node configuration file; without one, the environment and the defaults apply. Can also be set with MILLPOND_CONFIG
+    #[arg(long, short, value_name = "FILE")]
+    config: Option<PathBuf>,
+}
+
+impl NodeFileArgs {
+    pub(crate) fn path(&self) -> Option<PathBuf> {
+        let named = || std::env::var_os("MILLPOND_CONFIG").filter(|path| !path.is_empty());
+        self.config.clone().or_else(|| named().map(PathBuf::from))
+    }
 }
 
 /// Returns the comma-separated URLs in `MILLPOND_URL`, or the URL of a local node with default settings.
@@ -242,16 +267,30 @@ pub(crate) fn url_query(pairs: &[(&str, &str)]) -> String {
     let mut text = String::new();
     for (name, value) in pairs {
         text.push(if text.is_empty() { '?' } else { '&' });
-        let _ = write!(text, "{name}=");
-        for byte in value.bytes() {
-            if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-                text.push(char::from(byte));
-            } else {
-                let _ = write!(text, "%{byte:02X}");
-            }
+        let _ = write!(text, "{name}={}", percent_encode(value));
+    }
+    text
+}
+
+/// Encodes a value for a query string or a path segment.
+fn percent_encode(value: &str) -> String {
+    let mut text = String::new();
+    for byte in value.bytes() {
+        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+            text.push(char::from(byte));
+        } else {
+            let _ = write!(text, "%{byte:02X}");
         }
     }
     text
+}
+
+/// Returns the default directory for checkpoints: systemd's state directory if set, otherwise one under the user's.
+fn state_dir() -> PathBuf {
+    let of = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let home = || Some(of("HOME")?.join(".local/state"));
+    let dir = of("STATE_DIRECTORY").or_else(|| Some(of("XDG_STATE_HOME").or_else(home)?.join("millpond")));
+    dir.unwrap_or_else(|| PathBuf::from("/var/tmp/millpond"))
 }
 
 /// Formats a count with a singular or plural noun, e.g. `1 block` or `3 blocks`.

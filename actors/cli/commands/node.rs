@@ -12,7 +12,7 @@ use super::admin::{
     ClusterChangeProgress, cluster, describe_move, fit_columns, member, post, print_result, table, wait,
 };
 use super::screen::OutputTerminal;
-use super::{CredentialsArgs, NodesArgs, default_nodes, fetch, fetch_json, node_argument};
+use super::{CredentialsArgs, NodesArgs, default_nodes, fetch, fetch_json, node_argument, node_check, shrink};
 
 /// Timeout for a new member to catch up with the cluster metadata.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -52,6 +52,8 @@ enum Command {
 
 The ID of a removed node can never be reused."#)]
     Remove(NodeIdArgs),
+    Shrink(shrink::Args),
+    Check(node_check::Args),
 }
 
 /// List the nodes, their replica and leader counts, and the replica moves in progress
@@ -131,6 +133,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Command::Drain(args) => drain(&args).await?,
         Command::Undrain(args) => undrain(&args).await?,
         Command::Remove(args) => remove(&args).await?,
+        Command::Shrink(args) => shrink::run(&args).await?,
+        Command::Check(args) => node_check::run(&args).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -333,7 +337,7 @@ async fn drain(DrainArgs { one, no_wait }: &DrainArgs) -> Result<()> {
 }
 
 /// Checks whether a node is empty. `most` tracks the highest replica count seen since the drain began.
-fn drain_status(cluster: &ClusterReport, id: u64, most: &mut Option<usize>) -> ClusterChangeProgress {
+pub(super) fn drain_status(cluster: &ClusterReport, id: u64, most: &mut Option<usize>) -> ClusterChangeProgress {
     let member = match member(cluster, id) {
         Ok(member) => member,
         Err(error) => return ClusterChangeProgress::Failed(error.to_string()),

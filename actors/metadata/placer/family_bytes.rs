@@ -16,7 +16,7 @@ use crate::links::RpcMethod;
 /// They replace all earlier answers. A shard without one counts as empty, which can only postpone a deletion.
 pub(super) fn refresh(context: &NodeContext) {
     let (shards, node) = (context.state.shards(), context.env.node);
-    if context.config.cluster.retention.bytes.is_none() || shards.count() == shards.initial_count() {
+    if context.config().cluster.retention.bytes.is_none() || shards.count() == shards.initial_count() {
         return;
     }
     let led = (0..shards.count()).map(ShardId).filter(|shard| shards.leader(*shard) == Some(node));

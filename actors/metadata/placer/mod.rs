@@ -162,7 +162,7 @@ impl PlacerState {
             return;
         }
         self.update_liveness(&cluster);
-        let rebalance = self.context.config.cluster.rebalance;
+        let rebalance = self.context.config().cluster.rebalance;
         self.propose_all(
             self.with_planner(&cluster, |facts| [facts.advance_commands(), facts.begin_commands(rebalance)].concat()),
         );
@@ -220,7 +220,7 @@ impl PlacerState {
         let now = Instant::now();
         let reports = self.reports.iter().map(|(node, (_, report))| (*node, report)).collect();
         let gone = self.unreachable_since.iter().map(|(node, since)| (*node, now.duration_since(*since))).collect();
-        let grace = self.context.config.cluster.rehome_after.0;
+        let grace = self.context.config().cluster.rehome_after.0;
         f(&MovePlanner { cluster, reports: &reports, unreachable_for: &gone, grace })
     }
 
@@ -284,7 +284,7 @@ pub fn add_shards_command(context: &NodeContext, total: u32) -> Result<ClusterCo
 
 /// Returns the command that places the shards of a new cluster. It is rejected if a shard map already exists.
 fn initial_placement_command(context: &NodeContext, cluster: &ClusterState) -> Option<ClusterCommand> {
-    let settings = &context.config.cluster;
+    let settings = &context.config().cluster;
     // A node may have joined or started draining before the first placement.
     let active = cluster.members().iter().filter(|(_, member)| member.state == MemberState::Active);
     let nodes: BTreeSet<NodeId> = active.map(|(node, _)| *node).collect();

@@ -12,17 +12,15 @@ mod snapshot_fetch;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::compaction;
 use millpond::consensus::{Effect, Event, RaftFollowerStatus, RaftMessage};
 use millpond::consensus::{RaftReplica as Core, RaftRole, ReplicaOptions, hard_state_after_snapshot};
 use millpond::entry::{GroupMembership, RecoveredRaftLog};
 use millpond::id::{Incarnation, NodeId, RaftIndex, ReplicaId, ShardId};
 use millpond::limits;
 use millpond::query::ShardView;
-use millpond::retention::{RetentionPolicy, shared_limit};
+use millpond::retention::shared_limit;
 use millpond::shard::Command;
 use millpond::shard::lifecycle::{Event as LifecycleEvent, SegmentLifecycle, SegmentLifecycleOptions};
 use millpond::storage::index_cache::IndexCache;
@@ -42,9 +40,10 @@ use crate::shards::ReplicaStartConfig;
 use crate::shards::bundler::BundlerMessage;
 use crate::shards::metrics::ShardMetrics;
 use crate::shards::sealer::SealerMessage;
+use crate::shards::settings::ReplicaSettings;
 use crate::shards::snapshotter::SnapshotterMessage;
 use crate::shards::transfer::fetcher::SnapshotFetcherMessage;
-use crate::state::heads::{HeadLimits, HeadTotals, ThrottleDecision, WriteThrottle};
+use crate::state::heads::{HeadTotals, ThrottleDecision, WriteThrottle};
 use crate::state::{LocalReplicaPhase, NodeState, ReplicaReport};
 use crate::state_machine::{RestoredSnapshot, StateMachine};
 use crate::supervision::{Actor, ActorAddress, ActorError, SelfRef};
@@ -57,14 +56,8 @@ pub struct ReplicaArguments {
     /// The group and the local replica. In a new group the preferred leader campaigns immediately, so that leaders are spread over the
     /// nodes from the start.
     pub group: ReplicaStartConfig,
-    /// The node's head memory limits.
-    pub head_limits: HeadLimits,
+    pub settings: ReplicaSettings,
     pub dir: GroupDirQueue,
-    /// A head older than this is sealed regardless of its size.
-    pub head_age_max: Duration,
-    /// The retention policy. Its size limit applies to the shard's whole family.
-    pub retention: Arc<RetentionPolicy>,
-    pub compaction: compaction::CompactionPolicy,
     /// The node's single permit to run a compaction, shared by the shards that it leads.
     pub compaction_slots: Arc<Semaphore>,
     /// The actor that writes this shard's segments. `None` for the metadata group.
@@ -95,11 +88,11 @@ impl ReplicaArguments {
         let (idle_after, idle_bytes_min) = self.env.knobs.head_idle;
         SegmentLifecycleOptions {
             has_records: self.group.shard != ShardId::METADATA,
-            head_age_max: self.head_age_max,
+            head_age_max: self.settings.head_age_max,
             idle_after,
             idle_bytes_min,
-            retention: Arc::clone(&self.retention),
-            compaction: self.compaction,
+            retention: Arc::clone(&self.settings.retention),
+            compaction: self.settings.compaction,
         }
     }
 }
@@ -396,11 +389,14 @@ impl ReplicaState {
 
     fn tick(&mut self) -> Result<(), ActorError> {
         let tick = self.ticks;
+        if self.arguments.settings.refresh() {
+            self.lifecycle.set_options(self.arguments.lifecycle_options());
+        }
         self.step_lifecycle(LifecycleEvent::SealCheck { tick })?;
         if self.state_machine.as_ref().is_some_and(|state_machine| state_machine.has_too_many_claims()) {
             self.step_lifecycle(LifecycleEvent::SealRequested { force_trim: false })?;
         }
-        if let Some(budget) = self.arguments.retention.shard_bytes.filter(|_| self.ingests())
+        if let Some(budget) = self.arguments.settings.retention.shard_bytes.filter(|_| self.ingests())
             && let Some(state_machine) = &self.state_machine
         {
             let others = self.arguments.node_state.shards().retained_by_family(self.arguments.group.shard);
@@ -435,7 +431,7 @@ impl ReplicaState {
         let Some(state_machine) = self.state_machine.as_ref().filter(|_| leads && self.has_records(&payload)) else {
             return self.propose(payload, reply);
         };
-        let ReplicaArguments { node_state, head_limits, .. } = &self.arguments;
+        let (node_state, head_limits) = (&self.arguments.node_state, &self.arguments.settings.head_limits);
         let (bytes, own) =
             (Command::raw_bytes(&payload).max(payload.len() as u64), head_limits.weighted_size(state_machine.head()));
         let peer_excess = node_state.peers().max_pressure(self.locations.values().copied()).excess;

@@ -82,7 +82,7 @@ impl SegmentLifecycleContext for LifecycleReplicaContext<'_> {
     }
 
     fn has_memory_pressure(&self) -> bool {
-        let ReplicaArguments { node_state, head_limits, .. } = self.arguments;
+        let (node_state, head_limits) = (&self.arguments.node_state, &self.arguments.settings.head_limits);
         let (heads, peers) =
             (node_state.shards().heads(head_limits), node_state.peers().max_pressure(self.locations.values().copied()));
         head_limits.is_filling(heads) || head_limits.pressure(heads).excess.max(peers.excess) > 0
@@ -93,7 +93,7 @@ impl SegmentLifecycleContext for LifecycleReplicaContext<'_> {
     }
 
     fn keys_to_keep(&self) -> Option<u64> {
-        let ReplicaArguments { node_state, head_limits, .. } = self.arguments;
+        let (node_state, head_limits) = (&self.arguments.node_state, &self.arguments.settings.head_limits);
         let (keys, memory) = self.state_machine?.keys();
         head_limits.keys_to_keep(node_state.shards().heads(head_limits).replicas, keys, memory)
     }

@@ -25,6 +25,12 @@ issuers = [{ issuer = "https://a", audience = "b", grants = [{ roles = ["read"] 
 certificates = [{ name = "a", roles = ["read"] }]
 "#;
 
+/// A minimal cluster file with the table that replaces `nodes`.
+const MINIMAL_STATEFUL_SET: &str = r#"
+name = "least"
+stateful_set = { name = "a", domain = "b" }
+"#;
+
 /// A minimal node file with one table of each kind.
 const MINIMAL_NODE: &str = r#"
 tls = { certificate = "node.pem", key = "node.key", authority = "authority.pem" }
@@ -55,9 +61,11 @@ impl ConfigFileKind {
         CONFIG_DOCS.split("\n## ").find(|section| section.starts_with(title)).unwrap()
     }
 
-    fn minimal(self) -> Table {
+    /// Returns a minimal file that has the table of `path`.
+    fn minimal(self, path: &str) -> Table {
         match self {
             Self::Node => MINIMAL_NODE.parse().unwrap(),
+            Self::Cluster if path.starts_with("stateful_set.") => MINIMAL_STATEFUL_SET.parse().unwrap(),
             Self::Cluster => MINIMAL_CLUSTER.parse().unwrap(),
         }
     }
@@ -66,7 +74,7 @@ impl ConfigFileKind {
     fn settings(self, text: &str) -> Result<Table, ConfigError> {
         let (table, config) = match self {
             Self::Node => ("node", NodeConfigFile::parse(text, "node.toml")?.resolve("node.toml", None)?),
-            Self::Cluster => ("cluster", resolve("id = 1", text)?),
+            Self::Cluster => ("cluster", resolve("id = 1\ninsecure = true", text)?),
         };
         let mut shown: Table = config.to_toml().parse().unwrap();
         let Some(Value::Table(mut settings)) = shown.remove(table) else {
@@ -102,7 +110,7 @@ impl ConfigFileKind {
 
     /// Returns the default of a key in the documentation's format.
     fn default_of(self, path: &str) -> String {
-        let mut least = self.minimal();
+        let mut least = self.minimal(path);
         let mut settings = self.settings(&least.to_string()).unwrap();
         let (table, key) = parent_table(&mut least, path);
         if table.remove(key).is_some() {
@@ -123,7 +131,7 @@ impl ConfigFileKind {
             "number" => (0.into(), |number| format!("`{number}`")),
             _ => return None,
         };
-        let mut file = self.minimal();
+        let mut file = self.minimal(path);
         let (table, key) = parent_table(&mut file, path);
         table.insert(key.to_owned(), nothing);
         let Err(ConfigError::OutOfRange { least, most, .. }) = self.settings(&file.to_string()) else { return None };

@@ -124,7 +124,8 @@ impl ClusterFeed {
         if shards.is_empty() && self.report.as_ref() == Some(&report) {
             return None;
         }
-        let (whole, name) = (self.version == 1, context.config.cluster.name.as_str());
+        let config = context.config();
+        let (whole, name) = (self.version == 1, config.cluster.name.as_str());
         Some(LiveUpdate::encode(&ClusterUpdate { whole, name, cluster: self.report.insert(report), shards }, gzip))
     }
 }

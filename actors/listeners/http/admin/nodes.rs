@@ -58,7 +58,7 @@ async fn node(state: NodeRoutesState, _: Request) -> Response {
 
 fn node_report(NodeRoutesState { context, greeting }: &NodeRoutesState) -> NodeReport {
     let greeting = greeting.borrow().clone();
-    let (id, config) = (context.env.node, &context.config);
+    let (id, config) = (context.env.node, &context.config());
     let member = config.cluster.node(id);
     let waits = greeting.wait_reason();
     let phase = match (greeting.cluster(), waits) {
@@ -113,7 +113,7 @@ pub(super) async fn cluster_report(context: &NodeContext) -> ClusterReport {
         let (link_state, reason) =
             if id == context.env.node { ("self", None) } else { links.get(&id).map_or(("none", None), link_state) };
         MemberReport {
-            name: context.config.cluster.node(id).map(|member| member.name.to_string()),
+            name: context.config().cluster.node_name(id),
             url: node_url(context, id),
             new_store: context
                 .state

@@ -41,7 +41,7 @@ struct MonitoringState {
     nodes: Box<dyn Fn() -> Vec<(NodeId, String)> + Send + Sync>,
     peer_tree: FetchTree,
     metrics: Arc<Metrics>,
-    config: Arc<Config>,
+    config: watch::Receiver<Arc<Config>>,
     build: Arc<BuildVersions>,
     space: Box<dyn Fn() -> DiskSpaceReport + Send + Sync>,
     storage: Box<dyn Fn() -> StorageSummary + Send + Sync>,
@@ -62,7 +62,7 @@ pub fn routes(storage: StorageHandle, greeting: watch::Receiver<Arc<HandshakeSta
             Box::pin(async move { peers::tree(&context, node).await.map_err(|error| error.to_string()) })
         }),
         metrics: Arc::clone(&context.metrics),
-        config: Arc::clone(&context.config),
+        config: context.config.subscribe(),
         build: Arc::clone(&context.build),
         space: Box::new(move || space(&for_space)),
         storage: Box::new(move || storage.summary()),
@@ -109,7 +109,7 @@ async fn tree(state: Arc<MonitoringState>, request: Request) -> Response {
 
 async fn trees(state: &MonitoringState) -> Vec<NodeActorTree> {
     let nodes = (state.nodes)().into_iter().map(|(node, url)| async move {
-        let is_here = node == state.config.node.id;
+        let is_here = node == state.config.borrow().node.id;
         let shown = if is_here { Ok(state.tree.report()) } else { (state.peer_tree)(node).await };
         let (tree, error) = match shown {
             Ok(tree) => (Some(tree), None),
@@ -149,7 +149,8 @@ async fn status(state: Arc<MonitoringState>, _: Request) -> Response {
     let counted = states.map(|state| (state, all.iter().filter(|actor| actor.state == state).count()));
     let ready = (state.ready)();
     let restarts = all.iter().map(|actor| actor.restarts).sum();
-    let cluster = &state.config.cluster;
+    let config = Arc::clone(&state.config.borrow());
+    let cluster = &config.cluster;
     json(
         StatusCode::OK,
         &StatusReport {
@@ -200,7 +201,7 @@ async fn ready(state: Arc<MonitoringState>, _: Request) -> Response {
 }
 
 async fn config(state: Arc<MonitoringState>, _: Request) -> Response {
-    ([(header::CONTENT_TYPE, "application/toml")], state.config.to_toml()).into_response()
+    ([(header::CONTENT_TYPE, "application/toml")], state.config.borrow().to_toml()).into_response()
 }
 
 #[derive(Serialize)]
@@ -282,7 +283,7 @@ mod tests {
                 Box::pin(async move { Err(format!("node {node} does not exist in this test")) })
             }),
             metrics,
-            config: Arc::new(Config::single()),
+            config: watch::channel(Arc::new(Config::single())).1,
             build: Arc::default(),
             space: Box::new(|| DiskSpaceReport { dropped_segments: 3, ..DiskSpaceReport::default() }),
             storage: Box::new(StorageSummary::default),

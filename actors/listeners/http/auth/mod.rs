@@ -14,9 +14,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use millpond::access::{AccessError, Principal, Role, TokenHash, contains_token};
 use millpond::class::ErrorClass;
-use millpond::config::CertificateGrant;
+use millpond::config::Config;
 use millpond::limits;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use self::credentials::Credentials;
@@ -49,7 +49,8 @@ pub struct Authenticator {
     is_enabled: bool,
     open_metrics: bool,
     cluster: String,
-    certificates: Vec<CertificateGrant>,
+    /// The node's configuration, for the permissions of client certificates.
+    config: watch::Receiver<Arc<Config>>,
     issuers: TrustedJwtIssuers,
     metrics: Arc<ListenerMetrics>,
     node_state: NodeState,
@@ -63,12 +64,12 @@ pub struct Authenticator {
 impl Authenticator {
     /// `admin_key` is the hash of the admin key in the node's data directory.
     pub fn new(context: &NodeContext, admin_key: Option<TokenHash>, issuers: TrustedJwtIssuers) -> Self {
-        let (node, cluster) = (&context.config.node, &context.config.cluster);
+        let Config { node, cluster } = &*context.config();
         Self {
             is_enabled: node.authentication,
             open_metrics: node.open_metrics,
             cluster: cluster.name.to_string(),
-            certificates: cluster.certificates.clone(),
+            config: context.config.subscribe(),
             issuers,
             metrics: context.metrics.of(),
             node_state: context.state.clone(),
@@ -188,7 +189,8 @@ impl Authenticator {
 
     /// Returns the caller that a client certificate identifies, if the cluster file lists it or the cluster's CA issued it for a role.
     fn identify_certificate(&self, connection: &ConnectionInfo) -> Option<Principal> {
-        if let Some(known) = self.certificates.iter().find(|known| connection.names.contains(&known.name)) {
+        let config = self.config.borrow();
+        if let Some(known) = config.cluster.certificates.iter().find(|known| connection.names.contains(&known.name)) {
             return Some(known.principal());
         }
         let of = |role: Role| (role, role_name(&self.cluster, role.as_str()));
@@ -224,6 +226,7 @@ fn authorize(principal: &Principal, parts: &request::Parts, access: RequiredAcce
         RequiredAccess::Role(Role::Read) => principal.query_tenants(named).map(drop),
         RequiredAccess::Role(Role::Operate | Role::Admin)
         | RequiredAccess::AnyAdmin
+        | RequiredAccess::AnyOperator
         | RequiredAccess::Public
         | RequiredAccess::Metrics
         | RequiredAccess::Authenticated => Ok(()),

@@ -13,7 +13,7 @@ pub fn node_url(context: &NodeContext, node: NodeId) -> Option<String> {
     } else {
         context.state.peers().http_address(node)
     };
-    let configured = || Some(context.config.cluster.node(node)?.http.as_str().to_owned());
+    let configured = || Some(context.config().cluster.node(node)?.http.as_str().to_owned());
     let scheme = metadata::url_scheme(context);
     announced.filter(|address| !address.is_empty()).or_else(configured).map(|address| format!("{scheme}://{address}"))
 }
@@ -24,7 +24,7 @@ pub fn node_urls(context: &NodeContext) -> Vec<(NodeId, String)> {
     let members = cluster.members().iter().filter(|(_, member)| member.state != MemberState::Removed);
     let mut nodes: Vec<NodeId> = members.map(|(node, _)| *node).collect();
     if nodes.is_empty() {
-        nodes = context.config.cluster.nodes.iter().map(|member| member.id).collect();
+        nodes = context.config().cluster.nodes.iter().map(|member| member.id).collect();
     }
     nodes.into_iter().map(|node| (node, node_url(context, node).unwrap_or_default())).collect()
 }

@@ -170,7 +170,7 @@ fn nodes(parts: &Parts, context: &NodeContext) -> Value {
         |name: &str| parts.headers.get(name).and_then(|value| value.to_str().ok()).filter(|value| !value.is_empty());
     if let Some(host) = header_value("host") {
         let is_tls =
-            header_value("x-forwarded-proto").map_or(context.config.node.tls.is_some(), |scheme| scheme == "https");
+            header_value("x-forwarded-proto").map_or(context.config().node.tls.is_some(), |scheme| scheme == "https");
         let has_port = host.rsplit(']').next().is_some_and(|rest| rest.contains(':'));
         let used = if has_port { host.to_owned() } else { format!("{host}:{}", if is_tls { 443 } else { 80 }) };
         if !addresses.contains(&used) {

@@ -121,7 +121,7 @@ fn duration(duration: Duration) -> String {
 /// Returns the limits that Grafana's Logs Drilldown reads at startup. As in Loki, `0s` means no limit.
 async fn drilldown_limits(admission: QueryAdmission, _: Request) -> Response {
     let context = admission.context();
-    let retention = context.config.cluster.retention.policy(context.state.shards().count());
+    let retention = context.config().cluster.retention.policy(context.state.shards().count());
     let limits: Value = json!({
         "discover_log_levels": true,
         "discover_service_name": SERVICE_LABELS,

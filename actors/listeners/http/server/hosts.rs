@@ -4,10 +4,11 @@
 //! The check therefore applies to reads too. A request without `Host`, such as an HTTP/1.0 health check, is not from a browser and is
 //! allowed.
 
-use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use axum::http::{HeaderMap, StatusCode, header};
-use millpond::config::{Host, HostHeader, HostPort};
+use millpond::config::{Config, Host, HostHeader, HostPort};
+use tokio::sync::watch;
 
 use crate::context::NodeContext;
 use crate::listeners::error::RequestError;
@@ -16,19 +17,19 @@ use crate::state::NodeState;
 /// The host names of a node and its cluster.
 #[derive(Debug)]
 pub(super) struct AllowedHosts {
-    configured: BTreeSet<Host>,
+    config: watch::Receiver<Arc<Config>>,
     node_state: NodeState,
 }
 
 impl AllowedHosts {
     pub(super) fn new(context: &NodeContext) -> Self {
-        Self { configured: context.config.hosts(), node_state: context.state.clone() }
+        Self { config: context.config.subscribe(), node_state: context.state.clone() }
     }
 
     fn allows(&self, host: &Host) -> bool {
         matches!(host, Host::Address(_))
             || host.is_localhost()
-            || self.configured.contains(host)
+            || self.config.borrow().hosts().any(|configured| configured == *host)
             || self.is_member(host)
     }
 
@@ -63,10 +64,7 @@ impl AllowedHosts {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use millpond::cluster::{ClusterCommand, ClusterState, cluster_id};
-    use millpond::config::Config;
     use millpond::id::{DataDirId, NodeId, RaftIndex, ReplicaId};
 
     use super::*;
@@ -75,7 +73,8 @@ mod tests {
     #[test]
     fn the_host_name_of_a_node_that_joined_later_is_allowed() {
         let node_state = NodeState::new(NodeId(1), 1, &test_tree(false));
-        let names = AllowedHosts { configured: Config::single().hosts(), node_state: node_state.clone() };
+        let names =
+            AllowedHosts { config: watch::channel(Arc::new(Config::single())).1, node_state: node_state.clone() };
         let known = |host: &str| names.allows(&HostHeader::parse(host).unwrap().host);
         assert!(known("node-1:3100") && !known("late.example:3100"));
         let stores = [(NodeId(1), DataDirId(1))].into();

@@ -11,12 +11,15 @@
 //! page repeats the request with `fetch` and puts its origin in [`WEBSOCKET_ORIGIN`]. That header can only cause a rejection.
 
 use axum::body::Body;
+use std::sync::Arc;
+
 use axum::extract::Request;
 use axum::http::header::{self, HeaderName};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use millpond::config::{Config, WebOrigin};
 use millpond::limits;
+use tokio::sync::watch;
 
 use super::forwarded;
 use crate::listeners::error::RequestError;
@@ -37,7 +40,7 @@ const WEBSOCKET_ORIGIN: &str = "x-millpond-websocket-origin";
 #[derive(Debug)]
 pub(super) struct OriginPolicy {
     class: RouteTrafficKind,
-    allowed: Vec<WebOrigin>,
+    config: watch::Receiver<Arc<Config>>,
 }
 
 /// The source of a request, judging by its `Origin` header.
@@ -54,9 +57,8 @@ enum RequestSource {
 }
 
 impl OriginPolicy {
-    pub(super) fn new(class: RouteTrafficKind, config: &Config) -> Self {
-        let allowed = if class == RouteTrafficKind::Ingest { config.node.allowed_origins.clone() } else { Vec::new() };
-        Self { class, allowed }
+    pub(super) fn new(class: RouteTrafficKind, config: watch::Receiver<Arc<Config>>) -> Self {
+        Self { class, config }
     }
 
     /// Rejects a request that its origin may not make, and otherwise calls `serve`. Handles preflights and adds CORS headers for allowed
@@ -106,7 +108,8 @@ impl OriginPolicy {
         let Some(origin) = origin.to_str().ok().and_then(WebOrigin::parse) else { return RequestSource::Foreign };
         if forwarded::public_address(headers).is_some_and(|address| origin.is_same_origin(&address)) {
             RequestSource::SameOrigin
-        } else if self.allowed.contains(&origin) {
+        } else if self.class == RouteTrafficKind::Ingest && self.config.borrow().node.allowed_origins.contains(&origin)
+        {
             RequestSource::Allowed
         } else {
             RequestSource::Foreign

@@ -71,9 +71,9 @@ impl HttpService {
         let shared = ServiceState {
             routes,
             hosts: AllowedHosts::new(context),
-            ingest_origins: OriginPolicy::new(RouteTrafficKind::Ingest, &context.config),
-            query_origins: OriginPolicy::new(RouteTrafficKind::Query, &context.config),
-            admin_origins: OriginPolicy::new(RouteTrafficKind::Admin, &context.config),
+            ingest_origins: OriginPolicy::new(RouteTrafficKind::Ingest, context.config.subscribe()),
+            query_origins: OriginPolicy::new(RouteTrafficKind::Query, context.config.subscribe()),
+            admin_origins: OriginPolicy::new(RouteTrafficKind::Admin, context.config.subscribe()),
             authenticator: Arc::new(authenticator),
             audit,
             metrics: context.metrics.of(),

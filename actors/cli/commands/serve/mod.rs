@@ -1,10 +1,13 @@
 //! `millpond serve`: runs a node until it is stopped by a signal or fails.
 
-use std::path::PathBuf;
+mod pod;
+mod systemd;
+
 use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::Parser;
+use futures_util::future::OptionFuture;
 use millpond::class::ErrorClass;
 use millpond::cluster::BuildVersions;
 use millpond::config::{Config, NodeConfigFile, ServerLogFormat, TlsMode};
@@ -15,7 +18,10 @@ use millpond_actors::host::settings::{self, SettingsError};
 use millpond_actors::host::telemetry;
 use millpond_actors::node::NodeHandle;
 use millpond_actors::supervision::RootExit;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use self::pod::LaterPod;
+use super::NodeFileArgs;
 
 /// Invalid configuration (`EX_CONFIG` in sysexits.h).
 const EX_CONFIG: u8 = 78;
@@ -23,25 +29,27 @@ const EX_CONFIG: u8 = 78;
 const EX_TEMPFAIL: u8 = 75;
 
 /// Run a node
-#[derive(Parser, Debug)]
+#[derive(Parser, Clone, Debug)]
 #[command(after_help = r#"Examples:
   millpond serve                                             one node on 127.0.0.1:3100, data in ./millpond-data
   millpond serve --data /var/lib/millpond
   millpond serve --config cluster-config/three/node-1.toml   one of three nodes; start node-2 and node-3 the same way
 
-SIGTERM and SIGINT stop the node gracefully. SIGHUP rereads the configuration and logs what a restart would change.
+Environment variables override the files: MILLPOND_NODE__KEY and MILLPOND_CLUSTER__KEY, with `__` between a table and its key, as in
+MILLPOND_CLUSTER__RETENTION__AGE=30d. With the suffix __FILE, the value is read from a file.
+
+SIGTERM and SIGINT stop the node gracefully. SIGHUP reloads the configuration; see `millpond config reload --help`.
 
 Exit codes:
    0  stopped by SIGTERM or SIGINT, after transferring leadership and finishing open requests
   70  an actor exhausted its restart budget
   74  the write-ahead log could not be written or synced; restart the node to run recovery
-  75  an address or the data directory is in use, or a stale data directory needs a restart
+  75  an address or the data directory is in use, or a stale data directory or a removed pod needs a restart
   76  the data directory is damaged, or is not the one that the cluster has on record for this node
   78  the configuration is invalid"#)]
 pub(crate) struct Args {
-    /// Node configuration file; if omitted, runs a single node with default settings
-    #[arg(long, short, value_name = "FILE")]
-    config: Option<PathBuf>,
+    #[command(flatten)]
+    file: NodeFileArgs,
     /// Data directory
     #[arg(long, value_name = "DIR")]
     data: Option<String>,
@@ -76,10 +84,10 @@ fn log_format(text: &str) -> Result<ServerLogFormat, String> {
 
 impl Args {
     fn settings(&self) -> Result<Config, SettingsError> {
-        settings::load(self.config.as_deref(), |node| self.apply_overrides(node))
+        settings::load(self.file.path().as_deref(), |node| self.apply_overrides(node))
     }
 
-    /// Applies the command-line flags, which override the file.
+    /// Applies the command-line flags, which override the file and the environment.
     fn apply_overrides(&self, node: &mut NodeConfigFile) {
         node.data = self.data.clone().or(node.data.take());
         node.id = self.id.map(NodeId).or(node.id);
@@ -94,73 +102,111 @@ impl Args {
     }
 }
 
-pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(mut args: Args) -> anyhow::Result<ExitCode> {
     if args.die_with_parent {
         let kill = Some(rustix::process::Signal::KILL);
         rustix::process::set_parent_process_death_signal(kill).context("cannot set the parent death signal")?;
     }
-    let config = match args.settings() {
+    // Install the handlers first, so that no signal triggers its default action. As process 1, the default is to ignore it.
+    let mut signals = StopSignals::listen()?;
+    let hangup = signal(SignalKind::hangup()).context("cannot listen for SIGHUP")?;
+    let mut config = match args.settings() {
         Ok(config) => config,
-        Err(error) => {
-            eprintln!("error: {error}");
-            return Ok(ExitCode::from(EX_CONFIG));
-        }
+        Err(error) => return Ok(report_settings_error(&error)),
     };
-    telemetry::start(config.node.log_format).context("cannot start logging")?;
-    serve(&args, config).await
-}
-
-async fn serve(args: &Args, config: Config) -> anyhow::Result<ExitCode> {
+    telemetry::start(&config.node).context("cannot start logging")?;
+    let pod = LaterPod::of(&config);
+    if let Some(pod) = &pod {
+        let id = tokio::select! {
+            id = pod.identify() => id,
+            _ = signals.next() => return Ok(ExitCode::SUCCESS),
+        };
+        match id {
+            Ok(id) => args.id = Some(id.0),
+            Err(error) => return Ok(report_boot_error(&error)),
+        }
+        match args.settings() {
+            Ok(identified) => config = identified,
+            Err(error) => return Ok(report_settings_error(&error)),
+        }
+    }
     let (http, name) = (config.node.http, config.node.name.clone());
     let scheme = if config.node.tls.as_ref().is_some_and(|tls| tls.clients != TlsMode::Off) { "https" } else { "http" };
-    // Install the handlers before starting the node, so that no signal triggers its default action.
-    let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
-    let mut hangup = signal(SignalKind::hangup()).context("cannot listen for SIGHUP")?;
-    let active_config = config.to_toml();
-    let mut running = match boot::boot(config, BuildVersions::default()).await {
+    let running = match boot::boot(config, BuildVersions::default()).await {
         Ok(running) => running,
         Err(error) => return Ok(report_boot_error(&error)),
     };
+    running.reloader().set_source(move || args.settings().map_err(|error| error.to_string()));
     tracing::info!(node = name.as_str(), url = %format!("{scheme}://{http}"), "serving");
+    systemd::notify("READY=1");
+    Ok(serve(running, pod, signals, hangup).await)
+}
+
+async fn serve(
+    mut running: NodeHandle,
+    pod: Option<LaterPod>,
+    mut signals: StopSignals,
+    mut hangup: Signal,
+) -> ExitCode {
+    let context = running.context().clone();
+    let mut removed = std::pin::pin!(async {
+        if OptionFuture::from(pod.as_ref().map(|pod| pod.join(&context))).await != Some(false) {
+            std::future::pending::<()>().await;
+        }
+    });
     let outcome = loop {
         tokio::select! {
             outcome = running.outcome() => break outcome,
-            _ = terminate.recv() => break stop(running, "SIGTERM").await,
-            _ = interrupt.recv() => break stop(running, "SIGINT").await,
-            _ = hangup.recv() => recheck_config(args, &active_config),
+            signal = signals.next() => break stop(running, signal).await,
+            _ = hangup.recv() => {
+                systemd::notify("RELOADING=1");
+                // The reloader logs the outcome.
+                drop(running.reloader().reload().await);
+                systemd::notify("READY=1");
+            }
+            () = &mut removed => {
+                eprintln!("error: the cluster has removed node {}; restart this pod to get a new id", context.env.node);
+                return ExitCode::from(EX_TEMPFAIL);
+            }
         }
     };
     match outcome {
-        RootExit::Stopped => Ok(ExitCode::SUCCESS),
+        RootExit::Stopped => ExitCode::SUCCESS,
         RootExit::Failed(reason) => {
             eprintln!("error: the node stopped: {reason}");
-            Ok(ExitCode::from(ExitReason::Supervision as u8))
+            ExitCode::from(ExitReason::Supervision as u8)
         }
     }
 }
 
-/// Rereads the configuration on SIGHUP (`systemctl reload`) and logs the changes. They take effect at the next start.
-fn recheck_config(args: &Args, active_config: &str) {
-    match args.settings() {
-        Ok(config) => {
-            let read = config.to_toml();
-            let changed: Vec<&str> =
-                read.lines().filter(|line| !active_config.lines().any(|known| known == *line)).collect();
-            if changed.is_empty() {
-                tracing::info!("the configuration is unchanged");
-            } else {
-                tracing::info!(
-                    changed = changed.join(", "),
-                    "the configuration has changed; restart the node to apply it"
-                );
-            }
-        }
-        Err(error) => tracing::warn!(%error, "the configuration is invalid; the node keeps its current settings"),
+/// The signals that stop the node.
+struct StopSignals {
+    terminate: Signal,
+    interrupt: Signal,
+}
+
+impl StopSignals {
+    fn listen() -> anyhow::Result<Self> {
+        let terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
+        Ok(Self { terminate, interrupt: signal(SignalKind::interrupt()).context("cannot listen for SIGINT")? })
     }
+
+    /// Waits for a signal, and returns its name.
+    async fn next(&mut self) -> &'static str {
+        tokio::select! {
+            _ = self.terminate.recv() => "SIGTERM",
+            _ = self.interrupt.recv() => "SIGINT",
+        }
+    }
+}
+
+fn report_settings_error(error: &SettingsError) -> ExitCode {
+    eprintln!("error: {error}");
+    ExitCode::from(EX_CONFIG)
 }
 
 async fn stop(running: NodeHandle, signal: &str) -> RootExit {
+    systemd::notify("STOPPING=1");
     tracing::info!(signal, "stopping: transferring leadership to other nodes");
     let outcome = running.stop(signal).await;
     tracing::info!("stopped");

@@ -1,0 +1,48 @@
+//! The settings of a replica, which follow the node's configuration.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use millpond::compaction::CompactionPolicy;
+use millpond::config::Config;
+use millpond::retention::RetentionPolicy;
+
+use super::{compaction_policy, head_limits};
+use crate::context::NodeContext;
+use crate::state::heads::HeadLimits;
+
+pub struct ReplicaSettings {
+    /// The node's head memory limits.
+    pub head_limits: HeadLimits,
+    /// A head older than this is sealed regardless of its size.
+    pub head_age_max: Duration,
+    /// The retention policy. Its size limit applies to the shard's whole family.
+    pub retention: Arc<RetentionPolicy>,
+    pub compaction: CompactionPolicy,
+    /// The configuration that the settings were derived from.
+    config: Arc<Config>,
+    context: NodeContext,
+}
+
+impl ReplicaSettings {
+    pub fn new(context: &NodeContext) -> Self {
+        let config = context.config();
+        Self {
+            head_limits: head_limits(context),
+            head_age_max: config.node.limits.head_age_max.0,
+            retention: Arc::new(config.cluster.retention.policy(context.state.shards().initial_count())),
+            compaction: compaction_policy(context),
+            config,
+            context: context.clone(),
+        }
+    }
+
+    /// Adopts a reloaded configuration. Returns false if there is none.
+    pub fn refresh(&mut self) -> bool {
+        let is_outdated = !Arc::ptr_eq(&self.config, &self.context.config.borrow());
+        if is_outdated {
+            *self = Self::new(&self.context);
+        }
+        is_outdated
+    }
+}

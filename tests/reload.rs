@@ -1,0 +1,62 @@
+//! Reloading the configuration of a running node.
+
+use bytes::Bytes;
+use hyper::Method;
+
+use crate::harness::{TestCluster, WAIT_TIMEOUT, files, metric, wait_until};
+
+const OLD: &str = r#"{service_name="old"}"#;
+
+async fn reload(world: &TestCluster) -> (i32, String) {
+    let output = world.command(&["config", "reload", "--all", "--node", &world.url(1)]).await;
+    (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+async fn status_for_host(world: &TestCluster, host: &str) -> u16 {
+    let url = format!("{}/livez", world.url(1));
+    world.client.request(Method::GET, &url, &[("host", host)], Bytes::new()).await.unwrap().status.as_u16()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reload_applies_hosts_and_the_log_level_and_reports_what_needs_a_restart() {
+    let mut world = TestCluster::start(1, "").await;
+    assert_eq!(reload(&world).await, (0, "node 1 applied no changes\n".to_owned()));
+    assert_eq!(status_for_host(&world, "logs.example").await, 421);
+
+    world.cluster.set_settings("hosts = ['logs.example']\nmemroy_bytes = 1\n").unwrap();
+    let (code, printed) = reload(&world).await;
+    assert!(code == 1 && printed.contains("keeps its current settings") && printed.contains("memroy"), "{printed}");
+    assert_eq!(status_for_host(&world, "logs.example").await, 421);
+
+    world.cluster.set_settings("hosts = ['logs.example']\nlog_level = 'error'\nmemory_bytes = '777 MiB'\n").unwrap();
+    let expected = "node 1 applied hosts, log_level; restart it to apply memory_bytes\n";
+    assert_eq!(reload(&world).await, (3, expected.to_owned()));
+    assert_eq!(status_for_host(&world, "logs.example").await, 200);
+    assert_eq!(metric(&world, 1, "millpond_config_needs_restart").await, 1);
+    let warning = "restart the node to apply";
+    assert!(!world.cluster.node(1).log_tail().contains(warning));
+
+    world.cluster.set_settings("memory_bytes = '777 MiB'\n").unwrap();
+    assert_eq!(reload(&world).await.0, 3);
+    assert!(world.cluster.node(1).log_tail().contains(warning));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn running_replicas_adopt_reloaded_limits_and_retention() {
+    let mut world = TestCluster::start(1, "").await;
+    world.store(1, OLD, &["one".to_owned()]).await;
+    let data = world.cluster.node(1).data.clone();
+    let wait_for_segments = async |count: usize| {
+        let found = || async { Some(files(&data, ".blocks").len()).filter(|found| *found == count) };
+        wait_until("the segments change", WAIT_TIMEOUT, || async { found().await.ok_or_else(String::new) }).await;
+    };
+    world.cluster.set_settings("[limits]\nhead_age_max = '1s'\n").unwrap();
+    assert_eq!(reload(&world).await, (0, "node 1 applied limits.head_age_max\n".to_owned()));
+    wait_for_segments(1).await;
+    assert_eq!(world.query(1, OLD).await, ["one"]);
+
+    world.cluster.set_cluster_settings("retention = { age = '1s' }\n").unwrap();
+    assert_eq!(reload(&world).await, (0, "node 1 applied retention.age\n".to_owned()));
+    wait_for_segments(0).await;
+    assert_eq!(world.query(1, OLD).await, Vec::<String>::new());
+}
