@@ -38,20 +38,17 @@ impl CertSubject {
             Host::Address(address) => address.to_string(),
             Host::Name(name) => name,
         });
-        let mut names: Vec<String> = [own].into_iter().chain(known).collect();
-        names.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
-        let mut seen = Vec::new();
-        names.retain(|name| {
-            !seen.contains(name) && {
-                seen.push(name.clone());
-                true
-            }
-        });
         Self {
             file: format!("node-{}", node.id),
             description: format!("certificate and key of node {}", node.id),
-            names,
+            names: server_names(own, known),
         }
+    }
+
+    /// Returns the subject that the pods of a StatefulSet share. It names every node, because a pod's id is not known in advance.
+    pub(super) fn pods(cluster: &str, hosts: &[String]) -> Self {
+        let names = server_names(format!("*.{cluster}.millpond"), hosts.iter().cloned());
+        Self { file: "node".to_owned(), description: "certificate and key of all nodes".to_owned(), names }
     }
 
     /// Returns the subject for clients with a role.
@@ -59,6 +56,17 @@ impl CertSubject {
         let description = format!("client certificate and key for role {role}");
         Self { file: role.to_owned(), description, names: vec![role_name(cluster, role)] }
     }
+}
+
+/// Returns a node's own name, its hosts and the loopback names, each once.
+fn server_names(own: String, hosts: impl Iterator<Item = String>) -> Vec<String> {
+    let mut names = vec![own];
+    for name in hosts.chain(["localhost", "127.0.0.1", "::1"].map(str::to_owned)) {
+        if !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    names
 }
 
 fn set_validity(params: &mut CertificateParams, days: u64) {

@@ -1,9 +1,11 @@
 //! `millpond certs`: manages a cluster's private CA and the certificates of its nodes and clients.
 
 mod authorities;
+mod bootstrap;
 mod cluster;
 mod dir;
 mod issue;
+mod kubernetes;
 mod list;
 
 use std::path::{Path, PathBuf};
@@ -48,6 +50,7 @@ enum Command {
     Rotate(RotateCaArgs),
     Retire(RetireCaArgs),
     List(CertListArgs),
+    Bootstrap(bootstrap::Args),
 }
 
 #[derive(ClapArgs, Debug)]
@@ -185,7 +188,7 @@ impl ClusterFileArgs {
     }
 }
 
-pub(crate) fn run(args: Args) -> Result<ExitCode> {
+pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     match args.command {
         Command::Create(args) => create(&args)?,
         Command::Client(args) => client(&args)?,
@@ -193,6 +196,7 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
         Command::Revoke(args) => print_written(&[args.cluster_file.open_cert_dir()?.revoke(&args.files)?])?,
         Command::Rotate(args) => rotate(&args)?,
         Command::Retire(args) => retire(&args)?,
+        Command::Bootstrap(args) => bootstrap::run(&args).await?,
         Command::List(args) => {
             table(&list::rows(&args.cluster_file.open_cert_dir()?)?).iter().try_for_each(|line| say!("{line}"))?
         }
