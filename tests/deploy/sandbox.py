@@ -125,7 +125,12 @@ class Network:
         space = host.namespace
         _ip(f"netns add {space}", f"link add {space} type veth peer name eth0 netns {space}")
         _ip(f"link set {space} master bridge0 up")
-        _ip("link set lo up", f"addr add {host.address}/{SUBNET.prefixlen} dev eth0", "link set eth0 up", namespace=space)
+        _ip(
+            "link set lo up",
+            f"addr add {host.address}/{SUBNET.prefixlen} dev eth0",
+            "link set eth0 up",
+            namespace=space,
+        )
         host.etc.mkdir(parents=True)
         own = " ".join([host.address, *aliases, name])
         (host.etc / "hosts").write_text(f"127.0.0.1 localhost\n::1 localhost\n{own}\n")

@@ -1,0 +1,66 @@
+{{/* The fields that the pods of nodes and jobs share. */}}
+{{- define "millpond.pod" -}}
+# The variables for a Service named millpond would start with MILLPOND_.
+enableServiceLinks: false
+securityContext:
+  {{- toYaml .Values.podSecurityContext | nindent 2 }}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.nodeSelector }}
+nodeSelector:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.tolerations }}
+tolerations:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
+{{- end }}
+
+{{- define "millpond.container" -}}
+name: millpond
+image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+command: [/usr/bin/millpond]
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+{{- end }}
+
+{{/* Takes the context and the component. */}}
+{{- define "millpond.jobPodMetadata" -}}
+{{- $root := index . 0 -}}
+labels:
+  {{- include "millpond.releaseLabels" $root | nindent 2 }}
+  app.kubernetes.io/component: {{ index . 1 }}
+{{- with $root.Values.jobs.podAnnotations }}
+annotations:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{/* Takes a volume's name and a Secret's. With `items`, a pod does not start before the Secret has all three files. */}}
+{{- define "millpond.tlsVolume" -}}
+- name: {{ index . 0 }}
+  secret:
+    secretName: {{ index . 1 | quote }}
+    defaultMode: 288 # 0440
+    items:
+      - {key: tls.crt, path: tls.crt}
+      - {key: tls.key, path: tls.key}
+      - {key: ca.crt, path: ca.crt}
+{{- end }}
+
+{{/* The credentials of the CLI, from the volume `admin`. */}}
+{{- define "millpond.adminEnv" -}}
+- {name: MILLPOND_AUTHORITY, value: /etc/millpond/admin/ca.crt}
+- {name: MILLPOND_CERTIFICATE, value: /etc/millpond/admin/tls.crt}
+- {name: MILLPOND_KEY, value: /etc/millpond/admin/tls.key}
+{{- end }}

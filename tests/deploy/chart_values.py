@@ -1,0 +1,120 @@
+"""Checks what the Helm chart renders for values other than those that `chart.py` runs."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import tomllib
+from pathlib import Path
+
+import yaml
+from control_plane import ControlPlane, Object
+
+ROOT = Path(__file__).resolve().parents[2]
+CHART = str(ROOT / "cluster-config/helm/millpond")
+MONITORING = ROOT / "cluster-config/monitoring"
+# The API server does not have the definitions of these.
+CUSTOM_KINDS = {"Issuer", "Certificate", "ServiceMonitor", "PrometheusRule"}
+
+CLUSTER_SETTINGS: Object = {
+    "streams_per_tenant": 1_000_000,
+    "retention": {"bytes": 5_000_000_000_000, "rules": [{"selector": '{app=~"a\\\\.b|<é>"}', "age": "1d"}]},
+    "tier": {"url": "s3://logs/tier"},
+    "backup": {"url": "s3://logs/backups", "keep": 7},
+    "issuers": [
+        {
+            "issuer": "https://login.example.com",
+            "audience": "millpond",
+            "grants": [{"require": {"org.unit": "ops", "email_verified": True}, "roles": ["read"]}],
+        }
+    ],
+}
+EVERYTHING: Object = {
+    "replicas": 7,
+    "image": {"repository": "registry.example.com:5000/millpond", "tag": "1", "pullSecrets": [{"name": "registry"}]},
+    "config": {"cluster": CLUSTER_SETTINGS, "node": {"listeners": [{"protocol": "syslog", "address": "0.0.0.0:5514"}]}},
+    "hosts": ["logs.example.com", "192.0.2.1"],
+    "tls": {"source": "cert-manager"},
+    "persistence": {"storageClass": "fast"},
+    "service": {"type": "LoadBalancer", "port": 443, "annotations": {"a": "b"}},
+    "extraPorts": [{"name": "syslog", "port": 5514}],
+    "extraEnv": [{"name": "AWS_REGION", "value": "eu-west-1"}],
+    "extraEnvFrom": [{"secretRef": {"name": "s3"}}],
+    "extraVolumes": [{"name": "keys", "secret": {"secretName": "keys"}}],
+    "extraVolumeMounts": [{"name": "keys", "mountPath": "/etc/keys"}],
+    "spread": {"hosts": "required", "zones": "required"},
+    "nodeSelector": {"disk": "ssd"},
+    "tolerations": [{"operator": "Exists"}],
+    "priorityClassName": "high",
+    "podLabels": {"team": "logs"},
+    "podAnnotations": {"a": "b"},
+    "serviceAccount": {"annotations": {"a": "b"}},
+    "jobs": {"podAnnotations": {"a": "b"}},
+    "monitoring": {
+        "serviceMonitor": {"enabled": True, "tokenSecret": "scraper", "labels": {"release": "prometheus"}},
+        "prometheusRule": {"enabled": True},
+        "dashboards": {"enabled": True},
+    },
+}
+SMALLEST: Object = {
+    "replicas": 1,
+    "config": {"cluster": {"replication": 1}},
+    "tls": {"source": "existing", "existing": {"nodeSecret": "own-node", "adminSecret": "own-admin"}},
+    "spread": {"hosts": "none", "zones": "none"},
+    "disruptionBudget": {"enabled": False},
+    "stopDelaySeconds": 0,
+    "jobs": {"shrink": False},
+}
+MISTAKES = {
+    "replicas=2": "replicas must be at least",
+    "replica=5": "replica",
+    "tls.source=existing": "nodeSecret",
+    "config.node.authentication=false": "authentication",
+    "monitoring.serviceMonitor.enabled=true": "Prometheus needs access",
+}
+
+
+def succeed(result: subprocess.CompletedProcess[str]) -> str:
+    assert result.returncode == 0, f"{result.args} exited with {result.returncode}:\n{result.stdout}{result.stderr}"
+    return result.stdout
+
+
+def render(api: ControlPlane, release: str, values: Object) -> dict[str, Object]:
+    """Returns the objects by kind and name, once the API server has accepted them without a warning."""
+    text = succeed(api.run("helm", "template", release, CHART, "--values=-", stdin=json.dumps(values)))
+    objects = [each for each in yaml.safe_load_all(text) if each]
+    built_in = yaml.safe_dump_all(each for each in objects if each["kind"] not in CUSTOM_KINDS)
+    flags = ["--server-side", "--dry-run=server", "--validate=strict", "--warnings-as-errors", "--filename=-"]
+    succeed(api.run("kubectl", "apply", *flags, stdin=built_in))
+    return {f"{each['kind']}/{each['metadata']['name']}": each for each in objects}
+
+
+def check(api: ControlPlane, binary: Path, scratch: Path) -> None:
+    succeed(api.run("helm", "lint", "--strict", CHART))
+    version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+    assert yaml.safe_load(Path(CHART, "Chart.yaml").read_text())["appVersion"] == version, "update Chart.yaml"
+    unrestricted = api.run("kubectl", "run", "root", "--image=millpond", "--dry-run=server")
+    assert "violates PodSecurity" in unrestricted.stderr, unrestricted
+
+    default = render(api, "millpond", {})
+    assert default["Job/millpond-drain"]["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade,pre-rollback"
+    kinds = {each["kind"] for each in render(api, "millpond", SMALLEST).values()}
+    assert kinds == {"ConfigMap", "Service", "ServiceAccount", "StatefulSet"}, kinds
+    for mistake, message in MISTAKES.items():
+        refused = api.run("helm", "template", "millpond", CHART, "--set", mistake)
+        assert refused.returncode != 0 and message in refused.stderr, refused
+
+    objects = render(api, "prod", EVERYTHING)
+    files = objects["ConfigMap/prod-millpond"]["data"]
+    assert CLUSTER_SETTINGS.items() <= tomllib.loads(files["cluster.toml"]).items(), files
+    for name, text in files.items():
+        (scratch / name).write_text(text)
+    command = [str(binary), "config", "check", str(scratch / "node.toml")]
+    pod = {"MILLPOND_NODE__HOST_NAME": "prod-millpond-6"}
+    succeed(subprocess.run(command, env=pod, capture_output=True, text=True))
+    node = objects["Certificate/prod-millpond-node"]["spec"]
+    assert {"*.logs.millpond", "logs.example.com"} <= set(node["dnsNames"]) and "192.0.2.1" in node["ipAddresses"], node
+    assert objects["PrometheusRule/prod-millpond"]["spec"] == yaml.safe_load((MONITORING / "alerts.yml").read_text())
+    dashboards = {f"millpond-{file.name}": file.read_text() for file in MONITORING.glob("dashboards/*.json")}
+    assert objects["ConfigMap/prod-millpond-dashboards"]["data"] == dashboards
+    print("ok: helm lint passes, and the API server accepts the chart with three sets of values", flush=True)
