@@ -269,8 +269,9 @@ def a_shard_without_a_leader_leaves_the_other_pods_in_the_service(release: Relea
         pod.container.kill()
     for pod in set(pods) - set(crashed):
         assert (container := pod.container)
-        release.wait("/ready fails", lambda: container.exec(["millpond", "health"]).returncode == 1)
-        assert pod.probe("readinessProbe") and pod.probe("livenessProbe"), pod.probe_error
+        command = pod.container_spec["readinessProbe"]["exec"]["command"]
+        release.wait("the probe passes while /ready fails", lambda: "although" in container.exec(command).stdout)
+        assert pod.probe("livenessProbe"), pod.probe_error
     release.kubelet.held = set()
     release.wait_for_rollout(5)
 

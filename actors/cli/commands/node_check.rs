@@ -35,7 +35,7 @@ pub(super) struct Args {
 enum Condition {
     /// The node is ready, and the leaders report all its replicas as up to date, so another node may stop
     CaughtUp,
-    /// The node is ready, or it has disk space and reaches most nodes, so the others would do no better
+    /// The node is ready, or a shard has no leader although the node reaches most others and has disk space
     Serving,
 }
 
@@ -49,13 +49,19 @@ pub(super) async fn run(args: &Args) -> Result<()> {
         }
         (Condition::Serving, None) => say!("ready")?,
         (Condition::Serving, Some(reason))
-            if status.space.disk.mark != DiskWatermark::Refusing && reaches_majority(&cluster(&node).await?) =>
+            if status.space.disk.mark != DiskWatermark::Refusing && is_outage_shared(&node).await? =>
         {
             say!("serving, although {reason}")?;
         }
         (_, Some(reason)) => bail!("the node is not ready: {reason}"),
     }
     Ok(())
+}
+
+/// Returns true if a shard or the metadata group has no leader, and not because this node is cut off. No node would do better.
+async fn is_outage_shared(node: &NodesArgs) -> Result<bool> {
+    let replicas: Vec<ReplicaStatus> = fetch_json(node, "/api/v1/replicas").await?;
+    Ok(replicas.iter().any(|replica| replica.leader.is_none()) && reaches_majority(&cluster(node).await?))
 }
 
 fn reaches_majority(cluster: &ClusterReport) -> bool {
