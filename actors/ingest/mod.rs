@@ -73,6 +73,8 @@ pub enum SubmissionContent {
         partial: bool,
         /// Decoding options that apply to all records of the request and are given outside its body.
         preset: DecodeOptions,
+        /// Whether an admin is importing history from another log store. Old records then bypass the stream limit.
+        is_import: bool,
     },
     /// Records from a backup (see `millpond::backup::replay`). They were validated when they were first stored.
     Restored { key: IdempotencyKey },

@@ -3,6 +3,13 @@
 //! This runs on a worker thread, or inline for small requests, and keeps no state except the encoder's buffers. Splitting is deterministic,
 //! so a retry with the same idempotency key and records is split into the same parts. Encoding is a separate step, because after shards were
 //! added it must wait for the initial shards to decide how their records are divided (see [`ShardFamily`]).
+//!
+//! An import differs from other requests in two ways:
+//!
+//! - A part whose records are all older than `STREAM_TTL` is marked like one from a backup, so its streams do not count as active. They would
+//!   be idle by now if they had been written live. The mark is in the Raft entry, so replicas agree, and every release knows it.
+//! - Its idempotency key does not depend on which timestamps were rejected, because an import often starts where retention ends, and may be
+//!   resumed hours later. That is safe only if the request fits in one part: otherwise a retry with fewer records would be cut elsewhere.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -13,7 +20,7 @@ use bytes::Bytes;
 use millpond::backup::{BackupError, replay};
 use millpond::block::l0::BatchEncoder;
 use millpond::id::{IdempotencyKey, ShardId};
-use millpond::limits::{RECORD_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES};
+use millpond::limits::{RECORD_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, STREAM_TTL};
 use millpond::protocol::{
     BulkItem, DECODING_VERSION, DecodedRequest, ProtocolError, RecordRejections, RecordWithDedupKey, RequestBodyFormat,
     TimestampBounds, decode, decompress_body,
@@ -58,6 +65,8 @@ pub struct SplitIngestRequest {
     tenant: Arc<str>,
     rules: ShardSplitOptions,
     groups: Vec<FamilyParts>,
+    /// For an import, the timestamp before which records bypass the stream limit.
+    historic_before: Option<i64>,
 }
 
 /// The parts that one idempotency key has for one initial shard.
@@ -86,18 +95,23 @@ impl SplitIngestRequest {
 
     /// Divides the records among the shard families and encodes them. `sizes` has the answers to [`Self::claims`].
     pub fn encode(self, sizes: &FamilySizes) -> EncodedIngestRequest {
-        let Self { mut request, tenant, rules, groups } = self;
+        let Self { mut request, tenant, rules, groups, historic_before } = self;
         for FamilyParts { origin: BatchDedupInfo { key, body, restored, .. }, family, parts } in groups {
             let family =
                 ShardFamily { size: sizes.get(&(family.first, key)).copied().unwrap_or(family.size), ..family };
             let (key, parts) = family.divide(parts, &tenant, key, rules.strategy, rules.part_bytes_max);
             request.parts.extend(parts.into_iter().map(|part| {
                 let batch = ENCODER.with_borrow_mut(|encoder| encoder.encode(&tenant, &part.streams));
+                let restored = restored || historic_before.is_some_and(|time| is_before(&part, time));
                 (part.shard, SubBatch { key, body, part: part.part, restored, streams_max: rules.streams_max, batch })
             }));
         }
         request.shrink_reservation()
     }
+}
+
+fn is_before(part: &RequestPart, time: i64) -> bool {
+    part.streams.iter().flat_map(|stream| &stream.records).all(|record| record.timestamp < time)
 }
 
 /// The per-item outcomes of a request, for protocols such as Elasticsearch bulk that respond per item.
@@ -143,9 +157,9 @@ pub fn prepare(
 ) -> Result<SplitIngestRequest, ProtocolError> {
     let IngestSubmission { content, body, mut reservation, ticket } = submission;
     ticket.start();
-    let (tenant, kind, encoding, retries, partial, preset) = match content {
-        SubmissionContent::Client { tenant, kind, encoding, retries, partial, preset } => {
-            (tenant, kind, encoding, retries, partial, preset)
+    let (tenant, kind, encoding, retries, partial, preset, is_import) = match content {
+        SubmissionContent::Client { tenant, kind, encoding, retries, partial, preset, is_import } => {
+            (tenant, kind, encoding, retries, partial, preset, is_import)
         }
         SubmissionContent::Restored { key } => return prepare_restored(body, key, rules, reservation),
     };
@@ -170,18 +184,23 @@ pub fn prepare(
             items: BulkItemOutcomes::default(),
             is_keyed_by_body: false,
         };
-        return Ok(SplitIngestRequest { request, tenant, rules: *rules, groups: Vec::new() });
+        return Ok(SplitIngestRequest { request, tenant, rules: *rules, groups: Vec::new(), historic_before: None });
     }
     if !reservation.grow(((accepted + items.len()) * RECORD_OVERHEAD_BYTES) as u64) {
         return Err(ProtocolError::OutOfMemory);
     }
-    let decoding_version = if may_be_split(&streams, rules.part_bytes_max) { DECODING_VERSION } else { 0 };
+    let decisions = match (is_import, may_be_split(&streams, rules.part_bytes_max)) {
+        (true, true) => return Err(ProtocolError::TooLarge { what: "bytes of records", bound: rules.part_bytes_max }),
+        (true, false) => 0,
+        (false, true) => decisions_hash ^ DECODING_VERSION,
+        (false, false) => decisions_hash,
+    };
     let request_key = RequestIdempotencyKey::derive(&IdempotencyKeyInputs {
         tenant: &tenant,
         idempotency_key: retries.key.as_deref(),
         body: &body,
         equal_is_retry: every_record_timed && !retries.equal_is_new,
-        decisions: decisions_hash ^ decoding_version,
+        decisions,
         position: retries.position,
         preset: preset.hash(),
         random: retries.nonce.unwrap_or(nonce),
@@ -196,23 +215,38 @@ pub fn prepare(
     } else {
         origin.parts(streams, &tenant, rules)
     };
+    let items = add_keyed_records(&mut groups, keyed, items, &tenant, rules, nonce);
+    let is_keyed_by_body = request_key.is_from_body;
+    let (parts, raw_bytes) = (Vec::new(), bytes_accepted);
+    let request = EncodedIngestRequest { parts, accepted, raw_bytes, refusals, reservation, items, is_keyed_by_body };
+    let idle_after = i64::try_from(STREAM_TTL.as_nanos()).unwrap_or(i64::MAX);
+    let historic_before = is_import.then(|| acceptance.now.saturating_sub(idle_after));
+    Ok(SplitIngestRequest { request, tenant, rules: *rules, groups, historic_before })
+}
+
+/// Adds a part for each record that has its own idempotency key, and returns the outcomes that map those parts to their bulk items.
+fn add_keyed_records(
+    groups: &mut Vec<FamilyParts>,
+    keyed: Vec<RecordWithDedupKey>,
+    items: Vec<BulkItem>,
+    tenant: &str,
+    rules: &ShardSplitOptions,
+    nonce: u64,
+) -> BulkItemOutcomes {
     let mut items = BulkItemOutcomes { list: items, keyed: BTreeMap::new() };
     for RecordWithDedupKey { item, key, stream } in keyed {
         // A shard rejects a known idempotency key that comes with a different body hash. With a random body hash, a later request that
         // repeats this bulk item is rejected as a conflict, while a resend of this batch after a failover is recognized as a retry.
         let origin = BatchDedupInfo {
-            key: RequestIdempotencyKey::for_record(&tenant, &key),
+            key: RequestIdempotencyKey::for_record(tenant, &key),
             body: nonce.wrapping_add(item as u64),
             restored: false,
             may_recur: true,
         };
         items.keyed.insert(origin.body, item);
-        groups.extend(origin.parts(vec![stream], &tenant, rules));
+        groups.extend(origin.parts(vec![stream], tenant, rules));
     }
-    let is_keyed_by_body = request_key.is_from_body;
-    let (parts, raw_bytes) = (Vec::new(), bytes_accepted);
-    let request = EncodedIngestRequest { parts, accepted, raw_bytes, refusals, reservation, items, is_keyed_by_body };
-    Ok(SplitIngestRequest { request, tenant, rules: *rules, groups })
+    items
 }
 
 /// Returns true if each stream of the request gets its own idempotency key.
@@ -268,7 +302,7 @@ fn prepare_restored(
     let groups = origin.parts(streams, &tenant, rules);
     let (parts, refusals, items, is_keyed_by_body) = Default::default();
     let request = EncodedIngestRequest { parts, accepted, raw_bytes, refusals, reservation, items, is_keyed_by_body };
-    Ok(SplitIngestRequest { request, tenant: Arc::from(&*tenant), rules: *rules, groups })
+    Ok(SplitIngestRequest { request, tenant: Arc::from(&*tenant), rules: *rules, groups, historic_before: None })
 }
 
 /// The idempotency key, body hash and restore flag that all per-shard batches of a request share.
@@ -341,6 +375,7 @@ mod tests {
                 encoding: ContentEncoding::Identity,
                 retries: RetryDetection { key: key.map(str::to_owned), ..RetryDetection::default() },
                 partial,
+                is_import: false,
             },
             body: body.into(),
             reservation: charge(),
@@ -431,6 +466,35 @@ mod tests {
         assert_eq!((&*tenant, &streams[0].records), ("acme", &sent));
         assert_eq!(restored(7).parts, prepared.parts);
         assert_ne!(restored(8).parts[0].1.body, part.body);
+    }
+
+    fn import(body: String, oldest: Option<i64>) -> Result<EncodedIngestRequest, ProtocolError> {
+        let mut submission = submission(body, true, Some("k"));
+        if let SubmissionContent::Client { is_import, .. } = &mut submission.content {
+            *is_import = true;
+        }
+        prepare(submission, &TimestampBounds { now: NOW, latest: NOW, oldest }, &RULES, 1)
+    }
+
+    fn hours_old(hours: &[i64]) -> String {
+        hours.iter().map(|hours| format!("{{\"ts\":{},\"msg\":\"x\"}}\n", NOW - hours * 3_600_000_000_000)).collect()
+    }
+
+    #[test]
+    fn only_an_imported_part_without_current_records_bypasses_the_stream_limit() {
+        let bypasses = |hours| import(hours_old(hours), None).unwrap().parts[0].1.restored;
+        assert!(bypasses(&[9_000, 3]) && !bypasses(&[9_000, 1]));
+        assert!(!prepared(&hours_old(&[9_000]), true, Some("k"), 1).parts[0].1.restored);
+    }
+
+    #[test]
+    fn a_retried_import_keeps_its_key_after_some_of_its_records_expired() {
+        let first = import(hours_old(&[9_000, 3]), None).unwrap();
+        let retry = import(hours_old(&[9_000, 3]), Some(NOW - 86_400_000_000_000)).unwrap();
+        assert_eq!((first.accepted, retry.accepted), (2, 1));
+        assert_eq!(first.parts[0].1.key, retry.parts[0].1.key);
+        let two_parts = import(hours_old(&[3; 40_000]), None);
+        assert!(matches!(two_parts, Err(ProtocolError::TooLarge { .. })));
     }
 
     #[test]

@@ -148,6 +148,7 @@ impl IngestRelay {
             retries: retries.clone(),
             partial: true,
             preset: self.preset.clone(),
+            is_import: false,
         })?;
         Ok(self.ingest.admission.submit(content, body.clone(), self.ingest.admit(0)?).await)
     }

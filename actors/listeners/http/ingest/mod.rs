@@ -20,7 +20,7 @@ use millpond::protocol::RequestBodyFormat;
 use self::elasticsearch as es;
 use self::endpoint::RequestBodyHandling::{self, Probe, Upload, Whole};
 use self::endpoint::{FormatResponse, IngestEndpoint, ParseIngestHeaders};
-use self::request::{content_from_type, restore_content};
+use self::request::{content_from_type, import_content, restore_content};
 use crate::listeners::http::routes::{RequiredAccess, RouteHandler, RouteTrafficKind, Routes};
 use crate::listeners::ingest_handler::IngestHandler;
 
@@ -47,6 +47,7 @@ pub fn routes(ingest: IngestHandler) -> Routes {
 
     add("loki", post, &["/loki/api/v1/push", "/api/prom/push"], WRITE, Whole(PUSH), |_, result| loki::respond(result));
     add("ndjson", post, &["/api/v1/records"], WRITE, Whole(RECORDS), |_, result| records::respond(result));
+    add("import", post, &["/api/v1/import"], RequiredAccess::AnyAdmin, Whole(import_content), |_, result| records::respond(result));
     add("restore", post, &["/api/v1/restore"], RequiredAccess::ADMIN, Whole(RESTORE), |_, result| loki::respond(result));
 
     add("otlp", post, &["/v1/logs", "/otlp/v1/logs"], WRITE, Whole(otlp::read), otlp::respond);

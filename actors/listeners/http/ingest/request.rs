@@ -58,7 +58,17 @@ fn content_with_encoding(
         },
         partial,
         preset: DecodeOptions { times, ..preset },
+        is_import: false,
     })
+}
+
+/// Reads the headers of a request that imports records from another log store. They are those of a Loki push.
+pub(super) fn import_content(parts: &request::Parts, principal: &Principal) -> Result<SubmissionContent, RequestError> {
+    let mut content = content_from_type(parts, principal, RequestBodyFormat::of_push, true)?;
+    if let SubmissionContent::Client { is_import, .. } = &mut content {
+        *is_import = true;
+    }
+    Ok(content)
 }
 
 /// Reads the headers of a request that restores records from a backup. It must have an idempotency key of 32 hexadecimal digits.
@@ -165,6 +175,7 @@ mod tests {
             encoding: ContentEncoding::Gzip,
             retries: RetryDetection::by_key("k1".to_owned()),
             partial: true,
+            is_import: false,
         };
         assert_eq!(
             content_from_type(&parts(&pairs), &Principal::anonymous_admin(), RequestBodyFormat::of_push, true),
@@ -177,6 +188,7 @@ mod tests {
             encoding: ContentEncoding::Identity,
             retries: RetryDetection::default(),
             partial: false,
+            is_import: false,
         };
         assert_eq!(
             content_from_type(&parts(&[]), &Principal::anonymous_admin(), RequestBodyFormat::of_records, false),
