@@ -411,13 +411,27 @@ pub(super) struct ProgressReporter {
     title: String,
     bar: Option<ProgressBar>,
     shown: Instant,
+    is_in_bytes: bool,
 }
 
 impl ProgressReporter {
+    /// Reports progress in bytes.
     pub(super) fn new(title: &str) -> Self {
+        Self::start(title, true)
+    }
+
+    pub(super) fn in_percent(title: &str) -> Self {
+        Self::start(title, false)
+    }
+
+    fn start(title: &str, is_in_bytes: bool) -> Self {
         let bar = std::io::stderr().is_terminal().then(|| {
             let bar = ProgressBar::new(0);
-            let template = "{prefix} {bar:30} {bytes}/{total_bytes} {bytes_per_sec} {msg}";
+            let template = if is_in_bytes {
+                "{prefix} {bar:30} {bytes}/{total_bytes} {bytes_per_sec} {msg}"
+            } else {
+                "{prefix} {bar:30} {percent}% {msg}"
+            };
             bar.set_style(ProgressStyle::with_template(template).expect("a valid template"));
             bar.set_prefix(title.to_owned());
             bar
@@ -425,7 +439,7 @@ impl ProgressReporter {
         if bar.is_none() {
             eprintln!("{title}: started");
         }
-        Self { title: title.to_owned(), bar, shown: Instant::now() }
+        Self { title: title.to_owned(), bar, shown: Instant::now(), is_in_bytes }
     }
 
     pub(super) fn show(&mut self, done: u64, all: u64, message: &str) {
@@ -435,7 +449,11 @@ impl ProgressReporter {
             bar.set_message(message.to_owned());
         } else if self.shown.elapsed() >= PROGRESS_LINE_INTERVAL {
             self.shown = Instant::now();
-            eprintln!("{}: {} of {}, {message}", self.title, human_bytes(done), human_bytes(all));
+            if self.is_in_bytes {
+                eprintln!("{}: {} of {}, {message}", self.title, human_bytes(done), human_bytes(all));
+            } else {
+                eprintln!("{}: {:.0}%, {message}", self.title, (100.0 * done as f64 / all.max(1) as f64).floor());
+            }
         }
     }
 

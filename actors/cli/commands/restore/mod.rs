@@ -36,16 +36,15 @@ use millpond_actors::testbed::observe::{self, ShardView};
 use millpond_actors::timestamp;
 use millpond_api::backup::{BackupReport, RetentionReport, RetentionRuleReport};
 use millpond_api::restore::{RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, RestoreStepRequest};
-use millpond_client::http::{Client, HttpResponse, PushOutcome};
+use millpond_client::http::Client;
 use serde::Deserialize;
 
 use super::backup::{KeyFileArgs, ProgressReporter, select_manifest, store_argument};
+use super::retry::RetryingClient;
 use super::{CredentialsArgs, NodesArgs, fetch_json, human_bytes, node_argument, now, pluralize};
 
 /// Timeout for one HTTP request. Longer than a node's own timeout, so that the node's 504 arrives first.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
-/// Initial and maximum retry delay.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 /// Page size for checking that the cluster is empty. Small, because records can be large.
 const PAGE_RECORDS: usize = 100;
 /// The number of restore requests to encode from a segment while the previous request is in flight.
@@ -137,8 +136,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let new = || RestoreProgress { deletes: ids.clone(), ..RestoreProgress::new(&manifest.id, cluster, now()) };
     let mut progress = saved_progress.unwrap_or_else(new);
     deletes::warn_of_cancelled(&mut progress, &ids);
-    let target =
-        RestoreTarget { client, nodes: nodes.urls(), retry_timeout: args.timeout, backup: manifest.id.clone() };
+    let client = RetryingClient { client, urls: nodes.urls(), headers: Vec::new(), patience: args.timeout };
+    let target = RestoreTarget { client, backup: manifest.id.clone() };
     let limits = match &saved {
         Some(saved) if !progress.limits => access::plan(&nodes, saved, args.other_retention).await?,
         Some(_) => TenantLimitsRestorePlan::default(),
@@ -273,50 +272,24 @@ async fn check_cluster_empty(client: &Client, nodes: &[String]) -> Result<()> {
 
 /// The cluster that a backup is restored into.
 struct RestoreTarget {
-    client: Client,
-    nodes: Vec<String>,
-    retry_timeout: Duration,
+    client: RetryingClient,
     backup: String,
 }
 
 impl RestoreTarget {
-    /// Sends a request to each node in rotation until one applies or rejects it.
-    async fn send(&self, path: &str, headers: &[(&str, &str)], body: Bytes) -> Result<HttpResponse> {
-        let (began, mut backoff) = (Instant::now(), BACKOFF.0);
-        for node in self.nodes.iter().cycle() {
-            let answer = self.client.request(Method::POST, &format!("{node}{path}"), headers, body.clone()).await;
-            let received = answer.as_ref().ok().cloned();
-            match PushOutcome::classify(answer) {
-                PushOutcome::Stored { .. } => return received.context("no response"),
-                PushOutcome::Refused { text, .. } => return received.context(text),
-                PushOutcome::Retry { reason, .. } if began.elapsed() >= self.retry_timeout => {
-                    bail!(
-                        "a restore request was not acknowledged within {:?}; run the same command again to resume. Last error: \
-                         {reason}",
-                        self.retry_timeout
-                    );
-                }
-                PushOutcome::Retry { .. } => {
-                    tokio::time::sleep(backoff).await;
-                    backoff = (backoff * 2).min(BACKOFF.1);
-                }
-            }
-        }
-        bail!("no node URL was given")
-    }
-
     /// Stores a request's records on a majority of replicas.
     async fn store(&self, request: RestoreRequest) -> Result<()> {
         let (key, path) = (request.key.to_string(), "/api/v1/restore");
         let headers = [("content-type", "application/octet-stream"), ("idempotency-key", key.as_str())];
-        let answer = self.send(path, &headers, request.body).await?;
+        let answer = self.client.request(Method::POST, path, &headers, request.body).await?;
         if answer.status.is_success() { Ok(()) } else { Err(refusal(path, answer.status, &answer.text())) }
     }
 
     /// Sends a restore step, such as restoring tokens, to the cluster. Returns `None` if the cluster is too old to support this endpoint.
     async fn step(&self, step: RestoreStep) -> Result<Option<RestoreStepReport>> {
         let body = serde_json::to_vec(&RestoreStepRequest { backup: self.backup.clone(), step })?;
-        let answer = self.send(RESTORE_STEPS_PATH, &[("content-type", "application/json")], body.into()).await?;
+        let headers = [("content-type", "application/json")];
+        let answer = self.client.request(Method::POST, RESTORE_STEPS_PATH, &headers, body.into()).await?;
         if answer.status == StatusCode::NOT_FOUND {
             return Ok(None);
         }

@@ -84,14 +84,6 @@ pub(super) fn encode(positions: &[FilePosition]) -> Vec<u8> {
     serde_json::to_vec(positions).expect("plain data always encodes")
 }
 
-/// Returns the default checkpoint directory: under systemd's state directory if set, otherwise under the user's.
-pub(super) fn dir() -> PathBuf {
-    let of = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    let home = || Some(of("HOME")?.join(".local/state"));
-    let dir = of("STATE_DIRECTORY").or_else(|| Some(of("XDG_STATE_HOME").or_else(home)?.join("millpond")));
-    dir.unwrap_or_else(|| PathBuf::from("/var/tmp/millpond")).join("followed")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -37,7 +37,7 @@ use self::checkpoint::CheckpointFile;
 use self::follow::FileFollower;
 use self::key::SendInputFiles;
 use self::reading::{InputParseArgs, regular_file};
-use super::{TenantScopedNodesArgs, human_bytes, label_argument, pluralize};
+use super::{TenantScopedNodesArgs, human_bytes, label_argument, pluralize, state_dir};
 
 /// Number of batches to read ahead of the one in flight.
 const BATCHES_AHEAD_MAX: usize = 2;
@@ -180,7 +180,7 @@ fn read(args: &Args, files: Vec<PathBuf>) -> mpsc::Receiver<UploaderMessage> {
         thread::spawn(move || read_files(&files, &reading, &labels, &sender));
         return events;
     }
-    let dir = args.state.clone().unwrap_or_else(checkpoint::dir);
+    let dir = args.state.clone().unwrap_or_else(|| state_dir().join("followed"));
     let destination = format!("{:?} {:?}", args.labels, args.nodes.nodes_with_tenant().urls());
     for file in files {
         let position = CheckpointFile::new(&dir, &file, &destination);

@@ -1,0 +1,137 @@
+//! Fits records to the target's limits and collects them into request bodies.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU32;
+
+use bytes::Bytes;
+use millpond::label::{Labels, is_label_name};
+use millpond::limits::{BATCH_RAW_BYTES_MAX, LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX, STREAM_TTL};
+use millpond::normalize::{RecordRepair, fit};
+use millpond::record::Record;
+use millpond_client::http::{self, PushStreamEncoder};
+use serde::{Deserialize, Serialize};
+
+use super::days::{DAY, SECOND};
+use super::source::SourceRecord;
+use crate::commands::{now, selector};
+
+/// The bytes counted for each record, field and label besides its text. With the next two sizes, it is at least what a node counts, so a
+/// batch never exceeds what the import route accepts.
+const OVERHEAD_BYTES: usize = 16;
+/// Room for the `detected_level` field that a node adds to a record.
+const LEVEL_BYTES: usize = 48;
+/// Room for the `service_name` label that a node adds to a stream, without its value.
+const SERVICE_BYTES: usize = 48;
+/// The age below which a record may count against the stream limit. The margin is for the difference between clocks.
+const CURRENT_WITHIN: i64 = (STREAM_TTL.as_secs().cast_signed() + 3_600) * SECOND;
+
+/// Records of one UTC day, ready to send.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Batch {
+    pub(super) day: i64,
+    pub(super) records: u64,
+    /// The number of records that lost text.
+    pub(super) truncated: u64,
+    /// The number of records with labels that became fields, or fields that were moved into the line.
+    pub(super) reshaped: u64,
+    /// Whether the stream limit may apply. Each stream then gets its own idempotency key, so a retry adds exactly the refused streams.
+    pub(super) is_current: bool,
+    #[serde(skip)]
+    pub(super) body: Bytes,
+}
+
+/// A record within the target's limits.
+pub(super) struct FittedRecord {
+    labels: Labels,
+    record: Record,
+    is_truncated: bool,
+    is_reshaped: bool,
+}
+
+pub(super) struct BatchBuilder {
+    added: Vec<(String, String)>,
+    /// The words of the source's selector. Labels with these names must stay labels, because the target is counted by them.
+    selected: Vec<String>,
+    records_max: u64,
+    streams: BTreeMap<Labels, PushStreamEncoder>,
+    bytes: usize,
+    batch: Batch,
+}
+
+impl BatchBuilder {
+    /// With a rate, a batch holds at most one second's worth of records.
+    pub(super) fn new(added: Vec<(String, String)>, selector: &str, rate: Option<NonZeroU32>) -> Self {
+        let words = selector.split(|character: char| !character.is_ascii_alphanumeric() && character != '_');
+        let selected = words.chain(["service_name", "index"]).map(str::to_owned).collect();
+        let records_max = rate.map_or(u64::MAX, |rate| rate.get().into());
+        Self { added, selected, records_max, streams: BTreeMap::new(), bytes: 0, batch: Batch::default() }
+    }
+
+    pub(super) fn fit(&self, SourceRecord { mut labels, mut record, is_truncated, .. }: SourceRecord) -> FittedRecord {
+        let is_valid = |(name, value): &(&str, &str)| {
+            is_label_name(name) && name.len() <= LABEL_NAME_BYTES_MAX && value.len() <= LABEL_VALUE_BYTES_MAX
+        };
+        let fields = record.metadata.len();
+        if !self.added.is_empty() || labels.len() > LABELS_MAX || !labels.iter().all(|label| is_valid(&label)) {
+            let mut own: Vec<(&str, &str)> = labels.iter().collect();
+            own.sort_by_key(|(name, _)| !self.selected.iter().any(|selected| selected == name));
+            let mut kept: Vec<(&str, &str)> = Vec::new();
+            for label in self.added.iter().map(|(name, value)| (name.as_str(), value.as_str())).chain(own) {
+                if kept.len() < LABELS_MAX && is_valid(&label) && kept.iter().all(|(name, _)| *name != label.0) {
+                    kept.push(label);
+                } else if !kept.contains(&label) {
+                    record.metadata.push((label.0.into(), label.1.into()));
+                }
+            }
+            labels = Labels::new(kept);
+        }
+        let has_moved_labels = record.metadata.len() > fields;
+        let repair = fit(&mut record.line, &mut record.metadata);
+        FittedRecord {
+            labels,
+            record,
+            is_truncated: is_truncated || repair == Some(RecordRepair::Truncated),
+            is_reshaped: has_moved_labels || repair == Some(RecordRepair::FieldsMoved),
+        }
+    }
+
+    fn cost(&self, FittedRecord { labels, record, .. }: &FittedRecord) -> usize {
+        let of_record = record.raw_bytes() + (1 + record.metadata.len()) * OVERHEAD_BYTES + LEVEL_BYTES;
+        if self.streams.contains_key(labels) {
+            return of_record;
+        }
+        let service = labels.iter().map(|(_, value)| value.len()).max().unwrap_or(0) + SERVICE_BYTES;
+        of_record + labels.raw_bytes() + labels.len() * OVERHEAD_BYTES + service
+    }
+
+    /// Returns false if the record must go into the next batch.
+    pub(super) fn has_room_for(&self, record: &FittedRecord) -> bool {
+        record.record.timestamp / DAY == self.batch.day
+            && self.batch.records < self.records_max
+            && self.bytes + self.cost(record) <= BATCH_RAW_BYTES_MAX
+    }
+
+    pub(super) fn push(&mut self, fitted: &FittedRecord) {
+        let FittedRecord { labels, record, is_truncated, is_reshaped } = fitted;
+        self.bytes += self.cost(fitted);
+        let encoder = || PushStreamEncoder::new(selector(labels.iter()));
+        let metadata = record.metadata.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        self.streams.entry(labels.clone()).or_insert_with(encoder).push(
+            record.timestamp,
+            record.line.as_str(),
+            metadata,
+        );
+        self.batch.day = record.timestamp / DAY;
+        self.batch.records += 1;
+        self.batch.truncated += u64::from(*is_truncated);
+        self.batch.reshaped += u64::from(*is_reshaped);
+        self.batch.is_current |= record.timestamp > now() - CURRENT_WITHIN;
+    }
+
+    /// Returns the batch, unless it is empty, and starts the next one.
+    pub(super) fn finish(&mut self) -> Option<Batch> {
+        let (streams, batch) = (std::mem::take(&mut self.streams), std::mem::take(&mut self.batch));
+        self.bytes = 0;
+        (batch.records > 0).then(|| Batch { body: http::encode(streams.values()), ..batch })
+    }
+}

@@ -1,0 +1,271 @@
+//! `millpond import` from mock Loki and Elasticsearch servers into real nodes.
+
+mod elasticsearch;
+mod loki;
+mod server;
+
+use std::fs;
+use std::process::Stdio;
+use std::time::Instant;
+
+use serde_json::{Value, json};
+use tokio::process::Command;
+
+use self::elasticsearch::{Document, Fault, MockElasticsearch};
+use self::loki::Entry;
+use self::server::{Stall, StallingProxy};
+use crate::harness::{MILLPOND, TestCluster, WAIT_TIMEOUT, files, now, wait_until};
+
+const SECOND: i64 = 1_000_000_000;
+const HOUR: i64 = 3_600 * SECOND;
+const DAY: i64 = 24 * HOUR;
+const SHARDS: u32 = 2;
+
+fn days_ago(days: i64) -> i64 {
+    (now() / DAY - days) * DAY
+}
+
+fn pairs(name: &str, value: impl ToString) -> Vec<(String, String)> {
+    vec![(name.to_owned(), value.to_string())]
+}
+
+fn pod_entry(time: i64, pod: usize, line: impl ToString) -> Entry {
+    Entry { time, line: line.to_string(), labels: pairs("pod", format!("api-{pod}")), metadata: Vec::new() }
+}
+
+async fn cluster(nodes: u64, cluster_settings: &str) -> TestCluster {
+    let mut world = TestCluster::prepare_shards(nodes, SHARDS, "", cluster_settings);
+    world.start_all().await;
+    world
+}
+
+/// Sets the stream limit of the tenant `acme`, and waits until node 1 has it.
+async fn limit_streams(world: &TestCluster, streams: u64) {
+    world.run(&["tenant", "set", "acme", "--streams", &streams.to_string(), "--node", &world.url(1)]).await;
+    wait_until("the limit applies", WAIT_TIMEOUT, || async {
+        let tenants: Value = serde_json::from_slice(&world.get(1, "/api/v1/tenants").await.body).unwrap();
+        if tenants["acme"]["streams"] == streams { Ok(()) } else { Err(tenants.to_string()) }
+    })
+    .await;
+}
+
+async fn stored_lines(world: &TestCluster) -> Vec<String> {
+    let mut lines = Vec::new();
+    for shard in 0..SHARDS {
+        lines.extend(world.leader_lines(1, shard).await);
+    }
+    lines.sort();
+    lines
+}
+
+fn sorted_lines(entries: &[Entry]) -> Vec<String> {
+    let mut lines: Vec<String> = entries.iter().map(|entry| entry.line.clone()).collect();
+    lines.sort();
+    lines
+}
+
+/// The command line of one import into the tenant `acme`.
+#[derive(Clone)]
+struct Import(Vec<String>);
+
+impl Import {
+    fn new(world: &TestCluster, node: &str, from: i64, secret: (&str, &str)) -> Self {
+        let [state, file] = ["state", "secret"].map(|name| world.dir.path().join(name).display().to_string());
+        fs::write(&file, format!("{}\n", secret.1)).unwrap();
+        let from = from.to_string();
+        Self(Vec::new())
+            .with(&["--node", node, "--tenant", "acme", "--from", &from, "--state", &state, secret.0, &file])
+    }
+
+    fn loki(world: &TestCluster, node: &str, url: &str, from: i64) -> Self {
+        let common = Self::new(world, node, from, ("--source-token-file", loki::TOKEN));
+        let own = ["loki", url, "--selector", loki::SELECTOR, "--source-tenant", loki::TENANT];
+        Self(own.map(str::to_owned).into_iter().chain(common.0).collect())
+    }
+
+    fn elasticsearch(world: &TestCluster, url: &str, from: i64) -> Self {
+        let common = Self::new(world, &world.url(1), from, ("--source-password-file", elasticsearch::PASSWORD));
+        let own =
+            ["elasticsearch", url, "--index", "logs-*", "--page-size", "20", "--source-user", elasticsearch::USER];
+        Self(own.map(str::to_owned).into_iter().chain(common.0).collect())
+    }
+
+    fn with(&self, more: &[&str]) -> Self {
+        Self(self.0.iter().cloned().chain(more.iter().map(|&argument| argument.to_owned())).collect())
+    }
+
+    fn command(&self) -> Command {
+        let mut command = Command::new(MILLPOND);
+        command.arg("import").args(&self.0).kill_on_drop(true);
+        command
+    }
+
+    /// Runs the import, checks its exit code, and returns its output with single spaces.
+    async fn exits_with(&self, code: i32) -> String {
+        let output = self.command().output().await.unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert_eq!(output.status.code(), Some(code), "{text}");
+        text.split_whitespace().collect::<Vec<_>>().join(" ")
+    }
+
+    /// Runs the import until the proxy stalls it, and kills it.
+    async fn kill_after(&self, proxy: &StallingProxy, batches: usize, stall: Stall) {
+        proxy.stall_after(batches, stall);
+        let mut child = self.command().stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+        tokio::select! {
+            () = proxy.stalled.notified() => {}
+            status = child.wait() => panic!("the import ended early: {status:?}"),
+        }
+        let second = self.exits_with(1).await;
+        assert!(second.contains("another process is running this import"), "{second}");
+        child.kill().await.unwrap();
+    }
+}
+
+#[track_caller]
+fn assert_has(text: &str, wanted: &str) {
+    assert!(text.contains(wanted), "`{wanted}` is not in: {text}");
+}
+
+/// `MILLPOND_IMPORT_RECORDS` sets the size. With a million, this imports a year with 100,000 pods into three nodes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_import_that_is_killed_three_times_stores_each_record_once() {
+    let records: usize = std::env::var("MILLPOND_IMPORT_RECORDS").map_or(16_000, |text| text.parse().unwrap());
+    let (days, is_large) = ((records / 2_000).clamp(8, 365), records >= 100_000);
+    let (start, step) = (days_ago(days as i64 + 1), days as i64 * DAY / records as i64);
+    // Each line appears twice with the same timestamp and stream. The first records share one timestamp, and fill several batches.
+    let tied = (records / 40).max(6_000);
+    let entry = |number: usize| {
+        let time = start + if number < tied { 0 } else { (number / 2 * 2) as i64 * step };
+        let line = format!("GET /orders/{} status=200 {}", number / 2, "x".repeat(80));
+        Entry { metadata: pairs("trace_id", number / 2), ..pod_entry(time, number / 10, line) }
+    };
+    let entries: Vec<Entry> = (0..records).map(entry).collect();
+    let (expected, url) = (sorted_lines(&entries), loki::start(entries, if is_large { 5_000 } else { 1_500 }).await);
+    let world = cluster(if is_large { 3 } else { 1 }, "").await;
+    limit_streams(&world, 10).await;
+    let (proxy, node) = StallingProxy::start(world.url(1)).await;
+
+    let (import, began) = (Import::loki(&world, &node, &url, start), Instant::now());
+    import.kill_after(&proxy, 1, Stall::AfterStoring).await;
+    import.kill_after(&proxy, days / 3, Stall::BeforeStoring).await;
+    import.kill_after(&proxy, days / 3, Stall::AfterStoring).await;
+    let output = import.exits_with(0).await;
+    println!("{records} records, {} streams, {tied} tied, in {:.1?}: {output}", records / 10, began.elapsed());
+    assert_has(&output, &format!("imported {records} records; the counts match"));
+    assert_has(&import.exits_with(0).await, "the counts match");
+    assert!(stored_lines(&world).await == expected, "the stored lines differ");
+
+    let (query, since) = (r#"{pod="api-7"} | trace_id="36""#, start.to_string());
+    let found = world.run(&["query", query, "--from", &since, "--tenant", "acme", "--node", &world.url(1)]).await;
+    assert_eq!(found.matches("GET /orders/36 ").count(), 2, "{found}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_whose_key_has_expired_is_resent_only_if_the_target_lacks_it() {
+    let (world, start) = (cluster(1, "").await, days_ago(5));
+    let entries: Vec<Entry> = (0..40).map(|at| pod_entry(start + at as i64 / 10 * DAY, at, at)).collect();
+    let (expected, url) = (sorted_lines(&entries), loki::start(entries, 5_000).await);
+    let (proxy, node) = StallingProxy::start(world.url(1)).await;
+    let import = Import::loki(&world, &node, &url, start);
+    // Another id gives the batch a key that no shard knows, as if its own had expired.
+    let expire = || {
+        let path = &files(&world.dir.path().join("state"), "checkpoint")[0];
+        let bytes = fs::read(path).unwrap();
+        let (state, body) = bytes.split_at(bytes.iter().position(|byte| *byte == b'\n').unwrap());
+        let mut state: Value = serde_json::from_slice(state).unwrap();
+        (state["id"], state["pending"]["saved"]) = (now().into(), (now() - 2 * DAY).into());
+        fs::write(path, [state.to_string().as_bytes(), body].concat()).unwrap();
+    };
+    for stall in [Stall::AfterStoring, Stall::BeforeStoring] {
+        import.kill_after(&proxy, 0, stall).await;
+        expire();
+    }
+    import.kill_after(&proxy, 1, Stall::BeforeStoring).await;
+    assert_eq!(stored_lines(&world).await.len(), 20);
+
+    expire();
+    let other = json!({"streams": [{"stream": {"job": "api"}, "values": [[(start + 2 * DAY).to_string(), "other"]]}]});
+    let headers = [("content-type", "application/json"), ("x-scope-orgid", "acme")];
+    assert!(world.post_with(1, "/loki/api/v1/push", &headers, other.to_string()).await.status.is_success());
+    assert_has(&import.exits_with(1).await, "the counts do not show whether it was stored");
+    assert_has(&import.with(&["--pending", "send"]).exits_with(1).await, " 10 11 +1 10 0 0 ");
+    assert_eq!(stored_lines(&world).await, [expected, vec!["other".to_owned()]].concat());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_import_reports_what_it_cannot_store_unchanged() {
+    let (world, start) = (cluster(1, "[retention]\nage = \"4d\"\n").await, days_ago(6));
+    let wide = (0..20).map(|at| (format!("a{at}"), "x".to_owned())).collect();
+    let entries = vec![
+        pod_entry(start, 0, "expired"),
+        pod_entry(start + 4 * DAY, 0, "x".repeat(300_000)),
+        Entry { labels: wide, ..pod_entry(start + 5 * DAY, 0, "wide") },
+    ];
+    let url = loki::start(entries, 5_000).await;
+    let output = Import::loki(&world, &world.url(1), &url, start).exits_with(1).await;
+    for wanted in [" 1 0 -1 1 1 0 ", " 1 1 +0 1 0 1 ", "retention", "incomplete on 2 of", "labels became fields"] {
+        assert_has(&output, wanted);
+    }
+
+    let again = Import::loki(&world, &world.url(1), &url, start + 5 * DAY);
+    assert_has(&again.exits_with(1).await, "the target already has 1 record");
+    assert_has(&again.with(&["--append"]).exits_with(0).await, "imported 1 record;");
+
+    let url = loki::start(vec![pod_entry(start + 3 * DAY, 0, "same"); 10], 10).await;
+    let alike = Import::loki(&world, &world.url(1), &url, start).with(&["--label", "from=loki"]);
+    assert_has(&alike.exits_with(1).await, "that no filter tells apart");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn current_records_obey_the_stream_limit_and_are_added_once_it_is_raised() {
+    let (world, start) = (cluster(1, "").await, now() - 60 * SECOND);
+    let entries: Vec<Entry> = (0..30).map(|pod| pod_entry(start, pod, pod)).collect();
+    let (expected, url) = (sorted_lines(&entries), loki::start(entries, 5_000).await);
+    limit_streams(&world, 3).await;
+    let import = Import::loki(&world, &world.url(1), &url, start).with(&["--rate", "1000"]);
+    assert_has(&import.exits_with(1).await, "count against the stream limit");
+    assert_eq!(stored_lines(&world).await.len(), 3 * SHARDS as usize);
+    limit_streams(&world, 30).await;
+    import.exits_with(0).await;
+    assert_eq!(stored_lines(&world).await, expected);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn documents_are_imported_once_despite_partial_results_and_lost_search_contexts() {
+    let (world, start) = (cluster(1, "").await, days_ago(3));
+    // 100 documents share each timestamp, and ten each message.
+    let document = |number: i64| {
+        let time = (start + number / 100 * DAY) / 1_000_000;
+        Document { time: Some(time), source: json!({"@timestamp": time, "message": format!("line {}", number / 10)}) }
+    };
+    let documents: Vec<Document> = (0..200).map(document).collect();
+    for (is_opensearch, label) in [(false, "from=elasticsearch"), (true, "from=opensearch")] {
+        let faults = [Fault::ContextExpired, Fault::ShardFailed, Fault::ResponseLost, Fault::TimedOut];
+        let faults = faults.into_iter().flat_map(|fault| [Fault::None, Fault::None, fault]).collect();
+        let mock = MockElasticsearch { is_opensearch, documents: documents.clone(), faults, ..Default::default() };
+        let (mock, url) = elasticsearch::start(mock).await;
+        let import = Import::elasticsearch(&world, &url, start).with(&["--label", label]);
+        assert_has(&import.exits_with(0).await, "imported 200 records");
+        assert!(mock.lock().unwrap().contexts.is_empty() && mock.lock().unwrap().opened == 5);
+
+        let selector = format!(r#"{{{}",index="logs-2026.01.01",service_name="logs"}}"#, label.replace('=', "=\""));
+        let query = format!(r#"{selector} | line_format "{{{{._id}}}}""#);
+        let arguments = ["--from", &start.to_string(), "--limit", "1000", "--raw", "--node", &world.url(1)];
+        let found = world.run(&[&["query", query.as_str()], &arguments[..]].concat()).await;
+        let mut ids: Vec<u32> = found.lines().map(|id| id.strip_prefix("id").unwrap().parse().unwrap()).collect();
+        ids.sort_unstable();
+        assert_eq!(ids, Vec::from_iter(0..200));
+    }
+
+    let faults = [Fault::ShardFailed; 10].into();
+    let (mock, url) = elasticsearch::start(MockElasticsearch { documents, faults, ..Default::default() }).await;
+    let import = Import::elasticsearch(&world, &url, start).with(&["--label", "from=failing"]);
+    assert_has(&import.with(&["--patience", "1ms"]).exits_with(1).await, "only 1 of 2 shards answered");
+    mock.lock().unwrap().faults.clear();
+    import.exits_with(0).await;
+    mock.lock().unwrap().documents.extend([document(0), Document { time: None, source: json!({}) }]);
+    let output = import.exits_with(1).await;
+    assert_has(&output, " 101 100 -1 100 0 0 ");
+    assert_has(&output, "left out 1 document without the time field");
+}
