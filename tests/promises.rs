@@ -69,6 +69,7 @@ fn walk(command: &mut Vec<String>, flags: &mut BTreeSet<String>, exits: &mut BTr
     flags.extend(taken.filter(|flag| flag != "--help").map(|flag| format!("flag {name} {flag}")));
     // Every command that connects to nodes has these flags.
     flags.extend(below(&text, "Access:").filter_map(flag).map(|flag| format!("flag access {flag}")));
+    flags.extend(below(&text, "Source access:").filter_map(flag).map(|flag| format!("flag import {flag}")));
     exits.extend(below(&text, "Exit codes:").map(|line| {
         let words: Vec<&str> = line.split_whitespace().collect();
         format!("exit {name} {}", words.join(" "))
