@@ -2,13 +2,14 @@
 //!
 //! One filter is the negation of the other, so every record passes exactly one, whether or not it was in the sample.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use super::source::SourceRecord;
 
-/// How many characters before a difference are tried as part of the text to filter by. Short texts tend to divide evenly, and long ones
-/// tell similar values apart.
-const CONTEXT_CHARACTERS: [usize; 4] = [0, 2, 16, 256];
+/// How many characters before and after a difference are tried as part of the text to filter by. Short texts tend to divide evenly, and
+/// long ones tell similar values apart.
+const CONTEXT_CHARACTERS: [(usize, usize); 5] = [(0, 0), (2, 0), (16, 0), (16, 16), (256, 256)];
 
 /// Returns the filters that divide the sample most evenly, or `None` if its records are all alike.
 pub(super) fn complementary_filters(sample: &[SourceRecord]) -> Option<[String; 2]> {
@@ -38,7 +39,7 @@ fn dividing_text<'v>(values: &[&'v str]) -> Option<(usize, &'v str)> {
     let candidates: BTreeSet<&str> = pairs
         .into_iter()
         .flat_map(|(one, other)| [(distinct[one], distinct[other]), (distinct[other], distinct[one])])
-        .flat_map(|(one, other)| CONTEXT_CHARACTERS.map(|context| up_to_difference(one, other, context)))
+        .flat_map(|(one, other)| CONTEXT_CHARACTERS.map(|context| around_difference(one, other, context)))
         .flatten()
         // Loki replaces invalid UTF-8 in its responses, so this character may not be in what it filters.
         .filter(|text| !text.contains(char::REPLACEMENT_CHARACTER))
@@ -47,15 +48,17 @@ fn dividing_text<'v>(values: &[&'v str]) -> Option<(usize, &'v str)> {
         let matching = values.iter().filter(|value| value.contains(text)).count();
         (matching.min(values.len() - matching), text)
     };
-    candidates.into_iter().map(score).filter(|(smaller_half, _)| *smaller_half > 0).max()
+    let dividing = candidates.into_iter().map(score).filter(|(smaller_half, _)| *smaller_half > 0);
+    dividing.max_by_key(|(smaller_half, text)| (*smaller_half, Reverse(text.len())))
 }
 
-/// Returns the first character of `one` that differs from `other`, with up to `context` characters before it.
-fn up_to_difference<'v>(one: &'v str, other: &str, context: usize) -> Option<&'v str> {
+/// Returns the first character of `one` that differs from `other`, with up to this many characters before and after it.
+fn around_difference<'v>(one: &'v str, other: &str, (before, after): (usize, usize)) -> Option<&'v str> {
     let mut others = other.chars();
-    let (at, character) = one.char_indices().find(|(_, character)| others.next() != Some(*character))?;
-    let start = one[..at].char_indices().rev().take(context).last().map_or(at, |(start, _)| start);
-    Some(&one[start..at + character.len_utf8()])
+    let (at, _) = one.char_indices().find(|(_, character)| others.next() != Some(*character))?;
+    let start = one[..at].char_indices().rev().take(before).last().map_or(at, |(start, _)| start);
+    let end = one[at..].char_indices().nth(1 + after).map_or(one.len(), |(end, _)| at + end);
+    Some(&one[start..end])
 }
 
 /// Writes a LogQL string. LogQL accepts every escape that JSON needs.
