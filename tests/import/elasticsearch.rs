@@ -141,6 +141,9 @@ impl MockElasticsearch {
         let request = if is_scroll { context.scroll.clone() } else { request };
         assert_eq!(request["sort"][0]["@timestamp"]["order"], "asc");
         let after: Option<(i64, usize)> = serde_json::from_value(request["search_after"].clone()).unwrap();
+        // Like OpenSearch 3.5, a search that is sorted by time alone loses documents with the time at which a page ended.
+        let has_tiebreaker = request["sort"][1] == if is_scroll { json!("_doc") } else { json!({"_shard_doc": "asc"}) };
+        let after = after.map(|(time, place)| (time, if has_tiebreaker { place } else { usize::MAX }));
         let found = context.order.iter().enumerate().filter_map(|(shard_doc, number)| {
             let document = &self.documents[*number];
             let is_lost = matches!(fault, Fault::ShardFailed | Fault::TimedOut) && number % 2 == 1;
@@ -153,7 +156,7 @@ impl MockElasticsearch {
             context.scroll["search_after"] = json!(sort);
         }
         let hits = found.iter().map(|(sort, number)| {
-            let (sort, source) = (if is_scroll { json!([sort.0]) } else { json!(sort) }, &self.documents[*number].source);
+            let (sort, source) = (if has_tiebreaker { json!(sort) } else { json!([sort.0]) }, &self.documents[*number].source);
             json!({"_index": "logs-2026.01.01", "_id": format!("id{number}"), "_score": null, "_source": source, "sort": sort})
         });
         let response = json!({

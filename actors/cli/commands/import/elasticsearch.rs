@@ -149,9 +149,10 @@ impl Elasticsearch {
             order["numeric_type"] = "date_nanos".into();
         }
         let by_time = json!({ &self.time_field: order });
-        let mut body =
-            json!({"size": self.page_size, "query": self.filter(self.within(self.range)), "sort": [by_time]});
+        let mut body = json!({"size": self.page_size, "query": self.filter(self.within(self.range))});
         if self.uses_scroll {
+            // Without a second key, OpenSearch 3.5 skips documents that have the same time as the end of a page.
+            body["sort"] = json!([by_time, "_doc"]);
             let Some(id) = &self.context else {
                 let path = format!("/{}/_search?scroll={KEEP_ALIVE}&allow_partial_search_results=false", self.index);
                 return self.post(&path, Some(&body)).await;
