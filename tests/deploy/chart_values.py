@@ -30,10 +30,11 @@ CLUSTER_SETTINGS: Object = {
     ],
 }
 EVERYTHING: Object = {
+    "enabled": True,
     "replicas": 7,
     "image": {"repository": "registry.example.com:5000/millpond", "tag": "1", "pullSecrets": [{"name": "registry"}]},
     "config": {"cluster": CLUSTER_SETTINGS, "node": {"listeners": [{"protocol": "syslog", "address": "0.0.0.0:5514"}]}},
-    "hosts": ["logs.example.com", "192.0.2.1"],
+    "hosts": ["logs.example.com", "192.0.2.1", "2001:db8::1"],
     "tls": {"source": "cert-manager"},
     "persistence": {"storageClass": "fast"},
     "service": {"type": "LoadBalancer", "port": 443, "annotations": {"a": "b"}},
@@ -58,6 +59,11 @@ EVERYTHING: Object = {
 }
 SMALLEST: Object = {
     "replicas": 1,
+    # YAML reads this name as a boolean unless it is quoted.
+    "fullnameOverride": "on",
+    "hosts": None,
+    "podLabels": None,
+    "podAnnotations": None,
     "config": {"cluster": {"replication": 1}},
     "tls": {"source": "existing", "existing": {"nodeSecret": "own-node", "adminSecret": "own-admin"}},
     "spread": {"hosts": "none", "zones": "none"},
@@ -67,6 +73,10 @@ SMALLEST: Object = {
 }
 MISTAKES = {
     "replicas=2": "replicas must be at least",
+    "config.cluster.replication=1": "replicas must be 1",
+    "hosts={logs.example.com:443}": "hosts",
+    "config.node.http=0.0.0.0:8080": "http",
+    "config.node.peer=0.0.0.0:8080": "peer",
     "replica=5": "replica",
     "tls.source=existing": "nodeSecret",
     "config.node.authentication=false": "authentication",
@@ -113,7 +123,8 @@ def check(api: ControlPlane, binary: Path, scratch: Path) -> None:
     pod = {"MILLPOND_NODE__HOST_NAME": "prod-millpond-6"}
     succeed(subprocess.run(command, env=pod, capture_output=True, text=True))
     node = objects["Certificate/prod-millpond-node"]["spec"]
-    assert {"*.logs.millpond", "logs.example.com"} <= set(node["dnsNames"]) and "192.0.2.1" in node["ipAddresses"], node
+    assert {"*.logs.millpond", "logs.example.com"} <= set(node["dnsNames"]), node
+    assert {"192.0.2.1", "2001:db8::1"} <= set(node["ipAddresses"]), node
     assert objects["PrometheusRule/prod-millpond"]["spec"] == yaml.safe_load((MONITORING / "alerts.yml").read_text())
     dashboards = {f"millpond-{file.name}": file.read_text() for file in MONITORING.glob("dashboards/*.json")}
     assert objects["ConfigMap/prod-millpond-dashboards"]["data"] == dashboards

@@ -1,6 +1,7 @@
 # docs/DEPLOY.md describes the chart, and docs/CONFIG.md the settings under `config`.
 
-# The number of nodes, at least `config.cluster.replication`. Lower it with `helm upgrade`, not with `kubectl scale`.
+# The number of nodes, at least `config.cluster.replication`, and exactly 1 if that is 1.
+# Lower it with `helm upgrade`, not with `kubectl scale`.
 replicas: 3
 
 image:
@@ -27,12 +28,13 @@ config:
     #   - issuer: https://login.example.com/realms/main
     #     audience: millpond
     #     grants: [{claim: groups, value: developers, roles: [read]}]
-  # The node file. The chart sets `cluster`, `data`, `authentication`, `hosts`, and the certificate files in `tls`.
+  # The node file. The chart sets `cluster`, `data`, `authentication`, `hosts`, `http`, `peer`, and the certificate files in `tls`.
   node: {}
     # log_level: debug
     # encryption: {key_file: /etc/keys/master.key}
 
 # More names or IP addresses by which clients reach the cluster, such as a load balancer's. They are added to the certificate.
+# Write them without a port, and IPv6 addresses without brackets.
 hosts: []
 clusterDomain: cluster.local
 # The name of the StatefulSet and the Service, and the prefix of all others. Empty derives it from the release.

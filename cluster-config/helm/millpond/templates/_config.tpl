@@ -28,7 +28,12 @@
 {{- define "millpond.files" -}}
 {{- $pods := dict "name" (include "millpond.name" .) "domain" (include "millpond.domain" .) -}}
 {{- $tls := dict "certificate" "../tls/tls.crt" "key" "../tls/tls.key" "authority" "../tls/ca.crt" -}}
-{{- $node := dict "cluster" "cluster.toml" "authentication" true "hosts" (include "millpond.hosts" . | splitList ",") "tls" $tls -}}
+{{- /* The node file has IPv6 addresses in brackets, and certificates have them without. */ -}}
+{{- $hosts := list -}}
+{{- range include "millpond.hosts" . | splitList "," -}}
+  {{- $hosts = append $hosts (ternary (printf "[%s]" .) . (contains ":" .)) -}}
+{{- end -}}
+{{- $node := dict "cluster" "cluster.toml" "authentication" true "hosts" $hosts "tls" $tls -}}
 {{- /* The root of a volume may belong to root and hold lost+found. */ -}}
 {{- $_ := set $node "data" "/var/lib/millpond/data" -}}
 cluster.toml: |

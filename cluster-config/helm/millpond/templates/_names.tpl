@@ -18,7 +18,7 @@
 {{- $name := include "millpond.name" . -}}
 {{- $scoped := printf "%s.%s" $name .Release.Namespace -}}
 {{- $service := list $name $scoped (printf "%s.svc" $scoped) (printf "%s.svc.%s" $scoped .Values.clusterDomain) -}}
-{{- concat $service .Values.hosts | uniq | join "," -}}
+{{- concat $service (.Values.hosts | default list) | uniq | join "," -}}
 {{- end }}
 
 {{- define "millpond.nodeSecret" -}}
@@ -50,7 +50,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{/* Takes the context, a suffix for the name, and optionally more labels. */}}
 {{- define "millpond.metadata" -}}
 {{- $root := index . 0 -}}
-name: {{ include "millpond.name" $root }}{{ index . 1 }}
+name: {{ print (include "millpond.name" $root) (index . 1) | quote }}
 namespace: {{ $root.Release.Namespace | quote }}
 labels:
   {{- $more := first (slice . 2) | default dict }}

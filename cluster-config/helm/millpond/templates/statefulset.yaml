@@ -3,6 +3,9 @@
 {{- if lt (int .Values.replicas) $replication }}
 {{- fail (printf "replicas must be at least config.cluster.replication, which is %d" $replication) }}
 {{- end }}
+{{- if and (eq $replication 1) (gt (int .Values.replicas) 1) }}
+{{- fail "replicas must be 1 if config.cluster.replication is 1: for more pods, install a release with replication 3" }}
+{{- end }}
 {{- $fixed := include "millpond.fixedSettings" . }}
 {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "metadata" "annotations" "millpond/fixed-settings" $fixed }}
 {{- if ne $installed $fixed }}
@@ -27,12 +30,12 @@ spec:
   template:
     metadata:
       labels:
-        {{- merge (include "millpond.selector" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
+        {{- merge (include "millpond.selector" . | fromYaml) (.Values.podLabels | default dict) | toYaml | nindent 8 }}
       annotations:
-        {{- merge (dict "checksum/config" (include "millpond.files" . | sha256sum)) .Values.podAnnotations | toYaml | nindent 8 }}
+        {{- merge (dict "checksum/config" (include "millpond.files" . | sha256sum)) (.Values.podAnnotations | default dict) | toYaml | nindent 8 }}
     spec:
       {{- include "millpond.pod" . | nindent 6 }}
-      serviceAccountName: {{ $name }}
+      serviceAccountName: {{ quote $name }}
       terminationGracePeriodSeconds: {{ add 60 .Values.stopDelaySeconds }}
       {{- $selector := dict "matchLabels" (include "millpond.selector" . | fromYaml) }}
       {{- $otherHost := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}
@@ -121,7 +124,7 @@ spec:
           emptyDir: {}
         - name: config
           configMap:
-            name: {{ $name }}
+            name: {{ quote $name }}
         {{- include "millpond.tlsVolume" (list "tls" (include "millpond.nodeSecret" .)) | nindent 8 }}
         {{- include "millpond.tlsVolume" (list "admin" (include "millpond.adminSecret" .)) | nindent 8 }}
         {{- with .Values.extraVolumes }}
