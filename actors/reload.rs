@@ -9,7 +9,7 @@ use millpond::config::{Config, ConfigChanges};
 
 use crate::context::NodeContext;
 use crate::host::telemetry;
-use crate::issuers::TrustedJwtIssuers;
+use crate::issuers::{self, TrustedJwtIssuers};
 use crate::metrics::{CounterFamily, MetricSet, Metrics, OptionalGauge};
 
 /// Reads the configuration from where the node got it at its start.
@@ -86,16 +86,16 @@ impl ConfigReloader {
         let source = self.source.lock().unwrap_or_else(PoisonError::into_inner);
         let read = source.as_ref().ok_or("the node is still starting; try again")?;
         let old = self.context.config();
-        let (new, changes) = old.reloaded(&read()?);
+        let (new, changes) = old.reloaded(&read()?)?;
+        issuers::check_key_files(&new.cluster.issuers)?;
         if new.node.log_level != old.node.log_level {
             telemetry::set_level(new.node.log_level).map_err(|error| error.to_string())?;
         }
         if new.node.limits != old.node.limits {
             self.context.transfers.set_rates(&new.node.limits);
         }
-        if new.cluster.issuers != old.cluster.issuers {
-            self.issuers.replace(&new.cluster.issuers);
-        }
+        // This also loads the keys again, which may have changed although the settings have not.
+        self.issuers.replace(&new.cluster.issuers);
         self.context.config.send_replace(Arc::new(new));
         Ok(changes)
     }

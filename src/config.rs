@@ -669,7 +669,7 @@ impl NodeConfigFile {
         let secured = listeners::HttpPortSecurity { allows_remote, authentication, tls: only(|tls| tls.clients) };
         listeners::check(file, &self.listeners, secured)?;
         let peer = match cluster.nodes.len() {
-            1 if cluster.stateful_set.is_none() => None,
+            1 => None,
             _ => Some(bind_address(file, "peer", self.peer, &member.peer, insecure || only(|tls| tls.nodes))?),
         };
         let memory_bytes = self.memory_bytes.unwrap_or(ByteSize(limits::MEMORY_BYTES));

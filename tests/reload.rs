@@ -6,6 +6,7 @@ use hyper::Method;
 use crate::harness::{TestCluster, WAIT_TIMEOUT, files, metric, wait_until};
 
 const OLD: &str = r#"{service_name="old"}"#;
+const ERASED: &str = r#"millpond_erased_records_total{place="local"}"#;
 
 async fn reload(world: &TestCluster) -> (i32, String) {
     let output = world.command(&["config", "reload", "--all", "--node", &world.url(1)]).await;
@@ -59,4 +60,32 @@ async fn running_replicas_adopt_reloaded_limits_and_retention() {
     assert_eq!(reload(&world).await, (0, "node 1 applied retention.age\n".to_owned()));
     wait_for_segments(0).await;
     assert_eq!(world.query(1, OLD).await, Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reloaded_retention_rule_hides_shows_and_erases_records() {
+    let mut world = TestCluster::start(1, "[limits]\nhead_age_max = '1s'\n").await;
+    world.store(1, OLD, &["one".to_owned()]).await;
+    let rule = |more: &str| format!("retention = {{ rules = [{{ selector = '{OLD}', age = '1s' }}]{more} }}\n");
+    world.cluster.set_cluster_settings(&rule(", free = true")).unwrap();
+    assert_eq!(reload(&world).await.0, 0);
+    wait_until("the rule hides the record", WAIT_TIMEOUT, || async {
+        world.query(1, OLD).await.first().map_or(Ok(()), |line| Err(line.clone()))
+    })
+    .await;
+
+    world.cluster.set_cluster_settings("").unwrap();
+    assert_eq!(reload(&world).await.0, 0);
+    assert_eq!(world.query(1, OLD).await, ["one"]);
+
+    let data = world.cluster.node(1).data.clone();
+    let sealed = || async { files(&data, ".blocks").pop().ok_or_else(String::new) };
+    wait_until("the record is sealed", WAIT_TIMEOUT, sealed).await;
+    world.cluster.set_cluster_settings(&rule(", free = true, free_after = '0s'")).unwrap();
+    assert_eq!(reload(&world).await.0, 0);
+    wait_until("the record is erased", WAIT_TIMEOUT, || async {
+        let erased = metric(&world, 1, ERASED).await;
+        if erased == 1 { Ok(()) } else { Err(erased.to_string()) }
+    })
+    .await;
 }

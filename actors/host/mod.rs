@@ -1,7 +1,7 @@
 //! The host that a node runs on: its disk, clock, threads, configuration files and server log.
 
 mod background;
-mod cgroup;
+pub mod cgroup;
 pub mod descriptors;
 pub mod disk;
 pub mod disk_watch;

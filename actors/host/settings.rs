@@ -93,6 +93,24 @@ fn variables(prefix: &str) -> Result<Vec<SettingVariable>, ConfigError> {
     Ok(variables)
 }
 
+/// Describes what is probably a mistake in the settings or the environment, although the node can start.
+pub fn warnings(config: &Config) -> Vec<String> {
+    let names = std::env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned());
+    let mistyped = names.filter_map(|name| {
+        let prefixes = [NODE_VARIABLE_PREFIX, CLUSTER_VARIABLE_PREFIX];
+        let prefix = prefixes.into_iter().find(|prefix| name.starts_with(&prefix[..prefix.len() - 1]))?;
+        // Kubernetes defines such variables for each service.
+        let is_of_service = name.contains("_PORT") || name.contains("_SERVICE_");
+        (!name.starts_with(prefix) && !is_of_service)
+            .then(|| format!("{name} is ignored: settings start with {prefix}"))
+    });
+    let budget = config.node.memory_bytes;
+    let memory = cgroup::memory_limit().filter(|limit| *limit <= budget.0).map(|limit| {
+        format!("`memory_bytes` is {budget}, but the cgroup's limit is {}: the node may be killed", ByteSize(limit))
+    });
+    mistyped.chain(memory).collect()
+}
+
 fn host_name() -> Option<String> {
     Some(fs::read_to_string("/proc/sys/kernel/hostname").ok()?.trim().to_owned())
 }

@@ -297,6 +297,14 @@ impl IssuersState {
     }
 }
 
+/// Fails if the key file of an issuer is unreadable or invalid. Blocks.
+pub fn check_key_files(issuers: &[JwtIssuer]) -> Result<(), String> {
+    issuers.iter().filter_map(|issuer| issuer.keys.as_ref()).try_for_each(|file| {
+        let keys = fs::read(file).map_err(|error| format!("cannot read {file}: {error}"))?;
+        serde_json::from_slice::<JwkSet>(&keys).map(drop).map_err(|error| format!("{file} is not a JWKS file: {error}"))
+    })
+}
+
 async fn read(issuers: &IssuerSet, at: usize, client: &reqwest::Client) {
     let issuer = &issuers.known[at].issuer;
     let keys = match &issuer.keys {

@@ -22,7 +22,6 @@ use millpond::query::scheduler::QueryId;
 use millpond::query::split::ReadOptions;
 use millpond::query::{QueryError, ShardView};
 use millpond::retention::HiddenRecordsFilter;
-use millpond::retention::RetentionPolicy;
 use millpond::storage::segment_list::SegmentList;
 use ractor::concurrency::oneshot;
 use serde::{Deserialize, Serialize};
@@ -49,7 +48,6 @@ const READ_VIEW_TIMEOUT: Duration = Duration::from_millis(950);
 #[derive(Clone, Debug)]
 pub(super) struct ShardReaderFactory {
     context: NodeContext,
-    retention: Arc<RetentionPolicy>,
     scheduler: SharedQueryScheduler,
     frames: SharedFrameCache,
     results: Option<Arc<dyn ResultStore>>,
@@ -136,11 +134,10 @@ impl Drop for StopScanOnDrop {
 impl ShardReaderFactory {
     /// Creates a factory whose shard scans run on at most `workers` threads at once.
     pub(super) fn new(context: NodeContext, workers: usize) -> Self {
-        let retention = Arc::new(context.config().cluster.retention.policy(context.state.shards().count()));
         let scheduler = SharedQueryScheduler::new(&context, workers);
         let frames = SharedFrameCache::new(&context);
         let results = SharedResultCache::create(&context.memory.results);
-        Self { context, retention, scheduler, frames, results, workers, calls: Arc::default() }
+        Self { context, scheduler, frames, results, workers, calls: Arc::default() }
     }
 
     /// Returns a reader for one query.
@@ -177,7 +174,8 @@ impl ShardReaderFactory {
                 before: limits.retention_cutoff(now)?,
             })
         });
-        self.retention.hidden(now).into_iter().chain(of_tenants).chain(scope.hidden()).collect()
+        let retention = self.context.config().cluster.retention.policy(self.context.state.shards().count());
+        retention.hidden(now).into_iter().chain(of_tenants).chain(scope.hidden()).collect()
     }
 
     /// Creates the merger for a query's partial results.

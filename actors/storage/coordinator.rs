@@ -4,7 +4,7 @@
 
 use millpond::cluster::{ClusterState, StorageReports, Versioned};
 use millpond::deletion::{DeleteRequest, DeleteStage};
-use millpond::id::{ClusterVersion, RaftIndex, ShardId};
+use millpond::id::{ClusterVersion, ShardId};
 use millpond::limits;
 
 use super::control::{change_catalogue, fence_all};
@@ -16,8 +16,8 @@ use crate::backup::deletes::DeleteSaver;
 pub(super) struct Coordinator {
     /// The reports of the previous round.
     earlier: StorageReports,
-    /// The entry of the metadata group as of which the rules are recorded.
-    rules_checked: RaftIndex,
+    /// What the recorded rules were derived from.
+    rules_checked: rules::RuleInputs,
     saver: DeleteSaver,
 }
 
@@ -41,11 +41,13 @@ impl Job for Coordinator {
 
 impl Coordinator {
     async fn record_rules(&mut self, worker: &Worker, cluster: &ClusterState) -> Result<(), String> {
-        if self.rules_checked != cluster.applied() {
-            for command in rules::changes(&worker.context().config(), cluster, worker.storage.now())? {
+        let config = worker.context().config();
+        let inputs = rules::RuleInputs::of(&config, cluster);
+        if self.rules_checked != inputs {
+            for command in rules::changes(&config, cluster, worker.storage.now())? {
                 change_catalogue(worker.context(), command).await?;
             }
-            self.rules_checked = cluster.applied();
+            self.rules_checked = inputs;
         }
         Ok(())
     }

@@ -29,8 +29,8 @@ use crate::state::ActiveDeletes;
 #[derive(Debug, Default)]
 pub(super) struct Eraser {
     replicas: BTreeMap<ShardId, ReplicaEraser>,
-    /// The rules as of this entry of the metadata group.
-    rules: (RaftIndex, Vec<FreeingRule>),
+    /// The rules, and what they were derived from.
+    rules: (rules::RuleInputs, Vec<FreeingRule>),
 }
 
 #[derive(Debug, Default)]
@@ -106,8 +106,10 @@ impl Job for Eraser {
     async fn run(&mut self, worker: &Worker) -> bool {
         let context = worker.context();
         let cluster = context.state.cluster().borrow().clone();
-        if self.rules.0 != cluster.applied() {
-            self.rules = (cluster.applied(), rules::freeing(&context.config(), &cluster));
+        let config = context.config();
+        let inputs = rules::RuleInputs::of(&config, &cluster);
+        if self.rules.0 != inputs {
+            self.rules = (inputs, rules::freeing(&config, &cluster));
         }
         let Ok(deletes) = context.state.deletes().active() else { return false };
         if deletes.erasing.is_empty() && self.rules.1.is_empty() {

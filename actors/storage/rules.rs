@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millpond::cluster::{CatalogueValue, ClusterCommand, ClusterState};
-use millpond::config::Config;
+use millpond::config::{Config, RetentionSettings};
+use millpond::id::RaftIndex;
 use millpond::limits;
 use millpond::query::deletion::Deletion;
 use millpond::retention::RetentionRule;
@@ -25,6 +26,19 @@ struct RuleRecord {
 
 impl CatalogueValue for RuleRecord {
     const KIND: &'static str = "retention rule";
+}
+
+/// Identifies everything that the rules are derived from, so that they are compiled again only if it changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct RuleInputs {
+    applied: RaftIndex,
+    settings: RetentionSettings,
+}
+
+impl RuleInputs {
+    pub(super) fn of(config: &Config, cluster: &ClusterState) -> Self {
+        Self { applied: cluster.applied(), settings: config.cluster.retention.clone() }
+    }
 }
 
 /// Returns the rules and tenant limits whose records this node's settings want freed, by the names of their records.

@@ -107,7 +107,13 @@ fn secrets_from_files() -> Result<Vec<(String, String)>, String> {
     let read = |name: &&str| {
         let path = PathBuf::from(std::env::var_os(format!("{name}_FILE")).filter(|path| !path.is_empty())?);
         Some(match std::fs::read_to_string(&path) {
-            Ok(text) => Ok(((*name).to_owned(), text.trim_start_matches('\u{feff}').trim().to_owned())),
+            Ok(text) => match text.trim_start_matches('\u{feff}').trim() {
+                // The client panics on a value that does not fit in a header.
+                secret if secret.is_empty() || secret.contains(char::is_control) => {
+                    Err(format!("{name}_FILE: {} must contain one line with the secret", path.display()))
+                }
+                secret => Ok(((*name).to_owned(), secret.to_owned())),
+            },
             Err(error) => Err(format!("{name}_FILE: cannot read {}: {error}", path.display())),
         })
     };

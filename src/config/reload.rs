@@ -16,7 +16,16 @@ pub struct ConfigChanges {
 
 impl Config {
     /// Returns the configuration that a node with this one runs with after it has read `new`.
-    pub fn reloaded(&self, new: &Self) -> (Self, ConfigChanges) {
+    ///
+    /// # Errors
+    /// Fails if `new` is meant for another node or cluster, whose retention must not apply to this node's records.
+    pub fn reloaded(&self, new: &Self) -> Result<(Self, ConfigChanges), String> {
+        let identity = |Self { node, cluster }: &Self| {
+            format!("node {} of cluster `{}` with {} shards", node.id, cluster.name, cluster.shards)
+        };
+        if identity(self) != identity(new) {
+            return Err(format!("the configuration is that of {}, but this is {}", identity(new), identity(self)));
+        }
         // The WAL and the connection slots are sized when the node starts.
         let NodeLimits { wal_segment_bytes, wal_bytes_max, connections_max, .. } = self.node.limits;
         let node = NodeSettings {
@@ -39,7 +48,7 @@ impl Config {
         };
         let running = Self { cluster, node };
         let changes = ConfigChanges { applied: self.differences(&running), needs_restart: running.differences(new) };
-        (running, changes)
+        Ok((running, changes))
     }
 
     fn differences(&self, other: &Self) -> Vec<String> {
@@ -87,10 +96,12 @@ mod tests {
         (new.node.limits.connections_max, new.node.limits.queries_running_max) = (5, 5);
         new.cluster.retention.age = Some(ConfigDuration(Duration::from_secs(60)));
         new.cluster.cookie = ClusterCookie("other".to_owned());
-        let (running, changes) = old.reloaded(&new);
+        let (running, changes) = old.reloaded(&new).unwrap();
         assert_eq!(changes.applied, ["limits.queries_running_max", "log_level", "retention.age"]);
         assert_eq!(changes.needs_restart, ["limits.connections_max", "memory_bytes", "cookie"]);
         assert_eq!((running.node.limits.queries_running_max, running.node.memory_bytes), (5, old.node.memory_bytes));
-        assert_eq!(running.reloaded(&new).1, ConfigChanges { applied: Vec::new(), ..changes });
+        assert_eq!(running.reloaded(&new).unwrap().1, ConfigChanges { applied: Vec::new(), ..changes });
+        new.cluster.shards += 1;
+        assert!(running.reloaded(&new).unwrap_err().contains("with 17 shards, but this is node 1"));
     }
 }

@@ -93,6 +93,10 @@ impl StatefulSet {
             None => *node.id.insert(self.first_id(file, node.host_name.as_deref().unwrap_or_default())?),
         };
         if nodes.iter().all(|member| member.id != id) {
+            // Pod 0 alone forms such a cluster, so after losing its volume it would form a second one.
+            if nodes.len() == 1 {
+                return Err(invalid(file, "a StatefulSet with `replication = 1` can have only one pod".to_owned()));
+            }
             super::check_range(file, "id", id.0, 1, u64::from(u32::MAX))?;
             nodes.push(self.entry(file, id)?);
         }
@@ -140,9 +144,9 @@ mod tests {
     }
 
     #[test]
-    fn a_single_pod_listens_for_later_ones() {
-        let only = pod("mp-0", "replication = 1").unwrap();
-        assert_eq!((only.cluster.nodes.len(), only.node.peer), (1, Some("0.0.0.0:4100".parse().unwrap())));
+    fn a_cluster_without_replication_has_only_one_pod() {
+        assert_eq!(pod("mp-0", "replication = 1").unwrap().cluster.nodes.len(), 1);
+        assert!(pod("mp-1", "replication = 1").unwrap_err().to_string().contains("can have only one pod"));
     }
 
     #[test]

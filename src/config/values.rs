@@ -199,6 +199,9 @@ impl TryFrom<String> for BackupStoreUrl {
         if known && text.len() <= BACKUP_URL_BYTES_MAX {
             return Ok(Self(text));
         }
+        if text.contains('@') {
+            return Err("a store's URL cannot contain credentials: set them in the node's environment".to_owned());
+        }
         Err(format!(
             "`{}` is not a valid backup URL, expected `file:///DIRECTORY`, `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or \
              `az://CONTAINER/PREFIX`",

@@ -47,6 +47,16 @@ pub(crate) async fn cluster(nodes: &NodesArgs) -> Result<ClusterReport> {
     fetch_json(nodes, "/api/v1/nodes").await
 }
 
+/// Returns the cluster state as seen by the first member that responds. A node that has lost its data responds, but knows nothing.
+pub(crate) async fn formed_cluster(nodes: &NodesArgs) -> Result<ClusterReport> {
+    let ask = async |url: String| {
+        let report = cluster(&nodes.with_nodes(vec![url.clone()])).await?;
+        ensure!(report.copies > 0, "{url} has not formed or joined a cluster yet");
+        Ok(report)
+    };
+    Ok(futures_util::future::select_ok(nodes.urls().into_iter().map(|url| Box::pin(ask(url)))).await?.0)
+}
+
 pub(crate) fn member(cluster: &ClusterReport, node: u64) -> Result<&MemberReport> {
     let found = cluster.nodes.iter().find(|member| member.node.0 == node);
     found.ok_or_else(|| anyhow!("node {node} is not a member of the cluster, according to node {}", cluster.seen_from))

@@ -6,10 +6,11 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond_actors::host::settings;
+use millpond_actors::issuers;
 use millpond_api::config::ReloadReport;
 use serde_json::json;
 
-use super::admin::{cluster, post};
+use super::admin::{formed_cluster, post};
 use super::{NodeFileArgs, NodesArgs, format_error_chain};
 
 /// Check configuration files, or reload them on running nodes
@@ -80,14 +81,10 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 async fn reload(args: &ReloadArgs) -> Result<ExitCode> {
     let mut urls = args.nodes.urls();
     if args.all {
-        let members = cluster(&args.nodes).await?.nodes.into_iter().filter(|member| member.state != "removed");
+        let members = formed_cluster(&args.nodes).await?.nodes.into_iter().filter(|member| member.state != "removed");
         let known =
             members.map(|member| member.url.with_context(|| format!("the URL of node {} is not known", member.node)));
         urls = known.collect::<Result<_>>()?;
-        anyhow::ensure!(
-            !urls.is_empty(),
-            "the cluster has not formed yet: name the nodes with --node instead of --all"
-        );
     }
     let (mut failed, mut needs_restart) = (false, false);
     for url in urls {
@@ -116,6 +113,11 @@ fn describe(ReloadReport { node, applied, needs_restart }: &ReloadReport) -> Str
 
 fn check(args: CheckArgs) -> Result<ExitCode> {
     let config = settings::load(NodeFileArgs { config: args.file }.path().as_deref(), |_| {})?;
+    for problem in
+        settings::warnings(&config).into_iter().chain(issuers::check_key_files(&config.cluster.issuers).err())
+    {
+        eprintln!("warning: {problem}");
+    }
     if args.json {
         say!("{}", serde_json::to_string_pretty(&config)?)?;
     } else if !args.quiet {

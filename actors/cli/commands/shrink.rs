@@ -10,7 +10,7 @@ use millpond_api::nodes::{ClusterReport, MemberReport};
 use serde_json::json;
 
 use super::NodesArgs;
-use super::admin::{ClusterChangeProgress, cluster, member, post, wait};
+use super::admin::{ClusterChangeProgress, formed_cluster, member, post, wait};
 use super::node::drain_status;
 
 /// The time for a cluster to respond, which may be restarting or forming.
@@ -40,9 +40,8 @@ pub(super) struct Args {
 pub(super) async fn run(args: &Args) -> Result<()> {
     let mut leaving = Vec::new();
     let find = async || {
-        let cluster = cluster(&args.nodes).await?;
+        let cluster = formed_cluster(&args.nodes).await?;
         Ok(match leaving_nodes(&cluster, args.pods) {
-            _ if cluster.copies == 0 => ClusterChangeProgress::Wait("the cluster has not formed yet".to_owned()),
             Ok(nodes) => {
                 leaving = nodes;
                 ClusterChangeProgress::Done(String::new())
@@ -60,7 +59,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
         // The output of a hook is not a terminal, so progress takes a line for each change.
         let (mut most, mut shown) = (None, String::new());
         let drained = async || {
-            let status = drain_status(&cluster(&args.nodes).await?, node.0, &mut most);
+            let status = drain_status(&formed_cluster(&args.nodes).await?, node.0, &mut most);
             if let ClusterChangeProgress::Wait(message) = &status
                 && *message != shown
             {
@@ -100,8 +99,9 @@ fn leaving_nodes(cluster: &ClusterReport, pods: u64) -> Result<Vec<NodeId>> {
 
 /// Removes a node once it has stopped. A pod that is restarted after its removal would join again.
 async fn remove(nodes: &NodesArgs, node: NodeId) -> Result<()> {
+    say!("waiting until node {node} has stopped")?;
     let stopped = async || {
-        Ok(match member(&cluster(nodes).await?, node.0)?.link.as_str() {
+        Ok(match member(&formed_cluster(nodes).await?, node.0)?.link.as_str() {
             "self" | "connected" => ClusterChangeProgress::Wait(format!("node {node} is still running")),
             _ => ClusterChangeProgress::Done(String::new()),
         })

@@ -115,6 +115,9 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<ExitCode> {
         Err(error) => return Ok(report_settings_error(&error)),
     };
     telemetry::start(&config.node).context("cannot start logging")?;
+    for problem in settings::warnings(&config) {
+        tracing::warn!(problem, "check the configuration");
+    }
     let pod = LaterPod::of(&config);
     if let Some(pod) = &pod {
         let id = tokio::select! {

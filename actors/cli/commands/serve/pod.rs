@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use millpond::cluster::NodeIdentity;
 use millpond::config::{Config, StatefulSet, TlsMode};
 use millpond::id::NodeId;
@@ -15,7 +15,7 @@ use millpond_api::nodes::{ClusterReport, MemberReport};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use crate::commands::admin::{cluster, post};
+use crate::commands::admin::{formed_cluster, post};
 use crate::commands::{CredentialsArgs, NodesArgs, format_error_chain};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,7 +47,7 @@ impl LaterPod {
     /// Returns the pod's node id. Waits for the cluster if the data directory is new, and deletes the data of a removed node.
     pub(super) async fn identify(&self) -> Result<NodeId, BootError> {
         if let Some(stored) = tokio::task::block_in_place(|| boot::stored_identity(&self.data))? {
-            let cluster = timeout(REMOVAL_CHECK_TIMEOUT, self.cluster()).await;
+            let cluster = timeout(REMOVAL_CHECK_TIMEOUT, formed_cluster(&self.initial_nodes)).await;
             if !matches!(&cluster, Ok(Ok(cluster)) if is_removed(&stored, cluster)) {
                 return Ok(stored.node);
             }
@@ -58,7 +58,7 @@ impl LaterPod {
     }
 
     async fn unused_id(&self) -> Result<NodeId> {
-        let cluster = self.cluster().await?;
+        let cluster = formed_cluster(&self.initial_nodes).await?;
         let member = |id: NodeId| cluster.nodes.iter().find(|member| member.node == id);
         let id = StatefulSet::usable_id(self.first_id, |id| member(id).is_some_and(|member| member.state == "removed"));
         // A member that still has replicas has lost its volume, and keeps its id until an operator replaces it.
@@ -77,7 +77,9 @@ impl LaterPod {
             if context.state.cluster().borrow().lists(node, context.data_dir_id) {
                 return Ok(true);
             }
-            if let Some(member) = self.cluster().await?.nodes.iter().find(|member| member.node == node) {
+            if let Some(member) =
+                formed_cluster(&self.initial_nodes).await?.nodes.iter().find(|member| member.node == node)
+            {
                 return Ok(member.state != "removed");
             }
             let request = json!({ "node": node, "store": store, "address": address, "zone": "" });
@@ -86,17 +88,6 @@ impl LaterPod {
             Ok(true)
         };
         retry("join the cluster", add).await
-    }
-
-    /// Returns the view of the first initial node that is a member. One that has lost its volume responds, but knows nothing.
-    async fn cluster(&self) -> Result<ClusterReport> {
-        let ask = async |url: String| {
-            let report = cluster(&self.initial_nodes.with_nodes(vec![url])).await?;
-            ensure!(report.cluster.is_some() && report.copies > 0, "the cluster has not formed yet");
-            Ok(report)
-        };
-        let requests = self.initial_nodes.urls().into_iter().map(|url| Box::pin(ask(url)));
-        Ok(futures_util::future::select_ok(requests).await?.0)
     }
 }
 

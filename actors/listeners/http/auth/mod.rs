@@ -121,11 +121,20 @@ impl Authenticator {
             }
         };
         authorize(&principal, parts, access)?;
-        let guard = Arc::clone(self);
+        let (guard, principal) = (Arc::clone(self), Arc::new(principal));
         let credentials = token.map_or_else(Credentials::default, |token| {
-            Credentials::new(move || guard.identify_token(&token).map(drop))
+            let admitted = Arc::clone(&principal);
+            Credentials::new(move || guard.check_again(&token, &admitted))
         });
-        Ok((Arc::new(principal), credentials))
+        Ok((principal, credentials))
+    }
+
+    /// Fails if an open request's token is no longer valid, or a reload has changed what it grants.
+    fn check_again(&self, token: &PresentedToken, admitted: &Principal) -> Result<(), AccessError> {
+        let is_unchanged = self.identify_token(token)?.grant == admitted.grant;
+        is_unchanged
+            .then_some(())
+            .ok_or_else(|| AccessError::InvalidJwt { why: "its permissions have changed".to_owned() })
     }
 
     fn count_failure(&self, error: &AccessError) {
