@@ -94,6 +94,10 @@ impl Import {
         Self(self.0.iter().cloned().chain(more.iter().map(|&argument| argument.to_owned())).collect())
     }
 
+    fn replacing(&self, old: &str, new: &str) -> Self {
+        Self(self.0.iter().map(|argument| if argument == old { new } else { argument }.to_owned()).collect())
+    }
+
     fn command(&self) -> Command {
         let mut command = Command::new(MILLPOND);
         command.arg("import").args(&self.0).kill_on_drop(true);
@@ -204,16 +208,30 @@ async fn an_import_reports_what_it_cannot_store_unchanged() {
     ];
     let url = loki::start(entries, 5_000).await;
     let output = Import::loki(&world, &world.url(1), &url, start).exits_with(1).await;
-    for wanted in [" 1 0 -1 1 1 0 ", " 1 1 +0 1 0 1 ", "retention", "incomplete on 2 of", "labels became fields"] {
+    for wanted in [
+        " 1 0 -1 1 1 0 ",
+        " 1 1 +0 1 0 1 ",
+        "retention",
+        "incomplete on 2 of",
+        "labels became fields",
+        "a8, a9",
+        "a new --state",
+    ] {
         assert_has(&output, wanted);
     }
 
     let again = Import::loki(&world, &world.url(1), &url, start + 5 * DAY);
     assert_has(&again.exits_with(1).await, "the target already has 1 record");
-    assert_has(&again.with(&["--append"]).exits_with(0).await, "imported 1 record;");
+    assert_has(&again.with(&["--label", "from=again"]).exits_with(1).await, "the target already has 1 record");
+    assert_has(&again.with(&["--append"]).exits_with(0).await, "imported 1 record; apart from 1 earlier record");
+
+    let refused = again.replacing(loki::TENANT, "other").with(&["--append"]).exits_with(1).await;
+    assert_has(&refused, "no access with Bearer [secret]");
+    let refused = again.replacing(&url, &url.replace("://", "://user:hunter2@")).exits_with(1).await;
+    assert!(refused.contains("must not contain credentials") && !refused.contains("hunter2"), "{refused}");
 
     let url = loki::start(vec![pod_entry(start + 3 * DAY, 0, "same"); 10], 10).await;
-    let alike = Import::loki(&world, &world.url(1), &url, start).with(&["--label", "from=loki"]);
+    let alike = Import::loki(&world, &world.url(1), &url, start).with(&["--label", "from=loki", "--append"]);
     assert_has(&alike.exits_with(1).await, "that no filter tells apart");
 }
 
@@ -245,7 +263,7 @@ async fn documents_are_imported_once_despite_partial_results_and_lost_search_con
         let faults = faults.into_iter().flat_map(|fault| [Fault::None, Fault::None, fault]).collect();
         let mock = MockElasticsearch { is_opensearch, documents: documents.clone(), faults, ..Default::default() };
         let (mock, url) = elasticsearch::start(mock).await;
-        let import = Import::elasticsearch(&world, &url, start).with(&["--label", label]);
+        let import = Import::elasticsearch(&world, &url, start).with(&["--label", label, "--append"]);
         assert_has(&import.exits_with(0).await, "imported 200 records");
         assert!(mock.lock().unwrap().contexts.is_empty() && mock.lock().unwrap().opened == 5);
 
@@ -260,7 +278,7 @@ async fn documents_are_imported_once_despite_partial_results_and_lost_search_con
 
     let faults = [Fault::ShardFailed; 10].into();
     let (mock, url) = elasticsearch::start(MockElasticsearch { documents, faults, ..Default::default() }).await;
-    let import = Import::elasticsearch(&world, &url, start).with(&["--label", "from=failing"]);
+    let import = Import::elasticsearch(&world, &url, start).with(&["--label", "from=failing", "--append"]);
     assert_has(&import.with(&["--patience", "1ms"]).exits_with(1).await, "only 1 of 2 shards answered");
     mock.lock().unwrap().faults.clear();
     import.exits_with(0).await;
@@ -268,4 +286,26 @@ async fn documents_are_imported_once_despite_partial_results_and_lost_search_con
     let output = import.exits_with(1).await;
     assert_has(&output, " 101 100 -1 100 0 0 ");
     assert_has(&output, "left out 1 document without the time field");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_import_does_not_start_if_it_would_leave_out_indices_or_documents() {
+    let (world, start) = (cluster(1, "").await, days_ago(1));
+    let documents = vec![Document { time: None, source: json!({}) }];
+    let (mock, url) = elasticsearch::start(MockElasticsearch { documents, ..Default::default() }).await;
+    let import = Import::elasticsearch(&world, &url, start);
+    assert_has(&import.exits_with(1).await, "1 document without the time field, so nothing was imported");
+    mock.lock().unwrap().documents.clear();
+    for attribute in ["closed", "hidden"] {
+        mock.lock().unwrap().unsearched = Some(attribute);
+        let output = import.exits_with(1).await;
+        assert_has(&output, &format!("matches {attribute} indices"));
+        assert_has(&output, "logs-old");
+    }
+    mock.lock().unwrap().unsearched = None;
+    assert_has(&import.replacing("20", "101").exits_with(1).await, "--page-size 101 exceeds");
+    let output = import.exits_with(0).await;
+    assert_has(&output, "importing from ");
+    assert_has(&output, "the source has no matching records");
+    assert!(!output.contains("the counts match"), "{output}");
 }

@@ -11,6 +11,7 @@ use super::server::{Reply, header, parameters, serve};
 
 pub const USER: &str = "reader";
 pub const PASSWORD: &str = "secret";
+const RESULT_WINDOW: u64 = 100;
 const AUTHORIZATION: &str = "Basic cmVhZGVyOnNlY3JldA==";
 
 #[derive(Clone)]
@@ -37,6 +38,8 @@ pub enum Fault {
 pub struct MockElasticsearch {
     pub is_opensearch: bool,
     pub documents: Vec<Document>,
+    /// The attribute of a second index, `logs-old`, that searches leave out: `closed` or `hidden`.
+    pub unsearched: Option<&'static str>,
     pub faults: VecDeque<Fault>,
     pub contexts: BTreeMap<String, Context>,
     pub opened: usize,
@@ -99,6 +102,12 @@ impl MockElasticsearch {
             }
             ("GET", "/") => json!({"version": {"number": "8.15.0"}}),
             ("GET", "/logs-*/_field_caps") => json!({"fields": {"@timestamp": {"date": {"type": "date"}}}}),
+            ("GET", "/_resolve/index/logs-*" | "/_resolve/index/*") => {
+                let unsearched = self.unsearched.filter(|_| parameters(parts)["expand_wildcards"] == "all");
+                let indices = [("logs-2026.01.01", "open")].into_iter().chain(unsearched.map(|why| ("logs-old", why)));
+                let indices = indices.map(|(name, attribute)| json!({"name": name, "attributes": [attribute]}));
+                json!({"indices": indices.collect::<Value>(), "aliases": [], "data_streams": []})
+            }
             ("POST", "/logs-*/_count") => {
                 let count = self.documents.iter().filter(|document| matches(&body["query"], document)).count();
                 json!({"count": count, "_shards": shards(0)})
@@ -139,6 +148,9 @@ impl MockElasticsearch {
         let Some(context) = self.contexts.get_mut(id) else { return error(404, "search_context_missing_exception") };
         let is_scroll = request.is_null();
         let request = if is_scroll { context.scroll.clone() } else { request };
+        if request["size"].as_u64() > Some(RESULT_WINDOW) {
+            return error(400, "Batch size is too large, see the [index.max_result_window] index level setting");
+        }
         assert_eq!(request["sort"][0]["@timestamp"]["order"], "asc");
         let after: Option<(i64, usize)> = serde_json::from_value(request["search_after"].clone()).unwrap();
         // Like OpenSearch 3.5, a search that is sorted by time alone loses documents with the time at which a page ended.

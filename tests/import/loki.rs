@@ -42,7 +42,7 @@ pub async fn start(mut entries: Vec<Entry>, entries_max: usize) -> String {
 impl MockLoki {
     fn answer(&self, parts: &Parts) -> Reply {
         if (header(parts, "authorization"), header(parts, "x-scope-orgid")) != (&format!("Bearer {TOKEN}"), TENANT) {
-            return (401, "no org id".to_owned());
+            return (401, format!("no access with {}", header(parts, "authorization")));
         }
         let number = self.requests.fetch_add(1, Ordering::Relaxed);
         if number % 50 == 3 {

@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args as ClapArgs, Subcommand, ValueEnum, value_parser};
@@ -118,7 +118,7 @@ pub(super) struct CommonArgs {
     /// Start even if the target already has matching records in the range
     #[arg(long)]
     pub(super) append: bool,
-    /// Directory for the checkpoint [default: systemd's state directory, or ~/.local/state/millpond]
+    /// Directory for the checkpoint [default: `imports` in systemd's state directory, or ~/.local/state/millpond/imports]
     #[arg(long, value_name = "DIR")]
     pub(super) state: Option<PathBuf>,
     /// What to do with the last batch of an interrupted import. Needed only if the command asks for it
@@ -177,11 +177,16 @@ fn time_argument(text: &str) -> Result<TimeArgument, String> {
 }
 
 fn url_argument(text: &str) -> Result<String, String> {
-    let url = node_argument(text).map_err(|_| "expected a URL such as http://loki:3100".to_owned())?;
-    if url.split('/').nth(2).is_some_and(|authority| authority.contains('@')) {
-        return Err("the URL must not contain credentials; use --source-user and --source-password-file".to_owned());
+    // A usage error would repeat the password, so `source_client` refuses such a URL.
+    if has_credentials(text) {
+        return Ok(text.to_owned());
     }
-    Ok(url)
+    node_argument(text).map_err(|_| "expected a URL such as http://loki:3100".to_owned())
+}
+
+fn has_credentials(url: &str) -> bool {
+    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+    rest.split('/').next().is_some_and(|authority| authority.contains('@'))
 }
 
 fn selector_argument(text: &str) -> Result<String, String> {
@@ -209,10 +214,15 @@ impl Args {
     /// Returns the selector of the imported streams in the target.
     pub(super) fn selector(&self) -> String {
         let labels = &self.common().labels;
+        if labels.is_empty() {
+            return self.unlabeled_selector();
+        }
+        crate::commands::selector(labels.iter().map(|(name, value)| (&**name, &**value)))
+    }
+
+    /// Returns a selector that also matches the same records from an import with another `--label`, or with none.
+    pub(super) fn unlabeled_selector(&self) -> String {
         match &self.source {
-            _ if !labels.is_empty() => {
-                crate::commands::selector(labels.iter().map(|(name, value)| (&**name, &**value)))
-            }
             SourceCommand::Loki(args) => args.selector.clone(),
             SourceCommand::Elasticsearch(_) => r#"{index=~".+"}"#.to_owned(),
         }
@@ -252,7 +262,22 @@ impl CommonArgs {
         Ok(range)
     }
 
+    /// Removes the source's secret from an error, which may quote a server that repeats the request's headers.
+    pub(super) fn redact(&self, error: anyhow::Error) -> anyhow::Error {
+        let (header, text) = (self.access.authorization().ok().flatten().unwrap_or_default(), format!("{error:#}"));
+        match header.split_once(' ') {
+            Some((_, secret)) if !secret.is_empty() && text.contains(secret) => {
+                anyhow!(text.replace(secret, "[secret]"))
+            }
+            _ => error,
+        }
+    }
+
     fn source_client(&self) -> Result<RetryingClient> {
+        ensure!(
+            !has_credentials(&self.url),
+            "the URL must not contain credentials; use --source-user and --source-password-file"
+        );
         let access = &self.access;
         let credentials = if self.url.starts_with("https") {
             let certificate = access.source_certificate.as_deref().zip(access.source_key.as_deref());

@@ -1,6 +1,6 @@
 //! Fits records to the target's limits and collects them into request bodies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
@@ -34,6 +34,9 @@ pub(super) struct Batch {
     pub(super) truncated: u64,
     /// The number of records with labels that became fields, or fields that were moved into the line.
     pub(super) reshaped: u64,
+    /// The names of the labels that became fields.
+    #[serde(default)]
+    pub(super) moved_labels: BTreeSet<String>,
     /// Whether the stream limit may apply. Each stream then gets its own idempotency key, so a retry adds exactly the refused streams.
     pub(super) is_current: bool,
     #[serde(skip)]
@@ -46,6 +49,7 @@ pub(super) struct FittedRecord {
     record: Record,
     is_truncated: bool,
     is_reshaped: bool,
+    moved_labels: Vec<String>,
 }
 
 pub(super) struct BatchBuilder {
@@ -85,13 +89,15 @@ impl BatchBuilder {
             }
             labels = Labels::new(kept);
         }
-        let has_moved_labels = record.metadata.len() > fields;
+        let moved_labels: Vec<String> =
+            record.metadata.iter().skip(fields).map(|(name, _)| name.as_str().to_owned()).collect();
         let repair = fit(&mut record.line, &mut record.metadata);
         FittedRecord {
             labels,
             record,
             is_truncated: is_truncated || repair == Some(RecordRepair::Truncated),
-            is_reshaped: has_moved_labels || repair == Some(RecordRepair::FieldsMoved),
+            is_reshaped: !moved_labels.is_empty() || repair == Some(RecordRepair::FieldsMoved),
+            moved_labels,
         }
     }
 
@@ -112,7 +118,7 @@ impl BatchBuilder {
     }
 
     pub(super) fn push(&mut self, fitted: &FittedRecord) {
-        let FittedRecord { labels, record, is_truncated, is_reshaped } = fitted;
+        let FittedRecord { labels, record, is_truncated, is_reshaped, moved_labels } = fitted;
         self.bytes += self.cost(fitted);
         let encoder = || PushStreamEncoder::new(selector(labels.iter()));
         let metadata = record.metadata.iter().map(|(name, value)| (name.as_str(), value.as_str()));
@@ -125,6 +131,7 @@ impl BatchBuilder {
         self.batch.records += 1;
         self.batch.truncated += u64::from(*is_truncated);
         self.batch.reshaped += u64::from(*is_reshaped);
+        self.batch.moved_labels.extend(moved_labels.iter().cloned());
         self.batch.is_current |= record.timestamp > now() - CURRENT_WITHIN;
     }
 

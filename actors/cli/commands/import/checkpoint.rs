@@ -3,7 +3,7 @@
 //! The file has one line of JSON, followed by the body of the pending batch. It is replaced atomically and synced, so the batch and the
 //! cursor after it always belong together.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write as _};
@@ -21,6 +21,8 @@ use super::reader::Cursor;
 
 /// Only the owner may read a checkpoint, because it holds records.
 const MODE: u32 = 0o600;
+/// The number of names of moved labels to keep. The checkpoint is rewritten for every batch, so it must stay small.
+pub(super) const MOVED_LABELS_MAX: usize = 30;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ImportState {
@@ -37,6 +39,12 @@ pub(super) struct ImportState {
     /// The totals without the pending batch, by day number. Days without records are left out.
     pub(super) days: BTreeMap<i64, DayTotals>,
     pub(super) reshaped: u64,
+    /// The names of labels that became fields.
+    #[serde(default)]
+    pub(super) moved_labels: BTreeSet<String>,
+    /// The number of records in the target that `--append` let the import start over. It may have stored them a second time.
+    #[serde(default)]
+    pub(super) preexisting: u64,
     /// The target's explanation for each kind of rejection.
     pub(super) rejections: BTreeMap<String, String>,
 }
@@ -60,8 +68,21 @@ pub(super) struct DayTotals {
 
 impl ImportState {
     pub(super) fn new(range: TimeRange, id: u64) -> Self {
-        let (cursor, (days, rejections)) = (Cursor { time: range.start, done: Vec::new() }, Default::default());
-        Self { id, batches: 0, range, cursor, pending: None, is_read: false, days, reshaped: 0, rejections }
+        let (cursor, (days, moved_labels, rejections)) =
+            (Cursor { time: range.start, done: Vec::new() }, Default::default());
+        Self {
+            id,
+            batches: 0,
+            range,
+            cursor,
+            pending: None,
+            is_read: false,
+            days,
+            reshaped: 0,
+            moved_labels,
+            preexisting: 0,
+            rejections,
+        }
     }
 
     pub(super) fn stored(&self) -> u64 {
@@ -76,6 +97,8 @@ impl ImportState {
         totals.rejected += rejected;
         totals.truncated += batch.truncated;
         self.reshaped += batch.reshaped;
+        self.moved_labels.extend(batch.moved_labels);
+        self.moved_labels = std::mem::take(&mut self.moved_labels).into_iter().take(MOVED_LABELS_MAX).collect();
         self.batches += 1;
     }
 }

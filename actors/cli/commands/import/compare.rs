@@ -2,8 +2,8 @@
 
 use anyhow::{Context as _, Result};
 
-use super::checkpoint::{DayTotals, ImportState};
-use super::source::Source;
+use super::checkpoint::{DayTotals, ImportState, MOVED_LABELS_MAX};
+use super::source::{Source, excerpt};
 use super::target::Target;
 use crate::commands::backup::ProgressReporter;
 use crate::commands::table::{ColumnAlignment, Table};
@@ -12,8 +12,11 @@ use crate::commands::{TextStyle, pluralize};
 const NUMBER_COLUMNS: [&str; 6] = ["SOURCE", "TARGET", "DIFFERENCE", "SENT", "REJECTED", "TRUNCATED"];
 
 const LEGEND: &str = "SENT is the number of records that were read and sent, and TARGET leaves out those that were there before the import. If
-SENT differs from SOURCE, the source has changed since that day was read. If TARGET differs from SENT without the rejected
-records, retention, a delete request or another writer has changed the target.";
+SENT differs from SOURCE, the source has changed since that day was read, its search and its count disagree, or documents
+have several values in the time field. If TARGET differs from SENT without the rejected records, retention, a delete request or
+another writer has changed the target.
+Running this command again only repeats the comparison. To repair a day, delete its imported records, and import it with its own
+--from and --to and a new --state directory.";
 
 /// Prints the result of an import, with a table of the days that are not complete. Returns true if all are.
 pub(super) async fn report(state: &ImportState, source: &Source, target: &Target) -> Result<bool> {
@@ -38,12 +41,26 @@ pub(super) async fn report(state: &ImportState, source: &Source, target: &Target
     }
     bar.end();
     let untimed = source.count_untimed().await?;
-    if state.reshaped > 0 {
-        let records = pluralize(state.reshaped, "records");
-        eprintln!("note: to fit the limits, labels became fields or fields were moved into the line in {records}");
+    note_reshaped(state);
+    if state.preexisting > 0 {
+        let records = pluralize(state.preexisting, "records");
+        eprintln!(
+            "warning: the target already had {records} in the range; any that the source has too are now stored twice"
+        );
     }
     if incomplete == 0 && untimed == 0 {
-        say!("imported {}; the counts match on {}", pluralize(total, "records"), pluralize(days, "days"))?;
+        let (records, days, range) = (pluralize(total, "records"), pluralize(days, "days"), state.range);
+        if total == 0 {
+            say!("imported {records}")?;
+            eprintln!(
+                "warning: the source has no matching records {range}; check the range, the selection and the source's tenant"
+            );
+        } else if state.preexisting > 0 {
+            let earlier = pluralize(state.preexisting, "earlier records");
+            say!("imported {records}; apart from {earlier} in the target, the counts match on {days}, {range}")?;
+        } else {
+            say!("imported {records}; the counts match on {days}, {range}")?;
+        }
         return Ok(true);
     }
     // A closed pipe must not turn the failure into a success.
@@ -57,4 +74,16 @@ pub(super) async fn report(state: &ImportState, source: &Source, target: &Target
         eprintln!("error: left out {documents} without the time field; import them with another --time-field");
     }
     Ok(false)
+}
+
+fn note_reshaped(state: &ImportState) {
+    if state.reshaped > 0 {
+        let records = pluralize(state.reshaped, "records");
+        eprintln!("note: labels became fields or fields were moved into the line in {records}");
+    }
+    if !state.moved_labels.is_empty() {
+        let names = excerpt(&state.moved_labels.iter().map(String::as_str).collect::<Vec<_>>().join(", "));
+        let more = if state.moved_labels.len() < MOVED_LABELS_MAX { "" } else { ", and possibly more" };
+        eprintln!("note: these labels exceeded a limit or were replaced by --label: {names}{more}");
+    }
 }

@@ -1,5 +1,7 @@
 //! Time ranges and their division into UTC days.
 
+use std::fmt;
+
 use millpond_actors::timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -30,5 +32,11 @@ impl TimeRange {
 
     pub(super) fn days(self) -> impl Iterator<Item = Self> {
         (self.day()..=(self.end - 1) / DAY).map(move |day| self.within_day(day))
+    }
+}
+
+impl fmt::Display for TimeRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "from {} to {}", timestamp::format(self.start), timestamp::format(self.end))
     }
 }

@@ -6,6 +6,7 @@
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
+use regex::bytes::Regex;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -13,6 +14,7 @@ use serde_json::{Value, json};
 use super::args::ElasticsearchArgs;
 use super::days::TimeRange;
 use super::document::{Hit, MILLISECOND};
+use super::indices::ensure_searchable;
 use super::source::{Page, excerpt, rejection};
 use crate::commands::percent_encode;
 use crate::commands::retry::RetryingClient;
@@ -102,6 +104,7 @@ impl Elasticsearch {
         if !response.status.is_success() {
             return Err(rejection(&path, &response));
         }
+        ensure_searchable(&client, &index).await?;
         let capabilities: Value = parse(&response.body)?;
         let Some(types) = capabilities["fields"][field].as_object() else {
             bail!("no index that matches `{}` has the field `{field}`; check --index and --time-field", args.index);
@@ -186,6 +189,11 @@ impl Elasticsearch {
             return Ok(Err(format!("the search context is gone: {}", excerpt(&response.text()))));
         }
         if !response.status.is_success() {
+            ensure!(
+                !response.text().contains("index.max_result_window"),
+                "--page-size {} exceeds the setting index.max_result_window of an index; resume with a smaller one",
+                self.page_size
+            );
             return Err(rejection(path, &response));
         }
         match parse::<Completeness>(&response.body)?.problem() {
@@ -246,5 +254,22 @@ async fn supports_point_in_time(client: &RetryingClient) -> Result<bool> {
 }
 
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
-    serde_json::from_slice(body).context("the response is not that of Elasticsearch's API")
+    if let Ok(parsed) = serde_json::from_slice(body) {
+        return Ok(parsed);
+    }
+    // The server accepts comments in a document, and returns them in `_source`. Strings are matched so that their text stays.
+    let string_or_comment = Regex::new(r#"(?s-u)("(?:[^"\\]|\\.)*")|/\*.*?\*/|//[^\r\n]*"#)?;
+    serde_json::from_slice(&string_or_comment.replace_all(body, b"$1"))
+        .context("the response is not that of Elasticsearch's API")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn comments_are_dropped_outside_strings() {
+        let body = b"{\"a\": /* \" */ \"\\\"/* b */\", // c\n \"url\": \"http://d\"}";
+        assert_eq!(parse::<Value>(body).unwrap(), json!({"a": "\"/* b */", "url": "http://d"}));
+    }
 }

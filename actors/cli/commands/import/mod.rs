@@ -11,6 +11,7 @@ mod compare;
 mod days;
 mod document;
 mod elasticsearch;
+mod indices;
 mod logql;
 mod loki;
 mod reader;
@@ -46,6 +47,10 @@ const KEY_DOUBTFUL_AFTER: Duration = Duration::from_secs(3600);
 const KEY_EXPIRED_AFTER: Duration = KEY_TTL.saturating_sub(Duration::from_secs(3600));
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
+    copy_and_compare(&args).await.map_err(|error| args.common().redact(error))
+}
+
+async fn copy_and_compare(args: &Args) -> Result<ExitCode> {
     let common = args.common();
     let target = Target::connect(common, &args.selector()).await?;
     let dir = common.state.clone().unwrap_or_else(|| state_dir().join("imports"));
@@ -54,9 +59,15 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let state = match file.load()? {
         Some(state) => {
             eprintln!("resuming after {} from {file}", pluralize(state.stored(), "records"));
+            eprintln!("importing {}", state.range);
+            if let Some(range) = common.range().ok().filter(|range| *range != state.range) {
+                eprintln!(
+                    "note: that is the range of the first run; with a new --state, these arguments would import {range}"
+                );
+            }
             state
         }
-        None => begin(common, &target).await?,
+        None => begin(args, &source, &target).await?,
     };
     let mut import = Import { args: common, target, file, state };
     if !import.state.is_read {
@@ -69,23 +80,35 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 }
 
 /// Fixes the range of a new import, and counts the records that the target already has in it.
-async fn begin(args: &CommonArgs, target: &Target) -> Result<ImportState> {
-    let range = args.range()?;
+async fn begin(args: &Args, source: &Source, target: &Target) -> Result<ImportState> {
+    let (range, unlabeled) = (args.common().range()?, args.unlabeled_selector());
+    // Excluding them makes another import, which the records of this one would block.
+    let untimed = source.count_untimed().await?;
+    ensure!(
+        untimed == 0,
+        "the source has {} without the time field, so nothing was imported. Choose another --time-field, or exclude them with \
+         --query '_exists_:FIELD'",
+        pluralize(untimed, "documents")
+    );
     let mut state = ImportState::new(range, RandomState::new().hash_one(now()));
     for day in range.days() {
         let before = target.count(day).await?;
+        let alike = if unlabeled == target.selector { before } else { target.count_matching(&unlabeled, day).await? };
+        let (found, selector) = if alike > before { (alike, &unlabeled) } else { (before, &target.selector) };
         ensure!(
-            before == 0 || args.append,
-            "the target already has {} that match {} on {}, and an import could store them a second time. To resume an earlier \
-             import, use its arguments and its --state. Otherwise choose another range or --tenant, or pass --append",
-            pluralize(before, "records"),
-            target.selector,
+            found == 0 || args.common().append,
+            "the target already has {} matching {selector} on {}, and an import could store them a second time.\n\
+             If they are from an interrupted import, resume it with its arguments and its --state. Its checkpoint is not valid for \
+             another cluster, such as a restored one: there, delete the records of the last day that it reached, and import from that \
+             day on.\nIf they are not in this source, pass --append",
+            pluralize(found, "records"),
             day.date()
         );
+        state.preexisting += found;
         state.days.insert(day.day(), DayTotals { before, ..DayTotals::default() });
     }
     state.days.retain(|_, totals| totals.before > 0);
-    eprintln!("importing from {} to {}", timestamp::format(range.start), timestamp::format(range.end));
+    eprintln!("importing {range}");
     Ok(state)
 }
 

@@ -76,7 +76,11 @@ impl Target {
     }
 
     pub(super) async fn count(&self, range: TimeRange) -> Result<u64> {
-        logql::count(&self.counter, &self.selector, range).await.context("counting the target's records")
+        self.count_matching(&self.selector, range).await
+    }
+
+    pub(super) async fn count_matching(&self, selector: &str, range: TimeRange) -> Result<u64> {
+        logql::count(&self.counter, selector, range).await.context("counting the target's records")
     }
 
     /// Stores a batch on a majority of replicas. Fails unless each record is either stored or rejected for good.
