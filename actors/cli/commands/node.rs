@@ -12,7 +12,9 @@ use super::admin::{
     ClusterChangeProgress, cluster, describe_move, fit_columns, member, post, print_result, table, wait,
 };
 use super::screen::OutputTerminal;
-use super::{CredentialsArgs, NodesArgs, default_nodes, fetch, fetch_json, node_argument, node_check, shrink};
+use super::{
+    CredentialsArgs, NodesArgs, default_nodes, fetch, fetch_json, node_argument, node_check, pluralize, shrink,
+};
 
 /// Timeout for a new member to catch up with the cluster metadata.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -41,7 +43,7 @@ enum Command {
     /// Add a running node that is not yet a member of any cluster
     Add(JoinArgs),
     /// Readmit a member that has lost its data directory
-    Replace(JoinArgs),
+    Replace(ReplaceArgs),
     Drain(DrainArgs),
     /// Cancel a drain, so that the node can hold replicas again
     #[command(after_help = "Example:\n  millpond node undrain 2")]
@@ -80,6 +82,7 @@ struct NodeListArgs {
 
 Both commands fetch the identity of the new node and register it with the cluster. Use `add` for a node ID that has never been
 used. Use `replace` for a member that has restarted with an empty data directory: its old replicas are discarded and rebuilt.
+With a replication factor of 1 they cannot be rebuilt, so `replace` refuses a node that has any.
 
 In a secured cluster, a token or a certificate with the `operate` role is sufficient."#)]
 struct JoinArgs {
@@ -97,6 +100,15 @@ struct JoinArgs {
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
+}
+
+#[derive(ClapArgs, Debug)]
+struct ReplaceArgs {
+    #[command(flatten)]
+    join: JoinArgs,
+    /// Proceed even if the old data directory has the only copy of some shards, which then stay unavailable for good
+    #[arg(long)]
+    accept_data_loss: bool,
 }
 
 /// Move all replicas off a node
@@ -253,12 +265,35 @@ async fn add(args: &JoinArgs) -> Result<()> {
     finish_join(args, &applicant, "was added to the cluster").await
 }
 
-async fn replace(args: &JoinArgs) -> Result<()> {
+async fn replace(ReplaceArgs { join: args, accept_data_loss }: &ReplaceArgs) -> Result<()> {
     let (applicant, target) = args.identify().await?;
     let JoinCandidate { node, store: data_dir, .. } = &applicant;
-    member(&target, node.0)?;
+    let message = replacement_outcome(&target, &applicant, *accept_data_loss)?;
     post(&args.cluster(), &format!("/api/v1/nodes/{node}/replace"), &json!({ "store": data_dir })).await?;
-    finish_join(args, &applicant, "rejoined the cluster with a new data directory").await
+    finish_join(args, &applicant, &message).await
+}
+
+/// Says what a replacement does to the node. Fails if it gives up the only copy of a shard, unless that is accepted.
+fn replacement_outcome(cluster: &ClusterReport, applicant: &JoinCandidate, accept_data_loss: bool) -> Result<String> {
+    const REJOINED: &str = "rejoined the cluster with a new data directory";
+    let member = member(cluster, applicant.node.0)?;
+    // If the directory is already on record, the command is being retried, and the node's replicas are in that directory.
+    let discarded = if member.store == applicant.store { 0 } else { member.replicas };
+    if cluster.copies > 1 || discarded + member.lost == 0 {
+        return Ok(REJOINED.to_owned());
+    }
+    let shards = pluralize((discarded + member.lost) as u64, "shards");
+    let (node, restore) = (member.node, "restore a backup into a new cluster");
+    ensure!(
+        accept_data_loss || discarded > 0,
+        "node {node} has already been replaced, and the only copy of {shards} is lost: {restore}"
+    );
+    ensure!(
+        accept_data_loss,
+        "the old data directory of node {node} has the only copy of {shards}, because the replication factor is 1: start the \
+         node with that directory, or {restore}. --accept-data-loss readmits the node, but makes the loss permanent"
+    );
+    Ok(format!("{REJOINED}; the only copy of {shards} is lost"))
 }
 
 /// Fails if the node belongs to another cluster. If it already belongs to this one, the command is being retried.
@@ -478,6 +513,22 @@ mod tests {
         let replaced = MemberReport { store: "1".repeat(32), ..test_member(4, 0) };
         assert!(waits(join_status(&node, &test_cluster(vec![replaced])), "old data directory"));
         assert_eq!(join_status(&node, &known), ClusterChangeProgress::Done("node 4 has caught up".to_owned()));
+    }
+
+    #[test]
+    fn a_replacement_gives_up_the_only_copy_of_a_shard_only_if_the_loss_is_accepted() {
+        let outcome = |copies, member, accepted| {
+            let cluster = ClusterReport { copies, ..test_cluster(vec![member]) };
+            replacement_outcome(&cluster, &new_node().join_candidate(), accepted).map_err(|error| error.to_string())
+        };
+        let wiped = |replicas| MemberReport { store: "1".repeat(32), ..test_member(4, replicas) };
+        assert!(outcome(1, wiped(2), false).unwrap_err().contains("--accept-data-loss"));
+        assert!(outcome(1, wiped(2), true).unwrap().ends_with("the only copy of 2 shards is lost"));
+        let replaced = MemberReport { lost: 2, ..test_member(4, 0) };
+        assert!(outcome(1, replaced, false).unwrap_err().contains("already been replaced"));
+        for (copies, member) in [(3, wiped(2)), (1, wiped(0)), (1, test_member(4, 2))] {
+            assert!(outcome(copies, member, false).unwrap().ends_with("a new data directory"));
+        }
     }
 
     #[test]

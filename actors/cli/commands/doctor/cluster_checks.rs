@@ -16,7 +16,7 @@ pub(super) fn check(seen: &Observations) -> Vec<Finding> {
         let clock = member.clock_skew_warning().map(|problem| {
             Check::Clock.warning(problem).fix("The node needs no restart for that.", "OPERATIONS.md#clock-skew")
         });
-        let findings = [reachability(seen, member), membership(member), clock];
+        let findings = [reachability(seen, member), membership(seen, member), clock];
         findings.into_iter().flatten().map(|finding| finding.on(member.node))
     });
     let of_cluster = [replication(seen), redundancy(seen), upgrade(seen), backups(seen)];
@@ -59,8 +59,19 @@ fn reachability(seen: &Observations, member: &MemberReport) -> Option<Finding> {
     }
 }
 
-fn membership(member: &MemberReport) -> Option<Finding> {
+fn membership(seen: &Observations, member: &MemberReport) -> Option<Finding> {
     let node = member.node;
+    let missing = member.lost + if member.new_store.is_some() { member.replicas } else { 0 };
+    if seen.cluster.copies == 1 && missing > 0 {
+        let problem =
+            format!("it has lost its data directory, with the only copy of {}", pluralize(missing as u64, "shards"));
+        let action = if member.lost > 0 {
+            "The cluster cannot rebuild them. Restore a backup into a new cluster."
+        } else {
+            "Start the node with that directory. If it is gone, restore a backup into a new cluster."
+        };
+        return Some(Check::Membership.error(problem).fix(action, "OPERATIONS.md#loss-of-the-only-copy"));
+    }
     if member.new_store.is_some() {
         let url = member.url.as_deref().unwrap_or("URL");
         return Some(

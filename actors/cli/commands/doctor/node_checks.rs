@@ -29,10 +29,14 @@ pub(super) fn check(node: &NodeObservations, now: i64) -> Vec<Finding> {
 fn readiness(node: &NodeObservations) -> Option<Finding> {
     let reason = node.status.reason.as_ref()?;
     if let Some(shards) = node.count("millpond_leaderless_shards").filter(|_| node.view.cluster.is_some()) {
-        return Some(Check::Leaders.error(format!("no leader is known for {}", pluralize(shards, "shards"))).fix(
-            "Start the nodes that are down. If all of them run, use `millpond shard split-brain-check`.",
-            "OPERATIONS.md#shard-without-a-leader",
-        ));
+        let problem = Check::Leaders.error(format!("no leader is known for {}", pluralize(shards, "shards")));
+        let has_lost_data = node.view.nodes.iter().any(|member| member.lost > 0 || member.new_store.is_some());
+        let action = if node.view.copies == 1 && has_lost_data {
+            "A shard has no leader without its only copy: see the `membership` error."
+        } else {
+            "Start the nodes that are down. If all of them run, use `millpond shard split-brain-check`."
+        };
+        return Some(problem.fix(action, "OPERATIONS.md#shard-without-a-leader"));
     }
     Some(Check::Readiness.error(format!("not ready: {reason}")).fix(
         "Wait if the node has just started. Otherwise look up the reason in the table of symptoms.",
@@ -149,10 +153,15 @@ fn ingest(node: &NodeObservations) -> impl Iterator<Item = Finding> {
     })
 }
 
+/// The reasons with which actors exit when replicas move or catch up.
+const PLANNED_EXITS: [&str; 2] = ["its replica was removed from this node", "restarting from a fetched snapshot"];
+
 fn restarts(node: &NodeObservations) -> Option<Finding> {
     let is_down = |actor: &&ActorReport| actor.state == ActorState::Down;
     let is_recent = |actor: &&ActorReport| {
-        actor.restarts > 0 && actor.state != ActorState::Stopped && actor.seconds < RECENT.as_secs_f64()
+        // An actor without a reason stopped with its supervisor, which has the reason.
+        let has_failed = actor.last_reason.as_deref().is_some_and(|reason| !PLANNED_EXITS.contains(&reason));
+        has_failed && actor.restarts > 0 && actor.state != ActorState::Stopped && actor.seconds < RECENT.as_secs_f64()
     };
     let describe = |what: &str, mut actors: Vec<&ActorReport>| {
         actors.sort_by_key(|actor| actor.restarts);

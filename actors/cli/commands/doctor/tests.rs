@@ -60,10 +60,10 @@ fn tier(seen: &mut Observations) -> &mut TierReport {
     node(seen).status.storage.as_mut().unwrap().tier.insert(tier)
 }
 
-fn restarted(seen: &mut Observations, state: ActorState, seconds: f64) {
+fn restarted(seen: &mut Observations, state: ActorState, seconds: f64, reason: Option<&str>) {
     let actor = serde_json::json!({
         "name": "placer", "kind": "placer", "state": state, "since": "", "seconds": seconds, "restarts": 1, "mailbox": 0,
-        "handled": 0, "details": {}, "children": [],
+        "handled": 0, "details": {}, "children": [], "last_reason": reason,
     });
     node(seen).actors.push(serde_json::from_value::<ActorReport>(actor).unwrap());
 }
@@ -131,9 +131,12 @@ fn each_fault_gives_one_finding_that_links_to_a_section_of_the_manual() {
         ("error deletes", |seen| node(seen).status.storage.as_mut().unwrap().deletes.overdue = 1),
         ("warning ingest", |seen| refused(seen, 10)),
         ("", |seen| refused(seen, 4_000)),
-        ("warning restarts", |seen| restarted(seen, ActorState::Running, 10.0)),
-        ("", |seen| restarted(seen, ActorState::Running, 4_000.0)),
-        ("error restarts", |seen| restarted(seen, ActorState::Down, 4_000.0)),
+        ("warning restarts", |seen| restarted(seen, ActorState::Running, 10.0, Some("boom"))),
+        ("", |seen| restarted(seen, ActorState::Running, 10.0, None)),
+        ("", |seen| restarted(seen, ActorState::Running, 10.0, Some("its replica was removed from this node"))),
+        ("", |seen| restarted(seen, ActorState::Running, 10.0, Some("restarting from a fetched snapshot"))),
+        ("", |seen| restarted(seen, ActorState::Running, 4_000.0, Some("boom"))),
+        ("error restarts", |seen| restarted(seen, ActorState::Down, 4_000.0, Some("boom"))),
         ("warning open-files", |seen| set_metrics(seen, "process_max_fds 1024")),
         ("warning open-files", |seen| set_metrics(seen, "process_open_fds 60000")),
     ];
@@ -145,6 +148,18 @@ fn each_fault_gives_one_finding_that_links_to_a_section_of_the_manual() {
             findings.iter().map(|found| format!("{} {}", found.severity.as_str(), found.check)).collect();
         assert_eq!(found.join(", "), *expected, "case {number}: {findings:#?}");
         assert!(findings.iter().all(|finding| has_section(&finding.docs)), "{findings:#?}");
+    }
+}
+
+#[test]
+fn the_loss_of_an_only_copy_is_not_answered_with_a_replacement() {
+    let mut seen = healthy();
+    seen.cluster.copies = 1;
+    for (new_store, lost) in [(Some(String::new()), 0), (None, 2)] {
+        (seen.cluster.nodes[2].new_store, seen.cluster.nodes[2].lost) = (new_store, lost);
+        let findings = diagnose(&seen, &[Check::Redundancy]).findings;
+        let [finding] = findings.as_slice() else { panic!("{findings:#?}") };
+        assert!(finding.docs.ends_with("#loss-of-the-only-copy") && has_section(&finding.docs), "{finding:#?}");
     }
 }
 
