@@ -348,7 +348,7 @@ async fn read_body(mut response: reqwest::Response) -> Result<Vec<u8>, String> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use aws_lc_rs::rand::SystemRandom;
     use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
     use base64::Engine as _;
@@ -362,7 +362,7 @@ mod tests {
     const NOW: i64 = 1_800_000_000;
 
     /// Generates a signing key and its public JWK.
-    fn key(id: &str) -> (EncodingKey, Jwk) {
+    pub(crate) fn key(id: &str) -> (EncodingKey, Jwk) {
         let document = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &SystemRandom::new()).unwrap();
         let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, document.as_ref()).unwrap();
         let key = EncodingKey::from_ec_der(document.as_ref());
@@ -373,7 +373,7 @@ mod tests {
         (key, serde_json::from_value(jwk).unwrap())
     }
 
-    fn signed(key: &EncodingKey, id: &str, claims: &Value) -> String {
+    pub(crate) fn signed(key: &EncodingKey, id: &str, claims: &Value) -> String {
         encode(&Header { kid: Some(id.to_owned()), ..Header::new(Algorithm::ES256) }, claims, key).unwrap()
     }
 

@@ -13,6 +13,7 @@ use tokio::time::{interval, timeout};
 
 use super::paths::{audited_path, canonical, rewrite};
 use crate::boot::boot;
+use crate::issuers::tests::{key, signed};
 use crate::listeners::http::auth::{ConnectionInfo, DATADOG_KEY_HEADER};
 use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes};
 
@@ -134,5 +135,40 @@ async fn a_change_is_audited_even_if_its_client_disconnects() {
         }
     };
     timeout(Duration::from_secs(60), audited).await.unwrap();
+    node.stop("the test is over").await;
+}
+
+#[tokio::test]
+async fn a_reload_adds_an_issuer_and_ends_requests_whose_permissions_change() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut config, keys) = (config_in(&dir), dir.path().join("keys.json"));
+    config.node.authentication = true;
+    let node = boot(config.clone(), BuildVersions::default()).await.unwrap();
+    let reload = async |tenant: &str| {
+        let grants = format!("[{{ roles = ['delete'], tenants = ['{tenant}'] }}]");
+        let issuer = format!("issuer = 'https://a'\naudience = 'b'\nkeys = {keys:?}\ngrants = {grants}");
+        let mut config = config.clone();
+        config.cluster.issuers = vec![toml::from_str(&issuer).unwrap()];
+        node.reloader().set_source(move || Ok(config.clone()));
+        node.reloader().reload().await
+    };
+    assert!(reload("a").await.unwrap_err().contains("keys.json"));
+    let (private, public) = key("one");
+    std::fs::write(&keys, serde_json::json!({ "keys": [public] }).to_string()).unwrap();
+    assert_eq!(reload("a").await.unwrap().applied, ["issuers"]);
+
+    let claims = serde_json::json!({ "iss": "https://a", "aud": "b", "exp": 4_000_000_000_u64 });
+    let (token, connection) = (format!("Bearer {}", signed(&private, "one", &claims)), ConnectionInfo::default());
+    let send = |request: axum::http::request::Builder, body| {
+        node.http().serve(request.header("authorization", &token).body(body).unwrap(), &connection)
+    };
+    let accepted = async { while send(Request::get("/api/v1/whoami"), Body::empty()).await.status() != 200 {} };
+    timeout(Duration::from_secs(60), accepted).await.unwrap();
+    let delete = Request::post("/loki/api/v1/delete").header("content-type", "application/x-www-form-urlencoded");
+    let mut open = Box::pin(send(delete, Body::from_stream(stream::pending::<std::io::Result<Bytes>>())));
+    assert!((&mut open).now_or_never().is_none());
+    reload("other").await.unwrap();
+    let text = to_bytes(open.await.into_body(), usize::MAX).await.unwrap();
+    assert!(String::from_utf8_lossy(&text).contains("its permissions have changed"), "{text:?}");
     node.stop("the test is over").await;
 }
