@@ -17,10 +17,12 @@ use crate::supervision::AbortOnDrop;
 pub(super) fn body(body: Body, registration: QueryRegistration) -> Body {
     let progress = registration.progress().clone();
     let sending = Arc::new(Mutex::new(Sending { unsent: Some((body, registration)), waker: None }));
-    let shared = Arc::clone(&sending);
+    // The reference is weak, so that dropping the body frees its memory at once, before the aborted task is dropped.
+    let shared = Arc::downgrade(&sending);
     // A body is not polled while its client does not read, so a task of its own must free it.
     let watch = tokio::spawn(async move {
         progress.cancelled().await;
+        let Some(shared) = shared.upgrade() else { return };
         let Sending { unsent, waker } = std::mem::take(&mut *locked(&shared));
         drop(unsent);
         if let Some(waker) = waker {
