@@ -153,7 +153,7 @@ fn is_test(path: &Path) -> bool {
 
 /// Returns a file's source without comments and without its trailing test module.
 fn code_of(path: &Path) -> String {
-    let text = fs::read_to_string(path).unwrap();
+    let text = fs::read_to_string(path).unwrap().replace("pub(crate) mod tests {", "mod tests {");
     let text = text.split("\n#[cfg(test)]\nmod tests {").next().unwrap_or(&text).to_owned();
     text.lines().map(|line| line.split("//").next().unwrap_or("")).collect::<Vec<_>>().join("\n")
 }
