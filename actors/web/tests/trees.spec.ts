@@ -42,7 +42,12 @@ test("the tree supports keyboard navigation, and has no crash button without fau
   await page.goto(`${nodes.url()}/?view=trees`);
   await expect(cell(page, "shards", 2)).toContainText("running");
   await page.getByRole("treegrid").focus();
-  for (const key of ["End", "ArrowRight", "ArrowDown", "ArrowRight", "ArrowDown", "ArrowRight", "ArrowRight", "Enter"])
+  await page.keyboard.press("End");
+  await expect(page.getByRole("rowheader").last()).toBeFocused();
+  // Each service adds a row, so the distance to the shards is not fixed.
+  const below = await row(page, "shards").locator("~ [role=row]").count();
+  for (let step = 0; step < below; step++) await page.keyboard.press("ArrowUp");
+  for (const key of ["ArrowRight", "ArrowDown", "ArrowRight", "ArrowDown", "ArrowRight", "ArrowRight", "Enter"])
     await page.keyboard.press(key);
   await expect(region(page, "Actor")).toContainText("shard-0/bundler on node-2");
   await expect(button(page, "Crash…")).toHaveCount(0);
