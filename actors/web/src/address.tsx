@@ -20,7 +20,9 @@ type Key =
   | "by"
   | "fn"
   | "of"
-  | "selection";
+  | "selection"
+  | "rule"
+  | "since";
 /** The URL's query parameters. An empty value removes its key. */
 export type Address = Partial<Record<Key, string>>;
 

@@ -37,7 +37,9 @@ async function send(path: string, init: RequestInit & { tenant?: string }, mayRe
   throw new ApiError(response.status, why);
 }
 
-const request = async <T>(path: string, init: RequestInit): Promise<T> => (await send(path, init)).json();
+/** `tenant` overrides the tenant in the URL. */
+export const request = async <T>(path: string, init: RequestInit & { tenant?: string }): Promise<T> =>
+  (await send(path, init)).json();
 
 export const get = <T>(path: string): Promise<T> => request(path, {});
 
@@ -47,7 +49,7 @@ export const post = <T>(path: string, body: object = {}): Promise<T> =>
 /** Undefined parameters are omitted. */
 export type Parameters = Record<string, string | number | bigint | undefined>;
 
-const form = (parameters: Parameters) =>
+export const form = (parameters: Parameters): URLSearchParams =>
   new URLSearchParams(
     Object.entries(parameters).flatMap(([name, value]) => (value === undefined ? [] : [[name, String(value)]])),
   );

@@ -2,6 +2,7 @@
 
 import { useEffect, useLayoutEffect } from "preact/hooks";
 import { address, go, href, Link, replace } from "./address";
+import { Alerts } from "./alerts/alerts";
 import { credentials } from "./api";
 import { Cluster } from "./cluster/cluster";
 import { LiveView } from "./live/view";
@@ -21,10 +22,11 @@ const VIEWS = [
   { view: "trees", title: "Trees", role: "operate", render: () => <LiveView view={Trees} /> },
   { view: "cluster", title: "Cluster", role: "operate", render: () => <LiveView view={Cluster} /> },
   { view: "search", title: "Search", role: "read", render: () => <Search /> },
+  { view: "alerts", title: "Alerts", role: "read", render: () => <Alerts /> },
 ] as const;
 
 const KEYS = [
-  ["1 2 3", "switch to trees, cluster or search"],
+  ["1 2 3 4", "switch to trees, cluster, search or alerts"],
   ["/", "focus the filter or the query"],
   ["Arrows", "move within a tree, grid, line list or chart"],
   ["Right, Left", "expand or collapse a tree row"],
@@ -47,7 +49,7 @@ function showKeys(): void {
   show("Keyboard shortcuts", () => <dl class="facts">{rows}</dl>);
 }
 
-const to = (view: string) => ({ view, filter: "", only: "" });
+const to = (view: string) => ({ view, filter: "", only: "", rule: "", since: "" });
 
 export function App() {
   const { principal } = useStore(session);

@@ -6,7 +6,7 @@ import { credentials, get, messageOf } from "./api";
 import { completeSignIn, type Login, type Provider, refresh } from "./oidc";
 import { Store } from "./store";
 
-export type Role = "write" | "read" | "operate" | "delete" | "admin";
+export type Role = "write" | "read" | "operate" | "delete" | "rules" | "admin";
 
 export interface Principal {
   name: string;
@@ -29,7 +29,9 @@ let login: Login | null = null;
 export const session = new Store<Session>({ providers: [] });
 
 export const hasRole = (role: Role): boolean =>
-  session.value.principal?.roles.some((has) => has === role || has === "admin") ?? false;
+  session.value.principal?.roles.some(
+    (has) => has === role || has === "admin" || (has === "rules" && role === "read"),
+  ) ?? false;
 
 function storeLogin(next: Login | null): void {
   login = next;

@@ -1,6 +1,7 @@
 // The tabs that choose how a result is shown, and the actions on the whole result.
 
 import { address, type Address, href, Link } from "../address";
+import { AlertButton } from "../alerts/create";
 import { menu } from "../ui/dialog";
 import { copy } from "../ui/notice";
 import { command } from "./command";
@@ -51,6 +52,7 @@ export function Toolbar({ search }: { search: SearchRequest }) {
         {!metric && tab("tail", "Live tail", { tail: "1" })}
       </div>
       <div class="buttons">
+        <AlertButton search={search} />
         <ShareButton search={search} />
         {!metric && <ExportButton search={search} />}
       </div>
