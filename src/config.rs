@@ -7,6 +7,7 @@
 //! This module does no I/O. The caller passes in the text of each file and its name.
 
 mod access;
+mod alerts;
 mod environment;
 mod listeners;
 mod origin;
@@ -30,6 +31,7 @@ use crate::id::NodeId;
 use crate::limits;
 
 pub use access::{CertificateGrant, ClaimGrant, ClaimValue, JwtAlgorithm, JwtIssuer};
+pub use alerts::{AlertSettings, ReceiverSettings, ReceiverUrl};
 pub use environment::{CLUSTER_VARIABLE_PREFIX, NODE_VARIABLE_PREFIX, SettingVariable};
 pub use listeners::{ListenerConfig, ListenerProtocol};
 pub use origin::{Host, HostHeader, WebOrigin};
@@ -93,7 +95,7 @@ pub enum ConfigError {
         "{file}: this node's address in the cluster file, `{address}`, is a host name: set `{key}` to the address to bind"
     )]
     BindMissing { file: String, key: &'static str, address: String },
-    /// An invalid JWT issuer, permission grant, listener or StatefulSet.
+    /// An invalid JWT issuer, permission grant, listener, receiver or StatefulSet.
     #[error("{file}: {why}")]
     Access { file: String, why: String },
     #[error("{file}: set both `tls.clients_certificate` and `tls.clients_key`, or neither")]
@@ -192,6 +194,8 @@ pub struct ClusterConfigFile {
     tier: Option<TierSettings>,
     #[serde(default)]
     deletes: DeleteSettings,
+    #[serde(default)]
+    alerts: AlertSettings,
     #[serde(default)]
     issuers: Vec<JwtIssuer>,
     #[serde(default)]
@@ -324,6 +328,7 @@ pub struct ClusterSettings {
     /// The object store for old segments. If `None`, no more segments move there.
     pub tier: Option<TierSettings>,
     pub deletes: DeleteSettings,
+    pub alerts: AlertSettings,
     /// The accepted JWT issuers and the permissions that their tokens grant.
     pub issuers: Vec<JwtIssuer>,
     /// The permissions granted to TLS client certificates.
@@ -474,6 +479,7 @@ impl ClusterConfigFile {
             issuer.keys = issuer.keys.take().map(&map_path);
             issuer.client_secret_file = issuer.client_secret_file.take().map(&map_path);
         }
+        self.alerts = self.alerts.with_paths(map_path);
         self
     }
 
@@ -520,6 +526,7 @@ impl ClusterConfigFile {
             backup: self.backup.map(|backup| backup.resolve(file)).transpose()?,
             tier: self.tier.map(|tier| tier.checked(file)).transpose()?,
             deletes: self.deletes.checked(file)?,
+            alerts: self.alerts.checked(file)?,
             issuers: self.issuers,
             certificates: self.certificates,
         })
@@ -548,7 +555,7 @@ fn check_unique(file: &str, what: &'static str, values: impl Iterator<Item = Str
 }
 
 impl ClusterSettings {
-    /// Returns a hash of each setting except `issuers`, `certificates`, `streams_per_tenant`, `tier` and `deletes`. The hash is stable
+    /// Returns a hash of each setting except `issuers`, `certificates`, `streams_per_tenant`, `tier`, `deletes` and `alerts`. The hash is stable
     /// across hosts and versions: XXH3-64 of `key=value`, with the cookie escaped and the nodes ordered by id. Nodes with different hashes do not connect.
     ///
     /// Settings that describe the initial cluster, or that only the leader uses, must match only until the cluster is formed. After that,
@@ -630,6 +637,7 @@ impl ClusterSettings {
             backup: None,
             tier: None,
             deletes: DeleteSettings::default(),
+            alerts: AlertSettings::default(),
             issuers: Vec::new(),
             certificates: Vec::new(),
         }

@@ -12,7 +12,7 @@
 //! 4. [`link`], [`entry`] and [`consensus`]: peer connections and Raft.
 //! 5. [`shard`], [`block`] and [`storage`]: the shard state machine and its files. [`compaction`] plans compaction, [`retention`]
 //!    expires segments, and [`transfer`] copies them to a new replica.
-//! 6. [`query`] implements LogQL.
+//! 6. [`query`] implements LogQL, and [`rules`] the alerts on top of it.
 //! 7. [`backup`] and [`config`].
 
 pub mod backup;
@@ -29,5 +29,6 @@ pub use millpond_cluster as cluster;
 pub use millpond_decode::{normalize, protocol, reader};
 pub use millpond_placement as placement;
 pub use millpond_query as query;
+pub use millpond_rules as rules;
 pub use millpond_shard as shard;
 pub use millpond_storage::{self as storage, transfer};

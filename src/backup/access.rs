@@ -1,4 +1,4 @@
-//! The tokens and tenant limits in a backup, stored as the `access` member of its manifest.
+//! The tokens, tenant limits and rule groups in a backup, stored as the `access` member of its manifest.
 //!
 //! ```text
 //! "access": {
@@ -8,6 +8,7 @@
 //!     "name"     "grant": { "roles", "tenants", "matchers": [{ "name", "op", "value" }, ...] }
 //!     "created", "expires" (or null): nanoseconds since the Unix epoch
 //!   }, ...]
+//!   "rules": [{ "tenant", "namespace", "author", "selector": [matcher, ...], "yaml": the group }, ...], left out if empty
 //! }
 //! ```
 
@@ -18,14 +19,29 @@ use serde::{Deserialize, Serialize};
 use super::BackupError;
 use super::manifest::read_body;
 use crate::access::{TenantLimits, Token, TokenHash, TokensAndTenantLimits};
+use crate::cluster::{ClusterState, UndecodableObject, Versioned};
+use crate::matcher::Matcher;
+use crate::rules::stored::{OwnedGroup, StoredGroup};
 
-/// The tokens and tenant limits of the cluster that was backed up.
+/// The tokens, tenant limits and rule groups of the cluster that was backed up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupAccess {
     /// The limits of each tenant that had any.
     pub tenants: BTreeMap<String, TenantLimits>,
     /// The access tokens, sorted by name.
     pub tokens: Vec<BackupToken>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rules: Vec<BackupRuleGroup>,
+}
+
+/// A rule group in a backup. Its alerts are not saved, because they follow from the records.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupRuleGroup {
+    pub tenant: String,
+    pub namespace: String,
+    pub author: String,
+    pub selector: Vec<Matcher>,
+    pub yaml: String,
 }
 
 /// A token in a backup.
@@ -54,11 +70,20 @@ impl From<&TokensAndTenantLimits> for BackupAccess {
         let entry = |(hash, token): (&TokenHash, &Token)| BackupToken { sha256: *hash, token: token.clone() };
         let mut tokens: Vec<BackupToken> = access.tokens.iter().map(entry).collect();
         tokens.sort_by(|one, other| one.token.name.cmp(&other.token.name));
-        Self { tenants: access.tenants().clone(), tokens }
+        Self { tenants: access.tenants().clone(), tokens, rules: Vec::new() }
     }
 }
 
 impl BackupAccess {
+    /// Returns what a backup saves of a cluster's state.
+    pub fn of(cluster: &ClusterState) -> Result<Self, UndecodableObject> {
+        let saved = |stored: Versioned<StoredGroup>| {
+            let OwnedGroup { tenant, namespace, author, selector, spec } = stored.value.group;
+            BackupRuleGroup { tenant, namespace, author, selector, yaml: spec.to_yaml() }
+        };
+        Ok(Self { rules: cluster.catalogue().all()?.into_iter().map(saved).collect(), ..cluster.access().into() })
+    }
+
     /// Decodes the `access` member of a manifest. Returns `None` if the version that wrote the manifest did not save it.
     ///
     /// # Errors

@@ -40,7 +40,7 @@ pub mod replay;
 mod tests;
 pub mod wire;
 
-pub use access::{BackupAccess, BackupToken, TenantLimitsRestorePlan};
+pub use access::{BackupAccess, BackupRuleGroup, BackupToken, TenantLimitsRestorePlan};
 pub use deletes::{DeletesAtBackup, Lineage, SavedDelete, SavedDeleteChange, reconcile};
 pub use error::BackupError;
 pub use expire::{backups_to_retire, is_garbage, is_retired_manifest_held};

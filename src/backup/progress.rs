@@ -39,6 +39,9 @@ pub struct RestoreProgress {
     /// Whether the tokens were restored. They are restored once, so a repeated restore does not undo a revocation.
     #[serde(default)]
     pub tokens: bool,
+    /// Whether the rule groups were restored. They are restored once, so a repeated restore does not bring back a deleted group.
+    #[serde(default)]
+    pub rules: bool,
     /// The ids of the delete requests that every attempt has applied.
     #[serde(default)]
     pub deletes: BTreeSet<String>,
@@ -60,6 +63,7 @@ impl RestoreProgress {
             finished: false,
             limits: false,
             tokens: false,
+            rules: false,
             deletes: BTreeSet::new(),
             left_out: 0,
         }

@@ -98,14 +98,14 @@ fn a_manifest_with_the_wrong_id_or_order_is_rejected() {
 #[test]
 fn a_manifest_with_a_newer_version_is_a_version_error() {
     let text = String::from_utf8(encode(&manifest("a", CLUSTER, &[])).to_vec()).unwrap();
-    let newer = text.replacen("\"millpond_backup\":5", "\"millpond_backup\":6", 1);
-    assert!(matches!(BackupManifest::decode("a", newer.as_bytes()), Err(BackupError::Version { found: 6, .. })));
+    let newer = text.replacen("\"millpond_backup\":6", "\"millpond_backup\":7", 1);
+    assert!(matches!(BackupManifest::decode("a", newer.as_bytes()), Err(BackupError::Version { found: 7, .. })));
 }
 
 #[test]
 fn a_manifest_has_the_version_that_its_cluster_version_allows() {
     let manifest = manifest("a", CLUSTER, &[segment(0, 1, 2)]);
-    for (cluster_version, version) in [(1, 2), (4, 2), (5, 3), (6, 4), (7, 5)] {
+    for (cluster_version, version) in [(1, 2), (4, 2), (5, 3), (6, 4), (7, 5), (8, 6)] {
         let bytes = manifest.encode(None, ClusterVersion(cluster_version)).unwrap();
         assert!(bytes.starts_with(format!(r#"{{"millpond_backup":{version},"#).as_bytes()), "{bytes:?}");
         assert_eq!(BackupManifest::decode("a", &bytes).unwrap(), manifest);
@@ -496,7 +496,7 @@ fn existing_limits_are_kept_and_a_different_retention_is_reported() {
     let limits = |streams, kept| TenantLimits { streams: Some(streams), retention_seconds: kept, ..Default::default() };
     let saved = ["absent", "equal", "longer", "wider"].map(|tenant| (tenant.to_owned(), limits(1, Some(60))));
     let present = [("equal", limits(1, Some(60))), ("longer", limits(1, None)), ("wider", limits(2, Some(60)))];
-    let access = BackupAccess { tenants: saved.into(), tokens: Vec::new() };
+    let access = BackupAccess { tenants: saved.into(), ..BackupAccess::default() };
     let plan = access.plan_limits(&present.map(|(tenant, limits)| (tenant.to_owned(), limits)).into());
     assert_eq!(plan.set.keys().collect::<Vec<_>>(), ["absent", "equal"]);
     assert_eq!(plan.kept, ["longer", "wider"]);

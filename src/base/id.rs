@@ -120,8 +120,10 @@ impl ClusterVersion {
     pub const SCALING: Self = Self(6);
     /// The cluster version that adds the catalogue, tiering, deletes and erased records.
     pub const TIERING: Self = Self(7);
+    /// The cluster version that adds rules and alerts.
+    pub const ALERTS: Self = Self(8);
     /// The newest version that this build supports.
-    pub const NEWEST: Self = Self::TIERING;
+    pub const NEWEST: Self = Self::ALERTS;
 
     /// Returns the version byte with which cluster metadata and its commands are encoded at this cluster version. Builds that do not
     /// support it refuse to decode them.

@@ -2,6 +2,7 @@
 //!
 //! Constant assertions check the limits against each other, so an inconsistent change does not compile.
 
+mod alerts;
 mod bundles;
 mod deletes;
 mod http;
@@ -14,6 +15,7 @@ mod tier;
 
 use std::time::Duration;
 
+pub use alerts::*;
 pub use bundles::*;
 pub use deletes::*;
 pub use http::*;

@@ -171,6 +171,16 @@ pub enum Mutant {
     /// A replica still counts as erased after it has copied files from a peer. Deleted records return. Triggered by a repair or a snapshot
     /// transfer from a replica that has not erased them yet.
     ErasedRestoredByRepair,
+    /// A new evaluator forgets the pending alerts, so they fire late. Triggered by a failover or restart while an alert is pending.
+    PendingAlertForgotten,
+    /// A match rule stores its offsets without the matches that wait for the next notification, so those are never notified. Triggered by a
+    /// failover between two notifications.
+    MatchOffsetsStoredEarly,
+    /// A notification is marked as delivered before it is sent, and is lost. Triggered when the request to the receiver fails.
+    DeliveryMarkedEarly,
+    /// A rule is evaluated without the shards that cannot be read, so an alert resolves although its records exist. Triggered when a shard
+    /// has no leader while the metadata group has one.
+    UnreadShardCountsAsZero,
     /// A label extracted by a parser overwrites a stored label of the same name. Triggered when a line contains a field named like one of
     /// its stream's labels.
     ExtractedOverStored,
@@ -228,7 +238,7 @@ pub enum Mutant {
 use Mutant::*;
 
 /// All mutants, in the order of [`NAMES`].
-const ALL: [Mutant; 68] = [
+const ALL: [Mutant; 72] = [
     AckBeforeSync,
     HardStateDropped,
     KeysNotInSnapshot,
@@ -278,6 +288,10 @@ const ALL: [Mutant; 68] = [
     FilesRemovedBeforeStored,
     LiveObjectSwept,
     ErasedRestoredByRepair,
+    PendingAlertForgotten,
+    MatchOffsetsStoredEarly,
+    DeliveryMarkedEarly,
+    UnreadShardCountsAsZero,
     ExtractedOverStored,
     FirstAlternativeAlone,
     CountsNotAdded,
@@ -350,6 +364,10 @@ pub const NAMES: &[&str] = &[
     "files-removed-before-stored",
     "live-object-swept",
     "erased-restored-by-repair",
+    "pending-alert-forgotten",
+    "match-offsets-stored-early",
+    "delivery-marked-early",
+    "unread-shard-counts-as-zero",
     "extracted-over-stored",
     "first-alternative-alone",
     "counts-not-added",

@@ -5,6 +5,7 @@
 //! cluster state share the objects.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use millpond_base::deletion::DeleteRequest;
@@ -20,6 +21,14 @@ use super::{ClusterCommand, ClusterCommandError, ClusterCommandOutcome, ClusterS
 pub trait CatalogueValue: Serialize + DeserializeOwned {
     /// The stored name of the type. Each kind has its own names and limits.
     const KIND: &'static str;
+
+    fn encode(&self) -> Vec<u8> {
+        rmp_serde::to_vec_named(self).expect("serializing plain data cannot fail")
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, String> {
+        rmp_serde::from_slice(bytes).map_err(|error| error.to_string())
+    }
 }
 
 impl CatalogueValue for DeleteRequest {
@@ -54,7 +63,7 @@ impl ClusterCommand {
 }
 
 fn put<T: CatalogueValue>(name: &str, expects: RaftIndex, value: Option<&T>) -> ClusterCommand {
-    let encode = |value| ByteBuf::from(rmp_serde::to_vec_named(value).expect("serializing plain data cannot fail"));
+    let encode = |value: &T| ByteBuf::from(value.encode());
     ClusterCommand::PutObject { kind: T::KIND.to_owned(), name: name.to_owned(), expects, value: value.map(encode) }
 }
 
@@ -92,6 +101,21 @@ impl Catalogue {
         self.0.get(T::KIND).and_then(|objects| objects.by_name.get(name)).map(|stored| decode(name, stored)).transpose()
     }
 
+    /// Returns the name, version and stored size of each object of a kind whose name starts with `prefix`, without decoding it.
+    pub fn list<'a, T: CatalogueValue>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, RaftIndex, usize)> {
+        let from = move |objects: &'a Arc<Objects>| {
+            objects.by_name.range::<str, _>((Bound::Included(prefix), Bound::Unbounded))
+        };
+        let objects =
+            self.0.get(T::KIND).into_iter().flat_map(from).take_while(move |(name, _)| name.starts_with(prefix));
+        objects.map(|(name, stored)| (name.as_str(), stored.0, stored.1.len()))
+    }
+
+    /// Returns the version of an object, or 0 if it does not exist.
+    pub fn version_of<T: CatalogueValue>(&self, name: &str) -> RaftIndex {
+        self.0.get(T::KIND).and_then(|objects| objects.by_name.get(name)).map_or(RaftIndex(0), |stored| stored.0)
+    }
+
     /// Returns all objects of a kind, ordered by name.
     pub fn all<T: CatalogueValue>(&self) -> Result<Vec<Versioned<T>>, UndecodableObject> {
         let objects = self.0.get(T::KIND).into_iter().flat_map(|objects| &objects.by_name);
@@ -103,9 +127,9 @@ fn decode<T: CatalogueValue>(
     name: &str,
     (version, value): &(RaftIndex, ByteBuf),
 ) -> Result<Versioned<T>, UndecodableObject> {
-    match rmp_serde::from_slice(value) {
+    match T::decode(value) {
         Ok(value) => Ok(Versioned { name: name.to_owned(), version: *version, value }),
-        Err(error) => Err(UndecodableObject { kind: T::KIND, name: name.to_owned(), why: error.to_string() }),
+        Err(why) => Err(UndecodableObject { kind: T::KIND, name: name.to_owned(), why }),
     }
 }
 
@@ -130,10 +154,13 @@ impl ClusterState {
             return Err(ClusterCommandError::ObjectChanged { kind, name });
         }
         if let Some(value) = value {
-            if value.len() > limits::CATALOGUE_OBJECT_BYTES_MAX
-                || kind.len().max(name.len()) > limits::CATALOGUE_NAME_BYTES_MAX
-            {
-                return Err(ClusterCommandError::ObjectTooLarge { bytes: value.len() });
+            let max = if self.level >= ClusterVersion::ALERTS {
+                limits::CATALOGUE_OBJECT_BYTES_RAISED_MAX
+            } else {
+                limits::CATALOGUE_OBJECT_BYTES_MAX
+            };
+            if value.len() > max || kind.len().max(name.len()) > limits::CATALOGUE_NAME_BYTES_MAX {
+                return Err(ClusterCommandError::ObjectTooLarge { bytes: value.len(), max });
             }
             let bytes: usize = objects.by_name.iter().map(|(name, stored)| name.len() + stored.1.len()).sum();
             let is_full = objects.by_name.len() >= limits::CATALOGUE_OBJECTS_PER_KIND_MAX

@@ -129,6 +129,7 @@ impl ClusterCommand {
         match self {
             Self::RaiseLevel { level: cluster_version } => *cluster_version,
             Self::PutObject { .. } => ClusterVersion::TIERING,
+            Self::CreateToken { token, .. } if token.grant.roles.contains(&Role::Rules) => ClusterVersion::ALERTS,
             Self::CreateToken { token, .. } if token.grant.roles.contains(&Role::Delete) => ClusterVersion::TIERING,
             Self::CreateToken { .. } | Self::RevokeToken { .. } | Self::SetTenant { .. } => ClusterVersion::ACCESS,
             Self::AddShards { .. } | Self::OpenShards { .. } => ClusterVersion::SCALING,
@@ -347,11 +348,10 @@ pub enum ClusterCommandError {
     #[error("the {kind} `{name}` has just changed; try again")]
     ObjectChanged { kind: String, name: String },
     #[error(
-        "the object has {bytes} bytes, but the limit is {}, and {} for its name",
-        limits::CATALOGUE_OBJECT_BYTES_MAX,
+        "the object has {bytes} bytes, but the limit is {max}, and {} for its name",
         limits::CATALOGUE_NAME_BYTES_MAX
     )]
-    ObjectTooLarge { bytes: usize },
+    ObjectTooLarge { bytes: usize, max: usize },
     #[error(
         "the cluster can store at most {} objects of the kind `{kind}`, with {} bytes in total",
         limits::CATALOGUE_OBJECTS_PER_KIND_MAX,

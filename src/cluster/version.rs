@@ -13,6 +13,7 @@
 //! | 5 | after 0.2.0 | filters of field values: block format 4; backup manifest format 3; cluster state format 7 |
 //! | 6 | after 0.2.0 | bundles, split reads, added shards, raised stream limits, plain search: log format 4; snapshot format 3; backup manifest format 4; cluster state format 8 |
 //! | 7 | after 0.2.0 | the catalogue, tiering, deletes, tombstones: log format 5; snapshot format 4; backup manifest format 5; cluster state format 9 |
+//! | 8 | after 0.2.0 | rules, alerts and the role `rules`: backup manifest format 6; cluster state format 10 |
 
 use std::collections::BTreeMap;
 
@@ -105,14 +106,14 @@ mod tests {
         let mut cluster = placed_cluster(3, 3);
         let later = ClusterCommand::RaiseLevel { level: ClusterVersion(ClusterVersion::NEWEST.0 + 1) }.encode();
         let refused = cluster.apply(RaftIndex(cluster.applied().0 + 1), &later).unwrap_err();
-        assert!(matches!(refused, ClusterDecodeError::Version { version: 10, .. }), "{refused}");
+        assert!(matches!(refused, ClusterDecodeError::Version { version: 11, .. }), "{refused}");
     }
 
     #[test]
     fn a_new_cluster_starts_at_the_newest_version_that_all_nodes_support() {
         let formed = FormationRecord::of((1..=2).map(|node| (NodeId(node), DataDirId(node.into()))).collect());
         let first = |second: Option<ClusterVersion>| {
-            let known = [(NodeId(1), Some(ClusterVersion(7))), (NodeId(2), second)];
+            let known = [(NodeId(1), Some(ClusterVersion(8))), (NodeId(2), second)];
             ClusterState::initial_version(
                 &formed,
                 &known.into_iter().filter_map(|(node, cluster_version)| Some((node, cluster_version?))).collect(),

@@ -42,6 +42,7 @@ impl Config {
             streams_per_tenant: new.cluster.streams_per_tenant,
             retention: new.cluster.retention.clone(),
             deletes: new.cluster.deletes,
+            alerts: new.cluster.alerts.clone(),
             issuers: new.cluster.issuers.clone(),
             certificates: new.cluster.certificates.clone(),
             ..self.cluster.clone()

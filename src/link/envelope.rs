@@ -132,6 +132,8 @@ wire! {
         Storage = 17,
         /// Lists the running queries of the node's clients, or cancels one.
         Queries = 18,
+        /// Reports the health of rules. Served by the leader of the metadata group.
+        Alerts = 19,
     }
 }
 

@@ -515,6 +515,13 @@ pub(super) fn leaves(expr: &MetricExpr) -> Vec<RangeAggregationRef<'_>> {
     found
 }
 
+impl MetricExpr {
+    /// Returns the range aggregations in the expression, from left to right.
+    pub fn ranges(&self) -> Vec<&RangeAggregationExpr> {
+        leaves(self).into_iter().map(|leaf| leaf.range).collect()
+    }
+}
+
 impl MetricQuery {
     /// Returns the evaluation times of a range aggregation, shifted by its offset.
     pub(super) fn points_of(&self, range: &RangeAggregationExpr) -> EvalPoints {

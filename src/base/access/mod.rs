@@ -40,10 +40,12 @@ pub enum Role {
     Delete,
     /// Includes all other roles, and may manage access.
     Admin,
+    /// May change alerting and recording rules. Includes `Read`, because a rule sends records to receivers.
+    Rules,
 }
 
 impl Role {
-    pub const ALL: [Self; 5] = [Self::Write, Self::Read, Self::Operate, Self::Delete, Self::Admin];
+    pub const ALL: [Self; 6] = [Self::Write, Self::Read, Self::Operate, Self::Delete, Self::Rules, Self::Admin];
 
     pub fn as_str(self) -> &'static str {
         match self {
@@ -51,6 +53,7 @@ impl Role {
             Self::Read => "read",
             Self::Operate => "operate",
             Self::Delete => "delete",
+            Self::Rules => "rules",
             Self::Admin => "admin",
         }
     }
@@ -68,7 +71,7 @@ impl FromStr for Role {
     fn from_str(text: &str) -> Result<Self, String> {
         let known = Self::ALL.into_iter().find(|role| role.as_str() == text);
         known.ok_or_else(|| {
-            format!("`{}` is not a role, expected write, read, operate, delete or admin", text.escape_debug())
+            format!("`{}` is not a role, expected write, read, operate, delete, rules or admin", text.escape_debug())
         })
     }
 }
@@ -107,7 +110,8 @@ impl Principal {
 
     /// Returns whether the principal has a role. An admin has every role.
     pub fn has_role(&self, role: Role) -> bool {
-        self.grant.roles.contains(&role) || self.grant.roles.contains(&Role::Admin)
+        let has = |role| self.grant.roles.contains(&role);
+        has(role) || has(Role::Admin) || role == Role::Read && has(Role::Rules)
     }
 
     /// Returns whether a selector limits the principal to some streams.

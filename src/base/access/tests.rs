@@ -16,7 +16,9 @@ fn reader_of(tenants: &[&str]) -> Principal {
 fn an_admin_has_every_role_and_others_have_their_own() {
     let anybody = Principal::anonymous_admin();
     assert!(Role::ALL.into_iter().all(|role| anybody.has_role(role)));
-    assert_eq!(Role::ALL.map(|role| reader_of(&[]).has_role(role)), [false, true, false, false, false]);
+    assert_eq!(Role::ALL.map(|role| reader_of(&[]).has_role(role)), [false, true, false, false, false, false]);
+    let author = Principal::with_role("author", Role::Rules);
+    assert_eq!(Role::ALL.map(|role| author.has_role(role)), [false, true, false, false, true, false]);
     assert_eq!(Role::ALL.map(|role| role.to_string().parse()), Role::ALL.map(Ok));
     assert!("root".parse::<Role>().unwrap_err().contains("expected write, read"));
 }

@@ -6,8 +6,10 @@ use super::{KIB, MIB};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
-/// The maximum size of one object in the catalogue. A command that stores it fits in a Raft entry.
+/// The maximum size of one object in the catalogue at cluster version 7.
 pub const CATALOGUE_OBJECT_BYTES_MAX: usize = 64 * KIB;
+/// Replaces `CATALOGUE_OBJECT_BYTES_MAX` from cluster version 8. A command that stores such an object fits in a Raft entry.
+pub const CATALOGUE_OBJECT_BYTES_RAISED_MAX: usize = 384 * KIB;
 /// The maximum length of an object's name.
 pub const CATALOGUE_NAME_BYTES_MAX: usize = 255;
 /// The maximum number of objects of one kind. There is one for each tenant with its own retention.
@@ -45,3 +47,4 @@ pub const SHARD_COMMAND_DEADLINE: Duration = Duration::from_secs(10);
 pub const ERASE_STEPS_PER_JOB: usize = 16;
 
 const _: () = assert!(DELETES_OPEN_MAX * DELETE_QUERY_BYTES_MAX <= CATALOGUE_BYTES_PER_KIND_MAX / 2);
+const _: () = assert!(CATALOGUE_OBJECT_BYTES_RAISED_MAX + KIB < super::ENTRY_BYTES_MAX);

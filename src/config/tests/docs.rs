@@ -23,6 +23,7 @@ backup = { url = "s3://b" }
 tier = { url = "s3://t" }
 issuers = [{ issuer = "https://a", audience = "b", grants = [{ roles = ["read"] }] }]
 certificates = [{ name = "a", roles = ["read"] }]
+alerts = { receivers = [{ name = "a", kind = "webhook", url = "http://a" }] }
 "#;
 
 /// A minimal cluster file with the table that replaces `nodes`.
@@ -66,6 +67,10 @@ impl ConfigFileKind {
         match self {
             Self::Node => MINIMAL_NODE.parse().unwrap(),
             Self::Cluster if path.starts_with("stateful_set.") => MINIMAL_STATEFUL_SET.parse().unwrap(),
+            // A receiver needs one of the two keys.
+            Self::Cluster if path == "alerts.receivers.url" => {
+                MINIMAL_CLUSTER.replace(r#""webhook", url"#, r#""webhook", url_file"#).parse().unwrap()
+            }
             Self::Cluster => MINIMAL_CLUSTER.parse().unwrap(),
         }
     }

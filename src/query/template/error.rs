@@ -39,6 +39,9 @@ pub enum TemplateErrorKind {
     /// An undefined function.
     #[error("function {0:?} not defined")]
     Function(String),
+    /// A function of Prometheus or LogQL that an alert's template cannot use.
+    #[error("function {0:?} is not available in alerts; use $labels, $value, $lines or $link")]
+    NotInAlerts(String),
     /// An undefined variable.
     #[error("undefined variable \"${0}\"")]
     Variable(String),

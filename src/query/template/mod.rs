@@ -4,6 +4,7 @@
 //! Templates come only from the query. Record contents are data and are never evaluated. There is no clock or time zone database. Output is
 //! limited to `TEMPLATE_BYTES_MAX` bytes, and work to `TEMPLATE_WORK_MAX` units.
 
+mod alert;
 mod dates;
 mod error;
 mod functions;
@@ -17,6 +18,7 @@ mod strings;
 mod tests;
 mod value;
 
+pub use alert::{AlertTemplate, AlertTemplateData};
 pub use error::{TemplateError, TemplateErrorKind};
 
 /// The record that a template is rendered for.
@@ -37,7 +39,7 @@ pub struct GoTemplate(parser::TemplateTree);
 impl GoTemplate {
     /// Parses a template. Fails if it is invalid or exceeds a limit.
     pub fn new(text: &str) -> Result<Self, TemplateError> {
-        parser::parse(text).map(Self)
+        parser::parse(text, parser::TemplateDialect::LogQl).map(Self)
     }
 
     /// Returns the number of compiled regular expressions in the template.
@@ -47,6 +49,6 @@ impl GoTemplate {
 
     /// Renders the template for a record. Fails if a function gets an invalid argument or a limit is exceeded.
     pub fn render(&self, context: &TemplateContext<'_>) -> Result<String, TemplateError> {
-        render::render(&self.0, context)
+        render::render(&self.0, context, None)
     }
 }

@@ -5,6 +5,7 @@
 use millpond_base::limits::{QUERY_REGEXES_MAX, TEMPLATE_DEPTH_MAX};
 use regex_automata::meta::Regex;
 
+use super::alert;
 use super::error::{TemplateError, TemplateErrorKind};
 use super::functions::{self, TemplateFunction};
 use super::lexer::{self, TemplateToken};
@@ -28,6 +29,14 @@ pub(super) enum TemplateRegexFunction {
     Replace,
     /// `regexReplaceAllLiteral`, which does not expand `$` in the replacement.
     ReplaceLiteral,
+    Match,
+}
+
+/// The place where a template is used, which determines its functions and predefined variables.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TemplateDialect {
+    LogQl,
+    Alert,
 }
 
 #[derive(Clone, Debug)]
@@ -109,6 +118,7 @@ enum TemplateBlockEnd {
 }
 
 struct TemplateParser {
+    dialect: TemplateDialect,
     tokens: Vec<(TemplateToken, usize)>,
     at: usize,
     /// The names of the template variables in scope. A variable's position here is its index when rendering.
@@ -119,13 +129,18 @@ struct TemplateParser {
     loops: usize,
 }
 
-pub(super) fn parse(text: &str) -> Result<TemplateTree, TemplateError> {
+pub(super) fn parse(text: &str, dialect: TemplateDialect) -> Result<TemplateTree, TemplateError> {
     let tokens = lexer::tokens(text)?;
+    let mut variables = vec![String::new()];
+    if dialect == TemplateDialect::Alert {
+        variables.extend(alert::VARIABLES.map(|(variable, _)| variable.to_owned()));
+    }
     let mut parser = TemplateParser {
+        dialect,
         tokens,
         at: 0,
-        variables: vec![String::new()],
-        variables_max: 1,
+        variables_max: variables.len(),
+        variables,
         regexes: 0,
         depth: 0,
         loops: 0,
@@ -498,7 +513,25 @@ impl TemplateParser {
             let cause = TemplateErrorKind::Arguments { name, expected, found };
             if (least..=most).contains(&found) { Ok(()) } else { Err(TemplateError { at, cause }) }
         };
+        let is_alert = self.dialect == TemplateDialect::Alert;
         let kind = match name {
+            "match" if is_alert => {
+                fits("match", 2, 2, "2".into())?;
+                self.regex("match", TemplateRegexFunction::Match, args)?
+            }
+            "reReplaceAll" if is_alert => {
+                fits("reReplaceAll", 3, 3, "3".into())?;
+                let mut args = args;
+                args.swap(1, 2);
+                self.regex("reReplaceAll", TemplateRegexFunction::Replace, args)?
+            }
+            "externalURL" if is_alert => {
+                fits("externalURL", 0, 0, "0".into())?;
+                TemplateExprKind::Variable(self.variable(name.to_owned(), at, false)?)
+            }
+            "query" | "graphLink" | "tableLink" | "__line__" | "__timestamp__" if is_alert => {
+                return Err(TemplateError { at, cause: TemplateErrorKind::NotInAlerts(name.to_owned()) });
+            }
             "__line__" => {
                 fits("__line__", 0, 0, "0".into())?;
                 TemplateExprKind::Line
@@ -530,7 +563,7 @@ impl TemplateParser {
             "now" => return Err(TemplateError { at, cause: TemplateErrorKind::Unsupported("now") }),
             "call" => return Err(TemplateError { at, cause: TemplateErrorKind::Unsupported("call") }),
             name => {
-                let function = functions::lookup(name);
+                let function = functions::lookup(name).or_else(|| alert::lookup(name).filter(|_| is_alert));
                 let function = function
                     .ok_or_else(|| TemplateError { at, cause: TemplateErrorKind::Function(name.to_owned()) })?;
                 fits(function.name, function.min_args, function.max_args, function.describe_arity())?;

@@ -28,15 +28,28 @@ struct TemplateRenderer<'r, 'a> {
     dot: TemplateValue<'r>,
     out: TemplateOutput,
     work: TemplateWorkBudget,
+    /// Whether a missing key is an empty string, as in Prometheus.
+    is_alert: bool,
 }
 
-pub(super) fn render<'r>(tree: &'r TemplateTree, context: &'r TemplateContext<'_>) -> Result<String, TemplateError> {
-    let mut variables = vec![TemplateValue::Nil; tree.variables];
-    variables[0] = TemplateValue::Labels;
+/// Renders a template. `alert` has the initial values of `$` and of an alert's predefined variables.
+pub(super) fn render<'r>(
+    tree: &'r TemplateTree,
+    context: &'r TemplateContext<'_>,
+    alert: Option<Vec<TemplateValue<'r>>>,
+) -> Result<String, TemplateError> {
+    let is_alert = alert.is_some();
+    let mut variables = alert.unwrap_or_else(|| {
+        let mut variables = Vec::with_capacity(tree.variables);
+        variables.push(TemplateValue::Labels);
+        variables
+    });
+    variables.resize(tree.variables, TemplateValue::Nil);
     let mut run = TemplateRenderer {
         context,
+        dot: variables[0].clone(),
         variables,
-        dot: TemplateValue::Labels,
+        is_alert,
         out: TemplateOutput::default(),
         work: TemplateWorkBudget::new(),
     };
@@ -189,7 +202,7 @@ impl<'r, 'a: 'r> TemplateRenderer<'r, 'a> {
             .check_capacity(value.size())
             .and_then(|()| self.work.spend(TemplateWorkBudget::STEP + value.size()));
         fits.map_err(error_here)?;
-        Ok(value)
+        Ok(if self.is_alert && value == TemplateValue::Nil { TemplateValue::text("") } else { value })
     }
 
     fn values(&mut self, exprs: &'r [TemplateExpr]) -> Result<Vec<TemplateValue<'r>>, TemplateError> {
@@ -233,6 +246,7 @@ impl<'r, 'a: 'r> TemplateRenderer<'r, 'a> {
             TemplateRegexFunction::Count => "count",
             TemplateRegexFunction::Replace => "regexReplaceAll",
             TemplateRegexFunction::ReplaceLiteral => "regexReplaceAllLiteral",
+            TemplateRegexFunction::Match => "match",
         };
         let text = text_of(name, &args[0])?;
         let with = args.get(1).map_or(Ok(""), |with| text_of(name, with))?;
@@ -244,6 +258,7 @@ impl<'r, 'a: 'r> TemplateRenderer<'r, 'a> {
                 replaced(regex, text, |captures, out| expand(with, regex, captures, text, out))
             }
             TemplateRegexFunction::ReplaceLiteral => replaced(regex, text, |_, out| out.push(with)),
+            TemplateRegexFunction::Match => Ok(TemplateValue::Bool(regex.is_match(text))),
         }
     }
 }

@@ -1,0 +1,43 @@
+//! Alerting and recording rules, without clocks, queries or requests.
+//!
+//! 1. [`file`] reads YAML into a [`spec::GroupSpec`], which [`stored`] keeps in the catalogue and [`rule`] compiles.
+//! 2. [`alerts`] turns a metric query's results into transitions at the times of [`schedule`]. [`matches`] does so for single records.
+//! 3. [`state`] holds a rule's alerts together with the notifications that it owes, so one commit stores both.
+//! 4. [`message`] decides what a receiver is told and [`payload`] formats it. [`records`] formats the history and recorded samples.
+//!
+//! [`backtest`] runs stored records through the same state machine. Times are nanoseconds since the Unix epoch.
+
+pub mod alerts;
+pub mod backtest;
+pub mod file;
+pub mod matches;
+pub mod message;
+pub mod payload;
+pub mod records;
+pub mod rule;
+pub mod schedule;
+pub mod spec;
+pub mod state;
+pub mod stored;
+#[cfg(test)]
+mod tests;
+mod yaml;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+pub type LabelMap = BTreeMap<String, String>;
+
+/// Converts a duration to nanoseconds.
+pub fn nanos(duration: Duration) -> i64 {
+    i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
+}
+
+/// Shortens a text to at most `max` bytes, and marks the cut with an ellipsis.
+pub fn shortened(text: &str, max: usize) -> String {
+    if text.len() <= max {
+        text.to_owned()
+    } else {
+        format!("{}…", &text[..text.floor_char_boundary(max - '…'.len_utf8())])
+    }
+}

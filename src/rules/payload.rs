@@ -1,0 +1,213 @@
+//! The request bodies for Alertmanager, webhooks and Slack.
+//!
+//! Log text appears only inside JSON strings. Slack interprets those too, so it gets all labels, annotations and lines escaped and inside
+//! code blocks, where they can neither mention anyone nor form links.
+
+use std::fmt::Write as _;
+
+use millpond_base::access::SINGLE_TENANT;
+use millpond_base::label::Labels;
+use millpond_base::limits;
+use millpond_base::time::to_rfc3339;
+use serde_json::{Value, json};
+
+use crate::alerts::{Alert, fingerprint};
+use crate::message::{AlertStatus, ReceiverKind};
+use crate::rule::{ALERT_NAME_LABEL, External, Rule, RuleIdentity};
+use crate::{LabelMap, nanos, shortened};
+
+/// The label that keeps the alerts of different tenants apart at a shared receiver. A rule cannot set it.
+pub const TENANT_LABEL: &str = "millpond_tenant";
+/// The label that makes each notification of a match rule a new alert for Alertmanager, which would otherwise ignore it.
+pub const BATCH_LABEL: &str = "millpond_batch";
+const LINES: &str = "lines";
+const LINK: &str = "link";
+/// Go's zero time, which Prometheus and Alertmanager use for a time that is not set.
+pub const NO_TIME: &str = "0001-01-01T00:00:00Z";
+
+/// The sample lines of an alert.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SampleLines {
+    /// Timestamps and lines, oldest first.
+    Found(Vec<(i64, String)>),
+    /// They could not be read, for this reason.
+    Unavailable(String),
+}
+
+/// An alert as receivers see it.
+#[derive(Clone, Debug)]
+pub struct ExpandedAlert {
+    labels: LabelMap,
+    annotations: LabelMap,
+    link: String,
+    status: AlertStatus,
+    starts_at: i64,
+    value: f64,
+    is_match: bool,
+}
+
+/// Formats the requests of one rule.
+#[derive(Clone, Copy, Debug)]
+pub struct Payload<'a> {
+    pub identity: &'a RuleIdentity,
+    /// `None` if the rule was deleted.
+    pub rule: Option<&'a Rule>,
+    pub external: &'a External,
+    pub receiver: &'a str,
+    pub now: i64,
+}
+
+fn time(nanos: i64) -> String {
+    to_rfc3339(nanos).to_string()
+}
+
+impl ExpandedAlert {
+    fn resolved_at(&self) -> Option<i64> {
+        match self.status {
+            AlertStatus::New | AlertStatus::Unchanged => None,
+            AlertStatus::Resolved { at } | AlertStatus::Missed { resolved_at: at } => Some(at),
+        }
+    }
+}
+
+impl Payload<'_> {
+    /// Adds the external labels, the annotations, the lines and the link to an alert.
+    pub fn expand(&self, alert: &Alert, status: AlertStatus, lines: &SampleLines) -> ExpandedAlert {
+        let mut labels: LabelMap = self.external.labels.clone().into_iter().chain(alert.labels.clone()).collect();
+        labels.remove(TENANT_LABEL);
+        if self.identity.tenant != SINGLE_TENANT {
+            labels.insert(TENANT_LABEL.to_owned(), self.identity.tenant.clone());
+        }
+        let (texts, block) = match lines {
+            SampleLines::Found(lines) => {
+                let texts: Vec<_> =
+                    lines.iter().map(|(_, line)| shortened(line, limits::ALERT_LINE_BYTES_MAX)).collect();
+                let dated = lines.iter().zip(&texts).map(|((at, _), text)| format!("{} {text}", to_rfc3339(*at)));
+                let block = dated.collect::<Vec<_>>().join("\n");
+                (texts, block)
+            }
+            SampleLines::Unavailable(why) => (Vec::new(), format!("(no sample lines: {why})")),
+        };
+        let query = self.rule.map_or_else(|| "?view=alerts".to_owned(), |rule| rule.link(alert));
+        let link = format!("{}/{query}", self.external.url);
+        let mut annotations = LabelMap::from([(LINK.to_owned(), link.clone())]);
+        annotations.extend((!block.is_empty()).then(|| (LINES.to_owned(), block)));
+        annotations.extend(alert.matched.as_ref().map(|matched| ("records".to_owned(), matched.count.to_string())));
+        annotations.extend(self.rule.into_iter().flat_map(|rule| rule.annotations(alert, &texts, self.external)));
+        let starts_at = alert.fired_at.unwrap_or(alert.active_at);
+        ExpandedAlert {
+            labels,
+            annotations,
+            link,
+            status,
+            starts_at,
+            value: alert.value,
+            is_match: alert.matched.is_some(),
+        }
+    }
+
+    /// Returns the JSON body of a request. `alerts` must not be empty.
+    pub fn body(&self, kind: ReceiverKind, alerts: &[ExpandedAlert]) -> Vec<u8> {
+        let body = match kind {
+            ReceiverKind::Alertmanager => alerts.iter().map(|alert| self.alertmanager(alert)).collect(),
+            ReceiverKind::Webhook => self.webhook(alerts),
+            ReceiverKind::Slack => json!({ "text": self.slack(alerts), "unfurl_links": false }),
+        };
+        body.to_string().into_bytes()
+    }
+
+    fn alertmanager(&self, alert: &ExpandedAlert) -> Value {
+        let mut labels = alert.labels.clone();
+        labels.extend(alert.is_match.then(|| (BATCH_LABEL.to_owned(), time(alert.starts_at))));
+        let interval = self.rule.map_or(0, |rule| rule.schedule.interval).max(nanos(limits::ALERT_RESEND_EVERY));
+        let ends_at = match alert.status {
+            AlertStatus::Resolved { at } => at,
+            AlertStatus::New | AlertStatus::Unchanged if !alert.is_match => self.now + 4 * interval,
+            // Alertmanager notifies nobody of an alert that has already ended.
+            AlertStatus::New | AlertStatus::Unchanged | AlertStatus::Missed { .. } => {
+                self.now + nanos(limits::ALERT_HOLD)
+            }
+        };
+        json!({
+            "labels": labels,
+            "annotations": alert.annotations,
+            "startsAt": time(alert.starts_at),
+            "endsAt": time(ends_at.max(alert.starts_at)),
+            "generatorURL": alert.link,
+        })
+    }
+
+    fn webhook(&self, alerts: &[ExpandedAlert]) -> Value {
+        let status = |is_firing| if is_firing { "firing" } else { "resolved" };
+        let common = |of: fn(&ExpandedAlert) -> &LabelMap| {
+            let mut common = alerts.first().map(of).cloned().unwrap_or_default();
+            common.retain(|name, value| alerts.iter().all(|alert| of(alert).get(name) == Some(value)));
+            common
+        };
+        let group = LabelMap::from([(ALERT_NAME_LABEL.to_owned(), self.identity.name.clone())]);
+        let entry = |alert: &ExpandedAlert| {
+            json!({
+                "status": status(alert.resolved_at().is_none()),
+                "labels": alert.labels,
+                "annotations": alert.annotations,
+                "startsAt": time(alert.starts_at),
+                "endsAt": alert.resolved_at().map_or_else(|| NO_TIME.to_owned(), time),
+                "generatorURL": alert.link,
+                "fingerprint": format!("{:016x}", fingerprint(&alert.labels)),
+            })
+        };
+        json!({
+            "version": "4",
+            "status": status(alerts.iter().any(|alert| alert.resolved_at().is_none())),
+            "receiver": self.receiver,
+            "groupKey": format!("{}:{}", self.identity.id, Labels::new(group.clone())),
+            "groupLabels": group,
+            "commonLabels": common(|alert| &alert.labels),
+            "commonAnnotations": common(|alert| &alert.annotations),
+            "externalURL": self.external.url,
+            "truncatedAlerts": 0,
+            "alerts": alerts.iter().map(entry).collect::<Vec<_>>(),
+        })
+    }
+
+    fn slack(&self, alerts: &[ExpandedAlert]) -> String {
+        let changed = alerts.iter().filter(|alert| alert.status != AlertStatus::Unchanged).count();
+        let shown = if changed == 0 { alerts.len() } else { changed }.min(limits::SLACK_ALERTS_MAX);
+        let mut text = String::new();
+        for alert in &alerts[..shown] {
+            let title = match alert.status {
+                AlertStatus::New if alert.is_match => format!("MATCHED {}", alert.value),
+                AlertStatus::New => "FIRING".to_owned(),
+                AlertStatus::Unchanged => "STILL FIRING".to_owned(),
+                AlertStatus::Resolved { .. } => "RESOLVED".to_owned(),
+                AlertStatus::Missed { .. } => "FIRED AND RESOLVED".to_owned(),
+            };
+            let mut labels = alert.labels.clone();
+            labels.remove(ALERT_NAME_LABEL);
+            let is_own = |(name, value): &(&String, &String)| *name != LINES && **value != alert.link;
+            let own = alert.annotations.iter().filter(is_own).map(|(name, value)| format!("{name}: {value}"));
+            let details = (!labels.is_empty()).then(|| Labels::new(labels).to_string()).into_iter().chain(own);
+            let mut block = shortened(&details.collect::<Vec<_>>().join("\n"), limits::SLACK_TEXT_BYTES_MAX);
+            if let Some(lines) = alert.annotations.get(LINES) {
+                block.extend(["\n\n", &shortened(lines, 2 * limits::SLACK_TEXT_BYTES_MAX)]);
+            }
+            let (name, link) = (slack_text(&self.identity.name).replace('@', "@\u{200b}"), slack_text(&alert.link));
+            writeln!(text, "*[{title}] {name}* <{link}|Open in Millpond>").expect("writing to a String cannot fail");
+            if !block.trim().is_empty() {
+                text.extend(["```\n", &slack_text(block.trim()), "\n```\n"]);
+            }
+        }
+        if alerts.len() > shown {
+            let firing = alerts[shown..].iter().filter(|alert| alert.resolved_at().is_none()).count();
+            let (rest, url) = (alerts.len() - shown, slack_text(&self.external.url));
+            write!(text, "and <{url}/?view=alerts|{rest} more>, of which {firing} firing")
+                .expect("writing to a String cannot fail");
+        }
+        text
+    }
+}
+
+/// Escapes Slack's control characters, and keeps backticks from ending a code block.
+fn slack_text(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('`', "`\u{200b}")
+}

@@ -1,0 +1,147 @@
+//! The replicated state of one rule: its alerts or offsets, and the notifications that it still owes.
+//!
+//! An evaluation stores its transitions and their notification in one change, and only stored notifications are sent. A later change marks
+//! each as delivered. A failover therefore loses nothing, and repeats at most the request that was in flight.
+
+use std::collections::BTreeSet;
+
+use millpond_base::limits;
+use millpond_cluster::CatalogueValue;
+use serde::{Deserialize, Serialize};
+
+use crate::alerts::{Alert, Transition};
+use crate::rule::RuleIdentity;
+use crate::{nanos, stored};
+
+/// Where a notification goes.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Destination {
+    /// The tenant's own records.
+    History,
+    Receiver(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Notification {
+    /// The generation that created it.
+    pub sequence: u64,
+    pub at: i64,
+    /// In order of time. A reminder may have none.
+    pub transitions: Vec<Transition>,
+    pub owed: BTreeSet<Destination>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RuleState {
+    pub rule: RuleIdentity,
+    /// The number of stored evaluations. An evaluation is stored only on top of the generation that it started from.
+    pub generation: u64,
+    /// The time of the last stored evaluation.
+    pub evaluated_at: i64,
+    /// The pending and firing alerts, or those of a match rule's last notification.
+    pub alerts: Vec<Alert>,
+    /// A match rule's next offset in each shard.
+    pub offsets: Option<Vec<u64>>,
+    /// The time of the last notification to receivers.
+    pub notified_at: i64,
+    /// Oldest first.
+    pub outbox: Vec<Notification>,
+}
+
+impl CatalogueValue for RuleState {
+    const KIND: &'static str = "rule-state";
+
+    fn encode(&self) -> Vec<u8> {
+        stored::encode(self)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, String> {
+        stored::decompress(bytes)
+    }
+}
+
+/// The outcome of one or more evaluations.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Evaluated {
+    pub at: i64,
+    pub alerts: Vec<Alert>,
+    pub offsets: Option<Vec<u64>>,
+    pub transitions: Vec<Transition>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the rule's alerts are too many or too large to store; aggregate its query, or shorten `keep_firing_for`")]
+pub struct StateTooLarge;
+
+impl RuleState {
+    /// Returns the state of a rule that has stored nothing yet.
+    pub fn new(rule: RuleIdentity) -> Self {
+        Self {
+            rule,
+            generation: 0,
+            evaluated_at: 0,
+            alerts: Vec::new(),
+            offsets: None,
+            notified_at: 0,
+            outbox: Vec::new(),
+        }
+    }
+
+    /// Returns the firing alerts of a metric rule.
+    pub fn firing(&self) -> impl Iterator<Item = &Alert> {
+        self.alerts.iter().filter(|alert| alert.fired_at.is_some() && alert.matched.is_none())
+    }
+
+    /// Returns true if receivers are due to be reminded of the firing alerts.
+    pub fn needs_reminder(&self, at: i64) -> bool {
+        self.firing().next().is_some() && at - self.notified_at >= nanos(limits::ALERT_REMINDER_EVERY)
+    }
+
+    /// Stores an evaluation and its notification for `receivers`. Returns the older notifications that were dropped to make room.
+    pub fn record(&mut self, evaluated: Evaluated, receivers: &[&str]) -> Result<Vec<Notification>, StateTooLarge> {
+        let Evaluated { at, alerts, offsets, transitions } = evaluated;
+        (self.generation, self.evaluated_at, self.alerts, self.offsets) = (self.generation + 1, at, alerts, offsets);
+        let mut owed = BTreeSet::new();
+        if transitions.iter().any(|transition| transition.change.is_notified()) || self.needs_reminder(at) {
+            owed.extend(receivers.iter().map(|name| Destination::Receiver((*name).to_owned())));
+            self.notified_at = at;
+        }
+        owed.extend((!transitions.is_empty()).then_some(Destination::History));
+        if !owed.is_empty() {
+            self.outbox.push(Notification { sequence: self.generation, at, transitions, owed });
+        }
+        let excess = self.outbox.len().saturating_sub(limits::NOTIFICATIONS_WAITING_MAX);
+        let mut dropped: Vec<_> = self.outbox.drain(..excess).collect();
+        while !stored::fits(self) {
+            let older = self.outbox.iter().filter(|notification| notification.sequence < self.generation).count();
+            if older == 0 {
+                return Err(StateTooLarge);
+            }
+            dropped.extend(self.outbox.drain(..older.div_ceil(4)));
+        }
+        Ok(dropped)
+    }
+
+    /// Returns the evaluation that ends the alerts of a deleted rule.
+    pub fn ended(&self, at: i64) -> Evaluated {
+        let alerts = self.alerts.iter().filter(|alert| alert.matched.is_none());
+        Evaluated {
+            at,
+            transitions: alerts.map(|alert| Transition::end(alert.clone(), at)).collect(),
+            ..Evaluated::default()
+        }
+    }
+
+    /// Returns the notifications that a destination has not accepted, oldest first.
+    pub fn owed_to<'a>(&'a self, destination: &'a Destination) -> impl Iterator<Item = &'a Notification> {
+        self.outbox.iter().filter(move |notification| notification.owed.contains(destination))
+    }
+
+    /// Records that a destination needs no notification up to `sequence` any more.
+    pub fn acknowledge(&mut self, destination: &Destination, sequence: u64) {
+        for notification in self.outbox.iter_mut().filter(|notification| notification.sequence <= sequence) {
+            notification.owed.remove(destination);
+        }
+        self.outbox.retain(|notification| !notification.owed.is_empty());
+    }
+}

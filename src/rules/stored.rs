@@ -1,0 +1,151 @@
+//! Rule groups and the evaluator's checkpoint as objects of the catalogue.
+//!
+//! Groups and states are MessagePack with field names, compressed with zstd, because their texts and labels repeat. Their names start with
+//! a hash of the tenant, so a tenant's objects can be listed without decoding others.
+
+use std::io::Read as _;
+
+use millpond_base::limits;
+use millpond_base::matcher::Matcher;
+use millpond_cluster::CatalogueValue;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
+
+use crate::spec::{GroupSpec, RuleSpec};
+
+const COMPRESSION_LEVEL: i32 = 3;
+
+/// A group with its owner.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnedGroup {
+    pub tenant: String,
+    pub namespace: String,
+    pub author: String,
+    /// The author's stream selector. The rules read no other streams.
+    pub selector: Vec<Matcher>,
+    pub spec: GroupSpec,
+}
+
+/// Where a rule began. It is kept while the rule is edited.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RuleOrigin {
+    /// The name of the rule's state in the catalogue. It is never reused.
+    pub id: String,
+    /// The rule is not evaluated for earlier times.
+    pub since: i64,
+    /// For a match rule, the end of each shard when the rule was stored. It alerts on the records from there on.
+    pub offsets: Option<Vec<u64>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredGroup {
+    pub group: OwnedGroup,
+    /// One for each rule.
+    pub origins: Vec<RuleOrigin>,
+}
+
+/// Records that every metric rule has been evaluated through this time. A rule's own state changes only with its alerts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Checkpoint {
+    pub through: i64,
+}
+
+impl Checkpoint {
+    pub const NAME: &str = "evaluator";
+}
+
+impl CatalogueValue for Checkpoint {
+    const KIND: &'static str = "rule-checkpoint";
+}
+
+impl CatalogueValue for StoredGroup {
+    const KIND: &'static str = "rule-group";
+
+    fn encode(&self) -> Vec<u8> {
+        encode(self)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, String> {
+        decompress(bytes)
+    }
+}
+
+pub(crate) fn serialize(value: &impl Serialize) -> Vec<u8> {
+    rmp_serde::to_vec_named(value).expect("serializing plain data cannot fail")
+}
+
+fn compress(raw: &[u8]) -> Vec<u8> {
+    zstd::bulk::compress(raw, COMPRESSION_LEVEL).expect("compressing in memory cannot fail")
+}
+
+pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
+    compress(&serialize(value))
+}
+
+pub(crate) fn decompress<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    let mut raw = Vec::new();
+    let decoder = zstd::Decoder::with_buffer(bytes).map_err(|error| error.to_string())?;
+    decoder.take(limits::RULE_OBJECT_RAW_BYTES_MAX as u64).read_to_end(&mut raw).map_err(|error| error.to_string())?;
+    rmp_serde::from_slice(&raw).map_err(|error| error.to_string())
+}
+
+/// Returns true if the catalogue accepts a group or state, and every node can decode it.
+pub fn fits(value: &impl Serialize) -> bool {
+    let raw = serialize(value);
+    let max = limits::CATALOGUE_OBJECT_BYTES_RAISED_MAX;
+    raw.len() <= max / 2 || raw.len() <= limits::RULE_OBJECT_RAW_BYTES_MAX && compress(&raw).len() <= max
+}
+
+/// Returns the start of the names of a tenant's groups and states.
+pub fn tenant_prefix(tenant: &str) -> String {
+    format!("{:016x}", xxh3_64(tenant.as_bytes()))
+}
+
+/// Returns the name of a group in the catalogue.
+pub fn group_key(tenant: &str, namespace: &str, group: &str) -> String {
+    format!("{}{:032x}", tenant_prefix(tenant), xxh3_128(&serialize(&(tenant, namespace, group))))
+}
+
+/// Returns true if a caller with the selector `caller` may see what an author with the selector `author` can read.
+pub fn is_visible(author: &[Matcher], caller: &[Matcher]) -> bool {
+    caller.iter().all(|matcher| author.contains(matcher))
+}
+
+impl OwnedGroup {
+    pub fn key(&self) -> String {
+        group_key(&self.tenant, &self.namespace, &self.spec.name)
+    }
+}
+
+impl StoredGroup {
+    /// Prepares a group that replaces `old`. `offsets` has the shards' ends for each match rule, and `None` for every other rule.
+    ///
+    /// As in Prometheus, a rule keeps its alerts if its name and labels are unchanged. A match rule keeps its position as long as its name
+    /// is unchanged, so that an edit skips no record.
+    pub fn new(group: OwnedGroup, old: Option<&Self>, now: i64, offsets: Vec<Option<Vec<u64>>>) -> Self {
+        let mut earlier: Vec<(&RuleSpec, &RuleOrigin)> =
+            old.into_iter().flat_map(|old| old.group.spec.rules.iter().zip(&old.origins)).collect();
+        let mut take = |rule: &RuleSpec, is_match: bool, compares_labels: bool| {
+            let is_same = |(old, origin): &(&RuleSpec, &RuleOrigin)| {
+                (&old.name, old.is_recording, origin.offsets.is_some()) == (&rule.name, rule.is_recording, is_match)
+                    && (!compares_labels || old.labels == rule.labels)
+            };
+            earlier.iter().position(is_same).map(|at| earlier.remove(at).1.clone())
+        };
+        let rules = || group.spec.rules.iter().zip(&offsets);
+        let kept: Vec<_> = rules().map(|(rule, offsets)| take(rule, offsets.is_some(), true)).collect();
+        let key = group.key();
+        let origins = rules().zip(kept).enumerate().map(|(at, ((rule, offsets), kept))| {
+            kept.or_else(|| offsets.as_ref().and_then(|_| take(rule, true, false))).unwrap_or_else(|| {
+                let id = format!(
+                    "{}{:016x}",
+                    tenant_prefix(&group.tenant),
+                    xxh3_64(&serialize(&(&key, at, &rule.name, now)))
+                );
+                RuleOrigin { id, since: now, offsets: offsets.clone() }
+            })
+        });
+        Self { origins: origins.collect(), group }
+    }
+}

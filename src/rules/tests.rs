@@ -1,0 +1,248 @@
+use std::time::Duration;
+
+use millpond_base::id::ShardId;
+use millpond_base::label::Labels;
+use millpond_base::limits;
+use millpond_cluster::CatalogueValue as _;
+use millpond_query::merge::ResultRecord;
+use serde_json::Value;
+
+use crate::LabelMap;
+use crate::alerts::{Alert, Change, EvaluationError, advance, value_text};
+use crate::file::{parse_file, parse_group};
+use crate::matches::{MatchBatch, OVERFLOW_LABEL};
+use crate::message::{AlertStatus, Message, ReceiverKind};
+use crate::payload::{Payload, SampleLines};
+use crate::rule::{External, Rule, Sample};
+use crate::schedule::Schedule;
+use crate::state::{Destination, Evaluated, RuleState};
+use crate::stored::{OwnedGroup, StoredGroup};
+
+const MINUTE: i64 = 60_000_000_000;
+const COUNT: &str = r#"sum by (app) (count_over_time({env="prod"} |= "error" [5m])) > 0"#;
+
+fn owned(yaml: &str) -> OwnedGroup {
+    let spec = parse_group(yaml).unwrap();
+    OwnedGroup { tenant: "acme".into(), namespace: "n".into(), author: "a".into(), selector: Vec::new(), spec }
+}
+
+/// Compiles one rule, given as the inside of a flow mapping.
+fn rule(fields: &str) -> Rule {
+    let group = owned(&format!("{{name: g, limit: 600, rules: [{{alert: A, {fields}}}]}}"));
+    Rule::all_of(&StoredGroup::new(group, None, 0, vec![None])).unwrap().remove(0)
+}
+
+fn samples(apps: &[&str]) -> Vec<Sample> {
+    apps.iter().map(|app| Sample { labels: LabelMap::from([("app".into(), (*app).into())]), value: 1.0 }).collect()
+}
+
+/// Evaluates and stores one minute.
+fn evaluate(state: &mut RuleState, rule: &Rule, minute: i64, apps: &[&str]) -> Vec<Change> {
+    let (mut alerts, at) = (state.alerts.clone(), minute * MINUTE);
+    let transitions = advance(&mut alerts, rule, at, samples(apps), &External::default()).unwrap();
+    let changes = transitions.iter().map(|transition| transition.change).collect();
+    state.record(Evaluated { at, alerts, offsets: None, transitions }, &["ops"]).unwrap();
+    changes
+}
+
+fn statuses(state: &RuleState, kind: ReceiverKind) -> Vec<(String, AlertStatus)> {
+    let message = Message::next(state, &Destination::Receiver("ops".into()), kind);
+    message
+        .into_iter()
+        .flat_map(|message| message.alerts)
+        .map(|(alert, status)| (alert.labels["app"].clone(), status))
+        .collect()
+}
+
+#[test]
+fn a_bad_rule_is_rejected_with_its_line_and_reason() {
+    for (rule, line, why) in [
+        ("alert: A\n    expr: sum(rate({a=`b`}[1m])", 5, "`expr`: parse error"),
+        ("alert: A\n    expr: {a: b}", 5, "in quotes"),
+        ("alert: A\n    expr: vector(1)\n    for: 5", 6, "expected a duration"),
+        ("alert: A\n    expr: vector(1)\n    fro: 5m", 6, "unknown key `fro`"),
+        ("alert: A\n    expr: vector(1)\n    expr: vector(2)", 6, "appears twice"),
+        ("alert: A\n    expr: vector(1)\n    labels:\n      a.b: c", 7, "label name"),
+        ("alert: A\n    expr: vector(1)\n    annotations:\n      a: '{{ query 1 }}'", 7, "not available in alerts"),
+        ("alert: A\n    search: timeout\n    for: 1m", 6, "does not apply to a rule with a log query"),
+        ("alert: A\n    search: ''", 5, "is empty"),
+        ("record: a\n    expr: '{a=`b`}'", 5, "needs a metric query"),
+        ("record: a-b\n    expr: vector(1)", 4, "metric name"),
+        ("expr: vector(1)", 4, "needs `alert` or `record`"),
+        ("alert: A\n\texpr: x", 5, "invalid YAML"),
+    ] {
+        let error = parse_file(&format!("groups:\n- name: g\n  rules:\n  - {rule}\n")).unwrap_err();
+        assert!(error.line == line && error.why.contains(why), "{rule}: {error}");
+    }
+}
+
+#[test]
+fn deep_nesting_and_alias_expansion_are_refused() {
+    let error = |text: &str| parse_file(text).unwrap_err().why;
+    assert!(error(&"- ".repeat(1_000_000)).contains("nested more than"));
+    for flow in ["[", "{a: "] {
+        assert!(error(&flow.repeat(1_000_000)).contains("YAML"));
+    }
+    let level = |at: usize| format!("k{at}: &a{at} [{}]\n", vec![format!("*a{}", at - 1); 10].join(", "));
+    assert!(
+        error(&format!("k0: &a0 text\n{}", (1..20).map(level).collect::<String>())).contains("expands to more than")
+    );
+    assert!(parse_file("groups: &a [*a]").is_err());
+}
+
+#[test]
+fn anchors_merge_keys_and_documents_are_read_and_a_group_round_trips() {
+    let text = "\u{feff}namespace: n\r\ngroups:\r\n- name: 'yes'\r\n  interval: 90s\r\n  rules:\r\n  - &a {alert: A, expr: vector(1), for: 1h}\r\n  \
+                - <<: *a\r\n    alert: B\r\n    labels: {severity: 1, 'on': \"it's\\n\\u2028\\\\\"}\r\n  - {alert: C, search: a, by: []}\r\n---\r\ngroups: [{name: 'yes'}]";
+    let groups = parse_file(text).unwrap();
+    let (namespace, spec) = (groups[0].namespace.as_deref(), &groups[0].spec);
+    assert_eq!((groups.len(), namespace, spec.rules[1].pending_for), (2, Some("n"), Duration::from_secs(3_600)));
+    assert_eq!((&*spec.rules[1].name, &*spec.rules[1].labels["severity"]), ("B", "1"));
+    groups.iter().for_each(|group| assert_eq!(parse_group(&group.spec.to_yaml()).as_ref(), Ok(&group.spec)));
+}
+
+#[test]
+fn an_edit_keeps_a_rules_state_unless_it_changes_what_identifies_its_alerts() {
+    let store = |old, now, rules: &str| {
+        let offsets = vec![None, Some(vec![now as u64])];
+        StoredGroup::new(owned(&format!("{{name: g, rules: [{rules}]}}")), old, now, offsets)
+    };
+    let first = store(None, 1, "{alert: A, expr: vector(1)}, {alert: A, search: a}");
+    let edited = store(Some(&first), 2, "{alert: A, expr: vector(2), for: 1m}, {alert: A, search: b, labels: {x: y}}");
+    assert_eq!(edited.origins, first.origins);
+    let relabelled = store(Some(&first), 3, "{alert: A, expr: vector(1), labels: {x: y}}, {alert: B, search: a}");
+    assert!(
+        relabelled
+            .origins
+            .iter()
+            .all(|origin| origin.since == 3 && first.origins.iter().all(|old| old.id != origin.id))
+    );
+    assert_eq!(StoredGroup::decode(&first.encode()), Ok(first));
+}
+
+#[test]
+fn missed_evaluations_are_made_up_for_within_an_hour() {
+    let minutes = Schedule::new("g", Duration::from_secs(60));
+    let now = minutes.after(1_000 * MINUTE);
+    assert_eq!(minutes.next(now - 5 * MINUTE, now), (now - 4 * MINUTE, 0));
+    assert_eq!(minutes.next(now - 100 * MINUTE, now), (now - 59 * MINUTE, 40));
+    let days = Schedule::new("g", Duration::from_secs(86_400));
+    let last = days.after(0) + 3 * days.interval;
+    assert_eq!(days.next(0, last + 120 * MINUTE), (last, 3));
+}
+
+#[test]
+fn an_alert_waits_for_its_duration_and_keeps_firing_through_a_gap() {
+    use Change::{Cancelled, Firing, Pending, Resolved};
+    let rule = rule(&format!("expr: '{COUNT}', for: 2m, keep_firing_for: 2m"));
+    let mut state = RuleState::new(rule.identity.clone());
+    let changes = "x.xxx.x...".chars().zip(1..).flat_map(|(series, minute)| {
+        evaluate(&mut state, &rule, minute, if series == 'x' { &["a"] } else { &[] })
+            .into_iter()
+            .map(move |change| (minute, change))
+    });
+    assert_eq!(changes.collect::<Vec<_>>(), [(1, Pending), (2, Cancelled), (3, Pending), (5, Firing), (10, Resolved)]);
+    assert_eq!([1_234.5, 0.0, f64::INFINITY].map(value_text), ["1.2345e+03", "0e+00", "+Inf"]);
+}
+
+#[test]
+fn an_unusable_result_leaves_the_alerts_as_they_were() {
+    let (collapsing, mut alerts) = (rule(&format!("expr: '{COUNT}', labels: {{app: same}}")), vec![Alert::default()]);
+    let error = advance(&mut alerts, &collapsing, 0, samples(&["a", "b"]), &External::default());
+    assert!(matches!(error, Err(EvaluationError::SameLabels(_))));
+    let apps: Vec<_> = (0..601).map(|app| app.to_string()).collect();
+    let apps: Vec<_> = apps.iter().map(String::as_str).collect();
+    let error = advance(&mut alerts, &rule("expr: vector(1)"), 0, samples(&apps), &External::default());
+    assert_eq!((error, alerts), (Err(EvaluationError::OverLimit { count: 601, limit: 600 }), vec![Alert::default()]));
+}
+
+#[test]
+fn a_webhook_gets_each_notification_and_alertmanager_their_sum() {
+    let (rule, ops) = (rule("expr: vector(1)"), Destination::Receiver("ops".into()));
+    let mut state = RuleState::new(rule.identity.clone());
+    for (minute, apps) in [(1, &["a"][..]), (2, &["a", "b"]), (3, &["a"])] {
+        evaluate(&mut state, &rule, minute, apps);
+    }
+    let (a, b) = (|status| ("a".to_owned(), status), |status| ("b".to_owned(), status));
+    assert_eq!(
+        statuses(&state, ReceiverKind::Alertmanager),
+        [a(AlertStatus::New), b(AlertStatus::Missed { resolved_at: 3 * MINUTE })]
+    );
+    assert_eq!(statuses(&state, ReceiverKind::Webhook), [a(AlertStatus::New)]);
+    state.acknowledge(&ops, 2);
+    assert_eq!(
+        statuses(&state, ReceiverKind::Webhook),
+        [b(AlertStatus::Resolved { at: 3 * MINUTE }), a(AlertStatus::Unchanged)]
+    );
+    state.acknowledge(&ops, 3);
+    assert_eq!(statuses(&state, ReceiverKind::Webhook), []);
+    assert_eq!(statuses(&state, ReceiverKind::Alertmanager), [a(AlertStatus::Unchanged)]);
+    evaluate(&mut state, &rule, 3 + 4 * 60, &["a"]);
+    assert_eq!(statuses(&state, ReceiverKind::Webhook), [a(AlertStatus::Unchanged)]);
+}
+
+#[test]
+fn a_full_outbox_drops_its_oldest_notifications_and_says_so() {
+    let rule = rule("expr: vector(1)");
+    let mut state = RuleState::new(rule.identity.clone());
+    evaluate(&mut state, &rule, 1, &["a"]);
+    state.outbox = vec![state.outbox[0].clone(); limits::NOTIFICATIONS_WAITING_MAX];
+    let dropped = state.record(state.ended(2 * MINUTE), &["ops"]).unwrap();
+    assert_eq!((dropped.len(), state.outbox.last().unwrap().transitions[0].change), (1, Change::Resolved));
+    assert_eq!(RuleState::decode(&state.encode()), Ok(state));
+}
+
+#[test]
+fn a_match_rule_counts_every_record_however_many_label_sets_there_are() {
+    let (rule, mut batch) = (rule("search: error, by: [app]"), MatchBatch::new(Vec::new()));
+    let record = |offset: u64| ResultRecord {
+        shard: ShardId(2),
+        offset,
+        timestamp: -(offset as i64),
+        tenant: "acme".into(),
+        labels: Labels::new([("app", (offset % 100).to_string())]),
+        line: String::new(),
+        metadata: Vec::new(),
+        parsed: Vec::new(),
+    };
+    batch.add(&["app".to_owned()], ShardId(2), &(0..1_000).map(record).collect::<Vec<_>>(), 1_005);
+    let alerts: Vec<_> =
+        batch.transitions(&rule, 0, &External::default()).into_iter().map(|transition| transition.alert).collect();
+    assert_eq!((batch.offsets, alerts.iter().map(|alert| alert.value).sum::<f64>()), (vec![0, 0, 1_005], 1_000.0));
+    assert_eq!(alerts.iter().filter(|alert| alert.labels.contains_key(OVERFLOW_LABEL)).count(), 1);
+    let newest = &alerts[0].matched.as_ref().unwrap().newest;
+    assert_eq!(newest.iter().map(|position| position.2).collect::<Vec<_>>(), [400, 300, 200, 100, 0]);
+}
+
+#[test]
+fn log_text_stays_text_and_a_rule_cannot_pose_as_another_tenant() {
+    let rule = rule(&format!(
+        "expr: '{COUNT}', labels: {{millpond_tenant: other}}, annotations: {{last: '{{{{ index $lines 0 }}}}'}}"
+    ));
+    let mut state = RuleState::new(rule.identity.clone());
+    evaluate(&mut state, &rule, 10, &["<@U1>"]);
+    let (external, line) =
+        (External { url: "http://m".into(), labels: LabelMap::new() }, "```<!channel> {{ $value }} \"&");
+    let payload = Payload { identity: &rule.identity, rule: Some(&rule), external: &external, receiver: "ops", now: 0 };
+    let alerts = [payload.expand(&state.alerts[0], AlertStatus::New, &SampleLines::Found(vec![(0, line.to_owned())]))];
+    let body = |kind| serde_json::from_slice::<Value>(&payload.body(kind, &alerts)).unwrap();
+    let sent = &body(ReceiverKind::Alertmanager)[0];
+    assert_eq!((&sent["labels"]["millpond_tenant"], &sent["annotations"]["last"]), (&"acme".into(), &line.into()));
+    let text = body(ReceiverKind::Slack)["text"].as_str().unwrap().to_owned();
+    assert_eq!((text.matches('<').count(), text.matches("```").count()), (1, 2), "{text}");
+    let query = rule.lines_query(&state.alerts[0]).unwrap();
+    assert_eq!(query.logs.to_string(), r#"{env="prod"} |= "error" | app="<@U1>""#);
+    assert_eq!((query.start, query.end), (5 * MINUTE + 1, 10 * MINUTE + 1));
+}
+
+#[test]
+fn a_retried_notification_lists_the_same_alerts_although_one_has_resolved_since() {
+    let rule = rule("expr: vector(1)");
+    let mut state = RuleState::new(rule.identity.clone());
+    evaluate(&mut state, &rule, 1, &["a"]);
+    state.acknowledge(&Destination::Receiver("ops".into()), 1);
+    evaluate(&mut state, &rule, 2, &["a", "b"]);
+    let first = statuses(&state, ReceiverKind::Webhook);
+    evaluate(&mut state, &rule, 3, &["b", "c"]);
+    assert_eq!((first.len(), statuses(&state, ReceiverKind::Webhook)), (2, first));
+}
