@@ -1,5 +1,6 @@
 //! The actors of a running node. They perform the I/O for the decision logic in the `millpond` crate.
 
+pub mod alerts;
 pub mod audit;
 pub mod backup;
 pub mod boot;

@@ -9,6 +9,7 @@ use millpond::storage::registry::NodeMetadataFile;
 use millpond::storage::wal::Wal;
 use tokio::sync::watch;
 
+use crate::alerts::AlertsHandle;
 use crate::audit::AuditHandle;
 use crate::backup::BackupHandle;
 use crate::context::NodeContext;
@@ -84,6 +85,7 @@ impl Node {
             services::audit::service(context, &audit, &admission),
             services::backup::service(context, &backups),
             services::storage::service(&storage),
+            services::alerts::service(&AlertsHandle::new(context, &queries, &admission)),
             services::live::service(&storage),
             services::reload::service(context, &reloader),
             services::status::service(&storage, &metadata, &backups),

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use millpond::config::{Config, ConfigChanges};
 
 use crate::context::NodeContext;
+use crate::host::receivers::HttpReceivers;
 use crate::host::telemetry;
 use crate::issuers::{self, TrustedJwtIssuers};
 use crate::metrics::{CounterFamily, MetricSet, Metrics, OptionalGauge};
@@ -88,6 +89,7 @@ impl ConfigReloader {
         let old = self.context.config();
         let (new, changes) = old.reloaded(&read()?)?;
         issuers::check_key_files(&new.cluster.issuers)?;
+        HttpReceivers::check(&new.cluster.alerts.receivers)?;
         if new.node.log_level != old.node.log_level {
             telemetry::set_level(new.node.log_level).map_err(|error| error.to_string())?;
         }

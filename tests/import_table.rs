@@ -78,19 +78,23 @@ const ACTORS: &[Rule] = &[
         "storage",
         "backup context env links messages metadata metrics shards state state_machine supervision tier timestamp wal_writer",
     ),
+    ("alerts", "context env ingest links messages metadata metrics query supervision"),
     ("live", "context links query state storage supervision"),
     ("inbound", "context links messages metadata shards supervision"),
     (
         "listeners",
-        "audit backup clock context env ingest issuers links live messages metadata metrics query reload secrets state storage \
+        "alerts audit backup clock context env ingest issuers links live messages metadata metrics query reload secrets state storage \
          supervision timestamp tls",
     ),
     (
         "services",
-        "audit backup context host inbound ingest issuers links listeners live messages metadata query reload shards storage supervision tls \
+        "alerts audit backup context host inbound ingest issuers links listeners live messages metadata query reload shards storage supervision tls \
          transport wal_writer",
     ),
-    ("node", "audit backup context issuers listeners metadata query reload services storage supervision transport"),
+    (
+        "node",
+        "alerts audit backup context issuers listeners metadata query reload services storage supervision transport",
+    ),
     (
         "boot",
         "clock context env host links listeners metadata node secrets shards state supervision tier tls transport",
@@ -108,6 +112,7 @@ const HTTP: &[Rule] = &[
     ("websocket", "auth"),
     ("admin", "auth common routes websocket"),
     ("query", "auth common routes websocket"),
+    ("rules", "auth common routes"),
     ("server", "auth common routes websocket"),
 ];
 

@@ -9,5 +9,6 @@ pub mod nodes;
 pub mod queries;
 pub mod replicas;
 pub mod restore;
+pub mod rules;
 pub mod status;
 pub mod tree;

@@ -3,9 +3,7 @@
 use millpond::cluster::{CatalogueValue, ClusterCommand, ClusterState, Versioned};
 use millpond::config::BackupStoreUrl;
 use millpond::id::NodeId;
-use millpond::limits;
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::store::{BackupStore, BackupStoreError};
@@ -61,9 +59,7 @@ pub(super) async fn open_store(
 
 /// Returns the cluster state, including every change that was made before the call.
 pub(super) async fn current_cluster(context: &NodeContext) -> Result<std::sync::Arc<ClusterState>, String> {
-    let caught_up = timeout(limits::SHARD_COMMAND_DEADLINE, context.state.freshness().catch_up()).await;
-    caught_up.map_err(|_| "this node cannot reach the leader of the metadata group".to_owned())?;
-    Ok(context.state.cluster().borrow().clone())
+    context.current_cluster().await.ok_or_else(|| "this node cannot reach the leader of the metadata group".to_owned())
 }
 
 /// Records that this node backs up to `url`.

@@ -64,6 +64,8 @@ pub enum BackupRunError {
     Interrupted(String),
     #[error("cannot prepare the store for delete requests: {0}")]
     Deletes(String),
+    #[error(transparent)]
+    Rules(#[from] millpond::cluster::UndecodableObject),
 }
 
 /// A backup that began at an earlier cluster version has not announced itself, so delete requests could miss it.
@@ -75,6 +77,7 @@ impl BackupRunError {
     pub fn class(&self) -> ErrorClass {
         match self {
             Self::Store(error) => error.class(),
+            Self::Rules(_) => ErrorClass::Refuse,
             Self::Shard { .. } | Self::Behind | Self::TimedOut | Self::Interrupted(_) | Self::Deletes(_) => {
                 ErrorClass::Retry
             }
@@ -169,7 +172,8 @@ pub(super) async fn run(
         manifest.shards = back_up_shards(context, store, &manifest, progress).await?;
         manifest.ended = context.env.clock.now();
         follow_metadata(context).await?;
-        let access = BackupAccess::from(context.state.cluster().borrow().access());
+        let cluster = context.state.cluster().borrow().clone();
+        let access = BackupAccess::of(&cluster)?;
         // The version is read last, because the upgrade may have been finished before some of the segments were sealed.
         let version = context.state.cluster().version();
         if is_announced {

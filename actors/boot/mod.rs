@@ -26,6 +26,7 @@ use crate::context::transfers::TransferCoordinator;
 use crate::env::knobs::TuningParameters;
 use crate::env::{Env, PeerLink, RandomSource};
 use crate::host::disk::DataDirDisk;
+use crate::host::receivers::HttpReceivers;
 use crate::host::stores::SystemStores;
 use crate::host::system::{NoOpPeerLink, ProcessExit, SystemClock, SystemRandom, SystemThreads};
 use crate::links::PeerLinks;
@@ -90,7 +91,8 @@ pub async fn boot_at(config: Config, build: BuildVersions, clock: Arc<dyn Clock>
     let blocking = Arc::new(SystemThreads::start().map_err(BootError::Threads)?);
     let (halt, knobs) = (Arc::new(ProcessExit), TuningParameters::default());
     let stores = Arc::new(SystemStores::new(config.node.encryption.key_file.as_ref().map(Into::into)));
-    let env = Env { node, boot, clock, random, disk, stores, peers, blocking, halt, knobs };
+    let receivers = Arc::new(HttpReceivers::default());
+    let env = Env { node, boot, clock, random, disk, stores, receivers, peers, blocking, halt, knobs };
     let listening = Some(ListenerSockets { admin_key, ..listening });
     start(config, env, handles, data_dir, transport, listening)
         .await

@@ -8,7 +8,7 @@ pub mod transfers;
 
 use std::sync::Arc;
 
-use millpond::cluster::BuildVersions;
+use millpond::cluster::{BuildVersions, ClusterState};
 use millpond::config::Config;
 use millpond::id::DataDirId;
 use millpond::limits;
@@ -65,6 +65,12 @@ impl NodeContext {
     /// Returns the current configuration.
     pub fn config(&self) -> Arc<Config> {
         Arc::clone(&self.config.borrow())
+    }
+
+    /// Returns a cluster state that has every change made before the call, or `None` if the metadata group's leader is unreachable.
+    pub async fn current_cluster(&self) -> Option<Arc<ClusterState>> {
+        timeout(limits::SHARD_COMMAND_DEADLINE, self.state.freshness().catch_up()).await.ok()?;
+        Some(self.state.cluster().borrow().clone())
     }
 
     /// Waits until the shard table has every shard that holds a record. Returns false if that takes `UNAVAILABLE_AFTER`.

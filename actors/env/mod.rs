@@ -1,10 +1,11 @@
-//! The environment of an actor: its only access to the clock, randomness, disk, object stores, peers and threads. It is passed to each
+//! The environment of an actor: its only access to the clock, randomness, disk, object stores, alert receivers, peers and threads. It is passed to each
 //! actor at startup, together with the tuning knobs.
 //!
 //! Production uses the system implementations and the simulation uses seeded ones. For timers, actors use `tokio::time`, which the
 //! simulation pauses.
 
 pub mod knobs;
+pub mod receivers;
 pub mod store;
 
 use std::fmt;
@@ -119,6 +120,7 @@ pub struct Env {
     /// The data directory.
     pub disk: Arc<dyn Disk>,
     pub stores: Arc<dyn store::ObjectStores>,
+    pub receivers: Arc<dyn receivers::ReceiverClient>,
     pub peers: Arc<dyn PeerLink>,
     pub blocking: Arc<dyn BlockingExecutor>,
     pub halt: Arc<dyn ProcessHalter>,

@@ -7,6 +7,7 @@ pub mod disk;
 pub mod disk_watch;
 pub mod metrics;
 mod open_files;
+pub mod receivers;
 pub mod settings;
 pub mod stores;
 pub mod system;

@@ -234,6 +234,7 @@ async fn start_node(node: u64, peers: &[u64], wire: &Arc<MemoryNetwork>) -> Test
     let nothing = Arc::new(StubEnv);
     let env = Env {
         stores: Arc::new(crate::host::stores::SystemStores::default()),
+        receivers: Arc::new(crate::host::receivers::HttpReceivers::default()),
         node: NodeId(node),
         boot: BootId(5),
         clock: Arc::clone(&nothing) as Arc<dyn Clock>,

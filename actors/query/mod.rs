@@ -2,10 +2,11 @@
 //!
 //! The `query` supervisor runs the queriers, and queries are distributed among them round-robin. `reader` reads one local or remote shard,
 //! `peer` serves reads for other nodes, and `tails` implements live tailing. `time_slices` schedules the CPU time and memory of all of them.
-//! `frame_cache` keeps decompressed frames for later scans, and `result_cache` the results of single segments.
+//! `matches` reads for match rules. `frame_cache` keeps decompressed frames for later scans, and `result_cache` the results of single segments.
 //! `running` lists and cancels the queries of this node's clients, and logs the slow ones.
 
 mod frame_cache;
+mod matches;
 pub mod metrics;
 mod peer;
 mod querier;
@@ -28,6 +29,7 @@ use millpond::access::{AUDIT_TENANT, TenantLimits};
 use millpond::id::{ClusterVersion, NodeId, ShardId};
 use millpond::limits;
 use millpond::query::QueryError;
+use millpond::query::merge::ResultData;
 use millpond::query::partial::PartialResult;
 use millpond::query::plan::{OffsetQuery, Query, ShardOperation, ShardRequest};
 use millpond::query::responses::LabelEncoding;
@@ -45,7 +47,7 @@ use crate::context::NodeContext;
 use crate::links::RpcResponder;
 use crate::supervision::{ActorAddress, ChildSpec, RestartPolicy, SupervisorActor, SupervisorMessage};
 use peer::PeerReadServer;
-use querier::{Querier, QuerierMessage, QueryJob};
+use querier::{GatheredResults, Querier, QuerierMessage, QueryJob};
 use quota::{TenantConcurrencyLimiter, TenantPermit};
 use reader::{ShardQueryResult, ShardReaderFactory};
 use running::{QueryProgress, RunningQueries};
@@ -69,6 +71,14 @@ pub struct QueryRequest {
     /// Makes the response to a log query a page, instead of Loki's response.
     pub page: Option<PageRequest>,
     pub progress: QueryProgress,
+}
+
+impl QueryRequest {
+    /// Returns a request that needs every shard, for [`QueryAdmission::evaluate`].
+    pub fn complete(query: Query, scope: QueryScope) -> Self {
+        let (encoding, progress) = (LabelEncoding::Folded, QueryProgress::default());
+        Self { query, scope, partial: false, encoding, explain: false, cache: true, page: None, progress }
+    }
 }
 
 /// The tenants that a query reads, and the access restrictions that apply.
@@ -200,6 +210,23 @@ impl QueryAdmission {
     /// # Errors
     /// Fails immediately with `QueryError::Busy` if too many queries are queued.
     pub async fn query(&self, request: QueryRequest) -> Result<QueryReply, QueryError> {
+        self.gather(request, |gathered| gathered.into_reply(self.context())).await
+    }
+
+    /// Like [`Self::query`], but passes the result to `read` instead of encoding it. `read` runs on the query's CPU time and memory.
+    pub async fn evaluate<T: Send + 'static>(
+        &self,
+        request: QueryRequest,
+        read: impl FnOnce(ResultData) -> T + Send + 'static,
+    ) -> Result<T, QueryError> {
+        self.gather(request, |gathered| gathered.into_value(self.context(), read)).await
+    }
+
+    async fn gather<T, F: Future<Output = Result<T, QueryError>>>(
+        &self,
+        request: QueryRequest,
+        finish: impl FnOnce(GatheredResults) -> F,
+    ) -> Result<T, QueryError> {
         let received_at = Instant::now();
         let deadline = received_at + limits::QUERY_DEADLINE;
         let max = request.scope.tenant_limit(self.context(), |limits| limits.queries).unwrap_or(usize::MAX);
@@ -226,7 +253,7 @@ impl QueryAdmission {
                 .cast(QuerierMessage::Run { ticket, ask })
                 .map_err(|_| QueryError::Cancelled)?;
             let _cancel = CancelQueryOnDrop { querier: self.queriers[querier_index].clone(), ticket };
-            gathered.await.unwrap_or(Err(QueryError::Cancelled))?.into_reply(self.context()).await
+            finish(gathered.await.unwrap_or(Err(QueryError::Cancelled))?).await
         };
         timeout_at(deadline, answered).await.unwrap_or(Err(QueryError::Deadline))
     }

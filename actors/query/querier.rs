@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use millpond::id::{NodeId, ShardId};
 use millpond::query::QueryError;
-use millpond::query::merge::ResultMerger;
+use millpond::query::merge::{ResultData, ResultMerger};
 use millpond::query::partial::ScanStats;
 use millpond::query::plan::{Query, ShardRequest};
 use millpond::query::responses::QueryTimings;
@@ -305,6 +305,20 @@ impl GatheredResults {
         }
         self.gather.add_missing_shard(shard, error.to_string());
         Ok(())
+    }
+
+    /// Merges the result and passes it to `read`, on a worker thread.
+    pub(super) async fn into_value<T: Send + 'static>(
+        self,
+        context: &NodeContext,
+        read: impl FnOnce(ResultData) -> T + Send + 'static,
+    ) -> Result<T, QueryError> {
+        let Self { gather, held, .. } = self;
+        let slice = held.handle().acquire_slice(false).await?;
+        let finish = move |_: &_, _| gather.finish().map(|result| read(result.data));
+        let (value, ..) = run_in_slice(context, slice, finish).await.ok_or(QueryError::Cancelled)?;
+        held.handle().mark_finished();
+        value
     }
 
     /// Merges and encodes the response on a worker thread.

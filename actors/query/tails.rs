@@ -295,7 +295,7 @@ impl ShardTailer {
     }
 }
 
-fn found(partial: PartialResult) -> Result<PartialRecords, QueryError> {
+pub(super) fn found(partial: PartialResult) -> Result<PartialRecords, QueryError> {
     match partial.found {
         PartialData::Records(found) => Ok(found),
         PartialData::Counts(_)

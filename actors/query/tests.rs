@@ -97,6 +97,7 @@ impl TestNode {
         let tree = SupervisionTreeHandle::new(principal, Arc::new(SystemClock), true);
         let env = Env {
             stores: Arc::new(crate::host::stores::SystemStores::default()),
+            receivers: Arc::new(crate::host::receivers::HttpReceivers::default()),
             node: NODE,
             boot: BootId(1),
             clock: Arc::new(SystemClock),

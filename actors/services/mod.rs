@@ -5,15 +5,16 @@
 //!
 //! ```text
 //! pub fn service(context: &NodeContext) -> NodeService {
-//!     let (address, metrics) = (context.tree.register("alerts", Some(ROOT)), context.metrics.of::<AlertMetrics>());
-//!     let routes = Routes::builder(RouteTrafficKind::Admin, context.clone()).get("/api/v1/alerts", RequiredAccess::OPERATE, list);
-//!     NodeService::new("alerts")
-//!         .child(ChildSpec::new(&address, context.env.knobs.isolated, move || (Alerts, Arc::clone(&metrics))))
+//!     let (address, metrics) = (context.tree.register("reports", Some(ROOT)), context.metrics.of::<ReportMetrics>());
+//!     let routes = Routes::builder(RouteTrafficKind::Admin, context.clone()).get("/api/v1/reports", RequiredAccess::OPERATE, list);
+//!     NodeService::new("reports")
+//!         .child(ChildSpec::new(&address, context.env.knobs.isolated, move || (Reports, Arc::clone(&metrics))))
 //!         .routes(routes.build())
-//!         .peer_method(RpcMethod::Alerts, context, |context, call| serve(context, &call.body, call.answer))
+//!         .peer_method(RpcMethod::Reports, context, |context, call| serve(context, &call.body, call.answer))
 //! }
 //! ```
 
+pub mod alerts;
 pub mod audit;
 pub mod backup;
 pub mod certificates;

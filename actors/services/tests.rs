@@ -37,6 +37,7 @@ fn single_node() -> Node {
     let handles = BootHandles::new(&config, boot, Arc::clone(&clock));
     let env = Env {
         stores: Arc::new(crate::host::stores::SystemStores::default()),
+        receivers: Arc::new(crate::host::receivers::HttpReceivers::default()),
         node,
         boot,
         clock,

@@ -117,11 +117,9 @@ impl StorageHandle {
 
     /// Returns the cluster state, including every change that was made before the call.
     pub async fn current_cluster(&self) -> Result<Arc<ClusterState>, DeleteError> {
-        let caught_up = timeout(limits::SHARD_COMMAND_DEADLINE, self.context.state.freshness().catch_up()).await;
-        caught_up.map_err(|_| {
-            DeleteError::Unavailable("this node cannot reach the leader of the metadata group".to_owned())
-        })?;
-        Ok(self.context.state.cluster().borrow().clone())
+        let unreachable =
+            || DeleteError::Unavailable("this node cannot reach the leader of the metadata group".to_owned());
+        self.context.current_cluster().await.ok_or_else(unreachable)
     }
 
     async fn check_room(&self, tenant: &str) -> Result<(), DeleteError> {

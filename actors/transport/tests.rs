@@ -115,6 +115,7 @@ async fn child(config: &str) {
     let transport = Transport::new(config, &tree, &links);
     let env = Env {
         stores: Arc::new(crate::host::stores::SystemStores::default()),
+        receivers: Arc::new(crate::host::receivers::HttpReceivers::default()),
         node,
         boot,
         clock,

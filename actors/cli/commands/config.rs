@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
 use clap::{Args as ClapArgs, Subcommand};
+use millpond_actors::host::receivers::HttpReceivers;
 use millpond_actors::host::settings;
 use millpond_actors::issuers;
 use millpond_api::config::ReloadReport;
@@ -113,8 +114,10 @@ fn describe(ReloadReport { node, applied, needs_restart }: &ReloadReport) -> Str
 
 fn check(args: CheckArgs) -> Result<ExitCode> {
     let config = settings::load(NodeFileArgs { config: args.file }.path().as_deref(), |_| {})?;
-    for problem in
-        settings::warnings(&config).into_iter().chain(issuers::check_key_files(&config.cluster.issuers).err())
+    for problem in settings::warnings(&config)
+        .into_iter()
+        .chain(issuers::check_key_files(&config.cluster.issuers).err())
+        .chain(HttpReceivers::check(&config.cluster.alerts.receivers).err())
     {
         eprintln!("warning: {problem}");
     }

@@ -9,6 +9,7 @@ pub mod common;
 pub mod ingest;
 pub mod query;
 pub mod routes;
+pub mod rules;
 pub mod server;
 pub mod web;
 mod websocket;

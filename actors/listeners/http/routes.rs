@@ -42,6 +42,7 @@ impl RequiredAccess {
     pub const READ: Self = Self::Role(Role::Read);
     pub const OPERATE: Self = Self::Role(Role::Operate);
     pub const DELETE: Self = Self::Role(Role::Delete);
+    pub const RULES: Self = Self::Role(Role::Rules);
     pub const ADMIN: Self = Self::Role(Role::Admin);
 
     /// Returns the access that a request needs. A path without a route is denied to all but unrestricted admins.
@@ -53,7 +54,9 @@ impl RequiredAccess {
     pub(super) fn operation(self, method: &Method) -> Option<AccessOperation<'static>> {
         match self {
             Self::Public | Self::Metrics | Self::Authenticated => None,
-            Self::Role(role @ (Role::Write | Role::Read | Role::Delete)) => Some(AccessOperation::Use(role)),
+            Self::Role(role @ (Role::Write | Role::Read | Role::Delete | Role::Rules)) => {
+                Some(AccessOperation::Use(role))
+            }
             Self::Role(Role::Operate) if method.is_safe() => Some(AccessOperation::Use(Role::Operate)),
             Self::Role(role @ (Role::Operate | Role::Admin)) => Some(AccessOperation::ClusterWide(role)),
             Self::AnyAdmin => Some(AccessOperation::Use(Role::Admin)),
@@ -61,10 +64,13 @@ impl RequiredAccess {
         }
     }
 
-    /// Returns true if a request with this method changes the cluster, its tokens, its limits or its delete requests, or cancels a query.
+    /// Returns true if a request with this method changes the cluster, its tokens, its limits, its rules or its delete requests, or cancels a query.
     pub(super) fn changes(self, method: &Method) -> bool {
         !method.is_safe()
-            && matches!(self, Self::OPERATE | Self::DELETE | Self::ADMIN | Self::AnyAdmin | Self::AnyOperator)
+            && matches!(
+                self,
+                Self::OPERATE | Self::DELETE | Self::RULES | Self::ADMIN | Self::AnyAdmin | Self::AnyOperator
+            )
     }
 }
 

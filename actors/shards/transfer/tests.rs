@@ -81,6 +81,7 @@ impl PeerTrafficHandler for TransferHandler {
             | RpcMethod::Crash
             | RpcMethod::Storage
             | RpcMethod::Queries
+            | RpcMethod::Alerts
             | RpcMethod::Block
             | RpcMethod::Copies => drop(answer),
         }
@@ -123,6 +124,7 @@ async fn node(
         (LossyDisk::new(node.0), TransferCoordinator::new(BootId(1), &Config::single().node.limits));
     let env = Env {
         stores: Arc::new(crate::host::stores::SystemStores::default()),
+        receivers: Arc::new(crate::host::receivers::HttpReceivers::default()),
         node,
         boot: BootId(1),
         clock: Arc::new(SystemClock),

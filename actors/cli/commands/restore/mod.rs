@@ -9,6 +9,7 @@
 
 mod access;
 mod deletes;
+mod rules;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -69,6 +70,8 @@ anything and prints the settings to use, because it could otherwise expose hidde
 Tenant limits are restored before any records. Tokens are restored only with --tokens, because a token that was revoked after the
 backup would become valid again. You can add --tokens in a second run.
 
+Rules are restored after the records, and notify the receivers of the target's cluster file. For a trial restore, pass --no-rules.
+
 Records of the original cluster's delete requests are left out, even if the backup is older than the request.
 
 Deduplication state is not restored: if a client resends a request from before the backup, its records are stored again.
@@ -94,6 +97,9 @@ pub(crate) struct Args {
     /// Also restore the tokens, including any that were revoked after the backup
     #[arg(long)]
     tokens: bool,
+    /// Do not restore the rules, so that this cluster sends no alerts
+    #[arg(long)]
+    no_rules: bool,
     /// How long to retry a request before the restore fails
     #[arg(long = "patience", value_name = "DURATION", default_value = "120s", value_parser = timestamp::parse_duration)]
     timeout: Duration,
@@ -154,11 +160,22 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     store.save_progress(&progress).await?;
     if progress.finished {
         let has_tokens_left = !progress.tokens && saved.as_ref().is_some_and(|saved| !saved.tokens.is_empty());
-        let rest = if has_tokens_left { "only its tokens remain" } else { "there is nothing to do" };
+        let rest =
+            match (has_tokens_left, !progress.rules && saved.as_ref().is_some_and(|saved| !saved.rules.is_empty())) {
+                (true, true) => "only its rules and tokens remain",
+                (true, false) => "only its tokens remain",
+                (false, true) => "only its rules remain",
+                (false, false) => "there is nothing to do",
+            };
         say!("backup {} was already restored into this cluster; {rest}", manifest.id)?;
     } else {
         progress = restore_records(&store, &target, &manifest, progress, deletions.into()).await?;
         deletes::check_none_missed(&store, &manifest, &progress).await?;
+    }
+    // Rules come after the records, or they would alert on an empty cluster and on every restored record.
+    if let Some(saved) = saved.as_ref().filter(|saved| !saved.rules.is_empty() && !progress.rules) {
+        progress.rules = rules::restore(&target, &saved.rules, args.no_rules).await?;
+        store.save_progress(&progress).await?;
     }
     let Some(saved) = saved.filter(|saved| !saved.tokens.is_empty()) else { return Ok(ExitCode::SUCCESS) };
     if progress.tokens {

@@ -57,10 +57,10 @@ fn token_report(Token { name, grant, created, expires }: &Token) -> TokenReport 
 fn new_token(request: CreateTokenRequest, now: i64) -> Result<Token, RequestError> {
     let matchers = request.select.as_deref().map_or_else(|| Ok(Vec::new()), parse_selector)?;
     CompiledStreamSelector::new(&matchers)?;
-    let is_selective = request.roles.contains(&Role::Read) || request.roles.contains(&Role::Delete);
+    let is_selective = [Role::Read, Role::Delete, Role::Rules].iter().any(|role| request.roles.contains(role));
     if request.select.is_some() && (matchers.is_empty() || !is_selective || request.roles.contains(&Role::Admin)) {
         return Err(RequestError::bad_request(
-            "`select` needs a non-empty selector and the read or delete role, and cannot be combined with the admin role",
+            "`select` needs a non-empty selector and the read, rules or delete role, and cannot be combined with the admin role",
         ));
     }
     if matchers.iter().any(|matcher| matcher.name == TENANT_LABEL) {

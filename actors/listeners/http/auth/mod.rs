@@ -231,7 +231,7 @@ fn authorize(principal: &Principal, parts: &request::Parts, access: RequiredAcce
     // If the tenant header is malformed or missing, the route's handler reports that when it needs the tenant.
     let Ok(named) = tenant_header(&parts.headers) else { return Ok(()) };
     let tenants = match access {
-        RequiredAccess::Role(Role::Write | Role::Delete) => principal.write_tenant(named).map(drop),
+        RequiredAccess::Role(Role::Write | Role::Delete | Role::Rules) => principal.write_tenant(named).map(drop),
         RequiredAccess::Role(Role::Read) => principal.query_tenants(named).map(drop),
         RequiredAccess::Role(Role::Operate | Role::Admin)
         | RequiredAccess::AnyAdmin

@@ -1,4 +1,4 @@
-//! Reads JSON request bodies, and discards unread bodies.
+//! Reads request bodies, and discards unread bodies.
 
 use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
@@ -30,19 +30,23 @@ pub async fn read_json<T: DeserializeOwned>(request: Request) -> Result<T, Reque
 pub async fn read_json_limited<T: DeserializeOwned>(request: Request, max_bytes: usize) -> Result<T, RequestError> {
     let (parts, body) = request.into_parts();
     check_content_type(&parts.headers)?;
+    parse_json(&read_limited(body, max_bytes).await?)
+}
+
+/// Reads a whole body of at most `max_bytes` bytes.
+pub async fn read_limited(body: Body, max_bytes: usize) -> Result<Bytes, RequestError> {
     let read = Limited::new(body, max_bytes).collect();
     let Ok(read) = timeout(limits::BODY_IDLE_TIMEOUT, read).await else {
         return Err(RequestError::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body"));
     };
-    let bytes = read.map(http_body_util::Collected::to_bytes).map_err(|error| {
+    read.map(http_body_util::Collected::to_bytes).map_err(|error| {
         if error.is::<LengthLimitError>() {
             let why = format!("the request body exceeds the limit of {max_bytes} bytes");
             RequestError::new(StatusCode::PAYLOAD_TOO_LARGE, why)
         } else {
             RequestError::bad_request("the request body is incomplete")
         }
-    })?;
-    parse_json(&bytes)
+    })
 }
 
 /// Requires the JSON content type to prevent CSRF: a web page can send a form or plain text to any site, but not JSON.

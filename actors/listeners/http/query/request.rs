@@ -14,7 +14,7 @@ use millpond::query::plan::{Query, SortDirection};
 use millpond::query::responses::LabelEncoding;
 use millpond::query::tenant_label::TENANT_LABEL;
 use millpond::query::time::{parse_duration, parse_time};
-use millpond::retention::HiddenRecordsFilter;
+use millpond::rules::records::hidden_from;
 use tokio::time::Instant;
 
 use super::{cancellable, streaming};
@@ -128,7 +128,7 @@ pub(super) fn scope(admission: &QueryAdmission, request: &Request) -> Result<Que
     let principal = caller_identity(request)?;
     let tenant = principal.query_tenants(tenant_header(request.headers())?)?;
     let (restrictions, cluster_version) =
-        (HiddenRecordsFilter::all_except(&principal.grant.matchers), admission.context().state.cluster().version());
+        (hidden_from(&principal.grant.matchers), admission.context().state.cluster().version());
     let scope = QueryScope {
         principal: Arc::clone(&principal.name),
         tenant: tenant.map(Into::into),

@@ -1,0 +1,73 @@
+//! Runs the queries of a backtest, on the node that receives the request. Nothing is stored or sent.
+
+use std::sync::Arc;
+
+use millpond::limits;
+use millpond::query::QueryError;
+use millpond::rules::alerts::{Alert, value_text};
+use millpond::rules::backtest::Backtest;
+use millpond::rules::rule::Rule;
+use millpond::rules::stored::{OwnedGroup, StoredGroup};
+use millpond_api::rules::{BacktestAlert, BacktestReport, RuleBacktest};
+
+use super::groups::GroupError;
+use super::report::{rule_type, time};
+use super::{AlertsHandle, RuleFailure};
+
+impl AlertsHandle {
+    /// Reports what a valid group would have done after `start` and through `end`. Dropping the future cancels it.
+    pub async fn backtest(&self, group: OwnedGroup, start: i64, end: i64) -> Result<BacktestReport, GroupError> {
+        let count = group.spec.rules.len();
+        let rules =
+            self.compute(move || Rule::all_of(&StoredGroup::new(group, None, start, vec![None; count]))).await?;
+        let mut reports = Vec::new();
+        for rule in rules.map_err(GroupError::Invalid)?.into_iter().map(Arc::new) {
+            let mut backtest = Backtest::new(&rule, start, end, limits::BACKTEST_ALERTS_LISTED / count)
+                .map_err(GroupError::Invalid)?;
+            let error = self.run_backtest(&rule, &mut backtest).await.err().map(|failure| failure.to_string());
+            let alert = |(alert, resolved_at): &(Alert, Option<i64>)| BacktestAlert {
+                labels: alert.labels.clone(),
+                active_at: time(alert.active_at),
+                fired_at: time(alert.fired_at.unwrap_or(alert.active_at)),
+                resolved_at: resolved_at.map(time),
+                value: value_text(alert.value),
+                link: rule.link(alert),
+            };
+            reports.push(RuleBacktest {
+                name: rule.spec.name.clone(),
+                kind: rule_type(&rule),
+                is_match_rule: rule.is_match_rule(),
+                evaluations: backtest.evaluations,
+                samples: backtest.samples,
+                fired: backtest.fired,
+                alerts: backtest.alerts.iter().map(alert).collect(),
+                notifications: backtest.notifications,
+                error,
+            });
+        }
+        Ok(BacktestReport { start: time(start), end: time(end), rules: reports })
+    }
+
+    async fn run_backtest(&self, rule: &Arc<Rule>, backtest: &mut Backtest) -> Result<(), RuleFailure> {
+        while let Some(query) = backtest.query(rule) {
+            let (mut next, owned, external) = (backtest.clone(), Arc::clone(rule), self.external());
+            match self.query("backtest", rule, query, move |result| (next.add(&owned, &result, &external), next)).await
+            {
+                Ok((outcome, next)) => {
+                    *backtest = next;
+                    outcome?;
+                }
+                // A long range has more series than any one evaluation.
+                Err(RuleFailure::Query(
+                    QueryError::TooManySeries { .. }
+                    | QueryError::TooManyNumbers { .. }
+                    | QueryError::Memory { .. }
+                    | QueryError::AnswerTooLarge { .. }
+                    | QueryError::Deadline,
+                )) if backtest.shorten_queries() => {}
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(())
+    }
+}

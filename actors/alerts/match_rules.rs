@@ -1,0 +1,137 @@
+//! Follows the shards for a match rule. One task finds out where the shards end, so a rule reads only those that have grown.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use millpond::id::ShardId;
+use millpond::query::QueryError;
+use millpond::query::plan::OffsetQuery;
+use millpond::rules::matches::MatchBatch;
+use millpond::rules::nanos;
+use millpond::rules::rule::{Rule, RuleQuery};
+use millpond::rules::state::Evaluated;
+use millpond::{limits, mutant};
+use tokio::sync::watch;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+
+use super::term::Term;
+use super::{AlertsHandle, RetryPause, RuleFailure, scope_of};
+
+/// How long a rule with a backlog reads before it notifies of what it has.
+const BACKLOG_WAIT: Duration = Duration::from_millis(500);
+
+/// The end of each shard. Empty until the first poll.
+pub(super) type ShardEnds = Arc<Vec<Result<u64, QueryError>>>;
+
+pub(super) async fn poll_ends(alerts: AlertsHandle, ends: watch::Sender<ShardEnds>) {
+    let mut ticks = interval(limits::MATCH_POLL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        ends.send_replace(Arc::new(alerts.queries.shard_ends().await.unwrap_or_else(|error| vec![Err(error)])));
+    }
+}
+
+pub(super) async fn run(term: Arc<Term>, rule: Arc<Rule>, mut ends: watch::Receiver<ShardEnds>) {
+    let mut pause = RetryPause::default();
+    loop {
+        let Err(failure) = follow(&term, &rule, &mut ends, &mut pause).await;
+        term.set_health(&rule.identity, Instant::now(), Some(&failure));
+        sleep(pause.next()).await;
+    }
+}
+
+/// Continues from the stored offsets until a commit fails. Its outcome is then unknown, so the caller must start over.
+async fn follow(
+    term: &Term,
+    rule: &Rule,
+    ends: &mut watch::Receiver<ShardEnds>,
+    pause: &mut RetryPause,
+) -> Result<std::convert::Infallible, RuleFailure> {
+    let mut state = term.state(&rule.identity)?;
+    let mut stored = state.offsets.clone().or_else(|| rule.origin.offsets.clone()).unwrap_or_default();
+    let (mut batch, mut stored_at, mut lost) = (MatchBatch::new(stored.clone()), Instant::now(), None);
+    loop {
+        // The evaluator owns the sender, and stops this task before it drops that.
+        drop(ends.changed().await);
+        let (began, targets) = (Instant::now(), ends.borrow_and_update().clone());
+        let mut failure = read(term, rule, &targets, &mut batch).await;
+        if matches!(failure, Some(RuleFailure::Query(QueryError::Removed { .. }))) {
+            lost = failure.clone().map(|failure| (failure, began));
+        }
+        // Lost records stay visible for a while, although the rule has moved on.
+        lost = lost.filter(|(_, at)| at.elapsed() < limits::RULE_CATCH_UP_MAX);
+        if failure.is_none()
+            && (0..)
+                .map(ShardId)
+                .zip(targets.iter())
+                .any(|(shard, end)| end.as_ref().is_ok_and(|end| batch.offset(shard) < *end))
+        {
+            ends.mark_changed();
+        }
+        failure = failure.or_else(|| Some(lost.as_ref()?.0.clone()));
+        term.set_health(&rule.identity, began, failure.as_ref());
+        let now = term.alerts.now();
+        let is_quiet = (0..rule.schedule.interval).contains(&(now - state.notified_at));
+        let evaluated = if !batch.is_empty() && !is_quiet {
+            let transitions = batch.transitions(rule, now, &term.alerts.external());
+            let alerts = transitions.iter().map(|transition| transition.alert.clone()).collect();
+            Evaluated { at: now, alerts, offsets: Some(batch.offsets.clone()), transitions }
+        } else if batch.offsets != stored
+            && (batch.is_empty() && stored_at.elapsed() >= limits::MATCH_CHECKPOINT_EVERY
+                || mutant!(MatchOffsetsStoredEarly))
+        {
+            let is_shown = now - state.notified_at < rule.schedule.interval.max(nanos(limits::ALERT_HOLD));
+            let alerts = if is_shown { state.alerts.clone() } else { Vec::new() };
+            Evaluated { at: now, alerts, offsets: Some(batch.offsets.clone()), transitions: Vec::new() }
+        } else {
+            continue;
+        };
+        let (records, generation) =
+            (evaluated.transitions.iter().map(|transition| transition.alert.value as u64).sum(), state.generation);
+        term.record(&rule.identity, generation, evaluated).await?;
+        term.metrics().matched(records);
+        pause.reset();
+        // The batch is only valid on top of this evaluation, even if another evaluator has stored a later one.
+        state = term.state(&rule.identity)?;
+        state.generation = generation + 1;
+        (stored, stored_at) = (batch.offsets.clone(), Instant::now());
+        if records > 0 {
+            batch = MatchBatch::new(stored.clone());
+        }
+    }
+}
+
+/// Reads the shards up to their ends, or for `BACKLOG_WAIT`. A shard that fails does not hold up the others.
+async fn read(term: &Term, rule: &Rule, ends: &ShardEnds, batch: &mut MatchBatch) -> Option<RuleFailure> {
+    let RuleQuery::Match { logs, by } = &rule.query else { unreachable!("metric rules have their own tasks") };
+    let mut failure = ends.iter().find_map(|end| end.clone().err());
+    let known = (0..).map(ShardId).zip(ends.iter()).filter_map(|(shard, end)| Some((shard, *end.as_ref().ok()?)));
+    let mut behind: Vec<_> = known.filter(|(shard, end)| batch.offset(*shard) < *end).collect();
+    if !behind.is_empty() {
+        let _slot = term.match_slots.acquire(&rule.identity.tenant).await;
+        let (scope, began) = (scope_of(rule), Instant::now());
+        while !behind.is_empty() && began.elapsed() < BACKLOG_WAIT {
+            for (shard, end) in std::mem::take(&mut behind) {
+                let from = batch.offset(shard);
+                let query =
+                    OffsetQuery { logs: Some(logs.clone()), from: Some(from), limit: limits::MATCH_RECORDS_PER_READ };
+                match term
+                    .alerts
+                    .queries
+                    .matching_records(shard, query, &scope, |records, next| batch.add(by, shard, &records, next))
+                    .await
+                {
+                    Ok(()) => behind.extend((from + 1..end).contains(&batch.offset(shard)).then_some((shard, end))),
+                    Err(error) => {
+                        if let QueryError::Removed { first, .. } = error {
+                            batch.add(by, shard, &[], first);
+                        }
+                        failure = Some(error);
+                    }
+                }
+            }
+        }
+    }
+    failure.map(RuleFailure::Query)
+}

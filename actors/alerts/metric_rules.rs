@@ -1,0 +1,150 @@
+//! Evaluates the metric rules of a group, in their order, at the times of its schedule.
+//!
+//! An evaluation that fails for a transient reason, such as an unavailable shard, is retried and never taken for an empty result. Missed
+//! evaluations are made up for in order, and stored as one notification.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use millpond::limits;
+use millpond::query::QueryError;
+use millpond::rules::alerts::{self, Transition, fingerprint};
+use millpond::rules::records::samples_body;
+use millpond::rules::rule::{Rule, RuleQuery, Sample};
+use millpond::rules::state::Evaluated;
+use tokio::time::{Instant, sleep};
+
+use super::term::Term;
+use super::{RetryPause, RuleFailure};
+
+/// The longest sleep before the clock is read again, in case it has jumped.
+const SLEEP_MAX: Duration = Duration::from_secs(60);
+/// The number of transitions after which a rule that is catching up stores what it has.
+const TRANSITIONS_PER_COMMIT: usize = 1_000;
+
+fn progress(term: &Term, rule: &Rule) -> (i64, i64) {
+    let first = term.checkpoint.max(rule.origin.since);
+    term.alerts
+        .statuses
+        .with(&rule.identity.id, |status| status.progress)
+        .unwrap_or((first, rule.schedule.after(first)))
+}
+
+fn set_progress(term: &Term, rule: &Rule, through: i64) {
+    term.alerts
+        .statuses
+        .with(&rule.identity.id, |status| status.progress = Some((through, rule.schedule.after(through))));
+}
+
+/// Enters a rule's next evaluation, so that no checkpoint passes it.
+pub(super) fn start(term: &Term, rule: &Rule) {
+    set_progress(term, rule, progress(term, rule).0);
+}
+
+/// Records that a rule which is being replaced has missed nothing, so that a shorter interval does not make up for the past.
+pub(super) fn stop(term: &Term, rule: &Rule) {
+    let now = term.alerts.now();
+    if !rule.is_match_rule() && progress(term, rule).1 > now {
+        set_progress(term, rule, now);
+    }
+}
+
+pub(super) async fn run(term: Arc<Term>, rules: Vec<Arc<Rule>>) {
+    let (mut pause, mut timeouts) = (RetryPause::default(), vec![0; rules.len()]);
+    let schedule = rules[0].schedule;
+    loop {
+        let (now, mut is_behind) = (term.alerts.now(), false);
+        for (rule, timeouts) in rules.iter().zip(&mut timeouts) {
+            if progress(&term, rule).1 > now {
+                continue;
+            }
+            let began = Instant::now();
+            let failure = catch_up(&term, rule, now).await.err();
+            term.set_health(&rule.identity, began, failure.as_ref());
+            *timeouts =
+                if matches!(failure, Some(RuleFailure::Query(QueryError::Deadline))) { *timeouts + 1 } else { 0 };
+            if *timeouts >= limits::RULE_TIMEOUTS_MAX {
+                term.metrics().evaluated(
+                    "skipped",
+                    ((now - progress(&term, rule).1).max(0) / schedule.interval + 1).cast_unsigned(),
+                );
+                set_progress(&term, rule, now);
+            } else if failure.is_some_and(|failure| failure.is_transient()) {
+                is_behind = true;
+                // Later rules may read its samples.
+                if rule.spec.is_recording {
+                    break;
+                }
+            }
+        }
+        let due = rules.iter().map(|rule| progress(&term, rule).1).min().unwrap_or(i64::MAX);
+        let until = |time: i64| {
+            Duration::from_nanos(time.saturating_sub(term.alerts.now()).max(0).cast_unsigned()).min(SLEEP_MAX)
+        };
+        if is_behind {
+            sleep(pause.next().min(until(schedule.after(now)).max(limits::RULE_RETRY.0))).await;
+        } else {
+            pause.reset();
+            sleep(until(due)).await;
+        }
+    }
+}
+
+/// Runs a rule's evaluations through `now`, and stores their outcome. Returns the failure of the last one that it tried.
+async fn catch_up(term: &Term, rule: &Arc<Rule>, now: i64) -> Result<(), RuleFailure> {
+    let (state, id) = (term.state(&rule.identity)?, &rule.identity.id);
+    let mut through = progress(term, rule).0.max(state.evaluated_at);
+    let mut evaluated = Evaluated { alerts: state.alerts.clone(), ..Evaluated::default() };
+    term.alerts.statuses.with(id, |status| evaluated.alerts.iter_mut().for_each(|alert| status.refresh(alert)));
+    let mut outcome = Ok(());
+    while evaluated.transitions.len() < TRANSITIONS_PER_COMMIT {
+        let (at, missed) = rule.schedule.next(through, now);
+        if at > now {
+            break;
+        }
+        outcome = evaluate(term, rule, at, &mut evaluated).await;
+        term.metrics().evaluated(if outcome.is_ok() { "done" } else { "failed" }, 1);
+        if outcome.as_ref().is_err_and(RuleFailure::is_transient) {
+            break;
+        }
+        term.metrics().evaluated("skipped", missed + u64::from(outcome.is_err()));
+        through = at;
+    }
+    let values = evaluated.alerts.iter().map(|alert| (fingerprint(&alert.labels), alert.value)).collect();
+    let is_reminder_due = through > state.evaluated_at && state.needs_reminder(through);
+    if !evaluated.transitions.is_empty() || alerts::differ(&evaluated.alerts, &state.alerts) || is_reminder_due {
+        match term.record(&rule.identity, state.generation, Evaluated { at: through, ..evaluated }).await {
+            Err(failure) if failure.is_transient() => return Err(failure),
+            recorded => outcome = recorded.and(outcome),
+        }
+    }
+    term.alerts.statuses.with(id, |status| status.values = values);
+    set_progress(term, rule, through);
+    outcome
+}
+
+async fn evaluate(term: &Term, rule: &Arc<Rule>, at: i64, evaluated: &mut Evaluated) -> Result<(), RuleFailure> {
+    let RuleQuery::Metric(expr) = &rule.query else { unreachable!("match rules have their own tasks") };
+    let (query, owned) = (rule.instant_query(expr, at), Arc::clone(rule));
+    let slot = term.metric_slots.acquire(&rule.identity.tenant).await;
+    if rule.spec.is_recording {
+        let body = term
+            .alerts
+            .query("rule", rule, query, move |result| samples_body(&owned, at, Sample::all_of(&result)))
+            .await??;
+        drop(slot);
+        let Some(body) = body else { return Ok(()) };
+        return term
+            .alerts
+            .store_records(&rule.identity.tenant, format!("samples-{}-{at}", rule.identity.id), body)
+            .await;
+    }
+    let (mut active, external) = (evaluated.alerts.clone(), term.alerts.external());
+    let advance = move |result| {
+        alerts::advance(&mut active, &owned, at, Sample::all_of(&result), &external).map(|changes| (active, changes))
+    };
+    let (active, transitions): (_, Vec<Transition>) = term.alerts.query("rule", rule, query, advance).await??;
+    evaluated.alerts = active;
+    evaluated.transitions.extend(transitions);
+    Ok(())
+}

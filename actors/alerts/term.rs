@@ -1,0 +1,203 @@
+//! What the evaluator's tasks share while its node leads the metadata group, and how they change a rule's state.
+//!
+//! Every change names the version that it replaces. If a deposed evaluator and its successor evaluate the same time, only one is stored, and
+//! the other continues from that state.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use millpond::cluster::{Catalogue, CatalogueValue, ClusterCommand, Versioned};
+use millpond::id::RaftIndex;
+use millpond::limits;
+use millpond::rules::rule::RuleIdentity;
+use millpond::rules::shortened;
+use millpond::rules::state::{Destination, Evaluated, RuleState};
+use millpond::rules::stored::tenant_prefix;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::delivery::ReceiverGate;
+use super::metrics::AlertMetrics;
+use super::{AlertsHandle, RuleFailure};
+
+/// The number of rules whose states can change at once.
+const STATE_LOCKS: usize = 64;
+
+/// Limits the concurrent queries of rules, in total and per tenant.
+#[derive(Debug)]
+pub(super) struct QuerySlots {
+    all: Arc<Semaphore>,
+    tenants: Mutex<BTreeMap<String, Arc<Semaphore>>>,
+}
+
+impl Default for QuerySlots {
+    fn default() -> Self {
+        Self { all: Arc::new(Semaphore::new(limits::RULE_QUERIES_MAX)), tenants: Mutex::default() }
+    }
+}
+
+impl QuerySlots {
+    pub(super) async fn acquire(&self, tenant: &str) -> [OwnedSemaphorePermit; 2] {
+        let new = || Arc::new(Semaphore::new(limits::RULE_QUERIES_PER_TENANT_MAX));
+        let own = Arc::clone(
+            self.tenants.lock().unwrap_or_else(PoisonError::into_inner).entry(tenant.to_owned()).or_insert_with(new),
+        );
+        let own = own.acquire_owned().await.expect("the semaphore is never closed");
+        [own, Arc::clone(&self.all).acquire_owned().await.expect("the semaphore is never closed")]
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Term {
+    pub(super) alerts: AlertsHandle,
+    /// The time through which earlier evaluators evaluated every metric rule.
+    pub(super) checkpoint: i64,
+    pub(super) metric_slots: QuerySlots,
+    /// Separate, so that slow metric rules do not delay matches.
+    pub(super) match_slots: QuerySlots,
+    pub(super) gates: Mutex<BTreeMap<String, Arc<ReceiverGate>>>,
+    /// Keeps a rule's evaluation and its deliveries from invalidating each other's changes.
+    locks: [tokio::sync::Mutex<()>; STATE_LOCKS],
+}
+
+impl Term {
+    pub(super) fn new(alerts: AlertsHandle, checkpoint: i64) -> Self {
+        let (metric_slots, match_slots, gates) = Default::default();
+        Self {
+            alerts,
+            checkpoint,
+            metric_slots,
+            match_slots,
+            gates,
+            locks: std::array::from_fn(|_| Default::default()),
+        }
+    }
+
+    pub(super) fn catalogue(&self) -> Catalogue {
+        self.alerts.context.state.cluster().borrow().catalogue().clone()
+    }
+
+    pub(super) fn metrics(&self) -> Arc<AlertMetrics> {
+        self.alerts.context.metrics.of::<AlertMetrics>()
+    }
+
+    pub(super) fn stored_state(&self, id: &str) -> Result<Option<Versioned<RuleState>>, RuleFailure> {
+        Ok(self.catalogue().get::<RuleState>(id)?)
+    }
+
+    pub(super) fn state(&self, rule: &RuleIdentity) -> Result<RuleState, RuleFailure> {
+        Ok(self.stored_state(&rule.id)?.map_or_else(|| RuleState::new(rule.clone()), |stored| stored.value))
+    }
+
+    async fn lock(&self, id: &str) -> tokio::sync::MutexGuard<'_, ()> {
+        self.locks[xxh3_64(id.as_bytes()) as usize % STATE_LOCKS].lock().await
+    }
+
+    /// Commits a change to an object, and waits until this node has applied it.
+    pub(super) async fn commit<T: CatalogueValue>(
+        &self,
+        name: &str,
+        old: RaftIndex,
+        command: ClusterCommand,
+    ) -> Result<(), RuleFailure> {
+        let stored = self.alerts.change(command).await;
+        let stored =
+            stored.map_err(|error| RuleFailure::Transient(format!("cannot store the rule's state: {error}")))?;
+        let mut changes = self.alerts.context.state.cluster().subscribe();
+        let applied = changes.wait_for(|cluster| cluster.catalogue().version_of::<T>(name) != old);
+        let is_applied = timeout(limits::ACCESS_APPLIED_WITHIN, applied).await.is_ok();
+        if stored && is_applied { Ok(()) } else { Err(superseded()) }
+    }
+
+    /// Stores an evaluation that started from `generation`, with its notification.
+    pub(super) async fn record(
+        &self,
+        rule: &RuleIdentity,
+        generation: u64,
+        evaluated: Evaluated,
+    ) -> Result<(), RuleFailure> {
+        let _lock = self.lock(&rule.id).await;
+        let stored = self.stored_state(&rule.id)?;
+        let mut state = stored.as_ref().map_or_else(|| RuleState::new(rule.clone()), |stored| stored.value.clone());
+        if state.generation != generation {
+            return Err(superseded());
+        }
+        if evaluated.alerts.len() > state.alerts.len() {
+            self.check_room(&rule.tenant)?;
+        }
+        let config = self.alerts.context.config();
+        state.rule = rule.clone();
+        let dropped = state.record(evaluated, &config.cluster.alerts.selected(&rule.tenant, &rule.receivers));
+        let dropped = dropped.map_err(|error| RuleFailure::Permanent(error.to_string()))?;
+        match stored {
+            Some(stored) => self.commit::<RuleState>(&rule.id, stored.version, stored.replace(&state)).await?,
+            None => {
+                self.commit::<RuleState>(&rule.id, RaftIndex(0), ClusterCommand::create_object(&rule.id, &state))
+                    .await?
+            }
+        }
+        for destination in dropped.iter().flat_map(|notification| &notification.owed) {
+            self.dropped(rule, destination, 1, "too many are waiting");
+        }
+        Ok(())
+    }
+
+    fn check_room(&self, tenant: &str) -> Result<(), RuleFailure> {
+        let (catalogue, max) = (self.catalogue(), limits::RULE_STATE_BYTES_PER_TENANT_MAX);
+        let bytes = |prefix: &str| catalogue.list::<RuleState>(prefix).map(|(.., bytes)| bytes).sum::<usize>();
+        if bytes(&tenant_prefix(tenant)) > max || bytes("") > limits::CATALOGUE_BYTES_PER_KIND_MAX {
+            let why = "there is no room for more alerts; aggregate the rules with the most alerts, or repair the receivers that are down";
+            return Err(RuleFailure::Transient(why.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Records that a destination needs a rule's notifications through `sequence` no longer.
+    pub(super) async fn acknowledge(
+        &self,
+        id: &str,
+        destination: &Destination,
+        sequence: u64,
+    ) -> Result<(), RuleFailure> {
+        let _lock = self.lock(id).await;
+        let Some(stored) = self.stored_state(id)? else { return Ok(()) };
+        let mut state = stored.value.clone();
+        state.acknowledge(destination, sequence);
+        self.commit::<RuleState>(id, stored.version, stored.replace(&state)).await
+    }
+
+    /// Counts and logs notifications that will never be delivered.
+    pub(super) fn dropped(&self, rule: &RuleIdentity, destination: &Destination, count: u64, why: &str) {
+        let receiver = destination_name(destination);
+        self.metrics().notified(receiver, "dropped", count);
+        tracing::warn!(name: "notification_dropped", tenant = rule.tenant, rule = rule.name, receiver, count, why, "dropped notifications");
+    }
+
+    /// Records the outcome of an evaluation. The error may quote records, so it is not logged.
+    pub(super) fn set_health(&self, rule: &RuleIdentity, began: Instant, failure: Option<&RuleFailure>) {
+        let last: (i64, Duration) = (self.alerts.now(), began.elapsed());
+        let error = failure.map(|failure| shortened(&failure.to_string(), limits::RULE_ERROR_BYTES_MAX));
+        let was_healthy = self.alerts.statuses.with(&rule.id, |status| {
+            status.last = Some(last);
+            std::mem::replace(&mut status.error, error).is_none()
+        });
+        if was_healthy && failure.is_some() {
+            let RuleIdentity { tenant, namespace, group, name, .. } = rule;
+            tracing::warn!(name: "rule_failed", tenant, namespace, group, rule = name, "a rule failed; `millpond rules list` shows why");
+        }
+    }
+}
+
+/// Returns the name of a destination in metrics and logs. No receiver can have that of the history.
+pub(super) fn destination_name(destination: &Destination) -> &str {
+    match destination {
+        Destination::History => "(history)",
+        Destination::Receiver(name) => name,
+    }
+}
+
+fn superseded() -> RuleFailure {
+    RuleFailure::Transient("another evaluator has changed the rule's state".to_owned())
+}

@@ -1,0 +1,38 @@
+//! The requests to the receivers of alerts. Production sends them over HTTP, and the simulation delays and fails them.
+
+use std::fmt;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use millpond::config::ReceiverSettings;
+
+#[derive(Clone, Debug)]
+pub struct ReceiverRequest {
+    pub receiver: ReceiverSettings,
+    /// The `Idempotency-Key`, which is the same for every attempt at a notification.
+    pub key: Option<String>,
+    /// JSON.
+    pub body: Vec<u8>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct ReceiverResponse {
+    pub status: u16,
+    pub retry_after: Option<Duration>,
+    /// The start of the body.
+    pub text: String,
+}
+
+/// A request without a response. The receiver may still have acted on it.
+#[derive(Clone, Debug)]
+pub struct ReceiverError {
+    /// What the rule's tenant may know.
+    pub summary: &'static str,
+    /// The cause, for the server log. It never contains the URL.
+    pub detail: String,
+}
+
+pub trait ReceiverClient: Send + Sync + fmt::Debug {
+    /// Sends one request, without retries, redirects or a timeout.
+    fn send(&self, request: ReceiverRequest) -> BoxFuture<'static, Result<ReceiverResponse, ReceiverError>>;
+}

@@ -1,0 +1,63 @@
+//! The reads of match rules: where each shard ends, and the matching records from an offset on. Both go to the shard's leader.
+
+use std::sync::Arc;
+
+use futures_util::stream::{self, StreamExt as _};
+use millpond::id::ShardId;
+use millpond::limits;
+use millpond::query::QueryError;
+use millpond::query::merge::{ResultRecord, records};
+use millpond::query::plan::{OffsetQuery, ShardOperation};
+use tokio::time::{Instant, timeout_at};
+
+use super::tails::found;
+use super::{QueryAdmission, QueryScope};
+
+impl QueryAdmission {
+    /// Returns for each shard the offset after its last acknowledged record.
+    pub async fn shard_ends(&self) -> Result<Vec<Result<u64, QueryError>>, QueryError> {
+        self.check_shards_known().await?;
+        let reader = self.readers.reader(self.readers.scheduler().open_client()?);
+        reader.cost().wait_until_runnable().await?;
+        let nothing = ShardOperation::Offsets(OffsetQuery { logs: None, from: Some(u64::MAX), limit: 1 });
+        let request = Arc::new(QueryScope::default().request(nothing, Vec::new()));
+        let end = |shard| {
+            let (reader, request) = (reader.clone(), Arc::clone(&request));
+            async move {
+                let deadline = Instant::now() + 2 * limits::UNAVAILABLE_AFTER;
+                let silent = || QueryError::Unavailable { shard, why: "its leader did not respond".to_owned() };
+                Ok(timeout_at(deadline, reader.read(shard, &request, deadline))
+                    .await
+                    .map_err(|_| silent())??
+                    .partial
+                    .end)
+            }
+        };
+        let shards = stream::iter((0..self.context().state.shards().count()).map(ShardId));
+        let ends = shards.map(end).buffered(limits::SHARDS as usize).collect().await;
+        reader.cost().mark_finished();
+        Ok(ends)
+    }
+
+    /// Reads the records that a query would see, in offset order. Passes them to `read` with the offset to continue from.
+    pub async fn matching_records<T>(
+        &self,
+        shard: ShardId,
+        query: OffsetQuery,
+        scope: &QueryScope,
+        read: impl FnOnce(Vec<ResultRecord>, u64) -> T,
+    ) -> Result<T, QueryError> {
+        let deadline = Instant::now() + limits::QUERY_DEADLINE;
+        let reader = self.readers.reader(self.readers.scheduler().open_client()?);
+        let request = Arc::new(scope.request(ShardOperation::Offsets(query), self.readers.hidden(scope)));
+        let scan = async {
+            reader.cost().wait_until_runnable().await?;
+            reader.read(shard, &request, deadline).await
+        };
+        let result = timeout_at(deadline, scan).await.unwrap_or(Err(QueryError::Deadline))?;
+        let page = found(result.partial)?;
+        let next = page.next;
+        reader.cost().mark_finished();
+        Ok(read(records(shard, page), next))
+    }
+}
