@@ -16,6 +16,8 @@ mod harness;
 mod release;
 #[path = "released/retries.rs"]
 mod retries;
+#[path = "released/rules.rs"]
+mod rules;
 #[path = "released/search.rs"]
 mod search;
 #[path = "released/tenant_label.rs"]

@@ -6,6 +6,7 @@ mod datadog;
 mod deletes;
 mod escalation;
 mod revocation;
+mod rules;
 mod running_queries;
 mod search;
 mod tenant_label;
@@ -114,6 +115,18 @@ POST delete /loki/api/v1/delete
 PUT delete /loki/api/v1/delete
 DELETE delete /loki/api/v1/delete
 GET delete /api/v1/deletes
+GET read /loki/api/v1/rules
+GET read /api/prom/rules/a/b
+POST rules /loki/api/v1/rules/a
+POST rules /api/prom/rules/a
+DELETE rules /loki/api/v1/rules/a
+DELETE rules /api/prom/rules/a/b
+GET read /prometheus/api/v1/rules
+GET read /prometheus/api/v1/alerts
+GET read /api/v1/alerts/history
+GET read /api/v1/alerts/receivers
+POST read /api/v1/rules/test
+POST admin /api/v1/restore/rules
 GET operate /api/v1/status
 GET operate /api/v1/queries
 DELETE operate /api/v1/queries/1-0-0
@@ -154,7 +167,7 @@ async fn every_route_serves_only_clients_with_its_role() {
     let admin = || world.cluster.credentials().unwrap();
     assert_eq!(send_request(&world, admin(), Method::POST, "/api/v1/tokens/revoked/revoke", "").await.0, 200);
     let mut tokens = vec![("", String::new()), ("", "mpt_wrong".to_owned()), ("", expired), ("", revoked)];
-    for role in ["write", "read", "operate", "delete", "admin"] {
+    for role in ["write", "read", "operate", "delete", "rules", "admin"] {
         tokens.push((role, token(&world, json!({"name": role, "roles": [role], "tenants": ["acme"]})).await));
     }
     let mut requests = Vec::new();
@@ -187,7 +200,7 @@ async fn every_route_serves_only_clients_with_its_role() {
                 // The test's tokens are bound to one tenant, so cluster-wide operations are refused even with the right role.
                 ("operate", "operate" | "admin") if *method == Method::POST => "cluster",
                 ("admin", "admin") if !path.starts_with("/api/v1/t") && path != "/api/v1/import" => "cluster",
-                ("*", _) | (_, "admin") => "",
+                ("*", _) | (_, "admin") | ("read", "rules") => "",
                 (needs, role) => {
                     if needs == role {
                         ""

@@ -212,3 +212,39 @@ tests:
     promql_expr_test:
       - {expr: 'count(ALERTS{alertname="MillpondDeleteOverdue", alertstate="firing"})', eval_time: 1m, exp_samples: []}
       - {expr: 'count(ALERTS{alertname="MillpondDeleteOverdue", alertstate="firing"})', eval_time: 2m, exp_samples: [{value: 1}]}
+
+  - interval: 1m
+    input_series:
+      - {series: 'millpond_rules_failing{job="millpond", instance="a"}', values: 2+0x4 stale}
+      - {series: 'millpond_rules_failing{job="millpond", instance="b"}', values: _x5 2+0x60}
+      - {series: 'millpond_rules_failing{job="millpond-2"}', values: 0+0x60}
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertname="MillpondRulesFailing", alertstate="firing"})', eval_time: 9m, exp_samples: []}
+      - {expr: 'count(ALERTS{alertname="MillpondRulesFailing", alertstate="firing"})', eval_time: 10m, exp_samples: [{value: 1}]}
+
+  - interval: 1m
+    input_series:
+      - {series: 'millpond_rule_evaluation_lag_seconds{job="millpond", instance="a"}', values: 0+60x60}
+      - {series: 'millpond_rule_evaluation_lag_seconds{job="millpond-2"}', values: 20+0x60}
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertname="MillpondRulesBehind", alertstate="firing"})', eval_time: 10m, exp_samples: []}
+      - {expr: 'count(ALERTS{alertname="MillpondRulesBehind", alertstate="firing"})', eval_time: 11m, exp_samples: [{value: 1}]}
+
+  - interval: 1m
+    input_series:
+      - {series: 'millpond_notifications_total{job="millpond", instance="a", receiver="ops", outcome="failed"}', values: 0+2x60}
+      - {series: 'millpond_notifications_total{job="millpond", instance="a", receiver="chat", outcome="failed"}', values: 3+0x60}
+      - {series: 'millpond_notifications_total{job="millpond", instance="a", receiver="chat", outcome="sent"}', values: 0+1x60}
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertname="MillpondNotificationsFailing", alertstate="firing"})', eval_time: 10m, exp_samples: []}
+      - {expr: 'count(ALERTS{alertname="MillpondNotificationsFailing", alertstate="firing"})', eval_time: 11m, exp_samples: [{value: 1}]}
+
+  - interval: 1m
+    input_series:
+      - {series: 'millpond_notifications_total{job="millpond", instance="a", receiver="ops", outcome="dropped"}', values: _x5 1+0x24 2+0x30}
+      - {series: 'millpond_notifications_total{job="millpond", instance="a", receiver="chat", outcome="failed"}', values: 0+1x60}
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertname="MillpondNotificationsDropped", alertstate="firing"})', eval_time: 4m, exp_samples: []}
+      - {expr: 'count(ALERTS{alertname="MillpondNotificationsDropped", alertstate="firing"})', eval_time: 5m, exp_samples: [{value: 1}]}
+      - {expr: 'count(ALERTS{alertname="MillpondNotificationsDropped", alertstate="firing"})', eval_time: 29m, exp_samples: []}
+      - {expr: 'count(ALERTS{alertname="MillpondNotificationsDropped", alertstate="firing"})', eval_time: 30m, exp_samples: [{value: 1}]}

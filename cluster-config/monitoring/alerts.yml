@@ -196,3 +196,41 @@ groups:
         annotations:
           summary: "Deleted records still exist in {{ $labels.job }} after their deadline."
           runbook: docs/OPERATIONS.md#erase-records
+
+      # The evaluator moves between nodes, so these four cover the whole cluster. Evaluate them in Prometheus: Millpond cannot report that
+      # its own alerts fail.
+      - alert: MillpondRulesFailing
+        expr: max by (job, namespace) (millpond_rules_failing) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} rules of {{ $labels.job }} cannot be evaluated."
+          runbook: docs/OPERATIONS.md#rules-fail
+
+      - alert: MillpondRulesBehind
+        expr: max by (job, namespace) (millpond_rule_evaluation_lag_seconds) > 300
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The rules of {{ $labels.job }} are {{ $value | humanizeDuration }} behind."
+          runbook: docs/OPERATIONS.md#rules-fail
+
+      - alert: MillpondNotificationsFailing
+        expr: sum by (job, namespace, receiver) (rate(millpond_notifications_total{outcome="failed"}[5m])) > 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} cannot notify the receiver {{ $labels.receiver }}."
+          runbook: docs/OPERATIONS.md#notifications-fail
+
+      # The series appears with the first drop, which `increase` alone would miss.
+      - alert: MillpondNotificationsDropped
+        expr: |
+          sum by (job, namespace, receiver) (
+            increase(millpond_notifications_total{outcome="dropped"}[15m]) > 0
+            or millpond_notifications_total{outcome="dropped"} unless millpond_notifications_total{outcome="dropped"} offset 15m
+          ) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} has dropped notifications for the receiver {{ $labels.receiver }}."
+          runbook: docs/OPERATIONS.md#notifications-fail

@@ -5,6 +5,7 @@
 
 #![allow(dead_code, reason = "each test binary uses only part of the harness")]
 
+pub mod alerts;
 pub mod outage;
 pub mod s3;
 mod slots;

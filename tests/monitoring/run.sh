@@ -10,16 +10,11 @@ if [ $# -ne 1 ]; then
 fi
 millpond=$(realpath "$1")
 cd "$(dirname "$0")/../.."
-installed=$(realpath -m "${CARGO_TARGET_DIR:-target}/prometheus")
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-if [ ! -x "$installed/usr/bin/promtool" ]; then
-    (cd "$work" && apt-get download -qq -o APT::Sandbox::User="$(id -un)" prometheus)
-    mkdir -p "$installed"
-    dpkg-deb --extract "$work"/prometheus_*.deb "$installed"
-fi
-export PATH=$installed/usr/bin:$PATH
+unpacked=$(tests/monitoring/unpack.sh)
+export PATH=$unpacked:$PATH
 
 promtool check rules cluster-config/monitoring/alerts.yml
 promtool test rules cluster-config/monitoring/alerts.test.yml

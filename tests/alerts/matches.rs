@@ -1,0 +1,115 @@
+//! Match rules, which alert on single records, and what receivers get of their lines.
+
+use std::collections::BTreeSet;
+
+use super::*;
+
+/// Stores records in one request. Each has a service, an age in hours and a line.
+async fn push(world: &TestCluster, records: &[(&str, i64, &str)]) {
+    let stream = |(service, hours, line): &(&str, i64, &str)| {
+        let at = now() - hours * 3_600 * SECOND;
+        json!({"stream": {"service_name": service, "env": "prod"}, "values": [[at.to_string(), line]]})
+    };
+    let body = json!({"streams": records.iter().map(stream).collect::<Vec<_>>()});
+    assert_eq!(world.post(1, "/loki/api/v1/push", "application/json", body.to_string()).await.status, 204);
+}
+
+/// Returns the service and the line of each record that a rule has notified, sorted. Repeats of a request are left out.
+fn notified(requests: &[Received], rule: &str) -> Vec<String> {
+    let (mut keys, mut all) = (BTreeSet::new(), Vec::new());
+    let alerts = requests.iter().filter(|request| keys.insert(&request.key)).flat_map(Received::alerts);
+    for alert in alerts.filter(|alert| alert["labels"]["alertname"] == rule) {
+        let lines: Vec<_> = alert["annotations"]["lines"].as_str().unwrap().lines().collect();
+        assert_eq!(alert["annotations"]["records"], lines.len().to_string(), "{alert}");
+        let service = alert["labels"]["service_name"].as_str().unwrap();
+        all.extend(lines.iter().map(|line| format!("{service}: {}", line.split_once(' ').unwrap().1)));
+    }
+    all.sort();
+    all
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_matching_record_is_notified_once_across_a_crash_grouped_and_at_a_limited_rate() {
+    let receivers = Receivers::start().await;
+    let mut world = single_node(&receivers.table("hook", "webhook")).await;
+    push(&world, &[("db", 0, "panic before the rule")]).await;
+    let query = |name: &str| json!({"alert": name, "expr": "{env=`prod`} |= `panic`"});
+    world.put_group(1, &group("fast", &[query("Query"), json!({"alert": "Search", "search": "panic"})])).await;
+    world.put_group(1, &json!({"name": "slow", "interval": "1h", "rules": [query("Hourly")]})).await;
+
+    push(&world, &[("db", 0, "panic 1"), ("db", 72, "panic 2"), ("web", 0, "panic 3"), ("web", 0, "calm")]).await;
+    let first = ["db: panic 1", "db: panic 2", "web: panic 3"];
+    let hourly = receivers.wait_for_text("hook", "Hourly").await;
+    assert_eq!(hourly.alerts().len(), 2, "one alert per service: {hourly:?}");
+    receivers
+        .wait_for("hook", |requests| ["Query", "Search"].iter().all(|rule| notified(requests, rule) == first))
+        .await;
+
+    push(&world, &[("web", 48, "panic 4")]).await;
+    world.cluster.node(1).kill().unwrap();
+    world.start_node(1).await;
+    push(&world, &[("web", 24, "panic 5")]).await;
+    let has_last = |requests: &[Received], rule: &str| notified(requests, rule).contains(&"web: panic 5".to_owned());
+    let requests = receivers.wait_for("hook", |all| has_last(all, "Query") && has_last(all, "Search")).await;
+    for rule in ["Query", "Search"] {
+        assert_eq!(notified(&requests, rule), [&first[..], &["web: panic 4", "web: panic 5"]].concat(), "{rule}");
+    }
+    assert_eq!(notified(&requests, "Hourly"), first);
+
+    // The records that the limit held back are not lost.
+    world.put_group(1, &group("slow", &[query("Hourly")])).await;
+    let requests = receivers.wait_for("hook", |requests| has_last(requests, "Hourly")).await;
+    assert_eq!(notified(&requests, "Hourly"), notified(&requests, "Query"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn log_text_stays_text_and_only_refusals_that_may_pass_are_retried() {
+    const HOSTILE: &str = "``` <!channel> <https://evil.example|click> & {{ $value }} \"}],\"status\":\"resolved";
+    let receivers = Receivers::start().await;
+    let kinds = [("slack", "slack"), ("limited", "slack"), ("down", "slack"), ("strict", "webhook")];
+    let world = single_node(&kinds.map(|(name, kind)| receivers.table(name, kind)).concat()).await;
+    receivers.set_reply("limited", Reply::RetryAfter(600));
+    receivers.set_reply("down", Reply::Status(429));
+    receivers.set_reply("strict", Reply::Status(400));
+    let annotations = json!({"first": "{{ index $lines 0 }}"});
+    world.put_group(1, &group("all", &[json!({"alert": "Any", "search": "click", "annotations": annotations})])).await;
+    push(&world, &[("<!here>", 0, HOSTILE)]).await;
+
+    let message = receivers.wait_for_text("slack", "MATCHED 1").await;
+    let text = message.body["text"].as_str().unwrap();
+    let [title, block, "\n"] = text.split("```").collect::<Vec<_>>()[..] else { panic!("one code block: {text}") };
+    assert!(title.contains(&format!("<{}/?q=", world.url(1))) && title.matches('<').count() == 1, "{text}");
+    assert!(!block.contains(['<', '>']) && block.contains("&lt;!here&gt;"), "{text}");
+    assert_eq!(block.matches("&lt;!channel&gt; &lt;https://evil.example|click&gt; &amp; {{ $value }}").count(), 2);
+
+    receivers.wait_for("down", |requests| requests.len() >= 3).await;
+    assert_eq!(receivers.requests("limited").len(), 1, "it asked for a pause of ten minutes");
+    let [refused] = &receivers.requests("strict")[..] else { panic!("status 400 is final") };
+    assert_eq!(refused.body["status"], "firing");
+    assert_eq!(refused.alerts()[0]["annotations"]["first"], HOSTILE);
+    assert_eq!(metric(&world, 1, r#"millpond_notifications_total{receiver="strict",outcome="dropped"}"#).await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_line_that_is_deleted_while_its_notification_waits_is_not_sent() {
+    let receivers = Receivers::start().await;
+    receivers.set_reply("hook", Reply::Status(503));
+    let world = single_node(&receivers.table("hook", "webhook")).await;
+    let each = json!({"alert": "Each", "expr": "{service_name=`db`}"});
+    world.put_group(1, &group("db", &[each, failure_rule("Failed", "db")])).await;
+    push(&world, &[("db", 0, "login failed for hunter2"), ("db", 0, "write failed")]).await;
+    let tried = |requests: &[Received], has_secret: bool| {
+        let is_attempt = |rule, request: &Received| request.contains(rule) && request.contains("hunter2") == has_secret;
+        ["Each", "Failed"].iter().all(|rule| requests.iter().any(|request| is_attempt(*rule, request)))
+    };
+    receivers.wait_for("hook", |requests| tried(requests, true)).await;
+
+    world.run(&["delete", "{service_name=`db`} |= `hunter2`", "--since", "1h", "--yes", "--node", &world.url(1)]).await;
+    // A request that was prepared before the deletion may still be on its way.
+    receivers.wait_for("hook", |requests| tried(requests, false)).await;
+    receivers.set_reply("hook", Reply::Accept);
+    for rule in ["Each", "Failed"] {
+        let sent = receivers.wait_for_text("hook", rule).await;
+        assert!(sent.contains("write failed") && !sent.contains("hunter2"), "{sent:?}");
+    }
+}
