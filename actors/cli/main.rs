@@ -10,8 +10,8 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use commands::{
     backup, bench, certs, completions, config, crash, delete, demo, doctor, fmt, format_error_chain, health, help,
-    import, is_closed_pipe, key, labels, man, node, queries, query, rebalance, replication, restore, search, send,
-    series, serve, shard, status, tail, tenant, tier, token, tree, upgrade, words,
+    import, is_closed_pipe, key, labels, man, node, queries, query, rebalance, replication, restore, rules, search,
+    send, series, serve, shard, status, tail, tenant, tier, token, tree, upgrade, words,
 };
 
 /// A highly available log store: three equal nodes, one binary
@@ -44,6 +44,7 @@ enum Command {
     Labels(labels::Args),
     Series(series::Args),
     Fmt(fmt::Args),
+    Rules(rules::Args),
     Delete(delete::Args),
     Status(status::Args),
     Doctor(doctor::Args),
@@ -106,6 +107,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Labels(args) => labels::run(args).await,
         Command::Series(args) => series::run(args).await,
         Command::Fmt(args) => fmt::run(args),
+        Command::Rules(args) => rules::run(args).await,
         Command::Delete(args) => delete::run(args).await,
         Command::Status(args) => status::run(args).await,
         Command::Doctor(args) => doctor::run(args).await,

@@ -44,6 +44,7 @@ mod replication_status;
 mod request;
 pub(crate) mod restore;
 mod retry;
+pub(crate) mod rules;
 mod screen;
 pub(crate) mod search;
 pub(crate) mod send;

@@ -16,7 +16,7 @@ use super::{TenantScopedNodesArgs, describe_no_response, format_error_chain, no_
 /// The HTTP timeout for a query. Longer than the node's own query timeout.
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(65);
 /// How long a request in the middle of a result is retried. Long enough for an election or a restart.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// A node that has answered before is left for the next one if it takes this long, and ten times as long as it ever has.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after all nodes have failed, before they are tried again.

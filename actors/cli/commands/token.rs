@@ -28,6 +28,7 @@ use super::{NodesArgs, fetch_json};
   read      query records
   operate   inspect and change nodes and the cluster
   delete    delete records, and list and cancel delete requests
+  rules     query records, and change alerting and recording rules
   admin     all of the above, and manage tokens
 
 An admin cannot grant more access than it has. An admin that is restricted to certain tenants can create, list and revoke only
@@ -56,6 +57,7 @@ enum Command {
 #[command(after_help = r#"Examples:
   millpond token create shipper --role write --tenant acme
   millpond token create grafana --role read --select '{team="a"}' --expires 90d
+  millpond token create alerts --role rules --tenant acme
   millpond token create ci --role write,read > ci.token
   millpond token create ci --role write,read --out ci.token
 
@@ -64,7 +66,7 @@ expiry. If the file holds a token that the cluster rejects, such as a revoked on
 struct CreateTokenArgs {
     /// Token name, used to revoke the token and in the audit log
     name: String,
-    /// Roles to grant: write, read, operate, delete, admin
+    /// Roles to grant: write, read, operate, delete, rules, admin
     #[arg(long = "role", value_name = "ROLE", required = true, value_delimiter = ',')]
     roles: Vec<Role>,
     /// Restrict the token to these tenants; defaults to all tenants

@@ -26,6 +26,7 @@ pub(super) enum Check {
     Backups,
     Tier,
     Deletes,
+    Alerts,
     Ingest,
     Restarts,
     OpenFiles,

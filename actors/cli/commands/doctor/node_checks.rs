@@ -23,7 +23,7 @@ pub(super) fn check(node: &NodeObservations, now: i64) -> Vec<Finding> {
     let single =
         [readiness(node), disk(node), certificates(node, now), security(node), restarts(node), open_files(node)];
     let storage = node.status.storage.iter().flat_map(|storage| [tier(node, storage), deletes(storage)]).flatten();
-    single.into_iter().flatten().chain(integrity(node)).chain(storage).chain(ingest(node)).collect()
+    single.into_iter().flatten().chain(integrity(node)).chain(storage).chain(alerts(node)).chain(ingest(node)).collect()
 }
 
 fn readiness(node: &NodeObservations) -> Option<Finding> {
@@ -141,6 +141,24 @@ fn deletes(StorageSummary { deletes, .. }: &StorageSummary) -> Vec<Finding> {
     let action = "Run `millpond delete list`, and `millpond delete status ID` to see what a request waits for.";
     let problems = [overdue, deletes.error.clone()].into_iter().flatten();
     problems.map(|problem| Check::Deletes.error(problem).fix(action, "OPERATIONS.md#erase-records")).collect()
+}
+
+/// Only the evaluator's node has these gauges.
+fn alerts(node: &NodeObservations) -> impl Iterator<Item = Finding> {
+    let failing = node
+        .count("millpond_rules_failing")
+        .map(|rules| Check::Alerts.warning(format!("the last evaluation of {} failed", pluralize(rules, "rules"))));
+    // A notification also waits for a moment while it is sent to a healthy receiver.
+    let has_failed = node.metrics.lines().any(|line| {
+        line.starts_with("millpond_notifications_total{")
+            && line.contains(r#"outcome="failed""#)
+            && !line.ends_with(" 0")
+    });
+    let waiting = node.count("millpond_notifications_waiting").filter(|_| has_failed).map(|waiting| {
+        Check::Alerts.warning(format!("a receiver has failed, with {} waiting", pluralize(waiting, "notifications")))
+    });
+    let action = "`millpond rules list` shows the errors of rules and receivers.";
+    [failing, waiting].into_iter().flatten().map(move |problem| problem.fix(action, "CLI.md#rules-and-alerts"))
 }
 
 fn ingest(node: &NodeObservations) -> impl Iterator<Item = Finding> {

@@ -129,6 +129,11 @@ fn each_fault_gives_one_finding_that_links_to_a_section_of_the_manual() {
             set_metrics(seen, "millpond_tier_oldest_due_seconds 260000");
         }),
         ("error deletes", |seen| node(seen).status.storage.as_mut().unwrap().deletes.overdue = 1),
+        ("warning alerts", |seen| set_metrics(seen, "millpond_rules_failing 1")),
+        ("", |seen| set_metrics(seen, "millpond_notifications_waiting 1")),
+        ("warning alerts", |seen| {
+            set_metrics(seen, "millpond_notifications_waiting 1\nmillpond_notifications_total{outcome=\"failed\"} 2");
+        }),
         ("warning ingest", |seen| refused(seen, 10)),
         ("", |seen| refused(seen, 4_000)),
         ("warning restarts", |seen| restarted(seen, ActorState::Running, 10.0, Some("boom"))),

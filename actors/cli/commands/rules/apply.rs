@@ -1,0 +1,202 @@
+//! `millpond rules apply` and `millpond rules delete`: the commands that change rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Args;
+use millpond::rules::file::parse_file;
+use millpond::rules::spec::GroupSpec;
+
+use super::client::RulesClient;
+use super::files::{LoadedGroup, RuleFilesArgs};
+use super::name_argument;
+use super::text::{full_name, warn};
+use crate::commands::{TenantScopedNodesArgs, pluralize};
+
+/// Store the groups of rule files, replacing groups of the same name
+#[derive(Args, Debug)]
+#[command(after_help = r#"Examples:
+  millpond rules apply api.yml
+  millpond rules apply rules/ --prune --dry-run  show what would change
+  millpond rules apply - --namespace api --tenant acme < api.yml
+
+Nothing changes unless all files are valid. Then the groups are stored one by one, and --prune deletes last. If a request fails, the
+command stops and lists what it has not applied. It is safe to run again.
+
+A group that is created or updated reads only the records that your credential may read. An unchanged group keeps its author.
+
+Exit codes: 0 success, 1 an invalid file or a failure, 2 usage error."#)]
+pub(super) struct ApplyArgs {
+    #[command(flatten)]
+    files: RuleFilesArgs,
+    /// Also delete the other groups of these files' namespaces
+    #[arg(long)]
+    prune: bool,
+    /// Print what would change, without changing it
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    nodes: TenantScopedNodesArgs,
+}
+
+/// Delete a group, or all groups of a namespace
+#[derive(Args, Debug)]
+#[command(after_help = r#"Examples:
+  millpond rules delete api errors  delete one group
+  millpond rules delete api         delete all groups of the namespace
+
+To keep a copy, first run `millpond rules list --yaml`.
+
+Exit codes: 0 deleted, 1 it does not exist or a failure, 2 usage error."#)]
+pub(super) struct DeleteArgs {
+    /// The namespace, from `millpond rules list`
+    #[arg(value_parser = name_argument)]
+    namespace: String,
+    /// The group; defaults to all groups of the namespace
+    #[arg(value_parser = name_argument)]
+    group: Option<String>,
+    #[command(flatten)]
+    nodes: TenantScopedNodesArgs,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Change {
+    Create,
+    Update,
+    Keep,
+    Delete,
+}
+
+impl Change {
+    const ALL: [Self; 4] = [Self::Create, Self::Update, Self::Keep, Self::Delete];
+
+    fn word(self, is_dry_run: bool) -> &'static str {
+        match (self, is_dry_run) {
+            (Self::Create, false) => "created",
+            (Self::Create, true) => "would create",
+            (Self::Update, false) => "updated",
+            (Self::Update, true) => "would update",
+            (Self::Keep, _) => "unchanged",
+            (Self::Delete, false) => "deleted",
+            (Self::Delete, true) => "would delete",
+        }
+    }
+}
+
+/// Groups by their namespace and name.
+type Groups = BTreeMap<(String, String), GroupSpec>;
+
+#[derive(Debug)]
+struct Step {
+    change: Change,
+    namespace: String,
+    spec: GroupSpec,
+}
+
+impl Step {
+    fn name(&self) -> String {
+        full_name(&[&self.namespace, &self.spec.name])
+    }
+
+    /// Makes the change, and returns the node's warnings.
+    async fn run(&self, client: &mut RulesClient) -> Result<Vec<String>> {
+        match self.change {
+            Change::Create | Change::Update => client.put(&self.namespace, &self.spec).await,
+            Change::Delete => client.delete(&self.namespace, Some(&self.spec.name)).await.map(|_| Vec::new()),
+            Change::Keep => Ok(Vec::new()),
+        }
+    }
+}
+
+/// Deletions come last, so that a failure cannot leave a renamed group missing.
+fn plan(wanted: Groups, mut stored: Groups, prune: bool) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for (key, spec) in wanted {
+        let change = match stored.remove(&key) {
+            None => Change::Create,
+            Some(old) if old == spec => Change::Keep,
+            Some(_) => Change::Update,
+        };
+        steps.push(Step { change, namespace: key.0, spec });
+    }
+    if prune {
+        steps.extend(stored.into_iter().map(|((namespace, _), spec)| Step { change: Change::Delete, namespace, spec }));
+    }
+    steps
+}
+
+async fn prepare(args: &ApplyArgs) -> Result<(RulesClient, Vec<Step>)> {
+    let (mut wanted, mut stored) = (Groups::new(), Groups::new());
+    for LoadedGroup { namespace, spec } in args.files.load()? {
+        let namespace = namespace.context("standard input has no `namespace:`; pass --namespace")?;
+        wanted.insert((namespace, spec.name.clone()), spec);
+    }
+    let mut client = RulesClient::new(&args.nodes)?;
+    for namespace in wanted.keys().map(|(namespace, _)| namespace).collect::<BTreeSet<_>>() {
+        let groups = parse_file(&client.rule_file(Some(namespace)).await?)
+            .with_context(|| format!("cannot read the stored groups of {}", full_name(&[namespace])))?;
+        stored.extend(groups.into_iter().map(|group| ((namespace.clone(), group.spec.name.clone()), group.spec)));
+    }
+    Ok((client, plan(wanted, stored, args.prune)))
+}
+
+pub(super) async fn apply(args: &ApplyArgs) -> Result<()> {
+    let (mut client, steps) = prepare(args).await.context("nothing was changed")?;
+    for (at, step) in steps.iter().enumerate() {
+        let outcome = if args.dry_run { Ok(Vec::new()) } else { step.run(&mut client).await };
+        let warnings = outcome.with_context(|| report_rest(&steps, at, client.is_outcome_unknown()))?;
+        let rules = pluralize(step.spec.rules.len() as u64, "rules");
+        // A closed pipe must not end the command early, because it would then exit with 0.
+        let _ = say!("{} {} ({rules})", step.change.word(args.dry_run), step.name());
+        warnings.iter().for_each(|warning| warn(&format!("{}: {warning}", step.name())));
+    }
+    if args.dry_run {
+        say!("nothing was changed, because of --dry-run")?;
+    } else if steps.len() > 1 {
+        let counts = Change::ALL.map(|change| (steps.iter().filter(|step| step.change == change).count(), change));
+        let counts = counts.iter().filter(|(count, _)| *count > 0);
+        let parts: Vec<_> = counts.map(|(count, change)| format!("{count} {}", change.word(false))).collect();
+        say!("{}", parts.join(", "))?;
+    }
+    Ok(())
+}
+
+/// Lists the changes that remain after step `failed`, and returns a summary.
+fn report_rest(steps: &[Step], failed: usize, is_unknown: bool) -> String {
+    let is_change = |step: &&Step| step.change != Change::Keep;
+    for (at, step) in steps[failed..].iter().filter(is_change).enumerate() {
+        let not = if at == 0 && is_unknown { "possibly not" } else { "not" };
+        eprintln!("{not} {}: {}", step.change.word(false), step.name());
+    }
+    let (done, all) = (steps[..failed].iter().filter(is_change).count(), steps.iter().filter(is_change).count());
+    format!("stopped at {} after {done} of {}", steps[failed].name(), pluralize(all as u64, "changes"))
+}
+
+pub(super) async fn delete(DeleteArgs { namespace, group, nodes }: &DeleteArgs) -> Result<()> {
+    let what = match group {
+        Some(group) => format!("group {}", full_name(&[namespace, group])),
+        None => format!("namespace {}", full_name(&[namespace])),
+    };
+    let existed = RulesClient::new(nodes)?.delete(namespace, group.as_deref()).await?;
+    ensure!(existed, "the tenant has no {what}; see `millpond rules list`");
+    Ok(say!("deleted {what}")?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_groups_are_deleted_last_and_only_with_prune() {
+        let groups = |limits: &[(&str, u32)]| -> Groups {
+            let spec = |name: &str, limit| GroupSpec { name: name.to_owned(), limit, ..GroupSpec::default() };
+            limits.iter().map(|(name, limit)| (("n".to_owned(), (*name).to_owned()), spec(name, *limit))).collect()
+        };
+        let changes = |prune| -> Vec<_> {
+            let steps = plan(groups(&[("b", 1), ("c", 2), ("d", 1)]), groups(&[("a", 1), ("c", 1), ("d", 1)]), prune);
+            steps.iter().map(|step| format!("{} {}", step.change.word(false), step.name())).collect()
+        };
+        assert_eq!(changes(true), ["created n/b", "updated n/c", "unchanged n/d", "deleted n/a"]);
+        assert_eq!(changes(false), changes(true)[..3]);
+    }
+}
