@@ -95,6 +95,10 @@ impl QueryBenchDataSet {
         self.rows
     }
 
+    pub(super) fn service_names(&self) -> impl Iterator<Item = &str> {
+        self.services.iter().map(|service| service.name.as_str())
+    }
+
     /// Returns the name of a row's service.
     pub(super) fn service(&self, row: &DataSetRow) -> &str {
         &self.services[row.service].name

@@ -27,7 +27,7 @@ use super::search_terms::{ExpectedSearches, SearchKind, SearchTerm};
 use super::{BenchReport, CommonBenchArgs, ScratchDir, amplification, json_styles, lines, search};
 
 /// Maximum number of input lines to use as templates.
-const TEMPLATES_MAX: usize = 24_000;
+pub(super) const TEMPLATES_MAX: usize = 24_000;
 /// The shorter of the two time ranges that each query is run over, in nanoseconds.
 const SHORT_RANGE: i64 = 15 * MINUTE;
 /// Target latency of a query over the last 15 minutes, in milliseconds.
@@ -256,7 +256,10 @@ fn report_searches(report: &mut BenchReport, day: &DayOfLogs) {
 }
 
 /// Encodes rows as pushes of about 1 MiB of lines.
-fn pushes(set: &QueryBenchDataSet, rows: impl Iterator<Item = DataSetRow>) -> impl Iterator<Item = EncodedPush> {
+pub(super) fn pushes(
+    set: &QueryBenchDataSet,
+    rows: impl Iterator<Item = DataSetRow>,
+) -> impl Iterator<Item = EncodedPush> {
     let mut rows = rows.peekable();
     std::iter::from_fn(move || {
         rows.peek()?;

@@ -1,5 +1,6 @@
 //! `millpond bench`: the built-in benchmarks. Each prints the hardware, the data set, its results, and baselines measured in the same run.
 
+mod alerts;
 mod amplification;
 mod blocks;
 mod clients;
@@ -78,6 +79,7 @@ const MEMORY_MAX_MB: f64 = (400 << 20) as f64 / 1e6;
   millpond bench streams                            50,000 streams in 2,000 segments on one node
   millpond bench year                               three nodes with the segment counts of a year
   millpond bench tier --endpoint http://127.0.0.1:8333 --bucket logs   tier a month to an S3 server
+  millpond bench alerts                             1,000 rules over a day of logs
   millpond bench idle
 
 The nodes run as child processes on free ports of 127.0.0.1. Use a release build. The load generator shares the host with the
@@ -103,6 +105,8 @@ enum BenchSubcommand {
     Year(year::Args),
     /// Measure reads from an S3 tier, and the latency of writes while tiering and erasing
     Tier(tier::Args),
+    /// Measure the CPU usage of rules, and the time from a record to its notification
+    Alerts(alerts::Args),
     /// Compare the write-ahead log with plain file appends
     Wal(wal::Args),
     /// Measure the time until writes resume after a leader is killed
@@ -147,6 +151,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         BenchSubcommand::Streams(args) => (streams::run(&args).await?, args.common.json),
         BenchSubcommand::Year(args) => (year::run(&args).await?, args.common.json),
         BenchSubcommand::Tier(args) => (tier::run(&args).await?, args.common.json),
+        BenchSubcommand::Alerts(args) => (alerts::run(&args).await?, args.common.json),
         BenchSubcommand::Wal(args) => (wal::run(&args)?, args.common.json),
         BenchSubcommand::Failover(args) => (failover::run(&args).await?, args.common.json),
         BenchSubcommand::Idle(args) => (idle::run(&args).await?, args.common.json),
