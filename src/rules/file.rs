@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use millpond_base::label::is_label_name;
 use millpond_base::{limits, units};
+use millpond_query::plan;
 use millpond_query::template::AlertTemplate;
 
 use crate::LabelMap;
@@ -173,7 +174,7 @@ fn check_label_name(entry: &Entry, name: &str) -> Result<()> {
     }
     Err(invalid(
         entry,
-        "a label name may contain only letters, digits and `_`, and cannot start with a digit or be `__name__`",
+        "a label name may contain only letters, digits and `_`, and cannot start with a digit or be `__name__`; write `a.b` as `a_b`",
     ))
 }
 
@@ -240,7 +241,11 @@ fn rule(node: &Node, regexes: &mut usize) -> Result<RuleSpec> {
         annotations: fields.read("annotations", |entry| pairs(entry, Some(regexes)))?,
         receivers: fields.read("receivers", names)?,
     };
-    let is_match = matches!(RuleQuery::parse(&spec).map_err(|why| invalid(query, why))?, RuleQuery::Match { .. });
+    let parsed = parse_query(&spec).map_err(|why| invalid(query, why))?;
+    let is_match = matches!(parsed, RuleQuery::Match { .. });
+    if !is_recording {
+        check_variables(&fields, &parsed)?;
+    }
     if is_recording && !is_label_name(&spec.name.replace(':', "_")) {
         return Err(invalid(title, "a metric name may contain only letters, digits, `_` and `:`"));
     }
@@ -262,4 +267,41 @@ fn rule(node: &Node, regexes: &mut usize) -> Result<RuleSpec> {
         Some(entry) => Err(invalid(entry, format!("does not apply to {kind}"))),
         None => Ok(spec),
     }
+}
+
+/// Parses a rule's query, and explains the common mistakes.
+fn parse_query(spec: &RuleSpec) -> std::result::Result<RuleQuery, String> {
+    let text = &spec.query;
+    if spec.is_search && text.contains('{') && plan::parse(text).is_ok() {
+        return Err("this is LogQL, which would be searched for as text; put it in `expr`".to_owned());
+    }
+    RuleQuery::parse(spec).map_err(|why| match text.trim() {
+        text if spec.is_search || text.is_empty() => why,
+        text if text.contains("[$") => format!("{why}; replace Grafana's variable with a duration, such as [5m]"),
+        text if !text.contains(['{', '(']) => "expected LogQL; for a plain search, use the key `search`".to_owned(),
+        _ => why,
+    })
+}
+
+/// Rejects the templates of an alerting rule that use a variable which is always empty there.
+fn check_variables(fields: &Fields<'_>, query: &RuleQuery) -> Result<()> {
+    for key in ["labels", "annotations"] {
+        let Some(Value::Map(entries)) = fields.get(key).map(|entry| &entry.node.value) else { continue };
+        for entry in entries.iter() {
+            let actions = text(entry)?.split("{{").skip(1).filter_map(|rest| rest.split("}}").next());
+            for word in
+                actions.flat_map(|action| action.split(|c: char| !c.is_ascii_alphanumeric() && !"$._".contains(c)))
+            {
+                if key == "labels" && matches!(word, "$lines" | "$link") {
+                    return Err(invalid(entry, format!("{word} is available only in annotations")));
+                }
+                if let (RuleQuery::Match { by, .. }, Some(name)) = (query, word.strip_prefix("$labels."))
+                    && !by.iter().any(|known| known == name)
+                {
+                    return Err(invalid(entry, format!("{word} is always empty; add `{name}` to the rule's `by`")));
+                }
+            }
+        }
+    }
+    Ok(())
 }

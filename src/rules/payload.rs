@@ -20,6 +20,8 @@ use crate::{LabelMap, nanos, shortened};
 pub const TENANT_LABEL: &str = "millpond_tenant";
 /// The label that makes each notification of a match rule a new alert for Alertmanager, which would otherwise ignore it.
 pub const BATCH_LABEL: &str = "millpond_batch";
+/// The size from which a Slack message gets no further alert. Escaping can make one alert 20,000 bytes, and Slack cuts a message at 40,000.
+const SLACK_FULL_BYTES: usize = 10_000;
 const LINES: &str = "lines";
 const LINK: &str = "link";
 /// Go's zero time, which Prometheus and Alertmanager use for a time that is not set.
@@ -172,9 +174,13 @@ impl Payload<'_> {
 
     fn slack(&self, alerts: &[ExpandedAlert]) -> String {
         let changed = alerts.iter().filter(|alert| alert.status != AlertStatus::Unchanged).count();
-        let shown = if changed == 0 { alerts.len() } else { changed }.min(limits::SLACK_ALERTS_MAX);
-        let mut text = String::new();
-        for alert in &alerts[..shown] {
+        let wanted = if changed == 0 { alerts.len() } else { changed }.min(limits::SLACK_ALERTS_MAX);
+        let (mut text, mut shown) = (String::new(), 0);
+        for alert in &alerts[..wanted] {
+            if text.len() > SLACK_FULL_BYTES {
+                break;
+            }
+            shown += 1;
             let title = match alert.status {
                 AlertStatus::New if alert.is_match => format!("MATCHED {}", alert.value),
                 AlertStatus::New => "FIRING".to_owned(),
@@ -191,7 +197,9 @@ impl Payload<'_> {
             if let Some(lines) = alert.annotations.get(LINES) {
                 block.extend(["\n\n", &shortened(lines, 2 * limits::SLACK_TEXT_BYTES_MAX)]);
             }
-            let (name, link) = (slack_text(&self.identity.name).replace('@', "@\u{200b}"), slack_text(&alert.link));
+            let overview = format!("{}/?view=alerts", self.external.url);
+            let link = if alert.link.len() <= SLACK_FULL_BYTES / 2 { &alert.link } else { &overview };
+            let (name, link) = (slack_text(&self.identity.name).replace('@', "@\u{200b}"), slack_text(link));
             writeln!(text, "*[{title}] {name}* <{link}|Open in Millpond>").expect("writing to a String cannot fail");
             if !block.trim().is_empty() {
                 text.extend(["```\n", &slack_text(block.trim()), "\n```\n"]);
@@ -207,7 +215,9 @@ impl Payload<'_> {
     }
 }
 
-/// Escapes Slack's control characters, and keeps backticks from ending a code block.
+/// Escapes Slack's special characters, shows control characters as symbols, and keeps backticks from ending a code block.
 fn slack_text(text: &str) -> String {
+    let symbol = |c: char| char::from_u32(0x2400 + u32::from(c)).filter(|_| c < ' ' && !matches!(c, '\n' | '\t'));
+    let text: String = text.chars().map(|c| symbol(c).unwrap_or(c)).collect();
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('`', "`\u{200b}")
 }

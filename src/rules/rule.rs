@@ -16,6 +16,7 @@ use millpond_query::template::{AlertTemplate, AlertTemplateData};
 use serde::{Deserialize, Serialize};
 
 use crate::alerts::Alert;
+use crate::records::SAMPLES_SERVICE;
 use crate::schedule::Schedule;
 use crate::spec::RuleSpec;
 use crate::stored::{RuleOrigin, StoredGroup};
@@ -242,7 +243,10 @@ impl Rule {
                 (range.logs.clone(), end.saturating_sub(range.window).saturating_add(1), end, rewritten_labels(expr))
             }
         };
-        logs.matchers.extend(self.identity.selector.iter().cloned());
+        // Recorded samples do not have the labels that the selector matches.
+        if !logs.matchers.iter().any(|matcher| matcher.name == SERVICE_LABEL && matcher.value == SAMPLES_SERVICE) {
+            logs.matchers.extend(self.identity.selector.iter().cloned());
+        }
         for (name, value) in alert.series.iter().filter(|(name, _)| !rewritten.contains(&name.as_str())) {
             let matcher = Matcher { name: name.clone(), op: LabelMatchOp::Equal, value: value.clone() };
             if !logs.matchers.contains(&matcher) {

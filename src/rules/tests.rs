@@ -67,6 +67,12 @@ fn a_bad_rule_is_rejected_with_its_line_and_reason() {
         ("alert: A\n    search: timeout\n    for: 1m", 6, "does not apply to a rule with a log query"),
         ("alert: A\n    search: ''", 5, "is empty"),
         ("record: a\n    expr: '{a=`b`}'", 5, "needs a metric query"),
+        ("alert: A\n    search: '{a=`b`} |= `c`'", 5, "put it in `expr`"),
+        ("alert: A\n    expr: out of memory", 5, "use the key `search`"),
+        ("alert: A\n    expr: rate({a=`b`}[$__auto])", 5, "Grafana's variable"),
+        ("alert: A\n    expr: {a=\"b\"} |= \"c\"", 5, "in quotes"),
+        ("alert: A\n    search: a\n    labels: {a: '{{ $lines }}'}", 6, "only in annotations"),
+        ("alert: A\n    search: a\n    annotations: {a: '{{$labels.pod}}'}", 6, "add `pod` to the rule's `by`"),
         ("record: a-b\n    expr: vector(1)", 4, "metric name"),
         ("expr: vector(1)", 4, "needs `alert` or `record`"),
         ("alert: A\n\texpr: x", 5, "invalid YAML"),
@@ -245,4 +251,22 @@ fn a_retried_notification_lists_the_same_alerts_although_one_has_resolved_since(
     let first = statuses(&state, ReceiverKind::Webhook);
     evaluate(&mut state, &rule, 3, &["b", "c"]);
     assert_eq!((first.len(), statuses(&state, ReceiverKind::Webhook)), (2, first));
+}
+
+#[test]
+fn a_slack_message_stays_below_slacks_limit_and_counts_the_alerts_that_it_leaves_out() {
+    let (rule, external) = (rule("expr: vector(1)"), External::default());
+    let payload = Payload { identity: &rule.identity, rule: Some(&rule), external: &external, receiver: "ops", now: 0 };
+    let lines = SampleLines::Found(vec![(0, format!("\u{1b}{}", "&".repeat(400))); 5]);
+    let alerts = vec![payload.expand(&Alert::default(), AlertStatus::New, &lines); 50];
+    let body: Value = serde_json::from_slice(&payload.body(ReceiverKind::Slack, &alerts)).unwrap();
+    let text = body["text"].as_str().unwrap();
+    assert!(text.len() < 40_000 && text.contains("|48 more>") && !text.contains('\u{1b}'), "{text}");
+}
+
+#[test]
+fn the_lines_of_recorded_samples_are_not_narrowed_to_the_authors_selector() {
+    let mut rule = rule("expr: 'count_over_time({service_name=`millpond-metrics`}[1m])'");
+    rule.identity.selector = millpond_query::parser::parse_selector("{team=`a`}").unwrap();
+    assert_eq!(rule.lines_query(&Alert::default()).unwrap().logs.matchers.len(), 1);
 }

@@ -36,6 +36,7 @@ pub(crate) struct Entry {
 }
 
 struct Reader<'a> {
+    text: &'a str,
     parser: Parser<'a, StrInput<'a>>,
     /// Each anchored node, with its expanded size.
     anchors: BTreeMap<usize, (Node, usize)>,
@@ -56,7 +57,8 @@ pub(crate) fn read(text: &str, bytes_max: usize) -> Result<Vec<Node>, RuleFileEr
         ));
     }
     let parser = Parser::new_from_str(text.strip_prefix('\u{feff}').unwrap_or(text));
-    let (mut reader, mut documents) = (Reader { parser, anchors: BTreeMap::new(), bytes: 0, bytes_max }, Vec::new());
+    let (mut reader, mut documents) =
+        (Reader { text, parser, anchors: BTreeMap::new(), bytes: 0, bytes_max }, Vec::new());
     loop {
         match reader.next()? {
             (Event::StreamEnd, _) => return Ok(documents),
@@ -66,12 +68,25 @@ pub(crate) fn read(text: &str, bytes_max: usize) -> Result<Vec<Node>, RuleFileEr
     }
 }
 
+/// Names the likely cause of a syntax error, which the parser may notice only on the next line.
+fn hint(text: &str, line: usize) -> &'static str {
+    let near = || text.lines().take(line).skip(line.saturating_sub(2));
+    if near().any(|line| line.contains('\u{a0}')) {
+        "; replace the no-break space with a space"
+    } else if near().any(|line| line.contains("expr: {") || line.contains(": {{")) {
+        "; put a value that starts with `{` in quotes"
+    } else {
+        ""
+    }
+}
+
 impl<'a> Reader<'a> {
     fn next(&mut self) -> Result<(Event<'a>, usize), RuleFileError> {
         match self.parser.next_event() {
             Some(Ok((event, span))) => Ok((event, span.start.line())),
             Some(Err(error)) => {
-                Err(RuleFileError::new(error.marker().line(), format!("invalid YAML: {}", error.info())))
+                let line = error.marker().line();
+                Err(RuleFileError::new(line, format!("invalid YAML: {}{}", error.info(), hint(self.text, line))))
             }
             None => Ok((Event::StreamEnd, 0)),
         }
