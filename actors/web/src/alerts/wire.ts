@@ -104,4 +104,4 @@ export async function createGroup(body: string, namespace: string, tenant: strin
 }
 
 export const deleteGroup = async ({ file, name, tenant }: Group): Promise<unknown> =>
-  request(rulerPath(file, name), { method: "DELETE", tenant });
+  request(rulerPath(file, name), { method: "DELETE", headers: YAML, tenant });
