@@ -17,12 +17,14 @@ use crate::commands::{TenantScopedNodesArgs, describe_no_response, no_response_e
 /// The bodies of the ruler's 404 responses. Any other one means a wrong URL or an older node.
 const NOT_FOUND_TEXTS: [&str; 2] = ["no rule groups found", "group does not exist"];
 
+/// How long to retry until a node has responded: enough for one that was just started, while a wrong URL still fails soon.
+const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Sends requests to one node, and moves on to the next if it fails.
 pub(super) struct RulesClient {
     client: Client,
     nodes: Vec<String>,
     current: usize,
-    /// Until a node has responded, each is tried only once, so that a wrong URL fails at once.
     has_response: bool,
     /// Whether an attempt of the last request failed after it may have had its effect.
     was_repeated: bool,
@@ -71,7 +73,7 @@ impl RulesClient {
                 }
                 self.current = (self.current + 1) % self.nodes.len();
             }
-            if !self.has_response || began.elapsed() >= RETRY_TIMEOUT {
+            if began.elapsed() >= if self.has_response { RETRY_TIMEOUT } else { FIRST_RESPONSE_TIMEOUT } {
                 return Err(unavailable.map_or_else(|| no_response_error(&unreachable), Error::new));
             }
             tokio::time::sleep(RETRY_PAUSE).await;

@@ -61,7 +61,7 @@ fn metric_query(service: &str, kind: usize, window: &str, variant: usize) -> Str
 
 fn alerting_rule(name: String, query: String) -> RuleSpec {
     let labels = [("severity".to_owned(), "warning".to_owned())].into();
-    let annotations = [("summary".to_owned(), "{{ $labels.host }} is at {{ $value | humanize }}".to_owned())].into();
+    let annotations = [("summary".to_owned(), "{{ $labels }} is at {{ $value | humanize }}".to_owned())].into();
     RuleSpec { name, query, labels, annotations, ..RuleSpec::default() }
 }
 
