@@ -3,12 +3,14 @@
 //! A case holds the seed, cluster size, tuning parameters (knobs), faults and operator actions. A failing case can be saved to a file (a
 //! plan), shrunk and replayed. All times are virtual milliseconds since the start of the run.
 
+mod alerts;
 mod storage;
 
 use millpond::id::ClusterVersion;
 use millpond_actors::testbed::encoders::IngestWireFormat;
 use serde::{Deserialize, Serialize};
 
+pub use alerts::{AlertKnobs, ReceiverKnobs};
 pub use storage::{ErasureKnobs, PlannedDelete, RuleKnobs, StorageKnobs, TierKnobs};
 
 /// The complete input of one simulation run. The same input always produces a byte-identical event trace.
@@ -208,6 +210,10 @@ pub enum Fault {
         /// Number of panics, one second apart. Enough of them exhaust the actor's restart budget.
         times: u32,
     },
+    /// The process of the metadata group's leader, which evaluates the rules, is killed and restarts.
+    KillEvaluator { down_ms: u64 },
+    /// The actor `alerts/evaluator` panics on the metadata group's leader.
+    PanicEvaluator { times: u32 },
     /// Drops all frames in one direction between two nodes.
     Cut { from: u64, to: u64, for_ms: u64 },
     /// Drops all frames between a set of nodes and the rest, in both directions.
@@ -365,6 +371,9 @@ pub struct SimulationKnobs {
     /// Settings of the tier, delete requests and retention rules. `None` disables them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<StorageKnobs>,
+    /// Settings of rules and their receivers. `None` disables them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alerts: Option<AlertKnobs>,
 }
 
 /// Settings of bundles and segment indexes.

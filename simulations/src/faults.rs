@@ -3,7 +3,8 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use millpond::id::NodeId;
+use millpond::consensus::RaftRole;
+use millpond::id::{NodeId, ShardId};
 use millpond::storage::lossy::LossyDisk;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -60,6 +61,7 @@ fn duration_ms(fault: &Fault) -> u64 {
     match fault {
         Fault::Crash { down_ms, .. }
         | Fault::Kill { down_ms, .. }
+        | Fault::KillEvaluator { down_ms }
         | Fault::PowerOffAfter { down_ms, .. }
         | Fault::CrashInRecovery { down_ms, .. }
         | Fault::SyncFails { down_ms, .. } => *down_ms,
@@ -72,7 +74,7 @@ fn duration_ms(fault: &Fault) -> u64 {
         | Fault::StoreOutage { for_ms, .. }
         | Fault::StoreErrors { for_ms, .. }
         | Fault::SlowDisk { for_ms, .. } => *for_ms,
-        Fault::Panic { times, .. } => 1_000 * u64::from(times.saturating_sub(1)),
+        Fault::Panic { times, .. } | Fault::PanicEvaluator { times } => 1_000 * u64::from(times.saturating_sub(1)),
         Fault::Lose { .. }
         | Fault::Wipe { .. }
         | Fault::PutBack { .. }
@@ -119,6 +121,13 @@ impl FaultInjector {
             Fault::OtherShards { node } => self.with_live_node(node, |node| node.start_with_other_shards()),
             Fault::Clone { node } => self.with_copy(node, end, 0, FaultInjector::start_duplicate),
             Fault::Panic { node, actor, times } => self.panic(node, actor, times),
+            Fault::KillEvaluator { down_ms } => {
+                self.inject_into_evaluator("evaluator killed", end, |node| Fault::Kill { node, down_ms });
+            }
+            Fault::PanicEvaluator { times } => {
+                let actor = "alerts/evaluator".to_owned();
+                self.inject_into_evaluator("evaluator panicked", end, |node| Fault::Panic { node, actor, times });
+            }
             Fault::Cut { from, to, for_ms } => self.cut(vec![(NodeId(from), NodeId(to))], for_ms),
             Fault::Partition { side, for_ms } => self.cut(self.links_across(|node| side.contains(&node)), for_ms),
             Fault::Bridge { node, for_ms } => self.bridge(node, for_ms),
@@ -160,6 +169,18 @@ impl FaultInjector {
             Fault::ClockJump { node, by_ms } => {
                 self.with_live_node(node, |node| node.clock.jump(by_ms.saturating_mul(1_000_000)))
             }
+        }
+    }
+
+    /// Injects a fault into a node that leads the metadata group, if there is one.
+    fn inject_into_evaluator(self: &Arc<Self>, counter: &'static str, end: Instant, fault: impl FnOnce(u64) -> Fault) {
+        let leads = |node: &&Arc<SimNode>| {
+            let status = node.up().and_then(|up| up.context.state.shards().status(ShardId::METADATA));
+            status.is_some_and(|status| status.role == RaftRole::Leader)
+        };
+        if let Some(node) = self.nodes.iter().find(leads) {
+            self.observed.saw(counter);
+            self.inject(fault(node.id.0), end);
         }
     }
 

@@ -4,6 +4,7 @@
 //! others. A seed produces the same case on every host, but only while this module is unchanged. Save a case to a file to keep it longer.
 
 mod access;
+mod alerts;
 mod damage;
 mod faults;
 mod growth;
@@ -61,6 +62,7 @@ pub fn generate_case(seed: u64, nodes: u64) -> SimulationCase {
         mutant: None,
     };
     storage::add_to(&mut case);
+    alerts::add_to(&mut case);
     case
 }
 

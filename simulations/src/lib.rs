@@ -3,6 +3,7 @@
 //! - [`world`] runs a whole cluster for one [`case`]. [`generator`] generates a case from a seed, and [`shrink`] minimizes a failing one.
 //! - [`node`] is a simulated node, [`environment`] its simulated host, and [`network`] the network between nodes.
 //! - [`object_store`] is the store of the tier. `erasure` has the clients whose records are deleted, and their checks.
+//! - [`receivers`] accept notifications. `alerts` stores rules, and compares what they produce with an undisturbed evaluator.
 //! - [`faults`] injects faults, [`operate`] performs operator actions, and [`membership`] inspects the cluster's membership state.
 //! - [`workload`] contains the clients. [`history`] records their calls and checks linearizability.
 //! - [`observe`], [`groups`] and [`trace`] record and check the events that nodes emit.
@@ -11,6 +12,7 @@
 //! - [`wal`] tests one WAL against a [`model`], on a disk with lost writes, torn writes and bit flips.
 
 mod access;
+mod alerts;
 pub mod block_corruption;
 pub mod case;
 pub mod client;
@@ -31,6 +33,7 @@ pub mod object_store;
 pub mod observe;
 pub mod operate;
 pub mod query_check;
+pub mod receivers;
 pub mod reference;
 mod segment_formats;
 pub mod shrink;

@@ -29,6 +29,7 @@ use crate::environment::{BlockingWorkLatency, SimClock, SimProcessExit, SimRando
 use crate::network::SimNetwork;
 use crate::object_store::SimObjectStore;
 use crate::observe::SimulationObserver;
+use crate::receivers::SimReceivers;
 use crate::segment_formats::newer_segment;
 
 /// Default delay before a node restarts, and the delay once all faults are healed.
@@ -179,6 +180,7 @@ pub struct SimNode {
     random: Arc<SimRandom>,
     network: SimNetwork,
     store: Arc<SimObjectStore>,
+    receivers: Arc<SimReceivers>,
     observed: Arc<SimulationObserver>,
     state: Mutex<SimNodeState>,
     /// True once fault injection has ended.
@@ -210,6 +212,7 @@ impl SimNode {
         parts: SimNodeOptions,
         network: SimNetwork,
         store: Arc<SimObjectStore>,
+        receivers: Arc<SimReceivers>,
         observed: Arc<SimulationObserver>,
     ) -> Self {
         let SimNodeOptions { config, knobs, wal, workers, clock, latency, random, disk, starts, older, older_version } =
@@ -228,6 +231,7 @@ impl SimNode {
             random,
             network,
             store,
+            receivers,
             observed,
             state: Mutex::new(state),
             heal: watch::Sender::new(false),
@@ -412,6 +416,7 @@ impl SimNode {
             random: Arc::clone(&self.random),
             network: self.network.clone(),
             store: Arc::clone(&self.store),
+            receivers: Arc::clone(&self.receivers),
             observed: Arc::clone(&self.observed),
             state: Mutex::new(state),
             heal: watch::Sender::new(true),
@@ -629,6 +634,7 @@ impl SimNode {
         });
         let env = Env {
             stores: self.store.port(&incarnation),
+            receivers: self.receivers.port(&incarnation),
             node: self.id,
             boot,
             clock: Arc::clone(&self.clock) as Arc<dyn Clock>,

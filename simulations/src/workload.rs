@@ -28,6 +28,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::alerts;
 use crate::case::SimulationKnobs;
 use crate::client::{HttpResponse, call, escape, get};
 use crate::environment::EPOCH;
@@ -611,7 +612,7 @@ impl ClientWorkload {
                 records.extend(self.check_line(&line).map(|(id, digest)| (offset, id, digest)));
                 continue;
             }
-            if [erasure::TENANT, OUTAGE_TENANT].contains(&tenant) {
+            if [alerts::TENANT, erasure::TENANT, OUTAGE_TENANT].contains(&tenant) {
                 records.push(placeholder(shard, offset));
                 continue;
             }

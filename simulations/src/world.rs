@@ -4,6 +4,7 @@
 //! Everything runs on one thread, and virtual time only advances when all tasks are idle. Each source of randomness has its own generator,
 //! so removing a fault does not change the other random choices.
 
+mod alerts;
 mod storage;
 
 use std::collections::BTreeMap;
@@ -29,6 +30,7 @@ use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::access;
+use crate::alerts::{Alerting, RECEIVER_TABLES};
 use crate::case::{BundleKnobs, CompactionKnobs, RunReport, SimulationCase, StorageKnobs};
 use crate::environment::{BlockingWorkLatency, SimClock, SimRandom};
 use crate::erasure::{self, Erasure};
@@ -42,6 +44,7 @@ use crate::node::{DesiredNodeState, SimNode, SimNodeOptions};
 use crate::object_store::{SimObjectStore, StoreFault};
 use crate::observe::{EventSubscriber, SimulationObserver};
 use crate::operate::{self, SimulatedOperators};
+use crate::receivers::SimReceivers;
 use crate::trace::SimulationTrace;
 use crate::workload::ClientWorkload;
 pub(crate) use storage::OUTAGE_TENANT;
@@ -107,6 +110,7 @@ struct Simulation {
     injector: Arc<FaultInjector>,
     operators: Arc<SimulatedOperators>,
     workload: Arc<ClientWorkload>,
+    receivers: Arc<SimReceivers>,
     observer: Arc<SimulationObserver>,
     initial_shards: u32,
     /// Time allowed for convergence after the last fault.
@@ -122,6 +126,8 @@ impl Simulation {
             SimNetwork::new(stream(case.seed, "network"), conditions, knobs.spoiled_blocks, Arc::clone(&observer));
         let tier = knobs.storage.as_ref().and_then(|storage| storage.tier);
         let store = SimObjectStore::new(case.seed, tier.map_or(1, |tier| tier.latency_ms), Arc::clone(&observer));
+        let receiver_knobs = knobs.alerts.map(|alerts| alerts.receivers).unwrap_or_default();
+        let receivers = SimReceivers::new(case.seed, receiver_knobs, Arc::clone(&observer));
         let start = Instant::now();
         let membership = &case.membership;
         let nodes: Vec<Arc<SimNode>> = (1..=case.nodes + membership.spares)
@@ -130,6 +136,7 @@ impl Simulation {
                     parts(case, id, start),
                     network.clone(),
                     Arc::clone(&store),
+                    Arc::clone(&receivers),
                     Arc::clone(&observer),
                 ))
             })
@@ -154,7 +161,17 @@ impl Simulation {
         let convergence_timeout = if moves { moving } else { CONVERGENCE_TIMEOUT };
         let actors_before = ractor::registry::get_all_pids().len();
         let (injector, initial_shards) = (Arc::new(injector), knobs.shards);
-        Self { nodes, injector, operators, workload, observer, initial_shards, convergence_timeout, actors_before }
+        Self {
+            nodes,
+            injector,
+            operators,
+            workload,
+            receivers,
+            observer,
+            initial_shards,
+            convergence_timeout,
+            actors_before,
+        }
     }
 
     async fn run(&self, case: &SimulationCase) {
@@ -172,6 +189,7 @@ impl Simulation {
         let erasure = erasure.map(|knobs| {
             Erasure::start(case.seed, &knobs, &self.nodes, &self.injector.store, &self.workload, &self.observer)
         });
+        let alerting = Alerting::start(case, &self.nodes, &self.receivers, &self.workload, &self.observer);
         let watching = tokio::spawn(memory::watch(self.nodes.clone(), Arc::clone(&self.observer)));
         let access_model = Arc::clone(&self.operators.access_model);
         let limited_tenant = access::run_limited_tenant(
@@ -192,6 +210,10 @@ impl Simulation {
             self.injector.store.inject(StoreFault::outage(None, dice("last outage").one_in(2)), UNTIL_HEALED);
         }
         self.converge().await;
+        self.end_store_outage(tier).await;
+        if let Some(alerting) = alerting {
+            self.finish_alerts(&alerting).await;
+        }
         self.finish_storage(tier, erasure.as_deref()).await;
         let content = self.read_final_content().await;
         self.workload.resolve_tail_filters();
@@ -219,6 +241,7 @@ impl Simulation {
         self.observer.trace.line("healing all faults");
         self.injector.network.heal_all();
         self.injector.store.heal();
+        self.receivers.heal();
         self.injector.network.set_conditions(self.injector.baseline_conditions);
         for node in &self.nodes {
             node.heal();
@@ -484,6 +507,9 @@ fn config(case: &SimulationCase, id: u64) -> Config {
     );
     let storage = case.knobs.storage.clone().unwrap_or_default();
     text.push_str(&storage_tables(&storage));
+    if case.knobs.alerts.is_some() {
+        text.push_str(RECEIVER_TABLES);
+    }
     // A spare node's cluster file lists the initial nodes and itself.
     let others = (1..=case.nodes).filter(|node| *node != id);
     for node in others.chain([id]) {

@@ -45,6 +45,7 @@ fn failing_case() -> SimulationCase {
         request_bytes: 100,
         pause_ms: 200,
         storage: None,
+        alerts: None,
         ..case.knobs
     };
     case

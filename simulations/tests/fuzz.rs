@@ -91,6 +91,11 @@ fn file_parsing_ignores_chunk_boundaries_and_keeps_all_fields() {
 }
 
 #[test]
+fn rule_files_round_trip_compile_and_expand() {
+    assert_target_passes(FuzzTarget::Rules, 600, 15, 3);
+}
+
+#[test]
 fn every_protocol_round_trips_or_is_rejected() {
     FuzzTarget::ALL
         .into_iter()

@@ -50,6 +50,7 @@ Targets:
   blocks      sealed blocks with corrupted columns: every scan terminates, and decoded rows round-trip
   scan        batch searches: they return the same rows as filtering each record
   reader      log files and bodies: parsing does not depend on chunk boundaries and loses no fields
+  rules       rule files: groups round-trip through YAML and compile, and their templates expand
   otlp, elasticsearch, syslog, forward, splunk, journald, datadog, gelf
               bodies and streams of that protocol: they round-trip, regardless of chunk boundaries
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::process::ExitCode;
 
 use anyhow::{Result, bail, ensure};
@@ -24,19 +24,28 @@ const NAMES: &[&str] = &[];
 const BLOCK_MUTANTS: &[&str] = &[];
 
 /// The bugs that `--fast` injects. Each is detected by an early seed. Together they exercise several checks.
-const FAST: [&str; 11] = [
+const FAST: [&str; 15] = [
     "ack-before-sync",
+    "delivery-marked-early",
     "dropped-record-acknowledged",
     "generation-ignored",
     "key-without-part",
     "late-records-passed-over",
+    "match-offsets-stored-early",
     "missing-shard-left-out",
     "offsets-reused",
+    "pending-alert-forgotten",
     "skip-ignores-stream-labels",
     "stream-before-remembered",
     "tail-skips",
+    "unread-shard-counts-as-zero",
     "value-lookup-keeps-case",
 ];
+/// The bugs that only seeds with rules can detect.
+const RULE_MUTANTS: [&str; 4] =
+    ["delivery-marked-early", "match-offsets-stored-early", "pending-alert-forgotten", "unread-shard-counts-as-zero"];
+/// The seed at which `--fast` starts for those bugs. Any would do, but the seeds from here on detect all four at little cost.
+const FAST_RULE_SEEDS_FROM: u64 = 27;
 pub(crate) const HOW_TO_BUILD: &str = "release builds have no mutants; build without `--release`";
 /// Maximum number of seeds with `--fast`.
 const FAST_SEEDS_MAX: u64 = 40;
@@ -130,9 +139,10 @@ struct MutantSearch<'a> {
 impl MutantSearch<'_> {
     fn find(&mut self, name: &str) -> Result<MutantDetection> {
         let mut found = MutantDetection::default();
-        let mut from = 0;
-        while from < self.seeds_max {
-            let (broken, next) = self.find_violations(name, from, &mut found)?;
+        let mut from = if self.args.fast && RULE_MUTANTS.contains(&name) { FAST_RULE_SEEDS_FROM } else { 0 };
+        let end = from + self.seeds_max;
+        while from < end {
+            let (broken, next) = self.find_violations(name, from..end, &mut found)?;
             for (seed, violation) in broken {
                 if self.passes_without_mutant(seed)? {
                     found.hits += 1;
@@ -161,24 +171,24 @@ impl MutantSearch<'_> {
         Ok(found)
     }
 
-    /// Runs seeds starting at `from` until one has a violation, or all of them with `--count`. Returns the violations by seed and the next
+    /// Runs seeds until one has a violation, or all of them with `--count`. Returns the violations by seed and the next
     /// seed to run.
     fn find_violations(
         &self,
         name: &str,
-        from: u64,
+        seeds: Range<u64>,
         found: &mut MutantDetection,
     ) -> Result<(BTreeMap<u64, String>, u64)> {
-        let bar = super::progress(self.seeds_max, "seeds");
-        bar.set_position(from);
+        let bar = super::progress(seeds.end, "seeds");
+        bar.set_position(seeds.start);
         bar.set_message(name.to_owned());
         let (mut broken, mut first_error) = (BTreeMap::new(), None);
-        let cases = (from..self.seeds_max).map(|seed| SimulationCase {
+        let cases = seeds.clone().map(|seed| SimulationCase {
             mutant: Some(name.to_owned()),
             ..generator::generate_case(seed, self.args.cluster.nodes)
         });
         self.args.children.for_each_parallel(
-            cases,
+            cases.filter(|case| case.knobs.alerts.is_some() || !RULE_MUTANTS.contains(&name)),
             |case| self.args.children.run_child(&super::run_arguments(case)),
             |case, ending| {
                 bar.inc(1);
@@ -197,10 +207,10 @@ impl MutantSearch<'_> {
         bar.finish_and_clear();
         first_error.map_or(Ok(()), Err)?;
         if self.args.count {
-            return Ok((broken, self.seeds_max));
+            return Ok((broken, seeds.end));
         }
         let first = broken.pop_first();
-        let next = first.as_ref().map_or(self.seeds_max, |(seed, _)| seed + 1);
+        let next = first.as_ref().map_or(seeds.end, |(seed, _)| seed + 1);
         Ok((first.into_iter().collect(), next))
     }
 

@@ -21,6 +21,7 @@ mod protocols;
 mod push;
 mod queries;
 mod reader;
+mod rules;
 mod scan;
 mod search;
 
@@ -61,12 +62,14 @@ pub enum FuzzTarget {
     Scan,
     /// Fuzzes log files and bodies in common formats. Parsing must not depend on chunk boundaries or lose fields.
     Reader,
+    /// Fuzzes rule files. Accepted groups must round-trip through YAML and compile, and their templates must expand.
+    Rules,
     /// Fuzzes a non-Loki ingest protocol. Records must round-trip, and parsing must not depend on chunk boundaries.
     Protocol(&'static str, IngestWireFormat),
 }
 
 impl FuzzTarget {
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Parser,
         Self::Search,
         Self::Evaluator,
@@ -77,6 +80,7 @@ impl FuzzTarget {
         Self::Blocks,
         Self::Scan,
         Self::Reader,
+        Self::Rules,
         Self::Protocol("otlp", IngestWireFormat::Otlp),
         Self::Protocol("elasticsearch", IngestWireFormat::Elasticsearch),
         Self::Protocol("syslog", IngestWireFormat::Syslog),
@@ -100,6 +104,7 @@ impl FuzzTarget {
             Self::Blocks => "blocks",
             Self::Scan => "scan",
             Self::Reader => "reader",
+            Self::Rules => "rules",
             Self::Protocol(name, _) => name,
         }
     }
@@ -122,6 +127,7 @@ impl FuzzTarget {
             | Self::Blocks
             | Self::Scan
             | Self::Reader
+            | Self::Rules
             | Self::Protocol(..) => Duration::from_millis(500) + Duration::from_millis(100) * pages,
             Self::Evaluator | Self::Search => Duration::from_secs(5),
         }
@@ -258,6 +264,7 @@ impl Fuzzer {
             FuzzTarget::Blocks => blocks::run(mutator, current_input),
             FuzzTarget::Scan => scan::run(mutator, current_input),
             FuzzTarget::Protocol(_, dialect) => protocols::run(mutator, dialect, &self.corpus, current_input),
+            FuzzTarget::Rules => rules::run(mutator, &self.corpus, current_input),
             FuzzTarget::Reader => reader::run(mutator, &self.corpus, current_input),
         }
     }

@@ -342,9 +342,12 @@ fn end_within(fault: &mut Fault, left_ms: u64) {
         | Fault::FillingDisk { for_ms: takes_ms, .. }
         | Fault::StoreOutage { for_ms: takes_ms, .. }
         | Fault::StoreErrors { for_ms: takes_ms, .. }
+        | Fault::KillEvaluator { down_ms: takes_ms }
         | Fault::SlowDisk { for_ms: takes_ms, .. } => *takes_ms = left_ms.min(*takes_ms),
         Fault::CrashInRecovery { down_ms, .. } => *down_ms = (left_ms / 2).min(*down_ms),
-        Fault::Panic { times, .. } => *times = small((left_ms.div_ceil(1_000)).min(u64::from(*times))),
+        Fault::Panic { times, .. } | Fault::PanicEvaluator { times } => {
+            *times = small((left_ms.div_ceil(1_000)).min(u64::from(*times)))
+        }
         Fault::Lose { .. }
         | Fault::Wipe { .. }
         | Fault::PutBack { .. }
@@ -407,6 +410,8 @@ pub(super) fn node_of(fault: &Fault) -> Option<u64> {
         | Fault::Partition { .. }
         | Fault::Bridge { .. }
         | Fault::Weather { .. }
-        | Fault::StoreErrors { .. } => None,
+        | Fault::StoreErrors { .. }
+        | Fault::KillEvaluator { .. }
+        | Fault::PanicEvaluator { .. } => None,
     }
 }

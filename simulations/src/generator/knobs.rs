@@ -61,6 +61,7 @@ pub(super) fn generate(rng: &mut SimRng) -> SimulationKnobs {
         bundling: None,
         dashboard: None,
         storage: None,
+        alerts: None,
     }
 }
 

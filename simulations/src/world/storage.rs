@@ -41,11 +41,14 @@ async fn view(node: &SimNode, shard: ShardId) -> Option<ShardView> {
 }
 
 impl Simulation {
-    pub(super) async fn finish_storage(&self, tier: Option<TierKnobs>, erasure: Option<&Erasure>) {
+    pub(super) async fn end_store_outage(&self, tier: Option<TierKnobs>) {
         if tier.is_some_and(|tier| tier.is_down_after_faults) && self.observer.has_no_violations() {
             self.check_without_store().await;
         }
         self.injector.store.heal();
+    }
+
+    pub(super) async fn finish_storage(&self, tier: Option<TierKnobs>, erasure: Option<&Erasure>) {
         if membership::latest(&self.nodes).version() >= ClusterVersion::TIERING {
             if let Some(erasure) = erasure {
                 self.finish_deletes(erasure).await;
@@ -64,7 +67,7 @@ impl Simulation {
     }
 
     /// Waits until `problem` finds none. Does nothing after a violation, which it would only repeat.
-    async fn wait_for(&self, invariant: &str, problem: impl AsyncFn() -> Option<String>) {
+    pub(super) async fn wait_for(&self, invariant: &str, problem: impl AsyncFn() -> Option<String>) {
         let deadline = Instant::now() + TIMEOUT;
         while self.observer.has_no_violations()
             && let Some(problem) = problem().await

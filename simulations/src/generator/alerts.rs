@@ -1,0 +1,32 @@
+//! Generates rules, the behaviour of their receivers, and faults that hit the evaluator, in a third of the seeds.
+
+use super::SimRng;
+use super::damage::FORMED_MS;
+use crate::case::{AlertKnobs, Fault, ReceiverKnobs, SimulationCase, TimedFault};
+
+/// Adds the settings and faults of rules to a case, or leaves it unchanged.
+pub(super) fn add_to(case: &mut SimulationCase) {
+    let mut rng = SimRng::new(case.seed, "alerts");
+    if !rng.one_in(3) {
+        return;
+    }
+    case.knobs.alerts = Some(AlertKnobs {
+        interval_ms: *rng.pick(&[1_000, 1_500, 2_000]),
+        for_ms: *rng.pick(&[0, 2_000, 3_000, 4_000]),
+        keep_firing_for_ms: *rng.pick(&[0, 1_000, 3_000]),
+        query_offset_ms: *rng.pick(&[0, 0, 700]),
+        match_interval_ms: rng.between(1_000, 6_000),
+        receivers: ReceiverKnobs {
+            latency_ms: rng.log_uniform(1, 500),
+            fail: *rng.pick(&[0, 100, 400]),
+            unanswered: *rng.pick(&[0, 100, 300]),
+        },
+    });
+    for _ in 0..rng.between(1, 3) {
+        let at_ms = rng.between(FORMED_MS, case.busy_ms - 1);
+        let down_ms = rng.log_uniform(500, 6_000).min(case.busy_ms - at_ms);
+        let fault = if rng.one_in(2) { Fault::KillEvaluator { down_ms } } else { Fault::PanicEvaluator { times: 1 } };
+        case.faults.push(TimedFault { at_ms, fault });
+    }
+    case.faults.sort_by_key(|timed| timed.at_ms);
+}
