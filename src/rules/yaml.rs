@@ -86,6 +86,10 @@ impl<'a> Reader<'a> {
             Some(Ok((event, span))) => Ok((event, span.start.line())),
             Some(Err(error)) => {
                 let line = error.marker().line();
+                // The parser reports a tab at the start of the value before it.
+                let is_tab_next = error.info().contains("tab")
+                    && self.text.lines().nth(line).is_some_and(|next| next.starts_with('\t'));
+                let line = line + usize::from(is_tab_next);
                 Err(RuleFileError::new(line, format!("invalid YAML: {}{}", error.info(), hint(self.text, line))))
             }
             None => Ok((Event::StreamEnd, 0)),
