@@ -148,3 +148,11 @@ fn a_search_waits_for_the_version_of_a_new_cluster() {
 fn the_upload_of_a_former_leader_leaves_no_orphans() {
     assert_plan_passes("upload-of-a-former-leader.json");
 }
+
+/// Bug (seed 51): an installed snapshot had an outdated hash for a local segment, which the eraser had rewritten during the transfer.
+///
+/// Fix: the installation takes the entries of reused segments from the newest local snapshot, under the directory's lock.
+#[test]
+fn a_segment_that_is_erased_during_a_transfer_is_installed_with_its_new_hash() {
+    assert_plan_passes("erased-during-a-transfer.json");
+}

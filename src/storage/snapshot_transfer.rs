@@ -282,6 +282,7 @@ pub fn install(disk: &dyn Disk, incoming: &ReceivedSnapshot) -> Result<SnapshotI
         let why = format!("the received snapshot through index {index} does not match its manifest");
         return Ok(SnapshotInstallOutcome::Mismatch(why));
     }
+    let reused = reused_segments(disk, incoming)?;
     let rename_part = |name: &str| {
         let (from, to) = (format!("{dir}/{name}{PART_SUFFIX}"), format!("{dir}/{name}"));
         disk.rename(&from, &to).map_err(failed("rename", &from))
@@ -291,7 +292,11 @@ pub fn install(disk: &dyn Disk, incoming: &ReceivedSnapshot) -> Result<SnapshotI
     }
     disk.sync_dir(&dir).map_err(failed("sync", &dir))?;
     let own: BTreeMap<_, _> = incoming.kept_segments.iter().map(|meta| (meta.offsets(), *meta)).collect();
-    let segments: Vec<_> = incoming.segments.iter().map(|meta| *own.get(&meta.offsets()).unwrap_or(meta)).collect();
+    let entry = |meta: &SegmentMeta| {
+        let kept = reused.get(&meta.offsets()).filter(|current| current.digest == meta.digest);
+        *kept.or_else(|| own.get(&meta.offsets())).unwrap_or(meta)
+    };
+    let segments: Vec<_> = incoming.segments.iter().map(entry).collect();
     if (&stored.snapshot.segments, &stored.snapshot.bundles) != (&segments, &incoming.kept_bundles) {
         (stored.snapshot.segments, stored.snapshot.bundles) = (segments, incoming.kept_bundles.clone());
         snapshot::write(disk, &stored.snapshot, &stored.conf)?;
@@ -301,6 +306,19 @@ pub fn install(disk: &dyn Disk, incoming: &ReceivedSnapshot) -> Result<SnapshotI
     }
     remove_part_files(disk, shard)?;
     Ok(SnapshotInstallOutcome::Done(InstalledSnapshot { position: incoming.position, conf: stored.conf }))
+}
+
+/// Returns the current entries of the local segments that a transfer did not fetch. The eraser may have rewritten one since it was listed.
+fn reused_segments(
+    disk: &dyn Disk,
+    incoming: &ReceivedSnapshot,
+) -> Result<BTreeMap<(Offset, Offset), SegmentMeta>, SnapshotError> {
+    let local = list_local(disk, incoming.shard)?;
+    let lengths: BTreeMap<_, _> = local.files.into_iter().collect();
+    let is_reused = |meta: &SegmentMeta| {
+        !incoming.part_files.contains(&meta.name()) && lengths.get(&meta.name()) == Some(&meta.bytes)
+    };
+    Ok(local.segments.into_iter().filter(is_reused).map(|meta| (meta.offsets(), meta)).collect())
 }
 
 /// Returns whether the files to be installed hold exactly the records that the received snapshot lists, however the two are bundled.
