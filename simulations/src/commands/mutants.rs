@@ -24,14 +24,13 @@ const NAMES: &[&str] = &[];
 const BLOCK_MUTANTS: &[&str] = &[];
 
 /// The bugs that `--fast` injects. Each is detected by an early seed. Together they exercise several checks.
-const FAST: [&str; 15] = [
+const FAST: [&str; 14] = [
     "ack-before-sync",
     "delivery-marked-early",
     "dropped-record-acknowledged",
     "generation-ignored",
     "key-without-part",
     "late-records-passed-over",
-    "match-offsets-stored-early",
     "missing-shard-left-out",
     "offsets-reused",
     "pending-alert-forgotten",
