@@ -28,6 +28,7 @@ BENCHMARKS = [
     "query --set systems",
     "streams --streams 20000 --segments 500 --bytes 32MB",
     "year",
+    "alerts",
     "tier",
     "tier --encrypt",
     "tier --bandwidth 125MB",

@@ -1,7 +1,7 @@
 //! Evaluates the metric rules of a group, in their order, at the times of its schedule.
 //!
 //! An evaluation that fails for a transient reason, such as an unavailable shard, is retried and never taken for an empty result. Missed
-//! evaluations are made up for in order, and stored as one notification.
+//! evaluations are made up for in order, and stored in one change.
 
 use std::sync::Arc;
 use std::time::Duration;

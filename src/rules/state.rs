@@ -26,7 +26,7 @@ pub struct Notification {
     /// The generation that created it.
     pub sequence: u64,
     pub at: i64,
-    /// In order of time. A reminder may have none.
+    /// Those of one evaluation. A reminder may have none.
     pub transitions: Vec<Transition>,
     pub owed: BTreeSet<Destination>,
 }
@@ -97,10 +97,31 @@ impl RuleState {
         self.firing().next().is_some() && at - self.notified_at >= nanos(limits::ALERT_REMINDER_EVERY)
     }
 
-    /// Stores an evaluation and its notification for `receivers`. Returns the older notifications that were dropped to make room.
+    /// Stores evaluations, each with its own notification for `receivers`. Returns the older notifications that were dropped to make room.
     pub fn record(&mut self, evaluated: Evaluated, receivers: &[&str]) -> Result<Vec<Notification>, StateTooLarge> {
         let Evaluated { at, alerts, offsets, transitions } = evaluated;
-        (self.generation, self.evaluated_at, self.alerts, self.offsets) = (self.generation + 1, at, alerts, offsets);
+        let previous = self.generation;
+        (self.evaluated_at, self.alerts, self.offsets) = (at, alerts, offsets);
+        for transitions in transitions.chunk_by(|one, next| one.at == next.at) {
+            self.enqueue(transitions[0].at, transitions, receivers);
+        }
+        if self.generation == previous || self.needs_reminder(at) {
+            self.enqueue(at, &[], receivers);
+        }
+        let excess = self.outbox.len().saturating_sub(limits::NOTIFICATIONS_WAITING_MAX);
+        let mut dropped: Vec<_> = self.outbox.drain(..excess).collect();
+        while !stored::fits(self) {
+            let older = self.outbox.iter().filter(|notification| notification.sequence <= previous).count();
+            if older == 0 {
+                return Err(StateTooLarge);
+            }
+            dropped.extend(self.outbox.drain(..older.div_ceil(4)));
+        }
+        Ok(dropped)
+    }
+
+    fn enqueue(&mut self, at: i64, transitions: &[Transition], receivers: &[&str]) {
+        self.generation += 1;
         let mut owed = BTreeSet::new();
         if transitions.iter().any(|transition| transition.change.is_notified()) || self.needs_reminder(at) {
             owed.extend(receivers.iter().map(|name| Destination::Receiver((*name).to_owned())));
@@ -108,18 +129,8 @@ impl RuleState {
         }
         owed.extend((!transitions.is_empty()).then_some(Destination::History));
         if !owed.is_empty() {
-            self.outbox.push(Notification { sequence: self.generation, at, transitions, owed });
+            self.outbox.push(Notification { sequence: self.generation, at, transitions: transitions.to_vec(), owed });
         }
-        let excess = self.outbox.len().saturating_sub(limits::NOTIFICATIONS_WAITING_MAX);
-        let mut dropped: Vec<_> = self.outbox.drain(..excess).collect();
-        while !stored::fits(self) {
-            let older = self.outbox.iter().filter(|notification| notification.sequence < self.generation).count();
-            if older == 0 {
-                return Err(StateTooLarge);
-            }
-            dropped.extend(self.outbox.drain(..older.div_ceil(4)));
-        }
-        Ok(dropped)
     }
 
     /// Returns the evaluation that ends the alerts of a deleted rule.

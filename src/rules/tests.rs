@@ -188,6 +188,23 @@ fn a_webhook_gets_each_notification_and_alertmanager_their_sum() {
 }
 
 #[test]
+fn an_alert_that_fired_and_ended_during_an_outage_reaches_a_webhook_as_firing_and_then_as_resolved() {
+    let rule = rule("expr: vector(1)");
+    let (mut state, mut evaluated) = (RuleState::new(rule.identity.clone()), Evaluated::default());
+    for (at, apps) in [(MINUTE, &["a"][..]), (2 * MINUTE, &[])] {
+        evaluated
+            .transitions
+            .extend(advance(&mut evaluated.alerts, &rule, at, samples(apps), &External::default()).unwrap());
+    }
+    state.record(Evaluated { at: 3 * MINUTE, ..evaluated }, &["ops"]).unwrap();
+    let missed = AlertStatus::Missed { resolved_at: 2 * MINUTE };
+    assert_eq!(statuses(&state, ReceiverKind::Alertmanager), [("a".to_owned(), missed)]);
+    assert_eq!(statuses(&state, ReceiverKind::Webhook), [("a".to_owned(), AlertStatus::New)]);
+    state.acknowledge(&Destination::Receiver("ops".into()), 1);
+    assert_eq!(statuses(&state, ReceiverKind::Webhook), [("a".to_owned(), AlertStatus::Resolved { at: 2 * MINUTE })]);
+}
+
+#[test]
 fn a_full_outbox_drops_its_oldest_notifications_and_says_so() {
     let rule = rule("expr: vector(1)");
     let mut state = RuleState::new(rule.identity.clone());

@@ -83,7 +83,7 @@ impl Notifications<'_> {
         self.accepted.iter().filter(move |request| request.receiver.kind == kind)
     }
 
-    /// Checks that the webhook got every notification in order. One that makes up for several evaluations has each alert's last change.
+    /// Checks that the webhook got every notification in order, and every change of the reference.
     pub(super) fn check_webhook(&self) -> Comparison {
         let mut keys: BTreeMap<&str, BTreeSet<NotifiedAlert>> = BTreeMap::new();
         let mut latest: BTreeMap<String, (i64, Option<i64>)> = BTreeMap::new();
@@ -109,8 +109,15 @@ impl Notifications<'_> {
         }
         compare_counts("the webhook", &counts(keys.values().flatten()), self.matching)?;
         let lost = self.stored.keys().find(|key| !keys.contains_key(key.as_str()));
-        let missing = lost.map(|key| format!("the webhook lacks {key}")).or_else(|| self.untold(&latest, i64::MAX));
-        missing.map_or(Ok(()), |what| Err(Mismatch::Missing(format!("notified: {what}"))))
+        let told: BTreeSet<_> = keys
+            .values()
+            .flatten()
+            .map(|alert| (alert.series.as_str(), (alert.starts_at, alert.resolved_at)))
+            .collect();
+        let changes = |series| self.reference.changes(series).into_iter().map(move |change| (series, change));
+        let skipped = SERIES.into_iter().flat_map(changes).find(|change| !told.contains(change));
+        let missing = lost.cloned().or_else(|| skipped.map(|change| format!("{change:?}")));
+        missing.map_or(Ok(()), |what| Err(Mismatch::Missing(format!("notified: the webhook lacks {what}"))))
     }
 
     /// Describes a series whose last change through `at` is not the last that the webhook knows.
