@@ -78,8 +78,8 @@ const ACTORS: &[Rule] = &[
         "storage",
         "backup context env links messages metadata metrics shards state state_machine supervision tier timestamp wal_writer",
     ),
-    ("alerts", "context env ingest links messages metadata metrics query supervision"),
     ("live", "context links query state storage supervision"),
+    ("alerts", "context env ingest links live messages metadata metrics query supervision"),
     ("inbound", "context links messages metadata shards supervision"),
     (
         "listeners",

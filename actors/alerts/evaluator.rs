@@ -21,40 +21,14 @@ use super::status::{RuleStatuses, StateCounts};
 use super::table::{CompiledGroup, RuleTable};
 use super::term::Term;
 use super::{AlertsHandle, RetryPause, RuleFailure, SUPERVISOR, delivery, metric_rules};
-use crate::env::on_panic;
-use crate::supervision::{AbortOnDrop, Actor, ActorError, ChildSpec, SelfRef};
-
-#[derive(Debug)]
-struct TaskPanicked;
-
-struct Evaluator;
+use crate::supervision::{AbortOnDrop, ChildSpec, SelfRef, TaskPanicked};
 
 pub(super) fn spec(alerts: &AlertsHandle) -> ChildSpec {
     let address = alerts.context.tree.register(&format!("{SUPERVISOR}/evaluator"), Some(SUPERVISOR));
     let alerts = alerts.clone();
-    ChildSpec::new(&address, alerts.context.env.knobs.isolated, move || (Evaluator, alerts.clone()))
-}
-
-impl Actor for Evaluator {
-    type Message = TaskPanicked;
-    type Arguments = AlertsHandle;
-    type State = AbortOnDrop;
-
-    async fn pre_start(&self, myself: &SelfRef<TaskPanicked>, alerts: AlertsHandle) -> Result<AbortOnDrop, ActorError> {
-        Ok(spawn(myself, follow_leadership(alerts, myself.clone())))
-    }
-
-    async fn handle(&self, _: &SelfRef<TaskPanicked>, _: TaskPanicked, _: &mut AbortOnDrop) -> Result<(), ActorError> {
-        Err("a task of the evaluator panicked".into())
-    }
-}
-
-fn spawn(myself: &SelfRef<TaskPanicked>, task: impl Future<Output = ()> + Send + 'static) -> AbortOnDrop {
-    let myself = myself.clone();
-    AbortOnDrop(tokio::spawn(async move {
-        let _guard = on_panic(|| drop(myself.cast(TaskPanicked)));
-        task.await;
-    }))
+    ChildSpec::task(&address, alerts.context.env.knobs.isolated, move |myself| {
+        follow_leadership(alerts.clone(), myself)
+    })
 }
 
 async fn follow_leadership(alerts: AlertsHandle, myself: SelfRef<TaskPanicked>) {
@@ -134,6 +108,8 @@ struct Tasks {
     ends: watch::Sender<ShardEnds>,
     /// Runs while there is a match rule.
     poller: Option<AbortOnDrop>,
+    /// The version of all states when they were last listed.
+    listed_version: RaftIndex,
     /// The version of each state when its tasks were last checked.
     state_versions: BTreeMap<String, RaftIndex>,
     states: BTreeMap<String, StateTasks>,
@@ -150,16 +126,30 @@ impl Tasks {
     fn new(term: Arc<Term>, myself: &SelfRef<TaskPanicked>) -> Self {
         *term.alerts.statuses.lock() = Some(RuleStatuses::new());
         let (table, groups, ends, state_versions, states) = Default::default();
-        let _checkpoints = spawn(myself, store_checkpoints(Arc::clone(&term)));
-        Self { term, myself: myself.clone(), table, groups, ends, poller: None, state_versions, states, _checkpoints }
+        let _checkpoints = myself.spawn_task(store_checkpoints(Arc::clone(&term)));
+        Self {
+            term,
+            myself: myself.clone(),
+            table,
+            groups,
+            ends,
+            poller: None,
+            listed_version: RaftIndex(0),
+            state_versions,
+            states,
+            _checkpoints,
+        }
     }
 
     async fn reconcile(&mut self, catalogue: &Catalogue) -> Result<(), RuleFailure> {
         let table = self.term.alerts.table(catalogue).await?;
-        let known = self.states.len();
         let are_rules_changed = table.version != self.table.version;
         if are_rules_changed {
             self.reconcile_groups(table);
+        }
+        let listed_version = std::mem::replace(&mut self.listed_version, catalogue.version::<RuleState>());
+        if !are_rules_changed && listed_version == self.listed_version && !self.state_versions.is_empty() {
+            return Ok(());
         }
         let mut listed = 0;
         for (id, version, _) in catalogue.list::<RuleState>("") {
@@ -169,7 +159,7 @@ impl Tasks {
                 self.reconcile_state(&catalogue.get::<RuleState>(id)?.expect("the catalogue has listed it").value);
             }
         }
-        if are_rules_changed || listed < self.states.len().max(known) {
+        if are_rules_changed || listed < self.states.len() {
             self.states.retain(|id, _| catalogue.version_of::<RuleState>(id) > RaftIndex(0));
             self.state_versions.retain(|id, _| self.states.contains_key(id));
             if let Some(statuses) = self.term.alerts.statuses.lock().as_mut() {
@@ -195,15 +185,15 @@ impl Tasks {
             let (matching, metric): (Vec<_>, Vec<_>) =
                 group.rules.iter().cloned().partition(|rule| rule.is_match_rule());
             let run_match =
-                |rule| spawn(&self.myself, match_rules::run(Arc::clone(&self.term), rule, self.ends.subscribe()));
+                |rule| self.myself.spawn_task(match_rules::run(Arc::clone(&self.term), rule, self.ends.subscribe()));
             let mut tasks: Vec<_> = matching.into_iter().map(run_match).collect();
             if !metric.is_empty() {
                 metric.iter().for_each(|rule| metric_rules::start(&self.term, rule));
-                tasks.push(spawn(&self.myself, metric_rules::run(Arc::clone(&self.term), metric)));
+                tasks.push(self.myself.spawn_task(metric_rules::run(Arc::clone(&self.term), metric)));
             }
             self.groups.insert(name.clone(), tasks);
         }
-        let poll = || spawn(&self.myself, match_rules::poll_ends(self.term.alerts.clone(), self.ends.clone()));
+        let poll = || self.myself.spawn_task(match_rules::poll_ends(self.term.alerts.clone(), self.ends.clone()));
         let poller = self.poller.take();
         self.poller = table.rules.values().any(|rule| rule.is_match_rule()).then(|| poller.unwrap_or_else(poll));
     }
@@ -229,13 +219,13 @@ impl Tasks {
                 let changed = Arc::new(Notify::new());
                 (
                     Arc::clone(&changed),
-                    spawn(&self.myself, delivery::run(Arc::clone(term), id.clone(), destination.clone(), changed)),
+                    self.myself.spawn_task(delivery::run(Arc::clone(term), id.clone(), destination.clone(), changed)),
                 )
             };
             tasks.deliveries.entry(destination).or_insert_with_key(start).0.notify_one();
         }
         if rule.is_none() && (state.outbox.is_empty() || !state.alerts.is_empty()) {
-            tasks.retirement = Some(spawn(&self.myself, retire(Arc::clone(term), id.clone())));
+            tasks.retirement = Some(self.myself.spawn_task(retire(Arc::clone(term), id.clone())));
         }
         let pending = state.alerts.iter().filter(|alert| alert.fired_at.is_none()).count() as u64;
         term.alerts

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::AlertsHandle;
 use crate::links::RpcResponder;
+use crate::live::peers::{call, encode};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -81,10 +82,6 @@ impl StatusBoard {
     }
 }
 
-fn encode(value: &impl Serialize) -> Bytes {
-    rmp_serde::to_vec_named(value).expect("serializing plain data cannot fail").into()
-}
-
 impl AlertsHandle {
     /// Asks the evaluator for the status of these tenants' rules.
     pub(super) async fn fetch_statuses(&self, tenants: Option<&BTreeSet<String>>) -> Result<RuleStatuses, String> {
@@ -92,9 +89,8 @@ impl AlertsHandle {
         if leader == self.context.env.node {
             return Ok(self.statuses.of_tenants(tenants));
         }
-        let response =
-            self.context.links.call(leader, RpcMethod::Alerts, encode(&tenants), limits::RULE_REPORT_DEADLINE).await;
-        rmp_serde::from_slice(&response.map_err(|error| error.to_string())?).map_err(|error| error.to_string())
+        let request = (RpcMethod::Alerts, encode(&tenants));
+        call(&self.context, leader, request, limits::RULE_REPORT_DEADLINE).await.map_err(|error| error.to_string())
     }
 
     /// Handles another node's [`Self::fetch_statuses`].

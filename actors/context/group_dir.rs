@@ -10,9 +10,9 @@ use millpond::id::ShardId;
 use millpond::storage::disk::Disk;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 
-use crate::env::{Env, ThreadPoolKind, on_panic};
+use crate::env::{Env, ThreadPoolKind};
 use crate::messages::ReplicaMessage;
-use crate::supervision::SelfRef;
+use crate::supervision::{SelfRef, on_panic};
 
 /// The queue that serializes file work in one Raft group's directory. Cheap to clone.
 #[derive(Clone, Debug, Default)]

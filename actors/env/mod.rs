@@ -93,22 +93,6 @@ pub enum ExitReason {
     BadDataDir = 76,
 }
 
-/// Returns a guard that calls `then` if it is dropped during a panic. Work on a worker thread has no supervisor, so its caller would
-/// otherwise never be notified.
-pub fn on_panic(then: impl FnOnce()) -> impl Drop {
-    struct OnPanic<F: FnOnce()>(Option<F>);
-    impl<F: FnOnce()> Drop for OnPanic<F> {
-        fn drop(&mut self) {
-            if std::thread::panicking()
-                && let Some(then) = self.0.take()
-            {
-                then();
-            }
-        }
-    }
-    OnPanic(Some(then))
-}
-
 /// Everything that an actor can access outside the actor system. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Env {

@@ -42,11 +42,11 @@ impl PeerRequestError {
 }
 
 /// Encodes with field names, so that later builds can add fields.
-pub(super) fn encode(value: &impl Serialize) -> Bytes {
+pub(crate) fn encode(value: &impl Serialize) -> Bytes {
     rmp_serde::to_vec_named(value).expect("serializing plain data cannot fail").into()
 }
 
-pub(super) async fn call<T: DeserializeOwned>(
+pub(crate) async fn call<T: DeserializeOwned>(
     context: &NodeContext,
     node: NodeId,
     (method, body): (RpcMethod, Bytes),

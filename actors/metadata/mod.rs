@@ -45,13 +45,13 @@ use self::identity::{record_formation, record_generations};
 pub use self::settings::settings;
 use crate::context::NodeContext;
 use crate::context::registry::SharedRegistry;
-use crate::env::{ExitReason, ThreadPoolKind, on_panic};
+use crate::env::{ExitReason, ThreadPoolKind};
 use crate::messages::ReplicaMessage;
 use crate::messages::append::AppendReply;
 use crate::shards::scrubber::scrubber_spec;
 use crate::shards::transfer::fetcher::fetcher_spec;
 use crate::shards::{ReplicaStartConfig, replica_spec, snapshotter_spec};
-use crate::supervision::{Actor, ActorError, SelfRef, SupervisedChildren};
+use crate::supervision::{Actor, ActorError, SelfRef, SupervisedChildren, on_panic};
 
 #[derive(Debug)]
 pub enum MetadataMessage {

@@ -10,8 +10,9 @@ use millpond::query::merge::{ResultRecord, records};
 use millpond::query::plan::{OffsetQuery, ShardOperation};
 use tokio::time::{Instant, timeout_at};
 
+use super::running::QueryProgress;
 use super::tails::found;
-use super::{QueryAdmission, QueryScope};
+use super::{QueryAdmission, QueryScope, ReadSource, RecordPage};
 
 impl QueryAdmission {
     /// Returns for each shard the offset after its last acknowledged record.
@@ -47,17 +48,11 @@ impl QueryAdmission {
         scope: &QueryScope,
         read: impl FnOnce(Vec<ResultRecord>, u64) -> T,
     ) -> Result<T, QueryError> {
-        let deadline = Instant::now() + limits::QUERY_DEADLINE;
-        let reader = self.readers.reader(self.readers.scheduler().open_client()?);
-        let request = Arc::new(scope.request(ShardOperation::Offsets(query), self.readers.hidden(scope)));
-        let scan = async {
-            reader.cost().wait_until_runnable().await?;
-            reader.read(shard, &request, deadline).await
-        };
-        let result = timeout_at(deadline, scan).await.unwrap_or(Err(QueryError::Deadline))?;
+        let request = scope.request(ShardOperation::Offsets(query), self.readers.hidden(scope));
+        let RecordPage(result) = self.read_page(shard, request, ReadSource::Leader, QueryProgress::default()).await?;
         let page = found(result.partial)?;
         let next = page.next;
-        reader.cost().mark_finished();
+        result.held.handle().mark_finished();
         Ok(read(records(shard, page), next))
     }
 }

@@ -268,11 +268,21 @@ impl QueryAdmission {
         scope: QueryScope,
         progress: QueryProgress,
     ) -> Result<RecordPage, QueryError> {
-        let deadline = Instant::now() + limits::QUERY_DEADLINE;
-        let reader = self.readers.reader(self.readers.scheduler().open_client()?);
         // Reads by offset return records as stored, with the tenant in a separate field, so do not add the `__tenant_id__` label.
         let scope = QueryScope { tenant_label: false, ..scope };
-        let request = Arc::new(scope.request(ShardOperation::Offsets(query), scope.hidden().collect()));
+        let request = scope.request(ShardOperation::Offsets(query), scope.hidden().collect());
+        self.read_page(shard, request, source, progress).await
+    }
+
+    async fn read_page(
+        &self,
+        shard: ShardId,
+        request: ShardRequest,
+        source: ReadSource,
+        progress: QueryProgress,
+    ) -> Result<RecordPage, QueryError> {
+        let (deadline, request) = (Instant::now() + limits::QUERY_DEADLINE, Arc::new(request));
+        let reader = self.readers.reader(self.readers.scheduler().open_client()?);
         let read = async {
             reader.cost().wait_until_runnable().await?;
             progress.set_state(QueryState::Running);

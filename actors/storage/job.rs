@@ -1,6 +1,5 @@
 //! The actor that runs a periodic job, and what the jobs share: their failures, backoff, and access to a local replica.
 
-use std::marker::PhantomData;
 use std::time::Duration;
 
 use millpond::consensus::RaftRole;
@@ -14,13 +13,13 @@ use tokio::time::{Instant, sleep};
 
 use super::{SUPERVISOR, StorageHandle};
 use crate::context::NodeContext;
+use crate::env::ThreadPoolKind;
 use crate::env::store::{StoreError, StoreErrorKind};
-use crate::env::{ThreadPoolKind, on_panic};
 use crate::messages::{PurgeDelay, ReplicaMessage};
 use crate::shards::scrubber::{ScrubberMessage, SuspectFile, scrubber_address};
 use crate::state::LocalReplicaPhase;
 use crate::state_machine::StateMachineError;
-use crate::supervision::{AbortOnDrop, Actor, ActorError, ChildSpec, SelfRef};
+use crate::supervision::{ChildSpec, SelfRef, TaskPanicked};
 
 /// Work that runs once per `MAINTENANCE_INTERVAL`.
 pub(super) trait Job: Default + Send + Sync + 'static {
@@ -28,42 +27,18 @@ pub(super) trait Job: Default + Send + Sync + 'static {
     fn run(&mut self, worker: &Worker) -> impl Future<Output = bool> + Send;
 }
 
-/// The only message of a job's actor.
-#[derive(Debug)]
-pub(super) struct JobPanicked;
-
-struct JobActor<J>(PhantomData<J>);
-
 pub(super) fn spec<J: Job>(storage: &StorageHandle, name: &str) -> ChildSpec {
     let (address, storage) =
         (storage.context.tree.register(&format!("{SUPERVISOR}/{name}"), Some(SUPERVISOR)), storage.clone());
-    ChildSpec::new(&address, storage.context.env.knobs.isolated, move || (JobActor::<J>(PhantomData), storage.clone()))
-}
-
-impl<J: Job> Actor for JobActor<J> {
-    type Message = JobPanicked;
-    type Arguments = StorageHandle;
-    type State = AbortOnDrop;
-
-    async fn pre_start(
-        &self,
-        myself: &SelfRef<JobPanicked>,
-        storage: StorageHandle,
-    ) -> Result<AbortOnDrop, ActorError> {
-        let worker = Worker { storage, myself: myself.clone() };
-        Ok(AbortOnDrop(tokio::spawn(async move {
-            let _guard = on_panic(|| drop(worker.myself.cast(JobPanicked)));
-            let mut job = J::default();
+    ChildSpec::task(&address, storage.context.env.knobs.isolated, move |myself| {
+        let (worker, mut job) = (Worker { storage: storage.clone(), myself }, J::default());
+        async move {
             loop {
                 sleep(limits::MAINTENANCE_INTERVAL).await;
                 while job.run(&worker).await {}
             }
-        })))
-    }
-
-    async fn handle(&self, _: &SelfRef<JobPanicked>, _: JobPanicked, _: &mut AbortOnDrop) -> Result<(), ActorError> {
-        Err("the job panicked".into())
-    }
+        }
+    })
 }
 
 /// The reason why a job did not finish.
@@ -120,7 +95,7 @@ impl Backoff {
 #[derive(Debug)]
 pub(super) struct Worker {
     pub(super) storage: StorageHandle,
-    pub(super) myself: SelfRef<JobPanicked>,
+    pub(super) myself: SelfRef<TaskPanicked>,
 }
 
 impl Worker {

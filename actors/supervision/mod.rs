@@ -33,5 +33,5 @@ pub use children::{ChildSpec, SupervisedChildren, SupervisorActor, SupervisorMes
 pub use history::{NodeEventHistory, NodeEventKind, NodeHistoryEvent};
 pub use record::{ActorRecord, ActorRow};
 pub use root::{RootActorHandle, RootExit, spawn_root};
-pub use task::AbortOnDrop;
+pub use task::{AbortOnDrop, TaskPanicked, on_panic};
 pub use tree::{CrashRequestError, ROOT, SupervisionTreeHandle, TreeIdentity};

@@ -1,4 +1,4 @@
-// The fields that say whose records a new rule sees and who is notified.
+// The form fields for a new rule's tenant and receivers.
 
 import { useState } from "preact/hooks";
 import { address } from "../address";
