@@ -230,7 +230,7 @@ impl Alerting {
         }
     }
 
-    /// Notes the notifications that rules store for the webhook. Only they tell which evaluations were made up for together.
+    /// Notes the notifications that rules store for the webhook.
     async fn watch_states(self: Arc<Self>) {
         let (mut version, webhook) = (RaftIndex(0), Destination::Receiver("webhook".to_owned()));
         loop {

@@ -123,7 +123,9 @@ impl RuleState {
     fn enqueue(&mut self, at: i64, transitions: &[Transition], receivers: &[&str]) {
         self.generation += 1;
         let mut owed = BTreeSet::new();
-        if transitions.iter().any(|transition| transition.change.is_notified()) || self.needs_reminder(at) {
+        // The alerts are those of the last evaluation, so only that can remind of them.
+        let is_reminder = at == self.evaluated_at && self.needs_reminder(at);
+        if is_reminder || transitions.iter().any(|transition| transition.change.is_notified()) {
             owed.extend(receivers.iter().map(|name| Destination::Receiver((*name).to_owned())));
             self.notified_at = at;
         }

@@ -205,6 +205,20 @@ fn an_alert_that_fired_and_ended_during_an_outage_reaches_a_webhook_as_firing_an
 }
 
 #[test]
+fn an_evaluation_that_is_made_up_for_does_not_remind_of_an_alert_that_fires_later() {
+    let rule = rule("expr: vector(1), for: 1m");
+    let (mut state, mut evaluated) = (RuleState::new(rule.identity.clone()), Evaluated::default());
+    for at in [1_000 * MINUTE, 1_001 * MINUTE] {
+        evaluated
+            .transitions
+            .extend(advance(&mut evaluated.alerts, &rule, at, samples(&["a"]), &External::default()).unwrap());
+        evaluated.at = at;
+    }
+    state.record(evaluated, &["ops"]).unwrap();
+    assert_eq!(state.owed_to(&Destination::Receiver("ops".into())).count(), 1);
+}
+
+#[test]
 fn a_full_outbox_drops_its_oldest_notifications_and_says_so() {
     let rule = rule("expr: vector(1)");
     let mut state = RuleState::new(rule.identity.clone());
