@@ -374,7 +374,7 @@ impl TemplatedText {
         held: &mut [TemplateSearchResult],
     ) -> Result<(), BlockError> {
         let (mut template, mut last, mut outcome) = (0, 0, Ok(()));
-        needles.template_patterns.each(&self.texts, &mut |position, hit| {
+        needles.template_patterns().each(&self.texts, &mut |position, hit| {
             // Hits are reported pattern by pattern, so a lower offset means that the scan has restarted at the first template.
             if hit < last {
                 template = 0;

@@ -2,6 +2,7 @@
 //! one.
 
 use std::ops::Range;
+use std::sync::OnceLock;
 
 use aho_corasick::AhoCorasick;
 use memchr::memmem::Finder;
@@ -14,7 +15,9 @@ use super::tokenize::is_word;
 #[derive(Clone, Debug)]
 pub struct SearchStrings {
     finder: MultiStringSearcher,
-    pub(super) template_patterns: TemplatePatterns,
+    texts: Vec<Vec<u8>>,
+    /// Built when the first sealed block is searched, which a read of recent records never does.
+    template_patterns: OnceLock<TemplatePatterns>,
     /// Whether any search string consists only of letters and digits. If not, the only template variables that can contain one are quoted
     /// strings.
     pub(super) fits_a_word: bool,
@@ -65,26 +68,30 @@ impl SearchStrings {
         let finder = match texts.as_slice() {
             [text] => MultiStringSearcher::One(Box::new(Finder::new(text).into_owned())),
             _ => {
-                let all = build_automaton(&texts);
+                let (all, count) = (build_automaton(&texts), texts.len());
                 // Drop strings that contain another search string, because the shorter one matches whenever they do.
                 texts.retain(|text| all.find_overlapping_iter(text).all(|found| found.len() == text.len()));
-                MultiStringSearcher::Any(build_automaton(&texts))
+                MultiStringSearcher::Any(if texts.len() == count { all } else { build_automaton(&texts) })
             }
         };
-        Some(Self::with_finder(finder, &texts))
+        Some(Self::with_finder(finder, texts))
     }
 
     /// Prepares a search for one string that ignores ASCII case. Returns `None` if it is empty. Its cost can grow with the string's length.
     pub fn in_any_case(text: &[u8]) -> Option<Self> {
         let finder = (!text.is_empty()).then(|| MultiStringSearcher::AnyCase(AnyCaseFinder::new(text)))?;
-        Some(Self::with_finder(finder, &[text.to_ascii_lowercase()]))
+        Some(Self::with_finder(finder, vec![text.to_ascii_lowercase()]))
     }
 
-    fn with_finder(finder: MultiStringSearcher, texts: &[Vec<u8>]) -> Self {
+    fn with_finder(finder: MultiStringSearcher, texts: Vec<Vec<u8>>) -> Self {
         let digits = NumericSearchHints::of(texts.iter().map(Vec::as_slice));
         let fits_a_word = texts.iter().any(|text| text.iter().all(|byte| is_word(*byte)));
-        let template_patterns = TemplatePatterns::new(texts, matches!(finder, MultiStringSearcher::AnyCase(_)));
-        Self { finder, fits_a_word, template_patterns, digits }
+        Self { finder, texts, template_patterns: OnceLock::new(), fits_a_word, digits }
+    }
+
+    pub(super) fn template_patterns(&self) -> &TemplatePatterns {
+        self.template_patterns
+            .get_or_init(|| TemplatePatterns::new(&self.texts, matches!(self.finder, MultiStringSearcher::AnyCase(_))))
     }
 
     /// Returns the range of the search string occurrence in `text` that ends first. Ties are broken arbitrarily.

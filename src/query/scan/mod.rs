@@ -31,6 +31,7 @@ use std::sync::Arc;
 pub use count::{group_labels, merged_labels};
 pub(super) use list::is_internal_label;
 
+use super::ast::PipelineStage;
 use super::deletion::DeletionSet;
 use super::error::QueryError;
 use super::filters::CompiledStreamSelector;
@@ -86,6 +87,13 @@ impl ShardView {
     fn unsealed_batches(&self) -> impl Iterator<Item = &Arc<HeadBatch>> {
         let unsealed = self.segments.last().map_or(0, |last| last.meta().to.0 + 1).max(self.first.0);
         self.head.iter().filter(move |batch| batch.base().0 >= unsealed)
+    }
+
+    /// Returns false if no record from this offset on belongs to a selected stream, as far as the head alone can tell.
+    fn may_have(&self, from: u64, selector: &CompiledStreamSelector) -> bool {
+        let newer = self.unsealed_batches().filter(|batch| batch.summary().last_offset >= from);
+        self.segments.last().is_some_and(|last| last.meta().to.0 >= from)
+            || newer.flat_map(|batch| batch.streams()).any(|stream| selector.matches(&stream.labels))
     }
 }
 
@@ -264,7 +272,7 @@ fn record_collector(query: &LogQuery) -> Result<RecordCollector, QueryError> {
     Ok(RecordCollector::new(wanted, LogPipeline::new(&query.logs.stages)?))
 }
 
-fn offset_collector(query: &OffsetQuery) -> Result<RecordCollector, QueryError> {
+fn offset_collector(query: &OffsetQuery, stages: &[PipelineStage]) -> Result<RecordCollector, QueryError> {
     let wanted = CollectOptions {
         order: RecordOrder::Offset,
         time: (i64::MIN, None),
@@ -272,7 +280,7 @@ fn offset_collector(query: &OffsetQuery) -> Result<RecordCollector, QueryError> 
         after: None,
         limit: query.limit as usize,
     };
-    Ok(RecordCollector::new(wanted, LogPipeline::new(query.logs.as_ref().map_or(&[], |logs| &logs.stages))?))
+    Ok(RecordCollector::new(wanted, LogPipeline::new(stages)?))
 }
 
 /// Returns the scan operator and stream selectors for an overview request.
@@ -348,7 +356,11 @@ impl ShardScan {
                 (ScanOperator::Aggregate(UnwrapAggregator::new(query, view.shard)?), one(&query.logs)?)
             }
             ShardOperation::Offsets(query) => {
-                (ScanOperator::Collect(offset_collector(query)?), query.logs.as_ref().map_or(Ok(vec![]), one)?)
+                let selectors = query.logs.as_ref().map_or(Ok(vec![]), one)?;
+                // Tails and match rules poll every shard that has grown, and compiling the stages costs more than such a read.
+                let is_read = |selector| request.tenant_label || view.may_have(query.from.unwrap_or(0), selector);
+                let logs = query.logs.as_ref().filter(|_| selectors.iter().any(is_read));
+                (ScanOperator::Collect(offset_collector(query, logs.map_or(&[], |logs| &logs.stages))?), selectors)
             }
             ShardOperation::Overview(want) => overview_operator(want, request.tenant_label)?,
             ShardOperation::Streams(query) => {
