@@ -225,7 +225,7 @@ impl AuditWriterState {
                 preset: DecodeOptions::default(),
                 is_import: false,
             };
-            let result = admission.submit(content, body, charge).await;
+            let result = admission.submit_own(content, body, charge).await;
             let again = matches!(
                 result.status,
                 IngestStatus::Unavailable(_)

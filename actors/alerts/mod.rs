@@ -171,7 +171,7 @@ impl AlertsHandle {
             preset: DecodeOptions::default(),
             is_import: false,
         };
-        let result = self.ingest.submit(content, Bytes::from(body), reservation).await;
+        let result = self.ingest.submit_own(content, Bytes::from(body), reservation).await;
         match &result.status {
             IngestStatus::Stored if !result.is_complete() => {
                 Err(permanent(&result.rejection_message().unwrap_or_default()))

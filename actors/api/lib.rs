@@ -6,6 +6,7 @@ pub mod config;
 pub mod deletes;
 pub mod moves;
 pub mod nodes;
+pub mod pipelines;
 pub mod queries;
 pub mod replicas;
 pub mod restore;

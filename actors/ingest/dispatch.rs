@@ -400,6 +400,7 @@ impl IngestDispatcher {
                 match batch.filter(|_| open.allow_partial && (carried.allow_partial || !has_others)) {
                     Some(batch) => {
                         open.refuse_whole(&batch);
+                        open.refuse_sent_stream(carried.part.key);
                         None
                     }
                     None => Some(IngestStatus::TooManyStreams),
@@ -412,6 +413,7 @@ impl IngestDispatcher {
                 let named = refused.named.iter().flatten().filter_map(|at| Some(&streams.get(*at as usize)?.labels));
                 open.accepted = open.accepted.saturating_sub(refused.rows as usize);
                 open.over_stream_limit.add(refused.rows as usize, refused.streams as usize, named);
+                open.refuse_sent_stream(carried.part.key);
                 open.failure_if_incomplete()
             }
             SubBatchOutcome::Conflict => Some(IngestStatus::Conflict),
@@ -554,6 +556,12 @@ impl PendingIngestRequest {
     /// Fails an all-or-nothing request if any stream was rejected, although its other records may have been stored.
     fn failure_if_incomplete(&self) -> Option<IngestStatus> {
         (!self.allow_partial && !self.over_stream_limit.is_empty()).then_some(IngestStatus::TooManyStreams)
+    }
+
+    /// Marks the items of a stream that a pipeline has relabelled. If only some of its new streams were refused, it is unknown which items
+    /// those are, so none is reported as stored.
+    fn refuse_sent_stream(&mut self, key: IdempotencyKey) {
+        self.refused_streams.extend(self.items.sent_streams.get(&key).cloned());
     }
 
     /// Records that all streams of one batch exceed the tenant's stream limit. The request's other batches are unaffected.

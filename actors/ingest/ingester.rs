@@ -118,6 +118,9 @@ impl IngesterState {
             IngesterMessage::Submit { submission, reply } => self.submit(submission, reply),
             IngesterMessage::Unclaimed { request, unclaimed } => self.claim(request, unclaimed),
             IngesterMessage::Event(event @ (Event::ClaimsNeeded { .. } | Event::Prepared { .. })) => {
+                if let Event::Prepared { outcome: Ok(prepared), .. } = &event {
+                    self.arguments.metrics.piped(prepared.piped);
+                }
                 self.advance(event)
             }
             IngesterMessage::Event(Event::AppendCompleted { entry_id, outcome }) => {
@@ -154,7 +157,8 @@ impl IngesterState {
         let oldest = config.cluster.retention.oldest(earliest).max(bounds.retention_cutoff(earliest));
         let acceptance = TimestampBounds { now: now.clamp(earliest, latest), latest, oldest };
         self.keep_ticking();
-        let is_small = submission.is_small();
+        // A pipeline may be slow, so it never runs inline.
+        let is_small = submission.is_small() && submission.pipeline.is_none();
         let prepare = move || {
             let prepared = prepare(submission, &acceptance, &rules, nonce)?;
             // A request that stores nothing does not count against the tenant's rate limit.
@@ -169,7 +173,7 @@ impl IngesterState {
                 IngesterMessage::Unclaimed { request, unclaimed: Box::new(UnclaimedRequest { split, is_small }) }
             }
             outcome => {
-                let outcome = outcome.map(|split| split.encode(&FamilySizes::new()));
+                let outcome = outcome.and_then(|split| split.encode(&FamilySizes::new()));
                 IngesterMessage::Event(Event::Prepared { request, outcome })
             }
         });
@@ -197,7 +201,7 @@ impl IngesterState {
     fn encode(&mut self, request: u64, sizes: FamilySizes) {
         let Some(unclaimed) = self.unclaimed.remove(&request) else { return };
         self.run(unclaimed.is_small, move || {
-            IngesterMessage::Event(Event::Prepared { request, outcome: Ok(unclaimed.split.encode(&sizes)) })
+            IngesterMessage::Event(Event::Prepared { request, outcome: unclaimed.split.encode(&sizes) })
         });
     }
 

@@ -7,6 +7,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
+use millpond::pipelines::PipelineCounts;
 use millpond_api::status::RejectedRecordsReport;
 use prometheus_client::metrics::counter::Counter;
 use tokio::time::Instant;
@@ -26,6 +27,7 @@ pub struct IngestMetrics {
     refused: CounterFamily<2>,
     repaired: CounterFamily<2>,
     equal_bodies: CounterFamily<1>,
+    piped: CounterFamily<1>,
     spooled_bytes: Counter,
     duplicates: Counter,
     /// The number of refused records and the time of the last refusal, per protocol and reason.
@@ -48,6 +50,7 @@ impl MetricSet for IngestMetrics {
                 "ingest_equal_bodies",
                 "Requests without an idempotency key that were treated as retries of an identical body, by protocol",
             ),
+            piped: metrics.add("pipeline_records", "Records that ingest pipelines have processed, by outcome"),
             spooled_bytes: metrics.add("ingest_spooled_bytes", "Bytes of Fluent chunks spooled to disk"),
             duplicates: metrics.add("duplicate_parts", "Parts of retried requests that were already stored"),
             refusals: Mutex::default(),
@@ -93,6 +96,22 @@ impl IngestMetrics {
     /// Counts a request without an idempotency key that was treated as a retry because an identical body was already stored.
     pub fn equal_body(&self, protocol: &'static str) {
         self.equal_bodies.get_or_create(&[("protocol", protocol.into())]).inc();
+    }
+
+    /// Counts what a pipeline did with one attempt of a request.
+    pub fn piped(&self, PipelineCounts { processed, dropped, redacted, failed, truncated, shed }: PipelineCounts) {
+        let kept = processed - dropped;
+        let counts = [
+            ("kept", kept),
+            ("dropped", dropped),
+            ("redacted", redacted),
+            ("failed", failed),
+            ("truncated", truncated),
+            ("shed", shed),
+        ];
+        for (outcome, records) in counts.into_iter().filter(|_| processed > 0) {
+            self.piped.get_or_create(&[("outcome", outcome.into())]).inc_by(records);
+        }
     }
 
     /// Counts bytes of a large Fluent chunk that were buffered on disk.

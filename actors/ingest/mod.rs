@@ -7,6 +7,7 @@ mod backlog;
 mod dispatch;
 pub mod ingester;
 pub mod metrics;
+pub mod pipelines;
 pub mod prepare;
 mod shard_queue;
 
@@ -19,6 +20,7 @@ use bytes::Bytes;
 use millpond::id::{IdempotencyKey, ShardId};
 use millpond::label::Labels;
 use millpond::limits;
+use millpond::pipelines::Pipeline;
 use millpond::protocol::{
     BulkItem, ContentEncoding, DecodeOptions, ProtocolError, RecordRejections, RejectionReason, RequestBodyFormat,
 };
@@ -27,7 +29,9 @@ use ractor::concurrency::oneshot;
 pub use self::backlog::{IngestBacklog, IngestQueueTicket};
 pub use self::dispatch::NOT_FORMED;
 use crate::context::memory::{MemoryPool, MemoryReservation};
+use crate::env::Env;
 use crate::ingest::ingester::IngesterMessage;
+use crate::ingest::pipelines::TenantPipelines;
 use crate::state::NodeState;
 use crate::supervision::ActorAddress;
 
@@ -41,6 +45,7 @@ pub struct IngestSubmission {
     pub reservation: MemoryReservation,
     /// Measures how long the request waits for a worker.
     pub ticket: IngestQueueTicket,
+    pub pipeline: Option<Arc<Pipeline>>,
 }
 
 impl IngestSubmission {
@@ -225,6 +230,7 @@ pub struct IngestAdmission {
     next: Arc<AtomicUsize>,
     backlog: IngestBacklog,
     node_state: NodeState,
+    pipelines: Arc<TenantPipelines>,
 }
 
 /// The error message for records that would exceed the stream limit.
@@ -236,13 +242,19 @@ pub const REQUEST_MEMORY_FULL: &str = "too many bytes are waiting to be replicat
 
 impl IngestAdmission {
     /// Routes to `ingesters` and reserves request memory from `memory`.
-    pub fn new(memory: MemoryPool, ingesters: Vec<ActorAddress<IngesterMessage>>, node_state: NodeState) -> Self {
+    pub fn new(
+        memory: MemoryPool,
+        ingesters: Vec<ActorAddress<IngesterMessage>>,
+        node_state: NodeState,
+        env: Env,
+    ) -> Self {
         assert!(!ingesters.is_empty(), "at least one ingester is required");
         Self {
             memory,
             ingesters: ingesters.into(),
             next: Arc::default(),
             backlog: IngestBacklog::default(),
+            pipelines: Arc::new(TenantPipelines::new(node_state.clone(), env)),
             node_state,
         }
     }
@@ -285,15 +297,38 @@ impl IngestAdmission {
         self.node_state.tenants().check_rate(tenant).err()
     }
 
-    /// Submits a request to an ingester and waits for the result. Small requests all go to the first ingester so that they can share Raft
-    /// entries. The rest are distributed round-robin.
+    /// Stores a request's records after its tenant's pipeline, and waits for the result. Restored records have already passed theirs.
     pub async fn submit(
         &self,
         content: SubmissionContent,
         body: Bytes,
         reservation: MemoryReservation,
     ) -> IngestResult {
-        let submission = IngestSubmission { content, body, reservation, ticket: self.backlog.enqueue() };
+        let pipeline = match &content {
+            SubmissionContent::Client { tenant, .. } => self.pipelines.of(tenant).await,
+            SubmissionContent::Restored { .. } => Ok(None),
+        };
+        match pipeline {
+            Ok(pipeline) => {
+                self.send(IngestSubmission { content, body, reservation, ticket: self.backlog.enqueue(), pipeline })
+                    .await
+            }
+            Err(why) => IngestResult::empty(IngestStatus::Unavailable(why)),
+        }
+    }
+
+    /// Like [`Self::submit`] for the node's own records, which no pipeline may change.
+    pub async fn submit_own(
+        &self,
+        content: SubmissionContent,
+        body: Bytes,
+        reservation: MemoryReservation,
+    ) -> IngestResult {
+        self.send(IngestSubmission { content, body, reservation, ticket: self.backlog.enqueue(), pipeline: None }).await
+    }
+
+    /// Small requests all go to the first ingester so that they can share Raft entries. The rest are distributed round-robin.
+    async fn send(&self, submission: IngestSubmission) -> IngestResult {
         let next = || self.next.fetch_add(1, Ordering::Relaxed) % self.ingesters.len();
         let ingester = if submission.is_small() { 0 } else { next() };
         let (reply, result) = oneshot();

@@ -4,6 +4,9 @@
 //! so a retry with the same idempotency key and records is split into the same parts. Encoding is a separate step, because after shards were
 //! added it must wait for the initial shards to decide how their records are divided (see [`ShardFamily`]).
 //!
+//! A tenant's pipeline runs on each finished part, so it never changes which records a part stands for. A part that it empties is still
+//! sent, because the shard accepts the parts of a key only in order.
+//!
 //! An import differs from other requests in two ways:
 //!
 //! - A part whose records are all older than `STREAM_TTL` is marked like one from a backup, so its streams do not count as active. They would
@@ -20,7 +23,9 @@ use bytes::Bytes;
 use millpond::backup::{BackupError, replay};
 use millpond::block::l0::BatchEncoder;
 use millpond::id::{IdempotencyKey, ShardId};
-use millpond::limits::{RECORD_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, STREAM_TTL};
+use millpond::label::Labels;
+use millpond::limits::{ENTRY_BYTES_MAX, RECORD_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, STREAM_TTL};
+use millpond::pipelines::{Pipeline, PipelineCounts, PipelineOutput};
 use millpond::protocol::{
     BulkItem, DECODING_VERSION, DecodedRequest, ProtocolError, RecordRejections, RecordWithDedupKey, RequestBodyFormat,
     TimestampBounds, decode, decompress_body,
@@ -52,6 +57,7 @@ pub struct EncodedIngestRequest {
     pub items: BulkItemOutcomes,
     /// Whether the client sent no idempotency key and one was derived from the body, so that an identical request counts as a retry.
     pub is_keyed_by_body: bool,
+    pub piped: PipelineCounts,
 }
 
 /// The family size that each initial shard has decided on for an idempotency key.
@@ -67,6 +73,7 @@ pub struct SplitIngestRequest {
     groups: Vec<FamilyParts>,
     /// For an import, the timestamp before which records bypass the stream limit.
     historic_before: Option<i64>,
+    pipeline: Option<(Arc<Pipeline>, TimestampBounds)>,
 }
 
 /// The parts that one idempotency key has for one initial shard.
@@ -79,6 +86,15 @@ struct FamilyParts {
 }
 
 impl SplitIngestRequest {
+    fn new(
+        request: EncodedIngestRequest,
+        tenant: Arc<str>,
+        rules: &ShardSplitOptions,
+        groups: Vec<FamilyParts>,
+    ) -> Self {
+        Self { request, tenant, rules: *rules, groups, historic_before: None, pipeline: None }
+    }
+
     /// Returns the size of the records to store.
     pub fn raw_bytes(&self) -> u64 {
         if self.groups.is_empty() { 0 } else { self.request.raw_bytes as u64 }
@@ -94,24 +110,61 @@ impl SplitIngestRequest {
     }
 
     /// Divides the records among the shard families and encodes them. `sizes` has the answers to [`Self::claims`].
-    pub fn encode(self, sizes: &FamilySizes) -> EncodedIngestRequest {
-        let Self { mut request, tenant, rules, groups, historic_before } = self;
+    ///
+    /// # Errors
+    /// If the tenant's pipeline makes a part too large, or there is not enough memory for its output.
+    pub fn encode(self, sizes: &FamilySizes) -> Result<EncodedIngestRequest, ProtocolError> {
+        let Self { mut request, tenant, rules, groups, historic_before, pipeline } = self;
         for FamilyParts { origin: BatchDedupInfo { key, body, restored, .. }, family, parts } in groups {
             let family =
                 ShardFamily { size: sizes.get(&(family.first, key)).copied().unwrap_or(family.size), ..family };
             let (key, parts) = family.divide(parts, &tenant, key, rules.strategy, rules.part_bytes_max);
-            request.parts.extend(parts.into_iter().map(|part| {
-                let batch = ENCODER.with_borrow_mut(|encoder| encoder.encode(&tenant, &part.streams));
-                let restored = restored || historic_before.is_some_and(|time| is_before(&part, time));
-                (part.shard, SubBatch { key, body, part: part.part, restored, streams_max: rules.streams_max, batch })
-            }));
+            for RequestPart { shard, part, streams } in parts {
+                let (streams, batch) = match &pipeline {
+                    Some((pipeline, bounds)) => {
+                        let ((output, counts), batch) = run_pipeline(pipeline, &tenant, &streams, bounds)?;
+                        request.add_piped(key, &streams, counts, &batch)?;
+                        (output, batch)
+                    }
+                    None => {
+                        let batch = encode_batch(&tenant, &streams);
+                        (streams, batch)
+                    }
+                };
+                let restored = restored || historic_before.is_some_and(|time| is_before(&streams, time));
+                request
+                    .parts
+                    .push((shard, SubBatch { key, body, part, restored, streams_max: rules.streams_max, batch }));
+            }
         }
-        request.shrink_reservation()
+        Ok(request.shrink_reservation())
     }
 }
 
-fn is_before(part: &RequestPart, time: i64) -> bool {
-    part.streams.iter().flat_map(|stream| &stream.records).all(|record| record.timestamp < time)
+fn encode_batch(tenant: &str, streams: &[StreamRecords]) -> Bytes {
+    if streams.is_empty() { Bytes::new() } else { ENCODER.with_borrow_mut(|encoder| encoder.encode(tenant, streams)) }
+}
+
+/// Returns the pipeline's output for one part, and its batch. That must fit in one Raft entry, which compression normally ensures.
+fn run_pipeline(
+    pipeline: &Pipeline,
+    tenant: &str,
+    streams: &[StreamRecords],
+    bounds: &TimestampBounds,
+) -> Result<(PipelineOutput, Bytes), ProtocolError> {
+    let bound = ENTRY_BYTES_MAX - Command::BATCH_OVERHEAD - Command::SUB_BATCH_OVERHEAD;
+    let outputs =
+        [Pipeline::apply, Pipeline::apply_without_copies].into_iter().flat_map(|run| run(pipeline, streams, bounds));
+    let mut batches = outputs.map(|output| {
+        let batch = encode_batch(tenant, &output.0);
+        (output, batch)
+    });
+    let what = "bytes for one shard after the tenant's pipeline; send smaller requests, or make the pipeline add less";
+    batches.find(|(_, batch)| batch.len() <= bound).ok_or(ProtocolError::TooLarge { what, bound })
+}
+
+fn is_before(streams: &[StreamRecords], time: i64) -> bool {
+    streams.iter().flat_map(|stream| &stream.records).all(|record| record.timestamp < time)
 }
 
 /// The per-item outcomes of a request, for protocols such as Elasticsearch bulk that respond per item.
@@ -122,6 +175,8 @@ pub struct BulkItemOutcomes {
     /// Maps a batch's `body` hash to an index in `list`, for bulk items that have their own idempotency key and are therefore stored as a
     /// separate batch.
     pub keyed: BTreeMap<u64, usize>,
+    /// The stream as it was sent, by its idempotency key. A pipeline may store its records under other labels than the items name.
+    pub sent_streams: BTreeMap<IdempotencyKey, Labels>,
 }
 
 thread_local! {
@@ -155,7 +210,7 @@ pub fn prepare(
     rules: &ShardSplitOptions,
     nonce: u64,
 ) -> Result<SplitIngestRequest, ProtocolError> {
-    let IngestSubmission { content, body, mut reservation, ticket } = submission;
+    let IngestSubmission { content, body, mut reservation, ticket, pipeline } = submission;
     ticket.start();
     let (tenant, kind, encoding, retries, partial, preset, is_import) = match content {
         SubmissionContent::Client { tenant, kind, encoding, retries, partial, preset, is_import } => {
@@ -165,7 +220,7 @@ pub fn prepare(
     };
     let body = decompress_body(kind, encoding, body, &mut |more| reservation.grow(more as u64))?;
     let DecodedRequest {
-        streams,
+        mut streams,
         refusals,
         accepted,
         bytes_accepted,
@@ -175,16 +230,16 @@ pub fn prepare(
         items,
     } = decode(kind, &body, acceptance, &preset)?;
     if !partial && !refusals.is_empty() {
-        let request = EncodedIngestRequest {
-            parts: Vec::new(),
-            accepted: 0,
-            raw_bytes: 0,
-            refusals,
-            reservation,
-            items: BulkItemOutcomes::default(),
-            is_keyed_by_body: false,
-        };
-        return Ok(SplitIngestRequest { request, tenant, rules: *rules, groups: Vec::new(), historic_before: None });
+        let request = EncodedIngestRequest { refusals, ..EncodedIngestRequest::new(reservation, 0, 0) };
+        return Ok(SplitIngestRequest::new(request, tenant, rules, Vec::new()));
+    }
+    let mut pipeline = pipeline.map(|pipeline| (pipeline, *acceptance));
+    if let Some((early, _)) = pipeline.take_if(|_| millpond::mutant!(PipelineBeforeRouting)) {
+        streams = streams
+            .chunks(1)
+            .flat_map(|stream| early.apply(stream, acceptance))
+            .flat_map(|(output, _)| output)
+            .collect();
     }
     if !reservation.grow(((accepted + items.len()) * RECORD_OVERHEAD_BYTES) as u64) {
         return Err(ProtocolError::OutOfMemory);
@@ -217,11 +272,15 @@ pub fn prepare(
     };
     let items = add_keyed_records(&mut groups, keyed, items, &tenant, rules, nonce);
     let is_keyed_by_body = request_key.is_from_body;
-    let (parts, raw_bytes) = (Vec::new(), bytes_accepted);
-    let request = EncodedIngestRequest { parts, accepted, raw_bytes, refusals, reservation, items, is_keyed_by_body };
+    let request = EncodedIngestRequest {
+        refusals,
+        items,
+        is_keyed_by_body,
+        ..EncodedIngestRequest::new(reservation, accepted, bytes_accepted)
+    };
     let idle_after = i64::try_from(STREAM_TTL.as_nanos()).unwrap_or(i64::MAX);
     let historic_before = is_import.then(|| acceptance.now.saturating_sub(idle_after));
-    Ok(SplitIngestRequest { request, tenant, rules: *rules, groups, historic_before })
+    Ok(SplitIngestRequest { historic_before, pipeline, ..SplitIngestRequest::new(request, tenant, rules, groups) })
 }
 
 /// Adds a part for each record that has its own idempotency key, and returns the outcomes that map those parts to their bulk items.
@@ -233,7 +292,7 @@ fn add_keyed_records(
     rules: &ShardSplitOptions,
     nonce: u64,
 ) -> BulkItemOutcomes {
-    let mut items = BulkItemOutcomes { list: items, keyed: BTreeMap::new() };
+    let mut items = BulkItemOutcomes { list: items, ..BulkItemOutcomes::default() };
     for RecordWithDedupKey { item, key, stream } in keyed {
         // A shard rejects a known idempotency key that comes with a different body hash. With a random body hash, a later request that
         // repeats this bulk item is rejected as a conflict, while a resend of this batch after a failover is recognized as a retry.
@@ -274,6 +333,26 @@ fn merge_by_labels(streams: Vec<StreamRecords>) -> impl Iterator<Item = StreamRe
 }
 
 impl EncodedIngestRequest {
+    fn new(reservation: MemoryReservation, accepted: usize, raw_bytes: usize) -> Self {
+        let (parts, refusals, items, is_keyed_by_body, piped) = Default::default();
+        Self { parts, accepted, raw_bytes, refusals, reservation, items, is_keyed_by_body, piped }
+    }
+
+    /// Accounts for a part that a pipeline has turned from `sent` into `batch`.
+    fn add_piped(
+        &mut self,
+        key: IdempotencyKey,
+        sent: &[StreamRecords],
+        counts: PipelineCounts,
+        batch: &Bytes,
+    ) -> Result<(), ProtocolError> {
+        self.piped += counts;
+        if let Some(stream) = sent.first().filter(|_| !self.items.list.is_empty()) {
+            self.items.sent_streams.insert(key, stream.labels.clone());
+        }
+        self.reservation.grow(batch.len() as u64).then_some(()).ok_or(ProtocolError::OutOfMemory)
+    }
+
     /// Shrinks the request's memory reservation to the size of its encoded batches and per-item outcomes.
     fn shrink_reservation(mut self) -> Self {
         let parts: usize = self.parts.iter().map(|(_, part)| part.batch.len() + Command::SUB_BATCH_OVERHEAD).sum();
@@ -300,9 +379,12 @@ fn prepare_restored(
     }
     let origin = BatchDedupInfo { key, body: xxh3_64(&key.0.to_le_bytes()), restored: true, may_recur: true };
     let groups = origin.parts(streams, &tenant, rules);
-    let (parts, refusals, items, is_keyed_by_body) = Default::default();
-    let request = EncodedIngestRequest { parts, accepted, raw_bytes, refusals, reservation, items, is_keyed_by_body };
-    Ok(SplitIngestRequest { request, tenant: Arc::from(&*tenant), rules: *rules, groups, historic_before: None })
+    Ok(SplitIngestRequest::new(
+        EncodedIngestRequest::new(reservation, accepted, raw_bytes),
+        Arc::from(&*tenant),
+        rules,
+        groups,
+    ))
 }
 
 /// The idempotency key, body hash and restore flag that all per-shard batches of a request share.
@@ -357,7 +439,7 @@ mod tests {
         rules: &ShardSplitOptions,
         nonce: u64,
     ) -> Result<EncodedIngestRequest, ProtocolError> {
-        super::prepare(submission, acceptance, rules, nonce).map(|split| split.encode(&FamilySizes::new()))
+        super::prepare(submission, acceptance, rules, nonce).and_then(|split| split.encode(&FamilySizes::new()))
     }
 
     fn charge() -> MemoryReservation {
@@ -380,6 +462,7 @@ mod tests {
             body: body.into(),
             reservation: charge(),
             ticket: IngestBacklog::default().enqueue(),
+            pipeline: None,
         }
     }
 
@@ -423,7 +506,7 @@ mod tests {
             let retry = split_among(12, &lines(100));
             let sizes = retry.claims().iter().map(|(shard, claim)| ((*shard, claim.key), size)).collect();
             let first = split_among(first_attempt, &lines(100)).encode(&FamilySizes::new());
-            assert_eq!(retry.encode(&sizes).parts, first.parts);
+            assert_eq!(retry.encode(&sizes).unwrap().parts, first.unwrap().parts);
         }
     }
 
@@ -455,6 +538,7 @@ mod tests {
                 body: body.clone(),
                 reservation: charge(),
                 ticket: IngestBacklog::default().enqueue(),
+                pipeline: None,
             };
             prepare(submission, &TimestampBounds { now: NOW, latest: NOW, oldest: None }, &RULES, key as u64).unwrap()
         };

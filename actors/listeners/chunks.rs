@@ -2,7 +2,7 @@
 //! the node's memory limits.
 //!
 //! A spool file is unlinked as soon as it is open, so a crash or a broken connection leaves nothing behind. It is never synced, because the
-//! sender keeps the chunk until it is acknowledged.
+//! sender keeps the chunk until it is acknowledged. It is encrypted, because no pipeline has redacted its records yet.
 
 use std::io::{self, Read};
 use std::ops::Range;
@@ -11,12 +11,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use millpond::limits;
 use millpond::protocol::{FluentChunkReader, FluentMessageScanner};
-use millpond::storage::disk::{DiskFile, OpenMode};
+use millpond::storage::disk::OpenMode;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::error::RequestError;
 use super::relay::{IngestRelay, ResendPolicy};
-use super::spool::{ChunkSpool, spool_error};
+use super::spool::{ChunkSpool, SpoolFile, spool_error};
 use super::stream_buffer::StreamBuffer;
 use crate::context::memory::MemoryReservation;
 
@@ -24,7 +24,7 @@ const DIRECTORY: &str = "spool";
 
 /// A large Fluent forward chunk that is buffered in a temporary file while it arrives.
 pub(super) struct SpooledChunk {
-    file: Arc<dyn DiskFile>,
+    file: Arc<SpoolFile>,
     /// The disk space reserved for the bytes written so far.
     space: MemoryReservation,
     outline: FluentMessageScanner,
@@ -37,7 +37,8 @@ impl SpooledChunk {
         let create = move || {
             disk.create_dir(DIRECTORY)?;
             let file = disk.open(&path, OpenMode::CreateNew)?;
-            disk.remove(&path).map(|()| file)
+            disk.remove(&path)?;
+            SpoolFile::new(file).map(Arc::new)
         };
         let file = spool.run(move || create().map_err(spool_error)).await?;
         Ok(Self {
@@ -61,7 +62,7 @@ impl SpooledChunk {
         }
         let (bytes, file) = (inbox.take(length), Arc::clone(&self.file));
         self.hash.update(&bytes);
-        relay.ingest.spool.run(move || file.write_at(offset, &[&bytes]).map_err(spool_error)).await?;
+        relay.ingest.spool.run(move || file.write_at(offset, &bytes).map_err(spool_error)).await?;
         relay.ingest.metrics.spooled(length as u64);
         Ok(self.outline.is_complete())
     }
@@ -75,7 +76,7 @@ impl SpooledChunk {
 }
 
 struct FileRange {
-    file: Arc<dyn DiskFile>,
+    file: Arc<SpoolFile>,
     range: Range<u64>,
 }
 

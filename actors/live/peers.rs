@@ -6,14 +6,18 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use millpond::class::ErrorClass;
-use millpond::id::NodeId;
+use millpond::cluster::ClusterState;
+use millpond::id::{NodeId, RaftIndex, ShardId};
 use millpond::limits;
 use millpond::link::{RpcFault, RpcFaultCode, RpcMethod};
+use millpond::placement::MemberState;
 use millpond_api::moves::TransferReport;
-use millpond_api::tree::ActorTreeReport;
+use millpond_api::tree::{ActorReport, ActorTreeReport};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::time::{sleep, timeout};
 
 use super::{LiveCursor, LiveRequest, LiveUpdate, LiveUpdates};
 use crate::context::NodeContext;
@@ -81,6 +85,32 @@ impl LiveUpdates {
 /// Fetches the actor tree of another node.
 pub async fn tree(context: &NodeContext, node: NodeId) -> Result<ActorTreeReport, PeerRequestError> {
     call(context, node, (RpcMethod::Tree, Bytes::new()), limits::TREE_DEADLINE).await
+}
+
+/// Waits for the other members to apply everything that `cluster` has applied, and returns those that do not in time.
+pub async fn lagging_nodes(context: &NodeContext, cluster: &ClusterState) -> Vec<NodeId> {
+    let replica = &format!("{}/replica", ShardId::METADATA);
+    let members = cluster.members().iter().filter(|(_, member)| member.state != MemberState::Removed);
+    let waits = members.map(|(node, _)| *node).filter(|node| *node != context.env.node).map(|node| async move {
+        let caught_up = async {
+            while !tree(context, node).await.is_ok_and(|tree| applied(&tree.actors, replica) >= Some(cluster.applied()))
+            {
+                sleep(limits::ACCESS_APPLIED_POLL).await;
+            }
+        };
+        timeout(limits::ACCESS_APPLIED_WITHIN, caught_up).await.is_err().then_some(node)
+    });
+    join_all(waits).await.into_iter().flatten().collect()
+}
+
+fn applied(actors: &[ActorReport], replica: &str) -> Option<RaftIndex> {
+    actors.iter().find_map(|actor| {
+        if actor.name == replica {
+            actor.details.get("applied")?.parse().ok().map(RaftIndex)
+        } else {
+            applied(&actor.children, replica)
+        }
+    })
 }
 
 /// Responds to another node with this node's actor tree.

@@ -21,6 +21,7 @@ pub fn admission(context: &NodeContext) -> IngestAdmission {
         context.memory.requests.clone(),
         (0..context.env.blocking.workers()).map(address).collect(),
         context.state.clone(),
+        context.env.clone(),
     )
 }
 
@@ -31,7 +32,7 @@ pub fn service(context: &NodeContext, admission: &IngestAdmission, handler: &Ing
         .supervisor(context, move || {
             admission.ingesters().iter().map(|address| ingester(&for_child, address)).collect()
         })
-        .routes(http::ingest::routes(handler.clone()))
+        .routes(http::ingest::routes(handler.clone()).merge(http::admin::pipelines::routes(context.clone())))
 }
 
 fn ingester(context: &NodeContext, address: &ActorAddress<IngesterMessage>) -> ChildSpec {

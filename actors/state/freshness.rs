@@ -56,8 +56,8 @@ impl ClusterStateLease {
         *self.last.borrow()
     }
 
-    /// Returns whether the cluster state is recent enough to check tokens.
-    fn is_fresh(&self) -> bool {
+    /// Returns whether the cluster state is recent enough to check tokens and to run ingest pipelines.
+    pub fn is_fresh(&self) -> bool {
         self.last_confirmation().is_some_and(|last| last.as_of.elapsed() < limits::TOKEN_LEASE)
     }
 

@@ -122,8 +122,10 @@ impl ClusterVersion {
     pub const TIERING: Self = Self(7);
     /// The cluster version that adds rules and alerts.
     pub const ALERTS: Self = Self(8);
+    /// The cluster version that adds ingest pipelines and the empty parts that they leave.
+    pub const PIPELINES: Self = Self(9);
     /// The newest version that this build supports.
-    pub const NEWEST: Self = Self::ALERTS;
+    pub const NEWEST: Self = Self::PIPELINES;
 
     /// Returns the version byte with which cluster metadata and its commands are encoded at this cluster version. Builds that do not
     /// support it refuse to decode them.

@@ -176,6 +176,11 @@ pub enum Mutant {
     /// A match rule stores its offsets without the matches that wait for the next notification, so those are never notified. Triggered by a
     /// failover between two notifications.
     MatchOffsetsStoredEarly,
+    /// An ingest pipeline runs before a request is cut into parts. A retry under another pipeline has other records in each part, so records
+    /// are lost or doubled. Triggered by a change of the pipeline between two attempts of a request that was stored in part.
+    PipelineBeforeRouting,
+    /// The agent sends a batch before its spool is synced, and so reads the lines again under another key. Triggered by a power loss.
+    SpoolSentBeforeSync,
     /// A notification is marked as delivered before it is sent, and is lost. Triggered when the request to the receiver fails.
     DeliveryMarkedEarly,
     /// A rule is evaluated without the shards that cannot be read, so an alert resolves although its records exist. Triggered when a shard
@@ -238,7 +243,7 @@ pub enum Mutant {
 use Mutant::*;
 
 /// All mutants, in the order of [`NAMES`].
-const ALL: [Mutant; 72] = [
+const ALL: [Mutant; 74] = [
     AckBeforeSync,
     HardStateDropped,
     KeysNotInSnapshot,
@@ -290,6 +295,8 @@ const ALL: [Mutant; 72] = [
     ErasedRestoredByRepair,
     PendingAlertForgotten,
     MatchOffsetsStoredEarly,
+    PipelineBeforeRouting,
+    SpoolSentBeforeSync,
     DeliveryMarkedEarly,
     UnreadShardCountsAsZero,
     ExtractedOverStored,
@@ -366,6 +373,8 @@ pub const NAMES: &[&str] = &[
     "erased-restored-by-repair",
     "pending-alert-forgotten",
     "match-offsets-stored-early",
+    "pipeline-before-routing",
+    "spool-sent-before-sync",
     "delivery-marked-early",
     "unread-shard-counts-as-zero",
     "extracted-over-stored",

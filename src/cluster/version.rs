@@ -14,6 +14,7 @@
 //! | 6 | after 0.2.0 | bundles, split reads, added shards, raised stream limits, plain search: log format 4; snapshot format 3; backup manifest format 4; cluster state format 8 |
 //! | 7 | after 0.2.0 | the catalogue, tiering, deletes, tombstones: log format 5; snapshot format 4; backup manifest format 5; cluster state format 9 |
 //! | 8 | after 0.2.0 | rules, alerts and the role `rules`: backup manifest format 6; cluster state format 10 |
+//! | 9 | after 0.2.0 | ingest pipelines and empty parts: log format 6; backup manifest format 7; cluster state format 11 |
 
 use std::collections::BTreeMap;
 
@@ -119,7 +120,7 @@ mod tests {
                 &known.into_iter().filter_map(|(node, cluster_version)| Some((node, cluster_version?))).collect(),
             )
         };
-        assert_eq!(first(Some(ClusterVersion(9))), Some(ClusterVersion::NEWEST));
+        assert_eq!(first(Some(ClusterVersion(99))), Some(ClusterVersion::NEWEST));
         assert_eq!((first(Some(ClusterVersion::FIRST)), first(None)), (Some(ClusterVersion::FIRST), None));
     }
 

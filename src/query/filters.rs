@@ -59,7 +59,7 @@ fn compile(pattern: &str, hir: &Hir) -> Result<Regex, QueryError> {
 }
 
 /// Compiles an unanchored regular expression for lines.
-pub(super) fn line_regex(pattern: &str) -> Result<Regex, QueryError> {
+pub fn line_regex(pattern: &str) -> Result<Regex, QueryError> {
     compile(pattern, &hir(pattern, syntax::Config::new())?)
 }
 

@@ -5,7 +5,7 @@
 //! ```text
 //!   0 u8  magic and version, 0xB1
 //!   1 u8  tag (kind): 1 batch, 2 seal, 3 drop, 4 forget, 5 batch that may be stored partially, 6 like 5 with stream limits,
-//!         7 claims, 8 like 6 with raised stream limits, 9 fence, 10 tier
+//!         7 claims, 8 like 6 with raised stream limits, 9 fence, 10 tier, 11 like 1 and 12 like 8 with empty sub-batches
 //!   2 u16 zero
 //!   4 u32 crc32c of bytes 0..4 and 16.., which is everything except the stamp
 //!   8 u64 stamp: shard time in milliseconds since the Unix epoch; 0 until the leader sets it
@@ -17,8 +17,10 @@
 //!   0 u128 key   16 u64 hash of the request body   24 u32 part   28 u32 length   32 the batch (block kind 0)
 //! ```
 //!
-//! The highest bit of the part is set if the records come from a backup. With tags 6 and 8, a u32 follows the length: the tenant's stream limit
+//! The highest bit of the part is set if the records come from a backup. With tags 6, 8 and 12, a u32 follows the length: the tenant's stream limit
 //! in this shard plus 1, or 0 to use the shard's default limit. With tag 6 it is capped at `STREAMS_PER_TENANT_MAX`, as in older builds.
+//!
+//! An empty sub-batch is a part whose records were all dropped by a pipeline. It stores only its key. With tags below 11 it is malformed.
 //!
 //! Claims are laid out like a batch with tag 1. Each has a u32 family size in place of the records, and zero as its body hash and part.
 //!
@@ -37,6 +39,8 @@
 //! such an entry, and a leader proposes one only if the cluster version allows it. This build stops on a tag that it does not know.
 //!
 //! An empty payload is a new leader's first entry, not a command.
+
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use millpond_base::entry::TierEntry;
@@ -58,8 +62,9 @@ const CLAIM: u8 = 7;
 const BATCH_WITH_RAISED_LIMITS: u8 = 8;
 const FENCE: u8 = 9;
 const TIER: u8 = 10;
-const KINDS: [u8; 10] =
-    [BATCH, SEAL, DROP, EVICT_KEYS, BATCH_PARTIAL, BATCH_WITH_LIMITS, CLAIM, BATCH_WITH_RAISED_LIMITS, FENCE, TIER];
+const BATCH_WITH_EMPTY: u8 = 11;
+const BATCH_PARTIAL_WITH_EMPTY: u8 = 12;
+const KINDS: RangeInclusive<u8> = BATCH..=BATCH_PARTIAL_WITH_EMPTY;
 const TIER_ENCODING: u8 = 1;
 const HEADER_BYTES: usize = 16;
 const SUB_HEADER_BYTES: usize = 32;
@@ -74,8 +79,10 @@ const UNRAISED_STREAMS_MAX: u32 = STREAMS_PER_TENANT_MAX as u32;
 const PARTIAL_BATCHES_WAL_VERSION: u32 = 3;
 /// The WAL format version that tags 7 and 8 need.
 const CLAIMS_WAL_VERSION: u32 = 4;
+/// The WAL format version that tags 9 and 10 need.
+const TIERING_WAL_VERSION: u32 = 5;
 /// The WAL format version that supports every kind of shard command.
-const ALL_TAGS_WAL_VERSION: u32 = 5;
+const ALL_TAGS_WAL_VERSION: u32 = 6;
 
 /// A batch of one ingest request's records for one shard. A Raft entry can hold several.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,6 +98,7 @@ pub struct SubBatch {
     pub restored: bool,
     /// The tenant's stream limit in this shard, instead of the default. A limit above `STREAMS_PER_TENANT_MAX` needs cluster version 6.
     pub streams_max: Option<u32>,
+    /// The encoded records. Empty if a pipeline has dropped them all, which needs `ClusterVersion::PIPELINES`.
     pub batch: Bytes,
 }
 
@@ -117,6 +125,8 @@ pub enum Command {
         subs: Vec<SubBatch>,
         /// If true, a sub-batch that exceeds the tenant's stream limit is stored without the excess streams instead of being refused.
         allow_partial: bool,
+        /// If false, a sub-batch without records is malformed, as in older builds.
+        allow_empty: bool,
     },
     /// Makes every replica write its in-memory records up to this Raft entry to a segment.
     Seal {
@@ -177,12 +187,13 @@ impl Command {
     /// # Panics
     /// Panics if there are no sub-batches or more than `SUB_BATCHES_MAX`.
     pub fn encode_batch(subs: &[SubBatch]) -> Bytes {
-        Self::encode_subs(BATCH, subs)
+        Self::encode_subs(if has_empty(subs) { BATCH_WITH_EMPTY } else { BATCH }, subs)
     }
 
     /// Like [`Command::encode_batch`], but lets a sub-batch be stored without the streams that exceed the tenant's limit.
     pub fn encode_partial_batch(subs: &[SubBatch]) -> Bytes {
         let kind = match subs.iter().filter_map(|sub| sub.streams_max).max() {
+            _ if has_empty(subs) => BATCH_PARTIAL_WITH_EMPTY,
             None => BATCH_PARTIAL,
             Some(..=UNRAISED_STREAMS_MAX) => BATCH_WITH_LIMITS,
             Some(_) => BATCH_WITH_RAISED_LIMITS,
@@ -277,7 +288,8 @@ impl Command {
         match payload {
             [MAGIC, EVICT_KEYS..=BATCH_WITH_LIMITS, ..] => PARTIAL_BATCHES_WAL_VERSION,
             [MAGIC, CLAIM | BATCH_WITH_RAISED_LIMITS, ..] => CLAIMS_WAL_VERSION,
-            [MAGIC, FENCE..=u8::MAX, ..] => ALL_TAGS_WAL_VERSION,
+            [MAGIC, FENCE | TIER, ..] => TIERING_WAL_VERSION,
+            [MAGIC, BATCH_WITH_EMPTY..=u8::MAX, ..] => ALL_TAGS_WAL_VERSION,
             _ => 0,
         }
     }
@@ -296,10 +308,7 @@ impl Command {
     /// Returns the uncompressed size of the lines and metadata in an encoded command, according to its unverified headers.
     pub fn raw_bytes(payload: &[u8]) -> u64 {
         let (mut at, mut all) = (HEADER_BYTES + 4, 0_u64);
-        let Some(kind @ &(BATCH | BATCH_PARTIAL | BATCH_WITH_LIMITS | BATCH_WITH_RAISED_LIMITS)) = payload.get(1)
-        else {
-            return 0;
-        };
+        let Some(kind) = payload.get(1).filter(|kind| is_batch(**kind)) else { return 0 };
         while let Some(header) = payload.get(at..).and_then(|rest| rest.first_chunk::<SUB_HEADER_BYTES>()) {
             let start = at + sub_header_bytes(*kind);
             let Some(batch) = payload.get(start..start + u32::from_le_bytes(field(header, 28)) as usize) else { break };
@@ -332,9 +341,10 @@ impl Command {
         }
         let stamp = u64::from_le_bytes(field(header, 8));
         match (header[1], &header[2..4]) {
-            (kind @ (BATCH | BATCH_PARTIAL | BATCH_WITH_LIMITS | BATCH_WITH_RAISED_LIMITS), [0, 0]) => {
+            (kind, [0, 0]) if is_batch(kind) => {
                 let subs = decode_subs(kind, payload).ok_or(malformed("sub-batches"))?;
-                Ok(Self::Batch { stamp, subs, allow_partial: kind != BATCH })
+                let allow_partial = !matches!(kind, BATCH | BATCH_WITH_EMPTY);
+                Ok(Self::Batch { stamp, subs, allow_partial, allow_empty: kind >= BATCH_WITH_EMPTY })
             }
             (CLAIM, [0, 0]) => {
                 Ok(Self::Claim { stamp, claims: decode_subs(CLAIM, payload).ok_or(malformed("claims"))? })
@@ -392,8 +402,16 @@ fn decode_seal(body: &[u8]) -> Option<(RaftIndex, Option<(Offset, Offset)>)> {
     known.then(|| (RaftIndex(number(4)), compaction))
 }
 
+fn has_empty(subs: &[SubBatch]) -> bool {
+    subs.iter().any(|sub| sub.batch.is_empty())
+}
+
+const fn is_batch(kind: u8) -> bool {
+    matches!(kind, BATCH | BATCH_PARTIAL | BATCH_WITH_EMPTY) || has_limits(kind)
+}
+
 const fn has_limits(kind: u8) -> bool {
-    matches!(kind, BATCH_WITH_LIMITS | BATCH_WITH_RAISED_LIMITS)
+    matches!(kind, BATCH_WITH_LIMITS | BATCH_WITH_RAISED_LIMITS | BATCH_PARTIAL_WITH_EMPTY)
 }
 
 /// Returns the size of a sub-batch header.

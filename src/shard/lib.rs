@@ -190,7 +190,7 @@ pub struct Shard {
     keys: IdempotencyKeys,
     streams: ActiveStreams,
     head: head::ShardHead,
-    /// The number of claims applied since the last seal.
+    /// The number of claims and empty parts applied since the last seal. They take room in the Raft log, but none in the head.
     unsealed_claims: u64,
     tier: Arc<Vec<TierEntry>>,
     fence: RaftIndex,
@@ -270,11 +270,14 @@ impl Shard {
 
     fn apply_command(&mut self, index: RaftIndex, command: Command) -> ShardApplyResult {
         match command {
-            Command::Batch { stamp, subs, allow_partial } => {
+            Command::Batch { stamp, subs, allow_partial, allow_empty } => {
                 self.advance_time(stamp);
-                ShardApplyResult::Batch(
-                    subs.iter().map(|sub| self.apply_sub_batch(index, sub, allow_partial)).collect(),
-                )
+                let apply = |sub: &SubBatch| SubBatchResult {
+                    key: sub.key,
+                    part: sub.part,
+                    outcome: self.check_and_store(index, sub, allow_partial, allow_empty),
+                };
+                ShardApplyResult::Batch(subs.iter().map(apply).collect())
             }
             Command::Claim { stamp, claims } => {
                 self.advance_time(stamp);
@@ -333,12 +336,13 @@ impl Shard {
         self.keys.evict_before(self.time.saturating_sub(self.options.key_ttl));
     }
 
-    fn apply_sub_batch(&mut self, index: RaftIndex, sub: &SubBatch, in_part: bool) -> SubBatchResult {
-        let outcome = self.check_and_store(index, sub, in_part);
-        SubBatchResult { key: sub.key, part: sub.part, outcome }
-    }
-
-    fn check_and_store(&mut self, index: RaftIndex, sub: &SubBatch, in_part: bool) -> SubBatchOutcome {
+    fn check_and_store(
+        &mut self,
+        index: RaftIndex,
+        sub: &SubBatch,
+        in_part: bool,
+        allow_empty: bool,
+    ) -> SubBatchOutcome {
         if let Some(size) = self.claimed_size(sub.key) {
             return SubBatchOutcome::Claimed { size };
         }
@@ -356,6 +360,11 @@ impl Shard {
         }
         if sub.part > 0 && self.keys.get(sub.key, sub.part - 1).is_none() {
             return SubBatchOutcome::Gap;
+        }
+        if allow_empty && sub.batch.is_empty() {
+            self.unsealed_claims += 1;
+            self.remember(sub, self.next_offset.0);
+            return SubBatchOutcome::Stored { first: self.next_offset, rows: 0 };
         }
         let Ok(l0) = EncodedBatch::open(sub.batch.clone()) else { return SubBatchOutcome::Malformed };
         let streams_per_tenant = sub.streams_max.map_or(self.options.streams_per_tenant, |most| most as usize);
@@ -379,12 +388,15 @@ impl Shard {
         let (first, rows) = (self.next_offset, l0.len());
         self.next_offset = Offset(first.0 + u64::from(rows));
         assert!(self.next_offset.0 < CLAIM_FLAG, "{}: offset {first} would overlap the flags of a key", self.id);
-        let SubBatch { key, body, part, .. } = *sub;
-        let remembered = IdempotencyKeyEntry { key, body, part, first: first.0 | mark, time: self.time };
-        self.keys.insert(&remembered, self.options.keys);
+        self.remember(sub, first.0 | mark);
         let known = self.streams.share_labels(l0.streams());
         self.head.push(HeadBatch::new(first, index, self.time, l0.share_streams(known)));
         (first, rows)
+    }
+
+    fn remember(&mut self, sub: &SubBatch, first: u64) {
+        let SubBatch { key, body, part, .. } = *sub;
+        self.keys.insert(&IdempotencyKeyEntry { key, body, part, first, time: self.time }, self.options.keys);
     }
 
     /// Applies a seal command: returns a job that writes the unsealed records to a segment. The requested compaction is skipped if

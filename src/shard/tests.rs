@@ -82,6 +82,17 @@ fn stored(first: u64, rows: u32) -> SubBatchOutcome {
 }
 
 #[test]
+fn an_emptied_part_takes_no_offset_but_is_known_to_its_retry_and_its_successor() {
+    let mut fixture = TestShard::new();
+    assert_eq!(fixture.store(&[sub(1, 0, Bytes::new())]), [stored(0, 0)]);
+    let retry = [sub(1, 0, batch("a", &[5])), sub(1, 1, batch("a", &[6]))];
+    assert_eq!(fixture.store(&retry), [SubBatchOutcome::Known { first: Offset(0) }, stored(0, 1)]);
+    for encode in [Command::encode_batch, Command::encode_partial_batch] {
+        assert_eq!(Command::wal_version(&encode(&[sub(1, 0, Bytes::new())])), 6);
+    }
+}
+
+#[test]
 fn a_claim_for_a_key_with_stored_records_leaves_the_request_in_the_shard() {
     let mut fixture = TestShard::new();
     assert_eq!(fixture.store(&[sub(1, 0, batch("a", &[5]))]), [stored(0, 1)]);
@@ -571,7 +582,7 @@ fn a_stream_limit_round_trips_even_if_it_is_zero() {
     let sub = |streams_max| SubBatch { streams_max, ..sub(1, 0, Bytes::from_static(b"batch")) };
     let subs = vec![sub(Some(0)), sub(None), sub(Some(7))];
     let decoded = Command::decode(&Command::encode_partial_batch(&subs)).unwrap();
-    assert_eq!(decoded, Command::Batch { stamp: 0, subs, allow_partial: true });
+    assert_eq!(decoded, Command::Batch { stamp: 0, subs, allow_partial: true, allow_empty: false });
 }
 
 fn wide_options() -> ShardOptions {
@@ -599,7 +610,7 @@ proptest! {
         let below = Offset(stamp.rotate_left(7));
         let payload = if drops { Command::encode_drop(below) } else { Command::encode_batch(&subs) };
         let payload = Command::stamp(payload, stamp);
-        let command = if drops { Command::Drop { stamp, below } } else { Command::Batch { stamp, subs, allow_partial: false } };
+        let command = if drops { Command::Drop { stamp, below } } else { Command::Batch { stamp, allow_empty: subs.iter().any(|sub| sub.batch.is_empty()), subs, allow_partial: false } };
         prop_assert_eq!(Command::decode(&payload).unwrap(), command);
         let mut damaged = payload.to_vec();
         let bit = bit.index(damaged.len() * 8);

@@ -18,6 +18,8 @@ pub enum AccessOperation<'a> {
     ManageToken(Option<&'a Token>),
     /// Read the limits of this tenant.
     ViewLimits(&'a str),
+    /// Reads or changes a tenant's ingest pipeline, which affects all of its streams.
+    ManagePipeline(&'a str),
     /// Replace the limits of a tenant.
     SetLimits { tenant: &'a str, before: TenantLimits, after: TenantLimits },
 }
@@ -73,6 +75,11 @@ impl Principal {
             AccessOperation::ViewLimits(tenant) => {
                 self.authorize(AccessOperation::Use(Role::Operate))?;
                 self.check_tenant_access(tenant)
+            }
+            AccessOperation::ManagePipeline(tenant) => {
+                self.authorize(AccessOperation::Use(Role::Admin))?;
+                self.check_tenant_access(tenant)?;
+                require(!self.has_stream_selector(), &|| AccessError::LimitedToSomeStreams { name: name() })
             }
             AccessOperation::SetLimits { tenant, before, after } => {
                 self.authorize(AccessOperation::Use(Role::Admin))?;

@@ -22,7 +22,7 @@ fn is_unset(nanos: i64) -> bool {
 }
 
 /// Parses the value of a timestamp field. An implausible number yields [`ParsedTime::Absent`].
-pub(crate) fn time_of_value(value: &str, time_context: &TimestampDefaults) -> ParsedTime {
+pub fn time_of_value(value: &str, time_context: &TimestampDefaults) -> ParsedTime {
     let time = any_time_of_value(value, time_context);
     let is_implausible = |nanos| nanos < EARLIEST_NUMBER || nanos > time_context.now.saturating_add(YEAR);
     if time.nanos().is_some_and(is_implausible) && value.parse::<f64>().is_ok() { ParsedTime::Absent } else { time }

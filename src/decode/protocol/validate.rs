@@ -106,13 +106,23 @@ pub(super) struct RecordValidator<'a> {
     decoded: DecodedRequest,
 }
 
+impl TimestampBounds {
+    fn newest(&self) -> i64 {
+        self.latest.saturating_add(i64::try_from(TIMESTAMP_AHEAD_MAX.as_nanos()).unwrap_or(i64::MAX))
+    }
+
+    /// Returns true if ingest accepts a record with this timestamp.
+    pub fn contains(&self, timestamp: i64) -> bool {
+        (self.oldest.unwrap_or(i64::MIN)..=self.newest()).contains(&timestamp)
+    }
+}
+
 impl<'a> RecordValidator<'a> {
     pub(super) fn new(bounds: &'a TimestampBounds, lenient: bool) -> Self {
-        let ahead = i64::try_from(TIMESTAMP_AHEAD_MAX.as_nanos()).unwrap_or(i64::MAX);
         Self {
             bounds,
             lenient,
-            newest: bounds.latest.saturating_add(ahead),
+            newest: bounds.newest(),
             records: 0,
             fields: 0,
             streams: 0,

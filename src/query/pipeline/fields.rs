@@ -150,6 +150,10 @@ impl<'a> RecordLabels<'a> {
         self.find(name).ok().map(|at| &*self.fields[at].value)
     }
 
+    pub fn origin(&self, name: &str) -> Option<LabelOrigin> {
+        self.find(name).ok().map(|at| self.fields[at].origin)
+    }
+
     /// Iterates over names, values and origins, sorted by name.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &str, LabelOrigin)> + Clone {
         self.fields.iter().map(|field| (&*field.name, &*field.value, field.origin))

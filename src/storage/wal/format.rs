@@ -70,7 +70,7 @@ pub(super) const MARK_MAGIC: &[u8; 8] = b"MPONDMRK";
 const MARK_PAYLOAD_BYTES: usize = 20;
 const HEADER_MAGIC: &[u8; 8] = b"MPONDWAL";
 /// The oldest and newest supported format versions. The oldest is still written unless an entry requires a newer one.
-pub(super) const VERSIONS: (u32, u32) = (2, 5);
+pub(super) const VERSIONS: (u32, u32) = (2, 6);
 const HEADER_COVERED: usize = 64;
 
 /// A position in the WAL.

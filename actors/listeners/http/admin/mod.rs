@@ -8,6 +8,7 @@ pub mod live;
 pub mod login;
 pub mod nodes;
 pub mod ops;
+pub mod pipelines;
 pub mod queries;
 pub mod reload;
 pub mod restore;

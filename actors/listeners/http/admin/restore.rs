@@ -7,16 +7,13 @@ use std::collections::BTreeMap;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use futures_util::future::join_all;
 use millpond::access::TenantLimits;
 use millpond::backup::is_backup_id;
 use millpond::cluster::ClusterCommand;
-use millpond::id::{NodeId, RaftIndex, ShardId};
+use millpond::id::NodeId;
 use millpond::limits;
-use millpond::placement::MemberState;
 use millpond_api::restore::{RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, RestoreStepRequest, RestoredToken};
-use millpond_api::tree::ActorReport;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::cluster::forward_command;
 use crate::audit::AuditDetail;
@@ -107,30 +104,5 @@ async fn set_limits(context: &NodeContext, tenants: &BTreeMap<String, TenantLimi
         Ok(Ok(cluster)) => cluster.clone(),
         Ok(Err(_)) | Err(_) => return Err(lag_error(context.env.node)),
     };
-    let members = cluster.members().iter().filter(|(_, member)| member.state != MemberState::Removed);
-    let through = cluster.applied();
-    let waits = members.map(|(node, _)| *node).filter(|node| *node != context.env.node).map(|node| async move {
-        timeout(limits::ACCESS_APPLIED_WITHIN, wait_until_applied(context, node, through))
-            .await
-            .map_err(|_| lag_error(node))
-    });
-    join_all(waits).await.into_iter().collect()
-}
-
-/// Polls another node's supervision tree until it has applied the metadata group's Raft log up to `through`.
-async fn wait_until_applied(context: &NodeContext, node: NodeId, through: RaftIndex) {
-    let replica = format!("{}/replica", ShardId::METADATA);
-    while !peers::tree(context, node).await.is_ok_and(|tree| applied(&tree.actors, &replica) >= Some(through)) {
-        sleep(limits::ACCESS_APPLIED_POLL).await;
-    }
-}
-
-fn applied(actors: &[ActorReport], replica: &str) -> Option<RaftIndex> {
-    actors.iter().find_map(|actor| {
-        if actor.name == replica {
-            actor.details.get("applied")?.parse().ok().map(RaftIndex)
-        } else {
-            applied(&actor.children, replica)
-        }
-    })
+    peers::lagging_nodes(context, &cluster).await.first().map_or(Ok(()), |node| Err(lag_error(*node)))
 }

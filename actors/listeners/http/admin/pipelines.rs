@@ -1,0 +1,132 @@
+//! The routes that show and change ingest pipelines. A pipeline sees every stream of its tenant, so they need an admin without a selector.
+
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::http::{Method, StatusCode};
+use axum::response::Response;
+use millpond::access::AccessOperation;
+use millpond::class::ErrorClass;
+use millpond::cluster::{ClusterCommand, ClusterState, UndecodableObject, Versioned};
+use millpond::id::ClusterVersion;
+use millpond::limits;
+use millpond::pipelines::StoredPipeline;
+use millpond::time::to_rfc3339;
+use millpond_api::pipelines::{PIPELINE_PATH, PIPELINES_PATH, PipelineChange, PipelineList, PipelineReport};
+
+use crate::audit::AuditDetail;
+use crate::context::NodeContext;
+use crate::ingest::pipelines::compile;
+use crate::listeners::error::RequestError;
+use crate::listeners::http::auth::caller_identity;
+use crate::listeners::http::common::body::read_limited;
+use crate::listeners::http::common::headers::tenant_header;
+use crate::listeners::http::common::response::json;
+use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes};
+use crate::live::peers::lagging_nodes;
+use crate::messages::append::MetadataOutcome;
+use crate::metadata::propose::propose_command;
+
+pub fn routes(context: NodeContext) -> Routes {
+    Routes::builder(RouteTrafficKind::Admin, context)
+        .get(PIPELINES_PATH, RequiredAccess::AnyAdmin, list)
+        .get(PIPELINE_PATH, RequiredAccess::AnyAdmin, get)
+        .route(&[Method::PUT], PIPELINE_PATH, RequiredAccess::AnyAdmin, put)
+        .route(&[Method::DELETE], PIPELINE_PATH, RequiredAccess::AnyAdmin, delete)
+        .build()
+}
+
+fn unavailable(why: impl std::fmt::Display) -> RequestError {
+    RequestError::new(StatusCode::SERVICE_UNAVAILABLE, why)
+}
+
+async fn current_cluster(context: &NodeContext) -> Result<Arc<ClusterState>, RequestError> {
+    context
+        .current_cluster()
+        .await
+        .ok_or_else(|| unavailable("this node cannot reach the leader of the metadata group"))
+}
+
+fn own_tenant(request: &Request) -> Result<String, RequestError> {
+    let principal = caller_identity(request)?;
+    let tenant = principal.write_tenant(tenant_header(request.headers())?)?;
+    principal.authorize(AccessOperation::ManagePipeline(tenant))?;
+    Ok(tenant.to_owned())
+}
+
+fn stored(cluster: &ClusterState, tenant: &str) -> Result<Option<Versioned<StoredPipeline>>, RequestError> {
+    cluster.catalogue().get(tenant).map_err(|error: UndecodableObject| unavailable(error))
+}
+
+fn report(Versioned { name, value, .. }: Versioned<StoredPipeline>) -> PipelineReport {
+    let StoredPipeline { source, author, changed_at } = value;
+    PipelineReport { tenant: name, source, author, changed_at: to_rfc3339(changed_at).to_string() }
+}
+
+async fn list(context: NodeContext, request: Request) -> Result<Response, RequestError> {
+    let principal = caller_identity(&request)?;
+    let all = current_cluster(&context).await?.catalogue().all::<StoredPipeline>().map_err(unavailable)?;
+    let own =
+        all.into_iter().filter(|stored| principal.authorize(AccessOperation::ManagePipeline(&stored.name)).is_ok());
+    Ok(json(StatusCode::OK, &PipelineList { pipelines: own.map(report).collect() }))
+}
+
+async fn get(context: NodeContext, request: Request) -> Result<Response, RequestError> {
+    let tenant = own_tenant(&request)?;
+    let missing = || RequestError::new(StatusCode::NOT_FOUND, format!("the tenant {tenant} has no pipeline"));
+    Ok(json(StatusCode::OK, &report(stored(&*current_cluster(&context).await?, &tenant)?.ok_or_else(missing)?)))
+}
+
+async fn put(context: NodeContext, request: Request) -> Result<Response, RequestError> {
+    let (tenant, author) = (own_tenant(&request)?, caller_identity(&request)?.name.to_string());
+    let body = read_limited(request.into_body(), limits::PIPELINE_BYTES_MAX).await?;
+    let source = String::from_utf8(body.into()).map_err(|_| RequestError::bad_request("the body is not UTF-8"))?;
+    let compiled =
+        compile(&context.env, source.clone()).await.ok_or_else(|| unavailable("the worker thread failed"))?;
+    let kinds: Vec<_> = compiled.map_err(RequestError::bad_request)?.kinds().collect();
+    let detail = format!("apply the pipeline of tenant {tenant}: {}", kinds.join(", "));
+    change(&context, tenant, Some(StoredPipeline { source, author, changed_at: context.env.clock.now() }), detail).await
+}
+
+async fn delete(context: NodeContext, request: Request) -> Result<Response, RequestError> {
+    let tenant = own_tenant(&request)?;
+    let detail = format!("delete the pipeline of tenant {tenant}");
+    change(&context, tenant, None, detail).await
+}
+
+/// Stores or removes a pipeline, and waits until every node uses the result. Repeating a change only waits again.
+async fn change(
+    context: &NodeContext,
+    tenant: String,
+    new: Option<StoredPipeline>,
+    detail: String,
+) -> Result<Response, RequestError> {
+    let mut cluster = current_cluster(context).await?;
+    if cluster.version() < ClusterVersion::PIPELINES {
+        let why = "pipelines need a newer cluster version: upgrade every node, then run `millpond upgrade finish`";
+        return Err(RequestError::new(StatusCode::CONFLICT, why));
+    }
+    let command = match (stored(&cluster, &tenant)?, &new) {
+        (Some(old), Some(new)) => (old.value.source != new.source).then(|| old.replace(new)),
+        (Some(old), None) => Some(old.remove()),
+        (None, new) => new.as_ref().map(|new| ClusterCommand::create_object(&tenant, new)),
+    };
+    let changed = command.is_some();
+    if let Some(command) = command {
+        let outcome = propose_command(context, command).await.map_err(unavailable)?;
+        if let MetadataOutcome::Refused { class, why } = outcome {
+            // A proposal that was repeated after a failover conflicts with its own first attempt.
+            let is_retryable = class == ErrorClass::Retry;
+            return Err(if is_retryable {
+                unavailable(format!("{why}; try again"))
+            } else {
+                RequestError::bad_request(why)
+            });
+        }
+        cluster = current_cluster(context).await?;
+    }
+    let unconfirmed_nodes = lagging_nodes(context, &cluster).await.into_iter().map(|node| node.0.into()).collect();
+    let mut response = json(StatusCode::OK, &PipelineChange { tenant, changed, unconfirmed_nodes });
+    response.extensions_mut().insert(AuditDetail(detail.into()));
+    Ok(response)
+}

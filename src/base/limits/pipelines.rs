@@ -1,0 +1,19 @@
+//! Limits of ingest pipelines.
+
+use super::{BLOCK_RAW_BYTES, CATALOGUE_OBJECT_BYTES_RAISED_MAX, KIB, MIB};
+
+/// The maximum size of a pipeline's file.
+pub const PIPELINE_BYTES_MAX: usize = 64 * KIB;
+/// The maximum number of stages in a pipeline. Each record passes all of them.
+pub const PIPELINE_STAGES_MAX: usize = 100;
+/// The maximum number of patterns in one redaction stage.
+pub const REDACTION_PATTERNS_MAX: usize = 64;
+/// The maximum size of the text that replaces a secret.
+pub const REDACTION_TEXT_BYTES_MAX: usize = 64;
+/// The number of a line's secrets that are also searched for inside its fields. Further ones are replaced only as a whole value.
+pub const REDACTION_SEARCHED_SECRETS_MAX: usize = 64;
+/// The maximum uncompressed size of a part after its pipeline, which is over four times the largest input.
+pub const PIPELINE_OUTPUT_BYTES_MAX: usize = 2 * MIB;
+
+const _: () = assert!(PIPELINE_BYTES_MAX + 4 * KIB < CATALOGUE_OBJECT_BYTES_RAISED_MAX);
+const _: () = assert!(PIPELINE_OUTPUT_BYTES_MAX <= BLOCK_RAW_BYTES);

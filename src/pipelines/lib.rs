@@ -1,0 +1,157 @@
+//! Ingest pipelines, which parse, relabel, redact, drop and sample a tenant's records before they are stored.
+//!
+//! A pipeline is a list of stages, and every record passes them in order. Its output depends only on the records and the accepted time
+//! range. Ingest runs it on each part *after* cutting the request, so a part stands for the same input in every attempt, and a retry across a
+//! change stores each record under exactly one version.
+
+mod file;
+mod record;
+mod stages;
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use millpond_base::label::Labels;
+use millpond_base::limits;
+use millpond_base::record::{Record, StreamRecords};
+use millpond_cluster::CatalogueValue;
+use millpond_decode::protocol::TimestampBounds;
+use serde::{Deserialize, Serialize};
+
+pub use self::file::PipelineError;
+use self::record::PipelineRecord;
+use self::stages::{ConditionalStage, StageContext, Verdict};
+
+/// A tenant's pipeline in the catalogue, where its name is the tenant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredPipeline {
+    /// The TOML text.
+    pub source: String,
+    pub author: String,
+    /// Nanoseconds since the Unix epoch.
+    pub changed_at: i64,
+}
+
+impl CatalogueValue for StoredPipeline {
+    const KIND: &'static str = "pipeline";
+}
+
+/// What a pipeline did, in records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PipelineCounts {
+    pub processed: u64,
+    pub dropped: u64,
+    /// Kept, with at least one secret replaced.
+    pub redacted: u64,
+    /// Kept, although a stage could not do its work, such as a parser on a line of another format.
+    pub failed: u64,
+    /// Kept, but grown beyond the limits of a record and cut to fit them.
+    pub truncated: u64,
+    /// Kept without extracted fields whose values are still in the line, because their part was too large with them.
+    pub shed: u64,
+}
+
+impl std::ops::AddAssign for PipelineCounts {
+    fn add_assign(&mut self, other: Self) {
+        self.processed += other.processed;
+        self.dropped += other.dropped;
+        self.redacted += other.redacted;
+        self.failed += other.failed;
+        self.truncated += other.truncated;
+        self.shed += other.shed;
+    }
+}
+
+/// The records outgrew `PIPELINE_OUTPUT_BYTES_MAX`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the pipeline turns these records into more than {} bytes", limits::PIPELINE_OUTPUT_BYTES_MAX)]
+pub struct OutputTooLarge;
+
+/// The kept records by stream, each stream in its original order.
+pub type PipelineOutput = (Vec<StreamRecords>, PipelineCounts);
+
+/// A compiled pipeline.
+pub struct Pipeline {
+    stages: Vec<ConditionalStage>,
+}
+
+impl fmt::Debug for Pipeline {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.kinds()).finish()
+    }
+}
+
+impl Pipeline {
+    /// Compiles a pipeline's TOML text.
+    pub fn parse(text: &str) -> Result<Self, PipelineError> {
+        file::parse(text).map(|stages| Self { stages })
+    }
+
+    /// Returns the kind of each stage.
+    pub fn kinds(&self) -> impl ExactSizeIterator<Item = &'static str> {
+        self.stages.iter().map(ConditionalStage::kind)
+    }
+
+    /// Runs the stages on the records of one part.
+    pub fn apply(&self, streams: &[StreamRecords], bounds: &TimestampBounds) -> Result<PipelineOutput, OutputTooLarge> {
+        self.run(streams, bounds, false)
+    }
+
+    /// Like [`Self::apply`], but leaves out the new fields whose values are in the line, for a part that is too large with them.
+    pub fn apply_without_copies(
+        &self,
+        streams: &[StreamRecords],
+        bounds: &TimestampBounds,
+    ) -> Result<PipelineOutput, OutputTooLarge> {
+        self.run(streams, bounds, true)
+    }
+
+    fn run(
+        &self,
+        streams: &[StreamRecords],
+        bounds: &TimestampBounds,
+        sheds: bool,
+    ) -> Result<PipelineOutput, OutputTooLarge> {
+        let mut contexts: Vec<_> = self.stages.iter().map(|_| StageContext::new(bounds)).collect();
+        let (mut output, mut counts) = (OutputStreams::default(), PipelineCounts::default());
+        for StreamRecords { labels, records } in streams {
+            for sent in records {
+                counts.processed += 1;
+                let mut record = PipelineRecord::new(labels, sent);
+                let mut stages = self.stages.iter().zip(&mut contexts);
+                if stages.any(|(stage, context)| stage.apply(&mut record, context) == Verdict::Drop) {
+                    counts.dropped += 1;
+                    continue;
+                }
+                counts.shed += u64::from(sheds && record.remove_copies(sent));
+                let (labels, record) = record.finish(&mut counts);
+                output.push(labels, record)?;
+            }
+        }
+        Ok((output.streams, counts))
+    }
+}
+
+#[derive(Default)]
+struct OutputStreams {
+    streams: Vec<StreamRecords>,
+    indexes: BTreeMap<Labels, usize>,
+    /// The index of the previous record's stream.
+    current: usize,
+    bytes: usize,
+}
+
+impl OutputStreams {
+    fn push(&mut self, labels: Labels, record: Record) -> Result<(), OutputTooLarge> {
+        if self.streams.get(self.current).is_none_or(|stream| stream.labels.address() != labels.address()) {
+            self.current = *self.indexes.entry(labels).or_insert_with_key(|labels| {
+                self.bytes += labels.raw_bytes();
+                self.streams.push(StreamRecords { labels: labels.clone(), records: Vec::new() });
+                self.streams.len() - 1
+            });
+        }
+        self.bytes += record.raw_bytes() + record.metadata.len();
+        self.streams[self.current].records.push(record);
+        if self.bytes > limits::PIPELINE_OUTPUT_BYTES_MAX { Err(OutputTooLarge) } else { Ok(()) }
+    }
+}

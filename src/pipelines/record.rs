@@ -1,0 +1,68 @@
+//! A record on its way through a pipeline.
+
+use millpond_base::label::{Labels, SERVICE_LABEL, label_name};
+use millpond_base::record::{Record, SharedText};
+use millpond_decode::normalize::finish_again;
+
+use crate::PipelineCounts;
+
+/// A stage changes this in place. The limits on lines and fields are enforced after the last stage.
+#[derive(Debug)]
+pub(crate) struct PipelineRecord {
+    pub(crate) labels: Labels,
+    pub(crate) record: Record,
+    /// Set by a stage that could not do its work. The record is still stored.
+    pub(crate) has_failed: bool,
+    pub(crate) is_redacted: bool,
+    /// Set by a stage after which two fields may have the same name.
+    pub(crate) has_new_names: bool,
+}
+
+impl PipelineRecord {
+    pub(crate) fn new(labels: &Labels, record: &Record) -> Self {
+        Self {
+            labels: labels.clone(),
+            record: record.clone(),
+            has_failed: false,
+            is_redacted: false,
+            has_new_names: false,
+        }
+    }
+
+    /// Returns the index of a field, given its stored name or its name in LogQL.
+    pub(crate) fn field_index(&self, name: &str) -> Option<usize> {
+        let is_named =
+            |stored: &SharedText| stored.as_bytes() == name.as_bytes() || label_name(stored.as_str()) == name;
+        self.record.metadata.iter().position(|(stored, _)| is_named(stored))
+    }
+
+    /// Returns the value of a field or, failing that, of a label.
+    pub(crate) fn value(&self, name: &str) -> Option<&str> {
+        self.field_index(name).map(|at| self.record.metadata[at].1.as_str()).or_else(|| self.labels.get(name))
+    }
+
+    /// Replaces the labels. Every stream has a service, so that one stays unless it is replaced.
+    pub(crate) fn relabel<'l>(&mut self, labels: impl Iterator<Item = (&'l str, &'l str)>) {
+        let mut pairs: Vec<_> = labels.filter(|(_, value)| !value.is_empty()).collect();
+        if pairs.iter().all(|(name, _)| *name != SERVICE_LABEL) {
+            pairs.extend(self.labels.get(SERVICE_LABEL).map(|service| (SERVICE_LABEL, service)));
+        }
+        self.labels = Labels::new(pairs);
+    }
+
+    /// Removes the fields that `sent` lacks and whose values are in the line. Returns true if there was one.
+    pub(crate) fn remove_copies(&mut self, sent: &Record) -> bool {
+        let Record { line, metadata, .. } = &mut self.record;
+        let (line, before) = (line.as_str(), metadata.len());
+        metadata
+            .retain(|(name, value)| sent.metadata.iter().any(|(own, _)| own == name) || !line.contains(value.as_str()));
+        metadata.len() < before
+    }
+
+    pub(crate) fn finish(mut self, counts: &mut PipelineCounts) -> (Labels, Record) {
+        counts.truncated += u64::from(finish_again(&mut self.record, self.has_new_names).is_some());
+        counts.failed += u64::from(self.has_failed);
+        counts.redacted += u64::from(self.is_redacted);
+        (self.labels, self.record)
+    }
+}

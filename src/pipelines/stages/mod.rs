@@ -1,0 +1,131 @@
+//! The kinds of stage. Each is one file that implements [`Stage`], and one line in [`KINDS`].
+
+mod drop;
+mod labels;
+mod logql;
+mod query;
+mod redact;
+mod sample;
+mod time;
+
+use millpond_base::label::Labels;
+use millpond_decode::protocol::TimestampBounds;
+use serde::de::DeserializeOwned;
+use toml::{Table, Value};
+
+use self::query::RecordQuery;
+use crate::record::PipelineRecord;
+
+const KINDS: [StageKind; 6] = [
+    StageKind::of::<logql::LogQlStage>("logql"),
+    StageKind::of::<labels::LabelsStage>("labels"),
+    StageKind::of::<time::TimeStage>("time"),
+    StageKind::of::<redact::RedactStage>("redact"),
+    StageKind { needs_match: true, ..StageKind::of::<drop::DropStage>("drop") },
+    StageKind::of::<sample::SampleStage>("sample"),
+];
+
+/// One step of a pipeline. It has no clock, randomness or state, so every node treats a record in the same way.
+trait Stage: Send + Sync + 'static {
+    /// The keys of the stage's table, without `kind` and `match`.
+    type Settings: DeserializeOwned
+    where
+        Self: Sized;
+
+    /// Compiles the stage, or says what is wrong with its settings.
+    fn new(settings: Self::Settings) -> Result<Self, String>
+    where
+        Self: Sized;
+
+    fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict;
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Keep,
+    Drop,
+}
+
+impl Verdict {
+    fn keep_if(keeps: bool) -> Self {
+        if keeps { Self::Keep } else { Self::Drop }
+    }
+}
+
+/// What one stage has while it runs on one part.
+pub(crate) struct StageContext<'a> {
+    bounds: &'a TimestampBounds,
+    /// Whether the selector of `match` selects the previous record's stream.
+    selected: LabelsMemo<bool>,
+    /// For a stage that maps labels to labels. `None` stands for unchanged ones.
+    relabelled: LabelsMemo<Option<Labels>>,
+}
+
+impl<'a> StageContext<'a> {
+    pub(crate) fn new(bounds: &'a TimestampBounds) -> Self {
+        Self { bounds, selected: LabelsMemo(None), relabelled: LabelsMemo(None) }
+    }
+}
+
+/// The last result of a function of labels. Consecutive records usually share theirs.
+struct LabelsMemo<T>(Option<(Labels, T)>);
+
+impl<T> LabelsMemo<T> {
+    fn get(&mut self, labels: &Labels, compute: impl FnOnce() -> T) -> &T {
+        self.0.take_if(|(known, _)| known.address() != labels.address());
+        &self.0.get_or_insert_with(|| (labels.clone(), compute())).1
+    }
+}
+
+struct StageKind {
+    name: &'static str,
+    needs_match: bool,
+    build: fn(Table) -> Result<Box<dyn Stage>, String>,
+}
+
+impl StageKind {
+    const fn of<S: Stage>(name: &'static str) -> Self {
+        let build = |table: Table| -> Result<Box<dyn Stage>, String> {
+            let settings =
+                table.try_into().map_err(|error: toml::de::Error| error.to_string().trim().replace('\n', " "))?;
+            Ok(Box::new(S::new(settings)?))
+        };
+        Self { name, needs_match: false, build }
+    }
+}
+
+/// A stage with its optional `match`.
+pub(crate) struct ConditionalStage {
+    kind: &'static str,
+    condition: Option<RecordQuery>,
+    stage: Box<dyn Stage>,
+}
+
+impl ConditionalStage {
+    pub(crate) fn new(mut table: Table) -> Result<Self, String> {
+        let name = table.remove("kind");
+        let Some(kind) = KINDS.iter().find(|kind| name.as_ref().and_then(Value::as_str) == Some(kind.name)) else {
+            return Err(format!("`kind` must be one of {}", KINDS.map(|kind| kind.name).join(", ")));
+        };
+        let condition = match table.remove("match") {
+            Some(Value::String(text)) => {
+                Some(RecordQuery::parse(&text).map_err(|why| format!("invalid `match`: {why}"))?)
+            }
+            Some(_) => return Err("`match` must be a string with a log query".to_owned()),
+            None if kind.needs_match => return Err(format!("a `{}` stage needs `match`", kind.name)),
+            None => None,
+        };
+        Ok(Self { kind: kind.name, condition, stage: (kind.build)(table)? })
+    }
+
+    pub(crate) fn kind(&self) -> &'static str {
+        self.kind
+    }
+
+    pub(crate) fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
+        let mut matches = |query: &RecordQuery| {
+            *context.selected.get(&record.labels, || query.selects(&record.labels)) && query.passes(record)
+        };
+        if self.condition.as_ref().is_none_or(&mut matches) { self.stage.apply(record, context) } else { Verdict::Keep }
+    }
+}

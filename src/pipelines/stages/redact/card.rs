@@ -1,0 +1,93 @@
+//! Finds payment card numbers: 13 to 19 digits, optionally in groups, with an issuer's prefix and a valid Luhn check digit.
+//!
+//! The prefix keeps timestamps, which start with 1 or 20. Digits inside a hexadecimal id or after a decimal point are not a card number.
+
+use std::ops::{Range, RangeInclusive};
+
+const DIGITS: RangeInclusive<usize> = 13..=19;
+/// The length of the first group of a number that is written in groups.
+const FIRST_GROUP: usize = 4;
+
+pub(super) fn find(text: &[u8], spans: &mut Vec<Range<usize>>) {
+    // Every number starts with at least `FIRST_GROUP` digits, so a step of that length cannot miss one.
+    let mut probe = FIRST_GROUP - 1;
+    while text.len() >= *DIGITS.start() && probe < text.len() {
+        if text[probe].is_ascii_digit() {
+            let start = probe - text[..probe].iter().rev().take_while(|byte| byte.is_ascii_digit()).count();
+            probe = end_of_digits(text, probe);
+            // The last digits of an escape, as in `%20` or `\u0020`, are not part of the number.
+            let start = start + escaped_digits(&text[..start], probe - start);
+            if probe - start >= FIRST_GROUP && starts_a_number(&text[..start]) {
+                spans.extend(end_of_card(text, start).map(|end| start..end));
+            }
+        }
+        probe += FIRST_GROUP;
+    }
+}
+
+fn end_of_digits(text: &[u8], from: usize) -> usize {
+    from + text[from..].iter().take_while(|byte| byte.is_ascii_digit()).count()
+}
+
+fn escaped_digits(before: &[u8], digits: usize) -> usize {
+    let escape = if before.ends_with(b"%") { 2 } else { 4 * usize::from(before.ends_with(b"\\u")) };
+    escape.min(digits)
+}
+
+fn starts_a_number(before: &[u8]) -> bool {
+    match before {
+        [.., digit, b'.'] => !digit.is_ascii_digit(),
+        [.., b'%', _, _] | [.., b'\\', b'u', _, _, _, _] => true,
+        // `card4111…` ends in a hexadecimal digit, but is not an id.
+        [.., last] if last.is_ascii_hexdigit() => before
+            .iter()
+            .rev()
+            .take(4)
+            .find(|byte| !byte.is_ascii_hexdigit())
+            .is_some_and(|byte| byte.is_ascii_alphabetic() && *byte != b'x'),
+        _ => true,
+    }
+}
+
+/// Returns the end of the longest card number that starts at `start`.
+fn end_of_card(text: &[u8], start: usize) -> Option<usize> {
+    let (mut digits, mut count, mut at, mut longest) = ([0; *DIGITS.end()], 0, start, None);
+    loop {
+        let end = end_of_digits(text, at);
+        let Some(group) =
+            digits.get_mut(count..count + end - at).filter(|_| count == 0 || (1..=6).contains(&(end - at)))
+        else {
+            return longest;
+        };
+        group.copy_from_slice(&text[at..end]);
+        count += end - at;
+        let continues = match text[end..] {
+            [b'.', next, ..] => next.is_ascii_digit(),
+            [next, ..] => next.is_ascii_hexdigit(),
+            [] => false,
+        };
+        if !continues && is_card(&digits[..count]) {
+            longest = Some(end);
+        }
+        if at == start && count != FIRST_GROUP || !matches!(text.get(end), Some(b' ' | b'-' | b'+')) {
+            return longest;
+        }
+        at = end + 1;
+    }
+}
+
+fn is_card(digits: &[u8]) -> bool {
+    let is_issued = match digits {
+        [b'4', ..] => matches!(digits.len(), 13 | 16 | 19),
+        [b'3', b'4' | b'7', ..] => digits.len() == 15,
+        [b'3', b'0' | b'5' | b'6' | b'8' | b'9', ..] => matches!(digits.len(), 14..=19),
+        [b'2', b'2'..=b'7', ..] => digits.len() == 16,
+        [b'5' | b'6', ..] => matches!(digits.len(), 16..=19),
+        _ => false,
+    };
+    let weighted = |(at, digit): (usize, &u8)| {
+        let value = u32::from(digit - b'0') << (at % 2);
+        value / 10 + value % 10
+    };
+    is_issued && digits.iter().rev().enumerate().map(weighted).sum::<u32>() % 10 == 0
+}

@@ -1,0 +1,51 @@
+//! Finds e-mail addresses, also with the `@` encoded as in a URL or in JSON.
+
+use std::ops::Range;
+
+/// Endings of systemd units and image files, whose names may contain `@`.
+const NOT_DOMAINS: [&[u8]; 9] = [b"service", b"socket", b"slice", b"scope", b"timer", b"mount", b"png", b"jpg", b"svg"];
+/// More than an address may have on either side of the `@`.
+const SIDE_BYTES_MAX: usize = 256;
+
+pub(super) fn find(text: &[u8], spans: &mut Vec<Range<usize>>) {
+    for at in memchr::memchr3_iter(b'@', b'%', b'\\', text) {
+        let Some(sign) = [&b"@"[..], b"%40", b"\\u0040"].into_iter().find(|sign| text[at..].starts_with(sign)) else {
+            continue;
+        };
+        let (start, domain) = (start_of_name(text, at), at + sign.len());
+        if start < at {
+            spans.extend(domain_length(&text[domain..]).map(|length| start..domain + length));
+        }
+    }
+}
+
+fn is_word(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || !byte.is_ascii()
+}
+
+fn start_of_name(text: &[u8], end: usize) -> usize {
+    let is_in_name = |at: &usize| {
+        is_word(text[*at]) || b"._%+-".contains(&text[*at]) || text[*at] == b'\'' && *at > 0 && is_word(text[at - 1])
+    };
+    let start = (0..end).rev().take(SIDE_BYTES_MAX).take_while(is_in_name).last().unwrap_or(end);
+    // The letters of an escape, as in `\n` or `\u003c`, stay with their backslash.
+    let backslashes = text[..start].iter().rev().take(SIDE_BYTES_MAX).take_while(|byte| **byte == b'\\').count();
+    let escape = match text[start..end] {
+        _ if backslashes % 2 == 0 => 0,
+        [b'u', a, b, c, d, _, ..] if [a, b, c, d].iter().all(u8::is_ascii_hexdigit) => 5,
+        [b'n' | b'r' | b't' | b'b' | b'f', _, ..] => 1,
+        _ => 0,
+    };
+    start + escape
+}
+
+fn domain_length(text: &[u8]) -> Option<usize> {
+    let length = text.iter().take(SIDE_BYTES_MAX).take_while(|byte| is_word(**byte) || b".-".contains(byte)).count();
+    // The top-level domain is the last label that starts with two letters.
+    let is_letter = |byte: &u8| is_word(*byte) && !byte.is_ascii_digit();
+    let dot = (1..length.saturating_sub(2))
+        .rev()
+        .find(|at| text[*at] == b'.' && text[at + 1..at + 3].iter().all(is_letter))?;
+    let top = text[dot + 1..length].iter().take_while(|byte| is_word(**byte)).count();
+    (!NOT_DOMAINS.contains(&&text[dot + 1..dot + 1 + top])).then_some(dot + 1 + top)
+}

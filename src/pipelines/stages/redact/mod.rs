@@ -1,0 +1,215 @@
+//! Replaces secrets in a record's line, fields and labels.
+//!
+//! All detectors search the original text and their findings are merged, so one replacement cannot hide another secret from its detector.
+
+mod card;
+mod email;
+mod patterns;
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use memchr::memmem;
+use millpond_base::label::Labels;
+use millpond_base::limits::{
+    LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, REDACTION_PATTERNS_MAX, REDACTION_SEARCHED_SECRETS_MAX,
+    REDACTION_TEXT_BYTES_MAX,
+};
+use millpond_base::record::SharedText;
+use serde::Deserialize;
+
+use self::patterns::SecretPattern;
+use super::{Stage, StageContext, Verdict};
+use crate::record::PipelineRecord;
+
+/// Shorter secrets are replaced in fields only as a whole value, because they would match by chance.
+const SEARCHED_SECRET_BYTES_MIN: usize = 4;
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Builtin {
+    Card,
+    Email,
+    Token,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Settings {
+    builtin: Vec<Builtin>,
+    patterns: Vec<String>,
+    fields: Vec<String>,
+    with: Option<String>,
+}
+
+pub(super) struct RedactStage {
+    cards: bool,
+    emails: bool,
+    patterns: Vec<SecretPattern>,
+    fields: Vec<String>,
+    with: SharedText,
+}
+
+impl Stage for RedactStage {
+    type Settings = Settings;
+
+    fn new(Settings { builtin, patterns, fields, with }: Settings) -> Result<Self, String> {
+        if builtin.is_empty() && patterns.is_empty() && fields.is_empty() {
+            return Err("a `redact` stage needs `builtin`, `patterns` or `fields`".to_owned());
+        }
+        if patterns.len().max(fields.len()) > REDACTION_PATTERNS_MAX {
+            return Err(format!("a stage may have at most {REDACTION_PATTERNS_MAX} patterns and as many fields"));
+        }
+        let with = with.unwrap_or_else(|| "[REDACTED]".to_owned());
+        if with.len() > REDACTION_TEXT_BYTES_MAX || with.chars().any(|c| c.is_control() || c == '"' || c == '\\') {
+            return Err(format!(
+                "`with` may have at most {REDACTION_TEXT_BYTES_MAX} bytes, and no quotes, backslashes or control characters"
+            ));
+        }
+        let tokens = builtin.contains(&Builtin::Token).then(SecretPattern::tokens).into_iter().flatten();
+        let keys = (!fields.is_empty()).then(|| SecretPattern::values_of(&fields));
+        let patterns = patterns
+            .iter()
+            .map(|pattern| SecretPattern::new(pattern))
+            .chain(tokens)
+            .chain(keys)
+            .collect::<Result<_, _>>()?;
+        let (cards, emails) = (builtin.contains(&Builtin::Card), builtin.contains(&Builtin::Email));
+        Ok(Self { cards, emails, patterns, fields, with: with.into() })
+    }
+
+    fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
+        let (line, mut spans) = (record.record.line.clone(), Vec::new());
+        self.find_patterns(line.as_bytes(), &mut spans);
+        // A pattern may recognize a secret by the text around it, which a field that was extracted from the line lacks.
+        let known: BTreeSet<&[u8]> = spans.iter().map(|span| &line.as_bytes()[span.clone()]).collect();
+        self.find_builtins(line.as_bytes(), &mut spans);
+        if !spans.is_empty() {
+            (record.record.line, record.is_redacted) = (self.replace(line.as_str(), spans).into(), true);
+        }
+        for (name, value) in &mut record.record.metadata {
+            if let Some(redacted) = self.redact_value(name.as_bytes(), value.as_bytes(), &known) {
+                (*value, record.is_redacted) = (redacted.into(), true);
+            }
+            let mut spans = Vec::new();
+            self.find_builtins(name.as_bytes(), &mut spans);
+            if !spans.is_empty() {
+                *name = truncated(format!("_{}", self.replace(name.as_str(), spans)), LABEL_NAME_BYTES_MAX).into();
+                (record.is_redacted, record.has_new_names) = (true, true);
+            }
+        }
+        let redact = || self.redact_labels(&record.labels, &known);
+        if let Some(labels) =
+            if known.is_empty() { context.relabelled.get(&record.labels, redact).clone() } else { redact() }
+        {
+            (record.labels, record.is_redacted) = (labels, true);
+        }
+        Verdict::Keep
+    }
+}
+
+fn truncated(mut text: String, bytes_max: usize) -> String {
+    text.truncate(text.floor_char_boundary(bytes_max));
+    text
+}
+
+impl RedactStage {
+    fn find_patterns(&self, text: &[u8], spans: &mut Vec<Range<usize>>) {
+        self.patterns.iter().for_each(|pattern| pattern.find(text, spans));
+    }
+
+    fn find_builtins(&self, text: &[u8], spans: &mut Vec<Range<usize>>) {
+        if self.cards {
+            card::find(text, spans);
+        }
+        if self.emails {
+            email::find(text, spans);
+        }
+    }
+
+    /// Returns true if one of `fields` is a whole word or several in the name, as `password` is in `user.password`. A parser adds the
+    /// names of an object's members to the object's.
+    fn is_secret_name(&self, name: &[u8]) -> bool {
+        let is_boundary =
+            |at: Option<usize>| at.and_then(|at| name.get(at)).is_none_or(|byte| !byte.is_ascii_alphanumeric());
+        let same = |(one, other): (&u8, u8)| {
+            one.eq_ignore_ascii_case(&other) || b"-_.".contains(one) && b"-_.".contains(&other)
+        };
+        self.fields.iter().any(|field| {
+            name.windows(field.len()).enumerate().any(|(at, window)| {
+                window.iter().zip(field.bytes()).all(same)
+                    && is_boundary(at.checked_sub(1))
+                    && is_boundary(Some(at + field.len()))
+            })
+        })
+    }
+
+    fn redact_value(&self, name: &[u8], value: &[u8], known: &BTreeSet<&[u8]>) -> Option<String> {
+        if self.is_secret_name(name) || known.contains(value) {
+            return Some(self.with.as_str().to_owned());
+        }
+        let mut spans = Vec::new();
+        self.find_patterns(value, &mut spans);
+        self.find_builtins(value, &mut spans);
+        let searched = known.iter().take(REDACTION_SEARCHED_SECRETS_MAX);
+        for secret in searched.filter(|secret| (SEARCHED_SECRET_BYTES_MIN..value.len()).contains(&secret.len())) {
+            spans.extend(memmem::find_iter(value, secret).map(|at| at..at + secret.len()));
+        }
+        (!spans.is_empty()).then(|| self.replace(&String::from_utf8_lossy(value), spans))
+    }
+
+    fn redact_labels(&self, labels: &Labels, known: &BTreeSet<&[u8]>) -> Option<Labels> {
+        let redacted: Vec<_> =
+            labels.iter().map(|(name, value)| self.redact_value(name.as_bytes(), value.as_bytes(), known)).collect();
+        redacted.iter().any(Option::is_some).then(|| {
+            let value = |old: &str, new: Option<String>| {
+                new.map_or_else(|| old.to_owned(), |new| truncated(new, LABEL_VALUE_BYTES_MAX))
+            };
+            Labels::new(labels.iter().zip(redacted).map(|((name, old), new)| (name, value(old, new))))
+        })
+    }
+
+    fn replace(&self, text: &str, mut spans: Vec<Range<usize>>) -> String {
+        spans.sort_by_key(|span| span.start);
+        spans.dedup_by(|next, merged| {
+            let overlaps = next.start <= merged.end;
+            merged.end = if overlaps { merged.end.max(next.end) } else { merged.end };
+            overlaps
+        });
+        let (mut output, mut json, mut at) = (String::with_capacity(text.len()), JsonStrings::of(text), 0);
+        for span in spans {
+            let (start, end) = (text.floor_char_boundary(span.start).max(at), text.ceil_char_boundary(span.end));
+            // A JSON number, array or object becomes a string, so that the document stays valid.
+            let quote = if json.is_outside_at(start) && !text[start..].starts_with('"') { "\"" } else { "" };
+            output.extend([&text[at..start], quote, self.with.as_str(), quote]);
+            at = end;
+        }
+        output + &text[at..]
+    }
+}
+
+/// Tracks whether ascending positions of a JSON object are inside its strings.
+struct JsonStrings<'t> {
+    /// `None` if the text is not a JSON object.
+    text: Option<&'t [u8]>,
+    at: usize,
+    is_inside: bool,
+}
+
+impl<'t> JsonStrings<'t> {
+    fn of(text: &'t str) -> Self {
+        let is_object = text.starts_with('{') && text.trim_end().ends_with('}') && text.contains("\":");
+        Self { text: is_object.then_some(text.as_bytes()), at: 0, is_inside: false }
+    }
+
+    fn is_outside_at(&mut self, position: usize) -> bool {
+        let Some(text) = self.text else { return false };
+        while let Some(found) = text.get(self.at..position).and_then(|rest| memchr::memchr2(b'"', b'\\', rest)) {
+            let is_quote = text[self.at + found] == b'"';
+            self.is_inside ^= is_quote;
+            self.at += found + if is_quote { 1 } else { 2 };
+        }
+        self.at = self.at.max(position);
+        position > 0 && !self.is_inside
+    }
+}

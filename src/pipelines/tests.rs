@@ -1,0 +1,220 @@
+//! Tests of pipeline files and of each kind of stage.
+#![cfg(test)]
+
+use millpond_base::label::Labels;
+use millpond_base::limits;
+use millpond_base::record::{Record, StreamRecords};
+use millpond_decode::protocol::TimestampBounds;
+use millpond_pipelines::{OutputTooLarge, Pipeline, PipelineCounts, PipelineOutput};
+use proptest::prelude::*;
+use proptest::test_runner::{Config, RngSeed};
+
+const NOW: i64 = 1_800_000_000_000_000_000;
+const BOUNDS: TimestampBounds = TimestampBounds { now: NOW, latest: NOW, oldest: Some(NOW - 86_400_000_000_000) };
+const ALL: &str = "{kind='redact', builtin=['card', 'email', 'token'], fields=['password', 'api_key']}";
+
+fn pipeline(stages: &str) -> Pipeline {
+    Pipeline::parse(&format!("stages = [{stages}]")).unwrap()
+}
+
+fn stream(lines: &[&str], fields: &[(&str, &str)]) -> Vec<StreamRecords> {
+    let fields = fields.iter().chain(&[("detected_level", "unknown")]);
+    let metadata: Vec<_> = fields.map(|(name, value)| ((*name).into(), (*value).into())).collect();
+    let records = lines.iter().map(|line| Record { timestamp: NOW, line: (*line).into(), metadata: metadata.clone() });
+    vec![StreamRecords { labels: Labels::new([("app", "shop"), ("service_name", "shop")]), records: records.collect() }]
+}
+
+fn run(stages: &str, lines: &[&str], fields: &[(&str, &str)]) -> PipelineOutput {
+    pipeline(stages).apply(&stream(lines, fields), &BOUNDS).unwrap()
+}
+
+/// Returns each record as its labels, line and fields.
+fn shown((streams, _): &PipelineOutput) -> Vec<String> {
+    let show = |labels: &Labels, record: &Record| {
+        let fields = record.metadata.iter().map(|(name, value)| format!(" {}={}", name.as_str(), value.as_str()));
+        format!("{labels} {} |{}", record.line.as_str(), fields.collect::<String>())
+            .replace(" detected_level=unknown", "")
+    };
+    streams.iter().flat_map(|stream| stream.records.iter().map(|record| show(&stream.labels, record))).collect()
+}
+
+fn redacted(pipeline: &Pipeline, line: &str) -> String {
+    pipeline.apply(&stream(&[line], &[]), &BOUNDS).unwrap().0[0].records[0].line.as_str().replace("[REDACTED]", "#")
+}
+
+#[test]
+fn an_invalid_file_is_rejected_with_its_line_and_the_reason() {
+    for (stage, reason) in [
+        ("kind = 'grok'", "`kind` must be one of logql, labels"),
+        ("kind = 'drop'", "needs `match`"),
+        ("kind = 'drop'\nmatch = 'error'", "expected a selector"),
+        ("kind = 'drop'\nmatch = '| search \"a\"'", "only on stored records"),
+        ("kind = 'sample'\nkeep = 10", "at most 1"),
+        ("kind = 'sample'\nkeep = 0.5\nbye = 'x'", "unknown field `bye`"),
+        ("kind = 'logql'\nquery = '{a=\"b\"} | json'", "put the selector in `match`"),
+        ("kind = 'logql'\nquery = '| regexp \"(\"'", "invalid `query`"),
+        ("kind = 'labels'\nnames = ['http.method']", "http_method"),
+        ("kind = 'labels'\nset = {__tenant_id__ = 'a'}", "invalid label"),
+        ("kind = 'time'\nfield = 't'\nzone = 'Mars'", "unknown time zone"),
+        ("kind = 'redact'\nbuiltin = ['ssn']", "expected one of `card`"),
+        ("kind = 'redact'\npatterns = ['a*']", "matches empty text"),
+    ] {
+        let error =
+            Pipeline::parse(&format!("[[stages]]\nkind = 'sample'\nkeep = 1\n\n[[stages]]\n{stage}\n")).unwrap_err();
+        assert!(error.line == 5 && error.reason.starts_with("stage 2: ") && error.reason.contains(reason), "{error}");
+    }
+    assert_eq!(Pipeline::parse("\n[[stage]]\n").unwrap_err().line, 2);
+    assert!(Pipeline::parse("").unwrap_err().reason.contains("delete the pipeline"));
+    assert!(Pipeline::parse(&format!("stages = {}", "[".repeat(50_000))).is_err());
+}
+
+#[test]
+fn a_parser_adds_fields_and_keeps_the_names_of_those_that_were_sent() {
+    let lines = [r#"{"path":"/health"}"#, r#"{"path":"/","app":"shop","a":{"b":1}}"#, "plain"];
+    let output = run(r#"{kind='logql', query='| json | path != "/health"'}"#, &lines, &[("http.method", "GET")]);
+    let labels = r#"{app="shop", service_name="shop"}"#;
+    let expected =
+        [format!("{labels} {} | http.method=GET a_b=1 path=/", lines[1]), format!("{labels} plain | http.method=GET")];
+    assert_eq!(shown(&output), expected);
+    assert_eq!(output.1, PipelineCounts { processed: 3, dropped: 1, failed: 1, ..PipelineCounts::default() });
+}
+
+#[test]
+fn formatters_change_the_line_and_the_labels_and_the_level_is_detected_again() {
+    let query =
+        r#"| pattern "<level>:<text>" | line_format "{{.text}}" | label_format app="web" | drop text, service_name"#;
+    let output = run(&format!("{{kind='logql', query='{query}'}}"), &["warn:disk"], &[]);
+    assert_eq!(shown(&output), [r#"{app="web", service_name="shop"} disk | level=warn detected_level=warn"#]);
+}
+
+#[test]
+fn fields_become_labels_unless_they_exceed_a_limit() {
+    let stages = "{kind='logql', query='| logfmt'}, {kind='labels', names=['region', 'service_name'], set={team='a'}, remove=['app']}";
+    let long = format!("region={}", "x".repeat(limits::LABEL_VALUE_BYTES_MAX + 1));
+    let output = run(stages, &["region=eu service_name=cart", &long], &[]);
+    let moved = r#"{region="eu", service_name="cart", team="a"} region=eu service_name=cart |"#.to_owned();
+    assert_eq!(shown(&output), [moved, format!(r#"{{service_name="shop", team="a"}} {long} | {long}"#)]);
+    assert_eq!(output.1.failed, 1);
+}
+
+#[test]
+fn a_time_is_used_only_if_ingest_would_accept_it() {
+    let stages = "{kind='logql', query='| logfmt'}, {kind='time', field='ts', zone='+01:00'}";
+    let (streams, counts) =
+        run(stages, &["ts=2027-01-15T08:59:59", "ts=2020-01-01T00:00:00Z", "ts=2030-01-01T00:00:00Z", "ts=soon"], &[]);
+    let times: Vec<_> = streams[0].records.iter().map(|record| record.timestamp).collect();
+    assert_eq!((times, counts.failed), (vec![NOW - 1_000_000_000, NOW, NOW, NOW], 3));
+}
+
+#[test]
+fn a_stage_runs_only_on_the_records_that_it_matches() {
+    let stages = r#"{kind='drop', match='{app="other"}'}, {kind='drop', match='{app="shop"} | logfmt | n > 1'}"#;
+    assert_eq!(shown(&run(stages, &["n=1", "n=2"], &[])), [r#"{app="shop", service_name="shop"} n=1 |"#]);
+}
+
+#[test]
+fn sampling_keeps_or_drops_all_records_of_a_trace() {
+    let lines: Vec<_> = (0..4_000).map(|n| format!("trace={} n={n}", n / 2)).collect();
+    let lines: Vec<_> = lines.iter().map(String::as_str).collect();
+    let (streams, _) =
+        run("{kind='logql', query='| logfmt trace'}, {kind='sample', keep=0.25, by='trace'}", &lines, &[]);
+    assert!((900..1_100).contains(&streams[0].records.len()), "{}", streams[0].records.len());
+    assert!(streams[0].records.chunks(2).all(|pair| pair[0].metadata == pair[1].metadata));
+}
+
+#[test]
+fn built_in_redactions_replace_secrets() {
+    let pipeline = pipeline(ALL);
+    let (github, key) = (format!("ghp_{}", "a1".repeat(18)), format!("AKIA{}", "A1".repeat(8)));
+    for (line, expected) in [
+        ("4111111111111111", "#"),
+        ("paid with 4111 1111 1111 1111 123, then 5555-5555-5555-4444.", "paid with # 123, then #."),
+        ("order 2024 3782 822463 10005 card4111111111111111", "order 2024 # card#"),
+        (r"a%204111111111111111 \n4111111111111111 c%3D4111111111111111", r"a%20# \n# c%3D#"),
+        (
+            r#"{"card":4111111111111111,"to":"x\nbob@example.com","n":"a: 4111111111111111"}"#,
+            r##"{"card":"#","to":"x\n#","n":"a: #"}"##,
+        ),
+        ("<o'neil+a@mail.example.co.uk>, 'zoë@exämple.de'. u=bob%40example.com&x", "<#>, '#'. u=#&x"),
+        (&format!("{github} {key} Authorization: Bearer abcdefgh.12345678"), "# # Authorization: Bearer #"),
+        (
+            "Basic dXNlcjpwYXNz postgres://app:p@ss@db/x eyJhbGciOiJIUzI1NiJ9.e30.c2ln",
+            "Basic # postgres://app:#@db/x #",
+        ),
+        ("a -----BEGIN RSA PRIVATE KEY-----\nMII+/\n-----END RSA PRIVATE KEY----- b", "a # b"),
+        (r#"Password: x1 db_password="a \" b" ?api-key=k&a=1"#, r##"Password: # db_password="#" ?api-key=#&a=1"##),
+        (
+            r#"{"password": 12,"body":"{\"password\":\"x y\"}","api_key":["a","b"]}"#,
+            r##"{"password": "#","body":"{\"password\":\"#\"}","api_key":"#"}"##,
+        ),
+    ] {
+        assert_eq!(redacted(&pipeline, line), expected);
+    }
+}
+
+#[test]
+fn built_in_redactions_keep_what_only_looks_like_a_secret() {
+    let pipeline = pipeline(ALL);
+    for line in [
+        "4111111111111112 1700000000000000006 20261227113000 0.4111111111111111 41111111111111110000",
+        "trace=ab4111111111111111cdef01234567 4111111111111111abcdef",
+        "user@1000.service icon@2x.png pkg@1.2.3 @handle root@localhost 100%400",
+        "Basic authentication failed, Bearer token missing, task-runner-0123456789-0123456789-0123456789",
+        "http://host:8080/a passwordless=true the password is wrong",
+    ] {
+        assert_eq!(redacted(&pipeline, line), line);
+    }
+}
+
+#[test]
+fn a_secret_is_also_replaced_in_the_fields_and_labels_that_were_extracted_from_its_line() {
+    let stages = r"{kind='logql', query='| logfmt'}, {kind='labels', names=['pin']},
+        {kind='redact', patterns=['pin=(?P<secret>\d+)'], builtin=['email'], fields=['token'], with='*'}";
+    let output = run(stages, &["pin=4321 note=was-4321"], &[("a@example.com", "1"), ("auth.Token", "t")]);
+    assert!(
+        shown(&output)[0].starts_with(r#"{app="shop", pin="*", service_name="shop"} pin=* "#),
+        "{:?}",
+        shown(&output)
+    );
+    assert!(shown(&output)[0].ends_with("| _*=1 auth.Token=* note=was-*"), "{:?}", shown(&output));
+    assert_eq!(output.1.redacted, 1);
+}
+
+#[test]
+fn a_record_that_outgrows_its_limits_is_cut_and_counted() {
+    let (streams, counts) = run("{kind='redact', patterns=['x']}", &[&"x ".repeat(limits::LINE_BYTES_MAX / 2)], &[]);
+    assert_eq!((streams[0].records[0].line.len(), counts.truncated), (limits::LINE_BYTES_MAX, 1));
+    let wide: String = (0..200).map(|n| format!("k{n}=v ")).collect();
+    let (streams, counts) = run("{kind='logql', query='| logfmt'}", &[&wide], &[]);
+    assert_eq!((streams[0].records[0].metadata.len(), counts.failed), (limits::METADATA_FIELDS_MAX, 1));
+}
+
+#[test]
+fn output_is_bounded_and_can_be_reduced_by_the_copies_of_the_line() {
+    let pipeline = pipeline(
+        r#"{kind='logql', query='| label_format a=`{{__line__}}`, b=`{{__line__}}`, c=`{{__line__}}`, d=`{{__line__}}`, e="e"'}"#,
+    );
+    let line = "x".repeat(1_000);
+    let input = stream(&[line.as_str(); 450], &[("sent", "x")]);
+    assert_eq!(pipeline.apply(&input, &BOUNDS), Err(OutputTooLarge));
+    let output = pipeline.apply_without_copies(&input, &BOUNDS).unwrap();
+    assert!(shown(&output)[0].ends_with("| sent=x e=e") && output.1.shed == 450);
+}
+
+proptest! {
+    #![proptest_config(Config { cases: 16, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Config::default() })]
+
+    #[test]
+    fn redacted_json_stays_valid_and_loses_the_secret(
+        contexts in proptest::collection::vec(("[ \n\t\"\\\\<=:,é]{0,4}", "[ \n\"\\\\>,;]{0,4}"), 50),
+    ) {
+        let pipeline = pipeline(ALL);
+        for (before, after) in contexts {
+            for (text, secret) in [("4111111111111111", "41111"), ("alice@example.com", "lice"), ("password=hunter2", "hunter2")] {
+                let line = serde_json::json!({"text": format!("{before} {text}{after}"), "n": 1}).to_string();
+                let output = redacted(&pipeline, &line);
+                prop_assert!(!output.contains(secret) && serde_json::from_str::<serde_json::Value>(&output).is_ok(), "{line} became {output}");
+            }
+        }
+    }
+}
