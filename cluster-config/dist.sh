@@ -36,7 +36,7 @@ install -D -m 644 -t "$prefix/share/fish/vendor_completions.d" actors/debian/com
 install -D -m 644 -t "$doc" README.md CHANGELOG.md
 install -D -m 644 -t "$doc/docs" docs/*.md docs/openapi.json
 install -D -m 644 -t "$doc/three" cluster-config/three/*.toml
-install -D -m 644 -t "$doc/examples" actors/debian/millpond.service actors/debian/node.toml
+install -D -m 644 -t "$doc/examples" actors/debian/{millpond,millpond-agent}.service actors/debian/{node,agent}.toml
 install -m 644 LICENSE "$doc/copyright"
 install -m 644 actors/web/dist/LICENSES.md "$doc/web-licenses.md"
 

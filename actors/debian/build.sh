@@ -11,9 +11,9 @@ root=$work/debian/millpond
 install -D -m 755 -t "$root/DEBIAN" "$here"/{postinst,prerm,postrm}
 cp -R "$prefix" "$root/usr"
 mv "$root"/usr/share/zsh/{site-functions,vendor-completions}
-install -D -m 644 -t "$root/lib/systemd/system" "$here/millpond.service"
-install -D -m 644 -t "$root/etc/millpond" "$here/node.toml"
-echo /etc/millpond/node.toml > "$root/DEBIAN/conffiles"
+install -D -m 644 -t "$root/lib/systemd/system" "$here"/{millpond,millpond-agent}.service
+install -D -m 644 -t "$root/etc/millpond" "$here"/{node,agent}.toml
+printf '%s\n' /etc/millpond/{node,agent}.toml > "$root/DEBIAN/conffiles"
 (cd "$root" && find lib usr -type f -exec md5sum {} + > DEBIAN/md5sums)
 
 # dpkg-shlibdeps runs only in a source package.

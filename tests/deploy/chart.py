@@ -17,13 +17,14 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import TypeVar
 
 import chart_values
 from chart_values import CHART, succeed
 from control_plane import CORE, NAMESPACE, ControlPlane, Object
-from kubelet import DOMAIN, Kubelet, Pod
+from kubelet import DOMAIN, NODE, Kubelet, Pod
 from sandbox import Network, isolate, root_with, wait_for
 
 T = TypeVar("T")
@@ -297,6 +298,44 @@ def a_rollback_drains_the_pods_that_it_removes(release: Release) -> None:
     release.wait_for_members([1, 2, 3], [4, 5, 104, 105])
 
 
+def the_agent_waits_for_its_token_and_sends_each_line_of_a_pod_once_across_a_rollout(release: Release) -> None:
+    log = release.kubelet.host_root / "var/log/pods/prod_shop-7d9f_0f6e1c1e-5a52-4c6b-9d57-3f1d2b8a9c10/web/0.log"
+    log.parent.mkdir(0o750, parents=True)
+    log.touch(0o640)
+    lines: list[str] = []
+
+    def write_and_find(line: str) -> None:
+        with log.open("a") as file:
+            file.write(f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%S.%fZ} stdout F {line}\n")
+        lines.append(line)
+        query = ["query", f'{{namespace="prod", container="web", host="{NODE}"}} | pod="shop-7d9f"', "--tenant=pods"]
+        found = release.wait(f"{line} is stored", lambda: line in (text := release.millpond(*query, "--raw")) and text)
+        assert sorted(str(found).splitlines()) == sorted(lines), found
+
+    def ready_agent(other_than: Pod | None = None) -> Pod:
+        pods = release.kubelet.pods
+        return release.wait(
+            "an agent is ready", lambda: next((p for p in pods("agent").values() if p.is_ready and p != other_than), None)
+        )
+
+    levels = (f"pod-security.kubernetes.io/{mode}=privileged" for mode in ("enforce", "warn"))
+    release.kubectl("label", "--overwrite", "namespace", NAMESPACE, *levels)
+    release.upgrade("agent.enabled=true,agent.tokenSecret=agent,agent.tenant=pods")
+    release.wait("the agent's pod exists", lambda: release.kubelet.pods("agent"))
+    token = release.millpond("token", "create", "agent", "--role", "write")
+    release.kubectl("create", "secret", "generic", "agent", f"--from-literal=token={token}")
+    first = ready_agent()
+    write_and_find("before the rollout")
+    assert first.container and "millpond_agent_sent_records_total" in first.get("metrics", "/metrics")[1]
+    secrets = [mount.source for mount in first.container.spec.mounts if mount.target == "/etc/millpond/tls"]
+    assert [file.name for source in secrets if source for file in source.glob("[!.]*")] == ["ca.crt"]
+
+    release.upgrade("agent.config.labels.env=test")
+    ready_agent(other_than=first)
+    assert first.exit_codes == [0], first.exit_codes
+    write_and_find("after the rollout")
+
+
 def check(release: Release) -> None:
     def step(test: Callable[[Release], None]) -> None:
         began = time.monotonic()
@@ -316,6 +355,7 @@ def check(release: Release) -> None:
         a_shard_without_a_leader_leaves_the_other_pods_in_the_service,
         a_pod_that_lost_its_volume_is_not_ready_until_it_is_replaced,
         a_rollback_drains_the_pods_that_it_removes,
+        the_agent_waits_for_its_token_and_sends_each_line_of_a_pod_once_across_a_rollout,
     ):
         before = len(load.acknowledged)
         step(test)

@@ -71,6 +71,18 @@ SMALLEST: Object = {
     "stopDelaySeconds": 0,
     "jobs": {"shrink": False},
 }
+AGENT: Object = {
+    "enabled": True,
+    "tokenSecret": "123",
+    "config": {"labels": {"env": "prod"}, "files": [{"paths": ["/var/log/*.log"], "multiline": r"^\d{4}-"}]},
+    "hostPaths": ["/var/log", "/var/lib/docker/containers"],
+    "stateDirectory": "/srv/agent",
+    "metricsPort": 9000,
+    "tolerations": [{"key": "logs", "operator": "Exists"}],
+    "priorityClassName": "high",
+    "podLabels": {"team": "logs"},
+    "podAnnotations": {"a": "b"},
+}
 MISTAKES = {
     "replicas=2": "replicas must be at least",
     "config.cluster.replication=1": "replicas must be 1",
@@ -81,6 +93,9 @@ MISTAKES = {
     "tls.source=existing": "nodeSecret",
     "config.node.authentication=false": "authentication",
     "monitoring.serviceMonitor.enabled=true": "Prometheus needs access",
+    "agent.enabled=true": "agent.tokenSecret",
+    "agent.hostPaths={var/log}": "hostPaths",
+    "agent.config.journal.directory=/var/log/journal": "journal",
 }
 
 
@@ -89,13 +104,13 @@ def succeed(result: subprocess.CompletedProcess[str]) -> str:
     return result.stdout
 
 
-def render(api: ControlPlane, release: str, values: Object) -> dict[str, Object]:
+def render(api: ControlPlane, release: str, values: Object, *options: str) -> dict[str, Object]:
     """Returns the objects by kind and name, once the API server has accepted them without a warning."""
-    text = succeed(api.run("helm", "template", release, CHART, "--values=-", stdin=json.dumps(values)))
+    text = succeed(api.run("helm", "template", release, CHART, "--values=-", *options, stdin=json.dumps(values)))
     objects = [each for each in yaml.safe_load_all(text) if each]
     built_in = yaml.safe_dump_all(each for each in objects if each["kind"] not in CUSTOM_KINDS)
     flags = ["--server-side", "--dry-run=server", "--validate=strict", "--warnings-as-errors", "--filename=-"]
-    succeed(api.run("kubectl", "apply", *flags, stdin=built_in))
+    succeed(api.run("kubectl", "apply", *flags, *options, stdin=built_in))
     return {f"{each['kind']}/{each['metadata']['name']}": each for each in objects}
 
 
@@ -108,6 +123,7 @@ def check(api: ControlPlane, binary: Path, scratch: Path) -> None:
 
     default = render(api, "millpond", {})
     assert default["Job/millpond-drain"]["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade,pre-rollback"
+    assert "DaemonSet/millpond-agent" not in default
     kinds = {each["kind"] for each in render(api, "millpond", SMALLEST).values()}
     assert kinds == {"ConfigMap", "Service", "ServiceAccount", "StatefulSet"}, kinds
     for mistake, message in MISTAKES.items():
@@ -128,4 +144,11 @@ def check(api: ControlPlane, binary: Path, scratch: Path) -> None:
     assert objects["PrometheusRule/prod-millpond"]["spec"] == yaml.safe_load((MONITORING / "alerts.yml").read_text())
     dashboards = {f"millpond-{file.name}": file.read_text() for file in MONITORING.glob("dashboards/*.json")}
     assert objects["ConfigMap/prod-millpond-dashboards"]["data"] == dashboards
-    print("ok: helm lint passes, and the API server accepts the chart with three sets of values", flush=True)
+
+    # The namespace `default` has no Pod Security level, so it allows host paths.
+    objects = render(api, "prod", EVERYTHING | {"agent": AGENT}, "--namespace=default")
+    assert tomllib.loads(objects["ConfigMap/prod-millpond-agent"]["data"]["agent.toml"]) == AGENT["config"]
+    agent = objects["DaemonSet/prod-millpond-agent"]["spec"]["template"]["spec"]
+    assert agent["tolerations"] == AGENT["tolerations"] and "disk" not in agent["nodeSelector"], agent
+    assert [mount["name"] for mount in agent["containers"][0]["volumeMounts"] if not mount.get("readOnly")] == ["state"]
+    print("ok: helm lint passes, and the API server accepts the chart with four sets of values", flush=True)

@@ -23,7 +23,8 @@ IDLE_SECONDS_MAX = 30
 NAMESPACE = "logs"
 CORE = f"/api/v1/namespaces/{NAMESPACE}"
 CONTROLLERS = (
-    "statefulset,job,endpointslice,disruption,garbagecollector,serviceaccount,root-ca-cert-publisher,pvc-protection"
+    "statefulset,daemonset,job,endpointslice,disruption,garbagecollector,serviceaccount,root-ca-cert-publisher,"
+    "pvc-protection"
 )
 
 

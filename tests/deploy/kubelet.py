@@ -1,12 +1,15 @@
 """Plays the scheduler, the kubelet and the cluster's DNS for a real control plane, and runs the pods in `sandbox`.
 
-It implements only what the chart uses, and fails on a container that asks for more. A claim's volume is a directory.
+It implements only what the chart uses, and fails on a container that asks for more. A claim's volume is a directory,
+and so is the host's root.
 """
 
 from __future__ import annotations
 
 import base64
+import http.client
 import os
+import re
 import shutil
 import threading
 import time
@@ -34,6 +37,7 @@ class Kubelet:
 
     def __init__(self, api: ControlPlane, network: Network, image: Path, scratch: Path) -> None:
         self.api, self.network, self.image, self.scratch = api, network, image, scratch
+        self.host_root = scratch / "host-root"
         # Every pod that has existed, in the order of their creation.
         self.history: list[Pod] = []
         # The names of the pods whose containers must not start, as if their hosts were down.
@@ -44,7 +48,7 @@ class Kubelet:
         self.failures: list[str] = []
         self.stopped = threading.Event()
         self._published: set[str] = set()
-        api.request("POST", "/api/v1/nodes", {"metadata": {"name": NODE}})
+        api.request("POST", "/api/v1/nodes", {"metadata": {"name": NODE, "labels": {"kubernetes.io/os": "linux"}}})
         self.spawn(self._sync)
 
     def spawn(self, task: Callable[[], None]) -> None:
@@ -133,10 +137,29 @@ class Pod:
     def probe(self, kind: str) -> bool:
         assert self.container
         probe = self.container_spec[kind]
+        if "httpGet" in probe:
+            status = self.get(probe["httpGet"]["port"], probe["httpGet"]["path"])[0]
+            if status != 200:
+                self.probe_error = f"{kind}: status {status}"
+            return status == 200
         result = self.container.exec(probe["exec"]["command"])
         if result.returncode != 0:
             self.probe_error = f"{kind}: {result.stderr.strip()}"
         return result.returncode == 0
+
+    def get(self, port_name: str, path: str) -> tuple[int, str]:
+        """Requests a path from one of the container's ports. Returns the status 0 if there is no response."""
+        assert self.host
+        (port,) = (port["containerPort"] for port in self.container_spec["ports"] if port["name"] == port_name)
+        connection = http.client.HTTPConnection(self.host.address, port, timeout=10)
+        try:
+            connection.request("GET", path)
+            response = connection.getresponse()
+            return response.status, response.read().decode()
+        except (OSError, http.client.HTTPException) as error:
+            return 0, str(error)
+        finally:
+            connection.close()
 
     def mount_volumes(self) -> list[Mount] | None:
         """Creates or refreshes the volumes. Returns None while one of their sources is missing."""
@@ -170,13 +193,16 @@ class Pod:
 
     def _sandbox_spec(self, mounts: list[Mount]) -> Spec:
         container, security = self.container_spec, self.spec["securityContext"]
-        assert not self.spec["enableServiceLinks"] and security["fsGroup"] == security["runAsGroup"]
+        assert not self.spec["enableServiceLinks"] and security.get("fsGroup", 0) == security["runAsGroup"]
         environment = {"PATH": "/usr/bin", "KUBERNETES_SERVICE_HOST": GATEWAY, "KUBERNETES_SERVICE_PORT": str(PORT)}
-        environment |= {variable["name"]: variable["value"] for variable in container.get("env", [])}
+        for variable in container.get("env", []):
+            field = variable.get("valueFrom", {}).get("fieldRef")
+            environment[variable["name"]] = {"spec.nodeName": NODE}[field["fieldPath"]] if field else variable["value"]
+        arguments = [re.sub(r"\$\((\w+)\)", lambda name: environment[name[1]], each) for each in container["args"]]
         memory = container["resources"]["limits"]["memory"]
         return Spec(
             root=self._kubelet.image,
-            command=[*container["command"], *container["args"]],
+            command=[*container["command"], *arguments],
             user=(security["runAsUser"], security["runAsGroup"]),
             environment=environment,
             mounts=mounts,
@@ -187,7 +213,8 @@ class Pod:
     def _supervise(self, container: Container) -> int:
         """Runs the probes until the container exits or the pod is deleted. Returns the exit code."""
         self._report("Running")
-        due = {"startupProbe": 0.0} if "startupProbe" in self.container_spec else {}
+        started = {kind: 0.0 for kind in ("readinessProbe", "livenessProbe") if kind in self.container_spec}
+        due = {"startupProbe": 0.0} if "startupProbe" in self.container_spec else started
         failures = dict.fromkeys(["startupProbe", "readinessProbe", "livenessProbe"], 0)
         while (code := container.exit_code()) is None:
             if self._is_ending(0.1):
@@ -202,7 +229,7 @@ class Pod:
                 elif has_failed:
                     raise AssertionError(f"Kubernetes would restart {self.name}: {self.probe_error}")
                 elif kind == "startupProbe" and failures[kind] == 0:
-                    due = {"readinessProbe": 0.0, "livenessProbe": 0.0}
+                    due = started
         return code
 
     def _terminate(self, container: Container) -> int:
@@ -244,6 +271,12 @@ class Pod:
             (directory / "lost+found").mkdir(0o700, parents=True, exist_ok=True)
             os.chown(directory, 0, self.spec["securityContext"]["fsGroup"])
             directory.chmod(0o2775)
+        elif "hostPath" in volume:
+            directory = self._kubelet.host_root / volume["hostPath"]["path"].lstrip("/")
+            if volume["hostPath"]["type"] == "DirectoryOrCreate":
+                directory.mkdir(0o755, parents=True, exist_ok=True)
+            if not directory.is_dir():
+                return None
         elif "emptyDir" in volume:
             directory.mkdir(exist_ok=True)
             directory.chmod(0o777)
@@ -278,7 +311,7 @@ class Pod:
         version.mkdir(parents=True)
         for name, data in files.items():
             (version / name).write_bytes(data)
-            os.chown(version / name, 0, self.spec["securityContext"]["fsGroup"])
+            os.chown(version / name, 0, self.spec["securityContext"].get("fsGroup", 0))
             (version / name).chmod(mode)
             if not (directory / name).is_symlink():
                 (directory / name).symlink_to(f"..data/{name}")

@@ -3,7 +3,7 @@
     package.py DEB TARBALL
 
 The package is installed on overlays of the system's directories, which end with the test. systemd is not run: the test
-starts the unit's command, and strace reports any system call that the unit's filter would deny.
+starts each unit's command, and strace reports any system call that its filter would deny.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from sandbox import isolate, wait_for
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 UNIT = Path("/lib/systemd/system/millpond.service")
+AGENT_UNIT = UNIT.with_name("millpond-agent.service")
 ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C.UTF-8"}
 
 
@@ -44,8 +45,8 @@ def leave_the_host(scratch: Path) -> None:
         run("mount", "-t", "overlay", "-o", f"lowerdir=/{name},upperdir={upper},workdir={work}", "overlay", f"/{name}")
 
 
-def setting(name: str) -> list[str]:
-    return re.findall(rf"^{name}=(.*)", UNIT.read_text(), re.MULTILINE)
+def setting(name: str, unit: Path = UNIT) -> list[str]:
+    return re.findall(rf"^{name}=(.*)", unit.read_text(), re.MULTILINE)
 
 
 def system_calls(name: str) -> set[str]:
@@ -55,14 +56,22 @@ def system_calls(name: str) -> set[str]:
     return set().union(*map(system_calls, members))
 
 
-def under_filter(trace: Path) -> list[str]:
+def under_filter(trace: Path, unit: Path = UNIT) -> list[str]:
     """Returns a command prefix that writes the system calls outside the unit's filter to `trace`."""
     allowed: set[str] = set()
-    for line in setting("SystemCallFilter"):
+    for line in setting("SystemCallFilter", unit):
         named = set().union(*map(system_calls, line.lstrip("~").split()))
         allowed = allowed - named if line.startswith("~") else allowed | named
     others = "!" + ",".join(f"?{name}" for name in sorted(allowed))
+    (user,) = setting("User", unit)
+    groups = ",".join([user, *" ".join(setting("SupplementaryGroups", unit)).split()])
+    capabilities = [f"+{name.removeprefix('CAP_').lower()}" for name in setting("AmbientCapabilities", unit)]
     return [
+        "setpriv",
+        f"--reuid={user}",
+        f"--regid={user}",
+        f"--groups={groups}",
+        *(f"--{kind}-caps={','.join(['-all', *capabilities])}" for kind in ("inh", "ambient")),
         "strace",
         "-f",
         "-qq",
@@ -70,7 +79,6 @@ def under_filter(trace: Path) -> list[str]:
         f"--trace={others}",
         "--signal=none",
         f"--output={trace}",
-        "--user=millpond",
     ]
 
 
@@ -78,6 +86,35 @@ def check_trace(trace: Path) -> None:
     # strace also reports a thread that was killed, without a name.
     denied = re.findall(r"^\d+ +\w+\(.*", trace.read_text(), re.MULTILINE)
     assert not denied, denied
+
+
+def check_agent(scratch: Path) -> None:
+    """Needs a running node."""
+    assert run("systemd-analyze", "verify", AGENT_UNIT) == ""
+    run("systemd-analyze", "security", "--offline=true", "--threshold=20", AGENT_UNIT)
+    assert not list(Path("/etc/systemd/system").rglob("millpond*")), "installing must not enable a unit"
+    # The agent finds only the test's own logs.
+    for directory in filter(Path.exists, [Path("/var/log"), Path("/var/lib/docker")]):
+        run("mount", "-t", "tmpfs", "tmpfs", directory)
+    log = Path("/var/log/shop.log")
+    log.touch(0o600)
+    log.write_text("readable only by root\n")
+    (user,), (state,) = setting("User", AGENT_UNIT), setting("StateDirectory", AGENT_UNIT)
+    run("install", "-d", "-o", user, "-g", user, "-m", "0700", f"/var/lib/{state}")
+
+    command = [*under_filter(scratch / "agent.trace", AGENT_UNIT), *shlex.split(setting("ExecStart", AGENT_UNIT)[0])]
+    with (scratch / "agent.log").open("w") as output:
+        tracer = subprocess.Popen(command, env=ENVIRONMENT, cwd="/", stderr=output)
+
+    def is_stored() -> bool:
+        assert tracer.poll() is None, (scratch / "agent.log").read_text()
+        return "readable only by root" in run("millpond", "query", '{service_name=~".+"}', "--raw")
+
+    wait_for("the agent has sent the file", is_stored)
+    os.kill(int(Path(f"/proc/{tracer.pid}/task/{tracer.pid}/children").read_text()), signal.SIGTERM)
+    assert tracer.wait(120) == 0, (scratch / "agent.log").read_text()
+    check_trace(scratch / "agent.trace")
+    print("ok: the agent's unit sends a file of root's as its own user, within its system call filter")
 
 
 def check_service(scratch: Path) -> None:
@@ -105,6 +142,7 @@ def check_service(scratch: Path) -> None:
         )
         run("millpond", "send", "--label", "service_name=package", stdin="from the package\n")
         assert "from the package" in run("millpond", "search", "package")
+        check_agent(scratch)
         run("millpond", "backup", "run", "file:///var/lib/millpond/backups")
         os.kill(node, signal.SIGHUP)
         expect("RELOADING=1")
@@ -137,6 +175,7 @@ def main(deb: Path, tarball: Path, scratch: Path) -> None:
     run("tar", "-xf", tarball, "-C", scratch)
     prefix = scratch / tarball.name.removesuffix(".tar.gz")
     check_manual(prefix)
+    assert (prefix / "share/doc/millpond/examples" / AGENT_UNIT.name).exists()
     leave_the_host(scratch)
     # Container images often exclude documentation from installation.
     run("dpkg", "--path-include=/usr/share/*", "--install", deb)

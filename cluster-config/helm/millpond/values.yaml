@@ -126,6 +126,46 @@ jobs:
     limits:
       memory: 256Mi
 
+# A DaemonSet of `millpond agent`, which sends the logs of all pods to this cluster. docs/KUBERNETES.md describes it.
+# It mounts host directories, so the namespace needs the Pod Security level `privileged`.
+agent:
+  enabled: false
+  # A Secret with a token of the role `write` under the key `token`. The pods wait until it exists.
+  tokenSecret: ""
+  # Empty means the token's tenant.
+  tenant: ""
+  # The agent's file, as in docs/AGENT.md. The image cannot read the journal.
+  config:
+    files:
+      - paths: [/var/log/pods/*/*/*.log]
+  # Mounted read-only at the same paths. Add the targets of links, such as /var/lib/docker/containers with Docker.
+  hostPaths: [/var/log/pods]
+  # The host's directory for the spool and the read positions. Empty means /var/lib/millpond-agent/NAMESPACE_NAME.
+  stateDirectory: ""
+  spoolSize: 1GiB
+  # For /metrics and the probes, without TLS or authentication.
+  metricsPort: 3110
+  resources:
+    requests:
+      cpu: 50m
+      memory: 64Mi
+    limits:
+      memory: 256Mi
+  nodeSelector:
+    kubernetes.io/os: linux
+  # Every host has logs, whatever its taints.
+  tolerations:
+    - operator: Exists
+  priorityClassName: ""
+  podAnnotations: {}
+  podLabels: {}
+  # The pods' logs belong to root. The container has no capabilities.
+  podSecurityContext:
+    runAsUser: 0
+    runAsGroup: 0
+    seccompProfile:
+      type: RuntimeDefault
+
 # `labels` are those by which your Prometheus or Grafana selects each kind.
 monitoring:
   serviceMonitor:
