@@ -9,8 +9,8 @@ use millpond_allocator as _;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use commands::{
-    backup, bench, certs, completions, config, crash, delete, demo, doctor, fmt, format_error_chain, health, help,
-    import, is_closed_pipe, key, labels, man, node, queries, query, rebalance, replication, restore, rules, search,
+    agent, backup, bench, certs, completions, config, crash, delete, demo, doctor, fmt, format_error_chain, health, help,
+    import, is_closed_pipe, key, labels, man, node, pipeline, queries, query, rebalance, replication, restore, rules, search,
     send, series, serve, shard, status, tail, tenant, tier, token, tree, upgrade, words,
 };
 
@@ -37,6 +37,7 @@ enum Command {
     Serve(serve::Args),
     Demo(demo::Args),
     Send(send::Args),
+    Agent(agent::Args),
     Import(import::Args),
     Search(search::Args),
     Query(query::Args),
@@ -45,6 +46,7 @@ enum Command {
     Series(series::Args),
     Fmt(fmt::Args),
     Rules(rules::Args),
+    Pipeline(pipeline::Args),
     Delete(delete::Args),
     Status(status::Args),
     Doctor(doctor::Args),
@@ -100,6 +102,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Serve(args) => serve::run(args).await,
         Command::Demo(args) => demo::run(args).await,
         Command::Send(args) => send::run(args).await,
+        Command::Agent(args) => agent::run(args).await,
         Command::Import(args) => import::run(args).await,
         Command::Search(args) => search::run(args).await,
         Command::Query(args) => query::run(args).await,
@@ -108,6 +111,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Series(args) => series::run(args).await,
         Command::Fmt(args) => fmt::run(args),
         Command::Rules(args) => rules::run(args).await,
+        Command::Pipeline(args) => pipeline::run(args).await,
         Command::Delete(args) => delete::run(args).await,
         Command::Status(args) => status::run(args).await,
         Command::Doctor(args) => doctor::run(args).await,

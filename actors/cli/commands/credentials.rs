@@ -91,15 +91,15 @@ impl CredentialsArgs {
         Self { token_file: Some(path.to_owned()), ..self }
     }
 
+    /// Returns the file of the token. `MILLPOND_TOKEN` takes precedence over `MILLPOND_TOKEN_FILE`.
+    pub(super) fn token_path(&self) -> Option<PathBuf> {
+        let from_env = || file(None, "MILLPOND_TOKEN_FILE").filter(|_| env_value("MILLPOND_TOKEN").is_none());
+        self.token_file.clone().or_else(from_env)
+    }
+
     fn token(&self) -> Result<Option<String>> {
         let read = |path: PathBuf| fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()));
-        match &self.token_file {
-            Some(path) => read(path.clone()).map(Some),
-            None => match env_value("MILLPOND_TOKEN") {
-                Some(token) => Ok(Some(token)),
-                None => env_value("MILLPOND_TOKEN_FILE").map(PathBuf::from).map(read).transpose(),
-            },
-        }
+        self.token_path().map_or_else(|| Ok(env_value("MILLPOND_TOKEN")), |path| read(path).map(Some))
     }
 
     fn tls(&self) -> Result<rustls::ClientConfig> {

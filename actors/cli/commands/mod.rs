@@ -12,6 +12,7 @@ macro_rules! say {
 }
 
 pub(crate) mod admin;
+pub(crate) mod agent;
 pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod certs;
@@ -22,10 +23,12 @@ mod credentials;
 pub(crate) mod delete;
 pub(crate) mod demo;
 pub(crate) mod doctor;
+mod escape;
 mod explain;
 pub(crate) mod fmt;
 pub(crate) mod health;
 pub(crate) mod help;
+mod idempotent;
 pub(crate) mod import;
 pub(crate) mod key;
 pub(crate) mod labels;
@@ -34,6 +37,7 @@ pub(crate) mod man;
 pub(crate) mod node;
 mod node_check;
 mod pager;
+pub(crate) mod pipeline;
 pub(crate) mod queries;
 pub(crate) mod query;
 mod range;
@@ -141,6 +145,15 @@ impl NodesArgs {
     /// Returns a client that uses `deadline` as the timeout for each request.
     pub(crate) fn client(&self, deadline: Duration) -> anyhow::Result<Client> {
         Ok(Client::with_credentials(deadline, self.credentials()?))
+    }
+
+    /// Returns a builder for a client that balances over the nodes, and rereads the token file if there is one.
+    pub(crate) fn client_builder(&self) -> anyhow::Result<millpond_client::ClientBuilder> {
+        let builder = millpond_client::Client::builder(self.urls()).credentials(self.credentials()?);
+        Ok(match self.credentials.token_path() {
+            Some(path) => builder.token_file(path),
+            None => builder,
+        })
     }
 
     pub(crate) fn urls(&self) -> Vec<String> {

@@ -2,21 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use millpond::normalize::RecordNormalizer;
 use millpond::reader::{LogReader, RecordAtLine};
-use millpond::time::ParsedTime;
+use millpond_agent::input::{self, InputLogLine, ParseOptions};
 use millpond_client::http::{self, PushStreamEncoder};
-use millpond_client::input::InputLogLine;
 use tokio::sync::mpsc;
 
-use super::checkpoint::CheckpointFile;
 use super::dates::DateOrderDetector;
 use super::key::{IdempotencyKeys, SendInputFiles};
-use super::reading::InputParseArgs;
 use crate::commands::{now, selector};
 
 /// Maximum time that a line from a pipe waits for its batch to fill. Also the idle time after which a pending multi-line record counts as
@@ -25,13 +21,6 @@ pub(super) const LINGER: Duration = Duration::from_millis(500);
 /// The maximum number of skipped or truncated records per file to report individually.
 const PROBLEMS_LISTED_MAX: usize = 5;
 
-const INVALID_TIME: &str = "an invalid timestamp or a two-digit year: such records get the current time. If the timestamp has no zone and appears to be in the \
- future, set the zone with --timezone";
-const AMBIGUOUS_DATE: &str = "a date with an ambiguous day and month order that the other dates do not resolve: such records get the current time. Set the order \
- with --date-order dmy or --date-order mdy";
-const OTHER_ORDER: &str =
-    "a date that is valid only in the opposite order to --date-order: it is parsed in that order, so check the flag";
-
 /// An encoded batch of records, ready to send.
 pub(super) struct EncodedSendBatch {
     pub(super) body: Bytes,
@@ -39,14 +28,6 @@ pub(super) struct EncodedSendBatch {
     pub(super) records: usize,
     pub(super) line_bytes: usize,
     pub(super) read_bytes: u64,
-    /// The file position to save for `--follow` once the batch is stored.
-    pub(super) checkpoint: Option<PendingCheckpoint>,
-}
-
-/// The read positions of a followed file, to be saved once their batch is stored.
-pub(super) struct PendingCheckpoint {
-    pub(super) file: Arc<CheckpointFile>,
-    pub(super) state: Vec<u8>,
 }
 
 /// A message from a thread that reads input to the task that uploads batches.
@@ -58,6 +39,18 @@ pub(super) enum UploaderMessage {
     InputLost(String),
 }
 
+/// Returns the labels that the records of a file get unless they have their own.
+pub(crate) fn default_labels(file: &Path) -> Vec<(String, String)> {
+    let name = file.file_name().and_then(|name| name.to_str()).unwrap_or("");
+    let stem = name.split('.').find(|part| !part.is_empty() && *part != "-").unwrap_or("stdin");
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
+    let mut defaults = vec![("service_name".to_owned(), stem.to_owned())];
+    if !host.is_empty() {
+        defaults.push(("host".to_owned(), host));
+    }
+    defaults
+}
+
 /// Collects the records of one input file into push request bodies.
 pub(super) struct SendBatchBuilder {
     name: String,
@@ -65,7 +58,7 @@ pub(super) struct SendBatchBuilder {
     defaults: Vec<(String, String)>,
     normalizer: RecordNormalizer,
     pub(super) dates: DateOrderDetector,
-    pub(super) keys: IdempotencyKeys,
+    keys: IdempotencyKeys,
     streams: BTreeMap<String, PushStreamEncoder>,
     encoded: usize,
     last: i64,
@@ -83,25 +76,18 @@ impl SendBatchBuilder {
 
     pub(super) fn new(
         file: &Path,
-        reading: &InputParseArgs,
+        reading: &ParseOptions,
         labels: &[(String, String)],
         inputs: SendInputFiles,
         events: mpsc::Sender<UploaderMessage>,
     ) -> Self {
-        let name = file.file_name().and_then(|name| name.to_str()).unwrap_or("");
-        let stem = name.split('.').find(|part| !part.is_empty() && *part != "-").unwrap_or("stdin");
-        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
-        let mut defaults = vec![("service_name".to_owned(), stem.to_owned())];
-        if !host.is_empty() {
-            defaults.push(("host".to_owned(), host));
-        }
         Self {
-            normalizer: reading.normalizer(file),
-            dates: reading.dates(file),
+            normalizer: reading.normalizer(file, now()),
+            dates: DateOrderDetector::of(file, reading),
             keys: IdempotencyKeys::new(file, inputs),
             name: file.display().to_string(),
             labels: labels.to_vec(),
-            defaults,
+            defaults: default_labels(file),
             streams: BTreeMap::new(),
             encoded: 0,
             last: 0,
@@ -122,19 +108,9 @@ impl SendBatchBuilder {
     /// Adds records from `reader` until it is empty or the batch is full. Returns false if the upload task has stopped.
     #[must_use]
     pub(super) fn fill(&mut self, reader: &mut LogReader) -> bool {
-        self.take_while(reader, |batcher| !batcher.is_full())
-    }
-
-    /// Adds all available records from `reader` to the batch. Returns false if the upload task has stopped.
-    #[must_use]
-    pub(super) fn take_all(&mut self, reader: &mut LogReader) -> bool {
-        self.take_while(reader, |_| true)
-    }
-
-    fn take_while(&mut self, reader: &mut LogReader, has_capacity: impl Fn(&Self) -> bool) -> bool {
         self.normalizer.time_context.now = now();
         reader.set_now(self.normalizer.time_context.now);
-        while has_capacity(self)
+        while !self.is_full()
             && let Some(read) = self.dates.next(reader)
         {
             let is_running = match read {
@@ -150,15 +126,7 @@ impl SendBatchBuilder {
 
     fn take(&mut self, RecordAtLine { line: number, mut record }: RecordAtLine) -> bool {
         self.normalizer.date_order = self.dates.order();
-        let is_undecided = record.time.is_ambiguous() && self.normalizer.date_order.is_none();
-        let is_contrary = matches!(record.time, ParsedTime::Ordered(_, order) if self.normalizer.date_order.is_some_and(|given| given != order));
-        self.normalizer.normalize(&mut record);
-        let problems = [
-            (is_undecided, AMBIGUOUS_DATE),
-            (is_contrary, OTHER_ORDER),
-            (record.time == ParsedTime::Invalid, INVALID_TIME),
-        ];
-        if let Some((_, warning)) = problems.into_iter().find(|(has, _)| *has)
+        if let Some(warning) = input::normalize(&self.normalizer, &mut record)
             && !self.warned.contains(&warning)
         {
             self.warned.push(warning);
@@ -210,7 +178,7 @@ impl SendBatchBuilder {
     /// Queues the pending lines as a batch. `consumed` is the number of input bytes read so far. Returns false if the upload task has
     /// stopped.
     #[must_use]
-    pub(super) fn flush(&mut self, consumed: u64, checkpoint: Option<PendingCheckpoint>) -> bool {
+    pub(super) fn flush(&mut self, consumed: u64) -> bool {
         let streams = std::mem::take(&mut self.streams);
         self.encoded = 0;
         let read_bytes = consumed - self.read_bytes;
@@ -225,7 +193,6 @@ impl SendBatchBuilder {
             records: streams.values().map(PushStreamEncoder::records).sum(),
             line_bytes: streams.values().map(PushStreamEncoder::line_bytes).sum(),
             read_bytes,
-            checkpoint,
         };
         self.notify(UploaderMessage::Batch(batch))
     }
@@ -251,7 +218,7 @@ mod tests {
         let labels = [("env".to_owned(), "test".to_owned())];
         let mut batcher = SendBatchBuilder::new(
             Path::new("/var/log/nginx.access.log.gz"),
-            &InputParseArgs::default(),
+            &ParseOptions::default(),
             &labels,
             SendInputFiles::default(),
             mpsc::channel(1).0,

@@ -1,87 +1,56 @@
-//! Checkpoints for `send --follow`: the read position in each followed file, saved so that a restart can resume.
+//! Where `send --follow` keeps its state: a directory with a spool for each followed file.
 //!
-//! A file is identified by its device and inode and by the bytes before the position, because files can be rotated or rewritten.
+//! Several commands can therefore share a state directory, and each can be restarted with more or fewer files.
 
-use std::fs::{self, File, Metadata};
-use std::io;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use serde::{Deserialize, Serialize};
+use millpond_agent::shipper::LegacyCheckpoint;
+use millpond_agent::sources::is_rotated_name;
 
-/// The number of bytes before the read position that are saved, to recognize the file after a restart.
-const MARK_BYTES: u64 = 64;
-
-/// A read position in a specific file.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct FilePosition {
-    device: u64,
-    inode: u64,
-    pub(super) offset: u64,
-    mark: String,
+fn absolute(file: &Path) -> PathBuf {
+    std::path::absolute(file).unwrap_or_else(|_| file.to_owned())
 }
 
-impl FilePosition {
-    /// Captures the position `offset` in an open file.
-    pub(super) fn of(file: &File, offset: u64) -> io::Result<Self> {
-        let metadata = file.metadata()?;
-        Ok(Self { device: metadata.dev(), inode: metadata.ino(), offset, mark: mark(file, offset)? })
-    }
-
-    /// Returns true if `metadata` has the device and inode of this position's file. Does not need to open the file.
-    pub(super) fn may_be_in(&self, metadata: &Metadata) -> bool {
-        metadata.is_file() && (metadata.dev(), metadata.ino()) == (self.device, self.inode)
-    }
-
-    /// Returns true if this position belongs to `file`: the inode matches and the bytes before the position are unchanged.
-    pub(super) fn is_in(&self, file: &File) -> io::Result<bool> {
-        let metadata = file.metadata()?;
-        Ok(self.may_be_in(&metadata) && metadata.len() >= self.offset && mark(file, self.offset)? == self.mark)
-    }
+/// Returns the file's name with a hash of its path and `destination`.
+fn state_name(file: &Path, destination: &str) -> String {
+    let path = absolute(file);
+    let hash = xxhash_rust::xxh3::xxh3_64(format!("{}\0{destination}", path.display()).as_bytes());
+    format!("{}-{hash:016x}", path.file_name().and_then(|name| name.to_str()).unwrap_or("file"))
 }
 
-fn mark(file: &File, offset: u64) -> io::Result<String> {
-    let from = offset.saturating_sub(MARK_BYTES);
-    let mut bytes = vec![0; usize::try_from(offset - from).unwrap_or(0)];
-    match file.read_exact_at(&mut bytes, from) {
-        Ok(()) => Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect()),
-        // The file was truncated.
-        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(String::new()),
-        Err(error) => Err(error),
-    }
+/// Returns the state directory of a followed file. It does not depend on the nodes, so that they can be changed.
+pub(super) fn directory(dir: &Path, file: &Path, labels: &[(String, String)], tenant: Option<&str>) -> PathBuf {
+    let mut labels: Vec<String> = labels.iter().map(|(name, value)| format!("{name}={value}\0")).collect();
+    labels.sort();
+    dir.join(state_name(file, &format!("{}{}", labels.concat(), tenant.unwrap_or_default())))
 }
 
-/// The checkpoint file of one followed path.
-#[derive(Clone, Debug)]
-pub(super) struct CheckpointFile(PathBuf);
+/// Returns the checkpoint that releases up to 0.2.0 wrote for a followed file.
+pub(super) fn legacy(dir: &Path, file: &Path, labels: &[(String, String)], nodes: &[String]) -> LegacyCheckpoint {
+    let name = state_name(file, &format!("{labels:?} {nodes:?}"));
+    LegacyCheckpoint { followed: file.to_owned(), file: dir.join(name + ".json") }
+}
 
-impl CheckpointFile {
-    /// Returns the checkpoint file for a followed path. `destination` identifies the labels and nodes, so each combination has its own checkpoint.
-    pub(super) fn new(dir: &Path, file: &Path, destination: &str) -> Self {
-        let name = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
-        let hash = xxhash_rust::xxh3::xxh3_64(format!("{}\0{destination}", name.display()).as_bytes());
-        let stem = name.file_name().and_then(|name| name.to_str()).unwrap_or("file");
-        Self(dir.join(format!("{stem}-{hash:016x}.json")))
-    }
+/// Returns whether `file` is named like a rotated `log`, such as `app.log.1` or `app.log-20260101.gz`.
+fn is_rotation(file: &Path, log: &Path) -> bool {
+    let name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    file.parent() == log.parent() && is_rotated_name(&name(file), &name(log))
+}
 
-    /// Returns the saved positions, or none if the checkpoint is missing or unreadable.
-    pub(super) fn load(&self) -> Vec<FilePosition> {
-        fs::read(&self.0).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
-    }
-
-    /// Atomically saves the read positions, as serialized by [`encode`].
-    pub(super) fn save(&self, state: &[u8]) -> io::Result<()> {
-        let new = self.0.with_extension("new");
-        if let Some(dir) = self.0.parent() {
-            fs::create_dir_all(dir)?;
+/// Groups each file with its rotated predecessors, which come after it. They share their positions, because rotation moves content from
+/// one name to the next.
+pub(super) fn group_by_log(files: &[PathBuf]) -> Vec<Vec<PathBuf>> {
+    let mut files: Vec<PathBuf> = files.iter().map(|file| absolute(file)).collect();
+    files.sort_by_cached_key(|file| (file.as_os_str().len(), file.clone()));
+    files.dedup();
+    let mut groups: Vec<Vec<PathBuf>> = Vec::new();
+    for file in files {
+        match groups.iter_mut().find(|group| is_rotation(&file, &group[0])) {
+            Some(group) => group.push(file),
+            None => groups.push(vec![file]),
         }
-        fs::write(&new, state)?;
-        fs::rename(new, &self.0)
     }
-}
-
-pub(super) fn encode(positions: &[FilePosition]) -> Vec<u8> {
-    serde_json::to_vec(positions).expect("plain data always encodes")
+    groups
 }
 
 #[cfg(test)]
@@ -89,22 +58,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_recognized_by_the_bytes_before_the_position() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("app.log");
-        fs::write(&path, "one\ntwo\n").unwrap();
-        let position = FilePosition::of(&File::open(&path).unwrap(), 4).unwrap();
-        let checkpoint = CheckpointFile::new(&dir.path().join("state"), &path, "{}");
-        assert!(checkpoint.load().is_empty());
-        checkpoint.save(&encode(std::slice::from_ref(&position))).unwrap();
-        assert_eq!(checkpoint.load(), std::slice::from_ref(&position));
-        let is_in = || position.is_in(&File::open(&path).unwrap()).unwrap();
-        assert!(is_in());
-        fs::write(&path, "ONE\ntwo\nthree\n").unwrap();
-        assert!(!is_in(), "the file was rewritten");
-        fs::write(&path, "one\n").unwrap();
-        assert!(is_in());
-        fs::write(&path, "on").unwrap();
-        assert!(!is_in(), "the file was truncated");
+    fn rotated_files_are_grouped_with_their_log() {
+        let names = ["/a.log.2.gz", "/a.log", "/a.1.log", "/a.log.err", "/x/a.log.1", "/b.1", "/b.2", "/a.log"];
+        let groups = group_by_log(&names.map(PathBuf::from));
+        let expected: [&[&str]; 5] =
+            [&["/b.1"], &["/b.2"], &["/a.log", "/a.1.log", "/a.log.2.gz"], &["/a.log.err"], &["/x/a.log.1"]];
+        assert_eq!(groups, expected.map(|group| group.iter().map(PathBuf::from).collect::<Vec<_>>()));
+    }
+
+    #[test]
+    fn the_checkpoint_of_an_earlier_release_is_found_by_its_name() {
+        let (labels, nodes) = ([("env".to_owned(), "prod".to_owned())], ["http://127.0.0.1:3100".to_owned()]);
+        let hashed = concat!("/var/log/app.log\0", r#"[("env", "prod")] ["http://127.0.0.1:3100"]"#);
+        let name = format!("/state/app.log-{:016x}.json", xxhash_rust::xxh3::xxh3_64(hashed.as_bytes()));
+        assert_eq!(legacy(Path::new("/state"), Path::new("/var/log/app.log"), &labels, &nodes).file, Path::new(&name));
     }
 }

@@ -40,12 +40,6 @@ impl IdempotencyKeys {
         Self { path: path.canonicalize().unwrap_or_else(|_| path.to_owned()), inputs: Some(inputs), position: 0 }
     }
 
-    /// Derives later idempotency keys from the file `position` instead of the input so far, so that a restart can reproduce them without
-    /// rereading the file.
-    pub(super) fn continue_at(&mut self, position: &[u8]) {
-        (self.inputs, self.position) = (None, xxh3_128(position));
-    }
-
     /// Returns the idempotency key for the next batch.
     pub(super) fn next(&mut self, body: &[u8]) -> String {
         if let Some(inputs) = self.inputs.take() {

@@ -8,7 +8,6 @@ mod checkpoint;
 mod dates;
 mod follow;
 mod key;
-mod reading;
 
 use std::fs::File;
 use std::hash::{BuildHasher as _, RandomState};
@@ -26,18 +25,16 @@ use hyper::StatusCode;
 use indicatif::{ProgressBar, ProgressStyle};
 use millpond::reader::LogReader;
 use millpond_actors::timestamp;
+use millpond_agent::input::{self, ParseOptions};
 use millpond_client::http::{PushAck, PushError, RetryingPushClient};
-use millpond_client::input;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
+pub(super) use self::batch::default_labels;
 use self::batch::{EncodedSendBatch, LINGER, SendBatchBuilder, UploaderMessage};
-use self::checkpoint::CheckpointFile;
-use self::follow::FileFollower;
 use self::key::SendInputFiles;
-use self::reading::{InputParseArgs, regular_file};
-use super::{TenantScopedNodesArgs, human_bytes, label_argument, pluralize, state_dir};
+use super::{TenantScopedNodesArgs, human_bytes, label_argument, now, pluralize};
 
 /// Number of batches to read ahead of the one in flight.
 const BATCHES_AHEAD_MAX: usize = 2;
@@ -47,8 +44,6 @@ const CHUNKS_AHEAD_MAX: usize = 4;
 const SLOW_BATCH_NOTICE: Duration = Duration::from_secs(3);
 /// Timeout for one HTTP request. Longer than a node's own timeout, so that the node's 504 arrives first.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
-/// With `--follow`, the delay before retrying a batch that exceeded the tenant's stream limit.
-const STREAM_LIMIT_WAIT: Duration = Duration::from_secs(2);
 
 /// Send log lines from files or standard input
 #[derive(ClapArgs, Debug)]
@@ -73,8 +68,9 @@ If every record has a timestamp, sending the same input again within a day store
 Deduplication works on batches of about 1 MiB. A batch is stored again if it has changed, like the last batch of a file that
 has grown, or if any of its records has no timestamp.
 
---follow saves its position in each file to a checkpoint file and resumes there after a restart. Delete the checkpoint to send
-everything again. If a stream exceeds the tenant's stream limit, --follow waits until the stream is accepted.
+--follow writes each batch and its position to a spool in the state directory, and resumes there after a restart. Delete the
+file's directory there to send everything again. `millpond agent` does the same for globs, containers and the journal.
+If a stream exceeds the tenant's stream limit, --follow waits until the stream is accepted.
 
 Exit codes: 0 all records are stored on a majority of replicas, 1 some were rejected, truncated or not acknowledged, 2 usage
 error."#)]
@@ -88,8 +84,8 @@ pub(crate) struct Args {
     #[arg(long = "label", short, value_name = "NAME=VALUE", value_parser = label_argument)]
     labels: Vec<(String, String)>,
     #[command(flatten)]
-    reading: InputParseArgs,
-    /// Directory for the checkpoints of --follow [default: systemd's state directory, or ~/.local/state/millpond]
+    reading: ParseOptions,
+    /// Directory for the positions and spools of --follow [default: systemd's state directory, or ~/.local/state/millpond]
     #[arg(long, value_name = "DIR", requires = "follow")]
     state: Option<PathBuf>,
     /// Store the input even if identical input was stored before, for programs that log identical lines within a second
@@ -127,11 +123,13 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         File::open(file).with_context(|| format!("cannot read {}", file.display()))?;
     }
     let bar = progress(&args, &files);
+    if args.follow {
+        return follow::run(&args, bar).await;
+    }
     let mut events = read(&args, files);
     let began = Instant::now();
-    let timeout = if args.follow { Duration::MAX } else { args.timeout };
     let nodes = args.nodes.nodes_with_tenant();
-    let mut pusher = RetryingPushClient::new(nodes.client(ATTEMPT_TIMEOUT)?, nodes.urls(), 0, timeout);
+    let mut pusher = RetryingPushClient::new(nodes.client(ATTEMPT_TIMEOUT)?, nodes.urls(), 0, args.timeout);
     pusher.is_lenient = true;
     let mut summary = SendTotals::default();
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
@@ -168,26 +166,15 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     };
     bar.finish_and_clear();
     report(&summary, began.elapsed());
-    let failed = summary.refused + summary.unsent > 0 || (interrupted && !args.follow);
+    let failed = summary.refused + summary.unsent > 0 || interrupted;
     Ok(ExitCode::from(u8::from(failed)))
 }
 
-/// Reads the files in the background: in sequence on one thread, or with `--follow` on one thread each.
+/// Reads the files in sequence on a background thread.
 fn read(args: &Args, files: Vec<PathBuf>) -> mpsc::Receiver<UploaderMessage> {
     let (sender, events) = mpsc::channel(BATCHES_AHEAD_MAX);
-    let (reading, labels, inputs) = (args.reading.clone(), args.labels.clone(), SendInputFiles::default());
-    if !args.follow {
-        thread::spawn(move || read_files(&files, &reading, &labels, &sender));
-        return events;
-    }
-    let dir = args.state.clone().unwrap_or_else(|| state_dir().join("followed"));
-    let destination = format!("{:?} {:?}", args.labels, args.nodes.nodes_with_tenant().urls());
-    for file in files {
-        let position = CheckpointFile::new(&dir, &file, &destination);
-        let batcher = SendBatchBuilder::new(&file, &reading, &labels, inputs.clone(), sender.clone());
-        let follower = FileFollower::new(&file, reading.clone(), position, batcher);
-        thread::spawn(move || follower.run());
-    }
+    let (reading, labels) = (args.reading.clone(), args.labels.clone());
+    thread::spawn(move || read_files(&files, &reading, &labels, &sender));
     events
 }
 
@@ -202,21 +189,11 @@ async fn push(
     match tokio::time::timeout(SLOW_BATCH_NOTICE, &mut pushing).await {
         Ok(pushed) => pushed,
         Err(_) => {
-            let until = match timeout {
-                Duration::MAX => "until it is stored".to_owned(),
-                timeout => format!("for {} s (--patience)", timeout.as_secs()),
-            };
-            let waited = SLOW_BATCH_NOTICE.as_secs();
-            bar.suspend(|| eprintln!("batch not stored after {waited} s; retrying {until}"));
+            let (waited, patience) = (SLOW_BATCH_NOTICE.as_secs(), timeout.as_secs());
+            bar.suspend(|| eprintln!("batch not stored after {waited} s; retrying for {patience} s (--patience)"));
             pushing.await
         }
     }
-}
-
-/// Returns the response text if the node rejected records because of the stream limit.
-fn excess_streams(pushed: &Result<PushAck, PushError>) -> Option<&str> {
-    let Err(PushError::Refused { text, .. }) = pushed else { return None };
-    text.contains("new streams refused").then_some(text)
 }
 
 async fn send(
@@ -225,17 +202,7 @@ async fn send(
     summary: &mut SendTotals,
     bar: &ProgressBar,
 ) -> Result<()> {
-    let mut pushed = push(pusher, &batch, bar).await;
-    // With `--follow`, retry a batch that hit the tenant's stream limit, so that the checkpoint does not move past unstored records. A
-    // retry stores only the streams that were rejected.
-    if let Some(text) = excess_streams(&pushed).filter(|_| batch.checkpoint.is_some()) {
-        bar.suspend(|| eprintln!("{text}\nwaiting until the tenant's stream limit allows these streams"));
-        while excess_streams(&pushed).is_some() {
-            sleep(STREAM_LIMIT_WAIT).await;
-            pushed = push(pusher, &batch, bar).await;
-        }
-    }
-    match pushed {
+    match push(pusher, &batch, bar).await {
         Ok(acknowledged) => {
             summary.records += batch.records;
             summary.line_bytes += batch.line_bytes;
@@ -249,13 +216,6 @@ async fn send(
             summary.refused += batch.records.saturating_sub(stored).max(1);
         }
         Err(error) => return Err(error).context(format!("after {} records", summary.records)),
-    }
-    if let Some(reached) = batch.checkpoint
-        && let Err(error) = reached.file.save(&reached.state)
-    {
-        bar.suspend(|| {
-            eprintln!("cannot save the checkpoint: {error}; after a restart, these lines will be sent again")
-        });
     }
     bar.inc(batch.read_bytes);
     bar.set_message(format!("{} records", summary.records));
@@ -289,10 +249,16 @@ fn progress(args: &Args, files: &[PathBuf]) -> ProgressBar {
     bar
 }
 
+/// Returns a path for reopening the input, if it is a regular file.
+fn regular_file(input: &Path) -> Option<&Path> {
+    let path = if input.as_os_str() == "-" { Path::new("/dev/stdin") } else { input };
+    path.metadata().is_ok_and(|metadata| metadata.is_file()).then_some(path)
+}
+
 /// Reads the files in sequence and queues their batches.
 fn read_files(
     files: &[PathBuf],
-    reading: &InputParseArgs,
+    reading: &ParseOptions,
     labels: &[(String, String)],
     events: &mpsc::Sender<UploaderMessage>,
 ) {
@@ -311,7 +277,7 @@ fn read_files(
 /// Reads one file into batches. Returns false if the task that uploads batches has stopped.
 ///
 /// Reads on a separate thread, because a pipe can deliver one line and then block for a long time.
-fn read_file(file: &Path, reading: &InputParseArgs, batcher: &mut SendBatchBuilder) -> io::Result<bool> {
+fn read_file(file: &Path, reading: &ParseOptions, batcher: &mut SendBatchBuilder) -> io::Result<bool> {
     let (sender, pieces) = sync_channel(CHUNKS_AHEAD_MAX);
     let path = file.to_owned();
     thread::spawn(move || {
@@ -328,7 +294,7 @@ fn read_file(file: &Path, reading: &InputParseArgs, batcher: &mut SendBatchBuild
             }
         }
     });
-    let (mut reader, mut consumed) = (reading.reader(file), 0);
+    let (mut reader, mut consumed) = (reading.reader(file, now()), 0);
     // A file must be split into the same batches on every run, or deduplication would fail. So only input from a pipe flushes a batch on a
     // timeout.
     let is_pipe = regular_file(file).is_none();
@@ -362,7 +328,7 @@ fn read_file(file: &Path, reading: &InputParseArgs, batcher: &mut SendBatchBuild
             batcher.dates.stop_waiting();
         }
         let is_due = is_last || is_pipe && batcher.linger_remaining().is_some_and(|timeout| timeout.is_zero());
-        if is_due && !(drain(&mut reader, batcher, consumed) && batcher.flush(consumed, None)) {
+        if is_due && !(drain(&mut reader, batcher, consumed) && batcher.flush(consumed)) {
             return Ok(false);
         }
         if is_end {
@@ -377,7 +343,7 @@ fn drain(reader: &mut LogReader, batcher: &mut SendBatchBuilder, consumed: u64) 
         if !batcher.is_full() {
             return true;
         }
-        if !batcher.flush(consumed, None) {
+        if !batcher.flush(consumed) {
             break;
         }
     }
@@ -395,7 +361,7 @@ mod tests {
         let text: String = (0..40_000).map(|at| format!("line {at} {}\n", "x".repeat(60))).collect();
         std::fs::write(&file, &text).unwrap();
         let (sender, mut events) = mpsc::channel(16);
-        read_files(&[file], &InputParseArgs::default(), &[], &sender);
+        read_files(&[file], &ParseOptions::default(), &[], &sender);
         drop(sender);
         let (mut records, mut bytes, mut read) = (0, 0, 0);
         while let Some(events) = events.blocking_recv() {

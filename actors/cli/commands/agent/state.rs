@@ -1,0 +1,42 @@
+//! The state directory: a lock, and the spool.
+
+use std::fs::{self, DirBuilder, Permissions};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result, bail};
+use millpond_actors::env::RandomSource as _;
+use millpond_actors::host::disk::{DataDirDisk, DataDirError};
+use millpond_actors::host::system::SystemRandom;
+use millpond_agent::spool::{self, Spool, SpoolOptions, SpoolRecovery};
+
+/// The spool holds lines before any redaction, from files that other users may not be allowed to read.
+const PRIVATE: u32 = 0o700;
+
+/// Locks a state directory and opens its spool. The lock lasts as long as the spool.
+pub(crate) fn open_spool(dir: &Path, bytes_max: u64) -> Result<(Spool, SpoolRecovery)> {
+    let unusable = || format!("cannot use the state directory {}; choose another with --state", dir.display());
+    let spool_dir = dir.join(spool::DIR);
+    DirBuilder::new().recursive(true).mode(PRIVATE).create(&spool_dir).with_context(unusable)?;
+    fs::set_permissions(&spool_dir, Permissions::from_mode(PRIVATE)).with_context(unusable)?;
+    let disk = match DataDirDisk::open(dir) {
+        Ok(disk) => disk,
+        Err(DataDirError::InUse { holder, .. }) => bail!(
+            "the state directory {} is in use by process {holder}: stop it, or choose another directory with --state",
+            dir.display()
+        ),
+        Err(DataDirError::Unusable { source, .. }) => return Err(source).with_context(unusable),
+    };
+    let run = u128::from(SystemRandom.next_u64()) << 64 | u128::from(SystemRandom.next_u64());
+    Spool::open(Arc::new(disk), SpoolOptions::with_limit(bytes_max), run)
+        .with_context(|| format!("cannot open the spool in {}", dir.display()))
+}
+
+/// Returns globs for the files in a state directory, which may lie in a followed one.
+pub(super) fn own_files(dir: &Path) -> Vec<String> {
+    let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
+    // `?` also matches the special character that it replaces.
+    let dir = dir.to_string_lossy().trim_end_matches('/').replace(['*', '[', ']', '{', '}', '\\'], "?");
+    vec![format!("{dir}/lock"), format!("{dir}/{}/*", spool::DIR)]
+}
