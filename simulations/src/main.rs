@@ -19,7 +19,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use millpond_allocator as _;
 
-use commands::{fuzz, logql, meta, mutants, replay, run, shrink, sweep, wal};
+use commands::{fuzz, logql, meta, mutants, replay, run, shrink, spool, sweep, wal};
 
 /// Deterministic simulation tests for Millpond: run whole clusters under faults, reproducible by seed
 #[derive(Parser, Debug)]
@@ -50,6 +50,7 @@ enum Command {
     Meta(meta::Args),
     Mutants(mutants::Args),
     Wal(wal::Args),
+    Spool(spool::Args),
     Logql(logql::Args),
     Fuzz(fuzz::Args),
 }
@@ -67,6 +68,7 @@ fn main() -> ExitCode {
         Command::Meta(args) => meta::run(&args),
         Command::Mutants(args) => mutants::run(&args),
         Command::Wal(args) => wal::run(&args),
+        Command::Spool(args) => spool::run(&args),
         Command::Logql(args) => logql::run(&args),
         Command::Fuzz(args) => fuzz::run(&args),
     };

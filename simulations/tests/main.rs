@@ -9,4 +9,5 @@ mod lines;
 mod logql;
 mod regressions;
 mod search;
+mod spool;
 mod wal;

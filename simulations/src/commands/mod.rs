@@ -7,6 +7,7 @@ pub(crate) mod mutants;
 pub(crate) mod replay;
 pub(crate) mod run;
 pub(crate) mod shrink;
+pub(crate) mod spool;
 pub(crate) mod sweep;
 pub(crate) mod wal;
 

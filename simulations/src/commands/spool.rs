@@ -1,0 +1,52 @@
+//! `spool`: tests the agent's spool between model files and a model cluster.
+
+use std::ops::Range;
+use std::process::ExitCode;
+
+use anyhow::{Context as _, Result};
+use clap::Args as ClapArgs;
+use millpond_simulations::spool;
+
+/// Test that the agent's spool stores each line once, under power losses, a full disk and lost responses
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Examples:
+  millpond-simulations spool --seeds 0..300
+  millpond-simulations spool --seeds 7 --steps 10000
+
+Exit codes: 0 each line was stored once, 1 a check failed, 2 usage error."#)]
+pub(crate) struct Args {
+    /// Seeds to run: `A..B` (B is excluded) or a single number
+    #[arg(long, value_name = "A..B", value_parser = super::seeds, default_value = "0..300")]
+    seeds: Range<u64>,
+    /// Steps per seed
+    #[arg(long, default_value_t = spool::STEPS)]
+    steps: u32,
+}
+
+/// Returns the violation of a seed that fails with the injected bug and passes without it.
+#[cfg(debug_assertions)]
+pub(super) fn detect(mutant: &str, seed: u64) -> Result<Option<String>> {
+    millpond::mutant::plant(mutant)?;
+    let with_mutant = spool::run(seed, spool::STEPS);
+    millpond::mutant::unplant();
+    Ok(with_mutant.err().filter(|_| spool::run(seed, spool::STEPS).is_ok()).map(|error| format!("spool: {error:#}")))
+}
+
+#[cfg(not(debug_assertions))]
+pub(super) fn detect(_: &str, _: u64) -> Result<Option<String>> {
+    anyhow::bail!("cannot inject bugs: {}", super::mutants::HOW_TO_BUILD)
+}
+
+pub(crate) fn run(args: &Args) -> Result<ExitCode> {
+    let count = args.seeds.end - args.seeds.start;
+    let bar = super::progress(count, "seeds");
+    let mut total = spool::SpoolRunSummary::default();
+    for seed in args.seeds.clone() {
+        let again = format!("{} spool --seeds {seed} --steps {}", crate::failure::cargo_run(), args.steps);
+        total += spool::run(seed, args.steps).with_context(|| format!("seed {seed} failed ({again})"))?;
+        bar.inc(1);
+    }
+    bar.finish_and_clear();
+    output!("{count} seeds passed: {total:?}\n");
+    Ok(ExitCode::SUCCESS)
+}
