@@ -65,7 +65,7 @@ pub enum BackupRunError {
     #[error("cannot prepare the store for delete requests: {0}")]
     Deletes(String),
     #[error(transparent)]
-    Rules(#[from] millpond::cluster::UndecodableObject),
+    Catalogue(#[from] millpond::cluster::UndecodableObject),
 }
 
 /// A backup that began at an earlier cluster version has not announced itself, so delete requests could miss it.
@@ -77,7 +77,7 @@ impl BackupRunError {
     pub fn class(&self) -> ErrorClass {
         match self {
             Self::Store(error) => error.class(),
-            Self::Rules(_) => ErrorClass::Refuse,
+            Self::Catalogue(_) => ErrorClass::Refuse,
             Self::Shard { .. } | Self::Behind | Self::TimedOut | Self::Interrupted(_) | Self::Deletes(_) => {
                 ErrorClass::Retry
             }

@@ -1,4 +1,4 @@
-//! The tokens, tenant limits and rule groups in a backup, stored as the `access` member of its manifest.
+//! The tokens, tenant limits, rule groups and pipelines in a backup, stored as the `access` member of its manifest.
 //!
 //! ```text
 //! "access": {
@@ -9,6 +9,7 @@
 //!     "created", "expires" (or null): nanoseconds since the Unix epoch
 //!   }, ...]
 //!   "rules": [{ "tenant", "namespace", "author", "selector": [matcher, ...], "yaml": the group }, ...], left out if empty
+//!   "pipelines": { TENANT: the TOML text, ... }, left out if empty
 //! }
 //! ```
 
@@ -21,9 +22,10 @@ use super::manifest::read_body;
 use crate::access::{TenantLimits, Token, TokenHash, TokensAndTenantLimits};
 use crate::cluster::{ClusterState, UndecodableObject, Versioned};
 use crate::matcher::Matcher;
+use crate::pipelines::StoredPipeline;
 use crate::rules::stored::{OwnedGroup, StoredGroup};
 
-/// The tokens, tenant limits and rule groups of the cluster that was backed up.
+/// The tokens, tenant limits, rule groups and pipelines of the cluster that was backed up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupAccess {
     /// The limits of each tenant that had any.
@@ -32,6 +34,9 @@ pub struct BackupAccess {
     pub tokens: Vec<BackupToken>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<BackupRuleGroup>,
+    /// The text of each tenant's ingest pipeline.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pipelines: BTreeMap<String, String>,
 }
 
 /// A rule group in a backup. Its alerts are not saved, because they follow from the records.
@@ -70,7 +75,7 @@ impl From<&TokensAndTenantLimits> for BackupAccess {
         let entry = |(hash, token): (&TokenHash, &Token)| BackupToken { sha256: *hash, token: token.clone() };
         let mut tokens: Vec<BackupToken> = access.tokens.iter().map(entry).collect();
         tokens.sort_by(|one, other| one.token.name.cmp(&other.token.name));
-        Self { tenants: access.tenants().clone(), tokens, rules: Vec::new() }
+        Self { tenants: access.tenants().clone(), tokens, ..Self::default() }
     }
 }
 
@@ -81,7 +86,10 @@ impl BackupAccess {
             let OwnedGroup { tenant, namespace, author, selector, spec } = stored.value.group;
             BackupRuleGroup { tenant, namespace, author, selector, yaml: spec.to_yaml() }
         };
-        Ok(Self { rules: cluster.catalogue().all()?.into_iter().map(saved).collect(), ..cluster.access().into() })
+        let rules = cluster.catalogue().all()?.into_iter().map(saved).collect();
+        let pipelines = cluster.catalogue().all::<StoredPipeline>()?.into_iter();
+        let pipelines = pipelines.map(|stored| (stored.name, stored.value.source)).collect();
+        Ok(Self { rules, pipelines, ..cluster.access().into() })
     }
 
     /// Decodes the `access` member of a manifest. Returns `None` if the version that wrote the manifest did not save it.

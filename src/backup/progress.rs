@@ -42,6 +42,9 @@ pub struct RestoreProgress {
     /// Whether the rule groups were restored. They are restored once, so a repeated restore does not bring back a deleted group.
     #[serde(default)]
     pub rules: bool,
+    /// Whether the pipelines were restored. They are restored once, so a repeated restore does not bring back a deleted pipeline.
+    #[serde(default)]
+    pub pipelines: bool,
     /// The ids of the delete requests that every attempt has applied.
     #[serde(default)]
     pub deletes: BTreeSet<String>,
@@ -64,6 +67,7 @@ impl RestoreProgress {
             limits: false,
             tokens: false,
             rules: false,
+            pipelines: false,
             deletes: BTreeSet::new(),
             left_out: 0,
         }
