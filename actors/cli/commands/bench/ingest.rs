@@ -14,7 +14,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use millpond_actors::testbed::encoders::IngestWireFormat;
 use millpond_actors::testbed::local::LocalCluster;
 use millpond_client::http::{self, Client, PushStreamEncoder, RetryingPushClient};
-use millpond_client::input::InputLogLine;
+use millpond_agent::input::InputLogLine;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
@@ -172,7 +172,7 @@ async fn at_half_rate(report: &mut BenchReport, args: &Args, pushes: Vec<Encoded
 }
 
 /// Encodes the lines, repeated to at least `bytes`, as pushes. Each record has a unique timestamp, so no push is deduplicated as a retry.
-fn prepare(lines: &[InputLogLine], bytes: u64) -> Vec<EncodedPush> {
+pub(super) fn prepare(lines: &[InputLogLine], bytes: u64) -> Vec<EncodedPush> {
     let selectors: Vec<String> = lines
         .iter()
         .map(|line| selector(line.labels.iter().map(|(name, value)| (name.as_str(), value.as_str()))))
@@ -324,7 +324,7 @@ fn append_only(path: &Path, pushes: &[EncodedPush]) -> Result<Duration> {
 
 #[cfg(test)]
 mod tests {
-    use millpond_client::input::LineGenerator;
+    use millpond_agent::input::LineGenerator;
 
     use super::*;
 

@@ -1,8 +1,10 @@
 //! `millpond bench`: the built-in benchmarks. Each prints the hardware, the data set, its results, and baselines measured in the same run.
 
+mod agent;
 mod alerts;
 mod amplification;
 mod blocks;
+mod client;
 mod clients;
 mod clock;
 mod cost;
@@ -17,6 +19,7 @@ mod ingest;
 mod json_styles;
 mod lines_set;
 mod overload;
+mod pipeline;
 mod protocols;
 mod queries;
 mod query;
@@ -51,7 +54,7 @@ use anyhow::{Context as _, Result, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec};
 use millpond_client::http::Client;
-use millpond_client::input::{self, InputLogLine, LineGenerator};
+use millpond_agent::input::{self, InputLogLine, LineGenerator};
 
 use report::BenchReport;
 
@@ -80,6 +83,7 @@ const MEMORY_MAX_MB: f64 = (400 << 20) as f64 / 1e6;
   millpond bench year                               three nodes with the segment counts of a year
   millpond bench tier --endpoint http://127.0.0.1:8333 --bucket logs   tier a month to an S3 server
   millpond bench alerts                             1,000 rules over a day of logs
+  millpond bench pipeline                           ingest with and without a JSON stage and two redactions
   millpond bench idle
 
 The nodes run as child processes on free ports of 127.0.0.1. Use a release build. The load generator shares the host with the
@@ -107,6 +111,8 @@ enum BenchSubcommand {
     Tier(tier::Args),
     /// Measure the CPU usage of rules, and the time from a record to its notification
     Alerts(alerts::Args),
+    /// Measure the CPU time that an ingest pipeline adds
+    Pipeline(pipeline::Args),
     /// Compare the write-ahead log with plain file appends
     Wal(wal::Args),
     /// Measure the time until writes resume after a leader is killed
@@ -125,6 +131,10 @@ enum BenchSubcommand {
     Tenants(tenants::Args),
     /// Measure the cost of verifying a token
     Tokens(token::Args),
+    /// Measure what an event costs a program in the `tracing` layer of the Rust client
+    Client(client::Args),
+    /// Measure the CPU time and memory of the agent, shipping a file and with 1,000 idle files
+    Agent(agent::Args),
 }
 
 /// Arguments shared by the benchmarks.
@@ -152,6 +162,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         BenchSubcommand::Year(args) => (year::run(&args).await?, args.common.json),
         BenchSubcommand::Tier(args) => (tier::run(&args).await?, args.common.json),
         BenchSubcommand::Alerts(args) => (alerts::run(&args).await?, args.common.json),
+        BenchSubcommand::Pipeline(args) => (pipeline::run(&args).await?, args.common.json),
         BenchSubcommand::Wal(args) => (wal::run(&args)?, args.common.json),
         BenchSubcommand::Failover(args) => (failover::run(&args).await?, args.common.json),
         BenchSubcommand::Idle(args) => (idle::run(&args).await?, args.common.json),
@@ -160,6 +171,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         BenchSubcommand::Drain(args) => (drain::run(&args).await?, args.common.json),
         BenchSubcommand::Read(args) => (read::run(&args)?, args.json),
         BenchSubcommand::Tenants(args) => (tenants::run(&args).await?, args.common.json),
+        BenchSubcommand::Client(args) => (client::run(&args).await?, args.common.json),
+        BenchSubcommand::Agent(args) => (agent::run(&args).await?, args.common.json),
         BenchSubcommand::Tokens(args) => (token::run(&args)?, args.json),
     };
     if json {

@@ -32,7 +32,7 @@ pub(super) fn skipped_tokens_notice(tokens: &[BackupToken]) -> String {
 }
 
 /// Joins names and escapes their control characters, because they come from the backup and are untrusted.
-fn names<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
+pub(super) fn names<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
     names.into_iter().map(|name| name.escape_debug().to_string()).collect::<Vec<_>>().join(", ")
 }
 

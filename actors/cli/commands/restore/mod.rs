@@ -4,11 +4,12 @@
 //! within a stream. Several shards are replayed concurrently. Requests that were sent but not recorded as done are resent with the same
 //! idempotency keys, so an interrupted restore is resumed by running the same command again.
 //!
-//! Tenant limits are restored before the first record, because a tenant's retention hides records. Tokens are restored after the last
-//! record.
+//! Tenant limits are restored before the first record, because a tenant's retention hides records. So are pipelines, for clients that already
+//! write to the cluster. Tokens are restored after the last record.
 
 mod access;
 mod deletes;
+mod pipelines;
 mod rules;
 
 use std::collections::BTreeMap;
@@ -24,8 +25,8 @@ use hyper::{Method, StatusCode};
 use millpond::access::AUDIT_TENANT;
 use millpond::backup::replay::{RestoreRequest, RestoreRequestGenerator};
 use millpond::backup::{
-    BackupManifest, BackupRetention, BackupRetentionRule, BackupSegmentEntry, BackupShardEntry, DownloadedSegment,
-    RestoreProgress, TenantLimitsRestorePlan,
+    BackupAccess, BackupManifest, BackupRetention, BackupRetentionRule, BackupSegmentEntry, BackupShardEntry,
+    DownloadedSegment, RestoreProgress, TenantLimitsRestorePlan,
 };
 use millpond::block::l0::BatchEncoder;
 use millpond::config::BackupStoreUrl;
@@ -69,6 +70,8 @@ anything and prints the settings to use, because it could otherwise expose hidde
 
 Tenant limits are restored before any records. Tokens are restored only with --tokens, because a token that was revoked after the
 backup would become valid again. You can add --tokens in a second run.
+
+Pipelines are restored before any records, and do not apply to them. A tenant that has a pipeline in the target keeps it.
 
 Rules are restored after the records, and notify the receivers of the target's cluster file. For a trial restore, pass --no-rules.
 
@@ -157,16 +160,13 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     }
     access::restore_limits(&target, limits).await?;
     progress.limits = true;
+    if let Some(saved) = saved.as_ref().filter(|saved| !saved.pipelines.is_empty() && !progress.pipelines) {
+        pipelines::restore(&target, &saved.pipelines).await?;
+        progress.pipelines = true;
+    }
     store.save_progress(&progress).await?;
     if progress.finished {
-        let has_tokens_left = !progress.tokens && saved.as_ref().is_some_and(|saved| !saved.tokens.is_empty());
-        let rest =
-            match (has_tokens_left, !progress.rules && saved.as_ref().is_some_and(|saved| !saved.rules.is_empty())) {
-                (true, true) => "only its rules and tokens remain",
-                (true, false) => "only its tokens remain",
-                (false, true) => "only its rules remain",
-                (false, false) => "there is nothing to do",
-            };
+        let rest = describe_rest(&progress, saved.as_ref());
         say!("backup {} was already restored into this cluster; {rest}", manifest.id)?;
     } else {
         progress = restore_records(&store, &target, &manifest, progress, deletions.into()).await?;
@@ -187,6 +187,17 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         say!("{}", access::skipped_tokens_notice(&saved.tokens))?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Says what is left of a restore whose records are all stored.
+fn describe_rest(progress: &RestoreProgress, saved: Option<&BackupAccess>) -> &'static str {
+    let has_tokens_left = !progress.tokens && saved.is_some_and(|saved| !saved.tokens.is_empty());
+    match (has_tokens_left, !progress.rules && saved.is_some_and(|saved| !saved.rules.is_empty())) {
+        (true, true) => "only its rules and tokens remain",
+        (true, false) => "only its tokens remain",
+        (false, true) => "only its rules remain",
+        (false, false) => "there is nothing to do",
+    }
 }
 
 /// Sends the records that `progress` does not list as stored. Returns the progress, marked as finished.

@@ -1,34 +1,22 @@
 //! Sends the requests of `millpond rules`. All of them are safe to repeat.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context as _, Error, Result, bail};
+use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
-use hyper::{Method, StatusCode};
+use hyper::Method;
 use millpond::rules::spec::GroupSpec;
 use millpond_api::rules::{RULER_PATH, Success};
-use millpond_client::http::{Client, ClientError, HttpResponse};
 use serde::de::DeserializeOwned;
 
-use super::text::escaped;
-use crate::commands::request::{QUERY_TIMEOUT, RETRY_PAUSE, RETRY_TIMEOUT, Refusal, encode_path_segment, is_transient};
-use crate::commands::{TenantScopedNodesArgs, describe_no_response, no_response_error};
+use crate::commands::TenantScopedNodesArgs;
+use crate::commands::idempotent::IdempotentClient;
+use crate::commands::request::{QUERY_TIMEOUT, encode_path_segment};
 
-/// The bodies of the ruler's 404 responses. Any other one means a wrong URL or an older node.
+/// The bodies of the ruler's 404 responses.
 const NOT_FOUND_TEXTS: [&str; 2] = ["no rule groups found", "group does not exist"];
 
-/// How long to retry until a node has responded: enough for one that was just started, while a wrong URL still fails soon.
-const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Sends requests to one node, and moves on to the next if it fails.
-pub(super) struct RulesClient {
-    client: Client,
-    nodes: Vec<String>,
-    current: usize,
-    has_response: bool,
-    /// Whether an attempt of the last request failed after it may have had its effect.
-    was_repeated: bool,
-}
+pub(super) struct RulesClient(IdempotentClient);
 
 impl RulesClient {
     pub(super) fn new(args: &TenantScopedNodesArgs) -> Result<Self> {
@@ -36,57 +24,16 @@ impl RulesClient {
     }
 
     pub(super) fn with_timeout(args: &TenantScopedNodesArgs, timeout: Duration) -> Result<Self> {
-        let nodes = args.nodes_with_tenant();
-        let client = nodes.client(timeout)?;
-        Ok(Self { client, nodes: nodes.urls(), current: 0, has_response: false, was_repeated: false })
-    }
-
-    /// Returns the first successful response, or `None` if the ruler has no such group. Any other error response is a [`Refusal`].
-    async fn send(&mut self, method: Method, path: &str, body: Bytes) -> Result<Option<HttpResponse>> {
-        let began = Instant::now();
-        self.was_repeated = false;
-        loop {
-            let (mut unreachable, mut unavailable) = (Vec::new(), None);
-            for _ in 0..self.nodes.len() {
-                let node = &self.nodes[self.current];
-                match self.client.request(method.clone(), &format!("{node}{path}"), &[], body.clone()).await {
-                    Ok(response) => {
-                        self.has_response = true;
-                        if response.status.is_success() {
-                            return Ok(Some(response));
-                        }
-                        let (status, text) = (response.status, escaped(response.text().trim()));
-                        if status == StatusCode::NOT_FOUND && NOT_FOUND_TEXTS.contains(&text.as_str()) {
-                            return Ok(None);
-                        }
-                        let refusal = Refusal::new(node, status, &text, None);
-                        if !is_transient(status) || status.is_redirection() {
-                            return Err(refusal.into());
-                        }
-                        (self.was_repeated, unavailable) = (true, Some(refusal));
-                    }
-                    Err(error) => {
-                        self.was_repeated |=
-                            !matches!(&error, ClientError::Connection { source, .. } if source.is_connect());
-                        unreachable.push(describe_no_response(node, &error));
-                    }
-                }
-                self.current = (self.current + 1) % self.nodes.len();
-            }
-            if began.elapsed() >= if self.has_response { RETRY_TIMEOUT } else { FIRST_RESPONSE_TIMEOUT } {
-                return Err(unavailable.map_or_else(|| no_response_error(&unreachable), Error::new));
-            }
-            tokio::time::sleep(RETRY_PAUSE).await;
-        }
+        IdempotentClient::new(&args.nodes_with_tenant(), timeout, |text| NOT_FOUND_TEXTS.contains(&text)).map(Self)
     }
 
     /// Returns true if the last request may have had its effect, although it failed.
     pub(super) fn is_outcome_unknown(&self) -> bool {
-        self.was_repeated
+        self.0.is_outcome_unknown()
     }
 
     async fn json<T: DeserializeOwned>(&mut self, method: Method, path: &str, body: Bytes) -> Result<T> {
-        let body = self.send(method, path, body).await?.map(|response| response.body).unwrap_or_default();
+        let body = self.0.send(method, path, body).await?.map(|response| response.body).unwrap_or_default();
         serde_json::from_slice(&body).with_context(|| format!("{path}: unexpected response"))
     }
 
@@ -100,7 +47,7 @@ impl RulesClient {
 
     /// Returns the stored groups of the tenant or of one namespace as a rule file, which is empty if there are none.
     pub(super) async fn rule_file(&mut self, namespace: Option<&str>) -> Result<String> {
-        let response = self.send(Method::GET, &ruler_path(namespace), Bytes::new()).await?;
+        let response = self.0.send(Method::GET, &ruler_path(namespace), Bytes::new()).await?;
         response.map_or_else(|| Ok(String::new()), |response| to_rule_file(&String::from_utf8_lossy(&response.body)))
     }
 
@@ -112,7 +59,7 @@ impl RulesClient {
     /// Deletes a group or a whole namespace. Returns false if it did not exist.
     pub(super) async fn delete(&mut self, namespace: &str, group: Option<&str>) -> Result<bool> {
         let path = ruler_path([namespace].into_iter().chain(group));
-        Ok(self.send(Method::DELETE, &path, Bytes::new()).await?.is_some() || self.was_repeated)
+        Ok(self.0.send(Method::DELETE, &path, Bytes::new()).await?.is_some() || self.is_outcome_unknown())
     }
 }
 

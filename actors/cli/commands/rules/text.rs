@@ -3,21 +3,15 @@
 use std::io;
 use std::time::Duration;
 
-use anyhow::Result;
 use millpond::rules::LabelMap;
 use millpond::rules::rule::ALERT_NAME_LABEL;
 use millpond::rules::spec::duration_text;
 use millpond_actors::timestamp;
 use millpond_api::rules::{AlertState, RuleType};
-use serde::Serialize;
 
+pub(super) use crate::commands::escape::{escaped, print_json};
 use crate::commands::table::{ColumnAlignment, Table};
-use crate::commands::{TextStyle, escape_chars, is_terminal_control, selector};
-
-/// Escapes control characters, so that a user's text stays on one line and cannot move the cursor.
-pub(super) fn escaped(text: &str) -> String {
-    escape_chars(text, is_terminal_control)
-}
+use crate::commands::{TextStyle, selector};
 
 /// Joins the parts of a name, such as a namespace and a group.
 pub(super) fn full_name(parts: &[&str]) -> String {
@@ -89,19 +83,6 @@ pub(super) fn print_table(titles: &[&str], rows: impl IntoIterator<Item = Vec<St
     let mut table = Table::new(titles.iter().map(|title| ((*title).to_owned(), alignment(*title))));
     rows.into_iter().for_each(|row| table.push(row));
     table.write(&mut io::stdout().lock(), TextStyle::stdout())
-}
-
-/// Prints JSON, with escapes also for the control characters that JSON allows in a string.
-pub(super) fn print_json(value: &impl Serialize) -> Result<()> {
-    let mut text = String::new();
-    for character in serde_json::to_string_pretty(value)?.chars() {
-        if character != '\n' && is_terminal_control(character) {
-            text.push_str(&format!("\\u{:04x}", u32::from(character)));
-        } else {
-            text.push(character);
-        }
-    }
-    Ok(say!("{text}")?)
 }
 
 pub(super) fn warn(warning: &str) {
