@@ -4,6 +4,7 @@
 //! plan), shrunk and replayed. All times are virtual milliseconds since the start of the run.
 
 mod alerts;
+mod pipelines;
 mod storage;
 
 use millpond::id::ClusterVersion;
@@ -11,6 +12,7 @@ use millpond_actors::testbed::encoders::IngestWireFormat;
 use serde::{Deserialize, Serialize};
 
 pub use alerts::{AlertKnobs, ReceiverKnobs};
+pub use pipelines::PipelineKnobs;
 pub use storage::{ErasureKnobs, PlannedDelete, RuleKnobs, StorageKnobs, TierKnobs};
 
 /// The complete input of one simulation run. The same input always produces a byte-identical event trace.
@@ -374,6 +376,9 @@ pub struct SimulationKnobs {
     /// Settings of rules and their receivers. `None` disables them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alerts: Option<AlertKnobs>,
+    /// Settings of the clients that change a pipeline and write through it. `None` disables them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pipelines: Option<PipelineKnobs>,
 }
 
 /// Settings of bundles and segment indexes.

@@ -10,6 +10,7 @@ mod faults;
 mod growth;
 mod knobs;
 mod mistakes;
+mod pipelines;
 mod scenario;
 mod senders;
 mod shortage;
@@ -63,6 +64,7 @@ pub fn generate_case(seed: u64, nodes: u64) -> SimulationCase {
     };
     storage::add_to(&mut case);
     alerts::add_to(&mut case);
+    pipelines::add_to(&mut case);
     case
 }
 

@@ -4,11 +4,13 @@
 //! - [`node`] is a simulated node, [`environment`] its simulated host, and [`network`] the network between nodes.
 //! - [`object_store`] is the store of the tier. `erasure` has the clients whose records are deleted, and their checks.
 //! - [`receivers`] accept notifications. `alerts` stores rules, and compares what they produce with an undisturbed evaluator.
+//! - `pipelines` changes a tenant's ingest pipeline while a client retries its requests, and checks what is stored.
 //! - [`faults`] injects faults, [`operate`] performs operator actions, and [`membership`] inspects the cluster's membership state.
 //! - [`workload`] contains the clients. [`history`] records their calls and checks linearizability.
 //! - [`observe`], [`groups`] and [`trace`] record and check the events that nodes emit.
 //! - [`reference`] is a reference LogQL evaluator. [`query_check`] uses it to check random queries against a cluster under faults.
 //! - [`fuzz`] generates reproducible malformed inputs for parsers and decoders.
+//! - [`spool`] tests the agent's spool on the lossy disk, between model files and a model cluster.
 //! - [`wal`] tests one WAL against a [`model`], on a disk with lost writes, torn writes and bit flips.
 
 mod access;
@@ -32,11 +34,13 @@ pub mod node;
 pub mod object_store;
 pub mod observe;
 pub mod operate;
+mod pipelines;
 pub mod query_check;
 pub mod receivers;
 pub mod reference;
 mod segment_formats;
 pub mod shrink;
+pub mod spool;
 pub mod trace;
 pub mod wal;
 pub mod workload;

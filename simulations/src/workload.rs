@@ -37,6 +37,7 @@ use crate::generator::SimRng;
 use crate::history::{AppendResult, ClientHistory, SentRecord, StoredRecord};
 use crate::node::{DesiredNodeState, SimNode};
 use crate::observe::SimulationObserver;
+use crate::pipelines::{self, PipedRecord};
 use crate::query_check::RANGE;
 use crate::reference::ReferenceRecord;
 use crate::world::OUTAGE_TENANT;
@@ -70,6 +71,8 @@ pub struct ClientWorkload {
     history: Mutex<ClientHistory>,
     sent_records: Mutex<SentRecords>,
     ledger: Mutex<SenderLedger>,
+    /// The records of the tenant with a pipeline that any read has returned, by shard and offset.
+    piped_records: Mutex<BTreeMap<(ShardId, u64), PipedRecord>>,
     /// The tails that use a LogQL filter, kept so that their output can be checked at the end of the run.
     filtered_tails: Mutex<Vec<FilteredTail>>,
     ids: AtomicU64,
@@ -88,6 +91,7 @@ impl ClientWorkload {
             history: Mutex::default(),
             sent_records: Mutex::default(),
             ledger: Mutex::default(),
+            piped_records: Mutex::default(),
             filtered_tails: Mutex::default(),
             ids: AtomicU64::new(0),
             ending: AtomicBool::new(false),
@@ -110,6 +114,26 @@ impl ClientWorkload {
 
     fn ledger(&self) -> MutexGuard<'_, SenderLedger> {
         self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn piped_records(&self) -> MutexGuard<'_, BTreeMap<(ShardId, u64), PipedRecord>> {
+        self.piped_records.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the records of the tenant with a pipeline. They are complete once every shard has been read in full.
+    pub(crate) fn take_piped_records(&self) -> Vec<PipedRecord> {
+        std::mem::take(&mut *self.piped_records()).into_values().collect()
+    }
+
+    /// Keeps a record of the tenant with a pipeline, and checks that all reads agree on it.
+    fn note_piped_record(&self, shard: ShardId, offset: u64, json: &str) {
+        let Ok(record) = serde_json::from_str::<PipedRecord>(json) else {
+            return self.observed.violation(format_args!("offsets: {json:?} is not a valid record"));
+        };
+        let earlier = self.piped_records().insert((shard, offset), record.clone());
+        if let Some(earlier) = earlier.filter(|earlier| *earlier != record) {
+            self.observed.violation(format_args!("piped: {shard} has {earlier:?} and {record:?} at offset {offset}"));
+        }
     }
 
     /// Checks the acknowledgements that syslog, Fluent and similar connections received against the final shard contents.
@@ -597,10 +621,10 @@ impl ClientWorkload {
     fn page(&self, shard: ShardId, body: &[u8], from: u64) -> Vec<(u64, u64, u64)> {
         let text = String::from_utf8_lossy(body);
         let mut records = Vec::new();
-        for line in text.lines().filter(|line| !line.is_empty()) {
-            let Ok(ReadByOffsetRecord { offset, timestamp, tenant, metadata, line }) = serde_json::from_str(line)
+        for json in text.lines().filter(|line| !line.is_empty()) {
+            let Ok(ReadByOffsetRecord { offset, timestamp, tenant, metadata, line }) = serde_json::from_str(json)
             else {
-                self.observed.violation(format_args!("offsets: {line:?} is not a valid record"));
+                self.observed.violation(format_args!("offsets: {json:?} is not a valid record"));
                 break;
             };
             self.fill_gap(&mut records, shard, from, offset);
@@ -612,7 +636,10 @@ impl ClientWorkload {
                 records.extend(self.check_line(&line).map(|(id, digest)| (offset, id, digest)));
                 continue;
             }
-            if [alerts::TENANT, erasure::TENANT, OUTAGE_TENANT].contains(&tenant) {
+            if tenant == pipelines::TENANT {
+                self.note_piped_record(shard, offset, json);
+            }
+            if [alerts::TENANT, erasure::TENANT, pipelines::TENANT, OUTAGE_TENANT].contains(&tenant) {
                 records.push(placeholder(shard, offset));
                 continue;
             }

@@ -44,6 +44,7 @@ use crate::node::{DesiredNodeState, SimNode, SimNodeOptions};
 use crate::object_store::{SimObjectStore, StoreFault};
 use crate::observe::{EventSubscriber, SimulationObserver};
 use crate::operate::{self, SimulatedOperators};
+use crate::pipelines::Pipelining;
 use crate::receivers::SimReceivers;
 use crate::trace::SimulationTrace;
 use crate::workload::ClientWorkload;
@@ -190,6 +191,7 @@ impl Simulation {
             Erasure::start(case.seed, &knobs, &self.nodes, &self.injector.store, &self.workload, &self.observer)
         });
         let alerting = Alerting::start(case, &self.nodes, &self.receivers, &self.workload, &self.observer);
+        let pipelining = Pipelining::start(case, &self.nodes, &self.workload, &self.observer);
         let watching = tokio::spawn(memory::watch(self.nodes.clone(), Arc::clone(&self.observer)));
         let access_model = Arc::clone(&self.operators.access_model);
         let limited_tenant = access::run_limited_tenant(
@@ -221,6 +223,13 @@ impl Simulation {
             self.observer.violation(violation);
         }
         self.workload.check_senders(&content, self.shards());
+        // The history check reports a shard that could not be read, and convergence a writer that has not finished.
+        if let Some(pipelining) = pipelining
+            && content.len() == self.shards() as usize
+            && self.observer.has_no_violations()
+        {
+            pipelining.check(self.workload.take_piped_records());
+        }
         if content.range(ShardId(self.initial_shards)..).any(|(_, records)| !records.is_empty()) {
             self.observer.saw("added shard has records");
         }

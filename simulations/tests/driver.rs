@@ -46,6 +46,7 @@ fn failing_case() -> SimulationCase {
         pause_ms: 200,
         storage: None,
         alerts: None,
+        pipelines: None,
         ..case.knobs
     };
     case

@@ -66,6 +66,11 @@ fn query_parameters_round_trip_or_are_rejected() {
 }
 
 #[test]
+fn a_damaged_spool_opens_and_returns_only_written_batches() {
+    assert_target_passes(FuzzTarget::Spool, 500, 10, 1);
+}
+
+#[test]
 fn peer_messages_round_trip_or_are_rejected() {
     assert_target_passes(FuzzTarget::Frames, 800, 10, 12);
 }
@@ -93,6 +98,11 @@ fn file_parsing_ignores_chunk_boundaries_and_keeps_all_fields() {
 #[test]
 fn rule_files_round_trip_compile_and_expand() {
     assert_target_passes(FuzzTarget::Rules, 600, 15, 3);
+}
+
+#[test]
+fn pipelines_treat_records_one_by_one_and_keep_them_storable() {
+    assert_target_passes(FuzzTarget::Pipeline, 200, 30, 2);
 }
 
 #[test]

@@ -51,6 +51,7 @@ Targets:
   scan        batch searches: they return the same rows as filtering each record
   reader      log files and bodies: parsing does not depend on chunk boundaries and loses no fields
   rules       rule files: groups round-trip through YAML and compile, and their templates expand
+  pipeline    pipeline files and lines: records are treated one by one, stay storable, and lose their secrets
   otlp, elasticsearch, syslog, forward, splunk, journald, datadog, gelf
               bodies and streams of that protocol: they round-trip, regardless of chunk boundaries
 

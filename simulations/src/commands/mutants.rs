@@ -10,6 +10,7 @@ use clap::Args as ClapArgs;
 use millpond_simulations::case::SimulationCase;
 use millpond_simulations::generator;
 use millpond_simulations::reference::generate::DataSet;
+use millpond_simulations::spool;
 
 use super::NodesArgs;
 use crate::children::{ChildProcessArgs, RunStatus};
@@ -24,7 +25,7 @@ const NAMES: &[&str] = &[];
 const BLOCK_MUTANTS: &[&str] = &[];
 
 /// The bugs that `--fast` injects. Each is detected by an early seed. Together they exercise several checks.
-const FAST: [&str; 14] = [
+const FAST: [&str; 16] = [
     "ack-before-sync",
     "delivery-marked-early",
     "dropped-record-acknowledged",
@@ -34,7 +35,9 @@ const FAST: [&str; 14] = [
     "missing-shard-left-out",
     "offsets-reused",
     "pending-alert-forgotten",
+    PIPELINE_MUTANT,
     "skip-ignores-stream-labels",
+    "spool-sent-before-sync",
     "stream-before-remembered",
     "tail-skips",
     "unread-shard-counts-as-zero",
@@ -43,6 +46,8 @@ const FAST: [&str; 14] = [
 /// The bugs that only seeds with rules can detect.
 const RULE_MUTANTS: [&str; 4] =
     ["delivery-marked-early", "match-offsets-stored-early", "pending-alert-forgotten", "unread-shard-counts-as-zero"];
+/// The bug that only seeds with pipelines can detect.
+const PIPELINE_MUTANT: &str = "pipeline-before-routing";
 /// The seed at which `--fast` starts for those bugs. Any would do, but the seeds from here on detect all four at little cost.
 const FAST_RULE_SEEDS_FROM: u64 = 27;
 pub(crate) const HOW_TO_BUILD: &str = "release builds have no mutants; build without `--release`";
@@ -60,7 +65,8 @@ const FAST_SEEDS_MAX: u64 = 40;
 A seed detects a bug if it violates an invariant with the bug and passes without it. A process that dies or hangs does
 not count, because an assertion in the mutated code says nothing about the simulation's own checks.
 
-Bugs in block scans need large blocks, so they are tested with the seeds of `logql` instead of a cluster.
+Bugs in block scans need large blocks, so they are tested with the seeds of `logql` instead of a cluster. Bugs in the
+agent are tested with those of `spool`.
 
 Exit codes: 0 every bug was detected, 1 one was not or this build has no mutants, 2 usage error."#)]
 pub(crate) struct Args {
@@ -105,7 +111,16 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let mut search = MutantSearch { args, seeds_max, passes_without_mutant: BTreeMap::new() };
     let mut rows = Vec::new();
     for name in names {
-        let found = if BLOCK_MUTANTS.contains(&name) { search.find_in_blocks(name) } else { search.find(name) }?;
+        let found = if BLOCK_MUTANTS.contains(&name) {
+            search.find_in_process(|seed| {
+                let wrong = super::logql::detect(name, &DataSet::ALL, seed)?;
+                Ok(wrong.map(|wrong| format!("logql: {} data, query {}", wrong.data.name(), wrong.number)))
+            })
+        } else if spool::MUTANTS.contains(&name) {
+            search.find_in_process(|seed| super::spool::detect(name, seed))
+        } else {
+            search.find(name)
+        }?;
         eprintln!(
             "{name}: {}",
             found.first.as_ref().map_or("not detected".to_owned(), |(seed, _)| format!("seed {seed}"))
@@ -115,6 +130,12 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     output!("{}", table(&rows, args.count.then_some(seeds_max)));
     let all = rows.iter().all(|(_, found)| found.first.is_some());
     Ok(if all { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Returns false if a case lacks the feature that a bug is in.
+fn can_detect(case: &SimulationCase, name: &str) -> bool {
+    (case.knobs.alerts.is_some() || !RULE_MUTANTS.contains(&name))
+        && (case.knobs.pipelines.is_some() || name != PIPELINE_MUTANT)
 }
 
 /// Which seeds detected one injected bug.
@@ -156,13 +177,13 @@ impl MutantSearch<'_> {
         Ok(found)
     }
 
-    /// Like `find`, but compares queries with the reference evaluator in this process instead of running clusters.
-    fn find_in_blocks(&self, name: &str) -> Result<MutantDetection> {
+    /// Like `find`, but runs no clusters. `detect` runs one seed in this process, and returns its violation.
+    fn find_in_process(&self, detect: impl Fn(u64) -> Result<Option<String>>) -> Result<MutantDetection> {
         let mut found = MutantDetection::default();
         for seed in 0..self.seeds_max {
-            let Some(wrong) = super::logql::detect(name, &DataSet::ALL, seed)? else { continue };
+            let Some(violation) = detect(seed)? else { continue };
             found.hits += 1;
-            found.first.get_or_insert((seed, format!("logql: {} data, query {}", wrong.data.name(), wrong.number)));
+            found.first.get_or_insert((seed, violation));
             if !self.args.count {
                 break;
             }
@@ -187,7 +208,7 @@ impl MutantSearch<'_> {
             ..generator::generate_case(seed, self.args.cluster.nodes)
         });
         self.args.children.for_each_parallel(
-            cases.filter(|case| case.knobs.alerts.is_some() || !RULE_MUTANTS.contains(&name)),
+            cases.filter(|case| can_detect(case, name)),
             |case| self.args.children.run_child(&super::run_arguments(case)),
             |case, ending| {
                 bar.inc(1);

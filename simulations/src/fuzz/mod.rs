@@ -17,6 +17,7 @@ mod lines;
 mod mutator;
 mod params;
 mod parser;
+mod pipelines;
 mod protocols;
 mod push;
 mod queries;
@@ -24,6 +25,7 @@ mod reader;
 mod rules;
 mod scan;
 mod search;
+mod spool;
 
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -64,12 +66,16 @@ pub enum FuzzTarget {
     Reader,
     /// Fuzzes rule files. Accepted groups must round-trip through YAML and compile, and their templates must expand.
     Rules,
+    /// Fuzzes pipeline files and their stages. Each record must be treated as if it were alone, and must stay storable.
+    Pipeline,
+    /// Fuzzes the files of the agent's spool. It must open, and return only batches that were written.
+    Spool,
     /// Fuzzes a non-Loki ingest protocol. Records must round-trip, and parsing must not depend on chunk boundaries.
     Protocol(&'static str, IngestWireFormat),
 }
 
 impl FuzzTarget {
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 21] = [
         Self::Parser,
         Self::Search,
         Self::Evaluator,
@@ -81,6 +87,8 @@ impl FuzzTarget {
         Self::Scan,
         Self::Reader,
         Self::Rules,
+        Self::Pipeline,
+        Self::Spool,
         Self::Protocol("otlp", IngestWireFormat::Otlp),
         Self::Protocol("elasticsearch", IngestWireFormat::Elasticsearch),
         Self::Protocol("syslog", IngestWireFormat::Syslog),
@@ -105,6 +113,8 @@ impl FuzzTarget {
             Self::Scan => "scan",
             Self::Reader => "reader",
             Self::Rules => "rules",
+            Self::Pipeline => "pipeline",
+            Self::Spool => "spool",
             Self::Protocol(name, _) => name,
         }
     }
@@ -128,8 +138,9 @@ impl FuzzTarget {
             | Self::Scan
             | Self::Reader
             | Self::Rules
+            | Self::Spool
             | Self::Protocol(..) => Duration::from_millis(500) + Duration::from_millis(100) * pages,
-            Self::Evaluator | Self::Search => Duration::from_secs(5),
+            Self::Evaluator | Self::Search | Self::Pipeline => Duration::from_secs(5),
         }
     }
 }
@@ -265,6 +276,8 @@ impl Fuzzer {
             FuzzTarget::Scan => scan::run(mutator, current_input),
             FuzzTarget::Protocol(_, dialect) => protocols::run(mutator, dialect, &self.corpus, current_input),
             FuzzTarget::Rules => rules::run(mutator, &self.corpus, current_input),
+            FuzzTarget::Spool => spool::run(mutator, current_input),
+            FuzzTarget::Pipeline => pipelines::run(mutator, &self.corpus, current_input),
             FuzzTarget::Reader => reader::run(mutator, &self.corpus, current_input),
         }
     }

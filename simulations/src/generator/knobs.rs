@@ -62,6 +62,7 @@ pub(super) fn generate(rng: &mut SimRng) -> SimulationKnobs {
         dashboard: None,
         storage: None,
         alerts: None,
+        pipelines: None,
     }
 }
 
