@@ -12,6 +12,8 @@ mod bundles;
 #[path = "released/encryption.rs"]
 mod encryption;
 mod harness;
+#[path = "released/pipelines.rs"]
+mod pipelines;
 #[path = "released/release.rs"]
 mod release;
 #[path = "released/retries.rs"]

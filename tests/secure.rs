@@ -5,6 +5,7 @@ mod audit;
 mod datadog;
 mod deletes;
 mod escalation;
+mod pipelines;
 mod revocation;
 mod rules;
 mod running_queries;

@@ -2,12 +2,14 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test fails by panicking")]
 
+mod agent;
 mod alerts;
 mod backup;
 mod backup_tier;
 mod bad_input;
 mod bench;
 mod browser_security;
+mod client;
 mod connection_limits;
 mod container;
 mod crash_actor;
@@ -20,6 +22,7 @@ mod kill_and_restart;
 mod loki_api;
 mod operator_errors;
 mod partitions;
+mod pipelines;
 mod procedures;
 mod protocols;
 mod proxy;
