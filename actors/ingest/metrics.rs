@@ -99,7 +99,7 @@ impl IngestMetrics {
     }
 
     /// Counts what a pipeline did with one attempt of a request.
-    pub fn piped(&self, PipelineCounts { processed, dropped, redacted, failed, truncated, shed }: PipelineCounts) {
+    pub fn piped(&self, PipelineCounts { processed, dropped, redacted, failed, truncated, shed, .. }: PipelineCounts) {
         let kept = processed - dropped;
         let counts = [
             ("kept", kept),

@@ -49,6 +49,17 @@ pub struct PipelineCounts {
     pub truncated: u64,
     /// Kept without extracted fields whose values are still in the line, because their part was too large with them.
     pub shed: u64,
+    pub first_failure: Option<StageFailure>,
+}
+
+/// Why a stage could not do its work on a record. It never quotes the record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("stage {number} ({kind}) failed: {reason}")]
+pub struct StageFailure {
+    /// From 1.
+    pub number: usize,
+    pub kind: &'static str,
+    pub reason: &'static str,
 }
 
 impl std::ops::AddAssign for PipelineCounts {
@@ -59,6 +70,7 @@ impl std::ops::AddAssign for PipelineCounts {
         self.failed += other.failed;
         self.truncated += other.truncated;
         self.shed += other.shed;
+        self.first_failure = self.first_failure.or(other.first_failure);
     }
 }
 
@@ -118,11 +130,19 @@ impl Pipeline {
             for sent in records {
                 counts.processed += 1;
                 let mut record = PipelineRecord::new(labels, sent);
-                let mut stages = self.stages.iter().zip(&mut contexts);
-                if stages.any(|(stage, context)| stage.apply(&mut record, context) == Verdict::Drop) {
+                let mut failure = None;
+                let is_dropped = self.stages.iter().zip(&mut contexts).zip(1..).any(|((stage, context), number)| {
+                    let verdict = stage.apply(&mut record, context);
+                    failure =
+                        failure.or(record.failure.map(|reason| StageFailure { number, kind: stage.kind(), reason }));
+                    verdict == Verdict::Drop
+                });
+                if is_dropped {
                     counts.dropped += 1;
                     continue;
                 }
+                counts.failed += u64::from(failure.is_some());
+                counts.first_failure = counts.first_failure.or(failure);
                 counts.shed += u64::from(sheds && record.remove_copies(sent));
                 let (labels, record) = record.finish(&mut counts);
                 output.push(labels, record)?;

@@ -11,8 +11,8 @@ use crate::PipelineCounts;
 pub(crate) struct PipelineRecord {
     pub(crate) labels: Labels,
     pub(crate) record: Record,
-    /// Set by a stage that could not do its work. The record is still stored.
-    pub(crate) has_failed: bool,
+    /// Set by a stage that could not do its work, to the reason. The record is still stored.
+    pub(crate) failure: Option<&'static str>,
     pub(crate) is_redacted: bool,
     /// Set by a stage after which two fields may have the same name.
     pub(crate) has_new_names: bool,
@@ -20,13 +20,7 @@ pub(crate) struct PipelineRecord {
 
 impl PipelineRecord {
     pub(crate) fn new(labels: &Labels, record: &Record) -> Self {
-        Self {
-            labels: labels.clone(),
-            record: record.clone(),
-            has_failed: false,
-            is_redacted: false,
-            has_new_names: false,
-        }
+        Self { labels: labels.clone(), record: record.clone(), failure: None, is_redacted: false, has_new_names: false }
     }
 
     /// Returns the index of a field, given its stored name or its name in LogQL.
@@ -61,7 +55,6 @@ impl PipelineRecord {
 
     pub(crate) fn finish(mut self, counts: &mut PipelineCounts) -> (Labels, Record) {
         counts.truncated += u64::from(finish_again(&mut self.record, self.has_new_names).is_some());
-        counts.failed += u64::from(self.has_failed);
         counts.redacted += u64::from(self.is_redacted);
         (self.labels, self.record)
     }

@@ -11,7 +11,7 @@ use proptest::test_runner::{Config, RngSeed};
 
 const NOW: i64 = 1_800_000_000_000_000_000;
 const BOUNDS: TimestampBounds = TimestampBounds { now: NOW, latest: NOW, oldest: Some(NOW - 86_400_000_000_000) };
-const ALL: &str = "{kind='redact', builtin=['card', 'email', 'token'], fields=['password', 'api_key']}";
+const ALL: &str = "{kind='redact', builtin=['card', 'email', 'token'], fields=['password', 'api_key', 'authorization', 'cookie', 'pin']}";
 
 fn pipeline(stages: &str) -> Pipeline {
     Pipeline::parse(&format!("stages = [{stages}]")).unwrap()
@@ -76,7 +76,7 @@ fn a_parser_adds_fields_and_keeps_the_names_of_those_that_were_sent() {
     let expected =
         [format!("{labels} {} | http.method=GET a_b=1 path=/", lines[1]), format!("{labels} plain | http.method=GET")];
     assert_eq!(shown(&output), expected);
-    assert_eq!(output.1, PipelineCounts { processed: 3, dropped: 1, failed: 1, ..PipelineCounts::default() });
+    assert_eq!(output.1, PipelineCounts { processed: 3, dropped: 1, ..PipelineCounts::default() });
 }
 
 #[test]
@@ -136,7 +136,35 @@ fn built_in_redactions_replace_secrets() {
             r##"{"card":"#","to":"x\n#","n":"a: #"}"##,
         ),
         ("<o'neil+a@mail.example.co.uk>, 'zoë@exämple.de'. u=bob%40example.com&x", "<#>, '#'. u=#&x"),
-        (&format!("{github} {key} Authorization: Bearer abcdefgh.12345678"), "# # Authorization: Bearer #"),
+        (&format!("{github} {key} Bearer abcdefgh.12345678"), "# # Bearer #"),
+        (
+            "password=a,b;c&d)e}f\"g next=1 Password=x;User=y password= total=1",
+            "password=# next=1 Password=#;User=y password= total=1",
+        ),
+        (
+            "Authorization: Digest user=\"a\", response=\"b\"\r\nCookie: a=1; b=2\nHost: h",
+            "Authorization: #\r\nCookie: #\nHost: h",
+        ),
+        (
+            "dbPassword=a apiKey=b PGPASSWORD=c password1=d userPin=e spin=f",
+            "dbPassword=# apiKey=# PGPASSWORD=# password1=# userPin=# spin=f",
+        ),
+        (
+            "?u%5Bpassword%5D=a&u[password]=b&n=%3Fpassword%3Dc%26b",
+            "?u%5Bpassword%5D=#&u[password]=#&n=%3Fpassword%3D#%26b",
+        ),
+        ("b=4111%201111%201111%201111&h=Bearer%20abcdefgh12345678", "b=#&h=Bearer%20#"),
+        (
+            r"{\x22password\x22:\x22a b\x22,\x22c\x22:\x224111111111111111\x22}",
+            r"{\x22password\x22:\x22#\x22,\x22c\x22:\x22#\x22}",
+        ),
+        (r"pg:\/\/u:pw@db\/x mysql://u:a/b@h Basic Wlo6Wlo=", r"pg:\/\/u:#@db\/x mysql://u:#@h Basic #"),
+        (
+            "\x1b[3mpassword\x1b[0m\x1b[2m=\x1b[0mx \x1b[1;2ma@example.com",
+            "\x1b[3mpassword\x1b[0m\x1b[2m=\x1b[0m# \x1b[1;2m#",
+        ),
+        ("run --password x <password>y z</password>", "run --password # <password>#</password>"),
+        (&"MIIEvQIBADANBgk+".repeat(4), "#"),
         (
             "Basic dXNlcjpwYXNz postgres://app:p@ss@db/x eyJhbGciOiJIUzI1NiJ9.e30.c2ln",
             "Basic # postgres://app:#@db/x #",
@@ -160,6 +188,8 @@ fn built_in_redactions_keep_what_only_looks_like_a_secret() {
         "trace=ab4111111111111111cdef01234567 4111111111111111abcdef",
         "user@1000.service icon@2x.png pkg@1.2.3 @handle root@localhost 100%400",
         "Basic authentication failed, Bearer token missing, task-runner-0123456789-0123456789-0123456789",
+        "lodash@4.17.21.tgz git@github.com:a/b.git http://host:8080?mail=a@b Basic auth/oauth2",
+        "password.go:42: POST /reset-password: 200 sk-learn-model-training-pipeline-v2-production-job",
         "http://host:8080/a passwordless=true the password is wrong",
     ] {
         assert_eq!(redacted(&pipeline, line), line);
@@ -178,6 +208,20 @@ fn a_secret_is_also_replaced_in_the_fields_and_labels_that_were_extracted_from_i
     );
     assert!(shown(&output)[0].ends_with("| _*=1 auth.Token=* note=was-*"), "{:?}", shown(&output));
     assert_eq!(output.1.redacted, 1);
+}
+
+#[test]
+fn the_value_of_a_secret_field_is_replaced_in_a_line_that_does_not_name_it() {
+    let output = run(ALL, &["ann,pw1,pw12"], &[("password", "pw1")]);
+    assert!(shown(&output)[0].ends_with("} ann,[REDACTED],pw12 | password=[REDACTED]"), "{:?}", shown(&output));
+}
+
+#[test]
+fn a_line_that_cannot_be_parsed_is_not_formatted_and_the_failure_names_its_stage() {
+    let output =
+        run(r#"{kind='sample', keep=1}, {kind='logql', query='| json | line_format "{{.msg}}"'}"#, &["panic"], &[]);
+    assert!(shown(&output)[0].contains("} panic |"), "{:?}", shown(&output));
+    assert_eq!(output.1.first_failure.unwrap().to_string(), "stage 2 (logql) failed: the line is not a JSON object");
 }
 
 #[test]

@@ -34,7 +34,7 @@ impl Stage for LabelsStage {
             names.chain(stage.set.iter().map(|(name, value)| (name.as_str(), value.as_str()))).collect();
         if let Some((name, _)) = labels.iter().find(|label| !is_valid_label(**label)) {
             return Err(format!(
-                "invalid label {name:?}: a name has letters, digits and `_`, such as http_method for the field http.method, and a \
+                "invalid label {name:?}: a name has letters, digits and `_`, as in http_method for http.method, and does not start with `__`; a \
                  value has at most {LABEL_VALUE_BYTES_MAX} bytes"
             ));
         }
@@ -64,7 +64,7 @@ impl Stage for LabelsStage {
         {
             let own = labels.len() - usize::from(labels.contains_key(SERVICE_LABEL));
             if value.len() > LABEL_VALUE_BYTES_MAX || own >= LABELS_MAX && !labels.contains_key(name) {
-                record.has_failed = true;
+                record.failure = Some("the stream has too many labels, or the value is too long for one");
                 continue;
             }
             labels.insert(name, value);

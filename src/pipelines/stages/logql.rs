@@ -1,11 +1,11 @@
 //! Runs LogQL stages and stores their output: filters drop the record, and extracted labels become fields.
 
-use std::borrow::Cow;
-
 use millpond_base::label::Labels;
 use millpond_base::limits::{LABEL_NAME_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX};
 use millpond_base::record::{Record, SharedText};
-use millpond_query::pipeline::{ERROR, ERROR_DETAILS, LabelOrigin, ProcessedRecord, RecordLabels, visible_name};
+use millpond_query::pipeline::{
+    ERROR, ERROR_DETAILS, LabelOrigin, PipelineErrorKind, ProcessedRecord, RecordLabels, visible_name,
+};
 use serde::Deserialize;
 
 use super::labels::is_valid_label;
@@ -35,22 +35,24 @@ impl Stage for LogQlStage {
     fn apply(&self, record: &mut PipelineRecord, _: &mut StageContext<'_>) -> Verdict {
         let read = |processed: &ProcessedRecord<'_>| {
             let (metadata, is_complete) = fields(record, &processed.fields);
-            let line = match &processed.line {
-                Cow::Borrowed(line) if std::ptr::eq(line.as_bytes(), record.record.line.as_bytes()) => {
-                    record.record.line.clone()
-                }
-                line @ (Cow::Borrowed(_) | Cow::Owned(_)) => SharedText::from(&**line),
+            let error = processed.fields.error();
+            // After an error, a template would write a line without the values that it expected, and the text would be lost.
+            let is_unchanged =
+                error.is_some() || std::ptr::eq(processed.line.as_bytes(), record.record.line.as_bytes());
+            let line = if is_unchanged { record.record.line.clone() } else { SharedText::from(&*processed.line) };
+            let failure = match error {
+                // Other protocols than Loki's have already split a JSON document into its message and fields.
+                Some(error) if error == PipelineErrorKind::Json.as_str() => (record.record.metadata.len() <= 1
+                    || record.record.line.as_bytes().starts_with(b"{"))
+                .then_some("the line is not a JSON object"),
+                Some(_) => Some("a parser, comparison or template set __error__"),
+                None => (!is_complete).then_some("the extracted fields do not all fit in a record"),
             };
-            let has_failed = !is_complete || processed.fields.error().is_some();
-            (
-                Record { timestamp: record.record.timestamp, line, metadata },
-                labels(&record.labels, &processed.fields),
-                has_failed,
-            )
+            let output = Record { timestamp: record.record.timestamp, line, metadata };
+            (output, labels(&record.labels, &processed.fields), failure)
         };
-        let Some((output, labels, has_failed)) = self.0.run(record, read) else { return Verdict::Drop };
-        record.record = output;
-        record.has_failed |= has_failed;
+        let Some((output, labels, failure)) = self.0.run(record, read) else { return Verdict::Drop };
+        (record.record, record.failure) = (output, failure);
         if let Some(labels) = labels {
             record.relabel(labels.iter());
         }

@@ -28,10 +28,11 @@ impl Stage for TimeStage {
 
     fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
         let defaults = TimestampDefaults { now: context.bounds.now, zone: self.zone.clone() };
-        let time = record.value(&self.field).and_then(|value| time_of_value(value, &defaults).nanos());
-        match time.filter(|time| context.bounds.contains(*time)) {
-            Some(time) => record.record.timestamp = time,
-            None => record.has_failed = true,
+        match record.value(&self.field).map(|value| time_of_value(value, &defaults).nanos()) {
+            Some(Some(time)) if context.bounds.contains(time) => record.record.timestamp = time,
+            Some(Some(_)) => record.failure = Some("the time is outside retention or too far ahead"),
+            Some(None) => record.failure = Some("the time has an unknown format, or day and month are ambiguous"),
+            None => record.failure = Some("the record has no such field"),
         }
         Verdict::Keep
     }

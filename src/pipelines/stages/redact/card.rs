@@ -30,14 +30,15 @@ fn end_of_digits(text: &[u8], from: usize) -> usize {
 }
 
 fn escaped_digits(before: &[u8], digits: usize) -> usize {
-    let escape = if before.ends_with(b"%") { 2 } else { 4 * usize::from(before.ends_with(b"\\u")) };
+    let escape =
+        if before.ends_with(b"%") || before.ends_with(b"\\x") { 2 } else { 4 * usize::from(before.ends_with(b"\\u")) };
     escape.min(digits)
 }
 
 fn starts_a_number(before: &[u8]) -> bool {
     match before {
         [.., digit, b'.'] => !digit.is_ascii_digit(),
-        [.., b'%', _, _] | [.., b'\\', b'u', _, _, _, _] => true,
+        [.., b'%', _, _] | [.., b'\\', b'x', _, _] | [.., b'\\', b'u', _, _, _, _] => true,
         // `card4111…` ends in a hexadecimal digit, but is not an id.
         [.., last] if last.is_ascii_hexdigit() => before
             .iter()
@@ -69,10 +70,12 @@ fn end_of_card(text: &[u8], start: usize) -> Option<usize> {
         if !continues && is_card(&digits[..count]) {
             longest = Some(end);
         }
-        if at == start && count != FIRST_GROUP || !matches!(text.get(end), Some(b' ' | b'-' | b'+')) {
+        if at == start && count != FIRST_GROUP
+            || !matches!(text[end..], [b' ' | b'-' | b'+', ..] | [b'%', b'2', b'0', ..])
+        {
             return longest;
         }
-        at = end + 1;
+        at = end + if text[end] == b'%' { 3 } else { 1 };
     }
 }
 

@@ -2,8 +2,9 @@
 
 use std::ops::Range;
 
-/// Endings of systemd units and image files, whose names may contain `@`.
-const NOT_DOMAINS: [&[u8]; 9] = [b"service", b"socket", b"slice", b"scope", b"timer", b"mount", b"png", b"jpg", b"svg"];
+/// Endings of systemd units and of files, whose names may contain `@`.
+const NOT_DOMAINS: [&[u8]; 12] =
+    [b"service", b"socket", b"slice", b"scope", b"timer", b"mount", b"png", b"jpg", b"svg", b"tgz", b"gz", b"js"];
 /// More than an address may have on either side of the `@`.
 const SIDE_BYTES_MAX: usize = 256;
 
@@ -13,7 +14,7 @@ pub(super) fn find(text: &[u8], spans: &mut Vec<Range<usize>>) {
             continue;
         };
         let (start, domain) = (start_of_name(text, at), at + sign.len());
-        if start < at {
+        if start < at && &text[start..at] != b"git" {
             spans.extend(domain_length(&text[domain..]).map(|length| start..domain + length));
         }
     }
@@ -28,10 +29,19 @@ fn start_of_name(text: &[u8], end: usize) -> usize {
         is_word(text[*at]) || b"._%+-".contains(&text[*at]) || text[*at] == b'\'' && *at > 0 && is_word(text[at - 1])
     };
     let start = (0..end).rev().take(SIDE_BYTES_MAX).take_while(is_in_name).last().unwrap_or(end);
-    // The letters of an escape, as in `\n` or `\u003c`, stay with their backslash.
+    // The letters of an escape, as in `\n` or `\u003c`, stay with their backslash, and those of a colour code with that.
     let backslashes = text[..start].iter().rev().take(SIDE_BYTES_MAX).take_while(|byte| **byte == b'\\').count();
+    let code = text[..start]
+        .iter()
+        .rev()
+        .take(SIDE_BYTES_MAX)
+        .take_while(|byte| byte.is_ascii_digit() || **byte == b';')
+        .count();
+    let is_coloured = [&b"\x1b["[..], b"\\u001b["].iter().any(|opening| text[..start - code].ends_with(opening));
     let escape = match text[start..end] {
+        _ if is_coloured => text[start..end].iter().position(|byte| *byte == b'm').map_or(0, |last| last + 1),
         _ if backslashes % 2 == 0 => 0,
+        [b'x', a, b, _, ..] if a.is_ascii_hexdigit() && b.is_ascii_hexdigit() => 3,
         [b'u', a, b, c, d, _, ..] if [a, b, c, d].iter().all(u8::is_ascii_hexdigit) => 5,
         [b'n' | b'r' | b't' | b'b' | b'f', _, ..] => 1,
         _ => 0,

@@ -4,6 +4,7 @@
 
 mod card;
 mod email;
+mod keys;
 mod patterns;
 
 use std::collections::BTreeSet;
@@ -18,7 +19,8 @@ use millpond_base::limits::{
 use millpond_base::record::SharedText;
 use serde::Deserialize;
 
-use self::patterns::SecretPattern;
+use self::keys::SecretKeys;
+use self::patterns::{SecretPattern, is_key_material};
 use super::{Stage, StageContext, Verdict};
 use crate::record::PipelineRecord;
 
@@ -45,8 +47,9 @@ pub(super) struct Settings {
 pub(super) struct RedactStage {
     cards: bool,
     emails: bool,
+    tokens: bool,
     patterns: Vec<SecretPattern>,
-    fields: Vec<String>,
+    keys: Option<SecretKeys>,
     with: SharedText,
 }
 
@@ -66,16 +69,13 @@ impl Stage for RedactStage {
                 "`with` may have at most {REDACTION_TEXT_BYTES_MAX} bytes, and no quotes, backslashes or control characters"
             ));
         }
-        let tokens = builtin.contains(&Builtin::Token).then(SecretPattern::tokens).into_iter().flatten();
-        let keys = (!fields.is_empty()).then(|| SecretPattern::values_of(&fields));
-        let patterns = patterns
-            .iter()
-            .map(|pattern| SecretPattern::new(pattern))
-            .chain(tokens)
-            .chain(keys)
-            .collect::<Result<_, _>>()?;
-        let (cards, emails) = (builtin.contains(&Builtin::Card), builtin.contains(&Builtin::Email));
-        Ok(Self { cards, emails, patterns, fields, with: with.into() })
+        let [cards, emails, tokens] =
+            [Builtin::Card, Builtin::Email, Builtin::Token].map(|kind| builtin.contains(&kind));
+        let of_tokens = tokens.then(SecretPattern::tokens).into_iter().flatten();
+        let patterns =
+            patterns.iter().map(|pattern| SecretPattern::new(pattern)).chain(of_tokens).collect::<Result<_, _>>()?;
+        let keys = (!fields.is_empty()).then(|| SecretKeys::new(&fields)).transpose()?;
+        Ok(Self { cards, emails, tokens, patterns, keys, with: with.into() })
     }
 
     fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
@@ -84,6 +84,8 @@ impl Stage for RedactStage {
         // A pattern may recognize a secret by the text around it, which a field that was extracted from the line lacks.
         let known: BTreeSet<&[u8]> = spans.iter().map(|span| &line.as_bytes()[span.clone()]).collect();
         self.find_builtins(line.as_bytes(), &mut spans);
+        self.find_named_values(record, &known, &mut spans);
+        spans.extend((self.tokens && is_key_material(line.as_bytes())).then_some(0..line.len()));
         if !spans.is_empty() {
             (record.record.line, record.is_redacted) = (self.replace(line.as_str(), spans).into(), true);
         }
@@ -116,6 +118,7 @@ fn truncated(mut text: String, bytes_max: usize) -> String {
 impl RedactStage {
     fn find_patterns(&self, text: &[u8], spans: &mut Vec<Range<usize>>) {
         self.patterns.iter().for_each(|pattern| pattern.find(text, spans));
+        self.keys.iter().for_each(|keys| keys.find(text, spans));
     }
 
     fn find_builtins(&self, text: &[u8], spans: &mut Vec<Range<usize>>) {
@@ -127,21 +130,25 @@ impl RedactStage {
         }
     }
 
-    /// Returns true if one of `fields` is a whole word or several in the name, as `password` is in `user.password`. A parser adds the
-    /// names of an object's members to the object's.
     fn is_secret_name(&self, name: &[u8]) -> bool {
-        let is_boundary =
-            |at: Option<usize>| at.and_then(|at| name.get(at)).is_none_or(|byte| !byte.is_ascii_alphanumeric());
-        let same = |(one, other): (&u8, u8)| {
-            one.eq_ignore_ascii_case(&other) || b"-_.".contains(one) && b"-_.".contains(&other)
-        };
-        self.fields.iter().any(|field| {
-            name.windows(field.len()).enumerate().any(|(at, window)| {
-                window.iter().zip(field.bytes()).all(same)
-                    && is_boundary(at.checked_sub(1))
-                    && is_boundary(Some(at + field.len()))
-            })
-        })
+        self.keys.as_ref().is_some_and(|keys| keys.is_in_name(name))
+    }
+
+    /// Finds the values of secret fields and labels in a line that does not name them, such as a row of a table.
+    fn find_named_values(&self, record: &PipelineRecord, known: &BTreeSet<&[u8]>, spans: &mut Vec<Range<usize>>) {
+        let Some(keys) = &self.keys else { return };
+        let line = record.record.line.as_bytes();
+        let fields = record.record.metadata.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
+        let labels = record.labels.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
+        let is_edge =
+            |at: Option<usize>| at.and_then(|at| line.get(at)).is_none_or(|byte| !byte.is_ascii_alphanumeric());
+        for (_, value) in fields
+            .chain(labels)
+            .filter(|(name, value)| !value.is_empty() && !known.contains(value) && keys.is_in_name(name))
+        {
+            let found = memmem::find_iter(line, value).map(|at| at..at + value.len());
+            spans.extend(found.filter(|span| is_edge(span.start.checked_sub(1)) && is_edge(Some(span.end))));
+        }
     }
 
     fn redact_value(&self, name: &[u8], value: &[u8], known: &BTreeSet<&[u8]>) -> Option<String> {

@@ -1,4 +1,4 @@
-//! Secrets that a regular expression finds: a user's patterns, common tokens, and the values of named keys.
+//! Secrets that a regular expression finds: a user's patterns and common tokens.
 
 use std::ops::Range;
 
@@ -18,19 +18,24 @@ const TOKENS: [&str; 3] = [
         r"|gh[pousr]_\w{30,}|github_pat_\w{30,}|glpat-[\w.-]{20,}|npm_[0-9A-Za-z]{30,}",
         r"|xox[abeprs]-[\w-]{10,}",
         r"|[rs]k_(?:live|test)_\w{16,}",
-        r"|\bsk-[\w-]{32,}",
+        r"|\bsk-(?:(?:proj|svcacct|admin|ant)-[\w-]{32,}|[0-9A-Za-z]{32,})",
         r"|-----BEGIN [A-Z ]*PRIVATE KEY-----[\w\s+/=\\:,]*(?:-[\w\s+/=\\:,]+)*(?:-----END [A-Z ]*PRIVATE KEY-----)?",
     ),
-    r"(?:Bearer|bearer|BEARER) +(?P<secret>[\w.~+/-]{16,}=*)|Basic +(?P<secret2>[A-Za-z0-9+/]+[A-Z0-9+/][A-Za-z0-9+/]{4,}=*)",
-    r#"://[^\s:/@"\\]*:(?P<secret>[^\s/"\\]+)@"#,
+    concat!(
+        r"(?:Bearer|bearer|BEARER)(?: +|%20|\+)(?P<secret>[\w.~+/%-]{16,}=*)",
+        r"|Basic +(?P<secret2>[A-Za-z0-9+/]+[A-Z][A-Za-z0-9+/]{4,}=*|[A-Za-z0-9+/]{2,}=+)",
+    ),
+    // After the colon, digits up to a slash or a query are a port.
+    r#":(?://|\\/\\/)[^\s:/@"\\]*:(?P<secret>[^\s/?#"\\]+|\d*[^\s\d/?#"\\@](?:[^\s"\\@]|\\/)*)@"#,
 ];
 
-/// What follows a key: its value in JSON inside a JSON string, in double or single quotes, in brackets, or bare.
-const VALUE: &str = concat!(
-    r#"(?:\\?["'])?\s*(?:=>|[:=])[ \t]*(?:"#,
-    r#"\\"(?P<secret>(?:[^\\]|\\\\\\.|\\[^"])*)|"(?P<secret2>(?:[^"\\]|\\.)*)|'(?P<secret3>(?:[^'\\]|\\.)*)"#,
-    r#"|(?P<secret4>\[[^\]]*\]|\{[^}]*\}|(?:(?i:bearer|basic) +)?[^\s,&;}"\\]+))"#,
-);
+/// Returns true if the line looks like one from the body of a PEM or OpenSSH key, which a reader of files makes a record of its own.
+pub(super) fn is_key_material(line: &[u8]) -> bool {
+    matches!(line.len(), 64 | 70)
+        && line.iter().all(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(byte))
+        && line.iter().filter(|byte| byte.is_ascii_uppercase()).count() >= line.len() / 5
+        && line.iter().any(u8::is_ascii_lowercase)
+}
 
 pub(super) struct SecretPattern {
     regex: Regex,
@@ -54,16 +59,6 @@ impl SecretPattern {
 
     pub(super) fn tokens() -> [Result<Self, String>; TOKENS.len()] {
         TOKENS.map(Self::new)
-    }
-
-    /// Matches the values of these keys in JSON, logfmt, URLs and headers, in any case.
-    pub(super) fn values_of(keys: &[String]) -> Result<Self, String> {
-        if keys.iter().any(String::is_empty) {
-            return Err("a name in `fields` is empty".to_owned());
-        }
-        let key = |key: &String| key.split(['-', '_', '.']).map(regex_syntax::escape).collect::<Vec<_>>().join("[-_.]");
-        let keys = keys.iter().map(key).collect::<Vec<_>>().join("|");
-        Self::new(&format!(r"(?:\b|_|\\[nrt]|\\u[0-9a-fA-F]{{4}})(?i:{keys})(?:[-_.][\w.-]*)?{VALUE}"))
     }
 
     pub(super) fn find(&self, text: &[u8], spans: &mut Vec<Range<usize>>) {
