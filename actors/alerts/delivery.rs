@@ -190,7 +190,9 @@ impl Delivery {
             Some(rule) => alerts.lines(rule, message.alerts.iter().take(shown).map(|(alert, _)| alert).collect()).await,
             None => Vec::new(),
         };
-        let (external, now, name, kind) = (alerts.external(), alerts.now(), receiver.name.to_string(), receiver.kind);
+        // Alertmanager would take a firing alert for resolved if its end came from a clock that is behind.
+        let now = alerts.context.state.time().bounds(alerts.context.env.clock.now()).latest;
+        let (external, name, kind) = (alerts.external(), receiver.name.to_string(), receiver.kind);
         let format = move || {
             let payload =
                 Payload { identity: &state.rule, rule: rule.as_deref(), external: &external, receiver: &name, now };

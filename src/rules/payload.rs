@@ -122,13 +122,12 @@ impl Payload<'_> {
         let mut labels = alert.labels.clone();
         labels.extend(alert.is_match.then(|| (BATCH_LABEL.to_owned(), time(alert.starts_at))));
         let interval = self.rule.map_or(0, |rule| rule.schedule.interval).max(nanos(limits::ALERT_RESEND_EVERY));
+        let now = self.now.max(alert.starts_at);
         let ends_at = match alert.status {
             AlertStatus::Resolved { at } => at,
-            AlertStatus::New | AlertStatus::Unchanged if !alert.is_match => self.now + 4 * interval,
+            AlertStatus::New | AlertStatus::Unchanged if !alert.is_match => now + 4 * interval,
             // Alertmanager notifies nobody of an alert that has already ended.
-            AlertStatus::New | AlertStatus::Unchanged | AlertStatus::Missed { .. } => {
-                self.now + nanos(limits::ALERT_HOLD)
-            }
+            AlertStatus::New | AlertStatus::Unchanged | AlertStatus::Missed { .. } => now + nanos(limits::ALERT_HOLD),
         };
         json!({
             "labels": labels,
