@@ -157,13 +157,17 @@ fn a_segment_that_is_erased_during_a_transfer_is_installed_with_its_new_hash() {
     assert_plan_passes("erased-during-a-transfer.json");
 }
 
-/// Seed 48: an evaluation that was made up for saw the alerts of a later one, and stored a reminder with nothing to send.
+/// Bug (seed 48): an evaluation that was made up for saw the alerts of a later one, and stored a reminder with nothing to send.
+///
+/// Fix: only the last evaluation reminds.
 #[test]
 fn a_catch_up_stores_no_empty_reminder() {
     assert_plan_passes("reminder-during-a-catch-up.json");
 }
 
-/// Seed 56: the evaluator took the time from a clock that had jumped back, so Alertmanager got an alert that had already ended.
+/// Bug (seed 56): the evaluator took the time from a clock that had jumped back, so Alertmanager got an alert that had already ended.
+///
+/// Fix: the end follows the latest clock, and the start of the alert.
 #[test]
 fn a_clock_that_is_behind_does_not_end_an_alert() {
     assert_plan_passes("alert-ended-by-a-slow-clock.json");
