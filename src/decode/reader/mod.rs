@@ -211,17 +211,22 @@ impl LogReader {
         self.time_context.now = now;
     }
 
-    /// Returns true if there is incomplete input: an unterminated line, part of a split container log line, or an unclosed JSON object that
-    /// wraps a list of records.
-    pub fn has_partial_input(&self) -> bool {
-        self.splitter.has_partial_input() || self.splitter.is_in_wrapper() || !self.parts.is_empty()
+    /// Returns the size of the unterminated line or unclosed JSON object at the end of the input.
+    pub fn unfinished_bytes(&self) -> usize {
+        self.splitter.unfinished_bytes()
     }
 
-    /// Returns the number of complete lines held back in case a multi-line record continues.
+    /// Returns the number of complete lines since the start of the oldest record that is held back, because it may continue or because a
+    /// container runtime has not written its last part.
     pub fn lines_held(&self) -> usize {
-        let first =
-            self.joiner.first_line().into_iter().chain(self.table.as_ref().and_then(TableReader::first_line)).min();
+        let of_table = self.table.as_ref().and_then(TableReader::first_line);
+        let first = [self.joiner.first_line(), of_table, self.parts.first_line()].into_iter().flatten().min();
         first.map_or(0, |first| self.splitter.line().saturating_sub(first))
+    }
+
+    /// Returns true if the input has proved to be a table.
+    pub fn is_table(&self) -> bool {
+        self.table.as_ref().is_some_and(TableReader::is_confirmed)
     }
 
     /// Returns true if a truncated JSON object was found and its lines were reread individually.

@@ -21,8 +21,9 @@ pub(super) struct LinePart {
 pub(super) struct PartialContainerLines(BTreeMap<SharedText, (RecordAtLine, String)>);
 
 impl PartialContainerLines {
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    /// Returns the input line on which the oldest unfinished line starts.
+    pub(super) fn first_line(&self) -> Option<usize> {
+        self.0.values().map(|(entry, _)| entry.line).min()
     }
 
     /// Adds a part, and returns the line if it is complete. The line has the timestamp and fields of its first part.

@@ -135,14 +135,14 @@ impl RecordSplitter {
         self.is_end = true;
     }
 
-    pub(super) fn has_partial_input(&self) -> bool {
+    fn has_partial_input(&self) -> bool {
         let rest = &self.fed[self.at..];
         let rest = if self.form.is_none() { rest.trim_ascii_start() } else { rest };
         !self.partial.is_empty() || !rest.is_empty() || !self.broken.0.is_empty()
     }
 
-    pub(super) fn is_in_wrapper(&self) -> bool {
-        self.wrapper.is_some()
+    pub(super) fn unfinished_bytes(&self) -> usize {
+        if self.has_partial_input() { self.partial.len() + self.fed.len() - self.at } else { 0 }
     }
 
     /// Returns the fields that the last record inherits from the JSON object wrapping its array, if any.

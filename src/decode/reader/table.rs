@@ -57,6 +57,10 @@ impl TableReader {
         self.lines_left > 0 || self.columns.is_some() || line.starts_with(b"#")
     }
 
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.is_confirmed
+    }
+
     /// Returns the number of the first line that is held back.
     pub(super) fn first_line(&self) -> Option<usize> {
         self.header.as_ref().filter(|_| !self.is_confirmed).or(self.open.first()).map(|(number, _)| *number)
