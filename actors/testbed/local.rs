@@ -7,6 +7,7 @@
 use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::fs::{self, File};
+use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::net::{TcpListener, UdpSocket};
 use std::os::unix::fs::MetadataExt;
@@ -160,17 +161,13 @@ fn data_dir(dir: &Path, id: u64) -> PathBuf {
 /// Reserves free TCP ports. The returned sockets bind the same UDP ports, which tells other test processes that they are taken.
 pub fn reserve_ports(count: usize) -> Result<(Vec<u16>, Vec<UdpSocket>), LocalClusterError> {
     let (mut ports, mut port_reservations) = (Vec::new(), Vec::new());
-    let mut seed = [0; 8];
-    File::open("/dev/urandom")
-        .and_then(|mut file| file.read_exact(&mut seed))
-        .map_err(io_error("choosing a random port"))?;
-    let mut generator = millpond_client::input::LineGenerator::new(u64::from_le_bytes(seed));
-    for _ in 0..PORT_ATTEMPTS_MAX {
+    let random = RandomState::new();
+    for attempt in 0..PORT_ATTEMPTS_MAX {
         if ports.len() == count {
             return Ok((ports, port_reservations));
         }
         let width = u64::from(PORTS.end - PORTS.start);
-        let port = PORTS.start + u16::try_from(generator.next_u64() % width).expect("the offset fits in a u16");
+        let port = PORTS.start + u16::try_from(random.hash_one(attempt) % width).expect("the offset fits in a u16");
         if let (Ok(sign), Ok(_)) = (UdpSocket::bind(("127.0.0.1", port)), TcpListener::bind(("127.0.0.1", port))) {
             ports.push(port);
             port_reservations.push(sign);

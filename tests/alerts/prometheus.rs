@@ -9,9 +9,9 @@ use millpond::rules::file::parse_group;
 use millpond::rules::rule::{External, Rule, Sample};
 use millpond::rules::stored::{OwnedGroup, StoredGroup};
 use millpond::time::parse_rfc3339;
+use millpond_agent::input::LineGenerator;
 use millpond_api::rules::{BACKTEST_PATH, BacktestReport};
 use millpond_client::http::{PushStreamEncoder, encode};
-use millpond_client::input::LineGenerator;
 
 use super::*;
 

@@ -26,7 +26,7 @@ use millpond_actors::testbed::observe::{self, ClusterReadError, ReadSource, Shar
 use millpond_api::nodes::{ClusterReport, MemberReport, NodeReport};
 use millpond_api::tree::{ActorReport, ActorTreeReport};
 use millpond_client::http::{Client, HttpResponse, PushStreamEncoder, RetryingPushClient, encode};
-use millpond_client::input::LineGenerator;
+use millpond_agent::input::LineGenerator;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};

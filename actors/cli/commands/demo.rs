@@ -24,8 +24,8 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use indicatif::{ProgressBar, ProgressStyle};
 use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec, wait_ready};
 use millpond_actors::testbed::observe::{self, ApiLogRecord, ClusterReadError, ReadSource, ShardView};
+use millpond_agent::input::{self, InputLogLine, LineGenerator};
 use millpond_client::http::Client;
-use millpond_client::input::{self, InputLogLine, LineGenerator};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 

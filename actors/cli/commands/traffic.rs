@@ -13,8 +13,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use millpond_actors::testbed::observe::ApiLogRecord;
+use millpond_agent::input::InputLogLine;
 use millpond_client::http::{self, Client, PushAck, PushStreamEncoder, RetryingPushClient};
-use millpond_client::input::InputLogLine;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
@@ -476,7 +476,7 @@ impl ReadBackVerifier {
 mod tests {
     use std::borrow::Cow;
 
-    use millpond_client::input::LineGenerator;
+    use millpond_agent::input::LineGenerator;
 
     use super::*;
 

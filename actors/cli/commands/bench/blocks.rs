@@ -17,7 +17,7 @@ use millpond::record::Stream;
 use millpond::storage::segment::Segment;
 use millpond::storage::snapshot;
 use millpond_actors::host::disk::DataDirDisk;
-use millpond_client::input::InputLogLine;
+use millpond_agent::input::InputLogLine;
 
 use super::BenchReport;
 use super::clock::BenchClock;
@@ -210,7 +210,7 @@ impl CompressedSizes {
 
 #[cfg(test)]
 mod tests {
-    use millpond_client::input::LineGenerator;
+    use millpond_agent::input::LineGenerator;
 
     use super::*;
 

@@ -11,8 +11,8 @@ use anyhow::{Context as _, Result, ensure};
 use hyper::StatusCode;
 use hyper::header::RETRY_AFTER;
 use millpond_actors::testbed::local::LocalCluster;
+use millpond_agent::input::LineGenerator;
 use millpond_client::http::{Client, HttpResponse, RetryingPushClient};
-use millpond_client::input::LineGenerator;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 

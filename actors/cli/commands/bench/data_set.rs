@@ -7,7 +7,7 @@
 use std::io::{self, Write};
 
 use anyhow::{Result, bail, ensure};
-use millpond_client::input::{InputLogLine, LineGenerator};
+use millpond_agent::input::{InputLogLine, LineGenerator};
 
 /// The `zstd -3` compression ratios that are typical of production logs. The generated data set must be in this range.
 const RATIO: (f64, f64) = (6.5, 7.2);

@@ -8,9 +8,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
 use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec};
+use millpond_agent::input::{InputLogLine, LineGenerator};
 use millpond_api::replicas::ReplicaStatus;
 use millpond_client::http::Client;
-use millpond_client::input::{InputLogLine, LineGenerator};
 use tokio::time::{Instant, sleep};
 
 use super::super::replication_status::get;

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use indicatif::{ProgressBar, ProgressStyle};
+use millpond_agent::input::InputLogLine;
 use millpond_client::http::{self, PushStreamEncoder};
-use millpond_client::input::InputLogLine;
 
 use super::super::{now, selector};
 use super::blocks::{CompressedSizes, ZstdSize};

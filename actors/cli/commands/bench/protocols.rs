@@ -10,9 +10,9 @@ use millpond::config::ListenerProtocol;
 use millpond_actors::testbed::encoders::{IngestWireFormat, SampleRecord};
 use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec};
 use millpond_actors::testbed::ports::IngestAddresses;
+use millpond_agent::input::InputLogLine;
 use millpond_api::replicas::ReplicaStatus;
 use millpond_client::http::Client;
-use millpond_client::input::InputLogLine;
 
 use super::super::now;
 use super::super::replication_status::get;

@@ -1,6 +1,6 @@
 //! Seeded random values with the distributions that are common in logs.
 
-use millpond_client::input::LineGenerator;
+use millpond_agent::input::LineGenerator;
 
 /// User agents, most frequent first.
 pub(super) const USER_AGENTS: [&str; 12] = [

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use bytes::Bytes;
 use clap::Args as ClapArgs;
-use millpond_client::input::{self, InputLogLine, LineGenerator, READ_BUFFER_BYTES};
+use millpond_agent::input::{self, InputLogLine, LineGenerator, READ_BUFFER_BYTES};
 use serde_json::json;
 
 use super::report::BenchMeasurement;

@@ -14,7 +14,7 @@ use millpond::entry::{RaftEntry, RaftEntryKind, RaftPosition};
 use millpond::id::{RaftIndex, ReplicaId, ShardId, Term};
 use millpond::storage::wal::{RaftLogOp, Wal, WalOptions};
 use millpond_actors::host::disk::DataDirDisk;
-use millpond_client::input::LineGenerator;
+use millpond_agent::input::LineGenerator;
 
 use super::super::bytes_argument;
 use super::{BenchReport, CommonBenchArgs, ScratchDir, quantile};

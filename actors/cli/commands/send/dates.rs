@@ -4,19 +4,22 @@
 //! buffered briefly until a date reveals the order.
 
 use std::collections::VecDeque;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use millpond::reader::{LogReader, ReadError, RecordAtLine};
 use millpond::time::{DateOrder, ObservedDateOrders};
-use millpond_client::input;
+use millpond_agent::input::{self, ParseOptions};
+
+use super::regular_file;
+use crate::commands::now;
 
 /// Size and time limits for buffering piped records while waiting for a date that shows whether the day or the month comes first.
 const HELD_BYTES_MAX: usize = 32 << 20;
 const HELD_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// How to read ahead in an input to find out whether its dates put the day or the month first. Used at most once.
-pub(super) enum DateOrderLookahead {
+enum DateOrderLookahead {
     File(PathBuf, Box<LogReader>),
     Pipe,
 }
@@ -32,8 +35,10 @@ pub(super) struct DateOrderDetector {
 }
 
 impl DateOrderDetector {
-    pub(super) fn new(given: Option<DateOrder>, lookahead: DateOrderLookahead) -> Self {
-        let lookahead = given.is_none().then_some(lookahead);
+    pub(super) fn of(file: &Path, options: &ParseOptions) -> Self {
+        let given = options.given_date_order();
+        let again = |path: &Path| DateOrderLookahead::File(path.to_owned(), Box::new(options.reader(file, now())));
+        let lookahead = given.is_none().then(|| regular_file(file).map_or(DateOrderLookahead::Pipe, again));
         Self { given, evidence: ObservedDateOrders::default(), lookahead, held: VecDeque::new(), waiting: None }
     }
 

@@ -1,0 +1,86 @@
+//! The names that log rotation gives to files.
+
+/// Endings that compressors and rotation tools add.
+const ENDINGS: [&str; 8] = [".gz", ".zst", ".xz", ".bz2", ".tmp", ".old", ".bak", ".backup"];
+/// A number after `-` or `_` must have this many digits to be a date. `worker-1.log` is not a rotated `worker.log`.
+const DATE_DIGITS_MIN: usize = 8;
+/// The most steps from a name to its root.
+const STEPS_MAX: usize = 6;
+
+/// Returns a name, followed by the names that it may have been rotated from. The last is its *root*.
+///
+/// `app.log.2.gz` gives `app.log.2` and `app.log`. `app-2026-12-21.log` and `app.1.log` give `app.log`.
+pub(super) fn lineage(name: &str) -> Vec<String> {
+    std::iter::successors(Some(name.to_owned()), |name| before_rotation(name)).take(STEPS_MAX).collect()
+}
+
+pub(super) fn root(name: &str) -> String {
+    lineage(name).pop().unwrap_or_default()
+}
+
+/// Returns true if the sources take the file name `name` for that of a rotated `log`, and so read it when they follow `log`.
+pub fn is_rotated_name(name: &str, log: &str) -> bool {
+    lineage(name)[1..].iter().any(|earlier| earlier == log)
+}
+
+fn before_rotation(name: &str) -> Option<String> {
+    let ended = ENDINGS.iter().find_map(|ending| name.strip_suffix(ending)).or_else(|| without_number(name));
+    let inside = || {
+        let (stem, extension) = name.rsplit_once('.')?;
+        Some(format!("{}.{extension}", without_number(stem)?))
+    };
+    ended.filter(|rest| !rest.is_empty()).map(str::to_owned).or_else(inside)
+}
+
+/// Removes a date or a counter from the end of a name.
+fn without_number(name: &str) -> Option<&str> {
+    let start = name.trim_end_matches(|c: char| c.is_ascii_digit() || "-_.:T".contains(c)).len();
+    let mut signs = name[start..].match_indices(['-', '_', '.']).map(|(at, _)| start + at).filter(|at| *at > 0);
+    let is_number = |at: &usize| {
+        let rest = &name.as_bytes()[at + 1..];
+        let run = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+        let digits = rest.iter().filter(|byte| byte.is_ascii_digit()).count();
+        let is_counter = name.as_bytes()[*at] == b'.' && run > 0 && run == rest.len();
+        is_counter || run >= 4 && digits >= DATE_DIGITS_MIN
+    };
+    signs.find(is_number).map(|at| &name[..at])
+}
+
+/// Returns true if `name` has a date or a Unix time that the next name in its lineage, `earlier`, lacks.
+fn adds_date(name: &str, earlier: &str) -> bool {
+    let common = name.bytes().zip(earlier.bytes()).take_while(|(one, other)| one == other).count();
+    let added = name.get(common..).unwrap_or_default().trim_start_matches(['-', '_', '.']);
+    name.len() > earlier.len() + DATE_DIGITS_MIN
+        && ["17", "18", "19", "20"].iter().any(|start| added.starts_with(start))
+}
+
+pub(super) fn has_date(name: &str) -> bool {
+    lineage(name).windows(2).any(|pair| adds_date(&pair[0], &pair[1]))
+}
+
+/// Returns a name without the parts that change over time: dates, endings, and a counter after the extension. Unlike [`root`], it keeps
+/// the numbers in `10.0.0.1.log` and `worker.2.log`, which tell files apart.
+pub(super) fn stable(name: &str) -> String {
+    let mut names = lineage(name);
+    let is_passing = |pair: &&[String]| {
+        let is_suffix = pair[0].starts_with(&pair[1]) && pair[1].ends_with(char::is_alphabetic);
+        is_suffix || without_ending(&pair[0]) == pair[1] || adds_date(&pair[0], &pair[1])
+    };
+    let steps = names.windows(2).take_while(is_passing).count();
+    names.swap_remove(steps)
+}
+
+/// Returns the counter in a rotated name, such as 2 for `app.log.2.gz`. A higher one usually means an older file.
+pub(super) fn counter(name: &str) -> u16 {
+    name.rsplit('.').find_map(|part| part.parse().ok()).unwrap_or(0)
+}
+
+/// Returns a name without an ending such as `.tmp`, which a file has while it is being rotated.
+pub(super) fn without_ending(name: &str) -> &str {
+    ENDINGS.iter().find_map(|ending| name.strip_suffix(ending)).unwrap_or(name)
+}
+
+/// Returns the last level of a path.
+pub(super) fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}
