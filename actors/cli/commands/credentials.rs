@@ -39,7 +39,7 @@ pub(crate) struct CredentialsArgs {
 pub(crate) struct TenantScopedNodesArgs {
     #[command(flatten)]
     nodes: NodesArgs,
-    /// Tenant to use; `a|b` queries both tenants. Can also be set with MILLPOND_TENANT
+    /// Tenant to use; a query can name several, as `a|b`. Can also be set with MILLPOND_TENANT
     #[arg(long, value_name = "NAME", help_heading = HEADING)]
     tenant: Option<String>,
 }

@@ -32,14 +32,7 @@ impl AgentLog {
 
     pub(super) fn failed_attempt(&self, failure: &FailedAttempt) {
         let (node, status, error) = (failure.node.as_str(), failure.status, failure.reason.as_str());
-        let message = match status {
-            Some(401 | 403) => {
-                "access was denied; waiting for a token with the role `write` in the file of --token-file"
-            }
-            Some(429) => "the cluster asks to slow down; `millpond tenant list` shows its limits",
-            Some(_) => "a node did not store a batch; retrying",
-            None => "a node does not respond; retrying. Check --node or MILLPOND_URL if this lasts",
-        };
+        let message = advice(status, error);
         if self.allows(&format!("{node} {message}"), 1) {
             warn!(node, status, error, "{message}");
         }
@@ -53,7 +46,7 @@ impl AgentLog {
             ShipperEvent::ReadingPaused(error) => self.limited("paused", 2, || paused(error)),
             ShipperEvent::ReadingResumed => self.limited("resumed", 2, || info!("reading has resumed")),
             ShipperEvent::SpoolFailed(error) => self.limited("spool", 1, || {
-                error!(%error, "cannot use the spool; check its disk, and restart the agent if files were removed");
+                error!(%error, "cannot use the spool; check the disk of the state directory");
             }),
             ShipperEvent::Damaged { frames } => self.limited("damaged", 10, || {
                 error!(frames, "skipped damaged batches in the spool, whose records are lost; check its disk");
@@ -86,6 +79,19 @@ impl AgentLog {
     }
 }
 
+/// Describes a failed attempt, with the likely remedy.
+fn advice(status: Option<u16>, reason: &str) -> &'static str {
+    match status {
+        Some(401) => "the token is missing or invalid; retrying. Pass one with --token-file, which is read again",
+        Some(403) => "access was denied; retrying. Check --tenant, the path in --node, and that the token may write",
+        Some(429) => "the cluster asks to slow down; `millpond tenant list` shows its limits",
+        Some(_) => "a node did not store a batch; retrying",
+        None if reason.contains("UnknownIssuer") => "a node's certificate is not trusted; pass its CA with --authority",
+        None if reason.contains("InvalidContentType") => "a node does not use TLS; change its URL to http://",
+        None => "a node does not respond; retrying. Check --node or MILLPOND_URL if this lasts",
+    }
+}
+
 fn paused(error: &SpoolError) {
     let next_step = match error {
         SpoolError::Full => "it resumes once batches are stored. Raise --spool-size for longer outages",
@@ -101,5 +107,25 @@ pub(super) fn recovery(recovery: SpoolRecovery) {
     }
     if recovery.has_damaged_positions {
         error!("read positions in the spool are damaged, so some lines may be stored twice; check its disk");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::{CertificateError, Error, InvalidMessage};
+
+    use super::*;
+
+    #[test]
+    fn a_tls_failure_names_the_setting_that_fixes_it() {
+        let advice = |error: Error| advice(None, &error.to_string());
+        assert!(advice(CertificateError::UnknownIssuer.into()).contains("--authority"));
+        assert!(advice(InvalidMessage::InvalidContentType.into()).contains("http://"));
+    }
+
+    #[test]
+    fn each_topic_has_its_own_limit() {
+        let log = AgentLog::default();
+        assert_eq!(["a", "a", "b", "a"].map(|topic| log.allows(topic, 2)), [true, true, true, false]);
     }
 }

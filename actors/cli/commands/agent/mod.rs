@@ -12,13 +12,16 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow, bail};
 use clap::Args as ClapArgs;
+use millpond::access::check_tenant;
 use millpond::config::Config;
 use millpond_actors::host::telemetry;
 use millpond_agent::shipper::{Shipper, ShipperSettings};
 use millpond_agent::sources::SourceSettings;
 use tokio::net::TcpListener;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::mpsc;
 
 use self::config::SourceArgs;
 use self::log::AgentLog;
@@ -27,6 +30,8 @@ use super::{TenantScopedNodesArgs, bytes_argument, format_error_chain, state_dir
 
 /// Room for a few batches, so that reading and sending overlap.
 const SPOOL_BYTES_MIN: u64 = 1 << 20;
+/// The end of the URL that other shippers are configured with.
+const PUSH_PATH: &str = "/loki/api/v1/push";
 
 /// Collect log files, container logs and the journal, and store each line once
 #[derive(ClapArgs, Debug)]
@@ -48,7 +53,7 @@ A configuration file gives each source its own labels and parsing:
 
 Files are read from their start, and parsed as by `millpond send`. Each batch is written to a spool in the state directory before it is
 sent, so a crash or an outage of the cluster neither loses nor doubles lines. When the spool is full, reading pauses.
-Delete the state directory to send everything again.
+To send everything again, stop the agent and delete the state directory.
 
 Exit codes: 0 stopped by SIGTERM or SIGINT, 1 failure, 2 usage error or invalid configuration."#)]
 pub(crate) struct Args {
@@ -79,18 +84,24 @@ fn usage_error(error: &anyhow::Error) -> Result<ExitCode> {
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let dir = args.state.clone().unwrap_or_else(|| state_dir().join("agent"));
-    let sources = match args.sources.settings(&dir) {
+    let sources = match check_destination(&args.nodes).and_then(|()| args.sources.settings(&dir)) {
         Ok(sources) => sources,
         Err(error) => return usage_error(&error),
     };
-    let mut tree = AgentTree::new()?;
+    let (mut tree, hangup) = (AgentTree::new()?, signal(SignalKind::hangup())?);
     let (log, nodes) = (Arc::new(AgentLog::default()), args.nodes.nodes_with_tenant());
     let attempts = Arc::clone(&log);
     let client = nodes.client_builder()?.retry_for(Duration::MAX).retry_unauthorized(true);
     let client = client.on_retry(move |failure| attempts.failed_attempt(failure)).build()?;
     let (spool, recovery) = state::open_spool(&dir, args.spool_size)?;
     let settings = ShipperSettings { sources: sources.clone(), ..ShipperSettings::default() };
-    let shipper = match Shipper::new(settings, spool, client.clone(), move |event| log.event(&event)) {
+    let ((failures, failed), spool_dir) = (mpsc::channel(1), dir.clone());
+    let report = move |event| match state::removal_message(&event, &spool_dir) {
+        // If the channel is full, the agent is already exiting.
+        Some(message) => drop(failures.try_send(message)),
+        None => log.event(&event),
+    };
+    let shipper = match Shipper::new(settings, spool, client.clone(), report) {
         Ok(shipper) => shipper,
         Err(error) => return usage_error(&error.into()),
     };
@@ -106,11 +117,33 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     telemetry::start(&Config::single().node)?;
     log_start(&sources, &nodes.urls(), &dir, listen, shipper.status().spool.records);
     log::recovery(recovery);
-    tree.run_until(std::future::pending()).await?;
+    tree.run_until(first_failure(failed, hangup)).await?;
     let status = shipper.status();
     let (sent, refused, spooled) = (status.sent_records, status.refused_records, status.spool.records);
     tracing::info!(sent, refused, spooled, "agent stopped");
     Ok(ExitCode::SUCCESS)
+}
+
+/// Rejects a tenant or URL to which no push can succeed, because the agent would retry forever.
+fn check_destination(args: &TenantScopedNodesArgs) -> Result<()> {
+    let (nodes, tenant) = args.nodes_and_tenant()?;
+    if let Some(tenant) = tenant.filter(|tenant| check_tenant(tenant).is_err()) {
+        bail!("`{tenant}` is not a valid tenant name; the agent writes to exactly one tenant");
+    }
+    match nodes.urls().iter().find_map(|url| url.strip_suffix(PUSH_PATH)) {
+        Some(node) => bail!("a node's URL must not end with {PUSH_PATH}: use --node {node}"),
+        None => Ok(()),
+    }
+}
+
+/// Waits for a failure that ends the agent. Meanwhile it answers SIGHUP, which would otherwise kill the process.
+async fn first_failure(mut failed: mpsc::Receiver<String>, mut hangup: Signal) -> anyhow::Error {
+    loop {
+        tokio::select! {
+            Some(message) = failed.recv() => return anyhow!(message),
+            _ = hangup.recv() => tracing::warn!("SIGHUP is ignored; restart the agent to apply a new configuration"),
+        }
+    }
 }
 
 fn log_start(sources: &SourceSettings, nodes: &[String], state: &Path, listen: Option<SocketAddr>, spooled: u64) {

@@ -1,6 +1,7 @@
 //! The state directory: a lock, and the spool.
 
 use std::fs::{self, DirBuilder, Permissions};
+use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::sync::Arc;
@@ -9,7 +10,8 @@ use anyhow::{Context as _, Result, bail};
 use millpond_actors::env::RandomSource as _;
 use millpond_actors::host::disk::{DataDirDisk, DataDirError};
 use millpond_actors::host::system::SystemRandom;
-use millpond_agent::spool::{self, Spool, SpoolOptions, SpoolRecovery};
+use millpond_agent::shipper::ShipperEvent;
+use millpond_agent::spool::{self, Spool, SpoolError, SpoolOptions, SpoolRecovery};
 
 /// The spool holds lines before any redaction, from files that other users may not be allowed to read.
 const PRIVATE: u32 = 0o700;
@@ -31,6 +33,13 @@ pub(crate) fn open_spool(dir: &Path, bytes_max: u64) -> Result<(Spool, SpoolReco
     let run = u128::from(SystemRandom.next_u64()) << 64 | u128::from(SystemRandom.next_u64());
     Spool::open(Arc::new(disk), SpoolOptions::with_limit(bytes_max), run)
         .with_context(|| format!("cannot open the spool in {}", dir.display()))
+}
+
+/// Returns an error message if the event shows that the spool's files were removed. Only a restart recovers from that.
+pub(crate) fn removal_message(event: &ShipperEvent, dir: &Path) -> Option<String> {
+    let (ShipperEvent::ReadingPaused(error) | ShipperEvent::SpoolFailed(error)) = event else { return None };
+    matches!(error, SpoolError::Io(error) if error.kind() == ErrorKind::NotFound)
+        .then(|| format!("files of the spool in {} were removed; a restart may send all lines again", dir.display()))
 }
 
 /// Returns globs for the files in a state directory, which may lie in a followed one.

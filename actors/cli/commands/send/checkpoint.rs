@@ -2,13 +2,24 @@
 //!
 //! Several commands can therefore share a state directory, and each can be restarted with more or fewer files.
 
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use millpond_agent::shipper::LegacyCheckpoint;
 use millpond_agent::sources::is_rotated_name;
 
 fn absolute(file: &Path) -> PathBuf {
     std::path::absolute(file).unwrap_or_else(|_| file.to_owned())
+}
+
+/// Returns an absolute path without `..`, so that a file has one name from every working directory. Later symbolic links are kept,
+/// because they may be changed to point elsewhere.
+fn normalized(file: &Path) -> PathBuf {
+    let path = absolute(file);
+    let resolved = path
+        .ancestors()
+        .find(|start| start.ends_with(Component::ParentDir))
+        .and_then(|start| Some(start.canonicalize().ok()?.join(path.strip_prefix(start).ok()?)));
+    resolved.unwrap_or(path)
 }
 
 /// Returns the file's name with a hash of its path and `destination`.
@@ -28,7 +39,7 @@ pub(super) fn directory(dir: &Path, file: &Path, labels: &[(String, String)], te
 /// Returns the checkpoint that releases up to 0.2.0 wrote for a followed file.
 pub(super) fn legacy(dir: &Path, file: &Path, labels: &[(String, String)], nodes: &[String]) -> LegacyCheckpoint {
     let name = state_name(file, &format!("{labels:?} {nodes:?}"));
-    LegacyCheckpoint { followed: file.to_owned(), file: dir.join(name + ".json") }
+    LegacyCheckpoint { followed: normalized(file), file: dir.join(name + ".json") }
 }
 
 /// Returns whether `file` is named like a rotated `log`, such as `app.log.1` or `app.log-20260101.gz`.
@@ -40,7 +51,7 @@ fn is_rotation(file: &Path, log: &Path) -> bool {
 /// Groups each file with its rotated predecessors, which come after it. They share their positions, because rotation moves content from
 /// one name to the next.
 pub(super) fn group_by_log(files: &[PathBuf]) -> Vec<Vec<PathBuf>> {
-    let mut files: Vec<PathBuf> = files.iter().map(|file| absolute(file)).collect();
+    let mut files: Vec<PathBuf> = files.iter().map(|file| normalized(file)).collect();
     files.sort_by_cached_key(|file| (file.as_os_str().len(), file.clone()));
     files.dedup();
     let mut groups: Vec<Vec<PathBuf>> = Vec::new();
@@ -64,6 +75,14 @@ mod tests {
         let expected: [&[&str]; 5] =
             [&["/b.1"], &["/b.2"], &["/a.log", "/a.1.log", "/a.log.2.gz"], &["/a.log.err"], &["/x/a.log.1"]];
         assert_eq!(groups, expected.map(|group| group.iter().map(PathBuf::from).collect::<Vec<_>>()));
+    }
+
+    #[test]
+    fn a_path_through_a_parent_directory_names_the_same_log() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path().canonicalize().unwrap();
+        std::fs::create_dir(dir.join("other")).unwrap();
+        assert_eq!(group_by_log(&[dir.join("other/../app.log")]), [[dir.join("app.log")]]);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::{Args, SendTotals, checkpoint, report};
-use crate::commands::agent::state::open_spool;
+use crate::commands::agent::state::{open_spool, removal_message};
 use crate::commands::agent::tree::AgentTree;
 use crate::commands::{pluralize, state_dir};
 
@@ -26,8 +26,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 struct Output {
     bar: ProgressBar,
     has_lost_input: AtomicBool,
-    /// Takes the refusal that ends the command.
-    refusals: mpsc::Sender<String>,
+    /// Takes the failure that ends the command.
+    failures: mpsc::Sender<String>,
 }
 
 impl Output {
@@ -35,7 +35,15 @@ impl Output {
         self.bar.suspend(|| eprintln!("{text}"));
     }
 
+    fn fail(&self, message: String) {
+        // If the channel is full, another failure is already ending the command.
+        drop(self.failures.try_send(message));
+    }
+
     fn event(&self, event: ShipperEvent, dir: &Path) {
+        if let Some(message) = removal_message(&event, dir) {
+            return self.fail(message);
+        }
         let (dir, mut is_loss) = (dir.display(), false);
         let text = match event {
             ShipperEvent::Source(warning) => {
@@ -60,8 +68,7 @@ impl Output {
             ShipperEvent::Rejected { batch_records, message, .. } => {
                 format!("in a batch of {batch_records} records: {message}")
             }
-            // If the channel is full, another refusal is already ending the command.
-            ShipperEvent::Refused { message } => return drop(self.refusals.try_send(message)),
+            ShipperEvent::Refused { message } => return self.fail(message),
             ShipperEvent::ReadingResumed | ShipperEvent::Recovered => return,
         };
         self.has_lost_input.fetch_or(is_loss, Ordering::Relaxed);
@@ -71,8 +78,8 @@ impl Output {
 
 pub(super) async fn run(args: &Args, bar: ProgressBar) -> Result<ExitCode> {
     let (began, mut tree) = (Instant::now(), AgentTree::new()?);
-    let (refusals, mut refused) = mpsc::channel(1);
-    let output = Arc::new(Output { bar: bar.clone(), has_lost_input: AtomicBool::new(false), refusals });
+    let (failures, mut failed) = mpsc::channel(1);
+    let output = Arc::new(Output { bar: bar.clone(), has_lost_input: AtomicBool::new(false), failures });
     let client = args.nodes.nodes_with_tenant().client_builder()?.retry_for(Duration::MAX).build()?;
     let mut shippers = Vec::new();
     for (number, files) in checkpoint::group_by_log(&args.files).iter().enumerate() {
@@ -81,10 +88,10 @@ pub(super) async fn run(args: &Args, bar: ProgressBar) -> Result<ExitCode> {
         shippers.push(shipper);
     }
     let sum = |read: fn(&ShipperStatus) -> u64| shippers.iter().map(|shipper| read(&shipper.status())).sum::<u64>();
-    let refusal = async {
+    let failure = async {
         loop {
             tokio::select! {
-                Some(message) = refused.recv() => {
+                Some(message) = failed.recv() => {
                     return anyhow!(message).context(format!("after {} records", sum(|status| status.sent_records)));
                 }
                 () = sleep(PROGRESS_INTERVAL) => {
@@ -94,7 +101,7 @@ pub(super) async fn run(args: &Args, bar: ProgressBar) -> Result<ExitCode> {
             }
         }
     };
-    let ended = tree.run_until(refusal).await;
+    let ended = tree.run_until(failure).await;
     bar.finish_and_clear();
     ended?;
     let totals = SendTotals {
@@ -132,6 +139,7 @@ fn start_shipper(
             .ok_or_else(|| anyhow!("cannot follow {}: its name is not UTF-8", file.display()))
     };
     let paths = files.iter().map(utf8).collect::<Result<_>>()?;
+    let checkpoints = args.files.iter().map(|file| checkpoint::legacy(&state, file, &args.labels, &nodes.urls()));
     let settings = ShipperSettings {
         sources: SourceSettings {
             files: vec![FileSettings { paths, parsing: args.reading.clone(), is_literal: true, ..Default::default() }],
@@ -139,7 +147,7 @@ fn start_shipper(
             labels: args.labels.iter().rev().cloned().collect(),
             ..SourceSettings::default()
         },
-        checkpoints: files.iter().map(|file| checkpoint::legacy(&state, file, &args.labels, &nodes.urls())).collect(),
+        checkpoints: checkpoints.filter(|checkpoint| files.contains(&checkpoint.followed)).collect(),
         waits_at_stream_limit: true,
     };
     let output = Arc::clone(output);

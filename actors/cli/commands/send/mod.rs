@@ -120,6 +120,10 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         bail!("--follow requires files; standard input is always read until it ends");
     }
     for file in files.iter().filter(|file| file.as_os_str() != "-") {
+        let is_glob = !file.exists() && file.to_string_lossy().contains(['*', '?', '[']);
+        if args.follow && (is_glob || file.is_dir()) {
+            bail!("--follow requires files; for a directory or a glob, use `millpond agent '{}'`", file.display());
+        }
         File::open(file).with_context(|| format!("cannot read {}", file.display()))?;
     }
     let bar = progress(&args, &files);
