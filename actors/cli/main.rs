@@ -9,9 +9,9 @@ use millpond_allocator as _;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use commands::{
-    agent, backup, bench, certs, completions, config, crash, delete, demo, doctor, fmt, format_error_chain, health, help,
-    import, is_closed_pipe, key, labels, man, node, pipeline, queries, query, rebalance, replication, restore, rules, search,
-    send, series, serve, shard, status, tail, tenant, tier, token, tree, upgrade, words,
+    agent, backup, bench, certs, completions, config, crash, delete, demo, doctor, fmt, format_error_chain, health,
+    help, import, is_closed_pipe, key, labels, man, node, pipeline, queries, query, rebalance, replication, restore,
+    rules, search, send, series, serve, shard, status, tail, tenant, tier, token, tree, upgrade, words,
 };
 
 /// A highly available log store: three equal nodes, one binary

@@ -118,8 +118,10 @@ impl IngesterState {
             IngesterMessage::Submit { submission, reply } => self.submit(submission, reply),
             IngesterMessage::Unclaimed { request, unclaimed } => self.claim(request, unclaimed),
             IngesterMessage::Event(event @ (Event::ClaimsNeeded { .. } | Event::Prepared { .. })) => {
-                if let Event::Prepared { outcome: Ok(prepared), .. } = &event {
-                    self.arguments.metrics.piped(prepared.piped);
+                if let Event::Prepared { outcome: Ok(prepared), .. } = &event
+                    && let Some(counts) = &prepared.piped
+                {
+                    self.arguments.metrics.piped(**counts);
                 }
                 self.advance(event)
             }

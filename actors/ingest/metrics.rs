@@ -109,7 +109,7 @@ impl IngestMetrics {
             ("truncated", truncated),
             ("shed", shed),
         ];
-        for (outcome, records) in counts.into_iter().filter(|_| processed > 0) {
+        for (outcome, records) in counts {
             self.piped.get_or_create(&[("outcome", outcome.into())]).inc_by(records);
         }
     }

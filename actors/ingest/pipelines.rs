@@ -62,7 +62,8 @@ impl TenantPipelines {
         if cluster.borrow().catalogue().version_of::<StoredPipeline>(tenant) == RaftIndex(0) {
             return Ok(None);
         }
-        if !lease.is_fresh() && !(self.confirm().await && lease.is_fresh()) {
+        let is_current = lease.is_fresh() || self.confirm().await && lease.is_fresh();
+        if !is_current {
             return Err(UNCONFIRMED);
         }
         let catalogue = cluster.borrow().catalogue().clone();

@@ -57,7 +57,8 @@ pub struct EncodedIngestRequest {
     pub items: BulkItemOutcomes,
     /// Whether the client sent no idempotency key and one was derived from the body, so that an identical request counts as a retry.
     pub is_keyed_by_body: bool,
-    pub piped: PipelineCounts,
+    /// `None` unless a pipeline ran.
+    pub piped: Option<Box<PipelineCounts>>,
 }
 
 /// The family size that each initial shard has decided on for an idempotency key.
@@ -346,7 +347,7 @@ impl EncodedIngestRequest {
         counts: PipelineCounts,
         batch: &Bytes,
     ) -> Result<(), ProtocolError> {
-        self.piped += counts;
+        **self.piped.get_or_insert_default() += counts;
         if let Some(stream) = sent.first().filter(|_| !self.items.list.is_empty()) {
             self.items.sent_streams.insert(key, stream.labels.clone());
         }

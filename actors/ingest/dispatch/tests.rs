@@ -103,7 +103,7 @@ impl TestIngester {
             accepted: shards.len(),
             raw_bytes: bytes,
             items: BulkItemOutcomes::default(),
-            piped: Default::default(),
+            piped: None,
             is_keyed_by_body: false,
             refusals: RecordRejections::default(),
             reservation: MemoryPool::new(1).reserve(1).unwrap(),

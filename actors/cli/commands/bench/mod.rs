@@ -53,8 +53,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec};
-use millpond_client::http::Client;
 use millpond_agent::input::{self, InputLogLine, LineGenerator};
+use millpond_client::http::Client;
 
 use report::BenchReport;
 

@@ -125,7 +125,7 @@ async fn change(
         }
         cluster = current_cluster(context).await?;
     }
-    let unconfirmed_nodes = lagging_nodes(context, &cluster).await.into_iter().map(|node| node.0.into()).collect();
+    let unconfirmed_nodes = lagging_nodes(context, &cluster).await.into_iter().map(|node| node.0).collect();
     let mut response = json(StatusCode::OK, &PipelineChange { tenant, changed, unconfirmed_nodes });
     response.extensions_mut().insert(AuditDetail(detail.into()));
     Ok(response)
