@@ -107,14 +107,14 @@ mod tests {
         let mut cluster = placed_cluster(3, 3);
         let later = ClusterCommand::RaiseLevel { level: ClusterVersion(ClusterVersion::NEWEST.0 + 1) }.encode();
         let refused = cluster.apply(RaftIndex(cluster.applied().0 + 1), &later).unwrap_err();
-        assert!(matches!(refused, ClusterDecodeError::Version { version: 11, .. }), "{refused}");
+        assert!(matches!(refused, ClusterDecodeError::Version { version: 12, .. }), "{refused}");
     }
 
     #[test]
     fn a_new_cluster_starts_at_the_newest_version_that_all_nodes_support() {
         let formed = FormationRecord::of((1..=2).map(|node| (NodeId(node), DataDirId(node.into()))).collect());
         let first = |second: Option<ClusterVersion>| {
-            let known = [(NodeId(1), Some(ClusterVersion(8))), (NodeId(2), second)];
+            let known = [(NodeId(1), Some(ClusterVersion::NEWEST)), (NodeId(2), second)];
             ClusterState::initial_version(
                 &formed,
                 &known.into_iter().filter_map(|(node, cluster_version)| Some((node, cluster_version?))).collect(),
