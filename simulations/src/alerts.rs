@@ -277,7 +277,8 @@ impl Alerting {
     }
 
     async fn get(&self, node: &SimNode, uri: &str) -> Option<Value> {
-        let uri = format!("{uri}start={}&end={}&limit={LIMIT}", EPOCH - RANGE, EPOCH + RANGE);
+        // A match is dated by the evaluator's clock, which may have jumped by hours.
+        let uri = format!("{uri}start={}&end={}&limit={LIMIT}", EPOCH - 24 * RANGE, EPOCH + 24 * RANGE);
         serde_json::from_slice(&call(node, Method::GET, &uri, &[("x-scope-orgid", TENANT)], Bytes::new()).await?.body)
             .ok()
     }
