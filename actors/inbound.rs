@@ -118,6 +118,7 @@ impl PeerTrafficHandler for PeerHandler {
         let state = &self.context.state;
         let mut announcement = state.announcement(self.context.env.clock.now());
         announcement.http = metadata::http_address(&self.context);
+        announcement.kafka = metadata::kafka_addresses(&self.context);
         // A node with a full disk cannot free memory by writing segments. It reports no memory pressure, so that its peers do not slow down
         // writes for it.
         if state.disk().check_space().is_ok() {

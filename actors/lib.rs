@@ -11,6 +11,7 @@ pub mod host;
 pub mod inbound;
 pub mod ingest;
 pub mod issuers;
+pub mod kafka;
 pub mod links;
 pub mod listeners;
 pub mod live;

@@ -15,6 +15,7 @@ use crate::backup::BackupHandle;
 use crate::context::NodeContext;
 use crate::context::registry::SharedRegistry;
 use crate::issuers::TrustedJwtIssuers;
+use crate::kafka::KafkaHandle;
 use crate::listeners::http::auth::Authenticator;
 use crate::listeners::http::server::listener::ListenerSockets;
 use crate::listeners::http::server::service::HttpService;
@@ -50,6 +51,7 @@ pub struct Node {
     ingest: IngestHandler,
     queries: QueryAdmission,
     storage: StorageHandle,
+    kafka: KafkaHandle,
     issuers: TrustedJwtIssuers,
     reloader: ConfigReloader,
     audit: AuditHandle,
@@ -68,6 +70,7 @@ impl Node {
         let reloader = ConfigReloader::new(context, &issuers);
         let backups = BackupHandle::new(context);
         let storage = StorageHandle::new(context);
+        let kafka = KafkaHandle::new(context, &queries);
         let audit = services::audit::handle(context);
         let tls = listening.as_ref().and_then(|listening| listening.tls.clone());
 
@@ -86,16 +89,28 @@ impl Node {
             services::backup::service(context, &backups),
             services::storage::service(&storage),
             services::alerts::service(&AlertsHandle::new(context, &queries, &admission)),
+            services::kafka::service(&kafka),
             services::live::service(&storage),
             services::reload::service(context, &reloader),
             services::status::service(&storage, &metadata, &backups),
         ];
-        Self { context: context.clone(), services, listening, ingest, queries, storage, issuers, reloader, audit }
+        Self {
+            context: context.clone(),
+            services,
+            listening,
+            ingest,
+            queries,
+            storage,
+            kafka,
+            issuers,
+            reloader,
+            audit,
+        }
     }
 
     /// Starts the services, followed by the listeners, which serve the routes of all of them.
     pub async fn start(self) -> Result<NodeHandle, ActorError> {
-        let Self { context, services, listening, ingest, queries, storage, issuers, reloader, audit } = self;
+        let Self { context, services, listening, ingest, queries, storage, kafka, issuers, reloader, audit } = self;
         let mut table = ServiceTable::default();
         for service in services {
             table.add(service)?;
@@ -104,9 +119,9 @@ impl Node {
         let authenticator = Authenticator::new(&context, admin_key, issuers);
         let http = HttpService::new(&context, table.routes().clone(), authenticator, audit, ingest);
         let closing = watch::Sender::new(false);
-        table.add(services::listeners::service(&context, listening, http.clone(), closing.subscribe()))?;
+        table.add(services::listeners::service(&context, listening, http.clone(), &kafka, closing.subscribe()))?;
         let root = spawn_root(&context.tree.register(ROOT, None), SupervisorActor, table.into_children()).await?;
-        Ok(NodeHandle { root, context, queries, storage, http, reloader, closing })
+        Ok(NodeHandle { root, context, queries, storage, kafka, http, reloader, closing })
     }
 }
 
@@ -117,6 +132,7 @@ pub struct NodeHandle {
     context: NodeContext,
     queries: QueryAdmission,
     storage: StorageHandle,
+    kafka: KafkaHandle,
     http: HttpService,
     reloader: ConfigReloader,
     closing: watch::Sender<bool>,
@@ -133,6 +149,10 @@ impl NodeHandle {
 
     pub fn storage(&self) -> &StorageHandle {
         &self.storage
+    }
+
+    pub fn kafka(&self) -> &KafkaHandle {
+        &self.kafka
     }
 
     pub fn http(&self) -> &HttpService {

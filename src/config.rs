@@ -33,7 +33,7 @@ use crate::limits;
 pub use access::{CertificateGrant, ClaimGrant, ClaimValue, JwtAlgorithm, JwtIssuer};
 pub use alerts::{AlertSettings, ReceiverSettings, ReceiverUrl};
 pub use environment::{CLUSTER_VARIABLE_PREFIX, NODE_VARIABLE_PREFIX, SettingVariable};
-pub use listeners::{ListenerConfig, ListenerProtocol};
+pub use listeners::{ListenerConfig, ListenerProtocol, split_address};
 pub use origin::{Host, HostHeader, WebOrigin};
 pub use reload::ConfigChanges;
 pub use retention::{ConfigStreamSelector, RawRetentionSettings, RetentionRuleConfig, RetentionSettings};

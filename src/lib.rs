@@ -13,7 +13,8 @@
 //! 5. [`shard`], [`block`] and [`storage`]: the shard state machine and its files. [`compaction`] plans compaction, [`retention`]
 //!    expires segments, and [`transfer`] copies them to a new replica.
 //! 6. [`query`] implements LogQL, and [`rules`] and [`pipelines`] the alerts and ingest pipelines on top of it.
-//! 7. [`backup`] and [`config`].
+//! 7. [`kafka`] has the messages of Kafka's protocol, feeds and consumer groups.
+//! 8. [`backup`] and [`config`].
 
 pub mod backup;
 pub mod config;
@@ -27,6 +28,7 @@ pub use millpond_base::{
 pub use millpond_block as block;
 pub use millpond_cluster as cluster;
 pub use millpond_decode::{normalize, protocol, reader};
+pub use millpond_kafka as kafka;
 pub use millpond_pipelines as pipelines;
 pub use millpond_placement as placement;
 pub use millpond_query as query;

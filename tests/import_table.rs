@@ -80,20 +80,21 @@ const ACTORS: &[Rule] = &[
     ),
     ("live", "context links query state storage supervision"),
     ("alerts", "context env ingest links live messages metadata metrics query supervision"),
+    ("kafka", "context links live messages metadata metrics query supervision"),
     ("inbound", "context links messages metadata shards supervision"),
     (
         "listeners",
-        "alerts audit backup clock context env ingest issuers links live messages metadata metrics query reload secrets state storage \
+        "alerts audit backup clock context env ingest issuers kafka links live messages metadata metrics query reload secrets state storage \
          supervision timestamp tls",
     ),
     (
         "services",
-        "alerts audit backup context host inbound ingest issuers links listeners live messages metadata query reload shards storage supervision tls \
+        "alerts audit backup context host inbound ingest issuers kafka links listeners live messages metadata query reload shards storage supervision tls \
          transport wal_writer",
     ),
     (
         "node",
-        "alerts audit backup context issuers listeners metadata query reload services storage supervision transport",
+        "alerts audit backup context issuers kafka listeners metadata query reload services storage supervision transport",
     ),
     (
         "boot",

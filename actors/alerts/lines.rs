@@ -52,7 +52,7 @@ impl AlertsHandle {
         if let (RuleQuery::Match { logs, .. }, Some(matched)) = (&rule.query, &alert.matched) {
             let mut lines = Vec::new();
             for &RecordPosition(_, shard, offset) in &matched.newest {
-                let query = OffsetQuery { logs: Some(logs.clone()), from: Some(offset), limit: 1 };
+                let query = OffsetQuery { logs: Some(logs.clone()), from: Some(offset), limit: 1, since: None };
                 let at_offset = |records: Vec<ResultRecord>, _| {
                     records.first().filter(|record| record.offset == offset).map(sample)
                 };

@@ -114,8 +114,12 @@ async fn read(term: &Term, rule: &Rule, ends: &ShardEnds, batch: &mut MatchBatch
         while !behind.is_empty() && began.elapsed() < BACKLOG_WAIT {
             for (shard, end) in std::mem::take(&mut behind) {
                 let from = batch.offset(shard);
-                let query =
-                    OffsetQuery { logs: Some(logs.clone()), from: Some(from), limit: limits::MATCH_RECORDS_PER_READ };
+                let query = OffsetQuery {
+                    logs: Some(logs.clone()),
+                    from: Some(from),
+                    limit: limits::MATCH_RECORDS_PER_READ,
+                    since: None,
+                };
                 match term
                     .alerts
                     .queries

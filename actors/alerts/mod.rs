@@ -190,6 +190,7 @@ impl AlertsHandle {
             IngestStatus::Malformed(error) => Err(permanent(&error.to_string())),
             IngestStatus::TooManyStreams => Err(permanent(TOO_MANY_STREAMS)),
             IngestStatus::Unavailable(why) => Err(transient(why)),
+            IngestStatus::OutOfOrder => Err(transient("the records arrived out of order")),
             IngestStatus::TimedOut => Err(transient("the request timed out")),
         }
     }

@@ -45,6 +45,10 @@ pub enum Event {
 
 /// An action for the actor to execute.
 #[derive(Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "effects are executed at once, and a box would cost an allocation per request"
+)]
 pub(super) enum Effect {
     /// Send an entry to its shard's leader, and report the outcome as [`Event::AppendCompleted`].
     Send {
@@ -125,6 +129,7 @@ struct PendingIngestRequest {
     /// Whether valid records are stored even when other records are rejected.
     allow_partial: bool,
     shards: BTreeSet<ShardId>,
+    first_offset: Option<Offset>,
     failure: Option<IngestStatus>,
     /// Memory reserved for the request's encoded records until the outcome is known.
     reservation: Option<MemoryReservation>,
@@ -169,6 +174,7 @@ impl IngestDispatcher {
             was_duplicate: false,
             allow_partial,
             shards: BTreeSet::new(),
+            first_offset: None,
             failure: None,
             reservation: None,
         };
@@ -366,23 +372,10 @@ impl IngestDispatcher {
                 open.over_stream_limit.on_earlier_attempt |= matches!(outcome, SubBatchOutcome::KnownInPart { .. });
                 open.failure_if_incomplete()
             }
-            SubBatchOutcome::Gap => {
-                let (open, SubBatch { key, part, .. }) = (self.requests.get(&request)?, &carried.part);
-                if open.refused_parts.get(&(*key, shard)).is_none_or(|refused| refused > part) {
-                    return Some(carried);
-                }
-                // An earlier batch of this request was rejected and will never be stored, so the shard would never accept this one under
-                // the same idempotency key.
-                if open.allow_partial {
-                    let part = SubBatch {
-                        key: RequestIdempotencyKey::for_part_after_refusal(*key, *part),
-                        part: 0,
-                        ..carried.part
-                    };
-                    return Some(QueuedShardBatch { part, ..carried });
-                }
-                Some(IngestStatus::TooManyStreams)
-            }
+            SubBatchOutcome::Gap => match self.requests.get(&request)?.resend_after_gap(shard, carried.clone()) {
+                Some(again) => return Some(again),
+                None => Some(IngestStatus::TooManyStreams),
+            },
             SubBatchOutcome::TooManyStreams => {
                 let (open, batch) =
                     (self.requests.get_mut(&request)?, EncodedBatch::open(carried.part.batch.clone()).ok());
@@ -417,9 +410,15 @@ impl IngestDispatcher {
                 open.failure_if_incomplete()
             }
             SubBatchOutcome::Conflict => Some(IngestStatus::Conflict),
+            SubBatchOutcome::OutOfOrder => Some(IngestStatus::OutOfOrder),
             SubBatchOutcome::Claimed { .. } => Some(IngestStatus::Unavailable(SHARDS_ADDED)),
             SubBatchOutcome::Malformed => Some(IngestStatus::Unavailable(CORRUPTED)),
         };
+        if let (0, SubBatchOutcome::Stored { first, .. } | SubBatchOutcome::Known { first }) =
+            (carried.part.part, outcome)
+        {
+            self.requests.get_mut(&request)?.first_offset = Some(first);
+        }
         self.complete_part(request, failure);
         None
     }
@@ -475,7 +474,8 @@ impl IngestDispatcher {
     /// Records that one per-shard part of a request has completed, and responds to the request if it was the last.
     fn complete_part(&mut self, request: u64, failure: Option<IngestStatus>) {
         let Some(open) = self.requests.get_mut(&request) else { return };
-        open.waiting -= 1;
+        // The shard would never accept the parts after one that is out of order.
+        open.waiting = if matches!(failure, Some(IngestStatus::OutOfOrder)) { 0 } else { open.waiting - 1 };
         open.failure = open.failure.take().or(failure);
         if open.waiting == 0 {
             self.respond(request);
@@ -498,6 +498,7 @@ impl IngestDispatcher {
             over_stream_limit: open.over_stream_limit,
             shards: open.shards.into_iter().collect(),
             is_duplicate_body: open.is_keyed_by_body && open.was_duplicate,
+            first_offset: open.first_offset,
         };
         self.effects.push(Effect::Respond { request, result });
     }
@@ -553,6 +554,18 @@ impl IngestDispatcher {
 }
 
 impl PendingIngestRequest {
+    /// Returns what to send for a part whose predecessor the shard lacks, or `None` if the request has failed.
+    fn resend_after_gap(&self, shard: ShardId, carried: QueuedShardBatch) -> Option<QueuedShardBatch> {
+        let SubBatch { key, part, .. } = carried.part;
+        if self.refused_parts.get(&(key, shard)).is_none_or(|refused| *refused > part) {
+            return Some(carried);
+        }
+        // An earlier batch of this request was rejected and will never be stored, so the shard would never accept this one under
+        // the same idempotency key.
+        let part = SubBatch { key: RequestIdempotencyKey::for_part_after_refusal(key, part), part: 0, ..carried.part };
+        self.allow_partial.then_some(QueuedShardBatch { part, ..carried })
+    }
+
     /// Fails an all-or-nothing request if any stream was rejected, although its other records may have been stored.
     fn failure_if_incomplete(&self) -> Option<IngestStatus> {
         (!self.allow_partial && !self.over_stream_limit.is_empty()).then_some(IngestStatus::TooManyStreams)

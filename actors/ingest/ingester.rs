@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::dispatch::{DispatchClusterView, Effect, Event, IngestDispatcher};
-use super::{IngestResult, IngestSubmission, SubmissionContent};
+use super::{IngestResult, IngestSubmission};
 use crate::env::{Env, ThreadPoolKind};
 use crate::ingest::metrics::IngestMetrics;
 use crate::ingest::prepare::{FamilySizes, ShardSplitOptions, SplitIngestRequest, prepare};
@@ -137,10 +137,7 @@ impl IngesterState {
         self.replies.insert(request, reply);
         let (env, node_state) = (self.arguments.env.clone(), self.arguments.node_state.clone());
         let (shards, writable_shards) = (node_state.shards().initial_count(), node_state.writable_shards());
-        let tenant = match &submission.content {
-            SubmissionContent::Client { tenant, .. } => Some(Arc::clone(tenant)),
-            SubmissionContent::Restored { .. } => None,
-        };
+        let tenant = submission.content.tenant().cloned();
         let bounds =
             tenant.as_ref().map(|tenant| self.arguments.node_state.tenants().limits(tenant)).unwrap_or_default();
         let config = Arc::clone(&self.arguments.config.borrow());

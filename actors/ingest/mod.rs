@@ -17,10 +17,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::id::{IdempotencyKey, ShardId};
+use millpond::id::{IdempotencyKey, Offset, ShardId};
 use millpond::label::Labels;
 use millpond::limits;
 use millpond::pipelines::Pipeline;
+use millpond::protocol::kafka::{BatchHeader, Compression};
 use millpond::protocol::{
     BulkItem, ContentEncoding, DecodeOptions, ProtocolError, RecordRejections, RejectionReason, RequestBodyFormat,
 };
@@ -57,10 +58,15 @@ impl IngestSubmission {
     /// Returns true if preparing the request inline is faster than handing it to a worker thread.
     pub fn is_small(&self) -> bool {
         // Only uncompressed and Snappy bodies are decoded inline: Snappy is fast and cannot expand as much as the other encodings.
-        let is_cheap = matches!(
-            self.content,
-            SubmissionContent::Client { encoding: ContentEncoding::Identity | ContentEncoding::Snappy, .. }
-        );
+        let is_cheap = match &self.content {
+            SubmissionContent::Client { encoding, .. } => {
+                matches!(encoding, ContentEncoding::Identity | ContentEncoding::Snappy)
+            }
+            SubmissionContent::Kafka { batch, .. } => {
+                matches!(batch.header.compression, Compression::None | Compression::Snappy)
+            }
+            SubmissionContent::Restored { .. } => false,
+        };
         is_cheap && self.body.len() <= limits::SMALL_REQUEST_BYTES
     }
 }
@@ -83,6 +89,28 @@ pub enum SubmissionContent {
     },
     /// Records from a backup (see `millpond::backup::replay`). They were validated when they were first stored.
     Restored { key: IdempotencyKey },
+    /// The messages of a Kafka producer's batch. They are stored or rejected together.
+    Kafka { tenant: Arc<str>, batch: KafkaBatch },
+}
+
+impl SubmissionContent {
+    /// Returns the tenant whose limits and pipeline apply. Restored records have passed those before.
+    pub fn tenant(&self) -> Option<&Arc<str>> {
+        match self {
+            Self::Client { tenant, .. } | Self::Kafka { tenant, .. } => Some(tenant),
+            Self::Restored { .. } => None,
+        }
+    }
+}
+
+/// What a Kafka producer has sent besides the messages.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KafkaBatch {
+    pub topic: Arc<str>,
+    pub shard: ShardId,
+    pub header: BatchHeader,
+    /// Random bits for the idempotency key if the producer is not idempotent, so that the listener can resubmit the batch.
+    pub nonce: u64,
 }
 
 /// How retries of a request are detected. By default, an identical body counts as a retry if all of its records have timestamps.
@@ -124,13 +152,25 @@ pub struct IngestResult {
     pub items: Vec<BulkItem>,
     /// Whether the request had no idempotency key and was treated as a retry because an identical body was already stored.
     pub is_duplicate_body: bool,
+    /// The offset of the first record, if the request went to one shard under one idempotency key.
+    pub first_offset: Option<Offset>,
 }
 
 impl IngestResult {
     /// Creates a result with no records.
     pub fn empty(status: IngestStatus) -> Self {
         let (refusals, over_stream_limit, shards, items) = Default::default();
-        Self { status, accepted: 0, raw_bytes: 0, refusals, over_stream_limit, shards, items, is_duplicate_body: false }
+        Self {
+            status,
+            accepted: 0,
+            raw_bytes: 0,
+            refusals,
+            over_stream_limit,
+            shards,
+            items,
+            is_duplicate_body: false,
+            first_offset: None,
+        }
     }
 
     /// Returns true if every record was stored, except those already past retention.
@@ -213,6 +253,8 @@ pub enum IngestStatus {
     Malformed(ProtocolError),
     /// A shard rejected its records because it has already seen the idempotency key with a different body.
     Conflict,
+    /// The shard has not stored the producer's preceding batch. Nothing was stored.
+    OutOfOrder,
     /// The tenant has too many streams in a shard.
     TooManyStreams,
     /// There is no quorum, too much data is in flight, or the disk is full. The request may be partially stored, and the client must retry
@@ -304,10 +346,13 @@ impl IngestAdmission {
         body: Bytes,
         reservation: MemoryReservation,
     ) -> IngestResult {
-        let pipeline = match &content {
-            SubmissionContent::Client { tenant, .. } => self.pipelines.of(tenant).await,
-            SubmissionContent::Restored { .. } => Ok(None),
+        let mut pipeline = match content.tenant() {
+            Some(tenant) => self.pipelines.of(tenant).await,
+            None => Ok(None),
         };
+        if let (SubmissionContent::Kafka { .. }, Ok(pipeline)) = (&content, &mut pipeline) {
+            pipeline.take_if(|pipeline| !pipeline.redacts());
+        }
         match pipeline {
             Ok(pipeline) => {
                 self.send(IngestSubmission { content, body, reservation, ticket: self.backlog.enqueue(), pipeline })

@@ -14,6 +14,8 @@
 //! - Its idempotency key does not depend on which timestamps were rejected, because an import often starts where retention ends, and may be
 //!   resumed hours later. That is safe only if the request fits in one part: otherwise a retry with fewer records would be cut elsewhere.
 
+mod kafka;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -25,7 +27,7 @@ use millpond::block::l0::BatchEncoder;
 use millpond::id::{IdempotencyKey, ShardId};
 use millpond::label::Labels;
 use millpond::limits::{ENTRY_BYTES_MAX, RECORD_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, STREAM_TTL};
-use millpond::pipelines::{Pipeline, PipelineCounts, PipelineOutput};
+use millpond::pipelines::{OutputTooLarge, Pipeline, PipelineCounts, PipelineOutput};
 use millpond::protocol::{
     BulkItem, DECODING_VERSION, DecodedRequest, ProtocolError, RecordRejections, RecordWithDedupKey, RequestBodyFormat,
     TimestampBounds, decode, decompress_body,
@@ -34,7 +36,7 @@ use millpond::record::{Record, StreamRecords};
 use millpond::routing::{
     IdempotencyKeyInputs, RequestIdempotencyKey, RequestPart, ShardFamily, ShardRoutingStrategy, may_be_split, split,
 };
-use millpond::shard::{Command, SubBatch};
+use millpond::shard::{Command, SubBatch, SubBatchSequence};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::context::memory::MemoryReservation;
@@ -75,7 +77,13 @@ pub struct SplitIngestRequest {
     /// For an import, the timestamp before which records bypass the stream limit.
     historic_before: Option<i64>,
     pipeline: Option<(Arc<Pipeline>, TimestampBounds)>,
+    /// The ways to run the pipeline on a part, of which the first that fits is used.
+    pipeline_runs: &'static [PipelineRun],
+    /// The place of the whole request among those of its producer.
+    sequence: Option<SubBatchSequence>,
 }
+
+type PipelineRun = fn(&Pipeline, &[StreamRecords], &TimestampBounds) -> Result<PipelineOutput, OutputTooLarge>;
 
 /// The parts that one idempotency key has for one initial shard.
 #[derive(Debug)]
@@ -93,7 +101,17 @@ impl SplitIngestRequest {
         rules: &ShardSplitOptions,
         groups: Vec<FamilyParts>,
     ) -> Self {
-        Self { request, tenant, rules: *rules, groups, historic_before: None, pipeline: None }
+        let pipeline_runs: &[PipelineRun] = &[Pipeline::apply, Pipeline::apply_without_copies];
+        Self {
+            request,
+            tenant,
+            rules: *rules,
+            groups,
+            historic_before: None,
+            pipeline: None,
+            pipeline_runs,
+            sequence: None,
+        }
     }
 
     /// Returns the size of the records to store.
@@ -115,15 +133,17 @@ impl SplitIngestRequest {
     /// # Errors
     /// If the tenant's pipeline makes a part too large, or there is not enough memory for its output.
     pub fn encode(self, sizes: &FamilySizes) -> Result<EncodedIngestRequest, ProtocolError> {
-        let Self { mut request, tenant, rules, groups, historic_before, pipeline } = self;
+        let Self { mut request, tenant, rules, groups, historic_before, pipeline, pipeline_runs, sequence } = self;
         for FamilyParts { origin: BatchDedupInfo { key, body, restored, .. }, family, parts } in groups {
             let family =
                 ShardFamily { size: sizes.get(&(family.first, key)).copied().unwrap_or(family.size), ..family };
             let (key, parts) = family.divide(parts, &tenant, key, rules.strategy, rules.part_bytes_max);
+            let count = parts.len();
             for RequestPart { shard, part, streams } in parts {
                 let (streams, batch) = match &pipeline {
                     Some((pipeline, bounds)) => {
-                        let ((output, counts), batch) = run_pipeline(pipeline, &tenant, &streams, bounds)?;
+                        let ((output, counts), batch) =
+                            run_pipeline(pipeline, pipeline_runs, &tenant, &streams, bounds)?;
                         request.add_piped(key, &streams, counts, &batch)?;
                         (output, batch)
                     }
@@ -133,9 +153,14 @@ impl SplitIngestRequest {
                     }
                 };
                 let restored = restored || historic_before.is_some_and(|time| is_before(&streams, time));
-                request
-                    .parts
-                    .push((shard, SubBatch { key, body, part, restored, streams_max: rules.streams_max, batch }));
+                // The shard accepts parts only in order, so the first can stand for the start of the request, and the last for its end.
+                let sequence = sequence.map(|whole| SubBatchSequence {
+                    requires: whole.requires.filter(|_| part == 0),
+                    reaches: whole.reaches.filter(|_| part as usize + 1 == count),
+                    ..whole
+                });
+                let streams_max = rules.streams_max;
+                request.parts.push((shard, SubBatch { key, body, part, restored, streams_max, batch, sequence }));
             }
         }
         Ok(request.shrink_reservation())
@@ -149,13 +174,13 @@ fn encode_batch(tenant: &str, streams: &[StreamRecords]) -> Bytes {
 /// Returns the pipeline's output for one part, and its batch. That must fit in one Raft entry, which compression normally ensures.
 fn run_pipeline(
     pipeline: &Pipeline,
+    runs: &[PipelineRun],
     tenant: &str,
     streams: &[StreamRecords],
     bounds: &TimestampBounds,
 ) -> Result<(PipelineOutput, Bytes), ProtocolError> {
-    let bound = ENTRY_BYTES_MAX - Command::BATCH_OVERHEAD - Command::SUB_BATCH_OVERHEAD;
-    let outputs =
-        [Pipeline::apply, Pipeline::apply_without_copies].into_iter().flat_map(|run| run(pipeline, streams, bounds));
+    let bound = ENTRY_BYTES_MAX - Command::BATCH_OVERHEAD - Command::SUB_BATCH_OVERHEAD - SubBatchSequence::BYTES;
+    let outputs = runs.iter().flat_map(|run| run(pipeline, streams, bounds));
     let mut batches = outputs.map(|output| {
         let batch = encode_batch(tenant, &output.0);
         (output, batch)
@@ -218,6 +243,10 @@ pub fn prepare(
             (tenant, kind, encoding, retries, partial, preset, is_import)
         }
         SubmissionContent::Restored { key } => return prepare_restored(body, key, rules, reservation),
+        SubmissionContent::Kafka { tenant, batch } => {
+            let split = kafka::prepare(tenant, &batch, body, acceptance, rules, reservation)?;
+            return Ok(SplitIngestRequest { pipeline: pipeline.map(|pipeline| (pipeline, *acceptance)), ..split });
+        }
     };
     let body = decompress_body(kind, encoding, body, &mut |more| reservation.grow(more as u64))?;
     let DecodedRequest {
@@ -356,7 +385,7 @@ impl EncodedIngestRequest {
 
     /// Shrinks the request's memory reservation to the size of its encoded batches and per-item outcomes.
     fn shrink_reservation(mut self) -> Self {
-        let parts: usize = self.parts.iter().map(|(_, part)| part.batch.len() + Command::SUB_BATCH_OVERHEAD).sum();
+        let parts: usize = self.parts.iter().map(|(_, part)| part.bytes()).sum();
         self.reservation
             .shrink_to((REQUEST_OVERHEAD_BYTES + parts + self.items.list.len() * RECORD_OVERHEAD_BYTES) as u64);
         self

@@ -29,7 +29,7 @@ pub(super) struct QueuedShardBatch {
 impl QueuedShardBatch {
     /// Returns the encoded size of this batch within a Raft entry.
     fn bytes(&self) -> usize {
-        self.part.batch.len() + Command::SUB_BATCH_OVERHEAD
+        self.part.bytes()
     }
 }
 
@@ -122,7 +122,7 @@ impl ShardSendQueue {
     }
 
     /// Removes the oldest parts that fit in `bytes_max` (at least one) and returns them with the encoded entry. Parts that may be stored
-    /// partially never share an entry with parts that may not, and claims share one only with claims.
+    /// partially never share an entry with parts that may not, and claims and parts with a sequence each have their own.
     ///
     /// # Panics
     /// If the queue is empty.
@@ -131,7 +131,7 @@ impl ShardSendQueue {
         while let Some(next) = self.waiting.first_entry() {
             let size = next.get().bytes();
             let full = bytes + size > bytes_max || carried.len() == limits::SUB_BATCHES_MAX;
-            let kind = |batch: &QueuedShardBatch| (batch.is_claim, batch.allow_partial);
+            let kind = |batch: &QueuedShardBatch| (batch.is_claim, batch.allow_partial, batch.part.sequence.is_some());
             let differs = carried.first().is_some_and(|first| kind(first) != kind(next.get()));
             if (full || differs) && !carried.is_empty() {
                 break;
@@ -143,6 +143,7 @@ impl ShardSendQueue {
         let parts: Vec<SubBatch> = carried.iter().map(|carried| carried.part.clone()).collect();
         let encode = match &carried[0] {
             QueuedShardBatch { is_claim: true, .. } => Command::encode_claims,
+            QueuedShardBatch { part: SubBatch { sequence: Some(_), .. }, .. } => Command::encode_sequenced_batch,
             QueuedShardBatch { allow_partial: true, .. } => Command::encode_partial_batch,
             QueuedShardBatch { .. } => Command::encode_batch,
         };
@@ -164,6 +165,7 @@ mod tests {
             restored: false,
             streams_max: None,
             batch: vec![0; bytes].into(),
+            sequence: None,
         };
         QueuedShardBatch { sequence, request: sequence, part, allow_partial, is_resent: false, is_claim: false }
     }

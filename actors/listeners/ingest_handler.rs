@@ -46,10 +46,7 @@ impl IngestHandler {
 
     /// Rejects a request before its body is read if the tenant is over its rate limit.
     pub(crate) fn check_rate_limit(&self, content: SubmissionContent) -> Result<SubmissionContent, RequestError> {
-        let waits = match &content {
-            SubmissionContent::Client { tenant, .. } => self.admission.rate_limit_delay(tenant),
-            SubmissionContent::Restored { .. } => None,
-        };
+        let waits = content.tenant().and_then(|tenant| self.admission.rate_limit_delay(tenant));
         let refuse = |wait: Duration| Err(ProtocolError::RateLimited { seconds: wait.as_secs() + 1 }.into());
         waits.map_or(Ok(content), refuse)
     }
@@ -103,6 +100,7 @@ pub(super) fn failure_status(verdict: &IngestStatus) -> Option<(StatusCode, Stri
         IngestStatus::Conflict => {
             (StatusCode::UNPROCESSABLE_ENTITY, "this idempotency key was already used with a different body".to_owned())
         }
+        IngestStatus::OutOfOrder => (StatusCode::CONFLICT, "the producer's preceding batch is not stored".to_owned()),
         IngestStatus::TooManyStreams => (StatusCode::BAD_REQUEST, crate::ingest::TOO_MANY_STREAMS.to_owned()),
         IngestStatus::Unavailable(why) => (StatusCode::SERVICE_UNAVAILABLE, (*why).to_owned()),
         IngestStatus::TimedOut => {

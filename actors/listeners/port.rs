@@ -29,6 +29,7 @@ pub(super) enum PortSocket {
     Http(Arc<TcpListener>),
     Stream(MessageFraming, Arc<TcpListener>),
     Datagrams(MessageFraming, Arc<UdpSocket>),
+    Kafka(Arc<TcpListener>),
 }
 
 /// A bound socket for one `[[listeners]]` entry of the configuration, and its settings.
@@ -56,6 +57,7 @@ impl BoundPort {
             ListenerProtocol::Forward => PortSocket::Stream(MessageFraming::Forward, listen(settings.address)?),
             ListenerProtocol::Gelf => PortSocket::Stream(MessageFraming::Gelf, listen(settings.address)?),
             ListenerProtocol::JsonLines => PortSocket::Stream(MessageFraming::JsonLines, listen(settings.address)?),
+            ListenerProtocol::Kafka => PortSocket::Kafka(listen(settings.address)?),
             ListenerProtocol::SyslogUdp => PortSocket::Datagrams(MessageFraming::Syslog, udp()?),
             ListenerProtocol::GelfUdp => PortSocket::Datagrams(MessageFraming::Gelf, udp()?),
         };

@@ -1,4 +1,4 @@
-//! The `listeners/PROTOCOL-N` actor, which serves a port for syslog, GELF, JSON lines or Fluent forward, and authenticates its clients.
+//! The `listeners/PROTOCOL-N` actor, which serves a port for syslog, GELF, JSON lines, Fluent forward or Kafka, and accepts its clients.
 //!
 //! Its parent is `listeners`. The socket and open connections survive a restart of the actor. Connection slots are shared with HTTP.
 
@@ -16,11 +16,14 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use super::ingest_handler::IngestHandler;
+use super::kafka::{self, KafkaPort};
 use super::port::{BoundPort, PortSocket};
 use super::relay::IngestRelay;
 use super::{datagrams, stream};
+use crate::kafka::KafkaHandle;
 use crate::listeners::http::auth::ConnectionInfo;
 use crate::listeners::http::server::listener::HttpArguments;
+use crate::listeners::http::server::slots::ConnectionSlots;
 use crate::supervision::{Actor, ActorError, SelfRef};
 use crate::tls::{self, MaybeTlsStream, NodeTlsContext};
 
@@ -34,11 +37,16 @@ impl BoundPort {
         IngestRelay::new(ingest.clone(), framing, self.settings.tenant.as_deref().unwrap_or(SINGLE_TENANT), preset)
     }
 
+    /// Sets the socket's options, and performs the TLS handshake if the client begins one.
     async fn negotiate_tls(
         &self,
         stream: TcpStream,
         tls: Option<&NodeTlsContext>,
     ) -> io::Result<MaybeTlsStream<TcpStream>> {
+        // Connections last for weeks. TCP keepalive frees the slot of a client whose host has disappeared.
+        sockopt::set_socket_keepalive(&stream, true)?;
+        sockopt::set_tcp_keepidle(&stream, limits::KEEP_ALIVE)?;
+        stream.set_nodelay(true)?;
         let Some(tls) = tls.filter(|tls| tls.client_mode() != TlsMode::Off) else {
             return Ok(MaybeTlsStream::Plain(stream));
         };
@@ -68,10 +76,6 @@ impl BoundPort {
         stream: TcpStream,
         server: &HttpArguments,
     ) -> io::Result<(MaybeTlsStream<TcpStream>, Arc<str>)> {
-        // Connections last for weeks. TCP keepalive frees the slot of a client whose host has disappeared.
-        sockopt::set_socket_keepalive(&stream, true)?;
-        sockopt::set_tcp_keepidle(&stream, limits::KEEP_ALIVE)?;
-        stream.set_nodelay(true)?;
         let mut negotiate_tls = self.negotiate_tls(stream, server.listening.tls.as_ref()).await?;
         if let Some(key) = &self.key {
             timeout(limits::HEADER_TIMEOUT, key.handshake(&mut negotiate_tls)).await??;
@@ -110,6 +114,21 @@ impl BoundPort {
             }
         }
     }
+
+    async fn serve_kafka(&self, port: &KafkaPort, (stream, from): (TcpStream, SocketAddr), server: &HttpArguments) {
+        let Some(_slot) = server.slots.take() else { return port.warn(&"limits.connections_max is reached") };
+        let negotiated = tokio::select! {
+            negotiated = self.negotiate_tls(stream, server.listening.tls.as_ref()) => negotiated,
+            () = closed(server.closing.clone()) => return,
+        };
+        match negotiated {
+            Ok(stream) => {
+                let connection = ConnectionInfo { address: Some(from.ip()), names: stream.names() };
+                kafka::serve(port, connection, stream, closed(server.closing.clone())).await;
+            }
+            Err(why) => port.reject(Some(from.ip()), &why),
+        }
+    }
 }
 
 async fn closed(mut closing: watch::Receiver<bool>) {
@@ -117,23 +136,45 @@ async fn closed(mut closing: watch::Receiver<bool>) {
     drop(closing.wait_for(|closing| *closing).await);
 }
 
-async fn accept(socket: Arc<TcpListener>, relay: IngestRelay, arguments: Arc<(BoundPort, HttpArguments)>) {
+/// Accepts connections, and serves each in a task of its own.
+async fn accept<F: Future<Output = ()> + Send + 'static>(
+    socket: Arc<TcpListener>,
+    slots: ConnectionSlots,
+    warn: impl Fn(&io::Error),
+    serve: impl Fn((TcpStream, SocketAddr)) -> F,
+) {
     loop {
-        let accepted = arguments.1.slots.accept().await;
+        let accepted = slots.accept().await;
         // The process is out of file descriptors, or the client has already disconnected. The socket stays usable.
-        let Ok(client) = socket.accept().await.inspect_err(|error| relay.warn(error)) else {
+        let Ok(client) = socket.accept().await.inspect_err(&warn) else {
             sleep(limits::ACCEPT_RETRY).await;
             continue;
         };
-        let (relay, arguments) = (relay.with_host(client.1.ip()), Arc::clone(&arguments));
+        let connection = serve(client);
         tokio::spawn(async move {
-            arguments.0.serve_connection(relay, client, &arguments.1).await;
+            connection.await;
             drop(accepted);
         });
     }
 }
 
-/// The actor that serves one port for syslog, GELF, JSON lines or Fluent forward.
+async fn accept_senders(socket: Arc<TcpListener>, relay: IngestRelay, arguments: Arc<(BoundPort, HttpArguments)>) {
+    let serve = |client: (TcpStream, SocketAddr)| {
+        let (relay, arguments) = (relay.with_host(client.1.ip()), Arc::clone(&arguments));
+        async move { arguments.0.serve_connection(relay, client, &arguments.1).await }
+    };
+    accept(socket, arguments.1.slots.clone(), |error| relay.warn(error), serve).await;
+}
+
+async fn accept_kafka(socket: Arc<TcpListener>, port: KafkaPort, arguments: Arc<(BoundPort, HttpArguments)>) {
+    let serve = |client| {
+        let (port, arguments) = (port.clone(), Arc::clone(&arguments));
+        async move { arguments.0.serve_kafka(&port, client, &arguments.1).await }
+    };
+    accept(socket, arguments.1.slots.clone(), |error| port.warn(error), serve).await;
+}
+
+/// The actor that serves one port for syslog, GELF, JSON lines, Fluent forward or Kafka.
 #[derive(Debug)]
 pub struct PortListener;
 
@@ -143,14 +184,14 @@ pub struct SocketTaskExited;
 
 impl Actor for PortListener {
     type Message = SocketTaskExited;
-    type Arguments = (BoundPort, HttpArguments);
+    type Arguments = (BoundPort, HttpArguments, KafkaHandle);
     /// Dropping this sender stops the task that serves the socket.
     type State = Option<oneshot::Sender<()>>;
 
     async fn pre_start(
         &self,
         myself: &SelfRef<SocketTaskExited>,
-        (port, server): Self::Arguments,
+        (port, server, kafka): Self::Arguments,
     ) -> Result<Self::State, ActorError> {
         myself.detail("address", port.settings.address);
         let ((stop_sender, stop_receiver), threads) = (oneshot::channel(), server.listening.threads.clone());
@@ -158,12 +199,20 @@ impl Actor for PortListener {
             PortSocket::Http(_) => return Err("the HTTP listener serves this port".into()),
             PortSocket::Stream(framing, socket) => {
                 let heartbeats = port.heartbeats.serve(framing, &socket);
-                let accepting =
-                    accept(socket, port.relay(framing, server.service.ingest_handler()), Arc::new((port, server)));
+                let accepting = accept_senders(
+                    socket,
+                    port.relay(framing, server.service.ingest_handler()),
+                    Arc::new((port, server)),
+                );
                 let accepting = futures_util::future::join(accepting, heartbeats);
                 threads
                     .ingest()
                     .spawn(async { drop(futures_util::future::select(Box::pin(accepting), stop_receiver).await) })
+            }
+            PortSocket::Kafka(socket) => {
+                let kafka = KafkaPort::new(kafka, server.service.clone(), port.settings.clone());
+                let accepting = Box::pin(accept_kafka(socket, kafka, Arc::new((port, server))));
+                threads.ingest().spawn(async { drop(futures_util::future::select(accepting, stop_receiver).await) })
             }
             PortSocket::Datagrams(framing, socket) => {
                 let relay = port.relay(framing, server.service.ingest_handler());

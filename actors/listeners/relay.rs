@@ -4,7 +4,7 @@
 //! Nothing more is read from the sender meanwhile. This backpressure limits it to the rate at which a majority stores records.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::http::StatusCode;
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::error::RequestError;
 use super::ingest_handler::{IngestHandler, stored_result};
 use super::stream_buffer::StreamBuffer;
+use super::warnings::WarningLimiter;
 use crate::ingest::{IngestResult, IngestStatus, NOT_FORMED, RetryDetection, SubmissionContent};
 
 /// Describes whether the sender resends a batch if this node fails.
@@ -36,15 +37,14 @@ pub struct IngestRelay {
     pub(super) framing: MessageFraming,
     pub(super) tenant: Arc<str>,
     pub(super) preset: DecodeOptions,
-    /// The time of the last warning, shared by all clones.
-    last_warning: Arc<Mutex<Option<Instant>>>,
+    warnings: WarningLimiter,
 }
 
 impl IngestRelay {
     pub fn new(ingest: IngestHandler, framing: MessageFraming, tenant: &str, preset: DecodeOptions) -> Self {
         // A sender on a streaming protocol cannot react to a rejected record, so decode leniently.
         let preset = DecodeOptions { lenient: true, ..preset };
-        Self { ingest, framing, tenant: tenant.into(), preset, last_warning: Arc::default() }
+        Self { ingest, framing, tenant: tenant.into(), preset, warnings: WarningLimiter::default() }
     }
 
     /// Returns a copy that uses the sender's address as the host of messages that have none.
@@ -73,9 +73,7 @@ impl IngestRelay {
 
     /// Logs a rate-limited warning about an error that cannot be reported to the sender.
     pub(super) fn warn(&self, why: &dyn fmt::Display) {
-        let mut last = self.last_warning.lock().unwrap_or_else(PoisonError::into_inner);
-        if last.is_none_or(|last| last.elapsed() >= limits::REFUSED_LOG_EVERY) {
-            *last = Some(Instant::now());
+        if self.warnings.allows() {
             let from = self.preset.get("host").unwrap_or_default();
             tracing::warn!(
                 protocol = self.protocol(),

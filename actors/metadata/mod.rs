@@ -30,7 +30,7 @@ use millpond::cluster::{
     ClusterCommand, ClusterFormation, ClusterMember, ClusterState, FormationDecision, FormationRecord, HelloMessage,
     JoinRecord, MembershipEntry, PeerHandshakeError, StaleDataDirDetector, UnregisteredNode,
 };
-use millpond::config::TlsMode;
+use millpond::config::{ListenerProtocol, TlsMode};
 use millpond::consensus::RaftRole;
 use millpond::entry::GroupMembership;
 use millpond::id::{ClusterVersion, DataDirId, NodeId, ShardId};
@@ -449,6 +449,16 @@ impl MetadataState {
 /// Returns this node's HTTP address as `host:port`.
 pub fn http_address(context: &NodeContext) -> String {
     context.config().cluster.node(context.env.node).map_or_else(String::new, |member| member.http.as_str().to_owned())
+}
+
+/// Returns the `host:port` at which clients reach each of this node's Kafka listeners, or none until the cluster version allows them.
+pub fn kafka_addresses(context: &NodeContext) -> Vec<String> {
+    let (config, http) = (context.config(), http_address(context));
+    let host = http.rsplit_once(':').map_or("localhost", |(host, _)| host);
+    let is_allowed = context.state.cluster().version() >= ClusterVersion::KAFKA;
+    let listeners =
+        config.node.listeners.iter().filter(|listener| is_allowed && listener.protocol == ListenerProtocol::Kafka);
+    listeners.map(|listener| listener.advertised(host)).collect()
 }
 
 /// Returns the scheme of the nodes' URLs. It is plain HTTP until TLS is mandatory, because other nodes may not support TLS yet.

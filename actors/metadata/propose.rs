@@ -94,8 +94,8 @@ async fn attempt(context: &NodeContext, payload: &Bytes, deadline: Instant) -> P
     }
 }
 
-/// Proposes a command to this node's replica of the metadata group.
-async fn propose_locally(context: &NodeContext, payload: Bytes, deadline: Instant) -> AppendOutcome {
+/// Proposes a command to this node's replica of the metadata group, which refuses it unless it is the leader.
+pub async fn propose_locally(context: &NodeContext, payload: Bytes, deadline: Instant) -> AppendOutcome {
     let (reply, answer) = oneshot::channel();
     let reply = AppendReply::caller(reply);
     if let Some(replica) = context.state.shards().replica(ShardId::METADATA) {

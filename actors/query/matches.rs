@@ -20,7 +20,7 @@ impl QueryAdmission {
         self.check_shards_known().await?;
         let reader = self.readers.reader(self.readers.scheduler().open_client()?);
         reader.cost().wait_until_runnable().await?;
-        let nothing = ShardOperation::Offsets(OffsetQuery { logs: None, from: Some(u64::MAX), limit: 1 });
+        let nothing = ShardOperation::Offsets(OffsetQuery { logs: None, from: Some(u64::MAX), limit: 1, since: None });
         let request = Arc::new(QueryScope::default().request(nothing, Vec::new()));
         let end = |shard| {
             let (reader, request) = (reader.clone(), Arc::clone(&request));

@@ -2,9 +2,10 @@
 //!
 //! The `query` supervisor runs the queriers, and queries are distributed among them round-robin. `reader` reads one local or remote shard,
 //! `peer` serves reads for other nodes, and `tails` implements live tailing. `time_slices` schedules the CPU time and memory of all of them.
-//! `matches` reads for match rules. `frame_cache` keeps decompressed frames for later scans, and `result_cache` the results of single segments.
+//! `matches` reads for match rules, and `consumer` for Kafka consumers. `frame_cache` keeps decompressed frames for later scans, and `result_cache` the results of single segments.
 //! `running` lists and cancels the queries of this node's clients, and logs the slow ones.
 
+mod consumer;
 mod frame_cache;
 mod matches;
 pub mod metrics;
@@ -40,6 +41,7 @@ use millpond_api::queries::QueryState;
 use ractor::concurrency::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
+pub use consumer::ConsumerReader;
 pub use reply::{QueryReply, UnencodedQueryReply};
 pub use tails::{LiveTail, TailRequest};
 

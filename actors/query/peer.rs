@@ -267,7 +267,7 @@ mod tests {
 
     #[test]
     fn a_request_round_trips() {
-        let want = ShardOperation::Offsets(OffsetQuery { logs: None, from: Some(7), limit: 3 });
+        let want = ShardOperation::Offsets(OffsetQuery { logs: None, from: Some(7), limit: 3, since: None });
         let request = ShardRequest { tenant: None, want, hidden: Vec::new(), tenant_label: false };
         for source in [PeerReadConsistency::Leader { past: Some(9) }, PeerReadConsistency::Applied { at_least: 4 }] {
             let ticket = PeerReadId { boot: BootId(7), number: 1 };

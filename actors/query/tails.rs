@@ -255,8 +255,12 @@ impl ShardTailer {
     /// Waits for new records and reads them. Returns `None` if none arrives in time.
     async fn read(&mut self) -> Result<Option<ShardProgress>, QueryError> {
         let limit = limits::TAIL_RECORDS_PER_FRAME;
-        let want =
-            ShardOperation::Offsets(OffsetQuery { logs: Some(self.logs.clone()), from: Some(self.cursor), limit });
+        let want = ShardOperation::Offsets(OffsetQuery {
+            logs: Some(self.logs.clone()),
+            from: Some(self.cursor),
+            limit,
+            since: None,
+        });
         let request = Arc::new(self.scope.request(want, self.readers.hidden(&self.scope)));
         let deadline = Instant::now() + limits::QUERY_DEADLINE;
         let asked = Instant::now();

@@ -166,6 +166,7 @@ impl TestNode {
             restored: false,
             streams_max: None,
             batch,
+            sequence: None,
         };
         let mut held = self.shards[shard as usize].lock().unwrap();
         held.apply(RaftIndex(self.entries), Term(1), &Command::encode_batch(&[sub])).unwrap();
@@ -346,7 +347,7 @@ async fn records_can_be_read_by_offset_from_the_leader_or_the_local_replica() {
     let read = |source| {
         node.admission.records(
             ShardId(0),
-            OffsetQuery { logs: None, from: Some(1), limit: 9 },
+            OffsetQuery { logs: None, from: Some(1), limit: 9, since: None },
             source,
             QueryScope::default(),
             QueryProgress::default(),

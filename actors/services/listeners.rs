@@ -6,6 +6,7 @@ use tokio::sync::watch;
 use super::NodeService;
 use crate::context::NodeContext;
 use crate::host::descriptors;
+use crate::kafka::KafkaHandle;
 use crate::listeners::http::server::listener::{HttpArguments, HttpListener, ListenerSockets};
 use crate::listeners::http::server::service::HttpService;
 use crate::listeners::http::server::slots::ConnectionSlots;
@@ -20,6 +21,7 @@ pub fn service(
     context: &NodeContext,
     listening: Option<ListenerSockets>,
     http: HttpService,
+    kafka: &KafkaHandle,
     closing: watch::Receiver<bool>,
 ) -> NodeService {
     context.metrics.register::<ListenerMetrics>();
@@ -29,18 +31,19 @@ pub fn service(
         let slots = connection_slots(context.config().node.limits.connections_max);
         HttpArguments { listening, service: http, slots, closing }
     });
-    let for_child = context.clone();
+    let kafka = kafka.clone();
     NodeService::new(SUPERVISOR)
-        .supervisor(context, move || arguments.iter().flat_map(|http| listeners(&for_child, http)).collect())
+        .supervisor(context, move || arguments.iter().flat_map(|http| listeners(&kafka, http)).collect())
 }
 
-fn listeners(context: &NodeContext, http: &HttpArguments) -> Vec<ChildSpec> {
+fn listeners(kafka: &KafkaHandle, http: &HttpArguments) -> Vec<ChildSpec> {
+    let context = &kafka.context;
     // The HTTP listener starts first so that it stops last: it waits for the connections of all listeners to close.
     let (address, arguments) = (context.tree.register("listeners/http", Some(SUPERVISOR)), http.clone());
     let mut specs = vec![ChildSpec::new(&address, RestartPolicy::VITAL, move || (HttpListener, arguments.clone()))];
     for (number, port) in (1..).zip(&http.listening.ports).filter(|(_, port)| port.http().is_none()) {
         let address = context.tree.register(&format!("listeners/{}-{number}", port.protocol()), Some(SUPERVISOR));
-        let arguments = (port.clone(), http.clone());
+        let arguments = (port.clone(), http.clone(), kafka.clone());
         specs.push(ChildSpec::new(&address, context.env.knobs.isolated, move || (PortListener, arguments.clone())));
     }
     specs

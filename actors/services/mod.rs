@@ -21,6 +21,7 @@ pub mod certificates;
 pub mod disk_watch;
 pub mod ingest;
 pub mod issuers;
+pub mod kafka;
 pub mod links;
 pub mod listeners;
 pub mod live;

@@ -19,6 +19,9 @@ pub struct NodeAnnouncement {
     pub http: String,
     /// The node's memory pressure. The leaders of the shards it follows use it to throttle writes and seal heads.
     pub pressure: MemoryPressure,
+    /// The `host:port` of each of its Kafka listeners. Nodes that predate the cluster version `KAFKA` reject an announcement that has one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kafka: Vec<String>,
 }
 
 impl NodeAnnouncement {
@@ -30,7 +33,7 @@ impl NodeAnnouncement {
             leads.resize(leads.len().max(at + 1), 0);
             leads[at] |= 1 << (shard.0 % 8);
         }
-        Self { may_lead, leads, clock, http: String::new(), pressure: MemoryPressure::default() }
+        Self { may_lead, leads, clock, http: String::new(), pressure: MemoryPressure::default(), kafka: Vec::new() }
     }
 
     /// Returns whether the node leads `shard`.

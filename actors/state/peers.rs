@@ -22,6 +22,8 @@ struct PeerEntries {
     versions: BTreeMap<NodeId, ClusterVersion>,
     /// HTTP addresses. They are kept after a peer disconnects.
     addresses: BTreeMap<NodeId, String>,
+    /// The addresses of the Kafka listeners of each connected peer.
+    kafka: BTreeMap<NodeId, Vec<String>>,
     empty_data_dirs: BTreeMap<NodeId, DataDirId>,
 }
 
@@ -42,6 +44,7 @@ impl PeerTable {
             entries.cannot_lead.insert(peer);
         }
         entries.pressure.insert(peer, announcement.pressure);
+        entries.kafka.insert(peer, announcement.kafka.iter().take(limits::LISTENERS_MAX).cloned().collect());
         if (1..=limits::ADDRESS_BYTES_MAX).contains(&announcement.http.len()) {
             entries.addresses.insert(peer, announcement.http.clone());
         }
@@ -52,6 +55,7 @@ impl PeerTable {
         entries.cannot_lead.remove(&peer);
         entries.pressure.remove(&peer);
         entries.versions.remove(&peer);
+        entries.kafka.remove(&peer);
     }
 
     /// Returns `false` if the peer is connected and has announced that it must not lead.
@@ -85,6 +89,15 @@ impl PeerTable {
     /// Returns the `host:port` at which clients reach a peer, if the peer has announced it since this node started.
     pub fn http_address(&self, peer: NodeId) -> Option<String> {
         self.read().addresses.get(&peer).cloned()
+    }
+
+    /// Returns the `host:port` of the Kafka listener with this index on each connected peer that has one.
+    pub fn kafka_addresses(&self, listener: usize) -> BTreeMap<NodeId, String> {
+        self.read()
+            .kafka
+            .iter()
+            .filter_map(|(peer, addresses)| Some((*peer, addresses.get(listener)?.clone())))
+            .collect()
     }
 
     /// Records the id of a peer's uninitialised data directory, or `None` if its directory belongs to a cluster.

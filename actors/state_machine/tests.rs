@@ -106,7 +106,7 @@ impl TestShardReplica {
 
     /// Returns the offsets that a query finds.
     fn query_offsets(&self) -> Vec<u64> {
-        let want = ShardOperation::Offsets(OffsetQuery { logs: None, from: None, limit: 99 });
+        let want = ShardOperation::Offsets(OffsetQuery { logs: None, from: None, limit: 99, since: None });
         let request = ShardRequest { tenant: None, want, hidden: Vec::new(), tenant_label: false };
         let mut scan = ShardScan::new(&request, &self.state_machine.view().unwrap()).unwrap();
         while scan.step().unwrap() {}
@@ -135,6 +135,7 @@ fn batch_of(key: u128, tenant: &str, labels: Labels, record: Record) -> Bytes {
         restored: false,
         streams_max: None,
         batch,
+        sequence: None,
     }]);
     Command::stamp(batch, u64::try_from(seconds * 1_000).unwrap())
 }

@@ -65,6 +65,7 @@ fn segments(disk: &dyn Disk, lines: &[ServiceLogLine]) -> Vec<Arc<Segment>> {
             restored: false,
             streams_max: None,
             batch,
+            sequence: None,
         };
         apply(&mut shard, Command::encode_batch(&[sub]));
         if (number + 1) % BATCHES_PER_SEGMENT == 0 || (number + 1) * LINES_PER_BATCH >= lines.len() {

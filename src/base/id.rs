@@ -124,8 +124,10 @@ impl ClusterVersion {
     pub const ALERTS: Self = Self(8);
     /// The cluster version that adds ingest pipelines and the empty parts that they leave.
     pub const PIPELINES: Self = Self(9);
+    /// The cluster version that adds Kafka's protocol: sequenced batches, feeds, committed offsets and the nodes' Kafka addresses.
+    pub const KAFKA: Self = Self(10);
     /// The newest version that this build supports.
-    pub const NEWEST: Self = Self::PIPELINES;
+    pub const NEWEST: Self = Self::KAFKA;
 
     /// Returns the version byte with which cluster metadata and its commands are encoded at this cluster version. Builds that do not
     /// support it refuse to decode them.

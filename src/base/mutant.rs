@@ -179,6 +179,18 @@ pub enum Mutant {
     /// An ingest pipeline runs before a request is cut into parts. A retry under another pipeline has other records in each part, so records
     /// are lost or doubled. Triggered by a change of the pipeline between two attempts of a request that was stored in part.
     PipelineBeforeRouting,
+    /// A shard stores a producer's batch although the one before it is missing. A partition has the messages out of order. Triggered when a
+    /// producer sends to a new leader while an earlier batch is unanswered.
+    ProducerSequenceUnchecked,
+    /// The coordinator accepts a commit from a member of an earlier generation. A committed offset goes back. Triggered when a consumer
+    /// stalls for longer than its session, and another takes over its partition.
+    StaleMemberCommits,
+    /// The coordinator answers a request for offsets without waiting for the commits that it has accepted. The next owner of a partition
+    /// starts too early, and its commit goes back. Triggered by a rebalance while a commit is being stored.
+    OffsetReadOvertakesCommit,
+    /// The coordinator acknowledges a commit before it is stored. A committed offset goes back. Triggered by a failover of the metadata
+    /// group right after a commit.
+    CommitAcknowledgedEarly,
     /// The agent sends a batch before its spool is synced, and so reads the lines again under another key. Triggered by a power loss.
     SpoolSentBeforeSync,
     /// A notification is marked as delivered before it is sent, and is lost. Triggered when the request to the receiver fails.
@@ -243,7 +255,7 @@ pub enum Mutant {
 use Mutant::*;
 
 /// All mutants, in the order of [`NAMES`].
-const ALL: [Mutant; 74] = [
+const ALL: [Mutant; 78] = [
     AckBeforeSync,
     HardStateDropped,
     KeysNotInSnapshot,
@@ -296,6 +308,10 @@ const ALL: [Mutant; 74] = [
     PendingAlertForgotten,
     MatchOffsetsStoredEarly,
     PipelineBeforeRouting,
+    ProducerSequenceUnchecked,
+    StaleMemberCommits,
+    OffsetReadOvertakesCommit,
+    CommitAcknowledgedEarly,
     SpoolSentBeforeSync,
     DeliveryMarkedEarly,
     UnreadShardCountsAsZero,
@@ -374,6 +390,10 @@ pub const NAMES: &[&str] = &[
     "pending-alert-forgotten",
     "match-offsets-stored-early",
     "pipeline-before-routing",
+    "producer-sequence-unchecked",
+    "stale-member-commits",
+    "offset-read-overtakes-commit",
+    "commit-acknowledged-early",
     "spool-sent-before-sync",
     "delivery-marked-early",
     "unread-shard-counts-as-zero",

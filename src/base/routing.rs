@@ -19,7 +19,7 @@ pub use family::ShardFamily;
 /// The bytes counted per record in addition to its text when a request is split into parts: timestamp, stream and length.
 const ROW_BYTES: usize = 16;
 /// The bytes counted per metadata field or label in addition to its text when a request is split into parts.
-const FIELD_BYTES: usize = 8;
+pub const FIELD_BYTES: usize = 8;
 
 /// The way that records are assigned to shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -170,6 +170,20 @@ pub fn split(
     }
 }
 
+/// Like [`split`], for a sender that chooses the shard itself. `size` must be an upper bound of [`record_cost`] that is the same in every
+/// attempt.
+pub fn split_for_shard(
+    streams: Vec<StreamRecords>,
+    shard: ShardId,
+    bytes_max: usize,
+    size: fn(&Record) -> usize,
+) -> Vec<RequestPart> {
+    assert!(bytes_max <= BATCH_RAW_BYTES_MAX, "a part must fit in a sub-batch");
+    let mut builder = RequestPartBuilder::new(bytes_max);
+    streams.into_iter().for_each(|stream| builder.push_sized(stream, size));
+    builder.finish().into_iter().zip(0..).map(|(streams, part)| RequestPart { shard, part, streams }).collect()
+}
+
 /// Like [`split`], with each stream in the shard that `shard_of` selects.
 fn split_by_stream(
     streams: Vec<StreamRecords>,
@@ -193,7 +207,7 @@ pub fn may_be_split(streams: &[StreamRecords], bytes_max: usize) -> bool {
     /// The difference in length between the log level names `critical` and `info`.
     const LEVEL_DIFFERENCE: usize = 4;
     let of_stream = |StreamRecords { labels, records }: &StreamRecords| {
-        let of_records: usize = records.iter().map(|record| cost(record) + LEVEL_DIFFERENCE).sum();
+        let of_records: usize = records.iter().map(|record| record_cost(record) + LEVEL_DIFFERENCE).sum();
         labels.raw_bytes() + FIELD_BYTES * labels.len() + of_records
     };
     streams.iter().map(of_stream).sum::<usize>() > bytes_max
@@ -240,6 +254,10 @@ impl RequestPartBuilder {
     }
 
     fn push(&mut self, stream: StreamRecords) {
+        self.push_sized(stream, record_cost);
+    }
+
+    fn push_sized(&mut self, stream: StreamRecords, cost: impl Fn(&Record) -> usize) {
         let StreamRecords { labels, records } = stream;
         let of_labels = labels.raw_bytes() + FIELD_BYTES * labels.len();
         let mut rest = records.into_iter();
@@ -283,7 +301,8 @@ impl RequestPartBuilder {
     }
 }
 
-fn cost(record: &Record) -> usize {
+/// Returns the bytes that a record counts for in a part.
+pub fn record_cost(record: &Record) -> usize {
     record.raw_bytes() + ROW_BYTES + FIELD_BYTES * record.metadata.len()
 }
 

@@ -12,7 +12,7 @@ use millpond_placement::{
 
 use super::{
     ClusterCommand, ClusterCommandError, ClusterCommandOutcome, ClusterMember, ClusterState, FormationRecord,
-    cluster_id,
+    ObjectChange, cluster_id,
 };
 
 pub(super) type CommandResult = Result<ClusterCommandOutcome, ClusterCommandError>;
@@ -69,7 +69,10 @@ impl ClusterState {
             ClusterCommand::SetTenant { tenant, limits } => self.set_tenant_limits(tenant, limits),
             ClusterCommand::AddShards { total, nodes } => self.add_shards(total, nodes),
             ClusterCommand::OpenShards { total } => self.open_shards(total),
-            ClusterCommand::PutObject { kind, name, expects, value } => self.put_object(kind, name, expects, value),
+            ClusterCommand::PutObject { kind, name, expects, value } => {
+                self.put_objects(kind, vec![ObjectChange { name, expects, value }])
+            }
+            ClusterCommand::PutObjects { kind, changes } => self.put_objects(kind, changes),
         }
     }
 

@@ -62,6 +62,14 @@ impl ClusterCommand {
     }
 }
 
+/// One change of [`ClusterCommand::PutObjects`]. The fields are those of [`ClusterCommand::PutObject`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ObjectChange {
+    pub name: String,
+    pub expects: RaftIndex,
+    pub value: Option<ByteBuf>,
+}
+
 fn put<T: CatalogueValue>(name: &str, expects: RaftIndex, value: Option<&T>) -> ClusterCommand {
     let encode = |value: &T| ByteBuf::from(value.encode());
     ClusterCommand::PutObject { kind: T::KIND.to_owned(), name: name.to_owned(), expects, value: value.map(encode) }
@@ -138,35 +146,31 @@ impl ClusterState {
         &self.catalogue
     }
 
-    pub(super) fn put_object(
+    pub(super) fn put_objects(
         &mut self,
         kind: String,
-        name: String,
-        expects: RaftIndex,
-        value: Option<ByteBuf>,
+        changes: Vec<ObjectChange>,
     ) -> Result<ClusterCommandOutcome, ClusterCommandError> {
         if self.level < ClusterVersion::TIERING {
             return Err(ClusterCommandError::NoCatalogue);
         }
         let mut objects = self.catalogue.0.get(&kind).map_or_else(Objects::default, |objects| Objects::clone(objects));
-        let old = objects.by_name.remove(&name);
-        if old.as_ref().map_or(RaftIndex(0), |old| old.0) != expects {
-            return Err(ClusterCommandError::ObjectChanged { kind, name });
-        }
-        if let Some(value) = value {
-            let max = if self.level >= ClusterVersion::ALERTS {
-                limits::CATALOGUE_OBJECT_BYTES_RAISED_MAX
-            } else {
-                limits::CATALOGUE_OBJECT_BYTES_MAX
-            };
+        let max = if self.level >= ClusterVersion::ALERTS {
+            limits::CATALOGUE_OBJECT_BYTES_RAISED_MAX
+        } else {
+            limits::CATALOGUE_OBJECT_BYTES_MAX
+        };
+        for ObjectChange { name, expects, value } in changes {
+            let old = objects.by_name.remove(&name);
+            if old.as_ref().map_or(RaftIndex(0), |old| old.0) != expects {
+                return Err(ClusterCommandError::ObjectChanged { kind, name });
+            }
+            let Some(value) = value else { continue };
             if value.len() > max || kind.len().max(name.len()) > limits::CATALOGUE_NAME_BYTES_MAX {
                 return Err(ClusterCommandError::ObjectTooLarge { bytes: value.len(), max });
             }
-            let bytes: usize = objects.by_name.iter().map(|(name, stored)| name.len() + stored.1.len()).sum();
-            let is_full = objects.by_name.len() >= limits::CATALOGUE_OBJECTS_PER_KIND_MAX
-                || bytes + name.len() + value.len() > limits::CATALOGUE_BYTES_PER_KIND_MAX;
             // An existing object may still change, so that a full catalogue cannot keep it from finishing.
-            if is_full && old.is_none() {
+            if old.is_none() && !objects.has_room_for(name.len() + value.len()) {
                 return Err(ClusterCommandError::CatalogueFull { kind });
             }
             objects.by_name.insert(name, Arc::new((self.applied, value)));
@@ -174,5 +178,13 @@ impl ClusterState {
         objects.version = self.applied;
         Arc::make_mut(&mut self.catalogue.0).insert(kind, Arc::new(objects));
         Ok(ClusterCommandOutcome::CatalogueChanged)
+    }
+}
+
+impl Objects {
+    fn has_room_for(&self, added: usize) -> bool {
+        let bytes: usize = self.by_name.iter().map(|(name, stored)| name.len() + stored.1.len()).sum();
+        self.by_name.len() < limits::CATALOGUE_OBJECTS_PER_KIND_MAX
+            && bytes + added <= limits::CATALOGUE_BYTES_PER_KIND_MAX
     }
 }

@@ -10,6 +10,7 @@ use millpond_placement::{MemberState, MoveId, MoveReason, PlacementError, Replic
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
+use super::ObjectChange;
 use super::{ClusterDecodeError, ClusterMember, decode, encode};
 
 /// A change to the cluster state, which the metadata group replicates. Add new variants at the end.
@@ -116,6 +117,8 @@ pub enum ClusterCommand {
         /// `None` removes the object.
         value: Option<ByteBuf>,
     },
+    /// Changes several objects of one kind, all or none.
+    PutObjects { kind: String, changes: Vec<ObjectChange> },
 }
 
 impl ClusterCommand {
@@ -129,6 +132,7 @@ impl ClusterCommand {
         match self {
             Self::RaiseLevel { level: cluster_version } => *cluster_version,
             Self::PutObject { .. } => ClusterVersion::TIERING,
+            Self::PutObjects { .. } => ClusterVersion::KAFKA,
             Self::CreateToken { token, .. } if token.grant.roles.contains(&Role::Rules) => ClusterVersion::ALERTS,
             Self::CreateToken { token, .. } if token.grant.roles.contains(&Role::Delete) => ClusterVersion::TIERING,
             Self::CreateToken { .. } | Self::RevokeToken { .. } | Self::SetTenant { .. } => ClusterVersion::ACCESS,

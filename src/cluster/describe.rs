@@ -33,6 +33,7 @@ impl fmt::Display for ClusterCommand {
             Self::AddShards { total, .. } => write!(f, "raise the number of shards to {total}"),
             Self::OpenShards { total } => write!(f, "open {total} shards for writes"),
             Self::PutObject { kind, name, value: Some(_), .. } => write!(f, "store the {kind} `{name}`"),
+            Self::PutObjects { kind, changes } => write!(f, "change {} objects of the kind {kind}", changes.len()),
             Self::PutObject { kind, name, value: None, .. } => write!(f, "remove the {kind} `{name}`"),
         }
     }

@@ -32,7 +32,7 @@ use millpond_base::id::{ClusterId, ClusterVersion, DataDirId, NodeId, RaftIndex,
 use millpond_placement::{MemberState, MoveId, ReplicaIdAllocator, ReplicaMove, ShardMap, ShardPlacement};
 use serde::{Deserialize, Serialize};
 
-pub use catalogue::{Catalogue, CatalogueValue, UndecodableObject, Versioned};
+pub use catalogue::{Catalogue, CatalogueValue, ObjectChange, UndecodableObject, Versioned};
 pub use command::{ClusterCommand, ClusterCommandError, ClusterCommandOutcome};
 pub use desired::{DesiredMembers, ReplicaAssignment};
 pub use erasure::{ErasureProgress, ReplicaErasure, StorageReport, StorageReports};

@@ -15,6 +15,7 @@
 //! | 7 | after 0.2.0 | the catalogue, tiering, deletes, tombstones: log format 5; snapshot format 4; backup manifest format 5; cluster state format 9 |
 //! | 8 | after 0.2.0 | rules, alerts and the role `rules`: backup manifest format 6; cluster state format 10 |
 //! | 9 | after 0.2.0 | ingest pipelines and empty parts: log format 6; backup manifest format 7; cluster state format 11 |
+//! | 10 | after 0.2.0 | Kafka's protocol, feeds and consumer groups: log format 7; backup manifest format 8; cluster state format 12 |
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 //! The `[[listeners]]` tables of a node file: additional ports, for non-HTTP protocols or for clients that expect a dedicated port.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +27,8 @@ pub enum ListenerProtocol {
     GelfUdp,
     /// Newline-delimited JSON over TCP or TLS.
     JsonLines,
+    /// Kafka's protocol over TCP or TLS, for producers and consumers.
+    Kafka,
 }
 
 impl ListenerProtocol {
@@ -40,6 +42,7 @@ impl ListenerProtocol {
             Self::Gelf => "gelf",
             Self::GelfUdp => "gelf-udp",
             Self::JsonLines => "json-lines",
+            Self::Kafka => "kafka",
         }
     }
 
@@ -54,7 +57,9 @@ impl ListenerProtocol {
 pub struct ListenerConfig {
     pub protocol: ListenerProtocol,
     pub address: SocketAddr,
-    /// The tenant that records are written to.
+    /// The `host:port` at which Kafka clients reach this listener.
+    pub advertise: Option<String>,
+    /// The tenant that records are written to, and that Kafka consumers read.
     pub tenant: Option<String>,
     /// The names of the record fields that become stream labels.
     #[serde(default)]
@@ -84,10 +89,39 @@ pub(super) struct HttpPortSecurity {
     pub(super) tls: bool,
 }
 
+/// Splits a `host:port` that a client can connect to. An IPv6 host loses its brackets.
+pub fn split_address(address: &str) -> Option<(&str, u16)> {
+    let (host, port) = address.rsplit_once(':').filter(|_| address.len() <= limits::ADDRESS_BYTES_MAX)?;
+    let ipv6 = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    let is_name = !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
+    let host = ipv6.or(is_name.then_some(host))?;
+    let is_usable = host.parse::<IpAddr>().map_or(ipv6.is_none(), |ip| !ip.is_unspecified());
+    Some((host, port.parse().ok().filter(|port| *port != 0 && is_usable)?))
+}
+
 impl ListenerConfig {
+    /// Returns the `host:port` that clients are told to connect to. `host` is the node's, for a listener on all addresses.
+    pub fn advertised(&self, host: &str) -> String {
+        match &self.advertise {
+            Some(address) => address.clone(),
+            None if self.address.ip().is_unspecified() => format!("{host}:{}", self.address.port()),
+            None => self.address.to_string(),
+        }
+    }
+
     fn validation_error(&self, node: HttpPortSecurity) -> Option<&'static str> {
         let is_http = self.protocol == ListenerProtocol::Http;
+        let is_kafka = self.protocol == ListenerProtocol::Kafka;
         let rules = [
+            (
+                is_kafka && (!self.labels.is_empty() || self.timezone.is_some() || self.arrival_time),
+                "a Kafka listener stores messages unchanged, and does not accept `labels`, `timezone` or `arrival_time`",
+            ),
+            (self.advertise.is_some() && !is_kafka, "`advertise` is only for the protocol \"kafka\""),
+            (
+                is_kafka && split_address(&self.advertised("localhost")).is_none(),
+                "clients need a host and a port to connect to: set `advertise`, for example to \"logs-1.example.com:9092\"",
+            ),
             (
                 is_http && (self.tenant.is_some() || !self.labels.is_empty() || self.insecure),
                 "an HTTP listener behaves like the main port, and does not accept `tenant`, `labels` or `insecure`",
@@ -152,6 +186,17 @@ mod tests {
             |zone| error_message("", &format!("protocol = 'syslog', address = '127.0.0.1:514', timezone = '{zone}'"));
         assert_eq!(["Asia/Shanghai", "UTC", "-03:00"].map(of), ["", "", ""]);
         assert!(of("Mars/Olympus").contains("`timezone` must be"));
+    }
+
+    #[test]
+    fn a_kafka_listener_must_advertise_an_address_that_clients_can_use() {
+        let of = |address| {
+            error_message("", &format!("protocol = 'kafka', address = '127.0.0.1:9092', advertise = '{address}'"))
+        };
+        assert_eq!(["logs-1.example.com:9092", "[::1]:9092", "10.0.0.1:1"].map(of), ["", "", ""]);
+        for wrong in ["logs-1", "0.0.0.0:9092", "PLAINTEXT://a:9092", "::1:9092", "a:0"] {
+            assert!(of(wrong).contains("set `advertise`"), "{wrong}");
+        }
     }
 
     #[test]

@@ -134,6 +134,8 @@ wire! {
         Queries = 18,
         /// Reports the health of rules. Served by the leader of the metadata group.
         Alerts = 19,
+        /// Asks the coordinator for the members of consumer groups, or to delete a group.
+        Groups = 20,
     }
 }
 

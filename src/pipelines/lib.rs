@@ -16,6 +16,7 @@ use millpond_base::limits;
 use millpond_base::record::{Record, StreamRecords};
 use millpond_cluster::CatalogueValue;
 use millpond_decode::protocol::TimestampBounds;
+use millpond_decode::protocol::kafka::describes_encoding;
 use serde::{Deserialize, Serialize};
 
 pub use self::file::PipelineError;
@@ -116,6 +117,44 @@ impl Pipeline {
         bounds: &TimestampBounds,
     ) -> Result<PipelineOutput, OutputTooLarge> {
         self.run(streams, bounds, true)
+    }
+
+    /// Runs only the `redact` stages, for Kafka messages, which consumers must otherwise get back unchanged. The labels stay, because they
+    /// name the topic. If a stage's `match` may depend on other kinds of stage, it is checked on a copy that has passed them.
+    pub fn redact(
+        &self,
+        streams: &[StreamRecords],
+        bounds: &TimestampBounds,
+    ) -> Result<PipelineOutput, OutputTooLarge> {
+        let last_match = self.stages.iter().rposition(|stage| stage.is_redaction() && stage.is_conditional());
+        let mut contexts: Vec<_> =
+            self.stages.iter().map(|_| (StageContext::new(bounds), StageContext::new(bounds))).collect();
+        let (mut output, mut counts) = (OutputStreams::default(), PipelineCounts::default());
+        for StreamRecords { labels, records } in streams {
+            for sent in records {
+                counts.processed += 1;
+                let mut record = PipelineRecord::new(labels, sent);
+                let encoding: Vec<_> =
+                    record.record.metadata.extract_if(.., |(name, _)| describes_encoding(name)).collect();
+                let mut copy = last_match.map(|_| PipelineRecord::new(labels, sent));
+                for (index, (stage, (context, copy_context))) in self.stages.iter().zip(&mut contexts).enumerate() {
+                    if stage.is_redaction() && copy.as_ref().is_none_or(|copy| stage.matches(copy, copy_context)) {
+                        stage.apply_unconditionally(&mut record, context);
+                    }
+                    if let Some(copy) = copy.as_mut().filter(|_| Some(index) < last_match) {
+                        stage.apply(copy, copy_context);
+                    }
+                }
+                record.record.metadata.extend(encoding);
+                output.push(labels.clone(), record.finish(&mut counts).1)?;
+            }
+        }
+        Ok((output.streams, counts))
+    }
+
+    /// Returns true if [`Self::redact`] can change a record.
+    pub fn redacts(&self) -> bool {
+        self.stages.iter().any(ConditionalStage::is_redaction)
     }
 
     fn run(

@@ -262,3 +262,15 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_kafka_message_is_only_redacted_but_a_match_still_sees_the_earlier_stages() {
+    let stages = r#"{kind='labels', set={team='pay'}}, {kind='drop', match='{app="shop"}'},
+        {kind='redact', match='{team="pay"}', patterns=['shop|binary|\d+']}"#;
+    let sent = stream(&["pin 1234"], &[("kafka_key", "shop"), ("kafka_encoding", "0=binary")]);
+    let (output, counts) = pipeline(stages).redact(&sent, &BOUNDS).unwrap();
+    let Record { line, metadata, .. } = &output[0].records[0];
+    assert_eq!((&output[0].labels, line.as_str(), counts.redacted), (&sent[0].labels, "pin [REDACTED]", 1));
+    assert!(metadata.contains(&("kafka_key".into(), "[REDACTED]".into())));
+    assert!(metadata.contains(&("kafka_encoding".into(), "0=binary".into())));
+}

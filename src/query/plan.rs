@@ -185,6 +185,9 @@ pub struct OffsetQuery {
     pub from: Option<u64>,
     /// The maximum number of records.
     pub limit: u32,
+    /// The earliest timestamp that a record may have. Nodes that predate the cluster version `KAFKA` reject a request that sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since: Option<i64>,
 }
 
 /// The operation that a shard request performs.

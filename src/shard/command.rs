@@ -5,7 +5,8 @@
 //! ```text
 //!   0 u8  magic and version, 0xB1
 //!   1 u8  tag (kind): 1 batch, 2 seal, 3 drop, 4 forget, 5 batch that may be stored partially, 6 like 5 with stream limits,
-//!         7 claims, 8 like 6 with raised stream limits, 9 fence, 10 tier, 11 like 1 and 12 like 8 with empty sub-batches
+//!         7 claims, 8 like 6 with raised stream limits, 9 fence, 10 tier, 11 like 1 and 12 like 8 with empty sub-batches,
+//!         13 like 12 with sequences
 //!   2 u16 zero
 //!   4 u32 crc32c of bytes 0..4 and 16.., which is everything except the stamp
 //!   8 u64 stamp: shard time in milliseconds since the Unix epoch; 0 until the leader sets it
@@ -17,8 +18,10 @@
 //!   0 u128 key   16 u64 hash of the request body   24 u32 part   28 u32 length   32 the batch (block kind 0)
 //! ```
 //!
-//! The highest bit of the part is set if the records come from a backup. With tags 6, 8 and 12, a u32 follows the length: the tenant's stream limit
+//! The highest bit of the part is set if the records come from a backup. With tags 6, 8, 12 and 13, a u32 follows the length: the tenant's stream limit
 //! in this shard plus 1, or 0 to use the shard's default limit. With tag 6 it is capped at `STREAMS_PER_TENANT_MAX`, as in older builds.
+//!
+//! With tag 13, a [`SubBatchSequence`] follows the limit: the u128 producer, then `requires` and `reaches` as u32s, with all bits set for none.
 //!
 //! An empty sub-batch is a part whose records were all dropped by a pipeline. It stores only its key. With tags below 11 it is malformed.
 //!
@@ -49,7 +52,7 @@ use millpond_base::limits::{SHARDS_MAX, STREAMS_PER_TENANT_MAX, SUB_BATCHES_MAX}
 use millpond_base::versioned;
 use millpond_block::l0;
 
-use super::ShardError;
+use super::{ShardError, SubBatchSequence};
 
 const MAGIC: u8 = 0xB1;
 const BATCH: u8 = 1;
@@ -64,7 +67,8 @@ const FENCE: u8 = 9;
 const TIER: u8 = 10;
 const BATCH_WITH_EMPTY: u8 = 11;
 const BATCH_PARTIAL_WITH_EMPTY: u8 = 12;
-const KINDS: RangeInclusive<u8> = BATCH..=BATCH_PARTIAL_WITH_EMPTY;
+const BATCH_SEQUENCED: u8 = 13;
+const KINDS: RangeInclusive<u8> = BATCH..=BATCH_SEQUENCED;
 const TIER_ENCODING: u8 = 1;
 const HEADER_BYTES: usize = 16;
 const SUB_HEADER_BYTES: usize = 32;
@@ -81,8 +85,10 @@ const PARTIAL_BATCHES_WAL_VERSION: u32 = 3;
 const CLAIMS_WAL_VERSION: u32 = 4;
 /// The WAL format version that tags 9 and 10 need.
 const TIERING_WAL_VERSION: u32 = 5;
+/// The WAL format version that tags 11 and 12 need.
+const EMPTY_PARTS_WAL_VERSION: u32 = 6;
 /// The WAL format version that supports every kind of shard command.
-const ALL_TAGS_WAL_VERSION: u32 = 6;
+const ALL_TAGS_WAL_VERSION: u32 = 7;
 
 /// A batch of one ingest request's records for one shard. A Raft entry can hold several.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -100,13 +106,20 @@ pub struct SubBatch {
     pub streams_max: Option<u32>,
     /// The encoded records. Empty if a pipeline has dropped them all, which needs `ClusterVersion::PIPELINES`.
     pub batch: Bytes,
+    /// The batch's place among those of its producer. Needs `ClusterVersion::KAFKA`.
+    pub sequence: Option<SubBatchSequence>,
 }
 
 impl SubBatch {
     /// Creates an element of [`Command::Claim`], which asks to divide the key's records among `size` shards.
     pub fn claim(key: IdempotencyKey, size: u32) -> Self {
         let batch = Bytes::copy_from_slice(&size.to_le_bytes());
-        Self { key, body: 0, part: 0, restored: false, streams_max: None, batch }
+        Self { key, body: 0, part: 0, restored: false, streams_max: None, batch, sequence: None }
+    }
+
+    /// Returns an upper bound of the encoded size.
+    pub fn bytes(&self) -> usize {
+        Command::SUB_BATCH_OVERHEAD + self.sequence.map_or(0, |_| SubBatchSequence::BYTES) + self.batch.len()
     }
 
     /// Returns the family size of a claim, or `None` if it is invalid.
@@ -177,7 +190,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// The maximum size of a sub-batch header.
+    /// The maximum size of a sub-batch header, without a sequence.
     pub const SUB_BATCH_OVERHEAD: usize = SUB_HEADER_BYTES + STREAM_LIMIT_BYTES;
     /// The size of a batch command without its sub-batches.
     pub const BATCH_OVERHEAD: usize = HEADER_BYTES + 4;
@@ -199,6 +212,11 @@ impl Command {
             Some(_) => BATCH_WITH_RAISED_LIMITS,
         };
         Self::encode_subs(kind, subs)
+    }
+
+    /// Like [`Command::encode_partial_batch`], for sub-batches that all have a sequence.
+    pub fn encode_sequenced_batch(subs: &[SubBatch]) -> Bytes {
+        Self::encode_subs(BATCH_SEQUENCED, subs)
     }
 
     /// Like [`Command::encode_batch`], for the results of [`SubBatch::claim`].
@@ -224,6 +242,8 @@ impl Command {
             if has_limits(kind) {
                 out.extend_from_slice(&sub.streams_max.map_or(0, |most| most.saturating_add(1)).to_le_bytes());
             }
+            assert_eq!(sub.sequence.is_some(), kind == BATCH_SEQUENCED, "only one kind of batch has sequences");
+            sub.sequence.iter().for_each(|sequence| sequence.encode_to(&mut out));
             out.extend_from_slice(&sub.batch);
         }
         finish(out)
@@ -289,7 +309,8 @@ impl Command {
             [MAGIC, EVICT_KEYS..=BATCH_WITH_LIMITS, ..] => PARTIAL_BATCHES_WAL_VERSION,
             [MAGIC, CLAIM | BATCH_WITH_RAISED_LIMITS, ..] => CLAIMS_WAL_VERSION,
             [MAGIC, FENCE | TIER, ..] => TIERING_WAL_VERSION,
-            [MAGIC, BATCH_WITH_EMPTY..=u8::MAX, ..] => ALL_TAGS_WAL_VERSION,
+            [MAGIC, BATCH_WITH_EMPTY | BATCH_PARTIAL_WITH_EMPTY, ..] => EMPTY_PARTS_WAL_VERSION,
+            [MAGIC, BATCH_SEQUENCED..=u8::MAX, ..] => ALL_TAGS_WAL_VERSION,
             _ => 0,
         }
     }
@@ -411,12 +432,16 @@ const fn is_batch(kind: u8) -> bool {
 }
 
 const fn has_limits(kind: u8) -> bool {
-    matches!(kind, BATCH_WITH_LIMITS | BATCH_WITH_RAISED_LIMITS | BATCH_PARTIAL_WITH_EMPTY)
+    matches!(kind, BATCH_WITH_LIMITS | BATCH_WITH_RAISED_LIMITS | BATCH_PARTIAL_WITH_EMPTY | BATCH_SEQUENCED)
 }
 
 /// Returns the size of a sub-batch header.
 const fn sub_header_bytes(kind: u8) -> usize {
-    if has_limits(kind) { SUB_HEADER_BYTES + STREAM_LIMIT_BYTES } else { SUB_HEADER_BYTES }
+    match kind {
+        BATCH_SEQUENCED => SUB_HEADER_BYTES + STREAM_LIMIT_BYTES + SubBatchSequence::BYTES,
+        _ if has_limits(kind) => SUB_HEADER_BYTES + STREAM_LIMIT_BYTES,
+        _ => SUB_HEADER_BYTES,
+    }
 }
 
 fn decode_subs(kind: u8, payload: &Bytes) -> Option<Vec<SubBatch>> {
@@ -447,13 +472,15 @@ fn decode_subs(kind: u8, payload: &Bytes) -> Option<Vec<SubBatch>> {
             restored: part & RESTORED != 0,
             streams_max: bound.checked_sub(1).map(|most| most.min(highest)),
             batch: payload.slice(start..end),
+            sequence: (kind == BATCH_SEQUENCED)
+                .then(|| SubBatchSequence::decode(&field(payload, start - SubBatchSequence::BYTES))),
         });
         at = end;
     }
     (at == payload.len()).then_some(subs)
 }
 
-fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
+pub(super) fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     bytes[at..at + N].try_into().expect("the field is within the checked length")
 }
 

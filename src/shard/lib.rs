@@ -14,6 +14,7 @@ mod head;
 mod keys;
 pub mod lifecycle;
 mod seal;
+mod sequences;
 mod streams;
 mod tier;
 
@@ -37,6 +38,7 @@ pub use error::ShardError;
 pub use fetched::verify_fetched;
 pub use head::{HeadBatch, HeadSize, HeadView};
 pub use seal::{SealJob, SealedBlock, VerifiedSegmentSummary, block_format};
+pub use sequences::SubBatchSequence;
 pub use tier::TierPolicy;
 
 /// Limits on a shard's state. They must be equal on all replicas, or the replicas diverge.
@@ -140,6 +142,8 @@ pub enum SubBatchOutcome {
     },
     /// The key's records are divided among this many shards of the family. For a batch, this means that it was not stored.
     Claimed { size: u32 },
+    /// The shard has not stored the producer's preceding batch, so this one was refused.
+    OutOfOrder,
 }
 
 /// The streams and records of a batch that were refused because of the tenant's stream limit.
@@ -361,6 +365,9 @@ impl Shard {
         if sub.part > 0 && self.keys.get(sub.key, sub.part - 1).is_none() {
             return SubBatchOutcome::Gap;
         }
+        if sub.sequence.is_some_and(|sequence| self.is_out_of_order(&sequence)) {
+            return SubBatchOutcome::OutOfOrder;
+        }
         if allow_empty && sub.batch.is_empty() {
             self.unsealed_claims += 1;
             self.remember(sub, self.next_offset.0);
@@ -397,6 +404,9 @@ impl Shard {
     fn remember(&mut self, sub: &SubBatch, first: u64) {
         let SubBatch { key, body, part, .. } = *sub;
         self.keys.insert(&IdempotencyKeyEntry { key, body, part, first, time: self.time }, self.options.keys);
+        if let Some(sequence) = &sub.sequence {
+            self.remember_sequence(sequence);
+        }
     }
 
     /// Applies a seal command: returns a job that writes the unsealed records to a segment. The requested compaction is skipped if

@@ -37,7 +37,7 @@ fn batch(stream: &str, times: &[i64]) -> Bytes {
 }
 
 fn sub(key: u128, part: u32, batch: Bytes) -> SubBatch {
-    SubBatch { key: IdempotencyKey(key), body: 7, part, restored: false, streams_max: None, batch }
+    SubBatch { key: IdempotencyKey(key), body: 7, part, restored: false, streams_max: None, batch, sequence: None }
 }
 
 /// A shard with helpers that stamp and apply commands in sequence.
@@ -603,7 +603,7 @@ proptest! {
         let subs: Vec<SubBatch> = subs
             .into_iter()
             .map(|(key, body, part, restored, batch)| {
-                SubBatch { key: IdempotencyKey(key), body, part, restored, streams_max: None, batch: batch.into() }
+                SubBatch { key: IdempotencyKey(key), body, part, restored, streams_max: None, batch: batch.into(), sequence: None }
             })
             .collect();
         let drops = stamp % 3 == 0;
@@ -830,4 +830,24 @@ fn a_high_stream_limit_in_an_entry_of_an_older_build_stays_capped() {
     let sum = crc32c::crc32c_append(crc32c::crc32c(&payload[..4]), &payload[16..]);
     payload[4..8].copy_from_slice(&sum.to_le_bytes());
     assert_eq!(stored_by_default_shard(&payload.into()), 5_000);
+}
+
+#[test]
+fn a_known_producers_batch_is_stored_only_after_the_one_before_it() {
+    let mut fixture = TestShard::new();
+    let send = |fixture: &mut TestShard, key, requires, reaches| {
+        let sequence =
+            Some(crate::SubBatchSequence { producer: IdempotencyKey(1 << 100), requires, reaches: Some(reaches) });
+        let payload = Command::encode_sequenced_batch(&[SubBatch { sequence, ..sub(key, 0, batch("a", &[5])) }]);
+        assert_eq!(Command::wal_version(&payload), 7);
+        let ShardApplyResult::Batch(results) = fixture.apply(payload) else { panic!("not a batch") };
+        results[0].outcome
+    };
+    let stored = |first| SubBatchOutcome::Stored { first: Offset(first), rows: 1 };
+    assert_eq!(send(&mut fixture, 1, None, 1), stored(0));
+    assert_eq!(send(&mut fixture, 3, Some(2), 3), SubBatchOutcome::OutOfOrder);
+    assert_eq!(send(&mut fixture, 2, Some(1), 2), stored(1));
+    assert_eq!(send(&mut fixture, 2, Some(1), 2), SubBatchOutcome::Known { first: Offset(1) });
+    fixture.now += OPTIONS.key_ttl + 1;
+    assert_eq!(send(&mut fixture, 3, Some(2), 3), stored(2), "an idle producer is forgotten, and not refused");
 }

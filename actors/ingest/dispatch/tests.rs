@@ -97,6 +97,7 @@ impl TestIngester {
             restored: false,
             streams_max: None,
             batch: vec![0; bytes].into(),
+            sequence: None,
         };
         let prepared = EncodedIngestRequest {
             parts: (0..).zip(shards).map(|(number, shard)| (*shard, part(number))).collect(),

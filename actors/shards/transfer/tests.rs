@@ -82,6 +82,7 @@ impl PeerTrafficHandler for TransferHandler {
             | RpcMethod::Storage
             | RpcMethod::Queries
             | RpcMethod::Alerts
+            | RpcMethod::Groups
             | RpcMethod::Block
             | RpcMethod::Copies => drop(answer),
         }

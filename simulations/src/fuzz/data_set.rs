@@ -334,6 +334,7 @@ fn view<'a>(
             restored: false,
             streams_max: None,
             batch: bytes,
+            sequence: None,
         };
         let applied = shard.apply(RaftIndex(index), Term(1), &Command::encode_batch(&[sub]));
         assert!(matches!(applied, Ok(ShardApplyResult::Batch(_))), "a batch was not applied: {applied:?}");

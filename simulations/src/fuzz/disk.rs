@@ -155,6 +155,7 @@ impl DiskFixtures {
                 restored: false,
                 streams_max: None,
                 batch: batch.clone(),
+                sequence: None,
             };
             shard.apply(RaftIndex(index), Term(1), &Command::encode_batch(&[sub])).expect("the batch is valid");
             batches.push(batch);
@@ -372,6 +373,7 @@ fn batch(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut Cur
         restored: false,
         streams_max: None,
         batch,
+        sequence: None,
     };
     let subs = [sub(1, fixtures.batches[0].clone()), sub(2, bytes.clone()), sub(3, bytes)];
     shard.apply(RaftIndex(1), Term(1), &Command::encode_batch(&subs)).map_err(|error| error.to_string())?;
@@ -548,6 +550,7 @@ fn snapshot_tables(
         restored: false,
         streams_max: None,
         batch: fixtures.batches[0].clone(),
+        sequence: None,
     };
     let stamped = Command::stamp(Command::encode_batch(&[sub]), mutator.number());
     shard.apply(RaftIndex(8), Term(1), &stamped).map_err(|error| error.to_string())?;
@@ -567,6 +570,7 @@ fn command(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut C
         restored: false,
         streams_max: None,
         batch: fixtures.batches[0].clone(),
+        sequence: None,
     };
     let bytes = match mutator.below(4) {
         0 => Command::encode_seal(RaftIndex(4)),

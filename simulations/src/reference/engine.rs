@@ -113,6 +113,7 @@ fn view<'a>(
             restored: false,
             streams_max: None,
             batch: batch_bytes,
+            sequence: None,
         };
         shard.apply(RaftIndex(index), Term(1), &Command::encode_batch(&[sub])).context("applying a batch")?;
         if batch.seal {

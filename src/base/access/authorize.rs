@@ -18,8 +18,8 @@ pub enum AccessOperation<'a> {
     ManageToken(Option<&'a Token>),
     /// Read the limits of this tenant.
     ViewLimits(&'a str),
-    /// Reads or changes a tenant's ingest pipeline, which affects all of its streams.
-    ManagePipeline(&'a str),
+    /// Read or change a tenant's ingest pipeline, change its feeds or delete a consumer group. These affect all of its streams.
+    ConfigureTenant(&'a str),
     /// Replace the limits of a tenant.
     SetLimits { tenant: &'a str, before: TenantLimits, after: TenantLimits },
 }
@@ -76,7 +76,7 @@ impl Principal {
                 self.authorize(AccessOperation::Use(Role::Operate))?;
                 self.check_tenant_access(tenant)
             }
-            AccessOperation::ManagePipeline(tenant) => {
+            AccessOperation::ConfigureTenant(tenant) => {
                 self.authorize(AccessOperation::Use(Role::Admin))?;
                 self.check_tenant_access(tenant)?;
                 require(!self.has_stream_selector(), &|| AccessError::LimitedToSomeStreams { name: name() })

@@ -86,10 +86,10 @@ fn grpc(encoding: ContentEncoding, body: &Bytes) -> Result<(ContentEncoding, Byt
     }
 }
 
-const TOO_LARGE: ProtocolError =
+pub(super) const TOO_LARGE: ProtocolError =
     ProtocolError::TooLarge { what: "bytes after decompression", bound: REQUEST_DECOMPRESSED_BYTES_MAX };
 
-fn damaged(encoding: &'static str, what: impl ToString) -> ProtocolError {
+pub(super) fn damaged(encoding: &'static str, what: impl ToString) -> ProtocolError {
     ProtocolError::Corrupt { encoding, what: what.to_string() }
 }
 
@@ -105,7 +105,7 @@ fn reserve(decompressed: &mut Vec<u8>, reserve_memory: MemoryReservationCallback
     Ok(())
 }
 
-fn zstd(body: &[u8], reserve_memory: MemoryReservationCallback<'_>) -> Result<Bytes, ProtocolError> {
+pub(super) fn zstd(body: &[u8], reserve_memory: MemoryReservationCallback<'_>) -> Result<Bytes, ProtocolError> {
     if let Ok(Some(size)) = zstd::zstd_safe::get_frame_content_size(body)
         && size > REQUEST_DECOMPRESSED_BYTES_MAX as u64
     {
@@ -136,7 +136,7 @@ pub(super) fn stream(
     })
 }
 
-fn read_bounded(
+pub(super) fn read_bounded(
     mut reader: impl Read,
     encoding: &'static str,
     reserve_memory: MemoryReservationCallback<'_>,
@@ -191,7 +191,7 @@ fn deflate(body: &[u8], reserve_memory: MemoryReservationCallback<'_>) -> Result
 }
 
 /// Decompresses a snappy block, validating its declared length before allocating.
-fn snappy(body: &[u8], reserve_memory: MemoryReservationCallback<'_>) -> Result<Bytes, ProtocolError> {
+pub(super) fn snappy(body: &[u8], reserve_memory: MemoryReservationCallback<'_>) -> Result<Bytes, ProtocolError> {
     if body.is_empty() {
         return Err(damaged("snappy", "the block is empty"));
     }

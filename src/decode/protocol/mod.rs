@@ -16,6 +16,7 @@ mod framing;
 mod gelf;
 mod journal;
 mod json_lines;
+pub mod kafka;
 mod label_text;
 mod loki_json;
 mod loki_protobuf;

@@ -16,11 +16,13 @@ use toml::{Table, Value};
 use self::query::RecordQuery;
 use crate::record::PipelineRecord;
 
+const REDACT: &str = "redact";
+
 const KINDS: [StageKind; 6] = [
     StageKind::of::<logql::LogQlStage>("logql"),
     StageKind::of::<labels::LabelsStage>("labels"),
     StageKind::of::<time::TimeStage>("time"),
-    StageKind::of::<redact::RedactStage>("redact"),
+    StageKind::of::<redact::RedactStage>(REDACT),
     StageKind { needs_match: true, ..StageKind::of::<drop::DropStage>("drop") },
     StageKind::of::<sample::SampleStage>("sample"),
 ];
@@ -122,10 +124,25 @@ impl ConditionalStage {
         self.kind
     }
 
-    pub(crate) fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
-        let mut matches = |query: &RecordQuery| {
+    pub(crate) fn is_redaction(&self) -> bool {
+        self.kind == REDACT
+    }
+
+    pub(crate) fn is_conditional(&self) -> bool {
+        self.condition.is_some()
+    }
+
+    pub(crate) fn matches(&self, record: &PipelineRecord, context: &mut StageContext<'_>) -> bool {
+        self.condition.as_ref().is_none_or(|query| {
             *context.selected.get(&record.labels, || query.selects(&record.labels)) && query.passes(record)
-        };
-        if self.condition.as_ref().is_none_or(&mut matches) { self.stage.apply(record, context) } else { Verdict::Keep }
+        })
+    }
+
+    pub(crate) fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
+        if self.matches(record, context) { self.apply_unconditionally(record, context) } else { Verdict::Keep }
+    }
+
+    pub(crate) fn apply_unconditionally(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
+        self.stage.apply(record, context)
     }
 }

@@ -275,7 +275,7 @@ fn record_collector(query: &LogQuery) -> Result<RecordCollector, QueryError> {
 fn offset_collector(query: &OffsetQuery, stages: &[PipelineStage]) -> Result<RecordCollector, QueryError> {
     let wanted = CollectOptions {
         order: RecordOrder::Offset,
-        time: (i64::MIN, None),
+        time: (query.since.unwrap_or(i64::MIN), None),
         from: query.from.unwrap_or(0),
         after: None,
         limit: query.limit as usize,

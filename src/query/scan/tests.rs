@@ -185,7 +185,7 @@ proptest! {
         let world = &worlds[0];
         let (stages, process) = PIPELINES[stages];
         let logs = LogExpr { stages: stages(), ..everything() };
-        let mut query = OffsetQuery { logs: Some(logs), from: Some(0), limit };
+        let mut query = OffsetQuery { logs: Some(logs), from: Some(0), limit, since: None };
         let mut found = Vec::new();
         while query.from < Some(world.view.end.0) {
             let PartialData::Records(part) = run_scan(&offsets(query.clone()), &world.view).found else { panic!("expected records") };
@@ -255,7 +255,7 @@ proptest! {
     #[test]
     fn reads_by_offset_are_contiguous(worlds in worlds(), from in 0_u64..30, limit in 1_u32..9) {
         let world = &worlds[1];
-        let mut query = OffsetQuery { logs: None, from: Some(from), limit };
+        let mut query = OffsetQuery { logs: None, from: Some(from), limit, since: None };
         let mut found = Vec::new();
         while query.from < Some(world.view.end.0) {
             let request = offsets(query.clone());
@@ -302,7 +302,7 @@ proptest! {
         let (at_start, at_end) = (expected.iter().filter(|record| record.timestamp == 0).count(), expected.len());
         prop_assert_eq!(sum, (at_start + at_end) as f64);
         for world in &worlds {
-            let request = ShardRequest { hidden: hidden.clone(), ..offsets(OffsetQuery { logs: None, from: None, limit: 99 }) };
+            let request = ShardRequest { hidden: hidden.clone(), ..offsets(OffsetQuery { logs: None, from: None, limit: 99, since: None }) };
             let PartialData::Records(part) = run_scan(&request, &world.view).found else { panic!("expected records") };
             let found = records(world.view.shard, part);
             let kept: Vec<ResultRecord> = world.all.iter().filter(|record| shown(record)).cloned().collect();
@@ -323,7 +323,7 @@ proptest! {
         }
         let left: Vec<ResultRecord> = world.all.iter().filter(|record| record.offset > last).cloned().collect();
         let found = |from| {
-            let mut scan = ShardScan::new(&offsets(OffsetQuery { logs: None, from, limit: 99 }), &view)?;
+            let mut scan = ShardScan::new(&offsets(OffsetQuery { logs: None, from, limit: 99, since: None }), &view)?;
             while scan.step()? {}
             let PartialData::Records(part) = scan.finish().found else { panic!("expected records") };
             Ok(records(ShardId(0), part))
@@ -485,7 +485,7 @@ proptest! {
 fn another_tenant_sees_nothing() {
     let sent = TestRecord { shard: 0, stream: 0, timestamp: 1, line: "x".into(), level: None, seal: false };
     let world = world(0, &[vec![sent.clone()], vec![TestRecord { seal: true, ..sent }]]);
-    let query = OffsetQuery { logs: None, from: None, limit: 10 };
+    let query = OffsetQuery { logs: None, from: None, limit: 10, since: None };
     let request = |tenant: &str| ShardRequest { tenant: Some(tenant.into()), ..offsets(query.clone()) };
     let found = |tenant| match run_scan(&request(tenant), &world.view).found {
         PartialData::Records(found) => found.records.len(),
@@ -519,7 +519,8 @@ fn a_corrupt_block_fails_the_scan() {
     let disk = LossyDisk::new(1);
     let ShardFixture { view, .. } = shard_fixture_on(&disk, 0, &[vec![sent]]);
     assert!(disk.flip_bit(open(&view.segments[0]).path(), 60, 3));
-    let mut scan = ShardScan::new(&offsets(OffsetQuery { logs: None, from: None, limit: 10 }), &view).unwrap();
+    let mut scan =
+        ShardScan::new(&offsets(OffsetQuery { logs: None, from: None, limit: 10, since: None }), &view).unwrap();
     assert_eq!(scan.step(), Ok(true), "the index is intact");
     let error = scan.step().unwrap_err();
     assert!(

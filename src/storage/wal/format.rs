@@ -5,7 +5,7 @@
 //! ```text
 //! at  size
 //!  0   8   "MPONDWAL"
-//!  8   4   version: 2, or 3 to 5 if an entry may contain data that builds without that version would misread. Version 1 had
+//!  8   4   version: 2, or 3 to 7 if an entry may contain data that builds without that version would misread. Version 1 had
 //!          entries with a block format that is no longer supported
 //! 12   4   zero
 //! 16   8   generation: unique to one use of one file and increasing along the WAL; 0 in a file that was never used
@@ -70,7 +70,7 @@ pub(super) const MARK_MAGIC: &[u8; 8] = b"MPONDMRK";
 const MARK_PAYLOAD_BYTES: usize = 20;
 const HEADER_MAGIC: &[u8; 8] = b"MPONDWAL";
 /// The oldest and newest supported format versions. The oldest is still written unless an entry requires a newer one.
-pub(super) const VERSIONS: (u32, u32) = (2, 6);
+pub(super) const VERSIONS: (u32, u32) = (2, 7);
 const HEADER_COVERED: usize = 64;
 
 /// A position in the WAL.

@@ -50,7 +50,7 @@ async fn current_cluster(context: &NodeContext) -> Result<Arc<ClusterState>, Req
 fn own_tenant(request: &Request) -> Result<String, RequestError> {
     let principal = caller_identity(request)?;
     let tenant = principal.write_tenant(tenant_header(request.headers())?)?;
-    principal.authorize(AccessOperation::ManagePipeline(tenant))?;
+    principal.authorize(AccessOperation::ConfigureTenant(tenant))?;
     Ok(tenant.to_owned())
 }
 
@@ -67,7 +67,7 @@ async fn list(context: NodeContext, request: Request) -> Result<Response, Reques
     let principal = caller_identity(&request)?;
     let all = current_cluster(&context).await?.catalogue().all::<StoredPipeline>().map_err(unavailable)?;
     let own =
-        all.into_iter().filter(|stored| principal.authorize(AccessOperation::ManagePipeline(&stored.name)).is_ok());
+        all.into_iter().filter(|stored| principal.authorize(AccessOperation::ConfigureTenant(&stored.name)).is_ok());
     Ok(json(StatusCode::OK, &PipelineList { pipelines: own.map(report).collect() }))
 }
 

@@ -39,7 +39,8 @@ impl Credentials {
         self.0.as_ref()?.failure.get()
     }
 
-    fn check(&self) -> Result<(), AccessError> {
+    /// Checks the token now.
+    pub(crate) fn check(&self) -> Result<(), AccessError> {
         if let Some(held) = &self.0
             && let Err(error) = (held.check)()
         {

@@ -86,7 +86,7 @@ impl Authenticator {
     }
 
     /// Returns whether requests on this connection need a token, because it has no accepted certificate.
-    pub(super) fn needs_token(&self, connection: &ConnectionInfo) -> TokenRequirement {
+    pub(crate) fn needs_token(&self, connection: &ConnectionInfo) -> TokenRequirement {
         TokenRequirement(self.is_enabled && self.identify_certificate(connection).is_none())
     }
 
@@ -104,11 +104,21 @@ impl Authenticator {
         if !self.is_enabled || is_open {
             return Ok((Arc::clone(&self.anonymous), Credentials::default()));
         }
-        let token = presented_token(&parts.headers).map(|text| PresentedToken {
-            hash: secrets::hash(&text),
-            text,
-            from: connection.address,
-        });
+        let (principal, credentials) = self.identify(presented_token(&parts.headers), connection).await?;
+        authorize(&principal, parts, access)?;
+        Ok((principal, credentials))
+    }
+
+    /// Authenticates a client by its token, or by its certificate if it has no token.
+    pub(crate) async fn identify(
+        self: &Arc<Self>,
+        token: Option<String>,
+        connection: &ConnectionInfo,
+    ) -> Result<(Arc<Principal>, Credentials), AccessError> {
+        if !self.is_enabled {
+            return Ok((Arc::clone(&self.anonymous), Credentials::default()));
+        }
+        let token = token.map(|text| PresentedToken { hash: secrets::hash(&text), text, from: connection.address });
         let identify = || match &token {
             Some(token) => self.identify_token(token),
             None => self.identify_certificate(connection).ok_or(AccessError::MissingCredentials),
@@ -120,7 +130,6 @@ impl Authenticator {
                 Box::pin(self.identify_later(error, identify)).await.inspect_err(|error| self.count_failure(error))?
             }
         };
-        authorize(&principal, parts, access)?;
         let (guard, principal) = (Arc::clone(self), Arc::new(principal));
         let credentials = token.map_or_else(Credentials::default, |token| {
             let admitted = Arc::clone(&principal);
@@ -217,7 +226,7 @@ struct PresentedToken {
 
 /// A request extension that is true if the connection needs a token.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct TokenRequirement(pub(super) bool);
+pub(crate) struct TokenRequirement(pub(crate) bool);
 
 /// Authorizes a request from its method, path and headers. Handlers resolve the tenant again, but only a rejection here reaches the audit
 /// log.

@@ -62,7 +62,7 @@ fn plan(params: &RequestParams) -> Result<(OffsetQuery, ReadSource), QueryError>
             return Err(QueryError::Parameter { name: "source".to_owned(), value: value.to_owned(), expected });
         }
     };
-    Ok((OffsetQuery { logs: None, from: params.number("from")?, limit }, source))
+    Ok((OffsetQuery { logs: None, from: params.number("from")?, limit, since: None }, source))
 }
 
 fn page_response(page: RecordPage, whole: bool) -> Response {

@@ -106,6 +106,14 @@ impl HttpService {
         self.shared.authenticator.sender(connection)
     }
 
+    pub(crate) fn authenticator(&self) -> &Arc<Authenticator> {
+        &self.shared.authenticator
+    }
+
+    pub(crate) fn audit(&self) -> &AuditHandle {
+        &self.shared.audit
+    }
+
     /// Counts and audits a connection that failed authentication before it sent a request.
     pub(crate) fn record_rejected_connection(&self, protocol: &str, from: IpAddr, why: &str) {
         if !self.is_reserved {

@@ -21,7 +21,7 @@ fn shard_of(format: Option<BlockFormat>, chunks: &[Vec<LineWithFields>]) -> Shar
         };
         let streams = [StreamRecords { labels: stream_labels(0), records: chunk.iter().map(record).collect() }];
         let (key, batch) = (RequestIdempotencyKey(index.into()), l0::BatchEncoder::new().encode("t", &streams));
-        let sub = SubBatch { key, body: 0, part: 0, restored: false, streams_max: None, batch };
+        let sub = SubBatch { key, body: 0, part: 0, restored: false, streams_max: None, batch, sequence: None };
         apply(&mut shard, &mut index, Command::encode_batch(&[sub]));
         if let Some(format) = format {
             let ShardApplyResult::Seal(job) = apply(&mut shard, &mut index, Command::encode_seal(RaftIndex(0))) else {

@@ -71,6 +71,7 @@ pub(super) fn shard_fixture_on(disk: &LossyDisk, id: u32, batches: &[Vec<TestRec
             restored: false,
             streams_max: None,
             batch: batch_bytes,
+            sequence: None,
         };
         let applied = apply(&mut shard, &mut index, Command::encode_batch(&[sub]));
         assert!(matches!(applied, ShardApplyResult::Batch(_)));

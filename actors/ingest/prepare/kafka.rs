@@ -1,0 +1,60 @@
+//! Prepares a Kafka producer's batch. The producer has chosen the shard, and a pipeline may only redact.
+//!
+//! An idempotent producer's batch is keyed by its sequence number and its content. The content is needed because some producers reuse a
+//! sequence number for other messages after a failure. Other batches get a random key, because equal batches may be different messages.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use millpond::id::IdempotencyKey;
+use millpond::pipelines::Pipeline;
+use millpond::protocol::kafka::{DecodedBatch, Producer, decode, stable_cost};
+use millpond::protocol::{DecodedRequest, ProtocolError, TimestampBounds};
+use millpond::routing::{ShardFamily, split_for_shard};
+use millpond::shard::SubBatchSequence;
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::{BatchDedupInfo, EncodedIngestRequest, FamilyParts, ShardSplitOptions, SplitIngestRequest};
+use crate::context::memory::MemoryReservation;
+use crate::ingest::KafkaBatch;
+
+/// Sequence numbers wrap around after this one.
+const SEQUENCE_MAX: u32 = i32::MAX.cast_unsigned();
+
+pub(super) fn prepare(
+    tenant: Arc<str>,
+    KafkaBatch { topic, shard, header, nonce }: &KafkaBatch,
+    messages: Bytes,
+    acceptance: &TimestampBounds,
+    rules: &ShardSplitOptions,
+    mut reservation: MemoryReservation,
+) -> Result<SplitIngestRequest, ProtocolError> {
+    let DecodedBatch { request: DecodedRequest { streams, refusals, accepted, bytes_accepted, .. }, content_hash } =
+        decode(topic, header, messages, acceptance, &mut |more| reservation.grow(more as u64))?;
+    if !refusals.is_empty() {
+        let request = EncodedIngestRequest { refusals, ..EncodedIngestRequest::new(reservation, 0, 0) };
+        return Ok(SplitIngestRequest::new(request, tenant, rules, Vec::new()));
+    }
+    let hash = |rest: &[&[u8]]| {
+        let topic = [tenant.as_bytes(), b"\xffq", topic.as_bytes(), b"\xff"];
+        IdempotencyKey(xxh3_128(&[&topic, rest].concat().concat()))
+    };
+    let (key, sequence) = match header.producer {
+        Some(Producer { id, epoch, sequence }) => {
+            let producer = hash(&[&id.to_le_bytes(), &epoch.to_le_bytes()]);
+            let key = hash(&[&producer.0.to_le_bytes(), &sequence.to_le_bytes(), &content_hash.to_le_bytes()]);
+            let (requires, reaches) =
+                ((sequence > 0).then_some(sequence), Some((sequence + header.count) & SEQUENCE_MAX));
+            (key, Some(SubBatchSequence { producer, requires, reaches }))
+        }
+        None => (hash(&[&nonce.to_le_bytes()]), None),
+    };
+    let group = FamilyParts {
+        origin: BatchDedupInfo { key, body: content_hash, restored: false, may_recur: true },
+        family: ShardFamily { first: *shard, stride: rules.shards, size: 1 },
+        parts: split_for_shard(streams, *shard, rules.part_bytes_max, stable_cost),
+    };
+    let request = EncodedIngestRequest { refusals, ..EncodedIngestRequest::new(reservation, accepted, bytes_accepted) };
+    let split = SplitIngestRequest::new(request, tenant, rules, vec![group]);
+    Ok(SplitIngestRequest { pipeline_runs: &[Pipeline::redact], sequence, ..split })
+}

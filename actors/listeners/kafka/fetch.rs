@@ -1,0 +1,219 @@
+//! Answers the Fetch requests of one connection.
+//!
+//! A request reads its partitions in turn, and waits for new records if it has too few. The next request starts with the partition after the
+//! last one that was read, so that a busy partition cannot starve the others.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use millpond::access::Principal;
+use millpond::class::ErrorClass;
+use millpond::cluster::Catalogue;
+use millpond::id::ShardId;
+use millpond::kafka::api::fetch::{FetchPosition, FetchRequest, Fetched};
+use millpond::kafka::error::ErrorCode;
+use millpond::kafka::page::{self, PageLimit};
+use millpond::kafka::topic::Topic;
+use millpond::kafka::wire::{Topics, map_topics};
+use millpond::limits;
+use millpond::query::QueryError;
+use millpond::query::plan::OffsetQuery;
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+
+use super::KafkaPort;
+use crate::kafka::scope;
+use crate::query::ConsumerReader;
+
+/// The size assumed for a message until the connection has read some.
+const MESSAGE_BYTES_GUESS: usize = 256;
+/// A read asks for at least this many records, so that one large message does not slow down the following small ones.
+const RECORDS_PER_READ_MIN: usize = 16;
+
+pub(super) struct Consumer {
+    port: KafkaPort,
+    tenant: Arc<str>,
+    pub(super) reader: ConsumerReader,
+    /// The average size of the last page's messages. Reads are limited by a number of records, but responses by bytes.
+    message_bytes: usize,
+    /// The position in the request of the partition to read first.
+    turn: usize,
+    idle_since: Instant,
+}
+
+/// One partition of a request.
+struct Cursor {
+    topic: Arc<Topic>,
+    shard: ShardId,
+    /// The offset at which the consumer will be after `batches`.
+    sent_through: u64,
+    /// The next offset to read. No record between the two matches.
+    next: u64,
+    /// `None` until the shard was asked.
+    end: Option<u64>,
+    room: usize,
+    batches: Vec<Bytes>,
+}
+
+/// The progress of one request.
+struct Response {
+    cursors: Vec<Result<Cursor, ErrorCode>>,
+    bytes: usize,
+    bytes_max: usize,
+}
+
+pub(super) fn refuse(request: FetchRequest, error: ErrorCode) -> Topics<Fetched> {
+    map_topics(request.topics, |_, position| Fetched {
+        partition: position.partition,
+        end: Err(error),
+        batches: Vec::new(),
+    })
+}
+
+impl Consumer {
+    pub(super) fn new(port: KafkaPort, principal: &Principal, tenant: Arc<str>) -> Self {
+        let reader = port.kafka.queries.consumer(scope(principal, &tenant));
+        Self { port, tenant, reader, message_bytes: MESSAGE_BYTES_GUESS, turn: 0, idle_since: Instant::now() }
+    }
+
+    /// Returns the feeds. A node that had missed one would serve it as an empty topic, and move its consumers past their records.
+    pub(super) async fn catalogue(&self) -> Result<Catalogue, ErrorCode> {
+        let state = &self.port.kafka.context.state;
+        if !state.freshness().is_fresh() {
+            drop(timeout(limits::CATCH_UP_WAIT, state.freshness().catch_up()).await);
+        }
+        let is_fresh = state.freshness().is_fresh();
+        is_fresh.then(|| state.cluster().borrow().catalogue().clone()).ok_or(ErrorCode::NotLeaderOrFollower)
+    }
+
+    pub(super) fn topic(&self, catalogue: &Result<Catalogue, ErrorCode>, name: &str) -> Result<Arc<Topic>, ErrorCode> {
+        let topic = Topic::resolve(catalogue.as_ref().map_err(|error| *error)?, &self.tenant, name);
+        topic.map(Arc::new).inspect_err(|refusal| self.port.warn(refusal)).map_err(|refusal| refusal.code)
+    }
+
+    pub(super) fn shard(&self, partition: i32) -> Result<ShardId, ErrorCode> {
+        let count = self.port.kafka.context.state.shards().count();
+        u32::try_from(partition)
+            .ok()
+            .filter(|shard| *shard < count)
+            .map(ShardId)
+            .ok_or(ErrorCode::UnknownTopicOrPartition)
+    }
+
+    /// Returns a code that consumers retry, unless retention has removed the offset. They must never skip what could not be read.
+    pub(super) fn code_of(&self, error: &QueryError) -> ErrorCode {
+        if matches!(error, QueryError::Removed { .. }) {
+            return ErrorCode::OffsetOutOfRange;
+        }
+        self.port.warn(&format_args!("cannot read for a consumer of the tenant {}: {error}", self.tenant));
+        if error.class() == ErrorClass::Retry { ErrorCode::NotLeaderOrFollower } else { ErrorCode::KafkaStorageError }
+    }
+
+    pub(super) async fn fetch(&mut self, request: FetchRequest) -> Topics<Fetched> {
+        let deadline = Instant::now() + request.wait.min(limits::KAFKA_FETCH_WAIT_MAX);
+        let (catalogue, mut cursors) = (self.catalogue().await, Vec::new());
+        for (name, positions) in &request.topics {
+            let topic = self.topic(&catalogue, name);
+            cursors.extend(positions.iter().map(|position| self.cursor(topic.clone()?, position)));
+        }
+        let mut response =
+            Response { cursors, bytes: 0, bytes_max: request.bytes_max.min(limits::KAFKA_FETCH_BYTES_MAX) };
+        loop {
+            self.reader.credit_idle_time(self.idle_since.elapsed());
+            let is_caught_up = self.read_all(&mut response).await;
+            self.idle_since = Instant::now();
+            if !is_caught_up || response.bytes >= request.bytes_min || !self.wait(&response, deadline).await {
+                break;
+            }
+        }
+        let (mut cursors, now) = (response.cursors.into_iter(), self.port.kafka.now());
+        map_topics(request.topics, |_, FetchPosition { partition, .. }| {
+            match cursors.next().expect("each partition has a cursor") {
+                Ok(Cursor { sent_through, next, end, mut batches, .. }) => {
+                    batches.extend((next > sent_through).then(|| page::skip_to(next, now).into()));
+                    Fetched { partition, end: end.ok_or(ErrorCode::NotLeaderOrFollower), batches }
+                }
+                Err(error) => Fetched { partition, end: Err(error), batches: Vec::new() },
+            }
+        })
+    }
+
+    fn cursor(&self, topic: Arc<Topic>, position: &FetchPosition) -> Result<Cursor, ErrorCode> {
+        let (shard, offset) = (self.shard(position.partition)?, u64::try_from(position.offset));
+        let next = offset.map_err(|_| ErrorCode::OffsetOutOfRange)?;
+        Ok(Cursor { topic, shard, sent_through: next, next, end: None, room: position.bytes_max, batches: Vec::new() })
+    }
+
+    /// Reads each partition once. Returns true if all are at their end, and none has failed.
+    async fn read_all(&mut self, response: &mut Response) -> bool {
+        let (began, count, first) = (Instant::now(), response.cursors.len(), self.turn);
+        let (reader, failed) = (&self.reader, |error: QueryError| self.code_of(&error));
+        let ends = response.cursors.iter_mut().map(|slot| async move {
+            let Ok(cursor) = slot else { return };
+            match reader.recent_end(cursor.shard, cursor.next).await.map_err(failed) {
+                Ok(end) if end >= cursor.next => cursor.end = Some(end),
+                outcome => *slot = Err(outcome.err().unwrap_or(ErrorCode::OffsetOutOfRange)),
+            }
+        });
+        // Shards without a leader each take seconds to fail, so they are asked together.
+        futures_util::stream::iter(ends.collect::<Vec<_>>())
+            .for_each_concurrent(limits::SHARDS as usize, |end| end)
+            .await;
+        for index in (0..count).map(|step| (first + step) % count) {
+            let room = response.bytes_max.saturating_sub(response.bytes);
+            if response.bytes > 0 && room < self.message_bytes || began.elapsed() >= limits::KAFKA_FETCH_SCAN_TIME {
+                break;
+            }
+            let Ok(cursor) = &mut response.cursors[index] else { continue };
+            if Some(cursor.next) < cursor.end {
+                self.turn = index + 1;
+                let limit = PageLimit { bytes: room.min(cursor.room), is_first: response.bytes == 0 };
+                match self.read(cursor, limit).await {
+                    Ok(bytes) => response.bytes += bytes,
+                    Err(error) => response.cursors[index] = Err(self.code_of(&error)),
+                }
+            }
+        }
+        response.cursors.iter().all(|cursor| cursor.as_ref().is_ok_and(|cursor| Some(cursor.next) == cursor.end))
+    }
+
+    /// Appends one page to a partition, and returns its size.
+    async fn read(&mut self, cursor: &mut Cursor, limit: PageLimit) -> Result<usize, QueryError> {
+        let records = (limit.bytes / self.message_bytes).clamp(RECORDS_PER_READ_MIN, limits::RECORDS_BY_OFFSET_MAX);
+        let query = OffsetQuery {
+            logs: Some(cursor.topic.logs.clone()),
+            from: Some(cursor.next),
+            limit: records as u32,
+            since: None,
+        };
+        let (before, is_feed) =
+            (cursor.end.unwrap_or(0).min(cursor.next + limits::KAFKA_FETCH_OFFSETS_MAX), cursor.topic.is_feed);
+        let page =
+            self.reader.read(cursor.shard, query, before, move |found| page::encode(found, is_feed, limit)).await?;
+        let bytes = page.batches.len();
+        cursor.next = page.next;
+        if let Some(sent_through) = page.sent_through {
+            self.message_bytes = bytes / page.messages;
+            self.port.kafka.metrics.fetched(page.messages, bytes);
+            (cursor.sent_through, cursor.room) = (sent_through, cursor.room.saturating_sub(bytes));
+            cursor.batches.push(self.reader.track(page.batches));
+        }
+        Ok(bytes)
+    }
+
+    /// Waits until a partition may have a new record. Returns false at the deadline.
+    async fn wait(&self, response: &Response, deadline: Instant) -> bool {
+        let cursors = || response.cursors.iter().flatten();
+        let has_skipped = cursors().any(|cursor| cursor.next > cursor.sent_through);
+        if Instant::now() >= deadline {
+            return false;
+        }
+        if has_skipped || response.bytes > 0 {
+            sleep_until(deadline.min(Instant::now() + limits::KAFKA_FETCH_PAUSE)).await;
+        }
+        let mut grown: FuturesUnordered<_> =
+            cursors().map(|cursor| self.reader.wait_for(cursor.shard, cursor.next)).collect();
+        timeout_at(deadline, grown.next()).await.is_ok_and(|grown| grown.is_some())
+    }
+}

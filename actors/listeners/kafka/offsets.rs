@@ -1,0 +1,69 @@
+//! Answers ListOffsets: where a partition starts, where it ends, and where it reaches a time.
+
+use std::sync::Arc;
+
+use futures_util::stream::{self, StreamExt as _};
+use millpond::id::ShardId;
+use millpond::kafka::api::fetch::{FoundOffset, LookupTarget, OffsetLookup};
+use millpond::kafka::error::ErrorCode;
+use millpond::kafka::topic::Topic;
+use millpond::kafka::wire::{Topics, map_topics};
+use millpond::limits;
+use millpond::query::QueryError;
+use millpond::query::partial::PartialRecords;
+use millpond::query::plan::OffsetQuery;
+
+use super::fetch::Consumer;
+use crate::query::ConsumerReader;
+
+type Found = Result<FoundOffset, ErrorCode>;
+
+pub(super) async fn list(
+    consumer: Result<&mut Consumer, ErrorCode>,
+    lookups: Topics<OffsetLookup>,
+) -> Topics<(i32, Found)> {
+    let consumer = match consumer {
+        Ok(consumer) => &*consumer,
+        Err(error) => return map_topics(lookups, |_, lookup| (lookup.partition, Err(error))),
+    };
+    let (catalogue, mut searches) = (consumer.catalogue().await, Vec::new());
+    for (name, lookups) in &lookups {
+        let topic = consumer.topic(&catalogue, name);
+        searches.extend(lookups.iter().map(|lookup| answer(consumer, topic.clone(), *lookup)));
+    }
+    let mut found = stream::iter(searches).buffered(limits::QUERY_FANOUT_MAX).collect::<Vec<_>>().await.into_iter();
+    map_topics(lookups, |_, lookup| (lookup.partition, found.next().expect("each lookup has an answer")))
+}
+
+async fn answer(consumer: &Consumer, topic: Result<Arc<Topic>, ErrorCode>, lookup: OffsetLookup) -> Found {
+    let (topic, shard, reader) = (topic?, consumer.shard(lookup.partition)?, &consumer.reader);
+    let at = |offset| FoundOffset { offset: Some(offset), time: None };
+    let found = match lookup.target {
+        LookupTarget::Earliest => reader.start(shard).await.map(at),
+        LookupTarget::Latest => reader.end(shard).await.map(at),
+        LookupTarget::Time(time) => find_time(reader, &topic, shard, time).await,
+    };
+    found.map_err(|error| consumer.code_of(&error))
+}
+
+async fn find_time(
+    reader: &ConsumerReader,
+    topic: &Topic,
+    shard: ShardId,
+    time: i64,
+) -> Result<FoundOffset, QueryError> {
+    let query = OffsetQuery {
+        logs: Some(topic.logs.clone()),
+        from: None,
+        limit: 1,
+        since: Some(time.saturating_mul(1_000_000)),
+    };
+    let first = |found: &PartialRecords| {
+        let first = found.records.first();
+        FoundOffset {
+            offset: first.map(|record| record.offset),
+            time: first.map(|record| record.timestamp / 1_000_000),
+        }
+    };
+    reader.read(shard, query, reader.end(shard).await?, first).await
+}

@@ -1,0 +1,87 @@
+//! Limits of Kafka's protocol: requests, fetches, consumer groups and feeds.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use super::{CATALOGUE_BYTES_PER_KIND_MAX, CATALOGUE_OBJECT_BYTES_RAISED_MAX, ENTRY_BYTES_MAX, KIB, MIB};
+
+/// The size of a request before the client has logged in. It leaves room for a JWT with many claims.
+pub const KAFKA_LOGIN_BYTES_MAX: usize = 64 * KIB;
+/// The size of a request other than Produce, which may have `REQUEST_BYTES_MAX`.
+pub const KAFKA_CONTROL_BYTES_MAX: usize = MIB;
+/// Requests up to this size reserve no memory, so that heartbeats pass while writes have used it up.
+pub const KAFKA_UNRESERVED_BYTES_MAX: usize = 2 * KIB;
+/// The elements of all arrays in one request, which are mostly partitions. That is 64 topics of the largest cluster.
+pub const KAFKA_ELEMENTS_MAX: usize = 65_536;
+/// The memory counted for each decoded element, and for its part of the response.
+pub const KAFKA_ELEMENT_BYTES: usize = 256;
+/// The size of a Metadata response. With 16 shards, that is over 10,000 topics.
+pub const KAFKA_METADATA_BYTES_MAX: usize = 8 * MIB;
+/// The length of a topic's name, as in Kafka.
+pub const KAFKA_TOPIC_BYTES_MAX: usize = 249;
+/// The list of all topics has those with a record in this period. Older days may be in the tier.
+pub const KAFKA_TOPICS_LISTED_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
+/// How long a Metadata request waits for that list. Clients also need the response to find a new leader.
+pub const KAFKA_TOPICS_DEADLINE: Duration = Duration::from_secs(2);
+
+/// The unanswered Produce requests of one connection. Idempotent producers have five per partition.
+pub const KAFKA_PRODUCES_IN_FLIGHT_MAX: usize = 32;
+/// Their total size, unless there is only one.
+pub const KAFKA_PRODUCE_BYTES_IN_FLIGHT_MAX: usize = 4 * MIB;
+/// How long a batch is retried before the producer gets an error. Clients give up on a request after 30 seconds by default.
+pub const KAFKA_PRODUCE_PATIENCE: Duration = Duration::from_secs(15);
+/// The same for `acks=0`. That producer never retries, so only this node can.
+pub const KAFKA_UNACKNOWLEDGED_PATIENCE: Duration = Duration::from_secs(300);
+/// The pause between attempts to store a batch or to reserve memory.
+pub const KAFKA_RETRY: Duration = Duration::from_millis(50);
+/// How long a closing connection discards input, so that a TCP reset does not overtake the last response.
+pub const KAFKA_LINGER: Duration = Duration::from_secs(1);
+
+/// The messages in one Fetch response. A stalled consumer holds this much query memory until `BODY_IDLE_TIMEOUT`.
+pub const KAFKA_FETCH_BYTES_MAX: usize = 4 * MIB;
+/// The longest time that a Fetch waits for messages.
+pub const KAFKA_FETCH_WAIT_MAX: Duration = Duration::from_secs(30);
+/// A Fetch starts no further read after scanning for this long, so that a rare feed answers before the client gives up.
+pub const KAFKA_FETCH_SCAN_TIME: Duration = Duration::from_secs(1);
+/// The offsets that one read of a Fetch examines, for the same reason.
+pub const KAFKA_FETCH_OFFSETS_MAX: u64 = MIB as u64;
+/// The pause of a waiting Fetch after it has found only other topics' records. It bounds the CPU time of idle consumers.
+pub const KAFKA_FETCH_PAUSE: Duration = Duration::from_millis(20);
+/// How often a waiting Fetch asks for the end of a shard that has no replica on this node.
+pub const KAFKA_FETCH_POLL: Duration = Duration::from_millis(100);
+
+/// The length of a group's name, a member's instance id, a client id and a protocol name.
+pub const GROUP_NAME_BYTES_MAX: usize = 1_024;
+/// The session timeouts that a member may ask for. Kafka allows the same maximum.
+pub const GROUP_SESSION_TIMEOUTS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(1_800);
+/// How long an empty group waits for more members, as in Kafka. After a failover, the former members return within one heartbeat.
+pub const GROUP_INITIAL_DELAY: Duration = Duration::from_secs(3);
+/// The members of one group. More would have no partition, unless they read several topics.
+pub const GROUP_MEMBERS_MAX: usize = 2_048;
+/// The assignment strategies of one member. Clients offer up to three.
+pub const GROUP_PROTOCOLS_MAX: usize = 16;
+/// The memory for the members of all groups, and for those of one tenant. A member needs about 500 bytes.
+pub const GROUP_MEMORY_BYTES_MAX: (usize, usize) = (16 * MIB, 8 * MIB);
+/// How often the coordinator looks for expired sessions.
+pub const GROUP_TICK: Duration = Duration::from_millis(200);
+/// The least time between two entries of committed offsets. Commits that arrive in between share the next one.
+pub const GROUP_COMMIT_INTERVAL: Duration = Duration::from_millis(20);
+/// The text that a consumer may store with an offset, as in Kafka.
+pub const GROUP_COMMIT_METADATA_BYTES_MAX: usize = 4 * KIB;
+/// The stored offsets of one group: about 15,000 partitions.
+pub const GROUP_OFFSETS_BYTES_MAX: usize = 224 * KIB;
+/// The groups of one tenant that have committed offsets, and their total size. Each is a quarter of what the catalogue holds.
+pub const GROUPS_PER_TENANT_MAX: (usize, usize) = (4_096, CATALOGUE_BYTES_PER_KIND_MAX / 4);
+/// Committed offsets expire when their group has had no member and no commit for this long.
+pub const GROUP_OFFSETS_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
+/// How often the coordinator expires offsets. The first time is this long after it took over, when the members have returned.
+pub const GROUP_EXPIRY_EVERY: Duration = Duration::from_secs(3600);
+/// The requests that wait for the coordinator. Each connection has at most one.
+pub const GROUP_REQUESTS_WAITING_MAX: usize = 1_024;
+
+/// The feeds of one tenant.
+pub const FEEDS_PER_TENANT_MAX: usize = 256;
+
+// An entry takes groups until it has `GROUP_OFFSETS_BYTES_MAX`, so it may have almost twice that.
+const _: () = assert!(2 * GROUP_OFFSETS_BYTES_MAX + 32 * KIB <= ENTRY_BYTES_MAX);
+const _: () = assert!(GROUP_OFFSETS_BYTES_MAX <= CATALOGUE_OBJECT_BYTES_RAISED_MAX);

@@ -1,0 +1,69 @@
+//! Kafka's record batches, and how their messages are stored as records. `millpond-kafka` has the requests that carry them.
+
+mod batch;
+mod compression;
+mod message;
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+use millpond_base::label::SERVICE_LABEL;
+use millpond_base::limits::{RECORD_OVERHEAD_BYTES, REQUEST_RECORDS_MAX};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use self::batch::MessageReader;
+pub use self::batch::{BatchError, BatchHeader, BatchWriter, Header, Message, Producer};
+pub use self::compression::Compression;
+use self::message::RecordBuilder;
+pub use self::message::{StoredMessage, describes_encoding, stable_cost};
+use super::validate::{self, MetadataBuilder, RecordValidator, SentTimestamp};
+use super::{BodyPosition, DecodedRequest, MemoryReservationCallback, ProtocolError, TimestampBounds};
+use crate::normalize::RecordRepair;
+
+/// The label that names the topic of a record.
+pub const TOPIC_LABEL: &str = "kafka_topic";
+
+/// The records of a batch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DecodedBatch {
+    pub request: DecodedRequest,
+    /// A hash of the keys, values and headers. It leaves out the timestamps, which some producers renew in a retry.
+    pub content_hash: u64,
+}
+
+/// Decompresses and decodes the messages that follow `header`. Reserves memory through `reserve` before allocating it.
+pub fn decode(
+    topic: &str,
+    header: &BatchHeader,
+    messages: Bytes,
+    bounds: &TimestampBounds,
+    reserve: MemoryReservationCallback<'_>,
+) -> Result<DecodedBatch, ProtocolError> {
+    if header.count as usize > REQUEST_RECORDS_MAX {
+        return Err(ProtocolError::TooLarge { what: "records", bound: REQUEST_RECORDS_MAX });
+    }
+    let messages = header.compression.decompress(messages, reserve)?;
+    let mut reader = MessageReader::new(header, &messages)?;
+    if !reserve(header.count as usize * RECORD_OVERHEAD_BYTES) {
+        return Err(ProtocolError::OutOfMemory);
+    }
+    let (mut validator, mut builder) = (RecordValidator::new(bounds, false), RecordBuilder::new(&messages));
+    let (mut records, mut content_hash) = (Vec::with_capacity(header.count as usize), 0);
+    for number in 1..=header.count as usize {
+        let (message, content) = reader.next()?;
+        if header.producer.is_some() {
+            content_hash = xxh3_64_with_seed(content, content_hash);
+        }
+        let time = message.timestamp.checked_mul(1_000_000).filter(|time| *time >= 0 && bounds.contains(*time));
+        let (line, fields) = builder.build(&message, time.is_none(), reserve)?;
+        if time.is_none() {
+            validator.repaired(RecordRepair::InvalidTimestamp);
+        }
+        let stamp = time.map_or(SentTimestamp::Arrival { is_unparseable: false }, SentTimestamp::At);
+        records.extend(validator.record(BodyPosition::Record(number), stamp, line, MetadataBuilder::of(fields))?);
+    }
+    reader.finish()?;
+    let labels = validate::labels(&[(TOPIC_LABEL, topic), (SERVICE_LABEL, topic)]);
+    validator.finish_stream(1, labels.map_err(|reason| (reason, None)), records);
+    Ok(DecodedBatch { request: validator.finish(), content_hash })
+}

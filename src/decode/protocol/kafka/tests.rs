@@ -1,0 +1,159 @@
+use std::io::Write as _;
+
+use millpond_base::limits::{LINE_BYTES_MAX, METADATA_FIELDS_MAX};
+use millpond_base::record::Record;
+use millpond_base::routing::record_cost;
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use super::*;
+use crate::protocol::RejectionReason;
+
+const NOW_MS: i64 = 1_800_000_000_000;
+const BOUNDS: TimestampBounds =
+    TimestampBounds { now: NOW_MS * 1_000_000, latest: NOW_MS * 1_000_000, oldest: Some(NOW_MS * 500_000) };
+const PRODUCER: Option<Producer> = Some(Producer { id: 7, epoch: 1, sequence: 40 });
+
+fn batch(messages: &[Message<'_>]) -> Bytes {
+    let mut writer = BatchWriter::new(PRODUCER, 0);
+    (0..).zip(messages).for_each(|(offset, message)| assert!(writer.push(offset, message, usize::MAX)));
+    writer.finish().into()
+}
+
+fn decoded(messages: &[Message<'_>]) -> DecodedBatch {
+    let (header, messages) = BatchHeader::read(&batch(messages)).unwrap();
+    decode("orders", &header, messages, &BOUNDS, &mut |_| true).unwrap()
+}
+
+fn record(message: Message<'_>) -> Record {
+    decoded(&[message]).request.streams.remove(0).records.remove(0)
+}
+
+fn fields(record: &Record) -> Vec<(String, String)> {
+    record.metadata.iter().map(|(name, value)| (name.as_str().to_owned(), value.as_str().to_owned())).collect()
+}
+
+fn text(value: &str) -> Message<'_> {
+    Message { timestamp: NOW_MS, value: Some(value.as_bytes()), ..Message::default() }
+}
+
+#[test]
+fn a_message_becomes_a_line_with_its_key_headers_and_level_as_fields() {
+    let headers: [Header<'_>; 4] =
+        [(b"a-b", Some(b"1")), (b"a.b", None), (b"level", Some(b"warn")), (b"x", Some(b"\xffok"))];
+    let message = Message { key: Some(b"k"), headers: &headers, ..text("disk full") };
+    let stream = decoded(&[message]).request.streams.remove(0);
+    assert_eq!(stream.labels.to_string(), r#"{kafka_topic="orders", service_name="orders"}"#);
+    let expected = [
+        ("kafka_key", "k"),
+        ("header_a-b_2", "1"),
+        ("header_a.b", ""),
+        ("header_level", "warn"),
+        ("header_x", "ÿok"),
+        ("detected_level", "warn"),
+        ("kafka_encoding", "0=numbered,1=null,3=binary"),
+    ];
+    assert_eq!(fields(&stream.records[0]), expected.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    assert_eq!((stream.records[0].line.as_str(), stream.records[0].timestamp), ("disk full", BOUNDS.now));
+}
+
+#[test]
+fn a_retry_with_other_timestamps_has_the_same_hash_and_cost() {
+    let (first, retry) = (text("a"), Message { timestamp: i64::MIN, ..text("a") });
+    assert_eq!(decoded(&[first]).content_hash, decoded(&[retry]).content_hash);
+    assert_ne!(decoded(&[first]).content_hash, decoded(&[text("b")]).content_hash);
+    assert_eq!(stable_cost(&record(first)), stable_cost(&record(retry)));
+    assert!(stable_cost(&record(retry)) >= record_cost(&record(retry)));
+}
+
+#[test]
+fn a_message_beyond_the_limits_of_a_record_is_rejected_and_not_shortened() {
+    let (long, binary) = ("x".repeat(LINE_BYTES_MAX + 1), vec![0xff; LINE_BYTES_MAX / 2 + 1]);
+    let headers: Vec<Header<'_>> = vec![(b"h", None); 10 * METADATA_FIELDS_MAX];
+    for (message, reason) in [
+        (text(&long), RejectionReason::LineTooLong),
+        (Message { value: Some(&binary), ..text("") }, RejectionReason::LineTooLong),
+        (Message { key: Some(&binary), ..text("") }, RejectionReason::MetadataTooLarge),
+        (Message { headers: &headers, ..text("") }, RejectionReason::TooManyFields),
+    ] {
+        assert_eq!(decoded(&[message]).request.refusals.listed[0].reason, reason);
+    }
+}
+
+#[test]
+fn every_codec_is_decompressed() {
+    let (header, plain) = BatchHeader::read(&batch(&[text("one"), text("two")])).unwrap();
+    let block = |part: &[u8]| snap::raw::Encoder::new().compress_vec(part).unwrap();
+    let mut xerial = b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01".to_vec();
+    for block in plain.chunks(9).map(block) {
+        xerial.extend([&(block.len() as u32).to_be_bytes()[..], &block].concat());
+    }
+    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    let mut lz4 = lz4_flex::frame::FrameEncoder::new(Vec::new());
+    gzip.write_all(&plain).unwrap();
+    lz4.write_all(&plain).unwrap();
+    for (compression, body) in [
+        (Compression::Gzip, gzip.finish().unwrap()),
+        (Compression::Snappy, block(&plain)),
+        (Compression::Snappy, xerial),
+        (Compression::Lz4, lz4.finish().unwrap()),
+        (Compression::Zstd, zstd::encode_all(&*plain, 1).unwrap()),
+    ] {
+        let (header, body) = (BatchHeader { compression, ..header }, Bytes::from(body));
+        let read = |grants| decode("orders", &header, body.clone(), &BOUNDS, &mut |_| grants);
+        assert_eq!(read(true), Ok(decoded(&[text("one"), text("two")])), "{compression:?}");
+        assert_eq!(read(false), Err(ProtocolError::OutOfMemory), "{compression:?}");
+    }
+}
+
+#[test]
+fn a_wrong_count_is_an_error_before_memory_is_reserved_for_it() {
+    let (header, messages) = BatchHeader::read(&batch(&[text("one"), text("two")])).unwrap();
+    for count in [1, 3, 100_000] {
+        let mut reserved = 0;
+        let mut reserve = |bytes| {
+            reserved += bytes;
+            true
+        };
+        let outcome = decode("t", &BatchHeader { count, ..header }, messages.clone(), &BOUNDS, &mut reserve);
+        assert!(matches!(outcome, Err(ProtocolError::Corrupt { .. })) && reserved < 1_000, "{count}");
+    }
+}
+
+#[test]
+fn an_invalid_header_is_refused_with_its_cause() {
+    let good = batch(&[text("a")]);
+    let changed = |at: usize, byte| {
+        let mut batch = good.to_vec();
+        batch[at] = byte;
+        BatchHeader::read(&batch.into()).unwrap_err()
+    };
+    assert_eq!(BatchHeader::read(&good).unwrap().0.producer, PRODUCER);
+    assert_eq!([changed(16, 1), changed(62, 9)], [BatchError::OldFormat, BatchError::Checksum]);
+    assert!(matches!(BatchHeader::read(&[&good[..], &good].concat().into()), Err(BatchError::Malformed(_))));
+    let mut control = BatchWriter::default();
+    control.skip_to(1, 0);
+    let control = Bytes::from(control.finish());
+    assert_eq!((control.len(), BatchHeader::read(&control)), (BatchWriter::SKIP_BYTES, Err(BatchError::Transactional)));
+}
+
+fn any_bytes() -> impl Strategy<Value = Vec<u8>> {
+    prop_oneof!["[a_.2é]{0,3}".prop_map(String::into_bytes), prop::collection::vec(any::<u8>(), 0..6)]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 1_000, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn every_message_is_restored_byte_for_byte(
+        timestamp in prop_oneof![Just(-1), Just(NOW_MS - 5), any::<i64>()],
+        key in prop::option::of(any_bytes()),
+        value in prop::option::of(any_bytes()),
+        headers in prop::collection::vec((any_bytes(), prop::option::of(any_bytes())), 0..8),
+    ) {
+        let headers: Vec<Header<'_>> = headers.iter().map(|(name, value)| (&**name, value.as_deref())).collect();
+        let sent = Message { timestamp, key: key.as_deref(), value: value.as_deref(), headers: &headers };
+        let (record, fields) = (record(sent), fields(&record(sent)));
+        StoredMessage::new(record.timestamp, record.line.as_str(), &fields).with_message(|restored| assert_eq!(*restored, sent));
+    }
+}

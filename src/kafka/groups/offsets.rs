@@ -1,0 +1,285 @@
+//! The committed offsets of all groups. Each group is one object in the catalogue, and one Raft entry changes many groups.
+//!
+//! A response is sent only when everything that it reflects is stored. That includes the response to a read: otherwise a partition's next
+//! owner could start before the last owner's final commit, and then commit a lower offset.
+//!
+//! Every change names the version that this coordinator knows, so one that was deposed and has missed a commit stores nothing.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use millpond_base::{limits, mutant};
+use millpond_cluster::{Catalogue, CatalogueValue, ClusterCommand, ObjectChange};
+use serde::{Deserialize, Serialize};
+
+use super::{Effect, GroupId};
+use crate::api::groups::{CommittedOffset, GroupRequest, GroupResponse};
+use crate::error::ErrorCode;
+use crate::topic::{check_name, object_name, tenant_prefix};
+use crate::wire::{Topics, map_topics};
+
+/// The size of a change in an entry, without its value.
+const CHANGE_BYTES: usize = 128;
+/// A group that is in use but has no new offset is stored again after this long, so that it does not expire.
+const REFRESH_AFTER: Duration = Duration::from_secs(24 * 3600);
+const UNAVAILABLE: ErrorCode = ErrorCode::CoordinatorNotAvailable;
+
+/// A group in the catalogue.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupOffsets {
+    pub group: GroupId,
+    /// When the group was last in use, to within a day. Nanoseconds since the Unix epoch.
+    pub used_at: i64,
+    pub topics: BTreeMap<String, BTreeMap<i32, CommittedOffset>>,
+}
+
+impl CatalogueValue for GroupOffsets {
+    const KIND: &'static str = "group-offsets";
+}
+
+impl GroupId {
+    /// Returns the name of the group's [`GroupOffsets`] in the catalogue.
+    pub fn object_name(&self) -> String {
+        object_name(&self.tenant, &format!("{}:{}{}", self.name.len(), self.name, self.selector))
+    }
+}
+
+impl GroupOffsets {
+    /// Returns an upper bound of the stored size, which does not change as the offsets grow.
+    fn weight(&self) -> usize {
+        let of_partitions = |partitions: &BTreeMap<i32, CommittedOffset>| {
+            partitions.values().map(|offset| 16 + offset.1.len()).sum::<usize>()
+        };
+        let topics: usize =
+            self.topics.iter().map(|(name, partitions)| 8 + name.len() + of_partitions(partitions)).sum();
+        let GroupId { tenant, name, selector } = &self.group;
+        CHANGE_BYTES + 2 * tenant.len() + name.len() + selector.len() + topics
+    }
+
+    fn is_older_than(&self, age: Duration, now: i64) -> bool {
+        u128::try_from(now.saturating_sub(self.used_at)).is_ok_and(|actual| actual >= age.as_nanos())
+    }
+}
+
+/// A change to one group that is not stored yet.
+#[derive(Debug)]
+struct Change<R> {
+    /// `None` removes the group.
+    value: Option<GroupOffsets>,
+    weight: usize,
+    waiting: Vec<(R, GroupResponse)>,
+}
+
+#[derive(Debug)]
+pub(super) struct OffsetStore<R> {
+    stored: Catalogue,
+    /// The changes in the outstanding entry, by object name.
+    writing: BTreeMap<String, Change<R>>,
+    /// The later changes, which build on those.
+    queued: BTreeMap<String, Change<R>>,
+    /// The names in `queued`, oldest first.
+    order: VecDeque<String>,
+    last_flush: Option<Duration>,
+}
+
+impl<R> OffsetStore<R> {
+    pub(super) fn new(stored: Catalogue) -> Self {
+        Self { stored, writing: BTreeMap::new(), queued: BTreeMap::new(), order: VecDeque::new(), last_flush: None }
+    }
+
+    /// Returns a group's offsets after all accepted changes.
+    fn latest(&self, name: &str) -> Result<Option<GroupOffsets>, ErrorCode> {
+        match self.queued.get(name).or(self.writing.get(name)) {
+            Some(change) => Ok(change.value.clone()),
+            None => self.stored_value(name),
+        }
+    }
+
+    fn stored_value(&self, name: &str) -> Result<Option<GroupOffsets>, ErrorCode> {
+        self.stored.get(name).map(|stored| stored.map(|stored| stored.value)).map_err(|_| UNAVAILABLE)
+    }
+
+    fn queue(&mut self, name: &str, value: Option<GroupOffsets>) {
+        let earlier = self.queued.remove(name);
+        if earlier.is_none() {
+            self.order.push_back(name.to_owned());
+        }
+        let (weight, waiting) =
+            (value.as_ref().map_or(CHANGE_BYTES, GroupOffsets::weight), earlier.map(|change| change.waiting));
+        self.queued.insert(name.to_owned(), Change { value, weight, waiting: waiting.unwrap_or_default() });
+    }
+
+    /// Responds once the group's accepted changes are stored.
+    fn respond(&mut self, name: &str, reply: R, response: GroupResponse, effects: &mut Vec<Effect<R>>) {
+        match self.queued.get_mut(name).or(self.writing.get_mut(name)) {
+            Some(change) => change.waiting.push((reply, response)),
+            None => effects.push(Effect::Respond(reply, response)),
+        }
+    }
+
+    pub(super) fn commit(
+        &mut self,
+        now: i64,
+        group: &GroupId,
+        topics: Topics<(i32, CommittedOffset)>,
+        reply: R,
+        effects: &mut Vec<Effect<R>>,
+    ) {
+        let name = group.object_name();
+        let old = self.latest(&name);
+        let empty = || GroupOffsets { group: group.clone(), used_at: now, topics: BTreeMap::new() };
+        let mut new = old.clone().ok().flatten().unwrap_or_else(empty);
+        let response = GroupResponse::Commit(map_topics(topics, |topic, (partition, offset)| {
+            let error = check_partition(topic, partition, &offset).err();
+            if error.is_none() {
+                new.topics.entry(topic.to_owned()).or_default().insert(partition, offset);
+            }
+            (partition, error.unwrap_or_default())
+        }));
+        match old.and_then(|old| self.replace(&name, old.as_ref(), GroupOffsets { used_at: now, ..new })) {
+            Ok(()) if !mutant!(CommitAcknowledgedEarly) => self.respond(&name, reply, response, effects),
+            Ok(()) => effects.push(Effect::Respond(reply, response)),
+            Err(error) => effects.push(Effect::Respond(reply, failed(response, error))),
+        }
+    }
+
+    fn replace(&mut self, name: &str, old: Option<&GroupOffsets>, new: GroupOffsets) -> Result<(), ErrorCode> {
+        let is_current =
+            |old: &GroupOffsets| old.topics == new.topics && !old.is_older_than(REFRESH_AFTER, new.used_at);
+        if new.topics.is_empty() || old.is_some_and(is_current) {
+            return Ok(());
+        }
+        let weight = new.weight();
+        if old.is_none_or(|old| weight > old.weight()) && !self.has_room(name, &new.group.tenant, weight) {
+            return Err(ErrorCode::InvalidCommitOffsetSize);
+        }
+        self.queue(name, Some(new));
+        Ok(())
+    }
+
+    /// Checks the limits before the catalogue does, because it would refuse the changes of all groups in the entry.
+    fn has_room(&self, name: &str, tenant: &str, weight: usize) -> bool {
+        let fits = |prefix: &str, (count_max, bytes_max): (usize, usize)| {
+            let stored = self.stored.list::<GroupOffsets>(prefix).map(|(name, _, bytes)| (name, name.len() + bytes));
+            let changes = self.writing.iter().chain(&self.queued).map(|(name, change)| (name.as_str(), change.weight));
+            let others = stored.chain(changes).filter(|(other, _)| other.starts_with(prefix) && *other != name);
+            let (count, bytes) = others.fold((1, weight), |(count, bytes), (_, size)| (count + 1, bytes + size));
+            count <= count_max && bytes <= bytes_max
+        };
+        // The margin is for the groups in the same entry whose offsets take more bytes than before.
+        let of_all = (
+            limits::CATALOGUE_OBJECTS_PER_KIND_MAX,
+            limits::CATALOGUE_BYTES_PER_KIND_MAX - 2 * limits::GROUP_OFFSETS_BYTES_MAX,
+        );
+        weight <= limits::GROUP_OFFSETS_BYTES_MAX
+            && fits(&tenant_prefix(tenant), limits::GROUPS_PER_TENANT_MAX)
+            && fits("", of_all)
+    }
+
+    pub(super) fn read(
+        &mut self,
+        group: &GroupId,
+        wanted: Option<BTreeMap<String, BTreeSet<i32>>>,
+        reply: R,
+        effects: &mut Vec<Effect<R>>,
+    ) {
+        let (name, overtakes) = (group.object_name(), mutant!(OffsetReadOvertakesCommit));
+        let known = match if overtakes { self.stored_value(&name) } else { self.latest(&name) } {
+            Ok(known) => known.map(|known| known.topics).unwrap_or_default(),
+            Err(error) => {
+                return effects.push(Effect::Respond(reply, GroupRequest::ReadOffsets(wanted).refusal(error)));
+            }
+        };
+        let all =
+            || known.iter().map(|(topic, partitions)| (topic.clone(), partitions.keys().copied().collect())).collect();
+        let wanted =
+            wanted.unwrap_or_else(all).into_iter().map(|(topic, partitions)| (topic, Vec::from_iter(partitions)));
+        let find =
+            |topic: &str, partition| (partition, known.get(topic).and_then(|known| known.get(&partition)).cloned());
+        let response = GroupResponse::Offsets(ErrorCode::None, map_topics(wanted.collect(), find));
+        if overtakes {
+            effects.push(Effect::Respond(reply, response))
+        } else {
+            self.respond(&name, reply, response, effects)
+        }
+    }
+
+    pub(super) fn delete(&mut self, group: &GroupId, reply: R, effects: &mut Vec<Effect<R>>) {
+        let name = group.object_name();
+        let error = if self.latest(&name) == Ok(None) {
+            ErrorCode::GroupIdNotFound
+        } else {
+            self.queue(&name, None);
+            ErrorCode::None
+        };
+        self.respond(&name, reply, GroupResponse::Heartbeat(error), effects);
+    }
+
+    /// Removes the groups that are out of use, and notes that the others are still in use.
+    pub(super) fn expire(&mut self, now: i64, has_members: impl Fn(&GroupId) -> bool) {
+        let names: Vec<String> = self.stored.list::<GroupOffsets>("").map(|(name, ..)| name.to_owned()).collect();
+        for name in names {
+            let Ok(Some(offsets)) = self.latest(&name) else { continue };
+            if has_members(&offsets.group) && offsets.is_older_than(REFRESH_AFTER, now) {
+                self.queue(&name, Some(GroupOffsets { used_at: now, ..offsets }));
+            } else if offsets.is_older_than(limits::GROUP_OFFSETS_TTL, now) {
+                self.queue(&name, None);
+            }
+        }
+    }
+
+    pub(super) fn next_flush(&self) -> Option<Duration> {
+        let is_ready = self.writing.is_empty() && !self.queued.is_empty();
+        is_ready.then(|| self.last_flush.map_or(Duration::ZERO, |last| last + limits::GROUP_COMMIT_INTERVAL))
+    }
+
+    /// Returns the next entry, if it is due.
+    pub(super) fn flush(&mut self, now: Duration) -> Option<ClusterCommand> {
+        self.next_flush().filter(|due| now >= *due)?;
+        let (mut changes, mut bytes) = (Vec::new(), 0);
+        while bytes < limits::GROUP_OFFSETS_BYTES_MAX
+            && let Some((name, change)) = self.order.pop_front().and_then(|name| self.queued.remove_entry(&name))
+        {
+            let (expects, value) = (self.stored.version_of::<GroupOffsets>(&name), change.value.as_ref());
+            changes.push(ObjectChange { name: name.clone(), expects, value: value.map(|value| value.encode().into()) });
+            bytes += change.weight;
+            self.writing.insert(name, change);
+        }
+        self.last_flush = Some(now);
+        Some(ClusterCommand::PutObjects { kind: GroupOffsets::KIND.to_owned(), changes })
+    }
+
+    pub(super) fn on_stored(&mut self, is_stored: bool, catalogue: Catalogue, effects: &mut Vec<Effect<R>>) {
+        self.stored = catalogue;
+        let mut decided: Vec<_> = std::mem::take(&mut self.writing).into_values().collect();
+        if !is_stored {
+            // The queued changes may build on the failed ones.
+            decided.extend(std::mem::take(&mut self.queued).into_values());
+            self.order.clear();
+        }
+        for (reply, response) in decided.into_iter().flat_map(|change| change.waiting) {
+            effects.push(Effect::Respond(reply, if is_stored { response } else { failed(response, UNAVAILABLE) }));
+        }
+    }
+}
+
+fn check_partition(topic: &str, partition: i32, offset: &CommittedOffset) -> Result<(), ErrorCode> {
+    if check_name(topic).is_err() || !u32::try_from(partition).is_ok_and(|shard| shard < limits::SHARDS_MAX) {
+        Err(ErrorCode::UnknownTopicOrPartition)
+    } else if offset.1.len() > limits::GROUP_COMMIT_METADATA_BYTES_MAX {
+        Err(ErrorCode::OffsetMetadataTooLarge)
+    } else {
+        Ok(())
+    }
+}
+
+/// Turns a prepared response into a failure.
+fn failed(response: GroupResponse, error: ErrorCode) -> GroupResponse {
+    if let GroupResponse::Commit(topics) = response {
+        GroupResponse::Commit(map_topics(topics, |_, (partition, _)| (partition, error)))
+    } else if let GroupResponse::Offsets(_, topics) = response {
+        GroupResponse::Offsets(error, map_topics(topics, |_, (partition, _)| (partition, None)))
+    } else {
+        GroupResponse::Heartbeat(error)
+    }
+}

@@ -1,0 +1,81 @@
+//! Encodes the records of one read as record batches for a consumer.
+//!
+//! A topic returns the messages that were produced. A feed returns a record as a query would: the line as the value, the stream's labels as
+//! the key, and the fields as headers.
+
+use millpond_base::label::Labels;
+use millpond_decode::protocol::kafka::{BatchWriter, Header, Message, StoredMessage};
+use millpond_query::partial::{PartialRecord, PartialRecords};
+
+/// The room for one partition in a response.
+#[derive(Clone, Copy, Debug)]
+pub struct PageLimit {
+    pub bytes: usize,
+    /// Whether the response is still empty. Its first message is sent whatever its size, so that the consumer makes progress.
+    pub is_first: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Page {
+    pub batches: Vec<u8>,
+    pub messages: usize,
+    /// The offset after the last message, if there is one.
+    pub sent_through: Option<u64>,
+    /// The offset to continue reading from.
+    pub next: u64,
+}
+
+pub fn encode(found: &PartialRecords, is_feed: bool, limit: PageLimit) -> Page {
+    let streams = found.streams.iter().filter(|_| is_feed);
+    let keys: Vec<String> = streams.map(|stream| Labels::new(stream.labels.iter().cloned()).to_string()).collect();
+    let lines: usize = found.records.iter().map(|record| record.line.len() + 16).sum();
+    let mut writer = BatchWriter::new(None, lines.min(limit.bytes));
+    let mut page = Page { batches: Vec::new(), messages: 0, sent_through: None, next: found.next };
+    for PartialRecord { stream, offset, timestamp, line, metadata, parsed } in &found.records {
+        let bytes_max = if limit.is_first && page.messages == 0 { usize::MAX } else { limit.bytes };
+        let mut push = |message: &Message<'_>| writer.push(*offset, message, bytes_max);
+        let fits = if is_feed {
+            let headers: Vec<Header<'_>> =
+                metadata.iter().chain(parsed).map(|(name, value)| (name.as_bytes(), Some(value.as_bytes()))).collect();
+            let (key, value) = (keys.get(*stream as usize).map(String::as_bytes), Some(line.as_bytes()));
+            push(&Message { timestamp: timestamp.div_euclid(1_000_000), key, value, headers: &headers })
+        } else {
+            StoredMessage::new(*timestamp, line, metadata).with_message(push)
+        };
+        if !fits {
+            page.next = *offset;
+            break;
+        }
+        (page.messages, page.sent_through) = (page.messages + 1, Some(offset + 1));
+    }
+    Page { batches: writer.finish(), ..page }
+}
+
+/// Returns the batch that moves a consumer past other topics' records, to offset `next`. `now` is in nanoseconds.
+pub fn skip_to(next: u64, now: i64) -> Vec<u8> {
+    let mut writer = BatchWriter::new(None, BatchWriter::SKIP_BYTES);
+    writer.skip_to(next, now / 1_000_000);
+    writer.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_ends_before_the_first_message_that_does_not_fit_but_a_response_is_never_left_empty() {
+        let record = |offset| {
+            let (metadata, parsed) = Default::default();
+            PartialRecord { stream: 0, offset, timestamp: 0, line: "x".repeat(100), metadata, parsed }
+        };
+        let found =
+            PartialRecords { records: [3, 9, 1 << 40].map(record).into(), next: 1 << 41, ..PartialRecords::default() };
+        let page = |bytes, is_first| {
+            let page = encode(&found, false, PageLimit { bytes, is_first });
+            assert!(is_first || page.batches.len() <= bytes);
+            (page.messages, page.sent_through, page.next)
+        };
+        assert_eq!([page(10, false), page(10, true)], [(0, None, 3), (1, Some(4), 9)]);
+        assert_eq!([page(400, false), page(500, false)], [(2, Some(10), 1 << 40), (3, Some((1 << 40) + 1), 1 << 41)]);
+    }
+}

@@ -1,0 +1,90 @@
+//! Topics and feeds. Every valid name is a topic, which has the records labelled with it, unless the tenant has a feed of that name.
+
+use millpond_base::id::RaftIndex;
+use millpond_base::limits::KAFKA_TOPIC_BYTES_MAX;
+use millpond_base::matcher::{LabelMatchOp, Matcher};
+use millpond_cluster::{Catalogue, CatalogueValue};
+use millpond_decode::protocol::kafka::TOPIC_LABEL;
+use millpond_query::ast::{LogExpr, LogQlExpr};
+use millpond_query::plan::parse;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::error::{ErrorCode, Refusal};
+
+/// Checks Kafka's rules for the name of a topic.
+pub fn check_name(name: &str) -> Result<(), Refusal> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    if (1..=KAFKA_TOPIC_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed) && ![".", ".."].contains(&name)
+    {
+        return Ok(());
+    }
+    Err(ErrorCode::InvalidTopic.because(format!(
+        "the name of a topic or feed must have 1 to {KAFKA_TOPIC_BYTES_MAX} letters, digits, `.`, `_` or `-`"
+    )))
+}
+
+/// Returns the start of the names of a tenant's objects in the catalogue. A tenant's name has no slash.
+pub fn tenant_prefix(tenant: &str) -> String {
+    format!("{tenant}/")
+}
+
+/// Returns the name in the catalogue of a tenant's object. It is hashed, because Kafka's names may be longer than the catalogue's.
+pub(crate) fn object_name(tenant: &str, name: &str) -> String {
+    format!("{}{:032x}", tenant_prefix(tenant), xxh3_128(name.as_bytes()))
+}
+
+/// A read-only topic with the records that match a log query.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Feed {
+    pub tenant: String,
+    pub name: String,
+    pub query: String,
+    pub author: String,
+    /// Nanoseconds since the Unix epoch.
+    pub changed_at: i64,
+}
+
+impl CatalogueValue for Feed {
+    const KIND: &'static str = "feed";
+}
+
+impl Feed {
+    pub fn object_name(tenant: &str, name: &str) -> String {
+        object_name(tenant, name)
+    }
+
+    /// Returns the version of a feed, or 0 if there is none.
+    pub fn version(catalogue: &Catalogue, tenant: &str, name: &str) -> RaftIndex {
+        catalogue.version_of::<Self>(&object_name(tenant, name))
+    }
+
+    /// Parses the query of a feed.
+    pub fn parse(query: &str) -> Result<LogExpr, String> {
+        match parse(query).map_err(|error| error.to_string())? {
+            LogQlExpr::Logs(logs) => Ok(logs),
+            LogQlExpr::Metric(_) => Err(r#"a feed needs a log query, such as {env="prod"} |= "error""#.to_owned()),
+        }
+    }
+}
+
+/// The records that a name stands for.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Topic {
+    pub logs: LogExpr,
+    pub is_feed: bool,
+}
+
+impl Topic {
+    pub fn resolve(catalogue: &Catalogue, tenant: &str, name: &str) -> Result<Self, Refusal> {
+        check_name(name)?;
+        let unusable = |why: String| ErrorCode::KafkaStorageError.because(format!("cannot use the feed {name}: {why}"));
+        match catalogue.get::<Feed>(&object_name(tenant, name)).map_err(|error| unusable(error.to_string()))? {
+            Some(feed) => Ok(Self { logs: Feed::parse(&feed.value.query).map_err(unusable)?, is_feed: true }),
+            None => {
+                let matcher = Matcher { name: TOPIC_LABEL.to_owned(), op: LabelMatchOp::Equal, value: name.to_owned() };
+                Ok(Self { logs: LogExpr { matchers: vec![matcher], stages: Vec::new() }, is_feed: false })
+            }
+        }
+    }
+}
