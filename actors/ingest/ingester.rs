@@ -81,7 +81,7 @@ impl DispatchClusterView for NodeState {
     }
 
     fn has_connected_majority(&self) -> bool {
-        2 * self.peers().supported_versions().len() > self.cluster().borrow().members().len()
+        self.is_in_majority()
     }
 }
 

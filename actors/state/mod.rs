@@ -132,6 +132,11 @@ impl NodeState {
         !self.parts.shutting_down.load(Ordering::Relaxed) && self.disk().check_space().is_ok()
     }
 
+    /// Returns true if a majority of the members, including this node, is connected.
+    pub fn is_in_majority(&self) -> bool {
+        2 * self.peers().supported_versions().len() > self.cluster().borrow().members().len()
+    }
+
     /// Marks this node as shutting down, so that it accepts no more leadership.
     pub fn begin_shutdown(&self) {
         self.parts.shutting_down.store(true, Ordering::Relaxed);

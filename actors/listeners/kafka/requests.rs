@@ -125,6 +125,10 @@ impl Session {
     ) -> Result<(ErrorCode, Vec<bytes::Bytes>), Closed> {
         Ok(match request {
             Request::ApiVersions => (ErrorCode::None, header.respond(api::write_api_versions)),
+            // This node would name itself as the only broker, and the client would forget the others.
+            Request::Metadata(_) if !self.port.kafka.context.state.is_in_majority() => {
+                return Err(Closed::Because("this node is not connected to a majority of the nodes".to_owned()));
+            }
             Request::Metadata(topics) => {
                 let response = self.metadata(topics).await;
                 if response.bytes() > limits::KAFKA_METADATA_BYTES_MAX {
