@@ -10,7 +10,7 @@ use millpond::id::IdempotencyKey;
 use millpond::pipelines::Pipeline;
 use millpond::protocol::kafka::{DecodedBatch, Producer, decode, stable_cost};
 use millpond::protocol::{DecodedRequest, ProtocolError, TimestampBounds};
-use millpond::routing::{ShardFamily, split_for_shard};
+use millpond::routing::{RequestPart, ShardFamily, split_for_shard};
 use millpond::shard::SubBatchSequence;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -31,10 +31,18 @@ pub(super) fn prepare(
 ) -> Result<SplitIngestRequest, ProtocolError> {
     let DecodedBatch { request: DecodedRequest { streams, refusals, accepted, bytes_accepted, .. }, content_hash } =
         decode(topic, header, messages, acceptance, &mut |more| reservation.grow(more as u64))?;
-    if !refusals.is_empty() {
+    // Some producers continue with the next sequence number after a rejection, so an empty part takes the message's place. That would let
+    // later batches overtake a batch of several messages, which other producers split and send again.
+    let is_rejected = !refusals.is_empty();
+    if is_rejected && (header.producer.is_none() || header.count > 1) {
         let request = EncodedIngestRequest { refusals, ..EncodedIngestRequest::new(reservation, 0, 0) };
         return Ok(SplitIngestRequest::new(request, tenant, rules, Vec::new()));
     }
+    let parts = if is_rejected {
+        vec![RequestPart { shard: *shard, part: 0, streams: Vec::new() }]
+    } else {
+        split_for_shard(streams, *shard, rules.part_bytes_max, stable_cost)
+    };
     let hash = |rest: &[&[u8]]| {
         let topic = [tenant.as_bytes(), b"\xffq", topic.as_bytes(), b"\xff"];
         IdempotencyKey(xxh3_128(&[&topic, rest].concat().concat()))
@@ -52,7 +60,7 @@ pub(super) fn prepare(
     let group = FamilyParts {
         origin: BatchDedupInfo { key, body: content_hash, restored: false, may_recur: true },
         family: ShardFamily { first: *shard, stride: rules.shards, size: 1 },
-        parts: split_for_shard(streams, *shard, rules.part_bytes_max, stable_cost),
+        parts,
     };
     let request = EncodedIngestRequest { refusals, ..EncodedIngestRequest::new(reservation, accepted, bytes_accepted) };
     let split = SplitIngestRequest::new(request, tenant, rules, vec![group]);
