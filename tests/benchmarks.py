@@ -32,6 +32,7 @@ BENCHMARKS = [
     "agent",
     "client",
     "pipeline --bytes 100MB",
+    "kafka",
     "tier",
     "tier --encrypt",
     "tier --bandwidth 125MB",

@@ -9,9 +9,10 @@ use millpond_allocator as _;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use commands::{
-    agent, backup, bench, certs, completions, config, crash, delete, demo, doctor, fmt, format_error_chain, health,
-    help, import, is_closed_pipe, key, labels, man, node, pipeline, queries, query, rebalance, replication, restore,
-    rules, search, send, series, serve, shard, status, tail, tenant, tier, token, tree, upgrade, words,
+    agent, backup, bench, certs, completions, config, crash, delete, demo, doctor, feed, fmt, format_error_chain,
+    group, health, help, import, is_closed_pipe, key, labels, man, node, pipeline, queries, query, rebalance,
+    replication, restore, rules, search, send, series, serve, shard, status, tail, tenant, tier, token, tree, upgrade,
+    words,
 };
 
 /// A highly available log store: three equal nodes, one binary
@@ -47,6 +48,8 @@ enum Command {
     Fmt(fmt::Args),
     Rules(rules::Args),
     Pipeline(pipeline::Args),
+    Feed(feed::Args),
+    Group(group::Args),
     Delete(delete::Args),
     Status(status::Args),
     Doctor(doctor::Args),
@@ -112,6 +115,8 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Fmt(args) => fmt::run(args),
         Command::Rules(args) => rules::run(args).await,
         Command::Pipeline(args) => pipeline::run(args).await,
+        Command::Feed(args) => feed::run(args).await,
+        Command::Group(args) => group::run(args).await,
         Command::Delete(args) => delete::run(args).await,
         Command::Status(args) => status::run(args).await,
         Command::Doctor(args) => doctor::run(args).await,

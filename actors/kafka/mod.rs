@@ -5,7 +5,10 @@
 
 pub mod brokers;
 mod coordinator;
+mod lag;
 pub mod metrics;
+mod remote;
+mod report;
 
 use std::sync::Arc;
 
@@ -23,6 +26,7 @@ use tokio::sync::{Mutex, mpsc, oneshot};
 
 use self::coordinator::CoordinatorMessage;
 use self::metrics::KafkaMetrics;
+pub use self::remote::{GroupDeletion, GroupFilter, TenantFilter};
 use crate::context::NodeContext;
 use crate::query::{QueryAdmission, QueryRequest, QueryScope};
 use crate::supervision::ChildSpec;

@@ -4,10 +4,9 @@
 //! again for those that it lacks.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::id::ShardId;
+use millpond::id::{RaftIndex, ShardId};
 use millpond::limits;
 use millpond::query::QueryError;
 use millpond::query::partial::PartialRecords;
@@ -24,8 +23,20 @@ use super::{QueryAdmission, QueryScope};
 #[derive(Debug)]
 pub struct ConsumerReader {
     readers: ShardReaderFactory,
+    /// Holds the memory of encoded messages. It reads nothing, because the scheduler would make it wait for that very memory.
     reader: ShardReader,
     scope: QueryScope,
+}
+
+/// What a read has cost, and for how long its result holds.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ConsumerReadInfo {
+    /// Changes whenever the delete requests do.
+    pub fence: RaftIndex,
+    /// The uncompressed size of the sealed blocks that were opened.
+    pub sealed_bytes: u64,
+    /// The memory of the records before they were encoded.
+    pub held_bytes: usize,
 }
 
 impl QueryAdmission {
@@ -36,6 +47,11 @@ impl QueryAdmission {
 }
 
 impl ConsumerReader {
+    /// Returns a reader for one read. Unlike the consumer, a read finishes, so it may use the scheduler's reserve of memory.
+    fn new_reader(&self) -> ShardReader {
+        self.readers.reader(self.readers.scheduler().open(QueryOrigin::Peer))
+    }
+
     fn request(&self, query: OffsetQuery) -> Arc<ShardRequest> {
         Arc::new(self.scope.request(ShardOperation::Offsets(query), self.readers.hidden(&self.scope)))
     }
@@ -52,7 +68,7 @@ impl ConsumerReader {
     async fn probe(&self, shard: ShardId, from: u64) -> Result<u64, QueryError> {
         let request = self.request(OffsetQuery { logs: None, from: Some(from), limit: 1, since: Some(i64::MAX) });
         let deadline = Instant::now() + 2 * limits::UNAVAILABLE_AFTER;
-        let read = timeout_at(deadline, self.reader.read(shard, &request, deadline)).await;
+        let read = timeout_at(deadline, self.new_reader().read(shard, &request, deadline)).await;
         Ok(read.unwrap_or(Err(QueryError::Deadline))?.partial.end)
     }
 
@@ -85,9 +101,15 @@ impl ConsumerReader {
         }
     }
 
-    /// Keeps a long-lived consumer from falling behind new queries in the scheduler.
-    pub fn credit_idle_time(&self, waited: Duration) {
-        self.reader.cost().credit_idle_time(waited);
+    /// Returns the query memory that is free for reading ahead.
+    pub fn spare_bytes(&self) -> usize {
+        self.readers.scheduler().spare_bytes()
+    }
+
+    /// Returns the fence that a read from this offset would have now. Fails if retention has removed the offset.
+    pub async fn fence(&self, shard: ShardId, from: u64) -> Result<RaftIndex, QueryError> {
+        let query = OffsetQuery { logs: None, from: Some(from), limit: 1, since: Some(i64::MAX) };
+        Ok(self.read_up_to(0, shard, query, from, |_| ()).await?.1.fence)
     }
 
     /// Reads the matching records below `before`, which must not exceed the shard's end. Passes them to `encode` on a query thread.
@@ -98,9 +120,22 @@ impl ConsumerReader {
         before: u64,
         encode: impl FnOnce(&PartialRecords) -> T + Send + 'static,
     ) -> Result<T, QueryError> {
+        Ok(self.read_up_to(0, shard, query, before, encode).await?.0)
+    }
+
+    /// Like [`Self::read`], but if this node leads the shard, the records may take `bytes` even if that exceeds `PARTIAL_BYTES`.
+    pub async fn read_up_to<T: Send + 'static>(
+        &self,
+        bytes: usize,
+        shard: ShardId,
+        query: OffsetQuery,
+        before: u64,
+        encode: impl FnOnce(&PartialRecords) -> T + Send + 'static,
+    ) -> Result<(T, ConsumerReadInfo), QueryError> {
         let deadline = Instant::now() + limits::QUERY_DEADLINE;
         let extent = ReadExtent::Range(OffsetRange { start: query.from.unwrap_or(0), end: before });
-        let reader = self.reader.clone().with_options(ReadOptions { extent, ..ReadOptions::default() });
+        let reader =
+            self.new_reader().with_options(ReadOptions { extent, ..ReadOptions::default() }).with_result_bytes(bytes);
         let request = self.request(query);
         let read = async {
             let local = match self.local_end(shard) {
@@ -112,14 +147,18 @@ impl ConsumerReader {
                 Some(result) => result,
                 None => reader.read(shard, &request, deadline).await?,
             };
+            let sealed_bytes = partial.seen.bytes.saturating_sub(partial.seen.head_bytes);
+            let info =
+                ConsumerReadInfo { fence: partial.outcome.storage.fence, sealed_bytes, held_bytes: held.bytes() };
             let mut records = found(partial)?;
             records.next = records.next.min(before);
             if records.records.is_empty() {
-                return Ok(encode(&records));
+                return Ok((encode(&records), info));
             }
-            let slice = held.handle().acquire_slice(false).await?;
+            // Encoding frees the records, so it must not wait for memory on their account.
+            let slice = self.new_reader().cost().acquire_slice(false).await?;
             let encoded = run_in_slice(reader.context(), slice, move |_, _| encode(&records)).await;
-            encoded.map(|(encoded, ..)| encoded).ok_or(QueryError::Cancelled)
+            encoded.map(|(encoded, ..)| (encoded, info)).ok_or(QueryError::Cancelled)
         };
         timeout_at(deadline, read).await.unwrap_or(Err(QueryError::Deadline))
     }

@@ -2,10 +2,12 @@
 //!
 //! The `query` supervisor runs the queriers, and queries are distributed among them round-robin. `reader` reads one local or remote shard,
 //! `peer` serves reads for other nodes, and `tails` implements live tailing. `time_slices` schedules the CPU time and memory of all of them.
-//! `matches` reads for match rules, and `consumer` for Kafka consumers. `frame_cache` keeps decompressed frames for later scans, and `result_cache` the results of single segments.
+//! `matches` reads for match rules, `consumer` for Kafka consumers, and `counter` for their lag.
+//! `frame_cache` keeps decompressed frames for later scans, and `result_cache` the results of single segments.
 //! `running` lists and cancels the queries of this node's clients, and logs the slow ones.
 
 mod consumer;
+mod counter;
 mod frame_cache;
 mod matches;
 pub mod metrics;
@@ -41,7 +43,7 @@ use millpond_api::queries::QueryState;
 use ractor::concurrency::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
-pub use consumer::ConsumerReader;
+pub use consumer::{ConsumerReadInfo, ConsumerReader};
 pub use reply::{QueryReply, UnencodedQueryReply};
 pub use tails::{LiveTail, TailRequest};
 
@@ -224,6 +226,12 @@ impl QueryAdmission {
         self.gather(request, |gathered| gathered.into_value(self.context(), read)).await
     }
 
+    /// Counts a query against the limit of its tenants.
+    fn query_permit(&self, scope: &QueryScope) -> Result<TenantPermit, QueryError> {
+        let max = scope.tenant_limit(self.context(), |limits| limits.queries).unwrap_or(usize::MAX);
+        self.quota.try_acquire(scope.tenant.as_ref(), max, usize::MAX).ok_or(QueryError::TooManyQueries { max })
+    }
+
     async fn gather<T, F: Future<Output = Result<T, QueryError>>>(
         &self,
         request: QueryRequest,
@@ -231,9 +239,7 @@ impl QueryAdmission {
     ) -> Result<T, QueryError> {
         let received_at = Instant::now();
         let deadline = received_at + limits::QUERY_DEADLINE;
-        let max = request.scope.tenant_limit(self.context(), |limits| limits.queries).unwrap_or(usize::MAX);
-        let permit = self.quota.try_acquire(request.scope.tenant.as_ref(), max, usize::MAX);
-        let _permit = permit.ok_or(QueryError::TooManyQueries { max })?;
+        let _permit = self.query_permit(&request.scope)?;
         let cost = self.readers.scheduler().open_client()?;
         request.progress.set_range(request.query.time_range());
         request.progress.set_state(QueryState::Queued);

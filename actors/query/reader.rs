@@ -65,6 +65,8 @@ pub(super) struct ShardReader {
     results: Option<Arc<dyn ResultStore>>,
     cost: QueryHandle,
     options: ReadOptions,
+    /// See [`ScanOptions::result_bytes`]. It applies to local reads only.
+    result_bytes: usize,
     /// The highest fence that any read of the query has met. A follower may not have applied its shard's yet, so later reads require it.
     fence: Arc<AtomicU64>,
 }
@@ -145,7 +147,7 @@ impl ShardReaderFactory {
         let (context, calls) = (self.context.clone(), Arc::clone(&self.calls));
         let (frames, results) = (self.frames.clone(), self.results.clone());
         let fence = Arc::new(AtomicU64::new(context.state.cluster().borrow().catalogue().version::<DeleteRequest>().0));
-        ShardReader { context, calls, frames, results, cost, options: ReadOptions::default(), fence }
+        ShardReader { context, calls, frames, results, cost, options: ReadOptions::default(), result_bytes: 0, fence }
     }
 
     /// Returns the number of worker threads for scans.
@@ -202,6 +204,11 @@ impl ShardReader {
     /// Returns a reader whose reads, local and remote, use `options`.
     pub(super) fn with_options(self, options: ReadOptions) -> Self {
         Self { options, ..self }
+    }
+
+    /// Returns a reader whose local reads by offset may return this many bytes.
+    pub(super) fn with_result_bytes(self, result_bytes: usize) -> Self {
+        Self { result_bytes, ..self }
     }
 
     /// Reads the range in this reader's options from one replica, once that has applied all of it.
@@ -427,7 +434,8 @@ impl ShardReader {
         let by_offset = matches!(request.want, ShardOperation::Offsets(_));
         let frames = (!by_offset).then(|| self.frames.for_query(QueryId(self.cost.id())));
         let results = self.results.clone().filter(|_| self.options.cache);
-        let options = ScanOptions { frames, results, extent: self.options.extent.clone(), deleted, node: stats.node };
+        let (extent, result_bytes) = (self.options.extent.clone(), self.result_bytes);
+        let options = ScanOptions { frames, results, extent, deleted, node: stats.node, result_bytes };
         let begin =
             move || Ok(RunningScan { scan: ShardScan::with_options(&request, &view, options)?, held, paused: false });
         let mut next: Box<dyn FnOnce() -> Result<RunningScan, QueryError> + Send> = Box::new(begin);

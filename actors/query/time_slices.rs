@@ -154,6 +154,13 @@ impl SharedQueryScheduler {
         self.state().core.clients()
     }
 
+    /// Returns the memory for work that is optional: what queries leave of half the shared pool.
+    pub(super) fn spare_bytes(&self) -> usize {
+        let core = &self.state().core;
+        let pool = core.limits().bytes - core.limits().query_bytes_max();
+        usize::try_from((pool / 2).saturating_sub(core.held())).unwrap_or(usize::MAX)
+    }
+
     /// Returns true if any query is waiting for memory.
     pub(super) fn has_memory_waiters(&self) -> bool {
         self.state().core.has_memory_waiters()

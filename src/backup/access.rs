@@ -1,4 +1,4 @@
-//! The tokens, tenant limits, rule groups and pipelines in a backup, stored as the `access` member of its manifest.
+//! The tokens, tenant limits, rule groups, pipelines and feeds in a backup, stored as the `access` member of its manifest.
 //!
 //! ```text
 //! "access": {
@@ -10,6 +10,7 @@
 //!   }, ...]
 //!   "rules": [{ "tenant", "namespace", "author", "selector": [matcher, ...], "yaml": the group }, ...], left out if empty
 //!   "pipelines": { TENANT: the TOML text, ... }, left out if empty
+//!   "feeds": { TENANT: { NAME: the query, ... }, ... }, left out if empty
 //! }
 //! ```
 
@@ -21,11 +22,12 @@ use super::BackupError;
 use super::manifest::read_body;
 use crate::access::{TenantLimits, Token, TokenHash, TokensAndTenantLimits};
 use crate::cluster::{ClusterState, UndecodableObject, Versioned};
+use crate::kafka::topic::Feed;
 use crate::matcher::Matcher;
 use crate::pipelines::StoredPipeline;
 use crate::rules::stored::{OwnedGroup, StoredGroup};
 
-/// The tokens, tenant limits, rule groups and pipelines of the cluster that was backed up.
+/// The tokens, tenant limits, rule groups, pipelines and feeds of the cluster that was backed up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupAccess {
     /// The limits of each tenant that had any.
@@ -37,6 +39,9 @@ pub struct BackupAccess {
     /// The text of each tenant's ingest pipeline.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub pipelines: BTreeMap<String, String>,
+    /// The query of each feed, by tenant and name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub feeds: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 /// A rule group in a backup. Its alerts are not saved, because they follow from the records.
@@ -89,7 +94,11 @@ impl BackupAccess {
         let rules = cluster.catalogue().all()?.into_iter().map(saved).collect();
         let pipelines = cluster.catalogue().all::<StoredPipeline>()?.into_iter();
         let pipelines = pipelines.map(|stored| (stored.name, stored.value.source)).collect();
-        Ok(Self { rules, pipelines, ..cluster.access().into() })
+        let mut feeds = BTreeMap::<_, BTreeMap<_, _>>::new();
+        for Versioned { value: Feed { tenant, name, query, .. }, .. } in cluster.catalogue().all()? {
+            feeds.entry(tenant).or_default().insert(name, query);
+        }
+        Ok(Self { rules, pipelines, feeds, ..cluster.access().into() })
     }
 
     /// Decodes the `access` member of a manifest. Returns `None` if the version that wrote the manifest did not save it.

@@ -1,7 +1,7 @@
 //! The manifest of a backup: `backups/<id>.json`, two lines of JSON.
 //!
 //! ```text
-//! {"millpond_backup": 7, "bytes": LENGTH, "xxh3_128": "SUM"}      length and checksum of the second line, without its newline
+//! {"millpond_backup": 8, "bytes": LENGTH, "xxh3_128": "SUM"}      length and checksum of the second line, without its newline
 //! {
 //!   "id":       the object's name without its extension: UTC time, a hyphen, eight hexadecimal digits
 //!   "cluster":  32 hexadecimal digits          "name": the cluster's human-readable name
@@ -31,7 +31,7 @@
 //!       "segments", "segment_bytes", "records": totals of the list
 //!     }, ... in offset order]
 //!   }, ... in shard order]
-//!   "access": tokens, tenant limits, rule groups and pipelines, see `access.rs`
+//!   "access": tokens, tenant limits, rule groups, pipelines and feeds, see `access.rs`
 //! }
 //! ```
 //!
@@ -50,6 +50,8 @@
 //! Version 6 adds rule groups and the role `rules`. An older build would restore the cluster without its alerts.
 //!
 //! Version 7 adds pipelines. An older build would restore the cluster without its redactions, and then store the secrets that they remove.
+//!
+//! Version 8 adds feeds. An older build would restore the cluster without them, and their consumers would silently get empty topics.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -61,7 +63,9 @@ use crate::entry::{RaftPosition, SegmentMeta};
 use crate::id::{ClusterId, ClusterVersion, Offset, RaftIndex, ShardId, Term};
 use crate::limits::{BACKUP_MANIFEST_BYTES_MAX, SHARDS_MAX};
 
-const VERSION: u64 = 7;
+const VERSION: u64 = 8;
+/// The version that is written at cluster version 9.
+const VERSION_7: u64 = 7;
 /// The version that is written at cluster version 8.
 const VERSION_6: u64 = 6;
 /// The version that is written at cluster version 7.
@@ -326,8 +330,10 @@ impl BackupManifest {
     /// # Panics
     /// Panics if a shard has lists although the cluster version does not allow them.
     pub fn encode(&self, access: Option<&BackupAccess>, cluster_version: ClusterVersion) -> Result<Bytes, BackupError> {
-        let version = if cluster_version >= ClusterVersion::PIPELINES {
+        let version = if cluster_version >= ClusterVersion::KAFKA {
             VERSION
+        } else if cluster_version >= ClusterVersion::PIPELINES {
+            VERSION_7
         } else if cluster_version >= ClusterVersion::ALERTS {
             VERSION_6
         } else if cluster_version >= ClusterVersion::TIERING {

@@ -45,6 +45,9 @@ pub struct RestoreProgress {
     /// Whether the pipelines were restored. They are restored once, so a repeated restore does not bring back a deleted pipeline.
     #[serde(default)]
     pub pipelines: bool,
+    /// Whether the feeds were restored, which also happens only once.
+    #[serde(default)]
+    pub feeds: bool,
     /// The ids of the delete requests that every attempt has applied.
     #[serde(default)]
     pub deletes: BTreeSet<String>,
@@ -68,6 +71,7 @@ impl RestoreProgress {
             tokens: false,
             rules: false,
             pipelines: false,
+            feeds: false,
             deletes: BTreeSet::new(),
             left_out: 0,
         }

@@ -98,14 +98,14 @@ fn a_manifest_with_the_wrong_id_or_order_is_rejected() {
 #[test]
 fn a_manifest_with_a_newer_version_is_a_version_error() {
     let text = String::from_utf8(encode(&manifest("a", CLUSTER, &[])).to_vec()).unwrap();
-    let newer = text.replacen("\"millpond_backup\":7", "\"millpond_backup\":8", 1);
-    assert!(matches!(BackupManifest::decode("a", newer.as_bytes()), Err(BackupError::Version { found: 8, .. })));
+    let newer = text.replacen("\"millpond_backup\":8", "\"millpond_backup\":9", 1);
+    assert!(matches!(BackupManifest::decode("a", newer.as_bytes()), Err(BackupError::Version { found: 9, .. })));
 }
 
 #[test]
 fn a_manifest_has_the_version_that_its_cluster_version_allows() {
     let manifest = manifest("a", CLUSTER, &[segment(0, 1, 2)]);
-    for (cluster_version, version) in [(1, 2), (4, 2), (5, 3), (6, 4), (7, 5), (8, 6), (9, 7)] {
+    for (cluster_version, version) in [(1, 2), (4, 2), (5, 3), (6, 4), (7, 5), (8, 6), (9, 7), (10, 8)] {
         let bytes = manifest.encode(None, ClusterVersion(cluster_version)).unwrap();
         assert!(bytes.starts_with(format!(r#"{{"millpond_backup":{version},"#).as_bytes()), "{bytes:?}");
         assert_eq!(BackupManifest::decode("a", &bytes).unwrap(), manifest);

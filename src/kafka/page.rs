@@ -16,8 +16,8 @@ pub struct PageLimit {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Page {
-    pub batches: Vec<u8>,
+pub struct Page<B = Vec<u8>> {
+    pub batches: B,
     pub messages: usize,
     /// The offset after the last message, if there is one.
     pub sent_through: Option<u64>,
@@ -25,18 +25,42 @@ pub struct Page {
     pub next: u64,
 }
 
+/// Encodes as many records as fit in `limit`.
 pub fn encode(found: &PartialRecords, is_feed: bool, limit: PageLimit) -> Page {
-    let streams = found.streams.iter().filter(|_| is_feed);
-    let keys: Vec<String> = streams.map(|stream| Labels::new(stream.labels.iter().cloned()).to_string()).collect();
-    let lines: usize = found.records.iter().map(|record| record.line.len() + 16).sum();
-    let mut writer = BatchWriter::new(None, lines.min(limit.bytes));
+    encode_from(found, 0, is_feed.then(|| keys(found)).as_deref(), limit)
+}
+
+/// Encodes the records that `first` had no room for, as pages of `bytes` for later responses.
+pub fn encode_rest(found: &PartialRecords, is_feed: bool, first: &Page, bytes: usize) -> impl Iterator<Item = Page> {
+    let (keys, mut done) = (is_feed.then(|| keys(found)), first.messages);
+    std::iter::from_fn(move || {
+        let limit = PageLimit { bytes, is_first: true };
+        let page = (done < found.records.len()).then(|| encode_from(found, done, keys.as_deref(), limit))?;
+        done += page.messages;
+        Some(page)
+    })
+}
+
+/// Returns a feed's key for each stream.
+fn keys(found: &PartialRecords) -> Vec<String> {
+    found.streams.iter().map(|stream| Labels::new(stream.labels.iter().cloned()).to_string()).collect()
+}
+
+/// Encodes one page, starting with the record at index `first`. Only a feed has `keys`.
+fn encode_from(found: &PartialRecords, first: usize, keys: Option<&[String]>, limit: PageLimit) -> Page {
+    let (records, mut headers) = (&found.records[first..], Vec::<Header<'_>>::new());
+    // A guess, so that the buffer rarely grows. Growing copies it, and doubles the memory that is counted for it.
+    let mut sizes = records.iter().map(|record| 2 * record.line.len() + 128);
+    let capacity = sizes.try_fold(0, |sum, size| Some(sum + size).filter(|sum| *sum < limit.bytes));
+    let mut writer = BatchWriter::new(None, capacity.unwrap_or(limit.bytes));
     let mut page = Page { batches: Vec::new(), messages: 0, sent_through: None, next: found.next };
-    for PartialRecord { stream, offset, timestamp, line, metadata, parsed } in &found.records {
+    for PartialRecord { stream, offset, timestamp, line, metadata, parsed } in records {
         let bytes_max = if limit.is_first && page.messages == 0 { usize::MAX } else { limit.bytes };
         let mut push = |message: &Message<'_>| writer.push(*offset, message, bytes_max);
-        let fits = if is_feed {
-            let headers: Vec<Header<'_>> =
-                metadata.iter().chain(parsed).map(|(name, value)| (name.as_bytes(), Some(value.as_bytes()))).collect();
+        let fits = if let Some(keys) = keys {
+            headers.clear();
+            headers
+                .extend(metadata.iter().chain(parsed).map(|(name, value)| (name.as_bytes(), Some(value.as_bytes()))));
             let (key, value) = (keys.get(*stream as usize).map(String::as_bytes), Some(line.as_bytes()));
             push(&Message { timestamp: timestamp.div_euclid(1_000_000), key, value, headers: &headers })
         } else {
@@ -77,5 +101,8 @@ mod tests {
         };
         assert_eq!([page(10, false), page(10, true)], [(0, None, 3), (1, Some(4), 9)]);
         assert_eq!([page(400, false), page(500, false)], [(2, Some(10), 1 << 40), (3, Some((1 << 40) + 1), 1 << 41)]);
+        let first = encode(&found, true, PageLimit { bytes: 10, is_first: true });
+        let rest = encode_rest(&found, true, &first, 10).map(|page| (page.messages, page.next));
+        assert_eq!(rest.collect::<Vec<_>>(), [(1, 1 << 40), (1, 1 << 41)]);
     }
 }

@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Error, Result};
+use anyhow::{Context as _, Error, Result};
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use millpond_client::http::{Client, ClientError, HttpResponse};
+use serde::de::DeserializeOwned;
 
 use super::escape::escaped;
 use super::request::{RETRY_PAUSE, RETRY_TIMEOUT, Refusal, is_transient};
@@ -18,6 +19,7 @@ const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) struct IdempotentClient {
     client: Client,
     nodes: Vec<String>,
+    headers: &'static [(&'static str, &'static str)],
     /// Recognizes the body of a 404 for a missing object. Any other one means a wrong URL or an older node.
     means_absent: fn(&str) -> bool,
     current: usize,
@@ -29,7 +31,13 @@ pub(super) struct IdempotentClient {
 impl IdempotentClient {
     pub(super) fn new(nodes: &NodesArgs, timeout: Duration, means_absent: fn(&str) -> bool) -> Result<Self> {
         let client = nodes.client(timeout)?;
-        Ok(Self { client, nodes: nodes.urls(), means_absent, current: 0, has_response: false, was_repeated: false })
+        let (nodes, headers) = (nodes.urls(), &[]);
+        Ok(Self { client, nodes, headers, means_absent, current: 0, has_response: false, was_repeated: false })
+    }
+
+    /// Declares the bodies of all requests as JSON.
+    pub(super) fn with_json_bodies(self) -> Self {
+        Self { headers: &[("content-type", "application/json")], ..self }
     }
 
     /// Returns the first successful response, or `None` if the object does not exist. Any other error response is a [`Refusal`].
@@ -40,7 +48,7 @@ impl IdempotentClient {
             let (mut unreachable, mut unavailable) = (Vec::new(), None);
             for _ in 0..self.nodes.len() {
                 let node = &self.nodes[self.current];
-                match self.client.request(method.clone(), &format!("{node}{path}"), &[], body.clone()).await {
+                match self.client.request(method.clone(), &format!("{node}{path}"), self.headers, body.clone()).await {
                     Ok(response) => {
                         self.has_response = true;
                         if response.status.is_success() {
@@ -68,6 +76,33 @@ impl IdempotentClient {
                 return Err(unavailable.map_or_else(|| no_response_error(&unreachable), Error::new));
             }
             tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Like [`Self::send`], but decodes the response.
+    pub(super) async fn send_json<T: DeserializeOwned>(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<T> {
+        let body = self.send(method, path, body).await?.map(|response| response.body).unwrap_or_default();
+        serde_json::from_slice(&body).with_context(|| format!("{path}: unexpected response"))
+    }
+
+    /// Like [`Self::send_json`], but an error says if `object` may have changed.
+    pub(super) async fn change<T: DeserializeOwned>(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        object: &str,
+    ) -> Result<T> {
+        match self.send_json(method, path, body).await {
+            Err(error) if self.was_repeated => {
+                Err(error.context(format!("{object} may or may not have changed; run the command again")))
+            }
+            outcome => outcome,
         }
     }
 

@@ -14,7 +14,7 @@ use millpond::cluster::Catalogue;
 use millpond::id::ShardId;
 use millpond::kafka::api::fetch::{FetchPosition, FetchRequest, Fetched};
 use millpond::kafka::error::ErrorCode;
-use millpond::kafka::page::{self, PageLimit};
+use millpond::kafka::page::{self, Page, PageLimit};
 use millpond::kafka::topic::Topic;
 use millpond::kafka::wire::{Topics, map_topics};
 use millpond::limits;
@@ -23,6 +23,7 @@ use millpond::query::plan::OffsetQuery;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::KafkaPort;
+use super::read_ahead::{Partition, ReadAhead};
 use crate::kafka::scope;
 use crate::query::ConsumerReader;
 
@@ -39,13 +40,12 @@ pub(super) struct Consumer {
     message_bytes: usize,
     /// The position in the request of the partition to read first.
     turn: usize,
-    idle_since: Instant,
+    ahead: ReadAhead,
 }
 
 /// One partition of a request.
 struct Cursor {
-    topic: Arc<Topic>,
-    shard: ShardId,
+    partition: Partition,
     /// The offset at which the consumer will be after `batches`.
     sent_through: u64,
     /// The next offset to read. No record between the two matches.
@@ -71,10 +71,20 @@ pub(super) fn refuse(request: FetchRequest, error: ErrorCode) -> Topics<Fetched>
     })
 }
 
+/// Returns the leading pages that fit in this much memory.
+fn within(bytes: usize, pages: impl Iterator<Item = Page>) -> Vec<Page> {
+    let mut used = 0;
+    let fits = |page: &Page| {
+        used += page.batches.capacity();
+        used <= bytes
+    };
+    pages.take_while(fits).collect()
+}
+
 impl Consumer {
     pub(super) fn new(port: KafkaPort, principal: &Principal, tenant: Arc<str>) -> Self {
         let reader = port.kafka.queries.consumer(scope(principal, &tenant));
-        Self { port, tenant, reader, message_bytes: MESSAGE_BYTES_GUESS, turn: 0, idle_since: Instant::now() }
+        Self { port, tenant, reader, message_bytes: MESSAGE_BYTES_GUESS, turn: 0, ahead: ReadAhead::default() }
     }
 
     /// Returns the feeds. A node that had missed one would serve it as an empty topic, and move its consumers past their records.
@@ -114,15 +124,13 @@ impl Consumer {
         let deadline = Instant::now() + request.wait.min(limits::KAFKA_FETCH_WAIT_MAX);
         let (catalogue, mut cursors) = (self.catalogue().await, Vec::new());
         for (name, positions) in &request.topics {
-            let topic = self.topic(&catalogue, name);
-            cursors.extend(positions.iter().map(|position| self.cursor(topic.clone()?, position)));
+            let (topic, name) = (self.topic(&catalogue, name), Arc::<str>::from(&**name));
+            cursors.extend(positions.iter().map(|position| self.cursor(&name, topic.clone()?, position)));
         }
         let mut response =
             Response { cursors, bytes: 0, bytes_max: request.bytes_max.min(limits::KAFKA_FETCH_BYTES_MAX) };
         loop {
-            self.reader.credit_idle_time(self.idle_since.elapsed());
             let is_caught_up = self.read_all(&mut response).await;
-            self.idle_since = Instant::now();
             if !is_caught_up || response.bytes >= request.bytes_min || !self.wait(&response, deadline).await {
                 break;
             }
@@ -139,10 +147,11 @@ impl Consumer {
         })
     }
 
-    fn cursor(&self, topic: Arc<Topic>, position: &FetchPosition) -> Result<Cursor, ErrorCode> {
+    fn cursor(&self, name: &Arc<str>, topic: Arc<Topic>, position: &FetchPosition) -> Result<Cursor, ErrorCode> {
         let (shard, offset) = (self.shard(position.partition)?, u64::try_from(position.offset));
         let next = offset.map_err(|_| ErrorCode::OffsetOutOfRange)?;
-        Ok(Cursor { topic, shard, sent_through: next, next, end: None, room: position.bytes_max, batches: Vec::new() })
+        let partition = Partition { name: Arc::clone(name), topic, shard };
+        Ok(Cursor { partition, sent_through: next, next, end: None, room: position.bytes_max, batches: Vec::new() })
     }
 
     /// Reads each partition once. Returns true if all are at their end, and none has failed.
@@ -151,7 +160,7 @@ impl Consumer {
         let (reader, failed) = (&self.reader, |error: QueryError| self.code_of(&error));
         let ends = response.cursors.iter_mut().map(|slot| async move {
             let Ok(cursor) = slot else { return };
-            match reader.recent_end(cursor.shard, cursor.next).await.map_err(failed) {
+            match reader.recent_end(cursor.partition.shard, cursor.next).await.map_err(failed) {
                 Ok(end) if end >= cursor.next => cursor.end = Some(end),
                 outcome => *slot = Err(outcome.err().unwrap_or(ErrorCode::OffsetOutOfRange)),
             }
@@ -160,13 +169,14 @@ impl Consumer {
         futures_util::stream::iter(ends.collect::<Vec<_>>())
             .for_each_concurrent(limits::SHARDS as usize, |end| end)
             .await;
+        self.ahead.begin(response.cursors.iter().flatten().map(|cursor| (&cursor.partition, cursor.next)));
         for index in (0..count).map(|step| (first + step) % count) {
             let room = response.bytes_max.saturating_sub(response.bytes);
             if response.bytes > 0 && room < self.message_bytes || began.elapsed() >= limits::KAFKA_FETCH_SCAN_TIME {
                 break;
             }
             let Ok(cursor) = &mut response.cursors[index] else { continue };
-            if Some(cursor.next) < cursor.end {
+            if Some(cursor.next) < cursor.end && !self.ahead.postpones(&cursor.partition) {
                 self.turn = index + 1;
                 let limit = PageLimit { bytes: room.min(cursor.room), is_first: response.bytes == 0 };
                 match self.read(cursor, limit).await {
@@ -180,26 +190,58 @@ impl Consumer {
 
     /// Appends one page to a partition, and returns its size.
     async fn read(&mut self, cursor: &mut Cursor, limit: PageLimit) -> Result<usize, QueryError> {
-        let records = (limit.bytes / self.message_bytes).clamp(RECORDS_PER_READ_MIN, limits::RECORDS_BY_OFFSET_MAX);
-        let query = OffsetQuery {
-            logs: Some(cursor.topic.logs.clone()),
-            from: Some(cursor.next),
-            limit: records as u32,
-            since: None,
+        if self.ahead.has(&cursor.partition) {
+            self.ahead.validate(self.reader.fence(cursor.partition.shard, cursor.next).await?, cursor.next, limit);
+        }
+        let page = if self.ahead.has(&cursor.partition) {
+            self.ahead.take(limit)
+        } else {
+            Some(self.scan(cursor, limit).await.inspect_err(|_| self.ahead.forget(&cursor.partition))?)
         };
-        let (before, is_feed) =
-            (cursor.end.unwrap_or(0).min(cursor.next + limits::KAFKA_FETCH_OFFSETS_MAX), cursor.topic.is_feed);
-        let page =
-            self.reader.read(cursor.shard, query, before, move |found| page::encode(found, is_feed, limit)).await?;
+        let Some(page) = page else { return Ok(0) };
         let bytes = page.batches.len();
         cursor.next = page.next;
         if let Some(sent_through) = page.sent_through {
             self.message_bytes = bytes / page.messages;
             self.port.kafka.metrics.fetched(page.messages, bytes);
             (cursor.sent_through, cursor.room) = (sent_through, cursor.room.saturating_sub(bytes));
-            cursor.batches.push(self.reader.track(page.batches));
+            cursor.batches.push(page.batches);
         }
         Ok(bytes)
+    }
+
+    /// Reads one page from the shard. If that is costly, also reads the following ones and keeps them.
+    async fn scan(&mut self, cursor: &Cursor, limit: PageLimit) -> Result<Page<Bytes>, QueryError> {
+        let Cursor { partition, next: from, .. } = cursor;
+        let (page_bytes, is_feed) = (cursor.room.min(limits::KAFKA_FETCH_BYTES_MAX), partition.topic.is_feed);
+        let records = (limit.bytes / self.message_bytes).clamp(RECORDS_PER_READ_MIN, limits::RECORDS_BY_OFFSET_MAX);
+        let plan = self.ahead.plan(partition, records, page_bytes, self.reader.spare_bytes());
+        let logs = Some(partition.topic.logs.clone());
+        let query = OffsetQuery { logs, from: Some(*from), limit: plan.records as u32, since: None };
+        let before = cursor.end.unwrap_or(0).min(from + plan.offsets);
+        let read = self.reader.read_up_to(plan.bytes, partition.shard, query, before, move |found| {
+            let first = page::encode(found, is_feed, limit);
+            let rest = (plan.bytes > 0).then(|| page::encode_rest(found, is_feed, &first, page_bytes));
+            let rest = within(plan.bytes, rest.into_iter().flatten());
+            (first, rest, found.records.len(), found.next)
+        });
+        let ((first, rest, messages, next), info) = read.await?;
+        if Some(next) == cursor.end {
+            self.ahead.forget(partition);
+        } else {
+            let encoded = rest.iter().chain([&first]).map(|page| page.batches.len()).sum();
+            self.ahead.learn(partition, (next.saturating_sub(*from), messages), encoded, info);
+        }
+        let track = |Page { batches, messages, sent_through, next }| Page {
+            batches: self.reader.track(batches),
+            messages,
+            sent_through,
+            next,
+        };
+        // Other consumers may have taken the memory in the meantime.
+        let rest = if rest.is_empty() { rest } else { within(self.reader.spare_bytes(), rest.into_iter()) };
+        self.ahead.keep(partition, first.next, info.fence, rest.into_iter().map(track).collect());
+        Ok(track(first))
     }
 
     /// Waits until a partition may have a new record. Returns false at the deadline.
@@ -213,7 +255,7 @@ impl Consumer {
             sleep_until(deadline.min(Instant::now() + limits::KAFKA_FETCH_PAUSE)).await;
         }
         let mut grown: FuturesUnordered<_> =
-            cursors().map(|cursor| self.reader.wait_for(cursor.shard, cursor.next)).collect();
+            cursors().map(|cursor| self.reader.wait_for(cursor.partition.shard, cursor.next)).collect();
         timeout_at(deadline, grown.next()).await.is_ok_and(|grown| grown.is_some())
     }
 }

@@ -8,6 +8,7 @@ mod frames;
 mod login;
 mod offsets;
 mod produce;
+mod read_ahead;
 mod requests;
 
 use std::fmt;

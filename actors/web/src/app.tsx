@@ -5,6 +5,7 @@ import { address, go, href, Link, replace } from "./address";
 import { Alerts } from "./alerts/alerts";
 import { credentials } from "./api";
 import { Cluster } from "./cluster/cluster";
+import { Kafka } from "./kafka/kafka";
 import { LiveView } from "./live/view";
 import { ExportProgress } from "./search/export";
 import { Search } from "./search/search";
@@ -23,10 +24,11 @@ const VIEWS = [
   { view: "cluster", title: "Cluster", role: "operate", render: () => <LiveView view={Cluster} /> },
   { view: "search", title: "Search", role: "read", render: () => <Search /> },
   { view: "alerts", title: "Alerts", role: "read", render: () => <Alerts /> },
+  { view: "kafka", title: "Kafka", role: "read", render: () => <Kafka /> },
 ] as const;
 
 const KEYS = [
-  ["1 2 3 4", "switch to trees, cluster, search or alerts"],
+  ["1 2 3 4 5", "switch to trees, cluster, search, alerts or Kafka"],
   ["/", "focus the filter or the query"],
   ["Arrows", "move within a tree, grid, line list or chart"],
   ["Right, Left", "expand or collapse a tree row"],

@@ -33,7 +33,7 @@ test("a token gives access to the views of its role, in every tab, until it is r
   await expect(page.getByRole("alert")).toContainText("unknown token");
   await expectAccessible(page);
   await signIn(page, reader);
-  await expect(views(page)).toHaveText(["Search", "Alerts"]);
+  await expect(views(page)).toHaveText(["Search", "Alerts", "Kafka"]);
   await expect(lines(page)).toHaveText(["ours of acme"]);
   await link(page, "Live tail").click();
   await expect(page.getByText("Following")).toBeVisible();

@@ -45,6 +45,18 @@ pub const KAFKA_FETCH_WAIT_MAX: Duration = Duration::from_secs(30);
 pub const KAFKA_FETCH_SCAN_TIME: Duration = Duration::from_secs(1);
 /// The offsets that one read of a Fetch examines, for the same reason.
 pub const KAFKA_FETCH_OFFSETS_MAX: u64 = MIB as u64;
+/// The memory for one read that runs ahead of a consumer. Opening the blocks of a compacted segment is then a quarter of its cost.
+pub const KAFKA_READ_AHEAD_BYTES_MAX: usize = 24 * MIB;
+/// The same, as a multiple of the size that the consumer fetches at a time.
+pub const KAFKA_READ_AHEAD_PAGES_MAX: usize = 32;
+/// A connection reads ahead in a partition if its last read opened this many more bytes of sealed blocks than it returned.
+pub const KAFKA_READ_AHEAD_EXCESS_BYTES: u64 = 3 * super::BLOCK_RAW_BYTES as u64;
+/// The number of such partitions that a connection remembers.
+pub const KAFKA_READ_AHEAD_PARTITIONS_MAX: usize = 256;
+/// How long messages that were read ahead are kept. Other partitions may wait for them, and retention rules are applied this much later.
+pub const KAFKA_READ_AHEAD_LIFETIME: Duration = Duration::from_secs(5);
+/// How long a connection does not read ahead after it has left such messages unused.
+pub const KAFKA_READ_AHEAD_PAUSE: Duration = Duration::from_secs(30);
 /// The pause of a waiting Fetch after it has found only other topics' records. It bounds the CPU time of idle consumers.
 pub const KAFKA_FETCH_PAUSE: Duration = Duration::from_millis(20);
 /// How often a waiting Fetch asks for the end of a shard that has no replica on this node.
@@ -78,6 +90,16 @@ pub const GROUP_OFFSETS_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
 pub const GROUP_EXPIRY_EVERY: Duration = Duration::from_secs(3600);
 /// The requests that wait for the coordinator. Each connection has at most one.
 pub const GROUP_REQUESTS_WAITING_MAX: usize = 1_024;
+/// How long a report of groups waits for the coordinator's list of members. Without it, the report still has the offsets.
+pub const GROUP_REPORT_DEADLINE: Duration = Duration::from_secs(2);
+/// How long a report of groups counts lag. The web page asks again while it is open.
+pub const GROUP_LAG_DEADLINE: Duration = Duration::from_secs(5);
+/// The same for a report of one group, whose backlog may be large.
+pub const GROUP_LAG_SINGLE_DEADLINE: Duration = Duration::from_secs(20);
+/// The shard reads that count lag for one report: 256 groups that are behind on each of 16 partitions.
+pub const GROUP_LAG_READS_MAX: usize = 4_096;
+/// How many of them run at a time.
+pub const GROUP_LAG_READS_IN_FLIGHT_MAX: usize = 8;
 
 /// The feeds of one tenant.
 pub const FEEDS_PER_TENANT_MAX: usize = 256;

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use millpond_base::limits::PARTIAL_BYTES;
 use millpond_base::mutant;
 use millpond_block::rows::{ColumnProjection, DecodedRows, RecordsSummary, Stream};
 use millpond_block::selection::RowSelection;
@@ -60,6 +59,8 @@ pub(super) struct CollectOptions {
     pub(super) from: u64,
     pub(super) after: Option<SortKey>,
     pub(super) limit: usize,
+    /// The estimated size at which the result is truncated.
+    pub(super) bytes_max: usize,
 }
 
 struct CollectedRecord {
@@ -229,7 +230,7 @@ impl RecordCollector {
         for (position, row) in order.iter().copied().enumerate() {
             let (timestamp, offset) = (rows.timestamp(row), rows.offset(row));
             let key = self.options.order.key(timestamp, offset);
-            if bytes >= PARTIAL_BYTES || count >= self.options.limit {
+            if bytes >= self.options.bytes_max || count >= self.options.limit {
                 self.lower_cutoff(key);
                 break;
             }
@@ -267,7 +268,7 @@ impl RecordCollector {
         self.bytes += bytes;
         // Sort and truncate only when a limit may apply. A shard may hold thousands of single-record batches in memory, and sorting after
         // each would be slow.
-        if self.cutoff.is_some() || self.kept.len() > self.options.limit || self.bytes >= PARTIAL_BYTES {
+        if self.cutoff.is_some() || self.kept.len() > self.options.limit || self.bytes >= self.options.bytes_max {
             self.truncate();
         }
         Ok(done)
@@ -295,7 +296,7 @@ impl RecordCollector {
         let mut sent = vec![false; self.streams.len()];
         let past = self.kept.iter().enumerate().position(|(at, kept)| {
             let past = at >= self.options.limit
-                || bytes >= PARTIAL_BYTES
+                || bytes >= self.options.bytes_max
                 || self.cutoff.is_some_and(|bound| kept.key >= bound);
             bytes += kept.bytes();
             if !std::mem::replace(&mut sent[kept.stream as usize], true) {

@@ -52,6 +52,7 @@ use list::LabelLister;
 use millpond_base::entry::SegmentMeta;
 use millpond_base::id::{NodeId, Offset, RaftIndex, ShardId};
 use millpond_base::label::Labels;
+use millpond_base::limits::PARTIAL_BYTES;
 use millpond_block::rows::RecordsSummary;
 use millpond_block::selection::RowSelection;
 use millpond_shard::{HeadBatch, HeadView};
@@ -109,6 +110,8 @@ pub struct ScanOptions {
     pub deleted: Arc<DeletionSet>,
     /// The node that runs the scan. If the scan is split, what it has read counts towards this node's share.
     pub node: Option<NodeId>,
+    /// Raises the size at which a read by offset is truncated above `PARTIAL_BYTES`. Such a result cannot be sent to another node.
+    pub result_bytes: usize,
 }
 
 /// The batch or block that a scan is reading.
@@ -268,17 +271,23 @@ fn record_collector(query: &LogQuery) -> Result<RecordCollector, QueryError> {
         from: 0,
         after: query.after.map(|(timestamp, offset)| order.key(timestamp, offset)),
         limit: query.limit as usize,
+        bytes_max: PARTIAL_BYTES,
     };
     Ok(RecordCollector::new(wanted, LogPipeline::new(&query.logs.stages)?))
 }
 
-fn offset_collector(query: &OffsetQuery, stages: &[PipelineStage]) -> Result<RecordCollector, QueryError> {
+fn offset_collector(
+    query: &OffsetQuery,
+    stages: &[PipelineStage],
+    bytes: usize,
+) -> Result<RecordCollector, QueryError> {
     let wanted = CollectOptions {
         order: RecordOrder::Offset,
         time: (query.since.unwrap_or(i64::MIN), None),
         from: query.from.unwrap_or(0),
         after: None,
         limit: query.limit as usize,
+        bytes_max: bytes.max(PARTIAL_BYTES),
     };
     Ok(RecordCollector::new(wanted, LogPipeline::new(stages)?))
 }
@@ -342,7 +351,7 @@ impl ShardScan {
 
     /// Like [`ShardScan::new`], but with caches, or for a part of the shard.
     pub fn with_options(request: &ShardRequest, view: &ShardView, options: ScanOptions) -> Result<Self, QueryError> {
-        let ScanOptions { frames, results, extent, deleted, node } = options;
+        let ScanOptions { frames, results, extent, deleted, node, result_bytes } = options;
         if let ShardOperation::Offsets(OffsetQuery { from: Some(offset), .. }) = request.want
             && offset < view.first.0
         {
@@ -360,7 +369,8 @@ impl ShardScan {
                 // Tails and match rules poll every shard that has grown, and compiling the stages costs more than such a read.
                 let is_read = |selector| request.tenant_label || view.may_have(query.from.unwrap_or(0), selector);
                 let logs = query.logs.as_ref().filter(|_| selectors.iter().any(is_read));
-                (ScanOperator::Collect(offset_collector(query, logs.map_or(&[], |logs| &logs.stages))?), selectors)
+                let collector = offset_collector(query, logs.map_or(&[], |logs| &logs.stages), result_bytes)?;
+                (ScanOperator::Collect(collector), selectors)
             }
             ShardOperation::Overview(want) => overview_operator(want, request.tenant_label)?,
             ShardOperation::Streams(query) => {

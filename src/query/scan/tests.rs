@@ -198,6 +198,24 @@ proptest! {
     }
 
     #[test]
+    fn reads_by_offset_within_ranges_miss_no_record_from_a_time_on(
+        worlds in worlds(), limit in 1_u32..9, width in 1_u64..12, since in 0_i64..40,
+    ) {
+        let (world, mut start, mut found) = (&worlds[0], 0, Vec::new());
+        while start < world.view.end.0 {
+            let end = world.view.end.0.min(start + width);
+            let request = offsets(OffsetQuery { logs: None, from: Some(start), limit, since: Some(since) });
+            let options = ScanOptions { extent: ReadExtent::Range(OffsetRange { start, end }), ..ScanOptions::default() };
+            let PartialData::Records(part) = try_scan(&request, &world.view, options)?.found else { panic!("expected records") };
+            prop_assert!(part.next > start);
+            start = part.next.min(end);
+            found.extend(records(ShardId(0), part));
+        }
+        let expected: Vec<ResultRecord> = world.all.iter().filter(|record| record.timestamp >= since).cloned().collect();
+        prop_assert_eq!(found, expected);
+    }
+
+    #[test]
     fn every_chunk_is_read_or_skipped_for_exactly_one_reason(
         worlds in worlds(),
         selector in 0..SELECTORS.len(),
@@ -704,4 +722,19 @@ proptest! {
         let expected: Vec<(String, usize)> = expected.into_iter().map(|(name, values)| (name, values.len())).collect();
         prop_assert_eq!(found, expected);
     }
+}
+
+#[test]
+fn a_read_by_offset_may_exceed_the_size_of_a_message_between_nodes() {
+    let record = TestRecord { shard: 0, stream: 0, timestamp: 1, line: "x".repeat(1 << 17), level: None, seal: false };
+    let (world, limit) = (world(0, &vec![vec![record]; 50]), 99);
+    let request = offsets(OffsetQuery { logs: None, from: None, limit, since: None });
+    let next = |result_bytes| {
+        let options = ScanOptions { result_bytes, ..ScanOptions::default() };
+        let mut scan = ShardScan::with_options(&request, &world.view, options).unwrap();
+        while scan.step().unwrap() {}
+        let PartialData::Records(found) = scan.finish().found else { panic!("expected records") };
+        (found.records.len(), found.next)
+    };
+    assert_eq!([0, 5 << 20, 9 << 20].map(next), [(32, 32), (40, 40), (50, 50)]);
 }

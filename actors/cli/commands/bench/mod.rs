@@ -17,6 +17,7 @@ mod generated_set;
 mod idle;
 mod ingest;
 mod json_styles;
+mod kafka;
 mod lines_set;
 mod overload;
 mod pipeline;
@@ -84,6 +85,7 @@ const MEMORY_MAX_MB: f64 = (400 << 20) as f64 / 1e6;
   millpond bench tier --endpoint http://127.0.0.1:8333 --bucket logs   tier a month to an S3 server
   millpond bench alerts                             1,000 rules over a day of logs
   millpond bench pipeline                           ingest with and without a JSON stage and two redactions
+  millpond bench kafka                              produce, and consume a topic and a feed
   millpond bench idle
 
 The nodes run as child processes on free ports of 127.0.0.1. Use a release build. The load generator shares the host with the
@@ -113,6 +115,8 @@ enum BenchSubcommand {
     Alerts(alerts::Args),
     /// Measure the CPU time that an ingest pipeline adds
     Pipeline(pipeline::Args),
+    /// Measure Kafka producers and consumers: CPU time, delay, and reading old records
+    Kafka(kafka::Args),
     /// Compare the write-ahead log with plain file appends
     Wal(wal::Args),
     /// Measure the time until writes resume after a leader is killed
@@ -163,6 +167,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         BenchSubcommand::Tier(args) => (tier::run(&args).await?, args.common.json),
         BenchSubcommand::Alerts(args) => (alerts::run(&args).await?, args.common.json),
         BenchSubcommand::Pipeline(args) => (pipeline::run(&args).await?, args.common.json),
+        BenchSubcommand::Kafka(args) => (kafka::run(&args).await?, args.common.json),
         BenchSubcommand::Wal(args) => (wal::run(&args)?, args.common.json),
         BenchSubcommand::Failover(args) => (failover::run(&args).await?, args.common.json),
         BenchSubcommand::Idle(args) => (idle::run(&args).await?, args.common.json),

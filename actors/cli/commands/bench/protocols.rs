@@ -21,7 +21,7 @@ use super::settle::{NodeDataSize, wait_until_idle};
 use super::{ATTEMPT_TIMEOUT, BenchReport, READY_TIMEOUT, ScratchDir, lines};
 
 /// Target for a protocol's CPU time, as a multiple of Loki's push.
-const COST_RATIO_MAX: f64 = 1.3;
+pub(super) const COST_RATIO_MAX: f64 = 1.3;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Repeats the lines up to `bytes` and groups them into requests. Each record has a timestamp, a service and a text.
@@ -65,19 +65,24 @@ async fn cost(args: &Args, dialect: IngestWireFormat, requests: &[Vec<SampleReco
     let sent = stream::iter(bodies).enumerate().map(|(at, body)| ports.send(&client, dialect, at % nodes + 1, body));
     let () = sent.buffer_unordered(args.writers.max(1)).map_ok(|()| bar.inc(PUSH_BYTES as u64)).try_collect().await?;
     bar.finish_and_clear();
+    let (stored, sent) = (wait_until_sealed(&cluster, &client).await?, requests.iter().map(Vec::len).sum::<usize>());
+    ensure!(stored == sent as u64, "{dialect:?}: only {stored} of {sent} records were stored");
+    Ok(cluster.cpu()?.saturating_sub(before))
+}
+
+/// Waits until the nodes have sealed all records and are idle. Returns the number of records.
+pub(super) async fn wait_until_sealed(cluster: &LocalCluster, client: &Client) -> Result<u64> {
     let (mut ends, began) = (std::collections::BTreeMap::new(), tokio::time::Instant::now());
     for url in cluster.urls() {
-        while NodeDataSize::fetch(&client, &url).await?.head_bytes > 0 {
+        while NodeDataSize::fetch(client, &url).await?.head_bytes > 0 {
             ensure!(began.elapsed() < READY_TIMEOUT, "timed out waiting for {url} to seal its heads");
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let reports: Vec<ReplicaStatus> = get(&client, &format!("{url}/api/v1/replicas")).await?;
+        let reports: Vec<ReplicaStatus> = get(client, &format!("{url}/api/v1/replicas")).await?;
         ends.extend(reports.iter().map(|report| (report.shard, report.next_offset.0)).filter(|(_, end)| *end > 0));
     }
-    let (stored, sent) = (ends.values().sum::<u64>(), requests.iter().map(Vec::len).sum::<usize>());
-    ensure!(stored == sent as u64, "{dialect:?}: only {stored} of {sent} records were stored");
-    ensure!(wait_until_idle(&cluster).await?, "timed out waiting for the nodes to become idle");
-    Ok(cluster.cpu()?.saturating_sub(before))
+    ensure!(wait_until_idle(cluster).await?, "timed out waiting for the nodes to become idle");
+    Ok(ends.values().sum())
 }
 
 pub(super) async fn run(args: &Args, chosen: &[IngestWireFormat]) -> Result<BenchReport> {

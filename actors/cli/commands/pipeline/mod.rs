@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::{Args as ClapArgs, Subcommand};
 
-pub(super) use stored::describe_unconfirmed;
+pub(super) use stored::changed_object;
 
 /// Manage the pipelines that parse, relabel, redact, drop and sample records before they are stored
 #[derive(ClapArgs, Debug)]

@@ -3,15 +3,15 @@
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::Result;
 use bytes::Bytes;
 use clap::Args;
 use hyper::Method;
 use millpond::pipelines::Pipeline;
 use millpond_api::pipelines::{PIPELINE_PATH, PIPELINES_PATH, PipelineChange, PipelineList, PipelineReport};
-use serde::de::DeserializeOwned;
 
 use super::file::{PipelineFile, describe};
+use crate::commands::confirmation::require_confirmed;
 use crate::commands::escape::{escaped, print_json};
 use crate::commands::idempotent::IdempotentClient;
 use crate::commands::request::QUERY_TIMEOUT;
@@ -82,49 +82,22 @@ fn client(nodes: &NodesArgs) -> Result<IdempotentClient> {
     IdempotentClient::new(nodes, QUERY_TIMEOUT, |_| false)
 }
 
-async fn request<T: DeserializeOwned>(
-    client: &mut IdempotentClient,
-    method: Method,
-    path: &str,
-    body: Bytes,
-) -> Result<T> {
-    let body = client.send(method, path, body).await?.map(|response| response.body).unwrap_or_default();
-    serde_json::from_slice(&body).with_context(|| format!("{path}: unexpected response"))
-}
-
 async fn change(nodes: &TenantScopedNodesArgs, method: Method, body: Bytes) -> Result<PipelineChange> {
     let mut client = client(&nodes.nodes_with_tenant())?;
-    match request::<PipelineChange>(&mut client, method, PIPELINE_PATH, body).await {
-        // An attempt without a response may have made the change.
-        Ok(change) => Ok(PipelineChange { changed: change.changed || client.is_outcome_unknown(), ..change }),
-        Err(error) if client.is_outcome_unknown() => {
-            Err(error.context("the pipeline may or may not have changed; run the command again"))
-        }
-        Err(error) => Err(error),
-    }
+    let change: PipelineChange = client.change(method, PIPELINE_PATH, body, "the pipeline").await?;
+    // An attempt without a response may have made the change.
+    Ok(PipelineChange { changed: change.changed || client.is_outcome_unknown(), ..change })
 }
 
-/// Says which nodes have not confirmed a change, or returns `None` if all have.
-pub(crate) fn describe_unconfirmed(change: &PipelineChange) -> Option<String> {
-    let ids: Vec<String> = change.unconfirmed_nodes.iter().map(u64::to_string).collect();
-    let nodes = match &ids[..] {
-        [] => return None,
-        [id] => format!("node {id} has"),
-        ids => format!("nodes {} have", ids.join(", ")),
-    };
-    Some(format!("{nodes} not confirmed the change to the pipeline of tenant {}", escaped(&change.tenant)))
+pub(crate) fn changed_object(change: &PipelineChange) -> String {
+    format!("the pipeline of tenant {}", escaped(&change.tenant))
 }
 
 /// Prints the outcome of a change, and fails unless every node has confirmed it.
 fn report(change: &PipelineChange, outcome: &str) -> Result<()> {
     // A closed pipe counts as success, so it must not hide a missing confirmation.
     let printed = say!("{outcome}");
-    if let Some(unconfirmed) = describe_unconfirmed(change) {
-        bail!(
-            "{unconfirmed}. The change is stored, but such a node may use the previous pipeline until it reaches the others. Check \
-             `millpond node list`, and run this command again to confirm"
-        );
-    }
+    require_confirmed(&change.unconfirmed_nodes, &changed_object(change), "use the previous pipeline")?;
     Ok(printed?)
 }
 
@@ -143,7 +116,7 @@ pub(super) async fn delete(args: &DeleteArgs) -> Result<()> {
 
 pub(super) async fn show(args: &ShowArgs) -> Result<()> {
     let mut client = client(&args.nodes.nodes_with_tenant())?;
-    let report: PipelineReport = request(&mut client, Method::GET, PIPELINE_PATH, Bytes::new()).await?;
+    let report: PipelineReport = client.send_json(Method::GET, PIPELINE_PATH, Bytes::new()).await?;
     if args.json {
         return print_json(&report);
     }
@@ -156,7 +129,7 @@ pub(super) async fn show(args: &ShowArgs) -> Result<()> {
 }
 
 pub(super) async fn list(args: &ListArgs) -> Result<()> {
-    let list: PipelineList = request(&mut client(&args.nodes)?, Method::GET, PIPELINES_PATH, Bytes::new()).await?;
+    let list: PipelineList = client(&args.nodes)?.send_json(Method::GET, PIPELINES_PATH, Bytes::new()).await?;
     if args.json {
         return print_json(&list);
     }

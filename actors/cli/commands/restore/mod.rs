@@ -5,10 +5,11 @@
 //! idempotency keys, so an interrupted restore is resumed by running the same command again.
 //!
 //! Tenant limits are restored before the first record, because a tenant's retention hides records. So are pipelines, for clients that already
-//! write to the cluster. Tokens are restored after the last record.
+//! write to the cluster, and feeds, whose names must not be topics with records. Tokens are restored after the last record.
 
 mod access;
 mod deletes;
+mod feeds;
 mod pipelines;
 mod rules;
 
@@ -40,8 +41,10 @@ use millpond_api::backup::{BackupReport, RetentionReport, RetentionRuleReport};
 use millpond_api::restore::{RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, RestoreStepRequest};
 use millpond_client::http::Client;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use super::backup::{KeyFileArgs, ProgressReporter, select_manifest, store_argument};
+use super::escape::escaped;
 use super::retry::RetryingClient;
 use super::{CredentialsArgs, NodesArgs, fetch_json, human_bytes, node_argument, now, pluralize};
 
@@ -72,6 +75,8 @@ Tenant limits are restored before any records. Tokens are restored only with --t
 backup would become valid again. You can add --tokens in a second run.
 
 Pipelines are restored before any records, and do not apply to them. A tenant that has a pipeline in the target keeps it.
+
+Feeds are restored, but consumer groups are not, because the records get new partitions and offsets.
 
 Rules are restored after the records, and notify the receivers of the target's cluster file. For a trial restore, pass --no-rules.
 
@@ -163,6 +168,10 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     if let Some(saved) = saved.as_ref().filter(|saved| !saved.pipelines.is_empty() && !progress.pipelines) {
         pipelines::restore(&target, &saved.pipelines).await?;
         progress.pipelines = true;
+    }
+    if let Some(saved) = saved.as_ref().filter(|saved| !saved.feeds.is_empty() && !progress.feeds) {
+        feeds::restore(&target, &saved.feeds).await?;
+        progress.feeds = true;
     }
     store.save_progress(&progress).await?;
     if progress.finished {
@@ -305,6 +314,20 @@ struct RestoreTarget {
 }
 
 impl RestoreTarget {
+    async fn request_json<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: Bytes,
+    ) -> Result<T> {
+        let response = self.client.request(method, path, headers, body).await?;
+        if !response.status.is_success() {
+            return Err(refusal(path, response.status, &escaped(response.text().trim())));
+        }
+        serde_json::from_slice(&response.body).context("unexpected response")
+    }
+
     /// Stores a request's records on a majority of replicas.
     async fn store(&self, request: RestoreRequest) -> Result<()> {
         let (key, path) = (request.key.to_string(), "/api/v1/restore");

@@ -6,17 +6,16 @@ use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use hyper::Method;
 use millpond_api::pipelines::{PIPELINE_PATH, PIPELINES_PATH, PipelineChange, PipelineList};
-use serde::de::DeserializeOwned;
 
+use super::RestoreTarget;
 use super::access::names;
-use super::{RestoreTarget, refusal};
-use crate::commands::escape::escaped;
-use crate::commands::pipeline::describe_unconfirmed;
+use crate::commands::confirmation::describe_unconfirmed;
+use crate::commands::pipeline::changed_object;
 use crate::commands::pluralize;
 
 /// Stores each tenant's pipeline. One that the cluster already has is newer than the backup, and is kept.
 pub(super) async fn restore(target: &RestoreTarget, saved: &BTreeMap<String, String>) -> Result<()> {
-    let present = request::<PipelineList>(target, Method::GET, PIPELINES_PATH, &[], Bytes::new()).await;
+    let present = target.request_json::<PipelineList>(Method::GET, PIPELINES_PATH, &[], Bytes::new()).await;
     let present = present.context("the backup has pipelines, so the cluster must be fully upgraded")?.pipelines;
     let (mut restored, mut kept) = (Vec::new(), Vec::new());
     for (tenant, source) in saved {
@@ -25,10 +24,10 @@ pub(super) async fn restore(target: &RestoreTarget, saved: &BTreeMap<String, Str
             continue;
         }
         let headers = [("x-scope-orgid", tenant.as_str())];
-        let change = request::<PipelineChange>(target, Method::PUT, PIPELINE_PATH, &headers, source.clone().into());
+        let change = target.request_json::<PipelineChange>(Method::PUT, PIPELINE_PATH, &headers, source.clone().into());
         let change =
             change.await.with_context(|| format!("cannot restore the pipeline of tenant {}", names([tenant])))?;
-        if let Some(unconfirmed) = describe_unconfirmed(&change) {
+        if let Some(unconfirmed) = describe_unconfirmed(&change.unconfirmed_nodes, &changed_object(&change)) {
             eprintln!("warning: {unconfirmed}; check `millpond node list` before clients write");
         }
         restored.push(tenant);
@@ -40,18 +39,4 @@ pub(super) async fn restore(target: &RestoreTarget, saved: &BTreeMap<String, Str
         say!("kept this cluster's own pipelines for these tenants: {}", names(kept))?;
     }
     Ok(())
-}
-
-async fn request<T: DeserializeOwned>(
-    target: &RestoreTarget,
-    method: Method,
-    path: &str,
-    headers: &[(&str, &str)],
-    body: Bytes,
-) -> Result<T> {
-    let response = target.client.request(method, path, headers, body).await?;
-    if !response.status.is_success() {
-        return Err(refusal(path, response.status, &escaped(response.text().trim())));
-    }
-    serde_json::from_slice(&response.body).context("unexpected response")
 }

@@ -2,8 +2,10 @@
 
 pub mod access;
 pub mod backup;
+mod catalogue;
 pub mod cluster;
 pub mod deletes;
+pub mod kafka;
 pub mod live;
 pub mod login;
 pub mod nodes;

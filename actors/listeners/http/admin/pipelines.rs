@@ -1,12 +1,9 @@
 //! The routes that show and change ingest pipelines. A pipeline sees every stream of its tenant, so they need an admin without a selector.
 
-use std::sync::Arc;
-
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use millpond::access::AccessOperation;
-use millpond::class::ErrorClass;
 use millpond::cluster::{ClusterCommand, ClusterState, UndecodableObject, Versioned};
 use millpond::id::ClusterVersion;
 use millpond::limits;
@@ -14,7 +11,7 @@ use millpond::pipelines::StoredPipeline;
 use millpond::time::to_rfc3339;
 use millpond_api::pipelines::{PIPELINE_PATH, PIPELINES_PATH, PipelineChange, PipelineList, PipelineReport};
 
-use crate::audit::AuditDetail;
+use super::catalogue::{audited, current_cluster, store_and_confirm, unavailable, upgraded_cluster};
 use crate::context::NodeContext;
 use crate::ingest::pipelines::compile;
 use crate::listeners::error::RequestError;
@@ -23,9 +20,6 @@ use crate::listeners::http::common::body::read_limited;
 use crate::listeners::http::common::headers::tenant_header;
 use crate::listeners::http::common::response::json;
 use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes};
-use crate::live::peers::lagging_nodes;
-use crate::messages::append::MetadataOutcome;
-use crate::metadata::propose::propose_command;
 
 pub fn routes(context: NodeContext) -> Routes {
     Routes::builder(RouteTrafficKind::Admin, context)
@@ -34,17 +28,6 @@ pub fn routes(context: NodeContext) -> Routes {
         .route(&[Method::PUT], PIPELINE_PATH, RequiredAccess::AnyAdmin, put)
         .route(&[Method::DELETE], PIPELINE_PATH, RequiredAccess::AnyAdmin, delete)
         .build()
-}
-
-fn unavailable(why: impl std::fmt::Display) -> RequestError {
-    RequestError::new(StatusCode::SERVICE_UNAVAILABLE, why)
-}
-
-async fn current_cluster(context: &NodeContext) -> Result<Arc<ClusterState>, RequestError> {
-    context
-        .current_cluster()
-        .await
-        .ok_or_else(|| unavailable("this node cannot reach the leader of the metadata group"))
 }
 
 fn own_tenant(request: &Request) -> Result<String, RequestError> {
@@ -101,32 +84,13 @@ async fn change(
     new: Option<StoredPipeline>,
     detail: String,
 ) -> Result<Response, RequestError> {
-    let mut cluster = current_cluster(context).await?;
-    if cluster.version() < ClusterVersion::PIPELINES {
-        let why = "pipelines need a newer cluster version: upgrade every node, then run `millpond upgrade finish`";
-        return Err(RequestError::new(StatusCode::CONFLICT, why));
-    }
+    let cluster = upgraded_cluster(context, ClusterVersion::PIPELINES, "pipelines").await?;
     let command = match (stored(&cluster, &tenant)?, &new) {
         (Some(old), Some(new)) => (old.value.source != new.source).then(|| old.replace(new)),
         (Some(old), None) => Some(old.remove()),
         (None, new) => new.as_ref().map(|new| ClusterCommand::create_object(&tenant, new)),
     };
     let changed = command.is_some();
-    if let Some(command) = command {
-        let outcome = propose_command(context, command).await.map_err(unavailable)?;
-        if let MetadataOutcome::Refused { class, why } = outcome {
-            // A proposal that was repeated after a failover conflicts with its own first attempt.
-            let is_retryable = class == ErrorClass::Retry;
-            return Err(if is_retryable {
-                unavailable(format!("{why}; try again"))
-            } else {
-                RequestError::bad_request(why)
-            });
-        }
-        cluster = current_cluster(context).await?;
-    }
-    let unconfirmed_nodes = lagging_nodes(context, &cluster).await.into_iter().map(|node| node.0).collect();
-    let mut response = json(StatusCode::OK, &PipelineChange { tenant, changed, unconfirmed_nodes });
-    response.extensions_mut().insert(AuditDetail(detail.into()));
-    Ok(response)
+    let unconfirmed_nodes = store_and_confirm(context, cluster, command).await?;
+    Ok(audited(&PipelineChange { tenant, changed, unconfirmed_nodes }, detail))
 }

@@ -1,11 +1,10 @@
 // The alerts view: active alerts, rules and history.
 
-import { useLayoutEffect, useState } from "preact/hooks";
-import { address, go, Link } from "../address";
+import { useState } from "preact/hooks";
+import { address, Link } from "../address";
 import { pluralize } from "../format";
 import type { Labels } from "../search/records";
-import { session } from "../session";
-import { Count, Filter } from "../ui/filter";
+import { Count, Filter, TenantFilter } from "../ui/filter";
 import { ErrorMessage } from "../ui/notice";
 import { usePoll } from "../ui/poll";
 import { ActiveAlerts, activeAlerts } from "./active";
@@ -48,8 +47,6 @@ const NoRules = ({ tenant }: { tenant?: string }) => (
 export function Alerts() {
   const { tenant, filter, only } = address.value;
   const [changes, setChanges] = useState(0);
-  const [typed, setTyped] = useState("");
-  useLayoutEffect(() => setTyped(tenant ?? ""), [tenant]);
   const { value: groups, errorText } = usePoll(fetchGroups, PAUSE_MS, [tenant], changes);
   const rules = groups?.flatMap(({ rules }) => rules) ?? [];
   const active = activeAlerts(groups ?? []);
@@ -74,14 +71,7 @@ export function Alerts() {
         <span class="faint grow">
           {groups && `${pluralize(rules.length, "rule")} in ${pluralize(groups.length, "group")}`}
         </span>
-        <input
-          class="tenant"
-          aria-label="Tenant"
-          placeholder={session.value.principal?.tenants.join("|") || "all tenants"}
-          value={typed}
-          onInput={(event) => setTyped(event.currentTarget.value)}
-          onChange={(event) => go({ tenant: event.currentTarget.value.trim(), rule: "" })}
-        />
+        <TenantFilter />
       </div>
       <ErrorMessage why={errorText && (groups ? `The alerts below may be out of date. ${errorText}` : errorText)} />
       {!groups && !errorText && <p class="empty">Loading…</p>}

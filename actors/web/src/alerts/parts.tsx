@@ -1,4 +1,4 @@
-// The pieces that the alerts view and the backtest share.
+// The pieces that the alerts view shares with the backtest and the Kafka view.
 
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
@@ -12,7 +12,14 @@ import { formatTime } from "../time";
 /** The tenant of records that were sent without one. */
 export const DEFAULT_TENANT = "fake";
 
-const TONES: Record<string, string> = { firing: "bad", matched: "bad", pending: "warn", resolved: "good" };
+const TONES: Record<string, string> = {
+  firing: "bad",
+  matched: "bad",
+  pending: "warn",
+  resolved: "good",
+  stable: "good",
+  rebalancing: "warn",
+};
 
 export const Badge = ({ state }: { state: string }) => <span class={`badge ${TONES[state] ?? "faint"}`}>{state}</span>;
 

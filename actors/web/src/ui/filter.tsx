@@ -1,6 +1,8 @@
 // The filter field of the trees and cluster views, and the counts next to it.
 
-import { address, href, Link, replace } from "../address";
+import { useLayoutEffect, useState } from "preact/hooks";
+import { address, go, href, Link, replace } from "../address";
+import { session } from "../session";
 
 export const Filter = ({ label }: { label: string }) => (
   <input
@@ -19,5 +21,21 @@ export function Count({ only, count, tone }: { only: string; count: number; tone
     <Link class={`chip ${count ? tone : ""}`} current={current} to={{ only: current ? "" : only }}>
       {count} {only}
     </Link>
+  );
+}
+
+export function TenantFilter() {
+  const { tenant } = address.value;
+  const [typed, setTyped] = useState("");
+  useLayoutEffect(() => setTyped(tenant ?? ""), [tenant]);
+  return (
+    <input
+      class="tenant"
+      aria-label="Tenant"
+      placeholder={session.value.principal?.tenants.join("|") || "all tenants"}
+      value={typed}
+      onInput={(event) => setTyped(event.currentTarget.value)}
+      onChange={(event) => go({ tenant: event.currentTarget.value.trim(), rule: "" })}
+    />
   );
 }
