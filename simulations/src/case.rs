@@ -4,6 +4,7 @@
 //! plan), shrunk and replayed. All times are virtual milliseconds since the start of the run.
 
 mod alerts;
+mod kafka;
 mod pipelines;
 mod storage;
 
@@ -12,6 +13,7 @@ use millpond_actors::testbed::encoders::IngestWireFormat;
 use serde::{Deserialize, Serialize};
 
 pub use alerts::{AlertKnobs, ReceiverKnobs};
+pub use kafka::KafkaKnobs;
 pub use pipelines::PipelineKnobs;
 pub use storage::{ErasureKnobs, PlannedDelete, RuleKnobs, StorageKnobs, TierKnobs};
 
@@ -216,6 +218,10 @@ pub enum Fault {
     KillEvaluator { down_ms: u64 },
     /// The actor `alerts/evaluator` panics on the metadata group's leader.
     PanicEvaluator { times: u32 },
+    /// Kills the node that coordinates the consumer groups.
+    KillCoordinator { down_ms: u64 },
+    /// Makes the coordinator of the consumer groups panic once.
+    PanicCoordinator,
     /// Drops all frames in one direction between two nodes.
     Cut { from: u64, to: u64, for_ms: u64 },
     /// Drops all frames between a set of nodes and the rest, in both directions.
@@ -379,6 +385,9 @@ pub struct SimulationKnobs {
     /// Settings of the clients that change a pipeline and write through it. `None` disables them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pipelines: Option<PipelineKnobs>,
+    /// Settings of the Kafka clients. `None` disables them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kafka: Option<KafkaKnobs>,
 }
 
 /// Settings of bundles and segment indexes.

@@ -62,6 +62,7 @@ fn duration_ms(fault: &Fault) -> u64 {
         Fault::Crash { down_ms, .. }
         | Fault::Kill { down_ms, .. }
         | Fault::KillEvaluator { down_ms }
+        | Fault::KillCoordinator { down_ms }
         | Fault::PowerOffAfter { down_ms, .. }
         | Fault::CrashInRecovery { down_ms, .. }
         | Fault::SyncFails { down_ms, .. } => *down_ms,
@@ -82,6 +83,7 @@ fn duration_ms(fault: &Fault) -> u64 {
         | Fault::OtherShards { .. }
         | Fault::Clone { .. }
         | Fault::FlipBit { .. }
+        | Fault::PanicCoordinator
         | Fault::ClockJump { .. } => 0,
     }
 }
@@ -122,12 +124,13 @@ impl FaultInjector {
             Fault::Clone { node } => self.with_copy(node, end, 0, FaultInjector::start_duplicate),
             Fault::Panic { node, actor, times } => self.panic(node, actor, times),
             Fault::KillEvaluator { down_ms } => {
-                self.inject_into_evaluator("evaluator killed", end, |node| Fault::Kill { node, down_ms });
+                self.inject_into_metadata_leader("evaluator killed", end, |node| Fault::Kill { node, down_ms });
             }
-            Fault::PanicEvaluator { times } => {
-                let actor = "alerts/evaluator".to_owned();
-                self.inject_into_evaluator("evaluator panicked", end, |node| Fault::Panic { node, actor, times });
+            Fault::PanicEvaluator { times } => self.panic_leader("evaluator panicked", "alerts/evaluator", times, end),
+            Fault::KillCoordinator { down_ms } => {
+                self.inject_into_metadata_leader("coordinator killed", end, |node| Fault::Kill { node, down_ms });
             }
+            Fault::PanicCoordinator => self.panic_leader("coordinator panicked", "kafka/coordinator", 1, end),
             Fault::Cut { from, to, for_ms } => self.cut(vec![(NodeId(from), NodeId(to))], for_ms),
             Fault::Partition { side, for_ms } => self.cut(self.links_across(|node| side.contains(&node)), for_ms),
             Fault::Bridge { node, for_ms } => self.bridge(node, for_ms),
@@ -173,7 +176,12 @@ impl FaultInjector {
     }
 
     /// Injects a fault into a node that leads the metadata group, if there is one.
-    fn inject_into_evaluator(self: &Arc<Self>, counter: &'static str, end: Instant, fault: impl FnOnce(u64) -> Fault) {
+    fn inject_into_metadata_leader(
+        self: &Arc<Self>,
+        counter: &'static str,
+        end: Instant,
+        fault: impl FnOnce(u64) -> Fault,
+    ) {
         let leads = |node: &&Arc<SimNode>| {
             let status = node.up().and_then(|up| up.context.state.shards().status(ShardId::METADATA));
             status.is_some_and(|status| status.role == RaftRole::Leader)
@@ -182,6 +190,11 @@ impl FaultInjector {
             self.observed.saw(counter);
             self.inject(fault(node.id.0), end);
         }
+    }
+
+    /// Makes an actor panic on a node that leads the metadata group.
+    fn panic_leader(self: &Arc<Self>, counter: &'static str, actor: &str, times: u32, end: Instant) {
+        self.inject_into_metadata_leader(counter, end, |node| Fault::Panic { node, actor: actor.to_owned(), times });
     }
 
     fn with_live_node(&self, node: u64, inject: impl FnOnce(&Arc<SimNode>)) {

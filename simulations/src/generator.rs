@@ -8,6 +8,7 @@ mod alerts;
 mod damage;
 mod faults;
 mod growth;
+mod kafka;
 mod knobs;
 mod mistakes;
 mod pipelines;
@@ -65,6 +66,7 @@ pub fn generate_case(seed: u64, nodes: u64) -> SimulationCase {
     storage::add_to(&mut case);
     alerts::add_to(&mut case);
     pipelines::add_to(&mut case);
+    kafka::add_to(&mut case);
     case
 }
 

@@ -5,6 +5,7 @@
 //! - [`object_store`] is the store of the tier. `erasure` has the clients whose records are deleted, and their checks.
 //! - [`receivers`] accept notifications. `alerts` stores rules, and compares what they produce with an undisturbed evaluator.
 //! - `pipelines` changes a tenant's ingest pipeline while a client retries its requests, and checks what is stored.
+//! - `kafka` has a producer and a group of consumers. [`coordinator`] tests the coordinator of such groups without a cluster.
 //! - [`faults`] injects faults, [`operate`] performs operator actions, and [`membership`] inspects the cluster's membership state.
 //! - [`workload`] contains the clients. [`history`] records their calls and checks linearizability.
 //! - [`observe`], [`groups`] and [`trace`] record and check the events that nodes emit.
@@ -18,6 +19,7 @@ mod alerts;
 pub mod block_corruption;
 pub mod case;
 pub mod client;
+pub mod coordinator;
 pub mod disk_checks;
 pub mod environment;
 mod erasure;
@@ -26,6 +28,7 @@ pub mod fuzz;
 pub mod generator;
 pub mod groups;
 pub mod history;
+mod kafka;
 pub mod membership;
 mod memory;
 pub mod model;
@@ -45,3 +48,10 @@ pub mod trace;
 pub mod wal;
 pub mod workload;
 pub mod world;
+
+use millpond_shim::allocations::CountingAllocator;
+use tikv_jemallocator::Jemalloc;
+
+/// The allocator of a node, with counters for the fuzz targets.
+#[global_allocator]
+static ALLOCATOR: CountingAllocator<Jemalloc> = CountingAllocator(Jemalloc);

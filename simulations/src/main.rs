@@ -17,9 +17,8 @@ mod trace_file;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use millpond_allocator as _;
 
-use commands::{fuzz, logql, meta, mutants, replay, run, shrink, spool, sweep, wal};
+use commands::{fuzz, groups, logql, meta, mutants, replay, run, shrink, spool, sweep, wal};
 
 /// Deterministic simulation tests for Millpond: run whole clusters under faults, reproducible by seed
 #[derive(Parser, Debug)]
@@ -51,6 +50,7 @@ enum Command {
     Mutants(mutants::Args),
     Wal(wal::Args),
     Spool(spool::Args),
+    Groups(groups::Args),
     Logql(logql::Args),
     Fuzz(fuzz::Args),
 }
@@ -69,6 +69,7 @@ fn main() -> ExitCode {
         Command::Mutants(args) => mutants::run(&args),
         Command::Wal(args) => wal::run(&args),
         Command::Spool(args) => spool::run(&args),
+        Command::Groups(args) => groups::run(&args),
         Command::Logql(args) => logql::run(&args),
         Command::Fuzz(args) => fuzz::run(&args),
     };

@@ -18,6 +18,7 @@ use millpond_actors::clock::Clock;
 use millpond_actors::context::NodeContext;
 use millpond_actors::env::knobs::TuningParameters;
 use millpond_actors::env::{Env, ExitReason, RandomSource};
+use millpond_actors::kafka::KafkaHandle;
 use millpond_actors::listeners::http::server::service::HttpService;
 use millpond_actors::node::NodeHandle;
 use millpond_actors::query::QueryAdmission;
@@ -97,6 +98,7 @@ pub struct RunningNode {
     pub context: NodeContext,
     /// The HTTP routes.
     pub http: HttpService,
+    pub kafka: KafkaHandle,
     pub queries: QueryAdmission,
     pub storage: StorageHandle,
 }
@@ -657,6 +659,7 @@ impl SimNode {
             incarnation,
             context: running.context().clone(),
             http: running.http().clone(),
+            kafka: running.kafka().clone(),
             queries: running.queries().clone(),
             storage: running.storage().clone(),
         };

@@ -142,6 +142,9 @@ impl<T: CandidateRunner> CaseShrinker<'_, T> {
         if self.case.knobs.pipelines.is_some() {
             candidates.push(with(&|case| case.knobs.pipelines = None));
         }
+        if self.case.knobs.kafka.is_some() {
+            candidates.push(with(&|case| case.knobs.kafka = None));
+        }
         candidates.extend((1..self.case.knobs.clients).map(|clients| with(&|case| case.knobs.clients = clients)));
         self.try_candidates(candidates)?;
         Ok(())

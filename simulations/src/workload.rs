@@ -35,6 +35,7 @@ use crate::environment::EPOCH;
 use crate::erasure;
 use crate::generator::SimRng;
 use crate::history::{AppendResult, ClientHistory, SentRecord, StoredRecord};
+use crate::kafka::{self, StoredLines};
 use crate::node::{DesiredNodeState, SimNode};
 use crate::observe::SimulationObserver;
 use crate::pipelines::{self, PipedRecord};
@@ -73,6 +74,8 @@ pub struct ClientWorkload {
     ledger: Mutex<SenderLedger>,
     /// The records of the tenant with a pipeline that any read has returned, by shard and offset.
     piped_records: Mutex<BTreeMap<(ShardId, u64), PipedRecord>>,
+    /// The same for the tenant of the Kafka clients.
+    kafka_lines: Mutex<StoredLines>,
     /// The tails that use a LogQL filter, kept so that their output can be checked at the end of the run.
     filtered_tails: Mutex<Vec<FilteredTail>>,
     ids: AtomicU64,
@@ -92,6 +95,7 @@ impl ClientWorkload {
             sent_records: Mutex::default(),
             ledger: Mutex::default(),
             piped_records: Mutex::default(),
+            kafka_lines: Mutex::default(),
             filtered_tails: Mutex::default(),
             ids: AtomicU64::new(0),
             ending: AtomicBool::new(false),
@@ -133,6 +137,19 @@ impl ClientWorkload {
         let earlier = self.piped_records().insert((shard, offset), record.clone());
         if let Some(earlier) = earlier.filter(|earlier| *earlier != record) {
             self.observed.violation(format_args!("piped: {shard} has {earlier:?} and {record:?} at offset {offset}"));
+        }
+    }
+
+    /// Returns the lines of the Kafka clients' tenant. They are complete once every shard has been read in full.
+    pub(crate) fn kafka_lines(&self) -> MutexGuard<'_, StoredLines> {
+        self.kafka_lines.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Keeps a line of that tenant, and checks that all reads agree on it.
+    fn note_kafka_line(&self, shard: ShardId, offset: u64, line: &str) {
+        let earlier = self.kafka_lines().insert((shard, offset), line.to_owned());
+        if let Some(earlier) = earlier.filter(|earlier| earlier != line) {
+            self.observed.violation(format_args!("kafka: {shard} has {earlier:?} and {line:?} at offset {offset}"));
         }
     }
 
@@ -638,8 +655,10 @@ impl ClientWorkload {
             }
             if tenant == pipelines::TENANT {
                 self.note_piped_record(shard, offset, json);
+            } else if tenant == kafka::TENANT {
+                self.note_kafka_line(shard, offset, &line);
             }
-            if [alerts::TENANT, erasure::TENANT, pipelines::TENANT, OUTAGE_TENANT].contains(&tenant) {
+            if [alerts::TENANT, erasure::TENANT, kafka::TENANT, pipelines::TENANT, OUTAGE_TENANT].contains(&tenant) {
                 records.push(placeholder(shard, offset));
                 continue;
             }

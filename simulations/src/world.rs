@@ -37,6 +37,7 @@ use crate::erasure::{self, Erasure};
 use crate::faults::{FaultInjector, inject_all};
 use crate::generator::SimRng;
 use crate::history::{StoredRecord, check};
+use crate::kafka::{self, KafkaClients};
 use crate::membership;
 use crate::memory;
 use crate::network::{NetworkConditions, SimNetwork};
@@ -192,6 +193,7 @@ impl Simulation {
         });
         let alerting = Alerting::start(case, &self.nodes, &self.receivers, &self.workload, &self.observer);
         let pipelining = Pipelining::start(case, &self.nodes, &self.workload, &self.observer);
+        let kafka = KafkaClients::start(case, &self.nodes, &self.workload, &self.observer);
         let watching = tokio::spawn(memory::watch(self.nodes.clone(), Arc::clone(&self.observer)));
         let access_model = Arc::clone(&self.operators.access_model);
         let limited_tenant = access::run_limited_tenant(
@@ -224,11 +226,13 @@ impl Simulation {
         }
         self.workload.check_senders(&content, self.shards());
         // The history check reports a shard that could not be read, and convergence a writer that has not finished.
-        if let Some(pipelining) = pipelining
-            && content.len() == self.shards() as usize
-            && self.observer.has_no_violations()
-        {
-            pipelining.check(self.workload.take_piped_records());
+        if content.len() == self.shards() as usize && self.observer.has_no_violations() {
+            if let Some(pipelining) = pipelining {
+                pipelining.check(self.workload.take_piped_records());
+            }
+            if let Some(kafka) = kafka {
+                kafka.check(&self.workload.kafka_lines());
+            }
         }
         if content.range(ShardId(self.initial_shards)..).any(|(_, records)| !records.is_empty()) {
             self.observer.saw("added shard has records");
@@ -537,6 +541,7 @@ fn config(case: &SimulationCase, id: u64) -> Config {
     let mut config = node
         .resolve("node.toml", Some((cluster, "cluster.toml")))
         .expect("the generated node and cluster files are consistent");
+    config.node.listeners.extend(case.knobs.kafka.map(|_| kafka::listener(id)));
     // Set the head size limit directly, below the minimum that a configuration file allows, so that a short run seals often.
     config.node.limits.head_bytes_max = ByteSize(case.knobs.head_bytes_max);
     // Even-numbered nodes reject writes at 95 % disk usage, the others only when the WAL runs out of space.

@@ -47,6 +47,7 @@ fn failing_case() -> SimulationCase {
         storage: None,
         alerts: None,
         pipelines: None,
+        kafka: None,
         ..case.knobs
     };
     case

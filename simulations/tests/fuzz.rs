@@ -106,6 +106,12 @@ fn pipelines_treat_records_one_by_one_and_keep_them_storable() {
 }
 
 #[test]
+fn kafka_requests_and_batches_allocate_what_is_reserved_and_round_trip() {
+    assert_eq!(millpond_shim::allocations::peak_of(|| std::hint::black_box(vec![0_u8; 100])).1, 100);
+    assert_target_passes(FuzzTarget::Kafka, 600, 30, 8);
+}
+
+#[test]
 fn every_protocol_round_trips_or_is_rejected() {
     FuzzTarget::ALL
         .into_iter()

@@ -15,6 +15,8 @@
 #[cfg(not(target_os = "linux"))]
 compile_error!("the shim only supports Linux");
 
+pub mod allocations;
+
 use std::ffi::{c_int, c_uint, c_void};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};

@@ -52,6 +52,7 @@ Targets:
   reader      log files and bodies: parsing does not depend on chunk boundaries and loses no fields
   rules       rule files: groups round-trip through YAML and compile, and their templates expand
   pipeline    pipeline files and lines: records are treated one by one, stay storable, and lose their secrets
+  kafka       requests and record batches: allocations match reservations, and messages round-trip
   otlp, elasticsearch, syslog, forward, splunk, journald, datadog, gelf
               bodies and streams of that protocol: they round-trip, regardless of chunk boundaries
 

@@ -1,6 +1,7 @@
 //! The subcommands, one module each, and their shared helpers.
 
 pub(crate) mod fuzz;
+pub(crate) mod groups;
 pub(crate) mod logql;
 pub(crate) mod meta;
 pub(crate) mod mutants;

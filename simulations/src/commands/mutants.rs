@@ -8,9 +8,8 @@ use std::process::ExitCode;
 use anyhow::{Result, bail, ensure};
 use clap::Args as ClapArgs;
 use millpond_simulations::case::SimulationCase;
-use millpond_simulations::generator;
 use millpond_simulations::reference::generate::DataSet;
-use millpond_simulations::spool;
+use millpond_simulations::{coordinator, generator, spool};
 
 use super::NodesArgs;
 use crate::children::{ChildProcessArgs, RunStatus};
@@ -25,19 +24,22 @@ const NAMES: &[&str] = &[];
 const BLOCK_MUTANTS: &[&str] = &[];
 
 /// The bugs that `--fast` injects. Each is detected by an early seed. Together they exercise several checks.
-const FAST: [&str; 16] = [
+const FAST: [&str; 19] = [
     "ack-before-sync",
+    "commit-acknowledged-early",
     "delivery-marked-early",
     "dropped-record-acknowledged",
     "generation-ignored",
     "key-without-part",
     "late-records-passed-over",
     "missing-shard-left-out",
+    "offset-read-overtakes-commit",
     "offsets-reused",
     "pending-alert-forgotten",
     PIPELINE_MUTANT,
     "skip-ignores-stream-labels",
     "spool-sent-before-sync",
+    "stale-member-commits",
     "stream-before-remembered",
     "tail-skips",
     "unread-shard-counts-as-zero",
@@ -48,7 +50,9 @@ const RULE_MUTANTS: [&str; 4] =
     ["delivery-marked-early", "match-offsets-stored-early", "pending-alert-forgotten", "unread-shard-counts-as-zero"];
 /// The bug that only seeds with pipelines can detect.
 const PIPELINE_MUTANT: &str = "pipeline-before-routing";
-/// The seed at which `--fast` starts for those bugs. Any would do, but the seeds from here on detect all four at little cost.
+/// The bug that only seeds with Kafka clients can detect.
+const KAFKA_MUTANT: &str = "producer-sequence-unchecked";
+/// The seed at which `--fast` starts for the bugs in rules. Any would do, but the seeds from here on detect all four at little cost.
 const FAST_RULE_SEEDS_FROM: u64 = 27;
 pub(crate) const HOW_TO_BUILD: &str = "release builds have no mutants; build without `--release`";
 /// Maximum number of seeds with `--fast`.
@@ -66,7 +70,7 @@ A seed detects a bug if it violates an invariant with the bug and passes without
 not count, because an assertion in the mutated code says nothing about the simulation's own checks.
 
 Bugs in block scans need large blocks, so they are tested with the seeds of `logql` instead of a cluster. Bugs in the
-agent are tested with those of `spool`.
+agent are tested with those of `spool`, and bugs in consumer groups with those of `groups`.
 
 Exit codes: 0 every bug was detected, 1 one was not or this build has no mutants, 2 usage error."#)]
 pub(crate) struct Args {
@@ -117,7 +121,9 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
                 Ok(wrong.map(|wrong| format!("logql: {} data, query {}", wrong.data.name(), wrong.number)))
             })
         } else if spool::MUTANTS.contains(&name) {
-            search.find_in_process(|seed| super::spool::detect(name, seed))
+            search.find_in_process(|seed| detect(name, "spool", || spool::run(seed, spool::STEPS)))
+        } else if coordinator::MUTANTS.contains(&name) {
+            search.find_in_process(|seed| detect(name, "groups", || coordinator::run(seed)))
         } else {
             search.find(name)
         }?;
@@ -132,10 +138,25 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     Ok(if all { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
+/// Returns the violation of a run of `command` that fails with the injected bug and passes without it.
+#[cfg(debug_assertions)]
+fn detect<T>(mutant: &str, command: &str, run: impl Fn() -> Result<T>) -> Result<Option<String>> {
+    millpond::mutant::plant(mutant)?;
+    let with_mutant = run();
+    millpond::mutant::unplant();
+    Ok(with_mutant.err().filter(|_| run().is_ok()).map(|error| format!("{command}: {error:#}")))
+}
+
+#[cfg(not(debug_assertions))]
+fn detect<T>(_: &str, _: &str, _: impl Fn() -> Result<T>) -> Result<Option<String>> {
+    bail!("cannot inject bugs: {HOW_TO_BUILD}")
+}
+
 /// Returns false if a case lacks the feature that a bug is in.
 fn can_detect(case: &SimulationCase, name: &str) -> bool {
     (case.knobs.alerts.is_some() || !RULE_MUTANTS.contains(&name))
         && (case.knobs.pipelines.is_some() || name != PIPELINE_MUTANT)
+        && (case.knobs.kafka.is_some() || name != KAFKA_MUTANT)
 }
 
 /// Which seeds detected one injected bug.

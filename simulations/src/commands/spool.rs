@@ -23,20 +23,6 @@ pub(crate) struct Args {
     steps: u32,
 }
 
-/// Returns the violation of a seed that fails with the injected bug and passes without it.
-#[cfg(debug_assertions)]
-pub(super) fn detect(mutant: &str, seed: u64) -> Result<Option<String>> {
-    millpond::mutant::plant(mutant)?;
-    let with_mutant = spool::run(seed, spool::STEPS);
-    millpond::mutant::unplant();
-    Ok(with_mutant.err().filter(|_| spool::run(seed, spool::STEPS).is_ok()).map(|error| format!("spool: {error:#}")))
-}
-
-#[cfg(not(debug_assertions))]
-pub(super) fn detect(_: &str, _: u64) -> Result<Option<String>> {
-    anyhow::bail!("cannot inject bugs: {}", super::mutants::HOW_TO_BUILD)
-}
-
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let count = args.seeds.end - args.seeds.start;
     let bar = super::progress(count, "seeds");

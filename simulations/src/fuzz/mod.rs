@@ -13,6 +13,7 @@ mod data_set;
 mod disk;
 mod evaluator;
 mod frames;
+mod kafka;
 mod lines;
 mod mutator;
 mod params;
@@ -70,12 +71,14 @@ pub enum FuzzTarget {
     Pipeline,
     /// Fuzzes the files of the agent's spool. It must open, and return only batches that were written.
     Spool,
+    /// Fuzzes Kafka's requests and record batches. Allocations must match reservations, and messages must round-trip.
+    Kafka,
     /// Fuzzes a non-Loki ingest protocol. Records must round-trip, and parsing must not depend on chunk boundaries.
     Protocol(&'static str, IngestWireFormat),
 }
 
 impl FuzzTarget {
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 22] = [
         Self::Parser,
         Self::Search,
         Self::Evaluator,
@@ -89,6 +92,7 @@ impl FuzzTarget {
         Self::Rules,
         Self::Pipeline,
         Self::Spool,
+        Self::Kafka,
         Self::Protocol("otlp", IngestWireFormat::Otlp),
         Self::Protocol("elasticsearch", IngestWireFormat::Elasticsearch),
         Self::Protocol("syslog", IngestWireFormat::Syslog),
@@ -115,6 +119,7 @@ impl FuzzTarget {
             Self::Rules => "rules",
             Self::Pipeline => "pipeline",
             Self::Spool => "spool",
+            Self::Kafka => "kafka",
             Self::Protocol(name, _) => name,
         }
     }
@@ -139,6 +144,7 @@ impl FuzzTarget {
             | Self::Reader
             | Self::Rules
             | Self::Spool
+            | Self::Kafka
             | Self::Protocol(..) => Duration::from_millis(500) + Duration::from_millis(100) * pages,
             Self::Evaluator | Self::Search | Self::Pipeline => Duration::from_secs(5),
         }
@@ -277,6 +283,7 @@ impl Fuzzer {
             FuzzTarget::Protocol(_, dialect) => protocols::run(mutator, dialect, &self.corpus, current_input),
             FuzzTarget::Rules => rules::run(mutator, &self.corpus, current_input),
             FuzzTarget::Spool => spool::run(mutator, current_input),
+            FuzzTarget::Kafka => kafka::run(mutator, current_input),
             FuzzTarget::Pipeline => pipelines::run(mutator, &self.corpus, current_input),
             FuzzTarget::Reader => reader::run(mutator, &self.corpus, current_input),
         }

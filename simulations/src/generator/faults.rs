@@ -342,6 +342,7 @@ fn end_within(fault: &mut Fault, left_ms: u64) {
         | Fault::FillingDisk { for_ms: takes_ms, .. }
         | Fault::StoreOutage { for_ms: takes_ms, .. }
         | Fault::StoreErrors { for_ms: takes_ms, .. }
+        | Fault::KillCoordinator { down_ms: takes_ms }
         | Fault::KillEvaluator { down_ms: takes_ms }
         | Fault::SlowDisk { for_ms: takes_ms, .. } => *takes_ms = left_ms.min(*takes_ms),
         Fault::CrashInRecovery { down_ms, .. } => *down_ms = (left_ms / 2).min(*down_ms),
@@ -355,6 +356,7 @@ fn end_within(fault: &mut Fault, left_ms: u64) {
         | Fault::OtherShards { .. }
         | Fault::Clone { .. }
         | Fault::FlipBit { .. }
+        | Fault::PanicCoordinator
         | Fault::ClockJump { .. } => {}
     }
 }
@@ -411,7 +413,9 @@ pub(super) fn node_of(fault: &Fault) -> Option<u64> {
         | Fault::Bridge { .. }
         | Fault::Weather { .. }
         | Fault::StoreErrors { .. }
+        | Fault::KillCoordinator { .. }
         | Fault::KillEvaluator { .. }
+        | Fault::PanicCoordinator
         | Fault::PanicEvaluator { .. } => None,
     }
 }

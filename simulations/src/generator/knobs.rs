@@ -63,6 +63,7 @@ pub(super) fn generate(rng: &mut SimRng) -> SimulationKnobs {
         storage: None,
         alerts: None,
         pipelines: None,
+        kafka: None,
     }
 }
 
