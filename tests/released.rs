@@ -12,6 +12,8 @@ mod bundles;
 #[path = "released/encryption.rs"]
 mod encryption;
 mod harness;
+#[path = "released/kafka.rs"]
+mod kafka;
 #[path = "released/pipelines.rs"]
 mod pipelines;
 #[path = "released/release.rs"]

@@ -5,6 +5,7 @@ mod audit;
 mod datadog;
 mod deletes;
 mod escalation;
+mod feeds;
 mod pipelines;
 mod revocation;
 mod rules;
@@ -116,6 +117,9 @@ POST delete /loki/api/v1/delete
 PUT delete /loki/api/v1/delete
 DELETE delete /loki/api/v1/delete
 GET delete /api/v1/deletes
+GET read /api/v1/feeds
+GET read /api/v1/consumer-groups
+GET read /api/v1/consumer-group?name=a
 GET read /loki/api/v1/rules
 GET read /api/prom/rules/a/b
 POST rules /loki/api/v1/rules/a

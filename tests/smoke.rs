@@ -141,7 +141,7 @@ async fn the_tree_and_the_status_are_shown() {
     let world = TestCluster::start(1, "").await;
     let url = world.url(1);
     let tree = String::from_utf8(world.command(&["tree", "--full", "--node", &url]).await.stdout).unwrap();
-    for actor in ["node", "log-writer", "shards", "replica", "ingest", "query", "listeners"] {
+    for actor in ["node", "log-writer", "shards", "replica", "ingest", "query", "kafka", "listeners"] {
         assert!(tree.contains(actor), "{actor}:\n{tree}");
     }
     assert!(!tree.contains('\x1b'), "piped output must not have colors");

@@ -134,7 +134,7 @@ async fn field_queries_give_the_same_answers_before_and_after_the_upgrade_and_af
         })
         .await;
         world.add_records(&mut added).await;
-        assert_eq!(world.back_up(store.path()).await, ([3, 4].into(), 7), "{}", release.commit);
+        assert_eq!(world.back_up(store.path()).await, ([3, 4].into(), 8), "{}", release.commit);
         world.check_field_queries(&released, &added).await;
         drop(world);
 
@@ -142,7 +142,7 @@ async fn field_queries_give_the_same_answers_before_and_after_the_upgrade_and_af
         let mut world = TestCluster::prepare_single(2);
         world.start_all().await;
         world.run(&["restore", "--from", &store_url(store.path()), "--to", &world.url(1)]).await;
-        assert_eq!(world.back_up(second_store.path()).await, ([4].into(), 7), "{}", release.commit);
+        assert_eq!(world.back_up(second_store.path()).await, ([4].into(), 8), "{}", release.commit);
         world.check_field_queries(&released, &added).await;
     }
 }

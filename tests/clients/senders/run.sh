@@ -11,13 +11,6 @@ trap 'rm -rf "$scratch"' EXIT
 python3 -m venv "$scratch/venv"
 "$scratch/venv/bin/pip" install --quiet --no-compile --disable-pip-version-check -r requirements.txt
 npm ci --ignore-scripts --omit=optional --no-audit --no-fund --loglevel=error
-
-# The daemons are extracted instead of installed, because rsyslog and syslog-ng conflict and neither should run as a service.
-for daemon in "rsyslog rsyslog-elasticsearch rsyslog-gnutls" syslog-ng-core systemd-journal-remote; do
-    # shellcheck disable=SC2086 # split into package names
-    apt-get install --simulate --reinstall --no-install-recommends $daemon | awk '/^Inst/ { print $2 }'
-done | sort -u > "$scratch/packages"
-(cd "$scratch" && xargs apt-get download -qq < packages)
-for package in "$scratch"/*.deb; do dpkg --extract "$package" "$scratch/root"; done
+./extract.sh "$scratch" "rsyslog rsyslog-elasticsearch rsyslog-gnutls" syslog-ng-core systemd-journal-remote
 
 DAEMONS=$scratch/root "$scratch/venv/bin/python" check.py "$millpond" "${@:2}"

@@ -1,0 +1,169 @@
+//! Kafka's protocol on real nodes, where a test must control single requests. `tests/clients/kafka` runs real clients.
+
+mod access;
+mod bad_input;
+
+use std::time::Duration;
+
+use hyper::Method;
+use millpond::kafka::error::ErrorCode;
+use millpond::protocol::kafka::{Header, Message, Producer};
+use millpond_actors::testbed::kafka::batch;
+use millpond_api::pipelines::PIPELINE_PATH;
+use serde_json::Value;
+
+use crate::harness::kafka::{Connection, KafkaListener, batch_of, consume, message, produce, values};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, wait_until};
+
+const TOPIC: &str = "orders";
+const SEAL_SOON: &str = "\n[limits]\nhead_age_max = \"1s\"\n";
+
+/// Starts one node with one shard.
+async fn start(settings: &str, cluster_settings: &str) -> (TestCluster, KafkaListener) {
+    let mut world = TestCluster::prepare_shards(1, 1, settings, cluster_settings);
+    let listener = world.add_kafka_listener(1);
+    world.start_all().await;
+    (world, listener)
+}
+
+async fn assert_holds(connection: &mut Connection, expected: &[Message<'_>]) {
+    let found = consume(connection, TOPIC, 0).await.unwrap();
+    assert_eq!(found.len(), expected.len());
+    for (found, expected) in found.iter().zip(expected) {
+        let headers: Vec<Header<'_>> =
+            found.headers.iter().map(|(name, value)| (&name[..], value.as_deref())).collect();
+        let (key, value) = (found.key.as_deref(), found.value.as_deref());
+        assert_eq!(Message { timestamp: found.timestamp, key, value, headers: &headers }, *expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_are_unchanged_after_a_restart_and_after_sealing() {
+    let (mut world, listener) = start("", "").await;
+    let (binary, plain): (Vec<u8>, _) = ((0..=255).collect(), message("plain"));
+    let sent = [
+        plain,
+        Message { key: Some(&binary), value: Some(&binary), headers: &[(b"raw", Some(&binary))], ..plain },
+        Message { key: Some(b"tombstone"), value: None, ..plain },
+        Message { key: Some(b""), value: Some(b""), ..plain },
+        Message { headers: &[(b"empty", Some(b"")), (b"null", None), (b"", Some(b"no name"))], ..plain },
+        Message { headers: &[(b"z", Some(b"1")), (b"a", Some(b"2")), (b"z", Some(b"1")), (b"z", None)], ..plain },
+        Message { headers: &[(b"a-b", Some(b"007")), (b"a.b", Some(b"2.50")), (b"level", Some(b"ERR"))], ..plain },
+        Message { timestamp: plain.timestamp - 60_000, ..plain },
+        Message { timestamp: -1, ..plain },
+        Message { timestamp: 2 * plain.timestamp, ..plain },
+    ];
+    let mut connection = listener.connect().await;
+    assert_eq!(connection.produce(TOPIC, 0, &batch(None, &sent)).await.unwrap(), Ok(0));
+    assert_holds(&mut connection, &sent).await;
+
+    for settings in ["", SEAL_SOON] {
+        world.cluster.node(1).kill().unwrap();
+        world.cluster.set_settings(settings).unwrap();
+        world.start_node(1).await;
+        assert_holds(&mut listener.connect().await, &sent).await;
+    }
+    wait_until("the messages are sealed", WAIT_TIMEOUT, async || {
+        let replicas: Vec<Value> = serde_json::from_slice(&world.get(1, "/api/v1/replicas").await.body).unwrap();
+        if replicas.iter().all(|replica| replica["head_bytes"] == 0) { Ok(()) } else { Err(format!("{replicas:?}")) }
+    })
+    .await;
+    assert_holds(&mut listener.connect().await, &sent).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn batches_of_an_idempotent_producer_are_stored_once_and_in_order_through_any_node() {
+    let mut world = TestCluster::prepare_shards(3, 1, "", "");
+    let listeners = [1, 2, 3].map(|id| world.add_kafka_listener(id));
+    world.start_all().await;
+    let at = |sequence| Some(Producer { id: 7, epoch: 0, sequence });
+    let send =
+        async |node: usize, batch: Vec<u8>| listeners[node].connect().await.produce(TOPIC, 0, &batch).await.unwrap();
+
+    // This batch needs several Raft entries. Some producers give a retry new timestamps.
+    let mut sent: Vec<String> = (0..12).map(|number| format!("{number} {}", "large ".repeat(20_000))).collect();
+    assert_eq!(send(0, batch_of(at(0), &sent)).await, Ok(0));
+    let later =
+        sent.iter().map(|value| message(value)).map(|first| Message { timestamp: first.timestamp + 70_000, ..first });
+    assert_eq!(send(1, batch(at(0), &later.collect::<Vec<_>>())).await, Ok(0));
+
+    assert_eq!(send(2, batch_of(at(13), &["third"])).await, Err(ErrorCode::OutOfOrderSequenceNumber as i16));
+    assert_eq!(send(1, batch_of(at(12), &["second"])).await, Ok(12));
+    assert_eq!(send(2, batch_of(at(13), &["third"])).await, Ok(13));
+    assert_eq!(send(0, batch_of(at(12), &["second"])).await, Ok(12));
+    sent.extend(["second", "third"].map(str::to_owned));
+    for listener in &listeners {
+        assert!(values(&mut listener.connect().await, TOPIC).await == sent);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleted_messages_are_skipped_and_an_offset_that_retention_has_removed_is_out_of_range() {
+    let (mut world, listener) = start(SEAL_SOON, "").await;
+    let mut connection = listener.connect().await;
+    assert_eq!(produce(&mut connection, TOPIC, &["first", "secret", "last"]).await, Ok(0));
+    let query = r#"{kafka_topic="orders"} |= "secret""#;
+    world.run(&["delete", query, "--since", "1h", "--yes", "--node", &world.url(1)]).await;
+    let offsets: Vec<i64> =
+        consume(&mut connection, TOPIC, 0).await.unwrap().iter().map(|found| found.offset).collect();
+    assert_eq!(offsets, [0, 2]);
+
+    world.cluster.set_cluster_settings("[retention]\nage = \"1s\"\n").unwrap();
+    world.run(&["config", "reload", "--node", &world.url(1)]).await;
+    wait_until("the partition starts after the messages", WAIT_TIMEOUT, async || {
+        let start = listener.connect().await.list_offset(TOPIC, 0, -2).await.unwrap();
+        if start == Ok(3) { Ok(()) } else { Err(format!("{start:?}")) }
+    })
+    .await;
+    for (offset, expected) in
+        [(2, Err(ErrorCode::OffsetOutOfRange as i16)), (3, Ok(3)), (4, Err(ErrorCode::OffsetOutOfRange as i16))]
+    {
+        let page = connection.fetch(TOPIC, 0, offset, Duration::ZERO).await.unwrap();
+        assert_eq!(page.map(|page| page.end), expected, "offset {offset}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pipeline_redacts_messages_but_its_other_stages_do_not_apply() {
+    const PIPELINE: &str = r#"stages = [
+        { kind = "drop", match = '|= "noise"' },
+        { kind = "logql", query = '| line_format "rewritten"' },
+        { kind = "redact", builtin = ["email"] },
+    ]"#;
+    let (world, listener) = start("", "").await;
+    let (status, text) = world.exchange(1, Method::PUT, PIPELINE_PATH, PIPELINE).await;
+    assert_eq!(status, 200, "{text}");
+    let (noise, secret, hidden) = (message("noise"), Some(&b"ann@example.com"[..]), Some(&b"[REDACTED]"[..]));
+    let sent = Message {
+        key: secret,
+        value: Some(b"\xff ann@example.com \0"),
+        headers: &[(b"to", secret), (b"to", secret)],
+        ..noise
+    };
+    let mut connection = listener.connect().await;
+    assert_eq!(connection.produce(TOPIC, 0, &batch(None, &[noise, sent])).await.unwrap(), Ok(0));
+    let redacted = Message {
+        key: hidden,
+        value: Some(b"\xff [REDACTED] \0"),
+        headers: &[(b"to", hidden), (b"to", hidden)],
+        ..noise
+    };
+    assert_holds(&mut connection, &[noise, redacted]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_added_shard_is_a_new_partition() {
+    let (world, listener) = start("", "").await;
+    let (mut connection, sent) = (listener.connect().await, batch_of(None, &["new"]));
+    assert_eq!(connection.produce(TOPIC, 1, &sent).await.unwrap(), Err(ErrorCode::UnknownTopicOrPartition as i16));
+
+    world.run(&["shard", "add", "--total", "2", "--node", &world.url(1)]).await;
+    wait_until("the topic has two partitions", WAIT_TIMEOUT, async || {
+        let topics = listener.connect().await.metadata(Some(TOPIC)).await.unwrap().topics;
+        if topics == [(TOPIC.to_owned(), vec![1, 1])] { Ok(()) } else { Err(format!("{topics:?}")) }
+    })
+    .await;
+    let mut connection = listener.connect().await;
+    assert_eq!(connection.produce(TOPIC, 1, &sent).await.unwrap(), Ok(0));
+    assert_eq!(consume(&mut connection, TOPIC, 1).await.unwrap().len(), 1);
+}
