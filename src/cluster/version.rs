@@ -108,7 +108,7 @@ mod tests {
         let mut cluster = placed_cluster(3, 3);
         let later = ClusterCommand::RaiseLevel { level: ClusterVersion(ClusterVersion::NEWEST.0 + 1) }.encode();
         let refused = cluster.apply(RaftIndex(cluster.applied().0 + 1), &later).unwrap_err();
-        assert!(matches!(refused, ClusterDecodeError::Version { version: 12, .. }), "{refused}");
+        assert!(matches!(refused, ClusterDecodeError::Version { version: 13, .. }), "{refused}");
     }
 
     #[test]

@@ -88,11 +88,11 @@ async fn revocation_ends_a_waiting_fetch_and_a_producer() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_producer_over_its_rate_limit_gets_no_error() {
     let (world, listener) = start("", "").await;
-    world.run(&["tenant", "set", "fake", "--rate", "100kB", "--node", &world.url(1)]).await;
+    world.run(&["tenant", "set", "fake", "--rate", "20kB", "--node", &world.url(1)]).await;
     let (mut connection, value, mut sent) = (listener.connect().await, "large ".repeat(40_000), 0);
-    // The bytes count against the tenant's limit, which refuses an HTTP request once they exceed the burst.
-    while world.post(1, "/api/v1/records", JSON, r#"{"msg": "probe"}"#).await.status != 429 {
-        assert!(sent < 100, "the limit is never reached");
+    // One message exceeds the burst of ten seconds, so even a small HTTP request is refused after it.
+    while sent == 0 || world.post(1, "/api/v1/records", JSON, r#"{"msg": "probe"}"#).await.status != 429 {
+        assert!(sent < 10, "the limit is never reached");
         produce(&mut connection, TOPIC, &[&value]).await.unwrap();
         sent += 1;
     }
