@@ -7,13 +7,17 @@ use millpond_simulations::fuzz::{FuzzInputResult, FuzzTarget, Fuzzer, THREAD};
 
 /// Runs the first inputs of a target on a dedicated thread, and returns the results.
 fn run_inputs(target: FuzzTarget, inputs: u64) -> Vec<FuzzInputResult> {
+    run_numbered_inputs(target, (0..inputs).collect())
+}
+
+fn run_numbered_inputs(target: FuzzTarget, numbers: Vec<u64>) -> Vec<FuzzInputResult> {
     let run = move || {
         let mut fuzzer = Fuzzer::new(target, Vec::new());
         let one = |number| {
             let found = |finding| panic!("{} input {number}: {finding:#?}", target.name());
             fuzzer.run(number).unwrap_or_else(found)
         };
-        (0..inputs).map(one).collect()
+        numbers.into_iter().map(one).collect()
     };
     let fuzzing =
         thread::Builder::new().name(THREAD.to_owned()).stack_size(8 << 20).spawn(run).expect("the fuzz thread starts");
@@ -109,6 +113,12 @@ fn pipelines_treat_records_one_by_one_and_keep_them_storable() {
 fn kafka_requests_and_batches_allocate_what_is_reserved_and_round_trip() {
     assert_eq!(millpond_shim::allocations::peak_of(|| std::hint::black_box(vec![0_u8; 100])).1, 100);
     assert_target_passes(FuzzTarget::Kafka, 600, 30, 8);
+}
+
+#[test]
+fn binary_header_names_and_values_are_reserved_before_they_are_copied() {
+    let results = run_numbered_inputs(FuzzTarget::Kafka, vec![21_936, 25_186, 49_311, 71_181, 75_191, 75_394]);
+    assert!(results.iter().all(|result| result.kind.ends_with("batch")), "the generator has changed");
 }
 
 #[test]

@@ -16,7 +16,7 @@ use millpond_base::limits;
 use millpond_base::record::{Record, StreamRecords};
 use millpond_cluster::CatalogueValue;
 use millpond_decode::protocol::TimestampBounds;
-use millpond_decode::protocol::kafka::describes_encoding;
+use millpond_decode::protocol::kafka::{describes_encoding, keep_header_prefix};
 use serde::{Deserialize, Serialize};
 
 pub use self::file::PipelineError;
@@ -145,6 +145,10 @@ impl Pipeline {
                         stage.apply(copy, copy_context);
                     }
                 }
+                let sent_names = sent.metadata.iter().map(|(name, _)| name).filter(|name| !describes_encoding(name));
+                sent_names
+                    .zip(&mut record.record.metadata)
+                    .for_each(|(sent, (name, _))| keep_header_prefix(sent, name));
                 record.record.metadata.extend(encoding);
                 output.push(labels.clone(), record.finish(&mut counts).1)?;
             }

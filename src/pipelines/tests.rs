@@ -274,3 +274,16 @@ fn a_kafka_message_is_only_redacted_but_a_match_still_sees_the_earlier_stages() 
     assert!(metadata.contains(&("kafka_key".into(), "[REDACTED]".into())));
     assert!(metadata.contains(&("kafka_encoding".into(), "0=binary".into())));
 }
+
+#[test]
+fn a_kafka_header_stays_a_header_when_its_name_is_redacted() {
+    let sent = stream(&["v"], &[("header_a@example.com", "1"), ("header_b@example.com", "2"), ("header_z", "3")]);
+    let (output, _) = pipeline("{kind='redact', builtin=['email']}").redact(&sent, &BOUNDS).unwrap();
+    let fields = output[0].records[0].metadata.iter();
+    let fields: Vec<_> = fields.map(|(name, value)| (name.as_str().to_owned(), value.as_str().to_owned())).collect();
+    millpond_decode::protocol::kafka::StoredMessage::new(0, "v", &fields).with_message(|message| {
+        let values: Vec<_> = message.headers.iter().map(|(_, value)| value.unwrap()).collect();
+        assert_eq!(values, [b"1", b"2", b"3"], "{fields:?}");
+        assert!(message.headers.iter().all(|(name, _)| !name.contains(&b'@')), "{fields:?}");
+    });
+}

@@ -21,7 +21,7 @@ use std::fmt::{Display, Write as _};
 
 use bytes::Bytes;
 use millpond_base::label::label_name;
-use millpond_base::limits::LINE_BYTES_MAX;
+use millpond_base::limits::{LABEL_NAME_BYTES_MAX, LINE_BYTES_MAX};
 use millpond_base::record::{Record, SharedText};
 use millpond_base::routing::{FIELD_BYTES, record_cost};
 
@@ -53,6 +53,20 @@ pub fn describes_encoding(name: &SharedText) -> bool {
     name.as_bytes() == ENCODING_FIELD.as_bytes() || *name == ORIGINAL_TIMESTAMP
 }
 
+/// Returns the name of the header that a field stores. Redacting a field's name puts an underscore before it.
+fn header_name(field: &str) -> Option<&str> {
+    field.trim_start_matches('_').strip_prefix(HEADER_PREFIX)
+}
+
+/// Keeps a header's field recognizable if a redaction has replaced the prefix together with the name, as it does for an e-mail address.
+pub fn keep_header_prefix(sent: &SharedText, redacted: &mut SharedText) {
+    if header_name(sent.as_str()).is_some() && header_name(redacted.as_str()).is_none() {
+        let mut name = format!("{HEADER_PREFIX}{}", redacted.as_str().trim_start_matches('_'));
+        name.truncate(name.floor_char_boundary(LABEL_NAME_BYTES_MAX));
+        *redacted = name.into();
+    }
+}
+
 /// The field name of a header.
 struct HeaderField {
     sent: Bytes,
@@ -67,13 +81,11 @@ pub(super) struct RecordBuilder<'a> {
     /// The fields of the previous message with headers. The next one usually has the same.
     header_fields: Vec<HeaderField>,
     exceptions: String,
-    /// The bytes allocated for the current record and not reserved yet.
-    unreserved: usize,
 }
 
 impl<'a> RecordBuilder<'a> {
     pub(super) fn new(messages: &'a Bytes) -> Self {
-        Self { messages, header_fields: Vec::new(), exceptions: String::new(), unreserved: 0 }
+        Self { messages, header_fields: Vec::new(), exceptions: String::new() }
     }
 
     /// Returns the line and the fields of a message in the batch. They may exceed the limits.
@@ -83,29 +95,36 @@ impl<'a> RecordBuilder<'a> {
         keeps_timestamp: bool,
         reserve: MemoryReservationCallback<'_>,
     ) -> Result<(SharedText, TextPairs), ProtocolError> {
-        let line = self.text(message.value, "value");
+        let line = self.text(message.value, "value", reserve)?;
         // One more is for the level.
-        let mut fields = Vec::with_capacity(usize::from(message.key.is_some()) + message.headers.len() + 1);
+        let capacity = usize::from(message.key.is_some()) + message.headers.len() + 1;
+        reserve_or_fail((capacity - 1) * FIELD_MEMORY, reserve)?;
+        let mut fields = Vec::with_capacity(capacity);
         if message.key.is_some() {
-            fields.push((SharedText::from_static(KEY_FIELD), self.text(message.key, "key")));
+            fields.push((SharedText::from_static(KEY_FIELD), self.text(message.key, "key", reserve)?));
         }
         if !message.headers.is_empty() {
-            self.add_headers(message.headers, &mut fields);
+            self.add_headers(message.headers, &mut fields, reserve)?;
         }
         if !self.exceptions.is_empty() {
-            self.unreserved += self.exceptions.capacity();
+            reserve_or_fail(self.exceptions.capacity(), reserve)?;
             fields.push((SharedText::from_static(ENCODING_FIELD), std::mem::take(&mut self.exceptions).into()));
         }
         if keeps_timestamp {
             fields.push((ORIGINAL_TIMESTAMP, message.timestamp.to_string().into()));
         }
-        let more = std::mem::take(&mut self.unreserved) + (fields.capacity() - 1) * FIELD_MEMORY;
-        if more == 0 || reserve(more) { Ok((line, fields)) } else { Err(ProtocolError::OutOfMemory) }
+        reserve_or_fail((fields.capacity() - capacity) * FIELD_MEMORY, reserve)?;
+        Ok((line, fields))
     }
 
-    fn add_headers(&mut self, headers: &[Header<'_>], fields: &mut TextPairs) {
+    fn add_headers(
+        &mut self,
+        headers: &[Header<'_>],
+        fields: &mut TextPairs,
+        reserve: MemoryReservationCallback<'_>,
+    ) -> Result<(), ProtocolError> {
         if !self.header_fields.iter().map(|field| &*field.sent).eq(headers.iter().map(|(name, _)| *name)) {
-            self.name_headers(headers);
+            self.name_headers(headers, reserve)?;
         }
         for (index, (_, value)) in headers.iter().enumerate() {
             let HeaderField { is_binary, is_numbered, .. } = self.header_fields[index];
@@ -114,43 +133,57 @@ impl<'a> RecordBuilder<'a> {
                     self.note(index, exception);
                 }
             }
-            fields.push((self.header_fields[index].name.clone(), self.text(*value, index)));
+            fields.push((self.header_fields[index].name.clone(), self.text(*value, index, reserve)?));
         }
         if let Some(level) = level_of_fields(headers.iter().map(|(name, value)| (*name, value.unwrap_or_default()))) {
             fields.push((DETECTED_LEVEL, SharedText::from_static(level.name())));
         }
+        Ok(())
     }
 
     /// Gives each header a name that is unique in queries. The last of equal names stays as it is, as for other protocols.
-    fn name_headers(&mut self, headers: &[Header<'_>]) {
+    fn name_headers(
+        &mut self,
+        headers: &[Header<'_>],
+        reserve: MemoryReservationCallback<'_>,
+    ) -> Result<(), ProtocolError> {
         let (mut taken, mut number) = (BTreeSet::new(), 1);
         self.header_fields.clear();
         for (sent, _) in headers.iter().rev() {
-            let text = std::str::from_utf8(within_limit(sent)).map_or_else(|_| latin1(sent).into(), Cow::from);
+            let kept = within_limit(sent, LABEL_NAME_BYTES_MAX);
+            // `taken` holds a second copy of the name.
+            reserve_or_fail(size_of::<HeaderField>() + 2 * (HEADER_PREFIX.len() + latin1_len(kept)), reserve)?;
+            let text = std::str::from_utf8(kept).map_or_else(|_| latin1(kept).into(), Cow::from);
             let (mut name, mut is_numbered) = (format!("{HEADER_PREFIX}{text}"), false);
             while !taken.insert(label_name(&name).into_owned()) {
                 number += 1;
                 (name, is_numbered) = (format!("{HEADER_PREFIX}{text}_{number}"), true);
             }
-            self.unreserved += name.len();
             let (sent, is_binary) = (self.messages.slice_ref(sent), matches!(text, Cow::Owned(_)));
             self.header_fields.push(HeaderField { sent, name: name.into(), is_binary, is_numbered });
         }
         self.header_fields.reverse();
+        Ok(())
     }
 
     #[inline]
-    fn text(&mut self, bytes: Option<&[u8]>, place: impl Display) -> SharedText {
+    fn text(
+        &mut self,
+        bytes: Option<&[u8]>,
+        place: impl Display,
+        reserve: MemoryReservationCallback<'_>,
+    ) -> Result<SharedText, ProtocolError> {
         let Some(bytes) = bytes else {
             self.note(place, NULL);
-            return SharedText::default();
+            return Ok(SharedText::default());
         };
-        SharedText::from_utf8(self.messages.slice_ref(bytes)).unwrap_or_else(|| {
-            self.note(place, BINARY);
-            let text = latin1(bytes);
-            self.unreserved += text.capacity();
-            text.into()
-        })
+        if let Some(text) = SharedText::from_utf8(self.messages.slice_ref(bytes)) {
+            return Ok(text);
+        }
+        self.note(place, BINARY);
+        let kept = within_limit(bytes, LINE_BYTES_MAX);
+        reserve_or_fail(latin1_len(kept), reserve)?;
+        Ok(latin1(kept).into())
     }
 
     fn note(&mut self, place: impl Display, exception: &str) {
@@ -159,13 +192,23 @@ impl<'a> RecordBuilder<'a> {
     }
 }
 
-/// Shortens bytes that exceed every limit to the least that still does, so that little is copied for a record that will be rejected.
-fn within_limit(bytes: &[u8]) -> &[u8] {
-    &bytes[..bytes.len().min(LINE_BYTES_MAX + 1)]
+fn reserve_or_fail(bytes: usize, reserve: MemoryReservationCallback<'_>) -> Result<(), ProtocolError> {
+    if bytes == 0 || reserve(bytes) { Ok(()) } else { Err(ProtocolError::OutOfMemory) }
+}
+
+/// Shortens bytes that exceed `limit` to the least that still does, so that little is copied for a record that will be rejected.
+fn within_limit(bytes: &[u8], limit: usize) -> &[u8] {
+    &bytes[..bytes.len().min(limit + 1)]
+}
+
+fn latin1_len(bytes: &[u8]) -> usize {
+    bytes.iter().map(|byte| char::from(*byte).len_utf8()).sum()
 }
 
 fn latin1(bytes: &[u8]) -> String {
-    within_limit(bytes).iter().map(|byte| char::from(*byte)).collect()
+    let mut text = String::with_capacity(latin1_len(bytes));
+    text.extend(bytes.iter().map(|byte| char::from(*byte)));
+    text
 }
 
 /// The inverse of [`latin1`]. Other characters, which a redaction may have inserted, stay UTF-8.
@@ -206,10 +249,7 @@ impl<'a> StoredMessage<'a> {
         let restore = |text: &'a str, place: &dyn Display| {
             (!(text.is_empty() && has(place, NULL))).then(|| bytes(text, has(place, BINARY)))
         };
-        // Redacting a name puts an underscore before it.
-        let headers = fields
-            .iter()
-            .filter_map(|(name, value)| Some((name.trim_start_matches('_').strip_prefix(HEADER_PREFIX)?, value)));
+        let headers = fields.iter().filter_map(|(name, value)| Some((header_name(name)?, value)));
         let headers = headers.enumerate().map(|(index, (name, value))| {
             let name = name.rsplit_once('_').filter(|_| has(&index, NUMBERED)).map_or(name, |(name, _)| name);
             (bytes(name, has(&index, BINARY_NAME)), restore(value, &index))

@@ -15,7 +15,7 @@ use self::batch::MessageReader;
 pub use self::batch::{BatchError, BatchHeader, BatchWriter, Header, Message, Producer};
 pub use self::compression::Compression;
 use self::message::RecordBuilder;
-pub use self::message::{StoredMessage, describes_encoding, stable_cost};
+pub use self::message::{StoredMessage, describes_encoding, keep_header_prefix, stable_cost};
 use super::validate::{self, MetadataBuilder, RecordValidator, SentTimestamp};
 use super::{BodyPosition, DecodedRequest, MemoryReservationCallback, ProtocolError, TimestampBounds};
 use crate::normalize::RecordRepair;
