@@ -122,6 +122,11 @@ fn binary_header_names_and_values_are_reserved_before_they_are_copied() {
 }
 
 #[test]
+fn a_member_cannot_join_with_the_instance_id_of_another() {
+    assert_eq!(run_numbered_inputs(FuzzTarget::Kafka, vec![309_208])[0].kind, "group requests");
+}
+
+#[test]
 fn every_protocol_round_trips_or_is_rejected() {
     FuzzTarget::ALL
         .into_iter()

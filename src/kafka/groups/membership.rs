@@ -216,6 +216,10 @@ impl<R> Group<R> {
         effects: &mut Vec<Effect<R>>,
     ) -> Result<(), ErrorCode> {
         let replaced = self.holder_of(&request.member).cloned();
+        // Only a new member replaces the holder of an instance id.
+        if !request.member.id.is_empty() && replaced.as_ref().is_some_and(|holder| *holder != request.member.id) {
+            return Err(ErrorCode::FencedInstanceId);
+        }
         let others =
             || self.members.iter().filter(|(id, _)| **id != request.member.id && Some(*id) != replaced.as_ref());
         let is_shared = |(name, _): &(String, Vec<u8>)| others().all(|(_, member)| member.subscription(name).is_some());
