@@ -31,7 +31,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::access;
 use crate::alerts::{Alerting, RECEIVER_TABLES};
-use crate::case::{BundleKnobs, CompactionKnobs, RunReport, SimulationCase, StorageKnobs};
+use crate::case::{BundleKnobs, CompactionKnobs, OperatorAction, RunReport, SimulationCase, StorageKnobs};
 use crate::environment::{BlockingWorkLatency, SimClock, SimRandom};
 use crate::erasure::{self, Erasure};
 use crate::faults::{FaultInjector, inject_all};
@@ -438,6 +438,20 @@ impl Simulation {
     }
 }
 
+/// A delete finishes only if the entries without records fit in `pin_bytes_max`, because no seal may follow them. They do not shrink with the
+/// knobs, and those of added shards can exceed a sixteenth of a small file.
+fn wal_options(case: &SimulationCase) -> WalOptions {
+    let deletes = case.knobs.storage.as_ref().is_some_and(|storage| storage.erasure.is_some());
+    let adds_shards = case.operations.iter().any(|timed| matches!(timed.operation, OperatorAction::AddShards { .. }));
+    let file_bytes = case.knobs.wal_segment_bytes.max(if deletes && adds_shards { 256 << 10 } else { 0 });
+    WalOptions {
+        file_bytes,
+        bytes_max: 256 * file_bytes,
+        reserve_bytes: file_bytes / 2,
+        pin_bytes_max: file_bytes / 16,
+    }
+}
+
 fn parts(case: &SimulationCase, id: u64, start: Instant) -> SimNodeOptions {
     let knobs = &case.knobs;
     let seed = |name: &str| stream(case.seed, &format!("node {id} {name}"));
@@ -477,12 +491,7 @@ fn parts(case: &SimulationCase, id: u64, start: Instant) -> SimNodeOptions {
             }),
             ..compaction_knobs(knobs.merging.as_ref(), knobs.bundling)
         },
-        wal: WalOptions {
-            file_bytes: knobs.wal_segment_bytes,
-            bytes_max: 256 * knobs.wal_segment_bytes,
-            reserve_bytes: knobs.wal_segment_bytes / 2,
-            pin_bytes_max: knobs.wal_segment_bytes / 16,
-        },
+        wal: wal_options(case),
         workers: knobs.workers,
         clock: Arc::new(SimClock::new(start, skew * 1_000_000)),
         latency: Arc::new(BlockingWorkLatency::new(seed("pace"), knobs.disk_us)),
