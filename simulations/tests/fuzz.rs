@@ -117,8 +117,10 @@ fn kafka_requests_and_batches_allocate_what_is_reserved_and_round_trip() {
 
 #[test]
 fn binary_header_names_and_values_are_reserved_before_they_are_copied() {
-    let results = run_numbered_inputs(FuzzTarget::Kafka, vec![21_936, 25_186, 49_311, 71_181, 75_191, 75_394]);
-    assert!(results.iter().all(|result| result.kind.ends_with("batch")), "the generator has changed");
+    // The first inputs keep one-time initialization out of the peak of the others.
+    let numbers = (0..600).chain([21_936, 25_186, 49_311, 71_181, 75_191, 75_394]).collect();
+    let results = run_numbered_inputs(FuzzTarget::Kafka, numbers);
+    assert!(results[600..].iter().all(|result| result.kind.ends_with("batch")), "the generator has changed");
 }
 
 #[test]

@@ -91,7 +91,7 @@ fn temporary_faults_end_within_the_write_phase() {
     for case in cases() {
         for TimedFault { at_ms, fault } in &case.faults {
             let written = serde_json::to_value(fault).unwrap();
-            let fields = written.as_object().unwrap().values().next().unwrap();
+            let fields = written.as_object().and_then(|variant| variant.values().next()).unwrap_or(&written);
             let lasts = ["down_ms", "for_ms"].iter().find_map(|name| fields[*name].as_u64()).unwrap_or(0);
             let panics = fields["times"].as_u64().map_or(0, |times| (times - 1) * 1_000);
             assert!(at_ms + lasts + panics <= case.busy_ms, "seed {}: {fault:?} at {at_ms}", case.seed);
