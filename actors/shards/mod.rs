@@ -457,7 +457,7 @@ pub fn snapshotter_spec(context: &NodeContext, shard: ShardId, dir: &GroupDirQue
     let (context, dir) = (context.clone(), dir.clone());
     ChildSpec::new(&address, context.env.knobs.isolated, move || {
         let replica = context.state.shards().replica(shard).expect("every assigned shard has a replica address");
-        (Snapshotter, SnapshotterArguments { replica, dir: dir.clone(), env: context.env.clone() })
+        (Snapshotter, SnapshotterArguments { replica, dir: dir.clone(), context: context.clone() })
     })
 }
 

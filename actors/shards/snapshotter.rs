@@ -2,13 +2,14 @@
 //!
 //! Parent: `shard-N` or `metadata`. The replica sends it one snapshot at a time, and is notified when the file is durable under its final
 //! name. The snapshotter then deletes the segments that the snapshot no longer lists because they expired or were compacted or tiered.
-//! Segments that are leased to a transfer are deleted later.
+//! Segments that are leased to a transfer are deleted later, unless the disk is full.
 //!
 //! A restart loses the current job. The replica sends it again when the snapshotter has restarted. Pending deletions wait for the next
 //! snapshot or the replica's next start.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use millpond::entry::GroupMembership;
 use millpond::id::{Offset, ShardId};
@@ -18,8 +19,9 @@ use millpond::storage::cleanup;
 use millpond::storage::disk::Disk;
 use tokio::task::JoinHandle;
 
+use crate::context::NodeContext;
 use crate::context::group_dir::GroupDirQueue;
-use crate::env::{Env, ThreadPoolKind};
+use crate::env::ThreadPoolKind;
 use crate::messages::ReplicaMessage;
 use crate::state_machine::{SealInput, SegmentManifest, StateMachineError};
 use crate::supervision::{Actor, ActorAddress, ActorError, SelfRef};
@@ -85,7 +87,7 @@ pub struct Snapshotter;
 pub struct SnapshotterArguments {
     pub replica: ActorAddress<ReplicaMessage>,
     pub dir: GroupDirQueue,
-    pub env: Env,
+    pub context: NodeContext,
 }
 
 #[derive(Debug)]
@@ -116,7 +118,7 @@ impl Actor for Snapshotter {
         message: SnapshotterMessage,
         state: &mut SnapshotterState,
     ) -> Result<(), ActorError> {
-        let disk = Arc::clone(&state.arguments.env.disk);
+        let disk = Arc::clone(&state.arguments.context.env.disk);
         match message {
             SnapshotterMessage::Write { work, manifest, replaced, members, reply } => {
                 myself.detail("snapshot through", work.through());
@@ -132,7 +134,7 @@ impl Actor for Snapshotter {
                     ReplicaMessage::SnapshotWritten { through, outcome }
                 };
                 state.arguments.dir.run(
-                    &state.arguments.env,
+                    &state.arguments.context.env,
                     ThreadPoolKind::Snapshot,
                     &reply,
                     "writing a snapshot",
@@ -145,7 +147,7 @@ impl Actor for Snapshotter {
                     SnapshotterMessage::Removed { shard, obsolete, left }
                 };
                 let panicked = SnapshotterMessage::WorkPanicked("removing segments");
-                state.arguments.dir.run_for(&state.arguments.env, myself, panicked, removed);
+                state.arguments.dir.run_for(&state.arguments.context.env, myself, panicked, removed);
             }
             SnapshotterMessage::Removed { shard, obsolete, left } => state.removed(myself, shard, obsolete, left),
             SnapshotterMessage::WorkPanicked(what) => return Err(format!("{what} panicked on a worker thread").into()),
@@ -170,12 +172,16 @@ impl SnapshotterState {
         if matches!(left, Ok(0)) {
             return;
         }
+        // A lease outlasts its transfer, and this node stores nothing until it has room.
+        let NodeContext { state, transfers, .. } = &self.arguments.context;
+        let is_revoked = state.disk().check_space().is_err() && transfers.leases().revoke_transfers(shard);
+        let delay = if is_revoked { Duration::ZERO } else { limits::LEASED_RETRY };
         let waiting = self.retry.take().filter(|(_, timer)| !timer.is_finished());
         let obsolete = waiting.into_iter().fold(obsolete, |obsolete, (waiting, timer)| {
             timer.abort();
             obsolete.union(waiting)
         });
         let message = SnapshotterMessage::Remove { shard, obsolete: obsolete.clone() };
-        self.retry = Some((obsolete, myself.cast_after(limits::LEASED_RETRY, message)));
+        self.retry = Some((obsolete, myself.cast_after(delay, message)));
     }
 }

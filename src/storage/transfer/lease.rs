@@ -111,6 +111,13 @@ impl SnapshotLeases {
             .retain(|_, lease| (lease.holder, lease.purpose, lease.shard) != (holder, LeasePurpose::Backup, shard));
     }
 
+    /// Ends the leases of a shard's transfers to other replicas, which go on with the newest snapshot. Returns false if there were none.
+    pub fn revoke_transfers(&mut self, shard: ShardId) -> bool {
+        let before = self.leases.len();
+        self.leases.retain(|_, lease| (lease.purpose, lease.shard) != (LeasePurpose::Replica, shard));
+        self.leases.len() < before
+    }
+
     /// Drops a shard's idle leases after its replica has left this node. Leases in active use are kept.
     pub fn on_replica_removed(&mut self, now: Duration, shard: ShardId) {
         let idle = TRANSFER_LEASE - TRANSFER_LEASE_AFTER_REMOVAL;
@@ -247,6 +254,16 @@ mod tests {
             "the old leases have expired"
         );
         assert_eq!(leases.active(now + TRANSFER_LEASE), 1);
+    }
+
+    #[test]
+    fn revoking_the_transfers_of_a_shard_spares_its_backup_and_other_shards() {
+        let (mut leases, now, snapshot) = (SnapshotLeases::new(0), Duration::ZERO, described(RaftIndex(5), &[]));
+        let revoked = leases.grant(now, NODE, LeasePurpose::Replica, SHARD, &snapshot).unwrap();
+        leases.grant(now, NODE, LeasePurpose::Backup, SHARD, &snapshot).unwrap();
+        leases.grant(now, NODE, LeasePurpose::Replica, ShardId(9), &snapshot).unwrap();
+        assert!(leases.revoke_transfers(SHARD) && !leases.revoke_transfers(SHARD));
+        assert_eq!((leases.renew(now, NODE, revoked, SHARD, ManifestFileId::Snapshot), leases.active(now)), (None, 2));
     }
 
     #[test]
