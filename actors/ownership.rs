@@ -21,6 +21,15 @@ pub fn tier_markers(cluster: ClusterId) -> String {
     format!("{MARKERS_DIR}/{cluster}-{TIER}")
 }
 
+/// Returns the directories of all clusters that have marked a tier.
+pub async fn marked_tiers(store: &dyn ObjectStore) -> Result<BTreeSet<ClusterId>, StoreError> {
+    let directory = |object: &String| {
+        let id = object.split_once('/')?.0.strip_suffix(TIER)?.strip_suffix('-')?;
+        u128::from_str_radix(id, 16).ok().map(ClusterId)
+    };
+    Ok(store.list(MARKERS_DIR.to_owned()).await?.iter().filter_map(directory).collect())
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum OwnershipError {
     #[error("nothing is changed in {url}: {why}, run `millpond store adopt {url}`")]
@@ -44,17 +53,24 @@ pub struct Ownership<'a> {
 
 impl<'a> Ownership<'a> {
     pub fn of_tier(context: &'a NodeContext) -> Self {
-        Self::new(context, context.tier.url().unwrap_or_default(), TIER)
+        let directory = context.tier.directory().map(|directory| directory.id);
+        Self::new(context, context.tier.url().unwrap_or_default(), directory, TIER)
+    }
+
+    /// `url` is that of the directory.
+    pub fn of_former_tier(context: &'a NodeContext, url: &str, directory: ClusterId) -> Self {
+        Self::new(context, url.to_owned(), Some(directory), TIER)
     }
 
     /// `node` is the writer of a directory, whose path may be another directory on other nodes.
     pub fn of_backups(context: &'a NodeContext, url: &str, node: Option<NodeId>) -> Self {
         let store = format!("{:016x}-{}", xxh3_64(url.trim_end_matches('/').as_bytes()), node.map_or(0, |node| node.0));
-        Self::new(context, url.to_owned(), &store)
+        let cluster = context.state.cluster().borrow().id();
+        Self::new(context, url.to_owned(), cluster, &store)
     }
 
-    fn new(context: &'a NodeContext, url: String, store: &str) -> Self {
-        let cluster = context.state.cluster().borrow().id().map(|id| id.to_string()).unwrap_or_default();
+    fn new(context: &'a NodeContext, url: String, cluster: Option<ClusterId>, store: &str) -> Self {
+        let cluster = cluster.map(|id| id.to_string()).unwrap_or_default();
         Self { context, url, name: format!("{cluster}-{store}") }
     }
 
@@ -70,6 +86,17 @@ impl<'a> Ownership<'a> {
     /// Returns true if the store is unclaimed, or if its claim was begun or adopted and is not written yet.
     pub fn lacks_marker(&self) -> bool {
         self.is_supported() && self.known_claim().is_ok_and(|claim| claim.is_none_or(|claim| !claim.value.is_marked))
+    }
+
+    /// See [`StoreClaim::epoch`].
+    pub fn epoch(&self) -> u64 {
+        self.known_claim().ok().flatten().map_or(0, |claim| claim.value.epoch)
+    }
+
+    /// Returns true if `copy` was made after the last change to this store began.
+    pub async fn is_current_in(&self, copy: &dyn ObjectStore) -> Result<bool, OwnershipError> {
+        let (claim, markers) = self.inspect(copy).await?;
+        Ok(claim.is_none_or(|claim| markers.contains(&claim.value.marker)))
     }
 
     fn known_claim(&self) -> Result<Option<Versioned<StoreClaim>>, UndecodableObject> {

@@ -34,10 +34,10 @@ pub fn check(config: &Config, now: i64) -> Vec<ConfigProblem> {
         problem,
         action: "Correct the setting, which takes effect at the next start.".to_owned(),
     }));
-    problems.extend(cluster.retention.ambiguous_age.iter().map(|text| ConfigProblem {
+    problems.extend(cluster.retention.ambiguous_ages.iter().map(|(key, text)| ConfigProblem {
         effect: ProblemEffect::Warning,
         subject: ProblemSubject::Settings,
-        problem: format!("`retention.age` is {text:?}, in which `M` means minutes and not months"),
+        problem: format!("`{key}` is {text:?}, in which `M` means minutes and not months"),
         action: "Write months as days, such as \"180d\", and minutes with `m`.".to_owned(),
     }));
     problems.sort_by_key(|problem| problem.effect);

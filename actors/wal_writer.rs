@@ -398,7 +398,7 @@ fn commit(wal: &mut Wal, messages: Vec<WalWriterMessage>) -> Result<GroupCommit,
     // The sender may have stopped waiting.
     purges.into_iter().for_each(|reply| reply.send(!wal.is_purging()).unwrap_or(()));
     group.pinning = maintenance.pinning;
-    group.must_trim = maintenance.over_limit || wal.is_purging();
+    group.must_trim = maintenance.over_limit || wal.is_purging() && !millpond::mutant!(PurgeLeavesPinnedFile);
     group.wal_bytes = wal.bytes();
     group.disk_space = Some(match wal.space() {
         WalSpaceStatus::Ample => DiskSpaceLevel::Ample,

@@ -151,16 +151,15 @@ async fn a_backup_under_load_is_complete_and_incremental_and_restores_once_into_
     assert_eq!(records_of(&target, "odd").await, odd);
     assert!(run_ok(&restore, &[]).await.contains("nothing to do"));
 
-    // Reset the progress file, as if the restore had been killed before it recorded any progress. The next run sends every record again.
-    let progress_file = only_file(&backup_dir.path().join("a store/restores"), ".json");
-    let mut progress: serde_json::Value = serde_json::from_slice(&fs::read(&progress_file).unwrap()).unwrap();
-    (progress["done"], progress["finished"]) = (serde_json::json!({}), serde_json::json!(false));
-    fs::write(&progress_file, progress.to_string()).unwrap();
+    // The next run sends every record again.
+    target.forget_restore_progress().await;
     assert!(run_ok(&restore, &[]).await.contains("resuming an earlier restore"));
     target.verify(&produced.with_acknowledged(acknowledged)).await;
     assert_eq!(records_of(&target, "odd").await, odd);
     let other = run_failing(&["restore", "--from", &url, "--backup", &ids[0], "--to", &to], &[]).await;
     assert!(other.contains("already has records"), "{other}");
+    let merged = run_failing(&["restore", "--from", &url, "--backup", &ids[0], "--to", &to, "--merge"], &[]).await;
+    assert!(merged.contains("would be stored twice"), "{merged}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -170,11 +170,7 @@ async fn a_restore_leaves_out_the_records_of_a_request_in_its_grace_period_unles
     let request = source.delete_marked().await;
     source.wait_for_saved_requests(1).await;
 
-    // Reset the progress, as if that restore had been killed just before it saved any.
-    let progress_file = files(&source.path("backups/restores"), ".json").remove(0);
-    let mut progress: serde_json::Value = serde_json::from_slice(&fs::read(&progress_file).unwrap()).unwrap();
-    (progress["done"], progress["finished"]) = (serde_json::json!({}), serde_json::json!(false));
-    fs::write(&progress_file, progress.to_string()).unwrap();
+    early.forget_restore_progress().await;
     let resumed = run_failing(&into_early, &[]).await;
     assert!(resumed.contains("made after the restore began") && resumed.contains(&request), "{resumed}");
     assert_eq!(records_of(&early, "api").await, original);
@@ -288,7 +284,7 @@ async fn nothing_is_uploaded_to_an_emptied_tier_and_backups_go_on_once_its_bundl
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recovery_follows_the_uploads_and_the_retention_that_its_survivor_missed() {
     let report = recover_lagging_survivor(false).await;
-    assert!(report.contains("the tier lacks their objects"), "{report}");
+    assert!(report.contains("below offset 40") && !report.contains("lacks their objects"), "{report}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

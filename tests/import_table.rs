@@ -39,7 +39,7 @@ const BASE: &[Rule] = &[
     ("memory", "limits"),
     ("time", "limits"),
     ("compaction", "entry id limits"),
-    ("retention", "entry id matcher"),
+    ("retention", "entry id matcher mutant"),
     ("routing", "id label limits record"),
 ];
 
@@ -82,7 +82,7 @@ const ACTORS: &[Rule] = &[
     ("audit", "env ingest metrics supervision"),
     ("metadata", "context env links messages shards state supervision"),
     ("ownership", "context env metadata"),
-    ("backup", "context env links messages metadata metrics ownership shards supervision timestamp"),
+    ("backup", "context env links messages metadata metrics ownership shards supervision tier timestamp"),
     ("query", "context env links messages metrics shards state supervision tier"),
     (
         "storage",
@@ -95,7 +95,7 @@ const ACTORS: &[Rule] = &[
     (
         "listeners",
         "alerts audit backup clock context env ingest issuers kafka links live messages metadata metrics ownership query reload secrets state storage \
-         supervision timestamp tls",
+         supervision tier timestamp tls",
     ),
     (
         "services",

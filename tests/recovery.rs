@@ -23,7 +23,7 @@ fn lines(prefix: &str) -> Vec<String> {
 }
 
 impl TestCluster {
-    fn path_of(&self, name: &str) -> String {
+    pub fn path_of(&self, name: &str) -> String {
         self.dir.path().join(name).display().to_string()
     }
 
@@ -42,7 +42,7 @@ impl TestCluster {
     }
 
     /// Waits until a node's own replica has the leader's lines, and returns them.
-    async fn replicated(&self, id: u64, shard: u32) -> Vec<String> {
+    pub async fn replicated(&self, id: u64, shard: u32) -> Vec<String> {
         wait_until("the replica has caught up", WAIT_TIMEOUT, async || {
             let own = self.shard_lines(id, shard, ReadSource::Local).await.map_err(|error| error.to_string())?;
             if own == self.leader_lines(id, shard).await { Ok(own) } else { Err(format!("{} lines", own.len())) }

@@ -58,6 +58,8 @@ async fn old_segments_move_to_the_bucket_once_and_every_node_gives_the_same_answ
     .await;
     tiered.world.wait_for_placement(1, 3, &[1, 2, 3].into()).await;
     tiered.world.start_node(3).await;
+    // The answers include reads of the node's own replicas, which may lag.
+    join_all((0..SHARDS).map(|shard| tiered.world.replicated(3, shard))).await;
     assert_eq!(tiered.answers(3).await, before, "on the rebuilt node");
     assert_eq!(tiered.segment_files().len(), 3 * SHARDS as usize, "only today's segments must be copied");
     assert!(tiered.bucket.list().await.keys().all(|name| !name.starts_with("edited/")));
@@ -167,7 +169,13 @@ async fn an_encrypted_tier_reveals_nothing_and_a_wrong_key_is_not_reported_as_da
     tiered.world.cluster.set_settings(&settings("right.key")).unwrap();
     tiered.tier("").await;
     assert_eq!(tiered.bucket.objects_containing(MARKER).await, [""; 0]);
-    let objects = tiered.bucket.list().await;
+    // A node renews its marker and its descriptions when it starts.
+    let bundles = async |tiered: &TierWorld| {
+        let mut objects = tiered.bucket.list().await;
+        objects.retain(|name, _| !name.starts_with("owners/") && !name.contains("/descriptions/"));
+        objects
+    };
+    let objects = bundles(&tiered).await;
 
     tiered.world.cluster.set_settings(&settings("wrong.key")).unwrap();
     tiered.restart().await;
@@ -178,7 +186,7 @@ async fn an_encrypted_tier_reveals_nothing_and_a_wrong_key_is_not_reported_as_da
 
     fs::copy(tiered.world.dir.path().join("right.key"), tiered.world.dir.path().join("wrong.key")).unwrap();
     assert_eq!(tiered.answers(1).await, before, "the right key must work without a restart");
-    assert_eq!(tiered.bucket.list().await, objects);
+    assert_eq!(bundles(&tiered).await, objects);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -14,6 +14,45 @@ pub struct BackupRequest {
     pub full: bool,
 }
 
+/// What to do with the delete requests that another cluster has made. Only the operator knows whether that was a copy for a test.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LaterDeletes {
+    Apply,
+    Ignore,
+}
+
+/// The body of `POST /api/v1/stores/adopt`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AdoptRequest {
+    pub url: String,
+    /// Required if the store has requests that the cluster does not know.
+    #[serde(default)]
+    pub later_deletes: Option<LaterDeletes>,
+    /// Required if the store has records that the cluster lacks.
+    #[serde(default)]
+    pub accept_data_loss: bool,
+}
+
+/// The body of `POST /api/v1/stores/detach`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DetachRequest {
+    pub url: String,
+    /// Required if no other cluster could attach the tier afterwards.
+    #[serde(default)]
+    pub accept_data_loss: bool,
+}
+
+/// The body of `POST /api/v1/stores/move`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct MoveStoreRequest {
+    pub from: String,
+    pub to: String,
+}
+
 /// The body of `POST /api/v1/stores/accept-loss`, which gives up the records that a tiered bundle has lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -114,9 +153,9 @@ pub struct RetentionRuleReport {
 /// The response to `GET /api/v1/shards/{shard}/tier`: what `millpond tier repair` compares the tier with.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardTierReport {
-    /// The cluster id in hexadecimal.
+    /// The name of the cluster's directory in the tier, which is normally its id.
     pub cluster: String,
-    /// The ids of the clusters that it was recovered from, newest first.
+    /// The ids of the other clusters whose directories and backups may have its objects, newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub predecessors: Vec<String>,
     /// The tier's URL, if the cluster has one.
@@ -125,4 +164,7 @@ pub struct ShardTierReport {
     pub shards: u32,
     /// The shard's bundles in the tier, in offset order.
     pub bundles: Vec<TierEntry>,
+    /// The reason why the tier must not be changed. It is checked only with `?check=true`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<String>,
 }

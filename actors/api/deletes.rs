@@ -12,6 +12,9 @@ pub struct DeletesReport {
     pub requests: Vec<DeleteReport>,
     /// The reason why the backups could not be checked.
     pub backups_error: Option<String>,
+    /// The directories of former tiers, as URLs. They may have deleted records, which no request erases until they are adopted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_tiers: Vec<String>,
 }
 
 /// The stage of a delete request.

@@ -6,6 +6,9 @@ use millpond_base::access::{TenantLimits, Token, TokenHash};
 use serde::{Deserialize, Serialize};
 
 pub const RESTORE_STEPS_PATH: &str = "/api/v1/restore/steps";
+pub const RESTORE_PROGRESS_PATH: &str = "/api/v1/restore/progress";
+/// The header of `POST /api/v1/restore` that names the shard for Kafka messages.
+pub const RESTORE_PARTITION_HEADER: &str = "x-millpond-partition";
 
 /// The body of `POST /api/v1/restore/steps`.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -74,7 +74,7 @@ pub struct StorageSummary {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TierReport {
     pub url: String,
-    /// The URL in the node's cluster file, if it differs from the one that the cluster has recorded and uses.
+    /// The URL in the node's cluster file, if it differs from the one that the cluster has recorded. The node then only reads the tier.
     pub ignored_url: Option<String>,
     /// The reason why the last upload or listing failed.
     pub error: Option<String>,

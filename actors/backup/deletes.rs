@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use millpond::backup::wire::ExtendedRequest;
-use millpond::backup::{BackupManifest, DeletesAtBackup, SavedDeleteChange, reconcile};
+use millpond::backup::{BackupManifest, DeletesAtBackup, SavedDeleteChange, ancestors, reconcile};
 use millpond::cluster::{ClusterState, Versioned};
 use millpond::config::BackupStoreUrl;
 use millpond::deletion::DeleteRequest;
@@ -124,6 +124,10 @@ pub(super) async fn save_in(context: &NodeContext, store: &BackupStore) -> Resul
     let cluster = locations::current_cluster(context).await?;
     let recoveries = cluster.catalogue().recoveries().map_err(|error| error.to_string())?;
     store.record_recoveries(&recoveries).await.map_err(|error| error.to_string())?;
+    let sources = ancestors(cluster.catalogue()).map_err(|error| error.to_string())?;
+    if let Some(id) = cluster.id().filter(|_| !sources.is_empty()) {
+        store.record_origins(sources, id).await.map_err(|error| error.to_string())?;
+    }
     let (version, requests) = requests_of(&cluster)?;
     let Some(id) = cluster.id().filter(|_| version != RaftIndex(0)) else { return Ok(()) };
     update(store, id, (version, &requests), context.env.clock.now()).await.map_err(|error| error.to_string())

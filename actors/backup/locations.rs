@@ -22,6 +22,34 @@ impl CatalogueValue for BackupLocation {
     const KIND: &'static str = "backup-store";
 }
 
+/// A store with backups of a cluster whose records this one has. It is only visited to save delete requests.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct OriginStore {
+    url: BackupStoreUrl,
+}
+
+impl CatalogueValue for OriginStore {
+    const KIND: &'static str = "origin-store";
+}
+
+/// Returns the command that records a store with backups of an ancestor, unless the cluster knows the store.
+pub(crate) fn record_origin(
+    cluster: &ClusterState,
+    url: BackupStoreUrl,
+) -> Result<Option<ClusterCommand>, UndecodableObject> {
+    let name = format!("{:032x}", xxh3_128(url.as_str().as_bytes()));
+    Ok((!known_urls(cluster)?.contains(&url)).then(|| ClusterCommand::create_object(&name, &OriginStore { url })))
+}
+
+/// Returns the recorded stores and those of the cluster's ancestors.
+pub(crate) fn known_urls(cluster: &ClusterState) -> Result<Vec<BackupStoreUrl>, UndecodableObject> {
+    let origins = cluster.catalogue().all::<OriginStore>()?.into_iter().map(|origin| origin.value.url);
+    let mut urls: Vec<_> = recorded_urls(cluster)?.into_iter().chain(origins).collect();
+    urls.sort_by(|a, b| a.as_str().cmp(b.as_str()));
+    urls.dedup();
+    Ok(urls)
+}
+
 impl BackupLocation {
     pub(super) fn new(url: &BackupStoreUrl, writer: NodeId) -> Self {
         Self { url: url.clone(), node: url.as_str().starts_with("file:").then_some(writer) }
@@ -41,7 +69,8 @@ impl BackupLocation {
         // All nodes must share the directory of the schedule.
         let is_scheduled = context.config().cluster.backup.as_ref().is_some_and(|schedule| schedule.url == self.url);
         let is_used = self.is_recorded(context)
-            || is_scheduled && recorded_urls(&context.state.cluster().borrow())?.contains(&self.url);
+            || (is_scheduled || self.node.is_none())
+                && known_urls(&context.state.cluster().borrow())?.contains(&self.url);
         if ownership.is_unclaimed() && is_used && store.is_unused().await? {
             return Err(ownership.refusal(NotOwned::Unmarked));
         }
@@ -64,14 +93,16 @@ fn recorded(cluster: &ClusterState) -> Result<Vec<Versioned<BackupLocation>>, St
     cluster.catalogue().all().map_err(|error| error.to_string())
 }
 
-/// Returns the recorded stores and that of the schedule, which may have backups from before cluster version 7.
+/// Returns the known stores and that of the schedule, which may have backups from before cluster version 7.
 pub(super) fn all(context: &NodeContext) -> Result<Vec<BackupLocation>, String> {
     let recorded = recorded(&context.state.cluster().borrow())?;
     let mut all: Vec<BackupLocation> = recorded.into_iter().map(|location| location.value).collect();
-    if let Some(schedule) = &context.config().cluster.backup
-        && all.iter().all(|location| location.url != schedule.url)
-    {
-        all.push(BackupLocation { url: schedule.url.clone(), node: None });
+    let mut others = known_urls(&context.state.cluster().borrow()).map_err(|error| error.to_string())?;
+    others.extend(context.config().cluster.backup.as_ref().map(|schedule| schedule.url.clone()));
+    for url in others {
+        if all.iter().all(|location| location.url != url) {
+            all.push(BackupLocation { url, node: None });
+        }
     }
     Ok(all)
 }
@@ -84,7 +115,7 @@ pub(super) async fn open(context: &NodeContext, url: &BackupStoreUrl) -> Result<
 }
 
 /// Opens a store on a blocking thread, because that accesses the disk or loads the system's certificates.
-pub(super) async fn open_store(
+pub(crate) async fn open_store(
     context: &NodeContext,
     url: BackupStoreUrl,
     may_create: bool,
@@ -100,15 +131,15 @@ pub(super) async fn current_cluster(context: &NodeContext) -> Result<std::sync::
     context.current_cluster().await.ok_or_else(|| "this node cannot reach the leader of the metadata group".to_owned())
 }
 
-/// Records that this node backs up to `url`.
-pub(super) async fn record(context: &NodeContext, url: &BackupStoreUrl) -> Result<(), String> {
-    let location = BackupLocation::new(url, context.env.node);
+/// Records that a node backs up to `url`.
+pub(super) async fn record(context: &NodeContext, url: &BackupStoreUrl, writer: NodeId) -> Result<(), String> {
+    let location = BackupLocation::new(url, writer);
     let is_in =
         |cluster: &ClusterState| Ok::<_, String>(recorded(cluster)?.iter().any(|other| other.value == location));
     if is_in(&context.state.cluster().borrow())? {
         return Ok(());
     }
-    match change_catalogue(context, record_command(url, context.env.node)).await {
+    match change_catalogue(context, record_command(url, writer)).await {
         // Another node's backup may have recorded it first.
         Err(why) if !is_in(&*current_cluster(context).await?)? => Err(why),
         Ok(()) | Err(_) => Ok(()),
@@ -117,13 +148,19 @@ pub(super) async fn record(context: &NodeContext, url: &BackupStoreUrl) -> Resul
 
 /// Stops saving delete requests in a store, until the next backup to it. Returns false if it is not recorded.
 pub async fn forget(context: &NodeContext, url: &BackupStoreUrl) -> Result<bool, String> {
-    let mut locations = recorded(&*current_cluster(context).await?)?;
-    locations.retain(|location| location.value.url == *url);
+    let cluster = current_cluster(context).await?;
+    let (mut locations, origins) = (recorded(&cluster)?, cluster.catalogue().all::<OriginStore>());
+    locations.retain(|location| url.is(location.value.url.as_str()));
+    let mut origins = origins.map_err(|error| error.to_string())?;
+    origins.retain(|origin| url.is(origin.value.url.as_str()));
+    for origin in &origins {
+        change_catalogue(context, origin.remove()).await?;
+    }
     for location in &locations {
         location.value.ownership(context).release().await.map_err(|error| error.to_string())?;
         change_catalogue(context, location.remove()).await?;
     }
-    Ok(!locations.is_empty())
+    Ok(!locations.is_empty() || !origins.is_empty())
 }
 
 /// Makes whatever is at `url` a backup store of this cluster, for every node.
@@ -135,4 +172,34 @@ pub async fn adopt(context: &NodeContext, url: &BackupStoreUrl) -> Result<(), St
         location.ownership(context).adopt().await.map_err(|error| error.to_string())?;
     }
     Ok(())
+}
+
+/// Returns true if `copy` has the newest marker of every claim on the store at `url`.
+pub(crate) async fn is_current_copy(
+    context: &NodeContext,
+    url: &BackupStoreUrl,
+    copy: &BackupStore,
+) -> Result<bool, OwnershipError> {
+    let locations = context.state.cluster().borrow().catalogue().all::<BackupLocation>()?;
+    for location in locations.iter().filter(|location| location.value.url == *url) {
+        match location.value.ownership(context).is_current_in(copy.markers()).await {
+            Ok(true) => {}
+            Ok(false) | Err(OwnershipError::NotOwned { why: NotOwned::Unmarked, .. }) => return Ok(false),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(true)
+}
+
+/// Records `to` in place of `from`.
+pub(crate) async fn replace(context: &NodeContext, from: &BackupStoreUrl, to: &BackupStoreUrl) -> Result<(), String> {
+    let locations = recorded(&*current_cluster(context).await?)?;
+    for location in locations.iter().filter(|location| location.value.url == *from) {
+        record(context, to, location.value.node.unwrap_or(context.env.node)).await?;
+    }
+    let origin = record_origin(&*current_cluster(context).await?, to.clone()).map_err(|error| error.to_string())?;
+    if let Some(command) = origin {
+        change_catalogue(context, command).await?;
+    }
+    forget(context, from).await.map(drop)
 }

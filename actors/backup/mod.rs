@@ -329,7 +329,7 @@ impl BackupActorState {
 }
 
 /// Converts retention settings to the form in which a backup manifest stores them.
-fn retention_entry(settings: &RetentionSettings) -> BackupRetention {
+pub fn retention_entry(settings: &RetentionSettings) -> BackupRetention {
     let RetentionSettings { age, bytes, rules, .. } = settings;
     let rule = |rule: &RetentionRuleConfig| BackupRetentionRule {
         selector: rule.selector.to_string(),

@@ -21,6 +21,7 @@ use millpond::class::ErrorClass;
 use millpond::config::BackupStoreUrl;
 use millpond::entry::RaftPosition;
 use millpond::id::{ClusterId, ClusterVersion, NodeId, Offset, ShardId};
+use millpond::kafka::offset_base::OffsetBase;
 use millpond::limits;
 use millpond::transfer::repair::{DamagedFile, ReplacementFile, find};
 use millpond::transfer::wire::{
@@ -43,6 +44,7 @@ use crate::links::{PeerRpcError, RpcFaultCode, RpcMethod};
 use crate::ownership::OwnershipError;
 use crate::shards::transfer::manifest::{self, ManifestError};
 use crate::shards::transfer::source;
+use crate::tier::FormerTier;
 
 /// The reason that a backup failed.
 #[derive(Debug, thiserror::Error)]
@@ -167,6 +169,8 @@ pub(super) async fn run(
             ended: job.began,
             retention: Some(retention_entry(&context.settled_retention())),
             deletes: None,
+            tiers: Vec::new(),
+            offset_base: 0,
             shards: Vec::new(),
         };
         if context.state.cluster().version() >= ClusterVersion::TIERING {
@@ -178,13 +182,18 @@ pub(super) async fn run(
             store.announce(&manifest).await?;
             is_announced = true;
             location.ownership(context).claim(store.markers()).await?;
-            locations::record(context, &job.url).await.map_err(BackupRunError::Deletes)?;
+            locations::record(context, &job.url, context.env.node).await.map_err(BackupRunError::Deletes)?;
         }
         manifest.shards = back_up_shards(context, store, &manifest, job.is_full, progress).await?;
         manifest.ended = context.env.clock.now();
         follow_metadata(context).await?;
         let cluster = context.state.cluster().borrow().clone();
         let access = BackupAccess::of(&cluster)?;
+        if cluster.version() >= ClusterVersion::RECOVERY {
+            manifest.tiers = FormerTier::urls(cluster.catalogue())?;
+            manifest.tiers.extend(context.tier.directory_url());
+            manifest.offset_base = OffsetBase::of(cluster.catalogue())?.0;
+        }
         // The version is read last, because the upgrade may have been finished before some of the segments were sealed.
         let version = context.state.cluster().version();
         if is_announced {

@@ -36,6 +36,9 @@ const DELETES: &str = "deletes";
 const ORIGINS: &str = "origins";
 const DAMAGED: &str = "damaged";
 
+/// The directories that a restore reads.
+pub(crate) const RESTORED_DIRS: [&str; 4] = [BACKUPS, LISTS, SEGMENTS, DELETES];
+
 /// The id and text of a plaintext manifest that precedes the first encrypted object. Builds without encryption delete nothing from a store
 /// with a manifest of an unknown version. The id sorts last, so they take it for the newest backup and ask for an upgrade, instead of
 /// reporting ciphertext as damage. No real manifest will ever have this version.
@@ -140,11 +143,11 @@ impl BackupStore {
     }
 
     /// Returns the store for the markers of its owner, which are encrypted like any object.
-    pub(super) fn markers(&self) -> &Store {
+    pub(crate) fn markers(&self) -> &Store {
         &self.objects
     }
 
-    pub(super) async fn is_unused(&self) -> Result<bool, StoreError> {
+    pub(crate) async fn is_unused(&self) -> Result<bool, StoreError> {
         for dir in [MARKERS_DIR, BACKUPS, RECOVERIES] {
             if !self.objects.list(dir).await?.is_empty() {
                 return Ok(false);
@@ -320,7 +323,9 @@ impl BackupStore {
     /// Records where a cluster came from, so that its delete requests also reach the backups of its predecessors.
     pub async fn record_recoveries(&self, recoveries: &[Recovery]) -> Result<(), BackupStoreError> {
         let known = if recoveries.is_empty() { Vec::new() } else { self.successions().await? };
-        for succession in recoveries.iter().map(Succession::from).filter(|succession| !known.contains(succession)) {
+        // A cluster that has attached a tier may be a copy, and supersedes nothing.
+        let successions = recoveries.iter().filter(|recovery| !recovery.survivors.is_empty()).map(Succession::from);
+        for succession in successions.filter(|succession| !known.contains(succession)) {
             self.put(RECOVERIES, &succession.object(), Bytes::from_static(b"\n")).await?;
         }
         Ok(())
@@ -329,6 +334,18 @@ impl BackupStore {
     /// Records that a cluster has the records of another, which stays true after the restored backup is gone.
     pub async fn record_restore(&self, source: ClusterId, target: ClusterId) -> Result<(), BackupStoreError> {
         self.put_as_is(ORIGINS, &format!("{source}-{target}"), Bytes::from_static(b"\n")).await
+    }
+
+    /// Like [`Self::record_restore`], for each of the `sources` that the store does not know as an ancestor yet.
+    pub(super) async fn record_origins(
+        &self,
+        sources: BTreeSet<ClusterId>,
+        target: ClusterId,
+    ) -> Result<(), BackupStoreError> {
+        for source in sources.difference(&self.lineage().await?.ancestors(target)) {
+            self.record_restore(*source, target).await?;
+        }
+        Ok(())
     }
 
     /// Returns the backup and the target of each restore.
@@ -359,7 +376,7 @@ impl BackupStore {
         self.put(DELETES, &SavedDelete::object(ClusterId(saved.cluster), &saved.id), saved.encode()).await
     }
 
-    pub(super) async fn remove_saved_delete(&self, cluster: ClusterId, id: &str) -> Result<(), BackupStoreError> {
+    pub(crate) async fn remove_saved_delete(&self, cluster: ClusterId, id: &str) -> Result<(), BackupStoreError> {
         self.remove(DELETES, &SavedDelete::object(cluster, id)).await
     }
 

@@ -74,6 +74,8 @@ impl TestStore {
             ended: 0,
             retention: None,
             deletes: None,
+            tiers: Vec::new(),
+            offset_base: 0,
             shards: vec![shard],
         };
         self.store.publish(&manifest, &BackupAccess::default(), version).await.unwrap();

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::TryStreamExt as _;
 use millpond_store::Store;
 pub use millpond_store::{StoreError, StoreErrorKind};
 
@@ -23,8 +24,17 @@ pub trait ObjectStore: Send + Sync + fmt::Debug {
     /// Succeeds if the object does not exist.
     fn delete(&self, name: String) -> StoreFuture<()>;
 
-    /// Returns the names of all objects below a directory, relative to it, including those of unfinished writes.
-    fn list(&self, dir: String) -> StoreFuture<Vec<String>>;
+    /// Returns the names of all objects below a directory, relative to it, with their stored sizes. Includes unfinished writes.
+    fn list_sizes(&self, dir: String) -> StoreFuture<Vec<(String, u64)>>;
+
+    /// Like [`Self::list_sizes`], without the sizes.
+    fn list(&self, dir: String) -> StoreFuture<Vec<String>> {
+        let objects = self.list_sizes(dir);
+        Box::pin(async { Ok(objects.await?.into_iter().map(|(name, _)| name).collect()) })
+    }
+
+    /// Returns true if there is an object below a directory, without listing all of them.
+    fn has_any(&self, dir: String) -> StoreFuture<bool>;
 }
 
 /// A store that is not encrypted stays so, because a marker must not lock old backups away from readers without a key.
@@ -49,12 +59,17 @@ impl ObjectStore for Store {
         Box::pin(async move { store.delete(&name).await })
     }
 
-    fn list(&self, dir: String) -> StoreFuture<Vec<String>> {
+    fn list_sizes(&self, dir: String) -> StoreFuture<Vec<(String, u64)>> {
         let store = self.clone();
         Box::pin(async move {
             let objects = [store.list(&dir).await?, store.list_unfinished(&dir).await?];
-            Ok(objects.into_iter().flatten().map(|object| object.name).collect())
+            Ok(objects.into_iter().flatten().map(|object| (object.name, object.stored_bytes)).collect())
         })
+    }
+
+    fn has_any(&self, dir: String) -> StoreFuture<bool> {
+        let store = self.clone();
+        Box::pin(async move { Ok(store.list_stream(&dir).try_next().await?.is_some()) })
     }
 }
 

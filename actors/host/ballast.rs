@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use millpond::limits;
 use millpond::storage::disk::{Disk, DiskFile, OpenMode, is_full};
 
-const FILE: &str = "ballast";
+pub const FILE: &str = "ballast";
 
 /// A data directory with a ballast. Cheap to clone.
 #[derive(Clone, Debug)]

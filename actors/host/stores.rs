@@ -103,7 +103,11 @@ impl ObjectStore for SystemStore {
         self.threads.run(ObjectStore::delete(&self.store, name))
     }
 
-    fn list(&self, dir: String) -> StoreFuture<Vec<String>> {
-        self.threads.run(ObjectStore::list(&self.store, dir))
+    fn list_sizes(&self, dir: String) -> StoreFuture<Vec<(String, u64)>> {
+        self.threads.run(ObjectStore::list_sizes(&self.store, dir))
+    }
+
+    fn has_any(&self, dir: String) -> StoreFuture<bool> {
+        self.threads.run(ObjectStore::has_any(&self.store, dir))
     }
 }

@@ -89,7 +89,11 @@ pub enum SubmissionContent {
         is_import: bool,
     },
     /// Records from a backup (see `millpond::backup::replay`). They were validated when they were first stored.
-    Restored { key: IdempotencyKey },
+    Restored {
+        key: IdempotencyKey,
+        /// The shard for the Kafka messages among them, if they keep their partition.
+        shard: Option<ShardId>,
+    },
     /// The messages of a Kafka producer's batch. They are stored or rejected together.
     Kafka { tenant: Arc<str>, batch: KafkaBatch },
 }

@@ -28,13 +28,15 @@ use millpond::id::{IdempotencyKey, ShardId};
 use millpond::label::Labels;
 use millpond::limits::{ENTRY_BYTES_MAX, RECORD_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, STREAM_TTL};
 use millpond::pipelines::{OutputTooLarge, Pipeline, PipelineCounts, PipelineOutput};
+use millpond::protocol::kafka::TOPIC_LABEL;
 use millpond::protocol::{
     BulkItem, DECODING_VERSION, DecodedRequest, ProtocolError, RecordRejections, RecordWithDedupKey, RequestBodyFormat,
     TimestampBounds, decode, decompress_body,
 };
 use millpond::record::{Record, StreamRecords};
 use millpond::routing::{
-    IdempotencyKeyInputs, RequestIdempotencyKey, RequestPart, ShardFamily, ShardRoutingStrategy, may_be_split, split,
+    IdempotencyKeyInputs, RequestIdempotencyKey, RequestPart, ShardFamily, ShardRoutingStrategy, may_be_split,
+    record_cost, split, split_for_shard,
 };
 use millpond::shard::{Command, SubBatch, SubBatchSequence};
 use xxhash_rust::xxh3::xxh3_64;
@@ -242,7 +244,7 @@ pub fn prepare(
         SubmissionContent::Client { tenant, kind, encoding, retries, partial, preset, is_import } => {
             (tenant, kind, encoding, retries, partial, preset, is_import)
         }
-        SubmissionContent::Restored { key } => return prepare_restored(body, key, rules, reservation),
+        SubmissionContent::Restored { key, shard } => return prepare_restored(body, key, shard, rules, reservation),
         SubmissionContent::Kafka { tenant, batch } => {
             let split = kafka::prepare(tenant, &batch, body, acceptance, rules, reservation)?;
             return Ok(SplitIngestRequest { pipeline: pipeline.map(|pipeline| (pipeline, *acceptance)), ..split });
@@ -397,6 +399,7 @@ impl EncodedIngestRequest {
 fn prepare_restored(
     body: Bytes,
     key: IdempotencyKey,
+    partition: Option<ShardId>,
     rules: &ShardSplitOptions,
     mut reservation: MemoryReservation,
 ) -> Result<SplitIngestRequest, ProtocolError> {
@@ -408,7 +411,18 @@ fn prepare_restored(
         return Err(ProtocolError::OutOfMemory);
     }
     let origin = BatchDedupInfo { key, body: xxh3_64(&key.0.to_le_bytes()), restored: true, may_recur: true };
-    let groups = origin.parts(streams, &tenant, rules);
+    let is_pinned = |stream: &StreamRecords| partition.is_some() && stream.labels.get(TOPIC_LABEL).is_some();
+    let (messages, others): (Vec<_>, _) = streams.into_iter().partition(is_pinned);
+    let mut groups = origin.parts(others, &tenant, rules);
+    if let Some(shard) = partition.filter(|_| !messages.is_empty()) {
+        if shard.0 >= rules.writable_shards {
+            return Err(ProtocolError::Corrupt { encoding: "batch", what: format!("{shard} takes no records") });
+        }
+        // The other records may have parts for the same shard.
+        let origin = BatchDedupInfo { key: IdempotencyKey(!key.0), ..origin };
+        let parts = split_for_shard(messages, shard, rules.part_bytes_max, record_cost);
+        groups.push(FamilyParts { origin, family: ShardFamily { first: shard, stride: rules.shards, size: 1 }, parts });
+    }
     Ok(SplitIngestRequest::new(
         EncodedIngestRequest::new(reservation, accepted, raw_bytes),
         Arc::from(&*tenant),
@@ -562,7 +576,7 @@ mod tests {
         let streams = [StreamRecords { labels: Labels::new([("app", "x")]), records: sent.clone() }];
         let body = BatchEncoder::new().encode("acme", &streams);
         let restored = |key| {
-            let content = SubmissionContent::Restored { key: IdempotencyKey(key) };
+            let content = SubmissionContent::Restored { key: IdempotencyKey(key), shard: None };
             let submission = IngestSubmission {
                 content,
                 body: body.clone(),

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use millpond::cluster::{Catalogue, UndecodableObject};
 use millpond::id::{RaftIndex, ShardId};
 use millpond::kafka::groups::{GroupDescription, GroupId, GroupOffsets, GroupPhase};
+use millpond::kafka::offset_base::OffsetBase;
 use millpond::kafka::topic::Feed;
 use millpond::limits;
 use millpond_api::kafka::{GroupList, GroupReport, GroupState, Lag, MemberReport, PartitionReport, TopicReport};
@@ -49,6 +50,7 @@ struct GroupSources<'a> {
     /// `None` if the coordinator has not responded.
     active: Option<&'a BTreeMap<GroupId, GroupDescription>>,
     lags: LagCounts<'a>,
+    base: OffsetBase,
     shards: u32,
     /// Whether the report lists members and partitions.
     is_detailed: bool,
@@ -94,10 +96,10 @@ impl GroupSources<'_> {
         let report = |(&shard, used): (&ShardId, &PartitionUse<'_>)| PartitionReport {
             partition: shard.0,
             committed: used.committed,
-            end: self.lags.end(shard),
-            lag: used
-                .committed
-                .map_or(Lag::Uncommitted, |offset| self.lags.lag(&CommittedPosition::new(group, name, shard, offset))),
+            end: self.lags.end(shard).map(|end| self.base.of_message(end)),
+            lag: used.committed.map_or(Lag::Uncommitted, |offset| {
+                self.lags.lag(&CommittedPosition::new(group, name, shard, self.base.of_record(offset)))
+            }),
             member: used.member.map(str::to_owned),
         };
         let partitions: Vec<_> = used.iter().map(report).collect();
@@ -137,16 +139,19 @@ impl KafkaHandle {
         if ids.is_empty() {
             return Ok(GroupList { groups: Vec::new(), members_unknown });
         }
-        let mut positions = Vec::new();
+        let (mut positions, base) = (Vec::new(), OffsetBase::of(catalogue)?);
         for (group, offsets) in &offsets {
             let commits = commits(offsets).into_iter();
-            positions.extend(commits.map(|(topic, shard, offset)| CommittedPosition::new(group, topic, shard, offset)));
+            positions.extend(
+                commits
+                    .map(|(topic, shard, offset)| CommittedPosition::new(group, topic, shard, base.of_record(offset))),
+            );
         }
         let is_detailed = filter.name.is_some();
         let patience = if is_detailed { limits::GROUP_LAG_SINGLE_DEADLINE } else { limits::GROUP_LAG_DEADLINE };
         let lags = self.count_lag(catalogue, caller, positions.into_iter(), patience).await;
         let (active, shards) = (active.as_ref().ok(), self.context.state.shards().count());
-        let sources = GroupSources { catalogue, offsets: &offsets, active, lags, shards, is_detailed };
+        let sources = GroupSources { catalogue, offsets: &offsets, active, lags, base, shards, is_detailed };
         Ok(GroupList { groups: ids.into_iter().map(|id| sources.group(id)).collect(), members_unknown })
     }
 }

@@ -36,8 +36,7 @@ impl BackupFindings {
         let mut newer = None;
         if let Some(manifest) = store.newest(cluster).await? {
             for (saved, shard) in manifest.shards.iter().zip(shards) {
-                let last = saved.lists.last().map(|list| list.to).max(saved.segments.last().map(|segment| segment.to));
-                if let Some(last) = last.filter(|last| *last >= shard.state.next_offset.0) {
+                if let Some(last) = saved.last_offset().filter(|last| *last >= shard.state.next_offset.0) {
                     shard.reached = shard.reached.max(last.saturating_add(1));
                     newer = Some(manifest.id.clone());
                 }

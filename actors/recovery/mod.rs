@@ -1,8 +1,10 @@
 //! Turns the surviving data directories of a cluster into a new cluster of one node. It runs while the nodes are stopped, and blocks.
 //!
 //! [`open`] locks the directories, [`RecoveryPlan::inspect`] finds out what they and the stores have, and only
-//! [`RecoveryPlan::execute`] changes anything. `millpond::recovery` has the decisions, and `staging` the order of the writes.
+//! [`RecoveryPlan::execute`] changes anything. `millpond::recovery` has the decisions, and `staging` the order of the writes. If no
+//! directory survives, [`attach`] does the same with only the tier.
 
+mod attach;
 mod audit;
 mod backups;
 mod error;
@@ -17,6 +19,7 @@ use std::path::{Path, PathBuf};
 use millpond::cluster::ClusterState;
 use millpond::config::Config;
 
+pub use self::attach::{AttachError, AttachPlan, Attachment, attach};
 pub use self::backups::BackupFindings;
 pub use self::error::RecoveryError;
 pub use self::plan::RecoveryPlan;

@@ -3,23 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use millpond::backup::SavedDelete;
 use millpond::cluster::{ClusterCommand, ClusterMember, ClusterState, Recovery, cluster_id};
 use millpond::config::{BackupStoreUrl, Config};
-use millpond::entry::{RaftPosition, ShardSnapshot};
+use millpond::entry::ShardSnapshot;
 use millpond::id::{ClusterId, DataDirId, NodeId, Offset, RaftIndex, ShardId, Term};
-use millpond::recovery::{InheritedDelete, inherited_deletes, referenced_offsets, resume_offset};
+use millpond::recovery::{InheritedDelete, foreign_deletes, inherited_deletes, referenced_offsets, resume_offset};
+use millpond::retention::AcceptedRetention;
 use millpond::rules::nanos;
-use millpond::storage::snapshot::{self, StoredMetadataSnapshot};
 
 use super::staging::{self, Staging};
 use super::survivor::{Survivor, SurvivorIdentity};
 use super::{BackupFindings, Progress, RecoveryError, ShardPlan, TierPlan};
 use crate::backup::locations;
-use crate::env::RandomSource as _;
-use crate::host::system::SystemRandom;
 use crate::metadata::StoredIdentity;
 use crate::supervision::ActorError;
-use crate::tier::TierLocation;
+use crate::tier::{FormerTier, TierDirectory, TierLocation, directory_url};
 
 pub struct RecoveryPlan {
     pub config: Config,
@@ -33,7 +32,13 @@ pub struct RecoveryPlan {
     metadata: (RaftIndex, Term),
     new_data_dir: DataDirId,
     pub shards: Vec<ShardPlan>,
+    /// `None` if nothing is known to be tiered.
     pub tier_url: Option<String>,
+    /// The URL of the old cluster's directory in the tier.
+    pub old_tier: Option<String>,
+    described_deletes: Vec<SavedDelete>,
+    /// The requests that were made and finished after the survivors' state. Their queries are gone.
+    pub missed_deletes: Vec<SavedDelete>,
     /// `None` if there is no tier, or it is skipped.
     pub tier: Option<TierPlan>,
     pub is_tier_unread: bool,
@@ -54,16 +59,18 @@ impl RecoveryPlan {
         }
         let (best, dir) =
             replicas.iter().max_by_key(|(replica, _)| replica.rank()).ok_or(RecoveryError::NoClusterState)?;
-        let random = || DataDirId(u128::from(SystemRandom.next_u64()) << 64 | u128::from(SystemRandom.next_u64()));
         Ok(Self {
             config,
             cluster: best.cluster().map_err(RecoveryError::in_dir(dir))?,
             metadata: (best.committed, best.last.term),
-            new_data_dir: Staging::chosen_id(&survivors[0].dir).unwrap_or_else(random),
+            new_data_dir: Staging::choose_id(&survivors[0].dir),
             survivors,
             identities,
             shards: Vec::new(),
             tier_url: None,
+            old_tier: None,
+            described_deletes: Vec::new(),
+            missed_deletes: Vec::new(),
             tier: None,
             is_tier_unread: false,
             backups: Vec::new(),
@@ -127,6 +134,18 @@ impl RecoveryPlan {
         self.identities[0].cluster
     }
 
+    fn old_directory(&self) -> ClusterId {
+        TierDirectory::of(&self.cluster).map_or(self.predecessor(), |directory| directory.id)
+    }
+
+    /// Returns the time before which retention may have dropped records.
+    fn expirable_before(&self, now: i64) -> Result<i64, RecoveryError> {
+        let wanted = self.config.cluster.retention.limits();
+        let accepted = self.cluster.catalogue().get::<AcceptedRetention>(AcceptedRetention::NAME)?;
+        let limits = accepted.map_or(wanted, |accepted| accepted.value.in_force.loosest(wanted));
+        Ok(limits.bytes.map(|_| i64::MAX).or(limits.policy(1).oldest(now)).unwrap_or(i64::MIN))
+    }
+
     fn successor(&self) -> ClusterId {
         cluster_id(&BTreeMap::from([(self.config.node.id, self.new_data_dir)]))
     }
@@ -151,7 +170,9 @@ impl RecoveryPlan {
         self.inspect_stores(added, skipped, now).await?;
         let (catalogue, saved) =
             (self.cluster.catalogue(), self.backups.iter().flat_map(|found| found.deletes.clone()));
-        self.deletes = inherited_deletes(catalogue.all()?, self.metadata.0, saved.collect());
+        self.deletes =
+            inherited_deletes(catalogue.all()?, self.metadata.0, saved.chain(self.described_deletes.clone()).collect());
+        self.missed_deletes.retain(|missed| self.deletes.iter().all(|inherited| inherited.id != missed.id));
         for (shard, offset) in referenced_offsets(catalogue, &self.deletes)? {
             if let Some(shard) = self.shards.get_mut(shard.0 as usize) {
                 shard.reached = shard.reached.max(offset);
@@ -163,40 +184,63 @@ impl RecoveryPlan {
         self.shards.iter_mut().try_for_each(|shard| shard.verify(&self.survivors, progress))
     }
 
+    /// The inner error is that of the store.
+    async fn inspect_tier(
+        &mut self,
+        url: &str,
+        key_file: Option<PathBuf>,
+        now: i64,
+    ) -> Result<Result<TierPlan, ActorError>, RecoveryError> {
+        let (ids, known) = ([self.predecessor(), self.old_directory(), self.successor()], self.cluster.total_shards());
+        let expirable_before = self.expirable_before(now)?;
+        let opened = async {
+            let tier = TierPlan::open(url, key_file, ids, expirable_before).await?;
+            Ok::<_, ActorError>((tier.shards(known).await?, tier))
+        };
+        let (total, mut tier) = match opened.await {
+            Ok(opened) => opened,
+            Err(error) => return Ok(Err(error)),
+        };
+        let saved = tier.description.iter().flat_map(|description| description.deletes.clone());
+        let (open, finished) = saved.partition(|saved| saved.request.selection().is_some());
+        (self.described_deletes, self.missed_deletes) = (open, foreign_deletes(self.cluster.catalogue(), finished)?);
+        self.cluster = self.cluster.clone().with_shards(total);
+        for shard in (known..total).map(ShardId) {
+            self.shards.push(ShardPlan::new(shard, &mut self.survivors)?);
+        }
+        for shard in &mut self.shards {
+            if let Err(error) = tier.add(shard).await {
+                return Ok(Err(error.into()));
+            }
+        }
+        Ok(Ok(tier))
+    }
+
     async fn inspect_stores(
         &mut self,
         added: &[BackupStoreUrl],
         skipped: &[BackupStoreUrl],
         now: i64,
     ) -> Result<(), RecoveryError> {
-        let is_skipped =
-            |url: &str| skipped.iter().any(|other| other.as_str().trim_end_matches('/') == url.trim_end_matches('/'));
-        let key_file = self.config.node.encryption.key_file.as_ref().map(PathBuf::from);
-        let (old, new) = (self.predecessor(), self.successor());
-        let retention = &self.config.cluster.retention;
-        let expirable_before = retention.bytes.map(|_| i64::MAX).or(retention.oldest(now)).unwrap_or(i64::MIN);
-        self.tier_url = self.cluster.catalogue().get::<TierLocation>(TierLocation::NAME)?.map(|tier| tier.value.url);
-        let is_recorded = self.tier_url.is_some();
-        if self.tier_url.is_none() && self.shards.iter().any(|shard| !shard.state.tier.is_empty()) {
-            self.tier_url = Some(self.config.cluster.tier.as_ref().ok_or(RecoveryError::NoTierUrl)?.url.to_string());
-        }
+        let is_skipped = |url: &str| skipped.iter().any(|other| other.is(url));
+        let (old, key_file) = (self.predecessor(), self.config.node.encryption.key_file.as_ref().map(PathBuf::from));
+        let lists_bundles = |shards: &[ShardPlan]| shards.iter().any(|shard| !shard.state.tier.is_empty());
+        let recorded = self.cluster.catalogue().get::<TierLocation>(TierLocation::NAME)?.map(|tier| tier.value.url);
         // The survivor may have missed the first upload.
-        let is_certain = self.tier_url.is_some() || self.shards.iter().any(|shard| shard.missing_below.is_some());
-        if self.tier_url.is_none() {
-            self.tier_url = self.config.cluster.tier.as_ref().map(|tier| tier.url.to_string());
-        }
-        if let Some(url) = self.tier_url.as_deref() {
-            let tier =
-                TierPlan::new((url, is_recorded), key_file.clone(), (old, new), expirable_before, &mut self.shards)
-                    .await;
-            // A skipped tier is not copied, but only now can the uploads that the survivor missed be found.
-            self.is_tier_unread = tier.is_err();
-            if !is_skipped(url) {
-                self.tier = Some(tier.map_err(RecoveryError::in_store(url))?);
+        let configured = self.config.cluster.tier.as_ref().map(|tier| tier.url.to_string());
+        match recorded.clone().or(configured) {
+            Some(url) => {
+                let tier = self.inspect_tier(&url, key_file.clone(), now).await?;
+                // A skipped tier is not copied, but only now can the uploads that the survivor missed be found.
+                self.is_tier_unread = tier.is_err();
+                if !is_skipped(&url) {
+                    self.tier = Some(tier.map_err(RecoveryError::in_store(&url))?);
+                }
+                self.old_tier = Some(directory_url(&url, self.old_directory()));
+                self.tier_url = Some(url).filter(|_| recorded.is_some() || lists_bundles(&self.shards));
             }
-        }
-        if !is_certain && !self.is_tier_unread && self.shards.iter().all(|shard| shard.state.tier.is_empty()) {
-            self.tier_url = None;
+            None if lists_bundles(&self.shards) => return Err(RecoveryError::NoTierUrl),
+            None => {}
         }
         let used =
             locations::recorded_urls(&self.cluster)?.into_iter().chain(added.iter().cloned()).map(|url| (url, true));
@@ -238,15 +282,25 @@ impl RecoveryPlan {
         let recovery = Recovery {
             predecessor: self.predecessor(),
             successor: self.successor(),
+            directory: Some(self.old_directory()).filter(|directory| *directory != self.predecessor()),
             at: now,
             survivors: self.identities.iter().map(|identity| identity.data_dir).collect(),
             ends: self.shards.iter().map(|shard| shard.state.next_offset.0).collect(),
             resumed: self.resumed.0,
+            deletes: self.deletes.iter().map(|delete| delete.id.clone()).collect(),
         };
         let indexes: Vec<RaftIndex> = self.shards.iter().map(ShardPlan::index).collect();
         let grace_end = now.saturating_add(nanos(self.config.cluster.deletes.grace.0));
         let mut changes: Vec<_> = self.deletes.iter().map(|delete| delete.store(&indexes, grace_end)).collect();
         changes.push(recovery.record());
+        let catalogue = self.cluster.catalogue();
+        changes.push(TierDirectory { id: self.successor(), is_read_only: false }.store(catalogue));
+        let (ends, unread_since) = (recovery.ends, self.is_tier_unread.then_some(now));
+        changes.extend(
+            self.old_tier
+                .clone()
+                .and_then(|url| FormerTier { url, ends, unread_since, adopted_at: None }.record(catalogue)),
+        );
         if self.cluster.catalogue().get::<TierLocation>(TierLocation::NAME)?.is_none() {
             changes.extend(
                 self.tier_url
@@ -272,14 +326,8 @@ impl RecoveryPlan {
         progress.begin("write the shards", self.shards.iter().map(ShardPlan::local_bytes).sum());
         for shard in &self.shards {
             let staged = shard.stage(&mut self.survivors, &staging, progress)?;
-            let state = ShardSnapshot { next_offset: self.resumed, fence: cluster.applied(), ..staged };
-            snapshot::write(&*staging.disk, &state, &staging::members(cluster, state.shard).encode())?;
+            staging.write_shard(cluster, ShardSnapshot { next_offset: self.resumed, ..staged })?;
         }
-        let stored = StoredMetadataSnapshot {
-            position: RaftPosition { index: cluster.applied(), term: self.metadata.1 },
-            conf: staging::members(cluster, ShardId::METADATA).encode(),
-            state: cluster.encode().into(),
-        };
-        Ok(snapshot::write_metadata(&*staging.disk, &stored)?)
+        staging.write_metadata(cluster, self.metadata.1)
     }
 }

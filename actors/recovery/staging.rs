@@ -13,16 +13,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use millpond::cluster::{ClusterState, FormationRecord, JoinRecord, NodeIdentity};
-use millpond::entry::{GroupMembership, HardState};
-use millpond::id::{BootId, DataDirId, ShardId};
+use millpond::entry::{GroupMembership, HardState, RaftPosition, ShardSnapshot};
+use millpond::id::{BootId, DataDirId, ShardId, Term};
 use millpond::storage::disk::Disk;
-use millpond::storage::snapshot;
+use millpond::storage::snapshot::{self, StoredMetadataSnapshot};
 use millpond::storage::wal::RaftLogOp;
 
 use super::audit;
 use super::error::{RecoveryError, unless_missing};
 use super::survivor::Survivor;
+use crate::env::RandomSource as _;
+use crate::host::ballast;
 use crate::host::disk::DataDirDisk;
+use crate::host::system::SystemRandom;
 use crate::metadata::{StoredDataDirGenerations, StoredIdentity};
 use crate::shards::local_replicas::PersistedReplicaList;
 use crate::supervision::ActorError;
@@ -51,14 +54,22 @@ impl Staging {
             .map_or(Ok(()), |path| Err(RecoveryError::NotReplaceable(path)))
     }
 
+    /// Returns the new id of the data directory.
+    pub(super) fn choose_id(data: &Path) -> DataDirId {
+        let random = || DataDirId(u128::from(SystemRandom.next_u64()) << 64 | u128::from(SystemRandom.next_u64()));
+        Self::chosen_id(data).unwrap_or_else(random)
+    }
+
     /// Returns the id that an interrupted attempt chose.
-    pub(super) fn chosen_id(data: &Path) -> Option<DataDirId> {
+    fn chosen_id(data: &Path) -> Option<DataDirId> {
         Some(DataDirId(u128::from_le_bytes(fs::read(data.join(DIR).join(ID_FILE)).ok()?.try_into().ok()?)))
     }
 
     /// Discards the files of an earlier attempt, because the node may have run since.
     pub(super) fn create(target: &Survivor, id: DataDirId, keep_in: Option<String>) -> Result<Self, ActorError> {
         let dir = target.dir.join(DIR);
+        // The disk may be full, and the node writes a new one.
+        unless_missing(target.disk.remove(ballast::FILE))?;
         target.disk.create_dir(DIR)?;
         let staging = Self { disk: Arc::new(DataDirDisk::open(&dir)?), dir };
         if Self::chosen_id(&target.dir) != Some(id) {
@@ -80,6 +91,22 @@ impl Staging {
         File::open(self.dir.join(name))?.sync_all()
     }
 
+    /// Writes the first snapshot of a shard of `cluster`.
+    pub(super) fn write_shard(&self, cluster: &ClusterState, state: ShardSnapshot) -> Result<(), ActorError> {
+        let state = ShardSnapshot { fence: cluster.applied(), ..state };
+        snapshot::write(&*self.disk, &state, &members(cluster, state.shard).encode())?;
+        Ok(())
+    }
+
+    pub(super) fn write_metadata(&self, cluster: &ClusterState, term: Term) -> Result<(), ActorError> {
+        let stored = StoredMetadataSnapshot {
+            position: RaftPosition { index: cluster.applied(), term },
+            conf: members(cluster, ShardId::METADATA).encode(),
+            state: cluster.encode().into(),
+        };
+        Ok(snapshot::write_metadata(&*self.disk, &stored)?)
+    }
+
     /// Adds a segment or bundle of a survivor. Such files are never changed in place, so a hard link will do.
     pub(super) fn take_over(&self, survivor: &Path, file: &str) -> io::Result<()> {
         let (from, to) = (survivor.join(file), self.dir.join(file));
@@ -92,7 +119,7 @@ impl Staging {
 }
 
 /// Returns the members of a group of the recovered cluster.
-pub(super) fn members(cluster: &ClusterState, shard: ShardId) -> GroupMembership {
+fn members(cluster: &ClusterState, shard: ShardId) -> GroupMembership {
     GroupMembership::new(cluster.replica_locations(shard).into_keys(), [])
 }
 

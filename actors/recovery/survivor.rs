@@ -38,7 +38,16 @@ pub struct SurvivorIdentity {
 impl Survivor {
     pub(super) fn open(dir: &Path, config: &Config) -> Result<Self, RecoveryError> {
         let file = unless_missing(dir.join(registry::FILE).metadata()).map_err(RecoveryError::in_dir(dir))?;
-        let owner = file.ok_or_else(|| RecoveryError::NoData(dir.to_owned()))?.uid();
+        Self::lock(dir, file.ok_or_else(|| RecoveryError::NoData(dir.to_owned()))?.uid(), config)
+    }
+
+    /// Like [`Self::open`], but the directory may be empty or missing.
+    pub(super) fn create(dir: &Path, config: &Config) -> Result<Self, RecoveryError> {
+        std::fs::create_dir_all(dir).map_err(RecoveryError::in_dir(dir))?;
+        Self::lock(dir, dir.metadata().map_err(RecoveryError::in_dir(dir))?.uid(), config)
+    }
+
+    fn lock(dir: &Path, owner: u32, config: &Config) -> Result<Self, RecoveryError> {
         if rustix::process::geteuid().is_root() && owner != 0 {
             return Err(RecoveryError::OtherOwner { dir: dir.to_owned(), owner });
         }
@@ -48,7 +57,8 @@ impl Survivor {
         };
         let mut registry = NodeMetadataFile::open(&disk).map_err(RecoveryError::in_dir(dir))?;
         let expected = StoredDataDirGenerations::read(&mut registry).map_err(RecoveryError::in_dir(dir))?.log;
-        if Wal::newest_generation_on(&*disk).map_err(RecoveryError::in_dir(dir))? < Some(expected) {
+        let is_new = registry.identity().map_err(RecoveryError::in_dir(dir))?.is_none();
+        if !is_new && Wal::newest_generation_on(&*disk).map_err(RecoveryError::in_dir(dir))? < Some(expected) {
             return Err(RecoveryError::WalMissing(dir.to_owned()));
         }
         let opened = Wal::open(Arc::clone(&disk), wal_options(config), SystemRandom.next_u64());

@@ -11,16 +11,31 @@ use millpond::backup::describe_tier_object;
 use millpond::entry::{SegmentMeta, TierEntry, is_recovery_gap, segment_offsets, spans};
 use millpond::id::{ClusterId, Offset, ShardId};
 use millpond::limits;
+use millpond::recovery::description::{ClusterDescription, ShardDescription};
 use millpond::shard::first_local;
 use millpond::storage::tier::{TieredBundle, audit, shard_prefix};
 use millpond_store::{Profile, Store, StoreError, StoreErrorKind, StoreOptions};
 
 use super::{Progress, ShardPlan};
+use crate::env::store::ObjectStore as _;
 use crate::ownership::tier_markers;
 use crate::supervision::ActorError;
+use crate::tier::copies_dir;
+use crate::tier::descriptions::{described, unless_damaged};
 
 /// The stored size of each object of a shard, by the directory of its upload and its name in that.
 type Uploads = BTreeMap<String, BTreeMap<String, u64>>;
+
+/// An upload that the survivor may not know.
+struct Candidate<'a> {
+    offsets: (Offset, Offset),
+    source: Source<'a>,
+}
+
+enum Source<'a> {
+    Described(TierEntry),
+    Listed((&'a String, &'a BTreeMap<String, u64>)),
+}
 
 #[derive(Debug)]
 pub struct TierPlan {
@@ -35,29 +50,38 @@ pub struct TierPlan {
     pub unknown: usize,
     /// The listed bundles that lack objects.
     pub incomplete: Vec<(ShardId, SegmentMeta)>,
+    /// `None` unless the old cluster has described the tier. One that has adopted it since has another history.
+    pub(super) description: Option<ClusterDescription>,
 }
 
 impl TierPlan {
-    pub(super) async fn new(
-        (url, is_recorded): (&str, bool),
+    /// `old` is the directory of the cluster `predecessor`.
+    pub(super) async fn open(
+        url: &str,
         key_file: Option<PathBuf>,
-        (old, new): (ClusterId, ClusterId),
+        [predecessor, old, new]: [ClusterId; 3],
         expirable_before: i64,
-        shards: &mut [ShardPlan],
     ) -> Result<Self, ActorError> {
         let store = Store::open(url, StoreOptions { key_file, create_dir: false, profile: Profile::Backup })?;
-        let mut plan =
-            Self { store, old, new, expirable_before, copies: Vec::new(), unknown: 0, incomplete: Vec::new() };
-        for shard in shards.iter_mut() {
-            plan.add(shard).await?;
-        }
-        let listed: usize = shards.iter().map(|shard| shard.state.tier.len()).sum();
-        let is_empty = plan.incomplete.len() == listed && plan.copies.is_empty() && plan.unknown == 0;
         // Only its marker tells a tier whose bundles have all expired from an empty mount point.
-        if (is_recorded || listed > 0) && is_empty && plan.store.list(&tier_markers(old)).await?.is_empty() {
-            return Err("it has none of the cluster's objects".into());
+        if !store.has_any(old.to_string()).await? && !store.has_any(tier_markers(old)).await? {
+            return Err("it has none of the cluster's objects, so it is not mounted, or nothing was tiered yet".into());
         }
-        Ok(plan)
+        let description = described::<ClusterDescription>(&store, old, ShardId::METADATA).await?;
+        let description = description.filter(|description| description.cluster == predecessor);
+        let (copies, unknown, incomplete) = Default::default();
+        Ok(Self { store, old, new, expirable_before, copies, unknown, incomplete, description })
+    }
+
+    /// Returns the number of shards, including those that were added after the survivors' `known` ones.
+    pub(super) async fn shards(&self, known: u32) -> Result<u32, StoreError> {
+        let mut shards = self.description.as_ref().map_or(known, |description| description.shards.max(known));
+        while shards < limits::SHARDS_MAX
+            && self.store.has_any(format!("{}/{}", self.old, shard_prefix(ShardId(shards)))).await?
+        {
+            shards += 1;
+        }
+        Ok(shards)
     }
 
     pub fn url(&self) -> &str {
@@ -78,29 +102,33 @@ impl TierPlan {
         Ok(uploads)
     }
 
-    async fn add(&mut self, plan: &mut ShardPlan) -> Result<(), StoreError> {
-        let ShardPlan { state, reached, .. } = plan;
-        let shard = state.shard;
+    pub(super) async fn add(&mut self, plan: &mut ShardPlan) -> Result<(), StoreError> {
+        let shard = plan.state.shard;
         let (mut old, copied) = (self.list(self.old, shard).await?, self.list(self.new, shard).await?);
-        let mut incomplete = Vec::new();
-        let segments = old.values().flat_map(BTreeMap::keys).filter_map(|name| segment_offsets(name));
-        *reached = segments.map(|(_, to)| to.0.saturating_add(1)).fold(*reached, u64::max);
-        for entry in &mut state.tier {
+        let published =
+            described::<ShardDescription>(&self.store, self.old, shard).await?.filter(|_| self.description.is_some());
+        let is_incomplete = |entry: &TierEntry| {
             let dir = entry.dir();
             let found: BTreeMap<_, _> = [&old, &copied].into_iter().filter_map(|of| of.get(&dir)).flatten().collect();
-            if !audit(&[*entry], entry.term, found.keys().map(|name| format!("{dir}/{name}"))).incomplete.is_empty() {
-                match self.find_rewrite(shard, entry, &old).await? {
-                    Some(rewritten) => *entry = rewritten,
-                    None => incomplete.push(*entry),
-                }
-            }
+            !audit(&[*entry], entry.term, found.keys().map(|name| format!("{dir}/{name}"))).incomplete.is_empty()
+        };
+        let uploads = candidates(&old, published.as_ref());
+        plan.reached = uploads.iter().map(|upload| upload.offsets.1.0.saturating_add(1)).fold(plan.reached, u64::max);
+        for entry in plan.state.tier.iter_mut().filter(|entry| is_incomplete(entry)) {
+            *entry = self.find_rewrite(shard, entry, &uploads).await?.unwrap_or(*entry);
+        }
+        let retained = published.map(|published| published.first);
+        // The cluster has dropped these bundles and removed their objects.
+        let gone = plan.state.tier.iter().take_while(|entry| is_incomplete(entry)).map(|entry| entry.bundle.span.to);
+        if let Some(last) = gone.take_while(|to| Some(*to) < retained).last() {
+            expire(plan, Offset(last.0 + 1));
         }
         if plan.missing_below.is_some() || plan.reached > plan.state.next_offset.0 {
-            self.adopt(plan, &old).await?;
+            self.adopt(plan, &uploads, retained).await?;
         }
         let state = &mut plan.state;
-        let listed = incomplete.iter().filter(|entry| state.tier.contains(entry));
-        self.incomplete.extend(listed.map(|entry| (shard, entry.bundle.span)));
+        self.incomplete
+            .extend(state.tier.iter().filter(|entry| is_incomplete(entry)).map(|entry| (shard, entry.bundle.span)));
         for entry in &state.tier {
             // A leader removes only the objects of its own and earlier terms.
             state.position.term = state.position.term.max(entry.term);
@@ -115,11 +143,16 @@ impl TierPlan {
     }
 
     /// Adds the uploads that continue the survivor's tier: those that it missed, and those whose files it deleted on a full disk before it
-    /// learned where they went. Only committed records are ever uploaded.
-    async fn adopt(&self, plan: &mut ShardPlan, old: &Uploads) -> Result<(), StoreError> {
-        for upload in old {
+    /// learned where they went. Only committed records are ever uploaded. `retained` is the first offset according to the description.
+    async fn adopt(
+        &self,
+        plan: &mut ShardPlan,
+        uploads: &[Candidate<'_>],
+        retained: Option<Offset>,
+    ) -> Result<(), StoreError> {
+        for upload in uploads {
             let first = first_local(&plan.state.tier, plan.state.first_offset);
-            let Some((from, _)) = offsets_of(upload.1).filter(|(_, to)| *to >= first) else { continue };
+            let Some((from, _)) = Some(upload.offsets).filter(|(_, to)| *to >= first) else { continue };
             let continues = from <= first || is_recovery_gap(first, from);
             // Retention may have dropped everything below this upload meanwhile, and the sweep may not have removed all of that yet.
             let has_files_below = from.min(plan.state.next_offset) > plan.missing_below.unwrap_or(first);
@@ -127,8 +160,9 @@ impl TierPlan {
             let mut earlier =
                 tiered.chain(spans(&plan.state.segments, &plan.state.bundles)).filter(|span| span.to < from);
             let drops_records = has_files_below || !plan.state.tier.is_empty();
-            let is_start = !drops_records
-                || self.expirable_before > i64::MIN && earlier.all(|span| span.max_timestamp < self.expirable_before);
+            let may_have_expired =
+                self.expirable_before > i64::MIN && earlier.all(|span| span.max_timestamp < self.expirable_before);
+            let is_start = !drops_records || retained.map_or(may_have_expired, |retained| from <= retained);
             if (continues || is_start)
                 && let Some(entry) = self.describe(plan.state.shard, upload).await?
             {
@@ -152,10 +186,10 @@ impl TierPlan {
         &self,
         shard: ShardId,
         listed: &TierEntry,
-        old: &Uploads,
+        uploads: &[Candidate<'_>],
     ) -> Result<Option<TierEntry>, StoreError> {
         let span = listed.bundle.span;
-        for upload in old.iter().filter(|(_, objects)| offsets_of(objects) == Some(span.offsets())) {
+        for upload in uploads.iter().filter(|upload| upload.offsets == span.offsets()) {
             if let Some(entry) = self.describe(shard, upload).await?
                 && entry.term >= listed.term
                 && entry.bundle.span.digest == span.digest
@@ -166,8 +200,15 @@ impl TierPlan {
         Ok(None)
     }
 
-    /// Reads an upload, and returns its entry if it is complete.
-    async fn describe(
+    /// Returns an upload's entry, unless only its objects could tell that, and they are incomplete or damaged.
+    async fn describe(&self, shard: ShardId, upload: &Candidate<'_>) -> Result<Option<TierEntry>, StoreError> {
+        match upload.source {
+            Source::Described(entry) => Ok(Some(entry)),
+            Source::Listed(objects) => unless_damaged(self.read(shard, objects).await),
+        }
+    }
+
+    async fn read(
         &self,
         shard: ShardId,
         (upload, objects): (&String, &BTreeMap<String, u64>),
@@ -189,6 +230,10 @@ impl TierPlan {
     /// Copies the objects, and returns the names of those that fail authentication. An encrypted object is bound to its name, so the
     /// store cannot copy it.
     pub(super) async fn copy(&self, progress: &mut dyn Progress) -> Result<Vec<String>, StoreError> {
+        // If the recovery is given up, only this tells the old cluster's deletes of the copy.
+        if !self.copies.is_empty() {
+            self.store.put(&format!("{}/{}", copies_dir(self.old), self.new), "\n".into()).await?;
+        }
         let copies = stream::iter(&self.copies).map(|(name, bytes)| async move {
             match self.store.get(&format!("{}/{name}", self.old)).await {
                 Err(error) if error.kind() == StoreErrorKind::Corrupt => Ok((*bytes, Some(name.clone()))),
@@ -210,6 +255,17 @@ fn expire(ShardPlan { state, expired, .. }: &mut ShardPlan, below: Offset) {
     let local = spans(&state.segments, &state.bundles).into_iter().filter(|span| span.to < below);
     *expired += tiered.chain(local).map(|span| span.summary().rows).sum::<u64>();
     state.first_offset = state.first_offset.max(below);
+}
+
+/// Returns the described bundles, followed by the listed uploads with later records.
+fn candidates<'a>(listed: &'a Uploads, published: Option<&ShardDescription>) -> Vec<Candidate<'a>> {
+    let end = published.map_or(Offset(0), |published| first_local(&published.bundles, published.first));
+    let of_entry =
+        |entry: &TierEntry| Candidate { offsets: entry.bundle.span.offsets(), source: Source::Described(*entry) };
+    let later = listed.iter().filter_map(|upload| {
+        Some(Candidate { offsets: offsets_of(upload.1).filter(|(_, to)| *to >= end)?, source: Source::Listed(upload) })
+    });
+    published.iter().flat_map(|published| &published.bundles).map(of_entry).chain(later).collect()
 }
 
 /// Returns the first and last offset in the segments of an upload.

@@ -26,6 +26,19 @@ fn controlled(outcome: AppendOutcome) -> Option<ControlOutcome> {
     if let AppendOutcome::Controlled(outcome) = outcome { Some(outcome) } else { None }
 }
 
+/// Like [`propose_locally`], through whichever node leads the shard.
+pub(super) async fn propose(context: &NodeContext, shard: ShardId, payload: Bytes) -> Option<ControlOutcome> {
+    let leader = context.state.shards().leader(shard)?;
+    if leader == context.env.node {
+        return propose_locally(context, shard, payload).await;
+    }
+    let mut body = BytesMut::new();
+    body.put_u32_le(shard.0);
+    body.put_slice(&payload);
+    let response = context.links.call(leader, RpcMethod::Append, body.freeze(), limits::UNAVAILABLE_AFTER).await;
+    controlled(AppendOutcome::decode(&response.ok()?))
+}
+
 /// Sets a shard's fence through whichever node leads it. A fence is idempotent, so it is retried whatever happened.
 pub(super) async fn fence(
     context: &NodeContext,
@@ -35,19 +48,7 @@ pub(super) async fn fence(
 ) -> Result<ControlOutcome, String> {
     let (payload, began) = (Command::encode_fence(index, forget_streams_of), Instant::now());
     loop {
-        let outcome = match context.state.shards().leader(shard) {
-            Some(leader) if leader == context.env.node => propose_locally(context, shard, payload.clone()).await,
-            Some(leader) => {
-                let mut body = BytesMut::new();
-                body.put_u32_le(shard.0);
-                body.put_slice(&payload);
-                let response =
-                    context.links.call(leader, RpcMethod::Append, body.freeze(), limits::UNAVAILABLE_AFTER).await;
-                response.ok().and_then(|response| controlled(AppendOutcome::decode(&response)))
-            }
-            None => None,
-        };
-        match outcome {
+        match propose(context, shard, payload.clone()).await {
             Some(outcome) => return Ok(outcome),
             None if began.elapsed() >= limits::SHARD_COMMAND_DEADLINE => {
                 return Err(format!("{shard} has no leader that responds"));

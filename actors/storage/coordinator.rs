@@ -9,6 +9,7 @@ use millpond::limits;
 
 use super::control::fence_all;
 use super::job::{Job, Worker};
+use super::progress::Progress;
 use super::rules;
 use crate::backup::deletes::DeleteSaver;
 use crate::metadata::propose::change_catalogue;
@@ -90,7 +91,7 @@ impl Coordinator {
         worker: &Worker,
         cluster: &ClusterState,
         earlier: &StorageReports,
-        Versioned { version, value: request, .. }: &Versioned<DeleteRequest>,
+        Versioned { name, version, value: request }: &Versioned<DeleteRequest>,
     ) -> Result<Option<DeleteStage>, String> {
         let now = worker.storage.now();
         Ok(match &request.stage {
@@ -100,12 +101,17 @@ impl Coordinator {
                 Some(DeleteStage::Erasing { selection: selection.clone(), through })
             }
             DeleteStage::Erasing { through, .. } if cluster.is_erased(*version, earlier, &self.earlier) => {
-                // The next stage drops the query, without which a restore would bring the records back.
+                // The next stage drops the query, without which a restore or an attachment would bring the records back.
                 self.saver.save(worker.context()).await?;
-                Some(DeleteStage::Purging { through: through.clone() })
+                is_described(worker, |progress| progress.described >= *version)?
+                    .then(|| DeleteStage::Purging { through: through.clone() })
             }
             DeleteStage::Purging { .. } if cluster.purging_progress(*version, &self.earlier).is_complete() => {
-                Some(DeleteStage::Done { at: now })
+                if !worker.storage.adopted_tiers(cluster.catalogue()).map_err(|error| error.to_string())?.is_empty() {
+                    return worker.storage.progress.lock().former_tier_error.clone().map_or(Ok(None), Err);
+                }
+                is_described(worker, |progress| progress.undescribed.contains(name))?
+                    .then_some(DeleteStage::Done { at: now })
             }
             DeleteStage::Hidden(_)
             | DeleteStage::Erasing { .. }
@@ -113,6 +119,12 @@ impl Coordinator {
             | DeleteStage::Done { .. } => None,
         })
     }
+}
+
+/// Returns true if the tier needs no description, or this node has published one that `suffices`.
+fn is_described(worker: &Worker, suffices: impl FnOnce(&Progress) -> bool) -> Result<bool, String> {
+    let (is_needed, progress) = (worker.storage.destination().is_some(), worker.storage.progress.lock());
+    if !is_needed || suffices(&progress) { Ok(true) } else { progress.description_error.clone().map_or(Ok(false), Err) }
 }
 
 async fn advance(worker: &Worker, request: &Versioned<DeleteRequest>, stage: DeleteStage) -> Result<(), String> {

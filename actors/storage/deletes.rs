@@ -6,7 +6,8 @@
 use std::sync::Arc;
 
 use futures_util::future::join;
-use millpond::cluster::{ClusterCommand, ClusterCommandError, ClusterState};
+use millpond::backup::SavedDelete;
+use millpond::cluster::{ClusterCommand, ClusterCommandError, ClusterState, StorageReports};
 use millpond::deletion::{DeleteRequest, DeleteSelection, DeleteStage};
 use millpond::id::{ClusterVersion, RaftIndex};
 use millpond::limits;
@@ -70,9 +71,8 @@ impl StorageHandle {
         if query.len() > limits::DELETE_QUERY_BYTES_MAX {
             return Err(DeleteError::TooLong { bytes: query.len() });
         }
-        let (created, settings) = (self.now(), self.context.config().cluster.deletes);
-        let [erase_at, deadline] =
-            [settings.grace, settings.deadline].map(|delay| created.saturating_add(nanoseconds(delay.0)));
+        let created = self.now();
+        let (erase_at, deadline) = self.times_from(created);
         let mut selection = DeleteSelection { query, restriction, ends: Vec::new() };
         let mut request = DeleteRequest {
             tenant,
@@ -90,9 +90,28 @@ impl StorageHandle {
         selection.ends = ends.iter().map(|end| end.next_offset.0).collect();
         request.stage = DeleteStage::Hidden(selection);
         let id = format!("{:016x}", self.context.env.random.next_u64());
-        let exists = |cluster: &ClusterState| matches!(cluster.catalogue().get::<DeleteRequest>(&id), Ok(Some(_)));
-        self.publish(&id, ClusterCommand::create_object(&id, &request), exists).await?;
+        self.add(&id, &request).await?;
         Ok(id)
+    }
+
+    /// Takes over a request from a store, with a new grace period.
+    pub(super) async fn inherit_delete(&self, SavedDelete { id, request, .. }: SavedDelete) -> Result<(), DeleteError> {
+        let Some(selection) = request.selection().cloned() else { return Ok(()) };
+        Deletion::of_request(&request, &selection)?;
+        let (erase_at, deadline) = self.times_from(self.now());
+        let request = DeleteRequest { erase_at, deadline, stage: DeleteStage::Hidden(selection), ..request };
+        self.add(&id, &request).await
+    }
+
+    /// Returns the end of the grace period and the deadline.
+    fn times_from(&self, now: i64) -> (i64, i64) {
+        let settings = self.context.config().cluster.deletes;
+        (now.saturating_add(nanoseconds(settings.grace.0)), now.saturating_add(nanoseconds(settings.deadline.0)))
+    }
+
+    async fn add(&self, id: &str, request: &DeleteRequest) -> Result<(), DeleteError> {
+        let exists = |cluster: &ClusterState| matches!(cluster.catalogue().get::<DeleteRequest>(id), Ok(Some(_)));
+        self.publish(id, ClusterCommand::create_object(id, request), exists).await
     }
 
     /// Cancels a request in its grace period, if `is_visible` accepts it. Its records are visible again on return.
@@ -156,12 +175,16 @@ impl StorageHandle {
         fence_all(&self.context, version, "").await.map_err(unconfirmed)?;
         // Tails and local reads do not go through a shard's leader. A node that does not respond in time learns of the change when it
         // reconnects.
+        let is_everywhere = |reports: StorageReports| {
+            reports.values().all(|report| report.applied >= version)
+                && (self.destination().is_none() || reports.values().any(|report| report.described >= version))
+        };
         let everywhere = async {
-            while self.reports().await.values().any(|report| report.applied < version) {
+            while !is_everywhere(self.reports().await) {
                 sleep(LEADER_POLL).await;
             }
         };
-        // The backup stores should have the change even if the cluster is lost next. If one is slow or down, the coordinator saves it later.
+        // The stores should have the change even if the cluster is lost next. One that is slow or down gets it later.
         let saved = async { drop(DeleteSaver::default().save(&self.context).await) };
         drop(timeout(limits::STORAGE_REPORT_DEADLINE, join(everywhere, saved)).await);
         Ok(())

@@ -61,6 +61,11 @@ impl Setback {
     pub(super) fn failed(why: impl ToString) -> Self {
         Self::Failed(why.to_string())
     }
+
+    /// Describes an outcome that an operator should see.
+    pub(super) fn failure_of<T>(outcome: &Result<T, Self>) -> Option<String> {
+        outcome.as_ref().err().filter(|setback| !matches!(setback, Self::Waiting(_))).map(Self::to_string)
+    }
 }
 
 /// Delays a job after failures, so that it does not flood a store that is down or refuses it.

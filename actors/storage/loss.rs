@@ -4,10 +4,12 @@
 //! lost, so an admin who looked at the wrong store destroys nothing.
 
 use millpond::backup::describe_tier_object;
-use millpond::cluster::{CatalogueValue, ClusterCommand};
-use millpond::entry::{BundleMeta, SegmentMeta, TierEntry, segment_offsets};
+use millpond::cluster::{CatalogueValue, ClusterCommand, Recovery};
+use millpond::deletion::{DeleteRequest, DeleteStage};
+use millpond::entry::{BundleMeta, RaftPosition, SegmentMeta, TierEntry, segment_offsets};
 use millpond::id::{Offset, ShardId};
 use millpond::query::ShardView;
+use millpond::recovery::description::ShardDescription;
 use millpond::shard::{self, ShardError};
 use millpond::storage::segment::{self, SegmentEncoder};
 use millpond::storage::segment_list::ListEntry;
@@ -21,6 +23,8 @@ use super::sweep::TierUse;
 use super::upload::Upload;
 use crate::env::store::StoreErrorKind;
 use crate::metadata::propose::change_catalogue;
+use crate::tier::Tier;
+use crate::tier::descriptions::described;
 
 /// An admin's consent for one upload of a bundle. Its name is the shard and the upload's directory.
 #[derive(Debug, Serialize, Deserialize)]
@@ -60,11 +64,18 @@ impl Worker {
     }
 
     pub(super) async fn replace_given_up(&self, shard: ShardId) -> Result<TierEntry, Setback> {
-        let (_permit, (term, view)) = (self.permit().await, self.leader_view(shard).await?);
+        let (_permit, (RaftPosition { term, .. }, view)) = (self.permit().await, self.leader_view(shard).await?);
         let old = self.given_up(&view).ok_or_else(|| Setback::waiting("its tier has changed"))?;
         // In an empty mount point, every segment would look lost.
-        self.own_tier(TierUse::Check).await?;
-        let intact = self.intact_segments(old).await?;
+        self.storage.own_tier(TierUse::Check).await?;
+        let (mut tier, mut source) = (self.context().tier.clone(), old.clone());
+        let mut intact = self.intact_segments(&tier, old).await?;
+        if intact.is_empty()
+            && let Some(rewritten) = self.rewrite_of_predecessor(old).await?
+        {
+            (tier, source) = rewritten;
+            intact = self.intact_segments(&tier, &source).await?;
+        }
         let lost = gaps(old.meta(), &intact);
         let mut segments = [&intact[..], &lost[..]].concat();
         segments.sort_by_key(SegmentMeta::offsets);
@@ -76,10 +87,7 @@ impl Worker {
             let file = if lost.contains(&meta) {
                 self.compute(move || tombstones(shard, &meta)).await?.map_err(Setback::failed)?
             } else {
-                SegmentFile {
-                    meta,
-                    bytes: self.context().tier.get_range(&old.segment_object(&meta), 0..meta.bytes).await?,
-                }
+                SegmentFile { meta, bytes: tier.get_range(&source.segment_object(&meta), 0..meta.bytes).await? }
             };
             upload.add(file).await?;
         }
@@ -90,9 +98,31 @@ impl Worker {
         Ok(entry)
     }
 
+    /// Finds the upload with which the lost nodes replaced a bundle to erase records, if the recovery could not look for it.
+    async fn rewrite_of_predecessor(&self, old: &TieredBundle) -> Result<Option<(Tier, TieredBundle)>, Setback> {
+        let (tier, shard) = (&self.context().tier, old.shard);
+        let records = |entry: &TierEntry| (entry.bundle.span.offsets(), entry.bundle.span.digest);
+        let catalogue = self.context().state.cluster().borrow().catalogue().clone();
+        let requests = catalogue.all::<DeleteRequest>().map_err(Setback::failed)?;
+        // The predecessor's upload would bring back what this cluster has erased since.
+        let has_erased = |last: &Recovery| {
+            let mut erased = requests.iter().filter(|it| it.value.selection().is_none());
+            erased.any(|it| !matches!(it.value.stage, DeleteStage::Done { at } if at < last.at))
+        };
+        let last = catalogue.recoveries().map_err(Setback::failed)?.pop().filter(|last| !has_erased(last));
+        if let Some(directory) = last.as_ref().map(Recovery::tier_directory) {
+            let found = described::<ShardDescription>(&*tier.store().await?, directory, shard).await?;
+            let mut bundles = found.into_iter().flat_map(|found| found.bundles);
+            if let Some(entry) = bundles.find(|entry| records(entry) == records(&old.entry)) {
+                return Ok(Some((tier.in_directory(directory), TieredBundle { shard, entry })));
+            }
+        }
+        Ok(None)
+    }
+
     /// Reads every segment of a bundle, without its index, which may be lost too.
-    async fn intact_segments(&self, bundle: &TieredBundle) -> Result<Vec<SegmentMeta>, Setback> {
-        let (tier, shard, dir, mut intact) = (&self.context().tier, bundle.shard, bundle.entry.dir() + "/", Vec::new());
+    async fn intact_segments(&self, tier: &Tier, bundle: &TieredBundle) -> Result<Vec<SegmentMeta>, Setback> {
+        let (shard, dir, mut intact) = (bundle.shard, bundle.entry.dir() + "/", Vec::new());
         for object in tier.list(shard).await? {
             let Some(offsets) = object.strip_prefix(&dir).and_then(segment_offsets) else { continue };
             match tier.get(&format!("{}/{object}", shard_prefix(shard))).await {

@@ -63,6 +63,10 @@ pub fn register(storage: &StorageHandle) {
         let oldest = progress.tiers().values().filter_map(|status| status.oldest_due).min();
         Some(oldest.map_or(0, |oldest| seconds(now.now().saturating_sub(oldest))))
     });
+    let progress = storage.progress.clone();
+    metrics.gauge("tier_failing", "1 while this node cannot upload to, describe or clean up the tier", move || {
+        Some(u64::from(progress.tier_error().is_some()))
+    });
     let retention = state.clone();
     metrics.gauge("retention_pending", "1 while stricter retention limits wait to come into force", move || {
         let accepted =

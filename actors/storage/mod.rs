@@ -6,6 +6,7 @@
 //! | job | runs on | does |
 //! |---|---|---|
 //! | `tierer` | shard leaders | uploads bundles and removes orphaned objects |
+//! | `describer` | the metadata leader | publishes the delete requests and retention to the tier |
 //! | `eraser` | every replica | rewrites the segments that have deleted or expired records |
 //! | `purger` | every node | removes deleted data from the WAL, the cache and the metadata group's files |
 //! | `deletes` | the metadata leader | advances delete requests, and records when retention rules changed |
@@ -13,7 +14,9 @@
 mod control;
 mod coordinator;
 pub mod deletes;
+mod describer;
 mod eraser;
+mod former;
 mod job;
 mod loss;
 pub mod metrics;
@@ -23,6 +26,7 @@ pub mod report;
 mod rewrite;
 mod rules;
 mod status;
+pub mod stores;
 mod sweep;
 mod tierer;
 pub mod upload;
@@ -53,6 +57,7 @@ impl StorageHandle {
     pub fn children(&self) -> Vec<ChildSpec> {
         vec![
             spec::<tierer::Tierer>(self, "tierer"),
+            spec::<describer::Describer>(self, "describer"),
             spec::<eraser::Eraser>(self, "eraser"),
             spec::<purger::Purger>(self, "purger"),
             spec::<coordinator::Coordinator>(self, "deletes"),

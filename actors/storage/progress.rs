@@ -1,6 +1,6 @@
 //! What the storage jobs of this node have achieved, for reports, the status and metrics. None of it survives a restart.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use millpond::cluster::ReplicaErasure;
@@ -35,6 +35,13 @@ pub(super) struct Progress {
     pub(super) uploads: BTreeMap<ShardId, Vec<String>>,
     /// The reason why this node, as the metadata leader, cannot advance delete requests.
     pub(super) coordinator_error: Option<String>,
+    /// The version of the delete requests that this node has published to the tier.
+    pub(super) described: RaftIndex,
+    /// The purging requests whose queries it has removed from there.
+    pub(super) undescribed: BTreeSet<String>,
+    /// The reasons why it cannot publish them, and why it cannot remove an adopted former tier.
+    pub(super) description_error: Option<String>,
+    pub(super) former_tier_error: Option<String>,
 }
 
 impl Progress {
@@ -49,6 +56,13 @@ pub struct StorageProgress(Mutex<Progress>);
 impl StorageProgress {
     pub(super) fn lock(&self) -> MutexGuard<'_, Progress> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns one reason why this node cannot change the tier.
+    pub(super) fn tier_error(&self) -> Option<String> {
+        let Progress { tiers, description_error, former_tier_error, .. } = &*self.lock();
+        let of_shard = tiers.iter().find_map(|(shard, status)| Some(format!("{shard}: {}", status.error.as_ref()?)));
+        of_shard.or_else(|| description_error.clone().or(former_tier_error.clone()))
     }
 
     /// Returns the state of the tier for each shard that this node leads.

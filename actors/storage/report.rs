@@ -123,6 +123,8 @@ impl StorageHandle {
             purged: progress.purged,
             waiting: progress.purge_waiting.clone(),
             coordinator_error: progress.coordinator_error.clone(),
+            described: progress.described,
+            configured_tier: self.context.tier.configured_url(),
         })
     }
 

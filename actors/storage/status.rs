@@ -25,7 +25,7 @@ impl StorageHandle {
         Some(TierReport {
             ignored_url: self.context.tier.ignored_url(),
             url,
-            error: shards.iter().find_map(|(shard, status)| Some(format!("{shard}: {}", status.error.as_ref()?))),
+            error: self.progress.tier_error(),
             missing_objects: shards.values().map(|status| status.missing_objects).sum(),
             oldest_due: shards.values().filter_map(|status| status.oldest_due).min().map(timestamp::format),
         })

@@ -1,22 +1,27 @@
-//! The only place where a node removes objects from the tier.
+//! The only place where a node removes records from its directory in the tier.
 //!
 //! The cluster must own the store. An object goes at once if this node uploaded it or saw its bundle leave the shard's list. Any other may
 //! belong to a copy of the cluster, or to its state before a rollback, and is kept for `retention.free_after`. Only an erasure cannot wait.
+//! The shard's description is published first, so it never lists an object that is gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond::cluster::{NotOwned, Recovery};
-use millpond::entry::TierEntry;
-use millpond::id::ShardId;
+use millpond::cluster::NotOwned;
+use millpond::entry::{RaftPosition, TierEntry};
+use millpond::id::{ClusterId, ShardId};
 use millpond::limits;
 use millpond::query::ShardView;
+use millpond::recovery::description::ShardDescription;
 use millpond::storage::segment_list::ListEntry;
 use millpond::storage::tier;
 use tokio::time::{Instant, timeout};
 
+use super::StorageHandle;
+use super::describer::Destination;
 use super::job::{Setback, Worker};
 use super::metrics::StorageMetrics;
 use crate::ownership::{Ownership, OwnershipError};
+use crate::tier::TierDirectory;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TierUse {
@@ -25,17 +30,29 @@ pub(super) enum TierUse {
     Change,
 }
 
-impl Worker {
-    /// Fails unless this cluster owns the tier. It is claimed only once its URL is recorded, so that a wrong one can be corrected until then.
-    pub(super) async fn own_tier(&self, usage: TierUse) -> Result<(), Setback> {
-        let (context, tier) = (self.context(), &self.context().tier);
+impl StorageHandle {
+    /// Returns the cluster's directory in the tier, unless the settings alone forbid changing it.
+    pub(super) fn writable_directory(&self) -> Result<ClusterId, Setback> {
+        let tier = &self.context.tier;
         if let Some(other) = tier.ignored_url() {
+            let url = tier.url().unwrap_or_default();
             return Err(Setback::failed(format!(
-                "nothing is changed in the tier while the cluster file names {other}, because this may be a copy of the cluster; \
-                 if it is not, set `tier.url` back to {}",
-                tier.url().unwrap_or_default()
+                "nothing is changed in the tier while the cluster file names {other}. If you copied the objects there, run `millpond \
+                 store move {url} {other}`. In a copy of the cluster, run `millpond store detach {url}`. Otherwise set `tier.url` back"
             )));
         }
+        match tier.directory().ok_or_else(|| Setback::waiting("the cluster has not formed"))? {
+            TierDirectory { id, is_read_only: false } => Ok(id),
+            TierDirectory { is_read_only: true, .. } => {
+                Err(Setback::failed(Ownership::of_tier(&self.context).refusal(NotOwned::ReadOnly)))
+            }
+        }
+    }
+
+    /// Fails unless this cluster owns the tier. It is claimed only once its URL is recorded, so that a wrong one can be corrected until then.
+    pub(super) async fn own_tier(&self, usage: TierUse) -> Result<(), Setback> {
+        let (context, tier) = (&self.context, &self.context.tier);
+        self.writable_directory()?;
         let ownership = Ownership::of_tier(context);
         let attempt = async {
             if ownership.is_unclaimed() && self.has_lost_every_object().await? {
@@ -45,29 +62,30 @@ impl Worker {
             let store = tier.store().await?;
             if claims { ownership.claim(&*store).await } else { ownership.check(&*store).await }
         };
-        let is_recovered = || context.state.cluster().borrow().catalogue().version::<Recovery>().0 > 0;
         let deadline = limits::TIER_REQUEST_DEADLINE;
         timeout(deadline, attempt).await.map_err(|_| tier.no_response(deadline))?.map_err(|error| match error {
             OwnershipError::Store(error) => {
                 tier.note_failure(&error);
                 Setback::Store(error)
             }
-            OwnershipError::NotOwned { url, why: NotOwned::Unmarked } if ownership.is_unclaimed() && is_recovered() => {
-                Setback::failed(format!(
-                    "the tier was not copied after the recovery, or is not mounted; run `millpond tier repair {url}`"
-                ))
-            }
             OwnershipError::Catalogue(why) => Setback::Waiting(why),
             OwnershipError::NotOwned { .. } | OwnershipError::Undecodable(_) => Setback::failed(error),
         })
     }
 
-    /// Recognizes an empty mount point in place of a tier from before cluster version 11, which has no marker.
+    /// Recognizes an empty mount point in place of a tier from before cluster version 11, which has no marker. A recovered
+    /// cluster has no objects until a repair has copied them, but its predecessor has.
     async fn has_lost_every_object(&self) -> Result<bool, OwnershipError> {
-        let mut tiered = self.context().state.shards().statuses();
+        let mut tiered = self.context.state.shards().statuses();
         tiered.retain(|status| status.tiered_segments > 0);
         for status in &tiered {
-            if !self.context().tier.list(status.shard).await?.is_empty() {
+            if !self.context.tier.list(status.shard).await?.is_empty() {
+                return Ok(false);
+            }
+        }
+        let predecessors = self.predecessor_directories()?;
+        for directory in predecessors.iter().filter(|_| !tiered.is_empty()) {
+            if self.context.tier.store().await?.has_any(directory.to_string()).await? {
                 return Ok(false);
             }
         }
@@ -87,6 +105,8 @@ pub(super) struct Sweeper {
     unaccounted: BTreeMap<String, Instant>,
     /// Whether the last sweep found none of the listed objects, as in an empty mount point.
     pub(super) is_store_empty: bool,
+    /// The bundles that were last published.
+    described: Option<(Destination, Vec<TierEntry>)>,
 }
 
 fn tier_of(view: &ShardView) -> Vec<TierEntry> {
@@ -96,7 +116,8 @@ fn tier_of(view: &ShardView) -> Vec<TierEntry> {
 impl Sweeper {
     pub(super) fn new() -> Self {
         let (due_at, unsettled_until) = (Instant::now(), Instant::now() + limits::TIER_REQUEST_DEADLINE);
-        Self { due_at, unsettled_until, listed: Vec::new(), unaccounted: BTreeMap::new(), is_store_empty: false }
+        let (listed, unaccounted) = Default::default();
+        Self { due_at, unsettled_until, listed, unaccounted, is_store_empty: false, described: None }
     }
 
     pub(super) fn note_upload(&mut self, outcome: &Result<TierEntry, Setback>) {
@@ -108,7 +129,7 @@ impl Sweeper {
         }
     }
 
-    /// Sweeps if the shard may have orphans or has lost objects. Returns false if there was no need.
+    /// Sweeps if the shard may have orphans or has lost objects, and publishes a changed list of bundles. Returns false if there was no need.
     pub(super) async fn run_if_due(
         &mut self,
         worker: &Worker,
@@ -116,6 +137,12 @@ impl Sweeper {
         is_purging: bool,
     ) -> Result<bool, Setback> {
         let (shard, tier) = (view.shard, tier_of(view));
+        if worker.context().tier.directory().is_some_and(|directory| directory.is_read_only) {
+            worker.storage.writable_directory()?;
+        }
+        let is_described = worker.storage.destination().is_none_or(|destination| {
+            self.described.as_ref().is_some_and(|(to, bundles)| (to, bundles) == (&destination, &tier))
+        });
         let has_orphans = !tier.starts_with(&self.listed);
         if !has_orphans {
             self.listed = tier;
@@ -125,10 +152,26 @@ impl Sweeper {
         if has_orphans || is_purging || worker.context().tier.take_suspect(shard) && !is_known_lost {
             self.due_at = Instant::now();
         }
-        if Instant::now() < self.due_at {
+        if Instant::now() >= self.due_at {
+            self.sweep(worker, shard, is_purging).await?;
+        } else if is_described {
             return Ok(false);
+        } else {
+            let (barrier, view) = worker.leader_view(shard).await?;
+            self.describe(worker, barrier, &view).await?;
         }
-        self.sweep(worker, shard, is_purging).await.map(|()| true)
+        Ok(true)
+    }
+
+    async fn describe(&mut self, worker: &Worker, barrier: RaftPosition, view: &ShardView) -> Result<(), Setback> {
+        let Some(destination) = worker.storage.destination() else { return Ok(()) };
+        let new = ShardDescription { term: barrier.term, first: view.first, reached: view.end, bundles: tier_of(view) };
+        let build =
+            |stored: Option<&ShardDescription>| stored.filter(|it| it.bundles == new.bundles).unwrap_or(&new).clone();
+        self.described = None;
+        worker.storage.publish_description(view.shard, barrier.index, build).await?;
+        self.described = Some((destination, new.bundles));
+        Ok(())
     }
 
     /// Lists the shard's objects, reports the missing ones, and removes the orphans that are due.
@@ -136,10 +179,16 @@ impl Sweeper {
         let (store, delay) = (&worker.context().tier, worker.context().config().cluster.retention.removal_delay());
         // The permit keeps this node from uploading between the view and the listing.
         let permit = worker.permit().await;
-        let (term, view) = worker.leader_view(shard).await?;
+        let (barrier, view) = worker.leader_view(shard).await?;
         let (tier, is_settled) = (tier_of(&view), Instant::now() >= self.unsettled_until);
         let objects = store.list(shard).await?;
         let uploads = worker.storage.progress.lock().uploads.get(&shard).cloned().unwrap_or_default();
+        // If this node still leads after the listing, the uploads of later terms are from before a rollback or an attachment.
+        let latest = objects.iter().filter_map(|name| TierEntry::term_of(name.split_once('/')?.0)).max();
+        let term = match latest.filter(|latest| *latest > barrier.term) {
+            Some(latest) if worker.leader_view(shard).await?.0.term == barrier.term => latest,
+            Some(_) | None => barrier.term,
+        };
         drop(permit);
         let (is_empty, audit) = (objects.is_empty(), tier::audit(&tier, term, objects));
         let missing = report_missing(worker, shard, &audit.incomplete).await?;
@@ -157,7 +206,8 @@ impl Sweeper {
         self.unaccounted.extend(kept.clone());
         worker.storage.progress.lock().tiers.entry(shard).or_default().unaccounted_objects = kept.len() as u64;
 
-        worker.own_tier(if due.is_empty() { TierUse::Check } else { TierUse::Change }).await?;
+        self.describe(worker, barrier, &view).await?;
+        worker.storage.own_tier(if due.is_empty() { TierUse::Check } else { TierUse::Change }).await?;
         for orphan in due.keys() {
             store.delete(shard, orphan).await?;
         }

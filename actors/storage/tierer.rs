@@ -24,6 +24,8 @@ pub(super) struct Tierer {
     shards: BTreeMap<ShardId, LedShard>,
     store: Backoff,
     sweeps: Backoff,
+    former_tiers: Backoff,
+    former_tiers_checked: Option<Instant>,
     /// When the ownership of the store was last checked, and why that failed.
     ownership: Option<(Instant, Option<String>)>,
     /// The nodes whose disks are filling, and when they were asked.
@@ -42,15 +44,15 @@ struct LedShard {
     upload_error: Option<String>,
 }
 
-fn error_of<T>(outcome: &Result<T, Setback>) -> Option<String> {
-    outcome.as_ref().err().filter(|setback| !matches!(setback, Setback::Waiting(_))).map(Setback::to_string)
-}
-
 impl Job for Tierer {
     async fn run(&mut self, worker: &Worker) -> bool {
         let context = worker.context();
         let purging = context.state.deletes().active().map_or(RaftIndex(0), |deletes| deletes.purging.version);
         let has_tier = context.tier.url().is_some() && context.state.cluster().version() >= ClusterVersion::TIERING;
+        if !has_tier {
+            *self = Self::default();
+            worker.storage.progress.lock().tiers.clear();
+        }
         if !has_tier && purging == RaftIndex(0) {
             return false;
         }
@@ -65,6 +67,13 @@ impl Job for Tierer {
         self.poll_disks(worker).await;
         if !led.is_empty() {
             self.watch_ownership(worker).await;
+        }
+        let is_due = |at: Instant| purging > RaftIndex(0) || at.elapsed() >= limits::TIER_OWNER_RETRY;
+        if self.former_tiers.is_due() && self.former_tiers_checked.is_none_or(is_due) {
+            self.former_tiers_checked = Some(Instant::now());
+            let outcome = worker.maintain_former_tiers(purging > RaftIndex(0)).await;
+            self.former_tiers.record("maintain a former tier", ShardId::METADATA, &outcome);
+            worker.storage.progress.lock().former_tier_error = Setback::failure_of(&outcome);
         }
         let mut has_more = false;
         for shard in led {
@@ -81,8 +90,10 @@ impl Tierer {
             let is_settled = error.is_none() && !Ownership::of_tier(worker.context()).lacks_marker();
             at.elapsed() >= if is_settled { limits::TIER_OWNER_INTERVAL } else { limits::TIER_OWNER_RETRY }
         };
-        if worker.context().tier.recorded_url().is_some() && self.ownership.as_ref().is_none_or(is_due) {
-            let error = error_of(&worker.own_tier(TierUse::Check).await);
+        if worker.context().tier.recorded_url().is_none() {
+            self.ownership = None;
+        } else if self.ownership.as_ref().is_none_or(is_due) {
+            let error = Setback::failure_of(&worker.storage.own_tier(TierUse::Check).await);
             self.ownership = Some((Instant::now(), error));
         }
     }
@@ -133,7 +144,7 @@ impl Tierer {
         if self.sweeps.is_due() {
             let is_purging = worker.storage.progress.lock().replica(shard).swept < purging;
             let outcome = led.sweeper.run_if_due(worker, &view, is_purging).await;
-            led.sweep_error = error_of(&outcome);
+            led.sweep_error = Setback::failure_of(&outcome);
             // A shard that had nothing to do says nothing about the store.
             if !matches!(outcome, Ok(false)) {
                 self.sweeps.record("sweep the tier", shard, &outcome);
@@ -153,7 +164,7 @@ impl Tierer {
                 Ok(true) | Err(Setback::Store(_)) => self.store.record("use the tier", shard, &outcome),
                 Err(Setback::Waiting(_) | Setback::Failed(_)) => led.backoff.record("tier segments", shard, &outcome),
             }
-            (led.upload_error, has_tiered) = (error_of(&outcome), outcome.unwrap_or(false));
+            (led.upload_error, has_tiered) = (Setback::failure_of(&outcome), outcome.unwrap_or(false));
         }
         let not_owned = self.ownership.as_ref().and_then(|(_, error)| error.as_ref());
         let error = not_owned.or(led.upload_error.as_ref()).or(led.sweep_error.as_ref());
@@ -206,12 +217,12 @@ impl LedShard {
             ));
         }
         let _permit = worker.permit().await;
-        let (term, view) = worker.leader_view(shard).await?;
+        let (barrier, view) = worker.leader_view(shard).await?;
         let (entries, began) = (next_entries(worker, &view, &policy), Instant::now());
         if entries.is_empty() {
             return Ok(false);
         }
-        let uploaded = worker.tier_local(shard, term, entries).await;
+        let uploaded = worker.tier_local(shard, barrier.term, entries).await;
         self.sweeper.note_upload(&uploaded);
         let entry = uploaded?;
         self.backoff = Backoff::default();

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use millpond::block::bloom;
 use millpond::cluster::ClusterCommand;
-use millpond::entry::{BundleMeta, SegmentMeta, TierEntry};
+use millpond::entry::{BundleMeta, RaftPosition, SegmentMeta, TierEntry};
 use millpond::id::{NodeId, RaftIndex, ShardId, Term};
 use millpond::query::ShardView;
 use millpond::query::deletion::Deletion;
@@ -46,16 +46,16 @@ pub(super) struct Upload<'w> {
 }
 
 impl Worker {
-    /// Commits an entry as the shard's leader, and returns its term and the view after it. Every earlier proposal of this node is then
+    /// Commits an entry as the shard's leader, and returns its position and the view after it. Every earlier proposal of this node is then
     /// either in the view or lost for good.
-    pub(super) async fn leader_view(&self, shard: ShardId) -> Result<(Term, ShardView), Setback> {
+    pub(super) async fn leader_view(&self, shard: ShardId) -> Result<(RaftPosition, ShardView), Setback> {
         let barrier = propose_locally(self.context(), shard, Command::encode_fence(RaftIndex(0), "")).await;
         let barrier = barrier.ok_or_else(|| Setback::waiting("its leader is changing"))?;
         let view = self.view(shard).await?;
         // A replica that has restarted since may not have applied the entry again.
         let status = self.context().state.shards().status(shard);
         let is_current = status.is_some_and(|status| status.term == barrier.position.term) && self.leads(shard);
-        if is_current { Ok((barrier.position.term, view)) } else { Err(Setback::waiting("its leader is changing")) }
+        if is_current { Ok((barrier.position, view)) } else { Err(Setback::waiting("its leader is changing")) }
     }
 
     /// Moves one local bundle, or a run of local segments, to the tier.
@@ -82,7 +82,7 @@ impl Worker {
 
     /// Replaces a tiered bundle with a copy from which the deleted records are erased.
     pub(super) async fn erase_tiered(&self, old: &TieredBundle, deletions: &[Arc<Deletion>]) -> Result<(), Setback> {
-        let (shard, (term, view)) = (old.shard, self.leader_view(old.shard).await?);
+        let (shard, (RaftPosition { term, .. }, view)) = (old.shard, self.leader_view(old.shard).await?);
         if !view.segments.iter().filter_map(ListEntry::tiered).any(|listed| listed.entry == old.entry) {
             return Err(Setback::waiting("its tier has changed"));
         }
@@ -140,7 +140,7 @@ impl<'w> Upload<'w> {
         segments: Vec<SegmentMeta>,
         needs_index: bool,
     ) -> Result<Self, Setback> {
-        worker.own_tier(TierUse::Check).await?;
+        worker.storage.own_tier(TierUse::Check).await?;
         let span = SegmentMeta::joined(&segments).expect("the segments of a bundle are adjacent");
         let (bundle, nonce) = (BundleMeta { span, segments: 0, file_bytes: 0 }, worker.context().env.random.next_u64());
         let target = TieredBundle { shard, entry: TierEntry { bundle, term, nonce } };
@@ -216,7 +216,7 @@ impl<'w> Upload<'w> {
             }
             _ => return Err(Setback::failed("another node has recorded another URL for the tier")),
         }
-        worker.own_tier(TierUse::Change).await?;
+        worker.storage.own_tier(TierUse::Change).await?;
         match propose_locally(context, shard, Command::encode_tier(&entry)).await {
             Some(outcome) if outcome.is_accepted => Ok(entry),
             Some(_) | None => Err(Setback::waiting("its leader or its segments changed during an upload")),

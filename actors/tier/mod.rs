@@ -4,6 +4,8 @@
 //! defines the objects, and `crate::storage` decides what to upload and remove.
 
 mod cache;
+pub mod descriptions;
+mod location;
 pub mod metrics;
 mod reads;
 
@@ -11,16 +13,15 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use millpond::cluster::CatalogueValue;
-use millpond::config::TierSettings;
-use millpond::id::ShardId;
+use millpond::config::{BackupStoreUrl, TierSettings};
+use millpond::id::{ClusterId, ShardId};
 use millpond::limits;
 use millpond::storage::tier::shard_prefix;
-use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use self::cache::TierCache;
+pub use self::location::{FormerTier, TierDirectory, TierLocation, copies_dir, directory_url};
 use self::metrics::TierMetrics;
 use self::reads::ReadHealth;
 pub use self::reads::TierReader;
@@ -29,28 +30,13 @@ use crate::env::store::{ObjectStore, StoreError, StoreErrorKind, StoreFuture};
 use crate::metrics::Metrics;
 use crate::state::NodeState;
 
-/// The URL of the cluster's tier. It is recorded before the first bundle is tiered, so that an edited file cannot strand the objects.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TierLocation {
-    pub url: String,
-}
-
-impl TierLocation {
-    /// The name of the only object of this kind.
-    pub const NAME: &str = "location";
-}
-
-impl CatalogueValue for TierLocation {
-    const KIND: &'static str = "tier";
-}
-
 /// The tier, as one node uses it. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Tier(Arc<Shared>);
+pub struct Tier(Arc<Shared>, Option<ClusterId>);
 
 #[derive(Debug)]
 struct Shared {
-    configured_url: Option<String>,
+    configured_url: Option<BackupStoreUrl>,
     env: Env,
     state: NodeState,
     metrics: Arc<TierMetrics>,
@@ -75,8 +61,8 @@ impl Tier {
     pub fn new(settings: Option<&TierSettings>, env: &Env, state: &NodeState, metrics: &Arc<Metrics>) -> Self {
         let (metrics, capacity) =
             (metrics.of::<TierMetrics>(), settings.map_or(limits::TIER_CACHE_BYTES, |tier| tier.cache_bytes.0));
-        Self(Arc::new(Shared {
-            configured_url: settings.map(|tier| tier.url.to_string()),
+        let shared = Shared {
+            configured_url: settings.map(|tier| tier.url.clone()),
             cache: TierCache::new(capacity, env.clone(), state.clone(), Arc::clone(&metrics)),
             env: env.clone(),
             state: state.clone(),
@@ -85,7 +71,14 @@ impl Tier {
             reads: Semaphore::new(limits::TIER_READS_MAX),
             health: Mutex::default(),
             suspects: Mutex::default(),
-        }))
+        };
+        Self(Arc::new(shared), None)
+    }
+
+    /// Returns a handle whose requests go to another cluster's directory.
+    #[must_use]
+    pub fn in_directory(&self, directory: ClusterId) -> Self {
+        Self(Arc::clone(&self.0), Some(directory))
     }
 
     /// Returns the URL that the cluster has recorded, if it has tiered anything.
@@ -96,7 +89,19 @@ impl Tier {
 
     /// Returns the URL in use: the recorded one, or else that of this node's cluster file.
     pub fn url(&self) -> Option<String> {
-        self.recorded_url().or_else(|| self.0.configured_url.clone())
+        self.recorded_url().or_else(|| self.configured_url())
+    }
+
+    pub fn configured_url(&self) -> Option<String> {
+        self.0.configured_url.as_ref().map(BackupStoreUrl::to_string)
+    }
+
+    pub fn directory(&self) -> Option<TierDirectory> {
+        TierDirectory::of(&self.0.state.cluster().borrow())
+    }
+
+    pub fn directory_url(&self) -> Option<String> {
+        Some(directory_url(&self.url()?, self.directory()?.id))
     }
 
     /// Deletes all cached data. Downloads that have already begun are not cached.
@@ -116,7 +121,7 @@ impl Tier {
 
     /// Returns the store, and the full name of an object or directory of this cluster.
     async fn locate(&self, name: &str) -> Result<(Arc<dyn ObjectStore>, String), StoreError> {
-        let cluster = self.0.state.cluster().borrow().id();
+        let cluster = self.1.or(self.directory().map(|directory| directory.id));
         let (url, cluster) =
             self.url().zip(cluster).ok_or_else(|| unavailable("this node does not know the tier's URL yet"))?;
         let open = locked(&self.0.store).clone().filter(|(open, _)| *open == url);
@@ -138,10 +143,8 @@ impl Tier {
 
     /// Returns the URL in this node's cluster file, if the cluster's tier has another.
     pub fn ignored_url(&self) -> Option<String> {
-        self.0.configured_url.clone().filter(|configured| {
-            self.recorded_url()
-                .is_some_and(|recorded| recorded.trim_end_matches('/') != configured.trim_end_matches('/'))
-        })
+        let (configured, recorded) = (self.0.configured_url.as_ref()?, self.recorded_url()?);
+        (!configured.is(&recorded)).then(|| configured.to_string())
     }
 
     /// After a refusal, makes the next request read the credentials and keys again.

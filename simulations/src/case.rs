@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 pub use alerts::{AlertKnobs, ReceiverKnobs};
 pub use kafka::KafkaKnobs;
 pub use pipelines::PipelineKnobs;
-pub use storage::{ErasureKnobs, PlannedDelete, RuleKnobs, StorageKnobs, TierKnobs};
+pub use storage::{ErasureKnobs, PlannedDelete, RuleKnobs, StorageKnobs, StoreMistake, TierKnobs};
 
 /// The complete input of one simulation run. The same input always produces a byte-identical event trace.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

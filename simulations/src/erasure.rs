@@ -5,7 +5,7 @@
 
 mod model;
 mod reads;
-mod remains;
+pub(crate) mod remains;
 mod repair;
 mod requests;
 

@@ -344,7 +344,7 @@ fn hang(node: &SimNode, for_ms: u64) {
     run_after(for_ms, move || latency.set_disk_delay(Duration::ZERO));
 }
 
-async fn keep_filling(disk: LossyDisk, lasts: Duration) {
+pub(crate) async fn keep_filling(disk: LossyDisk, lasts: Duration) {
     let until = Instant::now() + lasts;
     while Instant::now() < until {
         disk.set_capacity(disk.used_bytes() * 100 / FILLING_PERCENT);

@@ -406,17 +406,26 @@ impl SimNode {
             has_lost_data: true,
             ..SimNodeState::new(copy, DesiredNodeState::Running, self.is_older())
         };
+        self.with(state, self.config.clone(), self.network.clone())
+    }
+
+    /// Creates this node of a copy of the whole cluster, which has its own network.
+    pub fn in_copy(&self, copy: LossyDisk, config: Config, network: SimNetwork) -> Arc<Self> {
+        self.with(SimNodeState::new(copy, DesiredNodeState::Running, self.is_older()), config, network)
+    }
+
+    fn with(&self, state: SimNodeState, config: Config, network: SimNetwork) -> Arc<Self> {
         Arc::new(Self {
             id: self.id,
             clock: Arc::clone(&self.clock),
             latency: Arc::clone(&self.latency),
-            config: self.config.clone(),
+            config,
             older_version: self.older_version,
             knobs: self.knobs,
             wal: self.wal,
             workers: self.workers,
             random: Arc::clone(&self.random),
-            network: self.network.clone(),
+            network,
             store: Arc::clone(&self.store),
             receivers: Arc::clone(&self.receivers),
             observed: Arc::clone(&self.observed),

@@ -123,6 +123,11 @@ impl SimObjectStore {
         self.state().in_flight == 0
     }
 
+    /// Puts other objects at the store's URL, and returns those that were there.
+    pub fn mount(&self, objects: BTreeMap<String, StoredObject>) -> BTreeMap<String, StoredObject> {
+        std::mem::replace(&mut self.state().objects, objects)
+    }
+
     pub fn objects(&self) -> BTreeMap<String, StoredObject> {
         self.state().objects.clone()
     }
@@ -147,6 +152,11 @@ fn unavailable() -> StoreError {
 fn bytes_of(objects: &BTreeMap<String, StoredObject>, name: &str) -> Result<Bytes, StoreError> {
     let missing = || StoreError::new(StoreErrorKind::Missing, format!("{name} does not exist"));
     Ok(objects.get(name).ok_or_else(missing)?.bytes.clone())
+}
+
+/// Returns false for markers and descriptions.
+fn is_of_bundle(name: &str) -> bool {
+    name.split('/').nth(1).is_some_and(|shard| shard.parse::<u32>().is_ok())
 }
 
 impl StorePort {
@@ -239,17 +249,23 @@ impl ObjectStore for StorePort {
             // An upload stores its index last, so a directory without one is left from a failure.
             let is_complete =
                 name.rsplit_once('/').is_some_and(|(dir, _)| objects.contains_key(&format!("{dir}/index-0")));
-            if objects.remove(&name).is_some() {
+            if objects.remove(&name).is_some() && is_of_bundle(&name) {
                 observed.saw(if is_complete { "replaced object removed" } else { "orphan removed" });
             }
             Ok(())
         })
     }
 
-    fn list(&self, dir: String) -> StoreFuture<Vec<String>> {
+    fn list_sizes(&self, dir: String) -> StoreFuture<Vec<(String, u64)>> {
         self.request(format!("list {dir}"), move |objects, _| {
             let prefix = format!("{dir}/");
-            Ok(objects.keys().filter_map(|name| name.strip_prefix(&prefix)).map(str::to_owned).collect())
+            let sizes = objects.iter().map(|(name, object)| (name, object.bytes.len() as u64));
+            Ok(sizes.filter_map(|(name, bytes)| Some((name.strip_prefix(&prefix)?.to_owned(), bytes))).collect())
         })
+    }
+
+    fn has_any(&self, dir: String) -> StoreFuture<bool> {
+        let names = self.list(dir);
+        Box::pin(async { Ok(!names.await?.is_empty()) })
     }
 }

@@ -139,6 +139,10 @@ pub const COVERAGE_COUNTERS: &[&str] = &[
     "store request failed",
     "store request hung",
     "store request never ended",
+    "survived a copy",
+    "survived a retention typo",
+    "survived a rollback",
+    "survived an empty mount",
     "sync failed",
     "tail closed",
     "tail cut off",
@@ -167,6 +171,8 @@ struct ObserverState {
     damaged: BTreeSet<u64>,
     /// Spare nodes, which are not initial members of the cluster.
     spares: BTreeSet<u64>,
+    /// Whether a copy of the cluster or a wrong store is in use, so that events no longer describe one history.
+    is_forked: bool,
 }
 
 /// Collects the trace, violations and coverage counters of one run.
@@ -209,6 +215,11 @@ impl SimulationObserver {
     /// Tolerates panics in redb, which can panic on a corrupted file. Millpond catches those panics.
     pub fn allow_damage(&self) {
         self.state().damage_allowed = true;
+    }
+
+    /// Stops checking the nodes' events, which do not say which copy of the cluster they come from.
+    pub fn fork(&self) {
+        self.state().is_forked = true;
     }
 
     /// Marks a node as a non-member. It must not participate in any group until [`SimulationObserver::node_admitted`].
@@ -289,7 +300,9 @@ impl SimulationObserver {
 
     /// Checks or counts a `tracing` event from a node. Matches on the event's `name:`, so that log messages can be reworded freely.
     fn event(&self, name: &str, fields: &EventFields) {
+        let is_forked = self.state().is_forked;
         match name {
+            _ if is_forked => {}
             "entry_applied" => self.entry_applied(fields),
             "role_changed" => self.role_changed(fields),
             "actor_down" => self.saw("actor down"),

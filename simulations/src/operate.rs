@@ -111,7 +111,7 @@ impl SimulatedOperators {
             OperatorAction::Drain { node } => Ok(ClusterCommand::DrainNode { node: NodeId(node) }),
             OperatorAction::Undrain { node } => Ok(ClusterCommand::UndrainNode { node: NodeId(node) }),
             OperatorAction::SetReplication { copies: replication_factor } => {
-                self.set_replication(&cluster, replication_factor)
+                Ok(ClusterCommand::SetReplication { copies: replication_factor })
             }
             OperatorAction::Exchange { node, newer } => return self.switch_build(node, newer),
             OperatorAction::FinishUpgrade => self.finish_upgrade(attempt_number),
@@ -212,22 +212,6 @@ impl SimulatedOperators {
         let ups: Vec<RunningNode> = self.nodes.iter().filter_map(|node| node.up()).filter(is_member).collect();
         let up = ups.get(attempt_number % ups.len().max(1)).ok_or_else(|| again("no cluster member is up"))?;
         add_shards_command(&up.context, total).map_err(|why| again(&why.to_string()))
-    }
-
-    /// Lowers the replication factor only while all members are up. Otherwise a node that is down could hold one of two remaining replicas,
-    /// and the group would have no majority.
-    fn set_replication(
-        &self,
-        cluster: &ClusterState,
-        replication_factor: u32,
-    ) -> Result<ClusterCommand, OperatorAttemptResult> {
-        let is_away = |node: &&Arc<SimNode>| state(cluster, node).is_some() && node.up().is_none();
-        match self.nodes.iter().find(is_away) {
-            Some(away) if replication_factor < cluster.replication_factor() => {
-                Err(OperatorAttemptResult::Retry(format!("node {} is down", away.id)))
-            }
-            Some(_) | None => Ok(ClusterCommand::SetReplication { copies: replication_factor }),
-        }
     }
 
     fn add(&self, id: u64) -> Result<ClusterCommand, OperatorAttemptResult> {

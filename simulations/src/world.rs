@@ -6,6 +6,7 @@
 
 mod alerts;
 mod availability;
+mod mistakes;
 mod storage;
 
 use std::collections::BTreeMap;
@@ -188,7 +189,7 @@ impl Simulation {
         let dice = |name| SimRng::new(case.seed, name);
         self.workload.start(stream(case.seed, "workload"), dice("askers"), dice("bearers"), dice("stream senders"));
         self.workload.start_dashboard(dice("refreshes"));
-        let StorageKnobs { tier, erasure, .. } = case.knobs.storage.clone().unwrap_or_default();
+        let StorageKnobs { tier, erasure, mistake, .. } = case.knobs.storage.clone().unwrap_or_default();
         let erasure = erasure.map(|knobs| {
             Erasure::start(case.seed, &knobs, &self.nodes, &self.injector.store, &self.workload, &self.observer)
         });
@@ -246,6 +247,9 @@ impl Simulation {
             self.observer.violation(format_args!("access: {wrong}"));
         }
         limited_tenant.abort();
+        if let Some(mistake) = mistake.filter(|_| self.can_make_mistake()) {
+            self.check_mistake(case, mistake).await;
+        }
         self.check_availability(case).await;
         watching.abort();
         self.stop().await;

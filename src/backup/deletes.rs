@@ -22,6 +22,7 @@ use crate::deletion::{DeleteRequest, DeleteStage};
 use crate::id::{ClusterId, RaftIndex};
 use crate::limits::SHARDS_MAX;
 use crate::query::deletion::Deletion;
+use crate::time::to_rfc3339;
 
 const VERSION: u64 = 1;
 
@@ -54,7 +55,7 @@ impl DeletesAtBackup {
     }
 }
 
-/// The copy of a delete request in a backup store.
+/// The copy of a delete request in a store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedDelete {
     #[serde(with = "hex")]
@@ -75,6 +76,11 @@ struct Header {
 }
 
 impl SavedDelete {
+    #[must_use]
+    pub fn new(cluster: ClusterId, Versioned { name: id, version, value: request }: Versioned<DeleteRequest>) -> Self {
+        Self { cluster: cluster.0, id, version, is_final: !matches!(request.stage, DeleteStage::Hidden(_)), request }
+    }
+
     /// Returns the name of a request's object within the backup store's `deletes/` directory.
     #[must_use]
     pub fn object(cluster: ClusterId, id: &str) -> String {
@@ -123,6 +129,18 @@ impl SavedDelete {
             selection.ends = vec![u64::MAX; SHARDS_MAX as usize];
         }
         self
+    }
+
+    /// Describes the request in one line, for an operator who may have to repeat it.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        let Self { id, request: request @ DeleteRequest { tenant, requested_by, start, end, .. }, .. } = self;
+        let query = match request.selection() {
+            Some(selection) if selection.restriction.is_empty() => selection.query.clone(),
+            Some(selection) => format!("{} (only in the streams of its requester's token)", selection.query),
+            None => format!("finished, so its query is gone; ask {requested_by} to repeat it"),
+        };
+        format!("  {id}: tenant {tenant}, from {} to {}: {query}", to_rfc3339(*start), to_rfc3339(*end))
     }
 
     /// Compiles the request.
@@ -190,18 +208,10 @@ pub fn reconcile(
     is_held: impl Fn(&str, RaftIndex) -> bool,
 ) -> Vec<SavedDeleteChange> {
     let mut changes = Vec::new();
-    for Versioned { name, version, value } in requests.iter().filter(|request| request.value.selection().is_some()) {
-        let is_saved = saved.iter().any(|saved| saved.id == *name && saved.version >= *version);
-        if !is_saved && is_held(name, *version) {
-            let is_final = !matches!(value.stage, DeleteStage::Hidden(_));
-            let (id, version, request) = (name.clone(), *version, value.clone());
-            changes.push(SavedDeleteChange::Save(Box::new(SavedDelete {
-                cluster: cluster.0,
-                id,
-                version,
-                is_final,
-                request,
-            })));
+    for request in requests.iter().filter(|request| request.value.selection().is_some()) {
+        let is_saved = saved.iter().any(|saved| saved.id == request.name && saved.version >= request.version);
+        if !is_saved && is_held(&request.name, request.version) {
+            changes.push(SavedDeleteChange::Save(Box::new(SavedDelete::new(cluster, request.clone()))));
         }
     }
     // A later version was saved by a node that knows more.

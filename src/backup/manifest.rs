@@ -14,6 +14,7 @@
 //!   "deletes": {          the delete requests when the backup began; see `deletes.rs`
 //!     "version", "pending": [id, ...], "purging": [id, ...]
 //!   }
+//!   "tiers": [URL, ...], "offset_base": optional; older builds restore the records without them
 //!   "shards": [{
 //!     "shard": the shard number   "index", "term": the last Raft entry in the snapshot
 //!     "segments": [{
@@ -102,6 +103,12 @@ pub struct BackupManifest {
     /// The delete requests when the backup began. `None` below cluster version 7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deletes: Option<DeletesAtBackup>,
+    /// The directories of the cluster's former tiers and then of its current one, as URLs. Empty below cluster version 11.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tiers: Vec<String>,
+    /// What the cluster adds to a record's offset for Kafka's clients.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub offset_base: u64,
     /// All shards, in shard order.
     pub shards: Vec<BackupShardEntry>,
 }
@@ -253,6 +260,12 @@ impl BackupShardEntry {
     pub const fn new(shard: ShardId, position: RaftPosition, segments: Vec<BackupSegmentEntry>) -> Self {
         let (RaftIndex(index), Term(term)) = (position.index, position.term);
         Self { shard: shard.0, index, term, segments, lists: Vec::new() }
+    }
+
+    /// Returns the offset of the last record, if there is one.
+    #[must_use]
+    pub fn last_offset(&self) -> Option<u64> {
+        self.lists.last().map(|list| list.to).max(self.segments.last().map(|segment| segment.to))
     }
 
     /// Returns the pages that hold the shard's segments, in offset order.

@@ -16,7 +16,7 @@
 //! recoveries/<old cluster>-<new cluster>-<nanoseconds>           says by its name that a cluster was recovered from another
 //! retired/<id>.json                                              the manifest of a retired backup
 //! running/<id>.json                                              a manifest without shards, while its backup runs
-//! restores/<id>-<cluster, 32 hexadecimal digits>.json            the progress of a restore into that cluster
+//! restores/<id>-<cluster, 32 hexadecimal digits>.json            the progress of a restore below cluster version 11
 //! ```
 //!
 //! Segments and lists are content-addressed, so backups share those that they have in common. The manifest is written last.
@@ -57,5 +57,5 @@ pub use manifest::{
 };
 pub use pass::ReferencePass;
 pub use plan::{LostSegments, ReuseRule, SegmentBackupAction, StoredObject, chain, plan};
-pub use progress::RestoreProgress;
+pub use progress::{RestoreHistory, RestoreOrigin, RestoreProgress, ancestors};
 pub use succession::Succession;

@@ -1,5 +1,5 @@
-//! The progress of a restore: `restores/<backup>-<cluster>.json`, one JSON object. It is written before the first record is stored and
-//! updated as segments complete.
+//! The progress of a restore. It is written before the first record is stored and updated as segments complete. The target keeps it in its
+//! catalogue, or below cluster version 11 the backup store, as the JSON object `restores/<backup>-<cluster>.json`.
 //!
 //! It distinguishes resuming a restore from restoring into a cluster that is already in use, and lets a resumed restore skip completed
 //! segments. Records sent after the last update are sent again with the same idempotency keys.
@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::BackupError;
 use super::manifest::hex;
+use super::{BackupError, BackupManifest, SavedDelete};
+use crate::cluster::{Catalogue, CatalogueValue, UndecodableObject};
 use crate::id::ClusterId;
 use crate::limits::KEY_TTL;
 
@@ -54,6 +55,59 @@ pub struct RestoreProgress {
     /// The number of deleted and erased records in the segments that are done.
     #[serde(default)]
     pub left_out: u64,
+    /// `None` if the restore began below cluster version 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<RestoreOrigin>,
+    /// Whether Kafka messages go to the shard that they were in. Every attempt must route them alike.
+    #[serde(default)]
+    pub keeps_partitions: bool,
+}
+
+/// Its name is the backup's id.
+impl CatalogueValue for RestoreProgress {
+    const KIND: &'static str = "restore";
+}
+
+/// What the target of a restore must know of the backup's cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreOrigin {
+    #[serde(with = "hex")]
+    pub cluster: u128,
+    /// The URL of the backup store.
+    pub store: String,
+    /// See [`BackupManifest::tiers`].
+    pub tiers: Vec<String>,
+    /// Each shard's first offset that the backup lacks.
+    pub ends: Vec<u64>,
+    pub offset_base: u64,
+    /// When the backup began, in nanoseconds since the Unix epoch.
+    pub began: i64,
+}
+
+impl RestoreOrigin {
+    #[must_use]
+    pub fn new(manifest: &BackupManifest, store: String) -> Self {
+        let BackupManifest { cluster, offset_base, began, .. } = *manifest;
+        let ends = manifest.shards.iter().map(|shard| shard.last_offset().map_or(0, |last| last.saturating_add(1)));
+        Self { cluster, store, tiers: manifest.tiers.clone(), ends: ends.collect(), offset_base, began }
+    }
+}
+
+/// The response to `GET /api/v1/restore/progress`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreHistory {
+    pub restores: Vec<RestoreProgress>,
+    /// The ids of the clusters whose records this one has.
+    pub ancestors: BTreeSet<String>,
+    /// The cluster's own delete requests, which must not miss the records that a restore adds.
+    pub deletes: Vec<SavedDelete>,
+}
+
+/// Returns the clusters whose records a cluster has through a restore, a recovery or their tier.
+pub fn ancestors(catalogue: &Catalogue) -> Result<BTreeSet<ClusterId>, UndecodableObject> {
+    let restored = catalogue.all::<RestoreProgress>()?.into_iter().filter_map(|restore| restore.value.origin);
+    let recovered = catalogue.recoveries()?.into_iter().map(|recovery| recovery.predecessor);
+    Ok(restored.map(|origin| ClusterId(origin.cluster)).chain(recovered).collect())
 }
 
 impl RestoreProgress {
@@ -74,6 +128,8 @@ impl RestoreProgress {
             feeds: false,
             deletes: BTreeSet::new(),
             left_out: 0,
+            origin: None,
+            keeps_partitions: false,
         }
     }
 

@@ -172,6 +172,14 @@ pub enum Mutant {
     /// A leader removes every object of an earlier term as an orphan, even if the shard lists it. Acknowledged records are lost. Triggered
     /// by a leader change after tiering.
     LiveObjectSwept,
+    /// A cluster takes any store at its URL for its own. Records are tiered into an empty mount point, or a copy of the cluster removes the
+    /// original's objects. Triggered by either mistake, or by a rollback.
+    OwnershipUnchecked,
+    /// A stricter retention is in force at once. Acknowledged records are lost. Triggered by a wrong age that is corrected in time.
+    RetentionAtOnce,
+    /// A purge does not trim the Raft logs that pin an old WAL file. The delete request never finishes. Triggered by more entries without
+    /// records than the WAL copies forward.
+    PurgeLeavesPinnedFile,
     /// A replica still counts as erased after it has copied files from a peer. Deleted records return. Triggered by a repair or a snapshot
     /// transfer from a replica that has not erased them yet.
     ErasedRestoredByRepair,
@@ -259,7 +267,7 @@ pub enum Mutant {
 use Mutant::*;
 
 /// All mutants, in the order of [`NAMES`].
-const ALL: [Mutant; 80] = [
+const ALL: [Mutant; 83] = [
     AckBeforeSync,
     HardStateDropped,
     KeysNotInSnapshot,
@@ -310,6 +318,9 @@ const ALL: [Mutant; 80] = [
     CachedResultTakenForComplete,
     FilesRemovedBeforeStored,
     LiveObjectSwept,
+    OwnershipUnchecked,
+    RetentionAtOnce,
+    PurgeLeavesPinnedFile,
     ErasedRestoredByRepair,
     PendingAlertForgotten,
     MatchOffsetsStoredEarly,
@@ -394,6 +405,9 @@ pub const NAMES: &[&str] = &[
     "cached-result-taken-for-complete",
     "files-removed-before-stored",
     "live-object-swept",
+    "ownership-unchecked",
+    "retention-at-once",
+    "purge-leaves-pinned-file",
     "erased-restored-by-repair",
     "pending-alert-forgotten",
     "match-offsets-stored-early",

@@ -73,7 +73,7 @@ impl AcceptedRetention {
     #[must_use]
     pub fn advance(self, wanted: RetentionLimits, now: i64, delay: Duration) -> Self {
         let (in_force, since) = (self.in_force.loosest(wanted), self.pending_since(wanted).unwrap_or(now));
-        if in_force == wanted || since <= before(now, delay) {
+        if in_force == wanted || since <= before(now, delay) || crate::mutant!(RetentionAtOnce) {
             return Self::at_once(wanted);
         }
         Self { in_force, pending: Some((wanted, since)) }

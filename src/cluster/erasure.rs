@@ -47,6 +47,12 @@ pub struct StorageReport {
     pub waiting: Option<String>,
     /// If it leads the metadata group, the reason why it cannot advance delete requests.
     pub coordinator_error: Option<String>,
+    /// The version of the delete requests that it has published to the tier. Only the metadata leader does.
+    #[serde(default)]
+    pub described: RaftIndex,
+    /// The `tier.url` of its cluster file.
+    #[serde(default)]
+    pub configured_tier: Option<String>,
 }
 
 /// The reports of the nodes that responded.

@@ -19,8 +19,8 @@ use super::{ClusterCommand, ClusterCommandError, ClusterCommandOutcome, ClusterM
 /// The shard counts of a cluster to which shards were added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ShardGrowth {
-    initial: u32,
-    writable: u32,
+    pub(super) initial: u32,
+    pub(super) writable: u32,
 }
 
 /// A node's report that it will read this many shards in every query, even after a restart.

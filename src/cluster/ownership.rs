@@ -39,6 +39,9 @@ pub struct StoreClaim {
     pub marker: Marker,
     /// Whether the store must have some marker.
     pub is_marked: bool,
+    /// The sequence at which the store was last adopted, or 0. A rollback reuses Raft indexes, so this orders what is named by them.
+    #[serde(default)]
+    pub epoch: u64,
 }
 
 impl CatalogueValue for StoreClaim {
@@ -49,7 +52,7 @@ impl CatalogueValue for StoreClaim {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotOwned {
     #[error(
-        "it lacks what this cluster stored there, so it may be the wrong one. Mount the right one. If it was emptied for good"
+        "it lacks what this cluster stored there, so it may be the wrong one. Mount the right one. If this is the right one"
     )]
     Unmarked,
     #[error("it belongs to the cluster `{0}`, whose data directories these are. If that cluster was only renamed")]
@@ -58,6 +61,8 @@ pub enum NotOwned {
         "a copy of this cluster has used it, or these data directories were rolled back. If all other copies are gone"
     )]
     UsedByCopy,
+    #[error("it is attached read-only. If the cluster that wrote it is gone for good")]
+    ReadOnly,
 }
 
 impl StoreClaim {
@@ -67,6 +72,7 @@ impl StoreClaim {
         let is_own =
             |found: &Marker| after.is_some_and(|own| *found == own.marker || found.sequence < own.marker.sequence);
         match after {
+            _ if millpond_base::mutant!(OwnershipUnchecked) => Ok(()),
             Some(claim) if claim.owner != name => Err(NotOwned::OtherName(claim.owner.clone())),
             _ if !markers.iter().all(is_own) => Err(NotOwned::UsedByCopy),
             _ if markers.is_empty() && before.is_some_and(|claim| claim.is_marked) => Err(NotOwned::Unmarked),
@@ -75,20 +81,20 @@ impl StoreClaim {
     }
 
     pub fn first(owner: &str, nonce: u64) -> Self {
-        Self { owner: owner.to_owned(), marker: Marker { sequence: 1, nonce }, is_marked: false }
+        Self { owner: owner.to_owned(), marker: Marker { sequence: 1, nonce }, is_marked: false, epoch: 0 }
     }
 
     /// Returns the claim that follows this one, whose marker must be in the store.
     #[must_use]
     pub fn next(&self, nonce: u64) -> Self {
         let marker = Marker { sequence: self.marker.sequence.saturating_add(1), nonce };
-        Self { owner: self.owner.clone(), marker, is_marked: true }
+        Self { marker, is_marked: true, ..self.clone() }
     }
 
     /// Returns a claim that overrides all others. Its sequence is the time in nanoseconds, which grows faster than any cluster counts.
     pub fn adopted(old: Option<&Self>, owner: &str, now: i64, nonce: u64) -> Self {
         let sequence = old.map_or(1, |old| old.next(nonce).marker.sequence).max(u64::try_from(now).unwrap_or(0));
-        Self { marker: Marker { sequence, nonce }, ..Self::first(owner, nonce) }
+        Self { marker: Marker { sequence, nonce }, epoch: sequence, ..Self::first(owner, nonce) }
     }
 }
 

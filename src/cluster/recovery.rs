@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond_base::id::{ClusterId, ClusterVersion, DataDirId, NodeId, RaftIndex, ShardId, ShardMapEpoch};
-use millpond_placement::{ShardMap, ShardPlacement};
+use millpond_base::id::{ClusterId, ClusterVersion, DataDirId, NodeId, RaftIndex, ReplicaId, ShardId, ShardMapEpoch};
+use millpond_base::limits;
+use millpond_placement::{ReplicaIdAllocator, ShardMap, ShardPlacement};
 use serde::{Deserialize, Serialize};
 
+use super::growth::ShardGrowth;
 use super::{
     Catalogue, CatalogueValue, ClusterCommand, ClusterCommandError, ClusterMember, ClusterState, UndecodableObject,
     cluster_id,
@@ -16,14 +18,20 @@ use super::{
 pub struct Recovery {
     pub predecessor: ClusterId,
     pub successor: ClusterId,
+    /// The predecessor's directory in the tier, if that does not have its id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub directory: Option<ClusterId>,
     /// Nanoseconds since the Unix epoch.
     pub at: i64,
-    /// The data directories that it read.
+    /// The data directories that it read. There are none if it attached the predecessor's tier.
     pub survivors: BTreeSet<DataDirId>,
     /// Each shard's first offset that no survivor had.
     pub ends: Vec<u64>,
     /// The offset at which every shard continued.
     pub resumed: u64,
+    /// The ids of the delete requests that the successor began with. It may have cancelled some since.
+    #[serde(default)]
+    pub deletes: BTreeSet<String>,
 }
 
 impl CatalogueValue for Recovery {
@@ -34,6 +42,10 @@ impl Recovery {
     /// Returns the command that adds it to the catalogue, after all earlier ones.
     pub fn record(&self) -> ClusterCommand {
         ClusterCommand::create_object(&format!("{:020}", self.resumed), self)
+    }
+
+    pub fn tier_directory(&self) -> ClusterId {
+        self.directory.unwrap_or(self.predecessor)
     }
 
     /// Returns `offset`, or the end of the gap if this recovery skipped it.
@@ -51,6 +63,30 @@ impl Catalogue {
 }
 
 impl ClusterState {
+    /// Returns all that is known of a cluster that has lost every node, as the input of [`Self::recovered`].
+    pub fn without_nodes(initial_shards: u32, shards: u32, replication_factor: u32) -> Self {
+        let empty = Self {
+            // The lower ids are those of a metadata group's founders.
+            replica_ids: ReplicaIdAllocator::after(ReplicaId(limits::NODES_MAX as u64)),
+            copies: replication_factor,
+            level: ClusterVersion::NEWEST,
+            ..Self::default()
+        };
+        empty.with_shards(initial_shards).with_shards(shards)
+    }
+
+    /// Adds shards without replicas, up to `total`, as the input of [`Self::recovered`].
+    #[must_use]
+    pub fn with_shards(mut self, total: u32) -> Self {
+        let (initial, known) = (self.initial_shards(), self.total_shards());
+        if known > 0 && total > known {
+            self.growth = Some(ShardGrowth { initial, writable: total });
+        }
+        let placement = |shard| ShardPlacement { shard: ShardId(shard), replicas: BTreeMap::new() };
+        self.shards.shards.extend((known..total).map(placement));
+        self
+    }
+
     /// Returns whether these nodes have a majority of the voters of every group, before and after any confirmed move.
     pub fn has_majorities(&self, nodes: &BTreeSet<NodeId>) -> bool {
         let has_majority = |group: &ShardPlacement| {

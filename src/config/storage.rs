@@ -12,7 +12,7 @@ use crate::limits;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TierSettings {
-    /// The object store. The cluster records it at the first use, and ignores later changes.
+    /// The object store. The cluster records it at the first use, and only reads it while this names another.
     pub url: BackupStoreUrl,
     /// Segments move to the tier once their newest record is older than this.
     #[serde(default = "default_after")]

@@ -195,6 +195,11 @@ impl BackupStoreUrl {
     pub fn as_str(&self) -> &str {
         &self.0
     }
+
+    /// Compares URLs without their trailing slashes.
+    pub fn is(&self, other: &str) -> bool {
+        self.0.trim_end_matches('/') == other.trim_end_matches('/')
+    }
 }
 
 impl fmt::Display for BackupStoreUrl {

@@ -7,6 +7,8 @@ use millpond_base::label::Labels;
 use millpond_decode::protocol::kafka::{BatchWriter, Header, Message, StoredMessage};
 use millpond_query::partial::{PartialRecord, PartialRecords};
 
+use crate::offset_base::OffsetBase;
+
 /// The room for one partition in a response.
 #[derive(Clone, Copy, Debug)]
 pub struct PageLimit {
@@ -15,6 +17,7 @@ pub struct PageLimit {
     pub is_first: bool,
 }
 
+/// Only `batches` has the offsets of messages. The others are those of records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page<B = Vec<u8>> {
     pub batches: B,
@@ -26,16 +29,22 @@ pub struct Page<B = Vec<u8>> {
 }
 
 /// Encodes as many records as fit in `limit`.
-pub fn encode(found: &PartialRecords, is_feed: bool, limit: PageLimit) -> Page {
-    encode_from(found, 0, is_feed.then(|| keys(found)).as_deref(), limit)
+pub fn encode(found: &PartialRecords, is_feed: bool, base: OffsetBase, limit: PageLimit) -> Page {
+    encode_from(found, 0, is_feed.then(|| keys(found)).as_deref(), base, limit)
 }
 
 /// Encodes the records that `first` had no room for, as pages of `bytes` for later responses.
-pub fn encode_rest(found: &PartialRecords, is_feed: bool, first: &Page, bytes: usize) -> impl Iterator<Item = Page> {
+pub fn encode_rest(
+    found: &PartialRecords,
+    is_feed: bool,
+    base: OffsetBase,
+    first: &Page,
+    bytes: usize,
+) -> impl Iterator<Item = Page> {
     let (keys, mut done) = (is_feed.then(|| keys(found)), first.messages);
     std::iter::from_fn(move || {
         let limit = PageLimit { bytes, is_first: true };
-        let page = (done < found.records.len()).then(|| encode_from(found, done, keys.as_deref(), limit))?;
+        let page = (done < found.records.len()).then(|| encode_from(found, done, keys.as_deref(), base, limit))?;
         done += page.messages;
         Some(page)
     })
@@ -47,7 +56,13 @@ fn keys(found: &PartialRecords) -> Vec<String> {
 }
 
 /// Encodes one page, starting with the record at index `first`. Only a feed has `keys`.
-fn encode_from(found: &PartialRecords, first: usize, keys: Option<&[String]>, limit: PageLimit) -> Page {
+fn encode_from(
+    found: &PartialRecords,
+    first: usize,
+    keys: Option<&[String]>,
+    base: OffsetBase,
+    limit: PageLimit,
+) -> Page {
     let (records, mut headers) = (&found.records[first..], Vec::<Header<'_>>::new());
     // A guess, so that the buffer rarely grows. Growing copies it, and doubles the memory that is counted for it.
     let mut sizes = records.iter().map(|record| 2 * record.line.len() + 128);
@@ -56,7 +71,7 @@ fn encode_from(found: &PartialRecords, first: usize, keys: Option<&[String]>, li
     let mut page = Page { batches: Vec::new(), messages: 0, sent_through: None, next: found.next };
     for PartialRecord { stream, offset, timestamp, line, metadata, parsed } in records {
         let bytes_max = if limit.is_first && page.messages == 0 { usize::MAX } else { limit.bytes };
-        let mut push = |message: &Message<'_>| writer.push(*offset, message, bytes_max);
+        let mut push = |message: &Message<'_>| writer.push(base.of_message(*offset), message, bytes_max);
         let fits = if let Some(keys) = keys {
             headers.clear();
             headers
@@ -95,14 +110,14 @@ mod tests {
         let found =
             PartialRecords { records: [3, 9, 1 << 40].map(record).into(), next: 1 << 41, ..PartialRecords::default() };
         let page = |bytes, is_first| {
-            let page = encode(&found, false, PageLimit { bytes, is_first });
+            let page = encode(&found, false, OffsetBase(7), PageLimit { bytes, is_first });
             assert!(is_first || page.batches.len() <= bytes);
             (page.messages, page.sent_through, page.next)
         };
         assert_eq!([page(10, false), page(10, true)], [(0, None, 3), (1, Some(4), 9)]);
         assert_eq!([page(400, false), page(500, false)], [(2, Some(10), 1 << 40), (3, Some((1 << 40) + 1), 1 << 41)]);
-        let first = encode(&found, true, PageLimit { bytes: 10, is_first: true });
-        let rest = encode_rest(&found, true, &first, 10).map(|page| (page.messages, page.next));
+        let first = encode(&found, true, OffsetBase(7), PageLimit { bytes: 10, is_first: true });
+        let rest = encode_rest(&found, true, OffsetBase(7), &first, 10).map(|page| (page.messages, page.next));
         assert_eq!(rest.collect::<Vec<_>>(), [(1, 1 << 40), (1, 1 << 41)]);
     }
 }

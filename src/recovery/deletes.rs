@@ -1,11 +1,12 @@
-//! Merges the delete requests that the survivors know with those that the cluster saved in its backup stores.
+//! Merges the delete requests that the survivors know with those that the cluster saved in its stores.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::backup::SavedDelete;
-use crate::cluster::{ClusterCommand, Versioned};
+use crate::backup::{RestoreProgress, SavedDelete};
+use crate::cluster::{Catalogue, ClusterCommand, UndecodableObject, Versioned};
 use crate::deletion::{DeleteRequest, DeleteStage};
 use crate::id::RaftIndex;
+use crate::limits::DELETES_FINISHED_KEPT;
 
 /// A request that the new cluster has to finish.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,16 +40,31 @@ pub fn inherited_deletes(
     all.into_values().filter(|delete| !delete.request.is_done()).collect()
 }
 
+/// Returns the `saved` requests that a cluster has never known: those of a copy or a predecessor, or its own from before a rollback.
+pub fn foreign_deletes(
+    catalogue: &Catalogue,
+    mut saved: Vec<SavedDelete>,
+) -> Result<Vec<SavedDelete>, UndecodableObject> {
+    let requests = catalogue.all::<DeleteRequest>()?;
+    let done = || requests.iter().filter(|known| known.value.is_done()).map(|known| known.value.created);
+    let forgotten_before = done().min().filter(|_| done().count() >= DELETES_FINISHED_KEPT);
+    let mut known: BTreeSet<String> = requests.into_iter().map(|request| request.name).collect();
+    known.extend(catalogue.recoveries()?.into_iter().flat_map(|recovery| recovery.deletes));
+    known.extend(catalogue.all::<RestoreProgress>()?.into_iter().flat_map(|restore| restore.value.deletes));
+    saved.retain(|saved| Some(saved.request.created) >= forgotten_before && !known.contains(&saved.id));
+    Ok(saved)
+}
+
 impl InheritedDelete {
     /// Returns the command that stores the request in a cluster whose shards begin with snapshots at these `indexes`.
     ///
     /// A hidden request can be cancelled until `grace_end`, because its cancellation may be among the lost entries.
     pub fn store(&self, indexes: &[RaftIndex], grace_end: i64) -> ClusterCommand {
         let mut value = self.request.clone();
-        if let DeleteStage::Erasing { through, .. } | DeleteStage::Purging { through } = &mut value.stage {
-            *through = indexes.to_vec();
-        } else {
-            value.erase_at = value.erase_at.max(grace_end);
+        match &mut value.stage {
+            DeleteStage::Hidden(_) => value.erase_at = value.erase_at.max(grace_end),
+            DeleteStage::Erasing { through, .. } | DeleteStage::Purging { through } => *through = indexes.to_vec(),
+            DeleteStage::Done { .. } => {}
         }
         let stored = Versioned { name: self.id.clone(), version: self.version.unwrap_or_default(), value };
         stored.replace(&stored.value)

@@ -7,6 +7,7 @@ use super::InheritedDelete;
 use crate::cluster::{Catalogue, UndecodableObject};
 use crate::id::{Offset, ShardId};
 use crate::kafka::groups::GroupOffsets;
+use crate::kafka::offset_base::OffsetBase;
 use crate::limits::{RECOVERY_OFFSET_STEP, RECOVERY_REFERENCE_MAX};
 use crate::rules::state::RuleState;
 use crate::rules::stored::StoredGroup;
@@ -21,8 +22,10 @@ pub fn referenced_offsets(
     let origins = catalogue.all::<StoredGroup>()?.into_iter().flat_map(|group| group.value.origins);
     let lists = of_deletes.chain(of_states).chain(origins.filter_map(|origin| origin.offsets));
     let topics = catalogue.all::<GroupOffsets>()?.into_iter().flat_map(|group| group.value.topics.into_values());
+    let base = OffsetBase::of(catalogue)?;
     let committed = topics.flatten().filter_map(|(partition, offset)| {
-        Some((ShardId(partition.try_into().ok()?), offset.0.try_into().ok().filter(|at| *at < RECOVERY_REFERENCE_MAX)?))
+        let offset = offset.0.try_into().ok().filter(|at| *at < RECOVERY_REFERENCE_MAX)?;
+        Some((ShardId(partition.try_into().ok()?), base.of_record(offset)))
     });
     Ok(lists.flat_map(|ends| (0..).map(ShardId).zip(ends)).chain(committed).collect())
 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::description::{ClusterDescription, Description as _, DescriptionError, ShardDescription, current_name};
 use super::*;
 use crate::backup::SavedDelete;
 use crate::block::l0::BatchEncoder;
@@ -10,7 +11,7 @@ use crate::deletion::{DeleteRequest, DeleteSelection, DeleteStage};
 use crate::entry::{
     HardState, RaftEntry, RaftEntryKind, RaftPosition, RecoveredRaftLog, ShardSnapshot, is_recovery_gap,
 };
-use crate::id::{IdempotencyKey, Offset, RaftIndex, ShardId, Term};
+use crate::id::{ClusterId, IdempotencyKey, Offset, RaftIndex, ShardId, Term};
 use crate::label::Labels;
 use crate::limits::RECOVERY_OFFSET_STEP as STEP;
 use crate::record::{Record, StreamRecords};
@@ -104,4 +105,57 @@ fn a_saved_request_is_inherited_unless_the_survivors_saw_it_end() {
     let inherited = inherited_deletes(known.into(), RaftIndex(10), saved.into());
     let stages: Vec<_> = inherited.iter().map(|delete| (delete.id.as_str(), delete.request.stage.name())).collect();
     assert_eq!(stages, [("advanced", "erasing"), ("missed", "hidden")]);
+}
+
+#[test]
+fn the_description_of_the_latest_epoch_and_entry_counts_and_no_damage_goes_unnoticed() {
+    let description = ShardDescription { reached: Offset(9), ..ShardDescription::default() };
+    let (name, bytes) = description.encode(2, RaftIndex(10));
+    let others = [(1, 99), (2, 9)].map(|(epoch, index)| description.encode(epoch, RaftIndex(index)).0);
+    let unfinished = description.encode(3, RaftIndex(1)).0 + "#1";
+    assert_eq!(current_name(&[&others[..], &[name.clone(), unfinished]].concat()), Some(&name));
+    assert_eq!(ShardDescription::decode(&name, &bytes), Ok(description.clone()));
+    for at in 0..bytes.len() {
+        let mut flipped = bytes.to_vec();
+        flipped[at] ^= 1;
+        for damaged in [&flipped, &bytes[..at]] {
+            assert_eq!(ShardDescription::decode(&name, damaged), Err(DescriptionError::Damaged));
+        }
+    }
+    let (name, bytes) = ShardDescription { first: Offset(10), ..description }.encode(2, RaftIndex(10));
+    assert_eq!(ShardDescription::decode(&name, &bytes), Err(DescriptionError::Damaged));
+}
+
+#[test]
+fn a_description_keeps_the_query_of_a_purging_request_until_the_shards_are_swept() {
+    let describe = |stage| {
+        let (tenant, requested_by, start, end, created, erase_at, deadline) = Default::default();
+        let value = DeleteRequest { tenant, requested_by, start, end, created, erase_at, deadline, stage };
+        let deletes =
+            vec![SavedDelete::new(ClusterId(1), Versioned { name: "a".to_owned(), version: RaftIndex(1), value })];
+        let (name, retention, retention_limits, tenants, recoveries, offset_base, former_tiers, backup_stores) =
+            Default::default();
+        let (cluster, initial_shards, shards) = (ClusterId(1), 1, 1);
+        ClusterDescription {
+            cluster,
+            name,
+            initial_shards,
+            shards,
+            retention,
+            retention_limits,
+            tenants,
+            deletes,
+            recoveries,
+            offset_base,
+            former_tiers,
+            backup_stores,
+        }
+    };
+    let selection = DeleteSelection { query: "{a=`b`}".to_owned(), restriction: Vec::new(), ends: Vec::new() };
+    let erasing = describe(DeleteStage::Erasing { selection, through: Vec::new() });
+    let (purging, done) =
+        (describe(DeleteStage::Purging { through: Vec::new() }), describe(DeleteStage::Done { at: 0 }));
+    assert_eq!(purging.clone().keeping_queries(Some(&erasing), &[].into()), erasing);
+    assert_eq!(purging.clone().keeping_queries(Some(&erasing), &["a".to_owned()].into()), purging);
+    assert_eq!(done.clone().keeping_queries(Some(&erasing), &[].into()), done);
 }

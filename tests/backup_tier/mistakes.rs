@@ -1,8 +1,48 @@
 //! Operators' mistakes with stores: copies of a cluster, rollbacks, missing mounts, and the wrong backup.
 
+use std::time::Duration;
+
 use super::*;
+use crate::harness::kafka::{batch_of, consume};
+
+fn copy_dir(from: &Path, to: &Path) {
+    assert!(std::process::Command::new("cp").arg("-aT").arg(from).arg(to).status().unwrap().success());
+}
+
+fn roll_back(data: &Path, settings: String) -> String {
+    fs::remove_dir_all(data).unwrap();
+    fs::rename(data.with_extension("old"), data).unwrap();
+    settings
+}
+
+fn is_done(request: &DeleteReport) -> bool {
+    request.stage == DeleteStageReport::Done
+}
 
 impl Source {
+    /// Runs `millpond store`, and returns its error if it fails.
+    async fn change_store(&self, arguments: &[&str]) -> Result<(), String> {
+        let output = self.world.command(&[&["store"], arguments, &["--node", &self.world.url(1)]].concat()).await;
+        if output.status.success() { Ok(()) } else { Err(String::from_utf8(output.stderr).unwrap()) }
+    }
+
+    async fn assert_refused(&self, arguments: &[&str], reason: &str) {
+        let error = self.change_store(arguments).await.unwrap_err();
+        assert!(error.contains(reason), "{error}");
+    }
+
+    /// Waits until the tier describes the cluster and its shard. Nothing in it changes after that.
+    async fn wait_until_described(&self) {
+        wait_until("the tier is described", WAIT_TIMEOUT, async || {
+            let mut found = files(&self.path("tier"), "");
+            found.retain(|path| {
+                path.to_string_lossy().contains("/descriptions/") && !path.to_string_lossy().contains('#')
+            });
+            if found.len() == 2 { Ok(()) } else { Err(format!("{found:?}")) }
+        })
+        .await;
+    }
+
     async fn wait_for_status(&self, text: &str) {
         wait_until(text, WAIT_TIMEOUT, async || {
             let status = self.world.run(&["status", "--node", &self.world.url(1)]).await;
@@ -14,7 +54,9 @@ impl Source {
     /// Restarts node 1, and lets `change` work on its data directory and its cluster file meanwhile.
     async fn restart(&mut self, change: impl FnOnce(&Path, String) -> String) {
         let file = self.world.dir.path().join("cluster.toml");
-        self.world.cluster.node(1).terminate(WAIT_TIMEOUT).await.unwrap();
+        if self.world.running_urls().contains(&self.world.url(1)) {
+            self.world.cluster.node(1).terminate(WAIT_TIMEOUT).await.unwrap();
+        }
         fs::write(&file, change(&self.world.cluster.nodes[0].data, fs::read_to_string(&file).unwrap())).unwrap();
         self.world.start_node(1).await;
     }
@@ -23,8 +65,14 @@ impl Source {
         run_failing(&["backup", "run", &url(&self.path("backups")), "--node", &self.world.url(1)], &[]).await
     }
 
-    async fn adopt(&self, store: &str) {
-        self.world.run(&["store", "adopt", &url(&self.path(store)), "--node", &self.world.url(1)]).await;
+    async fn wait_until_attachable(&self, records: &str) {
+        let [file, data] = ["node-1.toml", "dry-run"].map(|name| self.world.path_of(name));
+        wait_until("the tier describes its records", WAIT_TIMEOUT, async || {
+            let output =
+                self.world.command(&["store", "attach", "--config", &file, "--data", &data, "--dry-run"]).await;
+            if String::from_utf8_lossy(&output.stdout).contains(records) { Ok(()) } else { Err(format!("{output:?}")) }
+        })
+        .await;
     }
 }
 
@@ -33,43 +81,36 @@ async fn a_rolled_back_cluster_changes_no_store_until_it_adopts_it_and_then_keep
     let mut source = Source::start(1, "1h").await;
     source.back_up(1, "backups").await;
     let copy = |data: &Path, settings: String| {
-        assert!(
-            std::process::Command::new("cp")
-                .arg("-a")
-                .arg(data)
-                .arg(data.with_extension("old"))
-                .status()
-                .unwrap()
-                .success()
-        );
+        copy_dir(data, &data.with_extension("old"));
         settings.replace("after = \"1d\"", "after = \"1s\"")
     };
     source.restart(copy).await;
     source.wait_for_local_segments(<[String]>::is_empty).await;
     source.back_up(1, "backups").await;
+    source.wait_until_attachable("80 records").await;
+    source.world.cluster.node(1).terminate(WAIT_TIMEOUT).await.unwrap();
     let (before, segments) = (contents(source.dir.path()), files(&source.path("tier"), ".blocks"));
-    let roll_back = |data: &Path, settings| {
-        fs::remove_dir_all(data).unwrap();
-        fs::rename(data.with_extension("old"), data).unwrap();
-        settings
-    };
     source.restart(roll_back).await;
     source.wait_for_status("a copy of this cluster has used it").await;
     assert!(source.refused_backup().await.contains("a copy of this cluster has used it"));
     assert_eq!(records_of(&source.world, "api").await.len(), 4 * EACH);
     assert!(contents(source.dir.path()) == before);
 
-    source.adopt("tier").await;
-    source.adopt("backups").await;
+    let [tier, mistyped, backups] = ["tier", "teir", "backups"].map(|name| url(&source.path(name)));
+    source.assert_refused(&["adopt", &mistyped], "check its spelling").await;
+    source.assert_refused(&["adopt", &tier], "records that this cluster lacks").await;
+    source.change_store(&["adopt", &tier, "--accept-data-loss"]).await.unwrap();
+    source.change_store(&["adopt", &backups]).await.unwrap();
     source.wait_for_local_segments(<[String]>::is_empty).await;
     source.back_up(1, "backups").await;
     assert!(segments.iter().all(|segment| segment.exists()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_delete_in_a_copy_with_another_name_reaches_neither_the_tier_nor_the_backups() {
+async fn a_delete_in_a_copy_with_another_name_reaches_neither_store_and_finishes_once_they_are_detached() {
     let mut source = Source::start(1, "0s").await;
     source.back_up(1, "backups").await;
+    source.wait_until_described().await;
     let before = contents(source.dir.path());
     source.restart(|_, settings| settings.replacen("name = \"", "name = \"staging-", 1)).await;
     let alias = source.world.dir.path().join("alias");
@@ -81,7 +122,156 @@ async fn a_delete_in_a_copy_with_another_name_reaches_neither_the_tier_nor_the_b
         request.waiting.iter().filter(|why| why.contains("it belongs to the cluster")).count() >= 2
     };
     source.wait_for_request("both stores refuse the copy", is_refused_twice).await;
-    assert!(contents(source.dir.path()) == before);
+    let (tier, own) = (url(&source.path("tier")), source.world.dir.path().join("own-tier"));
+    let refused = source.world.run_failing(&["tier", "repair", &tier, "--node", &source.world.url(1)]).await;
+    assert!(refused.contains("it belongs to the cluster"), "{refused}");
+
+    source.assert_refused(&["detach", &tier], "first change `tier.url`").await;
+    source.restart(|_, settings| settings.replace(&tier, &url(&own)).replace("\"1d\"", "\"1s\"")).await;
+    source.assert_refused(&["move", &tier, &url(source.world.dir.path())], "first set `tier.url`").await;
+    source.change_store(&["detach", &tier]).await.unwrap();
+    source.change_store(&["detach", &url(&source.path("backups"))]).await.unwrap();
+    source.wait_for_request("the request is done", is_done).await;
+    source.wait_for_local_segments(<[String]>::is_empty).await;
+    assert_eq!(source.world.query(1, r#"{service_name="api"}"#).await.len(), EACH);
+    assert!(contents(source.dir.path()) == before && !files(&own, ".blocks").is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rolled_back_cluster_adopts_a_store_only_with_a_decision_on_the_deletes_that_it_missed() {
+    let mut source = Source::start(1, "1h").await;
+    let (original, (id, _)) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
+    let keep = |data: &Path, settings| {
+        copy_dir(data, &data.with_extension("old"));
+        settings
+    };
+    source.restart(keep).await;
+    let request = source.delete_marked().await;
+    source.wait_for_saved_requests(1).await;
+    let is_published =
+        async || (containing(&source.path("tier"), &request).len() == 1).then_some(()).ok_or_else(String::new);
+    wait_until("the tier has the request", WAIT_TIMEOUT, is_published).await;
+    source.restart(roll_back).await;
+    let [tier, backups] = ["tier", "backups"].map(|name| url(&source.path(name)));
+    source.assert_refused(&["adopt", &tier], &request).await;
+    source.assert_refused(&["adopt", &backups], &request).await;
+
+    source.change_store(&["adopt", &backups, "--later-deletes", "ignore"]).await.unwrap();
+    assert_eq!(source.restore(&id).await.0, original);
+    source.change_store(&["adopt", &tier, "--later-deletes", "apply"]).await.unwrap();
+    assert_eq!(records_of(&source.world, "api").await, unmarked(&original));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stores_move_only_to_complete_copies_and_deletes_follow_them() {
+    let mut source = Source::start(1, "0s").await;
+    let (original, _) = (records_of(&source.world, "api").await, source.back_up(1, "old-backups").await);
+    let [tier, new, old_backups, backups] =
+        ["tier", "new-tier", "old-backups", "backups"].map(|name| url(&source.path(name)));
+    copy_dir(&source.path("old-backups"), &source.path("backups"));
+    let (id, _) = source.back_up(1, "old-backups").await;
+    source.assert_refused(&["move", &old_backups, &backups], "lacks the latest changes").await;
+    copy_dir(&source.path("old-backups"), &source.path("backups"));
+    source.change_store(&["move", &old_backups, &backups]).await.unwrap();
+
+    source.restart(|_, settings| settings.replace(&tier, &new)).await;
+    copy_dir(&source.path("tier"), &source.path("new-tier"));
+    fs::remove_file(files(&source.path("new-tier"), ".blocks").remove(0)).unwrap();
+    source.assert_refused(&["move", &tier, &new], "lacks 1 of the tier's objects").await;
+    copy_dir(&source.path("tier"), &source.path("new-tier"));
+    fs::write(files(&source.path("new-tier"), ".blocks").remove(0), "cut short").unwrap();
+    source.assert_refused(&["move", &tier, &new], "copy everything again").await;
+    copy_dir(&source.path("tier"), &source.path("new-tier"));
+    source.change_store(&["move", &tier, &new]).await.unwrap();
+    let before = contents(&source.path("tier"));
+
+    let request = source.delete_marked().await;
+    let status = source.world.run(&["delete", "status", &request, "--wait", "--node", &source.world.url(1)]).await;
+    let former = status.split([' ', ',']).find(|word| word.starts_with(&tier)).unwrap();
+    source.assert_refused(&["adopt", former], "remove it yourself").await;
+    assert!(contents(&source.path("tier")) == before && containing(&source.path("new-tier"), MARKER).is_empty());
+    fs::remove_dir_all(source.path("tier")).unwrap();
+    assert_eq!(records_of(&source.world, "api").await, unmarked(&original));
+    assert_eq!(source.restore(&id).await.0, unmarked(&original));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_tier_of_a_restored_backup_is_named_by_deletes_and_erased_only_once_it_is_adopted() {
+    let mut source = Source::start(1, "0s").await;
+    let (original, _) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
+    let lose = |data: &Path, settings| {
+        fs::remove_dir_all(data).unwrap();
+        settings
+    };
+    source.restart(lose).await;
+    let (old, node) = (files(&source.path("tier"), ".blocks").remove(0), source.world.url(1));
+    run_ok(&["restore", "--from", &url(&source.path("backups")), "--to", &node], &[]).await;
+    let (former, request) = (url(old.ancestors().nth(3).unwrap()), source.delete_marked().await);
+    let status = source.world.run(&["delete", "status", &request, "--wait", "--node", &node]).await;
+    assert!(status.contains(&former) && old.exists(), "{status}");
+
+    source.change_store(&["adopt", &former]).await.unwrap();
+    assert!(old.exists());
+    let request = source.delete_marked().await;
+    let status = source.world.run(&["delete", "status", &request, "--wait", "--node", &node]).await;
+    assert!(!status.contains(&former) && !old.exists(), "{status}");
+    assert_eq!(records_of(&source.world, "api").await, unmarked(&original));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_staging_cluster_does_not_adopt_the_tier_of_the_cluster_whose_backup_it_restored() {
+    let mut source = Source::start(1, "0s").await;
+    source.back_up(1, "backups").await;
+    source.wait_until_described().await;
+    let stage = |data: &Path, settings: String| {
+        fs::remove_dir_all(data).unwrap();
+        settings.replacen("name = \"", "name = \"staging-", 1)
+    };
+    source.restart(stage).await;
+    let old = files(&source.path("tier"), ".blocks").remove(0);
+    run_ok(&["restore", "--from", &url(&source.path("backups")), "--to", &source.world.url(1)], &[]).await;
+    source.assert_refused(&["adopt", &url(old.ancestors().nth(3).unwrap())], "is the tier of the cluster").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_obeys_an_open_delete_of_its_target_and_saves_it_in_the_store_that_it_came_from() {
+    let mut source = Source::start(1, "1h").await;
+    let (original, (id, _)) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
+    source.world = TestCluster::start(1, "").await;
+    let (request, backups) = (source.delete_marked().await, url(&source.path("backups")));
+    run_ok(&["restore", "--from", &backups, "--to", &source.world.url(1)], &[]).await;
+    assert_eq!(records_of(&source.world, "api").await, unmarked(&original));
+
+    source.wait_for_saved_requests(1).await;
+    let third = TestCluster::start(1, "").await;
+    let refused = run_failing(&["restore", "--from", &backups, "--to", &third.url(1), "--backup", &id], &[]).await;
+    assert!(refused.contains(&request), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_beside_senders_only_reads_its_store_keeps_partitions_and_skips_nothing_for_an_old_offset() {
+    let (mut source, mut target) = (TestCluster::prepare_single(2), TestCluster::prepare_single(2));
+    let (old, new) = (source.add_kafka_listener(1), target.add_kafka_listener(1));
+    tokio::join!(source.start_all(), target.start_all());
+    let (mut old, mut new, store) = (old.connect().await, new.connect().await, source.dir.path().join("backups"));
+    for (partition, values) in [(0, ["a1", "a2"]), (1, ["b1", "b2"])] {
+        old.produce("orders", partition, &batch_of(None, &values)).await.unwrap().unwrap();
+    }
+    source.run(&["backup", "run", &url(&store), "--node", &source.url(1)]).await;
+    let position = old.produce("orders", 0, &batch_of(None, &["lost"])).await.unwrap().unwrap() + 1;
+    source.cluster.node(1).kill().unwrap();
+    target.store(1, r#"{service_name="api"}"#, &["live".to_owned()]).await;
+
+    let (before, restore) = (contents(&store), ["restore", "--from", &url(&store), "--to", &target.url(1), "--merge"]);
+    assert!(run_failing(&restore[..5], &[]).await.contains("--merge"));
+    run_ok(&restore, &[]).await;
+    assert!(contents(&store) == before);
+    assert_eq!(target.query(1, r#"{service_name="api"}"#).await, ["live"]);
+    let added = new.produce("orders", 0, &batch_of(None, &["a3"])).await.unwrap().unwrap();
+    let resumed = new.fetch("orders", 0, position, Duration::ZERO).await.unwrap().unwrap().messages;
+    assert!(resumed[0].offset > position && resumed.last().unwrap().offset == added, "{resumed:?}");
+    let messages = resumed.into_iter().chain(consume(&mut new, "orders", 1).await.unwrap());
+    assert_eq!(messages.map(|message| message.value.unwrap()).collect::<Vec<_>>(), ["a1", "a2", "a3", "b1", "b2"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -100,7 +290,7 @@ async fn a_delete_waits_for_an_unmounted_backup_store_and_removes_a_killed_uploa
     source.wait_for_request("only the store delays the request", waits).await;
     // This fails unless the mount point is still empty.
     fs::rename(&share, &mount).unwrap();
-    source.wait_for_request("the request is done", |request| request.stage == DeleteStageReport::Done).await;
+    source.wait_for_request("the request is done", is_done).await;
     assert_eq!(source.restore(&id).await.0, kept);
     assert!(!unfinished.exists());
 }
@@ -127,6 +317,9 @@ async fn a_restore_skips_its_own_backup_refuses_to_guess_and_stays_known_after_i
     let (original, backups) = (records_of(&source.world, "api").await, url(&source.path("backups")));
     let ids = [source.back_up(1, "backups").await.0, source.back_up(1, "backups").await.0];
     source.world = TestCluster::start(1, "").await;
+    source.back_up(1, "unmounted").await;
+    let own_only = ["restore", "--from", &url(&source.path("unmounted")), "--to", &source.world.url(1)];
+    assert!(run_failing(&own_only, &[]).await.contains("no other cluster has a backup"));
     source.back_up(1, "backups").await;
     run_ok(&["restore", "--from", &backups, "--to", &source.world.url(1)], &[]).await;
     assert_eq!(records_of(&source.world, "api").await, original);
@@ -169,6 +362,6 @@ async fn queries_deletes_and_backups_work_again_once_a_lost_object_is_given_up()
     let recent = records_of(&source.world, "api").await;
     assert_eq!(recent.len(), 2 * EACH);
     source.delete_marked().await;
-    source.wait_for_request("the request is done", |request| request.stage == DeleteStageReport::Done).await;
+    source.wait_for_request("the request is done", is_done).await;
     assert_eq!(source.restore(&source.back_up(1, "backups").await.0).await.0, unmarked(&recent));
 }

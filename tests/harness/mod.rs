@@ -26,6 +26,7 @@ use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec, LocalNode,
 use millpond_actors::testbed::observe::{self, ClusterReadError, ReadSource, ShardView};
 use millpond_agent::input::LineGenerator;
 use millpond_api::nodes::{ClusterReport, MemberReport, NodeReport};
+use millpond_api::restore::RESTORE_PROGRESS_PATH;
 use millpond_api::tree::{ActorReport, ActorTreeReport};
 use millpond_client::http::{Client, HttpResponse, PushStreamEncoder, RetryingPushClient, encode};
 use tempfile::TempDir;
@@ -633,6 +634,15 @@ impl TestCluster {
         lines.iter().for_each(|line| stream.push(now(), line, []));
         let mut pusher = RetryingPushClient::new(self.client.clone(), vec![self.url(id)], 0, WAIT_TIMEOUT);
         pusher.push(&encode([&stream])).await.unwrap_or_else(|error| panic!("{error}")).shards
+    }
+
+    /// Resets the progress of the only restore, as if that had been killed just before it saved any.
+    pub async fn forget_restore_progress(&self) {
+        let history: serde_json::Value =
+            serde_json::from_slice(&self.get(1, RESTORE_PROGRESS_PATH).await.body).unwrap();
+        let mut progress = history["restores"][0].clone();
+        (progress["done"], progress["finished"]) = (serde_json::json!({}), false.into());
+        assert_eq!(self.post(1, RESTORE_PROGRESS_PATH, "application/json", progress.to_string()).await.status, 200);
     }
 
     /// Returns the lines that a LogQL query finds in the last hour, oldest first.

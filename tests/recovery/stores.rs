@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use super::{API, SEAL_SOON, lines};
+use super::{API, SEAL_SOON, lines, metric};
 use crate::harness::{TestCluster, WAIT_TIMEOUT, files, wait_until};
 
 /// Three nodes that tier every record at once.
@@ -18,6 +18,12 @@ struct Tiered {
 
 impl Tiered {
     async fn start() -> Self {
+        let this = Self::start_empty("1s").await;
+        this.store(1, &[lines("kept"), lines("secret")].concat()).await;
+        this
+    }
+
+    async fn start_empty(grace: &str) -> Self {
         let mut world =
             TestCluster::prepare_shards(3, 1, &format!("{SEAL_SOON}[encryption]\nkey_file = 'master.key'\n"), "");
         let [tier, backups] = ["tier", "backups"].map(|name| format!("file://{}", world.path_of(name)));
@@ -25,13 +31,11 @@ impl Tiered {
         world.run(&["key", "generate", &key]).await;
         world
             .cluster
-            .set_cluster_settings(&format!("[tier]\nurl = {tier:?}\nafter = '1s'\n[deletes]\ngrace = '1s'\n"))
+            .set_cluster_settings(&format!("[tier]\nurl = {tier:?}\nafter = '1s'\n[deletes]\ngrace = {grace:?}\n"))
             .unwrap();
         world.start_all().await;
         let old = format!("tier/{}", world.members(1).await.unwrap().cluster.unwrap());
-        let this = Self { world, tier, backups, key, old };
-        this.store(1, &[lines("kept"), lines("secret")].concat()).await;
-        this
+        Self { world, tier, backups, key, old }
     }
 
     /// Stores lines, and waits until the node has them only in the tier.
@@ -44,7 +48,7 @@ impl Tiered {
     }
 
     fn old_objects(&self) -> Vec<PathBuf> {
-        files(&self.world.dir.path().join(&self.old), "")
+        files(&self.world.dir.path().join(&self.old).join("0"), "")
     }
 
     async fn back_up(&self, node: u64) -> String {
@@ -70,6 +74,30 @@ impl Tiered {
             if text.matches(r#""stage":"done""#).count() == requests { Ok(()) } else { Err(text) }
         })
         .await;
+    }
+
+    /// Returns what a new cluster would attach, or why it could not.
+    async fn attach_dry_run(&self) -> String {
+        let [file, data] = ["node-1.toml", "dry-run"].map(|name| self.world.path_of(name));
+        let output = self.world.command(&["store", "attach", "--config", &file, "--data", &data, "--dry-run"]).await;
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    }
+
+    /// Waits until a new cluster would attach this many bundles, and this many requests.
+    async fn wait_until_described(&self, bundles: &str, requests: usize) {
+        wait_until("the tier is described", WAIT_TIMEOUT, async || {
+            let report = self.attach_dry_run().await;
+            let is_current = report.contains(bundles) && report.matches("Delete request").count() == requests;
+            if is_current { Ok(()) } else { Err(report) }
+        })
+        .await;
+    }
+
+    /// Puts an empty directory in the tier's place, and checks that a recovery refuses it.
+    async fn assert_empty_mount_refused(&self) {
+        fs::rename(self.world.path_of("tier"), self.world.path_of("away")).unwrap();
+        fs::create_dir(self.world.path_of("tier")).unwrap();
+        self.world.assert_recovery_refused(&["--yes"], "none of the cluster's objects").await;
     }
 
     async fn restored(&self, flags: &[&str]) -> Vec<String> {
@@ -98,7 +126,7 @@ async fn a_survivor_that_missed_a_delete_and_uploads_applies_the_one_and_reads_t
     let objects = it.old_objects();
 
     let report = it.world.recover(&[]).await;
-    assert!(report.contains("only a backup store knew"), "{report}");
+    assert!(report.contains("only a store knew"), "{report}");
     it.world.start_node(1).await;
     assert_eq!(it.world.query(1, API).await, [lines("kept"), lines("missed")].concat());
     it.wait_until_done(1).await;
@@ -148,14 +176,126 @@ async fn an_unreadable_tier_stops_a_recovery_unless_it_is_left_to_a_repair() {
     it.world.run(&["key", "generate", &it.key]).await;
     it.world.assert_recovery_refused(&["--yes"], "master key").await;
     fs::rename(&away, &it.key).unwrap();
-    fs::rename(&tier, &away).unwrap();
-    fs::create_dir(&tier).unwrap();
-    it.world.assert_recovery_refused(&["--yes"], "none of the cluster's objects").await;
+    it.assert_empty_mount_refused().await;
 
-    assert!(it.world.recover(&["--skip-store", &it.tier]).await.contains("millpond tier repair"));
+    it.world.assert_recovery_refused(&["--yes", "--skip-store", &it.tier], "--accept-data-loss").await;
+    assert!(it.world.recover(&["--skip-store", &it.tier, "--accept-data-loss"]).await.contains("millpond tier repair"));
     fs::rename(&away, &tier).unwrap();
     it.world.start_node(1).await;
     it.world.run_failing(&["query", API, "--node", &it.world.url(1)]).await;
     it.world.run(&["tier", "repair", &it.tier, "--key-file", &it.key, "--node", &it.world.url(1)]).await;
     assert_eq!(it.world.query(1, API).await, [lines("kept"), lines("secret")].concat());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_survivor_that_missed_the_first_upload_refuses_an_empty_mount_and_applies_the_tiers_deletes() {
+    let mut it = Tiered::start_empty("1h").await;
+    it.world.kill_nodes([1]);
+    it.store(2, &[lines("kept"), lines("secret")].concat()).await;
+    it.delete(2, "secret").await;
+    it.wait_until_described("1 bundle ", 1).await;
+    it.world.kill_nodes([2, 3]);
+    it.assert_empty_mount_refused().await;
+
+    fs::rename(it.world.path_of("away"), it.world.path_of("tier")).unwrap();
+    it.world.recover(&[]).await;
+    it.world.start_node(1).await;
+    assert_eq!(it.world.query(1, API).await, lines("kept"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_deletes_in_a_tier_that_a_recovery_could_not_read_apply_once_it_is_readable() {
+    let mut it = Tiered::start_empty("1h").await;
+    it.store(1, &[lines("kept"), lines("secret")].concat()).await;
+    it.world.kill_nodes([1]);
+    it.delete(2, "secret").await;
+    it.wait_until_described("1 bundle ", 1).await;
+    it.world.kill_nodes([2, 3]);
+    it.assert_empty_mount_refused().await;
+    it.world.recover(&["--skip-store", &it.tier, "--accept-data-loss"]).await;
+
+    fs::rename(it.world.path_of("away"), it.world.path_of("tier")).unwrap();
+    it.world.start_node(1).await;
+    it.world.run(&["tier", "repair", &it.tier, "--key-file", &it.key, "--node", &it.world.url(1)]).await;
+    wait_until("the request hides its records", WAIT_TIMEOUT, async || {
+        let found = it.world.query(1, API).await;
+        if found == lines("kept") { Ok(()) } else { Err(format!("{found:?}")) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovery_finds_in_the_tier_the_shards_that_were_added_after_its_survivor_stopped() {
+    let mut it = Tiered::start().await;
+    it.world.kill_nodes([1]);
+    it.world.run(&["shard", "add", "--total", "2", "--node", &it.world.url(2)]).await;
+    let added = r#"{service_name="added"}"#;
+    for stream in 0..16 {
+        it.world.store(2, &format!(r#"{{service_name="added", pod="{stream}"}}"#), &["missed".to_owned()]).await;
+    }
+    it.world.wait_for_files(&format!("{}/1", it.old), "index-0", |count| count > 0).await;
+    wait_until("the tier describes every record", WAIT_TIMEOUT, async || {
+        let report = it.attach_dry_run().await;
+        if report.contains(" 56 records") { Ok(()) } else { Err(report) }
+    })
+    .await;
+    it.world.kill_nodes([2, 3]);
+
+    it.world.recover(&["--accept-data-loss"]).await;
+    it.world.start_node(1).await;
+    assert_eq!(it.world.query(1, added).await, ["missed"; 16]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unexplained_gap_in_the_tier_is_reported_and_costs_the_survivor_nothing() {
+    let mut it = Tiered::start().await;
+    it.world.kill_nodes([1]);
+    it.store(2, &lines("gone")).await;
+    it.store(2, &lines("later")).await;
+    it.world.kill_nodes([2, 3]);
+    fs::remove_dir_all(files(&it.world.dir.path().join(&it.old), "index-0")[1].parent().unwrap()).unwrap();
+    fs::remove_dir_all(it.world.dir.path().join(&it.old).join("descriptions")).unwrap();
+
+    let report = it.world.recover(&[]).await;
+    assert!(report.contains("2 objects of the tier that no survivor lists"), "{report}");
+    it.world.start_node(1).await;
+    assert_eq!(it.world.query(1, API).await, [lines("kept"), lines("secret")].concat());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_cluster_attaches_the_tier_of_a_lost_one_and_changes_it_only_after_adopting_it() {
+    let mut it = Tiered::start_empty("1h").await;
+    it.store(1, &[lines("kept"), lines("secret")].concat()).await;
+    it.store(1, &lines("later")).await;
+    it.world.run(&["tenant", "set", "acme", "--retention", "3d", "--node", &it.world.url(1)]).await;
+    it.delete(1, "secret").await;
+    it.wait_until_described("2 bundles", 1).await;
+    it.world.kill_nodes(1..=3);
+    let (file, tier) = (it.world.path_of("node-1.toml"), it.world.dir.path().join("tier"));
+    let (attach, before) = (["store", "attach", "--config", &file], files(&tier, ""));
+    assert!(it.world.run_failing(&attach).await.contains("already belongs to a cluster"));
+    fs::remove_dir_all(it.world.path_of("data-1")).unwrap();
+    let (shard, away) = (it.world.path_of(&format!("{}/descriptions/0", it.old)), it.world.path_of("away"));
+    fs::rename(&shard, &away).unwrap();
+    assert!(it.world.run_failing(&attach).await.contains("--accept-data-loss"));
+    fs::rename(&away, &shard).unwrap();
+    it.world.run(&attach).await;
+
+    it.world.start_node(1).await;
+    let node = it.world.url(1);
+    assert_eq!(metric(&it.world, 1, r#"millpond_tier_bytes_total{how="downloaded"}"#).await, 0);
+    assert!(it.world.run(&["tenant", "list", "--node", &node]).await.contains("acme"));
+    it.world.store(1, API, &lines("new secret")).await;
+    it.world.regrow().await;
+    let expected = [lines("kept"), lines("later"), lines("new secret")].concat();
+    assert_eq!(it.world.query(2, API).await, expected);
+    assert!(it.world.run_failing(&["tier", "repair", &it.tier, "--node", &node]).await.contains("attached read-only"));
+    assert_eq!(files(&tier, ""), before);
+
+    it.world.run(&["store", "adopt", &it.tier, "--node", &node]).await;
+    it.wait_until_described("3 bundles", 1).await;
+    it.world.kill_nodes(1..=3);
+    it.world.recover(&[]).await;
+    it.world.start_node(1).await;
+    assert_eq!(it.world.query(1, API).await, expected);
 }

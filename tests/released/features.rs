@@ -72,6 +72,36 @@ async fn everything_that_the_release_stored_is_served_before_and_after_the_upgra
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn its_stores_are_marked_and_its_tier_can_be_attached_once_the_upgrade_is_finished() {
+    let (mut world, _listener) = start().await;
+    let (dir, node) = (world.dir.path().to_owned(), world.url(1));
+    assert!(["tier/owners", "backup/owners"].iter().all(|markers| !dir.join(markers).exists()));
+    world.run(&["upgrade", "finish", "--node", &node]).await;
+    wait_until("the stores are marked and the tier is described", WAIT_TIMEOUT, async || {
+        let mut found = files(&dir.join("tier"), "");
+        found.retain(|path| path.to_string_lossy().contains("/descriptions/") && !path.to_string_lossy().contains('#'));
+        if found.len() == 3 && files(&dir.join("backup/owners"), "").len() == 2 {
+            Ok(())
+        } else {
+            Err(format!("{found:?}"))
+        }
+    })
+    .await;
+    fs::rename(dir.join("backup"), dir.join("unmounted")).unwrap();
+    fs::create_dir(dir.join("backup")).unwrap();
+    let refused = world.run_failing(&["backup", "run", "file:///proc/self/cwd/backup", "--node", &node]).await;
+    assert!(refused.contains("Mount the right one"), "{refused}");
+
+    world.cluster.node(1).kill().unwrap();
+    fs::remove_dir_all(&world.cluster.nodes[0].data).unwrap();
+    let mut attach = tokio::process::Command::new(MILLPOND);
+    let output = attach.args(["store", "attach", "--config", "node-1.toml"]).current_dir(&dir).output().await.unwrap();
+    assert!(output.status.success(), "{output:?}");
+    world.start_node(1).await;
+    assert_eq!(world.sorted_lines("{app=`a`} |= `tiered`").await, ["tiered kept"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn its_encrypted_backup_is_restored_with_rules_and_feeds_and_without_deleted_records() {
     let (world, _listener) = start().await;
     let mut restored = TestCluster::prepare_single(1);

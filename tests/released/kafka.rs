@@ -73,6 +73,8 @@ async fn stored_messages_offsets_and_feeds_are_served_and_their_backup_is_restor
     let from = format!("file://{}", world.dir.path().join("backup").display());
     restored.run(&["restore", "--from", &from, "--to", &restored.url(1)]).await;
     let mut connection = listener.connect().await;
-    assert_eq!(consume(&mut connection, TOPIC, 0).await.unwrap(), stored[..1]);
+    let messages = consume(&mut connection, TOPIC, 0).await.unwrap();
+    assert!(messages[0].offset > stored[1].offset, "a consumer's old offset must not skip a message");
+    assert_eq!(messages.into_iter().map(|it| ConsumedMessage { offset: 0, ..it }).collect::<Vec<_>>(), stored[..1]);
     assert_eq!(values(&mut connection, "errors").await, ["error: sealed"]);
 }

@@ -32,3 +32,21 @@ async fn a_recovered_directory_of_cluster_version_11_has_the_records_on_both_sid
     let found = world.run(&["query", selector, "--raw", "--from", from, "--to", to, "--node", &world.url(1)]).await;
     assert_eq!(found, "after\nbefore\n");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_directory_of_cluster_version_11_and_the_descriptions_in_its_tier_give_the_same_records() {
+    let mut world = prepare_node(&repository().join("tests/golden/version-11-stores.tar.zst"));
+    let (selector, from, to) = (r#"{service_name="api"}"#, "2026-12-28T00:00:00Z", "2026-12-30T00:00:00Z");
+    let query = ["query", selector, "--raw", "--from", from, "--to", to, "--node", &world.url(1)];
+    world.start_node(1).await;
+    assert_eq!(world.run(&query).await, "kept\n");
+
+    world.cluster.node(1).kill().unwrap();
+    std::fs::remove_dir_all(&world.cluster.node(1).data).unwrap();
+    let mut attach = std::process::Command::new(this_build());
+    attach.args(["store", "attach", "--config", "node-1.toml"]).current_dir(world.dir.path());
+    let output = attach.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    world.start_node(1).await;
+    assert_eq!(world.run(&query).await, "kept\n");
+}

@@ -23,7 +23,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 ///
 /// Retrying is safe: a repeated change is idempotent or rejected. A 503 means that nothing was changed, so the next node is tried.
 pub(crate) async fn post(nodes: &NodesArgs, path: &str, body: &Value) -> Result<Bytes> {
-    let client = nodes.client(CHANGE_TIMEOUT)?;
+    post_within(CHANGE_TIMEOUT, nodes, path, body).await
+}
+
+pub(crate) async fn post_within(timeout: Duration, nodes: &NodesArgs, path: &str, body: &Value) -> Result<Bytes> {
+    let client = nodes.client(timeout)?;
     let (mut unreachable, mut unavailable) = (Vec::new(), None);
     for node in nodes.urls() {
         let url = format!("{node}{path}");

@@ -143,7 +143,7 @@ fn storage(summary: &StorageSummary) -> Vec<(&'static str, &'static str, String)
     let tiered = tier.as_ref().map(|_| format!(", {} tiered", human_bytes(*tiered_bytes))).unwrap_or_default();
     let mut lines = vec![("segments", "info", format!("{} local{tiered}", human_bytes(*local_bytes)))];
     if let Some(TierReport { url, ignored_url, error, missing_objects, oldest_due }) = tier {
-        let ignored = |ignored| format!("the cluster file names {ignored}, which is ignored; set `tier.url` to {url}");
+        let ignored = |ignored| format!("the cluster file names {ignored}, so this node only reads the tier");
         let missing =
             || format!("{} missing; see `millpond tier repair --help`", pluralize(*missing_objects, "objects"));
         let due = |oldest| format!("segments are waiting for upload, the oldest from {oldest}");

@@ -14,6 +14,7 @@ use millpond::cluster::Catalogue;
 use millpond::id::ShardId;
 use millpond::kafka::api::fetch::{FetchPosition, FetchRequest, Fetched};
 use millpond::kafka::error::ErrorCode;
+use millpond::kafka::offset_base::OffsetBase;
 use millpond::kafka::page::{self, Page, PageLimit};
 use millpond::kafka::topic::Topic;
 use millpond::kafka::wire::{Topics, map_topics};
@@ -41,6 +42,8 @@ pub(super) struct Consumer {
     /// The position in the request of the partition to read first.
     turn: usize,
     ahead: ReadAhead,
+    /// The base of the offsets in `ahead`, and of the current request.
+    pub(super) base: OffsetBase,
 }
 
 /// One partition of a request.
@@ -84,17 +87,23 @@ fn within(bytes: usize, pages: impl Iterator<Item = Page>) -> Vec<Page> {
 impl Consumer {
     pub(super) fn new(port: KafkaPort, principal: &Principal, tenant: Arc<str>) -> Self {
         let reader = port.kafka.queries.consumer(scope(principal, &tenant));
-        Self { port, tenant, reader, message_bytes: MESSAGE_BYTES_GUESS, turn: 0, ahead: ReadAhead::default() }
+        let (ahead, base) = Default::default();
+        Self { port, tenant, reader, message_bytes: MESSAGE_BYTES_GUESS, turn: 0, ahead, base }
     }
 
     /// Returns the feeds. A node that had missed one would serve it as an empty topic, and move its consumers past their records.
-    pub(super) async fn catalogue(&self) -> Result<Catalogue, ErrorCode> {
+    pub(super) async fn catalogue(&mut self) -> Result<Catalogue, ErrorCode> {
         let state = &self.port.kafka.context.state;
         if !state.freshness().is_fresh() {
             drop(timeout(limits::CATCH_UP_WAIT, state.freshness().catch_up()).await);
         }
-        let is_fresh = state.freshness().is_fresh();
-        is_fresh.then(|| state.cluster().borrow().catalogue().clone()).ok_or(ErrorCode::NotLeaderOrFollower)
+        let catalogue = state.freshness().is_fresh().then(|| state.cluster().borrow().catalogue().clone());
+        let catalogue = catalogue.ok_or(ErrorCode::NotLeaderOrFollower)?;
+        let base = OffsetBase::of(&catalogue).map_err(|_| ErrorCode::KafkaStorageError)?;
+        if base != self.base {
+            (self.base, self.ahead) = (base, ReadAhead::default());
+        }
+        Ok(catalogue)
     }
 
     pub(super) fn topic(&self, catalogue: &Result<Catalogue, ErrorCode>, name: &str) -> Result<Arc<Topic>, ErrorCode> {
@@ -141,12 +150,16 @@ impl Consumer {
                 break;
             }
         }
-        let (mut cursors, now) = (response.cursors.into_iter(), self.port.kafka.now());
+        let (mut cursors, now, base) = (response.cursors.into_iter(), self.port.kafka.now(), self.base);
         map_topics(request.topics, |_, FetchPosition { partition, .. }| {
             match cursors.next().expect("each partition has a cursor") {
                 Ok(Cursor { sent_through, next, end, mut batches, .. }) => {
-                    batches.extend((next > sent_through).then(|| page::skip_to(next, now).into()));
-                    Fetched { partition, end: end.ok_or(ErrorCode::NotLeaderOrFollower), batches }
+                    batches.extend((next > sent_through).then(|| page::skip_to(base.of_message(next), now).into()));
+                    Fetched {
+                        partition,
+                        end: end.map(|end| base.of_message(end)).ok_or(ErrorCode::NotLeaderOrFollower),
+                        batches,
+                    }
                 }
                 Err(error) => Fetched { partition, end: Err(error), batches: Vec::new() },
             }
@@ -155,7 +168,7 @@ impl Consumer {
 
     fn cursor(&self, name: &Arc<str>, topic: Arc<Topic>, position: &FetchPosition) -> Result<Cursor, ErrorCode> {
         let (shard, offset) = (self.shard(position.partition)?, u64::try_from(position.offset));
-        let next = offset.map_err(|_| ErrorCode::OffsetOutOfRange)?;
+        let next = self.base.of_record(offset.map_err(|_| ErrorCode::OffsetOutOfRange)?);
         let partition = Partition { name: Arc::clone(name), topic, shard };
         Ok(Cursor { partition, sent_through: next, next, end: None, room: position.bytes_max, batches: Vec::new() })
     }
@@ -224,10 +237,10 @@ impl Consumer {
         let plan = self.ahead.plan(partition, records, page_bytes, self.reader.spare_bytes());
         let logs = Some(partition.topic.logs.clone());
         let query = OffsetQuery { logs, from: Some(*from), limit: plan.records as u32, since: None };
-        let before = cursor.end.unwrap_or(0).min(from + plan.offsets);
+        let (before, base) = (cursor.end.unwrap_or(0).min(from + plan.offsets), self.base);
         let read = self.reader.read_up_to(plan.bytes, partition.shard, query, before, move |found| {
-            let first = page::encode(found, is_feed, limit);
-            let rest = (plan.bytes > 0).then(|| page::encode_rest(found, is_feed, &first, page_bytes));
+            let first = page::encode(found, is_feed, base, limit);
+            let rest = (plan.bytes > 0).then(|| page::encode_rest(found, is_feed, base, &first, page_bytes));
             let rest = within(plan.bytes, rest.into_iter().flatten());
             (first, rest, found.records.len(), found.next)
         });

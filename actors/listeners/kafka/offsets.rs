@@ -23,10 +23,11 @@ pub(super) async fn list(
     lookups: Topics<OffsetLookup>,
 ) -> Topics<(i32, Found)> {
     let consumer = match consumer {
-        Ok(consumer) => &*consumer,
+        Ok(consumer) => consumer,
         Err(error) => return map_topics(lookups, |_, lookup| (lookup.partition, Err(error))),
     };
     let (catalogue, mut searches) = (consumer.catalogue().await, Vec::new());
+    let consumer = &*consumer;
     for (name, lookups) in &lookups {
         let topic = consumer.topic(&catalogue, name);
         searches.extend(lookups.iter().map(|lookup| answer(consumer, topic.clone(), *lookup)));
@@ -43,7 +44,8 @@ async fn answer(consumer: &Consumer, topic: Result<Arc<Topic>, ErrorCode>, looku
         LookupTarget::Latest => reader.end(shard).await.map(at),
         LookupTarget::Time(time) => find_time(reader, &topic, shard, time).await,
     };
-    found.map_err(|error| consumer.code_of(&error))
+    let found = found.map_err(|error| consumer.code_of(&error))?;
+    Ok(FoundOffset { offset: found.offset.map(|offset| consumer.base.of_message(offset)), ..found })
 }
 
 async fn find_time(

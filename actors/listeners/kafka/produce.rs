@@ -18,6 +18,7 @@ use millpond::id::{RaftIndex, ShardId};
 use millpond::kafka::api::RequestHeader;
 use millpond::kafka::api::produce::{ProduceRequest, write_produced};
 use millpond::kafka::error::{ErrorCode, Refusal};
+use millpond::kafka::offset_base::OffsetBase;
 use millpond::kafka::topic::{Feed, check_name};
 use millpond::kafka::wire::map_topics;
 use millpond::limits;
@@ -143,7 +144,8 @@ impl Shared {
                 self.port.service.ingest_handler().metrics.refused(PROTOCOL, "unacknowledged_batch", uncounted);
             }
         }
-        outcome
+        let base = OffsetBase::of(self.port.kafka.context.state.cluster().borrow().catalogue());
+        outcome.map(|first| base.unwrap_or_default().of_message(first))
     }
 
     async fn submit(&self, QueuedBatch { batch, messages, .. }: &QueuedBatch) -> IngestResult {

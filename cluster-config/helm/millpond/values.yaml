@@ -148,7 +148,9 @@ recovery:
   enabled: false
   # The ordinal of the surviving pod.
   pod: 0
-  # Empty means [--dry-run].
+  # Runs `millpond store attach` on an empty volume instead, after all volumes are lost.
+  attach: false
+  # Empty means [--dry-run], so pass [--yes] to go on.
   args: []
 
 # A DaemonSet of `millpond agent`, which sends the logs of all pods to this cluster. docs/KUBERNETES.md describes it.

@@ -10,6 +10,22 @@ pub struct StorageKnobs {
     pub head_age_ms: Option<u64>,
     pub tier: Option<TierKnobs>,
     pub erasure: Option<ErasureKnobs>,
+    /// What an operator does to a cluster with a tier after it has converged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mistake: Option<StoreMistake>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub enum StoreMistake {
+    /// Copies of all data directories run beside the cluster, on the same store.
+    Copy { is_renamed: bool },
+    /// All nodes restart from older copies of their data directories.
+    Rollback,
+    /// An empty store is in the tier's place for a while.
+    EmptyMount,
+    /// Every node has a far too short `retention.age` for a while.
+    RetentionTypo,
 }
 
 /// Settings of the tier and its object store.

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use anyhow::{Result, bail, ensure};
 use clap::Args as ClapArgs;
-use millpond_simulations::case::{LastingFault, SimulationCase};
+use millpond_simulations::case::{LastingFault, SimulationCase, StoreMistake};
 use millpond_simulations::reference::generate::DataSet;
 use millpond_simulations::{coordinator, generator, spool};
 
@@ -24,7 +24,7 @@ const NAMES: &[&str] = &[];
 const BLOCK_MUTANTS: &[&str] = &[];
 
 /// The bugs that `--fast` injects. Each is detected by an early seed. Together they exercise several checks.
-const FAST: [&str; 21] = [
+const FAST: [&str; 23] = [
     "ack-before-sync",
     "broken-link-leads",
     "commit-acknowledged-early",
@@ -36,8 +36,10 @@ const FAST: [&str; 21] = [
     "missing-shard-left-out",
     "offset-read-overtakes-commit",
     "offsets-reused",
+    "ownership-unchecked",
     "pending-alert-forgotten",
     PIPELINE_MUTANT,
+    "retention-at-once",
     "sick-disk-leads",
     "skip-ignores-stream-labels",
     "spool-sent-before-sync",
@@ -156,9 +158,12 @@ fn detect<T>(_: &str, _: &str, _: impl Fn() -> Result<T>) -> Result<Option<Strin
 
 /// Returns false if a case lacks the feature that a bug is in.
 fn can_detect(case: &SimulationCase, name: &str) -> bool {
+    let mistake = case.knobs.storage.as_ref().and_then(|storage| storage.mistake);
     (case.knobs.alerts.is_some() || !RULE_MUTANTS.contains(&name))
         && (case.knobs.pipelines.is_some() || name != PIPELINE_MUTANT)
         && (case.knobs.kafka.is_some() || name != KAFKA_MUTANT)
+        && (mistake.is_some_and(|it| it != StoreMistake::RetentionTypo) || name != "ownership-unchecked")
+        && (mistake == Some(StoreMistake::RetentionTypo) || name != "retention-at-once")
         && (case.lasting == Some(LastingFault::HungDisk) || name != "sick-disk-leads")
         && (matches!(case.lasting, Some(LastingFault::BrokenLink { .. })) || name != "broken-link-leads")
 }

@@ -60,7 +60,10 @@ pub(super) fn records_in(bytes: &Bytes) -> BTreeSet<usize> {
     found
 }
 
+pub(crate) fn sealed_streams(bytes: &Bytes) -> impl Iterator<Item = Stream> {
+    blocks(bytes).filter_map(|block| SealedBlockReader::open(block).ok()).flat_map(|block| block.streams().to_vec())
+}
+
 pub(super) fn has_tombstones(bytes: &Bytes) -> bool {
-    let mut sealed = blocks(bytes).filter_map(|block| SealedBlockReader::open(block).ok());
-    sealed.any(|block| block.streams().iter().any(Stream::is_erased))
+    sealed_streams(bytes).any(|stream| stream.is_erased())
 }

@@ -116,7 +116,8 @@ impl Erasure {
     pub(super) fn listed_requests(&self) -> Vec<(usize, DeleteRequest)> {
         let listed = membership::latest(&self.nodes).catalogue().all::<DeleteRequest>().expect("this build wrote them");
         let number = |request: &DeleteRequest| request.requested_by.parse().expect("the requester is a number");
-        listed.into_iter().map(|request| (number(&request.value), request.value)).collect()
+        let own = listed.into_iter().filter(|request| request.value.tenant == TENANT);
+        own.map(|request| (number(&request.value), request.value)).collect()
     }
 
     /// Follows the stages of the requests. Runs until cancelled.

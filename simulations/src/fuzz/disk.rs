@@ -225,6 +225,8 @@ fn manifest(meta: SegmentMeta) -> Vec<u8> {
         ended: START + LENGTH,
         retention: None,
         deletes: None,
+        tiers: Vec::new(),
+        offset_base: 0,
         shards,
     };
     manifest.encode(None, ClusterVersion::NEWEST).expect("the manifest is small").to_vec()

@@ -5,7 +5,8 @@ use super::SimRng;
 use super::damage::FORMED_MS;
 use super::faults::{is_loss, node_of};
 use crate::case::{
-    ErasureKnobs, Fault, OperatorAction, PlannedDelete, RuleKnobs, SimulationCase, StorageKnobs, TierKnobs, TimedFault,
+    ErasureKnobs, Fault, OperatorAction, PlannedDelete, RuleKnobs, SimulationCase, StorageKnobs, StoreMistake,
+    TierKnobs, TimedFault,
 };
 
 const MATCHERS: [&str; 4] = ["vault=\"a\"", "vault=~\"b|c\"", "vault=~\".+\"", "service_name=~\".+\""];
@@ -33,7 +34,8 @@ pub(super) fn add_to(case: &mut SimulationCase) {
     let tier = has_tier.then(|| tier(&mut SimRng::new(case.seed, "tier")));
     let erasure = erases.then(|| erasure(&mut SimRng::new(case.seed, "erasure"), case));
     let head_age_ms = (!rng.one_in(4)).then(|| rng.between(1_000, 3_000));
-    case.knobs.storage = Some(StorageKnobs { head_age_ms, tier, erasure });
+    let mistake = has_tier.then(|| mistake(&mut SimRng::new(case.seed, "store mistake")));
+    case.knobs.storage = Some(StorageKnobs { head_age_ms, tier, erasure, mistake });
     let lost: Vec<u64> =
         case.faults.iter().filter(|timed| is_loss(&timed.fault)).filter_map(|timed| node_of(&timed.fault)).collect();
     let nodes: Vec<u64> = (1..=case.nodes).filter(|node| !lost.contains(node)).collect();
@@ -55,10 +57,15 @@ fn tier(rng: &mut SimRng) -> TierKnobs {
     }
 }
 
+fn mistake(rng: &mut SimRng) -> StoreMistake {
+    let copy = StoreMistake::Copy { is_renamed: rng.one_in(2) };
+    *rng.pick(&[copy, StoreMistake::Rollback, StoreMistake::EmptyMount, StoreMistake::RetentionTypo])
+}
+
 fn fault(rng: &mut SimRng, has_tier: bool, node: u64, for_ms: u64) -> Fault {
     match if has_tier { rng.below(8) } else { 0 } {
         0 => {
-            let job = rng.pick(&["tierer", "eraser", "purger", "deletes"]);
+            let job = rng.pick(&["tierer", "eraser", "purger", "deletes", "describer"]);
             Fault::Panic { node, actor: format!("storage/{job}"), times: 1 }
         }
         1 => Fault::FillingDisk { node, for_ms },

@@ -9,6 +9,7 @@ use millpond::id::{ClusterVersion, ShardId};
 use millpond::limits;
 use millpond::placement::MemberState;
 use millpond::query::ShardView;
+use millpond::recovery::description::{Description as _, ShardDescription, description_dir};
 use millpond::storage::segment::shard_dir;
 use millpond::storage::segment_list::ListEntry;
 use millpond_actors::messages::ReplicaMessage;
@@ -149,7 +150,7 @@ impl Simulation {
         self.wait_for("erased", problem).await;
     }
 
-    async fn finish_tiering(&self, tier: TierKnobs) {
+    pub(super) async fn finish_tiering(&self, tier: TierKnobs) {
         let untiered = async || match self.views().await {
             Ok(views) => views.iter().find_map(|(node, view)| self.untiered(node, view, tier)),
             Err(problem) => Some(problem),
@@ -161,7 +162,9 @@ impl Simulation {
             self.nodes.iter().filter_map(|node| node.up()).for_each(|up| drop(up.context.tree.crash("storage/tierer")));
         }
         let mismatch = async || match self.views().await {
-            Ok(views) => views.iter().find_map(|(node, view)| self.object_mismatch(node, view)),
+            Ok(views) => views
+                .iter()
+                .find_map(|(node, view)| self.object_mismatch(node, view).or_else(|| self.undescribed(view))),
             Err(problem) => Some(problem),
         };
         self.wait_for("tier", mismatch).await;
@@ -205,6 +208,18 @@ impl Simulation {
             }
         }
         stored.keys().next().map(|dir| format!("{shard} has the orphan {dir}"))
+    }
+
+    /// Says so if a new cluster would attach other bundles than a replica lists.
+    fn undescribed(&self, view: &ShardView) -> Option<String> {
+        let (cluster, objects) = (membership::latest(&self.nodes), self.injector.store.objects());
+        let dir = format!("{}/{}/", cluster.id()?, description_dir(view.shard));
+        let current = objects.iter().rev().find_map(|(name, object)| Some((name.strip_prefix(&dir)?, object)));
+        let described =
+            current.map(|(name, object)| ShardDescription::decode(name, &object.bytes).map(|it| it.bundles));
+        let listed: Vec<_> = view.segments.iter().filter_map(ListEntry::tiered).map(|bundle| bundle.entry).collect();
+        (cluster.version() >= ClusterVersion::RECOVERY && described.unwrap_or(Ok(Vec::new())) != Ok(listed))
+            .then(|| format!("the description of {} does not have its bundles", view.shard))
     }
 
     /// Describes a file or object with records that the retention rule should have freed, in a shard whose segments have all expired.

@@ -49,6 +49,8 @@ pub const TIER_SWEEP_INTERVAL_DAMAGED: Duration = Duration::from_secs(60);
 pub const TIER_OWNER_INTERVAL: Duration = Duration::from_secs(300);
 /// That interval while the check fails.
 pub const TIER_OWNER_RETRY: Duration = Duration::from_secs(10);
+/// The objects of a former tier that are removed at once.
+pub const TIER_REMOVALS_AT_ONCE: usize = 16;
 /// The interval at which a node asks its peers whether their disks are filling.
 pub const TIER_DISK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 

@@ -84,6 +84,8 @@ fn finished() -> StorageReports {
             purged: VERSION,
             waiting,
             coordinator_error,
+            described: VERSION,
+            configured_tier: None,
         }
     };
     (1..=3).map(|node| (NodeId(node), report(node))).collect()

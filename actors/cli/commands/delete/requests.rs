@@ -27,7 +27,7 @@ pub(super) struct ListArgs {
     json: bool,
 }
 
-/// Show a request's progress, what it is waiting for, and which backups still hold its records
+/// Show a request's progress, what it is waiting for, and which backups and former tiers still hold its records
 #[derive(Args, Debug)]
 #[command(mut_arg("tenant", |tenant| tenant.help(TENANT_HELP)))]
 #[command(after_help = r#"Example:
@@ -106,11 +106,12 @@ pub(super) async fn status(args: &StatusArgs) -> Result<()> {
         };
         wait(args.timeout, poll).await?;
     }
-    let DeletesReport { requests, backups_error } = client.list(Some(id), true).await?;
+    let DeletesReport { requests, backups_error, former_tiers } = client.list(Some(id), true).await?;
     let request = requests.iter().find(|request| request.id == id).with_context(unknown)?;
     let mut value = serde_json::to_value(request)?;
     value["backups_error"] = backups_error.clone().into();
-    print_result(args.json, &value, &describe(request, backups_error.as_deref(), TextStyle::stdout()))
+    value["former_tiers"] = former_tiers.clone().into();
+    print_result(args.json, &value, &describe(request, backups_error.as_deref(), &former_tiers, TextStyle::stdout()))
 }
 
 pub(super) async fn cancel(args: &CancelArgs) -> Result<()> {
@@ -128,7 +129,7 @@ fn stage(request: &DeleteReport) -> String {
     }
 }
 
-fn describe(request: &DeleteReport, backups_error: Option<&str>, paint: TextStyle) -> String {
+fn describe(request: &DeleteReport, backups_error: Option<&str>, former_tiers: &[String], paint: TextStyle) -> String {
     let DeleteReport { id, tenant, requested_by, query, start, end, created, deadline, waiting, backups, .. } = request;
     let mut lines = vec![
         ("request", format!("{id}, by {requested_by} at {created}")),
@@ -142,6 +143,8 @@ fn describe(request: &DeleteReport, backups_error: Option<&str>, paint: TextStyl
         Some([]) => lines.push(("backups", "no known backup holds the records".to_owned())),
         Some(backups) => lines.extend(backups.iter().map(|backup| ("backups", format!("still in {backup}")))),
     }
+    let advice = |url| format!("may still be in {url}; if no cluster uses that, see `millpond store adopt --help`");
+    lines.extend(former_tiers.iter().map(|url| ("old tier", advice(url))));
     let line =
         |(name, value): &(&str, String)| format!("{} {}", paint.dim(&format!("{name:<9}")), paint.sanitize(value));
     lines.iter().map(line).collect::<Vec<_>>().join("\n")

@@ -171,8 +171,8 @@ fn tier(node: &NodeObservations, storage: &StorageSummary) -> Vec<Finding> {
     });
     let ignored = ignored_url.as_ref().map(|ignored| {
         Check::Tier
-            .warning(format!("the cluster file names {ignored}, which is ignored"))
-            .fix(format!("Set `tier.url` to {url}."), "OPERATIONS.md#enable-the-tier")
+            .warning(format!("the cluster file names {ignored}, so the node only reads the tier"))
+            .fix(format!("Set `tier.url` to {url}, or move or detach the tier."), "OPERATIONS.md#store-ownership")
     });
     // A segment may wait for the rest of its day, for at most another `after`.
     let allowed = node.duration_setting("tier", "after").map(|after| 2.0 * after.as_secs_f64() + DAY_SECONDS as f64);

@@ -1,5 +1,6 @@
 //! `millpond recover`: makes a new cluster from the surviving data directories, after showing what may be missing.
 
+pub(super) mod attach;
 mod report;
 
 use std::io::{self, IsTerminal as _};
@@ -10,7 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use clap::Args as ClapArgs;
 use futures_util::future::join_all;
 use millpond::cluster::ClusterState;
-use millpond::config::BackupStoreUrl;
+use millpond::config::{BackupStoreUrl, Config};
 use millpond::limits;
 use millpond_actors::host::settings;
 use millpond_actors::recovery::{self, Progress, RecoveryPlan, Situation};
@@ -32,19 +33,13 @@ Stop the node, and run this on its host, as its user and with its credentials fo
 cluster of one node, with the records, tokens, rules, delete requests and tier. Then start it, and add empty nodes with
 `millpond node add`. The old nodes can never rejoin. If they can be repaired, do that instead: it loses nothing.
 
-If the command is interrupted, run it again.
+If the command is interrupted, run it again. If no node survives, see `millpond store attach` and `millpond restore`.
 
 Exit codes: 0 recovered, now or earlier, 1 failure or refusal, 2 usage error."#)]
 pub(crate) struct Args {
     #[command(flatten)]
-    file: NodeFileArgs,
-    /// Data directory, if it is not the one in the configuration
-    #[arg(long, value_name = "DIR")]
-    data: Option<String>,
-    /// Node ID, if it is not the one in the configuration
-    #[arg(long, value_name = "N")]
-    id: Option<u64>,
-    /// Data directory of another surviving node, mounted or copied here; repeat it for each
+    node: StoppedNodeArgs,
+    /// Data directory of another surviving node, mounted writable or copied here; repeat it for each
     #[arg(long, value_name = "DIR")]
     from: Vec<PathBuf>,
     /// Also apply the delete requests in this backup store, which the survivors may not know
@@ -53,7 +48,7 @@ pub(crate) struct Args {
     /// Go on without a backup store and its delete requests, or leave copying the tier to `millpond tier repair`
     #[arg(long, value_name = "URL", value_parser = store_argument)]
     skip_store: Vec<BackupStoreUrl>,
-    /// Go on although a shard has no surviving replica, or files are damaged or have expired
+    /// Go on although a shard has no surviving replica, files are damaged or have expired, or the tier is unreadable
     #[arg(long)]
     accept_data_loss: bool,
     /// Go on although something listens at a lost node's address, such as its empty replacement
@@ -67,14 +62,31 @@ pub(crate) struct Args {
     yes: bool,
 }
 
+#[derive(ClapArgs, Debug)]
+struct StoppedNodeArgs {
+    #[command(flatten)]
+    file: NodeFileArgs,
+    /// Data directory, if it is not the one in the configuration
+    #[arg(long, value_name = "DIR")]
+    data: Option<String>,
+    /// Node ID, if it is not the one in the configuration
+    #[arg(long, value_name = "N")]
+    id: Option<u64>,
+}
+
+impl StoppedNodeArgs {
+    fn config(&self) -> Result<Config> {
+        Ok(settings::load(self.file.path().as_deref(), |node| {
+            node.data = self.data.clone().or(node.data.take());
+            node.id = self.id.map(millpond::id::NodeId).or(node.id);
+            // The command does not listen, and the node may get the setting from its own command line.
+            node.insecure = Some(true);
+        })?)
+    }
+}
+
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    let config = settings::load(args.file.path().as_deref(), |node| {
-        node.data = args.data.clone().or(node.data.take());
-        node.id = args.id.map(millpond::id::NodeId).or(node.id);
-        // This command does not listen, and the node may get the setting from its own command line.
-        node.insecure = Some(true);
-    })?;
-    let cluster = match recovery::open(config, &args.from)? {
+    let cluster = match recovery::open(args.node.config()?, &args.from)? {
         Situation::Unrecovered(plan) => recover(*plan, &args).await?,
         Situation::Interrupted(_) if args.dry_run => {
             say!("a confirmed recovery was interrupted; run this command without --dry-run to finish it")?;
@@ -104,6 +116,11 @@ async fn recover(mut plan: RecoveryPlan, args: &Args) -> Result<Option<ClusterSt
     ensure!(
         args.accept_data_loss || plan.shards.iter().all(|shard| shard.source.is_some() && !shard.has_damage()),
         "some shards are lost, damaged or overtaken by retention; add the other survivors with --from, or pass --accept-data-loss. Nothing was changed"
+    );
+    ensure!(
+        args.accept_data_loss || !plan.is_tier_unread || plan.tier_url.is_none(),
+        "without the tier, the uploads that the survivors missed cannot be found; wait until it is readable, or pass --accept-data-loss. \
+         Nothing was changed"
     );
     ensure!(
         args.yes || io::stdin().is_terminal(),

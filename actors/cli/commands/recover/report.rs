@@ -20,7 +20,11 @@ pub(super) fn show(plan: &RecoveryPlan) -> Result<()> {
     say!("surviving  nodes: {}", listed(plan.surviving_nodes()))?;
     say!("lost       nodes: {}\n", listed(plan.lost_nodes().into_keys()))?;
     shards(plan)?.write(&mut io::stdout().lock(), TextStyle::stdout())?;
-    for (heading, lines) in [("Kept", kept(plan)), ("May be missing", missing(plan)), ("Warnings", warnings(plan))] {
+    sections([kept(plan), missing(plan), warnings(plan)])
+}
+
+pub(super) fn sections(sections: [Vec<String>; 3]) -> Result<()> {
+    for (heading, lines) in ["Kept", "May be missing", "Warnings"].into_iter().zip(sections) {
         say!("\n{heading}:")?;
         for line in lines {
             say!("  - {}", TextStyle::stdout().sanitize(&line))?;
@@ -29,7 +33,7 @@ pub(super) fn show(plan: &RecoveryPlan) -> Result<()> {
     Ok(())
 }
 
-fn listed(items: impl IntoIterator<Item = impl Display>) -> String {
+pub(super) fn listed(items: impl IntoIterator<Item = impl Display>) -> String {
     let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
     if items.is_empty() { "none".to_owned() } else { items.join(", ") }
 }
@@ -83,7 +87,7 @@ fn kept(plan: &RecoveryPlan) -> Vec<String> {
     ];
     for delete in &plan.deletes {
         let (id, tenant, stage) = (&delete.id, &delete.request.tenant, delete.request.stage.name());
-        let origin = if delete.version.is_none() { ", which only a backup store knew" } else { "" };
+        let origin = if delete.version.is_none() { ", which only a store knew" } else { "" };
         lines.push(format!("Delete request {id} of tenant {tenant} ({stage}){origin}."));
     }
     if let Some(tier) = &plan.tier {
@@ -116,7 +120,7 @@ fn missing(plan: &RecoveryPlan) -> Vec<String> {
         if shard.expired > 0 || shard.has_expired_files {
             let (first, records) = (shard.state.first_offset, pluralize(shard.expired, "sealed records"));
             lines.push(format!(
-                "Everything of {id} below offset {first} ({records}): a gap in the tier follows, as after retention."
+                "Everything of {id} below offset {first} ({records}): the tier has dropped it or has a gap after it, as after retention."
             ));
         }
         for node in shard.unreadable.iter().map(|number| plan.identities[*number].node) {
@@ -150,20 +154,26 @@ fn missing(plan: &RecoveryPlan) -> Vec<String> {
 fn warnings(plan: &RecoveryPlan) -> Vec<String> {
     let mut lines = vec![
         "Revoked tokens may be valid again. Check `millpond token list` before you let clients in.".to_owned(),
-        "Deleted records return if neither a survivor nor a backup store has the request. Check `millpond delete list`.".to_owned(),
+        "Deleted records return if neither a survivor nor a store has the request. Check `millpond delete list`."
+            .to_owned(),
     ];
     if plan.highest_fence() > plan.cluster.applied() {
         lines.push(
             "A shard shows that a delete request was made or changed after the surviving cluster state.".to_owned(),
         );
     }
+    let missed = plan.missed_deletes.iter().map(|saved| saved.summary().trim_start().to_owned());
+    lines.extend(missed.map(|request| format!("The survivors may have the erased records of request {request}.")));
+    if plan.is_tier_unread {
+        lines.push("The delete requests in the tier are applied only once the node can read it.".to_owned());
+    }
     lines.extend(plan.skipped_backups.iter().map(|url| format!("The delete requests in {url} are not applied.")));
-    if let Some(url) = &plan.tier_url {
+    if let Some((url, old)) = plan.tier_url.as_ref().zip(plan.old_tier.as_ref()) {
         if plan.tier.is_none() {
             lines.push(format!("Queries of tiered records fail until `millpond tier repair {url}` has copied them."));
         }
-        let old = format!("{}/{}", url.trim_end_matches('/'), plan.predecessor());
-        lines.push(format!("Deletes and retention no longer reach {old}. It stays until you remove it."));
+        lines
+            .push(format!("Deletes and retention no longer reach {old}. `millpond store adopt {old}` has it removed."));
     }
     if let Some(name) = plan.aside() {
         lines.push(format!(

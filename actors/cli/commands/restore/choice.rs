@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use millpond::backup::BackupManifest;
 use millpond::id::ClusterId;
 use millpond_actors::backup::store::{BackupStore, BackupStoreError};
@@ -32,6 +32,10 @@ pub(super) async fn unambiguous(
     successions.retain(|succession| candidates.contains_key(&succession.successor));
     let is_replaced = |cluster: &ClusterId| successions.iter().any(|succession| succession.predecessor == *cluster);
     candidates.retain(|cluster, manifest| *cluster != target && manifest.records() > 0 && !is_replaced(cluster));
+    ensure!(
+        !candidates.is_empty() || newest.cluster() != target,
+        "no other cluster has a backup with records in this store; check the URL and the mount, or name a backup with --backup"
+    );
     if candidates.len() <= 1 {
         return Ok(candidates.into_values().next().unwrap_or(newest));
     }

@@ -7,26 +7,28 @@ use anyhow::{Result, bail, ensure};
 use clap::ValueEnum;
 use millpond::backup::{BackupManifest, RestoreProgress, SavedDelete};
 use millpond::query::deletion::Deletion;
-use millpond::time::to_rfc3339;
 use millpond_actors::backup::store::BackupStore;
+use serde::Serialize;
 
 use crate::commands::backup::saved_deletes;
 
-/// What to do with the requests of clusters that were restored from the backup's cluster. Only the operator knows whether such a cluster
-/// replaced the original or was a copy for a test.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum LaterDeletes {
-    /// Leave their records out
+/// What to do with the requests of another cluster that has the same records. Only the operator knows whether it replaced the original or
+/// was a copy for a test.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum LaterDeletes {
+    /// Delete their records here too
     Apply,
-    /// Restore their records
+    /// Keep their records
     Ignore,
 }
 
-/// Returns the ids of the saved requests that apply to the backup, and the records that they delete.
+/// Returns the ids of the saved requests that apply to the backup, and the records that they and those `of_target` delete.
 pub(super) async fn load(
     store: &BackupStore,
     manifest: &BackupManifest,
     choice: Option<LaterDeletes>,
+    of_target: &[SavedDelete],
 ) -> Result<(BTreeSet<String>, Vec<Arc<Deletion>>)> {
     let (mut saved, mut later) = (saved_deletes(store, manifest.cluster()).await?, Vec::new());
     if choice != Some(LaterDeletes::Ignore) {
@@ -35,16 +37,22 @@ pub(super) async fn load(
         }
     }
     // A recovered cluster saves the requests that it has inherited once more.
-    later.retain(|later| saved.iter().all(|own| own.id != later.id));
+    later.retain(|later| saved.iter().chain(of_target).all(|own| own.id != later.id));
     ensure!(
         later.is_empty() || choice.is_some(),
         "records were deleted in a cluster that was restored from this one's backups, or recovered from its nodes. If that \
          cluster replaced the original, pass `--later-deletes apply` to leave them out. If it was only a copy, pass \
          `--later-deletes ignore`:\n{}",
-        later.iter().map(describe).collect::<Vec<_>>().join("\n")
+        later.iter().map(SavedDelete::summary).collect::<Vec<_>>().join("\n")
     );
     saved.extend(later);
-    let deletions = saved.iter().map(|saved| saved.deletion().map(Arc::new)).collect::<Result<_, _>>()?;
+    let (open, finished): (Vec<_>, Vec<_>) =
+        of_target.iter().cloned().partition(|own| own.request.selection().is_some());
+    for own in finished.iter().filter(|own| saved.iter().all(|saved| saved.id != own.id)) {
+        eprintln!("warning: the backup may have records of this cluster's delete request\n{}", own.summary());
+    }
+    let open: Vec<_> = open.into_iter().map(SavedDelete::at_any_offset).collect();
+    let deletions = saved.iter().chain(&open).map(|saved| saved.deletion().map(Arc::new)).collect::<Result<_, _>>()?;
     Ok((saved.into_iter().map(|saved| saved.id).collect(), deletions))
 }
 
@@ -73,20 +81,6 @@ pub(super) async fn check_none_missed(
     bail!(
         "the records are restored, but these delete requests were made after the restore began, so some of their records may be among \
          them. Repeat each in this cluster with `millpond delete`, then run this command again:\n{}",
-        missed.iter().map(describe).collect::<Vec<_>>().join("\n")
-    )
-}
-
-fn describe(SavedDelete { id, request, .. }: &SavedDelete) -> String {
-    let query = request.selection().map_or_else(String::new, |selection| {
-        let only =
-            if selection.restriction.is_empty() { "" } else { " (only in the streams of its requester's token)" };
-        format!("{}{only}", selection.query)
-    });
-    format!(
-        "  {id}: tenant {}, from {} to {}: {query}",
-        request.tenant,
-        to_rfc3339(request.start),
-        to_rfc3339(request.end)
+        missed.iter().map(SavedDelete::summary).collect::<Vec<_>>().join("\n")
     )
 }

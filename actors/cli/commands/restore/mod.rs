@@ -13,6 +13,7 @@ mod choice;
 mod deletes;
 mod feeds;
 mod pipelines;
+mod progress;
 mod rules;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -25,11 +26,10 @@ use bytes::Bytes;
 use clap::Args as ClapArgs;
 use futures_util::future::try_join_all;
 use hyper::{Method, StatusCode};
-use millpond::access::AUDIT_TENANT;
 use millpond::backup::replay::{RestoreRequest, RestoreRequestGenerator};
 use millpond::backup::{
     BackupAccess, BackupManifest, BackupRetention, BackupRetentionRule, BackupSegmentEntry, BackupShardEntry,
-    DownloadedSegment, RestoreProgress, SegmentPage, TenantLimitsRestorePlan,
+    DownloadedSegment, RestoreHistory, RestoreOrigin, RestoreProgress, SegmentPage, TenantLimitsRestorePlan,
 };
 use millpond::block::l0::BatchEncoder;
 use millpond::config::BackupStoreUrl;
@@ -37,14 +37,15 @@ use millpond::id::{ClusterId, ShardId};
 use millpond::limits;
 use millpond::query::deletion::Deletion;
 use millpond_actors::backup::store::BackupStore;
-use millpond_actors::testbed::observe::{self, ShardView};
+use millpond_actors::testbed::observe;
 use millpond_actors::timestamp;
 use millpond_api::backup::{BackupReport, RetentionReport, RetentionRuleReport};
-use millpond_api::restore::{RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, RestoreStepRequest};
-use millpond_client::http::Client;
-use serde::Deserialize;
+use millpond_api::restore::{
+    RESTORE_PARTITION_HEADER, RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, RestoreStepRequest,
+};
 use serde::de::DeserializeOwned;
 
+pub(crate) use self::deletes::LaterDeletes;
 use super::backup::{KeyFileArgs, ProgressReporter, select_manifest, store_argument};
 use super::escape::escaped;
 use super::retry::RetryingClient;
@@ -52,22 +53,20 @@ use super::{CredentialsArgs, NodesArgs, fetch_json, human_bytes, node_argument, 
 
 /// Timeout for one HTTP request. Longer than a node's own timeout, so that the node's 504 arrives first.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
-/// Page size for checking that the cluster is empty. Small, because records can be large.
-const PAGE_RECORDS: usize = 100;
 /// The number of restore requests to encode from a segment while the previous request is in flight.
 const REQUESTS_AHEAD_MAX: usize = 2;
 
-/// Restore a backup into an empty cluster
+/// Restore a backup into a new cluster
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
   millpond restore --from file:///var/backups/millpond --to http://127.0.0.1:3101
   millpond restore --from s3://bucket/millpond --backup 20261121T200509Z-1a2b3c4d --to http://10.0.0.1:3100
 
-The target cluster can have a different number of nodes and shards than the original. It must be empty, except for its own audit
-records. A restore requires the `admin` role for all tenants.
+The target cluster can have a different number of nodes and shards than the original. If senders already write to it, pass
+--merge. A restore requires the `admin` role for all tenants.
 
-If a restore fails or is interrupted, run the same command again to resume it. Progress is saved in the backup store, so the
-store's credentials must allow writes.
+If a restore fails or is interrupted, run the same command again to resume it. The cluster keeps the progress, so
+read-only credentials for the store suffice.
 
 Retention is configured per cluster. If the target's settings differ from those in the backup, the restore stops before storing
 anything and prints the settings to use, because it could otherwise expose hidden records or delete retained ones. Pass
@@ -78,11 +77,13 @@ backup would become valid again. You can add --tokens in a second run.
 
 Pipelines are restored before any records, and do not apply to them. A tenant that has a pipeline in the target keeps it.
 
-Feeds are restored, but consumer groups are not, because the records get new partitions and offsets.
+Feeds are restored, but consumer groups are not, because messages get new offsets. They keep their partitions if the number of
+shards is the same.
 
 Rules are restored after the records, and notify the receivers of the target's cluster file. For a trial restore, pass --no-rules.
 
-Records of the original cluster's delete requests are left out, even if the backup is older than the request.
+Records of the original cluster's delete requests are left out, even if the backup is older than the request. The target saves its
+own later requests in this store, and cannot finish them without write access to it, or until `millpond store detach`.
 
 Deduplication state is not restored: if a client resends a request from before the backup, its records are stored again.
 
@@ -98,12 +99,15 @@ pub(crate) struct Args {
     key: KeyFileArgs,
     #[command(flatten)]
     nodes: RestoreTargetArgs,
+    /// Restore although the cluster already has records, and keep those
+    #[arg(long)]
+    merge: bool,
     /// Restore even if this cluster's retention settings differ from those in the backup
     #[arg(long)]
     other_retention: bool,
     /// Whether to apply the delete requests of clusters that were restored from this backup's cluster. Required if there are any
     #[arg(long, value_name = "CHOICE")]
-    later_deletes: Option<deletes::LaterDeletes>,
+    later_deletes: Option<LaterDeletes>,
     /// Also restore the tokens, including any that were revoked after the backup
     #[arg(long)]
     tokens: bool,
@@ -130,32 +134,34 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let manifest = select_manifest(&store, &args.from, args.backup.clone()).await?;
     let nodes = NodesArgs::new(args.nodes.nodes, args.nodes.credentials);
     let client = nodes.client(ATTEMPT_TIMEOUT)?;
-    let report: BackupReport = fetch_json(&nodes, "/api/v1/backup").await?;
-    let cluster = report.cluster.context("the cluster has not formed yet")?;
-    let cluster = ClusterId(u128::from_str_radix(&cluster, 16).context("unexpected response")?);
+    let (cluster, retention) = describe_target(&nodes).await?;
     let manifest =
         if args.backup.is_some() { manifest } else { choice::unambiguous(&store, manifest, cluster).await? };
     let saved = store.access(&manifest.id).await?;
-    let saved_progress = store.progress(&manifest.id, cluster).await?;
     if !args.other_retention {
-        check_same_retention(manifest.retention.as_ref(), report.retention.map(retention_entry).as_ref())?;
+        check_same_retention("backup", manifest.retention.as_ref(), retention.as_ref())?;
     }
-    match &saved_progress {
-        Some(saved_progress) if saved_progress.finished => {}
-        Some(saved_progress) if !saved_progress.is_fresh(now()) => bail!(
-            "this restore stopped at {}, too long ago to resume: the cluster can no longer deduplicate what it already stored. \
-             Restore into a new cluster",
-            timestamp::format(saved_progress.updated)
-        ),
-        Some(_) => eprintln!("resuming an earlier restore"),
-        None => check_cluster_empty(&client, &nodes.urls()).await?,
-    }
-    let (ids, deletions) = deletes::load(&store, &manifest, args.later_deletes).await?;
-    let new = || RestoreProgress { deletes: ids.clone(), ..RestoreProgress::new(&manifest.id, cluster, now()) };
-    let mut progress = saved_progress.unwrap_or_else(new);
-    deletes::warn_of_cancelled(&mut progress, &ids);
     let client = RetryingClient { client, urls: nodes.urls(), headers: Vec::new(), patience: args.timeout };
-    let target = RestoreTarget { client, backup: manifest.id.clone() };
+    let target = RestoreTarget { history: progress::history(&client).await?, client, backup: manifest.id.clone() };
+    let own = target.history.as_ref().map_or(&[][..], |history| &history.deletes);
+    let (ids, deletions) = deletes::load(&store, &manifest, args.later_deletes, own).await?;
+    let first_url = target.client.urls.first().context("no node URL was given")?;
+    let mut progress = match target.saved_progress(&store, cluster).await? {
+        Some(saved) => resume(saved)?,
+        None => {
+            let drops_by_size = !args.other_retention && retention.is_some_and(|it| it.bytes.is_some());
+            let shards = observe::shards(&target.client.client, first_url).await?.len();
+            if target.has_records(u32::try_from(shards)?).await? {
+                check_merge(args.merge, drops_by_size)?;
+                target.check_unrelated(&store, &manifest, cluster).await?;
+            }
+            let origin = target.history.as_ref().map(|_| RestoreOrigin::new(&manifest, args.from.to_string()));
+            let keeps_partitions = origin.is_some() && shards == manifest.shards.len();
+            let new = RestoreProgress::new(&manifest.id, cluster, now());
+            RestoreProgress { origin, keeps_partitions, deletes: ids.clone(), ..new }
+        }
+    };
+    deletes::warn_of_cancelled(&mut progress, &ids);
     let limits = match &saved {
         Some(saved) if !progress.limits => access::plan(&nodes, saved, args.other_retention).await?,
         Some(_) => TenantLimitsRestorePlan::default(),
@@ -177,7 +183,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         feeds::restore(&target, &saved.feeds).await?;
         progress.feeds = true;
     }
-    store.save_progress(&progress).await?;
+    target.save_progress(&store, &progress).await?;
     if progress.finished {
         let rest = describe_rest(&progress, saved.as_ref());
         say!("backup {} was already restored into this cluster; {rest}", manifest.id)?;
@@ -188,18 +194,53 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     // Rules come after the records, or they would alert on an empty cluster and on every restored record.
     if let Some(saved) = saved.as_ref().filter(|saved| !saved.rules.is_empty() && !progress.rules) {
         progress.rules = rules::restore(&target, &saved.rules, args.no_rules).await?;
-        store.save_progress(&progress).await?;
+        target.save_progress(&store, &progress).await?;
     }
     let Some(saved) = saved.filter(|saved| !saved.tokens.is_empty()) else { return Ok(ExitCode::SUCCESS) };
     if progress.tokens {
         say!("its tokens were already restored")?;
     } else if args.tokens {
         access::restore_tokens(&target, &saved.tokens).await?;
-        store.save_progress(&RestoreProgress { tokens: true, ..progress }).await?;
+        target.save_progress(&store, &RestoreProgress { tokens: true, ..progress }).await?;
     } else {
         say!("{}", access::skipped_tokens_notice(&saved.tokens))?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the target cluster's id and its retention settings.
+async fn describe_target(nodes: &NodesArgs) -> Result<(ClusterId, Option<BackupRetention>)> {
+    let report: BackupReport = fetch_json(nodes, "/api/v1/backup").await?;
+    let cluster = report.cluster.context("the cluster has not formed yet")?;
+    let cluster = ClusterId(u128::from_str_radix(&cluster, 16).context("unexpected response")?);
+    Ok((cluster, report.retention.map(retention_entry)))
+}
+
+fn resume(saved: RestoreProgress) -> Result<RestoreProgress> {
+    if !saved.finished {
+        ensure!(
+            saved.is_fresh(now()),
+            "this restore stopped at {}, too long ago to resume: the cluster can no longer deduplicate what it already stored. \
+             Restore into a new cluster",
+            timestamp::format(saved.updated)
+        );
+        eprintln!("resuming an earlier restore");
+    }
+    Ok(saved)
+}
+
+/// Fails unless the user wants to restore into a cluster that has records.
+fn check_merge(merge: bool, drops_by_size: bool) -> Result<()> {
+    ensure!(
+        merge,
+        "the cluster already has records: restore into an empty cluster, or pass --merge if senders already write to it"
+    );
+    ensure!(
+        !drops_by_size,
+        "`retention.bytes` drops records in the order in which they were stored, so the cluster's own would go before the backup's older \
+         ones: restore into an empty cluster, or accept that with --other-retention"
+    );
+    Ok(())
 }
 
 /// Says what is left of a restore whose records are all stored.
@@ -221,7 +262,10 @@ async fn restore_records(
     progress: RestoreProgress,
     deletions: Arc<[Arc<Deletion>]>,
 ) -> Result<RestoreProgress> {
-    store.record_restore(manifest.cluster(), ClusterId(progress.cluster)).await?;
+    // A cluster that knows its origin records it in each store that it uses.
+    if progress.origin.is_none() {
+        store.record_restore(manifest.cluster(), ClusterId(progress.cluster)).await?;
+    }
     let (all, began) = (manifest.bytes(), Instant::now());
     let bar = ProgressReporter::new(&format!("restore {}", manifest.id));
     let state = Mutex::new(RestoreJobState { progress, last_saved: began, bar, bytes: 0, records: 0 });
@@ -243,16 +287,21 @@ fn retention_entry(RetentionReport { age, bytes, rules }: RetentionReport) -> Ba
     BackupRetention { age, bytes, rules: rules.into_iter().map(rule).collect() }
 }
 
-/// Fails if both clusters report their retention settings and they differ.
-fn check_same_retention(in_backup: Option<&BackupRetention>, in_cluster: Option<&BackupRetention>) -> Result<()> {
+/// Fails if both clusters report their retention settings and they differ. `source` says where the first were saved.
+pub(super) fn check_same_retention(
+    source: &str,
+    in_backup: Option<&BackupRetention>,
+    in_cluster: Option<&BackupRetention>,
+) -> Result<()> {
     let (Some(in_backup), Some(in_cluster)) = (in_backup, in_cluster) else { return Ok(()) };
     if in_backup == in_cluster {
         return Ok(());
     }
     bail!(
-        "the retention settings of this cluster differ from those in the backup, so restoring could expose hidden records, or hide \
-         or delete visible ones:\n  backup:  {}\n  cluster: {}\nSet the following in the cluster file of every node and restart the \
+        "the retention settings of this cluster differ from those in the {source}, which could expose hidden records, or hide \
+         or delete visible ones:\n  {:<8} {}\n  cluster: {}\nSet the following in the cluster file of every node and restart the \
          nodes, or continue with --other-retention:\n\n{}",
+        format!("{source}:"),
         describe_retention(in_backup),
         describe_retention(in_cluster),
         table(in_backup)?
@@ -277,45 +326,12 @@ fn table(retention: &BackupRetention) -> Result<String> {
     Ok(if retention == &BackupRetention::default() { "# without [retention]".to_owned() } else { table })
 }
 
-/// Fails unless the leader of every shard reports it empty. Ignores audit records, which a secured cluster writes on its own.
-async fn check_cluster_empty(client: &Client, nodes: &[String]) -> Result<()> {
-    #[derive(Deserialize)]
-    struct RecordTenantsPage {
-        next: u64,
-        end: u64,
-        records: Vec<RecordTenant>,
-    }
-    #[derive(Deserialize)]
-    struct RecordTenant {
-        tenant: String,
-    }
-    let node = nodes.first().context("no node URL was given")?;
-    for ShardView { shard, .. } in observe::shards(client, node).await? {
-        let mut from = 0;
-        loop {
-            let url = format!("{node}/api/v1/shards/{shard}/records?from={from}&limit={PAGE_RECORDS}&source=leader");
-            let answer = client.request(Method::GET, &url, &[("accept", "application/json")], Bytes::new()).await?;
-            if !answer.status.is_success() {
-                return Err(refusal(&url, answer.status, &answer.text()));
-            }
-            let page: RecordTenantsPage = serde_json::from_slice(&answer.body).context("unexpected response")?;
-            if page.records.iter().any(|record| record.tenant != AUDIT_TENANT) {
-                bail!("the cluster already has records (shard {shard}): restore into an empty cluster");
-            }
-            if page.next >= page.end {
-                break;
-            }
-            ensure!(page.next > from, "{url}: paging did not advance past offset {from}");
-            from = page.next;
-        }
-    }
-    Ok(())
-}
-
 /// The cluster that a backup is restored into.
 struct RestoreTarget {
     client: RetryingClient,
     backup: String,
+    /// `None` below cluster version 11.
+    history: Option<RestoreHistory>,
 }
 
 impl RestoreTarget {
@@ -334,9 +350,10 @@ impl RestoreTarget {
     }
 
     /// Stores a request's records on a majority of replicas.
-    async fn store(&self, request: RestoreRequest) -> Result<()> {
+    async fn store(&self, request: RestoreRequest, partition: Option<&str>) -> Result<()> {
         let (key, path) = (request.key.to_string(), "/api/v1/restore");
-        let headers = [("content-type", "application/octet-stream"), ("idempotency-key", key.as_str())];
+        let mut headers = vec![("content-type", "application/octet-stream"), ("idempotency-key", key.as_str())];
+        headers.extend(partition.map(|shard| (RESTORE_PARTITION_HEADER, shard)));
         let answer = self.client.request(Method::POST, path, &headers, request.body).await?;
         if answer.status.is_success() { Ok(()) } else { Err(refusal(path, answer.status, &answer.text())) }
     }
@@ -423,7 +440,7 @@ impl RestoreJob<'_> {
             (state.progress.finished, state.progress.updated) = (true, now());
             state.progress.clone()
         });
-        Ok(self.store.save_progress(&progress).await?)
+        self.target.save_progress(self.store, &progress).await
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut RestoreJobState) -> T) -> T {
@@ -455,7 +472,7 @@ impl RestoreJob<'_> {
             })
         });
         if let Some(progress) = note {
-            self.store.save_progress(&progress).await?;
+            self.target.save_progress(self.store, &progress).await?;
         }
         Ok(())
     }
@@ -478,10 +495,11 @@ impl RestoreJob<'_> {
             }
             Ok::<_, millpond::backup::BackupError>(())
         });
-        let mut sent = 0;
+        let (mut sent, partition) =
+            (0, self.change(|state| state.progress.keeps_partitions).then(|| shard.0.to_string()));
         while let Some(request) = requests.recv().await {
             let records = request.records as u64;
-            self.target.store(request).await?;
+            self.target.store(request, partition.as_deref()).await?;
             self.change(|state| state.records += records);
             sent += records;
         }
@@ -510,21 +528,23 @@ mod tests {
             bytes: Some("500 GiB".to_owned()),
             rules: vec![rule(None), rule(Some("acme"))],
         };
-        assert!(check_same_retention(Some(&in_backup), Some(&in_backup.clone())).is_ok());
+        assert!(check_same_retention("backup", Some(&in_backup), Some(&in_backup.clone())).is_ok());
         assert!(
-            check_same_retention(Some(&in_backup), None).is_ok()
-                && check_same_retention(None, Some(&in_backup)).is_ok()
+            check_same_retention("backup", Some(&in_backup), None).is_ok()
+                && check_same_retention("backup", None, Some(&in_backup)).is_ok()
         );
-        let message =
-            check_same_retention(Some(&in_backup), Some(&BackupRetention::default())).unwrap_err().to_string();
+        let message = check_same_retention("backup", Some(&in_backup), Some(&BackupRetention::default()))
+            .unwrap_err()
+            .to_string();
         assert!(message.contains("  cluster: kept forever\n"), "{message}");
         let shown = "kept for 30d, at most 500 GiB, {app=\"debug\"} shown for 1d, {app=\"debug\"} of acme shown for 1d";
         assert!(message.contains(shown), "{message}");
         let (_, table) = message.split_once("\n\n").unwrap();
         let read: toml::Table = table.parse().unwrap();
         assert_eq!(read["retention"]["rules"].as_array().unwrap().len(), 2, "{table}");
-        let message =
-            check_same_retention(Some(&BackupRetention::default()), Some(&in_backup)).unwrap_err().to_string();
+        let message = check_same_retention("backup", Some(&BackupRetention::default()), Some(&in_backup))
+            .unwrap_err()
+            .to_string();
         assert!(message.ends_with("# without [retention]"), "{message}");
     }
 }

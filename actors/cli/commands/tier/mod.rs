@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond::config::BackupStoreUrl;
 use millpond::id::{ClusterId, ShardId};
@@ -75,7 +75,10 @@ struct RepairArgs {
 }
 
 pub(crate) async fn run(Args { command: Command::Repair(args) }: Args) -> Result<ExitCode> {
-    let first = listing(&args.nodes, ShardId(0)).await?;
+    let first: ShardTierReport = fetch_json(&args.nodes, "/api/v1/shards/0/tier?check=true").await?;
+    if let Some(why) = first.refusal.as_ref().filter(|_| !args.dry_run) {
+        bail!("{why}");
+    }
     let stores = open(&args, &first).await?;
     let mut bundles = Vec::new();
     for shard in (0..first.shards).map(ShardId) {

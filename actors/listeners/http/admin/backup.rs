@@ -2,7 +2,7 @@
 //!
 //! `POST /api/v1/backup` starts a backup. It responds with 202 and the backup's id, or with 409 if one is already running on this node.
 //!
-//! `POST /api/v1/backup/forget` stops saving delete requests in a store. `GET /api/v1/shards/{shard}/tier` lists a shard's tiered bundles.
+//! `POST /api/v1/backup/forget` stops saving delete requests in a store.
 
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, FromRequest as _, Request};
@@ -10,23 +10,21 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use millpond::config::BackupStoreUrl;
 use millpond::limits;
-use millpond_api::backup::{BackupRequest, BackupStarted, ShardTierReport};
+use millpond_api::backup::{BackupRequest, BackupStarted};
 
 use super::catalogue::unavailable;
 use crate::audit::AuditDetail;
-use crate::backup::{BackupHandle, BeginBackupError, locations, peer};
+use crate::backup::{BackupHandle, BeginBackupError, locations};
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::body::read_json_limited;
-use crate::listeners::http::common::params::parse_shard;
 use crate::listeners::http::common::response::json;
-use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes, path_param};
+use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes};
 
 pub fn routes(backups: BackupHandle) -> Routes {
     Routes::builder(RouteTrafficKind::Admin, backups)
         .get("/api/v1/backup", RequiredAccess::OPERATE, report)
         .post("/api/v1/backup", RequiredAccess::OPERATE, begin)
         .post("/api/v1/backup/forget", RequiredAccess::ADMIN, forget)
-        .get("/api/v1/shards/{shard}/tier", RequiredAccess::OPERATE, tier)
         .build()
 }
 
@@ -70,15 +68,4 @@ async fn forget(backups: BackupHandle, request: Request) -> Result<Response, Req
     let mut response = json(StatusCode::OK, &serde_json::json!({ "done": true }));
     response.extensions_mut().insert(AuditDetail(format!("forgot the backup store {url}").into()));
     Ok(response)
-}
-
-async fn tier(backups: BackupHandle, request: Request) -> Result<Response, RequestError> {
-    let (context, shard) = (backups.context(), path_param(&request, "shard"));
-    let cluster = backups.report().cluster.ok_or_else(|| unavailable(BeginBackupError::NotFormed))?;
-    let shards = context.state.shards().count();
-    let shard = parse_shard(&shard, shards).map_err(|why| RequestError::new(StatusCode::NOT_FOUND, why))?;
-    let bundles = peer::shard_tier(context, shard).await.map_err(unavailable)?.bundles;
-    let recoveries = context.state.cluster().borrow().catalogue().recoveries().map_err(unavailable)?;
-    let predecessors = recoveries.iter().rev().map(|recovery| recovery.predecessor.to_string()).collect();
-    Ok(json(StatusCode::OK, &ShardTierReport { cluster, predecessors, url: context.tier.url(), shards, bundles }))
 }

@@ -1,6 +1,8 @@
 //! `POST /api/v1/restore/steps`: the steps of a restore other than storing records. Each step is idempotent and audited.
 //!
-//! It sets the limits and tokens of any tenant, so it needs an unrestricted admin.
+//! `/api/v1/restore/progress` keeps the progress of restores, so that they need not write to the backup store.
+//!
+//! A restore sets the limits and tokens of any tenant, so it needs an unrestricted admin.
 
 use std::collections::BTreeMap;
 
@@ -8,24 +10,76 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use millpond::access::TenantLimits;
-use millpond::backup::is_backup_id;
-use millpond::cluster::ClusterCommand;
-use millpond::id::NodeId;
+use millpond::backup::{RestoreHistory, RestoreProgress, SavedDelete, ancestors, is_backup_id};
+use millpond::cluster::{ClusterCommand, Versioned};
+use millpond::config::BackupStoreUrl;
+use millpond::id::{ClusterId, ClusterVersion, NodeId};
+use millpond::kafka::offset_base::OffsetBase;
 use millpond::limits;
-use millpond_api::restore::{RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, RestoreStepRequest, RestoredToken};
+use millpond_api::restore::{
+    RESTORE_PROGRESS_PATH, RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, RestoreStepRequest, RestoredToken,
+};
 use tokio::time::timeout;
 
+use super::catalogue::{audited, unavailable, upgraded_cluster};
 use super::cluster::forward_command;
 use crate::audit::AuditDetail;
+use crate::backup::locations;
 use crate::context::NodeContext;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::body::read_json_limited;
 use crate::listeners::http::common::response::json;
 use crate::listeners::http::routes::{RequiredAccess, RouteTrafficKind, Routes};
 use crate::live::peers;
+use crate::metadata::propose::change_catalogue;
+use crate::tier::{FormerTier, directory_url};
 
 pub fn routes(context: NodeContext) -> Routes {
-    Routes::builder(RouteTrafficKind::Admin, context).post(RESTORE_STEPS_PATH, RequiredAccess::ADMIN, step).build()
+    Routes::builder(RouteTrafficKind::Admin, context)
+        .post(RESTORE_STEPS_PATH, RequiredAccess::ADMIN, step)
+        .get(RESTORE_PROGRESS_PATH, RequiredAccess::ADMIN, history)
+        .post(RESTORE_PROGRESS_PATH, RequiredAccess::ADMIN, save_progress)
+        .build()
+}
+
+async fn history(context: NodeContext, _: Request) -> Result<Response, RequestError> {
+    let cluster = upgraded_cluster(&context, ClusterVersion::RECOVERY, "records of restores").await?;
+    let restores = cluster.catalogue().all::<RestoreProgress>().map_err(unavailable)?;
+    let ancestors = ancestors(cluster.catalogue()).map_err(unavailable)?.iter().map(ToString::to_string).collect();
+    let restores = restores.into_iter().map(|restore| restore.value).collect();
+    let requests = cluster.catalogue().all().map_err(unavailable)?.into_iter();
+    let deletes = requests.filter_map(|request| Some(SavedDelete::new(cluster.id()?, request))).collect();
+    Ok(json(StatusCode::OK, &RestoreHistory { restores, ancestors, deletes }))
+}
+
+async fn save_progress(context: NodeContext, request: Request) -> Result<Response, RequestError> {
+    let progress: RestoreProgress = read_json_limited(request, limits::CATALOGUE_OBJECT_BYTES_RAISED_MAX).await?;
+    if !is_backup_id(&progress.backup) {
+        return Err(RequestError::bad_request("`backup` is not a backup id"));
+    }
+    let cluster = upgraded_cluster(&context, ClusterVersion::RECOVERY, "records of restores").await?;
+    let (name, catalogue) = (progress.backup.clone(), cluster.catalogue());
+    let stored = Versioned { version: catalogue.version_of::<RestoreProgress>(&name), name, value: progress };
+    let mut commands = Vec::new();
+    if let Some(origin) = stored.value.origin.as_ref().filter(|_| stored.version.0 == 0) {
+        // An older backup does not name its tier, which is likely this cluster's.
+        let guess = context.tier.url().map(|url| directory_url(&url, ClusterId(origin.cluster)));
+        let current = origin.tiers.last().cloned().into_iter().chain(guess);
+        let mut tiers: BTreeMap<_, _> = origin.tiers.iter().map(|url| (url.clone(), Vec::new())).collect();
+        tiers.extend(current.map(|url| (url, origin.ends.clone())));
+        commands.extend(
+            tiers.into_iter().filter_map(|(url, ends)| FormerTier { ends, ..FormerTier::at(url) }.record(catalogue)),
+        );
+        let store = BackupStoreUrl::try_from(origin.store.clone()).map_err(RequestError::bad_request)?;
+        commands.extend(locations::record_origin(&cluster, store).map_err(unavailable)?);
+        let last = origin.offset_base.saturating_add(origin.ends.iter().copied().max().unwrap_or(0));
+        let base = OffsetBase::above(last, origin.began, context.state.time().clamped_now(context.env.clock.now()));
+        commands.extend(base.raise(catalogue).map_err(unavailable)?);
+    }
+    for command in commands.into_iter().chain([stored.replace(&stored.value)]) {
+        change_catalogue(&context, command).await.map_err(unavailable)?;
+    }
+    Ok(audited(&serde_json::json!({ "done": true }), format!("restore of backup {}: saved its progress", stored.name)))
 }
 
 async fn step(context: NodeContext, request: Request) -> Result<Response, RequestError> {

@@ -2,9 +2,10 @@
 
 use axum::http::{HeaderMap, StatusCode, header, request};
 use millpond::access::Principal;
-use millpond::id::IdempotencyKey;
+use millpond::id::{IdempotencyKey, ShardId};
 use millpond::limits;
 use millpond::protocol::{ContentEncoding, DecodeOptions, LENIENT_HEADER, ProtocolError, RequestBodyFormat};
+use millpond_api::restore::RESTORE_PARTITION_HEADER;
 
 use crate::ingest::{RetryDetection, SubmissionContent};
 use crate::listeners::error::RequestError;
@@ -77,7 +78,9 @@ pub(super) fn restore_content(headers: &HeaderMap) -> Result<SubmissionContent, 
     let key = key.and_then(|key| u128::from_str_radix(key, 16).ok());
     let why = "a restore request needs an Idempotency-Key of 32 hexadecimal digits";
     let key = key.ok_or_else(|| RequestError::new(StatusCode::BAD_REQUEST, why))?;
-    Ok(SubmissionContent::Restored { key: IdempotencyKey(key) })
+    let partition = header_text(headers, RESTORE_PARTITION_HEADER)?.map(|text| text.parse().map(ShardId)).transpose();
+    let partition = partition.map_err(|_| RequestError::bad_request("the partition must be a shard's number"))?;
+    Ok(SubmissionContent::Restored { key: IdempotencyKey(key), shard: partition })
 }
 
 /// Returns true if an identical body is treated as a retry. The URL overrides the header, and both override the listener's setting.
@@ -201,7 +204,7 @@ mod tests {
         let key = format!("{:032x}", 7);
         assert_eq!(
             restore_content(&headers(&[("idempotency-key", &key)])),
-            Ok(SubmissionContent::Restored { key: IdempotencyKey(7) })
+            Ok(SubmissionContent::Restored { key: IdempotencyKey(7), shard: None })
         );
         for bad in ["7", "", &key.replace('7', "x"), &format!("{key}0")] {
             assert_eq!(restore_content(&headers(&[("idempotency-key", bad)])).unwrap_err().status, 400, "{bad:?}");

@@ -21,7 +21,7 @@ function notices({ name, status }: Node): Notice[] {
         `the tier lacks ${pluralize(tier.missing_objects, "object")}; see millpond tier repair --help`,
     ],
     ["bad", deletes.error],
-    ["warn", tier?.ignored_url && `its cluster file names the tier ${tier.ignored_url}, which is ignored`],
+    ["warn", tier?.ignored_url && `its cluster file names the tier ${tier.ignored_url}, so it only reads the tier`],
     [
       "faint",
       tier?.oldest_due &&

@@ -26,7 +26,7 @@ spec:
       hostname: {{ $pod }}
       containers:
         - {{ include "millpond.nodeContainer" . | indent 10 | trim }}
-          args: {{ prepend (.Values.recovery.args | default (list "--dry-run")) "recover" | toJson }}
+          args: {{ concat (ternary (list "store" "attach") (list "recover") (.Values.recovery.attach | default false)) (.Values.recovery.args | default (list "--dry-run")) | toJson }}
       volumes:
         - name: data
           persistentVolumeClaim: {claimName: data-{{ $pod }}}
