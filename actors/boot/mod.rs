@@ -30,6 +30,7 @@ use crate::host::faults::{FaultFiles, FaultyPeerLink};
 use crate::host::receivers::HttpReceivers;
 use crate::host::stores::SystemStores;
 use crate::host::system::{NoOpPeerLink, ProcessExit, SystemClock, SystemRandom, SystemThreads};
+use crate::host::timed_disk::Timed;
 use crate::links::PeerLinks;
 use crate::listeners::http::server::listener::ListenerSockets;
 use crate::listeners::http::server::runtimes::ConnectionRuntimes;
@@ -158,14 +159,14 @@ pub(crate) fn assemble(
     node_state.peers().set_supported_version(config.node.id, ClusterVersion(build.protocol.newest));
     let plan = env.knobs.memory.unwrap_or_else(|| NodeMemoryLimits::new(config.node.memory_bytes.0));
     let transfers = TransferCoordinator::new(env.boot, &config.node.limits);
-    let metrics = Arc::default();
+    let (metrics, timed) = (Arc::default(), Timed { inner: disk.clone(), node_state: node_state.clone() });
     let context = NodeContext {
         tier: Tier::new(config.cluster.tier.as_ref(), &env, &node_state, &metrics),
         config: watch::Sender::new(Arc::new(config)),
         build: Arc::new(build),
         data_dir_id: identity.identity.store,
         group_dirs: GroupDirQueues::default(),
-        env: Env { disk: transfers.protect_leased_files(Arc::new(disk.clone())), ..env },
+        env: Env { disk: transfers.protect_leased_files(Arc::new(timed)), ..env },
         log_writer: tree.register("log-writer", Some(ROOT)),
         tree,
         state: node_state,

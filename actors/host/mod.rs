@@ -15,3 +15,4 @@ pub mod settings;
 pub mod stores;
 pub mod system;
 pub mod telemetry;
+pub mod timed_disk;

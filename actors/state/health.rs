@@ -61,6 +61,14 @@ impl HealthTable {
         self.latency().end(source, self.started.elapsed());
     }
 
+    /// Runs a blocking file operation. If it hangs, the disk counts as stalled.
+    pub fn time_operation<T>(&self, operation: impl FnOnce() -> T) -> T {
+        let ticket = self.latency().begin_operation(self.started.elapsed());
+        let outcome = operation();
+        self.latency().end_operation(ticket);
+        outcome
+    }
+
     pub fn disk_latency(&self) -> Duration {
         self.latency().current(self.started.elapsed())
     }

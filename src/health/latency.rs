@@ -1,5 +1,6 @@
 //! Measures the latency of a disk, including that of syncs which have not ended.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::limits;
@@ -19,6 +20,8 @@ pub struct DiskLatency {
     running: [Option<Duration>; 2],
     /// The highest recent latency, and when that sync ended.
     worst: (Duration, Duration),
+    /// The number of other file operations in progress, by the time from which they count.
+    operations: BTreeMap<Duration, usize>,
 }
 
 impl DiskLatency {
@@ -41,8 +44,22 @@ impl DiskLatency {
         }
     }
 
-    /// Returns the highest latency of the recent and the running syncs.
+    /// Records the start of a file operation, and returns its ticket. It counts only while it hangs, since syncs may still work then.
+    pub fn begin_operation(&mut self, now: Duration) -> Duration {
+        let since = now + limits::FILE_OPERATION_ALLOWANCE;
+        *self.operations.entry(since).or_default() += 1;
+        since
+    }
+
+    pub fn end_operation(&mut self, ticket: Duration) {
+        if let Some(count @ 2..) = self.operations.remove(&ticket) {
+            self.operations.insert(ticket, count - 1);
+        }
+    }
+
+    /// Returns the highest latency of the recent syncs, and of all that is running.
     pub fn current(&self, now: Duration) -> Duration {
-        self.running.iter().flatten().map(|since| now.saturating_sub(*since)).fold(self.worst.0, Duration::max)
+        let running = self.running.iter().flatten().chain(self.operations.keys().next());
+        running.map(|since| now.saturating_sub(*since)).fold(self.worst.0, Duration::max)
     }
 }

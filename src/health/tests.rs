@@ -115,3 +115,14 @@ fn latency_includes_a_running_sync_and_forgets_an_old_one() {
         assert_eq!(latency.current(at(now)), at(expected));
     }
 }
+
+#[test]
+fn a_file_operation_counts_as_latency_only_while_it_hangs() {
+    let (mut latency, second) = (DiskLatency::default(), Duration::from_secs(1));
+    let [hung, fast] = [(); 2].map(|()| latency.begin_operation(second));
+    latency.end_operation(fast);
+    let late = limits::FILE_OPERATION_ALLOWANCE + second;
+    assert_eq!([latency.current(late), latency.current(late + second)], [Duration::ZERO, second]);
+    latency.end_operation(hung);
+    assert_eq!(latency.current(late + second), Duration::ZERO);
+}

@@ -20,6 +20,8 @@ pub const DISK_STALL_LATENCY: Duration = Duration::from_secs(1);
 pub const DISK_DEAD_LATENCY: Duration = super::INGEST_DEADLINE;
 /// The time that a write's bytes take at this rate is not latency, so a node that catches up is not slow.
 pub const DISK_BYTES_PER_SECOND_MIN: u64 = 20 * MIB as u64;
+/// The time allowed for one operation on a segment or a snapshot. Queries may keep a healthy disk that busy.
+pub const FILE_OPERATION_ALLOWANCE: Duration = Duration::from_secs(5);
 /// The time allowed for reading the Raft logs of replicas that start.
 pub const LOG_LOAD_ALLOWANCE: Duration = Duration::from_secs(5);
 /// How long a disk must be healthy before its node leads again.
