@@ -190,6 +190,26 @@ async fn an_encrypted_tier_reveals_nothing_and_a_wrong_key_is_not_reported_as_da
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn queries_use_another_replica_if_only_the_leader_cannot_read_the_tier() {
+    let mut tiered = TierWorld::start(3, String::new).await;
+    tiered.tier("").await;
+    let (mut variables, node) = (tiered.bucket.variables(), tiered.world.cluster.node(1));
+    variables.last_mut().unwrap().1 = "expired".to_owned();
+    node.kill().unwrap();
+    node.set_variables(variables);
+    fs::remove_dir_all(node.data.join("cache")).unwrap();
+    tiered.world.start_node(1).await;
+    wait_until("node 1 leads a shard", 2 * WAIT_TIMEOUT, async || {
+        let member = tiered.world.member(2, 1).await?;
+        if member.leads > 0 { Ok(()) } else { Err(format!("{member:?}")) }
+    })
+    .await;
+    let answer = tiered.query(2, OLD, &[]).await;
+    assert_eq!(answer.status, 200, "{}", answer.text());
+    assert_eq!(records_in(&serde_json::from_slice(&answer.body).unwrap()), OLD_RECORDS);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stale_read_on_a_lone_restarted_node_includes_the_tier() {
     let mut tiered = TierWorld::start(3, String::new).await;
     tiered.tier("").await;
@@ -205,7 +225,8 @@ async fn uploads_continue_while_removals_fail_and_renewed_credentials_need_no_re
     let expire_and_tier_all =
         format!("[tier]\nurl = {:?}\nafter = '1s'\n[retention]\nage = '3d'\nfree_after = '0s'\n", tiered.bucket.url());
     tiered.tier("").await;
-    let (objects, recent) = (tiered.bucket.list().await, tiered.segment_files());
+    let (mut objects, recent) = (tiered.bucket.list().await, tiered.segment_files());
+    objects.retain(|name, _| name.ends_with(".blocks"));
     tiered.bucket.set_mode(ProxyMode::FailRemovals).await;
     tiered.restart_with(&expire_and_tier_all).await;
     tiered.wait_until_deleted(&recent).await;

@@ -304,7 +304,7 @@ impl ShardReader {
                 },
             };
             match (refusal, leader) {
-                (ShardReadFailure::Failed { error: error @ QueryError::Damaged { .. }, end }, Some(leader)) => {
+                (ShardReadFailure::Failed { error, end }, Some(leader)) if may_succeed_elsewhere(&error, end) => {
                     return self.read_other_replicas(shard, leader, request, end, deadline, error).await;
                 }
                 (ShardReadFailure::Failed { error, .. }, _) => return Err(error),
@@ -583,7 +583,7 @@ impl ShardReader {
         outcome
     }
 
-    /// Tries each other replica once, after the leader's data turned out to be corrupt.
+    /// Tries each other replica once, after the leader could not read its data.
     async fn read_other_replicas(
         &self,
         shard: ShardId,
@@ -593,14 +593,20 @@ impl ShardReader {
         deadline: Instant,
         damage: QueryError,
     ) -> Result<ShardQueryResult, QueryError> {
-        tracing::error!(name: "corrupt_segment_read", %shard, node = damaged_on.0, error = %damage, "stored records are corrupt, trying other replicas");
+        if matches!(damage, QueryError::Damaged { .. }) {
+            tracing::error!(name: "corrupt_segment_read", %shard, node = damaged_on.0, error = %damage, "stored records are corrupt, trying other replicas");
+        }
         let cluster = self.context.state.cluster().borrow().clone();
         let nodes = cluster.shards().placement(shard).map(|placement| placement.replicas.keys().copied());
         let mut unreached = None;
         for node in nodes.into_iter().flatten().filter(|node| *node != damaged_on) {
             match self.read_replica(shard, node, request, at_least, deadline).await {
                 Ok(part) => return Ok(part),
-                Err(ShardReadFailure::Failed { error: QueryError::Damaged { .. }, .. }) => {}
+                Err(ShardReadFailure::Failed {
+                    error: QueryError::Damaged { .. } | QueryError::Storage { .. },
+                    ..
+                }) => {}
+                // A tier that fails on two nodes is not tried on a third.
                 Err(ShardReadFailure::Failed { error, .. }) => return Err(error),
                 Err(ShardReadFailure::NotNow(why)) => {
                     unreached =
@@ -665,6 +671,13 @@ impl ShardReader {
         self.context.state.health().keeps_up(self.context.env.node)
             && report.is_some_and(|report| report.phase == LocalReplicaPhase::Serving && report.leader.is_some())
     }
+}
+
+/// Returns true if an error may be one node's alone, such as that of its disk or its mount of the tier. `end` is 0 unless a scan failed,
+/// and without it another replica might answer with too little.
+fn may_succeed_elsewhere(error: &QueryError, end: u64) -> bool {
+    matches!(error, QueryError::Damaged { .. })
+        || end > 0 && matches!(error, QueryError::Storage { .. } | QueryError::Unavailable { .. })
 }
 
 /// Advances the scan until it finishes, its time slice ends, or it needs data from the tier.
