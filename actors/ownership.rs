@@ -85,7 +85,7 @@ impl<'a> Ownership<'a> {
 
     /// Returns true if the store is unclaimed, or if its claim was begun or adopted and is not written yet.
     pub fn lacks_marker(&self) -> bool {
-        self.is_supported() && self.known_claim().is_ok_and(|claim| claim.is_none_or(|claim| !claim.value.is_marked))
+        self.is_supported() && self.known_claim().is_ok_and(|claim| claim.is_none_or(|claim| !claim.value.is_marked()))
     }
 
     /// See [`StoreClaim::epoch`].
@@ -153,7 +153,7 @@ impl<'a> Ownership<'a> {
         check(&claim).map_err(|why| self.refusal(why))?;
         // A marker is encrypted like the data, so this fails if the key ring is gone.
         if let Some(newest) = markers.iter().max_by_key(|marker| marker.sequence)
-            && claim.as_ref().is_some_and(|claim| claim.value.is_marked)
+            && claim.as_ref().is_some_and(|claim| claim.value.is_marked())
             && let Err(error) = store.get(self.object(*newest)).await
             && !matches!(error.kind(), StoreErrorKind::Missing | StoreErrorKind::Corrupt)
         {
@@ -181,8 +181,8 @@ impl<'a> Ownership<'a> {
         }
         write(self.advance(Some(&claim), &claim.value.next(nonce())).await?.value.marker).await?;
         let (_, markers) = self.inspect(store).await?;
-        // Two markers stay, so that a concurrent listing finds one. Older ones do no harm if they cannot be removed.
-        for old in markers.into_iter().filter(|marker| marker.sequence < claim.value.marker.sequence) {
+        // Old markers do no harm if they cannot be removed.
+        for old in markers.into_iter().filter(|marker| claim.value.outdates(*marker)) {
             if store.delete(self.object(old)).await.is_err() {
                 break;
             }
@@ -219,6 +219,6 @@ impl<'a> Ownership<'a> {
     /// Accepts an empty store at the URL from now on. One that another cluster owns is still refused.
     pub async fn release(&self) -> Result<(), OwnershipError> {
         let Some(old) = self.current_claim().await? else { return Ok(()) };
-        self.replace(Some(&old), &StoreClaim { is_marked: false, ..old.value.clone() }).await
+        self.replace(Some(&old), &StoreClaim { anchor: None, ..old.value.clone() }).await
     }
 }

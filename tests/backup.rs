@@ -509,6 +509,7 @@ async fn a_secured_cluster_is_restored_with_its_limits_and_with_its_tokens_only_
     fs::write(&file, manifest.encode(None, ClusterVersion::NEWEST).unwrap()).unwrap();
     let output_text = as_admin(&new, &restore(&["--tokens"])).await;
     assert!(output_text.contains("did not save tokens or tenant limits"), "{output_text}");
-    let (succeeded, output_text) = run_secured(&old, "", &["restore", "--from", &url, "--to", &old.url(1)]).await;
+    let own = ["restore", "--from", &url, "--to", &old.url(1), "--backup", &manifest.id];
+    let (succeeded, output_text) = run_secured(&old, "", &own).await;
     assert!(!succeeded && output_text.contains("already has records"), "{output_text}");
 }

@@ -33,6 +33,12 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     files(dir, "").into_iter().map(|path| (path.clone(), fs::read(path).unwrap())).collect()
 }
 
+/// Leaves out the markers and descriptions, which a running node may replace at any time.
+fn bundles(tier: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = files(tier, ".blocks").into_iter().chain(files(tier, "index-0"));
+    paths.map(|path| (path.clone(), fs::read(path).unwrap())).collect()
+}
+
 impl Source {
     async fn start(nodes: u64, grace: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
@@ -133,7 +139,7 @@ async fn a_backup_has_the_tiered_records_and_repairs_the_tier_byte_for_byte() {
     assert_eq!(original.len(), 4 * EACH);
     let (id, _) = source.back_up(1, "backups").await;
     let (objects, segment, index) =
-        (contents(&tier), files(&tier, ".blocks").remove(0), files(&tier, "index-0").remove(0));
+        (bundles(&tier), files(&tier, ".blocks").remove(0), files(&tier, "index-0").remove(0));
     let (tier_url, backups, node) = (url(&tier), url(&source.path("backups")), source.world.url(1));
     let repair = ["tier", "repair", &tier_url, "--node", &node, "--from", &backups];
     assert!(run_ok(&repair, &[]).await.contains("the tier is intact"));
@@ -146,7 +152,7 @@ async fn a_backup_has_the_tiered_records_and_repairs_the_tier_byte_for_byte() {
     let refused = run_failing(&[&repair[..5], &["--accept-data-loss"]].concat(), &[]).await;
     assert!(refused.contains("a backup may have these records"), "{refused}");
     assert!(run_ok(&repair, &[]).await.contains("rebuilt 1 object"));
-    assert!(contents(&tier) == objects);
+    assert!(bundles(&tier) == objects);
 
     fs::remove_dir_all(segment.parent().unwrap()).unwrap();
     assert_eq!(uploaded_and_reused(&source.back_up(1, "backups").await.1), (0, 2), "the tier must not be read again");
@@ -154,7 +160,7 @@ async fn a_backup_has_the_tiered_records_and_repairs_the_tier_byte_for_byte() {
     let planned = run_failing(&[&repair[..], &["--dry-run"]].concat(), &[]).await;
     assert!(planned.contains("2 objects can be rebuilt") && !segment.exists(), "{planned}");
     run_ok(&[&repair[..], &["--missing-only"]].concat(), &[]).await;
-    assert!(contents(&tier) == objects);
+    assert!(bundles(&tier) == objects);
     assert_eq!(records_of(&source.world, "api").await, original);
 }
 

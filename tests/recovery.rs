@@ -131,6 +131,49 @@ async fn consumers_and_rules_miss_no_new_record_after_one_recovery_or_two() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_copy_among_the_survivors_does_not_undo_a_finished_delete() {
+    let mut world = TestCluster::prepare_shards(5, 1, SEAL_SOON, "rebalance = false\n[deletes]\ngrace = '0s'\n");
+    world.start_all().await;
+    let holders: Vec<u64> = world.wait_for_leaders().await[0].replicas.iter().map(|replica| replica.node).collect();
+    let (holder, survivor) = (holders[0], (1..=5).find(|node| !holders.contains(node)).unwrap());
+    let (node, copy, backups) =
+        (world.url(survivor), world.path_of("copy"), format!("file://{}", world.path_of("backups")));
+    world.store(survivor, API, &[lines("kept"), lines("secret")].concat()).await;
+    world.run(&["backup", "run", &backups, "--node", &node]).await;
+    world.replicated(holder, 0).await;
+    world.kill_nodes([holder]);
+    let data = world.path_of(&format!("data-{holder}"));
+    assert!(std::process::Command::new("cp").args(["-a", &data, &copy]).status().unwrap().success());
+    world.start_node(holder).await;
+    let text = world.run(&["delete", &format!("{API} |= `secret`"), "--since", "1h", "--yes", "--node", &node]).await;
+    let request = text.split(' ').nth(2).unwrap();
+    world.run(&["delete", "status", request, "--wait", "--node", &node]).await;
+    world.kill_nodes(1..=5);
+
+    let file = world.path_of(&format!("node-{survivor}.toml"));
+    let recover = ["recover", "--config", &file, "--from", &copy, "--yes", "--skip-store", &backups];
+    assert!(world.run_failing(&recover).await.contains("erased records may return"));
+    world.run(&recover[..6]).await;
+    world.start_node(survivor).await;
+    assert_eq!(world.query(survivor, API).await, lines("kept"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_from_before_a_recovery_is_not_taken_for_complete() {
+    let (source, mut world) = (TestCluster::start(1, "").await, TestCluster::prepare_shards(3, 1, "", ""));
+    world.start_all().await;
+    let (backups, node) = (format!("file://{}", source.path_of("backups")), world.url(1));
+    source.store(1, API, &lines("old")).await;
+    source.run(&["backup", "run", &backups, "--node", &source.url(1)]).await;
+    let restore = ["restore", "--from", &backups, "--to", &node];
+    world.run(&restore).await;
+    world.kill_nodes(1..=3);
+    world.recover(&[]).await;
+    world.start_node(1).await;
+    assert!(world.run_failing(&restore).await.contains("before the cluster was recovered"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_survivors_of_five_give_each_shard_its_newest_replica_or_an_empty_one() {
     let mut world = TestCluster::prepare_shards(5, 5, SEAL_SOON, "rebalance = false\n");
     world.start_all().await;

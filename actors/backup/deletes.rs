@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use millpond::backup::wire::ExtendedRequest;
-use millpond::backup::{BackupManifest, DeletesAtBackup, SavedDeleteChange, ancestors, reconcile};
-use millpond::cluster::{ClusterState, Versioned};
+use millpond::backup::{BackupHorizon, BackupManifest, SavedDelete, SavedDeleteChange, ancestors, reconcile};
+use millpond::cluster::{ClusterState, Recovery, Versioned};
 use millpond::config::BackupStoreUrl;
-use millpond::deletion::DeleteRequest;
+use millpond::deletion::{DeleteRequest, DeleteStage};
 use millpond::id::{ClusterId, ClusterVersion, NodeId, RaftIndex};
 use millpond::limits;
 use tokio::time::{Instant, timeout};
@@ -130,7 +130,27 @@ pub(super) async fn save_in(context: &NodeContext, store: &BackupStore) -> Resul
     }
     let (version, requests) = requests_of(&cluster)?;
     let Some(id) = cluster.id().filter(|_| version != RaftIndex(0)) else { return Ok(()) };
+    settle_inherited(store, &recoveries, &requests).await.map_err(|error| error.to_string())?;
     update(store, id, (version, &requests), context.env.clock.now()).await.map_err(|error| error.to_string())
+}
+
+/// Removes the predecessors' copies of the requests that this cluster has cancelled, and marks those that it no longer can.
+async fn settle_inherited(
+    store: &BackupStore,
+    recoveries: &[Recovery],
+    requests: &[Versioned<DeleteRequest>],
+) -> Result<(), BackupStoreError> {
+    for recovery in recoveries.iter().filter(|recovery| !recovery.deletes.is_empty()) {
+        let saved = store.saved_deletes(recovery.predecessor).await?.into_iter().flatten();
+        for saved in saved.filter(|saved| !saved.is_final && recovery.deletes.contains(&saved.id)) {
+            match requests.iter().find(|request| request.name == saved.id).map(|request| &request.value.stage) {
+                None => store.remove_saved_delete(recovery.predecessor, &saved.id).await?,
+                Some(DeleteStage::Hidden(_)) => {}
+                Some(_) => store.save_delete(&SavedDelete { is_final: true, ..saved }).await?,
+            }
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn requests_of(cluster: &ClusterState) -> Result<(RaftIndex, Vec<Versioned<DeleteRequest>>), String> {
@@ -154,8 +174,8 @@ pub(super) async fn update(
     running.retain(|_, age| *age <= limits::BACKUP_SAFETY);
     let announcement = |id: String| async move { store.announcement(&id).await };
     let mut backups = read_all((cluster, &BTreeSet::new()), running.into_keys(), announcement).await?;
-    backups.extend(finished_backups(store, cluster).await?);
-    let is_held = |id: &str, version| backups.values().any(|backup| backup.may_hold(id, version));
+    backups.extend(finished_backups(store, cluster, BTreeSet::new()).await?);
+    let is_held = |id: &str, version, created| backups.values().any(|backup| backup.may_hold(id, version, created));
     for change in reconcile(cluster, catalogue, &saved, is_held) {
         match change {
             SavedDeleteChange::Save(saved) => store.save_delete(&saved).await?,
@@ -169,8 +189,10 @@ pub(super) async fn update(
 async fn finished_backups(
     store: &BackupStore,
     cluster: ClusterId,
-) -> Result<BTreeMap<String, DeletesAtBackup>, BackupStoreError> {
-    let clusters = (cluster, &store.lineage().await?.ancestors(cluster));
+    mut ancestors: BTreeSet<ClusterId>,
+) -> Result<BTreeMap<String, BackupHorizon>, BackupStoreError> {
+    ancestors.extend(store.lineage().await?.ancestors(cluster));
+    let clusters = (cluster, &ancestors);
     let mut backups = read_all(clusters, store.backups().await?, |id| async move { store.manifest(&id).await }).await?;
     let retired = store.retired(0).await?.into_keys();
     backups.extend(read_all(clusters, retired, |id| async move { store.retired_manifest(&id).await }).await?);
@@ -182,15 +204,15 @@ async fn read_all<F: Future<Output = Result<BackupManifest, BackupStoreError>>>(
     (cluster, ancestors): (ClusterId, &BTreeSet<ClusterId>),
     ids: impl IntoIterator<Item = String>,
     read: impl Fn(String) -> F,
-) -> Result<BTreeMap<String, DeletesAtBackup>, BackupStoreError> {
+) -> Result<BTreeMap<String, BackupHorizon>, BackupStoreError> {
     let reads = stream::iter(ids).map(|id| {
         let manifest = read(id.clone());
         async move {
             match manifest.await {
-                Ok(manifest) if manifest.cluster() == cluster => Ok(Some((id, manifest.deletes.unwrap_or_default()))),
-                Ok(manifest) if ancestors.contains(&manifest.cluster()) => Ok(Some((id, DeletesAtBackup::default()))),
+                Ok(manifest) if manifest.cluster() == cluster => Ok(Some((id, manifest.horizon()))),
+                Ok(manifest) if ancestors.contains(&manifest.cluster()) => Ok(Some((id, BackupHorizon::default()))),
                 Ok(_) | Err(BackupStoreError::Missing { .. }) => Ok(None),
-                Err(BackupStoreError::Content { .. }) => Ok(Some((id, DeletesAtBackup::default()))),
+                Err(BackupStoreError::Content { .. }) => Ok(Some((id, BackupHorizon::default()))),
                 Err(error) => Err(error),
             }
         }
@@ -245,13 +267,18 @@ pub(super) async fn holders_here(
     url: &BackupStoreUrl,
     requests: &[(String, RaftIndex)],
 ) -> Result<Vec<Vec<String>>, String> {
-    let cluster = context.state.cluster().borrow().id().ok_or("the cluster has not formed yet")?;
+    let state = context.state.cluster().borrow().clone();
+    let (cluster, (_, known)) = (state.id().ok_or("the cluster has not formed yet")?, requests_of(&state)?);
+    // A store that is only readable does not know them.
+    let ancestors = ancestors(state.catalogue()).map_err(|error| error.to_string())?;
     let read = async {
-        finished_backups(&locations::open(context, url).await?, cluster).await.map_err(|error| error.to_string())
+        let store = locations::open(context, url).await?;
+        finished_backups(&store, cluster, ancestors).await.map_err(|error| error.to_string())
     };
     let backups = timeout(limits::BACKUP_HOLDERS_DEADLINE, read).await.map_err(|_| "it did not respond in time")??;
     let holders = |(id, version): &(String, RaftIndex)| {
-        backups.iter().filter(|(_, backup)| backup.may_hold(id, *version)).map(|(id, _)| id.clone()).collect()
+        let created = known.iter().find(|request| request.name == *id).map_or(0, |request| request.value.created);
+        backups.iter().filter(|(_, backup)| backup.may_hold(id, *version, created)).map(|(id, _)| id.clone()).collect()
     };
     Ok(requests.iter().map(holders).collect())
 }

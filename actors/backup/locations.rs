@@ -26,6 +26,8 @@ impl CatalogueValue for BackupLocation {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct OriginStore {
     url: BackupStoreUrl,
+    /// The name of the cluster that recorded it. The store may be read-only, so it has no claim that says this.
+    owner: String,
 }
 
 impl CatalogueValue for OriginStore {
@@ -34,11 +36,13 @@ impl CatalogueValue for OriginStore {
 
 /// Returns the command that records a store with backups of an ancestor, unless the cluster knows the store.
 pub(crate) fn record_origin(
+    context: &NodeContext,
     cluster: &ClusterState,
     url: BackupStoreUrl,
 ) -> Result<Option<ClusterCommand>, UndecodableObject> {
     let name = format!("{:032x}", xxh3_128(url.as_str().as_bytes()));
-    Ok((!known_urls(cluster)?.contains(&url)).then(|| ClusterCommand::create_object(&name, &OriginStore { url })))
+    let origin = OriginStore { url, owner: context.config().cluster.name.as_str().to_owned() };
+    Ok((!known_urls(cluster)?.contains(&origin.url)).then(|| ClusterCommand::create_object(&name, &origin)))
 }
 
 /// Returns the recorded stores and those of the cluster's ancestors.
@@ -71,6 +75,11 @@ impl BackupLocation {
         let is_used = self.is_recorded(context)
             || (is_scheduled || self.node.is_none())
                 && known_urls(&context.state.cluster().borrow())?.contains(&self.url);
+        let (config, origins) = (context.config(), context.state.cluster().borrow().catalogue().all::<OriginStore>()?);
+        let is_other = |origin: &OriginStore| origin.url == self.url && origin.owner != config.cluster.name.as_str();
+        if let Some(origin) = origins.into_iter().map(|origin| origin.value).find(is_other) {
+            return Err(ownership.refusal(NotOwned::OtherName(origin.owner)));
+        }
         if ownership.is_unclaimed() && is_used && store.is_unused().await? {
             return Err(ownership.refusal(NotOwned::Unmarked));
         }
@@ -171,6 +180,11 @@ pub async fn adopt(context: &NodeContext, url: &BackupStoreUrl) -> Result<(), St
     for location in locations {
         location.ownership(context).adopt().await.map_err(|error| error.to_string())?;
     }
+    let origins = cluster.catalogue().all::<OriginStore>().map_err(|error| error.to_string())?;
+    for origin in origins.iter().filter(|origin| url.is(origin.value.url.as_str())) {
+        let owner = context.config().cluster.name.as_str().to_owned();
+        change_catalogue(context, origin.replace(&OriginStore { owner, ..origin.value.clone() })).await?;
+    }
     Ok(())
 }
 
@@ -197,7 +211,8 @@ pub(crate) async fn replace(context: &NodeContext, from: &BackupStoreUrl, to: &B
     for location in locations.iter().filter(|location| location.value.url == *from) {
         record(context, to, location.value.node.unwrap_or(context.env.node)).await?;
     }
-    let origin = record_origin(&*current_cluster(context).await?, to.clone()).map_err(|error| error.to_string())?;
+    let origin =
+        record_origin(context, &*current_cluster(context).await?, to.clone()).map_err(|error| error.to_string())?;
     if let Some(command) = origin {
         change_catalogue(context, command).await?;
     }

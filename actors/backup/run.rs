@@ -15,9 +15,11 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use millpond::backup::wire::{ExtendedRequest, ScrubRequest, SealRequest, SealResponse, ShardTier};
 use millpond::backup::{
-    BackupAccess, BackupManifest, BackupSegmentEntry, BackupShardEntry, DeletesAtBackup, SegmentBackupAction, chain,
+    BackupAccess, BackupHistory, BackupManifest, BackupSegmentEntry, BackupShardEntry, DeletesAtBackup,
+    SegmentBackupAction, ancestors, chain,
 };
 use millpond::class::ErrorClass;
+use millpond::cluster::{ClusterState, UndecodableObject};
 use millpond::config::BackupStoreUrl;
 use millpond::entry::RaftPosition;
 use millpond::id::{ClusterId, ClusterVersion, NodeId, Offset, ShardId};
@@ -71,7 +73,7 @@ pub enum BackupRunError {
     #[error(transparent)]
     Ownership(#[from] OwnershipError),
     #[error(transparent)]
-    Catalogue(#[from] millpond::cluster::UndecodableObject),
+    Catalogue(#[from] UndecodableObject),
 }
 
 /// A backup that began at an earlier cluster version has not announced itself, so delete requests could miss it.
@@ -169,8 +171,7 @@ pub(super) async fn run(
             ended: job.began,
             retention: Some(retention_entry(&context.settled_retention())),
             deletes: None,
-            tiers: Vec::new(),
-            offset_base: 0,
+            history: None,
             shards: Vec::new(),
         };
         if context.state.cluster().version() >= ClusterVersion::TIERING {
@@ -190,9 +191,7 @@ pub(super) async fn run(
         let cluster = context.state.cluster().borrow().clone();
         let access = BackupAccess::of(&cluster)?;
         if cluster.version() >= ClusterVersion::RECOVERY {
-            manifest.tiers = FormerTier::urls(cluster.catalogue())?;
-            manifest.tiers.extend(context.tier.directory_url());
-            manifest.offset_base = OffsetBase::of(cluster.catalogue())?.0;
+            manifest.history = Some(history(context, &cluster)?);
         }
         // The version is read last, because the upgrade may have been finished before some of the segments were sealed.
         let version = context.state.cluster().version();
@@ -213,6 +212,17 @@ pub(super) async fn run(
         tracing::warn!(%error, "cannot remove the announcement of a backup; the next backup will retry");
     }
     outcome
+}
+
+fn history(context: &NodeContext, cluster: &ClusterState) -> Result<BackupHistory, UndecodableObject> {
+    let (catalogue, own) = (cluster.catalogue(), context.tier.directory().filter(|it| !it.is_read_only));
+    Ok(BackupHistory {
+        tiers: FormerTier::urls(catalogue)?.into_iter().chain(context.tier.directory_url()).collect(),
+        own_directory: own.map(|directory| directory.id.to_string()),
+        backup_stores: locations::known_urls(cluster)?.iter().map(ToString::to_string).collect(),
+        ancestors: ancestors(catalogue)?.iter().map(ToString::to_string).collect(),
+        offset_base: OffsetBase::of(catalogue)?.0,
+    })
 }
 
 /// Removes this backup's announcement, and those that interrupted backups have left. A node runs one backup at a time.

@@ -372,7 +372,7 @@ impl BackupStore {
         Ok(lineage)
     }
 
-    pub(super) async fn save_delete(&self, saved: &SavedDelete) -> Result<(), BackupStoreError> {
+    pub async fn save_delete(&self, saved: &SavedDelete) -> Result<(), BackupStoreError> {
         self.put(DELETES, &SavedDelete::object(ClusterId(saved.cluster), &saved.id), saved.encode()).await
     }
 

@@ -74,8 +74,7 @@ impl TestStore {
             ended: 0,
             retention: None,
             deletes: None,
-            tiers: Vec::new(),
-            offset_base: 0,
+            history: None,
             shards: vec![shard],
         };
         self.store.publish(&manifest, &BackupAccess::default(), version).await.unwrap();

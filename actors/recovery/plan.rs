@@ -6,9 +6,12 @@ use std::path::PathBuf;
 use millpond::backup::SavedDelete;
 use millpond::cluster::{ClusterCommand, ClusterMember, ClusterState, Recovery, cluster_id};
 use millpond::config::{BackupStoreUrl, Config};
+use millpond::deletion::DeleteRequest;
 use millpond::entry::ShardSnapshot;
 use millpond::id::{ClusterId, DataDirId, NodeId, Offset, RaftIndex, ShardId, Term};
-use millpond::recovery::{InheritedDelete, foreign_deletes, inherited_deletes, referenced_offsets, resume_offset};
+use millpond::recovery::{
+    InheritedDelete, foreign_deletes, inherited_deletes, referenced_offsets, reopen_deletes, resume_offset,
+};
 use millpond::retention::AcceptedRetention;
 use millpond::rules::nanos;
 
@@ -28,6 +31,8 @@ pub struct RecoveryPlan {
     pub identities: Vec<SurvivorIdentity>,
     /// The newest surviving state of the old cluster.
     pub cluster: ClusterState,
+    /// The state of each survivor.
+    states: Vec<ClusterState>,
     /// The last entry of the metadata group that is known to be committed, and the term of its last entry.
     metadata: (RaftIndex, Term),
     new_data_dir: DataDirId,
@@ -37,7 +42,7 @@ pub struct RecoveryPlan {
     /// The URL of the old cluster's directory in the tier.
     pub old_tier: Option<String>,
     described_deletes: Vec<SavedDelete>,
-    /// The requests that were made and finished after the survivors' state. Their queries are gone.
+    /// The requests that were made and finished after a survivor's state. Their queries are gone.
     pub missed_deletes: Vec<SavedDelete>,
     /// `None` if there is no tier, or it is skipped.
     pub tier: Option<TierPlan>,
@@ -62,6 +67,7 @@ impl RecoveryPlan {
         Ok(Self {
             config,
             cluster: best.cluster().map_err(RecoveryError::in_dir(dir))?,
+            states: replicas.iter().filter_map(|(replica, _)| replica.cluster().ok()).collect(),
             metadata: (best.committed, best.last.term),
             new_data_dir: Staging::choose_id(&survivors[0].dir),
             survivors,
@@ -168,11 +174,8 @@ impl RecoveryPlan {
         }
         // The stores come before the files, so that wrong credentials show at once.
         self.inspect_stores(added, skipped, now).await?;
-        let (catalogue, saved) =
-            (self.cluster.catalogue(), self.backups.iter().flat_map(|found| found.deletes.clone()));
-        self.deletes =
-            inherited_deletes(catalogue.all()?, self.metadata.0, saved.chain(self.described_deletes.clone()).collect());
-        self.missed_deletes.retain(|missed| self.deletes.iter().all(|inherited| inherited.id != missed.id));
+        self.inspect_deletes()?;
+        let catalogue = self.cluster.catalogue();
         for (shard, offset) in referenced_offsets(catalogue, &self.deletes)? {
             if let Some(shard) = self.shards.get_mut(shard.0 as usize) {
                 shard.reached = shard.reached.max(offset);
@@ -182,6 +185,27 @@ impl RecoveryPlan {
         self.resumed = resume_offset(self.shards.iter().map(|shard| shard.reached).chain(earlier));
         progress.begin("verify the segments", self.shards.iter().map(ShardPlan::local_bytes).sum());
         self.shards.iter_mut().try_for_each(|shard| shard.verify(&self.survivors, progress))
+    }
+
+    fn inspect_deletes(&mut self) -> Result<(), RecoveryError> {
+        let (old, mut known) = (self.predecessor(), self.cluster.catalogue().all::<DeleteRequest>()?);
+        let saved = self.backups.iter().flat_map(|found| found.deletes.clone());
+        let saved: Vec<_> = saved.chain(self.described_deletes.clone()).collect();
+        // A directory may be an old copy, whose shards have what the cluster has erased since.
+        let (mut unerased, mut copies) = (BTreeSet::new(), saved.clone());
+        for state in &self.states {
+            let own = state.catalogue().all::<DeleteRequest>()?;
+            let is_erased_in = |name: &str| own.iter().any(|own| own.name == name && own.value.selection().is_none());
+            let erased = known.iter().filter(|request| request.value.selection().is_none());
+            let missed = erased.filter(|request| state.applied() < request.version && !is_erased_in(&request.name));
+            unerased.extend(missed.map(|request| request.name.clone()));
+            copies.extend(own.into_iter().map(|request| SavedDelete::new(old, request)));
+        }
+        let lost = reopen_deletes(&mut known, &unerased, &copies);
+        self.deletes = inherited_deletes(known, self.metadata.0, saved);
+        self.missed_deletes.retain(|missed| self.deletes.iter().all(|inherited| inherited.id != missed.id));
+        self.missed_deletes.extend(lost.into_iter().map(|request| SavedDelete::new(old, request)));
+        Ok(())
     }
 
     /// The inner error is that of the store.

@@ -55,6 +55,21 @@ impl DeletesAtBackup {
     }
 }
 
+/// What decides whether a backup may hold deleted records. The default may hold any.
+#[derive(Clone, Debug, Default)]
+pub struct BackupHorizon {
+    pub began: i64,
+    pub deletes: DeletesAtBackup,
+}
+
+impl BackupHorizon {
+    /// A rollback reuses versions, so a request that was `created` later counts whatever its version.
+    #[must_use]
+    pub fn may_hold(&self, request: &str, version: RaftIndex, created: i64) -> bool {
+        created > self.began || self.deletes.may_hold(request, version)
+    }
+}
+
 /// The copy of a delete request in a store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedDelete {
@@ -205,12 +220,12 @@ pub fn reconcile(
     cluster: ClusterId,
     (version, requests): (RaftIndex, &[Versioned<DeleteRequest>]),
     saved: &[SavedDelete],
-    is_held: impl Fn(&str, RaftIndex) -> bool,
+    is_held: impl Fn(&str, RaftIndex, i64) -> bool,
 ) -> Vec<SavedDeleteChange> {
     let mut changes = Vec::new();
     for request in requests.iter().filter(|request| request.value.selection().is_some()) {
         let is_saved = saved.iter().any(|saved| saved.id == request.name && saved.version >= request.version);
-        if !is_saved && is_held(&request.name, request.version) {
+        if !is_saved && is_held(&request.name, request.version, request.value.created) {
             changes.push(SavedDeleteChange::Save(Box::new(SavedDelete::new(cluster, request.clone()))));
         }
     }
@@ -221,7 +236,7 @@ pub fn reconcile(
             continue;
         }
         let is_cancelled = listed.is_none() && !saved.is_final;
-        if is_cancelled || !is_held(&saved.id, saved.version) {
+        if is_cancelled || !is_held(&saved.id, saved.version, saved.request.created) {
             changes.push(SavedDeleteChange::Remove(saved.id.clone()));
         } else if !saved.is_final {
             changes.push(SavedDeleteChange::Save(Box::new(SavedDelete { is_final: true, ..saved.clone() })));

@@ -14,7 +14,7 @@
 //!   "deletes": {          the delete requests when the backup began; see `deletes.rs`
 //!     "version", "pending": [id, ...], "purging": [id, ...]
 //!   }
-//!   "tiers": [URL, ...], "offset_base": optional; older builds restore the records without them
+//!   "history": optional; see `BackupHistory`. Older builds restore the records without it
 //!   "shards": [{
 //!     "shard": the shard number   "index", "term": the last Raft entry in the snapshot
 //!     "segments": [{
@@ -59,7 +59,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{BackupAccess, BackupError, BackupListEntry, DeletesAtBackup};
+use super::{BackupAccess, BackupError, BackupHorizon, BackupListEntry, DeletesAtBackup, SavedDelete};
 use crate::entry::{RaftPosition, SegmentMeta};
 use crate::id::{ClusterId, ClusterVersion, Offset, RaftIndex, ShardId, Term};
 use crate::limits::{BACKUP_MANIFEST_BYTES_MAX, SHARDS_MAX};
@@ -103,14 +103,25 @@ pub struct BackupManifest {
     /// The delete requests when the backup began. `None` below cluster version 7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deletes: Option<DeletesAtBackup>,
-    /// The directories of the cluster's former tiers and then of its current one, as URLs. Empty below cluster version 11.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub tiers: Vec<String>,
-    /// What the cluster adds to a record's offset for Kafka's clients.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub offset_base: u64,
+    /// `None` below cluster version 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<BackupHistory>,
     /// All shards, in shard order.
     pub shards: Vec<BackupShardEntry>,
+}
+
+/// Where else a backup's records are, and under which offsets consumers know them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupHistory {
+    /// The URLs of the cluster's directory in the tier and of its former ones.
+    pub tiers: Vec<String>,
+    /// The name of the directory that only this cluster writes to. The backup has all of its records up to the backup's own end.
+    pub own_directory: Option<String>,
+    pub backup_stores: Vec<String>,
+    /// The ids of the clusters whose records this one has.
+    pub ancestors: Vec<String>,
+    /// What the cluster adds to a record's offset for Kafka's clients.
+    pub offset_base: u64,
 }
 
 /// A cluster's retention settings, in the syntax of the cluster file. The default keeps records forever.
@@ -410,10 +421,15 @@ impl BackupManifest {
         ClusterId(self.cluster)
     }
 
-    /// Returns true if the backup may hold records of its cluster's delete request, as of any `version` of that request.
     #[must_use]
-    pub fn may_hold(&self, request: &str, version: RaftIndex) -> bool {
-        self.deletes.as_ref().is_none_or(|deletes| deletes.may_hold(request, version))
+    pub fn horizon(&self) -> BackupHorizon {
+        BackupHorizon { began: self.began, deletes: self.deletes.clone().unwrap_or_default() }
+    }
+
+    /// Returns true if the backup may hold records of its cluster's delete request.
+    #[must_use]
+    pub fn may_hold(&self, saved: &SavedDelete) -> bool {
+        self.horizon().may_hold(&saved.id, saved.version, saved.request.created)
     }
 
     /// Returns the number of segments.

@@ -46,14 +46,14 @@ mod tests;
 pub mod wire;
 
 pub use access::{BackupAccess, BackupRuleGroup, BackupToken, TenantLimitsRestorePlan};
-pub use deletes::{DeletesAtBackup, Lineage, SavedDelete, SavedDeleteChange, reconcile};
+pub use deletes::{BackupHorizon, DeletesAtBackup, Lineage, SavedDelete, SavedDeleteChange, reconcile};
 pub use error::BackupError;
 pub use expire::{backups_to_retire, is_garbage, is_retired_manifest_held};
 pub use image::{DownloadedSegment, describe_tier_object};
 pub use list::BackupListEntry;
 pub use manifest::{
-    BackupManifest, BackupRetention, BackupRetentionRule, BackupSegmentEntry, BackupShardEntry, SegmentPage, backup_id,
-    is_backup_id, manifest_id,
+    BackupHistory, BackupManifest, BackupRetention, BackupRetentionRule, BackupSegmentEntry, BackupShardEntry,
+    SegmentPage, backup_id, is_backup_id, manifest_id,
 };
 pub use pass::ReferencePass;
 pub use plan::{LostSegments, ReuseRule, SegmentBackupAction, StoredObject, chain, plan};

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::manifest::hex;
-use super::{BackupError, BackupManifest, SavedDelete};
+use super::{BackupError, BackupHistory, BackupManifest, SavedDelete};
 use crate::cluster::{Catalogue, CatalogueValue, UndecodableObject};
 use crate::id::ClusterId;
 use crate::limits::KEY_TTL;
@@ -75,11 +75,9 @@ pub struct RestoreOrigin {
     pub cluster: u128,
     /// The URL of the backup store.
     pub store: String,
-    /// See [`BackupManifest::tiers`].
-    pub tiers: Vec<String>,
+    pub history: Option<BackupHistory>,
     /// Each shard's first offset that the backup lacks.
     pub ends: Vec<u64>,
-    pub offset_base: u64,
     /// When the backup began, in nanoseconds since the Unix epoch.
     pub began: i64,
 }
@@ -87,9 +85,22 @@ pub struct RestoreOrigin {
 impl RestoreOrigin {
     #[must_use]
     pub fn new(manifest: &BackupManifest, store: String) -> Self {
-        let BackupManifest { cluster, offset_base, began, .. } = *manifest;
+        let BackupManifest { cluster, began, .. } = *manifest;
         let ends = manifest.shards.iter().map(|shard| shard.last_offset().map_or(0, |last| last.saturating_add(1)));
-        Self { cluster, store, tiers: manifest.tiers.clone(), ends: ends.collect(), offset_base, began }
+        Self { cluster, store, history: manifest.history.clone(), ends: ends.collect(), began }
+    }
+
+    /// Returns true if the backup has every record below `ends` that is in this directory of a tier.
+    #[must_use]
+    pub fn covers(&self, url: &str) -> bool {
+        let own =
+            self.history.as_ref().map_or(Some(ClusterId(self.cluster).to_string()), |it| it.own_directory.clone());
+        url.rsplit('/').next() == own.as_deref()
+    }
+
+    fn clusters(self) -> impl Iterator<Item = ClusterId> {
+        let earlier = self.history.unwrap_or_default().ancestors.into_iter();
+        earlier.filter_map(|id| u128::from_str_radix(&id, 16).ok()).chain([self.cluster]).map(ClusterId)
     }
 }
 
@@ -107,7 +118,7 @@ pub struct RestoreHistory {
 pub fn ancestors(catalogue: &Catalogue) -> Result<BTreeSet<ClusterId>, UndecodableObject> {
     let restored = catalogue.all::<RestoreProgress>()?.into_iter().filter_map(|restore| restore.value.origin);
     let recovered = catalogue.recoveries()?.into_iter().map(|recovery| recovery.predecessor);
-    Ok(restored.map(|origin| ClusterId(origin.cluster)).chain(recovered).collect())
+    Ok(restored.flat_map(RestoreOrigin::clusters).chain(recovered).collect())
 }
 
 impl RestoreProgress {

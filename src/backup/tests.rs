@@ -59,8 +59,7 @@ fn manifest(id: &str, cluster: ClusterId, segments: &[SegmentMeta]) -> BackupMan
         ended: 2,
         retention: Some(retention()),
         deletes: None,
-        tiers: Vec::new(),
-        offset_base: 0,
+        history: None,
         shards: vec![
             BackupShardEntry::new(ShardId(0), RaftPosition::default(), Vec::new()),
             BackupShardEntry::new(SHARD, position, entries),

@@ -37,10 +37,10 @@ pub struct StoreClaim {
     pub owner: String,
     /// The newest marker. The store may lack it, and then it must be written before the next one is committed.
     pub marker: Marker,
-    /// Whether the store must have some marker.
-    pub is_marked: bool,
+    /// The sequence of the first marker, once the store must have it. That one is never written again, so a later marker that lands in
+    /// an empty mount point does not make it pass for the store.
+    pub anchor: Option<u64>,
     /// The sequence at which the store was last adopted, or 0. A rollback reuses Raft indexes, so this orders what is named by them.
-    #[serde(default)]
     pub epoch: u64,
 }
 
@@ -71,24 +71,34 @@ impl StoreClaim {
     pub fn check([before, after]: [Option<&Self>; 2], name: &str, markers: &[Marker]) -> Result<(), NotOwned> {
         let is_own =
             |found: &Marker| after.is_some_and(|own| *found == own.marker || found.sequence < own.marker.sequence);
+        let is_anchor = |found: &Marker| [before, after].iter().flatten().any(|own| own.anchor == Some(found.sequence));
         match after {
             _ if millpond_base::mutant!(OwnershipUnchecked) => Ok(()),
             Some(claim) if claim.owner != name => Err(NotOwned::OtherName(claim.owner.clone())),
             _ if !markers.iter().all(is_own) => Err(NotOwned::UsedByCopy),
-            _ if markers.is_empty() && before.is_some_and(|claim| claim.is_marked) => Err(NotOwned::Unmarked),
+            _ if before.is_some_and(Self::is_marked) && !markers.iter().any(is_anchor) => Err(NotOwned::Unmarked),
             Some(_) | None => Ok(()),
         }
     }
 
+    pub fn is_marked(&self) -> bool {
+        self.anchor.is_some()
+    }
+
+    /// Returns true if a marker is no longer needed once the next one is stored. Two stay, so that a concurrent listing finds one.
+    pub fn outdates(&self, marker: Marker) -> bool {
+        marker.sequence < self.marker.sequence && self.anchor != Some(marker.sequence)
+    }
+
     pub fn first(owner: &str, nonce: u64) -> Self {
-        Self { owner: owner.to_owned(), marker: Marker { sequence: 1, nonce }, is_marked: false, epoch: 0 }
+        Self { owner: owner.to_owned(), marker: Marker { sequence: 1, nonce }, anchor: None, epoch: 0 }
     }
 
     /// Returns the claim that follows this one, whose marker must be in the store.
     #[must_use]
     pub fn next(&self, nonce: u64) -> Self {
         let marker = Marker { sequence: self.marker.sequence.saturating_add(1), nonce };
-        Self { marker, is_marked: true, ..self.clone() }
+        Self { marker, anchor: self.anchor.or(Some(self.marker.sequence)), ..self.clone() }
     }
 
     /// Returns a claim that overrides all others. Its sequence is the time in nanoseconds, which grows faster than any cluster counts.
@@ -109,10 +119,11 @@ mod tests {
 
     #[test]
     fn at_most_one_copy_owns_a_store_after_either_has_written_and_adoption_decides_which() {
-        let shared = StoreClaim::first("logs", 1).next(2);
+        let first = StoreClaim::first("logs", 1);
+        let shared = first.next(2);
         let (original, copy) = (shared.next(3), shared.next(4));
-        assert_eq!(check(&original, &[&shared]), Ok(()), "its own write may have failed");
-        assert_eq!(check(&original, &[&shared, &original]), Ok(()));
+        assert_eq!(check(&original, &[&first, &shared]), Ok(()), "its own write may have failed");
+        assert_eq!(check(&original, &[&first, &shared, &original]), Ok(()));
         assert_eq!(check(&shared, &[&shared, &original]), Err(NotOwned::UsedByCopy));
         for either in [&original, &copy] {
             assert_eq!(check(either, &[&original, &copy]), Err(NotOwned::UsedByCopy));
@@ -128,6 +139,9 @@ mod tests {
         let first = StoreClaim::first("logs", 1);
         assert_eq!(check(&first, &[]), Ok(()));
         assert_eq!(check(&first.next(2), &[]), Err(NotOwned::Unmarked));
+        let later = first.next(2).next(3);
+        assert_eq!(check(&later, &[&first.next(2), &later]), Err(NotOwned::Unmarked), "the mount vanished in a claim");
+        assert!(later.outdates(first.next(2).marker) && !later.outdates(first.marker));
         assert_eq!(check(&StoreClaim::first("shop", 1), &[&first]), Err(NotOwned::OtherName("shop".to_owned())));
     }
 }

@@ -40,6 +40,24 @@ pub fn inherited_deletes(
     all.into_values().filter(|delete| !delete.request.is_done()).collect()
 }
 
+/// Reopens the erased requests among `known` that are `unerased` on an older survivor. Returns those for which none of `copies` has a query.
+pub fn reopen_deletes(
+    known: &mut [Versioned<DeleteRequest>],
+    unerased: &BTreeSet<String>,
+    copies: &[SavedDelete],
+) -> Vec<Versioned<DeleteRequest>> {
+    let mut lost = Vec::new();
+    for request in known.iter_mut().filter(|request| unerased.contains(&request.name)) {
+        match copies.iter().filter(|copy| copy.id == request.name).find_map(|copy| copy.request.selection()) {
+            Some(selection) => {
+                request.value.stage = DeleteStage::Erasing { selection: selection.clone(), through: Vec::new() };
+            }
+            None => lost.push(request.clone()),
+        }
+    }
+    lost
+}
+
 /// Returns the `saved` requests that a cluster has never known: those of a copy or a predecessor, or its own from before a rollback.
 pub fn foreign_deletes(
     catalogue: &Catalogue,

@@ -9,7 +9,7 @@ mod replica;
 #[cfg(test)]
 mod tests;
 
-pub use deletes::{InheritedDelete, foreign_deletes, inherited_deletes};
+pub use deletes::{InheritedDelete, foreign_deletes, inherited_deletes, reopen_deletes};
 pub use files::{DamagedSegment, ShardFiles};
 pub use offsets::{referenced_offsets, resume_offset};
 pub use replica::{ReplicaError, SurvivingReplica};

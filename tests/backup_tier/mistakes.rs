@@ -15,6 +15,16 @@ fn roll_back(data: &Path, settings: String) -> String {
     settings
 }
 
+fn keep_copy(data: &Path, settings: String) -> String {
+    copy_dir(data, &data.with_extension("old"));
+    settings
+}
+
+fn lose(data: &Path, settings: String) -> String {
+    fs::remove_dir_all(data).unwrap();
+    settings
+}
+
 fn is_done(request: &DeleteReport) -> bool {
     request.stage == DeleteStageReport::Done
 }
@@ -29,18 +39,6 @@ impl Source {
     async fn assert_refused(&self, arguments: &[&str], reason: &str) {
         let error = self.change_store(arguments).await.unwrap_err();
         assert!(error.contains(reason), "{error}");
-    }
-
-    /// Waits until the tier describes the cluster and its shard. Nothing in it changes after that.
-    async fn wait_until_described(&self) {
-        wait_until("the tier is described", WAIT_TIMEOUT, async || {
-            let mut found = files(&self.path("tier"), "");
-            found.retain(|path| {
-                path.to_string_lossy().contains("/descriptions/") && !path.to_string_lossy().contains('#')
-            });
-            if found.len() == 2 { Ok(()) } else { Err(format!("{found:?}")) }
-        })
-        .await;
     }
 
     async fn wait_for_status(&self, text: &str) {
@@ -110,7 +108,8 @@ async fn a_rolled_back_cluster_changes_no_store_until_it_adopts_it_and_then_keep
 async fn a_delete_in_a_copy_with_another_name_reaches_neither_store_and_finishes_once_they_are_detached() {
     let mut source = Source::start(1, "0s").await;
     source.back_up(1, "backups").await;
-    source.wait_until_described().await;
+    source.wait_until_attachable("40 records").await;
+    source.world.cluster.node(1).terminate(WAIT_TIMEOUT).await.unwrap();
     let before = contents(source.dir.path());
     source.restart(|_, settings| settings.replacen("name = \"", "name = \"staging-", 1)).await;
     let alias = source.world.dir.path().join("alias");
@@ -141,11 +140,7 @@ async fn a_delete_in_a_copy_with_another_name_reaches_neither_store_and_finishes
 async fn a_rolled_back_cluster_adopts_a_store_only_with_a_decision_on_the_deletes_that_it_missed() {
     let mut source = Source::start(1, "1h").await;
     let (original, (id, _)) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
-    let keep = |data: &Path, settings| {
-        copy_dir(data, &data.with_extension("old"));
-        settings
-    };
-    source.restart(keep).await;
+    source.restart(keep_copy).await;
     let request = source.delete_marked().await;
     source.wait_for_saved_requests(1).await;
     let is_published =
@@ -160,6 +155,25 @@ async fn a_rolled_back_cluster_adopts_a_store_only_with_a_decision_on_the_delete
     assert_eq!(source.restore(&id).await.0, original);
     source.change_store(&["adopt", &tier, "--later-deletes", "apply"]).await.unwrap();
     assert_eq!(records_of(&source.world, "api").await, unmarked(&original));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_that_is_taken_over_after_a_rollback_can_be_cancelled_for_the_backups_too() {
+    let mut source = Source::start(1, "1h").await;
+    let (original, (id, _)) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
+    source.restart(keep_copy).await;
+    let node = source.world.url(1);
+    for _ in 0..16 {
+        source.world.run(&["delete", "cancel", &source.delete_marked().await, "--node", &node]).await;
+    }
+    source.wait_for_saved_requests(0).await;
+    let request = source.delete_marked().await;
+    source.wait_for_saved_requests(1).await;
+    source.restart(roll_back).await;
+    source.change_store(&["adopt", &url(&source.path("backups")), "--later-deletes", "apply"]).await.unwrap();
+    source.world.run(&["delete", "cancel", &request, "--node", &node]).await;
+    source.wait_for_saved_requests(0).await;
+    assert_eq!(source.restore(&id).await.0, original);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -182,12 +196,16 @@ async fn stores_move_only_to_complete_copies_and_deletes_follow_them() {
     fs::write(files(&source.path("new-tier"), ".blocks").remove(0), "cut short").unwrap();
     source.assert_refused(&["move", &tier, &new], "copy everything again").await;
     copy_dir(&source.path("tier"), &source.path("new-tier"));
+    let stale = files(&source.path("new-tier"), ".blocks")[0].parent().unwrap().with_file_name("erased");
+    copy_dir(files(&source.path("tier"), ".blocks")[0].parent().unwrap(), &stale);
+    source.assert_refused(&["move", &tier, &new], "the original no longer has").await;
+    fs::remove_dir_all(stale).unwrap();
     source.change_store(&["move", &tier, &new]).await.unwrap();
     let before = contents(&source.path("tier"));
 
     let request = source.delete_marked().await;
     let status = source.world.run(&["delete", "status", &request, "--wait", "--node", &source.world.url(1)]).await;
-    let former = status.split([' ', ',']).find(|word| word.starts_with(&tier)).unwrap();
+    let former = status.split([' ', ';']).find(|word| word.starts_with(&tier)).unwrap();
     source.assert_refused(&["adopt", former], "remove it yourself").await;
     assert!(contents(&source.path("tier")) == before && containing(&source.path("new-tier"), MARKER).is_empty());
     fs::remove_dir_all(source.path("tier")).unwrap();
@@ -199,10 +217,6 @@ async fn stores_move_only_to_complete_copies_and_deletes_follow_them() {
 async fn the_tier_of_a_restored_backup_is_named_by_deletes_and_erased_only_once_it_is_adopted() {
     let mut source = Source::start(1, "0s").await;
     let (original, _) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
-    let lose = |data: &Path, settings| {
-        fs::remove_dir_all(data).unwrap();
-        settings
-    };
     source.restart(lose).await;
     let (old, node) = (files(&source.path("tier"), ".blocks").remove(0), source.world.url(1));
     run_ok(&["restore", "--from", &url(&source.path("backups")), "--to", &node], &[]).await;
@@ -219,15 +233,110 @@ async fn the_tier_of_a_restored_backup_is_named_by_deletes_and_erased_only_once_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_a_rollback_a_delete_reaches_the_backups_of_the_lost_period() {
+    let mut source = Source::start(1, "1h").await;
+    source.back_up(1, "backups").await;
+    source.restart(keep_copy).await;
+    source.store(0).await;
+    let (node, kept) = (source.world.url(1), unmarked(&records_of(&source.world, "api").await));
+    // These raise the version of the requests above any that the older directory reaches.
+    for _ in 0..16 {
+        source.world.run(&["delete", "cancel", &source.delete_marked().await, "--node", &node]).await;
+    }
+    let (lost, _) = source.back_up(1, "backups").await;
+    source.restart(roll_back).await;
+    source.change_store(&["adopt", &url(&source.path("backups"))]).await.unwrap();
+    let request = source.delete_marked().await;
+    source.wait_for_saved_requests(1).await;
+    assert!(source.world.run(&["delete", "status", &request, "--node", &node]).await.contains(&lost));
+    assert_eq!(source.restore(&lost).await.0, kept);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_that_an_attached_cluster_cancels_no_longer_applies_to_the_old_backups() {
+    let mut source = Source::start(1, "1h").await;
+    let (original, (id, _)) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
+    let request = source.delete_marked().await;
+    source.wait_for_saved_requests(1).await;
+    source.wait_until_attachable(&request).await;
+    source.wait_until_attachable("40 records").await;
+    source.world.cluster.node(1).kill().unwrap();
+    fs::remove_dir_all(&source.world.cluster.node(1).data).unwrap();
+    source.world.run(&["store", "attach", "--config", &source.world.path_of("node-1.toml")]).await;
+    source.world.start_node(1).await;
+    source.change_store(&["adopt", &url(&source.path("tier"))]).await.unwrap();
+    source.world.run(&["delete", "cancel", &request, "--node", &source.world.url(1)]).await;
+    source.wait_for_saved_requests(0).await;
+    assert_eq!(source.restore(&id).await.0, original);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_tier_of_a_failed_restore_is_not_adopted_and_a_delete_between_the_attempts_is_applied() {
+    let mut source = Source::start(1, "0s").await;
+    let (original, _) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
+    source.restart(lose).await;
+    let (old, backups, node) =
+        (files(&source.path("tier"), ".blocks").remove(0), source.path("backups"), source.world.url(1));
+    let (restore, away) = (["restore", "--from", &url(&backups), "--to", &node], source.path("away"));
+    copy_dir(&backups.join("segments"), &away);
+    files(&backups.join("segments"), "").iter().for_each(|segment| flip_a_bit(segment));
+    run_failing(&restore, &[]).await;
+    source.assert_refused(&["adopt", &url(old.ancestors().nth(3).unwrap())], "records that this cluster lacks").await;
+
+    let request = source.delete_marked().await;
+    source.wait_for_request("the request is done", is_done).await;
+    copy_dir(&away, &backups.join("segments"));
+    assert!(run_failing(&restore, &[]).await.contains(&request), "it may have run beside the first attempt");
+    assert_eq!(records_of(&source.world, "api").await, unmarked(&original));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_cluster_knows_the_stores_and_the_ancestors_of_its_source() {
+    let mut source = Source::start(1, "1h").await;
+    let [backups, offsite, second] = ["backups", "offsite", "second"].map(|name| url(&source.path(name)));
+    let (first, _) = source.back_up(1, "backups").await;
+    source.back_up(1, "offsite").await;
+    source.world = TestCluster::start(1, "").await;
+    run_ok(&["restore", "--from", &offsite, "--to", &source.world.url(1)], &[]).await;
+    source.back_up(1, "second").await;
+    source.world = TestCluster::start(1, "").await;
+    let node = source.world.url(1);
+    run_ok(&["restore", "--from", &second, "--to", &node], &[]).await;
+    let refused = run_failing(&["restore", "--from", &backups, "--to", &node, "--merge"], &[]).await;
+    assert!(refused.contains("stored twice"), "{refused}");
+
+    let request = source.delete_marked().await;
+    source.wait_for_saved_requests(1).await;
+    assert!(source.world.run(&["delete", "status", &request, "--node", &node]).await.contains(&first));
+    source.restart(|_, settings| settings.replacen("name = \"", "name = \"staging-", 1)).await;
+    let refused = source.refused_backup().await;
+    assert!(refused.contains("it belongs to the cluster"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_delete_names_the_former_tier_that_a_move_has_copied() {
+    let mut source = Source::start(1, "1h").await;
+    source.back_up(1, "backups").await;
+    source.restart(lose).await;
+    let (old, node) = (files(&source.path("tier"), ".blocks").remove(0), source.world.url(1));
+    let [tier, moved, backups] = ["tier", "moved", "backups"].map(|name| url(&source.path(name)));
+    run_ok(&["restore", "--from", &backups, "--to", &node], &[]).await;
+    source.wait_for_local_segments(|names| !names.is_empty()).await;
+    source.restart(|_, settings| settings.replace("after = \"1d\"", "after = \"1s\"")).await;
+    source.wait_for_local_segments(<[String]>::is_empty).await;
+    source.restart(|_, settings| settings.replace(&tier, &moved)).await;
+    copy_dir(&source.path("tier"), &source.path("moved"));
+    source.change_store(&["move", &tier, &moved]).await.unwrap();
+    let status = source.world.run(&["delete", "status", &source.delete_marked().await, "--node", &node]).await;
+    assert!(status.contains(&url(old.ancestors().nth(3).unwrap()).replace(&tier, &moved)), "{status}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_staging_cluster_does_not_adopt_the_tier_of_the_cluster_whose_backup_it_restored() {
     let mut source = Source::start(1, "0s").await;
     source.back_up(1, "backups").await;
-    source.wait_until_described().await;
-    let stage = |data: &Path, settings: String| {
-        fs::remove_dir_all(data).unwrap();
-        settings.replacen("name = \"", "name = \"staging-", 1)
-    };
-    source.restart(stage).await;
+    source.wait_until_attachable("40 records").await;
+    source.restart(|data, settings| lose(data, settings).replacen("name = \"", "name = \"staging-", 1)).await;
     let old = files(&source.path("tier"), ".blocks").remove(0);
     run_ok(&["restore", "--from", &url(&source.path("backups")), "--to", &source.world.url(1)], &[]).await;
     source.assert_refused(&["adopt", &url(old.ancestors().nth(3).unwrap())], "is the tier of the cluster").await;

@@ -47,6 +47,16 @@ impl Tiered {
         self.world.wait_for_files(&format!("data-{node}/shards"), ".blocks", |count| count == 0).await;
     }
 
+    /// Kills node 1, and waits until the others can change the cluster state.
+    async fn lose_node_1(&mut self) {
+        self.world.kill_nodes([1]);
+        wait_until("the metadata group has another leader", WAIT_TIMEOUT, async || {
+            let response = self.world.get(2, "/api/v1/restore/progress").await;
+            if response.status == 200 { Ok(()) } else { Err(response.text()) }
+        })
+        .await;
+    }
+
     fn old_objects(&self) -> Vec<PathBuf> {
         files(&self.world.dir.path().join(&self.old).join("0"), "")
     }
@@ -119,7 +129,7 @@ async fn a_survivor_that_missed_a_delete_and_uploads_applies_the_one_and_reads_t
     let early = it.back_up(1).await;
     it.world.store(1, API, &lines("local secret")).await;
     it.world.replicated(1, 0).await;
-    it.world.kill_nodes([1]);
+    it.lose_node_1().await;
     it.store(2, &lines("missed")).await;
     it.erase_on_old_nodes("secret").await;
     it.world.kill_nodes([2, 3]);
@@ -190,7 +200,7 @@ async fn an_unreadable_tier_stops_a_recovery_unless_it_is_left_to_a_repair() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_survivor_that_missed_the_first_upload_refuses_an_empty_mount_and_applies_the_tiers_deletes() {
     let mut it = Tiered::start_empty("1h").await;
-    it.world.kill_nodes([1]);
+    it.lose_node_1().await;
     it.store(2, &[lines("kept"), lines("secret")].concat()).await;
     it.delete(2, "secret").await;
     it.wait_until_described("1 bundle ", 1).await;
@@ -207,7 +217,7 @@ async fn a_survivor_that_missed_the_first_upload_refuses_an_empty_mount_and_appl
 async fn the_deletes_in_a_tier_that_a_recovery_could_not_read_apply_once_it_is_readable() {
     let mut it = Tiered::start_empty("1h").await;
     it.store(1, &[lines("kept"), lines("secret")].concat()).await;
-    it.world.kill_nodes([1]);
+    it.lose_node_1().await;
     it.delete(2, "secret").await;
     it.wait_until_described("1 bundle ", 1).await;
     it.world.kill_nodes([2, 3]);
@@ -227,7 +237,7 @@ async fn the_deletes_in_a_tier_that_a_recovery_could_not_read_apply_once_it_is_r
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recovery_finds_in_the_tier_the_shards_that_were_added_after_its_survivor_stopped() {
     let mut it = Tiered::start().await;
-    it.world.kill_nodes([1]);
+    it.lose_node_1().await;
     it.world.run(&["shard", "add", "--total", "2", "--node", &it.world.url(2)]).await;
     let added = r#"{service_name="added"}"#;
     for stream in 0..16 {
@@ -249,7 +259,7 @@ async fn a_recovery_finds_in_the_tier_the_shards_that_were_added_after_its_survi
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unexplained_gap_in_the_tier_is_reported_and_costs_the_survivor_nothing() {
     let mut it = Tiered::start().await;
-    it.world.kill_nodes([1]);
+    it.lose_node_1().await;
     it.store(2, &lines("gone")).await;
     it.store(2, &lines("later")).await;
     it.world.kill_nodes([2, 3]);

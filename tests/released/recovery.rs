@@ -38,6 +38,7 @@ async fn a_restored_directory_of_cluster_version_11_and_the_descriptions_in_its_
     let mut world = prepare_node(&repository().join("tests/golden/version-11-stores.tar.zst"));
     let (selector, from, to) = (r#"{service_name="api"}"#, "2026-12-28T00:00:00Z", "2026-12-30T00:00:00Z");
     let query = ["query", selector, "--raw", "--from", from, "--to", to, "--node", &world.url(1)];
+    world.cluster.node(1).wrapper = vec!["env".into(), "-C".into(), world.dir.path().into()];
     world.start_node(1).await;
     assert_eq!(world.run(&query).await, "kept\n");
 

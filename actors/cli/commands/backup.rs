@@ -291,8 +291,7 @@ async fn list(store: &BackupStore, url: &BackupStoreUrl, json: bool) -> Result<E
                     }
                     entry.insert(saved.into_iter().flatten().collect::<Vec<_>>());
                 }
-                let held =
-                    deletes[&manifest.cluster].iter().filter(|saved| manifest.may_hold(&saved.id, saved.version));
+                let held = deletes[&manifest.cluster].iter().filter(|saved| manifest.may_hold(saved));
                 let held: Vec<&str> = held.map(|saved| saved.id.as_str()).collect();
                 if json {
                     say!("{}", manifest_json(&manifest, &held))?;
@@ -359,7 +358,7 @@ pub(super) async fn select_manifest(
         let own = store.newest(later.successor).await?.map_or_else(|| "none".to_owned(), |manifest| manifest.id);
         bail!(
             "old nodes made the newest backup, {id}, after their cluster was recovered without them; name a backup by its id (the \
-             recovered cluster's newest: {own})"
+             recovered cluster's newest: {own}). If that recovery was a rehearsal, name this one"
         );
     }
     Ok(newest)

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use millpond::backup::SavedDelete;
 use millpond::cluster::{ClusterState, Versioned};
 use millpond::config::BackupStoreUrl;
-use millpond::deletion::DeleteStage;
+use millpond::deletion::{DeleteRequest, DeleteStage};
 use millpond::entry::{TierEntry, segment_offsets};
 use millpond::id::{ClusterId, Offset, RaftIndex, ShardId};
 use millpond::recovery::description::{ClusterDescription, ShardDescription};
@@ -50,7 +50,7 @@ impl StorageHandle {
             check_loss(self.unlisted_records(&*store, directory.id, other.shards).await?, request)?;
             self.take_over(cluster, other.deletes, request).await?;
             for url in other.backup_stores.into_iter().flat_map(BackupStoreUrl::try_from) {
-                self.change(locations::record_origin(cluster, url)?).await?;
+                self.change(locations::record_origin(&self.context, cluster, url)?).await?;
             }
         }
         Ownership::of_tier(&self.context).adopt().await?;
@@ -129,9 +129,16 @@ impl StorageHandle {
         // A directory that is gone has no requests.
         if let (Ok(store), Some(id)) = (locations::open_store(&self.context, url.clone(), false).await, cluster.id()) {
             is_store |= !store.backups().await?.is_empty();
-            let saved = store.saved_deletes(id).await?.into_iter().flatten().collect();
-            for ignored in self.take_over(cluster, saved, request).await? {
+            let saved: Vec<_> = store.saved_deletes(id).await?.into_iter().flatten().collect();
+            for ignored in self.take_over(cluster, saved.clone(), request).await? {
                 store.remove_saved_delete(id, &ignored.id).await?;
+            }
+            // A version from before a rollback would pass for a newer one, and outlast a cancellation.
+            let open = self.current_cluster().await?.catalogue().all::<DeleteRequest>()?;
+            for own in open.into_iter().filter(|own| own.value.selection().is_some()) {
+                if saved.iter().any(|saved| saved.id == own.name) {
+                    store.save_delete(&SavedDelete::new(id, own)).await?;
+                }
             }
         }
         if !is_store {

@@ -4,6 +4,7 @@
 mod adoption;
 mod relocation;
 
+use futures_util::TryFutureExt as _;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use millpond::cluster::{ClusterCommand, NotOwned, UndecodableObject};
 use millpond::config::BackupStoreUrl;
@@ -75,8 +76,13 @@ impl StorageHandle {
         if let Err(why) = self.writable_directory() {
             return Some(why.to_string());
         }
-        if let Err(why) = self.inherit_unread_deletes().await {
-            return Some(format!("the node cannot apply the old cluster's delete requests yet: {why}; try again"));
+        // The leader of the metadata group may be doing the same.
+        let again = |_| async {
+            self.context.current_cluster().await;
+            self.inherit_unread_deletes().await
+        };
+        if let Err(why) = self.inherit_unread_deletes().or_else(again).await {
+            return Some(format!("the node cannot apply the old cluster's delete requests yet: {why}"));
         }
         match Ownership::of_tier(&self.context).check(&*self.context.tier.store().await.ok()?).await {
             Err(error @ OwnershipError::NotOwned { why: NotOwned::OtherName(_) | NotOwned::UsedByCopy, .. }) => {

@@ -25,20 +25,35 @@ use crate::storage::control::propose;
 use crate::tier::descriptions::described;
 use crate::tier::{FormerTier, TierDirectory, TierLocation, directory_url};
 
-/// Fails if a copy lacks a needed object of a directory, or has another size of it. An original that is gone proves nothing.
+/// Fails if a directory differs from its copy, whose surplus may be erased records. An original that is gone proves nothing.
+///
+/// In a tier, the `listed` bundles are needed, and may have been repaired in the copy. In a backup store, everything is.
 async fn check_copied(
     original: &dyn ObjectStore,
     (copy, url): (&dyn ObjectStore, &BackupStoreUrl),
     dir: &str,
-    is_needed: impl Fn(&str) -> bool,
+    listed: Option<&BTreeSet<String>>,
 ) -> Outcome {
+    let complete = |objects: Vec<(String, u64)>| -> BTreeMap<_, _> {
+        objects.into_iter().filter(|(name, _)| !name.contains('#')).collect()
+    };
     let Ok(Ok(objects)) = timeout(limits::TIER_REQUEST_DEADLINE, original.list_sizes(dir.to_owned())).await else {
         return Ok(());
     };
-    let copied: BTreeMap<String, u64> = copy.list_sizes(dir.to_owned()).await?.into_iter().collect();
-    match objects.iter().find(|(name, bytes)| is_needed(name) && !name.contains('#') && copied.get(name) != Some(bytes))
+    let (objects, copied) = (complete(objects), complete(copy.list_sizes(dir.to_owned()).await?));
+    let is_listed = |name: &str| listed.map(|dirs| name.split_once('/').is_some_and(|(dir, _)| dirs.contains(dir)));
+    if let Some((name, _)) =
+        objects.iter().find(|(name, bytes)| is_listed(name) != Some(false) && copied.get(*name) != Some(bytes))
     {
-        Some((name, _)) => Err(Refused(format!("{url} lacks all or part of {dir}/{name}; copy everything again"))),
+        return Err(Refused(format!("{url} lacks all or part of {dir}/{name}; copy everything again")));
+    }
+    match copied
+        .keys()
+        .find(|name| !objects.is_empty() && !objects.contains_key(*name) && is_listed(name) != Some(true))
+    {
+        Some(name) => Err(Refused(format!(
+            "{url} has {dir}/{name}, which the original no longer has; copy again, and remove such objects, as with `rsync --delete`"
+        ))),
         None => Ok(()),
     }
 }
@@ -163,12 +178,11 @@ impl StorageHandle {
             for shard in (0..context.state.shards().count()).map(ShardId) {
                 let listed = peer::shard_tier(context, shard).await.map_err(Unavailable)?.bundles;
                 let dirs: BTreeSet<String> = listed.iter().map(TierEntry::dir).collect();
-                let is_listed = |name: &str| name.split_once('/').is_some_and(|(dir, _)| dirs.contains(dir));
                 check_copied(
                     &*original,
                     (&*copy, to),
                     &format!("{}/{}", self.directory()?.id, shard_prefix(shard)),
-                    is_listed,
+                    Some(&dirs),
                 )
                 .await?;
             }
@@ -180,6 +194,11 @@ impl StorageHandle {
             // A copy of the cluster may move to a copy of the tier, and adopt that.
             Ok(()) | Err(OwnershipError::NotOwned { .. }) => {}
             Err(error) => return Err(error.into()),
+        }
+        // The former tiers beside it were copied too.
+        for former in cluster.catalogue().all::<FormerTier>()? {
+            let url = former.value.directory_in(from.as_str()).map(|directory| directory_url(to.as_str(), directory));
+            self.change(url.and_then(|url| FormerTier { url, ..former.value }.record(cluster.catalogue()))).await?;
         }
         let old = directory_url(from.as_str(), self.directory()?.id);
         self.change(FormerTier::at(old).record(cluster.catalogue())).await?;
@@ -198,7 +217,7 @@ impl StorageHandle {
         }
         if let Ok(original) = locations::open_store(&self.context, from.clone(), false).await {
             for dir in RESTORED_DIRS {
-                check_copied(original.markers(), (copy.markers(), to), dir, |_| true).await?;
+                check_copied(original.markers(), (copy.markers(), to), dir, None).await?;
             }
         }
         locations::replace(&self.context, from, to).await.map_err(Unavailable)

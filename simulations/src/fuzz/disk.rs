@@ -225,8 +225,7 @@ fn manifest(meta: SegmentMeta) -> Vec<u8> {
         ended: START + LENGTH,
         retention: None,
         deletes: None,
-        tiers: Vec::new(),
-        offset_base: 0,
+        history: None,
         shards,
     };
     manifest.encode(None, ClusterVersion::NEWEST).expect("the manifest is small").to_vec()

@@ -40,7 +40,7 @@ fn a_backup_holds_deleted_records_unless_it_began_after_they_were_erased() {
 #[test]
 fn a_request_is_saved_only_while_a_backup_holds_its_records_and_it_is_not_cancelled() {
     let changes = |version, requests: &[_], saved: &[_], is_held| {
-        reconcile(CLUSTER, (RaftIndex(version), requests), saved, |_, _| is_held)
+        reconcile(CLUSTER, (RaftIndex(version), requests), saved, |_, _, _| is_held)
     };
     let (save, remove) =
         (|saved| [SavedDeleteChange::Save(Box::new(saved))], [SavedDeleteChange::Remove("r".to_owned())]);

@@ -48,7 +48,7 @@ pub(crate) struct Args {
     /// Go on without a backup store and its delete requests, or leave copying the tier to `millpond tier repair`
     #[arg(long, value_name = "URL", value_parser = store_argument)]
     skip_store: Vec<BackupStoreUrl>,
-    /// Go on although a shard has no surviving replica, files are damaged or have expired, or the tier is unreadable
+    /// Go on although a shard has no surviving replica, files are damaged or outdated, or the tier is unreadable
     #[arg(long)]
     accept_data_loss: bool,
     /// Go on although something listens at a lost node's address, such as its empty replacement
@@ -120,6 +120,11 @@ async fn recover(mut plan: RecoveryPlan, args: &Args) -> Result<Option<ClusterSt
     ensure!(
         args.accept_data_loss || !plan.is_tier_unread || plan.tier_url.is_none(),
         "without the tier, the uploads that the survivors missed cannot be found; wait until it is readable, or pass --accept-data-loss. \
+         Nothing was changed"
+    );
+    ensure!(
+        args.accept_data_loss || plan.missed_deletes.is_empty(),
+        "erased records may return, as the report says; pass --accept-data-loss, and repeat those requests before you let clients in. \
          Nothing was changed"
     );
     ensure!(

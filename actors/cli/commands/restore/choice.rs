@@ -34,7 +34,7 @@ pub(super) async fn unambiguous(
     candidates.retain(|cluster, manifest| *cluster != target && manifest.records() > 0 && !is_replaced(cluster));
     ensure!(
         !candidates.is_empty() || newest.cluster() != target,
-        "no other cluster has a backup with records in this store; check the URL and the mount, or name a backup with --backup"
+        "no other cluster has a backup with records in this store; check --from, its mount and --to, or name a backup with --backup"
     );
     if candidates.len() <= 1 {
         return Ok(candidates.into_values().next().unwrap_or(newest));

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use anyhow::{Result, bail, ensure};
 use clap::ValueEnum;
 use millpond::backup::{BackupManifest, RestoreProgress, SavedDelete};
+use millpond::id::ClusterId;
 use millpond::query::deletion::Deletion;
 use millpond_actors::backup::store::BackupStore;
 use serde::Serialize;
@@ -23,21 +24,27 @@ pub(crate) enum LaterDeletes {
     Ignore,
 }
 
-/// Returns the ids of the saved requests that apply to the backup, and the records that they and those `of_target` delete.
+/// Returns the ids of the requests that the store and the target have, and the records that they delete.
 pub(super) async fn load(
     store: &BackupStore,
     manifest: &BackupManifest,
     choice: Option<LaterDeletes>,
-    of_target: &[SavedDelete],
+    (target, of_target): (ClusterId, &[SavedDelete]),
 ) -> Result<(BTreeSet<String>, Vec<Arc<Deletion>>)> {
-    let (mut saved, mut later) = (saved_deletes(store, manifest.cluster()).await?, Vec::new());
-    if choice != Some(LaterDeletes::Ignore) {
-        for cluster in store.lineage().await?.descendants(manifest.cluster()) {
-            later.extend(saved_deletes(store, cluster).await?.into_iter().map(SavedDelete::at_any_offset));
-        }
+    // A later request is meant for all of the backup, but a rollback may have given it lower offsets.
+    let widen = |saved: SavedDelete| if saved.request.created > manifest.ended { saved.at_any_offset() } else { saved };
+    let mut saved: Vec<_> = saved_deletes(store, manifest.cluster()).await?.into_iter().map(widen).collect();
+    let mut later = Vec::new();
+    for cluster in store.lineage().await?.descendants(manifest.cluster()) {
+        let list = match choice {
+            _ if cluster == target => &mut saved,
+            Some(LaterDeletes::Ignore) => continue,
+            Some(LaterDeletes::Apply) | None => &mut later,
+        };
+        list.extend(saved_deletes(store, cluster).await?.into_iter().map(SavedDelete::at_any_offset));
     }
     // A recovered cluster saves the requests that it has inherited once more.
-    later.retain(|later| saved.iter().chain(of_target).all(|own| own.id != later.id));
+    later.retain(|later| saved.iter().all(|own| own.id != later.id));
     ensure!(
         later.is_empty() || choice.is_some(),
         "records were deleted in a cluster that was restored from this one's backups, or recovered from its nodes. If that \
@@ -46,14 +53,15 @@ pub(super) async fn load(
         later.iter().map(SavedDelete::summary).collect::<Vec<_>>().join("\n")
     );
     saved.extend(later);
-    let (open, finished): (Vec<_>, Vec<_>) =
-        of_target.iter().cloned().partition(|own| own.request.selection().is_some());
-    for own in finished.iter().filter(|own| saved.iter().all(|saved| saved.id != own.id)) {
-        eprintln!("warning: the backup may have records of this cluster's delete request\n{}", own.summary());
+    let ids = saved.iter().chain(of_target).map(|saved| saved.id.clone()).collect();
+    for own in of_target {
+        if own.request.selection().is_some() {
+            saved.push(own.clone().at_any_offset());
+        } else if saved.iter().all(|saved| saved.id != own.id) {
+            eprintln!("warning: the backup may have records of this cluster's delete request\n{}", own.summary());
+        }
     }
-    let open: Vec<_> = open.into_iter().map(SavedDelete::at_any_offset).collect();
-    let deletions = saved.iter().chain(&open).map(|saved| saved.deletion().map(Arc::new)).collect::<Result<_, _>>()?;
-    Ok((saved.into_iter().map(|saved| saved.id).collect(), deletions))
+    Ok((ids, saved.iter().map(|saved| saved.deletion().map(Arc::new)).collect::<Result<_, _>>()?))
 }
 
 /// Reports the requests that an earlier attempt applied and that are no longer among `ids`.
@@ -67,14 +75,17 @@ pub(super) fn warn_of_cancelled(progress: &mut RestoreProgress, ids: &BTreeSet<S
     progress.deletes.retain(|id| ids.contains(id));
 }
 
-/// Fails if a request was saved after the first attempt began, because some of its records may have been stored by then.
+/// Fails if either cluster got a request after the first attempt began, because some of its records may have been stored by then.
 pub(super) async fn check_none_missed(
     store: &BackupStore,
     manifest: &BackupManifest,
     progress: &RestoreProgress,
+    of_target: Vec<SavedDelete>,
 ) -> Result<()> {
     let mut missed = saved_deletes(store, manifest.cluster()).await?;
-    missed.retain(|saved| !progress.deletes.contains(&saved.id) && manifest.may_hold(&saved.id, saved.version));
+    missed.retain(|saved| manifest.may_hold(saved));
+    missed.extend(of_target);
+    missed.retain(|saved| !progress.deletes.contains(&saved.id));
     if missed.is_empty() {
         return Ok(());
     }

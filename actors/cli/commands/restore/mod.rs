@@ -144,10 +144,10 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let client = RetryingClient { client, urls: nodes.urls(), headers: Vec::new(), patience: args.timeout };
     let target = RestoreTarget { history: progress::history(&client).await?, client, backup: manifest.id.clone() };
     let own = target.history.as_ref().map_or(&[][..], |history| &history.deletes);
-    let (ids, deletions) = deletes::load(&store, &manifest, args.later_deletes, own).await?;
+    let (ids, deletions) = deletes::load(&store, &manifest, args.later_deletes, (cluster, own)).await?;
     let first_url = target.client.urls.first().context("no node URL was given")?;
     let mut progress = match target.saved_progress(&store, cluster).await? {
-        Some(saved) => resume(saved)?,
+        Some(saved) => resume(saved, cluster)?,
         None => {
             let drops_by_size = !args.other_retention && retention.is_some_and(|it| it.bytes.is_some());
             let shards = observe::shards(&target.client.client, first_url).await?.len();
@@ -175,13 +175,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     }
     access::restore_limits(&target, limits).await?;
     progress.limits = true;
-    if let Some(saved) = saved.as_ref().filter(|saved| !saved.pipelines.is_empty() && !progress.pipelines) {
-        pipelines::restore(&target, &saved.pipelines).await?;
-        progress.pipelines = true;
-    }
-    if let Some(saved) = saved.as_ref().filter(|saved| !saved.feeds.is_empty() && !progress.feeds) {
-        feeds::restore(&target, &saved.feeds).await?;
-        progress.feeds = true;
+    if let Some(saved) = &saved {
+        restore_ingest_settings(&target, saved, &mut progress).await?;
     }
     target.save_progress(&store, &progress).await?;
     if progress.finished {
@@ -189,7 +184,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         say!("backup {} was already restored into this cluster; {rest}", manifest.id)?;
     } else {
         progress = restore_records(&store, &target, &manifest, progress, deletions.into()).await?;
-        deletes::check_none_missed(&store, &manifest, &progress).await?;
+        let own = progress::history(&target.client).await?.unwrap_or_default().deletes;
+        deletes::check_none_missed(&store, &manifest, &progress, own).await?;
     }
     // Rules come after the records, or they would alert on an empty cluster and on every restored record.
     if let Some(saved) = saved.as_ref().filter(|saved| !saved.rules.is_empty() && !progress.rules) {
@@ -216,7 +212,27 @@ async fn describe_target(nodes: &NodesArgs) -> Result<(ClusterId, Option<BackupR
     Ok((cluster, report.retention.map(retention_entry)))
 }
 
-fn resume(saved: RestoreProgress) -> Result<RestoreProgress> {
+async fn restore_ingest_settings(
+    target: &RestoreTarget,
+    saved: &BackupAccess,
+    progress: &mut RestoreProgress,
+) -> Result<()> {
+    if !saved.pipelines.is_empty() && !progress.pipelines {
+        pipelines::restore(target, &saved.pipelines).await?;
+        progress.pipelines = true;
+    }
+    if !saved.feeds.is_empty() && !progress.feeds {
+        feeds::restore(target, &saved.feeds).await?;
+        progress.feeds = true;
+    }
+    Ok(())
+}
+
+fn resume(saved: RestoreProgress, cluster: ClusterId) -> Result<RestoreProgress> {
+    ensure!(
+        saved.cluster == cluster.0,
+        "this restore began before the cluster was recovered, which may have lost some of its records. Restore into a new cluster"
+    );
     if !saved.finished {
         ensure!(
             saved.is_fresh(now()),

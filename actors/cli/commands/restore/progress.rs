@@ -92,8 +92,9 @@ impl RestoreTarget {
         let lineage = store.lineage().await?;
         let with_ancestors = |id| lineage.ancestors(id).into_iter().chain([id]).map(|id| id.to_string());
         let own: Vec<String> = with_ancestors(cluster).chain(history.ancestors.iter().cloned()).collect();
+        let earlier = manifest.history.iter().flat_map(|history| history.ancestors.clone());
         ensure!(
-            !with_ancestors(manifest.cluster()).any(|source| own.contains(&source)),
+            !with_ancestors(manifest.cluster()).chain(earlier).any(|source| own.contains(&source)),
             "the cluster already has records of the backup's cluster, which would be stored twice: restore into a new cluster"
         );
         Ok(())

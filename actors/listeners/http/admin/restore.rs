@@ -4,14 +4,14 @@
 //!
 //! A restore sets the limits and tokens of any tenant, so it needs an unrestricted admin.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use millpond::access::TenantLimits;
-use millpond::backup::{RestoreHistory, RestoreProgress, SavedDelete, ancestors, is_backup_id};
-use millpond::cluster::{ClusterCommand, Versioned};
+use millpond::backup::{RestoreHistory, RestoreOrigin, RestoreProgress, SavedDelete, ancestors, is_backup_id};
+use millpond::cluster::{ClusterCommand, ClusterState, Versioned};
 use millpond::config::BackupStoreUrl;
 use millpond::id::{ClusterId, ClusterVersion, NodeId};
 use millpond::kafka::offset_base::OffsetBase;
@@ -62,24 +62,41 @@ async fn save_progress(context: NodeContext, request: Request) -> Result<Respons
     let stored = Versioned { version: catalogue.version_of::<RestoreProgress>(&name), name, value: progress };
     let mut commands = Vec::new();
     if let Some(origin) = stored.value.origin.as_ref().filter(|_| stored.version.0 == 0) {
-        // An older backup does not name its tier, which is likely this cluster's.
-        let guess = context.tier.url().map(|url| directory_url(&url, ClusterId(origin.cluster)));
-        let current = origin.tiers.last().cloned().into_iter().chain(guess);
-        let mut tiers: BTreeMap<_, _> = origin.tiers.iter().map(|url| (url.clone(), Vec::new())).collect();
-        tiers.extend(current.map(|url| (url, origin.ends.clone())));
-        commands.extend(
-            tiers.into_iter().filter_map(|(url, ends)| FormerTier { ends, ..FormerTier::at(url) }.record(catalogue)),
-        );
-        let store = BackupStoreUrl::try_from(origin.store.clone()).map_err(RequestError::bad_request)?;
-        commands.extend(locations::record_origin(&cluster, store).map_err(unavailable)?);
-        let last = origin.offset_base.saturating_add(origin.ends.iter().copied().max().unwrap_or(0));
-        let base = OffsetBase::above(last, origin.began, context.state.time().clamped_now(context.env.clock.now()));
-        commands.extend(base.raise(catalogue).map_err(unavailable)?);
+        commands = inherit(&context, &cluster, origin)?;
     }
     for command in commands.into_iter().chain([stored.replace(&stored.value)]) {
         change_catalogue(&context, command).await.map_err(unavailable)?;
     }
+    // Only now may a former tier be removed without a loss.
+    if let Some(origin) = stored.value.origin.as_ref().filter(|_| stored.value.finished) {
+        let formers = catalogue.all::<FormerTier>().map_err(unavailable)?;
+        for former in formers.iter().filter(|former| former.value.ends.is_empty() && origin.covers(&former.value.url)) {
+            let covered = former.replace(&FormerTier { ends: origin.ends.clone(), ..former.value.clone() });
+            change_catalogue(&context, covered).await.map_err(unavailable)?;
+        }
+    }
     Ok(audited(&serde_json::json!({ "done": true }), format!("restore of backup {}: saved its progress", stored.name)))
+}
+
+/// Returns the commands that record where else the records of a restore are, and that put Kafka's offsets above the old ones.
+fn inherit(
+    context: &NodeContext,
+    cluster: &ClusterState,
+    origin: &RestoreOrigin,
+) -> Result<Vec<ClusterCommand>, RequestError> {
+    let (catalogue, history) = (cluster.catalogue(), origin.history.clone().unwrap_or_default());
+    // An older backup does not name its tier, which is likely this cluster's.
+    let guess = context.tier.url().map(|url| directory_url(&url, ClusterId(origin.cluster)));
+    let tiers: BTreeSet<String> = history.tiers.into_iter().chain(guess).collect();
+    let mut commands: Vec<_> = tiers.into_iter().filter_map(|url| FormerTier::at(url).record(catalogue)).collect();
+    for store in history.backup_stores.into_iter().chain([origin.store.clone()]).collect::<BTreeSet<_>>() {
+        let store = BackupStoreUrl::try_from(store).map_err(RequestError::bad_request)?;
+        commands.extend(locations::record_origin(context, cluster, store).map_err(unavailable)?);
+    }
+    let last = history.offset_base.saturating_add(origin.ends.iter().copied().max().unwrap_or(0));
+    let base = OffsetBase::above(last, origin.began, context.state.time().clamped_now(context.env.clock.now()));
+    commands.extend(base.raise(catalogue).map_err(unavailable)?);
+    Ok(commands)
 }
 
 async fn step(context: NodeContext, request: Request) -> Result<Response, RequestError> {
