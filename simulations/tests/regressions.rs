@@ -1,15 +1,39 @@
 //! Replays saved simulation cases (plans) that exposed bugs. Each test describes its bug and the fix.
 
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Replays a plan from `simulations/plans` in a child process and asserts that it passes.
+fn path_of(plan: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("plans").join(plan)
+}
+
+/// Replays a plan in a child process, and asserts its exit code.
+#[track_caller]
+fn assert_replay_exits_with(path: &Path, code: i32) {
+    let output = Command::new(env!("CARGO_BIN_EXE_millpond-simulations")).arg("replay").arg(path).output().unwrap();
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(output.status.code(), Some(code), "{}: {stdout}", path.display());
+}
+
 #[track_caller]
 fn assert_plan_passes(plan: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("plans").join(plan);
-    let output = Command::new(env!("CARGO_BIN_EXE_millpond-simulations")).arg("replay").arg(&path).output().unwrap();
-    let stdout = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{}: {stdout}", path.display());
+    assert_replay_exits_with(&path_of(plan), 0);
+}
+
+/// Asserts that the plan with a planted bug's name passes, and violates an invariant with that bug.
+#[track_caller]
+fn assert_plan_detects(mutant: &str) {
+    let path = path_of(&format!("{mutant}.json"));
+    assert_replay_exits_with(&path, 0);
+    // Release builds have no planted bugs.
+    if cfg!(debug_assertions) {
+        let mut plan: serde_json::Value = serde_json::from_slice(&fs::read(path).unwrap()).unwrap();
+        plan["mutant"] = mutant.into();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, plan.to_string()).unwrap();
+        assert_replay_exits_with(file.path(), 1);
+    }
 }
 
 /// Bug (seed 7): a tail had not opened 30 seconds after the last fault. A shard's response spanned several frames, which were reordered.
@@ -221,4 +245,34 @@ fn a_segment_that_is_erased_and_bundled_during_a_transfer_is_listed_as_it_is() {
 #[test]
 fn a_node_that_has_no_space_to_seal_gives_up_its_leaderships() {
     assert_plan_passes("no-space-to-seal.json");
+}
+
+/// Bug (seed 17): a delete request stayed in `purging`. Entries of the metadata group pinned an old WAL file, and were too many to be
+/// copied forward.
+///
+/// Fix: a purge also snapshots the groups that pin such a file.
+#[test]
+fn a_purge_finishes_although_the_metadata_group_pins_an_old_wal_file() {
+    assert_plan_detects("purge-leaves-pinned-file");
+}
+
+/// Few seeds leave a follower's log ending at the trim point.
+#[test]
+fn a_wrong_term_at_the_trim_point_is_detected() {
+    assert_plan_detects("term-at-trim");
+}
+
+/// Some seeds run for minutes with this bug, which makes a search too slow for CI.
+#[test]
+fn a_match_rule_that_stores_its_offsets_early_is_detected() {
+    assert_plan_detects("match-offsets-stored-early");
+}
+
+/// Bug (seed 35): the store was unmounted between a check and the marker that followed it. That marker then made the empty mount point pass
+/// for the store.
+///
+/// Fix: the store must have the first marker, which is never written again.
+#[test]
+fn a_marker_that_lands_in_an_empty_mount_point_does_not_make_it_the_store() {
+    assert_plan_detects("ownership-unchecked");
 }

@@ -24,7 +24,7 @@ const NAMES: &[&str] = &[];
 const BLOCK_MUTANTS: &[&str] = &[];
 
 /// The bugs that `--fast` injects. Each is detected by an early seed. Together they exercise several checks.
-const FAST: [&str; 23] = [
+const FAST: [&str; 22] = [
     "ack-before-sync",
     "broken-link-leads",
     "commit-acknowledged-early",
@@ -36,7 +36,6 @@ const FAST: [&str; 23] = [
     "missing-shard-left-out",
     "offset-read-overtakes-commit",
     "offsets-reused",
-    "ownership-unchecked",
     "pending-alert-forgotten",
     PIPELINE_MUTANT,
     "retention-at-once",
