@@ -197,7 +197,6 @@ async fn queries_use_another_replica_if_only_the_leader_cannot_read_the_tier() {
     variables.last_mut().unwrap().1 = "expired".to_owned();
     node.kill().unwrap();
     node.set_variables(variables);
-    fs::remove_dir_all(node.data.join("cache")).unwrap();
     tiered.world.start_node(1).await;
     wait_until("node 1 leads a shard", 2 * WAIT_TIMEOUT, async || {
         let member = tiered.world.member(2, 1).await?;

@@ -235,10 +235,17 @@ async fn the_deletes_in_a_tier_that_a_recovery_could_not_read_apply_once_it_is_r
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_recovery_finds_in_the_tier_the_shards_that_were_added_after_its_survivor_stopped() {
+async fn a_recovery_finds_in_the_tier_the_shards_that_were_added_after_its_directory_was_copied() {
     let mut it = Tiered::start().await;
+    let [data, copy] = ["data-1", "copy"].map(|name| it.world.path_of(name));
     it.lose_node_1().await;
-    it.world.run(&["shard", "add", "--total", "2", "--node", &it.world.url(2)]).await;
+    assert!(std::process::Command::new("cp").args(["-a", &data, &copy]).status().unwrap().success());
+    it.world.start_node(1).await;
+    wait_until("the shard is added", WAIT_TIMEOUT, async || {
+        let output = it.world.command(&["shard", "add", "--total", "2", "--node", &it.world.url(2)]).await;
+        if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+    })
+    .await;
     let added = r#"{service_name="added"}"#;
     for stream in 0..16 {
         it.world.store(2, &format!(r#"{{service_name="added", pod="{stream}"}}"#), &["missed".to_owned()]).await;
@@ -249,7 +256,9 @@ async fn a_recovery_finds_in_the_tier_the_shards_that_were_added_after_its_survi
         if report.contains(" 56 records") { Ok(()) } else { Err(report) }
     })
     .await;
-    it.world.kill_nodes([2, 3]);
+    it.world.kill_nodes(1..=3);
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(copy, data).unwrap();
 
     it.world.recover(&["--accept-data-loss"]).await;
     it.world.start_node(1).await;
