@@ -276,3 +276,11 @@ fn a_match_rule_that_stores_its_offsets_early_is_detected() {
 fn a_marker_that_lands_in_an_empty_mount_point_does_not_make_it_the_store() {
     assert_plan_detects("ownership-unchecked");
 }
+
+/// Bug (seed 9198756): a leader's clock was hours behind its shard's time, so its records never seemed old, and were not sealed or tiered.
+///
+/// Fix: they are at least as old as the shard has been idle.
+#[test]
+fn a_leader_with_a_slow_clock_seals_an_idle_shard() {
+    assert_plan_passes("seal-under-a-slow-clock.json");
+}

@@ -328,9 +328,11 @@ impl SegmentLifecycle {
         if self.last_growth.0 != progress.next_offset {
             self.last_growth = (progress.next_offset, uptime);
         }
-        let age = progress.unsealed_since.map_or(0, |since| now.saturating_sub(since));
-        let older_than = |limit: Duration| u128::from(age) > limit.as_millis();
-        let idle = uptime.saturating_sub(self.last_growth.1) >= self.options.idle_after;
+        let idle_for = uptime.saturating_sub(self.last_growth.1);
+        // This leader's clock may be behind the shard's time.
+        let age = progress.unsealed_since.map(|since| idle_for.max(Duration::from_millis(now.saturating_sub(since))));
+        let older_than = |limit: Duration| age.is_some_and(|age| age > limit);
+        let idle = idle_for >= self.options.idle_after;
         let large = progress.unsealed_bytes >= self.options.idle_bytes_min;
         let slow = !large && (idle || older_than(self.options.idle_after));
         let compacts =
