@@ -64,9 +64,10 @@ impl StorageHandle {
         ]
     }
 
-    /// Returns the cluster's time, in nanoseconds since the Unix epoch. One wrong clock must not end a grace period.
+    /// Returns the cluster's time, in nanoseconds since the Unix epoch. One wrong clock must neither end nor extend a grace period.
     pub fn now(&self) -> i64 {
-        self.context.state.time().clamped_now(self.context.env.clock.now())
+        let (time, own) = (self.context.state.time(), self.context.env.clock.now());
+        time.clamped_now(own).max(time.bounds(own).earliest)
     }
 }
 

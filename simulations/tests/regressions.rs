@@ -284,3 +284,11 @@ fn a_marker_that_lands_in_an_empty_mount_point_does_not_make_it_the_store() {
 fn a_leader_with_a_slow_clock_seals_an_idle_shard() {
     assert_plan_passes("seal-under-a-slow-clock.json");
 }
+
+/// Bug (seed 9198805): a delete request stayed hidden, because the clock of the metadata group's leader was 20 hours behind.
+///
+/// Fix: the time of requests is never before the median clock.
+#[test]
+fn a_leader_with_a_slow_clock_ends_a_grace_period_on_time() {
+    assert_plan_passes("grace-under-a-slow-clock.json");
+}
