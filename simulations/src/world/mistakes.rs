@@ -11,7 +11,6 @@ use futures_util::future::join_all;
 use millpond::config::{Config, ConfigDuration};
 use millpond::deletion::DeleteRequest;
 use millpond::id::ClusterVersion;
-use millpond_actors::clock::Clock as _;
 use millpond_actors::storage::deletes::NewDelete;
 use serde_json::json;
 use tokio::time::sleep;
@@ -31,7 +30,7 @@ const URL: &str = "s3://simulation";
 const STREAMS: usize = 12;
 /// How long a mistake lasts. It outlasts the grace period of a delete request, and the time for which orphans are kept.
 const LASTS: Duration = Duration::from_secs(20);
-/// Records are this old by the slowest clock, so that every leader tiers them.
+/// Records are this old when they are written, so that they are due for the tier by every clock.
 const AGE_MS: i64 = 6 * 3_600_000;
 
 /// The members of the cluster or of its copy, and the batches that they must return.
@@ -55,8 +54,7 @@ impl Simulation {
 
     pub(super) async fn check_mistake(&self, case: &SimulationCase, mistake: StoreMistake) {
         let nodes = self.intact_members(&membership::latest(&self.nodes)).cloned().collect();
-        let slowest = self.nodes.iter().map(|node| node.clock.now()).fold(self.workload.now(), i64::min);
-        let time = slowest - AGE_MS * MILLISECOND;
+        let time = self.workload.now() - AGE_MS * MILLISECOND;
         let mut cluster = Cluster { world: self, nodes, batches: BTreeSet::new(), time };
         cluster.write("early").await;
         cluster.write("secret").await;
