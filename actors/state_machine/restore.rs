@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use millpond::entry::{GroupMembership, RaftPosition};
+use millpond::entry::{GroupMembership, RaftPosition, spans};
+use millpond::id::Offset;
 use millpond::shard::{Shard, ShardOptions};
 use millpond::storage::segment_list::{SegmentList, SegmentOpener};
 use millpond::storage::{cleanup, snapshot};
@@ -17,11 +18,13 @@ pub struct RestoredSnapshot {
     pub position: RaftPosition,
     /// The Raft group's members at the snapshot's last entry.
     pub members: GroupMembership,
+    /// If leases kept files of an older snapshot from being deleted, the offset below which this one lists none.
+    pub leased_below: Option<Offset>,
 }
 
 impl RestoredSnapshot {
     pub(super) fn new(position: RaftPosition, conf: &Bytes) -> Result<Self, StateMachineError> {
-        Ok(Self { position, members: GroupMembership::decode(conf)? })
+        Ok(Self { position, members: GroupMembership::decode(conf)?, leased_below: None })
     }
 }
 
@@ -33,7 +36,7 @@ impl ShardStateMachine {
         for (index, error) in latest.damaged {
             tracing::warn!(name: "snapshot_corrupt", shard = %id, index = index.0, %error, "skipping a corrupt snapshot");
         }
-        let (shard, origin, segments, bundles) = match latest.newest {
+        let (shard, mut origin, segments, bundles) = match latest.newest {
             None => (Shard::new(id, ShardOptions::default()), None, Vec::new(), Vec::new()),
             Some(stored) => {
                 let origin = RestoredSnapshot::new(stored.snapshot.position, &stored.conf)?;
@@ -42,8 +45,12 @@ impl ShardStateMachine {
             }
         };
         // A corrupt snapshot may be the only one that lists some segments, so no file is deleted until it is repaired.
-        if !newer_snapshot_corrupt {
-            cleanup::remove_unregistered(disk, id, &segments, &bundles)?;
+        if !newer_snapshot_corrupt
+            && cleanup::remove_unregistered(disk, id, &segments, &bundles)? > 0
+            && let Some(origin) = &mut origin
+        {
+            let listed = spans(&segments, &bundles);
+            origin.leased_below = Some(listed.first().map_or(shard.first_local(), |span| span.from));
         }
         let mut state_machine = Self {
             sealed: shard.applied(),

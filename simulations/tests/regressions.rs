@@ -292,3 +292,12 @@ fn a_leader_with_a_slow_clock_seals_an_idle_shard() {
 fn a_leader_with_a_slow_clock_ends_a_grace_period_on_time() {
     assert_plan_passes("grace-under-a-slow-clock.json");
 }
+
+/// Bug (seed 14175875): a node kept a segment that was in the tier. It had served a snapshot and installed a newer one five seconds
+/// later. The restart skipped the leased file, and the idle shard wrote no further snapshot.
+///
+/// Fix: the snapshotter retries those files until their lease ends.
+#[test]
+fn a_file_that_was_leased_during_an_installation_is_deleted_later() {
+    assert_plan_passes("leased-during-an-installation.json");
+}

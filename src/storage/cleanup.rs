@@ -18,12 +18,13 @@ use super::snapshot_transfer::PART_SUFFIX;
 type Offsets = (Offset, Offset);
 
 /// Deletes unfinished files, and the segments and bundles that are not listed, such as the output of a seal that was never registered.
+/// Returns the number of leased files.
 pub fn remove_unregistered(
     disk: &dyn Disk,
     shard: ShardId,
     segments: &[SegmentMeta],
     bundles: &[BundleMeta],
-) -> Result<(), SegmentError> {
+) -> Result<usize, SegmentError> {
     let (mut unlisted, mut found) = (Vec::new(), Vec::new());
     let listed_bundles: BTreeSet<String> = bundles.iter().map(BundleMeta::name).collect();
     for name in list(disk, shard)? {
@@ -46,7 +47,7 @@ pub fn remove_unregistered(
     rest.extend(found);
     let unneeded = unreferenced(disk, shard, rest.into_iter(), segments, bundles)?;
     unlisted.extend(unneeded.into_iter().map(|(from, to)| segment_name(from, to)));
-    remove_all(disk, shard, unlisted).map(drop)
+    remove_all(disk, shard, unlisted)
 }
 
 /// Deletes the segments and bundles that end before offset `first`. They must be expired or tiered, and the newest snapshot must not

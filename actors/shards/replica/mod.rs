@@ -297,7 +297,11 @@ impl ReplicaState {
         if let StateMachine::Metadata(metadata) = &*state_machine {
             self.arguments.node_state.publish_cluster(Arc::clone(metadata.cluster()));
         }
-        (self.state_machine, self.restored_from) = (Some(state_machine), origin);
+        if let Some(first) = origin.as_ref().and_then(|origin| origin.leased_below) {
+            self.remove_files_below(first);
+        }
+        self.state_machine = Some(state_machine);
+        self.restored_from = origin;
         self.open_raft_log()
     }
 

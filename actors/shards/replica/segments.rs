@@ -297,14 +297,18 @@ impl ReplicaState {
         {
             // Not even the ballast sufficed, so expired and tiered files cannot wait for the snapshot. The entries that released them are
             // committed and in this node's WAL, so a restart releases them again.
-            let obsolete = ObsoleteSegments::new(self.loaded_state_machine().first_needed(), BTreeSet::new());
-            // If the snapshotter is not running, the next failure repeats this.
-            let _ = self
-                .arguments
-                .snapshotter
-                .cast(SnapshotterMessage::Remove { shard: self.arguments.group.shard, obsolete });
+            let first = self.loaded_state_machine().first_needed();
+            self.remove_files_below(first);
         }
         self.step_lifecycle(Event::WriteFailed { through, stage, class: error.class(), error: error.to_string() })
+    }
+
+    /// Has the snapshotter delete the files below `first`, each once its lease has ended.
+    pub(super) fn remove_files_below(&self, first: Offset) {
+        let obsolete = ObsoleteSegments::new(first, BTreeSet::new());
+        // If the snapshotter is not running, the next snapshot repeats this.
+        let _ =
+            self.arguments.snapshotter.cast(SnapshotterMessage::Remove { shard: self.arguments.group.shard, obsolete });
     }
 
     /// Tells the bundler that segments may have become ready to be bundled.

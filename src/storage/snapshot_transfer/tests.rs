@@ -158,7 +158,7 @@ fn a_local_segment_with_a_different_encoding_is_kept_and_referenced() {
 /// Performs the cleanup of a replica that starts from the installed state and then writes a snapshot.
 fn clean(disk: &dyn Disk, segments: &[SegmentMeta]) -> Result<(), Box<dyn std::error::Error>> {
     snapshot::remove_older(disk, SHARD, RaftIndex(40))?;
-    Ok(remove_unregistered(disk, SHARD, segments, &[])?)
+    Ok(remove_unregistered(disk, SHARD, segments, &[]).map(drop)?)
 }
 
 #[test]
