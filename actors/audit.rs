@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use axum::response::Response;
 use bytes::Bytes;
-use millpond::access::{AUDIT_TENANT, redact};
-use millpond::limits;
-use millpond::protocol::{ContentEncoding, DecodeOptions, ProtocolError, RequestBodyFormat};
+use millpond_core::access::{AUDIT_TENANT, redact};
+use millpond_core::limits;
+use millpond_core::protocol::{ContentEncoding, DecodeOptions, ProtocolError, RequestBodyFormat};
 use prometheus_client::metrics::counter::Counter;
 use serde_json::json;
 

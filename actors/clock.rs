@@ -3,7 +3,7 @@
 use std::fmt;
 
 use jiff::tz::TimeZone;
-use millpond::time::DefaultTimeZone;
+use millpond_core::time::DefaultTimeZone;
 
 /// Wall-clock time.
 pub trait Clock: Send + Sync + fmt::Debug {

@@ -6,9 +6,9 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::health::NodeHealth;
-use millpond::id::{BootId, ClusterVersion, NodeId, ShardId};
-use millpond::link::{RpcFault, RpcFaultCode, RpcMethod};
+use millpond_core::health::NodeHealth;
+use millpond_core::id::{BootId, ClusterVersion, NodeId, ShardId};
+use millpond_core::link::{RpcFault, RpcFaultCode, RpcMethod};
 use tokio::sync::watch;
 
 use crate::context::NodeContext;

@@ -1,4 +1,4 @@
-//! The actors of a running node. They perform the I/O for the decision logic in the `millpond` crate.
+//! The actors of a running node. They perform the I/O for the decision logic in `millpond_core`.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests await their own tasks"))]
 

@@ -3,11 +3,11 @@
 //! Services start in list order and stop in reverse order. The WAL writer is first, because every replica needs it. The listeners are last,
 //! so that no client is accepted before it can be served. If a vital actor exhausts its restart budget, the node exits with code 70.
 
-use millpond::cluster::{NodeIdentity, StaleDataDirDetector};
-use millpond::health::ClusterHealth;
-use millpond::limits;
-use millpond::storage::registry::NodeMetadataFile;
-use millpond::storage::wal::Wal;
+use millpond_core::cluster::{NodeIdentity, StaleDataDirDetector};
+use millpond_core::health::ClusterHealth;
+use millpond_core::limits;
+use millpond_core::storage::registry::NodeMetadataFile;
+use millpond_core::storage::wal::Wal;
 use tokio::sync::watch;
 
 use crate::alerts::AlertsHandle;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use millpond::cluster::{ClusterCommand, Marker, NotOwned, StoreClaim, UndecodableObject, Versioned};
-use millpond::id::{ClusterId, ClusterVersion, NodeId};
+use millpond_core::cluster::{ClusterCommand, Marker, NotOwned, StoreClaim, UndecodableObject, Versioned};
+use millpond_core::id::{ClusterId, ClusterVersion, NodeId};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::context::NodeContext;

@@ -1,8 +1,8 @@
 //! Checks the files that a configuration names. `config check`, a start, a reload and `doctor` all use this, so they agree.
 
-use millpond::config::{Config, TlsSettings};
-use millpond::limits;
 use millpond_api::config::{ConfigProblem, ProblemEffect, ProblemSubject};
+use millpond_core::config::{Config, TlsSettings};
+use millpond_core::limits;
 
 use crate::host::receivers::HttpReceivers;
 use crate::host::settings;

@@ -5,8 +5,8 @@
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use millpond::config::{Config, ConfigChanges};
 use millpond_api::config::{ConfigProblem, ProblemEffect, ProblemSubject, ReloadReport};
+use millpond_core::config::{Config, ConfigChanges};
 use tokio::sync::Semaphore;
 
 use crate::context::NodeContext;

@@ -7,7 +7,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use aws_lc_rs::{digest, rand};
-use millpond::access::{TOKEN_PREFIX, TokenHash};
+use millpond_core::access::{TOKEN_PREFIX, TokenHash};
 
 /// The name of the admin key file in the data directory. Only the file's owner can read it.
 const ADMIN_KEY: &str = "admin.key";

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use millpond::time::{parse_epoch, parse_rfc3339, to_rfc3339};
-use millpond::units::{self, DURATION_SYNTAX};
+use millpond_core::time::{parse_epoch, parse_rfc3339, to_rfc3339};
+use millpond_core::units::{self, DURATION_SYNTAX};
 
 /// Parses RFC 3339 or a number into nanoseconds since the Unix epoch. A number is seconds, milliseconds, microseconds or nanoseconds,
 /// depending on its magnitude. A number with an exponent is always seconds.

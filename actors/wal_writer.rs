@@ -11,13 +11,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond::entry::{RaftEntry, RaftEntryKind, RaftPosition, RecoveredRaftLog};
-use millpond::health::{DiskLatency, SyncSource};
-use millpond::id::{Incarnation, RaftIndex, ReplicaId, ShardId};
-use millpond::limits;
-use millpond::shard::Command;
-use millpond::storage::error::StorageError;
-use millpond::storage::wal::{RaftLogOp, Wal, WalSpaceStatus};
+use millpond_core::entry::{RaftEntry, RaftEntryKind, RaftPosition, RecoveredRaftLog};
+use millpond_core::health::{DiskLatency, SyncSource};
+use millpond_core::id::{Incarnation, RaftIndex, ReplicaId, ShardId};
+use millpond_core::limits;
+use millpond_core::shard::Command;
+use millpond_core::storage::error::StorageError;
+use millpond_core::storage::wal::{RaftLogOp, Wal, WalSpaceStatus};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -398,7 +398,7 @@ fn commit(wal: &mut Wal, messages: Vec<WalWriterMessage>) -> Result<GroupCommit,
     // The sender may have stopped waiting.
     purges.into_iter().for_each(|reply| reply.send(!wal.is_purging()).unwrap_or(()));
     group.pinning = maintenance.pinning;
-    group.must_trim = maintenance.over_limit || wal.is_purging() && !millpond::mutant!(PurgeLeavesPinnedFile);
+    group.must_trim = maintenance.over_limit || wal.is_purging() && !millpond_core::mutant!(PurgeLeavesPinnedFile);
     group.wal_bytes = wal.bytes();
     group.disk_space = Some(match wal.space() {
         WalSpaceStatus::Ample => DiskSpaceLevel::Ample,

@@ -63,7 +63,7 @@ rules:
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_ruler_routes_behave_as_grafana_and_lokitool_expect() {
     let world = single_node("").await;
-    let spec = millpond::rules::file::parse_group(LOKI_GROUP).unwrap();
+    let spec = millpond_core::rules::file::parse_group(LOKI_GROUP).unwrap();
     for root in [RULER_PATH, "/api/prom/rules"] {
         let namespace = format!("{root}/team%2Fa%20b");
         let group = format!("{namespace}/api%2Ferrors%20100%25");
@@ -77,7 +77,7 @@ async fn the_ruler_routes_behave_as_grafana_and_lokitool_expect() {
         assert!(status == 202 && text.contains(r#""status":"success""#) && text.contains("notify nobody"), "{text}");
 
         let (status, yaml) = send(Method::GET, &group, "").await;
-        assert_eq!((status, millpond::rules::file::parse_group(&yaml)), (200, Ok(spec.clone())), "{yaml}");
+        assert_eq!((status, millpond_core::rules::file::parse_group(&yaml)), (200, Ok(spec.clone())), "{yaml}");
         assert_eq!(send(Method::POST, &namespace, &yaml).await.0, 202);
         assert_eq!(send(Method::GET, &group, "").await.1, yaml);
         let (_, all) = send(Method::GET, root, "").await;

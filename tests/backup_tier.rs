@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use millpond::backup::BackupManifest;
 use millpond_api::deletes::{DeleteReport, DeleteStageReport, DeletesReport};
 use millpond_client::http::{PushStreamEncoder, RetryingPushClient, encode};
+use millpond_core::backup::BackupManifest;
 
 use crate::backup::{ComparableRecord, flip_a_bit, records_of, run_failing, run_ok, uploaded_and_reused};
 use crate::deletes::files::containing;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::StatusCode;
-use millpond::limits::HEADER_TIMEOUT;
 use millpond_client::http::{HttpResponse, PushStreamEncoder, encode};
+use millpond_core::limits::HEADER_TIMEOUT;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};

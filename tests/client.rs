@@ -3,8 +3,8 @@
 use std::fs;
 use std::time::{Duration, SystemTime};
 
-use millpond::limits;
 use millpond_client::{Client, ClientBuilder, Error, Record};
+use millpond_core::limits;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use tracing_subscriber::layer::SubscriberExt as _;

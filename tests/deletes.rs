@@ -6,11 +6,11 @@ use std::path::PathBuf;
 
 use futures_util::StreamExt as _;
 use hyper::Method;
-use millpond::time::to_rfc3339;
 use millpond_api::deletes::{DeleteReport, DeleteStageReport, DeletesReport};
 use millpond_api::status::{StatusReport, StorageSummary};
 use millpond_client::credentials::Credentials;
 use millpond_client::http::{HttpResponse, PushStreamEncoder, RetryingPushClient, encode};
+use millpond_core::time::to_rfc3339;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 

@@ -13,11 +13,11 @@ use std::collections::BTreeSet;
 
 use harness::{MILLPOND, TestCluster};
 use hyper::Method;
-use millpond::cluster::BuildVersions;
-use millpond::config::Config;
 use millpond_actors::boot::boot;
 use millpond_actors::listeners::http::routes::{RequiredAccess, Routes};
 use millpond_actors::node::NodeHandle;
+use millpond_core::cluster::BuildVersions;
+use millpond_core::config::Config;
 
 const PROMISED: &str = include_str!("promises.txt");
 const SETTINGS: &str = include_str!("../docs/CONFIG.md");

@@ -22,10 +22,10 @@ use std::time::Duration;
 
 use crate::harness::{TestCluster, WAIT_TIMEOUT, wait_until};
 use futures_util::future::join_all;
-use millpond::config::ListenerProtocol::{self, Forward, Gelf, GelfUdp, JsonLines, Syslog, SyslogUdp};
 use millpond_actors::testbed::encoders::{IngestWireFormat, SampleRecord};
 use millpond_actors::testbed::observe::ReadSource;
 use millpond_actors::testbed::ports::{IngestAddresses, exchange};
+use millpond_core::config::ListenerProtocol::{self, Forward, Gelf, GelfUdp, JsonLines, Syslog, SyslogUdp};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
@@ -304,7 +304,7 @@ async fn a_journal_over_the_request_limit_is_stored_once_after_an_interrupted_up
     world.start_all().await;
     let texts: Vec<String> = (0..2_000).map(|at| format!("{at} {}", "history ".repeat(1_200))).collect();
     let journal = body(IngestWireFormat::Journald, &texts);
-    assert!(journal.len() > millpond::limits::REQUEST_BYTES_MAX);
+    assert!(journal.len() > millpond_core::limits::REQUEST_BYTES_MAX);
     let header = format!(
         "POST /upload HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/vnd.fdo.journal\r\ncontent-length: {}\r\n\r\n",
         journal.len()

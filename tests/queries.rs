@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hyper::StatusCode;
-use millpond::limits;
 use millpond_client::http::{Client, HttpResponse, PushStreamEncoder, RetryingPushClient, encode};
+use millpond_core::limits;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};

@@ -39,20 +39,20 @@ use std::time::Duration;
 
 use harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, wait_until};
 use hyper::Method;
-use millpond::cluster::BuildVersions;
-use millpond::id::ClusterVersion;
 use millpond_actors::boot::boot_at;
 use millpond_actors::clock::Clock;
 use millpond_actors::host::settings;
 use millpond_actors::testbed::observe::is_ready;
 use millpond_client::http::{Client, HttpResponse};
+use millpond_core::cluster::BuildVersions;
+use millpond_core::id::ClusterVersion;
 use release::{RELEASES, Release, old_binaries, this_build};
 use serde_json::{Value, json};
 
 /// The longest that a request may take during a graceful rolling restart.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 /// The maximum number of streams per tenant in a shard.
-const STREAMS_MAX: usize = millpond::limits::STREAMS_PER_TENANT_MAX;
+const STREAMS_MAX: usize = millpond_core::limits::STREAMS_PER_TENANT_MAX;
 const PUSH: &str = "/loki/api/v1/push";
 const JSON: (&str, &str) = ("content-type", "application/json");
 

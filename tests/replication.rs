@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::harness::{Load, MoveWatcher, Producers, TestCluster, WAIT_TIMEOUT, metric, wait_until};
-use millpond::id::ShardId;
 use millpond_api::tree::ActorState;
+use millpond_core::id::ShardId;
 use tokio::time::{Instant, sleep};
 
 /// Seals heads during the test, so that a new replica must fetch segments.

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, wait_until};
-use millpond::id::ShardId;
 use millpond_api::replicas::ReplicaStatus;
+use millpond_core::id::ShardId;
 use tokio::time::{Instant, sleep};
 
 /// Seals heads during the test, so that a new replica must fetch segments.
@@ -13,7 +13,7 @@ const SEAL_EARLY: &str = "fault_injection = true\n[limits]\nhead_age_max = \"2s\
 /// The segment bytes per shard that make a transfer last long enough to interrupt it.
 const SEGMENT_BYTES_MIN: u64 = 20 << 20;
 /// Longer than the delays before a head is sealed and a compaction starts. On a busy host, each may also wait for a core.
-const QUIET_PERIOD: Duration = Duration::from_secs(4 + 2 * millpond::limits::SEALING_LOW_PRIORITY_MAX.as_secs());
+const QUIET_PERIOD: Duration = Duration::from_secs(4 + 2 * millpond_core::limits::SEALING_LOW_PRIORITY_MAX.as_secs());
 /// The timeout for storing the test data on a busy host.
 const FILL_TIMEOUT: Duration = Duration::from_secs(180);
 

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::harness::{Load, MILLPOND, Producers, TestCluster, WAIT_TIMEOUT, wait_until};
-use millpond::cluster::BuildVersions;
-use millpond::id::ClusterVersion;
 use millpond_api::status::StatusReport;
+use millpond_core::cluster::BuildVersions;
+use millpond_core::id::ClusterVersion;
 
 /// The longest that a request may take during a graceful rolling restart.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);

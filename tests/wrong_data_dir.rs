@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use crate::harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, wait_until};
 use hyper::StatusCode;
-use millpond::id::ReplicaId;
 use millpond_api::replicas::ReplicaStatus;
+use millpond_core::id::ReplicaId;
 use tokio::time::{Instant, sleep};
 
 /// The exit code for a data directory other than the one that the cluster has on record.

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use millpond::limits;
-use millpond::query::QueryError;
-use millpond::rules::alerts::{Alert, value_text};
-use millpond::rules::backtest::Backtest;
-use millpond::rules::rule::Rule;
-use millpond::rules::stored::{OwnedGroup, StoredGroup};
 use millpond_api::rules::{BacktestAlert, BacktestReport, RuleBacktest};
+use millpond_core::limits;
+use millpond_core::query::QueryError;
+use millpond_core::rules::alerts::{Alert, value_text};
+use millpond_core::rules::backtest::Backtest;
+use millpond_core::rules::rule::Rule;
+use millpond_core::rules::stored::{OwnedGroup, StoredGroup};
 
 use super::groups::GroupError;
 use super::report::{rule_type, time};

@@ -6,13 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use millpond::cluster::{Catalogue, ClusterCommand};
-use millpond::consensus::RaftRole;
-use millpond::id::{RaftIndex, ShardId};
-use millpond::rules::message::ReceiverKind;
-use millpond::rules::state::{Destination, Evaluated, RuleState};
-use millpond::rules::stored::{Checkpoint, StoredGroup};
-use millpond::{limits, mutant};
+use millpond_core::cluster::{Catalogue, ClusterCommand};
+use millpond_core::consensus::RaftRole;
+use millpond_core::id::{RaftIndex, ShardId};
+use millpond_core::rules::message::ReceiverKind;
+use millpond_core::rules::state::{Destination, Evaluated, RuleState};
+use millpond_core::rules::stored::{Checkpoint, StoredGroup};
+use millpond_core::{limits, mutant};
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 

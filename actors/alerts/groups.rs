@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use millpond::class::ErrorClass;
-use millpond::cluster::{ClusterCommand, ClusterState, Versioned};
-use millpond::id::ClusterVersion;
-use millpond::limits;
-use millpond::matcher::Matcher;
-use millpond::rules::rule::RuleQuery;
-use millpond::rules::stored::{self, OwnedGroup, StoredGroup, is_visible};
+use millpond_core::class::ErrorClass;
+use millpond_core::cluster::{ClusterCommand, ClusterState, Versioned};
+use millpond_core::id::ClusterVersion;
+use millpond_core::limits;
+use millpond_core::matcher::Matcher;
+use millpond_core::rules::rule::RuleQuery;
+use millpond_core::rules::stored::{self, OwnedGroup, StoredGroup, is_visible};
 
 use super::table::{CompiledGroup, RuleTable};
 use super::{AlertsHandle, RuleFailure};

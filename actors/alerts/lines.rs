@@ -1,15 +1,15 @@
 //! Reads the sample lines of alerts when they are sent, so that lines are never part of the cluster state and deleted ones are left out.
 
-use millpond::class::ErrorClass;
-use millpond::limits;
-use millpond::query::QueryError;
-use millpond::query::merge::{ResultData, ResultRecord};
-use millpond::query::plan::{OffsetQuery, Query};
-use millpond::rules::alerts::Alert;
-use millpond::rules::matches::RecordPosition;
-use millpond::rules::payload::SampleLines;
-use millpond::rules::rule::{Rule, RuleQuery};
-use millpond::rules::shortened;
+use millpond_core::class::ErrorClass;
+use millpond_core::limits;
+use millpond_core::query::QueryError;
+use millpond_core::query::merge::{ResultData, ResultRecord};
+use millpond_core::query::plan::{OffsetQuery, Query};
+use millpond_core::rules::alerts::Alert;
+use millpond_core::rules::matches::RecordPosition;
+use millpond_core::rules::payload::SampleLines;
+use millpond_core::rules::rule::{Rule, RuleQuery};
+use millpond_core::rules::shortened;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{AlertsHandle, scope_of};

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond::id::ShardId;
-use millpond::query::QueryError;
-use millpond::query::plan::OffsetQuery;
-use millpond::rules::matches::MatchBatch;
-use millpond::rules::nanos;
-use millpond::rules::rule::{Rule, RuleQuery};
-use millpond::rules::state::Evaluated;
-use millpond::{limits, mutant};
+use millpond_core::id::ShardId;
+use millpond_core::query::QueryError;
+use millpond_core::query::plan::OffsetQuery;
+use millpond_core::rules::matches::MatchBatch;
+use millpond_core::rules::nanos;
+use millpond_core::rules::rule::{Rule, RuleQuery};
+use millpond_core::rules::state::Evaluated;
+use millpond_core::{limits, mutant};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 

@@ -6,12 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond::limits;
-use millpond::query::QueryError;
-use millpond::rules::alerts::{self, Transition, fingerprint};
-use millpond::rules::records::samples_body;
-use millpond::rules::rule::{Rule, RuleQuery, Sample};
-use millpond::rules::state::Evaluated;
+use millpond_core::limits;
+use millpond_core::query::QueryError;
+use millpond_core::rules::alerts::{self, Transition, fingerprint};
+use millpond_core::rules::records::samples_body;
+use millpond_core::rules::rule::{Rule, RuleQuery, Sample};
+use millpond_core::rules::state::Evaluated;
 use tokio::time::{Instant, sleep};
 
 use super::term::Term;

@@ -1,4 +1,4 @@
-//! `alerts`: stores rule groups, evaluates them, and delivers their notifications. The decisions are in [`millpond::rules`].
+//! `alerts`: stores rule groups, evaluates them, and delivers their notifications. The decisions are in [`millpond_core::rules`].
 //!
 //! Parent: `node`. Its child `evaluator` works only while its node leads the metadata group. Rules, alerts and undelivered notifications
 //! are in the catalogue, so a restart or a failover loses only the health of the rules, until their next evaluation.
@@ -27,17 +27,17 @@ mod term;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::access::{Principal, Role};
-use millpond::class::ErrorClass;
-use millpond::cluster::UndecodableObject;
-use millpond::protocol::{ContentEncoding, DecodeOptions, ProtocolError, RequestBodyFormat};
-use millpond::query::QueryError;
-use millpond::query::merge::ResultData;
-use millpond::query::plan::Query;
-use millpond::rules::alerts::EvaluationError;
-use millpond::rules::records::hidden_from_rule;
-use millpond::rules::rule::{External, Rule};
-use millpond::{limits, mutant};
+use millpond_core::access::{Principal, Role};
+use millpond_core::class::ErrorClass;
+use millpond_core::cluster::UndecodableObject;
+use millpond_core::protocol::{ContentEncoding, DecodeOptions, ProtocolError, RequestBodyFormat};
+use millpond_core::query::QueryError;
+use millpond_core::query::merge::ResultData;
+use millpond_core::query::plan::Query;
+use millpond_core::rules::alerts::EvaluationError;
+use millpond_core::rules::records::hidden_from_rule;
+use millpond_core::rules::rule::{External, Rule};
+use millpond_core::{limits, mutant};
 
 use self::status::StatusBoard;
 use self::table::RuleTable;

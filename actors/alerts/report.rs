@@ -2,24 +2,24 @@
 
 use std::collections::BTreeSet;
 
-use millpond::cluster::Catalogue;
-use millpond::config::AlertSettings;
-use millpond::limits;
-use millpond::query::ast::LogExpr;
-use millpond::query::merge::{ResultData, ResultRecord};
-use millpond::query::plan::{LogQuery, Query, SortDirection};
-use millpond::rules::alerts::{Alert, value_text};
-use millpond::rules::nanos;
-use millpond::rules::payload::NO_TIME;
-use millpond::rules::records::HistoryEntry;
-use millpond::rules::rule::{External, Rule};
-use millpond::rules::state::{Destination, RuleState};
-use millpond::rules::stored::is_visible;
-use millpond::time::to_rfc3339;
 use millpond_api::rules::{
     AlertEvent, AlertHistory, AlertReport, AlertState, AlertingReport, DeliveryReport, GroupReport, RuleHealth,
     RuleReport, RuleType,
 };
+use millpond_core::cluster::Catalogue;
+use millpond_core::config::AlertSettings;
+use millpond_core::limits;
+use millpond_core::query::ast::LogExpr;
+use millpond_core::query::merge::{ResultData, ResultRecord};
+use millpond_core::query::plan::{LogQuery, Query, SortDirection};
+use millpond_core::rules::alerts::{Alert, value_text};
+use millpond_core::rules::nanos;
+use millpond_core::rules::payload::NO_TIME;
+use millpond_core::rules::records::HistoryEntry;
+use millpond_core::rules::rule::{External, Rule};
+use millpond_core::rules::state::{Destination, RuleState};
+use millpond_core::rules::stored::is_visible;
+use millpond_core::time::to_rfc3339;
 
 use super::groups::{GroupError, GroupVisibility};
 use super::status::{RuleStatus, RuleStatuses};

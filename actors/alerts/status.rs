@@ -5,11 +5,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::id::ShardId;
-use millpond::limits;
-use millpond::link::{RpcFault, RpcMethod};
-use millpond::rules::alerts::{Alert, fingerprint};
-use millpond::rules::stored::tenant_prefix;
+use millpond_core::id::ShardId;
+use millpond_core::limits;
+use millpond_core::link::{RpcFault, RpcMethod};
+use millpond_core::rules::alerts::{Alert, fingerprint};
+use millpond_core::rules::stored::tenant_prefix;
 use serde::{Deserialize, Serialize};
 
 use super::AlertsHandle;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use millpond::cluster::Catalogue;
-use millpond::id::RaftIndex;
-use millpond::rules::rule::Rule;
-use millpond::rules::stored::{OwnedGroup, StoredGroup};
+use millpond_core::cluster::Catalogue;
+use millpond_core::id::RaftIndex;
+use millpond_core::rules::rule::Rule;
+use millpond_core::rules::stored::{OwnedGroup, StoredGroup};
 
 use super::{AlertsHandle, RuleFailure};
 

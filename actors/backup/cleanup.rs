@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 
 use futures_util::TryStreamExt;
-use millpond::backup::{
+use millpond_core::backup::{
     BackupManifest, ReferencePass, SegmentPage, backups_to_retire, is_garbage, is_retired_manifest_held,
 };
-use millpond::id::ClusterId;
-use millpond::limits;
+use millpond_core::id::ClusterId;
+use millpond_core::limits;
 
 use super::store::{BackupStore, BackupStoreError, ObjectKind};
 

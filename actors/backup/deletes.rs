@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use millpond::backup::wire::ExtendedRequest;
-use millpond::backup::{BackupHorizon, BackupManifest, SavedDelete, SavedDeleteChange, ancestors, reconcile};
-use millpond::cluster::{ClusterState, Recovery, Versioned};
-use millpond::config::BackupStoreUrl;
-use millpond::deletion::{DeleteRequest, DeleteStage};
-use millpond::id::{ClusterId, ClusterVersion, NodeId, RaftIndex};
-use millpond::limits;
+use millpond_core::backup::wire::ExtendedRequest;
+use millpond_core::backup::{BackupHorizon, BackupManifest, SavedDelete, SavedDeleteChange, ancestors, reconcile};
+use millpond_core::cluster::{ClusterState, Recovery, Versioned};
+use millpond_core::config::BackupStoreUrl;
+use millpond_core::deletion::{DeleteRequest, DeleteStage};
+use millpond_core::id::{ClusterId, ClusterVersion, NodeId, RaftIndex};
+use millpond_core::limits;
 use tokio::time::{Instant, timeout};
 
 use super::locations::{self, BackupLocation};

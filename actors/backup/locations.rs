@@ -1,8 +1,8 @@
 //! The stores that this cluster has backed up to. They are in the catalogue, so that delete requests reach every one of them.
 
-use millpond::cluster::{CatalogueValue, ClusterCommand, ClusterState, NotOwned, UndecodableObject, Versioned};
-use millpond::config::BackupStoreUrl;
-use millpond::id::NodeId;
+use millpond_core::cluster::{CatalogueValue, ClusterCommand, ClusterState, NotOwned, UndecodableObject, Versioned};
+use millpond_core::config::BackupStoreUrl;
+use millpond_core::id::NodeId;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 

@@ -27,14 +27,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use millpond::backup::{BackupManifest, BackupRetention, BackupRetentionRule, backup_id, is_retired_manifest_held};
-use millpond::config::{BackupStoreUrl, RetentionRuleConfig, RetentionSettings};
-use millpond::consensus::RaftRole;
-use millpond::id::{ClusterId, ShardId};
-use millpond::limits;
 use millpond_api::backup::{
     BackupReport, EndedBackupReport, RetentionReport, RetentionRuleReport, RunningBackupReport,
 };
+use millpond_core::backup::{
+    BackupManifest, BackupRetention, BackupRetentionRule, backup_id, is_retired_manifest_held,
+};
+use millpond_core::config::{BackupStoreUrl, RetentionRuleConfig, RetentionSettings};
+use millpond_core::consensus::RaftRole;
+use millpond_core::id::{ClusterId, ShardId};
+use millpond_core::limits;
 use ractor::RpcReplyPort;
 use ractor::concurrency::oneshot;
 use tokio::sync::watch;

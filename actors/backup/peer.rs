@@ -1,14 +1,14 @@
-//! Sends and serves the backup requests of cluster version 7, which `millpond::backup::wire` defines.
+//! Sends and serves the backup requests of cluster version 7, which `millpond_core::backup::wire` defines.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::backup::wire::{ExtendedRequest, ShardTier};
-use millpond::config::BackupStoreUrl;
-use millpond::id::{NodeId, ShardId};
-use millpond::limits;
-use millpond::storage::segment_list::ListEntry;
-use millpond::transfer::wire::TransferRefusal;
+use millpond_core::backup::wire::{ExtendedRequest, ShardTier};
+use millpond_core::config::BackupStoreUrl;
+use millpond_core::id::{NodeId, ShardId};
+use millpond_core::limits;
+use millpond_core::storage::segment_list::ListEntry;
+use millpond_core::transfer::wire::TransferRefusal;
 use serde::de::DeserializeOwned;
 
 use super::locations::BackupLocation;

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use futures_util::TryStreamExt;
-use millpond::backup::{
+use millpond_core::backup::{
     BackupListEntry, BackupManifest, BackupSegmentEntry, BackupShardEntry, DeletesAtBackup, LostSegments,
     ReferencePass, ReuseRule, SegmentBackupAction, SegmentPage, plan,
 };
-use millpond::entry::BundleMeta;
-use millpond::id::{ClusterId, ShardId};
+use millpond_core::entry::BundleMeta;
+use millpond_core::id::{ClusterId, ShardId};
 
 use super::store::{BackupStore, BackupStoreError, ObjectKind};
 

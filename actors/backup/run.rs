@@ -13,23 +13,23 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use millpond::backup::wire::{ExtendedRequest, ScrubRequest, SealRequest, SealResponse, ShardTier};
-use millpond::backup::{
+use millpond_api::backup::{BackupCounts, BackupReport};
+use millpond_core::backup::wire::{ExtendedRequest, ScrubRequest, SealRequest, SealResponse, ShardTier};
+use millpond_core::backup::{
     BackupAccess, BackupHistory, BackupManifest, BackupSegmentEntry, BackupShardEntry, DeletesAtBackup,
     SegmentBackupAction, ancestors, chain,
 };
-use millpond::class::ErrorClass;
-use millpond::cluster::{ClusterState, UndecodableObject};
-use millpond::config::BackupStoreUrl;
-use millpond::entry::RaftPosition;
-use millpond::id::{ClusterId, ClusterVersion, NodeId, Offset, ShardId};
-use millpond::kafka::offset_base::OffsetBase;
-use millpond::limits;
-use millpond::transfer::repair::{DamagedFile, ReplacementFile, find};
-use millpond::transfer::wire::{
+use millpond_core::class::ErrorClass;
+use millpond_core::cluster::{ClusterState, UndecodableObject};
+use millpond_core::config::BackupStoreUrl;
+use millpond_core::entry::RaftPosition;
+use millpond_core::id::{ClusterId, ClusterVersion, NodeId, Offset, ShardId};
+use millpond_core::kafka::offset_base::OffsetBase;
+use millpond_core::limits;
+use millpond_core::transfer::repair::{DamagedFile, ReplacementFile, find};
+use millpond_core::transfer::wire::{
     ManifestRequest, ManifestScope, SnapshotChunkRequest, SnapshotManifest, TransferRefusal,
 };
-use millpond_api::backup::{BackupCounts, BackupReport};
 use ractor::concurrency::oneshot;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};

@@ -1,5 +1,5 @@
 //! The serving side of a backup. A shard's leader snapshots all acknowledged records and leases the files to the node that runs the backup.
-//! The messages are defined in `millpond::backup::wire`.
+//! The messages are defined in `millpond_core::backup::wire`.
 //!
 //! It confirms leadership with a linearizable read, seals the head until it contains no record visible to that read, and then loads the
 //! newest snapshot, omitting segments that retention has since expired. No actor blocks on this: each request runs in its own task, and the
@@ -8,13 +8,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::backup::wire::{BackupPeerRequest, ScrubRequest, SealRequest, SealResponse, ShardTier};
-use millpond::entry::RaftPosition;
-use millpond::id::{ClusterVersion, NodeId, Offset, ShardId};
-use millpond::limits;
-use millpond::query::ShardView;
-use millpond::storage::snapshot;
-use millpond::transfer::wire::{ManifestRequest, ManifestScope, TransferRefusal};
+use millpond_core::backup::wire::{BackupPeerRequest, ScrubRequest, SealRequest, SealResponse, ShardTier};
+use millpond_core::entry::RaftPosition;
+use millpond_core::id::{ClusterVersion, NodeId, Offset, ShardId};
+use millpond_core::limits;
+use millpond_core::query::ShardView;
+use millpond_core::storage::snapshot;
+use millpond_core::transfer::wire::{ManifestRequest, ManifestScope, TransferRefusal};
 use ractor::concurrency::oneshot;
 use serde_bytes::ByteBuf;
 use tokio::time::{Instant, timeout};

@@ -1,6 +1,6 @@
 //! The objects of backups in a [`Store`], which encrypts them if there is a key file.
 //!
-//! This module handles object names and bytes. `millpond::backup` defines their meaning.
+//! This module handles object names and bytes. `millpond_core::backup` defines their meaning.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
@@ -11,14 +11,14 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
-use millpond::backup::{
+use millpond_core::backup::{
     BackupAccess, BackupError, BackupListEntry, BackupManifest, BackupSegmentEntry, Lineage, RestoreProgress,
     SavedDelete, SegmentPage, StoredObject, Succession, manifest_id,
 };
-use millpond::class::ErrorClass;
-use millpond::cluster::Recovery;
-use millpond::config::BackupStoreUrl;
-use millpond::id::{ClusterId, ClusterVersion};
+use millpond_core::class::ErrorClass;
+use millpond_core::cluster::Recovery;
+use millpond_core::config::BackupStoreUrl;
+use millpond_core::id::{ClusterId, ClusterVersion};
 use millpond_store::{ListedObject, Profile, Store, StoreError, StoreErrorKind, StoreOptions, Upload};
 use tokio::sync::OnceCell;
 use xxhash_rust::xxh3::Xxh3;
@@ -470,7 +470,7 @@ impl BackupStore {
     /// Deletes the files that killed uploads have left in a directory store. No running backup is as old as they are.
     pub(super) async fn delete_unfinished(&self, now: i64) -> Result<(), BackupStoreError> {
         for file in self.objects.list_unfinished(SEGMENTS).await.map_err(|error| self.store_error(SEGMENTS, error))? {
-            if stored(&file, now).age > millpond::limits::BACKUP_SAFETY {
+            if stored(&file, now).age > millpond_core::limits::BACKUP_SAFETY {
                 self.remove(SEGMENTS, &file.name).await?;
             }
         }

@@ -3,11 +3,11 @@
 use std::fs;
 use std::path::PathBuf;
 
-use millpond::backup::{BackupAccess, BackupManifest, BackupSegmentEntry, BackupShardEntry, SegmentBackupAction};
-use millpond::config::BackupStoreUrl;
-use millpond::entry::{RaftPosition, SegmentMeta};
-use millpond::id::{ClusterId, ClusterVersion, Offset, ShardId};
-use millpond::limits;
+use millpond_core::backup::{BackupAccess, BackupManifest, BackupSegmentEntry, BackupShardEntry, SegmentBackupAction};
+use millpond_core::config::BackupStoreUrl;
+use millpond_core::entry::{RaftPosition, SegmentMeta};
+use millpond_core::id::{ClusterId, ClusterVersion, Offset, ShardId};
+use millpond_core::limits;
 
 use super::cleanup::expire_old_backups;
 use super::previous::PreviousBackup;

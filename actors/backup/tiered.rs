@@ -3,11 +3,11 @@
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
-use millpond::backup::BackupSegmentEntry;
-use millpond::entry::TierEntry;
-use millpond::id::ShardId;
-use millpond::limits;
-use millpond::storage::tier::{Fetched, TieredBundle};
+use millpond_core::backup::BackupSegmentEntry;
+use millpond_core::entry::TierEntry;
+use millpond_core::id::ShardId;
+use millpond_core::limits;
+use millpond_core::storage::tier::{Fetched, TieredBundle};
 
 use super::previous::PreviousShard;
 use super::run::ShardBackupError;

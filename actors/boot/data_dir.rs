@@ -4,14 +4,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
-use millpond::cluster::{ClusterCommand, ClusterState, NodeIdentity, StaleDataDirDetector};
-use millpond::id::{BootId, DataDirId, NodeId, ShardId};
-use millpond::limits;
-use millpond::storage::disk::Disk;
-use millpond::storage::quarantine::quarantine;
-use millpond::storage::registry::NodeMetadataFile;
-use millpond::storage::snapshot;
-use millpond::storage::wal::{Wal, WalOptions, WalRecoveryReport};
+use millpond_core::cluster::{ClusterCommand, ClusterState, NodeIdentity, StaleDataDirDetector};
+use millpond_core::id::{BootId, DataDirId, NodeId, ShardId};
+use millpond_core::limits;
+use millpond_core::storage::disk::Disk;
+use millpond_core::storage::quarantine::quarantine;
+use millpond_core::storage::registry::NodeMetadataFile;
+use millpond_core::storage::snapshot;
+use millpond_core::storage::wal::{Wal, WalOptions, WalRecoveryReport};
 
 use super::BootError;
 use crate::host::ballast::BallastedDisk;
@@ -65,7 +65,7 @@ impl DataDir {
             }
         };
         if let Some(belongs) = &identity.identity.belongs
-            && !millpond::mutant!(LostLogAccepted)
+            && !millpond_core::mutant!(LostLogAccepted)
         {
             match Wal::newest_generation_on(&**disk)? {
                 None => return Err(BootError::WalMissing { cluster: belongs.formed.cluster, node }),
@@ -108,7 +108,7 @@ impl DataDir {
 
     /// Fails if the cluster was formed with a different number of shards. Routing depends on that number, even after shards were added.
     pub fn check_shards(&self, configured: u32) -> Result<(), BootError> {
-        match self.shards.filter(|formed| *formed != configured && !millpond::mutant!(OtherShardsAccepted)) {
+        match self.shards.filter(|formed| *formed != configured && !millpond_core::mutant!(OtherShardsAccepted)) {
             Some(formed) => Err(BootError::ShardCount { formed, configured }),
             None => Ok(()),
         }

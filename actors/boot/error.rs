@@ -2,12 +2,12 @@
 
 use std::io::{self, ErrorKind};
 
-use millpond::class::ErrorClass;
-use millpond::id::{ClusterId, NodeId};
-use millpond::storage::disk;
-use millpond::storage::error::StorageError;
-use millpond::storage::registry::UnfinishedRecovery;
-use millpond::storage::snapshot::SnapshotError;
+use millpond_core::class::ErrorClass;
+use millpond_core::id::{ClusterId, NodeId};
+use millpond_core::storage::disk;
+use millpond_core::storage::error::StorageError;
+use millpond_core::storage::registry::UnfinishedRecovery;
+use millpond_core::storage::snapshot::SnapshotError;
 
 use crate::host::disk::DataDirError;
 use crate::supervision::ActorError;

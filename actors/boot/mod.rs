@@ -8,12 +8,12 @@ mod error;
 use std::path::Path;
 use std::sync::Arc;
 
-use millpond::cluster::BuildVersions;
-use millpond::config::Config;
-use millpond::id::{BootId, ClusterVersion, NodeId};
-use millpond::memory::NodeMemoryLimits;
-use millpond::storage::disk::Disk;
-use millpond::storage::wal::{WalOptions, WalRecoveryReport};
+use millpond_core::cluster::BuildVersions;
+use millpond_core::config::Config;
+use millpond_core::id::{BootId, ClusterVersion, NodeId};
+use millpond_core::memory::NodeMemoryLimits;
+use millpond_core::storage::disk::Disk;
+use millpond_core::storage::wal::{WalOptions, WalRecoveryReport};
 use tokio::sync::{Semaphore, watch};
 
 pub use self::data_dir::{DataDir, discard, stored_identity};

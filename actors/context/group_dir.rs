@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use millpond::id::ShardId;
-use millpond::storage::disk::Disk;
+use millpond_core::id::ShardId;
+use millpond_core::storage::disk::Disk;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 
 use crate::env::{Env, ThreadPoolKind};

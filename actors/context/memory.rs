@@ -6,9 +6,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use millpond::limits;
-use millpond::memory::NodeMemoryLimits;
-use millpond::storage::index_cache::IndexCache;
+use millpond_core::limits;
+use millpond_core::memory::NodeMemoryLimits;
+use millpond_core::storage::index_cache::IndexCache;
 use prometheus_client::metrics::MetricType;
 
 use crate::metrics::Metrics;

@@ -9,10 +9,10 @@ pub mod transfers;
 
 use std::sync::Arc;
 
-use millpond::cluster::{BuildVersions, ClusterState};
-use millpond::config::Config;
-use millpond::id::DataDirId;
-use millpond::limits;
+use millpond_core::cluster::{BuildVersions, ClusterState};
+use millpond_core::config::Config;
+use millpond_core::id::DataDirId;
+use millpond_core::limits;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use millpond::id::{NodeId, ShardId};
-use millpond::limits;
 use millpond_api::moves::{TransferKind, TransferReport};
+use millpond_core::id::{NodeId, ShardId};
+use millpond_core::limits;
 use tokio::time::Instant;
 
 /// The number of samples kept within the time window over which a transfer's rate is measured.

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use millpond::storage::registry::NodeMetadataFile;
+use millpond_core::storage::registry::NodeMetadataFile;
 
 /// A shared handle to the registry, the node's local key-value file. Cheap to clone.
 #[derive(Clone, Debug)]

@@ -1,12 +1,12 @@
 //! Decides which retention limits may drop segments now, and describes what stricter settings will drop later.
 
-use millpond::config::{ByteSize, ConfigDuration, RetentionSettings};
-use millpond::id::{ClusterVersion, ShardId};
-use millpond::limits;
-use millpond::retention::{AcceptedRetention, HiddenRecordsFilter, RetentionLimits};
-use millpond::storage::segment_list::ListEntry;
-use millpond::time::to_rfc3339;
 use millpond_api::config::{ConfigProblem, ProblemEffect, ProblemSubject};
+use millpond_core::config::{ByteSize, ConfigDuration, RetentionSettings};
+use millpond_core::id::{ClusterVersion, ShardId};
+use millpond_core::limits;
+use millpond_core::retention::{AcceptedRetention, HiddenRecordsFilter, RetentionLimits};
+use millpond_core::storage::segment_list::ListEntry;
+use millpond_core::time::to_rfc3339;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 

@@ -9,11 +9,11 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use millpond::config::NodeLimits;
-use millpond::id::{BootId, ShardId};
-use millpond::limits;
-use millpond::storage::disk::{Disk, DiskFile, OpenMode};
-use millpond::transfer::{SnapshotLeases, TransferBandwidth, TransferDirection, TransferRateLimiter};
+use millpond_core::config::NodeLimits;
+use millpond_core::id::{BootId, ShardId};
+use millpond_core::limits;
+use millpond_core::storage::disk::{Disk, DiskFile, OpenMode};
+use millpond_core::transfer::{SnapshotLeases, TransferBandwidth, TransferDirection, TransferRateLimiter};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 

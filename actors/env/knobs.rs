@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use millpond::memory::NodeMemoryLimits;
-use millpond::query::split::SplitThresholds;
-use millpond::{compaction, consensus, limits};
+use millpond_core::memory::NodeMemoryLimits;
+use millpond_core::query::split::SplitThresholds;
+use millpond_core::{compaction, consensus, limits};
 
 use crate::supervision::RestartPolicy;
 

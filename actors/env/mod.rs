@@ -12,8 +12,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::id::{BootId, NodeId};
-use millpond::storage::disk::Disk;
+use millpond_core::id::{BootId, NodeId};
+use millpond_core::storage::disk::Disk;
 
 use crate::clock::Clock;
 use crate::env::knobs::TuningParameters;
@@ -69,7 +69,7 @@ pub trait PeerLink: Send + Sync + fmt::Debug {
 /// A message between nodes: a small header and a payload that is moved, not copied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerFrame {
-    /// The frame's header, encoded by the node-to-node protocol in `millpond::link`.
+    /// The frame's header, encoded by the node-to-node protocol in `millpond_core::link`.
     pub header: Bytes,
     pub payload: Bytes,
 }

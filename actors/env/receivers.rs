@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use millpond::config::ReceiverSettings;
+use millpond_core::config::ReceiverSettings;
 
 #[derive(Clone, Debug)]
 pub struct ReceiverRequest {

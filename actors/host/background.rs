@@ -6,7 +6,7 @@
 //! A thread at the lowest priority makes almost no progress on a busy host, so the priority is restored at a deadline. Linux allows that
 //! only with `CAP_SYS_NICE` or a sufficient `RLIMIT_NICE`. Without either, the priority is never lowered.
 
-use millpond::limits;
+use millpond_core::limits;
 use rustix::process::{getpriority_process, setpriority_process};
 use rustix::thread::{CpuSet, Pid, gettid, sched_getaffinity, sched_setaffinity};
 use tokio::sync::watch;

@@ -6,8 +6,8 @@
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use millpond::limits;
-use millpond::storage::disk::{Disk, DiskFile, OpenMode, is_full};
+use millpond_core::limits;
+use millpond_core::storage::disk::{Disk, DiskFile, OpenMode, is_full};
 
 pub const FILE: &str = "ballast";
 
@@ -162,7 +162,7 @@ impl DiskFile for BallastedFile {
 
 #[cfg(test)]
 mod tests {
-    use millpond::storage::lossy::LossyDisk;
+    use millpond_core::storage::lossy::LossyDisk;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! The data directory on the host's file system.
 //!
 //! The directory is locked, because two processes would corrupt each other's WAL. Paths are relative and limited to the characters that
-//! `millpond::storage::disk` allows, so external input cannot name a file outside the directory.
+//! `millpond_core::storage::disk` allows, so external input cannot name a file outside the directory.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice, Write};
@@ -9,9 +9,9 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use millpond::class::ErrorClass;
-use millpond::limits;
-use millpond::storage::disk::{Disk, DiskFile, OpenMode};
+use millpond_core::class::ErrorClass;
+use millpond_core::limits;
+use millpond_core::storage::disk::{Disk, DiskFile, OpenMode};
 use rustix::fs::{FallocateFlags, FlockOperation};
 use rustix::io::Errno;
 use thiserror::Error;
@@ -284,9 +284,9 @@ impl DiskFile for DataDirFile {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use millpond::entry::{HardState, RaftEntry, RaftEntryKind};
-    use millpond::id::{RaftIndex, ReplicaId, ShardId, Term};
-    use millpond::storage::wal::{RaftLogOp, Wal, WalOptions, WalSpaceStatus};
+    use millpond_core::entry::{HardState, RaftEntry, RaftEntryKind};
+    use millpond_core::id::{RaftIndex, ReplicaId, ShardId, Term};
+    use millpond_core::storage::wal::{RaftLogOp, Wal, WalOptions, WalSpaceStatus};
 
     use super::*;
 

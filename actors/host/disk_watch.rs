@@ -7,11 +7,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond::config::{Config, NodeLimits};
-use millpond::health::{ClusterHealth, SyncSource};
-use millpond::limits;
-use millpond::storage::disk::{Disk, is_full};
 use millpond_api::status::{DiskUsage, DiskWatermark};
+use millpond_core::config::{Config, NodeLimits};
+use millpond_core::health::{ClusterHealth, SyncSource};
+use millpond_core::limits;
+use millpond_core::storage::disk::{Disk, is_full};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -206,7 +206,7 @@ fn current_watermark(usage: &DiskUsage, limits: &NodeLimits) -> DiskWatermark {
 
 #[cfg(test)]
 mod tests {
-    use millpond::config::{ByteSize, NodeConfigFile};
+    use millpond_core::config::{ByteSize, NodeConfigFile};
 
     use super::*;
 

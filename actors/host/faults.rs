@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use millpond::id::NodeId;
+use millpond_core::id::NodeId;
 
 use crate::env::{PeerFrame, PeerLink};
 

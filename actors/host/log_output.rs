@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender, SyncSender};
 
-use millpond::limits;
+use millpond_core::limits;
 
 /// A line, and a sender that is dropped once it is written.
 type QueuedLine = (Vec<u8>, Sender<()>);

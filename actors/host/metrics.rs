@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use millpond::storage::disk::Disk;
 use millpond_api::status::DiskWatermark;
+use millpond_core::storage::disk::Disk;
 
 use crate::metrics::Metrics;
 use crate::state::NodeState;
@@ -24,9 +24,9 @@ pub fn register(metrics: &Metrics, disk: &Arc<dyn Disk>, state: &NodeState) {
 
 #[cfg(test)]
 mod tests {
-    use millpond::id::NodeId;
-    use millpond::storage::lossy::LossyDisk;
     use millpond_api::status::DiskUsage;
+    use millpond_core::id::NodeId;
+    use millpond_core::storage::lossy::LossyDisk;
 
     use super::*;
     use crate::metrics::tests::assert_scraped;

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use millpond::storage::disk::DiskFile;
+use millpond_core::storage::disk::DiskFile;
 
 /// The read-only files of one data directory. Clones share the cache.
 #[derive(Clone, Debug)]

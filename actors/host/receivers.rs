@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use millpond::config::{ReceiverSettings, ReceiverUrl};
-use millpond::rules::message::ReceiverKind;
-use millpond::rules::shortened;
+use millpond_core::config::{ReceiverSettings, ReceiverUrl};
+use millpond_core::rules::message::ReceiverKind;
+use millpond_core::rules::shortened;
 use reqwest::{Certificate, Client, RequestBuilder, Url, header, redirect};
 
 use crate::env::receivers::{ReceiverClient, ReceiverError, ReceiverRequest, ReceiverResponse};

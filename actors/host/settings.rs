@@ -1,15 +1,15 @@
-//! Loads the files of [`millpond::config`]: a node file, the cluster file that it refers to, and the environment variables that
+//! Loads the files of [`millpond_core::config`]: a node file, the cluster file that it refers to, and the environment variables that
 //! override them.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use millpond::config::{
+use millpond_core::config::{
     ByteSize, CLUSTER_VARIABLE_PREFIX, ClusterConfigFile, Config, ConfigError, NODE_VARIABLE_PREFIX, NodeConfigFile,
     SettingVariable,
 };
-use millpond::limits;
+use millpond_core::limits;
 
 use super::cgroup;
 

@@ -10,7 +10,7 @@ use std::io::IsTerminal;
 use std::panic::PanicHookInfo;
 use std::sync::OnceLock;
 
-use millpond::config::{NodeSettings, ServerLogFormat, ServerLogLevel};
+use millpond_core::config::{NodeSettings, ServerLogFormat, ServerLogLevel};
 use tracing::Level;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use millpond::storage::disk::{Disk, DiskFile, OpenMode};
+use millpond_core::storage::disk::{Disk, DiskFile, OpenMode};
 
 use crate::state::NodeState;
 

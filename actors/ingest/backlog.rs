@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use millpond::limits;
+use millpond_core::limits;
 use tokio::time::Instant;
 
 /// Tracks whether the ingest queue is overloaded. Cheap to clone.

@@ -11,13 +11,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use millpond::block::l0::EncodedBatch;
-use millpond::id::{IdempotencyKey, NodeId, Offset, ShardId};
-use millpond::label::Labels;
-use millpond::limits;
-use millpond::protocol::{BulkOutcome, ProtocolError, RecordRejections, RejectionReason};
-use millpond::routing::RequestIdempotencyKey;
-use millpond::shard::{self, SubBatch, SubBatchOutcome};
+use millpond_core::block::l0::EncodedBatch;
+use millpond_core::id::{IdempotencyKey, NodeId, Offset, ShardId};
+use millpond_core::label::Labels;
+use millpond_core::limits;
+use millpond_core::protocol::{BulkOutcome, ProtocolError, RecordRejections, RejectionReason};
+use millpond_core::routing::RequestIdempotencyKey;
+use millpond_core::shard::{self, SubBatch, SubBatchOutcome};
 use tokio::time::Instant;
 
 use super::prepare::{BulkItemOutcomes, EncodedIngestRequest, FamilySizes};
@@ -592,7 +592,7 @@ impl PendingIngestRequest {
 impl InFlightEntry {
     /// Returns the outcome to assume for an entry whose leader was deposed.
     fn outcome(&self) -> AppendOutcome {
-        if millpond::mutant!(DeposedLeaderTrusted) {
+        if millpond_core::mutant!(DeposedLeaderTrusted) {
             let known = SubBatchOutcome::Known { first: Offset(0) };
             let verdict = |QueuedShardBatch { part, .. }: &QueuedShardBatch| shard::SubBatchResult {
                 key: part.key,

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use millpond::config::Config;
-use millpond::id::{ClusterVersion, NodeId, ShardId};
-use millpond::limits;
-use millpond::protocol::{ProtocolError, TimestampBounds};
+use millpond_core::config::Config;
+use millpond_core::id::{ClusterVersion, NodeId, ShardId};
+use millpond_core::limits;
+use millpond_core::protocol::{ProtocolError, TimestampBounds};
 use ractor::RpcReplyPort;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -50,7 +50,7 @@ pub struct IngesterArguments {
     /// The node's configuration, for the retention age and the stream limit of tenants without their own.
     pub config: watch::Receiver<Arc<Config>>,
     /// How streams are routed to shards.
-    pub strategy: millpond::routing::ShardRoutingStrategy,
+    pub strategy: millpond_core::routing::ShardRoutingStrategy,
     pub node_state: NodeState,
     pub links: PeerLinks,
     pub env: Env,
@@ -149,7 +149,7 @@ impl IngesterState {
         // Use this node's clock only within the bounds of its peers' clocks, so that a wrong local clock cannot reject records or give them
         // wrong timestamps.
         let mut time = self.arguments.node_state.time().bounds(now);
-        if millpond::mutant!(OwnClockTrusted) {
+        if millpond_core::mutant!(OwnClockTrusted) {
             time = TimeBounds { earliest: now, latest: now, is_majority: true };
         }
         let (earliest, latest) = (time.earliest, time.ceiling());

@@ -7,8 +7,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use millpond::pipelines::PipelineCounts;
 use millpond_api::status::RejectedRecordsReport;
+use millpond_core::pipelines::PipelineCounts;
 use prometheus_client::metrics::counter::Counter;
 use tokio::time::Instant;
 

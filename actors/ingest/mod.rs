@@ -17,12 +17,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::id::{IdempotencyKey, Offset, ShardId};
-use millpond::label::Labels;
-use millpond::limits;
-use millpond::pipelines::Pipeline;
-use millpond::protocol::kafka::{BatchHeader, Compression};
-use millpond::protocol::{
+use millpond_core::id::{IdempotencyKey, Offset, ShardId};
+use millpond_core::label::Labels;
+use millpond_core::limits;
+use millpond_core::pipelines::Pipeline;
+use millpond_core::protocol::kafka::{BatchHeader, Compression};
+use millpond_core::protocol::{
     BulkItem, ContentEncoding, DecodeOptions, ProtocolError, RecordRejections, RejectionReason, RequestBodyFormat,
 };
 use ractor::concurrency::oneshot;
@@ -88,7 +88,7 @@ pub enum SubmissionContent {
         /// Whether an admin is importing history from another log store. Old records then bypass the stream limit.
         is_import: bool,
     },
-    /// Records from a backup (see `millpond::backup::replay`). They were validated when they were first stored.
+    /// Records from a backup (see `millpond_core::backup::replay`). They were validated when they were first stored.
     Restored {
         key: IdempotencyKey,
         /// The shard for the Kafka messages among them, if they keep their partition.

@@ -8,10 +8,10 @@ use std::fmt;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use millpond::cluster::Catalogue;
-use millpond::id::RaftIndex;
-use millpond::limits;
-use millpond::pipelines::{Pipeline, PipelineError, StoredPipeline};
+use millpond_core::cluster::Catalogue;
+use millpond_core::id::RaftIndex;
+use millpond_core::limits;
+use millpond_core::pipelines::{Pipeline, PipelineError, StoredPipeline};
 use tokio::sync::{OnceCell, oneshot};
 use tokio::time::{Instant, timeout};
 

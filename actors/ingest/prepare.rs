@@ -22,23 +22,23 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::backup::{BackupError, replay};
-use millpond::block::l0::BatchEncoder;
-use millpond::id::{IdempotencyKey, ShardId};
-use millpond::label::Labels;
-use millpond::limits::{ENTRY_BYTES_MAX, RECORD_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, STREAM_TTL};
-use millpond::pipelines::{OutputTooLarge, Pipeline, PipelineCounts, PipelineOutput};
-use millpond::protocol::kafka::TOPIC_LABEL;
-use millpond::protocol::{
+use millpond_core::backup::{BackupError, replay};
+use millpond_core::block::l0::BatchEncoder;
+use millpond_core::id::{IdempotencyKey, ShardId};
+use millpond_core::label::Labels;
+use millpond_core::limits::{ENTRY_BYTES_MAX, RECORD_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, STREAM_TTL};
+use millpond_core::pipelines::{OutputTooLarge, Pipeline, PipelineCounts, PipelineOutput};
+use millpond_core::protocol::kafka::TOPIC_LABEL;
+use millpond_core::protocol::{
     BulkItem, DECODING_VERSION, DecodedRequest, ProtocolError, RecordRejections, RecordWithDedupKey, RequestBodyFormat,
     TimestampBounds, decode, decompress_body,
 };
-use millpond::record::{Record, StreamRecords};
-use millpond::routing::{
+use millpond_core::record::{Record, StreamRecords};
+use millpond_core::routing::{
     IdempotencyKeyInputs, RequestIdempotencyKey, RequestPart, ShardFamily, ShardRoutingStrategy, may_be_split,
     record_cost, split, split_for_shard,
 };
-use millpond::shard::{Command, SubBatch, SubBatchSequence};
+use millpond_core::shard::{Command, SubBatch, SubBatchSequence};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::context::memory::MemoryReservation;
@@ -124,7 +124,7 @@ impl SplitIngestRequest {
     /// Returns the claims that initial shards must answer before the request is encoded.
     pub fn claims(&self) -> Vec<(ShardId, SubBatch)> {
         let needs_claim = |group: &&FamilyParts| {
-            group.family.size > 1 && group.origin.may_recur && !millpond::mutant!(AddedShardsUnclaimed)
+            group.family.size > 1 && group.origin.may_recur && !millpond_core::mutant!(AddedShardsUnclaimed)
         };
         let claim = |group: &FamilyParts| (group.family.first, SubBatch::claim(group.origin.key, group.family.size));
         self.groups.iter().filter(needs_claim).map(claim).collect()
@@ -266,7 +266,7 @@ pub fn prepare(
         return Ok(SplitIngestRequest::new(request, tenant, rules, Vec::new()));
     }
     let mut pipeline = pipeline.map(|pipeline| (pipeline, *acceptance));
-    if let Some((early, _)) = pipeline.take_if(|_| millpond::mutant!(PipelineBeforeRouting)) {
+    if let Some((early, _)) = pipeline.take_if(|_| millpond_core::mutant!(PipelineBeforeRouting)) {
         streams = streams
             .chunks(1)
             .flat_map(|stream| early.apply(stream, acceptance))
@@ -460,10 +460,10 @@ impl BatchDedupInfo {
 
 #[cfg(test)]
 mod tests {
-    use millpond::block::l0::EncodedBatch;
-    use millpond::label::Labels;
-    use millpond::limits::{ENTRY_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LINE_BYTES_MAX};
-    use millpond::protocol::ContentEncoding;
+    use millpond_core::block::l0::EncodedBatch;
+    use millpond_core::label::Labels;
+    use millpond_core::limits::{ENTRY_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LINE_BYTES_MAX};
+    use millpond_core::protocol::ContentEncoding;
 
     use super::*;
     use crate::context::memory::MemoryPool;
@@ -473,7 +473,7 @@ mod tests {
         shards: 4,
         writable_shards: 4,
         strategy: ShardRoutingStrategy::Hash,
-        part_bytes_max: millpond::limits::BATCH_RAW_BYTES_MAX,
+        part_bytes_max: millpond_core::limits::BATCH_RAW_BYTES_MAX,
         streams_max: None,
     };
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::limits;
-use millpond::shard::{Command, SubBatch};
+use millpond_core::limits;
+use millpond_core::shard::{Command, SubBatch};
 use tokio::time::Instant;
 
 use crate::state::LEADER_POLL;
@@ -155,7 +155,7 @@ impl ShardSendQueue {
 
 #[cfg(test)]
 mod tests {
-    use millpond::id::IdempotencyKey;
+    use millpond_core::id::IdempotencyKey;
 
     use super::*;
 

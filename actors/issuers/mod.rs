@@ -15,9 +15,9 @@ use futures_util::FutureExt as _;
 use jsonwebtoken::dangerous::insecure_decode_claims;
 use jsonwebtoken::jwk::{Jwk, JwkSet};
 use jsonwebtoken::{Algorithm, DecodingKey, Validation, decode, decode_header};
-use millpond::access::{AccessError, Principal, TokenHash};
-use millpond::config::{JwtAlgorithm, JwtIssuer};
-use millpond::limits;
+use millpond_core::access::{AccessError, Principal, TokenHash};
+use millpond_core::config::{JwtAlgorithm, JwtIssuer};
+use millpond_core::limits;
 use serde::Deserialize as _;
 use serde_json::{Map, Value};
 use tokio::sync::{Semaphore, watch};
@@ -348,7 +348,7 @@ pub(crate) mod tests {
     use base64::Engine as _;
     use base64::engine::general_purpose::URL_SAFE_NO_PAD;
     use jsonwebtoken::{EncodingKey, Header, encode};
-    use millpond::access::Role;
+    use millpond_core::access::Role;
     use serde_json::json;
 
     use super::*;

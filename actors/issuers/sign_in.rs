@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use millpond::class::ErrorClass;
+use millpond_core::class::ErrorClass;
 use serde::{Deserialize, Serialize};
 
 use super::{IssuerEntry, IssuerSet, TrustedJwtIssuers, read_body};

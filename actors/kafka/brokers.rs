@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use millpond::config::split_address;
-use millpond::id::{NodeId, ShardId};
-use millpond::kafka::api::metadata::{Broker, Partition};
+use millpond_core::config::split_address;
+use millpond_core::id::{NodeId, ShardId};
+use millpond_core::kafka::api::metadata::{Broker, Partition};
 
 use crate::context::NodeContext;
 use crate::metadata::kafka_addresses;

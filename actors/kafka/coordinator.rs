@@ -7,12 +7,12 @@ use std::pin::pin;
 
 use futures_util::FutureExt as _;
 use futures_util::future::Fuse;
-use millpond::cluster::{Catalogue, CatalogueValue as _, ClusterCommand};
-use millpond::consensus::RaftRole;
-use millpond::id::{ClusterVersion, ShardId};
-use millpond::kafka::api::groups::GroupResponse;
-use millpond::kafka::groups::{Coordinator, Effect, Event, GroupDescription, GroupId, GroupOffsets, Now};
-use millpond::limits;
+use millpond_core::cluster::{Catalogue, CatalogueValue as _, ClusterCommand};
+use millpond_core::consensus::RaftRole;
+use millpond_core::id::{ClusterVersion, ShardId};
+use millpond_core::kafka::api::groups::GroupResponse;
+use millpond_core::kafka::groups::{Coordinator, Effect, Event, GroupDescription, GroupId, GroupOffsets, Now};
+use millpond_core::limits;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 

@@ -7,16 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt as _};
-use millpond::cluster::Catalogue;
-use millpond::id::ShardId;
-use millpond::kafka::groups::GroupId;
-use millpond::kafka::topic::Topic;
-use millpond::limits;
-use millpond::query::ast::LogExpr;
-use millpond::query::parser::parse_selector;
-use millpond::query::split::OffsetRange;
-use millpond::rules::records::hidden_from;
 use millpond_api::kafka::Lag;
+use millpond_core::cluster::Catalogue;
+use millpond_core::id::ShardId;
+use millpond_core::kafka::groups::GroupId;
+use millpond_core::kafka::topic::Topic;
+use millpond_core::limits;
+use millpond_core::query::ast::LogExpr;
+use millpond_core::query::parser::parse_selector;
+use millpond_core::query::split::OffsetRange;
+use millpond_core::rules::records::hidden_from;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::KafkaHandle;

@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-use millpond::kafka::api::Api;
-use millpond::kafka::error::ErrorCode;
+use millpond_core::kafka::api::Api;
+use millpond_core::kafka::error::ErrorCode;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 

@@ -1,4 +1,4 @@
-//! `kafka`: what the Kafka listeners of a node share. The decisions are in [`millpond::kafka`], and the connections in `listeners::kafka`.
+//! `kafka`: what the Kafka listeners of a node share. The decisions are in [`millpond_core::kafka`], and the connections in `listeners::kafka`.
 //!
 //! Parent: `node`. Its child `coordinator` works only while its node leads the metadata group. A restart or a failover loses the members of
 //! the consumer groups, which join again, but no committed offset.
@@ -12,16 +12,16 @@ mod report;
 
 use std::sync::Arc;
 
-use millpond::access::Principal;
-use millpond::kafka::api::groups::{GroupRequest, GroupResponse};
-use millpond::kafka::error::ErrorCode;
-use millpond::kafka::groups::{Event, GroupDescription, GroupId};
-use millpond::limits;
-use millpond::protocol::kafka::TOPIC_LABEL;
-use millpond::query::QueryError;
-use millpond::query::merge::ResultData;
-use millpond::query::plan::{Query, StreamsResultKind};
-use millpond::rules::records::hidden_from;
+use millpond_core::access::Principal;
+use millpond_core::kafka::api::groups::{GroupRequest, GroupResponse};
+use millpond_core::kafka::error::ErrorCode;
+use millpond_core::kafka::groups::{Event, GroupDescription, GroupId};
+use millpond_core::limits;
+use millpond_core::protocol::kafka::TOPIC_LABEL;
+use millpond_core::query::QueryError;
+use millpond_core::query::merge::ResultData;
+use millpond_core::query::plan::{Query, StreamsResultKind};
+use millpond_core::rules::records::hidden_from;
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 use self::coordinator::CoordinatorMessage;

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::access::AUDIT_TENANT;
-use millpond::id::ShardId;
-use millpond::kafka::error::ErrorCode;
-use millpond::kafka::groups::{GroupDescription, GroupId};
-use millpond::limits;
-use millpond::link::{RpcFault, RpcMethod};
+use millpond_core::access::AUDIT_TENANT;
+use millpond_core::id::ShardId;
+use millpond_core::kafka::error::ErrorCode;
+use millpond_core::kafka::groups::{GroupDescription, GroupId};
+use millpond_core::limits;
+use millpond_core::link::{RpcFault, RpcMethod};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;

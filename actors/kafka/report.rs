@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond::cluster::{Catalogue, UndecodableObject};
-use millpond::id::{RaftIndex, ShardId};
-use millpond::kafka::groups::{GroupDescription, GroupId, GroupOffsets, GroupPhase};
-use millpond::kafka::offset_base::OffsetBase;
-use millpond::kafka::topic::Feed;
-use millpond::limits;
 use millpond_api::kafka::{GroupList, GroupReport, GroupState, Lag, MemberReport, PartitionReport, TopicReport};
+use millpond_core::cluster::{Catalogue, UndecodableObject};
+use millpond_core::id::{RaftIndex, ShardId};
+use millpond_core::kafka::groups::{GroupDescription, GroupId, GroupOffsets, GroupPhase};
+use millpond_core::kafka::offset_base::OffsetBase;
+use millpond_core::kafka::topic::Feed;
+use millpond_core::limits;
 
 use super::KafkaHandle;
 use super::lag::{CommittedPosition, LagCounts};

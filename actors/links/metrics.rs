@@ -1,6 +1,6 @@
 //! Metrics of the links to other nodes.
 
-use millpond::limits;
+use millpond_core::limits;
 use prometheus_client::metrics::MetricType::{Counter, Gauge};
 
 use super::{PeerLinkReport, PeerLinks, PeerState};
@@ -26,7 +26,7 @@ pub fn register(metrics: &Metrics, links: &PeerLinks) {
 
 #[cfg(test)]
 mod tests {
-    use millpond::id::NodeId;
+    use millpond_core::id::NodeId;
 
     use super::*;
     use crate::metrics::tests::assert_scraped;

@@ -1,7 +1,7 @@
 //! Messaging between nodes: one `peer-link` actor per peer, under the `links` supervisor, which tracks cluster membership.
 //!
 //! [`PeerLinks`] is the shared handle for sending. It stays valid across restarts of a peer link or the supervisor. [`PeerTrafficHandler`] handles
-//! incoming traffic. The link protocol and its guarantees are in `millpond::link`; this module adds mailboxes, timers and reply channels.
+//! incoming traffic. The link protocol and its guarantees are in `millpond_core::link`; this module adds mailboxes, timers and reply channels.
 //! It is independent of the message contents and the transport.
 
 pub mod metrics;
@@ -19,13 +19,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::class::ErrorClass;
-use millpond::cluster::ClusterState;
-use millpond::config::Config;
-use millpond::id::{BootId, DataDirId, NodeId, ShardId};
-use millpond::link::{FrameHeader, LinkError};
-pub use millpond::link::{LinkCounters, LinkIncarnation, RpcFault, RpcFaultCode, RpcMethod};
-use millpond::placement::MemberState;
+use millpond_core::class::ErrorClass;
+use millpond_core::cluster::ClusterState;
+use millpond_core::config::Config;
+use millpond_core::id::{BootId, DataDirId, NodeId, ShardId};
+use millpond_core::link::{FrameHeader, LinkError};
+pub use millpond_core::link::{LinkCounters, LinkIncarnation, RpcFault, RpcFaultCode, RpcMethod};
+use millpond_core::placement::MemberState;
 use serde::Serialize;
 use thiserror::Error;
 use tokio::sync::{oneshot, watch};

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::id::{BootId, NodeId, ShardId};
-use millpond::limits::{FRAME_BYTES_MAX, LINK_FLUSH_BURST, LINK_HEARTBEAT, LINK_LINGER, LINK_NOTIFY_LINGER};
-use millpond::link::{
+use millpond_core::id::{BootId, NodeId, ShardId};
+use millpond_core::limits::{FRAME_BYTES_MAX, LINK_FLUSH_BURST, LINK_HEARTBEAT, LINK_LINGER, LINK_NOTIFY_LINGER};
+use millpond_core::link::{
     CallFailure, Effect, Event, FrameHeader, LinkEndpoint, LinkIncarnation, LinkState, RpcFault, RpcMethod,
 };
 use tokio::sync::{oneshot, watch};

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use millpond::cluster::ClusterState;
-use millpond::id::{NodeId, RaftIndex};
-use millpond::limits::NODES_MAX;
-use millpond::placement::MemberState;
+use millpond_core::cluster::ClusterState;
+use millpond_core::id::{NodeId, RaftIndex};
+use millpond_core::limits::NODES_MAX;
+use millpond_core::placement::MemberState;
 use tokio::sync::watch;
 
 use super::{PeerLinkMessage, PeerLinkReport, PeerState};
@@ -139,8 +139,8 @@ fn desired_peers(
 
 #[cfg(test)]
 mod tests {
-    use millpond::cluster::ClusterCommand;
-    use millpond::id::DataDirId;
+    use millpond_core::cluster::ClusterCommand;
+    use millpond_core::id::DataDirId;
 
     use super::*;
     use crate::links::PeerLinks;
@@ -148,7 +148,7 @@ mod tests {
     use crate::supervision::{SupervisionTreeHandle, TreeIdentity};
 
     fn links(peers: &[u64]) -> PeerLinks {
-        let identity = TreeIdentity { node: NodeId(1), name: "one".to_owned(), boot: millpond::id::BootId(1) };
+        let identity = TreeIdentity { node: NodeId(1), name: "one".to_owned(), boot: millpond_core::id::BootId(1) };
         let tree = SupervisionTreeHandle::new(identity, Arc::new(StubEnv), false);
         let peers: Vec<_> = peers.iter().map(|node| (NodeId(*node), format!("configured:{node}"))).collect();
         PeerLinks::new(NodeId(1), &tree, &peers, 0)

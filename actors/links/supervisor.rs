@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use millpond::cluster::ClusterState;
-use millpond::limits;
+use millpond_core::cluster::ClusterState;
+use millpond_core::limits;
 use tokio::sync::watch;
 
 use super::{PeerLinks, PeerState, PeerTrafficHandler};

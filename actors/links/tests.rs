@@ -3,11 +3,11 @@
 use std::io;
 use std::sync::{Mutex, PoisonError, Weak};
 
-use millpond::cluster::{ClusterCommand, ClusterCommandOutcome, ClusterMember, cluster_id};
-use millpond::id::{DataDirId, RaftIndex, ReplicaId};
-use millpond::limits::{LINK_FLUSH_BURST, LINK_LINGER, LINK_NOTIFY_LINGER};
-use millpond::storage::disk::{Disk, DiskFile, OpenMode};
 use millpond_api::tree::ActorState;
+use millpond_core::cluster::{ClusterCommand, ClusterCommandOutcome, ClusterMember, cluster_id};
+use millpond_core::id::{DataDirId, RaftIndex, ReplicaId};
+use millpond_core::limits::{LINK_FLUSH_BURST, LINK_LINGER, LINK_NOTIFY_LINGER};
+use millpond_core::storage::disk::{Disk, DiskFile, OpenMode};
 
 use super::*;
 use crate::clock::Clock;

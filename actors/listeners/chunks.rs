@@ -9,9 +9,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::limits;
-use millpond::protocol::{FluentChunkReader, FluentMessageScanner};
-use millpond::storage::disk::OpenMode;
+use millpond_core::limits;
+use millpond_core::protocol::{FluentChunkReader, FluentMessageScanner};
+use millpond_core::storage::disk::OpenMode;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::error::RequestError;

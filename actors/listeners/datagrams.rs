@@ -6,8 +6,8 @@ use std::net::IpAddr;
 
 use futures_util::future::{Fuse, FusedFuture as _};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use millpond::limits;
-use millpond::protocol::{GelfReassembler, MessageFraming, syslog};
+use millpond_core::limits;
+use millpond_core::protocol::{GelfReassembler, MessageFraming, syslog};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep};
 

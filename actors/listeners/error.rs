@@ -3,11 +3,11 @@
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use millpond::access::AccessError;
-use millpond::class::ErrorClass;
-use millpond::limits;
-use millpond::protocol::{ProtocolError, ProtocolErrorStatus as Judgement};
-use millpond::query::QueryError;
+use millpond_core::access::AccessError;
+use millpond_core::class::ErrorClass;
+use millpond_core::limits;
+use millpond_core::protocol::{ProtocolError, ProtocolErrorStatus as Judgement};
+use millpond_core::query::QueryError;
 
 use crate::audit::AuditDetail;
 use crate::query::running::CancelledByOperator;
@@ -24,7 +24,7 @@ pub struct RequestError {
 
 impl RequestError {
     pub(crate) fn new(status: StatusCode, why: impl ToString) -> Self {
-        Self { status, message: millpond::access::redact(&why.to_string()), retry_after: None }
+        Self { status, message: millpond_core::access::redact(&why.to_string()), retry_after: None }
     }
 
     pub(crate) fn bad_request(why: impl ToString) -> Self {

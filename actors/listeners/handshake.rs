@@ -3,9 +3,9 @@
 use std::{fmt, io};
 
 use aws_lc_rs::{constant_time, digest, rand};
-use millpond::limits;
-use millpond::protocol::forward::{FluentHandshakePing, helo, pong};
-use millpond::protocol::{MessageFramer, MessageFraming};
+use millpond_core::limits;
+use millpond_core::protocol::forward::{FluentHandshakePing, helo, pong};
+use millpond_core::protocol::{MessageFramer, MessageFraming};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
 use super::stream::write_and_flush;

@@ -8,8 +8,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
-use millpond::limits;
-use millpond::protocol::MessageFraming;
+use millpond_core::limits;
+use millpond_core::protocol::MessageFraming;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::time::{Instant, sleep};
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use millpond::protocol::ProtocolError;
+use millpond_core::protocol::ProtocolError;
 
 use super::error::{RequestError, status_of};
 use super::spool::ChunkSpool;

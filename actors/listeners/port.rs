@@ -4,10 +4,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use millpond::config::{ListenerConfig, ListenerProtocol};
-use millpond::limits;
-use millpond::protocol::{ListenerTimestampSettings, MessageFraming};
-use millpond::time::DefaultTimeZone;
+use millpond_core::config::{ListenerConfig, ListenerProtocol};
+use millpond_core::limits;
+use millpond_core::protocol::{ListenerTimestampSettings, MessageFraming};
+use millpond_core::time::DefaultTimeZone;
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpSocket, UdpSocket};
 

@@ -6,10 +6,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use millpond::access::{Principal, SINGLE_TENANT};
-use millpond::config::TlsMode;
-use millpond::limits;
-use millpond::protocol::{DecodeOptions, MessageFraming};
+use millpond_core::access::{Principal, SINGLE_TENANT};
+use millpond_core::config::TlsMode;
+use millpond_core::limits;
+use millpond_core::protocol::{DecodeOptions, MessageFraming};
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use bytes::Bytes;
-use millpond::limits;
-use millpond::protocol::{ContentEncoding, DecodeOptions, MessageFraming, ProtocolError};
+use millpond_core::limits;
+use millpond_core::protocol::{ContentEncoding, DecodeOptions, MessageFraming, ProtocolError};
 use tokio::time::{Instant, sleep};
 
 use super::error::RequestError;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use aws_lc_rs::cipher::{AES_128, AES_128_KEY_LEN, EncryptingKey, EncryptionContext, UnboundCipherKey};
 use aws_lc_rs::rand;
 use axum::http::StatusCode;
-use millpond::limits;
-use millpond::storage::disk::DiskFile;
+use millpond_core::limits;
+use millpond_core::storage::disk::DiskFile;
 use tokio::sync::oneshot;
 
 use super::error::RequestError;

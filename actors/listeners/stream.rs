@@ -1,9 +1,9 @@
 //! Serves one connection of syslog, GELF, JSON lines or Fluent forward. The caller sets up the socket and authenticates the client.
 
 use futures_util::FutureExt as _;
-use millpond::limits;
-use millpond::protocol::ProtocolError;
-use millpond::protocol::forward::FluentMessageHandling;
+use millpond_core::limits;
+use millpond_core::protocol::ProtocolError;
+use millpond_core::protocol::forward::FluentMessageHandling;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::{sleep, timeout};
 use xxhash_rust::xxh3::xxh3_128;
@@ -127,7 +127,7 @@ impl<S: AsyncWrite + Unpin> IngestConnection<'_, S> {
         FluentChunkOutcome { ack, is_complete }: FluentChunkOutcome,
     ) -> Result<(), RequestError> {
         let Some(ack) = ack.filter(|_| self.acknowledges) else { return Ok(()) };
-        let is_complete = is_complete || millpond::mutant!(DroppedRecordAcknowledged);
+        let is_complete = is_complete || millpond_core::mutant!(DroppedRecordAcknowledged);
         self.acknowledges = is_complete;
         let answer = async {
             if is_complete { write_and_flush(&mut self.stream, &ack).await } else { self.stream.shutdown().await }

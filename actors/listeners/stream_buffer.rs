@@ -3,9 +3,9 @@
 //! The boundary of a full batch depends only on the bytes. Resent data therefore yields the same full batches, however it is fragmented.
 
 use bytes::{Bytes, BytesMut};
-use millpond::limits;
-use millpond::protocol::forward::{self, FluentMessageHandling};
-use millpond::protocol::{MessageFramer, MessageFraming, ProtocolError, UnfinishedDockerLines};
+use millpond_core::limits;
+use millpond_core::protocol::forward::{self, FluentMessageHandling};
+use millpond_core::protocol::{MessageFramer, MessageFraming, ProtocolError, UnfinishedDockerLines};
 use tokio::time::{Instant, sleep};
 
 use crate::context::memory::MemoryReservation;

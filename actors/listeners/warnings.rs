@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use millpond::limits;
+use millpond_core::limits;
 use tokio::time::Instant;
 
 /// Clones share the limit.

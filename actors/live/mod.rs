@@ -15,8 +15,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use millpond::id::{BootId, NodeId};
-use millpond::limits;
+use millpond_core::id::{BootId, NodeId};
+use millpond_core::limits;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until, timeout_at};
 

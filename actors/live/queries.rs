@@ -1,10 +1,10 @@
 //! Lists and cancels the running queries of any node. Contains both the client and the server side of the call.
 
 use bytes::Bytes;
-use millpond::id::NodeId;
-use millpond::limits;
-use millpond::link::{RpcFault, RpcMethod};
 use millpond_api::queries::{QueriesReport, RunningQueryReport};
+use millpond_core::id::NodeId;
+use millpond_core::limits;
+use millpond_core::link::{RpcFault, RpcMethod};
 use serde::{Deserialize, Serialize};
 
 use super::peers::{PeerRequestError, call, encode};

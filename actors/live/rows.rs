@@ -1,10 +1,10 @@
 //! The node and replica data in a live update. `docs/WEB.md` lists the fields.
 
-use millpond::consensus::RaftRole;
-use millpond::id::NodeId;
 use millpond_api::health::NodeProblem;
 use millpond_api::moves::TransferReport;
 use millpond_api::status::{DiskUsage, StorageSummary};
+use millpond_core::consensus::RaftRole;
+use millpond_core::id::NodeId;
 use serde::Serialize;
 
 use crate::state::{FollowerProgress, LocalReplicaPhase, ReplicaReport};

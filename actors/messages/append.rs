@@ -1,10 +1,10 @@
 //! The response to an append request, within a node or between nodes.
 
 use bytes::Bytes;
-use millpond::class::ErrorClass;
-use millpond::cluster::ClusterCommandOutcome;
-use millpond::id::NodeId;
-use millpond::shard::{ControlOutcome, SubBatchResult};
+use millpond_core::class::ErrorClass;
+use millpond_core::cluster::ClusterCommandOutcome;
+use millpond_core::id::NodeId;
+use millpond_core::shard::{ControlOutcome, SubBatchResult};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 

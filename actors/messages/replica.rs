@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::entry::{BundleMeta, RaftEntry, RaftPosition, RecoveredRaftLog, SegmentMeta};
-use millpond::id::{Incarnation, NodeId, Offset, RaftIndex, ReplicaId};
-use millpond::query::ShardView;
-use millpond::shard::lifecycle::SealStage;
-use millpond::storage::segment::Segment;
-use millpond::storage::segment_list::SegmentHandle;
-use millpond::storage::snapshot_transfer::InstalledSnapshot;
-use millpond::transfer::wire::TransferRefusal;
+use millpond_core::entry::{BundleMeta, RaftEntry, RaftPosition, RecoveredRaftLog, SegmentMeta};
+use millpond_core::id::{Incarnation, NodeId, Offset, RaftIndex, ReplicaId};
+use millpond_core::query::ShardView;
+use millpond_core::shard::lifecycle::SealStage;
+use millpond_core::storage::segment::Segment;
+use millpond_core::storage::segment_list::SegmentHandle;
+use millpond_core::storage::snapshot_transfer::InstalledSnapshot;
+use millpond_core::transfer::wire::TransferRefusal;
 use ractor::RpcReplyPort;
 use serde::{Deserialize, Serialize};
 

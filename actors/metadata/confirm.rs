@@ -5,9 +5,9 @@
 //! does not tell a follower how far behind it is.
 
 use bytes::Bytes;
-use millpond::id::{NodeId, ShardId};
-use millpond::limits;
-use millpond::link::RpcMethod;
+use millpond_core::id::{NodeId, ShardId};
+use millpond_core::limits;
+use millpond_core::link::RpcMethod;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 

@@ -8,8 +8,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::cluster::{BuildVersions, ClusterFormation, HelloMessage};
-use millpond::id::{BootId, ClusterId, ClusterVersion, NodeId};
+use millpond_core::cluster::{BuildVersions, ClusterFormation, HelloMessage};
+use millpond_core::id::{BootId, ClusterId, ClusterVersion, NodeId};
 
 use crate::state::{NodeAnnouncement, UsageReport};
 
@@ -122,8 +122,8 @@ impl HandshakeState {
 
 #[cfg(test)]
 mod tests {
-    use millpond::cluster::{FormationSettings, NodeIdentity, SettingsFingerprint, VersionRange};
-    use millpond::id::{DataDirId, ShardId};
+    use millpond_core::cluster::{FormationSettings, NodeIdentity, SettingsFingerprint, VersionRange};
+    use millpond_core::id::{DataDirId, ShardId};
 
     use super::*;
     use crate::state::TenantAdmittedBytes;
@@ -156,7 +156,7 @@ mod tests {
         );
         assert!(received.hello.ages.is_some() && received.usage.is_empty());
         // Older builds omit the data directory generations from their handshake.
-        let generations = rmp_serde::to_vec(&millpond::cluster::StaleDataDirDetector::default()).unwrap();
+        let generations = rmp_serde::to_vec(&millpond_core::cluster::StaleDataDirDetector::default()).unwrap();
         let shorter = &hello[..hello.len() - generations.len()];
         let received = read(shorter).hello;
         assert_eq!((received.node, received.ages), (NodeId(2), None));

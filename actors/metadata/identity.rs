@@ -1,9 +1,9 @@
 //! What a node stores about itself in its local key-value file (the registry), as MessagePack: its identity, its cluster, its latest
 //! process start, and the counters that detect a data directory restored from an older copy.
 
-use millpond::cluster::{JoinRecord, NodeIdentity, StaleDataDirDetector};
-use millpond::id::BootId;
-use millpond::storage::registry::{NodeMetadataFile, UnfinishedRecovery};
+use millpond_core::cluster::{JoinRecord, NodeIdentity, StaleDataDirDetector};
+use millpond_core::id::BootId;
+use millpond_core::storage::registry::{NodeMetadataFile, UnfinishedRecovery};
 use serde::{Deserialize, Serialize};
 
 use crate::supervision::ActorError;

@@ -4,11 +4,11 @@
 //! leader received the request: the transfer happens later and may still fail. This module does not choose the target.
 
 use bytes::Bytes;
-use millpond::class::ErrorClass;
-use millpond::consensus::RaftRole;
-use millpond::id::{NodeId, ShardId};
-use millpond::limits;
-use millpond::link::{RpcFault, RpcMethod};
+use millpond_core::class::ErrorClass;
+use millpond_core::consensus::RaftRole;
+use millpond_core::id::{NodeId, ShardId};
+use millpond_core::limits;
+use millpond_core::link::{RpcFault, RpcMethod};
 use serde::{Deserialize, Serialize};
 
 use crate::context::NodeContext;
@@ -112,7 +112,7 @@ fn check(status: &ReplicaReport, node: NodeId, to: NodeId, fit: bool) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use millpond::id::{RaftIndex, ReplicaId};
+    use millpond_core::id::{RaftIndex, ReplicaId};
 
     use super::*;
     use crate::state::FollowerProgress;

@@ -26,15 +26,15 @@ mod settings;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use millpond::cluster::{
+use millpond_core::cluster::{
     ClusterCommand, ClusterFormation, ClusterMember, ClusterState, FormationDecision, FormationRecord, HelloMessage,
     JoinRecord, MembershipEntry, PeerHandshakeError, StaleDataDirDetector, UnregisteredNode,
 };
-use millpond::config::{ListenerProtocol, TlsMode};
-use millpond::consensus::RaftRole;
-use millpond::entry::GroupMembership;
-use millpond::id::{ClusterVersion, DataDirId, NodeId, ShardId};
-use millpond::limits;
+use millpond_core::config::{ListenerProtocol, TlsMode};
+use millpond_core::consensus::RaftRole;
+use millpond_core::entry::GroupMembership;
+use millpond_core::id::{ClusterVersion, DataDirId, NodeId, ShardId};
+use millpond_core::limits;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -482,7 +482,7 @@ fn node_command(action: &str, url: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use millpond::id::ClusterId;
+    use millpond_core::id::ClusterId;
 
     use super::*;
 

@@ -7,11 +7,11 @@
 //! a caller that gets an unknown outcome can inspect the state and retry. This module does not interpret commands.
 
 use bytes::Bytes;
-use millpond::class::ErrorClass;
-use millpond::cluster::ClusterCommand;
-use millpond::id::{NodeId, ShardId};
-use millpond::limits;
-use millpond::link::{RpcFault, RpcFaultCode, RpcMethod};
+use millpond_core::class::ErrorClass;
+use millpond_core::cluster::ClusterCommand;
+use millpond_core::id::{NodeId, ShardId};
+use millpond_core::limits;
+use millpond_core::link::{RpcFault, RpcFaultCode, RpcMethod};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -165,7 +165,7 @@ pub async fn change_catalogue(context: &NodeContext, command: ClusterCommand) ->
 
 #[cfg(test)]
 mod tests {
-    use millpond::cluster::{ClusterCommandError, ClusterCommandOutcome};
+    use millpond_core::cluster::{ClusterCommandError, ClusterCommandOutcome};
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Converts the configuration into the settings of `cluster::ClusterFormation`.
 
-use millpond::cluster::{FormationSettings, SettingsFingerprint};
-use millpond::config::ClusterSettingHash;
+use millpond_core::cluster::{FormationSettings, SettingsFingerprint};
+use millpond_core::config::ClusterSettingHash;
 
 use crate::context::NodeContext;
 

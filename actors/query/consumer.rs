@@ -6,13 +6,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::id::{RaftIndex, ShardId};
-use millpond::limits;
-use millpond::query::QueryError;
-use millpond::query::partial::PartialRecords;
-use millpond::query::plan::{OffsetQuery, ShardOperation, ShardRequest};
-use millpond::query::scheduler::QueryOrigin;
-use millpond::query::split::{OffsetRange, ReadExtent, ReadOptions};
+use millpond_core::id::{RaftIndex, ShardId};
+use millpond_core::limits;
+use millpond_core::query::QueryError;
+use millpond_core::query::partial::PartialRecords;
+use millpond_core::query::plan::{OffsetQuery, ShardOperation, ShardRequest};
+use millpond_core::query::scheduler::QueryOrigin;
+use millpond_core::query::split::{OffsetRange, ReadExtent, ReadOptions};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::reader::{ShardQueryResult, ShardReader, ShardReaderFactory, run_in_slice};

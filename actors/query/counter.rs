@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use millpond::id::ShardId;
-use millpond::query::QueryError;
-use millpond::query::ast::{DropKeepSelector, LabelGrouping, LogExpr, PipelineStage};
-use millpond::query::partial::PartialData;
-use millpond::query::pipeline::ERROR;
-use millpond::query::plan::{CountQuery, EvalPoints, ShardOperation};
-use millpond::query::split::{OffsetRange, ReadExtent, ReadOptions};
+use millpond_core::id::ShardId;
+use millpond_core::query::QueryError;
+use millpond_core::query::ast::{DropKeepSelector, LabelGrouping, LogExpr, PipelineStage};
+use millpond_core::query::partial::PartialData;
+use millpond_core::query::pipeline::ERROR;
+use millpond_core::query::plan::{CountQuery, EvalPoints, ShardOperation};
+use millpond_core::query::split::{OffsetRange, ReadExtent, ReadOptions};
 use tokio::time::Instant;
 
 use super::quota::TenantPermit;

@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use millpond::query::frame_cache::{FrameCache, FrameKey, FrameStore};
-use millpond::query::scheduler::QueryId;
+use millpond_core::query::frame_cache::{FrameCache, FrameKey, FrameStore};
+use millpond_core::query::scheduler::QueryId;
 use prometheus_client::metrics::counter::Counter;
 
 use super::metrics::QueryMetrics;

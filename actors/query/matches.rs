@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use futures_util::stream::{self, StreamExt as _};
-use millpond::id::ShardId;
-use millpond::limits;
-use millpond::query::QueryError;
-use millpond::query::merge::{ResultRecord, records};
-use millpond::query::plan::{OffsetQuery, ShardOperation};
+use millpond_core::id::ShardId;
+use millpond_core::limits;
+use millpond_core::query::QueryError;
+use millpond_core::query::merge::{ResultRecord, records};
+use millpond_core::query::plan::{OffsetQuery, ShardOperation};
 use tokio::time::{Instant, timeout_at};
 
 use super::running::QueryProgress;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use millpond::query::partial::ResultCacheCounts;
-use millpond::query::split::RetryReason;
-use millpond::retention::HiddenRecordsFilter;
+use millpond_core::query::partial::ResultCacheCounts;
+use millpond_core::query::split::RetryReason;
+use millpond_core::retention::HiddenRecordsFilter;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn the_scans_of_a_restricted_caller_are_not_counted() {
         let (registry, cache) = (Metrics::default(), ResultCacheCounts { hits: 3, misses: 2 });
-        let own = millpond::query::parser::parse_selector("{app=\"own\"}").unwrap();
+        let own = millpond_core::query::parser::parse_selector("{app=\"own\"}").unwrap();
         for hidden in [Vec::new(), HiddenRecordsFilter::all_except(&own)] {
             registry.of::<QueryMetrics>().scanned(&hidden, true, cache);
         }

@@ -1,7 +1,7 @@
 //! The protocol for reading a shard on another node, and its server side.
 //!
 //! A request is a version byte (2) followed by a `PeerReadRequest` in MessagePack, with structs encoded as arrays. The response is a partial
-//! result as encoded by `millpond::query`, or a fault whose detail is a `ShardReadFailure` in MessagePack. A cancellation is the same version byte
+//! result as encoded by `millpond_core::query`, or a fault whose detail is a `ShardReadFailure` in MessagePack. A cancellation is the same version byte
 //! followed by the request's `PeerReadId` in MessagePack, and its response is empty.
 //!
 //! The request's last field, `options`, is omitted if it is the default, which it always is before the cluster version `SCALING`.
@@ -11,13 +11,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::id::{BootId, NodeId, ShardId};
-use millpond::limits;
-use millpond::query::QueryError;
-use millpond::query::plan::ShardRequest;
-use millpond::query::scheduler::QueryOrigin;
-use millpond::query::split::ReadOptions;
-use millpond::versioned;
+use millpond_core::id::{BootId, NodeId, ShardId};
+use millpond_core::limits;
+use millpond_core::query::QueryError;
+use millpond_core::query::plan::ShardRequest;
+use millpond_core::query::scheduler::QueryOrigin;
+use millpond_core::query::split::ReadOptions;
+use millpond_core::versioned;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, oneshot};
@@ -260,8 +260,8 @@ async fn read(reader: &ShardReader, asked: &PeerReadRequest) -> Result<Bytes, Sh
 
 #[cfg(test)]
 mod tests {
-    use millpond::query::plan::{OffsetQuery, ShardOperation};
-    use millpond::query::split::{OffsetRange, ReadExtent};
+    use millpond_core::query::plan::{OffsetQuery, ShardOperation};
+    use millpond_core::query::split::{OffsetRange, ReadExtent};
     use proptest::prelude::*;
 
     use super::*;
@@ -275,7 +275,7 @@ mod tests {
             let range = ReadOptions {
                 extent: ReadExtent::Range(OffsetRange { start: 2, end: 4 }),
                 cache: true,
-                fence: millpond::id::RaftIndex(7),
+                fence: millpond_core::id::RaftIndex(7),
             };
             // Older versions accept only an array of five fields.
             for (options, array) in [(ReadOptions::default(), 0x95), (range, 0x96)] {

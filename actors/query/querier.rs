@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond::id::{NodeId, ShardId};
-use millpond::query::QueryError;
-use millpond::query::merge::{ResultData, ResultMerger};
-use millpond::query::partial::ScanStats;
-use millpond::query::plan::{Query, ShardRequest};
-use millpond::query::responses::QueryTimings;
-use millpond::query::split::{
+use millpond_core::id::{NodeId, ShardId};
+use millpond_core::query::QueryError;
+use millpond_core::query::merge::{ResultData, ResultMerger};
+use millpond_core::query::partial::ScanStats;
+use millpond_core::query::plan::{Query, ShardRequest};
+use millpond_core::query::responses::QueryTimings;
+use millpond_core::query::split::{
     FailureOutcome, ReadId, ReadSchedule, RetryReason, ScheduleLimits, ShardRead, StartedRead,
 };
 use ractor::RpcReplyPort;
@@ -215,7 +215,7 @@ impl QuerierState {
 
     fn cancel(&mut self, ticket: u64) {
         let Some(running) = self.queries.remove(&ticket) else { return };
-        if millpond::mutant!(LeftQueryHeld) {
+        if millpond_core::mutant!(LeftQueryHeld) {
             running.reader.cost().mark_finished();
             std::mem::forget(running.results.held);
         }
@@ -305,7 +305,7 @@ impl GatheredResults {
 
     /// Continues without a shard if the caller allows partial results, and otherwise returns `error`.
     fn omit(&mut self, shard: ShardId, error: QueryError) -> Result<(), QueryError> {
-        if !(self.request.partial || millpond::mutant!(MissingShardLeftOut)) {
+        if !(self.request.partial || millpond_core::mutant!(MissingShardLeftOut)) {
             return Err(error);
         }
         self.gather.add_missing_shard(shard, error.to_string());

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use millpond::cluster::ClusterState;
-use millpond::id::{ClusterVersion, NodeId, ShardId};
-use millpond::query::split::{ReadExtent, ReadOptions, ShardRead, SplitPolicy};
+use millpond_core::cluster::ClusterState;
+use millpond_core::id::{ClusterVersion, NodeId, ShardId};
+use millpond_core::query::split::{ReadExtent, ReadOptions, ShardRead, SplitPolicy};
 
 use crate::context::NodeContext;
 

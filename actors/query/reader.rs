@@ -9,21 +9,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use millpond::deletion::DeleteRequest;
-use millpond::health::ClusterHealth;
-use millpond::id::{NodeId, Offset, RaftIndex, ShardId};
-use millpond::limits;
-use millpond::query::deletion::DeletionSet;
-use millpond::query::merge::ResultMerger;
-use millpond::query::partial::{PartialResult, ShardReadInfo, StorageOutcome};
-use millpond::query::plan::{Query, ShardOperation, ShardRequest};
-use millpond::query::result_cache::ResultStore;
-use millpond::query::scan::{ScanControl, ScanOptions, ShardScan};
-use millpond::query::scheduler::QueryId;
-use millpond::query::split::ReadOptions;
-use millpond::query::{QueryError, ShardView};
-use millpond::retention::HiddenRecordsFilter;
-use millpond::storage::segment_list::SegmentList;
+use millpond_core::deletion::DeleteRequest;
+use millpond_core::health::ClusterHealth;
+use millpond_core::id::{NodeId, Offset, RaftIndex, ShardId};
+use millpond_core::limits;
+use millpond_core::query::deletion::DeletionSet;
+use millpond_core::query::merge::ResultMerger;
+use millpond_core::query::partial::{PartialResult, ShardReadInfo, StorageOutcome};
+use millpond_core::query::plan::{Query, ShardOperation, ShardRequest};
+use millpond_core::query::result_cache::ResultStore;
+use millpond_core::query::scan::{ScanControl, ScanOptions, ShardScan};
+use millpond_core::query::scheduler::QueryId;
+use millpond_core::query::split::ReadOptions;
+use millpond_core::query::{QueryError, ShardView};
+use millpond_core::retention::HiddenRecordsFilter;
+use millpond_core::storage::segment_list::SegmentList;
 use ractor::concurrency::oneshot;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -253,7 +253,8 @@ impl ShardReader {
         request: &Arc<ShardRequest>,
         deadline: Instant,
     ) -> Result<ShardQueryResult, QueryError> {
-        let end = self.options.range().filter(|_| !millpond::mutant!(RangeServedWhileLagging)).map(|range| range.end);
+        let end =
+            self.options.range().filter(|_| !millpond_core::mutant!(RangeServedWhileLagging)).map(|range| range.end);
         let read = self.read_replica(shard, node, request, end.unwrap_or(0), deadline).await;
         read.map_err(|refusal| refusal.into_query_error(shard))
     }

@@ -1,9 +1,9 @@
 //! A streamed query response. The first chunk is encoded up front, and the rest as the client reads it.
 
 use bytes::Bytes;
-use millpond::limits::RESPONSE_CHUNK_BYTES;
-use millpond::query::search::page::PageSummary;
-use millpond::query::writer::ResponseWriter;
+use millpond_core::limits::RESPONSE_CHUNK_BYTES;
+use millpond_core::query::search::page::PageSummary;
+use millpond_core::query::writer::ResponseWriter;
 
 use super::time_slices::{QueryMemory, track_buffer};
 

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use millpond::query::result_cache::{ResultCache, ResultKey, ResultStore};
+use millpond_core::query::result_cache::{ResultCache, ResultKey, ResultStore};
 use tokio::time::Instant;
 
 use crate::context::memory::{MemoryPool, MemoryReservation};

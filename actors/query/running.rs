@@ -11,12 +11,12 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use millpond::access::{Principal, redact};
-use millpond::id::NodeId;
-use millpond::matcher::Matcher;
-use millpond::query::without_values;
-use millpond::time::to_rfc3339;
 use millpond_api::queries::{MissingQueriesReport, QUERY_CANCELLED, QueriesReport, QueryState, RunningQueryReport};
+use millpond_core::access::{Principal, redact};
+use millpond_core::id::NodeId;
+use millpond_core::matcher::Matcher;
+use millpond_core::query::without_values;
+use millpond_core::time::to_rfc3339;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -323,7 +323,7 @@ impl Drop for QueryRegistration {
 
 #[cfg(test)]
 mod tests {
-    use millpond::query::parser::parse_selector;
+    use millpond_core::query::parser::parse_selector;
 
     use super::*;
 

@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
-use millpond::cluster::ClusterState;
-use millpond::deletion::DeleteRequest;
-use millpond::id::ShardId;
-use millpond::limits;
-use millpond::query::deletion::DeletionSet;
-use millpond::query::{QueryError, ShardView};
-use millpond::time::to_rfc3339;
+use millpond_core::cluster::ClusterState;
+use millpond_core::deletion::DeleteRequest;
+use millpond_core::id::ShardId;
+use millpond_core::limits;
+use millpond_core::query::deletion::DeletionSet;
+use millpond_core::query::{QueryError, ShardView};
+use millpond_core::time::to_rfc3339;
 use ractor::concurrency::oneshot;
 use tokio::time::{sleep, timeout};
 

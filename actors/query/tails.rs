@@ -10,14 +10,14 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use millpond::id::ShardId;
-use millpond::limits;
-use millpond::query::QueryError;
-use millpond::query::ast::LogExpr;
-use millpond::query::merge::{ResultData, ResultRecord, records};
-use millpond::query::partial::{PartialData, PartialRecords, PartialResult};
-use millpond::query::plan::{LogQuery, OffsetQuery, Query, ShardOperation, SortDirection};
-use millpond::query::scheduler::QueryOrigin;
+use millpond_core::id::ShardId;
+use millpond_core::limits;
+use millpond_core::query::QueryError;
+use millpond_core::query::ast::LogExpr;
+use millpond_core::query::merge::{ResultData, ResultRecord, records};
+use millpond_core::query::partial::{PartialData, PartialRecords, PartialResult};
+use millpond_core::query::plan::{LogQuery, OffsetQuery, Query, ShardOperation, SortDirection};
+use millpond_core::query::scheduler::QueryOrigin;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -71,7 +71,7 @@ pub struct LiveTail {
 
 impl Drop for LiveTail {
     fn drop(&mut self) {
-        if millpond::mutant!(LastFrameHeld) {
+        if millpond_core::mutant!(LastFrameHeld) {
             std::mem::forget(self.current_frame_memory.take());
         }
     }
@@ -278,7 +278,7 @@ impl ShardTailer {
             }
             self.reader.cost().credit_idle_time(asked.elapsed());
             let report = self.reader.context().state.shards().status(self.shard);
-            if let Some(report) = report.filter(|now| millpond::mutant!(TailSkips) && now.leader != led_by) {
+            if let Some(report) = report.filter(|now| millpond_core::mutant!(TailSkips) && now.leader != led_by) {
                 self.cursor = report.next_offset.0;
                 return Ok(None);
             }

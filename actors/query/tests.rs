@@ -6,20 +6,20 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::response::Response;
 use http_body_util::BodyExt as _;
-use millpond::config::Config;
-use millpond::consensus::RaftRole;
-use millpond::id::{BootId, DataDirId, IdempotencyKey, NodeId, RaftIndex, Term};
-use millpond::label::Labels;
-use millpond::query::ShardView;
-use millpond::query::ast::LogQlExpr;
-use millpond::query::merge::{ResultRecord, records};
-use millpond::query::parser;
-use millpond::query::partial::PartialData;
-use millpond::query::plan::RangeParameters;
-use millpond::query::responses::{LabelEncoding, offsets_ndjson};
-use millpond::record::{Record, StreamRecords};
-use millpond::shard::{Command, Shard, ShardOptions, SubBatch};
-use millpond::storage::lossy::LossyDisk;
+use millpond_core::config::Config;
+use millpond_core::consensus::RaftRole;
+use millpond_core::id::{BootId, DataDirId, IdempotencyKey, NodeId, RaftIndex, Term};
+use millpond_core::label::Labels;
+use millpond_core::query::ShardView;
+use millpond_core::query::ast::LogQlExpr;
+use millpond_core::query::merge::{ResultRecord, records};
+use millpond_core::query::parser;
+use millpond_core::query::partial::PartialData;
+use millpond_core::query::plan::RangeParameters;
+use millpond_core::query::responses::{LabelEncoding, offsets_ndjson};
+use millpond_core::record::{Record, StreamRecords};
+use millpond_core::shard::{Command, Shard, ShardOptions, SubBatch};
+use millpond_core::storage::lossy::LossyDisk;
 use tokio::sync::Semaphore;
 
 use super::*;
@@ -41,7 +41,7 @@ async fn http_get(admission: &QueryAdmission, address: &str) -> Response {
     let routes = crate::listeners::http::query::routes(admission.clone());
     let request = hyper::Request::get(address).body(Body::empty()).unwrap();
     let route = routes.resolve(request.method(), request.uri().path()).unwrap();
-    route.serve(request, Arc::new(millpond::access::Principal::anonymous_admin())).await
+    route.serve(request, Arc::new(millpond_core::access::Principal::anonymous_admin())).await
 }
 
 const NODE: NodeId = NodeId(1);
@@ -158,7 +158,7 @@ impl TestNode {
         let record = |(at, line): (i64, &&str)| Record { timestamp: time + at, line: (*line).into(), metadata: vec![] };
         let records = (0..).zip(lines).map(record).collect();
         let stream = StreamRecords { labels: Labels::new([("app", "x")]), records };
-        let batch = millpond::block::l0::BatchEncoder::new().encode("fake", &[stream]);
+        let batch = millpond_core::block::l0::BatchEncoder::new().encode("fake", &[stream]);
         let sub = SubBatch {
             key: IdempotencyKey(u128::from(self.entries)),
             body: 1,

@@ -1,4 +1,4 @@
-//! The async wrapper around the query scheduler in `millpond::query::scheduler`. Grants time slices on worker threads and tracks query
+//! The async wrapper around the query scheduler in `millpond_core::query::scheduler`. Grants time slices on worker threads and tracks query
 //! memory.
 //!
 //! Each query has a [`QueryHandle`], shared by everything that runs or holds memory for it. Dropping the last clone removes the query from
@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::limits;
-use millpond::query::QueryError;
-use millpond::query::scan::ScanControl;
-use millpond::query::scheduler::{self, QueryId, QueryOrigin, SchedulerLimits, SchedulerTicket, WaitReason};
+use millpond_core::limits;
+use millpond_core::query::QueryError;
+use millpond_core::query::scan::ScanControl;
+use millpond_core::query::scheduler::{self, QueryId, QueryOrigin, SchedulerLimits, SchedulerTicket, WaitReason};
 use ractor::concurrency::oneshot;
 use tokio::sync::oneshot::Sender;
 use tokio::time::{Instant, timeout};

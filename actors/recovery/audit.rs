@@ -1,13 +1,13 @@
 //! The audit record of a recovery. No node runs to ingest it, so it is the first entry in the Raft log of shard 0.
 
-use millpond::access::AUDIT_TENANT;
-use millpond::block::l0::BatchEncoder;
-use millpond::cluster::Recovery;
-use millpond::entry::{RaftEntry, RaftEntryKind, RaftPosition};
-use millpond::id::{IdempotencyKey, RaftIndex};
-use millpond::label::Labels;
-use millpond::record::{Record, StreamRecords};
-use millpond::shard::{Command, SubBatch};
+use millpond_core::access::AUDIT_TENANT;
+use millpond_core::block::l0::BatchEncoder;
+use millpond_core::cluster::Recovery;
+use millpond_core::entry::{RaftEntry, RaftEntryKind, RaftPosition};
+use millpond_core::id::{IdempotencyKey, RaftIndex};
+use millpond_core::label::Labels;
+use millpond_core::record::{Record, StreamRecords};
+use millpond_core::shard::{Command, SubBatch};
 
 pub(super) fn entry(Recovery { predecessor, successor, at, .. }: &Recovery, after: RaftPosition) -> RaftEntry {
     let line =

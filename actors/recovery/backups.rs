@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use millpond::backup::SavedDelete;
-use millpond::config::BackupStoreUrl;
-use millpond::id::ClusterId;
+use millpond_core::backup::SavedDelete;
+use millpond_core::config::BackupStoreUrl;
+use millpond_core::id::ClusterId;
 
 use super::ShardPlan;
 use crate::backup::store::BackupStore;

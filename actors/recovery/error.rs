@@ -3,8 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use millpond::cluster::{ClusterCommandError, UndecodableObject};
-use millpond::id::{ClusterId, NodeId};
+use millpond_core::cluster::{ClusterCommandError, UndecodableObject};
+use millpond_core::id::{ClusterId, NodeId};
 
 use crate::supervision::ActorError;
 

@@ -1,7 +1,7 @@
 //! Turns the surviving data directories of a cluster into a new cluster of one node. It runs while the nodes are stopped, and blocks.
 //!
 //! [`open`] locks the directories, [`RecoveryPlan::inspect`] finds out what they and the stores have, and only
-//! [`RecoveryPlan::execute`] changes anything. `millpond::recovery` has the decisions, and `staging` the order of the writes. If no
+//! [`RecoveryPlan::execute`] changes anything. `millpond_core::recovery` has the decisions, and `staging` the order of the writes. If no
 //! directory survives, [`attach`] does the same with only the tier.
 
 mod attach;
@@ -16,8 +16,8 @@ mod tier;
 
 use std::path::{Path, PathBuf};
 
-use millpond::cluster::ClusterState;
-use millpond::config::Config;
+use millpond_core::cluster::ClusterState;
+use millpond_core::config::Config;
 
 pub use self::attach::{AttachError, AttachPlan, Attachment, attach};
 pub use self::backups::BackupFindings;

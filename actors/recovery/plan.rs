@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use millpond::backup::SavedDelete;
-use millpond::cluster::{ClusterCommand, ClusterMember, ClusterState, Recovery, cluster_id};
-use millpond::config::{BackupStoreUrl, Config};
-use millpond::deletion::DeleteRequest;
-use millpond::entry::ShardSnapshot;
-use millpond::id::{ClusterId, DataDirId, NodeId, Offset, RaftIndex, ShardId, Term};
-use millpond::recovery::{
+use millpond_core::backup::SavedDelete;
+use millpond_core::cluster::{ClusterCommand, ClusterMember, ClusterState, Recovery, cluster_id};
+use millpond_core::config::{BackupStoreUrl, Config};
+use millpond_core::deletion::DeleteRequest;
+use millpond_core::entry::ShardSnapshot;
+use millpond_core::id::{ClusterId, DataDirId, NodeId, Offset, RaftIndex, ShardId, Term};
+use millpond_core::recovery::{
     InheritedDelete, foreign_deletes, inherited_deletes, referenced_offsets, reopen_deletes, resume_offset,
 };
-use millpond::retention::AcceptedRetention;
-use millpond::rules::nanos;
+use millpond_core::retention::AcceptedRetention;
+use millpond_core::rules::nanos;
 
 use super::staging::{self, Staging};
 use super::survivor::{Survivor, SurvivorIdentity};

@@ -1,11 +1,11 @@
 //! Chooses the best surviving replica of a shard, and builds the shard's new files from it.
 
-use millpond::block::BlockFormat;
-use millpond::entry::{SegmentMeta, ShardSnapshot, segment_offsets, spans};
-use millpond::id::{Offset, RaftIndex, ShardId};
-use millpond::recovery::{ReplicaError, ShardFiles, SurvivingReplica};
-use millpond::shard::first_local;
-use millpond::storage::segment::shard_dir;
+use millpond_core::block::BlockFormat;
+use millpond_core::entry::{SegmentMeta, ShardSnapshot, segment_offsets, spans};
+use millpond_core::id::{Offset, RaftIndex, ShardId};
+use millpond_core::recovery::{ReplicaError, ShardFiles, SurvivingReplica};
+use millpond_core::shard::first_local;
+use millpond_core::storage::segment::shard_dir;
 
 use super::error::unless_missing;
 use super::staging::Staging;

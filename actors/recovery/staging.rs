@@ -12,12 +12,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use millpond::cluster::{ClusterState, FormationRecord, JoinRecord, NodeIdentity};
-use millpond::entry::{GroupMembership, HardState, RaftPosition, ShardSnapshot};
-use millpond::id::{BootId, DataDirId, ShardId, Term};
-use millpond::storage::disk::Disk;
-use millpond::storage::snapshot::{self, StoredMetadataSnapshot};
-use millpond::storage::wal::RaftLogOp;
+use millpond_core::cluster::{ClusterState, FormationRecord, JoinRecord, NodeIdentity};
+use millpond_core::entry::{GroupMembership, HardState, RaftPosition, ShardSnapshot};
+use millpond_core::id::{BootId, DataDirId, ShardId, Term};
+use millpond_core::storage::disk::Disk;
+use millpond_core::storage::snapshot::{self, StoredMetadataSnapshot};
+use millpond_core::storage::wal::RaftLogOp;
 
 use super::audit;
 use super::error::{RecoveryError, unless_missing};

@@ -4,14 +4,14 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use millpond::config::Config;
-use millpond::entry::{RecoveredRaftLog, ShardSnapshot};
-use millpond::id::{ClusterId, DataDirId, NodeId, ShardId};
-use millpond::recovery::SurvivingReplica;
-use millpond::storage::disk::Disk;
-use millpond::storage::registry::{self, NodeMetadataFile};
-use millpond::storage::snapshot::StoredMetadataSnapshot;
-use millpond::storage::wal::Wal;
+use millpond_core::config::Config;
+use millpond_core::entry::{RecoveredRaftLog, ShardSnapshot};
+use millpond_core::id::{ClusterId, DataDirId, NodeId, ShardId};
+use millpond_core::recovery::SurvivingReplica;
+use millpond_core::storage::disk::Disk;
+use millpond_core::storage::registry::{self, NodeMetadataFile};
+use millpond_core::storage::snapshot::StoredMetadataSnapshot;
+use millpond_core::storage::wal::Wal;
 
 use super::error::{RecoveryError, unless_missing};
 use crate::boot::wal_options;

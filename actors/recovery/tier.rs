@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use millpond::backup::describe_tier_object;
-use millpond::entry::{SegmentMeta, TierEntry, is_recovery_gap, segment_offsets, spans};
-use millpond::id::{ClusterId, Offset, ShardId};
-use millpond::limits;
-use millpond::recovery::description::{ClusterDescription, ShardDescription};
-use millpond::shard::first_local;
-use millpond::storage::tier::{TieredBundle, audit, shard_prefix};
+use millpond_core::backup::describe_tier_object;
+use millpond_core::entry::{SegmentMeta, TierEntry, is_recovery_gap, segment_offsets, spans};
+use millpond_core::id::{ClusterId, Offset, ShardId};
+use millpond_core::limits;
+use millpond_core::recovery::description::{ClusterDescription, ShardDescription};
+use millpond_core::shard::first_local;
+use millpond_core::storage::tier::{TieredBundle, audit, shard_prefix};
 use millpond_store::{Profile, Store, StoreError, StoreErrorKind, StoreOptions};
 
 use super::{Progress, ShardPlan};

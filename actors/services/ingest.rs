@@ -1,7 +1,7 @@
 //! The service that accepts records: the ingesters and the HTTP endpoints of all ingest protocols.
 
-use millpond::config::ShardRouting;
-use millpond::routing::ShardRoutingStrategy;
+use millpond_core::config::ShardRouting;
+use millpond_core::routing::ShardRoutingStrategy;
 
 use super::NodeService;
 use crate::context::NodeContext;

@@ -1,6 +1,6 @@
 //! The service that accepts client connections, for HTTP and on the ports of other ingest protocols.
 
-use millpond::limits;
+use millpond_core::limits;
 use tokio::sync::watch;
 
 use super::NodeService;

@@ -2,7 +2,7 @@
 
 use std::sync::Mutex;
 
-use millpond::storage::wal::Wal;
+use millpond_core::storage::wal::Wal;
 
 use super::NodeService;
 use crate::context::NodeContext;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use millpond::cluster::{ClusterFormation, NodeIdentity, StaleDataDirDetector};
+use millpond_core::cluster::{ClusterFormation, NodeIdentity, StaleDataDirDetector};
 use tokio::sync::watch;
 
 use super::NodeService;

@@ -1,7 +1,7 @@
 //! The service that runs this node's replicas and serves their files to peers.
 
 use bytes::{Buf, Bytes};
-use millpond::id::ShardId;
+use millpond_core::id::ShardId;
 
 use super::NodeService;
 use crate::context::NodeContext;

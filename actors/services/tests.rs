@@ -7,11 +7,11 @@ use axum::extract::Request;
 use axum::http::{Method as HttpMethod, StatusCode};
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
-use millpond::config::Config;
-use millpond::id::NodeId;
-use millpond::storage::disk::Disk;
-use millpond::storage::lossy::LossyDisk;
-use millpond::storage::wal::WalOptions;
+use millpond_core::config::Config;
+use millpond_core::id::NodeId;
+use millpond_core::storage::disk::Disk;
+use millpond_core::storage::lossy::LossyDisk;
+use millpond_core::storage::wal::WalOptions;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::oneshot;
 

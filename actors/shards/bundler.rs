@@ -9,13 +9,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use millpond::entry::{BundleMeta, SegmentMeta};
-use millpond::id::{ClusterVersion, Offset, ShardId};
-use millpond::limits;
-use millpond::storage::bundle::BundleWriter;
-use millpond::storage::disk::Disk;
-use millpond::storage::segment_list::SegmentHandle;
-use millpond::storage::snapshot_edit;
+use millpond_core::entry::{BundleMeta, SegmentMeta};
+use millpond_core::id::{ClusterVersion, Offset, ShardId};
+use millpond_core::limits;
+use millpond_core::storage::bundle::BundleWriter;
+use millpond_core::storage::disk::Disk;
+use millpond_core::storage::segment_list::SegmentHandle;
+use millpond_core::storage::snapshot_edit;
 use ractor::concurrency::oneshot;
 use tokio::time::Instant;
 

@@ -7,10 +7,10 @@
 
 use std::collections::BTreeMap;
 
-use millpond::entry::GroupMembership;
-use millpond::id::{ReplicaId, ShardId};
-use millpond::storage::registry::NodeMetadataFile;
-use millpond::storage::snapshot::SnapshotError;
+use millpond_core::entry::GroupMembership;
+use millpond_core::id::{ReplicaId, ShardId};
+use millpond_core::storage::registry::NodeMetadataFile;
+use millpond_core::storage::snapshot::SnapshotError;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -122,8 +122,8 @@ impl PersistedReplicaList {
 mod tests {
     use std::sync::Arc;
 
-    use millpond::storage::disk::Disk;
-    use millpond::storage::lossy::LossyDisk;
+    use millpond_core::storage::disk::Disk;
+    use millpond_core::storage::lossy::LossyDisk;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use millpond::consensus::RaftRole;
+use millpond_core::consensus::RaftRole;
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::Counter;
 
@@ -218,7 +218,7 @@ fn is_under_replicated(status: &ReplicaReport, copies: u32) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use millpond::id::{NodeId, RaftIndex, ReplicaId, ShardId};
+    use millpond_core::id::{NodeId, RaftIndex, ReplicaId, ShardId};
 
     use super::*;
     use crate::metrics::tests::assert_scraped;

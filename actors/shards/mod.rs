@@ -20,13 +20,13 @@ use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use millpond::class::ErrorClass;
-use millpond::cluster::ClusterState;
-use millpond::compaction;
-use millpond::entry::GroupMembership;
-use millpond::id::{NodeId, ReplicaId, ShardId};
-use millpond::limits;
-use millpond::storage::snapshot_transfer;
+use millpond_core::class::ErrorClass;
+use millpond_core::cluster::ClusterState;
+use millpond_core::compaction;
+use millpond_core::entry::GroupMembership;
+use millpond_core::id::{NodeId, ReplicaId, ShardId};
+use millpond_core::limits;
+use millpond_core::storage::snapshot_transfer;
 
 use self::settings::ReplicaSettings;
 use crate::context::NodeContext;

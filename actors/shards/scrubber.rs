@@ -2,7 +2,7 @@
 //!
 //! Parent: `shard-N` or `metadata`. Each round ([`round`]) reads every file in full, and compares the segment digests with those of the
 //! other replicas. All scrubbers on a node share one rate limit. Damage that a round or a query finds is repaired
-//! immediately, one file at a time. The replacement is downloaded next to the damaged file, and `millpond::storage::repair` installs it.
+//! immediately, one file at a time. The replacement is downloaded next to the damaged file, and `millpond_core::storage::repair` installs it.
 //! Repair works on files only, so neither the local nor the remote replica has to be running.
 //!
 //! All file access takes the group's directory lock, for short periods. A restart loses the pending repairs, and the round continues near
@@ -12,19 +12,19 @@ mod round;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond::consensus::RaftRole;
-use millpond::entry::SegmentMeta;
-use millpond::id::{NodeId, Offset, RaftIndex, ShardId};
-use millpond::limits;
-use millpond::storage::disk::Disk;
-use millpond::storage::error::FileError;
-use millpond::storage::repair::{self, RepairOutcome, SegmentHealth};
-use millpond::storage::scrub::{FileDamage, scrub_targets};
-use millpond::storage::segment::shard_dir;
-use millpond::storage::snapshot_transfer;
-use millpond::transfer::repair::{DamagedFile, ReplacementFile, replacements};
-use millpond::transfer::wire::{ManifestRequest, ManifestScope, SnapshotManifest};
 use millpond_api::moves::TransferKind;
+use millpond_core::consensus::RaftRole;
+use millpond_core::entry::SegmentMeta;
+use millpond_core::id::{NodeId, Offset, RaftIndex, ShardId};
+use millpond_core::limits;
+use millpond_core::storage::disk::Disk;
+use millpond_core::storage::error::FileError;
+use millpond_core::storage::repair::{self, RepairOutcome, SegmentHealth};
+use millpond_core::storage::scrub::{FileDamage, scrub_targets};
+use millpond_core::storage::segment::shard_dir;
+use millpond_core::storage::snapshot_transfer;
+use millpond_core::transfer::repair::{DamagedFile, ReplacementFile, replacements};
+use millpond_core::transfer::wire::{ManifestRequest, ManifestScope, SnapshotManifest};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 

@@ -10,13 +10,13 @@
 
 use std::sync::{Arc, OnceLock};
 
-use millpond::class::ErrorClass;
-use millpond::entry::SegmentMeta;
-use millpond::id::{NodeId, Offset, RaftIndex, ShardId};
-use millpond::shard::block_format;
-use millpond::shard::lifecycle::SealStage;
-use millpond::storage::segment::Segment;
-use millpond::storage::segment_list::SegmentHandle;
+use millpond_core::class::ErrorClass;
+use millpond_core::entry::SegmentMeta;
+use millpond_core::id::{NodeId, Offset, RaftIndex, ShardId};
+use millpond_core::shard::block_format;
+use millpond_core::shard::lifecycle::SealStage;
+use millpond_core::storage::segment::Segment;
+use millpond_core::storage::segment_list::SegmentHandle;
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
@@ -169,7 +169,7 @@ impl SealerArguments {
             let SealInput::Shard(job) = work else { return None };
             let adopted =
                 self.write_leader_segment(job.offsets()?, job.digest().ok()?, fetched).map(WrittenSegments::from_head);
-            adopted.or_else(|| millpond::mutant!(RefusedNotSealed).then(WrittenSegments::default))
+            adopted.or_else(|| millpond_core::mutant!(RefusedNotSealed).then(WrittenSegments::default))
         });
         let format = block_format(self.context.state.cluster().version());
         let written = adopted.map_or_else(|| work.write_segment(&self.context.env.disk, format), Ok)?;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond::compaction::CompactionPolicy;
-use millpond::config::Config;
-use millpond::retention::{RetentionLimits, RetentionPolicy};
+use millpond_core::compaction::CompactionPolicy;
+use millpond_core::config::Config;
+use millpond_core::retention::{RetentionLimits, RetentionPolicy};
 
 use super::{compaction_policy, head_limits};
 use crate::context::NodeContext;

@@ -11,12 +11,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond::entry::GroupMembership;
-use millpond::id::{Offset, ShardId};
-use millpond::limits;
-use millpond::shard::lifecycle::SealStage;
-use millpond::storage::cleanup;
-use millpond::storage::disk::Disk;
+use millpond_core::entry::GroupMembership;
+use millpond_core::id::{Offset, ShardId};
+use millpond_core::limits;
+use millpond_core::shard::lifecycle::SealStage;
+use millpond_core::storage::cleanup;
+use millpond_core::storage::disk::Disk;
 use tokio::task::JoinHandle;
 
 use crate::context::NodeContext;

@@ -1,7 +1,7 @@
 //! The status that each node sends to its peers in every handshake.
 
-use millpond::health::NodeHealth;
-use millpond::id::ShardId;
+use millpond_core::health::NodeHealth;
+use millpond_core::id::ShardId;
 use serde::{Deserialize, Serialize};
 
 use super::heads::MemoryPressure;

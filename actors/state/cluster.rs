@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use millpond::cluster::ClusterState;
-use millpond::id::ClusterVersion;
+use millpond_core::cluster::ClusterState;
+use millpond_core::id::ClusterVersion;
 use tokio::sync::watch;
 
 /// The cluster state as last applied on this node. Clones share the state.

@@ -2,10 +2,10 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use millpond::cluster::{Catalogue, Versioned};
-use millpond::deletion::{DeleteRequest, DeleteStage};
-use millpond::id::{RaftIndex, ShardId};
-use millpond::query::deletion::{Deletion, DeletionSet};
+use millpond_core::cluster::{Catalogue, Versioned};
+use millpond_core::deletion::{DeleteRequest, DeleteStage};
+use millpond_core::id::{RaftIndex, ShardId};
+use millpond_core::query::deletion::{Deletion, DeletionSet};
 
 use super::cluster::ClusterView;
 

@@ -1,7 +1,7 @@
 //! Disk usage of this node, and whether it allows ingest.
 
-use millpond::limits;
 use millpond_api::status::{DiskUsage, DiskWatermark};
+use millpond_core::limits;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -5,8 +5,8 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use millpond::access::{AccessError, Principal, TokenHash};
-use millpond::limits;
+use millpond_core::access::{AccessError, Principal, TokenHash};
+use millpond_core::limits;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

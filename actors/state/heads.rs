@@ -14,10 +14,10 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use millpond::id::ShardId;
-use millpond::limits;
-use millpond::memory::NodeMemoryLimits;
-use millpond::shard::HeadSize;
+use millpond_core::id::ShardId;
+use millpond_core::limits;
+use millpond_core::memory::NodeMemoryLimits;
+use millpond_core::shard::HeadSize;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 

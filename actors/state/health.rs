@@ -3,9 +3,9 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use millpond::health::{ClusterHealth, DiskCondition, DiskLatency, Fitness, NodeHealth, SyncSource};
-use millpond::id::NodeId;
 use millpond_api::health::{NodeProblem, ProblemCause};
+use millpond_core::health::{ClusterHealth, DiskCondition, DiskLatency, Fitness, NodeHealth, SyncSource};
+use millpond_core::id::NodeId;
 use tokio::time::Instant;
 
 #[derive(Debug)]

@@ -32,11 +32,11 @@ mod time;
 
 use std::sync::Arc;
 
-use millpond::cluster::ClusterState;
-use millpond::health::{ClusterHealth, Fitness, RecordIntake};
-use millpond::id::{NodeId, ShardId};
-use millpond::placement::MemberState;
 use millpond_api::health::NodeProblem;
+use millpond_core::cluster::ClusterState;
+use millpond_core::health::{ClusterHealth, Fitness, RecordIntake};
+use millpond_core::id::{NodeId, ShardId};
+use millpond_core::placement::MemberState;
 use prometheus_client::metrics::MetricType;
 
 pub use self::announcement::NodeAnnouncement;
@@ -277,8 +277,8 @@ impl NodeState {
 
 #[cfg(test)]
 mod tests {
-    use millpond::consensus::RaftRole;
-    use millpond::id::ShardId;
+    use millpond_core::consensus::RaftRole;
+    use millpond_core::id::ShardId;
 
     use super::*;
     use crate::host::system::SystemClock;
@@ -289,7 +289,7 @@ mod tests {
     use crate::supervision::tests::FixedClock;
 
     pub(super) fn node_state() -> NodeState {
-        let identity = TreeIdentity { node: NodeId(1), name: "one".to_owned(), boot: millpond::id::BootId(1) };
+        let identity = TreeIdentity { node: NodeId(1), name: "one".to_owned(), boot: millpond_core::id::BootId(1) };
         let node_state =
             NodeState::new(NodeId(1), 4, &SupervisionTreeHandle::new(identity, Arc::new(SystemClock), false));
         node_state.cluster().publish(Arc::new(single_node_cluster(NodeId(1))));

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use millpond::id::{ClusterVersion, DataDirId, NodeId};
-use millpond::limits;
+use millpond_core::id::{ClusterVersion, DataDirId, NodeId};
+use millpond_core::limits;
 
 use super::announcement::NodeAnnouncement;
 use super::heads::MemoryPressure;

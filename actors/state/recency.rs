@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use millpond::cluster::ClusterState;
-use millpond::id::{DataDirId, NodeId, ShardId};
+use millpond_core::cluster::ClusterState;
+use millpond_core::id::{DataDirId, NodeId, ShardId};
 
 /// For each local replica, a time before which it has every acknowledged record on disk, in nanoseconds since the Unix epoch.
 #[derive(Debug, Default)]

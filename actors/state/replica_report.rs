@@ -1,9 +1,9 @@
 //! The status that a local replica publishes about itself.
 
-use millpond::consensus::RaftRole;
-use millpond::entry::GroupMembership;
-use millpond::id::{NodeId, Offset, RaftIndex, ReplicaId, ShardId, Term};
-use millpond::shard::HeadSize;
+use millpond_core::consensus::RaftRole;
+use millpond_core::entry::GroupMembership;
+use millpond_core::id::{NodeId, Offset, RaftIndex, ReplicaId, ShardId, Term};
+use millpond_core::shard::HeadSize;
 use serde::{Deserialize, Serialize};
 
 /// The lifecycle phase of a replica's actor.
@@ -89,7 +89,7 @@ pub struct ReplicaReport {
     pub dropped_segments: u64,
     /// The segments that retention has not dropped, which may be fewer than are on disk.
     #[serde(skip)]
-    pub retained: millpond::retention::RetainedData,
+    pub retained: millpond_core::retention::RetainedData,
     /// The total size of the deleted segment files.
     pub dropped_bytes: u64,
     /// The other replicas, if this one is the leader.

@@ -5,11 +5,11 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use millpond::consensus::RaftRole;
-use millpond::id::{NodeId, ShardId};
-use millpond::limits;
-use millpond::retention::RetainedData;
-use millpond::routing::ShardFamily;
+use millpond_core::consensus::RaftRole;
+use millpond_core::id::{NodeId, ShardId};
+use millpond_core::limits;
+use millpond_core::retention::RetainedData;
+use millpond_core::routing::ShardFamily;
 use tokio::sync::watch;
 
 use super::heads::{HeadLimits, HeadTotals};

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use millpond::access::{RateLimit, TenantLimits, TenantRateLimiter};
-use millpond::cluster::ClusterState;
-use millpond::id::{BootId, NodeId};
-use millpond::limits;
+use millpond_core::access::{RateLimit, TenantLimits, TenantRateLimiter};
+use millpond_core::cluster::ClusterState;
+use millpond_core::id::{BootId, NodeId};
+use millpond_core::limits;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
@@ -110,7 +110,7 @@ impl TenantRateLimiters {
         for TenantAdmittedBytes { tenant, node, boot, bytes } in reported.copied() {
             let is_new = before.get(&node).is_none_or(|known| *known < boot);
             state.nodes.insert(node, boot);
-            if let Some(rate) = rates.get(&tenant).filter(|_| !millpond::mutant!(UsageUnheard)) {
+            if let Some(rate) = rates.get(&tenant).filter(|_| !millpond_core::mutant!(UsageUnheard)) {
                 state.allowance(tenant, now, *rate).0.record_peer_usage(now, node, (boot, bytes), is_new, *rate);
             }
         }
@@ -122,8 +122,8 @@ impl TenantRateLimiters {
 mod tests {
     use std::sync::Arc;
 
-    use millpond::cluster::{ClusterCommand, cluster_id};
-    use millpond::id::{ClusterVersion, DataDirId, RaftIndex, ReplicaId};
+    use millpond_core::cluster::{ClusterCommand, cluster_id};
+    use millpond_core::id::{ClusterVersion, DataDirId, RaftIndex, ReplicaId};
 
     use super::*;
     use crate::state::NodeState;
@@ -132,7 +132,7 @@ mod tests {
     fn node_state(limits: TenantLimits) -> NodeState {
         let node_state = NodeState::new(NodeId(1), 1, &test_tree(false));
         let stores = [(NodeId(1), DataDirId(1))].into();
-        let member = millpond::cluster::ClusterMember::new(DataDirId(1), "a:1".to_owned(), String::new());
+        let member = millpond_core::cluster::ClusterMember::new(DataDirId(1), "a:1".to_owned(), String::new());
         let members = [(NodeId(1), member)].into();
         let form = ClusterCommand::Form { cluster: cluster_id(&stores), members, highest_replica: ReplicaId(1) };
         let set = ClusterCommand::SetTenant { tenant: "acme".to_owned(), limits: Some(limits) };

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use millpond::cluster::ClusterMember;
-use millpond::id::NodeId;
-use millpond::limits;
-use millpond::placement::MemberState;
+use millpond_core::cluster::ClusterMember;
+use millpond_core::id::NodeId;
+use millpond_core::limits;
+use millpond_core::placement::MemberState;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -3,16 +3,16 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use millpond::block::l1::SealedBlockReader;
-use millpond::block::long_ids;
-use millpond::compaction::CompactionPolicy;
-use millpond::entry::{BundleMeta, SegmentMeta};
-use millpond::id::{Offset, ShardId};
-use millpond::query::ShardView;
-use millpond::record::Stream;
-use millpond::shard::ShardError;
-use millpond::storage::segment::Segment;
-use millpond::storage::segment_list::{ListEntry, SegmentHandle};
+use millpond_core::block::l1::SealedBlockReader;
+use millpond_core::block::long_ids;
+use millpond_core::compaction::CompactionPolicy;
+use millpond_core::entry::{BundleMeta, SegmentMeta};
+use millpond_core::id::{Offset, ShardId};
+use millpond_core::query::ShardView;
+use millpond_core::record::Stream;
+use millpond_core::shard::ShardError;
+use millpond_core::storage::segment::Segment;
+use millpond_core::storage::segment_list::{ListEntry, SegmentHandle};
 
 use super::{StateMachine, StateMachineError};
 

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use millpond::block::BlockFormat;
-use millpond::id::{Offset, ShardId};
-use millpond::shard::{self, SealedBlock};
-use millpond::storage::disk::Disk;
-use millpond::storage::segment::{self, Segment, SegmentWriter};
-use millpond::storage::segment_list::SegmentHandle;
+use millpond_core::block::BlockFormat;
+use millpond_core::id::{Offset, ShardId};
+use millpond_core::shard::{self, SealedBlock};
+use millpond_core::storage::disk::Disk;
+use millpond_core::storage::segment::{self, Segment, SegmentWriter};
+use millpond_core::storage::segment_list::SegmentHandle;
 
 use super::seal::SealInput;
 use super::{StateMachine, StateMachineError};

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::id::{Offset, ShardId};
-use millpond::shard::{SealedBlock, verify_fetched};
-use millpond::storage::disk::Disk;
-use millpond::storage::segment::{Segment, SegmentWriter};
-use millpond::storage::segment_list::SegmentHandle;
+use millpond_core::id::{Offset, ShardId};
+use millpond_core::shard::{SealedBlock, verify_fetched};
+use millpond_core::storage::disk::Disk;
+use millpond_core::storage::segment::{Segment, SegmentWriter};
+use millpond_core::storage::segment_list::SegmentHandle;
 
 use super::{StateMachine, StateMachineError};
 

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::cluster::{self, ClusterState};
-use millpond::entry::RaftPosition;
-use millpond::id::RaftIndex;
-use millpond::storage::disk::Disk;
-use millpond::storage::snapshot;
+use millpond_core::cluster::{self, ClusterState};
+use millpond_core::entry::RaftPosition;
+use millpond_core::id::RaftIndex;
+use millpond_core::storage::disk::Disk;
+use millpond_core::storage::snapshot;
 
 use super::restore::RestoredSnapshot;
 use super::{ApplyResult, StateMachineError};

@@ -19,17 +19,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::class::ErrorClass;
-use millpond::cluster::{self, ClusterState};
-use millpond::entry::{MembershipDecodeError, RaftPosition};
-use millpond::id::{Offset, RaftIndex, ShardId, Term};
-use millpond::query::ShardView;
-use millpond::shard::lifecycle::{ReplicaProgress, SegmentStatus};
-use millpond::shard::{self, Command, ControlOutcome, HeadSize, SealJob, Shard, ShardError, SubBatchResult};
-use millpond::storage::error::FileError;
-use millpond::storage::segment::SegmentError;
-use millpond::storage::segment_list::{ListEntry, SegmentList, SegmentOpener};
-use millpond::storage::snapshot::SnapshotError;
+use millpond_core::class::ErrorClass;
+use millpond_core::cluster::{self, ClusterState};
+use millpond_core::entry::{MembershipDecodeError, RaftPosition};
+use millpond_core::id::{Offset, RaftIndex, ShardId, Term};
+use millpond_core::query::ShardView;
+use millpond_core::shard::lifecycle::{ReplicaProgress, SegmentStatus};
+use millpond_core::shard::{self, Command, ControlOutcome, HeadSize, SealJob, Shard, ShardError, SubBatchResult};
+use millpond_core::storage::error::FileError;
+use millpond_core::storage::segment::SegmentError;
+use millpond_core::storage::segment_list::{ListEntry, SegmentList, SegmentOpener};
+use millpond_core::storage::snapshot::SnapshotError;
 
 pub use self::bundle::{IndexedBlocks, index_blocks, next_bundle};
 pub use self::compaction::compact;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use millpond::cluster::ClusterState;
-use millpond::entry::{RaftEntry, RaftEntryKind};
-use millpond::query::ShardView;
+use millpond_core::cluster::ClusterState;
+use millpond_core::entry::{RaftEntry, RaftEntryKind};
+use millpond_core::query::ShardView;
 
 use super::{StateMachine, StateMachineError};
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use millpond::entry::SegmentMeta;
-use millpond::id::Offset;
-use millpond::storage::segment_list::{ListEntry, SegmentList, SegmentOpener};
+use millpond_core::entry::SegmentMeta;
+use millpond_core::id::Offset;
+use millpond_core::storage::segment_list::{ListEntry, SegmentList, SegmentOpener};
 
 use super::StateMachine;
 
@@ -37,7 +37,7 @@ pub(super) fn splice_segments(
     let Some(mut within) = SegmentMeta::joined(by).and_then(|all| segments.covering(all.offsets())) else {
         return BTreeSet::new();
     };
-    if millpond::mutant!(NeighbourMergedAway) && within.len() > 1 {
+    if millpond_core::mutant!(NeighbourMergedAway) && within.len() > 1 {
         within.end = segments.len().min(within.end + 1);
     }
     let stay: BTreeSet<_> = by.iter().map(SegmentMeta::offsets).collect();

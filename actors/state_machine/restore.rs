@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use millpond::entry::{GroupMembership, RaftPosition, spans};
-use millpond::id::Offset;
-use millpond::shard::{Shard, ShardOptions};
-use millpond::storage::segment_list::{SegmentList, SegmentOpener};
-use millpond::storage::{cleanup, snapshot};
+use millpond_core::entry::{GroupMembership, RaftPosition, spans};
+use millpond_core::id::Offset;
+use millpond_core::shard::{Shard, ShardOptions};
+use millpond_core::storage::segment_list::{SegmentList, SegmentOpener};
+use millpond_core::storage::{cleanup, snapshot};
 
 use super::{DroppedSegments, ShardStateMachine, StateMachineError};
 

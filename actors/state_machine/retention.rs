@@ -1,8 +1,8 @@
 //! Removes the segments that retention expired from a shard's segment list, and counts them.
 
-use millpond::entry::SegmentMeta;
-use millpond::id::Offset;
-use millpond::storage::segment_list::ListEntry;
+use millpond_core::entry::SegmentMeta;
+use millpond_core::id::Offset;
+use millpond_core::storage::segment_list::ListEntry;
 
 use super::{ShardStateMachine, StateMachine};
 

@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use millpond::block::BlockFormat;
-use millpond::cluster::ClusterState;
-use millpond::entry::{BundleMeta, GroupMembership, RaftPosition, SegmentMeta, ShardSnapshot};
-use millpond::id::{Offset, RaftIndex, ShardId};
-use millpond::shard::{SealJob, SealedBlock};
-use millpond::storage::disk::Disk;
-use millpond::storage::segment::{Segment, SegmentWriter};
-use millpond::storage::segment_list::{ListEntry, SegmentList};
-use millpond::storage::snapshot::{self, StoredMetadataSnapshot};
+use millpond_core::block::BlockFormat;
+use millpond_core::cluster::ClusterState;
+use millpond_core::entry::{BundleMeta, GroupMembership, RaftPosition, SegmentMeta, ShardSnapshot};
+use millpond_core::id::{Offset, RaftIndex, ShardId};
+use millpond_core::shard::{SealJob, SealedBlock};
+use millpond_core::storage::disk::Disk;
+use millpond_core::storage::segment::{Segment, SegmentWriter};
+use millpond_core::storage::segment_list::{ListEntry, SegmentList};
+use millpond_core::storage::snapshot::{self, StoredMetadataSnapshot};
 
 use super::replace::splice_segments;
 use super::{DroppedSegments, ShardStateMachine, StateMachine, StateMachineError};
@@ -160,7 +160,7 @@ impl WrittenSegments {
     pub fn assert_covers(&self, work: &SealInput) {
         let (shard, through) = (work.shard(), work.through());
         let [head, merged] = [&self.segment, &self.compacted].map(|segment| Some(segment.as_ref()?.meta().offsets()));
-        if !millpond::mutant!(RefusedNotSealed) {
+        if !millpond_core::mutant!(RefusedNotSealed) {
             assert_eq!(head, work.head(), "{shard}: the segment of the seal at entry {through} has the wrong offsets");
         }
         assert!(

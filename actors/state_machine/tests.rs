@@ -5,22 +5,22 @@ mod bundles;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use millpond::block::BlockFormat;
-use millpond::block::l0::BatchEncoder;
-use millpond::compaction;
-use millpond::entry::GroupMembership;
-use millpond::id::{IdempotencyKey, ReplicaId};
-use millpond::label::Labels;
-use millpond::query::partial::PartialData;
-use millpond::query::plan::{OffsetQuery, ShardOperation, ShardRequest};
-use millpond::query::scan::ShardScan;
-use millpond::record::{Record, StreamRecords};
-use millpond::retention::RetentionPolicy;
-use millpond::shard::SubBatch;
-use millpond::storage::disk::Disk;
-use millpond::storage::index_cache::IndexCache;
-use millpond::storage::lossy::LossyDisk;
-use millpond::storage::{cleanup, segment};
+use millpond_core::block::BlockFormat;
+use millpond_core::block::l0::BatchEncoder;
+use millpond_core::compaction;
+use millpond_core::entry::GroupMembership;
+use millpond_core::id::{IdempotencyKey, ReplicaId};
+use millpond_core::label::Labels;
+use millpond_core::query::partial::PartialData;
+use millpond_core::query::plan::{OffsetQuery, ShardOperation, ShardRequest};
+use millpond_core::query::scan::ShardScan;
+use millpond_core::record::{Record, StreamRecords};
+use millpond_core::retention::RetentionPolicy;
+use millpond_core::shard::SubBatch;
+use millpond_core::storage::disk::Disk;
+use millpond_core::storage::index_cache::IndexCache;
+use millpond_core::storage::lossy::LossyDisk;
+use millpond_core::storage::{cleanup, segment};
 
 use super::*;
 
@@ -168,7 +168,7 @@ fn replicas_that_seal_at_different_times_drop_the_same_and_remove_the_same_files
     for replica in [&mut prompt, &mut late, &mut restarted] {
         replica.catch_up(&log);
         replica.carry_out_seals();
-        let left = [(1, 1), (2, 2)].map(|(from, to)| millpond::entry::segment_name(Offset(from), Offset(to)));
+        let left = [(1, 1), (2, 2)].map(|(from, to)| millpond_core::entry::segment_name(Offset(from), Offset(to)));
         assert_eq!(replica.segments(), left);
         assert_eq!(replica.state_machine.dropped().segments, 1);
         replica.restart(&log);
@@ -189,7 +189,7 @@ fn a_payload_that_would_stop_the_replicas_cannot_be_proposed() {
 }
 
 fn name(from: u64, to: u64) -> String {
-    millpond::entry::segment_name(Offset(from), Offset(to))
+    millpond_core::entry::segment_name(Offset(from), Offset(to))
 }
 
 fn compacting_seal(from: u64, to: u64) -> Bytes {
@@ -328,8 +328,9 @@ fn a_repair_replaces_the_segments_that_cover_the_same_offsets() {
     };
     let (three, merged) = (segments(&fine), segments(&coarse)[..1].to_vec());
     let path = format!("{}/{}", segment::shard_dir(SHARD), merged[0].name());
-    let bytes = millpond::storage::snapshot_transfer::read_chunk(&*coarse.disk, &path, 0, merged[0].bytes as usize);
-    let copy = fine.disk.open(&path, millpond::storage::disk::OpenMode::CreateNew).unwrap();
+    let bytes =
+        millpond_core::storage::snapshot_transfer::read_chunk(&*coarse.disk, &path, 0, merged[0].bytes as usize);
+    let copy = fine.disk.open(&path, millpond_core::storage::disk::OpenMode::CreateNew).unwrap();
     copy.write_at(0, &[&bytes.unwrap().unwrap()]).unwrap();
     fine.state_machine.replace(&merged);
     assert_eq!((fine.query_offsets(), segments(&fine).len()), (vec![0, 1, 2, 3], 1));

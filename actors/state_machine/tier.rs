@@ -1,7 +1,7 @@
 //! Keeps the handles of a shard's tiered bundles in step with its state.
 
-use millpond::entry::{SegmentMeta, TierEntry};
-use millpond::storage::segment_list::ListEntry;
+use millpond_core::entry::{SegmentMeta, TierEntry};
+use millpond_core::storage::segment_list::ListEntry;
 
 use super::{ShardStateMachine, StateMachine};
 

@@ -2,9 +2,9 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use millpond::id::{RaftIndex, ShardId};
-use millpond::limits;
-use millpond::shard::{Command, ControlOutcome};
+use millpond_core::id::{RaftIndex, ShardId};
+use millpond_core::limits;
+use millpond_core::shard::{Command, ControlOutcome};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -2,10 +2,10 @@
 //!
 //! Every change names the version that it replaces, so a deposed leader or a concurrent cancellation cannot be overwritten.
 
-use millpond::cluster::{ClusterState, StorageReports, Versioned};
-use millpond::deletion::{DeleteRequest, DeleteStage};
-use millpond::id::{ClusterVersion, ShardId};
-use millpond::limits;
+use millpond_core::cluster::{ClusterState, StorageReports, Versioned};
+use millpond_core::deletion::{DeleteRequest, DeleteStage};
+use millpond_core::id::{ClusterVersion, ShardId};
+use millpond_core::limits;
 
 use super::control::fence_all;
 use super::job::{Job, Worker};

@@ -6,14 +6,14 @@
 use std::sync::Arc;
 
 use futures_util::future::join;
-use millpond::backup::SavedDelete;
-use millpond::cluster::{ClusterCommand, ClusterCommandError, ClusterState, StorageReports};
-use millpond::deletion::{DeleteRequest, DeleteSelection, DeleteStage};
-use millpond::id::{ClusterVersion, RaftIndex};
-use millpond::limits;
-use millpond::matcher::Matcher;
-use millpond::query::QueryError;
-use millpond::query::deletion::Deletion;
+use millpond_core::backup::SavedDelete;
+use millpond_core::cluster::{ClusterCommand, ClusterCommandError, ClusterState, StorageReports};
+use millpond_core::deletion::{DeleteRequest, DeleteSelection, DeleteStage};
+use millpond_core::id::{ClusterVersion, RaftIndex};
+use millpond_core::limits;
+use millpond_core::matcher::Matcher;
+use millpond_core::query::QueryError;
+use millpond_core::query::deletion::Deletion;
 use tokio::time::{sleep, timeout};
 
 use super::control::fence_all;

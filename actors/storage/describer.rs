@@ -3,13 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use millpond::backup::SavedDelete;
-use millpond::cluster::{ClusterState, UndecodableObject};
-use millpond::deletion::{DeleteRequest, DeleteStage};
-use millpond::id::{ClusterId, ClusterVersion, RaftIndex, ShardId};
-use millpond::kafka::offset_base::OffsetBase;
-use millpond::limits;
-use millpond::recovery::description::{ClusterDescription, Description, current_name, epoch_prefix};
+use millpond_core::backup::SavedDelete;
+use millpond_core::cluster::{ClusterState, UndecodableObject};
+use millpond_core::deletion::{DeleteRequest, DeleteStage};
+use millpond_core::id::{ClusterId, ClusterVersion, RaftIndex, ShardId};
+use millpond_core::kafka::offset_base::OffsetBase;
+use millpond_core::limits;
+use millpond_core::recovery::description::{ClusterDescription, Description, current_name, epoch_prefix};
 use tokio::time::{Instant, timeout};
 
 use super::StorageHandle;

@@ -3,7 +3,7 @@
 //!
 //! It searches each entry of a shard's segment list once, and remembers the entry's handle. A compaction, repair or restart creates new
 //! handles, which are searched again. A replica counts as erased once all its entries are, it has no other files, and its Raft log is
-//! trimmed. That lasts until it next copies a file from a peer. `millpond::cluster` decides when all replicas together are done.
+//! trimmed. That lasts until it next copies a file from a peer. `millpond_core::cluster` decides when all replicas together are done.
 //!
 //! A retention rule applies to an entry once all of the entry has expired, so it is rewritten once per age. Expired records stay hidden,
 //! so rules need no coordination.
@@ -11,12 +11,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use millpond::cluster::ReplicaErasure;
-use millpond::id::{Offset, RaftIndex, ShardId};
-use millpond::limits;
-use millpond::query::ShardView;
-use millpond::query::deletion::Deletion;
-use millpond::storage::segment_list::ListEntry;
+use millpond_core::cluster::ReplicaErasure;
+use millpond_core::id::{Offset, RaftIndex, ShardId};
+use millpond_core::limits;
+use millpond_core::query::ShardView;
+use millpond_core::query::deletion::Deletion;
+use millpond_core::storage::segment_list::ListEntry;
 use tokio::time::Instant;
 
 use super::control::fence;

@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
-use millpond::cluster::{Catalogue, Recovery, UndecodableObject, Versioned};
-use millpond::id::{ClusterId, ShardId};
-use millpond::limits;
-use millpond::recovery::description::ClusterDescription;
-use millpond::recovery::foreign_deletes;
+use millpond_core::cluster::{Catalogue, Recovery, UndecodableObject, Versioned};
+use millpond_core::id::{ClusterId, ShardId};
+use millpond_core::limits;
+use millpond_core::recovery::description::ClusterDescription;
+use millpond_core::recovery::foreign_deletes;
 use tokio::time::timeout;
 
 use super::job::{Setback, Worker};

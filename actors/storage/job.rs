@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use millpond::consensus::RaftRole;
-use millpond::id::{Offset, RaftIndex, ShardId};
-use millpond::limits;
-use millpond::query::ShardView;
-use millpond::storage::disk::Disk;
+use millpond_core::consensus::RaftRole;
+use millpond_core::id::{Offset, RaftIndex, ShardId};
+use millpond_core::limits;
+use millpond_core::query::ShardView;
+use millpond_core::storage::disk::Disk;
 use ractor::concurrency::oneshot;
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, sleep};

@@ -3,17 +3,17 @@
 //! The shard's leader replaces the bundle with one that has tombstones for them, as after an erasure. It decides by its own reads what is
 //! lost, so an admin who looked at the wrong store destroys nothing.
 
-use millpond::backup::describe_tier_object;
-use millpond::cluster::{CatalogueValue, ClusterCommand, Recovery};
-use millpond::deletion::{DeleteRequest, DeleteStage};
-use millpond::entry::{BundleMeta, RaftPosition, SegmentMeta, TierEntry, segment_offsets};
-use millpond::id::{Offset, ShardId};
-use millpond::query::ShardView;
-use millpond::recovery::description::ShardDescription;
-use millpond::shard::{self, ShardError};
-use millpond::storage::segment::{self, SegmentEncoder};
-use millpond::storage::segment_list::ListEntry;
-use millpond::storage::tier::{TieredBundle, shard_prefix};
+use millpond_core::backup::describe_tier_object;
+use millpond_core::cluster::{CatalogueValue, ClusterCommand, Recovery};
+use millpond_core::deletion::{DeleteRequest, DeleteStage};
+use millpond_core::entry::{BundleMeta, RaftPosition, SegmentMeta, TierEntry, segment_offsets};
+use millpond_core::id::{Offset, ShardId};
+use millpond_core::query::ShardView;
+use millpond_core::recovery::description::ShardDescription;
+use millpond_core::shard::{self, ShardError};
+use millpond_core::storage::segment::{self, SegmentEncoder};
+use millpond_core::storage::segment_list::ListEntry;
+use millpond_core::storage::tier::{TieredBundle, shard_prefix};
 use serde::{Deserialize, Serialize};
 
 use super::StorageHandle;

@@ -1,6 +1,6 @@
 //! Metrics of tiering, deletes and erasure.
 
-use millpond::retention::AcceptedRetention;
+use millpond_core::retention::AcceptedRetention;
 use prometheus_client::metrics::counter::Counter;
 
 use super::StorageHandle;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use millpond::cluster::ReplicaErasure;
-use millpond::id::{RaftIndex, ReplicaId, ShardId};
+use millpond_core::cluster::ReplicaErasure;
+use millpond_core::id::{RaftIndex, ReplicaId, ShardId};
 
 /// The state of the tier of a shard that this node leads.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

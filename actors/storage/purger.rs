@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use millpond::id::{RaftIndex, ShardId};
+use millpond_core::id::{RaftIndex, ShardId};
 use tokio::sync::oneshot;
 
 use super::job::{Job, Setback, Worker};

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use millpond::cluster::{ReplicaErasure, StorageReport, StorageReports};
-use millpond::id::{NodeId, RaftIndex, ShardId};
-use millpond::limits;
-use millpond::link::RpcFault;
-use millpond::storage::segment::shard_dir;
+use millpond_core::cluster::{ReplicaErasure, StorageReport, StorageReports};
+use millpond_core::id::{NodeId, RaftIndex, ShardId};
+use millpond_core::limits;
+use millpond_core::link::RpcFault;
+use millpond_core::storage::segment::shard_dir;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use xxhash_rust::xxh3::xxh3_64;
@@ -75,7 +75,7 @@ impl StorageHandle {
 
     /// Returns the identity of a local replica's files, or `None` while they may be changing.
     pub(super) fn files_of(&self, shard: ShardId) -> Option<ErasedFiles> {
-        let imports = if millpond::mutant!(ErasedRestoredByRepair) {
+        let imports = if millpond_core::mutant!(ErasedRestoredByRepair) {
             0
         } else {
             self.context.transfers.finished_imports(shard)?

@@ -3,22 +3,22 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::block::l1::SealedBlockReader;
-use millpond::entry::SegmentMeta;
-use millpond::id::{Offset, ShardId};
-use millpond::limits;
-use millpond::query::deletion::{Deletion, deleted_rows};
-use millpond::query::partial::PartialData;
-use millpond::query::scan::{ScanOptions, ShardScan};
-use millpond::query::split::ReadExtent;
-use millpond::query::{QueryError, ShardView};
-use millpond::shard::{self, HeadView, SealedBlock};
-use millpond::storage::disk::Disk;
-use millpond::storage::repair::{self, RepairOutcome};
-use millpond::storage::segment::{self, Segment, SegmentEncoder};
-use millpond::storage::segment_list::{ListEntry, SegmentHandle};
-use millpond::storage::snapshot_transfer;
-use millpond::storage::tier::Fetched;
+use millpond_core::block::l1::SealedBlockReader;
+use millpond_core::entry::SegmentMeta;
+use millpond_core::id::{Offset, ShardId};
+use millpond_core::limits;
+use millpond_core::query::deletion::{Deletion, deleted_rows};
+use millpond_core::query::partial::PartialData;
+use millpond_core::query::scan::{ScanOptions, ShardScan};
+use millpond_core::query::split::ReadExtent;
+use millpond_core::query::{QueryError, ShardView};
+use millpond_core::shard::{self, HeadView, SealedBlock};
+use millpond_core::storage::disk::Disk;
+use millpond_core::storage::repair::{self, RepairOutcome};
+use millpond_core::storage::segment::{self, Segment, SegmentEncoder};
+use millpond_core::storage::segment_list::{ListEntry, SegmentHandle};
+use millpond_core::storage::snapshot_transfer;
+use millpond_core::storage::tier::Fetched;
 
 use super::job::{Setback, Worker};
 use super::metrics::StorageMetrics;

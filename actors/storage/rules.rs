@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond::cluster::{CatalogueValue, ClusterCommand, ClusterState};
-use millpond::config::{Config, RetentionSettings};
-use millpond::id::{ClusterVersion, RaftIndex};
-use millpond::query::deletion::Deletion;
-use millpond::retention::{AcceptedRetention, RetentionRule};
+use millpond_core::cluster::{CatalogueValue, ClusterCommand, ClusterState};
+use millpond_core::config::{Config, RetentionSettings};
+use millpond_core::id::{ClusterVersion, RaftIndex};
+use millpond_core::query::deletion::Deletion;
+use millpond_core::retention::{AcceptedRetention, RetentionRule};
 use serde::{Deserialize, Serialize};
 
 use super::{StorageHandle, nanoseconds};

@@ -1,7 +1,7 @@
 //! Summarizes this node's local and tiered data and the cluster's delete requests, from local state.
 
-use millpond::deletion::DeleteRequest;
 use millpond_api::status::{PendingDeletesReport, StorageSummary, TierReport};
+use millpond_core::deletion::DeleteRequest;
 
 use super::StorageHandle;
 use crate::timestamp;

@@ -6,14 +6,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond::cluster::NotOwned;
-use millpond::entry::{RaftPosition, TierEntry};
-use millpond::id::{ClusterId, ShardId};
-use millpond::limits;
-use millpond::query::ShardView;
-use millpond::recovery::description::ShardDescription;
-use millpond::storage::segment_list::ListEntry;
-use millpond::storage::tier;
+use millpond_core::cluster::NotOwned;
+use millpond_core::entry::{RaftPosition, TierEntry};
+use millpond_core::id::{ClusterId, ShardId};
+use millpond_core::limits;
+use millpond_core::query::ShardView;
+use millpond_core::recovery::description::ShardDescription;
+use millpond_core::storage::segment_list::ListEntry;
+use millpond_core::storage::tier;
 use tokio::time::{Instant, timeout};
 
 use super::StorageHandle;

@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond::entry::SegmentMeta;
-use millpond::id::{ClusterVersion, NodeId, Offset, RaftIndex, ShardId};
-use millpond::limits;
-use millpond::query::ShardView;
-use millpond::shard::TierPolicy;
-use millpond::storage::segment_list::ListEntry;
+use millpond_core::entry::SegmentMeta;
+use millpond_core::id::{ClusterVersion, NodeId, Offset, RaftIndex, ShardId};
+use millpond_core::limits;
+use millpond_core::query::ShardView;
+use millpond_core::shard::TierPolicy;
+use millpond_core::storage::segment_list::ListEntry;
 use tokio::time::Instant;
 
 use super::job::{Backoff, Job, Setback, Worker};

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use millpond::id::Incarnation;
+use millpond_core::id::Incarnation;
 use ractor::{ActorCell, ActorRef};
 use tokio::task::JoinHandle;
 

@@ -10,8 +10,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond::id::Incarnation;
 use millpond_api::tree::ActorState;
+use millpond_core::id::Incarnation;
 use ractor::{ActorCell, SpawnErr, SupervisionEvent};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;

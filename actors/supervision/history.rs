@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use millpond::limits;
+use millpond_core::limits;
 use serde::Serialize;
 use tokio::sync::watch;
 

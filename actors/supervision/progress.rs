@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use millpond::limits;
+use millpond_core::limits;
 use tokio::time::Instant;
 
 use super::record::lock_unpoisoned;

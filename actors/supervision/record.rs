@@ -5,8 +5,8 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use millpond::id::Incarnation;
 use millpond_api::tree::{ActorReport, ActorState, STALLED};
+use millpond_core::id::Incarnation;
 use serde::Serialize;
 use tokio::time::Instant;
 

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use millpond::id::{BootId, NodeId};
-use millpond::limits::ACTOR_STALLED_AFTER;
 use millpond_api::tree::ActorState;
+use millpond_core::id::{BootId, NodeId};
+use millpond_core::limits::ACTOR_STALLED_AFTER;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 

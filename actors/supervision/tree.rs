@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
-use millpond::id::{BootId, NodeId};
 use millpond_api::tree::{ActorReport, ActorState, ActorTreeReport};
+use millpond_core::id::{BootId, NodeId};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 

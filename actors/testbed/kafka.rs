@@ -5,11 +5,11 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use millpond::kafka::api::groups::{Caller, MemberName};
-use millpond::kafka::api::metadata::Broker;
-use millpond::kafka::api::{Api, VERSIONS};
-use millpond::kafka::wire::{Reader, WireError, Writer};
-use millpond::protocol::kafka::{BatchWriter, Message, Producer};
+use millpond_core::kafka::api::groups::{Caller, MemberName};
+use millpond_core::kafka::api::metadata::Broker;
+use millpond_core::kafka::api::{Api, VERSIONS};
+use millpond_core::kafka::wire::{Reader, WireError, Writer};
+use millpond_core::protocol::kafka::{BatchWriter, Message, Producer};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 /// A failed connection, or else a value or Kafka's error code.

@@ -15,9 +15,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use millpond::id::NodeId;
 use millpond_client::credentials::Credentials;
 use millpond_client::http::Client;
+use millpond_core::id::NodeId;
 use rustix::process::{Pid, Signal, kill_process};
 use thiserror::Error;
 use tokio::time::{Instant, sleep};

@@ -9,10 +9,10 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use millpond::id::ShardId;
-use millpond::limits;
-use millpond::storage::disk::{Disk, OpenMode};
-use millpond::storage::tier::{TierRead, shard_prefix};
+use millpond_core::id::ShardId;
+use millpond_core::limits;
+use millpond_core::storage::disk::{Disk, OpenMode};
+use millpond_core::storage::tier::{TierRead, shard_prefix};
 use tokio::sync::oneshot;
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -1,7 +1,7 @@
 //! Reads the descriptions that a cluster has published to a tier.
 
-use millpond::id::{ClusterId, ShardId};
-use millpond::recovery::description::{Description, DescriptionError, current_name, description_dir};
+use millpond_core::id::{ClusterId, ShardId};
+use millpond_core::recovery::description::{Description, DescriptionError, current_name, description_dir};
 
 use crate::env::store::{ObjectStore, StoreError, StoreErrorKind};
 

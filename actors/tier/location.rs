@@ -1,7 +1,7 @@
 //! What the catalogue says about the tier: its URL, the cluster's directory in it, and the tiers that the cluster has left behind.
 
-use millpond::cluster::{Catalogue, CatalogueValue, ClusterCommand, ClusterState, UndecodableObject, Versioned};
-use millpond::id::ClusterId;
+use millpond_core::cluster::{Catalogue, CatalogueValue, ClusterCommand, ClusterState, UndecodableObject, Versioned};
+use millpond_core::id::ClusterId;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 

@@ -1,6 +1,6 @@
 //! A node's access to the tier: it opens the object store, reads ranges through the cache, and bounds and counts the requests.
 //!
-//! Nothing here runs before the first request, so a store that is down affects neither startup nor local data. `millpond::storage::tier`
+//! Nothing here runs before the first request, so a store that is down affects neither startup nor local data. `millpond_core::storage::tier`
 //! defines the objects, and `crate::storage` decides what to upload and remove.
 
 mod cache;
@@ -13,10 +13,10 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use millpond::config::{BackupStoreUrl, TierSettings};
-use millpond::id::{ClusterId, ShardId};
-use millpond::limits;
-use millpond::storage::tier::shard_prefix;
+use millpond_core::config::{BackupStoreUrl, TierSettings};
+use millpond_core::id::{ClusterId, ShardId};
+use millpond_core::limits;
+use millpond_core::storage::tier::shard_prefix;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 

@@ -5,13 +5,13 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use millpond::id::ShardId;
-use millpond::limits;
-use millpond::query::QueryError;
-use millpond::query::partial::TierReadCounts;
-use millpond::query::scan::ShardScan;
-use millpond::storage::tier::TierRead;
-use millpond::time::to_rfc3339;
+use millpond_core::id::ShardId;
+use millpond_core::limits;
+use millpond_core::query::QueryError;
+use millpond_core::query::partial::TierReadCounts;
+use millpond_core::query::scan::ShardScan;
+use millpond_core::storage::tier::TierRead;
+use millpond_core::time::to_rfc3339;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Tier, locked};

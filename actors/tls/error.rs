@@ -2,7 +2,7 @@
 
 use std::io;
 
-use millpond::class::ErrorClass;
+use millpond_core::class::ErrorClass;
 use rustls::{AlertDescription, CertificateError, Error};
 
 use super::CertificateDefect;

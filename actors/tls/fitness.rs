@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use millpond::config::{Config, Host, TlsMode};
+use millpond_core::config::{Config, Host, TlsMode};
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::{CertificateError, Error};
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use millpond::config::TlsSettings;
+use millpond_core::config::TlsSettings;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 

@@ -20,8 +20,8 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use millpond::config::{Config, TlsMode, TlsSettings};
-use millpond::id::NodeId;
+use millpond_core::config::{Config, TlsMode, TlsSettings};
+use millpond_core::id::NodeId;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, verify_server_name};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use millpond::config::Config;
-use millpond::limits;
+use millpond_core::config::Config;
+use millpond_core::limits;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -12,10 +12,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond::cluster::DuplicateProcessDecision;
-use millpond::config::TlsMode;
-use millpond::id::{DataDirId, NodeId};
-use millpond::limits::{ACCEPT_RETRY, ARRIVAL_POLL, DIAL_DEADLINE, PEER_ARRIVALS_MAX, REDIAL_BACKOFF};
+use millpond_core::cluster::DuplicateProcessDecision;
+use millpond_core::config::TlsMode;
+use millpond_core::id::{DataDirId, NodeId};
+use millpond_core::limits::{ACCEPT_RETRY, ARRIVAL_POLL, DIAL_DEADLINE, PEER_ARRIVALS_MAX, REDIAL_BACKOFF};
 use ractor_cluster::NodeServerMessage;
 use thiserror::Error;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

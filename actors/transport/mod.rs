@@ -37,8 +37,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Instant;
 
-use millpond::id::{BootId, NodeId};
-use millpond::limits::LINK_SUSPECT_AFTER;
+use millpond_core::id::{BootId, NodeId};
+use millpond_core::limits::LINK_SUSPECT_AFTER;
 use ractor::ActorRef;
 use ractor_cluster::{NodeServerMessage, NodeSessionMessage};
 

@@ -10,7 +10,7 @@
 
 use std::io;
 
-use millpond::id::{BootId, DataDirId, NodeId};
+use millpond_core::id::{BootId, DataDirId, NodeId};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use xxhash_rust::xxh3::xxh3_64;

@@ -12,8 +12,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
-use millpond::id::{BootId, NodeId};
-use millpond::limits::{DIAL_DEADLINE, FRAME_BYTES_MAX, HANDSHAKES_PER_PEER_MAX};
+use millpond_core::id::{BootId, NodeId};
+use millpond_core::limits::{DIAL_DEADLINE, FRAME_BYTES_MAX, HANDSHAKES_PER_PEER_MAX};
 use prost::Message;
 use ractor::pg::GroupChangeMessage;
 use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};

@@ -6,8 +6,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use millpond::id::NodeId;
-use millpond::limits::{PEER_READ_DEADLINE, PEER_WRITE_DEADLINE};
+use millpond_core::id::NodeId;
+use millpond_core::limits::{PEER_READ_DEADLINE, PEER_WRITE_DEADLINE};
 use ractor_cluster::{BoxRead, BoxWrite, ClusterBidiStream};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;

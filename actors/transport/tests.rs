@@ -11,8 +11,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use millpond::cluster::{ClusterCommand as Change, ClusterState};
-use millpond::id::ShardId;
+use millpond_core::cluster::{ClusterCommand as Change, ClusterState};
+use millpond_core::id::ShardId;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::*;

@@ -240,7 +240,7 @@ fn format_duration(seconds: f64) -> String {
 mod tests {
     use std::collections::BTreeMap;
 
-    use millpond::id::{BootId, NodeId};
+    use millpond_core::id::{BootId, NodeId};
 
     use super::*;
 

@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use millpond::access::{AccessError, AccessGrant, Principal, RateLimit, Role, TenantLimits, Token, TokenHash};
-use millpond::cluster::ClusterCommand;
-use millpond::id::NodeId;
-use millpond::limits::TOKEN_LEASE;
+use millpond_core::access::{AccessError, AccessGrant, Principal, RateLimit, Role, TenantLimits, Token, TokenHash};
+use millpond_core::cluster::ClusterCommand;
+use millpond_core::id::NodeId;
+use millpond_core::limits::TOKEN_LEASE;
 use tokio::time::{Instant, sleep};
 
 use crate::generator::SimRng;

@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use axum::http::{Method, StatusCode};
 use bytes::Bytes;
-use millpond::id::{ClusterVersion, RaftIndex};
-use millpond::rules::schedule::Schedule;
-use millpond::rules::state::{Destination, RuleState};
-use millpond::rules::stored::{StoredGroup, group_key};
-use millpond::time::parse_rfc3339;
+use millpond_core::id::{ClusterVersion, RaftIndex};
+use millpond_core::rules::schedule::Schedule;
+use millpond_core::rules::state::{Destination, RuleState};
+use millpond_core::rules::stored::{StoredGroup, group_key};
+use millpond_core::time::parse_rfc3339;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 

@@ -1,13 +1,13 @@
 //! Corrupts sealed blocks in transit from a leader to a follower, by flipping a bit or by substituting a valid block with wrong records.
 
 use bytes::Bytes;
-use millpond::block::l1::{BlockEncoder, SealedBlockReader};
-use millpond::block::rows::ColumnProjection;
-use millpond::limits::FRAME_BYTES_MAX;
-use millpond::link::{FrameHeader, FrameKind};
-use millpond::storage::lossy::SeededRng;
-use millpond::transfer::wire::SegmentBlockResponse;
 use millpond_actors::env::PeerFrame;
+use millpond_core::block::l1::{BlockEncoder, SealedBlockReader};
+use millpond_core::block::rows::ColumnProjection;
+use millpond_core::limits::FRAME_BYTES_MAX;
+use millpond_core::link::{FrameHeader, FrameKind};
+use millpond_core::storage::lossy::SeededRng;
+use millpond_core::transfer::wire::SegmentBlockResponse;
 
 /// Corrupts a network frame that carries a segment block, with a probability of `share` in 1,000. Returns `None` if the frame is unchanged.
 pub fn maybe_corrupt(frame: &PeerFrame, share: u64, rng: &mut SeededRng) -> Option<PeerFrame> {
@@ -31,7 +31,7 @@ pub fn maybe_corrupt(frame: &PeerFrame, share: u64, rng: &mut SeededRng) -> Opti
 fn forge_block(block: Bytes, rng: &mut SeededRng) -> Option<Bytes> {
     let rows = SealedBlockReader::open(block).ok()?.rows(ColumnProjection::ALL).ok()?;
     let (wrong, is_missing) = (rng.below(rows.len() as u64) as usize, rows.len() > 1 && rng.below(2) == 0);
-    let mut encoder = BlockEncoder::new(millpond::block::BlockFormat::NEWEST);
+    let mut encoder = BlockEncoder::new(millpond_core::block::BlockFormat::NEWEST);
     for row in (0..rows.len()).filter(|row| !is_missing || *row != wrong) {
         let (stream, line) = (
             &rows.streams()[rows.stream_indexes()[row] as usize],

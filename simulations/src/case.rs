@@ -8,8 +8,8 @@ mod kafka;
 mod pipelines;
 mod storage;
 
-use millpond::id::ClusterVersion;
 use millpond_actors::testbed::encoders::IngestWireFormat;
+use millpond_core::id::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
 pub use alerts::{AlertKnobs, ReceiverKnobs};
@@ -316,7 +316,7 @@ pub enum FileKind {
     Snapshot,
 }
 
-/// Tuning parameters for nodes and clients, randomized per seed so that correctness cannot depend on the defaults in `millpond::limits`.
+/// Tuning parameters for nodes and clients, randomized per seed so that correctness cannot depend on the defaults in `millpond_core::limits`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SimulationKnobs {

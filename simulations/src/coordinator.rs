@@ -19,11 +19,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use millpond::cluster::{Catalogue, ClusterCommand, ClusterCommandOutcome, ClusterMember, ClusterState, cluster_id};
-use millpond::id::{ClusterVersion, DataDirId, NodeId, RaftIndex, ReplicaId};
-use millpond::kafka::api::groups::{GroupRequest, GroupResponse};
-use millpond::kafka::error::ErrorCode;
-use millpond::kafka::groups::{Coordinator, Effect, Event, GroupId, GroupPhase, Now};
+use millpond_core::cluster::{
+    Catalogue, ClusterCommand, ClusterCommandOutcome, ClusterMember, ClusterState, cluster_id,
+};
+use millpond_core::id::{ClusterVersion, DataDirId, NodeId, RaftIndex, ReplicaId};
+use millpond_core::kafka::api::groups::{GroupRequest, GroupResponse};
+use millpond_core::kafka::error::ErrorCode;
+use millpond_core::kafka::groups::{Coordinator, Effect, Event, GroupId, GroupPhase, Now};
 
 use crate::environment::EPOCH;
 use crate::generator::SimRng;

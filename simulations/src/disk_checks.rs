@@ -4,13 +4,13 @@
 
 use std::sync::Arc;
 
-use millpond::cluster::StaleDataDirDetector;
-use millpond::id::ShardId;
-use millpond::storage::lossy::LossyDisk;
-use millpond::storage::registry::NodeMetadataFile;
-use millpond::storage::repair::{self, SegmentHealth};
-use millpond::storage::{bundle, scrub, segment};
 use millpond_actors::metadata::StoredDataDirGenerations;
+use millpond_core::cluster::StaleDataDirDetector;
+use millpond_core::id::ShardId;
+use millpond_core::storage::lossy::LossyDisk;
+use millpond_core::storage::registry::NodeMetadataFile;
+use millpond_core::storage::repair::{self, SegmentHealth};
+use millpond_core::storage::{bundle, scrub, segment};
 
 use crate::membership;
 use crate::node::SimNode;

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use millpond::storage::lossy::{LossyDisk, SeededRng};
 use millpond_actors::clock::Clock;
 use millpond_actors::env::{BlockingExecutor, ExitReason, ProcessHalter, RandomSource, ThreadPoolKind};
+use millpond_core::storage::lossy::{LossyDisk, SeededRng};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 

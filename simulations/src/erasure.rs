@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use axum::http::Method;
 use bytes::Bytes;
-use millpond::id::{NodeId, ShardId};
-use millpond::storage::segment::shard_dir;
+use millpond_core::id::{NodeId, ShardId};
+use millpond_core::storage::segment::shard_dir;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 

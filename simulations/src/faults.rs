@@ -3,9 +3,9 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use millpond::consensus::RaftRole;
-use millpond::id::{NodeId, ShardId};
-use millpond::storage::lossy::LossyDisk;
+use millpond_core::consensus::RaftRole;
+use millpond_core::id::{NodeId, ShardId};
+use millpond_core::storage::lossy::LossyDisk;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::case::{Fault, FileKind, SimulationCase};

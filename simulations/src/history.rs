@@ -31,7 +31,7 @@ mod violations;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use millpond::id::{NodeId, Offset, ShardId};
+use millpond_core::id::{NodeId, Offset, ShardId};
 
 /// The bit set in the id of a record whose write is not recorded in the history, such as one sent over a syslog connection. Such a record
 /// occupies an offset, and all replicas and reads must agree on it. Tails do not return it, and `SenderLedger` checks whether it should be

@@ -9,11 +9,11 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use millpond::config::ListenerConfig;
-use millpond::id::ClusterVersion;
 use millpond_actors::listeners::http::auth::ConnectionInfo;
 use millpond_actors::listeners::kafka::{KafkaPort, serve};
 use millpond_actors::testbed::kafka::KafkaClient;
+use millpond_core::config::ListenerConfig;
+use millpond_core::id::ClusterVersion;
 use serde_json::json;
 use tokio::io::{DuplexStream, duplex};
 use tokio::time::timeout;

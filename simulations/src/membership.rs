@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use millpond::cluster::ClusterState;
-use millpond::id::{NodeId, ReplicaId, ShardId};
-use millpond::placement::{MemberState, ShardPlacement};
+use millpond_core::cluster::ClusterState;
+use millpond_core::id::{NodeId, ReplicaId, ShardId};
+use millpond_core::placement::{MemberState, ShardPlacement};
 
 use crate::node::{DesiredNodeState, SimNode};
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 
-use millpond::entry::{HardState, RaftEntry, RaftPosition, RecoveredRaftLog};
-use millpond::id::{RaftIndex, ReplicaId, ShardId};
-use millpond::storage::wal::RaftLogOp;
+use millpond_core::entry::{HardState, RaftEntry, RaftPosition, RecoveredRaftLog};
+use millpond_core::id::{RaftIndex, ReplicaId, ShardId};
+use millpond_core::storage::wal::RaftLogOp;
 
 /// Identifies one Raft log in the WAL.
 pub type RaftLogId = (ShardId, ReplicaId);

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use millpond::cluster::DuplicateProcessDecision;
-use millpond::id::NodeId;
-use millpond::storage::lossy::SeededRng;
 use millpond_actors::env::{PeerFrame, PeerLink};
 use millpond_actors::links::PeerLinks;
+use millpond_core::cluster::DuplicateProcessDecision;
+use millpond_core::id::NodeId;
+use millpond_core::storage::lossy::SeededRng;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::block_corruption;

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::id::NodeId;
 use millpond_actors::env::store::{ObjectStore, ObjectStores, StoreError, StoreErrorKind, StoreFuture};
+use millpond_core::id::NodeId;
 use tokio::time::{Instant, sleep};
 
 use crate::generator::SimRng;

@@ -6,9 +6,9 @@ use std::fmt::{self, Write as _};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use millpond::id::{DataDirId, NodeId};
-use millpond::storage::lossy::LossyDisk;
 use millpond_actors::env::PeerFrame;
+use millpond_core::id::{DataDirId, NodeId};
+use millpond_core::storage::lossy::LossyDisk;
 use tracing::field::{Field, Visit};
 use tracing::span;
 use xxhash_rust::xxh3::xxh3_64;

@@ -7,16 +7,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use millpond::access::TenantLimits;
-use millpond::class::ErrorClass;
-use millpond::cluster::{ClusterCommand, ClusterState};
-use millpond::consensus::RaftRole;
-use millpond::id::{NodeId, ShardId};
-use millpond::placement::{MemberState, MoveReason};
 use millpond_actors::messages::ReplicaMessage;
 use millpond_actors::messages::append::MetadataOutcome;
 use millpond_actors::metadata::placer::add_shards_command;
 use millpond_actors::metadata::propose::propose_command;
+use millpond_core::access::TenantLimits;
+use millpond_core::class::ErrorClass;
+use millpond_core::cluster::{ClusterCommand, ClusterState};
+use millpond_core::consensus::RaftRole;
+use millpond_core::id::{NodeId, ShardId};
+use millpond_core::placement::{MemberState, MoveReason};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use axum::http::{Method, StatusCode};
 use bytes::Bytes;
-use millpond::id::{ClusterVersion, NodeId};
-use millpond::protocol::LENIENT_HEADER;
 use millpond_api::pipelines::{PIPELINE_PATH, PipelineChange};
+use millpond_core::id::{ClusterVersion, NodeId};
+use millpond_core::protocol::LENIENT_HEADER;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 

@@ -1,8 +1,8 @@
 //! Finds segments that an older build could not read. It works on a copy of the disk, so it does not affect the run.
 
-use millpond::block::BlockFormat;
-use millpond::storage::disk::{Disk as _, OpenMode};
-use millpond::storage::lossy::LossyDisk;
+use millpond_core::block::BlockFormat;
+use millpond_core::storage::disk::{Disk as _, OpenMode};
+use millpond_core::storage::lossy::LossyDisk;
 
 /// The offset in a segment file of its first block's format version. All blocks of a segment have the same format.
 const FORMAT_AT: u64 = 16 + 4;

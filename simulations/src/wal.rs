@@ -10,13 +10,13 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use millpond::class::ErrorClass;
-use millpond::entry::{HardState, RaftEntry, RaftEntryKind, RaftPosition, RecoveredRaftLog};
-use millpond::id::{RaftIndex, ReplicaId, ShardId, Term};
-use millpond::storage::disk::Disk;
-use millpond::storage::error::StorageError;
-use millpond::storage::lossy::{LossyDisk, SeededRng};
-use millpond::storage::wal::{RaftLogOp, Wal, WalOptions};
+use millpond_core::class::ErrorClass;
+use millpond_core::entry::{HardState, RaftEntry, RaftEntryKind, RaftPosition, RecoveredRaftLog};
+use millpond_core::id::{RaftIndex, ReplicaId, ShardId, Term};
+use millpond_core::storage::disk::Disk;
+use millpond_core::storage::error::StorageError;
+use millpond_core::storage::lossy::{LossyDisk, SeededRng};
+use millpond_core::storage::wal::{RaftLogOp, Wal, WalOptions};
 
 use crate::model::{RaftLogChange, RaftLogId, WalModel, describe, last_index, steps};
 

@@ -15,19 +15,19 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use millpond::cluster::ClusterState;
-use millpond::compaction::CompactionThresholds;
-use millpond::config::{ByteSize, ClusterConfigFile, Config, ConfigDuration, NodeConfigFile};
-use millpond::consensus::RaftRole;
-use millpond::id::{ClusterVersion, Offset, ShardId};
-use millpond::limits;
-use millpond::memory::NodeMemoryLimits;
-use millpond::placement::MemberState;
-use millpond::query::split::SplitThresholds;
-use millpond::storage::lossy::LossyDisk;
-use millpond::storage::wal::WalOptions;
 use millpond_actors::env::knobs::TuningParameters as NodeKnobs;
 use millpond_actors::supervision::{RestartLimitAction, RestartPolicy};
+use millpond_core::cluster::ClusterState;
+use millpond_core::compaction::CompactionThresholds;
+use millpond_core::config::{ByteSize, ClusterConfigFile, Config, ConfigDuration, NodeConfigFile};
+use millpond_core::consensus::RaftRole;
+use millpond_core::id::{ClusterVersion, Offset, ShardId};
+use millpond_core::limits;
+use millpond_core::memory::NodeMemoryLimits;
+use millpond_core::placement::MemberState;
+use millpond_core::query::split::SplitThresholds;
+use millpond_core::storage::lossy::LossyDisk;
+use millpond_core::storage::wal::WalOptions;
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -73,7 +73,7 @@ fn stream(seed: u64, name: &str) -> u64 {
 pub fn run(case: &SimulationCase, trace: Option<Box<dyn Write + Send>>) -> RunReport {
     #[cfg(debug_assertions)]
     if let Some(mutant) = &case.mutant {
-        millpond::mutant::plant(mutant).expect("the mutant name was validated");
+        millpond_core::mutant::plant(mutant).expect("the mutant name was validated");
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     let runtime = runtime.expect("a runtime without I/O or worker threads can be built");
@@ -458,7 +458,7 @@ fn wal_options(case: &SimulationCase) -> WalOptions {
 fn parts(case: &SimulationCase, id: u64, start: Instant) -> SimNodeOptions {
     let knobs = &case.knobs;
     let seed = |name: &str| stream(case.seed, &format!("node {id} {name}"));
-    let mut rng = millpond::storage::lossy::SeededRng::new(seed("clock"));
+    let mut rng = millpond_core::storage::lossy::SeededRng::new(seed("clock"));
     let skew = i64::try_from(rng.below(2 * knobs.skew_ms + 1)).unwrap_or(0) - i64::try_from(knobs.skew_ms).unwrap_or(0);
     let mut isolated = RestartPolicy { intensity: knobs.restart_intensity, ..RestartPolicy::ISOLATED };
     isolated.after_budget = RestartLimitAction::DownThenRetry(Duration::from_millis(knobs.down_ms));
@@ -466,13 +466,13 @@ fn parts(case: &SimulationCase, id: u64, start: Instant) -> SimNodeOptions {
     SimNodeOptions {
         config: config(case, id),
         knobs: NodeKnobs {
-            consensus: millpond::consensus::RaftTuning {
+            consensus: millpond_core::consensus::RaftTuning {
                 election_ticks: knobs.election_ticks,
                 heartbeat_ticks: knobs.heartbeat_ticks,
                 append_bytes_max: knobs.append_bytes_max,
                 inflight_appends_max: knobs.inflight_appends_max,
                 apply_bytes_max: knobs.apply_bytes_max,
-                ..millpond::consensus::RaftTuning::default()
+                ..millpond_core::consensus::RaftTuning::default()
             },
             part_bytes_max: knobs.part_bytes,
             entry_bytes_max: knobs.entry_bytes,

@@ -6,17 +6,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::block::BlockFormat;
-use millpond::block::l0::BatchEncoder;
-use millpond::block::l1::SealedBlockReader;
-use millpond::block::rows::{ColumnProjection, DecodedRows};
-use millpond::id::{IdempotencyKey, RaftIndex, ShardId, Term};
-use millpond::label::Labels;
-use millpond::record::{Record, StreamRecords};
-use millpond::shard::{Command, SealJob, Shard, ShardApplyResult, ShardError, ShardOptions, SubBatch};
-use millpond::storage::disk::Disk;
-use millpond::storage::lossy::LossyDisk;
-use millpond::storage::segment::{Segment, SegmentWriter};
+use millpond_core::block::BlockFormat;
+use millpond_core::block::l0::BatchEncoder;
+use millpond_core::block::l1::SealedBlockReader;
+use millpond_core::block::rows::{ColumnProjection, DecodedRows};
+use millpond_core::id::{IdempotencyKey, RaftIndex, ShardId, Term};
+use millpond_core::label::Labels;
+use millpond_core::record::{Record, StreamRecords};
+use millpond_core::shard::{Command, SealJob, Shard, ShardApplyResult, ShardError, ShardOptions, SubBatch};
+use millpond_core::storage::disk::Disk;
+use millpond_core::storage::lossy::LossyDisk;
+use millpond_core::storage::segment::{Segment, SegmentWriter};
 use serde_json::Value;
 
 /// The environment variable that holds the path of the NDJSON file with real log lines.

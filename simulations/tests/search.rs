@@ -1,6 +1,6 @@
 //! Tests the search parser and the reference evaluator against the rules in docs/SEARCH.md. The differential test shares the parser.
 
-use millpond::query::search::log_query;
+use millpond_core::query::search::log_query;
 use millpond_simulations::reference::{ReferenceRecord, apply_pipeline};
 
 /// Asserts which searches match a record of the service `api` with this line.

@@ -3,15 +3,15 @@
 
 use std::fs;
 
-use millpond::rules::LabelMap;
-use millpond::rules::alerts::{Alert, advance};
-use millpond::rules::file::parse_group;
-use millpond::rules::rule::{External, Rule, Sample};
-use millpond::rules::stored::{OwnedGroup, StoredGroup};
-use millpond::time::parse_rfc3339;
 use millpond_agent::input::LineGenerator;
 use millpond_api::rules::{BACKTEST_PATH, BacktestReport};
 use millpond_client::http::{PushStreamEncoder, encode};
+use millpond_core::rules::LabelMap;
+use millpond_core::rules::alerts::{Alert, advance};
+use millpond_core::rules::file::parse_group;
+use millpond_core::rules::rule::{External, Rule, Sample};
+use millpond_core::rules::stored::{OwnedGroup, StoredGroup};
+use millpond_core::time::parse_rfc3339;
 
 use super::*;
 

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use memchr::memmem;
-use millpond::block::l0::EncodedBatch;
-use millpond::block::l1::SealedBlockReader;
-use millpond::block::rows::{ColumnProjection, DecodedRows};
+use millpond_core::block::l0::EncodedBatch;
+use millpond_core::block::l1::SealedBlockReader;
+use millpond_core::block::rows::{ColumnProjection, DecodedRows};
 
 use crate::harness::files;
 

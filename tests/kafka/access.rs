@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use millpond::kafka::api::groups::{Caller, MemberName};
 use millpond_client::credentials::Credentials;
 use millpond_client::http::Client;
+use millpond_core::kafka::api::groups::{Caller, MemberName};
 use serde_json::json;
 
 use super::*;

@@ -1,7 +1,7 @@
 //! Frames that are too large, truncated or not Kafka's at all.
 
-use millpond::kafka::api::Api;
-use millpond::limits::REQUEST_BYTES_MAX;
+use millpond_core::kafka::api::Api;
+use millpond_core::limits::REQUEST_BYTES_MAX;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 

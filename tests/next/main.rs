@@ -7,10 +7,10 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
-use millpond::cluster::{BuildVersions, VersionRange};
 use millpond_actors::boot;
 use millpond_actors::host::{settings, telemetry};
 use millpond_actors::supervision::RootExit;
+use millpond_core::cluster::{BuildVersions, VersionRange};
 use tokio::signal::unix::{SignalKind, signal};
 
 fn build() -> BuildVersions {

@@ -2,10 +2,10 @@
 
 use std::io::Write as _;
 
-use millpond::config::ListenerProtocol::Http;
-use millpond::limits::REQUEST_BYTES_MAX;
 use millpond_actors::testbed::encoders::{IngestWireFormat, SampleRecord};
 use millpond_actors::testbed::ports::exchange;
+use millpond_core::config::ListenerProtocol::Http;
+use millpond_core::limits::REQUEST_BYTES_MAX;
 use serde_json::{Value, json};
 
 use super::{Forward, Syslog, prepare_with_listeners};

@@ -1,7 +1,7 @@
 //! Stale reads from a node that has lost its majority.
 
-use millpond::time::parse_rfc3339;
 use millpond_client::http::HttpResponse;
+use millpond_core::time::parse_rfc3339;
 use serde_json::Value;
 
 use crate::harness::{TestCluster, WAIT_TIMEOUT, metric, now, wait_until};
@@ -68,7 +68,7 @@ async fn the_age_of_idle_replicas_survives_a_restart_and_precedes_every_missed_w
     world.start_all().await;
     let began = now();
     // The node stores the time once in each interval.
-    let stored_by = began + 2 * i64::try_from(millpond::limits::GENERATION_INTERVAL.as_nanos()).unwrap();
+    let stored_by = began + 2 * i64::try_from(millpond_core::limits::GENERATION_INTERVAL.as_nanos()).unwrap();
     wait_until("the time advances without writes", WAIT_TIMEOUT, async || {
         let time = as_of(&world.get(1, SEARCH).await);
         if time > Some(stored_by) { Ok(()) } else { Err(format!("{time:?}")) }

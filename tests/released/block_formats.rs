@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-use millpond::cluster::{BuildVersions, VersionRange};
-use millpond::id::ClusterVersion;
 use millpond_actors::boot::boot;
 use millpond_actors::host::settings;
 use millpond_actors::testbed::observe::is_ready;
+use millpond_core::cluster::{BuildVersions, VersionRange};
+use millpond_core::id::ClusterVersion;
 use serde_json::{Value, json};
 
 use crate::harness::{TestCluster, WAIT_TIMEOUT, files, now, wait_until};

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use millpond::id::ClusterVersion;
+use millpond_core::id::ClusterVersion;
 use serde_json::{Value, json};
 
 use crate::harness::{TestCluster, WAIT_TIMEOUT, files, metric, now, wait_until};

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use millpond::id::ClusterVersion;
+use millpond_core::id::ClusterVersion;
 
 use crate::harness::{TestCluster, WAIT_TIMEOUT, files, wait_until};
 use crate::release::releases_before;

@@ -167,8 +167,8 @@ pub(crate) fn print_result(json: bool, value: &Value, message: &str) -> Result<(
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use millpond::id::NodeId;
     use millpond_api::nodes::UpgradeReport;
+    use millpond_core::id::NodeId;
 
     use super::*;
 

@@ -14,14 +14,14 @@ use clap::{Args as ClapArgs, Subcommand};
 use futures_util::stream::{self, StreamExt};
 use hyper::StatusCode;
 use indicatif::{ProgressBar, ProgressStyle};
-use millpond::backup::replay::RestoreRequestGenerator;
-use millpond::backup::{BackupManifest, BackupSegmentEntry, DownloadedSegment, SavedDelete, SegmentPage};
-use millpond::config::BackupStoreUrl;
-use millpond::id::{ClusterId, ShardId};
 use millpond_actors::backup::store::{BackupStore, BackupStoreError};
 use millpond_actors::timestamp;
 use millpond_api::backup::{BackupCounts, BackupReport, BackupRequest, BackupStarted};
 use millpond_client::http::Client;
+use millpond_core::backup::replay::RestoreRequestGenerator;
+use millpond_core::backup::{BackupManifest, BackupSegmentEntry, DownloadedSegment, SavedDelete, SegmentPage};
+use millpond_core::config::BackupStoreUrl;
+use millpond_core::id::{ClusterId, ShardId};
 
 use super::admin::{confirm, fit_columns, table};
 use super::screen::OutputTerminal;

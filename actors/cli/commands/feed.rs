@@ -7,8 +7,8 @@ use anyhow::Result;
 use bytes::Bytes;
 use clap::{Args as ClapArgs, Subcommand};
 use hyper::Method;
-use millpond::kafka::topic::check_name;
 use millpond_api::kafka::{FEEDS_PATH, FeedChange, FeedList, FeedReport, FeedRequest};
+use millpond_core::kafka::topic::check_name;
 
 use super::confirmation::require_confirmed;
 use super::escape::{escaped, print_json};

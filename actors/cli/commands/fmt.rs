@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
 use clap::Args as ClapArgs;
-use millpond::query::parser::format_query;
+use millpond_core::query::parser::format_query;
 use serde_json::json;
 
 use super::request::mark_error_position;

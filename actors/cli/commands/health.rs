@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
 use clap::Args as ClapArgs;
-use millpond::config::TlsMode;
 use millpond_actors::host::settings;
 use millpond_client::credentials::Credentials;
 use millpond_client::http::Client;
+use millpond_core::config::TlsMode;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{Args as ClapArgs, Subcommand};
-use millpond::config::BackupStoreUrl;
+use millpond_core::config::BackupStoreUrl;
 use millpond_store::{KeyFile, MasterKeyName, Store, StoreOptions};
 
 use super::backup::store_argument;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
 use clap::Args;
-use millpond::time::to_rfc3339;
+use millpond_core::time::to_rfc3339;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 

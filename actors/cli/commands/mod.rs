@@ -88,9 +88,9 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use clap::Args;
 use hyper::{StatusCode, Uri};
-use millpond::units::{SIZE_SYNTAX, parse_size};
 use millpond_client::credentials::Credentials;
 use millpond_client::http::{Client, ClientError};
+use millpond_core::units::{SIZE_SYNTAX, parse_size};
 use serde::de::DeserializeOwned;
 
 /// Timeout for admin queries. Long enough for a cluster-wide tree request, which waits for unreachable nodes.

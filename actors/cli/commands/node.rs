@@ -461,8 +461,8 @@ fn removal_blocker(cluster: &ClusterReport, id: u64) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use millpond::id::{BootId, NodeId};
     use millpond_api::moves::MoveReport;
+    use millpond_core::id::{BootId, NodeId};
 
     use super::*;
     use crate::commands::admin::tests::{test_cluster, test_member};

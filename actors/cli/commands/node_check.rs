@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args as ClapArgs, ValueEnum};
-use millpond::id::NodeId;
 use millpond_api::health::{NodeProblem, ProblemCause};
 use millpond_api::nodes::ClusterReport;
 use millpond_api::replicas::{ReplicaRole, ReplicaStatus};
 use millpond_api::status::{DiskWatermark, StatusReport};
+use millpond_core::id::NodeId;
 
 use super::admin::{cluster, member};
 use super::{NodesArgs, fetch_json};
@@ -107,9 +107,9 @@ fn is_behind(own: &ReplicaStatus, leaders: &BTreeMap<NodeId, Vec<ReplicaStatus>>
 
 #[cfg(test)]
 mod tests {
-    use millpond::id::{RaftIndex, ReplicaId, ShardId};
     use millpond_api::nodes::MemberReport;
     use millpond_api::replicas::FollowerStatus;
+    use millpond_core::id::{RaftIndex, ReplicaId, ShardId};
 
     use super::*;
     use crate::commands::admin::tests::{test_cluster, test_member};

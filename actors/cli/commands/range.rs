@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::error::ErrorKind;
-use millpond::deletion::newest_timestamp;
 use millpond_actors::timestamp;
+use millpond_core::deletion::newest_timestamp;
 
 use super::now;
 use super::time_input::TimeInput;
@@ -85,7 +85,7 @@ pub(super) enum Since {
 
 impl Since {
     pub(super) fn from_argument(text: &str) -> Result<Self, String> {
-        if millpond::units::parse_duration(text).is_some() {
+        if millpond_core::units::parse_duration(text).is_some() {
             return timestamp::parse_duration(text).map(Self::Length);
         }
         if text.parse::<f64>().is_ok_and(f64::is_finite) && text.len() < EPOCH_DIGITS_MIN {

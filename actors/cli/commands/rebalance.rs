@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::Args as ClapArgs;
-use millpond::id::NodeId;
 use millpond_api::moves::ProposedMoveReport;
+use millpond_core::id::NodeId;
 use serde_json::json;
 
 use super::admin::{ClusterChangeProgress, cluster, post, print_result, table, wait};

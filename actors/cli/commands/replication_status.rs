@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use millpond::id::{NodeId, ShardId};
-use millpond::limits;
 use millpond_api::moves::MoveReport;
 use millpond_api::nodes::ClusterReport;
 use millpond_api::replicas::{FollowerStatus, ReplicaRole, ReplicaStatus};
 use millpond_client::http::Client;
+use millpond_core::id::{NodeId, ShardId};
+use millpond_core::limits;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
@@ -131,7 +131,7 @@ pub(crate) async fn get<T: DeserializeOwned>(client: &Client, url: &str) -> Resu
 
 #[cfg(test)]
 mod tests {
-    use millpond::id::{RaftIndex, ReplicaId, Term};
+    use millpond_core::id::{RaftIndex, ReplicaId, Term};
 
     use super::*;
 

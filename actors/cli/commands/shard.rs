@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Args as ClapArgs, Subcommand};
-use millpond::id::{NodeId, ShardId};
-use millpond::limits;
 use millpond_actors::testbed::observe::ShardView;
 use millpond_api::nodes::ClusterReport;
 use millpond_api::replicas::ReplicaStatus;
+use millpond_core::id::{NodeId, ShardId};
+use millpond_core::limits;
 use serde_json::json;
 use tokio::time::Instant;
 

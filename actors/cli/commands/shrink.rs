@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args as ClapArgs;
-use millpond::config::StatefulSet;
-use millpond::id::NodeId;
 use millpond_api::nodes::{ClusterReport, MemberReport};
+use millpond_core::config::StatefulSet;
+use millpond_core::id::NodeId;
 use serde_json::json;
 
 use super::NodesArgs;

@@ -8,8 +8,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use millpond::id::{NodeId, ShardId, Term};
 use millpond_api::replicas::{ReplicaPhase, ReplicaRole, ReplicaStatus};
+use millpond_core::id::{NodeId, ShardId, Term};
 use serde::Serialize;
 use serde_json::json;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Args as ClapArgs, Subcommand};
-use millpond::config::BackupStoreUrl;
+use millpond_core::config::BackupStoreUrl;
 use serde_json::{Value, json};
 
 use super::NodesArgs;

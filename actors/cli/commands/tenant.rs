@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use clap::{Args as ClapArgs, Subcommand};
-use millpond::access::TenantLimits;
 use millpond_actors::timestamp;
 use millpond_api::access::SetTenantLimitsRequest;
+use millpond_core::access::TenantLimits;
 use serde_json::json;
 
 use super::admin::{post, print_result, table};
@@ -159,7 +159,7 @@ async fn list(args: &TenantListArgs) -> Result<()> {
             shown(
                 limits
                     .retention_seconds
-                    .map(|kept| millpond::config::ConfigDuration(Duration::from_secs(kept)).to_string()),
+                    .map(|kept| millpond_core::config::ConfigDuration(Duration::from_secs(kept)).to_string()),
             ),
         ]);
     }

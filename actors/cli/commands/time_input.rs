@@ -147,7 +147,7 @@ fn nanoseconds(moment: Timestamp) -> Option<i64> {
 
 #[cfg(test)]
 mod tests {
-    use millpond::time::parse_rfc3339;
+    use millpond_core::time::parse_rfc3339;
     use serde::Deserialize;
 
     use super::*;

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::{Args as ClapArgs, Subcommand};
-use millpond::access::Role;
-use millpond::matcher::Matcher;
-use millpond::query::parser::parse_selector;
 use millpond_actors::testbed::local::LocalCluster;
 use millpond_actors::timestamp;
 use millpond_api::access::{CreateTokenRequest, TokenReport};
 use millpond_client::http::Client;
+use millpond_core::access::Role;
+use millpond_core::matcher::Matcher;
+use millpond_core::query::parser::parse_selector;
 use serde_json::json;
 
 use super::admin::{post, print_result, table};

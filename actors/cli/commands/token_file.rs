@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use hyper::StatusCode;
-use millpond::access::TOKEN_PREFIX;
 use millpond_api::access::TokenReport;
+use millpond_core::access::TOKEN_PREFIX;
 
 use super::{NodesArgs, REQUEST_TIMEOUT, describe_no_response, no_response_error};
 

@@ -27,7 +27,7 @@ const STREAMS: usize = 64;
 /// Maximum number of altered records to describe.
 const ALTERED_SHOWN_MAX: usize = 5;
 /// The longest input line to send. Leaves space within the line size limit for the appended sequence number.
-const LINE_BYTES_MAX: usize = millpond::limits::LINE_BYTES_MAX - 64;
+const LINE_BYTES_MAX: usize = millpond_core::limits::LINE_BYTES_MAX - 64;
 
 /// A generated stream: its labels, the input lines that it cycles through, and its shard.
 #[derive(Debug)]

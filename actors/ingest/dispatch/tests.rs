@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use millpond::id::IdempotencyKey;
-use millpond::shard::{Command, SubBatch};
+use millpond_core::id::IdempotencyKey;
+use millpond_core::shard::{Command, SubBatch};
 
 use super::*;
 use crate::context::memory::MemoryPool;
@@ -323,7 +323,7 @@ fn a_malformed_or_empty_request_is_answered_immediately() {
     ingester.request(&[], 0, false);
     assert!(matches!(ingester.answers[0].1.status, IngestStatus::Stored));
     let request = ingester.dispatch.open(ingester.now, false);
-    let error = millpond::protocol::RequestBodyFormat::of_push(Some("no type")).unwrap_err();
+    let error = millpond_core::protocol::RequestBodyFormat::of_push(Some("no type")).unwrap_err();
     ingester.handle(Event::Prepared { request, outcome: Err(error) });
     assert!(matches!(ingester.answers[1].1.status, IngestStatus::Malformed(_)) && ingester.dispatch.is_idle());
 }

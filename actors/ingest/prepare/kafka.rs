@@ -6,12 +6,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::id::IdempotencyKey;
-use millpond::pipelines::Pipeline;
-use millpond::protocol::kafka::{DecodedBatch, Producer, decode, stable_cost};
-use millpond::protocol::{DecodedRequest, ProtocolError, TimestampBounds};
-use millpond::routing::{RequestPart, ShardFamily, split_for_shard};
-use millpond::shard::SubBatchSequence;
+use millpond_core::id::IdempotencyKey;
+use millpond_core::pipelines::Pipeline;
+use millpond_core::protocol::kafka::{DecodedBatch, Producer, decode, stable_cost};
+use millpond_core::protocol::{DecodedRequest, ProtocolError, TimestampBounds};
+use millpond_core::routing::{RequestPart, ShardFamily, split_for_shard};
+use millpond_core::shard::SubBatchSequence;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{BatchDedupInfo, EncodedIngestRequest, FamilyParts, ShardSplitOptions, SplitIngestRequest};

@@ -14,7 +14,7 @@ use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use millpond::access::{AccessOperation, Principal, Role};
+use millpond_core::access::{AccessOperation, Principal, Role};
 use percent_encoding::percent_decode_str;
 
 use crate::listeners::error::RequestError;

@@ -14,8 +14,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Sink, SinkExt as _, Stream, StreamExt as _};
-use millpond::access::AccessError;
-use millpond::limits;
+use millpond_core::access::AccessError;
+use millpond_core::limits;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use crate::listeners::error::RequestError;

@@ -3,8 +3,8 @@
 use std::io;
 
 use bytes::{BufMut as _, Bytes};
-use millpond::kafka::api::Api;
-use millpond::limits;
+use millpond_core::kafka::api::Api;
+use millpond_core::limits;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufWriter};
 use tokio::time::{Instant, sleep, timeout};
 

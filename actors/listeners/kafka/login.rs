@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use axum::http::StatusCode;
-use millpond::access::{AccessError, Principal, Role};
-use millpond::class::ErrorClass;
-use millpond::kafka::api::{Request, RequestHeader, write_api_versions, write_sasl_authenticate, write_sasl_handshake};
-use millpond::kafka::error::{ErrorCode, Refusal};
-use millpond::kafka::login::{MECHANISM, plain_credentials, tenant};
+use millpond_core::access::{AccessError, Principal, Role};
+use millpond_core::class::ErrorClass;
+use millpond_core::kafka::api::{
+    Request, RequestHeader, write_api_versions, write_sasl_authenticate, write_sasl_handshake,
+};
+use millpond_core::kafka::error::{ErrorCode, Refusal};
+use millpond_core::kafka::login::{MECHANISM, plain_credentials, tenant};
 
 use super::requests::Session;
 use super::{Closed, KafkaPort, PROTOCOL, Reply};

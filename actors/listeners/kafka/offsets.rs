@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use futures_util::stream::{self, StreamExt as _};
-use millpond::id::ShardId;
-use millpond::kafka::api::fetch::{FoundOffset, LookupTarget, OffsetLookup};
-use millpond::kafka::error::ErrorCode;
-use millpond::kafka::topic::Topic;
-use millpond::kafka::wire::{Topics, map_topics};
-use millpond::limits;
-use millpond::query::QueryError;
-use millpond::query::partial::PartialRecords;
-use millpond::query::plan::OffsetQuery;
+use millpond_core::id::ShardId;
+use millpond_core::kafka::api::fetch::{FoundOffset, LookupTarget, OffsetLookup};
+use millpond_core::kafka::error::ErrorCode;
+use millpond_core::kafka::topic::Topic;
+use millpond_core::kafka::wire::{Topics, map_topics};
+use millpond_core::limits;
+use millpond_core::query::QueryError;
+use millpond_core::query::partial::PartialRecords;
+use millpond_core::query::plan::OffsetQuery;
 
 use super::fetch::Consumer;
 use crate::query::ConsumerReader;

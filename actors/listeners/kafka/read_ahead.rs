@@ -10,10 +10,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use millpond::id::{RaftIndex, ShardId};
-use millpond::kafka::page::{Page, PageLimit};
-use millpond::kafka::topic::Topic;
-use millpond::limits;
+use millpond_core::id::{RaftIndex, ShardId};
+use millpond_core::kafka::page::{Page, PageLimit};
+use millpond_core::kafka::topic::Topic;
+use millpond_core::limits;
 use tokio::time::{Instant, sleep_until};
 
 use crate::query::ConsumerReadInfo;
@@ -179,7 +179,7 @@ fn fits(page: &Page<Bytes>, limit: PageLimit) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use millpond::kafka::topic::Feed;
+    use millpond_core::kafka::topic::Feed;
 
     use super::*;
 

@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use futures_util::future::BoxFuture;
-use millpond::access::{AccessError, AccessOperation, Principal, Role};
-use millpond::id::ShardId;
-use millpond::kafka::api::groups::{GroupRequest, GroupResponse};
-use millpond::kafka::api::metadata::{Broker, MetadataResponse, write_coordinator};
-use millpond::kafka::api::produce::{ProduceRequest, write_producer_id};
-use millpond::kafka::api::{self, Request, RequestHeader, fetch};
-use millpond::kafka::error::{ErrorCode, Refusal};
-use millpond::kafka::groups::GroupId;
-use millpond::kafka::topic::{Feed, check_name, tenant_prefix};
-use millpond::limits;
-use millpond::protocol::kafka::BatchError;
+use millpond_core::access::{AccessError, AccessOperation, Principal, Role};
+use millpond_core::id::ShardId;
+use millpond_core::kafka::api::groups::{GroupRequest, GroupResponse};
+use millpond_core::kafka::api::metadata::{Broker, MetadataResponse, write_coordinator};
+use millpond_core::kafka::api::produce::{ProduceRequest, write_producer_id};
+use millpond_core::kafka::api::{self, Request, RequestHeader, fetch};
+use millpond_core::kafka::error::{ErrorCode, Refusal};
+use millpond_core::kafka::groups::GroupId;
+use millpond_core::kafka::topic::{Feed, check_name, tenant_prefix};
+use millpond_core::limits;
+use millpond_core::protocol::kafka::BatchError;
 use tokio::time::timeout;
 
 use super::fetch::Consumer;

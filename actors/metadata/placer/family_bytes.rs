@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use millpond::id::{NodeId, ShardId};
-use millpond::limits;
+use millpond_core::id::{NodeId, ShardId};
+use millpond_core::limits;
 
 use super::PlacerMessage;
 use super::report::NodeReport;

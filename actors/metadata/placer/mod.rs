@@ -14,12 +14,12 @@ pub mod report;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use millpond::cluster::{ClusterCommand, ClusterCommandError, ClusterState};
-use millpond::consensus::RaftRole;
-use millpond::id::{NodeId, ShardId, ShardMapEpoch};
-use millpond::limits;
-use millpond::link::RpcFault;
-use millpond::placement::{MemberState, ReplicaLocation, ReplicaMove, plan_initial, plan_leaders};
+use millpond_core::cluster::{ClusterCommand, ClusterCommandError, ClusterState};
+use millpond_core::consensus::RaftRole;
+use millpond_core::id::{NodeId, ShardId, ShardMapEpoch};
+use millpond_core::limits;
+use millpond_core::link::RpcFault;
+use millpond_core::placement::{MemberState, ReplicaLocation, ReplicaMove, plan_initial, plan_leaders};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 

@@ -7,13 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use millpond::cluster::{ClusterCommand, ClusterState, RaftGroupView};
-use millpond::id::{NodeId, ShardId, ShardMapEpoch};
-use millpond::placement::{
+use millpond_api::moves::MoveStage;
+use millpond_core::cluster::{ClusterCommand, ClusterState, RaftGroupView};
+use millpond_core::id::{NodeId, ShardId, ShardMapEpoch};
+use millpond_core::placement::{
     MemberState, MoveId, NodePlacementState, ObservedClusterState, PlacementGoals, ProposedMove, ReplicaLocation,
     ReplicaMove, ShardView, plan_moves,
 };
-use millpond_api::moves::MoveStage;
 use serde::{Deserialize, Serialize};
 
 use super::report::{LeaderReport, NodeReport};
@@ -113,7 +113,7 @@ impl<'a> MovePlanner<'a> {
     }
 
     fn nodes(&self) -> BTreeMap<NodeId, NodePlacementState> {
-        let view = |(node, member): (&NodeId, &millpond::cluster::ClusterMember)| {
+        let view = |(node, member): (&NodeId, &millpond_core::cluster::ClusterMember)| {
             let report = self.reports.get(node);
             let view = NodePlacementState {
                 state: member.state,
@@ -182,10 +182,10 @@ fn stage(active_move: &ReplicaMove, led: Option<&LeaderReport>) -> MoveStage {
 
 #[cfg(test)]
 mod tests {
-    use millpond::cluster::{ClusterCommandOutcome, ClusterMember, cluster_id};
-    use millpond::entry::GroupMembership;
-    use millpond::id::{DataDirId, RaftIndex, ReplicaId};
-    use millpond::placement::{MoveReason, plan_initial};
+    use millpond_core::cluster::{ClusterCommandOutcome, ClusterMember, cluster_id};
+    use millpond_core::entry::GroupMembership;
+    use millpond_core::id::{DataDirId, RaftIndex, ReplicaId};
+    use millpond_core::placement::{MoveReason, plan_initial};
 
     use super::super::report::FollowerReport;
     use super::*;

@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::cluster::StoredShardCount;
-use millpond::consensus::RaftRole;
-use millpond::entry::GroupMembership;
-use millpond::id::{NodeId, RaftIndex, ReplicaId, ShardId};
-use millpond::retention::RetainedData;
 use millpond_api::tree::ActorState;
+use millpond_core::cluster::StoredShardCount;
+use millpond_core::consensus::RaftRole;
+use millpond_core::entry::GroupMembership;
+use millpond_core::id::{NodeId, RaftIndex, ReplicaId, ShardId};
+use millpond_core::retention::RetainedData;
 use serde::{Deserialize, Serialize};
 
 use crate::context::NodeContext;
@@ -190,7 +190,7 @@ mod tests {
         };
         let given_up = BTreeMap::from([(ShardId(1), ReplicaId(9))]);
         let state = Some(ClusterStateFreshness { applied: RaftIndex(9), age: Duration::from_millis(1_200) });
-        let stored_shards = Some(StoredShardCount { data_dir: millpond::id::DataDirId(5), shards: 8 });
+        let stored_shards = Some(StoredShardCount { data_dir: millpond_core::id::DataDirId(5), shards: 8 });
         let retained = BTreeMap::from([(ShardId(1), RetainedData { bytes: 3, oldest: Some(-4) })]);
         let report =
             NodeReport { has_room: true, bytes: 12, given_up, led: vec![led.clone()], state, stored_shards, retained };

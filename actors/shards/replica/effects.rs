@@ -3,14 +3,14 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use millpond::class::ErrorClass;
-use millpond::consensus::{
+use millpond_core::class::ErrorClass;
+use millpond_core::consensus::{
     CommittedEntry, Effect, Event, FollowerReplicationState, ProposalError, RaftFollowerStatus, ReadIndexError,
 };
-use millpond::entry::RaftEntryKind;
-use millpond::id::{Offset, RaftIndex, ReplicaId};
-use millpond::shard::lifecycle::Event as LifecycleEvent;
-use millpond::storage::wal::RaftLogOp;
+use millpond_core::entry::RaftEntryKind;
+use millpond_core::id::{Offset, RaftIndex, ReplicaId};
+use millpond_core::shard::lifecycle::Event as LifecycleEvent;
+use millpond_core::storage::wal::RaftLogOp;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::ReplicaState;
@@ -142,7 +142,7 @@ impl ReplicaState {
         Ok(())
     }
 
-    fn send(&self, to: ReplicaId, message: &millpond::consensus::RaftMessage) {
+    fn send(&self, to: ReplicaId, message: &millpond_core::consensus::RaftMessage) {
         let Some(node) = self.node_of(to) else { return };
         self.arguments.links.raft(node, self.arguments.group.shard, message.encode().into(), message.is_control());
     }
@@ -245,7 +245,7 @@ impl ReplicaState {
             status.segments = state_machine.segment_count();
             status.segment_bytes = state_machine.segment_bytes();
             (status.tiered_segments, status.tiered_bytes) = state_machine.tiered();
-            status.retained = millpond::retention::RetainedData::of(state_machine.retained_segments());
+            status.retained = millpond_core::retention::RetainedData::of(state_machine.retained_segments());
             status.first_offset = state_machine.first_offset();
             status.dropped_segments = state_machine.dropped().segments;
             status.dropped_bytes = state_machine.dropped().bytes;

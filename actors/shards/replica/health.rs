@@ -1,11 +1,11 @@
 //! What a replica does about sick nodes: it hands over leadership, lags on purpose, and does not wait for followers that lag.
 
-use millpond::consensus::{Event, RaftFollowerStatus, RaftMessage, RaftRole};
-use millpond::entry::{RaftEntry, RaftEntryKind};
-use millpond::health::{Fitness, NodeHealth, RecordIntake};
-use millpond::id::{RaftIndex, ReplicaId};
-use millpond::limits;
-use millpond::shard::Command;
+use millpond_core::consensus::{Event, RaftFollowerStatus, RaftMessage, RaftRole};
+use millpond_core::entry::{RaftEntry, RaftEntryKind};
+use millpond_core::health::{Fitness, NodeHealth, RecordIntake};
+use millpond_core::id::{RaftIndex, ReplicaId};
+use millpond_core::limits;
+use millpond_core::shard::Command;
 use tokio::time::Instant;
 
 use super::ReplicaState;

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use millpond::cluster::{MembershipStep, RaftGroupView};
-use millpond::consensus::{Event, FollowerReplicationState, MembershipChange, RaftFollowerStatus, RaftRole};
-use millpond::id::{RaftIndex, ReplicaId};
-use millpond::limits;
+use millpond_core::cluster::{MembershipStep, RaftGroupView};
+use millpond_core::consensus::{Event, FollowerReplicationState, MembershipChange, RaftFollowerStatus, RaftRole};
+use millpond_core::id::{RaftIndex, ReplicaId};
+use millpond_core::limits;
 
 use super::ReplicaState;
 use crate::supervision::ActorError;

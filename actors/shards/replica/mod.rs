@@ -16,19 +16,19 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::consensus::{Effect, Event, RaftFollowerStatus, RaftMessage, RecencyTracker};
-use millpond::consensus::{RaftReplica as Core, RaftRole, ReplicaOptions, hard_state_after_snapshot};
-use millpond::entry::{GroupMembership, RecoveredRaftLog};
-use millpond::health::Fitness;
-use millpond::id::{Incarnation, NodeId, RaftIndex, ReplicaId, ShardId};
-use millpond::limits;
-use millpond::query::ShardView;
-use millpond::retention::shared_limit;
-use millpond::shard::Command;
-use millpond::shard::lifecycle::{Event as LifecycleEvent, SegmentLifecycle, SegmentLifecycleOptions};
-use millpond::storage::index_cache::IndexCache;
-use millpond::storage::segment_list::SegmentOpener;
-use millpond::storage::wal::RaftLogOp;
+use millpond_core::consensus::{Effect, Event, RaftFollowerStatus, RaftMessage, RecencyTracker};
+use millpond_core::consensus::{RaftReplica as Core, RaftRole, ReplicaOptions, hard_state_after_snapshot};
+use millpond_core::entry::{GroupMembership, RecoveredRaftLog};
+use millpond_core::health::Fitness;
+use millpond_core::id::{Incarnation, NodeId, RaftIndex, ReplicaId, ShardId};
+use millpond_core::limits;
+use millpond_core::query::ShardView;
+use millpond_core::retention::shared_limit;
+use millpond_core::shard::Command;
+use millpond_core::shard::lifecycle::{Event as LifecycleEvent, SegmentLifecycle, SegmentLifecycleOptions};
+use millpond_core::storage::index_cache::IndexCache;
+use millpond_core::storage::segment_list::SegmentOpener;
+use millpond_core::storage::wal::RaftLogOp;
 use ractor::RpcReplyPort;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
@@ -394,8 +394,11 @@ impl ReplicaState {
             return self.open_raft_log();
         }
         let restarted = self.myself.incarnation() > Incarnation(1);
-        let takes_all =
-            if millpond::mutant!(StaleIncarnation) { restarted } else { millpond::mutant!(PersistedOutOfOrder) };
+        let takes_all = if millpond_core::mutant!(StaleIncarnation) {
+            restarted
+        } else {
+            millpond_core::mutant!(PersistedOutOfOrder)
+        };
         if takes_all {
             while let Some((number, _)) = self.unpersisted.pop_first() {
                 self.advance(Event::Persisted { number })?;
@@ -532,7 +535,7 @@ impl ReplicaState {
             let _ = reply.send(Err(ReadRefusal::NotLeader(self.leader())));
             return Ok(());
         }
-        if millpond::mutant!(ReadWithoutIndex) {
+        if millpond_core::mutant!(ReadWithoutIndex) {
             let _ = reply.send(state_machine.view().ok_or(ReadRefusal::NoRecords));
             return Ok(());
         }

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use millpond::entry::SegmentMeta;
-use millpond::id::RaftIndex;
-use millpond::query::ShardView;
-use millpond::shard::lifecycle::Event;
-use millpond::storage::cleanup::{self, PurgeOutcome};
+use millpond_core::entry::SegmentMeta;
+use millpond_core::id::RaftIndex;
+use millpond_core::query::ShardView;
+use millpond_core::shard::lifecycle::Event;
+use millpond_core::storage::cleanup::{self, PurgeOutcome};
 use ractor::RpcReplyPort;
 
 use super::{ReplicaArguments, ReplicaState};

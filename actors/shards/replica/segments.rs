@@ -1,24 +1,24 @@
 //! Connects the replica actor to its [`SegmentLifecycle`], which makes all seal, compaction and retention decisions. This module turns
 //! messages into events, carries out the effects, and holds the data of the pending seals.
 //!
-//! [`SegmentLifecycle`]: millpond::shard::lifecycle::SegmentLifecycle
+//! [`SegmentLifecycle`]: millpond_core::shard::lifecycle::SegmentLifecycle
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::class::ErrorClass;
-use millpond::consensus::{Event as RaftEvent, RaftReplica as Core, RaftRole};
-use millpond::entry::BundleMeta;
-use millpond::id::{ClusterVersion, NodeId, Offset, RaftIndex, ReplicaId};
-use millpond::shard::lifecycle::{
+use millpond_core::class::ErrorClass;
+use millpond_core::consensus::{Event as RaftEvent, RaftReplica as Core, RaftRole};
+use millpond_core::entry::BundleMeta;
+use millpond_core::id::{ClusterVersion, NodeId, Offset, RaftIndex, ReplicaId};
+use millpond_core::shard::lifecycle::{
     CompactionOutcome, Effect, Event, ReplicaProgress, SealStage, SegmentLifecycleContext, SegmentStatus,
 };
-use millpond::shard::{Command, SealJob};
-use millpond::storage::segment::Segment;
-use millpond::storage::segment_list::SegmentHandle;
-use millpond::transfer::wire::TransferRefusal;
+use millpond_core::shard::{Command, SealJob};
+use millpond_core::storage::segment::Segment;
+use millpond_core::storage::segment_list::SegmentHandle;
+use millpond_core::transfer::wire::TransferRefusal;
 use tokio::time::Instant;
 
 use super::{ReplicaArguments, ReplicaState};
@@ -219,7 +219,7 @@ impl ReplicaState {
             SealStage::Snapshot => {
                 seal.written.as_ref().unwrap_or(&WrittenSegments::default()).assert_covers(&work);
                 let (manifest, replaced) = state_machine.manifest(seal.written.as_ref());
-                let stale = millpond::mutant!(MembersOfAnotherIndex);
+                let stale = millpond_core::mutant!(MembersOfAnotherIndex);
                 let as_of = if stale { state_machine.sealed() } else { work.through() };
                 let members = core.members_at(as_of).expect("the seal is not older than the newest snapshot").clone();
                 let write = SnapshotterMessage::Write { work, manifest, replaced, members, reply };

@@ -3,11 +3,11 @@
 //! The fetcher downloads the snapshot into the group's directory, and the replica restarts from it. Sealing pauses meanwhile, because a
 //! segment or snapshot of the old state could overwrite a downloaded one.
 
-use millpond::entry::RaftPosition;
-use millpond::id::{NodeId, ReplicaId};
-use millpond::limits;
-use millpond::shard::lifecycle::Event;
-use millpond::storage::snapshot_transfer::InstalledSnapshot;
+use millpond_core::entry::RaftPosition;
+use millpond_core::id::{NodeId, ReplicaId};
+use millpond_core::limits;
+use millpond_core::shard::lifecycle::Event;
+use millpond_core::storage::snapshot_transfer::InstalledSnapshot;
 
 use super::ReplicaState;
 use crate::messages::ReplicaMessage;

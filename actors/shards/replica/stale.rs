@@ -1,7 +1,7 @@
 //! A replica's part in stale reads: what it holds, and how recent that is.
 
-use millpond::consensus::RaftRole;
-use millpond::limits;
+use millpond_core::consensus::RaftRole;
+use millpond_core::limits;
 
 use super::ReplicaState;
 use crate::messages::PreviewRefusal;

@@ -1,14 +1,14 @@
 //! One scrub round: reads all of a replica's files in offset order, within the node's rate limit, and compares them with the other replicas.
 
-use millpond::entry::{BundleMeta, SegmentMeta, spans};
-use millpond::id::{Offset, ShardId};
-use millpond::limits;
-use millpond::storage::disk::Disk;
-use millpond::storage::scrub::{self, ScrubProgress, ScrubTargets};
-use millpond::storage::segment::SegmentError;
-use millpond::storage::{bundle, repair};
-use millpond::transfer::repair::diverging_segments;
-use millpond::transfer::wire::ManifestScope;
+use millpond_core::entry::{BundleMeta, SegmentMeta, spans};
+use millpond_core::id::{Offset, ShardId};
+use millpond_core::limits;
+use millpond_core::storage::disk::Disk;
+use millpond_core::storage::scrub::{self, ScrubProgress, ScrubTargets};
+use millpond_core::storage::segment::SegmentError;
+use millpond_core::storage::{bundle, repair};
+use millpond_core::transfer::repair::diverging_segments;
+use millpond_core::transfer::wire::ManifestScope;
 use tokio::time::{Instant, sleep};
 
 use super::{ScrubWorker, ScrubberMessage, SuspectFile};

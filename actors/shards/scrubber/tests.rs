@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond::cluster::{ClusterCommand, ClusterMember, ClusterState, cluster_id};
-use millpond::id::{DataDirId, ReplicaId};
-use millpond::placement::plan_initial;
-use millpond::storage::disk::OpenMode;
-use millpond::storage::segment::{Segment, SegmentWriter};
-use millpond::storage::snapshot;
+use millpond_core::cluster::{ClusterCommand, ClusterMember, ClusterState, cluster_id};
+use millpond_core::id::{DataDirId, ReplicaId};
+use millpond_core::placement::plan_initial;
+use millpond_core::storage::disk::OpenMode;
+use millpond_core::storage::segment::{Segment, SegmentWriter};
+use millpond_core::storage::snapshot;
 use tokio::time::timeout;
 
 use super::*;

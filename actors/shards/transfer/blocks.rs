@@ -1,12 +1,12 @@
-//! Client and server for fetching a segment that the leader has just sealed or compacted. See `millpond::transfer::wire` for the messages.
+//! Client and server for fetching a segment that the leader has just sealed or compacted. See `millpond_core::transfer::wire` for the messages.
 //!
 //! Only one block is in flight at a time, so Raft entries are not delayed much. The segment is not leased: a follower that is too late
 //! encodes its own.
 
 use bytes::Bytes;
-use millpond::id::{NodeId, Offset, ShardId};
-use millpond::limits;
-use millpond::transfer::wire::{SegmentBlockRequest, SegmentBlockResponse, TransferRefusal};
+use millpond_core::id::{NodeId, Offset, ShardId};
+use millpond_core::limits;
+use millpond_core::transfer::wire::{SegmentBlockRequest, SegmentBlockResponse, TransferRefusal};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{sleep, timeout};
 

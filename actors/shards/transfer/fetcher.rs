@@ -1,22 +1,24 @@
 //! The `GROUP/fetcher` actor: downloads a group's newest snapshot from other nodes into the group's directory.
 //!
 //! Parent: `shard-N` or `metadata`. It runs one transfer at a time, within the node's rate limit, and reports the result to the requester.
-//! File I/O runs on worker threads. The state machine `millpond::transfer::SnapshotTransfer` makes the decisions.
+//! File I/O runs on worker threads. The state machine `millpond_core::transfer::SnapshotTransfer` makes the decisions.
 //!
 //! A restart fails the current transfer. Files already downloaded are kept, and the next transfer resumes from them.
 
 use std::fmt;
 use std::sync::Arc;
 
-use millpond::health::RecordIntake;
-use millpond::id::{NodeId, RaftIndex, ShardId};
-use millpond::limits;
-use millpond::storage::cleanup;
-use millpond::storage::snapshot_transfer::{self, InstalledSnapshot};
-use millpond::transfer::wire::{ManifestFileId, ManifestRequest, ManifestScope, SnapshotChunkRequest, TransferRefusal};
-use millpond::transfer::{Effect, Event, FetchFailure, SnapshotTransfer};
 use millpond_api::moves::TransferKind;
 use millpond_api::status::DiskWatermark;
+use millpond_core::health::RecordIntake;
+use millpond_core::id::{NodeId, RaftIndex, ShardId};
+use millpond_core::limits;
+use millpond_core::storage::cleanup;
+use millpond_core::storage::snapshot_transfer::{self, InstalledSnapshot};
+use millpond_core::transfer::wire::{
+    ManifestFileId, ManifestRequest, ManifestScope, SnapshotChunkRequest, TransferRefusal,
+};
+use millpond_core::transfer::{Effect, Event, FetchFailure, SnapshotTransfer};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::manifest::{self, ManifestError};

@@ -1,9 +1,9 @@
 //! The client side of manifests: requests all pages of the list of files in a node's newest snapshot.
 
-use millpond::id::NodeId;
-use millpond::limits;
-use millpond::transfer::TransferError;
-use millpond::transfer::wire::{ManifestRequest, SnapshotManifest, TransferRefusal};
+use millpond_core::id::NodeId;
+use millpond_core::limits;
+use millpond_core::transfer::TransferError;
+use millpond_core::transfer::wire::{ManifestRequest, SnapshotManifest, TransferRefusal};
 
 use super::source;
 use crate::context::NodeContext;

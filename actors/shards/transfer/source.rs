@@ -1,15 +1,15 @@
 //! The server side of snapshot transfers. Another node requests the manifest of a group's newest snapshot, then its files in chunks. See
-//! `millpond::transfer::wire` for the messages.
+//! `millpond_core::transfer::wire` for the messages.
 //!
 //! Reads run on worker threads, with a limit on concurrent requests. Further requests are refused as overloaded. Only the group's files are
 //! needed, so its replica does not have to be running.
 
 use bytes::Bytes;
-use millpond::entry::SegmentMeta;
-use millpond::id::{NodeId, ShardId};
-use millpond::storage::snapshot_transfer::{self, FileChecksum, SnapshotDescription};
-use millpond::transfer::wire::{ManifestRequest, SnapshotChunkRequest, SnapshotManifest, TransferRefusal};
-use millpond::transfer::{LeasePurpose, TransferError};
+use millpond_core::entry::SegmentMeta;
+use millpond_core::id::{NodeId, ShardId};
+use millpond_core::storage::snapshot_transfer::{self, FileChecksum, SnapshotDescription};
+use millpond_core::transfer::wire::{ManifestRequest, SnapshotChunkRequest, SnapshotManifest, TransferRefusal};
+use millpond_core::transfer::{LeasePurpose, TransferError};
 use tokio::sync::oneshot;
 
 use crate::context::NodeContext;

@@ -6,18 +6,18 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::config::Config;
-use millpond::entry::{RaftPosition, SegmentMeta, ShardSnapshot};
-use millpond::id::{BootId, DataDirId, NodeId, Offset, RaftIndex, ShardId, Term};
-use millpond::label::Labels;
-use millpond::limits;
-use millpond::link::RpcMethod;
-use millpond::record::{RecordsSummary, Stream};
-use millpond::storage::lossy::LossyDisk;
-use millpond::storage::segment::{self, Segment, SegmentWriter};
-use millpond::storage::snapshot;
-use millpond::storage::snapshot_transfer::InstalledSnapshot;
-use millpond::transfer::wire::{ManifestRequest, SnapshotManifest};
+use millpond_core::config::Config;
+use millpond_core::entry::{RaftPosition, SegmentMeta, ShardSnapshot};
+use millpond_core::id::{BootId, DataDirId, NodeId, Offset, RaftIndex, ShardId, Term};
+use millpond_core::label::Labels;
+use millpond_core::limits;
+use millpond_core::link::RpcMethod;
+use millpond_core::record::{RecordsSummary, Stream};
+use millpond_core::storage::lossy::LossyDisk;
+use millpond_core::storage::segment::{self, Segment, SegmentWriter};
+use millpond_core::storage::snapshot;
+use millpond_core::storage::snapshot_transfer::InstalledSnapshot;
+use millpond_core::transfer::wire::{ManifestRequest, SnapshotManifest};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 
@@ -341,7 +341,7 @@ async fn a_request_for_a_newer_snapshot_runs_after_the_current_transfer() {
 }
 
 /// Returns whether the snapshot at entry 40 and these segments exist.
-fn is_snapshot_40_whole(disk: &dyn millpond::storage::disk::Disk, segments: &[SegmentMeta]) -> bool {
+fn is_snapshot_40_whole(disk: &dyn millpond_core::storage::disk::Disk, segments: &[SegmentMeta]) -> bool {
     let names = disk.list(&segment::shard_dir(SHARD)).unwrap();
     segments.iter().map(SegmentMeta::name).chain([snapshot::name(RaftIndex(40))]).all(|name| names.contains(&name))
 }
@@ -366,7 +366,7 @@ async fn leased_files_are_kept_until_the_lease_ends() {
     );
     let clean = || {
         snapshot::remove_older(disk, SHARD, RaftIndex(50)).unwrap();
-        millpond::storage::cleanup::remove_unregistered(disk, SHARD, &new, &[]).unwrap();
+        millpond_core::storage::cleanup::remove_unregistered(disk, SHARD, &new, &[]).unwrap();
     };
     clean();
     assert!(is_snapshot_40_whole(disk, &old));

@@ -1,11 +1,11 @@
 //! Tests of bundles in the state machine, and of queries over them.
 
-use millpond::query::partial::PartialResult;
-use millpond::query::plan::{Query, RangeParameters, StreamsQuery, StreamsResultKind};
-use millpond::retention::HiddenRecordsFilter;
-use millpond::storage::bundle::BundleWriter;
-use millpond::storage::segment_list::SegmentHandle;
-use millpond::storage::snapshot_edit;
+use millpond_core::query::partial::PartialResult;
+use millpond_core::query::plan::{Query, RangeParameters, StreamsQuery, StreamsResultKind};
+use millpond_core::retention::HiddenRecordsFilter;
+use millpond_core::storage::bundle::BundleWriter;
+use millpond_core::storage::segment_list::SegmentHandle;
+use millpond_core::storage::snapshot_edit;
 
 use super::*;
 
@@ -47,7 +47,7 @@ impl TestShardReplica {
     }
 
     /// Writes the next bundle as the bundler does, without registering it.
-    fn write_bundle(&self) -> Option<(millpond::entry::BundleMeta, Vec<Arc<SegmentHandle>>)> {
+    fn write_bundle(&self) -> Option<(millpond_core::entry::BundleMeta, Vec<Arc<SegmentHandle>>)> {
         let sizes = compaction::CompactionThresholds { first: 1, full: 1, ..Default::default() };
         let policy = compaction::CompactionPolicy::new(sizes, None, None);
         let segments = next_bundle(&self.state_machine.view().unwrap(), &policy, |_| true)?;
@@ -206,7 +206,7 @@ fn a_damaged_or_missing_bundle_file_fails_no_query() {
     let names = replica.disk.list(&dir).unwrap().into_iter().filter(|name| name.ends_with(".bundle"));
     let paths: Vec<String> = names.map(|name| format!("{dir}/{name}")).collect();
     replica.disk.remove(&paths[0]).unwrap();
-    let file = replica.disk.open(&paths[1], millpond::storage::disk::OpenMode::ReadWrite).unwrap();
+    let file = replica.disk.open(&paths[1], millpond_core::storage::disk::OpenMode::ReadWrite).unwrap();
     file.write_at(330, &[b"in the streams"]).unwrap();
     replica.restart(&log);
     assert_eq!(replica.query_offsets(), (0..12).collect::<Vec<_>>());

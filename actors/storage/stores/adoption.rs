@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use millpond::backup::SavedDelete;
-use millpond::cluster::{ClusterState, Versioned};
-use millpond::config::BackupStoreUrl;
-use millpond::deletion::{DeleteRequest, DeleteStage};
-use millpond::entry::{TierEntry, segment_offsets};
-use millpond::id::{ClusterId, Offset, RaftIndex, ShardId};
-use millpond::recovery::description::{ClusterDescription, ShardDescription};
-use millpond::recovery::foreign_deletes;
 use millpond_api::backup::{AdoptRequest, LaterDeletes};
+use millpond_core::backup::SavedDelete;
+use millpond_core::cluster::{ClusterState, Versioned};
+use millpond_core::config::BackupStoreUrl;
+use millpond_core::deletion::{DeleteRequest, DeleteStage};
+use millpond_core::entry::{TierEntry, segment_offsets};
+use millpond_core::id::{ClusterId, Offset, RaftIndex, ShardId};
+use millpond_core::recovery::description::{ClusterDescription, ShardDescription};
+use millpond_core::recovery::foreign_deletes;
 
 use super::Outcome;
 use super::StoreChangeError::{Refused, Unavailable};

@@ -6,11 +6,11 @@ mod relocation;
 
 use futures_util::TryFutureExt as _;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
-use millpond::cluster::{ClusterCommand, NotOwned, UndecodableObject};
-use millpond::config::BackupStoreUrl;
-use millpond::id::{ShardId, Term};
-use millpond::limits;
-use millpond::storage::tier::{audit, shard_prefix};
+use millpond_core::cluster::{ClusterCommand, NotOwned, UndecodableObject};
+use millpond_core::config::BackupStoreUrl;
+use millpond_core::id::{ShardId, Term};
+use millpond_core::limits;
+use millpond_core::storage::tier::{audit, shard_prefix};
 
 use super::StorageHandle;
 use super::deletes::DeleteError;

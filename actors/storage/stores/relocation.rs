@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
-use millpond::cluster::{ClusterState, NotOwned, Versioned};
-use millpond::config::BackupStoreUrl;
-use millpond::entry::TierEntry;
-use millpond::id::{ClusterId, Offset, ShardId};
-use millpond::limits;
-use millpond::recovery::description::{ClusterDescription, ShardDescription};
-use millpond::shard::{Command, first_local};
-use millpond::storage::tier::shard_prefix;
+use millpond_core::cluster::{ClusterState, NotOwned, Versioned};
+use millpond_core::config::BackupStoreUrl;
+use millpond_core::entry::TierEntry;
+use millpond_core::id::{ClusterId, Offset, ShardId};
+use millpond_core::limits;
+use millpond_core::recovery::description::{ClusterDescription, ShardDescription};
+use millpond_core::shard::{Command, first_local};
+use millpond_core::storage::tier::shard_prefix;
 use tokio::time::{sleep, timeout};
 
 use super::Outcome;

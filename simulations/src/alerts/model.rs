@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use millpond::rules::schedule::Schedule;
+use millpond_core::rules::schedule::Schedule;
 
 use crate::case::AlertKnobs;
 use crate::generator::SimRng;

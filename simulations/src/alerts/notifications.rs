@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond::rules::message::ReceiverKind;
-use millpond::time::parse_rfc3339;
 use millpond_actors::env::receivers::ReceiverRequest;
+use millpond_core::rules::message::ReceiverKind;
+use millpond_core::time::parse_rfc3339;
 use serde_json::Value;
 
 use super::model::{Reference, SERIES};

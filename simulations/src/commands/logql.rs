@@ -44,9 +44,9 @@ impl Args {
 #[cfg(debug_assertions)]
 pub(super) fn detect(mutant: &str, data_sets: &[DataSet], seed: u64) -> Result<Option<EvaluatorMismatch>> {
     for data in data_sets {
-        millpond::mutant::plant(mutant)?;
+        millpond_core::mutant::plant(mutant)?;
         let with_mutant = check::run(*data, seed);
-        millpond::mutant::unplant();
+        millpond_core::mutant::unplant();
         let differences = with_mutant?.differences;
         if differences.is_empty() {
             continue;
@@ -69,7 +69,7 @@ pub(super) fn detect(_: &str, _: &[DataSet], _: u64) -> Result<Option<EvaluatorM
 #[cfg(debug_assertions)]
 fn mutants(args: &Args) -> Result<ExitCode> {
     let mut all = true;
-    for name in millpond::mutant::QUERY_MUTANTS {
+    for name in millpond_core::mutant::QUERY_MUTANTS {
         let found = args.seeds.clone().find_map(|seed| detect(name, args.data_sets(), seed).transpose()).transpose()?;
         all &= found.is_some();
         match found {

@@ -16,7 +16,7 @@ use crate::children::{ChildProcessArgs, RunStatus};
 use crate::failure;
 
 #[cfg(debug_assertions)]
-use millpond::mutant::{BLOCK_MUTANTS, NAMES};
+use millpond_core::mutant::{BLOCK_MUTANTS, NAMES};
 /// Release builds have no injectable bugs (mutants).
 #[cfg(not(debug_assertions))]
 const NAMES: &[&str] = &[];
@@ -144,9 +144,9 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
 /// Returns the violation of a run of `command` that fails with the injected bug and passes without it.
 #[cfg(debug_assertions)]
 fn detect<T>(mutant: &str, command: &str, run: impl Fn() -> Result<T>) -> Result<Option<String>> {
-    millpond::mutant::plant(mutant)?;
+    millpond_core::mutant::plant(mutant)?;
     let with_mutant = run();
-    millpond::mutant::unplant();
+    millpond_core::mutant::unplant();
     Ok(with_mutant.err().filter(|_| run().is_ok()).map(|error| format!("{command}: {error:#}")))
 }
 

@@ -5,8 +5,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use millpond::kafka::api::groups::{Caller, CommittedOffset, GroupRequest, GroupResponse, JoinRequest, MemberName};
-use millpond::kafka::error::ErrorCode;
+use millpond_core::kafka::api::groups::{
+    Caller, CommittedOffset, GroupRequest, GroupResponse, JoinRequest, MemberName,
+};
+use millpond_core::kafka::error::ErrorCode;
 
 use crate::generator::SimRng;
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
-use millpond::cluster::Catalogue;
-use millpond::kafka::api::groups::{CommittedOffset, GroupRequest, GroupResponse};
-use millpond::kafka::error::ErrorCode;
-use millpond::kafka::groups::{GroupId, GroupOffsets};
+use millpond_core::cluster::Catalogue;
+use millpond_core::kafka::api::groups::{CommittedOffset, GroupRequest, GroupResponse};
+use millpond_core::kafka::error::ErrorCode;
+use millpond_core::kafka::groups::{GroupId, GroupOffsets};
 
 use super::consumer::{PARTITIONS, TOPIC};
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use millpond::query::ast::LogExpr;
+use millpond_core::query::ast::LogExpr;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::reference::{ReferenceRecord, apply_pipeline};

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use memchr::memmem;
-use millpond::block::l0::EncodedBatch;
-use millpond::block::l1::SealedBlockReader;
-use millpond::block::rows::{ColumnProjection, DecodedRows, Stream};
-use millpond::storage::disk::{Disk as _, OpenMode};
-use millpond::storage::lossy::LossyDisk;
+use millpond_core::block::l0::EncodedBatch;
+use millpond_core::block::l1::SealedBlockReader;
+use millpond_core::block::rows::{ColumnProjection, DecodedRows, Stream};
+use millpond_core::storage::disk::{Disk as _, OpenMode};
+use millpond_core::storage::lossy::LossyDisk;
 
 use super::TENANT;
 use super::model::{RECORD_MARK, number_at};

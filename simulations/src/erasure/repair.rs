@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond::id::{RaftIndex, ShardId};
-use millpond::storage::segment::shard_dir;
+use millpond_core::id::{RaftIndex, ShardId};
+use millpond_core::storage::segment::shard_dir;
 use tokio::time::{Instant, sleep};
 
 use super::{Erasure, remains};

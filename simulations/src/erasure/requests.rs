@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use memchr::memmem;
-use millpond::deletion::{DeleteRequest, DeleteStage};
-use millpond::query::ast::LogQlExpr;
-use millpond::query::parser::parse;
 use millpond_actors::storage::deletes::{DeleteError, NewDelete};
+use millpond_core::deletion::{DeleteRequest, DeleteStage};
+use millpond_core::query::ast::LogQlExpr;
+use millpond_core::query::parser::parse;
 use tokio::time::{Instant, sleep};
 
 use super::{Erasure, MILLISECOND, POLL_INTERVAL, TENANT, remains};

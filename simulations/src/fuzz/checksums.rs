@@ -1,8 +1,8 @@
 //! Recomputes the checksums of mutated data, so that the decoders behind the checksum checks are reached. The formats are documented in
 //! `storage`, `block`, `shard` and `backup`. Data that does not match its format is left unchanged.
 
-use millpond::entry::SegmentMeta;
-use millpond::limits::BLOCK_FRAME_RAW_BYTES_MAX;
+use millpond_core::entry::SegmentMeta;
+use millpond_core::limits::BLOCK_FRAME_RAW_BYTES_MAX;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_128};
 
 use super::mutator::Mutator;

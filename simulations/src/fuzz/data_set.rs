@@ -3,16 +3,16 @@
 
 use std::sync::Arc;
 
-use millpond::block::BlockFormat;
-use millpond::block::l0;
-use millpond::id::{IdempotencyKey, RaftIndex, ShardId, Term};
-use millpond::label::Labels;
-use millpond::limits::LINE_BYTES_MAX;
-use millpond::query::ShardView;
-use millpond::record::{Record, StreamRecords};
-use millpond::shard::{Command, SealJob, Shard, ShardApplyResult, ShardError, ShardOptions, SubBatch};
-use millpond::storage::lossy::LossyDisk;
-use millpond::storage::segment::{Segment, SegmentWriter};
+use millpond_core::block::BlockFormat;
+use millpond_core::block::l0;
+use millpond_core::id::{IdempotencyKey, RaftIndex, ShardId, Term};
+use millpond_core::label::Labels;
+use millpond_core::limits::LINE_BYTES_MAX;
+use millpond_core::query::ShardView;
+use millpond_core::record::{Record, StreamRecords};
+use millpond_core::shard::{Command, SealJob, Shard, ShardApplyResult, ShardError, ShardOptions, SubBatch};
+use millpond_core::storage::lossy::LossyDisk;
+use millpond_core::storage::segment::{Segment, SegmentWriter};
 
 use super::mutator::Mutator;
 use crate::generator::{SimRng, stream};

@@ -5,28 +5,28 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond::backup::{self, BackupSegmentEntry, BackupShardEntry, DownloadedSegment, RestoreProgress};
-use millpond::block::BlockFormat;
-use millpond::block::l0::{BatchEncoder, EncodedBatch};
-use millpond::block::l1::SealedBlockReader;
-use millpond::block::rows::{ColumnProjection, DecodedRows};
-use millpond::config::{ClusterConfigFile, NodeConfigFile};
-use millpond::entry::{
-    HardState, RaftEntry, RaftEntryKind, RaftPosition, RecoveredRaftLog, SegmentMeta, segment_offsets,
-};
-use millpond::id::{ClusterId, ClusterVersion, IdempotencyKey, Offset, RaftIndex, ReplicaId, ShardId, Term};
-use millpond::query::ShardView;
-use millpond::query::plan::Query;
-use millpond::query::scan::ShardScan;
-use millpond::shard::{Command, Shard, ShardApplyResult, ShardError, ShardOptions, SubBatch};
-use millpond::storage::disk::{Disk, OpenMode};
-use millpond::storage::lossy::LossyDisk;
-use millpond::storage::registry::NodeMetadataFile;
-use millpond::storage::segment::{Segment, SegmentWriter};
-use millpond::storage::snapshot::{self, StoredMetadataSnapshot};
-use millpond::storage::wal::{RaftLogOp, Wal, WalOptions};
 use millpond_actors::metadata::StoredIdentity;
 use millpond_actors::shards::local_replicas::PersistedReplicaList;
+use millpond_core::backup::{self, BackupSegmentEntry, BackupShardEntry, DownloadedSegment, RestoreProgress};
+use millpond_core::block::BlockFormat;
+use millpond_core::block::l0::{BatchEncoder, EncodedBatch};
+use millpond_core::block::l1::SealedBlockReader;
+use millpond_core::block::rows::{ColumnProjection, DecodedRows};
+use millpond_core::config::{ClusterConfigFile, NodeConfigFile};
+use millpond_core::entry::{
+    HardState, RaftEntry, RaftEntryKind, RaftPosition, RecoveredRaftLog, SegmentMeta, segment_offsets,
+};
+use millpond_core::id::{ClusterId, ClusterVersion, IdempotencyKey, Offset, RaftIndex, ReplicaId, ShardId, Term};
+use millpond_core::query::ShardView;
+use millpond_core::query::plan::Query;
+use millpond_core::query::scan::ShardScan;
+use millpond_core::shard::{Command, Shard, ShardApplyResult, ShardError, ShardOptions, SubBatch};
+use millpond_core::storage::disk::{Disk, OpenMode};
+use millpond_core::storage::lossy::LossyDisk;
+use millpond_core::storage::registry::NodeMetadataFile;
+use millpond_core::storage::segment::{Segment, SegmentWriter};
+use millpond_core::storage::snapshot::{self, StoredMetadataSnapshot};
+use millpond_core::storage::wal::{RaftLogOp, Wal, WalOptions};
 
 use super::checksums;
 use super::data_set::{self, LENGTH, START, TENANT};
@@ -406,7 +406,7 @@ fn view(shard: &Shard, segments: Vec<Arc<Segment>>) -> ShardView {
 fn run_queries(view: &ShardView) {
     let range = |text: &str| {
         let parameters =
-            millpond::query::plan::RangeParameters { start: i64::MIN, end: i64::MAX, ..Default::default() };
+            millpond_core::query::plan::RangeParameters { start: i64::MIN, end: i64::MAX, ..Default::default() };
         Query::range(text, parameters)
     };
     let selector = "{app=~\".+\"}";
@@ -418,7 +418,11 @@ fn run_queries(view: &ShardView) {
         Query::stats(selector, i64::MIN, i64::MAX),
         Query::volume(
             selector,
-            millpond::query::overview::VolumeParameters { start: START, end: START + LENGTH, ..Default::default() },
+            millpond_core::query::overview::VolumeParameters {
+                start: START,
+                end: START + LENGTH,
+                ..Default::default()
+            },
         ),
         Query::patterns(selector, START, START + LENGTH, None),
     ];
@@ -489,7 +493,7 @@ fn segment(mutator: &mut Mutator, fixtures: &DiskFixtures, current_input: &mut C
         let mut encoder = BatchEncoder::new();
         while replay.next(&mut encoder).is_some() {}
     }
-    let _ = millpond::storage::repair::open(&disk, SHARD, &meta);
+    let _ = millpond_core::storage::repair::open(&disk, SHARD, &meta);
     Ok(opened.is_ok())
 }
 
@@ -530,7 +534,7 @@ fn snapshot_tables(
         *first = bytes.into();
     }
     let meta = fixtures.segment.0;
-    let snapshot = millpond::entry::ShardSnapshot {
+    let snapshot = millpond_core::entry::ShardSnapshot {
         tier: Vec::new(),
         fence: Default::default(),
         shard: SHARD,
@@ -646,7 +650,7 @@ fn registry_values(mutator: &mut Mutator, current_input: &mut CurrentFuzzInput) 
     let disk: Arc<dyn Disk> = Arc::new(LossyDisk::new(1));
     let mut registry = NodeMetadataFile::open(&disk).map_err(|error| error.to_string())?;
     let mut local_replicas = PersistedReplicaList::default();
-    let members = millpond::entry::GroupMembership::new([ReplicaId(4), ReplicaId(5)], [ReplicaId(6)]);
+    let members = millpond_core::entry::GroupMembership::new([ReplicaId(4), ReplicaId(5)], [ReplicaId(6)]);
     local_replicas.add(SHARD, ReplicaId(4), &members);
     local_replicas.write(&mut registry).map_err(|error| error.to_string())?;
     let mut bytes =

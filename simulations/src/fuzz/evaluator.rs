@@ -6,14 +6,14 @@
 
 use std::mem::discriminant;
 
-use millpond::query::ShardView;
-use millpond::query::error::QueryError;
-use millpond::query::merge::{QueryResult, ResultMerger};
-use millpond::query::overview::{FieldParameters, VolumeParameters};
-use millpond::query::partial::PartialResult;
-use millpond::query::plan::{Query, RangeParameters, ShardRequest, SortDirection, StreamsResultKind};
-use millpond::query::responses::{LabelEncoding, QueryTimings};
-use millpond::query::scan::ShardScan;
+use millpond_core::query::ShardView;
+use millpond_core::query::error::QueryError;
+use millpond_core::query::merge::{QueryResult, ResultMerger};
+use millpond_core::query::overview::{FieldParameters, VolumeParameters};
+use millpond_core::query::partial::PartialResult;
+use millpond_core::query::plan::{Query, RangeParameters, ShardRequest, SortDirection, StreamsResultKind};
+use millpond_core::query::responses::{LabelEncoding, QueryTimings};
+use millpond_core::query::scan::ShardScan;
 
 use super::data_set::{self, CachedDataSet, FuzzDataSet, LENGTH, SECOND, START, TENANT};
 use super::mutator::Mutator;

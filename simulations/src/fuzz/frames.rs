@@ -9,38 +9,38 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::backup::wire::{SealRequest, SealResponse};
-use millpond::cluster::{
-    BuildVersions, ClusterCommand, ClusterFormation, ClusterMember, ClusterState, FormationSettings, NodeIdentity,
-    SettingsFingerprint,
-};
-use millpond::consensus::{RaftMessage, RaftMessageKind};
-use millpond::entry::{GroupMembership, RaftEntry, RaftEntryKind, RaftPosition, SegmentMeta};
-use millpond::id::{
-    BootId, ClusterId, ClusterVersion, DataDirId, IdempotencyKey, NodeId, Offset, RaftIndex, ReplicaId, ShardId,
-    ShardMapEpoch, Term,
-};
-use millpond::limits::{LINK_CREDIT_BYTES, LINK_QUEUE_BYTES_MAX};
-use millpond::link::{
-    Effect, Event, FrameHeader, FrameKind, Heartbeat, LinkEndpoint, LinkIncarnation, LinkPriority, RpcFault,
-    RpcFaultCode, RpcMethod,
-};
-use millpond::placement::{MoveReason, ReplicaIdAllocator, plan_initial};
-use millpond::query::ShardView;
-use millpond::query::merge::ResultMerger;
-use millpond::query::overview::FieldParameters;
-use millpond::query::partial::PartialResult;
-use millpond::query::plan::{Query, RangeParameters, ShardRequest};
-use millpond::query::responses::{LabelEncoding, QueryTimings};
-use millpond::query::scan::ShardScan;
-use millpond::shard::{SubBatchOutcome as Stored, SubBatchResult};
-use millpond::transfer::wire::{
-    ManifestFileId, ManifestRequest, ManifestScope, SnapshotChunkRequest, SnapshotManifest, TransferRefusal,
-};
 use millpond_actors::messages::append::AppendOutcome;
 use millpond_actors::metadata::HandshakeState;
 use millpond_actors::metadata::placer::report::NodeReport;
 use millpond_actors::state::{NodeAnnouncement, TenantAdmittedBytes};
+use millpond_core::backup::wire::{SealRequest, SealResponse};
+use millpond_core::cluster::{
+    BuildVersions, ClusterCommand, ClusterFormation, ClusterMember, ClusterState, FormationSettings, NodeIdentity,
+    SettingsFingerprint,
+};
+use millpond_core::consensus::{RaftMessage, RaftMessageKind};
+use millpond_core::entry::{GroupMembership, RaftEntry, RaftEntryKind, RaftPosition, SegmentMeta};
+use millpond_core::id::{
+    BootId, ClusterId, ClusterVersion, DataDirId, IdempotencyKey, NodeId, Offset, RaftIndex, ReplicaId, ShardId,
+    ShardMapEpoch, Term,
+};
+use millpond_core::limits::{LINK_CREDIT_BYTES, LINK_QUEUE_BYTES_MAX};
+use millpond_core::link::{
+    Effect, Event, FrameHeader, FrameKind, Heartbeat, LinkEndpoint, LinkIncarnation, LinkPriority, RpcFault,
+    RpcFaultCode, RpcMethod,
+};
+use millpond_core::placement::{MoveReason, ReplicaIdAllocator, plan_initial};
+use millpond_core::query::ShardView;
+use millpond_core::query::merge::ResultMerger;
+use millpond_core::query::overview::FieldParameters;
+use millpond_core::query::partial::PartialResult;
+use millpond_core::query::plan::{Query, RangeParameters, ShardRequest};
+use millpond_core::query::responses::{LabelEncoding, QueryTimings};
+use millpond_core::query::scan::ShardScan;
+use millpond_core::shard::{SubBatchOutcome as Stored, SubBatchResult};
+use millpond_core::transfer::wire::{
+    ManifestFileId, ManifestRequest, ManifestScope, SnapshotChunkRequest, SnapshotManifest, TransferRefusal,
+};
 
 use super::data_set::{FuzzDataSet, LENGTH, SECOND, START, TENANT};
 use super::mutator::Mutator;
@@ -379,7 +379,7 @@ fn cluster() -> ClusterState {
 }
 
 fn commands(cluster: &ClusterState) -> Vec<ClusterCommand> {
-    let (node, id) = (NodeId(4), millpond::placement::MoveId(1));
+    let (node, id) = (NodeId(4), millpond_core::placement::MoveId(1));
     let expects: ShardMapEpoch = cluster.shards().epoch;
     let why = MoveReason::Requested;
     vec![

@@ -2,10 +2,10 @@
 //! specially, and some unusual ones.
 
 use bytes::Bytes;
-use millpond::block::BlockFormat;
-use millpond::block::l1;
-use millpond::label::Labels;
-use millpond::record::{Record, SharedText, Stream, StreamRecords};
+use millpond_core::block::BlockFormat;
+use millpond_core::block::l1;
+use millpond_core::label::Labels;
+use millpond_core::record::{Record, SharedText, Stream, StreamRecords};
 
 use super::mutator::Mutator;
 

@@ -1,16 +1,16 @@
 //! Fuzzes URL and form parameters. Percent-encoding must round-trip. Any query built from the parameters must round-trip as a shard request
 //! and give valid JSON for an empty result. Timestamps must round-trip, and durations must be positive.
 
-use millpond::id::ShardId;
-use millpond::protocol::{ContentEncoding, RequestBodyFormat};
-use millpond::query::error::QueryError;
-use millpond::query::merge::ResultMerger;
-use millpond::query::overview::{FieldParameters, VolumeParameters};
-use millpond::query::plan::{self, Query, RangeParameters, ShardRequest, SortDirection, StreamsResultKind};
-use millpond::query::responses::{LabelEncoding, QueryTimings, tail_frame};
-use millpond::query::time::{parse_duration, parse_time};
 use millpond_actors::listeners::http::common::params::{RequestParams, parse_shard};
 use millpond_actors::timestamp;
+use millpond_core::id::ShardId;
+use millpond_core::protocol::{ContentEncoding, RequestBodyFormat};
+use millpond_core::query::error::QueryError;
+use millpond_core::query::merge::ResultMerger;
+use millpond_core::query::overview::{FieldParameters, VolumeParameters};
+use millpond_core::query::plan::{self, Query, RangeParameters, ShardRequest, SortDirection, StreamsResultKind};
+use millpond_core::query::responses::{LabelEncoding, QueryTimings, tail_frame};
+use millpond_core::query::time::{parse_duration, parse_time};
 
 use super::data_set::TENANT;
 use super::mutator::Mutator;

@@ -1,9 +1,9 @@
 //! Fuzzes the LogQL parser. A parsed query must print to text that parses to the same tree, and an error must point to a position in the
 //! text.
 
-use millpond::limits::QUERY_TEXT_BYTES_MAX;
-use millpond::query::error::{ParseErrorKind, QueryError};
-use millpond::query::{parser, plan};
+use millpond_core::limits::QUERY_TEXT_BYTES_MAX;
+use millpond_core::query::error::{ParseErrorKind, QueryError};
+use millpond_core::query::{parser, plan};
 
 use super::mutator::Mutator;
 use super::queries;

@@ -1,13 +1,13 @@
 //! Fuzzes pipeline files, and runs the accepted ones on mutated lines. An error must name a line of the text. A record's result must not
 //! depend on its neighbours, must be storable, and must lack the secret that the last stage redacts.
 
-use millpond::backup::replay;
-use millpond::block::l0::BatchEncoder;
-use millpond::label::{Labels, is_label_name};
-use millpond::limits;
-use millpond::pipelines::Pipeline;
-use millpond::protocol::TimestampBounds;
-use millpond::record::{Record, StreamRecords};
+use millpond_core::backup::replay;
+use millpond_core::block::l0::BatchEncoder;
+use millpond_core::label::{Labels, is_label_name};
+use millpond_core::limits;
+use millpond_core::pipelines::Pipeline;
+use millpond_core::protocol::TimestampBounds;
+use millpond_core::record::{Record, StreamRecords};
 use serde_json::json;
 
 use super::mutator::Mutator;

@@ -7,14 +7,14 @@ use std::io::Write as _;
 
 use bytes::Bytes;
 use flate2::Compression;
-use millpond::backup::replay;
-use millpond::block::l0::{BatchEncoder, EncodedBatch};
-use millpond::block::rows::ColumnProjection;
-use millpond::limits::{
+use millpond_core::backup::replay;
+use millpond_core::block::l0::{BatchEncoder, EncodedBatch};
+use millpond_core::block::rows::ColumnProjection;
+use millpond_core::limits::{
     BATCH_ROWS_MAX, LABELS_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX, REFUSALS_LISTED_MAX,
     REQUEST_DECOMPRESSED_BYTES_MAX, TIMESTAMP_AHEAD_MAX,
 };
-use millpond::protocol::{
+use millpond_core::protocol::{
     ContentEncoding, DecodeOptions, DecodedRequest, RequestBodyFormat, TimestampBounds, decode, decompress_body,
     parse_labels,
 };
@@ -395,11 +395,12 @@ fn label_text(mutator: &mut Mutator, current_input: &mut CurrentFuzzInput) -> Fu
         Err(error) if error.at <= text.len() && text.is_char_boundary(error.at) => return Ok(false),
         Err(error) => return Err(format!("the error position is outside the text: {error}")),
     };
-    let labels = millpond::label::Labels::new(pairs.iter().map(|(name, value)| (*name, value.as_ref())));
+    let labels = millpond_core::label::Labels::new(pairs.iter().map(|(name, value)| (*name, value.as_ref())));
     let printed = labels.to_string();
     match parse_labels(&printed) {
         Ok(again)
-            if millpond::label::Labels::new(again.iter().map(|(name, value)| (*name, value.as_ref()))) == labels =>
+            if millpond_core::label::Labels::new(again.iter().map(|(name, value)| (*name, value.as_ref())))
+                == labels =>
         {
             Ok(true)
         }

@@ -6,10 +6,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use millpond::limits::{LINE_BYTES_MAX, READ_BYTES_MAX};
-use millpond::normalize::{RecordNormalizer, SourceOptions};
-use millpond::reader::{InputFormat, LogFileOptions, LogReader, MultilineMode, ReadError, RecordAtLine, SNIFFED_BYTES};
-use millpond::time::TimestampDefaults;
+use millpond_core::limits::{LINE_BYTES_MAX, READ_BYTES_MAX};
+use millpond_core::normalize::{RecordNormalizer, SourceOptions};
+use millpond_core::reader::{
+    InputFormat, LogFileOptions, LogReader, MultilineMode, ReadError, RecordAtLine, SNIFFED_BYTES,
+};
+use millpond_core::time::TimestampDefaults;
 
 use super::mutator::Mutator;
 use super::{CurrentFuzzInput, FuzzTargetResult};

@@ -1,15 +1,15 @@
 //! Fuzzes rule files. An accepted group must survive being written as YAML and read again, must compile, and must give valid JSON for
 //! every kind of receiver once its templates are expanded. An error must name a line of the text.
 
-use millpond::limits;
-use millpond::rules::LabelMap;
-use millpond::rules::alerts::Alert;
-use millpond::rules::file::{parse_file, parse_group};
-use millpond::rules::message::{AlertStatus, ReceiverKind};
-use millpond::rules::payload::{Payload, SampleLines};
-use millpond::rules::rule::{External, Rule, Sample};
-use millpond::rules::spec::GroupSpec;
-use millpond::rules::stored::{OwnedGroup, StoredGroup};
+use millpond_core::limits;
+use millpond_core::rules::LabelMap;
+use millpond_core::rules::alerts::Alert;
+use millpond_core::rules::file::{parse_file, parse_group};
+use millpond_core::rules::message::{AlertStatus, ReceiverKind};
+use millpond_core::rules::payload::{Payload, SampleLines};
+use millpond_core::rules::rule::{External, Rule, Sample};
+use millpond_core::rules::spec::GroupSpec;
+use millpond_core::rules::stored::{OwnedGroup, StoredGroup};
 use serde_json::{Value, json};
 
 use super::mutator::Mutator;

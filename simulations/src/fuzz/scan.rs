@@ -4,17 +4,17 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 use memchr::memmem::Finder;
-use millpond::block::bloom::TenantSalt;
-use millpond::block::ids::IdBloomKeys;
-use millpond::block::l0::{self, EncodedBatch};
-use millpond::block::l1::SealedBlockReader;
-use millpond::block::records::RecordReader;
-use millpond::block::rows::ColumnProjection;
-use millpond::block::selection::RowSelection;
-use millpond::block::value_keys::ValueKey;
-use millpond::block::{BlockError, ValueMapper};
-use millpond::query::ast::{FilterOperand, LineFilter, LineFilterOp, PipelineStage};
-use millpond::query::filters::LineFilters;
+use millpond_core::block::bloom::TenantSalt;
+use millpond_core::block::ids::IdBloomKeys;
+use millpond_core::block::l0::{self, EncodedBatch};
+use millpond_core::block::l1::SealedBlockReader;
+use millpond_core::block::records::RecordReader;
+use millpond_core::block::rows::ColumnProjection;
+use millpond_core::block::selection::RowSelection;
+use millpond_core::block::value_keys::ValueKey;
+use millpond_core::block::{BlockError, ValueMapper};
+use millpond_core::query::ast::{FilterOperand, LineFilter, LineFilterOp, PipelineStage};
+use millpond_core::query::filters::LineFilters;
 
 use super::blocks::RangeReadBlock;
 use super::lines::{self, PositionedRecord};

@@ -3,10 +3,10 @@
 //! An error must point to a position in the text. A search that parses must survive being printed as `| search "..."` and parsed again,
 //! must compile, and must give the same result on sealed and unsealed records.
 
-use millpond::limits::QUERY_TEXT_BYTES_MAX;
-use millpond::query::ast::{LogQlExpr, PipelineStage};
-use millpond::query::plan::{self, Query, RangeParameters, SortDirection};
-use millpond::query::search;
+use millpond_core::limits::QUERY_TEXT_BYTES_MAX;
+use millpond_core::query::ast::{LogQlExpr, PipelineStage};
+use millpond_core::query::plan::{self, Query, RangeParameters, SortDirection};
+use millpond_core::query::search;
 
 use super::data_set::{self, CachedDataSet, LENGTH, START};
 use super::mutator::Mutator;

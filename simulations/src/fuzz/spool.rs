@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
-use millpond::storage::disk::{Disk as _, OpenMode};
-use millpond::storage::lossy::LossyDisk;
 use millpond_agent::spool::{DIR, NewBatch, Spool, SpoolOptions};
+use millpond_core::storage::disk::{Disk as _, OpenMode};
+use millpond_core::storage::lossy::LossyDisk;
 
 use super::mutator::Mutator;
 use super::{CurrentFuzzInput, FuzzTargetResult};

@@ -23,9 +23,9 @@
 
 use std::collections::BTreeSet;
 
-use millpond::id::{NodeId, ReplicaId};
-use millpond::limits;
-use millpond::placement::{ReplicaIdAllocator, ShardMap, plan_initial};
+use millpond_core::id::{NodeId, ReplicaId};
+use millpond_core::limits;
+use millpond_core::placement::{ReplicaIdAllocator, ShardMap, plan_initial};
 
 use super::SimRng;
 use crate::case::{Fault, FileKind, OperatorAction, TimedFault, TimedOperatorAction};

@@ -10,9 +10,9 @@
 
 use std::collections::BTreeMap;
 
-use millpond::id::NodeId;
-use millpond::limits;
-use millpond::placement::ShardMap;
+use millpond_core::id::NodeId;
+use millpond_core::limits;
+use millpond_core::placement::ShardMap;
 
 use super::shortage::DiskFullFaultGenerator;
 use super::{SimRng, damage, mistakes, scenario};

@@ -1,11 +1,11 @@
 //! Generates the tuning parameters (knobs) of a simulation run. Values are biased towards the ends of their range and the production
 //! defaults.
 //!
-//! The ranges respect the constraints in `millpond::limits`: a WAL file holds two group commits, a link's flow control window covers two
+//! The ranges respect the constraints in `millpond_core::limits`: a WAL file holds two group commits, a link's flow control window covers two
 //! frames, and an election timeout spans two heartbeats. The load is bounded to keep runs short: fast clients send little, and large
 //! requests are rare.
 
-use millpond::limits;
+use millpond_core::limits;
 
 use millpond_actors::testbed::encoders::IngestWireFormat;
 

@@ -11,7 +11,7 @@ const KIB: u64 = 1 << 10;
 const ONE_IN: u64 = 5;
 /// Range of the WAL file size. Even at the smallest size, the space that the WAL reserves for a full disk fits two of the largest writes
 /// that may use it.
-const WAL_FILE_BYTES: (u64, u64) = (4 * millpond::limits::WAL_RESERVE_OP_BYTES_MAX, 48 * KIB);
+const WAL_FILE_BYTES: (u64, u64) = (4 * millpond_core::limits::WAL_RESERVE_OP_BYTES_MAX, 48 * KIB);
 /// Earliest fault time. Most clusters have formed and are storing records by then.
 const FROM_MS: u64 = 2_500;
 const FULL_MS: (u64, u64) = (3_000, 10_000);

@@ -192,7 +192,7 @@ fn plans_with_a_node_loss_have_no_faults_before_formation_or_on_the_lost_node() 
 
 #[test]
 fn at_most_one_clock_jump_is_large_and_the_rest_stay_within_the_accepted_skew() {
-    let accepted = i64::try_from(millpond::limits::TIMESTAMP_AHEAD_MAX.as_millis()).unwrap();
+    let accepted = i64::try_from(millpond_core::limits::TIMESTAMP_AHEAD_MAX.as_millis()).unwrap();
     let mut far_seen = 0;
     for case in cases() {
         let jumps = case

@@ -1,7 +1,7 @@
 //! Generates rolling upgrades. In a quarter of the seeds, all nodes start on an older build and are upgraded one by one, and some are
 //! temporarily downgraded again. An operator tries to finish the upgrade at a random time, often too early.
 
-use millpond::id::ClusterVersion;
+use millpond_core::id::ClusterVersion;
 
 use super::SimRng;
 use crate::case::{OperatorAction, TimedOperatorAction};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use millpond::id::{Offset, ShardId};
+use millpond_core::id::{Offset, ShardId};
 
 use super::replicas::reference_content;
 use super::timeline::{AppendedAfterEvidence, ShardTimeline, StoredByEvidence};

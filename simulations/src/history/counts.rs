@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use millpond::id::ShardId;
+use millpond_core::id::ShardId;
 
 use super::checker::RecordPositions;
 use super::timeline::LinearizationWindow;

@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond::id::{NodeId, ShardId};
+use millpond_core::id::{NodeId, ShardId};
 
 use super::violations::{ConsistencyRule, ConsistencyViolations};
 use super::{ClientHistory, StoredRecord};

@@ -6,7 +6,7 @@
 //! Valid points exist if and only if no offset has a lower bound at or above the upper bound of the same or a later offset. Each point can
 //! then be placed just above the highest lower bound up to its offset.
 
-use millpond::id::{NodeId, ShardId};
+use millpond_core::id::{NodeId, ShardId};
 
 use super::violations::{ConsistencyRule, ConsistencyViolations};
 use super::{HistoryLogicalTime, StoredRecord};

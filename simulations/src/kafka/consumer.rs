@@ -4,9 +4,9 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond::kafka::api::groups::Caller;
-use millpond::kafka::error::ErrorCode;
 use millpond_actors::testbed::kafka::{Joined, Outcome};
+use millpond_core::kafka::api::groups::Caller;
+use millpond_core::kafka::error::ErrorCode;
 use tokio::time::sleep;
 
 use super::{Connection, KafkaClients, RETRY_DELAY, TOPIC, connect};

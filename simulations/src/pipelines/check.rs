@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use millpond::label::Labels;
-use millpond::pipelines::Pipeline;
-use millpond::protocol::{DecodeOptions, RequestBodyFormat, TimestampBounds, decode};
-use millpond::record::{Record, StreamRecords};
+use millpond_core::label::Labels;
+use millpond_core::pipelines::Pipeline;
+use millpond_core::protocol::{DecodeOptions, RequestBodyFormat, TimestampBounds, decode};
+use millpond_core::record::{Record, StreamRecords};
 use serde::Deserialize;
 
 use super::versions::Version;

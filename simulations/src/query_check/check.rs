@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond::query::ast::{LogExpr, LogQlExpr, MetricExpr};
+use millpond_core::query::ast::{LogExpr, LogQlExpr, MetricExpr};
 
 use super::{ApiQuery, ParsedResponse, ParsedResponseData, QueryEndpoint, RANGE, ResultStreamRows};
 use crate::reference::check::{differs, near, points};
@@ -328,7 +328,7 @@ fn check_metadata_result(
 }
 
 fn selector(text: &str) -> LogExpr {
-    match millpond::query::parser::parse(text) {
+    match millpond_core::query::parser::parse(text) {
         Ok(LogQlExpr::Logs(logs)) => logs,
         Ok(LogQlExpr::Metric(_)) | Err(_) => panic!("{text} is not a selector"),
     }

@@ -10,7 +10,7 @@ mod response;
 #[cfg(test)]
 mod tests;
 
-use millpond::access::SINGLE_TENANT;
+use millpond_core::access::SINGLE_TENANT;
 
 use crate::client::escape;
 use crate::reference::QueryTime;

@@ -1,7 +1,7 @@
 //! Generates random queries for the lines that the workload writes. Most queries match some records. Values have few significant bits so
 //! that floating-point sums are exact, and only counts are ranked and compared.
 
-use millpond::query::parser;
+use millpond_core::query::parser;
 
 use super::{ApiQuery, QueryEndpoint};
 use crate::case::SimulationKnobs;

@@ -21,7 +21,7 @@ fn records(count: u64) -> Vec<ReferenceRecord> {
 }
 
 fn question(text: &str, ask: QueryTime, monotonic: bool) -> ApiQuery {
-    let query = millpond::query::parser::parse(text).unwrap();
+    let query = millpond_core::query::parser::parse(text).unwrap();
     let what =
         QueryEndpoint::Query { text: text.to_owned(), generated: Box::new(GeneratedQuery { query, ask }), monotonic };
     ApiQuery { what, partial: false, categorized: true }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::AddAssign;
 
 use anyhow::{Context as _, Result};
-use millpond::limits::SERIES_MAX;
-use millpond::query::ast::{AggregateOp, LogQlExpr, MetricExpr};
-use millpond::query::error::QueryError;
+use millpond_core::limits::SERIES_MAX;
+use millpond_core::query::ast::{AggregateOp, LogQlExpr, MetricExpr};
+use millpond_core::query::error::QueryError;
 
 use super::engine::EngineShards;
 use super::generate::{self, DataSet, GeneratedQuery};

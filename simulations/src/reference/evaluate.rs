@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use millpond::query::ast::{
+use millpond_core::query::ast::{
     AggregateOp, BinaryOp, LabelGrouping, MatchCardinality, MetricExpr, RangeAggregationExpr, RangeOp, VectorMatching,
 };
 

@@ -12,7 +12,7 @@ mod search_queries;
 mod stages;
 mod wide;
 
-use millpond::query::ast::LogQlExpr;
+use millpond_core::query::ast::LogQlExpr;
 
 use super::{QueryTime, ReferenceRecord};
 use crate::generator::SimRng;

@@ -19,7 +19,7 @@ mod texts;
 
 use std::collections::BTreeMap;
 
-use millpond::query::ast::{LabelMatchOp, LogExpr, LogQlExpr, Matcher};
+use millpond_core::query::ast::{LabelMatchOp, LogExpr, LogQlExpr, Matcher};
 
 pub(crate) use engine::row;
 

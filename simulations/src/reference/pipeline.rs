@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use millpond::query::ast::{
+use millpond_core::query::ast::{
     CompareOp, DropKeepSelector, FilterOperand, LabelAssignmentValue, LabelExtraction, LabelFilter, LabelFormat,
     LabelMatchOp, LineFilter, LineFilterOp, LogExpr, Matcher, PipelineStage, UnwrapClause, UnwrapConversion,
 };
@@ -109,7 +109,7 @@ impl<'a> PipelineEntry<'a> {
             PipelineStage::Filter(filter) => return passes(filter, &self.line),
             PipelineStage::Labels(filter) => return self.passes(filter),
             PipelineStage::Search(text) => {
-                let parsed = millpond::query::search::parse(text).expect("generated searches are valid");
+                let parsed = millpond_core::query::search::parse(text).expect("generated searches are valid");
                 return search::matches(&parsed, self.record);
             }
             PipelineStage::Extract => {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use millpond::query::ast::{LabelGrouping, LabelMatchOp, RangeAggregationExpr, RangeOp};
+use millpond_core::query::ast::{LabelGrouping, LabelMatchOp, RangeAggregationExpr, RangeOp};
 
 use super::pipeline::PipelineEntry;
 use super::{EvaluationError, LabelMap, ReferenceRecord, sums};

@@ -1,6 +1,6 @@
 //! Evaluates a plain search on one record, as docs/SEARCH.md describes it.
 
-use millpond::query::search::ast::{Quantity, SearchExpr, ValueTest};
+use millpond_core::query::search::ast::{Quantity, SearchExpr, ValueTest};
 
 use super::ReferenceRecord;
 use super::parsers::line_keys;

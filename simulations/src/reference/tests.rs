@@ -1,7 +1,7 @@
 //! Tests the reference evaluator against the examples in Loki's documentation.
 
-use millpond::query::ast::LogQlExpr;
-use millpond::query::parser;
+use millpond_core::query::ast::LogQlExpr;
+use millpond_core::query::parser;
 
 use super::*;
 

@@ -159,7 +159,8 @@ mod tests {
     fn the_filter_for_a_record_matches_no_other_record() {
         for (id, format, other) in [(5, WorkloadLineFormat::Json, 15), (5, WorkloadLineFormat::Logfmt, 51)] {
             let text = format!("{{app=\"sim\"}} {}", filter(id));
-            let Ok(millpond::query::ast::LogQlExpr::Logs(logs)) = millpond::query::parser::parse(&text) else {
+            let Ok(millpond_core::query::ast::LogQlExpr::Logs(logs)) = millpond_core::query::parser::parse(&text)
+            else {
                 panic!("{text} is not a log query")
             };
             let found = |id| {

@@ -5,11 +5,11 @@ use std::future::pending;
 
 use axum::http::{Method, StatusCode};
 use bytes::Bytes;
-use millpond::access::SINGLE_TENANT;
-use millpond::protocol::{DecodeOptions, MessageFraming};
 use millpond_actors::listeners::relay::IngestRelay;
 use millpond_actors::listeners::stream;
 use millpond_actors::testbed::encoders::{IngestWireFormat, SAMPLE_INDEX, SampleRecord};
+use millpond_core::access::SINGLE_TENANT;
+use millpond_core::protocol::{DecodeOptions, MessageFraming};
 use tokio::io::join;
 
 use super::GeneratedRecord;
@@ -65,7 +65,7 @@ pub(super) async fn send(dialect: IngestWireFormat, node: &SimNode, body: Bytes)
     // A node that is not a cluster member blocks a syslog connection forever, so time out. Two such attempts must fit in the time that the
     // cluster has to converge.
     let serving = tokio::time::timeout(
-        millpond::limits::INGEST_DEADLINE,
+        millpond_core::limits::INGEST_DEADLINE,
         stream::serve(&relay, join(&body[..], &mut acks), pending()),
     );
     tokio::select! {

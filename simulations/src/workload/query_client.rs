@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::http::{Method, StatusCode};
 use bytes::Bytes;
-use millpond::id::{ClusterVersion, ShardId};
+use millpond_core::id::{ClusterVersion, ShardId};
 use tokio::time::{Instant, sleep};
 
 use super::ClientWorkload;

@@ -17,10 +17,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::Method;
-use millpond::limits;
-use millpond::protocol::{DecodeOptions, MessageFraming};
 use millpond_actors::listeners::relay::IngestRelay;
 use millpond_actors::listeners::stream;
+use millpond_core::limits;
+use millpond_core::protocol::{DecodeOptions, MessageFraming};
 use tokio::io::{AsyncWriteExt as _, join, simplex};
 use tokio::time::{sleep, timeout};
 

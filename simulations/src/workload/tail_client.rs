@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond::id::{Offset, ShardId};
-use millpond::query::ast::{LogExpr, LogQlExpr};
-use millpond::query::merge::ResultRecord;
-use millpond::query::parser;
-use millpond::storage::lossy::SeededRng;
 use millpond_actors::query::{QueryScope, TailRequest};
+use millpond_core::id::{Offset, ShardId};
+use millpond_core::query::ast::{LogExpr, LogQlExpr};
+use millpond_core::query::merge::ResultRecord;
+use millpond_core::query::parser;
+use millpond_core::storage::lossy::SeededRng;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{ClientWorkload, line};

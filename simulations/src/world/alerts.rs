@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use millpond::limits;
+use millpond_core::limits;
 use tokio::time::{Instant, sleep};
 
 use super::Simulation;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::Method;
-use millpond::consensus::RaftRole;
-use millpond::id::{ClusterVersion, ShardId};
-use millpond::limits;
+use millpond_core::consensus::RaftRole;
+use millpond_core::id::{ClusterVersion, ShardId};
+use millpond_core::limits;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 

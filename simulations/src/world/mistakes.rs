@@ -8,10 +8,10 @@ use std::time::Duration;
 use axum::http::Method;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use millpond::config::{Config, ConfigDuration};
-use millpond::deletion::DeleteRequest;
-use millpond::id::ClusterVersion;
 use millpond_actors::storage::deletes::NewDelete;
+use millpond_core::config::{Config, ConfigDuration};
+use millpond_core::deletion::DeleteRequest;
+use millpond_core::id::ClusterVersion;
 use serde_json::json;
 use tokio::time::sleep;
 

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::Method;
-use millpond::id::{ClusterVersion, ShardId};
-use millpond::limits;
-use millpond::placement::MemberState;
-use millpond::query::ShardView;
-use millpond::recovery::description::{Description as _, ShardDescription, description_dir};
-use millpond::storage::segment::shard_dir;
-use millpond::storage::segment_list::ListEntry;
 use millpond_actors::messages::ReplicaMessage;
+use millpond_core::id::{ClusterVersion, ShardId};
+use millpond_core::limits;
+use millpond_core::placement::MemberState;
+use millpond_core::query::ShardView;
+use millpond_core::recovery::description::{Description as _, ShardDescription, description_dir};
+use millpond_core::storage::segment::shard_dir;
+use millpond_core::storage::segment_list::ListEntry;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 

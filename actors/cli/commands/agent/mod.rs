@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use clap::Args as ClapArgs;
-use millpond::access::check_tenant;
-use millpond::config::Config;
 use millpond_actors::host::telemetry;
 use millpond_agent::shipper::{Shipper, ShipperSettings};
 use millpond_agent::sources::SourceSettings;
+use millpond_core::access::check_tenant;
+use millpond_core::config::Config;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use anyhow::{Result, anyhow, bail};
 use futures_util::future::join_all;
-use millpond::id::{BootId, NodeId};
 use millpond_actors::host::system::SystemClock;
 use millpond_actors::supervision::{
     ChildSpec, RestartPolicy, RootExit, SupervisionTreeHandle, SupervisorActor, TreeIdentity, spawn_root,
 };
 use millpond_agent::shipper::Shipper;
+use millpond_core::id::{BootId, NodeId};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 const ROOT: &str = "agent";

@@ -8,16 +8,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use millpond::block::l1::{BlockEncoder, SealedBlockReader};
-use millpond::block::rows::ColumnProjection;
-use millpond::block::{BlockError, BlockReadAt};
-use millpond::id::ShardId;
-use millpond::label::Labels;
-use millpond::record::Stream;
-use millpond::storage::segment::Segment;
-use millpond::storage::snapshot;
 use millpond_actors::host::disk::DataDirDisk;
 use millpond_agent::input::InputLogLine;
+use millpond_core::block::l1::{BlockEncoder, SealedBlockReader};
+use millpond_core::block::rows::ColumnProjection;
+use millpond_core::block::{BlockError, BlockReadAt};
+use millpond_core::id::ShardId;
+use millpond_core::label::Labels;
+use millpond_core::record::Stream;
+use millpond_core::storage::segment::Segment;
+use millpond_core::storage::snapshot;
 
 use super::BenchReport;
 use super::clock::BenchClock;
@@ -139,7 +139,7 @@ pub(super) fn report(
         let Some(newest) = snapshot::latest(&disk, shard)?.newest else { continue };
         let mut segments = newest.snapshot.segments;
         for bundle in &newest.snapshot.bundles {
-            segments.extend(millpond::storage::bundle::segments_of(&disk, shard, bundle)?);
+            segments.extend(millpond_core::storage::bundle::segments_of(&disk, shard, bundle)?);
         }
         for meta in &segments {
             clock.check()?;
@@ -184,7 +184,7 @@ impl CompressedSizes {
         };
         let mut rows: Vec<(Stream, i64, i64)> = (0..).zip(lines).map(position).collect();
         rows.sort_unstable();
-        let (mut encoder, mut sealed) = (BlockEncoder::new(millpond::block::BlockFormat::NEWEST), 0);
+        let (mut encoder, mut sealed) = (BlockEncoder::new(millpond_core::block::BlockFormat::NEWEST), 0);
         for (stream, timestamp, at) in &rows {
             let InputLogLine { text, metadata, .. } = &lines[usize::try_from(*at)?];
             let metadata = metadata.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
@@ -219,7 +219,7 @@ mod tests {
         let stream = Stream { tenant: "a".into(), labels: Labels::new([("b", "c")]) };
         let mut totals = BlockTotals::default();
         for block in 0..2 {
-            let mut encoder = BlockEncoder::new(millpond::block::BlockFormat::NEWEST);
+            let mut encoder = BlockEncoder::new(millpond_core::block::BlockFormat::NEWEST);
             for (at, line) in (0_u64..).zip(LineGenerator::new(block).lines(500)) {
                 encoder.push(&stream, at, 1, line.text.as_bytes(), [].into_iter());
             }

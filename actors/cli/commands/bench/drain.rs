@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use clap::Args as ClapArgs;
-use millpond::id::NodeId;
 use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec};
 use millpond_api::nodes::{ClusterReport, MemberReport};
 use millpond_client::http::Client;
+use millpond_core::id::NodeId;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 

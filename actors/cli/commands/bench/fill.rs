@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args as ClapArgs;
-use millpond::limits;
 use millpond_actors::testbed::local::wait_ready;
+use millpond_core::limits;
 use tokio::time::{Instant, sleep};
 
 use super::super::bytes_argument;

@@ -6,11 +6,11 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args as ClapArgs;
 use hyper::Method;
-use millpond::id::ShardId;
 use millpond_agent::input::{self, InputLogLine, LineGenerator};
 use millpond_api::pipelines::PIPELINE_PATH;
 use millpond_api::replicas::ReplicaStatus;
 use millpond_client::http::Client;
+use millpond_core::id::ShardId;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 

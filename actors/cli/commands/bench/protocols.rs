@@ -6,13 +6,13 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use millpond::config::ListenerProtocol;
 use millpond_actors::testbed::encoders::{IngestWireFormat, SampleRecord};
 use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec};
 use millpond_actors::testbed::ports::IngestAddresses;
 use millpond_agent::input::InputLogLine;
 use millpond_api::replicas::ReplicaStatus;
 use millpond_client::http::Client;
+use millpond_core::config::ListenerProtocol;
 
 use super::super::now;
 use super::super::replication_status::get;

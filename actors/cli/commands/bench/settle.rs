@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use millpond::id::ShardId;
-use millpond::limits;
 use millpond_actors::testbed::local::LocalCluster;
 use millpond_api::replicas::ReplicaStatus;
 use millpond_client::http::Client;
+use millpond_core::id::ShardId;
+use millpond_core::limits;
 use tokio::time::{Instant, sleep};
 
 use super::super::replication_status::get;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args as ClapArgs;
-use millpond::access::TenantLimits;
 use millpond_api::access::SetTenantLimitsRequest;
 use millpond_client::http::Client;
+use millpond_core::access::TenantLimits;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 

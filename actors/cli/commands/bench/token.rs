@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use clap::Args as ClapArgs;
-use millpond::access::{AccessGrant, Role, Token, TokensAndTenantLimits};
 use millpond_actors::secrets;
+use millpond_core::access::{AccessGrant, Role, Token, TokensAndTenantLimits};
 
 use super::BenchReport;
 use crate::commands::now;

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use clap::Args as ClapArgs;
-use millpond::entry::{RaftEntry, RaftEntryKind, RaftPosition};
-use millpond::id::{RaftIndex, ReplicaId, ShardId, Term};
-use millpond::storage::wal::{RaftLogOp, Wal, WalOptions};
 use millpond_actors::host::disk::DataDirDisk;
 use millpond_agent::input::LineGenerator;
+use millpond_core::entry::{RaftEntry, RaftEntryKind, RaftPosition};
+use millpond_core::id::{RaftIndex, ReplicaId, ShardId, Term};
+use millpond_core::storage::wal::{RaftLogOp, Wal, WalOptions};
 
 use super::super::bytes_argument;
 use super::{BenchReport, CommonBenchArgs, ScratchDir, quantile};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use millpond::limits::QUERY_NUMBERS_MAX;
+use millpond_core::limits::QUERY_NUMBERS_MAX;
 
 use super::generated_set::{GeneratedRecord, GeneratedSet, ScanComparedQuery};
 use super::queries::{BenchQuery, ExpectedGroups, ExpectedResult, LatencyTarget, TOP};

@@ -2,8 +2,8 @@
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args as ClapArgs;
-use millpond::config::ConfigName;
 use millpond_actors::tls::x509;
+use millpond_core::config::ConfigName;
 use rcgen::KeyPair;
 use x509_parser::parse_x509_certificate;
 

@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 
 use anyhow::{Result, ensure};
-use millpond::config::{ConfigName, Host, HostPort};
-use millpond::id::NodeId;
+use millpond_core::config::{ConfigName, Host, HostPort};
+use millpond_core::id::NodeId;
 
 use super::ClusterFileArgs;
 use super::dir::WrittenFile;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Result;
-use millpond::config::{ClusterNodeEntry, ClusterSettings, Host};
 use millpond_actors::tls::x509::AUTHORITY_NAME;
 use millpond_actors::tls::{node_name, role_name};
+use millpond_core::config::{ClusterNodeEntry, ClusterSettings, Host};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, RevokedCertParams, date_time_ymd,

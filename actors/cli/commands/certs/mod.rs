@@ -13,8 +13,8 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args as ClapArgs, Subcommand};
-use millpond::access::Role;
-use millpond::config::{ClusterConfigFile, ClusterSettings, Host};
+use millpond_core::access::Role;
+use millpond_core::config::{ClusterConfigFile, ClusterSettings, Host};
 
 use super::admin::table;
 use dir::{CertDir, WrittenFile};

@@ -5,12 +5,12 @@ use std::io::{self, IsTerminal as _};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::Args;
 use hyper::Method;
-use millpond::access::{AccessGrant, AccessOperation, Principal, Role};
-use millpond::query::ast::LogQlExpr;
-use millpond::query::parser::parse;
-use millpond::time::to_rfc3339;
 use millpond_api::access::TokenReport;
 use millpond_api::deletes::DELETE_ID_HEADER;
+use millpond_core::access::{AccessGrant, AccessOperation, Principal, Role};
+use millpond_core::query::ast::LogQlExpr;
+use millpond_core::query::parser::parse;
+use millpond_core::time::to_rfc3339;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

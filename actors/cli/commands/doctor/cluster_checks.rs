@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond::id::NodeId;
-use millpond::limits;
 use millpond_actors::timestamp;
 use millpond_api::health::ProblemCause;
 use millpond_api::nodes::MemberReport;
+use millpond_core::id::NodeId;
+use millpond_core::limits;
 
 use super::finding::{Check, Finding, name_nodes};
 use super::observe::{NodeObservations, Observations, is_linked};

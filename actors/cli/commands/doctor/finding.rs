@@ -3,7 +3,7 @@
 use std::fmt;
 
 use clap::ValueEnum;
-use millpond::id::NodeId;
+use millpond_core::id::NodeId;
 use serde::Serialize;
 
 /// The subject of a finding. Causes come before their effects, and findings are printed in this order.

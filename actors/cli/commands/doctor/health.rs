@@ -1,7 +1,7 @@
 //! The faults that nodes report about themselves and each other. A sick node may not respond, so any node's word counts.
 
-use millpond::id::NodeId;
 use millpond_api::health::{NodeProblem, ProblemCause};
+use millpond_core::id::NodeId;
 
 use super::finding::{Check, Finding, Problem};
 use super::node_checks::free_space;

@@ -1,8 +1,8 @@
 //! Whether the cluster has a majority. Without one it can commit no change, so most remedies would fail.
 
-use millpond::id::NodeId;
 use millpond_api::health::ProblemCause;
 use millpond_api::nodes::{ClusterReport, MemberReport};
+use millpond_core::id::NodeId;
 
 use super::finding::{Check, Finding, name_nodes};
 use super::health;

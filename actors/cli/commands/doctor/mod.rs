@@ -13,7 +13,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::Args as ClapArgs;
-use millpond::id::NodeId;
+use millpond_core::id::NodeId;
 use serde::Serialize;
 
 use self::finding::{Check, Finding, Severity};

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use millpond::limits;
 use millpond_actors::preflight;
 use millpond_api::config::{ConfigProblem, ProblemEffect, ProblemSubject};
 use millpond_api::health::ProblemCause;
 use millpond_api::status::{DiskWatermark, StorageSummary, TierReport};
 use millpond_api::tree::{ActorReport, ActorState, STALLED};
+use millpond_core::limits;
 
 use super::finding::{Check, Finding, Problem};
 use super::observe::{NodeObservations, Observations};

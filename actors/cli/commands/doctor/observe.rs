@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use futures_util::future::join_all;
-use millpond::config::ConfigDuration;
-use millpond::id::{ClusterVersion, NodeId};
 use millpond_api::config::{ConfigCheckReport, ConfigProblem};
 use millpond_api::nodes::{ClusterReport, MemberReport};
 use millpond_api::status::StatusReport;
 use millpond_api::tree::{ActorReport, ActorTreeReport};
 use millpond_client::http::Client;
+use millpond_core::config::ConfigDuration;
+use millpond_core::id::{ClusterVersion, NodeId};
 use serde::de::DeserializeOwned;
 
 use crate::commands::admin::{cluster, formed_cluster};

@@ -1,4 +1,3 @@
-use millpond::id::{BootId, ClusterVersion};
 use millpond_api::backup::{BackupReport, EndedBackupReport};
 use millpond_api::health::{NodeProblem, ProblemCause};
 use millpond_api::nodes::MemberReport;
@@ -6,6 +5,7 @@ use millpond_api::status::{
     DiskSpaceReport, DiskWatermark, RejectedRecordsReport, StatusReport, StorageSummary, TierReport,
 };
 use millpond_api::tree::{ActorReport, ActorState};
+use millpond_core::id::{BootId, ClusterVersion};
 
 use super::observe::NodeObservations;
 use super::*;

@@ -10,11 +10,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args as ClapArgs, Subcommand, ValueEnum, value_parser};
 use hyper::header::HeaderValue;
-use millpond::label::is_label_name;
-use millpond::limits::LABEL_VALUE_BYTES_MAX;
 use millpond_actors::{timestamp, tls};
 use millpond_client::credentials::Credentials;
 use millpond_client::http::Client;
+use millpond_core::label::is_label_name;
+use millpond_core::limits::LABEL_VALUE_BYTES_MAX;
 
 use super::days::{SECOND, TimeRange};
 use super::elasticsearch::Elasticsearch;

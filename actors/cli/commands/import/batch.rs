@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
-use millpond::label::{Labels, is_label_name};
-use millpond::limits::{BATCH_RAW_BYTES_MAX, LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX, STREAM_TTL};
-use millpond::normalize::{RecordRepair, fit};
-use millpond::record::Record;
 use millpond_client::http::{self, PushStreamEncoder};
+use millpond_core::label::{Labels, is_label_name};
+use millpond_core::limits::{BATCH_RAW_BYTES_MAX, LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX, STREAM_TTL};
+use millpond_core::normalize::{RecordRepair, fit};
+use millpond_core::record::Record;
 use serde::{Deserialize, Serialize};
 
 use super::days::{DAY, SECOND};

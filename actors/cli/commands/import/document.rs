@@ -2,9 +2,9 @@
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
-use millpond::normalize::{ORIGINAL_TIMESTAMP, RecordRepair};
-use millpond::protocol::{DecodeOptions, RequestBodyFormat, TimestampBounds, decode};
 use millpond_actors::timestamp;
+use millpond_core::normalize::{ORIGINAL_TIMESTAMP, RecordRepair};
+use millpond_core::protocol::{DecodeOptions, RequestBodyFormat, TimestampBounds, decode};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use xxhash_rust::xxh3::xxh3_64;

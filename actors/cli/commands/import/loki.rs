@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use millpond::label::Labels;
-use millpond::record::Record;
 use millpond_actors::timestamp;
+use millpond_core::label::Labels;
+use millpond_core::record::Record;
 use serde::Deserialize;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

@@ -24,8 +24,8 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use millpond::limits::KEY_TTL;
 use millpond_actors::timestamp;
+use millpond_core::limits::KEY_TTL;
 use tokio::sync::mpsc;
 
 pub(crate) use self::args::Args;

@@ -1,9 +1,9 @@
 //! What an import needs from a log store.
 
 use anyhow::{Result, anyhow};
-use millpond::label::Labels;
-use millpond::record::Record;
 use millpond_client::http::HttpResponse;
+use millpond_core::label::Labels;
+use millpond_core::record::Record;
 
 use super::days::TimeRange;
 use super::elasticsearch::Elasticsearch;

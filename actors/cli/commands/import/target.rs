@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use hyper::{Method, StatusCode};
-use millpond::access::{Role, SINGLE_TENANT};
-use millpond::protocol::LENIENT_HEADER;
 use millpond_api::access::TokenReport;
 use millpond_api::backup::BackupReport;
+use millpond_core::access::{Role, SINGLE_TENANT};
+use millpond_core::protocol::LENIENT_HEADER;
 use serde::Deserialize;
 
 use super::args::CommonArgs;

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 
 use anyhow::Result;
-use millpond::pipelines::{Pipeline, PipelineCounts};
-use millpond::record::StreamRecords;
-use millpond::time::to_rfc3339;
+use millpond_core::pipelines::{Pipeline, PipelineCounts};
+use millpond_core::record::StreamRecords;
+use millpond_core::time::to_rfc3339;
 use serde::Serialize;
 
 use super::samples::{Sample, accepted_times};

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::Args;
-use millpond::limits::PIPELINE_BYTES_MAX;
-use millpond::pipelines::{Pipeline, PipelineError};
+use millpond_core::limits::PIPELINE_BYTES_MAX;
+use millpond_core::pipelines::{Pipeline, PipelineError};
 
 use crate::commands::escape::escaped;
 use crate::commands::pluralize;

@@ -4,13 +4,15 @@ use std::io::{self, BufRead};
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
-use millpond::label::Labels;
-use millpond::normalize::RecordNormalizer;
-use millpond::protocol::{ContentEncoding, DecodeOptions, RequestBodyFormat, TimestampBounds, decode, decompress_body};
-use millpond::reader::{LogReader, RecordAtLine};
-use millpond::record::{Record, StreamRecords};
 use millpond_agent::input::{self, InputLogLine, ParseOptions};
 use millpond_client::http::{PushStreamEncoder, encode};
+use millpond_core::label::Labels;
+use millpond_core::normalize::RecordNormalizer;
+use millpond_core::protocol::{
+    ContentEncoding, DecodeOptions, RequestBodyFormat, TimestampBounds, decode, decompress_body,
+};
+use millpond_core::reader::{LogReader, RecordAtLine};
+use millpond_core::record::{Record, StreamRecords};
 
 use super::file::{display_name, is_stdin};
 use crate::commands::send::default_labels;

@@ -7,8 +7,8 @@ use anyhow::Result;
 use bytes::Bytes;
 use clap::Args;
 use hyper::Method;
-use millpond::pipelines::Pipeline;
 use millpond_api::pipelines::{PIPELINE_PATH, PIPELINES_PATH, PipelineChange, PipelineList, PipelineReport};
+use millpond_core::pipelines::Pipeline;
 
 use super::file::{PipelineFile, describe};
 use crate::commands::confirmation::require_confirmed;

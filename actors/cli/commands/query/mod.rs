@@ -15,10 +15,10 @@ use anyhow::{Context as _, Error, Result, anyhow, bail};
 use bytes::Bytes;
 use clap::error::ErrorKind;
 use clap::{Args as ClapArgs, ValueEnum};
-use millpond::query::ast::LogQlExpr;
-use millpond::query::parser;
-use millpond::time::to_rfc3339;
 use millpond_actors::timestamp;
+use millpond_core::query::ast::LogQlExpr;
+use millpond_core::query::parser;
+use millpond_core::time::to_rfc3339;
 
 use super::range::RangeArgs;
 use super::records::{

@@ -2,9 +2,9 @@
 
 use clap::error::ErrorKind;
 use clap::{Args, value_parser};
-use millpond::limits::RECORDS_PER_RESULT;
-use millpond::query::ast::{LogQlExpr, PipelineStage};
-use millpond::query::parser;
+use millpond_core::limits::RECORDS_PER_RESULT;
+use millpond_core::query::ast::{LogQlExpr, PipelineStage};
+use millpond_core::query::parser;
 
 use super::RecordOutput;
 use super::context::{ContextOptions, ContextScope};

@@ -8,8 +8,8 @@ use std::io::Write;
 
 use anyhow::Result;
 use clap::ValueEnum;
-use millpond::label::SERVICE_LABEL;
-use millpond::query::tenant_label::TENANT_LABEL;
+use millpond_core::label::SERVICE_LABEL;
+use millpond_core::query::tenant_label::TENANT_LABEL;
 
 use super::format::RecordFormatter;
 use super::pages::{Direction, PAGE_RECORDS_MAX, PageRequest, Pages, RecordFilter};

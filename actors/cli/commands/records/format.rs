@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 use std::io::{self, Write};
 
-use millpond::level::LEVEL_FIELD;
-use millpond::query::tenant_label::TENANT_LABEL;
 use millpond_actors::timestamp;
+use millpond_core::level::LEVEL_FIELD;
+use millpond_core::query::tenant_label::TENANT_LABEL;
 use regex::{Regex, RegexBuilder};
 
 use super::record::Record;

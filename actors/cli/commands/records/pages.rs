@@ -7,8 +7,8 @@ use anyhow::{Context as _, Error, Result, anyhow};
 use bytes::Bytes;
 use clap::ValueEnum;
 use hyper::StatusCode;
-use millpond::limits::RECORDS_PER_RESULT;
-use millpond::time::to_rfc3339;
+use millpond_core::limits::RECORDS_PER_RESULT;
+use millpond_core::time::to_rfc3339;
 use serde::Deserialize;
 
 use super::record::{Record, RecordId};

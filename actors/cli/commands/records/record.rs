@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use millpond::level::LEVEL_FIELD;
+use millpond_core::level::LEVEL_FIELD;
 use serde::Deserialize;
 
 /// A record's place in the order of all records. Its text is a cursor.
@@ -58,7 +58,7 @@ impl Record {
 
     /// Looks up a name as a search does: in the labels, the fields, and then the line. `http.method` finds `http_method`.
     pub(super) fn value(&self, name: &str) -> Option<&str> {
-        let normalized = millpond::label::label_name(name);
+        let normalized = millpond_core::label::label_name(name);
         let sources = [&self.labels, &self.fields, &self.keys];
         sources.into_iter().find_map(|source| source.get(name).or_else(|| source.get(&*normalized))).map(String::as_str)
     }

@@ -2,10 +2,10 @@
 
 use anyhow::{Result, ensure};
 use clap::Args as ClapArgs;
-use millpond::entry::SegmentMeta;
-use millpond::time::to_rfc3339;
 use millpond_actors::backup::retention_entry;
 use millpond_actors::recovery::{self, AttachPlan, Attachment};
+use millpond_core::entry::SegmentMeta;
+use millpond_core::time::to_rfc3339;
 
 use super::StoppedNodeArgs;
 use super::report::{listed, sections};

@@ -10,11 +10,11 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args as ClapArgs;
 use futures_util::future::join_all;
-use millpond::cluster::ClusterState;
-use millpond::config::{BackupStoreUrl, Config};
-use millpond::limits;
 use millpond_actors::host::settings;
 use millpond_actors::recovery::{self, Progress, RecoveryPlan, Situation};
+use millpond_core::cluster::ClusterState;
+use millpond_core::config::{BackupStoreUrl, Config};
+use millpond_core::limits;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -78,7 +78,7 @@ impl StoppedNodeArgs {
     fn config(&self) -> Result<Config> {
         Ok(settings::load(self.file.path().as_deref(), |node| {
             node.data = self.data.clone().or(node.data.take());
-            node.id = self.id.map(millpond::id::NodeId).or(node.id);
+            node.id = self.id.map(millpond_core::id::NodeId).or(node.id);
             // The command does not listen, and the node may get the setting from its own command line.
             node.insecure = Some(true);
         })?)

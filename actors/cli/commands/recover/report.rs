@@ -4,13 +4,13 @@ use std::fmt::Display;
 use std::io;
 
 use anyhow::Result;
-use millpond::cluster::{ClusterState, Recovery};
-use millpond::entry::SegmentMeta;
-use millpond::id::{ClusterVersion, ShardId};
-use millpond::kafka::groups::GroupOffsets;
-use millpond::rules::stored::StoredGroup;
-use millpond::time::to_rfc3339;
 use millpond_actors::recovery::RecoveryPlan;
+use millpond_core::cluster::{ClusterState, Recovery};
+use millpond_core::entry::SegmentMeta;
+use millpond_core::id::{ClusterVersion, ShardId};
+use millpond_core::kafka::groups::GroupOffsets;
+use millpond_core::rules::stored::StoredGroup;
+use millpond_core::time::to_rfc3339;
 
 use crate::commands::table::{ColumnAlignment, Table};
 use crate::commands::{TextStyle, human_bytes, pluralize};

@@ -1,9 +1,9 @@
 //! Restores tenant limits and tokens, and reports what was skipped.
 
 use anyhow::{Context as _, Result, ensure};
-use millpond::backup::{BackupAccess, BackupManifest, BackupToken, TenantLimitsRestorePlan};
-use millpond::limits;
 use millpond_api::restore::{RestoreStep, RestoredToken};
+use millpond_core::backup::{BackupAccess, BackupManifest, BackupToken, TenantLimitsRestorePlan};
+use millpond_core::limits;
 
 use super::RestoreTarget;
 use crate::commands::{NodesArgs, fetch_json, pluralize};

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, bail, ensure};
-use millpond::backup::BackupManifest;
-use millpond::id::ClusterId;
 use millpond_actors::backup::store::{BackupStore, BackupStoreError};
+use millpond_core::backup::BackupManifest;
+use millpond_core::id::ClusterId;
 
 use crate::commands::escape::escaped;
 use crate::commands::pluralize;

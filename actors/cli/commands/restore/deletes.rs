@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use anyhow::{Result, bail, ensure};
 use clap::ValueEnum;
-use millpond::backup::{BackupManifest, RestoreProgress, SavedDelete};
-use millpond::id::ClusterId;
-use millpond::query::deletion::Deletion;
 use millpond_actors::backup::store::BackupStore;
+use millpond_core::backup::{BackupManifest, RestoreProgress, SavedDelete};
+use millpond_core::id::ClusterId;
+use millpond_core::query::deletion::Deletion;
 use serde::Serialize;
 
 use crate::commands::backup::saved_deletes;

@@ -26,16 +26,6 @@ use bytes::Bytes;
 use clap::Args as ClapArgs;
 use futures_util::future::try_join_all;
 use hyper::{Method, StatusCode};
-use millpond::backup::replay::{RestoreRequest, RestoreRequestGenerator};
-use millpond::backup::{
-    BackupAccess, BackupManifest, BackupRetention, BackupRetentionRule, BackupSegmentEntry, BackupShardEntry,
-    DownloadedSegment, RestoreHistory, RestoreOrigin, RestoreProgress, SegmentPage, TenantLimitsRestorePlan,
-};
-use millpond::block::l0::BatchEncoder;
-use millpond::config::BackupStoreUrl;
-use millpond::id::{ClusterId, ShardId};
-use millpond::limits;
-use millpond::query::deletion::Deletion;
 use millpond_actors::backup::store::BackupStore;
 use millpond_actors::testbed::observe;
 use millpond_actors::timestamp;
@@ -43,6 +33,16 @@ use millpond_api::backup::{BackupReport, RetentionReport, RetentionRuleReport};
 use millpond_api::restore::{
     RESTORE_PARTITION_HEADER, RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, RestoreStepRequest,
 };
+use millpond_core::backup::replay::{RestoreRequest, RestoreRequestGenerator};
+use millpond_core::backup::{
+    BackupAccess, BackupManifest, BackupRetention, BackupRetentionRule, BackupSegmentEntry, BackupShardEntry,
+    DownloadedSegment, RestoreHistory, RestoreOrigin, RestoreProgress, SegmentPage, TenantLimitsRestorePlan,
+};
+use millpond_core::block::l0::BatchEncoder;
+use millpond_core::config::BackupStoreUrl;
+use millpond_core::id::{ClusterId, ShardId};
+use millpond_core::limits;
+use millpond_core::query::deletion::Deletion;
 use serde::de::DeserializeOwned;
 
 pub(crate) use self::deletes::LaterDeletes;
@@ -509,7 +509,7 @@ impl RestoreJob<'_> {
                     break;
                 }
             }
-            Ok::<_, millpond::backup::BackupError>(())
+            Ok::<_, millpond_core::backup::BackupError>(())
         });
         let (mut sent, partition) =
             (0, self.change(|state| state.progress.keeps_partitions).then(|| shard.0.to_string()));

@@ -3,11 +3,11 @@
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
-use millpond::access::AUDIT_TENANT;
-use millpond::backup::{BackupManifest, RestoreHistory, RestoreProgress};
-use millpond::id::ClusterId;
 use millpond_actors::backup::store::BackupStore;
 use millpond_api::restore::RESTORE_PROGRESS_PATH;
+use millpond_core::access::AUDIT_TENANT;
+use millpond_core::backup::{BackupManifest, RestoreHistory, RestoreProgress};
+use millpond_core::id::ClusterId;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 

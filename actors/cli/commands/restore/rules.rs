@@ -2,8 +2,8 @@
 
 use anyhow::{Context as _, Result};
 use hyper::Method;
-use millpond::backup::BackupRuleGroup;
 use millpond_api::rules::{RESTORE_RULES_PATH, RestoredGroup, RestoredGroupReport};
+use millpond_core::backup::BackupRuleGroup;
 
 use super::{RestoreTarget, refusal};
 use crate::commands::pluralize;

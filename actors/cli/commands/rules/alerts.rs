@@ -2,8 +2,8 @@
 
 use anyhow::Result;
 use clap::Args;
-use millpond::rules::rule::ALERT_NAME_LABEL;
 use millpond_api::rules::{ALERTS_PATH, AlertEvent, AlertHistory, AlertReport, AlertsReport, HISTORY_PATH, Success};
+use millpond_core::rules::rule::ALERT_NAME_LABEL;
 
 use super::client::RulesClient;
 use super::{name_argument, text};

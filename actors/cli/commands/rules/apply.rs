@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
-use millpond::rules::file::parse_file;
-use millpond::rules::spec::GroupSpec;
+use millpond_core::rules::file::parse_file;
+use millpond_core::rules::spec::GroupSpec;
 
 use super::client::RulesClient;
 use super::files::{LoadedGroup, RuleFilesArgs};

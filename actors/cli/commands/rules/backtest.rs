@@ -6,9 +6,9 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use hyper::StatusCode;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use millpond::rules::spec::{GroupSpec, RuleSpec};
 use millpond_actors::timestamp;
 use millpond_api::rules::{BACKTEST_PATH, BacktestAlert, BacktestReport, RuleBacktest, RuleType};
+use millpond_core::rules::spec::{GroupSpec, RuleSpec};
 use serde::Serialize;
 
 use super::client::RulesClient;

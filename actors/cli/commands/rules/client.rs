@@ -5,8 +5,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use hyper::Method;
-use millpond::rules::spec::GroupSpec;
 use millpond_api::rules::{RULER_PATH, Success};
+use millpond_core::rules::spec::GroupSpec;
 use serde::de::DeserializeOwned;
 
 use crate::commands::TenantScopedNodesArgs;
@@ -84,8 +84,8 @@ fn to_rule_file(listing: &str) -> Result<String> {
 
 #[cfg(test)]
 mod tests {
-    use millpond::rules::file::{parse_file, parse_group};
-    use millpond::rules::spec::groups_to_yaml;
+    use millpond_core::rules::file::{parse_file, parse_group};
+    use millpond_core::rules::spec::groups_to_yaml;
 
     use super::*;
 

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use clap::Args;
-use millpond::limits::{RULE_FILE_BYTES_MAX, RULE_GROUP_BYTES_MAX};
-use millpond::reader::{SNIFFED_BYTES, TextEncoding, sniff};
-use millpond::rules::file::{FileGroup, check_name, parse_file};
-use millpond::rules::rule::RuleQuery;
-use millpond::rules::spec::{GroupSpec, RuleSpec};
+use millpond_core::limits::{RULE_FILE_BYTES_MAX, RULE_GROUP_BYTES_MAX};
+use millpond_core::reader::{SNIFFED_BYTES, TextEncoding, sniff};
+use millpond_core::rules::file::{FileGroup, check_name, parse_file};
+use millpond_core::rules::rule::RuleQuery;
+use millpond_core::rules::spec::{GroupSpec, RuleSpec};
 
 use super::name_argument;
 use super::text::{escaped, full_name};

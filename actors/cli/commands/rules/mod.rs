@@ -68,5 +68,5 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 
 /// Parses the name of a namespace, a group or a rule.
 fn name_argument(text: &str) -> Result<String, String> {
-    millpond::rules::file::check_name(text).map(|()| text.to_owned())
+    millpond_core::rules::file::check_name(text).map(|()| text.to_owned())
 }

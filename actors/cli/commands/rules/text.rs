@@ -3,11 +3,11 @@
 use std::io;
 use std::time::Duration;
 
-use millpond::rules::LabelMap;
-use millpond::rules::rule::ALERT_NAME_LABEL;
-use millpond::rules::spec::duration_text;
 use millpond_actors::timestamp;
 use millpond_api::rules::{AlertState, RuleType};
+use millpond_core::rules::LabelMap;
+use millpond_core::rules::rule::ALERT_NAME_LABEL;
+use millpond_core::rules::spec::duration_text;
 
 pub(super) use crate::commands::escape::{escaped, print_json};
 use crate::commands::table::{ColumnAlignment, Table};

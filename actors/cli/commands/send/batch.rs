@@ -5,10 +5,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use millpond::normalize::RecordNormalizer;
-use millpond::reader::{LogReader, RecordAtLine};
 use millpond_agent::input::{self, InputLogLine, ParseOptions};
 use millpond_client::http::{self, PushStreamEncoder};
+use millpond_core::normalize::RecordNormalizer;
+use millpond_core::reader::{LogReader, RecordAtLine};
 use tokio::sync::mpsc;
 
 use super::dates::DateOrderDetector;

@@ -7,9 +7,9 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use millpond::reader::{LogReader, ReadError, RecordAtLine};
-use millpond::time::{DateOrder, ObservedDateOrders};
 use millpond_agent::input::{self, ParseOptions};
+use millpond_core::reader::{LogReader, ReadError, RecordAtLine};
+use millpond_core::time::{DateOrder, ObservedDateOrders};
 
 use super::regular_file;
 use crate::commands::now;

@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
-use millpond::cluster::NodeIdentity;
-use millpond::config::{Config, StatefulSet, TlsMode};
-use millpond::id::NodeId;
 use millpond_actors::boot::{self, BootError};
 use millpond_actors::context::NodeContext;
 use millpond_api::nodes::{ClusterReport, MemberReport};
+use millpond_core::cluster::NodeIdentity;
+use millpond_core::config::{Config, StatefulSet, TlsMode};
+use millpond_core::id::NodeId;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 

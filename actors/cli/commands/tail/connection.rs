@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use anyhow::Error;
 use futures_util::{SinkExt as _, StreamExt as _};
-use millpond::limits::TAIL_HEARTBEAT;
 use millpond_api::queries::QUERY_CANCELLED;
 use millpond_client::credentials::Credentials;
+use millpond_core::limits::TAIL_HEARTBEAT;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_tungstenite::tungstenite::{Error as SocketError, Message};

@@ -7,9 +7,9 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{Error, Result, anyhow};
-use millpond::limits::{TAIL_HEARTBEAT, TAIL_RECORDS_PER_FRAME};
-use millpond::time::to_rfc3339;
 use millpond_client::credentials::Credentials;
+use millpond_core::limits::{TAIL_HEARTBEAT, TAIL_RECORDS_PER_FRAME};
+use millpond_core::time::to_rfc3339;
 use tokio::time::{Instant, sleep};
 
 use super::connection::{Connection, TailError};

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
-use millpond::backup::{BackupSegmentEntry, describe_tier_object};
-use millpond::entry::{SegmentMeta, segment_offsets};
-use millpond::id::{ClusterId, Offset};
-use millpond::storage::segment::Segment;
-use millpond::storage::tier::{TailLengths, TieredBundle, shard_prefix};
 use millpond_actors::backup::store::{BackupStore, BackupStoreError};
 use millpond_actors::storage::upload::segment_object;
+use millpond_core::backup::{BackupSegmentEntry, describe_tier_object};
+use millpond_core::entry::{SegmentMeta, segment_offsets};
+use millpond_core::id::{ClusterId, Offset};
+use millpond_core::storage::segment::Segment;
+use millpond_core::storage::tier::{TailLengths, TieredBundle, shard_prefix};
 use millpond_store::{Store, StoreErrorKind};
 
 use super::index::{self, IndexBuilder};

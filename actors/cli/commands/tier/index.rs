@@ -6,14 +6,14 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
-use millpond::entry::{BundleMeta, SegmentMeta};
-use millpond::id::ShardId;
-use millpond::storage::bundle::{Bundle, BundleWriter};
-use millpond::storage::disk::Disk as _;
-use millpond::storage::segment::{Segment, shard_dir};
-use millpond::storage::tier::{Fetched, TailLengths, TieredBundle, encode_lengths};
 use millpond_actors::host::disk::DataDirDisk;
 use millpond_actors::state_machine::{IndexedBlocks, index_blocks};
+use millpond_core::entry::{BundleMeta, SegmentMeta};
+use millpond_core::id::ShardId;
+use millpond_core::storage::bundle::{Bundle, BundleWriter};
+use millpond_core::storage::disk::Disk as _;
+use millpond_core::storage::segment::{Segment, shard_dir};
+use millpond_core::storage::tier::{Fetched, TailLengths, TieredBundle, encode_lengths};
 use xxhash_rust::xxh3::Xxh3;
 
 /// Returns the segments that the objects of an index list, or `None` if any of its bytes is wrong.
@@ -76,8 +76,8 @@ impl IndexBuilder {
     pub(super) fn add(&mut self, segment: &Segment, lengths: TailLengths) -> Result<()> {
         let blocks = segment.blocks().len();
         // The number of buckets depends on how many keys are repeated between these steps.
-        for first in (0..blocks).step_by(millpond::limits::BUNDLE_BLOCKS_PER_JOB) {
-            let step = first..blocks.min(first + millpond::limits::BUNDLE_BLOCKS_PER_JOB);
+        for first in (0..blocks).step_by(millpond_core::limits::BUNDLE_BLOCKS_PER_JOB) {
+            let step = first..blocks.min(first + millpond_core::limits::BUNDLE_BLOCKS_PER_JOB);
             let IndexedBlocks { streams, keys } = index_blocks(self.shard, segment, step)?;
             self.writer.add(&self.disk, self.lengths.len(), &streams, &keys)?;
         }

@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args as ClapArgs, Subcommand};
-use millpond::config::BackupStoreUrl;
-use millpond::id::{ClusterId, ShardId};
-use millpond::storage::tier::TieredBundle;
-use millpond::time::to_rfc3339;
 use millpond_actors::backup::store::BackupStore;
 use millpond_api::backup::{AcceptLossRequest, ShardTierReport};
+use millpond_core::config::BackupStoreUrl;
+use millpond_core::id::{ClusterId, ShardId};
+use millpond_core::storage::tier::TieredBundle;
+use millpond_core::time::to_rfc3339;
 use millpond_store::{Profile, Store, StoreOptions};
 
 use self::bundle::{Findings, Stores};

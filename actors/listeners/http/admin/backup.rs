@@ -8,9 +8,9 @@ use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, FromRequest as _, Request};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use millpond::config::BackupStoreUrl;
-use millpond::limits;
 use millpond_api::backup::{BackupRequest, BackupStarted};
+use millpond_core::config::BackupStoreUrl;
+use millpond_core::limits;
 
 use super::catalogue::unavailable;
 use crate::audit::AuditDetail;

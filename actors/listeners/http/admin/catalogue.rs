@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use axum::response::Response;
-use millpond::class::ErrorClass;
-use millpond::cluster::{ClusterCommand, ClusterState};
-use millpond::id::ClusterVersion;
+use millpond_core::class::ErrorClass;
+use millpond_core::cluster::{ClusterCommand, ClusterState};
+use millpond_core::id::ClusterVersion;
 use serde::Serialize;
 
 use crate::audit::AuditDetail;

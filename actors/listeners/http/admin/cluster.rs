@@ -12,12 +12,12 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use millpond::class::ErrorClass;
-use millpond::cluster::{ClusterCommand, ClusterCommandError};
-use millpond::config::{ConfigName, HostPort};
-use millpond::id::{ClusterVersion, DataDirId, NodeId, ShardId};
-use millpond::limits;
-use millpond::placement::{MoveReason, ProposedMove};
+use millpond_core::class::ErrorClass;
+use millpond_core::cluster::{ClusterCommand, ClusterCommandError};
+use millpond_core::config::{ConfigName, HostPort};
+use millpond_core::id::{ClusterVersion, DataDirId, NodeId, ShardId};
+use millpond_core::limits;
+use millpond_core::placement::{MoveReason, ProposedMove};
 use serde::Deserialize;
 use tokio::time::timeout;
 

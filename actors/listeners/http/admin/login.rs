@@ -6,8 +6,8 @@
 use axum::extract::Request;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
-use millpond::class::ErrorClass;
-use millpond::limits;
+use millpond_core::class::ErrorClass;
+use millpond_core::limits;
 
 use crate::issuers::TrustedJwtIssuers;
 use crate::listeners::error::RequestError;

@@ -12,11 +12,11 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use futures_util::future::join_all;
-use millpond::cluster::{ClusterMember, ClusterState, UpgradeStatus};
-use millpond::id::{NodeId, ReplicaId, ShardId};
-use millpond::placement::{MemberState, ProposedMove, ReplicaMove};
 use millpond_api::moves::{MoveReport, MoveStage, ProposedMoveReport, TransferKind};
 use millpond_api::nodes::{ClusterReport, MemberReport, NodeReport, UpgradeReport};
+use millpond_core::cluster::{ClusterMember, ClusterState, UpgradeStatus};
+use millpond_core::id::{NodeId, ReplicaId, ShardId};
+use millpond_core::placement::{MemberState, ProposedMove, ReplicaMove};
 use tokio::sync::watch;
 
 use crate::context::NodeContext;
@@ -226,9 +226,9 @@ fn link_state(report: &PeerLinkReport) -> (&'static str, Option<String>) {
 
 #[cfg(test)]
 mod tests {
-    use millpond::cluster::{ClusterCommand, cluster_id};
-    use millpond::id::{ClusterVersion, DataDirId, RaftIndex, ReplicaId, ShardMapEpoch};
-    use millpond::placement::{MoveReason, plan_initial};
+    use millpond_core::cluster::{ClusterCommand, cluster_id};
+    use millpond_core::id::{ClusterVersion, DataDirId, RaftIndex, ReplicaId, ShardMapEpoch};
+    use millpond_core::placement::{MoveReason, plan_initial};
 
     use super::*;
 
@@ -247,7 +247,7 @@ mod tests {
         let mut apply = |command: ClusterCommand| {
             let index = RaftIndex(cluster.applied().0 + 1);
             let applied = cluster.apply(index, &command.encode()).unwrap();
-            assert!(!matches!(applied, millpond::cluster::ClusterCommandOutcome::Refused { .. }), "{applied:?}");
+            assert!(!matches!(applied, millpond_core::cluster::ClusterCommandOutcome::Refused { .. }), "{applied:?}");
             cluster.clone()
         };
         let formed = apply(form);

@@ -10,13 +10,13 @@ use axum::extract::Request;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::future::{BoxFuture, join_all};
-use millpond::cluster::BuildVersions;
-use millpond::config::Config;
-use millpond::id::NodeId;
 use millpond_api::backup::BackupReport;
 use millpond_api::health::NodeProblem;
 use millpond_api::status::{DiskSpaceReport, StatusReport, StorageSummary};
 use millpond_api::tree::{ActorReport, ActorState, ActorTreeReport, NodeActorTree};
+use millpond_core::cluster::BuildVersions;
+use millpond_core::config::Config;
+use millpond_core::id::NodeId;
 use serde::Serialize;
 use tokio::sync::watch;
 
@@ -241,7 +241,7 @@ mod tests {
     use axum::body::Body;
     use http_body_util::BodyExt as _;
     use hyper::Method;
-    use millpond::access::Principal;
+    use millpond_core::access::Principal;
 
     use super::*;
     use crate::supervision::tests::test_tree;

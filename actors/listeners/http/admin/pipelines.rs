@@ -3,13 +3,13 @@
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
-use millpond::access::AccessOperation;
-use millpond::cluster::{ClusterCommand, ClusterState, UndecodableObject, Versioned};
-use millpond::id::ClusterVersion;
-use millpond::limits;
-use millpond::pipelines::StoredPipeline;
-use millpond::time::to_rfc3339;
 use millpond_api::pipelines::{PIPELINE_PATH, PIPELINES_PATH, PipelineChange, PipelineList, PipelineReport};
+use millpond_core::access::AccessOperation;
+use millpond_core::cluster::{ClusterCommand, ClusterState, UndecodableObject, Versioned};
+use millpond_core::id::ClusterVersion;
+use millpond_core::limits;
+use millpond_core::pipelines::StoredPipeline;
+use millpond_core::time::to_rfc3339;
 
 use super::catalogue::{audited, current_cluster, store_and_confirm, unavailable, upgraded_cluster};
 use crate::context::NodeContext;

@@ -6,9 +6,9 @@ use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use futures_util::future::join_all;
-use millpond::access::Role;
-use millpond::id::NodeId;
 use millpond_api::queries::{MissingQueriesReport, QueriesReport, RunningQueryReport};
+use millpond_core::access::Role;
+use millpond_core::id::NodeId;
 
 use crate::audit::AuditDetail;
 use crate::listeners::error::RequestError;

@@ -3,8 +3,8 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use millpond::id::NodeId;
 use millpond_api::config::ConfigCheckReport;
+use millpond_core::id::NodeId;
 
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::response::json;

@@ -9,16 +9,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use millpond::access::TenantLimits;
-use millpond::backup::{RestoreHistory, RestoreOrigin, RestoreProgress, SavedDelete, ancestors, is_backup_id};
-use millpond::cluster::{ClusterCommand, ClusterState, Versioned};
-use millpond::config::BackupStoreUrl;
-use millpond::id::{ClusterId, ClusterVersion, NodeId};
-use millpond::kafka::offset_base::OffsetBase;
-use millpond::limits;
 use millpond_api::restore::{
     RESTORE_PROGRESS_PATH, RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, RestoreStepRequest, RestoredToken,
 };
+use millpond_core::access::TenantLimits;
+use millpond_core::backup::{RestoreHistory, RestoreOrigin, RestoreProgress, SavedDelete, ancestors, is_backup_id};
+use millpond_core::cluster::{ClusterCommand, ClusterState, Versioned};
+use millpond_core::config::BackupStoreUrl;
+use millpond_core::id::{ClusterId, ClusterVersion, NodeId};
+use millpond_core::kafka::offset_base::OffsetBase;
+use millpond_core::limits;
 use tokio::time::timeout;
 
 use super::catalogue::{audited, unavailable, upgraded_cluster};

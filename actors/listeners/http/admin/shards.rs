@@ -3,9 +3,9 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use millpond::consensus::RaftRole;
-use millpond::id::{NodeId, ReplicaId, ShardId};
 use millpond_api::replicas::{FollowerStatus, ReplicaPhase, ReplicaRole, ReplicaStatus};
+use millpond_core::consensus::RaftRole;
+use millpond_core::id::{NodeId, ReplicaId, ShardId};
 use serde::Serialize;
 
 use crate::context::NodeContext;

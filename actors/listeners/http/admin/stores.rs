@@ -5,11 +5,11 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use millpond::config::BackupStoreUrl;
-use millpond::id::{ClusterVersion, ShardId};
-use millpond::limits;
-use millpond::storage::tier::TieredBundle;
 use millpond_api::backup::{AcceptLossRequest, AdoptRequest, DetachRequest, MoveStoreRequest, ShardTierReport};
+use millpond_core::config::BackupStoreUrl;
+use millpond_core::id::{ClusterVersion, ShardId};
+use millpond_core::limits;
+use millpond_core::storage::tier::TieredBundle;
 use serde::de::DeserializeOwned;
 
 use super::catalogue::{current_cluster, unavailable, upgraded_cluster};

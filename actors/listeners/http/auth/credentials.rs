@@ -10,8 +10,8 @@ use std::task::{Context, Poll, ready};
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
-use millpond::access::AccessError;
-use millpond::limits;
+use millpond_core::access::AccessError;
+use millpond_core::limits;
 use tokio::time::{Sleep, sleep};
 
 use crate::listeners::http::common::body::drain;

@@ -13,11 +13,11 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, Method, header, request};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use millpond::access::{AccessError, Principal, Role, TokenHash, contains_token};
-use millpond::class::ErrorClass;
-use millpond::cluster::ClusterState;
-use millpond::config::Config;
-use millpond::limits;
+use millpond_core::access::{AccessError, Principal, Role, TokenHash, contains_token};
+use millpond_core::class::ErrorClass;
+use millpond_core::cluster::ClusterState;
+use millpond_core::config::Config;
+use millpond_core::limits;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 

@@ -2,8 +2,8 @@
 //! unrestricted admins.
 
 use axum::http::StatusCode;
-use millpond::access::{AccessOperation, Principal, Role};
-use millpond::config::NodeSettings;
+use millpond_core::access::{AccessOperation, Principal, Role};
+use millpond_core::config::NodeSettings;
 
 use crate::listeners::error::RequestError;
 

@@ -5,7 +5,7 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode, header};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
-use millpond::limits;
+use millpond_core::limits;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 

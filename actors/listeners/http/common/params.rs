@@ -5,9 +5,9 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
-use millpond::id::ShardId;
-use millpond::limits;
-use millpond::query::QueryError;
+use millpond_core::id::ShardId;
+use millpond_core::limits;
+use millpond_core::query::QueryError;
 use tokio::time::timeout;
 
 use crate::listeners::error::RequestError;

@@ -1,7 +1,7 @@
 //! The URLs at which clients reach the nodes of the cluster.
 
-use millpond::id::NodeId;
-use millpond::placement::MemberState;
+use millpond_core::id::NodeId;
+use millpond_core::placement::MemberState;
 
 use crate::context::NodeContext;
 use crate::metadata;

@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use bytes::{Bytes, BytesMut};
 use http_body_util::{BodyExt, Collected, Limited};
 use hyper::body::Frame;
-use millpond::limits;
+use millpond_core::limits;
 use tokio::time::{Instant, timeout};
 
 use crate::context::memory::MemoryReservation;

@@ -3,8 +3,8 @@
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
-use millpond::access::Principal;
-use millpond::protocol::RequestBodyFormat;
+use millpond_core::access::Principal;
+use millpond_core::protocol::RequestBodyFormat;
 use serde_json::json;
 
 use super::request::{content, preset};

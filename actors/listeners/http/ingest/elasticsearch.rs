@@ -7,8 +7,8 @@ use std::fmt::Write as _;
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use millpond::access::Principal;
-use millpond::protocol::{BulkAction, BulkItem, BulkOutcome, RejectionReason, RequestBodyFormat};
+use millpond_core::access::Principal;
+use millpond_core::protocol::{BulkAction, BulkItem, BulkOutcome, RejectionReason, RequestBodyFormat};
 use serde_json::{Value, json};
 
 use super::request::{content, preset};

@@ -12,8 +12,8 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use futures_util::future::BoxFuture;
-use millpond::access::Principal;
-use millpond::protocol::{ContentEncoding, MessageFraming, SHARDS_HEADER};
+use millpond_core::access::Principal;
+use millpond_core::protocol::{ContentEncoding, MessageFraming, SHARDS_HEADER};
 
 use super::body::{declared_length, read, read_probe_body};
 use super::journald;

@@ -9,9 +9,9 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
-use millpond::access::Principal;
-use millpond::limits;
-use millpond::protocol::RequestBodyFormat;
+use millpond_core::access::Principal;
+use millpond_core::limits;
+use millpond_core::protocol::RequestBodyFormat;
 use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

@@ -30,7 +30,7 @@ fn text(status: StatusCode, why: &str) -> Response {
 #[cfg(test)]
 mod tests {
     use http_body_util::BodyExt;
-    use millpond::protocol::{RequestBodyFormat, TimestampBounds, decode};
+    use millpond_core::protocol::{RequestBodyFormat, TimestampBounds, decode};
 
     use super::*;
     use crate::ingest::{IngestResult, IngestStatus, StreamLimitRejections};

@@ -15,7 +15,7 @@ mod splunk;
 use std::sync::Arc;
 
 use axum::http::Method;
-use millpond::protocol::RequestBodyFormat;
+use millpond_core::protocol::RequestBodyFormat;
 
 use self::elasticsearch as es;
 use self::endpoint::RequestBodyHandling::{self, Probe, Upload, Whole};

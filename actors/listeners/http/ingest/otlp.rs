@@ -12,8 +12,8 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use bytes::Bytes;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
-use millpond::access::Principal;
-use millpond::protocol::RequestBodyFormat;
+use millpond_core::access::Principal;
+use millpond_core::protocol::RequestBodyFormat;
 use prost::Message;
 use serde_json::json;
 

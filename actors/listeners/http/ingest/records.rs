@@ -11,7 +11,7 @@
 
 use axum::http::{StatusCode, request};
 use axum::response::Response;
-use millpond::protocol::{BodyPosition, RecordRejection};
+use millpond_core::protocol::{BodyPosition, RecordRejection};
 use serde::Serialize;
 
 use crate::listeners::http::common::response::json;
@@ -93,7 +93,7 @@ pub(super) fn respond(result: IngestResultRef<'_>) -> Response {
 mod tests {
     use axum::extract::Request;
     use http_body_util::BodyExt;
-    use millpond::protocol::{RequestBodyFormat, TimestampBounds, decode};
+    use millpond_core::protocol::{RequestBodyFormat, TimestampBounds, decode};
 
     use super::*;
     use crate::ingest::{IngestResult, IngestStatus};

@@ -1,11 +1,11 @@
 //! Derives the description of an ingest body (tenant, format, encoding, deduplication) from the URL and the headers.
 
 use axum::http::{HeaderMap, StatusCode, header, request};
-use millpond::access::Principal;
-use millpond::id::{IdempotencyKey, ShardId};
-use millpond::limits;
-use millpond::protocol::{ContentEncoding, DecodeOptions, LENIENT_HEADER, ProtocolError, RequestBodyFormat};
 use millpond_api::restore::RESTORE_PARTITION_HEADER;
+use millpond_core::access::Principal;
+use millpond_core::id::{IdempotencyKey, ShardId};
+use millpond_core::limits;
+use millpond_core::protocol::{ContentEncoding, DecodeOptions, LENIENT_HEADER, ProtocolError, RequestBodyFormat};
 
 use crate::ingest::{RetryDetection, SubmissionContent};
 use crate::listeners::error::RequestError;

@@ -6,8 +6,8 @@ use std::hash::{BuildHasher as _, RandomState};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
-use millpond::access::Principal;
-use millpond::protocol::{BodyPosition, RejectionReason, RequestBodyFormat};
+use millpond_core::access::Principal;
+use millpond_core::protocol::{BodyPosition, RejectionReason, RequestBodyFormat};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -9,11 +9,11 @@ use axum::extract::Request;
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use millpond::class::ErrorClass;
-use millpond::limits;
-use millpond::query::QueryError;
-use millpond::query::plan::Query;
-use millpond::query::search::page::RecordFormat;
+use millpond_core::class::ErrorClass;
+use millpond_core::limits;
+use millpond_core::query::QueryError;
+use millpond_core::query::plan::Query;
+use millpond_core::query::search::page::RecordFormat;
 use tokio::time::{Instant, sleep};
 
 use super::request::respond;

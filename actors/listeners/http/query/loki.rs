@@ -2,9 +2,9 @@
 
 use axum::extract::Request;
 use axum::response::Response;
-use millpond::query::QueryError;
-use millpond::query::plan::{Query, RangeParameters, StreamsResultKind};
-use millpond::query::time::parse_duration;
+use millpond_core::query::QueryError;
+use millpond_core::query::plan::{Query, RangeParameters, StreamsResultKind};
+use millpond_core::query::time::parse_duration;
 
 use super::request::{
     INSTANT, LABELS_RANGE_DEFAULT, QueryRequestContext, RANGE, RANGE_DEFAULT, direction, query_text, run_query,

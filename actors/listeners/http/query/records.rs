@@ -8,12 +8,12 @@
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use millpond::limits;
-use millpond::query::QueryError;
-use millpond::query::merge::{ResultRecord, records as answer_records};
-use millpond::query::partial::{PartialData, PartialRecords, PartialResult};
-use millpond::query::plan::OffsetQuery;
-use millpond::query::responses::{offsets_json, offsets_ndjson};
+use millpond_core::limits;
+use millpond_core::query::QueryError;
+use millpond_core::query::merge::{ResultRecord, records as answer_records};
+use millpond_core::query::partial::{PartialData, PartialRecords, PartialResult};
+use millpond_core::query::plan::OffsetQuery;
+use millpond_core::query::responses::{offsets_json, offsets_ndjson};
 
 use super::request::respond;
 use super::{stale, streaming};

@@ -7,14 +7,14 @@ use axum::body::HttpBody as _;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use millpond::access::{AccessError, Principal};
-use millpond::id::ClusterVersion;
-use millpond::query::QueryError;
-use millpond::query::plan::{Query, SortDirection};
-use millpond::query::responses::LabelEncoding;
-use millpond::query::tenant_label::TENANT_LABEL;
-use millpond::query::time::{parse_duration, parse_time};
-use millpond::rules::records::hidden_from;
+use millpond_core::access::{AccessError, Principal};
+use millpond_core::id::ClusterVersion;
+use millpond_core::query::QueryError;
+use millpond_core::query::plan::{Query, SortDirection};
+use millpond_core::query::responses::LabelEncoding;
+use millpond_core::query::tenant_label::TENANT_LABEL;
+use millpond_core::query::time::{parse_duration, parse_time};
+use millpond_core::rules::records::hidden_from;
 use tokio::time::Instant;
 
 use super::{cancellable, stale, streaming};
@@ -294,7 +294,7 @@ mod tests {
 
     #[test]
     fn only_transient_errors_have_retry_after() {
-        let shard = millpond::id::ShardId(1);
+        let shard = millpond_core::id::ShardId(1);
         let unavailable = QueryError::Unavailable { shard, why: "no leader is known".into() };
         let response = RequestError::from(unavailable).into_response();
         assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);

@@ -4,13 +4,13 @@
 use axum::extract::Request;
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
-use millpond::query::ast::{LogExpr, LogQlExpr};
-use millpond::query::overview::field_counts::{FieldCountsQuery, parse_names};
-use millpond::query::overview::trends::TrendParameters;
-use millpond::query::plan::{self, LogQuery, Query};
-use millpond::query::search::page::{PageRequest, RecordFormat};
-use millpond::query::time::parse_duration;
-use millpond::query::{QueryError, search};
+use millpond_core::query::ast::{LogExpr, LogQlExpr};
+use millpond_core::query::overview::field_counts::{FieldCountsQuery, parse_names};
+use millpond_core::query::overview::trends::TrendParameters;
+use millpond_core::query::plan::{self, LogQuery, Query};
+use millpond_core::query::search::page::{PageRequest, RecordFormat};
+use millpond_core::query::time::parse_duration;
+use millpond_core::query::{QueryError, search};
 
 use super::request::{QueryRequestContext, RANGE_DEFAULT, direction, respond, run_query};
 use super::streaming;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
-use millpond::access::Principal;
-use millpond::health::ClusterHealth;
+use millpond_core::access::Principal;
+use millpond_core::health::ClusterHealth;
 
 use crate::audit::AuditDetail;
 use crate::context::NodeContext;

@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use axum::body::Body;
 use bytes::Bytes;
 use hyper::body::Frame;
-use millpond::limits;
+use millpond_core::limits;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 

@@ -5,10 +5,10 @@ mod ruler;
 
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
-use millpond::limits;
-use millpond::rules::file::{check_name, parse_group};
-use millpond::rules::stored::OwnedGroup;
 use millpond_api::rules::{ALERTS_PATH, BACKTEST_PATH, HISTORY_PATH, RECEIVERS_PATH, RESTORE_RULES_PATH, RULES_PATH};
+use millpond_core::limits;
+use millpond_core::rules::file::{check_name, parse_group};
+use millpond_core::rules::stored::OwnedGroup;
 
 use self::ruler::Level;
 use crate::alerts::groups::GroupError;

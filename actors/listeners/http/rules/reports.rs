@@ -5,11 +5,11 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use millpond::query::plan;
-use millpond::query::time::{parse_duration, parse_time};
-use millpond::rules::nanos;
-use millpond::rules::records::{hidden_from, history_query};
 use millpond_api::rules::{AlertsReport, ReceiverReport, ReceiversReport, RuleType, RulesReport, Success};
+use millpond_core::query::plan;
+use millpond_core::query::time::{parse_duration, parse_time};
+use millpond_core::rules::nanos;
+use millpond_core::rules::records::{hidden_from, history_query};
 
 use super::{own_tenant, read_group};
 use crate::alerts::AlertsHandle;

@@ -7,7 +7,7 @@
 //! replace the host name, because the DNS rebinding check applies only to `Host`.
 
 use axum::http::{HeaderMap, header};
-use millpond::config::{HostHeader, WebOrigin};
+use millpond_core::config::{HostHeader, WebOrigin};
 
 /// A TLS-terminating load balancer in front of the proxy turns one of these ports into the other, so neither identifies the public port.
 const DEFAULT_PORTS: [u16; 2] = [80, 443];

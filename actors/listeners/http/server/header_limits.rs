@@ -1,7 +1,7 @@
 //! Size limits for the URL and the headers of every request.
 
 use axum::http::{StatusCode, request};
-use millpond::limits;
+use millpond_core::limits;
 
 use crate::listeners::error::RequestError;
 

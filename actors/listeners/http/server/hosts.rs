@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use axum::http::{HeaderMap, StatusCode, header};
-use millpond::config::{Config, Host, HostHeader, HostPort};
+use millpond_core::config::{Config, Host, HostHeader, HostPort};
 use tokio::sync::watch;
 
 use crate::context::NodeContext;
@@ -64,8 +64,8 @@ impl AllowedHosts {
 
 #[cfg(test)]
 mod tests {
-    use millpond::cluster::{ClusterCommand, ClusterState, cluster_id};
-    use millpond::id::{DataDirId, NodeId, RaftIndex, ReplicaId};
+    use millpond_core::cluster::{ClusterCommand, ClusterState, cluster_id};
+    use millpond_core::id::{DataDirId, NodeId, RaftIndex, ReplicaId};
 
     use super::*;
     use crate::supervision::tests::test_tree;
@@ -79,7 +79,7 @@ mod tests {
         assert!(known("node-1:3100") && !known("late.example:3100"));
         let stores = [(NodeId(1), DataDirId(1))].into();
         let member =
-            |address: &str| millpond::cluster::ClusterMember::new(DataDirId(1), address.to_owned(), String::new());
+            |address: &str| millpond_core::cluster::ClusterMember::new(DataDirId(1), address.to_owned(), String::new());
         let form = ClusterCommand::Form {
             cluster: cluster_id(&stores),
             members: [(NodeId(1), member("late.example:4100"))].into(),

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use millpond::access::TokenHash;
-use millpond::limits;
+use millpond_core::access::TokenHash;
+use millpond_core::limits;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;

@@ -17,8 +17,8 @@ use axum::extract::Request;
 use axum::http::header::{self, HeaderName};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
-use millpond::config::{Config, WebOrigin};
-use millpond::limits;
+use millpond_core::config::{Config, WebOrigin};
+use millpond_core::limits;
 use tokio::sync::watch;
 
 use super::forwarded;

@@ -5,8 +5,8 @@
 
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, Uri};
-use millpond::access::REDACTED;
-use millpond::limits;
+use millpond_core::access::REDACTED;
+use millpond_core::limits;
 
 use crate::listeners::http::auth::DATADOG_KEY_HEADER;
 use crate::listeners::http::common::params::decode_segment;

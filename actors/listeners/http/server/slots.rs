@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use millpond::limits;
+use millpond_core::limits;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 

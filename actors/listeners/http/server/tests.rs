@@ -6,8 +6,8 @@ use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::Request;
 use axum::http::Method;
 use futures_util::{FutureExt as _, stream};
-use millpond::cluster::BuildVersions;
-use millpond::config::Config;
+use millpond_core::cluster::BuildVersions;
+use millpond_core::config::Config;
 use tempfile::TempDir;
 use tokio::time::{interval, timeout};
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use millpond::limits;
+use millpond_core::limits;
 use tokio::time::{Instant, sleep};
 
 /// Tracks whether a connection is idle, sending request headers, or waiting for a response.

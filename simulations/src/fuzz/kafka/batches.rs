@@ -6,9 +6,9 @@ use std::io::Write as _;
 
 use bytes::Bytes;
 use lz4_flex::frame::{BlockMode, BlockSize, FrameEncoder, FrameInfo};
-use millpond::limits::{LINE_BYTES_MAX, METADATA_FIELDS_MAX};
-use millpond::protocol::TimestampBounds;
-use millpond::protocol::kafka::{
+use millpond_core::limits::{LINE_BYTES_MAX, METADATA_FIELDS_MAX};
+use millpond_core::protocol::TimestampBounds;
+use millpond_core::protocol::kafka::{
     BatchHeader, BatchWriter, Compression, DecodedBatch, Message, Producer, StoredMessage, decode,
 };
 use millpond_shim::allocations::peak_of;

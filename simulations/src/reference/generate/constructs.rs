@@ -1,12 +1,12 @@
 //! Generates `line_format` and `label_format` templates, and names the LogQL constructs in a query for coverage statistics.
 
-use millpond::query::ast::{
+use millpond_core::query::ast::{
     DropKeepSelector, FilterOperand, LabelAssignmentValue, LabelFilter, LabelGrouping, LabelMatchOp, LineFilterOp,
     LogExpr, LogQlExpr, MatchCardinality, MetricExpr, PipelineStage, RangeAggregationExpr, UnwrapConversion,
     VectorMatching,
 };
-use millpond::query::search::ast::{Quantity, ValueTest};
-use millpond::query::search::{self, SearchExpr};
+use millpond_core::query::search::ast::{Quantity, ValueTest};
+use millpond_core::query::search::{self, SearchExpr};
 
 use super::super::QueryTime;
 use crate::generator::SimRng;
@@ -253,12 +253,12 @@ pub fn constructs() -> Vec<String> {
     all.extend(listed.split('|').map(str::to_owned));
     all.extend(LineFilterOp::ALL.map(|op| format!("filter {}", op.as_str())));
     all.extend(LabelMatchOp::ALL.map(|op| format!("label text {}", op.as_str())));
-    for op in millpond::query::ast::CompareOp::ALL {
+    for op in millpond_core::query::ast::CompareOp::ALL {
         all.extend(["number", "duration", "bytes"].map(|of| format!("label {of} {}", op.as_str())));
     }
-    all.extend(millpond::query::ast::RangeOp::ALL.map(|op| op.as_str().to_owned()));
-    all.extend(millpond::query::ast::AggregateOp::ALL.map(|op| format!("aggregate {}", op.as_str())));
-    all.extend(millpond::query::ast::BinaryOp::ALL.map(|op| format!("operator {}", op.as_str())));
+    all.extend(millpond_core::query::ast::RangeOp::ALL.map(|op| op.as_str().to_owned()));
+    all.extend(millpond_core::query::ast::AggregateOp::ALL.map(|op| format!("aggregate {}", op.as_str())));
+    all.extend(millpond_core::query::ast::BinaryOp::ALL.map(|op| format!("operator {}", op.as_str())));
     all.sort();
     all
 }

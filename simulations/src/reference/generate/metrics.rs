@@ -1,6 +1,6 @@
 //! Generates metric queries. Rankings (`topk`, `bottomk`) and comparisons are only applied to values without floating-point rounding error.
 
-use millpond::query::ast::{
+use millpond_core::query::ast::{
     AggregateOp, BinaryOp, CompareOp, LabelFilter, LabelGrouping, LabelMatchOp, MatchCardinality, MetricExpr,
     PipelineStage, RangeAggregationExpr, RangeOp, UnwrapClause, UnwrapConversion, VectorMatching,
 };
@@ -66,7 +66,7 @@ fn range(rng: &mut SimRng) -> RangeAggregationExpr {
     if rng.one_in(3) { counted(rng, kind) } else { unwrapped(rng, kind) }
 }
 
-fn timed(rng: &mut SimRng, op: RangeOp, logs: millpond::query::ast::LogExpr) -> RangeAggregationExpr {
+fn timed(rng: &mut SimRng, op: RangeOp, logs: millpond_core::query::ast::LogExpr) -> RangeAggregationExpr {
     let window = *rng.pick(&[10, 60, 61, 128, 300, 600]) * SECOND;
     let offset = *rng.pick(&[0, 0, 0, 0, 0, 5, 60, -30]) * SECOND;
     RangeAggregationExpr { offset, ..RangeAggregationExpr::new(op, logs, window) }
@@ -74,7 +74,7 @@ fn timed(rng: &mut SimRng, op: RangeOp, logs: millpond::query::ast::LogExpr) -> 
 
 fn without_errors(rng: &mut SimRng) -> PipelineStage {
     if rng.one_in(5) {
-        let name = |name: &str| millpond::query::ast::DropKeepSelector::Name(name.to_owned());
+        let name = |name: &str| millpond_core::query::ast::DropKeepSelector::Name(name.to_owned());
         return PipelineStage::Drop(vec![name("__error__"), name("__error_details__")]);
     }
     PipelineStage::Labels(LabelFilter::Text(matcher("__error__", LabelMatchOp::Equal, "")))
@@ -109,7 +109,7 @@ fn unwrapped(rng: &mut SimRng, kind: TargetLineFormat) -> RangeAggregationExpr {
     let mut logs = stages::parsed(rng, kind);
     // Often add a `keep` stage, because otherwise high-cardinality labels put each record in its own series.
     if rng.one_in(2) {
-        let name = |name: &str| millpond::query::ast::DropKeepSelector::Name(name.to_owned());
+        let name = |name: &str| millpond_core::query::ast::DropKeepSelector::Name(name.to_owned());
         logs.stages.push(PipelineStage::Keep([label, "app", "method"].map(name).to_vec()));
     }
     let mut filters = Vec::new();

@@ -1,7 +1,7 @@
 //! Generates plain searches. Each is written for one record, its *target*: terms come mostly from its texts, in another case or slightly
 //! changed, so that they match it and few other records, or just fail to.
 
-use millpond::query::search;
+use millpond_core::query::search;
 
 use super::super::parsers::line_keys;
 use super::super::search::{matches, searched_texts, value, word_at};

@@ -1,6 +1,6 @@
 //! Generates queries with `| search` and `| extract()`, for any data set.
 
-use millpond::query::ast::{
+use millpond_core::query::ast::{
     AggregateOp, LabelGrouping, LabelMatchOp, LogExpr, LogQlExpr, MetricExpr, PipelineStage, RangeAggregationExpr,
     RangeOp,
 };

@@ -1,6 +1,6 @@
 //! Generates stream selectors and log pipelines.
 
-use millpond::query::ast::{
+use millpond_core::query::ast::{
     CompareOp, DropKeepSelector, FilterOperand, LabelAssignmentValue, LabelExtraction, LabelFilter, LabelFormat,
     LabelMatchOp, LineFilter, LineFilterOp, LogExpr, Matcher, PipelineStage,
 };

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use millpond::id::{Offset, ShardId};
+use millpond_core::id::{Offset, ShardId};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::wire::{SenderLogMessage, SentTimestamp};

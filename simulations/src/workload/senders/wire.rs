@@ -1,7 +1,7 @@
 //! Encodes syslog, GELF, Fluent and journald messages. The shared test encoder `IngestWireFormat` is not used, because these senders choose
 //! their own chunk ids and cursors, and may send unparsable timestamps.
 
-use millpond::protocol::MessageFraming;
+use millpond_core::protocol::MessageFraming;
 
 const SECOND: i64 = 1_000_000_000;
 /// The text sent as an unparsable timestamp.

@@ -9,11 +9,11 @@ use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use clap::Args as ClapArgs;
 use hyper::Method;
-use millpond::limits::{RULE_INTERVAL, RULES_PER_TENANT_MAX};
-use millpond::rules::spec::GroupSpec;
 use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec};
 use millpond_api::rules::{RULER_PATH, RULES_PATH, RuleHealth, RulesReport, Success};
 use millpond_client::http::{self, Client, PushStreamEncoder, RetryingPushClient};
+use millpond_core::limits::{RULE_INTERVAL, RULES_PER_TENANT_MAX};
+use millpond_core::rules::spec::GroupSpec;
 use tokio::time::{Instant, interval, sleep};
 
 use self::rules::{PROBE_FIELD, PROBE_INTERVAL, PROBE_STREAM};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use millpond::rules::spec::{GroupSpec, RuleSpec};
+use millpond_core::rules::spec::{GroupSpec, RuleSpec};
 
 const WINDOWS: [&str; 5] = ["1m", "5m", "10m", "15m", "1h"];
 /// The number of kinds of metric rules, which is also the size of a group.
@@ -113,7 +113,7 @@ pub(super) fn probe_group() -> GroupSpec {
 mod tests {
     use std::collections::BTreeSet;
 
-    use millpond::rules::file::parse_group;
+    use millpond_core::rules::file::parse_group;
 
     use super::*;
 

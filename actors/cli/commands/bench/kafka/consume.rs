@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use hyper::Method;
-use millpond::entry::segment_offsets;
-use millpond::id::ShardId;
-use millpond::limits;
-use millpond::storage::segment::shard_dir;
 use millpond_actors::testbed::encoders::IngestWireFormat;
 use millpond_actors::testbed::kafka::batch;
 use millpond_api::kafka::{FEEDS_PATH, FeedRequest};
 use millpond_client::http::{self, PushStreamEncoder};
+use millpond_core::entry::segment_offsets;
+use millpond_core::id::ShardId;
+use millpond_core::limits;
+use millpond_core::storage::segment::shard_dir;
 use tokio::time::{Instant, sleep};
 
 use super::super::super::now;

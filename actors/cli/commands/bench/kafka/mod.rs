@@ -8,12 +8,12 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, anyhow};
 use clap::{Args as ClapArgs, ValueEnum};
-use millpond::config::ListenerProtocol;
-use millpond::protocol::kafka::Message;
 use millpond_actors::testbed::kafka::{KafkaClient, Outcome};
 use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec};
 use millpond_actors::testbed::ports::IngestAddresses;
 use millpond_client::http::Client;
+use millpond_core::config::ListenerProtocol;
+use millpond_core::protocol::kafka::Message;
 use tokio::net::TcpStream;
 
 use super::super::bytes_argument;

@@ -4,9 +4,9 @@
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use millpond::protocol::kafka::{Compression, Producer};
 use millpond_actors::testbed::encoders::{IngestWireFormat, SampleRecord};
 use millpond_actors::testbed::kafka::batch;
+use millpond_core::protocol::kafka::{Compression, Producer};
 
 use super::super::super::now;
 use super::super::protocols::{COST_RATIO_MAX, wait_until_sealed};

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use millpond::id::ShardId;
 use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec, LocalNode};
 use millpond_actors::testbed::observe;
 use millpond_api::replicas::{ReplicaPhase, ReplicaStatus};
 use millpond_client::http::{Client, PushStreamEncoder, RetryingPushClient, encode};
+use millpond_core::id::ShardId;
 use tokio::time::{sleep, timeout};
 
 use super::super::super::replication_status::get;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
 use futures_util::StreamExt as _;
-use millpond::access::SINGLE_TENANT;
 use millpond_client::credentials::Credentials;
+use millpond_core::access::SINGLE_TENANT;
 use tokio::time::{Instant, sleep};
 use tokio_tungstenite::tungstenite::Message;
 

@@ -9,16 +9,16 @@ use std::path::{Path, PathBuf};
 use std::thread;
 
 use anyhow::{Context as _, Result, anyhow};
-use millpond::block::BlockFormat;
-use millpond::block::l1::{BlockEncoder, SealedBlockReader};
-use millpond::block::long_ids::append_block_keys;
-use millpond::entry::{BundleMeta, SegmentMeta};
-use millpond::id::{Offset, ShardId};
-use millpond::record::Stream;
-use millpond::storage::bundle::BundleWriter;
-use millpond::storage::disk::{Disk, OpenMode};
-use millpond::storage::lossy::LossyDisk;
-use millpond::storage::segment::{SegmentWriter, shard_dir};
+use millpond_core::block::BlockFormat;
+use millpond_core::block::l1::{BlockEncoder, SealedBlockReader};
+use millpond_core::block::long_ids::append_block_keys;
+use millpond_core::entry::{BundleMeta, SegmentMeta};
+use millpond_core::id::{Offset, ShardId};
+use millpond_core::record::Stream;
+use millpond_core::storage::bundle::BundleWriter;
+use millpond_core::storage::disk::{Disk, OpenMode};
+use millpond_core::storage::lossy::LossyDisk;
+use millpond_core::storage::segment::{SegmentWriter, shard_dir};
 
 use super::history::{History, HistoryRecord, NOMINAL_SEGMENT_BYTES, SEGMENT_RECORDS, SHARDS, pod_stream};
 

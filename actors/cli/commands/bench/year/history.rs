@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use millpond::access::SINGLE_TENANT;
-use millpond::label::Labels;
-use millpond::record::Stream;
+use millpond_core::access::SINGLE_TENANT;
+use millpond_core::label::Labels;
+use millpond_core::record::Stream;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 pub(super) const SHARDS: u32 = 16;

@@ -7,11 +7,11 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
-use millpond::entry::{BundleMeta, RaftPosition, SegmentMeta, ShardSnapshot};
-use millpond::id::{Offset, ShardId};
-use millpond::storage::segment::shard_dir;
-use millpond::storage::snapshot::{self, StoredShardSnapshot};
 use millpond_actors::host::disk::DataDirDisk;
+use millpond_core::entry::{BundleMeta, RaftPosition, SegmentMeta, ShardSnapshot};
+use millpond_core::id::{Offset, ShardId};
+use millpond_core::storage::segment::shard_dir;
+use millpond_core::storage::snapshot::{self, StoredShardSnapshot};
 
 use super::cluster::YearCluster;
 use super::files::{DayFiles, HistoryFiles};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result};
-use millpond::access::SINGLE_TENANT;
+use millpond_core::access::SINGLE_TENANT;
 use serde_json::Value;
 
 use super::super::super::now;
@@ -48,7 +48,7 @@ pub(super) async fn measure(run: &mut Measurer<'_>, cluster: &mut YearCluster, h
         let peak = peaks.into_iter().max().unwrap_or(0) as f64 / 1e6;
         run.report
             .figure("peak memory of any node, after these queries", peak, "MB")
-            .at_most(millpond::limits::MEMORY_BYTES as f64 / 1e6);
+            .at_most(millpond_core::limits::MEMORY_BYTES as f64 / 1e6);
     }
 }
 

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use millpond::access::Principal;
-use millpond::cluster::{ClusterState, ErasureProgress, StorageReports, Versioned};
-use millpond::deletion::{DeleteRequest, DeleteStage};
-use millpond::time::to_rfc3339;
 use millpond_api::deletes::{DeleteReport, DeleteStageReport, DeletesReport};
+use millpond_core::access::Principal;
+use millpond_core::cluster::{ClusterState, ErasureProgress, StorageReports, Versioned};
+use millpond_core::deletion::{DeleteRequest, DeleteStage};
+use millpond_core::time::to_rfc3339;
 use serde::Serialize;
 
 use super::SECOND;

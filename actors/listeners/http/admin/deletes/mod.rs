@@ -9,10 +9,10 @@ use axum::body::HttpBody as _;
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
-use millpond::deletion::newest_timestamp;
-use millpond::limits;
-use millpond::time::{parse_rfc3339, to_rfc3339};
 use millpond_api::deletes::DELETE_ID_HEADER;
+use millpond_core::deletion::newest_timestamp;
+use millpond_core::limits;
+use millpond_core::time::{parse_rfc3339, to_rfc3339};
 
 use self::list::Visibility;
 use crate::audit::AuditDetail;

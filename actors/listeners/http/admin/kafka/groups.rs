@@ -3,9 +3,9 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use millpond::id::ClusterVersion;
-use millpond::kafka::groups::GroupId;
 use millpond_api::kafka::{DeletedGroup, GroupList};
+use millpond_core::id::ClusterVersion;
+use millpond_core::kafka::groups::GroupId;
 
 use super::{configured_tenant, read_tenants};
 use crate::kafka::{GroupDeletion, GroupFilter, KafkaHandle, scope};

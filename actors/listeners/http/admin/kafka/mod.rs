@@ -6,9 +6,9 @@ mod groups;
 
 use axum::extract::Request;
 use axum::http::Method;
-use millpond::access::AccessOperation;
-use millpond::kafka::login;
 use millpond_api::kafka::{FEEDS_PATH, GROUP_PATH, GROUPS_PATH};
+use millpond_core::access::AccessOperation;
+use millpond_core::kafka::login;
 
 use crate::kafka::{KafkaHandle, TenantFilter};
 use crate::listeners::error::RequestError;

@@ -3,7 +3,7 @@
 
 use std::fmt::Write as _;
 
-use millpond::query::ast::LabelExtraction;
+use millpond_core::query::ast::LabelExtraction;
 
 use super::super::super::pipeline::{ERROR, sanitize_label_name};
 use super::super::pick_str;

@@ -3,7 +3,7 @@
 //! Each query is written for one record, its *target*. Names and values come mostly from the target's labels, and most filters are chosen
 //! so that it passes. Most results are therefore not empty, however selective the filters are.
 
-use millpond::query::ast::{
+use millpond_core::query::ast::{
     AggregateOp, CompareOp, FilterOperand, LabelFilter, LabelGrouping, LabelMatchOp, LineFilter, LineFilterOp, LogExpr,
     LogQlExpr, MetricExpr, PipelineStage, RangeAggregationExpr, RangeOp, UnwrapClause, UnwrapConversion,
 };
