@@ -30,19 +30,19 @@ prefix=$work/$name doc=$work/$name/share/doc/millpond
 install -D -m 755 "$binary" "$prefix/bin/millpond"
 env -u MILLPOND_URL "$binary" man "$prefix/share/man/man1"
 gzip -9n "$prefix"/share/man/man1/*.1
-install -D -m 644 actors/debian/completions/millpond.bash "$prefix/share/bash-completion/completions/millpond"
-install -D -m 644 actors/debian/completions/millpond.zsh "$prefix/share/zsh/site-functions/_millpond"
-install -D -m 644 -t "$prefix/share/fish/vendor_completions.d" actors/debian/completions/millpond.fish
+install -D -m 644 cluster-config/debian/completions/millpond.bash "$prefix/share/bash-completion/completions/millpond"
+install -D -m 644 cluster-config/debian/completions/millpond.zsh "$prefix/share/zsh/site-functions/_millpond"
+install -D -m 644 -t "$prefix/share/fish/vendor_completions.d" cluster-config/debian/completions/millpond.fish
 install -D -m 644 -t "$doc" README.md CHANGELOG.md
 install -D -m 644 -t "$doc/docs" docs/*.md docs/openapi.json
 install -D -m 644 -t "$doc/three" cluster-config/three/*.toml
-install -D -m 644 -t "$doc/examples" actors/debian/{millpond,millpond-agent}.service actors/debian/{node,agent}.toml
+install -D -m 644 -t "$doc/examples" cluster-config/debian/{millpond,millpond-agent}.service cluster-config/debian/{node,agent}.toml
 install -m 644 LICENSE "$doc/copyright"
 install -m 644 actors/web/dist/LICENSES.md "$doc/web-licenses.md"
 
 tar --create --sort=name --owner=0 --group=0 --numeric-owner --directory "$work" "$name" |
     gzip "-$MILLPOND_GZIP_LEVEL" > "$out/$name.tar.gz"
-actors/debian/build.sh "$prefix" "$version-1" "$out/$package"
+cluster-config/debian/build.sh "$prefix" "$version-1" "$out/$package"
 cluster-config/container/build.sh "$binary" "$out/$name-image.tar"
 gzip --force "-$MILLPOND_GZIP_LEVEL" "$out/$name-image.tar"
 

@@ -6,10 +6,10 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use millpond_actors::testbed::observe::{self, ReadSource};
 use millpond_client::http::{PushOutcome, PushStreamEncoder, encode};
 use millpond_core::backup::BackupManifest;
 use millpond_core::id::ClusterVersion;
+use millpond_testbed::observe::{self, ReadSource};
 
 use crate::harness::s3::TestBucket;
 use crate::harness::{Load, MILLPOND, Producers, TestCluster, WAIT_TIMEOUT, files, wait_until};

@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use millpond_actors::testbed::local::reserve_ports;
+use millpond_testbed::local::reserve_ports;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::net::UnixDatagram;
 use tokio::process::Command;

@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use hyper::StatusCode;
-use millpond_actors::testbed::observe::ReadSource;
 use millpond_client::http::{PushOutcome, PushStreamEncoder, encode};
+use millpond_testbed::observe::ReadSource;
 
 use crate::harness::{TestCluster, WAIT_TIMEOUT, files, metric, now, wait_until};
 

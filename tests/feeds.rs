@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use hyper::Method;
-use millpond_actors::testbed::kafka::KafkaClient;
-use millpond_actors::testbed::ports::IngestAddresses;
 use millpond_api::kafka::{FEEDS_PATH, FeedList, GroupList, GroupState, Lag};
 use millpond_core::config::ListenerProtocol;
 use millpond_core::kafka::api::groups::{Caller, MemberName};
+use millpond_testbed::kafka::KafkaClient;
+use millpond_testbed::ports::IngestAddresses;
 use tokio::net::TcpStream;
 
 use crate::harness::kafka::{Connection, produce, values};

@@ -6,10 +6,10 @@ mod bad_input;
 use std::time::Duration;
 
 use hyper::Method;
-use millpond_actors::testbed::kafka::batch;
 use millpond_api::pipelines::PIPELINE_PATH;
 use millpond_core::kafka::error::ErrorCode;
 use millpond_core::protocol::kafka::{Header, Message, Producer};
+use millpond_testbed::kafka::batch;
 use serde_json::Value;
 
 use crate::harness::kafka::{Connection, KafkaListener, batch_of, consume, message, produce, values};

@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use hyper::Method;
-use millpond_actors::testbed::encoders::{IngestWireFormat, SampleRecord};
-use millpond_actors::testbed::ports::IngestAddresses;
 use millpond_api::pipelines::PIPELINE_PATH;
 use millpond_client::http::{Client, PushStreamEncoder, RetryingPushClient, encode};
 use millpond_core::config::ListenerProtocol;
+use millpond_testbed::encoders::{IngestWireFormat, SampleRecord};
+use millpond_testbed::ports::IngestAddresses;
 use serde_json::{Value, json};
 
 use crate::deletes::files::containing;

@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 use crate::harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, wait_until};
 use futures_util::StreamExt as _;
-use millpond_actors::testbed::local::reserve_ports;
-use millpond_actors::testbed::observe::is_ready;
-use millpond_actors::tls::client_config;
+use millpond_actors::security::tls::client_config;
 use millpond_client::credentials::Credentials;
 use millpond_client::http::Client;
+use millpond_testbed::local::reserve_ports;
+use millpond_testbed::observe::is_ready;
 use page::{Shell, blocks};
 use rustls::ClientConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

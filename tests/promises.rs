@@ -14,8 +14,8 @@ use std::collections::BTreeSet;
 use harness::{MILLPOND, TestCluster};
 use hyper::Method;
 use millpond_actors::boot::boot;
-use millpond_actors::listeners::http::routes::{RequiredAccess, Routes};
-use millpond_actors::node::NodeHandle;
+use millpond_actors::boot::node::NodeHandle;
+use millpond_actors::http::route_table::{RequiredAccess, Routes};
 use millpond_core::cluster::BuildVersions;
 use millpond_core::config::Config;
 

@@ -22,10 +22,10 @@ use std::time::Duration;
 
 use crate::harness::{TestCluster, WAIT_TIMEOUT, wait_until};
 use futures_util::future::join_all;
-use millpond_actors::testbed::encoders::{IngestWireFormat, SampleRecord};
-use millpond_actors::testbed::observe::ReadSource;
-use millpond_actors::testbed::ports::{IngestAddresses, exchange};
 use millpond_core::config::ListenerProtocol::{self, Forward, Gelf, GelfUdp, JsonLines, Syslog, SyslogUdp};
+use millpond_testbed::encoders::{IngestWireFormat, SampleRecord};
+use millpond_testbed::observe::ReadSource;
+use millpond_testbed::ports::{IngestAddresses, exchange};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
 
-use millpond_actors::testbed::observe::ReadSource;
+use millpond_testbed::observe::ReadSource;
 use serde_json::json;
 
 use crate::backup::{flip_a_bit, incompressible_lines};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use hyper::Method;
-use millpond_actors::listeners::http::routes::RequiredAccess;
+use millpond_actors::http::route_table::RequiredAccess;
 use serde_json::Value;
 
 use crate::{route_table, with_node};

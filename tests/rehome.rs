@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::harness::{Load, MoveWatcher, Producers, REHOME_TIMEOUT, TestCluster, WAIT_TIMEOUT, wait_until};
-use millpond_actors::testbed::observe;
+use millpond_testbed::observe;
 use tokio::time::Instant;
 
 /// The grace period before the replicas of a lost node are moved.

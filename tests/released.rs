@@ -40,12 +40,12 @@ use std::time::Duration;
 use harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, wait_until};
 use hyper::Method;
 use millpond_actors::boot::boot_at;
-use millpond_actors::clock::Clock;
-use millpond_actors::host::settings;
-use millpond_actors::testbed::observe::is_ready;
+use millpond_actors::runtime::clock::Clock;
+use millpond_actors::runtime::host::settings;
 use millpond_client::http::{Client, HttpResponse};
 use millpond_core::cluster::BuildVersions;
 use millpond_core::id::ClusterVersion;
+use millpond_testbed::observe::is_ready;
 use release::{RELEASES, Release, old_binaries, this_build};
 use serde_json::{Value, json};
 

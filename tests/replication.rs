@@ -23,8 +23,7 @@ async fn a_failed_replica_is_recreated_elsewhere_and_the_replication_factor_can_
 
     // Crash one replica until its node gives up on it.
     let shards = world.wait_for_leaders().await;
-    let held =
-        |view: &&millpond_actors::testbed::observe::ShardView| view.replicas.iter().any(|replica| replica.node == 2);
+    let held = |view: &&millpond_testbed::observe::ShardView| view.replicas.iter().any(|replica| replica.node == 2);
     let shard = shards.iter().find(held).unwrap().shard;
     let (replica, owner) = (format!("{}/replica", ShardId(shard)), ShardId(shard).to_string());
     let watch = MoveWatcher::start(vec![node.clone()]);

@@ -6,8 +6,8 @@ use std::io::Write as _;
 use std::path::PathBuf;
 
 use crate::harness::{MILLPOND, TestCluster, WAIT_TIMEOUT, files, now, wait_until};
-use millpond_actors::testbed::observe::{self, ReadSource};
 use millpond_client::http::{PushOutcome, PushStreamEncoder, encode};
+use millpond_testbed::observe::{self, ReadSource};
 
 const SEAL_SOON: &str = "\n[limits]\nhead_age_max = \"1s\"\n";
 const OLD: &str = r#"{service_name="old"}"#;

@@ -270,7 +270,7 @@ async fn context_keeps_to_the_tenant_and_stream_at_any_level_and_is_not_repeated
 async fn days_and_local_times_are_read_in_tz() {
     let world = single_node().await;
     let url = world.url(1);
-    let date = millpond_actors::timestamp::format(now() - 3 * 86_400 * SECOND)[..10].to_owned();
+    let date = millpond_actors::runtime::timestamp::format(now() - 3 * 86_400 * SECOND)[..10].to_owned();
     let record = |time: &str| {
         (r#"{service_name="x"}"#.to_owned(), parse_rfc3339(&format!("{date}T{time}:00Z")).unwrap(), time.to_owned())
     };

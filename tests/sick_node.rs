@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
 
-use millpond_actors::testbed::local::reserve_ports;
 use millpond_api::health::ProblemCause;
 use millpond_api::status::StatusReport;
 use millpond_api::tree::STALLED;
+use millpond_testbed::local::reserve_ports;
 
 use crate::harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, wait_until};
 

@@ -139,7 +139,7 @@ impl TestCluster {
     /// Waits until the shard map places a replica of the shard on node `on`, and no move is in progress.
     async fn wait_for_move(&self, via: u64, shard: u32, on: u64) {
         wait_until("the replica has moved", WAIT_TIMEOUT, || async {
-            let views = millpond_actors::testbed::observe::shards(&self.client, &self.url(via)).await;
+            let views = millpond_testbed::observe::shards(&self.client, &self.url(via)).await;
             let views = views.map_err(|error| error.to_string())?;
             let view = views.into_iter().find(|view| view.shard == shard).ok_or("no such shard")?;
             let moves = self.members(via).await?.moves;

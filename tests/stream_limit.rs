@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use millpond_actors::testbed::observe::ReadSource;
+use millpond_testbed::observe::ReadSource;
 use serde_json::{Value, json};
 
 use crate::harness::{TestCluster, WAIT_TIMEOUT, now, wait_until};

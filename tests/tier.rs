@@ -6,7 +6,7 @@ use std::fs;
 
 use fixture::{MARKER, OLD, OLD_RECORDS, RECENT, SEAL_SOON, SHARDS, TierWorld, records_in, tier_settings};
 use futures_util::future::join_all;
-use millpond_actors::testbed::local::disk_bytes;
+use millpond_testbed::local::disk_bytes;
 use serde_json::Value;
 
 use crate::backup::{incompressible_lines, run_ok};

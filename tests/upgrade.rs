@@ -58,7 +58,7 @@ async fn a_cluster_is_upgraded_node_by_node_and_an_incompatible_build_is_rejecte
         refusal.contains(&format!("this node runs millpond {now} with protocol {}:", ClusterVersion::NEWEST)),
         "{refusal}"
     );
-    assert!(!millpond_actors::testbed::observe::is_ready(&world.client, &world.url(3)).await);
+    assert!(!millpond_testbed::observe::is_ready(&world.client, &world.url(3)).await);
     world.cluster.node(3).kill().unwrap();
     world.cluster.node(3).executable = MILLPOND.into();
     world.start_node(3).await;

@@ -1,6 +1,19 @@
 //! Entry point of the `millpond` binary. Parses the command line and runs one command.
 
+/// Like `println!`, but returns an error instead of panicking if standard output is closed, as with `| head`. `main` treats that error as
+/// success.
+macro_rules! say {
+    ($($text:tt)*) => {{
+        use std::io::Write as _;
+        writeln!(std::io::stdout().lock(), $($text)*)
+    }};
+}
+
+mod bench;
+mod cluster;
 mod commands;
+mod help;
+mod output;
 
 use std::process::ExitCode;
 
@@ -8,12 +21,16 @@ use millpond_allocator as _;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-use commands::{
-    agent, backup, bench, certs, completions, config, crash, delete, demo, doctor, feed, fmt, format_error_chain,
-    group, health, help, import, is_closed_pipe, key, labels, man, node, pipeline, queries, query, rebalance, recover,
-    replication, restore, rules, search, send, series, serve, shard, status, store, tail, tenant, tier, token, tree,
-    upgrade, words,
-};
+use crate::bench::demo;
+use crate::commands::ingest::{agent, import, pipeline, send};
+use crate::commands::inspect::{doctor, health, status, tree};
+use crate::commands::kafka::{feed, group};
+use crate::commands::operate::{config, crash, node, rebalance, replication, shard, upgrade};
+use crate::commands::read::{fmt, labels, queries, query, search, series, tail, words};
+use crate::commands::security::{certs, key, tenant, token};
+use crate::commands::storage::{backup, delete, recover, restore, store, tier};
+use crate::commands::{format_error_chain, is_closed_pipe, rules, serve};
+use crate::help::{completions, man};
 
 /// A highly available log store: three equal nodes, one binary
 #[derive(Parser, Debug)]

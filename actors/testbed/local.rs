@@ -22,9 +22,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use thiserror::Error;
 use tokio::time::{Instant, sleep};
 
-use crate::host::faults::FaultFiles;
-use crate::testbed::observe;
-use crate::tls::{self, TlsError};
+use crate::observe;
+use millpond_actors::runtime::host::faults::FaultFiles;
+use millpond_actors::security::tls::{self, TlsError};
 
 /// Clock ticks per second in `/proc/PID/stat`. The kernel ABI fixes this on all supported architectures.
 const CLOCK_TICKS: u64 = 100;
@@ -524,7 +524,8 @@ mod tests {
         let before = fs::read_to_string(dir.path().join("cluster.toml")).unwrap();
         assert_eq!(cluster.add_node().unwrap(), 4);
         assert_eq!(fs::read_to_string(dir.path().join("cluster.toml")).unwrap(), before);
-        let config = crate::host::settings::load(Some(&dir.path().join("node-4.toml")), |_| {}).unwrap();
+        let config =
+            millpond_actors::runtime::host::settings::load(Some(&dir.path().join("node-4.toml")), |_| {}).unwrap();
         assert_eq!((config.node.id.0, config.cluster.nodes.len()), (4, 4));
         assert_eq!(cluster.node(4).url, format!("http://{}", config.node.http));
     }
@@ -539,7 +540,7 @@ mod tests {
         let mut cluster = LocalCluster::prepare(&spec).unwrap();
         let header = |id| {
             let file = dir.path().join(format!("node-{id}.toml"));
-            crate::host::settings::load(Some(&file), |_| {}).unwrap().node.limits.head_bytes_max.0
+            millpond_actors::runtime::host::settings::load(Some(&file), |_| {}).unwrap().node.limits.head_bytes_max.0
         };
         assert_eq!((header(1), header(3)), (1 << 20, 1 << 20));
         cluster.set_settings("").unwrap();

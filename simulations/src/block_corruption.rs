@@ -1,7 +1,7 @@
 //! Corrupts sealed blocks in transit from a leader to a follower, by flipping a bit or by substituting a valid block with wrong records.
 
 use bytes::Bytes;
-use millpond_actors::env::PeerFrame;
+use millpond_actors::runtime::env::PeerFrame;
 use millpond_core::block::l1::{BlockEncoder, SealedBlockReader};
 use millpond_core::block::rows::ColumnProjection;
 use millpond_core::limits::FRAME_BYTES_MAX;

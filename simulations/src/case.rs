@@ -8,8 +8,8 @@ mod kafka;
 mod pipelines;
 mod storage;
 
-use millpond_actors::testbed::encoders::IngestWireFormat;
 use millpond_core::id::ClusterVersion;
+use millpond_testbed::encoders::IngestWireFormat;
 use serde::{Deserialize, Serialize};
 
 pub use alerts::{AlertKnobs, ReceiverKnobs};

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use tokio::time::timeout;
 
-use millpond_actors::listeners::http::auth::ConnectionInfo;
+use millpond_actors::http::auth::ConnectionInfo;
 
 use crate::node::SimNode;
 

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use millpond_actors::clock::Clock;
-use millpond_actors::env::{BlockingExecutor, ExitReason, ProcessHalter, RandomSource, ThreadPoolKind};
+use millpond_actors::runtime::clock::Clock;
+use millpond_actors::runtime::env::{BlockingExecutor, ExitReason, ProcessHalter, RandomSource, ThreadPoolKind};
 use millpond_core::storage::lossy::{LossyDisk, SeededRng};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};

@@ -9,11 +9,11 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use millpond_actors::listeners::http::auth::ConnectionInfo;
-use millpond_actors::listeners::kafka::{KafkaPort, serve};
-use millpond_actors::testbed::kafka::KafkaClient;
+use millpond_actors::http::auth::ConnectionInfo;
+use millpond_actors::kafka::listener::{KafkaPort, serve};
 use millpond_core::config::ListenerConfig;
 use millpond_core::id::ClusterVersion;
+use millpond_testbed::kafka::KafkaClient;
 use serde_json::json;
 use tokio::io::{DuplexStream, duplex};
 use tokio::time::timeout;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use millpond_actors::env::{PeerFrame, PeerLink};
-use millpond_actors::links::PeerLinks;
+use millpond_actors::peers::links::PeerLinks;
+use millpond_actors::runtime::env::{PeerFrame, PeerLink};
 use millpond_core::cluster::DuplicateProcessDecision;
 use millpond_core::id::NodeId;
 use millpond_core::storage::lossy::SeededRng;

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond_actors::env::store::{ObjectStore, ObjectStores, StoreError, StoreErrorKind, StoreFuture};
+use millpond_actors::runtime::env::store::{ObjectStore, ObjectStores, StoreError, StoreErrorKind, StoreFuture};
 use millpond_core::id::NodeId;
 use tokio::time::{Instant, sleep};
 

@@ -6,7 +6,7 @@ use std::fmt::{self, Write as _};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use millpond_actors::env::PeerFrame;
+use millpond_actors::runtime::env::PeerFrame;
 use millpond_core::id::{DataDirId, NodeId};
 use millpond_core::storage::lossy::LossyDisk;
 use tracing::field::{Field, Visit};

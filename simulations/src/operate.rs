@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use millpond_actors::messages::ReplicaMessage;
-use millpond_actors::messages::append::MetadataOutcome;
+use millpond_actors::context::messages::ReplicaMessage;
+use millpond_actors::context::messages::append::MetadataOutcome;
 use millpond_actors::metadata::placer::add_shards_command;
 use millpond_actors::metadata::propose::propose_command;
 use millpond_core::access::TenantLimits;

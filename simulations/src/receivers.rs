@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use millpond_actors::env::receivers::{ReceiverClient, ReceiverError, ReceiverRequest, ReceiverResponse};
+use millpond_actors::runtime::env::receivers::{ReceiverClient, ReceiverError, ReceiverRequest, ReceiverResponse};
 use tokio::time::sleep;
 
 use crate::case::ReceiverKnobs;

@@ -19,10 +19,10 @@ use std::time::Duration;
 
 use axum::http::{Method, StatusCode};
 use bytes::Bytes;
-use millpond_actors::testbed::encoders::IngestWireFormat;
 use millpond_core::access::SINGLE_TENANT;
 use millpond_core::id::{Offset, ShardId};
 use millpond_core::storage::lossy::SeededRng;
+use millpond_testbed::encoders::IngestWireFormat;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};

@@ -15,8 +15,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use millpond_actors::env::knobs::TuningParameters as NodeKnobs;
-use millpond_actors::supervision::{RestartLimitAction, RestartPolicy};
+use millpond_actors::runtime::env::knobs::TuningParameters as NodeKnobs;
+use millpond_actors::runtime::supervision::{RestartLimitAction, RestartPolicy};
 use millpond_core::cluster::ClusterState;
 use millpond_core::compaction::CompactionThresholds;
 use millpond_core::config::{ByteSize, ClusterConfigFile, Config, ConfigDuration, NodeConfigFile};

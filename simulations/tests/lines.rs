@@ -115,7 +115,8 @@ fn every_line_round_trips_through_sealing_and_compaction() {
         let disk: Arc<dyn Disk> = Arc::new(LossyDisk::new(1));
         let segments = segments(&*disk, &lines);
         assert_contents(&segments, &lines);
-        let merged = millpond_actors::state_machine::compact(&disk, SHARD, BlockFormat::NEWEST, &segments).unwrap();
+        let merged =
+            millpond_actors::shards::state_machine::compact(&disk, SHARD, BlockFormat::NEWEST, &segments).unwrap();
         assert_contents(std::slice::from_ref(&merged), &lines);
         println!("{} lines: {} segments, compacted to {} bytes", lines.len(), segments.len(), merged.meta().bytes);
     }

@@ -5,9 +5,9 @@ use std::fs;
 use std::net::UdpSocket;
 use std::path::Path;
 
-use millpond_actors::testbed::local::reserve_ports;
 use millpond_client::http::Client;
 use millpond_core::time::parse_rfc3339;
+use millpond_testbed::local::reserve_ports;
 use tokio::process::{Child, Command};
 
 use super::*;

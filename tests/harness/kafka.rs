@@ -3,9 +3,9 @@
 use std::net::UdpSocket;
 use std::time::Duration;
 
-use millpond_actors::testbed::kafka::{ConsumedMessage, KafkaClient, batch};
-use millpond_actors::testbed::local::reserve_ports;
 use millpond_core::protocol::kafka::{Message, Producer};
+use millpond_testbed::kafka::{ConsumedMessage, KafkaClient, batch};
+use millpond_testbed::local::reserve_ports;
 use tokio::net::TcpStream;
 
 use super::{TestCluster, now};

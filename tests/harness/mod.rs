@@ -22,13 +22,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use hyper::Method;
-use millpond_actors::testbed::local::{LocalCluster, LocalClusterSpec, LocalNode, wait_ready};
-use millpond_actors::testbed::observe::{self, ClusterReadError, ReadSource, ShardView};
 use millpond_agent::input::LineGenerator;
 use millpond_api::nodes::{ClusterReport, MemberReport, NodeReport};
 use millpond_api::restore::RESTORE_PROGRESS_PATH;
 use millpond_api::tree::{ActorReport, ActorTreeReport};
 use millpond_client::http::{Client, HttpResponse, PushStreamEncoder, RetryingPushClient, encode};
+use millpond_testbed::local::{LocalCluster, LocalClusterSpec, LocalNode, wait_ready};
+use millpond_testbed::observe::{self, ClusterReadError, ReadSource, ShardView};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};

@@ -8,8 +8,8 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
 use millpond_actors::boot;
-use millpond_actors::host::{settings, telemetry};
-use millpond_actors::supervision::RootExit;
+use millpond_actors::runtime::host::{settings, telemetry};
+use millpond_actors::runtime::supervision::RootExit;
 use millpond_core::cluster::{BuildVersions, VersionRange};
 use tokio::signal::unix::{SignalKind, signal};
 

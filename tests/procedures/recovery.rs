@@ -3,10 +3,10 @@
 use std::fs;
 use std::net::UdpSocket;
 
-use millpond_actors::testbed::local::reserve_ports;
-use millpond_actors::testbed::observe::{self, ReadSource, is_ready};
 use millpond_client::credentials::Credentials;
 use millpond_client::http::Client;
+use millpond_testbed::local::reserve_ports;
+use millpond_testbed::observe::{self, ReadSource, is_ready};
 use tempfile::TempDir;
 
 use super::page::{Shell, blocks_of};

@@ -1,6 +1,6 @@
 //! Fluentd's UDP heartbeat at the address of a `forward` listener.
 
-use millpond_actors::testbed::encoders::IngestWireFormat;
+use millpond_testbed::encoders::IngestWireFormat;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::process::Stdio;
 
-use millpond_actors::testbed::encoders::{IngestWireFormat, SampleRecord};
-use millpond_actors::testbed::ports::{IngestAddresses, exchange};
 use millpond_core::config::ListenerProtocol::{Forward, Gelf, Http, JsonLines, Syslog};
+use millpond_testbed::encoders::{IngestWireFormat, SampleRecord};
+use millpond_testbed::ports::{IngestAddresses, exchange};
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;

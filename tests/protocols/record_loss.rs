@@ -2,10 +2,10 @@
 
 use std::io::Write as _;
 
-use millpond_actors::testbed::encoders::{IngestWireFormat, SampleRecord};
-use millpond_actors::testbed::ports::exchange;
 use millpond_core::config::ListenerProtocol::Http;
 use millpond_core::limits::REQUEST_BYTES_MAX;
+use millpond_testbed::encoders::{IngestWireFormat, SampleRecord};
+use millpond_testbed::ports::exchange;
 use serde_json::{Value, json};
 
 use super::{Forward, Syslog, prepare_with_listeners};
@@ -33,8 +33,8 @@ fn samples<'s>(services: &[&'s str], text: &'s str) -> Vec<SampleRecord<'s>> {
 async fn send_keeps_identical_lines_truncated_json_and_many_labels() {
     let (mut world, _) = prepare_with_listeners(1, "", &[]);
     world.start_all().await;
-    let storm =
-        format!("{} accept failed: too many open files\n", millpond_actors::timestamp::format(now())).repeat(80_000);
+    let storm = format!("{} accept failed: too many open files\n", millpond_actors::runtime::timestamp::format(now()))
+        .repeat(80_000);
     for _ in 0..2 {
         send(&world, "storm.log", &storm).await;
         send(&world, "untimed.log", "again\n").await;

@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 use hyper::Method;
-use millpond_actors::testbed::encoders::{IngestWireFormat, SampleRecord};
-use millpond_actors::testbed::ports::{IngestAddresses, exchange};
 use millpond_core::limits::LINE_BYTES_MAX;
+use millpond_testbed::encoders::{IngestWireFormat, SampleRecord};
+use millpond_testbed::ports::{IngestAddresses, exchange};
 use serde_json::{Value, json};
 use tokio::net::UdpSocket;
 

@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use flate2::Compression;
 use flate2::write::{DeflateEncoder, GzEncoder, ZlibEncoder};
-use millpond_actors::testbed::encoders::{IngestWireFormat, SampleRecord};
+use millpond_testbed::encoders::{IngestWireFormat, SampleRecord};
 use serde_json::json;
 
 use super::prepare_with_listeners;

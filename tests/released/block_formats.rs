@@ -7,10 +7,10 @@ use std::fs;
 use std::path::Path;
 
 use millpond_actors::boot::boot;
-use millpond_actors::host::settings;
-use millpond_actors::testbed::observe::is_ready;
+use millpond_actors::runtime::host::settings;
 use millpond_core::cluster::{BuildVersions, VersionRange};
 use millpond_core::id::ClusterVersion;
+use millpond_testbed::observe::is_ready;
 use serde_json::{Value, json};
 
 use crate::harness::{TestCluster, WAIT_TIMEOUT, files, now, wait_until};

@@ -1,6 +1,6 @@
 //! The formats of cluster version 10, and that a Kafka listener waits for that version.
 
-use millpond_actors::testbed::kafka::ConsumedMessage;
+use millpond_testbed::kafka::ConsumedMessage;
 
 use crate::harness::kafka::{KafkaListener, consume, produce, values};
 use crate::harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, repository, wait_until};

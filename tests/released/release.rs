@@ -20,9 +20,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
-use millpond_actors::host::settings;
-use millpond_actors::testbed::local::LocalClusterSpec;
+use millpond_actors::runtime::host::settings;
 use millpond_core::id::ClusterVersion;
+use millpond_testbed::local::LocalClusterSpec;
 use serde_json::Value;
 
 use crate::harness::{MILLPOND, TestCluster, WAIT_TIMEOUT};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use millpond_actors::testbed::encoders::{IngestWireFormat, SampleRecord};
+use millpond_testbed::encoders::{IngestWireFormat, SampleRecord};
 
 use crate::harness::{TestCluster, now};
 use crate::release::{Release, this_build};

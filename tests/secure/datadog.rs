@@ -1,6 +1,6 @@
 //! Datadog API keys in the request path.
 
-use millpond_actors::tls::client_config;
+use millpond_actors::security::tls::client_config;
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Delete requests with authentication: tenants, selectors, the audit log, and the secrecy of the query.
 
-use millpond_actors::testbed::local::LocalClusterSpec;
 use millpond_api::deletes::DeletesReport;
+use millpond_testbed::local::LocalClusterSpec;
 
 use super::audit::wait_for_audit_records;
 use super::*;

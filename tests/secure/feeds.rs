@@ -1,7 +1,7 @@
 //! Feeds and consumer groups with authentication: roles, selectors, tenants and the audit log.
 
-use millpond_actors::testbed::local::LocalClusterSpec;
 use millpond_api::kafka::{FEEDS_PATH, GROUP_PATH, GROUPS_PATH, GroupList};
+use millpond_testbed::local::LocalClusterSpec;
 
 use super::audit::wait_for_audit_records;
 use super::*;

@@ -1,7 +1,7 @@
 //! Rules with authentication: tenants, selectors, receivers that are limited to tenants, and the audit log.
 
-use millpond_actors::testbed::local::LocalClusterSpec;
 use millpond_api::rules::{ALERTS_PATH, BACKTEST_PATH, HISTORY_PATH, RECEIVERS_PATH, RULER_PATH, RULES_PATH};
+use millpond_testbed::local::LocalClusterSpec;
 
 use super::audit::wait_for_audit_records;
 use super::*;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use millpond_actors::testbed::observe::{self, ReadSource};
 use millpond_api::replicas::ReplicaStatus;
 use millpond_client::http::{HttpResponse, PushStreamEncoder, RetryingPushClient, encode};
+use millpond_testbed::observe::{self, ReadSource};
 use serde_json::Value;
 
 use crate::harness::s3::TestBucket;

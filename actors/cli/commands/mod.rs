@@ -2,82 +2,18 @@
 //!
 //! Commands talk to nodes only through the public HTTP API. Only `serve` runs a node.
 
-/// Like `println!`, but returns an error instead of panicking if standard output is closed, as with `| head`. `main` treats that error as
-/// success.
-macro_rules! say {
-    ($($text:tt)*) => {{
-        use std::io::Write as _;
-        writeln!(std::io::stdout().lock(), $($text)*)
-    }};
-}
-
-pub(crate) mod admin;
-pub(crate) mod agent;
-pub(crate) mod backup;
-pub(crate) mod bench;
-pub(crate) mod certs;
-pub(crate) mod completions;
-pub(crate) mod config;
-mod confirmation;
-pub(crate) mod crash;
-mod credentials;
-pub(crate) mod delete;
-pub(crate) mod demo;
-pub(crate) mod doctor;
-mod escape;
-mod explain;
-pub(crate) mod feed;
-pub(crate) mod fmt;
-pub(crate) mod group;
-pub(crate) mod health;
-pub(crate) mod help;
-mod idempotent;
-pub(crate) mod import;
-pub(crate) mod key;
-pub(crate) mod labels;
-mod list;
-pub(crate) mod man;
-pub(crate) mod node;
-mod node_check;
-mod pager;
-pub(crate) mod pipeline;
-pub(crate) mod queries;
-pub(crate) mod query;
-mod range;
-pub(crate) mod rebalance;
-mod records;
-pub(crate) mod recover;
-pub(crate) mod replication;
-mod replication_status;
-mod request;
-pub(crate) mod restore;
-mod retry;
+pub(crate) mod ingest;
+pub(crate) mod inspect;
+pub(crate) mod kafka;
+pub(crate) mod operate;
+pub(crate) mod read;
 pub(crate) mod rules;
-mod screen;
-pub(crate) mod search;
-pub(crate) mod send;
-pub(crate) mod series;
+pub(crate) mod security;
 pub(crate) mod serve;
-pub(crate) mod shard;
-mod shrink;
-mod split_brain;
-pub(crate) mod status;
-pub(crate) mod store;
-mod table;
-pub(crate) mod tail;
-pub(crate) mod tenant;
-pub(crate) mod tier;
-mod time_input;
-pub(crate) mod token;
-mod token_file;
-mod traffic;
-pub(crate) mod tree;
-pub(crate) mod upgrade;
-mod width;
-pub(crate) mod words;
+pub(crate) mod storage;
 
-pub(crate) use credentials::{CredentialsArgs, TenantScopedNodesArgs};
-pub(crate) use request::is_closed_pipe;
+pub(crate) use crate::cluster::credentials::{CredentialsArgs, TenantScopedNodesArgs};
+pub(crate) use crate::cluster::request::is_closed_pipe;
 
 use std::fmt::Write as _;
 use std::io::IsTerminal as _;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond_actors::env::receivers::ReceiverRequest;
+use millpond_actors::runtime::env::receivers::ReceiverRequest;
 use millpond_core::rules::message::ReceiverKind;
 use millpond_core::time::parse_rfc3339;
 use serde_json::Value;

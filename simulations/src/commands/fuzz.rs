@@ -65,7 +65,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "A..B", value_parser = super::seeds)]
     seeds: Option<Range<u64>>,
     /// Run inputs starting at `--from` until this much CPU time is used
-    #[arg(long, value_name = "DURATION", value_parser = millpond_actors::timestamp::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = millpond_actors::runtime::timestamp::parse_duration)]
     cpu_time: Option<Duration>,
     /// The first input number, with --cpu-time
     #[arg(long, value_name = "N", default_value_t = 0, conflicts_with = "seeds")]

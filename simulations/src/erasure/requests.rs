@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use memchr::memmem;
-use millpond_actors::storage::deletes::{DeleteError, NewDelete};
+use millpond_actors::deletes::requests::{DeleteError, NewDelete};
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
 use millpond_core::query::ast::LogQlExpr;
 use millpond_core::query::parser::parse;

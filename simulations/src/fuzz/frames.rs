@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond_actors::messages::append::AppendOutcome;
+use millpond_actors::context::messages::append::AppendOutcome;
+use millpond_actors::context::state::{NodeAnnouncement, TenantAdmittedBytes};
 use millpond_actors::metadata::HandshakeState;
 use millpond_actors::metadata::placer::report::NodeReport;
-use millpond_actors::state::{NodeAnnouncement, TenantAdmittedBytes};
 use millpond_core::backup::wire::{SealRequest, SealResponse};
 use millpond_core::cluster::{
     BuildVersions, ClusterCommand, ClusterFormation, ClusterMember, ClusterState, FormationSettings, NodeIdentity,

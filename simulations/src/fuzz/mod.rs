@@ -33,7 +33,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 use std::time::Duration;
 
-use millpond_actors::testbed::encoders::IngestWireFormat;
+use millpond_testbed::encoders::IngestWireFormat;
 
 use crate::generator::stream;
 use mutator::Mutator;

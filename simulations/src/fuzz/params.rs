@@ -1,8 +1,8 @@
 //! Fuzzes URL and form parameters. Percent-encoding must round-trip. Any query built from the parameters must round-trip as a shard request
 //! and give valid JSON for an empty result. Timestamps must round-trip, and durations must be positive.
 
-use millpond_actors::listeners::http::common::params::{RequestParams, parse_shard};
-use millpond_actors::timestamp;
+use millpond_actors::http::common::params::{RequestParams, parse_shard};
+use millpond_actors::runtime::timestamp;
 use millpond_core::id::ShardId;
 use millpond_core::protocol::{ContentEncoding, RequestBodyFormat};
 use millpond_core::query::error::QueryError;

@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond_actors::testbed::encoders::{IngestWireFormat, SampleRecord};
 use millpond_core::protocol::{
     ContentEncoding, DecodeOptions, FluentChunkReader, FluentMessageScanner, GelfReassembler, MessageFramer,
     MessageFraming, RequestBodyFormat, TimestampBounds, decode, decompress_body, forward, syslog,
 };
+use millpond_testbed::encoders::{IngestWireFormat, SampleRecord};
 
 use super::mutator::Mutator;
 use super::push::{self, NOW};

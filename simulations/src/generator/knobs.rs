@@ -7,7 +7,7 @@
 
 use millpond_core::limits;
 
-use millpond_actors::testbed::encoders::IngestWireFormat;
+use millpond_testbed::encoders::IngestWireFormat;
 
 use super::SimRng;
 use crate::case::{BundleKnobs, CompactionKnobs, DashboardKnobs, QueryKnobs, SimulationKnobs, SlowClientKnobs};

@@ -38,7 +38,7 @@ fn the_same_seed_generates_the_same_case() {
 fn the_first_hundred_seeds_use_every_protocol() {
     let spoken: BTreeSet<String> =
         (0..100).flat_map(|seed| generate_case(seed, 3).knobs.dialects).map(|dialect| kind(&dialect)).collect();
-    assert_eq!(spoken.len(), millpond_actors::testbed::encoders::IngestWireFormat::all().len() - 1, "{spoken:?}");
+    assert_eq!(spoken.len(), millpond_testbed::encoders::IngestWireFormat::all().len() - 1, "{spoken:?}");
 }
 
 #[test]

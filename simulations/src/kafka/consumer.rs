@@ -4,9 +4,9 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond_actors::testbed::kafka::{Joined, Outcome};
 use millpond_core::kafka::api::groups::Caller;
 use millpond_core::kafka::error::ErrorCode;
+use millpond_testbed::kafka::{Joined, Outcome};
 use tokio::time::sleep;
 
 use super::{Connection, KafkaClients, RETRY_DELAY, TOPIC, connect};

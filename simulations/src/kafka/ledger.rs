@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use millpond_actors::testbed::kafka::{ConsumedMessage, ConsumedPage};
 use millpond_core::id::ShardId;
 use millpond_core::protocol::kafka::Message;
+use millpond_testbed::kafka::{ConsumedMessage, ConsumedPage};
 
 /// The tenant's lines as reads by offset have returned them, by shard and offset.
 pub(crate) type StoredLines = BTreeMap<(ShardId, u64), String>;

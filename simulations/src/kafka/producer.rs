@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use millpond_actors::testbed::kafka::batch;
 use millpond_core::kafka::error::ErrorCode;
 use millpond_core::protocol::kafka::Producer;
+use millpond_testbed::kafka::batch;
 use tokio::time::sleep;
 
 use super::ledger::SentMessage;

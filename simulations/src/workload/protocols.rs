@@ -5,11 +5,11 @@ use std::future::pending;
 
 use axum::http::{Method, StatusCode};
 use bytes::Bytes;
-use millpond_actors::listeners::relay::IngestRelay;
-use millpond_actors::listeners::stream;
-use millpond_actors::testbed::encoders::{IngestWireFormat, SAMPLE_INDEX, SampleRecord};
+use millpond_actors::ingest::streams::relay::IngestRelay;
+use millpond_actors::ingest::streams::stream;
 use millpond_core::access::SINGLE_TENANT;
 use millpond_core::protocol::{DecodeOptions, MessageFraming};
+use millpond_testbed::encoders::{IngestWireFormat, SAMPLE_INDEX, SampleRecord};
 use tokio::io::join;
 
 use super::GeneratedRecord;

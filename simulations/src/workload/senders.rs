@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::Method;
-use millpond_actors::listeners::relay::IngestRelay;
-use millpond_actors::listeners::stream;
+use millpond_actors::ingest::streams::relay::IngestRelay;
+use millpond_actors::ingest::streams::stream;
 use millpond_core::limits;
 use millpond_core::protocol::{DecodeOptions, MessageFraming};
 use tokio::io::{AsyncWriteExt as _, join, simplex};

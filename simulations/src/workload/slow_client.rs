@@ -10,7 +10,7 @@ use axum::http::Request;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use http_body_util::BodyExt as _;
-use millpond_actors::listeners::http::auth::ConnectionInfo;
+use millpond_actors::http::auth::ConnectionInfo;
 use tokio::time::{sleep, timeout};
 
 use super::{ClientWorkload, range};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::http::Method;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use millpond_actors::storage::deletes::NewDelete;
+use millpond_actors::deletes::requests::NewDelete;
 use millpond_core::config::{Config, ConfigDuration};
 use millpond_core::deletion::DeleteRequest;
 use millpond_core::id::ClusterVersion;

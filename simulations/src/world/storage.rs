@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::Method;
-use millpond_actors::messages::ReplicaMessage;
+use millpond_actors::context::messages::ReplicaMessage;
 use millpond_core::id::{ClusterVersion, ShardId};
 use millpond_core::limits;
 use millpond_core::placement::MemberState;

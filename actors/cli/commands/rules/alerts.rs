@@ -7,7 +7,7 @@ use millpond_core::rules::rule::ALERT_NAME_LABEL;
 
 use super::client::RulesClient;
 use super::{name_argument, text};
-use crate::commands::range::Since;
+use crate::commands::read::range::Since;
 use crate::commands::{TenantScopedNodesArgs, now, pluralize, url_query};
 
 /// List the alerts that are pending or firing
@@ -79,7 +79,8 @@ pub(super) async fn active(args: &AlertsArgs) -> Result<()> {
 }
 
 pub(super) async fn history(args: &HistoryArgs) -> Result<()> {
-    let (start, limit) = (millpond_actors::timestamp::format(args.since.start(now()).max(0)), args.limit.to_string());
+    let (start, limit) =
+        (millpond_actors::runtime::timestamp::format(args.since.start(now()).max(0)), args.limit.to_string());
     let mut pairs = vec![("start", start.as_str()), ("limit", limit.as_str())];
     pairs.extend(args.namespace.as_deref().map(|name| ("namespace", name)));
     pairs.extend(args.rule.as_deref().map(|name| ("rule", name)));

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use hyper::StatusCode;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use millpond_actors::timestamp;
+use millpond_actors::runtime::timestamp;
 use millpond_api::rules::{BACKTEST_PATH, BacktestAlert, BacktestReport, RuleBacktest, RuleType};
 use millpond_core::rules::spec::{GroupSpec, RuleSpec};
 use serde::Serialize;
@@ -14,8 +14,8 @@ use serde::Serialize;
 use super::client::RulesClient;
 use super::files::{LoadedGroup, RuleFilesArgs, is_match_rule};
 use super::{name_argument, text};
-use crate::commands::range::RangeArgs;
-use crate::commands::request::Refusal;
+use crate::cluster::request::Refusal;
+use crate::commands::read::range::RangeArgs;
 use crate::commands::{TenantScopedNodesArgs, TextStyle, now, pluralize, url_query};
 
 /// The timeout for one rule's backtest, which may be hundreds of queries.

@@ -9,9 +9,9 @@ use millpond_api::rules::{RULER_PATH, Success};
 use millpond_core::rules::spec::GroupSpec;
 use serde::de::DeserializeOwned;
 
+use crate::cluster::idempotent::IdempotentClient;
+use crate::cluster::request::{QUERY_TIMEOUT, encode_path_segment};
 use crate::commands::TenantScopedNodesArgs;
-use crate::commands::idempotent::IdempotentClient;
-use crate::commands::request::{QUERY_TIMEOUT, encode_path_segment};
 
 /// The bodies of the ruler's 404 responses.
 const NOT_FOUND_TEXTS: [&str; 2] = ["no rule groups found", "group does not exist"];

@@ -3,15 +3,15 @@
 use std::io;
 use std::time::Duration;
 
-use millpond_actors::timestamp;
+use millpond_actors::runtime::timestamp;
 use millpond_api::rules::{AlertState, RuleType};
 use millpond_core::rules::LabelMap;
 use millpond_core::rules::rule::ALERT_NAME_LABEL;
 use millpond_core::rules::spec::duration_text;
 
-pub(super) use crate::commands::escape::{escaped, print_json};
-use crate::commands::table::{ColumnAlignment, Table};
 use crate::commands::{TextStyle, selector};
+pub(super) use crate::output::escape::{escaped, print_json};
+use crate::output::table::{ColumnAlignment, Table};
 
 /// Joins the parts of a name, such as a namespace and a group.
 pub(super) fn full_name(parts: &[&str]) -> String {

@@ -15,7 +15,7 @@ use millpond_core::id::NodeId;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use crate::commands::admin::{formed_cluster, post};
+use crate::cluster::admin::{formed_cluster, post};
 use crate::commands::{CredentialsArgs, NodesArgs, format_error_chain};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,0 +1,234 @@
+//! Helpers for commands that change the cluster: requests with failover, polling for completion, and tables.
+
+use std::io::IsTerminal as _;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use bytes::Bytes;
+use hyper::StatusCode;
+use indicatif::{ProgressBar, ProgressStyle};
+use millpond_api::moves::MoveReport;
+use millpond_api::nodes::{ClusterReport, MemberReport};
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use crate::commands::{NodesArgs, describe_no_response, fetch_json};
+use crate::output::width::{display_width, pad_right};
+
+/// Timeout for a change to be committed. Longer than the node's own timeout, so that the node's error is shown.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Posts a change to each node until one responds, and returns the response body.
+///
+/// Retrying is safe: a repeated change is idempotent or rejected. A 503 means that nothing was changed, so the next node is tried.
+pub(crate) async fn post(nodes: &NodesArgs, path: &str, body: &Value) -> Result<Bytes> {
+    post_within(CHANGE_TIMEOUT, nodes, path, body).await
+}
+
+pub(crate) async fn post_within(timeout: Duration, nodes: &NodesArgs, path: &str, body: &Value) -> Result<Bytes> {
+    let client = nodes.client(timeout)?;
+    let (mut unreachable, mut unavailable) = (Vec::new(), None);
+    for node in nodes.urls() {
+        let url = format!("{node}{path}");
+        match client.post_json(&url, body).await {
+            Ok(answer) if answer.status.is_success() => return Ok(answer.body),
+            Ok(answer) if answer.status == StatusCode::SERVICE_UNAVAILABLE => unavailable = Some(answer.text()),
+            Ok(answer) => bail!("{}", answer.text()),
+            Err(error) => unreachable.push(describe_no_response(&node, &error)),
+        }
+    }
+    let unreachable = unreachable.join("; ");
+    match unavailable {
+        Some(why) if unreachable.is_empty() => bail!("{why}"),
+        Some(why) => bail!("{why}; other nodes did not respond and may have applied the change: {unreachable}"),
+        None => bail!("no node responded; the change may still have been applied: {unreachable}"),
+    }
+}
+
+/// Returns the cluster state as seen by the first node that responds.
+pub(crate) async fn cluster(nodes: &NodesArgs) -> Result<ClusterReport> {
+    fetch_json(nodes, "/api/v1/nodes").await
+}
+
+/// Returns the cluster state as seen by the first member that responds. A node that has lost its data responds, but knows nothing.
+pub(crate) async fn formed_cluster(nodes: &NodesArgs) -> Result<ClusterReport> {
+    let ask = async |url: String| {
+        let report = cluster(&nodes.with_nodes(vec![url.clone()])).await?;
+        ensure!(report.copies > 0, "{url} has not formed or joined a cluster yet");
+        Ok(report)
+    };
+    Ok(futures_util::future::select_ok(nodes.urls().into_iter().map(|url| Box::pin(ask(url)))).await?.0)
+}
+
+pub(crate) fn member(cluster: &ClusterReport, node: u64) -> Result<&MemberReport> {
+    let found = cluster.nodes.iter().find(|member| member.node.0 == node);
+    found.ok_or_else(|| anyhow!("node {node} is not a member of the cluster, according to node {}", cluster.seen_from))
+}
+
+/// Describes a replica move and its progress in one line.
+pub(crate) fn describe_move(MoveReport { id, shard, from, to, why, stage, .. }: &MoveReport) -> String {
+    let position = |what: &str, node: &Option<_>| node.map_or(String::new(), |node| format!(" {what} node {node}"));
+    format!("move {id} of {shard}{}{} ({why}): {stage}", position("from", from), position("to", to))
+}
+
+/// The result of one check while waiting for a cluster change to finish, with a message for the user.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ClusterChangeProgress {
+    Done(String),
+    Wait(String),
+    /// The cluster change that the command is waiting for can no longer finish.
+    Failed(String),
+}
+
+/// Asks the user to confirm a dangerous operation. Skips the prompt if `yes` is set or standard input is not a terminal.
+pub(crate) fn confirm(yes: bool, danger: &str) -> Result<()> {
+    if yes || !std::io::stdin().is_terminal() {
+        return Ok(());
+    }
+    eprint!("{danger} Continue? [y/N] ");
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer).context("reading the confirmation")?;
+    ensure!(matches!(answer.trim(), "y" | "Y" | "yes"), "cancelled; nothing was changed");
+    Ok(())
+}
+
+/// Polls until done, failed or timed out, showing progress on a terminal. Errors are retried, because nodes may be restarting.
+pub(crate) async fn wait(
+    timeout: Option<Duration>,
+    mut poll: impl AsyncFnMut() -> Result<ClusterChangeProgress>,
+) -> Result<String> {
+    let bar = ProgressBar::new_spinner();
+    bar.set_style(ProgressStyle::with_template("{spinner} {elapsed} {msg}").expect("a valid template"));
+    let began = Instant::now();
+    loop {
+        let message = match poll().await {
+            Ok(ClusterChangeProgress::Done(message)) => {
+                bar.finish_and_clear();
+                return Ok(message);
+            }
+            Ok(ClusterChangeProgress::Failed(message)) => {
+                bar.finish_and_clear();
+                bail!("{message}");
+            }
+            Ok(ClusterChangeProgress::Wait(message)) => message,
+            Err(error) => format!("{error:#}"),
+        };
+        if let Some(timeout) = timeout.filter(|timeout| began.elapsed() >= *timeout) {
+            bar.finish_and_clear();
+            bail!("timed out after {} s: {message}", timeout.as_secs());
+        }
+        bar.set_message(message);
+        bar.tick();
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Formats rows as a table. Each column is as wide as its longest cell.
+pub(crate) fn table(rows: &[Vec<String>]) -> Vec<String> {
+    let many = rows.iter().map(Vec::len).max().unwrap_or(0);
+    let width = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| display_width(cell)).max();
+    let widths: Vec<usize> = (0..many).map(|column| width(column).unwrap_or(0)).collect();
+    let line = |row: &Vec<String>| {
+        let cells = row.iter().zip(&widths).map(|(cell, width)| pad_right(cell, *width));
+        cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
+    };
+    rows.iter().map(line).collect()
+}
+
+/// Drops the columns named in `optional_columns`, in order, until the table fits in `width`. The first row is the header.
+pub(crate) fn fit_columns(
+    mut rows: Vec<Vec<String>>,
+    optional_columns: &[&str],
+    width: Option<usize>,
+) -> Vec<Vec<String>> {
+    let Some(width) = width else { return rows };
+    for name in optional_columns {
+        if table(&rows).iter().all(|line| display_width(line) <= width) {
+            break;
+        }
+        let position = rows.first().and_then(|header| header.iter().position(|title| title == name));
+        if let Some(position) = position {
+            rows.iter_mut().for_each(|row| drop(row.remove(position)));
+        }
+    }
+    rows
+}
+
+/// Prints `value` if `json` is set, and the message otherwise.
+pub(crate) fn print_result(json: bool, value: &Value, message: &str) -> Result<()> {
+    if json {
+        say!("{value}")?;
+    } else {
+        say!("{message}")?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use millpond_api::nodes::UpgradeReport;
+    use millpond_core::id::NodeId;
+
+    use super::*;
+
+    /// Returns an active, connected member with the given number of replicas.
+    pub(crate) fn test_member(node: u64, replicas: usize) -> MemberReport {
+        MemberReport {
+            node: NodeId(node),
+            name: None,
+            state: "active".to_owned(),
+            zone: String::new(),
+            address: format!("127.0.0.1:41{node:02}"),
+            url: Some(format!("http://127.0.0.1:31{node:02}")),
+            store: "0".repeat(32),
+            replicas,
+            lost: 0,
+            joining: 0,
+            leads: 0,
+            votes: false,
+            link: "connected".to_owned(),
+            reason: None,
+            clock_ahead_ms: 0,
+            new_store: None,
+        }
+    }
+
+    pub(crate) fn test_cluster(nodes: Vec<MemberReport>) -> ClusterReport {
+        let (cluster, moves) = (Some("c".to_owned()), Vec::new());
+        ClusterReport {
+            seen_from: NodeId(1),
+            cluster,
+            epoch: 1,
+            copies: 3,
+            nodes,
+            moves,
+            upgrade: UpgradeReport::default(),
+        }
+    }
+
+    #[test]
+    fn table_columns_are_aligned() {
+        let row = |cells: [&str; 3]| cells.map(str::to_owned).to_vec();
+        let lines = table(&[row(["NODE", "STATE", "WHY"]), row(["12345", "up", ""]), row(["é", "down", "it is"])]);
+        assert_eq!(lines, ["NODE   STATE  WHY", "12345  up", "é      down   it is"]);
+    }
+
+    #[test]
+    fn optional_columns_are_dropped_on_a_narrow_terminal() {
+        let rows =
+            || ["ID NAME LONG", "1 日本 xxxxxxxx"].map(|row| row.split(' ').map(str::to_owned).collect()).to_vec();
+        let shown = |width| table(&fit_columns(rows(), &["LONG", "NAME"], width));
+        assert_eq!(shown(None), ["ID  NAME  LONG", "1   日本  xxxxxxxx"]);
+        assert_eq!(shown(Some(18)), shown(None));
+        assert_eq!(shown(Some(17)), ["ID  NAME", "1   日本"]);
+        assert_eq!(shown(Some(3)), ["ID", "1"]);
+    }
+
+    #[test]
+    fn looking_up_an_unknown_node_is_an_error() {
+        let cluster = test_cluster(vec![test_member(2, 1)]);
+        assert_eq!(member(&cluster, 2).unwrap().replicas, 1);
+        assert!(member(&cluster, 7).unwrap_err().to_string().starts_with("node 7 is not a member"));
+    }
+}

@@ -1,0 +1,106 @@
+//! The cluster and tenant that an import writes to.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use hyper::{Method, StatusCode};
+use millpond_api::access::TokenReport;
+use millpond_api::backup::BackupReport;
+use millpond_core::access::{Role, SINGLE_TENANT};
+use millpond_core::protocol::LENIENT_HEADER;
+use serde::Deserialize;
+
+use super::args::CommonArgs;
+use super::batch::Batch;
+use super::days::TimeRange;
+use super::logql;
+use super::source::rejection;
+use crate::cluster::retry::RetryingClient;
+use crate::commands::fetch_json;
+
+const PATH: &str = "/api/v1/import";
+/// Timeout for storing a batch. Longer than a node's own timeout, so that the node's 504 arrives first.
+const STORE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Timeout for counting a day's records.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(120);
+
+pub(super) struct Target {
+    writer: RetryingClient,
+    counter: RetryingClient,
+    /// Selects the imported streams.
+    pub(super) selector: String,
+    /// The cluster and tenant. The node URLs may change when an import is resumed.
+    pub(super) identity: String,
+}
+
+/// The records of a batch that a retry would not store either.
+pub(super) struct Rejected {
+    pub(super) records: u64,
+    /// The kinds of rejection, each with an explanation.
+    pub(super) reasons: Vec<(String, String)>,
+}
+
+#[derive(Deserialize)]
+struct IngestReport {
+    accepted: u64,
+    refused_count: u64,
+    refused: Vec<Refusal>,
+}
+
+#[derive(Deserialize)]
+struct Refusal {
+    reason: String,
+    why: String,
+}
+
+impl Target {
+    pub(super) async fn connect(args: &CommonArgs, selector: &str) -> Result<Self> {
+        let (nodes, tenant) = args.nodes.nodes_and_tenant()?;
+        let caller: TokenReport = fetch_json(nodes, "/api/v1/whoami").await?;
+        ensure!(caller.roles.contains(&Role::Admin), "an import requires the `admin` role for the target tenant");
+        // A query without a tenant would count the records of all tenants.
+        let tenant = match (tenant, &caller.tenants.into_iter().collect::<Vec<_>>()[..]) {
+            (Some(tenant), _) => tenant,
+            (None, []) => SINGLE_TENANT.to_owned(),
+            (None, [own]) => own.clone(),
+            (None, _) => bail!("the credentials are valid for several tenants; choose one with --tenant"),
+        };
+        let report: BackupReport = fetch_json(nodes, "/api/v1/backup").await?;
+        let cluster = report.cluster.context("the cluster has not formed yet")?;
+        let client = |timeout| {
+            let (urls, headers) = (nodes.urls(), vec![("x-scope-orgid", tenant.clone())]);
+            nodes.client(timeout).map(|client| RetryingClient { client, urls, headers, patience: args.patience })
+        };
+        let (writer, counter) = (client(STORE_TIMEOUT)?, client(COUNT_TIMEOUT)?);
+        Ok(Self { writer, counter, selector: selector.to_owned(), identity: format!("{cluster} {tenant}") })
+    }
+
+    pub(super) async fn count(&self, range: TimeRange) -> Result<u64> {
+        self.count_matching(&self.selector, range).await
+    }
+
+    pub(super) async fn count_matching(&self, selector: &str, range: TimeRange) -> Result<u64> {
+        logql::count(&self.counter, selector, range).await.context("counting the target's records")
+    }
+
+    /// Stores a batch on a majority of replicas. Fails unless each record is either stored or rejected for good.
+    pub(super) async fn store(&self, key: &str, batch: &Batch) -> Result<Rejected> {
+        let lenient = if batch.is_current { "true" } else { "false" };
+        let headers = [("content-type", "application/x-protobuf"), ("idempotency-key", key), (LENIENT_HEADER, lenient)];
+        let response = self.writer.request(Method::POST, PATH, &headers, batch.body.clone()).await?;
+        let is_unknown = matches!(response.status, StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED);
+        ensure!(!is_unknown, "the node runs an older version without {PATH}: upgrade it first");
+        let report: IngestReport = serde_json::from_slice(&response.body).map_err(|_| rejection(PATH, &response))?;
+        if let Some(Refusal { why, .. }) = report.refused.iter().find(|refusal| refusal.reason == "too_many_streams") {
+            bail!(
+                "{why}\nThe records of the last two hours count against the stream limit. Raise it with `millpond tenant set \
+                 --streams`, or wait until they are older, and run the same command again to resume"
+            );
+        }
+        if report.accepted + report.refused_count != batch.records {
+            return Err(rejection(PATH, &response));
+        }
+        let reasons = report.refused.into_iter().map(|Refusal { reason, why }| (reason, why)).collect();
+        Ok(Rejected { records: report.refused_count, reasons })
+    }
+}

@@ -1,0 +1,67 @@
+//! Reads pipeline files, and `millpond pipeline check`.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use clap::Args;
+use millpond_core::limits::PIPELINE_BYTES_MAX;
+use millpond_core::pipelines::{Pipeline, PipelineError};
+
+use crate::commands::pluralize;
+use crate::output::escape::escaped;
+
+/// Validate a pipeline file, without a node
+#[derive(Args, Debug)]
+#[command(after_help = r#"Examples:
+  millpond pipeline check shop.toml
+
+Exit codes: 0 the file is valid, 1 it is not, 2 usage error."#)]
+pub(super) struct CheckArgs {
+    /// The pipeline, or `-` for standard input
+    file: PathBuf,
+}
+
+/// A valid pipeline file.
+pub(super) struct PipelineFile {
+    pub(super) source: String,
+    pub(super) pipeline: Pipeline,
+}
+
+pub(super) fn is_stdin(path: &Path) -> bool {
+    path.as_os_str() == "-"
+}
+
+pub(super) fn display_name(path: &Path) -> String {
+    if is_stdin(path) { "<stdin>".to_owned() } else { escaped(&path.display().to_string()) }
+}
+
+impl PipelineFile {
+    pub(super) fn read(path: &Path) -> Result<Self> {
+        let name = display_name(path);
+        let bytes = read_bounded(path).with_context(|| format!("cannot read {name}"))?;
+        ensure!(bytes.len() <= PIPELINE_BYTES_MAX, "{name}: a pipeline may have at most {PIPELINE_BYTES_MAX} bytes");
+        let source = String::from_utf8(bytes).map_err(|_| anyhow!("{name}: a pipeline must be text in UTF-8"))?;
+        let invalid = |PipelineError { line, reason }| anyhow!("{name}:{line}: {}", escaped(&reason));
+        Ok(Self { pipeline: Pipeline::parse(&source).map_err(invalid)?, source })
+    }
+}
+
+fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
+    let input: Box<dyn Read> = if is_stdin(path) { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
+    let mut bytes = Vec::new();
+    input.take(PIPELINE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// Describes a pipeline, as in `2 stages: logql, redact`.
+pub(super) fn describe(pipeline: &Pipeline) -> String {
+    let kinds: Vec<&str> = pipeline.kinds().collect();
+    format!("{}: {}", pluralize(kinds.len() as u64, "stages"), kinds.join(", "))
+}
+
+pub(super) fn check(args: &CheckArgs) -> Result<()> {
+    let file = PipelineFile::read(&args.file)?;
+    Ok(say!("{} is valid ({})", display_name(&args.file), describe(&file.pipeline))?)
+}

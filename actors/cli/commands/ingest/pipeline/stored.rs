@@ -1,0 +1,147 @@
+//! The commands that read and change the pipelines of a cluster: `apply`, `delete`, `show` and `list`.
+
+use std::io::{self, Write as _};
+use std::path::PathBuf;
+
+use anyhow::Result;
+use bytes::Bytes;
+use clap::Args;
+use hyper::Method;
+use millpond_api::pipelines::{PIPELINE_PATH, PIPELINES_PATH, PipelineChange, PipelineList, PipelineReport};
+use millpond_core::pipelines::Pipeline;
+
+use super::file::{PipelineFile, describe};
+use crate::cluster::idempotent::IdempotentClient;
+use crate::cluster::request::QUERY_TIMEOUT;
+use crate::commands::{NodesArgs, TenantScopedNodesArgs, TextStyle};
+use crate::output::confirmation::require_confirmed;
+use crate::output::escape::{escaped, print_json};
+use crate::output::table::{ColumnAlignment, Table};
+
+/// Store a file as the tenant's pipeline, replacing the previous one
+#[derive(Args, Debug)]
+#[command(after_help = r#"Examples:
+  millpond pipeline apply shop.toml
+  millpond pipeline apply - --tenant acme < shop.toml
+
+The pipeline applies to new records. Stored ones stay as they are.
+
+The command waits until every node has confirmed the change. If one has not, the pipeline is stored nevertheless, and the command names
+the node and fails. It is safe to run again.
+
+Exit codes: 0 every node uses the pipeline, 1 an invalid file, a failure or a node that has not confirmed, 2 usage error."#)]
+pub(super) struct ApplyArgs {
+    /// The pipeline, or `-` for standard input
+    file: PathBuf,
+    #[command(flatten)]
+    nodes: TenantScopedNodesArgs,
+}
+
+/// Delete the tenant's pipeline, so that records are stored as they are sent
+#[derive(Args, Debug)]
+#[command(after_help = r#"Examples:
+  millpond pipeline delete --tenant acme
+
+To keep a copy, first run `millpond pipeline show`.
+
+Exit codes: 0 no node uses a pipeline for the tenant, 1 a failure or a node that has not confirmed, 2 usage error."#)]
+pub(super) struct DeleteArgs {
+    #[command(flatten)]
+    nodes: TenantScopedNodesArgs,
+}
+
+/// Print the tenant's pipeline, as a file for `apply`
+#[derive(Args, Debug)]
+#[command(after_help = r#"Examples:
+  millpond pipeline show --tenant acme > shop.toml
+
+Exit codes: 0 success, 1 the tenant has no pipeline or a failure, 2 usage error."#)]
+pub(super) struct ShowArgs {
+    /// Print JSON, which also has the author and the time of the change
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    nodes: TenantScopedNodesArgs,
+}
+
+/// List the pipelines of all tenants that you administer
+#[derive(Args, Debug)]
+#[command(after_help = r#"Examples:
+  millpond pipeline list
+
+Exit codes: 0 success, 1 failure, 2 usage error."#)]
+pub(super) struct ListArgs {
+    /// Print JSON, which also has each pipeline's text
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    nodes: NodesArgs,
+}
+
+fn client(nodes: &NodesArgs) -> Result<IdempotentClient> {
+    IdempotentClient::new(nodes, QUERY_TIMEOUT, |_| false)
+}
+
+async fn change(nodes: &TenantScopedNodesArgs, method: Method, body: Bytes) -> Result<PipelineChange> {
+    let mut client = client(&nodes.nodes_with_tenant())?;
+    let change: PipelineChange = client.change(method, PIPELINE_PATH, body, "the pipeline").await?;
+    // An attempt without a response may have made the change.
+    Ok(PipelineChange { changed: change.changed || client.is_outcome_unknown(), ..change })
+}
+
+pub(crate) fn changed_object(change: &PipelineChange) -> String {
+    format!("the pipeline of tenant {}", escaped(&change.tenant))
+}
+
+/// Prints the outcome of a change, and fails unless every node has confirmed it.
+fn report(change: &PipelineChange, outcome: &str) -> Result<()> {
+    // A closed pipe counts as success, so it must not hide a missing confirmation.
+    let printed = say!("{outcome}");
+    require_confirmed(&change.unconfirmed_nodes, &changed_object(change), "use the previous pipeline")?;
+    Ok(printed?)
+}
+
+pub(super) async fn apply(args: &ApplyArgs) -> Result<()> {
+    let PipelineFile { source, pipeline } = PipelineFile::read(&args.file)?;
+    let change = change(&args.nodes, Method::PUT, source.into()).await?;
+    let outcome = if change.changed { "stored the pipeline of" } else { "unchanged: the pipeline of" };
+    report(&change, &format!("{outcome} tenant {} ({})", escaped(&change.tenant), describe(&pipeline)))
+}
+
+pub(super) async fn delete(args: &DeleteArgs) -> Result<()> {
+    let change = change(&args.nodes, Method::DELETE, Bytes::new()).await?;
+    let outcome = if change.changed { "deleted the pipeline of" } else { "unchanged: there is no pipeline for" };
+    report(&change, &format!("{outcome} tenant {}", escaped(&change.tenant)))
+}
+
+pub(super) async fn show(args: &ShowArgs) -> Result<()> {
+    let mut client = client(&args.nodes.nodes_with_tenant())?;
+    let report: PipelineReport = client.send_json(Method::GET, PIPELINE_PATH, Bytes::new()).await?;
+    if args.json {
+        return print_json(&report);
+    }
+    let (style, mut out) = (TextStyle::stdout(), io::stdout().lock());
+    for line in report.source.split_inclusive('\n') {
+        let text = line.strip_suffix("\r\n").or_else(|| line.strip_suffix('\n')).unwrap_or(line);
+        write!(out, "{}{}", style.sanitize(text), &line[text.len()..])?;
+    }
+    Ok(out.flush()?)
+}
+
+pub(super) async fn list(args: &ListArgs) -> Result<()> {
+    let list: PipelineList = client(&args.nodes)?.send_json(Method::GET, PIPELINES_PATH, Bytes::new()).await?;
+    if args.json {
+        return print_json(&list);
+    }
+    if list.pipelines.is_empty() {
+        return Ok(say!("no pipelines")?);
+    }
+    let titles = ["TENANT", "CHANGED", "AUTHOR", "STAGES"];
+    let mut table = Table::new(titles.map(|title| (title.to_owned(), ColumnAlignment::Left)));
+    for PipelineReport { tenant, source, author, changed_at } in list.pipelines {
+        // A newer node may have kinds of stage that this build lacks.
+        let stages = Pipeline::parse(&source).map_or_else(|_| "unknown to this build".to_owned(), |it| describe(&it));
+        table.push([tenant, changed_at, author, stages]);
+    }
+    Ok(table.write(&mut io::stdout().lock(), TextStyle::stdout())?)
+}

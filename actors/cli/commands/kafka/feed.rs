@@ -1,0 +1,164 @@
+//! `millpond feed`: creates, lists and deletes feeds, which are read-only Kafka topics of a log query.
+
+use std::io;
+use std::process::ExitCode;
+
+use anyhow::Result;
+use bytes::Bytes;
+use clap::{Args as ClapArgs, Subcommand};
+use hyper::Method;
+use millpond_api::kafka::{FEEDS_PATH, FeedChange, FeedList, FeedReport, FeedRequest};
+use millpond_core::kafka::topic::check_name;
+
+use crate::cluster::idempotent::IdempotentClient;
+use crate::cluster::request::QUERY_TIMEOUT;
+use crate::commands::{TenantScopedNodesArgs, TextStyle};
+use crate::output::confirmation::require_confirmed;
+use crate::output::escape::{escaped, print_json};
+use crate::output::table::{ColumnAlignment, Table};
+
+/// Manage feeds: read-only Kafka topics with the records that match a log query
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Examples:
+  millpond feed create errors '{env="prod"} |= "error"'
+  kcat -b 127.0.0.1:9092 -C -t errors
+  millpond feed list
+
+A feed stores nothing. It has the matching records of every protocol, including those from before it was created.
+
+`list` needs the role `read`. `create` and `delete` need the role `admin` for the tenant, without a selector.
+
+Exit codes: 0 success, 1 failure, 2 usage error."#)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command {
+    Create(CreateArgs),
+    List(ListArgs),
+    Delete(DeleteArgs),
+}
+
+/// Create a feed, or change its query
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Examples:
+  millpond feed create errors '{env="prod"} |= "error"'
+  millpond feed create errors '{env="prod"} | json | status >= 500' --replace
+
+The name must not be that of a topic with records. After --replace, consumers continue from their offsets with the new query.
+
+The command waits until every node has confirmed the change. If one has not, the feed is stored nevertheless, and the command names the
+node and fails. It is safe to run again. Start consumers only after it has succeeded.
+
+Exit codes: 0 every node serves the feed, 1 an invalid query, a name in use, a failure or a node that has not confirmed, 2 usage error."#)]
+struct CreateArgs {
+    /// The topic that consumers subscribe to: letters, digits, `.`, `_` and `-`
+    #[arg(value_parser = name_argument)]
+    name: String,
+    /// A log query in LogQL
+    query: String,
+    /// Change the query if the feed exists
+    #[arg(long)]
+    replace: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    nodes: TenantScopedNodesArgs,
+}
+
+/// List the feeds of the tenants that you may read
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Examples:
+  millpond feed list --tenant acme
+
+Exit codes: 0 success, 1 failure, 2 usage error."#)]
+struct ListArgs {
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    nodes: TenantScopedNodesArgs,
+}
+
+/// Delete a feed. Its records stay
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Examples:
+  millpond feed delete errors
+
+Stop its consumers first. The name becomes an empty topic, so those that keep running move past all records.
+
+Exit codes: 0 no node has the feed, 1 a failure or a node that has not confirmed, 2 usage error."#)]
+struct DeleteArgs {
+    /// The feed's name
+    #[arg(value_parser = name_argument)]
+    name: String,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    nodes: TenantScopedNodesArgs,
+}
+
+/// A valid name needs no escaping in a URL.
+fn name_argument(text: &str) -> Result<String, String> {
+    check_name(text).map(|()| text.to_owned()).map_err(|refusal| refusal.message)
+}
+
+pub(crate) async fn run(args: Args) -> Result<ExitCode> {
+    match args.command {
+        Command::Create(CreateArgs { name, query, replace, json, nodes }) => {
+            let body = serde_json::to_vec(&FeedRequest { query, replace })?;
+            let change = change(&nodes, Method::PUT, &name, body.into()).await?;
+            report(&change, json, if change.changed { "stored the" } else { "unchanged: the" })?;
+        }
+        Command::Delete(DeleteArgs { name, json, nodes }) => {
+            let change = change(&nodes, Method::DELETE, &name, Bytes::new()).await?;
+            report(&change, json, if change.changed { "deleted the" } else { "unchanged: there is no" })?;
+        }
+        Command::List(args) => list(&args).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn client(nodes: &TenantScopedNodesArgs) -> Result<IdempotentClient> {
+    IdempotentClient::new(&nodes.nodes_with_tenant(), QUERY_TIMEOUT, |_| false)
+}
+
+async fn change(nodes: &TenantScopedNodesArgs, method: Method, name: &str, body: Bytes) -> Result<FeedChange> {
+    let mut client = client(nodes)?.with_json_bodies();
+    let change: FeedChange = client.change(method, &format!("{FEEDS_PATH}/{name}"), body, "the feed").await?;
+    // An attempt without a response may have made the change.
+    Ok(FeedChange { changed: change.changed || client.is_outcome_unknown(), ..change })
+}
+
+pub(crate) fn describe(change: &FeedChange) -> String {
+    escaped(&format!("feed {} of tenant {}", change.name, change.tenant))
+}
+
+/// Prints the outcome of a change, and fails unless every node has confirmed it.
+fn report(change: &FeedChange, json: bool, outcome: &str) -> Result<()> {
+    let feed = describe(change);
+    // A closed pipe counts as success, so it must not hide a missing confirmation.
+    let printed = if json { print_json(change) } else { say!("{outcome} {feed}").map_err(Into::into) };
+    require_confirmed(&change.unconfirmed_nodes, &format!("the {feed}"), "serve the topic as it was before")?;
+    printed
+}
+
+async fn list(args: &ListArgs) -> Result<()> {
+    let list: FeedList = client(&args.nodes)?.send_json(Method::GET, FEEDS_PATH, Bytes::new()).await?;
+    if args.json {
+        return print_json(&list);
+    }
+    if list.feeds.is_empty() {
+        return Ok(say!("no feeds")?);
+    }
+    let titles = ["TENANT", "FEED", "CHANGED", "AUTHOR", "QUERY"];
+    let mut table = Table::new(titles.map(|title| (title.to_owned(), ColumnAlignment::Left)));
+    for FeedReport { tenant, name, query, author, changed_at } in list.feeds {
+        table.push([tenant, name, changed_at, author, query]);
+    }
+    Ok(table.write(&mut io::stdout().lock(), TextStyle::stdout())?)
+}

@@ -1,0 +1,238 @@
+//! `millpond group`: lists, shows and deletes Kafka's consumer groups.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::process::ExitCode;
+
+use anyhow::Result;
+use bytes::Bytes;
+use clap::{Args as ClapArgs, Subcommand};
+use hyper::Method;
+use millpond_api::kafka::{
+    DeletedGroup, GROUP_PATH, GROUPS_PATH, GroupList, GroupReport, GroupState, Lag, TopicReport,
+};
+
+use crate::cluster::idempotent::IdempotentClient;
+use crate::cluster::request::QUERY_TIMEOUT;
+use crate::commands::{TenantScopedNodesArgs, TextStyle, pluralize, url_query};
+use crate::output::escape::{escaped, print_json};
+use crate::output::table::ColumnAlignment::{self, Left, Right};
+use crate::output::table::Table;
+
+/// Show Kafka's consumer groups and their lag
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Examples:
+  millpond group list
+  millpond group show billing
+  millpond group delete billing
+
+Lag is the number of a topic's messages after the group's committed offsets. A Kafka client's own figure is too high, because all topics
+share the offsets.
+
+`list` and `show` need the role `read`. `delete` needs the role `admin` for the tenant, without a selector.
+
+Exit codes: 0 success, 1 failure, 2 usage error."#)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command {
+    List(ListArgs),
+    Show(ShowArgs),
+    Delete(DeleteArgs),
+}
+
+/// List the groups of the tenants that you may read, with the lag of each topic
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Examples:
+  millpond group list
+  millpond group list --json | jq '.groups[] | {name, lag: [.topics[].lag]}'
+
+A lag that cannot be counted within five seconds is shown as unknown. `millpond group show` counts one group for longer.
+
+Exit codes: 0 success, even if a lag is unknown, 1 failure, 2 usage error."#)]
+struct ListArgs {
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    nodes: TenantScopedNodesArgs,
+}
+
+/// Show a group's members, and the lag of each partition
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Examples:
+  millpond group show billing --tenant acme
+
+Groups of the same name that differ in tenant or selector are all shown.
+
+Exit codes: 0 success, even if a lag is unknown, 1 no such group or a failure, 2 usage error."#)]
+struct ShowArgs {
+    /// The consumers' `group.id`
+    name: String,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    nodes: TenantScopedNodesArgs,
+}
+
+/// Delete the committed offsets of a group that has no members
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Examples:
+  millpond group delete billing
+  millpond group delete billing --selector '{team="shop"}'
+
+Its next consumers start where their `auto.offset.reset` says.
+
+Exit codes: 0 success, 1 the group has members, no such group or a failure, 2 usage error."#)]
+struct DeleteArgs {
+    /// The consumers' `group.id`
+    name: String,
+    /// The selector of the consumers' tokens, if they have one, exactly as `group list` prints it
+    #[arg(long)]
+    selector: Option<String>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    nodes: TenantScopedNodesArgs,
+}
+
+pub(crate) async fn run(args: Args) -> Result<ExitCode> {
+    match args.command {
+        Command::List(ListArgs { json, nodes }) => report(&nodes, GROUPS_PATH, json, print_list).await?,
+        Command::Show(ShowArgs { name, json, nodes }) => {
+            let path = format!("{GROUP_PATH}{}", url_query(&[("name", &name)]));
+            report(&nodes, &path, json, print_details).await?;
+        }
+        Command::Delete(args) => delete(&args).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn client(nodes: &TenantScopedNodesArgs) -> Result<IdempotentClient> {
+    IdempotentClient::new(&nodes.nodes_with_tenant(), QUERY_TIMEOUT, |_| false)
+}
+
+async fn delete(args: &DeleteArgs) -> Result<()> {
+    let query = url_query(&[("name", &args.name), ("selector", args.selector.as_deref().unwrap_or_default())]);
+    let path = format!("{GROUP_PATH}{query}");
+    let deleted: DeletedGroup = client(&args.nodes)?.change(Method::DELETE, &path, Bytes::new(), "the group").await?;
+    if args.json {
+        return print_json(&deleted);
+    }
+    Ok(say!("deleted the group {} of tenant {}", escaped(&deleted.name), escaped(&deleted.tenant))?)
+}
+
+async fn report(
+    nodes: &TenantScopedNodesArgs,
+    path: &str,
+    json: bool,
+    print: fn(&[GroupReport]) -> io::Result<()>,
+) -> Result<()> {
+    let list: GroupList = client(nodes)?.send_json(Method::GET, path, Bytes::new()).await?;
+    if json {
+        return print_json(&list);
+    }
+    if let Some(why) = &list.members_unknown {
+        eprintln!("warning: the members are unknown, and groups without offsets are missing: {}", escaped(why));
+    }
+    Ok(print(&list.groups)?)
+}
+
+fn table<const COLUMNS: usize>(columns: [(&str, ColumnAlignment); COLUMNS]) -> Table {
+    Table::new(columns.map(|(title, side)| (title.to_owned(), side)))
+}
+
+fn print_table(table: &Table) -> io::Result<()> {
+    table.write(&mut io::stdout().lock(), TextStyle::stdout())
+}
+
+fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+fn state_text(state: GroupState) -> &'static str {
+    match state {
+        GroupState::Stable => "stable",
+        GroupState::Rebalancing => "rebalancing",
+        GroupState::Empty => "empty",
+        GroupState::Unknown => "unknown",
+    }
+}
+
+fn lag_text(lag: &Lag) -> String {
+    match lag {
+        Lag::Counted { messages, expired: false } => messages.to_string(),
+        Lag::Counted { messages, expired: true } => format!("{messages} (retention has passed the committed offset)"),
+        Lag::Uncommitted => "no commit".to_owned(),
+        Lag::Unknown { reason } => format!("unknown ({reason})"),
+    }
+}
+
+fn topic_lag_text(TopicReport { lag, uncommitted_partitions, .. }: &TopicReport) -> String {
+    if matches!(lag, Lag::Counted { .. }) && *uncommitted_partitions > 0 {
+        format!("{} (no commit on {})", lag_text(lag), pluralize(u64::from(*uncommitted_partitions), "partitions"))
+    } else {
+        lag_text(lag)
+    }
+}
+
+fn print_list(groups: &[GroupReport]) -> io::Result<()> {
+    if groups.is_empty() {
+        return say!("no consumer groups");
+    }
+    let mut table =
+        table([("TENANT", Left), ("GROUP", Left), ("STATE", Left), ("MEMBERS", Right), ("TOPIC", Left), ("LAG", Left)]);
+    for GroupReport { tenant, name, selector, state, member_count, topics, .. } in groups {
+        let name = if selector.is_empty() { name.clone() } else { format!("{name} {selector}") };
+        let group = [tenant.clone(), name, state_text(*state).to_owned(), or_dash(*member_count)];
+        let none = topics.is_empty().then(|| ["-", "-"].map(str::to_owned));
+        for topic in topics.iter().map(|topic| [topic.name.clone(), topic_lag_text(topic)]).chain(none) {
+            table.push(group.clone().into_iter().chain(topic));
+        }
+    }
+    print_table(&table)
+}
+
+fn print_details(groups: &[GroupReport]) -> io::Result<()> {
+    for (index, group) in groups.iter().enumerate() {
+        let GroupReport { tenant, name, selector, state, .. } = group;
+        let selector = if selector.is_empty() { String::new() } else { format!(" with the selector {selector}") };
+        let title = escaped(&format!("group {name} of tenant {tenant}{selector}: {}", state_text(*state)));
+        say!("{}{title}", if index > 0 { "\n" } else { "" })?;
+        print_members(group)?;
+        group.topics.iter().try_for_each(print_partitions)?;
+    }
+    Ok(())
+}
+
+fn print_members(GroupReport { members, topics, .. }: &GroupReport) -> io::Result<()> {
+    if members.is_empty() {
+        return Ok(());
+    }
+    let assigned: BTreeSet<_> =
+        topics.iter().flat_map(|topic| &topic.partitions).flat_map(|partition| &partition.member).collect();
+    let mut table = table([("MEMBER", Left), ("CLIENT", Left), ("ASSIGNED", Left)]);
+    for member in members {
+        let is_assigned = if assigned.contains(&member.id) { "yes" } else { "no" };
+        table.push([member.id.clone(), member.client.clone(), is_assigned.to_owned()]);
+    }
+    say!()?;
+    print_table(&table)
+}
+
+fn print_partitions(topic: &TopicReport) -> io::Result<()> {
+    let kind = if topic.is_feed { "feed" } else { "topic" };
+    say!("\n{}", escaped(&format!("{kind} {}, lag: {}", topic.name, topic_lag_text(topic))))?;
+    let mut table =
+        table([("PARTITION", Right), ("COMMITTED", Right), ("END", Right), ("MEMBER", Left), ("LAG", Left)]);
+    for row in &topic.partitions {
+        let member = or_dash(row.member.as_ref());
+        table.push([row.partition.to_string(), or_dash(row.committed), or_dash(row.end), member, lag_text(&row.lag)]);
+    }
+    print_table(&table)
+}

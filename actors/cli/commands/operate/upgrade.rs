@@ -1,0 +1,58 @@
+//! `millpond upgrade`: finalizes a rolling upgrade.
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::{Args as ClapArgs, Subcommand};
+use serde_json::json;
+
+use crate::cluster::admin::{cluster, post, print_result};
+use crate::commands::NodesArgs;
+
+/// Finish a rolling upgrade once every node runs the new version
+#[derive(ClapArgs, Debug)]
+#[command(
+    after_help = r#"Upgrade one node at a time: stop it, start it with the new binary, and wait until `millpond status` reports that it is ready.
+Until you finish the upgrade, the cluster writes only formats that the previous version can read, so any node can be downgraded.
+
+Examples:
+  millpond node list          show which nodes still need to be upgraded
+  millpond upgrade finish     finish the upgrade; nodes can no longer be downgraded
+
+Exit codes: 0 the upgrade is finished, 1 it is not."#
+)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command {
+    Finish(FinishUpgradeArgs),
+}
+
+/// Enable the features of the new version. After this, nodes cannot be downgraded
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Example:
+  millpond upgrade finish
+
+Every node must be connected and run the new version."#)]
+struct FinishUpgradeArgs {
+    #[command(flatten)]
+    nodes: NodesArgs,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(crate) async fn run(args: Args) -> Result<ExitCode> {
+    let Command::Finish(args) = args.command;
+    post(&args.nodes, "/api/v1/upgrade/finish", &json!({})).await?;
+    let cluster_version = cluster(&args.nodes).await?.upgrade.newest;
+    print_result(
+        args.json,
+        &json!({ "level": cluster_version }),
+        &format!("the upgrade is finished: the cluster version is {cluster_version}"),
+    )?;
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,134 @@
+//! `millpond queries`: lists the queries that are running in the cluster, and cancels one.
+
+use std::process::ExitCode;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use bytes::Bytes;
+use clap::{Args as ClapArgs, Subcommand};
+use hyper::{Method, StatusCode};
+use millpond_api::queries::{MissingQueriesReport, QueriesReport, RunningQueryReport};
+
+use crate::cluster::admin::table;
+use crate::commands::{
+    NodesArgs, REQUEST_TIMEOUT, TenantScopedNodesArgs, TextStyle, describe_no_response, fetch_json, human_bytes,
+    no_response_error,
+};
+
+/// List the running queries of all nodes, or cancel one
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Examples:
+  millpond queries list
+  millpond queries list --tenant acme --json
+  millpond queries cancel 2-5f3a09c1-418
+
+Both need the role `operate`. A credential that is restricted to tenants or by a selector sees and cancels only the
+queries within that restriction. Without the role `read`, the values in a query are shown as `?`.
+
+Exit codes: 0 success, 1 failure or an incomplete list, 2 usage error."#)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command {
+    List(ListArgs),
+    Cancel(CancelArgs),
+}
+
+/// List the queries, exports and tails of all nodes, oldest first
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Examples:
+  millpond queries list
+  millpond queries list --json | jq '.queries[] | select(.seconds > 10)'
+
+Exit codes: 0 success, 1 failure, or the queries of some node are missing from the list."#)]
+struct ListArgs {
+    #[command(flatten)]
+    nodes: TenantScopedNodesArgs,
+    /// Print the node's JSON response, which also has each query's time range
+    #[arg(long)]
+    json: bool,
+}
+
+/// Cancel a running query; its client gets an error
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Examples:
+  millpond queries cancel 2-5f3a09c1-418
+
+Exit codes: 0 cancelled, 1 no such query is running, or its node did not respond."#)]
+struct CancelArgs {
+    /// The query's ID, from `millpond queries list`
+    id: String,
+    #[command(flatten)]
+    nodes: NodesArgs,
+    /// Print the cancelled query as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(crate) async fn run(args: Args) -> Result<ExitCode> {
+    match args.command {
+        Command::List(args) => list(&args).await,
+        Command::Cancel(args) => cancel(&args).await.map(|()| ExitCode::SUCCESS),
+    }
+}
+
+async fn list(args: &ListArgs) -> Result<ExitCode> {
+    let report: QueriesReport = fetch_json(&args.nodes.nodes_with_tenant(), "/api/v1/queries").await?;
+    if args.json {
+        say!("{}", serde_json::to_string_pretty(&report)?)?;
+    } else if !report.queries.is_empty() {
+        let header = ["ID", "KIND", "STATE", "TIME", "SCANNED", "TENANT", "PRINCIPAL", "QUERY"].map(str::to_owned);
+        let rows: Vec<_> = [header.to_vec()].into_iter().chain(report.queries.iter().map(row)).collect();
+        table(&rows).iter().try_for_each(|line| say!("{}", TextStyle::stdout().sanitize(line)))?;
+    } else if report.missing.is_empty() {
+        say!("no queries are running")?;
+    }
+    for MissingQueriesReport { node, error } in &report.missing {
+        eprintln!("error: the list lacks queries of node {node}: {error}");
+    }
+    Ok(if report.missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn row(query: &RunningQueryReport) -> Vec<String> {
+    vec![
+        query.id.clone(),
+        query.kind.clone(),
+        query.state.as_str().to_owned(),
+        format!("{:.1} s", query.seconds),
+        query.bytes.map_or_else(|| "-".to_owned(), human_bytes),
+        query.tenant.clone().unwrap_or_else(|| "*".to_owned()),
+        query.principal.clone(),
+        query.query.replace(['\n', '\r', '\t'], " "),
+    ]
+}
+
+async fn cancel(CancelArgs { id, nodes, json }: &CancelArgs) -> Result<()> {
+    let is_id = !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
+    ensure!(is_id, "that is not the ID of a query; `millpond queries list` shows the IDs");
+    let body = delete(nodes, &format!("/api/v1/queries/{id}")).await?;
+    let query: RunningQueryReport = serde_json::from_slice(&body).context("unexpected response")?;
+    if *json {
+        say!("{}", serde_json::to_string_pretty(&query)?)?;
+    } else {
+        let principal = TextStyle::stdout().sanitize(&query.principal);
+        say!("cancelled query {id} of {principal} after {:.1} s", query.seconds)?;
+    }
+    Ok(())
+}
+
+/// Tries each node in turn. After a 503, another node may still reach the one that runs the query.
+async fn delete(nodes: &NodesArgs, path: &str) -> Result<Bytes> {
+    let client = nodes.client(REQUEST_TIMEOUT)?;
+    let (mut unreachable, mut unavailable) = (Vec::new(), None);
+    for node in nodes.urls() {
+        match client.request(Method::DELETE, &format!("{node}{path}"), &[], Bytes::new()).await {
+            Ok(response) if response.status.is_success() => return Ok(response.body),
+            Ok(response) if response.status == StatusCode::SERVICE_UNAVAILABLE => unavailable = Some(response.text()),
+            Ok(response) => bail!("{}", response.text()),
+            Err(error) => unreachable.push(describe_no_response(&node, &error)),
+        }
+    }
+    Err(unavailable.map_or_else(|| no_response_error(&unreachable), anyhow::Error::msg))
+}

@@ -1,0 +1,84 @@
+//! `millpond tail`: prints records as they are acknowledged, using the node's WebSocket API.
+
+mod connection;
+mod follower;
+mod frame;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Result;
+use clap::Args as ClapArgs;
+use millpond_actors::runtime::timestamp;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::range::Since;
+use super::records::RecordFilter;
+use super::words;
+use crate::commands::{TenantScopedNodesArgs, now};
+use follower::Follower;
+pub(crate) use frame::TailOutput;
+
+/// The default of `--reconnect-timeout`. Long enough for a node to restart.
+pub(super) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Print new records that match a search or a LogQL selector as they arrive
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Examples:
+  millpond tail service:checkout level:error                  a plain search, as in `millpond search`
+  millpond tail '{service_name="checkout"}'                   text that starts with { is LogQL
+  millpond tail '{level="error"} |= "timeout"' --since 10m    start ten minutes ago
+  millpond tail '{host="web-1"}' --json | jq .                print one JSON frame per line
+  millpond tail timeout --node http://a:3100 --node http://b:3100
+
+If its node stops or freezes, the tail moves to the next --node, or reconnects, without losing or repeating a record. Standard
+error says when it does.
+
+Exit codes: 0 stopped with Ctrl-C, 1 a node refused the tail, or none was available at the start or within
+--reconnect-timeout, 2 usage error."#)]
+pub(crate) struct Args {
+    /// Plain search, or LogQL selector with optional stages
+    #[arg(required = true)]
+    query: Vec<String>,
+    /// First print all records from this long before now, or since a time such as 21:30 or yesterday
+    #[arg(long, value_name = "DURATION", value_parser = Since::from_argument)]
+    since: Option<Since>,
+    /// Print each WebSocket frame that has records as a line of JSON
+    #[arg(long, conflicts_with = "raw")]
+    json: bool,
+    /// Print only the text of each line
+    #[arg(long)]
+    raw: bool,
+    /// Give up after this long without a node [default: 1m]
+    #[arg(long, value_name = "DURATION", value_parser = timestamp::parse_duration)]
+    reconnect_timeout: Option<Duration>,
+    #[command(flatten)]
+    nodes: TenantScopedNodesArgs,
+}
+
+pub(crate) async fn run(args: Args) -> Result<ExitCode> {
+    let filter = RecordFilter::detect(words::join(&args.query).unwrap_or_else(|error| error.exit()));
+    let output = match (args.json, args.raw) {
+        (true, _) => TailOutput::Json,
+        (false, true) => TailOutput::Raw,
+        (false, false) => TailOutput::Lines,
+    };
+    let start = args.since.map(|since| since.start(now()));
+    follow(&args.nodes, filter, start, output, args.reconnect_timeout.unwrap_or(RECONNECT_TIMEOUT)).await
+}
+
+/// Prints the records since `start`, if given, and then new ones until Ctrl-C or a failure.
+pub(super) async fn follow(
+    nodes: &TenantScopedNodesArgs,
+    filter: RecordFilter,
+    start: Option<i64>,
+    output: TailOutput,
+    reconnect_timeout: Duration,
+) -> Result<ExitCode> {
+    let mut follower = Follower::new(nodes, filter, start, output, reconnect_timeout)?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    tokio::select! {
+        ended = follower.run() => ended.map(|never| match never {}),
+        _ = interrupt.recv() => Ok(ExitCode::SUCCESS),
+    }
+}

@@ -1,0 +1,181 @@
+//! `millpond tenant`: manages per-tenant limits.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use clap::{Args as ClapArgs, Subcommand};
+use millpond_actors::runtime::timestamp;
+use millpond_api::access::SetTenantLimitsRequest;
+use millpond_core::access::TenantLimits;
+use serde_json::json;
+
+use crate::cluster::admin::{post, print_result, table};
+use crate::commands::{NodesArgs, bytes_argument, fetch_json, human_bytes};
+
+const PATH: &str = "/api/v1/tenants";
+
+/// Manage per-tenant limits on ingest, queries and retention
+#[derive(ClapArgs, Debug)]
+#[command(
+    after_help = r#"A request's tenant comes from its X-Scope-OrgID header or its token. Without a limit, a tenant is bounded only by the capacity
+of the nodes. A request that exceeds a limit gets a 429 response with the time to wait. Changes reach every node within about a second.
+
+An admin that is restricted to certain tenants can see only their limits, and can only lower them.
+
+Exit codes: 0 success, 1 failure."#
+)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command {
+    Set(SetLimitsArgs),
+    Clear(ClearLimitsArgs),
+    List(TenantListArgs),
+}
+
+/// Set a tenant's limits, replacing all of its current limits
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Examples:
+  millpond tenant set acme --rate 2MB --retention 30d
+  millpond tenant set ci --rate 500kB --burst 50MB --queries 2 --tails 1"#)]
+struct SetLimitsArgs {
+    /// Tenant name
+    tenant: String,
+    /// Ingest limit in bytes of lines and metadata per second, across the cluster; 0 counts as 1
+    #[arg(long, value_name = "BYTES", value_parser = bytes_argument)]
+    rate: Option<u64>,
+    /// Burst size; the default and minimum is ten seconds' worth of --rate
+    #[arg(long, value_name = "BYTES", value_parser = bytes_argument, requires = "rate")]
+    burst: Option<u64>,
+    /// Maximum number of streams per shard, instead of the cluster's `streams_per_tenant`; more than 1000000 counts as 1000000
+    #[arg(long, value_name = "N")]
+    streams: Option<u64>,
+    /// Maximum number of concurrent queries per node
+    #[arg(long, value_name = "N")]
+    queries: Option<u64>,
+    /// Maximum number of concurrent tails per node
+    #[arg(long, value_name = "N")]
+    tails: Option<u64>,
+    /// Retention period; older records are hidden from queries and rejected on ingest
+    #[arg(long, value_name = "DURATION", value_parser = retention_argument)]
+    retention: Option<Duration>,
+    #[command(flatten)]
+    nodes: NodesArgs,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Remove all of a tenant's limits
+#[derive(ClapArgs, Debug)]
+#[command(after_help = "Example:\n  millpond tenant clear acme")]
+struct ClearLimitsArgs {
+    /// Tenant name
+    tenant: String,
+    #[command(flatten)]
+    nodes: NodesArgs,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// List the tenants that have limits
+#[derive(ClapArgs, Debug)]
+#[command(visible_alias = "ls", after_help = "Example:\n  millpond tenant list")]
+struct TenantListArgs {
+    #[command(flatten)]
+    nodes: NodesArgs,
+    /// Print the node's JSON response
+    #[arg(long)]
+    json: bool,
+}
+
+/// Parses `--retention`. Rejects `M` (minutes, easily mistaken for months) and periods under a second, because too short a period hides
+/// records.
+fn retention_argument(text: &str) -> Result<Duration, String> {
+    let retention = timestamp::parse_duration(text)?;
+    if text.replace("MS", "").replace("Ms", "").contains('M') {
+        return Err("`M` would mean minutes, not months; write `m` for minutes, or days such as `30d`".to_owned());
+    }
+    if retention < Duration::from_secs(1) {
+        return Err("the retention period must be at least 1s".to_owned());
+    }
+    Ok(retention)
+}
+
+pub(crate) async fn run(args: Args) -> Result<ExitCode> {
+    match args.command {
+        Command::Set(args) => set(args).await?,
+        Command::Clear(ClearLimitsArgs { tenant, nodes, json }) => change(&nodes, tenant, None, json).await?,
+        Command::List(args) => list(&args).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn set(args: SetLimitsArgs) -> Result<()> {
+    let SetLimitsArgs { tenant, rate, burst, streams, queries, tails, retention, nodes, json } = args;
+    let retention_seconds = retention.map(|kept| kept.as_secs());
+    let limits = TenantLimits { rate_bytes: rate, burst_bytes: burst, streams, queries, tails, retention_seconds };
+    ensure!(
+        limits != TenantLimits::default(),
+        "no limit was given; to remove all limits, run `millpond tenant clear {tenant}`"
+    );
+    change(&nodes, tenant, Some(limits), json).await
+}
+
+async fn change(nodes: &NodesArgs, tenant: String, limits: Option<TenantLimits>, as_json: bool) -> Result<()> {
+    let request = SetTenantLimitsRequest { tenant, limits };
+    post(nodes, PATH, &serde_json::to_value(&request)?).await?;
+    let message = match limits {
+        Some(_) => format!("set the limits of tenant {}", request.tenant),
+        None => format!("removed the limits of tenant {}", request.tenant),
+    };
+    print_result(as_json, &json!({ "tenant": request.tenant, "limits": limits }), &message)
+}
+
+async fn list(args: &TenantListArgs) -> Result<()> {
+    let tenants: BTreeMap<String, TenantLimits> = fetch_json(&args.nodes, PATH).await?;
+    if args.json {
+        return Ok(say!("{}", serde_json::to_string_pretty(&tenants)?)?);
+    }
+    let header = ["TENANT", "RATE", "BURST", "STREAMS", "QUERIES", "TAILS", "RETENTION"];
+    let mut rows = vec![header.map(str::to_owned).to_vec()];
+    let shown = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
+    let number = |value: Option<u64>| shown(value.map(|value| value.to_string()));
+    for (tenant, limits) in tenants {
+        let rate = limits.rate();
+        rows.push(vec![
+            tenant,
+            shown(rate.map(|rate| format!("{}/s", human_bytes(rate.bytes)))),
+            shown(rate.map(|rate| human_bytes(rate.burst))),
+            number(limits.streams),
+            number(limits.queries),
+            number(limits.tails),
+            shown(
+                limits
+                    .retention_seconds
+                    .map(|kept| millpond_core::config::ConfigDuration(Duration::from_secs(kept)).to_string()),
+            ),
+        ]);
+    }
+    table(&rows).iter().try_for_each(|line| say!("{line}"))?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_retention_that_looks_like_months_or_rounds_to_zero_is_rejected() {
+        assert!(retention_argument("1M").unwrap_err().contains("not months"));
+        assert!(retention_argument("500ms").unwrap_err().contains("at least 1s"));
+        assert_eq!(retention_argument("1m"), Ok(Duration::from_secs(60)));
+        assert_eq!(retention_argument("2000MS"), Ok(Duration::from_secs(2)));
+    }
+}

@@ -1,0 +1,76 @@
+//! The file of `millpond token create --out`. It makes the command repeatable, although the cluster shows a secret only once.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use hyper::StatusCode;
+use millpond_api::access::TokenReport;
+use millpond_core::access::TOKEN_PREFIX;
+
+use crate::commands::{NodesArgs, REQUEST_TIMEOUT, describe_no_response, no_response_error};
+
+const MODE: u32 = 0o600;
+
+/// Returns what the cluster knows about the token in a file, or `None` if there is no token or the cluster rejects it.
+///
+/// Fails if the file holds something else, which must not be overwritten.
+pub(super) async fn identify(nodes: &NodesArgs, path: &Path) -> Result<Option<TokenReport>> {
+    let name = path.display();
+    match fs::metadata(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        found => ensure!(found.is_ok_and(|found| found.is_file()), "{name} is not an accessible regular file"),
+    }
+    let text = fs::read_to_string(path).with_context(|| format!("cannot read {name}"))?;
+    match text.split_whitespace().collect::<Vec<_>>()[..] {
+        [] => return Ok(None),
+        [token] if token.starts_with(TOKEN_PREFIX) => {}
+        _ => bail!("{name} exists and does not hold a token: remove it, or choose another file"),
+    }
+    let client = nodes.map_credentials(|credentials| credentials.with_token_file(path)).client(REQUEST_TIMEOUT)?;
+    let (mut unreachable, mut refusal) = (Vec::new(), None);
+    for node in nodes.urls() {
+        match client.get(&format!("{node}/api/v1/whoami")).await {
+            Ok(answer) if answer.status.is_success() => {
+                return serde_json::from_slice(&answer.body).map(Some).context("unexpected response");
+            }
+            Ok(answer) if answer.status == StatusCode::UNAUTHORIZED => return Ok(None),
+            Ok(answer) => refusal = Some(anyhow!("{node} cannot check the token in {name}: {}", answer.text())),
+            Err(error) => unreachable.push(describe_no_response(&node, &error)),
+        }
+    }
+    Err(refusal.unwrap_or_else(|| no_response_error(&unreachable)))
+}
+
+/// A temporary file that becomes the token file. It is opened before the token is created, so that a wrong path loses no secret.
+#[derive(Debug)]
+pub(super) struct PendingTokenFile {
+    file: File,
+    temporary: PathBuf,
+    path: PathBuf,
+}
+
+impl PendingTokenFile {
+    pub(super) fn open(path: &Path) -> Result<Self> {
+        let temporary = path.with_added_extension(format!("{}.new", crate::commands::now()));
+        let file = OpenOptions::new().write(true).create_new(true).mode(MODE).open(&temporary);
+        let file = file.with_context(|| format!("cannot write {}", path.display()))?;
+        Ok(Self { file, temporary, path: path.to_owned() })
+    }
+
+    pub(super) fn commit(mut self, token: &str) -> io::Result<()> {
+        writeln!(self.file, "{token}")?;
+        self.file.sync_all()?;
+        fs::rename(&self.temporary, &self.path)?;
+        let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty());
+        File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
+    }
+}
+
+impl Drop for PendingTokenFile {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.temporary);
+    }
+}

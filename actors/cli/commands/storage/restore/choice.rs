@@ -1,0 +1,49 @@
+//! Chooses the backup to restore if none is named.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, bail, ensure};
+use millpond_actors::backup::store::{BackupStore, BackupStoreError};
+use millpond_core::backup::BackupManifest;
+use millpond_core::id::ClusterId;
+
+use crate::commands::pluralize;
+use crate::output::escape::escaped;
+
+/// Returns the newest backup of the only cluster that can be meant, or `newest` if there is none. The target's own backups do not count,
+/// nor do empty ones and those of a cluster whose recovered successor has one.
+pub(super) async fn unambiguous(
+    store: &BackupStore,
+    newest: BackupManifest,
+    target: ClusterId,
+) -> Result<BackupManifest> {
+    let mut candidates = BTreeMap::<_, BackupManifest>::new();
+    for id in store.backups().await? {
+        match store.manifest(&id).await {
+            // Ids order backups only to the second.
+            Ok(manifest) if candidates.get(&manifest.cluster()).is_some_and(|known| known.began > manifest.began) => {}
+            Ok(manifest) => drop(candidates.insert(manifest.cluster(), manifest)),
+            Err(BackupStoreError::Missing { .. }) => {}
+            Err(error @ BackupStoreError::Content { .. }) => eprintln!("warning: {error}"),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let mut successions = store.successions().await?;
+    successions.retain(|succession| candidates.contains_key(&succession.successor));
+    let is_replaced = |cluster: &ClusterId| successions.iter().any(|succession| succession.predecessor == *cluster);
+    candidates.retain(|cluster, manifest| *cluster != target && manifest.records() > 0 && !is_replaced(cluster));
+    ensure!(
+        !candidates.is_empty() || newest.cluster() != target,
+        "no other cluster has a backup with records in this store; check --from, its mount and --to, or name a backup with --backup"
+    );
+    if candidates.len() <= 1 {
+        return Ok(candidates.into_values().next().unwrap_or(newest));
+    }
+    let describe = |manifest: &BackupManifest| {
+        let (name, records) = (escaped(&manifest.name), pluralize(manifest.records(), "records"));
+        format!("  --backup {}   cluster {name} ({:08x}), {records}", manifest.id, manifest.cluster >> 96)
+    };
+    let mut lines: Vec<String> = candidates.values().map(describe).collect();
+    lines.sort_unstable();
+    bail!("the store has backups of several clusters; choose one. The newest of each:\n{}", lines.join("\n"))
+}

@@ -1,0 +1,97 @@
+//! The delete requests that a restore applies. The original cluster may add and cancel them while the restore runs or is interrupted.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use anyhow::{Result, bail, ensure};
+use clap::ValueEnum;
+use millpond_actors::backup::store::BackupStore;
+use millpond_core::backup::{BackupManifest, RestoreProgress, SavedDelete};
+use millpond_core::id::ClusterId;
+use millpond_core::query::deletion::Deletion;
+use serde::Serialize;
+
+use crate::commands::storage::backup::saved_deletes;
+
+/// What to do with the requests of another cluster that has the same records. Only the operator knows whether it replaced the original or
+/// was a copy for a test.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum LaterDeletes {
+    /// Delete their records here too
+    Apply,
+    /// Keep their records
+    Ignore,
+}
+
+/// Returns the ids of the requests that the store and the target have, and the records that they delete.
+pub(super) async fn load(
+    store: &BackupStore,
+    manifest: &BackupManifest,
+    choice: Option<LaterDeletes>,
+    (target, of_target): (ClusterId, &[SavedDelete]),
+) -> Result<(BTreeSet<String>, Vec<Arc<Deletion>>)> {
+    // A later request is meant for all of the backup, but a rollback may have given it lower offsets.
+    let widen = |saved: SavedDelete| if saved.request.created > manifest.ended { saved.at_any_offset() } else { saved };
+    let mut saved: Vec<_> = saved_deletes(store, manifest.cluster()).await?.into_iter().map(widen).collect();
+    let mut later = Vec::new();
+    for cluster in store.lineage().await?.descendants(manifest.cluster()) {
+        let list = match choice {
+            _ if cluster == target => &mut saved,
+            Some(LaterDeletes::Ignore) => continue,
+            Some(LaterDeletes::Apply) | None => &mut later,
+        };
+        list.extend(saved_deletes(store, cluster).await?.into_iter().map(SavedDelete::at_any_offset));
+    }
+    // A recovered cluster saves the requests that it has inherited once more.
+    later.retain(|later| saved.iter().all(|own| own.id != later.id));
+    ensure!(
+        later.is_empty() || choice.is_some(),
+        "records were deleted in a cluster that was restored from this one's backups, or recovered from its nodes. If that \
+         cluster replaced the original, pass `--later-deletes apply` to leave them out. If it was only a copy, pass \
+         `--later-deletes ignore`:\n{}",
+        later.iter().map(SavedDelete::summary).collect::<Vec<_>>().join("\n")
+    );
+    saved.extend(later);
+    let ids = saved.iter().chain(of_target).map(|saved| saved.id.clone()).collect();
+    for own in of_target {
+        if own.request.selection().is_some() {
+            saved.push(own.clone().at_any_offset());
+        } else if saved.iter().all(|saved| saved.id != own.id) {
+            eprintln!("warning: the backup may have records of this cluster's delete request\n{}", own.summary());
+        }
+    }
+    Ok((ids, saved.iter().map(|saved| saved.deletion().map(Arc::new)).collect::<Result<_, _>>()?))
+}
+
+/// Reports the requests that an earlier attempt applied and that are no longer among `ids`.
+pub(super) fn warn_of_cancelled(progress: &mut RestoreProgress, ids: &BTreeSet<String>) {
+    for id in progress.deletes.difference(ids).filter(|_| !progress.finished) {
+        eprintln!(
+            "warning: delete request {id} was cancelled after this restore began; the records that were already left out stay \
+             missing, unless you restore into a new cluster"
+        );
+    }
+    progress.deletes.retain(|id| ids.contains(id));
+}
+
+/// Fails if either cluster got a request after the first attempt began, because some of its records may have been stored by then.
+pub(super) async fn check_none_missed(
+    store: &BackupStore,
+    manifest: &BackupManifest,
+    progress: &RestoreProgress,
+    of_target: Vec<SavedDelete>,
+) -> Result<()> {
+    let mut missed = saved_deletes(store, manifest.cluster()).await?;
+    missed.retain(|saved| manifest.may_hold(saved));
+    missed.extend(of_target);
+    missed.retain(|saved| !progress.deletes.contains(&saved.id));
+    if missed.is_empty() {
+        return Ok(());
+    }
+    bail!(
+        "the records are restored, but these delete requests were made after the restore began, so some of their records may be among \
+         them. Repeat each in this cluster with `millpond delete`, then run this command again:\n{}",
+        missed.iter().map(SavedDelete::summary).collect::<Vec<_>>().join("\n")
+    )
+}

@@ -1,0 +1,102 @@
+//! Where a restore keeps its progress, and whether a new one may begin.
+
+use anyhow::{Context as _, Result, bail, ensure};
+use bytes::Bytes;
+use hyper::{Method, StatusCode};
+use millpond_actors::backup::store::BackupStore;
+use millpond_api::restore::RESTORE_PROGRESS_PATH;
+use millpond_core::access::AUDIT_TENANT;
+use millpond_core::backup::{BackupManifest, RestoreHistory, RestoreProgress};
+use millpond_core::id::ClusterId;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use super::{RestoreTarget, refusal};
+use crate::cluster::retry::RetryingClient;
+
+/// Page size for checking that the cluster is empty. Small, because records can be large.
+const PAGE_RECORDS: usize = 100;
+
+/// Returns the restores that a cluster has recorded, or `None` if it is older than cluster version 11.
+pub(super) async fn history(client: &RetryingClient) -> Result<Option<RestoreHistory>> {
+    let response = client.request(Method::GET, RESTORE_PROGRESS_PATH, &[], Bytes::new()).await?;
+    match response.status {
+        StatusCode::OK => Ok(Some(serde_json::from_slice(&response.body).context("unexpected response")?)),
+        StatusCode::NOT_FOUND | StatusCode::CONFLICT => Ok(None),
+        status => Err(refusal(RESTORE_PROGRESS_PATH, status, &response.text())),
+    }
+}
+
+impl RestoreTarget {
+    pub(super) async fn saved_progress(
+        &self,
+        store: &BackupStore,
+        cluster: ClusterId,
+    ) -> Result<Option<RestoreProgress>> {
+        match self.history.iter().flat_map(|history| &history.restores).find(|known| known.backup == self.backup) {
+            Some(progress) => Ok(Some(progress.clone())),
+            None => Ok(store.progress(&self.backup, cluster).await?),
+        }
+    }
+
+    pub(super) async fn save_progress(&self, store: &BackupStore, progress: &RestoreProgress) -> Result<()> {
+        if progress.origin.is_none() {
+            let advice = "a cluster keeps the progress of a restore itself only after `millpond upgrade finish`";
+            return store.save_progress(progress).await.with_context(|| format!("cannot write to the store; {advice}"));
+        }
+        let headers = [("content-type", "application/json")];
+        self.request_json::<IgnoredAny>(Method::POST, RESTORE_PROGRESS_PATH, &headers, progress.encode())
+            .await
+            .map(drop)
+    }
+
+    /// Returns true if a shard's leader has records, other than the audit log that a secured cluster writes on its own.
+    pub(super) async fn has_records(&self, shards: u32) -> Result<bool> {
+        #[derive(Deserialize)]
+        struct RecordTenantsPage {
+            next: u64,
+            end: u64,
+            records: Vec<RecordTenant>,
+        }
+        #[derive(Deserialize)]
+        struct RecordTenant {
+            tenant: String,
+        }
+        for shard in 0..shards {
+            let mut from = 0;
+            loop {
+                let path = format!("/api/v1/shards/{shard}/records?from={from}&limit={PAGE_RECORDS}&source=leader");
+                let headers = [("accept", "application/json")];
+                let page: RecordTenantsPage = self.request_json(Method::GET, &path, &headers, Bytes::new()).await?;
+                if page.records.iter().any(|record| record.tenant != AUDIT_TENANT) {
+                    return Ok(true);
+                }
+                if page.next >= page.end {
+                    break;
+                }
+                ensure!(page.next > from, "{path}: paging did not advance past offset {from}");
+                from = page.next;
+            }
+        }
+        Ok(false)
+    }
+
+    /// Fails unless the backup can be added to the records of `cluster` without repeating any.
+    pub(super) async fn check_unrelated(
+        &self,
+        store: &BackupStore,
+        manifest: &BackupManifest,
+        cluster: ClusterId,
+    ) -> Result<()> {
+        let Some(history) = &self.history else { bail!("--merge needs a cluster after `millpond upgrade finish`") };
+        let lineage = store.lineage().await?;
+        let with_ancestors = |id| lineage.ancestors(id).into_iter().chain([id]).map(|id| id.to_string());
+        let own: Vec<String> = with_ancestors(cluster).chain(history.ancestors.iter().cloned()).collect();
+        let earlier = manifest.history.iter().flat_map(|history| history.ancestors.clone());
+        ensure!(
+            !with_ancestors(manifest.cluster()).chain(earlier).any(|source| own.contains(&source)),
+            "the cluster already has records of the backup's cluster, which would be stored twice: restore into a new cluster"
+        );
+        Ok(())
+    }
+}

@@ -1,0 +1,138 @@
+//! `millpond store`: changes which stores a cluster uses, or overrides a safeguard against losing data.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Result;
+use clap::{Args as ClapArgs, Subcommand};
+use millpond_core::config::BackupStoreUrl;
+use serde_json::{Value, json};
+
+use super::backup::store_argument;
+use super::recover::attach;
+use super::restore::LaterDeletes;
+use crate::cluster::admin::{confirm, post_within};
+use crate::commands::NodesArgs;
+
+/// The node may list every object of two stores.
+const TIMEOUT: Duration = Duration::from_secs(1_800);
+
+/// Attach, adopt, move or detach a tier or backup store, or apply a stricter retention now
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Examples:
+  millpond store attach --config node-1.toml            after every node is lost
+  millpond store adopt s3://bucket/tier                 after an attachment, a rollback or a rename of the cluster
+  millpond store move s3://bucket/tier s3://new/tier    after the objects were copied
+  millpond store detach s3://bucket/tier                in a staging copy
+  millpond store expire                                 after `config reload --all`, to free the space today
+
+Exit codes: 0 success, 1 failure, 2 usage error."#)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command {
+    Attach(attach::Args),
+    /// Make this cluster the owner of its tier, of a former tier or of a backup store
+    ///
+    /// Any other cluster that uses it then stops changing it. Objects in the tier that this cluster does not list, and all of a former
+    /// tier, are removed after a day, or by the next delete request. Never run this in a staging copy, or while the store is not mounted.
+    Adopt {
+        /// URL of the store, exactly as the error or `delete status` names it
+        #[arg(value_name = "URL", value_parser = store_argument)]
+        url: BackupStoreUrl,
+        /// Whether to apply the store's delete requests that this cluster does not know. Required if there are any
+        #[arg(long, value_name = "CHOICE")]
+        later_deletes: Option<LaterDeletes>,
+        /// Go on although the tier has records that this cluster lacks, or a former tier has another cluster's name
+        #[arg(long)]
+        accept_data_loss: bool,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
+    /// Use a copy of the tier or of a backup store, and leave the original as it is
+    ///
+    /// For the tier, first set `tier.url` to the new URL and restart each node, which stops all changes to the tier. Then copy every
+    /// object. The command fails if the copy lacks an object or has another size of it.
+    Move {
+        /// URL that the cluster uses
+        #[arg(value_name = "FROM", value_parser = store_argument)]
+        from: BackupStoreUrl,
+        /// URL of the copy
+        #[arg(value_name = "TO", value_parser = store_argument)]
+        to: BackupStoreUrl,
+        #[command(flatten)]
+        nodes: NodesArgs,
+    },
+    /// Stop using the tier, a former tier or a backup store, and leave it as it is
+    ///
+    /// The tiered records leave this cluster for good. First change `tier.url` or remove `[tier]`, and restart each node.
+    Detach {
+        /// URL of the store
+        #[arg(value_name = "URL", value_parser = store_argument)]
+        url: BackupStoreUrl,
+        /// Go on although no other cluster could attach the tier afterwards
+        #[arg(long)]
+        accept_data_loss: bool,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
+    /// Remove what a stricter `retention.age` or `retention.bytes` no longer keeps, without waiting a day
+    ///
+    /// Reload every node first. A node that still has the old settings keeps the records.
+    Expire(ChangeArgs),
+}
+
+#[derive(ClapArgs, Debug)]
+struct ChangeArgs {
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+    #[command(flatten)]
+    nodes: NodesArgs,
+}
+
+impl ChangeArgs {
+    async fn send(&self, danger: &str, route: &str, body: Value) -> Result<()> {
+        confirm(self.yes, danger)?;
+        post_within(TIMEOUT, &self.nodes, route, &body).await.map(drop)
+    }
+}
+
+pub(crate) async fn run(args: Args) -> Result<ExitCode> {
+    match args.command {
+        Command::Attach(args) => attach::run(&args).await?,
+        Command::Adopt { url, later_deletes, accept_data_loss, change } => {
+            let danger = format!("This cluster will remove data from {url} that another may still need.");
+            let body =
+                json!({ "url": url.as_str(), "later_deletes": later_deletes, "accept_data_loss": accept_data_loss });
+            change.send(&danger, "/api/v1/stores/adopt", body).await?;
+            say!("this cluster owns {url}")?;
+        }
+        Command::Move { from, to, nodes } => {
+            post_within(TIMEOUT, &nodes, "/api/v1/stores/move", &json!({ "from": from.as_str(), "to": to.as_str() }))
+                .await?;
+            say!("this cluster uses {to}; deletes no longer reach {from}, so verify the copy and remove the original")?;
+        }
+        Command::Detach { url, accept_data_loss, change } => {
+            let danger = format!("This cluster will no longer read the records in {url}, or delete any there.");
+            change
+                .send(
+                    &danger,
+                    "/api/v1/stores/detach",
+                    json!({ "url": url.as_str(), "accept_data_loss": accept_data_loss }),
+                )
+                .await?;
+            say!("this cluster no longer uses {url}")?;
+        }
+        Command::Expire(change) => {
+            let danger =
+                "This removes the records beyond the retention limits for good. `millpond doctor` counts them.";
+            change.send(danger, "/api/v1/stores/expire", json!({})).await?;
+            say!("the node's retention limits are in force")?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,231 @@
+//! Checks and repairs the objects of one tiered bundle. It holds the bundle's index and one segment in memory.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result};
+use bytes::Bytes;
+use millpond_actors::backup::store::{BackupStore, BackupStoreError};
+use millpond_actors::tier::jobs::upload::segment_object;
+use millpond_core::backup::{BackupSegmentEntry, describe_tier_object};
+use millpond_core::entry::{SegmentMeta, segment_offsets};
+use millpond_core::id::{ClusterId, Offset};
+use millpond_core::storage::segment::Segment;
+use millpond_core::storage::tier::{TailLengths, TieredBundle, shard_prefix};
+use millpond_store::{Store, StoreErrorKind};
+
+use super::index::{self, IndexBuilder};
+
+pub(super) struct Stores {
+    pub(super) cluster: ClusterId,
+    /// The clusters that it was recovered from. Their directories may have its objects.
+    pub(super) predecessors: Vec<String>,
+    pub(super) tier: Store,
+    pub(super) backups: Option<BackupStore>,
+    pub(super) is_dry_run: bool,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Findings {
+    /// The names of the rebuilt objects, within the cluster's directory.
+    pub(super) rebuilt: Vec<Arc<str>>,
+    /// The records that stay unreadable, with the reason.
+    pub(super) lost: Vec<(SegmentMeta, &'static str)>,
+}
+
+/// A segment with the hash that its bundle lists.
+struct VerifiedSegment {
+    segment: Segment,
+    lengths: TailLengths,
+    /// Its object, if the tier has none or another.
+    replacement: Option<Bytes>,
+}
+
+impl Stores {
+    /// Returns `None` if the object is missing or fails authentication. A wrong key or an outage is an error.
+    async fn get(&self, object: &str) -> Result<Option<Bytes>> {
+        self.get_of(&self.cluster.to_string(), object).await
+    }
+
+    /// Returns a predecessor's object of this name, or no bytes.
+    async fn inherited(&self, object: &str) -> Result<Bytes> {
+        for cluster in &self.predecessors {
+            if let Some(bytes) = self.get_of(cluster, object).await? {
+                return Ok(bytes);
+            }
+        }
+        Ok(Bytes::new())
+    }
+
+    async fn get_of(&self, cluster: &str, object: &str) -> Result<Option<Bytes>> {
+        match self.tier.get(&format!("{cluster}/{object}")).await {
+            Err(error) if matches!(error.kind(), StoreErrorKind::Missing | StoreErrorKind::Corrupt) => Ok(None),
+            read => Ok(Some(read?)),
+        }
+    }
+
+    async fn put(&self, object: Arc<str>, bytes: Bytes, findings: &mut Findings) -> Result<()> {
+        if !self.is_dry_run {
+            self.tier.put(&format!("{}/{object}", self.cluster), bytes.clone()).await?;
+            let stored = self.get(&object).await?.filter(|stored| *stored == bytes);
+            stored.with_context(|| format!("{object} differs from what was uploaded"))?;
+        }
+        findings.rebuilt.push(object);
+        Ok(())
+    }
+
+    pub(super) async fn remove(&self, objects: &[Arc<str>]) -> Result<()> {
+        for object in objects.iter().filter(|_| !self.is_dry_run) {
+            self.tier.delete(&format!("{}/{object}", self.cluster)).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the bundle's directory and the names in it.
+    async fn list(&self, bundle: &TieredBundle) -> Result<(String, Vec<String>)> {
+        let dir = format!("{}/{}", shard_prefix(bundle.shard), bundle.entry.dir());
+        let objects = self.tier.list(&format!("{}/{dir}", self.cluster)).await?;
+        Ok((dir, objects.into_iter().map(|object| object.name).collect()))
+    }
+
+    pub(super) async fn has_all_objects(&self, bundle: &TieredBundle) -> Result<bool> {
+        let (dir, names) = self.list(bundle).await?;
+        let segments = names.iter().filter(|name| segment_offsets(name).is_some()).count();
+        let has_index = bundle.index_parts().all(|(part, _)| names.iter().any(|name| format!("{dir}/{name}") == *part));
+        Ok(has_index && segments == bundle.meta().segments as usize)
+    }
+
+    pub(super) async fn repair(&self, bundle: &TieredBundle) -> Result<Findings> {
+        let (mut findings, mut parts) = (Findings::default(), Vec::new());
+        for (object, _) in bundle.index_parts() {
+            parts.push(self.get(&object).await?.unwrap_or_default());
+        }
+        let (segments, index) = match index::segments_of(bundle, &parts) {
+            Some(segments) => (segments, None),
+            None => match self.rebuild_index(bundle).await? {
+                Some((segments, index)) => (segments, Some(index)),
+                None => {
+                    let why = "their index is lost, and neither the tier nor a backup has all of its segments";
+                    return Ok(Findings { lost: vec![(bundle.meta().span, why)], ..findings });
+                }
+            },
+        };
+        for meta in segments {
+            match self.load(bundle, &meta).await?.map(|verified| verified.replacement) {
+                Some(Some(object)) => self.put(bundle.segment_object(&meta), object, &mut findings).await?,
+                Some(None) => {}
+                None if self.backups.is_none() => findings.lost.push((meta, "no backup store was given")),
+                None => findings.lost.push((meta, "no backup has this version of their segment")),
+            }
+        }
+        let Some(index) = index else { return Ok(findings) };
+        for ((object, range), stored) in bundle.index_parts().zip(parts) {
+            let part = index.slice(range.start as usize..range.end as usize);
+            if part != stored {
+                self.put(object, part, &mut findings).await?;
+            }
+        }
+        Ok(findings)
+    }
+
+    /// Reads a segment from the tier, or else from the backup store. Returns `None` if neither has its exact file.
+    async fn load(&self, bundle: &TieredBundle, meta: &SegmentMeta) -> Result<Option<VerifiedSegment>> {
+        let stored = self.get(&bundle.segment_object(meta)).await?.unwrap_or_default();
+        let verify = |file: Bytes| {
+            let segment = Segment::from_bytes(bundle.shard, meta, file.clone()).ok()?;
+            let (object, lengths) = segment_object(&segment, &file);
+            Some(VerifiedSegment { segment, lengths, replacement: (object != stored).then_some(object) })
+        };
+        if let Some(verified) = verify(stored.slice(..stored.len().min(meta.bytes as usize))) {
+            return Ok(Some(verified));
+        }
+        let inherited = self.inherited(&bundle.segment_object(meta)).await?;
+        if let Some(verified) = verify(inherited.slice(..inherited.len().min(meta.bytes as usize))) {
+            return Ok(Some(verified));
+        }
+        let Some(backups) = &self.backups else { return Ok(None) };
+        Ok(unless_damaged(backups.segment(&BackupSegmentEntry::from(meta)).await)?.and_then(verify))
+    }
+
+    /// Finds the bundle's segments among its surviving objects and in the backups, newest first. Returns them and the index.
+    async fn rebuild_index(&self, bundle: &TieredBundle) -> Result<Option<(Vec<SegmentMeta>, Bytes)>> {
+        let mut inherited = Vec::new();
+        for (object, _) in bundle.index_parts() {
+            inherited.push(self.inherited(&object).await?);
+        }
+        if let Some(segments) = index::segments_of(bundle, &inherited) {
+            return Ok(Some((segments, inherited.concat().into())));
+        }
+        let ((dir, names), mut surviving) = (self.list(bundle).await?, BTreeMap::new());
+        for (name, offsets) in names.iter().filter_map(|name| Some((name, segment_offsets(name)?))) {
+            let object = self.get(&format!("{dir}/{name}")).await?.unwrap_or_default();
+            surviving.extend(describe_tier_object(bundle.shard, offsets, &object).map(|meta| (meta.from, meta)));
+        }
+        if let Some(rebuilt) = self.try_segments(bundle, &surviving).await? {
+            return Ok(Some(rebuilt));
+        }
+        let Some(backups) = &self.backups else { return Ok(None) };
+        for id in backups.backups().await?.into_iter().rev() {
+            let mut candidates = self.segments_in_backup(backups, &id, bundle).await?;
+            candidates.extend(&surviving);
+            if let Some(rebuilt) = self.try_segments(bundle, &candidates).await? {
+                return Ok(Some(rebuilt));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns a backup's segments within a bundle's offsets, by their first offset. They may have been local at the time.
+    async fn segments_in_backup(
+        &self,
+        backups: &BackupStore,
+        id: &str,
+        bundle: &TieredBundle,
+    ) -> Result<BTreeMap<Offset, SegmentMeta>> {
+        let manifest = unless_damaged(backups.manifest(id).await)?.filter(|manifest| {
+            manifest.cluster() == self.cluster || self.predecessors.contains(&manifest.cluster().to_string())
+        });
+        let shard =
+            manifest.and_then(|manifest| manifest.shards.into_iter().find(|shard| shard.shard == bundle.shard.0));
+        let (Some(shard), span) = (shard, bundle.meta().span) else { return Ok(BTreeMap::new()) };
+        let mut entries = Vec::new();
+        for page in shard.pages() {
+            let segments = unless_damaged(backups.page(page).await)?.into_iter().flatten();
+            entries.extend(segments.filter(|entry| span.from.0 <= entry.from && entry.to <= span.to.0));
+        }
+        // The bundle's own entries come last, so that they replace those of a neighbour that overlaps it.
+        entries.sort_by_key(|entry| entry.bundle == span.hash);
+        Ok(entries.iter().map(|entry| (Offset(entry.from), entry.meta())).collect())
+    }
+
+    /// Builds the index of the candidates that cover the bundle, and returns it if it has the hash that the cluster lists.
+    async fn try_segments(
+        &self,
+        bundle: &TieredBundle,
+        candidates: &BTreeMap<Offset, SegmentMeta>,
+    ) -> Result<Option<(Vec<SegmentMeta>, Bytes)>> {
+        let span = bundle.meta().span;
+        let next = |meta: &&SegmentMeta| candidates.get(&Offset(meta.to.0 + 1));
+        let segments: Vec<SegmentMeta> = std::iter::successors(candidates.get(&span.from), next).copied().collect();
+        let bytes = segments.iter().map(|meta| meta.bytes).sum();
+        let joined = SegmentMeta::joined(&segments).map(|joined| SegmentMeta { bytes, hash: span.hash, ..joined });
+        if joined != Some(span) || segments.len() != bundle.meta().segments as usize {
+            return Ok(None);
+        }
+        let mut builder = IndexBuilder::new(bundle.shard, segments.clone())?;
+        for meta in &segments {
+            let Some(VerifiedSegment { segment, lengths, .. }) = self.load(bundle, meta).await? else {
+                return Ok(None);
+            };
+            builder.add(&segment, lengths)?;
+        }
+        Ok(builder.finish(bundle.meta())?.map(|index| (segments, index)))
+    }
+}
+
+fn unless_damaged<T>(read: Result<T, BackupStoreError>) -> Result<Option<T>> {
+    match read {
+        Err(BackupStoreError::Missing { .. } | BackupStoreError::Content { .. }) => Ok(None),
+        read => Ok(Some(read?)),
+    }
+}

@@ -1,0 +1,188 @@
+//! `millpond tier repair`: rebuilds the objects that the tier has lost.
+//!
+//! Only the cluster knows which bundles the tier must have: one that is missing may have expired or been rewritten to erase records. Every
+//! rebuilt file must have the hash that the cluster lists, so a backup from before an erasure cannot bring records back.
+
+mod bundle;
+mod index;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use clap::{Args as ClapArgs, Subcommand};
+use millpond_actors::backup::store::BackupStore;
+use millpond_api::backup::{AcceptLossRequest, ShardTierReport};
+use millpond_core::config::BackupStoreUrl;
+use millpond_core::id::{ClusterId, ShardId};
+use millpond_core::storage::tier::TieredBundle;
+use millpond_core::time::to_rfc3339;
+use millpond_store::{Profile, Store, StoreOptions};
+
+use self::bundle::{Findings, Stores};
+use super::backup::{ProgressReporter, store_argument};
+use crate::cluster::admin::{ClusterChangeProgress, post, wait};
+use crate::commands::{NodesArgs, fetch_json, pluralize};
+
+/// How long the cluster may take to rewrite one bundle.
+const REWRITE_TIMEOUT: Duration = Duration::from_secs(1_800);
+
+/// Check and repair the tier, the object store that holds old segments
+#[derive(ClapArgs, Debug)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command {
+    Repair(RepairArgs),
+}
+
+/// Find the tier's missing and corrupt objects, and rebuild them from a backup
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Examples:
+  millpond tier repair s3://bucket/tier --from s3://bucket/backups --dry-run
+  millpond tier repair s3://bucket/tier --from s3://bucket/backups --missing-only
+
+It asks the cluster which objects the tier must have, and downloads all of them with this shell's credentials. A segment is
+rebuilt from a backup that has exactly the same file, and an index from its segments. The nodes need no restart.
+After `millpond recover`, it also copies what the old cluster has left in the tier.
+
+Exit codes: 0 the tier is intact or was repaired, 1 failure, unrecoverable records or damage found by --dry-run, 2 usage error."#)]
+struct RepairArgs {
+    /// URL of the tier
+    #[arg(value_name = "URL", value_parser = store_argument)]
+    url: BackupStoreUrl,
+    /// URL of the backup store; without it, only indexes and filters can be rebuilt
+    #[arg(long, value_name = "URL", value_parser = store_argument)]
+    from: Option<BackupStoreUrl>,
+    /// File with the master keys, if the nodes have one
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// Report what would be rebuilt, and write nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Download only the bundles that lack an object; this is quick, but does not find corruption in the others
+    #[arg(long)]
+    missing_only: bool,
+    /// Give up the records that cannot be rebuilt, for good, so that queries, backups and deletes work again
+    #[arg(long, conflicts_with = "dry_run")]
+    accept_data_loss: bool,
+    #[command(flatten)]
+    nodes: NodesArgs,
+}
+
+pub(crate) async fn run(Args { command: Command::Repair(args) }: Args) -> Result<ExitCode> {
+    let first: ShardTierReport = fetch_json(&args.nodes, "/api/v1/shards/0/tier?check=true").await?;
+    if let Some(why) = first.refusal.as_ref().filter(|_| !args.dry_run) {
+        bail!("{why}");
+    }
+    let stores = open(&args, &first).await?;
+    let mut bundles = Vec::new();
+    for shard in (0..first.shards).map(ShardId) {
+        bundles
+            .extend(listing(&args.nodes, shard).await?.bundles.into_iter().map(|entry| TieredBundle { shard, entry }));
+    }
+    let mut progress = ProgressReporter::new("tier repair");
+    let outcome = repair_all(&args, &stores, &bundles, &mut progress).await;
+    progress.end();
+    let (rebuilt, lost) = outcome?;
+    let (checked, objects) = (pluralize(bundles.len() as u64, "bundles"), pluralize(rebuilt, "objects"));
+    match (rebuilt, lost) {
+        (0, 0) if args.missing_only => say!("checked {checked}: no object is missing")?,
+        (0, 0) => say!("checked {checked}: the tier is intact")?,
+        _ if args.dry_run => say!("checked {checked}: {objects} can be rebuilt; nothing was written")?,
+        _ => say!("checked {checked}: rebuilt {objects}")?,
+    }
+    if lost > 0 {
+        let records = pluralize(lost, "records");
+        ensure!(
+            args.accept_data_loss,
+            "{records} cannot be recovered; try another backup store with --from, or give them up with --accept-data-loss"
+        );
+        say!("gave up at most {records}")?;
+    }
+    Ok(if args.dry_run && rebuilt > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}
+
+async fn listing(nodes: &NodesArgs, shard: ShardId) -> Result<ShardTierReport> {
+    fetch_json(nodes, &format!("/api/v1/shards/{}/tier", shard.0)).await
+}
+
+/// Has the cluster replace a bundle with what is left of it.
+async fn give_up(
+    RepairArgs { nodes, from, .. }: &RepairArgs,
+    TieredBundle { shard, entry }: &TieredBundle,
+) -> Result<()> {
+    let request = AcceptLossRequest { shard: shard.0, bundle: entry.dir(), searched_backups: from.is_some() };
+    post(nodes, "/api/v1/stores/accept-loss", &serde_json::to_value(request)?).await?;
+    let replaced = async || {
+        Ok(if listing(nodes, *shard).await?.bundles.contains(entry) {
+            ClusterChangeProgress::Wait(format!(
+                "the leader of {shard} is rewriting a bundle; `millpond status` there shows any error"
+            ))
+        } else {
+            ClusterChangeProgress::Done(String::new())
+        })
+    };
+    wait(Some(REWRITE_TIMEOUT), replaced).await.map(drop)
+}
+
+async fn open(args: &RepairArgs, report: &ShardTierReport) -> Result<Stores> {
+    let cluster = ClusterId(u128::from_str_radix(&report.cluster, 16).context("unexpected response")?);
+    let used = report.url.as_deref().context("the cluster has no tier")?;
+    let options = StoreOptions { key_file: args.key_file.clone(), create_dir: false, profile: Profile::Backup };
+    let tier = Store::open(args.url.as_str(), options)?;
+    // A shared directory may have another path on this host, but a mistyped URL must not get a copy of the whole tier.
+    let is_tier = used == args.url.as_str() || !tier.list(&report.cluster).await?.is_empty();
+    ensure!(is_tier, "{} has no object of this cluster, whose tier is {used}", args.url);
+    let backups = args.from.as_ref().map(|url| BackupStore::open(url, args.key_file.clone())).transpose()?;
+    Ok(Stores { cluster, predecessors: report.predecessors.clone(), tier, backups, is_dry_run: args.dry_run })
+}
+
+/// Returns the numbers of rebuilt objects and of unrecoverable records.
+async fn repair_all(
+    args: &RepairArgs,
+    stores: &Stores,
+    bundles: &[TieredBundle],
+    progress: &mut ProgressReporter,
+) -> Result<(u64, u64)> {
+    let all = bundles.iter().map(|bundle| bundle.meta().span.bytes).sum();
+    let (mut bytes, mut rebuilt, mut lost) = (0, 0, 0);
+    for bundle in bundles {
+        progress.show(bytes, all, &bundle.shard.to_string());
+        bytes += bundle.meta().span.bytes;
+        if args.missing_only && stores.has_all_objects(bundle).await? {
+            continue;
+        }
+        let is_listed =
+            async || Ok::<_, anyhow::Error>(listing(&args.nodes, bundle.shard).await?.bundles.contains(&bundle.entry));
+        if !is_listed().await? {
+            continue;
+        }
+        let findings = stores.repair(bundle).await?;
+        if findings != Findings::default() && !is_listed().await? {
+            // The cluster has removed the bundle meanwhile, perhaps to erase records.
+            stores.remove(&findings.rebuilt).await?;
+            continue;
+        }
+        for object in &findings.rebuilt {
+            progress.println(&format!("{} {object}", if args.dry_run { "would rebuild" } else { "rebuilt" }));
+            rebuilt += 1;
+        }
+        for (span, why) in &findings.lost {
+            let (earliest, latest) = (to_rfc3339(span.min_timestamp), to_rfc3339(span.max_timestamp));
+            let (shard, from, to) = (bundle.shard.0, span.from, span.to);
+            progress.println(&format!(
+                "cannot recover shard {shard}, offsets {from} to {to}, {earliest} to {latest}: {why}"
+            ));
+            lost += span.summary().rows;
+        }
+        if args.accept_data_loss && !findings.lost.is_empty() {
+            give_up(args, bundle).await?;
+        }
+    }
+    Ok((rebuilt, lost))
+}

@@ -1,0 +1,233 @@
+//! Delivers one rule's stored notifications to one destination, in order and at least once.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use millpond_core::config::ReceiverSettings;
+use millpond_core::rules::message::{AlertStatus, Message, ReceiverKind};
+use millpond_core::rules::nanos;
+use millpond_core::rules::payload::{Payload, SampleLines};
+use millpond_core::rules::records::history_body;
+use millpond_core::rules::state::{Destination, RuleState};
+use millpond_core::{limits, mutant};
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+
+use super::term::{Term, destination_name};
+use super::{RetryPause, RuleFailure};
+use crate::runtime::env::receivers::{ReceiverError, ReceiverRequest};
+
+/// Paces the requests of all rules to one receiver.
+#[derive(Debug)]
+pub(super) struct ReceiverGate {
+    kind: ReceiverKind,
+    requests: Semaphore,
+    not_before: Mutex<Instant>,
+}
+
+impl ReceiverGate {
+    fn of(term: &Term, receiver: &ReceiverSettings) -> Arc<Self> {
+        let (mut gates, kind) = (term.gates.lock().unwrap_or_else(PoisonError::into_inner), receiver.kind);
+        if let Some(gate) = gates.get(receiver.name.as_str()).filter(|gate| gate.kind == kind) {
+            return Arc::clone(gate);
+        }
+        let requests = Semaphore::new(if kind == ReceiverKind::Slack { 1 } else { limits::RECEIVER_REQUESTS_MAX });
+        let gate = Arc::new(Self { kind, requests, not_before: Mutex::new(Instant::now()) });
+        gates.insert(receiver.name.to_string(), Arc::clone(&gate));
+        gate
+    }
+
+    /// Keeps further requests back for `pause`, and returns when the next may start.
+    fn hold(&self, pause: Duration) -> Instant {
+        let mut not_before = self.not_before.lock().unwrap_or_else(PoisonError::into_inner);
+        *not_before = (*not_before).max(Instant::now() + pause);
+        *not_before
+    }
+}
+
+/// One attempt at a request.
+struct Attempt {
+    /// The last notification that it delivers.
+    sequence: Option<u64>,
+    outcome: Result<(), RuleFailure>,
+}
+
+struct Delivery {
+    term: Arc<Term>,
+    id: String,
+    destination: Destination,
+    /// When Alertmanager gets the firing alerts again.
+    resend_at: Instant,
+}
+
+/// Runs until the evaluator stops it. `changed` is notified when the rule's state changes.
+pub(super) async fn run(term: Arc<Term>, id: String, destination: Destination, changed: Arc<Notify>) {
+    let (mut delivery, mut pause) =
+        (Delivery { term, id, destination, resend_at: Instant::now() }, RetryPause::default());
+    loop {
+        match delivery.step().await {
+            Ok(true) => pause.reset(),
+            Ok(false) => drop(
+                timeout_at(delivery.resend_at.max(Instant::now() + limits::RULE_RETRY.0), changed.notified()).await,
+            ),
+            Err(_) => sleep(pause.next()).await,
+        }
+    }
+}
+
+impl Delivery {
+    fn state(&self) -> Result<Option<RuleState>, RuleFailure> {
+        Ok(self.term.stored_state(&self.id)?.map(|stored| stored.value))
+    }
+
+    /// Makes one attempt. Returns false if there was nothing to send.
+    async fn step(&mut self) -> Result<bool, RuleFailure> {
+        let is_due =
+            |state: &RuleState| state.owed_to(&self.destination).next().is_some() || Instant::now() >= self.resend_at;
+        let Some(state) = self.state()?.filter(is_due) else { return Ok(false) };
+        let attempt = match &self.destination {
+            Destination::History => self.store_history(&state).await,
+            Destination::Receiver(name) => self.notify(name, &state.rule.tenant).await?,
+        };
+        let resend_at = Instant::now() + limits::ALERT_RESEND_EVERY;
+        let Some(Attempt { sequence, outcome }) = attempt else {
+            self.resend_at = resend_at;
+            return Ok(false);
+        };
+        let name = destination_name(&self.destination);
+        self.term.alerts.statuses.with(&self.id, |status| match &outcome {
+            Ok(()) => drop(status.receiver_errors.remove(name)),
+            Err(failure) => drop(status.receiver_errors.insert(name.to_owned(), failure.to_string())),
+        });
+        match outcome {
+            Err(failure) if failure.is_transient() && !mutant!(DeliveryMarkedEarly) => {
+                self.term.metrics().notified(name, "failed", 1);
+                self.drop_expired(&state).await;
+                return Err(failure);
+            }
+            Err(failure) => self.term.dropped(&state.rule, &self.destination, 1, &failure.to_string()),
+            Ok(()) => self.term.metrics().notified(name, "sent", 1),
+        }
+        self.resend_at = resend_at;
+        if let Some(sequence) = sequence {
+            self.acknowledge(sequence).await;
+        }
+        Ok(true)
+    }
+
+    /// Retries only the commit, because the receiver already has the notification.
+    async fn acknowledge(&self, sequence: u64) {
+        let mut pause = RetryPause::default();
+        while self.term.acknowledge(&self.id, &self.destination, sequence).await.is_err() {
+            sleep(pause.next()).await;
+        }
+    }
+
+    async fn drop_expired(&self, state: &RuleState) {
+        let oldest = self.term.alerts.now() - nanos(limits::NOTIFICATION_AGE_MAX);
+        let expired: Vec<_> =
+            state.owed_to(&self.destination).take_while(|notification| notification.at < oldest).collect();
+        if let Some(last) = expired.last() {
+            self.term.dropped(
+                &state.rule,
+                &self.destination,
+                expired.len() as u64,
+                "they were not accepted within a day",
+            );
+            self.acknowledge(last.sequence).await;
+        }
+    }
+
+    async fn store_history(&self, state: &RuleState) -> Option<Attempt> {
+        let notification = state.owed_to(&self.destination).next()?;
+        let (key, body) = (
+            format!("history-{}-{}", self.id, notification.sequence),
+            history_body(&state.rule, &notification.transitions),
+        );
+        let outcome = self.term.alerts.store_records(&state.rule.tenant, key, body).await;
+        Some(Attempt { sequence: Some(notification.sequence), outcome })
+    }
+
+    async fn notify(&self, name: &str, tenant: &str) -> Result<Option<Attempt>, RuleFailure> {
+        let config = self.term.alerts.context.config();
+        let Some(receiver) = config.cluster.alerts.receivers_of(tenant).find(|receiver| receiver.name.as_str() == name)
+        else {
+            let why = "it is not configured for this tenant on the evaluator's node".to_owned();
+            return Ok(Some(Attempt { sequence: None, outcome: Err(RuleFailure::Transient(why)) }));
+        };
+        // A node that was deposed without noticing must not announce alerts that its successor has resolved.
+        self.term.alerts.context.state.freshness().catch_up().await;
+        let gate = ReceiverGate::of(&self.term, receiver);
+        let _permit = gate.requests.acquire().await.expect("the semaphore is never closed");
+        sleep_until(gate.hold(Duration::ZERO)).await;
+        let Some(state) = self.state()? else { return Ok(None) };
+        let Some(message) = Message::next(&state, &self.destination, receiver.kind) else { return Ok(None) };
+        let sequence = message.sequence;
+        if message.alerts.is_empty() {
+            return Ok(Some(Attempt { sequence, outcome: Ok(()) }));
+        }
+        // Alertmanager's requests are not the same on every attempt, and need no key.
+        let key = sequence
+            .filter(|_| receiver.kind != ReceiverKind::Alertmanager)
+            .map(|sequence| format!("{}-{sequence}", self.id));
+        let request =
+            ReceiverRequest { receiver: receiver.clone(), key, body: self.body(state, message, receiver).await? };
+        Ok(Some(Attempt { sequence, outcome: self.send(request, &gate).await }))
+    }
+
+    async fn body(
+        &self,
+        state: RuleState,
+        mut message: Message,
+        receiver: &ReceiverSettings,
+    ) -> Result<Vec<u8>, RuleFailure> {
+        let alerts = &self.term.alerts;
+        let rule = alerts.table(&self.term.catalogue()).await?.rules.get(&self.id).cloned();
+        let unchanged = message.alerts.iter_mut().filter(|(_, status)| *status == AlertStatus::Unchanged);
+        alerts.statuses.with(&self.id, |status| unchanged.for_each(|(alert, _)| status.refresh(alert)));
+        let shown = if receiver.kind == ReceiverKind::Slack { limits::SLACK_ALERTS_MAX } else { usize::MAX };
+        let lines = match rule.as_ref().filter(|_| receiver.lines) {
+            Some(rule) => alerts.lines(rule, message.alerts.iter().take(shown).map(|(alert, _)| alert).collect()).await,
+            None => Vec::new(),
+        };
+        // Alertmanager would take a firing alert for resolved if its end came from a clock that is behind.
+        let now = alerts.context.state.time().bounds(alerts.context.env.clock.now()).latest;
+        let (external, name, kind) = (alerts.external(), receiver.name.to_string(), receiver.kind);
+        let format = move || {
+            let payload =
+                Payload { identity: &state.rule, rule: rule.as_deref(), external: &external, receiver: &name, now };
+            let lines = lines.into_iter().chain(std::iter::repeat(SampleLines::Found(Vec::new())));
+            let expanded =
+                message.alerts.iter().zip(lines).map(|((alert, status), lines)| payload.expand(alert, *status, &lines));
+            payload.body(kind, &expanded.collect::<Vec<_>>())
+        };
+        alerts.compute(format).await
+    }
+
+    async fn send(&self, request: ReceiverRequest, gate: &ReceiverGate) -> Result<(), RuleFailure> {
+        let response = timeout(limits::RECEIVER_DEADLINE, self.term.alerts.context.env.receivers.send(request)).await;
+        let silent = |_| Err(ReceiverError { summary: "it did not respond in time", detail: String::new() });
+        gate.hold(if gate.kind == ReceiverKind::Slack { limits::SLACK_MESSAGE_INTERVAL } else { Duration::ZERO });
+        let (failure, detail) = match response.unwrap_or_else(silent) {
+            Ok(response) if (200..300).contains(&response.status) => return Ok(()),
+            // These refuse the content, so the same request would keep the later ones waiting forever.
+            Ok(response) if matches!(response.status, 400 | 413 | 422) => (
+                RuleFailure::Permanent(format!("it rejected a notification with status {}", response.status)),
+                response.text,
+            ),
+            Ok(response) => {
+                gate.hold(response.retry_after.unwrap_or(limits::RULE_RETRY.0).min(limits::RECEIVER_RETRY_AFTER_MAX));
+                (RuleFailure::Transient(format!("it responded with status {}", response.status)), response.text)
+            }
+            Err(ReceiverError { summary, detail }) => {
+                gate.hold(limits::RULE_RETRY.0);
+                (RuleFailure::Transient(summary.to_owned()), detail)
+            }
+        };
+        let (receiver, error) = (destination_name(&self.destination), failure.to_string());
+        if self.term.alerts.statuses.with(&self.id, |status| status.receiver_errors.get(receiver) != Some(&error)) {
+            tracing::warn!(name: "notification_failed", receiver, error, detail, "cannot notify a receiver");
+        }
+        Err(failure)
+    }
+}

@@ -1,0 +1,272 @@
+//! `alerts/evaluator`: while its node leads the metadata group, keeps one task running for each piece of work in the catalogue.
+//!
+//! There is a task for the metric rules of each group, for each match rule, for each destination that a rule must notify, and for each
+//! deleted rule that still has a state. All stop when the leadership ends. A panic in any of them restarts the actor.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use millpond_core::cluster::{Catalogue, ClusterCommand};
+use millpond_core::consensus::RaftRole;
+use millpond_core::id::{RaftIndex, ShardId};
+use millpond_core::rules::message::ReceiverKind;
+use millpond_core::rules::state::{Destination, Evaluated, RuleState};
+use millpond_core::rules::stored::{Checkpoint, StoredGroup};
+use millpond_core::{limits, mutant};
+use tokio::sync::{Notify, watch};
+use tokio::time::sleep;
+
+use super::match_rules::{self, ShardEnds};
+use super::status::{RuleStatuses, StateCounts};
+use super::table::{CompiledGroup, RuleTable};
+use super::term::Term;
+use super::{AlertsHandle, RetryPause, RuleFailure, SUPERVISOR, delivery, metric_rules};
+use crate::runtime::supervision::{AbortOnDrop, ChildSpec, NoMessage, SelfRef};
+
+pub(super) fn spec(alerts: &AlertsHandle) -> ChildSpec {
+    let address = alerts.context.tree.register(&format!("{SUPERVISOR}/evaluator"), Some(SUPERVISOR));
+    let alerts = alerts.clone();
+    ChildSpec::task(&address, alerts.context.env.knobs.isolated, move |myself| {
+        follow_leadership(alerts.clone(), myself)
+    })
+}
+
+async fn follow_leadership(alerts: AlertsHandle, myself: SelfRef<NoMessage>) {
+    let state = &alerts.context.state;
+    let mut metadata = state.shards().watch(ShardId::METADATA).expect("every node has the metadata group").subscribe();
+    // Waiting cannot fail, because the node's state owns the senders.
+    drop(
+        state
+            .cluster()
+            .subscribe()
+            .wait_for(|cluster| cluster.catalogue().version::<StoredGroup>() > RaftIndex(0))
+            .await,
+    );
+    loop {
+        drop(metadata.wait_for(|status| status.report.role == RaftRole::Leader).await);
+        let deposed = async { drop(metadata.wait_for(|status| status.report.role != RaftRole::Leader).await) };
+        tokio::select! {
+            biased;
+            () = deposed => {}
+            failure = lead(&alerts, &myself) => {
+                tracing::error!(name: "evaluator_failed", %failure, "cannot evaluate rules; will retry");
+                sleep(limits::RULE_RETRY.1).await;
+            }
+        }
+    }
+}
+
+/// Evaluates until it is dropped or cannot read the catalogue.
+async fn lead(alerts: &AlertsHandle, myself: &SelfRef<NoMessage>) -> RuleFailure {
+    alerts.context.state.freshness().catch_up().await;
+    let (mut cluster, mut config) = (alerts.context.state.cluster().subscribe(), alerts.context.config.subscribe());
+    let checkpoint = cluster.borrow().catalogue().get::<Checkpoint>(Checkpoint::NAME);
+    let term = match checkpoint {
+        Ok(checkpoint) => Arc::new(Term::new(alerts.clone(), checkpoint.map_or(0, |stored| stored.value.through))),
+        Err(error) => return error.into(),
+    };
+    tracing::info!(name: "evaluator_started", "this node evaluates the rules");
+    if mutant!(PendingAlertForgotten) {
+        forget_pending(&term).await;
+    }
+    let mut tasks = Tasks::new(term, myself);
+    loop {
+        let catalogue = cluster.borrow_and_update().catalogue().clone();
+        if let Err(failure) = tasks.reconcile(&catalogue).await {
+            return failure;
+        }
+        tokio::select! {
+            biased;
+            _ = config.changed() => tasks.state_versions.clear(),
+            _ = cluster.changed() => {}
+        }
+    }
+}
+
+async fn forget_pending(term: &Term) {
+    for state in term.catalogue().all::<RuleState>().into_iter().flatten().map(|stored| stored.value) {
+        let alerts: Vec<_> = state.alerts.iter().filter(|alert| alert.fired_at.is_some()).cloned().collect();
+        if alerts.len() < state.alerts.len() {
+            let evaluated = Evaluated { at: state.evaluated_at, alerts, ..Evaluated::default() };
+            drop(term.record(&state.rule, state.generation, evaluated).await);
+        }
+    }
+}
+
+/// The tasks that serve one rule's stored state.
+#[derive(Default)]
+struct StateTasks {
+    deliveries: BTreeMap<Destination, (Arc<Notify>, AbortOnDrop)>,
+    retirement: Option<AbortOnDrop>,
+}
+
+struct Tasks {
+    term: Arc<Term>,
+    myself: SelfRef<NoMessage>,
+    table: Arc<RuleTable>,
+    groups: BTreeMap<String, Vec<AbortOnDrop>>,
+    ends: watch::Sender<ShardEnds>,
+    /// Runs while there is a match rule.
+    poller: Option<AbortOnDrop>,
+    /// The version of all states when they were last listed.
+    listed_version: RaftIndex,
+    /// The version of each state when its tasks were last checked.
+    state_versions: BTreeMap<String, RaftIndex>,
+    states: BTreeMap<String, StateTasks>,
+    _checkpoints: AbortOnDrop,
+}
+
+impl Drop for Tasks {
+    fn drop(&mut self) {
+        *self.term.alerts.statuses.lock() = None;
+    }
+}
+
+impl Tasks {
+    fn new(term: Arc<Term>, myself: &SelfRef<NoMessage>) -> Self {
+        *term.alerts.statuses.lock() = Some(RuleStatuses::new());
+        let (table, groups, ends, state_versions, states) = Default::default();
+        let _checkpoints = myself.spawn_task(store_checkpoints(Arc::clone(&term)));
+        Self {
+            term,
+            myself: myself.clone(),
+            table,
+            groups,
+            ends,
+            poller: None,
+            listed_version: RaftIndex(0),
+            state_versions,
+            states,
+            _checkpoints,
+        }
+    }
+
+    async fn reconcile(&mut self, catalogue: &Catalogue) -> Result<(), RuleFailure> {
+        let table = self.term.alerts.table(catalogue).await?;
+        let are_rules_changed = table.version != self.table.version;
+        if are_rules_changed {
+            self.reconcile_groups(table);
+        }
+        let listed_version = std::mem::replace(&mut self.listed_version, catalogue.version::<RuleState>());
+        if !are_rules_changed && listed_version == self.listed_version && !self.state_versions.is_empty() {
+            return Ok(());
+        }
+        let mut listed = 0;
+        for (id, version, _) in catalogue.list::<RuleState>("") {
+            listed += 1;
+            if self.state_versions.get(id) != Some(&version) {
+                self.state_versions.insert(id.to_owned(), version);
+                self.reconcile_state(&catalogue.get::<RuleState>(id)?.expect("the catalogue has listed it").value);
+            }
+        }
+        if are_rules_changed || listed < self.states.len() {
+            self.states.retain(|id, _| catalogue.version_of::<RuleState>(id) > RaftIndex(0));
+            self.state_versions.retain(|id, _| self.states.contains_key(id));
+            if let Some(statuses) = self.term.alerts.statuses.lock().as_mut() {
+                statuses.retain(|id, _| self.table.rules.contains_key(id) || self.states.contains_key(id));
+            }
+        }
+        Ok(())
+    }
+
+    fn reconcile_groups(&mut self, table: Arc<RuleTable>) {
+        let old = std::mem::replace(&mut self.table, Arc::clone(&table));
+        let differs = |group: &CompiledGroup, other: Option<&Arc<CompiledGroup>>| {
+            other.is_none_or(|other| other.version != group.version)
+        };
+        for (name, group) in old.groups.iter().filter(|(name, group)| differs(group, table.groups.get(*name))) {
+            self.groups.remove(name);
+            for rule in &group.rules {
+                self.state_versions.remove(&rule.identity.id);
+                metric_rules::stop(&self.term, rule);
+            }
+        }
+        for (name, group) in table.groups.iter().filter(|(name, group)| differs(group, old.groups.get(*name))) {
+            let (matching, metric): (Vec<_>, Vec<_>) =
+                group.rules.iter().cloned().partition(|rule| rule.is_match_rule());
+            let run_match =
+                |rule| self.myself.spawn_task(match_rules::run(Arc::clone(&self.term), rule, self.ends.subscribe()));
+            let mut tasks: Vec<_> = matching.into_iter().map(run_match).collect();
+            if !metric.is_empty() {
+                metric.iter().for_each(|rule| metric_rules::start(&self.term, rule));
+                tasks.push(self.myself.spawn_task(metric_rules::run(Arc::clone(&self.term), metric)));
+            }
+            self.groups.insert(name.clone(), tasks);
+        }
+        let poll = || self.myself.spawn_task(match_rules::poll_ends(self.term.alerts.clone(), self.ends.clone()));
+        let poller = self.poller.take();
+        self.poller = table.rules.values().any(|rule| rule.is_match_rule()).then(|| poller.unwrap_or_else(poll));
+    }
+
+    fn reconcile_state(&mut self, state: &RuleState) {
+        let (term, id) = (&self.term, &state.rule.id);
+        // The table is at least as new as the state, and ids are never reused, so a missing rule was deleted.
+        let rule = self.table.rules.get(id);
+        let mut wanted: BTreeSet<_> =
+            state.outbox.iter().flat_map(|notification| notification.owed.iter().cloned()).collect();
+        let (firing, config) = (state.firing().count() as u64, term.alerts.context.config());
+        if let Some(rule) = rule.filter(|_| firing > 0) {
+            let (settings, tenant) = (&config.cluster.alerts, &rule.identity.tenant);
+            let selected = settings.selected(tenant, &rule.identity.receivers);
+            let names = settings.receivers_of(tenant).filter(|receiver| receiver.kind == ReceiverKind::Alertmanager);
+            let names = names.map(|receiver| receiver.name.as_str()).filter(|name| selected.contains(name));
+            wanted.extend(names.map(|name| Destination::Receiver(name.to_owned())));
+        }
+        let tasks = self.states.entry(id.clone()).or_default();
+        tasks.deliveries.retain(|destination, _| wanted.contains(destination));
+        for destination in wanted {
+            let start = |destination: &Destination| {
+                let changed = Arc::new(Notify::new());
+                (
+                    Arc::clone(&changed),
+                    self.myself.spawn_task(delivery::run(Arc::clone(term), id.clone(), destination.clone(), changed)),
+                )
+            };
+            tasks.deliveries.entry(destination).or_insert_with_key(start).0.notify_one();
+        }
+        if rule.is_none() && (state.outbox.is_empty() || !state.alerts.is_empty()) {
+            tasks.retirement = Some(self.myself.spawn_task(retire(Arc::clone(term), id.clone())));
+        }
+        let pending = state.alerts.iter().filter(|alert| alert.fired_at.is_none()).count() as u64;
+        term.alerts
+            .statuses
+            .with(id, |status| status.counts = StateCounts { pending, firing, waiting: state.outbox.len() as u64 });
+    }
+}
+
+/// Takes the next step for a deleted rule: resolves its alerts, or removes its state once everything is delivered.
+async fn retire(term: Arc<Term>, id: String) {
+    let step = async || match term.stored_state(&id)? {
+        Some(stored) if !stored.value.alerts.is_empty() => {
+            let state = stored.value;
+            term.record(&state.rule, state.generation, state.ended(term.alerts.now())).await
+        }
+        Some(stored) if stored.value.outbox.is_empty() => {
+            term.commit::<RuleState>(&id, stored.version, stored.remove()).await
+        }
+        Some(_) | None => Ok(()),
+    };
+    let mut pause = RetryPause::default();
+    while step().await.is_err() {
+        sleep(pause.next()).await;
+    }
+}
+
+/// Stores how far the metric rules are evaluated, so that the next evaluator knows what was missed.
+async fn store_checkpoints(term: Arc<Term>) {
+    loop {
+        sleep(limits::RULE_CHECKPOINT_EVERY).await;
+        let next =
+            term.alerts.statuses.lock().iter().flatten().filter_map(|(_, status)| Some(status.progress?.1)).min();
+        let Some(through) = next.map(|next| (next - 1).min(term.alerts.now())) else { continue };
+        let (version, command) = match term.catalogue().get::<Checkpoint>(Checkpoint::NAME) {
+            Ok(None) => (RaftIndex(0), ClusterCommand::create_object(Checkpoint::NAME, &Checkpoint { through })),
+            Ok(Some(stored)) if stored.value.through < through => {
+                (stored.version, stored.replace(&Checkpoint { through }))
+            }
+            Ok(Some(_)) | Err(_) => continue,
+        };
+        // After a failure, the next evaluator only repeats more.
+        drop(term.commit::<Checkpoint>(Checkpoint::NAME, version, command).await);
+    }
+}

@@ -1,0 +1,218 @@
+//! Lists, stores and deletes rule groups, on whichever node receives the request.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use millpond_core::class::ErrorClass;
+use millpond_core::cluster::{ClusterCommand, ClusterState, Versioned};
+use millpond_core::id::ClusterVersion;
+use millpond_core::limits;
+use millpond_core::matcher::Matcher;
+use millpond_core::rules::rule::RuleQuery;
+use millpond_core::rules::stored::{self, OwnedGroup, StoredGroup, is_visible};
+
+use super::table::{CompiledGroup, RuleTable};
+use super::{AlertsHandle, RuleFailure};
+use crate::context::messages::append::MetadataOutcome;
+use crate::metadata::propose::propose_command;
+
+/// How often a change is tried while others change the same group.
+const ATTEMPTS: usize = 5;
+
+#[derive(Debug, thiserror::Error)]
+pub enum GroupError {
+    #[error("{0}")]
+    Invalid(String),
+    #[error("rules are available after `millpond upgrade finish`")]
+    UpgradeUnfinished,
+    #[error("a group of this name exists")]
+    Exists,
+    #[error("a group of this name belongs to an author with another selector; choose another name or namespace")]
+    OtherAuthor,
+    #[error("{0}")]
+    Full(String),
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+impl From<RuleFailure> for GroupError {
+    fn from(failure: RuleFailure) -> Self {
+        Self::Unavailable(failure.to_string())
+    }
+}
+
+/// How a group is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PutMode {
+    Replace,
+    /// An existing group is kept.
+    Create,
+    /// Like `Create`, but the group may name receivers that are not configured yet.
+    Restore,
+}
+
+/// The groups that a caller may see.
+#[derive(Clone, Debug)]
+pub struct GroupVisibility {
+    /// `None` means all tenants.
+    pub tenants: Option<BTreeSet<String>>,
+    pub selector: Vec<Matcher>,
+}
+
+impl GroupVisibility {
+    pub(super) fn groups(&self, table: &RuleTable) -> Vec<Arc<CompiledGroup>> {
+        let includes = |group: &OwnedGroup| {
+            self.tenants.as_ref().is_none_or(|tenants| tenants.contains(&group.tenant))
+                && is_visible(&group.selector, &self.selector)
+        };
+        let mut groups: Vec<_> = table.groups.values().filter(|group| includes(&group.owned)).cloned().collect();
+        groups.sort_by_cached_key(|group| {
+            (group.owned.tenant.clone(), group.owned.namespace.clone(), group.owned.spec.name.clone())
+        });
+        groups
+    }
+}
+
+impl AlertsHandle {
+    pub(super) async fn current_rules(&self) -> Result<(Arc<ClusterState>, Arc<RuleTable>), GroupError> {
+        let unreachable =
+            || GroupError::Unavailable("this node cannot reach the leader of the metadata group".to_owned());
+        let cluster = self.context.current_cluster().await.ok_or_else(unreachable)?;
+        let table = self.table(cluster.catalogue()).await?;
+        Ok((cluster, table))
+    }
+
+    /// Returns the visible groups, sorted by tenant, namespace and name.
+    pub async fn groups(&self, visibility: &GroupVisibility) -> Result<Vec<Arc<CompiledGroup>>, GroupError> {
+        Ok(visibility.groups(&self.current_rules().await?.1))
+    }
+
+    /// Stores a valid group, and returns warnings for its author.
+    pub async fn put_group(&self, group: OwnedGroup, mode: PutMode) -> Result<Vec<String>, GroupError> {
+        let warnings = self.check_receivers(&group, mode)?;
+        let (key, spec) = (group.key(), group.spec.clone());
+        let kinds = self.compute(move || {
+            let is_match = |rule| matches!(RuleQuery::parse(rule), Ok(RuleQuery::Match { .. }));
+            spec.rules.iter().map(is_match).collect::<Vec<_>>()
+        });
+        let is_match = kinds.await?;
+        for _ in 0..ATTEMPTS {
+            let (cluster, table) = self.current_rules().await?;
+            if cluster.version() < ClusterVersion::ALERTS {
+                return Err(GroupError::UpgradeUnfinished);
+            }
+            let old = cluster.catalogue().get::<StoredGroup>(&key).map_err(RuleFailure::from)?;
+            match old.as_ref().map(|old| &old.value.group) {
+                Some(old) if !is_visible(&old.selector, &group.selector) => return Err(GroupError::OtherAuthor),
+                Some(old) if *old == group => return Ok(warnings),
+                Some(_) if mode != PutMode::Replace => return Err(GroupError::Exists),
+                Some(_) | None => check_room(&table, &group)?,
+            }
+            let new = self.prepare(&group, old.as_ref(), &is_match).await?;
+            if self
+                .change(old.map_or_else(|| ClusterCommand::create_object(&key, &new), |old| old.replace(&new)))
+                .await?
+            {
+                return Ok(warnings);
+            }
+        }
+        Err(contended())
+    }
+
+    async fn prepare(
+        &self,
+        group: &OwnedGroup,
+        old: Option<&Versioned<StoredGroup>>,
+        is_match: &[bool],
+    ) -> Result<StoredGroup, GroupError> {
+        let (old, now) = (old.map(|old| &old.value), self.now());
+        let build = |ends: Vec<u64>| {
+            StoredGroup::new(group.clone(), old, now, is_match.iter().map(|is| is.then(|| ends.clone())).collect())
+        };
+        let mut new = build(Vec::new());
+        // Only a new match rule needs the shards, so other changes also work while one is unavailable.
+        if new.origins.iter().any(|origin| origin.offsets.as_ref().is_some_and(Vec::is_empty)) {
+            let ends = self.queries.shard_ends().await.and_then(|ends| ends.into_iter().collect());
+            new =
+                build(ends.map_err(|error| {
+                    GroupError::Unavailable(format!("a new match rule needs every shard: {error}"))
+                })?);
+        }
+        // A backup holds the group as YAML, which a restore must be able to read.
+        if !stored::fits(&new) || group.spec.to_yaml().len() > limits::RULE_GROUP_BYTES_MAX {
+            return Err(GroupError::Invalid(
+                "the group is too large to store; split it into several groups".to_owned(),
+            ));
+        }
+        Ok(new)
+    }
+
+    fn check_receivers(
+        &self,
+        OwnedGroup { tenant, spec, .. }: &OwnedGroup,
+        mode: PutMode,
+    ) -> Result<Vec<String>, GroupError> {
+        let settings = &self.context.config().cluster.alerts;
+        let known: Vec<_> = settings.receivers_of(tenant).map(|receiver| receiver.name.as_str()).collect();
+        let mut named = spec.receivers.iter().chain(spec.rules.iter().flat_map(|rule| &rule.receivers));
+        if let Some(name) = named.find(|name| !known.contains(&name.as_str())) {
+            let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+            let why = format!(
+                "`{name}` is not one of this tenant's receivers ({known}); an operator adds them to the cluster file"
+            );
+            return if mode == PutMode::Restore { Ok(vec![why]) } else { Err(GroupError::Invalid(why)) };
+        }
+        let uses_default =
+            spec.receivers.is_empty() && spec.rules.iter().any(|rule| !rule.is_recording && rule.receivers.is_empty());
+        let silent = "this tenant has no default receiver, so these alerts notify nobody; see [[alerts.receivers]] in the cluster file";
+        Ok((uses_default && settings.selected(tenant, &[]).is_empty()).then(|| silent.to_owned()).into_iter().collect())
+    }
+
+    /// Deletes a group. Its firing alerts resolve.
+    pub async fn delete_group(&self, group: &OwnedGroup, selector: &[Matcher]) -> Result<(), GroupError> {
+        let mut cluster = self.context.state.cluster().borrow().clone();
+        for _ in 0..ATTEMPTS {
+            match cluster.catalogue().get::<StoredGroup>(&group.key()).map_err(RuleFailure::from)? {
+                Some(stored) if !is_visible(&stored.value.group.selector, selector) => {
+                    return Err(GroupError::OtherAuthor);
+                }
+                Some(stored) if !self.change(stored.remove()).await? => cluster = self.current_rules().await?.0,
+                Some(_) | None => return Ok(()),
+            }
+        }
+        Err(contended())
+    }
+
+    /// Changes the catalogue. Returns false if the object has another version by now.
+    pub(super) async fn change(&self, command: ClusterCommand) -> Result<bool, GroupError> {
+        match propose_command(&self.context, command)
+            .await
+            .map_err(|error| GroupError::Unavailable(error.to_string()))?
+        {
+            MetadataOutcome::Done => Ok(true),
+            MetadataOutcome::Refused { class: ErrorClass::Retry, .. } => Ok(false),
+            MetadataOutcome::Refused { why, .. } => Err(GroupError::Full(why)),
+        }
+    }
+}
+
+fn contended() -> GroupError {
+    GroupError::Unavailable("other requests keep changing the group; try again".to_owned())
+}
+
+fn check_room(table: &RuleTable, group: &OwnedGroup) -> Result<(), GroupError> {
+    let key = group.key();
+    // An empty group also takes a place in the catalogue.
+    let size = |group: &OwnedGroup| group.spec.rules.len().max(1);
+    let others = || table.groups.iter().filter(|(name, _)| **name != key).map(|(_, other)| &other.owned);
+    let of_tenant: usize = others().filter(|other| other.tenant == group.tenant).map(size).sum();
+    for (owner, count, max) in [
+        ("a tenant", of_tenant, limits::RULES_PER_TENANT_MAX),
+        ("the cluster", others().map(size).sum(), limits::RULES_MAX),
+    ] {
+        if count + size(group) > max {
+            return Err(GroupError::Full(format!("{owner} may have at most {max} rules; delete some first")));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,14 @@
+//! The service that evaluates rules and sends their notifications.
+
+use super::{AlertsHandle, SUPERVISOR, metrics};
+use crate::peers::links::RpcMethod;
+use crate::service::NodeService;
+
+pub fn service(alerts: &AlertsHandle) -> NodeService {
+    metrics::register(alerts);
+    let evaluator = alerts.clone();
+    NodeService::new(SUPERVISOR)
+        .supervisor(&alerts.context, move || evaluator.children())
+        .routes(super::routes::routes(alerts))
+        .peer_method(RpcMethod::Alerts, alerts, |alerts, call| alerts.serve(&call.body, call.answer))
+}

@@ -1,0 +1,220 @@
+//! The stores that this cluster has backed up to. They are in the catalogue, so that delete requests reach every one of them.
+
+use millpond_core::cluster::{CatalogueValue, ClusterCommand, ClusterState, NotOwned, UndecodableObject, Versioned};
+use millpond_core::config::BackupStoreUrl;
+use millpond_core::id::NodeId;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::store::{BackupStore, BackupStoreError};
+use crate::context::NodeContext;
+use crate::metadata::propose::change_catalogue;
+use crate::stores::ownership::{Ownership, OwnershipError};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct BackupLocation {
+    pub(super) url: BackupStoreUrl,
+    /// For a directory, the node that wrote to it. The same path may be another directory on other nodes.
+    pub(super) node: Option<NodeId>,
+}
+
+impl CatalogueValue for BackupLocation {
+    const KIND: &'static str = "backup-store";
+}
+
+/// A store with backups of a cluster whose records this one has. It is only visited to save delete requests.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct OriginStore {
+    url: BackupStoreUrl,
+    /// The name of the cluster that recorded it. The store may be read-only, so it has no claim that says this.
+    owner: String,
+}
+
+impl CatalogueValue for OriginStore {
+    const KIND: &'static str = "origin-store";
+}
+
+/// Returns the command that records a store with backups of an ancestor, unless the cluster knows the store.
+pub(crate) fn record_origin(
+    context: &NodeContext,
+    cluster: &ClusterState,
+    url: BackupStoreUrl,
+) -> Result<Option<ClusterCommand>, UndecodableObject> {
+    let name = format!("{:032x}", xxh3_128(url.as_str().as_bytes()));
+    let origin = OriginStore { url, owner: context.config().cluster.name.as_str().to_owned() };
+    Ok((!known_urls(cluster)?.contains(&origin.url)).then(|| ClusterCommand::create_object(&name, &origin)))
+}
+
+/// Returns the recorded stores and those of the cluster's ancestors.
+pub(crate) fn known_urls(cluster: &ClusterState) -> Result<Vec<BackupStoreUrl>, UndecodableObject> {
+    let origins = cluster.catalogue().all::<OriginStore>()?.into_iter().map(|origin| origin.value.url);
+    let mut urls: Vec<_> = recorded_urls(cluster)?.into_iter().chain(origins).collect();
+    urls.sort_by(|a, b| a.as_str().cmp(b.as_str()));
+    urls.dedup();
+    Ok(urls)
+}
+
+impl BackupLocation {
+    pub(super) fn new(url: &BackupStoreUrl, writer: NodeId) -> Self {
+        Self { url: url.clone(), node: url.as_str().starts_with("file:").then_some(writer) }
+    }
+
+    pub(super) fn ownership<'a>(&self, context: &'a NodeContext) -> Ownership<'a> {
+        Ownership::of_backups(context, self.url.as_str(), self.node)
+    }
+
+    pub(super) fn is_recorded(&self, context: &NodeContext) -> bool {
+        recorded(&context.state.cluster().borrow()).is_ok_and(|all| all.iter().any(|other| other.value == *self))
+    }
+
+    /// Fails unless this cluster owns the store. One that it used before cluster version 11 has no marker, but must have a backup.
+    pub(super) async fn check(&self, context: &NodeContext, store: &BackupStore) -> Result<(), OwnershipError> {
+        let ownership = self.ownership(context);
+        // All nodes must share the directory of the schedule.
+        let is_scheduled = context.config().cluster.backup.as_ref().is_some_and(|schedule| schedule.url == self.url);
+        let is_used = self.is_recorded(context)
+            || (is_scheduled || self.node.is_none())
+                && known_urls(&context.state.cluster().borrow())?.contains(&self.url);
+        let (config, origins) = (context.config(), context.state.cluster().borrow().catalogue().all::<OriginStore>()?);
+        let is_other = |origin: &OriginStore| origin.url == self.url && origin.owner != config.cluster.name.as_str();
+        if let Some(origin) = origins.into_iter().map(|origin| origin.value).find(is_other) {
+            return Err(ownership.refusal(NotOwned::OtherName(origin.owner)));
+        }
+        if ownership.is_unclaimed() && is_used && store.is_unused().await? {
+            return Err(ownership.refusal(NotOwned::Unmarked));
+        }
+        ownership.check_all_claims(store.markers()).await
+    }
+}
+
+/// Returns the command that records that a node backs up to `url`.
+pub(crate) fn record_command(url: &BackupStoreUrl, writer: NodeId) -> ClusterCommand {
+    let location = BackupLocation::new(url, writer);
+    let name = format!("{:032x}-{}", xxh3_128(url.as_str().as_bytes()), location.node.map_or(0, |node| node.0));
+    ClusterCommand::create_object(&name, &location)
+}
+
+pub(crate) fn recorded_urls(cluster: &ClusterState) -> Result<Vec<BackupStoreUrl>, UndecodableObject> {
+    Ok(cluster.catalogue().all::<BackupLocation>()?.into_iter().map(|location| location.value.url).collect())
+}
+
+fn recorded(cluster: &ClusterState) -> Result<Vec<Versioned<BackupLocation>>, String> {
+    cluster.catalogue().all().map_err(|error| error.to_string())
+}
+
+/// Returns the known stores and that of the schedule, which may have backups from before cluster version 7.
+pub(super) fn all(context: &NodeContext) -> Result<Vec<BackupLocation>, String> {
+    let recorded = recorded(&context.state.cluster().borrow())?;
+    let mut all: Vec<BackupLocation> = recorded.into_iter().map(|location| location.value).collect();
+    let mut others = known_urls(&context.state.cluster().borrow()).map_err(|error| error.to_string())?;
+    others.extend(context.config().cluster.backup.as_ref().map(|schedule| schedule.url.clone()));
+    for url in others {
+        if all.iter().all(|location| location.url != url) {
+            all.push(BackupLocation { url, node: None });
+        }
+    }
+    Ok(all)
+}
+
+/// Opens one of [`all`] stores. The directory of a recorded one must exist: an empty replacement would hide its backups.
+pub(super) async fn open(context: &NodeContext, url: &BackupStoreUrl) -> Result<BackupStore, String> {
+    let is_recorded = recorded(&context.state.cluster().borrow())?.iter().any(|location| location.value.url == *url);
+    let is_scheduled = context.config().cluster.backup.as_ref().is_some_and(|schedule| schedule.url == *url);
+    open_store(context, url.clone(), is_scheduled && !is_recorded).await.map_err(|error| error.to_string())
+}
+
+/// Opens a store on a blocking thread, because that accesses the disk or loads the system's certificates.
+pub(crate) async fn open_store(
+    context: &NodeContext,
+    url: BackupStoreUrl,
+    may_create: bool,
+) -> Result<BackupStore, BackupStoreError> {
+    let failed = BackupStoreError::Open { url: url.to_string(), why: "opening it panicked".to_owned() };
+    let key_file = context.config().node.encryption.key_file.as_ref().map(Into::into);
+    let open = if may_create { BackupStore::create } else { BackupStore::open };
+    tokio::task::spawn_blocking(move || open(&url, key_file)).await.unwrap_or(Err(failed))
+}
+
+/// Returns the cluster state, including every change that was made before the call.
+pub(super) async fn current_cluster(context: &NodeContext) -> Result<std::sync::Arc<ClusterState>, String> {
+    context.current_cluster().await.ok_or_else(|| "this node cannot reach the leader of the metadata group".to_owned())
+}
+
+/// Records that a node backs up to `url`.
+pub(super) async fn record(context: &NodeContext, url: &BackupStoreUrl, writer: NodeId) -> Result<(), String> {
+    let location = BackupLocation::new(url, writer);
+    let is_in =
+        |cluster: &ClusterState| Ok::<_, String>(recorded(cluster)?.iter().any(|other| other.value == location));
+    if is_in(&context.state.cluster().borrow())? {
+        return Ok(());
+    }
+    match change_catalogue(context, record_command(url, writer)).await {
+        // Another node's backup may have recorded it first.
+        Err(why) if !is_in(&*current_cluster(context).await?)? => Err(why),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+/// Stops saving delete requests in a store, until the next backup to it. Returns false if it is not recorded.
+pub async fn forget(context: &NodeContext, url: &BackupStoreUrl) -> Result<bool, String> {
+    let cluster = current_cluster(context).await?;
+    let (mut locations, origins) = (recorded(&cluster)?, cluster.catalogue().all::<OriginStore>());
+    locations.retain(|location| url.is(location.value.url.as_str()));
+    let mut origins = origins.map_err(|error| error.to_string())?;
+    origins.retain(|origin| url.is(origin.value.url.as_str()));
+    for origin in &origins {
+        change_catalogue(context, origin.remove()).await?;
+    }
+    for location in &locations {
+        location.value.ownership(context).release().await.map_err(|error| error.to_string())?;
+        change_catalogue(context, location.remove()).await?;
+    }
+    Ok(!locations.is_empty() || !origins.is_empty())
+}
+
+/// Makes whatever is at `url` a backup store of this cluster, for every node.
+pub async fn adopt(context: &NodeContext, url: &BackupStoreUrl) -> Result<(), String> {
+    let cluster = current_cluster(context).await?;
+    let mut locations: Vec<_> = cluster.members().keys().map(|node| BackupLocation::new(url, *node)).collect();
+    locations.dedup();
+    for location in locations {
+        location.ownership(context).adopt().await.map_err(|error| error.to_string())?;
+    }
+    let origins = cluster.catalogue().all::<OriginStore>().map_err(|error| error.to_string())?;
+    for origin in origins.iter().filter(|origin| url.is(origin.value.url.as_str())) {
+        let owner = context.config().cluster.name.as_str().to_owned();
+        change_catalogue(context, origin.replace(&OriginStore { owner, ..origin.value.clone() })).await?;
+    }
+    Ok(())
+}
+
+/// Returns true if `copy` has the newest marker of every claim on the store at `url`.
+pub(crate) async fn is_current_copy(
+    context: &NodeContext,
+    url: &BackupStoreUrl,
+    copy: &BackupStore,
+) -> Result<bool, OwnershipError> {
+    let locations = context.state.cluster().borrow().catalogue().all::<BackupLocation>()?;
+    for location in locations.iter().filter(|location| location.value.url == *url) {
+        match location.value.ownership(context).is_current_in(copy.markers()).await {
+            Ok(true) => {}
+            Ok(false) | Err(OwnershipError::NotOwned { why: NotOwned::Unmarked, .. }) => return Ok(false),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(true)
+}
+
+/// Records `to` in place of `from`.
+pub(crate) async fn replace(context: &NodeContext, from: &BackupStoreUrl, to: &BackupStoreUrl) -> Result<(), String> {
+    let locations = recorded(&*current_cluster(context).await?)?;
+    for location in locations.iter().filter(|location| location.value.url == *from) {
+        record(context, to, location.value.node.unwrap_or(context.env.node)).await?;
+    }
+    let origin =
+        record_origin(context, &*current_cluster(context).await?, to.clone()).map_err(|error| error.to_string())?;
+    if let Some(command) = origin {
+        change_catalogue(context, command).await?;
+    }
+    forget(context, from).await.map(drop)
+}

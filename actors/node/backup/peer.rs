@@ -1,0 +1,79 @@
+//! Sends and serves the backup requests of cluster version 7, which `millpond_core::backup::wire` defines.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use millpond_core::backup::wire::{ExtendedRequest, ShardTier};
+use millpond_core::config::BackupStoreUrl;
+use millpond_core::id::{NodeId, ShardId};
+use millpond_core::limits;
+use millpond_core::storage::segment_list::ListEntry;
+use millpond_core::transfer::wire::TransferRefusal;
+use serde::de::DeserializeOwned;
+
+use super::locations::BackupLocation;
+use super::{deletes, seal};
+use crate::context::NodeContext;
+use crate::peers::links::{PeerRpcError, RpcFaultCode, RpcMethod};
+
+/// Sends a request to a node, which may be this one.
+pub(super) async fn call<T: DeserializeOwned>(
+    context: &NodeContext,
+    node: NodeId,
+    request: &ExtendedRequest,
+    deadline: Duration,
+) -> Result<T, String> {
+    let response = if node == context.env.node {
+        respond(context, node, request.clone()).await
+    } else {
+        match context.links.call(node, RpcMethod::Seal, request.encode(), deadline).await {
+            Ok(response) => Ok(response),
+            Err(PeerRpcError::Fault { fault, .. }) if fault.code == RpcFaultCode::Application => {
+                Err(TransferRefusal::decode(&fault.detail))
+            }
+            Err(error) => Err(TransferRefusal::Failed(error.to_string())),
+        }
+    };
+    match response {
+        Ok(response) => ExtendedRequest::decode_response(&response).map_err(|error| error.to_string()),
+        Err(TransferRefusal::Failed(why)) => Err(format!("node {node}: {why}")),
+        Err(TransferRefusal::Busy | TransferRefusal::Gone | TransferRefusal::NoSnapshot) => {
+            Err(format!("node {node} is busy"))
+        }
+    }
+}
+
+pub(super) async fn respond(
+    context: &NodeContext,
+    from: NodeId,
+    request: ExtendedRequest,
+) -> Result<Bytes, TransferRefusal> {
+    let parse = |url: String| BackupStoreUrl::try_from(url).map_err(TransferRefusal::Failed);
+    match request {
+        ExtendedRequest::Release(shard) => {
+            context.transfers.leases().release_backup(from, shard);
+            Ok(ExtendedRequest::encode_response(&()))
+        }
+        ExtendedRequest::Tier(shard) => {
+            let view = seal::view(context, shard, true).await?;
+            let bundles = view.segments.iter().map_while(ListEntry::tiered).map(|tiered| tiered.entry).collect();
+            Ok(ExtendedRequest::encode_response(&ShardTier { first: view.first, bundles }))
+        }
+        ExtendedRequest::SaveDeletes { url } => {
+            deletes::save_here(context, &BackupLocation::new(&parse(url)?, context.env.node))
+                .await
+                .map_err(TransferRefusal::Failed)?;
+            Ok(ExtendedRequest::encode_response(&()))
+        }
+        ExtendedRequest::Holders { url, requests } => {
+            let holders = deletes::holders_here(context, &parse(url)?, &requests).await;
+            Ok(ExtendedRequest::encode_response(&holders.map_err(TransferRefusal::Failed)?))
+        }
+    }
+}
+
+/// Returns the bundles that a shard has in the tier, according to its leader.
+pub async fn shard_tier(context: &NodeContext, shard: ShardId) -> Result<ShardTier, String> {
+    let leader = context.state.shards().leader(shard).ok_or_else(|| format!("{shard} has no known leader"))?;
+    call(context, leader, &ExtendedRequest::Tier(shard), limits::SHARD_COMMAND_DEADLINE).await
+}

@@ -1,0 +1,179 @@
+//! `POST /api/v1/restore/steps`: the steps of a restore other than storing records. Each step is idempotent and audited.
+//!
+//! `/api/v1/restore/progress` keeps the progress of restores, so that they need not write to the backup store.
+//!
+//! A restore sets the limits and tokens of any tenant, so it needs an unrestricted admin.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::Response;
+use millpond_api::restore::{
+    RESTORE_PROGRESS_PATH, RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, RestoreStepRequest, RestoredToken,
+};
+use millpond_core::access::TenantLimits;
+use millpond_core::backup::{RestoreHistory, RestoreOrigin, RestoreProgress, SavedDelete, ancestors, is_backup_id};
+use millpond_core::cluster::{ClusterCommand, ClusterState, Versioned};
+use millpond_core::config::BackupStoreUrl;
+use millpond_core::id::{ClusterId, ClusterVersion, NodeId};
+use millpond_core::kafka::offset_base::OffsetBase;
+use millpond_core::limits;
+use tokio::time::timeout;
+
+use crate::backup::locations;
+use crate::context::NodeContext;
+use crate::http::common::body::read_json_limited;
+use crate::http::common::response::json;
+use crate::http::error::RequestError;
+use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes};
+use crate::metadata::propose::change_catalogue;
+use crate::metadata::routes::catalogue::{audited, unavailable, upgraded_cluster};
+use crate::metadata::routes::cluster::forward_command;
+use crate::security::audit::AuditDetail;
+use crate::status::live::peers;
+use crate::tier::{FormerTier, directory_url};
+
+pub fn routes(context: NodeContext) -> Routes {
+    Routes::builder(RouteTrafficKind::Admin, context)
+        .post(RESTORE_STEPS_PATH, RequiredAccess::ADMIN, step)
+        .get(RESTORE_PROGRESS_PATH, RequiredAccess::ADMIN, history)
+        .post(RESTORE_PROGRESS_PATH, RequiredAccess::ADMIN, save_progress)
+        .build()
+}
+
+async fn history(context: NodeContext, _: Request) -> Result<Response, RequestError> {
+    let cluster = upgraded_cluster(&context, ClusterVersion::RECOVERY, "records of restores").await?;
+    let restores = cluster.catalogue().all::<RestoreProgress>().map_err(unavailable)?;
+    let ancestors = ancestors(cluster.catalogue()).map_err(unavailable)?.iter().map(ToString::to_string).collect();
+    let restores = restores.into_iter().map(|restore| restore.value).collect();
+    let requests = cluster.catalogue().all().map_err(unavailable)?.into_iter();
+    let deletes = requests.filter_map(|request| Some(SavedDelete::new(cluster.id()?, request))).collect();
+    Ok(json(StatusCode::OK, &RestoreHistory { restores, ancestors, deletes }))
+}
+
+async fn save_progress(context: NodeContext, request: Request) -> Result<Response, RequestError> {
+    let progress: RestoreProgress = read_json_limited(request, limits::CATALOGUE_OBJECT_BYTES_RAISED_MAX).await?;
+    if !is_backup_id(&progress.backup) {
+        return Err(RequestError::bad_request("`backup` is not a backup id"));
+    }
+    let cluster = upgraded_cluster(&context, ClusterVersion::RECOVERY, "records of restores").await?;
+    let (name, catalogue) = (progress.backup.clone(), cluster.catalogue());
+    let stored = Versioned { version: catalogue.version_of::<RestoreProgress>(&name), name, value: progress };
+    let mut commands = Vec::new();
+    if let Some(origin) = stored.value.origin.as_ref().filter(|_| stored.version.0 == 0) {
+        commands = inherit(&context, &cluster, origin)?;
+    }
+    for command in commands.into_iter().chain([stored.replace(&stored.value)]) {
+        change_catalogue(&context, command).await.map_err(unavailable)?;
+    }
+    // Only now may a former tier be removed without a loss.
+    if let Some(origin) = stored.value.origin.as_ref().filter(|_| stored.value.finished) {
+        let formers = catalogue.all::<FormerTier>().map_err(unavailable)?;
+        for former in formers.iter().filter(|former| former.value.ends.is_empty() && origin.covers(&former.value.url)) {
+            let covered = former.replace(&FormerTier { ends: origin.ends.clone(), ..former.value.clone() });
+            change_catalogue(&context, covered).await.map_err(unavailable)?;
+        }
+    }
+    Ok(audited(&serde_json::json!({ "done": true }), format!("restore of backup {}: saved its progress", stored.name)))
+}
+
+/// Returns the commands that record where else the records of a restore are, and that put Kafka's offsets above the old ones.
+fn inherit(
+    context: &NodeContext,
+    cluster: &ClusterState,
+    origin: &RestoreOrigin,
+) -> Result<Vec<ClusterCommand>, RequestError> {
+    let (catalogue, history) = (cluster.catalogue(), origin.history.clone().unwrap_or_default());
+    // An older backup does not name its tier, which is likely this cluster's.
+    let guess = context.tier.url().map(|url| directory_url(&url, ClusterId(origin.cluster)));
+    let tiers: BTreeSet<String> = history.tiers.into_iter().chain(guess).collect();
+    let mut commands: Vec<_> = tiers.into_iter().filter_map(|url| FormerTier::at(url).record(catalogue)).collect();
+    for store in history.backup_stores.into_iter().chain([origin.store.clone()]).collect::<BTreeSet<_>>() {
+        let store = BackupStoreUrl::try_from(store).map_err(RequestError::bad_request)?;
+        commands.extend(locations::record_origin(context, cluster, store).map_err(unavailable)?);
+    }
+    let last = history.offset_base.saturating_add(origin.ends.iter().copied().max().unwrap_or(0));
+    let base = OffsetBase::above(last, origin.began, context.state.time().clamped_now(context.env.clock.now()));
+    commands.extend(base.raise(catalogue).map_err(unavailable)?);
+    Ok(commands)
+}
+
+async fn step(context: NodeContext, request: Request) -> Result<Response, RequestError> {
+    let RestoreStepRequest { backup, step } = read_json_limited(request, limits::RESTORE_ACCESS_BYTES_MAX).await?;
+    if !is_backup_id(&backup) {
+        return Err(RequestError::bad_request("`backup` is not a backup id"));
+    }
+    let mut report = RestoreStepReport::default();
+    let action = match step {
+        RestoreStep::Begin => "started".to_owned(),
+        RestoreStep::Limits(tenants) => {
+            set_limits(&context, &tenants).await?;
+            format!("set limits for {}", tenants.into_keys().collect::<Vec<_>>().join(", "))
+        }
+        RestoreStep::End { records } => format!("stored all {records} records"),
+        RestoreStep::Tokens(tokens) => {
+            format!("restored tokens: {}", add_tokens(&context, tokens, &mut report).await?.join(", "))
+        }
+    };
+    let mut response = json(StatusCode::OK, &report);
+    response.extensions_mut().insert(AuditDetail(format!("restore of backup {backup}: {action}").into()));
+    Ok(response)
+}
+
+fn check_batch(items: usize) -> Result<(), RequestError> {
+    let most = limits::RESTORE_ACCESS_BATCH;
+    if items <= most {
+        Ok(())
+    } else {
+        Err(RequestError::bad_request(format!("a step may have at most {most} tenants or tokens")))
+    }
+}
+
+/// Adds tokens and returns the names of those that were added. A rejected token, such as one with a duplicate name, does not stop the
+/// others.
+async fn add_tokens(
+    context: &NodeContext,
+    tokens: Vec<RestoredToken>,
+    report: &mut RestoreStepReport,
+) -> Result<Vec<String>, RequestError> {
+    check_batch(tokens.len())?;
+    let mut added = Vec::new();
+    for RestoredToken { sha256: hash, token } in tokens {
+        let name = token.name.clone();
+        match forward_command(context, ClusterCommand::CreateToken { hash, token }, &[]).await {
+            Ok(_) => added.push(name),
+            Err(refused) if refused.status == StatusCode::CONFLICT => {
+                drop(report.refused.insert(name, refused.message))
+            }
+            Err(refused) => return Err(refused),
+        }
+    }
+    Ok(added)
+}
+
+async fn set_limits(context: &NodeContext, tenants: &BTreeMap<String, TenantLimits>) -> Result<(), RequestError> {
+    check_batch(tenants.len())?;
+    for (tenant, limits) in tenants {
+        forward_command(context, ClusterCommand::SetTenant { tenant: tenant.clone(), limits: Some(*limits) }, &[])
+            .await?;
+    }
+    if tenants.values().all(|limits| limits.retention_seconds.is_none()) {
+        return Ok(());
+    }
+    // Each node hides expired records using its own copy of the tenants' retention settings, so all nodes must apply the restored settings
+    // before any record is restored.
+    let lag_error = |node: NodeId| {
+        let why = format!("node {node} has not applied the retention of the restored tenants: start it, or remove it");
+        RequestError::new(StatusCode::SERVICE_UNAVAILABLE, why)
+    };
+    let mut known = context.state.cluster().subscribe();
+    let applied = known.wait_for(|cluster| {
+        tenants.iter().all(|(tenant, limits)| cluster.access().tenants().get(tenant) == Some(limits))
+    });
+    let cluster = match timeout(limits::ACCESS_APPLIED_WITHIN, applied).await {
+        Ok(Ok(cluster)) => cluster.clone(),
+        Ok(Err(_)) | Err(_) => return Err(lag_error(context.env.node)),
+    };
+    peers::lagging_nodes(context, &cluster).await.first().map_or(Ok(()), |node| Err(lag_error(*node)))
+}

@@ -1,0 +1,94 @@
+//! The handles that all actors of one node share. They are created once at boot and are cheap to clone.
+
+pub mod group_dir;
+pub mod memory;
+pub mod messages;
+pub mod progress;
+pub mod registry;
+mod retention;
+pub mod state;
+pub mod transfers;
+
+use std::sync::Arc;
+
+use millpond_core::cluster::{BuildVersions, ClusterState};
+use millpond_core::config::Config;
+use millpond_core::id::DataDirId;
+use millpond_core::limits;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::timeout;
+
+use crate::context::group_dir::GroupDirQueues;
+use crate::context::memory::MemoryPools;
+use crate::context::state::NodeState;
+use crate::context::transfers::TransferCoordinator;
+use crate::peers::links::PeerLinks;
+use crate::runtime::env::Env;
+use crate::runtime::metrics::Metrics;
+use crate::runtime::supervision::{ActorAddress, SupervisionTreeHandle};
+use crate::shards::wal_writer::WalWriterMessage;
+use crate::tier::Tier;
+
+/// The handles that a node passes to its services and actors.
+#[derive(Clone, Debug)]
+pub struct NodeContext {
+    /// The configuration, which a reload replaces. Read it with [`Self::config`] each time that it is needed.
+    pub config: watch::Sender<Arc<Config>>,
+    /// The version and supported protocols of the running binary.
+    pub build: Arc<BuildVersions>,
+    /// The id of this node's data directory.
+    pub data_dir_id: DataDirId,
+    /// The queues that serialize file work in the directory of each local replica.
+    pub group_dirs: GroupDirQueues,
+    /// The clock, randomness, disk, network and thread pools.
+    pub env: Env,
+    /// The supervision tree.
+    pub tree: SupervisionTreeHandle,
+    /// The state that the node's actors share: shard status, peers, disk, time and tenant rates.
+    pub state: NodeState,
+    /// The actor that writes the node's WAL.
+    pub log_writer: ActorAddress<WalWriterMessage>,
+    /// The links to the other nodes.
+    pub links: PeerLinks,
+    /// The memory pools for ingest requests and queries.
+    pub memory: MemoryPools,
+    pub metrics: Arc<Metrics>,
+    /// The limits on snapshot transfers, and the leases that keep files from being deleted while a peer fetches them.
+    pub transfers: TransferCoordinator,
+    /// A single permit: only one shard led by this node is compacted at a time.
+    pub compaction_permit: Arc<Semaphore>,
+    /// A single permit for bundling, erasing, uploading and removing objects. It bounds their memory, and keeps each from seeing the
+    /// unfinished files and objects of another.
+    pub bundling_permit: Arc<Semaphore>,
+    /// The object store for old segments, and its cache.
+    pub tier: Tier,
+}
+
+impl NodeContext {
+    /// Returns the current configuration.
+    pub fn config(&self) -> Arc<Config> {
+        Arc::clone(&self.config.borrow())
+    }
+
+    /// Returns a cluster state that has every change made before the call, or `None` if the metadata group's leader is unreachable.
+    pub async fn current_cluster(&self) -> Option<Arc<ClusterState>> {
+        timeout(limits::SHARD_COMMAND_DEADLINE, self.state.freshness().catch_up()).await.ok()?;
+        Some(self.state.cluster().borrow().clone())
+    }
+
+    /// Returns a time before which this node's replicas have every acknowledged record, if it knows one.
+    pub fn replicas_as_of(&self) -> Option<i64> {
+        let cluster = self.state.cluster().borrow().clone();
+        self.state.recency().as_of(&cluster, self.env.node, self.data_dir_id)
+    }
+
+    /// Waits until the shard table has every shard that holds a record. Returns false if that takes `UNAVAILABLE_AFTER`.
+    ///
+    /// Added shards take records only once every member has stored their number, so only a node that does not know yet that it is a member
+    /// can lack one.
+    pub async fn knows_all_shards(&self) -> bool {
+        let mut cluster = self.state.cluster().subscribe();
+        let listed = cluster.wait_for(|cluster| cluster.lists(self.env.node, self.data_dir_id));
+        timeout(limits::UNAVAILABLE_AFTER, listed).await.is_ok_and(|listed| listed.is_ok())
+    }
+}

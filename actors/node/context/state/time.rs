@@ -1,0 +1,221 @@
+//! Estimates the current time from the clocks of all nodes, so that one wrong clock cannot expire idempotency keys or records.
+
+use std::collections::BTreeMap;
+
+use millpond_core::cluster::ClusterMember;
+use millpond_core::id::NodeId;
+use millpond_core::limits;
+use millpond_core::placement::MemberState;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::cluster::ClusterView;
+
+/// Bounds on the current time, in nanoseconds since the Unix epoch, from the median clock of the connected nodes.
+///
+/// With an even number of nodes the bounds are the two middle clocks, since either may be right.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TimeBounds {
+    pub earliest: i64,
+    pub latest: i64,
+    /// Whether a majority of the cluster is connected. Otherwise the true time may lie beyond `latest`.
+    pub is_majority: bool,
+}
+
+impl TimeBounds {
+    fn median(mut clocks: Vec<i64>, is_majority: bool) -> Self {
+        clocks.sort_unstable();
+        Self { earliest: clocks[(clocks.len() - 1) / 2], latest: clocks[clocks.len() / 2], is_majority }
+    }
+
+    /// Returns the time beyond which a clock is certainly wrong. It may be `i64::MAX`, so only compare with it.
+    pub fn ceiling(self) -> i64 {
+        if self.is_majority { self.latest } else { i64::MAX }
+    }
+}
+
+/// A peer's clock value and the monotonic time at which it arrived. An offset from the local wall clock would be wrong after that
+/// clock jumps.
+#[derive(Clone, Copy, Debug)]
+struct PeerClockReading {
+    value: i64,
+    received: Instant,
+    is_connected: bool,
+}
+
+impl PeerClockReading {
+    /// Extrapolates the peer's clock to the present.
+    fn now(&self) -> i64 {
+        self.value.saturating_add(i64::try_from(self.received.elapsed().as_nanos()).unwrap_or(i64::MAX))
+    }
+}
+
+/// The clocks of this node's peers. In every method, `now` is this node's own clock.
+#[derive(Debug)]
+pub struct ClusterTime {
+    node: NodeId,
+    cluster: ClusterView,
+    /// The last reading of each peer, including disconnected ones.
+    readings: watch::Sender<BTreeMap<NodeId, PeerClockReading>>,
+}
+
+impl ClusterTime {
+    pub(super) fn new(node: NodeId, cluster: ClusterView) -> Self {
+        Self { node, cluster, readings: watch::Sender::default() }
+    }
+
+    pub(super) fn record(&self, peer: NodeId, value: i64) {
+        self.readings.send_modify(|readings| {
+            readings.insert(peer, PeerClockReading { value, received: Instant::now(), is_connected: true });
+        });
+    }
+
+    pub(super) fn disconnect(&self, peer: NodeId) {
+        self.readings.send_modify(|readings| {
+            if let Some(reading) = readings.get_mut(&peer) {
+                reading.is_connected = false;
+            }
+        });
+    }
+
+    /// Returns `now`, limited to slightly past the median clock of the cluster. Leaders stamp Raft entries with this value, so a single
+    /// clock that jumps forward expires no keys or records.
+    pub fn clamped_now(&self, now: i64) -> i64 {
+        let ahead = i64::try_from(limits::SHARD_TIME_AHEAD_MAX.as_nanos()).expect("the limit fits in an i64");
+        now.min(self.bounds(now).earliest.saturating_add(ahead))
+    }
+
+    /// Returns the earliest and latest possible current time.
+    pub fn bounds(&self, now: i64) -> TimeBounds {
+        let connected: Vec<i64> = self.clocks(now, |reading| reading.is_connected).into_values().collect();
+        let belongs = |member: &&ClusterMember| member.state != MemberState::Removed;
+        let members = self.cluster.borrow().members().values().filter(belongs).count();
+        // A node that has just started knows no cluster members yet, and must not conclude that it reaches a majority.
+        let is_majority = members > 0 && connected.len() * 2 > members;
+        let time = TimeBounds::median(connected, is_majority);
+        if is_majority {
+            return time;
+        }
+        // A leader keeps proposing briefly after it loses its peers, and those entries may be committed later. So the clocks of
+        // disconnected peers still limit the time.
+        let remembered = self.remembered(now);
+        TimeBounds {
+            earliest: time.earliest.min(remembered.earliest),
+            latest: time.latest.max(remembered.latest),
+            is_majority,
+        }
+    }
+
+    /// Returns the most likely time. If the connected nodes disagree, the last readings of the others break the tie.
+    pub fn estimate(&self, now: i64) -> i64 {
+        let time = self.bounds(now);
+        self.remembered(now).earliest.clamp(time.earliest, time.latest)
+    }
+
+    fn remembered(&self, now: i64) -> TimeBounds {
+        TimeBounds::median(self.clocks(now, |_| true).into_values().collect(), false)
+    }
+
+    /// Returns how far the clock of each connected node is ahead of the cluster's time, in nanoseconds.
+    pub fn clock_offsets(&self, now: i64) -> BTreeMap<NodeId, i64> {
+        let mut clocks = self.clocks(now, |reading| reading.is_connected);
+        let time = self.bounds(now);
+        clocks
+            .values_mut()
+            .for_each(|clock| *clock = clock.saturating_sub((*clock).clamp(time.earliest, time.ceiling())));
+        clocks
+    }
+
+    /// Returns the clocks of this node and of the peers that `include` selects.
+    fn clocks(&self, now: i64, include: impl Fn(&PeerClockReading) -> bool) -> BTreeMap<NodeId, i64> {
+        let readings = self.readings.borrow();
+        let peers = readings.iter().filter(|(_, reading)| include(reading));
+        peers.map(|(node, reading)| (*node, reading.now())).chain([(self.node, now)]).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::context::state::NodeAnnouncement;
+    use crate::context::state::tests::node_state;
+    use crate::peers::links::tests::{add_node_command, apply_and_publish};
+
+    const MINUTE: i64 = 60_000_000_000;
+    const DAY: i64 = 24 * 60 * MINUTE;
+
+    #[test]
+    fn time_has_no_upper_bound_without_a_connected_majority() {
+        let node_state = node_state();
+        assert_eq!(node_state.time().bounds(DAY), TimeBounds { earliest: DAY, latest: DAY, is_majority: true });
+        let two = watch::Sender::new(Arc::clone(&node_state.cluster().borrow()));
+        apply_and_publish(&two, &add_node_command(NodeId(2), "two"));
+        node_state.cluster().publish(Arc::clone(&two.borrow()));
+        assert_eq!(node_state.time().bounds(DAY), TimeBounds { earliest: DAY, latest: DAY, is_majority: false });
+        assert_eq!(node_state.time().bounds(DAY).ceiling(), i64::MAX);
+        node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, DAY, []));
+        assert!(node_state.time().bounds(DAY).ceiling() < 2 * DAY);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_clock_that_jumps_is_clamped_to_a_minute_past_the_median() {
+        let node_state = node_state();
+        assert_eq!(node_state.time().clamped_now(5 * DAY), 5 * DAY, "a single node follows its own clock");
+        for peer in [2, 3] {
+            node_state.record_announcement(NodeId(peer), &NodeAnnouncement::new(true, DAY, []));
+        }
+        assert_eq!(node_state.time().clamped_now(DAY + MINUTE / 2), DAY + MINUTE / 2);
+        assert_eq!(node_state.time().clamped_now(3 * DAY), DAY + MINUTE, "its own clock jumped by two days");
+        tokio::time::advance(Duration::from_secs(60)).await;
+        assert_eq!(node_state.time().clamped_now(3 * DAY), DAY + 2 * MINUTE, "the peers' clocks advance");
+        node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, 9 * DAY, []));
+        node_state.record_announcement(NodeId(3), &NodeAnnouncement::new(true, DAY, []));
+        assert_eq!(node_state.time().clamped_now(DAY), DAY, "a peer's clock jumped");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_majority_of_clocks_decides_the_time_and_a_tie_gives_a_range() {
+        let node_state = node_state();
+        let time = |now| {
+            let TimeBounds { earliest, latest, .. } = node_state.time().bounds(now);
+            [earliest, latest]
+        };
+        assert_eq!(time(DAY), [DAY, DAY], "a single node follows its own clock");
+        node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, 2 * DAY, []));
+        assert_eq!(time(DAY), [DAY, 2 * DAY]);
+        assert_eq!(
+            node_state.time().clock_offsets(DAY),
+            [(NodeId(1), 0), (NodeId(2), 0)].into(),
+            "either may be right"
+        );
+        node_state.record_announcement(NodeId(3), &NodeAnnouncement::new(true, 2 * DAY, []));
+        assert_eq!(time(DAY), [2 * DAY, 2 * DAY]);
+        assert_eq!(node_state.time().clock_offsets(DAY)[&NodeId(1)] / MINUTE, -DAY / MINUTE);
+        node_state.peer_disconnected(NodeId(3));
+        assert_eq!(time(DAY), [DAY, 2 * DAY]);
+        assert_eq!(node_state.time().estimate(DAY), 2 * DAY, "the lost node breaks the tie");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_clocks_of_disconnected_peers_still_clamp_the_time() {
+        let node_state = node_state();
+        let cluster = watch::Sender::new(Arc::clone(&node_state.cluster().borrow()));
+        for (peer, name) in [(2, "two"), (3, "three")] {
+            apply_and_publish(&cluster, &add_node_command(NodeId(peer), name));
+            node_state.record_announcement(NodeId(peer), &NodeAnnouncement::new(true, DAY, []));
+            node_state.peer_disconnected(NodeId(peer));
+        }
+        node_state.cluster().publish(Arc::clone(&cluster.borrow()));
+        tokio::time::advance(Duration::from_secs(60)).await;
+        assert_eq!(node_state.time().clamped_now(3 * DAY), DAY + 2 * MINUTE);
+        assert_eq!(
+            node_state.time().bounds(3 * DAY),
+            TimeBounds { earliest: DAY + MINUTE, latest: 3 * DAY, is_majority: false }
+        );
+        node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, 3 * DAY, []));
+        assert_eq!(node_state.time().clamped_now(3 * DAY), 3 * DAY, "a connected majority overrides old readings");
+    }
+}

@@ -1,0 +1,135 @@
+//! `storage/deletes`: on the leader of the metadata group, advances the delete requests and records the retention rules.
+//!
+//! Every change names the version that it replaces, so a deposed leader or a concurrent cancellation cannot be overwritten.
+
+use millpond_core::cluster::{ClusterState, StorageReports, Versioned};
+use millpond_core::deletion::{DeleteRequest, DeleteStage};
+use millpond_core::id::{ClusterVersion, ShardId};
+use millpond_core::limits;
+
+use super::rules;
+use crate::backup::deletes::DeleteSaver;
+use crate::maintenance::control::fence_all;
+use crate::maintenance::job::{Job, Worker};
+use crate::maintenance::progress::Progress;
+use crate::metadata::propose::change_catalogue;
+
+#[derive(Debug, Default)]
+pub(crate) struct Coordinator {
+    /// The reports of the previous round.
+    earlier: StorageReports,
+    /// What the recorded rules were derived from.
+    rules_checked: rules::RuleInputs,
+    saver: DeleteSaver,
+}
+
+impl Job for Coordinator {
+    async fn run(&mut self, worker: &Worker) -> bool {
+        let cluster = worker.context().state.cluster().borrow().clone();
+        let is_active = worker.leads(ShardId::METADATA) && cluster.version() >= ClusterVersion::TIERING;
+        let error = if is_active {
+            let advanced = self.advance_all(worker, &cluster).await.and(self.record_rules(worker, &cluster).await);
+            advanced.and(self.saver.save_if_due(worker.context()).await).err()
+        } else {
+            None
+        };
+        let earlier = std::mem::replace(&mut worker.storage.progress.lock().coordinator_error, error.clone());
+        if let Some(error) = error.filter(|error| Some(error) != earlier.as_ref()) {
+            tracing::warn!(%error, "cannot advance delete requests or retention rules; will retry");
+        }
+        false
+    }
+}
+
+impl Coordinator {
+    async fn record_rules(&mut self, worker: &Worker, cluster: &ClusterState) -> Result<(), String> {
+        let config = worker.context().config();
+        worker.storage.accept_retention(cluster, config.cluster.retention.removal_delay()).await?;
+        let inputs = rules::RuleInputs::of(&config, cluster);
+        if self.rules_checked != inputs {
+            for command in rules::changes(&config, cluster, worker.storage.now())? {
+                change_catalogue(worker.context(), command).await?;
+            }
+            self.rules_checked = inputs;
+        }
+        Ok(())
+    }
+
+    async fn advance_all(&mut self, worker: &Worker, cluster: &ClusterState) -> Result<(), String> {
+        let active = worker.context().state.deletes().active()?;
+        if active.open == 0 {
+            return Ok(());
+        }
+        let is_waiting = active.erasing.is_empty() && active.purging.is_empty();
+        let later = if is_waiting { StorageReports::new() } else { worker.storage.reports().await };
+        let earlier = std::mem::replace(&mut self.earlier, later);
+        let (mut done, open): (Vec<_>, Vec<_>) = cluster
+            .catalogue()
+            .all::<DeleteRequest>()
+            .map_err(|error| error.to_string())?
+            .into_iter()
+            .partition(|request| request.value.is_done());
+        let mut outcome = Ok(());
+        for request in open {
+            match self.next_stage(worker, cluster, &earlier, &request).await {
+                Ok(Some(stage)) => advance(worker, &request, stage).await?,
+                Ok(None) => {}
+                // The other requests may not need what this one waits for.
+                Err(why) => outcome = Err(why),
+            }
+        }
+        done.sort_by_key(|request| request.version);
+        for oldest in &done[..done.len().saturating_sub(limits::DELETES_FINISHED_KEPT)] {
+            change_catalogue(worker.context(), oldest.remove()).await?;
+        }
+        outcome
+    }
+
+    /// Returns the stage that a request may enter now, after doing what that needs.
+    async fn next_stage(
+        &mut self,
+        worker: &Worker,
+        cluster: &ClusterState,
+        earlier: &StorageReports,
+        Versioned { name, version, value: request }: &Versioned<DeleteRequest>,
+    ) -> Result<Option<DeleteStage>, String> {
+        let now = worker.storage.now();
+        Ok(match &request.stage {
+            DeleteStage::Hidden(selection) if now >= request.erase_at => {
+                let fences = fence_all(worker.context(), *version, &request.tenant).await?;
+                let through = fences.iter().map(|fence| fence.position.index).collect();
+                Some(DeleteStage::Erasing { selection: selection.clone(), through })
+            }
+            DeleteStage::Erasing { through, .. } if cluster.is_erased(*version, earlier, &self.earlier) => {
+                // The next stage drops the query, without which a restore or an attachment would bring the records back.
+                self.saver.save(worker.context()).await?;
+                is_described(worker, |progress| progress.described >= *version)?
+                    .then(|| DeleteStage::Purging { through: through.clone() })
+            }
+            DeleteStage::Purging { .. } if cluster.purging_progress(*version, &self.earlier).is_complete() => {
+                if !worker.storage.adopted_tiers(cluster.catalogue()).map_err(|error| error.to_string())?.is_empty() {
+                    return worker.storage.progress.lock().former_tier_error.clone().map_or(Ok(None), Err);
+                }
+                is_described(worker, |progress| progress.undescribed.contains(name))?
+                    .then_some(DeleteStage::Done { at: now })
+            }
+            DeleteStage::Hidden(_)
+            | DeleteStage::Erasing { .. }
+            | DeleteStage::Purging { .. }
+            | DeleteStage::Done { .. } => None,
+        })
+    }
+}
+
+/// Returns true if the tier needs no description, or this node has published one that `suffices`.
+fn is_described(worker: &Worker, suffices: impl FnOnce(&Progress) -> bool) -> Result<bool, String> {
+    let (is_needed, progress) = (worker.storage.destination().is_some(), worker.storage.progress.lock());
+    if !is_needed || suffices(&progress) { Ok(true) } else { progress.description_error.clone().map_or(Ok(false), Err) }
+}
+
+async fn advance(worker: &Worker, request: &Versioned<DeleteRequest>, stage: DeleteStage) -> Result<(), String> {
+    let name = stage.name();
+    change_catalogue(worker.context(), request.replace(&DeleteRequest { stage, ..request.value.clone() })).await?;
+    tracing::info!(name: "delete_advanced", id = request.name, tenant = request.value.tenant, stage = name, "delete request advanced");
+    Ok(())
+}

@@ -1,0 +1,67 @@
+//! `storage/purger`: once no segment has the records of a delete request, removes them and its query from the rest of the data directory.
+
+use std::sync::Arc;
+
+use millpond_core::id::{RaftIndex, ShardId};
+use tokio::sync::oneshot;
+
+use crate::context::state::{LocalReplicaPhase, StageTarget};
+use crate::maintenance::job::{Job, Setback, Worker};
+use crate::shards::wal_writer::WalWriterMessage;
+
+#[derive(Debug, Default)]
+pub(crate) struct Purger {
+    /// The version for which everything but the WAL is purged.
+    prepared: RaftIndex,
+}
+
+impl Job for Purger {
+    async fn run(&mut self, worker: &Worker) -> bool {
+        let Ok(deletes) = worker.context().state.deletes().active() else { return false };
+        let target = &deletes.purging;
+        if worker.storage.progress.lock().purged < target.version {
+            let outcome = self.purge(worker, target).await;
+            let mut progress = worker.storage.progress.lock();
+            progress.purge_waiting = outcome.as_ref().err().map(Setback::to_string);
+            if outcome.is_ok() {
+                progress.purged = target.version;
+            }
+        }
+        false
+    }
+}
+
+impl Purger {
+    async fn purge(&mut self, worker: &Worker, target: &StageTarget) -> Result<(), Setback> {
+        let context = worker.context();
+        if self.prepared < target.version {
+            // The entries of the metadata group before this version have the query.
+            let purged = worker.purge(ShardId::METADATA, target.version).await;
+            purged.map_err(|delay| Setback::waiting(format!("the metadata group: {delay}")))?;
+            for shard in worker.storage.held_shards().await.map_err(Setback::Failed)? {
+                let status =
+                    context.state.shards().status(shard).filter(|status| status.phase == LocalReplicaPhase::Serving);
+                if status.is_none_or(|status| status.trimmed < target.through(shard)) {
+                    let purged = worker.purge(shard, target.through(shard)).await;
+                    purged.map_err(|delay| Setback::waiting(format!("{shard}: {delay}")))?;
+                }
+            }
+            context.tier.clear_cache().await.map_err(Setback::Failed)?;
+            self.prepared = target.version;
+        }
+        let (reply, purged) = oneshot::channel();
+        // The WAL writer runs as long as the node does.
+        let _ = context.log_writer.cast(WalWriterMessage::Purge { round: target.version, reply });
+        if purged.await != Ok(true) {
+            return Err(Setback::waiting("its old WAL files are needed until the next seal, or its disk is full"));
+        }
+        let disk = Arc::clone(&context.env.disk);
+        let names = worker.compute(move || disk.list("")).await?.map_err(Setback::failed)?;
+        match names.iter().find(|name| name.starts_with("aside-")) {
+            Some(name) => Err(Setback::waiting(format!(
+                "{name} in its data directory may have the records: remove that directory"
+            ))),
+            None => Ok(()),
+        }
+    }
+}

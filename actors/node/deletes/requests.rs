@@ -1,0 +1,192 @@
+//! Creates and cancels delete requests, on any node.
+//!
+//! The request goes into the catalogue, from which every scan takes what to hide. A fence in each shard's Raft log then makes every
+//! linearizable read wait until its node knows the request. The response follows both, so no later query returns the records.
+
+use std::sync::Arc;
+
+use futures_util::future::join;
+use millpond_core::backup::SavedDelete;
+use millpond_core::cluster::{ClusterCommand, ClusterCommandError, ClusterState, StorageReports};
+use millpond_core::deletion::{DeleteRequest, DeleteSelection, DeleteStage};
+use millpond_core::id::{ClusterVersion, RaftIndex};
+use millpond_core::limits;
+use millpond_core::matcher::Matcher;
+use millpond_core::query::QueryError;
+use millpond_core::query::deletion::Deletion;
+use tokio::time::{sleep, timeout};
+
+use crate::backup::deletes::DeleteSaver;
+use crate::context::state::LEADER_POLL;
+use crate::maintenance::control::fence_all;
+use crate::maintenance::{StorageHandle, nanoseconds};
+use crate::metadata::propose::change_catalogue;
+
+/// What a client asks to delete. The caller has authorized it.
+#[derive(Clone, Debug)]
+pub struct NewDelete {
+    pub tenant: String,
+    pub requested_by: String,
+    /// A LogQL log query.
+    pub query: String,
+    /// The stream selector of the client's grant.
+    pub restriction: Vec<Matcher>,
+    /// The timestamps of the oldest and newest records to delete, both inclusive, in nanoseconds since the Unix epoch.
+    pub start: i64,
+    pub end: i64,
+}
+
+/// The reason why a request was not created or cancelled.
+#[derive(Debug, thiserror::Error)]
+pub enum DeleteError {
+    #[error(transparent)]
+    Query(#[from] QueryError),
+    #[error("the query has {bytes} bytes, but a delete request may have at most {}", limits::DELETE_QUERY_BYTES_MAX)]
+    TooLong { bytes: usize },
+    #[error("{}", ClusterCommandError::NoCatalogue)]
+    UpgradeUnfinished,
+    #[error(
+        "{what} already has {max} unfinished delete requests; wait for one to finish, or combine several in one query"
+    )]
+    TooMany { what: &'static str, max: usize },
+    #[error("there is no delete request {id}")]
+    NotFound { id: String },
+    #[error(
+        "delete request {id} cannot be cancelled: its grace period has ended, and its records are being erased or are gone"
+    )]
+    TooLate { id: String },
+    #[error("nothing was changed, because {0}; try again")]
+    Unavailable(String),
+    /// The change may have been made, or was made but is not in effect everywhere yet.
+    #[error(
+        "the change to delete request {id} is not confirmed, because {why}; list the requests to see whether it was made"
+    )]
+    Unconfirmed { id: String, why: String },
+}
+
+impl StorageHandle {
+    /// Creates a request and returns its ID. Its records are hidden on return.
+    pub async fn create_delete(&self, new: NewDelete) -> Result<String, DeleteError> {
+        let NewDelete { tenant, requested_by, query, restriction, start, end } = new;
+        if query.len() > limits::DELETE_QUERY_BYTES_MAX {
+            return Err(DeleteError::TooLong { bytes: query.len() });
+        }
+        let created = self.now();
+        let (erase_at, deadline) = self.times_from(created);
+        let mut selection = DeleteSelection { query, restriction, ends: Vec::new() };
+        let mut request = DeleteRequest {
+            tenant,
+            requested_by,
+            start,
+            end,
+            created,
+            erase_at,
+            deadline,
+            stage: DeleteStage::Hidden(selection.clone()),
+        };
+        Deletion::of_request(&request, &selection)?;
+        self.check_room(&request.tenant).await?;
+        let ends = fence_all(&self.context, RaftIndex(0), "").await.map_err(DeleteError::Unavailable)?;
+        selection.ends = ends.iter().map(|end| end.next_offset.0).collect();
+        request.stage = DeleteStage::Hidden(selection);
+        let id = format!("{:016x}", self.context.env.random.next_u64());
+        self.add(&id, &request).await?;
+        Ok(id)
+    }
+
+    /// Takes over a request from a store, with a new grace period.
+    pub(crate) async fn inherit_delete(&self, SavedDelete { id, request, .. }: SavedDelete) -> Result<(), DeleteError> {
+        let Some(selection) = request.selection().cloned() else { return Ok(()) };
+        Deletion::of_request(&request, &selection)?;
+        let (erase_at, deadline) = self.times_from(self.now());
+        let request = DeleteRequest { erase_at, deadline, stage: DeleteStage::Hidden(selection), ..request };
+        self.add(&id, &request).await
+    }
+
+    /// Returns the end of the grace period and the deadline.
+    fn times_from(&self, now: i64) -> (i64, i64) {
+        let settings = self.context.config().cluster.deletes;
+        (now.saturating_add(nanoseconds(settings.grace.0)), now.saturating_add(nanoseconds(settings.deadline.0)))
+    }
+
+    async fn add(&self, id: &str, request: &DeleteRequest) -> Result<(), DeleteError> {
+        let exists = |cluster: &ClusterState| matches!(cluster.catalogue().get::<DeleteRequest>(id), Ok(Some(_)));
+        self.publish(id, ClusterCommand::create_object(id, request), exists).await
+    }
+
+    /// Cancels a request in its grace period, if `is_visible` accepts it. Its records are visible again on return.
+    pub async fn cancel_delete(
+        &self,
+        id: &str,
+        is_visible: impl Fn(&DeleteRequest) -> bool,
+    ) -> Result<(), DeleteError> {
+        let cluster = self.current_cluster().await?;
+        let request = cluster
+            .catalogue()
+            .get::<DeleteRequest>(id)
+            .map_err(|error| DeleteError::Unavailable(error.to_string()))?;
+        let request = request
+            .filter(|request| is_visible(&request.value))
+            .ok_or_else(|| DeleteError::NotFound { id: id.to_owned() })?;
+        if !matches!(request.value.stage, DeleteStage::Hidden(_)) {
+            return Err(DeleteError::TooLate { id: id.to_owned() });
+        }
+        let is_gone = |cluster: &ClusterState| matches!(cluster.catalogue().get::<DeleteRequest>(id), Ok(None));
+        self.publish(id, request.remove(), is_gone).await
+    }
+
+    /// Returns the cluster state, including every change that was made before the call.
+    pub async fn current_cluster(&self) -> Result<Arc<ClusterState>, DeleteError> {
+        let unreachable =
+            || DeleteError::Unavailable("this node cannot reach the leader of the metadata group".to_owned());
+        self.context.current_cluster().await.ok_or_else(unreachable)
+    }
+
+    async fn check_room(&self, tenant: &str) -> Result<(), DeleteError> {
+        let cluster = self.current_cluster().await?;
+        if cluster.version() < ClusterVersion::TIERING {
+            return Err(DeleteError::UpgradeUnfinished);
+        }
+        let mut open =
+            cluster.catalogue().all::<DeleteRequest>().map_err(|error| DeleteError::Unavailable(error.to_string()))?;
+        open.retain(|request| request.value.selection().is_some());
+        if open.iter().filter(|request| request.value.tenant == tenant).count() >= limits::DELETES_OPEN_PER_TENANT_MAX {
+            return Err(DeleteError::TooMany { what: "this tenant", max: limits::DELETES_OPEN_PER_TENANT_MAX });
+        }
+        if open.len() >= limits::DELETES_OPEN_MAX {
+            return Err(DeleteError::TooMany { what: "the cluster", max: limits::DELETES_OPEN_MAX });
+        }
+        Ok(())
+    }
+
+    /// Changes the catalogue, and waits until every read obeys the change. `is_applied` recognizes a state that has it.
+    async fn publish(
+        &self,
+        id: &str,
+        command: ClusterCommand,
+        is_applied: impl Fn(&ClusterState) -> bool,
+    ) -> Result<(), DeleteError> {
+        let unconfirmed = |why: String| DeleteError::Unconfirmed { id: id.to_owned(), why };
+        change_catalogue(&self.context, command).await.map_err(unconfirmed)?;
+        let mut changes = self.context.state.cluster().subscribe();
+        let applied = timeout(limits::SHARD_COMMAND_DEADLINE, changes.wait_for(|cluster| is_applied(cluster))).await;
+        let version = applied.ok().and_then(Result::ok).map(|cluster| cluster.catalogue().version::<DeleteRequest>());
+        let version = version.ok_or_else(|| unconfirmed("this node is behind the metadata group".to_owned()))?;
+        fence_all(&self.context, version, "").await.map_err(unconfirmed)?;
+        // Tails and local reads do not go through a shard's leader. A node that does not respond in time learns of the change when it
+        // reconnects.
+        let is_everywhere = |reports: StorageReports| {
+            reports.values().all(|report| report.applied >= version)
+                && (self.destination().is_none() || reports.values().any(|report| report.described >= version))
+        };
+        let everywhere = async {
+            while !is_everywhere(self.reports().await) {
+                sleep(LEADER_POLL).await;
+            }
+        };
+        // The stores should have the change even if the cluster is lost next. One that is slow or down gets it later.
+        let saved = async { drop(DeleteSaver::default().save(&self.context).await) };
+        drop(timeout(limits::STORAGE_REPORT_DEADLINE, join(everywhere, saved)).await);
+        Ok(())
+    }
+}

@@ -1,0 +1,7 @@
+//! Watches this node's disk for stalls and lack of space, and announces the node's health.
+
+pub mod ballast;
+pub mod disk_watch;
+pub mod metrics;
+pub mod service;
+pub mod timed_disk;

@@ -1,0 +1,139 @@
+//! The error of a client's request, shared by HTTP and the stream listeners.
+
+use axum::body::Body;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use millpond_core::access::AccessError;
+use millpond_core::class::ErrorClass;
+use millpond_core::limits;
+use millpond_core::protocol::{ProtocolError, ProtocolErrorStatus as Judgement};
+use millpond_core::query::QueryError;
+
+use crate::query::running::CancelledByOperator;
+use crate::security::audit::AuditDetail;
+
+/// A failed request, with its HTTP status and message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RequestError {
+    pub status: StatusCode,
+    /// The message, with any tokens redacted.
+    pub message: String,
+    /// The delay before a retry in seconds, if known.
+    pub retry_after: Option<u64>,
+}
+
+impl RequestError {
+    pub(crate) fn new(status: StatusCode, why: impl ToString) -> Self {
+        Self { status, message: millpond_core::access::redact(&why.to_string()), retry_after: None }
+    }
+
+    pub(crate) fn bad_request(why: impl ToString) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, why)
+    }
+
+    /// Returns true if the same request may succeed when it is retried.
+    pub(crate) fn is_retryable(&self) -> bool {
+        self.status.is_server_error()
+            || matches!(self.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT)
+    }
+
+    /// Returns the value for `Retry-After`, if the status calls for one.
+    pub(crate) fn retry_after_seconds(&self) -> Option<u64> {
+        let waits = matches!(self.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
+        waits.then(|| self.retry_after.unwrap_or(limits::RETRY_AFTER.as_secs()))
+    }
+
+    /// Adds `Retry-After` or `WWW-Authenticate` as the status requires.
+    pub(crate) fn add_headers(&self, headers: &mut HeaderMap) {
+        headers.extend(self.retry_after_seconds().map(|seconds| (header::RETRY_AFTER, seconds.into())));
+        if self.status == StatusCode::UNAUTHORIZED {
+            headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"millpond\""));
+        }
+    }
+}
+
+impl From<ProtocolError> for RequestError {
+    fn from(error: ProtocolError) -> Self {
+        let retry_after = if let ProtocolError::RateLimited { seconds } = &error { Some(*seconds) } else { None };
+        Self { retry_after, ..Self::new(status_of(&error), error) }
+    }
+}
+
+pub(crate) fn status_of(error: &ProtocolError) -> StatusCode {
+    match error.status() {
+        Judgement::Malformed => StatusCode::BAD_REQUEST,
+        Judgement::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+        Judgement::UnsupportedType => StatusCode::UNSUPPORTED_MEDIA_TYPE,
+        Judgement::RateLimited => StatusCode::TOO_MANY_REQUESTS,
+        Judgement::OutOfMemory => StatusCode::SERVICE_UNAVAILABLE,
+    }
+}
+
+impl From<AccessError> for RequestError {
+    fn from(error: AccessError) -> Self {
+        let status = if error.class() == ErrorClass::Retry {
+            StatusCode::SERVICE_UNAVAILABLE
+        } else if error.is_authentication_failure() {
+            StatusCode::UNAUTHORIZED
+        } else if error.is_bad_request() {
+            StatusCode::BAD_REQUEST
+        } else {
+            StatusCode::FORBIDDEN
+        };
+        Self::new(status, error)
+    }
+}
+
+impl From<QueryError> for RequestError {
+    fn from(error: QueryError) -> Self {
+        let status = match &error {
+            QueryError::Parse { .. }
+            | QueryError::Parameter { .. }
+            | QueryError::LogsAtInstant
+            | QueryError::TooManyPoints { .. }
+            | QueryError::TooManyRecords { .. }
+            | QueryError::TooManySeries { .. }
+            | QueryError::TooManyNumbers { .. }
+            | QueryError::Pipeline { .. }
+            | QueryError::ManyToMany { .. }
+            | QueryError::ManyToOne
+            | QueryError::GroupingNotUnique
+            | QueryError::SameLabels { .. }
+            | QueryError::Memory { .. }
+            | QueryError::AnswerTooLarge { .. } => StatusCode::BAD_REQUEST,
+            QueryError::UpgradeUnfinished => StatusCode::CONFLICT,
+            QueryError::Removed { .. } => StatusCode::GONE,
+            QueryError::TooManyTails { .. } | QueryError::TooManyQueries { .. } | QueryError::Busy { .. } => {
+                StatusCode::TOO_MANY_REQUESTS
+            }
+            QueryError::Damaged { .. } | QueryError::Storage { .. } => StatusCode::INTERNAL_SERVER_ERROR,
+            QueryError::Codec { .. }
+            | QueryError::Unavailable { .. }
+            | QueryError::NoRoom { .. }
+            | QueryError::Cancelled => StatusCode::SERVICE_UNAVAILABLE,
+            QueryError::Deadline => StatusCode::GATEWAY_TIMEOUT,
+        };
+        Self::new(status, error)
+    }
+}
+
+/// Clients retry none of the queries that get 422. They take 409 for an unfinished upgrade, and 410 for expired offsets.
+impl From<CancelledByOperator> for RequestError {
+    fn from(error: CancelledByOperator) -> Self {
+        Self::new(StatusCode::UNPROCESSABLE_ENTITY, error)
+    }
+}
+
+/// Responds with the message as plain text, and attaches it for the audit log.
+impl IntoResponse for RequestError {
+    fn into_response(self) -> Response {
+        let mut response = Response::new(Body::from(format!("{}\n", self.message)));
+        *response.status_mut() = self.status;
+        let headers = response.headers_mut();
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        self.add_headers(headers);
+        response.extensions_mut().insert(AuditDetail(self.message.into()));
+        response
+    }
+}

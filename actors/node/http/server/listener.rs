@@ -1,0 +1,156 @@
+//! The `listeners/http` actor, which accepts HTTP connections and spawns a task for each.
+//!
+//! Its parent is `listeners`. The listening sockets, the connection slots and open connections survive a restart of the actor. It receives
+//! messages only from its own accept loops.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use millpond_core::access::TokenHash;
+use millpond_core::limits;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use super::connection;
+use super::runtimes::ConnectionRuntimes;
+use super::service::HttpService;
+use super::slots::ConnectionSlots;
+use super::socket::{ClientSocket, ConnectionPermit};
+use crate::listeners::port::{BoundPort, PortSettings};
+use crate::runtime::supervision::{Actor, ActorError, SelfRef};
+use crate::security::tls::NodeTlsContext;
+
+#[derive(Debug)]
+pub enum HttpMessage {
+    /// A new connection, with the permit that counts it as accepted and the settings of its port.
+    Accepted(TcpStream, ConnectionPermit, PortSettings),
+}
+
+#[derive(Debug)]
+pub struct HttpListener;
+
+/// The bound sockets of a node, and the resources for serving them.
+#[derive(Clone, Debug)]
+pub struct ListenerSockets {
+    /// The main HTTP socket.
+    pub socket: Arc<TcpListener>,
+    /// The extra ports from `[[listeners]]`.
+    pub ports: Vec<BoundPort>,
+    pub threads: ConnectionRuntimes,
+    pub tls: Option<NodeTlsContext>,
+    /// The hash of this node's admin key, or `None` if authentication is off.
+    pub admin_key: Option<TokenHash>,
+}
+
+#[derive(Clone, Debug)]
+pub struct HttpArguments {
+    pub listening: ListenerSockets,
+    pub service: HttpService,
+    pub slots: ConnectionSlots,
+    /// Becomes true when the node stops.
+    pub closing: watch::Receiver<bool>,
+}
+
+#[derive(Debug)]
+pub struct HttpState {
+    threads: ConnectionRuntimes,
+    tls: Option<NodeTlsContext>,
+    service: HttpService,
+    slots: ConnectionSlots,
+    closing: watch::Receiver<bool>,
+    accepting: JoinHandle<()>,
+    /// The time of the last warning that the connection limit is reached.
+    last_warning: Option<Instant>,
+}
+
+impl Drop for HttpState {
+    fn drop(&mut self) {
+        self.accepting.abort();
+    }
+}
+
+impl Actor for HttpListener {
+    type Message = HttpMessage;
+    type Arguments = HttpArguments;
+    type State = HttpState;
+
+    async fn pre_start(
+        &self,
+        myself: &SelfRef<HttpMessage>,
+        arguments: HttpArguments,
+    ) -> Result<HttpState, ActorError> {
+        let HttpArguments { listening: ListenerSockets { socket, ports, threads, tls, .. }, service, slots, closing } =
+            arguments;
+        let sockets = ports.iter().filter_map(BoundPort::http).chain([(socket, PortSettings::default())]);
+        let accepting = join_all(sockets.map(|socket| accept(socket, slots.clone(), myself.clone())));
+        let accepting = myself.spawn_on(threads.ingest(), async { drop(accepting.await) });
+        Ok(HttpState { threads, tls, service, slots, closing, accepting, last_warning: None })
+    }
+
+    async fn post_stop(&self, _: &SelfRef<HttpMessage>, state: &mut HttpState) -> Result<(), ActorError> {
+        state.accepting.abort();
+        // Let current requests finish, up to a timeout.
+        state.slots.wait_until_empty(limits::CLOSE_WAIT).await;
+        Ok(())
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "a panic closes only its own connection")]
+    async fn handle(
+        &self,
+        _: &SelfRef<HttpMessage>,
+        message: HttpMessage,
+        state: &mut HttpState,
+    ) -> Result<(), ActorError> {
+        let HttpMessage::Accepted(stream, accepted, port) = message;
+        let ((client, read_half), closing, tls) = (ClientSocket::new(stream), state.closing.clone(), state.tls.clone());
+        let (senders, others) = (state.threads.ingest(), state.threads.general().clone());
+        if let Some(slot) = state.slots.take() {
+            let (http, taken) = (state.service.for_port(port), connection::ConnectionPermits { accepted, slot });
+            senders.spawn(client.serve(read_half, taken, http, tls, closing, others));
+            return Ok(());
+        }
+        state.warn_slots_exhausted();
+        let (slot, http) = (state.slots.take_reserved(&client), state.service.for_reserved_slot());
+        others.clone().spawn(async move {
+            let Some(slot) = slot.await else { return client.refuse() };
+            client.serve(read_half, connection::ConnectionPermits { accepted, slot }, http, tls, closing, others).await;
+        });
+        Ok(())
+    }
+}
+
+impl HttpState {
+    /// Logs a rate-limited warning that the connection limit is reached.
+    fn warn_slots_exhausted(&mut self) {
+        if self.last_warning.is_none_or(|last| last.elapsed() >= limits::SLOTS_FULL_LOG_EVERY) {
+            tracing::warn!(
+                "limits.connections_max is reached: new connections are served only admin routes until others close"
+            );
+            self.last_warning = Some(Instant::now());
+        }
+    }
+}
+
+async fn accept(
+    (socket, port): (Arc<TcpListener>, PortSettings),
+    slots: ConnectionSlots,
+    listener: SelfRef<HttpMessage>,
+) {
+    loop {
+        let accepted = slots.accept().await;
+        let message = match socket.accept().await {
+            Ok((stream, _)) => HttpMessage::Accepted(stream, accepted, port.clone()),
+            // The process is out of file descriptors, or the client has already disconnected. The socket stays usable.
+            Err(error) => {
+                tracing::warn!(%error, "failed to accept a connection");
+                tokio::time::sleep(limits::ACCEPT_RETRY).await;
+                continue;
+            }
+        };
+        if listener.cast(message).is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,286 @@
+//! The `ingester-K` actor, which sends the records of ingest requests to their shard leaders.
+//!
+//! Its supervisor is `ingest`. It receives submissions from listeners and append outcomes from leaders, local or remote. Decoding and
+//! encoding run on worker threads. Batching and retries are decided in `dispatch.rs`. A restart drops pending requests, and their clients
+//! get a 503 and retry.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use millpond_core::config::Config;
+use millpond_core::id::{ClusterVersion, NodeId, ShardId};
+use millpond_core::limits;
+use millpond_core::protocol::{ProtocolError, TimestampBounds};
+use ractor::RpcReplyPort;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::dispatch::{DispatchClusterView, Effect, Event, IngestDispatcher};
+use super::{IngestResult, IngestSubmission};
+use crate::context::messages::ReplicaMessage;
+use crate::context::messages::append::{AppendOutcome, AppendReply};
+use crate::context::state::{LEADER_POLL, NodeState, TimeBounds};
+use crate::ingest::metrics::IngestMetrics;
+use crate::ingest::prepare::{FamilySizes, ShardSplitOptions, SplitIngestRequest, prepare};
+use crate::peers::links::{PeerLinks, RpcMethod};
+use crate::runtime::env::{Env, ThreadPoolKind};
+use crate::runtime::supervision::{Actor, ActorError, SelfRef};
+
+pub enum IngesterMessage {
+    /// Asks the ingester to store a request's records and reply with the result.
+    Submit { submission: IngestSubmission, reply: RpcReplyPort<IngestResult> },
+    /// A request was decoded, and must wait for the answers to its claims.
+    Unclaimed { request: u64, unclaimed: Box<UnclaimedRequest> },
+    /// Passes an event to the ingester's batching and retry logic.
+    Event(Event),
+}
+
+/// A request that cannot be encoded until its claims are answered.
+pub struct UnclaimedRequest {
+    split: SplitIngestRequest,
+    is_small: bool,
+}
+
+/// The actor that sends the records of ingest requests to their shard leaders.
+#[derive(Debug)]
+pub struct Ingester;
+
+pub struct IngesterArguments {
+    /// The node's configuration, for the retention age and the stream limit of tenants without their own.
+    pub config: watch::Receiver<Arc<Config>>,
+    /// How streams are routed to shards.
+    pub strategy: millpond_core::routing::ShardRoutingStrategy,
+    pub node_state: NodeState,
+    pub links: PeerLinks,
+    pub env: Env,
+    pub metrics: Arc<IngestMetrics>,
+}
+
+pub struct IngesterState {
+    myself: SelfRef<IngesterMessage>,
+    arguments: IngesterArguments,
+    dispatch: IngestDispatcher,
+    /// Reply ports by request id.
+    replies: BTreeMap<u64, RpcReplyPort<IngestResult>>,
+    unclaimed: BTreeMap<u64, Box<UnclaimedRequest>>,
+    ticking: bool,
+}
+
+impl DispatchClusterView for NodeState {
+    fn leader(&self, shard: ShardId) -> Option<NodeId> {
+        self.shards().leader(shard)
+    }
+
+    fn supports_partial_batches(&self) -> bool {
+        self.cluster().version() >= ClusterVersion::PARTIAL_BATCHES
+    }
+
+    fn is_formed(&self) -> bool {
+        self.cluster().borrow().id().is_some()
+    }
+
+    fn has_connected_majority(&self) -> bool {
+        self.is_in_majority()
+    }
+}
+
+impl Actor for Ingester {
+    type Message = IngesterMessage;
+    type Arguments = IngesterArguments;
+    type State = IngesterState;
+
+    async fn pre_start(
+        &self,
+        myself: &SelfRef<IngesterMessage>,
+        arguments: IngesterArguments,
+    ) -> Result<IngesterState, ActorError> {
+        let knobs = &arguments.env.knobs;
+        let dispatch = IngestDispatcher::new(knobs.entry_bytes_max, knobs.entries_in_flight_max);
+        let (replies, unclaimed) = Default::default();
+        Ok(IngesterState { myself: myself.clone(), arguments, dispatch, replies, unclaimed, ticking: false })
+    }
+
+    async fn handle(
+        &self,
+        _: &SelfRef<IngesterMessage>,
+        message: IngesterMessage,
+        state: &mut IngesterState,
+    ) -> Result<(), ActorError> {
+        state.receive(message);
+        Ok(())
+    }
+}
+
+impl IngesterState {
+    fn receive(&mut self, message: IngesterMessage) {
+        match message {
+            IngesterMessage::Submit { submission, reply } => self.submit(submission, reply),
+            IngesterMessage::Unclaimed { request, unclaimed } => self.claim(request, unclaimed),
+            IngesterMessage::Event(event @ (Event::ClaimsNeeded { .. } | Event::Prepared { .. })) => {
+                if let Event::Prepared { outcome: Ok(prepared), .. } = &event
+                    && let Some(counts) = &prepared.piped
+                {
+                    self.arguments.metrics.piped(**counts);
+                }
+                self.advance(event)
+            }
+            IngesterMessage::Event(Event::AppendCompleted { entry_id, outcome }) => {
+                self.on_append_completed(entry_id, outcome)
+            }
+            IngesterMessage::Event(Event::Tick) => self.tick(),
+        }
+    }
+
+    fn submit(&mut self, submission: IngestSubmission, reply: RpcReplyPort<IngestResult>) {
+        let request = self.dispatch.open(Instant::now(), submission.allows_partial());
+        self.replies.insert(request, reply);
+        let (env, node_state) = (self.arguments.env.clone(), self.arguments.node_state.clone());
+        let (shards, writable_shards) = (node_state.shards().initial_count(), node_state.writable_shards());
+        let tenant = submission.content.tenant().cloned();
+        let bounds =
+            tenant.as_ref().map(|tenant| self.arguments.node_state.tenants().limits(tenant)).unwrap_or_default();
+        let config = Arc::clone(&self.arguments.config.borrow());
+        let streams_max =
+            bounds.stream_limit(config.cluster.streams_per_tenant, self.arguments.node_state.cluster().version());
+        let (strategy, part_bytes_max) = (self.arguments.strategy, env.knobs.part_bytes_max);
+        let rules = ShardSplitOptions { shards, writable_shards, strategy, part_bytes_max, streams_max };
+        let (now, nonce) = (env.clock.now(), env.random.next_u64());
+        // Use this node's clock only within the bounds of its peers' clocks, so that a wrong local clock cannot reject records or give them
+        // wrong timestamps.
+        let mut time = self.arguments.node_state.time().bounds(now);
+        if millpond_core::mutant!(OwnClockTrusted) {
+            time = TimeBounds { earliest: now, latest: now, is_majority: true };
+        }
+        let (earliest, latest) = (time.earliest, time.ceiling());
+        let oldest = config.cluster.retention.oldest(earliest).max(bounds.retention_cutoff(earliest));
+        let acceptance = TimestampBounds { now: now.clamp(earliest, latest), latest, oldest };
+        self.keep_ticking();
+        // A pipeline may be slow, so it never runs inline.
+        let is_small = submission.is_small() && submission.pipeline.is_none();
+        let prepare = move || {
+            let prepared = prepare(submission, &acceptance, &rules, nonce)?;
+            // A request that stores nothing does not count against the tenant's rate limit.
+            let bytes = prepared.raw_bytes();
+            match tenant.map_or(Ok(()), |tenant| node_state.tenants().admit(&tenant, bytes)) {
+                Ok(()) => Ok(prepared),
+                Err(wait) => Err(ProtocolError::RateLimited { seconds: wait.as_secs() + 1 }),
+            }
+        };
+        self.run(is_small, move || match prepare() {
+            Ok(split) if !split.claims().is_empty() => {
+                IngesterMessage::Unclaimed { request, unclaimed: Box::new(UnclaimedRequest { split, is_small }) }
+            }
+            outcome => {
+                let outcome = outcome.and_then(|split| split.encode(&FamilySizes::new()));
+                IngesterMessage::Event(Event::Prepared { request, outcome })
+            }
+        });
+    }
+
+    /// Runs `work` on a worker thread, or inline for a small request, and handles its result.
+    fn run(&mut self, is_small: bool, work: impl FnOnce() -> IngesterMessage + Send + 'static) {
+        if is_small {
+            return self.receive(work());
+        }
+        let address = self.myself.clone();
+        // If the ingester has stopped, its pending requests have already failed.
+        self.arguments.env.blocking.run(ThreadPoolKind::Work, Box::new(move || drop(address.cast(work()))));
+    }
+
+    fn claim(&mut self, request: u64, unclaimed: Box<UnclaimedRequest>) {
+        // The request may have timed out while it was decoded.
+        if self.replies.contains_key(&request) {
+            let claims = unclaimed.split.claims();
+            self.unclaimed.insert(request, unclaimed);
+            self.advance(Event::ClaimsNeeded { request, claims });
+        }
+    }
+
+    fn encode(&mut self, request: u64, sizes: FamilySizes) {
+        let Some(unclaimed) = self.unclaimed.remove(&request) else { return };
+        self.run(unclaimed.is_small, move || {
+            IngesterMessage::Event(Event::Prepared { request, outcome: unclaimed.split.encode(&sizes) })
+        });
+    }
+
+    /// Passes an event to the dispatcher and executes the resulting effects.
+    fn advance(&mut self, event: Event) {
+        let mut claimed = Vec::new();
+        for effect in self.dispatch.handle(Instant::now(), &self.arguments.node_state, event) {
+            match effect {
+                Effect::Send { entry_id, shard, to, payload } => self.send(entry_id, shard, to, payload),
+                Effect::Encode { request, sizes } => claimed.push((request, sizes)),
+                Effect::Respond { request, result } => {
+                    self.unclaimed.remove(&request);
+                    if let Some(reply) = self.replies.remove(&request) {
+                        // The client may have disconnected.
+                        let _ = reply.send(result);
+                    }
+                }
+                Effect::Duplicate => {
+                    tracing::debug!(name: "duplicate_part", "received a duplicate part");
+                    self.arguments.metrics.duplicate();
+                }
+            }
+        }
+        // Encoding inline causes further effects, which must not overtake those above.
+        for (request, sizes) in claimed {
+            self.encode(request, sizes);
+        }
+    }
+
+    fn send(&self, entry_id: u64, shard: ShardId, leader: NodeId, payload: Bytes) {
+        if leader == self.arguments.node_state.node {
+            let address = self.myself.clone();
+            // The reply reports an outcome even if it is dropped unsent. If the ingester has stopped, its clients retry.
+            let reply = AppendReply::new(move |outcome| {
+                drop(address.cast(IngesterMessage::Event(Event::AppendCompleted { entry_id, outcome })))
+            });
+            if let Some(replica) = self.arguments.node_state.shards().replica(shard) {
+                let _ = replica.cast(ReplicaMessage::Append { payload, reply });
+            }
+            return;
+        }
+        let mut body = BytesMut::with_capacity(4 + payload.len());
+        body.put_u32_le(shard.0);
+        body.put_slice(&payload);
+        // If all disks are slow, an entry waits for two syncs.
+        let deadline = limits::INGEST_DEADLINE
+            .min(limits::FORWARD_DEADLINE + 2 * self.arguments.node_state.health().disk_latency());
+        let call = self.arguments.links.call(leader, RpcMethod::Append, body.freeze(), deadline);
+        self.myself.cast_when(async move {
+            let outcome = match call.await {
+                Ok(answer) => AppendOutcome::decode(&answer),
+                Err(error) if error.is_certainly_unsent() => AppendOutcome::NotLeader(None),
+                Err(_) => AppendOutcome::Unknown,
+            };
+            IngesterMessage::Event(Event::AppendCompleted { entry_id, outcome })
+        });
+    }
+
+    fn on_append_completed(&mut self, entry_id: u64, outcome: AppendOutcome) {
+        if let AppendOutcome::NotLeader(Some(leader)) = outcome
+            && let Some((shard, request)) = self.dispatch.destination(entry_id)
+        {
+            self.arguments.node_state.shards().set_leader_hint(shard, request, leader);
+        }
+        self.advance(Event::AppendCompleted { entry_id, outcome });
+    }
+
+    fn keep_ticking(&mut self) {
+        if self.ticking {
+            return;
+        }
+        self.ticking = true;
+        drop(self.myself.cast_after(LEADER_POLL, IngesterMessage::Event(Event::Tick)));
+    }
+
+    fn tick(&mut self) {
+        self.ticking = false;
+        self.advance(Event::Tick);
+        if !self.dispatch.is_idle() {
+            self.keep_ticking();
+        }
+    }
+}

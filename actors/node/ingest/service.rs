@@ -1,0 +1,55 @@
+//! The service that accepts records: the ingesters and the HTTP endpoints of all ingest protocols.
+
+use millpond_core::config::ShardRouting;
+use millpond_core::routing::ShardRoutingStrategy;
+
+use super::IngestAdmission;
+use super::handler::IngestHandler;
+use super::ingester::{Ingester, IngesterArguments, IngesterMessage};
+use super::metrics::IngestMetrics;
+use crate::context::NodeContext;
+use crate::runtime::supervision::{ActorAddress, ChildSpec};
+use crate::service::NodeService;
+
+const SUPERVISOR: &str = "ingest";
+
+/// Creates the handle through which records are submitted. There is one ingester for each worker thread.
+pub fn admission(context: &NodeContext) -> IngestAdmission {
+    let address = |number| context.tree.register(&format!("ingester-{number}"), Some(SUPERVISOR));
+    IngestAdmission::new(
+        context.memory.requests.clone(),
+        (0..context.env.blocking.workers()).map(address).collect(),
+        context.state.clone(),
+        context.env.clone(),
+    )
+}
+
+pub fn service(context: &NodeContext, admission: &IngestAdmission, handler: &IngestHandler) -> NodeService {
+    context.metrics.register::<IngestMetrics>();
+    let (for_child, admission) = (context.clone(), admission.clone());
+    NodeService::new(SUPERVISOR)
+        .supervisor(context, move || {
+            admission.ingesters().iter().map(|address| ingester(&for_child, address)).collect()
+        })
+        .routes(super::routes::routes(handler.clone()).merge(super::routes::pipelines::routes(context.clone())))
+}
+
+fn ingester(context: &NodeContext, address: &ActorAddress<IngesterMessage>) -> ChildSpec {
+    let strategy = match context.config().cluster.routing {
+        ShardRouting::Hash => ShardRoutingStrategy::Hash,
+        ShardRouting::RoundRobin => ShardRoutingStrategy::RoundRobin,
+        ShardRouting::Random => ShardRoutingStrategy::Random,
+    };
+    let context = context.clone();
+    ChildSpec::new(address, context.env.knobs.isolated, move || {
+        let arguments = IngesterArguments {
+            config: context.config.subscribe(),
+            strategy,
+            node_state: context.state.clone(),
+            links: context.links.clone(),
+            env: context.env.clone(),
+            metrics: context.metrics.of(),
+        };
+        (Ingester, arguments)
+    })
+}

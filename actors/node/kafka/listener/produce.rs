@@ -1,0 +1,211 @@
+//! Stores the batches of one connection.
+//!
+//! Submissions may overtake each other, so each partition has one at a time. After a failure that the client will retry, no later batch is
+//! started and the connection closes, so that nothing is stored ahead of the retry. Across connections, the shard keeps the order of an
+//! idempotent producer.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, join_all};
+use millpond_core::class::ErrorClass;
+use millpond_core::id::{RaftIndex, ShardId};
+use millpond_core::kafka::api::RequestHeader;
+use millpond_core::kafka::api::produce::{ProduceRequest, write_produced};
+use millpond_core::kafka::error::{ErrorCode, Refusal};
+use millpond_core::kafka::offset_base::OffsetBase;
+use millpond_core::kafka::topic::{Feed, check_name};
+use millpond_core::kafka::wire::map_topics;
+use millpond_core::limits;
+use millpond_core::protocol::kafka::BatchHeader;
+use millpond_core::protocol::{ProtocolError, RejectionReason};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
+
+use super::requests::refuse_transactions;
+use super::{KafkaPort, PROTOCOL, Reply};
+use crate::ingest::handler::failure_status;
+use crate::ingest::{IngestResult, IngestStatus, KafkaBatch, SubmissionContent, TOO_MANY_STREAMS};
+use crate::runtime::supervision::spawn_for_request;
+
+/// Finished partitions are forgotten once a connection has this many, or twice as many as were busy the last time.
+const PARTITIONS_KEPT_MIN: usize = 256;
+
+pub(super) struct Producer {
+    shared: Arc<Shared>,
+    /// For each partition, a channel that closes when its latest batch is decided.
+    latest: BTreeMap<(Arc<str>, ShardId), oneshot::Receiver<()>>,
+    prune_at: usize,
+}
+
+struct Shared {
+    port: KafkaPort,
+    tenant: Arc<str>,
+    awaits_retry: AtomicBool,
+}
+
+/// A batch that has passed the checks that need no decoding.
+struct QueuedBatch {
+    batch: KafkaBatch,
+    messages: Bytes,
+    previous: Option<oneshot::Receiver<()>>,
+    _decided: oneshot::Sender<()>,
+}
+
+impl Producer {
+    pub(super) fn new(port: KafkaPort, tenant: Arc<str>) -> Self {
+        let shared = Arc::new(Shared { port, tenant, awaits_retry: AtomicBool::new(false) });
+        Self { shared, latest: BTreeMap::new(), prune_at: PARTITIONS_KEPT_MIN }
+    }
+
+    pub(super) fn start(
+        &mut self,
+        header: RequestHeader,
+        request: ProduceRequest,
+        allowed: Result<(), Refusal>,
+    ) -> BoxFuture<'static, Reply> {
+        let ProduceRequest { is_transactional, acks, topics } = request;
+        let wrong_acks = || ErrorCode::InvalidRequiredAcks.because("`acks` must be 0, 1 or all");
+        let allowed = allowed
+            .and(refuse_transactions(is_transactional))
+            .and((-1..=1).contains(&acks).then_some(()).ok_or_else(wrong_acks));
+        let patience = if acks == 0 { limits::KAFKA_UNACKNOWLEDGED_PATIENCE } else { limits::KAFKA_PRODUCE_PATIENCE };
+        let (shared, deadline, mut batches) = (Arc::clone(&self.shared), Instant::now() + patience, Vec::new());
+        let topics = map_topics(topics, |topic, (partition, batch)| {
+            let queued = allowed.clone().and_then(|()| self.enqueue(topic, partition, &batch));
+            batches.push(queued.inspect_err(|refusal| shared.refused_unread(topic, refusal, acks != 0)));
+            partition
+        });
+        let stored = spawn_for_request(async move {
+            let store =
+                |queued: Result<QueuedBatch, Refusal>| async { shared.store(queued?, deadline, acks != 0).await };
+            let outcomes = join_all(batches.into_iter().map(store)).await;
+            let error = outcomes.iter().map(ErrorCode::of).find(|error| *error != ErrorCode::None);
+            shared.port.kafka.metrics.answered(header.api, error.unwrap_or_default());
+            let (is_last, mut outcomes) = (shared.awaits_retry.load(Ordering::Relaxed), outcomes.into_iter());
+            let topics =
+                map_topics(topics, |_, partition| (partition, outcomes.next().expect("each batch has an outcome")));
+            let frame = (acks != 0).then(|| header.respond(|writer, version| write_produced(writer, version, &topics)));
+            Reply { frame: frame.unwrap_or_default(), is_last }
+        });
+        stored.map(|reply| reply.unwrap_or(Reply { frame: Vec::new(), is_last: true })).boxed()
+    }
+
+    fn enqueue(&mut self, topic: &str, partition: i32, batch: &Bytes) -> Result<QueuedBatch, Refusal> {
+        let context = &self.shared.port.kafka.context;
+        check_name(topic)?;
+        if Feed::version(context.state.cluster().borrow().catalogue(), &self.shared.tenant, topic) > RaftIndex(0) {
+            return Err(ErrorCode::InvalidTopic
+                .because(format!("{topic} is a feed, which is read-only; produce to another topic")));
+        }
+        let shard = u32::try_from(partition).ok().filter(|shard| *shard < context.state.writable_shards()).map(ShardId);
+        let shard = shard
+            .ok_or_else(|| ErrorCode::UnknownTopicOrPartition.because(format!("there is no partition {partition}")))?;
+        let (header, messages) = BatchHeader::read(batch)?;
+        let batch = KafkaBatch { topic: topic.into(), shard, header, nonce: context.env.random.next_u64() };
+        if self.latest.len() >= self.prune_at {
+            self.latest.retain(|_, decided| decided.try_recv() == Err(oneshot::error::TryRecvError::Empty));
+            self.prune_at = PARTITIONS_KEPT_MIN.max(2 * self.latest.len());
+        }
+        let (_decided, latest) = oneshot::channel();
+        let previous = self.latest.insert((Arc::clone(&batch.topic), shard), latest);
+        Ok(QueuedBatch { batch, messages, previous, _decided })
+    }
+}
+
+impl Shared {
+    async fn store(&self, mut queued: QueuedBatch, deadline: Instant, can_retry: bool) -> Result<u64, Refusal> {
+        if let Some(previous) = queued.previous.take() {
+            drop(previous.await);
+        }
+        if self.awaits_retry.load(Ordering::Relaxed) {
+            return Err(ErrorCode::NotEnoughReplicas.because("an earlier batch failed and must be sent first"));
+        }
+        let result = loop {
+            let result = self.submit(&queued).await;
+            match retry_delay(&result.status) {
+                Some(delay) if Instant::now() + delay < deadline => sleep(delay).await,
+                Some(_) | None => break result,
+            }
+        };
+        let outcome = outcome_of(&result);
+        let status = failure_status(&result.status).map(|(status, _)| status);
+        let status = status.unwrap_or(if outcome.is_ok() { StatusCode::OK } else { StatusCode::BAD_REQUEST });
+        self.port.service.ingest_handler().record_metrics(PROTOCOL, status, Some(&result));
+        if let Err(refusal) = &outcome {
+            self.refused(&queued.batch.topic, refusal, can_retry);
+            if !can_retry {
+                let uncounted = u64::from(queued.batch.header.count).saturating_sub(result.refusals.total() as u64);
+                self.port.service.ingest_handler().metrics.refused(PROTOCOL, "unacknowledged_batch", uncounted);
+            }
+        }
+        let base = OffsetBase::of(self.port.kafka.context.state.cluster().borrow().catalogue());
+        outcome.map(|first| base.unwrap_or_default().of_message(first))
+    }
+
+    async fn submit(&self, QueuedBatch { batch, messages, .. }: &QueuedBatch) -> IngestResult {
+        let admission = &self.port.service.ingest_handler().admission;
+        let content = SubmissionContent::Kafka { tenant: Arc::clone(&self.tenant), batch: batch.clone() };
+        // The frame holds the memory of the messages.
+        match admission.admit(0) {
+            Ok(reservation) => admission.submit(content, messages.clone(), reservation).await,
+            Err(why) => IngestResult::empty(IngestStatus::Unavailable(why)),
+        }
+    }
+
+    fn refused_unread(&self, topic: &str, refusal: &Refusal, can_retry: bool) {
+        self.port.service.ingest_handler().record_metrics(PROTOCOL, StatusCode::BAD_REQUEST, None);
+        self.refused(topic, refusal, can_retry);
+    }
+
+    /// Logs the cause, because most clients show only the name of the code, and one with `acks=0` nothing.
+    fn refused(&self, topic: &str, refusal: &Refusal, can_retry: bool) {
+        self.awaits_retry.fetch_or(can_retry && refusal.code.is_retriable(), Ordering::Relaxed);
+        let topic = if check_name(topic).is_ok() { topic } else { "with an invalid name" };
+        self.port.warn(&format_args!("refused a batch for the topic {topic} of the tenant {}: {refusal}", self.tenant));
+    }
+}
+
+/// Returns how long to wait before submitting a batch again, if that may succeed.
+fn retry_delay(status: &IngestStatus) -> Option<Duration> {
+    match status {
+        IngestStatus::Malformed(ProtocolError::RateLimited { .. }) => Some(Duration::from_secs(1)),
+        IngestStatus::Malformed(error) => (error.class() == ErrorClass::Retry).then_some(limits::KAFKA_RETRY),
+        IngestStatus::Unavailable(_) | IngestStatus::TimedOut => Some(limits::KAFKA_RETRY),
+        IngestStatus::Stored | IngestStatus::Conflict | IngestStatus::OutOfOrder | IngestStatus::TooManyStreams => None,
+    }
+}
+
+fn outcome_of(result: &IngestResult) -> Result<u64, Refusal> {
+    Err(match (&result.status, result.first_offset, result.refusals.listed.first()) {
+        (IngestStatus::Stored, _, Some(rejection)) => {
+            let is_large = matches!(rejection.reason, RejectionReason::LineTooLong | RejectionReason::MetadataTooLarge);
+            let code = if is_large { ErrorCode::MessageTooLarge } else { ErrorCode::InvalidRecord };
+            code.because(format!("{rejection}; the value is stored as the line, and the key and headers as metadata"))
+        }
+        (IngestStatus::Stored, Some(first), None) if result.is_complete() => return Ok(first.0),
+        (IngestStatus::Stored | IngestStatus::TooManyStreams, ..) => {
+            ErrorCode::PolicyViolation.because(TOO_MANY_STREAMS)
+        }
+        (IngestStatus::OutOfOrder | IngestStatus::Conflict, ..) => {
+            ErrorCode::OutOfOrderSequenceNumber.because("the producer's preceding batch is not stored")
+        }
+        (IngestStatus::Malformed(error @ ProtocolError::TooLarge { .. }), ..) => {
+            ErrorCode::MessageTooLarge.because(error)
+        }
+        (IngestStatus::Malformed(error), ..) if error.class() == ErrorClass::Refuse => {
+            ErrorCode::InvalidRecord.because(error)
+        }
+        (IngestStatus::Malformed(error), ..) => ErrorCode::RequestTimedOut.because(error),
+        // An earlier attempt may have stored the batch, which only this code tells a producer.
+        (IngestStatus::Unavailable(why), ..) => ErrorCode::RequestTimedOut.because(why),
+        (IngestStatus::TimedOut, ..) => {
+            ErrorCode::RequestTimedOut.because("timed out, so the batch may or may not be stored")
+        }
+    })
+}

@@ -1,0 +1,117 @@
+//! Lists, creates, replaces and deletes feeds. A change waits for every node, because one that lacks a feed serves it as an empty topic.
+
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::Response;
+use millpond_api::kafka::{FeedChange, FeedList, FeedReport, FeedRequest};
+use millpond_core::access::Principal;
+use millpond_core::cluster::{Catalogue, ClusterCommand, ClusterState, Versioned};
+use millpond_core::id::ClusterVersion;
+use millpond_core::kafka::topic::{Feed, Topic, check_name, tenant_prefix};
+use millpond_core::limits;
+use millpond_core::query::merge::ResultData;
+use millpond_core::query::plan::{LogQuery, Query, SortDirection};
+use millpond_core::time::to_rfc3339;
+
+use super::{configured_tenant, read_tenants};
+use crate::http::auth::caller_identity;
+use crate::http::common::body::read_json_limited;
+use crate::http::common::response::json;
+use crate::http::error::RequestError;
+use crate::http::route_table::path_param;
+use crate::kafka::{KafkaHandle, scope};
+use crate::metadata::routes::catalogue::{audited, current_cluster, store_and_confirm, unavailable, upgraded_cluster};
+use crate::query::QueryRequest;
+
+/// JSON takes up to six bytes for one of the query.
+const BODY_BYTES_MAX: usize = 7 * limits::QUERY_TEXT_BYTES_MAX;
+
+pub(super) async fn list(kafka: KafkaHandle, request: Request) -> Result<Response, RequestError> {
+    let tenants = read_tenants(&request)?;
+    let mut all = current_cluster(&kafka.context).await?.catalogue().all::<Feed>().map_err(unavailable)?;
+    all.retain(|stored| tenants.contains(&stored.value.tenant));
+    all.sort_by(|one, other| (&one.value.tenant, &one.value.name).cmp(&(&other.value.tenant, &other.value.name)));
+    let report = |stored: Versioned<Feed>| {
+        let Feed { tenant, name, query, author, changed_at } = stored.value;
+        FeedReport { tenant, name, query, author, changed_at: to_rfc3339(changed_at).to_string() }
+    };
+    Ok(json(StatusCode::OK, &FeedList { feeds: all.into_iter().map(report).collect() }))
+}
+
+/// Returns the tenant and the name of the feed that a request changes.
+fn target(request: &Request) -> Result<(String, String), RequestError> {
+    let (tenant, name) = (configured_tenant(request)?, path_param(request, "name"));
+    check_name(&name).map_err(|refusal| RequestError::bad_request(refusal.message))?;
+    Ok((tenant, name))
+}
+
+async fn stored(
+    kafka: &KafkaHandle,
+    object: &str,
+) -> Result<(Arc<ClusterState>, Option<Versioned<Feed>>), RequestError> {
+    let cluster = upgraded_cluster(&kafka.context, ClusterVersion::KAFKA, "feeds").await?;
+    let feed = cluster.catalogue().get(object).map_err(unavailable)?;
+    Ok((cluster, feed))
+}
+
+pub(super) async fn put(kafka: KafkaHandle, request: Request) -> Result<Response, RequestError> {
+    let ((tenant, name), principal) = (target(&request)?, caller_identity(&request)?);
+    let FeedRequest { query, replace } = read_json_limited(request, BODY_BYTES_MAX).await?;
+    Feed::parse(&query).map_err(RequestError::bad_request)?;
+    let object = Feed::object_name(&tenant, &name);
+    let feed = Feed { tenant, name, query, author: principal.name.to_string(), changed_at: kafka.now() };
+    let (cluster, old) = stored(&kafka, &object).await?;
+    let (verb, command) = match old {
+        None => {
+            check_new(&kafka, cluster.catalogue(), &principal, &feed).await?;
+            ("create", Some(ClusterCommand::create_object(&object, &feed)))
+        }
+        Some(old) if old.value.query == feed.query => ("keep", None),
+        Some(old) if replace => ("replace", Some(old.replace(&feed))),
+        Some(_) => {
+            let why =
+                format!("the feed {} exists with another query; to change it, use `feed create --replace`", feed.name);
+            return Err(RequestError::new(StatusCode::CONFLICT, why));
+        }
+    };
+    let (Feed { tenant, name, query, .. }, changed) = (feed, command.is_some());
+    let detail = format!("{verb} the feed {name} of tenant {tenant}: {query}");
+    let unconfirmed_nodes = store_and_confirm(&kafka.context, cluster, command).await?;
+    Ok(audited(&FeedChange { tenant, name, changed, unconfirmed_nodes }, detail))
+}
+
+/// Checks that the tenant has room for another feed, and that its name is not a topic with records.
+async fn check_new(
+    kafka: &KafkaHandle,
+    catalogue: &Catalogue,
+    principal: &Principal,
+    Feed { tenant, name, .. }: &Feed,
+) -> Result<(), RequestError> {
+    let max = limits::FEEDS_PER_TENANT_MAX;
+    if catalogue.list::<Feed>(&tenant_prefix(tenant)).count() >= max {
+        return Err(RequestError::bad_request(format!(
+            "the tenant {tenant} has {max} feeds, which is the limit; delete one first"
+        )));
+    }
+    let logs = Topic::resolve(catalogue, tenant, name).map_err(|refusal| unavailable(refusal.message))?.logs;
+    let newest = LogQuery { logs, start: 0, end: i64::MAX, limit: 1, direction: SortDirection::Backward, after: None };
+    let request = QueryRequest::complete(Query::Logs(newest), scope(principal, tenant));
+    let has_records = |data| matches!(data, ResultData::Records(records) if !records.is_empty());
+    if kafka.queries.evaluate(request, has_records).await? {
+        let why = format!(
+            "{name} is a topic with records, and a feed would hide them and refuse its producers; choose another name"
+        );
+        return Err(RequestError::new(StatusCode::CONFLICT, why));
+    }
+    Ok(())
+}
+
+pub(super) async fn delete(kafka: KafkaHandle, request: Request) -> Result<Response, RequestError> {
+    let (tenant, name) = target(&request)?;
+    let (cluster, old) = stored(&kafka, &Feed::object_name(&tenant, &name)).await?;
+    let unconfirmed_nodes = store_and_confirm(&kafka.context, cluster, old.as_ref().map(Versioned::remove)).await?;
+    let detail = format!("delete the feed {name} of tenant {tenant}");
+    Ok(audited(&FeedChange { tenant, name, changed: old.is_some(), unconfirmed_nodes }, detail))
+}

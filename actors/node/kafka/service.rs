@@ -1,0 +1,13 @@
+//! The service that coordinates Kafka's consumer groups, and has the routes of groups and feeds.
+
+use super::{KafkaHandle, SUPERVISOR};
+use crate::peers::links::RpcMethod;
+use crate::service::NodeService;
+
+pub fn service(kafka: &KafkaHandle) -> NodeService {
+    let coordinator = kafka.clone();
+    NodeService::new(SUPERVISOR)
+        .supervisor(&kafka.context, move || coordinator.children())
+        .routes(super::routes::routes(kafka))
+        .peer_method(RpcMethod::Groups, kafka, |kafka, call| kafka.serve(&call.body, call.answer))
+}

@@ -1,0 +1,145 @@
+//! Serves and collects the nodes' reports on their storage, and checks that another node can read an uploaded object.
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use millpond_core::cluster::{ReplicaErasure, StorageReport, StorageReports};
+use millpond_core::id::{NodeId, RaftIndex, ShardId};
+use millpond_core::limits;
+use millpond_core::link::RpcFault;
+use millpond_core::storage::segment::shard_dir;
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::StorageHandle;
+use super::progress::ErasedFiles;
+use crate::peers::links::{PeerRpcError, RpcFaultCode, RpcMethod, RpcResponder};
+use crate::runtime::env::ThreadPoolKind;
+use crate::runtime::supervision::spawn_for_request;
+
+/// The body of `RpcMethod::Storage`. Both directions use MessagePack with field names.
+#[derive(Debug, Serialize, Deserialize)]
+enum StorageRequest {
+    Report,
+    Probe(Probe),
+}
+
+/// Asks a node to read a range of an object from its own tier.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Probe {
+    pub(crate) object: String,
+    pub(crate) range: (u64, u64),
+    /// The xxh3-64 of the bytes.
+    pub(crate) checksum: u64,
+}
+
+fn encode(value: &impl Serialize) -> Bytes {
+    rmp_serde::to_vec_named(value).expect("serializing plain data cannot fail").into()
+}
+
+impl StorageHandle {
+    /// Responds to another node's request.
+    pub fn serve(&self, body: Bytes, answer: RpcResponder) {
+        let this = self.clone();
+        spawn_for_request(async move {
+            let response = match rmp_serde::from_slice(&body) {
+                Ok(StorageRequest::Report) => this.report().await.map(|report| encode(&report)),
+                Ok(StorageRequest::Probe(probe)) => this.probe(probe).await.map(|()| Bytes::new()),
+                Err(error) => Err(error.to_string()),
+            };
+            answer.send(response.map_err(|why| RpcFault::application(why.into())));
+        });
+    }
+
+    async fn probe(&self, Probe { object, range, checksum }: Probe) -> Result<(), String> {
+        let bytes = self
+            .context
+            .tier
+            .get_range(&object, range.0..range.1.max(range.0))
+            .await
+            .map_err(|error| error.to_string())?;
+        if xxh3_64(&bytes) == checksum { Ok(()) } else { Err(format!("{object} has other bytes there")) }
+    }
+
+    /// Returns true if another node read the same bytes, and false if it is unreachable. Fails with its reason if it cannot read them.
+    pub(crate) async fn probe_node(&self, node: NodeId, probe: Probe) -> Result<bool, String> {
+        let body = encode(&StorageRequest::Probe(probe));
+        match self.context.links.call(node, RpcMethod::Storage, body, limits::SHARD_COMMAND_DEADLINE).await {
+            Ok(_) => Ok(true),
+            Err(PeerRpcError::Fault { fault, .. }) if fault.code == RpcFaultCode::Application => {
+                Err(String::from_utf8_lossy(&fault.detail).into_owned())
+            }
+            Err(_) => Ok(false),
+        }
+    }
+
+    /// Returns the identity of a local replica's files, or `None` while they may be changing.
+    pub(crate) fn files_of(&self, shard: ShardId) -> Option<ErasedFiles> {
+        let imports = if millpond_core::mutant!(ErasedRestoredByRepair) {
+            0
+        } else {
+            self.context.transfers.finished_imports(shard)?
+        };
+        Some((self.context.state.shards().status(shard)?.replica?, imports))
+    }
+
+    /// Returns the shards that this node has a replica or files of.
+    pub(crate) async fn held_shards(&self) -> Result<Vec<ShardId>, String> {
+        let (context, (done, held)) = (self.context.clone(), oneshot::channel());
+        let list = move || -> std::io::Result<Vec<ShardId>> {
+            let assigned = context.state.cluster().borrow().assignments(context.env.node, context.data_dir_id);
+            let mut held = Vec::new();
+            for shard in (0..context.state.shards().count()).map(ShardId) {
+                let runs = context.state.shards().status(shard).is_some_and(|status| status.replica.is_some());
+                if runs || assigned.contains_key(&shard) || !context.env.disk.list(&shard_dir(shard))?.is_empty() {
+                    held.push(shard);
+                }
+            }
+            Ok(held)
+        };
+        self.context.env.blocking.run(ThreadPoolKind::Files, Box::new(move || drop(done.send(list()))));
+        held.await.map_err(|_| "listing the shards panicked".to_owned())?.map_err(|error| error.to_string())
+    }
+
+    async fn report(&self) -> Result<StorageReport, String> {
+        let state = &self.context.state;
+        let (applied, deletes) = (state.cluster().borrow().applied(), state.deletes().active()?);
+        let is_idle = deletes.erasing.is_empty() && deletes.purging.is_empty();
+        let shards = if is_idle { Vec::new() } else { self.held_shards().await? };
+        let progress = self.progress.lock();
+        let replica = |shard: ShardId| {
+            let (files, mut erasure) = progress.replicas.get(&shard).cloned().unwrap_or_default();
+            if files.is_none() || files != self.files_of(shard) {
+                erasure = ReplicaErasure { erased: RaftIndex(0), tier_erased: RaftIndex(0), ..erasure };
+            }
+            (shard, erasure)
+        };
+        Ok(StorageReport {
+            boot: self.context.env.boot,
+            erasures: progress.erasures,
+            applied,
+            is_disk_filling: state.disk().is_filling(),
+            replicas: shards.into_iter().map(replica).collect(),
+            purged: progress.purged,
+            waiting: progress.purge_waiting.clone(),
+            coordinator_error: progress.coordinator_error.clone(),
+            described: progress.described,
+            configured_tier: self.context.tier.configured_url(),
+        })
+    }
+
+    /// Returns the reports of all nodes that respond in time.
+    pub async fn reports(&self) -> StorageReports {
+        let nodes: Vec<NodeId> = self.context.state.cluster().borrow().current_nodes().collect();
+        let report = |node: NodeId| async move {
+            if node == self.context.env.node {
+                return Some((node, self.report().await.ok()?));
+            }
+            let body = encode(&StorageRequest::Report);
+            let response =
+                self.context.links.call(node, RpcMethod::Storage, body, limits::STORAGE_REPORT_DEADLINE).await;
+            Some((node, rmp_serde::from_slice(&response.ok()?).ok()?))
+        };
+        join_all(nodes.into_iter().map(report)).await.into_iter().flatten().collect()
+    }
+}

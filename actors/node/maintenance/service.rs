@@ -1,0 +1,32 @@
+//! The service that tiers old segments and carries out delete requests.
+
+use super::job::spec;
+use super::{SUPERVISOR, StorageHandle, metrics};
+use crate::deletes::coordinator::Coordinator;
+use crate::deletes::eraser::Eraser;
+use crate::deletes::purger::Purger;
+use crate::peers::links::RpcMethod;
+use crate::runtime::supervision::ChildSpec;
+use crate::service::NodeService;
+use crate::tier::jobs::describer::Describer;
+use crate::tier::jobs::tierer::Tierer;
+
+pub fn service(storage: &StorageHandle) -> NodeService {
+    metrics::register(storage);
+    let jobs = storage.clone();
+    NodeService::new(SUPERVISOR)
+        .supervisor(&storage.context, move || children(&jobs))
+        .routes(crate::deletes::routes::routes(storage.clone()))
+        .routes(crate::stores::routes::routes(storage.clone()))
+        .peer_method(RpcMethod::Storage, storage, |storage, call| storage.serve(call.body, call.answer))
+}
+
+fn children(storage: &StorageHandle) -> Vec<ChildSpec> {
+    vec![
+        spec::<Tierer>(storage, "tierer"),
+        spec::<Describer>(storage, "describer"),
+        spec::<Eraser>(storage, "eraser"),
+        spec::<Purger>(storage, "purger"),
+        spec::<Coordinator>(storage, "deletes"),
+    ]
+}

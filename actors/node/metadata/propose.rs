@@ -1,0 +1,224 @@
+//! Proposes commands to the metadata group and returns their results.
+//!
+//! Every node runs a replica of the group and therefore knows its leader. If this node is the leader, it proposes to the local replica.
+//! Otherwise it forwards the command: the request body is the encoded command, and the response is an encoded `AppendOutcome`.
+//!
+//! A proposal is retried only if it is certain not to be in any Raft log. Commands are either idempotent or validated against the state, so
+//! a caller that gets an unknown outcome can inspect the state and retry. This module does not interpret commands.
+
+use bytes::Bytes;
+use millpond_core::class::ErrorClass;
+use millpond_core::cluster::ClusterCommand;
+use millpond_core::id::{NodeId, ShardId};
+use millpond_core::limits;
+use millpond_core::link::{RpcFault, RpcFaultCode, RpcMethod};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::context::NodeContext;
+use crate::context::messages::ReplicaMessage;
+use crate::context::messages::append::{AppendOutcome, AppendReply, MetadataOutcome};
+use crate::context::state::LEADER_POLL;
+use crate::peers::links::{PeerRpcError, RpcResponder};
+
+/// The error of a command proposed to the metadata group: either it had no effect, or its outcome is unknown.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ProposeError {
+    /// No leader is known. Nothing was proposed.
+    #[error("the metadata group has no known leader; nothing was changed, try again")]
+    NoLeader,
+    /// The leader is unreachable. Nothing was proposed.
+    #[error("cannot reach node {node}, the leader of the metadata group: {why}; nothing was changed, try again")]
+    LeaderUnreachable { node: NodeId, why: PeerRpcError },
+    /// The leader has too many pending entries or a full disk. Nothing was proposed.
+    #[error("the leader of the metadata group is overloaded or its disk is full; nothing was changed, try again")]
+    Busy,
+    /// The command may or may not have been applied.
+    #[error(
+        "lost contact with the leader of the metadata group, so the command may or may not be applied; check the cluster state \
+         before retrying"
+    )]
+    Unknown,
+    /// The leader does not support the command.
+    #[error("node {node}, the leader of the metadata group, rejected the command: {why}")]
+    Rejected { node: NodeId, why: String },
+}
+
+impl ProposeError {
+    pub fn class(&self) -> ErrorClass {
+        match self {
+            Self::NoLeader | Self::LeaderUnreachable { .. } | Self::Busy | Self::Unknown => ErrorClass::Retry,
+            Self::Rejected { .. } => ErrorClass::Refuse,
+        }
+    }
+}
+
+/// Proposes a command to the metadata group and returns its result. This node may apply the command slightly later.
+///
+/// # Errors
+/// After `Unknown`, the command may have been applied. Any other error means that it was not.
+pub async fn propose_command(context: &NodeContext, command: ClusterCommand) -> Result<MetadataOutcome, ProposeError> {
+    let payload: Bytes = command.encode().into();
+    let deadline = Instant::now() + limits::METADATA_COMMAND_DEADLINE;
+    loop {
+        let error = match attempt(context, &payload, deadline).await {
+            ProposeAttempt::Done(outcome) => return outcome,
+            ProposeAttempt::Retry(error) => error,
+        };
+        if Instant::now() + LEADER_POLL >= deadline {
+            return Err(error);
+        }
+        sleep(LEADER_POLL).await;
+    }
+}
+
+/// The result of one attempt to propose a command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum ProposeAttempt {
+    Done(Result<MetadataOutcome, ProposeError>),
+    /// The command is not in any Raft log, so a retry is safe.
+    Retry(ProposeError),
+}
+
+async fn attempt(context: &NodeContext, payload: &Bytes, deadline: Instant) -> ProposeAttempt {
+    let Some(leader) = context.state.shards().leader(ShardId::METADATA) else {
+        return ProposeAttempt::Retry(ProposeError::NoLeader);
+    };
+    if leader == context.env.node {
+        return classify_outcome(propose_locally(context, payload.clone(), deadline).await);
+    }
+    let remaining = deadline.saturating_duration_since(Instant::now());
+    match context.links.call(leader, RpcMethod::Govern, payload.clone(), remaining).await {
+        Ok(answer) => classify_outcome(AppendOutcome::decode(&answer)),
+        Err(why) => classify_call_error(leader, why),
+    }
+}
+
+/// Proposes a command to this node's replica of the metadata group, which refuses it unless it is the leader.
+pub async fn propose_locally(context: &NodeContext, payload: Bytes, deadline: Instant) -> AppendOutcome {
+    let (reply, answer) = oneshot::channel();
+    let reply = AppendReply::caller(reply);
+    if let Some(replica) = context.state.shards().replica(ShardId::METADATA) {
+        // If the message is dropped, the reply's destructor sends the outcome.
+        let _ = replica.cast(ReplicaMessage::Append { payload, reply });
+    }
+    match timeout_at(deadline, answer).await {
+        Ok(Ok(outcome)) => outcome,
+        Ok(Err(_)) | Err(_) => AppendOutcome::Unknown,
+    }
+}
+
+fn classify_outcome(outcome: AppendOutcome) -> ProposeAttempt {
+    match outcome {
+        AppendOutcome::Governed(result) => ProposeAttempt::Done(Ok(result)),
+        AppendOutcome::NotLeader(_) => ProposeAttempt::Retry(ProposeError::NoLeader),
+        AppendOutcome::Busy => ProposeAttempt::Retry(ProposeError::Busy),
+        AppendOutcome::Unknown | AppendOutcome::Applied(_) | AppendOutcome::Controlled(_) => {
+            ProposeAttempt::Done(Err(ProposeError::Unknown))
+        }
+    }
+}
+
+fn classify_call_error(node: NodeId, error: PeerRpcError) -> ProposeAttempt {
+    match error {
+        PeerRpcError::Fault { fault: RpcFault { code: RpcFaultCode::Application, detail }, .. } => {
+            let why = String::from_utf8_lossy(&detail).into_owned();
+            ProposeAttempt::Done(Err(ProposeError::Rejected { node, why }))
+        }
+        PeerRpcError::Fault { fault: RpcFault { code: RpcFaultCode::UnknownMethod, .. }, .. } => {
+            let why = "it runs an older build that does not accept forwarded commands; send the command to it directly"
+                .to_owned();
+            ProposeAttempt::Done(Err(ProposeError::Rejected { node, why }))
+        }
+        error if error.is_certainly_unsent() => {
+            ProposeAttempt::Retry(ProposeError::LeaderUnreachable { node, why: error })
+        }
+        PeerRpcError::Unreachable(_)
+        | PeerRpcError::Overloaded(_)
+        | PeerRpcError::TooLarge(_)
+        | PeerRpcError::Timeout(_)
+        | PeerRpcError::Fault { .. } => ProposeAttempt::Done(Err(ProposeError::Unknown)),
+    }
+}
+
+/// Handles a command forwarded by another node.
+pub fn serve(context: &NodeContext, body: Bytes, answer: RpcResponder) {
+    // Reject a malformed command before proposing it: a committed command that cannot be decoded would stop every node.
+    if let Err(error) = ClusterCommand::decode(&body) {
+        answer.send(Err(RpcFault::application(error.to_string().into())));
+        return;
+    }
+    // If no replica runs here, dropping the reply reports an unknown outcome.
+    let reply = AppendReply::peer(answer);
+    if let Some(replica) = context.state.shards().replica(ShardId::METADATA) {
+        let _ = replica.cast(ReplicaMessage::Append { payload: body, reply });
+    }
+}
+
+/// Proposes a change to the catalogue. After an error it may still have been applied.
+pub async fn change_catalogue(context: &NodeContext, command: ClusterCommand) -> Result<(), String> {
+    match propose_command(context, command).await.map_err(|error| error.to_string())? {
+        MetadataOutcome::Done => Ok(()),
+        MetadataOutcome::Refused { why, .. } => Err(why),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use millpond_core::cluster::{ClusterCommandError, ClusterCommandOutcome};
+
+    use super::*;
+
+    const NODE: NodeId = NodeId(2);
+
+    #[test]
+    fn a_command_result_round_trips() {
+        let why = ClusterCommandError::NotMember { node: NODE };
+        for applied in [
+            ClusterCommandOutcome::Nothing,
+            ClusterCommandOutcome::ReplicationSet { replication_factor: 3 },
+            ClusterCommandOutcome::Refused { why },
+        ] {
+            let outcome = AppendOutcome::Governed(applied.into());
+            assert_eq!(AppendOutcome::decode(&outcome.encode()), outcome);
+        }
+    }
+
+    #[test]
+    fn a_rejection_keeps_its_error_class_and_message() {
+        let result = |why| MetadataOutcome::from(ClusterCommandOutcome::Refused { why });
+        let never = MetadataOutcome::Refused {
+            class: ErrorClass::Refuse,
+            why: "node 2 is not a member of the cluster".to_owned(),
+        };
+        assert_eq!(result(ClusterCommandError::NotMember { node: NODE }), never);
+        assert!(matches!(
+            result(ClusterCommandError::NotFormed),
+            MetadataOutcome::Refused { class: ErrorClass::Retry, .. }
+        ));
+    }
+
+    #[test]
+    fn a_proposal_is_retried_only_if_it_is_in_no_raft_log() {
+        let fault = |code| PeerRpcError::Fault { node: NODE, fault: RpcFault::of(code) };
+        let again = |attempt: &ProposeAttempt| matches!(attempt, ProposeAttempt::Retry(_));
+        let unknown = ProposeAttempt::Done(Err(ProposeError::Unknown));
+        assert!(
+            again(&classify_outcome(AppendOutcome::NotLeader(None))) && again(&classify_outcome(AppendOutcome::Busy))
+        );
+        assert!(again(&classify_call_error(NODE, PeerRpcError::Unreachable(NODE))));
+        assert!(again(&classify_call_error(NODE, fault(RpcFaultCode::Overloaded))));
+        assert_eq!(classify_outcome(AppendOutcome::Unknown), unknown);
+        assert_eq!(classify_call_error(NODE, PeerRpcError::Timeout(NODE)), unknown);
+        assert_eq!(classify_call_error(NODE, fault(RpcFaultCode::Unanswered)), unknown);
+    }
+
+    #[test]
+    fn the_error_includes_the_leaders_rejection_message() {
+        let fault = RpcFault::application(Bytes::from_static(b"a command of version 3"));
+        let attempt = classify_call_error(NODE, PeerRpcError::Fault { node: NODE, fault });
+        let ProposeAttempt::Done(Err(error)) = attempt else { panic!("{attempt:?}") };
+        assert_eq!(error.class(), ErrorClass::Refuse);
+        assert!(error.to_string().ends_with("a command of version 3"), "{error}");
+    }
+}

@@ -1,0 +1,120 @@
+//! The `links` actor, which supervises the transport and one `peer-link-N` actor per peer.
+//!
+//! Parent: `node`. It watches the metadata group's state and starts a peer link for each new node. The link to a removed node is stopped
+//! after a short grace period, so that the handshake can inform that node of its removal. Subscribers of [`PeerLinks`] see both changes. A
+//! restart recreates all children for the current peers.
+
+use std::sync::Arc;
+
+use millpond_core::cluster::ClusterState;
+use millpond_core::limits;
+use tokio::sync::watch;
+
+use super::{PeerLinks, PeerState, PeerTrafficHandler};
+use crate::runtime::env::Env;
+use crate::runtime::supervision::{Actor, ActorError, ChildSpec, SelfRef, SupervisedChildren};
+
+/// A message to the `links` supervisor.
+#[derive(Debug)]
+pub enum LinksMessage {
+    /// The cluster state, the configuration or the discovered addresses changed, so the peer set must be updated.
+    ClusterChanged,
+    /// The delay before closing the links to removed nodes has elapsed.
+    GracePeriodElapsed,
+}
+
+#[derive(Debug)]
+pub struct LinksActor;
+
+pub struct LinksArguments {
+    pub links: PeerLinks,
+    pub env: Env,
+    pub inbound: Arc<dyn PeerTrafficHandler>,
+    /// The state of the metadata group, as last applied on this node.
+    pub cluster: watch::Receiver<Arc<ClusterState>>,
+    /// The transport's actors, in start order. Empty if frames are delivered by other means.
+    pub transport: Vec<ChildSpec>,
+}
+
+pub struct LinksState {
+    links: PeerLinks,
+    env: Env,
+    inbound: Arc<dyn PeerTrafficHandler>,
+    cluster: watch::Receiver<Arc<ClusterState>>,
+    myself: SelfRef<LinksMessage>,
+    /// Whether the link to a removed node is being kept open briefly, so that the node learns of its removal. New peers are added only
+    /// afterwards.
+    in_grace_period: bool,
+    children: SupervisedChildren,
+}
+
+impl Actor for LinksActor {
+    type Message = LinksMessage;
+    type Arguments = LinksArguments;
+    type State = LinksState;
+
+    async fn pre_start(
+        &self,
+        myself: &SelfRef<LinksMessage>,
+        arguments: LinksArguments,
+    ) -> Result<LinksState, ActorError> {
+        let LinksArguments { links, env, inbound, cluster, transport } = arguments;
+        links.shared.cluster.get_or_init(|| cluster.clone());
+        myself.cast_on_change(cluster.clone(), || LinksMessage::ClusterChanged);
+        myself.cast_on_change(links.subscribe_discovered_peers(), || LinksMessage::ClusterChanged);
+        if let Some(config) = links.shared.config.get() {
+            myself.cast_on_change(config.clone(), || LinksMessage::ClusterChanged);
+        }
+        let (children, myself) = (SupervisedChildren::new(myself), myself.clone());
+        let mut state = LinksState { links, env, inbound, cluster, myself, in_grace_period: false, children };
+        // A node may have been removed while this actor was restarting.
+        state.update_peers();
+        for spec in state.links.specs(&state.env, &state.inbound).into_iter().chain(transport) {
+            state.children.start(spec).await?;
+        }
+        Ok(state)
+    }
+
+    async fn handle(
+        &self,
+        _: &SelfRef<LinksMessage>,
+        message: LinksMessage,
+        state: &mut LinksState,
+    ) -> Result<(), ActorError> {
+        match message {
+            LinksMessage::ClusterChanged if state.in_grace_period => {}
+            LinksMessage::ClusterChanged if state.links.removes_a_peer(&state.cluster.borrow()) => {
+                state.in_grace_period = true;
+                drop(state.myself.cast_after(limits::REMOVED_PEER_GRACE, LinksMessage::GracePeriodElapsed));
+            }
+            LinksMessage::ClusterChanged | LinksMessage::GracePeriodElapsed => {
+                state.in_grace_period = false;
+                if state.update_peers() {
+                    for spec in state.links.specs(&state.env, &state.inbound) {
+                        state.children.add(spec);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn children<'s>(&self, state: &'s mut LinksState) -> Option<&'s mut SupervisedChildren> {
+        Some(&mut state.children)
+    }
+}
+
+impl LinksState {
+    /// Updates the peer set and stops the links to removed peers. Returns true if anything changed.
+    fn update_peers(&mut self) -> bool {
+        let cluster = Arc::clone(&self.cluster.borrow());
+        let change = self.links.update_peers(&cluster, self.env.clock.now());
+        for (node, name) in &change.removed {
+            tracing::info!(%node, "removed a peer");
+            self.children.remove(name, "the node was removed from the cluster");
+            // A peer link actor that is waiting to restart cannot report that it is closed.
+            self.inbound.peer_state_changed(*node, PeerState::Closed);
+        }
+        change.any
+    }
+}

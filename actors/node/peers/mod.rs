@@ -1,0 +1,6 @@
+//! Communication between nodes: connections, the links over them, and calls.
+
+pub mod inbound;
+pub mod links;
+pub mod service;
+pub mod transport;

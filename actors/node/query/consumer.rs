@@ -1,0 +1,170 @@
+//! The reads of one Kafka consumer. Like a tail, it reads by offset, waits for new records, and does not queue behind client queries.
+//!
+//! A shard's leader reads its applied state without confirming its leadership. That state has only committed records, and a consumer asks
+//! again for those that it lacks.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use millpond_core::id::{RaftIndex, ShardId};
+use millpond_core::limits;
+use millpond_core::query::QueryError;
+use millpond_core::query::partial::PartialRecords;
+use millpond_core::query::plan::{OffsetQuery, ShardOperation, ShardRequest};
+use millpond_core::query::scheduler::QueryOrigin;
+use millpond_core::query::split::{OffsetRange, ReadExtent, ReadOptions};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::reader::{ShardQueryResult, ShardReader, ShardReaderFactory, run_in_slice};
+use super::tails::found;
+use super::time_slices::track_buffer;
+use super::{QueryAdmission, QueryScope};
+
+#[derive(Debug)]
+pub struct ConsumerReader {
+    readers: ShardReaderFactory,
+    /// Holds the memory of encoded messages. It reads nothing, because the scheduler would make it wait for that very memory.
+    reader: ShardReader,
+    scope: QueryScope,
+}
+
+/// What a read has cost, and for how long its result holds.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ConsumerReadInfo {
+    /// Changes whenever the delete requests do.
+    pub fence: RaftIndex,
+    /// The uncompressed size of the sealed blocks that were opened.
+    pub sealed_bytes: u64,
+    /// The memory of the records before they were encoded.
+    pub held_bytes: usize,
+}
+
+impl QueryAdmission {
+    pub fn consumer(&self, scope: QueryScope) -> ConsumerReader {
+        let reader = self.readers.reader(self.readers.scheduler().open(QueryOrigin::Tail));
+        ConsumerReader { readers: self.readers.clone(), reader, scope }
+    }
+}
+
+impl ConsumerReader {
+    /// Returns a reader for one read. Unlike the consumer, a read finishes, so it may use the scheduler's reserve of memory.
+    fn new_reader(&self) -> ShardReader {
+        self.readers.reader(self.readers.scheduler().open(QueryOrigin::Peer))
+    }
+
+    fn request(&self, query: OffsetQuery) -> Arc<ShardRequest> {
+        Arc::new(self.scope.request(ShardOperation::Offsets(query), self.readers.hidden(&self.scope)))
+    }
+
+    /// Returns the shard's end if this node leads it.
+    fn local_end(&self, shard: ShardId) -> Option<u64> {
+        let context = self.reader.context();
+        let status = context.state.shards().watch(shard)?.borrow();
+        let is_serving = status.report.phase == crate::context::state::LocalReplicaPhase::Serving;
+        (is_serving && status.report.leader == Some(context.env.node)).then_some(status.report.next_offset.0)
+    }
+
+    /// Asks the leader for a read that matches nothing.
+    async fn probe(&self, shard: ShardId, from: u64) -> Result<u64, QueryError> {
+        let request = self.request(OffsetQuery { logs: None, from: Some(from), limit: 1, since: Some(i64::MAX) });
+        let deadline = Instant::now() + 2 * limits::UNAVAILABLE_AFTER;
+        let read = timeout_at(deadline, self.new_reader().read(shard, &request, deadline)).await;
+        Ok(read.unwrap_or(Err(QueryError::Deadline))?.partial.end)
+    }
+
+    /// Returns the first offset that retention has kept.
+    pub async fn start(&self, shard: ShardId) -> Result<u64, QueryError> {
+        match self.probe(shard, 0).await {
+            Err(QueryError::Removed { first, .. }) => Ok(first),
+            read => read.map(|_| 0),
+        }
+    }
+
+    /// Returns the offset after the last acknowledged record.
+    pub async fn end(&self, shard: ShardId) -> Result<u64, QueryError> {
+        self.probe(shard, u64::MAX).await
+    }
+
+    /// Like [`Self::end`], but it may be slightly behind, as long as it is not below `at_least`.
+    pub async fn recent_end(&self, shard: ShardId, at_least: u64) -> Result<u64, QueryError> {
+        match self.local_end(shard).filter(|end| *end >= at_least) {
+            Some(end) => Ok(end),
+            None => self.end(shard).await,
+        }
+    }
+
+    /// Waits until the shard may have a record at `offset`.
+    pub async fn wait_for(&self, shard: ShardId, offset: u64) {
+        match self.reader.context().state.shards().watch(shard).filter(|_| self.reader.is_following(shard)) {
+            Some(status) => drop(status.subscribe().wait_for(|status| status.report.next_offset.0 > offset).await),
+            None => sleep(limits::KAFKA_FETCH_POLL).await,
+        }
+    }
+
+    /// Returns the query memory that is free for reading ahead.
+    pub fn spare_bytes(&self) -> usize {
+        self.readers.scheduler().spare_bytes()
+    }
+
+    /// Returns the fence that a read from this offset would have now. Fails if retention has removed the offset.
+    pub async fn fence(&self, shard: ShardId, from: u64) -> Result<RaftIndex, QueryError> {
+        let query = OffsetQuery { logs: None, from: Some(from), limit: 1, since: Some(i64::MAX) };
+        Ok(self.read_up_to(0, shard, query, from, |_| ()).await?.1.fence)
+    }
+
+    /// Reads the matching records below `before`, which must not exceed the shard's end. Passes them to `encode` on a query thread.
+    pub async fn read<T: Send + 'static>(
+        &self,
+        shard: ShardId,
+        query: OffsetQuery,
+        before: u64,
+        encode: impl FnOnce(&PartialRecords) -> T + Send + 'static,
+    ) -> Result<T, QueryError> {
+        Ok(self.read_up_to(0, shard, query, before, encode).await?.0)
+    }
+
+    /// Like [`Self::read`], but if this node leads the shard, the records may take `bytes` even if that exceeds `PARTIAL_BYTES`.
+    pub async fn read_up_to<T: Send + 'static>(
+        &self,
+        bytes: usize,
+        shard: ShardId,
+        query: OffsetQuery,
+        before: u64,
+        encode: impl FnOnce(&PartialRecords) -> T + Send + 'static,
+    ) -> Result<(T, ConsumerReadInfo), QueryError> {
+        let deadline = Instant::now() + limits::QUERY_DEADLINE;
+        let extent = ReadExtent::Range(OffsetRange { start: query.from.unwrap_or(0), end: before });
+        let reader =
+            self.new_reader().with_options(ReadOptions { extent, ..ReadOptions::default() }).with_result_bytes(bytes);
+        let request = self.request(query);
+        let read = async {
+            let local = match self.local_end(shard) {
+                Some(_) => reader.read_applied(shard, &request, before).await.ok(),
+                None => None,
+            };
+            // The leader's read also falls back to other replicas, and reports the cause of a failure.
+            let ShardQueryResult { partial, held } = match local {
+                Some(result) => result,
+                None => reader.read(shard, &request, deadline).await?,
+            };
+            let sealed_bytes = partial.seen.bytes.saturating_sub(partial.seen.head_bytes);
+            let info =
+                ConsumerReadInfo { fence: partial.outcome.storage.fence, sealed_bytes, held_bytes: held.bytes() };
+            let mut records = found(partial)?;
+            records.next = records.next.min(before);
+            if records.records.is_empty() {
+                return Ok((encode(&records), info));
+            }
+            // Encoding frees the records, so it must not wait for memory on their account.
+            let slice = self.new_reader().cost().acquire_slice(false).await?;
+            let encoded = run_in_slice(reader.context(), slice, move |_, _| encode(&records)).await;
+            encoded.map(|(encoded, ..)| (encoded, info)).ok_or(QueryError::Cancelled)
+        };
+        timeout_at(deadline, read).await.unwrap_or(Err(QueryError::Deadline))
+    }
+
+    /// Counts a buffer as query memory until it has been sent.
+    pub fn track(&self, buffer: Vec<u8>) -> Bytes {
+        track_buffer(buffer, self.reader.cost())
+    }
+}

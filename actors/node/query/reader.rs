@@ -1,0 +1,771 @@
+//! Reads one shard, local or remote. Reads go to the leader, so they see all acknowledged writes. If the leader's data is corrupt, they
+//! fall back to a replica that has applied at least as much. A range of a split read goes to any replica that has applied its offsets.
+//!
+//! Scans run on worker threads in time slices granted by `time_slices`. Dropping a read future stops its scan at the next block, or at the next
+//! record that runs through pipeline stages.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use millpond_core::deletion::DeleteRequest;
+use millpond_core::health::ClusterHealth;
+use millpond_core::id::{NodeId, Offset, RaftIndex, ShardId};
+use millpond_core::limits;
+use millpond_core::query::deletion::DeletionSet;
+use millpond_core::query::merge::ResultMerger;
+use millpond_core::query::partial::{PartialResult, ShardReadInfo, StorageOutcome};
+use millpond_core::query::plan::{Query, ShardOperation, ShardRequest};
+use millpond_core::query::result_cache::ResultStore;
+use millpond_core::query::scan::{ScanControl, ScanOptions, ShardScan};
+use millpond_core::query::scheduler::QueryId;
+use millpond_core::query::split::ReadOptions;
+use millpond_core::query::{QueryError, ShardView};
+use millpond_core::retention::HiddenRecordsFilter;
+use millpond_core::storage::segment_list::SegmentList;
+use ractor::concurrency::oneshot;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::QueryScope;
+use super::frame_cache::SharedFrameCache;
+use super::peer::{CancelPeerReadOnDrop, PeerReadConsistency, PeerReadId, PeerReadRequest};
+use super::result_cache::SharedResultCache;
+use super::stale::{StaleRead, logged_view};
+use super::time_slices::{QueryHandle, QueryMemory, SharedQueryScheduler, TimeSlice};
+use crate::context::NodeContext;
+use crate::context::messages::{ReadRefusal, ReplicaMessage};
+use crate::context::state::{LEADER_POLL, LocalReplicaPhase};
+use crate::peers::links::{PeerRpcError, RpcFaultCode, RpcMethod};
+use crate::query::metrics::QueryMetrics;
+use crate::runtime::env::ThreadPoolKind;
+use crate::shards::scrubber::{ScrubberMessage, SuspectFile, scrubber_address};
+use crate::tier::TierReader;
+
+/// The timeout for getting a read view from a replica. An election takes longer and is covered by retries.
+const READ_VIEW_TIMEOUT: Duration = Duration::from_millis(950);
+
+/// Creates a [`ShardReader`] for each query. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(super) struct ShardReaderFactory {
+    context: NodeContext,
+    scheduler: SharedQueryScheduler,
+    frames: SharedFrameCache,
+    results: Option<Arc<dyn ResultStore>>,
+    workers: usize,
+    /// The number of requests sent to other nodes.
+    calls: Arc<AtomicU64>,
+}
+
+/// Reads shards for one query. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(super) struct ShardReader {
+    context: NodeContext,
+    calls: Arc<AtomicU64>,
+    frames: SharedFrameCache,
+    results: Option<Arc<dyn ResultStore>>,
+    cost: QueryHandle,
+    options: ReadOptions,
+    /// See [`ScanOptions::result_bytes`]. It applies to local reads only.
+    result_bytes: usize,
+    /// The highest fence that any read of the query has met. A follower may not have applied its shard's yet, so later reads require it.
+    fence: Arc<AtomicU64>,
+    stale: Option<Arc<StaleRead>>,
+}
+
+/// A shard's partial result and the memory reserved for it.
+#[derive(Debug)]
+pub(super) struct ShardQueryResult {
+    pub(super) partial: PartialResult,
+    pub(super) held: QueryMemory,
+}
+
+/// Converts a duration to microseconds, the unit used in partial results.
+pub(super) fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
+/// The reason why one read attempt failed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum ShardReadFailure {
+    /// A transient failure, with a description. A retry may succeed.
+    NotNow(String),
+    /// The scan failed.
+    Failed {
+        error: QueryError,
+        /// The shard's end offset (exclusive) at the time of the failed scan.
+        end: u64,
+    },
+}
+
+impl ShardReadFailure {
+    fn of(refusal: ReadRefusal) -> Self {
+        let why = match refusal {
+            ReadRefusal::NotLeader(_) => "its leader changed",
+            ReadRefusal::Recovering => "its replica is recovering",
+            ReadRefusal::Busy => "its leader could not confirm its leadership",
+            ReadRefusal::NoRecords => "it does not store log records",
+        };
+        Self::NotNow(why.to_owned())
+    }
+}
+
+/// A shard scan that is waiting for its next time slice, with its memory reservation.
+struct RunningScan {
+    scan: ShardScan,
+    held: QueryMemory,
+    /// Whether the scan paused in the middle of a block.
+    paused: bool,
+}
+
+/// The result of one time slice of a scan.
+enum ScanSliceOutcome {
+    More(Box<RunningScan>),
+    Done(Box<ShardQueryResult>),
+    /// There was not enough free query memory, so the scan's results were discarded.
+    OutOfMemory,
+}
+
+/// Stops a scan when dropped.
+struct StopScanOnDrop(Arc<AtomicBool>);
+
+impl Drop for StopScanOnDrop {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+impl ShardReaderFactory {
+    /// Creates a factory whose shard scans run on at most `workers` threads at once.
+    pub(super) fn new(context: NodeContext, workers: usize) -> Self {
+        let scheduler = SharedQueryScheduler::new(&context, workers);
+        let frames = SharedFrameCache::new(&context);
+        let results = SharedResultCache::create(&context.memory.results);
+        Self { context, scheduler, frames, results, workers, calls: Arc::default() }
+    }
+
+    /// Returns a reader for one query.
+    pub(super) fn reader(&self, cost: QueryHandle) -> ShardReader {
+        let (context, calls) = (self.context.clone(), Arc::clone(&self.calls));
+        let (frames, results) = (self.frames.clone(), self.results.clone());
+        let fence = Arc::new(AtomicU64::new(context.state.cluster().borrow().catalogue().version::<DeleteRequest>().0));
+        ShardReader {
+            context,
+            calls,
+            frames,
+            results,
+            cost,
+            options: ReadOptions::default(),
+            result_bytes: 0,
+            fence,
+            stale: None,
+        }
+    }
+
+    /// Returns the number of worker threads for scans.
+    pub(super) fn workers(&self) -> usize {
+        self.workers
+    }
+
+    pub(super) fn scheduler(&self) -> &SharedQueryScheduler {
+        &self.scheduler
+    }
+
+    /// Returns the records to exclude: those past retention and those that the caller may not read.
+    ///
+    /// Retention uses this node's clock, clamped to the clocks of its peers. Shard time is unsuitable, because it does not advance on an
+    /// idle shard and differs between the shards of one query.
+    pub(super) fn hidden(&self, scope: &QueryScope) -> Vec<HiddenRecordsFilter> {
+        let now = self.context.state.time().clamped_now(self.context.env.clock.now());
+        let cluster = self.context.state.cluster().borrow().clone();
+        let request =
+            |name: &str| scope.tenant.as_ref().is_none_or(|tenants| tenants.split('|').any(|request| request == name));
+        let limited = cluster.access().tenants().iter().filter(|(name, _)| request(name));
+        let of_tenants = limited.filter_map(|(name, limits)| {
+            Some(HiddenRecordsFilter {
+                tenant: Some(name.clone()),
+                matchers: Vec::new(),
+                before: limits.retention_cutoff(now)?,
+            })
+        });
+        let retention = self.context.config().cluster.retention.policy(self.context.state.shards().count());
+        let pending = self.context.hidden_by_pending_retention(now);
+        retention.hidden(now).into_iter().chain(pending).chain(of_tenants).chain(scope.hidden()).collect()
+    }
+
+    /// Creates the merger for a query's partial results.
+    pub(super) fn gather(&self, query: Query, scope: &QueryScope) -> ResultMerger {
+        ResultMerger::new(query, scope.tenant.as_deref())
+            .with_hidden(self.hidden(scope))
+            .with_tenant_label(scope.tenant_label)
+    }
+
+    pub(super) fn context(&self) -> &NodeContext {
+        &self.context
+    }
+}
+
+impl ShardReader {
+    pub(super) fn context(&self) -> &NodeContext {
+        &self.context
+    }
+
+    pub(super) fn cost(&self) -> &QueryHandle {
+        &self.cost
+    }
+
+    /// Returns a reader whose reads, local and remote, use `options`.
+    pub(super) fn with_options(self, options: ReadOptions) -> Self {
+        Self { options, ..self }
+    }
+
+    /// Returns a reader whose local reads by offset may return this many bytes.
+    pub(super) fn with_result_bytes(self, result_bytes: usize) -> Self {
+        Self { result_bytes, ..self }
+    }
+
+    /// Reads all that the local replica has, without a leader. The read is neither split nor cached.
+    pub(super) async fn read_stale(
+        &self,
+        shard: ShardId,
+        request: &Arc<ShardRequest>,
+        stale: Arc<StaleRead>,
+    ) -> Result<ShardQueryResult, QueryError> {
+        let reader = Self { options: ReadOptions::default(), stale: Some(stale), ..self.clone() };
+        loop {
+            let view = logged_view(&self.context.state, shard).await;
+            let view = view.map_err(|refusal| QueryError::Unavailable { shard, why: refusal.to_string() })?;
+            let stats = ShardReadInfo { node: Some(self.context.env.node), ..ShardReadInfo::default() };
+            if let Some(answer) =
+                reader.scan(view, stats, request).await.map_err(|failure| failure.into_query_error(shard))?
+            {
+                return Ok(answer);
+            }
+        }
+    }
+
+    /// Reads the range in this reader's options from one replica, once that has applied all of it.
+    pub(super) async fn read_range(
+        &self,
+        shard: ShardId,
+        node: NodeId,
+        request: &Arc<ShardRequest>,
+        deadline: Instant,
+    ) -> Result<ShardQueryResult, QueryError> {
+        let end =
+            self.options.range().filter(|_| !millpond_core::mutant!(RangeServedWhileLagging)).map(|range| range.end);
+        let read = self.read_replica(shard, node, request, end.unwrap_or(0), deadline).await;
+        read.map_err(|refusal| refusal.into_query_error(shard))
+    }
+
+    /// Reads the replica on `node` once it has applied all records before offset `at_least`.
+    async fn read_replica(
+        &self,
+        shard: ShardId,
+        node: NodeId,
+        request: &Arc<ShardRequest>,
+        at_least: u64,
+        deadline: Instant,
+    ) -> Result<ShardQueryResult, ShardReadFailure> {
+        if node == self.context.env.node {
+            self.read_applied(shard, request, at_least).await
+        } else {
+            self.read_remote(shard, node, request, PeerReadConsistency::Applied { at_least }, deadline).await
+        }
+    }
+
+    /// Performs a linearizable read of a shard. Follows leader changes, and fails if there is no leader for `UNAVAILABLE_AFTER`.
+    pub(super) async fn read(
+        &self,
+        shard: ShardId,
+        request: &Arc<ShardRequest>,
+        deadline: Instant,
+    ) -> Result<ShardQueryResult, QueryError> {
+        self.read_past(shard, request, None, deadline).await
+    }
+
+    /// Like `read`, but first waits up to `TAIL_WAIT` for the shard to grow past offset `past`.
+    pub(super) async fn read_past(
+        &self,
+        shard: ShardId,
+        request: &Arc<ShardRequest>,
+        past: Option<u64>,
+        deadline: Instant,
+    ) -> Result<ShardQueryResult, QueryError> {
+        let mut failing_since: Option<Instant> = None;
+        loop {
+            let began = Instant::now();
+            let leader = self.context.state.shards().leader(shard);
+            let refusal = match leader {
+                None => ShardReadFailure::NotNow("no leader is known".to_owned()),
+                Some(leader) => match self.attempt(shard, leader, request, past, deadline).await {
+                    Ok(part) => return Ok(part),
+                    Err(refusal) => refusal,
+                },
+            };
+            match (refusal, leader) {
+                (ShardReadFailure::Failed { error, end }, Some(leader)) if may_succeed_elsewhere(&error, end) => {
+                    return self.read_other_replicas(shard, leader, request, end, deadline, error).await;
+                }
+                (ShardReadFailure::Failed { error, .. }, _) => return Err(error),
+                (ShardReadFailure::NotNow(why), _) => {
+                    let long_work = began.elapsed() > limits::UNAVAILABLE_AFTER;
+                    let since = if long_work { Instant::now() } else { failing_since.unwrap_or(began) };
+                    failing_since = Some(since);
+                    if since.elapsed() >= limits::UNAVAILABLE_AFTER {
+                        return Err(QueryError::Unavailable { shard, why });
+                    }
+                    sleep(LEADER_POLL).await;
+                }
+            }
+        }
+    }
+
+    async fn attempt(
+        &self,
+        shard: ShardId,
+        leader: NodeId,
+        request: &Arc<ShardRequest>,
+        past: Option<u64>,
+        deadline: Instant,
+    ) -> Result<ShardQueryResult, ShardReadFailure> {
+        if leader == self.context.env.node {
+            return self.read_as_leader(shard, request, past).await;
+        }
+        let source = PeerReadConsistency::Leader { past };
+        tokio::select! {
+            answer = self.read_remote(shard, leader, request, source, deadline) => answer,
+            () = self.deposed(shard, leader) => Err(ShardReadFailure::NotNow("its leader changed".to_owned())),
+        }
+    }
+
+    /// Completes when a different node is known to lead the shard.
+    async fn deposed(&self, shard: ShardId, leader: NodeId) {
+        let Some(status) = self.context.state.shards().watch(shard) else { return };
+        let moved = |report: &crate::context::state::ReplicaReport| report.leader.is_some_and(|now| now != leader);
+        // Waiting cannot fail, because the sender of the shard's status channel outlives all subscribers.
+        let _ = status.subscribe().wait_for(|status| moved(&status.report)).await;
+    }
+
+    /// Performs a linearizable read of the local replica, which must be the leader.
+    pub(super) async fn read_as_leader(
+        &self,
+        shard: ShardId,
+        request: &Arc<ShardRequest>,
+        past: Option<u64>,
+    ) -> Result<ShardQueryResult, ShardReadFailure> {
+        if let Some(past) = past {
+            self.wait_past(shard, past).await;
+        }
+        loop {
+            let (view, stats) = self.view(shard, true).await?;
+            if let Some(answer) = self.scan(view, stats, request).await? {
+                return Ok(answer);
+            }
+        }
+    }
+
+    /// Waits until the local replica has applied past offset `past`, is not the leader, or `TAIL_WAIT` has elapsed.
+    async fn wait_past(&self, shard: ShardId, past: u64) {
+        let Some(status) = self.context.state.shards().watch(shard) else { return };
+        let mut status = status.subscribe();
+        let node = self.context.env.node;
+        let ready = status.wait_for(|status| status.report.next_offset.0 > past || status.report.leader != Some(node));
+        // A timeout is not an error. The caller gets an empty result and polls again.
+        let _ = timeout(limits::TAIL_WAIT, ready).await;
+    }
+
+    /// Reads the applied state of the local replica. On the leader the read is linearizable, because a leader that has just started may not
+    /// have applied its Raft log yet.
+    pub(super) async fn read_local(
+        &self,
+        shard: ShardId,
+        request: &Arc<ShardRequest>,
+    ) -> Result<ShardQueryResult, QueryError> {
+        if self.context.state.shards().leader(shard) == Some(self.context.env.node) {
+            match self.read_as_leader(shard, request, None).await {
+                Err(ShardReadFailure::NotNow(_)) => {}
+                read => return read.map_err(|refusal| refusal.into_query_error(shard)),
+            }
+        }
+        self.read_local_applied(shard, request).await
+    }
+
+    /// Reads the applied state of the local replica.
+    pub(super) async fn read_local_applied(
+        &self,
+        shard: ShardId,
+        request: &Arc<ShardRequest>,
+    ) -> Result<ShardQueryResult, QueryError> {
+        self.read_applied(shard, request, 0).await.map_err(|refusal| refusal.into_query_error(shard))
+    }
+
+    /// Reads the local replica once it has applied all records before offset `at_least`.
+    pub(super) async fn read_applied(
+        &self,
+        shard: ShardId,
+        request: &Arc<ShardRequest>,
+        at_least: u64,
+    ) -> Result<ShardQueryResult, ShardReadFailure> {
+        let began = Instant::now();
+        // A range can move to another replica, so it waits only briefly.
+        let patience = if self.options.range().is_some() { limits::SPLIT_LAG_WAIT } else { limits::UNAVAILABLE_AFTER };
+        loop {
+            let (view, mut stats) = self.view(shard, false).await?;
+            if view.end.0 >= at_least {
+                stats.view = micros(began.elapsed());
+                match self.scan(view, stats, request).await? {
+                    Some(answer) => return Ok(answer),
+                    None => continue,
+                }
+            }
+            if began.elapsed() >= patience {
+                return Err(ShardReadFailure::NotNow("its replica is lagging".to_owned()));
+            }
+            sleep(LEADER_POLL).await;
+        }
+    }
+
+    async fn view(&self, shard: ShardId, linearizable: bool) -> Result<(ShardView, ShardReadInfo), ShardReadFailure> {
+        let began = Instant::now();
+        let not_now = |why: &str| ShardReadFailure::NotNow(why.to_owned());
+        let replica = self.context.state.shards().replica(shard).ok_or_else(|| not_now("the shard does not exist"))?;
+        let (reply, view) = oneshot();
+        let read = ReplicaMessage::Read { linearizable, reply: reply.into() };
+        replica.cast(read).map_err(|_| not_now("the contacted node is not running a replica of it"))?;
+        match timeout(READ_VIEW_TIMEOUT, view).await {
+            Ok(Ok(view)) => {
+                let view = view.map_err(ShardReadFailure::of)?;
+                let (node, view_took) = (Some(self.context.env.node), micros(began.elapsed()));
+                Ok((view, ShardReadInfo { node, leads: linearizable, view: view_took, ..ShardReadInfo::default() }))
+            }
+            Ok(Err(_)) => Err(not_now("its replica was restarted")),
+            Err(_) if self.context.state.health().with(ClusterHealth::is_any_full) => Err(not_now(
+                "its leader cannot confirm its leadership, and a node's disk is full; start any stopped node or free space",
+            )),
+            Err(_) => Err(not_now("its leader timed out confirming its leadership")),
+        }
+    }
+
+    /// Scans a point-in-time view of a shard. Returns `None` if the caller must retry with a newer view: query memory ran out and
+    /// the query may now continue, or a file that the scan needed was deleted or replaced.
+    async fn scan(
+        &self,
+        view: ShardView,
+        mut stats: ShardReadInfo,
+        request: &Arc<ShardRequest>,
+    ) -> Result<Option<ShardQueryResult>, ShardReadFailure> {
+        let (shard, end, segments) = (view.shard, view.end.0, view.segments.clone());
+        let fence = self.raise_fence(view.fence);
+        let Some(deleted) = self.deletions(fence).await? else { return Ok(None) };
+        let mut tier = TierReader::new(&self.context.tier, shard);
+        let stop = StopScanOnDrop(Arc::default());
+        let running = Arc::new(self.context.metrics.of::<QueryMetrics>().track_scan());
+        let failed = |error| {
+            self.report_corruption(shard, &error);
+            ShardReadFailure::Failed { error, end }
+        };
+        let hidden = &request.hidden;
+        let (request, held) = (Arc::clone(request), self.cost.reserve(0));
+        // Reads by offset bypass the cache. Consecutive pages share blocks, so one pass over a shard would look like reuse.
+        let by_offset = matches!(request.want, ShardOperation::Offsets(_));
+        let frames = (!by_offset).then(|| self.frames.for_query(QueryId(self.cost.id())));
+        let results = self.results.clone().filter(|_| self.options.cache);
+        let (extent, result_bytes) = (self.options.extent.clone(), self.result_bytes);
+        let options = ScanOptions { frames, results, extent, deleted, node: stats.node, result_bytes };
+        let begin =
+            move || Ok(RunningScan { scan: ShardScan::with_options(&request, &view, options)?, held, paused: false });
+        let mut next: Box<dyn FnOnce() -> Result<RunningScan, QueryError> + Send> = Box::new(begin);
+        let mut paused = false;
+        loop {
+            let slice = self.cost.acquire_slice(paused).await.map_err(failed)?;
+            let (stop, running) = (Arc::clone(&stop.0), Arc::clone(&running));
+            let work = move |slice: &TimeSlice, began| {
+                // The scan counts as running until the time slice ends, even if it was cancelled.
+                let _running = running;
+                advance(next()?, slice, began, &stop)
+            };
+            let mut outcome = self.work(shard, slice, &mut stats, work).await;
+            if let Ok(ScanSliceOutcome::More(running_scan)) = &mut outcome
+                && let Err(error) = tier.supply(&mut running_scan.scan).await
+            {
+                outcome = Err(error);
+            }
+            if let Err(QueryError::Damaged { range: Some(range), .. }) = &outcome {
+                tier.forget_cached();
+                if self.is_outdated(shard, &segments, (range.first, range.last)).await? {
+                    return Ok(None);
+                }
+            }
+            match outcome.map_err(failed)? {
+                ScanSliceOutcome::More(running_scan) => {
+                    paused = running_scan.paused;
+                    next = Box::new(|| Ok(*running_scan));
+                }
+                ScanSliceOutcome::Done(part) => {
+                    let ShardQueryResult { mut partial, held } = *part;
+                    partial.outcome.storage = StorageOutcome { fence, tier: tier.counts };
+                    let is_range = self.options.range().is_some();
+                    self.context.metrics.of::<QueryMetrics>().scanned(hidden, is_range, partial.outcome.cache);
+                    return Ok(Some(ShardQueryResult { partial: PartialResult { made: stats, ..partial }, held }));
+                }
+                ScanSliceOutcome::OutOfMemory => {
+                    self.cost.wait_until_runnable().await.map_err(failed)?;
+                    return Ok(None);
+                }
+            }
+        }
+    }
+
+    /// Records a fence that a read has met, and returns the highest one of the query.
+    fn raise_fence(&self, fence: RaftIndex) -> RaftIndex {
+        let fence = fence.max(self.options.fence);
+        fence.max(RaftIndex(self.fence.fetch_max(fence.0, Ordering::Relaxed)))
+    }
+
+    /// Returns the delete requests to apply. If the node must first catch up with `fence`, waits for that and returns `None`: the
+    /// requests must not be much newer than the view, or one may have finished with files that the view still has.
+    async fn deletions(&self, fence: RaftIndex) -> Result<Option<Arc<DeletionSet>>, ShardReadFailure> {
+        if let Some(stale) = &self.stale {
+            let active = self.context.state.deletes().active().map_err(ShardReadFailure::NotNow)?;
+            return Ok(Some(Arc::new(stale.deletions(&active.hidden))));
+        }
+        let mut cluster = self.context.state.cluster().subscribe();
+        if cluster.borrow().applied() >= fence {
+            let active = self.context.state.deletes().active().map_err(ShardReadFailure::NotNow)?;
+            return Ok(Some(Arc::clone(&active.hidden)));
+        }
+        let caught_up =
+            timeout(READ_VIEW_TIMEOUT, cluster.wait_for(|cluster| cluster.applied() >= fence)).await.is_ok();
+        let behind =
+            || ShardReadFailure::NotNow("its node has not caught up with the latest delete request".to_owned());
+        caught_up.then_some(None).ok_or_else(behind)
+    }
+
+    /// Returns true if the replica no longer reads these offsets from the files or objects that `segments` has for them. They are opened
+    /// on demand, so one may be missing without any damage.
+    async fn is_outdated(
+        &self,
+        shard: ShardId,
+        segments: &SegmentList,
+        offsets: (Offset, Offset),
+    ) -> Result<bool, ShardReadFailure> {
+        let (now, _) = self.view(shard, false).await?;
+        let mut then = segments.iter().filter(|then| then.meta().overlaps(offsets));
+        Ok(then.any(|then| {
+            then.meta().to < now.first || now.segments.entry_at(then.meta().to).is_none_or(|now| !now.is(then))
+        }))
+    }
+
+    /// Asks the scrubber to verify and repair a segment in which a local read found corruption.
+    fn report_corruption(&self, shard: ShardId, error: &QueryError) {
+        if let QueryError::Damaged { range: Some(range), .. } = error {
+            // If the scrubber is not running, it checks every file soon after it starts.
+            let _ =
+                scrubber_address(&self.context, shard).cast(ScrubberMessage::Check(SuspectFile::Segment(range.first)));
+        }
+    }
+
+    /// Runs scan work in a time slice, and adds the wait and scan times to `stats`.
+    async fn work<T: Send + 'static>(
+        &self,
+        shard: ShardId,
+        slice: TimeSlice,
+        stats: &mut ShardReadInfo,
+        work: impl FnOnce(&TimeSlice, Instant) -> Result<T, QueryError> + Send + 'static,
+    ) -> Result<T, QueryError> {
+        let (outcome, waited, worked) = run_in_slice(&self.context, slice, work).await.ok_or_else(|| {
+            let what = "the scan panicked; see the server log for details".to_owned();
+            QueryError::Storage { shard, what }
+        })?;
+        stats.waited += micros(waited);
+        stats.scanned += micros(worked);
+        outcome
+    }
+
+    /// Tries each other replica once, after the leader could not read its data.
+    async fn read_other_replicas(
+        &self,
+        shard: ShardId,
+        damaged_on: NodeId,
+        request: &Arc<ShardRequest>,
+        at_least: u64,
+        deadline: Instant,
+        damage: QueryError,
+    ) -> Result<ShardQueryResult, QueryError> {
+        if matches!(damage, QueryError::Damaged { .. }) {
+            tracing::error!(name: "corrupt_segment_read", %shard, node = damaged_on.0, error = %damage, "stored records are corrupt, trying other replicas");
+        }
+        let cluster = self.context.state.cluster().borrow().clone();
+        let nodes = cluster.shards().placement(shard).map(|placement| placement.replicas.keys().copied());
+        let mut unreached = None;
+        for node in nodes.into_iter().flatten().filter(|node| *node != damaged_on) {
+            match self.read_replica(shard, node, request, at_least, deadline).await {
+                Ok(part) => return Ok(part),
+                Err(ShardReadFailure::Failed {
+                    error: QueryError::Damaged { .. } | QueryError::Storage { .. },
+                    ..
+                }) => {}
+                // A tier that fails on two nodes is not tried on a third.
+                Err(ShardReadFailure::Failed { error, .. }) => return Err(error),
+                Err(ShardReadFailure::NotNow(why)) => {
+                    unreached =
+                        Some(format!("{damage}; node {node} may have an intact replica but could not be read: {why}"))
+                }
+            }
+        }
+        Err(unreached.map_or(damage, |why| QueryError::Unavailable { shard, why }))
+    }
+
+    /// Reads a shard on another node. If the result does not fit in query memory, reads it again once the query may continue.
+    async fn read_remote(
+        &self,
+        shard: ShardId,
+        node: NodeId,
+        request: &ShardRequest,
+        source: PeerReadConsistency,
+        deadline: Instant,
+    ) -> Result<ShardQueryResult, ShardReadFailure> {
+        let failed = |error| ShardReadFailure::Failed { error, end: 0 };
+        loop {
+            self.cost.wait_until_runnable().await.map_err(failed)?;
+            let partial = self.send_read_request(shard, node, request, source, deadline).await?;
+            self.raise_fence(partial.outcome.storage.fence);
+            let mut held = self.cost.reserve(0);
+            if held.try_resize(partial.bytes()).map_err(failed)? {
+                return Ok(ShardQueryResult { partial, held });
+            }
+        }
+    }
+
+    async fn send_read_request(
+        &self,
+        shard: ShardId,
+        node: NodeId,
+        request: &ShardRequest,
+        source: PeerReadConsistency,
+        deadline: Instant,
+    ) -> Result<PartialResult, ShardReadFailure> {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let call = self.calls.fetch_add(1, Ordering::Relaxed);
+        let ticket = PeerReadId::new(self.context.env.boot, self.cost.id(), call);
+        let options = ReadOptions { fence: self.raise_fence(RaftIndex(0)), ..self.options.clone() };
+        let body = PeerReadRequest::new(ticket, shard, source, remaining, request, options).encode();
+        let cancel_guard = CancelPeerReadOnDrop::new(&self.context.links, node, ticket);
+        let answer = self.context.links.call(node, RpcMethod::Scan, body, remaining).await;
+        if !matches!(answer, Err(PeerRpcError::Timeout(_))) {
+            cancel_guard.disarm();
+        }
+        match answer {
+            Ok(bytes) => PartialResult::decode(&bytes).map_err(|error| ShardReadFailure::Failed { error, end: 0 }),
+            Err(PeerRpcError::Fault { fault, .. }) if fault.code == RpcFaultCode::Application => {
+                Err(ShardReadFailure::decode(&fault.detail))
+            }
+            Err(error) => Err(ShardReadFailure::NotNow(error.to_string())),
+        }
+    }
+
+    /// Returns true if the local replica is serving and has a leader and a working disk, so that it keeps up with its Raft group.
+    pub(super) fn is_following(&self, shard: ShardId) -> bool {
+        let report = self.context.state.shards().status(shard);
+        self.context.state.health().keeps_up(self.context.env.node)
+            && report.is_some_and(|report| report.phase == LocalReplicaPhase::Serving && report.leader.is_some())
+    }
+}
+
+/// Returns true if an error may be one node's alone, such as that of its disk or its mount of the tier. `end` is 0 unless a scan failed,
+/// and without it another replica might answer with too little.
+fn may_succeed_elsewhere(error: &QueryError, end: u64) -> bool {
+    matches!(error, QueryError::Damaged { .. })
+        || end > 0 && matches!(error, QueryError::Storage { .. } | QueryError::Unavailable { .. })
+}
+
+/// Advances the scan until it finishes, its time slice ends, or it needs data from the tier.
+fn advance(
+    mut running_scan: RunningScan,
+    slice: &TimeSlice,
+    began: Instant,
+    stop: &AtomicBool,
+) -> Result<ScanSliceOutcome, QueryError> {
+    let stopped = || stop.load(Ordering::Relaxed);
+    let (at_records, paused, mut looked) = (Cell::new(None), Cell::new(false), began);
+    let control = || {
+        if stopped() {
+            return ScanControl::Stop;
+        }
+        // Start timing the time slice when the scan reaches a block's records. The setup before that is repeated after every pause, so
+        // counting it could prevent progress.
+        let since = at_records.get().unwrap_or_else(|| {
+            let now = Instant::now();
+            at_records.set(Some(now));
+            now
+        });
+        let control = slice.scan_control(since);
+        paused.set(control == ScanControl::Pause);
+        control
+    };
+    loop {
+        let more = running_scan.scan.step_with(&control)?;
+        if !more {
+            let RunningScan { scan, mut held, .. } = running_scan;
+            let partial = scan.finish();
+            let fits = held.try_resize(partial.bytes())?;
+            return Ok(if fits {
+                ScanSliceOutcome::Done(Box::new(ShardQueryResult { partial, held }))
+            } else {
+                ScanSliceOutcome::OutOfMemory
+            });
+        }
+        running_scan.paused = paused.get();
+        let must_end = running_scan.paused || stopped() || running_scan.scan.needs_reads();
+        if must_end || looked.elapsed() >= limits::SCAN_TIME_SLICE {
+            if !running_scan.held.try_resize(running_scan.scan.bytes())? {
+                return Ok(ScanSliceOutcome::OutOfMemory);
+            }
+            // Give up the worker thread only if the scan must stop or another query is waiting, because a CPU core idles during the
+            // handoff.
+            if must_end || slice.are_others_waiting() {
+                return Ok(ScanSliceOutcome::More(Box::new(running_scan)));
+            }
+            looked = Instant::now();
+        }
+    }
+}
+
+/// Runs `work` in a time slice on a worker thread. Returns its result, the wait time and the run time, or `None` if it panicked.
+pub(super) async fn run_in_slice<T: Send + 'static>(
+    context: &NodeContext,
+    mut slice: TimeSlice,
+    work: impl FnOnce(&TimeSlice, Instant) -> T + Send + 'static,
+) -> Option<(T, Duration, Duration)> {
+    let (request, (done, outcome)) = (slice.requested_at(), oneshot());
+    let work = move || {
+        let began = slice.begin();
+        let outcome = work(&slice, began);
+        drop(slice);
+        // The caller may have been cancelled.
+        let _ = done.send((outcome, began - request, began.elapsed()));
+    };
+    context.env.blocking.run(ThreadPoolKind::Query, Box::new(work));
+    outcome.await.ok()
+}
+
+impl ShardReadFailure {
+    fn into_query_error(self, shard: ShardId) -> QueryError {
+        match self {
+            Self::Failed { error, .. } => error,
+            Self::NotNow(why) => QueryError::Unavailable { shard, why },
+        }
+    }
+
+    pub(super) fn encode(&self) -> bytes::Bytes {
+        rmp_serde::to_vec(self).expect("encoding to a Vec cannot fail").into()
+    }
+
+    /// Decodes a failure sent by another node. Undecodable bytes are treated as a transient failure.
+    pub(super) fn decode(bytes: &[u8]) -> Self {
+        rmp_serde::from_slice(bytes)
+            .unwrap_or_else(|_| Self::NotNow("its node sent a response that could not be decoded".into()))
+    }
+}

@@ -1,0 +1,142 @@
+//! The routes under `/api/v1/search` that return a page of records, patterns or field counts. They accept GET and form POST, and take a plain
+//! search or a LogQL log query.
+
+use axum::extract::Request;
+use axum::http::{HeaderValue, header};
+use axum::response::Response;
+use millpond_core::query::ast::{LogExpr, LogQlExpr};
+use millpond_core::query::overview::field_counts::{FieldCountsQuery, parse_names};
+use millpond_core::query::overview::trends::TrendParameters;
+use millpond_core::query::plan::{self, LogQuery, Query};
+use millpond_core::query::search::page::{PageRequest, RecordFormat};
+use millpond_core::query::time::parse_duration;
+use millpond_core::query::{QueryError, search};
+
+use super::request::{QueryRequestContext, RANGE_DEFAULT, direction, respond, run_query};
+use super::streaming;
+use crate::http::common::params::RequestParams;
+use crate::http::error::RequestError;
+use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes};
+use crate::query::{QueryAdmission, QueryRequest};
+use crate::runtime::timestamp;
+
+pub(super) fn routes(admission: QueryAdmission) -> Routes {
+    Routes::builder(RouteTrafficKind::Query, admission)
+        .get_or_post("/api/v1/search", RequiredAccess::READ, records)
+        .get_or_post("/api/v1/search/patterns", RequiredAccess::READ, patterns)
+        .get_or_post("/api/v1/search/fields", RequiredAccess::READ, fields)
+        .build()
+}
+
+pub(super) fn invalid(name: &str, value: &str, expected: &str) -> QueryError {
+    QueryError::Parameter { name: name.to_owned(), value: value.to_owned(), expected: expected.to_owned() }
+}
+
+/// Parses the plain search `q`, or the LogQL log query `query`. With neither, all records match.
+pub(super) fn logs(params: &RequestParams) -> Result<LogExpr, QueryError> {
+    match (params.get("q"), params.get("query")) {
+        (Some(text), Some(_)) => Err(invalid("q", text, "either q for a plain search or query for LogQL, not both")),
+        (text, None) => search::log_query(text.unwrap_or("")),
+        (None, Some(text)) => match plan::parse(text)? {
+            LogQlExpr::Logs(logs) => Ok(logs),
+            LogQlExpr::Metric(_) => Err(invalid("query", text, "a log query, not a metric query")),
+        },
+    }
+}
+
+fn parse_time(name: &str, text: &str) -> Result<i64, QueryError> {
+    timestamp::parse(text).ok_or_else(|| invalid(name, text, "RFC 3339, or Unix time in s, ms, us or ns"))
+}
+
+fn range(context: &QueryRequestContext) -> Result<(i64, i64), QueryError> {
+    let (start, end) = context.range_with(RANGE_DEFAULT, parse_time)?;
+    if end < start { Err(invalid("end", &end.to_string(), "a time at or after start")) } else { Ok((start, end)) }
+}
+
+fn format(params: &RequestParams, default: RecordFormat) -> Result<RecordFormat, QueryError> {
+    match params.get("format") {
+        None => Ok(default),
+        Some("json") => Ok(RecordFormat::Json),
+        Some("ndjson") => Ok(RecordFormat::Ndjson),
+        Some("csv") => Ok(RecordFormat::Csv(parse_names("columns", params.get("columns").unwrap_or(""))?)),
+        Some("text") => Ok(RecordFormat::Text),
+        Some(other) => Err(invalid("format", other, "json, ndjson, csv or text")),
+    }
+}
+
+/// Returns the request for a page of at most `limit` records, and its content type.
+pub(super) fn page_request(
+    context: &QueryRequestContext,
+    limit: u32,
+    default_format: RecordFormat,
+) -> Result<(QueryRequest, HeaderValue), RequestError> {
+    let (params, (start, end)) = (&context.params, range(context)?);
+    let query = LogQuery { logs: logs(params)?, start, end, limit, direction: direction(params)?, after: None };
+    let page = PageRequest {
+        after: params.get("cursor").map(str::parse).transpose()?,
+        format: format(params, default_format)?,
+    };
+    let request = context.request(Query::Logs(query), true)?;
+    if page.format != RecordFormat::Json && (request.partial || request.explain) {
+        return Err(RequestError::bad_request(
+            "partial and explain need format=json, because other formats hold only records",
+        ));
+    }
+    let content_type = HeaderValue::from_static(page.format.content_type());
+    Ok((QueryRequest { page: Some(page), ..request }, content_type))
+}
+
+/// Creates a response that a browser does not take for a page, whatever the records contain.
+pub(super) fn records_response(body: axum::body::Body, content_type: HeaderValue) -> Response {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(header::CONTENT_TYPE, content_type);
+    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}
+
+async fn records(admission: QueryAdmission, request: Request) -> Response {
+    let admission = &admission;
+    respond(admission, "search", request, |context| async move {
+        let limit = plan::limit(context.params.number("limit")?)?;
+        let (request, content_type) = page_request(&context, limit, RecordFormat::Json)?;
+        let reply = admission.query(request).await?;
+        let page = reply.page.expect("a page was requested");
+        let mut response = records_response(streaming::body(reply), content_type);
+        response.headers_mut().insert("x-millpond-records", page.records.into());
+        if let Some(next) = page.next {
+            let next = HeaderValue::try_from(next.to_string()).expect("an ID has only digits and hyphens");
+            response.headers_mut().insert("x-millpond-next", next);
+        }
+        Ok(response)
+    })
+    .await
+}
+
+async fn patterns(admission: QueryAdmission, request: Request) -> Response {
+    run_query(&admission, "search_patterns", request, |context| {
+        let (params, (start, end)) = (&context.params, range(context)?);
+        let step = params.get("step").map(|text| parse_duration("step", text)).transpose()?;
+        let (compare, by_service) = (params.flag("compare")?, params.flag("by_service")?);
+        Query::trends(logs(params)?, TrendParameters { start, end, step, compare, by_service })
+    })
+    .await
+}
+
+async fn fields(admission: QueryAdmission, request: Request) -> Response {
+    run_query(&admission, "search_fields", request, |context| {
+        let (params, (start, end)) = (&context.params, range(context)?);
+        let time = |name| params.get(name).map(|text| parse_time(name, text)).transpose();
+        let selection = match (time("selection_start")?, time("selection_end")?) {
+            (None, None) => None,
+            (from, to) => Some((from.unwrap_or(start), to.unwrap_or(end))),
+        };
+        let only_keys = params.get("names").is_some();
+        let list = if only_keys { "names" } else { "keys" };
+        let keys = parse_names(list, params.get(list).unwrap_or(""))?;
+        Query::field_counts(
+            FieldCountsQuery { logs: logs(params)?, start, end, keys, only_keys, selection },
+            params.number("limit")?,
+        )
+    })
+    .await
+}

@@ -1,0 +1,109 @@
+//! Stale reads, which use only this node's replicas and so need no majority.
+//!
+//! A node without a leader cannot tell whether the last entries of a Raft log were committed. A stale read takes the useful side for
+//! records, which it shows, and the safe side for deletes and tokens, which it checks both with and without those entries.
+
+use std::sync::Arc;
+
+use millpond_core::cluster::ClusterState;
+use millpond_core::deletion::DeleteRequest;
+use millpond_core::id::ShardId;
+use millpond_core::limits;
+use millpond_core::query::deletion::DeletionSet;
+use millpond_core::query::{QueryError, ShardView};
+use millpond_core::time::to_rfc3339;
+use ractor::concurrency::oneshot;
+use tokio::time::{sleep, timeout};
+
+use crate::context::NodeContext;
+use crate::context::messages::{PreviewRefusal, ReplicaMessage, StatePreview};
+use crate::context::state::{ActiveDeletes, LEADER_POLL, NodeState};
+
+/// What the shard reads of one stale request share.
+#[derive(Debug)]
+pub struct StaleRead {
+    /// The result has every record that was acknowledged before this time.
+    pub as_of: Option<i64>,
+    /// Tells the user how old the result may be.
+    pub notice: String,
+    /// The delete requests at the end of the metadata group's Raft log, if they differ from the applied ones.
+    logged_deletes: Option<Arc<DeletionSet>>,
+}
+
+impl StaleRead {
+    pub async fn begin(context: &NodeContext) -> Result<Self, QueryError> {
+        let unavailable = |why| QueryError::Unavailable { shard: ShardId::METADATA, why };
+        let logged = logged_cluster(&context.state).await.map_err(|refusal| unavailable(refusal.to_string()))?;
+        let applied = context.state.cluster().borrow().catalogue().version::<DeleteRequest>();
+        let differs = logged.catalogue().version::<DeleteRequest>() > applied;
+        let deletes = differs.then(|| ActiveDeletes::of(logged.catalogue())).transpose().map_err(unavailable)?;
+        let as_of = context.replicas_as_of();
+        let lacks = as_of.map_or_else(
+            || "cannot tell how far behind they are".to_owned(),
+            |time| {
+                format!(
+                    "may lack records written after {:.0} ({} ago)",
+                    to_rfc3339(time),
+                    age(context.env.clock.now(), time)
+                )
+            },
+        );
+        let notice = format!(
+            "stale result: node {} read only its own replicas and {lacks}; it applies only the deletes that it knows",
+            context.env.node
+        );
+        Ok(Self { as_of, notice, logged_deletes: deletes.map(|deletes| deletes.hidden) })
+    }
+
+    /// Adds the logged requests to the applied ones. The result has no version of its own, so it must not meet the result cache.
+    pub(super) fn deletions(&self, applied: &DeletionSet) -> DeletionSet {
+        let mut all = applied.clone();
+        all.deletions.extend(self.logged_deletes.iter().flat_map(|logged| logged.deletions.iter().cloned()));
+        all
+    }
+}
+
+/// Formats the time since `then`, rounded up.
+fn age(now: i64, then: i64) -> String {
+    match now.saturating_sub(then).max(0).unsigned_abs().div_ceil(1_000_000_000) {
+        seconds @ 0..120 => format!("{seconds} s"),
+        seconds @ 120..7_200 => format!("{} min", seconds.div_ceil(60)),
+        seconds => format!("{} h", seconds.div_ceil(3_600)),
+    }
+}
+
+/// Returns the cluster state as of the end of this node's Raft log.
+pub async fn logged_cluster(state: &NodeState) -> Result<Arc<ClusterState>, PreviewRefusal> {
+    match preview(state, ShardId::METADATA).await? {
+        StatePreview::Metadata(cluster) => Ok(cluster),
+        StatePreview::Shard(_) => Err(PreviewRefusal::NotServing),
+    }
+}
+
+/// Returns a shard's records as of the end of this node's Raft log.
+pub(super) async fn logged_view(state: &NodeState, shard: ShardId) -> Result<ShardView, PreviewRefusal> {
+    if !state.cluster().borrow().replica_locations(shard).values().any(|node| *node == state.node) {
+        return Err(PreviewRefusal::Incomplete);
+    }
+    match preview(state, shard).await? {
+        StatePreview::Shard(view) => Ok(view),
+        StatePreview::Metadata(_) => Err(PreviewRefusal::NotServing),
+    }
+}
+
+/// Asks a local replica, and waits briefly for one that is starting.
+async fn preview(state: &NodeState, shard: ShardId) -> Result<StatePreview, PreviewRefusal> {
+    let replica = state.shards().replica(shard).ok_or(PreviewRefusal::Incomplete)?;
+    let attempts = async {
+        loop {
+            let (reply, preview) = oneshot();
+            // If the replica is not running, this drops the reply port.
+            drop(replica.cast(ReplicaMessage::Preview { reply: reply.into() }));
+            match preview.await {
+                Ok(Err(PreviewRefusal::NotServing)) | Err(_) => sleep(LEADER_POLL).await,
+                Ok(outcome) => return outcome,
+            }
+        }
+    };
+    timeout(limits::UNAVAILABLE_AFTER, attempts).await.unwrap_or(Err(PreviewRefusal::NotServing))
+}

@@ -1,0 +1,149 @@
+//! The `certificates` actor, which reloads changed certificate files and warns before a certificate expires.
+//!
+//! Parent: `node`. It checks the files every few seconds on a worker thread. It sends no messages, because connections use the shared
+//! [`NodeTlsContext`] handle. If the new files are unusable, the previous ones stay in use. A restart loses nothing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use millpond_core::config::Config;
+use millpond_core::limits;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::{CaBundleSummary, CertificateFile, CertificateNeeds, NodeTlsContext, TlsError};
+use crate::runtime::env::{Env, ThreadPoolKind};
+use crate::runtime::supervision::{Actor, ActorError, SelfRef};
+use crate::security::tls::metrics::TlsMetrics;
+
+const DAY: i64 = 86_400;
+
+/// A message to the certificate watcher.
+#[derive(Debug)]
+pub enum CertificatesMessage {
+    /// Checks the certificate files for changes.
+    Check,
+    /// The result of [`NodeTlsContext::reload`].
+    Reloaded(Result<Option<usize>, TlsError>),
+}
+
+/// The actor that watches the certificate files.
+#[derive(Debug)]
+pub struct CertificateWatcher;
+
+#[derive(Debug)]
+pub struct CertificatesArguments {
+    /// The configuration to reload.
+    pub tls: NodeTlsContext,
+    pub config: watch::Receiver<Arc<Config>>,
+    pub env: Env,
+    /// The metrics that report when the first certificate expires.
+    pub metrics: Arc<TlsMetrics>,
+}
+
+#[derive(Debug)]
+pub struct CertificatesState {
+    arguments: CertificatesArguments,
+    /// Whether the certificate files are being reloaded on a worker thread.
+    reading: bool,
+    /// The last reload error, kept to avoid logging it repeatedly.
+    last_error: Option<String>,
+    /// When an expiry warning was last logged for each file.
+    last_warning: BTreeMap<String, Instant>,
+}
+
+impl Actor for CertificateWatcher {
+    type Message = CertificatesMessage;
+    type Arguments = CertificatesArguments;
+    type State = CertificatesState;
+
+    async fn pre_start(
+        &self,
+        myself: &SelfRef<CertificatesMessage>,
+        arguments: CertificatesArguments,
+    ) -> Result<CertificatesState, ActorError> {
+        drop(myself.cast_every(limits::CERTIFICATES_CHECK_INTERVAL, || CertificatesMessage::Check));
+        let mut state =
+            CertificatesState { arguments, reading: false, last_error: None, last_warning: BTreeMap::new() };
+        state.arguments.metrics.set_refused(false);
+        state.report_expiry(myself);
+        Ok(state)
+    }
+
+    async fn handle(
+        &self,
+        myself: &SelfRef<CertificatesMessage>,
+        message: CertificatesMessage,
+        state: &mut CertificatesState,
+    ) -> Result<(), ActorError> {
+        match message {
+            CertificatesMessage::Check if state.reading => {}
+            CertificatesMessage::Check => {
+                state.reading = true;
+                let (tls, myself) = (state.arguments.tls.clone(), myself.clone());
+                let now = state.arguments.env.clock.now() / 1_000_000_000;
+                let needs = CertificateNeeds::of(&state.arguments.config.borrow(), now);
+                let read = move || {
+                    // A failed send is harmless: the certificate watcher has stopped.
+                    let _ = myself.cast(CertificatesMessage::Reloaded(tls.reload(&needs)));
+                };
+                state.arguments.env.blocking.run(ThreadPoolKind::Work, Box::new(read));
+            }
+            CertificatesMessage::Reloaded(outcome) => {
+                state.reading = false;
+                state.handle_reload(outcome);
+                state.report_expiry(myself);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl CertificatesState {
+    fn handle_reload(&mut self, outcome: Result<Option<usize>, TlsError>) {
+        let wrong = match outcome {
+            Ok(changed) => {
+                if let Some(connections_ended) = changed {
+                    tracing::info!(connections_ended, "reloaded the certificates");
+                    self.last_warning.clear();
+                }
+                None
+            }
+            Err(error) => Some(error.to_string()),
+        };
+        if let Some(error) = wrong.as_ref().filter(|_| wrong != self.last_error) {
+            tracing::warn!(error, "cannot reload the certificates; still using the previous ones");
+        }
+        self.arguments.metrics.set_refused(wrong.is_some());
+        self.last_error = wrong;
+    }
+
+    /// Publishes the earliest expiry time. Logs a warning once a day for each certificate that expires soon.
+    fn report_expiry(&mut self, myself: &SelfRef<CertificatesMessage>) {
+        let now = self.arguments.env.clock.now() / 1_000_000_000;
+        let CaBundleSummary { authorities, revoked } = self.arguments.tls.trust_summary();
+        myself.detail("authorities", authorities);
+        myself.detail("revoked", revoked);
+        let mut expiries = self.arguments.tls.files();
+        expiries.sort_by_key(|expiry| expiry.expires);
+        if let Some(CertificateFile { path: file, expires: at, .. }) = expiries.first() {
+            self.arguments.metrics.certificate_expires(*at);
+            myself.detail("expires", format_args!("{file} in {} d", (at - now).div_euclid(DAY)));
+        }
+        for expiry in expiries {
+            let next = expiry.renewal(&self.arguments.config.borrow());
+            let (file, left) = (expiry.path, expiry.expires - now);
+            let warned =
+                self.last_warning.get(&file).is_some_and(|warned| warned.elapsed() < limits::CERTIFICATE_WARNING_EVERY);
+            if warned || left > i64::try_from(limits::CERTIFICATE_WARNING.as_secs()).unwrap_or(i64::MAX) {
+                continue;
+            }
+            if left < 0 {
+                tracing::error!(file, "a certificate has expired and peers will reject it. {next}");
+            } else {
+                tracing::warn!(file, days = left / DAY, "a certificate expires soon. {next}");
+            }
+            self.last_warning.insert(file, Instant::now());
+        }
+    }
+}

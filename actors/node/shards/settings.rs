@@ -1,0 +1,55 @@
+//! The settings of a replica, which follow the node's configuration.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use millpond_core::compaction::CompactionPolicy;
+use millpond_core::config::Config;
+use millpond_core::retention::{RetentionLimits, RetentionPolicy};
+
+use super::{compaction_policy, head_limits};
+use crate::context::NodeContext;
+use crate::context::state::heads::HeadLimits;
+
+pub struct ReplicaSettings {
+    /// The node's head memory limits.
+    pub head_limits: HeadLimits,
+    /// A head older than this is sealed regardless of its size.
+    pub head_age_max: Duration,
+    /// The retention policy. Its size limit applies to the shard's whole family.
+    pub retention: Arc<RetentionPolicy>,
+    /// The node's settings, while they are stricter than the limits in force.
+    pub pending_retention: Option<RetentionPolicy>,
+    in_force: RetentionLimits,
+    pub compaction: CompactionPolicy,
+    /// The configuration that the settings were derived from.
+    config: Arc<Config>,
+    context: NodeContext,
+}
+
+impl ReplicaSettings {
+    pub fn new(context: &NodeContext) -> Self {
+        let (config, shards) = (context.config(), context.state.shards().initial_count());
+        let (wanted, in_force) = (config.cluster.retention.limits(), context.retention_in_force());
+        Self {
+            head_limits: head_limits(context),
+            head_age_max: config.node.limits.head_age_max.0,
+            retention: Arc::new(in_force.policy(shards)),
+            pending_retention: (wanted != in_force).then(|| wanted.policy(shards)),
+            in_force,
+            compaction: compaction_policy(context),
+            config,
+            context: context.clone(),
+        }
+    }
+
+    /// Adopts a reloaded configuration or other retention limits. Returns false if nothing has changed.
+    pub fn refresh(&mut self) -> bool {
+        let is_outdated =
+            !Arc::ptr_eq(&self.config, &self.context.config()) || self.in_force != self.context.retention_in_force();
+        if is_outdated {
+            *self = Self::new(&self.context);
+        }
+        is_outdated
+    }
+}

@@ -1,0 +1,187 @@
+//! The `GROUP/snapshotter` actor: writes a group's snapshot files.
+//!
+//! Parent: `shard-N` or `metadata`. The replica sends it one snapshot at a time, and is notified when the file is durable under its final
+//! name. The snapshotter then deletes the segments that the snapshot no longer lists because they expired or were compacted or tiered.
+//! Segments that are leased to a transfer are deleted later, unless the disk is full.
+//!
+//! A restart loses the current job. The replica sends it again when the snapshotter has restarted. Pending deletions wait for the next
+//! snapshot or the replica's next start.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use millpond_core::entry::GroupMembership;
+use millpond_core::id::{Offset, ShardId};
+use millpond_core::limits;
+use millpond_core::shard::lifecycle::SealStage;
+use millpond_core::storage::cleanup;
+use millpond_core::storage::disk::Disk;
+use tokio::task::JoinHandle;
+
+use crate::context::NodeContext;
+use crate::context::group_dir::GroupDirQueue;
+use crate::context::messages::ReplicaMessage;
+use crate::runtime::env::ThreadPoolKind;
+use crate::runtime::supervision::{Actor, ActorAddress, ActorError, SelfRef};
+use crate::shards::state_machine::{SealInput, SegmentManifest, StateMachineError};
+
+#[derive(Debug)]
+pub enum SnapshotterMessage {
+    /// Writes a Raft group's snapshot file. For a shard, this is the last step of a seal, after the segment is written.
+    Write {
+        work: Arc<SealInput>,
+        /// All segments of the shard, including the one just sealed.
+        manifest: SegmentManifest,
+        /// Offset ranges of old segments that compaction or repair has replaced with others.
+        replaced: BTreeSet<(Offset, Offset)>,
+        /// The Raft group's members at the snapshot's index.
+        members: GroupMembership,
+        /// The replica actor that waits for the result.
+        reply: SelfRef<ReplicaMessage>,
+    },
+    /// Deletes segments that a durable snapshot no longer lists.
+    Remove { shard: ShardId, obsolete: ObsoleteSegments },
+    /// An attempt to delete obsolete segment files has ended.
+    Removed {
+        shard: ShardId,
+        obsolete: ObsoleteSegments,
+        /// The number of files that remain because a peer is still fetching them.
+        left: Result<usize, StateMachineError>,
+    },
+    /// A background job of this actor panicked on a worker thread. Contains the job's name, for the supervision tree.
+    WorkPanicked(&'static str),
+}
+
+/// Segments that no snapshot lists any more.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ObsoleteSegments {
+    /// All segments below this offset were dropped or tiered.
+    first: Offset,
+    /// Offset ranges of segments whose records are in another segment.
+    replaced: BTreeSet<(Offset, Offset)>,
+}
+
+impl ObsoleteSegments {
+    pub fn new(first: Offset, replaced: BTreeSet<(Offset, Offset)>) -> Self {
+        Self { first, replaced }
+    }
+
+    fn remove(&self, disk: &dyn Disk, shard: ShardId) -> Result<usize, StateMachineError> {
+        let ended = if self.first > Offset(0) { cleanup::remove_below(disk, shard, self.first)? } else { 0 };
+        let replaced =
+            if self.replaced.is_empty() { 0 } else { cleanup::remove_replaced(disk, shard, &self.replaced)? };
+        Ok(ended + replaced)
+    }
+
+    fn union(mut self, other: Self) -> Self {
+        self.replaced.extend(other.replaced);
+        Self { first: self.first.max(other.first), ..self }
+    }
+}
+
+#[derive(Debug)]
+pub struct Snapshotter;
+
+#[derive(Debug)]
+pub struct SnapshotterArguments {
+    pub replica: ActorAddress<ReplicaMessage>,
+    pub dir: GroupDirQueue,
+    pub context: NodeContext,
+}
+
+#[derive(Debug)]
+pub struct SnapshotterState {
+    arguments: SnapshotterArguments,
+    /// The obsolete segments whose deletion is waiting to be retried, and the retry timer.
+    retry: Option<(ObsoleteSegments, JoinHandle<()>)>,
+}
+
+impl Actor for Snapshotter {
+    type Message = SnapshotterMessage;
+    type Arguments = SnapshotterArguments;
+    type State = SnapshotterState;
+
+    async fn pre_start(
+        &self,
+        _: &SelfRef<SnapshotterMessage>,
+        arguments: SnapshotterArguments,
+    ) -> Result<SnapshotterState, ActorError> {
+        // Tell the replica to resend any job that was lost. A replica that is not running yet has none.
+        let _ = arguments.replica.cast(ReplicaMessage::WorkerStarted(SealStage::Snapshot));
+        Ok(SnapshotterState { arguments, retry: None })
+    }
+
+    async fn handle(
+        &self,
+        myself: &SelfRef<SnapshotterMessage>,
+        message: SnapshotterMessage,
+        state: &mut SnapshotterState,
+    ) -> Result<(), ActorError> {
+        let disk = Arc::clone(&state.arguments.context.env.disk);
+        match message {
+            SnapshotterMessage::Write { work, manifest, replaced, members, reply } => {
+                myself.detail("snapshot through", work.through());
+                let myself = myself.clone();
+                let write = move || {
+                    let through = work.through();
+                    let obsolete = ObsoleteSegments::new(manifest.first_needed(work.first_local()), replaced);
+                    let outcome = work.write_snapshot(&disk, manifest, &members);
+                    if outcome.is_ok() && obsolete != ObsoleteSegments::default() {
+                        // A failed send is harmless: the replica deletes obsolete segment files at its next start.
+                        let _ = myself.cast(SnapshotterMessage::Remove { shard: work.shard(), obsolete });
+                    }
+                    ReplicaMessage::SnapshotWritten { through, outcome }
+                };
+                state.arguments.dir.run(
+                    &state.arguments.context.env,
+                    ThreadPoolKind::Snapshot,
+                    &reply,
+                    "writing a snapshot",
+                    write,
+                );
+            }
+            SnapshotterMessage::Remove { shard, obsolete } => {
+                let removed = move || {
+                    let left = obsolete.remove(&*disk, shard);
+                    SnapshotterMessage::Removed { shard, obsolete, left }
+                };
+                let panicked = SnapshotterMessage::WorkPanicked("removing segments");
+                state.arguments.dir.run_for(&state.arguments.context.env, myself, panicked, removed);
+            }
+            SnapshotterMessage::Removed { shard, obsolete, left } => state.removed(myself, shard, obsolete, left),
+            SnapshotterMessage::WorkPanicked(what) => return Err(format!("{what} panicked on a worker thread").into()),
+        }
+        Ok(())
+    }
+}
+
+impl SnapshotterState {
+    /// Handles the result of deleting obsolete segments. Schedules a retry if that failed or a peer is still fetching some. All pending
+    /// deletions share one timer.
+    fn removed(
+        &mut self,
+        myself: &SelfRef<SnapshotterMessage>,
+        shard: ShardId,
+        obsolete: ObsoleteSegments,
+        left: Result<usize, StateMachineError>,
+    ) {
+        if let Err(error) = &left {
+            tracing::warn!(%shard, %error, "cannot delete obsolete segments; will retry");
+        }
+        if matches!(left, Ok(0)) {
+            return;
+        }
+        // A lease outlasts its transfer, and this node stores nothing until it has room.
+        let NodeContext { state, transfers, .. } = &self.arguments.context;
+        let is_revoked = state.disk().check_space().is_err() && transfers.leases().revoke_transfers(shard);
+        let delay = if is_revoked { Duration::ZERO } else { limits::LEASED_RETRY };
+        let waiting = self.retry.take().filter(|(_, timer)| !timer.is_finished());
+        let obsolete = waiting.into_iter().fold(obsolete, |obsolete, (waiting, timer)| {
+            timer.abort();
+            obsolete.union(waiting)
+        });
+        let message = SnapshotterMessage::Remove { shard, obsolete: obsolete.clone() };
+        self.retry = Some((obsolete, myself.cast_after(delay, message)));
+    }
+}

@@ -1,0 +1,176 @@
+//! Makes this cluster the owner of its tier, of a former tier or of a backup store, after checking what the store has and it lacks.
+
+use std::collections::BTreeSet;
+
+use millpond_api::backup::{AdoptRequest, LaterDeletes};
+use millpond_core::backup::SavedDelete;
+use millpond_core::cluster::{ClusterState, Versioned};
+use millpond_core::config::BackupStoreUrl;
+use millpond_core::deletion::{DeleteRequest, DeleteStage};
+use millpond_core::entry::{TierEntry, segment_offsets};
+use millpond_core::id::{ClusterId, Offset, RaftIndex, ShardId};
+use millpond_core::recovery::description::{ClusterDescription, ShardDescription};
+use millpond_core::recovery::foreign_deletes;
+
+use super::Outcome;
+use super::StoreChangeError::{Refused, Unavailable};
+use crate::backup::{locations, peer};
+use crate::maintenance::StorageHandle;
+use crate::maintenance::control::fence_all;
+use crate::runtime::env::store::ObjectStore;
+use crate::stores::ownership::Ownership;
+use crate::tier::descriptions::described;
+use crate::tier::{FormerTier, TierDirectory};
+
+/// Fails if an adoption would lead to the removal of records that the cluster lacks, unless that is accepted.
+fn check_loss(records: u64, request: &AdoptRequest) -> Outcome {
+    if records == 0 || request.accept_data_loss {
+        return Ok(());
+    }
+    Err(Refused(format!(
+        "{} has up to {records} records that this cluster lacks, and they would be removed. To keep them, make a new cluster with \
+         `millpond store attach`. To give them up, pass --accept-data-loss",
+        request.url
+    )))
+}
+
+impl StorageHandle {
+    pub async fn adopt_store(&self, url: &BackupStoreUrl, request: &AdoptRequest) -> Outcome {
+        let cluster = self.current_cluster().await?;
+        match FormerTier::get(cluster.catalogue(), url.as_str())? {
+            _ if self.is_tier(url) => self.adopt_tier(&cluster, request).await,
+            Some(former) => self.adopt_former(&cluster, former, request).await,
+            None => self.adopt_backups(&cluster, url, request).await,
+        }
+    }
+
+    async fn adopt_tier(&self, cluster: &ClusterState, request: &AdoptRequest) -> Outcome {
+        let (store, directory) = (self.context.tier.store().await?, self.directory()?);
+        if let Some(other) = described::<ClusterDescription>(&*store, directory.id, ShardId::METADATA).await? {
+            check_loss(self.unlisted_records(&*store, directory.id, other.shards).await?, request)?;
+            self.take_over(cluster, other.deletes, request).await?;
+            for url in other.backup_stores.into_iter().flat_map(BackupStoreUrl::try_from) {
+                self.change(locations::record_origin(&self.context, cluster, url)?).await?;
+            }
+        }
+        Ownership::of_tier(&self.context).adopt().await?;
+        self.set_directory(TierDirectory { is_read_only: false, ..directory }).await
+    }
+
+    /// Counts the records in the described bundles that this cluster neither lists nor has dropped.
+    async fn unlisted_records(&self, store: &dyn ObjectStore, directory: ClusterId, shards: u32) -> Outcome<u64> {
+        let mut records = 0;
+        for shard in (0..shards).map(ShardId) {
+            let (mut first, mut listed) = (Offset(0), BTreeSet::new());
+            if shard.0 < self.context.state.shards().count() {
+                let own = peer::shard_tier(&self.context, shard).await.map_err(Unavailable)?;
+                (first, listed) = (own.first, own.bundles.iter().map(TierEntry::dir).collect());
+            }
+            let bundles = described::<ShardDescription>(store, directory, shard).await?.unwrap_or_default().bundles;
+            let unlisted =
+                bundles.iter().filter(|entry| entry.bundle.span.to >= first && !listed.contains(&entry.dir()));
+            records += unlisted.map(|entry| entry.bundle.span.summary().rows).sum::<u64>();
+        }
+        Ok(records)
+    }
+
+    async fn adopt_former(
+        &self,
+        cluster: &ClusterState,
+        former: Versioned<FormerTier>,
+        request: &AdoptRequest,
+    ) -> Outcome {
+        let FormerTier { url, ends, .. } = &former.value;
+        let Some(directory) = self.beside_own(&former.value) else {
+            return Err(Refused(format!(
+                "{url} is outside this cluster's tier; remove it yourself, and then run `millpond store detach {url}`"
+            )));
+        };
+        self.writable_directory().map_err(|why| Refused(why.to_string()))?;
+        let store = self.context.tier.store().await?;
+        self.check_complete(&*store, "the cluster's own directory", "run `millpond tier repair` first").await?;
+        let other = described::<ClusterDescription>(&*store, directory, ShardId::METADATA).await?;
+        let is_renamed = |other: &&ClusterDescription| other.name != self.context.config().cluster.name.as_str();
+        if let Some(ClusterDescription { name, .. }) =
+            other.as_ref().filter(is_renamed).filter(|_| !request.accept_data_loss)
+        {
+            return Err(Refused(format!(
+                "{url} is the tier of the cluster `{name}`, and all of it would be removed. If that cluster is gone for good, pass \
+                 --accept-data-loss"
+            )));
+        }
+        // A listing also finds what no description has.
+        let lacking = |name: &String| {
+            let [shard, _, file] = name.split('/').collect::<Vec<_>>()[..] else { return None };
+            let ((from, to), end) = (segment_offsets(file)?, ends.get(shard.parse::<usize>().ok()?));
+            to.0.saturating_add(1).checked_sub(from.0.max(end.copied().unwrap_or(0)))
+        };
+        check_loss(store.list(directory.to_string()).await?.iter().filter_map(lacking).sum(), request)?;
+        let mut open = other.map_or_else(Vec::new, |other| other.deletes);
+        open.retain(|saved| saved.request.selection().is_some());
+        // A restore has given the records other offsets.
+        let own_ends = fence_all(&self.context, RaftIndex(0), "").await.map_err(Unavailable)?;
+        for saved in &mut open {
+            if let DeleteStage::Hidden(selection) | DeleteStage::Erasing { selection, .. } = &mut saved.request.stage {
+                selection.ends = own_ends.iter().map(|end| end.next_offset.0).collect();
+            }
+        }
+        self.take_over(cluster, open, request).await?;
+        let ownership = Ownership::of_former_tier(&self.context, url, directory);
+        ownership.adopt().await?;
+        self.current_cluster().await?;
+        ownership.claim(&*store).await?;
+        self.change(former.replace(&FormerTier { adopted_at: Some(self.now()), ..former.value.clone() })).await
+    }
+
+    async fn adopt_backups(&self, cluster: &ClusterState, url: &BackupStoreUrl, request: &AdoptRequest) -> Outcome {
+        let mut is_store =
+            self.is_scheduled(url) || locations::known_urls(cluster)?.iter().any(|known| url.is(known.as_str()));
+        // A directory that is gone has no requests.
+        if let (Ok(store), Some(id)) = (locations::open_store(&self.context, url.clone(), false).await, cluster.id()) {
+            is_store |= !store.backups().await?.is_empty();
+            let saved: Vec<_> = store.saved_deletes(id).await?.into_iter().flatten().collect();
+            for ignored in self.take_over(cluster, saved.clone(), request).await? {
+                store.remove_saved_delete(id, &ignored.id).await?;
+            }
+            // A version from before a rollback would pass for a newer one, and outlast a cancellation.
+            let open = self.current_cluster().await?.catalogue().all::<DeleteRequest>()?;
+            for own in open.into_iter().filter(|own| own.value.selection().is_some()) {
+                if saved.iter().any(|saved| saved.id == own.name) {
+                    store.save_delete(&SavedDelete::new(id, own)).await?;
+                }
+            }
+        }
+        if !is_store {
+            let tier = self.context.tier.url().map(|tier| format!(", whose tier is {tier}")).unwrap_or_default();
+            return Err(Refused(format!(
+                "{url} has no backups, and is no store of this cluster{tier}; check its spelling"
+            )));
+        }
+        locations::adopt(&self.context, url).await.map_err(Unavailable)
+    }
+
+    /// Applies a store's delete requests that this cluster does not know, or returns them if they are to be ignored.
+    async fn take_over(
+        &self,
+        cluster: &ClusterState,
+        saved: Vec<SavedDelete>,
+        request: &AdoptRequest,
+    ) -> Outcome<Vec<SavedDelete>> {
+        let foreign = foreign_deletes(cluster.catalogue(), saved)?;
+        match request.later_deletes {
+            None if !foreign.is_empty() => Err(Refused(format!(
+                "the store has delete requests that this cluster does not know. If they are meant for its records, as after a rollback, \
+                 pass `--later-deletes apply`. If a copy made them, pass `--later-deletes ignore`:\n{}",
+                foreign.iter().map(SavedDelete::summary).collect::<Vec<_>>().join("\n")
+            ))),
+            None | Some(LaterDeletes::Ignore) => Ok(foreign),
+            Some(LaterDeletes::Apply) => {
+                for saved in foreign {
+                    self.inherit_delete(saved).await?;
+                }
+                Ok(Vec::new())
+            }
+        }
+    }
+}

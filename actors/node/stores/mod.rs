@@ -1,0 +1,112 @@
+//! Adopts, detaches and moves stores, at an admin's request. Each of these can be repeated after a failure, and none gives up records
+//! unless the request accepts that.
+
+mod adoption;
+pub mod ownership;
+mod relocation;
+pub mod routes;
+
+use futures_util::TryFutureExt as _;
+use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+use millpond_core::cluster::{ClusterCommand, NotOwned, UndecodableObject};
+use millpond_core::config::BackupStoreUrl;
+use millpond_core::id::{ShardId, Term};
+use millpond_core::limits;
+use millpond_core::storage::tier::{audit, shard_prefix};
+
+use crate::backup::peer;
+use crate::backup::store::BackupStoreError;
+use crate::deletes::requests::DeleteError;
+use crate::maintenance::StorageHandle;
+use crate::metadata::propose::change_catalogue;
+use crate::runtime::env::store::{ObjectStore, StoreError};
+use crate::stores::ownership::{Ownership, OwnershipError};
+use crate::tier::TierDirectory;
+
+#[derive(Debug, thiserror::Error)]
+pub enum StoreChangeError {
+    /// The admin must do something else first.
+    #[error("{0}")]
+    Refused(String),
+    #[error("{0}")]
+    Unavailable(String),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Backups(#[from] BackupStoreError),
+    #[error(transparent)]
+    Ownership(#[from] OwnershipError),
+    #[error(transparent)]
+    Delete(#[from] DeleteError),
+    #[error(transparent)]
+    Undecodable(#[from] UndecodableObject),
+}
+
+use StoreChangeError::{Refused, Unavailable};
+
+type Outcome<T = ()> = Result<T, StoreChangeError>;
+
+impl StorageHandle {
+    fn is_tier(&self, url: &BackupStoreUrl) -> bool {
+        self.context.tier.url().is_some_and(|used| url.is(&used))
+    }
+
+    fn directory(&self) -> Outcome<TierDirectory> {
+        self.context.tier.directory().ok_or_else(|| Unavailable("the cluster has not formed yet".to_owned()))
+    }
+
+    /// Changes the catalogue, and waits until this node has applied that.
+    async fn change(&self, command: impl Into<Option<ClusterCommand>>) -> Outcome {
+        if let Some(command) = command.into() {
+            change_catalogue(&self.context, command).await.map_err(Unavailable)?;
+            self.current_cluster().await?;
+        }
+        Ok(())
+    }
+
+    async fn set_directory(&self, directory: TierDirectory) -> Outcome {
+        let cluster = self.current_cluster().await?;
+        self.change((self.directory()? != directory).then(|| directory.store(cluster.catalogue()))).await
+    }
+
+    fn is_scheduled(&self, url: &BackupStoreUrl) -> bool {
+        self.context.config().cluster.backup.as_ref().is_some_and(|schedule| url.is(schedule.url.as_str()))
+    }
+
+    /// Prepares for a repair of the tier, and returns the reason if there must be none. It may refill a tier that has lost everything.
+    pub async fn tier_refusal(&self) -> Option<String> {
+        if let Err(why) = self.writable_directory() {
+            return Some(why.to_string());
+        }
+        // The leader of the metadata group may be doing the same.
+        let again = |_| async {
+            self.context.current_cluster().await;
+            self.inherit_unread_deletes().await
+        };
+        if let Err(why) = self.inherit_unread_deletes().or_else(again).await {
+            return Some(format!("the node cannot apply the old cluster's delete requests yet: {why}"));
+        }
+        match Ownership::of_tier(&self.context).check(&*self.context.tier.store().await.ok()?).await {
+            Err(error @ OwnershipError::NotOwned { why: NotOwned::OtherName(_) | NotOwned::UsedByCopy, .. }) => {
+                Some(error.to_string())
+            }
+            Ok(()) | Err(_) => None,
+        }
+    }
+
+    /// Fails unless a store has every object that the shards list.
+    async fn check_complete(&self, store: &dyn ObjectStore, what: &str, advice: &str) -> Outcome {
+        let directory = self.directory()?.id;
+        let lacking = |shard| async move {
+            let listed = peer::shard_tier(&self.context, shard).await.map_err(Unavailable)?.bundles;
+            let names = store.list(format!("{directory}/{}", shard_prefix(shard))).await?;
+            Outcome::Ok(audit(&listed, Term(0), names).incomplete.iter().map(|(_, objects)| objects).sum::<u64>())
+        };
+        let shards = stream::iter(0..self.context.state.shards().count()).map(ShardId);
+        let counts: Vec<u64> = shards.map(lacking).buffered(limits::SHARDS as usize).try_collect().await?;
+        match counts.iter().sum::<u64>() {
+            0 => Ok(()),
+            objects => Err(Refused(format!("{what} lacks {objects} of the tier's objects; {advice}"))),
+        }
+    }
+}

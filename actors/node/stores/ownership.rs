@@ -1,0 +1,224 @@
+//! The check that precedes every change to the tier or a backup store. [`StoreClaim`] decides, and this module does its I/O.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use millpond_core::cluster::{ClusterCommand, Marker, NotOwned, StoreClaim, UndecodableObject, Versioned};
+use millpond_core::id::{ClusterId, ClusterVersion, NodeId};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::context::NodeContext;
+use crate::metadata::propose::change_catalogue;
+use crate::runtime::env::store::{ObjectStore, StoreError, StoreErrorKind};
+
+pub const MARKERS_DIR: &str = "owners";
+const TIER: &str = "tier";
+const MARKER_TEXT: &[u8] =
+    b"Millpond recognizes this store by the objects in this directory. Keep them with the data.\n";
+
+/// Returns the directory of a cluster's markers in its tier.
+pub fn tier_markers(cluster: ClusterId) -> String {
+    format!("{MARKERS_DIR}/{cluster}-{TIER}")
+}
+
+/// Returns the directories of all clusters that have marked a tier.
+pub async fn marked_tiers(store: &dyn ObjectStore) -> Result<BTreeSet<ClusterId>, StoreError> {
+    let directory = |object: &String| {
+        let id = object.split_once('/')?.0.strip_suffix(TIER)?.strip_suffix('-')?;
+        u128::from_str_radix(id, 16).ok().map(ClusterId)
+    };
+    Ok(store.list(MARKERS_DIR.to_owned()).await?.iter().filter_map(directory).collect())
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum OwnershipError {
+    #[error("nothing is changed in {url}: {why}, run `millpond store adopt {url}`")]
+    NotOwned { url: String, why: NotOwned },
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Undecodable(#[from] UndecodableObject),
+    #[error("cannot record the use of a store: {0}")]
+    Catalogue(String),
+}
+
+/// One store of this cluster. Before cluster version 11, every check passes and nothing is recorded.
+#[derive(Debug)]
+pub struct Ownership<'a> {
+    context: &'a NodeContext,
+    url: String,
+    /// The name of the claim in the catalogue, and of the markers' directory in `owners/`. A recovered cluster has other names.
+    name: String,
+}
+
+impl<'a> Ownership<'a> {
+    pub fn of_tier(context: &'a NodeContext) -> Self {
+        let directory = context.tier.directory().map(|directory| directory.id);
+        Self::new(context, context.tier.url().unwrap_or_default(), directory, TIER)
+    }
+
+    /// `url` is that of the directory.
+    pub fn of_former_tier(context: &'a NodeContext, url: &str, directory: ClusterId) -> Self {
+        Self::new(context, url.to_owned(), Some(directory), TIER)
+    }
+
+    /// `node` is the writer of a directory, whose path may be another directory on other nodes.
+    pub fn of_backups(context: &'a NodeContext, url: &str, node: Option<NodeId>) -> Self {
+        let store = format!("{:016x}-{}", xxh3_64(url.trim_end_matches('/').as_bytes()), node.map_or(0, |node| node.0));
+        let cluster = context.state.cluster().borrow().id();
+        Self::new(context, url.to_owned(), cluster, &store)
+    }
+
+    fn new(context: &'a NodeContext, url: String, cluster: Option<ClusterId>, store: &str) -> Self {
+        let cluster = cluster.map(|id| id.to_string()).unwrap_or_default();
+        Self { context, url, name: format!("{cluster}-{store}") }
+    }
+
+    pub fn is_supported(&self) -> bool {
+        self.context.state.cluster().version() >= ClusterVersion::RECOVERY
+    }
+
+    /// Returns true if the cluster could have claimed the store, and has not.
+    pub fn is_unclaimed(&self) -> bool {
+        self.is_supported() && self.known_claim().is_ok_and(|claim| claim.is_none())
+    }
+
+    /// Returns true if the store is unclaimed, or if its claim was begun or adopted and is not written yet.
+    pub fn lacks_marker(&self) -> bool {
+        self.is_supported() && self.known_claim().is_ok_and(|claim| claim.is_none_or(|claim| !claim.value.is_marked()))
+    }
+
+    /// See [`StoreClaim::epoch`].
+    pub fn epoch(&self) -> u64 {
+        self.known_claim().ok().flatten().map_or(0, |claim| claim.value.epoch)
+    }
+
+    /// Returns true if `copy` was made after the last change to this store began.
+    pub async fn is_current_in(&self, copy: &dyn ObjectStore) -> Result<bool, OwnershipError> {
+        let (claim, markers) = self.inspect(copy).await?;
+        Ok(claim.is_none_or(|claim| markers.contains(&claim.value.marker)))
+    }
+
+    fn known_claim(&self) -> Result<Option<Versioned<StoreClaim>>, UndecodableObject> {
+        self.context.state.cluster().borrow().catalogue().get(&self.name)
+    }
+
+    async fn current_claim(&self) -> Result<Option<Versioned<StoreClaim>>, OwnershipError> {
+        let cluster = self.context.current_cluster().await;
+        let cut_off =
+            || OwnershipError::Catalogue("this node cannot reach the leader of the metadata group".to_owned());
+        Ok(cluster.ok_or_else(cut_off)?.catalogue().get(&self.name)?)
+    }
+
+    pub fn refusal(&self, why: NotOwned) -> OwnershipError {
+        OwnershipError::NotOwned { url: self.url.clone(), why }
+    }
+
+    fn object(&self, marker: Marker) -> String {
+        format!("{MARKERS_DIR}/{}/{marker}", self.name)
+    }
+
+    /// Fails unless the store is this cluster's. Writes nothing.
+    pub async fn check(&self, store: &dyn ObjectStore) -> Result<(), OwnershipError> {
+        if self.is_supported() { self.inspect(store).await.map(drop) } else { Ok(()) }
+    }
+
+    /// Like [`Self::check`], and also for the claims that other nodes have made on this backup store, or made under another URL.
+    pub async fn check_all_claims(&self, store: &dyn ObjectStore) -> Result<(), OwnershipError> {
+        if !self.is_supported() {
+            return Ok(());
+        }
+        let (objects, cluster) = (store.list(MARKERS_DIR.to_owned()).await?, self.name.split('-').next());
+        let dirs = objects.iter().filter_map(|object| Some(object.split_once('/')?.0));
+        let own = dirs.filter(|dir| dir.split('-').next() == cluster && !dir.ends_with(TIER));
+        let names: BTreeSet<String> = own.chain([self.name.as_str()]).map(str::to_owned).collect();
+        for name in names {
+            Self { context: self.context, url: self.url.clone(), name }.inspect(store).await?;
+        }
+        Ok(())
+    }
+
+    async fn inspect(
+        &self,
+        store: &dyn ObjectStore,
+    ) -> Result<(Option<Versioned<StoreClaim>>, Vec<Marker>), OwnershipError> {
+        let (before, config) = (self.known_claim()?, self.context.config());
+        let names = store.list(format!("{MARKERS_DIR}/{}", self.name)).await?;
+        let markers: Vec<Marker> = names.iter().filter_map(|name| Marker::parse(name)).collect();
+        let check = |after: &Option<Versioned<StoreClaim>>| {
+            let claims = [&before, after].map(|claim| claim.as_ref().map(|claim| &claim.value));
+            StoreClaim::check(claims, config.cluster.name.as_str(), &markers)
+        };
+        let claim = if check(&before).is_ok() { before.clone() } else { self.current_claim().await? };
+        check(&claim).map_err(|why| self.refusal(why))?;
+        // A marker is encrypted like the data, so this fails if the key ring is gone.
+        if let Some(newest) = markers.iter().max_by_key(|marker| marker.sequence)
+            && claim.as_ref().is_some_and(|claim| claim.value.is_marked())
+            && let Err(error) = store.get(self.object(*newest)).await
+            && !matches!(error.kind(), StoreErrorKind::Missing | StoreErrorKind::Corrupt)
+        {
+            return Err(error.into());
+        }
+        Ok((claim, markers))
+    }
+
+    /// Like [`Self::check`], and then marks the store, so that the check fails for every earlier copy of this cluster.
+    pub async fn claim(&self, store: &dyn ObjectStore) -> Result<(), OwnershipError> {
+        if !self.is_supported() {
+            return Ok(());
+        }
+        let nonce = || self.context.env.random.next_u64();
+        let write = |marker| store.put(self.object(marker), Bytes::from_static(MARKER_TEXT));
+        let (claim, markers) = self.inspect(store).await?;
+        let claim = match claim {
+            Some(claim) => claim,
+            None => {
+                self.advance(None, &StoreClaim::first(self.context.config().cluster.name.as_str(), nonce())).await?
+            }
+        };
+        if !markers.contains(&claim.value.marker) {
+            write(claim.value.marker).await?;
+        }
+        write(self.advance(Some(&claim), &claim.value.next(nonce())).await?.value.marker).await?;
+        let (_, markers) = self.inspect(store).await?;
+        // Old markers do no harm if they cannot be removed.
+        for old in markers.into_iter().filter(|marker| claim.value.outdates(*marker)) {
+            if store.delete(self.object(old)).await.is_err() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Commits the next claim, unless another node has just done so, and returns the current one.
+    async fn advance(
+        &self,
+        old: Option<&Versioned<StoreClaim>>,
+        new: &StoreClaim,
+    ) -> Result<Versioned<StoreClaim>, OwnershipError> {
+        let outcome = self.replace(old, new).await;
+        match self.current_claim().await?.filter(|current| Some(current) != old) {
+            Some(current) => Ok(current),
+            None => outcome.and(Err(OwnershipError::Catalogue("the metadata group's leader is changing".to_owned()))),
+        }
+    }
+
+    async fn replace(&self, old: Option<&Versioned<StoreClaim>>, new: &StoreClaim) -> Result<(), OwnershipError> {
+        let command = old.map_or_else(|| ClusterCommand::create_object(&self.name, new), |old| old.replace(new));
+        change_catalogue(self.context, command).await.map_err(OwnershipError::Catalogue)
+    }
+
+    /// Makes whatever is at the URL this cluster's store. The next claim marks it.
+    pub async fn adopt(&self) -> Result<(), OwnershipError> {
+        let (old, config, env) = (self.current_claim().await?, self.context.config(), &self.context.env);
+        let (name, now) = (config.cluster.name.as_str(), self.context.state.time().clamped_now(env.clock.now()));
+        let new = StoreClaim::adopted(old.as_ref().map(|old| &old.value), name, now, env.random.next_u64());
+        self.replace(old.as_ref(), &new).await
+    }
+
+    /// Accepts an empty store at the URL from now on. One that another cluster owns is still refused.
+    pub async fn release(&self) -> Result<(), OwnershipError> {
+        let Some(old) = self.current_claim().await? else { return Ok(()) };
+        self.replace(Some(&old), &StoreClaim { anchor: None, ..old.value.clone() }).await
+    }
+}

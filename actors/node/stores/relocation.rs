@@ -1,0 +1,225 @@
+//! Detaches a store, or moves to a copy of it. Neither changes the store that the cluster leaves.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::try_join_all;
+use millpond_core::cluster::{ClusterState, NotOwned, Versioned};
+use millpond_core::config::BackupStoreUrl;
+use millpond_core::entry::TierEntry;
+use millpond_core::id::{ClusterId, Offset, ShardId};
+use millpond_core::limits;
+use millpond_core::recovery::description::{ClusterDescription, ShardDescription};
+use millpond_core::shard::{Command, first_local};
+use millpond_core::storage::tier::shard_prefix;
+use tokio::time::{sleep, timeout};
+
+use super::Outcome;
+use super::StoreChangeError::{Refused, Unavailable};
+use crate::backup::store::RESTORED_DIRS;
+use crate::backup::{locations, peer};
+use crate::context::state::LEADER_POLL;
+use crate::maintenance::StorageHandle;
+use crate::maintenance::control::propose;
+use crate::runtime::env::store::ObjectStore;
+use crate::stores::ownership::{Ownership, OwnershipError};
+use crate::tier::descriptions::described;
+use crate::tier::{FormerTier, TierDirectory, TierLocation, directory_url};
+
+/// Fails if a directory differs from its copy, whose surplus may be erased records. An original that is gone proves nothing.
+///
+/// In a tier, the `listed` bundles are needed, and may have been repaired in the copy. In a backup store, everything is.
+async fn check_copied(
+    original: &dyn ObjectStore,
+    (copy, url): (&dyn ObjectStore, &BackupStoreUrl),
+    dir: &str,
+    listed: Option<&BTreeSet<String>>,
+) -> Outcome {
+    let complete = |objects: Vec<(String, u64)>| -> BTreeMap<_, _> {
+        objects.into_iter().filter(|(name, _)| !name.contains('#')).collect()
+    };
+    let Ok(Ok(objects)) = timeout(limits::TIER_REQUEST_DEADLINE, original.list_sizes(dir.to_owned())).await else {
+        return Ok(());
+    };
+    let (objects, copied) = (complete(objects), complete(copy.list_sizes(dir.to_owned()).await?));
+    let is_listed = |name: &str| listed.map(|dirs| name.split_once('/').is_some_and(|(dir, _)| dirs.contains(dir)));
+    if let Some((name, _)) =
+        objects.iter().find(|(name, bytes)| is_listed(name) != Some(false) && copied.get(*name) != Some(bytes))
+    {
+        return Err(Refused(format!("{url} lacks all or part of {dir}/{name}; copy everything again")));
+    }
+    match copied
+        .keys()
+        .find(|name| !objects.is_empty() && !objects.contains_key(*name) && is_listed(name) != Some(true))
+    {
+        Some(name) => Err(Refused(format!(
+            "{url} has {dir}/{name}, which the original no longer has; copy again, and remove such objects, as with `rsync --delete`"
+        ))),
+        None => Ok(()),
+    }
+}
+
+impl StorageHandle {
+    /// Fails unless every node has applied this node's cluster state, and has a `tier.url` that `fits`.
+    async fn check_nodes(&self, fits: impl Fn(Option<&str>) -> bool, advice: &str) -> Outcome {
+        let cluster = self.current_cluster().await?;
+        let mut behind = None;
+        let confirm = async {
+            loop {
+                let reports = self.reports().await;
+                if let Some((node, _)) = reports.iter().find(|(_, report)| !fits(report.configured_tier.as_deref())) {
+                    return Err(Refused(format!("{advice} in the cluster file of node {node}, and restart it")));
+                }
+                behind = cluster
+                    .current_nodes()
+                    .find(|node| reports.get(node).is_none_or(|it| it.applied < cluster.applied()));
+                if behind.is_none() {
+                    return Ok(());
+                }
+                sleep(LEADER_POLL).await;
+            }
+        };
+        let outcome = timeout(limits::ACCESS_APPLIED_WITHIN, confirm).await;
+        let node = behind.map_or_else(|| "a node".to_owned(), |node| format!("node {node}"));
+        outcome
+            .unwrap_or_else(|_| Err(Refused(format!("{node} is down or behind; start it or remove it, and try again"))))
+    }
+
+    /// Stops using a store, and changes nothing in it. The records in a tier leave the cluster.
+    pub async fn detach_store(&self, url: &BackupStoreUrl, accepts_loss: bool) -> Outcome {
+        let (context, cluster) = (&self.context, self.current_cluster().await?);
+        if let Some(former) = FormerTier::get(cluster.catalogue(), url.as_str())? {
+            return self.change(former.remove()).await;
+        }
+        let location = cluster.catalogue().get::<TierLocation>(TierLocation::NAME)?;
+        let directory = self.directory()?;
+        match location.filter(|location| url.is(&location.value.url)) {
+            Some(location) => self.leave_tier(url, location, accepts_loss).await?,
+            None if self.is_scheduled(url) => {
+                return Err(Refused(
+                    "first change `backup.url` or remove `[backup]` in every cluster file, and restart".to_owned(),
+                ));
+            }
+            None if locations::forget(context, url).await.map_err(Unavailable)? => return Ok(()),
+            // An earlier attempt ended here.
+            None if directory.is_read_only && context.tier.recorded_url().is_none() => {}
+            None => return Err(Refused(format!("the cluster has not used {url}; check its spelling"))),
+        }
+        // Whatever tier comes next, nothing in it is mistaken for this one's leftovers.
+        let [high, low] = [(); 2].map(|()| u128::from(context.env.random.next_u64()));
+        self.set_directory(TierDirectory { id: ClusterId(high << 64 | low), is_read_only: false }).await
+    }
+
+    /// Returns true if the tier's descriptions reach as far as this cluster's bundles.
+    async fn is_attachable(&self, directory: ClusterId) -> Outcome<bool> {
+        let store = &*self.context.tier.store().await?;
+        let reaches = |shard| async move {
+            let own = peer::shard_tier(&self.context, shard).await.map_err(Unavailable)?.bundles;
+            let found = described::<ShardDescription>(store, directory, shard).await?.unwrap_or_default();
+            Outcome::Ok(own.last().is_none_or(|last| last.bundle.span.to < first_local(&found.bundles, found.first)))
+        };
+        let shards = try_join_all((0..self.context.state.shards().count()).map(ShardId).map(reaches)).await?;
+        Ok(!shards.contains(&false)
+            && described::<ClusterDescription>(store, directory, ShardId::METADATA).await?.is_some())
+    }
+
+    async fn leave_tier(&self, url: &BackupStoreUrl, location: Versioned<TierLocation>, accepts_loss: bool) -> Outcome {
+        let (context, directory) = (&self.context, self.directory()?);
+        let has_left = |configured: Option<&str>| configured.is_none_or(|configured| !url.is(configured));
+        let advice = "first change `tier.url` or remove `[tier]`";
+        self.check_nodes(has_left, advice).await?;
+        if !accepts_loss
+            && !timeout(limits::TIER_SILENCE_MAX, self.is_attachable(directory.id))
+                .await
+                .is_ok_and(|it| it.is_ok_and(|it| it))
+        {
+            return Err(Refused(format!(
+                "no cluster could attach the tiered records, because {url} is unreadable or does not describe them all. Set `tier.url` \
+                 back until it does, or pass --accept-data-loss"
+            )));
+        }
+        // A leader would otherwise remove the objects of the bundles that are dropped.
+        self.set_directory(TierDirectory { is_read_only: true, ..directory }).await?;
+        self.check_nodes(has_left, advice).await?;
+        let catalogue = self.current_cluster().await?.catalogue().clone();
+        self.change(FormerTier::at(directory_url(url.as_str(), directory.id)).record(&catalogue)).await?;
+        for shard in (0..context.state.shards().count()).map(ShardId) {
+            let drop_bundles = async {
+                while let Some(last) = peer::shard_tier(context, shard).await.map_err(Unavailable)?.bundles.pop() {
+                    propose(context, shard, Command::encode_drop(Offset(last.bundle.span.to.0 + 1))).await;
+                    sleep(LEADER_POLL).await;
+                }
+                Outcome::Ok(())
+            };
+            let late = |_| Unavailable(format!("{shard} has not dropped its bundles yet; try again"));
+            timeout(limits::SHARD_COMMAND_DEADLINE, drop_bundles).await.map_err(late)??;
+        }
+        self.change(location.remove()).await
+    }
+
+    /// Uses a copy of the tier or of a backup store instead of the original, which is not changed.
+    pub async fn move_store(&self, from: &BackupStoreUrl, to: &BackupStoreUrl) -> Outcome {
+        let (context, cluster) = (&self.context, self.current_cluster().await?);
+        if from.is(to.as_str()) {
+            return Err(Refused("the two URLs are the same".to_owned()));
+        }
+        let location = cluster.catalogue().get::<TierLocation>(TierLocation::NAME)?;
+        let Some(location) = location.filter(|location| from.is(&location.value.url)) else {
+            return self.move_backups(&cluster, from, to).await;
+        };
+        // No node changes the tier while its file names another, so the copy stays complete.
+        self.check_nodes(
+            |configured| configured.is_some_and(|url| to.is(url)),
+            &format!("first set `tier.url` to {to}"),
+        )
+        .await?;
+        let (copy, advice) = (context.env.stores.open(to.to_string(), false).await?, "copy everything again");
+        self.check_complete(&*copy, to.as_str(), advice).await?;
+        if let Ok(original) = context.tier.store().await {
+            for shard in (0..context.state.shards().count()).map(ShardId) {
+                let listed = peer::shard_tier(context, shard).await.map_err(Unavailable)?.bundles;
+                let dirs: BTreeSet<String> = listed.iter().map(TierEntry::dir).collect();
+                check_copied(
+                    &*original,
+                    (&*copy, to),
+                    &format!("{}/{}", self.directory()?.id, shard_prefix(shard)),
+                    Some(&dirs),
+                )
+                .await?;
+            }
+        }
+        match Ownership::of_tier(context).check(&*copy).await {
+            Err(OwnershipError::NotOwned { why: NotOwned::Unmarked, .. }) => {
+                return Err(Refused(format!("{to} lacks the directory `owners`; {advice}")));
+            }
+            // A copy of the cluster may move to a copy of the tier, and adopt that.
+            Ok(()) | Err(OwnershipError::NotOwned { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+        // The former tiers beside it were copied too.
+        for former in cluster.catalogue().all::<FormerTier>()? {
+            let url = former.value.directory_in(from.as_str()).map(|directory| directory_url(to.as_str(), directory));
+            self.change(url.and_then(|url| FormerTier { url, ..former.value }.record(cluster.catalogue()))).await?;
+        }
+        let old = directory_url(from.as_str(), self.directory()?.id);
+        self.change(FormerTier::at(old).record(cluster.catalogue())).await?;
+        self.change(location.replace(&TierLocation { url: to.to_string() })).await
+    }
+
+    async fn move_backups(&self, cluster: &ClusterState, from: &BackupStoreUrl, to: &BackupStoreUrl) -> Outcome {
+        if !locations::known_urls(cluster)?.contains(from) {
+            return Err(Refused(format!(
+                "the cluster does not use {from}; check its spelling, or whether it has already moved"
+            )));
+        }
+        let copy = locations::open_store(&self.context, to.clone(), false).await?;
+        if !locations::is_current_copy(&self.context, from, &copy).await? {
+            return Err(Refused(format!("{to} lacks the latest changes to {from}; copy everything again")));
+        }
+        if let Ok(original) = locations::open_store(&self.context, from.clone(), false).await {
+            for dir in RESTORED_DIRS {
+                check_copied(original.markers(), (copy.markers(), to), dir, None).await?;
+            }
+        }
+        locations::replace(&self.context, from, to).await.map_err(Unavailable)
+    }
+}

@@ -1,0 +1,119 @@
+//! Names the former tiers that may still have deleted records, and removes those that an admin has adopted.
+//!
+//! The cluster has its own copy of what it needs from them, so they are removed whole. As with any object that it cannot account for, that
+//! waits for `retention.free_after` or for an erasure.
+
+use std::collections::BTreeSet;
+
+use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+use millpond_core::cluster::{Catalogue, Recovery, UndecodableObject, Versioned};
+use millpond_core::id::{ClusterId, ShardId};
+use millpond_core::limits;
+use millpond_core::recovery::description::ClusterDescription;
+use millpond_core::recovery::foreign_deletes;
+use tokio::time::timeout;
+
+use super::sweep::TierUse;
+use crate::maintenance::job::{Setback, Worker};
+use crate::maintenance::metrics::StorageMetrics;
+use crate::maintenance::{StorageHandle, nanoseconds};
+use crate::metadata::propose::change_catalogue;
+use crate::stores::ownership::Ownership;
+use crate::tier::descriptions::described;
+use crate::tier::{FormerTier, copies_dir};
+
+impl StorageHandle {
+    /// Returns a former tier's directory if it lies beside the cluster's own. The old URL of a moved tier may be an alias of the new one.
+    pub(crate) fn beside_own(&self, former: &FormerTier) -> Option<ClusterId> {
+        let (url, own) = (self.context.tier.url()?, self.context.tier.directory()?.id);
+        former.directory_in(&url).filter(|directory| *directory != own)
+    }
+
+    pub(crate) fn adopted_tiers(
+        &self,
+        catalogue: &Catalogue,
+    ) -> Result<Vec<(Versioned<FormerTier>, ClusterId)>, UndecodableObject> {
+        let adopted = catalogue.all::<FormerTier>()?.into_iter().filter(|former| former.value.adopted_at.is_some());
+        Ok(adopted.filter_map(|former| self.beside_own(&former.value).map(|directory| (former, directory))).collect())
+    }
+
+    /// Returns the directories of the clusters that this one was recovered from.
+    pub(super) fn predecessor_directories(&self) -> Result<Vec<ClusterId>, UndecodableObject> {
+        let recoveries = self.context.state.cluster().borrow().catalogue().recoveries()?;
+        Ok(recoveries.iter().map(Recovery::tier_directory).collect())
+    }
+
+    /// Returns the URLs of the former tiers and of the copies that recoveries have made, except those that are known to be empty.
+    pub async fn former_tiers(&self, catalogue: &Catalogue) -> Result<BTreeSet<String>, UndecodableObject> {
+        let (mut urls, tier) = (BTreeSet::new(), &self.context.tier);
+        let (own, mut copied) = (tier.directory().map(|own| own.id), self.predecessor_directories()?);
+        copied.extend(own);
+        let mut candidates = FormerTier::urls(catalogue)?;
+        for directory in copied {
+            let list = async { tier.store().await.ok()?.list(copies_dir(directory)).await.ok().zip(tier.url()) };
+            if let Ok(Some((names, url))) = timeout(limits::STORAGE_REPORT_DEADLINE, list).await {
+                candidates.extend(names.iter().map(|name| format!("{}/{name}", url.trim_end_matches('/'))));
+            }
+        }
+        for former in candidates.into_iter().map(FormerTier::at) {
+            let has_objects =
+                async { tier.store().await.ok()?.has_any(self.beside_own(&former)?.to_string()).await.ok() };
+            let is_empty = timeout(limits::STORAGE_REPORT_DEADLINE, has_objects).await == Ok(Some(false));
+            if !is_empty && Some(&former.url) != tier.directory_url().as_ref() {
+                urls.insert(former.url);
+            }
+        }
+        Ok(urls)
+    }
+
+    /// Inherits the delete requests in a predecessor's directory that its recovery could not read. Returns false while it still cannot.
+    pub(crate) async fn inherit_unread_deletes(&self) -> Result<bool, Setback> {
+        let (catalogue, tier) = (self.context.state.cluster().borrow().catalogue().clone(), &self.context.tier);
+        for former in catalogue.all::<FormerTier>().map_err(Setback::failed)? {
+            let (Some(since), Some(directory)) = (former.value.unread_since, self.beside_own(&former.value)) else {
+                continue;
+            };
+            let (store, own) = (tier.store().await?, self.writable_directory()?);
+            if !store.has_any(directory.to_string()).await? && !store.has_any(own.to_string()).await? {
+                return Ok(false);
+            }
+            let found = described::<ClusterDescription>(&*store, directory, ShardId::METADATA).await?;
+            let mut saved = found.map_or_else(Vec::new, |found| found.deletes);
+            saved.retain(|saved| saved.request.created <= since);
+            for saved in foreign_deletes(&catalogue, saved).map_err(Setback::failed)? {
+                self.inherit_delete(saved).await.map_err(Setback::failed)?;
+            }
+            let read = former.replace(&FormerTier { unread_since: None, ..former.value.clone() });
+            change_catalogue(&self.context, read).await.map_err(Setback::Waiting)?;
+        }
+        Ok(true)
+    }
+}
+
+impl Worker {
+    pub(super) async fn maintain_former_tiers(&self, is_purging: bool) -> Result<(), Setback> {
+        let (storage, context) = (&self.storage, self.context());
+        if !self.leads(ShardId::METADATA) || !storage.inherit_unread_deletes().await? {
+            return Ok(());
+        }
+        let catalogue = context.state.cluster().borrow().catalogue().clone();
+        let due_before = storage.now().saturating_sub(nanoseconds(context.config().cluster.retention.removal_delay()));
+        for (former, directory) in storage.adopted_tiers(&catalogue).map_err(Setback::failed)? {
+            if !is_purging && former.value.adopted_at > Some(due_before) {
+                continue;
+            }
+            storage.own_tier(TierUse::Check).await?;
+            let (store, url) = (context.tier.store().await?, &former.value.url);
+            Ownership::of_former_tier(context, url, directory).claim(&*store).await.map_err(Setback::failed)?;
+            let mut names = store.list(directory.to_string()).await?;
+            // The descriptions sort after the shards, and go first.
+            names.sort_unstable_by(|a, b| b.cmp(a));
+            let (objects, remove) = (names.len(), |name: String| store.delete(format!("{directory}/{name}")));
+            stream::iter(names).map(remove).buffered(limits::TIER_REMOVALS_AT_ONCE).try_collect::<()>().await?;
+            context.metrics.of::<StorageMetrics>().swept(objects);
+            tracing::info!(name: "former_tier_removed", url, objects, "removed an adopted former tier");
+            change_catalogue(context, former.remove()).await.map_err(Setback::Waiting)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,236 @@
+//! The only place where a node removes records from its directory in the tier.
+//!
+//! The cluster must own the store. An object goes at once if this node uploaded it or saw its bundle leave the shard's list. Any other may
+//! belong to a copy of the cluster, or to its state before a rollback, and is kept for `retention.free_after`. Only an erasure cannot wait.
+//! The shard's description is published first, so it never lists an object that is gone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use millpond_core::cluster::NotOwned;
+use millpond_core::entry::{RaftPosition, TierEntry};
+use millpond_core::id::{ClusterId, ShardId};
+use millpond_core::limits;
+use millpond_core::query::ShardView;
+use millpond_core::recovery::description::ShardDescription;
+use millpond_core::storage::segment_list::ListEntry;
+use millpond_core::storage::tier;
+use tokio::time::{Instant, timeout};
+
+use super::describer::Destination;
+use crate::maintenance::StorageHandle;
+use crate::maintenance::job::{Setback, Worker};
+use crate::maintenance::metrics::StorageMetrics;
+use crate::stores::ownership::{Ownership, OwnershipError};
+use crate::tier::TierDirectory;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TierUse {
+    Check,
+    /// A bundle is about to be listed, or objects to be removed.
+    Change,
+}
+
+impl StorageHandle {
+    /// Returns the cluster's directory in the tier, unless the settings alone forbid changing it.
+    pub(crate) fn writable_directory(&self) -> Result<ClusterId, Setback> {
+        let tier = &self.context.tier;
+        if let Some(other) = tier.ignored_url() {
+            let url = tier.url().unwrap_or_default();
+            return Err(Setback::failed(format!(
+                "nothing is changed in the tier while the cluster file names {other}. If you copied the objects there, run `millpond \
+                 store move {url} {other}`. In a copy of the cluster, run `millpond store detach {url}`. Otherwise set `tier.url` back"
+            )));
+        }
+        match tier.directory().ok_or_else(|| Setback::waiting("the cluster has not formed"))? {
+            TierDirectory { id, is_read_only: false } => Ok(id),
+            TierDirectory { is_read_only: true, .. } => {
+                Err(Setback::failed(Ownership::of_tier(&self.context).refusal(NotOwned::ReadOnly)))
+            }
+        }
+    }
+
+    /// Fails unless this cluster owns the tier. It is claimed only once its URL is recorded, so that a wrong one can be corrected until then.
+    pub(super) async fn own_tier(&self, usage: TierUse) -> Result<(), Setback> {
+        let (context, tier) = (&self.context, &self.context.tier);
+        self.writable_directory()?;
+        let ownership = Ownership::of_tier(context);
+        let attempt = async {
+            if ownership.is_unclaimed() && self.has_lost_every_object().await? {
+                return Err(ownership.refusal(NotOwned::Unmarked));
+            }
+            let claims = tier.recorded_url().is_some() && (usage == TierUse::Change || ownership.lacks_marker());
+            let store = tier.store().await?;
+            if claims { ownership.claim(&*store).await } else { ownership.check(&*store).await }
+        };
+        let deadline = limits::TIER_REQUEST_DEADLINE;
+        timeout(deadline, attempt).await.map_err(|_| tier.no_response(deadline))?.map_err(|error| match error {
+            OwnershipError::Store(error) => {
+                tier.note_failure(&error);
+                Setback::Store(error)
+            }
+            OwnershipError::Catalogue(why) => Setback::Waiting(why),
+            OwnershipError::NotOwned { .. } | OwnershipError::Undecodable(_) => Setback::failed(error),
+        })
+    }
+
+    /// Recognizes an empty mount point in place of a tier from before cluster version 11, which has no marker. A recovered
+    /// cluster has no objects until a repair has copied them, but its predecessor has.
+    async fn has_lost_every_object(&self) -> Result<bool, OwnershipError> {
+        let mut tiered = self.context.state.shards().statuses();
+        tiered.retain(|status| status.tiered_segments > 0);
+        for status in &tiered {
+            if !self.context.tier.list(status.shard).await?.is_empty() {
+                return Ok(false);
+            }
+        }
+        let predecessors = self.predecessor_directories()?;
+        for directory in predecessors.iter().filter(|_| !tiered.is_empty()) {
+            if self.context.tier.store().await?.has_any(directory.to_string()).await? {
+                return Ok(false);
+            }
+        }
+        Ok(!tiered.is_empty())
+    }
+}
+
+/// The sweeps of one shard, since this node began to lead it.
+#[derive(Debug)]
+pub(super) struct Sweeper {
+    due_at: Instant,
+    /// The time until which a request of a former leader or of a failed upload may still store an object.
+    unsettled_until: Instant,
+    /// The tier as of the last sweep, with the bundles that were added since. If one of them is gone, its objects are orphans.
+    listed: Vec<TierEntry>,
+    /// When each orphan of unknown origin was first seen.
+    unaccounted: BTreeMap<String, Instant>,
+    /// Whether the last sweep found none of the listed objects, as in an empty mount point.
+    pub(super) is_store_empty: bool,
+    /// The bundles that were last published.
+    described: Option<(Destination, Vec<TierEntry>)>,
+}
+
+fn tier_of(view: &ShardView) -> Vec<TierEntry> {
+    view.segments.iter().map_while(ListEntry::tiered).map(|tiered| tiered.entry).collect()
+}
+
+impl Sweeper {
+    pub(crate) fn new() -> Self {
+        let (due_at, unsettled_until) = (Instant::now(), Instant::now() + limits::TIER_REQUEST_DEADLINE);
+        let (listed, unaccounted) = Default::default();
+        Self { due_at, unsettled_until, listed, unaccounted, is_store_empty: false, described: None }
+    }
+
+    pub(super) fn note_upload(&mut self, outcome: &Result<TierEntry, Setback>) {
+        match outcome {
+            Ok(entry) => self.listed.push(*entry),
+            Err(_) => {
+                (self.due_at, self.unsettled_until) = (Instant::now(), Instant::now() + limits::TIER_REQUEST_DEADLINE)
+            }
+        }
+    }
+
+    /// Sweeps if the shard may have orphans or has lost objects, and publishes a changed list of bundles. Returns false if there was no need.
+    pub(super) async fn run_if_due(
+        &mut self,
+        worker: &Worker,
+        view: &ShardView,
+        is_purging: bool,
+    ) -> Result<bool, Setback> {
+        let (shard, tier) = (view.shard, tier_of(view));
+        if worker.context().tier.directory().is_some_and(|directory| directory.is_read_only) {
+            worker.storage.writable_directory()?;
+        }
+        let is_described = worker.storage.destination().is_none_or(|destination| {
+            self.described.as_ref().is_some_and(|(to, bundles)| (to, bundles) == (&destination, &tier))
+        });
+        let has_orphans = !tier.starts_with(&self.listed);
+        if !has_orphans {
+            self.listed = tier;
+        }
+        let is_known_lost =
+            worker.storage.progress.lock().tiers.get(&shard).is_some_and(|status| status.missing_objects > 0);
+        if has_orphans || is_purging || worker.context().tier.take_suspect(shard) && !is_known_lost {
+            self.due_at = Instant::now();
+        }
+        if Instant::now() >= self.due_at {
+            self.sweep(worker, shard, is_purging).await?;
+        } else if is_described {
+            return Ok(false);
+        } else {
+            let (barrier, view) = worker.leader_view(shard).await?;
+            self.describe(worker, barrier, &view).await?;
+        }
+        Ok(true)
+    }
+
+    async fn describe(&mut self, worker: &Worker, barrier: RaftPosition, view: &ShardView) -> Result<(), Setback> {
+        let Some(destination) = worker.storage.destination() else { return Ok(()) };
+        let new = ShardDescription { term: barrier.term, first: view.first, reached: view.end, bundles: tier_of(view) };
+        let build =
+            |stored: Option<&ShardDescription>| stored.filter(|it| it.bundles == new.bundles).unwrap_or(&new).clone();
+        self.described = None;
+        worker.storage.publish_description(view.shard, barrier.index, build).await?;
+        self.described = Some((destination, new.bundles));
+        Ok(())
+    }
+
+    /// Lists the shard's objects, reports the missing ones, and removes the orphans that are due.
+    async fn sweep(&mut self, worker: &Worker, shard: ShardId, is_purging: bool) -> Result<(), Setback> {
+        let (store, delay) = (&worker.context().tier, worker.context().config().cluster.retention.removal_delay());
+        // The permit keeps this node from uploading between the view and the listing.
+        let permit = worker.permit().await;
+        let (barrier, view) = worker.leader_view(shard).await?;
+        let (tier, is_settled) = (tier_of(&view), Instant::now() >= self.unsettled_until);
+        let objects = store.list(shard).await?;
+        let uploads = worker.storage.progress.lock().uploads.get(&shard).cloned().unwrap_or_default();
+        // If this node still leads after the listing, the uploads of later terms are from before a rollback or an attachment.
+        let latest = objects.iter().filter_map(|name| TierEntry::term_of(name.split_once('/')?.0)).max();
+        let term = match latest.filter(|latest| *latest > barrier.term) {
+            Some(latest) if worker.leader_view(shard).await?.0.term == barrier.term => latest,
+            Some(_) | None => barrier.term,
+        };
+        drop(permit);
+        let (is_empty, audit) = (objects.is_empty(), tier::audit(&tier, term, objects));
+        let missing = report_missing(worker, shard, &audit.incomplete).await?;
+        self.is_store_empty = is_empty && missing > 0;
+
+        let own: BTreeSet<String> = self.listed.iter().map(TierEntry::dir).chain(uploads.iter().cloned()).collect();
+        let first_seen = |name: &String| self.unaccounted.get(name).copied().unwrap_or_else(Instant::now);
+        let orphans = audit.orphans.iter().map(|name| (name.clone(), first_seen(name)));
+        let (due, kept): (BTreeMap<_, _>, _) = orphans.partition(|(name, seen)| {
+            is_purging || seen.elapsed() >= delay || name.split_once('/').is_some_and(|(dir, _)| own.contains(dir))
+        });
+        if let Some(first) = kept.keys().find(|name| !self.unaccounted.contains_key(*name)) {
+            tracing::warn!(name: "tier_objects_unaccounted", %shard, first, objects = kept.len(), seconds = delay.as_secs(), "the tier has objects that nothing lists; keeping them for a while");
+        }
+        self.unaccounted.extend(kept.clone());
+        worker.storage.progress.lock().tiers.entry(shard).or_default().unaccounted_objects = kept.len() as u64;
+
+        self.describe(worker, barrier, &view).await?;
+        worker.storage.own_tier(if due.is_empty() { TierUse::Check } else { TierUse::Change }).await?;
+        for orphan in due.keys() {
+            store.delete(shard, orphan).await?;
+        }
+        worker.context().metrics.of::<StorageMetrics>().swept(due.len());
+        if is_settled {
+            worker.storage.progress.lock().uploads.entry(shard).or_default().drain(..uploads.len());
+        }
+        let interval = if missing == 0 { limits::TIER_SWEEP_INTERVAL } else { limits::TIER_SWEEP_INTERVAL_DAMAGED };
+        let sooner = kept.values().map(|seen| *seen + delay).chain((!is_settled).then_some(self.unsettled_until));
+        self.due_at = sooner.fold(Instant::now() + interval, Instant::min);
+        (self.listed, self.unaccounted) = (tier, kept);
+        Ok(())
+    }
+}
+
+/// Logs the bundles that lack objects, and returns the number of those objects.
+async fn report_missing(worker: &Worker, shard: ShardId, incomplete: &[(TierEntry, u64)]) -> Result<u64, Setback> {
+    // A later leader may have replaced a bundle and removed its objects meanwhile.
+    let (listed, mut missing) = (tier_of(&worker.view(shard).await?), 0);
+    for (entry, objects) in incomplete.iter().filter(|(entry, _)| listed.contains(entry) && worker.leads(shard)) {
+        missing += objects;
+        tracing::error!(name: "tier_objects_missing", %shard, bundle = entry.dir(), objects, "the tier lacks objects; restore them with `millpond tier repair`");
+    }
+    worker.storage.progress.lock().tiers.entry(shard).or_default().missing_objects = missing;
+    Ok(missing)
+}

@@ -1,5 +1,0 @@
-//! Renders a node's supervision tree as text.
-
-mod render;
-
-pub use render::{TreeDetail, render};
