@@ -1,6 +1,8 @@
 //! The service that evaluates rules and sends their notifications.
 
+use super::status::GetRuleStatuses;
 use super::{AlertsHandle, SUPERVISOR, metrics};
+use crate::peers::call::serve;
 use crate::peers::links::RpcMethod;
 use crate::service::NodeService;
 
@@ -10,5 +12,5 @@ pub fn service(alerts: &AlertsHandle) -> NodeService {
     NodeService::new(SUPERVISOR)
         .supervisor(&alerts.context, move || evaluator.children())
         .routes(super::routes::routes(alerts))
-        .peer_method(RpcMethod::Alerts, alerts, |alerts, call| alerts.serve(&call.body, call.answer))
+        .peer_method(RpcMethod::Alerts, alerts, serve::<GetRuleStatuses>)
 }

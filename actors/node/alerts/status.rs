@@ -13,8 +13,8 @@ use millpond_core::rules::stored::tenant_prefix;
 use serde::{Deserialize, Serialize};
 
 use super::AlertsHandle;
+use crate::peers::call::PeerRequest;
 use crate::peers::links::RpcResponder;
-use crate::status::live::peers::{call, encode};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -86,17 +86,21 @@ impl AlertsHandle {
     /// Asks the evaluator for the status of these tenants' rules.
     pub(super) async fn fetch_statuses(&self, tenants: Option<&BTreeSet<String>>) -> Result<RuleStatuses, String> {
         let leader = self.context.state.shards().leader(ShardId::METADATA).ok_or("the metadata group has no leader")?;
-        if leader == self.context.env.node {
-            return Ok(self.statuses.of_tenants(tenants));
-        }
-        let request = (RpcMethod::Alerts, encode(&tenants));
-        call(&self.context, leader, request, limits::RULE_REPORT_DEADLINE).await.map_err(|error| error.to_string())
+        self.context.ask(leader, self, GetRuleStatuses(tenants.cloned())).await.map_err(|error| error.to_string())
     }
+}
 
-    /// Handles another node's [`Self::fetch_statuses`].
-    pub fn serve(&self, body: &[u8], answer: RpcResponder) {
-        let tenants = rmp_serde::from_slice::<Option<BTreeSet<String>>>(body);
-        let undecodable = |_| RpcFault::application(Bytes::from_static(b"cannot decode the request"));
-        answer.send(tenants.map(|tenants| encode(&self.statuses.of_tenants(tenants.as_ref()))).map_err(undecodable));
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(super) struct GetRuleStatuses(Option<BTreeSet<String>>);
+
+impl PeerRequest for GetRuleStatuses {
+    const METHOD: RpcMethod = RpcMethod::Alerts;
+    const DEADLINE: Duration = limits::RULE_REPORT_DEADLINE;
+    type Server = AlertsHandle;
+    type Response = RuleStatuses;
+
+    async fn respond(self, alerts: &AlertsHandle) -> Result<Self::Response, String> {
+        Ok(alerts.statuses.of_tenants(self.0.as_ref()))
     }
 }

@@ -92,7 +92,6 @@ impl Node {
             crate::maintenance::service::service(&storage),
             crate::alerts::service::service(&AlertsHandle::new(context, &queries, &admission)),
             crate::kafka::service::service(&kafka),
-            crate::status::live::service::service(&storage),
             super::reload::service::service(context, &reloader),
             crate::status::service::service(&storage, &metadata, &backups),
         ];

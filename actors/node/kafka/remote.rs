@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::KafkaHandle;
+use crate::peers::call::PeerRequest;
 use crate::peers::links::RpcResponder;
 use crate::runtime::supervision::spawn_for_request;
-use crate::status::live::peers::{call, encode};
 
 /// The tenants that a request reads. `None` means all except the audit log, as in a query.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -52,11 +52,45 @@ pub enum GroupDeletion {
     NotFound,
 }
 
-/// The response is an `Option`, which is `None` if the node does not coordinate.
 #[derive(Debug, Serialize, Deserialize)]
-enum CoordinatorRequest {
+pub(super) enum DescribeGroups {
     Describe(GroupFilter),
+}
+
+impl PeerRequest for DescribeGroups {
+    const METHOD: RpcMethod = RpcMethod::Groups;
+    const DEADLINE: Duration = limits::GROUP_REPORT_DEADLINE;
+    type Server = KafkaHandle;
+    type Response = Option<Vec<(GroupId, GroupDescription)>>;
+
+    async fn respond(self, kafka: &KafkaHandle) -> Result<Self::Response, String> {
+        let Self::Describe(filter) = self;
+        let groups = kafka.active_groups().await;
+        Ok(groups.map(|groups| groups.into_iter().filter(|(group, _)| filter.matches(group)).collect()))
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum DeleteGroup {
     Delete(GroupId),
+}
+
+impl PeerRequest for DeleteGroup {
+    const METHOD: RpcMethod = RpcMethod::Groups;
+    const DEADLINE: Duration = limits::METADATA_COMMAND_DEADLINE;
+    type Server = KafkaHandle;
+    type Response = Option<GroupDeletion>;
+
+    async fn respond(self, kafka: &KafkaHandle) -> Result<Self::Response, String> {
+        let Self::Delete(group) = self;
+        let outcomes = [
+            (ErrorCode::None, GroupDeletion::Deleted),
+            (ErrorCode::NonEmptyGroup, GroupDeletion::HasMembers),
+            (ErrorCode::GroupIdNotFound, GroupDeletion::NotFound),
+        ];
+        let code = kafka.delete_group(group).await;
+        Ok(outcomes.into_iter().find_map(|(known, outcome)| (known == code).then_some(outcome)))
+    }
 }
 
 impl KafkaHandle {
@@ -65,54 +99,19 @@ impl KafkaHandle {
         &self,
         filter: &GroupFilter,
     ) -> Result<BTreeMap<GroupId, GroupDescription>, String> {
-        let request = CoordinatorRequest::Describe(filter.clone());
-        let groups: Vec<(GroupId, GroupDescription)> = self.ask(request, limits::GROUP_REPORT_DEADLINE).await?;
-        Ok(groups.into_iter().collect())
+        Ok(self.ask(DescribeGroups::Describe(filter.clone())).await?.into_iter().collect())
     }
 
     /// After an error, the group may or may not be deleted.
     pub async fn request_deletion(&self, group: GroupId) -> Result<GroupDeletion, String> {
-        self.ask(CoordinatorRequest::Delete(group), limits::METADATA_COMMAND_DEADLINE).await
+        self.ask(DeleteGroup::Delete(group)).await
     }
 
-    async fn ask<T: DeserializeOwned>(&self, request: CoordinatorRequest, deadline: Duration) -> Result<T, String> {
+    /// Asks the coordinator. A node that does not coordinate responds with `None`.
+    async fn ask<T>(&self, request: impl PeerRequest<Server = Self, Response = Option<T>>) -> Result<T, String> {
         let leader = self.context.state.shards().leader(ShardId::METADATA).ok_or("the metadata group has no leader")?;
-        let response: Result<Option<T>, String> = if leader == self.context.env.node {
-            let response = timeout(deadline, self.answer(request)).await;
-            let response = response.map_err(|_| "the coordinator did not respond in time")?;
-            rmp_serde::from_slice(&response).map_err(|error| error.to_string())
-        } else {
-            let response = call(&self.context, leader, (RpcMethod::Groups, encode(&request)), deadline).await;
-            response.map_err(|error| format!("cannot ask the coordinator: {error}"))
-        };
-        response?.ok_or_else(|| "the coordinator is changing".to_owned())
-    }
-
-    async fn answer(&self, request: CoordinatorRequest) -> Bytes {
-        match request {
-            CoordinatorRequest::Describe(filter) => {
-                let mut groups = self.active_groups().await;
-                groups.iter_mut().for_each(|groups| groups.retain(|(group, _)| filter.matches(group)));
-                encode(&groups)
-            }
-            CoordinatorRequest::Delete(group) => {
-                let outcomes = [
-                    (ErrorCode::None, GroupDeletion::Deleted),
-                    (ErrorCode::NonEmptyGroup, GroupDeletion::HasMembers),
-                    (ErrorCode::GroupIdNotFound, GroupDeletion::NotFound),
-                ];
-                let code = self.delete_group(group).await;
-                encode(&outcomes.into_iter().find_map(|(known, outcome)| (known == code).then_some(outcome)))
-            }
-        }
-    }
-
-    /// Handles another node's request.
-    pub fn serve(&self, body: &[u8], answer: RpcResponder) {
-        let Ok(request) = rmp_serde::from_slice(body) else {
-            return answer.send(Err(RpcFault::application(Bytes::from_static(b"cannot decode the request"))));
-        };
-        let kafka = self.clone();
-        spawn_for_request(async move { answer.send(Ok(kafka.answer(request).await)) });
+        let response = self.context.ask(leader, self, request).await;
+        let response = response.map_err(|error| format!("cannot ask the coordinator: {error}"))?;
+        response.ok_or_else(|| "the coordinator is changing".to_owned())
     }
 }

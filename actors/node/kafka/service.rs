@@ -1,6 +1,8 @@
 //! The service that coordinates Kafka's consumer groups, and has the routes of groups and feeds.
 
+use super::remote::{DeleteGroup, DescribeGroups};
 use super::{KafkaHandle, SUPERVISOR};
+use crate::peers::call::serve_either;
 use crate::peers::links::RpcMethod;
 use crate::service::NodeService;
 
@@ -9,5 +11,5 @@ pub fn service(kafka: &KafkaHandle) -> NodeService {
     NodeService::new(SUPERVISOR)
         .supervisor(&kafka.context, move || coordinator.children())
         .routes(super::routes::routes(kafka))
-        .peer_method(RpcMethod::Groups, kafka, |kafka, call| kafka.serve(&call.body, call.answer))
+        .peer_method(RpcMethod::Groups, kafka, serve_either::<DescribeGroups, DeleteGroup>)
 }

@@ -1,5 +1,7 @@
 //! Serves and collects the nodes' reports on their storage, and checks that another node can read an uploaded object.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_util::future::join_all;
 use millpond_core::cluster::{ReplicaErasure, StorageReport, StorageReports};
@@ -13,63 +15,53 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::StorageHandle;
 use super::progress::ErasedFiles;
+use crate::peers::call::{PeerRequest, PeerRequestError};
 use crate::peers::links::{PeerRpcError, RpcFaultCode, RpcMethod, RpcResponder};
 use crate::runtime::env::ThreadPoolKind;
 use crate::runtime::supervision::spawn_for_request;
 
-/// The body of `RpcMethod::Storage`. Both directions use MessagePack with field names.
 #[derive(Debug, Serialize, Deserialize)]
-enum StorageRequest {
+pub(super) enum GetStorageReport {
     Report,
-    Probe(Probe),
 }
 
-/// Asks a node to read a range of an object from its own tier.
+impl PeerRequest for GetStorageReport {
+    const METHOD: RpcMethod = RpcMethod::Storage;
+    const DEADLINE: Duration = limits::STORAGE_REPORT_DEADLINE;
+    type Server = StorageHandle;
+    type Response = StorageReport;
+
+    async fn respond(self, storage: &StorageHandle) -> Result<Self::Response, String> {
+        storage.report().await
+    }
+}
+
+/// Asks a node to read a range of an object from its own tier. It fails unless the bytes have this xxh3-64.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Probe {
-    pub(crate) object: String,
-    pub(crate) range: (u64, u64),
-    /// The xxh3-64 of the bytes.
-    pub(crate) checksum: u64,
+pub(crate) enum ProbeTier {
+    Probe { object: String, range: (u64, u64), checksum: u64 },
 }
 
-fn encode(value: &impl Serialize) -> Bytes {
-    rmp_serde::to_vec_named(value).expect("serializing plain data cannot fail").into()
+impl PeerRequest for ProbeTier {
+    const METHOD: RpcMethod = RpcMethod::Storage;
+    const DEADLINE: Duration = limits::SHARD_COMMAND_DEADLINE;
+    type Server = StorageHandle;
+    type Response = ();
+
+    async fn respond(self, storage: &StorageHandle) -> Result<Self::Response, String> {
+        let Self::Probe { object, range: (start, end), checksum } = self;
+        let bytes = storage.context.tier.get_range(&object, start..end.max(start)).await;
+        let is_same = xxh3_64(&bytes.map_err(|error| error.to_string())?) == checksum;
+        if is_same { Ok(()) } else { Err(format!("{object} has other bytes there")) }
+    }
 }
 
 impl StorageHandle {
-    /// Responds to another node's request.
-    pub fn serve(&self, body: Bytes, answer: RpcResponder) {
-        let this = self.clone();
-        spawn_for_request(async move {
-            let response = match rmp_serde::from_slice(&body) {
-                Ok(StorageRequest::Report) => this.report().await.map(|report| encode(&report)),
-                Ok(StorageRequest::Probe(probe)) => this.probe(probe).await.map(|()| Bytes::new()),
-                Err(error) => Err(error.to_string()),
-            };
-            answer.send(response.map_err(|why| RpcFault::application(why.into())));
-        });
-    }
-
-    async fn probe(&self, Probe { object, range, checksum }: Probe) -> Result<(), String> {
-        let bytes = self
-            .context
-            .tier
-            .get_range(&object, range.0..range.1.max(range.0))
-            .await
-            .map_err(|error| error.to_string())?;
-        if xxh3_64(&bytes) == checksum { Ok(()) } else { Err(format!("{object} has other bytes there")) }
-    }
-
     /// Returns true if another node read the same bytes, and false if it is unreachable. Fails with its reason if it cannot read them.
-    pub(crate) async fn probe_node(&self, node: NodeId, probe: Probe) -> Result<bool, String> {
-        let body = encode(&StorageRequest::Probe(probe));
-        match self.context.links.call(node, RpcMethod::Storage, body, limits::SHARD_COMMAND_DEADLINE).await {
-            Ok(_) => Ok(true),
-            Err(PeerRpcError::Fault { fault, .. }) if fault.code == RpcFaultCode::Application => {
-                Err(String::from_utf8_lossy(&fault.detail).into_owned())
-            }
-            Err(_) => Ok(false),
+    pub(crate) async fn probe_node(&self, node: NodeId, probe: ProbeTier) -> Result<bool, String> {
+        match self.context.ask(node, self, probe).await {
+            Err(PeerRequestError::Failed(why)) => Err(why),
+            outcome => Ok(outcome.is_ok()),
         }
     }
 
@@ -132,13 +124,7 @@ impl StorageHandle {
     pub async fn reports(&self) -> StorageReports {
         let nodes: Vec<NodeId> = self.context.state.cluster().borrow().current_nodes().collect();
         let report = |node: NodeId| async move {
-            if node == self.context.env.node {
-                return Some((node, self.report().await.ok()?));
-            }
-            let body = encode(&StorageRequest::Report);
-            let response =
-                self.context.links.call(node, RpcMethod::Storage, body, limits::STORAGE_REPORT_DEADLINE).await;
-            Some((node, rmp_serde::from_slice(&response.ok()?).ok()?))
+            Some((node, self.context.ask(node, self, GetStorageReport::Report).await.ok()?))
         };
         join_all(nodes.into_iter().map(report)).await.into_iter().flatten().collect()
     }

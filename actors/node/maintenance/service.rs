@@ -1,10 +1,12 @@
 //! The service that tiers old segments and carries out delete requests.
 
 use super::job::spec;
+use super::report::{GetStorageReport, ProbeTier};
 use super::{SUPERVISOR, StorageHandle, metrics};
 use crate::deletes::coordinator::Coordinator;
 use crate::deletes::eraser::Eraser;
 use crate::deletes::purger::Purger;
+use crate::peers::call::serve_either;
 use crate::peers::links::RpcMethod;
 use crate::runtime::supervision::ChildSpec;
 use crate::service::NodeService;
@@ -18,7 +20,7 @@ pub fn service(storage: &StorageHandle) -> NodeService {
         .supervisor(&storage.context, move || children(&jobs))
         .routes(crate::deletes::routes::routes(storage.clone()))
         .routes(crate::stores::routes::routes(storage.clone()))
-        .peer_method(RpcMethod::Storage, storage, |storage, call| storage.serve(call.body, call.answer))
+        .peer_method(RpcMethod::Storage, storage, serve_either::<GetStorageReport, ProbeTier>)
 }
 
 fn children(storage: &StorageHandle) -> Vec<ChildSpec> {

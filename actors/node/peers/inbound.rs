@@ -14,18 +14,10 @@ use tokio::sync::watch;
 use crate::context::NodeContext;
 use crate::context::messages::ReplicaMessage;
 use crate::metadata::{self, DecodedHello, HandshakeState, MetadataMessage};
+use crate::peers::call::PeerCall;
 use crate::peers::links::{PeerState, PeerTrafficHandler, RpcResponder};
 use crate::runtime::supervision::ActorAddress;
 use crate::shards;
-
-/// A request from a peer.
-#[derive(Debug)]
-pub struct PeerCall {
-    pub from: NodeId,
-    pub body: Bytes,
-    /// Sends the response to the peer. If it is dropped unused, the peer learns that no response will come.
-    pub answer: RpcResponder,
-}
 
 /// Serves one RPC method for other nodes. It runs on the actor of the connection to the caller, so it must not block.
 pub type PeerMethodHandler = Arc<dyn Fn(PeerCall) + Send + Sync>;

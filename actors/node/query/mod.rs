@@ -16,6 +16,7 @@ mod querier;
 mod quota;
 mod read_planner;
 mod reader;
+mod remote;
 mod reply;
 mod result_cache;
 pub mod routes;

@@ -1,12 +1,12 @@
 //! The service that runs queries for clients and scans shards for peers.
 
 use super::metrics::QueryMetrics;
+use super::remote::{CancelQuery, ListQueries};
 use super::{QueryAdmission, SUPERVISOR};
 use crate::context::NodeContext;
-use crate::peers::inbound::PeerCall;
+use crate::peers::call::{PeerCall, serve_either};
 use crate::peers::links::RpcMethod;
 use crate::service::NodeService;
-use crate::status::live;
 
 pub fn service(context: &NodeContext, queries: &QueryAdmission) -> NodeService {
     context.metrics.register::<QueryMetrics>();
@@ -15,9 +15,7 @@ pub fn service(context: &NodeContext, queries: &QueryAdmission) -> NodeService {
         .child(queries.supervisor(context))
         .routes(super::routes::routes(queries.clone()))
         .routes(super::routes::running::routes(queries.running().clone()))
-        .peer_method(RpcMethod::Queries, queries.running(), |running, call| {
-            live::queries::serve(running, &call.body, call.answer)
-        })
+        .peer_method(RpcMethod::Queries, queries.running(), serve_either::<ListQueries, CancelQuery>)
         .peer_method(RpcMethod::Scan, queries, read)
         .peer_method(RpcMethod::Records, queries, read)
         .peer_method(RpcMethod::Leave, queries, |queries, call| {

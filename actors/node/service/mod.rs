@@ -21,7 +21,8 @@ use std::sync::Arc;
 
 use crate::context::NodeContext;
 use crate::http::route_table::Routes;
-use crate::peers::inbound::{DuplicatePeerMethod, PeerCall, PeerMethodHandler, PeerMethods};
+use crate::peers::call::PeerCall;
+use crate::peers::inbound::{DuplicatePeerMethod, PeerMethodHandler, PeerMethods};
 use crate::peers::links::RpcMethod;
 use crate::runtime::supervision::{ChildSpec, ROOT, RestartPolicy, SupervisorActor, SupervisorMessage};
 

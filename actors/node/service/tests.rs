@@ -121,14 +121,14 @@ fn counting_service(
 async fn a_new_service_needs_only_an_entry_in_the_list() {
     let (mut node, (sender, peer_methods)) = (single_node(), oneshot::channel());
     // Every RPC method number is in use, so the test removes a service to free one.
-    node.services.retain(|service| service.name != "live");
-    node.services.push(counting_service(&node.context, RpcMethod::Live, sender));
+    node.services.retain(|service| service.name != "alerts");
+    node.services.push(counting_service(&node.context, RpcMethod::Alerts, sender));
     let node = node.start().await.unwrap();
     let context = node.context();
     assert_scraped(&context.metrics, &["millpond_actor_running{actor=\"bell\"} 1", "millpond_bell_rings_total 0"]);
 
     let call = PeerCall { from: NodeId(2), body: Bytes::new(), answer: detached_responder(&context.tree) };
-    peer_methods.await.unwrap().dispatch(RpcMethod::Live, call);
+    peer_methods.await.unwrap().dispatch(RpcMethod::Alerts, call);
 
     assert!(
         node.http()
@@ -149,7 +149,7 @@ async fn a_node_does_not_start_if_two_services_claim_one_peer_method() {
     let mut node = single_node();
     node.services.push(counting_service(&node.context, RpcMethod::Live, oneshot::channel().0));
     let error = node.start().await.unwrap_err().to_string();
-    assert_eq!(error, "the peer method Live is registered by both the `live` and the `bell` service");
+    assert_eq!(error, "the peer method Live is registered by both the `status` and the `bell` service");
 }
 
 #[tokio::test]

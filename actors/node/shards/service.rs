@@ -10,7 +10,7 @@ use crate::context::group_dir::GroupDirQueue;
 use crate::context::messages::ReplicaMessage;
 use crate::context::messages::append::AppendReply;
 use crate::context::registry::SharedRegistry;
-use crate::peers::inbound::PeerCall;
+use crate::peers::call::PeerCall;
 use crate::peers::links::{RpcFault, RpcMethod};
 use crate::runtime::supervision::{ChildSpec, ROOT, RestartPolicy};
 use crate::service::NodeService;

@@ -20,7 +20,7 @@ use millpond_core::id::NodeId;
 use serde::Serialize;
 use tokio::sync::watch;
 
-use super::live::peers;
+use super::remote::GetTree;
 use crate::backup::BackupHandle;
 use crate::context::state::NodeState;
 use crate::http::common::response::json;
@@ -62,7 +62,7 @@ pub fn routes(storage: StorageHandle, greeting: watch::Receiver<Arc<HandshakeSta
         nodes: Box::new(move || node_urls(&for_urls)),
         peer_tree: Box::new(move |node| {
             let context = for_trees.clone();
-            Box::pin(async move { peers::tree(&context, node).await.map_err(|error| error.to_string()) })
+            Box::pin(async move { context.ask(node, &context, GetTree).await.map_err(|error| error.to_string()) })
         }),
         metrics: Arc::clone(&context.metrics),
         config: context.config.subscribe(),

@@ -31,7 +31,7 @@ use crate::metadata::propose::change_catalogue;
 use crate::metadata::routes::catalogue::{audited, unavailable, upgraded_cluster};
 use crate::metadata::routes::cluster::forward_command;
 use crate::security::audit::AuditDetail;
-use crate::status::live::peers;
+use crate::status::remote::lagging_nodes;
 use crate::tier::{FormerTier, directory_url};
 
 pub fn routes(context: NodeContext) -> Routes {
@@ -175,5 +175,5 @@ async fn set_limits(context: &NodeContext, tenants: &BTreeMap<String, TenantLimi
         Ok(Ok(cluster)) => cluster.clone(),
         Ok(Err(_)) | Err(_) => return Err(lag_error(context.env.node)),
     };
-    peers::lagging_nodes(context, &cluster).await.first().map_or(Ok(()), |node| Err(lag_error(*node)))
+    lagging_nodes(context, &cluster).await.first().map_or(Ok(()), |node| Err(lag_error(*node)))
 }

@@ -15,7 +15,7 @@ use crate::http::common::response::json;
 use crate::http::error::RequestError;
 use crate::metadata::propose::propose_command;
 use crate::security::audit::AuditDetail;
-use crate::status::live::peers::lagging_nodes;
+use crate::status::remote::lagging_nodes;
 
 pub(crate) fn unavailable(why: impl std::fmt::Display) -> RequestError {
     RequestError::new(StatusCode::SERVICE_UNAVAILABLE, why)

@@ -32,8 +32,9 @@ use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes, path_pa
 use crate::metadata::leadership::transfer_leadership;
 use crate::metadata::placer;
 use crate::metadata::propose::{ProposeError, propose_command};
+use crate::peers::call::PeerRequestError;
 use crate::security::audit::AuditDetail;
-use crate::status::live::peers::{self, PeerRequestError};
+use crate::status::remote::CrashActor;
 use crate::status::routes::crash_status;
 
 pub fn routes(context: NodeContext) -> Routes {
@@ -144,7 +145,7 @@ async fn crash(context: NodeContext, request: Request) -> Result<Response, Reque
     if node != context.env.node && !context.links.is_peer(node) {
         return Err(RequestError::new(StatusCode::NOT_FOUND, format!("there is no node {node}")));
     }
-    let result = peers::crash(&context, node, &actor).await.map_err(|error| {
+    let result = context.ask(node, &context, CrashActor(actor.clone())).await.map_err(|error| {
         if matches!(&error, PeerRequestError::Call(call) if !call.is_certainly_unsent()) {
             let why = format!("{error}: {actor} may have panicked before the response was sent");
             return RequestError::new(StatusCode::GATEWAY_TIMEOUT, why);

@@ -27,7 +27,7 @@ use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes};
 use crate::metadata::placer;
 use crate::metadata::{self, HandshakeState};
 use crate::peers::links::{PeerLinkReport, PeerState};
-use crate::status::live::peers;
+use crate::status::remote::GetTransfers;
 
 #[derive(Clone, Debug)]
 struct NodeRoutesState {
@@ -161,7 +161,7 @@ async fn move_reports(context: &NodeContext, cluster: &ClusterState) -> Vec<Move
         let (shard, step) = (active_move.shard.to_string(), plan.stages.get(&active_move.id).cloned());
         let to = active_move.add.map(|location| location.node);
         let transfers = match to.filter(|_| step == Some(MoveStage::Copying)) {
-            Some(to) => peers::transfers(context, to).await,
+            Some(to) => context.ask(to, context, GetTransfers).await.unwrap_or_default(),
             None => Vec::new(),
         };
         let unknown = || "unknown: the leader of the metadata group did not report it".to_owned();

@@ -16,10 +16,10 @@ use crate::http::common::response::json;
 use crate::http::common::urls::node_urls;
 use crate::http::error::RequestError;
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes, path_param};
+use crate::peers::call::PeerRequestError;
+use crate::query::remote::{CancelQuery, ListQueries};
 use crate::query::running::{QueryVisibility, RunningQueries, node_of_query};
 use crate::security::audit::AuditDetail;
-use crate::status::live::peers::PeerRequestError;
-use crate::status::live::queries;
 
 pub fn routes(running: RunningQueries) -> Routes {
     Routes::builder(RouteTrafficKind::Admin, running)
@@ -55,7 +55,8 @@ fn describe(error: &PeerRequestError) -> String {
 
 async fn list(running: RunningQueries, request: Request) -> Result<Response, RequestError> {
     let (visibility, nodes) = (visibility(&request)?, nodes(&running));
-    let lists = join_all(nodes.iter().map(|node| queries::list(&running, *node, visibility.clone()))).await;
+    let list = |node| running.context().ask(node, &running, ListQueries::List { visibility: visibility.clone() });
+    let lists = join_all(nodes.iter().copied().map(list)).await;
     let mut all = QueriesReport::default();
     for (node, list) in nodes.into_iter().zip(lists) {
         match list {
@@ -80,7 +81,8 @@ async fn cancel(running: RunningQueries, request: Request) -> Result<Response, R
             format!("node {node} did not confirm the cancellation, so the query may still run: {}", describe(&error));
         RequestError::new(StatusCode::SERVICE_UNAVAILABLE, why)
     };
-    let query = queries::cancel(&running, node, id, visibility).await.map_err(unconfirmed)?.ok_or_else(unknown)?;
+    let cancelled = running.context().ask(node, &running, CancelQuery::Cancel { id, visibility }).await;
+    let query = cancelled.map_err(unconfirmed)?.ok_or_else(unknown)?;
     let RunningQueryReport { id, kind, principal, tenant, .. } = &query;
     let tenant = tenant.as_ref().map_or_else(|| "all tenants".to_owned(), |tenant| format!("tenant {tenant}"));
     let mut response = json(StatusCode::OK, &query);

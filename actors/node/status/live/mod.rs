@@ -5,20 +5,19 @@
 //! updates; the node that a watcher is connected to forwards them unparsed. This module uses no actors, so updates continue while actors
 //! fail.
 
-pub mod peers;
-pub mod queries;
 pub mod routes;
 mod rows;
-pub mod service;
 pub mod table;
 
 use std::io::Write as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use millpond_core::id::{BootId, NodeId};
 use millpond_core::limits;
+use millpond_core::link::RpcMethod;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -26,6 +25,7 @@ use self::rows::{LiveNodeStatus, ReplicaRow};
 use self::table::{RowChanges, VersionedTable};
 use crate::context::NodeContext;
 use crate::maintenance::StorageHandle;
+use crate::peers::call::PeerRequest;
 use crate::runtime::supervision::NodeHistoryEvent;
 
 /// A client's position in the live status updates of one node. The default means that it has received nothing.
@@ -43,6 +43,17 @@ pub struct LiveRequest {
     pub after: LiveCursor,
     /// Whether the client accepts gzip for large updates.
     pub gzip: bool,
+}
+
+impl PeerRequest for LiveRequest {
+    const METHOD: RpcMethod = RpcMethod::Live;
+    const DEADLINE: Duration = limits::LIVE_DEADLINE;
+    type Server = LiveUpdates;
+    type Response = (LiveCursor, LiveUpdate);
+
+    async fn respond(self, live: &LiveUpdates) -> Result<Self::Response, String> {
+        Ok(live.next_local(self).await)
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -21,7 +21,6 @@ use serde::Serialize;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-use super::peers::PeerRequestError;
 use super::table::{RowChanges, VersionedTable};
 use super::{LiveRequest, LiveUpdate, LiveUpdates};
 use crate::context::NodeContext;
@@ -31,6 +30,7 @@ use crate::http::error::RequestError;
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes};
 use crate::http::websocket::PendingWebSocket;
 use crate::metadata::routes::nodes;
+use crate::peers::call::PeerRequestError;
 
 pub fn routes(live: LiveUpdates) -> Routes {
     let slots = Arc::new(Semaphore::new(limits::WATCHERS_MAX));
@@ -60,7 +60,8 @@ async fn watch((live, slots): (LiveUpdates, Arc<Semaphore>), mut request: Reques
 async fn initial_updates(live: &LiveUpdates) -> Response {
     let cluster = ClusterFeed::default().next(live.context(), false).await;
     let first = |(node, _)| async move {
-        live.next(node, LiveRequest::default())
+        live.context
+            .ask(node, &live, LiveRequest::default())
             .await
             .map_or_else(|error| unresponsive_update(node, &error), |(_, update)| update)
     };
@@ -150,7 +151,7 @@ impl LiveFeed {
                 if *is_unresponsive {
                     sleep(limits::LIVE_EVERY).await;
                 }
-                match live.next(*node, *ask).await {
+                match live.context.ask(*node, &live, *ask).await {
                     Ok((cursor, update)) => {
                         (ask.after, *is_unresponsive) = (cursor, false);
                         Some(update)

@@ -28,7 +28,7 @@ use crate::deletes::rewrite::{self, SegmentFile};
 use crate::maintenance::control::propose_locally;
 use crate::maintenance::job::{Setback, Worker};
 use crate::maintenance::metrics::StorageMetrics;
-use crate::maintenance::report::Probe;
+use crate::maintenance::report::ProbeTier;
 use crate::metadata::propose::change_catalogue;
 use crate::shards::state_machine::{self, IndexedBlocks, StateMachineError};
 use crate::tier::TierLocation;
@@ -236,7 +236,7 @@ impl<'w> Upload<'w> {
             let [start, end] = [range.start, range.end].map(|at| at.saturating_sub(bundle.file_bytes) as usize);
             part.extend_from_slice(&table[start..end]);
             let tail = part.len().saturating_sub(table.len());
-            probe = Some(Probe {
+            probe = Some(ProbeTier::Probe {
                 object: object.to_string(),
                 range: (tail as u64, part.len() as u64),
                 checksum: xxh3_64(&part[tail..]),
