@@ -14,10 +14,8 @@ use millpond_core::rules::stored::{self, OwnedGroup, StoredGroup, is_visible};
 use super::table::{CompiledGroup, RuleTable};
 use super::{AlertsHandle, RuleFailure};
 use crate::context::messages::append::MetadataOutcome;
+use crate::metadata::catalogue::{CatalogueError, update_catalogue};
 use crate::metadata::propose::propose_command;
-
-/// How often a change is tried while others change the same group.
-const ATTEMPTS: usize = 5;
 
 #[derive(Debug, thiserror::Error)]
 pub enum GroupError {
@@ -38,6 +36,12 @@ pub enum GroupError {
 impl From<RuleFailure> for GroupError {
     fn from(failure: RuleFailure) -> Self {
         Self::Unavailable(failure.to_string())
+    }
+}
+
+impl From<CatalogueError> for GroupError {
+    fn from(error: CatalogueError) -> Self {
+        if let CatalogueError::Refused(why) = error { Self::Full(why) } else { Self::Unavailable(error.to_string()) }
     }
 }
 
@@ -75,9 +79,7 @@ impl GroupVisibility {
 
 impl AlertsHandle {
     pub(super) async fn current_rules(&self) -> Result<(Arc<ClusterState>, Arc<RuleTable>), GroupError> {
-        let unreachable =
-            || GroupError::Unavailable("this node cannot reach the leader of the metadata group".to_owned());
-        let cluster = self.context.current_cluster().await.ok_or_else(unreachable)?;
+        let cluster = self.context.current_cluster().await.map_err(CatalogueError::from)?;
         let table = self.table(cluster.catalogue()).await?;
         Ok((cluster, table))
     }
@@ -96,27 +98,23 @@ impl AlertsHandle {
             spec.rules.iter().map(is_match).collect::<Vec<_>>()
         });
         let is_match = kinds.await?;
-        for _ in 0..ATTEMPTS {
-            let (cluster, table) = self.current_rules().await?;
+        let decide = async |cluster: Arc<ClusterState>| {
+            let table = self.table(cluster.catalogue()).await?;
             if cluster.version() < ClusterVersion::ALERTS {
                 return Err(GroupError::UpgradeUnfinished);
             }
             let old = cluster.catalogue().get::<StoredGroup>(&key).map_err(RuleFailure::from)?;
             match old.as_ref().map(|old| &old.value.group) {
                 Some(old) if !is_visible(&old.selector, &group.selector) => return Err(GroupError::OtherAuthor),
-                Some(old) if *old == group => return Ok(warnings),
+                Some(old) if *old == group => return Ok(None),
                 Some(_) if mode != PutMode::Replace => return Err(GroupError::Exists),
                 Some(_) | None => check_room(&table, &group)?,
             }
             let new = self.prepare(&group, old.as_ref(), &is_match).await?;
-            if self
-                .change(old.map_or_else(|| ClusterCommand::create_object(&key, &new), |old| old.replace(&new)))
-                .await?
-            {
-                return Ok(warnings);
-            }
-        }
-        Err(contended())
+            Ok(Some(old.map_or_else(|| ClusterCommand::create_object(&key, &new), |old| old.replace(&new))))
+        };
+        update_catalogue(&self.context, self.current_rules().await?.0, decide).await?;
+        Ok(warnings)
     }
 
     async fn prepare(
@@ -170,34 +168,17 @@ impl AlertsHandle {
 
     /// Deletes a group. Its firing alerts resolve.
     pub async fn delete_group(&self, group: &OwnedGroup, selector: &[Matcher]) -> Result<(), GroupError> {
-        let mut cluster = self.context.state.cluster().borrow().clone();
-        for _ in 0..ATTEMPTS {
-            match cluster.catalogue().get::<StoredGroup>(&group.key()).map_err(RuleFailure::from)? {
-                Some(stored) if !is_visible(&stored.value.group.selector, selector) => {
-                    return Err(GroupError::OtherAuthor);
-                }
-                Some(stored) if !self.change(stored.remove()).await? => cluster = self.current_rules().await?.0,
-                Some(_) | None => return Ok(()),
-            }
-        }
-        Err(contended())
-    }
-
-    /// Changes the catalogue. Returns false if the object has another version by now.
-    pub(super) async fn change(&self, command: ClusterCommand) -> Result<bool, GroupError> {
-        match propose_command(&self.context, command)
-            .await
-            .map_err(|error| GroupError::Unavailable(error.to_string()))?
+        let decide = async |cluster: Arc<ClusterState>| match cluster
+            .catalogue()
+            .get::<StoredGroup>(&group.key())
+            .map_err(RuleFailure::from)?
         {
-            MetadataOutcome::Done => Ok(true),
-            MetadataOutcome::Refused { class: ErrorClass::Retry, .. } => Ok(false),
-            MetadataOutcome::Refused { why, .. } => Err(GroupError::Full(why)),
-        }
+            Some(stored) if !is_visible(&stored.value.group.selector, selector) => Err(GroupError::OtherAuthor),
+            stored => Ok(stored.as_ref().map(Versioned::remove)),
+        };
+        let cluster = self.context.state.cluster().borrow().clone();
+        update_catalogue(&self.context, cluster, decide).await.map(drop)
     }
-}
-
-fn contended() -> GroupError {
-    GroupError::Unavailable("other requests keep changing the group; try again".to_owned())
 }
 
 fn check_room(table: &RuleTable, group: &OwnedGroup) -> Result<(), GroupError> {

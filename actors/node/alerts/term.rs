@@ -21,6 +21,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::delivery::ReceiverGate;
 use super::metrics::AlertMetrics;
 use super::{AlertsHandle, RuleFailure};
+use crate::metadata::catalogue::{CatalogueError, change_catalogue};
 
 /// The number of rules whose states can change at once.
 const STATE_LOCKS: usize = 64;
@@ -102,9 +103,11 @@ impl Term {
         old: RaftIndex,
         command: ClusterCommand,
     ) -> Result<(), RuleFailure> {
-        let stored = self.alerts.change(command).await;
-        let stored =
-            stored.map_err(|error| RuleFailure::Transient(format!("cannot store the rule's state: {error}")))?;
+        let stored = match change_catalogue(&self.alerts.context, command).await {
+            Ok(()) => true,
+            Err(CatalogueError::Conflict(_)) => false,
+            Err(error) => return Err(RuleFailure::Transient(format!("cannot store the rule's state: {error}"))),
+        };
         let mut changes = self.alerts.context.state.cluster().subscribe();
         let applied = changes.wait_for(|cluster| cluster.catalogue().version_of::<T>(name) != old);
         let is_applied = timeout(limits::ACCESS_APPLIED_WITHIN, applied).await.is_ok();

@@ -59,7 +59,7 @@ impl DeleteSaver {
         {
             return last.outcome.clone();
         }
-        let mut stores = locations::all(context)?;
+        let mut stores = locations::all(context).map_err(|error| error.to_string())?;
         // Without requests, only the stores from before an upgrade or a recovery need a visit, to be marked.
         stores.retain(|store| {
             versions.0 > RaftIndex(0) || store.ownership(context).is_unclaimed() && store.is_recorded(context)
@@ -121,7 +121,7 @@ pub(super) async fn save_here(context: &NodeContext, location: &BackupLocation) 
 
 /// Saves the requests whose records a store's backups may hold, and removes the others.
 pub(super) async fn save_in(context: &NodeContext, store: &BackupStore) -> Result<(), String> {
-    let cluster = locations::current_cluster(context).await?;
+    let cluster = context.current_cluster().await.map_err(|error| error.to_string())?;
     let recoveries = cluster.catalogue().recoveries().map_err(|error| error.to_string())?;
     store.record_recoveries(&recoveries).await.map_err(|error| error.to_string())?;
     let sources = ancestors(cluster.catalogue()).map_err(|error| error.to_string())?;
@@ -229,7 +229,8 @@ pub async fn backups_holding(context: &NodeContext, ids: &[String]) -> Result<BT
     let (_, requests) = requests_of(&context.state.cluster().borrow())?;
     let wanted = requests.into_iter().filter(|request| ids.contains(&request.name));
     let requests: Vec<_> = wanted.map(|request| (request.name, request.version)).collect();
-    let stores = if requests.is_empty() { Vec::new() } else { locations::all(context)? };
+    let stores =
+        if requests.is_empty() { Vec::new() } else { locations::all(context).map_err(|error| error.to_string())? };
     let found = try_join_all(stores.iter().map(|location| holders_at(context, location, &requests))).await?;
     let of_request = |(at, (id, _)): (usize, &(String, RaftIndex))| {
         let mut backups = Vec::new();

@@ -1,5 +1,8 @@
 //! The stores that this cluster has backed up to. They are in the catalogue, so that delete requests reach every one of them.
 
+use std::future::ready;
+use std::sync::Arc;
+
 use millpond_core::cluster::{CatalogueValue, ClusterCommand, ClusterState, NotOwned, UndecodableObject, Versioned};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::NodeId;
@@ -8,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::store::{BackupStore, BackupStoreError};
 use crate::context::NodeContext;
-use crate::metadata::propose::change_catalogue;
+use crate::metadata::catalogue::{CatalogueError, change_catalogue, update_catalogue};
 use crate::stores::ownership::{Ownership, OwnershipError};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,15 +101,15 @@ pub(crate) fn recorded_urls(cluster: &ClusterState) -> Result<Vec<BackupStoreUrl
     Ok(cluster.catalogue().all::<BackupLocation>()?.into_iter().map(|location| location.value.url).collect())
 }
 
-fn recorded(cluster: &ClusterState) -> Result<Vec<Versioned<BackupLocation>>, String> {
-    cluster.catalogue().all().map_err(|error| error.to_string())
+fn recorded(cluster: &ClusterState) -> Result<Vec<Versioned<BackupLocation>>, CatalogueError> {
+    Ok(cluster.catalogue().all()?)
 }
 
 /// Returns the known stores and that of the schedule, which may have backups from before cluster version 7.
-pub(super) fn all(context: &NodeContext) -> Result<Vec<BackupLocation>, String> {
+pub(super) fn all(context: &NodeContext) -> Result<Vec<BackupLocation>, CatalogueError> {
     let recorded = recorded(&context.state.cluster().borrow())?;
     let mut all: Vec<BackupLocation> = recorded.into_iter().map(|location| location.value).collect();
-    let mut others = known_urls(&context.state.cluster().borrow()).map_err(|error| error.to_string())?;
+    let mut others = known_urls(&context.state.cluster().borrow())?;
     others.extend(context.config().cluster.backup.as_ref().map(|schedule| schedule.url.clone()));
     for url in others {
         if all.iter().all(|location| location.url != url) {
@@ -118,7 +121,8 @@ pub(super) fn all(context: &NodeContext) -> Result<Vec<BackupLocation>, String> 
 
 /// Opens one of [`all`] stores. The directory of a recorded one must exist: an empty replacement would hide its backups.
 pub(super) async fn open(context: &NodeContext, url: &BackupStoreUrl) -> Result<BackupStore, String> {
-    let is_recorded = recorded(&context.state.cluster().borrow())?.iter().any(|location| location.value.url == *url);
+    let is_recorded =
+        recorded_urls(&context.state.cluster().borrow()).map_err(|error| error.to_string())?.contains(url);
     let is_scheduled = context.config().cluster.backup.as_ref().is_some_and(|schedule| schedule.url == *url);
     open_store(context, url.clone(), is_scheduled && !is_recorded).await.map_err(|error| error.to_string())
 }
@@ -135,52 +139,43 @@ pub(crate) async fn open_store(
     tokio::task::spawn_blocking(move || open(&url, key_file)).await.unwrap_or(Err(failed))
 }
 
-/// Returns the cluster state, including every change that was made before the call.
-pub(super) async fn current_cluster(context: &NodeContext) -> Result<std::sync::Arc<ClusterState>, String> {
-    context.current_cluster().await.ok_or_else(|| "this node cannot reach the leader of the metadata group".to_owned())
-}
-
 /// Records that a node backs up to `url`.
-pub(super) async fn record(context: &NodeContext, url: &BackupStoreUrl, writer: NodeId) -> Result<(), String> {
+pub(super) async fn record(context: &NodeContext, url: &BackupStoreUrl, writer: NodeId) -> Result<(), CatalogueError> {
     let location = BackupLocation::new(url, writer);
-    let is_in =
-        |cluster: &ClusterState| Ok::<_, String>(recorded(cluster)?.iter().any(|other| other.value == location));
-    if is_in(&context.state.cluster().borrow())? {
-        return Ok(());
-    }
-    match change_catalogue(context, record_command(url, writer)).await {
-        // Another node's backup may have recorded it first.
-        Err(why) if !is_in(&*current_cluster(context).await?)? => Err(why),
-        Ok(()) | Err(_) => Ok(()),
-    }
+    let decide = |cluster: Arc<ClusterState>| {
+        let is_new = recorded(&cluster).map(|all| all.iter().all(|other| other.value != location));
+        ready(is_new.map(|is_new| is_new.then(|| record_command(url, writer))))
+    };
+    let cluster = context.state.cluster().borrow().clone();
+    update_catalogue(context, cluster, decide).await.map(drop)
 }
 
 /// Stops saving delete requests in a store, until the next backup to it. Returns false if it is not recorded.
-pub async fn forget(context: &NodeContext, url: &BackupStoreUrl) -> Result<bool, String> {
-    let cluster = current_cluster(context).await?;
+pub async fn forget(context: &NodeContext, url: &BackupStoreUrl) -> Result<bool, OwnershipError> {
+    let cluster = context.current_cluster().await?;
     let (mut locations, origins) = (recorded(&cluster)?, cluster.catalogue().all::<OriginStore>());
     locations.retain(|location| url.is(location.value.url.as_str()));
-    let mut origins = origins.map_err(|error| error.to_string())?;
+    let mut origins = origins?;
     origins.retain(|origin| url.is(origin.value.url.as_str()));
     for origin in &origins {
         change_catalogue(context, origin.remove()).await?;
     }
     for location in &locations {
-        location.value.ownership(context).release().await.map_err(|error| error.to_string())?;
+        location.value.ownership(context).release().await?;
         change_catalogue(context, location.remove()).await?;
     }
     Ok(!locations.is_empty() || !origins.is_empty())
 }
 
 /// Makes whatever is at `url` a backup store of this cluster, for every node.
-pub async fn adopt(context: &NodeContext, url: &BackupStoreUrl) -> Result<(), String> {
-    let cluster = current_cluster(context).await?;
+pub async fn adopt(context: &NodeContext, url: &BackupStoreUrl) -> Result<(), OwnershipError> {
+    let cluster = context.current_cluster().await?;
     let mut locations: Vec<_> = cluster.members().keys().map(|node| BackupLocation::new(url, *node)).collect();
     locations.dedup();
     for location in locations {
-        location.ownership(context).adopt().await.map_err(|error| error.to_string())?;
+        location.ownership(context).adopt().await?;
     }
-    let origins = cluster.catalogue().all::<OriginStore>().map_err(|error| error.to_string())?;
+    let origins = cluster.catalogue().all::<OriginStore>()?;
     for origin in origins.iter().filter(|origin| url.is(origin.value.url.as_str())) {
         let owner = context.config().cluster.name.as_str().to_owned();
         change_catalogue(context, origin.replace(&OriginStore { owner, ..origin.value.clone() })).await?;
@@ -206,13 +201,16 @@ pub(crate) async fn is_current_copy(
 }
 
 /// Records `to` in place of `from`.
-pub(crate) async fn replace(context: &NodeContext, from: &BackupStoreUrl, to: &BackupStoreUrl) -> Result<(), String> {
-    let locations = recorded(&*current_cluster(context).await?)?;
+pub(crate) async fn replace(
+    context: &NodeContext,
+    from: &BackupStoreUrl,
+    to: &BackupStoreUrl,
+) -> Result<(), OwnershipError> {
+    let locations = recorded(&*context.current_cluster().await?)?;
     for location in locations.iter().filter(|location| location.value.url == *from) {
         record(context, to, location.value.node.unwrap_or(context.env.node)).await?;
     }
-    let origin =
-        record_origin(context, &*current_cluster(context).await?, to.clone()).map_err(|error| error.to_string())?;
+    let origin = record_origin(context, &*context.current_cluster().await?, to.clone())?;
     if let Some(command) = origin {
         change_catalogue(context, command).await?;
     }

@@ -175,7 +175,7 @@ pub(super) async fn run(
             shards: Vec::new(),
         };
         if context.state.cluster().version() >= ClusterVersion::TIERING {
-            let cluster = locations::current_cluster(context).await.map_err(|_| BackupRunError::Behind)?;
+            let cluster = context.current_cluster().await.map_err(|_| BackupRunError::Behind)?;
             let (version, requests) = deletes::requests_of(&cluster).map_err(BackupRunError::Deletes)?;
             manifest.deletes = Some(DeletesAtBackup::of(version, &requests));
             location.check(context, store).await?;
@@ -183,7 +183,8 @@ pub(super) async fn run(
             store.announce(&manifest).await?;
             is_announced = true;
             location.ownership(context).claim(store.markers()).await?;
-            locations::record(context, &job.url, context.env.node).await.map_err(BackupRunError::Deletes)?;
+            let recorded = locations::record(context, &job.url, context.env.node).await;
+            recorded.map_err(|error| BackupRunError::Deletes(error.to_string()))?;
         }
         manifest.shards = back_up_shards(context, store, &manifest, job.is_full, progress).await?;
         manifest.ended = context.env.clock.now();

@@ -64,16 +64,22 @@ pub struct NodeContext {
     pub tier: Tier,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("this node cannot reach the leader of the metadata group")]
+pub struct MetadataUnreachable;
+
 impl NodeContext {
     /// Returns the current configuration.
     pub fn config(&self) -> Arc<Config> {
         Arc::clone(&self.config.borrow())
     }
 
-    /// Returns a cluster state that has every change made before the call, or `None` if the metadata group's leader is unreachable.
-    pub async fn current_cluster(&self) -> Option<Arc<ClusterState>> {
-        timeout(limits::SHARD_COMMAND_DEADLINE, self.state.freshness().catch_up()).await.ok()?;
-        Some(self.state.cluster().borrow().clone())
+    /// Returns a cluster state that has every change made before the call.
+    pub async fn current_cluster(&self) -> Result<Arc<ClusterState>, MetadataUnreachable> {
+        timeout(limits::SHARD_COMMAND_DEADLINE, self.state.freshness().catch_up())
+            .await
+            .map_err(|_| MetadataUnreachable)?;
+        Ok(self.state.cluster().borrow().clone())
     }
 
     /// Returns a time before which this node's replicas have every acknowledged record, if it knows one.

@@ -12,7 +12,7 @@ use crate::backup::deletes::DeleteSaver;
 use crate::maintenance::control::fence_all;
 use crate::maintenance::job::{Job, Worker};
 use crate::maintenance::progress::Progress;
-use crate::metadata::propose::change_catalogue;
+use crate::metadata::catalogue::{CatalogueError, change_catalogue};
 
 #[derive(Debug, Default)]
 pub(crate) struct Coordinator {
@@ -28,8 +28,9 @@ impl Job for Coordinator {
         let cluster = worker.context().state.cluster().borrow().clone();
         let is_active = worker.leads(ShardId::METADATA) && cluster.version() >= ClusterVersion::TIERING;
         let error = if is_active {
-            let advanced = self.advance_all(worker, &cluster).await.and(self.record_rules(worker, &cluster).await);
-            advanced.and(self.saver.save_if_due(worker.context()).await).err()
+            let advanced = self.advance_all(worker, &cluster).await;
+            let recorded = self.record_rules(worker, &cluster).await.map_err(|error| error.to_string());
+            advanced.and(recorded).and(self.saver.save_if_due(worker.context()).await).err()
         } else {
             None
         };
@@ -42,7 +43,7 @@ impl Job for Coordinator {
 }
 
 impl Coordinator {
-    async fn record_rules(&mut self, worker: &Worker, cluster: &ClusterState) -> Result<(), String> {
+    async fn record_rules(&mut self, worker: &Worker, cluster: &ClusterState) -> Result<(), CatalogueError> {
         let config = worker.context().config();
         worker.storage.accept_retention(cluster, config.cluster.retention.removal_delay()).await?;
         let inputs = rules::RuleInputs::of(&config, cluster);
@@ -72,7 +73,7 @@ impl Coordinator {
         let mut outcome = Ok(());
         for request in open {
             match self.next_stage(worker, cluster, &earlier, &request).await {
-                Ok(Some(stage)) => advance(worker, &request, stage).await?,
+                Ok(Some(stage)) => advance(worker, &request, stage).await.map_err(|error| error.to_string())?,
                 Ok(None) => {}
                 // The other requests may not need what this one waits for.
                 Err(why) => outcome = Err(why),
@@ -80,7 +81,7 @@ impl Coordinator {
         }
         done.sort_by_key(|request| request.version);
         for oldest in &done[..done.len().saturating_sub(limits::DELETES_FINISHED_KEPT)] {
-            change_catalogue(worker.context(), oldest.remove()).await?;
+            change_catalogue(worker.context(), oldest.remove()).await.map_err(|error| error.to_string())?;
         }
         outcome
     }
@@ -127,7 +128,11 @@ fn is_described(worker: &Worker, suffices: impl FnOnce(&Progress) -> bool) -> Re
     if !is_needed || suffices(&progress) { Ok(true) } else { progress.description_error.clone().map_or(Ok(false), Err) }
 }
 
-async fn advance(worker: &Worker, request: &Versioned<DeleteRequest>, stage: DeleteStage) -> Result<(), String> {
+async fn advance(
+    worker: &Worker,
+    request: &Versioned<DeleteRequest>,
+    stage: DeleteStage,
+) -> Result<(), CatalogueError> {
     let name = stage.name();
     change_catalogue(worker.context(), request.replace(&DeleteRequest { stage, ..request.value.clone() })).await?;
     tracing::info!(name: "delete_advanced", id = request.name, tenant = request.value.tenant, stage = name, "delete request advanced");

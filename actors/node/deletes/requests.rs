@@ -20,7 +20,7 @@ use crate::backup::deletes::DeleteSaver;
 use crate::context::state::LEADER_POLL;
 use crate::maintenance::control::fence_all;
 use crate::maintenance::{StorageHandle, nanoseconds};
-use crate::metadata::propose::change_catalogue;
+use crate::metadata::catalogue::change_catalogue;
 
 /// What a client asks to delete. The caller has authorized it.
 #[derive(Clone, Debug)]
@@ -137,9 +137,7 @@ impl StorageHandle {
 
     /// Returns the cluster state, including every change that was made before the call.
     pub async fn current_cluster(&self) -> Result<Arc<ClusterState>, DeleteError> {
-        let unreachable =
-            || DeleteError::Unavailable("this node cannot reach the leader of the metadata group".to_owned());
-        self.context.current_cluster().await.ok_or_else(unreachable)
+        self.context.current_cluster().await.map_err(|error| DeleteError::Unavailable(error.to_string()))
     }
 
     async fn check_room(&self, tenant: &str) -> Result<(), DeleteError> {
@@ -167,7 +165,7 @@ impl StorageHandle {
         is_applied: impl Fn(&ClusterState) -> bool,
     ) -> Result<(), DeleteError> {
         let unconfirmed = |why: String| DeleteError::Unconfirmed { id: id.to_owned(), why };
-        change_catalogue(&self.context, command).await.map_err(unconfirmed)?;
+        change_catalogue(&self.context, command).await.map_err(|error| unconfirmed(error.to_string()))?;
         let mut changes = self.context.state.cluster().subscribe();
         let applied = timeout(limits::SHARD_COMMAND_DEADLINE, changes.wait_for(|cluster| is_applied(cluster))).await;
         let version = applied.ok().and_then(Result::ok).map(|cluster| cluster.catalogue().version::<DeleteRequest>());

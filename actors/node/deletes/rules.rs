@@ -15,7 +15,7 @@ use millpond_core::retention::{AcceptedRetention, RetentionRule};
 use serde::{Deserialize, Serialize};
 
 use crate::maintenance::{StorageHandle, nanoseconds};
-use crate::metadata::propose::change_catalogue;
+use crate::metadata::catalogue::{CatalogueError, change_catalogue};
 
 /// The record of a rule, whose name is the rule's fingerprint.
 #[derive(Debug, Serialize, Deserialize)]
@@ -56,9 +56,13 @@ fn wanted(config: &Config, cluster: &ClusterState) -> BTreeMap<String, Retention
 }
 
 /// Returns the commands that record the new rules and forget those that are gone.
-pub(crate) fn changes(config: &Config, cluster: &ClusterState, now: i64) -> Result<Vec<ClusterCommand>, String> {
+pub(crate) fn changes(
+    config: &Config,
+    cluster: &ClusterState,
+    now: i64,
+) -> Result<Vec<ClusterCommand>, CatalogueError> {
     let mut new = wanted(config, cluster);
-    let recorded = cluster.catalogue().all::<RuleRecord>().map_err(|error| error.to_string())?;
+    let recorded = cluster.catalogue().all::<RuleRecord>()?;
     let mut commands: Vec<_> =
         recorded.iter().filter(|record| new.remove(&record.name).is_none()).map(|record| record.remove()).collect();
     commands.extend(new.keys().map(|name| ClusterCommand::create_object(name, &RuleRecord { since: now })));
@@ -67,13 +71,13 @@ pub(crate) fn changes(config: &Config, cluster: &ClusterState, now: i64) -> Resu
 
 impl StorageHandle {
     /// Moves the cluster's retention limits towards this node's settings. Stricter ones come into force after `delay`.
-    pub async fn accept_retention(&self, cluster: &ClusterState, delay: Duration) -> Result<(), String> {
+    pub async fn accept_retention(&self, cluster: &ClusterState, delay: Duration) -> Result<(), CatalogueError> {
         if cluster.version() < ClusterVersion::RECOVERY {
             return Ok(());
         }
         let wanted = self.context.config().cluster.retention.limits();
         let recorded = cluster.catalogue().get::<AcceptedRetention>(AcceptedRetention::NAME);
-        let command = match recorded.map_err(|error| error.to_string())? {
+        let command = match recorded? {
             // The cluster is new, or these limits were in force before its upgrade.
             None => ClusterCommand::create_object(AcceptedRetention::NAME, &AcceptedRetention::at_once(wanted)),
             Some(recorded) => match recorded.value.advance(wanted, self.now(), delay) {

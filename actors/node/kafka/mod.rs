@@ -85,7 +85,7 @@ impl KafkaHandle {
     pub async fn coordinate(&self, group: GroupId, request: GroupRequest) -> GroupResponse {
         let refusal = request.refusal(ErrorCode::NotCoordinator);
         // A deposed coordinator would return old offsets. While it catches up, it learns that it is deposed.
-        if matches!(request, GroupRequest::ReadOffsets(_)) && self.context.current_cluster().await.is_none() {
+        if matches!(request, GroupRequest::ReadOffsets(_)) && self.context.current_cluster().await.is_err() {
             return refusal;
         }
         self.call(|reply| CoordinatorMessage::Event(Box::new(Event::Request { group, request, reply })))

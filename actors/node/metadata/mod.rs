@@ -15,6 +15,7 @@
 //! If this node leads the group and the cluster has no id yet, the actor proposes the first entry. After a restart it rebuilds its state
 //! from the registry and from subsequent hellos.
 
+pub mod catalogue;
 mod confirm;
 mod handshake;
 mod identity;

@@ -155,14 +155,6 @@ pub fn serve(context: &NodeContext, body: Bytes, answer: RpcResponder) {
     }
 }
 
-/// Proposes a change to the catalogue. After an error it may still have been applied.
-pub async fn change_catalogue(context: &NodeContext, command: ClusterCommand) -> Result<(), String> {
-    match propose_command(context, command).await.map_err(|error| error.to_string())? {
-        MetadataOutcome::Done => Ok(()),
-        MetadataOutcome::Refused { why, .. } => Err(why),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use millpond_core::cluster::{ClusterCommandError, ClusterCommandOutcome};

@@ -147,7 +147,7 @@ impl StorageHandle {
                 "{url} has no backups, and is no store of this cluster{tier}; check its spelling"
             )));
         }
-        locations::adopt(&self.context, url).await.map_err(Unavailable)
+        Ok(locations::adopt(&self.context, url).await?)
     }
 
     /// Applies a store's delete requests that this cluster does not know, or returns them if they are to be ignored.

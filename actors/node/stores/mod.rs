@@ -18,7 +18,7 @@ use crate::backup::peer;
 use crate::backup::store::BackupStoreError;
 use crate::deletes::requests::DeleteError;
 use crate::maintenance::StorageHandle;
-use crate::metadata::propose::change_catalogue;
+use crate::metadata::catalogue::{CatalogueError, change_catalogue};
 use crate::runtime::env::store::{ObjectStore, StoreError};
 use crate::stores::ownership::{Ownership, OwnershipError};
 use crate::tier::TierDirectory;
@@ -40,6 +40,8 @@ pub enum StoreChangeError {
     Delete(#[from] DeleteError),
     #[error(transparent)]
     Undecodable(#[from] UndecodableObject),
+    #[error(transparent)]
+    Catalogue(#[from] CatalogueError),
 }
 
 use StoreChangeError::{Refused, Unavailable};
@@ -58,7 +60,7 @@ impl StorageHandle {
     /// Changes the catalogue, and waits until this node has applied that.
     async fn change(&self, command: impl Into<Option<ClusterCommand>>) -> Outcome {
         if let Some(command) = command.into() {
-            change_catalogue(&self.context, command).await.map_err(Unavailable)?;
+            change_catalogue(&self.context, command).await?;
             self.current_cluster().await?;
         }
         Ok(())
@@ -80,7 +82,7 @@ impl StorageHandle {
         }
         // The leader of the metadata group may be doing the same.
         let again = |_| async {
-            self.context.current_cluster().await;
+            drop(self.context.current_cluster().await);
             self.inherit_unread_deletes().await
         };
         if let Err(why) = self.inherit_unread_deletes().or_else(again).await {

@@ -7,8 +7,8 @@ use millpond_core::cluster::{ClusterCommand, Marker, NotOwned, StoreClaim, Undec
 use millpond_core::id::{ClusterId, ClusterVersion, NodeId};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::context::NodeContext;
-use crate::metadata::propose::change_catalogue;
+use crate::context::{MetadataUnreachable, NodeContext};
+use crate::metadata::catalogue::{CatalogueError, change_catalogue};
 use crate::runtime::env::store::{ObjectStore, StoreError, StoreErrorKind};
 
 pub const MARKERS_DIR: &str = "owners";
@@ -39,7 +39,9 @@ pub enum OwnershipError {
     #[error(transparent)]
     Undecodable(#[from] UndecodableObject),
     #[error("cannot record the use of a store: {0}")]
-    Catalogue(String),
+    Catalogue(#[from] CatalogueError),
+    #[error(transparent)]
+    Unreachable(#[from] MetadataUnreachable),
 }
 
 /// One store of this cluster. Before cluster version 11, every check passes and nothing is recorded.
@@ -104,10 +106,8 @@ impl<'a> Ownership<'a> {
     }
 
     async fn current_claim(&self) -> Result<Option<Versioned<StoreClaim>>, OwnershipError> {
-        let cluster = self.context.current_cluster().await;
-        let cut_off =
-            || OwnershipError::Catalogue("this node cannot reach the leader of the metadata group".to_owned());
-        Ok(cluster.ok_or_else(cut_off)?.catalogue().get(&self.name)?)
+        let cluster = self.context.current_cluster().await?;
+        Ok(cluster.catalogue().get(&self.name)?)
     }
 
     pub fn refusal(&self, why: NotOwned) -> OwnershipError {
@@ -199,7 +199,7 @@ impl<'a> Ownership<'a> {
         let outcome = self.replace(old, new).await;
         match self.current_claim().await?.filter(|current| Some(current) != old) {
             Some(current) => Ok(current),
-            None => outcome.and(Err(OwnershipError::Catalogue("the metadata group's leader is changing".to_owned()))),
+            None => outcome.and(Err(MetadataUnreachable.into())),
         }
     }
 

@@ -99,7 +99,7 @@ impl StorageHandle {
                     "first change `backup.url` or remove `[backup]` in every cluster file, and restart".to_owned(),
                 ));
             }
-            None if locations::forget(context, url).await.map_err(Unavailable)? => return Ok(()),
+            None if locations::forget(context, url).await? => return Ok(()),
             // An earlier attempt ended here.
             None if directory.is_read_only && context.tier.recorded_url().is_none() => {}
             None => return Err(Refused(format!("the cluster has not used {url}; check its spelling"))),
@@ -220,6 +220,6 @@ impl StorageHandle {
                 check_copied(original.markers(), (copy.markers(), to), dir, None).await?;
             }
         }
-        locations::replace(&self.context, from, to).await.map_err(Unavailable)
+        Ok(locations::replace(&self.context, from, to).await?)
     }
 }

@@ -22,7 +22,7 @@ use crate::http::common::response::json;
 use crate::http::error::RequestError;
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes, path_param};
 use crate::maintenance::StorageHandle;
-use crate::metadata::routes::catalogue::{current_cluster, unavailable, upgraded_cluster};
+use crate::metadata::routes::catalogue::{unavailable, upgraded_cluster};
 use crate::security::audit::AuditDetail;
 use crate::tier::TierDirectory;
 
@@ -128,7 +128,7 @@ async fn tier(storage: StorageHandle, request: Request) -> Result<Response, Requ
 
 async fn expire(storage: StorageHandle, _: Request) -> Result<Response, RequestError> {
     let accept = || async {
-        storage.accept_retention(&*current_cluster(&storage.context).await?, Duration::ZERO).await.map_err(unavailable)
+        storage.accept_retention(&*storage.context.current_cluster().await?, Duration::ZERO).await.map_err(unavailable)
     };
     // Just after a reload, the metadata leader changes the same record once.
     if accept().await.is_err() {

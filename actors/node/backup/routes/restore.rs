@@ -27,7 +27,7 @@ use crate::http::common::body::read_json_limited;
 use crate::http::common::response::json;
 use crate::http::error::RequestError;
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes};
-use crate::metadata::propose::change_catalogue;
+use crate::metadata::catalogue::change_catalogue;
 use crate::metadata::routes::catalogue::{audited, unavailable, upgraded_cluster};
 use crate::metadata::routes::cluster::forward_command;
 use crate::security::audit::AuditDetail;

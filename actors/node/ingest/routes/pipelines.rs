@@ -1,5 +1,7 @@
 //! The routes that show and change ingest pipelines. A pipeline sees every stream of its tenant, so they need an admin without a selector.
 
+use std::future::ready;
+
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
@@ -19,7 +21,8 @@ use crate::http::common::response::json;
 use crate::http::error::RequestError;
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes};
 use crate::ingest::pipelines::compile;
-use crate::metadata::routes::catalogue::{audited, current_cluster, store_and_confirm, unavailable, upgraded_cluster};
+use crate::metadata::catalogue::update_catalogue;
+use crate::metadata::routes::catalogue::{audited, unavailable, unconfirmed_nodes, upgraded_cluster};
 
 pub fn routes(context: NodeContext) -> Routes {
     Routes::builder(RouteTrafficKind::Admin, context)
@@ -48,7 +51,7 @@ fn report(Versioned { name, value, .. }: Versioned<StoredPipeline>) -> PipelineR
 
 async fn list(context: NodeContext, request: Request) -> Result<Response, RequestError> {
     let principal = caller_identity(&request)?;
-    let all = current_cluster(&context).await?.catalogue().all::<StoredPipeline>().map_err(unavailable)?;
+    let all = context.current_cluster().await?.catalogue().all::<StoredPipeline>().map_err(unavailable)?;
     let own =
         all.into_iter().filter(|stored| principal.authorize(AccessOperation::ConfigureTenant(&stored.name)).is_ok());
     Ok(json(StatusCode::OK, &PipelineList { pipelines: own.map(report).collect() }))
@@ -57,7 +60,7 @@ async fn list(context: NodeContext, request: Request) -> Result<Response, Reques
 async fn get(context: NodeContext, request: Request) -> Result<Response, RequestError> {
     let tenant = own_tenant(&request)?;
     let missing = || RequestError::new(StatusCode::NOT_FOUND, format!("the tenant {tenant} has no pipeline"));
-    Ok(json(StatusCode::OK, &report(stored(&*current_cluster(&context).await?, &tenant)?.ok_or_else(missing)?)))
+    Ok(json(StatusCode::OK, &report(stored(&*context.current_cluster().await?, &tenant)?.ok_or_else(missing)?)))
 }
 
 async fn put(context: NodeContext, request: Request) -> Result<Response, RequestError> {
@@ -85,12 +88,12 @@ async fn change(
     detail: String,
 ) -> Result<Response, RequestError> {
     let cluster = upgraded_cluster(context, ClusterVersion::PIPELINES, "pipelines").await?;
-    let command = match (stored(&cluster, &tenant)?, &new) {
+    let command = |old: Option<Versioned<StoredPipeline>>| match (old, &new) {
         (Some(old), Some(new)) => (old.value.source != new.source).then(|| old.replace(new)),
         (Some(old), None) => Some(old.remove()),
         (None, new) => new.as_ref().map(|new| ClusterCommand::create_object(&tenant, new)),
     };
-    let changed = command.is_some();
-    let unconfirmed_nodes = store_and_confirm(context, cluster, command).await?;
+    let changed = update_catalogue(context, cluster, |cluster| ready(stored(&cluster, &tenant).map(command))).await?;
+    let unconfirmed_nodes = unconfirmed_nodes(context).await?;
     Ok(audited(&PipelineChange { tenant, changed, unconfirmed_nodes }, detail))
 }

@@ -22,7 +22,8 @@ use crate::http::common::response::json;
 use crate::http::error::RequestError;
 use crate::http::route_table::path_param;
 use crate::kafka::{KafkaHandle, scope};
-use crate::metadata::routes::catalogue::{audited, current_cluster, store_and_confirm, unavailable, upgraded_cluster};
+use crate::metadata::catalogue::update_catalogue;
+use crate::metadata::routes::catalogue::{audited, unavailable, unconfirmed_nodes, upgraded_cluster};
 use crate::query::QueryRequest;
 
 /// JSON takes up to six bytes for one of the query.
@@ -30,7 +31,7 @@ const BODY_BYTES_MAX: usize = 7 * limits::QUERY_TEXT_BYTES_MAX;
 
 pub(super) async fn list(kafka: KafkaHandle, request: Request) -> Result<Response, RequestError> {
     let tenants = read_tenants(&request)?;
-    let mut all = current_cluster(&kafka.context).await?.catalogue().all::<Feed>().map_err(unavailable)?;
+    let mut all = kafka.context.current_cluster().await?.catalogue().all::<Feed>().map_err(unavailable)?;
     all.retain(|stored| tenants.contains(&stored.value.tenant));
     all.sort_by(|one, other| (&one.value.tenant, &one.value.name).cmp(&(&other.value.tenant, &other.value.name)));
     let report = |stored: Versioned<Feed>| {
@@ -47,38 +48,39 @@ fn target(request: &Request) -> Result<(String, String), RequestError> {
     Ok((tenant, name))
 }
 
-async fn stored(
-    kafka: &KafkaHandle,
-    object: &str,
-) -> Result<(Arc<ClusterState>, Option<Versioned<Feed>>), RequestError> {
-    let cluster = upgraded_cluster(&kafka.context, ClusterVersion::KAFKA, "feeds").await?;
-    let feed = cluster.catalogue().get(object).map_err(unavailable)?;
-    Ok((cluster, feed))
-}
-
 pub(super) async fn put(kafka: KafkaHandle, request: Request) -> Result<Response, RequestError> {
     let ((tenant, name), principal) = (target(&request)?, caller_identity(&request)?);
     let FeedRequest { query, replace } = read_json_limited(request, BODY_BYTES_MAX).await?;
     Feed::parse(&query).map_err(RequestError::bad_request)?;
     let object = Feed::object_name(&tenant, &name);
     let feed = Feed { tenant, name, query, author: principal.name.to_string(), changed_at: kafka.now() };
-    let (cluster, old) = stored(&kafka, &object).await?;
-    let (verb, command) = match old {
-        None => {
-            check_new(&kafka, cluster.catalogue(), &principal, &feed).await?;
-            ("create", Some(ClusterCommand::create_object(&object, &feed)))
-        }
-        Some(old) if old.value.query == feed.query => ("keep", None),
-        Some(old) if replace => ("replace", Some(old.replace(&feed))),
-        Some(_) => {
-            let why =
-                format!("the feed {} exists with another query; to change it, use `feed create --replace`", feed.name);
-            return Err(RequestError::new(StatusCode::CONFLICT, why));
-        }
+    let before = upgraded_cluster(&kafka.context, ClusterVersion::KAFKA, "feeds").await?;
+    let existed = before.catalogue().get::<Feed>(&object).map_err(unavailable)?.is_some();
+    let decide =
+        async |cluster: Arc<ClusterState>| match cluster.catalogue().get::<Feed>(&object).map_err(unavailable)? {
+            None => {
+                check_new(&kafka, cluster.catalogue(), &principal, &feed).await?;
+                Ok(Some(ClusterCommand::create_object(&object, &feed)))
+            }
+            Some(old) if old.value.query == feed.query => Ok(None),
+            Some(old) if replace => Ok(Some(old.replace(&feed))),
+            Some(_) => {
+                let why = format!(
+                    "the feed {} exists with another query; to change it, use `feed create --replace`",
+                    feed.name
+                );
+                Err(RequestError::new(StatusCode::CONFLICT, why))
+            }
+        };
+    let changed = update_catalogue(&kafka.context, before, decide).await?;
+    let verb = match (changed, existed) {
+        (false, _) => "keep",
+        (true, false) => "create",
+        (true, true) => "replace",
     };
-    let (Feed { tenant, name, query, .. }, changed) = (feed, command.is_some());
+    let Feed { tenant, name, query, .. } = feed;
     let detail = format!("{verb} the feed {name} of tenant {tenant}: {query}");
-    let unconfirmed_nodes = store_and_confirm(&kafka.context, cluster, command).await?;
+    let unconfirmed_nodes = unconfirmed_nodes(&kafka.context).await?;
     Ok(audited(&FeedChange { tenant, name, changed, unconfirmed_nodes }, detail))
 }
 
@@ -110,8 +112,13 @@ async fn check_new(
 
 pub(super) async fn delete(kafka: KafkaHandle, request: Request) -> Result<Response, RequestError> {
     let (tenant, name) = target(&request)?;
-    let (cluster, old) = stored(&kafka, &Feed::object_name(&tenant, &name)).await?;
-    let unconfirmed_nodes = store_and_confirm(&kafka.context, cluster, old.as_ref().map(Versioned::remove)).await?;
+    let before = upgraded_cluster(&kafka.context, ClusterVersion::KAFKA, "feeds").await?;
+    let decide = async |cluster: Arc<ClusterState>| {
+        let old = cluster.catalogue().get::<Feed>(&Feed::object_name(&tenant, &name));
+        old.map(|old| old.as_ref().map(Versioned::remove)).map_err(unavailable)
+    };
+    let changed = update_catalogue(&kafka.context, before, decide).await?;
+    let unconfirmed_nodes = unconfirmed_nodes(&kafka.context).await?;
     let detail = format!("delete the feed {name} of tenant {tenant}");
-    Ok(audited(&FeedChange { tenant, name, changed: old.is_some(), unconfirmed_nodes }, detail))
+    Ok(audited(&FeedChange { tenant, name, changed, unconfirmed_nodes }, detail))
 }

@@ -13,7 +13,7 @@ use crate::http::common::params::RequestParams;
 use crate::http::common::response::json;
 use crate::http::error::RequestError;
 use crate::kafka::{GroupDeletion, GroupFilter, KafkaHandle, scope};
-use crate::metadata::routes::catalogue::{audited, current_cluster, unavailable, upgraded_cluster};
+use crate::metadata::routes::catalogue::{audited, unavailable, upgraded_cluster};
 use crate::query::QueryScope;
 
 /// Returns the parameters `name` and `selector`.
@@ -28,7 +28,7 @@ async fn report(kafka: &KafkaHandle, request: Request, name: Option<String>) -> 
     let selector = principal.has_stream_selector().then(|| GroupId::new(&principal, "", String::new()).selector);
     let names = tenants.0.as_ref().map(|tenants| Vec::from_iter(tenants.iter().map(String::as_str)).join("|"));
     let caller = QueryScope { tenant: names.map(Into::into), ..scope(&principal, "") };
-    let cluster = current_cluster(&kafka.context).await?;
+    let cluster = kafka.context.current_cluster().await?;
     if cluster.version() < ClusterVersion::KAFKA {
         return Ok(GroupList::default());
     }

@@ -9,10 +9,11 @@ use millpond_core::cluster::{ClusterCommand, ClusterState};
 use millpond_core::id::ClusterVersion;
 use serde::Serialize;
 
-use crate::context::NodeContext;
 use crate::context::messages::append::MetadataOutcome;
+use crate::context::{MetadataUnreachable, NodeContext};
 use crate::http::common::response::json;
 use crate::http::error::RequestError;
+use crate::metadata::catalogue::CatalogueError;
 use crate::metadata::propose::propose_command;
 use crate::security::audit::AuditDetail;
 use crate::status::remote::lagging_nodes;
@@ -21,20 +22,25 @@ pub(crate) fn unavailable(why: impl std::fmt::Display) -> RequestError {
     RequestError::new(StatusCode::SERVICE_UNAVAILABLE, why)
 }
 
-pub(crate) async fn current_cluster(context: &NodeContext) -> Result<Arc<ClusterState>, RequestError> {
-    context
-        .current_cluster()
-        .await
-        .ok_or_else(|| unavailable("this node cannot reach the leader of the metadata group"))
+impl From<MetadataUnreachable> for RequestError {
+    fn from(error: MetadataUnreachable) -> Self {
+        unavailable(error)
+    }
 }
 
-/// Like [`current_cluster`], but fails below the version that `objects`, a plural noun, need.
+impl From<CatalogueError> for RequestError {
+    fn from(error: CatalogueError) -> Self {
+        if let CatalogueError::Refused(why) = error { Self::bad_request(why) } else { unavailable(error) }
+    }
+}
+
+/// Returns the current cluster state. Fails below the version that `objects`, a plural noun, need.
 pub(crate) async fn upgraded_cluster(
     context: &NodeContext,
     version: ClusterVersion,
     objects: &str,
 ) -> Result<Arc<ClusterState>, RequestError> {
-    let cluster = current_cluster(context).await?;
+    let cluster = context.current_cluster().await?;
     if cluster.version() < version {
         let why =
             format!("{objects} need a newer cluster version: upgrade every node, then run `millpond upgrade finish`");
@@ -43,25 +49,9 @@ pub(crate) async fn upgraded_cluster(
     Ok(cluster)
 }
 
-/// Stores a change to `cluster`, if there is one, and waits until every node uses the result. Returns the nodes that do not in time.
-pub(crate) async fn store_and_confirm(
-    context: &NodeContext,
-    mut cluster: Arc<ClusterState>,
-    command: Option<ClusterCommand>,
-) -> Result<Vec<u64>, RequestError> {
-    if let Some(command) = command {
-        let outcome = propose_command(context, command).await.map_err(unavailable)?;
-        if let MetadataOutcome::Refused { class, why } = outcome {
-            // A proposal that was repeated after a failover conflicts with its own first attempt.
-            let is_retryable = class == ErrorClass::Retry;
-            return Err(if is_retryable {
-                unavailable(format!("{why}; try again"))
-            } else {
-                RequestError::bad_request(why)
-            });
-        }
-        cluster = current_cluster(context).await?;
-    }
+/// Waits until every node has applied all changes so far. Returns the nodes that have not in time.
+pub(crate) async fn unconfirmed_nodes(context: &NodeContext) -> Result<Vec<u64>, RequestError> {
+    let cluster = context.current_cluster().await?;
     Ok(lagging_nodes(context, &cluster).await.into_iter().map(|node| node.0).collect())
 }
 

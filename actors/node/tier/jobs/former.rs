@@ -17,7 +17,7 @@ use super::sweep::TierUse;
 use crate::maintenance::job::{Setback, Worker};
 use crate::maintenance::metrics::StorageMetrics;
 use crate::maintenance::{StorageHandle, nanoseconds};
-use crate::metadata::propose::change_catalogue;
+use crate::metadata::catalogue::change_catalogue;
 use crate::stores::ownership::Ownership;
 use crate::tier::descriptions::described;
 use crate::tier::{FormerTier, copies_dir};
@@ -84,7 +84,7 @@ impl StorageHandle {
                 self.inherit_delete(saved).await.map_err(Setback::failed)?;
             }
             let read = former.replace(&FormerTier { unread_since: None, ..former.value.clone() });
-            change_catalogue(&self.context, read).await.map_err(Setback::Waiting)?;
+            change_catalogue(&self.context, read).await.map_err(Setback::waiting)?;
         }
         Ok(true)
     }
@@ -112,7 +112,7 @@ impl Worker {
             stream::iter(names).map(remove).buffered(limits::TIER_REMOVALS_AT_ONCE).try_collect::<()>().await?;
             context.metrics.of::<StorageMetrics>().swept(objects);
             tracing::info!(name: "former_tier_removed", url, objects, "removed an adopted former tier");
-            change_catalogue(context, former.remove()).await.map_err(Setback::Waiting)?;
+            change_catalogue(context, former.remove()).await.map_err(Setback::waiting)?;
         }
         Ok(())
     }

@@ -21,7 +21,7 @@ use super::upload::Upload;
 use crate::deletes::rewrite::SegmentFile;
 use crate::maintenance::StorageHandle;
 use crate::maintenance::job::{Setback, Worker};
-use crate::metadata::propose::change_catalogue;
+use crate::metadata::catalogue::{CatalogueError, change_catalogue};
 use crate::runtime::env::store::StoreErrorKind;
 use crate::tier::Tier;
 use crate::tier::descriptions::described;
@@ -48,7 +48,7 @@ impl StorageHandle {
             && cluster.catalogue().version_of::<AcceptedLoss>(&name(bundle)).0 > 0
     }
 
-    pub async fn accept_loss(&self, bundle: &TieredBundle) -> Result<(), String> {
+    pub async fn accept_loss(&self, bundle: &TieredBundle) -> Result<(), CatalogueError> {
         if self.is_loss_accepted(bundle) {
             return Ok(());
         }

@@ -68,7 +68,7 @@ impl StorageHandle {
                 tier.note_failure(&error);
                 Setback::Store(error)
             }
-            OwnershipError::Catalogue(why) => Setback::Waiting(why),
+            OwnershipError::Catalogue(_) | OwnershipError::Unreachable(_) => Setback::waiting(error),
             OwnershipError::NotOwned { .. } | OwnershipError::Undecodable(_) => Setback::failed(error),
         })
     }

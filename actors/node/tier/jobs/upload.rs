@@ -29,7 +29,7 @@ use crate::maintenance::control::propose_locally;
 use crate::maintenance::job::{Setback, Worker};
 use crate::maintenance::metrics::StorageMetrics;
 use crate::maintenance::report::ProbeTier;
-use crate::metadata::propose::change_catalogue;
+use crate::metadata::catalogue::change_catalogue;
 use crate::shards::state_machine::{self, IndexedBlocks, StateMachineError};
 use crate::tier::TierLocation;
 
@@ -210,9 +210,9 @@ impl<'w> Upload<'w> {
             (Some(recorded), Some(used)) if recorded == used => {}
             (None, Some(url)) => {
                 let record = ClusterCommand::create_object(TierLocation::NAME, &TierLocation { url });
-                change_catalogue(context, record).await.map_err(Setback::Waiting)?;
+                change_catalogue(context, record).await.map_err(Setback::waiting)?;
                 // The claim needs this node to have applied the record.
-                context.current_cluster().await;
+                drop(context.current_cluster().await);
             }
             _ => return Err(Setback::failed("another node has recorded another URL for the tier")),
         }
