@@ -662,12 +662,10 @@ impl BackupSourceNode<'_> {
     }
 
     async fn read_local_chunk(&self, request: SnapshotChunkRequest) -> Result<Bytes, ShardBackupError> {
-        let (reply, piece) = oneshot();
         let (context, node) = (self.context.clone(), self.node);
-        // Sending the chunk fails only if the backup was abandoned, so the error is ignored.
-        let work = move || drop(reply.send(source::read_leased_chunk(&context, node, request)));
-        self.context.env.blocking.run(ThreadPoolKind::Files, Box::new(work));
-        let piece = piece.await.map_err(|_| ShardBackupError::Retry("reading a file panicked".to_owned()))?;
+        let read = move || source::read_leased_chunk(&context, node, request);
+        let piece = self.context.env.compute(ThreadPoolKind::Files, read).await;
+        let piece = piece.ok_or_else(|| ShardBackupError::Retry("reading a file panicked".to_owned()))?;
         piece.map_err(attempt_error)
     }
 }

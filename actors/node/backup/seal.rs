@@ -100,10 +100,11 @@ pub async fn seal_and_lease(
 
 /// Reads the tier of the snapshot at `position`. That of another one would leave a gap before the local segments.
 async fn tier_at(context: &NodeContext, shard: ShardId, position: RaftPosition) -> Result<ShardTier, TransferRefusal> {
-    let ((reply, read), here) = (oneshot(), context.clone());
-    let work = move || drop(reply.send(snapshot::latest(&*here.env.disk, shard).map(|latest| latest.newest)));
-    context.env.blocking.run(ThreadPoolKind::Files, Box::new(work));
-    let newest = read.await.map_err(|_| TransferRefusal::Failed("reading the newest snapshot panicked".to_owned()))?;
+    let disk = context.env.disk.clone();
+    let read =
+        context.env.compute(ThreadPoolKind::Files, move || snapshot::latest(&*disk, shard).map(|latest| latest.newest));
+    let newest =
+        read.await.ok_or_else(|| TransferRefusal::Failed("reading the newest snapshot panicked".to_owned()))?;
     let newest = newest.map_err(|error| TransferRefusal::Failed(error.to_string()))?.map(|stored| stored.snapshot);
     let snapshot = newest.filter(|snapshot| snapshot.position == position).ok_or(TransferRefusal::Busy)?;
     Ok(ShardTier { first: snapshot.first_offset, bundles: snapshot.tier })

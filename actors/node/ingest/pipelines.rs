@@ -43,9 +43,7 @@ impl fmt::Debug for TenantPipelines {
 
 /// Compiles a pipeline on a worker thread, because its regular expressions may take long. Returns `None` after a panic.
 pub async fn compile(env: &Env, source: String) -> Option<Result<Pipeline, PipelineError>> {
-    let (done, compiled) = oneshot::channel();
-    env.blocking.run(ThreadPoolKind::Work, Box::new(move || drop(done.send(Pipeline::parse(&source)))));
-    compiled.await.ok()
+    env.compute(ThreadPoolKind::Work, move || Pipeline::parse(&source)).await
 }
 
 impl TenantPipelines {

@@ -12,14 +12,12 @@ use crate::context::NodeContext;
 use crate::context::messages::ReplicaMessage;
 use crate::context::messages::append::{AppendOutcome, AppendReply};
 use crate::context::state::LEADER_POLL;
+use crate::metadata::propose;
 use crate::peers::links::RpcMethod;
 
 /// Proposes a command to the local replica, once. Returns `None` if that is not the leader or the outcome is unknown.
 pub(crate) async fn propose_locally(context: &NodeContext, shard: ShardId, payload: Bytes) -> Option<ControlOutcome> {
-    let (reply, outcome) = oneshot::channel();
-    let message = ReplicaMessage::Append { payload, reply: AppendReply::caller(reply) };
-    context.state.shards().replica(shard)?.cast(message).ok()?;
-    controlled(timeout(limits::UNAVAILABLE_AFTER, outcome).await.ok()?.ok()?)
+    controlled(propose::propose_locally(context, shard, payload, Instant::now() + limits::UNAVAILABLE_AFTER).await)
 }
 
 fn controlled(outcome: AppendOutcome) -> Option<ControlOutcome> {

@@ -77,7 +77,7 @@ impl StorageHandle {
 
     /// Returns the shards that this node has a replica or files of.
     pub(crate) async fn held_shards(&self) -> Result<Vec<ShardId>, String> {
-        let (context, (done, held)) = (self.context.clone(), oneshot::channel());
+        let context = self.context.clone();
         let list = move || -> std::io::Result<Vec<ShardId>> {
             let assigned = context.state.cluster().borrow().assignments(context.env.node, context.data_dir_id);
             let mut held = Vec::new();
@@ -89,8 +89,8 @@ impl StorageHandle {
             }
             Ok(held)
         };
-        self.context.env.blocking.run(ThreadPoolKind::Files, Box::new(move || drop(done.send(list()))));
-        held.await.map_err(|_| "listing the shards panicked".to_owned())?.map_err(|error| error.to_string())
+        let held = self.context.env.compute(ThreadPoolKind::Files, list).await;
+        held.ok_or("listing the shards panicked")?.map_err(|error| error.to_string())
     }
 
     async fn report(&self) -> Result<StorageReport, String> {

@@ -85,7 +85,7 @@ async fn attempt(context: &NodeContext, payload: &Bytes, deadline: Instant) -> P
         return ProposeAttempt::Retry(ProposeError::NoLeader);
     };
     if leader == context.env.node {
-        return classify_outcome(propose_locally(context, payload.clone(), deadline).await);
+        return classify_outcome(propose_locally(context, ShardId::METADATA, payload.clone(), deadline).await);
     }
     let remaining = deadline.saturating_duration_since(Instant::now());
     match context.links.call(leader, RpcMethod::Govern, payload.clone(), remaining).await {
@@ -94,11 +94,16 @@ async fn attempt(context: &NodeContext, payload: &Bytes, deadline: Instant) -> P
     }
 }
 
-/// Proposes a command to this node's replica of the metadata group, which refuses it unless it is the leader.
-pub async fn propose_locally(context: &NodeContext, payload: Bytes, deadline: Instant) -> AppendOutcome {
+/// Proposes a command to this node's replica of a group, which refuses it unless it is the leader.
+pub async fn propose_locally(
+    context: &NodeContext,
+    shard: ShardId,
+    payload: Bytes,
+    deadline: Instant,
+) -> AppendOutcome {
     let (reply, answer) = oneshot::channel();
     let reply = AppendReply::caller(reply);
-    if let Some(replica) = context.state.shards().replica(ShardId::METADATA) {
+    if let Some(replica) = context.state.shards().replica(shard) {
         // If the message is dropped, the reply's destructor sends the outcome.
         let _ = replica.cast(ReplicaMessage::Append { payload, reply });
     }

@@ -15,8 +15,8 @@ use millpond_core::query::scheduler::QueryOrigin;
 use millpond_core::query::split::{OffsetRange, ReadExtent, ReadOptions};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::offsets::{found, nothing_from};
 use super::reader::{ShardQueryResult, ShardReader, ShardReaderFactory, run_in_slice};
-use super::tails::found;
 use super::time_slices::track_buffer;
 use super::{QueryAdmission, QueryScope};
 
@@ -52,10 +52,6 @@ impl ConsumerReader {
         self.readers.reader(self.readers.scheduler().open(QueryOrigin::Peer))
     }
 
-    fn request(&self, query: OffsetQuery) -> Arc<ShardRequest> {
-        Arc::new(self.scope.request(ShardOperation::Offsets(query), self.readers.hidden(&self.scope)))
-    }
-
     /// Returns the shard's end if this node leads it.
     fn local_end(&self, shard: ShardId) -> Option<u64> {
         let context = self.reader.context();
@@ -64,17 +60,9 @@ impl ConsumerReader {
         (is_serving && status.report.leader == Some(context.env.node)).then_some(status.report.next_offset.0)
     }
 
-    /// Asks the leader for a read that matches nothing.
-    async fn probe(&self, shard: ShardId, from: u64) -> Result<u64, QueryError> {
-        let request = self.request(OffsetQuery { logs: None, from: Some(from), limit: 1, since: Some(i64::MAX) });
-        let deadline = Instant::now() + 2 * limits::UNAVAILABLE_AFTER;
-        let read = timeout_at(deadline, self.new_reader().read(shard, &request, deadline)).await;
-        Ok(read.unwrap_or(Err(QueryError::Deadline))?.partial.end)
-    }
-
     /// Returns the first offset that retention has kept.
     pub async fn start(&self, shard: ShardId) -> Result<u64, QueryError> {
-        match self.probe(shard, 0).await {
+        match self.new_reader().probe(shard, 0).await {
             Err(QueryError::Removed { first, .. }) => Ok(first),
             read => read.map(|_| 0),
         }
@@ -82,7 +70,7 @@ impl ConsumerReader {
 
     /// Returns the offset after the last acknowledged record.
     pub async fn end(&self, shard: ShardId) -> Result<u64, QueryError> {
-        self.probe(shard, u64::MAX).await
+        self.new_reader().probe(shard, u64::MAX).await
     }
 
     /// Like [`Self::end`], but it may be slightly behind, as long as it is not below `at_least`.
@@ -95,9 +83,8 @@ impl ConsumerReader {
 
     /// Waits until the shard may have a record at `offset`.
     pub async fn wait_for(&self, shard: ShardId, offset: u64) {
-        match self.reader.context().state.shards().watch(shard).filter(|_| self.reader.is_following(shard)) {
-            Some(status) => drop(status.subscribe().wait_for(|status| status.report.next_offset.0 > offset).await),
-            None => sleep(limits::KAFKA_FETCH_POLL).await,
+        if !(self.reader.is_following(shard) && self.reader.wait_for_record(shard, offset).await) {
+            sleep(limits::KAFKA_FETCH_POLL).await;
         }
     }
 
@@ -108,8 +95,7 @@ impl ConsumerReader {
 
     /// Returns the fence that a read from this offset would have now. Fails if retention has removed the offset.
     pub async fn fence(&self, shard: ShardId, from: u64) -> Result<RaftIndex, QueryError> {
-        let query = OffsetQuery { logs: None, from: Some(from), limit: 1, since: Some(i64::MAX) };
-        Ok(self.read_up_to(0, shard, query, from, |_| ()).await?.1.fence)
+        Ok(self.read_up_to(0, shard, nothing_from(from), from, |_| ()).await?.1.fence)
     }
 
     /// Reads the matching records below `before`, which must not exceed the shard's end. Passes them to `encode` on a query thread.
@@ -136,7 +122,7 @@ impl ConsumerReader {
         let extent = ReadExtent::Range(OffsetRange { start: query.from.unwrap_or(0), end: before });
         let reader =
             self.new_reader().with_options(ReadOptions { extent, ..ReadOptions::default() }).with_result_bytes(bytes);
-        let request = self.request(query);
+        let request = Arc::new(self.readers.offset_request(&self.scope, query));
         let read = async {
             let local = match self.local_end(shard) {
                 Some(_) => reader.read_applied(shard, &request, before).await.ok(),

@@ -10,8 +10,8 @@ use millpond_core::query::merge::{ResultRecord, records};
 use millpond_core::query::plan::{OffsetQuery, ShardOperation};
 use tokio::time::{Instant, timeout_at};
 
+use super::offsets::found;
 use super::running::QueryProgress;
-use super::tails::found;
 use super::{QueryAdmission, QueryScope, ReadSource, RecordPage};
 
 impl QueryAdmission {
@@ -20,22 +20,8 @@ impl QueryAdmission {
         self.check_shards_known().await?;
         let reader = self.readers.reader(self.readers.scheduler().open_client()?);
         reader.cost().wait_until_runnable().await?;
-        let nothing = ShardOperation::Offsets(OffsetQuery { logs: None, from: Some(u64::MAX), limit: 1, since: None });
-        let request = Arc::new(QueryScope::default().request(nothing, Vec::new()));
-        let end = |shard| {
-            let (reader, request) = (reader.clone(), Arc::clone(&request));
-            async move {
-                let deadline = Instant::now() + 2 * limits::UNAVAILABLE_AFTER;
-                let silent = || QueryError::Unavailable { shard, why: "its leader did not respond".to_owned() };
-                Ok(timeout_at(deadline, reader.read(shard, &request, deadline))
-                    .await
-                    .map_err(|_| silent())??
-                    .partial
-                    .end)
-            }
-        };
         let shards = stream::iter((0..self.context().state.shards().count()).map(ShardId));
-        let ends = shards.map(end).buffered(limits::SHARDS as usize).collect().await;
+        let ends = shards.map(|shard| reader.probe(shard, u64::MAX)).buffered(limits::SHARDS as usize).collect().await;
         reader.cost().mark_finished();
         Ok(ends)
     }
@@ -48,7 +34,7 @@ impl QueryAdmission {
         scope: &QueryScope,
         read: impl FnOnce(Vec<ResultRecord>, u64) -> T,
     ) -> Result<T, QueryError> {
-        let request = scope.request(ShardOperation::Offsets(query), self.readers.hidden(scope));
+        let request = self.readers.offset_request(scope, query);
         let RecordPage(result) = self.read_page(shard, request, ReadSource::Leader, QueryProgress::default()).await?;
         let page = found(result.partial)?;
         let next = page.next;

@@ -11,6 +11,7 @@ mod counter;
 mod frame_cache;
 mod matches;
 pub mod metrics;
+mod offsets;
 mod peer;
 mod querier;
 mod quota;

@@ -23,6 +23,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::QueryScope;
+use super::offsets::found;
 use super::quota::TenantPermit;
 use super::reader::{ShardQueryResult, ShardReader, ShardReaderFactory};
 use super::time_slices::QueryMemory;
@@ -262,18 +263,13 @@ impl ShardTailer {
     /// Waits for new records and reads them. Returns `None` if none arrives in time.
     async fn read(&mut self) -> Result<Option<ShardProgress>, QueryError> {
         let limit = limits::TAIL_RECORDS_PER_FRAME;
-        let want = ShardOperation::Offsets(OffsetQuery {
-            logs: Some(self.logs.clone()),
-            from: Some(self.cursor),
-            limit,
-            since: None,
-        });
-        let request = Arc::new(self.scope.request(want, self.readers.hidden(&self.scope)));
+        let query = OffsetQuery { logs: Some(self.logs.clone()), from: Some(self.cursor), limit, since: None };
+        let request = Arc::new(self.readers.offset_request(&self.scope, query));
         let deadline = Instant::now() + limits::QUERY_DEADLINE;
         let asked = Instant::now();
         let part = if self.reader.is_following(self.shard) {
             let led_by = self.reader.context().state.shards().leader(self.shard);
-            if !self.wait_for_new_records().await {
+            if timeout(limits::TAIL_WAIT, self.reader.wait_for_record(self.shard, self.cursor)).await != Ok(true) {
                 return Ok(None);
             }
             self.reader.cost().credit_idle_time(asked.elapsed());
@@ -295,27 +291,5 @@ impl ShardTailer {
         self.cursor = self.cursor.max(found.next);
         let frame = TailFrame { records: records(self.shard, found), held };
         Ok(Some(ShardProgress { shard: self.shard, next: self.cursor, frame }))
-    }
-
-    /// Waits up to `TAIL_WAIT` for the local replica to apply past the cursor. Returns false on timeout.
-    async fn wait_for_new_records(&self) -> bool {
-        let Some(status) = self.reader.context().state.shards().watch(self.shard) else { return false };
-        let mut status = status.subscribe();
-        let more = status.wait_for(|status| status.report.next_offset.0 > self.cursor);
-        timeout(limits::TAIL_WAIT, more).await.is_ok_and(|seen| seen.is_ok())
-    }
-}
-
-pub(super) fn found(partial: PartialResult) -> Result<PartialRecords, QueryError> {
-    match partial.found {
-        PartialData::Records(found) => Ok(found),
-        PartialData::Counts(_)
-        | PartialData::Folds(_)
-        | PartialData::Texts(_)
-        | PartialData::Series(_)
-        | PartialData::Overview(_) => {
-            let why = "the result type does not match the request".to_owned();
-            Err(QueryError::Codec { what: "partial result".to_owned(), version: None, why })
-        }
     }
 }

@@ -31,9 +31,10 @@ impl ChunkSpool {
         &self,
         work: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
     ) -> Result<T, RequestError> {
-        let (done, outcome) = oneshot::channel();
-        self.env.blocking.run(ThreadPoolKind::Work, Box::new(move || drop(done.send(work()))));
-        outcome.await.unwrap_or_else(|_| Err(spool_error("the worker thread failed")))
+        self.env
+            .compute(ThreadPoolKind::Work, work)
+            .await
+            .unwrap_or_else(|| Err(spool_error("the worker thread failed")))
     }
 }
 
