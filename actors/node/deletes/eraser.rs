@@ -23,7 +23,7 @@ use super::rules::{self, FreeingRule};
 use crate::context::messages::PurgeDelay;
 use crate::context::state::ActiveDeletes;
 use crate::maintenance::control::fence;
-use crate::maintenance::job::{Backoff, Job, Setback, Worker};
+use crate::maintenance::job::{Backoff, Job, JobError, Worker};
 use crate::maintenance::progress::ErasedFiles;
 
 #[derive(Debug, Default)]
@@ -64,7 +64,7 @@ impl Searched {
         shard: ShardId,
         has_rewritten: &mut bool,
         wanted: impl Fn(&ListEntry) -> Wanted,
-    ) -> Result<(), Setback> {
+    ) -> Result<(), JobError> {
         // Local files come first, so that they are erased even if the tier is down.
         for is_tiered in [false, true] {
             let mut next = Offset(0);
@@ -141,21 +141,26 @@ impl ReplicaEraser {
         shard: ShardId,
         deletes: &ActiveDeletes,
         rules: &[FreeingRule],
-    ) -> Result<(), Setback> {
+    ) -> Result<(), JobError> {
         if deletes.erasing.is_empty() {
             self.for_deletes = Searched::default();
         } else {
             let outcome = self.erase_deleted(worker, shard, deletes).await;
-            worker.storage.progress.lock().replica(shard).waiting = outcome.as_ref().err().map(Setback::to_string);
+            worker.storage.progress.lock().replica(shard).waiting = outcome.as_ref().err().map(JobError::to_string);
             outcome?;
         }
         self.erase_expired(worker, shard, rules).await
     }
 
-    async fn erase_deleted(&mut self, worker: &Worker, shard: ShardId, deletes: &ActiveDeletes) -> Result<(), Setback> {
+    async fn erase_deleted(
+        &mut self,
+        worker: &Worker,
+        shard: ShardId,
+        deletes: &ActiveDeletes,
+    ) -> Result<(), JobError> {
         let (version, through) = (deletes.erasing.version, deletes.erasing.through(shard));
         let files =
-            worker.storage.files_of(shard).ok_or_else(|| Setback::waiting("it is copying files from another node"))?;
+            worker.storage.files_of(shard).ok_or_else(|| JobError::waiting("it is copying files from another node"))?;
         if self.files.replace(files) != Some(files) {
             self.for_deletes = Searched::default();
         }
@@ -183,7 +188,7 @@ impl ReplicaEraser {
             entries.all(|entry| wanted(entry).0.is_empty() || self.for_deletes.has(entry, version.0))
         };
         if !is_erased(false) {
-            return Err(Setback::waiting("searching its new segments"));
+            return Err(JobError::waiting("searching its new segments"));
         }
         let (tier, tier_erased) = (tier_hash(&view), if is_erased(true) { version } else { RaftIndex(0) });
         let mut progress = worker.storage.progress.lock();
@@ -194,7 +199,7 @@ impl ReplicaEraser {
     }
 
     /// Deletes the files that the replica does not read, and returns its view.
-    async fn purge(&mut self, worker: &Worker, shard: ShardId, through: RaftIndex) -> Result<ShardView, Setback> {
+    async fn purge(&mut self, worker: &Worker, shard: ShardId, through: RaftIndex) -> Result<ShardView, JobError> {
         match worker.purge(shard, through).await {
             Ok(view) => {
                 self.has_leftovers = false;
@@ -202,15 +207,15 @@ impl ReplicaEraser {
             }
             Err(delay @ PurgeDelay::NeedsSnapshot) => {
                 // Only the leader can order a seal, and it does so after every fence. Entry 1 hides nothing.
-                fence(worker.context(), shard, RaftIndex(1), "").await.map_err(Setback::Waiting)?;
-                Err(Setback::waiting(delay))
+                fence(worker.context(), shard, RaftIndex(1), "").await.map_err(JobError::Waiting)?;
+                Err(JobError::waiting(delay))
             }
-            Err(PurgeDelay::Failed(why)) => Err(Setback::Failed(why)),
-            Err(delay) => Err(Setback::waiting(delay)),
+            Err(PurgeDelay::Failed(why)) => Err(JobError::Failed(why)),
+            Err(delay) => Err(JobError::waiting(delay)),
         }
     }
 
-    async fn erase_expired(&mut self, worker: &Worker, shard: ShardId, rules: &[FreeingRule]) -> Result<(), Setback> {
+    async fn erase_expired(&mut self, worker: &Worker, shard: ShardId, rules: &[FreeingRule]) -> Result<(), JobError> {
         let Some(shortest) = rules.iter().map(|freeing| freeing.rule.age).min() else { return Ok(()) };
         let interval = (shortest / limits::RETAINED_SEGMENTS_MIN).min(limits::RETENTION_FREE_INTERVAL);
         if self.rules_checked.is_none_or(|checked| checked.elapsed() >= interval) {

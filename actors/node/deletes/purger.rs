@@ -6,7 +6,7 @@ use millpond_core::id::{RaftIndex, ShardId};
 use tokio::sync::oneshot;
 
 use crate::context::state::{LocalReplicaPhase, StageTarget};
-use crate::maintenance::job::{Job, Setback, Worker};
+use crate::maintenance::job::{Job, JobError, Worker};
 use crate::shards::wal_writer::WalWriterMessage;
 
 #[derive(Debug, Default)]
@@ -22,7 +22,7 @@ impl Job for Purger {
         if worker.storage.progress.lock().purged < target.version {
             let outcome = self.purge(worker, target).await;
             let mut progress = worker.storage.progress.lock();
-            progress.purge_waiting = outcome.as_ref().err().map(Setback::to_string);
+            progress.purge_waiting = outcome.as_ref().err().map(JobError::to_string);
             if outcome.is_ok() {
                 progress.purged = target.version;
             }
@@ -32,33 +32,33 @@ impl Job for Purger {
 }
 
 impl Purger {
-    async fn purge(&mut self, worker: &Worker, target: &StageTarget) -> Result<(), Setback> {
+    async fn purge(&mut self, worker: &Worker, target: &StageTarget) -> Result<(), JobError> {
         let context = worker.context();
         if self.prepared < target.version {
             // The entries of the metadata group before this version have the query.
             let purged = worker.purge(ShardId::METADATA, target.version).await;
-            purged.map_err(|delay| Setback::waiting(format!("the metadata group: {delay}")))?;
-            for shard in worker.storage.held_shards().await.map_err(Setback::Failed)? {
+            purged.map_err(|delay| JobError::waiting(format!("the metadata group: {delay}")))?;
+            for shard in worker.storage.held_shards().await.map_err(JobError::Failed)? {
                 let status =
                     context.state.shards().status(shard).filter(|status| status.phase == LocalReplicaPhase::Serving);
                 if status.is_none_or(|status| status.trimmed < target.through(shard)) {
                     let purged = worker.purge(shard, target.through(shard)).await;
-                    purged.map_err(|delay| Setback::waiting(format!("{shard}: {delay}")))?;
+                    purged.map_err(|delay| JobError::waiting(format!("{shard}: {delay}")))?;
                 }
             }
-            context.tier.clear_cache().await.map_err(Setback::Failed)?;
+            context.tier.clear_cache().await.map_err(JobError::Failed)?;
             self.prepared = target.version;
         }
         let (reply, purged) = oneshot::channel();
         // The WAL writer runs as long as the node does.
         let _ = context.log_writer.cast(WalWriterMessage::Purge { round: target.version, reply });
         if purged.await != Ok(true) {
-            return Err(Setback::waiting("its old WAL files are needed until the next seal, or its disk is full"));
+            return Err(JobError::waiting("its old WAL files are needed until the next seal, or its disk is full"));
         }
         let disk = Arc::clone(&context.env.disk);
-        let names = worker.compute(move || disk.list("")).await?.map_err(Setback::failed)?;
+        let names = worker.compute(move || disk.list("")).await?.map_err(JobError::failed)?;
         match names.iter().find(|name| name.starts_with("aside-")) {
-            Some(name) => Err(Setback::waiting(format!(
+            Some(name) => Err(JobError::waiting(format!(
                 "{name} in its data directory may have the records: remove that directory"
             ))),
             None => Ok(()),

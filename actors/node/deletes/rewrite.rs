@@ -21,7 +21,7 @@ use millpond_core::storage::snapshot_transfer;
 use millpond_core::storage::tier::Fetched;
 
 use crate::context::messages::{PurgeDelay, ReplicaMessage};
-use crate::maintenance::job::{Setback, Worker};
+use crate::maintenance::job::{JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
 use crate::shards::state_machine::StateMachineError;
 use crate::tier::TierReader;
@@ -65,7 +65,7 @@ impl Worker {
         view: &ShardView,
         entry: &ListEntry,
         deletions: &[Arc<Deletion>],
-    ) -> Result<Option<Offset>, Setback> {
+    ) -> Result<Option<Offset>, JobError> {
         let (segments, head) = ([entry.clone()].into_iter().collect(), HeadView::default());
         let view = ShardView { first: Offset(0), segments, head, ..view.clone() };
         for deletion in deletions {
@@ -75,7 +75,7 @@ impl Worker {
                 Err(error @ QueryError::Damaged { range: Some(range), .. }) => {
                     return Err(self.unreadable(view.shard, range.first, error));
                 }
-                Err(error) => return Err(Setback::failed(error)),
+                Err(error) => return Err(JobError::failed(error)),
             }
         }
         Ok(None)
@@ -115,7 +115,7 @@ impl Worker {
         &self,
         shard: ShardId,
         entry: &ListEntry,
-    ) -> Result<Vec<Arc<SegmentHandle>>, Setback> {
+    ) -> Result<Vec<Arc<SegmentHandle>>, JobError> {
         let bundle = match entry {
             ListEntry::Segment(segment) => return Ok(vec![Arc::clone(segment)]),
             ListEntry::Bundle(bundle) => Arc::clone(bundle),
@@ -132,17 +132,17 @@ impl Worker {
         entry: &ListEntry,
         offset: Offset,
         deletions: &[Arc<Deletion>],
-    ) -> Result<(), Setback> {
+    ) -> Result<(), JobError> {
         self.check_no_transfer(shard)?;
         let segments = self.local_segments(shard, entry).await?;
         let handle = segments.into_iter().find(|segment| segment.meta().overlaps((offset, offset)));
         let (handle, deletions) =
-            (handle.ok_or_else(|| Setback::failed("a bundle lacks a segment"))?, deletions.to_vec());
+            (handle.ok_or_else(|| JobError::failed("a bundle lacks a segment"))?, deletions.to_vec());
         let old = *handle.meta();
         let erased = self.compute(move || erase(shard, &*handle.pin()?, &deletions)).await?;
         let erased = erased.map_err(|error| self.unreadable(shard, offset, error))?;
         let (SegmentFile { meta, bytes }, records) =
-            erased.ok_or_else(|| Setback::failed(format!("{} changed during the search", old.name())))?;
+            erased.ok_or_else(|| JobError::failed(format!("{} changed during the search", old.name())))?;
         // Short jobs, so that a seal never waits long for the directory.
         for at in (0..bytes.len()).step_by(limits::TRANSFER_CHUNK_BYTES) {
             let chunk = bytes.slice(at..bytes.len().min(at + limits::TRANSFER_CHUNK_BYTES));
@@ -157,7 +157,7 @@ impl Worker {
         match self.with_dir_lock(shard, install).await? {
             RepairOutcome::Done(segments) => self.tell_replica(shard, ReplicaMessage::Repaired(segments)),
             // A compaction has replaced the segment, and its output is searched next.
-            RepairOutcome::Rejected(why) => return Err(Setback::Waiting(why)),
+            RepairOutcome::Rejected(why) => return Err(JobError::Waiting(why)),
         }
         self.context().metrics.of::<StorageMetrics>().erased("local", records);
         tracing::info!(name: "segment_erased", %shard, segment = meta.name(), records, freed = old.bytes.saturating_sub(meta.bytes), "records erased");
@@ -166,12 +166,12 @@ impl Worker {
 
     /// Fails while a backup or another node is reading the shard's files, or a download is about to reuse them. Their hashes must not
     /// change meanwhile.
-    fn check_no_transfer(&self, shard: ShardId) -> Result<(), Setback> {
+    fn check_no_transfer(&self, shard: ShardId) -> Result<(), JobError> {
         let transfers = &self.context().transfers;
         if transfers.leases().has_lease_on(transfers.now(), shard) {
-            Err(Setback::waiting(PurgeDelay::Leased))
+            Err(JobError::waiting(PurgeDelay::Leased))
         } else if transfers.finished_imports(shard).is_none() {
-            Err(Setback::waiting("it is receiving files from another node"))
+            Err(JobError::waiting("it is receiving files from another node"))
         } else {
             Ok(())
         }

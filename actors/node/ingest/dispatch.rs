@@ -300,7 +300,7 @@ impl IngestDispatcher {
                 return;
             }
             AppendOutcome::Applied(_)
-            | AppendOutcome::Governed(_)
+            | AppendOutcome::Metadata(_)
             | AppendOutcome::Controlled(_)
             | AppendOutcome::Unknown => {
                 let carried =

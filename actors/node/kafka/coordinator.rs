@@ -113,7 +113,7 @@ async fn lead(
 async fn store(context: &NodeContext, command: ClusterCommand) -> Option<(bool, Catalogue)> {
     let deadline = Instant::now() + limits::METADATA_COMMAND_DEADLINE;
     let is_stored = match propose_locally(context, ShardId::METADATA, command.encode().into(), deadline).await {
-        AppendOutcome::Governed(outcome) => outcome == MetadataOutcome::Done,
+        AppendOutcome::Metadata(outcome) => outcome == MetadataOutcome::Done,
         AppendOutcome::Busy => false,
         AppendOutcome::NotLeader(_)
         | AppendOutcome::Unknown

@@ -43,7 +43,7 @@ pub(super) fn spec<J: Job>(storage: &StorageHandle, name: &str) -> ChildSpec {
 
 /// The reason why a job did not finish.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(crate) enum Setback {
+pub(crate) enum JobError {
     /// Something else must happen first, and normally does.
     #[error("{0}")]
     Waiting(String),
@@ -53,7 +53,7 @@ pub(crate) enum Setback {
     Store(#[from] StoreError),
 }
 
-impl Setback {
+impl JobError {
     pub(crate) fn waiting(why: impl ToString) -> Self {
         Self::Waiting(why.to_string())
     }
@@ -64,7 +64,7 @@ impl Setback {
 
     /// Describes an outcome that an operator should see.
     pub(crate) fn failure_of<T>(outcome: &Result<T, Self>) -> Option<String> {
-        outcome.as_ref().err().filter(|setback| !matches!(setback, Self::Waiting(_))).map(Self::to_string)
+        outcome.as_ref().err().filter(|error| !matches!(error, Self::Waiting(_))).map(Self::to_string)
     }
 }
 
@@ -78,10 +78,10 @@ impl Backoff {
     }
 
     /// Records an outcome, and logs a failure.
-    pub(crate) fn record<T>(&mut self, what: &str, shard: ShardId, outcome: &Result<T, Setback>) {
+    pub(crate) fn record<T>(&mut self, what: &str, shard: ShardId, outcome: &Result<T, JobError>) {
         let (error, pause) = match outcome {
-            Ok(_) | Err(Setback::Waiting(_)) => return self.0 = None,
-            Err(Setback::Store(error)) if matches!(error.kind(), StoreErrorKind::Denied | StoreErrorKind::Key) => {
+            Ok(_) | Err(JobError::Waiting(_)) => return self.0 = None,
+            Err(JobError::Store(error)) if matches!(error.kind(), StoreErrorKind::Denied | StoreErrorKind::Key) => {
                 (error.to_string(), limits::TIER_DENIED_RETRY)
             }
             Err(error) => {
@@ -134,10 +134,10 @@ impl Worker {
     }
 
     /// Returns what the local replica has applied.
-    pub(crate) async fn view(&self, shard: ShardId) -> Result<ShardView, Setback> {
+    pub(crate) async fn view(&self, shard: ShardId) -> Result<ShardView, JobError> {
         let (reply, view) = oneshot();
         self.tell_replica(shard, ReplicaMessage::Read { linearizable: false, reply: reply.into() });
-        view.await.ok().and_then(Result::ok).ok_or_else(|| Setback::waiting(PurgeDelay::NotServing))
+        view.await.ok().and_then(Result::ok).ok_or_else(|| JobError::waiting(PurgeDelay::NotServing))
     }
 
     /// See [`ReplicaMessage::Purge`].
@@ -151,12 +151,12 @@ impl Worker {
     pub(crate) async fn compute<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Setback> {
+    ) -> Result<T, JobError> {
         self.context()
             .env
             .compute(ThreadPoolKind::Compaction, work)
             .await
-            .ok_or_else(|| Setback::failed("work on a segment panicked"))
+            .ok_or_else(|| JobError::failed("work on a segment panicked"))
     }
 
     /// Runs work while holding the lock of a shard's directory.
@@ -164,19 +164,19 @@ impl Worker {
         &self,
         shard: ShardId,
         work: impl FnOnce(&dyn Disk) -> Result<T, StateMachineError> + Send + 'static,
-    ) -> Result<T, Setback> {
+    ) -> Result<T, JobError> {
         self.context()
             .group_dirs
             .of(shard)
             .run_and_wait(&self.context().env, &self.myself, work)
             .await
-            .map_err(Setback::Failed)
+            .map_err(JobError::Failed)
     }
 
     /// Asks the scrubber to check the local segment with this offset, which could not be read. It may also have been compacted meanwhile.
-    pub(crate) fn unreadable(&self, shard: ShardId, offset: Offset, error: impl ToString) -> Setback {
+    pub(crate) fn unreadable(&self, shard: ShardId, offset: Offset, error: impl ToString) -> JobError {
         // If the scrubber is not running, it checks every file soon after it starts.
         let _ = scrubber_address(self.context(), shard).cast(ScrubberMessage::Check(SuspectFile::Segment(offset)));
-        Setback::failed(error)
+        JobError::failed(error)
     }
 }

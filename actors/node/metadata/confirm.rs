@@ -44,14 +44,14 @@ impl ClusterStateFreshnessCheck {
 }
 
 async fn confirm(context: &NodeContext, leader: NodeId) -> Option<ClusterStateConfirmation> {
-    let request = Instant::now();
+    let requested_at = Instant::now();
     if leader == context.env.node {
         let (reply, read) = oneshot::channel();
         let message = ReplicaMessage::Read { linearizable: true, reply: reply.into() };
         context.state.shards().replica(ShardId::METADATA)?.cast(message).ok()?;
         // The metadata group holds no records, but its replica returns `NoRecords` only after a majority has confirmed the read.
         let confirmed = matches!(read.await, Ok(Err(ReadRefusal::NoRecords)));
-        return confirmed.then_some(ClusterStateConfirmation { requested_at: request, as_of: request });
+        return confirmed.then_some(ClusterStateConfirmation { requested_at, as_of: requested_at });
     }
     let response =
         context.links.call(leader, RpcMethod::Report, Bytes::new(), limits::STATE_CONFIRM_DEADLINE).await.ok()?;
@@ -62,5 +62,5 @@ async fn confirm(context: &NodeContext, leader: NodeId) -> Option<ClusterStateCo
         context.state.freshness().mark_stuck();
     }
     context.state.cluster().subscribe().wait_for(|cluster| cluster.applied() >= state.applied).await.ok()?;
-    Some(ClusterStateConfirmation { requested_at: request, as_of: request.checked_sub(state.age)? })
+    Some(ClusterStateConfirmation { requested_at, as_of: requested_at.checked_sub(state.age)? })
 }

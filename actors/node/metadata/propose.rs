@@ -115,7 +115,7 @@ pub async fn propose_locally(
 
 fn classify_outcome(outcome: AppendOutcome) -> ProposeAttempt {
     match outcome {
-        AppendOutcome::Governed(result) => ProposeAttempt::Done(Ok(result)),
+        AppendOutcome::Metadata(result) => ProposeAttempt::Done(Ok(result)),
         AppendOutcome::NotLeader(_) => ProposeAttempt::Retry(ProposeError::NoLeader),
         AppendOutcome::Busy => ProposeAttempt::Retry(ProposeError::Busy),
         AppendOutcome::Unknown | AppendOutcome::Applied(_) | AppendOutcome::Controlled(_) => {
@@ -176,7 +176,7 @@ mod tests {
             ClusterCommandOutcome::ReplicationSet { replication_factor: 3 },
             ClusterCommandOutcome::Refused { why },
         ] {
-            let outcome = AppendOutcome::Governed(applied.into());
+            let outcome = AppendOutcome::Metadata(applied.into());
             assert_eq!(AppendOutcome::decode(&outcome.encode()), outcome);
         }
     }

@@ -37,7 +37,7 @@ use crate::context::NodeContext;
 use crate::context::group_dir::GroupDirQueue;
 use crate::context::messages::ReplicaMessage;
 use crate::context::registry::SharedRegistry;
-use crate::context::state::ReplicaReport as SeatStanding;
+use crate::context::state::ReplicaReport;
 use crate::context::state::heads::{HeadLimits, HeadUsage};
 use crate::runtime::env::ExitReason;
 use crate::runtime::supervision::{
@@ -315,7 +315,7 @@ impl ShardsState {
                 running.phase = ReplicaRunPhase::Deleting;
                 let replica = running.replica;
                 // From here on, this node learns the shard's leader from its peers.
-                self.context.state.shards().set_status(SeatStanding::unknown(shard));
+                self.context.state.shards().set_status(ReplicaReport::unknown(shard));
                 self.context.transfers.replica_removed(shard);
                 if !std::mem::replace(&mut running.raft_log_deleted, true) {
                     // Sending cannot fail, because the WAL writer runs as long as the node does.
@@ -380,7 +380,7 @@ impl ShardsState {
         }
         let cluster = node_state.cluster().borrow().clone();
         let held = node_state.shards().statuses().into_iter().filter(|status| status.replica.is_some());
-        let head = |status: SeatStanding| HeadUsage {
+        let head = |status: ReplicaReport| HeadUsage {
             shard: status.shard,
             led: status.leader == Some(self.context.env.node),
             unsealed: head_limits.weighted_size(status.unsealed()),

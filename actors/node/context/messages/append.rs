@@ -16,7 +16,8 @@ pub enum AppendOutcome {
     /// The entry is durable on a majority and applied on the leader. Has one result per batch of records in the entry.
     Applied(Vec<SubBatchResult>),
     /// A command of the metadata group is durable on a majority and applied on the leader.
-    Governed(MetadataOutcome),
+    #[serde(rename = "Governed")]
+    Metadata(MetadataOutcome),
     /// The entry was not appended, because this replica is not the leader. Contains the leader's node, if known.
     NotLeader(Option<NodeId>),
     /// The entry was not appended, because the replica cannot accept it now. The sender may retry.

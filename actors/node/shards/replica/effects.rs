@@ -177,7 +177,7 @@ impl ReplicaState {
             ApplyResult::Cluster { cluster, outcome } => {
                 self.arguments.node_state.publish_cluster(cluster);
                 if let Some((reply, _)) = waiting {
-                    reply.send(AppendOutcome::Governed(outcome.into()));
+                    reply.send(AppendOutcome::Metadata(outcome.into()));
                 }
                 self.step_lifecycle(LifecycleEvent::MetadataApplied)?;
             }

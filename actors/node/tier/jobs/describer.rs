@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 use super::sweep::TierUse;
 use crate::backup::{locations, retention_entry};
 use crate::maintenance::StorageHandle;
-use crate::maintenance::job::{Backoff, Job, Setback, Worker};
+use crate::maintenance::job::{Backoff, Job, JobError, Worker};
 use crate::stores::ownership::Ownership;
 use crate::tier::FormerTier;
 use crate::tier::descriptions::{Descriptions, unless_damaged};
@@ -45,7 +45,7 @@ impl Job for Describer {
             Some(destination) if self.backoff.is_due() => {
                 let outcome = self.publish_if_due(worker, destination).await;
                 self.backoff.record("describe the tier", ShardId::METADATA, &outcome);
-                worker.storage.progress.lock().description_error = Setback::failure_of(&outcome);
+                worker.storage.progress.lock().description_error = JobError::failure_of(&outcome);
             }
             Some(_) => {}
         }
@@ -54,10 +54,10 @@ impl Job for Describer {
 }
 
 impl Describer {
-    async fn publish_if_due(&mut self, worker: &Worker, destination: Destination) -> Result<(), Setback> {
+    async fn publish_if_due(&mut self, worker: &Worker, destination: Destination) -> Result<(), JobError> {
         let (storage, cluster) = (&worker.storage, worker.context().state.cluster().borrow().clone());
-        let id = cluster.id().ok_or_else(|| Setback::waiting("the cluster has not formed"))?;
-        let description = storage.describe(id, &cluster).map_err(Setback::failed)?;
+        let id = cluster.id().ok_or_else(|| JobError::waiting("the cluster has not formed"))?;
+        let description = storage.describe(id, &cluster).map_err(JobError::failed)?;
         let is_purging = |saved: &&SavedDelete| matches!(saved.request.stage, DeleteStage::Purging { .. });
         let mut purging: Vec<_> = description.deletes.iter().filter(is_purging).collect();
         if !purging.is_empty() {
@@ -116,7 +116,7 @@ impl StorageHandle {
         group: ShardId,
         index: RaftIndex,
         build: impl FnOnce(Option<&T>) -> T,
-    ) -> Result<(), Setback> {
+    ) -> Result<(), JobError> {
         let (tier, epoch) = (&self.context.tier, Ownership::of_tier(&self.context).epoch());
         let attempt = async {
             let (store, directory) = (tier.store().await?, self.writable_directory()?);
@@ -140,11 +140,11 @@ impl StorageHandle {
                 store.delete(descriptions.object(old)).await?;
             }
             let is_own = current == Some(&intact.unwrap_or(name));
-            if is_own { Ok(()) } else { Err(Setback::failed("a later leader has described the tier")) }
+            if is_own { Ok(()) } else { Err(JobError::failed("a later leader has described the tier")) }
         };
         let deadline = limits::TIER_REQUEST_DEADLINE;
         let outcome = timeout(deadline, attempt).await.map_err(|_| tier.no_response(deadline))?;
-        if let Err(Setback::Store(error)) = &outcome {
+        if let Err(JobError::Store(error)) = &outcome {
             tier.note_failure(error);
         }
         outcome

@@ -14,7 +14,7 @@ use millpond_core::recovery::foreign_deletes;
 use tokio::time::timeout;
 
 use super::sweep::TierUse;
-use crate::maintenance::job::{Setback, Worker};
+use crate::maintenance::job::{JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
 use crate::maintenance::{StorageHandle, nanoseconds};
 use crate::metadata::catalogue::change_catalogue;
@@ -67,9 +67,9 @@ impl StorageHandle {
     }
 
     /// Inherits the delete requests in a predecessor's directory that its recovery could not read. Returns false while it still cannot.
-    pub(crate) async fn inherit_unread_deletes(&self) -> Result<bool, Setback> {
+    pub(crate) async fn inherit_unread_deletes(&self) -> Result<bool, JobError> {
         let (catalogue, tier) = (self.context.state.cluster().borrow().catalogue().clone(), &self.context.tier);
-        for former in catalogue.all::<FormerTier>().map_err(Setback::failed)? {
+        for former in catalogue.all::<FormerTier>().map_err(JobError::failed)? {
             let (Some(since), Some(directory)) = (former.value.unread_since, self.beside_own(&former.value)) else {
                 continue;
             };
@@ -80,31 +80,31 @@ impl StorageHandle {
             let found = described::<ClusterDescription>(&*store, directory, ShardId::METADATA).await?;
             let mut saved = found.map_or_else(Vec::new, |found| found.deletes);
             saved.retain(|saved| saved.request.created <= since);
-            for saved in foreign_deletes(&catalogue, saved).map_err(Setback::failed)? {
-                self.inherit_delete(saved).await.map_err(Setback::failed)?;
+            for saved in foreign_deletes(&catalogue, saved).map_err(JobError::failed)? {
+                self.inherit_delete(saved).await.map_err(JobError::failed)?;
             }
             let read = former.replace(&FormerTier { unread_since: None, ..former.value.clone() });
-            change_catalogue(&self.context, read).await.map_err(Setback::waiting)?;
+            change_catalogue(&self.context, read).await.map_err(JobError::waiting)?;
         }
         Ok(true)
     }
 }
 
 impl Worker {
-    pub(super) async fn maintain_former_tiers(&self, is_purging: bool) -> Result<(), Setback> {
+    pub(super) async fn maintain_former_tiers(&self, is_purging: bool) -> Result<(), JobError> {
         let (storage, context) = (&self.storage, self.context());
         if !self.leads(ShardId::METADATA) || !storage.inherit_unread_deletes().await? {
             return Ok(());
         }
         let catalogue = context.state.cluster().borrow().catalogue().clone();
         let due_before = storage.now().saturating_sub(nanoseconds(context.config().cluster.retention.removal_delay()));
-        for (former, directory) in storage.adopted_tiers(&catalogue).map_err(Setback::failed)? {
+        for (former, directory) in storage.adopted_tiers(&catalogue).map_err(JobError::failed)? {
             if !is_purging && former.value.adopted_at > Some(due_before) {
                 continue;
             }
             storage.own_tier(TierUse::Check).await?;
             let (store, url) = (context.tier.store().await?, &former.value.url);
-            Ownership::of_former_tier(context, url, directory).claim(&*store).await.map_err(Setback::failed)?;
+            Ownership::of_former_tier(context, url, directory).claim(&*store).await.map_err(JobError::failed)?;
             let mut names = store.list(directory.to_string()).await?;
             // The descriptions sort after the shards, and go first.
             names.sort_unstable_by(|a, b| b.cmp(a));
@@ -112,7 +112,7 @@ impl Worker {
             stream::iter(names).map(remove).buffered(limits::TIER_REMOVALS_AT_ONCE).try_collect::<()>().await?;
             context.metrics.of::<StorageMetrics>().swept(objects);
             tracing::info!(name: "former_tier_removed", url, objects, "removed an adopted former tier");
-            change_catalogue(context, former.remove()).await.map_err(Setback::waiting)?;
+            change_catalogue(context, former.remove()).await.map_err(JobError::waiting)?;
         }
         Ok(())
     }

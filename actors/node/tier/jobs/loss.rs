@@ -20,7 +20,7 @@ use super::sweep::TierUse;
 use super::upload::Upload;
 use crate::deletes::rewrite::SegmentFile;
 use crate::maintenance::StorageHandle;
-use crate::maintenance::job::{Setback, Worker};
+use crate::maintenance::job::{JobError, Worker};
 use crate::metadata::catalogue::{CatalogueError, change_catalogue};
 use crate::runtime::env::store::StoreErrorKind;
 use crate::tier::Tier;
@@ -63,9 +63,9 @@ impl Worker {
         view.segments.iter().map_while(ListEntry::tiered).find(|bundle| self.storage.is_loss_accepted(bundle))
     }
 
-    pub(super) async fn replace_given_up(&self, shard: ShardId) -> Result<TierEntry, Setback> {
+    pub(super) async fn replace_given_up(&self, shard: ShardId) -> Result<TierEntry, JobError> {
         let (_permit, (RaftPosition { term, .. }, view)) = (self.permit().await, self.leader_view(shard).await?);
-        let old = self.given_up(&view).ok_or_else(|| Setback::waiting("its tier has changed"))?;
+        let old = self.given_up(&view).ok_or_else(|| JobError::waiting("its tier has changed"))?;
         // In an empty mount point, every segment would look lost.
         self.storage.own_tier(TierUse::Check).await?;
         let (mut tier, mut source) = (self.context().tier.clone(), old.clone());
@@ -80,12 +80,12 @@ impl Worker {
         let mut segments = [&intact[..], &lost[..]].concat();
         segments.sort_by_key(SegmentMeta::offsets);
         if SegmentMeta::joined(&segments).is_none_or(|joined| joined.offsets() != old.meta().span.offsets()) {
-            return Err(Setback::failed(format!("{} has segments of another bundle; remove them", name(old))));
+            return Err(JobError::failed(format!("{} has segments of another bundle; remove them", name(old))));
         }
         let mut upload = Upload::begin(self, shard, term, segments.clone(), true).await?;
         for meta in segments {
             let file = if lost.contains(&meta) {
-                self.compute(move || tombstones(shard, &meta)).await?.map_err(Setback::failed)?
+                self.compute(move || tombstones(shard, &meta)).await?.map_err(JobError::failed)?
             } else {
                 SegmentFile { meta, bytes: tier.get_range(&source.segment_object(&meta), 0..meta.bytes).await? }
             };
@@ -99,17 +99,17 @@ impl Worker {
     }
 
     /// Finds the upload with which the lost nodes replaced a bundle to erase records, if the recovery could not look for it.
-    async fn rewrite_of_predecessor(&self, old: &TieredBundle) -> Result<Option<(Tier, TieredBundle)>, Setback> {
+    async fn rewrite_of_predecessor(&self, old: &TieredBundle) -> Result<Option<(Tier, TieredBundle)>, JobError> {
         let (tier, shard) = (&self.context().tier, old.shard);
         let records = |entry: &TierEntry| (entry.bundle.span.offsets(), entry.bundle.span.digest);
         let catalogue = self.context().state.cluster().borrow().catalogue().clone();
-        let requests = catalogue.all::<DeleteRequest>().map_err(Setback::failed)?;
+        let requests = catalogue.all::<DeleteRequest>().map_err(JobError::failed)?;
         // The predecessor's upload would bring back what this cluster has erased since.
         let has_erased = |last: &Recovery| {
             let mut erased = requests.iter().filter(|it| it.value.selection().is_none());
             erased.any(|it| !matches!(it.value.stage, DeleteStage::Done { at } if at < last.at))
         };
-        let last = catalogue.recoveries().map_err(Setback::failed)?.pop().filter(|last| !has_erased(last));
+        let last = catalogue.recoveries().map_err(JobError::failed)?.pop().filter(|last| !has_erased(last));
         if let Some(directory) = last.as_ref().map(Recovery::tier_directory) {
             let found = described::<ShardDescription>(&*tier.store().await?, directory, shard).await?;
             let mut bundles = found.into_iter().flat_map(|found| found.bundles);
@@ -121,7 +121,7 @@ impl Worker {
     }
 
     /// Reads every segment of a bundle, without its index, which may be lost too.
-    async fn intact_segments(&self, tier: &Tier, bundle: &TieredBundle) -> Result<Vec<SegmentMeta>, Setback> {
+    async fn intact_segments(&self, tier: &Tier, bundle: &TieredBundle) -> Result<Vec<SegmentMeta>, JobError> {
         let (shard, dir, mut intact) = (bundle.shard, bundle.entry.dir() + "/", Vec::new());
         for object in tier.list(shard).await? {
             let Some(offsets) = object.strip_prefix(&dir).and_then(segment_offsets) else { continue };

@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 
 use super::describer::Destination;
 use crate::maintenance::StorageHandle;
-use crate::maintenance::job::{Setback, Worker};
+use crate::maintenance::job::{JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
 use crate::stores::ownership::{Ownership, OwnershipError};
 use crate::tier::TierDirectory;
@@ -32,25 +32,25 @@ pub(super) enum TierUse {
 
 impl StorageHandle {
     /// Returns the cluster's directory in the tier, unless the settings alone forbid changing it.
-    pub(crate) fn writable_directory(&self) -> Result<ClusterId, Setback> {
+    pub(crate) fn writable_directory(&self) -> Result<ClusterId, JobError> {
         let tier = &self.context.tier;
         if let Some(other) = tier.ignored_url() {
             let url = tier.url().unwrap_or_default();
-            return Err(Setback::failed(format!(
+            return Err(JobError::failed(format!(
                 "nothing is changed in the tier while the cluster file names {other}. If you copied the objects there, run `millpond \
                  store move {url} {other}`. In a copy of the cluster, run `millpond store detach {url}`. Otherwise set `tier.url` back"
             )));
         }
-        match tier.directory().ok_or_else(|| Setback::waiting("the cluster has not formed"))? {
+        match tier.directory().ok_or_else(|| JobError::waiting("the cluster has not formed"))? {
             TierDirectory { id, is_read_only: false } => Ok(id),
             TierDirectory { is_read_only: true, .. } => {
-                Err(Setback::failed(Ownership::of_tier(&self.context).refusal(NotOwned::ReadOnly)))
+                Err(JobError::failed(Ownership::of_tier(&self.context).refusal(NotOwned::ReadOnly)))
             }
         }
     }
 
     /// Fails unless this cluster owns the tier. It is claimed only once its URL is recorded, so that a wrong one can be corrected until then.
-    pub(super) async fn own_tier(&self, usage: TierUse) -> Result<(), Setback> {
+    pub(super) async fn own_tier(&self, usage: TierUse) -> Result<(), JobError> {
         let (context, tier) = (&self.context, &self.context.tier);
         self.writable_directory()?;
         let ownership = Ownership::of_tier(context);
@@ -66,10 +66,10 @@ impl StorageHandle {
         timeout(deadline, attempt).await.map_err(|_| tier.no_response(deadline))?.map_err(|error| match error {
             OwnershipError::Store(error) => {
                 tier.note_failure(&error);
-                Setback::Store(error)
+                JobError::Store(error)
             }
-            OwnershipError::Catalogue(_) | OwnershipError::Unreachable(_) => Setback::waiting(error),
-            OwnershipError::NotOwned { .. } | OwnershipError::Undecodable(_) => Setback::failed(error),
+            OwnershipError::Catalogue(_) | OwnershipError::Unreachable(_) => JobError::waiting(error),
+            OwnershipError::NotOwned { .. } | OwnershipError::Undecodable(_) => JobError::failed(error),
         })
     }
 
@@ -120,7 +120,7 @@ impl Sweeper {
         Self { due_at, unsettled_until, listed, unaccounted, is_store_empty: false, described: None }
     }
 
-    pub(super) fn note_upload(&mut self, outcome: &Result<TierEntry, Setback>) {
+    pub(super) fn note_upload(&mut self, outcome: &Result<TierEntry, JobError>) {
         match outcome {
             Ok(entry) => self.listed.push(*entry),
             Err(_) => {
@@ -135,7 +135,7 @@ impl Sweeper {
         worker: &Worker,
         view: &ShardView,
         is_purging: bool,
-    ) -> Result<bool, Setback> {
+    ) -> Result<bool, JobError> {
         let (shard, tier) = (view.shard, tier_of(view));
         if worker.context().tier.directory().is_some_and(|directory| directory.is_read_only) {
             worker.storage.writable_directory()?;
@@ -163,7 +163,7 @@ impl Sweeper {
         Ok(true)
     }
 
-    async fn describe(&mut self, worker: &Worker, barrier: RaftPosition, view: &ShardView) -> Result<(), Setback> {
+    async fn describe(&mut self, worker: &Worker, barrier: RaftPosition, view: &ShardView) -> Result<(), JobError> {
         let Some(destination) = worker.storage.destination() else { return Ok(()) };
         let new = ShardDescription { term: barrier.term, first: view.first, reached: view.end, bundles: tier_of(view) };
         let build =
@@ -175,7 +175,7 @@ impl Sweeper {
     }
 
     /// Lists the shard's objects, reports the missing ones, and removes the orphans that are due.
-    async fn sweep(&mut self, worker: &Worker, shard: ShardId, is_purging: bool) -> Result<(), Setback> {
+    async fn sweep(&mut self, worker: &Worker, shard: ShardId, is_purging: bool) -> Result<(), JobError> {
         let (store, delay) = (&worker.context().tier, worker.context().config().cluster.retention.removal_delay());
         // The permit keeps this node from uploading between the view and the listing.
         let permit = worker.permit().await;
@@ -224,7 +224,7 @@ impl Sweeper {
 }
 
 /// Logs the bundles that lack objects, and returns the number of those objects.
-async fn report_missing(worker: &Worker, shard: ShardId, incomplete: &[(TierEntry, u64)]) -> Result<u64, Setback> {
+async fn report_missing(worker: &Worker, shard: ShardId, incomplete: &[(TierEntry, u64)]) -> Result<u64, JobError> {
     // A later leader may have replaced a bundle and removed its objects meanwhile.
     let (listed, mut missing) = (tier_of(&worker.view(shard).await?), 0);
     for (entry, objects) in incomplete.iter().filter(|(entry, _)| listed.contains(entry) && worker.leads(shard)) {

@@ -14,7 +14,7 @@ use millpond_core::storage::segment_list::ListEntry;
 use tokio::time::Instant;
 
 use super::sweep::{Sweeper, TierUse};
-use crate::maintenance::job::{Backoff, Job, Setback, Worker};
+use crate::maintenance::job::{Backoff, Job, JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
 use crate::shards::compaction_policy;
 use crate::stores::ownership::Ownership;
@@ -73,7 +73,7 @@ impl Job for Tierer {
             self.former_tiers_checked = Some(Instant::now());
             let outcome = worker.maintain_former_tiers(purging > RaftIndex(0)).await;
             self.former_tiers.record("maintain a former tier", ShardId::METADATA, &outcome);
-            worker.storage.progress.lock().former_tier_error = Setback::failure_of(&outcome);
+            worker.storage.progress.lock().former_tier_error = JobError::failure_of(&outcome);
         }
         let mut has_more = false;
         for shard in led {
@@ -93,7 +93,7 @@ impl Tierer {
         if worker.context().tier.recorded_url().is_none() {
             self.ownership = None;
         } else if self.ownership.as_ref().is_none_or(is_due) {
-            let error = Setback::failure_of(&worker.storage.own_tier(TierUse::Check).await);
+            let error = JobError::failure_of(&worker.storage.own_tier(TierUse::Check).await);
             self.ownership = Some((Instant::now(), error));
         }
     }
@@ -144,7 +144,7 @@ impl Tierer {
         if self.sweeps.is_due() {
             let is_purging = worker.storage.progress.lock().replica(shard).swept < purging;
             let outcome = led.sweeper.run_if_due(worker, &view, is_purging).await;
-            led.sweep_error = Setback::failure_of(&outcome);
+            led.sweep_error = JobError::failure_of(&outcome);
             // A shard that had nothing to do says nothing about the store.
             if !matches!(outcome, Ok(false)) {
                 self.sweeps.record("sweep the tier", shard, &outcome);
@@ -161,10 +161,10 @@ impl Tierer {
             let outcome = led.upload_if_due(worker, &view, policy).await;
             match &outcome {
                 Ok(false) => {}
-                Ok(true) | Err(Setback::Store(_)) => self.store.record("use the tier", shard, &outcome),
-                Err(Setback::Waiting(_) | Setback::Failed(_)) => led.backoff.record("tier segments", shard, &outcome),
+                Ok(true) | Err(JobError::Store(_)) => self.store.record("use the tier", shard, &outcome),
+                Err(JobError::Waiting(_) | JobError::Failed(_)) => led.backoff.record("tier segments", shard, &outcome),
             }
-            (led.upload_error, has_tiered) = (Setback::failure_of(&outcome), outcome.unwrap_or(false));
+            (led.upload_error, has_tiered) = (JobError::failure_of(&outcome), outcome.unwrap_or(false));
         }
         let not_owned = self.ownership.as_ref().and_then(|(_, error)| error.as_ref());
         let error = not_owned.or(led.upload_error.as_ref()).or(led.sweep_error.as_ref());
@@ -198,7 +198,7 @@ impl LedShard {
         worker: &Worker,
         view: &ShardView,
         policy: Option<TierPolicy>,
-    ) -> Result<bool, Setback> {
+    ) -> Result<bool, JobError> {
         let shard = view.shard;
         if worker.given_up(view).is_some() {
             let replaced = worker.replace_given_up(shard).await;
@@ -212,7 +212,7 @@ impl LedShard {
             && !policy.is_disk_filling
             && !Ownership::of_tier(worker.context()).is_supported()
         {
-            return Err(Setback::failed(
+            return Err(JobError::failed(
                 "the store has none of the shard's objects, so it may be the wrong one; mount the right one, or run `millpond tier repair`",
             ));
         }

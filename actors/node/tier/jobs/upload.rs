@@ -26,7 +26,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 use super::sweep::TierUse;
 use crate::deletes::rewrite::{self, SegmentFile};
 use crate::maintenance::control::propose_locally;
-use crate::maintenance::job::{Setback, Worker};
+use crate::maintenance::job::{JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
 use crate::maintenance::report::ProbeTier;
 use crate::metadata::catalogue::change_catalogue;
@@ -48,14 +48,14 @@ pub(super) struct Upload<'w> {
 impl Worker {
     /// Commits an entry as the shard's leader, and returns its position and the view after it. Every earlier proposal of this node is then
     /// either in the view or lost for good.
-    pub(super) async fn leader_view(&self, shard: ShardId) -> Result<(RaftPosition, ShardView), Setback> {
+    pub(super) async fn leader_view(&self, shard: ShardId) -> Result<(RaftPosition, ShardView), JobError> {
         let barrier = propose_locally(self.context(), shard, Command::encode_fence(RaftIndex(0), "")).await;
-        let barrier = barrier.ok_or_else(|| Setback::waiting("its leader is changing"))?;
+        let barrier = barrier.ok_or_else(|| JobError::waiting("its leader is changing"))?;
         let view = self.view(shard).await?;
         // A replica that has restarted since may not have applied the entry again.
         let status = self.context().state.shards().status(shard);
         let is_current = status.is_some_and(|status| status.term == barrier.position.term) && self.leads(shard);
-        if is_current { Ok((barrier.position, view)) } else { Err(Setback::waiting("its leader is changing")) }
+        if is_current { Ok((barrier.position, view)) } else { Err(JobError::waiting("its leader is changing")) }
     }
 
     /// Moves one local bundle, or a run of local segments, to the tier.
@@ -64,7 +64,7 @@ impl Worker {
         shard: ShardId,
         term: Term,
         entries: &[ListEntry],
-    ) -> Result<TierEntry, Setback> {
+    ) -> Result<TierEntry, JobError> {
         let mut segments = Vec::new();
         for entry in entries {
             segments.extend(self.local_segments(shard, entry).await?);
@@ -81,10 +81,10 @@ impl Worker {
     }
 
     /// Replaces a tiered bundle with a copy from which the deleted records are erased.
-    pub(crate) async fn erase_tiered(&self, old: &TieredBundle, deletions: &[Arc<Deletion>]) -> Result<(), Setback> {
+    pub(crate) async fn erase_tiered(&self, old: &TieredBundle, deletions: &[Arc<Deletion>]) -> Result<(), JobError> {
         let (shard, (RaftPosition { term, .. }, view)) = (old.shard, self.leader_view(old.shard).await?);
         if !view.segments.iter().filter_map(ListEntry::tiered).any(|listed| listed.entry == old.entry) {
-            return Err(Setback::waiting("its tier has changed"));
+            return Err(JobError::waiting("its tier has changed"));
         }
         let segments = self.tiered_segments(old).await?;
         let (mut upload, mut records) =
@@ -96,12 +96,12 @@ impl Worker {
                 let erased = rewrite::erase(shard, &Segment::from_bytes(shard, &meta, bytes.clone())?, &deletions)?;
                 Ok(erased.unwrap_or((SegmentFile { meta, bytes }, 0)))
             };
-            let (file, erased) = self.compute(erase).await?.map_err(Setback::failed)?;
+            let (file, erased) = self.compute(erase).await?.map_err(JobError::failed)?;
             records += erased;
             upload.add(file).await?;
         }
         if records == 0 {
-            return Err(Setback::failed(format!("{} changed during the search", old.entry.dir())));
+            return Err(JobError::failed(format!("{} changed during the search", old.entry.dir())));
         }
         let entry = upload.commit(None).await?;
         self.context().metrics.of::<StorageMetrics>().erased("tier", records);
@@ -109,7 +109,7 @@ impl Worker {
         Ok(())
     }
 
-    async fn tiered_segments(&self, bundle: &TieredBundle) -> Result<Vec<TieredSegment>, Setback> {
+    async fn tiered_segments(&self, bundle: &TieredBundle) -> Result<Vec<TieredSegment>, JobError> {
         let mut fetched = Fetched::default();
         loop {
             let error = match bundle.segments(&fetched) {
@@ -119,7 +119,7 @@ impl Worker {
             for read in bundle
                 .missing(&error, &fetched)
                 .filter(|reads| !reads.is_empty())
-                .ok_or_else(|| Setback::failed(&error))?
+                .ok_or_else(|| JobError::failed(&error))?
             {
                 fetched.insert(&read, self.context().tier.get_range(&read.object, read.range.clone()).await?);
             }
@@ -139,7 +139,7 @@ impl<'w> Upload<'w> {
         term: Term,
         segments: Vec<SegmentMeta>,
         needs_index: bool,
-    ) -> Result<Self, Setback> {
+    ) -> Result<Self, JobError> {
         worker.storage.own_tier(TierUse::Check).await?;
         let span = SegmentMeta::joined(&segments).expect("the segments of a bundle are adjacent");
         let (bundle, nonce) = (BundleMeta { span, segments: 0, file_bytes: 0 }, worker.context().env.random.next_u64());
@@ -156,24 +156,24 @@ impl<'w> Upload<'w> {
 
     /// Fails once this node has lost the leadership. Its upload can then never be committed, and the new leader's sweeps would miss the
     /// objects that follow them.
-    fn check_leader(&self) -> Result<(), Setback> {
+    fn check_leader(&self) -> Result<(), JobError> {
         let leads = self.worker.leads(self.target.shard);
-        if leads { Ok(()) } else { Err(Setback::waiting("its leader changed during an upload")) }
+        if leads { Ok(()) } else { Err(JobError::waiting("its leader changed during an upload")) }
     }
 
     /// Indexes and uploads the next segment.
-    pub(crate) async fn add(&mut self, SegmentFile { meta, bytes }: SegmentFile) -> Result<(), Setback> {
+    pub(crate) async fn add(&mut self, SegmentFile { meta, bytes }: SegmentFile) -> Result<(), JobError> {
         let (worker, shard, number) = (self.worker, self.target.shard, self.lengths.len());
         let file = bytes.clone();
         let segment =
-            Arc::new(worker.compute(move || Segment::from_bytes(shard, &meta, file)).await?.map_err(Setback::failed)?);
+            Arc::new(worker.compute(move || Segment::from_bytes(shard, &meta, file)).await?.map_err(JobError::failed)?);
         if let Some(mut writer) = self.writer.take() {
             writer.replace_segment(number, meta);
             for first in (0..segment.blocks().len()).step_by(limits::BUNDLE_BLOCKS_PER_JOB) {
                 let (blocks, segment) =
                     (first..segment.blocks().len().min(first + limits::BUNDLE_BLOCKS_PER_JOB), Arc::clone(&segment));
                 let indexed = worker.compute(move || state_machine::index_blocks(shard, &segment, blocks)).await?;
-                let IndexedBlocks { streams, keys } = indexed.map_err(Setback::failed)?;
+                let IndexedBlocks { streams, keys } = indexed.map_err(JobError::failed)?;
                 writer = worker
                     .with_dir_lock(shard, move |disk| Ok(writer.add(disk, number, &streams, &keys).map(|()| writer)?))
                     .await?;
@@ -188,7 +188,7 @@ impl<'w> Upload<'w> {
     }
 
     /// Uploads the index, and proposes the bundle once the other replicas can read it. `local` is the replica's own bundle, if it has one.
-    pub(super) async fn commit(mut self, local: Option<BundleMeta>) -> Result<TierEntry, Setback> {
+    pub(super) async fn commit(mut self, local: Option<BundleMeta>) -> Result<TierEntry, JobError> {
         let (worker, shard) = (self.worker, self.target.shard);
         let bundle = match self.writer.take() {
             Some(writer) => worker.with_dir_lock(shard, move |disk| Ok(writer.finish(disk)?)).await?,
@@ -210,21 +210,21 @@ impl<'w> Upload<'w> {
             (Some(recorded), Some(used)) if recorded == used => {}
             (None, Some(url)) => {
                 let record = ClusterCommand::create_object(TierLocation::NAME, &TierLocation { url });
-                change_catalogue(context, record).await.map_err(Setback::waiting)?;
+                change_catalogue(context, record).await.map_err(JobError::waiting)?;
                 // The claim needs this node to have applied the record.
                 drop(context.current_cluster().await);
             }
-            _ => return Err(Setback::failed("another node has recorded another URL for the tier")),
+            _ => return Err(JobError::failed("another node has recorded another URL for the tier")),
         }
         worker.storage.own_tier(TierUse::Change).await?;
         match propose_locally(context, shard, Command::encode_tier(&entry)).await {
             Some(outcome) if outcome.is_accepted => Ok(entry),
-            Some(_) | None => Err(Setback::waiting("its leader or its segments changed during an upload")),
+            Some(_) | None => Err(JobError::waiting("its leader or its segments changed during an upload")),
         }
     }
 
     /// Uploads the index, and returns a probe for its end.
-    async fn upload_index(&self, file: Arc<Bundle>) -> Result<Probe, Setback> {
+    async fn upload_index(&self, file: Arc<Bundle>) -> Result<Probe, JobError> {
         let (bundle, table) = (*self.target.meta(), Bytes::from(tier::encode_lengths(&self.lengths)));
         let (mut hash, mut probe) = (Box::new(Xxh3::new()), None);
         for (object, range) in self.target.index_parts() {
@@ -251,7 +251,7 @@ impl<'w> Upload<'w> {
 
     /// Fails unless a majority of the replicas can read the upload, and none that responds cannot. They are about to delete their copies,
     /// and a directory that is not shared or a missing key would make that a loss.
-    async fn check_replicas(&self, probe: Probe) -> Result<(), Setback> {
+    async fn check_replicas(&self, probe: Probe) -> Result<(), JobError> {
         let (storage, node) = (&self.worker.storage, self.worker.context().env.node);
         let nodes: BTreeSet<NodeId> =
             storage.context.state.cluster().borrow().replica_locations(self.target.shard).into_values().collect();
@@ -259,13 +259,13 @@ impl<'w> Upload<'w> {
             let advice = "every node needs the same tier, credentials and key";
             let readable = if peer == node { Ok(true) } else { storage.probe_node(peer, probe.clone()).await };
             readable.map_err(|why| {
-                Setback::failed(format!("node {peer} cannot read what node {node} uploaded: {why}; {advice}"))
+                JobError::failed(format!("node {peer} cannot read what node {node} uploaded: {why}; {advice}"))
             })
         };
         let results: Vec<bool> =
             join_all(nodes.iter().map(|peer| check(*peer))).await.into_iter().collect::<Result<_, _>>()?;
         let has_majority = results.iter().filter(|readable| **readable).count() > nodes.len() / 2;
-        if has_majority { Ok(()) } else { Err(Setback::failed("too few replicas responded to confirm an upload")) }
+        if has_majority { Ok(()) } else { Err(JobError::failed("too few replicas responded to confirm an upload")) }
     }
 }
 
