@@ -10,11 +10,21 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// A bug that can be injected deliberately, to check that tests detect it.
-///
-/// Each variant documents the bug, its consequence, and the conditions that trigger it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mutant {
+macro_rules! mutants {
+    ($($(#[$doc:meta])* $name:ident,)*) => {
+        /// A bug that can be injected deliberately, to check that tests detect it.
+        ///
+        /// Each variant documents the bug, its consequence, and the conditions that trigger it.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Mutant {
+            $($(#[$doc])* $name,)*
+        }
+
+        const VARIANTS: &[&str] = &[$(stringify!($name),)*];
+    };
+}
+
+mutants! {
     /// A group commit syncs before it writes, so the last group is acknowledged from the page cache. An acknowledged record is lost, or a
     /// follower stays permanently behind the index that its leader recorded for it. Triggered by a power loss on a node. The record is lost
     /// if all nodes lose power at once.
@@ -264,193 +274,30 @@ pub enum Mutant {
     WindowBeginsUnnoticed,
 }
 
-use Mutant::*;
+/// Returns the mutants' command-line names, such as `ack-before-sync`, in declaration order.
+pub fn names() -> Vec<String> {
+    let kebab_case = |variant: &&str| {
+        let letters = variant.chars().flat_map(|c| [c.is_uppercase().then_some('-'), Some(c.to_ascii_lowercase())]);
+        letters.flatten().skip(1).collect()
+    };
+    VARIANTS.iter().map(kebab_case).collect()
+}
 
-/// All mutants, in the order of [`NAMES`].
-const ALL: [Mutant; 83] = [
-    AckBeforeSync,
-    HardStateDropped,
-    KeysNotInSnapshot,
-    KeyWithoutPart,
-    PersistedOutOfOrder,
-    StaleIncarnation,
-    TruncateIgnored,
-    TermAtTrim,
-    TailUnsynced,
-    GenerationIgnored,
-    ReadWithoutIndex,
-    OffsetsReused,
-    SegmentUnsynced,
-    SealCutElsewhere,
-    CreditNotReturned,
-    TailSkips,
-    KeysForgottenByTerm,
-    TrimBeforeSnapshot,
-    WipedStoreVotes,
-    DamageServed,
-    FollowerAcksEarly,
-    DeposedLeaderTrusted,
-    MissingShardLeftOut,
-    LossUnnoticed,
-    ReplicaIdReused,
-    InstalledUnchecked,
-    MembersOfAnotherIndex,
-    RemovedWhileJoint,
-    NeighbourMergedAway,
-    FetchedOnlyCounted,
-    RefusedNotSealed,
-    MergeRepeatsValues,
-    LeftQueryHeld,
-    LastFrameHeld,
-    AddedShardsUnclaimed,
-    UpgradeUnawaited,
-    SickDiskLeads,
-    BrokenLinkLeads,
-    TokenNotRevoked,
-    UsageUnheard,
-    OlderFolderAccepted,
-    LostLogAccepted,
-    OtherShardsAccepted,
-    TwinTakesOver,
-    OwnClockTrusted,
-    DroppedRecordAcknowledged,
-    RangeServedWhileLagging,
-    CachedResultTakenForComplete,
-    FilesRemovedBeforeStored,
-    LiveObjectSwept,
-    OwnershipUnchecked,
-    RetentionAtOnce,
-    PurgeLeavesPinnedFile,
-    ErasedRestoredByRepair,
-    PendingAlertForgotten,
-    MatchOffsetsStoredEarly,
-    PipelineBeforeRouting,
-    ProducerSequenceUnchecked,
-    StaleMemberCommits,
-    OffsetReadOvertakesCommit,
-    CommitAcknowledgedEarly,
-    SpoolSentBeforeSync,
-    DeliveryMarkedEarly,
-    UnreadShardCountsAsZero,
-    ExtractedOverStored,
-    FirstAlternativeAlone,
-    CountsNotAdded,
-    WindowHoldsItsStart,
-    GroupLabelsNotTaken,
-    LateRecordsPassedOver,
-    SeamsUnchecked,
-    BranchTakenForAll,
-    QuotesNotEntered,
-    LetterBeyondId,
-    ValueLookupKeepsCase,
-    SearchKeepsCase,
-    SearchSkipsFields,
-    SearchIdInOneCase,
-    SkipIgnoresStreamLabels,
-    StreamBeforeRemembered,
-    RareValueOfNextRow,
-    VariableTakenForConstant,
-    WindowBeginsUnnoticed,
-];
-
-/// The mutants' command-line names, in declaration order.
-pub const NAMES: &[&str] = &[
-    "ack-before-sync",
-    "hard-state-dropped",
-    "keys-not-in-snapshot",
-    "key-without-part",
-    "persisted-out-of-order",
-    "stale-incarnation",
-    "truncate-ignored",
-    "term-at-trim",
-    "tail-unsynced",
-    "generation-ignored",
-    "read-without-index",
-    "offsets-reused",
-    "segment-unsynced",
-    "seal-cut-elsewhere",
-    "credit-not-returned",
-    "tail-skips",
-    "keys-forgotten-by-term",
-    "trim-before-snapshot",
-    "wiped-store-votes",
-    "damage-served",
-    "follower-acks-early",
-    "deposed-leader-trusted",
-    "missing-shard-left-out",
-    "loss-unnoticed",
-    "replica-id-reused",
-    "installed-unchecked",
-    "members-of-another-index",
-    "removed-while-joint",
-    "neighbour-merged-away",
-    "fetched-only-counted",
-    "refused-not-sealed",
-    "merge-repeats-values",
-    "left-query-held",
-    "last-frame-held",
-    "added-shards-unclaimed",
-    "upgrade-unawaited",
-    "sick-disk-leads",
-    "broken-link-leads",
-    "token-not-revoked",
-    "usage-unheard",
-    "older-folder-accepted",
-    "lost-log-accepted",
-    "other-shards-accepted",
-    "twin-takes-over",
-    "own-clock-trusted",
-    "dropped-record-acknowledged",
-    "range-served-while-lagging",
-    "cached-result-taken-for-complete",
-    "files-removed-before-stored",
-    "live-object-swept",
-    "ownership-unchecked",
-    "retention-at-once",
-    "purge-leaves-pinned-file",
-    "erased-restored-by-repair",
-    "pending-alert-forgotten",
-    "match-offsets-stored-early",
-    "pipeline-before-routing",
-    "producer-sequence-unchecked",
-    "stale-member-commits",
-    "offset-read-overtakes-commit",
-    "commit-acknowledged-early",
-    "spool-sent-before-sync",
-    "delivery-marked-early",
-    "unread-shard-counts-as-zero",
-    "extracted-over-stored",
-    "first-alternative-alone",
-    "counts-not-added",
-    "window-holds-its-start",
-    "group-labels-not-taken",
-    "late-records-passed-over",
-    "seams-unchecked",
-    "branch-taken-for-all",
-    "quotes-not-entered",
-    "letter-beyond-id",
-    "value-lookup-keeps-case",
-    "search-keeps-case",
-    "search-skips-fields",
-    "search-id-in-one-case",
-    "skip-ignores-stream-labels",
-    "stream-before-remembered",
-    "rare-value-of-next-row",
-    "variable-taken-for-constant",
-    "window-begins-unnoticed",
-];
-
-/// The subset of [`NAMES`] that affects query evaluation. Comparing results with the naive reference evaluator also detects these, without
+/// Returns the [`names`] that affect query evaluation. Comparing results with the naive reference evaluator also detects these, without
 /// a cluster.
-pub const QUERY_MUTANTS: &[&str] = NAMES.split_at(ExtractedOverStored as usize).1;
+pub fn query_mutants() -> Vec<String> {
+    names().split_off(Mutant::ExtractedOverStored as usize)
+}
 
-/// The subset of [`QUERY_MUTANTS`] that only the naive evaluator detects, because they need many similar lines in a sealed block or queries
+/// Returns the [`query_mutants`] that only the naive evaluator detects, because they need many similar lines in a sealed block or queries
 /// that the cluster simulation does not send.
-pub const BLOCK_MUTANTS: &[&str] = NAMES.split_at(SeamsUnchecked as usize).1;
+pub fn block_mutants() -> Vec<String> {
+    names().split_off(Mutant::SeamsUnchecked as usize)
+}
 
 /// The error for an unknown mutant name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("unknown mutant {name:?}; valid names are {}", NAMES.join(", "))]
+#[error("unknown mutant {name:?}; valid names are {}", names().join(", "))]
 pub struct UnknownMutant {
     pub name: String,
 }
@@ -458,14 +305,13 @@ pub struct UnknownMutant {
 /// The active mutant's index plus one, or zero if there is none.
 static PLANTED: AtomicUsize = AtomicUsize::new(0);
 
-fn by_name(name: &str) -> Result<Mutant, UnknownMutant> {
-    let at = NAMES.iter().position(|known| *known == name);
-    at.map(|at| ALL[at]).ok_or_else(|| UnknownMutant { name: name.to_owned() })
+fn index_of(name: &str) -> Result<usize, UnknownMutant> {
+    names().iter().position(|known| known == name).ok_or_else(|| UnknownMutant { name: name.to_owned() })
 }
 
 /// Activates the named mutant in the whole process, replacing any other.
 pub fn plant(name: &str) -> Result<(), UnknownMutant> {
-    PLANTED.store(by_name(name)? as usize + 1, Ordering::Relaxed);
+    PLANTED.store(index_of(name)? + 1, Ordering::Relaxed);
     Ok(())
 }
 
@@ -483,31 +329,16 @@ pub fn is(mutant: Mutant) -> bool {
 mod tests {
     use super::*;
 
-    /// Converts `AckBeforeSync` to `ack-before-sync`.
-    fn kebab(name: &str) -> String {
-        let mut kebab = String::new();
-        for character in name.chars() {
-            if character.is_uppercase() && !kebab.is_empty() {
-                kebab.push('-');
-            }
-            kebab.push(character.to_ascii_lowercase());
-        }
-        kebab
-    }
-
     #[test]
-    fn every_mutant_name_matches_its_variant() {
-        assert_eq!(NAMES.len(), ALL.len());
-        for (at, mutant) in ALL.into_iter().enumerate() {
-            assert_eq!((mutant as usize, NAMES[at]), (at, kebab(&format!("{mutant:?}")).as_str()));
-            assert_eq!(by_name(NAMES[at]), Ok(mutant));
-        }
+    fn a_name_selects_its_variant() {
+        assert_eq!(index_of("ack-before-sync"), Ok(Mutant::AckBeforeSync as usize));
+        assert_eq!(index_of("window-begins-unnoticed"), Ok(Mutant::WindowBeginsUnnoticed as usize));
     }
 
     #[test]
     fn an_unknown_name_plants_nothing() {
         let error = plant("no-such-bug").unwrap_err();
         assert!(error.to_string().contains("no-such-bug") && error.to_string().contains("tail-skips"), "{error}");
-        assert!(ALL.into_iter().all(|mutant| !is(mutant)));
+        assert_eq!(PLANTED.load(Ordering::Relaxed), 0);
     }
 }

@@ -21,16 +21,11 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
-    let count = args.seeds.end - args.seeds.start;
-    let bar = super::progress(count, "seeds");
     let mut total = coordinator::Coverage::new();
-    for seed in args.seeds.clone() {
-        let again = format!("{} groups --seeds {seed}", crate::failure::cargo_run());
-        let seen = coordinator::run(seed).with_context(|| format!("seed {seed} failed ({again})"))?;
-        seen.into_iter().for_each(|(what, times)| *total.entry(what).or_default() += times);
-        bar.inc(1);
-    }
-    bar.finish_and_clear();
+    let count = super::for_each_seed(&args.seeds, "groups", |seed| {
+        coordinator::run(seed)?.into_iter().for_each(|(what, times)| *total.entry(what).or_default() += times);
+        Ok(())
+    })?;
     let seen: Vec<String> = total.iter().map(|(what, times)| format!("{what} {times}")).collect();
     output!("{count} seeds passed: {}\n", seen.join(", "));
     Ok(ExitCode::SUCCESS)

@@ -69,7 +69,7 @@ pub(super) fn detect(_: &str, _: &[DataSet], _: u64) -> Result<Option<EvaluatorM
 #[cfg(debug_assertions)]
 fn mutants(args: &Args) -> Result<ExitCode> {
     let mut all = true;
-    for name in millpond_core::mutant::QUERY_MUTANTS {
+    for name in &millpond_core::mutant::query_mutants() {
         let found = args.seeds.clone().find_map(|seed| detect(name, args.data_sets(), seed).transpose()).transpose()?;
         all &= found.is_some();
         match found {

@@ -107,6 +107,18 @@ pub(crate) fn progress(length: u64, unit: &str) -> ProgressBar {
     bar
 }
 
+/// Runs the seeds of `command` in this process until one fails, and returns their number.
+fn for_each_seed(seeds: &Range<u64>, command: &str, mut run: impl FnMut(u64) -> Result<()>) -> Result<u64> {
+    let count = seeds.end - seeds.start;
+    let bar = progress(count, "seeds");
+    for seed in seeds.clone() {
+        run(seed).with_context(|| format!("seed {seed} failed ({} {command} --seeds {seed})", failure::cargo_run()))?;
+        bar.inc(1);
+    }
+    bar.finish_and_clear();
+    Ok(count)
+}
+
 /// Parses a half-open range `A..B` or a single seed.
 pub(crate) fn seeds(text: &str) -> Result<Range<u64>, String> {
     let number = |text: &str| text.parse::<u64>().map_err(|error| format!("{text:?} is not a valid seed: {error}"));

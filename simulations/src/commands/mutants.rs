@@ -16,12 +16,15 @@ use crate::children::{ChildProcessArgs, RunStatus};
 use crate::failure;
 
 #[cfg(debug_assertions)]
-use millpond_core::mutant::{BLOCK_MUTANTS, NAMES};
+use millpond_core::mutant::{block_mutants, names};
+
 /// Release builds have no injectable bugs (mutants).
 #[cfg(not(debug_assertions))]
-const NAMES: &[&str] = &[];
+fn names() -> Vec<String> {
+    Vec::new()
+}
 #[cfg(not(debug_assertions))]
-const BLOCK_MUTANTS: &[&str] = &[];
+use names as block_mutants;
 
 /// The bugs that `--fast` injects. Each is detected by an early seed. Together they exercise several checks.
 const FAST: [&str; 22] = [
@@ -98,7 +101,7 @@ pub(crate) struct Args {
 /// Fails unless this build has an injectable bug (mutant) with the given name.
 pub(crate) fn ensure_exists(name: &str) -> Result<()> {
     ensure!(cfg!(debug_assertions), "cannot inject bugs: {}", HOW_TO_BUILD);
-    ensure!(NAMES.contains(&name), "unknown mutant {name}; the mutants are {}", NAMES.join(", "));
+    ensure!(names().iter().any(|known| known == name), "unknown mutant {name}; the mutants are {}", names().join(", "));
     Ok(())
 }
 
@@ -106,19 +109,20 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     if !cfg!(debug_assertions) {
         bail!("cannot inject bugs: {}", HOW_TO_BUILD);
     }
+    let all = names();
     let names: Vec<&str> = match &args.only {
         Some(name) => {
             ensure_exists(name)?;
             vec![name]
         }
         None if args.fast => FAST.to_vec(),
-        None => NAMES.to_vec(),
+        None => all.iter().map(String::as_str).collect(),
     };
     let seeds_max = if args.fast { args.seeds_max.min(FAST_SEEDS_MAX) } else { args.seeds_max };
     let mut search = MutantSearch { args, seeds_max, passes_without_mutant: BTreeMap::new() };
     let mut rows = Vec::new();
     for name in names {
-        let found = if BLOCK_MUTANTS.contains(&name) {
+        let found = if block_mutants().iter().any(|known| known == name) {
             search.find_in_process(|seed| {
                 let wrong = super::logql::detect(name, &DataSet::ALL, seed)?;
                 Ok(wrong.map(|wrong| format!("logql: {} data, query {}", wrong.data.name(), wrong.number)))
@@ -325,6 +329,6 @@ mod tests {
 
     #[test]
     fn the_fast_mutants_exist() {
-        assert!(FAST.iter().all(|name| NAMES.contains(name)), "{FAST:?} of {NAMES:?}");
+        FAST.into_iter().try_for_each(ensure_exists).unwrap();
     }
 }

@@ -24,15 +24,10 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
-    let count = args.seeds.end - args.seeds.start;
-    let bar = super::progress(count, "seeds");
     let mut total = spool::SpoolRunSummary::default();
-    for seed in args.seeds.clone() {
-        let again = format!("{} spool --seeds {seed} --steps {}", crate::failure::cargo_run(), args.steps);
-        total += spool::run(seed, args.steps).with_context(|| format!("seed {seed} failed ({again})"))?;
-        bar.inc(1);
-    }
-    bar.finish_and_clear();
+    let count = super::for_each_seed(&args.seeds, &format!("spool --steps {}", args.steps), |seed| {
+        spool::run(seed, args.steps).map(|summary| total += summary)
+    })?;
     output!("{count} seeds passed: {total:?}\n");
     Ok(ExitCode::SUCCESS)
 }
