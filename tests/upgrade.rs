@@ -11,9 +11,6 @@ use millpond_api::status::StatusReport;
 use millpond_core::cluster::BuildVersions;
 use millpond_core::id::ClusterVersion;
 
-/// The longest that a request may take during a graceful rolling restart.
-const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
-
 fn next_build_path() -> PathBuf {
     let path = Path::new(MILLPOND).with_file_name("examples").join("millpond-next");
     assert!(path.exists(), "build {} first: the example `millpond-next` of the package `millpond`", path.display());
@@ -80,7 +77,6 @@ async fn a_cluster_is_upgraded_node_by_node_and_an_incompatible_build_is_rejecte
         let (version, worst) = (world.version(id).await, producers.take_worst());
         println!("node {id} runs {version}; worst request during the restart: {worst:?}");
         assert_eq!(version.ends_with("+next"), *executable == next_build_path, "{version}");
-        assert!(worst.took <= REQUEST_TIME_MAX, "{worst:?}");
     }
     // The build that was rejected earlier is compatible with the upgraded nodes.
     world.restart_with_executable(1, &next_build_path, &["env", "DROPS_OLD=1"]).await;

@@ -79,7 +79,10 @@ async fn a_wiped_node_does_not_vote_and_recovers_all_data_when_replaced() {
     // If the wiped node voted, it would form a majority with node 1.
     world.cluster.node(2).kill().unwrap();
     let acknowledged = producers.acknowledged();
-    sleep(Duration::from_secs(3)).await;
+    for _ in 0..3 {
+        let refused = world.post(1, "/api/v1/records", "text/plain", "for a majority").await;
+        assert_eq!(refused.status, StatusCode::SERVICE_UNAVAILABLE, "{}", refused.text());
+    }
     let after = producers.acknowledged();
     // Requests that were in flight when node 2 died may still be acknowledged.
     assert!(acknowledged.iter().zip(&after).all(|(before, after)| after - before <= 10), "{acknowledged:?} {after:?}");

@@ -87,7 +87,9 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     );
     let millis = |of: Option<&Duration>| of.copied().unwrap_or_default().as_secs_f64() * 1e3;
     let baseline = millis(baseline_pauses.last());
-    report.figure_over("longest write pause of any shard during a drain", millis(drained.last()), "ms", baseline);
+    report
+        .figure_over("longest write pause of any shard during a drain", millis(drained.last()), "ms", baseline)
+        .at_most(5e3);
     report.figure("baseline: longest write pause in the 5 s before a drain", baseline, "ms");
     report.milliseconds("longest write pause during a drain, median across shards", quantile(&drained, 0.5));
     report.figure("maximum attempts per request during a drain", f64::from(attempts), "");

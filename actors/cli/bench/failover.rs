@@ -88,6 +88,7 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     report.figure("records acknowledged", totals.acknowledged as f64, "");
     drop((cluster, scratch));
     super::sick_node::measure(&args.common, &lines, &mut report).await?;
+    super::stopped_nodes::measure(&args.common, &lines, &mut report).await?;
     Ok(report)
 }
 

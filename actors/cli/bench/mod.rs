@@ -38,6 +38,7 @@ mod search;
 mod search_terms;
 mod settle;
 mod sick_node;
+mod stopped_nodes;
 mod streams;
 mod systems_set;
 mod tenants;

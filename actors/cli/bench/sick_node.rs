@@ -12,7 +12,7 @@ use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, ScratchDir, quantile,
 
 /// The length of each phase: healthy, reacting to the fault, and settled.
 const PHASE: Duration = Duration::from_secs(10);
-const LOAD: LoadProfile = LoadProfile {
+pub(super) const LOAD: LoadProfile = LoadProfile {
     writers_per_shard: 1,
     request_bytes: 4 << 10,
     retry_timeout: Duration::from_secs(60),
