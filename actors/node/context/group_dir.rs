@@ -41,7 +41,7 @@ impl GroupDirQueue {
         work: impl FnOnce() -> ReplicaMessage + Send + 'static,
     ) {
         let waiting = waiting.clone();
-        self.enqueue(env, pool, move || run_and_reply(&waiting, ReplicaMessage::WorkPanicked(what), work));
+        self.enqueue(env, pool, Box::new(move || run_and_reply(&waiting, ReplicaMessage::WorkPanicked(what), work)));
     }
 
     /// Like [`Self::run`], but awaits `input` first. The directory stays locked meanwhile, so later jobs cannot overtake this one.
@@ -59,9 +59,8 @@ impl GroupDirQueue {
         waiting.clone().spawn(async move {
             let alone = if let Ok(alone) = at_once { alone } else { dir.lock_owned().await };
             let input = input.await;
-            run_locked(&env, pool, alone, move || {
-                run_and_reply(&waiting, ReplicaMessage::WorkPanicked(what), || work(input))
-            });
+            let job = move || run_and_reply(&waiting, ReplicaMessage::WorkPanicked(what), || work(input));
+            run_locked(&env, pool, alone, Box::new(job));
         });
     }
 
@@ -75,7 +74,7 @@ impl GroupDirQueue {
         work: impl FnOnce() -> M + Send + 'static,
     ) {
         let waiting = waiting.clone();
-        self.enqueue(env, ThreadPoolKind::Files, move || run_and_reply(&waiting, panicked, work));
+        self.enqueue(env, ThreadPoolKind::Files, Box::new(move || run_and_reply(&waiting, panicked, work)));
     }
 
     /// Runs `work` on a worker thread and returns its result, with an error as text. Also fails if it panicked, or if the waiting actor
@@ -88,12 +87,13 @@ impl GroupDirQueue {
     ) -> Result<T, String> {
         let (waiting, disk) = (waiting.clone(), Arc::clone(&env.disk));
         let (done, outcome) = oneshot::channel();
-        self.enqueue(env, ThreadPoolKind::Files, move || {
+        let job = move || {
             if waiting.is_current() {
                 // The caller may have stopped waiting.
                 let _ = done.send(waiting.track(|| work(&*disk)));
             }
-        });
+        };
+        self.enqueue(env, ThreadPoolKind::Files, Box::new(job));
         outcome.await.map_err(|_| "a file operation panicked".to_owned())?.map_err(|error| error.to_string())
     }
 
@@ -102,7 +102,7 @@ impl GroupDirQueue {
         clippy::disallowed_methods,
         reason = "the task only waits for the lock, and the job reports its own panic"
     )]
-    fn enqueue(&self, env: &Env, pool: ThreadPoolKind, work: impl FnOnce() + Send + 'static) {
+    fn enqueue(&self, env: &Env, pool: ThreadPoolKind, work: Box<dyn FnOnce() + Send>) {
         let dir = Arc::clone(&self.0);
         match Arc::clone(&dir).try_lock_owned() {
             Ok(alone) => run_locked(env, pool, alone, work),
@@ -114,7 +114,7 @@ impl GroupDirQueue {
     }
 }
 
-fn run_locked(env: &Env, pool: ThreadPoolKind, alone: OwnedMutexGuard<()>, work: impl FnOnce() + Send + 'static) {
+fn run_locked(env: &Env, pool: ThreadPoolKind, alone: OwnedMutexGuard<()>, work: Box<dyn FnOnce() + Send>) {
     let job = move || {
         work();
         drop(alone);

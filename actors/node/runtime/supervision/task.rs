@@ -2,6 +2,7 @@
 
 use std::marker::PhantomData;
 
+use futures_util::future::{BoxFuture, FutureExt as _};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -38,7 +39,16 @@ pub fn on_panic(then: impl FnOnce()) -> impl Drop {
 /// so that one bad request cannot exhaust a restart budget.
 #[expect(clippy::disallowed_methods, reason = "the client or peer notices a panic")]
 pub fn spawn_for_request<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-    tokio::spawn(task)
+    tokio::spawn(task.boxed())
+}
+
+/// It is not generic, because tokio compiles its large task machinery once for each type of future.
+#[expect(clippy::disallowed_methods, reason = "this is what supervises a task")]
+fn spawn_guarded(runtime: &Handle, guard: Box<dyn Send>, task: BoxFuture<'static, ()>) -> JoinHandle<()> {
+    runtime.spawn(async move {
+        let _guard = guard;
+        task.await;
+    })
 }
 
 /// The message type of an actor that consists of tasks.
@@ -52,13 +62,8 @@ impl<M: Send + 'static> SelfRef<M> {
     }
 
     /// Like [`Self::spawn`], on the threads of `runtime`.
-    #[expect(clippy::disallowed_methods, reason = "this is what supervises a task")]
     pub fn spawn_on(&self, runtime: &Handle, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-        let guard = self.fail_on_panic();
-        runtime.spawn(async move {
-            let _guard = guard;
-            task.await;
-        })
+        spawn_guarded(runtime, Box::new(self.fail_on_panic()), task.boxed())
     }
 
     /// Like [`Self::spawn`], for a task that ends with the state that holds it.
