@@ -22,11 +22,11 @@ use tokio::sync::{Semaphore, watch};
 pub use self::data_dir::{DataDir, discard, stored_identity};
 pub use self::error::BootError;
 use crate::boot::node::{Node, NodeHandle, NodeResources};
-use crate::context::NodeContext;
 use crate::context::group_dir::GroupDirQueues;
 use crate::context::memory::MemoryPools;
 use crate::context::state::NodeState;
 use crate::context::transfers::TransferCoordinator;
+use crate::context::{NodeContext, NodeHandles};
 use crate::health::timed_disk::Timed;
 use crate::http::server::listener::ListenerSockets;
 use crate::http::server::runtimes::ConnectionRuntimes;
@@ -163,7 +163,7 @@ pub(crate) fn assemble(
     let plan = env.knobs.memory.unwrap_or_else(|| NodeMemoryLimits::new(config.node.memory_bytes.0));
     let transfers = TransferCoordinator::new(env.boot, &config.node.limits);
     let (metrics, timed) = (Arc::default(), Timed { inner: disk.clone(), node_state: node_state.clone() });
-    let context = NodeContext {
+    let context = NodeContext::new(NodeHandles {
         tier: Tier::new(config.cluster.tier.as_ref(), &env, &node_state, &metrics),
         config: watch::Sender::new(Arc::new(config)),
         build: Arc::new(build),
@@ -179,7 +179,7 @@ pub(crate) fn assemble(
         transfers,
         compaction_permit: Arc::new(Semaphore::new(1)),
         bundling_permit: Arc::new(Semaphore::new(1)),
-    };
+    });
     Node::new(
         &context,
         NodeResources { wal, registry, disk, identity: identity.identity, generations, transport, listening },

@@ -9,6 +9,7 @@ mod retention;
 pub mod state;
 pub mod transfers;
 
+use std::ops::Deref;
 use std::sync::Arc;
 
 use millpond_core::cluster::{BuildVersions, ClusterState};
@@ -29,9 +30,20 @@ use crate::runtime::supervision::{ActorAddress, SupervisionTreeHandle};
 use crate::shards::wal_writer::WalWriterMessage;
 use crate::tier::Tier;
 
-/// The handles that a node passes to its services and actors.
+/// The handles that a node passes to its services and actors. It is one pointer, because nearly every task and future holds a copy.
 #[derive(Clone, Debug)]
-pub struct NodeContext {
+pub struct NodeContext(Arc<NodeHandles>);
+
+impl Deref for NodeContext {
+    type Target = NodeHandles;
+
+    fn deref(&self) -> &NodeHandles {
+        &self.0
+    }
+}
+
+#[derive(Debug)]
+pub struct NodeHandles {
     /// The configuration, which a reload replaces. Read it with [`Self::config`] each time that it is needed.
     pub config: watch::Sender<Arc<Config>>,
     /// The version and supported protocols of the running binary.
@@ -69,6 +81,10 @@ pub struct NodeContext {
 pub struct MetadataUnreachable;
 
 impl NodeContext {
+    pub fn new(handles: NodeHandles) -> Self {
+        Self(Arc::new(handles))
+    }
+
     /// Returns the current configuration.
     pub fn config(&self) -> Arc<Config> {
         Arc::clone(&self.config.borrow())

@@ -109,7 +109,7 @@ impl TestNode {
             knobs: TuningParameters::default(),
         };
         let state = NodeState::new(NODE, shards, &tree);
-        let context = NodeContext {
+        let context = NodeContext::new(NodeHandles {
             tier: crate::tier::Tier::new(None, &env, &state, &Arc::default()),
             build: Arc::default(),
             config: tokio::sync::watch::Sender::new(Arc::new(Config::single())),
@@ -125,7 +125,7 @@ impl TestNode {
             compaction_permit: Arc::new(Semaphore::new(1)),
             bundling_permit: Arc::new(Semaphore::new(1)),
             tree,
-        };
+        });
         context.state.publish_cluster(Arc::new(crate::peers::links::tests::single_node_cluster(NODE)));
         let admission = QueryAdmission::new(&context, 2);
         let held: Vec<SharedShard> =

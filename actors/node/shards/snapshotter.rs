@@ -173,8 +173,9 @@ impl SnapshotterState {
             return;
         }
         // A lease outlasts its transfer, and this node stores nothing until it has room.
-        let NodeContext { state, transfers, .. } = &self.arguments.context;
-        let is_revoked = state.disk().check_space().is_err() && transfers.leases().revoke_transfers(shard);
+        let context = &self.arguments.context;
+        let is_revoked =
+            context.state.disk().check_space().is_err() && context.transfers.leases().revoke_transfers(shard);
         let delay = if is_revoked { Duration::ZERO } else { limits::LEASED_RETRY };
         let waiting = self.retry.take().filter(|(_, timer)| !timer.is_finished());
         let obsolete = waiting.into_iter().fold(obsolete, |obsolete, (waiting, timer)| {

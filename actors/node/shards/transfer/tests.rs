@@ -22,11 +22,11 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 
 use super::source;
-use crate::context::NodeContext;
 use crate::context::group_dir::{GroupDirQueue, GroupDirQueues};
 use crate::context::memory::MemoryPools;
 use crate::context::state::NodeState;
 use crate::context::transfers::TransferCoordinator;
+use crate::context::{NodeContext, NodeHandles};
 use crate::peers::links::{PeerLinks, PeerState, PeerTrafficHandler, RpcResponder};
 use crate::runtime::env::knobs::TuningParameters;
 use crate::runtime::env::{Env, InlineBlocking, PeerFrame, PeerLink};
@@ -137,7 +137,7 @@ async fn node(
         knobs: TuningParameters::default(),
     };
     let state = NodeState::new(node, 4, &tree);
-    let context = NodeContext {
+    let context = NodeContext::new(NodeHandles {
         tier: crate::tier::Tier::new(None, &env, &state, &Arc::default()),
         build: Arc::default(),
         config: tokio::sync::watch::Sender::new(Arc::new(Config::single())),
@@ -153,7 +153,7 @@ async fn node(
         env,
         tree,
         transfers,
-    };
+    });
     crate::shards::metrics::register(&context.metrics, &context.state);
     wire.0.lock().unwrap().insert(node, context.links.clone());
     let handler = Arc::new(TransferHandler::default());
