@@ -9,7 +9,7 @@ use millpond_client::http::{HttpResponse, PushStreamEncoder, encode};
 use millpond_core::limits::HEADER_TIMEOUT;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use crate::harness::{TestCluster, now};
 

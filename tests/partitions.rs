@@ -7,12 +7,10 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use crate::harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, now, wait_until};
 use hyper::StatusCode;
 use millpond_client::http::{PushStreamEncoder, encode};
-use tokio::time::{Instant, sleep};
 
 /// An unused MAC address. Frames sent to it are silently dropped.
 const BLACKHOLE_MAC: &str = "02:00:00:00:00:ff";

@@ -3,8 +3,6 @@
 pub mod stale;
 
 use std::process::Output;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hyper::StatusCode;
@@ -12,7 +10,6 @@ use millpond_client::http::{Client, HttpResponse, PushStreamEncoder, RetryingPus
 use millpond_core::limits;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, timeout};
 
 use crate::harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, now, wait_until};
 

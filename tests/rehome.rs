@@ -2,7 +2,6 @@
 //! attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use crate::harness::{Load, MoveWatcher, Producers, REHOME_TIMEOUT, TestCluster, WAIT_TIMEOUT, wait_until};
 use millpond_testbed::observe;

@@ -4,7 +4,6 @@
 //! The later build is the example `millpond-next`. `cargo test` builds it, and so does `cargo build -p millpond --example millpond-next`.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use crate::harness::{Load, MILLPOND, Producers, TestCluster, WAIT_TIMEOUT, wait_until};
 use millpond_api::status::StatusReport;

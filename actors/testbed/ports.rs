@@ -90,7 +90,6 @@ async fn grpc_call(request: Request<Full<Bytes>>) -> io::Result<()> {
     let called = async {
         let (mut sender, connection) =
             hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
-        #[expect(clippy::disallowed_methods, reason = "the request fails if its connection does")]
         tokio::spawn(connection);
         let (header, body) = sender.send_request(request).await?.into_parts();
         hyper::Result::Ok(body.collect().await?.trailers().cloned().unwrap_or(header.headers))

@@ -18,7 +18,7 @@ const CANCELLATION_DELAY: Duration = Duration::from_millis(500);
 /// Returns a node's memory pools for requests and queries, or none if it is down.
 fn pools(node: &SimNode) -> Vec<(&'static str, MemoryPool)> {
     let of = |up: crate::node::RunningNode| {
-        vec![("requests", up.context.memory.requests), ("queries", up.context.memory.queries)]
+        vec![("requests", up.context.memory.requests.clone()), ("queries", up.context.memory.queries.clone())]
     };
     node.up().map(of).unwrap_or_default()
 }
@@ -27,8 +27,8 @@ fn pools(node: &SimNode) -> Vec<(&'static str, MemoryPool)> {
 pub(crate) async fn watch(nodes: Vec<Arc<SimNode>>, observed: Arc<SimulationObserver>) {
     loop {
         for node in &nodes {
-            let frames = node.up().map(|up| ("cached frames", up.context.memory.frames));
-            let results = node.up().map(|up| ("cached results", up.context.memory.results));
+            let frames = node.up().map(|up| ("cached frames", up.context.memory.frames.clone()));
+            let results = node.up().map(|up| ("cached results", up.context.memory.results.clone()));
             for (what, account) in pools(node).into_iter().chain(frames).chain(results) {
                 let (used, planned) = (account.used(), account.planned());
                 if used > planned {

@@ -37,7 +37,7 @@ impl Backoff {
 }
 
 /// A failed attempt that may succeed if it is repeated.
-pub(super) struct TransientFailure {
+pub(crate) struct TransientFailure {
     pub(crate) reason: String,
     pub(crate) is_timeout: bool,
 }

@@ -75,7 +75,7 @@ impl NodesArgs {
     }
 
     /// Returns a copy of these arguments with `change` applied to the credentials.
-    fn map_credentials(&self, change: impl FnOnce(CredentialsArgs) -> CredentialsArgs) -> Self {
+    pub(crate) fn map_credentials(&self, change: impl FnOnce(CredentialsArgs) -> CredentialsArgs) -> Self {
         Self { nodes: self.nodes.clone(), credentials: change(self.credentials.clone()) }
     }
 
@@ -262,7 +262,7 @@ pub(crate) fn human_bytes(bytes: u64) -> String {
 }
 
 /// Returns true for control, line separator and bidirectional formatting characters, which can make a terminal display misleading text.
-fn is_terminal_control(character: char) -> bool {
+pub(crate) fn is_terminal_control(character: char) -> bool {
     character.is_control()
         || matches!(character, '\u{2028}' | '\u{2029}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
@@ -336,7 +336,7 @@ impl TextStyle {
 }
 
 /// Escapes the characters for which `escaped` returns true.
-fn escape_chars(text: &str, escaped: impl Fn(char) -> bool) -> String {
+pub(crate) fn escape_chars(text: &str, escaped: impl Fn(char) -> bool) -> String {
     if !text.contains(&escaped) {
         return text.to_owned();
     }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use millpond_core::class::ErrorClass;
 use millpond_core::cluster::{ClusterCommand, ClusterState, Versioned};
 use millpond_core::id::ClusterVersion;
 use millpond_core::limits;
@@ -13,9 +12,7 @@ use millpond_core::rules::stored::{self, OwnedGroup, StoredGroup, is_visible};
 
 use super::table::{CompiledGroup, RuleTable};
 use super::{AlertsHandle, RuleFailure};
-use crate::context::messages::append::MetadataOutcome;
 use crate::metadata::catalogue::{CatalogueError, update_catalogue};
-use crate::metadata::propose::propose_command;
 
 #[derive(Debug, thiserror::Error)]
 pub enum GroupError {

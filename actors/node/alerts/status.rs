@@ -4,17 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use millpond_core::id::ShardId;
 use millpond_core::limits;
-use millpond_core::link::{RpcFault, RpcMethod};
+use millpond_core::link::RpcMethod;
 use millpond_core::rules::alerts::{Alert, fingerprint};
 use millpond_core::rules::stored::tenant_prefix;
 use serde::{Deserialize, Serialize};
 
 use super::AlertsHandle;
 use crate::peers::call::PeerRequest;
-use crate::peers::links::RpcResponder;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -30,7 +30,6 @@ use millpond_core::transfer::repair::{DamagedFile, ReplacementFile, find};
 use millpond_core::transfer::wire::{
     ManifestRequest, ManifestScope, SnapshotChunkRequest, SnapshotManifest, TransferRefusal,
 };
-use ractor::concurrency::oneshot;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 

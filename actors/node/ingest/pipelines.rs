@@ -12,7 +12,7 @@ use millpond_core::cluster::Catalogue;
 use millpond_core::id::RaftIndex;
 use millpond_core::limits;
 use millpond_core::pipelines::{Pipeline, PipelineError, StoredPipeline};
-use tokio::sync::{OnceCell, oneshot};
+use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout};
 
 use super::dispatch::{DispatchClusterView as _, NOT_FORMED};

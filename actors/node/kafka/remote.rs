@@ -3,21 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
 use millpond_core::access::AUDIT_TENANT;
 use millpond_core::id::ShardId;
 use millpond_core::kafka::error::ErrorCode;
 use millpond_core::kafka::groups::{GroupDescription, GroupId};
 use millpond_core::limits;
-use millpond_core::link::{RpcFault, RpcMethod};
-use serde::de::DeserializeOwned;
+use millpond_core::link::RpcMethod;
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
 
 use super::KafkaHandle;
 use crate::peers::call::PeerRequest;
-use crate::peers::links::RpcResponder;
-use crate::runtime::supervision::spawn_for_request;
 
 /// The tenants that a request reads. `None` means all except the audit log, as in a query.
 #[derive(Clone, Debug, Serialize, Deserialize)]

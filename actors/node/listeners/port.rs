@@ -36,7 +36,7 @@ pub(super) enum PortSocket {
 #[derive(Clone, Debug)]
 pub struct BoundPort {
     pub(crate) settings: ListenerConfig,
-    pub(crate) socket: PortSocket,
+    pub(super) socket: PortSocket,
     pub(crate) key: Option<FluentSharedKey>,
     pub(crate) heartbeats: FluentHeartbeatSocket,
 }

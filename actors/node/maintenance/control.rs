@@ -5,12 +5,10 @@ use futures_util::stream::{self, StreamExt, TryStreamExt};
 use millpond_core::id::{RaftIndex, ShardId};
 use millpond_core::limits;
 use millpond_core::shard::{Command, ControlOutcome};
-use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::context::NodeContext;
-use crate::context::messages::ReplicaMessage;
-use crate::context::messages::append::{AppendOutcome, AppendReply};
+use crate::context::messages::append::AppendOutcome;
 use crate::context::state::LEADER_POLL;
 use crate::metadata::propose;
 use crate::peers::links::RpcMethod;

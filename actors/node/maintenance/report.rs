@@ -2,23 +2,19 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use millpond_core::cluster::{ReplicaErasure, StorageReport, StorageReports};
 use millpond_core::id::{NodeId, RaftIndex, ShardId};
 use millpond_core::limits;
-use millpond_core::link::RpcFault;
 use millpond_core::storage::segment::shard_dir;
 use serde::{Deserialize, Serialize};
-use tokio::sync::oneshot;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::StorageHandle;
 use super::progress::ErasedFiles;
 use crate::peers::call::{PeerRequest, PeerRequestError};
-use crate::peers::links::{PeerRpcError, RpcFaultCode, RpcMethod, RpcResponder};
+use crate::peers::links::RpcMethod;
 use crate::runtime::env::ThreadPoolKind;
-use crate::runtime::supervision::spawn_for_request;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum GetStorageReport {

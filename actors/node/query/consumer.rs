@@ -10,7 +10,7 @@ use millpond_core::id::{RaftIndex, ShardId};
 use millpond_core::limits;
 use millpond_core::query::QueryError;
 use millpond_core::query::partial::PartialRecords;
-use millpond_core::query::plan::{OffsetQuery, ShardOperation, ShardRequest};
+use millpond_core::query::plan::OffsetQuery;
 use millpond_core::query::scheduler::QueryOrigin;
 use millpond_core::query::split::{OffsetRange, ReadExtent, ReadOptions};
 use tokio::time::{Instant, sleep, timeout_at};

@@ -1,14 +1,11 @@
 //! The reads of match rules: where each shard ends, and the matching records from an offset on. Both go to the shard's leader.
 
-use std::sync::Arc;
-
 use futures_util::stream::{self, StreamExt as _};
 use millpond_core::id::ShardId;
 use millpond_core::limits;
 use millpond_core::query::QueryError;
 use millpond_core::query::merge::{ResultRecord, records};
-use millpond_core::query::plan::{OffsetQuery, ShardOperation};
-use tokio::time::{Instant, timeout_at};
+use millpond_core::query::plan::OffsetQuery;
 
 use super::offsets::found;
 use super::running::QueryProgress;

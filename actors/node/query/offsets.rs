@@ -6,7 +6,7 @@ use millpond_core::id::ShardId;
 use millpond_core::limits;
 use millpond_core::query::QueryError;
 use millpond_core::query::partial::{PartialData, PartialRecords, PartialResult};
-use millpond_core::query::plan::{LogQuery, OffsetQuery, Query, ShardOperation, ShardRequest, SortDirection};
+use millpond_core::query::plan::{OffsetQuery, ShardOperation, ShardRequest};
 use tokio::time::{Instant, timeout_at};
 
 use super::QueryScope;

@@ -23,6 +23,7 @@ use millpond_core::storage::lossy::LossyDisk;
 use tokio::sync::Semaphore;
 
 use super::*;
+use crate::context::NodeHandles;
 use crate::context::group_dir::GroupDirQueues;
 use crate::context::memory::MemoryPools;
 use crate::context::messages::{ReadRefusal, ReplicaMessage};

@@ -101,7 +101,7 @@ impl Simulation {
 }
 
 fn led_group(node: &SimNode) -> Option<ShardId> {
-    let state = node.up()?.context.state;
+    let state = node.up()?.context.state.clone();
     state
         .shards()
         .groups()

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args as ClapArgs;
-use millpond_actors::status::tree::TreeDetail;
+use millpond_actors::status::tree::{TreeDetail, render};
 use millpond_api::tree::{ActorTreeReport, NodeActorTree};
 
 use crate::commands::{NodesArgs, fetch_json, format_error_chain};

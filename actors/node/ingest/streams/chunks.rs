@@ -68,7 +68,7 @@ impl SpooledChunk {
     }
 
     /// Ingests the records of the complete Fluent chunk, then frees its temporary file.
-    pub(crate) async fn store(self, relay: &IngestRelay) -> Result<FluentChunkOutcome, RequestError> {
+    pub(super) async fn store(self, relay: &IngestRelay) -> Result<FluentChunkOutcome, RequestError> {
         let Self { file, outline, hash, space: _space } = self;
         let source = move |range| -> Box<dyn Read + Send> { Box::new(FileRange { file: Arc::clone(&file), range }) };
         store_pieces(relay, hash.digest128(), move || Ok(FluentChunkReader::open(&outline, &source)?)).await
@@ -99,7 +99,7 @@ pub(super) struct FluentChunkOutcome {
 }
 
 /// Ingests the records of a Fluent chunk that is in memory.
-pub(crate) async fn store(relay: &IngestRelay, message: Bytes) -> Result<FluentChunkOutcome, RequestError> {
+pub(super) async fn store(relay: &IngestRelay, message: Bytes) -> Result<FluentChunkOutcome, RequestError> {
     let hash = xxh3_128(&message);
     let open = move || {
         let mut outline = FluentMessageScanner::default();

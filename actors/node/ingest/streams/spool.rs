@@ -8,7 +8,6 @@ use aws_lc_rs::rand;
 use axum::http::StatusCode;
 use millpond_core::limits;
 use millpond_core::storage::disk::DiskFile;
-use tokio::sync::oneshot;
 
 use crate::context::memory::MemoryPool;
 use crate::http::error::RequestError;

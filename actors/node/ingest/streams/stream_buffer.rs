@@ -12,7 +12,7 @@ use crate::context::memory::MemoryReservation;
 
 /// Complete messages from one connection that are submitted as one ingest request.
 #[derive(Debug)]
-pub(super) struct MessageBatch {
+pub(crate) struct MessageBatch {
     pub(crate) body: Bytes,
     pub(crate) messages: usize,
     /// How the messages are stored and acknowledged. Always `Batched`, except for some Fluent messages.
@@ -33,7 +33,7 @@ pub(crate) enum FlushMode {
 }
 
 #[derive(Debug)]
-pub(super) struct StreamBuffer {
+pub(crate) struct StreamBuffer {
     framing: MessageFraming,
     framer: MessageFramer,
     buffer: BytesMut,

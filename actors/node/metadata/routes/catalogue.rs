@@ -4,17 +4,14 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use axum::response::Response;
-use millpond_core::class::ErrorClass;
-use millpond_core::cluster::{ClusterCommand, ClusterState};
+use millpond_core::cluster::ClusterState;
 use millpond_core::id::ClusterVersion;
 use serde::Serialize;
 
-use crate::context::messages::append::MetadataOutcome;
 use crate::context::{MetadataUnreachable, NodeContext};
 use crate::http::common::response::json;
 use crate::http::error::RequestError;
 use crate::metadata::catalogue::CatalogueError;
-use crate::metadata::propose::propose_command;
 use crate::security::audit::AuditDetail;
 use crate::status::remote::lagging_nodes;
 

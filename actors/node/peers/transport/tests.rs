@@ -225,7 +225,7 @@ impl Drop for NodeProcess {
 impl NodeProcess {
     fn start(node: u64, boot: u64, cluster: &str, cookie: &str, addresses: &[String]) -> Self {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "transport::tests::transport_child", "--nocapture", "--test-threads", "1"])
+            .args(["--exact", "peers::transport::tests::transport_child", "--nocapture", "--test-threads", "1"])
             .env(CONFIG, format!("{node} {boot} {cluster} {cookie} {}", addresses.join(" ")))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -49,7 +49,7 @@ fn nodes(running: &RunningQueries) -> Vec<NodeId> {
 fn describe(error: &PeerRequestError) -> String {
     match error {
         PeerRequestError::OlderBuild => "it runs a build that cannot list or cancel queries; upgrade it".to_owned(),
-        PeerRequestError::Call(_) | PeerRequestError::Decode(_) => error.to_string(),
+        PeerRequestError::Failed(_) | PeerRequestError::Call(_) | PeerRequestError::Decode(_) => error.to_string(),
     }
 }
 

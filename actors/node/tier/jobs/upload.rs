@@ -224,7 +224,7 @@ impl<'w> Upload<'w> {
     }
 
     /// Uploads the index, and returns a probe for its end.
-    async fn upload_index(&self, file: Arc<Bundle>) -> Result<Probe, JobError> {
+    async fn upload_index(&self, file: Arc<Bundle>) -> Result<ProbeTier, JobError> {
         let (bundle, table) = (*self.target.meta(), Bytes::from(tier::encode_lengths(&self.lengths)));
         let (mut hash, mut probe) = (Box::new(Xxh3::new()), None);
         for (object, range) in self.target.index_parts() {
@@ -251,7 +251,7 @@ impl<'w> Upload<'w> {
 
     /// Fails unless a majority of the replicas can read the upload, and none that responds cannot. They are about to delete their copies,
     /// and a directory that is not shared or a missing key would make that a loss.
-    async fn check_replicas(&self, probe: Probe) -> Result<(), JobError> {
+    async fn check_replicas(&self, probe: ProbeTier) -> Result<(), JobError> {
         let (storage, node) = (&self.worker.storage, self.worker.context().env.node);
         let nodes: BTreeSet<NodeId> =
             storage.context.state.cluster().borrow().replica_locations(self.target.shard).into_values().collect();
