@@ -60,6 +60,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{BackupAccess, BackupError, BackupHorizon, BackupListEntry, DeletesAtBackup, SavedDelete};
+use crate::deletion::newest_timestamp;
 use crate::entry::{RaftPosition, SegmentMeta};
 use crate::id::{ClusterId, ClusterVersion, Offset, RaftIndex, ShardId, Term};
 use crate::limits::{BACKUP_MANIFEST_BYTES_MAX, SHARDS_MAX};
@@ -430,6 +431,12 @@ impl BackupManifest {
     #[must_use]
     pub fn may_hold(&self, saved: &SavedDelete) -> bool {
         self.horizon().may_hold(&saved.id, saved.version, saved.request.created)
+    }
+
+    /// Returns true if a clock that was ahead has dated the backup, so that it may be older than any other.
+    #[must_use]
+    pub fn is_from_future(&self, now: i64) -> bool {
+        self.began > newest_timestamp(now)
     }
 
     /// Returns the number of segments.

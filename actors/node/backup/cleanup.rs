@@ -23,7 +23,7 @@ pub(super) async fn expire_old_backups(
 ) -> Result<(), BackupStoreError> {
     let mut live = Vec::new();
     for id in store.backups().await? {
-        if let Some(manifest) = unless_missing(store.manifest(&id).await)? {
+        if let Some(manifest) = unless_missing(store.manifest(&id).await)?.filter(|it| !it.is_from_future(now)) {
             live.push((id, manifest.cluster()));
         }
     }

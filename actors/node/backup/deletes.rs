@@ -131,7 +131,7 @@ pub(super) async fn save_in(context: &NodeContext, store: &BackupStore) -> Resul
     let (version, requests) = requests_of(&cluster)?;
     let Some(id) = cluster.id().filter(|_| version != RaftIndex(0)) else { return Ok(()) };
     settle_inherited(store, &recoveries, &requests).await.map_err(|error| error.to_string())?;
-    update(store, id, (version, &requests), context.env.clock.now()).await.map_err(|error| error.to_string())
+    update(store, id, (version, &requests), context.now()).await.map_err(|error| error.to_string())
 }
 
 /// Removes the predecessors' copies of the requests that this cluster has cancelled, and marks those that it no longer can.

@@ -37,6 +37,7 @@ use millpond_core::backup::{
 };
 use millpond_core::config::{BackupStoreUrl, RetentionRuleConfig, RetentionSettings};
 use millpond_core::consensus::RaftRole;
+use millpond_core::deletion::newest_timestamp;
 use millpond_core::id::{ClusterId, ShardId};
 use millpond_core::limits;
 use ractor::RpcReplyPort;
@@ -212,7 +213,7 @@ impl BackupActorState {
         }
         let context = self.context().clone();
         let cluster = context.state.cluster().borrow().id().ok_or(BeginBackupError::NotFormed)?;
-        let began = context.env.clock.now();
+        let began = context.now();
         let random = u32::try_from(context.env.random.next_u64() >> 32).expect("the upper half of a u64 fits in a u32");
         let job =
             BackupJob { id: backup_id(&timestamp::format(began), random), cluster, url: url.clone(), began, is_full };
@@ -256,7 +257,7 @@ impl BackupActorState {
         self.backups.report.send_modify(|report| {
             (report.running, report.last) = (None, Some(end));
             if outcome.is_ok() {
-                report.last_success = report.last_success.max(Some(job.began / SECOND));
+                report.last_success = Some(job.began / SECOND);
             }
         });
         let scheduled = self.context().config().cluster.backup.as_ref().is_some_and(|schedule| schedule.url == *url);
@@ -284,7 +285,8 @@ impl BackupActorState {
             NewestBackupTime::Loading => {}
             NewestBackupTime::Unknown => self.load_newest(&schedule.url, cluster),
             NewestBackupTime::Known(newest) => {
-                let age = newest.map(|began| context.env.clock.now().saturating_sub(began));
+                let newest = newest.filter(|began| *began <= newest_timestamp(context.now()));
+                let age = newest.map(|began| context.now().saturating_sub(began));
                 let age = age.map(|age| Duration::from_nanos(u64::try_from(age).unwrap_or(0)));
                 if age.is_none_or(|age| age >= schedule.every.0) {
                     // Starting fails only if another backup is running. The next tick checks the schedule again.
@@ -303,6 +305,7 @@ impl BackupActorState {
                     .await?
                     .newest(cluster)
                     .await?
+                    .filter(|manifest| !manifest.is_from_future(context.now()))
                     .map(|manifest| manifest.began))
             };
             BackupMessage::NewestLoaded(look.await)
@@ -361,7 +364,7 @@ async fn run_and_expire(
     let store = locations::open_store(&context, order.url.clone(), true).await?;
     let cluster = order.cluster;
     let manifest = run::run(&context, &store, order, &tally).await?;
-    let now = context.env.clock.now();
+    let now = context.now();
     // A backup on request retires none, but frees what `backup delete` has retired.
     if keep.is_none()
         && !store.retired(now).await.is_ok_and(|retired| retired.values().any(|age| !is_retired_manifest_held(*age)))

@@ -186,7 +186,7 @@ pub(super) async fn run(
             recorded.map_err(|error| BackupRunError::Deletes(error.to_string()))?;
         }
         manifest.shards = back_up_shards(context, store, &manifest, job.is_full, progress).await?;
-        manifest.ended = context.env.clock.now();
+        manifest.ended = context.now();
         follow_metadata(context).await?;
         let cluster = context.state.cluster().borrow().clone();
         let access = BackupAccess::of(&cluster)?;
@@ -229,7 +229,7 @@ fn history(context: &NodeContext, cluster: &ClusterState) -> Result<BackupHistor
 async fn withdraw(context: &NodeContext, store: &BackupStore, job: &BackupJob) -> Result<(), BackupStoreError> {
     store.delete_announcement(&job.id).await?;
     let is_own = |other: BackupManifest| (other.cluster(), other.node) == (job.cluster, context.env.node.0);
-    for (id, age) in store.announced(context.env.clock.now()).await? {
+    for (id, age) in store.announced(context.now()).await? {
         if age > limits::BACKUP_SAFETY || store.announcement(&id).await.is_ok_and(is_own) {
             store.delete_announcement(&id).await?;
         }
@@ -246,7 +246,7 @@ async fn back_up_shards(
 ) -> Result<Vec<BackupShardEntry>, BackupRunError> {
     let (has_lists, deletes) =
         (BackupManifest::has_lists_at(context.state.cluster().version()), manifest.deletes.as_ref());
-    let now = context.env.clock.now();
+    let now = context.now();
     let previous = &if is_full {
         PreviousBackup::ignored(store).await?
     } else {
@@ -475,7 +475,7 @@ async fn is_already_stored(
     store: &BackupStore,
     entry: &BackupSegmentEntry,
 ) -> Result<bool, BackupStoreError> {
-    let object = store.segment_object(entry, context.env.clock.now()).await?;
+    let object = store.segment_object(entry, context.now()).await?;
     Ok(object.is_some_and(|object| object.is_reusable_as(entry)))
 }
 

@@ -135,3 +135,14 @@ async fn a_recent_object_of_an_interrupted_backup_is_reusable() {
     let old = store.store.segment_object(&entry, MUCH_LATER).await.unwrap().unwrap();
     assert!(old.age > limits::BACKUP_REUSE_AGE && !old.is_reusable_as(&entry));
 }
+
+#[tokio::test]
+async fn a_backup_from_the_future_does_not_displace_the_newest() {
+    let store = TestStore::new();
+    store.back_up("a", &segments(0..1), ClusterVersion::SCALING).await;
+    let future = BackupManifest { id: "z".to_owned(), began: MUCH_LATER, ..store.store.manifest("a").await.unwrap() };
+    store.store.publish(&future, &BackupAccess::default(), ClusterVersion::SCALING).await.unwrap();
+    store.back_up("b", &segments(0..2), ClusterVersion::SCALING).await;
+    store.expire(1, 0).await.unwrap();
+    assert_eq!(store.store.backups().await.unwrap(), ["b", "z"]);
+}

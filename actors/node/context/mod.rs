@@ -90,6 +90,17 @@ impl NodeContext {
         Arc::clone(&self.config.borrow())
     }
 
+    /// Returns the cluster's time, in nanoseconds since the Unix epoch. One wrong clock must not move a grace period or date a backup.
+    pub fn now(&self) -> i64 {
+        let (time, own) = (self.state.time(), self.env.clock.now());
+        time.clamped_now(own).max(time.bounds(own).earliest)
+    }
+
+    /// Returns the time at which a query ends by default.
+    pub fn query_time(&self) -> i64 {
+        self.state.time().for_queries(self.env.clock.now())
+    }
+
     /// Returns a cluster state that has every change made before the call.
     pub async fn current_cluster(&self) -> Result<Arc<ClusterState>, MetadataUnreachable> {
         timeout(limits::SHARD_COMMAND_DEADLINE, self.state.freshness().catch_up())

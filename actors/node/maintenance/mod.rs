@@ -39,10 +39,8 @@ impl StorageHandle {
         Self { context: context.clone(), progress: Arc::default() }
     }
 
-    /// Returns the cluster's time, in nanoseconds since the Unix epoch. One wrong clock must neither end nor extend a grace period.
     pub fn now(&self) -> i64 {
-        let (time, own) = (self.context.state.time(), self.context.env.clock.now());
-        time.clamped_now(own).max(time.bounds(own).earliest)
+        self.context.now()
     }
 }
 

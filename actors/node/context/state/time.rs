@@ -11,6 +11,8 @@ use tokio::time::Instant;
 
 use super::cluster::ClusterView;
 
+const AHEAD_MAX: i64 = limits::SHARD_TIME_AHEAD_MAX.as_nanos() as i64;
+
 /// Bounds on the current time, in nanoseconds since the Unix epoch, from the median clock of the connected nodes.
 ///
 /// With an even number of nodes the bounds are the two middle clocks, since either may be right.
@@ -81,8 +83,7 @@ impl ClusterTime {
     /// Returns `now`, limited to slightly past the median clock of the cluster. Leaders stamp Raft entries with this value, so a single
     /// clock that jumps forward expires no keys or records.
     pub fn clamped_now(&self, now: i64) -> i64 {
-        let ahead = i64::try_from(limits::SHARD_TIME_AHEAD_MAX.as_nanos()).expect("the limit fits in an i64");
-        now.min(self.bounds(now).earliest.saturating_add(ahead))
+        now.min(self.bounds(now).earliest.saturating_add(AHEAD_MAX))
     }
 
     /// Returns the earliest and latest possible current time.
@@ -110,6 +111,11 @@ impl ClusterTime {
     pub fn estimate(&self, now: i64) -> i64 {
         let time = self.bounds(now);
         self.remembered(now).earliest.clamp(time.earliest, time.latest)
+    }
+
+    /// Returns `now` unless the other clocks show that it is wrong. Then a relative range would miss the newest records.
+    pub fn for_queries(&self, now: i64) -> i64 {
+        now.min(self.bounds(now).latest.saturating_add(AHEAD_MAX)).max(self.estimate(now))
     }
 
     fn remembered(&self, now: i64) -> TimeBounds {
@@ -174,6 +180,16 @@ mod tests {
         node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, 9 * DAY, []));
         node_state.record_announcement(NodeId(3), &NodeAnnouncement::new(true, DAY, []));
         assert_eq!(node_state.time().clamped_now(DAY), DAY, "a peer's clock jumped");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_query_ends_at_the_local_time_unless_the_other_clocks_outvote_it() {
+        let node_state = node_state();
+        let ends = || [0, DAY + 1, 3 * DAY].map(|now| node_state.time().for_queries(now));
+        node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, DAY, []));
+        assert_eq!(ends(), [0, DAY + 1, 3 * DAY]);
+        node_state.record_announcement(NodeId(3), &NodeAnnouncement::new(true, DAY, []));
+        assert_eq!(ends(), [DAY, DAY + 1, DAY + MINUTE]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -7,7 +7,7 @@ use millpond_actors::backup::store::{BackupStore, BackupStoreError};
 use millpond_core::backup::BackupManifest;
 use millpond_core::id::ClusterId;
 
-use crate::commands::pluralize;
+use crate::commands::{now, pluralize};
 use crate::output::escape::escaped;
 
 /// Returns the newest backup of the only cluster that can be meant, or `newest` if there is none. The target's own backups do not count,
@@ -37,7 +37,13 @@ pub(super) async fn unambiguous(
         "no other cluster has a backup with records in this store; check --from, its mount and --to, or name a backup with --backup"
     );
     if candidates.len() <= 1 {
-        return Ok(candidates.into_values().next().unwrap_or(newest));
+        let chosen = candidates.into_values().next().unwrap_or(newest);
+        ensure!(
+            !chosen.is_from_future(now()) || store.backups().await?.len() == 1,
+            "backup {} is dated in the future, so it may not be the newest; check this host's clock, or name a backup with --backup",
+            chosen.id
+        );
+        return Ok(chosen);
     }
     let describe = |manifest: &BackupManifest| {
         let (name, records) = (escaped(&manifest.name), pluralize(manifest.records(), "records"));
