@@ -474,3 +474,18 @@ async fn queries_deletes_and_backups_work_again_once_a_lost_object_is_given_up()
     source.wait_for_request("the request is done", is_done).await;
     assert_eq!(source.restore(&source.back_up(1, "backups").await.0).await.0, unmarked(&recent));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_delete_names_a_backup_that_failed_after_uploading_records() {
+    let source = Source::start(1, "1h").await;
+    // No list of segments can be written through a dangling link.
+    fs::create_dir(source.path("backups")).unwrap();
+    std::os::unix::fs::symlink(source.path("nowhere"), source.path("backups/lists")).unwrap();
+    source.refused_backup().await;
+    fs::remove_file(source.path("backups/lists")).unwrap();
+    assert!(!files(&source.path("backups/segments"), "").is_empty());
+    let failed = files(&source.path("backups/retired"), ".json").remove(0);
+    let status =
+        source.world.run(&["delete", "status", &source.delete_marked().await, "--node", &source.world.url(1)]).await;
+    assert!(status.contains(failed.file_stem().unwrap().to_str().unwrap()), "{status}");
+}

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use futures_util::TryStreamExt;
 use millpond_core::backup::{
-    BackupManifest, ReferencePass, SegmentPage, backups_to_retire, is_garbage, is_retired_manifest_held,
+    BackupError, BackupManifest, ReferencePass, SegmentPage, backups_to_retire, is_garbage, is_retired_manifest_held,
 };
 use millpond_core::id::ClusterId;
 use millpond_core::limits;
@@ -63,10 +63,12 @@ async fn references(store: &BackupStore, pass: ReferencePass, now: i64) -> Resul
     }
     for (id, age) in store.retired(now).await? {
         // A manifest that is no longer held is still read, because a newer build may have written it under other rules.
-        if let Some(manifest) = unless_missing(store.retired_manifest(&id).await)?
-            && is_retired_manifest_held(age)
-        {
-            collector.add(&manifest).await?;
+        match (unless_missing(store.retired_manifest(&id).await), is_retired_manifest_held(age)) {
+            (Ok(Some(manifest)), true) => collector.add(&manifest).await?,
+            (Ok(_), _) => {}
+            (Err(BackupStoreError::Content { source, .. }), false)
+                if matches!(*source, BackupError::Damaged { .. }) => {}
+            (Err(error), _) => return Err(error),
         }
     }
     Ok(collector.pass)

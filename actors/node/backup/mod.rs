@@ -365,7 +365,7 @@ async fn run_and_expire(
     let cluster = order.cluster;
     let manifest = run::run(&context, &store, order, &tally).await?;
     let now = context.now();
-    // A backup on request retires none, but frees what `backup delete` has retired.
+    // A backup on request retires none, but frees the failed ones and those that `backup delete` has retired.
     if keep.is_none()
         && !store.retired(now).await.is_ok_and(|retired| retired.values().any(|age| !is_retired_manifest_held(*age)))
     {

@@ -205,9 +205,10 @@ pub(super) async fn run(
         Ok(manifest)
     };
     let outcome = tokio::time::timeout(limits::BACKUP_RUN_MAX, making).await.unwrap_or(Err(BackupRunError::TimedOut));
+    let has_orphans = outcome.is_err() && progress.total().bytes_uploaded > 0;
     if is_announced
         && let Ok(Err(error)) =
-            tokio::time::timeout(limits::BACKUP_HOLDERS_DEADLINE, withdraw(context, store, &job)).await
+            tokio::time::timeout(limits::BACKUP_HOLDERS_DEADLINE, withdraw(context, store, &job, has_orphans)).await
     {
         tracing::warn!(%error, "cannot remove the announcement of a backup; the next backup will retry");
     }
@@ -226,12 +227,18 @@ fn history(context: &NodeContext, cluster: &ClusterState) -> Result<BackupHistor
 }
 
 /// Removes this backup's announcement, and those that interrupted backups have left. A node runs one backup at a time.
-async fn withdraw(context: &NodeContext, store: &BackupStore, job: &BackupJob) -> Result<(), BackupStoreError> {
-    store.delete_announcement(&job.id).await?;
+async fn withdraw(
+    context: &NodeContext,
+    store: &BackupStore,
+    job: &BackupJob,
+    has_orphans: bool,
+) -> Result<(), BackupStoreError> {
+    store.withdraw(&job.id, has_orphans).await?;
     let is_own = |other: BackupManifest| (other.cluster(), other.node) == (job.cluster, context.env.node.0);
     for (id, age) in store.announced(context.now()).await? {
         if age > limits::BACKUP_SAFETY || store.announcement(&id).await.is_ok_and(is_own) {
-            store.delete_announcement(&id).await?;
+            let has_manifest = store.backups().await?.contains(&id) || store.retired(0).await?.contains_key(&id);
+            store.withdraw(&id, !has_manifest).await?;
         }
     }
     Ok(())

@@ -288,8 +288,14 @@ impl BackupStore {
         self.manifest_in(RUNNING, id).await
     }
 
-    pub(super) async fn delete_announcement(&self, id: &str) -> Result<(), BackupStoreError> {
-        self.remove(RUNNING, &format!("{id}.json")).await
+    /// Removes an announcement. If the backup has left segments but no manifest, it is retired, so that delete requests name it and a
+    /// cleanup frees them.
+    pub(super) async fn withdraw(&self, id: &str, has_orphans: bool) -> Result<(), BackupStoreError> {
+        let name = format!("{id}.json");
+        if has_orphans {
+            self.put(RETIRED, &name, self.get(RUNNING, &name).await?).await?;
+        }
+        self.remove(RUNNING, &name).await
     }
 
     /// Returns the saved delete requests of a cluster, with an error in place of each that is damaged or has a newer format.

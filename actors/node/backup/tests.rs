@@ -146,3 +146,15 @@ async fn a_backup_from_the_future_does_not_displace_the_newest() {
     store.expire(1, 0).await.unwrap();
     assert_eq!(store.store.backups().await.unwrap(), ["b", "z"]);
 }
+
+#[tokio::test]
+async fn a_deleted_backup_with_a_damaged_manifest_is_freed_after_the_grace_period() {
+    let store = TestStore::new();
+    store.back_up("a", &segments(0..10), ClusterVersion::SCALING).await;
+    fs::write(&store.files("backups")[0], "damaged").unwrap();
+    store.back_up("b", &segments(8..10), ClusterVersion::SCALING).await;
+    store.store.retire("a").await.unwrap();
+    assert!(matches!(store.expire(1, 0).await, Err(BackupStoreError::Content { .. })));
+    store.expire(1, MUCH_LATER).await.unwrap();
+    assert_eq!(["retired", "segments"].map(|dir| store.files(dir).len()), [0, 2]);
+}
