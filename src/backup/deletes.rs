@@ -185,6 +185,14 @@ impl Lineage {
     pub fn descendants(&self, cluster: ClusterId) -> BTreeSet<ClusterId> {
         reachable(cluster, &self.0)
     }
+
+    /// Returns the other clusters that got records from an ancestor of `cluster`, as an earlier attempt at a restore did.
+    #[must_use]
+    pub fn siblings(&self, cluster: ClusterId) -> BTreeSet<ClusterId> {
+        let (above, below) = (self.ancestors(cluster), self.descendants(cluster));
+        let related = above.iter().flat_map(|ancestor| self.descendants(*ancestor));
+        related.filter(|other| *other != cluster && !above.contains(other) && !below.contains(other)).collect()
+    }
 }
 
 fn reachable(start: ClusterId, edges: &[(ClusterId, ClusterId)]) -> BTreeSet<ClusterId> {

@@ -117,7 +117,7 @@ pub struct RestoreHistory {
 /// Returns the clusters whose records a cluster has through a restore, a recovery or their tier.
 pub fn ancestors(catalogue: &Catalogue) -> Result<BTreeSet<ClusterId>, UndecodableObject> {
     let restored = catalogue.all::<RestoreProgress>()?.into_iter().filter_map(|restore| restore.value.origin);
-    let recovered = catalogue.recoveries()?.into_iter().map(|recovery| recovery.predecessor);
+    let recovered = catalogue.recoveries()?.into_iter().flat_map(|it| it.ancestors.into_iter().chain([it.predecessor]));
     Ok(restored.flat_map(RestoreOrigin::clusters).chain(recovered).collect())
 }
 

@@ -32,6 +32,9 @@ pub struct Recovery {
     /// The ids of the delete requests that the successor began with. It may have cancelled some since.
     #[serde(default)]
     pub deletes: BTreeSet<String>,
+    /// The clusters whose records the predecessor had, if its catalogue is lost.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub ancestors: BTreeSet<ClusterId>,
 }
 
 impl CatalogueValue for Recovery {

@@ -46,6 +46,9 @@ pub struct ClusterDescription {
     pub former_tiers: Vec<String>,
     /// The URLs of the stores whose backups may have them.
     pub backup_stores: Vec<String>,
+    /// The clusters whose records it has.
+    #[serde(default)]
+    pub ancestors: BTreeSet<ClusterId>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -149,6 +149,7 @@ fn a_description_keeps_the_query_of_a_purging_request_until_the_shards_are_swept
             offset_base,
             former_tiers,
             backup_stores,
+            ancestors: [].into(),
         }
     };
     let selection = DeleteSelection { query: "{a=`b`}".to_owned(), restriction: Vec::new(), ends: Vec::new() };

@@ -59,6 +59,13 @@ impl Source {
         self.world.start_node(1).await;
     }
 
+    async fn lose_and_attach(&mut self) {
+        self.world.cluster.node(1).kill().unwrap();
+        fs::remove_dir_all(&self.world.cluster.node(1).data).unwrap();
+        self.world.run(&["store", "attach", "--config", &self.world.path_of("node-1.toml")]).await;
+        self.world.start_node(1).await;
+    }
+
     async fn refused_backup(&self) -> String {
         run_failing(&["backup", "run", &url(&self.path("backups")), "--node", &self.world.url(1)], &[]).await
     }
@@ -260,10 +267,7 @@ async fn a_request_that_an_attached_cluster_cancels_no_longer_applies_to_the_old
     source.wait_for_saved_requests(1).await;
     source.wait_until_attachable(&request).await;
     source.wait_until_attachable("40 records").await;
-    source.world.cluster.node(1).kill().unwrap();
-    fs::remove_dir_all(&source.world.cluster.node(1).data).unwrap();
-    source.world.run(&["store", "attach", "--config", &source.world.path_of("node-1.toml")]).await;
-    source.world.start_node(1).await;
+    source.lose_and_attach().await;
     source.change_store(&["adopt", &url(&source.path("tier"))]).await.unwrap();
     source.world.run(&["delete", "cancel", &request, "--node", &source.world.url(1)]).await;
     source.wait_for_saved_requests(0).await;
@@ -488,4 +492,38 @@ async fn a_delete_names_a_backup_that_failed_after_uploading_records() {
     let status =
         source.world.run(&["delete", "status", &source.delete_marked().await, "--node", &source.world.url(1)]).await;
     assert!(status.contains(failed.file_stem().unwrap().to_str().unwrap()), "{status}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_delete_reaches_the_backups_of_an_earlier_restore_of_the_same_source() {
+    let mut source = Source::start(1, "1h").await;
+    let (backups, (first, _)) = (url(&source.path("backups")), source.back_up(1, "backups").await);
+    let node = source.world.url(1);
+    let restore = |id| ["restore", "--from", &backups, "--backup", id, "--to", &node];
+    source.restart(lose).await;
+    run_ok(&restore(&first), &[]).await;
+    let (sibling, _) = source.back_up(1, "backups").await;
+    source.restart(lose).await;
+    run_ok(&restore(&first), &[]).await;
+    let request = source.delete_marked().await;
+    source.wait_for_saved_requests(1).await;
+    assert!(source.world.run(&["delete", "status", &request, "--node", &node]).await.contains(&sibling));
+    source.restart(lose).await;
+    assert!(run_failing(&restore(&sibling), &[]).await.contains(&request));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_delete_in_an_attached_cluster_reaches_the_backup_that_its_predecessor_restored() {
+    let mut source = Source::start(1, "1h").await;
+    let (first, _) = source.back_up(1, "backups").await;
+    let [backups, tier, second] = ["backups", "tier", "second"].map(|name| url(&source.path(name)));
+    source.restart(|data, settings| lose(data, settings).replace(&tier, &second).replace("\"1d\"", "\"1s\"")).await;
+    let node = source.world.url(1);
+    run_ok(&["restore", "--from", &backups, "--to", &node], &[]).await;
+    source.wait_until_attachable("80 records").await;
+    source.lose_and_attach().await;
+    source.change_store(&["adopt", &second]).await.unwrap();
+    let request = source.delete_marked().await;
+    source.wait_for_saved_requests(1).await;
+    assert!(source.world.run(&["delete", "status", &request, "--node", &node]).await.contains(&first));
 }

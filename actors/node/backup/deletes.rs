@@ -185,23 +185,24 @@ pub(super) async fn update(
     Ok(())
 }
 
-/// Returns what each live and retired backup of a cluster, or of one that it was restored from, knew of its delete requests.
+/// Returns what each live and retired backup of a cluster, or of its ancestors and siblings, knew of its delete requests.
 async fn finished_backups(
     store: &BackupStore,
     cluster: ClusterId,
-    mut ancestors: BTreeSet<ClusterId>,
+    ancestors: BTreeSet<ClusterId>,
 ) -> Result<BTreeMap<String, BackupHorizon>, BackupStoreError> {
-    ancestors.extend(store.lineage().await?.ancestors(cluster));
-    let clusters = (cluster, &ancestors);
+    let mut lineage = store.lineage().await?;
+    lineage.0.extend(ancestors.into_iter().map(|ancestor| (ancestor, cluster)));
+    let clusters = (cluster, &(&lineage.ancestors(cluster) | &lineage.siblings(cluster)));
     let mut backups = read_all(clusters, store.backups().await?, |id| async move { store.manifest(&id).await }).await?;
     let retired = store.retired(0).await?.into_keys();
     backups.extend(read_all(clusters, retired, |id| async move { store.retired_manifest(&id).await }).await?);
     Ok(backups)
 }
 
-/// Reads manifests, and skips those of unrelated clusters. An ancestor's backup or an unreadable one may hold any record.
+/// Reads manifests, and skips those of unrelated clusters. A relative's backup or an unreadable one may hold any record.
 async fn read_all<F: Future<Output = Result<BackupManifest, BackupStoreError>>>(
-    (cluster, ancestors): (ClusterId, &BTreeSet<ClusterId>),
+    (cluster, relatives): (ClusterId, &BTreeSet<ClusterId>),
     ids: impl IntoIterator<Item = String>,
     read: impl Fn(String) -> F,
 ) -> Result<BTreeMap<String, BackupHorizon>, BackupStoreError> {
@@ -210,7 +211,7 @@ async fn read_all<F: Future<Output = Result<BackupManifest, BackupStoreError>>>(
         async move {
             match manifest.await {
                 Ok(manifest) if manifest.cluster() == cluster => Ok(Some((id, manifest.horizon()))),
-                Ok(manifest) if ancestors.contains(&manifest.cluster()) => Ok(Some((id, BackupHorizon::default()))),
+                Ok(manifest) if relatives.contains(&manifest.cluster()) => Ok(Some((id, BackupHorizon::default()))),
                 Ok(_) | Err(BackupStoreError::Missing { .. }) => Ok(None),
                 Err(BackupStoreError::Content { .. }) => Ok(Some((id, BackupHorizon::default()))),
                 Err(error) => Err(error),

@@ -154,6 +154,7 @@ impl AttachPlan {
             ends: shards.iter().map(|shard| first_local(&shard.bundles, shard.first).0).collect(),
             resumed: resumed.0,
             deletes: old.deletes.iter().map(|saved| saved.id.clone()).collect(),
+            ancestors: old.ancestors.clone(),
         };
         let (indexes, grace) = (vec![FIRST_INDEX; shards.len()], nanos(self.config.cluster.deletes.grace.0));
         let inherit = |SavedDelete { id, request, .. }| {

@@ -312,6 +312,7 @@ impl RecoveryPlan {
             ends: self.shards.iter().map(|shard| shard.state.next_offset.0).collect(),
             resumed: self.resumed.0,
             deletes: self.deletes.iter().map(|delete| delete.id.clone()).collect(),
+            ancestors: [].into(),
         };
         let indexes: Vec<RaftIndex> = self.shards.iter().map(ShardPlan::index).collect();
         let grace_end = now.saturating_add(nanos(self.config.cluster.deletes.grace.0));

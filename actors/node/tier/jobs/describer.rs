@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use millpond_core::backup::SavedDelete;
+use millpond_core::backup::{SavedDelete, ancestors};
 use millpond_core::cluster::{ClusterState, UndecodableObject};
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
 use millpond_core::id::{ClusterId, ClusterVersion, RaftIndex, ShardId};
@@ -106,6 +106,7 @@ impl StorageHandle {
             offset_base: OffsetBase::of(catalogue)?,
             former_tiers: FormerTier::urls(catalogue)?,
             backup_stores: locations::known_urls(cluster)?.iter().map(ToString::to_string).collect(),
+            ancestors: ancestors(catalogue)?,
         })
     }
 

@@ -35,7 +35,8 @@ pub(super) async fn load(
     let widen = |saved: SavedDelete| if saved.request.created > manifest.ended { saved.at_any_offset() } else { saved };
     let mut saved: Vec<_> = saved_deletes(store, manifest.cluster()).await?.into_iter().map(widen).collect();
     let mut later = Vec::new();
-    for cluster in store.lineage().await?.descendants(manifest.cluster()) {
+    let lineage = store.lineage().await?;
+    for cluster in &lineage.descendants(manifest.cluster()) | &lineage.siblings(manifest.cluster()) {
         let list = match choice {
             _ if cluster == target => &mut saved,
             Some(LaterDeletes::Ignore) => continue,
@@ -47,7 +48,7 @@ pub(super) async fn load(
     later.retain(|later| saved.iter().all(|own| own.id != later.id));
     ensure!(
         later.is_empty() || choice.is_some(),
-        "records were deleted in a cluster that was restored from this one's backups, or recovered from its nodes. If that \
+        "records were deleted in a cluster that was restored from this one's backups or its source's, or recovered from its nodes. If that \
          cluster replaced the original, pass `--later-deletes apply` to leave them out. If it was only a copy, pass \
          `--later-deletes ignore`:\n{}",
         later.iter().map(SavedDelete::summary).collect::<Vec<_>>().join("\n")
