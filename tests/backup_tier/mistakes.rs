@@ -527,3 +527,14 @@ async fn a_delete_in_an_attached_cluster_reaches_the_backup_that_its_predecessor
     source.wait_for_saved_requests(1).await;
     assert!(source.world.run(&["delete", "status", &request, "--node", &node]).await.contains(&first));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_attached_cluster_does_not_silently_give_up_undescribed_records() {
+    let mut source = Source::start(1, "1h").await;
+    source.wait_until_attachable("40 records").await;
+    source.lose_and_attach().await;
+    let (tier, segment) = (url(&source.path("tier")), files(&source.path("tier"), ".blocks").remove(0));
+    fs::copy(&segment, segment.with_file_name(format!("{:020}-{:020}.blocks", 40, 79))).unwrap();
+    source.assert_refused(&["adopt", &tier], "up to 40 records").await;
+    source.change_store(&["adopt", &tier, "--accept-data-loss"]).await.unwrap();
+}

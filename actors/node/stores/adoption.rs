@@ -34,6 +34,16 @@ fn check_loss(records: u64, request: &AdoptRequest) -> Outcome {
     )))
 }
 
+/// Counts the records in a directory's objects from each shard's end on. A listing also finds what no description has.
+async fn records_beyond(store: &dyn ObjectStore, directory: ClusterId, ends: &[u64]) -> Outcome<u64> {
+    let lacking = |name: &String| {
+        let [shard, _, file] = name.split('/').collect::<Vec<_>>()[..] else { return None };
+        let ((from, to), end) = (segment_offsets(file)?, ends.get(shard.parse::<usize>().ok()?));
+        to.0.saturating_add(1).checked_sub(from.0.max(end.copied().unwrap_or(0)))
+    };
+    Ok(store.list(directory.to_string()).await?.iter().filter_map(lacking).sum())
+}
+
 impl StorageHandle {
     pub async fn adopt_store(&self, url: &BackupStoreUrl, request: &AdoptRequest) -> Outcome {
         let cluster = self.current_cluster().await?;
@@ -48,6 +58,16 @@ impl StorageHandle {
         let (store, directory) = (self.context.tier.store().await?, self.directory()?);
         if let Some(other) = described::<ClusterDescription>(&*store, directory.id, ShardId::METADATA).await? {
             check_loss(self.unlisted_records(&*store, directory.id, other.shards).await?, request)?;
+            if let Some(attached) = cluster.catalogue().recoveries()?.pop().filter(|_| directory.is_read_only) {
+                let undescribed = records_beyond(&*store, directory.id, &attached.ends).await?;
+                if undescribed > 0 && !request.accept_data_loss {
+                    return Err(Refused(format!(
+                        "{} has up to {undescribed} records that the old cluster uploaded but never described, and they would be \
+                         removed. Restore a backup if it has them. To give them up, pass --accept-data-loss",
+                        request.url
+                    )));
+                }
+            }
             self.take_over(cluster, other.deletes, request).await?;
             for url in other.backup_stores.into_iter().flat_map(BackupStoreUrl::try_from) {
                 self.change(locations::record_origin(&self.context, cluster, url)?).await?;
@@ -99,13 +119,7 @@ impl StorageHandle {
                  --accept-data-loss"
             )));
         }
-        // A listing also finds what no description has.
-        let lacking = |name: &String| {
-            let [shard, _, file] = name.split('/').collect::<Vec<_>>()[..] else { return None };
-            let ((from, to), end) = (segment_offsets(file)?, ends.get(shard.parse::<usize>().ok()?));
-            to.0.saturating_add(1).checked_sub(from.0.max(end.copied().unwrap_or(0)))
-        };
-        check_loss(store.list(directory.to_string()).await?.iter().filter_map(lacking).sum(), request)?;
+        check_loss(records_beyond(&*store, directory, ends).await?, request)?;
         let mut open = other.map_or_else(Vec::new, |other| other.deletes);
         open.retain(|saved| saved.request.selection().is_some());
         // A restore has given the records other offsets.

@@ -74,7 +74,7 @@ impl Describer {
             let Publication { description, swept, .. } = &wanted;
             let build = |stored: Option<&_>| description.clone().keeping_queries(stored, swept);
             self.published = None;
-            storage.publish_description(ShardId::METADATA, cluster.applied(), build).await?;
+            storage.publish_description(ShardId::METADATA, cluster.applied(), !swept.is_empty(), build).await?;
             self.published = Some((wanted.clone(), Instant::now()));
         }
         let mut progress = storage.progress.lock();
@@ -110,12 +110,13 @@ impl StorageHandle {
         })
     }
 
-    /// Makes the result of `build` a group's only description. `build` gets the stored one, and must use a state that was read before this
-    /// call, as of the entry `index`.
+    /// Makes the result of `build` a group's current description. `build` gets the stored one, and must use a state that was read before this
+    /// call, as of the entry `index`. Old descriptions that cannot be removed matter only while a query that they quote `is_purging`.
     pub(super) async fn publish_description<T: Description>(
         &self,
         group: ShardId,
         index: RaftIndex,
+        is_purging: bool,
         build: impl FnOnce(Option<&T>) -> T,
     ) -> Result<(), JobError> {
         let (tier, epoch) = (&self.context.tier, Ownership::of_tier(&self.context).epoch());
@@ -138,7 +139,10 @@ impl StorageHandle {
             }
             let current = current_name(&names);
             for old in names.iter().filter(|old| Some(*old) != current) {
-                store.delete(descriptions.object(old)).await?;
+                match store.delete(descriptions.object(old)).await {
+                    Err(_) if !is_purging => break,
+                    removed => removed?,
+                }
             }
             let is_own = current == Some(&intact.unwrap_or(name));
             if is_own { Ok(()) } else { Err(JobError::failed("a later leader has described the tier")) }

@@ -129,7 +129,7 @@ impl Sweeper {
         }
     }
 
-    /// Sweeps if the shard may have orphans or has lost objects, and publishes a changed list of bundles. Returns false if there was no need.
+    /// Sweeps if the shard may have orphans or has lost objects. Returns false if there was no need.
     pub(super) async fn run_if_due(
         &mut self,
         worker: &Worker,
@@ -140,9 +140,6 @@ impl Sweeper {
         if worker.context().tier.directory().is_some_and(|directory| directory.is_read_only) {
             worker.storage.writable_directory()?;
         }
-        let is_described = worker.storage.destination().is_none_or(|destination| {
-            self.described.as_ref().is_some_and(|(to, bundles)| (to, bundles) == (&destination, &tier))
-        });
         let has_orphans = !tier.starts_with(&self.listed);
         if !has_orphans {
             self.listed = tier;
@@ -152,15 +149,19 @@ impl Sweeper {
         if has_orphans || is_purging || worker.context().tier.take_suspect(shard) && !is_known_lost {
             self.due_at = Instant::now();
         }
-        if Instant::now() >= self.due_at {
-            self.sweep(worker, shard, is_purging).await?;
-        } else if is_described {
+        if Instant::now() < self.due_at {
             return Ok(false);
-        } else {
-            let (barrier, view) = worker.leader_view(shard).await?;
-            self.describe(worker, barrier, &view).await?;
         }
-        Ok(true)
+        self.sweep(worker, shard, is_purging).await.map(|()| true)
+    }
+
+    /// Publishes a changed list of bundles. Returns false if there was no need.
+    pub(super) async fn describe_if_changed(&mut self, worker: &Worker, view: &ShardView) -> Result<bool, JobError> {
+        if worker.storage.destination().is_none_or(|to| self.described == Some((to, tier_of(view)))) {
+            return Ok(false);
+        }
+        let (barrier, view) = worker.leader_view(view.shard).await?;
+        self.describe(worker, barrier, &view).await.map(|()| true)
     }
 
     async fn describe(&mut self, worker: &Worker, barrier: RaftPosition, view: &ShardView) -> Result<(), JobError> {
@@ -169,7 +170,7 @@ impl Sweeper {
         let build =
             |stored: Option<&ShardDescription>| stored.filter(|it| it.bundles == new.bundles).unwrap_or(&new).clone();
         self.described = None;
-        worker.storage.publish_description(view.shard, barrier.index, build).await?;
+        worker.storage.publish_description(view.shard, barrier.index, false, build).await?;
         self.described = Some((destination, new.bundles));
         Ok(())
     }

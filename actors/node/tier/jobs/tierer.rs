@@ -24,6 +24,7 @@ pub(crate) struct Tierer {
     shards: BTreeMap<ShardId, LedShard>,
     store: Backoff,
     sweeps: Backoff,
+    descriptions: Backoff,
     former_tiers: Backoff,
     former_tiers_checked: Option<Instant>,
     /// When the ownership of the store was last checked, and why that failed.
@@ -39,8 +40,9 @@ struct LedShard {
     /// The last offset in a segment, and when it changed.
     newest: (Option<Offset>, Instant),
     sweeper: Sweeper,
-    /// The reasons why the last sweep and the last upload failed.
+    /// The reasons why the last sweep, description and upload failed.
     sweep_error: Option<String>,
+    description_error: Option<String>,
     upload_error: Option<String>,
 }
 
@@ -115,14 +117,7 @@ impl Tierer {
     /// Sweeps the shard and tiers its next bundle, if they are due. Returns true if it tiered one.
     async fn maintain(&mut self, worker: &Worker, shard: ShardId, purging: RaftIndex) -> bool {
         let (now, context) = (Instant::now(), worker.context());
-        let new = || LedShard {
-            backoff: Backoff::default(),
-            newest: (None, now),
-            sweeper: Sweeper::new(),
-            sweep_error: None,
-            upload_error: None,
-        };
-        let led = self.shards.entry(shard).or_insert_with(new);
+        let led = self.shards.entry(shard).or_insert_with(LedShard::new);
         let Ok(view) = worker.view(shard).await else { return false };
         let newest = view.segments.last().map(|entry| entry.meta().to);
         if led.newest.0 != newest {
@@ -156,6 +151,14 @@ impl Tierer {
                 Ok(false) | Err(_) => {}
             }
         }
+        // Uploads go on while sweeps fail, and an attachment finds only the described bundles.
+        if self.descriptions.is_due() {
+            let outcome = led.sweeper.describe_if_changed(worker, &view).await;
+            led.description_error = JobError::failure_of(&outcome);
+            if !matches!(outcome, Ok(false)) {
+                self.descriptions.record("describe the tier", shard, &outcome);
+            }
+        }
         let mut has_tiered = false;
         if self.store.is_due() && led.backoff.is_due() {
             let outcome = led.upload_if_due(worker, &view, policy).await;
@@ -167,7 +170,8 @@ impl Tierer {
             (led.upload_error, has_tiered) = (JobError::failure_of(&outcome), outcome.unwrap_or(false));
         }
         let not_owned = self.ownership.as_ref().and_then(|(_, error)| error.as_ref());
-        let error = not_owned.or(led.upload_error.as_ref()).or(led.sweep_error.as_ref());
+        let error =
+            not_owned.or(led.upload_error.as_ref()).or(led.description_error.as_ref()).or(led.sweep_error.as_ref());
         worker.storage.progress.lock().tiers.entry(shard).or_default().error = error.cloned();
         has_tiered
     }
@@ -193,6 +197,17 @@ fn next_entries<'v>(worker: &Worker, view: &'v ShardView, policy: &TierPolicy) -
 }
 
 impl LedShard {
+    fn new() -> Self {
+        Self {
+            backoff: Backoff::default(),
+            newest: (None, Instant::now()),
+            sweeper: Sweeper::new(),
+            sweep_error: None,
+            description_error: None,
+            upload_error: None,
+        }
+    }
+
     async fn upload_if_due(
         &mut self,
         worker: &Worker,
