@@ -538,3 +538,58 @@ async fn an_attached_cluster_does_not_silently_give_up_undescribed_records() {
     source.assert_refused(&["adopt", &tier], "up to 40 records").await;
     source.change_store(&["adopt", &tier, "--accept-data-loss"]).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rollback_does_not_run_a_request_that_was_cancelled_meanwhile() {
+    let mut source = Source::start(1, "15s").await;
+    let (original, node) = (records_of(&source.world, "api").await, source.world.url(1));
+    source.back_up(1, "backups").await;
+    let request = source.delete_marked().await;
+    source.wait_for_saved_requests(1).await;
+    source.restart(|data, settings| keep_copy(data, settings).replace("\"15s\"", "\"1h\"")).await;
+    let cancel = ["delete", "cancel", &request, "--node", &node];
+    source.world.run(&cancel).await;
+    source.wait_for_saved_requests(0).await;
+    source.restart(roll_back).await;
+    let is_held_back =
+        |request: &DeleteReport| request.waiting.iter().any(|why| why.contains("a copy of this cluster has used it"));
+    assert_eq!(
+        source.wait_for_request("the grace period has ended", is_held_back).await.stage,
+        DeleteStageReport::Hidden
+    );
+    let adopted = source.world.run(&["store", "adopt", &url(&source.path("backups")), "--node", &node]).await;
+    assert!(adopted.contains(&request), "{adopted}");
+    source.change_store(&["adopt", &url(&source.path("tier"))]).await.unwrap();
+    source.back_up(1, "backups").await;
+    source.world.run(&cancel).await;
+    assert_eq!(records_of(&source.world, "api").await, original);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_that_is_taken_over_after_a_rollback_spares_later_records() {
+    let mut source = Source::start(1, "1h").await;
+    source.restart(keep_copy).await;
+    source.store(0).await;
+    source.delete_marked().await;
+    let (lost, _) = source.back_up(1, "backups").await;
+    source.restart(roll_back).await;
+    source.change_store(&["adopt", &url(&source.path("backups")), "--later-deletes", "apply"]).await.unwrap();
+    source.store(0).await;
+    let (kept, (new, _)) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
+    assert_eq!(kept.len(), 4 * EACH);
+    assert_eq!(source.restore(&new).await.0, kept);
+    assert_eq!(source.restore(&lost).await.0.len(), 3 * EACH);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renamed_cluster_can_adopt_a_backup_store_that_was_moved() {
+    let mut source = Source::start(1, "1h").await;
+    source.back_up(1, "old").await;
+    copy_dir(&source.path("old"), &source.path("backups"));
+    let [old, backups] = ["old", "backups"].map(|name| url(&source.path(name)));
+    source.change_store(&["move", &old, &backups]).await.unwrap();
+    source.restart(|_, settings| settings.replacen("name = \"", "name = \"renamed-", 1)).await;
+    source.refused_backup().await;
+    source.change_store(&["adopt", &backups]).await.unwrap();
+    source.back_up(1, "backups").await;
+}

@@ -111,12 +111,21 @@ pub(super) async fn save_here(context: &NodeContext, location: &BackupLocation) 
         location.check(context, &store).await.map_err(|error| error.to_string())?;
         // Only the node that wrote to a directory knows that it is the same one.
         let may_mark = location.is_recorded(context) && owner(context, location).is_none();
-        if may_mark && (ownership.lacks_marker() || context.state.deletes().active()?.open > 0) {
+        if may_mark && (ownership.lacks_marker() || has_open_requests(context, &store).await?) {
             ownership.claim(store.markers()).await.map_err(|error| error.to_string())?;
         }
         save_in(context, &store).await
     };
     timeout(limits::BACKUP_DELETES_DEADLINE, save).await.unwrap_or_else(|_| Err("it did not respond".to_owned()))
+}
+
+/// Also true for a request that was cancelled and is still in the store: a rollback to before the cancellation must show.
+async fn has_open_requests(context: &NodeContext, store: &BackupStore) -> Result<bool, String> {
+    if context.state.deletes().active()?.open > 0 {
+        return Ok(true);
+    }
+    let Some(id) = context.state.cluster().borrow().id() else { return Ok(false) };
+    Ok(store.saved_deletes(id).await.map_err(|error| error.to_string())?.iter().flatten().any(|saved| !saved.is_final))
 }
 
 /// Saves the requests whose records a store's backups may hold, and removes the others.

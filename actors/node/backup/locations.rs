@@ -172,8 +172,13 @@ pub async fn adopt(context: &NodeContext, url: &BackupStoreUrl) -> Result<(), Ow
     let cluster = context.current_cluster().await?;
     let mut locations: Vec<_> = cluster.members().keys().map(|node| BackupLocation::new(url, *node)).collect();
     locations.dedup();
-    for location in locations {
-        location.ownership(context).adopt().await?;
+    let mut claims: Vec<_> = locations.iter().map(|location| location.ownership(context)).collect();
+    // A store that was moved also has the markers of its old URL.
+    if let Ok(store) = open_store(context, url.clone(), false).await {
+        claims.extend(BackupLocation::new(url, context.env.node).ownership(context).all_claims(store.markers()).await?);
+    }
+    for claim in claims {
+        claim.adopt().await?;
     }
     let origins = cluster.catalogue().all::<OriginStore>()?;
     for origin in origins.iter().filter(|origin| url.is(origin.value.url.as_str())) {

@@ -64,15 +64,25 @@ impl Coordinator {
         let is_waiting = active.erasing.is_empty() && active.purging.is_empty();
         let later = if is_waiting { StorageReports::new() } else { worker.storage.reports().await };
         let earlier = std::mem::replace(&mut self.earlier, later);
-        let (mut done, open): (Vec<_>, Vec<_>) = cluster
+        let (mut done, mut open): (Vec<_>, Vec<_>) = cluster
             .catalogue()
             .all::<DeleteRequest>()
             .map_err(|error| error.to_string())?
             .into_iter()
             .partition(|request| request.value.is_done());
+        let now = worker.storage.now();
+        let is_due = |request: &Versioned<DeleteRequest>| {
+            matches!(request.value.stage, DeleteStage::Hidden(_)) && now >= request.value.erase_at
+        };
         let mut outcome = Ok(());
+        if open.iter().any(is_due)
+            && let Err(error) = worker.storage.check_not_rolled_back().await
+        {
+            open.retain(|request| !is_due(request));
+            outcome = Err(error.to_string());
+        }
         for request in open {
-            match self.next_stage(worker, cluster, &earlier, &request).await {
+            match self.next_stage(worker, cluster, &earlier, &request, now).await {
                 Ok(Some(stage)) => advance(worker, &request, stage).await.map_err(|error| error.to_string())?,
                 Ok(None) => {}
                 // The other requests may not need what this one waits for.
@@ -93,8 +103,8 @@ impl Coordinator {
         cluster: &ClusterState,
         earlier: &StorageReports,
         Versioned { name, version, value: request }: &Versioned<DeleteRequest>,
+        now: i64,
     ) -> Result<Option<DeleteStage>, String> {
-        let now = worker.storage.now();
         Ok(match &request.stage {
             DeleteStage::Hidden(selection) if now >= request.erase_at => {
                 let fences = fence_all(worker.context(), *version, &request.tenant).await?;

@@ -95,16 +95,28 @@ impl StorageHandle {
     }
 
     /// Takes over a request from a store, with a new grace period.
-    pub(crate) async fn inherit_delete(&self, SavedDelete { id, request, .. }: SavedDelete) -> Result<(), DeleteError> {
-        let Some(selection) = request.selection().cloned() else { return Ok(()) };
+    pub(crate) async fn inherit_delete(
+        &self,
+        SavedDelete { id, mut request, .. }: SavedDelete,
+    ) -> Result<(), DeleteError> {
+        let Some(mut selection) = request.selection().cloned() else { return Ok(()) };
         Deletion::of_request(&request, &selection)?;
+        // After a rollback, new records take offsets that the request covers. It then counts as made now: it spares those, and applies to
+        // all of every earlier backup.
+        let fences = fence_all(&self.context, RaftIndex(0), "").await.map_err(DeleteError::Unavailable)?;
+        let ends: Vec<u64> =
+            selection.ends.iter().zip(fences).map(|(end, fence)| fence.next_offset.0.min(*end)).collect();
+        if ends != selection.ends {
+            selection.ends = ends;
+            request.created = self.now();
+        }
         let (erase_at, deadline) = self.times_from(self.now());
         let request = DeleteRequest { erase_at, deadline, stage: DeleteStage::Hidden(selection), ..request };
         self.add(&id, &request).await
     }
 
     /// Returns the end of the grace period and the deadline.
-    fn times_from(&self, now: i64) -> (i64, i64) {
+    pub(crate) fn times_from(&self, now: i64) -> (i64, i64) {
         let settings = self.context.config().cluster.deletes;
         (now.saturating_add(nanoseconds(settings.grace.0)), now.saturating_add(nanoseconds(settings.deadline.0)))
     }

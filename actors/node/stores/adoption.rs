@@ -45,13 +45,24 @@ async fn records_beyond(store: &dyn ObjectStore, directory: ClusterId, ends: &[u
 }
 
 impl StorageHandle {
-    pub async fn adopt_store(&self, url: &BackupStoreUrl, request: &AdoptRequest) -> Outcome {
+    /// Returns a summary of each delete request whose cancellation a rollback may have lost. Those get a new grace period.
+    pub async fn adopt_store(&self, url: &BackupStoreUrl, request: &AdoptRequest) -> Outcome<Vec<String>> {
         let cluster = self.current_cluster().await?;
+        let mut renewed = cluster.catalogue().all::<DeleteRequest>()?;
+        renewed.retain(|own| matches!(own.value.stage, DeleteStage::Hidden(_)));
+        if !renewed.is_empty() && self.check_not_rolled_back().await.is_ok() {
+            renewed.clear();
+        }
+        for own in &renewed {
+            let erase_at = self.times_from(self.now()).0.max(own.value.erase_at);
+            self.change(own.replace(&DeleteRequest { erase_at, ..own.value.clone() })).await?;
+        }
         match FormerTier::get(cluster.catalogue(), url.as_str())? {
             _ if self.is_tier(url) => self.adopt_tier(&cluster, request).await,
             Some(former) => self.adopt_former(&cluster, former, request).await,
             None => self.adopt_backups(&cluster, url, request).await,
-        }
+        }?;
+        Ok(renewed.into_iter().filter_map(|own| Some(SavedDelete::new(cluster.id()?, own).summary())).collect())
     }
 
     async fn adopt_tier(&self, cluster: &ClusterState, request: &AdoptRequest) -> Outcome {

@@ -7,15 +7,17 @@ mod relocation;
 pub mod routes;
 
 use futures_util::TryFutureExt as _;
+use futures_util::future::{FutureExt as _, join_all};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use millpond_core::cluster::{ClusterCommand, NotOwned, UndecodableObject};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::{ShardId, Term};
 use millpond_core::limits;
 use millpond_core::storage::tier::{audit, shard_prefix};
+use tokio::time::timeout;
 
-use crate::backup::peer;
 use crate::backup::store::BackupStoreError;
+use crate::backup::{locations, peer};
 use crate::deletes::requests::DeleteError;
 use crate::maintenance::StorageHandle;
 use crate::metadata::catalogue::{CatalogueError, change_catalogue};
@@ -94,6 +96,30 @@ impl StorageHandle {
             }
             Ok(()) | Err(_) => None,
         }
+    }
+
+    /// Fails if a store shows that the cluster was rolled back or copied, so that it may have missed the cancellation of a delete request.
+    /// A store that does not respond shows nothing, because an outage must not delay an erasure.
+    pub(crate) async fn check_not_rolled_back(&self) -> Outcome {
+        let context = &self.context;
+        if !Ownership::of_tier(context).is_supported() {
+            return Ok(());
+        }
+        let tier = async {
+            context.tier.recorded_url()?;
+            Ownership::of_tier(context).check(&*context.tier.store().await.ok()?).await.err()
+        };
+        let backups = |url: BackupStoreUrl| async move {
+            let store = locations::open_store(context, url.clone(), false).await.ok()?;
+            Ownership::of_backups(context, url.as_str(), None).check_all_claims(store.markers()).await.err()
+        };
+        let urls = locations::known_urls(&context.state.cluster().borrow())?;
+        let mut checks: Vec<_> = urls.into_iter().map(|url| backups(url).boxed()).collect();
+        checks.push(tier.boxed());
+        let checks: Vec<_> = checks.into_iter().map(|check| timeout(limits::BACKUP_HOLDERS_DEADLINE, check)).collect();
+        let mut errors = join_all(checks).await.into_iter().flatten().flatten();
+        let found = errors.find(|error| matches!(error, OwnershipError::NotOwned { why: NotOwned::UsedByCopy, .. }));
+        found.map_or(Ok(()), |error| Err(error.into()))
     }
 
     /// Fails unless a store has every object that the shards list.

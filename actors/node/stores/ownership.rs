@@ -128,14 +128,19 @@ impl<'a> Ownership<'a> {
         if !self.is_supported() {
             return Ok(());
         }
+        for claim in self.all_claims(store).await? {
+            claim.inspect(store).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns this claim, and the cluster's others that have markers in this backup store.
+    pub async fn all_claims(&self, store: &dyn ObjectStore) -> Result<Vec<Self>, StoreError> {
         let (objects, cluster) = (store.list(MARKERS_DIR.to_owned()).await?, self.name.split('-').next());
         let dirs = objects.iter().filter_map(|object| Some(object.split_once('/')?.0));
         let own = dirs.filter(|dir| dir.split('-').next() == cluster && !dir.ends_with(TIER));
         let names: BTreeSet<String> = own.chain([self.name.as_str()]).map(str::to_owned).collect();
-        for name in names {
-            Self { context: self.context, url: self.url.clone(), name }.inspect(store).await?;
-        }
-        Ok(())
+        Ok(names.into_iter().map(|name| Self { context: self.context, url: self.url.clone(), name }).collect())
     }
 
     async fn inspect(

@@ -22,7 +22,7 @@ use crate::http::common::response::json;
 use crate::http::error::RequestError;
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes, path_param};
 use crate::maintenance::StorageHandle;
-use crate::metadata::routes::catalogue::{unavailable, upgraded_cluster};
+use crate::metadata::routes::catalogue::{audited, unavailable, upgraded_cluster};
 use crate::security::audit::AuditDetail;
 use crate::tier::TierDirectory;
 
@@ -38,9 +38,7 @@ pub fn routes(storage: StorageHandle) -> Routes {
 }
 
 fn done(what: String) -> Response {
-    let mut response = json(StatusCode::OK, &serde_json::json!({ "done": true }));
-    response.extensions_mut().insert(AuditDetail(what.into()));
-    response
+    audited(&serde_json::json!({ "done": true }), what)
 }
 
 async fn accept_loss(storage: StorageHandle, request: Request) -> Result<Response, RequestError> {
@@ -86,8 +84,8 @@ fn store_url(text: String) -> Result<BackupStoreUrl, RequestError> {
 async fn adopt(storage: StorageHandle, request: Request) -> Result<Response, RequestError> {
     let request: AdoptRequest = body_of(&storage.context, request).await?;
     let url = store_url(request.url.clone())?;
-    storage.adopt_store(&url, &request).await?;
-    Ok(done(format!("adopted the store {url}")))
+    let renewed = storage.adopt_store(&url, &request).await?;
+    Ok(audited(&serde_json::json!({ "done": true, "renewed_deletes": renewed }), format!("adopted the store {url}")))
 }
 
 async fn detach(storage: StorageHandle, request: Request) -> Result<Response, RequestError> {
