@@ -96,9 +96,9 @@ impl NodeContext {
         time.clamped_now(own).max(time.bounds(own).earliest)
     }
 
-    /// Returns the time at which a query ends by default.
-    pub fn query_time(&self) -> i64 {
-        self.state.time().for_queries(self.env.clock.now())
+    /// Returns the time at which a query ends by default, and a token's lifetime begins. If the clocks tie, it is this node's.
+    pub fn request_time(&self) -> i64 {
+        self.state.time().corrected(self.env.clock.now())
     }
 
     /// Returns a cluster state that has every change made before the call.

@@ -111,7 +111,7 @@ async fn tokens(context: NodeContext, request: Request) -> Result<Response, Requ
 
 async fn create(context: NodeContext, request: Request) -> Result<Response, RequestError> {
     let principal = caller_identity(&request)?;
-    let token = new_token(read_json(request).await?, context.env.clock.now())?;
+    let token = new_token(read_json(request).await?, context.request_time())?;
     let secret = secrets::token().map_err(|error| RequestError::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
     let mut report = token_report(&token);
     let done =

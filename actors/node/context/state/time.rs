@@ -113,8 +113,8 @@ impl ClusterTime {
         self.remembered(now).earliest.clamp(time.earliest, time.latest)
     }
 
-    /// Returns `now` unless the other clocks show that it is wrong. Then a relative range would miss the newest records.
-    pub fn for_queries(&self, now: i64) -> i64 {
+    /// Returns `now` unless the other clocks show that it is wrong.
+    pub fn corrected(&self, now: i64) -> i64 {
         now.min(self.bounds(now).latest.saturating_add(AHEAD_MAX)).max(self.estimate(now))
     }
 
@@ -183,9 +183,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_query_ends_at_the_local_time_unless_the_other_clocks_outvote_it() {
+    async fn a_request_gets_the_local_time_unless_the_other_clocks_outvote_it() {
         let node_state = node_state();
-        let ends = || [0, DAY + 1, 3 * DAY].map(|now| node_state.time().for_queries(now));
+        let ends = || [0, DAY + 1, 3 * DAY].map(|now| node_state.time().corrected(now));
         node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, DAY, []));
         assert_eq!(ends(), [0, DAY + 1, 3 * DAY]);
         node_state.record_announcement(NodeId(3), &NodeAnnouncement::new(true, DAY, []));

@@ -246,17 +246,22 @@ impl Authenticator {
         PresentedToken { text, hash, from, logged }: &PresentedToken,
     ) -> Result<Principal, AccessError> {
         if self.issuers.handles(text) {
-            return self.issuers.identify(text, *hash, self.clock.now());
+            return self.issuers.identify(text, *hash, self.now());
         }
         if self.admin_key == Some(*hash) && from.is_some_and(|address| address.to_canonical().is_loopback()) {
             return Ok(Principal::with_role("the admin key", Role::Admin));
         }
         if let Some(logged) = logged.as_ref().filter(|_| self.config.borrow().node.stale_reads) {
             // The last entries may or may not be committed, so they can revoke a token but cannot create one.
-            logged.access().authenticate(hash, self.clock.now())?;
-            return self.node_state.cluster().borrow().access().authenticate(hash, self.clock.now());
+            logged.access().authenticate(hash, self.now())?;
+            return self.node_state.cluster().borrow().access().authenticate(hash, self.now());
         }
-        self.node_state.freshness().identify(hash, self.clock.now())
+        self.node_state.freshness().identify(hash, self.now())
+    }
+
+    /// One wrong clock must neither expire a token nor extend it.
+    fn now(&self) -> i64 {
+        self.node_state.time().corrected(self.clock.now())
     }
 
     /// Returns the caller that a client certificate identifies, if the cluster file lists it or the cluster's CA issued it for a role.

@@ -68,7 +68,7 @@ impl QueryRequestContext {
         }
         let stale = stale::admit(admission.context(), kind, &principal, &scope, &params).await?;
         let registration = register(admission, kind, principal, &scope, &params);
-        let (progress, now) = (registration.progress().clone(), admission.context().query_time());
+        let (progress, now) = (registration.progress().clone(), admission.context().request_time());
         Ok((Self { scope, progress, encoding, cache, stale, params, now }, registration))
     }
 

@@ -116,7 +116,7 @@ fn tail_request(
         offsets.map_err(|_| search::invalid("after", text, "the position of a frame"))
     };
     let after = params.get("after").map(position).transpose()?;
-    let now = admission.context().query_time();
+    let now = admission.context().request_time();
     let back = i64::try_from(START_DEFAULT.as_nanos()).unwrap_or(i64::MAX);
     let start = params.get("start").map_or(Ok(now.saturating_sub(back)), |start| parse_time("start", start))?;
     let limit = plan::limit(params.number("limit")?)?;
