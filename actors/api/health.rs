@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub struct NodeProblem {
     pub node: NodeId,
     pub cause: ProblemCause,
-    /// The fault for people, to follow the node's name: `its disk is stalled: a sync takes 4.2 s`.
+    /// The fault for people, to follow the node's name: `its disk is stalled: an operation takes 4.2 s`.
     pub detail: String,
 }
 

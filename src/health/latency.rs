@@ -22,6 +22,8 @@ pub struct DiskLatency {
     worst: (Duration, Duration),
     /// The number of other file operations in progress, by the time from which they count.
     operations: BTreeMap<Duration, usize>,
+    /// The time until which a slow or failed read counts.
+    bad_read_until: Duration,
 }
 
 impl DiskLatency {
@@ -57,9 +59,15 @@ impl DiskLatency {
         }
     }
 
-    /// Returns the highest latency of the recent syncs, and of all that is running.
+    /// Records a read that failed or was slow. One of them is forgotten before the disk counts as slow, and none makes it stalled.
+    pub fn note_bad_read(&mut self, now: Duration) {
+        self.bad_read_until = now + limits::DISK_BAD_READ_WINDOW;
+    }
+
+    /// Returns the highest latency of the recent syncs and reads, and of all that is running.
     pub fn current(&self, now: Duration) -> Duration {
         let running = self.running.iter().flatten().chain(self.operations.keys().next());
-        running.map(|since| now.saturating_sub(*since)).fold(self.worst.0, Duration::max)
+        let read = (now < self.bad_read_until).then_some(limits::DISK_SLOW_READ);
+        running.map(|since| now.saturating_sub(*since)).chain(read).fold(self.worst.0, Duration::max)
     }
 }

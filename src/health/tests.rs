@@ -126,3 +126,19 @@ fn a_file_operation_counts_as_latency_only_while_it_hangs() {
     latency.end_operation(hung);
     assert_eq!(latency.current(late + second), Duration::ZERO);
 }
+
+#[test]
+fn repeated_bad_reads_make_a_disk_slow_but_a_single_one_does_not() {
+    for (bad_reads, expected) in [(1, DiskCondition::Healthy), (10, DiskCondition::Slow)] {
+        let (mut health, mut latency) = (ClusterHealth::new(NodeId(1)), DiskLatency::default());
+        health.set_peer(NodeId(2), Some(health.own().clone()));
+        for second in 0..10 {
+            let now = Duration::from_secs(second);
+            if second < bad_reads {
+                latency.note_bad_read(now);
+            }
+            health.assess(now, latency.current(now), false);
+        }
+        assert_eq!((health.own().disk, health.own().is_recovering), (expected, bad_reads > 1));
+    }
+}

@@ -32,7 +32,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 pub use self::writer::BundleWriter;
 use super::disk::{Disk, DiskFile, OpenMode};
-use super::segment::{SegmentError, failed, field, meta, shard_dir};
+use super::segment::{READ, SegmentError, failed, field, meta, shard_dir};
 
 const FOOTER_BYTES: usize = 56;
 const FOOTER_CHECKSUM_AT: usize = 48;
@@ -106,8 +106,7 @@ impl Bundle {
         meta: &BundleMeta,
     ) -> Result<Self, SegmentError> {
         let (seed, mut stored) = (seed(shard, &meta.span), [0; FOOTER_BYTES]);
-        file.read_at(meta.file_bytes.saturating_sub(FOOTER_BYTES as u64), &mut stored)
-            .map_err(failed("read", &path))?;
+        file.read_at(meta.file_bytes.saturating_sub(FOOTER_BYTES as u64), &mut stored).map_err(failed(READ, &path))?;
         match Footer::decode(&stored, seed) {
             Some(footer) => Ok(Self { path, file, meta: *meta, seed, footer }),
             None => Err(SegmentError::Damaged { file: path, part: "footer" }),
@@ -168,7 +167,7 @@ impl Bundle {
     pub fn read(&self, from: u64, to: u64, part: &'static str) -> Result<Vec<u8>, SegmentError> {
         let len = to.checked_sub(from).filter(|_| to <= self.meta.file_bytes).and_then(|len| usize::try_from(len).ok());
         let mut bytes = vec![0; len.ok_or_else(|| self.damaged(part))?];
-        self.file.read_at(from, &mut bytes).map_err(failed("read", &self.path))?;
+        self.file.read_at(from, &mut bytes).map_err(failed(READ, &self.path))?;
         Ok(bytes)
     }
 

@@ -37,7 +37,7 @@ pub use self::index::BlockIndexEntry;
 pub(crate) use self::index::field;
 use self::index::{decode_index, index_sum};
 pub use self::writer::SegmentWriter;
-use super::disk::{Disk, DiskFile, OpenMode, is_full, remove_if_exists};
+use super::disk::{Disk, DiskFile, OpenMode, is_full, is_unreadable, remove_if_exists};
 use super::sparse::SparseFile;
 use millpond_base::class::ErrorClass;
 use millpond_base::entry::{SegmentMeta, segment_name};
@@ -100,6 +100,9 @@ pub enum SegmentError {
     },
 }
 
+/// The action of a read. An I/O error in any other says nothing about the content of the file.
+pub(crate) const READ: &str = "read";
+
 impl SegmentError {
     /// Returns the error class. Damage can be repaired from another replica and a full disk can clear. Other errors need an operator.
     pub fn class(&self) -> ErrorClass {
@@ -110,10 +113,11 @@ impl SegmentError {
         }
     }
 
-    /// Returns whether the file is corrupt, truncated or missing, which a transfer from another replica can repair.
+    /// Returns whether the file is corrupt, unreadable, truncated or missing, which a transfer from another replica can repair.
     pub fn is_damage(&self) -> bool {
         match self {
             Self::DamagedBlock { .. } | Self::Lost { .. } | Self::Damaged { .. } => true,
+            Self::Io { action: READ, source, .. } if is_unreadable(source) => true,
             Self::Io { source, .. } => matches!(source.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof),
             Self::Version { .. } => false,
         }
@@ -228,8 +232,8 @@ impl Segment {
             return Err(damaged("its length does not match the manifest"));
         }
         let (mut header, mut footer) = ([0; HEADER_BYTES], [0; FOOTER_BYTES]);
-        file.read_at(0, &mut header).map_err(failed("read", &path))?;
-        file.read_at(len - FOOTER_BYTES as u64, &mut footer).map_err(failed("read", &path))?;
+        file.read_at(0, &mut header).map_err(failed(READ, &path))?;
+        file.read_at(len - FOOTER_BYTES as u64, &mut footer).map_err(failed(READ, &path))?;
         if &header[..4] != MAGIC || header[12..] != crc32c::crc32c(&header[..12]).to_le_bytes() {
             return Err(damaged("header"));
         }
@@ -243,7 +247,7 @@ impl Segment {
             return Err(damaged("footer"));
         }
         let mut index = vec![0; usize::try_from(index_len).map_err(|_| damaged("footer"))?];
-        file.read_at(at, &mut index).map_err(failed("read", &path))?;
+        file.read_at(at, &mut index).map_err(failed(READ, &path))?;
         if footer[FOOTER_CHECKSUM_AT..FOOTER_CHECKSUM_AT + 16]
             != index_sum(&header, &index, &footer[..FOOTER_CHECKSUM_AT]).to_le_bytes()
         {
@@ -274,7 +278,7 @@ impl Segment {
         let path = format!("{}/{}", shard_dir(shard), segment_name(from, to));
         let file = disk.open(&path, OpenMode::Read).map_err(failed("open", &path))?;
         let (bytes, mut footer) = (file.len().map_err(failed("get the size of", &path))?, [0; FOOTER_BYTES]);
-        file.read_at(bytes.saturating_sub(FOOTER_BYTES as u64), &mut footer).map_err(failed("read", &path))?;
+        file.read_at(bytes.saturating_sub(FOOTER_BYTES as u64), &mut footer).map_err(failed(READ, &path))?;
         let digest = u128::from_le_bytes(field(&footer, 16));
         let (min_timestamp, max_timestamp) = (i64::MAX, i64::MIN);
         let meta = SegmentMeta { from, to, bytes, hash: digest, digest, min_timestamp, max_timestamp, raw_bytes: 0 };
@@ -407,8 +411,8 @@ impl Segment {
     /// Reads bytes of the file without verifying them.
     pub(crate) fn read_at(&self, at: u64, into: &mut [u8]) -> Result<(), SegmentError> {
         match &self.body {
-            SegmentBody::Open(file) => file.read_at(at, into).map_err(failed("read", &self.path)),
-            SegmentBody::Tiered(_) => Err(failed("read", &self.path)(io::ErrorKind::WouldBlock.into())),
+            SegmentBody::Open(file) => file.read_at(at, into).map_err(failed(READ, &self.path)),
+            SegmentBody::Tiered(_) => Err(failed(READ, &self.path)(io::ErrorKind::WouldBlock.into())),
             SegmentBody::Lost(why) => {
                 let range = DamagedRecordRange::from_summary(&self.blocks[0].summary);
                 Err(SegmentError::Lost { file: self.path.to_string(), why: Arc::clone(why), range })
@@ -588,5 +592,11 @@ mod tests {
         fn an_arbitrary_index_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let _ = decode_index(&bytes, 16);
         }
+    }
+
+    #[test]
+    fn a_bad_sector_is_damage_but_a_failed_sync_or_a_denied_read_is_not() {
+        let is_damage = |(action, code)| failed(action, "a")(io::Error::from_raw_os_error(code)).is_damage();
+        assert_eq!([(READ, 5), ("sync", 5), (READ, 13)].map(is_damage), [true, false, false]);
     }
 }

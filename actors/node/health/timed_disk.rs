@@ -1,9 +1,12 @@
-//! Reports file operations to the node's health. A disk can hang in reads, or in some directories, while the WAL's syncs succeed.
+//! Reports file operations to the node's health. A disk can hang or fail in reads, or in some directories, while the WAL's syncs succeed.
 
 use std::io;
 use std::sync::Arc;
 
-use millpond_core::storage::disk::{Disk, DiskFile, OpenMode};
+use millpond_core::health::DiskLatency;
+use millpond_core::limits;
+use millpond_core::storage::disk::{Disk, DiskFile, OpenMode, is_unreadable};
+use tokio::time::Instant;
 
 use crate::context::state::NodeState;
 
@@ -39,11 +42,11 @@ impl<D: Disk> Disk for Timed<D> {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.inner.rename(from, to)
+        self.time(|disk| disk.rename(from, to))
     }
 
     fn rename_dir(&self, from: &str, to: &str) -> io::Result<()> {
-        self.inner.rename_dir(from, to)
+        self.time(|disk| disk.rename_dir(from, to))
     }
 
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
@@ -65,7 +68,12 @@ impl DiskFile for Timed<Arc<dyn DiskFile>> {
     }
 
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
-        self.time(|file| file.read_at(offset, into))
+        let slow_from = Instant::now() + limits::DISK_SLOW_READ + DiskLatency::allowance(into.len() as u64);
+        let read = self.time(|file| file.read_at(offset, into));
+        if read.as_ref().is_err_and(is_unreadable) || Instant::now() > slow_from {
+            self.node_state.health().note_bad_read();
+        }
+        read
     }
 
     fn write_at(&self, offset: u64, parts: &[&[u8]]) -> io::Result<()> {

@@ -14,6 +14,10 @@ pub const DISK_SLOW_LATENCY: Duration = Duration::from_millis(50);
 pub const DISK_LATENCY_WINDOW: Duration = Duration::from_millis(1_500);
 /// How long a disk must be slow before its node acts. One slow sync is forgotten sooner.
 pub const DISK_SLOW_FOR: Duration = Duration::from_secs(4);
+/// A read that takes this long is slow even on a busy spinning disk. It then counts as this latency, and so does a read that fails.
+pub const DISK_SLOW_READ: Duration = Duration::from_millis(500);
+/// How long such a read counts. It is below `DISK_SLOW_FOR`, so one bad sector moves no leader.
+pub const DISK_BAD_READ_WINDOW: Duration = Duration::from_secs(3);
 /// The latency at which a node acts at once. With the transfer, writes then wait less than `UNAVAILABLE_AFTER`.
 pub const DISK_STALL_LATENCY: Duration = Duration::from_secs(1);
 /// The latency at which a disk is stalled whatever its peers report. No write succeeds at this latency.

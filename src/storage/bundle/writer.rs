@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 use super::{Footer, SegmentSet, ids, seed};
 use crate::disk::{Disk, DiskFile, OpenMode, remove_if_exists};
-use crate::segment::{SegmentError, failed, meta, shard_dir};
+use crate::segment::{READ, SegmentError, failed, meta, shard_dir};
 
 /// The temporary files of the one bundle that a shard writes at a time. The next bundle overwrites those of a failed one.
 const KEYS_NAME: &str = "keys.bundle.tmp";
@@ -235,7 +235,7 @@ impl SortedRun<'_> {
             && let Some((TemporaryFile { path, file, .. }, range)) = &mut self.stored
         {
             let mut bytes = vec![0; (range.end - range.start).min(BUNDLE_MERGE_READ_BYTES as u64) as usize];
-            file.read_at(range.start, &mut bytes).map_err(failed("read", path))?;
+            file.read_at(range.start, &mut bytes).map_err(failed(READ, path))?;
             range.start += bytes.len() as u64;
             self.buffered =
                 bytes.as_chunks().0.iter().map(|entry| u64::from_le_bytes(*entry)).collect::<Vec<_>>().into_iter();

@@ -69,6 +69,10 @@ impl HealthTable {
         outcome
     }
 
+    pub fn note_bad_read(&self) {
+        self.latency().note_bad_read(self.started.elapsed());
+    }
+
     pub fn disk_latency(&self) -> Duration {
         self.latency().current(self.started.elapsed())
     }
@@ -95,11 +99,14 @@ fn describe(health: &NodeHealth) -> Vec<(ProblemCause, String)> {
     let mut found = match health.disk {
         DiskCondition::Healthy => Vec::new(),
         DiskCondition::Slow => {
-            vec![(ProblemCause::DiskSlow, format!("its disk is slow: a sync takes {} ms", latency.as_millis()))]
+            vec![(
+                ProblemCause::DiskSlow,
+                format!("its disk is slow or failing: an operation takes {} ms", latency.as_millis()),
+            )]
         }
         DiskCondition::Stalled => vec![(
             ProblemCause::DiskStalled,
-            format!("its disk is stalled: a sync takes {:.1} s", latency.as_secs_f64()),
+            format!("its disk is stalled: an operation takes {:.1} s", latency.as_secs_f64()),
         )],
     };
     if health.is_full {
