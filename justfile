@@ -41,3 +41,7 @@ deny:
 # Run every check that must pass before a change lands (see CONTRIBUTING.md)
 ci:
     .ci/run
+
+# Run `ci`, and also the published clients, deployment and the long simulation
+check-all:
+    .ci/run --all

@@ -10,7 +10,7 @@ struct Slot;
 
 impl Slot {
     fn wait() -> Self {
-        let slots = (std::thread::available_parallelism().map_or(1, NonZero::get) / 2).max(3);
+        let slots = (std::thread::available_parallelism().map_or(1, NonZero::get) / 2).max(4);
         *RELEASED.wait_while(IN_USE.lock().unwrap(), |in_use| *in_use >= slots).unwrap() += 1;
         Self
     }

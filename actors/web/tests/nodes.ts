@@ -11,7 +11,8 @@ import { promisify } from "node:util";
 
 export const MILLPOND = resolve(process.env.MILLPOND ?? "../../target/debug/millpond");
 
-let lastPort = 12_000 + Math.floor(Math.random() * 18_000);
+// The Rust tests, which may run at the same time, use higher ports.
+let lastPort = 10_100 + Math.floor(Math.random() * 1_400);
 
 /** Returns a free port below the ephemeral range, so that it is still free when a node restarts. */
 export async function freePort(): Promise<number> {
