@@ -153,7 +153,7 @@ recovery:
   # Empty means [--dry-run], so pass [--yes] to go on.
   args: []
 
-# A DaemonSet of `millpond agent`, which sends the logs of all pods to this cluster. docs/KUBERNETES.md describes it.
+# A DaemonSet of `millpond agent`, which sends the logs of all pods to this cluster. docs/AGENT.md describes it.
 # It mounts host directories, so the namespace needs the Pod Security level `privileged`.
 agent:
   enabled: false

@@ -2,7 +2,7 @@
 //!
 //! Shards receive an [`OverviewOperation`] and return a [`PartialOverview`]. [`OverviewMerger`] merges these in any order. Responses follow
 //! Loki's HTTP API (<https://grafana.com/docs/loki/latest/reference/loki-http-api/>), except for `trends` and `field_counts`, which
-//! docs/SEARCH.md describes.
+//! docs/API.md describes.
 
 pub mod detected;
 pub mod distribution;

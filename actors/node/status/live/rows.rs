@@ -1,4 +1,4 @@
-//! The node and replica data in a live update. `docs/WEB.md` lists the fields.
+//! The node and replica data in a live update. `docs/openapi.json` lists the fields.
 
 use millpond_api::health::NodeProblem;
 use millpond_api::moves::TransferReport;

@@ -1,4 +1,4 @@
-// The parts of the /api/v1/live updates that the page uses. See docs/WEB.md.
+// The parts of the /api/v1/live updates that the page uses. See docs/API.md.
 
 export interface Actor {
   parent: string | null;

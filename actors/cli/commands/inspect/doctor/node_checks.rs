@@ -215,7 +215,7 @@ fn alerts(node: &NodeObservations) -> impl Iterator<Item = Finding> {
     [failing, waiting]
         .into_iter()
         .flatten()
-        .map(move |problem| problem.fix(action, "CLI.md#rules-and-alerts").needs_majority())
+        .map(move |problem| problem.fix(action, "OPERATIONS.md#rules-fail").needs_majority())
 }
 
 fn ingest(node: &NodeObservations) -> impl Iterator<Item = Finding> {
