@@ -53,79 +53,138 @@ const DECODE: &[Rule] = &[
     ("protocol", "encoding json normalize reader"),
 ];
 
-/// The modules of `actors/`.
-const ACTORS: &[Rule] = &[
-    ("clock", ""),
+/// The modules of `actors/node/`. The `routes` of all features count as one module, and so do their `service` modules.
+const NODE: &[Rule] = &[
+    ("http", ""),
+    ("ingest::streams::heartbeat", ""),
     ("lib", ""),
-    ("metrics", ""),
-    ("secrets", ""),
-    ("state_machine", ""),
-    ("timestamp", ""),
-    ("tree", ""),
-    ("supervision", "clock metrics timestamp"),
-    ("env", "clock supervision"),
-    ("issuers", "supervision"),
-    ("links", "env metrics supervision"),
-    ("tls", "env metrics supervision timestamp"),
-    ("messages", "links state_machine"),
-    ("transport", "env links supervision tls"),
-    ("state", "clock messages metrics supervision"),
-    ("host", "clock env metrics state supervision"),
-    ("testbed", "host tls"),
-    ("wal_writer", "env messages metrics state supervision"),
-    ("tier", "env metrics state"),
-    ("context", "env links messages metrics state supervision tier wal_writer"),
-    ("preflight", "host issuers secrets tls"),
-    ("reload", "context host issuers metrics preflight"),
-    ("ingest", "context env links messages metrics state supervision"),
-    ("shards", "context env links messages metrics state state_machine supervision wal_writer"),
-    ("audit", "env ingest metrics supervision"),
-    ("metadata", "context env links messages shards state supervision"),
-    ("ownership", "context env metadata"),
-    ("backup", "context env links messages metadata metrics ownership shards supervision tier timestamp"),
-    ("query", "context env links messages metrics shards state supervision tier"),
+    ("listeners::warnings", ""),
+    ("peers", ""),
+    ("runtime", ""),
+    ("runtime::clock", ""),
+    ("runtime::metrics", ""),
+    ("runtime::timestamp", ""),
+    ("security", ""),
+    ("security::secrets", ""),
+    ("shards::state_machine", ""),
+    ("ingest::streams::handshake", "security::secrets"),
+    ("listeners::metrics", "runtime::metrics"),
+    ("runtime::supervision", "runtime::clock runtime::metrics runtime::timestamp"),
+    ("listeners::port", "ingest::streams::handshake ingest::streams::heartbeat runtime::clock"),
+    ("runtime::env", "runtime::clock runtime::supervision"),
+    ("security::issuers", "runtime::supervision"),
+    ("peers::links", "runtime::env runtime::metrics runtime::supervision"),
+    ("runtime::host", "runtime::clock runtime::env"),
+    ("security::tls", "runtime::env runtime::metrics runtime::supervision runtime::timestamp"),
+    ("boot::preflight", "runtime::host security::issuers security::secrets security::tls"),
+    ("context::messages", "peers::links shards::state_machine"),
+    ("peers::transport", "peers::links runtime::env runtime::supervision security::tls"),
+    ("context::state", "context::messages runtime::clock runtime::metrics runtime::supervision"),
+    ("health", "context::state runtime::env runtime::metrics runtime::supervision"),
+    ("shards::wal_writer", "context::messages context::state runtime::env runtime::metrics runtime::supervision"),
+    ("tier", "context::state runtime::env runtime::metrics"),
     (
-        "storage",
-        "backup context env links messages metadata metrics ownership shards state state_machine supervision tier timestamp wal_writer",
+        "context",
+        "context::messages context::state peers::links runtime::env runtime::metrics runtime::supervision \
+         shards::wal_writer tier",
     ),
-    ("live", "context links query state storage supervision"),
-    ("alerts", "context env ingest links live messages metadata metrics query supervision"),
-    ("kafka", "context links live messages metadata metrics query supervision"),
-    ("inbound", "context links messages metadata shards supervision"),
+    ("boot::reload", "boot::preflight context runtime::host runtime::metrics security::issuers"),
+    (
+        "ingest",
+        "context context::messages context::state peers::links runtime::env runtime::metrics runtime::supervision",
+    ),
+    ("peers::call", "context peers::links runtime::supervision"),
+    (
+        "shards",
+        "context context::messages context::state peers::links runtime::env runtime::metrics runtime::supervision \
+         shards::state_machine shards::wal_writer",
+    ),
+    ("metadata", "context context::messages context::state peers::links runtime::env runtime::supervision shards"),
+    (
+        "query",
+        "context context::messages context::state peers::call peers::links runtime::env runtime::metrics \
+         runtime::supervision shards tier",
+    ),
+    ("security::audit", "ingest runtime::env runtime::metrics runtime::supervision"),
+    ("alerts", "context ingest metadata peers::call query runtime::env runtime::metrics runtime::supervision"),
+    ("http::error", "query security::audit"),
+    ("kafka", "context context::messages metadata peers::call query runtime::metrics runtime::supervision"),
+    (
+        "maintenance",
+        "context context::messages context::state metadata peers::call peers::links runtime::env runtime::metrics \
+         runtime::supervision runtime::timestamp shards shards::state_machine",
+    ),
+    ("peers::inbound", "context context::messages metadata peers::call peers::links runtime::supervision shards"),
+    ("stores::ownership", "context metadata runtime::env"),
+    (
+        "backup",
+        "context context::messages metadata peers::links runtime::env runtime::metrics runtime::supervision \
+         runtime::timestamp shards stores::ownership tier",
+    ),
+    ("http::common", "context http::error metadata runtime::supervision"),
+    ("ingest::handler", "context http::error ingest runtime::env"),
+    ("status", "context context::state maintenance metadata peers::call runtime::supervision"),
+    (
+        "deletes",
+        "backup context::messages context::state maintenance metadata shards::state_machine shards::wal_writer tier",
+    ),
+    ("http::route_table", "http::common http::error"),
+    ("ingest::streams", "context http::error ingest ingest::handler listeners::warnings runtime::env"),
+    (
+        "http::auth",
+        "context context::state http::common http::error http::route_table listeners::metrics query runtime::clock \
+         security::issuers security::secrets security::tls",
+    ),
+    ("stores", "backup context::state deletes maintenance metadata runtime::env stores::ownership tier"),
+    (
+        "tier::jobs",
+        "backup deletes maintenance metadata runtime::env shards shards::state_machine stores::ownership tier",
+    ),
+    ("http::websocket", "http::auth http::error"),
+    (
+        "http::server",
+        "context context::state http::auth http::common http::error http::route_table http::websocket \
+         ingest::handler listeners::metrics listeners::port runtime::supervision security::audit security::tls",
+    ),
+    (
+        "routes",
+        "alerts backup context context::messages context::state http::auth http::common http::error \
+         http::route_table http::websocket ingest ingest::handler ingest::streams kafka listeners::port maintenance \
+         metadata peers::call peers::links query runtime::metrics runtime::supervision runtime::timestamp \
+         security::audit status tier",
+    ),
+    ("http::web", "http::route_table routes"),
+    (
+        "kafka::listener",
+        "context http::auth http::server ingest ingest::handler kafka listeners::warnings query runtime::metrics \
+         runtime::supervision security::audit security::tls",
+    ),
     (
         "listeners",
-        "alerts audit backup clock context env ingest issuers kafka links live messages metadata metrics ownership query reload secrets state storage \
-         supervision tier timestamp tls",
+        "http::auth http::server ingest::handler ingest::streams kafka kafka::listener runtime::supervision \
+         security::tls",
     ),
     (
-        "services",
-        "alerts audit backup context host inbound ingest issuers kafka links listeners live messages metadata query reload shards storage supervision tls \
-         transport wal_writer",
+        "service",
+        "backup context context::messages deletes http::route_table http::server http::web ingest kafka maintenance \
+         peers::call peers::inbound peers::links routes runtime::host runtime::supervision tier::jobs",
     ),
     (
-        "node",
-        "alerts audit backup context host issuers kafka listeners query reload services storage supervision transport",
+        "boot::node",
+        "alerts backup boot::reload context health http::auth http::server ingest::handler kafka maintenance \
+         peers::transport query runtime::supervision security::audit security::issuers service",
     ),
     (
         "boot",
-        "clock context env host links listeners metadata node secrets shards state supervision tier tls transport",
+        "boot::node context context::state health http::server listeners::port metadata peers::links \
+         peers::transport runtime::clock runtime::env runtime::host runtime::supervision security::secrets \
+         security::tls shards tier",
     ),
-    ("recovery", "backup boot env host metadata ownership shards state_machine supervision tier"),
-];
-
-/// The modules of `actors/listeners/http/`.
-const HTTP: &[Rule] = &[
-    ("common", ""),
-    ("mod", ""),
-    ("routes", "common"),
-    ("auth", "common routes"),
-    ("ingest", "common routes"),
-    ("web", "ingest routes"),
-    ("websocket", "auth"),
-    ("admin", "auth common routes websocket"),
-    ("query", "auth common routes websocket"),
-    ("rules", "auth common routes"),
-    ("server", "auth common routes websocket"),
+    (
+        "recovery",
+        "backup boot health metadata runtime::env runtime::host runtime::supervision shards shards::state_machine \
+         stores::ownership tier",
+    ),
 ];
 
 /// APIs that would make the core nondeterministic. Time and random numbers are passed to it instead.
@@ -175,57 +234,55 @@ fn code_of(path: &Path) -> String {
     text.lines().map(|line| line.split("//").next().unwrap_or("")).collect::<Vec<_>>().join("\n")
 }
 
-/// Returns the top-level module of `dir` that contains a file.
-fn module_of(path: &Path, dir: &str) -> String {
-    let first = path.strip_prefix(repository().join(dir)).unwrap().components().next().unwrap();
-    first.as_os_str().to_string_lossy().trim_end_matches(".rs").to_owned()
+/// Returns the row that covers a path such as `tier::jobs::upload`: its layer, or else its longest listed prefix.
+fn row_of(path: &str, table: &[Rule]) -> Option<&'static str> {
+    let layer = path.split("::").find(|name| ["routes", "service"].contains(name) && !path.starts_with("http::"));
+    let path = format!("{}::", layer.unwrap_or(path));
+    table.iter().map(|(module, _)| *module).filter(|module| path.starts_with(&format!("{module}::"))).max()
 }
 
-/// Returns the modules named after `prefix`, including within braces as in `crate::{id, label::Labels}`.
-fn imports(code: &str, prefix: &str) -> Vec<String> {
-    let mut modules = Vec::new();
-    let name = |text: &str| text.chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '_').collect();
-    for after in code.split(prefix).skip(1) {
-        let Some(group) = after.strip_prefix('{') else {
-            modules.push(name(after));
-            continue;
-        };
-        let mut depth = 0;
-        let mut fresh = true;
-        for (at, c) in group.char_indices() {
-            match c {
-                '{' => depth += 1,
-                '}' if depth == 0 => break,
-                '}' => depth -= 1,
-                ',' if depth == 0 => fresh = true,
-                _ if fresh && !c.is_whitespace() => {
-                    modules.push(name(&group[at..]));
-                    fresh = false;
+/// Returns the paths named after `crate::`, including within braces as in `crate::{id, label::Labels}`.
+fn imports(code: &str) -> Vec<String> {
+    let mut paths = Vec::new();
+    for after in code.split("crate::").skip(1) {
+        let (mut path, mut groups) = (String::new(), Vec::new());
+        for c in after.chars() {
+            if c.is_ascii_alphanumeric() || c == '_' || c == ':' {
+                path.push(c);
+            } else if c == '{' {
+                groups.push(path.clone());
+            } else {
+                if groups.last() != Some(&path) {
+                    paths.push(path.clone());
                 }
-                _ => {}
+                if c == '}' {
+                    groups.pop();
+                }
+                let Some(prefix) = groups.last() else { break };
+                path.clone_from(prefix);
             }
         }
     }
-    modules
+    paths
 }
 
 /// Returns the violations of a table: forbidden imports, unlisted modules, and allowed imports that are unused.
-fn violations(dir: &str, prefix: &str, table: &[Rule]) -> Vec<String> {
+fn violations(dir: &str, rules: &[Rule]) -> Vec<String> {
     let table: BTreeMap<&str, BTreeSet<&str>> =
-        table.iter().map(|(module, allowed)| (*module, allowed.split_whitespace().collect())).collect();
+        rules.iter().map(|(module, allowed)| (*module, allowed.split_whitespace().collect())).collect();
     let (mut errors, mut unused) = (Vec::new(), table.clone());
     for path in sources(dir).into_iter().filter(|path| !is_test(path)) {
-        let module = module_of(&path, dir);
-        if repository().join(dir).join(&module).join("Cargo.toml").exists() {
+        let relative = path.strip_prefix(repository().join(dir)).unwrap().with_extension("");
+        if repository().join(dir).join(relative.iter().next().unwrap()).join("Cargo.toml").exists() {
             continue;
         }
-        let Some(allowed) = table.get(module.as_str()) else {
-            errors.push(format!("{}: module `{module}` is missing from the table", path.display()));
+        let Some(module) = row_of(&relative.to_string_lossy().replace('/', "::"), rules) else {
+            errors.push(format!("{}: its module is missing from the table", path.display()));
             continue;
         };
-        for import in imports(&code_of(&path), prefix).iter().filter(|import| **import != module) {
-            unused.get_mut(module.as_str()).unwrap().remove(import.as_str());
-            if table.contains_key(import.as_str()) && !allowed.contains(import.as_str()) {
+        for import in imports(&code_of(&path)).iter().filter_map(|import| row_of(import, rules)) {
+            unused.get_mut(module).unwrap().remove(import);
+            if import != module && !table[module].contains(import) {
                 errors.push(format!("{}: `{module}` imports `{import}`", path.display()));
             }
         }
@@ -250,11 +307,10 @@ fn out_of_order(table: &[Rule]) -> Vec<String> {
 #[test]
 fn modules_import_only_what_the_table_allows() {
     let errors = [
-        violations("src", "crate::", CORE),
-        violations("src/base", "crate::", BASE),
-        violations("src/decode", "crate::", DECODE),
-        violations("actors", "crate::", ACTORS),
-        violations("actors/listeners/http", "crate::listeners::http::", HTTP),
+        violations("src", CORE),
+        violations("src/base", BASE),
+        violations("src/decode", DECODE),
+        violations("actors/node", NODE),
     ]
     .concat();
     assert!(errors.is_empty(), "{}", errors.join("\n"));
@@ -262,7 +318,7 @@ fn modules_import_only_what_the_table_allows() {
 
 #[test]
 fn the_import_tables_have_no_cycles() {
-    let errors = [CORE, BASE, DECODE, ACTORS, HTTP].map(out_of_order).concat();
+    let errors = [CORE, BASE, DECODE, NODE].map(out_of_order).concat();
     assert!(errors.is_empty(), "{}", errors.join("\n"));
 }
 
@@ -277,7 +333,7 @@ fn a_cycle_in_a_table_is_detected() {
 #[test]
 fn imports_within_braces_are_parsed() {
     let code = "use crate::{id::{A, B}, label, record::Record};\nlet x = crate::limits::Y; use crate::class::Class;";
-    assert_eq!(imports(code, "crate::"), ["id", "label", "record", "limits", "class"]);
+    assert_eq!(imports(code), ["id::A", "id::B", "label", "record::Record", "limits::Y", "class::Class"]);
 }
 
 /// Returns true if the code contains `word` at the start of an identifier or path.
