@@ -107,7 +107,7 @@ async fn check_metrics_and_errors(world: &TestCluster, start: SystemTime) {
 fn the_client_depends_on_no_other_crate_of_millpond_and_knows_the_nodes_messages() {
     let manifest: toml::Table = include_str!("../actors/client/Cargo.toml").parse().unwrap();
     assert!(!manifest["dependencies"].as_table().unwrap().keys().any(|name| name.starts_with("millpond")));
-    // The client recognizes these two errors by their text.
+    // Released clients recognize these two errors by their text.
     assert!(millpond_api::queries::QUERY_CANCELLED.starts_with("the query was cancelled"));
     assert!(millpond_actors::ingest::TOO_MANY_STREAMS.contains("limit of streams per shard"));
 }

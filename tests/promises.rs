@@ -1,4 +1,4 @@
-//! Checks the public interface against `promises.txt`: routes, flags, configuration keys, metrics and exit codes.
+//! Checks the public interface against `promises.txt`: routes, flags, configuration keys, metrics, error codes and exit codes.
 //!
 //! Everything in that file has been or will be released. Remove a line only for a reason that users would accept. A new item needs a new
 //! line, which the failing test prints.
@@ -16,6 +16,7 @@ use hyper::Method;
 use millpond_actors::boot::boot;
 use millpond_actors::boot::node::NodeHandle;
 use millpond_actors::http::route_table::{RequiredAccess, Routes};
+use millpond_client::ErrorCode;
 use millpond_core::cluster::BuildVersions;
 use millpond_core::config::Config;
 
@@ -92,6 +93,11 @@ fn all_promised_flags_and_exit_codes_exist() {
     compare("exit", &exits);
 }
 
+#[test]
+fn all_promised_error_codes_exist() {
+    compare("error", &ErrorCode::ALL.iter().map(|code| format!("error {}", code.as_str())).collect());
+}
+
 /// A separate test checks `docs/CONFIG.md` against the code.
 #[test]
 fn all_promised_configuration_keys_exist_with_their_types() {
@@ -131,6 +137,10 @@ async fn all_promised_routes_and_metrics_exist() {
         let answer = ask(method, path).await;
         let known = answer.status != 405 && (answer.status, &answer.body) != (unknown.status, &unknown.body);
         assert!(known, "{route}: {} {}", answer.status, answer.text());
+        assert!(
+            answer.status.as_u16() < 400 || answer.headers.contains_key("x-millpond-error"),
+            "{route}: no error code"
+        );
     }
 }
 

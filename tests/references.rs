@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use hyper::Method;
 use millpond_actors::http::route_table::RequiredAccess;
+use millpond_client::ErrorCode;
 use serde_json::Value;
 
 use crate::{route_table, with_node};
@@ -48,6 +49,15 @@ async fn the_openapi_file_lists_exactly_the_routes_with_their_required_access() 
         format!("{method} {} {}", path.replace("{+", "{").replace("{*", "{"), access_name(access))
     });
     assert_documented("docs/openapi.json", &documented, &actual.collect());
+}
+
+#[test]
+fn the_openapi_file_lists_exactly_the_error_codes() {
+    let spec: Value = serde_json::from_str(OPENAPI).unwrap();
+    let codes = spec["components"]["schemas"]["ErrorCode"]["oneOf"].as_array().unwrap();
+    let documented = codes.iter().map(|code| code["const"].as_str().unwrap().to_owned());
+    let actual = ErrorCode::ALL.iter().map(|code| code.as_str().to_owned());
+    assert_documented("docs/openapi.json", &documented.collect(), &actual.collect());
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! `/api/v1/node`, `/api/v1/nodes` and `/livez`: a node, and the cluster as that node sees it.
 
+use std::fmt;
 use std::time::Duration;
 
 use millpond_base::id::{BootId, ClusterVersion, NodeId};
@@ -31,8 +32,8 @@ pub struct NodeReport {
     pub phase: String,
     /// If the node is not a cluster member yet, explains what it is waiting for and what the operator should do.
     pub waits: Option<String>,
-    /// `active`, `draining` or `removed`, once the node has learned that it is a member.
-    pub state: Option<String>,
+    /// Set once the node has learned that it is a member.
+    pub state: Option<MemberState>,
 }
 
 /// The details that a cluster needs to add a node.
@@ -96,6 +97,13 @@ pub struct ClusterReport {
     pub upgrade: UpgradeReport,
 }
 
+impl ClusterReport {
+    /// Returns the nodes that have not been removed.
+    pub fn members(&self) -> impl Iterator<Item = &MemberReport> {
+        self.nodes.iter().filter(|member| member.state != MemberState::Removed)
+    }
+}
+
 /// The progress of a rolling upgrade. Older releases do not report it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpgradeReport {
@@ -120,14 +128,28 @@ impl UpgradeReport {
     }
 }
 
+/// Whether a member takes replicas, gives them up, or has left for good.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MemberState {
+    Active,
+    Draining,
+    Removed,
+}
+
+impl fmt::Display for MemberState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
 /// A node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberReport {
     pub node: NodeId,
     /// The node's name, if the responding node's configuration lists this node.
     pub name: Option<String>,
-    /// `active`, `draining` or `removed`.
-    pub state: String,
+    pub state: MemberState,
     /// The node's availability zone, or empty if it has none.
     pub zone: String,
     /// The address that other nodes connect to.

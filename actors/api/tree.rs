@@ -70,6 +70,8 @@ pub struct ActorReport {
     pub last_reason: Option<String>,
     /// The time of the last exit, in RFC 3339 format.
     pub last_exit: Option<String>,
+    /// Whether the actor or its supervisor asked for the last exit. Older releases do not report it.
+    pub last_exit_planned: Option<bool>,
     /// The number of queued messages.
     pub mailbox: u64,
     /// The number of messages that the actor has handled, across restarts.

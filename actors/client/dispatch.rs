@@ -9,7 +9,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::access::Access;
 use crate::balancer::{Balancer, NodeHealth, NodeOutcome, RetryHint, TieBreak, retry_delay};
-use crate::error::{Error, FailedAttempt};
+use crate::error::{Error, FailedAttempt, Rejection};
+use crate::error_code::ErrorDetails;
 use crate::http::{self, ClientError, HttpResponse};
 use crate::limits::PROBE_TIMEOUT;
 use crate::random;
@@ -176,7 +177,7 @@ impl Dispatcher {
             if traffic == Traffic::Push && matches!(hint, RetryHint::Throttled(_)) {
                 self.balancer().throttle(self.now(), delay);
             }
-            let last = self.retryable(error, url, policy, &transport)?;
+            let last = self.retryable(error, traffic, url, policy, &transport)?;
             if began.elapsed() >= policy.duration {
                 return Err(Error::Unavailable { after: began.elapsed(), last });
             }
@@ -188,6 +189,7 @@ impl Dispatcher {
     fn retryable(
         &self,
         error: AttemptError,
+        traffic: Traffic,
         url: &str,
         policy: &RetryPolicy,
         used: &http::Client,
@@ -195,6 +197,9 @@ impl Dispatcher {
         let (status, reason) = match error {
             AttemptError::Status(response) => {
                 let (status, message) = (response.status, response.text());
+                if traffic == Traffic::Push && status == StatusCode::BAD_REQUEST {
+                    return Err(Error::Rejected(Rejection::new(ErrorDetails::read(&response), message)));
+                }
                 let may_get_access = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
                     && (self.0.access.has_new_token(used) || policy.includes_unauthorized);
                 if !response.is_transient() && !may_get_access {

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::error_code::{ErrorCode, ErrorDetails};
+
 /// Why a client could not be built, or why a request failed after any retries.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -34,6 +36,18 @@ pub enum Error {
     Response(String),
 }
 
+impl Error {
+    /// Returns the code of the last error response, if there was one. For [`Error::Refused`], it is the general code of the status.
+    pub fn code(&self) -> Option<ErrorCode> {
+        match self {
+            Self::Rejected(rejection) => Some(rejection.code),
+            Self::Refused { status, .. } => Some(ErrorCode::of_status(*status)),
+            Self::Unavailable { last, .. } => last.status.map(ErrorCode::of_status),
+            Self::Invalid(_) | Self::Response(_) => None,
+        }
+    }
+}
+
 /// A node's response to a push of which it did not store every record. Sending the whole push under a new key would double the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -45,13 +59,12 @@ pub struct Rejection {
     /// Whether records were rejected because the tenant has too many streams. Once there is room, the same push with the same key stores
     /// only those.
     pub is_stream_limit: bool,
+    code: ErrorCode,
 }
 
 impl Rejection {
-    /// Reads the body of a response with status 400.
-    pub(crate) fn parse(message: String) -> Self {
-        let stored = message.split_once(" records stored").and_then(|(count, _)| count.parse().ok()).unwrap_or(0);
-        Self { stored, is_stream_limit: message.contains("limit of streams per shard"), message }
+    pub(crate) fn new(ErrorDetails { code, stored, .. }: ErrorDetails, message: String) -> Self {
+        Self { stored: stored.unwrap_or(0), message, is_stream_limit: code == ErrorCode::StreamLimit, code }
     }
 }
 

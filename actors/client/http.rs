@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 use crate::credentials::Credentials;
 pub use crate::encoder::{PushStreamEncoder, encode};
+pub use crate::error_code::{ERROR_HEADER, ErrorDetails, TAIL_CANCELLED, is_cancellation};
 use crate::limits::CONNECT_TIMEOUT;
 pub use crate::push_outcome::PushOutcome;
 pub use crate::retrying_push::{PushAck, PushError, RetryingPushClient};
@@ -46,6 +47,14 @@ pub struct HttpResponse {
     pub status: StatusCode,
     pub headers: HeaderMap,
     pub body: Bytes,
+}
+
+/// The response to a WebSocket handshake that was refused.
+impl From<hyper::Response<Option<Vec<u8>>>> for HttpResponse {
+    fn from(response: hyper::Response<Option<Vec<u8>>>) -> Self {
+        let (parts, body) = response.into_parts();
+        Self { status: parts.status, headers: parts.headers, body: body.unwrap_or_default().into() }
+    }
 }
 
 impl HttpResponse {

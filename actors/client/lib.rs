@@ -38,6 +38,7 @@ mod client;
 mod dispatch;
 mod encoder;
 mod error;
+mod error_code;
 #[cfg(feature = "tracing")]
 mod layer;
 mod limits;
@@ -60,6 +61,7 @@ pub use balancer::BreakerState;
 pub use builder::ClientBuilder;
 pub use client::{Client, NodeStatus};
 pub use error::{Error, FailedAttempt, Rejection};
+pub use error_code::ErrorCode;
 #[cfg(feature = "tracing")]
 pub use layer::{FlushGuard, LayerBuilder, LayerStats, TracingLayer};
 pub use push::PushReport;

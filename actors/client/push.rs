@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::client::Client;
 use crate::dispatch::{AttemptError, Dispatcher, RetryPolicy, Served, Traffic};
 use crate::encoder::{PushStreamEncoder, encode};
-use crate::error::{Error, Rejection};
+use crate::error::Error;
 use crate::http;
 use crate::limits::PUSH_BYTES_MAX;
 use crate::random;
@@ -63,11 +63,8 @@ impl Client {
     }
 
     async fn push_body(&self, key: &str, is_lenient: bool, body: Bytes) -> Result<PushReport, Error> {
-        match send(&self.dispatcher, &self.retry, Some(key), is_lenient, &body).await {
-            Ok(served) => Ok(PushReport { attempts: served.attempts, shards: served.value }),
-            Err(Error::Refused { status: 400, message }) => Err(Error::Rejected(Rejection::parse(message))),
-            Err(error) => Err(error),
-        }
+        let served = send(&self.dispatcher, &self.retry, Some(key), is_lenient, &body).await?;
+        Ok(PushReport { attempts: served.attempts, shards: served.value })
     }
 }
 

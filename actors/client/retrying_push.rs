@@ -11,7 +11,7 @@ use crate::access::Access;
 use crate::balancer::TieBreak;
 use crate::dispatch::{Dispatcher, RetryPolicy, Served};
 use crate::http::Client;
-use crate::{Error as RequestError, push};
+use crate::{Error as RequestError, Rejection, push};
 
 /// A push that failed after any retries.
 #[derive(Debug, Error)]
@@ -74,15 +74,25 @@ impl RetryingPushClient {
 
     /// Like [`RetryingPushClient::push`], but with an idempotency key. Identical bytes are stored again if their key differs.
     pub async fn push_with_key(&mut self, key: Option<&str>, body: &Bytes) -> Result<PushAck, PushError> {
+        let refused =
+            |rejection: Rejection| PushError::Refused { status: StatusCode::BAD_REQUEST, text: rejection.message };
+        self.try_push(key, body).await?.map_err(refused)
+    }
+
+    /// Like [`RetryingPushClient::push_with_key`], for a caller that goes on after records were rejected.
+    pub async fn try_push(&self, key: Option<&str>, body: &Bytes) -> Result<Result<PushAck, Rejection>, PushError> {
         match push::send(&self.dispatcher, &RetryPolicy::new(self.retry_timeout), key, self.is_lenient, body).await {
-            Ok(Served { value: shards, attempts, attempt_began }) => Ok(PushAck { shards, attempts, attempt_began }),
+            Ok(Served { value: shards, attempts, attempt_began }) => {
+                Ok(Ok(PushAck { shards, attempts, attempt_began }))
+            }
+            Err(RequestError::Rejected(rejection)) => Ok(Err(rejection)),
             Err(RequestError::Unavailable { after, last }) => {
                 Err(PushError::Unconfirmed { nodes: self.dispatcher.urls().to_vec(), after, last: last.to_string() })
             }
             Err(RequestError::Refused { status, message: text }) => {
                 Err(PushError::Refused { status: StatusCode::from_u16(status).expect("it was a status"), text })
             }
-            Err(error @ (RequestError::Invalid(_) | RequestError::Rejected(_) | RequestError::Response(_))) => {
+            Err(error @ (RequestError::Invalid(_) | RequestError::Response(_))) => {
                 Err(PushError::Refused { status: StatusCode::BAD_REQUEST, text: error.to_string() })
             }
         }

@@ -18,7 +18,7 @@ use crate::balancer::{RetryHint, retry_delay};
 use crate::client::Client;
 use crate::dispatch::{AttemptError, Traffic};
 use crate::error::{Error, FailedAttempt};
-use crate::http::{self, HttpResponse};
+use crate::http::{self, is_cancellation};
 use crate::limits::TAIL_SILENCE_MAX;
 use crate::query::{form, time_text};
 use crate::random;
@@ -27,8 +27,6 @@ use crate::record::{Record, parse_time};
 /// Asks for a record's fields apart from its labels.
 const CATEGORIZE: (HeaderName, HeaderValue) =
     (HeaderName::from_static("x-loki-response-encoding-flags"), HeaderValue::from_static("categorize-labels"));
-/// How a node's reason for closing a tail starts if an operator cancelled it.
-const CANCELLED: &str = "the query was cancelled";
 
 /// The records that match a query as they are stored, from [`Client::tail`].
 ///
@@ -44,7 +42,7 @@ pub struct Tail {
     received: VecDeque<Record>,
     /// Kept across calls, so that a caller that keeps cancelling them still notices a frozen node.
     last_frame: Instant,
-    /// When the first of the connections was lost that have ended without progress, and their number.
+    /// When the current outage began, and how many connections have been lost in it.
     outage: Option<(Instant, u32)>,
 }
 
@@ -165,9 +163,7 @@ impl From<Error> for AttemptError {
 
 fn handshake_error(error: SocketError) -> AttemptError {
     let SocketError::Http(response) = error else { return AttemptError::no_response(&error) };
-    let (parts, body) = response.into_parts();
-    let response = HttpResponse { status: parts.status, headers: parts.headers, body: body.unwrap_or_default().into() };
-    AttemptError::Status(Box::new(response))
+    AttemptError::Status(Box::new((*response).into()))
 }
 
 /// Waits for the next frame, which may be an empty heartbeat. The inner error says why the connection ended, if another may do better.
@@ -176,7 +172,7 @@ async fn next_frame(socket: &mut Socket) -> Result<Result<Frame, String>, Error>
         let reason = match socket.next().await {
             Some(Ok(Message::Text(text))) => return Frame::parse(&text).map(Ok),
             Some(Ok(Message::Binary(_) | Message::Ping(_) | Message::Pong(_) | Message::Frame(_))) => continue,
-            Some(Ok(Message::Close(Some(close)))) if close.reason.starts_with(CANCELLED) => {
+            Some(Ok(Message::Close(Some(close)))) if is_cancellation(&close) => {
                 // A cancelled query gets this status.
                 return Err(Error::Refused { status: 422, message: close.reason.to_string() });
             }

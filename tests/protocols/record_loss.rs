@@ -145,6 +145,7 @@ async fn a_stream_over_the_limit_blocks_no_other_record_and_a_fluent_retry_adds_
     let body = millpond_client::http::encode([&push, &known]);
     let answer = world.post(1, "/loki/api/v1/push", "application/x-protobuf", body).await;
     assert!(answer.status == 400 && answer.text().starts_with("1 records stored, 4 records"), "{}", answer.text());
+    assert_eq!(answer.headers["x-millpond-stored"], "1");
 }
 
 #[tokio::test(flavor = "multi_thread")]

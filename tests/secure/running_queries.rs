@@ -70,7 +70,8 @@ async fn check_access(world: &TestCluster, reader: &Caller, operator: &Caller) {
         Message::Close(frame) => frame,
         Message::Text(_) | Message::Binary(_) | Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => None,
     });
-    assert_eq!(std::pin::pin!(closed).next().await.unwrap().reason, QUERY_CANCELLED);
+    let close = std::pin::pin!(closed).next().await.unwrap();
+    assert_eq!((u16::from(close.code), close.reason.as_str()), (4422, QUERY_CANCELLED));
 }
 
 /// A query may finish before it is cancelled, so this repeats until one was cancelled.
@@ -85,6 +86,7 @@ async fn check_a_cancelled_query_fails(world: &TestCluster, reader: &Caller, ope
         let response = response.unwrap();
         cancelled.ok_or(format!("it finished first, with {}", response.status))?;
         assert_eq!((response.status.as_u16(), response.text().as_str()), (422, QUERY_CANCELLED));
+        assert_eq!(response.headers["x-millpond-error"], "query_cancelled");
         Ok(())
     })
     .await;

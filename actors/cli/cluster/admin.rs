@@ -167,7 +167,7 @@ pub(crate) fn print_result(json: bool, value: &Value, message: &str) -> Result<(
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use millpond_api::nodes::UpgradeReport;
+    use millpond_api::nodes::{MemberState, UpgradeReport};
     use millpond_core::id::NodeId;
 
     use super::*;
@@ -177,7 +177,7 @@ pub(crate) mod tests {
         MemberReport {
             node: NodeId(node),
             name: None,
-            state: "active".to_owned(),
+            state: MemberState::Active,
             zone: String::new(),
             address: format!("127.0.0.1:41{node:02}"),
             url: Some(format!("http://127.0.0.1:31{node:02}")),

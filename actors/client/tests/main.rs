@@ -6,6 +6,7 @@
 #[path = "../balancer.rs"]
 mod balancer;
 mod balancing;
+mod error_codes;
 mod layer;
 mod mock;
 mod push;

@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use millpond_client::http::{self, PushError, PushOutcome, RetryingPushClient};
-use millpond_client::{BreakerState, Client, Error, Record};
+use millpond_client::{BreakerState, Client, Error, ErrorCode, Record};
 
 use crate::mock::{MockNode, Reply, Timestamp, WAIT, status, wait_until};
 
@@ -141,6 +141,8 @@ async fn rejected_records_are_an_error_that_is_not_retried() {
     for expected in [(2, false), (0, true)] {
         let Err(Error::Rejected(rejection)) = client.push(&one()).await else { panic!("a rejection") };
         assert_eq!((rejection.stored, rejection.is_stream_limit), expected);
+        let code = if expected.1 { ErrorCode::StreamLimit } else { ErrorCode::RecordsRejected };
+        assert_eq!(Error::Rejected(rejection).code(), Some(code));
     }
     assert_eq!(client.push(&one()).await.unwrap_err().to_string(), "refused with status 413: too large");
     assert_eq!(node.pushes().len(), 3);

@@ -3,10 +3,12 @@
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use millpond_client::ErrorCode;
+use millpond_client::http::{ERROR_HEADER, ErrorDetails};
 use millpond_core::access::AccessError;
 use millpond_core::class::ErrorClass;
 use millpond_core::limits;
-use millpond_core::protocol::{ProtocolError, ProtocolErrorStatus as Judgement};
+use millpond_core::protocol::{ProtocolError, ProtocolErrorStatus};
 use millpond_core::query::QueryError;
 
 use crate::query::running::CancelledByOperator;
@@ -20,11 +22,17 @@ pub struct RequestError {
     pub message: String,
     /// The delay before a retry in seconds, if known.
     pub retry_after: Option<u64>,
+    /// `None` if the general code of the status says enough.
+    pub details: Option<ErrorDetails>,
 }
 
 impl RequestError {
     pub(crate) fn new(status: StatusCode, why: impl ToString) -> Self {
-        Self { status, message: millpond_core::access::redact(&why.to_string()), retry_after: None }
+        Self { status, message: millpond_core::access::redact(&why.to_string()), retry_after: None, details: None }
+    }
+
+    pub(crate) fn with_code(self, code: ErrorCode) -> Self {
+        Self { details: Some(code.into()), ..self }
     }
 
     pub(crate) fn bad_request(why: impl ToString) -> Self {
@@ -43,13 +51,25 @@ impl RequestError {
         waits.then(|| self.retry_after.unwrap_or(limits::RETRY_AFTER.as_secs()))
     }
 
-    /// Adds `Retry-After` or `WWW-Authenticate` as the status requires.
+    /// Adds any specific code, and `Retry-After` or `WWW-Authenticate` as the status requires.
     pub(crate) fn add_headers(&self, headers: &mut HeaderMap) {
+        if let Some(details) = &self.details {
+            details.write(headers);
+        }
         headers.extend(self.retry_after_seconds().map(|seconds| (header::RETRY_AFTER, seconds.into())));
         if self.status == StatusCode::UNAUTHORIZED {
             headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"millpond\""));
         }
     }
+}
+
+/// Gives an error response the general code of its status, unless it has a specific one.
+pub(crate) fn with_error_code(mut response: Response) -> Response {
+    let status = response.status().as_u16();
+    if status >= 400 && !response.headers().contains_key(ERROR_HEADER) {
+        ErrorDetails::from(ErrorCode::of_status(status)).write(response.headers_mut());
+    }
+    response
 }
 
 impl From<ProtocolError> for RequestError {
@@ -61,11 +81,11 @@ impl From<ProtocolError> for RequestError {
 
 pub(crate) fn status_of(error: &ProtocolError) -> StatusCode {
     match error.status() {
-        Judgement::Malformed => StatusCode::BAD_REQUEST,
-        Judgement::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-        Judgement::UnsupportedType => StatusCode::UNSUPPORTED_MEDIA_TYPE,
-        Judgement::RateLimited => StatusCode::TOO_MANY_REQUESTS,
-        Judgement::OutOfMemory => StatusCode::SERVICE_UNAVAILABLE,
+        ProtocolErrorStatus::Malformed => StatusCode::BAD_REQUEST,
+        ProtocolErrorStatus::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+        ProtocolErrorStatus::UnsupportedType => StatusCode::UNSUPPORTED_MEDIA_TYPE,
+        ProtocolErrorStatus::RateLimited => StatusCode::TOO_MANY_REQUESTS,
+        ProtocolErrorStatus::OutOfMemory => StatusCode::SERVICE_UNAVAILABLE,
     }
 }
 
@@ -87,8 +107,11 @@ impl From<AccessError> for RequestError {
 impl From<QueryError> for RequestError {
     fn from(error: QueryError) -> Self {
         let status = match &error {
-            QueryError::Parse { .. }
-            | QueryError::Parameter { .. }
+            QueryError::Parse { line, column, .. } => {
+                let details = ErrorDetails { position: Some((*line, *column)), ..ErrorCode::QuerySyntax.into() };
+                return Self { details: Some(details), ..Self::bad_request(error) };
+            }
+            QueryError::Parameter { .. }
             | QueryError::LogsAtInstant
             | QueryError::TooManyPoints { .. }
             | QueryError::TooManyRecords { .. }
@@ -120,7 +143,7 @@ impl From<QueryError> for RequestError {
 /// Clients retry none of the queries that get 422. They take 409 for an unfinished upgrade, and 410 for expired offsets.
 impl From<CancelledByOperator> for RequestError {
     fn from(error: CancelledByOperator) -> Self {
-        Self::new(StatusCode::UNPROCESSABLE_ENTITY, error)
+        Self::new(StatusCode::UNPROCESSABLE_ENTITY, error).with_code(ErrorCode::QueryCancelled)
     }
 }
 

@@ -101,6 +101,7 @@ async fn send_frames<S: WebSocketIo>(mut socket: S, mut frames: impl Stream<Item
                 Message::Ping(bytes::Bytes::new())
             }
             Some(frame) = frames.next() => match frame {
+                Ok(Message::Close(Some(frame))) => return close(socket, frame.code, &frame.reason).await,
                 Ok(frame) => frame,
                 Err(why) => return close(socket, close_code::ERROR, &why).await,
             },

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::StatusCode;
+use millpond_client::ErrorCode;
 use millpond_core::protocol::ProtocolError;
 
 use super::streams::spool::ChunkSpool;
@@ -79,10 +80,16 @@ pub(crate) fn stored_result<'l>(
     attempt: Result<&'l IngestResult, &RequestError>,
 ) -> Result<&'l IngestResult, RequestError> {
     let result = attempt.map_err(RequestError::clone)?;
-    if let IngestStatus::Malformed(error) = &result.status {
-        return Err(error.clone().into());
-    }
-    failure_status(&result.status).map_or(Ok(result), |(status, why)| Err(RequestError::new(status, why)))
+    let Some((status, why)) = failure_status(&result.status) else { return Ok(result) };
+    let error = RequestError::new(status, why);
+    Err(match &result.status {
+        IngestStatus::Malformed(cause) => cause.clone().into(),
+        IngestStatus::Conflict => error.with_code(ErrorCode::KeyReused),
+        IngestStatus::TooManyStreams => error.with_code(ErrorCode::StreamLimit),
+        IngestStatus::Stored | IngestStatus::OutOfOrder | IngestStatus::Unavailable(_) | IngestStatus::TimedOut => {
+            error
+        }
+    })
 }
 
 /// Like [`stored_result`], for protocols without partial success. Any rejected record causes a 400, although the others are stored.

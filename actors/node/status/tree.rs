@@ -255,6 +255,7 @@ mod tests {
             restarts: 0,
             last_reason: None,
             last_exit: None,
+            last_exit_planned: None,
             mailbox: 0,
             handled: 12_345,
             restart: None,

@@ -88,9 +88,10 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 async fn reload(args: &ReloadArgs) -> Result<ExitCode> {
     let mut urls = args.nodes.urls();
     if args.all {
-        let members = formed_cluster(&args.nodes).await?.nodes.into_iter().filter(|member| member.state != "removed");
-        let known =
-            members.map(|member| member.url.with_context(|| format!("the URL of node {} is not known", member.node)));
+        let cluster = formed_cluster(&args.nodes).await?;
+        let known = cluster
+            .members()
+            .map(|member| member.url.clone().with_context(|| format!("the URL of node {} is not known", member.node)));
         urls = known.collect::<Result<_>>()?;
     }
     let (mut failed, mut needs_restart) = (false, false);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args as ClapArgs, Subcommand};
-use millpond_api::nodes::{ClusterReport, JoinCandidate, MemberReport, MembershipStatus, NodeReport};
+use millpond_api::nodes::{ClusterReport, JoinCandidate, MemberReport, MemberState, MembershipStatus, NodeReport};
 use serde_json::json;
 
 use super::{node_check, shrink};
@@ -178,7 +178,7 @@ fn lines(cluster: &ClusterReport, width: Option<usize>) -> Vec<(String, Option<&
         vec![
             member.node.to_string(),
             member.name.clone().unwrap_or_default(),
-            member.state.clone(),
+            member.state.to_string(),
             member.link.clone(),
             member.zone.clone(),
             shards,
@@ -190,10 +190,10 @@ fn lines(cluster: &ClusterReport, width: Option<usize>) -> Vec<(String, Option<&
     };
     let mut rows = vec![header.map(str::to_owned).to_vec()];
     rows.extend(cluster.nodes.iter().map(row));
-    let level = |member: &MemberReport| match (member.state.as_str(), member.link.as_str()) {
-        ("removed", _) => Some("debug"),
+    let level = |member: &MemberReport| match (member.state, member.link.as_str()) {
+        (MemberState::Removed, _) => Some("debug"),
         (_, "suspected" | "refused" | "connecting" | "none") => Some("error"),
-        ("active", _) => None,
+        (MemberState::Active, _) => None,
         (_, _) => Some("warn"),
     };
     let levels = [Some("debug")].into_iter().chain(cluster.nodes.iter().map(level));
@@ -376,7 +376,7 @@ pub(super) fn drain_status(cluster: &ClusterReport, id: u64, most: &mut Option<u
         Ok(member) => member,
         Err(error) => return ClusterChangeProgress::Failed(error.to_string()),
     };
-    if member.state == "active" {
+    if member.state == MemberState::Active {
         return match most {
             Some(_) => ClusterChangeProgress::Failed(format!("the drain of node {id} was cancelled")),
             None => {
@@ -402,7 +402,7 @@ pub(super) fn drain_status(cluster: &ClusterReport, id: u64, most: &mut Option<u
 /// Returns an explanation if too few other nodes are active to take over the node's replicas.
 fn drain_blocker(cluster: &ClusterReport, member: &MemberReport) -> Option<String> {
     let id = member.node;
-    let others = cluster.nodes.iter().filter(|other| other.node != id && other.state == "active").count();
+    let others = cluster.nodes.iter().filter(|other| other.node != id && other.state == MemberState::Active).count();
     let replicas = cluster.copies as usize;
     (member.replicas + member.lost > 0 && others < replicas).then(|| {
         format!(
@@ -453,7 +453,7 @@ fn removal_blocker(cluster: &ClusterReport, id: u64) -> Option<String> {
     match (member.is_empty(), moves.is_empty()) {
         (true, true) => None,
         (true, false) => Some(format!("wait for {}", moves.join(", "))),
-        (false, _) if member.state == "draining" => Some(format!("{held}: the drain is still in progress")),
+        (false, _) if member.state == MemberState::Draining => Some(format!("{held}: the drain is still in progress")),
         (false, _) => Some(format!("{held}: run `millpond node drain {id}` first")),
     }
 }
@@ -479,7 +479,7 @@ mod tests {
             cluster: Some("c".to_owned()),
             phase: "member".to_owned(),
             waits: None,
-            state: Some("active".to_owned()),
+            state: Some(MemberState::Active),
         }
     }
 
@@ -548,7 +548,7 @@ mod tests {
             "{received:?}"
         );
         let draining =
-            |replicas, votes| MemberReport { state: "draining".to_owned(), votes, ..test_member(2, replicas) };
+            |replicas, votes| MemberReport { state: MemberState::Draining, votes, ..test_member(2, replicas) };
         let others = || [1, 3, 4].map(|id| test_member(id, 3)).to_vec();
         let mut look = |replicas, votes, moves: Vec<MoveReport>| {
             let nodes = [others(), vec![draining(replicas, votes)]].concat();
@@ -573,7 +573,7 @@ mod tests {
     #[test]
     fn a_drain_without_enough_target_nodes_suggests_a_fix() {
         let look = |others: &[u64], replicas| {
-            let draining = MemberReport { state: "draining".to_owned(), ..test_member(2, replicas) };
+            let draining = MemberReport { state: MemberState::Draining, ..test_member(2, replicas) };
             let nodes = others.iter().map(|id| test_member(*id, 3)).chain([draining]).collect();
             let ClusterChangeProgress::Wait(message) = drain_status(&test_cluster(nodes), 2, &mut None) else {
                 panic!("the drain should still be in progress")
@@ -593,7 +593,7 @@ mod tests {
         let way =
             |member: MemberReport, moves| removal_blocker(&ClusterReport { moves, ..test_cluster(vec![member]) }, 2);
         assert_eq!(way(test_member(2, 3), vec![]).unwrap(), "it holds 3 shards: run `millpond node drain 2` first");
-        let draining = MemberReport { state: "draining".to_owned(), votes: true, ..test_member(2, 0) };
+        let draining = MemberReport { state: MemberState::Draining, votes: true, ..test_member(2, 0) };
         assert!(way(draining, vec![]).unwrap().contains("a vote in the metadata group: the drain"));
         assert_eq!(way(test_member(2, 0), vec![test_move(2)]).unwrap(), "wait for move 5 of shard-3");
         assert_eq!(way(test_member(2, 0), vec![]), None);

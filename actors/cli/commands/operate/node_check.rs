@@ -72,7 +72,7 @@ async fn is_outage_shared(node: &NodesArgs) -> Result<bool> {
 }
 
 fn reaches_majority(cluster: &ClusterReport) -> bool {
-    let members = || cluster.nodes.iter().filter(|member| member.state != "removed");
+    let members = || cluster.members();
     let reached = members().filter(|member| matches!(member.link.as_str(), "self" | "connected"));
     cluster.cluster.is_some() && reached.count() * 2 > members().count()
 }
@@ -111,6 +111,8 @@ mod tests {
     use millpond_api::replicas::FollowerStatus;
     use millpond_core::id::{RaftIndex, ReplicaId, ShardId};
 
+    use millpond_api::nodes::MemberState;
+
     use super::*;
     use crate::cluster::admin::tests::{test_cluster, test_member};
 
@@ -142,16 +144,16 @@ mod tests {
 
     #[test]
     fn removed_nodes_do_not_count_towards_the_majority() {
-        let reaches = |nodes: &[(&str, &str)]| {
-            let member = |(id, (state, link)): (u64, &(&str, &str))| MemberReport {
-                state: (*state).to_owned(),
+        let reaches = |nodes: &[(MemberState, &str)]| {
+            let member = |(id, (state, link)): (u64, &(MemberState, &str))| MemberReport {
+                state: *state,
                 link: (*link).to_owned(),
                 ..test_member(id, 0)
             };
             reaches_majority(&test_cluster((1..).zip(nodes).map(member).collect()))
         };
-        let [own, up, down] = ["self", "connected", "suspected"].map(|link| ("active", link));
-        assert!(reaches(&[own, up, down, ("removed", "none"), ("removed", "none")]));
+        let [own, up, down] = ["self", "connected", "suspected"].map(|link| (MemberState::Active, link));
+        assert!(reaches(&[own, up, down, (MemberState::Removed, "none"), (MemberState::Removed, "none")]));
         assert!(!reaches(&[own, up, down, down]));
         assert!(!reaches(&[own, down, down]));
     }

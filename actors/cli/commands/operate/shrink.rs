@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args as ClapArgs;
-use millpond_api::nodes::{ClusterReport, MemberReport};
+use millpond_api::nodes::{ClusterReport, MemberReport, MemberState};
 use millpond_core::config::StatefulSet;
 use millpond_core::id::NodeId;
 use serde_json::json;
@@ -91,14 +91,15 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
 
 /// Returns the members whose pods are not among the first `pods`.
 fn leaving_nodes(cluster: &ClusterReport, pods: u64) -> Result<Vec<NodeId>> {
-    let members = cluster.nodes.iter().filter(|member| member.state != "removed");
+    let members = cluster.members();
     let (leaving, staying): (Vec<_>, Vec<_>) = members.partition(|member| StatefulSet::ordinal(member.node) >= pods);
     let is_pod = |member: &&MemberReport| {
         let pod = member.address.split('.').next().unwrap_or_default();
         pod.ends_with(&format!("-{}", StatefulSet::ordinal(member.node)))
     };
     ensure!(leaving.iter().all(is_pod), "the cluster is not a StatefulSet: use `millpond node drain` instead");
-    let (active, copies) = (staying.iter().filter(|member| member.state == "active").count(), cluster.copies as usize);
+    let (active, copies) =
+        (staying.iter().filter(|member| member.state == MemberState::Active).count(), cluster.copies as usize);
     ensure!(
         leaving.is_empty() || active >= copies,
         "each shard needs {copies} replicas, but only {active} active nodes would remain: keep more pods"
@@ -129,15 +130,15 @@ mod tests {
     use super::*;
     use crate::cluster::admin::tests::{test_cluster, test_member};
 
-    fn pod(id: u64, state: &str) -> MemberReport {
+    fn pod(id: u64, state: MemberState) -> MemberReport {
         let address = format!("logs-{}.peers:4100", StatefulSet::ordinal(NodeId(id)));
-        MemberReport { address, state: state.to_owned(), ..test_member(id, 0) }
+        MemberReport { address, state, ..test_member(id, 0) }
     }
 
     #[test]
     fn the_nodes_of_the_last_pods_leave_if_enough_others_remain() {
-        let mut nodes = [1, 2, 3, 104].map(|id| pod(id, "active")).to_vec();
-        nodes.extend([pod(4, "removed"), pod(5, "draining")]);
+        let mut nodes = [1, 2, 3, 104].map(|id| pod(id, MemberState::Active)).to_vec();
+        nodes.extend([pod(4, MemberState::Removed), pod(5, MemberState::Draining)]);
         let cluster = test_cluster(nodes);
         assert_eq!(leaving_nodes(&cluster, 3).unwrap(), [NodeId(104), NodeId(5)]);
         assert_eq!(leaving_nodes(&cluster, 5).unwrap(), []);

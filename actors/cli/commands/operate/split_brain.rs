@@ -57,7 +57,7 @@ pub(crate) async fn run(nodes: &NodesArgs, as_json: bool) -> Result<ExitCode> {
 async fn poll_nodes(nodes: &NodesArgs) -> Result<(Vec<SplitBrainFinding>, usize)> {
     let cluster = cluster(nodes).await?;
     let (mut views, mut findings) = (BTreeMap::new(), Vec::new());
-    for member in cluster.nodes.iter().filter(|member| member.state != "removed") {
+    for member in cluster.members() {
         let request = match &member.url {
             Some(url) => fetch_json(&nodes.with_nodes(vec![url.clone()]), "/api/v1/replicas").await,
             None => Err(anyhow::anyhow!("node {} does not know its client URL", cluster.seen_from)),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 use millpond_actors::boot::{self, BootError};
 use millpond_actors::context::NodeContext;
-use millpond_api::nodes::{ClusterReport, MemberReport};
+use millpond_api::nodes::{ClusterReport, MemberReport, MemberState};
 use millpond_core::cluster::NodeIdentity;
 use millpond_core::config::{Config, StatefulSet, TlsMode};
 use millpond_core::id::NodeId;
@@ -60,9 +60,11 @@ impl LaterPod {
     async fn unused_id(&self) -> Result<NodeId> {
         let cluster = formed_cluster(&self.initial_nodes).await?;
         let member = |id: NodeId| cluster.nodes.iter().find(|member| member.node == id);
-        let id = StatefulSet::usable_id(self.first_id, |id| member(id).is_some_and(|member| member.state == "removed"));
+        let id = StatefulSet::usable_id(self.first_id, |id| {
+            member(id).is_some_and(|member| member.state == MemberState::Removed)
+        });
         // A member that still has replicas has lost its volume, and keeps its id until an operator replaces it.
-        if member(id).is_some_and(|member| member.state == "draining" && member.is_empty()) {
+        if member(id).is_some_and(|member| member.state == MemberState::Draining && member.is_empty()) {
             post(&self.initial_nodes, &format!("/api/v1/nodes/{id}/remove"), &json!({})).await?;
             anyhow::bail!("node {id}, which had this pod's name, was drained and is being removed");
         }
@@ -80,7 +82,7 @@ impl LaterPod {
             if let Some(member) =
                 formed_cluster(&self.initial_nodes).await?.nodes.iter().find(|member| member.node == node)
             {
-                return Ok(member.state != "removed");
+                return Ok(member.state != MemberState::Removed);
             }
             let request = json!({ "node": node, "store": store, "address": address, "zone": "" });
             post(&self.initial_nodes, "/api/v1/nodes", &request).await?;
@@ -93,7 +95,7 @@ impl LaterPod {
 
 /// Returns true if the cluster has removed the node of a data directory that holds no other cluster's data.
 fn is_removed(stored: &NodeIdentity, cluster: &ClusterReport) -> bool {
-    let has_id = |member: &MemberReport| member.node == stored.node && member.state == "removed";
+    let has_id = |member: &MemberReport| member.node == stored.node && member.state == MemberState::Removed;
     let own_cluster = stored.belongs.as_ref().map(|joined| joined.formed.cluster.to_string());
     cluster.nodes.iter().any(has_id) && (own_cluster.is_none() || own_cluster == cluster.cluster)
 }

@@ -7,6 +7,7 @@ use axum::extract::Request;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use millpond_api::rules::{RestoredGroup, RestoredGroupReport, Success};
+use millpond_client::ErrorCode;
 use millpond_core::access::Principal;
 use millpond_core::limits;
 use millpond_core::query::filters::CompiledStreamSelector;
@@ -55,7 +56,11 @@ impl Target {
         let is = |wanted: &Option<String>, name: &String| wanted.as_ref().is_none_or(|wanted| wanted == name);
         groups.retain(|group| is(&self.namespace, &group.owned.namespace) && is(&self.group, &group.owned.spec.name));
         let missing = if self.group.is_some() { "group does not exist" } else { "no rule groups found" };
-        if groups.is_empty() { Err(RequestError::new(StatusCode::NOT_FOUND, missing)) } else { Ok(groups) }
+        if groups.is_empty() {
+            Err(RequestError::new(StatusCode::NOT_FOUND, missing).with_code(ErrorCode::NoRuleGroup))
+        } else {
+            Ok(groups)
+        }
     }
 }
 

@@ -34,7 +34,9 @@ const JSON: &str = "application/json";
 /// The content types of rule groups. Like JSON, they need a preflight.
 const YAML: [&str; 3] = ["application/yaml", "application/x-yaml", "text/yaml"];
 /// The response headers that a cross-origin page may read.
-const EXPOSED: HeaderValue = HeaderValue::from_static("retry-after, x-millpond-shards");
+const EXPOSED: HeaderValue = HeaderValue::from_static(
+    "retry-after, x-millpond-shards, x-millpond-error, x-millpond-error-position, x-millpond-stored",
+);
 /// Asks for the rejection that a WebSocket handshake from this origin would get.
 const WEBSOCKET_ORIGIN: &str = "x-millpond-websocket-origin";
 

@@ -11,6 +11,7 @@ use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use millpond_client::ErrorCode;
 use millpond_core::access::{AccessError, Principal};
 use millpond_core::class::ErrorClass;
 use millpond_core::limits;
@@ -25,7 +26,7 @@ use crate::context::NodeContext;
 use crate::http::auth::credentials::Credentials;
 use crate::http::auth::{Authenticator, ConnectionInfo, adjust_challenge, stale};
 use crate::http::common::body::drain;
-use crate::http::error::RequestError;
+use crate::http::error::{RequestError, with_error_code};
 use crate::http::route_table::{RequiredAccess, RouteMatch, RouteTrafficKind, Routes};
 use crate::http::websocket;
 use crate::ingest::handler::IngestHandler;
@@ -129,6 +130,10 @@ impl HttpService {
     }
 
     pub async fn serve(&self, request: Request, connection: &ConnectionInfo) -> Response {
+        with_error_code(self.respond(request, connection).await)
+    }
+
+    async fn respond(&self, request: Request, connection: &ConnectionInfo) -> Response {
         let ServiceState { routes, hosts, authenticator, audit, .. } = &*self.shared;
         let (mut parts, body) = request.into_parts();
         if let Err(error) = header_limits::check(&parts).and_then(|()| hosts.check(&parts.headers)) {
@@ -227,7 +232,7 @@ impl HttpService {
             return response;
         }
         self.shared.metrics.unknown_path();
-        RequestError::new(StatusCode::NOT_FOUND, UNKNOWN_PATH).into_response()
+        RequestError::new(StatusCode::NOT_FOUND, UNKNOWN_PATH).with_code(ErrorCode::UnknownPath).into_response()
     }
 
     /// Audits a denied request, and formats the error in the protocol of its route.

@@ -12,6 +12,8 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use futures_util::future::BoxFuture;
+use millpond_client::ErrorCode;
+use millpond_client::http::ErrorDetails;
 use millpond_core::access::Principal;
 use millpond_core::protocol::{ContentEncoding, MessageFraming, SHARDS_HEADER};
 
@@ -112,7 +114,15 @@ impl IngestEndpoint {
     /// Formats a result in the endpoint's protocol, and adds the headers that all protocols share.
     fn respond(&self, parts: &Parts, result: IngestResultRef<'_>) -> Response {
         let mut response = (self.format)(parts, result);
-        match stored_result(result) {
+        let result = stored_result(result);
+        if let Ok(stored) = result
+            && response.status() == StatusCode::BAD_REQUEST
+        {
+            let code =
+                if stored.over_stream_limit.records > 0 { ErrorCode::StreamLimit } else { ErrorCode::RecordsRejected };
+            ErrorDetails { stored: Some(stored.accepted), ..code.into() }.write(response.headers_mut());
+        }
+        match result {
             Ok(stored) if stored.accepted > 0 && !stored.shards.is_empty() => {
                 let shards: Vec<String> = stored.shards.iter().map(|shard| shard.0.to_string()).collect();
                 response.headers_mut().insert(

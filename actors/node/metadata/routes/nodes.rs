@@ -13,7 +13,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use futures_util::future::join_all;
 use millpond_api::moves::{MoveReport, MoveStage, ProposedMoveReport, TransferKind};
-use millpond_api::nodes::{ClusterReport, MemberReport, NodeReport, UpgradeReport};
+use millpond_api::nodes::{self as api, ClusterReport, MemberReport, NodeReport, UpgradeReport};
 use millpond_core::cluster::{ClusterMember, ClusterState, UpgradeStatus};
 use millpond_core::id::{NodeId, ReplicaId, ShardId};
 use millpond_core::placement::{MemberState, ProposedMove, ReplicaMove};
@@ -80,7 +80,7 @@ fn node_report(NodeRoutesState { context, greeting }: &NodeRoutesState) -> NodeR
         cluster: greeting.cluster().map(|cluster| cluster.to_string()),
         phase: phase.to_owned(),
         waits: waits.map(|waits| waits.why.clone()),
-        state: known.map(|member| member.state.to_string()),
+        state: known.map(|member| reported_state(member.state)),
     }
 }
 
@@ -181,6 +181,15 @@ async fn move_reports(context: &NodeContext, cluster: &ClusterState) -> Vec<Move
     join_all(cluster.moves().values().copied().map(report)).await
 }
 
+/// The API spells the states differently than the stored cluster state does.
+fn reported_state(state: MemberState) -> api::MemberState {
+    match state {
+        MemberState::Active => api::MemberState::Active,
+        MemberState::Draining => api::MemberState::Draining,
+        MemberState::Removed => api::MemberState::Removed,
+    }
+}
+
 /// Returns the part of a node's report that comes from the replicated cluster state.
 fn member_report(cluster: &ClusterState, node: NodeId, member: &ClusterMember) -> MemberReport {
     let placed = cluster.shards().shards.iter().filter_map(|placement| placement.replicas.get(&node));
@@ -193,7 +202,7 @@ fn member_report(cluster: &ClusterState, node: NodeId, member: &ClusterMember) -
     MemberReport {
         node,
         name: None,
-        state: member.state.to_string(),
+        state: reported_state(member.state),
         zone: member.zone.clone(),
         address: member.address.clone(),
         url: None,
@@ -299,7 +308,7 @@ mod tests {
         let (first, fourth) = (report(1), report(4));
         assert_eq!((first.replicas, first.joining, first.votes), (2, 0, true));
         assert_eq!((fourth.replicas, fourth.joining, fourth.votes), (0, 1, false));
-        assert_eq!((fourth.state.as_str(), fourth.zone.as_str()), ("active", "b"));
+        assert_eq!((fourth.state.to_string().as_str(), fourth.zone.as_str()), ("active", "b"));
         assert_eq!((first.lost, report_of(&lost_first(), 1).lost, report_of(&lost_first(), 1).replicas), (0, 2, 0));
         assert!(!first.is_empty() && !fourth.is_empty());
         assert!(MemberReport { joining: 0, ..fourth }.is_empty());

@@ -5,12 +5,13 @@
 use std::time::Duration;
 
 use axum::extract::Request;
-use axum::extract::ws::Message;
+use axum::extract::ws::{CloseFrame, Message};
 use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
 use millpond_api::queries::QueryState;
+use millpond_client::http::TAIL_CANCELLED;
 use millpond_core::limits;
 use millpond_core::query::QueryError;
 use millpond_core::query::ast::LogQlExpr;
@@ -63,7 +64,8 @@ type Frames = BoxStream<'static, Result<Message, String>>;
 fn until_cancelled(frames: Frames, registration: QueryRegistration) -> Frames {
     let next = |(mut frames, registration): (Frames, QueryRegistration)| async move {
         let frame = registration.progress().unless_cancelled(frames.next()).await;
-        Some((frame.unwrap_or_else(|cancelled| Some(Err(cancelled.to_string())))?, (frames, registration)))
+        let close = |reason: String| Message::Close(Some(CloseFrame { code: TAIL_CANCELLED, reason: reason.into() }));
+        Some((frame.unwrap_or_else(|cancelled| Some(Ok(close(cancelled.to_string()))))?, (frames, registration)))
     };
     stream::unfold((frames, registration), next).boxed()
 }

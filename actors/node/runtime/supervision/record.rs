@@ -68,6 +68,7 @@ struct ActorStatus {
     since: i64,
     incarnation: Incarnation,
     last_exit: Option<(String, i64)>,
+    last_exit_planned: Option<bool>,
     budget: Option<RestartBudget>,
     /// The time of the last failure. Cleared once the actor is running again.
     failed_at: Option<i64>,
@@ -96,6 +97,7 @@ impl ActorRecord {
             since: clock.now(),
             incarnation: Incarnation(0),
             last_exit: None,
+            last_exit_planned: None,
             budget: None,
             failed_at: None,
             counters: Arc::default(),
@@ -229,6 +231,7 @@ impl ActorRecord {
             ActorState::Starting | ActorState::Running | ActorState::Stopped => None,
         };
         status.failed_at = kind.filter(|kind| *kind != NodeEventKind::Renewed).map(|_| now);
+        status.last_exit_planned = Some(status.failed_at.is_none());
         if let Some(kind) = kind {
             self.record_event(kind, reason);
         }
@@ -262,6 +265,7 @@ impl ActorRecord {
             restarts: status.incarnation.0.saturating_sub(1),
             last_reason: status.last_exit.as_ref().map(|(reason, _)| reason.clone()),
             last_exit: status.last_exit.as_ref().map(|(_, at)| timestamp::format(*at)),
+            last_exit_planned: status.last_exit_planned,
             mailbox: status.mailbox(),
             handled: status.handled_before + status.counters.messages.begun(),
             restart: status.budget.as_ref().map(|budget| budget.policy().to_string()),

@@ -144,6 +144,7 @@ async fn a_panicking_child_is_restarted_with_backoff_without_affecting_its_sibli
     let report = fixture.tree.report();
     let first = &report.actors[0].children[0];
     assert_eq!(first.last_reason.as_deref(), Some("boom"));
+    assert_eq!(first.last_exit_planned, Some(false));
     assert_eq!(first.handled, 4, "counted across all incarnations");
     assert_eq!(fixture.second.record().restarts(), 0);
     ask(&fixture.second).await;

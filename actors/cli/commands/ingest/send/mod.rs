@@ -21,10 +21,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use clap::Args as ClapArgs;
-use hyper::StatusCode;
 use indicatif::{ProgressBar, ProgressStyle};
 use millpond_actors::runtime::timestamp;
 use millpond_agent::input::{self, ParseOptions};
+use millpond_client::Rejection;
 use millpond_client::http::{PushAck, PushError, RetryingPushClient};
 use millpond_core::reader::LogReader;
 use tokio::signal::unix::{SignalKind, signal};
@@ -159,7 +159,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
             }
         };
         tokio::select! {
-            sent = send(&mut pusher, batch, &mut summary, &bar) => sent?,
+            sent = send(&pusher, batch, &mut summary, &bar) => sent?,
             // SIGTERM lets the current batch finish, unless it is stalled.
             () = async { sleep(SLOW_BATCH_NOTICE).await; terminate.recv().await; } => break true,
             _ = interrupt.recv() => {
@@ -184,12 +184,12 @@ fn read(args: &Args, files: Vec<PathBuf>) -> mpsc::Receiver<UploaderMessage> {
 
 /// Sends a batch with retries, and prints a notice if it is slow.
 async fn push(
-    pusher: &mut RetryingPushClient,
+    pusher: &RetryingPushClient,
     batch: &EncodedSendBatch,
     bar: &ProgressBar,
-) -> Result<PushAck, PushError> {
+) -> Result<Result<PushAck, Rejection>, PushError> {
     let timeout = pusher.retry_timeout;
-    let mut pushing = std::pin::pin!(pusher.push_with_key(Some(&batch.key), &batch.body));
+    let mut pushing = std::pin::pin!(pusher.try_push(Some(&batch.key), &batch.body));
     match tokio::time::timeout(SLOW_BATCH_NOTICE, &mut pushing).await {
         Ok(pushed) => pushed,
         Err(_) => {
@@ -201,21 +201,19 @@ async fn push(
 }
 
 async fn send(
-    pusher: &mut RetryingPushClient,
+    pusher: &RetryingPushClient,
     batch: EncodedSendBatch,
     summary: &mut SendTotals,
     bar: &ProgressBar,
 ) -> Result<()> {
     match push(pusher, &batch, bar).await {
-        Ok(acknowledged) => {
+        Ok(Ok(acknowledged)) => {
             summary.records += batch.records;
             summary.line_bytes += batch.line_bytes;
             summary.retries += acknowledged.attempts - 1;
         }
-        Err(PushError::Refused { status, text }) if status == StatusCode::BAD_REQUEST => {
-            bar.suspend(|| eprintln!("in a batch of {} records: {text}", batch.records));
-            // The error text says how many records were stored despite the error.
-            let stored = text.split_once(" records stored").and_then(|(stored, _)| stored.parse().ok()).unwrap_or(0);
+        Ok(Err(Rejection { stored, message, .. })) => {
+            bar.suspend(|| eprintln!("in a batch of {} records: {message}", batch.records));
             summary.records += stored;
             summary.refused += batch.records.saturating_sub(stored).max(1);
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use millpond_actors::runtime::timestamp;
 use millpond_api::health::ProblemCause;
-use millpond_api::nodes::MemberReport;
+use millpond_api::nodes::{MemberReport, MemberState};
 use millpond_core::id::NodeId;
 use millpond_core::limits;
 
@@ -96,7 +96,7 @@ fn membership(seen: &Observations, member: &MemberReport) -> Option<Finding> {
                 ),
         );
     }
-    if member.state != "draining" {
+    if member.state != MemberState::Draining {
         return None;
     }
     let (problem, action) = if member.is_empty() {
@@ -114,7 +114,7 @@ fn membership(seen: &Observations, member: &MemberReport) -> Option<Finding> {
 fn replication(seen: &Observations) -> Option<Finding> {
     let shards: u64 = seen.responding().filter_map(|(_, node)| node.count("millpond_under_replicated_shards")).sum();
     let problem = format!("a replica is unreachable or behind in {}", pluralize(shards, "shards"));
-    let nodes = seen.cluster.nodes.iter().filter(|member| member.state != "removed").count() as u64;
+    let nodes = seen.cluster.members().count() as u64;
     if shards > 0 && nodes < u64::from(seen.cluster.copies) {
         let problem = format!(
             "the replication factor is {}, but the cluster has {}",

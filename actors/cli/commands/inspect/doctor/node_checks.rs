@@ -228,14 +228,17 @@ fn ingest(node: &NodeObservations) -> impl Iterator<Item = Finding> {
     })
 }
 
-/// The reasons with which actors exit when replicas move or catch up.
+/// The reasons with which actors exit when replicas move or catch up, for the releases that do not mark an exit as planned.
 const PLANNED_EXITS: [&str; 2] = ["its replica was removed from this node", "restarting from a fetched snapshot"];
 
 fn restarts(node: &NodeObservations) -> Option<Finding> {
     let is_down = |actor: &&ActorReport| actor.state == ActorState::Down;
     let is_recent = |actor: &&ActorReport| {
         // An actor without a reason stopped with its supervisor, which has the reason.
-        let has_failed = actor.last_reason.as_deref().is_some_and(|reason| !PLANNED_EXITS.contains(&reason));
+        let has_failed = actor
+            .last_reason
+            .as_deref()
+            .is_some_and(|reason| !actor.last_exit_planned.unwrap_or(PLANNED_EXITS.contains(&reason)));
         has_failed && actor.restarts > 0 && actor.state != ActorState::Stopped && actor.seconds < RECENT.as_secs_f64()
     };
     let describe = |what: &str, mut actors: Vec<&ActorReport>| {

@@ -34,7 +34,7 @@ impl Observations {
     }
 
     pub(super) fn members(&self) -> impl Iterator<Item = &MemberReport> {
-        current_members(&self.cluster)
+        self.cluster.members()
     }
 
     /// Returns true if a node has responded, or another one is connected to it.
@@ -46,10 +46,6 @@ impl Observations {
 
 pub(super) fn is_linked(link: &MemberReport) -> bool {
     matches!(link.link.as_str(), "self" | "connected")
-}
-
-fn current_members(cluster: &ClusterReport) -> impl Iterator<Item = &MemberReport> {
-    cluster.nodes.iter().filter(|member| member.state != "removed")
 }
 
 #[derive(Clone, Debug)]
@@ -99,7 +95,7 @@ pub(super) async fn observe(args: &NodesArgs) -> Result<Observations> {
         ensure!(node.status.node == member.node, "{url} is node {}", node.status.node);
         Ok(node)
     };
-    let members: Vec<&MemberReport> = current_members(&first_view).collect();
+    let members: Vec<&MemberReport> = first_view.members().collect();
     let results = join_all(members.iter().map(|member| of_member(member))).await;
     let results = results.into_iter().map(|result| result.map_err(|error| format_error_chain(&error)));
     let mut nodes: BTreeMap<_, _> = members.iter().map(|member| member.node).zip(results).collect();

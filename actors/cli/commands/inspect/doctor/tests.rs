@@ -1,6 +1,6 @@
 use millpond_api::backup::{BackupReport, EndedBackupReport};
 use millpond_api::health::{NodeProblem, ProblemCause};
-use millpond_api::nodes::MemberReport;
+use millpond_api::nodes::{MemberReport, MemberState};
 use millpond_api::status::{
     DiskSpaceReport, DiskWatermark, RejectedRecordsReport, StatusReport, StorageSummary, TierReport,
 };
@@ -82,6 +82,11 @@ fn tier(seen: &mut Observations) -> &mut TierReport {
     node(seen).status.storage.as_mut().unwrap().tier.insert(tier)
 }
 
+fn restarted_as_planned(seen: &mut Observations) {
+    restarted(seen, ActorState::Running, 10.0, Some("any wording"));
+    node(seen).actors.last_mut().unwrap().last_exit_planned = Some(true);
+}
+
 fn restarted(seen: &mut Observations, state: ActorState, seconds: f64, reason: Option<&str>) {
     let actor = serde_json::json!({
         "name": "placer", "kind": "placer", "state": state, "since": "", "seconds": seconds, "restarts": 1, "mailbox": 0,
@@ -111,7 +116,7 @@ fn each_fault_gives_one_finding_that_links_to_a_section_of_the_manual() {
         ("error reachability", |seen| stop(seen, 3)),
         ("error reachability", |seen| node(seen).view.nodes[2].link = "refused".to_owned()),
         ("error membership", |seen| seen.cluster.nodes[2].new_store = Some(String::new())),
-        ("warning membership", |seen| seen.cluster.nodes[2].state = "draining".to_owned()),
+        ("warning membership", |seen| seen.cluster.nodes[2].state = MemberState::Draining),
         ("error readiness", |seen| node(seen).status.reason = Some("recovering".to_owned())),
         ("error leaders", |seen| {
             node(seen).status.reason = Some("no leader".to_owned());
@@ -161,6 +166,7 @@ fn each_fault_gives_one_finding_that_links_to_a_section_of_the_manual() {
         ("", |seen| refused(seen, 4_000)),
         ("warning restarts", |seen| restarted(seen, ActorState::Running, 10.0, Some("boom"))),
         ("", |seen| restarted(seen, ActorState::Running, 10.0, None)),
+        ("", restarted_as_planned),
         ("", |seen| restarted(seen, ActorState::Running, 10.0, Some("its replica was removed from this node"))),
         ("", |seen| restarted(seen, ActorState::Running, 10.0, Some("restarting from a fetched snapshot"))),
         ("", |seen| restarted(seen, ActorState::Running, 4_000.0, Some("boom"))),
@@ -211,7 +217,7 @@ fn no_change_of_the_cluster_is_proposed_without_a_majority() {
     let mut seen = healthy();
     stop(&mut seen, 1);
     seen.cluster.nodes[2].new_store = Some(String::new());
-    seen.cluster.nodes[1].state = "draining".to_owned();
+    seen.cluster.nodes[1].state = MemberState::Draining;
     node(&mut seen).status.space.disk.mark = DiskWatermark::Refusing;
     seen.now += 2 * HOUR;
     let actions = actions(&seen);
