@@ -18,14 +18,14 @@ use crate::harness::{Load, MILLPOND, Producers, TestCluster, WAIT_TIMEOUT, now};
 const SECOND: i64 = 1_000_000_000;
 const PREFIX: &str = "/team/logs";
 
-struct Outcome {
-    code: i32,
-    out: String,
-    errors: String,
+pub struct Outcome {
+    pub code: i32,
+    pub out: String,
+    pub errors: String,
 }
 
 /// Runs a command, given as words without spaces, against the comma-separated `nodes`.
-async fn run(nodes: &str, command: &str) -> Outcome {
+pub async fn run(nodes: &str, command: &str) -> Outcome {
     run_with(nodes, &[], &command.split(' ').collect::<Vec<_>>()).await
 }
 
@@ -80,20 +80,20 @@ fn assert_each_once(found: &[String], expected: &BTreeSet<String>) {
 }
 
 /// A running `millpond tail`.
-struct Tail {
+pub struct Tail {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
 impl Tail {
-    fn start(nodes: &str, command: &str) -> Self {
+    pub fn start(nodes: &str, command: &str) -> Self {
         let mut tail = Command::new(MILLPOND);
         tail.args(command.split(' ')).env("MILLPOND_URL", nodes).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = tail.kill_on_drop(true).spawn().unwrap();
         Self { lines: BufReader::new(child.stdout.take().unwrap()).lines(), child }
     }
 
-    async fn read(&mut self, count: usize) -> Vec<String> {
+    pub async fn read(&mut self, count: usize) -> Vec<String> {
         let mut lines = Vec::new();
         while lines.len() < count {
             let line = timeout(WAIT_TIMEOUT, self.lines.next_line()).await;
@@ -115,7 +115,7 @@ impl Tail {
 }
 
 /// Starts a reverse proxy that serves `node` under [`PREFIX`], and returns its URL. `intercept` may answer a request line with a status.
-async fn proxy(node: &str, intercept: impl Fn(&str) -> Option<u16> + Send + Sync + 'static) -> String {
+pub async fn proxy(node: &str, intercept: impl Fn(&str) -> Option<u16> + Send + Sync + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}{PREFIX}", listener.local_addr().unwrap());
     let (node, intercept) = (node.trim_start_matches("http://").to_owned(), Arc::new(intercept));

@@ -16,6 +16,7 @@ mod crash_actor;
 mod damage;
 mod deletes;
 mod encryption;
+mod failover;
 mod feeds;
 mod full_disks;
 mod harness;

@@ -5,45 +5,29 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bytes::Bytes;
-use hyper::StatusCode;
 use indicatif::{ProgressBar, ProgressStyle};
 use millpond_api::moves::MoveReport;
 use millpond_api::nodes::{ClusterReport, MemberReport};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use crate::commands::{NodesArgs, describe_no_response, fetch_json};
+use super::{Policy, Request};
+use crate::commands::{NodesArgs, fetch_json};
 use crate::output::width::{display_width, pad_right};
 
 /// Timeout for a change to be committed. Longer than the node's own timeout, so that the node's error is shown.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Posts a change to each node until one responds, and returns the response body.
-///
-/// Retrying is safe: a repeated change is idempotent or rejected. A 503 means that nothing was changed, so the next node is tried.
+/// Posts a change whose repetition has no effect or is rejected, and returns the response body.
 pub(crate) async fn post(nodes: &NodesArgs, path: &str, body: &Value) -> Result<Bytes> {
     post_within(CHANGE_TIMEOUT, nodes, path, body).await
 }
 
 pub(crate) async fn post_within(timeout: Duration, nodes: &NodesArgs, path: &str, body: &Value) -> Result<Bytes> {
-    let client = nodes.client(timeout)?;
-    let (mut unreachable, mut unavailable) = (Vec::new(), None);
-    for node in nodes.urls() {
-        let url = format!("{node}{path}");
-        match client.post_json(&url, body).await {
-            Ok(answer) if answer.status.is_success() => return Ok(answer.body),
-            Ok(answer) if answer.status == StatusCode::SERVICE_UNAVAILABLE => unavailable = Some(answer.text()),
-            Ok(answer) => bail!("{}", answer.text()),
-            Err(error) => unreachable.push(describe_no_response(&node, &error)),
-        }
-    }
-    let unreachable = unreachable.join("; ");
-    match unavailable {
-        Some(why) if unreachable.is_empty() => bail!("{why}"),
-        Some(why) => bail!("{why}; other nodes did not respond and may have applied the change: {unreachable}"),
-        None => bail!("no node responded; the change may still have been applied: {unreachable}"),
-    }
+    let client = nodes.connect(timeout)?;
+    let response = client.send(&Request::command(Policy::Repeatable, path, body)).await;
+    Ok(client.advise(response, "the change may still have been applied")?.body)
 }
 
 /// Returns the cluster state as seen by the first node that responds.

@@ -13,24 +13,27 @@ pub(crate) mod serve;
 pub(crate) mod storage;
 
 pub(crate) use crate::cluster::credentials::{CredentialsArgs, TenantScopedNodesArgs};
-pub(crate) use crate::cluster::request::is_closed_pipe;
+pub(crate) use crate::cluster::query::is_closed_pipe;
 
 use std::fmt::Write as _;
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::Context as _;
-use bytes::Bytes;
 use clap::Args;
-use hyper::{StatusCode, Uri};
+use hyper::Uri;
 use millpond_client::credentials::Credentials;
 use millpond_client::http::{Client, ClientError};
 use millpond_core::units::{SIZE_SYNTAX, parse_size};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 
+use crate::cluster::{ClusterClient, Request};
+
 /// Timeout for admin queries. Long enough for a cluster-wide tree request, which waits for unreachable nodes.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The nodes to connect to.
 #[derive(Args, Clone, Debug)]
@@ -40,6 +43,9 @@ pub(crate) struct NodesArgs {
     nodes: Vec<String>,
     #[command(flatten)]
     credentials: CredentialsArgs,
+    /// Shared by a command's clients, so that it waits for a failed node only once.
+    #[arg(skip)]
+    current_node: Arc<AtomicUsize>,
 }
 
 /// The node file of a node on this host.
@@ -65,18 +71,18 @@ fn default_nodes() -> Vec<String> {
 }
 
 impl NodesArgs {
-    pub(crate) const fn new(nodes: Vec<String>, credentials: CredentialsArgs) -> Self {
-        Self { nodes, credentials }
+    pub(crate) fn new(nodes: Vec<String>, credentials: CredentialsArgs) -> Self {
+        Self { nodes, credentials, current_node: Arc::default() }
     }
 
     /// Returns a copy of these arguments with different node URLs.
     pub(crate) fn with_nodes(&self, nodes: Vec<String>) -> Self {
-        Self { nodes, credentials: self.credentials.clone() }
+        Self::new(nodes, self.credentials.clone())
     }
 
     /// Returns a copy of these arguments with `change` applied to the credentials.
     pub(crate) fn map_credentials(&self, change: impl FnOnce(CredentialsArgs) -> CredentialsArgs) -> Self {
-        Self { nodes: self.nodes.clone(), credentials: change(self.credentials.clone()) }
+        Self { credentials: change(self.credentials.clone()), ..self.clone() }
     }
 
     pub(crate) fn credentials(&self) -> anyhow::Result<Credentials> {
@@ -86,6 +92,11 @@ impl NodesArgs {
     /// Returns a client that uses `deadline` as the timeout for each request.
     pub(crate) fn client(&self, deadline: Duration) -> anyhow::Result<Client> {
         Ok(Client::with_credentials(deadline, self.credentials()?))
+    }
+
+    /// Like [`Self::client`], but fails over between the nodes.
+    pub(crate) fn connect(&self, deadline: Duration) -> anyhow::Result<ClusterClient> {
+        ClusterClient::new(self.client(deadline)?, self.urls(), Arc::clone(&self.current_node))
     }
 
     /// Returns a builder for a client that balances over the nodes, and rereads the token file if there is one.
@@ -114,36 +125,9 @@ pub(crate) fn node_argument(text: &str) -> Result<String, String> {
     }
 }
 
-/// Like [`fetch`], but decodes the response as JSON.
+/// Reads JSON from the first node that serves it.
 pub(crate) async fn fetch_json<T: DeserializeOwned>(nodes: &NodesArgs, path: &str) -> anyhow::Result<T> {
-    serde_json::from_slice(&fetch(nodes, path).await?).with_context(|| format!("{path}: unexpected response"))
-}
-
-/// Sends a GET request to each node until one responds. An error response is final, except for 503: that node may be partitioned or may not
-/// have loaded the tokens yet.
-pub(crate) async fn fetch(nodes: &NodesArgs, path: &str) -> anyhow::Result<Bytes> {
-    Ok(fetch_with_node(nodes, path).await?.1)
-}
-
-/// Like [`fetch`], but also returns the URL of the node that responded.
-pub(crate) async fn fetch_with_node(nodes: &NodesArgs, path: &str) -> anyhow::Result<(String, Bytes)> {
-    let client = nodes.client(REQUEST_TIMEOUT)?;
-    let (mut unreachable, mut unavailable) = (Vec::new(), None);
-    for node in nodes.urls() {
-        let url = format!("{node}{path}");
-        match client.get(&url).await {
-            Ok(answer) if answer.status.is_success() => return Ok((node, answer.body)),
-            Ok(answer) => {
-                let refusal = anyhow::anyhow!("{url}: {}: {}", answer.status, answer.text());
-                if answer.status != StatusCode::SERVICE_UNAVAILABLE {
-                    return Err(refusal);
-                }
-                unavailable = Some(refusal);
-            }
-            Err(error) => unreachable.push(describe_no_response(&node, &error)),
-        }
-    }
-    Err(unavailable.unwrap_or_else(|| no_response_error(&unreachable)))
+    nodes.connect(REQUEST_TIMEOUT)?.json(&Request::get(path)).await
 }
 
 /// Describes why a node did not respond.
@@ -154,11 +138,6 @@ pub(crate) fn describe_no_response(node: &str, error: &ClientError) -> String {
         ClientError::Timeout { after, .. } => format!("{node}: no response within {} s", after.as_secs()),
         ClientError::Request { .. } | ClientError::Body { .. } => error.to_string(),
     }
-}
-
-/// Returns the error for a request that no node responded to, given the reason for each node.
-pub(crate) fn no_response_error(unreachable: &[String]) -> anyhow::Error {
-    anyhow::anyhow!("no node responded (set the node URLs with --node or MILLPOND_URL): {}", unreachable.join("; "))
 }
 
 /// Returns the message of the root cause of an error.
@@ -229,15 +208,8 @@ pub(crate) fn url_query(pairs: &[(&str, &str)]) -> String {
 
 /// Encodes a value for a query string or a path segment.
 fn percent_encode(value: &str) -> String {
-    let mut text = String::new();
-    for byte in value.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            text.push(char::from(byte));
-        } else {
-            let _ = write!(text, "%{byte:02X}");
-        }
-    }
-    text
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(value, RESERVED).to_string()
 }
 
 /// Returns the default directory for checkpoints: systemd's state directory if set, otherwise one under the user's.
@@ -368,6 +340,14 @@ mod tests {
     #[test]
     fn a_query_string_percent_encodes_reserved_characters() {
         assert_eq!(url_query(&[("query", r#"{a="b c"}"#), ("limit", "5")]), "?query=%7Ba%3D%22b%20c%22%7D&limit=5");
+    }
+
+    #[test]
+    fn a_path_segment_is_percent_encoded() {
+        assert_eq!(percent_encode("service_name"), "service_name");
+        assert_eq!(percent_encode("a/b?="), "a%2Fb%3F%3D");
+        assert_eq!(percent_encode("shard-3/replica"), "shard-3%2Freplica");
+        assert_eq!(percent_encode("a b?#é"), "a%20b%3F%23%C3%A9");
     }
 
     #[test]

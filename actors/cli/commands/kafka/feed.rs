@@ -4,14 +4,12 @@ use std::io;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use bytes::Bytes;
 use clap::{Args as ClapArgs, Subcommand};
 use hyper::Method;
 use millpond_api::kafka::{FEEDS_PATH, FeedChange, FeedList, FeedReport, FeedRequest};
 use millpond_core::kafka::topic::check_name;
 
-use crate::cluster::idempotent::IdempotentClient;
-use crate::cluster::request::QUERY_TIMEOUT;
+use crate::cluster::{Request, catalogue};
 use crate::commands::{TenantScopedNodesArgs, TextStyle};
 use crate::output::confirmation::require_confirmed;
 use crate::output::escape::{escaped, print_json};
@@ -110,12 +108,12 @@ fn name_argument(text: &str) -> Result<String, String> {
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     match args.command {
         Command::Create(CreateArgs { name, query, replace, json, nodes }) => {
-            let body = serde_json::to_vec(&FeedRequest { query, replace })?;
-            let change = change(&nodes, Method::PUT, &name, body.into()).await?;
+            let body = serde_json::to_value(FeedRequest { query, replace })?;
+            let change = change(&nodes, &Request::json(Method::PUT, &format!("{FEEDS_PATH}/{name}"), &body)).await?;
             report(&change, json, if change.changed { "stored the" } else { "unchanged: the" })?;
         }
         Command::Delete(DeleteArgs { name, json, nodes }) => {
-            let change = change(&nodes, Method::DELETE, &name, Bytes::new()).await?;
+            let change = change(&nodes, &Request::delete(&format!("{FEEDS_PATH}/{name}"))).await?;
             report(&change, json, if change.changed { "deleted the" } else { "unchanged: there is no" })?;
         }
         Command::List(args) => list(&args).await?,
@@ -123,15 +121,9 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn client(nodes: &TenantScopedNodesArgs) -> Result<IdempotentClient> {
-    IdempotentClient::new(&nodes.nodes_with_tenant(), QUERY_TIMEOUT, |_| false)
-}
-
-async fn change(nodes: &TenantScopedNodesArgs, method: Method, name: &str, body: Bytes) -> Result<FeedChange> {
-    let mut client = client(nodes)?.with_json_bodies();
-    let change: FeedChange = client.change(method, &format!("{FEEDS_PATH}/{name}"), body, "the feed").await?;
-    // An attempt without a response may have made the change.
-    Ok(FeedChange { changed: change.changed || client.is_outcome_unknown(), ..change })
+async fn change(nodes: &TenantScopedNodesArgs, request: &Request<'_>) -> Result<FeedChange> {
+    let (change, was_repeated): (FeedChange, _) = catalogue::change(nodes, request, "the feed").await?;
+    Ok(FeedChange { changed: change.changed || was_repeated, ..change })
 }
 
 pub(crate) fn describe(change: &FeedChange) -> String {
@@ -148,7 +140,7 @@ fn report(change: &FeedChange, json: bool, outcome: &str) -> Result<()> {
 }
 
 async fn list(args: &ListArgs) -> Result<()> {
-    let list: FeedList = client(&args.nodes)?.send_json(Method::GET, FEEDS_PATH, Bytes::new()).await?;
+    let list: FeedList = catalogue::read(&args.nodes.nodes_with_tenant(), FEEDS_PATH).await?;
     if args.json {
         return print_json(&list);
     }

@@ -5,15 +5,12 @@ use std::io;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use bytes::Bytes;
 use clap::{Args as ClapArgs, Subcommand};
-use hyper::Method;
 use millpond_api::kafka::{
     DeletedGroup, GROUP_PATH, GROUPS_PATH, GroupList, GroupReport, GroupState, Lag, TopicReport,
 };
 
-use crate::cluster::idempotent::IdempotentClient;
-use crate::cluster::request::QUERY_TIMEOUT;
+use crate::cluster::{Request, catalogue};
 use crate::commands::{TenantScopedNodesArgs, TextStyle, pluralize, url_query};
 use crate::output::escape::{escaped, print_json};
 use crate::output::table::ColumnAlignment::{self, Left, Right};
@@ -113,14 +110,10 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn client(nodes: &TenantScopedNodesArgs) -> Result<IdempotentClient> {
-    IdempotentClient::new(&nodes.nodes_with_tenant(), QUERY_TIMEOUT, |_| false)
-}
-
 async fn delete(args: &DeleteArgs) -> Result<()> {
     let query = url_query(&[("name", &args.name), ("selector", args.selector.as_deref().unwrap_or_default())]);
     let path = format!("{GROUP_PATH}{query}");
-    let deleted: DeletedGroup = client(&args.nodes)?.change(Method::DELETE, &path, Bytes::new(), "the group").await?;
+    let (deleted, _): (DeletedGroup, _) = catalogue::change(&args.nodes, &Request::delete(&path), "the group").await?;
     if args.json {
         return print_json(&deleted);
     }
@@ -133,7 +126,7 @@ async fn report(
     json: bool,
     print: fn(&[GroupReport]) -> io::Result<()>,
 ) -> Result<()> {
-    let list: GroupList = client(nodes)?.send_json(Method::GET, path, Bytes::new()).await?;
+    let list: GroupList = catalogue::read(&nodes.nodes_with_tenant(), path).await?;
     if json {
         return print_json(&list);
     }

@@ -9,10 +9,13 @@ use millpond_api::nodes::{ClusterReport, JoinCandidate, MemberReport, MemberStat
 use serde_json::json;
 
 use super::{node_check, shrink};
+use crate::cluster::Request;
 use crate::cluster::admin::{
     ClusterChangeProgress, cluster, describe_move, fit_columns, member, post, print_result, table, wait,
 };
-use crate::commands::{CredentialsArgs, NodesArgs, default_nodes, fetch, fetch_json, node_argument, pluralize};
+use crate::commands::{
+    CredentialsArgs, NodesArgs, REQUEST_TIMEOUT, default_nodes, fetch_json, node_argument, pluralize,
+};
 use crate::output::screen::OutputTerminal;
 
 /// Timeout for a new member to catch up with the cluster metadata.
@@ -223,10 +226,10 @@ impl JoinArgs {
 
     /// Fetches the new node's membership from an unauthenticated route, because a node has no tokens until it has joined.
     async fn membership(&self) -> Result<MembershipStatus> {
-        let answer = fetch(&self.new_node(), "/livez?format=json").await;
+        let answer = self.new_node().connect(REQUEST_TIMEOUT)?.send(&Request::get("/livez?format=json")).await;
         let answer =
             answer.with_context(|| format!("cannot get the identity of {}; check that it is running", self.node))?;
-        match serde_json::from_slice(&answer) {
+        match serde_json::from_slice(&answer.body) {
             Ok(membership) => Ok(membership),
             // Older nodes respond to `/livez` with plain `ok` instead of JSON.
             Err(_) => Ok(self.report().await?.membership()),

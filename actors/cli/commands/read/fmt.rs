@@ -8,7 +8,7 @@ use clap::Args as ClapArgs;
 use millpond_core::query::parser::format_query;
 use serde_json::json;
 
-use crate::cluster::request::mark_error_position;
+use crate::cluster::describe_query_error;
 
 /// Format LogQL and check its syntax
 #[derive(ClapArgs, Debug)]
@@ -51,9 +51,7 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
             Ok(formatted) if !quiet => writeln!(out, "{formatted}")?,
             Ok(_) => {}
             Err(error) => {
-                let marker = mark_error_position(&error.to_string(), &query)
-                    .map_or_else(String::new, |marker| format!("\n{marker}"));
-                eprintln!("error: {error}{marker}");
+                eprintln!("error: {}", describe_query_error(&error, &query));
                 code = ExitCode::FAILURE;
             }
         }

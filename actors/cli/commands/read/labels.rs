@@ -6,7 +6,7 @@ use anyhow::Result;
 use clap::Args as ClapArgs;
 
 use super::list::ListArgs;
-use crate::cluster::request;
+use crate::commands::percent_encode;
 
 /// List label names, or the values of one label
 #[derive(ClapArgs, Debug)]
@@ -35,7 +35,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let params: Vec<(&str, &str)> = args.selector.as_deref().map(|selector| ("query", selector)).into_iter().collect();
     let path = match &args.name {
         None => "labels".to_owned(),
-        Some(name) => format!("label/{}/values", request::encode_path_segment(name)),
+        Some(name) => format!("label/{}/values", percent_encode(name)),
     };
     args.list.run(&path, &params, String::clone).await
 }

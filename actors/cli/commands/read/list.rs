@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 use super::range::RangeArgs;
 use super::records::report_partial;
-use crate::cluster::request::{self, FailoverClient};
+use crate::cluster::query::{QueryClient, exit_code};
 use crate::commands::TenantScopedNodesArgs;
 use crate::output::screen::OutputTerminal;
 
@@ -55,7 +55,7 @@ impl ListArgs {
         params: &[(&str, &str)],
         line: impl Fn(&T) -> String,
     ) -> Result<ExitCode> {
-        request::exit_code(self.fetch_and_print(path, params, line).await, self.fail_empty)
+        exit_code(self.fetch_and_print(path, params, line).await, self.fail_empty)
     }
 
     async fn fetch_and_print<T: DeserializeOwned>(
@@ -70,7 +70,7 @@ impl ListArgs {
         pairs.extend(self.partial.then_some(("partial", "true")));
         // A parse error from the node does not say which selector is wrong, so the error position is marked only if one selector was sent.
         let only = if let [(_, selector)] = params { Some(*selector) } else { None };
-        let mut client = FailoverClient::new(&self.nodes)?.with_stale(self.stale);
+        let mut client = QueryClient::new(&self.nodes)?.with_stale(self.stale);
         let body = client.get_loki(path, &pairs, only).await?;
         let answer: Result<ListResponseBody<T>, _> = serde_json::from_slice(&body);
         let ListResponseBody { data, warnings } = answer.context("unexpected response from the node")?;

@@ -2,17 +2,13 @@
 
 use std::process::ExitCode;
 
-use anyhow::{Context as _, Result, bail, ensure};
-use bytes::Bytes;
+use anyhow::{Result, ensure};
 use clap::{Args as ClapArgs, Subcommand};
-use hyper::{Method, StatusCode};
 use millpond_api::queries::{MissingQueriesReport, QueriesReport, RunningQueryReport};
 
+use crate::cluster::Request;
 use crate::cluster::admin::table;
-use crate::commands::{
-    NodesArgs, REQUEST_TIMEOUT, TenantScopedNodesArgs, TextStyle, describe_no_response, fetch_json, human_bytes,
-    no_response_error,
-};
+use crate::commands::{NodesArgs, REQUEST_TIMEOUT, TenantScopedNodesArgs, TextStyle, fetch_json, human_bytes};
 
 /// List the running queries of all nodes, or cancel one
 #[derive(ClapArgs, Debug)]
@@ -107,8 +103,9 @@ fn row(query: &RunningQueryReport) -> Vec<String> {
 async fn cancel(CancelArgs { id, nodes, json }: &CancelArgs) -> Result<()> {
     let is_id = !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
     ensure!(is_id, "that is not the ID of a query; `millpond queries list` shows the IDs");
-    let body = delete(nodes, &format!("/api/v1/queries/{id}")).await?;
-    let query: RunningQueryReport = serde_json::from_slice(&body).context("unexpected response")?;
+    let path = format!("/api/v1/queries/{id}");
+    let request = Request { is_command: true, ..Request::delete(&path) };
+    let query: RunningQueryReport = nodes.connect(REQUEST_TIMEOUT)?.json(&request).await?;
     if *json {
         say!("{}", serde_json::to_string_pretty(&query)?)?;
     } else {
@@ -116,19 +113,4 @@ async fn cancel(CancelArgs { id, nodes, json }: &CancelArgs) -> Result<()> {
         say!("cancelled query {id} of {principal} after {:.1} s", query.seconds)?;
     }
     Ok(())
-}
-
-/// Tries each node in turn. After a 503, another node may still reach the one that runs the query.
-async fn delete(nodes: &NodesArgs, path: &str) -> Result<Bytes> {
-    let client = nodes.client(REQUEST_TIMEOUT)?;
-    let (mut unreachable, mut unavailable) = (Vec::new(), None);
-    for node in nodes.urls() {
-        match client.request(Method::DELETE, &format!("{node}{path}"), &[], Bytes::new()).await {
-            Ok(response) if response.status.is_success() => return Ok(response.body),
-            Ok(response) if response.status == StatusCode::SERVICE_UNAVAILABLE => unavailable = Some(response.text()),
-            Ok(response) => bail!("{}", response.text()),
-            Err(error) => unreachable.push(describe_no_response(&node, &error)),
-        }
-    }
-    Err(unavailable.map_or_else(|| no_response_error(&unreachable), anyhow::Error::msg))
 }

@@ -11,7 +11,7 @@ use super::range::RangeArgs;
 use super::records::{self, ExportFormat, PageRequest, Pages, RecordArgs, RecordFilter, RecordOutput};
 use super::tail::{self, TailOutput};
 use super::words;
-use crate::cluster::request::{self, FailoverClient};
+use crate::cluster::query::{QueryClient, exit_code};
 use crate::commands::{TenantScopedNodesArgs, now};
 use crate::output::screen::OutputTerminal;
 
@@ -85,7 +85,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         let start = args.range.explicit_start(now());
         return tail::follow(&args.nodes, filter, start, output, tail::RECONNECT_TIMEOUT).await;
     }
-    request::exit_code(search_and_print(&args, filter).await, args.records.fail_empty)
+    exit_code(search_and_print(&args, filter).await, args.records.fail_empty)
 }
 
 /// Runs the search and prints the result. Returns true if anything was found.
@@ -99,7 +99,7 @@ async fn search_and_print(args: &Args, filter: RecordFilter) -> Result<bool> {
         OutputFormat::Text => RecordOutput::Export(ExportFormat::Text),
     };
     args.records.check(output, &filter).unwrap_or_else(|error| error.exit());
-    let mut client = FailoverClient::new(&args.nodes)?.with_stale(args.records.stale);
+    let mut client = QueryClient::new(&args.nodes)?.with_stale(args.records.stale);
     let request = args.records.request(filter, range, output);
     if args.explain {
         return explain(&mut client, request, &args.records).await;
@@ -108,7 +108,7 @@ async fn search_and_print(args: &Args, filter: RecordFilter) -> Result<bool> {
 }
 
 /// Prints the statistics of the first page. Returns true if it has records.
-async fn explain(client: &mut FailoverClient, request: PageRequest, args: &RecordArgs) -> Result<bool> {
+async fn explain(client: &mut QueryClient, request: PageRequest, args: &RecordArgs) -> Result<bool> {
     #[derive(Deserialize)]
     struct ExplainedPage {
         explain: QueryExplanation,

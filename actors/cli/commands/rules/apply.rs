@@ -99,7 +99,7 @@ impl Step {
     }
 
     /// Makes the change, and returns the node's warnings.
-    async fn run(&self, client: &mut RulesClient) -> Result<Vec<String>> {
+    async fn run(&self, client: &RulesClient) -> Result<Vec<String>> {
         match self.change {
             Change::Create | Change::Update => client.put(&self.namespace, &self.spec).await,
             Change::Delete => client.delete(&self.namespace, Some(&self.spec.name)).await.map(|_| Vec::new()),
@@ -131,7 +131,7 @@ async fn prepare(args: &ApplyArgs) -> Result<(RulesClient, Vec<Step>)> {
         let namespace = namespace.context("standard input has no `namespace:`; pass --namespace")?;
         wanted.insert((namespace, spec.name.clone()), spec);
     }
-    let mut client = RulesClient::new(&args.nodes)?;
+    let client = RulesClient::new(&args.nodes)?;
     for namespace in wanted.keys().map(|(namespace, _)| namespace).collect::<BTreeSet<_>>() {
         let groups = parse_file(&client.rule_file(Some(namespace)).await?)
             .with_context(|| format!("cannot read the stored groups of {}", full_name(&[namespace])))?;
@@ -141,9 +141,9 @@ async fn prepare(args: &ApplyArgs) -> Result<(RulesClient, Vec<Step>)> {
 }
 
 pub(super) async fn apply(args: &ApplyArgs) -> Result<()> {
-    let (mut client, steps) = prepare(args).await.context("nothing was changed")?;
+    let (client, steps) = prepare(args).await.context("nothing was changed")?;
     for (at, step) in steps.iter().enumerate() {
-        let outcome = if args.dry_run { Ok(Vec::new()) } else { step.run(&mut client).await };
+        let outcome = if args.dry_run { Ok(Vec::new()) } else { step.run(&client).await };
         let warnings = outcome.with_context(|| report_rest(&steps, at, client.is_outcome_unknown()))?;
         let rules = pluralize(step.spec.rules.len() as u64, "rules");
         // A closed pipe must not end the command early, because it would then exit with 0.

@@ -14,7 +14,7 @@ use serde::Serialize;
 use super::client::RulesClient;
 use super::files::{LoadedGroup, RuleFilesArgs, is_match_rule};
 use super::{name_argument, text};
-use crate::cluster::request::Refusal;
+use crate::cluster::{Policy, Refusal};
 use crate::commands::read::range::RangeArgs;
 use crate::commands::{TenantScopedNodesArgs, TextStyle, now, pluralize, url_query};
 
@@ -74,7 +74,7 @@ pub(super) async fn run(args: &TestArgs) -> Result<()> {
         let named = args.rule.as_ref().map(|name| format!(" named `{}`", text::escaped(name)));
         bail!("the files have no rule{}", named.unwrap_or_default());
     }
-    let mut client = RulesClient::with_timeout(&args.nodes, BACKTEST_TIMEOUT)?;
+    let client = RulesClient::with_timeout(&args.nodes, BACKTEST_TIMEOUT)?;
     let mut report = TestReport { start: timestamp::format(start), end: timestamp::format(end), rules: Vec::new() };
     let style = ProgressStyle::with_template("tested {pos} of {len} rules in {elapsed}; now {wide_msg}")?;
     let progress = ProgressBar::new(rules.len() as u64).with_style(style).with_finish(ProgressFinish::AndClear);
@@ -83,8 +83,7 @@ pub(super) async fn run(args: &TestArgs) -> Result<()> {
         let namespace = group.namespace.as_deref();
         let name = text::full_name(&namespace.into_iter().chain([&*group.spec.name, &*rule.name]).collect::<Vec<_>>());
         progress.set_message(name.clone());
-        let result =
-            backtest(&mut client, group, rule, &report).await.with_context(|| format!("cannot test {name}"))?;
+        let result = backtest(&client, group, rule, &report).await.with_context(|| format!("cannot test {name}"))?;
         if !args.json {
             // A closed pipe must not hide a later rule's error from the exit code.
             let _ = progress.suspend(|| print(&name, &result, &report.end));
@@ -101,7 +100,7 @@ pub(super) async fn run(args: &TestArgs) -> Result<()> {
 
 /// Tests one rule. The names of its group and namespace give it the schedule that it has once it is stored.
 async fn backtest(
-    client: &mut RulesClient,
+    client: &RulesClient,
     group: &LoadedGroup,
     rule: &RuleSpec,
     TestReport { start, end, .. }: &TestReport<'_>,
@@ -109,12 +108,10 @@ async fn backtest(
     let mut pairs = vec![("start", start.as_str()), ("end", end.as_str())];
     pairs.extend(group.namespace.as_deref().map(|name| ("namespace", name)));
     let alone = GroupSpec { rules: vec![rule.clone()], ..group.spec.clone() };
-    match client.post::<BacktestReport>(&format!("{BACKTEST_PATH}{}", url_query(&pairs)), &alone).await {
+    match client.post::<BacktestReport>(Policy::Read, &format!("{BACKTEST_PATH}{}", url_query(&pairs)), &alone).await {
         Ok(mut report) => report.rules.pop().context("the response has no rule"),
         // For example, the range has too many of this group's intervals. Other rules may still be tested.
-        Err(error)
-            if error.downcast_ref::<Refusal>().is_some_and(|refusal| refusal.status == StatusCode::BAD_REQUEST) =>
-        {
+        Err(error) if Refusal::of(&error).is_some_and(|refusal| refusal.response.status == StatusCode::BAD_REQUEST) => {
             Ok(RuleBacktest {
                 name: rule.name.clone(),
                 kind: if rule.is_recording { RuleType::Recording } else { RuleType::Alerting },

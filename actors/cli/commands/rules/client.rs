@@ -2,21 +2,19 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
-use bytes::Bytes;
+use anyhow::{Result, bail};
 use hyper::Method;
 use millpond_api::rules::{RULER_PATH, Success};
+use millpond_client::ErrorCode;
+use millpond_client::http::HttpResponse;
 use millpond_core::rules::spec::GroupSpec;
 use serde::de::DeserializeOwned;
 
-use crate::cluster::idempotent::IdempotentClient;
-use crate::cluster::request::{QUERY_TIMEOUT, encode_path_segment};
-use crate::commands::TenantScopedNodesArgs;
+use crate::cluster::query::QUERY_TIMEOUT;
+use crate::cluster::{ClusterClient, Policy, Refusal, Request};
+use crate::commands::{TenantScopedNodesArgs, percent_encode};
 
-/// The bodies of the ruler's 404 responses.
-const NOT_FOUND_TEXTS: [&str; 2] = ["no rule groups found", "group does not exist"];
-
-pub(super) struct RulesClient(IdempotentClient);
+pub(super) struct RulesClient(ClusterClient);
 
 impl RulesClient {
     pub(super) fn new(args: &TenantScopedNodesArgs) -> Result<Self> {
@@ -24,7 +22,7 @@ impl RulesClient {
     }
 
     pub(super) fn with_timeout(args: &TenantScopedNodesArgs, timeout: Duration) -> Result<Self> {
-        IdempotentClient::new(&args.nodes_with_tenant(), timeout, |text| NOT_FOUND_TEXTS.contains(&text)).map(Self)
+        Ok(Self(args.nodes_with_tenant().connect(timeout)?.with_retries()))
     }
 
     /// Returns true if the last request may have had its effect, although it failed.
@@ -32,39 +30,42 @@ impl RulesClient {
         self.0.is_outcome_unknown()
     }
 
-    async fn json<T: DeserializeOwned>(&mut self, method: Method, path: &str, body: Bytes) -> Result<T> {
-        let body = self.0.send(method, path, body).await?.map(|response| response.body).unwrap_or_default();
-        serde_json::from_slice(&body).with_context(|| format!("{path}: unexpected response"))
+    /// Returns `None` if no group matches. Any other 404 means a wrong URL or an older node.
+    async fn find(&self, request: &Request<'_>) -> Result<Option<HttpResponse>> {
+        match self.0.send(request).await {
+            Err(error) if Refusal::of(&error).is_some_and(|refusal| refusal.code == ErrorCode::NoRuleGroup) => Ok(None),
+            response => response.map(Some),
+        }
     }
 
-    pub(super) async fn get<T: DeserializeOwned>(&mut self, path: &str) -> Result<T> {
-        self.json(Method::GET, path, Bytes::new()).await
+    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
+        self.0.json(&Request::get(path)).await
     }
 
-    pub(super) async fn post<T: DeserializeOwned>(&mut self, path: &str, group: &GroupSpec) -> Result<T> {
-        self.json(Method::POST, path, group.to_yaml().into()).await
+    pub(super) async fn post<T: DeserializeOwned>(&self, policy: Policy, path: &str, group: &GroupSpec) -> Result<T> {
+        self.0.json(&Request { policy, ..Request::new(Method::POST, path, group.to_yaml().into()) }).await
     }
 
     /// Returns the stored groups of the tenant or of one namespace as a rule file, which is empty if there are none.
-    pub(super) async fn rule_file(&mut self, namespace: Option<&str>) -> Result<String> {
-        let response = self.0.send(Method::GET, &ruler_path(namespace), Bytes::new()).await?;
+    pub(super) async fn rule_file(&self, namespace: Option<&str>) -> Result<String> {
+        let response = self.find(&Request::get(&ruler_path(namespace))).await?;
         response.map_or_else(|| Ok(String::new()), |response| to_rule_file(&String::from_utf8_lossy(&response.body)))
     }
 
     /// Stores a group, and returns the node's warnings.
-    pub(super) async fn put(&mut self, namespace: &str, group: &GroupSpec) -> Result<Vec<String>> {
-        Ok(self.post::<Success<()>>(&ruler_path([namespace]), group).await?.warnings)
+    pub(super) async fn put(&self, namespace: &str, group: &GroupSpec) -> Result<Vec<String>> {
+        Ok(self.post::<Success<()>>(Policy::Repeatable, &ruler_path([namespace]), group).await?.warnings)
     }
 
     /// Deletes a group or a whole namespace. Returns false if it did not exist.
-    pub(super) async fn delete(&mut self, namespace: &str, group: Option<&str>) -> Result<bool> {
+    pub(super) async fn delete(&self, namespace: &str, group: Option<&str>) -> Result<bool> {
         let path = ruler_path([namespace].into_iter().chain(group));
-        Ok(self.0.send(Method::DELETE, &path, Bytes::new()).await?.is_some() || self.is_outcome_unknown())
+        Ok(self.find(&Request::delete(&path)).await?.is_some() || self.is_outcome_unknown())
     }
 }
 
 fn ruler_path<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
-    names.into_iter().fold(RULER_PATH.to_owned(), |path, name| format!("{path}/{}", encode_path_segment(name)))
+    names.into_iter().fold(RULER_PATH.to_owned(), |path, name| format!("{path}/{}", percent_encode(name)))
 }
 
 /// Turns the ruler's mapping from namespaces to groups into one document per namespace. The ruler indents all lines but those keys.

@@ -39,7 +39,7 @@ pub(super) struct ListArgs {
 }
 
 pub(super) async fn run(args: &ListArgs) -> Result<()> {
-    let (mut client, namespace) = (RulesClient::new(&args.nodes)?, args.namespace.as_deref());
+    let (client, namespace) = (RulesClient::new(&args.nodes)?, args.namespace.as_deref());
     let place = namespace.map(|name| format!(" in namespace {}", text::escaped(name))).unwrap_or_default();
     if args.yaml {
         let file = client.rule_file(namespace).await?;

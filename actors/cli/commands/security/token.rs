@@ -17,9 +17,9 @@ use millpond_testbed::local::LocalCluster;
 use serde_json::json;
 
 use super::token_file::{self, PendingTokenFile};
-use crate::cluster::admin::{post, print_result, table};
-use crate::cluster::request::encode_path_segment;
-use crate::commands::{NodesArgs, fetch_json};
+use crate::cluster::admin::{CHANGE_TIMEOUT, post, print_result, table};
+use crate::cluster::{Policy, Request};
+use crate::commands::{NodesArgs, fetch_json, percent_encode};
 
 /// Create, list and revoke access tokens
 #[derive(ClapArgs, Debug)]
@@ -135,8 +135,10 @@ async fn create(args: CreateTokenArgs) -> Result<()> {
 
 /// Creates a token, and returns it with its secret.
 async fn issue(nodes: &NodesArgs, request: &CreateTokenRequest) -> Result<(TokenReport, String)> {
-    let answer = post(nodes, "/api/v1/tokens", &serde_json::to_value(request)?).await?;
-    let report: TokenReport = serde_json::from_slice(&answer).context("unexpected response")?;
+    let client = nodes.connect(CHANGE_TIMEOUT)?;
+    let report = client.json(&Request::command(Policy::Unrepeatable, "/api/v1/tokens", &json!(request))).await;
+    let report: TokenReport =
+        client.advise(report, "if `millpond token list` shows the token, revoke it and try again")?;
     let token = report.token.clone().context("the response contains no token")?;
     Ok((report, token))
 }
@@ -191,7 +193,7 @@ async fn list(args: &TokenListArgs) -> Result<()> {
 }
 
 async fn revoke(args: &RevokeTokenArgs) -> Result<()> {
-    post(&args.nodes, &format!("/api/v1/tokens/{}/revoke", encode_path_segment(&args.name)), &json!({})).await?;
+    post(&args.nodes, &format!("/api/v1/tokens/{}/revoke", percent_encode(&args.name)), &json!({})).await?;
     print_result(args.json, &json!({ "name": args.name, "revoked": true }), &format!("revoked token {}", args.name))
 }
 

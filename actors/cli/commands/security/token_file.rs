@@ -5,12 +5,13 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use hyper::StatusCode;
 use millpond_api::access::TokenReport;
 use millpond_core::access::TOKEN_PREFIX;
 
-use crate::commands::{NodesArgs, REQUEST_TIMEOUT, describe_no_response, no_response_error};
+use crate::cluster::Refusal;
+use crate::commands::{NodesArgs, fetch_json};
 
 const MODE: u32 = 0o600;
 
@@ -29,19 +30,14 @@ pub(super) async fn identify(nodes: &NodesArgs, path: &Path) -> Result<Option<To
         [token] if token.starts_with(TOKEN_PREFIX) => {}
         _ => bail!("{name} exists and does not hold a token: remove it, or choose another file"),
     }
-    let client = nodes.map_credentials(|credentials| credentials.with_token_file(path)).client(REQUEST_TIMEOUT)?;
-    let (mut unreachable, mut refusal) = (Vec::new(), None);
-    for node in nodes.urls() {
-        match client.get(&format!("{node}/api/v1/whoami")).await {
-            Ok(answer) if answer.status.is_success() => {
-                return serde_json::from_slice(&answer.body).map(Some).context("unexpected response");
-            }
-            Ok(answer) if answer.status == StatusCode::UNAUTHORIZED => return Ok(None),
-            Ok(answer) => refusal = Some(anyhow!("{node} cannot check the token in {name}: {}", answer.text())),
-            Err(error) => unreachable.push(describe_no_response(&node, &error)),
+    match fetch_json(&nodes.map_credentials(|credentials| credentials.with_token_file(path)), "/api/v1/whoami").await {
+        Err(error)
+            if Refusal::of(&error).is_some_and(|refusal| refusal.response.status == StatusCode::UNAUTHORIZED) =>
+        {
+            Ok(None)
         }
+        report => report.map(Some).with_context(|| format!("cannot check the token in {name}")),
     }
-    Err(refusal.unwrap_or_else(|| no_response_error(&unreachable)))
 }
 
 /// A temporary file that becomes the token file. It is opened before the token is created, so that a wrong path loses no secret.

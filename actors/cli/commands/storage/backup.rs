@@ -12,19 +12,19 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, bail};
 use clap::{Args as ClapArgs, Subcommand};
 use futures_util::stream::{self, StreamExt};
-use hyper::StatusCode;
+use hyper::Method;
 use indicatif::{ProgressBar, ProgressStyle};
 use millpond_actors::backup::store::{BackupStore, BackupStoreError};
 use millpond_actors::runtime::timestamp;
 use millpond_api::backup::{BackupCounts, BackupReport, BackupRequest, BackupStarted};
-use millpond_client::http::Client;
 use millpond_core::backup::replay::RestoreRequestGenerator;
 use millpond_core::backup::{BackupManifest, BackupSegmentEntry, DownloadedSegment, SavedDelete, SegmentPage};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::{ClusterId, ShardId};
 
 use crate::cluster::admin::{confirm, fit_columns, table};
-use crate::commands::{NodesArgs, describe_no_response, fetch_with_node, human_bytes, no_response_error, pluralize};
+use crate::cluster::{Policy, Request};
+use crate::commands::{NodesArgs, human_bytes, pluralize};
 use crate::output::screen::OutputTerminal;
 
 /// Interval between polls of the backup's progress.
@@ -182,14 +182,10 @@ async fn delete(store: &BackupStore, url: &BackupStoreUrl, id: &str, yes: bool) 
 }
 
 async fn forget(url: &BackupStoreUrl, nodes: &NodesArgs) -> Result<ExitCode> {
-    let (node, _) = fetch_with_node(nodes, "/api/v1/backup").await?;
-    let (endpoint, body) =
-        (format!("{node}/api/v1/backup/forget"), BackupRequest { url: url.to_string(), full: false });
-    let answer = nodes.client(UNREACHABLE_TIMEOUT)?.post_json(&endpoint, &serde_json::to_value(body)?).await;
-    let answer = answer.map_err(|error| no_response_error(&[describe_no_response(&node, &error)]))?;
-    if !answer.status.is_success() {
-        bail!("{endpoint}: {}: {}", answer.status, answer.text());
-    }
+    let body = serde_json::to_value(BackupRequest { url: url.to_string(), full: false })?;
+    let request =
+        Request { policy: Policy::Unrepeatable, ..Request::json(Method::POST, "/api/v1/backup/forget", &body) };
+    nodes.connect(UNREACHABLE_TIMEOUT)?.send(&request).await?;
     say!(
         "delete requests are no longer saved in {url}, unless it is the store of the schedule or gets another backup"
     )?;
@@ -203,25 +199,22 @@ pub(super) async fn saved_deletes(store: &BackupStore, cluster: ClusterId) -> Re
 }
 
 async fn create_backup(url: Option<BackupStoreUrl>, full: bool, nodes: &NodesArgs) -> Result<ExitCode> {
-    let client = nodes.client(REQUEST_TIMEOUT)?;
-    let (node, report) = fetch_with_node(nodes, "/api/v1/backup").await?;
-    let endpoint = format!("{node}/api/v1/backup");
-    let report: BackupReport = serde_json::from_slice(&report).context("unexpected response")?;
+    let status = Request::get("/api/v1/backup");
+    let client = nodes.connect(REQUEST_TIMEOUT)?;
+    let report: BackupReport = client.json(&status).await?;
+    // Only the node that runs a backup knows its progress.
+    let client = nodes.with_nodes(vec![client.node().to_owned()]).connect(REQUEST_TIMEOUT)?;
     let url = match url {
         Some(url) => url.to_string(),
         None => report.schedule.context("the cluster has no backup schedule: pass the URL of a backup store")?,
     };
     let body = serde_json::to_value(BackupRequest { url: url.clone(), full })?;
-    let answer = client.post_json(&endpoint, &body).await;
-    let answer = answer.map_err(|error| no_response_error(&[describe_no_response(&node, &error)]))?;
-    if answer.status != StatusCode::ACCEPTED {
-        bail!("{endpoint}: {}: {}", answer.status, answer.text());
-    }
-    let BackupStarted { id } = serde_json::from_slice(&answer.body).context("unexpected response")?;
+    let start = Request { policy: Policy::Unrepeatable, ..Request::json(Method::POST, status.path, &body) };
+    let BackupStarted { id } = client.json(&start).await?;
     let mut progress = ProgressReporter::new(&format!("backup {id}"));
     let mut last_response = Instant::now();
     loop {
-        match fetch_report(&client, &endpoint).await {
+        match client.json::<BackupReport>(&status).await {
             Ok(report) => {
                 last_response = Instant::now();
                 if let Some(ended) = report.last.filter(|last| last.id == id) {
@@ -243,14 +236,6 @@ async fn create_backup(url: Option<BackupStoreUrl>, full: bool, nodes: &NodesArg
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-async fn fetch_report(client: &Client, url: &str) -> Result<BackupReport> {
-    let answer = client.get(url).await?;
-    if !answer.status.is_success() {
-        bail!("{url}: {}: {}", answer.status, answer.text());
-    }
-    serde_json::from_slice(&answer.body).with_context(|| format!("{url}: unexpected response"))
 }
 
 fn shard_progress(counts: &BackupCounts) -> String {

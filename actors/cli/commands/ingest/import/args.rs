@@ -21,7 +21,7 @@ use super::days::{SECOND, TimeRange};
 use super::elasticsearch::Elasticsearch;
 use super::loki::Loki;
 use super::source::Source;
-use crate::cluster::retry::RetryingClient;
+use crate::cluster::ClusterClient;
 use crate::commands::read::time_input::TimeInput;
 use crate::commands::{TenantScopedNodesArgs, label_argument, node_argument, now};
 
@@ -274,7 +274,7 @@ impl CommonArgs {
         }
     }
 
-    fn source_client(&self) -> Result<RetryingClient> {
+    fn source_client(&self) -> Result<ClusterClient> {
         ensure!(
             !has_credentials(&self.url),
             "the URL must not contain credentials; use --source-user and --source-password-file"
@@ -286,12 +286,10 @@ impl CommonArgs {
         } else {
             Credentials::default()
         };
-        Ok(RetryingClient {
-            client: Client::with_credentials(SOURCE_TIMEOUT, credentials),
-            urls: vec![self.url.clone()],
-            headers: access.authorization()?.map(|value| ("authorization", value)).into_iter().collect(),
-            patience: self.patience,
-        })
+        let http = Client::with_credentials(SOURCE_TIMEOUT, credentials);
+        let mut client = ClusterClient::new(http, vec![self.url.clone()], Default::default())?;
+        client.headers.extend(access.authorization()?.map(|value| ("authorization", value)));
+        Ok(client.with_patience(self.patience))
     }
 }
 

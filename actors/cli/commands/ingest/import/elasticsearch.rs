@@ -16,7 +16,7 @@ use super::days::TimeRange;
 use super::document::{Hit, MILLISECOND};
 use super::indices::ensure_searchable;
 use super::source::{Page, excerpt, rejection};
-use crate::cluster::retry::RetryingClient;
+use crate::cluster::{ClusterClient, Request};
 use crate::commands::percent_encode;
 
 /// How long the server keeps a search context between two pages.
@@ -26,7 +26,7 @@ const JSON: [(&str, &str); 1] = [("content-type", "application/json")];
 const POINT_IN_TIME_SINCE: (u32, u32) = (7, 12);
 
 pub(super) struct Elasticsearch {
-    client: RetryingClient,
+    client: ClusterClient,
     /// The index pattern, encoded for a path.
     index: String,
     query: Option<String>,
@@ -97,7 +97,7 @@ struct Hits {
 
 impl Elasticsearch {
     /// Finds out which API the server supports and how it stores the time field.
-    pub(super) async fn connect(client: RetryingClient, args: &ElasticsearchArgs) -> Result<Self> {
+    pub(super) async fn connect(client: ClusterClient, args: &ElasticsearchArgs) -> Result<Self> {
         let (index, field) = (percent_encode(&args.index), &args.time_field);
         let path = format!("/{index}/_field_caps?fields={}", percent_encode(field));
         let response = client.request(Method::GET, &path, &[], Bytes::new()).await?;
@@ -181,9 +181,10 @@ impl Elasticsearch {
     /// Sends a request once. The inner error is the reason why it should be tried again.
     async fn post<T: DeserializeOwned>(&self, path: &str, body: Option<&Value>) -> Result<Result<T, String>> {
         let body = body.map(|body| Bytes::from(body.to_string())).unwrap_or_default();
-        let response = match self.client.attempt(&self.client.backoff(), Method::POST, path, &JSON, body).await? {
+        let request = Request { headers: &JSON, ..Request::new(Method::POST, path, body) };
+        let response = match self.client.attempt(&request).await {
             Ok(response) => response,
-            Err(failure) => return Ok(Err(excerpt(&failure.reason))),
+            Err(failure) => return Ok(Err(excerpt(failure.reason()))),
         };
         if response.status == StatusCode::NOT_FOUND && self.context.is_some() {
             return Ok(Err(format!("the search context is gone: {}", excerpt(&response.text()))));
@@ -207,8 +208,7 @@ impl Elasticsearch {
         self.after = None;
         let Some(id) = self.context.take() else { return };
         let (path, key) = if self.uses_scroll { ("/_search/scroll", "scroll_id") } else { ("/_pit", "id") };
-        let body = json!({ key: id }).to_string().into();
-        drop(self.client.attempt(&self.client.backoff(), Method::DELETE, path, &JSON, body).await);
+        drop(self.client.attempt(&Request::json(Method::DELETE, path, &json!({ key: id }))).await);
     }
 
     pub(super) async fn count(&self, range: TimeRange) -> Result<u64> {
@@ -244,7 +244,7 @@ impl Elasticsearch {
 
 /// Returns false for OpenSearch, whose point in time has no unique tiebreaker in most releases, and for an old Elasticsearch. A server that
 /// hides its version from this user is assumed to be a current Elasticsearch.
-async fn supports_point_in_time(client: &RetryingClient) -> Result<bool> {
+async fn supports_point_in_time(client: &ClusterClient) -> Result<bool> {
     let response = client.request(Method::GET, "/", &[], Bytes::new()).await?;
     let about: Value = serde_json::from_slice(&response.body).unwrap_or_default();
     let number = about["version"]["number"].as_str().unwrap_or_default();

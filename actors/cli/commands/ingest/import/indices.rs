@@ -8,7 +8,7 @@ use hyper::Method;
 use serde::Deserialize;
 
 use super::source::excerpt;
-use crate::cluster::retry::RetryingClient;
+use crate::cluster::ClusterClient;
 
 #[derive(Deserialize)]
 struct Resolved {
@@ -40,7 +40,7 @@ impl Resolved {
 }
 
 /// Fails if `pattern`, which is encoded for a path, matches a closed or hidden index. Only warns if the server does not tell.
-pub(super) async fn ensure_searchable(client: &RetryingClient, pattern: &str) -> Result<()> {
+pub(super) async fn ensure_searchable(client: &ClusterClient, pattern: &str) -> Result<()> {
     // The members of an alias or a data stream come without attributes, so those are taken from the list of all indices.
     let (Some(matched), Some(searched), Some(all)) = (
         resolve(client, pattern, "all").await?,
@@ -69,7 +69,7 @@ pub(super) async fn ensure_searchable(client: &RetryingClient, pattern: &str) ->
     Ok(())
 }
 
-async fn resolve(client: &RetryingClient, pattern: &str, states: &str) -> Result<Option<Resolved>> {
+async fn resolve(client: &ClusterClient, pattern: &str, states: &str) -> Result<Option<Resolved>> {
     let path = format!("/_resolve/index/{pattern}?expand_wildcards={states}");
     let response = client.request(Method::GET, &path, &[], Bytes::new()).await?;
     Ok(serde_json::from_slice(&response.body).ok().filter(|_| response.status.is_success()))

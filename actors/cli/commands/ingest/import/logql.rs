@@ -1,14 +1,12 @@
 //! Queries to Loki's API, which the target serves too, and the limits that they can run into.
 
 use anyhow::{Context as _, Result, bail};
-use bytes::Bytes;
-use hyper::Method;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::days::{SECOND, TimeRange};
 use super::source::{excerpt, rejection};
-use crate::cluster::retry::{Backoff, RetryingClient};
+use crate::cluster::{Backoff, ClusterClient, Request};
 use crate::commands::url_query;
 
 /// Asks for structured metadata with each entry. Without it, Loki merges the metadata into the stream's labels.
@@ -58,14 +56,14 @@ struct Envelope<T> {
 
 /// Runs a query. Retries failures that have nothing to do with its size.
 pub(super) async fn query<T: DeserializeOwned>(
-    client: &RetryingClient,
+    client: &ClusterClient,
     backoff: &mut Backoff,
     route: &str,
     parameters: &[(&str, &str)],
 ) -> Result<Reply<T>> {
     let path = format!("/loki/api/v1/{route}{}", url_query(parameters));
     loop {
-        match client.attempt(backoff, Method::GET, &path, &[CATEGORIZE], Bytes::new()).await? {
+        match client.attempt(&Request { headers: &[CATEGORIZE], ..Request::get(&path) }).await {
             Ok(response) if response.status.is_success() => {
                 let parsed = serde_json::from_slice::<Envelope<T>>(&response.body);
                 return Ok(Reply::Data(parsed.context("the response is not that of Loki's query API")?.data));
@@ -75,12 +73,12 @@ pub(super) async fn query<T: DeserializeOwned>(
                 return Ok(Reply::Smaller(exceeded, excerpt(&response.text())));
             }
             Err(failure) => {
-                let reason = excerpt(&failure.reason);
-                if let Some(exceeded) = Exceeded::from_message(&failure.reason) {
+                let reason = excerpt(failure.reason());
+                if let Some(exceeded) = Exceeded::from_message(failure.reason()) {
                     return Ok(Reply::Smaller(exceeded, reason));
                 }
                 backoff.wait(&reason).await?;
-                if failure.is_timeout {
+                if failure.is_timeout() {
                     return Ok(Reply::Smaller(Exceeded::Effort, reason));
                 }
             }
@@ -99,7 +97,7 @@ struct Sample {
 }
 
 /// Counts the records of a selector in a range of whole seconds. Halves the range as often as the server's limits require.
-pub(super) async fn count(client: &RetryingClient, selector: &str, range: TimeRange) -> Result<u64> {
+pub(super) async fn count(client: &ClusterClient, selector: &str, range: TimeRange) -> Result<u64> {
     let (mut ranges, mut total, mut backoff) = (vec![range], 0, client.backoff());
     while let Some(TimeRange { start, end }) = ranges.pop() {
         let seconds = (end - start) / SECOND;

@@ -17,7 +17,7 @@ use super::days::{DAY, SECOND, TimeRange};
 use super::logql::{self, Exceeded, Reply};
 use super::source::{Page, SourceRecord};
 use super::split::complementary_filters;
-use crate::cluster::retry::RetryingClient;
+use crate::cluster::ClusterClient;
 
 /// The range of the first query. It grows while pages are not full, and shrinks when they are, because Loki plans the whole range.
 const FIRST_WINDOW: i64 = 3_600 * SECOND;
@@ -27,7 +27,7 @@ const FILTERS_MAX: usize = 128;
 const SHARD_LABELS: [&str; 2] = ["__stream_shard__", "__time_shard__"];
 
 pub(super) struct Loki {
-    client: RetryingClient,
+    client: ClusterClient,
     pub(super) selector: String,
     limit: u32,
     window: i64,
@@ -59,7 +59,7 @@ struct EntryLabels {
 }
 
 impl Loki {
-    pub(super) fn new(client: RetryingClient, args: &LokiArgs) -> Self {
+    pub(super) fn new(client: ClusterClient, args: &LokiArgs) -> Self {
         let (selector, limit, unread) = (args.selector.clone(), args.page_size, TimeRange { start: 0, end: 0 });
         Self { client, selector, limit, window: FIRST_WINDOW, window_max: DAY, unread, parts: Vec::new() }
     }

@@ -12,7 +12,7 @@ use super::args::CommonArgs;
 use super::batch::{Batch, BatchBuilder};
 use super::days::TimeRange;
 use super::source::{Page, Source, SourceRecord};
-use crate::cluster::retry::Backoff;
+use crate::cluster::Backoff;
 
 /// The maximum number of records at one timestamp. The checkpoint lists them, and is rewritten for every batch.
 const RECORDS_PER_TIMESTAMP_MAX: usize = 2_000_000;

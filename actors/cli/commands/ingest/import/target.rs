@@ -15,7 +15,7 @@ use super::batch::Batch;
 use super::days::TimeRange;
 use super::logql;
 use super::source::rejection;
-use crate::cluster::retry::RetryingClient;
+use crate::cluster::ClusterClient;
 use crate::commands::fetch_json;
 
 const PATH: &str = "/api/v1/import";
@@ -25,8 +25,8 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(15);
 const COUNT_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) struct Target {
-    writer: RetryingClient,
-    counter: RetryingClient,
+    writer: ClusterClient,
+    counter: ClusterClient,
     /// Selects the imported streams.
     pub(super) selector: String,
     /// The cluster and tenant. The node URLs may change when an import is resumed.
@@ -68,8 +68,9 @@ impl Target {
         let report: BackupReport = fetch_json(nodes, "/api/v1/backup").await?;
         let cluster = report.cluster.context("the cluster has not formed yet")?;
         let client = |timeout| {
-            let (urls, headers) = (nodes.urls(), vec![("x-scope-orgid", tenant.clone())]);
-            nodes.client(timeout).map(|client| RetryingClient { client, urls, headers, patience: args.patience })
+            let mut client = nodes.connect(timeout)?.with_patience(args.patience);
+            client.headers.push(("x-scope-orgid", tenant.clone()));
+            anyhow::Ok(client)
         };
         let (writer, counter) = (client(STORE_TIMEOUT)?, client(COUNT_TIMEOUT)?);
         Ok(Self { writer, counter, selector: selector.to_owned(), identity: format!("{cluster} {tenant}") })

@@ -4,15 +4,13 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 
 use anyhow::Result;
-use bytes::Bytes;
 use clap::Args;
 use hyper::Method;
 use millpond_api::pipelines::{PIPELINE_PATH, PIPELINES_PATH, PipelineChange, PipelineList, PipelineReport};
 use millpond_core::pipelines::Pipeline;
 
 use super::file::{PipelineFile, describe};
-use crate::cluster::idempotent::IdempotentClient;
-use crate::cluster::request::QUERY_TIMEOUT;
+use crate::cluster::{Request, catalogue};
 use crate::commands::{NodesArgs, TenantScopedNodesArgs, TextStyle};
 use crate::output::confirmation::require_confirmed;
 use crate::output::escape::{escaped, print_json};
@@ -78,15 +76,9 @@ pub(super) struct ListArgs {
     nodes: NodesArgs,
 }
 
-fn client(nodes: &NodesArgs) -> Result<IdempotentClient> {
-    IdempotentClient::new(nodes, QUERY_TIMEOUT, |_| false)
-}
-
-async fn change(nodes: &TenantScopedNodesArgs, method: Method, body: Bytes) -> Result<PipelineChange> {
-    let mut client = client(&nodes.nodes_with_tenant())?;
-    let change: PipelineChange = client.change(method, PIPELINE_PATH, body, "the pipeline").await?;
-    // An attempt without a response may have made the change.
-    Ok(PipelineChange { changed: change.changed || client.is_outcome_unknown(), ..change })
+async fn change(nodes: &TenantScopedNodesArgs, request: &Request<'_>) -> Result<PipelineChange> {
+    let (change, was_repeated): (PipelineChange, _) = catalogue::change(nodes, request, "the pipeline").await?;
+    Ok(PipelineChange { changed: change.changed || was_repeated, ..change })
 }
 
 pub(crate) fn changed_object(change: &PipelineChange) -> String {
@@ -103,20 +95,19 @@ fn report(change: &PipelineChange, outcome: &str) -> Result<()> {
 
 pub(super) async fn apply(args: &ApplyArgs) -> Result<()> {
     let PipelineFile { source, pipeline } = PipelineFile::read(&args.file)?;
-    let change = change(&args.nodes, Method::PUT, source.into()).await?;
+    let change = change(&args.nodes, &Request::new(Method::PUT, PIPELINE_PATH, source.into())).await?;
     let outcome = if change.changed { "stored the pipeline of" } else { "unchanged: the pipeline of" };
     report(&change, &format!("{outcome} tenant {} ({})", escaped(&change.tenant), describe(&pipeline)))
 }
 
 pub(super) async fn delete(args: &DeleteArgs) -> Result<()> {
-    let change = change(&args.nodes, Method::DELETE, Bytes::new()).await?;
+    let change = change(&args.nodes, &Request::delete(PIPELINE_PATH)).await?;
     let outcome = if change.changed { "deleted the pipeline of" } else { "unchanged: there is no pipeline for" };
     report(&change, &format!("{outcome} tenant {}", escaped(&change.tenant)))
 }
 
 pub(super) async fn show(args: &ShowArgs) -> Result<()> {
-    let mut client = client(&args.nodes.nodes_with_tenant())?;
-    let report: PipelineReport = client.send_json(Method::GET, PIPELINE_PATH, Bytes::new()).await?;
+    let report: PipelineReport = catalogue::read(&args.nodes.nodes_with_tenant(), PIPELINE_PATH).await?;
     if args.json {
         return print_json(&report);
     }
@@ -129,7 +120,7 @@ pub(super) async fn show(args: &ShowArgs) -> Result<()> {
 }
 
 pub(super) async fn list(args: &ListArgs) -> Result<()> {
-    let list: PipelineList = client(&args.nodes)?.send_json(Method::GET, PIPELINES_PATH, Bytes::new()).await?;
+    let list: PipelineList = catalogue::read(&args.nodes, PIPELINES_PATH).await?;
     if args.json {
         return print_json(&list);
     }

@@ -12,7 +12,7 @@ use millpond_agent::input::ParseOptions;
 use super::changes::ChangeReport;
 use super::file::{PipelineFile, is_stdin};
 use super::samples::{self, LogFileSamples};
-use crate::cluster::request::FailoverClient;
+use crate::cluster::query::QueryClient;
 use crate::commands::read::range::RangeArgs;
 use crate::commands::read::records::{Direction, PageRequest, Pages, RecordFilter};
 use crate::commands::{TenantScopedNodesArgs, label_argument};
@@ -78,7 +78,7 @@ pub(super) async fn run(args: &TestArgs) -> Result<ExitCode> {
     let mut report = ChangeReport::new(pipeline, BufWriter::new(io::stdout()), args.json, args.changed);
     if let Some(query) = &args.query {
         let (filter, limit) = (RecordFilter::detect(query.clone()), args.limit.unwrap_or(STORED_RECORDS_DEFAULT));
-        let mut client = FailoverClient::new(&args.nodes)?;
+        let mut client = QueryClient::new(&args.nodes)?;
         let mut pages = Pages::new(PageRequest::new(filter, range, Direction::Backward, limit));
         while let Some(page) = pages.next(&mut client).await? {
             page.records.iter().try_for_each(|record| report.add(Ok(samples::from_stored(record))))?;

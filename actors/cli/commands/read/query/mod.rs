@@ -16,6 +16,7 @@ use bytes::Bytes;
 use clap::error::ErrorKind;
 use clap::{Args as ClapArgs, ValueEnum};
 use millpond_actors::runtime::timestamp;
+use millpond_client::ErrorCode;
 use millpond_core::query::ast::LogQlExpr;
 use millpond_core::query::parser;
 use millpond_core::time::to_rfc3339;
@@ -25,7 +26,8 @@ use super::records::{
     self, ExportFormat, PAGE_RECORDS_MAX, Pages, RecordArgs, RecordFilter, RecordOutput, SearchUnsupported,
 };
 use super::words;
-use crate::cluster::request::{self, FailoverClient, Refusal};
+use crate::cluster::Refusal;
+use crate::cluster::query::{QueryClient, exit_code};
 use crate::commands::TenantScopedNodesArgs;
 use crate::output::screen::OutputTerminal;
 use chart::ChartRenderer;
@@ -144,12 +146,12 @@ impl Args {
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let found = query_and_print(&args).await.map_err(|error| suggest_search(error, &args.query));
-    request::exit_code(found, args.records.fail_empty)
+    exit_code(found, args.records.fail_empty)
 }
 
 /// Adds advice to the parse error of a text that has no stream selector.
 fn suggest_search(error: Error, query: &str) -> Error {
-    if query.contains('{') || !error.downcast_ref::<Refusal>().is_some_and(|refusal| refusal.is_parse_error) {
+    if query.contains('{') || Refusal::of(&error).is_none_or(|refusal| refusal.code != ErrorCode::QuerySyntax) {
         return error;
     }
     anyhow!("{error}\nthis does not look like LogQL; to search for words, run: {}", words::search_command(query))
@@ -166,7 +168,7 @@ async fn query_and_print(args: &Args) -> Result<bool> {
             "a chart requires a metric query, but this query returns records: count them, for example with rate({{..}}[1m])"
         );
     }
-    let mut client = FailoverClient::new(&args.nodes)?.with_stale(args.records.stale);
+    let mut client = QueryClient::new(&args.nodes)?.with_stale(args.records.stale);
     let output = args.record_output();
     let is_one_response = output == RecordOutput::LokiJson && args.records.limit(output) <= PAGE_RECORDS_MAX;
     if (is_log_query || args.needs_pages()) && !(args.instant || args.explain || is_one_response) {
@@ -180,7 +182,7 @@ async fn query_and_print(args: &Args) -> Result<bool> {
 }
 
 /// Prints one response of Loki's routes. Returns true if anything was found.
-async fn print_response(client: &mut FailoverClient, args: &Args, range: (i64, i64)) -> Result<bool> {
+async fn print_response(client: &mut QueryClient, args: &Args, range: (i64, i64)) -> Result<bool> {
     let output = args.record_output();
     let (limit, is_json) = (args.records.limit(output), output == RecordOutput::LokiJson);
     // One more record tells whether the limit cuts the result. JSON and statistics must describe the query as it was given.
@@ -214,12 +216,7 @@ async fn print_response(client: &mut FailoverClient, args: &Args, range: (i64, i
 }
 
 /// Says whether records were left out of a response that has all `requested` ones. Fails if the user asked for more than it can hold.
-async fn report_full_response(
-    client: &mut FailoverClient,
-    args: &Args,
-    range: (i64, i64),
-    requested: u64,
-) -> Result<()> {
+async fn report_full_response(client: &mut QueryClient, args: &Args, range: (i64, i64), requested: u64) -> Result<()> {
     let output = args.record_output();
     let limit = args.records.limit(output);
     if requested < limit {
@@ -242,7 +239,7 @@ async fn report_full_response(
     Ok(())
 }
 
-async fn send_query(client: &mut FailoverClient, args: &Args, range: (i64, i64), limit: u64) -> Result<Bytes> {
+async fn send_query(client: &mut QueryClient, args: &Args, range: (i64, i64), limit: u64) -> Result<Bytes> {
     let [from, to] = [range.0, range.1].map(|time| to_rfc3339(time).to_string());
     let limit = limit.to_string();
     let step = args.step.map(|step| format!("{}ns", step.as_nanos()));

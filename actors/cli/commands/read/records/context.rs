@@ -14,7 +14,7 @@ use millpond_core::query::tenant_label::TENANT_LABEL;
 use super::format::RecordFormatter;
 use super::pages::{Direction, PAGE_RECORDS_MAX, PageRequest, Pages, RecordFilter};
 use super::record::{Record, RecordId};
-use crate::cluster::request::FailoverClient;
+use crate::cluster::query::QueryClient;
 use crate::commands::selector;
 
 /// How far from a match its context is looked for, in nanoseconds. It bounds the scan at the start or end of a stream.
@@ -110,7 +110,7 @@ impl Source {
     /// Returns up to `count` records on one side of `id`, the nearest first.
     async fn read(
         &self,
-        client: &mut FailoverClient,
+        client: &mut QueryClient,
         id: RecordId,
         direction: Direction,
         count: u64,
@@ -181,7 +181,7 @@ impl ContextPrinter {
     /// Prints all of `pages`, and adds the number of matches to `printed`.
     pub(super) async fn print(
         &mut self,
-        client: &mut FailoverClient,
+        client: &mut QueryClient,
         pages: &mut Pages,
         formatter: &mut RecordFormatter,
         out: &mut impl Write,
@@ -227,7 +227,7 @@ impl ContextPrinter {
     /// Prints the context above a match, after a separator unless it continues the previous group.
     async fn print_above(
         &mut self,
-        client: &mut FailoverClient,
+        client: &mut QueryClient,
         source: &Source,
         id: RecordId,
         formatter: &RecordFormatter,

@@ -9,7 +9,7 @@ use millpond_actors::runtime::timestamp;
 use serde_json::json;
 
 use super::pages::Pages;
-use crate::cluster::request::FailoverClient;
+use crate::cluster::query::QueryClient;
 use crate::commands::TextStyle;
 
 /// How often the progress line is redrawn, which shows that a slow page is still awaited.
@@ -34,7 +34,7 @@ impl ExportFormat {
 
 /// Copies all of `pages` to `out`, and adds the number of records to `written`. Only complete pages are written.
 pub(super) async fn export(
-    client: &mut FailoverClient,
+    client: &mut QueryClient,
     pages: &mut Pages,
     format: ExportFormat,
     columns: &[String],
@@ -79,7 +79,7 @@ fn progress() -> ProgressBar {
 /// To keep memory bounded, only consecutive records of a stream share an entry, so a stream can be listed several times. After a failure
 /// the JSON is left incomplete.
 pub(super) async fn write_loki_response(
-    client: &mut FailoverClient,
+    client: &mut QueryClient,
     pages: &mut Pages,
     out: &mut impl Write,
     written: &mut u64,

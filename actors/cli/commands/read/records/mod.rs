@@ -11,7 +11,7 @@ use std::io::Write;
 
 use anyhow::Result;
 
-use crate::cluster::request::FailoverClient;
+use crate::cluster::query::QueryClient;
 use crate::commands::pluralize;
 use crate::output::screen::OutputTerminal;
 pub(crate) use args::RecordArgs;
@@ -33,7 +33,7 @@ pub(crate) enum RecordOutput {
 
 /// Prints the records of `request`. Returns true if there were any.
 pub(crate) async fn print(
-    client: &mut FailoverClient,
+    client: &mut QueryClient,
     request: PageRequest,
     args: &RecordArgs,
     output: RecordOutput,
@@ -77,7 +77,7 @@ pub(crate) async fn print(
 }
 
 async fn print_pages(
-    client: &mut FailoverClient,
+    client: &mut QueryClient,
     pages: &mut Pages,
     formatter: &mut RecordFormatter,
     output: RecordOutput,

@@ -12,7 +12,8 @@ use millpond_core::time::to_rfc3339;
 use serde::Deserialize;
 
 use super::record::{Record, RecordId};
-use crate::cluster::request::{FailoverClient, QueryRequest, Refusal};
+use crate::cluster::Refusal;
+use crate::cluster::query::{QueryClient, QueryRequest};
 
 /// The most records that a node returns in one response.
 pub(crate) const PAGE_RECORDS_MAX: u64 = RECORDS_PER_RESULT.1 as u64;
@@ -142,7 +143,7 @@ impl Pages {
     }
 
     /// Returns the next page, or `None` at the end of the result or at the limit.
-    pub(crate) async fn next(&mut self, client: &mut FailoverClient) -> Result<Option<Page>> {
+    pub(crate) async fn next(&mut self, client: &mut QueryClient) -> Result<Option<Page>> {
         let Some(raw) = self.next_raw(client, &[]).await? else { return Ok(None) };
         let page: Page = serde_json::from_slice(&raw.body).context("unexpected response from the node")?;
         self.warnings.extend(client.unreported(&page.warnings).cloned());
@@ -152,7 +153,7 @@ impl Pages {
     /// Like [`Self::next`], but with `extra` parameters and without decoding.
     pub(crate) async fn next_raw(
         &mut self,
-        client: &mut FailoverClient,
+        client: &mut QueryClient,
         extra: &[(&str, &str)],
     ) -> Result<Option<RawPage>> {
         let PageRequest { filter, range, direction, limit, cursor, tenant, partial } = &self.request;
@@ -170,7 +171,7 @@ impl Pages {
         let text = Some(filter.parameter().1);
         let request = QueryRequest { path: "/api/v1/search", pairs: &pairs, text, tenant: tenant.as_deref() };
         let response = match client.get(&request).await {
-            Err(error) if cursor.is_none() => return Err(detect_unsupported(error, client.node())),
+            Err(error) if cursor.is_none() => return Err(detect_unsupported(error, client.cluster.node())),
             response => response?,
         };
         let header = |name: &str| response.headers.get(name).and_then(|value| value.to_str().ok());
@@ -202,7 +203,7 @@ impl Pages {
 
 /// Adds [`SearchUnsupported`] to the error of an earlier release, which is 404, or of an unfinished upgrade, which is 409.
 fn detect_unsupported(error: Error, node: &str) -> Error {
-    match error.downcast_ref::<Refusal>().map(|refusal| refusal.status) {
+    match Refusal::of(&error).map(|refusal| refusal.response.status) {
         // The text of a 404 lists other routes, which does not help here.
         Some(status @ StatusCode::NOT_FOUND) => anyhow!("{node}: {status}").context(SearchUnsupported),
         Some(StatusCode::CONFLICT) => error.context(SearchUnsupported),

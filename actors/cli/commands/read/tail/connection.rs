@@ -6,6 +6,7 @@ use anyhow::Error;
 use futures_util::{SinkExt as _, StreamExt as _};
 use millpond_api::queries::QUERY_CANCELLED;
 use millpond_client::credentials::Credentials;
+use millpond_client::http::is_cancellation;
 use millpond_core::limits::TAIL_HEARTBEAT;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -13,8 +14,7 @@ use tokio_tungstenite::tungstenite::{Error as SocketError, Message};
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream};
 
 use super::frame::Frame;
-use crate::cluster::request::{Refusal, is_transient};
-use crate::commands::url_query;
+use crate::cluster::{Failure, Refusal, Request};
 
 /// A node is taken to be frozen after this many intervals of silence.
 const MISSED_HEARTBEATS_MAX: u32 = 3;
@@ -35,30 +35,20 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Opens a tail with the parameters `pairs`. A parse error is marked in `text`.
     pub(super) async fn open(
         credentials: &Credentials,
         node: &str,
-        pairs: &[(&str, &str)],
-        text: &str,
+        request: &Request<'_>,
         within: Duration,
-    ) -> Result<Self, TailError> {
-        let url = format!("{}/loki/api/v1/tail{}", node.replacen("http", "ws", 1), url_query(pairs));
-        let why = match timeout(within, credentials.open_websocket(&url)).await {
+    ) -> Result<Self, Failure> {
+        let url = format!("{}{}", node.replacen("http", "ws", 1), request.path);
+        Err(match timeout(within, credentials.open_websocket(&url)).await {
             Ok(Ok((socket, _))) => return Ok(Self { node: node.to_owned(), socket, has_heartbeats: false }),
-            Ok(Err(SocketError::Http(response))) => {
-                let body = response.body().as_deref().map(String::from_utf8_lossy).unwrap_or_default();
-                let refusal = Refusal::new(node, response.status(), body.trim(), Some(text));
-                if !is_transient(refusal.status) {
-                    return Err(TailError::Final(refusal.into()));
-                }
-                refusal.to_string()
-            }
-            Ok(Err(SocketError::Io(error))) => format!("{node}: {error}"),
-            Ok(Err(error)) => format!("{node}: no HTTP response: {error}"),
-            Err(_) => format!("{node}: no response within {} s", within.as_secs()),
-        };
-        Err(TailError::Transient(why))
+            Ok(Err(SocketError::Http(response))) => Failure::Refused(Refusal::new(node, request, (*response).into())),
+            Ok(Err(SocketError::Io(error))) => Failure::Disconnected(format!("{node}: {error}")),
+            Ok(Err(error)) => Failure::Disconnected(format!("{node}: no HTTP response: {error}")),
+            Err(_) => Failure::TimedOut(format!("{node}: no response within {} s", within.as_secs())),
+        })
     }
 
     /// Waits for the next frame, which may be a heartbeat.
@@ -67,7 +57,7 @@ impl Connection {
         let why = loop {
             match timeout_at(deadline, self.socket.next()).await {
                 Ok(Some(Ok(Message::Text(text)))) => return self.decode(&text),
-                Ok(Some(Ok(Message::Close(Some(close))))) if close.reason == QUERY_CANCELLED => {
+                Ok(Some(Ok(Message::Close(Some(close))))) if is_cancellation(&close) => {
                     return Err(TailError::Final(Error::msg(QUERY_CANCELLED)));
                 }
                 Ok(Some(Ok(Message::Close(Some(close))))) => {

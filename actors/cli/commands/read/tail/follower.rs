@@ -14,19 +14,22 @@ use tokio::time::{Instant, sleep};
 
 use super::connection::{Connection, TailError};
 use super::frame::{Frame, FramePrinter, Position, Stream, TailOutput};
-use crate::cluster::request::{FailoverClient, QUERY_TIMEOUT, RETRY_PAUSE};
+use crate::cluster::query::{QUERY_TIMEOUT, QueryClient};
+use crate::cluster::{Refusal, Request};
 use crate::commands::read::records::{Direction, PageRequest, Pages, RecordFilter, SearchUnsupported};
-use crate::commands::{TenantScopedNodesArgs, TextStyle, no_response_error, now};
+use crate::commands::{TenantScopedNodesArgs, TextStyle, now, url_query};
 
 /// The timeout for opening a tail that has little history to read. A frozen node accepts the connection and never responds.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Keeps a tail from spinning if nodes accept it only to close it.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The most existing records to request in the first frame. Longer history is read in pages.
 const HISTORY_RECORDS: u32 = TAIL_RECORDS_PER_FRAME;
 
 pub(super) struct Follower {
     credentials: Credentials,
     /// Reads history, and keeps track of the current node.
-    client: FailoverClient,
+    client: QueryClient,
     filter: RecordFilter,
     printer: FramePrinter,
     reconnect_timeout: Duration,
@@ -46,7 +49,7 @@ impl Follower {
     ) -> Result<Self> {
         Ok(Self {
             credentials: nodes.nodes_with_tenant().credentials()?,
-            client: FailoverClient::new(nodes)?,
+            client: QueryClient::new(nodes)?,
             filter,
             printer: FramePrinter::new(output),
             reconnect_timeout,
@@ -58,17 +61,16 @@ impl Follower {
 
     /// Prints records until a final error, or until no node has been available for the reconnect timeout.
     pub(super) async fn run(&mut self) -> Result<Infallible> {
-        let mut connection = match self.connect().await {
-            Ok(connection) => connection,
-            Err(TailError::Transient(why)) => return Err(no_response_error(&[why])),
-            Err(TailError::Final(error)) => return Err(self.explain_refusal(error).await),
+        let mut connection = match self.connect(Duration::ZERO).await {
+            Err(error) if Refusal::of(&error).is_some() => return Err(self.explain_refusal(error).await),
+            outcome => outcome?,
         };
         if TextStyle::stdout().colour() && matches!(self.filter, RecordFilter::Search(_)) {
             // The tail works without highlights.
             let texts = self.searched_texts().await.unwrap_or_default();
             self.printer.formatter.highlight(&texts);
         }
-        self.client.retry_for(self.reconnect_timeout);
+        self.client.cluster.patience = self.reconnect_timeout;
         let mut outage_began = None;
         loop {
             let (opened, before) = (Instant::now(), self.position.clone());
@@ -83,7 +85,7 @@ impl Follower {
             }
             if let Some(why) = &lost {
                 eprintln!("warning: {why}; reconnecting");
-                self.client.next_node();
+                self.client.cluster.next_node();
                 if outage_began.is_some() {
                     sleep(RETRY_PAUSE).await;
                 }
@@ -91,42 +93,33 @@ impl Follower {
             connection = self.reconnect(*outage_began.get_or_insert_with(Instant::now), lost.clone()).await?;
             if lost.is_some() {
                 let caveat = if self.position.is_some() { "" } else { "; records may be missing or repeated" };
-                eprintln!("note: continuing on {}{caveat}", self.client.node());
+                eprintln!("note: continuing on {}{caveat}", self.client.cluster.node());
             }
         }
     }
 
-    /// Tries each node once, starting with the current one.
-    async fn connect(&mut self) -> Result<Connection, TailError> {
+    async fn connect(&self, patience: Duration) -> Result<Connection> {
         let (start, limit) = (to_rfc3339(self.start).to_string(), HISTORY_RECORDS.to_string());
         let after = self.position.as_ref().map(Position::to_string);
         // An earlier release ignores `after` and uses `start`.
         let mut pairs = vec![self.filter.parameter(), ("start", &start), ("limit", &limit), ("positions", "true")];
         pairs.extend(after.as_deref().map(|after| ("after", after)));
         let within = if after.is_some() { OPEN_TIMEOUT } else { self.open_timeout };
-        let mut failures = Vec::new();
-        for _ in 0..self.client.node_count() {
-            let text = self.filter.parameter().1;
-            match Connection::open(&self.credentials, self.client.node(), &pairs, text, within).await {
-                Err(TailError::Transient(why)) => failures.push(why),
-                opened => return opened,
-            }
-            self.client.next_node();
-        }
-        Err(TailError::Transient(failures.join("; ")))
+        let path = format!("/loki/api/v1/tail{}", url_query(&pairs));
+        let request = Request { query: Some(self.filter.parameter().1), ..Request::get(&path) };
+        let open = |node| Connection::open(&self.credentials, node, &request, within);
+        self.client.cluster.run(request.policy, patience, open).await
     }
 
-    /// Tries all nodes until one accepts the tail. `failure` is the reason for reconnecting.
-    async fn reconnect(&mut self, outage_began: Instant, failure: Option<String>) -> Result<Connection> {
-        let mut failure = failure.unwrap_or_default();
-        while outage_began.elapsed() < self.reconnect_timeout {
-            match self.connect().await {
-                Ok(connection) => return Ok(connection),
-                Err(TailError::Transient(why)) => failure = why,
-                Err(TailError::Final(error)) => return Err(error),
-            }
-            sleep(RETRY_PAUSE).await;
-        }
+    /// Connects within the rest of the reconnect timeout. `failure` is the reason for reconnecting.
+    async fn reconnect(&self, outage_began: Instant, failure: Option<String>) -> Result<Connection> {
+        let failure = match self.reconnect_timeout.checked_sub(outage_began.elapsed()) {
+            None => failure.unwrap_or_default(),
+            Some(patience) => match self.connect(patience).await {
+                Err(error) if Refusal::of(&error).is_none() => error.to_string(),
+                outcome => return outcome,
+            },
+        };
         Err(anyhow!("no node served the tail for {:?} (see --reconnect-timeout): {failure}", self.reconnect_timeout))
     }
 
@@ -161,7 +154,10 @@ impl Follower {
 
     fn warn_about_old_node(&self, first: &Frame) {
         if self.position.is_some() {
-            eprintln!("warning: {} cannot resume a tail; records may be missing or repeated", self.client.node());
+            eprintln!(
+                "warning: {} cannot resume a tail; records may be missing or repeated",
+                self.client.cluster.node()
+            );
         }
         if first.timestamps().count() >= HISTORY_RECORDS as usize {
             warn_about_cut_history();

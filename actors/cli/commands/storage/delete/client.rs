@@ -1,30 +1,30 @@
 //! Sends the requests of `millpond delete`. A query goes in a form body, because proxies log URLs and it may quote a secret.
 
-use anyhow::{Context as _, Error, Result, bail};
+use anyhow::{Context as _, Result};
 use bytes::Bytes;
-use hyper::{Method, StatusCode};
+use hyper::Method;
 use millpond_api::deletes::{DeleteReport, DeletesReport};
-use millpond_client::http::{Client, ClientError, HttpResponse};
+use millpond_client::http::HttpResponse;
 use serde::de::DeserializeOwned;
 
-use crate::cluster::request::{QUERY_TIMEOUT, Refusal};
-use crate::commands::{TenantScopedNodesArgs, describe_no_response, no_response_error, url_query};
+use crate::cluster::query::QUERY_TIMEOUT;
+use crate::cluster::{ClusterClient, Policy, Request};
+use crate::commands::{TenantScopedNodesArgs, url_query};
 
 pub(super) const DELETE_PATH: &str = "/loki/api/v1/delete";
 
 pub(super) struct DeleteClient {
-    client: Client,
-    nodes: Vec<String>,
+    client: ClusterClient,
     pub(super) tenant: Option<String>,
 }
 
 impl DeleteClient {
     pub(super) fn new(args: &TenantScopedNodesArgs) -> Result<Self> {
         let (nodes, tenant) = args.nodes_and_tenant()?;
-        Ok(Self { client: nodes.client(QUERY_TIMEOUT)?, nodes: nodes.urls(), tenant })
+        Ok(Self { client: nodes.connect(QUERY_TIMEOUT)?, tenant })
     }
 
-    /// Tries each node in turn. A change that may have been made is not repeated, because a second request would outlast a cancellation.
+    /// A change that may have been made is not repeated, because a second request would outlast a cancellation.
     pub(super) async fn send(&self, method: Method, path: &str, pairs: &[(&str, &str)]) -> Result<HttpResponse> {
         let (mut query, mut body) = (url_query(pairs), Bytes::new());
         let mut headers: Vec<_> = self.tenant.iter().map(|tenant| ("x-scope-orgid", tenant.as_str())).collect();
@@ -33,28 +33,12 @@ impl DeleteClient {
             body = std::mem::take(&mut query).trim_start_matches('?').to_owned().into();
         }
         let text = pairs.iter().find_map(|(name, value)| (*name == "query").then_some(*value));
-        let (mut unreachable, mut unavailable) = (Vec::new(), None);
-        for node in &self.nodes {
-            match self.client.request(method.clone(), &format!("{node}{path}{query}"), &headers, body.clone()).await {
-                Ok(response) if response.status.is_success() => return Ok(response),
-                Ok(response) => {
-                    let refusal = Refusal::new(node, response.status, &response.text(), text);
-                    if response.status != StatusCode::SERVICE_UNAVAILABLE {
-                        return Err(refusal.into());
-                    }
-                    unavailable = Some(refusal);
-                }
-                Err(error) => {
-                    let is_unsent = matches!(&error, ClientError::Connection { source, .. } if source.is_connect());
-                    let why = describe_no_response(node, &error);
-                    if path == DELETE_PATH && !is_unsent {
-                        bail!("{why}; run `millpond delete list` to see whether the change was made");
-                    }
-                    unreachable.push(why);
-                }
-            }
-        }
-        Err(unavailable.map_or_else(|| no_response_error(&unreachable), Error::new))
+        let is_command = path == DELETE_PATH;
+        let policy = if is_command { Policy::Unrepeatable } else { Policy::Read };
+        let path = &format!("{path}{query}");
+        let response =
+            self.client.send(&Request { policy, method, path, headers: &headers, body, query: text, is_command }).await;
+        self.client.advise(response, "run `millpond delete list` to see whether the change was made")
     }
 
     pub(super) async fn json<T: DeserializeOwned>(

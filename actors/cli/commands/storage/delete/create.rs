@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::client::{DELETE_PATH, DeleteClient};
 use crate::cluster::admin::{confirm, print_result};
-use crate::cluster::request::mark_error_position;
+use crate::cluster::describe_query_error;
 use crate::commands::read::range::RangeArgs;
 use crate::commands::read::records::{Record, RecordFormatter};
 use crate::commands::{TenantScopedNodesArgs, TextStyle, format_error_chain, pluralize};
@@ -132,10 +132,7 @@ async fn dry_run(client: &DeleteClient, selection: &Selection<'_>, count: u64, s
 impl Selection<'_> {
     /// Checks the query here, because a node's error would refer to the query that counts.
     fn check(&self) -> Result<()> {
-        let parsed = parse(self.query).map_err(|error| match mark_error_position(&error.to_string(), self.query) {
-            Some(marker) => anyhow!("{error}\n{marker}"),
-            None => error.into(),
-        })?;
+        let parsed = parse(self.query).map_err(|error| anyhow!(describe_query_error(&error, self.query)))?;
         ensure!(
             matches!(parsed, LogQlExpr::Logs(_)),
             r#"a metric query returns no records; use a log query, such as {{app="api"}} |= "secret""#

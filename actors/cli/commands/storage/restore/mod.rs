@@ -42,12 +42,11 @@ use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::{ClusterId, ShardId};
 use millpond_core::limits;
 use millpond_core::query::deletion::Deletion;
-use millpond_testbed::observe;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
 pub(crate) use self::deletes::LaterDeletes;
 use super::backup::{KeyFileArgs, ProgressReporter, select_manifest, store_argument};
-use crate::cluster::retry::RetryingClient;
+use crate::cluster::{ClusterClient, Request};
 use crate::commands::{CredentialsArgs, NodesArgs, fetch_json, human_bytes, node_argument, now, pluralize};
 use crate::output::escape::escaped;
 
@@ -133,7 +132,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let store = args.key.open(&args.from)?;
     let manifest = select_manifest(&store, &args.from, args.backup.clone()).await?;
     let nodes = NodesArgs::new(args.nodes.nodes, args.nodes.credentials);
-    let client = nodes.client(ATTEMPT_TIMEOUT)?;
+    let client = nodes.connect(ATTEMPT_TIMEOUT)?.with_patience(args.timeout);
     let (cluster, retention) = describe_target(&nodes).await?;
     let manifest =
         if args.backup.is_some() { manifest } else { choice::unambiguous(&store, manifest, cluster).await? };
@@ -141,16 +140,14 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     if !args.other_retention {
         check_same_retention("backup", manifest.retention.as_ref(), retention.as_ref())?;
     }
-    let client = RetryingClient { client, urls: nodes.urls(), headers: Vec::new(), patience: args.timeout };
     let target = RestoreTarget { history: progress::history(&client).await?, client, backup: manifest.id.clone() };
     let own = target.history.as_ref().map_or(&[][..], |history| &history.deletes);
     let (ids, deletions) = deletes::load(&store, &manifest, args.later_deletes, (cluster, own)).await?;
-    let first_url = target.client.urls.first().context("no node URL was given")?;
     let mut progress = match target.saved_progress(&store, cluster).await? {
         Some(saved) => resume(saved, cluster)?,
         None => {
             let drops_by_size = !args.other_retention && retention.is_some_and(|it| it.bytes.is_some());
-            let shards = observe::shards(&target.client.client, first_url).await?.len();
+            let shards = target.client.json::<Vec<IgnoredAny>>(&Request::get("/api/v1/shards")).await?.len();
             if target.has_records(u32::try_from(shards)?).await? {
                 check_merge(args.merge, drops_by_size)?;
                 target.check_unrelated(&store, &manifest, cluster).await?;
@@ -344,7 +341,7 @@ fn table(retention: &BackupRetention) -> Result<String> {
 
 /// The cluster that a backup is restored into.
 struct RestoreTarget {
-    client: RetryingClient,
+    client: ClusterClient,
     backup: String,
     /// `None` below cluster version 11.
     history: Option<RestoreHistory>,

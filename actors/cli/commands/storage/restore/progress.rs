@@ -12,13 +12,13 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::{RestoreTarget, refusal};
-use crate::cluster::retry::RetryingClient;
+use crate::cluster::ClusterClient;
 
 /// Page size for checking that the cluster is empty. Small, because records can be large.
 const PAGE_RECORDS: usize = 100;
 
 /// Returns the restores that a cluster has recorded, or `None` if it is older than cluster version 11.
-pub(super) async fn history(client: &RetryingClient) -> Result<Option<RestoreHistory>> {
+pub(super) async fn history(client: &ClusterClient) -> Result<Option<RestoreHistory>> {
     let response = client.request(Method::GET, RESTORE_PROGRESS_PATH, &[], Bytes::new()).await?;
     match response.status {
         StatusCode::OK => Ok(Some(serde_json::from_slice(&response.body).context("unexpected response")?)),

@@ -1,0 +1,140 @@
+//! Why a node did not serve a request.
+
+use std::fmt;
+use std::time::Duration;
+
+use hyper::StatusCode;
+use hyper::header::RETRY_AFTER;
+use millpond_client::ErrorCode;
+use millpond_client::http::{ClientError, ErrorDetails, HttpResponse};
+use millpond_core::query::QueryError;
+
+use super::Request;
+use crate::commands::describe_no_response;
+use crate::output::escape::escaped;
+use crate::output::width::display_width;
+
+/// A failed attempt. Each text names the node.
+pub(crate) enum Failure {
+    Refused(Refusal),
+    /// The request has not left this host.
+    Unsent(String),
+    Disconnected(String),
+    TimedOut(String),
+}
+
+impl Failure {
+    pub(super) fn unanswered(node: &str, error: &ClientError) -> Self {
+        let reason = describe_no_response(node, error);
+        match error {
+            ClientError::Request { .. } => Self::Unsent(reason),
+            ClientError::Connection { source, .. } if source.is_connect() => Self::Unsent(reason),
+            ClientError::Connection { .. } | ClientError::Body { .. } => Self::Disconnected(reason),
+            ClientError::Timeout { .. } => Self::TimedOut(reason),
+        }
+    }
+
+    /// Tells the user that an attempt is given up before its timeout.
+    pub(super) fn abandoned(node: &str, after: Duration) -> Self {
+        let reason = format!("{node} has not responded for {} s", after.as_secs());
+        eprintln!("{reason}; trying the next node");
+        Self::TimedOut(reason)
+    }
+
+    pub(crate) fn reason(&self) -> &str {
+        match self {
+            Self::Refused(refusal) => &refusal.message,
+            Self::Unsent(reason) | Self::Disconnected(reason) | Self::TimedOut(reason) => reason,
+        }
+    }
+
+    pub(crate) fn is_timeout(&self) -> bool {
+        matches!(self, Self::TimedOut(_))
+            || matches!(self, Self::Refused(refusal) if refusal.code == ErrorCode::Timeout)
+    }
+
+    pub(super) fn may_have_had_effect(&self) -> bool {
+        match self {
+            Self::Refused(refusal) => refusal.may_have_had_effect,
+            Self::Unsent(_) => false,
+            Self::Disconnected(_) | Self::TimedOut(_) => true,
+        }
+    }
+}
+
+/// An error response.
+#[derive(Debug)]
+pub(crate) struct Refusal {
+    pub(crate) response: Box<HttpResponse>,
+    pub(crate) code: ErrorCode,
+    /// Whether another node, or a later attempt, may succeed.
+    pub(super) is_transient: bool,
+    may_have_had_effect: bool,
+    message: String,
+}
+
+impl Refusal {
+    pub(crate) fn new(node: &str, request: &Request<'_>, response: HttpResponse) -> Self {
+        let ErrorDetails { code, position, .. } = ErrorDetails::read(&response);
+        let status = response.status;
+        let is_transient = matches!(status.as_u16(), 408 | 429 | 500 | 502..);
+        // A proxy may also send 503 after it has passed the request on, but it names no delay then.
+        let is_declined = request.is_command
+            && status == StatusCode::SERVICE_UNAVAILABLE
+            && response.headers.contains_key(RETRY_AFTER);
+        let text = response.text().lines().map(escaped).collect::<Vec<_>>().join("\n");
+        let message = match position.zip(request.query).and_then(|(at, query)| mark_error_position(at, query)) {
+            Some(marker) => format!("{text}\n{marker}"),
+            None if text.is_empty() => format!("{node}: {status}"),
+            None if request.is_command => text,
+            None => format!("{node}: {status}: {text}"),
+        };
+        let may_have_had_effect = status.is_server_error() && !is_declined;
+        Self { response: Box::new(response), code, is_transient, may_have_had_effect, message }
+    }
+
+    /// Returns the response behind an error, if every node would send the same.
+    pub(crate) fn of(error: &anyhow::Error) -> Option<&Self> {
+        error.downcast_ref()
+    }
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for Refusal {}
+
+/// Describes an error in a query that was parsed here, like one from a node.
+pub(crate) fn describe_query_error(error: &QueryError, query: &str) -> String {
+    let QueryError::Parse { line, column, .. } = error else { return error.to_string() };
+    mark_error_position((*line, *column), query)
+        .map_or_else(|| error.to_string(), |marker| format!("{error}\n{marker}"))
+}
+
+/// Returns a line of the query, with a caret under the column.
+fn mark_error_position((line, column): (u32, u32), query: &str) -> Option<String> {
+    let before = query.len().min(column.checked_sub(1)? as usize);
+    let text = query.lines().nth(line.checked_sub(1)? as usize).unwrap_or_default();
+    let text: String = text.chars().map(|character| if character.is_control() { ' ' } else { character }).collect();
+    let behind_the_end = before.saturating_sub(text.chars().count());
+    let mark = display_width(&text.chars().take(before).collect::<String>()) + behind_the_end;
+    Some(format!("  {text}\n  {}^", " ".repeat(mark)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_parse_error_is_marked_at_its_position() {
+        assert_eq!(mark_error_position((1, 5), r#"{a="b"}"#).unwrap(), "  {a=\"b\"}\n      ^");
+        let wide = mark_error_position((2, 5), "{a=\"日本\"}\n| 日本= x").unwrap();
+        assert_eq!(wide, "  | 日本= x\n        ^", "wide characters take two columns");
+        assert_eq!(mark_error_position((1, 3), "{\n").unwrap(), "  {\n    ^", "past the end of the line");
+        assert_eq!(describe_query_error(&QueryError::Deadline, "{}"), QueryError::Deadline.to_string());
+        assert_eq!(mark_error_position((0, 0), "{}"), None);
+    }
+}

@@ -1,0 +1,131 @@
+//! Which commands go on to the next `--node`, and the error codes that they decide by.
+
+use futures_util::future::join_all;
+use millpond_client::ErrorCode;
+use millpond_client::http::ErrorDetails;
+use serde_json::Value;
+
+use crate::feeds::{commit, connect, start_with_kafka};
+use crate::harness::TestCluster;
+use crate::harness::outage::{OutageProxy, ProxyMode};
+use crate::search_cli::{Outcome, Tail, proxy, run};
+
+/// Every command that only reads from a cluster, with a part of its output. `node check` is about its first node, so it is not here.
+const READS: &[(&str, &str)] = &[
+    ("search paid", "paid"),
+    ("search paid --output ndjson", "paid"),
+    ("query {app=`shop`}", "paid"),
+    ("query count_over_time({app=`shop`}[1h]) --instant", "shop"),
+    ("tail {app=`shop`} --since 1h", "paid"),
+    ("labels", "app"),
+    ("series {app=`shop`}", "shop"),
+    ("queries list --json", "queries"),
+    ("rules list", "Paid"),
+    ("rules alerts --json", "["),
+    ("rules history --json", "["),
+    ("rules test $DIR/rules.yml --since 5m", "Paid"),
+    ("rules apply $DIR/rules.yml --dry-run", "nothing was changed"),
+    ("pipeline list", "fake"),
+    ("pipeline show", "json"),
+    ("pipeline test $DIR/pipeline.toml --query {app=`shop`}", "paid"),
+    ("feed list", "no feeds"),
+    ("group list", "billing"),
+    ("group show billing", "orders"),
+    ("delete {app=`shop`} --since 1h --dry-run", "would delete 1 record"),
+    ("delete list", "fake"),
+    ("delete status $DELETE", "gone"),
+    ("status", "ready"),
+    ("doctor --json", "checked"),
+    ("tree", "running"),
+    ("node list", "active"),
+    ("shard list", "LEADER"),
+    ("shard split-brain-check --json", "{"),
+    ("rebalance --dry-run --json", "["),
+    ("tenant list --json", "{"),
+    ("token list", "NAME"),
+];
+const DELETE: &str = "delete {app=`gone`} --since 1h --yes --json";
+
+async fn succeed(nodes: &str, command: &str) -> String {
+    if command.starts_with("tail") {
+        return Tail::start(nodes, command).read(1).await.concat();
+    }
+    let Outcome { code, out, errors } = run(nodes, command).await;
+    // The doctor also judges this host, whose disk may be full or slow.
+    let has_succeeded = if command.starts_with("doctor") { !out.contains(r#""checked": []"#) } else { code == 0 };
+    assert!(has_succeeded, "{command} on {nodes}: {code}: {out}{errors}");
+    out
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_command_that_reads_fails_over_from_a_502_a_refused_connection_and_a_silent_node() {
+    let world = start_with_kafka(TestCluster::prepare_single(1), "").await;
+    let node = world.url(1);
+    world.store(1, r#"{app="shop"}"#, &["paid".to_owned()]).await;
+    commit(&mut connect(&world, 1).await, "billing", "orders", 0).await;
+    let files = tempfile::tempdir().unwrap();
+    let dir = files.path().to_str().unwrap();
+    for (command, file, text) in [
+        ("rules", "rules.yml", "namespace: shop\ngroups: [{name: g, rules: [{alert: Paid, search: paid}]}]"),
+        ("pipeline", "pipeline.toml", "[[stages]]\nkind = 'logql'\nquery = '| json'"),
+    ] {
+        std::fs::write(files.path().join(file), text).unwrap();
+        succeed(&node, &format!("{command} apply {dir}/{file}")).await;
+    }
+    let delete: Value = serde_json::from_str(&succeed(&node, DELETE).await).unwrap();
+
+    let mut faulty = vec![proxy(&node, |_| Some(502)).await];
+    let mut outages = Vec::new();
+    for mode in [ProxyMode::Refuse, ProxyMode::Hang] {
+        let mut outage = OutageProxy::start(node.trim_start_matches("http://")).await;
+        outage.set(mode).await;
+        faulty.push(format!("http://{}", outage.address()));
+        outages.push(outage);
+    }
+    join_all(READS.iter().map(async |(command, expected)| {
+        let command = command.replace("$DIR", dir).replace("$DELETE", delete["id"].as_str().unwrap());
+        for first in &faulty {
+            let out = succeed(&format!("{first},{node}"), &command).await;
+            assert!(out.contains(expected), "{command} after {first}: {out}");
+        }
+    }))
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_that_may_have_arrived_is_sent_again_only_if_it_is_repeatable() {
+    let world = TestCluster::start(1, "").await;
+    let node = world.url(1);
+    let down = proxy(&node, |_| Some(502)).await;
+    for (change, route, list, name) in [
+        (DELETE, "/v1/delete ", "delete list", "fake"),
+        ("token create shipper --role write", "/v1/tokens ", "token list", "shipper"),
+    ] {
+        for status in [502, 503, 504] {
+            let loses_response = proxy(&node, move |line| line.contains(route).then_some(status)).await;
+            let Outcome { code, errors, .. } = run(&format!("{loses_response},{node}"), change).await;
+            assert!(code == 1 && errors.contains(list), "{change}: {errors}");
+        }
+        assert!(!succeed(&node, list).await.contains(name));
+        succeed(&format!("{down},{node}"), change).await;
+        assert_eq!(succeed(&node, list).await.matches(name).count(), 1);
+    }
+    let repeatable = "tenant set acme --streams 5";
+    let errors = run(&down, repeatable).await.errors;
+    assert!(errors.contains("the change may still have been applied") && errors.contains(&down), "{errors}");
+    succeed(&format!("{down},{node}"), repeatable).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_error_response_is_understood_without_its_body() {
+    let world = TestCluster::start(1, "").await;
+    for (path, code, position) in [
+        ("/loki/api/v1/query?query=%7B", ErrorCode::QuerySyntax, Some((1, 2))),
+        ("/loki/api/v1/rules", ErrorCode::NoRuleGroup, None),
+        ("/no/such/route", ErrorCode::UnknownPath, None),
+    ] {
+        let mut response = world.get(1, path).await;
+        response.body.clear();
+        assert_eq!(ErrorDetails::read(&response), ErrorDetails { code, position, stored: None }, "{path}");
+    }
+}
