@@ -75,7 +75,10 @@ fn walk(command: &mut Vec<String>, flags: &mut BTreeSet<String>, exits: &mut BTr
         let words: Vec<&str> = line.split_whitespace().collect();
         format!("exit {name} {}", words.join(" "))
     }));
-    for line in below(&text, "Commands:").filter(|line| line.starts_with("  ") && !line.starts_with("   ")) {
+    // The top level lists its commands under several headings.
+    let commands = text.lines().skip_while(|line| !line.starts_with("Usage:"));
+    let commands = commands.take_while(|line| !matches!(*line, "Arguments:" | "Options:"));
+    for line in commands.filter(|line| line.starts_with("  ") && !line.starts_with("   ")) {
         let next = line.split_whitespace().next().unwrap();
         if next != "help" {
             command.push(next.to_owned());
@@ -91,6 +94,18 @@ fn all_promised_flags_and_exit_codes_exist() {
     walk(&mut Vec::new(), &mut flags, &mut exits);
     compare("flag", &flags);
     compare("exit", &exits);
+}
+
+#[test]
+fn every_released_spelling_of_a_flag_is_an_alias_of_the_current_one() {
+    for line in promised("alias") {
+        let (old, current) = line.split_once(" = ").unwrap();
+        // A missing or surplus value is a usage error that names the flag, so the command does not run.
+        let wrong = if current.contains('<') { old.to_owned() } else { format!("{old}=x") };
+        let output = std::process::Command::new(MILLPOND).args(wrong.split(' ').skip(1)).output().unwrap();
+        let error = String::from_utf8(output.stderr).unwrap();
+        assert!(error.contains(&format!("for '{current}'")), "{line}: {error}");
+    }
 }
 
 #[test]

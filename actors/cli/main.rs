@@ -12,6 +12,7 @@ macro_rules! say {
 mod bench;
 mod cluster;
 mod commands;
+mod files;
 mod help;
 mod output;
 
@@ -171,5 +172,41 @@ mod tests {
     #[test]
     fn the_command_line_is_consistent() {
         CommandLine::command().debug_assert();
+    }
+
+    #[test]
+    fn every_command_is_under_exactly_one_heading() {
+        let cli = CommandLine::command();
+        let mut commands: Vec<_> = cli.get_subcommands().map(clap::Command::get_name).collect();
+        let mut listed = help::HEADINGS.map(|(_, names)| names).concat();
+        commands.sort_unstable();
+        listed.sort_unstable();
+        assert_eq!(listed, commands);
+    }
+
+    #[test]
+    fn the_same_idea_has_the_same_flag_in_every_command() {
+        let mut commands = vec![CommandLine::command()];
+        while let Some(command) = commands.pop() {
+            for flag in command.get_arguments() {
+                let Some(long) = flag.get_long() else { continue };
+                let takes = |value: &str| flag.get_value_names().is_some_and(|names| names[0] == value);
+                assert_eq!(long == "yes", flag.get_short() == Some('y'), "{command} --{long}");
+                assert_eq!(long == "selector", takes("SELECTOR"), "{command} --{long}");
+                assert!(long != "to" || !takes("URL"), "{command}: use --node");
+            }
+            commands.extend(command.get_subcommands().cloned());
+        }
+    }
+
+    #[test]
+    fn a_store_is_a_url_or_a_plain_path() {
+        let parse = |text| backup::store_argument(text).map(|url| url.to_string());
+        let here = std::env::current_dir().unwrap();
+        for (text, path) in [("/a:b", "/a:b".into()), ("a", here.join("a")), ("../a", here.with_file_name("a"))] {
+            assert_eq!(parse(text), Ok(format!("file://{}", path.display())));
+        }
+        assert_eq!(parse("s3://bucket/a").unwrap(), "s3://bucket/a");
+        assert!(parse("s3:/bucket").is_err() && parse("").is_err());
     }
 }

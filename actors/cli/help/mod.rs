@@ -1,4 +1,4 @@
-//! Reflows the examples and notes at the end of `--help` to the terminal width. `clap` would wrap each source line separately.
+//! Lays out `--help`. `clap` has only one heading for commands, and would wrap each source line of the examples and notes separately.
 
 pub(crate) mod completions;
 pub(crate) mod man;
@@ -16,11 +16,44 @@ const GAP: &str = "  ";
 /// Extra indent for a description that is moved below its example.
 const HANGING_INDENT: usize = 4;
 
+/// The commands by heading. All but the last are the directories of `commands`.
+pub(crate) const HEADINGS: [(&str, &[&str]); 10] = [
+    ("Serve", &["serve"]),
+    ("Ingest", &["send", "agent", "import", "pipeline"]),
+    ("Read", &["search", "query", "tail", "labels", "series", "fmt", "queries"]),
+    ("Rules", &["rules"]),
+    ("Kafka", &["feed", "group"]),
+    ("Inspect", &["status", "doctor", "health", "tree"]),
+    ("Operate", &["node", "shard", "replication", "rebalance", "upgrade", "config", "crash"]),
+    ("Security", &["token", "tenant", "certs", "key"]),
+    ("Storage", &["backup", "restore", "recover", "delete", "tier", "store"]),
+    ("Other", &["demo", "bench", "completions", "man"]),
+];
+
 /// Reflows the help of a command and its subcommands for the current terminal.
 pub(crate) fn reflow_for_terminal(command: Command) -> Command {
     let terminal_width = rustix::termios::tcgetwinsize(io::stdout()).map_or(0, |size| usize::from(size.ws_col));
     let width = if terminal_width == 0 { WIDTHS.0 } else { terminal_width.min(WIDTHS.1) };
-    reflow_command(command, width)
+    let commands = list_commands(&command, width);
+    let template = format!("{{about}}\n\n{{usage-heading}} {{usage}}\n{commands}\n{{options}}{{after-help}}");
+    reflow_command(command.help_template(template), width)
+}
+
+/// Lists the commands under their headings, and ends with the heading of the options.
+fn list_commands(command: &Command, width: usize) -> String {
+    let header = command.get_styles().get_header();
+    let literal = command.get_styles().get_literal();
+    let longest = command.get_subcommands().map(|below| below.get_name().len()).max().unwrap_or(0);
+    let mut text = String::new();
+    for (heading, names) in HEADINGS {
+        text += &format!("\n{header}{heading}:{header:#}\n");
+        for name in names {
+            let about = command.find_subcommand(name).and_then(Command::get_about).map(ToString::to_string);
+            let about = wrapped(&about.unwrap_or_default(), longest + 2 * GAP.len(), width).join("\n");
+            text += &format!("{GAP}{literal}{name:longest$}{literal:#}{GAP}{}\n", about.trim_start());
+        }
+    }
+    text + &format!("\n{header}Options:{header:#}")
 }
 
 fn reflow_command(command: Command, width: usize) -> Command {

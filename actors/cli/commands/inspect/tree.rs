@@ -21,15 +21,15 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
   millpond tree                                show the local node
   millpond tree --full                         show every actor and its restart policy
   millpond tree --node http://10.0.0.2:3100    show another node
-  millpond tree --all-nodes --watch            show the whole cluster, refreshed every second
+  millpond tree --all --watch                  show the whole cluster, refreshed every second
   millpond tree --json | jq '.. | select(.state? == "down")'
 
-Exit codes: 0 success, 1 the node (or, with --all-nodes, any node) did not respond."#)]
+Exit codes: 0 success, 1 the node (or, with --all, any node) did not respond."#)]
 pub(crate) struct Args {
     #[command(flatten)]
     nodes: NodesArgs,
     /// Show every node of the cluster, as seen from the queried node
-    #[arg(long)]
+    #[arg(long = "all", visible_alias = "all-nodes")]
     all_nodes: bool,
     /// Show every actor; by default healthy actors are collapsed into one line
     #[arg(long)]

@@ -44,6 +44,9 @@ struct CheckArgs {
     /// Node file to check; defaults to MILLPOND_CONFIG
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
+    /// The same as FILE, as `serve` spells it
+    #[arg(long, short, value_name = "FILE", conflicts_with = "file")]
+    config: Option<PathBuf>,
     /// Print the settings as JSON
     #[arg(long)]
     json: bool,
@@ -121,7 +124,7 @@ fn describe(ReloadReport { node, applied, needs_restart, .. }: &ReloadReport) ->
 }
 
 fn check(args: CheckArgs) -> Result<ExitCode> {
-    let config = settings::load(NodeFileArgs { config: args.file }.path().as_deref(), |_| {})?;
+    let config = settings::load(NodeFileArgs { config: args.file.or(args.config) }.path().as_deref(), |_| {})?;
     let problems = preflight::check(&config, now());
     let fails = |problem: &ConfigProblem| args.strict && problem.effect != ProblemEffect::Warning;
     // The problems come last, where the settings do not push them off the screen.

@@ -27,7 +27,7 @@ const OPTIONAL_COLUMNS: [&str; 6] = ["ADDRESS", "METADATA", "ZONE", "NAME", "HTT
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
   millpond node list
-  millpond node add http://10.0.0.4:3100 --to http://10.0.0.1:3100
+  millpond node add http://10.0.0.4:3100 --node http://10.0.0.1:3100
   millpond node drain 2 && millpond node remove 2
 
 A new node needs an empty data directory and a cluster.toml with the same name, shards, routing and cookie as the cluster.
@@ -79,8 +79,8 @@ struct NodeListArgs {
 
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
-  millpond node add http://10.0.0.4:3100 --to http://10.0.0.1:3100
-  millpond node replace http://10.0.0.2:3100 --to http://10.0.0.1:3100
+  millpond node add http://10.0.0.4:3100 --node http://10.0.0.1:3100
+  millpond node replace http://10.0.0.2:3100 --node http://10.0.0.1:3100
 
 Both commands fetch the identity of the new node and register it with the cluster. Use `add` for a node ID that has never been
 used. Use `replace` for a member that has restarted with an empty data directory: its old replicas are discarded and rebuilt.
@@ -92,7 +92,8 @@ struct JoinArgs {
     #[arg(value_name = "URL", value_parser = node_argument)]
     node: String,
     /// URL of an existing member; repeat it to fail over to the next member. Can also be set with MILLPOND_URL
-    #[arg(long, value_name = "URL", default_values_t = default_nodes(), value_parser = node_argument)]
+    #[arg(long = "node", visible_alias = "to", value_name = "URL")]
+    #[arg(default_values_t = default_nodes(), value_parser = node_argument)]
     to: Vec<String>,
     #[command(flatten)]
     credentials: CredentialsArgs,

@@ -66,7 +66,7 @@ enum Command {
 
 #[derive(ClapArgs, Debug)]
 struct StoresArgs {
-    /// URL of a backup store or of the tier; repeat it for several stores
+    /// Path or URL of a backup store or of the tier; repeat it for several stores
     #[arg(long = "store", value_name = "URL", required = true, value_parser = store_argument)]
     urls: Vec<BackupStoreUrl>,
 }

@@ -56,7 +56,7 @@ enum Command {
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
   millpond token create shipper --role write --tenant acme
-  millpond token create grafana --role read --select '{team="a"}' --expires 90d
+  millpond token create grafana --role read --selector '{team="a"}' --expires 90d
   millpond token create alerts --role rules --tenant acme
   millpond token create ci --role write,read > ci.token
   millpond token create ci --role write,read --out ci.token
@@ -73,7 +73,7 @@ struct CreateTokenArgs {
     #[arg(long = "tenant", value_name = "NAME", value_delimiter = ',')]
     tenants: Vec<String>,
     /// Restrict the token to reading and deleting streams that match this selector; defaults to all streams
-    #[arg(long, value_name = "SELECTOR")]
+    #[arg(long = "selector", visible_alias = "select", value_name = "SELECTOR")]
     select: Option<String>,
     /// Expire the token after this long; by default it is valid until revoked
     #[arg(long, value_name = "DURATION", value_parser = timestamp::parse_duration)]

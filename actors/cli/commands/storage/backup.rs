@@ -25,6 +25,7 @@ use millpond_core::id::{ClusterId, ShardId};
 use crate::cluster::admin::{confirm, fit_columns, table};
 use crate::cluster::{Policy, Request};
 use crate::commands::{NodesArgs, human_bytes, pluralize};
+use crate::files::normalized;
 use crate::output::screen::OutputTerminal;
 
 /// Interval between polls of the backup's progress.
@@ -88,7 +89,7 @@ enum Command {
     },
     /// List the backups in a backup store
     List {
-        /// URL of the backup store
+        /// Path or URL of the backup store
         #[arg(value_name = "URL", value_parser = store_argument)]
         url: BackupStoreUrl,
         /// Print one JSON object per backup
@@ -99,7 +100,7 @@ enum Command {
     },
     /// Read every record of a backup and report missing or damaged segments
     Verify {
-        /// URL of the backup store
+        /// Path or URL of the backup store
         #[arg(value_name = "URL", value_parser = store_argument)]
         url: BackupStoreUrl,
         /// Backup to verify; defaults to the newest
@@ -113,7 +114,7 @@ enum Command {
     /// Its manifest moves from backups/ to retired/, and its data stays for seven days. The next backup to the store after that removes
     /// the segments that no other backup needs.
     Delete {
-        /// URL of the backup store
+        /// Path or URL of the backup store
         #[arg(value_name = "URL", value_parser = store_argument)]
         url: BackupStoreUrl,
         /// Backup to delete
@@ -130,7 +131,7 @@ enum Command {
     /// Delete requests wait for every store that the cluster has backed up to. If a forgotten store still exists, a restore from it
     /// brings back the records of later requests.
     Forget {
-        /// URL of the backup store, as it was passed to `backup run`
+        /// Path or URL of the backup store, as it was passed to `backup run`
         #[arg(value_name = "URL", value_parser = store_argument)]
         url: BackupStoreUrl,
         #[command(flatten)]
@@ -154,7 +155,10 @@ impl KeyFileArgs {
 
 /// Parses a backup store URL argument.
 pub(crate) fn store_argument(text: &str) -> Result<BackupStoreUrl, String> {
-    BackupStoreUrl::try_from(text.to_owned())
+    // A mistyped URL, such as `s3:/bucket`, must not become a directory.
+    let is_path = text.starts_with(['/', '.']) || !text.is_empty() && !text.contains(':');
+    let url = if is_path { format!("file://{}", normalized(text.as_ref()).display()) } else { text.to_owned() };
+    BackupStoreUrl::try_from(url)
 }
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {

@@ -40,7 +40,7 @@ enum Command {
     /// Any other cluster that uses it then stops changing it. Objects in the tier that this cluster does not list, and all of a former
     /// tier, are removed after a day, or by the next delete request. Never run this in a staging copy, or while the store is not mounted.
     Adopt {
-        /// URL of the store, exactly as the error or `delete status` names it
+        /// Path or URL of the store, exactly as the error or `delete status` names it
         #[arg(value_name = "URL", value_parser = store_argument)]
         url: BackupStoreUrl,
         /// Whether to apply the store's delete requests that this cluster does not know. Required if there are any
@@ -60,7 +60,7 @@ enum Command {
         /// URL that the cluster uses
         #[arg(value_name = "FROM", value_parser = store_argument)]
         from: BackupStoreUrl,
-        /// URL of the copy
+        /// Path or URL of the copy
         #[arg(value_name = "TO", value_parser = store_argument)]
         to: BackupStoreUrl,
         #[command(flatten)]
@@ -70,7 +70,7 @@ enum Command {
     ///
     /// The tiered records leave this cluster for good. First change `tier.url` or remove `[tier]`, and restart each node.
     Detach {
-        /// URL of the store
+        /// Path or URL of the store
         #[arg(value_name = "URL", value_parser = store_argument)]
         url: BackupStoreUrl,
         /// Go on although no other cluster could attach the tier afterwards

@@ -2,25 +2,12 @@
 //!
 //! Several commands can therefore share a state directory, and each can be restarted with more or fewer files.
 
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use millpond_agent::shipper::LegacyCheckpoint;
 use millpond_agent::sources::is_rotated_name;
 
-fn absolute(file: &Path) -> PathBuf {
-    std::path::absolute(file).unwrap_or_else(|_| file.to_owned())
-}
-
-/// Returns an absolute path without `..`, so that a file has one name from every working directory. Later symbolic links are kept,
-/// because they may be changed to point elsewhere.
-fn normalized(file: &Path) -> PathBuf {
-    let path = absolute(file);
-    let resolved = path
-        .ancestors()
-        .find(|start| start.ends_with(Component::ParentDir))
-        .and_then(|start| Some(start.canonicalize().ok()?.join(path.strip_prefix(start).ok()?)));
-    resolved.unwrap_or(path)
-}
+use crate::files::{absolute, normalized};
 
 /// Returns the file's name with a hash of its path and `destination`.
 fn state_name(file: &Path, destination: &str) -> String {

@@ -120,7 +120,7 @@ impl Follower {
                 outcome => return outcome,
             },
         };
-        Err(anyhow!("no node served the tail for {:?} (see --reconnect-timeout): {failure}", self.reconnect_timeout))
+        Err(anyhow!("no node served the tail for {:?} (see --patience): {failure}", self.reconnect_timeout))
     }
 
     /// Prints frames until the connection fails. Returns `Ok` if it was closed to read history, and a new one is needed.

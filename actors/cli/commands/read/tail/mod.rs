@@ -19,7 +19,7 @@ use crate::commands::{TenantScopedNodesArgs, now};
 use follower::Follower;
 pub(crate) use frame::TailOutput;
 
-/// The default of `--reconnect-timeout`. Long enough for a node to restart.
+/// The default of `--patience`. Long enough for a node to restart.
 pub(super) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Print new records that match a search or a LogQL selector as they arrive
@@ -35,7 +35,7 @@ If its node stops or freezes, the tail moves to the next --node, or reconnects, 
 error says when it does.
 
 Exit codes: 0 stopped with Ctrl-C, 1 a node refused the tail, or none was available at the start or within
---reconnect-timeout, 2 usage error."#)]
+--patience, 2 usage error."#)]
 pub(crate) struct Args {
     /// Plain search, or LogQL selector with optional stages
     #[arg(required = true)]
@@ -50,7 +50,8 @@ pub(crate) struct Args {
     #[arg(long)]
     raw: bool,
     /// Give up after this long without a node [default: 1m]
-    #[arg(long, value_name = "DURATION", value_parser = timestamp::parse_duration)]
+    #[arg(long = "patience", visible_alias = "reconnect-timeout")]
+    #[arg(value_name = "DURATION", value_parser = timestamp::parse_duration)]
     reconnect_timeout: Option<Duration>,
     #[command(flatten)]
     nodes: TenantScopedNodesArgs,

@@ -47,7 +47,7 @@ pub(super) struct CreateArgs {
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
     /// Do not ask for confirmation. Required without a terminal
-    #[arg(long)]
+    #[arg(long, short)]
     yes: bool,
     /// Print the result as JSON
     #[arg(long)]

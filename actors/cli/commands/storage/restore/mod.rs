@@ -58,8 +58,8 @@ const REQUESTS_AHEAD_MAX: usize = 2;
 /// Restore a backup into a new cluster
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
-  millpond restore --from file:///var/backups/millpond --to http://127.0.0.1:3101
-  millpond restore --from s3://bucket/millpond --backup 20261121T200509Z-1a2b3c4d --to http://10.0.0.1:3100
+  millpond restore --from /var/backups/millpond --node http://127.0.0.1:3101
+  millpond restore --from s3://bucket/millpond --backup 20261121T200509Z-1a2b3c4d --node http://10.0.0.1:3100
 
 The target cluster can have a different number of nodes and shards than the original. If senders already write to it, pass
 --merge. A restore requires the `admin` role for all tenants.
@@ -88,7 +88,7 @@ Deduplication state is not restored: if a client resends a request from before t
 
 Exit codes: 0 all records are stored on a majority of replicas, 1 failure, 2 usage error."#)]
 pub(crate) struct Args {
-    /// URL of the backup store
+    /// Path or URL of the backup store
     #[arg(long, value_name = "URL", value_parser = store_argument)]
     from: BackupStoreUrl,
     /// Backup to restore; defaults to the newest, unless the store has backups of several clusters
@@ -122,7 +122,7 @@ pub(crate) struct Args {
 #[derive(ClapArgs, Debug)]
 struct RestoreTargetArgs {
     /// URL of a node of the target cluster; repeat it to fail over to the next node
-    #[arg(long = "to", value_name = "URL", required = true, value_parser = node_argument)]
+    #[arg(long = "node", visible_alias = "to", value_name = "URL", required = true, value_parser = node_argument)]
     nodes: Vec<String>,
     #[command(flatten)]
     credentials: CredentialsArgs,

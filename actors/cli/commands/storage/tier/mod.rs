@@ -52,10 +52,10 @@ After `millpond recover`, it also copies what the old cluster has left in the ti
 
 Exit codes: 0 the tier is intact or was repaired, 1 failure, unrecoverable records or damage found by --dry-run, 2 usage error."#)]
 struct RepairArgs {
-    /// URL of the tier
+    /// Path or URL of the tier
     #[arg(value_name = "URL", value_parser = store_argument)]
     url: BackupStoreUrl,
-    /// URL of the backup store; without it, only indexes and filters can be rebuilt
+    /// Path or URL of the backup store; without it, only indexes and filters can be rebuilt
     #[arg(long, value_name = "URL", value_parser = store_argument)]
     from: Option<BackupStoreUrl>,
     /// File with the master keys, if the nodes have one
