@@ -13,5 +13,6 @@ pub mod queries;
 pub mod replicas;
 pub mod restore;
 pub mod rules;
+pub mod shards;
 pub mod status;
 pub mod tree;

@@ -1,6 +1,43 @@
 //! Paths and files on the host of the command.
 
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Component, Path, PathBuf};
+
+/// The mode of a file with secrets or records.
+pub(crate) const OWNER_ONLY: u32 = 0o600;
+
+/// A temporary file that replaces another one atomically and durably. It is removed unless it is committed.
+pub(crate) struct PendingFile {
+    file: File,
+    path: PathBuf,
+}
+
+impl PendingFile {
+    pub(crate) fn create(path: PathBuf, mode: u32) -> io::Result<Self> {
+        // What an interrupted run has left may have other permissions.
+        let _ = fs::remove_file(&path);
+        Ok(Self { file: OpenOptions::new().write(true).create_new(true).mode(mode).open(&path)?, path })
+    }
+
+    pub(crate) fn commit(mut self, target: &Path, content: &[u8]) -> io::Result<()> {
+        self.file.write_all(content)?;
+        self.file.sync_all()?;
+        fs::rename(&self.path, target)?;
+        File::open(target.with_file_name("."))?.sync_all()
+    }
+}
+
+impl Drop for PendingFile {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+pub(crate) fn write_atomically(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    PendingFile::create(path.with_extension("new"), mode)?.commit(path, content)
+}
 
 pub(crate) fn absolute(file: &Path) -> PathBuf {
     std::path::absolute(file).unwrap_or_else(|_| file.to_owned())

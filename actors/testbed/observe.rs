@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use hyper::StatusCode;
+pub use millpond_api::shards::ShardView;
 use millpond_client::http::{Client, ClientError};
 use serde::Deserialize;
 use thiserror::Error;
@@ -24,30 +25,6 @@ pub enum ClusterReadError {
     /// The response body has an unexpected format.
     #[error("{url}: unexpected response: {source}")]
     Decode { url: String, source: serde_json::Error },
-}
-
-/// A replica in the response to `GET /api/v1/shards`.
-#[derive(Clone, Debug, Deserialize)]
-pub struct ApiReplicaStatus {
-    pub node: u64,
-    /// The replica's role, as far as the responding node knows: `leader`, or `follower` for every other replica.
-    #[serde(default)]
-    pub role: String,
-}
-
-/// A shard in the response to `GET /api/v1/shards`.
-#[derive(Clone, Debug, Deserialize)]
-pub struct ShardView {
-    pub shard: u32,
-    #[serde(default)]
-    pub replicas: Vec<ApiReplicaStatus>,
-    /// The leader's node, if known.
-    pub leader: Option<u64>,
-    #[serde(default)]
-    pub leader_url: Option<String>,
-    /// The offset that the shard's next record will get, according to the responding node.
-    #[serde(default)]
-    pub next_offset: u64,
 }
 
 /// A record that was read from a shard by offset. It borrows from the response body.

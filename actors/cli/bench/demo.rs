@@ -32,7 +32,6 @@ use tokio::time::{Instant, sleep};
 use super::replication_status::{ReplicationHealth, ReplicationRecoveryTimes, wait_until_replicated};
 use super::traffic::{LoadProfile, ReadBackResult, WriteLoadGenerator};
 use crate::commands::human_bytes;
-use crate::commands::security::token;
 
 /// Timeout for a node to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -198,7 +197,7 @@ async fn run_demo(args: &Args, dir: &Path) -> Result<(bool, LocalCluster)> {
     cluster.start_all(&client, READY_TIMEOUT).await?;
     if secure {
         output!("the nodes use TLS and require a token; a client certificate is in {}", dir.join("tls").display());
-        client = token::client(&cluster, &client, ATTEMPT_TIMEOUT).await?;
+        client = super::token_client(&cluster, &client, ATTEMPT_TIMEOUT).await?;
     }
     show_tree(&cluster.nodes[0].url, &dir.join("tls"));
 

@@ -59,7 +59,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond_agent::input::{self, InputLogLine, LineGenerator};
+use millpond_api::access::{CreateTokenRequest, TokenReport};
 use millpond_client::http::Client;
+use millpond_core::access::Role;
 use millpond_testbed::local::{LocalCluster, LocalClusterSpec};
 
 use report::BenchReport;
@@ -219,6 +221,20 @@ async fn start(scratch: &ScratchDir, nodes: u64, shards: u32, client: &Client) -
     start_with(scratch, nodes, shards, "", client).await
 }
 
+/// Creates a token through `admin` and returns a client of the local cluster that uses it.
+async fn token_client(cluster: &LocalCluster, admin: &Client, deadline: Duration) -> Result<Client> {
+    let roles = [Role::Write, Role::Read, Role::Operate].into();
+    // Give the token its own tenant, so that its queries do not see records from other writers, such as the audit log.
+    let (name, tenants) = ("this-machine".to_owned(), ["this-machine".to_owned()].into());
+    let request = CreateTokenRequest { name, roles, tenants, select: None, expires_in: None };
+    let url = format!("{}/api/v1/tokens", cluster.nodes.first().context("the cluster has no nodes")?.url);
+    let answer = admin.post_json(&url, &serde_json::to_value(request)?).await?;
+    ensure!(answer.status.is_success(), "{url}: {}: {}", answer.status, answer.text());
+    let report: TokenReport = serde_json::from_slice(&answer.body).context("unexpected response")?;
+    let token = report.token.context("the response contains no token")?;
+    Ok(Client::with_credentials(deadline, cluster.token_credentials(&token)?))
+}
+
 /// Starts a cluster and returns it with a client. If `secure` is set, it uses TLS and tokens.
 async fn start_secured(
     scratch: &ScratchDir,
@@ -234,7 +250,7 @@ async fn start_secured(
     if !secure {
         return Ok((cluster, client));
     }
-    let client = crate::commands::security::token::client(&cluster, &client, attempt).await?;
+    let client = token_client(&cluster, &client, attempt).await?;
     Ok((cluster, client))
 }
 

@@ -1,4 +1,4 @@
-//! Helpers for commands that change the cluster: requests with failover, polling for completion, and tables.
+//! Helpers for commands that change the cluster: requests, confirmation, and polling for completion.
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -13,7 +13,6 @@ use tokio::time::{Instant, sleep};
 
 use super::{Policy, Request};
 use crate::commands::{NodesArgs, fetch_json};
-use crate::output::width::{display_width, pad_right};
 
 /// Timeout for a change to be committed. Longer than the node's own timeout, so that the node's error is shown.
 pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -108,37 +107,6 @@ pub(crate) async fn wait(
     }
 }
 
-/// Formats rows as a table. Each column is as wide as its longest cell.
-pub(crate) fn table(rows: &[Vec<String>]) -> Vec<String> {
-    let many = rows.iter().map(Vec::len).max().unwrap_or(0);
-    let width = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| display_width(cell)).max();
-    let widths: Vec<usize> = (0..many).map(|column| width(column).unwrap_or(0)).collect();
-    let line = |row: &Vec<String>| {
-        let cells = row.iter().zip(&widths).map(|(cell, width)| pad_right(cell, *width));
-        cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
-    };
-    rows.iter().map(line).collect()
-}
-
-/// Drops the columns named in `optional_columns`, in order, until the table fits in `width`. The first row is the header.
-pub(crate) fn fit_columns(
-    mut rows: Vec<Vec<String>>,
-    optional_columns: &[&str],
-    width: Option<usize>,
-) -> Vec<Vec<String>> {
-    let Some(width) = width else { return rows };
-    for name in optional_columns {
-        if table(&rows).iter().all(|line| display_width(line) <= width) {
-            break;
-        }
-        let position = rows.first().and_then(|header| header.iter().position(|title| title == name));
-        if let Some(position) = position {
-            rows.iter_mut().for_each(|row| drop(row.remove(position)));
-        }
-    }
-    rows
-}
-
 /// Prints `value` if `json` is set, and the message otherwise.
 pub(crate) fn print_result(json: bool, value: &Value, message: &str) -> Result<()> {
     if json {
@@ -189,24 +157,6 @@ pub(crate) mod tests {
             moves,
             upgrade: UpgradeReport::default(),
         }
-    }
-
-    #[test]
-    fn table_columns_are_aligned() {
-        let row = |cells: [&str; 3]| cells.map(str::to_owned).to_vec();
-        let lines = table(&[row(["NODE", "STATE", "WHY"]), row(["12345", "up", ""]), row(["é", "down", "it is"])]);
-        assert_eq!(lines, ["NODE   STATE  WHY", "12345  up", "é      down   it is"]);
-    }
-
-    #[test]
-    fn optional_columns_are_dropped_on_a_narrow_terminal() {
-        let rows =
-            || ["ID NAME LONG", "1 日本 xxxxxxxx"].map(|row| row.split(' ').map(str::to_owned).collect()).to_vec();
-        let shown = |width| table(&fit_columns(rows(), &["LONG", "NAME"], width));
-        assert_eq!(shown(None), ["ID  NAME  LONG", "1   日本  xxxxxxxx"]);
-        assert_eq!(shown(Some(18)), shown(None));
-        assert_eq!(shown(Some(17)), ["ID  NAME", "1   日本"]);
-        assert_eq!(shown(Some(3)), ["ID", "1"]);
     }
 
     #[test]

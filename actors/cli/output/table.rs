@@ -2,8 +2,9 @@
 
 use std::io::{self, Write};
 
+use super::escape::escaped;
 use super::width::{display_width, pad_left, pad_right};
-use crate::commands::{TextStyle, escape_chars, is_terminal_control};
+use crate::commands::TextStyle;
 
 /// The column separator.
 const GAP: &str = "  ";
@@ -30,17 +31,17 @@ struct TextTableRow {
     level: String,
 }
 
-/// Escapes control characters, so that the text stays on one line and cannot move the cursor.
-fn escape_controls(text: &str) -> String {
-    escape_chars(text, is_terminal_control)
-}
-
 impl Table {
     pub(crate) fn new(header: impl IntoIterator<Item = (String, ColumnAlignment)>) -> Self {
-        Self {
-            header: header.into_iter().map(|(title, side)| (escape_controls(&title), side)).collect(),
-            rows: Vec::new(),
-        }
+        Self { header: header.into_iter().map(|(title, side)| (escaped(&title), side)).collect(), rows: Vec::new() }
+    }
+
+    /// Returns a table whose columns are aligned left. The first row is the header.
+    pub(crate) fn from_rows(rows: impl IntoIterator<Item = Vec<String>>) -> Self {
+        let mut rows = rows.into_iter();
+        let mut table = Self::new(rows.next().into_iter().flatten().map(|title| (title, ColumnAlignment::Left)));
+        rows.for_each(|row| table.push(row));
+        table
     }
 
     pub(crate) fn push(&mut self, cells: impl IntoIterator<Item = String>) {
@@ -54,11 +55,11 @@ impl Table {
 
     /// Adds a row with a separate line above it.
     pub(crate) fn push_below(&mut self, above: &str, cells: impl IntoIterator<Item = String>) {
-        self.add(Some(escape_controls(above)), cells, "");
+        self.add(Some(escaped(above)), cells, "");
     }
 
     fn add(&mut self, above: Option<String>, cells: impl IntoIterator<Item = String>, level: &str) {
-        let cells: Vec<String> = cells.into_iter().map(|cell| escape_controls(&cell)).collect();
+        let cells: Vec<String> = cells.into_iter().map(|cell| escaped(&cell)).collect();
         debug_assert_eq!(cells.len(), self.header.len(), "a row must have one cell per column");
         self.rows.push(TextTableRow { above, cells, level: level.to_owned() });
     }
@@ -76,32 +77,52 @@ impl Table {
         self.widths().iter().sum::<usize>() + GAP.len() * self.header.len().saturating_sub(1)
     }
 
-    /// Writes the table, or nothing if it has no rows. A left-aligned last column is not padded.
-    pub(crate) fn write(&self, out: &mut impl Write, paint: TextStyle) -> io::Result<()> {
-        if self.rows.is_empty() {
-            return Ok(());
+    /// Drops the `optional` columns, in order, until the table fits in `width`.
+    pub(crate) fn fit(mut self, optional: &[&str], width: Option<usize>) -> Self {
+        for name in optional {
+            let position = self.header.iter().position(|(title, _)| title == name);
+            if let Some(at) = position.filter(|_| width.is_some_and(|width| self.width() > width)) {
+                self.header.remove(at);
+                self.rows.iter_mut().for_each(|row| drop(row.cells.remove(at)));
+            }
         }
+        self
+    }
+
+    /// Returns the padded cells of the header and of each row. A left-aligned last column is not padded.
+    fn aligned(&self) -> impl Iterator<Item = Vec<String>> {
         let widths = self.widths();
-        let aligned = |at: usize, text: &str| {
-            let (side, width, last) = (self.header[at].1, widths[at], at + 1 == widths.len());
-            match side {
-                ColumnAlignment::Left if last => text.to_owned(),
-                ColumnAlignment::Left => pad_right(text, width),
-                ColumnAlignment::Right => pad_left(text, width),
-            }
+        let align = move |(at, text): (usize, String)| match self.header[at].1 {
+            ColumnAlignment::Left if at + 1 == widths.len() => text,
+            ColumnAlignment::Left => pad_right(&text, widths[at]),
+            ColumnAlignment::Right => pad_left(&text, widths[at]),
         };
-        let header: Vec<String> = self.header.iter().enumerate().map(|(at, (title, _))| aligned(at, title)).collect();
+        let titles: Vec<_> = self.header.iter().map(|(title, _)| title.clone()).collect();
+        let rows = [titles].into_iter().chain(self.rows.iter().map(|row| row.cells.clone()));
+        rows.map(move |cells| cells.into_iter().enumerate().map(&align).collect())
+    }
+
+    /// Returns the header and the rows without colours or trailing spaces.
+    pub(crate) fn lines(&self) -> Vec<String> {
+        self.aligned().map(|cells| cells.join(GAP).trim_end().to_owned()).collect()
+    }
+
+    /// Prints [`Self::lines`].
+    pub(crate) fn print(&self) -> io::Result<()> {
+        self.lines().iter().try_for_each(|line| say!("{line}"))
+    }
+
+    /// Writes the table with colours, or nothing if it has no rows.
+    pub(crate) fn write(&self, out: &mut impl Write, paint: TextStyle) -> io::Result<()> {
+        let mut lines = self.aligned();
+        let Some(header) = lines.next().filter(|_| !self.rows.is_empty()) else { return Ok(()) };
         writeln!(out, "{}", paint.bold(&header.join(GAP)))?;
-        for TextTableRow { above, cells, level } in &self.rows {
-            if let Some(above) = above {
-                writeln!(out, "{above}")?;
+        for (mut cells, TextTableRow { above, level, .. }) in lines.zip(&self.rows) {
+            above.iter().try_for_each(|above| writeln!(out, "{above}"))?;
+            if let Some(last) = cells.last_mut() {
+                *last = paint.level(level, last);
             }
-            for (at, cell) in cells.iter().enumerate() {
-                let cell = aligned(at, cell);
-                let cell = if at + 1 == cells.len() { paint.level(level, &cell) } else { cell };
-                write!(out, "{}{cell}", if at > 0 { GAP } else { "" })?;
-            }
-            writeln!(out)?;
+            writeln!(out, "{}", cells.join(GAP))?;
         }
         Ok(())
     }
@@ -134,6 +155,26 @@ mod tests {
         let mut out = Vec::new();
         table.write(&mut out, TextStyle::plain()).unwrap();
         assert_eq!(String::from_utf8(out).unwrap(), "name     n\n日本語   1\nabove\ne\u{301}       22\n");
+    }
+
+    #[test]
+    fn table_columns_are_aligned() {
+        let row = |cells: [&str; 3]| cells.map(str::to_owned).to_vec();
+        let lines =
+            Table::from_rows([row(["NODE", "STATE", "WHY"]), row(["12345", "up", ""]), row(["é", "down", "it is"])])
+                .lines();
+        assert_eq!(lines, ["NODE   STATE  WHY", "12345  up", "é      down   it is"]);
+    }
+
+    #[test]
+    fn optional_columns_are_dropped_on_a_narrow_terminal() {
+        let rows =
+            || ["ID NAME LONG", "1 日本 xxxxxxxx"].map(|row| row.split(' ').map(str::to_owned).collect()).to_vec();
+        let shown = |width| Table::from_rows(rows()).fit(&["LONG", "NAME"], width).lines();
+        assert_eq!(shown(None), ["ID  NAME  LONG", "1   日本  xxxxxxxx"]);
+        assert_eq!(shown(Some(18)), shown(None));
+        assert_eq!(shown(Some(17)), ["ID  NAME", "1   日本"]);
+        assert_eq!(shown(Some(3)), ["ID", "1"]);
     }
 
     #[test]

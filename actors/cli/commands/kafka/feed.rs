@@ -11,7 +11,7 @@ use millpond_core::kafka::topic::check_name;
 
 use crate::cluster::{Request, catalogue};
 use crate::commands::{TenantScopedNodesArgs, TextStyle};
-use crate::output::confirmation::require_confirmed;
+use crate::output::confirmation::StoredChange;
 use crate::output::escape::{escaped, print_json};
 use crate::output::table::{ColumnAlignment, Table};
 
@@ -110,11 +110,13 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Command::Create(CreateArgs { name, query, replace, json, nodes }) => {
             let body = serde_json::to_value(FeedRequest { query, replace })?;
             let change = change(&nodes, &Request::json(Method::PUT, &format!("{FEEDS_PATH}/{name}"), &body)).await?;
-            report(&change, json, if change.changed { "stored the" } else { "unchanged: the" })?;
+            let outcome = if change.changed { "stored the" } else { "unchanged: the" };
+            change.report(json, &format!("{outcome} {}", change.object()))?;
         }
         Command::Delete(DeleteArgs { name, json, nodes }) => {
             let change = change(&nodes, &Request::delete(&format!("{FEEDS_PATH}/{name}"))).await?;
-            report(&change, json, if change.changed { "deleted the" } else { "unchanged: there is no" })?;
+            let outcome = if change.changed { "deleted the" } else { "unchanged: there is no" };
+            change.report(json, &format!("{outcome} {}", change.object()))?;
         }
         Command::List(args) => list(&args).await?,
     }
@@ -126,17 +128,16 @@ async fn change(nodes: &TenantScopedNodesArgs, request: &Request<'_>) -> Result<
     Ok(FeedChange { changed: change.changed || was_repeated, ..change })
 }
 
-pub(crate) fn describe(change: &FeedChange) -> String {
-    escaped(&format!("feed {} of tenant {}", change.name, change.tenant))
-}
+impl StoredChange for FeedChange {
+    const RISK: &str = "serve the topic as it was before";
 
-/// Prints the outcome of a change, and fails unless every node has confirmed it.
-fn report(change: &FeedChange, json: bool, outcome: &str) -> Result<()> {
-    let feed = describe(change);
-    // A closed pipe counts as success, so it must not hide a missing confirmation.
-    let printed = if json { print_json(change) } else { say!("{outcome} {feed}").map_err(Into::into) };
-    require_confirmed(&change.unconfirmed_nodes, &format!("the {feed}"), "serve the topic as it was before")?;
-    printed
+    fn object(&self) -> String {
+        escaped(&format!("feed {} of tenant {}", self.name, self.tenant))
+    }
+
+    fn unconfirmed_nodes(&self) -> &[u64] {
+        &self.unconfirmed_nodes
+    }
 }
 
 async fn list(args: &ListArgs) -> Result<()> {

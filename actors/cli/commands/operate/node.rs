@@ -10,13 +10,12 @@ use serde_json::json;
 
 use super::{node_check, shrink};
 use crate::cluster::Request;
-use crate::cluster::admin::{
-    ClusterChangeProgress, cluster, describe_move, fit_columns, member, post, print_result, table, wait,
-};
+use crate::cluster::admin::{ClusterChangeProgress, cluster, describe_move, member, post, print_result, wait};
 use crate::commands::{
     CredentialsArgs, NodesArgs, REQUEST_TIMEOUT, default_nodes, fetch_json, node_argument, pluralize,
 };
 use crate::output::screen::OutputTerminal;
+use crate::output::table::Table;
 
 /// Timeout for a new member to catch up with the cluster metadata.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -201,7 +200,8 @@ fn lines(cluster: &ClusterReport, width: Option<usize>) -> Vec<(String, Option<&
         (_, _) => Some("warn"),
     };
     let levels = [Some("debug")].into_iter().chain(cluster.nodes.iter().map(level));
-    let mut lines: Vec<_> = table(&fit_columns(rows, &OPTIONAL_COLUMNS, width)).into_iter().zip(levels).collect();
+    let mut lines: Vec<_> =
+        Table::from_rows(rows).fit(&OPTIONAL_COLUMNS, width).lines().into_iter().zip(levels).collect();
     for member in &cluster.nodes {
         let reason = member.reason.iter().map(|reason| (format!("node {}: {reason}", member.node), Some("error")));
         lines.extend(reason);

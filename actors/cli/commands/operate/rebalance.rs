@@ -8,8 +8,9 @@ use millpond_api::moves::ProposedMoveReport;
 use millpond_core::id::NodeId;
 use serde_json::json;
 
-use crate::cluster::admin::{ClusterChangeProgress, cluster, post, print_result, table, wait};
+use crate::cluster::admin::{ClusterChangeProgress, cluster, post, print_result, wait};
 use crate::commands::{NodesArgs, fetch_json};
+use crate::output::table::Table;
 
 /// Balance replicas and bytes across nodes and zones, and replace lost replicas
 #[derive(ClapArgs, Debug)]
@@ -73,7 +74,7 @@ fn lines(proposed: &[ProposedMoveReport]) -> Vec<String> {
     let row = |proposed_move: &ProposedMoveReport| {
         vec![proposed_move.shard.clone(), node(proposed_move.from), node(proposed_move.to), proposed_move.why.clone()]
     };
-    table(&[vec![header], proposed.iter().map(row).collect()].concat())
+    Table::from_rows([header].into_iter().chain(proposed.iter().map(row))).lines()
 }
 
 #[cfg(test)]

@@ -8,16 +8,17 @@ use anyhow::Result;
 use clap::{Args as ClapArgs, Subcommand};
 use millpond_api::nodes::ClusterReport;
 use millpond_api::replicas::ReplicaStatus;
+use millpond_api::shards::ShardView;
 use millpond_core::id::{NodeId, ShardId};
 use millpond_core::limits;
-use millpond_testbed::observe::ShardView;
 use serde_json::json;
 use tokio::time::Instant;
 
 use super::split_brain;
-use crate::cluster::admin::{ClusterChangeProgress, cluster, confirm, post, print_result, table, wait};
+use crate::cluster::admin::{ClusterChangeProgress, cluster, confirm, post, print_result, wait};
 use crate::commands::{NodesArgs, fetch_json};
 use crate::output::screen::OutputTerminal;
+use crate::output::table::Table;
 
 /// Timeout for a leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -213,7 +214,7 @@ fn lines(shards: &[ShardView], cluster: &ClusterReport) -> Vec<(String, Option<&
             None
         });
     }
-    table(&rows).into_iter().zip(levels).collect()
+    Table::from_rows(rows).lines().into_iter().zip(levels).collect()
 }
 
 async fn add(args: &AddArgs) -> Result<ExitCode> {
@@ -295,7 +296,7 @@ async fn transfer_leader(args: &TransferLeaderArgs) -> Result<ExitCode> {
 #[cfg(test)]
 mod tests {
     use millpond_api::moves::MoveReport;
-    use millpond_testbed::observe::ApiReplicaStatus;
+    use millpond_api::shards::ApiReplicaStatus;
 
     use super::*;
     use crate::cluster::admin::tests::{test_cluster, test_member};

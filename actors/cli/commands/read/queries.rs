@@ -7,8 +7,8 @@ use clap::{Args as ClapArgs, Subcommand};
 use millpond_api::queries::{MissingQueriesReport, QueriesReport, RunningQueryReport};
 
 use crate::cluster::Request;
-use crate::cluster::admin::table;
 use crate::commands::{NodesArgs, REQUEST_TIMEOUT, TenantScopedNodesArgs, TextStyle, fetch_json, human_bytes};
+use crate::output::table::Table;
 
 /// List the running queries of all nodes, or cancel one
 #[derive(ClapArgs, Debug)]
@@ -77,7 +77,7 @@ async fn list(args: &ListArgs) -> Result<ExitCode> {
     } else if !report.queries.is_empty() {
         let header = ["ID", "KIND", "STATE", "TIME", "SCANNED", "TENANT", "PRINCIPAL", "QUERY"].map(str::to_owned);
         let rows: Vec<_> = [header.to_vec()].into_iter().chain(report.queries.iter().map(row)).collect();
-        table(&rows).iter().try_for_each(|line| say!("{}", TextStyle::stdout().sanitize(line)))?;
+        Table::from_rows(rows).print()?;
     } else if report.missing.is_empty() {
         say!("no queries are running")?;
     }

@@ -11,8 +11,9 @@ use millpond_api::access::SetTenantLimitsRequest;
 use millpond_core::access::TenantLimits;
 use serde_json::json;
 
-use crate::cluster::admin::{post, print_result, table};
+use crate::cluster::admin::{post, print_result};
 use crate::commands::{NodesArgs, bytes_argument, fetch_json, human_bytes};
+use crate::output::table::Table;
 
 const PATH: &str = "/api/v1/tenants";
 
@@ -163,7 +164,7 @@ async fn list(args: &TenantListArgs) -> Result<()> {
             ),
         ]);
     }
-    table(&rows).iter().try_for_each(|line| say!("{line}"))?;
+    Table::from_rows(rows).print()?;
     Ok(())
 }
 

@@ -9,17 +9,17 @@ use anyhow::{Context as _, Result, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond_actors::runtime::timestamp;
 use millpond_api::access::{CreateTokenRequest, TokenReport};
-use millpond_client::http::Client;
 use millpond_core::access::Role;
 use millpond_core::matcher::Matcher;
 use millpond_core::query::parser::parse_selector;
-use millpond_testbed::local::LocalCluster;
 use serde_json::json;
 
-use super::token_file::{self, PendingTokenFile};
-use crate::cluster::admin::{CHANGE_TIMEOUT, post, print_result, table};
+use super::token_file;
+use crate::cluster::admin::{CHANGE_TIMEOUT, post, print_result};
 use crate::cluster::{Policy, Request};
-use crate::commands::{NodesArgs, fetch_json, percent_encode};
+use crate::commands::{NodesArgs, fetch_json, now, percent_encode};
+use crate::files::{OWNER_ONLY, PendingFile};
+use crate::output::table::Table;
 
 /// Create, list and revoke access tokens
 #[derive(ClapArgs, Debug)]
@@ -161,9 +161,11 @@ async fn create_in_file(nodes: &NodesArgs, request: &CreateTokenRequest, path: &
         );
         return Ok((held, format!("token {name} is already in {file}")));
     }
-    let pending = PendingTokenFile::open(path)?;
+    // The file comes before the token, so that a wrong path loses no secret.
+    let pending = PendingFile::create(path.with_added_extension(format!("{}.new", now())), OWNER_ONLY);
+    let pending = pending.with_context(|| format!("cannot write {file}"))?;
     let (report, token) = issue(nodes, request).await?;
-    pending.commit(&token).with_context(|| {
+    pending.commit(path, format!("{token}\n").as_bytes()).with_context(|| {
         format!("cannot write the new token to {file}; run `millpond token revoke {name}`, then try again")
     })?;
     Ok((TokenReport { token: None, ..report }, format!("wrote token {name} to {file}")))
@@ -188,25 +190,11 @@ async fn list(args: &TokenListArgs) -> Result<()> {
         let (tenants, sees) = (all(tenants.join(",")), all(select.unwrap_or_default()));
         rows.push(vec![name, roles.join(","), tenants, sees, created.unwrap_or_default(), expires]);
     }
-    table(&rows).iter().try_for_each(|line| say!("{line}"))?;
+    Table::from_rows(rows).print()?;
     Ok(())
 }
 
 async fn revoke(args: &RevokeTokenArgs) -> Result<()> {
     post(&args.nodes, &format!("/api/v1/tokens/{}/revoke", percent_encode(&args.name)), &json!({})).await?;
     print_result(args.json, &json!({ "name": args.name, "revoked": true }), &format!("revoked token {}", args.name))
-}
-
-/// Creates a token through `admin` and returns a client of the local cluster that uses it.
-pub(crate) async fn client(cluster: &LocalCluster, admin: &Client, deadline: Duration) -> Result<Client> {
-    let roles = [Role::Write, Role::Read, Role::Operate].into();
-    // Give the token its own tenant, so that its queries do not see records from other writers, such as the audit log.
-    let (name, tenants) = ("this-machine".to_owned(), ["this-machine".to_owned()].into());
-    let request = CreateTokenRequest { name, roles, tenants, select: None, expires_in: None };
-    let url = format!("{}/api/v1/tokens", cluster.nodes.first().context("the cluster has no nodes")?.url);
-    let answer = admin.post_json(&url, &serde_json::to_value(request)?).await?;
-    ensure!(answer.status.is_success(), "{url}: {}: {}", answer.status, answer.text());
-    let report: TokenReport = serde_json::from_slice(&answer.body).context("unexpected response")?;
-    let token = report.token.context("the response contains no token")?;
-    Ok(Client::with_credentials(deadline, cluster.token_credentials(&token)?))
 }

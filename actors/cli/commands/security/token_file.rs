@@ -1,9 +1,7 @@
 //! The file of `millpond token create --out`. It makes the command repeatable, although the cluster shows a secret only once.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::{fs, io};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use hyper::StatusCode;
@@ -12,8 +10,6 @@ use millpond_core::access::TOKEN_PREFIX;
 
 use crate::cluster::Refusal;
 use crate::commands::{NodesArgs, fetch_json};
-
-const MODE: u32 = 0o600;
 
 /// Returns what the cluster knows about the token in a file, or `None` if there is no token or the cluster rejects it.
 ///
@@ -37,36 +33,5 @@ pub(super) async fn identify(nodes: &NodesArgs, path: &Path) -> Result<Option<To
             Ok(None)
         }
         report => report.map(Some).with_context(|| format!("cannot check the token in {name}")),
-    }
-}
-
-/// A temporary file that becomes the token file. It is opened before the token is created, so that a wrong path loses no secret.
-#[derive(Debug)]
-pub(super) struct PendingTokenFile {
-    file: File,
-    temporary: PathBuf,
-    path: PathBuf,
-}
-
-impl PendingTokenFile {
-    pub(super) fn open(path: &Path) -> Result<Self> {
-        let temporary = path.with_added_extension(format!("{}.new", crate::commands::now()));
-        let file = OpenOptions::new().write(true).create_new(true).mode(MODE).open(&temporary);
-        let file = file.with_context(|| format!("cannot write {}", path.display()))?;
-        Ok(Self { file, temporary, path: path.to_owned() })
-    }
-
-    pub(super) fn commit(mut self, token: &str) -> io::Result<()> {
-        writeln!(self.file, "{token}")?;
-        self.file.sync_all()?;
-        fs::rename(&self.temporary, &self.path)?;
-        let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty());
-        File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
-    }
-}
-
-impl Drop for PendingTokenFile {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.temporary);
     }
 }

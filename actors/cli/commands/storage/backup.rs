@@ -22,11 +22,12 @@ use millpond_core::backup::{BackupManifest, BackupSegmentEntry, DownloadedSegmen
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::{ClusterId, ShardId};
 
-use crate::cluster::admin::{confirm, fit_columns, table};
+use crate::cluster::admin::confirm;
 use crate::cluster::{Policy, Request};
 use crate::commands::{NodesArgs, human_bytes, pluralize};
 use crate::files::normalized;
 use crate::output::screen::OutputTerminal;
+use crate::output::table::Table;
 
 /// Interval between polls of the backup's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -296,8 +297,7 @@ async fn list(store: &BackupStore, url: &BackupStoreUrl, json: bool) -> Result<E
         }
     }
     if rows.len() > 1 {
-        let lines = table(&fit_columns(rows, &OPTIONAL_COLUMNS, OutputTerminal::stdout().width()));
-        lines.iter().try_for_each(|line| say!("{line}"))?;
+        Table::from_rows(rows).fit(&OPTIONAL_COLUMNS, OutputTerminal::stdout().width()).print()?;
     }
     Ok(if wrong { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }

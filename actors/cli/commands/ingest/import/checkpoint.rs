@@ -5,9 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::fs::{self, File, TryLockError};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
@@ -18,9 +17,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::batch::Batch;
 use super::days::TimeRange;
 use super::reader::Cursor;
+use crate::files::{OWNER_ONLY, write_atomically};
 
-/// Only the owner may read a checkpoint, because it holds records.
-const MODE: u32 = 0o600;
 /// The number of names of moved labels to keep. The checkpoint is rewritten for every batch, so it must stay small.
 pub(super) const MOVED_LABELS_MAX: usize = 30;
 
@@ -105,7 +103,6 @@ impl ImportState {
 
 pub(super) struct CheckpointFile {
     path: PathBuf,
-    dir: File,
     /// Held until the process ends.
     _lock: File,
 }
@@ -114,14 +111,10 @@ impl CheckpointFile {
     /// Opens the checkpoint of the import that `identity` describes. Fails if another process is running that import.
     pub(super) fn lock(dir: &Path, identity: &str) -> Result<Self> {
         let path = dir.join(format!("import-{:016x}.checkpoint", xxh3_64(identity.as_bytes())));
-        let open = || {
-            fs::create_dir_all(dir)?;
-            io::Result::Ok((File::open(dir)?, File::create(path.with_extension("lock"))?))
-        };
-        let (dir, lock) =
-            open().with_context(|| format!("cannot write to {}; choose another --state", dir.display()))?;
+        let lock = fs::create_dir_all(dir).and_then(|()| File::create(path.with_extension("lock")));
+        let lock = lock.with_context(|| format!("cannot write to {}; choose another --state", dir.display()))?;
         match lock.try_lock() {
-            Ok(()) => Ok(Self { path, dir, _lock: lock }),
+            Ok(()) => Ok(Self { path, _lock: lock }),
             Err(TryLockError::WouldBlock) => bail!("another process is running this import; wait for it or stop it"),
             Err(TryLockError::Error(error)) => Err(error).context(format!("cannot lock {}", path.display())),
         }
@@ -145,15 +138,7 @@ impl CheckpointFile {
         let mut bytes = serde_json::to_vec(state)?;
         bytes.push(b'\n');
         bytes.extend_from_slice(state.pending.as_ref().map_or(&[], |pending| &pending.batch.body));
-        let write = || {
-            let new = self.path.with_extension("new");
-            let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(MODE).open(&new)?;
-            file.write_all(&bytes)?;
-            file.sync_data()?;
-            fs::rename(new, &self.path)?;
-            self.dir.sync_all()
-        };
-        write().with_context(|| format!("cannot save {self}"))
+        write_atomically(&self.path, &bytes, OWNER_ONLY).with_context(|| format!("cannot save {self}"))
     }
 }
 

@@ -11,8 +11,6 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::{Args as ClapArgs, Subcommand};
 
-pub(crate) use stored::changed_object;
-
 /// Manage the pipelines that parse, relabel, redact, drop and sample records before they are stored
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:

@@ -12,7 +12,7 @@ use millpond_core::pipelines::Pipeline;
 use super::file::{PipelineFile, describe};
 use crate::cluster::{Request, catalogue};
 use crate::commands::{NodesArgs, TenantScopedNodesArgs, TextStyle};
-use crate::output::confirmation::require_confirmed;
+use crate::output::confirmation::StoredChange;
 use crate::output::escape::{escaped, print_json};
 use crate::output::table::{ColumnAlignment, Table};
 
@@ -31,6 +31,9 @@ Exit codes: 0 every node uses the pipeline, 1 an invalid file, a failure or a no
 pub(super) struct ApplyArgs {
     /// The pipeline, or `-` for standard input
     file: PathBuf,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
     #[command(flatten)]
     nodes: TenantScopedNodesArgs,
 }
@@ -44,6 +47,9 @@ To keep a copy, first run `millpond pipeline show`.
 
 Exit codes: 0 no node uses a pipeline for the tenant, 1 a failure or a node that has not confirmed, 2 usage error."#)]
 pub(super) struct DeleteArgs {
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
     #[command(flatten)]
     nodes: TenantScopedNodesArgs,
 }
@@ -81,29 +87,29 @@ async fn change(nodes: &TenantScopedNodesArgs, request: &Request<'_>) -> Result<
     Ok(PipelineChange { changed: change.changed || was_repeated, ..change })
 }
 
-pub(crate) fn changed_object(change: &PipelineChange) -> String {
-    format!("the pipeline of tenant {}", escaped(&change.tenant))
-}
+impl StoredChange for PipelineChange {
+    const RISK: &str = "use the previous pipeline";
 
-/// Prints the outcome of a change, and fails unless every node has confirmed it.
-fn report(change: &PipelineChange, outcome: &str) -> Result<()> {
-    // A closed pipe counts as success, so it must not hide a missing confirmation.
-    let printed = say!("{outcome}");
-    require_confirmed(&change.unconfirmed_nodes, &changed_object(change), "use the previous pipeline")?;
-    Ok(printed?)
+    fn object(&self) -> String {
+        escaped(&format!("pipeline of tenant {}", self.tenant))
+    }
+
+    fn unconfirmed_nodes(&self) -> &[u64] {
+        &self.unconfirmed_nodes
+    }
 }
 
 pub(super) async fn apply(args: &ApplyArgs) -> Result<()> {
     let PipelineFile { source, pipeline } = PipelineFile::read(&args.file)?;
     let change = change(&args.nodes, &Request::new(Method::PUT, PIPELINE_PATH, source.into())).await?;
     let outcome = if change.changed { "stored the pipeline of" } else { "unchanged: the pipeline of" };
-    report(&change, &format!("{outcome} tenant {} ({})", escaped(&change.tenant), describe(&pipeline)))
+    change.report(args.json, &format!("{outcome} tenant {} ({})", escaped(&change.tenant), describe(&pipeline)))
 }
 
 pub(super) async fn delete(args: &DeleteArgs) -> Result<()> {
     let change = change(&args.nodes, &Request::delete(PIPELINE_PATH)).await?;
     let outcome = if change.changed { "deleted the pipeline of" } else { "unchanged: there is no pipeline for" };
-    report(&change, &format!("{outcome} tenant {}", escaped(&change.tenant)))
+    change.report(args.json, &format!("{outcome} tenant {}", escaped(&change.tenant)))
 }
 
 pub(super) async fn show(args: &ShowArgs) -> Result<()> {

@@ -10,9 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs::{self, OpenOptions};
-use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::fs::{self};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -24,6 +22,7 @@ use rustls::pki_types::pem::PemObject as _;
 use super::authorities::{CaBundle, has_signed};
 use super::issue::{self, CertSubject, SigningCa};
 use crate::commands::now;
+use crate::files::write_atomically;
 
 const DIR_NAME: &str = "tls";
 const EXTRA_NAMES: &str = "extra-names.txt";
@@ -51,16 +50,7 @@ impl fmt::Display for CertDir {
 
 /// Writes a file atomically.
 pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
-    let new = path.with_extension("new");
-    let written = || {
-        // Remove any temporary file left by an interrupted run, because it may have different permissions.
-        let _ = fs::remove_file(&new);
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&new)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&new, path)
-    };
-    written().with_context(|| format!("cannot write {}", path.display()))
+    write_atomically(path, text.as_bytes(), mode).with_context(|| format!("cannot write {}", path.display()))
 }
 
 fn read(path: &Path) -> Result<String> {

@@ -8,6 +8,8 @@ mod issue;
 mod kubernetes;
 mod list;
 
+use crate::output::table::Table;
+
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -16,7 +18,6 @@ use clap::{Args as ClapArgs, Subcommand};
 use millpond_core::access::Role;
 use millpond_core::config::{ClusterConfigFile, ClusterSettings, Host};
 
-use crate::cluster::admin::table;
 use dir::{CertDir, WrittenFile};
 use issue::CertSubject;
 
@@ -204,9 +205,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Command::Rotate(args) => rotate(&args)?,
         Command::Retire(args) => retire(&args)?,
         Command::Bootstrap(args) => bootstrap::run(&args).await?,
-        Command::List(args) => {
-            table(&list::rows(&args.cluster_file.open_cert_dir()?)?).iter().try_for_each(|line| say!("{line}"))?
-        }
+        Command::List(args) => Table::from_rows(list::rows(&args.cluster_file.open_cert_dir()?)?).print()?,
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -10,8 +10,9 @@ use millpond_api::deletes::{DeleteReport, DeleteStageReport, DeletesReport};
 use serde_json::json;
 
 use super::client::{DELETE_PATH, DeleteClient};
-use crate::cluster::admin::{ClusterChangeProgress, print_result, table, wait};
+use crate::cluster::admin::{ClusterChangeProgress, print_result, wait};
 use crate::commands::{TenantScopedNodesArgs, TextStyle};
+use crate::output::table::Table;
 
 const TENANT_HELP: &str = "Only this tenant's requests; defaults to all. Can also be set with MILLPOND_TENANT";
 
@@ -80,7 +81,7 @@ pub(super) async fn list(args: &ListArgs) -> Result<()> {
         let backups = backups.map_or_else(|| "unknown".to_owned(), |backups| backups.len().to_string());
         rows.push(vec![id, tenant, requested_by, created, deadline, backups, stage]);
     }
-    table(&rows).iter().try_for_each(|line| say!("{}", TextStyle::stdout().sanitize(line)))?;
+    Table::from_rows(rows).print()?;
     if let Some(why) = report.backups_error {
         eprintln!("warning: cannot check the backups: {why}");
     }

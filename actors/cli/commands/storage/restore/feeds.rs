@@ -9,9 +9,8 @@ use millpond_api::kafka::{FEEDS_PATH, FeedChange, FeedList, FeedRequest};
 
 use super::RestoreTarget;
 use super::access::names;
-use crate::commands::kafka::feed::describe;
 use crate::commands::{percent_encode, pluralize};
-use crate::output::confirmation::describe_unconfirmed;
+use crate::output::confirmation::StoredChange as _;
 
 /// Stores each tenant's feeds. One that the cluster already has is newer than the backup, and is kept.
 pub(super) async fn restore(target: &RestoreTarget, saved: &BTreeMap<String, BTreeMap<String, String>>) -> Result<()> {
@@ -30,9 +29,7 @@ pub(super) async fn restore(target: &RestoreTarget, saved: &BTreeMap<String, BTr
             let body = serde_json::to_vec(&FeedRequest { query: query.clone(), replace: false })?;
             let change = target.request_json::<FeedChange>(Method::PUT, &path, &headers, body.into()).await;
             let change = change.with_context(|| format!("cannot restore the feed {}", names([&full_name])))?;
-            if let Some(unconfirmed) =
-                describe_unconfirmed(&change.unconfirmed_nodes, &format!("the {}", describe(&change)))
-            {
+            if let Some(unconfirmed) = change.describe_unconfirmed() {
                 eprintln!("warning: {unconfirmed}; check `millpond node list` before consumers start");
             }
             restored += 1;

@@ -9,9 +9,8 @@ use millpond_api::pipelines::{PIPELINE_PATH, PIPELINES_PATH, PipelineChange, Pip
 
 use super::RestoreTarget;
 use super::access::names;
-use crate::commands::ingest::pipeline::changed_object;
 use crate::commands::pluralize;
-use crate::output::confirmation::describe_unconfirmed;
+use crate::output::confirmation::StoredChange as _;
 
 /// Stores each tenant's pipeline. One that the cluster already has is newer than the backup, and is kept.
 pub(super) async fn restore(target: &RestoreTarget, saved: &BTreeMap<String, String>) -> Result<()> {
@@ -27,7 +26,7 @@ pub(super) async fn restore(target: &RestoreTarget, saved: &BTreeMap<String, Str
         let change = target.request_json::<PipelineChange>(Method::PUT, PIPELINE_PATH, &headers, source.clone().into());
         let change =
             change.await.with_context(|| format!("cannot restore the pipeline of tenant {}", names([tenant])))?;
-        if let Some(unconfirmed) = describe_unconfirmed(&change.unconfirmed_nodes, &changed_object(&change)) {
+        if let Some(unconfirmed) = change.describe_unconfirmed() {
             eprintln!("warning: {unconfirmed}; check `millpond node list` before clients write");
         }
         restored.push(tenant);
