@@ -234,7 +234,7 @@ async fn uploads_continue_while_removals_fail_and_renewed_credentials_need_no_re
     let [config, data] = ["node-1.toml", "dry-run"].map(|name| tiered.world.path_of(name));
     let attach = ["store", "attach", "--config", &config, "--data", &data, "--dry-run"];
     wait_until("every shard has described its new bundle", WAIT_TIMEOUT, async || {
-        let plan = crate::backup::run_ok(&attach, &tiered.bucket.variables()).await;
+        let plan = run_ok(&attach, &tiered.bucket.variables()).await;
         if plan.contains("408 records") { Ok(()) } else { Err(plan) }
     })
     .await;

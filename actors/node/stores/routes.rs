@@ -23,7 +23,6 @@ use crate::http::error::RequestError;
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes, path_param};
 use crate::maintenance::StorageHandle;
 use crate::metadata::routes::catalogue::{audited, unavailable, upgraded_cluster};
-use crate::security::audit::AuditDetail;
 use crate::tier::TierDirectory;
 
 pub fn routes(storage: StorageHandle) -> Routes {

@@ -13,6 +13,7 @@ use super::recover::attach;
 use super::restore::LaterDeletes;
 use crate::cluster::admin::{confirm, post_within};
 use crate::commands::NodesArgs;
+use crate::output::escape::escaped;
 
 /// The node may list every object of two stores.
 const TIMEOUT: Duration = Duration::from_secs(1_800);
@@ -95,9 +96,9 @@ struct ChangeArgs {
 }
 
 impl ChangeArgs {
-    async fn send(&self, danger: &str, route: &str, body: Value) -> Result<()> {
+    async fn send(&self, danger: &str, route: &str, body: Value) -> Result<Value> {
         confirm(self.yes, danger)?;
-        post_within(TIMEOUT, &self.nodes, route, &body).await.map(drop)
+        Ok(serde_json::from_slice(&post_within(TIMEOUT, &self.nodes, route, &body).await?)?)
     }
 }
 
@@ -108,8 +109,14 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
             let danger = format!("This cluster will remove data from {url} that another may still need.");
             let body =
                 json!({ "url": url.as_str(), "later_deletes": later_deletes, "accept_data_loss": accept_data_loss });
-            change.send(&danger, "/api/v1/stores/adopt", body).await?;
+            let adopted = change.send(&danger, "/api/v1/stores/adopt", body).await?;
             say!("this cluster owns {url}")?;
+            for request in adopted["renewed_deletes"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+                say!(
+                    "this delete request has a new grace period; if it was cancelled before a rollback, cancel it again:\n{}",
+                    escaped(request)
+                )?;
+            }
         }
         Command::Move { from, to, nodes } => {
             post_within(TIMEOUT, &nodes, "/api/v1/stores/move", &json!({ "from": from.as_str(), "to": to.as_str() }))
