@@ -115,7 +115,8 @@ impl ClusterTime {
 
     /// Returns `now` unless the other clocks show that it is wrong.
     pub fn corrected(&self, now: i64) -> i64 {
-        now.min(self.bounds(now).latest.saturating_add(AHEAD_MAX)).max(self.estimate(now))
+        let estimate = self.estimate(now);
+        if now > self.bounds(now).latest.saturating_add(AHEAD_MAX) { estimate } else { now.max(estimate) }
     }
 
     fn remembered(&self, now: i64) -> TimeBounds {
@@ -189,7 +190,7 @@ mod tests {
         node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, DAY, []));
         assert_eq!(ends(), [0, DAY + 1, 3 * DAY]);
         node_state.record_announcement(NodeId(3), &NodeAnnouncement::new(true, DAY, []));
-        assert_eq!(ends(), [DAY, DAY + 1, DAY + MINUTE]);
+        assert_eq!(ends(), [DAY, DAY + 1, DAY]);
     }
 
     #[tokio::test(start_paused = true)]
