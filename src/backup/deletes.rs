@@ -146,6 +146,21 @@ impl SavedDelete {
         self
     }
 
+    /// Returns the request as it applies to its own cluster's backup that ended at this time.
+    #[must_use]
+    pub fn for_backup(mut self, ended: i64) -> Self {
+        // A later request is meant for all of the backup, but a rollback may have given it lower offsets.
+        if self.request.created > ended {
+            return self.at_any_offset();
+        }
+        if let DeleteStage::Hidden(selection) | DeleteStage::Erasing { selection, .. } = &mut self.request.stage
+            && let Some(original) = selection.original.take().filter(|original| ended < original.until)
+        {
+            selection.ends = original.ends;
+        }
+        self
+    }
+
     /// Describes the request in one line, for an operator who may have to repeat it.
     #[must_use]
     pub fn summary(&self) -> String {

@@ -24,6 +24,16 @@ pub struct DeleteSelection {
     pub restriction: Vec<Matcher>,
     /// Each shard's next offset at the time of the request. Records that arrive later are not deleted.
     pub ends: Vec<u64>,
+    /// Set if a rolled-back cluster has lowered `ends` to its own offsets. It needs cluster version 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub original: Option<OriginalEnds>,
+}
+
+/// The ends that a request keeps for the backups that ended before it was taken over.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OriginalEnds {
+    pub until: i64,
+    pub ends: Vec<u64>,
 }
 
 /// The progress of a delete request.

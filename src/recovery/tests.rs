@@ -83,8 +83,12 @@ fn offsets_resume_far_beyond_every_known_one() {
 
 #[test]
 fn a_saved_request_is_inherited_unless_the_survivors_saw_it_end() {
-    let stage =
-        DeleteStage::Hidden(DeleteSelection { query: "{a=`b`}".into(), restriction: Vec::new(), ends: vec![9] });
+    let stage = DeleteStage::Hidden(DeleteSelection {
+        query: "{a=`b`}".into(),
+        restriction: Vec::new(),
+        ends: vec![9],
+        original: None,
+    });
     let (tenant, requested_by) = (String::new(), String::new());
     let hidden = DeleteRequest { tenant, requested_by, start: 0, end: 1, created: 1, erase_at: 2, deadline: 3, stage };
     let done = DeleteRequest { stage: DeleteStage::Done { at: 3 }, ..hidden.clone() };
@@ -152,7 +156,8 @@ fn a_description_keeps_the_query_of_a_purging_request_until_the_shards_are_swept
             ancestors: [].into(),
         }
     };
-    let selection = DeleteSelection { query: "{a=`b`}".to_owned(), restriction: Vec::new(), ends: Vec::new() };
+    let selection =
+        DeleteSelection { query: "{a=`b`}".to_owned(), restriction: Vec::new(), ends: Vec::new(), original: None };
     let erasing = describe(DeleteStage::Erasing { selection, through: Vec::new() });
     let (purging, done) =
         (describe(DeleteStage::Purging { through: Vec::new() }), describe(DeleteStage::Done { at: 0 }));

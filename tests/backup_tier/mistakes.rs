@@ -550,11 +550,21 @@ async fn a_rollback_does_not_run_a_request_that_was_cancelled_meanwhile() {
     let cancel = ["delete", "cancel", &request, "--node", &node];
     source.world.run(&cancel).await;
     source.wait_for_saved_requests(0).await;
-    source.restart(roll_back).await;
+    let (mount, share) = (source.dir.path().to_owned(), source.world.dir.path().join("share"));
+    source
+        .restart(|data, settings| {
+            fs::rename(&mount, &share).unwrap();
+            fs::write(&mount, "").unwrap();
+            roll_back(data, settings)
+        })
+        .await;
+    source.wait_for_request("the request waits for the stores", |request| !request.waiting.is_empty()).await;
+    fs::remove_file(&mount).unwrap();
+    fs::rename(&share, &mount).unwrap();
     let is_held_back =
         |request: &DeleteReport| request.waiting.iter().any(|why| why.contains("a copy of this cluster has used it"));
     assert_eq!(
-        source.wait_for_request("the grace period has ended", is_held_back).await.stage,
+        source.wait_for_request("a store shows the rollback", is_held_back).await.stage,
         DeleteStageReport::Hidden
     );
     let adopted = source.world.run(&["store", "adopt", &url(&source.path("backups")), "--node", &node]).await;
@@ -571,6 +581,7 @@ async fn a_request_that_is_taken_over_after_a_rollback_spares_later_records() {
     source.restart(keep_copy).await;
     source.store(0).await;
     source.delete_marked().await;
+    source.store(0).await;
     let (lost, _) = source.back_up(1, "backups").await;
     source.restart(roll_back).await;
     source.change_store(&["adopt", &url(&source.path("backups")), "--later-deletes", "apply"]).await.unwrap();
@@ -578,7 +589,7 @@ async fn a_request_that_is_taken_over_after_a_rollback_spares_later_records() {
     let (kept, (new, _)) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
     assert_eq!(kept.len(), 4 * EACH);
     assert_eq!(source.restore(&new).await.0, kept);
-    assert_eq!(source.restore(&lost).await.0.len(), 3 * EACH);
+    assert_eq!(source.restore(&lost).await.0.len(), 5 * EACH);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -15,7 +15,7 @@ use crate::metadata::catalogue::{CatalogueError, change_catalogue, update_catalo
 use crate::stores::ownership::{Ownership, OwnershipError};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct BackupLocation {
+pub(crate) struct BackupLocation {
     pub(super) url: BackupStoreUrl,
     /// For a directory, the node that wrote to it. The same path may be another directory on other nodes.
     pub(super) node: Option<NodeId>,
@@ -58,15 +58,15 @@ pub(crate) fn known_urls(cluster: &ClusterState) -> Result<Vec<BackupStoreUrl>, 
 }
 
 impl BackupLocation {
-    pub(super) fn new(url: &BackupStoreUrl, writer: NodeId) -> Self {
+    pub(crate) fn new(url: &BackupStoreUrl, writer: NodeId) -> Self {
         Self { url: url.clone(), node: url.as_str().starts_with("file:").then_some(writer) }
     }
 
-    pub(super) fn ownership<'a>(&self, context: &'a NodeContext) -> Ownership<'a> {
+    pub(crate) fn ownership<'a>(&self, context: &'a NodeContext) -> Ownership<'a> {
         Ownership::of_backups(context, self.url.as_str(), self.node)
     }
 
-    pub(super) fn is_recorded(&self, context: &NodeContext) -> bool {
+    pub(crate) fn is_recorded(&self, context: &NodeContext) -> bool {
         recorded(&context.state.cluster().borrow()).is_ok_and(|all| all.iter().any(|other| other.value == *self))
     }
 

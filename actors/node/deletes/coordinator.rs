@@ -6,6 +6,7 @@ use millpond_core::cluster::{ClusterState, StorageReports, Versioned};
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
 use millpond_core::id::{ClusterVersion, ShardId};
 use millpond_core::limits;
+use tokio::time::Instant;
 
 use super::rules;
 use crate::backup::deletes::DeleteSaver;
@@ -21,10 +22,12 @@ pub(crate) struct Coordinator {
     /// What the recorded rules were derived from.
     rules_checked: rules::RuleInputs,
     saver: DeleteSaver,
+    started: Option<Instant>,
 }
 
 impl Job for Coordinator {
     async fn run(&mut self, worker: &Worker) -> bool {
+        self.started.get_or_insert_with(Instant::now);
         let cluster = worker.context().state.cluster().borrow().clone();
         let is_active = worker.leads(ShardId::METADATA) && cluster.version() >= ClusterVersion::TIERING;
         let error = if is_active {
@@ -74,9 +77,12 @@ impl Coordinator {
         let is_due = |request: &Versioned<DeleteRequest>| {
             matches!(request.value.stage, DeleteStage::Hidden(_)) && now >= request.value.erase_at
         };
+        // A rollback begins with a start. Later on, an outage of a store must not delay an erasure.
+        let grace = worker.context().config().cluster.deletes.grace.0;
+        let needs_proof = self.started.is_some_and(|started| started.elapsed() < grace);
         let mut outcome = Ok(());
         if open.iter().any(is_due)
-            && let Err(error) = worker.storage.check_not_rolled_back().await
+            && let Err(error) = worker.storage.check_not_rolled_back(needs_proof).await
         {
             open.retain(|request| !is_due(request));
             outcome = Err(error.to_string());

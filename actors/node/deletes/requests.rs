@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures_util::future::join;
 use millpond_core::backup::SavedDelete;
 use millpond_core::cluster::{ClusterCommand, ClusterCommandError, ClusterState, StorageReports};
-use millpond_core::deletion::{DeleteRequest, DeleteSelection, DeleteStage};
+use millpond_core::deletion::{DeleteRequest, DeleteSelection, DeleteStage, OriginalEnds};
 use millpond_core::id::{ClusterVersion, RaftIndex};
 use millpond_core::limits;
 use millpond_core::matcher::Matcher;
@@ -73,7 +73,7 @@ impl StorageHandle {
         }
         let created = self.now();
         let (erase_at, deadline) = self.times_from(created);
-        let mut selection = DeleteSelection { query, restriction, ends: Vec::new() };
+        let mut selection = DeleteSelection { query, restriction, ends: Vec::new(), original: None };
         let mut request = DeleteRequest {
             tenant,
             requested_by,
@@ -95,20 +95,16 @@ impl StorageHandle {
     }
 
     /// Takes over a request from a store, with a new grace period.
-    pub(crate) async fn inherit_delete(
-        &self,
-        SavedDelete { id, mut request, .. }: SavedDelete,
-    ) -> Result<(), DeleteError> {
+    pub(crate) async fn inherit_delete(&self, SavedDelete { id, request, .. }: SavedDelete) -> Result<(), DeleteError> {
         let Some(mut selection) = request.selection().cloned() else { return Ok(()) };
         Deletion::of_request(&request, &selection)?;
-        // After a rollback, new records take offsets that the request covers. It then counts as made now: it spares those, and applies to
-        // all of every earlier backup.
+        // After a rollback, new records take offsets that the request covers.
         let fences = fence_all(&self.context, RaftIndex(0), "").await.map_err(DeleteError::Unavailable)?;
         let ends: Vec<u64> =
             selection.ends.iter().zip(fences).map(|(end, fence)| fence.next_offset.0.min(*end)).collect();
         if ends != selection.ends {
-            selection.ends = ends;
-            request.created = self.now();
+            let ends = std::mem::replace(&mut selection.ends, ends);
+            selection.original.get_or_insert(OriginalEnds { until: self.now(), ends });
         }
         let (erase_at, deadline) = self.times_from(self.now());
         let request = DeleteRequest { erase_at, deadline, stage: DeleteStage::Hidden(selection), ..request };

@@ -50,7 +50,7 @@ impl StorageHandle {
         let cluster = self.current_cluster().await?;
         let mut renewed = cluster.catalogue().all::<DeleteRequest>()?;
         renewed.retain(|own| matches!(own.value.stage, DeleteStage::Hidden(_)));
-        if !renewed.is_empty() && self.check_not_rolled_back().await.is_ok() {
+        if !renewed.is_empty() && self.check_not_rolled_back(true).await.is_ok() {
             renewed.clear();
         }
         for own in &renewed {
@@ -186,7 +186,8 @@ impl StorageHandle {
         match request.later_deletes {
             None if !foreign.is_empty() => Err(Refused(format!(
                 "the store has delete requests that this cluster does not know. If they are meant for its records, as after a rollback, \
-                 pass `--later-deletes apply`. If a copy made them, pass `--later-deletes ignore`:\n{}",
+                 pass `--later-deletes apply`, which can also delete matching records that have arrived since. \
+                 If a copy made them, pass `--later-deletes ignore`:\n{}",
                 foreign.iter().map(SavedDelete::summary).collect::<Vec<_>>().join("\n")
             ))),
             None | Some(LaterDeletes::Ignore) => Ok(foreign),

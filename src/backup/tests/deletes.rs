@@ -6,8 +6,12 @@ use crate::deletion::{DeleteRequest, DeleteSelection, DeleteStage};
 use crate::routing::{ShardRoutingStrategy, split};
 
 fn request(version: u64, stage: &str) -> Versioned<DeleteRequest> {
-    let selection =
-        DeleteSelection { query: r#"{app="0"} |= "secret""#.to_owned(), restriction: Vec::new(), ends: vec![1_000; 4] };
+    let selection = DeleteSelection {
+        query: r#"{app="0"} |= "secret""#.to_owned(),
+        restriction: Vec::new(),
+        ends: vec![1_000; 4],
+        original: None,
+    };
     let stage = match stage {
         "hidden" => DeleteStage::Hidden(selection),
         "erasing" => DeleteStage::Erasing { selection, through: Vec::new() },

@@ -31,9 +31,8 @@ pub(super) async fn load(
     choice: Option<LaterDeletes>,
     (target, of_target): (ClusterId, &[SavedDelete]),
 ) -> Result<(BTreeSet<String>, Vec<Arc<Deletion>>)> {
-    // A later request is meant for all of the backup, but a rollback may have given it lower offsets.
-    let widen = |saved: SavedDelete| if saved.request.created > manifest.ended { saved.at_any_offset() } else { saved };
-    let mut saved: Vec<_> = saved_deletes(store, manifest.cluster()).await?.into_iter().map(widen).collect();
+    let own = saved_deletes(store, manifest.cluster()).await?;
+    let mut saved: Vec<_> = own.into_iter().map(|saved| saved.for_backup(manifest.ended)).collect();
     let mut later = Vec::new();
     let lineage = store.lineage().await?;
     for cluster in &lineage.descendants(manifest.cluster()) | &lineage.siblings(manifest.cluster()) {
