@@ -201,12 +201,11 @@ impl Lineage {
         reachable(cluster, &self.0)
     }
 
-    /// Returns the other clusters that got records from an ancestor of `cluster`, as an earlier attempt at a restore did.
+    /// Returns the clusters that may share records with `cluster`: its ancestors, and their and its own descendants.
     #[must_use]
-    pub fn siblings(&self, cluster: ClusterId) -> BTreeSet<ClusterId> {
-        let (above, below) = (self.ancestors(cluster), self.descendants(cluster));
-        let related = above.iter().flat_map(|ancestor| self.descendants(*ancestor));
-        related.filter(|other| *other != cluster && !above.contains(other) && !below.contains(other)).collect()
+    pub fn relatives(&self, cluster: ClusterId) -> BTreeSet<ClusterId> {
+        let roots = self.ancestors(cluster).into_iter().chain([cluster]);
+        roots.flat_map(|root| self.descendants(root).into_iter().chain([root])).filter(|id| *id != cluster).collect()
     }
 }
 

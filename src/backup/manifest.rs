@@ -121,6 +121,9 @@ pub struct BackupHistory {
     pub backup_stores: Vec<String>,
     /// The ids of the clusters whose records this one has.
     pub ancestors: Vec<String>,
+    /// The ids of the delete requests that it knew when it got those records.
+    #[serde(default)]
+    pub inherited_deletes: Vec<String>,
     /// What the cluster adds to a record's offset for Kafka's clients.
     pub offset_base: u64,
 }

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::manifest::hex;
 use super::{BackupError, BackupHistory, BackupManifest, SavedDelete};
 use crate::cluster::{Catalogue, CatalogueValue, UndecodableObject};
+use crate::deletion::DeleteRequest;
 use crate::id::ClusterId;
 use crate::limits::KEY_TTL;
 
@@ -119,6 +120,21 @@ pub fn ancestors(catalogue: &Catalogue) -> Result<BTreeSet<ClusterId>, Undecodab
     let restored = catalogue.all::<RestoreProgress>()?.into_iter().filter_map(|restore| restore.value.origin);
     let recovered = catalogue.recoveries()?.into_iter().flat_map(|it| it.ancestors.into_iter().chain([it.predecessor]));
     Ok(restored.flat_map(RestoreOrigin::clusters).chain(recovered).collect())
+}
+
+/// Returns the ids of the delete requests that a cluster's restores and recoveries have applied or taken over.
+pub fn inherited_delete_ids(catalogue: &Catalogue) -> Result<BTreeSet<String>, UndecodableObject> {
+    let recoveries = catalogue.recoveries()?;
+    // A recovery lists only the requests that were open.
+    let recovered_at = recoveries.last().map(|recovery| recovery.at);
+    let earlier = catalogue.all::<DeleteRequest>()?.into_iter().filter(|it| Some(it.value.created) <= recovered_at);
+    let mut ids: BTreeSet<String> = earlier.map(|request| request.name).collect();
+    ids.extend(recoveries.into_iter().flat_map(|recovery| recovery.deletes));
+    for restore in catalogue.all::<RestoreProgress>()? {
+        ids.extend(restore.value.deletes);
+        ids.extend(restore.value.origin.and_then(|origin| origin.history).unwrap_or_default().inherited_deletes);
+    }
+    Ok(ids)
 }
 
 impl RestoreProgress {

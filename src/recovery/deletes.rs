@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::backup::{RestoreProgress, SavedDelete};
+use crate::backup::{SavedDelete, inherited_delete_ids};
 use crate::cluster::{Catalogue, ClusterCommand, UndecodableObject, Versioned};
 use crate::deletion::{DeleteRequest, DeleteStage};
 use crate::id::RaftIndex;
@@ -67,8 +67,7 @@ pub fn foreign_deletes(
     let done = || requests.iter().filter(|known| known.value.is_done()).map(|known| known.value.created);
     let forgotten_before = done().min().filter(|_| done().count() >= DELETES_FINISHED_KEPT);
     let mut known: BTreeSet<String> = requests.into_iter().map(|request| request.name).collect();
-    known.extend(catalogue.recoveries()?.into_iter().flat_map(|recovery| recovery.deletes));
-    known.extend(catalogue.all::<RestoreProgress>()?.into_iter().flat_map(|restore| restore.value.deletes));
+    known.extend(inherited_delete_ids(catalogue)?);
     saved.retain(|saved| Some(saved.request.created) >= forgotten_before && !known.contains(&saved.id));
     Ok(saved)
 }

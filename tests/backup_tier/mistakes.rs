@@ -489,9 +489,13 @@ async fn a_delete_names_a_backup_that_failed_after_uploading_records() {
     fs::remove_file(source.path("backups/lists")).unwrap();
     assert!(!files(&source.path("backups/segments"), "").is_empty());
     let failed = files(&source.path("backups/retired"), ".json").remove(0);
-    let status =
-        source.world.run(&["delete", "status", &source.delete_marked().await, "--node", &source.world.url(1)]).await;
-    assert!(status.contains(failed.file_stem().unwrap().to_str().unwrap()), "{status}");
+    let (request, node) = (source.delete_marked().await, source.world.url(1));
+    let (status, id) = (["delete", "status", &request, "--node", &node], failed.file_stem().unwrap().to_str().unwrap());
+    assert!(source.world.run(&status).await.contains(id));
+    // A crash leaves the announcement where it was.
+    fs::create_dir_all(source.path("backups/running")).unwrap();
+    fs::rename(&failed, source.path(&format!("backups/running/{id}.json"))).unwrap();
+    assert!(source.world.run(&status).await.contains(id));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -603,4 +607,20 @@ async fn a_renamed_cluster_can_adopt_a_backup_store_that_was_moved() {
     source.refused_backup().await;
     source.change_store(&["adopt", &backups]).await.unwrap();
     source.back_up(1, "backups").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_delete_reaches_the_backups_of_a_cluster_that_was_restored_before_it() {
+    let source = Source::start(1, "1h").await;
+    let (backups, _) = (url(&source.path("backups")), source.back_up(1, "backups").await);
+    let applied = source.delete_marked().await;
+    source.wait_for_saved_requests(1).await;
+    let (drill, third) = (TestCluster::start(1, "").await, TestCluster::start(1, "").await);
+    run_ok(&["restore", "--from", &backups, "--node", &drill.url(1)], &[]).await;
+    let made = run_ok(&["backup", "run", &backups, "--node", &drill.url(1)], &[]).await;
+    let (id, later) = (made.split(' ').nth(1).unwrap(), source.delete_marked().await);
+    source.wait_for_saved_requests(2).await;
+    assert!(source.world.run(&["delete", "status", &later, "--node", &source.world.url(1)]).await.contains(id));
+    let refused = run_failing(&["restore", "--from", &backups, "--backup", id, "--node", &third.url(1)], &[]).await;
+    assert!(refused.contains(&later) && !refused.contains(&applied), "{refused}");
 }

@@ -140,7 +140,7 @@ pub(super) async fn save_in(context: &NodeContext, store: &BackupStore) -> Resul
     let (version, requests) = requests_of(&cluster)?;
     let Some(id) = cluster.id().filter(|_| version != RaftIndex(0)) else { return Ok(()) };
     settle_inherited(store, &recoveries, &requests).await.map_err(|error| error.to_string())?;
-    update(store, id, (version, &requests), context.now()).await.map_err(|error| error.to_string())
+    update(store, id, (version, &requests)).await.map_err(|error| error.to_string())
 }
 
 /// Removes the predecessors' copies of the requests that this cluster has cancelled, and marks those that it no longer can.
@@ -171,19 +171,13 @@ pub(super) async fn update(
     store: &BackupStore,
     cluster: ClusterId,
     catalogue: (RaftIndex, &[Versioned<DeleteRequest>]),
-    now: i64,
 ) -> Result<(), BackupStoreError> {
     // An unreadable request is saved again if the catalogue still has its query. Otherwise it stays, so that a restore reports it.
     let saved: Vec<_> = store.saved_deletes(cluster).await?.into_iter().flatten().collect();
     if saved.is_empty() && catalogue.1.iter().all(|request| request.value.selection().is_none()) {
         return Ok(());
     }
-    // The order matters: a backup that moves from one directory to the next is seen in at least one of them.
-    let mut running = store.announced(now).await?;
-    running.retain(|_, age| *age <= limits::BACKUP_SAFETY);
-    let announcement = |id: String| async move { store.announcement(&id).await };
-    let mut backups = read_all((cluster, &BTreeSet::new()), running.into_keys(), announcement).await?;
-    backups.extend(finished_backups(store, cluster, BTreeSet::new()).await?);
+    let backups = horizons(store, cluster, BTreeSet::new()).await?;
     let is_held = |id: &str, version, created| backups.values().any(|backup| backup.may_hold(id, version, created));
     for change in reconcile(cluster, catalogue, &saved, is_held) {
         match change {
@@ -194,16 +188,19 @@ pub(super) async fn update(
     Ok(())
 }
 
-/// Returns what each live and retired backup of a cluster, or of its ancestors and siblings, knew of its delete requests.
-async fn finished_backups(
+/// Returns what each announced, live and retired backup of a cluster, or of its relatives, knew of its delete requests.
+async fn horizons(
     store: &BackupStore,
     cluster: ClusterId,
     ancestors: BTreeSet<ClusterId>,
 ) -> Result<BTreeMap<String, BackupHorizon>, BackupStoreError> {
     let mut lineage = store.lineage().await?;
     lineage.0.extend(ancestors.into_iter().map(|ancestor| (ancestor, cluster)));
-    let clusters = (cluster, &(&lineage.ancestors(cluster) | &lineage.siblings(cluster)));
-    let mut backups = read_all(clusters, store.backups().await?, |id| async move { store.manifest(&id).await }).await?;
+    let clusters = (cluster, &lineage.relatives(cluster));
+    // The order matters: a backup that moves from one directory to the next is seen in at least one of them.
+    let announced = store.announced(0).await?.into_keys();
+    let mut backups = read_all(clusters, announced, |id| async move { store.announcement(&id).await }).await?;
+    backups.extend(read_all(clusters, store.backups().await?, |id| async move { store.manifest(&id).await }).await?);
     let retired = store.retired(0).await?.into_keys();
     backups.extend(read_all(clusters, retired, |id| async move { store.retired_manifest(&id).await }).await?);
     Ok(backups)
@@ -231,7 +228,7 @@ async fn read_all<F: Future<Output = Result<BackupManifest, BackupStoreError>>>(
     Ok(found.into_iter().flatten().collect())
 }
 
-/// Returns, for each of these requests that the catalogue has, the live and retired backups that may hold its records, as `URL/ID`.
+/// Returns, for each of these requests that the catalogue has, the backups that may hold its records, as `URL/ID`.
 ///
 /// # Errors
 /// Fails if a store cannot be read within `BACKUP_HOLDERS_DEADLINE`.
@@ -284,7 +281,7 @@ pub(super) async fn holders_here(
     let ancestors = ancestors(state.catalogue()).map_err(|error| error.to_string())?;
     let read = async {
         let store = locations::open(context, url).await?;
-        finished_backups(&store, cluster, ancestors).await.map_err(|error| error.to_string())
+        horizons(&store, cluster, ancestors).await.map_err(|error| error.to_string())
     };
     let backups = timeout(limits::BACKUP_HOLDERS_DEADLINE, read).await.map_err(|_| "it did not respond in time")??;
     let holders = |(id, version): &(String, RaftIndex)| {

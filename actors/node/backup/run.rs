@@ -17,7 +17,7 @@ use millpond_api::backup::{BackupCounts, BackupReport};
 use millpond_core::backup::wire::{ExtendedRequest, ScrubRequest, SealRequest, SealResponse, ShardTier};
 use millpond_core::backup::{
     BackupAccess, BackupHistory, BackupManifest, BackupSegmentEntry, BackupShardEntry, DeletesAtBackup,
-    SegmentBackupAction, ancestors, chain,
+    SegmentBackupAction, ancestors, chain, inherited_delete_ids,
 };
 use millpond_core::class::ErrorClass;
 use millpond_core::cluster::{ClusterState, UndecodableObject};
@@ -222,6 +222,7 @@ fn history(context: &NodeContext, cluster: &ClusterState) -> Result<BackupHistor
         own_directory: own.map(|directory| directory.id.to_string()),
         backup_stores: locations::known_urls(cluster)?.iter().map(ToString::to_string).collect(),
         ancestors: ancestors(catalogue)?.iter().map(ToString::to_string).collect(),
+        inherited_deletes: inherited_delete_ids(catalogue)?.into_iter().collect(),
         offset_base: OffsetBase::of(catalogue)?.0,
     })
 }

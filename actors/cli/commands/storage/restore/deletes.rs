@@ -35,7 +35,12 @@ pub(super) async fn load(
     let mut saved: Vec<_> = own.into_iter().map(|saved| saved.for_backup(manifest.ended)).collect();
     let mut later = Vec::new();
     let lineage = store.lineage().await?;
-    for cluster in &lineage.descendants(manifest.cluster()) | &lineage.siblings(manifest.cluster()) {
+    let mut relatives = lineage.relatives(manifest.cluster());
+    if manifest.history.is_none() {
+        // Below cluster version 11, a backup does not say which requests of its ancestors were applied already.
+        relatives = &relatives - &lineage.ancestors(manifest.cluster());
+    }
+    for cluster in relatives {
         let list = match choice {
             _ if cluster == target => &mut saved,
             Some(LaterDeletes::Ignore) => continue,
@@ -45,11 +50,11 @@ pub(super) async fn load(
     }
     // A recovered cluster saves the requests that it has inherited once more.
     later.retain(|later| saved.iter().all(|own| own.id != later.id));
+    later.retain(|later| !manifest.history.iter().any(|history| history.inherited_deletes.contains(&later.id)));
     ensure!(
         later.is_empty() || choice.is_some(),
-        "records were deleted in a cluster that was restored from this one's backups or its source's, or recovered from its nodes. If that \
-         cluster replaced the original, pass `--later-deletes apply` to leave them out. If it was only a copy, pass \
-         `--later-deletes ignore`:\n{}",
+        "records were deleted in a cluster that was restored or recovered from this one or from its source, or in that source. To \
+         leave them out, pass `--later-deletes apply`. If that cluster was only a copy, pass `--later-deletes ignore`:\n{}",
         later.iter().map(SavedDelete::summary).collect::<Vec<_>>().join("\n")
     );
     saved.extend(later);
