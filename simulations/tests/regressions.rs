@@ -200,7 +200,8 @@ fn a_clock_that_is_behind_does_not_end_an_alert() {
 /// Bug (seed 940030): a node that could not write its registry to a full disk reported a damaged data directory. Later in the
 /// plan, with that node lost, one slow clock of two stopped all rules for hours.
 ///
-/// Fix: the error keeps its cause, so the node exits with the code that asks for another start. The lost node's clock breaks the tie.
+/// Fix: the error keeps its cause, so the node exits with the code that asks for another start. The lost node's clock breaks the tie,
+/// or after a restart the time that the shards have committed.
 #[test]
 fn a_start_on_a_full_disk_is_not_reported_as_damage() {
     assert_plan_passes("start-on-a-full-disk.json");

@@ -59,17 +59,31 @@ pub struct ClusterTime {
     cluster: ClusterView,
     /// The last reading of each peer, including disconnected ones.
     readings: watch::Sender<BTreeMap<NodeId, PeerClockReading>>,
+    /// The latest time that a shard has committed, running on like a clock. It is at most `AHEAD_MAX` ahead of what the cluster agreed on.
+    committed: watch::Sender<Option<PeerClockReading>>,
 }
 
 impl ClusterTime {
     pub(super) fn new(node: NodeId, cluster: ClusterView) -> Self {
-        Self { node, cluster, readings: watch::Sender::default() }
+        Self { node, cluster, readings: watch::Sender::default(), committed: watch::Sender::default() }
     }
 
     pub(super) fn record(&self, peer: NodeId, value: i64) {
         self.readings.send_modify(|readings| {
             readings.insert(peer, PeerClockReading { value, received: Instant::now(), is_connected: true });
         });
+    }
+
+    /// Records the shard time of a local replica, in milliseconds.
+    pub fn record_committed(&self, shard_time: u64) {
+        let value = i64::try_from(shard_time).unwrap_or(i64::MAX).saturating_mul(1_000_000);
+        if self.committed.borrow().is_none_or(|known| known.now() < value) {
+            self.committed.send_replace(Some(PeerClockReading {
+                value,
+                received: Instant::now(),
+                is_connected: false,
+            }));
+        }
     }
 
     pub(super) fn disconnect(&self, peer: NodeId) {
@@ -107,10 +121,14 @@ impl ClusterTime {
         }
     }
 
-    /// Returns the most likely time. If the connected nodes disagree, the last readings of the others break the tie.
+    /// Returns the most likely time. If the connected nodes disagree, the last readings of the others break the tie. A restart
+    /// forgets those, but a clock that alone is behind the committed time is wrong too.
     pub fn estimate(&self, now: i64) -> i64 {
         let time = self.bounds(now);
-        self.remembered(now).earliest.clamp(time.earliest, time.latest)
+        let TimeBounds { earliest, latest, .. } = self.remembered(now);
+        let reached = self.committed.borrow().map_or(i64::MIN, |committed| committed.now().saturating_sub(AHEAD_MAX));
+        let likely = if (earliest..latest).contains(&reached) { latest } else { earliest };
+        likely.clamp(time.earliest, time.latest)
     }
 
     /// Returns `now` unless the other clocks show that it is wrong.
@@ -214,6 +232,16 @@ mod tests {
         node_state.peer_disconnected(NodeId(3));
         assert_eq!(time(DAY), [DAY, 2 * DAY]);
         assert_eq!(node_state.time().estimate(DAY), 2 * DAY, "the lost node breaks the tie");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn of_two_clocks_the_one_behind_the_committed_time_is_wrong() {
+        let node_state = node_state();
+        node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, 2 * DAY, []));
+        node_state.time().record_committed(2 * 86_400_000);
+        assert_eq!([DAY, 3 * DAY].map(|now| node_state.time().estimate(now)), [2 * DAY; 2]);
+        tokio::time::advance(Duration::from_secs(2 * 86_400)).await;
+        assert_eq!(node_state.time().estimate(3 * DAY), 4 * DAY, "it stays wrong after it has passed that time");
     }
 
     #[tokio::test(start_paused = true)]

@@ -411,6 +411,9 @@ impl ReplicaState {
 
     fn tick(&mut self) -> Result<(), ActorError> {
         let tick = self.ticks;
+        if let Some(time) = self.state_machine.as_deref().and_then(StateMachine::shard_time) {
+            self.arguments.node_state.time().record_committed(time);
+        }
         if self.arguments.settings.refresh() {
             self.lifecycle.set_options(self.arguments.lifecycle_options());
         }

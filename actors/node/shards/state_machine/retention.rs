@@ -23,6 +23,11 @@ impl StateMachine {
         }
     }
 
+    /// Returns the stamp of the newest applied entry, in milliseconds. The metadata group has none.
+    pub fn shard_time(&self) -> Option<u64> {
+        if let Self::Shard(state_machine) = self { Some(state_machine.shard.shard_time()) } else { None }
+    }
+
     /// Returns the offset below which every listed file has expired or is in the tier.
     pub fn first_needed(&self) -> Offset {
         let Self::Shard(ShardStateMachine { shard, segments, .. }) = self else { return Offset(0) };
