@@ -35,12 +35,15 @@ pub(super) async fn load(
     let mut saved: Vec<_> = own.into_iter().map(|saved| saved.for_backup(manifest.ended)).collect();
     let mut later = Vec::new();
     let lineage = store.lineage().await?;
-    let mut relatives = lineage.relatives(manifest.cluster());
-    if manifest.history.is_none() {
-        // Below cluster version 11, a backup does not say which requests of its ancestors were applied already.
-        relatives = &relatives - &lineage.ancestors(manifest.cluster());
-    }
-    for cluster in relatives {
+    let successions = store.successions().await?;
+    // Old nodes that return after a recovery must not affect its successor. Below cluster version 11, a backup does not say which
+    // requests of its ancestors were applied already.
+    let mut ignored = lineage.ancestors(manifest.cluster());
+    let line = &ignored | &BTreeSet::from([manifest.cluster()]);
+    let is_replaced =
+        |id: &ClusterId| successions.iter().any(|it| it.predecessor == *id && line.contains(&it.successor));
+    ignored.retain(|id| manifest.history.is_none() || is_replaced(id));
+    for cluster in &lineage.relatives(manifest.cluster()) - &ignored {
         let list = match choice {
             _ if cluster == target => &mut saved,
             Some(LaterDeletes::Ignore) => continue,
