@@ -92,8 +92,7 @@ impl NodeContext {
 
     /// Returns the cluster's time, in nanoseconds since the Unix epoch. One wrong clock must not move a grace period or date a backup.
     pub fn now(&self) -> i64 {
-        let (time, own) = (self.state.time(), self.env.clock.now());
-        time.clamped_now(time.corrected(own))
+        self.state.time().agreed(self.env.clock.now())
     }
 
     /// Returns the time at which a query ends by default, and a token's lifetime begins. If the clocks tie, it is this node's.

@@ -58,7 +58,7 @@ impl NodeContext {
     pub async fn pending_retention_warning(&self) -> Option<ConfigProblem> {
         let (settings, accepted) = (self.config().cluster.retention.clone(), self.accepted_retention()?);
         let wanted = Some(settings.limits()).filter(|wanted| accepted.in_force.loosest(*wanted) != *wanted)?;
-        let (policy, now) = (wanted.policy(self.state.shards().count()), self.env.clock.now());
+        let (policy, now) = (wanted.policy(self.state.shards().count()), self.now());
         let (mut expired, mut all) = (0, 0);
         for replica in (0..self.state.shards().count()).filter_map(|shard| self.state.shards().replica(ShardId(shard)))
         {

@@ -216,7 +216,7 @@ impl<'a> Ownership<'a> {
     /// Makes whatever is at the URL this cluster's store. The next claim marks it.
     pub async fn adopt(&self) -> Result<(), OwnershipError> {
         let (old, config, env) = (self.current_claim().await?, self.context.config(), &self.context.env);
-        let (name, now) = (config.cluster.name.as_str(), self.context.state.time().clamped_now(env.clock.now()));
+        let (name, now) = (config.cluster.name.as_str(), self.context.now());
         let new = StoreClaim::adopted(old.as_ref().map(|old| &old.value), name, now, env.random.next_u64());
         self.replace(old.as_ref(), &new).await
     }

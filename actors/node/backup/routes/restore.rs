@@ -94,7 +94,7 @@ fn inherit(
         commands.extend(locations::record_origin(context, cluster, store).map_err(unavailable)?);
     }
     let last = history.offset_base.saturating_add(origin.ends.iter().copied().max().unwrap_or(0));
-    let base = OffsetBase::above(last, origin.began, context.state.time().clamped_now(context.env.clock.now()));
+    let base = OffsetBase::above(last, origin.began, context.now());
     commands.extend(base.raise(catalogue).map_err(unavailable)?);
     Ok(commands)
 }

@@ -131,6 +131,12 @@ impl ClusterTime {
         likely.clamp(time.earliest, time.latest)
     }
 
+    /// Returns `now`, limited to between the most likely time and slightly past it.
+    pub fn agreed(&self, now: i64) -> i64 {
+        let estimate = self.estimate(now);
+        now.clamp(estimate, estimate.saturating_add(AHEAD_MAX))
+    }
+
     /// Returns `now` unless the other clocks show that it is wrong.
     pub fn corrected(&self, now: i64) -> i64 {
         let estimate = self.estimate(now);
@@ -232,6 +238,18 @@ mod tests {
         node_state.peer_disconnected(NodeId(3));
         assert_eq!(time(DAY), [DAY, 2 * DAY]);
         assert_eq!(node_state.time().estimate(DAY), 2 * DAY, "the lost node breaks the tie");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn with_a_node_down_one_wrong_clock_does_not_move_the_agreed_time() {
+        let node_state = node_state();
+        node_state.record_announcement(NodeId(3), &NodeAnnouncement::new(true, 2 * DAY, []));
+        node_state.peer_disconnected(NodeId(3));
+        let agreed = [(2, 0), (0, 2), (2, 4), (4, 2)].map(|(own, peer)| {
+            node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, peer * DAY, []));
+            node_state.time().agreed(own * DAY)
+        });
+        assert_eq!(agreed, [2 * DAY, 2 * DAY, 2 * DAY, 2 * DAY + MINUTE]);
     }
 
     #[tokio::test(start_paused = true)]
