@@ -56,6 +56,8 @@ pub enum ExtendedRequest {
     SaveDeletes { url: String },
     /// Asks which backups in such a directory may hold the records of these requests. The response has a list of ids for each.
     Holders { url: String, requests: Vec<(String, RaftIndex)> },
+    /// Asks whether such a directory shows a rollback. The response is the reason to think so, if any. It needs cluster version 11.
+    CheckRollback { url: String, needs_proof: bool },
 }
 
 impl ExtendedRequest {

@@ -624,3 +624,20 @@ async fn a_delete_reaches_the_backups_of_a_cluster_that_was_restored_before_it()
     let refused = run_failing(&["restore", "--from", &backups, "--backup", id, "--node", &third.url(1)], &[]).await;
     assert!(refused.contains(&later) && !refused.contains(&applied), "{refused}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_a_start_no_request_runs_until_the_writer_of_a_backup_directory_rules_out_a_rollback() {
+    let mut source = Source::start(3, "20s").await;
+    source.back_up(3, "backups").await;
+    source.delete_marked().await;
+    (1..=3).for_each(|node| source.world.cluster.node(node).kill().unwrap());
+    let file = source.world.dir.path().join("cluster.toml");
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace("\"20s\"", "\"1h\"")).unwrap();
+    source.world.cluster.node(2).start().unwrap();
+    source.world.start_node(1).await;
+    let is_held_back =
+        |request: &DeleteReport| request.waiting.iter().any(|why| why.contains("node 3 does not confirm"));
+    assert_eq!(source.wait_for_request("the request waits", is_held_back).await.stage, DeleteStageReport::Hidden);
+    source.world.start_node(3).await;
+    source.wait_for_request("the request is done", is_done).await;
+}

@@ -13,7 +13,7 @@ use millpond_core::backup::{BackupHorizon, BackupManifest, SavedDelete, SavedDel
 use millpond_core::cluster::{ClusterState, Recovery, Versioned};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
-use millpond_core::id::{ClusterId, ClusterVersion, NodeId, RaftIndex};
+use millpond_core::id::{ClusterId, ClusterVersion, RaftIndex};
 use millpond_core::limits;
 use tokio::time::{Instant, timeout};
 
@@ -76,15 +76,9 @@ fn versions(context: &NodeContext) -> Versions {
     (cluster.catalogue().version::<DeleteRequest>(), cluster.catalogue().version::<BackupLocation>(), cluster.version())
 }
 
-/// Returns the other node that must access a store. The directory of a removed node is looked for on this one.
-fn owner(context: &NodeContext, location: &BackupLocation) -> Option<NodeId> {
-    let cluster = context.state.cluster().borrow();
-    location.node.filter(|node| *node != context.env.node && cluster.current_nodes().any(|current| current == *node))
-}
-
 async fn save_at(context: &NodeContext, location: &BackupLocation) -> Result<(), String> {
     let url = &location.url;
-    let saved = match owner(context, location) {
+    let saved = match location.other_writer(context) {
         None => save_here(context, location).await,
         Some(node) => {
             let request = ExtendedRequest::SaveDeletes { url: url.to_string() };
@@ -110,7 +104,7 @@ pub(super) async fn save_here(context: &NodeContext, location: &BackupLocation) 
         let (store, ownership) = (locations::open(context, &location.url).await?, location.ownership(context));
         location.check(context, &store).await.map_err(|error| error.to_string())?;
         // Only the node that wrote to a directory knows that it is the same one.
-        let may_mark = location.is_recorded(context) && owner(context, location).is_none();
+        let may_mark = location.is_recorded(context) && location.other_writer(context).is_none();
         if may_mark && (ownership.lacks_marker() || has_open_requests(context, &store).await?) {
             ownership.claim(store.markers()).await.map_err(|error| error.to_string())?;
         }
@@ -259,7 +253,7 @@ async fn holders_at(
     requests: &[(String, RaftIndex)],
 ) -> Result<Vec<Vec<String>>, String> {
     let url = &location.url;
-    let holders = match owner(context, location) {
+    let holders = match location.other_writer(context) {
         None => holders_here(context, url, requests).await,
         Some(node) => {
             let request = ExtendedRequest::Holders { url: url.to_string(), requests: requests.to_vec() };

@@ -66,7 +66,13 @@ impl BackupLocation {
         Ownership::of_backups(context, self.url.as_str(), self.node)
     }
 
-    pub(crate) fn is_recorded(&self, context: &NodeContext) -> bool {
+    /// Returns the other node that must access the store. The directory of a removed node is looked for on this one.
+    pub(super) fn other_writer(&self, context: &NodeContext) -> Option<NodeId> {
+        let cluster = context.state.cluster().borrow();
+        self.node.filter(|node| *node != context.env.node && cluster.current_nodes().any(|current| current == *node))
+    }
+
+    pub(super) fn is_recorded(&self, context: &NodeContext) -> bool {
         recorded(&context.state.cluster().borrow()).is_ok_and(|all| all.iter().any(|other| other.value == *self))
     }
 

@@ -15,6 +15,7 @@ pub mod locations;
 pub mod metrics;
 pub mod peer;
 mod previous;
+pub(crate) mod rollback;
 pub mod routes;
 mod run;
 pub mod seal;

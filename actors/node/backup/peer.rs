@@ -12,7 +12,7 @@ use millpond_core::transfer::wire::TransferRefusal;
 use serde::de::DeserializeOwned;
 
 use super::locations::BackupLocation;
-use super::{deletes, seal};
+use super::{deletes, rollback, seal};
 use crate::context::NodeContext;
 use crate::peers::links::{PeerRpcError, RpcFaultCode, RpcMethod};
 
@@ -64,6 +64,10 @@ pub(super) async fn respond(
                 .await
                 .map_err(TransferRefusal::Failed)?;
             Ok(ExtendedRequest::encode_response(&()))
+        }
+        ExtendedRequest::CheckRollback { url, needs_proof } => {
+            let sign = rollback::check_backups(context, parse(url)?, needs_proof).await.err();
+            Ok(ExtendedRequest::encode_response(&sign))
         }
         ExtendedRequest::Holders { url, requests } => {
             let holders = deletes::holders_here(context, &parse(url)?, &requests).await;

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::rules;
 use crate::backup::deletes::DeleteSaver;
+use crate::backup::rollback;
 use crate::maintenance::control::fence_all;
 use crate::maintenance::job::{Job, Worker};
 use crate::maintenance::progress::Progress;
@@ -23,6 +24,8 @@ pub(crate) struct Coordinator {
     rules_checked: rules::RuleInputs,
     saver: DeleteSaver,
     started: Option<Instant>,
+    /// The last sign of a rollback, and when it was seen.
+    rollback: Option<(Instant, String)>,
 }
 
 impl Job for Coordinator {
@@ -77,16 +80,8 @@ impl Coordinator {
         let is_due = |request: &Versioned<DeleteRequest>| {
             matches!(request.value.stage, DeleteStage::Hidden(_)) && now >= request.value.erase_at
         };
-        // A rollback begins with a start. Later on, an outage of a store must not delay an erasure.
-        let grace = worker.context().config().cluster.deletes.grace.0;
-        let needs_proof = self.started.is_some_and(|started| started.elapsed() < grace);
-        let mut outcome = Ok(());
-        if open.iter().any(is_due)
-            && let Err(error) = worker.storage.check_not_rolled_back(needs_proof).await
-        {
-            open.retain(|request| !is_due(request));
-            outcome = Err(error.to_string());
-        }
+        let mut outcome = if open.iter().any(is_due) { self.check_rollback(worker).await } else { Ok(()) };
+        open.retain(|request| outcome.is_ok() || !is_due(request));
         for request in open {
             match self.next_stage(worker, cluster, &earlier, &request, now).await {
                 Ok(Some(stage)) => advance(worker, &request, stage).await.map_err(|error| error.to_string())?,
@@ -100,6 +95,18 @@ impl Coordinator {
             change_catalogue(worker.context(), oldest.remove()).await.map_err(|error| error.to_string())?;
         }
         outcome
+    }
+
+    /// Soon after a failure, this only repeats the error.
+    async fn check_rollback(&mut self, worker: &Worker) -> Result<(), String> {
+        if self.rollback.as_ref().is_none_or(|(at, _)| at.elapsed() >= limits::BACKUP_DELETES_RETRY) {
+            // A rollback begins with a start. Later on, an outage of a store must not delay an erasure.
+            let grace = worker.context().config().cluster.deletes.grace.0;
+            let needs_proof = self.started.is_some_and(|started| started.elapsed() < grace);
+            let sign = rollback::check(worker.context(), needs_proof).await.err();
+            self.rollback = sign.map(|why| (Instant::now(), why));
+        }
+        self.rollback.clone().map_or(Ok(()), |(_, why)| Err(why))
     }
 
     /// Returns the stage that a request may enter now, after doing what that needs.

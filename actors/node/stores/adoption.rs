@@ -14,7 +14,7 @@ use millpond_core::recovery::foreign_deletes;
 
 use super::Outcome;
 use super::StoreChangeError::{Refused, Unavailable};
-use crate::backup::{locations, peer};
+use crate::backup::{locations, peer, rollback};
 use crate::maintenance::StorageHandle;
 use crate::maintenance::control::fence_all;
 use crate::runtime::env::store::ObjectStore;
@@ -50,7 +50,7 @@ impl StorageHandle {
         let cluster = self.current_cluster().await?;
         let mut renewed = cluster.catalogue().all::<DeleteRequest>()?;
         renewed.retain(|own| matches!(own.value.stage, DeleteStage::Hidden(_)));
-        if !renewed.is_empty() && self.check_not_rolled_back(true).await.is_ok() {
+        if !renewed.is_empty() && rollback::check(&self.context, true).await.is_ok() {
             renewed.clear();
         }
         for own in &renewed {

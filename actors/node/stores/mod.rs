@@ -7,16 +7,13 @@ mod relocation;
 pub mod routes;
 
 use futures_util::TryFutureExt as _;
-use futures_util::future::{BoxFuture, try_join_all};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use millpond_core::cluster::{ClusterCommand, NotOwned, UndecodableObject};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::{ShardId, Term};
 use millpond_core::limits;
 use millpond_core::storage::tier::{audit, shard_prefix};
-use tokio::time::timeout;
 
-use crate::backup::locations::{self, BackupLocation};
 use crate::backup::peer;
 use crate::backup::store::BackupStoreError;
 use crate::deletes::requests::DeleteError;
@@ -99,31 +96,6 @@ impl StorageHandle {
         }
     }
 
-    /// Fails if a store shows that the cluster was rolled back or copied, so that it may have missed the cancellation of a delete request.
-    /// With `needs_proof`, it also fails if this node cannot check a store that it uses.
-    pub(crate) async fn check_not_rolled_back(&self, needs_proof: bool) -> Outcome {
-        let context = &self.context;
-        if !Ownership::of_tier(context).is_supported() {
-            return Ok(());
-        }
-        let cluster = context.state.cluster().borrow().clone();
-        let mut checks: Vec<BoxFuture<'_, Outcome>> = Vec::new();
-        if let Some(url) = context.tier.recorded_url() {
-            let check = async { Ok(Ownership::of_tier(context).check(&*context.tier.store().await?).await?) };
-            checks.push(Box::pin(sign_of_rollback(url, needs_proof, check)));
-        }
-        for url in locations::known_urls(&cluster)? {
-            let location = BackupLocation::new(&url, context.env.node);
-            let (name, needs_proof) = (url.to_string(), needs_proof && location.is_recorded(context));
-            let check = async move {
-                let store = locations::open_store(context, url, false).await?;
-                Ok(location.ownership(context).check_all_claims(store.markers()).await?)
-            };
-            checks.push(Box::pin(sign_of_rollback(name, needs_proof, check)));
-        }
-        try_join_all(checks).await.map(drop)
-    }
-
     /// Fails unless a store has every object that the shards list.
     async fn check_complete(&self, store: &dyn ObjectStore, what: &str, advice: &str) -> Outcome {
         let directory = self.directory()?.id;
@@ -139,16 +111,4 @@ impl StorageHandle {
             objects => Err(Refused(format!("{what} lacks {objects} of the tier's objects; {advice}"))),
         }
     }
-}
-
-/// Runs the check of one store for [`StorageHandle::check_not_rolled_back`].
-async fn sign_of_rollback(url: String, needs_proof: bool, check: impl Future<Output = Outcome>) -> Outcome {
-    let outcome = timeout(limits::BACKUP_HOLDERS_DEADLINE, check).await;
-    let outcome = outcome.unwrap_or_else(|_| Err(Unavailable(format!("{url} did not respond"))));
-    let counts = match &outcome {
-        Err(StoreChangeError::Ownership(OwnershipError::NotOwned { why: NotOwned::UsedByCopy, .. })) => true,
-        Err(StoreChangeError::Ownership(OwnershipError::NotOwned { why: NotOwned::OtherName(_), .. })) => false,
-        Ok(()) | Err(_) => needs_proof,
-    };
-    if counts { outcome } else { Ok(()) }
 }
