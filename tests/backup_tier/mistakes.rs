@@ -641,3 +641,17 @@ async fn after_a_start_no_request_runs_until_the_writer_of_a_backup_directory_ru
     source.world.start_node(3).await;
     source.wait_for_request("the request is done", is_done).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_that_finished_before_a_backup_spares_the_records_that_are_restored_from_it() {
+    let mut source = Source::start(1, "0s").await;
+    source.back_up(1, "backups").await;
+    source.delete_marked().await;
+    source.wait_for_request("the request is done", is_done).await;
+    source.store(0).await;
+    let (kept, _) = (records_of(&source.world, "api").await, source.back_up(1, "migration").await);
+    source.restart(lose).await;
+    run_ok(&["restore", "--from", &url(&source.path("migration")), "--node", &source.world.url(1)], &[]).await;
+    let (id, _) = source.back_up(1, "backups").await;
+    assert_eq!(source.restore(&id).await.0, kept);
+}

@@ -22,6 +22,7 @@ use millpond_core::backup::{
 use millpond_core::class::ErrorClass;
 use millpond_core::cluster::{ClusterState, UndecodableObject};
 use millpond_core::config::BackupStoreUrl;
+use millpond_core::deletion::DeleteRequest;
 use millpond_core::entry::RaftPosition;
 use millpond_core::id::{ClusterId, ClusterVersion, NodeId, Offset, ShardId};
 use millpond_core::kafka::offset_base::OffsetBase;
@@ -191,7 +192,7 @@ pub(super) async fn run(
         let cluster = context.state.cluster().borrow().clone();
         let access = BackupAccess::of(&cluster)?;
         if cluster.version() >= ClusterVersion::RECOVERY {
-            manifest.history = Some(history(context, &cluster)?);
+            manifest.history = Some(history(context, &cluster, &manifest)?);
         }
         // The version is read last, because the upgrade may have been finished before some of the segments were sealed.
         let version = context.state.cluster().version();
@@ -215,14 +216,23 @@ pub(super) async fn run(
     outcome
 }
 
-fn history(context: &NodeContext, cluster: &ClusterState) -> Result<BackupHistory, UndecodableObject> {
+fn history(
+    context: &NodeContext,
+    cluster: &ClusterState,
+    manifest: &BackupManifest,
+) -> Result<BackupHistory, UndecodableObject> {
     let (catalogue, own) = (cluster.catalogue(), context.tier.directory().filter(|it| !it.is_read_only));
+    // Another store may have these requests, and they must not reach the later records that this backup passes on.
+    let (mut erased, known) = (catalogue.all::<DeleteRequest>()?, manifest.horizon().deletes);
+    erased.retain(|request| !known.may_hold(&request.name, request.version));
+    let mut inherited = inherited_delete_ids(catalogue)?;
+    inherited.extend(erased.into_iter().map(|request| request.name));
     Ok(BackupHistory {
         tiers: FormerTier::urls(catalogue)?.into_iter().chain(context.tier.directory_url()).collect(),
         own_directory: own.map(|directory| directory.id.to_string()),
         backup_stores: locations::known_urls(cluster)?.iter().map(ToString::to_string).collect(),
         ancestors: ancestors(catalogue)?.iter().map(ToString::to_string).collect(),
-        inherited_deletes: inherited_delete_ids(catalogue)?.into_iter().collect(),
+        inherited_deletes: inherited.into_iter().collect(),
         offset_base: OffsetBase::of(catalogue)?.0,
     })
 }
