@@ -12,7 +12,7 @@ use millpond_block::selection::RowSelection;
 use super::chunk::OpenChunk;
 use super::{ChunkProgress, ScanControl, ScanControlFn};
 use crate::error::QueryError;
-use crate::partial::{NameValuePairs, PartialRecord, PartialRecords, PartialStream, pairs};
+use crate::partial::{NameValuePairs, PartialRecord, PartialRecords, PartialStream, pairs, pairs_bytes};
 use crate::pipeline::{ColumnarPlan, LabelOrigin, LogPipeline, PipelineInput, ProcessedRecord};
 
 /// A conservative estimate of a record's encoded size, excluding its strings.
@@ -74,9 +74,9 @@ struct CollectedRecord {
 }
 
 impl CollectedRecord {
+    /// Short fields take several times their encoded size in memory, and the result must fit there too.
     fn bytes(&self) -> usize {
-        let pairs = self.metadata.iter().chain(&self.parsed);
-        RECORD_BYTES + self.line.len() + pairs.map(|(n, v)| n.len() + v.len() + 2 * TEXT_BYTES).sum::<usize>()
+        RECORD_BYTES + self.line.len() + pairs_bytes(&self.metadata) + pairs_bytes(&self.parsed)
     }
 }
 
@@ -86,7 +86,7 @@ pub(super) struct RecordCollector {
     plan: ColumnarPlan,
     /// The records collected so far. They are sorted only when the list may need truncating, and at the end of the scan.
     kept: Vec<CollectedRecord>,
-    /// The estimated size in bytes of the collected records and their streams' labels, once encoded for sending to another node.
+    /// The estimated size in bytes of the collected records and their streams' labels. It is at least their encoded size.
     bytes: usize,
     /// The sort key at which the result was truncated. Records at or after it are discarded.
     cutoff: Option<SortKey>,

@@ -518,6 +518,18 @@ fn another_tenant_sees_nothing() {
     assert_eq!((found("t"), found("other")), (2, 0));
 }
 
+/// Seed 12445434 of the simulation found a query that was refused because of one shard's result.
+#[test]
+fn many_short_fields_truncate_a_partial_result_by_their_memory() {
+    let line = (0..100).map(|field| format!("f{field}=1")).collect::<Vec<_>>().join(" ");
+    let sent = |timestamp| TestRecord { shard: 0, stream: 0, timestamp, line: line.clone(), level: None, seal: false };
+    let world = world(0, &[(0..2_000).map(sent).collect()]);
+    let parameters = RangeParameters { end: 2_000, limit: Some(2_000), ..Default::default() };
+    let query = Query::range("{app=`a`} | logfmt", parameters).unwrap();
+    assert!(run_scan(&query.requests("t")[0], &world.view).bytes() < PARTIAL_BYTES + PARTIAL_BYTES / 8);
+    assert!(matches!(run_query(query, &[world], &[0]), ResultData::Records(found) if found.len() == 2_000));
+}
+
 #[test]
 fn long_lines_truncate_a_partial_result_below_the_message_limit() {
     let line = "x".repeat(millpond_base::limits::LINE_BYTES_MAX);

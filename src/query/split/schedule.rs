@@ -116,7 +116,6 @@ pub struct ReadSchedule {
     /// The longest time that a range has taken, once one has completed.
     longest: Option<Duration>,
     largest_result: usize,
-    is_split: bool,
     /// Set once concurrent reads have exceeded the query's memory limit. Reads then run one at a time.
     is_serial: bool,
     last_id: u64,
@@ -139,7 +138,6 @@ impl ReadSchedule {
             failed_replicas: BTreeSet::new(),
             longest: None,
             largest_result: 0,
-            is_split: false,
             is_serial: false,
             last_id: 0,
         }
@@ -183,7 +181,6 @@ impl ReadSchedule {
             untried.insert(0, range.replica);
             let (key, read) = ((rank, self.next_id()), ShardRead { range: Some(*range), ..read.clone() });
             self.ranges.insert(key, OpenRange { read, untried, attempts: 0, has_failed: false });
-            self.is_split = true;
         }
     }
 
@@ -215,7 +212,7 @@ impl ReadSchedule {
             return FailureOutcome::Retried;
         };
         let open = range.and_then(|key| self.ranges.get_mut(&key));
-        if matches!(error, QueryError::Memory { .. }) && self.is_split && !is_alone {
+        if matches!(error, QueryError::Memory { .. }) && !is_alone {
             self.is_serial = true;
             match open {
                 Some(open) => {

@@ -96,6 +96,16 @@ fn reads_that_exceed_the_memory_limit_together_run_one_at_a_time() {
 }
 
 #[test]
+fn whole_shards_that_exceed_the_memory_limit_together_run_one_at_a_time() {
+    let (other, merger) = split(COUNT, 0, 1);
+    let mut schedule = ReadSchedule::new(3, merger.requests(), other.limits);
+    for read in schedule.advance(Duration::ZERO, &merger) {
+        assert_eq!(schedule.failed(read.id, &QueryError::Memory { max: 1 }), FailureOutcome::Retried);
+    }
+    assert_eq!(schedule.advance(Duration::ZERO, &merger).len(), 1);
+}
+
+#[test]
 fn a_log_query_reads_the_newest_ranges_first_and_drops_those_beyond_its_limit() {
     let (mut schedule, mut merger) = split("{a=`b`}", 30, 1);
     let started = schedule.advance(Duration::ZERO, &merger);
