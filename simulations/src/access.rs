@@ -15,6 +15,7 @@ use millpond_core::limits::TOKEN_LEASE;
 use tokio::time::{Instant, sleep};
 
 use crate::generator::SimRng;
+use crate::membership;
 use crate::node::SimNode;
 use crate::observe::SimulationObserver;
 
@@ -92,11 +93,12 @@ impl TokenAndRateLimitModel {
         }
     }
 
-    /// Returns a violation if any node's token state contradicts an acknowledged change. Only valid once all faults are healed and all
-    /// nodes have caught up.
+    /// Returns a violation if any member's token state contradicts an acknowledged change. Only valid once all faults are healed and all
+    /// members have caught up. A node that was removed while it was down never does, and [`Self::check_after_lease`] covers it.
     pub(crate) fn check_converged(&self, nodes: &[Arc<SimNode>]) -> Option<String> {
-        let known = self.state();
-        nodes.iter().filter_map(|node| Some((node.id, node.up()?))).find_map(|(id, up)| {
+        let (known, latest) = (self.state(), membership::latest(nodes));
+        let members = nodes.iter().filter(|node| membership::state(&latest, node).is_some());
+        members.filter_map(|node| Some((node.id, node.up()?))).find_map(|(id, up)| {
             let cluster = up.context.state.cluster().borrow().clone();
             cluster.id()?;
             known.tokens.iter().find_map(|(token, (revoked, _))| {

@@ -58,9 +58,12 @@ impl Simulation {
         let mut cluster = Cluster { world: self, nodes, batches: BTreeSet::new(), time };
         cluster.write("early").await;
         cluster.write("secret").await;
-        // A segment with a timestamp in the future would hold back all later ones.
-        join_all(cluster.nodes.iter().map(|node| keep_filling(node.disk(), LASTS))).await;
-        cluster.wait_until_tiered().await;
+        // A segment with a timestamp in the future is not due for ten minutes, unless the disks are filling after it was sealed.
+        let fill = async || {
+            join_all(cluster.nodes.iter().map(|node| keep_filling(node.disk(), LASTS))).await;
+            cluster.untiered()
+        };
+        self.wait_for("tier", fill).await;
         self.observer.trace.line(format_args!("mistake: {mistake:?}"));
         let counter = match mistake {
             StoreMistake::Copy { is_renamed } => cluster.run_copy(case, is_renamed).await,
@@ -266,14 +269,14 @@ impl Cluster<'_> {
         found
     }
 
-    /// Makes every shard seal, and waits until the records have left the nodes.
+    fn untiered(&self) -> Option<String> {
+        let tiered = self.tiered();
+        let local = self.batches.iter().find(|batch| tiered.get(**batch).is_none_or(|it| it.len() < STREAMS));
+        local.map(|batch| format!("the batch {batch} is not in the tier"))
+    }
+
     async fn wait_until_tiered(&self) {
-        let problem = async || {
-            let tiered = self.tiered();
-            let local = self.batches.iter().find(|batch| tiered.get(**batch).is_none_or(|it| it.len() < STREAMS));
-            local.map(|batch| format!("the batch {batch} is not in the tier"))
-        };
-        self.world.wait_for("tier", problem).await;
+        self.world.wait_for("tier", async || self.untiered()).await;
     }
 
     async fn compare(&self, when: &str) {
