@@ -302,3 +302,17 @@ fn a_leader_with_a_slow_clock_ends_a_grace_period_on_time() {
 fn a_file_that_was_leased_during_an_installation_is_deleted_later() {
     assert_plan_passes("leased-during-an-installation.json");
 }
+
+/// Bug (seed 12445466): a shard tiered nothing, because a node without a majority had accepted a record from the next year.
+///
+/// Fix: such a node asks the sender to retry.
+#[test]
+fn a_node_without_a_majority_stores_no_record_from_the_future() {
+    assert_plan_passes("future-record-without-a-majority.json");
+}
+
+/// Seed 12445441: the node never learns of later tokens, so it must refuse all of them.
+#[test]
+fn a_node_that_was_removed_while_it_was_down_decides_on_no_token() {
+    assert_plan_passes("removed-while-down.json");
+}

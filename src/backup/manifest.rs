@@ -121,7 +121,7 @@ pub struct BackupHistory {
     pub backup_stores: Vec<String>,
     /// The ids of the clusters whose records this one has.
     pub ancestors: Vec<String>,
-    /// The ids of the delete requests that it knew when it got those records.
+    /// The ids of the delete requests that it knew when it got those records, and of its own whose records it had erased.
     #[serde(default)]
     pub inherited_deletes: Vec<String>,
     /// What the cluster adds to a record's offset for Kafka's clients.

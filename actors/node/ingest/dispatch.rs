@@ -15,7 +15,7 @@ use millpond_core::block::l0::EncodedBatch;
 use millpond_core::id::{IdempotencyKey, NodeId, Offset, ShardId};
 use millpond_core::label::Labels;
 use millpond_core::limits;
-use millpond_core::protocol::{BulkOutcome, ProtocolError, RecordRejections, RejectionReason};
+use millpond_core::protocol::{BulkOutcome, RecordRejections, RejectionReason};
 use millpond_core::routing::RequestIdempotencyKey;
 use millpond_core::shard::{self, SubBatch, SubBatchOutcome};
 use tokio::time::Instant;
@@ -32,7 +32,7 @@ pub enum Event {
     /// A request was decoded, and its initial shards must answer these claims before it can be encoded.
     ClaimsNeeded { request: u64, claims: Vec<(ShardId, SubBatch)> },
     /// A request was decoded, routed and encoded, or was rejected.
-    Prepared { request: u64, outcome: Result<EncodedIngestRequest, ProtocolError> },
+    Prepared { request: u64, outcome: Result<EncodedIngestRequest, IngestStatus> },
     /// A Raft entry that was sent to a shard's leader has an outcome.
     AppendCompleted {
         /// The id that the ingester assigned to the entry when it sent it.
@@ -216,13 +216,13 @@ impl IngestDispatcher {
         &mut self,
         context: IngestEventContext<'_>,
         request: u64,
-        outcome: Result<EncodedIngestRequest, ProtocolError>,
+        outcome: Result<EncodedIngestRequest, IngestStatus>,
     ) {
         let Some(open) = self.requests.get_mut(&request) else { return };
         let prepared = match outcome {
             Ok(prepared) => prepared,
-            Err(error) => {
-                open.failure = Some(IngestStatus::Malformed(error));
+            Err(failure) => {
+                open.failure = Some(failure);
                 self.respond(request);
                 return;
             }

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::dispatch::{DispatchClusterView, Effect, Event, IngestDispatcher};
-use super::{IngestResult, IngestSubmission};
+use super::{IngestResult, IngestStatus, IngestSubmission};
 use crate::context::messages::ReplicaMessage;
 use crate::context::messages::append::{AppendOutcome, AppendReply};
 use crate::context::state::{LEADER_POLL, NodeState, TimeBounds};
@@ -41,6 +41,9 @@ pub struct UnclaimedRequest {
     split: SplitIngestRequest,
     is_small: bool,
 }
+
+const TIME_UNKNOWN: &str =
+    "a timestamp is ahead of this node's clock, which it cannot check without a majority; retry the whole request";
 
 /// The actor that sends the records of ingest requests to their shard leaders.
 #[derive(Debug)]
@@ -154,17 +157,22 @@ impl IngesterState {
         }
         let (earliest, latest) = (time.earliest, time.ceiling());
         let oldest = config.cluster.retention.oldest(earliest).max(bounds.retention_cutoff(earliest));
-        let acceptance = TimestampBounds { now: now.clamp(earliest, latest), latest, oldest };
+        let now = if earliest == latest { latest } else { node_state.time().agreed(now).min(latest) };
+        let acceptance = TimestampBounds { now, latest, oldest };
         self.keep_ticking();
         // A pipeline may be slow, so it never runs inline.
         let is_small = submission.is_small() && submission.pipeline.is_none();
         let prepare = move || {
-            let prepared = prepare(submission, &acceptance, &rules, nonce)?;
+            let mut prepared = prepare(submission, &acceptance, &rules, nonce).map_err(IngestStatus::Malformed)?;
+            // Only a majority can tell whose clock is wrong. Once stored, such a record holds back its shard's retention and tiering.
+            if !time.is_majority && !prepared.limit_time(time.latest) {
+                return Err(IngestStatus::Unavailable(TIME_UNKNOWN));
+            }
             // A request that stores nothing does not count against the tenant's rate limit.
             let bytes = prepared.raw_bytes();
             match tenant.map_or(Ok(()), |tenant| node_state.tenants().admit(&tenant, bytes)) {
                 Ok(()) => Ok(prepared),
-                Err(wait) => Err(ProtocolError::RateLimited { seconds: wait.as_secs() + 1 }),
+                Err(wait) => Err(IngestStatus::Malformed(ProtocolError::RateLimited { seconds: wait.as_secs() + 1 })),
             }
         };
         self.run(is_small, move || match prepare() {
@@ -172,7 +180,8 @@ impl IngesterState {
                 IngesterMessage::Unclaimed { request, unclaimed: Box::new(UnclaimedRequest { split, is_small }) }
             }
             outcome => {
-                let outcome = outcome.and_then(|split| split.encode(&FamilySizes::new()));
+                let outcome =
+                    outcome.and_then(|split| split.encode(&FamilySizes::new()).map_err(IngestStatus::Malformed));
                 IngesterMessage::Event(Event::Prepared { request, outcome })
             }
         });
@@ -200,7 +209,8 @@ impl IngesterState {
     fn encode(&mut self, request: u64, sizes: FamilySizes) {
         let Some(unclaimed) = self.unclaimed.remove(&request) else { return };
         self.run(unclaimed.is_small, move || {
-            IngesterMessage::Event(Event::Prepared { request, outcome: unclaimed.split.encode(&sizes) })
+            let outcome = unclaimed.split.encode(&sizes).map_err(IngestStatus::Malformed);
+            IngesterMessage::Event(Event::Prepared { request, outcome })
         });
     }
 

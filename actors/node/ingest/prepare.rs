@@ -24,6 +24,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use millpond_core::backup::{BackupError, replay};
 use millpond_core::block::l0::BatchEncoder;
+use millpond_core::deletion::newest_timestamp;
 use millpond_core::id::{IdempotencyKey, ShardId};
 use millpond_core::label::Labels;
 use millpond_core::limits::{ENTRY_BYTES_MAX, RECORD_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, STREAM_TTL};
@@ -119,6 +120,13 @@ impl SplitIngestRequest {
     /// Returns the size of the records to store.
     pub fn raw_bytes(&self) -> u64 {
         if self.groups.is_empty() { 0 } else { self.request.raw_bytes as u64 }
+    }
+
+    /// Applies an upper bound on the current time that decoding did not have. Returns false if a record is too far ahead of it.
+    pub fn limit_time(&mut self, latest: i64) -> bool {
+        self.pipeline.iter_mut().for_each(|(_, bounds)| bounds.latest = latest);
+        let streams = self.groups.iter().flat_map(|group| &group.parts).flat_map(|part| &part.streams);
+        streams.flat_map(|stream| &stream.records).all(|record| record.timestamp <= newest_timestamp(latest))
     }
 
     /// Returns the claims that initial shards must answer before the request is encoded.

@@ -159,11 +159,7 @@ impl StreamProtocolClient {
         (self.batches, self.attempts) = (self.batches + 1, 0);
         // Senders that expect no acknowledgement may write the same batch several times on one connection.
         let copies = if self.kind.retries() { 1 } else { self.repeats() };
-        // Allow a batch with a far-future timestamp to be stored twice. A node that cannot reach a majority cannot verify its clock and
-        // keeps the timestamp. A retry on another node may replace it, and then is not deduplicated.
-        let versions =
-            if messages.iter().any(|message| matches!(message.time, SentTimestamp::FarAhead(_))) { 2 } else { 1 };
-        (0..copies * versions).for_each(|_| self.workload.ledger().sent(messages));
+        (0..copies).for_each(|_| self.workload.ledger().sent(messages));
         let body = wire::encode(self.kind.framing(), messages, self.kind.retries().then_some(self.batches));
         let acknowledged =
             if self.kind.retries() { self.send_with_retries(&body).await } else { self.attempt(&body, copies).await };
@@ -172,7 +168,7 @@ impl StreamProtocolClient {
         if self.kind == SenderKind::Journald
             && messages.iter().any(|message| !matches!(message.time, SentTimestamp::Usable(_)))
         {
-            (versions..self.attempts * versions).for_each(|_| self.workload.ledger().sent(messages));
+            (1..self.attempts).for_each(|_| self.workload.ledger().sent(messages));
         }
         let (name, first) = (self.kind.name(), messages[0].number);
         self.workload.observed.trace.line(format_args!("{name} sent {copies} from message {first}: {acknowledged}"));

@@ -58,7 +58,7 @@ impl Simulation {
         let mut cluster = Cluster { world: self, nodes, batches: BTreeSet::new(), time };
         cluster.write("early").await;
         cluster.write("secret").await;
-        // A segment with a timestamp in the future is not due for ten minutes, unless the disks are filling after it was sealed.
+        // Records that wrong clocks have dated may not be due during the run, unless the disks are filling after they are sealed.
         let fill = async || {
             join_all(cluster.nodes.iter().map(|node| keep_filling(node.disk(), LASTS))).await;
             cluster.untiered()

@@ -324,6 +324,6 @@ fn a_malformed_or_empty_request_is_answered_immediately() {
     assert!(matches!(ingester.answers[0].1.status, IngestStatus::Stored));
     let request = ingester.dispatch.open(ingester.now, false);
     let error = millpond_core::protocol::RequestBodyFormat::of_push(Some("no type")).unwrap_err();
-    ingester.handle(Event::Prepared { request, outcome: Err(error) });
+    ingester.handle(Event::Prepared { request, outcome: Err(IngestStatus::Malformed(error)) });
     assert!(matches!(ingester.answers[1].1.status, IngestStatus::Malformed(_)) && ingester.dispatch.is_idle());
 }

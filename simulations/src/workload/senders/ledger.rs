@@ -82,9 +82,7 @@ impl SenderLedger {
         let is_replaced = (timestamp - EPOCH).abs() < CLOCKS_WITHIN && has_original;
         let is_right = match message.time {
             SentTimestamp::Usable(sent) => is_kept(sent),
-            // A node that cannot reach a majority cannot verify its clock, so it may keep a far-future timestamp.
-            SentTimestamp::FarAhead(sent) => is_replaced || is_kept(sent),
-            SentTimestamp::Unreadable => is_replaced,
+            SentTimestamp::FarAhead(_) | SentTimestamp::Unreadable => is_replaced,
         };
         if !is_right {
             let (time, with) = (message.time, if has_original { "with" } else { "without" });
@@ -163,7 +161,7 @@ mod tests {
             (&early, EPOCH + 1, true, true),
             (&early, EPOCH + 1, false, false),
             (&early, ahead, true, false),
-            (&early, ahead, false, true),
+            (&early, ahead, false, false),
         ] {
             let identified = ledger.identify(shown(message, 0, timestamp, has_original));
             assert_eq!(identified.is_ok(), is_right, "{message:?} at {timestamp}: {identified:?}");
