@@ -137,6 +137,8 @@ struct SimNodeState {
     older: bool,
     /// The data directory is a stale copy or lacks its WAL, so the node must not keep running with it.
     has_lost_data: bool,
+    /// The stale copy is of an earlier data directory of this node, so the cluster may have replaced it.
+    is_superseded: bool,
     /// The node's next start finds no WAL.
     wal_lost: bool,
     /// The node's next start has a different shard count in its configuration.
@@ -161,6 +163,7 @@ impl SimNodeState {
             damaged: false,
             older,
             has_lost_data: false,
+            is_superseded: false,
             wal_lost: false,
             other_shards: false,
             is_duplicate: false,
@@ -439,6 +442,7 @@ impl SimNode {
         {
             let mut state = self.state();
             (state.data_dir_id, state.has_lost_data, state.damaged) = (None, false, false);
+            state.is_superseded = false;
             state.disk = disk.unwrap_or_else(|| state.disk.clone());
         }
         self.observed.saw(saw);
@@ -524,6 +528,9 @@ impl SimNode {
                 } else if *end == ExitReason::StaleDataDir && expected {
                     drop(state);
                     self.reset_data(None, "older folder set aside");
+                } else if *end == ExitReason::BadDataDir && state.is_superseded {
+                    drop(state);
+                    self.reset_data(Some(LossyDisk::new(self.random.next_u64())), "node wiped");
                 } else if !expected {
                     drop(state);
                     self.observed.violation(format_args!("node {} halted unexpectedly, {end:?}: {why}", self.id));
@@ -624,7 +631,10 @@ impl SimNode {
             config.cluster.shards += 1;
         }
         data_dir.check_shards(config.cluster.shards)?;
-        self.state().data_dir_id = Some(data_dir.identity.identity.store);
+        let previous = self.state().data_dir_id.replace(data_dir.identity.identity.store);
+        if self.has_lost_data() && previous != Some(data_dir.identity.identity.store) {
+            self.state().is_superseded = true;
+        }
         if !self.state().is_duplicate {
             self.observed.node_started(self.id, data_dir.identity.identity.store, disk.clone());
         }
