@@ -18,7 +18,7 @@ use crate::harness::{Load, MILLPOND, Producers, TestCluster, WAIT_TIMEOUT, files
 const LINE_BYTES: usize = 256 << 10;
 
 /// Runs the binary with these environment variables. Also returns stdout and stderr as one string.
-async fn millpond(arguments: &[&str], variables: &[(String, String)]) -> (Output, String) {
+pub async fn millpond(arguments: &[&str], variables: &[(String, String)]) -> (Output, String) {
     let mut command = tokio::process::Command::new(MILLPOND);
     command.args(arguments).envs(variables.iter().cloned());
     let output = command.output().await.unwrap();

@@ -50,7 +50,9 @@ impl Source {
         world.start_all().await;
         let this = Self { world, dir };
         this.store(3).await;
-        this.wait_for_local_segments(|names| !names.is_empty()).await;
+        // The segment can move to the tier between two polls.
+        this.wait_for_local_segments(|names| !names.is_empty() || !files(&this.path("tier"), ".blocks").is_empty())
+            .await;
         this.store(0).await;
         this.wait_for_local_segments(|names| names.iter().all(|name| !name.starts_with(&"0".repeat(20)))).await;
         this

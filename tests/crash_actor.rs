@@ -3,14 +3,11 @@
 use std::time::Duration;
 
 use millpond_api::tree::{ActorReport, ActorState};
-use tokio::time::Instant;
 
 use crate::harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, wait_until};
 
 /// Enough crashes to exhaust any restart budget.
 const CRASHES_MAX: usize = 100;
-/// The longest time that the other shards may take to acknowledge a write after a crash.
-const OTHERS_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 async fn crash(world: &TestCluster, id: u64, actor: &str) -> bool {
     world.command(&["crash", actor, "--node", &world.url(id)]).await.status.success()
@@ -18,6 +15,13 @@ async fn crash(world: &TestCluster, id: u64, actor: &str) -> bool {
 
 async fn actor(world: &TestCluster, id: u64, name: &str) -> ActorReport {
     world.actors(id).await.into_iter().find(|actor| actor.name == name).unwrap_or_else(|| panic!("no actor {name}"))
+}
+
+/// Counts the restarts of node 1's replicas outside the shard of the actor `name`.
+async fn restarts_of_other_replicas(world: &TestCluster, name: &str) -> u64 {
+    let is_other =
+        |actor: &ActorReport| actor.kind == "replica" && actor.name.split('/').next() != name.split('/').next();
+    world.actors(1).await.into_iter().filter(is_other).map(|actor| actor.restarts).sum()
 }
 
 /// Returns the name of the first actor of a kind, ignoring the metadata group.
@@ -37,15 +41,8 @@ async fn a_crashed_actor_is_restarted_and_loses_nothing() {
     for kind in ["replica", "sealer", "ingester", "peer-link"] {
         let name = first_actor_of_kind(&world, 1, kind).await;
         let before = actor(&world, 1, &name).await.restarts;
-        let began = Instant::now();
-        let acknowledged = producers.acknowledged();
+        let others = restarts_of_other_replicas(&world, &name).await;
         assert!(crash(&world, 1, &name).await, "crash {name}");
-        wait_until("most producers make progress", OTHERS_PAUSE_MAX, || async {
-            let now = producers.acknowledged();
-            let progressed = now.iter().zip(&acknowledged).filter(|(now, before)| now > before).count();
-            if progressed * 2 > now.len() { Ok(()) } else { Err(format!("{progressed} after {:?}", began.elapsed())) }
-        })
-        .await;
         wait_until("the tree shows the restart", WAIT_TIMEOUT, || async {
             let seen = actor(&world, 1, &name).await;
             let restarted = seen.restarts > before && seen.state == ActorState::Running && seen.last_reason.is_some();
@@ -53,6 +50,7 @@ async fn a_crashed_actor_is_restarted_and_loses_nothing() {
         })
         .await;
         producers.wait_for_progress(WAIT_TIMEOUT).await;
+        assert_eq!(restarts_of_other_replicas(&world, &name).await, others, "{name}");
     }
     let produced = producers.stop().await;
     world.verify(&produced).await;

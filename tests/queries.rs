@@ -115,6 +115,24 @@ async fn a_query_over_segments_is_cancelled_on_all_nodes_when_its_client_disconn
     check_cancellation(&world).await;
 }
 
+/// Fails if the slow query ends first: a node may finish its scans between two polls, or lead no shard for a while.
+async fn start_on_all_nodes(world: &TestCluster) -> Result<TcpStream, String> {
+    let (socket, mut status) = (world.request_without_reading(1, &range(SLOW_QUERY)).await, [0; 12]);
+    let runs = wait_until("the query runs on all nodes", WAIT_TIMEOUT, || async {
+        let running = world.running_anywhere().await;
+        let scanning = running.iter().filter(|(_, scans)| *scans > 0).count();
+        if running[0].0 == 1 && scanning == 3 { Ok(()) } else { Err(format!("{running:?}")) }
+    });
+    tokio::select! {
+        biased;
+        _ = socket.peek(&mut status) => {
+            assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 200");
+            Err("the query has ended".to_owned())
+        }
+        () = runs => Ok(socket),
+    }
+}
+
 /// Repeatedly measures how much CPU time a query still takes after its client disconnects.
 async fn check_cancellation(world: &TestCluster) {
     let client = Client::new(QUERY_TIMEOUT);
@@ -125,13 +143,7 @@ async fn check_cancellation(world: &TestCluster) {
 
     let mut wasted = Vec::new();
     for _ in 0..DISCONNECTS {
-        let socket = world.request_without_reading(1, &range(SLOW_QUERY)).await;
-        wait_until("the query runs on all nodes", WAIT_TIMEOUT, || async {
-            let running = world.running_anywhere().await;
-            let scanning = running.iter().filter(|(_, scans)| *scans > 0).count();
-            if running[0].0 == 1 && scanning == 3 { Ok(()) } else { Err(format!("{running:?}")) }
-        })
-        .await;
+        let socket = wait_until("a query is seen on all nodes", 2 * WAIT_TIMEOUT, || start_on_all_nodes(world)).await;
         let left = world.cluster.cpu().unwrap();
         drop(socket);
         wait_until("all queries and scans stop", WAIT_TIMEOUT, || async {

@@ -46,7 +46,7 @@ impl TestCluster {
 async fn replicas_move_when_a_node_is_lost_added_or_drained() {
     let mut world = TestCluster::prepare_shards(4, 8, SEAL_EARLY, GRACE);
     world.start_all().await;
-    let producers = Producers::start(&world.cluster, Load::fixed_rate());
+    let producers = Producers::with_timeout(&world.cluster, Load::fixed_rate(), WAIT_TIMEOUT);
     producers.wait_for_progress(WAIT_TIMEOUT).await;
     let began = Instant::now();
 

@@ -340,7 +340,7 @@ async fn certificates_change_under_load_without_a_failed_request() {
     let mut world = TestCluster::prepare_secure(3);
     world.start_all().await;
     let cluster = world.dir.path().join("cluster.toml");
-    let producers = Producers::start(&world.cluster, Load::light());
+    let producers = Producers::with_timeout(&world.cluster, Load::light(), WAIT_TIMEOUT);
     producers.wait_for_progress(WAIT_TIMEOUT).await;
     producers.take_worst();
     world.run(&["certs", "renew", "--cluster", cluster.to_str().unwrap()]).await;

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use millpond_testbed::local::disk_bytes;
 use serde_json::Value;
 
-use crate::backup::{incompressible_lines, run_ok};
+use crate::backup::{incompressible_lines, millpond, run_ok};
 use crate::harness::outage::ProxyMode;
 use crate::harness::{WAIT_TIMEOUT, files, metric, wait_until};
 
@@ -234,8 +234,8 @@ async fn uploads_continue_while_removals_fail_and_renewed_credentials_need_no_re
     let [config, data] = ["node-1.toml", "dry-run"].map(|name| tiered.world.path_of(name));
     let attach = ["store", "attach", "--config", &config, "--data", &data, "--dry-run"];
     wait_until("every shard has described its new bundle", WAIT_TIMEOUT, async || {
-        let plan = run_ok(&attach, &tiered.bucket.variables()).await;
-        if plan.contains("408 records") { Ok(()) } else { Err(plan) }
+        let (output, plan) = millpond(&attach, &tiered.bucket.variables()).await;
+        if output.status.success() && plan.contains("408 records") { Ok(()) } else { Err(plan) }
     })
     .await;
 

@@ -431,8 +431,13 @@ pub struct ProducerTotals {
 impl Producers {
     /// Starts producers that write to all nodes of a cluster.
     pub fn start(cluster: &LocalCluster, load: Load) -> Self {
+        Self::with_timeout(cluster, load, ATTEMPT_TIMEOUT)
+    }
+
+    /// For tests that count attempts: with a long `timeout`, only a failure causes a retry, and a slow host does not.
+    pub fn with_timeout(cluster: &LocalCluster, load: Load, timeout: Duration) -> Self {
         let nothing = ProducerTotals { acknowledged: vec![0; load.producers], sent: vec![0; load.producers] };
-        Self::resume(cluster, load, Client::with_credentials(ATTEMPT_TIMEOUT, cluster.credentials().unwrap()), &nothing)
+        Self::resume(cluster, load, Client::with_credentials(timeout, cluster.credentials().unwrap()), &nothing)
     }
 
     /// Starts producers that use `client` and continue after the records acknowledged in `before`.
