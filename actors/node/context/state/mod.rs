@@ -36,7 +36,6 @@ use millpond_api::health::NodeProblem;
 use millpond_core::cluster::ClusterState;
 use millpond_core::health::{ClusterHealth, Fitness, RecordIntake};
 use millpond_core::id::{NodeId, ShardId};
-use millpond_core::placement::MemberState;
 use prometheus_client::metrics::MetricType;
 
 pub use self::announcement::NodeAnnouncement;
@@ -156,8 +155,7 @@ impl NodeState {
     /// Returns what is known to be wrong with each member.
     pub fn problems(&self) -> Vec<NodeProblem> {
         let cluster = self.cluster().borrow().clone();
-        let members = cluster.members().iter().filter(|(_, member)| member.state != MemberState::Removed);
-        members.flat_map(|(node, _)| self.health().problems(*node)).collect()
+        cluster.current_nodes().flat_map(|node| self.health().problems(node)).collect()
     }
 
     /// Returns the nodes with a voting replica of a group.
@@ -193,7 +191,7 @@ impl NodeState {
 
     /// Returns true if a majority of the members, including this node, is connected.
     pub fn is_in_majority(&self) -> bool {
-        2 * self.peers().supported_versions().len() > self.cluster().borrow().members().len()
+        2 * self.peers().supported_versions().len() > self.cluster().borrow().current_nodes().count()
     }
 
     /// Marks this node as shutting down, so that it accepts no more leadership.

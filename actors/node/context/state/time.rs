@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use millpond_core::cluster::ClusterMember;
 use millpond_core::id::NodeId;
 use millpond_core::limits;
-use millpond_core::placement::MemberState;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -103,8 +101,7 @@ impl ClusterTime {
     /// Returns the earliest and latest possible current time.
     pub fn bounds(&self, now: i64) -> TimeBounds {
         let connected: Vec<i64> = self.clocks(now, |reading| reading.is_connected).into_values().collect();
-        let belongs = |member: &&ClusterMember| member.state != MemberState::Removed;
-        let members = self.cluster.borrow().members().values().filter(belongs).count();
+        let members = self.cluster.borrow().current_nodes().count();
         // A node that has just started knows no cluster members yet, and must not conclude that it reaches a majority.
         let is_majority = members > 0 && connected.len() * 2 > members;
         let time = TimeBounds::median(connected, is_majority);
