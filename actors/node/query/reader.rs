@@ -45,6 +45,8 @@ use crate::tier::TierReader;
 
 /// The timeout for getting a read view from a replica. An election takes longer and is covered by retries.
 const READ_VIEW_TIMEOUT: Duration = Duration::from_millis(950);
+/// How long a leader with a working majority may take instead. On a busy node, starting again would never succeed.
+const BUSY_VIEW_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Creates a [`ShardReader`] for each query. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -275,7 +277,8 @@ impl ShardReader {
         }
     }
 
-    /// Performs a linearizable read of a shard. Follows leader changes, and fails if there is no leader for `UNAVAILABLE_AFTER`.
+    /// Performs a linearizable read of a shard. Follows leader changes. Like a write, it fails after `UNAVAILABLE_AFTER`, unless the
+    /// shard has a working majority and is only electing or busy.
     pub(super) async fn read(
         &self,
         shard: ShardId,
@@ -310,10 +313,13 @@ impl ShardReader {
                 }
                 (ShardReadFailure::Failed { error, .. }, _) => return Err(error),
                 (ShardReadFailure::NotNow(why), _) => {
-                    let long_work = began.elapsed() > limits::UNAVAILABLE_AFTER;
+                    // Near the deadline, the cause or a partial result is worth more than another attempt.
+                    let waits = self.context.state.can_commit(shard) && Instant::now() + BUSY_VIEW_TIMEOUT < deadline;
+                    let patience = if waits { limits::SHARD_COMMAND_DEADLINE } else { limits::UNAVAILABLE_AFTER };
+                    let long_work = began.elapsed() > patience;
                     let since = if long_work { Instant::now() } else { failing_since.unwrap_or(began) };
                     failing_since = Some(since);
-                    if since.elapsed() >= limits::UNAVAILABLE_AFTER {
+                    if since.elapsed() >= patience {
                         return Err(QueryError::Unavailable { shard, why });
                     }
                     sleep(LEADER_POLL).await;
@@ -431,10 +437,15 @@ impl ShardReader {
         let began = Instant::now();
         let not_now = |why: &str| ShardReadFailure::NotNow(why.to_owned());
         let replica = self.context.state.shards().replica(shard).ok_or_else(|| not_now("the shard does not exist"))?;
-        let (reply, view) = oneshot();
+        let (reply, mut view) = oneshot();
         let read = ReplicaMessage::Read { linearizable, reply: reply.into() };
         replica.cast(read).map_err(|_| not_now("the contacted node is not running a replica of it"))?;
-        match timeout(READ_VIEW_TIMEOUT, view).await {
+        let (state, mut outcome) = (&self.context.state, timeout(READ_VIEW_TIMEOUT, &mut view).await);
+        let is_busy = || linearizable && state.health().keeps_up(state.node) && state.can_commit(shard);
+        while outcome.is_err() && began.elapsed() < BUSY_VIEW_TIMEOUT && is_busy() {
+            outcome = timeout(LEADER_POLL, &mut view).await;
+        }
+        match outcome {
             Ok(Ok(view)) => {
                 let view = view.map_err(ShardReadFailure::of)?;
                 let (node, view_took) = (Some(self.context.env.node), micros(began.elapsed()));

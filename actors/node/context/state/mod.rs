@@ -34,7 +34,7 @@ use std::sync::Arc;
 
 use millpond_api::health::NodeProblem;
 use millpond_core::cluster::ClusterState;
-use millpond_core::health::{ClusterHealth, Fitness, RecordIntake};
+use millpond_core::health::{ClusterHealth, DiskCondition, Fitness, RecordIntake};
 use millpond_core::id::{NodeId, ShardId};
 use prometheus_client::metrics::MetricType;
 
@@ -174,6 +174,13 @@ impl NodeState {
         }
         let voters = self.voters(shard);
         self.health().with(|health| health.has_room(&voters))
+    }
+
+    /// Returns true if a majority of a group is connected and has working disks, so that waiting for it is worthwhile.
+    pub fn can_commit(&self, shard: ShardId) -> bool {
+        let voters = self.voters(shard);
+        self.health()
+            .with(|health| health.has_majority(&voters, |node| !node.is_full && node.disk != DiskCondition::Stalled))
     }
 
     /// See [`ClusterHealth::intake`].
