@@ -42,6 +42,9 @@ pub struct StoreClaim {
     pub anchor: Option<u64>,
     /// The sequence at which the store was last adopted, or 0. A rollback reuses Raft indexes, so this orders what is named by them.
     pub epoch: u64,
+    /// The highest sequence that was seen in the store before a change. An older copy of the store lacks it.
+    #[serde(default)]
+    pub confirmed: u64,
 }
 
 impl CatalogueValue for StoreClaim {
@@ -55,6 +58,8 @@ pub enum NotOwned {
         "it lacks what this cluster stored there, so it may be the wrong one. Mount the right one. If this is the right one"
     )]
     Unmarked,
+    #[error("it is an older copy of the store. Mount the current one. If that is lost")]
+    Outdated,
     #[error("it belongs to the cluster `{0}`, whose data directories these are. If that cluster was only renamed")]
     OtherName(String),
     #[error(
@@ -72,11 +77,13 @@ impl StoreClaim {
         let is_own =
             |found: &Marker| after.is_some_and(|own| *found == own.marker || found.sequence < own.marker.sequence);
         let is_anchor = |found: &Marker| [before, after].iter().flatten().any(|own| own.anchor == Some(found.sequence));
+        let is_newer = |own: &Self| own.is_marked() && markers.iter().all(|found| found.sequence < own.confirmed);
         match after {
             _ if millpond_base::mutant!(OwnershipUnchecked) => Ok(()),
             Some(claim) if claim.owner != name => Err(NotOwned::OtherName(claim.owner.clone())),
             _ if !markers.iter().all(is_own) => Err(NotOwned::UsedByCopy),
             _ if before.is_some_and(Self::is_marked) && !markers.iter().any(is_anchor) => Err(NotOwned::Unmarked),
+            _ if before.is_some_and(is_newer) => Err(NotOwned::Outdated),
             Some(_) | None => Ok(()),
         }
     }
@@ -91,7 +98,7 @@ impl StoreClaim {
     }
 
     pub fn first(owner: &str, nonce: u64) -> Self {
-        Self { owner: owner.to_owned(), marker: Marker { sequence: 1, nonce }, anchor: None, epoch: 0 }
+        Self { owner: owner.to_owned(), marker: Marker { sequence: 1, nonce }, anchor: None, epoch: 0, confirmed: 0 }
     }
 
     /// Returns the claim that follows this one, whose marker must be in the store.

@@ -175,6 +175,8 @@ async fn a_request_that_is_taken_over_after_a_rollback_can_be_cancelled_for_the_
     }
     source.wait_for_saved_requests(0).await;
     let request = source.delete_marked().await;
+    let is_saved = async || files(&source.path("backups"), &format!("{request}.json")).pop().ok_or_else(String::new);
+    wait_until("the store has the request", WAIT_TIMEOUT, is_saved).await;
     source.wait_for_saved_requests(1).await;
     source.restart(roll_back).await;
     source.change_store(&["adopt", &url(&source.path("backups")), "--later-deletes", "apply"]).await.unwrap();
@@ -545,12 +547,12 @@ async fn an_attached_cluster_does_not_silently_give_up_undescribed_records() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rollback_does_not_run_a_request_that_was_cancelled_meanwhile() {
-    let mut source = Source::start(1, "15s").await;
+    let mut source = Source::start(1, "40s").await;
     let (original, node) = (records_of(&source.world, "api").await, source.world.url(1));
     source.back_up(1, "backups").await;
     let request = source.delete_marked().await;
     source.wait_for_saved_requests(1).await;
-    source.restart(|data, settings| keep_copy(data, settings).replace("\"15s\"", "\"1h\"")).await;
+    source.restart(|data, settings| keep_copy(data, settings).replace("\"40s\"", "\"1h\"")).await;
     let cancel = ["delete", "cancel", &request, "--node", &node];
     source.world.run(&cancel).await;
     source.wait_for_saved_requests(0).await;
@@ -654,4 +656,32 @@ async fn a_request_that_finished_before_a_backup_spares_the_records_that_are_res
     run_ok(&["restore", "--from", &url(&source.path("migration")), "--node", &source.world.url(1)], &[]).await;
     let (id, _) = source.back_up(1, "backups").await;
     assert_eq!(source.restore(&id).await.0, kept);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_of_a_store_that_is_one_change_old_does_not_pass_for_it() {
+    let source = Source::start(1, "1h").await;
+    source.back_up(1, "backups").await;
+    copy_dir(&source.path("backups"), &source.path("older"));
+    source.back_up(1, "backups").await;
+    fs::rename(source.path("backups"), source.path("current")).unwrap();
+    fs::rename(source.path("older"), source.path("backups")).unwrap();
+    assert!(source.refused_backup().await.contains("it is an older copy"));
+    source.change_store(&["adopt", &url(&source.path("backups"))]).await.unwrap();
+    source.back_up(1, "backups").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_tier_is_repaired_only_once_it_is_adopted() {
+    let mut source = Source::start(1, "1h").await;
+    let (original, _) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
+    let mount = source.path("tier");
+    source.restart(|_, settings| lose(&mount, settings)).await;
+    fs::create_dir_all(&mount).unwrap();
+    let (tier, backups, node) = (url(&mount), url(&source.path("backups")), source.world.url(1));
+    let repair = ["tier", "repair", &tier, "--from", &backups, "--node", &node];
+    assert!(run_failing(&repair, &[]).await.contains("Mount the right one") && files(&mount, "").is_empty());
+    source.change_store(&["adopt", &tier]).await.unwrap();
+    run_ok(&repair, &[]).await;
+    assert_eq!(records_of(&source.world, "api").await, original);
 }

@@ -204,7 +204,9 @@ pub(crate) async fn is_current_copy(
     for location in locations.iter().filter(|location| location.value.url == *url) {
         match location.value.ownership(context).is_current_in(copy.markers()).await {
             Ok(true) => {}
-            Ok(false) | Err(OwnershipError::NotOwned { why: NotOwned::Unmarked, .. }) => return Ok(false),
+            Ok(false) | Err(OwnershipError::NotOwned { why: NotOwned::Unmarked | NotOwned::Outdated, .. }) => {
+                return Ok(false);
+            }
             Err(error) => return Err(error),
         }
     }

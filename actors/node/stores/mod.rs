@@ -8,7 +8,7 @@ pub mod routes;
 
 use futures_util::TryFutureExt as _;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
-use millpond_core::cluster::{ClusterCommand, NotOwned, UndecodableObject};
+use millpond_core::cluster::{ClusterCommand, UndecodableObject};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::{ShardId, Term};
 use millpond_core::limits;
@@ -75,7 +75,7 @@ impl StorageHandle {
         self.context.config().cluster.backup.as_ref().is_some_and(|schedule| url.is(schedule.url.as_str()))
     }
 
-    /// Prepares for a repair of the tier, and returns the reason if there must be none. It may refill a tier that has lost everything.
+    /// Prepares for a repair of the tier, and returns the reason if there must be none.
     pub async fn tier_refusal(&self) -> Option<String> {
         if let Err(why) = self.writable_directory() {
             return Some(why.to_string());
@@ -89,9 +89,7 @@ impl StorageHandle {
             return Some(format!("the node cannot apply the old cluster's delete requests yet: {why}"));
         }
         match Ownership::of_tier(&self.context).check(&*self.context.tier.store().await.ok()?).await {
-            Err(error @ OwnershipError::NotOwned { why: NotOwned::OtherName(_) | NotOwned::UsedByCopy, .. }) => {
-                Some(error.to_string())
-            }
+            Err(error @ OwnershipError::NotOwned { .. }) => Some(error.to_string()),
             Ok(()) | Err(_) => None,
         }
     }

@@ -129,7 +129,11 @@ impl<'a> Ownership<'a> {
             return Ok(());
         }
         for claim in self.all_claims(store).await? {
-            claim.inspect(store).await?;
+            match claim.inspect(store).await {
+                // Its markers came with a copy of another store, which has gone on since.
+                Err(OwnershipError::NotOwned { why: NotOwned::Outdated, .. }) if claim.name != self.name => {}
+                outcome => drop(outcome?),
+            }
         }
         Ok(())
     }
@@ -185,7 +189,11 @@ impl<'a> Ownership<'a> {
             write(claim.value.marker).await?;
         }
         write(self.advance(Some(&claim), &claim.value.next(nonce())).await?.value.marker).await?;
-        let (_, markers) = self.inspect(store).await?;
+        let (current, markers) = self.inspect(store).await?;
+        if let Some(current) = current.filter(|current| markers.contains(&current.value.marker)) {
+            let confirmed = current.value.marker.sequence;
+            self.advance(Some(&current), &StoreClaim { confirmed, ..current.value.clone() }).await?;
+        }
         // Old markers do no harm if they cannot be removed.
         for old in markers.into_iter().filter(|marker| claim.value.outdates(*marker)) {
             if store.delete(self.object(old)).await.is_err() {

@@ -188,8 +188,8 @@ impl StorageHandle {
             }
         }
         match Ownership::of_tier(context).check(&*copy).await {
-            Err(OwnershipError::NotOwned { why: NotOwned::Unmarked, .. }) => {
-                return Err(Refused(format!("{to} lacks the directory `owners`; {advice}")));
+            Err(OwnershipError::NotOwned { why: NotOwned::Unmarked | NotOwned::Outdated, .. }) => {
+                return Err(Refused(format!("{to} lacks objects in the directory `owners`; {advice}")));
             }
             // A copy of the cluster may move to a copy of the tier, and adopt that.
             Ok(()) | Err(OwnershipError::NotOwned { .. }) => {}

@@ -87,7 +87,9 @@ impl TierReader {
             return QueryError::Damaged {
                 shard,
                 range,
-                what: format!("{error}; restore it with `millpond tier repair`"),
+                what: format!(
+                    "{error}; check that the right store is mounted, or restore it with `millpond tier repair`"
+                ),
             };
         }
         let times = range.map(|range| format!(" from {} to {}", to_rfc3339(range.earliest), to_rfc3339(range.latest)));
