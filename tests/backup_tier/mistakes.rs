@@ -528,8 +528,10 @@ async fn a_delete_in_an_attached_cluster_reaches_the_backup_that_its_predecessor
     run_ok(&["restore", "--from", &backups, "--to", &node], &[]).await;
     source.wait_until_attachable("80 records").await;
     source.lose_and_attach().await;
+    let (before, request) = (contents(&source.path("backups")), source.delete_marked().await);
+    assert!(source.world.run(&["delete", "status", &request, "--node", &node]).await.contains(&first));
+    assert!(contents(&source.path("backups")) == before);
     source.change_store(&["adopt", &second]).await.unwrap();
-    let request = source.delete_marked().await;
     source.wait_for_saved_requests(1).await;
     assert!(source.world.run(&["delete", "status", &request, "--node", &node]).await.contains(&first));
 }

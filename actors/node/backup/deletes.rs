@@ -21,6 +21,7 @@ use super::locations::{self, BackupLocation};
 use super::peer;
 use super::store::{BackupStore, BackupStoreError};
 use crate::context::NodeContext;
+use crate::stores::ownership::check_adopted;
 
 /// Saves the requests whenever they change. It runs on the leader of the metadata group.
 #[derive(Debug, Default)]
@@ -78,6 +79,9 @@ fn versions(context: &NodeContext) -> Versions {
 
 async fn save_at(context: &NodeContext, location: &BackupLocation) -> Result<(), String> {
     let url = &location.url;
+    if !location.is_recorded(context) {
+        check_adopted(context).map_err(|why| format!("the backups in {url} lack the delete requests while {why}"))?;
+    }
     let saved = match location.other_writer(context) {
         None => save_here(context, location).await,
         Some(node) => {

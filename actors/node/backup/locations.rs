@@ -43,9 +43,12 @@ pub(crate) fn record_origin(
     cluster: &ClusterState,
     url: BackupStoreUrl,
 ) -> Result<Option<ClusterCommand>, UndecodableObject> {
+    Ok((!known_urls(cluster)?.contains(&url)).then(|| origin_command(url, context.config().cluster.name.as_str())))
+}
+
+pub(crate) fn origin_command(url: BackupStoreUrl, owner: &str) -> ClusterCommand {
     let name = format!("{:032x}", xxh3_128(url.as_str().as_bytes()));
-    let origin = OriginStore { url, owner: context.config().cluster.name.as_str().to_owned() };
-    Ok((!known_urls(cluster)?.contains(&origin.url)).then(|| ClusterCommand::create_object(&name, &origin)))
+    ClusterCommand::create_object(&name, &OriginStore { url, owner: owner.to_owned() })
 }
 
 /// Returns the recorded stores and those of the cluster's ancestors.

@@ -14,7 +14,7 @@ use super::locations::{self, BackupLocation};
 use super::peer;
 use super::store::BackupStoreError;
 use crate::context::NodeContext;
-use crate::stores::ownership::{Ownership, OwnershipError};
+use crate::stores::ownership::{Ownership, OwnershipError, check_adopted};
 
 /// The error describes a sign, for the operator.
 type Outcome = Result<(), String>;
@@ -24,6 +24,7 @@ pub(crate) async fn check(context: &NodeContext, needs_proof: bool) -> Outcome {
     if !Ownership::of_tier(context).is_supported() {
         return Ok(());
     }
+    check_adopted(context).map_err(|error| error.to_string())?;
     let mut checks: Vec<BoxFuture<'_, Outcome>> = Vec::new();
     if let Some(url) = context.tier.recorded_url() {
         let check = async { Ownership::of_tier(context).check(&*context.tier.store().await?).await };

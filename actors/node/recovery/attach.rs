@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use millpond_core::backup::SavedDelete;
 use millpond_core::cluster::{Catalogue, ClusterCommand, ClusterMember, ClusterState, Recovery, cluster_id};
-use millpond_core::config::Config;
+use millpond_core::config::{BackupStoreUrl, Config};
 use millpond_core::entry::{RaftPosition, ShardSnapshot};
 use millpond_core::id::{ClusterId, DataDirId, Offset, RaftIndex, ShardId, Term};
 use millpond_core::kafka::offset_base::OffsetBase;
@@ -22,6 +22,7 @@ use millpond_store::{Profile, Store, StoreError, StoreOptions};
 use super::staging::{self, Staging};
 use super::survivor::Survivor;
 use super::{InterruptedRecovery, RecoveryError};
+use crate::backup::locations::origin_command;
 use crate::metadata::StoredIdentity;
 use crate::runtime::supervision::ActorError;
 use crate::stores::ownership::marked_tiers;
@@ -170,6 +171,8 @@ impl AttachPlan {
         changes.extend(old.recoveries.iter().chain([&recovery]).map(Recovery::record));
         changes.extend(old.deletes.iter().cloned().map(inherit).chain(old.tenants.clone().into_iter().map(limit)));
         changes.extend(old.former_tiers.iter().filter_map(|url| FormerTier::at(url.clone()).record(empty)));
+        let stores = old.backup_stores.iter().cloned().flat_map(BackupStoreUrl::try_from);
+        changes.extend(stores.map(|url| origin_command(url, self.config.cluster.name.as_str())));
         // An earlier attachment of this tier has resumed at the same offset.
         let newest = shards.iter().flat_map(|shard| &shard.bundles).map(|entry| entry.bundle.span.max_timestamp).max();
         changes

@@ -30,6 +30,12 @@ pub async fn marked_tiers(store: &dyn ObjectStore) -> Result<BTreeSet<ClusterId>
     Ok(store.list(MARKERS_DIR.to_owned()).await?.iter().filter_map(directory).collect())
 }
 
+/// Fails while the cluster has only attached its tier, because the cluster that wrote it may still run.
+pub fn check_adopted(context: &NodeContext) -> Result<(), OwnershipError> {
+    let is_read_only = context.tier.directory().is_some_and(|directory| directory.is_read_only);
+    if is_read_only { Err(Ownership::of_tier(context).refusal(NotOwned::ReadOnly)) } else { Ok(()) }
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum OwnershipError {
     #[error("nothing is changed in {url}: {why}, run `millpond store adopt {url}`")]
