@@ -606,7 +606,11 @@ async fn a_renamed_cluster_can_adopt_a_backup_store_that_was_moved() {
     source.back_up(1, "old").await;
     copy_dir(&source.path("old"), &source.path("backups"));
     let [old, backups] = ["old", "backups"].map(|name| url(&source.path(name)));
-    source.change_store(&["move", &old, &backups]).await.unwrap();
+    let schedule = format!("[backup]\nurl = {old:?}\n");
+    source.restart(|_, settings| settings + &schedule).await;
+    source.assert_refused(&["move", &old, &backups], "first change `backup.url`").await;
+    source.restart(|_, settings| settings.replace(&schedule, "")).await;
+    source.change_store(&["move", &format!("{old}/"), &backups]).await.unwrap();
     source.restart(|_, settings| settings.replacen("name = \"", "name = \"renamed-", 1)).await;
     source.refused_backup().await;
     source.change_store(&["adopt", &backups]).await.unwrap();
