@@ -282,12 +282,13 @@ impl NodeState {
 
 #[cfg(test)]
 mod tests {
+    use millpond_core::cluster::ClusterCommand;
     use millpond_core::consensus::RaftRole;
     use millpond_core::id::ShardId;
 
     use super::*;
     use crate::context::state::heads::MemoryPressure;
-    use crate::peers::links::tests::single_node_cluster;
+    use crate::peers::links::tests::{add_node_command, apply_and_publish, single_node_cluster};
     use crate::runtime::host::system::SystemClock;
     use crate::runtime::metrics::tests::assert_scraped;
     use crate::runtime::supervision::TreeIdentity;
@@ -311,6 +312,19 @@ mod tests {
                 .record_announcement(NodeId(peer), &NodeAnnouncement::new(true, 8_000_000_000, (0..4).map(ShardId)));
         }
         assert_scraped(&registry, &["millpond_ready 1", "millpond_clock_offset_seconds 8"]);
+    }
+
+    #[test]
+    fn a_removed_member_does_not_count_towards_a_majority() {
+        let node_state = node_state();
+        let cluster = tokio::sync::watch::Sender::new(Arc::clone(&node_state.cluster().borrow()));
+        let changes = [add_node_command(NodeId(2), "two"), ClusterCommand::RemoveNode { node: NodeId(2) }];
+        let majorities = changes.map(|change| {
+            apply_and_publish(&cluster, &change);
+            node_state.cluster().publish(Arc::clone(&cluster.borrow()));
+            node_state.is_in_majority()
+        });
+        assert_eq!(majorities, [false, true]);
     }
 
     #[test]
