@@ -316,3 +316,12 @@ fn a_node_without_a_majority_stores_no_record_from_the_future() {
 fn a_node_that_was_removed_while_it_was_down_decides_on_no_token() {
     assert_plan_passes("removed-while-down.json");
 }
+
+/// Bug (seed 9323710): a drain removed one of three live voters, because a fourth had died only a second before. The metadata group
+/// never had a majority again.
+///
+/// Fix: the leader first hears from a majority of the remaining voters.
+#[test]
+fn a_drain_does_not_rely_on_a_node_that_has_just_died() {
+    assert_plan_passes("drain-just-after-a-death.json");
+}

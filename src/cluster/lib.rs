@@ -46,7 +46,7 @@ pub use formation::{
 };
 pub use growth::StoredShardCount;
 pub use ownership::{Marker, NotOwned, StoreClaim};
-pub use reconcile::{MembershipStep, RaftGroupView};
+pub use reconcile::{MembershipStep, RaftGroupView, VoterChangeGuard};
 pub use recovery::Recovery;
 pub use version::UpgradeStatus;
 

@@ -49,6 +49,33 @@ pub enum MembershipStep {
     TransferLeadership,
 }
 
+/// Holds back a voter change until a majority of the new voters has been heard after it became due. A follower that has just died
+/// still counts as caught up for a while, and a change that relies on it could never be undone.
+#[derive(Debug, Default)]
+pub struct VoterChangeGuard {
+    due: Option<MembershipStep>,
+    heard: BTreeSet<ReplicaId>,
+}
+
+impl VoterChangeGuard {
+    /// Records a message from a replica.
+    pub fn hear(&mut self, from: ReplicaId) {
+        self.heard.extend(self.due.map(|_| from));
+    }
+
+    /// Returns `step`, or `Idle` while it is held back.
+    pub fn admit(&mut self, group: RaftGroupView<'_>, step: MembershipStep) -> MembershipStep {
+        let Self { due, mut heard } = std::mem::take(self);
+        let MembershipStep::Replace { add, remove } = step else { return step };
+        heard.retain(|id| due == Some(step) && group.caught_up.contains(id));
+        if (RaftGroupView { caught_up: &heard, ..group }).has_quorum_after(add, remove.as_slice()) {
+            return step;
+        }
+        *self = Self { due: Some(step), heard };
+        MembershipStep::Idle
+    }
+}
+
 impl RaftGroupView<'_> {
     /// Returns the step that promotes `add` and removes `remove`, or `Idle` until a majority of the resulting voters is responsive.
     fn replace(&self, add: Option<ReplicaId>, remove: Option<ReplicaId>) -> MembershipStep {
@@ -319,6 +346,22 @@ mod tests {
             assert!(self.cluster.moves().is_empty(), "{done:?}");
             done
         }
+    }
+
+    #[test]
+    fn a_voter_is_removed_only_after_a_majority_of_the_others_was_heard_again() {
+        let [leader, staying, leaving] = [1, 2, 3].map(ReplicaId);
+        let (members, caught_up) = (
+            GroupMembership::new(BTreeSet::from([leader, staying, leaving]), BTreeSet::new()),
+            [staying, leaving].into(),
+        );
+        let group = RaftGroupView { shard: SHARD, leader, members: &members, caught_up: &caught_up };
+        let (mut guard, step) = (VoterChangeGuard::default(), group.replace(None, Some(leaving)));
+        let admitted = [staying, leaving, staying].map(|from| {
+            guard.hear(from);
+            guard.admit(group, step) == step
+        });
+        assert_eq!(admitted, [false, false, true]);
     }
 
     #[test]

@@ -1,11 +1,11 @@
 //! Reconciles a group's Raft membership with the cluster's desired state, one step at a time, on the leader.
 //!
-//! The `cluster` module derives the next step from the current membership. No other state is kept, so a new leader can continue where the
+//! The `cluster` module derives the next step from the current membership. No progress is kept, so a new leader can continue where the
 //! old one stopped.
 
 use std::collections::BTreeSet;
 
-use millpond_core::cluster::{MembershipStep, RaftGroupView};
+use millpond_core::cluster::{MembershipStep, RaftGroupView, VoterChangeGuard};
 use millpond_core::consensus::{Event, FollowerReplicationState, MembershipChange, RaftFollowerStatus, RaftRole};
 use millpond_core::id::{RaftIndex, ReplicaId};
 use millpond_core::limits;
@@ -16,12 +16,15 @@ use crate::runtime::supervision::ActorError;
 impl ReplicaState {
     /// Proposes the next membership change, if this replica is the leader and one is needed.
     pub(super) fn reconcile_membership(&mut self) -> Result<(), ActorError> {
-        let Some(core) = self.core.as_ref().filter(|core| core.role() == RaftRole::Leader) else { return Ok(()) };
+        let Some(core) = self.core.as_ref().filter(|core| core.role() == RaftRole::Leader) else {
+            self.voter_change = VoterChangeGuard::default();
+            return Ok(());
+        };
         let cluster = self.arguments.node_state.cluster().borrow().clone();
         let (leader, caught_up) = (core.id(), self.caught_up());
         let group =
             RaftGroupView { shard: self.arguments.group.shard, leader, members: core.members(), caught_up: &caught_up };
-        let change = match cluster.next_step(group) {
+        let change = match self.voter_change.admit(group, cluster.next_step(group)) {
             MembershipStep::Idle => return Ok(()),
             MembershipStep::TransferLeadership => return self.hand_over(self.successors(self.unusable_from())),
             MembershipStep::AddLearner(id) => MembershipChange::AddLearner(id),

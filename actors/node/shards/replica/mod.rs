@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millpond_core::cluster::VoterChangeGuard;
 use millpond_core::consensus::{Effect, Event, RaftFollowerStatus, RaftMessage, RecencyTracker};
 use millpond_core::consensus::{RaftReplica as Core, RaftRole, ReplicaOptions, hard_state_after_snapshot};
 use millpond_core::entry::{GroupMembership, RecoveredRaftLog};
@@ -123,6 +124,7 @@ pub struct ReplicaState {
     reads_awaiting_apply: BTreeMap<RaftIndex, Vec<RpcReplyPort<Result<ShardView, ReadRefusal>>>>,
     lifecycle: SegmentLifecycle,
     recency: RecencyTracker,
+    voter_change: VoterChangeGuard,
     /// The pending seals (writes of in-memory records to a segment) whose Raft entries are applied but whose files are not yet durable,
     /// oldest first.
     seals: VecDeque<segments::PendingSealData>,
@@ -165,6 +167,7 @@ impl Actor for ReplicaActor {
             reads: BTreeMap::new(),
             reads_awaiting_apply: BTreeMap::new(),
             recency: RecencyTracker::default(),
+            voter_change: VoterChangeGuard::default(),
             seals: VecDeque::new(),
             snapshot_fetch: None,
             compaction_slot: None,
@@ -371,7 +374,10 @@ impl ReplicaState {
     }
 
     fn received(&mut self, from: NodeId, bytes: &Bytes) -> Result<(), ActorError> {
-        let message = RaftMessage::decode(bytes).inspect(|message| self.recency.observe(message));
+        let message = RaftMessage::decode(bytes).inspect(|message| {
+            self.recency.observe(message);
+            self.voter_change.hear(message.from);
+        });
         if let Ok(RaftMessage { from: id, .. }) = &message
             && !self.locations.contains_key(id)
         {
