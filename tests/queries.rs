@@ -50,22 +50,20 @@ impl TestCluster {
 
     /// Returns the numbers of client queries and of scans that are running on a node.
     async fn running_on(&self, id: u64) -> (u64, u64) {
-        let metrics = self.get(id, "/metrics").await.text();
-        let gauge = |name: &str| {
-            let line = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-            line.unwrap_or_else(|| panic!("{name} is not in {metrics}")).parse().unwrap()
-        };
-        (gauge("millpond_queries_running"), gauge("millpond_scans_running"))
+        self.gauges(id, "millpond_queries_running", "millpond_scans_running").await
     }
 
     /// Returns the memory that queries use on a node, and their limit, in bytes.
     async fn query_memory_on(&self, id: u64) -> (u64, u64) {
-        let metrics = self.get(id, "/metrics").await.text();
-        let gauge = |name: &str| {
-            let line = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix("{by=\"queries\"} "));
-            line.unwrap_or_else(|| panic!("{name} is not in {metrics}")).parse().unwrap()
-        };
-        (gauge("millpond_memory_used_bytes"), gauge("millpond_memory_planned_bytes"))
+        self.gauges(id, "millpond_memory_used_bytes{by=\"queries\"}", "millpond_memory_planned_bytes{by=\"queries\"}")
+            .await
+    }
+
+    async fn gauges(&self, id: u64, first: &str, second: &str) -> (u64, u64) {
+        let metrics = self.metrics(id).await;
+        let gauge =
+            |name: &str| metrics.value::<u64>(name).unwrap().unwrap_or_else(|| panic!("no {name}: {metrics:?}"));
+        (gauge(first), gauge(second))
     }
 
     /// Sends a request without reading the response. It bypasses the result cache, so that a slow query stays slow.

@@ -5,7 +5,7 @@ use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::path::PathBuf;
 
-use crate::harness::{MILLPOND, TestCluster, WAIT_TIMEOUT, files, now, wait_until};
+use crate::harness::{MILLPOND, TestCluster, WAIT_TIMEOUT, files, metric, now, wait_until};
 use millpond_client::http::{PushOutcome, PushStreamEncoder, encode};
 use millpond_testbed::observe::{self, ReadSource};
 
@@ -81,9 +81,7 @@ async fn expired_segments_are_deleted_on_every_node_and_their_offsets_return_410
             );
         }
     }
-    let text = world.get(1, "/metrics").await.text();
-    let dropped = text.lines().find_map(|line| line.strip_prefix("millpond_retention_dropped_segments_total "));
-    assert!(dropped.is_some_and(|count| count.parse::<u64>().unwrap() > 0), "{dropped:?}");
+    assert!(metric(&world, 1, "millpond_retention_dropped_segments_total").await > 0);
 
     assert_eq!(world.store(2, OLD, &lines("again")).await, [shard]);
     let mut stream = PushStreamEncoder::new(NEW);

@@ -1,8 +1,9 @@
-//! Reads a cluster's shards, their leaders and their records through the native API. The demo, the benchmarks and the black-box tests use
-//! it to check a cluster.
+//! Reads a cluster's shards, replicas, records and metrics over HTTP. The demo, the benchmarks and the black-box tests use it to check a
+//! cluster.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::str::FromStr;
 
 use bytes::Bytes;
 use hyper::StatusCode;
@@ -75,6 +76,28 @@ pub async fn shards(client: &Client, node: &str) -> Result<Vec<ShardView>, Clust
         serde_json::from_slice(&body).map_err(|source| ClusterReadError::Decode { url, source })?;
     shards.sort_by_key(|shard| shard.shard);
     Ok(shards)
+}
+
+/// The text of a node's `/metrics` at one moment. It omits unused counters.
+#[derive(Debug)]
+pub struct Metrics(pub String);
+
+impl Metrics {
+    pub async fn fetch(client: &Client, node: &str) -> Result<Self, ClusterReadError> {
+        let body = get(client, &format!("{node}/metrics")).await?;
+        Ok(Self(String::from_utf8_lossy(&body).into_owned()))
+    }
+
+    /// Returns the value of a series, given as its name and labels appear in the text.
+    pub fn value<T: FromStr>(&self, series: &str) -> Result<Option<T>, T::Err> {
+        self.0.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')).map(str::parse).transpose()
+    }
+
+    /// Returns the sum of the series whose names and labels start with `millpond_` and then `start`.
+    pub fn sum(&self, start: &str) -> f64 {
+        let lines = self.0.lines().filter_map(|line| line.strip_prefix("millpond_")?.strip_prefix(start));
+        lines.filter_map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok()).fold(0.0, |sum, value| sum + value)
+    }
 }
 
 /// Returns true if the node's `/ready` succeeds.

@@ -28,7 +28,7 @@ use millpond_api::restore::RESTORE_PROGRESS_PATH;
 use millpond_api::tree::{ActorReport, ActorTreeReport};
 use millpond_client::http::{Client, HttpResponse, PushStreamEncoder, RetryingPushClient, encode};
 use millpond_testbed::local::{LocalCluster, LocalClusterSpec, LocalNode, wait_ready};
-use millpond_testbed::observe::{self, ClusterReadError, ReadSource, ShardView};
+use millpond_testbed::observe::{self, ClusterReadError, Metrics, ReadSource, ShardView};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -195,6 +195,10 @@ impl TestCluster {
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!(output.status.code(), Some(1), "millpond {}: {stderr}", arguments.join(" "));
         stderr
+    }
+
+    pub async fn metrics(&self, id: u64) -> Metrics {
+        Metrics(self.get(id, "/metrics").await.text())
     }
 
     /// Returns a node's report about itself.
@@ -680,7 +684,5 @@ pub fn files(dir: &Path, end: &str) -> Vec<PathBuf> {
 
 /// Returns the value of a node's counter, or 0 if the node does not export it yet.
 pub async fn metric(world: &TestCluster, node: u64, name: &str) -> u64 {
-    let text = world.get(node, "/metrics").await.text();
-    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
-    value.unwrap_or(0)
+    world.metrics(node).await.value::<u64>(name).ok().flatten().unwrap_or(0)
 }

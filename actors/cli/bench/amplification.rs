@@ -1,8 +1,9 @@
 //! Measures write amplification: a byte is written once when it is sealed and again by each compaction.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use millpond_client::http::Client;
 use millpond_testbed::local::LocalCluster;
+use millpond_testbed::observe::Metrics;
 
 use super::BenchReport;
 
@@ -13,11 +14,9 @@ const AMPLIFICATION_MAX: f64 = 3.0;
 pub(super) async fn report(report: &mut BenchReport, cluster: &LocalCluster, client: &Client) -> Result<()> {
     let (mut seals, mut merges) = (0.0, 0.0);
     for node in &cluster.nodes {
-        let answer = client.get(&format!("{}/metrics", node.url)).await?;
-        ensure!(answer.status.is_success(), "cannot get the metrics of node {}: {}", node.id, answer.status);
-        let text = answer.text();
-        seals += written(&text, "seal")?;
-        merges += written(&text, "merge")?;
+        let metrics = Metrics::fetch(client, &node.url).await?;
+        seals += written(&metrics, "seal")?;
+        merges += written(&metrics, "merge")?;
     }
     if seals > 0.0 {
         report.figure("segment bytes written by sealing", seals / 1e6, "MB");
@@ -38,18 +37,16 @@ pub(super) async fn report(report: &mut BenchReport, cluster: &LocalCluster, cli
 pub(super) async fn compaction_seconds(cluster: &LocalCluster, client: &Client) -> Result<f64> {
     let mut seconds = 0.0;
     for node in &cluster.nodes {
-        let text = client.get(&format!("{}/metrics", node.url)).await?.text();
-        let sum = text.lines().find_map(|line| line.strip_prefix("millpond_merge_seconds_sum "));
-        seconds += sum.map_or(Ok(0.0), |sum| sum.trim().parse().context("parsing millpond_merge_seconds_sum"))?;
+        let sum = Metrics::fetch(client, &node.url).await?.value::<f64>("millpond_merge_seconds_sum");
+        seconds += sum.context("parsing millpond_merge_seconds_sum")?.unwrap_or(0.0);
     }
     Ok(seconds)
 }
 
 /// Returns the segment bytes written by seals or by compaction. An unused counter is not exported and counts as zero.
-fn written(metrics: &str, by: &str) -> Result<f64> {
-    let name = format!("millpond_segment_written_bytes_total{{by=\"{by}\"}} ");
-    let value = metrics.lines().find_map(|line| line.strip_prefix(&name));
-    value.map_or(Ok(0.0), |value| value.trim().parse().with_context(|| format!("{name}is {value}")))
+fn written(metrics: &Metrics, by: &str) -> Result<f64> {
+    let name = format!("millpond_segment_written_bytes_total{{by=\"{by}\"}}");
+    Ok(metrics.value::<f64>(&name).with_context(|| format!("parsing {name}"))?.unwrap_or(0.0))
 }
 
 #[cfg(test)]
@@ -61,6 +58,7 @@ mod tests {
         let text = "# TYPE millpond_segment_written_bytes counter\n\
                     millpond_segment_written_bytes_total{by=\"merge\"} 250\n\
                     millpond_sealed_bytes_total 999\n";
+        let written = |text: &str, by: &str| written(&Metrics(text.to_owned()), by);
         assert_eq!((written(text, "merge").unwrap(), written(text, "seal").unwrap()), (250.0, 0.0));
         assert!(written("millpond_segment_written_bytes_total{by=\"seal\"} many", "seal").is_err());
     }

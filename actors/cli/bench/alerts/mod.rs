@@ -14,6 +14,7 @@ use millpond_client::http::{self, Client, PushStreamEncoder, RetryingPushClient}
 use millpond_core::limits::{RULE_INTERVAL, RULES_PER_TENANT_MAX};
 use millpond_core::rules::spec::GroupSpec;
 use millpond_testbed::local::{LocalCluster, LocalClusterSpec};
+use millpond_testbed::observe::Metrics;
 use tokio::time::{Instant, interval, sleep};
 
 use self::rules::{PROBE_FIELD, PROBE_INTERVAL, PROBE_STREAM};
@@ -116,23 +117,11 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     Ok(report)
 }
 
-/// The node's metrics at one moment.
-struct Scrape(String);
-
-impl Scrape {
-    /// Returns the sum of the series whose names and labels start with `start`. An unused counter is not exported.
-    fn sum(&self, start: &str) -> f64 {
-        let lines =
-            self.0.lines().filter(|line| line.strip_prefix("millpond_").is_some_and(|rest| rest.starts_with(start)));
-        lines.filter_map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok()).fold(0.0, |sum, value| sum + value)
-    }
-}
-
 /// What the node did during one measurement.
 struct Usage {
     cores: f64,
-    before: Scrape,
-    after: Scrape,
+    before: Metrics,
+    after: Metrics,
 }
 
 impl Usage {
@@ -237,10 +226,8 @@ impl AlertsBench<'_> {
         Ok(())
     }
 
-    async fn scrape(&self) -> Result<Scrape> {
-        let response = self.client.get(&self.url("/metrics")).await?;
-        ensure!(response.status.is_success(), "/metrics: {}", response.status);
-        Ok(Scrape(String::from_utf8_lossy(&response.body).into_owned()))
+    async fn scrape(&self) -> Result<Metrics> {
+        Ok(Metrics::fetch(&self.client, &self.cluster.nodes[0].url).await?)
     }
 
     async fn usage(&self, what: &str) -> Result<Usage> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use millpond_client::http::Client;
 use millpond_testbed::local::{LocalCluster, LocalClusterSpec};
+use millpond_testbed::observe::Metrics;
 use tokio::time::sleep;
 
 use super::bucket::BenchBucket;
@@ -90,9 +91,8 @@ impl TierCluster {
     pub(super) async fn metric(&self, name: &str) -> Result<f64> {
         let mut sum = 0.0;
         for node in &self.cluster.nodes {
-            let text = self.client.get(&format!("{}/metrics", node.url)).await?.text();
-            let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-            sum += value.with_context(|| format!("node {} has no metric {name}", node.id))?.parse::<f64>()?;
+            let value = Metrics::fetch(&self.client, &node.url).await?.value::<f64>(name)?;
+            sum += value.with_context(|| format!("node {} has no metric {name}", node.id))?;
         }
         Ok(sum)
     }

@@ -4,12 +4,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail};
 use millpond_api::replicas::{ReplicaPhase, ReplicaStatus};
 use millpond_client::http::{Client, PushStreamEncoder, RetryingPushClient, encode};
 use millpond_core::id::ShardId;
 use millpond_testbed::local::{LocalCluster, LocalClusterSpec, LocalNode};
-use millpond_testbed::observe;
+use millpond_testbed::observe::{self, Metrics};
 use tokio::time::{sleep, timeout};
 
 use super::history::{PODS, SHARDS, pod_labels};
@@ -146,10 +146,7 @@ impl YearCluster {
 
     /// Returns the value of a node's metric that has no labels.
     pub(super) async fn metric(&self, at: usize, name: &str) -> Result<f64> {
-        let answer = self.client.get(&format!("{}/metrics", self.cluster.nodes[at].url)).await?;
-        ensure!(answer.status.is_success(), "{}: {}", answer.status, answer.text());
-        let text = answer.text();
-        let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        Ok(value.with_context(|| format!("the node has no metric {name}"))?.parse()?)
+        let metrics = Metrics::fetch(&self.client, &self.cluster.nodes[at].url).await?;
+        metrics.value::<f64>(name)?.with_context(|| format!("the node has no metric {name}"))
     }
 }
