@@ -1,20 +1,16 @@
 //! A loopback server that stands in for the receivers of alerts, and helpers for the routes of rules.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Empty};
-use hyper::body::Incoming;
-use hyper::{Method, Request, Response};
-use hyper_util::rt::TokioIo;
+use hyper::http::request::Parts;
+use hyper::{Method, Response};
 use millpond_api::rules::{
     AlertHistory, AlertState, AlertingReport, HISTORY_PATH, RULER_PATH, RULES_PATH, RuleReport, RulesReport, Success,
 };
+use millpond_testbed::mock;
 use serde_json::Value;
-use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use super::{TestCluster, WAIT_TIMEOUT, wait_until};
@@ -59,18 +55,15 @@ type Endpoints = Arc<Mutex<BTreeMap<String, Endpoint>>>;
 
 /// Each receiver has the path `/NAME`, and accepts requests unless it is told otherwise.
 pub struct Receivers {
-    address: SocketAddr,
+    url: String,
     endpoints: Endpoints,
     _server: JoinSet<()>,
 }
 
-async fn respond(endpoints: Endpoints, request: Request<Incoming>) -> Result<Response<Empty<Bytes>>, Infallible> {
-    let (head, body) = request.into_parts();
-    // The sender may have been killed.
-    let Ok(body) = body.collect().await else { return Ok(Response::default()) };
+async fn respond(endpoints: Endpoints, head: Parts, body: Bytes) -> Response<Bytes> {
     let header = |name: &str| head.headers.get(name).map_or("", |value| value.to_str().unwrap()).to_owned();
     let (key, authorization) = (header("idempotency-key"), header("authorization"));
-    let body = serde_json::from_slice(&body.to_bytes()).unwrap();
+    let body = serde_json::from_slice(&body).unwrap();
     let reply = {
         let mut endpoints = endpoints.lock().unwrap();
         let endpoint = endpoints.entry(head.uri.path()[1..].to_owned()).or_default();
@@ -84,27 +77,19 @@ async fn respond(endpoints: Endpoints, request: Request<Incoming>) -> Result<Res
         Reply::Status(status) => Response::builder().status(status),
         Reply::RetryAfter(seconds) => Response::builder().status(429).header("retry-after", seconds),
     };
-    Ok(response.body(Empty::new()).unwrap())
+    response.body(Bytes::new()).unwrap()
 }
 
 impl Receivers {
     pub async fn start() -> Self {
-        let (listener, endpoints) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Endpoints::default());
-        let (address, shared, mut server) = (listener.local_addr().unwrap(), Arc::clone(&endpoints), JoinSet::new());
-        server.spawn(async move {
-            let mut connections = JoinSet::new();
-            while let Ok((stream, _)) = listener.accept().await {
-                let shared = Arc::clone(&shared);
-                let service = hyper::service::service_fn(move |request| respond(Arc::clone(&shared), request));
-                let http = hyper::server::conn::http1::Builder::new();
-                connections.spawn(http.serve_connection(TokioIo::new(stream), service));
-            }
-        });
-        Self { address, endpoints, _server: server }
+        let endpoints = Endpoints::default();
+        let shared = Arc::clone(&endpoints);
+        let (url, server) = mock::serve(move |head, body| respond(Arc::clone(&shared), head, body)).await.unwrap();
+        Self { url, endpoints, _server: server }
     }
 
     pub fn url(&self, name: &str) -> String {
-        format!("http://{}/{name}", self.address)
+        format!("{}/{name}", self.url)
     }
 
     /// Returns a receiver's table for the cluster file. More keys may follow it.

@@ -5,15 +5,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full};
-use hyper::body::Incoming;
+use hyper::Response;
 use hyper::http::request::Parts;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Request, Response};
-use hyper_util::rt::TokioIo;
 use millpond_client::http::Client;
-use tokio::net::TcpListener;
+use millpond_testbed::mock;
 use tokio::sync::Notify;
 
 pub type Reply = (u16, String);
@@ -23,23 +18,15 @@ pub async fn serve<F>(handler: impl Fn(Parts, Bytes) -> F + Clone + Send + 'stat
 where
     F: Future<Output = Reply> + Send + 'static,
 {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
-    tokio::spawn(async move {
-        while let Ok((socket, _)) = listener.accept().await {
-            let handler = handler.clone();
-            let service = service_fn(move |request: Request<Incoming>| {
-                let (handler, (parts, body)) = (handler.clone(), request.into_parts());
-                async move {
-                    let body = body.collect().await?.to_bytes();
-                    let (status, text) = handler(parts, body).await;
-                    let response: Response<Full<Bytes>> = Response::builder().status(status).body(text.into()).unwrap();
-                    Ok::<_, hyper::Error>(response)
-                }
-            });
-            tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(socket), service));
+    let started = mock::serve(move |parts, body| {
+        let reply = handler(parts, body);
+        async move {
+            let (status, text) = reply.await;
+            Response::builder().status(status).body(Bytes::from(text)).unwrap()
         }
     });
+    let (url, mut server) = started.await.unwrap();
+    server.detach_all();
     url
 }
 

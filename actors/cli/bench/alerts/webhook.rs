@@ -4,13 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Empty};
-use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Request, Response};
-use hyper_util::rt::TokioIo;
-use tokio::net::TcpListener;
+use hyper::Response;
+use millpond_testbed::mock;
 use tokio::sync::broadcast;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -29,17 +24,15 @@ pub(super) struct Webhook {
 
 impl Webhook {
     pub(super) async fn start() -> Result<Self> {
-        let listener = TcpListener::bind("127.0.0.1:0").await.context("starting the webhook")?;
-        let (url, requests) = (format!("http://{}/", listener.local_addr()?), broadcast::Sender::new(UNREAD_MAX));
-        let (mut server, sender) = (JoinSet::new(), requests.clone());
-        server.spawn(async move {
-            while let Ok((stream, _)) = listener.accept().await {
-                let sender = sender.clone();
-                let accept = service_fn(move |request| receive(request, sender.clone()));
-                tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), accept));
-            }
+        let requests = broadcast::Sender::<(Instant, Bytes)>::new(UNREAD_MAX);
+        let sender = requests.clone();
+        let started = mock::serve(move |_, body| {
+            // Most of the time nobody waits for a request.
+            let _ = sender.send((Instant::now(), body));
+            std::future::ready(Response::new(Bytes::new()))
         });
-        Ok(Self { url, requests, _server: server })
+        let (url, server) = started.await.context("starting the webhook")?;
+        Ok(Self { url: format!("{url}/"), requests, _server: server })
     }
 
     /// Returns a future of the time at which a request with `text` in its body arrives. It sees all requests after this call.
@@ -58,14 +51,4 @@ impl Webhook {
             found.with_context(|| format!("the webhook did not receive {text} within {RECEIPT_TIMEOUT:?}"))?
         }
     }
-}
-
-async fn receive(
-    request: Request<Incoming>,
-    requests: broadcast::Sender<(Instant, Bytes)>,
-) -> hyper::Result<Response<Empty<Bytes>>> {
-    let body = request.into_body().collect().await?.to_bytes();
-    // Most of the time nobody waits for a request.
-    let _ = requests.send((Instant::now(), body));
-    Ok(Response::new(Empty::new()))
 }
