@@ -7,9 +7,11 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 use hyper::StatusCode;
+use millpond_api::replicas::ReplicaStatus;
 pub use millpond_api::shards::ShardView;
 use millpond_client::http::{Client, ClientError};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use thiserror::Error;
 
 /// The page size in records. A node reads whole blocks for each page, so small pages are expensive.
@@ -68,12 +70,19 @@ async fn get(client: &Client, url: &str) -> Result<Bytes, ClusterReadError> {
     Ok(response.body)
 }
 
+pub async fn get_json<T: DeserializeOwned>(client: &Client, url: &str) -> Result<T, ClusterReadError> {
+    let body = get(client, url).await?;
+    serde_json::from_slice(&body).map_err(|source| ClusterReadError::Decode { url: url.to_owned(), source })
+}
+
+/// Returns the replicas on `node`, including that of the metadata shard.
+pub async fn replicas(client: &Client, node: &str) -> Result<Vec<ReplicaStatus>, ClusterReadError> {
+    get_json(client, &format!("{node}/api/v1/replicas")).await
+}
+
 /// Returns the shards as `node` sees them, sorted by number.
 pub async fn shards(client: &Client, node: &str) -> Result<Vec<ShardView>, ClusterReadError> {
-    let url = format!("{node}/api/v1/shards");
-    let body = get(client, &url).await?;
-    let mut shards: Vec<ShardView> =
-        serde_json::from_slice(&body).map_err(|source| ClusterReadError::Decode { url, source })?;
+    let mut shards: Vec<ShardView> = get_json(client, &format!("{node}/api/v1/shards")).await?;
     shards.sort_by_key(|shard| shard.shard);
     Ok(shards)
 }

@@ -8,10 +8,11 @@ use millpond_api::nodes::{ClusterReport, MemberReport};
 use millpond_client::http::Client;
 use millpond_core::id::NodeId;
 use millpond_testbed::local::{LocalCluster, LocalClusterSpec};
+use millpond_testbed::observe;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::replication_status::{ReplicationHealth, get};
+use super::replication_status::ReplicationHealth;
 use super::traffic::{LoadProfile, WriteLoadGenerator};
 use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, READY_TIMEOUT, ScratchDir, lines, quantile};
 use crate::cluster::admin;
@@ -129,7 +130,7 @@ async fn wait_until(
 ) -> Result<()> {
     let (deadline, url) = (Instant::now() + DONE_WITHIN, &cluster.nodes[0].url);
     loop {
-        let report: ClusterReport = get(client, &format!("{url}/api/v1/nodes")).await?;
+        let report: ClusterReport = observe::get_json(client, &format!("{url}/api/v1/nodes")).await?;
         let snapshot = ReplicationHealth::fetch(client, &cluster.urls(), 16, 3).await?;
         if condition(admin::member(&report, node)?, &snapshot) {
             return Ok(());

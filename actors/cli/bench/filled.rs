@@ -8,12 +8,11 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
 use millpond_agent::input::{InputLogLine, LineGenerator};
-use millpond_api::replicas::ReplicaStatus;
 use millpond_client::http::Client;
 use millpond_testbed::local::{LocalCluster, LocalClusterSpec};
+use millpond_testbed::observe;
 use tokio::time::{Instant, sleep};
 
-use super::replication_status::get;
 use super::settle::wait_until_settled;
 use super::traffic::{LoadProfile, WriteLoadGenerator};
 use super::{ATTEMPT_TIMEOUT, CommonBenchArgs, READY_TIMEOUT, ScratchDir};
@@ -102,7 +101,7 @@ async fn fill(traffic: &WriteLoadGenerator, client: &Client, url: &str, sealed: 
     let mut writers = traffic.start(pressure);
     let (mut most, mut at) = (0, Instant::now());
     while most < sealed {
-        let reports: Vec<ReplicaStatus> = get(client, &format!("{url}/api/v1/replicas")).await?;
+        let reports = observe::replicas(client, url).await?;
         let now: u64 = reports.iter().map(|report| report.segment_bytes).sum();
         if now > most {
             (most, at) = (now, Instant::now());

@@ -8,14 +8,13 @@ use clap::Args as ClapArgs;
 use hyper::Method;
 use millpond_agent::input::{self, InputLogLine, LineGenerator};
 use millpond_api::pipelines::PIPELINE_PATH;
-use millpond_api::replicas::ReplicaStatus;
 use millpond_client::http::Client;
 use millpond_core::id::ShardId;
+use millpond_testbed::observe;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::ingest::{EncodedPush, bar, load, prepare};
-use super::replication_status::get;
 use super::settle::{NodeDataSize, wait_until_idle};
 use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, GENERATED_LINES, READY_TIMEOUT, ScratchDir, start_with};
 use crate::commands::{bytes_argument, url_query};
@@ -146,7 +145,7 @@ async fn measure(args: &Args, stage: Option<&str>, pushes: &[EncodedPush], recor
     ensure!(wait_until_idle(&cluster).await?, "timed out waiting for the node to become idle");
     let total = cluster.cpu()?.saturating_sub(before);
 
-    let replicas: Vec<ReplicaStatus> = get(&client, &format!("{url}/api/v1/replicas")).await?;
+    let replicas = observe::replicas(&client, url).await?;
     let shards = || replicas.iter().filter(|replica| replica.shard != ShardId::METADATA);
     let stored: u64 = shards().map(|replica| replica.next_offset.0).sum();
     ensure!(stored == records, "{stored} of {records} records were stored");
@@ -162,7 +161,7 @@ async fn measure(args: &Args, stage: Option<&str>, pushes: &[EncodedPush], recor
 async fn check_contents(client: &Client, url: &str, has_pipeline: bool) -> Result<()> {
     let query = format!("{{service_name=\"service-0\"}} |= \"{DOMAIN}\"");
     let parameters = url_query(&[("query", &query), ("limit", "1")]);
-    let page: Value = get(client, &format!("{url}/api/v1/search{parameters}")).await?;
+    let page: Value = observe::get_json(client, &format!("{url}/api/v1/search{parameters}")).await?;
     let has_address = page["records"].as_array().is_some_and(|records| !records.is_empty());
     ensure!(has_address != has_pipeline, "unexpected result of {query}: {page}");
     Ok(())

@@ -7,15 +7,14 @@ use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_agent::input::InputLogLine;
-use millpond_api::replicas::ReplicaStatus;
 use millpond_client::http::Client;
 use millpond_core::config::ListenerProtocol;
 use millpond_testbed::encoders::{IngestWireFormat, SampleRecord};
 use millpond_testbed::local::{LocalCluster, LocalClusterSpec};
+use millpond_testbed::observe;
 use millpond_testbed::ports::IngestAddresses;
 
 use super::ingest::{Args, PUSH_BYTES, bar};
-use super::replication_status::get;
 use super::settle::{NodeDataSize, wait_until_idle};
 use super::{ATTEMPT_TIMEOUT, BenchReport, READY_TIMEOUT, ScratchDir, lines};
 use crate::commands::now;
@@ -78,7 +77,7 @@ pub(super) async fn wait_until_sealed(cluster: &LocalCluster, client: &Client) -
             ensure!(began.elapsed() < READY_TIMEOUT, "timed out waiting for {url} to seal its heads");
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let reports: Vec<ReplicaStatus> = get(client, &format!("{url}/api/v1/replicas")).await?;
+        let reports = observe::replicas(client, &url).await?;
         ends.extend(reports.iter().map(|report| (report.shard, report.next_offset.0)).filter(|(_, end)| *end > 0));
     }
     ensure!(wait_until_idle(cluster).await?, "timed out waiting for the nodes to become idle");

@@ -11,7 +11,7 @@ use millpond_api::replicas::{FollowerStatus, ReplicaRole, ReplicaStatus};
 use millpond_client::http::Client;
 use millpond_core::id::{NodeId, ShardId};
 use millpond_core::limits;
-use serde::de::DeserializeOwned;
+use millpond_testbed::observe;
 use tokio::time::{Instant, sleep};
 
 /// The cluster's replica moves, under-replicated shards and leader counts at one point in time.
@@ -41,8 +41,8 @@ impl ReplicationHealth {
     pub(crate) async fn fetch(client: &Client, urls: &[String], shards: u32, copies: usize) -> Result<Self> {
         let (mut reports, mut leads, mut moves) = (Vec::<ReplicaStatus>::new(), BTreeMap::new(), None);
         for url in urls {
-            let of_node: Vec<ReplicaStatus> = get(client, &format!("{url}/api/v1/replicas")).await?;
-            let seen: ClusterReport = get(client, &format!("{url}/api/v1/nodes")).await?;
+            let of_node = observe::replicas(client, url).await?;
+            let seen: ClusterReport = observe::get_json(client, &format!("{url}/api/v1/nodes")).await?;
             let led = |report: &&ReplicaStatus| report.role == ReplicaRole::Leader && report.shard != ShardId::METADATA;
             leads.insert(seen.seen_from, of_node.iter().filter(led).count());
             reports.extend(of_node);
@@ -119,15 +119,6 @@ pub(crate) async fn wait_until_replicated(
 /// The replication factor that a local cluster with three or more nodes is configured with.
 const REPLICATION_FACTOR: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Sends a GET request and decodes the JSON response.
-pub(crate) async fn get<T: DeserializeOwned>(client: &Client, url: &str) -> Result<T> {
-    let answer = client.get(url).await?;
-    if !answer.status.is_success() {
-        bail!("{url}: {}: {}", answer.status, answer.text());
-    }
-    Ok(serde_json::from_slice(&answer.body)?)
-}
 
 #[cfg(test)]
 mod tests {

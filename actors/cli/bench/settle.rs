@@ -4,14 +4,12 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use millpond_api::replicas::ReplicaStatus;
 use millpond_client::http::Client;
 use millpond_core::id::ShardId;
 use millpond_core::limits;
 use millpond_testbed::local::LocalCluster;
+use millpond_testbed::observe;
 use tokio::time::{Instant, sleep};
-
-use super::replication_status::get;
 
 /// A cluster is idle if its nodes average less than this share of a core for this long. Idle ticks use far less.
 const IDLE_THRESHOLD: (f64, Duration) = (0.05, Duration::from_secs(2));
@@ -35,7 +33,7 @@ pub(super) struct NodeDataSize {
 impl NodeDataSize {
     /// Fetches a node's head and segment sizes, summed over its shards.
     pub(super) async fn fetch(client: &Client, url: &str) -> Result<Self> {
-        let reports: Vec<ReplicaStatus> = get(client, &format!("{url}/api/v1/replicas")).await?;
+        let reports = observe::replicas(client, url).await?;
         let shards = || reports.iter().filter(|report| report.shard != ShardId::METADATA);
         Ok(Self {
             head_bytes: shards().map(|report| report.head_bytes).sum(),

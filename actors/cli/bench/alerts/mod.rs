@@ -14,7 +14,7 @@ use millpond_client::http::{self, Client, PushStreamEncoder, RetryingPushClient}
 use millpond_core::limits::{RULE_INTERVAL, RULES_PER_TENANT_MAX};
 use millpond_core::rules::spec::GroupSpec;
 use millpond_testbed::local::{LocalCluster, LocalClusterSpec};
-use millpond_testbed::observe::Metrics;
+use millpond_testbed::observe::{self, Metrics};
 use tokio::time::{Instant, interval, sleep};
 
 use self::rules::{PROBE_FIELD, PROBE_INTERVAL, PROBE_STREAM};
@@ -24,7 +24,6 @@ use super::data_set::{DataSetRow, QueryBenchDataSet, SPAN};
 use super::lines_set::{TEMPLATES_MAX, pushes};
 use super::settle::{wait_until_idle, wait_until_settled};
 use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, READY_TIMEOUT, ScratchDir, ingest, lines, quantile};
-use crate::bench::replication_status::get;
 use crate::commands::{now, pluralize};
 
 /// The target for the CPU usage of metric rules: their number, and the cores that they may use.
@@ -255,7 +254,7 @@ impl AlertsBench<'_> {
     /// Fails the benchmark if a rule fails, because its cost would be missing.
     async fn check_health(&self, report: &mut BenchReport) -> Result<()> {
         let listed: Success<RulesReport> =
-            get(&self.client, &self.url(&format!("{RULES_PATH}?exclude_alerts=true"))).await?;
+            observe::get_json(&self.client, &self.url(&format!("{RULES_PATH}?exclude_alerts=true"))).await?;
         let failing: Vec<_> = listed
             .data
             .groups

@@ -14,7 +14,6 @@ use tokio::time::{sleep, timeout};
 
 use super::history::{PODS, SHARDS, pod_labels};
 use crate::bench::READY_TIMEOUT;
-use crate::bench::replication_status::get;
 use crate::commands::{now, selector};
 
 /// How long leaders keep their Raft logs for an absent node. With three nodes, its replicas have nowhere to move.
@@ -98,8 +97,7 @@ impl YearCluster {
 
     /// Returns a node's replicas of the data shards, in shard order.
     pub(super) async fn replicas(&self, at: usize) -> Result<Vec<ReplicaStatus>> {
-        let url = format!("{}/api/v1/replicas", self.cluster.nodes[at].url);
-        let mut replicas: Vec<ReplicaStatus> = get(&self.client, &url).await?;
+        let mut replicas = observe::replicas(&self.client, &self.cluster.nodes[at].url).await?;
         replicas.retain(|replica| replica.shard != ShardId::METADATA);
         replicas.sort_by_key(|replica| replica.shard);
         Ok(replicas)
