@@ -7,14 +7,14 @@ use clap::Args as ClapArgs;
 use millpond_api::nodes::{ClusterReport, MemberReport};
 use millpond_client::http::Client;
 use millpond_core::id::NodeId;
-use millpond_testbed::local::{LocalCluster, LocalClusterSpec};
+use millpond_testbed::local::LocalCluster;
 use millpond_testbed::observe;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::replication_status::ReplicationHealth;
 use super::traffic::{LoadProfile, WriteLoadGenerator};
-use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, READY_TIMEOUT, ScratchDir, lines, quantile};
+use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, ScratchDir, lines, quantile, start};
 use crate::cluster::admin;
 use crate::commands::{CredentialsArgs, NodesArgs};
 
@@ -41,11 +41,7 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     let (lines, what) = lines(&args.common)?;
     let scratch = ScratchDir::make(&args.common)?;
     let client = Client::new(ATTEMPT_TIMEOUT);
-    let executable = std::env::current_exe().context("locating the millpond executable")?;
-    let dir = scratch.0.join("cluster");
-    let (settings, cluster_settings) = (String::new(), String::new());
-    let plan = LocalClusterSpec { executable, dir, nodes: 4, shards: 16, settings, cluster_settings, secure: false };
-    let cluster = LocalCluster::start(&plan, &client, READY_TIMEOUT).await?;
+    let cluster = start(&scratch, 4, 16, &client).await?;
     let traffic = WriteLoadGenerator::discover(lines, client.clone(), cluster.urls()).await?;
     let pressure = LoadProfile {
         writers_per_shard: 1,

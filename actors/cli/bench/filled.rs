@@ -59,16 +59,7 @@ impl FilledCluster {
         ensure!(common.input.is_none(), "this benchmark generates its own lines: omit --input");
         let scratch = ScratchDir::make(common)?;
         let client = Client::new(ATTEMPT_TIMEOUT);
-        let executable = std::env::current_exe().context("locating the millpond executable")?;
-        let plan = LocalClusterSpec {
-            executable,
-            dir: scratch.0.join("cluster"),
-            nodes,
-            shards: 16,
-            settings,
-            cluster_settings,
-            secure: false,
-        };
+        let plan = LocalClusterSpec { nodes, settings, cluster_settings, ..scratch.cluster_spec()? };
         let mut cluster = LocalCluster::start(&plan, &client, READY_TIMEOUT).await?;
         let traffic =
             WriteLoadGenerator::discover(incompressible(1, TEXT_BYTES), client.clone(), cluster.urls()).await?;

@@ -207,6 +207,12 @@ impl ScratchDir {
         ensure!(path.read_dir()?.next().is_none(), "{} is not empty: choose another --folder", path.display());
         Ok(Self(path))
     }
+
+    /// Describes three nodes of this executable with 16 shards, in this directory.
+    fn cluster_spec(&self) -> Result<LocalClusterSpec> {
+        let executable = std::env::current_exe().context("locating the millpond executable")?;
+        Ok(LocalClusterSpec::three(executable, self.0.join("cluster")))
+    }
 }
 
 impl Drop for ScratchDir {
@@ -242,8 +248,7 @@ async fn start_secured(
     secure: bool,
     attempt: Duration,
 ) -> Result<(LocalCluster, Client)> {
-    let executable = std::env::current_exe().context("locating the millpond executable")?;
-    let plan = LocalClusterSpec { nodes, secure, ..LocalClusterSpec::three(executable, scratch.0.join("cluster")) };
+    let plan = LocalClusterSpec { nodes, secure, ..scratch.cluster_spec()? };
     let mut cluster = LocalCluster::prepare(&plan)?;
     let client = Client::with_credentials(attempt, cluster.credentials()?);
     cluster.start_all(&client, READY_TIMEOUT).await?;
@@ -262,10 +267,7 @@ async fn start_with(
     settings: &str,
     client: &Client,
 ) -> Result<LocalCluster> {
-    let executable = std::env::current_exe().context("locating the millpond executable")?;
-    let dir = scratch.0.join("cluster");
-    let (settings, cluster_settings) = (settings.to_owned(), String::new());
-    let plan = LocalClusterSpec { executable, dir, nodes, shards, settings, cluster_settings, secure: false };
+    let plan = LocalClusterSpec { nodes, shards, settings: settings.to_owned(), ..scratch.cluster_spec()? };
     Ok(LocalCluster::start(&plan, client, READY_TIMEOUT).await?)
 }
 

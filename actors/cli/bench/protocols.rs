@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_agent::input::InputLogLine;
@@ -51,11 +51,7 @@ fn requests(lines: &[InputLogLine], bytes: u64) -> Vec<Vec<SampleRecord<'_>>> {
 async fn cost(args: &Args, dialect: IngestWireFormat, requests: &[Vec<SampleRecord<'_>>]) -> Result<Duration> {
     let bodies: Vec<Bytes> = requests.iter().map(|samples| dialect.encode(samples)).collect();
     let (scratch, client) = (ScratchDir::make(&args.common)?, Client::new(ATTEMPT_TIMEOUT));
-    let executable = std::env::current_exe().context("locating the millpond executable")?;
-    let mut cluster = LocalCluster::prepare(&LocalClusterSpec {
-        nodes: args.nodes,
-        ..LocalClusterSpec::three(executable, scratch.0.join("cluster"))
-    })?;
+    let mut cluster = LocalCluster::prepare(&LocalClusterSpec { nodes: args.nodes, ..scratch.cluster_spec()? })?;
     let ports = IngestAddresses::of(&cluster);
     let listeners = ports.listener(ListenerProtocol::Syslog) + &ports.listener(ListenerProtocol::Forward);
     cluster.set_settings(&format!("limits.head_age_max = \"5s\"\n{listeners}"))?;

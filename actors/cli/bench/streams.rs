@@ -131,15 +131,8 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     let clock = BenchClock::new(args.minutes);
     let scratch = ScratchDir::make(&args.common)?;
     let client = Client::new(QUERY_TIMEOUT);
-    let plan = LocalClusterSpec {
-        executable: std::env::current_exe().context("locating the millpond executable")?,
-        dir: scratch.0.join("cluster"),
-        nodes: 1,
-        shards: SHARDS,
-        settings: SMALL_HEADS.to_owned(),
-        cluster_settings: String::new(),
-        secure: false,
-    };
+    let plan =
+        LocalClusterSpec { nodes: 1, shards: SHARDS, settings: SMALL_HEADS.to_owned(), ..scratch.cluster_spec()? };
     let mut cluster = LocalCluster::start(&plan, &client, READY_TIMEOUT).await?;
     let end = now() / SPAN * SPAN;
     let mut records = RecordGenerator { streams: args.streams, start: end - SPAN, sent: 0, line_bytes: 0 };

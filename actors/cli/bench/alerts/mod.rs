@@ -5,7 +5,7 @@ mod webhook;
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use clap::Args as ClapArgs;
 use hyper::Method;
@@ -88,16 +88,11 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
         BenchReport::new(format!("Alerts: 1 node, {}", pluralize(args.rules.into(), "metric rules")), data);
 
     let (webhook, client) = (Webhook::start().await?, Client::new(ATTEMPT_TIMEOUT));
-    let executable = std::env::current_exe().context("locating the millpond executable")?;
     let cluster_settings = format!(
         "[[alerts.receivers]]\nname = \"bench\"\nkind = \"webhook\"\nurl = \"{}\"\ndefault = true\n",
         webhook.url
     );
-    let spec = LocalClusterSpec {
-        nodes: 1,
-        cluster_settings,
-        ..LocalClusterSpec::three(executable, scratch.0.join("cluster"))
-    };
+    let spec = LocalClusterSpec { nodes: 1, cluster_settings, ..scratch.cluster_spec()? };
     let cluster = LocalCluster::start(&spec, &client, READY_TIMEOUT).await?;
     clock.phase("loading")?;
     ingest::load(&cluster, &client, indicatif::ProgressBar::hidden(), pushes(&set, set.iter()), WRITERS).await?;

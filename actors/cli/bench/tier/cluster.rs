@@ -24,8 +24,7 @@ pub(super) struct TierCluster {
 impl TierCluster {
     /// Starts the nodes without a tier.
     pub(super) async fn start(scratch: &ScratchDir, shards: u32, bucket: &BenchBucket) -> Result<Self> {
-        let executable = std::env::current_exe().context("locating the millpond executable")?;
-        let spec = LocalClusterSpec { shards, ..LocalClusterSpec::three(executable, scratch.0.join("cluster")) };
+        let spec = LocalClusterSpec { shards, ..scratch.cluster_spec()? };
         let (mut cluster, client) = (LocalCluster::prepare(&spec)?, Client::new(REQUEST_TIMEOUT));
         cluster.nodes.iter_mut().for_each(|node| node.set_variables(bucket.variables()));
         cluster.start_all(&client, READY_TIMEOUT).await?;
