@@ -305,7 +305,7 @@ async fn recover_lagging_survivor(skips_tier: bool) -> String {
     let mut source = Source::start(3, "1h").await;
     let (expired, file) =
         (files(&source.path("tier"), ".blocks").remove(0), source.world.dir.path().join("cluster.toml"));
-    source.world.cluster.nodes.iter_mut().for_each(|node| node.kill().unwrap());
+    source.world.kill_all();
     let settings = fs::read_to_string(&file).unwrap().replace("after = \"1d\"", "after = \"1s\"");
     fs::write(&file, settings + "\n[retention]\nage = '2d'\nfree_after = '0s'\n").unwrap();
     source.world.cluster.node(2).start().unwrap();
@@ -317,7 +317,7 @@ async fn recover_lagging_survivor(skips_tier: bool) -> String {
         if is_tiered && files(expired.parent().unwrap(), "").is_empty() { Ok(()) } else { Err(format!("{last:?}")) }
     })
     .await;
-    source.world.cluster.nodes.iter_mut().for_each(|node| node.kill().unwrap());
+    source.world.kill_all();
 
     let (config, tier) = (file.with_file_name("node-1.toml"), url(&source.path("tier")));
     let recover = ["recover", "--yes", "--config", config.to_str().unwrap(), "--skip-store", &tier];

@@ -107,7 +107,7 @@ async fn wait_until_sealed(world: &TestCluster) {
 }
 
 async fn restart(world: &mut TestCluster, cluster_settings: &str) {
-    world.cluster.nodes.iter_mut().for_each(|node| node.kill().unwrap());
+    world.kill_all();
     world.cluster.set_cluster_settings(cluster_settings).unwrap();
     world.start_all().await;
 }

@@ -128,13 +128,13 @@ async fn a_node_starts_without_a_free_byte_and_its_tier_frees_the_disk() {
 #[ignore = "needs user namespaces, to mount a small disk"]
 async fn a_recovery_finds_in_the_tier_what_a_lagging_replica_deleted_to_make_room() {
     let (mut world, disks) = start(3).await;
-    world.cluster.nodes.iter_mut().for_each(|node| node.kill().unwrap());
+    world.kill_all();
     enable_tier(&mut world);
     for id in [2, 3] {
         world.cluster.node(id).start().unwrap();
     }
     wait_for_segments(&disks[1..], |bytes| bytes == 0).await;
-    world.cluster.nodes.iter_mut().for_each(|node| node.kill().unwrap());
+    world.kill_all();
     // This is what the node does on a full disk, before it can install the snapshot that lists the uploads.
     files(&disks[0].root, ".blocks").iter().for_each(|file| fs::remove_file(file).unwrap());
 
@@ -153,7 +153,7 @@ async fn queries_continue_after_the_leader_stops_while_a_full_follower_lags() {
     wait_for_segments(&disks[..2], |bytes| bytes >= 24 << 20).await;
     world.store(1, RECENT, &["last".to_owned()]).await;
     let leader = if world.member(1, 1).await.unwrap().leads == 1 { 1 } else { 2 };
-    assert!(world.cluster.node(leader).terminate(WAIT_TIMEOUT).await.unwrap().success());
+    world.stop_node(leader).await;
     assert_eq!(world.leader_lines(3 - leader, 0).await.len(), 193);
     assert_eq!(world.query(3, RECENT).await, ["last"]);
 }

@@ -43,7 +43,7 @@ async fn cluster(nodes: u64, cluster_settings: &str) -> TestCluster {
 async fn limit_streams(world: &TestCluster, streams: u64) {
     world.run(&["tenant", "set", "acme", "--streams", &streams.to_string(), "--node", &world.url(1)]).await;
     wait_until("the limit applies", WAIT_TIMEOUT, || async {
-        let tenants: Value = serde_json::from_slice(&world.get(1, "/api/v1/tenants").await.body).unwrap();
+        let tenants: Value = world.get_decoded(1, "/api/v1/tenants").await;
         if tenants["acme"]["streams"] == streams { Ok(()) } else { Err(tenants.to_string()) }
     })
     .await;

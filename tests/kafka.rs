@@ -64,7 +64,7 @@ async fn messages_are_unchanged_after_a_restart_and_after_sealing() {
         assert_holds(&mut listener.connect().await, &sent).await;
     }
     wait_until("the messages are sealed", WAIT_TIMEOUT, async || {
-        let replicas: Vec<Value> = serde_json::from_slice(&world.get(1, "/api/v1/replicas").await.body).unwrap();
+        let replicas: Vec<Value> = world.get_decoded(1, "/api/v1/replicas").await;
         if replicas.iter().all(|replica| replica["head_bytes"] == 0) { Ok(()) } else { Err(format!("{replicas:?}")) }
     })
     .await;

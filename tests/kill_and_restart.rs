@@ -13,9 +13,7 @@ async fn killing_nodes_under_load_neither_loses_nor_duplicates_records() {
         producers.wait_for_progress(WAIT_TIMEOUT).await;
         world.start_node(victim).await;
     }
-    for id in 1..=3 {
-        world.cluster.node(id).kill().unwrap();
-    }
+    world.kill_nodes(1..=3);
     world.start_all().await;
     producers.wait_for_progress(WAIT_TIMEOUT).await;
     let produced = producers.stop().await;

@@ -122,9 +122,7 @@ async fn a_changed_shard_count_is_rejected_with_the_correct_value() {
     let mut world = TestCluster::prepare_shards(3, 8, "", "");
     world.start_all().await;
     world.store(1, "{app=\"shop\"}", &lines()).await;
-    for id in 1..=3 {
-        world.cluster.node(id).kill().unwrap();
-    }
+    world.kill_nodes(1..=3);
     let file = world.dir.path().join("cluster.toml");
     let formed = fs::read_to_string(&file).unwrap();
     fs::write(&file, formed.replace("shards = 8\n", "shards = 16\n")).unwrap();
@@ -162,9 +160,7 @@ async fn a_stale_copy_of_a_data_directory_is_quarantined_without_losing_records(
     world.cluster.node(3).kill().unwrap();
     // Only nodes 1 and 2 store these records.
     world.store(1, "{app=\"shop\"}", &lines()).await;
-    for id in [1, 2] {
-        world.cluster.node(id).kill().unwrap();
-    }
+    world.kill_nodes([1, 2]);
     fs::remove_dir_all(&data).unwrap();
     fs::rename(&older, &data).unwrap();
     for id in [2, 3] {

@@ -140,7 +140,7 @@ async fn every_stage_applies_to_every_protocol_and_no_file_has_a_redacted_secret
     assert_eq!(world.post(2, PUSH, "application/json", invalid.to_string()).await.status, 400);
 
     check_files(&world, "/wal/").await;
-    world.cluster.nodes.iter_mut().for_each(|node| node.kill().unwrap());
+    world.kill_all();
     world.cluster.set_settings("limits.head_age_max = \"1s\"\n").unwrap();
     world.start_all().await;
     check_files(&world, ".blocks").await;

@@ -251,7 +251,7 @@ async fn rolling_restart(world: &mut TestCluster, producers: &Producers, edit: i
     for id in 1..=3 {
         let file = world.dir.path().join(format!("node-{id}.toml"));
         fs::write(&file, edit(id, fs::read_to_string(&file).unwrap())).unwrap();
-        assert!(world.cluster.node(id).terminate(WAIT_TIMEOUT).await.unwrap().success());
+        world.stop_node(id).await;
         world.start_node(id).await;
         producers.wait_for_progress(WAIT_TIMEOUT).await;
     }

@@ -148,7 +148,7 @@ async fn every_request_gets_its_golden_response_and_stores_its_golden_records() 
 async fn idle_listeners_do_not_delay_shutdown() {
     let (mut world, _) = prepare_with_listeners(1, "", &STREAMS);
     world.start_all().await;
-    assert!(world.cluster.node(1).terminate(WAIT_TIMEOUT).await.unwrap().success());
+    world.stop_node(1).await;
     let log = world.cluster.node(1).log_tail();
     assert!(!log.contains("did not finish in time"), "{log}");
 }

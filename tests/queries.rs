@@ -104,7 +104,7 @@ async fn a_query_over_segments_is_cancelled_on_all_nodes_when_its_client_disconn
     world.store_bulk(BULK_MEGABYTES).await;
     wait_until("everything is sealed", WAIT_TIMEOUT, || async {
         let path = format!("{}&limit=1&explain=true", range(r#"{app="bulk"}"#));
-        let answer: serde_json::Value = serde_json::from_slice(&world.get(1, &path).await.body).unwrap();
+        let answer: serde_json::Value = world.get_decoded(1, &path).await;
         let considered = &answer["data"]["explain"]["total"]["considered"];
         let sealed = considered["batches"] == 0 && considered["blocks"].as_u64().is_some_and(|blocks| blocks > 0);
         if sealed { Ok(()) } else { Err(considered.to_string()) }
@@ -224,9 +224,7 @@ fn named_shard(answer: &HttpResponse) -> Option<u32> {
 async fn a_query_over_leaderless_shards_fails_before_its_deadline_and_names_a_shard() {
     let mut world = TestCluster::start(3, "").await;
     world.store(3, r#"{app="x"}"#, &["here".to_owned()]).await;
-    for id in [1, 2] {
-        world.cluster.node(id).kill().unwrap();
-    }
+    world.kill_nodes([1, 2]);
     let client = Client::new(QUERY_TIMEOUT);
     for query in [r#"{app="x"}"#, r#"sum(rate({app="x"}[5m]))"#] {
         let answer = client.get(&format!("{}{}", world.url(3), range(query))).await.unwrap();

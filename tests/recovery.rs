@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
 
-use millpond_testbed::observe::ReadSource;
 use serde_json::json;
 
 use crate::backup::{flip_a_bit, incompressible_lines};
@@ -23,14 +22,6 @@ fn lines(prefix: &str) -> Vec<String> {
 }
 
 impl TestCluster {
-    pub fn path_of(&self, name: &str) -> String {
-        self.dir.path().join(name).display().to_string()
-    }
-
-    fn kill_nodes(&mut self, ids: impl IntoIterator<Item = u64>) {
-        ids.into_iter().for_each(|id| self.cluster.node(id).kill().unwrap());
-    }
-
     /// Recovers node 1, and returns the report.
     async fn recover(&self, flags: &[&str]) -> String {
         self.run(&[&["recover", "--config", &self.path_of("node-1.toml"), "--yes"], flags].concat()).await
@@ -39,15 +30,6 @@ impl TestCluster {
     async fn assert_recovery_refused(&self, flags: &[&str], reason: &str) {
         let stderr = self.run_failing(&[&["recover", "--config", &self.path_of("node-1.toml")], flags].concat()).await;
         assert!(stderr.contains(reason), "{stderr}");
-    }
-
-    /// Waits until a node's own replica has the leader's lines, and returns them.
-    pub async fn replicated(&self, id: u64, shard: u32) -> Vec<String> {
-        wait_until("the replica has caught up", WAIT_TIMEOUT, async || {
-            let own = self.shard_lines(id, shard, ReadSource::Local).await.map_err(|error| error.to_string())?;
-            if own == self.leader_lines(id, shard).await { Ok(own) } else { Err(format!("{} lines", own.len())) }
-        })
-        .await
     }
 
     /// Adds nodes 2 and 3 with empty directories, and waits until they have every shard.

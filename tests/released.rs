@@ -45,7 +45,6 @@ use millpond_actors::runtime::host::settings;
 use millpond_client::http::{Client, HttpResponse};
 use millpond_core::cluster::BuildVersions;
 use millpond_core::id::ClusterVersion;
-use millpond_testbed::observe::is_ready;
 use release::{RELEASES, Release, old_binaries, this_build};
 use serde_json::{Value, json};
 
@@ -182,10 +181,7 @@ async fn an_idempotency_key_stored_by_a_release_is_remembered_for_a_day() {
             let config = settings::load(Some(&world.dir.path().join("node-1.toml")), |_| {}).unwrap();
             let now = (release.stored_at + later * 86_400) * 1_000_000_000;
             let running = boot_at(config, BuildVersions::default(), Arc::new(StoppedClock(now))).await.unwrap();
-            wait_until("the node is ready", WAIT_TIMEOUT, || async {
-                if is_ready(&world.client, &world.url(1)).await { Ok(()) } else { Err("not yet".to_owned()) }
-            })
-            .await;
+            world.wait_until_ready(1).await;
             // Use enough streams to reach every shard.
             let stream =
                 |app: u8| json!({"stream": {"app": app.to_string()}, "values": [[now.to_string(), "another"]]});

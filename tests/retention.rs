@@ -63,8 +63,7 @@ async fn expired_segments_are_deleted_on_every_node_and_their_offsets_return_410
     for id in 1..=3 {
         assert_eq!(world.query(id, OLD).await, Vec::<String>::new(), "node {id}");
         let first = wait_until("the node knows the first remaining offset", WAIT_TIMEOUT, || async {
-            let shards: serde_json::Value =
-                serde_json::from_slice(&world.get(id, "/api/v1/shards").await.body).unwrap();
+            let shards: serde_json::Value = world.get_decoded(id, "/api/v1/shards").await;
             let first = shards[usize::try_from(shard).unwrap()]["first_offset"].as_u64().unwrap();
             if first == 500 { Ok(first) } else { Err(format!("node {id}: {first}")) }
         })
@@ -115,7 +114,7 @@ async fn shards_over_their_size_limit_drop_their_oldest_segments() {
     };
     let shard = world.store(1, OLD, &noise(1)).await[0];
     wait_until("the oldest segment was dropped", WAIT_TIMEOUT, || async {
-        let shards: serde_json::Value = serde_json::from_slice(&world.get(1, "/api/v1/shards").await.body).unwrap();
+        let shards: serde_json::Value = world.get_decoded(1, "/api/v1/shards").await;
         let shown = &shards[usize::try_from(shard).unwrap()];
         if shown["dropped_segments"].as_u64().unwrap() > 0 {
             return Ok(());

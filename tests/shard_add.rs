@@ -37,7 +37,7 @@ async fn assert_each_once(world: &TestCluster, node: u64, sent: &BTreeSet<String
 
 /// Returns a number from each shard's status on node 1.
 async fn per_shard(world: &TestCluster, field: &str) -> Vec<u64> {
-    let shards: Vec<Value> = serde_json::from_slice(&world.get(1, "/api/v1/shards").await.body).unwrap();
+    let shards: Vec<Value> = world.get_decoded(1, "/api/v1/shards").await;
     shards.iter().map(|shard| shard[field].as_u64().unwrap()).collect()
 }
 

@@ -47,8 +47,7 @@ async fn wait_until_led_by<const N: usize>(world: &TestCluster, nodes: [u64; N])
 
 pub(crate) async fn wait_for_problem(world: &TestCluster, via: u64, node: u64, cause: ProblemCause) {
     wait_until("the status names the problem", WAIT_TIMEOUT, async || {
-        let StatusReport { problems, .. } =
-            serde_json::from_slice(&world.get(via, "/api/v1/status").await.body).unwrap();
+        let StatusReport { problems, .. } = world.get_decoded(via, "/api/v1/status").await;
         let is_named = problems.iter().any(|problem| (problem.node.0, problem.cause) == (node, cause));
         if is_named { Ok(()) } else { Err(format!("{problems:?}")) }
     })

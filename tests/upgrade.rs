@@ -19,17 +19,15 @@ fn next_build_path() -> PathBuf {
 impl TestCluster {
     /// Stops a node gracefully, and starts it with another executable under the `wrapper` command.
     async fn restart_with_executable(&mut self, id: u64, executable: &Path, wrapper: &[&str]) {
+        self.stop_node(id).await;
         let node = self.cluster.node(id);
-        let status = node.terminate(WAIT_TIMEOUT).await.unwrap();
-        assert!(status.success(), "{status}: {}", node.log_tail());
         node.executable = executable.to_owned();
         node.wrapper = wrapper.iter().map(Into::into).collect();
         node.start().unwrap();
     }
 
     async fn version(&self, id: u64) -> String {
-        let body = self.get(id, "/api/v1/status").await.body;
-        serde_json::from_slice::<StatusReport>(&body).unwrap().version
+        self.get_decoded::<StatusReport>(id, "/api/v1/status").await.version
     }
 }
 

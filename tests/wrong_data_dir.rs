@@ -31,8 +31,7 @@ impl TestCluster {
 
     /// Returns the IDs of the replicas that a node runs.
     async fn replica_ids(&self, id: u64) -> BTreeSet<ReplicaId> {
-        let statuses: Vec<ReplicaStatus> =
-            serde_json::from_slice(&self.get(id, "/api/v1/replicas").await.body).unwrap();
+        let statuses: Vec<ReplicaStatus> = self.get_decoded(id, "/api/v1/replicas").await;
         statuses.into_iter().filter_map(|status| status.replica).collect()
     }
 

@@ -148,8 +148,35 @@ impl TestCluster {
         wait_ready(node, &self.client, WAIT_TIMEOUT).await.unwrap_or_else(|error| panic!("{error}"));
     }
 
+    /// Waits for a node that runs inside the test's process.
+    pub async fn wait_until_ready(&self, id: u64) {
+        wait_until("the node is ready", WAIT_TIMEOUT, || async {
+            if observe::is_ready(&self.client, &self.url(id)).await { Ok(()) } else { Err("not yet".to_owned()) }
+        })
+        .await;
+    }
+
+    /// Stops a node gracefully, and checks that it exits with success.
+    pub async fn stop_node(&mut self, id: u64) {
+        let node = self.cluster.node(id);
+        let status = node.terminate(WAIT_TIMEOUT).await.unwrap();
+        assert!(status.success(), "{status}: {}", node.log_tail());
+    }
+
+    pub fn kill_nodes(&mut self, ids: impl IntoIterator<Item = u64>) {
+        ids.into_iter().for_each(|id| self.cluster.node(id).kill().unwrap());
+    }
+
+    pub fn kill_all(&mut self) {
+        self.cluster.nodes.iter_mut().for_each(|node| node.kill().unwrap());
+    }
+
     pub fn url(&self, id: u64) -> String {
         self.cluster.nodes.iter().find(|node| node.id == id).expect("a node of this cluster").url.clone()
+    }
+
+    pub fn path_of(&self, name: &str) -> String {
+        self.dir.path().join(name).display().to_string()
     }
 
     /// Returns the URLs of the running nodes.
@@ -159,6 +186,10 @@ impl TestCluster {
 
     pub async fn get(&self, id: u64, path: &str) -> HttpResponse {
         self.client.get(&format!("{}{path}", self.url(id))).await.unwrap_or_else(|error| panic!("{error}"))
+    }
+
+    pub async fn get_decoded<T: serde::de::DeserializeOwned>(&self, id: u64, path: &str) -> T {
+        self.get_json(id, path).await.unwrap_or_else(|error| panic!("{error}"))
     }
 
     pub async fn post(&self, id: u64, path: &str, content_type: &str, body: impl Into<Bytes>) -> HttpResponse {
@@ -258,8 +289,7 @@ impl TestCluster {
 
     /// Returns a node's supervision tree as a flat list.
     pub async fn actors(&self, id: u64) -> Vec<ActorReport> {
-        let answer = self.get(id, "/api/v1/tree").await;
-        let tree: ActorTreeReport = serde_json::from_slice(&answer.body).unwrap();
+        let tree: ActorTreeReport = self.get_decoded(id, "/api/v1/tree").await;
         let mut flat = Vec::new();
         let mut waiting = tree.actors;
         while let Some(mut actor) = waiting.pop() {
@@ -277,6 +307,15 @@ impl TestCluster {
         })
         .await?;
         Ok(lines)
+    }
+
+    /// Waits until a node's own replica has the leader's lines, and returns them.
+    pub async fn replicated(&self, id: u64, shard: u32) -> Vec<String> {
+        wait_until("the replica has caught up", WAIT_TIMEOUT, async || {
+            let own = self.shard_lines(id, shard, ReadSource::Local).await.map_err(|error| error.to_string())?;
+            if own == self.leader_lines(id, shard).await { Ok(own) } else { Err(format!("{} lines", own.len())) }
+        })
+        .await
     }
 
     /// Returns the lines that a shard's leader has. Retries, because an election may be in progress.
@@ -647,8 +686,7 @@ impl TestCluster {
 
     /// Resets the progress of the only restore, as if that had been killed just before it saved any.
     pub async fn forget_restore_progress(&self) {
-        let history: serde_json::Value =
-            serde_json::from_slice(&self.get(1, RESTORE_PROGRESS_PATH).await.body).unwrap();
+        let history: serde_json::Value = self.get_decoded(1, RESTORE_PROGRESS_PATH).await;
         let mut progress = history["restores"][0].clone();
         (progress["done"], progress["finished"]) = (serde_json::json!({}), false.into());
         assert_eq!(self.post(1, RESTORE_PROGRESS_PATH, "application/json", progress.to_string()).await.status, 200);

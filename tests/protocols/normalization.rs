@@ -30,7 +30,7 @@ struct QueriedRecord {
 async fn search(world: &TestCluster, query: &str) -> Vec<QueriedRecord> {
     let query: String = form_urlencoded::byte_serialize(query.as_bytes()).collect();
     let path = format!("/loki/api/v1/query_range?query={query}&start=1&end={}&limit=5000", now() + SECOND);
-    let response: Value = serde_json::from_slice(&world.get(1, &path).await.body).unwrap();
+    let response: Value = world.get_decoded(1, &path).await;
     let mut found = Vec::new();
     for stream in response["data"]["result"].as_array().unwrap() {
         found.extend(stream["values"].as_array().unwrap().iter().map(|value| QueriedRecord {

@@ -14,8 +14,7 @@ use crate::harness::{MILLPOND, TestCluster, WAIT_TIMEOUT, metric, now, wait_unti
 async fn count(world: &TestCluster, selector: &str) -> u64 {
     let query =
         form_urlencoded::byte_serialize(format!("sum(count_over_time({selector}[1h]))").as_bytes()).collect::<String>();
-    let answer: Value =
-        serde_json::from_slice(&world.get(1, &format!("/loki/api/v1/query?query={query}")).await.body).unwrap();
+    let answer: Value = world.get_decoded(1, &format!("/loki/api/v1/query?query={query}")).await;
     answer["data"]["result"][0]["value"][1].as_str().map_or(0, |count| count.parse().unwrap())
 }
 

@@ -107,7 +107,7 @@ async fn fails(world: &TestCluster, ports: &IngestAddresses, sender: Sender, sam
 }
 
 async fn refused_record_count(world: &TestCluster) -> u64 {
-    let status: Value = serde_json::from_slice(&world.get(1, "/api/v1/status").await.body).unwrap();
+    let status: Value = world.get_decoded(1, "/api/v1/status").await;
     status["refused"]
         .as_array()
         .unwrap()

@@ -11,7 +11,7 @@ const API: &str = r#"{service_name="api"}"#;
 
 /// Kills all nodes, starts one, and waits until it serves stale reads.
 pub async fn restart_alone(world: &mut TestCluster, id: u64) {
-    world.cluster.nodes.iter_mut().for_each(|node| node.kill().unwrap());
+    world.kill_all();
     world.cluster.node(id).start().unwrap();
     wait_until("the node has loaded its replicas", WAIT_TIMEOUT, async || {
         let response = world.client.get(&(world.url(id) + SEARCH)).await.map_err(|error| error.to_string())?;

@@ -10,7 +10,6 @@ use millpond_actors::boot::boot;
 use millpond_actors::runtime::host::settings;
 use millpond_core::cluster::{BuildVersions, VersionRange};
 use millpond_core::id::ClusterVersion;
-use millpond_testbed::observe::is_ready;
 use serde_json::{Value, json};
 
 use crate::harness::{TestCluster, WAIT_TIMEOUT, files, now, wait_until};
@@ -154,10 +153,7 @@ async fn a_cluster_at_version_four_seals_and_backs_up_in_the_formats_of_that_ver
     let config = settings::load(Some(&world.dir.path().join("node-1.toml")), |_| {}).unwrap();
     let protocol = VersionRange { oldest: ClusterVersion::FIRST.0, newest: ClusterVersion::TENANT_LABEL.0 };
     let running = boot(config, BuildVersions { protocol, ..BuildVersions::default() }).await.unwrap();
-    wait_until("the node is ready", WAIT_TIMEOUT, || async {
-        if is_ready(&world.client, &world.url(1)).await { Ok(()) } else { Err("not yet".to_owned()) }
-    })
-    .await;
+    world.wait_until_ready(1).await;
     assert_eq!(world.cluster_version().await, ClusterVersion::TENANT_LABEL);
     world.add_records(&mut Vec::new()).await;
     assert_eq!(world.back_up(&world.dir.path().join("backup")).await, ([3].into(), 2));

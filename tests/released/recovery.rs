@@ -13,7 +13,7 @@ async fn a_directory_of_each_release_is_recovered_and_ignores_its_old_peers() {
         world.verify(&producers.stop().await).await;
         let selector = r#"{service_name="producer"}"#;
         let before = world.query(1, selector).await;
-        world.cluster.nodes.iter_mut().for_each(|node| node.kill().unwrap());
+        world.kill_all();
 
         let file = world.dir.path().join("node-1.toml");
         world.run(&["recover", "--yes", "--config", file.to_str().unwrap()]).await;

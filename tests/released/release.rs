@@ -25,7 +25,7 @@ use millpond_core::id::ClusterVersion;
 use millpond_testbed::local::LocalClusterSpec;
 use serde_json::Value;
 
-use crate::harness::{MILLPOND, TestCluster, WAIT_TIMEOUT};
+use crate::harness::{MILLPOND, TestCluster};
 
 /// A released build and a description of its fixtures.
 #[derive(Debug)]
@@ -168,12 +168,10 @@ impl TestCluster {
 
     /// Stops a node cleanly if it is running, starts `binary` on its data directory, and waits until it is ready.
     pub async fn switch_to(&mut self, id: u64, binary: &Path) {
-        let node = self.cluster.node(id);
-        if node.is_running() {
-            let status = node.terminate(WAIT_TIMEOUT).await.unwrap();
-            assert!(status.success(), "{status}: {}", node.log_tail());
+        if self.cluster.node(id).is_running() {
+            self.stop_node(id).await;
         }
-        binary.clone_into(&mut node.executable);
+        binary.clone_into(&mut self.cluster.node(id).executable);
         self.start_node(id).await;
     }
 }

@@ -18,10 +18,6 @@ const UNCHANGED: Change = |_| {};
 const ONLY_SERVER: Change = |params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
 const EXPIRED: Change = |params| params.not_after = date_time_ymd(2021, 1, 1);
 
-fn path(world: &TestCluster, file: &str) -> String {
-    world.dir.path().join(file).display().to_string()
-}
-
 async fn outcome(world: &TestCluster, arguments: &[&str]) -> (i32, String) {
     let output = world.command(arguments).await;
     (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
@@ -30,14 +26,14 @@ async fn outcome(world: &TestCluster, arguments: &[&str]) -> (i32, String) {
 /// Runs a command against node 1, with the admin certificate.
 async fn as_admin(world: &TestCluster, arguments: &[&str]) -> (i32, String) {
     let [authority, certificate, key] =
-        ["authority.pem", "admin.pem", "admin.key"].map(|file| path(world, &format!("tls/{file}")));
+        ["authority.pem", "admin.pem", "admin.key"].map(|file| world.path_of(&format!("tls/{file}")));
     let access = ["--node", &world.url(1), "--authority", &authority, "--certificate", &certificate, "--key", &key];
     outcome(world, &[arguments, &access].concat()).await
 }
 
 /// Gives node 1 a certificate below a new intermediate CA.
 fn issue(world: &TestCluster, change_leaf: Change, change_intermediate: Change) {
-    let tls = PathBuf::from(path(world, "tls"));
+    let tls = PathBuf::from(world.path_of("tls"));
     let read = |file: &str| fs::read_to_string(tls.join(file)).unwrap();
     let root = Issuer::from_ca_cert_pem(&read("authority.pem"), KeyPair::from_pem(&read("authority.key")).unwrap());
     let mut intermediate = CertificateParams::default();
@@ -57,7 +53,7 @@ fn issue(world: &TestCluster, change_leaf: Change, change_intermediate: Change) 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_command_names_a_missing_file_that_prevents_a_start() {
     let mut world = TestCluster::start(1, "").await;
-    let (file, url) = (path(&world, "node-1.toml"), world.url(1));
+    let (file, url) = (world.path_of("node-1.toml"), world.url(1));
     for settings in [
         "[tls]\ncertificate = 'absent'\nkey = 'absent'\nauthority = 'absent'\n",
         "[encryption]\nkey_file = 'absent'\n",
@@ -87,7 +83,7 @@ async fn every_command_names_a_missing_file_that_prevents_a_start() {
 async fn usage_names_and_validity_are_checked_along_the_chain() {
     let world = TestCluster::prepare_secure(3);
     let check =
-        async || outcome(&world, &["config", "check", "--strict", "--quiet", &path(&world, "node-1.toml")]).await;
+        async || outcome(&world, &["config", "check", "--strict", "--quiet", &world.path_of("node-1.toml")]).await;
     let soon: Change = |params| {
         params.not_after = date_time_ymd(1970, 1, 20) + Duration::from_nanos(now().unsigned_abs());
     };
@@ -109,7 +105,7 @@ async fn usage_names_and_validity_are_checked_along_the_chain() {
     }
     issue(&world, UNCHANGED, UNCHANGED);
     assert_eq!(check().await, (0, String::new()));
-    let (file, end) = (path(&world, "tls/node-1.pem"), "-----END CERTIFICATE-----\n");
+    let (file, end) = (world.path_of("tls/node-1.pem"), "-----END CERTIFICATE-----\n");
     fs::write(&file, fs::read_to_string(&file).unwrap().split_inclusive(end).next().unwrap()).unwrap();
     assert!(check().await.1.contains("Append the intermediate certificates"));
 }
@@ -144,11 +140,9 @@ async fn a_node_keeps_its_working_certificate_until_a_usable_one_arrives() {
 async fn without_a_majority_doctor_names_a_credential_that_works_and_proposes_no_replacement() {
     let mut world = TestCluster::prepare_secure(3);
     world.start_all().await;
-    let (token, authority) = (path(&world, "token"), path(&world, "tls/authority.pem"));
+    let (token, authority) = (world.path_of("token"), world.path_of("tls/authority.pem"));
     assert_eq!(as_admin(&world, &["token", "create", "ops", "--role", "operate", "--out", &token]).await.0, 0);
-    for id in [2, 3] {
-        world.cluster.node(id).kill().unwrap();
-    }
+    world.kill_nodes([2, 3]);
     let key = world.cluster.node(1).data.join("admin.key").display().to_string();
     let doctor = async |token: &str| {
         outcome(&world, &["doctor", "--node", &world.url(1), "--authority", &authority, "--token-file", token]).await.1
@@ -167,9 +161,9 @@ async fn without_a_majority_doctor_names_a_credential_that_works_and_proposes_no
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn extra_names_are_added_to_existing_certificates_and_survive_a_renewal() {
     let world = TestCluster::prepare_secure(3);
-    let cluster = path(&world, "cluster.toml");
+    let cluster = world.path_of("cluster.toml");
     let has_name = |file: &str| {
-        x509::names(&CertificateDer::from_pem_file(path(&world, file)).unwrap()).contains(&"logs.example".to_owned())
+        x509::names(&CertificateDer::from_pem_file(world.path_of(file)).unwrap()).contains(&"logs.example".to_owned())
     };
     let create = ["certs", "create", "--cluster", &cluster, "--extra-names", "logs.example,2001:db8::1"];
     assert!(world.run(&create).await.contains(r#"hosts = ["logs.example", "[2001:db8::1]"]"#));

@@ -90,9 +90,7 @@ async fn a_node_without_a_quorum_or_cluster_state_returns_a_retryable_error() {
 
     // `whoami` needs no quorum, so it fails only once the isolated node stops trusting its local copy of the tokens.
     let holder = Client::with_credentials(ATTEMPT_TIMEOUT, Credentials::default().token(&token).unwrap());
-    for id in [1, 2] {
-        world.cluster.node(id).kill().unwrap();
-    }
+    world.kill_nodes([1, 2]);
     wait_until("node 3 stops accepting the token", WAIT_TIMEOUT, async || {
         let response = holder.get(&(world.url(3) + "/api/v1/whoami")).await.unwrap();
         if response.status == 503 { Ok(()) } else { Err(response.text()) }

@@ -83,8 +83,7 @@ impl TierWorld {
         wait_until("every replica has sealed the records", WAIT_TIMEOUT, async || {
             let mut unsealed = 0;
             for node in &world.cluster.nodes {
-                let replicas = world.get(node.id, "/api/v1/replicas").await;
-                let replicas: Vec<ReplicaStatus> = serde_json::from_slice(&replicas.body).unwrap();
+                let replicas: Vec<ReplicaStatus> = world.get_decoded(node.id, "/api/v1/replicas").await;
                 unsealed += replicas.iter().map(|replica| replica.head_bytes).sum::<u64>();
             }
             let added = self.segment_files().len() - before;
@@ -99,7 +98,7 @@ impl TierWorld {
     }
 
     pub async fn restart(&mut self) {
-        self.world.cluster.nodes.iter_mut().for_each(|node| node.kill().unwrap());
+        self.world.kill_all();
         self.world.start_all().await;
     }
 
