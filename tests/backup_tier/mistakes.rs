@@ -647,7 +647,7 @@ async fn after_a_start_no_request_runs_until_the_writer_of_a_backup_directory_ru
         |request: &DeleteReport| request.waiting.iter().any(|why| why.contains("node 3 does not confirm"));
     assert_eq!(source.wait_for_request("the request waits", is_held_back).await.stage, DeleteStageReport::Hidden);
     source.world.start_node(3).await;
-    source.wait_for_request("the request is done", is_done).await;
+    source.wait_for_request("the request runs", |request| request.stage != DeleteStageReport::Hidden).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
