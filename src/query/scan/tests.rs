@@ -518,7 +518,6 @@ fn another_tenant_sees_nothing() {
     assert_eq!((found("t"), found("other")), (2, 0));
 }
 
-/// Seed 12445434 of the simulation found a query that was refused because of one shard's result.
 #[test]
 fn many_short_fields_truncate_a_partial_result_by_their_memory() {
     let line = (0..100).map(|field| format!("f{field}=1")).collect::<Vec<_>>().join(" ");
