@@ -325,3 +325,11 @@ fn a_node_that_was_removed_while_it_was_down_decides_on_no_token() {
 fn a_drain_does_not_rely_on_a_node_that_has_just_died() {
     assert_plan_passes("drain-just-after-a-death.json");
 }
+
+/// Bug (seed 16675182): two of four members were gone while every group had its majority, and a record from the future got 503 forever.
+///
+/// Fix: the clocks of a majority of the metadata group's voters suffice.
+#[test]
+fn a_working_cluster_with_half_of_its_members_decides_on_a_record_from_the_future() {
+    assert_plan_passes("future-record-with-half-the-members.json");
+}
