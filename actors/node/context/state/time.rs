@@ -128,10 +128,10 @@ impl ClusterTime {
         likely.clamp(time.earliest, time.latest)
     }
 
-    /// Returns `now`, limited to between the most likely time and slightly past it.
+    /// Returns the most likely time, or `now` if that is only slightly past it.
     pub fn agreed(&self, now: i64) -> i64 {
         let estimate = self.estimate(now);
-        now.clamp(estimate, estimate.saturating_add(AHEAD_MAX))
+        if (estimate..=estimate.saturating_add(AHEAD_MAX)).contains(&now) { now } else { estimate }
     }
 
     /// Returns `now` unless the other clocks show that it is wrong.
@@ -246,7 +246,7 @@ mod tests {
             node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, peer * DAY, []));
             node_state.time().agreed(own * DAY)
         });
-        assert_eq!(agreed, [2 * DAY, 2 * DAY, 2 * DAY, 2 * DAY + MINUTE]);
+        assert_eq!(agreed, [2 * DAY; 4]);
     }
 
     #[tokio::test(start_paused = true)]
