@@ -608,7 +608,7 @@ async fn a_renamed_cluster_can_adopt_a_backup_store_that_was_moved() {
     let [old, backups] = ["old", "backups"].map(|name| url(&source.path(name)));
     let schedule = format!("[backup]\nurl = {old:?}\n");
     source.restart(|_, settings| settings + &schedule).await;
-    source.assert_refused(&["move", &old, &backups], "first change `backup.url`").await;
+    source.assert_refused(&["move", &old, &backups], "first remove `[backup]`").await;
     source.restart(|_, settings| settings.replace(&schedule, "")).await;
     source.change_store(&["move", &format!("{old}/"), &backups]).await.unwrap();
     source.restart(|_, settings| settings.replacen("name = \"", "name = \"renamed-", 1)).await;

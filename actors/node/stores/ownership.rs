@@ -194,7 +194,12 @@ impl<'a> Ownership<'a> {
         if !markers.contains(&claim.value.marker) {
             write(claim.value.marker).await?;
         }
-        write(self.advance(Some(&claim), &claim.value.next(nonce())).await?.value.marker).await?;
+        let mut next = claim.clone();
+        // Another node may only have confirmed the old marker.
+        while next.value.marker == claim.value.marker {
+            next = self.advance(Some(&next), &next.value.next(nonce())).await?;
+        }
+        write(next.value.marker).await?;
         let (current, markers) = self.inspect(store).await?;
         if let Some(current) = current.filter(|current| markers.contains(&current.value.marker)) {
             let confirmed = current.value.marker.sequence;

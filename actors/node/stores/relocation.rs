@@ -25,9 +25,6 @@ use crate::stores::ownership::{Ownership, OwnershipError};
 use crate::tier::descriptions::described;
 use crate::tier::{FormerTier, TierDirectory, TierLocation, directory_url};
 
-/// The next scheduled backup would make the cluster use the store again.
-const UNSCHEDULE: &str = "first change `backup.url` or remove `[backup]` in every cluster file, and restart";
-
 /// Fails if a directory differs from its copy, whose surplus may be erased records. An original that is gone proves nothing.
 ///
 /// In a tier, the `listed` bundles are needed, and may have been repaired in the copy. In a backup store, everything is.
@@ -97,7 +94,11 @@ impl StorageHandle {
         let directory = self.directory()?;
         match location.filter(|location| url.is(&location.value.url)) {
             Some(location) => self.leave_tier(url, location, accepts_loss).await?,
-            None if self.is_scheduled(url) => return Err(Refused(UNSCHEDULE.to_owned())),
+            None if self.is_scheduled(url) => {
+                return Err(Refused(
+                    "first change `backup.url` or remove `[backup]` in every cluster file, and restart".to_owned(),
+                ));
+            }
             None if locations::forget(context, url).await? => return Ok(()),
             // An earlier attempt ended here.
             None if directory.is_read_only && context.tier.recorded_url().is_none() => {}
@@ -210,8 +211,9 @@ impl StorageHandle {
                 "the cluster does not use {from}; check its spelling, or whether it has already moved"
             )));
         };
-        if self.is_scheduled(from) {
-            return Err(Refused(UNSCHEDULE.to_owned()));
+        // The schedule would use the original again, or make the copy differ from it.
+        if self.is_scheduled(from) || self.is_scheduled(to) {
+            return Err(Refused("first remove `[backup]` from every cluster file, and restart".to_owned()));
         }
         let copy = locations::open_store(&self.context, to.clone(), false).await?;
         if !locations::is_current_copy(&self.context, from, &copy).await? {
