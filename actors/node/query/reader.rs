@@ -316,7 +316,7 @@ impl ShardReader {
                     // Near the deadline, the cause or a partial result is worth more than another attempt.
                     let waits = self.context.state.can_commit(shard) && Instant::now() + BUSY_VIEW_TIMEOUT < deadline;
                     let patience = if waits { limits::SHARD_COMMAND_DEADLINE } else { limits::UNAVAILABLE_AFTER };
-                    let long_work = began.elapsed() > patience;
+                    let long_work = began.elapsed() > patience.max(BUSY_VIEW_TIMEOUT + READ_VIEW_TIMEOUT);
                     let since = if long_work { Instant::now() } else { failing_since.unwrap_or(began) };
                     failing_since = Some(since);
                     if since.elapsed() >= patience {
