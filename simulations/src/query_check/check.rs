@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use millpond_core::limits::PARTIAL_BYTES;
+use millpond_core::query::QueryError;
 use millpond_core::query::ast::{LogExpr, LogQlExpr, MetricExpr};
 
 use super::{ApiQuery, ParsedResponse, ParsedResponseData, QueryEndpoint, RANGE, ResultStreamRows};
@@ -83,8 +84,8 @@ pub fn check_response(
             }
             (LogQlExpr::Logs(_) | LogQlExpr::Metric(_), _) => Err("got log records for a metric query".to_owned()),
         },
-        (QueryEndpoint::Query { generated, .. }, Err(_))
-            if may_exceed_memory(&generated.query, generated.ask, known) =>
+        (QueryEndpoint::Query { generated, .. }, Err(why))
+            if may_exceed_memory(why, &generated.query, generated.ask, known) =>
         {
             Ok(QueryResponseSummary::default())
         }
@@ -94,17 +95,18 @@ pub fn check_response(
     }
 }
 
-/// Returns true if a log query's records may not fit beside one shard's result, in the least memory that a query is given. The shards
-/// respond in any order, so the node may have to hold the largest matching records for a while.
-fn may_exceed_memory(query: &LogQlExpr, ask: QueryTime, known: &PossiblyStoredRecords<'_>) -> bool {
-    const QUERY_BYTES_MIN: usize = 12 << 20;
+/// Returns true if `why` names a memory limit that a log query's records and one shard's result may exceed. The shards respond in any
+/// order, so the node may have to hold the largest matching records for a while.
+fn may_exceed_memory(why: &str, query: &LogQlExpr, ask: QueryTime, known: &PossiblyStoredRecords<'_>) -> bool {
+    let named = why.split(' ').find_map(|word| word.parse::<usize>().ok());
+    let Some(max) = named.filter(|max| why == (QueryError::Memory { max: *max }).to_string()) else { return false };
     let (LogQlExpr::Logs(logs), QueryTime::Range { limit, .. }) = (query, ask) else { return false };
     let label_bytes = |(name, value): (&String, &String)| name.len() + value.len() + size_of::<(String, String)>();
     let rows = known.records.iter().filter_map(|(record, _)| apply_pipeline(record, logs));
     let mut sizes: Vec<usize> =
         rows.map(|(labels, line)| line.len() + labels.iter().map(label_bytes).sum::<usize>()).collect();
     sizes.sort_unstable();
-    sizes.iter().rev().take(limit).sum::<usize>() + PARTIAL_BYTES > QUERY_BYTES_MIN
+    sizes.iter().rev().take(limit).sum::<usize>() + PARTIAL_BYTES > max
 }
 
 /// The labels, timestamp and line of a returned record.
