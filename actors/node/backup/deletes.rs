@@ -17,7 +17,7 @@ use millpond_core::id::{ClusterId, ClusterVersion, RaftIndex};
 use millpond_core::limits;
 use tokio::time::{Instant, timeout};
 
-use super::locations::{self, BackupLocation};
+use super::locations::{self, BackupLocation, OriginStore};
 use super::peer;
 use super::store::{BackupStore, BackupStoreError};
 use crate::context::NodeContext;
@@ -29,8 +29,8 @@ pub struct DeleteSaver {
     last: Option<Attempt>,
 }
 
-/// The catalogue's versions of the requests and of the stores, and the cluster version.
-type Versions = (RaftIndex, RaftIndex, ClusterVersion);
+/// The catalogue's versions of the requests and of the stores, the cluster version, and the number of ancestors.
+type Versions = (RaftIndex, RaftIndex, ClusterVersion, usize);
 
 #[derive(Debug)]
 struct Attempt {
@@ -74,7 +74,9 @@ impl DeleteSaver {
 
 fn versions(context: &NodeContext) -> Versions {
     let cluster = context.state.cluster().borrow();
-    (cluster.catalogue().version::<DeleteRequest>(), cluster.catalogue().version::<BackupLocation>(), cluster.version())
+    let catalogue = cluster.catalogue();
+    let stores = catalogue.version::<BackupLocation>().max(catalogue.version::<OriginStore>());
+    (catalogue.version::<DeleteRequest>(), stores, cluster.version(), ancestors(catalogue).map_or(0, |all| all.len()))
 }
 
 async fn save_at(context: &NodeContext, location: &BackupLocation) -> Result<(), String> {

@@ -27,7 +27,7 @@ impl CatalogueValue for BackupLocation {
 
 /// A store with backups of a cluster whose records this one has. It is only visited to save delete requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct OriginStore {
+pub(super) struct OriginStore {
     url: BackupStoreUrl,
     /// The name of the cluster that recorded it. The store may be read-only, so it has no claim that says this.
     owner: String,
