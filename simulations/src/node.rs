@@ -169,6 +169,11 @@ impl SimNodeState {
             is_duplicate: false,
         }
     }
+
+    fn open_data_dir(&mut self, id: DataDirId) {
+        self.is_superseded |= self.has_lost_data && self.data_dir_id != Some(id);
+        self.data_dir_id = Some(id);
+    }
 }
 
 /// A simulated node, running or not.
@@ -631,10 +636,7 @@ impl SimNode {
             config.cluster.shards += 1;
         }
         data_dir.check_shards(config.cluster.shards)?;
-        let previous = self.state().data_dir_id.replace(data_dir.identity.identity.store);
-        if self.has_lost_data() && previous != Some(data_dir.identity.identity.store) {
-            self.state().is_superseded = true;
-        }
+        self.state().open_data_dir(data_dir.identity.identity.store);
         if !self.state().is_duplicate {
             self.observed.node_started(self.id, data_dir.identity.identity.store, disk.clone());
         }
