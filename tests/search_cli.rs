@@ -307,9 +307,13 @@ async fn commands_and_websockets_work_under_a_path_prefix() {
 async fn a_tail_prints_each_record_once_across_a_killed_and_a_frozen_node() {
     let mut world = TestCluster::prepare_shards(3, 4, "", "");
     world.start_all().await;
-    let producers = Producers::start(&world.cluster, Load::fixed_rate());
+    // The tail must be live on node 1. It changes nodes without a note while it opens or pages through a long history.
+    world.store(1, r#"{service_name="producer"}"#, &["first".to_owned()]).await;
+    assert_eq!(lines(&world.url(1), "search service:producer -o text").await, ["first"]);
     let mut tail = Tail::start(&world.running_urls().join(","), "tail service:producer --raw --since 10m");
-    let mut seen = tail.read(100).await;
+    let mut seen = tail.read(1).await;
+    let producers = Producers::start(&world.cluster, Load::fixed_rate());
+    seen.extend(tail.read(100).await);
     world.cluster.node(1).kill().unwrap();
     producers.wait_for_progress(WAIT_TIMEOUT).await;
     world.start_node(1).await;
