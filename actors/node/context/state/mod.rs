@@ -317,6 +317,7 @@ mod tests {
     #[test]
     fn a_removed_member_does_not_count_towards_a_majority() {
         let node_state = node_state();
+        node_state.peers().set_supported_version(NodeId(1), node_state.cluster().version());
         let cluster = tokio::sync::watch::Sender::new(Arc::clone(&node_state.cluster().borrow()));
         let changes = [add_node_command(NodeId(2), "two"), ClusterCommand::RemoveNode { node: NodeId(2) }];
         let majorities = changes.map(|change| {
