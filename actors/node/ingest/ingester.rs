@@ -152,8 +152,6 @@ impl IngesterState {
         // Use this node's clock only within the bounds of its peers' clocks, so that a wrong local clock cannot reject records or give them
         // wrong timestamps.
         let mut time = self.arguments.node_state.time().bounds(now);
-        // Members without a vote may be gone for good while the cluster works.
-        time.is_majority = time.is_majority || node_state.can_commit(ShardId::METADATA);
         if millpond_core::mutant!(OwnClockTrusted) {
             time = TimeBounds { earliest: now, latest: now, is_majority: true };
         }

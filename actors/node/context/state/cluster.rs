@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use millpond_core::cluster::ClusterState;
-use millpond_core::id::ClusterVersion;
+use millpond_core::id::{ClusterVersion, NodeId, ShardId};
 use tokio::sync::watch;
 
 /// The cluster state as last applied on this node. Clones share the state.
@@ -35,6 +35,17 @@ impl ClusterView {
     #[cfg(test)]
     pub(crate) fn replace(&self, cluster: Arc<ClusterState>) {
         self.0.send_replace(cluster);
+    }
+
+    /// Returns true if the connected nodes are a majority of the members, or of the metadata group's voters: members without a vote may be
+    /// gone for good while the cluster works. A node that has just started knows no members, and so has no majority.
+    pub(super) fn has_majority(&self, is_connected: impl Fn(NodeId) -> bool) -> bool {
+        let is_most = |nodes: &mut dyn Iterator<Item = NodeId>| {
+            nodes.map(|node| if is_connected(node) { 1 } else { -1 }).sum::<i64>() > 0
+        };
+        let cluster = self.borrow();
+        is_most(&mut cluster.current_nodes())
+            || cluster.placement(ShardId::METADATA).is_some_and(|group| is_most(&mut group.replicas.keys().copied()))
     }
 
     /// Returns the cluster version known to this node. Formats of a later version must not be written or sent.

@@ -196,9 +196,10 @@ impl NodeState {
             && (self.health().keeps_up(self.node) || held.any(|shard| self.intake(shard, true) == RecordIntake::All))
     }
 
-    /// Returns true if a majority of the members, including this node, is connected.
+    /// Returns true if this node and its connected peers are a majority.
     pub fn is_in_majority(&self) -> bool {
-        2 * self.peers().supported_versions().len() > self.cluster().borrow().current_nodes().count()
+        let connected = self.peers().supported_versions();
+        self.cluster().has_majority(|node| connected.contains_key(&node))
     }
 
     /// Marks this node as shutting down, so that it accepts no more leadership.
@@ -288,7 +289,7 @@ mod tests {
 
     use super::*;
     use crate::context::state::heads::MemoryPressure;
-    use crate::peers::links::tests::{add_node_command, apply_and_publish, single_node_cluster};
+    use crate::peers::links::tests::{add_node_command, apply_and_publish, formed_cluster, single_node_cluster};
     use crate::runtime::host::system::SystemClock;
     use crate::runtime::metrics::tests::assert_scraped;
     use crate::runtime::supervision::TreeIdentity;
@@ -314,18 +315,43 @@ mod tests {
         assert_scraped(&registry, &["millpond_ready 1", "millpond_clock_offset_seconds 8"]);
     }
 
-    #[test]
-    fn a_removed_member_does_not_count_towards_a_majority() {
+    /// Returns node 1's state in a cluster that three nodes have formed.
+    pub(crate) fn one_of_three() -> NodeState {
         let node_state = node_state();
-        node_state.peers().set_supported_version(NodeId(1), node_state.cluster().version());
+        node_state.cluster().replace(Arc::new(formed_cluster(&[1, 2, 3].map(NodeId))));
+        node_state
+    }
+
+    /// Returns whether the `connected` nodes are a majority after each change, on which writes and the cluster's time must agree.
+    fn majorities<const N: usize>(connected: &[u64], changes: [ClusterCommand; N]) -> [bool; N] {
+        let node_state = one_of_three();
+        for node in connected.iter().copied().map(NodeId) {
+            node_state.peers().set_supported_version(node, node_state.cluster().version());
+            node_state.time().record(node, 0);
+        }
         let cluster = tokio::sync::watch::Sender::new(Arc::clone(&node_state.cluster().borrow()));
-        let changes = [add_node_command(NodeId(2), "two"), ClusterCommand::RemoveNode { node: NodeId(2) }];
-        let majorities = changes.map(|change| {
+        changes.map(|change| {
             apply_and_publish(&cluster, &change);
             node_state.cluster().publish(Arc::clone(&cluster.borrow()));
+            assert_eq!(node_state.time().bounds(0).is_majority, node_state.is_in_majority());
             node_state.is_in_majority()
-        });
-        assert_eq!(majorities, [false, true]);
+        })
+    }
+
+    fn add(node: u64) -> ClusterCommand {
+        add_node_command(NodeId(node), &format!("added:{node}"))
+    }
+
+    #[test]
+    fn a_removed_member_does_not_count_towards_a_majority() {
+        let remove = |node| ClusterCommand::RemoveNode { node: NodeId(node) };
+        let changes = [add(4), add(5), add(6), remove(6), remove(5)];
+        assert_eq!(majorities(&[1, 4, 5], changes), [false, true, false, true, false]);
+    }
+
+    #[test]
+    fn a_majority_of_the_metadata_voters_suffices() {
+        assert_eq!(majorities(&[1, 2], [add(4), add(5)]), [true, true]);
     }
 
     #[test]

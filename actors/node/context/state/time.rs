@@ -100,11 +100,9 @@ impl ClusterTime {
 
     /// Returns the earliest and latest possible current time.
     pub fn bounds(&self, now: i64) -> TimeBounds {
-        let connected: Vec<i64> = self.clocks(now, |reading| reading.is_connected).into_values().collect();
-        let members = self.cluster.borrow().current_nodes().count();
-        // A node that has just started knows no cluster members yet, and must not conclude that it reaches a majority.
-        let is_majority = members > 0 && connected.len() * 2 > members;
-        let time = TimeBounds::median(connected, is_majority);
+        let connected = self.clocks(now, |reading| reading.is_connected);
+        let is_majority = self.cluster.has_majority(|node| connected.contains_key(&node));
+        let time = TimeBounds::median(connected.into_values().collect(), is_majority);
         if is_majority {
             return time;
         }
@@ -164,13 +162,11 @@ impl ClusterTime {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::time::Duration;
 
     use super::*;
     use crate::context::state::NodeAnnouncement;
-    use crate::context::state::tests::node_state;
-    use crate::peers::links::tests::{add_node_command, apply_and_publish};
+    use crate::context::state::tests::{node_state, one_of_three};
 
     const MINUTE: i64 = 60_000_000_000;
     const DAY: i64 = 24 * 60 * MINUTE;
@@ -179,9 +175,7 @@ mod tests {
     fn time_has_no_upper_bound_without_a_connected_majority() {
         let node_state = node_state();
         assert_eq!(node_state.time().bounds(DAY), TimeBounds { earliest: DAY, latest: DAY, is_majority: true });
-        let two = watch::Sender::new(Arc::clone(&node_state.cluster().borrow()));
-        apply_and_publish(&two, &add_node_command(NodeId(2), "two"));
-        node_state.cluster().publish(Arc::clone(&two.borrow()));
+        let node_state = one_of_three();
         assert_eq!(node_state.time().bounds(DAY), TimeBounds { earliest: DAY, latest: DAY, is_majority: false });
         assert_eq!(node_state.time().bounds(DAY).ceiling(), i64::MAX);
         node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, DAY, []));
@@ -261,14 +255,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_clocks_of_disconnected_peers_still_clamp_the_time() {
-        let node_state = node_state();
-        let cluster = watch::Sender::new(Arc::clone(&node_state.cluster().borrow()));
-        for (peer, name) in [(2, "two"), (3, "three")] {
-            apply_and_publish(&cluster, &add_node_command(NodeId(peer), name));
+        let node_state = one_of_three();
+        for peer in [2, 3] {
             node_state.record_announcement(NodeId(peer), &NodeAnnouncement::new(true, DAY, []));
             node_state.peer_disconnected(NodeId(peer));
         }
-        node_state.cluster().publish(Arc::clone(&cluster.borrow()));
         tokio::time::advance(Duration::from_secs(60)).await;
         assert_eq!(node_state.time().clamped_now(3 * DAY), DAY + 2 * MINUTE);
         assert_eq!(

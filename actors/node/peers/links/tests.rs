@@ -19,9 +19,15 @@ use crate::runtime::supervision::{
 
 /// Returns the state of a single-node cluster.
 pub(crate) fn single_node_cluster(node: NodeId) -> ClusterState {
-    let data_dir = DataDirId(node.0.into());
-    let members = BTreeMap::from([(node, ClusterMember::new(data_dir, format!("nowhere:{node}"), String::new()))]);
-    let identity = cluster_id(&BTreeMap::from([(node, data_dir)]));
+    formed_cluster(&[node])
+}
+
+/// Returns the state of a cluster that these nodes have formed.
+pub(crate) fn formed_cluster(nodes: &[NodeId]) -> ClusterState {
+    let data_dirs: BTreeMap<_, _> = nodes.iter().map(|node| (*node, DataDirId(node.0.into()))).collect();
+    let member = |node, data_dir| ClusterMember::new(data_dir, format!("nowhere:{node}"), String::new());
+    let members = data_dirs.iter().map(|(node, data_dir)| (*node, member(*node, *data_dir))).collect();
+    let identity = cluster_id(&data_dirs);
     let form = ClusterCommand::Form { cluster: identity, members, highest_replica: ReplicaId(0) };
     let mut cluster = ClusterState::default();
     assert_eq!(
