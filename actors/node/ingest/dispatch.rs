@@ -9,6 +9,7 @@
 //! After shards were added, a request first sends its claims in the same way, and is encoded once all are answered.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use millpond_core::block::l0::EncodedBatch;
@@ -524,12 +525,16 @@ impl IngestDispatcher {
         &self,
         IngestEventContext { now, cluster }: IngestEventContext<'_>,
     ) -> Vec<(u64, IngestStatus)> {
-        let stuck: BTreeMap<ShardId, RetryReason> =
-            self.queues.iter().filter_map(|(shard, queue)| Some((*shard, queue.stall_reason(now)?))).collect();
+        let can_elect = cluster.is_formed() && cluster.has_connected_majority();
+        // Noticing the loss of the majority has taken most of the time that a request may wait.
+        let patience = if can_elect { limits::UNAVAILABLE_AFTER / 2 } else { Duration::ZERO };
+        let stuck: BTreeMap<ShardId, RetryReason> = self
+            .queues
+            .iter()
+            .filter_map(|(shard, queue)| Some((*shard, queue.stall_reason(now, patience)?)))
+            .collect();
         // Many clients drop data that is rejected, so keep retrying the request as long as a new leader can be elected.
-        let is_transient = |reason: &RetryReason| {
-            *reason == RetryReason::NoLeader && cluster.is_formed() && cluster.has_connected_majority()
-        };
+        let is_transient = |reason: &RetryReason| *reason == RetryReason::NoLeader && can_elect;
         let late = |(request, open): (&u64, &PendingIngestRequest)| {
             let age = now - open.since;
             let reason = open.shards.iter().find_map(|shard| stuck.get(shard));

@@ -117,10 +117,9 @@ impl ShardSendQueue {
         self.backoff = self.backoff.map(|trouble| QueueBackoff { not_before: trouble.since, ..trouble });
     }
 
-    /// Returns the retry reason if the queue has been failing for at least half of `UNAVAILABLE_AFTER`.
-    pub(super) fn stall_reason(&self, now: Instant) -> Option<RetryReason> {
-        let trouble = self.backoff.filter(|trouble| now - trouble.since >= limits::UNAVAILABLE_AFTER / 2);
-        trouble.map(|trouble| trouble.reason)
+    /// Returns the retry reason if the queue has been failing for at least `patience`.
+    pub(super) fn stall_reason(&self, now: Instant, patience: Duration) -> Option<RetryReason> {
+        self.backoff.filter(|trouble| now - trouble.since >= patience).map(|trouble| trouble.reason)
     }
 
     /// Removes the oldest parts that fit in `bytes_max` (at least one) and returns them with the encoded entry. Parts that may be stored
@@ -186,7 +185,7 @@ mod tests {
         queue.cancel_backoff();
         assert_eq!(waits(&queue, began + LEADER_POLL / 2), Some((false, began)));
         let later = began + limits::UNAVAILABLE_AFTER;
-        assert_eq!(queue.stall_reason(later), Some(RetryReason::NoLeader));
+        assert_eq!(queue.stall_reason(later, limits::UNAVAILABLE_AFTER / 2), Some(RetryReason::NoLeader));
         queue.back_off(later, RetryReason::NoLeader);
         assert_eq!(waits(&queue, later), Some((true, began)));
     }

@@ -263,6 +263,18 @@ fn a_request_fails_fast_without_a_leader_or_a_majority() {
 }
 
 #[test]
+fn a_write_to_a_silent_majority_fails_as_soon_as_any_other() {
+    let mut ingester = TestIngester::new();
+    ingester.request(&[SHARD], 10, false);
+    let entry = ingester.entry();
+    ingester.advance_time(limits::LINK_SUSPECT_AFTER);
+    ingester.cluster.leaders.remove(&SHARD);
+    ingester.complete(entry.entry_id, AppendOutcome::Unknown);
+    ingester.advance_time(limits::UNAVAILABLE_AFTER - limits::LINK_SUSPECT_AFTER);
+    assert!(matches!(ingester.answers[0].1.status, IngestStatus::Unavailable(_)));
+}
+
+#[test]
 fn a_request_waits_for_an_election_until_the_deadline_if_a_majority_is_connected() {
     let mut ingester = TestIngester::new();
     ingester.cluster.leaders.remove(&SHARD);
