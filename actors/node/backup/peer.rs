@@ -67,7 +67,7 @@ pub(super) async fn respond(
         }
         ExtendedRequest::CheckRollback { url, needs_proof } => {
             let sign = rollback::check_backups(context, parse(url)?, needs_proof).await.err();
-            Ok(ExtendedRequest::encode_response(&sign))
+            Ok(ExtendedRequest::encode_response(&sign.map(|sign| sign.to_string())))
         }
         ExtendedRequest::Holders { url, requests } => {
             let holders = deletes::holders_here(context, &parse(url)?, &requests).await;

@@ -104,7 +104,7 @@ impl Coordinator {
             let grace = worker.context().config().cluster.deletes.grace.0;
             let needs_proof = self.started.is_some_and(|started| started.elapsed() < grace);
             let sign = rollback::check(worker.context(), needs_proof).await.err();
-            self.rollback = sign.map(|why| (Instant::now(), why));
+            self.rollback = sign.map(|why| (Instant::now(), why.to_string()));
         }
         self.rollback.clone().map_or(Ok(()), |(_, why)| Err(why))
     }

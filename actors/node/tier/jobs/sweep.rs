@@ -20,8 +20,7 @@ use super::describer::Destination;
 use crate::maintenance::StorageHandle;
 use crate::maintenance::job::{JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
-use crate::stores::ownership::{Ownership, OwnershipError};
-use crate::tier::TierDirectory;
+use crate::stores::ownership::{Ownership, OwnershipError, check_adopted};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TierUse {
@@ -41,12 +40,9 @@ impl StorageHandle {
                  store move {url} {other}`. In a copy of the cluster, run `millpond store detach {url}`. Otherwise set `tier.url` back"
             )));
         }
-        match tier.directory().ok_or_else(|| JobError::waiting("the cluster has not formed"))? {
-            TierDirectory { id, is_read_only: false } => Ok(id),
-            TierDirectory { is_read_only: true, .. } => {
-                Err(JobError::failed(Ownership::of_tier(&self.context).refusal(NotOwned::ReadOnly)))
-            }
-        }
+        let directory = tier.directory().ok_or_else(|| JobError::waiting("the cluster has not formed"))?;
+        check_adopted(&self.context).map_err(JobError::failed)?;
+        Ok(directory.id)
     }
 
     /// Fails unless this cluster owns the tier. It is claimed only once its URL is recorded, so that a wrong one can be corrected until then.
