@@ -65,6 +65,10 @@ error_codes! {
     RecordsRejected = "records_rejected",
     /// 400: the tenant has too many streams for some records. The same push stores them once there is room.
     StreamLimit = "stream_limit",
+    /// 400: the query's result has too many series.
+    SeriesLimit = "series_limit",
+    /// 400 or 426: the request is acceptable, but the route needs a WebSocket.
+    WebsocketRequired = "websocket_required",
     /// 404: the node has no such route.
     UnknownPath = "unknown_path",
     /// 404: no rule group matches.
@@ -143,6 +147,7 @@ impl ErrorDetails {
         let position = position.and_then(|(_, rest)| parse_position(rest.split_once(':')?.0, ", col "));
         let code = match status {
             400 if message.contains("limit of streams per shard") => ErrorCode::StreamLimit,
+            400 if message.starts_with("maximum number of series") => ErrorCode::SeriesLimit,
             400 if stored.is_some() => ErrorCode::RecordsRejected,
             400 if position.is_some() => ErrorCode::QuerySyntax,
             404 if matches!(message, "no rule groups found" | "group does not exist") => ErrorCode::NoRuleGroup,

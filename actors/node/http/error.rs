@@ -111,11 +111,11 @@ impl From<QueryError> for RequestError {
                 let details = ErrorDetails { position: Some((*line, *column)), ..ErrorCode::QuerySyntax.into() };
                 return Self { details: Some(details), ..Self::bad_request(error) };
             }
+            QueryError::TooManySeries { .. } => return Self::bad_request(error).with_code(ErrorCode::SeriesLimit),
             QueryError::Parameter { .. }
             | QueryError::LogsAtInstant
             | QueryError::TooManyPoints { .. }
             | QueryError::TooManyRecords { .. }
-            | QueryError::TooManySeries { .. }
             | QueryError::TooManyNumbers { .. }
             | QueryError::Pipeline { .. }
             | QueryError::ManyToMany { .. }

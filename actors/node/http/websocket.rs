@@ -14,6 +14,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Sink, SinkExt as _, Stream, StreamExt as _};
+use millpond_client::ErrorCode;
 use millpond_core::access::AccessError;
 use millpond_core::limits;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
@@ -57,6 +58,7 @@ impl PendingWebSocket {
         let advice = if is_stripped { ". A proxy must forward the `Upgrade` and `Connection` headers" } else { "" };
         let upgrade = upgrade.map_err(|error| {
             RequestError::new(error.status(), format!("{what} requires a WebSocket: {error}{advice}"))
+                .with_code(ErrorCode::WebsocketRequired)
         })?;
         let most = limits::SOCKET_MESSAGE_BYTES_MAX;
         let upgrade = upgrade.protocols([PROTOCOL]).read_buffer_size(most).max_frame_size(most).max_message_size(most);

@@ -9,6 +9,10 @@ export class ApiError extends Error {
   constructor(
     readonly status: number,
     message: string,
+    /** The stable code of the error. Unlike the message, it may decide what happens next. */
+    readonly code?: string | null,
+    /** `LINE:COLUMN` of a syntax error. */
+    readonly position?: string | null,
   ) {
     super(message);
   }
@@ -35,7 +39,8 @@ async function send(path: string, init: RequestInit & { tenant?: string }, mayRe
   if (response.ok) return response;
   const why = (await response.text()).trim() || `The node responded with status ${response.status}.`;
   if (response.status === 401 && mayRenew && (await credentials.renew(why))) return send(path, init, false);
-  throw new ApiError(response.status, why);
+  const header = (name: string) => response.headers.get(name);
+  throw new ApiError(response.status, why, header("x-millpond-error"), header("x-millpond-error-position"));
 }
 
 /** `tenant` overrides the tenant in the URL. */
@@ -129,7 +134,7 @@ export async function explainSocketFailure(path: string, parameters: Parameters)
     });
     void response.body?.cancel();
   } catch (error) {
-    if (!messageOf(error).includes("requires a WebSocket")) throw error;
+    if (!(error instanceof ApiError && error.code === "websocket_required")) throw error;
   }
   return "The node accepts this request, but the WebSocket did not open. A proxy in between must forward the Upgrade and Connection headers.";
 }

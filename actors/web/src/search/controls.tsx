@@ -36,11 +36,12 @@ function normalizeRange(typed: string, format: (range: Range) => string): string
 
 interface ControlsProps {
   range?: Range;
-  errorText?: string;
+  /** `LINE:COLUMN` of a syntax error in the search. */
+  errorPosition?: string | null;
   again: () => void;
 }
 
-export function Controls({ range, errorText = "", again }: ControlsProps) {
+export function Controls({ range, errorPosition, again }: ControlsProps) {
   const { q = "", ...given } = address.value;
   const [query, span, tenant] = [
     useDraft(q),
@@ -76,7 +77,12 @@ export function Controls({ range, errorText = "", again }: ControlsProps) {
   useKeys({ "[": shift(-1n), "]": shift(1n) });
   return (
     <form class="controls" onSubmit={submit}>
-      <Editor {...query} errorIndex={query.text === q ? errorAt(q, errorText) : undefined} range={range} run={run} />
+      <Editor
+        {...query}
+        errorIndex={query.text === q ? errorAt(q, errorPosition ?? "") : undefined}
+        range={range}
+        run={run}
+      />
       <div class="segments time-range">
         <button type="button" aria-label="Earlier" title="Earlier" onClick={shift(-1n)}>
           ‹

@@ -105,8 +105,8 @@ export function withFilter(query: string, field: Field, operator: "=" | "!=", va
 }
 
 /** Returns the string index of a parse error. The node counts code points, but strings are indexed in UTF-16 units. */
-export function errorAt(query: string, message: string): number | undefined {
-  const [, line, column] = /^parse error at line (\d+), col (\d+)/.exec(message)?.map(Number) ?? [];
+export function errorAt(query: string, position: string): number | undefined {
+  const [line, column] = position.split(":").map(Number);
   if (!line || !column) return undefined;
   const lines = query.split("\n");
   return [...lines.slice(0, line - 1), [...(lines[line - 1] ?? "")].slice(0, column - 1).join("")].join("\n").length;

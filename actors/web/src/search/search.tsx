@@ -62,7 +62,11 @@ export function Search() {
   const ResultView = metric ? Chart : VIEWS[tab];
   return (
     <>
-      <Controls range={search?.range} errorText={errorText} again={() => setRuns(runs + 1)} />
+      <Controls
+        range={search?.range}
+        errorPosition={error instanceof ApiError ? error.position : undefined}
+        again={() => setRuns(runs + 1)}
+      />
       {search && <Toolbar search={search} />}
       {select && (
         <p class="bar faint">

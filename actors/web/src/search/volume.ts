@@ -45,7 +45,7 @@ async function count(range: Range, step: bigint, signal: AbortSignal): Promise<C
     const errors = all.filter(({ labels }) => ERROR_LEVELS.includes(knownLevel(labels.detected_level)));
     return { levels: all, lines: all, errors };
   } catch (error) {
-    if (!(error instanceof ApiError && error.message.includes("maximum number of series"))) throw error;
+    if (!(error instanceof ApiError && error.code === "series_limit")) throw error;
   }
   const { data: names } = await lokiRequest<{ data: string[] }>("label/service_name/values", range, signal);
   const groups = [...Map.groupBy(names, (_, at) => Math.floor(at / NAMES_PER_QUERY)).values()];
