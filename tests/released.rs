@@ -48,8 +48,6 @@ use millpond_core::id::ClusterVersion;
 use release::{RELEASES, Release, old_binaries, this_build};
 use serde_json::{Value, json};
 
-/// The longest that a request may take during a graceful rolling restart.
-const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 /// The maximum number of streams per tenant in a shard.
 const STREAMS_MAX: usize = millpond_core::limits::STREAMS_PER_TENANT_MAX;
 const PUSH: &str = "/loki/api/v1/push";
@@ -215,13 +213,13 @@ impl TestCluster {
         (response.text(), found.text().contains(line))
     }
 
-    /// Restarts a node with `binary`, and checks that no request took longer than [`REQUEST_TIME_MAX`].
+    /// Restarts a node with `binary`, and checks that the other nodes refuse no request meanwhile.
     async fn switch_under_load(&mut self, id: u64, binary: &Path, producers: &Producers) {
         producers.take_worst();
         self.switch_to(id, binary).await;
         producers.wait_for_progress(WAIT_TIMEOUT).await;
         let worst = producers.take_worst();
-        assert!(worst.took <= REQUEST_TIME_MAX, "node {id}, {}: {worst:?}", binary.display());
+        assert!(worst.attempts <= 2, "node {id}, {}: {worst:?}", binary.display());
     }
 
     /// Returns the cluster version. The first release does not report it.
@@ -241,7 +239,7 @@ fn rolling_upgrade_steps(old: &Path) -> [(u64, &Path); 5] {
 async fn a_cluster_of_a_release_is_upgraded_node_by_node_and_enables_new_features_only_afterwards() {
     for old in old_binaries() {
         let mut world = TestCluster::start_with(&old, |plan| plan.shards = 1).await;
-        let producers = Producers::start(&world.cluster, Load::light());
+        let producers = Producers::with_timeout(&world.cluster, Load::light(), WAIT_TIMEOUT);
         producers.wait_for_progress(WAIT_TIMEOUT).await;
         let cluster_version = world.cluster_version().await;
         let many_streams = streams((0..STREAMS_MAX).map(|at| format!("a{at}")));
@@ -353,7 +351,7 @@ impl TestCluster {
 async fn a_cluster_of_a_release_is_secured_while_it_serves() {
     let old = old_binaries().remove(0);
     let mut world = TestCluster::start_with(&old, |plan| plan.shards = 4).await;
-    let producers = Producers::start(&world.cluster, Load::light());
+    let producers = Producers::with_timeout(&world.cluster, Load::light(), WAIT_TIMEOUT);
     producers.wait_for_progress(WAIT_TIMEOUT).await;
     world.restart_with("", &producers).await;
     world.run(&["upgrade", "finish", "--node", &world.url(1)]).await;
@@ -368,7 +366,7 @@ async fn a_cluster_of_a_release_is_secured_while_it_serves() {
         node.url = node.url.replace("http:", "https:");
     }
     world.client = Client::with_credentials(Duration::from_secs(15), world.cluster.credentials().unwrap());
-    let producers = Producers::start(&world.cluster, Load::light());
+    let producers = Producers::with_timeout(&world.cluster, Load::light(), WAIT_TIMEOUT);
     producers.wait_for_progress(WAIT_TIMEOUT).await;
     world.restart_with(&tls_settings("only", true), &producers).await;
     producers.stop().await;

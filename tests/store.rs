@@ -1,7 +1,6 @@
 //! Tests of `millpond-store` that need an S3 server: requests, error kinds and outages.
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -83,19 +82,19 @@ async fn refused_credentials_are_not_retried_and_a_missing_bucket_is_not_a_missi
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reads_fail_within_seconds_during_an_outage_and_succeed_after_it() {
+async fn reads_fail_after_one_timeout_during_an_outage_and_succeed_after_it() {
     let (mut bucket, dir) = (TestBucket::start().await, tempfile::tempdir().unwrap());
     let running = open(&bucket.url(), &bucket.variables(), key_file(&dir));
     running.put(NAME, data()).await.unwrap();
     let started = open(&bucket.url(), &bucket.variables(), None);
     for (mode, cause) in [(ProxyMode::Refuse, "Connection refused"), (ProxyMode::Hang, "timed out")] {
         bucket.set_mode(mode).await;
-        let began = Instant::now();
         let reads = [&running, &started].repeat(4).into_iter().map(|store| store.get_range(NAME, 50_000..50_010));
         for error in join_all(reads).await.into_iter().map(Result::unwrap_err) {
             assert!(error.kind() == Unavailable && error.to_string().contains(cause), "{error:?}");
         }
-        assert!(began.elapsed() < Duration::from_secs(6), "{mode:?}: {:?}", began.elapsed());
+        // Nothing is tried twice. A store that has not listed its key ring yet also sends a probe.
+        assert!(bucket.connections() <= 4 + 4 * 2, "{mode:?}: {} connections for eight reads", bucket.connections());
     }
     bucket.set_mode(ProxyMode::Forward).await;
     assert!(running.get(NAME).await.unwrap() == data());

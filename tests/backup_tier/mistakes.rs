@@ -638,7 +638,7 @@ async fn after_a_start_no_request_runs_until_the_writer_of_a_backup_directory_ru
     let mut source = Source::start(3, "20s").await;
     source.back_up(3, "backups").await;
     source.delete_marked().await;
-    (1..=3).for_each(|node| source.world.cluster.node(node).kill().unwrap());
+    source.world.kill_all();
     let file = source.world.dir.path().join("cluster.toml");
     fs::write(&file, fs::read_to_string(&file).unwrap().replace("\"20s\"", "\"1h\"")).unwrap();
     source.world.cluster.node(2).start().unwrap();

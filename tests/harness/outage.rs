@@ -1,6 +1,8 @@
 //! A loopback TCP proxy with which a test takes a server down.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -25,6 +27,7 @@ pub struct OutageProxy {
     /// Bound but not listening. It keeps the port while connections are refused.
     reserved: TcpSocket,
     upstream: String,
+    accepted: Arc<AtomicUsize>,
     /// Dropping the sender stops the task.
     serving: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
 }
@@ -33,7 +36,7 @@ impl OutageProxy {
     /// Starts forwarding to `HOST:PORT`.
     pub async fn start(upstream: &str) -> Self {
         let reserved = shared_socket(([127, 0, 0, 1], 0).into());
-        let mut proxy = Self { reserved, upstream: upstream.to_owned(), serving: None };
+        let mut proxy = Self { reserved, upstream: upstream.to_owned(), accepted: Arc::default(), serving: None };
         proxy.set(ProxyMode::Forward).await;
         proxy
     }
@@ -42,17 +45,24 @@ impl OutageProxy {
         self.reserved.local_addr().unwrap()
     }
 
+    /// Returns the number of connections in the current mode.
+    pub fn connections(&self) -> usize {
+        self.accepted.load(Ordering::SeqCst)
+    }
+
     /// Closes all connections. The mode is in effect when this returns.
     pub async fn set(&mut self, mode: ProxyMode) {
         if let Some((stop, task)) = self.serving.take() {
             drop(stop);
             task.await.unwrap();
         }
+        self.accepted = Arc::default();
         if mode != ProxyMode::Refuse {
             let listener = shared_socket(self.address()).listen(1_024).unwrap();
             let upstream = self.upstream.clone();
             let (stop, stopped) = oneshot::channel();
-            self.serving = Some((stop, tokio::spawn(serve(listener, upstream, mode, stopped))));
+            self.serving =
+                Some((stop, tokio::spawn(serve(listener, upstream, mode, Arc::clone(&self.accepted), stopped))));
         }
     }
 }
@@ -66,12 +76,21 @@ fn shared_socket(address: SocketAddr) -> TcpSocket {
     socket
 }
 
-async fn serve(listener: TcpListener, upstream: String, mode: ProxyMode, mut stopped: oneshot::Receiver<()>) {
+async fn serve(
+    listener: TcpListener,
+    upstream: String,
+    mode: ProxyMode,
+    accepted: Arc<AtomicUsize>,
+    mut stopped: oneshot::Receiver<()>,
+) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             _ = &mut stopped => return connections.shutdown().await,
-            Ok((client, _)) = listener.accept() => drop(connections.spawn(relay(client, upstream.clone(), mode))),
+            Ok((client, _)) = listener.accept() => {
+                accepted.fetch_add(1, Ordering::SeqCst);
+                connections.spawn(relay(client, upstream.clone(), mode));
+            }
         }
     }
 }

@@ -116,6 +116,11 @@ impl TestBucket {
         self.proxy.set(mode).await;
     }
 
+    /// Returns the number of connections since the mode was set.
+    pub fn connections(&self) -> usize {
+        self.proxy.connections()
+    }
+
     /// Returns the names and sizes of all objects.
     pub async fn list(&self) -> BTreeMap<String, u64> {
         let listing = self.direct.list(Some(&self.path("")));

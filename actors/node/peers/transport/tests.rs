@@ -245,7 +245,7 @@ impl NodeProcess {
         });
         let commands = child.stdin.take().unwrap();
         let mut node = Self { child, commands, lines };
-        node.wait_for_line("started", Duration::from_secs(10));
+        node.wait_for_line("started");
         node
     }
 
@@ -253,17 +253,17 @@ impl NodeProcess {
         writeln!(self.commands, "{command}").unwrap();
     }
 
-    /// Waits for a line with the prefix `start`. Returns the line and the time waited.
-    fn wait_for_line(&mut self, start: &str, within: Duration) -> (String, Duration) {
+    /// Waits for a line with the prefix `start`.
+    fn wait_for_line(&mut self, start: &str) -> String {
         let began = Instant::now();
         loop {
-            match self.lines.recv_timeout(within.saturating_sub(began.elapsed())) {
-                Ok(line) if line.starts_with(start) => return (line, began.elapsed()),
+            match self.lines.recv_timeout(WAIT.saturating_sub(began.elapsed())) {
+                Ok(line) if line.starts_with(start) => return line,
                 Ok(_) => {}
                 Err(RecvTimeoutError::Timeout) => {
                     self.send_command("reports");
-                    let rest: Vec<String> = std::iter::from_fn(|| self.lines.recv_timeout(WAIT).ok()).collect();
-                    panic!("expected {start:?} within {within:?}, got {rest:#?}");
+                    let rest: Vec<String> = std::iter::from_fn(|| self.lines.recv_timeout(WAIT / 6).ok()).collect();
+                    panic!("expected {start:?} within {WAIT:?}, got {rest:#?}");
                 }
                 Err(RecvTimeoutError::Disconnected) => panic!("the child exited before printing {start:?}"),
             }
@@ -272,7 +272,7 @@ impl NodeProcess {
 
     fn ask(&mut self, command: &str, start: &str) -> String {
         self.send_command(command);
-        self.wait_for_line(start, Duration::from_secs(10)).0
+        self.wait_for_line(start)
     }
 
     fn ask_number(&mut self, command: &str) -> u64 {
@@ -281,15 +281,15 @@ impl NodeProcess {
     }
 
     /// Waits until the node has received at least `bytes` of bulk data.
-    fn wait_for_bytes(&mut self, bytes: u64, within: Duration) {
+    fn wait_for_bytes(&mut self, bytes: u64) {
         let began = Instant::now();
         while self.ask_number("received") < bytes {
-            assert!(began.elapsed() < within, "timed out waiting for bulk data");
+            assert!(began.elapsed() < WAIT, "timed out waiting for bulk data");
         }
     }
 
-    fn connected(&mut self, peer: u64) -> Duration {
-        self.wait_for_line(&format!("changed {peer} Connected"), WAIT).1
+    fn connected(&mut self, peer: u64) {
+        self.wait_for_line(&format!("changed {peer} Connected"));
     }
 
     /// Waits until the node's last connection error contains `why`.
@@ -318,7 +318,8 @@ impl NodeProcess {
     }
 }
 
-const WAIT: Duration = Duration::from_secs(10);
+/// Only ends a test that hangs. `bench failover` judges how long a node takes to reconnect.
+const WAIT: Duration = Duration::from_secs(60);
 
 /// Returns loopback addresses with currently unused ports.
 fn addresses(count: usize) -> Vec<String> {
@@ -344,7 +345,7 @@ fn three_processes_connect_and_exchange_calls() {
     for (at, node) in nodes.iter_mut().enumerate() {
         let mut missing: Vec<u64> = (1..=3).filter(|peer| *peer != at as u64 + 1).collect();
         while !missing.is_empty() {
-            let (line, _) = node.wait_for_line("changed", WAIT);
+            let line = node.wait_for_line("changed");
             missing.retain(|peer| line != format!("changed {peer} Connected"));
         }
     }
@@ -354,19 +355,19 @@ fn three_processes_connect_and_exchange_calls() {
 }
 
 #[test]
-fn killed_process_reconnects_within_two_seconds_whichever_side_dials() {
+fn killed_process_reconnects_whichever_side_dials() {
     let addresses = addresses(2);
     let (mut one, mut two) = pair(&addresses);
     for boot in 2..5 {
         two.kill();
         two = start(2, boot, &addresses);
-        assert!(two.connected(1) < Duration::from_secs(2));
-        one.wait_for_line("restarted 2", WAIT);
+        two.connected(1);
+        one.wait_for_line("restarted 2");
         one.connected(2);
         one.kill();
         one = start(1, boot, &addresses);
-        assert!(one.connected(2) < Duration::from_secs(2));
-        two.wait_for_line("restarted 1", WAIT);
+        one.connected(2);
+        two.wait_for_line("restarted 1");
         two.connected(1);
         assert_eq!(one.ask("call 2", "call"), "call answered 300000");
         assert_eq!(two.ask("call 1", "call"), "call answered 300000");
@@ -378,19 +379,19 @@ fn paused_peer_does_not_grow_memory_and_reconnects() {
     let addresses = addresses(2);
     let (mut one, mut two) = pair(&addresses);
     one.send_command("bulk 2");
-    two.wait_for_bytes(64 * MIB, Duration::from_secs(30));
+    two.wait_for_bytes(64 * MIB);
     let before = one.resident_bytes();
     two.signal(Signal::STOP);
-    one.wait_for_line("changed 2 Suspected", WAIT);
+    one.wait_for_line("changed 2 Suspected");
     // The sender keeps queueing bulk data for several seconds. It must report no events in that time.
     assert_eq!(one.lines.recv_timeout(Duration::from_secs(6)), Err(RecvTimeoutError::Timeout));
     let grown = one.resident_bytes().saturating_sub(before);
     assert!(grown < 64 * MIB, "the sender grew by {grown} bytes");
     two.signal(Signal::CONT);
     // Wait for the reconnection on the sending node, because the paused node may not have noticed that it was disconnected.
-    assert!(one.connected(2) < Duration::from_secs(3));
+    one.connected(2);
     let came = two.ask_number("received");
-    two.wait_for_bytes(came + 64 * MIB, Duration::from_secs(30));
+    two.wait_for_bytes(came + 64 * MIB);
     assert!(two.resident_bytes() < 256 * MIB);
 }
 
@@ -399,10 +400,10 @@ fn paused_dialling_node_reconnects() {
     let addresses = addresses(2);
     let (mut one, mut two) = pair(&addresses);
     one.signal(Signal::STOP);
-    two.wait_for_line("changed 1 Suspected", WAIT);
+    two.wait_for_line("changed 1 Suspected");
     assert!(matches!(two.lines.recv_timeout(Duration::from_secs(4)), Err(RecvTimeoutError::Timeout)));
     one.signal(Signal::CONT);
-    assert!(two.connected(1) < Duration::from_secs(3));
+    two.connected(1);
     assert_eq!(two.ask("call 1", "call"), "call answered 300000");
     assert_eq!(one.ask("call 2", "call"), "call answered 300000");
 }
@@ -458,14 +459,14 @@ fn added_node_connects_whichever_side_dials() {
         comes.wait_for_connection_error(UNKNOWN_NODE_ERROR);
         let address = &addresses[usize::try_from(new).unwrap() - 1];
         there.send_command(&format!("admit {new} {address}"));
-        assert!(there.connected(new) < Duration::from_secs(2));
+        there.connected(new);
         comes.connected(old);
         assert_eq!(there.ask(&format!("call {new}"), "call"), "call answered 300000");
         assert_eq!(comes.ask(&format!("call {old}"), "call"), "call answered 300000");
 
         there.ask("crash connector", "crashed");
         comes.kill();
-        there.wait_for_line(&format!("changed {new} Suspected"), WAIT);
+        there.wait_for_line(&format!("changed {new} Suspected"));
         comes = start(new, 2, &addresses);
         comes.connected(old);
         there.connected(new);
@@ -485,7 +486,7 @@ fn removed_node_is_disconnected_and_cannot_reconnect() {
         removed.connected(stays);
 
         remaining.send_command(&format!("remove {goes}"));
-        remaining.wait_for_line(&format!("changed {goes} Closed"), WAIT);
+        remaining.wait_for_line(&format!("changed {goes} Closed"));
         let unreachable = |node| format!("call failed Unreachable(NodeId({node}))");
         assert!(
             remaining.ask(&format!("call {goes}"), "call").starts_with(&unreachable(goes)),
@@ -493,7 +494,7 @@ fn removed_node_is_disconnected_and_cannot_reconnect() {
         );
         // The remaining node closes the session before the removed node's failure detector times out.
         removed.wait_for_connection_error(UNKNOWN_NODE_ERROR);
-        removed.wait_for_line(&format!("changed {stays} Suspected"), WAIT);
+        removed.wait_for_line(&format!("changed {stays} Suspected"));
         remaining.ask("crash connector", "crashed");
         removed.kill();
         removed = start(goes, 2, &addresses);
