@@ -7,7 +7,8 @@
 //!    its restart budget.
 //! 2. A replica is on a draining node.
 //! 3. The shard has too few or too many replicas.
-//! 4. The nodes are unbalanced. This applies only if no shard has any of the problems above (see `rebalance`).
+//! 4. So many of its replicas are on full disks that it takes no writes.
+//! 5. The nodes are unbalanced. This applies only if no shard has any of the problems above (see `rebalance`).
 //!
 //! The planner skips a shard that has no live majority, because no membership change could commit, and a shard that already has a move. If
 //! no node can take a replacement, a dead replica stays in place. A shard never drops below its replication factor just to remove a dead
@@ -31,8 +32,8 @@ pub struct NodePlacementState {
     pub unreachable_ms: Option<u64>,
     /// The node's failure domain. Nodes without a zone share the empty zone.
     pub zone: String,
-    /// Whether the disk has enough free space for more data.
-    pub has_disk_space: bool,
+    /// Whether the disk has enough free space for more data, if the node has reported that.
+    pub has_disk_space: Option<bool>,
     /// The bytes stored on the node.
     pub bytes: u64,
 }
@@ -141,6 +142,7 @@ enum PlacementProblem {
     Draining { node: NodeId },
     TooFew,
     TooMany,
+    Full { node: NodeId },
 }
 
 impl PlacementProblem {
@@ -150,6 +152,7 @@ impl PlacementProblem {
             Self::Dead { .. } => 1,
             Self::Draining { .. } => 2,
             Self::TooFew | Self::TooMany => 3,
+            Self::Full { .. } => 4,
         }
     }
 }
@@ -246,7 +249,19 @@ impl<'a> MovePlanBuilder<'a> {
             Ordering::Equal => None,
             Ordering::Greater => Some(PlacementProblem::TooMany),
         };
-        draining.or(wrong_number).into_iter().collect()
+        draining.or(wrong_number).or_else(|| self.lack_of_space(placement)).into_iter().collect()
+    }
+
+    /// Names the replica to move if full disks leave a shard no majority with space. Any disk has space for the metadata group.
+    fn lack_of_space(&self, placement: &ShardPlacement) -> Option<PlacementProblem> {
+        let full: Vec<NodeId> = placement.replicas.keys().copied().filter(|node| self.is_full(*node)).collect();
+        let is_blocked = placement.shard != ShardId::METADATA && 2 * full.len() >= placement.replicas.len();
+        let fullest = full.into_iter().max_by_key(|node| self.load.get(node).map(|load| (load.bytes, load.replicas)));
+        fullest.filter(|_| is_blocked).map(|node| PlacementProblem::Full { node })
+    }
+
+    fn is_full(&self, node: NodeId) -> bool {
+        self.observed.nodes.get(&node).is_some_and(|view| view.has_disk_space == Some(false))
     }
 
     /// Returns why a replica counts as dead, or `None` if it does not.
@@ -303,6 +318,7 @@ impl<'a> MovePlanBuilder<'a> {
             PlacementProblem::Draining { node } => (Some(node), MoveReason::Drain),
             PlacementProblem::TooFew => (None, MoveReason::Replication),
             PlacementProblem::TooMany => (Some(self.surplus_node(placement)?), MoveReason::Replication),
+            PlacementProblem::Full { node } => (Some(node), MoveReason::Rebalance),
         };
         // The metadata replica on a draining node that still holds shard replicas may be replaced, but not just removed. With one voter
         // fewer, the next failure could cost the metadata group its majority.
@@ -321,14 +337,15 @@ impl<'a> MovePlanBuilder<'a> {
         (live + come) * 2 > stays.count() + come
     }
 
-    /// Picks the surplus replica to remove. Prefers a replica that is not live, then one in the zone with the most replicas, then the one
-    /// on the fullest node, and finally one that is not the leader.
+    /// Picks the surplus replica to remove. Prefers a replica that is not live, then one on a full disk, then one in the zone with the
+    /// most replicas, then the one on the node with the most data, and finally one that is not the leader.
     fn surplus_node(&self, placement: &ShardPlacement) -> Option<NodeId> {
         let leader = self.observed.shards.get(&placement.shard).and_then(|view| view.leader);
         let by = |(node, replica): &(&NodeId, &ReplicaId)| {
             let load = self.load.get(*node).copied().unwrap_or_default();
             (
                 !self.is_live(placement.shard, **replica),
+                self.is_full(**node),
                 self.replicas_in_zone(**node, placement, None),
                 load.bytes,
                 load.replicas,
@@ -351,7 +368,9 @@ impl<'a> MovePlanBuilder<'a> {
         // The metadata group is small enough to fit in the reserved space of any disk.
         let small = placement.shard == ShardId::METADATA;
         let fit = self.observed.nodes.get(&node).is_some_and(|view| {
-            view.state == MemberState::Active && view.unreachable_ms.is_none() && (view.has_disk_space || small)
+            view.state == MemberState::Active
+                && view.unreachable_ms.is_none()
+                && (view.has_disk_space == Some(true) || small)
         });
         // The node must not already hold a replica of this shard, unless that replica's data is lost and it is the one being replaced.
         let free = placement

@@ -127,7 +127,7 @@ impl ClusterModel {
                 state: member.state,
                 unreachable_ms: self.gone.get(node).map(|since| self.now - since),
                 zone: member.zone.clone(),
-                has_disk_space: !self.full.contains(node),
+                has_disk_space: Some(!self.full.contains(node)),
                 bytes: held(node),
             };
             (*node, view)

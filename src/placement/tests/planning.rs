@@ -27,7 +27,7 @@ impl PlannerFixture {
             state: MemberState::Active,
             unreachable_ms: None,
             zone: String::new(),
-            has_disk_space: true,
+            has_disk_space: Some(true),
             bytes: 0,
         };
         let voters = (1..=holding + spare).take(limits::METADATA_VOTERS_MAX);
@@ -205,7 +205,7 @@ fn without_a_majority_or_a_spare_node_nothing_is_planned() {
     assert_eq!(scene.shard_moves(), [], "no majority");
     let mut scene = PlannerFixture::new(3, 4, 3, 1);
     scene.node(1).state = MemberState::Draining;
-    scene.node(4).has_disk_space = false;
+    scene.node(4).has_disk_space = Some(false);
     assert_eq!(scene.shard_moves(), [], "no disk space");
 }
 
@@ -222,6 +222,28 @@ fn a_surplus_replica_is_removed_from_an_unreachable_node_first_and_otherwise_fro
 }
 
 #[test]
+fn lowering_the_replication_factor_keeps_no_replica_on_a_full_disk() {
+    let mut scene = PlannerFixture::new(3, 1, 3, 0);
+    scene.replication_factor = 1;
+    scene.node(2).bytes = 9 * GIB;
+    scene.node(1).has_disk_space = Some(false);
+    assert_eq!(scene.shard_moves(), [(0, None, Some(1))]);
+}
+
+#[test]
+fn a_replica_leaves_a_full_disk_only_if_its_shard_has_no_majority_with_space() {
+    let mut scene = PlannerFixture::new(3, 1, 3, 1);
+    scene.node(1).has_disk_space = Some(false);
+    scene.node(2).has_disk_space = None;
+    assert_eq!(scene.shard_moves(), [], "a new planner has no reports yet");
+    scene.node(2).has_disk_space = Some(false);
+    scene.node(2).bytes = 9 * GIB;
+    assert_eq!(scene.shard_moves(), [(0, Some(4), Some(2))]);
+    scene.node(4).has_disk_space = Some(false);
+    assert_eq!(scene.shard_moves(), []);
+}
+
+#[test]
 fn the_target_is_chosen_by_zone_spread_and_then_by_load() {
     let mut scene = PlannerFixture::new(3, 1, 3, 3);
     for (node, zone) in [(1, "a"), (2, "b"), (3, "c"), (4, "a"), (5, "c"), (6, "c")] {
@@ -232,7 +254,7 @@ fn the_target_is_chosen_by_zone_spread_and_then_by_load() {
     assert_eq!(scene.shard_moves(), [(0, Some(6), Some(3))]);
     scene.node(6).bytes = GIB;
     assert_eq!(scene.shard_moves(), [(0, Some(5), Some(3))]);
-    scene.node(5).has_disk_space = false;
+    scene.node(5).has_disk_space = Some(false);
     scene.node(6).state = MemberState::Draining;
     assert_eq!(scene.shard_moves(), [(0, Some(4), Some(3))]);
 }
@@ -287,7 +309,7 @@ fn nothing_is_rebalanced_while_a_repair_is_pending() {
         scene.proposed_moves().iter().all(|proposed| proposed.why == MoveReason::Rebalance)
             && !scene.proposed_moves().is_empty()
     );
-    scene.node(4).has_disk_space = false;
+    scene.node(4).has_disk_space = Some(false);
     scene.node(1).state = MemberState::Draining;
     assert_eq!(scene.shard_moves(), []);
 }

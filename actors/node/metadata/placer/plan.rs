@@ -122,7 +122,7 @@ impl<'a> MovePlanner<'a> {
                     .get(node)
                     .map(|gone| u64::try_from(gone.as_millis()).unwrap_or(u64::MAX)),
                 zone: member.zone.clone(),
-                has_disk_space: report.is_some_and(|report| report.has_room),
+                has_disk_space: report.map(|report| report.has_room),
                 bytes: report.map_or(0, |report| report.bytes),
             };
             (*node, view)
