@@ -1,8 +1,9 @@
 //! Whether the cluster has a majority. Without one it can commit no change, so most remedies would fail.
 
 use millpond_api::health::ProblemCause;
+use millpond_api::moves::{MoveReport, MoveStage};
 use millpond_api::nodes::{ClusterReport, MemberReport};
-use millpond_core::id::NodeId;
+use millpond_core::id::{NodeId, ShardId};
 
 use super::finding::{Check, Finding, name_nodes};
 use super::health;
@@ -16,13 +17,24 @@ pub(super) fn missing(seen: &Observations) -> Vec<NodeId> {
     seen.members().filter(is_missing).map(|member| member.node).collect()
 }
 
+/// Returns true if a node is being added to the metadata group, and has no vote yet.
+fn is_learner(seen: &Observations, node: NodeId) -> bool {
+    let adds = |it: &&MoveReport| it.shard == ShardId::METADATA.to_string() && it.to == Some(node) && it.from != it.to;
+    let step = seen.cluster.moves.iter().find(adds).and_then(|it| it.step.as_ref());
+    matches!(step, Some(MoveStage::Starting | MoveStage::Copying | MoveStage::CatchingUp { .. }))
+}
+
 /// Returns a finding if the metadata group or a shard lacks a majority.
 pub(super) fn check(seen: &Observations) -> Option<Finding> {
     seen.cluster.cluster.as_ref()?;
-    let missing = missing(seen);
-    let voters: Vec<NodeId> = seen.members().filter(|member| member.votes).map(|member| member.node).collect();
-    let left: Vec<NodeId> = voters.iter().copied().filter(|voter| !missing.contains(voter)).collect();
     let has_leaderless = seen.responding().all(|(_, node)| node.count("millpond_leaderless_shards").is_some());
+    // A replacement has no vote in the groups that have not been rebuilt on it.
+    let (down, is_empty) = (missing(seen), |member: &MemberReport| has_leaderless && member.lost > 0);
+    let missing = seen.members().filter(|member| down.contains(&member.node) || is_empty(member));
+    let missing: Vec<NodeId> = missing.map(|member| member.node).collect();
+    let voters = seen.members().filter(|member| member.votes && !is_learner(seen, member.node));
+    let voters: Vec<NodeId> = voters.map(|member| member.node).collect();
+    let left: Vec<NodeId> = voters.iter().copied().filter(|voter| !missing.contains(voter)).collect();
     let copies = seen.cluster.copies as usize;
     // A recovery cannot bring back the only copy of a shard.
     let lacks_replicas = has_leaderless && copies > 1 && missing.len() * 2 > copies;

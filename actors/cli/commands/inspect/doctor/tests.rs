@@ -226,6 +226,27 @@ fn no_change_of_the_cluster_is_proposed_without_a_majority() {
 }
 
 #[test]
+fn a_replacement_that_was_not_rebuilt_does_not_count_towards_a_majority() {
+    let mut seen = healthy();
+    stop(&mut seen, 2);
+    seen.cluster.nodes[2].lost = 16;
+    seen.nodes.values_mut().flatten().for_each(|node| node.metrics = "millpond_leaderless_shards 16".to_owned());
+    let actions = actions(&seen);
+    assert!(actions.contains("millpond recover") && !actions.contains("replace"), "{actions}");
+}
+
+#[test]
+fn a_node_that_cannot_join_does_not_cost_a_single_node_its_majority() {
+    let mut seen = healthy();
+    seen.cluster.nodes[2].votes = false;
+    stop(&mut seen, 2);
+    let joining =
+        serde_json::json!({"id": 1, "shard": "metadata", "to": 2, "why": "", "stage": "", "step": "starting"});
+    seen.cluster.moves.push(serde_json::from_value(joining).unwrap());
+    assert!(diagnose(&seen, &[]).findings.iter().all(|finding| finding.check != Check::Majority));
+}
+
+#[test]
 fn no_recovery_is_proposed_while_the_nodes_are_only_disconnected() {
     let mut seen = healthy();
     for node in seen.nodes.values_mut().flatten() {
