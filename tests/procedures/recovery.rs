@@ -87,6 +87,7 @@ async fn one_of_three_secured_nodes_is_recovered_as_written_with_all_its_records
 
     shell.next(heading).await;
     shell.next(heading).await;
+    assert!(shell.read("cluster.toml").starts_with("cookie = 'recovered-"));
     wait_for_200(&shell, 1..=1, "/ready").await;
     assert!(shell.next(heading).await.contains("grafana"));
     let with_token = format!("MILLPOND_CERTIFICATE= MILLPOND_KEY= MILLPOND_TOKEN_FILE=grafana.token {EXPORT}");

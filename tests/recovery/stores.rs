@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Output;
 
 use super::{API, SEAL_SOON, lines, metric};
 use crate::harness::{TestCluster, WAIT_TIMEOUT, files, wait_until};
@@ -110,16 +111,24 @@ impl Tiered {
         self.world.assert_recovery_refused(&["--yes"], "none of the cluster's objects").await;
     }
 
-    async fn restored(&self, flags: &[&str]) -> Vec<String> {
+    async fn restore(&self, flags: &[&str]) -> (TestCluster, Output) {
         let mut target = TestCluster::prepare_single(1);
         target.start_all().await;
-        target
-            .run(
-                &[&["restore", "--from", &self.backups, "--key-file", &self.key, "--to", &target.url(1)], flags]
-                    .concat(),
-            )
-            .await;
+        let restore = ["restore", "--from", &self.backups, "--key-file", &self.key, "--to", &target.url(1)];
+        let output = target.command(&[&restore, flags].concat()).await;
+        (target, output)
+    }
+
+    async fn restored(&self, flags: &[&str]) -> Vec<String> {
+        let (target, output) = self.restore(flags).await;
+        assert!(output.status.success(), "{output:?}");
         target.query(1, API).await
+    }
+
+    async fn refused_restore(&self, flags: &[&str]) -> String {
+        let (_, output) = self.restore(flags).await;
+        assert!(!output.status.success(), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
     }
 }
 
@@ -169,12 +178,32 @@ async fn old_nodes_with_a_majority_change_neither_the_new_cluster_nor_its_stores
 
     let expected = [lines("kept"), lines("secret")].concat();
     assert_eq!(it.world.query(1, API).await, expected);
-    let refusal = it
-        .world
-        .run_failing(&["restore", "--from", &it.backups, "--key-file", &it.key, "--to", &it.world.url(1)])
-        .await;
+    let refusal = it.refused_restore(&[]).await;
     assert!(refusal.contains("old nodes made the newest backup") && refusal.contains(&own), "{refusal}");
-    assert_eq!(it.restored(&["--backup", &own]).await, expected);
+
+    // The store looks the same if the recovery was a rehearsal, and the old nodes are the real cluster.
+    assert!(it.refused_restore(&["--backup", &own]).await.contains("--later-deletes"));
+    assert_eq!(it.restored(&["--backup", &own, "--later-deletes", "ignore"]).await, expected);
+    assert_eq!(it.restored(&["--backup", &own, "--later-deletes", "apply"]).await, lines("secret"));
+    wait_until("the recovered cluster has the newest backup", WAIT_TIMEOUT, async || {
+        it.back_up(1).await;
+        let refusal = it.refused_restore(&["--later-deletes", "ignore"]).await;
+        if refusal.contains("several clusters") { Ok(()) } else { Err(refusal) }
+    })
+    .await;
+
+    let copy = format!("{}/{}", it.tier, it.world.members(1).await.unwrap().cluster.unwrap());
+    let refusal = it.world.run_failing(&["store", "adopt", &copy, "--yes", "--node", &it.world.url(2)]).await;
+    assert!(refusal.contains("a recovery made"), "{refusal}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_with_another_name_is_not_recovered_into_the_stores_of_its_original() {
+    let mut it = Tiered::start().await;
+    it.world.kill_all();
+    let file = it.world.path_of("cluster.toml");
+    fs::write(&file, fs::read_to_string(&file).unwrap().replacen("name = \"", "name = \"staging-", 1)).unwrap();
+    it.world.assert_recovery_refused(&["--yes"], "belong to the cluster").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -25,6 +25,11 @@ pub enum RecoveryError {
     #[error("{dir} belongs to cluster {theirs}, but this node belongs to {ours}; leave it out")]
     OtherCluster { dir: PathBuf, ours: ClusterId, theirs: ClusterId },
     #[error(
+        "these data directories and their stores belong to the cluster `{0}`. To recover it, set `name` back in the cluster file. \
+         To make a copy, restore a backup instead: a recovery would take that cluster's place in its stores"
+    )]
+    OtherName(String),
+    #[error(
         "the cluster has removed or replaced {0}, so it may have erased records; recover from the other directories"
     )]
     Superseded(PathBuf),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use millpond_core::backup::SavedDelete;
-use millpond_core::cluster::{ClusterCommand, ClusterMember, ClusterState, Recovery, cluster_id};
+use millpond_core::cluster::{ClusterCommand, ClusterMember, ClusterState, Recovery, StoreClaim, cluster_id};
 use millpond_core::config::{BackupStoreUrl, Config};
 use millpond_core::deletion::DeleteRequest;
 use millpond_core::entry::ShardSnapshot;
@@ -110,6 +110,11 @@ impl RecoveryPlan {
             {
                 return Err(RecoveryError::Superseded(dir.clone()));
             }
+        }
+        // The claims from before a rename stay in the catalogue, but the newest has the name in use.
+        let newest = self.cluster.catalogue().all::<StoreClaim>()?.into_iter().max_by_key(|claim| claim.version);
+        if let Some(claim) = newest.filter(|claim| claim.value.owner != self.config.cluster.name.as_str()) {
+            return Err(RecoveryError::OtherName(claim.value.owner));
         }
         if self.cluster.has_majorities(&self.surviving_nodes()) {
             return Err(RecoveryError::HasMajority);

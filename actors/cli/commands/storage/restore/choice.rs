@@ -11,7 +11,7 @@ use crate::commands::{now, pluralize};
 use crate::output::escape::escaped;
 
 /// Returns the newest backup of the only cluster that can be meant, or `newest` if there is none. The target's own backups do not count,
-/// nor do empty ones and those of a cluster whose recovered successor has one.
+/// nor do empty ones and those of a cluster that has made none since its recovered successor replaced it.
 pub(super) async fn unambiguous(
     store: &BackupStore,
     newest: BackupManifest,
@@ -29,7 +29,10 @@ pub(super) async fn unambiguous(
         }
     }
     let mut successions = store.successions().await?;
-    successions.retain(|succession| candidates.contains_key(&succession.successor));
+    // If the predecessor went on, the recovery may have been a rehearsal.
+    successions.retain(|succession| {
+        candidates.contains_key(&succession.successor) && !candidates.values().any(|it| succession.supersedes(it))
+    });
     let is_replaced = |cluster: &ClusterId| successions.iter().any(|succession| succession.predecessor == *cluster);
     candidates.retain(|cluster, manifest| *cluster != target && manifest.records() > 0 && !is_replaced(cluster));
     ensure!(

@@ -35,14 +35,8 @@ pub(super) async fn load(
     let mut saved: Vec<_> = own.into_iter().map(|saved| saved.for_backup(manifest.ended)).collect();
     let mut later = Vec::new();
     let lineage = store.lineage().await?;
-    let successions = store.successions().await?;
-    // Old nodes that return after a recovery must not affect its successor. Below cluster version 11, a backup does not say which
-    // requests of its ancestors were applied already.
-    let mut ignored = lineage.ancestors(manifest.cluster());
-    let line = &ignored | &BTreeSet::from([manifest.cluster()]);
-    let is_replaced =
-        |id: &ClusterId| successions.iter().any(|it| it.predecessor == *id && line.contains(&it.successor));
-    ignored.retain(|id| manifest.history.is_none() || is_replaced(id));
+    // Below cluster version 11, a backup does not say which requests of its ancestors were applied already.
+    let ignored = if manifest.history.is_none() { lineage.ancestors(manifest.cluster()) } else { BTreeSet::new() };
     for cluster in &lineage.relatives(manifest.cluster()) - &ignored {
         let list = match choice {
             _ if cluster == target => &mut saved,
@@ -57,7 +51,8 @@ pub(super) async fn load(
     ensure!(
         later.is_empty() || choice.is_some(),
         "records were deleted in a cluster that was restored or recovered from this one or from its source, or in that source. To \
-         leave them out, pass `--later-deletes apply`. If that cluster was only a copy, pass `--later-deletes ignore`:\n{}",
+         leave them out, pass `--later-deletes apply`. If that cluster was only a copy, or old nodes that returned, pass \
+         `--later-deletes ignore`:\n{}",
         later.iter().map(SavedDelete::summary).collect::<Vec<_>>().join("\n")
     );
     saved.extend(later);
