@@ -5,7 +5,7 @@ use std::path::Path;
 
 use crate::backup::{flip_a_bit, incompressible_lines, records_of, run_failing, run_ok, uploaded_and_reused};
 use crate::harness::s3::TestBucket;
-use crate::harness::{TestCluster, files};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, files, wait_until};
 
 const MARKER: &str = "marker-7f3a9c";
 
@@ -122,6 +122,26 @@ async fn encryption_is_turned_on_for_an_existing_store_and_its_key_is_rotated_wi
         .filter(|file| !plaintext.contains(file))
         .for_each(|file| flip_a_bit(file));
     assert!(run_failing(&verify, &[]).await.contains("is damaged"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_delete_in_a_restored_cluster_with_a_key_does_not_encrypt_the_store_of_its_source() {
+    let dir = tempfile::tempdir().unwrap();
+    let (key, store) = (generate_key(dir.path(), "key").await, dir.path().join("store"));
+    let url = format!("file://{}", store.display());
+    let (mut source, mut trial) = (TestCluster::prepare_single(1), TestCluster::prepare_single(1));
+    source.start_all().await;
+    restart_with(&mut trial, &settings(&key)).await;
+    source.store(1, r#"{service_name="a"}"#, &["plain".to_owned()]).await;
+    let backup = ["backup", "run", &url, "--node", &source.url(1)];
+    run_ok(&backup, &[]).await;
+    run_ok(&["restore", "--from", &url, "--to", &trial.url(1)], &[]).await;
+    run_ok(&["delete", r#"{service_name="a"}"#, "--since", "1h", "--yes", "--node", &trial.url(1)], &[]).await;
+    wait_until("the store has the request", WAIT_TIMEOUT, async || {
+        files(&store.join("deletes"), ".json").pop().ok_or_else(String::new)
+    })
+    .await;
+    run_ok(&backup, &[]).await;
 }
 
 #[tokio::test]

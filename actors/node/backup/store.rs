@@ -184,7 +184,7 @@ impl BackupStore {
         self.objects.put(&name, bytes).await.map_err(|error| self.store_error(&name, error))
     }
 
-    /// Writes for a command, which never makes a store encrypted: that would lock out nodes without a key.
+    /// Never makes a store encrypted. Only a backup does, because the store may be that of another cluster, which has no key.
     async fn put_as_is(&self, dir: &str, name: &str, bytes: Bytes) -> Result<(), BackupStoreError> {
         let name = format!("{dir}/{name}");
         self.objects.put_without_enabling_encryption(&name, bytes).await.map_err(|error| self.store_error(&name, error))
@@ -332,7 +332,7 @@ impl BackupStore {
         // A cluster that has attached a tier may be a copy, and supersedes nothing.
         let successions = recoveries.iter().filter(|recovery| !recovery.survivors.is_empty()).map(Succession::from);
         for succession in successions.filter(|succession| !known.contains(succession)) {
-            self.put(RECOVERIES, &succession.object(), Bytes::from_static(b"\n")).await?;
+            self.put_as_is(RECOVERIES, &succession.object(), Bytes::from_static(b"\n")).await?;
         }
         Ok(())
     }
@@ -379,7 +379,7 @@ impl BackupStore {
     }
 
     pub async fn save_delete(&self, saved: &SavedDelete) -> Result<(), BackupStoreError> {
-        self.put(DELETES, &SavedDelete::object(ClusterId(saved.cluster), &saved.id), saved.encode()).await
+        self.put_as_is(DELETES, &SavedDelete::object(ClusterId(saved.cluster), &saved.id), saved.encode()).await
     }
 
     pub(crate) async fn remove_saved_delete(&self, cluster: ClusterId, id: &str) -> Result<(), BackupStoreError> {
