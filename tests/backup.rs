@@ -8,7 +8,7 @@ use std::process::Output;
 
 use millpond_client::http::{PushOutcome, PushStreamEncoder, encode};
 use millpond_core::backup::BackupManifest;
-use millpond_core::id::ClusterVersion;
+use millpond_core::id::{ClusterVersion, ShardId};
 use millpond_testbed::observe::{self, ReadSource};
 
 use crate::harness::s3::TestBucket;
@@ -251,6 +251,31 @@ async fn a_restore_into_a_cluster_with_different_retention_fails_and_prints_the_
     other.start_all().await;
     run_ok(&["restore", "--from", &url, "--to", &other.url(1), "--other-retention"], &[]).await;
     assert_eq!(other.query(1, r#"{service_name="secret"}"#).await, ["hidden soon"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_is_refused_while_a_mistyped_retention_is_corrected_on_only_one_node() {
+    let (mut source, mut target) = (TestCluster::prepare_single(1), TestCluster::prepare_shards(3, 1, "", ""));
+    let (url, file) = (format!("file://{}", source.path_of("backups")), target.path_of("cluster.toml"));
+    append_to_cluster_file(&source, "[retention]\nage = '180d'\n");
+    append_to_cluster_file(&target, "[retention]\nage = '6M'\n");
+    tokio::join!(source.start_all(), target.start_all());
+    source.store(1, r#"{service_name="api"}"#, &["kept".to_owned()]).await;
+    run_ok(&["backup", "run", &url, "--node", &source.url(1)], &[]).await;
+
+    // The metadata leader decides on the cluster's limits.
+    let leader = wait_until("the metadata group has a leader", WAIT_TIMEOUT, async || {
+        let replicas = observe::replicas(&target.client, &target.url(1)).await.map_err(|error| error.to_string())?;
+        replicas.iter().find(|it| it.shard == ShardId::METADATA).and_then(|it| it.leader).ok_or_else(String::new)
+    });
+    let follower = target.url(leader.await.0 % 3 + 1);
+    run_ok(&["store", "expire", "--yes", "--node", &follower], &[]).await;
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace("6M", "180d")).unwrap();
+    run_ok(&["config", "reload", "--node", &follower], &[]).await;
+    let restore = ["restore", "--from", &url, "--to", &follower];
+    assert!(run_failing(&restore, &[]).await.contains("cluster: kept for 6m"));
+    run_ok(&["config", "reload", "--all", "--node", &follower], &[]).await;
+    run_ok(&restore, &[]).await;
 }
 
 /// Waits until a node has exactly one segment of a shard, and returns its path.

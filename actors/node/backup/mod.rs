@@ -113,7 +113,7 @@ impl BackupHandle {
     /// Returns this node's backup status.
     pub fn report(&self) -> BackupReport {
         let cluster = self.context.state.cluster().borrow().id();
-        let retention = Some(retention_report(retention_entry(&self.context.config().cluster.retention)));
+        let retention = Some(retention_report(retention_entry(&self.context.strictest_retention())));
         BackupReport { cluster: cluster.map(|cluster| cluster.to_string()), retention, ..self.report.borrow().clone() }
     }
 

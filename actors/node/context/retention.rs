@@ -46,6 +46,15 @@ impl NodeContext {
         RetentionSettings { age: age.map(ConfigDuration), bytes: bytes.map(ByteSize), ..settings }
     }
 
+    /// Returns this node's settings with the stricter limits that are in force, because other nodes' settings have them.
+    pub fn strictest_retention(&self) -> RetentionSettings {
+        let settings = self.config().cluster.retention.clone();
+        let in_force = self.accepted_retention().map(|accepted| accepted.in_force).unwrap_or_default();
+        let age = settings.limits().age.into_iter().chain(in_force.age).min().map(ConfigDuration);
+        let bytes = settings.limits().bytes.into_iter().chain(in_force.bytes).min().map(ByteSize);
+        RetentionSettings { age, bytes, ..settings }
+    }
+
     /// Hides the records that a shorter age will drop, so that a mistake shows while it can be undone.
     pub fn hidden_by_pending_retention(&self, now: i64) -> Option<HiddenRecordsFilter> {
         let settings = &self.config().cluster.retention;

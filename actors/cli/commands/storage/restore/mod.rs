@@ -43,6 +43,7 @@ use millpond_core::id::{ClusterId, ShardId};
 use millpond_core::limits;
 use millpond_core::query::deletion::Deletion;
 use serde::de::{DeserializeOwned, IgnoredAny};
+use tokio::time::sleep;
 
 pub(crate) use self::deletes::LaterDeletes;
 use super::backup::{KeyFileArgs, ProgressReporter, select_manifest, store_argument};
@@ -52,6 +53,8 @@ use crate::output::escape::escaped;
 
 /// Timeout for one HTTP request. Longer than a node's own timeout, so that the node's 504 arrives first.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long the cluster's retention limits may lag behind a reload.
+const RETENTION_SETTLES_WITHIN: Duration = Duration::from_secs(3);
 /// The number of restore requests to encode from a segment while the previous request is in flight.
 const REQUESTS_AHEAD_MAX: usize = 2;
 
@@ -138,7 +141,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         if args.backup.is_some() { manifest } else { choice::unambiguous(&store, manifest, cluster).await? };
     let saved = store.access(&manifest.id).await?;
     if !args.other_retention {
-        check_same_retention("backup", manifest.retention.as_ref(), retention.as_ref())?;
+        await_same_retention(&nodes, &manifest).await?;
     }
     let target = RestoreTarget { history: progress::history(&client).await?, client, backup: manifest.id.clone() };
     let own = target.history.as_ref().map_or(&[][..], |history| &history.deletes);
@@ -207,6 +210,17 @@ async fn describe_target(nodes: &NodesArgs) -> Result<(ClusterId, Option<BackupR
     let cluster = report.cluster.context("the cluster has not formed yet")?;
     let cluster = ClusterId(u128::from_str_radix(&cluster, 16).context("unexpected response")?);
     Ok((cluster, report.retention.map(retention_entry)))
+}
+
+/// Fails unless the target has the backup's retention. After a reload, the metadata leader takes a moment to loosen the cluster's limits.
+async fn await_same_retention(nodes: &NodesArgs, manifest: &BackupManifest) -> Result<()> {
+    let deadline = Instant::now() + RETENTION_SETTLES_WITHIN;
+    loop {
+        match check_same_retention("backup", manifest.retention.as_ref(), describe_target(nodes).await?.1.as_ref()) {
+            Err(_) if Instant::now() < deadline => sleep(RETENTION_SETTLES_WITHIN / 10).await,
+            outcome => return outcome,
+        }
+    }
 }
 
 async fn restore_ingest_settings(
@@ -312,8 +326,8 @@ pub(super) fn check_same_retention(
     }
     bail!(
         "the retention settings of this cluster differ from those in the {source}, which could expose hidden records, or hide \
-         or delete visible ones:\n  {:<8} {}\n  cluster: {}\nSet the following in the cluster file of every node and restart the \
-         nodes, or continue with --other-retention:\n\n{}",
+         or delete visible ones:\n  {:<8} {}\n  cluster: {}\nSet the following in the cluster file of every node and run \
+         `millpond config reload --all`, or continue with --other-retention:\n\n{}",
         format!("{source}:"),
         describe_retention(in_backup),
         describe_retention(in_cluster),
