@@ -195,9 +195,14 @@ async fn stores_move_only_to_complete_copies_and_deletes_follow_them() {
     let (id, _) = source.back_up(1, "old-backups").await;
     source.assert_refused(&["move", &old_backups, &backups], "lacks the latest changes").await;
     copy_dir(&source.path("old-backups"), &source.path("backups"));
+    std::os::unix::fs::symlink(source.path("old-backups"), source.path("alias")).unwrap();
+    source.assert_refused(&["move", &old_backups, &url(&source.path("alias"))], "the same store").await;
     source.change_store(&["move", &old_backups, &backups]).await.unwrap();
 
     source.restart(|_, settings| settings.replace(&tier, &new)).await;
+    std::os::unix::fs::symlink(source.path("tier"), source.path("new-tier")).unwrap();
+    source.assert_refused(&["move", &tier, &new], "the same store").await;
+    fs::remove_file(source.path("new-tier")).unwrap();
     copy_dir(&source.path("tier"), &source.path("new-tier"));
     fs::remove_file(files(&source.path("new-tier"), ".blocks").remove(0)).unwrap();
     source.assert_refused(&["move", &tier, &new], "lacks 1 of the tier's objects").await;
@@ -345,7 +350,8 @@ async fn a_staging_cluster_does_not_adopt_the_tier_of_the_cluster_whose_backup_i
     source.restart(|data, settings| lose(data, settings).replacen("name = \"", "name = \"staging-", 1)).await;
     let old = files(&source.path("tier"), ".blocks").remove(0);
     run_ok(&["restore", "--from", &url(&source.path("backups")), "--to", &source.world.url(1)], &[]).await;
-    source.assert_refused(&["adopt", &url(old.ancestors().nth(3).unwrap())], "is the tier of the cluster").await;
+    let refusal = source.change_store(&["adopt", &url(old.ancestors().nth(3).unwrap())]).await.unwrap_err();
+    assert!(refusal.contains("is the tier of the cluster") && refusal.contains("up to 0 records"), "{refusal}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -472,6 +478,9 @@ async fn queries_deletes_and_backups_work_again_once_a_lost_object_is_given_up()
     fs::remove_file(files(&source.path("tier"), ".blocks").remove(0)).unwrap();
     let repair = ["tier", "repair", &tier, "--node", &node, "--accept-data-loss"];
     assert!(run_failing(&repair[..5], &[]).await.contains("--accept-data-loss"));
+    let mount_point = tempfile::tempdir().unwrap();
+    let from_nowhere = [&repair[..], &["--from", mount_point.path().to_str().unwrap()]].concat();
+    assert!(run_failing(&from_nowhere, &[]).await.contains("check its mount"));
     assert!(run_ok(&repair, &[]).await.contains("gave up at most 40 records"));
     assert!(run_ok(&repair[..5], &[]).await.contains("the tier is intact"));
     let recent = records_of(&source.world, "api").await;

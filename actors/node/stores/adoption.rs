@@ -121,16 +121,17 @@ impl StorageHandle {
         let store = self.context.tier.store().await?;
         self.check_complete(&*store, "the cluster's own directory", "run `millpond tier repair` first").await?;
         let other = described::<ClusterDescription>(&*store, directory, ShardId::METADATA).await?;
+        let lacking = records_beyond(&*store, directory, ends).await?;
         let is_renamed = |other: &&ClusterDescription| other.name != self.context.config().cluster.name.as_str();
         if let Some(ClusterDescription { name, .. }) =
             other.as_ref().filter(is_renamed).filter(|_| !request.accept_data_loss)
         {
             return Err(Refused(format!(
-                "{url} is the tier of the cluster `{name}`, and all of it would be removed. If that cluster is gone for good, pass \
-                 --accept-data-loss"
+                "{url} is the tier of the cluster `{name}`, and all of it would be removed, with up to {lacking} records that this \
+                 cluster lacks. If that cluster is gone for good, pass --accept-data-loss"
             )));
         }
-        check_loss(records_beyond(&*store, directory, ends).await?, request)?;
+        check_loss(lacking, request)?;
         let mut open = other.map_or_else(Vec::new, |other| other.deletes);
         open.retain(|saved| saved.request.selection().is_some());
         // A restore has given the records other offsets.
@@ -165,6 +166,11 @@ impl StorageHandle {
                     store.save_delete(&SavedDelete::new(id, own)).await?;
                 }
             }
+        }
+        if !is_store && self.former_tiers(cluster.catalogue()).await?.iter().any(|former| url.is(former)) {
+            return Err(Refused(format!(
+                "{url} is a copy that a recovery made for another cluster. If none uses it, remove it with the store's tools"
+            )));
         }
         if !is_store {
             let tier = self.context.tier.url().map(|tier| format!(", whose tier is {tier}")).unwrap_or_default();

@@ -21,7 +21,7 @@ use crate::context::state::LEADER_POLL;
 use crate::maintenance::StorageHandle;
 use crate::maintenance::control::propose;
 use crate::runtime::env::store::ObjectStore;
-use crate::stores::ownership::{Ownership, OwnershipError};
+use crate::stores::ownership::{MARKERS_DIR, Ownership, OwnershipError};
 use crate::tier::descriptions::described;
 use crate::tier::{FormerTier, TierDirectory, TierLocation, directory_url};
 
@@ -59,6 +59,27 @@ async fn check_copied(
 }
 
 impl StorageHandle {
+    /// Fails if an object that is written to the copy appears in the original, which the operator is about to remove.
+    async fn check_distinct(
+        &self,
+        original: &dyn ObjectStore,
+        (copy, url): (&dyn ObjectStore, &BackupStoreUrl),
+    ) -> Outcome {
+        let probe = format!("{MARKERS_DIR}/probe-{:016x}", self.context.env.random.next_u64());
+        // A cluster that has only attached its tier may be unable to write.
+        if copy.put(probe.clone(), "\n".into()).await.is_err() {
+            return Ok(());
+        }
+        let found = timeout(limits::TIER_REQUEST_DEADLINE, original.get(probe.clone())).await;
+        copy.delete(probe).await?;
+        if matches!(found, Ok(Ok(_))) {
+            return Err(Refused(format!(
+                "{url} is not a copy, but the same store under another name. Keep the old URL, or first remove the link or mount there"
+            )));
+        }
+        Ok(())
+    }
+
     /// Fails unless every node has applied this node's cluster state, and has a `tier.url` that `fits`.
     async fn check_nodes(&self, fits: impl Fn(Option<&str>) -> bool, advice: &str) -> Outcome {
         let cluster = self.current_cluster().await?;
@@ -175,6 +196,7 @@ impl StorageHandle {
         let (copy, advice) = (context.env.stores.open(to.to_string(), false).await?, "copy everything again");
         self.check_complete(&*copy, to.as_str(), advice).await?;
         if let Ok(original) = context.tier.store().await {
+            self.check_distinct(&*original, (&*copy, to)).await?;
             for shard in (0..context.state.shards().count()).map(ShardId) {
                 let listed = peer::shard_tier(context, shard).await.map_err(Unavailable)?.bundles;
                 let dirs: BTreeSet<String> = listed.iter().map(TierEntry::dir).collect();
@@ -220,6 +242,7 @@ impl StorageHandle {
             return Err(Refused(format!("{to} lacks the latest changes to {from}; copy everything again")));
         }
         if let Ok(original) = locations::open_store(&self.context, from.clone(), false).await {
+            self.check_distinct(original.markers(), (copy.markers(), to)).await?;
             for dir in RESTORED_DIRS {
                 check_copied(original.markers(), (copy.markers(), to), dir, None).await?;
             }

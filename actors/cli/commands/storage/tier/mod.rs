@@ -139,6 +139,13 @@ async fn open(args: &RepairArgs, report: &ShardTierReport) -> Result<Stores> {
     let is_tier = used == args.url.as_str() || !tier.list(&report.cluster).await?.is_empty();
     ensure!(is_tier, "{} has no object of this cluster, whose tier is {used}", args.url);
     let backups = args.from.as_ref().map(|url| BackupStore::open(url, args.key_file.clone())).transpose()?;
+    if let Some((url, store)) = args.from.as_ref().zip(backups.as_ref())
+        && store.backups().await?.is_empty()
+    {
+        let why = format!("{url} has no backups; check its mount. If they are lost, leave out --from");
+        ensure!(!args.accept_data_loss, "{why}");
+        eprintln!("warning: {why}");
+    }
     Ok(Stores { cluster, predecessors: report.predecessors.clone(), tier, backups, is_dry_run: args.dry_run })
 }
 
