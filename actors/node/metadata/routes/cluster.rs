@@ -115,6 +115,11 @@ impl AddNodeBody {
 
 async fn add(context: NodeContext, request: Request) -> Result<Response, RequestError> {
     let command = read_json::<AddNodeBody>(request).await?.command()?;
+    if context.config().node.peer.is_none() {
+        let why = "this node has no peer port, because its cluster file lists no other node; add the new one there, and restart \
+                   this node first (see \"Grow from one node to three\" in OPERATIONS.md)";
+        return Err(RequestError::new(StatusCode::CONFLICT, why));
+    }
     forward_command(&context, command, &[]).await
 }
 
