@@ -87,6 +87,32 @@ async fn a_node_whose_disk_hangs_leads_nothing_until_it_has_recovered() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_whose_disk_hangs_forwards_writes_but_bypasses_no_new_pipeline_or_delete() {
+    let mut world = start().await;
+    assert_serves(&world, 1).await;
+    world.cluster.node(1).delay_syncs(Duration::from_secs(3_600)).unwrap();
+    wait_for_problem(&world, 2, 1, ProblemCause::DiskStalled).await;
+    wait_until_led_by(&world, [2, 3]).await;
+    world.store(1, r#"{via="hung"}"#, &["forwarded".to_owned()]).await;
+    assert_eq!(world.get(1, "/api/v1/shards/0/records?source=local").await.status, 503);
+
+    let file = world.path_of("pipeline.toml");
+    fs::write(&file, "[[stages]]\nkind = 'redact'\nbuiltin = ['email']\n").unwrap();
+    let error = world.run_failing(&["pipeline", "apply", &file, "--node", &world.url(2)]).await;
+    assert!(error.contains("node 1 has not confirmed"), "{error}");
+    let response = world.post(1, "/api/v1/records", "text/plain", "ann@example.com").await;
+    assert!(response.status == 503 && response.text().contains("pipeline"), "{}", response.text());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_a_peer_port_refuses_to_add_another() {
+    let world = TestCluster::start(1, "").await;
+    let body = r#"{"node":2,"store":"000000000000000000000000000000ff","address":"127.0.0.1:1"}"#;
+    let response = world.post(1, "/api/v1/nodes", "application/json", body).await;
+    assert!(response.status == 409 && response.text().contains("no peer port"), "{}", response.text());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_node_leads_nothing_but_still_makes_a_majority() {
     let mut world = start().await;
     world.cluster.node(1).delay_syncs(Duration::from_secs(2)).unwrap();

@@ -3,6 +3,7 @@
 pub mod group_dir;
 pub mod memory;
 pub mod messages;
+pub mod preview;
 pub mod progress;
 pub mod registry;
 mod retention;

@@ -16,6 +16,7 @@ use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout};
 
 use super::dispatch::{DispatchClusterView as _, NOT_FORMED};
+use crate::context::preview::logged_cluster;
 use crate::context::state::NodeState;
 use crate::runtime::env::{Env, ThreadPoolKind};
 
@@ -57,7 +58,11 @@ impl TenantPipelines {
         if lease.last_confirmation().is_none() && !self.confirm().await {
             return Err(if self.state.is_formed() { STARTING } else { NOT_FORMED });
         }
-        if cluster.borrow().catalogue().version_of::<StoredPipeline>(tenant) == RaftIndex(0) {
+        let version = cluster.borrow().catalogue().version_of::<StoredPipeline>(tenant);
+        if self.state.is_stalled() && !self.is_last_logged(tenant, version).await {
+            return Err(UNCONFIRMED);
+        }
+        if version == RaftIndex(0) {
             return Ok(None);
         }
         let is_current = lease.is_fresh() || self.confirm().await && lease.is_fresh();
@@ -67,6 +72,14 @@ impl TenantPipelines {
         let catalogue = cluster.borrow().catalogue().clone();
         let Some(cell) = self.cell(&catalogue, tenant) else { return Ok(None) };
         cell.get_or_init(|| self.load(&catalogue, tenant)).await.clone().map(Some).ok_or(UNUSABLE)
+    }
+
+    /// Returns true if the entries that a stalled disk keeps this node from applying leave the tenant's pipeline at `version`.
+    async fn is_last_logged(&self, tenant: &str, version: RaftIndex) -> bool {
+        Box::pin(logged_cluster(&self.state)).await.is_ok_and(|logged| {
+            logged.applied() >= self.state.freshness().missed()
+                && logged.catalogue().version_of::<StoredPipeline>(tenant) == version
+        })
     }
 
     /// Confirms the cluster state. Like a write that waits for a shard's leader, it waits longer while a leader can be elected.

@@ -57,9 +57,9 @@ async fn confirm(context: &NodeContext, leader: NodeId) -> Option<ClusterStateCo
         context.links.call(leader, RpcMethod::Report, Bytes::new(), limits::STATE_CONFIRM_DEADLINE).await.ok()?;
     let state = NodeReport::decode(&response)?.leader_state()?;
     let is_behind = context.state.cluster().borrow().applied() < state.applied;
-    if is_behind && context.state.health().with(|health| health.is_stalled(context.env.node)) {
+    if is_behind && context.state.is_stalled() {
         // What it cannot store may be a revocation, and unlike a partitioned node it can still read from its peers.
-        context.state.freshness().mark_stuck();
+        context.state.freshness().mark_missed(state.applied);
     }
     context.state.cluster().subscribe().wait_for(|cluster| cluster.applied() >= state.applied).await.ok()?;
     Some(ClusterStateConfirmation { requested_at, as_of: requested_at.checked_sub(state.age)? })

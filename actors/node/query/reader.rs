@@ -32,10 +32,11 @@ use tokio::time::{Instant, sleep, timeout};
 use super::QueryScope;
 use super::frame_cache::SharedFrameCache;
 use super::result_cache::SharedResultCache;
-use super::stale::{StaleRead, logged_view};
+use super::stale::StaleRead;
 use super::time_slices::{QueryHandle, QueryMemory, SharedQueryScheduler, TimeSlice};
 use crate::context::NodeContext;
 use crate::context::messages::{ReadRefusal, ReplicaMessage};
+use crate::context::preview::logged_view;
 use crate::context::state::{LEADER_POLL, LocalReplicaPhase};
 use crate::query::metrics::QueryMetrics;
 use crate::runtime::env::ThreadPoolKind;
@@ -281,6 +282,10 @@ impl ShardReader {
         shard: ShardId,
         request: &Arc<ShardRequest>,
     ) -> Result<ShardQueryResult, QueryError> {
+        // Such a node applies no delete request, although its peers reach it.
+        if self.context.state.is_stalled() {
+            return Err(QueryError::Unavailable { shard, why: "the disk of this node is stalled".to_owned() });
+        }
         if self.context.state.shards().leader(shard) == Some(self.context.env.node) {
             match self.read_as_leader(shard, request, None).await {
                 Err(ShardReadFailure::NotNow(_)) => {}

@@ -3,9 +3,10 @@
 //! A node that has not caught up with the metadata group may lack a token, and a partitioned node may have missed a revocation. So
 //! tokens are checked only against a state that was current within `limits::TOKEN_LEASE`. The metadata actor renews the confirmation.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use millpond_core::access::{AccessError, Principal, TokenHash};
+use millpond_core::id::RaftIndex;
 use millpond_core::limits;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -30,8 +31,7 @@ pub struct ClusterStateLease {
     wanted: AtomicBool,
     /// Whether this node authenticates its clients.
     required: AtomicBool,
-    /// Whether the node has missed a change since the last confirmation, and cannot store it.
-    is_stuck: AtomicBool,
+    missed: AtomicU64,
 }
 
 impl ClusterStateLease {
@@ -41,7 +41,7 @@ impl ClusterStateLease {
             last: watch::Sender::default(),
             wanted: AtomicBool::new(false),
             required: AtomicBool::new(false),
-            is_stuck: AtomicBool::new(false),
+            missed: AtomicU64::new(0),
         }
     }
 
@@ -76,12 +76,17 @@ impl ClusterStateLease {
     }
 
     /// Refuses tokens until the next confirmation.
-    pub fn mark_stuck(&self) {
-        self.is_stuck.store(true, Ordering::Relaxed);
+    pub fn mark_missed(&self, index: RaftIndex) {
+        self.missed.store(index.0, Ordering::Relaxed);
+    }
+
+    /// Returns the last entry of the metadata group that this node could not store since the last confirmation, or 0.
+    pub fn missed(&self) -> RaftIndex {
+        RaftIndex(self.missed.load(Ordering::Relaxed))
     }
 
     pub fn record_confirmation(&self, new: ClusterStateConfirmation) {
-        self.is_stuck.store(false, Ordering::Relaxed);
+        self.missed.store(0, Ordering::Relaxed);
         self.last.send_modify(|last| {
             // Never move the confirmation time backwards: a new metadata leader may report an earlier time than the previous one.
             let as_of = last.map_or(new.as_of, |last| last.as_of.max(new.as_of));
@@ -104,7 +109,7 @@ impl ClusterStateLease {
     /// `StaleClusterState` if the cluster state is too old to check the token; otherwise the reason why the token is invalid.
     pub fn identify(&self, hash: &TokenHash, now: i64) -> Result<Principal, AccessError> {
         // Check freshness first, so that the cluster state that is read next is at least as new.
-        if !self.is_fresh() || self.is_stuck.load(Ordering::Relaxed) {
+        if !self.is_fresh() || self.missed() > RaftIndex(0) {
             return Err(AccessError::StaleClusterState);
         }
         self.cluster.borrow().access().authenticate(hash, now)
@@ -155,7 +160,7 @@ mod tests {
         let lease = ClusterStateLease::new(ClusterView::default());
         let confirmation = ClusterStateConfirmation { requested_at: Instant::now(), as_of: Instant::now() };
         lease.record_confirmation(confirmation);
-        lease.mark_stuck();
+        lease.mark_missed(RaftIndex(7));
         assert_eq!(lease.identify(&TokenHash([1; 32]), 0).unwrap_err(), AccessError::StaleClusterState);
         lease.record_confirmation(confirmation);
         assert_eq!(lease.identify(&TokenHash([1; 32]), 0).unwrap_err(), AccessError::UnknownToken);

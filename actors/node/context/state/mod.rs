@@ -152,6 +152,11 @@ impl NodeState {
         }
     }
 
+    /// Returns true if this node's disk does not respond.
+    pub fn is_stalled(&self) -> bool {
+        self.health().with(|health| health.is_stalled(self.node))
+    }
+
     /// Returns what is known to be wrong with each member.
     pub fn problems(&self) -> Vec<NodeProblem> {
         let cluster = self.cluster().borrow().clone();
@@ -230,13 +235,18 @@ impl NodeState {
         self.shards().set_led_by(peer, |_| false);
     }
 
-    /// Checks that this node can store and query records: every writable shard has a known leader, the local replicas have recovered, tokens
-    /// can be checked, and the disk works and has free space. The error describes the first unmet condition.
+    /// Checks that this node can store and query records. The error describes the first unmet condition.
     pub fn ready(&self) -> Result<(), String> {
+        self.ready_to_read()?;
+        Ok(self.disk().check_space()?)
+    }
+
+    /// Checks that every writable shard has a known leader, the local replicas have recovered, tokens can be checked, and the disk works.
+    pub fn ready_to_read(&self) -> Result<(), String> {
         if self.cluster().borrow().id().is_none() {
             return Err("the cluster has not formed yet".to_owned());
         }
-        if self.health().with(|health| health.is_stalled(self.node)) {
+        if self.is_stalled() {
             return Err("the disk of this node is stalled; check it, and use another node".to_owned());
         }
         let leaderless: Vec<String> = self
@@ -253,7 +263,7 @@ impl NodeState {
         if self.freshness().blocks_readiness() {
             return Err("this node cannot check tokens because it is not up to date with the metadata group".to_owned());
         }
-        Ok(self.disk().check_space()?)
+        Ok(())
     }
 
     /// Registers the gauges for problems, readiness and clock offset.

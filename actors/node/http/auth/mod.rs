@@ -23,13 +23,13 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use self::credentials::Credentials;
 use crate::context::NodeContext;
+use crate::context::preview::logged_cluster;
 use crate::context::state::NodeState;
 use crate::http::common::headers::tenant_header;
 use crate::http::common::params::{RequestParams, decode_segment};
 use crate::http::error::RequestError;
 use crate::http::route_table::{RequiredAccess, RouteMatch};
 use crate::listeners::metrics::ListenerMetrics;
-use crate::query::stale::logged_cluster;
 use crate::runtime::clock::Clock;
 use crate::security::issuers::TrustedJwtIssuers;
 use crate::security::secrets;

@@ -90,7 +90,7 @@ fn resumable_frames(admission: &QueryAdmission, tail: LiveTail, encoding: LabelE
             admission
                 .context()
                 .state
-                .ready()
+                .ready_to_read()
                 .map(|()| Vec::new())
                 .map_err(|why| format!("the node is not ready: {why}"))
         };
