@@ -113,6 +113,29 @@ async fn writes_stop_only_without_a_majority_with_room_and_retention_frees_even_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs user namespaces, to mount a small disk"]
+async fn writes_resume_once_two_nodes_are_added_to_three_full_ones() {
+    let (mut world, disks) = start(3).await;
+    // The last node to fill up leads, and is the first to be replaced.
+    for (id, disk) in (1..).zip(&disks) {
+        disk.fill();
+        wait_for_problem(&world, 3, id, ProblemCause::DiskFull).await;
+    }
+    for _ in 0..2 {
+        let id = world.cluster.add_node().unwrap();
+        world.cluster.node(id).start().unwrap();
+        wait_until("the node responds", WAIT_TIMEOUT, || world.node_report(id)).await;
+        world.run(&["node", "add", &world.url(id), "--to", &world.url(1)]).await;
+    }
+    wait_until("the shard has a majority with space", 2 * WAIT_TIMEOUT, async || {
+        let response = world.post(4, "/api/v1/records", "text/plain", "again").await;
+        if response.status.is_success() { Ok(()) } else { Err(response.text()) }
+    })
+    .await;
+    assert_eq!(world.leader_lines(5, 0).await.iter().filter(|line| line.len() > 128 << 10).count(), 96);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs user namespaces, to mount a small disk"]
 async fn a_node_starts_without_a_free_byte_and_its_tier_frees_the_disk() {
     let (mut world, disks) = start(1).await;
     world.cluster.node(1).kill().unwrap();

@@ -32,17 +32,12 @@ impl ReplicaState {
         }
         let mut candidates = self.successors(own);
         // A replica that is being removed would hand the leadership back.
-        if own < self.unusable_from()
+        if own < Fitness::Stalled
             && let Some(active) = node_state.cluster().borrow().moves().get(&shard)
         {
             candidates.retain(|(_, id)| active.leaving().all(|leaving| leaving.replica != *id));
         }
         self.hand_over(candidates)
-    }
-
-    /// Returns the fitness at which a node is of no use as this group's leader. The metadata group works on a full disk.
-    pub(super) fn unusable_from(&self) -> Fitness {
-        if self.ingests() { Fitness::Full } else { Fitness::Stalled }
     }
 
     /// Returns the caught-up voters whose nodes are fitter than `limit`.

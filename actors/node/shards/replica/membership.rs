@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use millpond_core::cluster::{MembershipStep, RaftGroupView, VoterChangeGuard};
 use millpond_core::consensus::{Event, FollowerReplicationState, MembershipChange, RaftFollowerStatus, RaftRole};
+use millpond_core::health::Fitness;
 use millpond_core::id::{RaftIndex, ReplicaId};
 use millpond_core::limits;
 
@@ -26,7 +27,8 @@ impl ReplicaState {
             RaftGroupView { shard: self.arguments.group.shard, leader, members: core.members(), caught_up: &caught_up };
         let change = match self.voter_change.admit(group, cluster.next_step(group)) {
             MembershipStep::Idle => return Ok(()),
-            MembershipStep::TransferLeadership => return self.hand_over(self.successors(self.unusable_from())),
+            // If need be, a full node leads until it has made the new replica a voter.
+            MembershipStep::TransferLeadership => return self.hand_over(self.successors(Fitness::Stalled)),
             MembershipStep::AddLearner(id) => MembershipChange::AddLearner(id),
             MembershipStep::RemoveLearner(id) => MembershipChange::RemoveLearner(id),
             MembershipStep::Replace { add, remove } => MembershipChange::Replace { add, remove },
