@@ -92,10 +92,18 @@ impl ClusterTime {
         });
     }
 
-    /// Returns `now`, limited to slightly past the median clock of the cluster. Leaders stamp Raft entries with this value, so a single
-    /// clock that jumps forward expires no keys or records.
+    /// Returns `now`, limited to slightly past the median clock of the cluster.
     pub fn clamped_now(&self, now: i64) -> i64 {
         now.min(self.bounds(now).earliest.saturating_add(AHEAD_MAX))
+    }
+
+    /// Returns the time by which a shard's leader acts, so that a single clock that is ahead expires no keys or records. With one replica,
+    /// a node can lead before it has heard another clock. It then continues from the committed time.
+    pub fn leader_time(&self, now: i64) -> i64 {
+        if self.readings.borrow().is_empty() && !self.bounds(now).is_majority {
+            return now.min(self.committed.borrow().map_or(0, |committed| committed.now()));
+        }
+        self.clamped_now(now)
     }
 
     /// Returns the earliest and latest possible current time.
@@ -196,6 +204,17 @@ mod tests {
         node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, 9 * DAY, []));
         node_state.record_announcement(NodeId(3), &NodeAnnouncement::new(true, DAY, []));
         assert_eq!(node_state.time().clamped_now(DAY), DAY, "a peer's clock jumped");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_starts_before_its_peers_does_not_lead_by_its_own_clock() {
+        assert_eq!(node_state().time().leader_time(60 * DAY), 60 * DAY, "a single node follows its own clock");
+        let node_state = one_of_three();
+        node_state.time().record_committed(86_400_000);
+        tokio::time::advance(Duration::from_secs(60)).await;
+        assert_eq!(node_state.time().leader_time(60 * DAY), DAY + MINUTE);
+        node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, 2 * DAY, []));
+        assert_eq!(node_state.time().leader_time(60 * DAY), 2 * DAY + MINUTE);
     }
 
     #[tokio::test(start_paused = true)]

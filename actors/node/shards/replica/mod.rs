@@ -85,7 +85,7 @@ impl ReplicaArguments {
     /// Returns the time that the leader stamps on Raft entries, in nanoseconds since the Unix epoch: the local clock, limited by those of
     /// the peers.
     fn now(&self) -> i64 {
-        self.node_state.time().clamped_now(self.env.clock.now())
+        self.node_state.time().leader_time(self.env.clock.now())
     }
 
     fn lifecycle_options(&self) -> SegmentLifecycleOptions {
