@@ -135,14 +135,14 @@ impl RetentionPolicy {
     /// Segments are dropped oldest first while they are expired or the shard exceeds its size limit. The size limit never drops the newest
     /// segment. A segment that is kept also keeps all later ones, whatever their age.
     ///
-    /// `segments` are the remaining segments in offset order. `time` is the shard's replicated clock, in milliseconds since the Unix epoch.
+    /// `segments` are the remaining segments in offset order. `time` is in milliseconds since the Unix epoch.
     pub fn first_to_keep<'s>(
         &self,
         segments: impl Iterator<Item = &'s SegmentMeta> + Clone,
         time: u64,
     ) -> Option<Offset> {
-        let shard_time = i64::try_from(u128::from(time) * 1_000_000).unwrap_or(i64::MAX);
-        let oldest = self.oldest(shard_time);
+        let now = i64::try_from(u128::from(time) * 1_000_000).unwrap_or(i64::MAX);
+        let oldest = self.oldest(now);
         let held: u64 = segments.clone().map(|segment| segment.bytes).sum();
         let newest = segments.clone().last().map(|segment| segment.to);
         let mut excess = self.shard_bytes.map_or(0, |most| held.saturating_sub(most));

@@ -515,6 +515,8 @@ impl SegmentLifecycle {
 
 impl ReplicaProgress {
     /// Returns the first offset to keep, if any segments have expired. `now` is in nanoseconds since the Unix epoch.
+    ///
+    /// Shard time does not count: it stays ahead after a wrong clock is corrected, and would expire every new record.
     pub fn expired_below(
         &self,
         policy: &retention::RetentionPolicy,
@@ -525,7 +527,7 @@ impl ReplicaProgress {
             return None;
         }
         let live = &segments[segments.partition_point(|segment| segment.meta.to < self.first_offset)..];
-        policy.first_to_keep(live.iter().map(|segment| &segment.meta), milliseconds(now).max(self.shard_time))
+        policy.first_to_keep(live.iter().map(|segment| &segment.meta), milliseconds(now))
     }
 
     /// Returns true if expired segments are still on disk and no new record will trigger a seal. Their files are deleted only by a seal.

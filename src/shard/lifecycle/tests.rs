@@ -422,7 +422,9 @@ fn expired_segments_are_dropped_and_then_deleted_by_a_seal() {
     let mut fixture = Fixture::with_segments();
     fixture.context.seconds = 1_000;
     assert_eq!(fixture.step(RETENTION_CHECK), []);
-    fixture.context.progress.shard_time = 1_000_001;
+    fixture.context.progress.shard_time = 9_000_000;
+    assert_eq!(fixture.step(RETENTION_CHECK), [], "a wrong clock that was corrected expires nothing");
+    fixture.context.seconds = 1_001;
     assert_eq!(fixture.step(Event::RetentionCheck { tick: 1 }), []);
     assert_eq!(fixture.step(RETENTION_CHECK), [Effect::ProposeDrop { below: Offset(20) }]);
     fixture.context.progress.first_offset = Offset(20);

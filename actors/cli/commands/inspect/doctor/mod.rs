@@ -62,7 +62,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
                 "A node that is cut off from the majority cannot check tokens. Repeat this with the admin certificate, or with \
                  --token-file and the `admin.key` in that node's data directory."
             } else {
-                "Start the nodes, check the URL, and use a credential with the role `operate`."
+                "Start the nodes, check the URL, and use a credential with the role `operate`. If a certificate is at fault, \
+                 `millpond config check` on the node's host names the remedy."
             };
             let finding = Check::Reachability.error(format_error_chain(&error)).fix(action, "OPERATIONS.md#monitoring");
             Diagnosis { checked: Vec::new(), findings: vec![finding] }
